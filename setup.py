@@ -42,7 +42,7 @@ CLIENT_SOURCES = [
     "kvnode/_core/codec/results.pyx",
     *glob.glob("kvnode/_core/loadgen/*.pyx"),
 ]
-HEADERS = glob.glob("kvnode/_core/**/*.h", recursive=True)      # Cython tracks only .pxd files
+HEADERS = glob.glob("kvnode/_core/**/*.h", recursive=True)  # Cython tracks only .pxd files
 LIBRARIES = {
     "grpc_calls": ["nghttp2"],
     "connection": ["nghttp2"],
@@ -86,7 +86,7 @@ user_flags = shlex.split(os.environ.get("CFLAGS", ""))
 # cpdef method is passed as a callback.
 typed_flags = [*flags, "-O1", "-Werror=incompatible-pointer-types"]
 if not SANITIZE:
-    typed_flags.append("-g0")   # saves time; their errors come with Python's traceback
+    typed_flags.append("-g0")  # saves time; their errors come with Python's traceback
 typed_flags += user_flags
 flags += user_flags
 
@@ -94,7 +94,7 @@ sources = glob.glob("kvnode/**/*.pyx", recursive=True)
 if CLIENT_ONLY:
     sources = CLIENT_SOURCES
 elif IN_PLACE and os.environ.get("KVNODE_TEST_EXT") != "0":
-    sources += glob.glob("tests/ext/*.pyx")    # test extensions are never installed
+    sources += glob.glob("tests/ext/*.pyx")  # test extensions are never installed
 
 extensions = [Extension(CYTHON_RUNTIME, [], extra_compile_args=flags, extra_link_args=links)]
 for path in sorted(sources):
@@ -139,7 +139,8 @@ class BuildExtensions(build_ext):
         destination, self.build_lib = self.build_lib, "build/extensions"
         built = {one.name: self.get_ext_fullpath(one.name) for one in self.extensions}
         self.outdated = {
-            one.name for one in self.extensions
+            one.name
+            for one in self.extensions
             if self.force or newer_group(one.sources + one.depends, built[one.name], "newer")
         }
         self.numbers = itertools.count(1)
@@ -165,10 +166,15 @@ def translate() -> list[Extension]:
         if not typed_modules.is_built(path, "build/extensions" / path.parent):
             for suffix in (".c", ".cpp"):
                 ("build/cython" / path.with_suffix(suffix)).unlink(missing_ok=True)
-    run = partial(cythonize, build_dir="build/cython", nthreads=JOBS,
-                  shared_utility_qualified_name=CYTHON_RUNTIME)
-    return (run(extensions, compiler_directives=PYX_DIRECTIVES)
-            + run(typed_extensions, compiler_directives=TYPED_DIRECTIVES))
+    run = partial(
+        cythonize,
+        build_dir="build/cython",
+        nthreads=JOBS,
+        shared_utility_qualified_name=CYTHON_RUNTIME,
+    )
+    return run(extensions, compiler_directives=PYX_DIRECTIVES) + run(
+        typed_extensions, compiler_directives=TYPED_DIRECTIVES
+    )
 
 
 def remove_former_binaries() -> None:

@@ -1,10 +1,10 @@
 """Compares kvnode with etcd. Each row is printed and saved as soon as it is measured.
 
-    make bench                                        the README's groups
-    make bench-large                                  the others
-    make bench ARGS="puts reads --seconds 5"          some groups, in short measurements
-    make bench ARGS="--against HEAD~3"                compares two builds of kvnode
-    make bench-publish                                puts the full-size rows into the documents
+make bench                                        the README's groups
+make bench-large                                  the others
+make bench ARGS="puts reads --seconds 5"          some groups, in short measurements
+make bench ARGS="--against HEAD~3"                compares two builds of kvnode
+make bench-publish                                puts the full-size rows into the documents
 """
 
 from __future__ import annotations
@@ -29,9 +29,11 @@ def measure(groups: Mapping[str, Group], options: Options, results: Path) -> lis
     """Runs all measurements, also after one has failed. Returns the groups with a failure."""
     builds = filter(None, (ROOT, options.other_build))
     commit = " against ".join(map(other_build.describe, builds))
-    conditions = (f"{time.strftime('%Y-%m-%d')}, commit {commit}, {describe_machine()}, "
-                  f"`--keys {options.keys} --seconds {options.seconds:g} --rounds {options.rounds}"
-                  f"{''.join(f' --node-flag={flag}' for flag in options.node_flags)}`")
+    conditions = (
+        f"{time.strftime('%Y-%m-%d')}, commit {commit}, {describe_machine()}, "
+        f"`--keys {options.keys} --seconds {options.seconds:g} --rounds {options.rounds}"
+        f"{''.join(f' --node-flag={flag}' for flag in options.node_flags)}`"
+    )
     print(conditions)
     failed = []
     for name, group in groups.items():
@@ -48,14 +50,15 @@ def measure(groups: Mapping[str, Group], options: Options, results: Path) -> lis
             except Exception:
                 traceback.print_exc()
                 failed.append(name)
-                stop_filled()       # a server may be down
+                stop_filled()  # a server may be down
             shutil.rmtree(options.folder)
     return failed
 
 
 def main() -> None:
     parser = argparse.ArgumentParser(
-        "bench", description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
+        "bench", description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter
+    )
     parser.add_argument("groups", nargs="*", help=", ".join(GROUPS))
     parser.add_argument("--large", action="store_true", help="run the other groups by default")
     parser.add_argument("--keys", type=int, default=FULL_KEYS)
@@ -63,18 +66,27 @@ def main() -> None:
     parser.add_argument("--rounds", type=int, default=3)
     parser.add_argument("--dir", type=Path, default=ROOT / "build", help="for the servers' data")
     parser.add_argument("--node-flag", action="append", default=[], help="for kvnode serve")
-    parser.add_argument("--against", metavar="COMMIT|FOLDER",
-                        help="the baseline is this build of kvnode, instead of etcd")
+    parser.add_argument(
+        "--against",
+        metavar="COMMIT|FOLDER",
+        help="the baseline is this build of kvnode, instead of etcd",
+    )
     args = parser.parse_intermixed_args()
     if unknown := set(args.groups) - set(GROUPS):
         parser.error(f"{', '.join(unknown)}: the groups are {', '.join(GROUPS)}")
     names = args.groups or (LARGE if args.large else BUILDS if args.against else USUAL)
     other = other_build.checkout(args.against) if args.against else None
     results = results_path(args.keys, "builds" if other else "etcd")
-    signal.signal(signal.SIGTERM, signal.default_int_handler)       # also stops the servers
+    signal.signal(signal.SIGTERM, signal.default_int_handler)  # also stops the servers
     with TemporaryDirectory(dir=args.dir) as folder:
-        options = Options(args.keys, args.seconds, args.rounds, Path(folder, "files"),
-                          tuple(args.node_flag), other)
+        options = Options(
+            args.keys,
+            args.seconds,
+            args.rounds,
+            Path(folder, "files"),
+            tuple(args.node_flag),
+            other,
+        )
         try:
             failed = measure({name: GROUPS[name] for name in names}, options, results)
         finally:

@@ -35,8 +35,17 @@ TXNS = {"kind": "batch", "txn_ops": 100}
 
 
 def _load(side: Side, operation: dict[str, Any], **fields: Any) -> Metered:
-    return side.run(build_workload({
-        "keys": KEYS, "operations": {"load": operation}, "clients": 200, "warm_up": 0, **fields}))
+    return side.run(
+        build_workload(
+            {
+                "keys": KEYS,
+                "operations": {"load": operation},
+                "clients": 200,
+                "warm_up": 0,
+                **fields,
+            }
+        )
+    )
 
 
 @contextmanager
@@ -108,6 +117,7 @@ def pace(options: Options, scale: float) -> Iterator[Figure]:
 
 def cpu(options: Options, scale: float) -> Iterator[Figure]:
     """The node's CPU per put with one ordinary watch and with an archiver, measured alternately."""
+
     def cost(**fields: Any) -> float:
         measurement = _load(side, PUTS, rate=5000, duration=6 * scale, **fields)
         return measurement.cpu_seconds / measurement.revisions * 1e6
@@ -120,8 +130,9 @@ def cpu(options: Options, scale: float) -> Iterator[Figure]:
                 archived.append(cost())
     yield Figure("with a watch, µs", median(watched))
     yield Figure("with an archiver, µs", median(archived))
-    yield Figure("with an archiver, % of that with a watch",
-                 100 * median(archived) / median(watched), 105)
+    yield Figure(
+        "with an archiver, % of that with a watch", 100 * median(archived) / median(watched), 105
+    )
 
 
 def restore(options: Options, scale: float) -> Iterator[Figure]:
@@ -134,8 +145,14 @@ def restore(options: Options, scale: float) -> Iterator[Figure]:
     with running(options, "kvnode") as side, _archiving(side) as (_, archive):
         _load(side, TXNS, **load)
         _catch_up(side, archive)
-        restoring = _timed("backup", "restore", "--archive", archive.storage.place,
-                           "--data-dir", Path(archive.storage.place, "restored"))
+        restoring = _timed(
+            "backup",
+            "restore",
+            "--archive",
+            archive.storage.place,
+            "--data-dir",
+            Path(archive.storage.place, "restored"),
+        )
     yield Figure("writing to etcd, s", writing)
     yield Figure("restoring, s", restoring)
     yield Figure("restoring, % of writing", 100 * restoring / writing, 50)
@@ -147,6 +164,7 @@ def _restored_mib(place: str, folder: Path) -> tuple[float, float]:
     That includes the temporary files, which have no names. It leaves out the log, whose empty
     segments are the same in every restore, and would hide a difference.
     """
+
     def mib_of(paths: Iterable[Path]) -> float:
         return sum({(one := path.stat()).st_ino: one.st_blocks for path in paths}.values()) / 2048
 
@@ -164,10 +182,18 @@ def _restored_mib(place: str, folder: Path) -> tuple[float, float]:
 
 def size(options: Options, scale: float) -> Iterator[Figure]:
     """A restore of 10 MiB after 600,000 changes, against one from a backup without history."""
-    with (running(options, "kvnode") as side, _archiving(side) as (_, archive),
-          TemporaryDirectory() as plain):
-        _load(side, TXNS, total=round(6000 * scale), clients=16,
-              keys={"hot": {"count": 36_000, "value_size": 256}})
+    with (
+        running(options, "kvnode") as side,
+        _archiving(side) as (_, archive),
+        TemporaryDirectory() as plain,
+    ):
+        _load(
+            side,
+            TXNS,
+            total=round(6000 * scale),
+            clients=16,
+            keys={"hot": {"count": 36_000, "value_size": 256}},
+        )
         _catch_up(side, archive)
         restored, peak = _restored_mib(archive.storage.place, Path(plain, "archived"))
         with side.target.client() as client:
@@ -190,8 +216,11 @@ def main(argv: Sequence[str] | None = None) -> int:
     args = parser.parse_args(argv)
     with TemporaryDirectory() as folder:
         options = Options(keys=0, seconds=0, rounds=1, folder=Path(folder) / "run")
-        return print_figures((case, figure) for case in ([args.case] if args.case else CASES)
-                             for figure in CASES[case](options, args.scale))
+        return print_figures(
+            (case, figure)
+            for case in ([args.case] if args.case else CASES)
+            for figure in CASES[case](options, args.scale)
+        )
 
 
 if __name__ == "__main__":

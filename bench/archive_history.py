@@ -42,10 +42,21 @@ def record(folder: Path, files: int, changes: int) -> None:
     for second in range(1, files + 1):
         keys = [b"/shop/%06d" % rng.randrange(KEYS) for _ in range(-(-changes // files))]
         keys[:2] = b"/shop/hot", b"/shop/rare" if second == files else keys[1]
-        recording.write([
-            kv_pb2.Event(kv=kv_pb2.KeyValue(key=key, create_revision=2, mod_revision=revision,
-                                            version=2, value=rng.randbytes(VALUE_BYTES)))
-            for revision, key in enumerate(keys, recording.last + 1)], start_ms + second * 1000)
+        recording.write(
+            [
+                kv_pb2.Event(
+                    kv=kv_pb2.KeyValue(
+                        key=key,
+                        create_revision=2,
+                        mod_revision=revision,
+                        version=2,
+                        value=rng.randbytes(VALUE_BYTES),
+                    )
+                )
+                for revision, key in enumerate(keys, recording.last + 1)
+            ],
+            start_ms + second * 1000,
+        )
 
 
 def main(argv: Sequence[str] | None = None) -> int:
@@ -61,8 +72,19 @@ def main(argv: Sequence[str] | None = None) -> int:
         for key, count in (("/shop/rare", 1), ("/shop/hot", args.files)):
             started = time.monotonic()
             done = subprocess.run(
-                [*CLI, "history", key, f"--archive={folder}/archive", f"--identity={folder}/key",
-                 "--progress", "-wjson"], capture_output=True, text=True, check=True)
+                [
+                    *CLI,
+                    "history",
+                    key,
+                    f"--archive={folder}/archive",
+                    f"--identity={folder}/key",
+                    "--progress",
+                    "-wjson",
+                ],
+                capture_output=True,
+                text=True,
+                check=True,
+            )
             seconds = time.monotonic() - started
             assert len(json.loads(done.stdout)["revisions"]) == count and "100%" in done.stderr
             missed |= seconds > SECONDS_MAX

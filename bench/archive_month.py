@@ -85,7 +85,8 @@ def write_hour(place: str, hours: int, hour: int) -> None:
         kv.mod_revision, kv.version, kv.stamp.time_ms = revision, 2 + second // KEYS, time_ms
         file = ChangeFile(TIMELINE, revision, revision, time_ms, time_ms, 0)
         name, stored = archive.files.pack(
-            file.label(), encode_changes(file, response.SerializeToString(), {}))
+            file.label(), encode_changes(file, response.SerializeToString(), {})
+        )
         small.append((file._replace(name=name), stored))
     for file, stored in small if hour == hours - 1 else [encode_merged(small)]:
         archive.storage.write(file.name, stored)
@@ -97,15 +98,31 @@ def write_snapshots(archive: Archive, folder: str, days: int) -> None:
     with Node(Path(folder, "first")) as node, Client(node.endpoint, 60) as client:
         client.publish({key_of(key): rng.randbytes(VALUE_BYTES) for key in range(KEYS)})
         job.take(client, Archive(Folder(f"{folder}/plain")))
-    command("backup", "restore", f"--archive={folder}/plain", f"--data-dir={folder}/last",
-            f"--bump-revision={(days - 1) * DAY}")
-    with (Node(Path(folder, "last")) as node, Client(node.endpoint, 60) as client,
-          job.scratch_for(archive) as file):
+    command(
+        "backup",
+        "restore",
+        f"--archive={folder}/plain",
+        f"--data-dir={folder}/last",
+        f"--bump-revision={(days - 1) * DAY}",
+    )
+    with (
+        Node(Path(folder, "last")) as node,
+        Client(node.endpoint, 60) as client,
+        job.scratch_for(archive) as file,
+    ):
         snapshot = job.download(client, file, count_keys=False)
         for second in range(0, days * DAY, DAY):
             file.seek(0)
-            archive.add(file, replace(snapshot, timeline=TIMELINE, revision=FIRST + second,
-                                      taken=START + second, time_ms=(START + second) * 1000))
+            archive.add(
+                file,
+                replace(
+                    snapshot,
+                    timeline=TIMELINE,
+                    revision=FIRST + second,
+                    taken=START + second,
+                    time_ms=(START + second) * 1000,
+                ),
+            )
 
 
 def command(*words: str) -> None:
@@ -116,7 +133,8 @@ def command(*words: str) -> None:
 def count_files(place: Storage, folder: str = "") -> int:
     found = place.listing(folder)
     return len(found.files) + sum(
-        count_files(place, f"{folder}/{name}".lstrip("/")) for name in found.folders)
+        count_files(place, f"{folder}/{name}".lstrip("/")) for name in found.folders
+    )
 
 
 def measure(
@@ -125,8 +143,13 @@ def measure(
     end = days * DAY - 1
 
     def restore(second: int) -> None:
-        command("backup", "restore", f"--archive={place}", f"--data-dir={folder}/{second}",
-                f"--at={time_text((START + second) * 1000)}")
+        command(
+            "backup",
+            "restore",
+            f"--archive={place}",
+            f"--data-dir={folder}/{second}",
+            f"--at={time_text((START + second) * 1000)}",
+        )
 
     def history(limit: int | None) -> None:
         source = ArchiveSource(Archive(storage.open_storage(place)))

@@ -10,8 +10,8 @@ from bench.rows import Row
 
 COLOURS = {"etcd": "#b45309", "kvnode": "#2563eb"}
 COLUMNS = 2
-WIDTH, HEIGHT = 400, 230                        # pixels of a panel
-LEFT, RIGHT, TOP, BOTTOM = 70, 335, 35, 185     # its plot
+WIDTH, HEIGHT = 400, 230  # pixels of a panel
+LEFT, RIGHT, TOP, BOTTOM = 70, 335, 35, 185  # its plot
 
 
 def chart(panels: Mapping[str, Sequence[Row]], in_flight: Sequence[int]) -> str:
@@ -24,14 +24,19 @@ def chart(panels: Mapping[str, Sequence[Row]], in_flight: Sequence[int]) -> str:
     ]
     for number, (title, rows) in enumerate(panels.items()):
         line, column = divmod(number, COLUMNS)
-        svg += [f'<g transform="translate({column * WIDTH} {line * HEIGHT})">',
-                *_panel(title, rows, in_flight), "</g>"]
+        svg += [
+            f'<g transform="translate({column * WIDTH} {line * HEIGHT})">',
+            *_panel(title, rows, in_flight),
+            "</g>",
+        ]
     return "\n".join([*svg, "</svg>\n"])
 
 
 def _panel(title: str, rows: Sequence[Row], in_flight: Sequence[int]) -> Iterator[str]:
-    curves = {"etcd": [median(row.baseline) for row in rows],
-              "kvnode": [median(row.kvnode) for row in rows]}
+    curves = {
+        "etcd": [median(row.baseline) for row in rows],
+        "kvnode": [median(row.kvnode) for row in rows],
+    }
     values = [value for curve in curves.values() for value in curve]
     low, high = floor(log10(min(values))), floor(log10(max(values))) + 1
     xs = [round(LEFT + (RIGHT - LEFT) * log10(count) / log10(in_flight[-1])) for count in in_flight]
@@ -45,12 +50,16 @@ def _panel(title: str, rows: Sequence[Row], in_flight: Sequence[int]) -> Iterato
         yield f'<text x="{LEFT - 8}" y="{y(tick) + 4}" text-anchor="end">{tick:,}</text>'
     for x, count in zip(xs, in_flight, strict=True):
         yield f'<text x="{x}" y="{BOTTOM + 17}" text-anchor="middle">{count:,}</text>'
-    yield (f'<text x="{(LEFT + RIGHT) // 2}" y="{BOTTOM + 33}" text-anchor="middle">'
-           "requests in flight</text>")
+    yield (
+        f'<text x="{(LEFT + RIGHT) // 2}" y="{BOTTOM + 33}" text-anchor="middle">'
+        "requests in flight</text>"
+    )
     for name, curve in curves.items():
         points = list(zip(xs, map(y, curve), strict=True))
-        yield (f'<polyline points="{" ".join(f"{a},{b}" for a, b in points)}" fill="none" '
-               f'stroke="{COLOURS[name]}" stroke-width="2"/>')
+        yield (
+            f'<polyline points="{" ".join(f"{a},{b}" for a, b in points)}" fill="none" '
+            f'stroke="{COLOURS[name]}" stroke-width="2"/>'
+        )
         for a, b in points:
             yield f'<circle cx="{a}" cy="{b}" r="3" fill="{COLOURS[name]}"/>'
         yield f'<text x="{RIGHT + 8}" y="{y(curve[-1]) + 4}" fill="{COLOURS[name]}">{name}</text>'

@@ -58,9 +58,17 @@ def _log_mib(node: Node) -> float:
 
 def _load(side: Side, operation: dict[str, Any], **fields: Any) -> tuple[Figures, float]:
     """Runs a load. Returns its figures, and the longest time in ms without a success."""
-    measurement = side.sandbox.run(build_workload({
-        "keys": KEYS, "operations": {"load": operation}, "clients": IN_FLIGHT, "warm_up": 0,
-        **fields}))
+    measurement = side.sandbox.run(
+        build_workload(
+            {
+                "keys": KEYS,
+                "operations": {"load": operation},
+                "clients": IN_FLIGHT,
+                "warm_up": 0,
+                **fields,
+            }
+        )
+    )
     return measurement.operations["load"], measurement.longest_gap * 1000
 
 
@@ -73,14 +81,23 @@ def _overwrite(
         load = pool.submit(_load, side, TXNS, duration=seconds)
         while time.sleep(1) or not load.done():
             status, memory = client.status(), side.node.memory()
-            samples.append(Sizes(status.db_size_in_use / MIB, status.db_size / MIB,
-                                 _log_mib(side.node), (memory.pss_anon + memory.pss_shmem) / MIB))
+            samples.append(
+                Sizes(
+                    status.db_size_in_use / MIB,
+                    status.db_size / MIB,
+                    _log_mib(side.node),
+                    (memory.pss_anon + memory.pss_shmem) / MIB,
+                )
+            )
             client.compact(client.put("mark", "").header.revision)
             each_second()
     figures, gap_ms = load.result()
-    return [Figure("puts per second", figures.key_rate), Figure("errors", figures.failed, 0),
-            Figure("p99 of a Txn, ms", figures.latency(99) * 1000),
-            Figure("longest pause, ms", gap_ms, 1000)], samples
+    return [
+        Figure("puts per second", figures.key_rate),
+        Figure("errors", figures.failed, 0),
+        Figure("p99 of a Txn, ms", figures.latency(99) * 1000),
+        Figure("longest pause, ms", gap_ms, 1000),
+    ], samples
 
 
 def freeing(options: Options) -> Iterator[Figure]:
@@ -98,6 +115,7 @@ def freeing(options: Options) -> Iterator[Figure]:
 
 def defrag(options: Options) -> Iterator[Figure]:
     """Defragments again and again beside the same load, with 100 MB of other keys."""
+
     def timed() -> float:
         started = time.monotonic()
         client.defragment(timeout=START_SECONDS)
@@ -108,8 +126,11 @@ def defrag(options: Options) -> Iterator[Figure]:
             runs.append(pool.submit(timed))
 
     runs, seconds = [], options.seconds or 45
-    with (running(options, "kvnode") as side, Client(side.node.endpoint) as client,
-          ThreadPoolExecutor(1) as pool):
+    with (
+        running(options, "kvnode") as side,
+        Client(side.node.endpoint) as client,
+        ThreadPoolExecutor(1) as pool,
+    ):
         for part in range(100):
             client.put_batch([(f"cold/{part}/{n}", bytes(1000)) for n in range(1000)])
         figures, samples = _overwrite(side, seconds, start_next)
@@ -128,7 +149,8 @@ async def _grant(node: Node, ids: range, due_at: float) -> None:
             await asyncio.gather(*(client.grant(ttl, lease) for lease in some))
             await client.txn_batch(
                 txn_request(success=[put(f"leased/{ids.start}/{lease}", "", lease=lease)])
-                for lease in some)
+                for lease in some
+            )
 
 
 def leases(options: Options) -> Iterator[Figure]:
@@ -137,7 +159,7 @@ def leases(options: Options) -> Iterator[Figure]:
         leader = side.cluster.leader()
         _load(side, TXNS, total=1)
         started = time.monotonic()
-        asyncio.run(_grant(leader, range(-LEASES // 10, 0), started + 3600))    # to learn the speed
+        asyncio.run(_grant(leader, range(-LEASES // 10, 0), started + 3600))  # to learn the speed
         due_at = time.monotonic() + 3 + 15 * (time.monotonic() - started)
         asyncio.run(_grant(leader, range(1, LEASES + 1), due_at))
         time.sleep(due_at - 1 - time.monotonic())
@@ -185,13 +207,20 @@ def main(argv: Sequence[str] | None = None) -> int:
     """Prints a table in Markdown. Returns 1 if a figure is outside its bound."""
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("case", nargs="?", choices=CASES, help="default: all")
-    parser.add_argument("--seconds", type=float, default=0,
-                        help="of load (default: 600 for freeing, 45 for defrag, 5 for leases)")
+    parser.add_argument(
+        "--seconds",
+        type=float,
+        default=0,
+        help="of load (default: 600 for freeing, 45 for defrag, 5 for leases)",
+    )
     args = parser.parse_args(argv)
     with TemporaryDirectory() as folder:
         options = Options(keys=0, seconds=args.seconds, rounds=1, folder=Path(folder) / "run")
-        return print_figures((case, figure) for case in ([args.case] if args.case else CASES)
-                             for figure in CASES[case](options))
+        return print_figures(
+            (case, figure)
+            for case in ([args.case] if args.case else CASES)
+            for figure in CASES[case](options)
+        )
 
 
 if __name__ == "__main__":

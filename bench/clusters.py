@@ -67,8 +67,11 @@ def puts_beside_catch_up(options: Options) -> Iterator[Row]:
         away = next(node for node in side.cluster.followers() if node is not side.node)
         away.kill()
         pair.rewrite(side, options.keys // 2, urls=urls_of([leader]))
-        one = side.run_beside(partial(away.start, START_SECONDS), pair.workload(
-            PUTS, rate=500, duration=3 * options.seconds), urls=urls_of([leader]))
+        one = side.run_beside(
+            partial(away.start, START_SECONDS),
+            pair.workload(PUTS, rate=500, duration=3 * options.seconds),
+            urls=urls_of([leader]),
+        )
         while _applied(side, away) < _applied(side, leader):
             time.sleep(0.1)
         return one
@@ -82,10 +85,14 @@ def _applied(side: Side, node: Node) -> int:
 
 def tls(options: Options) -> Iterator[Row]:
     flags = Authority(options.folder).peer_flags()
-    with (running(options, "kvnode", 3) as plain,
-          running(options, "kvnode", 3, flags, "https") as secure):
-        yield rate_row("Puts, 1,000 in flight, against kvnode without TLS",
-                       Pair(options.scaled(0.1), [plain, secure]).run(PUTS))
+    with (
+        running(options, "kvnode", 3) as plain,
+        running(options, "kvnode", 3, flags, "https") as secure,
+    ):
+        yield rate_row(
+            "Puts, 1,000 in flight, against kvnode without TLS",
+            Pair(options.scaled(0.1), [plain, secure]).run(PUTS),
+        )
 
 
 def kubernetes(options: Options) -> Iterator[Row]:

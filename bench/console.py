@@ -64,9 +64,13 @@ def layout_rows(options: Options, page: Page, subfolders: int) -> Iterator[Row]:
             consoles.append(stack.enter_context(Console(node.address)))
         layout = f"in {subfolders} subfolders" if subfolders else "and no subfolder"
         for where, measure in (("server", server_ms), ("Chromium", partial(page_ms, page))):
-            yield Row(f"Opening a folder with {options.keys:,} keys {layout}, against "
-                      f"{FEW_KEYS:,}: {where}", "ms", *alternate(options.rounds, consoles, measure),
-                      higher=False)
+            yield Row(
+                f"Opening a folder with {options.keys:,} keys {layout}, against "
+                f"{FEW_KEYS:,}: {where}",
+                "ms",
+                *alternate(options.rounds, consoles, measure),
+                higher=False,
+            )
         if subfolders:
             return
         idle, loaded, rates = [], [], []
@@ -75,8 +79,14 @@ def layout_rows(options: Options, page: Page, subfolders: int) -> Iterator[Row]:
             with busy(node.endpoint, "data/") as rate:
                 loaded.append(page_ms(page, consoles[1]))
             rates += rate
-        yield Row("Opening that folder while it gets 5,000 puts/s, against none: Chromium", "ms",
-                  idle, loaded, higher=False, note=f"{median(rates):,.0f} puts/s arrived")
+        yield Row(
+            "Opening that folder while it gets 5,000 puts/s, against none: Chromium",
+            "ms",
+            idle,
+            loaded,
+            higher=False,
+            note=f"{median(rates):,.0f} puts/s arrived",
+        )
 
 
 def rows(options: Options) -> Iterator[Row]:

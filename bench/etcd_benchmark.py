@@ -18,10 +18,16 @@ STEADY_RATE = 200
 def _run(side: Side, words: Sequence[str], clients: int, total: int) -> str:
     """Sends `total` requests, and returns the tool's report."""
     report, _ = execute(
-        find("benchmark"), *words, f"--endpoints={','.join(side.target.urls)}", "--precise",
-        f"--conns={min(clients, 9)}", f"--clients={clients}", f"--total={total}")
+        find("benchmark"),
+        *words,
+        f"--endpoints={','.join(side.target.urls)}",
+        "--precise",
+        f"--conns={min(clients, 9)}",
+        f"--clients={clients}",
+        f"--total={total}",
+    )
     if "Error distribution" in report:
-        raise RuntimeError(f"{side.name}: {report[report.index('Error distribution'):]}")
+        raise RuntimeError(f"{side.name}: {report[report.index('Error distribution') :]}")
     return report
 
 
@@ -61,13 +67,20 @@ def steady_rows(options: Options, sides: Sequence[Side]) -> Iterator[Row]:
     def measure(side: Side) -> dict[str, float]:
         before = side.cpu_ms()
         report = _run(side, [*_puts(options), f"--rate={STEADY_RATE}"], 10, total)
-        return {"p50": _figure(report, "50% in") * 1000,
-                "CPU time per put": (side.cpu_ms() - before) / total}
+        return {
+            "p50": _figure(report, "50% in") * 1000,
+            "CPU time per put": (side.cpu_ms() - before) / total,
+        }
 
     baseline, kvnode = run_rounds(options.rounds, sides, measure)
     for name in baseline[0]:
-        yield Row(f"{STEADY_RATE} puts a second: {name}", "ms", [one[name] for one in baseline],
-                  [one[name] for one in kvnode], higher=False)
+        yield Row(
+            f"{STEADY_RATE} puts a second: {name}",
+            "ms",
+            [one[name] for one in baseline],
+            [one[name] for one in kvnode],
+            higher=False,
+        )
 
 
 def whole_curve(options: Options) -> Iterator[Row]:

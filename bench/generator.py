@@ -29,8 +29,9 @@ KEY = b"k" * 56
 
 def execute(*words: object) -> tuple[str, resource.struct_rusage]:
     """Returns a command's output, and the resources that it used."""
-    with subprocess.Popen([str(word) for word in words], stdout=subprocess.PIPE,
-                          stderr=subprocess.STDOUT, text=True) as process:
+    with subprocess.Popen(
+        [str(word) for word in words], stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True
+    ) as process:
         output = process.stdout.read()
         _, status, usage = os.wait4(process.pid, 0)
     if status:
@@ -68,15 +69,20 @@ def cpu(options: Options) -> Iterator[Row]:
 
     def theirs() -> float:
         _, usage = execute(
-            find("benchmark"), "put", "--endpoints", side.node.address, *SHAPE, f"--total={total}")
+            find("benchmark"), "put", "--endpoints", side.node.address, *SHAPE, f"--total={total}"
+        )
         return (usage.ru_utime + usage.ru_stime) / total * 1e6
 
     def ours() -> float:
         return _measure(side, "put", f"--total={total}").generator_cpu / total * 1e6
 
     with running(options, "kvnode") as side:
-        yield Row("CPU for each put, against etcd's `benchmark`", "µs",
-                  *alternate(options.rounds, [theirs, ours], call), higher=False)
+        yield Row(
+            "CPU for each put, against etcd's `benchmark`",
+            "µs",
+            *alternate(options.rounds, [theirs, ours], call),
+            higher=False,
+        )
 
 
 def throughput(options: Options, server: str) -> Iterator[Row]:
@@ -88,9 +94,23 @@ def throughput(options: Options, server: str) -> Iterator[Row]:
         path = options.folder / "request"
         path.write_bytes(struct.pack(">BI", 0, len(body)) + body)
         output, _ = execute(
-            "timeout", 60 + options.seconds, "h2load", "-c10", "-m100", "-D", duration,
-            "--warm-up-time", warm_up, "-d", path, "-H", "content-type: application/grpc",
-            "-H", "te: trailers", f"{side.target.urls[0]}/etcdserverpb.KV/{method}")
+            "timeout",
+            60 + options.seconds,
+            "h2load",
+            "-c10",
+            "-m100",
+            "-D",
+            duration,
+            "--warm-up-time",
+            warm_up,
+            "-d",
+            path,
+            "-H",
+            "content-type: application/grpc",
+            "-H",
+            "te: trailers",
+            f"{side.target.urls[0]}/etcdserverpb.KV/{method}",
+        )
         return float(re.search(r"([\d.]+) req/s", output)[1])
 
     def ours(method: str) -> float:
@@ -103,15 +123,24 @@ def throughput(options: Options, server: str) -> Iterator[Row]:
         client.put(put.key, put.value)
         for method, request in (("Range", rpc_pb2.RangeRequest(key=KEY)), ("Put", put)):
             tools = partial(theirs, method, request.SerializeToString()), partial(ours, method)
-            yield Row(f"{method} of one key on {server}, against h2load", "/s",
-                      *alternate(options.rounds, tools, call))
+            yield Row(
+                f"{method} of one key on {server}, against h2load",
+                "/s",
+                *alternate(options.rounds, tools, call),
+            )
 
 
 def memory(options: Options) -> Iterator[Row]:
     """With the default --seconds, this compares ten minutes with one."""
     short, long = 6 * options.seconds, 60 * options.seconds
     with running(options, "kvnode") as side:
-        command = _command(side, "ycsb-d", "--verify", "--streams=1", "--rate=20000",
-                           f"--key-space-size={options.keys // 10}")
+        command = _command(
+            side,
+            "ycsb-d",
+            "--verify",
+            "--streams=1",
+            "--rate=20000",
+            f"--key-space-size={options.keys // 10}",
+        )
         peaks = [[_peak_mib(*command, f"--duration={seconds}s")] for seconds in (short, long)]
     yield Row(f"Peak memory in {long:g} s, against {short:g} s", "MiB", *peaks, False)

@@ -32,41 +32,65 @@ class Group(NamedTuple):
 
 
 USUAL = {
-    "reads": Group("Linearizable reads, beside 100 puts a second",
-                   [partial(requests.whole_curve, kind="read")]),
+    "reads": Group(
+        "Linearizable reads, beside 100 puts a second", [partial(requests.whole_curve, kind="read")]
+    ),
     "puts": Group("Puts", [partial(requests.whole_curve, kind="put")], continues=True),
     "failover": Group("Failover", [clusters.failover], continues=True),
 }
 LARGE = {
     "idle": Group("An idle cluster", [ordinary.idle_cpu]),
-    "few_clients": Group("Few clients of etcd's `benchmark`, on an empty store without a watch",
-                         [light_load.few_clients]),
+    "few_clients": Group(
+        "Few clients of etcd's `benchmark`, on an empty store without a watch",
+        [light_load.few_clients],
+    ),
     "one_client": Group("One client and 10,000 keys, without a watch", [light_load.one_client]),
     "light": Group("200 requests a second, half of them puts", [ordinary.light_load]),
-    "requests": Group("Other requests", [
-        requests.lists, requests.mix, requests.swaps, requests.watch_events, requests.leases,
-        requests.native_puts,
-    ], continues=True),
-    "etcd_benchmark": Group("etcd's own `benchmark`, on an empty store without a watch",
-                            [etcd_benchmark.whole_curve]),
+    "requests": Group(
+        "Other requests",
+        [
+            requests.lists,
+            requests.mix,
+            requests.swaps,
+            requests.watch_events,
+            requests.leases,
+            requests.native_puts,
+        ],
+        continues=True,
+    ),
+    "etcd_benchmark": Group(
+        "etcd's own `benchmark`, on an empty store without a watch", [etcd_benchmark.whole_curve]
+    ),
     "distant": Group("A round trip of 2 ms between the members", [ordinary.distant_members]),
     "tls": Group("TLS between the members", [clusters.tls]),
     "kubernetes": Group("The load of Kubernetes", [clusters.kubernetes]),
     "catch_up": Group("Catching up, with a million keys", [clusters.puts_beside_catch_up]),
-    "load": Group("One member: loading", [
-        partial(storage.load, part=1, value_size=256),
-        partial(storage.load, part=0.15, value_size=5000),
-    ]),
-    "compaction": Group("One member: writing and cleaning", [
-        partial(storage.compacted_puts, part=1, value_size=256),
-        partial(storage.compacted_puts, part=0.1, value_size=8192),
-    ]),
-    "maintenance": Group("One member with a million keys: maintenance", [
-        storage.snapshots, storage.puts_beside_defragmentation, storage.restart,
-    ]),
-    "sizing": Group("One member under a memory limit", [
-        partial(sizing.under_limit, limit_mib=mib) for mib in (160, 512, 2048)
-    ]),
+    "load": Group(
+        "One member: loading",
+        [
+            partial(storage.load, part=1, value_size=256),
+            partial(storage.load, part=0.15, value_size=5000),
+        ],
+    ),
+    "compaction": Group(
+        "One member: writing and cleaning",
+        [
+            partial(storage.compacted_puts, part=1, value_size=256),
+            partial(storage.compacted_puts, part=0.1, value_size=8192),
+        ],
+    ),
+    "maintenance": Group(
+        "One member with a million keys: maintenance",
+        [
+            storage.snapshots,
+            storage.puts_beside_defragmentation,
+            storage.restart,
+        ],
+    ),
+    "sizing": Group(
+        "One member under a memory limit",
+        [partial(sizing.under_limit, limit_mib=mib) for mib in (160, 512, 2048)],
+    ),
     "pipelines": Group("Configuration pipelines", [pipelines.rows]),
 }
 BY_NAME = {
@@ -74,16 +98,19 @@ BY_NAME = {
 }
 PUBLISHED = USUAL | LARGE | BY_NAME
 BUILDS = {
-    "builds": Group("Two builds", [
-        partial(requests.ends_of_curves, members=count) for count in (1, 3)
-    ]),
+    "builds": Group(
+        "Two builds", [partial(requests.ends_of_curves, members=count) for count in (1, 3)]
+    ),
 }
 FOR_DEVELOPERS = {
     "many_keys": Group("Many keys", [partial(storage.load, part=5, value_size=256)]),
-    "generator": Group("The load generator", [
-        generator.cpu,
-        *(partial(generator.throughput, server=name) for name in ("etcd", "kvnode")),
-    ]),
+    "generator": Group(
+        "The load generator",
+        [
+            generator.cpu,
+            *(partial(generator.throughput, server=name) for name in ("etcd", "kvnode")),
+        ],
+    ),
     "generator_memory": Group("The load generator's memory", [generator.memory]),
     "python_clients": Group("Python clients, on a small store", [python_clients.rows]),
     "console": Group("The console", [console.rows]),

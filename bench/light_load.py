@@ -32,8 +32,11 @@ def one_client(options: Options) -> Iterator[Row]:
             return side.run(pair.workload(PUTS, **alone), urls=side.target.urls[1:2])
 
         yield rate_row("Puts to the leader", pair.run(PUTS, **alone))
-        yield rate_row("Puts to the leader, with a watch on each member",
-                       pair.run(PUTS, clients=1, conns=3, watchers=[{"streams": 3}]), "put")
+        yield rate_row(
+            "Puts to the leader, with a watch on each member",
+            pair.run(PUTS, clients=1, conns=3, watchers=[{"streams": 3}]),
+            "put",
+        )
         yield rate_row("Puts through a follower", pair.measure_both(through_follower))
     with both_running(options, 1) as sides:
         yield rate_row("Puts to a sole member", Pair(options, sides).run(PUTS, **alone))

@@ -29,7 +29,7 @@ def describe(folder: Path) -> str:
     """Names the commit of a checkout, and says if its files were changed."""
     try:
         return _git(folder, "describe", "--always", "--dirty")
-    except (FileNotFoundError, subprocess.CalledProcessError):      # no Git, or no checkout
+    except (FileNotFoundError, subprocess.CalledProcessError):  # no Git, or no checkout
         return "unknown"
 
 

@@ -62,9 +62,24 @@ def write_jsonl(path: Path, pairs: Iterator[tuple[bytes, bytes]]) -> Path:
 def run_import(node: Node, path: Path, writes: int, *flags: str) -> Run:
     """Runs `kvnode import`, which must write exactly `writes` keys."""
     begun = time.monotonic()
-    printed, peak_kib = subprocess.check_output([
-        sys.executable, "-c", WITH_PEAK_KIB, sys.executable, "-m", "kvnode", "import", str(path),
-        "--endpoints", node.address, "-w", "json", "--no-progress", *flags]).splitlines()
+    printed, peak_kib = subprocess.check_output(
+        [
+            sys.executable,
+            "-c",
+            WITH_PEAK_KIB,
+            sys.executable,
+            "-m",
+            "kvnode",
+            "import",
+            str(path),
+            "--endpoints",
+            node.address,
+            "-w",
+            "json",
+            "--no-progress",
+            *flags,
+        ]
+    ).splitlines()
     seconds, result = time.monotonic() - begun, json.loads(printed)
     assert result["added"] + result["changed"] == writes, result
     return Run(seconds, int(peak_kib) * 1024 / 1e6)
@@ -82,26 +97,53 @@ def import_rows(folder: Path, keys: int, rounds: int) -> Iterator[Row]:
     fed, first, same, changed = [], [], [], []
     for _ in range(rounds):
         with TemporaryDirectory(dir=folder) as data, Etcd(Path(data, "etcd")) as etcd:
-            fed.append(json.loads(subprocess.check_output([
-                str(find("feeder")), "-endpoints", etcd.endpoint, "-file", feed.name,
-                "-clients", "50", "-batch", "100"]))["keys_per_s"])
-        with (TemporaryDirectory(dir=folder) as data,
-              Node(Path(data, "node"), f"--quota-backend-bytes={QUOTA_BYTES}") as node):
+            fed.append(
+                json.loads(
+                    subprocess.check_output(
+                        [
+                            str(find("feeder")),
+                            "-endpoints",
+                            etcd.endpoint,
+                            "-file",
+                            feed.name,
+                            "-clients",
+                            "50",
+                            "-batch",
+                            "100",
+                        ]
+                    )
+                )["keys_per_s"]
+            )
+        with (
+            TemporaryDirectory(dir=folder) as data,
+            Node(Path(data, "node"), f"--quota-backend-bytes={QUOTA_BYTES}") as node,
+        ):
             first.append(run_import(node, original, keys, "--no-atomic"))
             same.append(run_import(node, original, 0))
             changed.append(run_import(node, edited, edits))
 
     def speed_row(name: str, baseline: list[float], runs: list[Run]) -> Row:
-        return Row(name=name, unit="keys/s", baseline=baseline, higher=True,
-                   kvnode=[keys / run.seconds for run in runs])
+        return Row(
+            name=name,
+            unit="keys/s",
+            baseline=baseline,
+            higher=True,
+            kvnode=[keys / run.seconds for run in runs],
+        )
 
     first_rates = [keys / run.seconds for run in first]
     yield speed_row(f"first import of {keys:,} keys, against the Go feeder", fed, first)
     yield speed_row("again, 0 keys written, against the first", first_rates, same)
     yield speed_row(f"again, {edits:,} keys written, against the first", first_rates, changed)
-    yield Row(name="peak memory of the import", unit="MB", baseline=[], higher=False,
-              kvnode=[max(run.megabytes for run in runs)
-                      for runs in zip(first, same, changed, strict=True)])
+    yield Row(
+        name="peak memory of the import",
+        unit="MB",
+        baseline=[],
+        higher=False,
+        kvnode=[
+            max(run.megabytes for run in runs) for runs in zip(first, same, changed, strict=True)
+        ],
+    )
 
 
 def publication_row(folder: Path, keys: int, rounds: int) -> Row:
@@ -109,9 +151,12 @@ def publication_row(folder: Path, keys: int, rounds: int) -> Row:
     value_bytes = (PUBLISH_BYTES_MAX // PUBLISH_CHANGES_MAX) - KEY_BYTES - len("0/")
     path = write_jsonl(folder / "publication.jsonl", records(keys, value_bytes))
     waits = []
-    with (serving(Cluster(folder / "cluster", 3)) as cluster, ThreadPoolExecutor() as pool,
-          Client(f"http://{cluster.leader().address}", timeout=30) as client,
-          client.lease(LEASE_SECONDS) as lease):
+    with (
+        serving(Cluster(folder / "cluster", 3)) as cluster,
+        ThreadPoolExecutor() as pool,
+        Client(f"http://{cluster.leader().address}", timeout=30) as client,
+        client.lease(LEASE_SECONDS) as lease,
+    ):
         term = client.status().raft_term
         for number in range(rounds):
             importing = pool.submit(run_import, cluster.leader(), path, keys, f"--prefix={number}/")
@@ -124,8 +169,13 @@ def publication_row(folder: Path, keys: int, rounds: int) -> Row:
             importing.result()
             waits.append(longest)
         assert client.status().raft_term == term and not lease.lost
-    return Row(name=f"longest put during a publication of {keys:,} keys, three members", unit="s",
-               baseline=[], kvnode=waits, higher=False)
+    return Row(
+        name=f"longest put during a publication of {keys:,} keys, three members",
+        unit="s",
+        baseline=[],
+        kvnode=waits,
+        higher=False,
+    )
 
 
 def rows(options: Options) -> Iterator[Row]:

@@ -21,8 +21,11 @@ from bench.rows import FULL_KEYS, HEAD, ROOT, Row, read_rows, results_path, save
 PANELS = {
     title: [(f"{kind}s", point_name(kind, clients) + ending) for clients in IN_FLIGHT]
     for title, kind, ending in (
-        ("Puts per second", "put", ""), ("Linearizable reads per second", "read", ""),
-        ("Put latency, p99 in ms", "put", ": p99"), ("Read latency, p99 in ms", "read", ": p99"))
+        ("Puts per second", "put", ""),
+        ("Linearizable reads per second", "read", ""),
+        ("Put latency, p99 in ms", "put", ": p99"),
+        ("Read latency, p99 in ms", "read", ": p99"),
+    )
 }
 """The group and the name of each point of the README's curves."""
 FAILOVERS = [("failover", KILLED), ("failover", FROZEN)]
@@ -46,13 +49,17 @@ def summary(rows: Mapping[tuple[str, str], Row]) -> str:
     for title, keys in PANELS.items():
         if rows[keys[0]].higher:
             lines.append([f"{title}, ratio to etcd", *(_cell(rows[key]) for key in keys)])
-    killed, frozen = (f"{median(rows[key].kvnode):,.0f} ms (etcd: "
-                      f"{median(rows[key].baseline):,.0f} ms)" for key in FAILOVERS)
-    return ("The table shows ratios: kvnode's rate divided by etcd's. "
-            "Above 1, kvnode is faster.\n\n"
-            + "".join(f"| {' | '.join(cells)} |\n" for cells in lines)
-            + f"\nWrites pause for {killed} after kill -9 of the leader, and for\n"
-            f"{frozen} after the leader freezes.")
+    killed, frozen = (
+        f"{median(rows[key].kvnode):,.0f} ms (etcd: {median(rows[key].baseline):,.0f} ms)"
+        for key in FAILOVERS
+    )
+    return (
+        "The table shows ratios: kvnode's rate divided by etcd's. "
+        "Above 1, kvnode is faster.\n\n"
+        + "".join(f"| {' | '.join(cells)} |\n" for cells in lines)
+        + f"\nWrites pause for {killed} after kill -9 of the leader, and for\n"
+        f"{frozen} after the leader freezes."
+    )
 
 
 def _cell(row: Row) -> str:
@@ -69,12 +76,24 @@ def publish(results: Path, root: Path) -> None:
         raise SystemExit(f'The README needs more rows: run make bench ARGS="{" ".join(missing)}"')
     _replace_figures(root / "README.md", summary(rows))
     (root / "docs/images/benchmark.svg").write_text(
-        chart({title: [rows[key] for key in keys] for title, keys in PANELS.items()}, IN_FLIGHT))
+        chart({title: [rows[key] for key in keys] for title, keys in PANELS.items()}, IN_FLIGHT)
+    )
     if (report := results.with_suffix(".html")).exists():
         subprocess.run(
-            ["chromium", "--headless", "--no-sandbox", "--disable-gpu", "--hide-scrollbars",
-             "--window-size=1300,780", f"--screenshot={root / 'docs/images/report.png'}",
-             report.as_uri()], check=True, capture_output=True, timeout=300)
+            [
+                "chromium",
+                "--headless",
+                "--no-sandbox",
+                "--disable-gpu",
+                "--hide-scrollbars",
+                "--window-size=1300,780",
+                f"--screenshot={root / 'docs/images/report.png'}",
+                report.as_uri(),
+            ],
+            check=True,
+            capture_output=True,
+            timeout=300,
+        )
 
 
 def _replace_figures(page: Path, text: str) -> None:

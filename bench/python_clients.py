@@ -39,9 +39,21 @@ def rows(options: Options) -> Iterator[Row]:
 
     def rate(client: str, url: str, in_flight: int) -> float:
         python = programs.python("aetcd") if client == "aetcd" else sys.executable
-        return float(subprocess.check_output(
-            [python, "-m", "bench.python_clients", client, url, str(in_flight),
-             str(options.seconds)], cwd=ROOT, timeout=SECONDS_MAX))
+        return float(
+            subprocess.check_output(
+                [
+                    python,
+                    "-m",
+                    "bench.python_clients",
+                    client,
+                    url,
+                    str(in_flight),
+                    str(options.seconds),
+                ],
+                cwd=ROOT,
+                timeout=SECONDS_MAX,
+            )
+        )
 
     def compare(name: str, unit: str, *measures: Callable[[], float]) -> Row:
         return Row(name, unit, *alternate(options.rounds, measures, call), higher=unit == "/s")
@@ -50,13 +62,23 @@ def rows(options: Options) -> Iterator[Row]:
         etcd_url = f"http://{etcd.address}"
         get = partial(run_ms, Path(sys.executable).with_name("kvnode"), "get", "a", "--endpoints")
         for url in (f"http://{node.address}", node.endpoint):
-            yield compare(f"`kvnode get` over {url.partition(':')[0]}, against `python -c pass`",
-                          "ms", partial(run_ms, sys.executable, "-c", "pass"), partial(get, url))
-        for where, url, in_flight in (("on etcd", etcd_url, 1), ("on etcd", etcd_url, MANY),
-                                      ("over tcp://", node.endpoint, MANY)):
-            yield compare(f"AsyncClient {where}, {in_flight:,} in flight, against aetcd on etcd",
-                          "/s", partial(rate, "aetcd", etcd_url, in_flight),
-                          partial(rate, "AsyncClient", url, in_flight))
+            yield compare(
+                f"`kvnode get` over {url.partition(':')[0]}, against `python -c pass`",
+                "ms",
+                partial(run_ms, sys.executable, "-c", "pass"),
+                partial(get, url),
+            )
+        for where, url, in_flight in (
+            ("on etcd", etcd_url, 1),
+            ("on etcd", etcd_url, MANY),
+            ("over tcp://", node.endpoint, MANY),
+        ):
+            yield compare(
+                f"AsyncClient {where}, {in_flight:,} in flight, against aetcd on etcd",
+                "/s",
+                partial(rate, "aetcd", etcd_url, in_flight),
+                partial(rate, "AsyncClient", url, in_flight),
+            )
 
 
 def run_ms(*command: str | Path) -> float:
@@ -64,7 +86,7 @@ def run_ms(*command: str | Path) -> float:
     times = []
     for _ in range(STARTS):
         started = time.perf_counter()
-        subprocess.run(command, check=True)     # with a timeout, it would poll for the exit
+        subprocess.run(command, check=True)  # with a timeout, it would poll for the exit
         times.append(time.perf_counter() - started)
     return statistics.median(times) * 1000
 

@@ -35,7 +35,7 @@ from tests.support.waiting import wait_until
 
 NODES, DEPLOYMENTS, REPLICAS = 20, 10, 10
 SETTLE_SECONDS, RECORD_SECONDS = 90, 600
-LEASE_SECONDS, STATUS_SECONDS = 10, 300         # the kubelet's defaults
+LEASE_SECONDS, STATUS_SECONDS = 10, 300  # the kubelet's defaults
 ROLLOUT_SECONDS = 120
 """Per node, that replaces as many pods as 20 a second do in the largest cluster, of 5,000 nodes."""
 LIST_SECONDS, PAGE = 20, 25
@@ -67,12 +67,13 @@ class Proxy(grpc.GenericRpcHandler):
 
     def __init__(self, address: str) -> None:
         self.messages: list[Message] = []
-        self.watches: dict[tuple[int, int], str] = {}       # the open ones, by stream and id
+        self.watches: dict[tuple[int, int], str] = {}  # the open ones, by stream and id
         self.peers: set[str] = set()
         self._streams = itertools.count()
         self._channel = grpc.insecure_channel(address)
-        self.server = grpc.server(ThreadPoolExecutor(400), [self], options=[
-            ("grpc.http2.max_ping_strikes", 0)])
+        self.server = grpc.server(
+            ThreadPoolExecutor(400), [self], options=[("grpc.http2.max_ping_strikes", 0)]
+        )
         self.address = f"127.0.0.1:{self.server.add_insecure_port('127.0.0.1:0')}"
 
     def note(self, shape: str, key: bytes = b"", size: int = 0) -> None:
@@ -91,17 +92,19 @@ class Proxy(grpc.GenericRpcHandler):
                 context.abort(error.code(), error.details())
             self._note_call(name, request, response)
             return response
+
         return grpc.unary_unary_rpc_method_handler(call)
 
     def _note_call(self, name: str, request: bytes, response: bytes) -> None:
         if name == "Range":
             read = rpc_pb2.RangeRequest.FromString(request)
             shape = "Range" + options_of(
-                read, "range_end", "revision", "serializable", "keys_only", "count_only")
+                read, "range_end", "revision", "serializable", "keys_only", "count_only"
+            )
             if read.range_end and read.limit:
                 shape += f" limit={read.limit}"
             elif not read.range_end and not rpc_pb2.RangeResponse.FromString(response).count:
-                shape += ", no such key"    # mostly to learn the current revision
+                shape += ", no such key"  # mostly to learn the current revision
             self.note(shape, read.key, len(response))
         elif name == "Txn":
             txn = rpc_pb2.TxnRequest.FromString(request)
@@ -137,7 +140,8 @@ class Proxy(grpc.GenericRpcHandler):
                     create = creates[len(keys)]
                     keys[response.watch_id] = create.key
                     self.watches[stream, response.watch_id] = "watch" + options_of(
-                        create, "range_end", "prev_kv", "progress_notify", "fragment")
+                        create, "range_end", "prev_kv", "progress_notify", "fragment"
+                    )
                 elif response.canceled:
                     self.watches.pop((stream, response.watch_id), None)
                 elif response.events:
@@ -146,7 +150,7 @@ class Proxy(grpc.GenericRpcHandler):
                     self.note("<- progress, " + ("asked" if response.watch_id < 0 else "unasked"))
                 yield data
         except grpc.RpcError:
-            return      # the API server has closed the stream
+            return  # the API server has closed the stream
         finally:
             for watch_id in keys:
                 self.watches.pop((stream, watch_id), None)
@@ -157,8 +161,10 @@ def now() -> str:
 
 
 def conditions(**statuses: bool) -> list[dict[str, str]]:
-    return [{"type": name, "status": str(status), "lastTransitionTime": now()}
-            for name, status in statuses.items()]
+    return [
+        {"type": name, "status": str(status), "lastTransitionTime": now()}
+        for name, status in statuses.items()
+    ]
 
 
 def node_status() -> dict[str, Any]:
@@ -166,22 +172,39 @@ def node_status() -> dict[str, Any]:
     resources = {"cpu": "16", "memory": "64Gi", "pods": "110"}
     images = [f"registry.example.com/team/service-{number}" for number in range(50)]
     healthy = conditions(Ready=True, MemoryPressure=False, DiskPressure=False, PIDPressure=False)
-    return {"capacity": resources, "allocatable": resources,
-            "conditions": [one | {"lastHeartbeatTime": now()} for one in healthy],
-            "images": [{"names": [f"{image}@sha256:{'0' * 64}", f"{image}:1.0.0"],
-                        "sizeBytes": 10**8} for image in images]}
+    return {
+        "capacity": resources,
+        "allocatable": resources,
+        "conditions": [one | {"lastHeartbeatTime": now()} for one in healthy],
+        "images": [
+            {"names": [f"{image}@sha256:{'0' * 64}", f"{image}:1.0.0"], "sizeBytes": 10**8}
+            for image in images
+        ],
+    }
 
 
 def deployment(name: str) -> dict[str, Any]:
     probe = {"httpGet": {"path": "/healthz", "port": 8080}}
     container = {
-        "name": "app", "image": "registry.example.com/team/service-1:1.0.0",
-        "ports": [{"containerPort": 8080}], "livenessProbe": probe, "readinessProbe": probe,
+        "name": "app",
+        "image": "registry.example.com/team/service-1:1.0.0",
+        "ports": [{"containerPort": 8080}],
+        "livenessProbe": probe,
+        "readinessProbe": probe,
         "env": [{"name": f"SETTING_{number}", "value": "x" * 30} for number in range(20)],
-        "resources": {"requests": {"cpu": "100m", "memory": "128Mi"}}}
-    return {"metadata": {"name": name}, "spec": {
-        "replicas": REPLICAS, "selector": {"matchLabels": {"app": name}},
-        "template": {"metadata": {"labels": {"app": name}}, "spec": {"containers": [container]}}}}
+        "resources": {"requests": {"cpu": "100m", "memory": "128Mi"}},
+    }
+    return {
+        "metadata": {"name": name},
+        "spec": {
+            "replicas": REPLICAS,
+            "selector": {"matchLabels": {"app": name}},
+            "template": {
+                "metadata": {"labels": {"app": name}},
+                "spec": {"containers": [container]},
+            },
+        },
+    }
 
 
 class Actors:
@@ -189,27 +212,45 @@ class Actors:
 
     def __init__(self, server: ApiServer) -> None:
         self._http = http.client.HTTPSConnection(
-            server.host, server.port, timeout=SECONDS_MAX,
-            context=ssl.create_default_context(cafile=server.ca.root.cert))
+            server.host,
+            server.port,
+            timeout=SECONDS_MAX,
+            context=ssl.create_default_context(cafile=server.ca.root.cert),
+        )
         self._leases, self._started, self._numbers = [], set(), itertools.count(1)
         for number in range(NODES):
             named = {"metadata": {"name": f"node-{number}"}}
             self._send("POST", "/api/v1/nodes", named | {"status": node_status()})
-            self._leases.append(self._send("POST", LEASES, named | {"spec": {
-                "holderIdentity": f"node-{number}", "leaseDurationSeconds": 40}}))
+            self._leases.append(
+                self._send(
+                    "POST",
+                    LEASES,
+                    named
+                    | {"spec": {"holderIdentity": f"node-{number}", "leaseDurationSeconds": 40}},
+                )
+            )
         for number in range(DEPLOYMENTS):
             self._send("POST", APPS, deployment(f"app-{number}"))
-            self._send("POST", "/api/v1/namespaces/default/services", {
-                "metadata": {"name": f"app-{number}"},
-                "spec": {"selector": {"app": f"app-{number}"}, "ports": [{"port": 8080}]}})
+            self._send(
+                "POST",
+                "/api/v1/namespaces/default/services",
+                {
+                    "metadata": {"name": f"app-{number}"},
+                    "spec": {"selector": {"app": f"app-{number}"}, "ports": [{"port": 8080}]},
+                },
+            )
 
     def _send(self, method: str, path: str, body: object = None) -> Any:
         kind = "strategic-merge-patch+json" if method == "PATCH" else "json"
-        self._http.request(method, path, body and json.dumps(body), {
-            "Authorization": "Bearer admin-token", "Content-Type": f"application/{kind}"})
+        self._http.request(
+            method,
+            path,
+            body and json.dumps(body),
+            {"Authorization": "Bearer admin-token", "Content-Type": f"application/{kind}"},
+        )
         response = self._http.getresponse()
         document = json.load(response)
-        assert response.status < 300 or response.status == 404, document    # a pod may be gone
+        assert response.status < 300 or response.status == 404, document  # a pod may be gone
         return document
 
     def act(self, second: int) -> None:
@@ -217,17 +258,21 @@ class Actors:
         for number in range(second % LEASE_SECONDS, NODES, LEASE_SECONDS):
             self._leases[number]["spec"]["renewTime"] = now()
             self._leases[number] = self._send(
-                "PUT", f"{LEASES}/node-{number}", self._leases[number])
+                "PUT", f"{LEASES}/node-{number}", self._leases[number]
+            )
         for number in range(second % STATUS_SECONDS, NODES, STATUS_SECONDS):
             self._send("PATCH", f"/api/v1/nodes/node-{number}/status", {"status": node_status()})
         if second % ROLLOUT_SECONDS == 0:
-            self._send("PATCH", f"{APPS}/app-{second // ROLLOUT_SECONDS % DEPLOYMENTS}", {
-                "spec": {"template": {"metadata": {"annotations": {"restartedAt": now()}}}}})
+            self._send(
+                "PATCH",
+                f"{APPS}/app-{second // ROLLOUT_SECONDS % DEPLOYMENTS}",
+                {"spec": {"template": {"metadata": {"annotations": {"restartedAt": now()}}}}},
+            )
         if second % LIST_SECONDS == 0:
             page = self._send("GET", f"{PODS}?limit={PAGE}")
             while token := page["metadata"].get("continue"):
                 page = self._send("GET", f"{PODS}?limit={PAGE}&continue={token}")
-        if second % 2 == 0:     # from the cache, so etcd sees as little of it as of a watch
+        if second % 2 == 0:  # from the cache, so etcd sees as little of it as of a watch
             for pod in self._send("GET", f"{PODS}?resourceVersion=0")["items"]:
                 self._follow(pod)
 
@@ -249,28 +294,60 @@ class Actors:
         """A kubelet reads a pod before each change of its status."""
         self._send("GET", f"{PODS}/{name}")
         address = "10.244.{}.{}".format(*divmod(hash(name) % 65536, 256))
-        self._send("PATCH", f"{PODS}/{name}/status", {"status": {
-            "phase": phase, "podIP": address, "hostIP": "10.0.0.1", "startTime": now(),
-            "conditions": conditions(Initialized=True, PodReadyToStartContainers=True,
-                                     ContainersReady=ready, Ready=ready),
-            "containerStatuses": [{
-                "name": "app", "ready": ready, "state": state, "image": "service-1:1.0.0",
-                "imageID": f"sha256:{'0' * 64}", "containerID": f"containerd://{'0' * 64}"}]}})
+        self._send(
+            "PATCH",
+            f"{PODS}/{name}/status",
+            {
+                "status": {
+                    "phase": phase,
+                    "podIP": address,
+                    "hostIP": "10.0.0.1",
+                    "startTime": now(),
+                    "conditions": conditions(
+                        Initialized=True,
+                        PodReadyToStartContainers=True,
+                        ContainersReady=ready,
+                        Ready=ready,
+                    ),
+                    "containerStatuses": [
+                        {
+                            "name": "app",
+                            "ready": ready,
+                            "state": state,
+                            "image": "service-1:1.0.0",
+                            "imageID": f"sha256:{'0' * 64}",
+                            "containerID": f"containerd://{'0' * 64}",
+                        }
+                    ],
+                }
+            },
+        )
 
     def _event(self, pod: dict[str, Any], reason: str) -> None:
         about = {field: pod["metadata"][field] for field in ("name", "namespace", "uid")}
-        self._send("POST", "/api/v1/namespaces/default/events", {
-            "metadata": {"name": f"{about['name']}.{next(self._numbers):016x}"},
-            "involvedObject": about | {"kind": "Pod", "apiVersion": "v1"}, "type": "Normal",
-            "reason": reason, "message": f"{reason} container app", "count": 1,
-            "source": {"component": "kubelet", "host": pod["spec"]["nodeName"]},
-            "firstTimestamp": now(), "lastTimestamp": now()})
+        self._send(
+            "POST",
+            "/api/v1/namespaces/default/events",
+            {
+                "metadata": {"name": f"{about['name']}.{next(self._numbers):016x}"},
+                "involvedObject": about | {"kind": "Pod", "apiVersion": "v1"},
+                "type": "Normal",
+                "reason": reason,
+                "message": f"{reason} container app",
+                "count": 1,
+                "source": {"component": "kubelet", "host": pod["spec"]["nodeName"]},
+                "firstTimestamp": now(),
+                "lastTimestamp": now(),
+            },
+        )
 
 
 def summary(proxy: Proxy, since: float) -> Iterator[str]:
     """Yields lines. "(others)" stands for the unwritten resources, and for all leases at once."""
-    yield (f"{run(program('kube-apiserver'), '--version').strip()}, {RECORD_SECONDS} s, "
-           f"{NODES} nodes, {DEPLOYMENTS * REPLICAS} pods, {len(proxy.peers)} connections")
+    yield (
+        f"{run(program('kube-apiserver'), '--version').strip()}, {RECORD_SECONDS} s, "
+        f"{NODES} nodes, {DEPLOYMENTS * REPLICAS} pods, {len(proxy.peers)} connections"
+    )
     yield f"{len({stream for stream, _ in proxy.watches})} watch streams, with:"
     for shape, count in Counter(proxy.watches.values()).most_common():
         yield f"{count:7}  {shape}"
@@ -300,8 +377,10 @@ def main() -> None:
         api.start(SECONDS_MAX)
         wait_until(api.is_ready, "the API server is ready", SECONDS_MAX)
         for name in ("kube-controller-manager", "kube-scheduler"):
-            server = Server([str(program(name)), f"--kubeconfig={api.kubeconfig}",
-                             "--secure-port=0"], lambda line: "acquired lease" in line)
+            server = Server(
+                [str(program(name)), f"--kubeconfig={api.kubeconfig}", "--secure-port=0"],
+                lambda line: "acquired lease" in line,
+            )
             stack.callback(server.kill)
             server.start(SECONDS_MAX)
         actors, start = Actors(api), time.monotonic()

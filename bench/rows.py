@@ -60,8 +60,13 @@ class Row(msgspec.Struct):
         remarks = [self.note] if self.note else []
         if found and (self.ratio < 1 if self.higher else self.ratio > 1):
             remarks.insert(0, "**baseline ahead**")
-        cells = (self.name, spread(self.baseline, self.unit), spread(self.kvnode, self.unit),
-                 spread(found), "; ".join(remarks))
+        cells = (
+            self.name,
+            spread(self.baseline, self.unit),
+            spread(self.kvnode, self.unit),
+            spread(found),
+            "; ".join(remarks),
+        )
         return f"| {' | '.join(cells)} |"
 
 

@@ -83,7 +83,8 @@ class Side:
         self.target = Target(name, urls_of(cluster.nodes), TIMEOUT_SECONDS)
         self.clients = ExitStack()
         self.sandbox = self.clients.enter_context(
-            Sandbox(self.target, parent="/registry/", compact=True, keep=True))
+            Sandbox(self.target, parent="/registry/", compact=True, keep=True)
+        )
 
     def pause(self) -> None:
         """Stops all processes until `resume`."""
@@ -107,7 +108,8 @@ class Side:
         measurement = self.sandbox.run(workload)
         if not measurement.operations[ALL].count or measurement.reached_quota:
             raise RuntimeError(
-                f"{self.name}: {measurement.operations[ALL].errors} {measurement.notes}")
+                f"{self.name}: {measurement.operations[ALL].errors} {measurement.notes}"
+            )
         return Metered(measurement, self.sandbox.revision() - revision, self._cpu_seconds() - cpu)
 
     def run_beside(
@@ -126,8 +128,12 @@ class Side:
 
     def cpu_ms(self) -> float:
         """Returns the CPU time of the threads that run now, without /proc/PID/stat's rounding."""
-        files = (file for node in self.cluster.nodes for pid in node.pids()
-                 for file in Path(f"/proc/{pid}/task").glob("*/schedstat"))
+        files = (
+            file
+            for node in self.cluster.nodes
+            for pid in node.pids()
+            for file in Path(f"/proc/{pid}/task").glob("*/schedstat")
+        )
         return sum(int(file.read_text().split()[0]) for file in files) / 1e6
 
     def _cpu_seconds(self) -> float:
@@ -156,7 +162,11 @@ def device_bytes(folder: Path) -> int:
 
 @contextmanager
 def running(
-    options: Options, name: str, members: int = 1, flags: Sequence[str] = (), scheme: str = "http",
+    options: Options,
+    name: str,
+    members: int = 1,
+    flags: Sequence[str] = (),
+    scheme: str = "http",
     round_trip: float = 0.0,
 ) -> Iterator[Side]:
     """Starts an empty "baseline" or "kvnode".
@@ -202,6 +212,7 @@ def alternate(rounds: int, sides: Sequence[Any], measure: Callable[[Any], T]) ->
 
 def run_rounds(rounds: int, sides: Sequence[Side], measure: Callable[[Side], T]) -> list[list[T]]:
     """Like `alternate`, but only the measured side runs. The others stay paused afterwards."""
+
     def alone(side: Side) -> T:
         for other in sides:
             if other is not side:
@@ -223,7 +234,8 @@ class Pair:
         self._seed = 0
         load = {"kind": "batch", "txn_ops": 100, "distribution": "sequential"}
         workload = self.workload(
-            {"load": load}, clients=50, total=-(-options.keys // 100), duration=0, warm_up=0)
+            {"load": load}, clients=50, total=-(-options.keys // 100), duration=0, warm_up=0
+        )
         self.loads = run_rounds(1, sides, lambda side: side.run(workload))
         if any(one.measurement.operations["load"].keys != options.keys for (one,) in self.loads):
             raise RuntimeError("not all keys were loaded")
@@ -231,15 +243,32 @@ class Pair:
     def workload(self, operations: dict[str, Any], **fields: Any) -> Workload:
         """Returns a workload on these keys, with a watch on all of them and a new seed."""
         self._seed += 1
-        return build_workload({
-            "keys": self._keys, "operations": operations, "watchers": [{}], "clients": 1000,
-            "conns": 9, "duration": self.options.seconds,
-            "warm_up": WARM_UP_PART * self.options.seconds, "seed": self._seed, **fields})
+        return build_workload(
+            {
+                "keys": self._keys,
+                "operations": operations,
+                "watchers": [{}],
+                "clients": 1000,
+                "conns": 9,
+                "duration": self.options.seconds,
+                "warm_up": WARM_UP_PART * self.options.seconds,
+                "seed": self._seed,
+                **fields,
+            }
+        )
 
     def rewrite(self, side: Side, keys: int, **target_changes: Any) -> None:
         """Gives about `keys` random keys a new value."""
-        side.run(self.workload({"rewrite": {"kind": "batch", "txn_ops": 100}}, clients=50,
-                               total=keys // 100 + 1, duration=0, warm_up=0), **target_changes)
+        side.run(
+            self.workload(
+                {"rewrite": {"kind": "batch", "txn_ops": 100}},
+                clients=50,
+                total=keys // 100 + 1,
+                duration=0,
+                warm_up=0,
+            ),
+            **target_changes,
+        )
 
     def compact(self) -> None:
         """Frees the history of earlier rows, of which the faster side has more."""
@@ -253,6 +282,7 @@ class Pair:
         self, operations: dict[str, Any], native: bool = False, **fields: Any
     ) -> list[list[Metered]]:
         """Compacts, and lets the sides alternate. With `native`, kvnode is loaded over ZeroMQ."""
+
         def measure(side: Side) -> Metered:
             workload = self.workload(operations, **fields)
             if native and side.name != "etcd":
@@ -264,14 +294,21 @@ class Pair:
 
 
 def row(
-    name: str, unit: str, results: list[list[Metered]], value: Callable[[Metered], float],
+    name: str,
+    unit: str,
+    results: list[list[Metered]],
+    value: Callable[[Metered], float],
     higher: bool = True,
 ) -> Row:
     """Makes a row from the measurements of both sides. Its note tells what might distort it."""
     notes = []
     for side, measurements in zip(SIDES, results, strict=True):
-        if failed := sum(figures.failed for one in measurements
-                         for name, figures in one.measurement.operations.items() if name != ALL):
+        if failed := sum(
+            figures.failed
+            for one in measurements
+            for name, figures in one.measurement.operations.items()
+            if name != ALL
+        ):
             notes.append(f"{side}: {failed:,} errors")
         if sum(one.measurement.generator_limited for one in measurements) > len(measurements) / 2:
             notes.append(f"{side}: the generator was the limit")
@@ -288,15 +325,24 @@ def latency_row(
     name: str, results: list[list[Metered]], operation: str = ALL, percentile: int = 99
 ) -> Row:
     """Makes a row of a percentile of latency, which it adds to the name."""
-    return row(f"{name}: p{percentile}", "ms", results,
-               lambda one: one.measurement.operations[operation].latency(percentile) * 1000,
-               higher=False)
+    return row(
+        f"{name}: p{percentile}",
+        "ms",
+        results,
+        lambda one: one.measurement.operations[operation].latency(percentile) * 1000,
+        higher=False,
+    )
 
 
 def cpu_row(results: list[list[Metered]], seconds: float) -> Row:
     """Makes a row of the members' CPU time, from measurements of `seconds` with warm-up."""
-    return row("CPU time per second, all members", "ms", results,
-               lambda one: one.cpu_seconds / seconds * 1000, higher=False)
+    return row(
+        "CPU time per second, all members",
+        "ms",
+        results,
+        lambda one: one.cpu_seconds / seconds * 1000,
+        higher=False,
+    )
 
 
 _shared = ExitStack()

@@ -17,5 +17,9 @@ def under_limit(options: Options, limit_mib: int) -> Iterator[Row]:
         (measurements,) = Pair(options, [side]).run(PUTS)
     name = f"Limit of {limit_mib:,} MiB, {options.keys:,} keys"
     yield Row(f"{name}: peak memory", "MiB", [], [peak.unevictable / MIB], higher=False)
-    yield Row(f"{name}: random puts", "/s", [],
-              [one.measurement.operations[ALL].rate for one in measurements])
+    yield Row(
+        f"{name}: random puts",
+        "/s",
+        [],
+        [one.measurement.operations[ALL].rate for one in measurements],
+    )

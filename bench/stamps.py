@@ -25,7 +25,7 @@ from kvnode.proto.rpc_pb2 import RangeRequest
 from tests.support.binding import Binding
 from tests.support.node import Node
 
-VERSIONS = 10       # of each key
+VERSIONS = 10  # of each key
 BATCH = 2000
 ROUNDS = 5
 IN_FLIGHT = 200
@@ -42,8 +42,12 @@ def fill(node: Node, revisions: int) -> tuple[int, int]:
         client.put(b"first", b"")
         first_ms = time.time_ns() // 10**6
         for start in range(0, revisions, BATCH):
-            client.put_batch([(key_of(n % (revisions // VERSIONS)), b"%020d" % n)
-                              for n in range(start, start + BATCH)])
+            client.put_batch(
+                [
+                    (key_of(n % (revisions // VERSIONS)), b"%020d" % n)
+                    for n in range(start, start + BATCH)
+                ]
+            )
     return first_ms, time.time_ns() // 10**6
 
 
@@ -58,7 +62,9 @@ def ask_all(binding: Binding, kind: Kind, bodies: list[bytes], in_flight: int) -
 
 
 def compare(
-    binding: Binding, moments: Callable[[], list[tuple[bytes, int]]], in_flight: int,
+    binding: Binding,
+    moments: Callable[[], list[tuple[bytes, int]]],
+    in_flight: int,
     clock: Callable[[], float],
 ) -> tuple[float, float]:
     """Returns the microseconds of a read at a revision and at a time, for (key, time) pairs."""
@@ -86,6 +92,7 @@ def report(node: Node, binding: Binding, keys: int, period: tuple[int, int]) -> 
         ("latency of one client", 2000, 1, time.perf_counter),
         (f"the node's CPU time, {IN_FLIGHT} in flight", 40_000, IN_FLIGHT, node.cpu_seconds),
     ):
+
         def moments(count: int = count) -> list[tuple[bytes, int]]:
             return [(key_of(rng.randrange(keys)), rng.randint(*period)) for _ in range(count)]
 

@@ -20,7 +20,7 @@ from bench.servers import PUTS, Side, alternate, running, urls_of
 from kvnode.loadgen.workload import build_workload
 
 ROUND_TRIP_SECONDS = 0.1
-SLOWDOWN_MAX = 1.15     # measurements of one cluster differ by about a tenth
+SLOWDOWN_MAX = 1.15  # measurements of one cluster differ by about a tenth
 
 
 @contextmanager
@@ -45,24 +45,41 @@ def main(argv: Sequence[str] | None = None) -> int:
     parser.add_argument("--rounds", type=int, default=3)
     args = parser.parse_args(argv)
     missed = False
-    print("| clients | median put, ms: learner near | 100 ms away | puts/s: near | 100 ms away "
-          f"| slowdown, at most {SLOWDOWN_MAX} |\n|---|---|---|---|---|---|")
+    print(
+        "| clients | median put, ms: learner near | 100 ms away | puts/s: near | 100 ms away "
+        f"| slowdown, at most {SLOWDOWN_MAX} |\n|---|---|---|---|---|---|"
+    )
     with TemporaryDirectory() as folder, ExitStack() as stack:
         options = Options(0, args.seconds, args.rounds, Path(folder) / "run")
-        sides = [stack.enter_context(with_learner(options, round_trip))
-                 for round_trip in (0, ROUND_TRIP_SECONDS)]
+        sides = [
+            stack.enter_context(with_learner(options, round_trip))
+            for round_trip in (0, ROUND_TRIP_SECONDS)
+        ]
         for clients in (1, 200):
-            workload = build_workload({
-                "keys": {"hot": {"count": 1000, "value_size": 256}}, "operations": PUTS,
-                "clients": clients, "duration": args.seconds, "warm_up": args.seconds / 10})
-            results = alternate(args.rounds, sides, lambda side, load=workload: (
-                side.run(load).measurement.operations["put"]))
-            near_ms, far_ms = (median(one.latency(50) * 1000 for one in measurements)
-                               for measurements in results)
+            workload = build_workload(
+                {
+                    "keys": {"hot": {"count": 1000, "value_size": 256}},
+                    "operations": PUTS,
+                    "clients": clients,
+                    "duration": args.seconds,
+                    "warm_up": args.seconds / 10,
+                }
+            )
+            results = alternate(
+                args.rounds,
+                sides,
+                lambda side, load=workload: side.run(load).measurement.operations["put"],
+            )
+            near_ms, far_ms = (
+                median(one.latency(50) * 1000 for one in measurements) for measurements in results
+            )
             near, far = (median(one.rate for one in measurements) for measurements in results)
             missed |= near / far > SLOWDOWN_MAX
-            print(f"| {clients} | {near_ms:.2f} | {far_ms:.2f} | {near:,.0f} | {far:,.0f} "
-                  f"| {near / far:.2f} |", flush=True)
+            print(
+                f"| {clients} | {near_ms:.2f} | {far_ms:.2f} | {near:,.0f} | {far:,.0f} "
+                f"| {near / far:.2f} |",
+                flush=True,
+            )
     return int(missed)
 
 

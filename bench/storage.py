@@ -50,13 +50,19 @@ def load(options: Options, part: float, value_size: int) -> Iterator[Row]:
             used = side.node.memory()
             side.clients.close()
             seconds = one.measurement.operations["load"].seconds + side.node.stop()
-            return Loaded(options.keys / seconds, (device_bytes(options.folder) - before) / MIB,
-                          (used.pss_anon + used.pss_shmem) / MIB)
+            return Loaded(
+                options.keys / seconds,
+                (device_bytes(options.folder) - before) / MIB,
+                (used.pss_anon + used.pss_shmem) / MIB,
+            )
 
     rates, written, memory = zip(
-        *(map(list, zip(*measurements, strict=True))
-          for measurements in alternate(options.rounds, SIDES, measure)),
-        strict=True)
+        *(
+            map(list, zip(*measurements, strict=True))
+            for measurements in alternate(options.rounds, SIDES, measure)
+        ),
+        strict=True,
+    )
     what = f"{options.keys:,} values of {value_size:,} bytes"
     yield Row(f"Load of {what}, by Txns of 100 puts", "keys/s", *rates)
     if all(written[0]):
@@ -71,9 +77,14 @@ def compacted_puts(options: Options, part: float, value_size: int) -> Iterator[R
     operations = PUTS | {"compact": {"kind": "compact", "every": every}}
     with both_running(options) as sides:
         results = Pair(options, sides, value_size).run(
-            operations, warm_up=every, duration=3 * every)
-    yield rate_row(f"Puts of {value_size:,} bytes on {options.keys:,} keys, 1,000 in flight, "
-                   f"compacted every {every:.3g} s", results, "put")
+            operations, warm_up=every, duration=3 * every
+        )
+    yield rate_row(
+        f"Puts of {value_size:,} bytes on {options.keys:,} keys, 1,000 in flight, "
+        f"compacted every {every:.3g} s",
+        results,
+        "put",
+    )
 
 
 def puts_beside_defragmentation(options: Options) -> Iterator[Row]:
@@ -107,8 +118,12 @@ def restart(options: Options) -> Iterator[Row]:
         pair.rewrite(side, options.keys // 10)
         return _restart_seconds(side)
 
-    yield Row("From kill -9 after a burst of writes, to the first read", "s",
-              *pair.measure_both(after_writes), higher=False)
+    yield Row(
+        "From kill -9 after a burst of writes, to the first read",
+        "s",
+        *pair.measure_both(after_writes),
+        higher=False,
+    )
 
 
 def _restart_seconds(side: Side) -> float:
@@ -122,11 +137,17 @@ def _restart_seconds(side: Side) -> float:
 
 def snapshots(options: Options) -> Iterator[Row]:
     """Each side uses its own commands."""
+
     def seconds(side: Side, etcd_program: str, *words: str | Path) -> float:
         program = [find(etcd_program)] if side.name == "etcd" else side.node.argv[: len(CLI)]
         started = time.monotonic()
-        subprocess.run([*program, "snapshot", *words, options.folder / side.name], check=True,
-                       env=side.node.env, capture_output=True, timeout=START_SECONDS)
+        subprocess.run(
+            [*program, "snapshot", *words, options.folder / side.name],
+            check=True,
+            env=side.node.env,
+            capture_output=True,
+            timeout=START_SECONDS,
+        )
         return time.monotonic() - started
 
     def save(side: Side) -> float:

@@ -33,7 +33,7 @@ def bytes_per_key(kind: type[Cluster], value_bytes: int) -> float:
             with Client(f"http://{cluster.nodes[0].address}") as client:
                 for at in range(0, count, TXN_PUTS):
                     client.txn(then=[put(k, bytes(value_bytes)) for k in keys[at : at + TXN_PUTS]])
-            cluster.stop()      # until a flush, kvnode only estimates the size
+            cluster.stop()  # until a flush, kvnode only estimates the size
             cluster.start()
             return cluster.status(cluster.nodes[0]).dbSizeInUse / count
         finally:

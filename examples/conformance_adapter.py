@@ -1,6 +1,6 @@
 """Lets `kvnode conformance` drive the Python client. See docs/reference/adapter.md.
 
-    kvnode conformance -- python examples/conformance_adapter.py
+kvnode conformance -- python examples/conformance_adapter.py
 """
 
 import asyncio
@@ -28,7 +28,8 @@ class Adapter:
 
     async def put(self, id, key, value, lease, prev_kv, timeout=None):
         done = await self.client.put(
-            b64decode(key), b64decode(value), lease=lease, prev_kv=prev_kv, timeout=timeout)
+            b64decode(key), b64decode(value), lease=lease, prev_kv=prev_kv, timeout=timeout
+        )
         reply(id, revision=done.revision)
 
     async def get(self, id, key, timeout=None):
@@ -42,8 +43,12 @@ class Adapter:
 
     async def range(self, id, prefix, serializable, timeout=None):
         found = await self.client.range(
-            b64decode(prefix), prefix=True, serializable=serializable, keys_only=True,
-            timeout=timeout)
+            b64decode(prefix),
+            prefix=True,
+            serializable=serializable,
+            keys_only=True,
+            timeout=timeout,
+        )
         reply(id, keys=[kv.key for kv in found.kvs])
 
     async def txn(self, id, key, version, value, branch, timeout=None):
@@ -51,7 +56,8 @@ class Adapter:
         puts = [kvnode.put(key, value)]
         then, otherwise = (puts, []) if branch == "success" else ([], puts)
         done = await self.client.txn(
-            kvnode.version(key) == version, then=then, otherwise=otherwise, timeout=timeout)
+            kvnode.version(key) == version, then=then, otherwise=otherwise, timeout=timeout
+        )
         reply(id, succeeded=done.succeeded, revision=done.revision)
 
     async def lease(self, id, ttl):
@@ -64,7 +70,8 @@ class Adapter:
 
     async def watch(self, id, prefix, start_revision):
         watch = self.client.watch(
-            b64decode(prefix), prefix=True, start_revision=start_revision, prev_kv=True)
+            b64decode(prefix), prefix=True, start_revision=start_revision, prev_kv=True
+        )
         async with watch as events:
             reply(id, created=True)
             async for event in events:
@@ -87,8 +94,13 @@ class Adapter:
         except kvnode.UncertainError as error:
             reply(id, error=str(error), code=kvnode.Code.OUTCOME_UNKNOWN)
         except kvnode.AppliedError as error:
-            reply(id, error=str(error), code=kvnode.Code.APPLIED, revision=error.revision,
-                  succeeded=error.succeeded)
+            reply(
+                id,
+                error=str(error),
+                code=kvnode.Code.APPLIED,
+                revision=error.revision,
+                succeeded=error.succeeded,
+            )
         except Exception as error:
             reply(id, error=repr(error), code=getattr(error, "code", 0))
 

@@ -43,7 +43,8 @@ def main(url: str) -> None:
         greeting = "/service/settings/greeting"
         client.txn(kvnode.version(greeting) == 0, then=[kvnode.put(greeting, "hello")])
         with (
-            client.mirror("/service/settings/") as settings, client.lease(10) as lease,
+            client.mirror("/service/settings/") as settings,
+            client.lease(10) as lease,
             client.watch("/service/result", timeout=30) as results,
         ):
             client.put(f"/service/instances/{lease.id:x}", "up", lease=lease)

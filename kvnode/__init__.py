@@ -11,13 +11,51 @@ The exported names are imported on first use.
 __version__ = "0.1.0"
 
 __all__ = [
-    "AppliedError", "AsyncClient", "AsyncElection", "AsyncLeadership", "AsyncLease", "AsyncLock",
-    "AsyncMirror", "AsyncRegistration", "AsyncTransaction", "AsyncWatch", "CallerError", "Client",
-    "Code", "CompactedError", "Condition", "Credentials", "Election", "Event", "KeyValue",
-    "KvnodeError", "Leadership", "Lease", "Lock", "LockLostError", "Mirror", "Operation",
-    "Registration", "RequestError", "Stamp", "StoreReplacedError", "Transaction",
-    "UnavailableError", "UncertainError", "Watch", "connect", "create_revision", "delete",
-    "discover", "get", "lease", "mod_revision", "put", "txn", "value", "version",
+    "AppliedError",
+    "AsyncClient",
+    "AsyncElection",
+    "AsyncLeadership",
+    "AsyncLease",
+    "AsyncLock",
+    "AsyncMirror",
+    "AsyncRegistration",
+    "AsyncTransaction",
+    "AsyncWatch",
+    "CallerError",
+    "Client",
+    "Code",
+    "CompactedError",
+    "Condition",
+    "Credentials",
+    "Election",
+    "Event",
+    "KeyValue",
+    "KvnodeError",
+    "Leadership",
+    "Lease",
+    "Lock",
+    "LockLostError",
+    "Mirror",
+    "Operation",
+    "Registration",
+    "RequestError",
+    "Stamp",
+    "StoreReplacedError",
+    "Transaction",
+    "UnavailableError",
+    "UncertainError",
+    "Watch",
+    "connect",
+    "create_revision",
+    "delete",
+    "discover",
+    "get",
+    "lease",
+    "mod_revision",
+    "put",
+    "txn",
+    "value",
+    "version",
 ]
 
 TYPE_CHECKING = False
@@ -69,8 +107,15 @@ if TYPE_CHECKING:
     from kvnode.client.transaction import AsyncTransaction
     from kvnode.client.watch import AsyncWatch
 
-_MODULES = ("base.errors", "client.credentials", "client.client", "client.conditions",
-            "client.endpoints", "client.results", "client.blocking")
+_MODULES = (
+    "base.errors",
+    "client.credentials",
+    "client.client",
+    "client.conditions",
+    "client.endpoints",
+    "client.results",
+    "client.blocking",
+)
 """The modules that are searched for an exported name, in this order."""
 
 
@@ -90,5 +135,5 @@ def __dir__() -> list[str]:
     return sorted({*globals(), *__all__})
 
 
-if not TYPE_CHECKING:       # a type checker would accept every misspelled name
+if not TYPE_CHECKING:  # a type checker would accept every misspelled name
     __getattr__ = _load

@@ -58,19 +58,26 @@ def _wait_for_archiver(archive: Archive, client: Client, timelines: list[str]) -
     own = [one for one in reversed(timelines) if cluster_of(one) == f"{now.cluster_id:x}"]
     if not own:
         others = ", ".join(sorted(set(map(cluster_of, list_timelines(archive.storage))))) or "none"
-        raise NotArchivedError(f"the archive has no period of cluster {now.cluster_id:x} (it has: "
-                               f"{others}); run `kvnode backup --follow` for this cluster")
+        raise NotArchivedError(
+            f"the archive has no period of cluster {now.cluster_id:x} (it has: "
+            f"{others}); run `kvnode backup --follow` for this cluster"
+        )
     before = {timeline: last_file(archive.storage, timeline) for timeline in own}
     deadline = time.monotonic() + WAIT_SECONDS
     while time.monotonic() < deadline:
         time.sleep(capture.TICK_SECONDS)
         for timeline in own:
             tail = last_file(archive.storage, timeline)
-            if (tail and tail != before[timeline]
-                    and now.revision <= tail.last <= client.range(NO_KEY).revision):
+            if (
+                tail
+                and tail != before[timeline]
+                and now.revision <= tail.last <= client.range(NO_KEY).revision
+            ):
                 return timeline
-    raise NotArchivedError(f"in {WAIT_SECONDS:g} s, the archive got no new file with the cluster's "
-                           f"revision {now.revision}; check that the archiver runs")
+    raise NotArchivedError(
+        f"in {WAIT_SECONDS:g} s, the archive got no new file with the cluster's "
+        f"revision {now.revision}; check that the archiver runs"
+    )
 
 
 def compare(archive: Archive, timelines: list[str], client: Client) -> Comparison:
@@ -81,8 +88,10 @@ def compare(archive: Archive, timelines: list[str], client: Client) -> Compariso
     timeline = _wait_for_archiver(archive, client, timelines)
     point = choose(archive, timeline)
     now = client.range(NO_KEY).header
-    with scratch() as live, tempfile.TemporaryDirectory(
-            dir=temporary_folder("/var/tmp", "/tmp") or None) as folder:
+    with (
+        scratch() as live,
+        tempfile.TemporaryDirectory(dir=temporary_folder("/var/tmp", "/tmp") or None) as folder,
+    ):
         try:
             live.writelines(map(_digest, _all_keys(partial(client.range, revision=point.revision))))
         except RequestError as error:
@@ -90,7 +99,8 @@ def compare(archive: Archive, timelines: list[str], client: Client) -> Compariso
                 raise
             raise NotArchivedError(
                 f"the archive ends at revision {point.revision}, which the cluster at revision "
-                f"{now.revision} does not have; check that the archiver runs") from error
+                f"{now.revision} does not have; check that the archiver runs"
+            ) from error
         keys = live.tell() // _DIGEST_BYTES
         live.seek(0)
 
@@ -99,12 +109,14 @@ def compare(archive: Archive, timelines: list[str], client: Client) -> Compariso
                 source.check()
                 fill_store(store, source.file, REVISION_BUMP, point.revision, point.changes())
             for restored, digest in zip_longest(
-                    keys_of(store), iter(partial(live.read, _DIGEST_BYTES), b"")):
+                keys_of(store), iter(partial(live.read, _DIGEST_BYTES), b"")
+            ):
                 if restored is None or _digest(restored) != digest:
                     where = f"at or before the key {restored.key!r}" if restored else "at the end"
                     raise CorruptionError(
                         f"the archive differs from the cluster at revision {point.revision}, "
-                        f"{where}; take a new backup, and compare the members' hashes")
+                        f"{where}; take a new backup, and compare the members' hashes"
+                    )
 
         create_generation(Path(folder), 1, QUOTA_BYTES_DEFAULT, fill_and_compare)
     return Comparison(timeline, point.revision, keys, now.revision)
@@ -112,12 +124,18 @@ def compare(archive: Archive, timelines: list[str], client: Client) -> Compariso
 
 def _digest(kv: KeyValue) -> bytes:
     numbers = b"%d %d %d %d %d " % (
-        len(kv.key), kv.create_revision, kv.mod_revision, kv.version, kv.lease)
+        len(kv.key),
+        kv.create_revision,
+        kv.mod_revision,
+        kv.version,
+        kv.lease,
+    )
     return hashlib.sha256(numbers + kv.key + kv.value).digest()[:_DIGEST_BYTES]
 
 
 def keys_of(store: LmdbStore) -> Iterator[KeyValue]:
     """Yields the keys of a store that no node serves, in order."""
+
     def read(start: bytes, end: bytes, limit: int) -> RangeResult:
         with closing(RangeReader(store)) as reader:
             reader.refresh()

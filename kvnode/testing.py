@@ -67,11 +67,24 @@ def temporary_node(*flags: str) -> Iterator[Node]:
             client, native, peer = _free_addresses(3)
             node = Node(f"http://{client}", f"tcp://{native}")
             with _process(
-                log, "--data-dir", f"{folder}/data", "--wal-segment-bytes", "4MiB",
-                "--listen-client-urls", node.url, "--advertise-client-urls", node.url,
-                "--listen-zmq-urls", node.native_url, "--listen-peer-urls", f"http://{peer}",
-                "--initial-advertise-peer-urls", f"http://{peer}", *flags,
-                "--log-level", "info",
+                log,
+                "--data-dir",
+                f"{folder}/data",
+                "--wal-segment-bytes",
+                "4MiB",
+                "--listen-client-urls",
+                node.url,
+                "--advertise-client-urls",
+                node.url,
+                "--listen-zmq-urls",
+                node.native_url,
+                "--listen-peer-urls",
+                f"http://{peer}",
+                "--initial-advertise-peer-urls",
+                f"http://{peer}",
+                *flags,
+                "--log-level",
+                "info",
             ) as process:
                 if _wait_ready(process, log):
                     yield node
@@ -93,7 +106,11 @@ def _process(log: Path, *flags: str) -> Iterator[subprocess.Popen[bytes]]:
     with log.open("wb") as output:
         process = subprocess.Popen(
             [sys.executable, "-P", "-m", "kvnode.server.dev", str(getpid()), *flags],
-            stdin=subprocess.DEVNULL, stdout=output, stderr=output, start_new_session=True)
+            stdin=subprocess.DEVNULL,
+            stdout=output,
+            stderr=output,
+            start_new_session=True,
+        )
     try:
         yield process
     finally:

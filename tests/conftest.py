@@ -27,7 +27,9 @@ from tests.support.paths import ROOT
 from tests.support.process import recent_output
 
 pytest_plugins = [
-    "tests.support.environment", "tests.support.from_source", "tests.support.reaper",
+    "tests.support.environment",
+    "tests.support.from_source",
+    "tests.support.reaper",
     "tests.support.skips",
 ]
 
@@ -36,13 +38,13 @@ Node.quick = True
 signal.signal(signal.SIGINT, signal.default_int_handler)
 
 PROCESSES = ("tests/cluster/", "tests/node/", "tests/faults/", "tests/unit/client/")
-WORKERS_MAX = 15      # each reserves one of the 25 blocks of ports in support/process
-HEAVY = frozenset({"tests/sim/test_simulation.py"})     # each of their tests is a unit of work
-BUILDS_ETCD = "tests/differential/test_differential.py"   # unless it is already built
+WORKERS_MAX = 15  # each reserves one of the 25 blocks of ports in support/process
+HEAVY = frozenset({"tests/sim/test_simulation.py"})  # each of their tests is a unit of work
+BUILDS_ETCD = "tests/differential/test_differential.py"  # unless it is already built
 NICE = 10
-LONG_SECONDS = 60     # expected duration of a long test, unless its mark gives one
-TIMEOUT_FACTOR = 10         # a test times out after this multiple of its duration
-CASE_SECONDS = 10     # expected duration of a case that `quick_cases` makes slow
+LONG_SECONDS = 60  # expected duration of a long test, unless its mark gives one
+TIMEOUT_FACTOR = 10  # a test times out after this multiple of its duration
+CASE_SECONDS = 10  # expected duration of a case that `quick_cases` makes slow
 CASES_SEEN = pytest.StashKey[Counter[str]]()
 DECLARED_SECONDS = pytest.StashKey[dict[str, float]]()
 
@@ -53,8 +55,12 @@ def pytest_configure(config: pytest.Config) -> None:
     seed = os.environ.get("KVNODE_SEED")
     config.option.hypothesis_seed = seed
     hypothesis.settings.register_profile(
-        "kvnode", derandomize=seed is None, database=None, deadline=None,
-        suppress_health_check=[hypothesis.HealthCheck.too_slow])
+        "kvnode",
+        derandomize=seed is None,
+        database=None,
+        deadline=None,
+        suppress_health_check=[hypothesis.HealthCheck.too_slow],
+    )
     hypothesis.settings.load_profile("kvnode")
 
 
@@ -135,7 +141,7 @@ def import_own_share(config: pytest.Config) -> None:
         pattern = f"{config.args[0]}/**/test_*.py"
         files = sorted(path.relative_to(ROOT) for path in ROOT.glob(pattern))
         for file in files[int(worker["workerid"].removeprefix("gw")) :: worker["workercount"]]:
-            with contextlib.suppress(Exception, pytest.skip.Exception):     # collection reports it
+            with contextlib.suppress(Exception, pytest.skip.Exception):  # collection reports it
                 importlib.import_module(".".join(file.with_suffix("").parts))
 
 

@@ -19,7 +19,7 @@ import pytest
 
 RETRIES_MAX = 3
 
-_failed: dict[str, None] = {}   # ordered set of test names
+_failed: dict[str, None] = {}  # ordered set of test names
 
 
 def pytest_runtest_logreport(report: pytest.TestReport) -> None:

@@ -19,8 +19,14 @@ PERCENT_OF_STAGE = {"Cythonizing": range(0, 25), "Compiling": range(25, 100)}
 
 def main() -> int:
     """Runs the build, and returns its exit status."""
-    bar = Progress("kvnode setup: compiling", BarColumn(), TaskProgressColumn(),
-                   TimeElapsedColumn(), console=Console(stderr=True), refresh_per_second=2)
+    bar = Progress(
+        "kvnode setup: compiling",
+        BarColumn(),
+        TaskProgressColumn(),
+        TimeElapsedColumn(),
+        console=Console(stderr=True),
+        refresh_per_second=2,
+    )
     task = bar.add_task("", total=100)
     messages, percent = [], 0.0
     build = subprocess.Popen(COMMAND, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True)
@@ -32,7 +38,7 @@ def main() -> int:
                 # Cython counts from 1 again for the typed modules.
                 percent = max(percent, stage.start + finished * len(stage))
                 bar.update(task, completed=percent)
-            elif not line.startswith("Compiling "):     # Cython's list of changed files
+            elif not line.startswith("Compiling "):  # Cython's list of changed files
                 messages.append(line)
         if build.wait() == 0:
             bar.update(task, completed=100)

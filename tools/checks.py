@@ -23,9 +23,20 @@ ROOT = Path(__file__).resolve().parents[1]
 LINES_MAX = {".py": 650, ".pyx": 1000, ".h": 400}
 # These modules also run in the simulator, so they must not use clocks, sockets or disks.
 SANS_IO = (
-    "_core/", "base/", "proto/", "raft/", "state/", "storage/log/", "storage/snapshot/file_format",
-    "net/frames", "net/members", "net/native", "net/peer_frames.", "server/applier/pending",
-    "server/consensus/hash_check", "server/consensus/snapshot_transfer",
+    "_core/",
+    "base/",
+    "proto/",
+    "raft/",
+    "state/",
+    "storage/log/",
+    "storage/snapshot/file_format",
+    "net/frames",
+    "net/members",
+    "net/native",
+    "net/peer_frames.",
+    "server/applier/pending",
+    "server/consensus/hash_check",
+    "server/consensus/snapshot_transfer",
 )
 OUTSIDE = re.compile(
     r"^\s*(?:import|from)\s+(time|random|socket|zmq|lmdb|select|subprocess|asyncio|threading|pickle)\b"
@@ -53,13 +64,19 @@ CORE_ORDER = (
 # The parts of _core that belong to the client and the tools, and those that a node uses too.
 CORE_OF_TOOLS = ("client", "loadgen")
 CORE_SHARED = (
-    "bytes", "codec", "shared", "http2.nghttp2", "etcd_files.bolt_reader", "etcd_files.summary",
+    "bytes",
+    "codec",
+    "shared",
+    "http2.nghttp2",
+    "etcd_files.bolt_reader",
+    "etcd_files.summary",
 )
 CYTHON = ("kvnode", "tests/ext")
 SETTINGS = tomllib.loads((ROOT / "pyproject.toml").read_text())["tool"]
 CYTHON_LINT = SETTINGS["cython-lint"]
 IMPORT = re.compile(
-    r"^[ \t]*(?:from +([\w.]+) +)?c?import +(\([^)]*\)|(?:\\\n|[^\n#])+)", re.MULTILINE)
+    r"^[ \t]*(?:from +([\w.]+) +)?c?import +(\([^)]*\)|(?:\\\n|[^\n#])+)", re.MULTILINE
+)
 TEST_IMPORT = re.compile(r"^\s*(?:from|import) tests\.[\w., ]*\btest_\w+", re.MULTILINE)
 C_CLASS = re.compile(r"^cdef class (\w+)(?:\((\w+)\))?:.*\n((?: .*\n|\n)*)", re.MULTILINE)
 UNSAFE = re.compile(r"\b(recv_pyobj|send_pyobj|pickle\.|marshal\.loads|eval\(|exec\()")
@@ -82,8 +99,11 @@ def sources() -> list[Path]:
     found = []
     for top in ("kvnode", "tests", "bench", "tools", "examples"):
         for path in sorted((ROOT / top).rglob("*")):
-            if (path.suffix in (".py", ".pyx", ".pxd", ".pyi", ".h")
-                    and "node_modules" not in path.parts and not path.stem.endswith("_pb2")):
+            if (
+                path.suffix in (".py", ".pyx", ".pxd", ".pyi", ".h")
+                and "node_modules" not in path.parts
+                and not path.stem.endswith("_pb2")
+            ):
                 found.append(path)
     return found
 
@@ -112,14 +132,22 @@ def check_mypy() -> list[str]:
 
 def check_stubs() -> list[str]:
     """Finds Cython modules that mypy can't see. test_stubs.py checks what the stubs say."""
-    return [f"{path.relative_to(ROOT)}: add a .pyi stub next to it"
-            for path in cython_modules() if not path.with_suffix(".pyi").exists()]
+    return [
+        f"{path.relative_to(ROOT)}: add a .pyi stub next to it"
+        for path in cython_modules()
+        if not path.with_suffix(".pyi").exists()
+    ]
 
 
 def attribute_findings(source: ast.ClassDef, declared: dict[str, str]) -> Iterator[str]:
     """Compares what a class assigns to `self` with the declarations, which are given by name."""
-    assigned = {node.attr for node in ast.walk(source) if isinstance(node, ast.Attribute)
-                and isinstance(node.ctx, ast.Store) and ast.unparse(node.value) == "self"}
+    assigned = {
+        node.attr
+        for node in ast.walk(source)
+        if isinstance(node, ast.Attribute)
+        and isinstance(node.ctx, ast.Store)
+        and ast.unparse(node.value) == "self"
+    }
     for name in sorted(assigned):
         if name not in declared:
             yield f"declare {source.name}.{name}"
@@ -130,20 +158,29 @@ def attribute_findings(source: ast.ClassDef, declared: dict[str, str]) -> Iterat
 def check_typed() -> list[str]:
     """Finds what works in a typed module's source, but raises AttributeError once compiled."""
     texts = {path: path.read_text() for path in sorted((ROOT / "kvnode").rglob("*.pxd"))}
-    classes = {path: {name: (base, body) for name, base, body in C_CLASS.findall(text)}
-               for path, text in texts.items()}
+    classes = {
+        path: {name: (base, body) for name, base, body in C_CLASS.findall(text)}
+        for path, text in texts.items()
+    }
     everywhere = ChainMap(*classes.values())
 
     def declared(base: str, body: str) -> dict[str, str]:
-        own = {name: line for line in re.findall(r"^ +cdef [^(#\n]+(?=#|$)", body, re.MULTILINE)
-               for name in re.findall(r"\w+(?= *(?:,|$))", line)}
+        own = {
+            name: line
+            for line in re.findall(r"^ +cdef [^(#\n]+(?=#|$)", body, re.MULTILINE)
+            for name in re.findall(r"\w+(?= *(?:,|$))", line)
+        }
         return own | declared(*everywhere[base]) if base in everywhere else own
 
     out = []
     for path, text in texts.items():
         if path.with_suffix(".py").exists():
-            found = [f"make {name} cpdef" for name in re.findall(
-                r"^ *cdef (?!class )[\w ]*\b([a-z]\w*)\(", text, re.MULTILINE)]
+            found = [
+                f"make {name} cpdef"
+                for name in re.findall(
+                    r"^ *cdef (?!class )[\w ]*\b([a-z]\w*)\(", text, re.MULTILINE
+                )
+            ]
             for node in ast.parse(path.with_suffix(".py").read_text()).body:
                 if isinstance(node, ast.ClassDef) and node.name in classes[path]:
                     found += attribute_findings(node, declared(*classes[path][node.name]))
@@ -159,8 +196,13 @@ def check_cython() -> list[str]:
     out = tool("cython-lint", "--no-pycodestyle", *CYTHON)
     # A .pxd lists its declarations without blank lines (E30), also those with a decorator.
     for pattern, codes in (("*.pyx", ignored), ("*.pxd", [*ignored, "E30"])):
-        out += tool("pycodestyle", f"--ignore={','.join(codes)}", f"--filename={pattern}",
-                    f"--max-line-length={CYTHON_LINT['max-line-length']}", *CYTHON)
+        out += tool(
+            "pycodestyle",
+            f"--ignore={','.join(codes)}",
+            f"--filename={pattern}",
+            f"--max-line-length={CYTHON_LINT['max-line-length']}",
+            *CYTHON,
+        )
     return out
 
 
@@ -181,8 +223,11 @@ def check_core() -> list[str]:
             continue
         below = [f"_core.{other}" for other in rows if rows[other] > rows[folder]]
         allowed = tuple(f"kvnode.{package}." for package in ("base", f"_core.{folder}", *below))
-        out += [f"{place}: _core/{folder} must not import {name}" for name in imported_names(path)
-                if name.partition(".")[0] == "kvnode" and not f"{name}.".startswith(allowed)]
+        out += [
+            f"{place}: _core/{folder} must not import {name}"
+            for name in imported_names(path)
+            if name.partition(".")[0] == "kvnode" and not f"{name}.".startswith(allowed)
+        ]
     return out
 
 
@@ -193,8 +238,11 @@ def check_cython_layers() -> list[str]:
         place = path.relative_to(ROOT)
         if place.parts[0] == "kvnode" and place.parts[1] != "_core" and path.suffix == ".pyx":
             allowed = tuple(f"kvnode.{package}." for package in ("base", "_core", place.parts[1]))
-            out += [f"{place}: must not import {name}" for name in imported_names(path)
-                    if name.startswith("kvnode.") and not name.startswith(allowed)]
+            out += [
+                f"{place}: must not import {name}"
+                for name in imported_names(path)
+                if name.startswith("kvnode.") and not name.startswith(allowed)
+            ]
     return out
 
 
@@ -207,8 +255,11 @@ def check_products() -> list[str]:
 
     It sees neither compiled modules, nor that `from kvnode import Client` imports the client.
     """
-    packages = {contract["id"]: contract["source_modules"]
-                for contract in SETTINGS["importlinter"]["contracts"] if "id" in contract}
+    packages = {
+        contract["id"]: contract["source_modules"]
+        for contract in SETTINGS["importlinter"]["contracts"]
+        if "id" in contract
+    }
     core_of_tools = [f"kvnode._core.{name}" for name in CORE_OF_TOOLS]
     core_for_tools = core_of_tools + [f"kvnode._core.{name}" for name in CORE_SHARED]
 
@@ -224,8 +275,11 @@ def check_products() -> list[str]:
     for path in sources():
         place = path.relative_to(ROOT)
         if place.parts[0] == "kvnode":
-            out += [f"{place}: {name} belongs to the other product"
-                    for name in imported_names(path) if crosses(".".join(place.parts), name)]
+            out += [
+                f"{place}: {name} belongs to the other product"
+                for name in imported_names(path)
+                if crosses(".".join(place.parts), name)
+            ]
     return out
 
 
@@ -271,8 +325,11 @@ def check_helpers() -> list[str]:
 
 def check_test_imports() -> list[str]:
     """Finds imports of test modules. What tests share belongs in tests/support."""
-    return [f"{path.relative_to(ROOT)}: {found[0].strip()}: imports a test module"
-            for path in sources() for found in TEST_IMPORT.finditer(path.read_text())]
+    return [
+        f"{path.relative_to(ROOT)}: {found[0].strip()}: imports a test module"
+        for path in sources()
+        for found in TEST_IMPORT.finditer(path.read_text())
+    ]
 
 
 def check_sizes() -> list[str]:

@@ -46,8 +46,11 @@ def markdown_of(path: Path) -> str:
         language = lexer.aliases[0] if lexer else "text"
         return f"{title}``````{language}\n{path.read_text().rstrip()}\n``````\n"
     names = [child.name + "/" if child.is_dir() else child.name for child in sorted(path.iterdir())]
-    return title + "".join(f"- [`{name}`]({path.name}/{name})\n" for name in names
-                           if not IGNORED.match_file(f"{path.relative_to(ROOT)}/{name}"))
+    return title + "".join(
+        f"- [`{name}`]({path.name}/{name})\n"
+        for name in names
+        if not IGNORED.match_file(f"{path.relative_to(ROOT)}/{name}")
+    )
 
 
 def parse(text: str, page: Path) -> ElementTree.Element:
@@ -134,7 +137,8 @@ COMMON_MARK = CommonMark()
 def section(folder: Path) -> list[str | dict]:
     """Returns a folder's entries for `nav`. Pages that its index doesn't link to come last."""
     unplaced: dict[Path | None, str | dict] = {
-        page: str(place_in_site(page)) for page in sorted(folder.glob("*.md"))}
+        page: str(place_in_site(page)) for page in sorted(folder.glob("*.md"))
+    }
     for page in sorted(folder.glob("*/index.md")):
         unplaced[page] = {page.parent.name.capitalize(): section(page.parent)}
     index = folder / "index.md"
@@ -172,8 +176,14 @@ def on_files(files: Files, config: MkDocsConfig) -> None:
         for target in linked_from(unread.pop()):
             name = str(place_in_site(target))
             if name not in files.src_uris:
-                files.append(File.generated(config, name, content=markdown_of(target),
-                                            inclusion=InclusionLevel.NOT_IN_NAV))
+                files.append(
+                    File.generated(
+                        config,
+                        name,
+                        content=markdown_of(target),
+                        inclusion=InclusionLevel.NOT_IN_NAV,
+                    )
+                )
                 unread.append(target)
 
 
@@ -188,11 +198,11 @@ def on_page_markdown(markdown: str, page: Page, **_: object) -> None:
                 relative = os.path.relpath(place_in_site(target), place_in_site(path).parent)
                 element.set(attribute, urlsplit(link)._replace(path=relative).geturl())
 
-    if page.parent is None:         # it has no neighbours to list
+    if page.parent is None:  # it has no neighbours to list
         page.meta["hide"] = ["navigation"]
     if path.suffix != ".md":
         page.meta["search"] = {"exclude": True}
     elif page.file.src_uri.startswith(("design/", "repository/")):
-        page.meta["search"] = {"boost": 0.2}     # pages for users come first
+        page.meta["search"] = {"boost": 0.2}  # pages for users come first
     elif page.file.src_uri.startswith(("concepts/", "guides/")):
-        page.meta["search"] = {"boost": 2}       # an explanation comes before the details
+        page.meta["search"] = {"boost": 2}  # an explanation comes before the details

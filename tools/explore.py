@@ -14,7 +14,7 @@ import subprocess
 import sys
 import time
 
-FUZZER_SHARE = SIMULATOR_SHARE = 0.12   # of the time; the slow tests get what is left
+FUZZER_SHARE = SIMULATOR_SHARE = 0.12  # of the time; the slow tests get what is left
 
 
 def main() -> int:
@@ -30,21 +30,27 @@ def main() -> int:
 
     def stage(name: str, command: str) -> None:
         print(f"\n== {name}, seed {seed}", flush=True)
-        done = subprocess.run([sys.executable, "-m", *shlex.split(command)],
-                              env=os.environ | {"KVNODE_SEED": str(seed)})
+        done = subprocess.run(
+            [sys.executable, "-m", *shlex.split(command)],
+            env=os.environ | {"KVNODE_SEED": str(seed)},
+        )
         if done.returncode != 0:
             failed.append(name)
 
     stage("fuzzer", f"tests.fuzz.cluster --seed {seed} --seconds {FUZZER_SHARE * seconds}")
-    stage("simulator",
-          f"tests.sim --first {seed} --seconds {SIMULATOR_SHARE * seconds} --jobs {cores}")
+    stage(
+        "simulator",
+        f"tests.sim --first {seed} --seconds {SIMULATOR_SHARE * seconds} --jobs {cores}",
+    )
     stage("hypothesis", "pytest -p tools.again -m 'hypothesis and not slow' tests/unit")
     minutes_left = (deadline - time.monotonic()) / 60
     stage("slow tests", f"tools.slow_slice {seed} --minutes {minutes_left:.1f}")
 
     if failed:
-        print(f"\nFAILED: {', '.join(failed)}. The command for each failure is above. "
-              f"For the whole run: make explore SEED={seed} SECONDS={seconds:g}")
+        print(
+            f"\nFAILED: {', '.join(failed)}. The command for each failure is above. "
+            f"For the whole run: make explore SEED={seed} SECONDS={seconds:g}"
+        )
         return 1
     print(f"\nSeed {seed} found nothing.")
     return 0

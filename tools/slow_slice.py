@@ -23,8 +23,8 @@ import pytest
 
 from tools import again
 
-MINUTES = 10.5      # about what `make explore` leaves
-SECONDS_MAX = 300   # of one test; it and its retry must fit into MINUTES, with time to spare
+MINUTES = 10.5  # about what `make explore` leaves
+SECONDS_MAX = 300  # of one test; it and its retry must fit into MINUTES, with time to spare
 
 
 class Slice:
@@ -50,7 +50,7 @@ class Slice:
         if session.testsfailed:
             raise session.Interrupted("not all tests could be collected")
         declared = took = 0.0
-        end = self.deadline   # the time between `end` and the deadline is reserved for retries
+        end = self.deadline  # the time between `end` and the deadline is reserved for retries
         for item in session.items:
             began, failed = time.monotonic(), session.testsfailed
             seconds = seconds_of(item)
@@ -89,7 +89,8 @@ def main() -> int:
     one = Slice(options.seed, deadline, options.shard, options.shards)
     status = pytest.main(
         ["-vv", "-m", "(slow or clients) and not deploy", "-k", options.k, "-rs", "--durations=10"],
-        plugins=[one, again])
+        plugins=[one, again],
+    )
     return int(status) or int(options.shards > 1 and one.left_out > 0)
 
 

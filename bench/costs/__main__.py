@@ -24,7 +24,7 @@ from kvnode.base.codes import NEEDS
 from kvnode.base.limits import CLIENTS_BYTES_DEFAULT, MIB
 
 BUDGET_SECONDS = 2
-FREE_OPERATION_SECONDS = 7      # for a million keys
+FREE_OPERATION_SECONDS = 7  # for a million keys
 # With a memory limit, the gateway estimates deletes. This one lowers no other limit.
 FLAGS = ("--bcrypt-cost=4", "--memory-limit-bytes=16GiB", "--auth-token-ttl=3600")
 
@@ -33,17 +33,21 @@ def faults_of(cost: Cost, args: argparse.Namespace) -> list[str]:
     seconds_max = args.turn_ms / 1000
     if cost.case.writes and cost.process == "applier":
         seconds_max = BUDGET_SECONDS + FREE_OPERATION_SECONDS * args.scale
-    return (["TOO LONG"] * (cost.turn_seconds > seconds_max)
-            + ["TOO LARGE"] * (cost.gateway_bytes > args.memory_mib * MIB))
+    return ["TOO LONG"] * (cost.turn_seconds > seconds_max) + ["TOO LARGE"] * (
+        cost.gateway_bytes > args.memory_mib * MIB
+    )
 
 
 async def search_shape(shape: str, args: argparse.Namespace) -> list[Cost]:
     """Prints the shape's rows, and returns the cost of every case."""
 
     def report(cost: Cost, note: str) -> None:
-        print(f"| {shape} | {cost.case} | {cost.status or 'cut off'} "
-              f"| {cost.turn_seconds * 1000:,.0f} | {cost.process} | {cost.gateway_bytes // MIB} "
-              f"| {cost.other_bytes // MIB} | {note} |", flush=True)
+        print(
+            f"| {shape} | {cost.case} | {cost.status or 'cut off'} "
+            f"| {cost.turn_seconds * 1000:,.0f} | {cost.process} | {cost.gateway_bytes // MIB} "
+            f"| {cost.other_bytes // MIB} | {note} |",
+            flush=True,
+        )
 
     rpcs = [rpc for rpc in NEEDS if name_of(rpc) in args.kinds]
     costs = []
@@ -68,18 +72,26 @@ def main(argv: Sequence[str] | None = None) -> int:
     """Prints a table in Markdown. Returns 1 if a case exceeds a bound."""
     kinds = sorted(set(map(name_of, NEEDS)))
     parser = argparse.ArgumentParser(
-        description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
+        description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter
+    )
     parser.add_argument("--scale", type=float, default=1, help="1 means a million keys")
     parser.add_argument("--shapes", nargs="+", choices=SHAPES, default=list(SHAPES))
-    parser.add_argument("--kinds", nargs="+", choices=kinds, default=kinds, metavar="KIND",
-                        help=", ".join(kinds))
+    parser.add_argument(
+        "--kinds", nargs="+", choices=kinds, default=kinds, metavar="KIND", help=", ".join(kinds)
+    )
     parser.add_argument("--turn-ms", type=float, default=250, help="the bound without a write")
-    parser.add_argument("--memory-mib", type=float, default=1.2 * CLIENTS_BYTES_DEFAULT / MIB,
-                        help="the bound on the gateway's growth")
+    parser.add_argument(
+        "--memory-mib",
+        type=float,
+        default=1.2 * CLIENTS_BYTES_DEFAULT / MIB,
+        help="the bound on the gateway's growth",
+    )
     parser.add_argument("--verbose", action="store_true", help="print every case")
     args = parser.parse_args(argv)
-    print("| shape | request: user, protocol, connections x copies | status | longest turn, ms "
-          "| in | gateway, MiB | others, MiB | |\n" + "|---" * 8 + "|")
+    print(
+        "| shape | request: user, protocol, connections x copies | status | longest turn, ms "
+        "| in | gateway, MiB | others, MiB | |\n" + "|---" * 8 + "|"
+    )
     costs = [cost for shape in args.shapes for cost in asyncio.run(search_shape(shape, args))]
     failed = sum(bool(faults_of(cost, args)) for cost in costs)
     print(f"\n{failed} of {len(costs):,} cases exceed a bound.")
@@ -87,5 +99,5 @@ def main(argv: Sequence[str] | None = None) -> int:
 
 
 if __name__ == "__main__":
-    signal.signal(signal.SIGTERM, signal.default_int_handler)       # so that the node is stopped
+    signal.signal(signal.SIGTERM, signal.default_int_handler)  # so that the node is stopped
     sys.exit(main())

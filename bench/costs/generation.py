@@ -25,14 +25,24 @@ from kvnode.base.protobuf_wire import encode_fields
 from kvnode.proto import kvnodepb_pb2 as kvnodepb
 
 KINDS = {kind.request.rpc: kind for kind in Kind if kind.request.rpc}
-BYTES_MAX = {Kind.PUBLISH: PUBLISH_MESSAGE_BYTES_MAX, Kind.PUT_BATCH: 16 * MIB,
-             Kind.TXN_BATCH: 16 * MIB}
+BYTES_MAX = {
+    Kind.PUBLISH: PUBLISH_MESSAGE_BYTES_MAX,
+    Kind.PUT_BATCH: 16 * MIB,
+    Kind.TXN_BATCH: 16 * MIB,
+}
 PLAIN = {"key": START, "range_end": END, "ID": LEASE, "lease": LEASE, "TTL": 100_000}
 # These lists are refused if they repeat an item as often as a Txn may.
 LENGTHS = {"guards": 1, "puts": 1, "txns": 8}
 # These would only repeat the work of another variant.
-SKIPPED = ("failure", "request_txn", "result", "serializable", "min_create_revision",
-           "max_create_revision", "min_mod_revision")
+SKIPPED = (
+    "failure",
+    "request_txn",
+    "result",
+    "serializable",
+    "min_create_revision",
+    "max_create_revision",
+    "min_mod_revision",
+)
 
 Fields = dict[str, Any]
 
@@ -53,13 +63,16 @@ def message_of(rpc: str) -> type[Message]:
 
 
 def plain_fields(schema: Descriptor, revisions: range) -> Fields:
-    if schema.name == "Compare":        # it must hold for all keys, or it stops at the first
+    if schema.name == "Compare":  # it must hold for all keys, or it stops at the first
         return {"key": START, "range_end": END, "result": "NOT_EQUAL", "version": -1}
     if schema.name == "PublishRequest":
         return {"revision": revisions[-1]}
     known = PLAIN | {"start_revision": revisions[0]}
-    return {field.name: known.get(field.name, NAME) for field in schema.fields
-            if field.name in known or (field.name, field.type) == ("name", field.TYPE_BYTES)}
+    return {
+        field.name: known.get(field.name, NAME)
+        for field in schema.fields
+        if field.name in known or (field.name, field.type) == ("name", field.TYPE_BYTES)
+    }
 
 
 def values_of(field: FieldDescriptor, revisions: range) -> Iterator[tuple[str, Any]]:
@@ -90,8 +103,10 @@ def variants(schema: Descriptor, revisions: range) -> Iterator[tuple[str, Fields
 def requests(rpc: str, revisions: range) -> list[Request]:
     """`revisions` are those that can be read."""
     message = message_of(rpc)
-    return [Request(rpc, label, message(**fields).SerializeToString())
-            for label, fields in variants(message.DESCRIPTOR, revisions)]
+    return [
+        Request(rpc, label, message(**fields).SerializeToString())
+        for label, fields in variants(message.DESCRIPTOR, revisions)
+    ]
 
 
 def with_write(request: Request) -> Request:
@@ -115,6 +130,7 @@ def largest_requests(rpc: str, scale: float) -> Iterator[Request]:
             item = encode_fields([(field.number, encode_fields([(1, START)]) + unknown)])
             yield Request(rpc, f"unknown fields in {field.name}", item)
         if field.name == "puts":
-            puts = (encode_fields([(1, START + b"%d" % n), (2, bytes(MIB))])
-                    for n in range(size // MIB))
+            puts = (
+                encode_fields([(1, START + b"%d" % n), (2, bytes(MIB))]) for n in range(size // MIB)
+            )
             yield Request(rpc, "large puts", encode_fields([(field.number, put) for put in puts]))

@@ -21,7 +21,7 @@ from tests.support.node import Node
 
 PROCESSES = ("gateway-0", "consensus", "applier")
 TICK_SECONDS = 0.003
-IDLE_SECONDS = 0.001        # of CPU in a tick
+IDLE_SECONDS = 0.001  # of CPU in a tick
 # The numbers of a process: the CPU time of its longest tick and of all busy ones, and the monotonic
 # time of its last tick and of the last busy one.
 LONGEST, BUSY, TICK_AT, BUSY_AT = range(4)
@@ -81,8 +81,8 @@ def serve(path: Path) -> None:
         tick(time.thread_time())
         keep_beating(self, title, later, *more)
 
-    Heartbeats.keep_beating = beat_and_measure      # type: ignore[method-assign,assignment]
-    LongReads.lowest = lambda self: 1               # type: ignore[method-assign]
+    Heartbeats.keep_beating = beat_and_measure  # type: ignore[method-assign,assignment]
+    LongReads.lowest = lambda self: 1  # type: ignore[method-assign]
     main()
 
 

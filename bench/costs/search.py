@@ -28,9 +28,9 @@ from tests.support import users
 
 # A case is cut off after this much CPU time of the node. Its later turns would be like the first.
 SHORT_SECONDS, LONG_SECONDS = 0.04, 0.5
-COSTLY_SECONDS = 0.02       # a request that takes less does not depend on the shape
-CALM_SECONDS = 0.004        # a node that has answered is done once it is idle for this long
-SILENT_SECONDS = 0.3        # an idle node is not going to answer after this long
+COSTLY_SECONDS = 0.02  # a request that takes less does not depend on the shape
+CALM_SECONDS = 0.004  # a node that has answered is done once it is idle for this long
+SILENT_SECONDS = 0.3  # an idle node is not going to answer after this long
 HUNG_SECONDS = 20
 FLOOD_BYTES = 4 * MIB
 
@@ -40,7 +40,7 @@ class Case(NamedTuple):
     user: str
     protocol: str
     connections: int = 1
-    copies: int = 1             # on each connection
+    copies: int = 1  # on each connection
 
     @property
     def writes(self) -> bool:
@@ -54,12 +54,12 @@ class Case(NamedTuple):
 
 class Cost(NamedTuple):
     case: Case
-    status: str                 # of the first response
-    turn_seconds: float         # of CPU, in the longest turn
-    process: str                # that had this turn
-    seconds: float              # of CPU, in all
-    gateway_bytes: int          # above its size at the start
-    other_bytes: int            # the same for the applier or consensus
+    status: str  # of the first response
+    turn_seconds: float  # of CPU, in the longest turn
+    process: str  # that had this turn
+    seconds: float  # of CPU, in all
+    gateway_bytes: int  # above its size at the start
+    other_bytes: int  # the same for the applier or consensus
 
 
 async def fill(node: MeasuredNode, writes: shapes.Writes) -> range:
@@ -142,9 +142,11 @@ class Search:
         writes: list[Case] = []
         for rpc in rpcs:
             if self.shape != "few_keys" and NEEDS[rpc] == Need.ROOT and least_user(rpc) != "root":
-                continue        # it is refused before it meets the shape
-            cases = [Case(request, least_user(rpc), protocols_of(rpc)[0])
-                     for request in generation.requests(rpc, revisions)]
+                continue  # it is refused before it meets the shape
+            cases = [
+                Case(request, least_user(rpc), protocols_of(rpc)[0])
+                for request in generation.requests(rpc, revisions)
+            ]
             costs = [await self.measure(case, SHORT_SECONDS) for case in cases]
             for cost in costs:
                 yield cost
@@ -163,8 +165,9 @@ class Search:
         cases = []
         if self.shape == "few_keys":
             senders = ["stranger"] + [case.user] * (NEEDS[case.request.rpc] != Need.ROOT)
-            cases += [flood(one._replace(user=user), 1, 10_000)
-                      for one in everywhere for user in senders]
+            cases += [
+                flood(one._replace(user=user), 1, 10_000) for one in everywhere for user in senders
+            ]
             for request in generation.largest_requests(case.request.rpc, self.scale):
                 cases.append(flood(case._replace(request=request), 1, 2))
                 if request.rpc in RPCS:
@@ -172,7 +175,7 @@ class Search:
             return [(one, SHORT_SECONDS) for one in cases]
         if max(cost.seconds for cost in costs) < COSTLY_SECONDS * min(self.scale, 1):
             return []
-        if case.user == "root":         # a hash goes on after its client has left
+        if case.user == "root":  # a hash goes on after its client has left
             return [(flood(case, 1, 2), SHORT_SECONDS)]
         cases += [flood(case, 1, 400), *(flood(one, 32, 10) for one in everywhere)]
         # A request that has not answered yet may still change its work, from scanning to sorting.
@@ -194,13 +197,19 @@ class Search:
         node.reset()
         self.growth = dict.fromkeys(self.sizes, 0)
         before = node.busy_seconds()
-        tasks = [asyncio.create_task(SENDERS[case.protocol](
-            node, self.tokens[case.user], case.request, case.copies, answered))
-            for _ in range(case.connections)]
+        tasks = [
+            asyncio.create_task(
+                SENDERS[case.protocol](
+                    node, self.tokens[case.user], case.request, case.copies, answered
+                )
+            )
+            for _ in range(case.connections)
+        ]
         await self.pause()
         since = time.monotonic()
-        while (node.busy_seconds() < before + seconds_max
-               and node.idle_seconds(since) < (CALM_SECONDS if statuses else SILENT_SECONDS)):
+        while node.busy_seconds() < before + seconds_max and node.idle_seconds(since) < (
+            CALM_SECONDS if statuses else SILENT_SECONDS
+        ):
             await self.pause()
         for task in tasks:
             task.cancel()
@@ -210,8 +219,14 @@ class Search:
         if node.idle_seconds(since) < CALM_SECONDS or case.copies > 1:
             await self.settle()
         gateway_bytes = self.growth.pop(self.gateway)
-        return Cost(case, "".join(statuses[:1]), *node.longest_turn(), node.busy_seconds() - before,
-                    gateway_bytes, max(self.growth.values()))
+        return Cost(
+            case,
+            "".join(statuses[:1]),
+            *node.longest_turn(),
+            node.busy_seconds() - before,
+            gateway_bytes,
+            max(self.growth.values()),
+        )
 
     async def pause(self) -> None:
         """Waits a moment, and samples the memory. Errors: OSError if a process has died."""

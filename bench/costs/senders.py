@@ -27,7 +27,7 @@ from kvnode.net import native
 from tests.support.node import Node
 
 JSON_PATHS = {rpc: path for path, rpc in PATHS.items()}
-DATA, HEADERS, SETTINGS, WINDOW_UPDATE = 0, 1, 4, 8      # HTTP/2's frames
+DATA, HEADERS, SETTINGS, WINDOW_UPDATE = 0, 1, 4, 8  # HTTP/2's frames
 END_STREAM = ACK = 1
 END_HEADERS = INITIAL_WINDOW_SIZE = 4
 FRAME_BYTES, FIRST_WINDOW, WINDOW_MAX = 16384, 65535, 2**31 - 1
@@ -79,23 +79,37 @@ def frame(kind: int, flags: int, stream: int, payload: bytes | memoryview = b"")
 async def send_grpc(
     node: Node, token: str, request: Request, copies: int, answered: Answered
 ) -> None:
-    headers = {":method": "POST", ":scheme": "http", ":path": request.rpc, ":authority": "a",
-               "content-type": "application/grpc"} | ({"token": token} if token else {})
+    headers = {
+        ":method": "POST",
+        ":scheme": "http",
+        ":path": request.rpc,
+        ":authority": "a",
+        "content-type": "application/grpc",
+    } | ({"token": token} if token else {})
     encoder, decoder = hpack.Encoder(), hpack.Decoder()
     first, repeated = encoder.encode(headers), encoder.encode(headers)
     data = struct.pack(">BI", 0, len(request.body)) + request.body
     if RPCS[request.rpc].client_streams:
         data, copies = data * copies, 1
     unsent = deque((2 * n + 1, memoryview(data)) for n in range(copies))
-    used: Counter[int] = Counter()      # of each stream's window; 0 is the connection
+    used: Counter[int] = Counter()  # of each stream's window; 0 is the connection
     stream_window, status = FIRST_WINDOW, ""
-    out = [b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n",
-           frame(SETTINGS, 0, 0, struct.pack(">HI", INITIAL_WINDOW_SIZE, WINDOW_MAX)),
-           frame(WINDOW_UPDATE, 0, 0, struct.pack(">I", WINDOW_MAX - FIRST_WINDOW))]
+    out = [
+        b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n",
+        frame(SETTINGS, 0, 0, struct.pack(">HI", INITIAL_WINDOW_SIZE, WINDOW_MAX)),
+        frame(WINDOW_UPDATE, 0, 0, struct.pack(">I", WINDOW_MAX - FIRST_WINDOW)),
+    ]
     async with connected(node) as (reader, writer):
         while unsent or out or not status:
-            while unsent and (room := min(
-                    FRAME_BYTES, FIRST_WINDOW - used[0], stream_window - used[unsent[0][0]])) > 0:
+            while (
+                unsent
+                and (
+                    room := min(
+                        FRAME_BYTES, FIRST_WINDOW - used[0], stream_window - used[unsent[0][0]]
+                    )
+                )
+                > 0
+            ):
                 stream, rest = unsent.popleft()
                 if len(rest) == len(data):
                     block = first if stream == 1 else repeated
@@ -130,10 +144,12 @@ async def send_json(
     if RPCS[request.rpc].client_streams:
         body *= copies
     login = f"Authorization: {token}\r\n" if token else ""
-    text = (f"POST {JSON_PATHS[request.rpc]} HTTP/1.1\r\nHost: {node.address}\r\n{login}"
-            f"Content-Length: {len(body)}\r\n\r\n{body}")
+    text = (
+        f"POST {JSON_PATHS[request.rpc]} HTTP/1.1\r\nHost: {node.address}\r\n{login}"
+        f"Content-Length: {len(body)}\r\n\r\n{body}"
+    )
     async with connected(node) as (reader, writer):
-        writer.write(text.encode())     # the node would take further copies one at a time
+        writer.write(text.encode())  # the node would take further copies one at a time
         answered((await reader.readline()).decode().strip().split(" ", 2)[-1])
         while await reader.read(MIB):
             pass

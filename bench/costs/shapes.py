@@ -18,7 +18,7 @@ NAME, START, END = b"a", b"a/", b"a0"
 LEASE = 7
 
 Writes = Iterator[tuple[Kind, bytes]]
-COMPACT_ALL = Kind.COMPACT, b""     # the sender fills in the revision
+COMPACT_ALL = Kind.COMPACT, b""  # the sender fills in the revision
 
 
 def key(n: int) -> bytes:
@@ -34,7 +34,10 @@ def delete(start: bytes, end: bytes) -> tuple[Kind, bytes]:
 
 
 def publish(
-    keys: Iterable[bytes], together: int = 20_000, value_bytes: int = 24, lease: int = 0,
+    keys: Iterable[bytes],
+    together: int = 20_000,
+    value_bytes: int = 24,
+    lease: int = 0,
     message: str = "",
 ) -> Writes:
     """The values are in no order, and differ only at their ends, so sorting them is costly."""
@@ -97,7 +100,18 @@ def long_history(size: int) -> Writes:
         yield from publish(map(key, range(size // 200)), value_bytes=450)
 
 
-SHAPES: dict[str, Callable[[int], Writes]] = {shape.__name__: shape for shape in (
-    few_keys, many_keys, large_lease, many_leases, deleted_keys, unfreed_keys, long_keys,
-    large_values, long_messages, long_history,
-)}
+SHAPES: dict[str, Callable[[int], Writes]] = {
+    shape.__name__: shape
+    for shape in (
+        few_keys,
+        many_keys,
+        large_lease,
+        many_leases,
+        deleted_keys,
+        unfreed_keys,
+        long_keys,
+        large_values,
+        long_messages,
+        long_history,
+    )
+}

@@ -47,8 +47,8 @@ from tests.oracle.requests import (
 )
 from tests.support.state_machine import encode_entry
 
-STEPS_PER_UNIT_MAX = 6      # a lookup misses the processor's cache, and a step does not
-BYTES_PER_UNIT = 2          # decoding is bounded by the size of a request, so it is not charged
+STEPS_PER_UNIT_MAX = 6  # a lookup misses the processor's cache, and a step does not
+BYTES_PER_UNIT = 2  # decoding is bounded by the size of a request, so it is not charged
 UNITS_PER_REQUEST = 256
 USER, LEASE, GATEWAY = 1, 7, 1
 WRITE = Put(b"mark")
@@ -105,11 +105,15 @@ def publications(keys: int) -> Iterator[Case]:
     yield Case("Publish: a reader's 21 patterns", guarded(*inner, writes=False))
     yield Case("Publish: a writer's 21 patterns", guarded(*inner))
     yield Case("Publish: 128 prefixes", guarded(*[b"a/service-x*"] * 128))
-    yield Case("Publish: patterns that almost match",
-               guarded(*[b"*00x*", b"*e*e*t*t*x*", b"*" * 14 + b"x*"] * 40))
+    yield Case(
+        "Publish: patterns that almost match",
+        guarded(*[b"*00x*", b"*e*e*t*t*x*", b"*" * 14 + b"x*"] * 40),
+    )
     almost = (b"*" + b"b" * 200 + b"x*",) * 21
-    yield Case("Publish: a pattern on a long key",
-               [Publish((WRITE,), (), keys + 66, (Guard(b"b", b"c", 1),), almost)])
+    yield Case(
+        "Publish: a pattern on a long key",
+        [Publish((WRITE,), (), keys + 66, (Guard(b"b", b"c", 1),), almost)],
+    )
     guards = [Guard(key(n), key(n) + b"\0", 1) for n in range(min(keys, 100_000))]
     yield Case("Publish: many guards", [Publish((Put(b"mark/"),), (), 1 + keys, tuple(guards))])
     many = Publish(revision=1).encode() + sub(4, Guard(b"x").encode()) * 8_000_000
@@ -127,8 +131,11 @@ def transactions(keys: int) -> Iterator[Case]:
     yield Case("get keys", writing(*map(Range, some)))
     yield Case("get empty ranges", writing(*[Range(k + b"0", k + b"1") for k in some[:8000]]))
     yield Case("get all keys", writing(Range(b"a/", b"a0")))
-    yield Case("sort by version", writing(Range(b"a/", b"a0", order=2, target=1, limit=1)),
-               "one pass over the keys")
+    yield Case(
+        "sort by version",
+        writing(Range(b"a/", b"a0", order=2, target=1, limit=1)),
+        "one pass over the keys",
+    )
     for name, end in (("10,000 keys", key(10_000)), ("all keys", b"a0")):
         yield Case(f"sort {name} by value", writing(Range(b"a/", end, order=1, target=4, limit=1)))
     yield Case("get old versions", writing(Range(b"h/", b"h0", revision=keys + 3)))
@@ -139,8 +146,11 @@ def transactions(keys: int) -> Iterator[Case]:
     yield Case("64 MB of unknown fields", batch_of(unknown, 64))
     deletes = [Delete(b"%d" % n, b"%dx" % n) for n in range(60_000)]
     yield Case("validate nested deletes", [Txn((), (WRITE,), (nested(deletes, 60),))])
-    yield Case("validate fewer of them", [Txn((), (WRITE,), (nested(deletes[:16_000], 60),))],
-               "the steps of validation")
+    yield Case(
+        "validate fewer of them",
+        [Txn((), (WRITE,), (nested(deletes[:16_000], 60),))],
+        "the steps of validation",
+    )
     yield Case("validate flat deletes", [Txn((), (WRITE,), tuple(deletes))])
     yield Case("put keys", [PutBatch(tuple(Put(k, b"v") for k in some))])
     yield Case("put large values", [PutBatch((Put(b"big", bytes(limits.MIB)),) * 32)])
@@ -148,10 +158,14 @@ def transactions(keys: int) -> Iterator[Case]:
     alike = tuple(Put(LONG + b"%d" % (n * 7919 % keys)) for n in range(min(keys, 60_000)))
     yield Case(f"publish {len(alike):,} long keys with one prefix", [Publish(alike)])
     yield Case("delete those", writing(Delete(b"long/", b"long0")))
-    yield Case("look up the start of a huge key",
-               batch_of(Txn((Compare(b"b" * 511, 0, 0),) * 100).encode(), 100))
-    yield Case("put huge keys with one prefix",
-               [PutBatch(tuple(Put(b"c" * limits.MIB + b"%d" % n) for n in range(8)))])
+    yield Case(
+        "look up the start of a huge key",
+        batch_of(Txn((Compare(b"b" * 511, 0, 0),) * 100).encode(), 100),
+    )
+    yield Case(
+        "put huge keys with one prefix",
+        [PutBatch(tuple(Put(b"c" * limits.MIB + b"%d" % n) for n in range(8)))],
+    )
 
 
 def beside_deleted_entries(keys: int) -> Iterator[Case | Setup]:
@@ -168,15 +182,23 @@ def users_and_leases(keys: int) -> Iterator[Case | Setup]:
         return UserChange(kind, message.SerializeToString())
 
     right = {"permType": "READWRITE", "key": b"l/", "range_end": b"l0"}
-    yield Setup([LeaseGrant(LEASE, 60), *puts([Put(b"l/%d" % n, lease=LEASE)
-                                               for n in range(keys // 5)])])
+    yield Setup(
+        [LeaseGrant(LEASE, 60), *puts([Put(b"l/%d" % n, lease=LEASE) for n in range(keys // 5)])]
+    )
     for name in ("al", "root"):
-        yield Setup([
-            change(Kind.USER_ADD, pb.AuthUserAddRequest(name=name, options={"no_password": True})),
-            change(Kind.ROLE_ADD, pb.AuthRoleAddRequest(name=name)),
-            change(Kind.USER_GRANT_ROLE, pb.AuthUserGrantRoleRequest(user=name, role=name)),
-            change(Kind.ROLE_GRANT_PERMISSION,
-                   pb.AuthRoleGrantPermissionRequest(name=name, perm=right))])
+        yield Setup(
+            [
+                change(
+                    Kind.USER_ADD, pb.AuthUserAddRequest(name=name, options={"no_password": True})
+                ),
+                change(Kind.ROLE_ADD, pb.AuthRoleAddRequest(name=name)),
+                change(Kind.USER_GRANT_ROLE, pb.AuthUserGrantRoleRequest(user=name, role=name)),
+                change(
+                    Kind.ROLE_GRANT_PERMISSION,
+                    pb.AuthRoleGrantPermissionRequest(name=name, perm=right),
+                ),
+            ]
+        )
     yield Setup([UserChange(Kind.AUTH_ENABLE, b""), SessionOpen(GATEWAY, gateway=True)])
     attach = Put(b"l/new", lease=LEASE)
     yield Case("attach to a large lease", [attach], "one pass over its keys", USER)
@@ -203,12 +225,14 @@ def cases(keys: int) -> Iterator[Case | Setup]:
     yield Case("compact", [Compact(0)])
     yield Case("compare them before they are freed", scans, "one pass over the keys")
     yield Setup([WRITE, Compact(0)], flush=False)
-    yield Case("compare a range before freed keys",
-               batch_of(Txn((Compare(b"a", 0, 0, end=b"a/"),)).encode(), 100))
+    yield Case(
+        "compare a range before freed keys",
+        batch_of(Txn((Compare(b"a", 0, 0, end=b"a/"),)).encode(), 100),
+    )
 
 
 class Cost(NamedTuple):
-    code: Code      # of the last request
+    code: Code  # of the last request
     seconds: float
     units: int
     size: int
@@ -219,8 +243,13 @@ def measure(machine: Machine, requests: Sequence[Request], user: int = 0) -> Cos
     seconds, units, size, code = 0.0, 0, 0, 0
     for request in requests:
         index = machine.applied_index + 1
-        group = Group([Compact(machine.revision) if isinstance(request, Compact) else request],
-                      GATEWAY if user else 0, index, index, user=user)
+        group = Group(
+            [Compact(machine.revision) if isinstance(request, Compact) else request],
+            GATEWAY if user else 0,
+            index,
+            index,
+            user=user,
+        )
         entry = encode_entry(index, 1, [group])
         started = time.thread_time()
         ((_, results),) = machine.apply(entry)
@@ -238,9 +267,10 @@ def main(argv: Sequence[str] | None = None) -> int:
     args = parser.parse_args(argv)
     undercharged, step = False, 0.0
     print("| case | result | CPU ms | units | ns per unit | verdict |\n|---|---|---|---|---|---|")
-    with tempfile.TemporaryDirectory() as folder, closing(
-        open_for_write(folder, policy=Policy(memory_bytes=4 * limits.GIB))
-    ) as opened:
+    with (
+        tempfile.TemporaryDirectory() as folder,
+        closing(open_for_write(folder, policy=Policy(memory_bytes=4 * limits.GIB))) as opened,
+    ):
         machine = Machine(opened.store, 1, 1)
         for case in cases(args.keys):
             cost = measure(machine, case.requests, case.user if isinstance(case, Case) else 0)
@@ -251,15 +281,24 @@ def main(argv: Sequence[str] | None = None) -> int:
             if isinstance(case, Setup):
                 assert cost.code == Code.OK, cost.code
                 continue
-            step = step or cost.seconds / args.keys     # the first case passes over all keys
-            allowed = (cost.units + cost.size // BYTES_PER_UNIT
-                       + UNITS_PER_REQUEST * len(case.requests)) * STEPS_PER_UNIT_MAX * step
-            verdict = f"bounded by {case.bounded_by}" if case.bounded_by else (
-                "ok" if cost.seconds <= allowed + 0.002 else "UNDERCHARGED")
+            step = step or cost.seconds / args.keys  # the first case passes over all keys
+            allowed = (
+                (cost.units + cost.size // BYTES_PER_UNIT + UNITS_PER_REQUEST * len(case.requests))
+                * STEPS_PER_UNIT_MAX
+                * step
+            )
+            verdict = (
+                f"bounded by {case.bounded_by}"
+                if case.bounded_by
+                else ("ok" if cost.seconds <= allowed + 0.002 else "UNDERCHARGED")
+            )
             undercharged |= verdict == "UNDERCHARGED"
             rate = f"{cost.seconds / cost.units * 1e9:,.0f}" if cost.units > 10_000 else ""
-            print(f"| {case.name} | {cost.code.name} | {cost.seconds * 1000:,.0f} | {cost.units:,} "
-                  f"| {rate} | {verdict} |", flush=True)
+            print(
+                f"| {case.name} | {cost.code.name} | {cost.seconds * 1000:,.0f} | {cost.units:,} "
+                f"| {rate} | {verdict} |",
+                flush=True,
+            )
     return int(undercharged)
 
 

@@ -22,14 +22,17 @@ from kvnode.storage.store import open_for_write
 from tests.oracle.requests import Compare, Group, Put, PutBatch, Txn, encode_batch
 
 RNG = random.Random(1)
-KEYS = [b"/registry/pods/ns-%03d/web-%016x" % (RNG.randrange(1000), RNG.getrandbits(64))
-        for _ in range(100_000)]
+KEYS = [
+    b"/registry/pods/ns-%03d/web-%016x" % (RNG.randrange(1000), RNG.getrandbits(64))
+    for _ in range(100_000)
+]
 VALUE = b"v" * 256
 SHAPES = {
     "batch": lambda keys: [PutBatch(tuple(Put(key, VALUE) for key in keys), Kind.PUT_BATCH)],
     "put": lambda keys: [Put(key, VALUE) for key in keys],
     "txn": lambda keys: [
-        Txn((Compare(key, 3, 0, value=VALUE),), (Put(key, VALUE),), ()) for key in keys],
+        Txn((Compare(key, 3, 0, value=VALUE),), (Put(key, VALUE),), ()) for key in keys
+    ],
 }
 
 
@@ -61,8 +64,11 @@ def reader(store: LayeredStore) -> Iterator[RangeReader]:
 def test_apply(benchmark: Any, store: LayeredStore, shape: str) -> None:
     machine = Machine(store, 1, 1)
     before = machine.revision
-    benchmark.pedantic(machine.apply, rounds=30,
-                       setup=lambda: ((next_entry(machine, shape, RNG.sample(KEYS, 1000)),), {}))
+    benchmark.pedantic(
+        machine.apply,
+        rounds=30,
+        setup=lambda: ((next_entry(machine, shape, RNG.sample(KEYS, 1000)),), {}),
+    )
     assert machine.revision >= before + 1000
 
 
@@ -71,9 +77,17 @@ def test_read_random_keys(benchmark: Any, reader: RangeReader) -> None:
     benchmark(reader.serve_all, Kind.RANGE, bodies)
 
 
-@pytest.mark.parametrize("fields", [
-    {}, {"keys_only": True}, {"count_only": True}, {"sort_target": 1}, {"revision": len(KEYS)},
-], ids=lambda fields: "".join(fields) or "plain")
+@pytest.mark.parametrize(
+    "fields",
+    [
+        {},
+        {"keys_only": True},
+        {"count_only": True},
+        {"sort_target": 1},
+        {"revision": len(KEYS)},
+    ],
+    ids=lambda fields: "".join(fields) or "plain",
+)
 def test_read_a_range(benchmark: Any, reader: RangeReader, fields: dict[str, Any]) -> None:
     ordered = sorted(KEYS)
     request = RangeRequest(key=ordered[1000], range_end=ordered[2000], **fields)

@@ -72,8 +72,12 @@ def status(node: Node, request: rpcpb.AuthStatusRequest, reply: Reply) -> Messag
 @linearizable
 def authenticate(node: Node, request: rpcpb.AuthenticateRequest, reply: Reply) -> None:
     """Exchange a name and a password for a token."""
-    node.users.log_in(request.name, request.password, reply.peer(), reply.then(
-        lambda token, _: rpcpb.AuthenticateResponse(header=node.header(), token=token)))
+    node.users.log_in(
+        request.name,
+        request.password,
+        reply.peer(),
+        reply.then(lambda token, _: rpcpb.AuthenticateResponse(header=node.header(), token=token)),
+    )
 
 
 def identify(users: Users, number: int) -> tuple[str, list[str]]:

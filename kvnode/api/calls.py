@@ -36,7 +36,7 @@ def spawn(work: Coroutine[Any, Any, Any]) -> asyncio.Task[Any]:
     """Start a task that works for one client. An exception in it does not end the process."""
     count_python_task()
     task = asyncio.create_task(work)
-    _tasks.add(task)        # the loop holds only a weak reference
+    _tasks.add(task)  # the loop holds only a weak reference
     task.add_done_callback(_on_task_done)
     return task
 
@@ -89,7 +89,7 @@ class Reply:
         except Exception as error:
             connection_errors.report(error)
             text = "kvnode: the handler failed, see the node's log"
-            self.refuse(Refused(Grpc.INTERNAL, text, Code.UNAVAILABLE, text))   # it may have run
+            self.refuse(Refused(Grpc.INTERNAL, text, Code.UNAVAILABLE, text))  # it may have run
 
     def then(self, step: Handler) -> Callable[..., None]:
         """Return a `done(code, *results)` callback that runs `step(*results)` if the code is OK
@@ -107,7 +107,7 @@ class Reply:
         """End a unary call with an encoded response, or with an error code and its detail."""
         if code == Code.OK:
             self.end(body)
-        elif code == Code.APPLIED:      # the body has only a header, like this message
+        elif code == Code.APPLIED:  # the body has only a header, like this message
             revision = CompactionResponse.FromString(body).header.revision
             status, _ = Code.APPLIED.status
             self.finish(status, str(AppliedError(revision)))
@@ -159,7 +159,7 @@ def serve(router: PythonStreams, path: str, handler: Handler) -> None:
         reply = Reply(call)
 
         def on_message(data: bytes) -> None:
-            reply.user = call.user      # admission has identified the caller by now
+            reply.user = call.user  # admission has identified the caller by now
             reply.handle(path, handler, data)
 
         call.on_message = on_message

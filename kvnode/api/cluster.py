@@ -24,8 +24,11 @@ from kvnode.proto import rpc_pb2 as rpcpb
 def fields_of(member: Member, native: bool = False) -> dict[str, Any]:
     """Return the fields of a Member message. Native clients also get the native URLs."""
     fields = {
-        "ID": member.id, "name": member.name, "isLearner": member.learner,
-        "peerURLs": member.peer_urls, "clientURLs": member.client_urls,
+        "ID": member.id,
+        "name": member.name,
+        "isLearner": member.learner,
+        "peerURLs": member.peer_urls,
+        "clientURLs": member.client_urls,
     }
     if native:
         fields["zmqURLs"] = member.zmq_urls

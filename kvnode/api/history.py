@@ -22,5 +22,5 @@ def revision_at(node: Node, request: kvnodepb.RevisionAtRequest, reply: Reply) -
 
     read = rpcpb.RangeRequest(key=b"\0", count_only=True)
     if not request.now:
-        read.time_ms = request.time_ms or -1        # In a Range, time 0 would mean now.
+        read.time_ms = request.time_ms or -1  # In a Range, time 0 would mean now.
     node.read(read.SerializeToString(), reply.then(report))

@@ -65,7 +65,7 @@ def handle(caller: Caller, method: str, request: Any, reply: Reply) -> None:
 
 def _first(name: bytes, order: str = "ASCEND") -> dict[str, Any]:
     """Return the RangeRequest fields for the oldest key under a name (DESCEND: the newest)."""
-    keys = {"key": name + b"/", "range_end": name + b"0"}       # "0" is the character after "/"
+    keys = {"key": name + b"/", "range_end": name + b"0"}  # "0" is the character after "/"
     return keys | {"limit": 1, "sort_order": order, "sort_target": "CREATE"}
 
 
@@ -156,7 +156,7 @@ class Contender:
             async with aclosing(self._puts(key, end, header.revision)) as puts:
                 async for kv in puts:
                     if not found.kvs:
-                        break       # the first candidate has arrived
+                        break  # the first candidate has arrived
                     header.revision = kv.mod_revision
                     self.reply.send(electionpb.LeaderResponse(header=header, kv=kv))
                     await self.reply.wait_writable()
@@ -165,7 +165,8 @@ class Contender:
         rpc = RPCS[f"/etcdserverpb.{method}"]
         request = rpc.request(**fields).SerializeToString()
         response = await invoke(
-            self.caller, rpc.path, request, user=self.reply.user, author=self.reply.author)
+            self.caller, rpc.path, request, user=self.reply.user, author=self.reply.author
+        )
         return rpc.response.FromString(response)
 
     async def _if_created(
@@ -185,7 +186,7 @@ class Contender:
         entering = spawn(self._enter(request, value))
         try:
             yield await asyncio.shield(entering)
-            if not self.reply.open:     # the task's cancellation is still waiting for its turn
+            if not self.reply.open:  # the task's cancellation is still waiting for its turn
                 raise asyncio.CancelledError
         except BaseException:
             spawn(self._withdraw(entering, request.lease))
@@ -198,7 +199,7 @@ class Contender:
             if not (callers_lease and place.is_first):
                 await self.resign(electionpb.ResignRequest(leader=place.own))
         except Refused as refused:
-            refused.__traceback__ = None    # it would form a cycle with `entering`
+            refused.__traceback__ = None  # it would form a cycle with `entering`
 
     async def _enter(self, request: Any, value: bytes) -> Place:
         """Put the contender's key, or read it if it exists. Also read the oldest key."""

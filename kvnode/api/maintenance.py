@@ -95,8 +95,13 @@ def _header_of(node: Node, result: HashOfKeys) -> rpcpb.ResponseHeader:
 
 def hash_all(node: Node, request: Message, reply: Reply) -> None:
     """Compute a CRC of all stored data. It is comparable between members, but not with etcd."""
-    node.hash_keys(revision=0, whole=True, done=reply.then(
-        lambda result: rpcpb.HashResponse(header=_header_of(node, result), hash=result.crc)))
+    node.hash_keys(
+        revision=0,
+        whole=True,
+        done=reply.then(
+            lambda result: rpcpb.HashResponse(header=_header_of(node, result), hash=result.crc)
+        ),
+    )
 
 
 def hash_kv(node: Node, request: rpcpb.HashKVRequest, reply: Reply) -> None:
@@ -104,8 +109,11 @@ def hash_kv(node: Node, request: rpcpb.HashKVRequest, reply: Reply) -> None:
 
     def respond(result: HashOfKeys) -> Message:
         return rpcpb.HashKVResponse(
-            header=_header_of(node, result), hash=result.crc,
-            compact_revision=result.compact_revision, hash_revision=result.revision)
+            header=_header_of(node, result),
+            hash=result.crc,
+            compact_revision=result.compact_revision,
+            hash_revision=result.revision,
+        )
 
     node.hash_keys(request.revision, whole=False, done=reply.then(respond))
 
@@ -123,8 +131,13 @@ def snapshot(node: Node, request: Message, reply: Reply) -> None:
             elif not chunk.data:
                 reply.finish()
             else:
-                reply.send(rpcpb.SnapshotResponse(
-                    remaining_bytes=chunk.remaining, blob=chunk.data, version=ETCD_STORAGE_VERSION))
+                reply.send(
+                    rpcpb.SnapshotResponse(
+                        remaining_bytes=chunk.remaining,
+                        blob=chunk.data,
+                        version=ETCD_STORAGE_VERSION,
+                    )
+                )
 
     export = node.export(send_chunks)
     if export is None:
@@ -171,5 +184,6 @@ def _downgrade_target(requested: str, current: str) -> str:
         raise Refused(Grpc.INVALID_ARGUMENT, "etcdserver: invalid downgrade target version")
     if current:
         raise Refused(
-            Grpc.FAILED_PRECONDITION, "etcdserver: cluster has a downgrade job in progress")
+            Grpc.FAILED_PRECONDITION, "etcdserver: cluster has a downgrade job in progress"
+        )
     return f"{major}.{minor - 1}.0"

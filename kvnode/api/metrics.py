@@ -30,8 +30,13 @@ from kvnode.base import versions
 from kvnode.base.processes import Use
 from kvnode.base.versions import ETCD_CLUSTER_VERSION, ETCD_VERSION
 
-RPC_METERS = (metrics.RPCS_STARTED, metrics.MESSAGES_RECEIVED, metrics.MESSAGES_SENT,
-              metrics.RPCS_HANDLED, metrics.RPC_TIME)
+RPC_METERS = (
+    metrics.RPCS_STARTED,
+    metrics.MESSAGES_RECEIVED,
+    metrics.MESSAGES_SENT,
+    metrics.RPCS_HANDLED,
+    metrics.RPC_TIME,
+)
 """`_grpc` labels their series, and reports the counters even while they are 0."""
 ALARMS = {1: "NOSPACE", 2: "CORRUPT"}
 PROBE_FAILED, PROBE_SUCCEEDED = 1, 2
@@ -82,7 +87,12 @@ class Page:
         self.lines[metric].append(f"{metric.name}{suffix}{selector} {_number(value)}\n")
 
     def add_histogram(
-        self, metric: Metric, bounds: Sequence[float], counts: Sequence[int], total: float, /,
+        self,
+        metric: Metric,
+        bounds: Sequence[float],
+        counts: Sequence[int],
+        total: float,
+        /,
         **labels: str,
     ) -> None:
         """Add one series. `counts` has an item for each bound, and one for larger values."""
@@ -199,7 +209,7 @@ def _grpc(page: Page, gateways: Sequence[Region]) -> None:
         labels = {"grpc_type": kind, "grpc_service": rpc.service, "grpc_method": rpc.name}
         for meter in (metrics.RPCS_STARTED, metrics.MESSAGES_RECEIVED, metrics.MESSAGES_SENT):
             add(meter, read_counter(meter, series), **labels)
-        first_series = series * len(metrics.GRPC_CODE_NAMES)    # each RPC has one for each code
+        first_series = series * len(metrics.GRPC_CODE_NAMES)  # each RPC has one for each code
         for code_series, code in enumerate(metrics.GRPC_CODE_NAMES, first_series):
             handled = read_counter(metrics.RPCS_HANDLED, code_series)
             add(metrics.RPCS_HANDLED, handled, **labels, grpc_code=code)

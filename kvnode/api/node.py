@@ -96,8 +96,11 @@ class Facts:
 
 def describe_stalls(silences: Mapping[str, float], seconds_max: float) -> str:
     """Return a text that names the processes that have been silent for too long, or ""."""
-    return "; ".join(f"the process {title} has made no progress for {seconds:.0f} s"
-                     for title, seconds in silences.items() if seconds > seconds_max)
+    return "; ".join(
+        f"the process {title} has made no progress for {seconds:.0f} s"
+        for title, seconds in silences.items()
+        if seconds > seconds_max
+    )
 
 
 class User(NamedTuple):

@@ -10,7 +10,7 @@ import asyncio
 from collections import OrderedDict
 from collections.abc import Callable
 
-WAKES_PER_TURN = 64     # a woken task runs for about 0.2 ms
+WAKES_PER_TURN = 64  # a woken task runs for about 0.2 ms
 
 Wake = Callable[[], object]
 

@@ -42,7 +42,7 @@ def _with_imports(first: FileDescriptor, sent: set[str]) -> list[bytes]:
     """Return a file and its transitive imports that are not in `sent`, and add them to `sent`."""
     sent.add(first.name)
     files = [first]
-    for file in files:      # the list grows during the loop
+    for file in files:  # the list grows during the loop
         files += [imported for imported in file.dependencies if imported.name not in sent]
         sent.update(imported.name for imported in file.dependencies)
     return [file.serialized_pb for file in files]

@@ -107,7 +107,12 @@ class NativeReply(Reply):
 
 
 def serve_native(
-    node: Node, kind: int, body: bytes, done: Done, user: int, peer: Callable[[], Peer],
+    node: Node,
+    kind: int,
+    body: bytes,
+    done: Done,
+    user: int,
+    peer: Callable[[], Peer],
     author: bytes = b"",
 ) -> None:
     """Handle a request of a kind in NATIVE_HANDLERS. `done` is called once, whatever the body."""

@@ -18,10 +18,13 @@ def status(node: Node, request: kvnodepb.UpgradeStatusRequest, reply: Reply) -> 
     def respond() -> Message:
         members = [
             kvnodepb.MemberVersion(
-                ID=row.id, name=row.name, version=row.version, newest_format=row.format)
-            for row in node.members()]
+                ID=row.id, name=row.name, version=row.version, newest_format=row.format
+            )
+            for row in node.members()
+        ]
         return kvnodepb.UpgradeStatusResponse(
-            header=node.header(), format_in_force=node.facts().format, members=members)
+            header=node.header(), format_in_force=node.facts().format, members=members
+        )
 
     if request.linearizable:
         node.wait_read_index(reply.then(respond))
@@ -34,7 +37,8 @@ def finish(node: Node, request: Message, reply: Reply) -> None:
 
     def respond() -> Message:
         return kvnodepb.UpgradeFinishResponse(
-            header=node.header(), format_in_force=node.facts().format)
+            header=node.header(), format_in_force=node.facts().format
+        )
 
     def done(code: int, detail: bytes) -> None:
         if code == Code.NOT_UPGRADED:

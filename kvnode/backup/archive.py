@@ -101,16 +101,27 @@ def _decode_manifest(name: str, data: bytes) -> Backup:
     row = json.loads(data)
     require_format(name + _MANIFEST, row["format"], FORMAT)
     backup = Backup(**{**row, "parts": tuple(row["parts"])})
-    numbers = (backup.taken, backup.revision, backup.compacted, backup.keys, backup.bytes,
-               backup.number, backup.auth_epoch, backup.time_ms, backup.latest_ms)
+    numbers = (
+        backup.taken,
+        backup.revision,
+        backup.compacted,
+        backup.keys,
+        backup.bytes,
+        backup.number,
+        backup.auth_epoch,
+        backup.time_ms,
+        backup.latest_ms,
+    )
     if not (
         len(row) == len(fields(Backup))
         and backup.name == name
         and all(type(number) is int and 0 <= number < 1 << 63 for number in numbers)
         and all(str.isprintable(text) for text in (backup.cluster, backup.version))
         and (backup.timeline == "" or TIMELINE.fullmatch(backup.timeline))
-        and all(_PART.fullmatch(part) and part.startswith(f"{at:05}-")
-                for at, part in enumerate(backup.parts))
+        and all(
+            _PART.fullmatch(part) and part.startswith(f"{at:05}-")
+            for at, part in enumerate(backup.parts)
+        )
     ):
         raise ValueError("a field of the manifest is invalid")
     return backup
@@ -145,10 +156,20 @@ class Archive:
                 try:
                     found.append(_decode_manifest(name, self.storage.read(file)))
                 except FileNotFoundError:
-                    continue         # removed meanwhile
+                    continue  # removed meanwhile
                 except (ValueError, TypeError, KeyError, RecursionError):
-                    found.append(Backup(taken=0, cluster="", revision=0, compacted=0, keys=0,
-                                        bytes=-1, version="", name=name))
+                    found.append(
+                        Backup(
+                            taken=0,
+                            cluster="",
+                            revision=0,
+                            compacted=0,
+                            keys=0,
+                            bytes=-1,
+                            version="",
+                            name=name,
+                        )
+                    )
         return sorted(found, key=lambda backup: backup.number)
 
     def has(self, backup: Backup) -> bool:
@@ -168,8 +189,10 @@ class Archive:
     def refuse_plain_text_after(self, name: str) -> None:
         """Checks that new files are encrypted, if this one is. Errors: PlainTextError."""
         if is_encrypted(name) and not self.keys.encrypts:
-            raise PlainTextError(f"{self.storage.place} is encrypted, and this would add plain "
-                                 "text; pass --encrypt-to, or use another --archive")
+            raise PlainTextError(
+                f"{self.storage.place} is encrypted, and this would add plain "
+                "text; pass --encrypt-to, or use another --archive"
+            )
 
     def add(self, file: BinaryIO, manifest: Backup) -> Backup:
         """Stores the snapshot that `file` yields and verifies the copy. Errors: CorruptionError."""
@@ -179,7 +202,7 @@ class Archive:
         try:
             parts = self._add_parts(file, name)
         except OSError as error:
-            if error.errno in (errno.ENOSPC, errno.EDQUOT):     # The changes need that space.
+            if error.errno in (errno.ENOSPC, errno.EDQUOT):  # The changes need that space.
                 self._remove_parts(name)
             raise
         backup = replace(manifest, name=name, parts=parts, number=number)
@@ -188,8 +211,11 @@ class Archive:
         return backup
 
     def _add_parts(self, file: BinaryIO, name: str) -> tuple[str, ...]:
-        known = {part: folder for folder in self._unfinished()
-                 for part in self.storage.listing(folder).files}
+        known = {
+            part: folder
+            for folder in self._unfinished()
+            for part in self.storage.listing(folder).files
+        }
         parts: list[str] = []
         while data := file.read(PART_BYTES):
             part, stored = self.files.pack(f"{len(parts):05}", data)
@@ -232,10 +258,14 @@ class Archive:
         `newest` was just taken and is always kept. Abandoned unfinished backups are removed too.
         The archiver's snapshots don't count, and stay.
         """
-        older = [backup for backup in self.backups()
-                 if backup.cluster == newest.cluster and backup.name != newest.name
-                 and not backup.timeline]
-        total = len(older) + 1      # with `newest`
+        older = [
+            backup
+            for backup in self.backups()
+            if backup.cluster == newest.cluster
+            and backup.name != newest.name
+            and not backup.timeline
+        ]
+        total = len(older) + 1  # with `newest`
         removed = older[: max(0, total - count)]
         for backup in removed:
             self.remove(backup)
@@ -257,8 +287,11 @@ class Archive:
     def _unfinished(self) -> list[str]:
         """Returns the backup folders that have no manifest. Other folders are not ours."""
         found = self.storage.listing()
-        return [name for name in found.folders
-                if _NAME.fullmatch(name) and name + _MANIFEST not in found.files]
+        return [
+            name
+            for name in found.folders
+            if _NAME.fullmatch(name) and name + _MANIFEST not in found.files
+        ]
 
     def _remove_parts(self, name: str) -> None:
         self.storage.remove([f"{name}/{part}" for part in self.storage.listing(name).files])

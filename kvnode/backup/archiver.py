@@ -64,11 +64,15 @@ class Archiver:
     """
 
     def __init__(
-        self, archive: Archive, connect_watch: Callable[[int], WatchClient],
-        connect: Callable[[int], Client], log: Callable[[str], None], every: float = 0,
+        self,
+        archive: Archive,
+        connect_watch: Callable[[int], WatchClient],
+        connect: Callable[[int], Client],
+        log: Callable[[str], None],
+        every: float = 0,
         keep: float = 0,
     ) -> None:
-        self.losses = 0                         # how often files have disappeared
+        self.losses = 0  # how often files have disappeared
         self._archive = archive
         self._connect_watch = connect_watch
         self._connect = connect
@@ -81,9 +85,9 @@ class Archiver:
         self._timeline = ""
         # The newest probe that `_timeline` has reached.
         self._stored = Probe(cluster=0, revision=0, monotonic=0.0, own_ms=0, node_ms=0)
-        self._advanced = asyncio.Event()        # set whenever `_stored` changes
-        self._snapshot: Backup | None = None    # the newest one, if changes lead on from it
-        self._checked = 0                       # the revision up to which they were last seen
+        self._advanced = asyncio.Event()  # set whenever `_stored` changes
+        self._snapshot: Backup | None = None  # the newest one, if changes lead on from it
+        self._checked = 0  # the revision up to which they were last seen
         self._safe_at = time.monotonic()
 
     def lag(self) -> float:
@@ -92,8 +96,10 @@ class Archiver:
 
     async def run(self) -> NoReturn:
         """Archives until it is cancelled. It logs failures. Errors: PlainTextError."""
-        loops = [asyncio.create_task(loop())
-                 for loop in (self._keep_following, self._keep_snapshots, self._keep_tidy)]
+        loops = [
+            asyncio.create_task(loop())
+            for loop in (self._keep_following, self._keep_snapshots, self._keep_tidy)
+        ]
         try:
             done, _ = await asyncio.wait(loops, return_when=asyncio.FIRST_COMPLETED)
             raise AssertionError(done.pop().result())
@@ -141,13 +147,21 @@ class Archiver:
         now = await client.probe()
         tail = await in_thread(partial(self._resumer.find_tail, f"{now.cluster:x}", now.revision))
         self._archive.refuse_plain_text_after(tail.name)
-        if tail.is_stored and not self._timeline:        # A restart must not hide the lag.
+        if tail.is_stored and not self._timeline:  # A restart must not hide the lag.
             self._safe_at = min(self._safe_at, now.monotonic - (now.time_ms - tail.end_ms) / 1000)
         # A slow link may need longer for one message, so each failure doubles the patience.
         patience = Backoff(capture.STALL_SECONDS, 32 * capture.STALL_SECONDS)
         current = self._capture = ChangeCapture(
-            client, self._archive, tail, now, self._resumer, self._unknown_leases, self._on_stored,
-            self._log, patience.limit(failures))
+            client,
+            self._archive,
+            tail,
+            now,
+            self._resumer,
+            self._unknown_leases,
+            self._on_stored,
+            self._log,
+            patience.limit(failures),
+        )
         try:
             await current.run()
         except (CompactedError, StoreReplacedError) as error:
@@ -156,8 +170,10 @@ class Archiver:
             if was_overtaken or not current.tail.is_stored:
                 raise
             self._resumer.end(tail.timeline)
-            self._log(f"the cluster does not continue timeline {tail.timeline} after revision "
-                      f"{current.tail.last}: {error}")
+            self._log(
+                f"the cluster does not continue timeline {tail.timeline} after revision "
+                f"{current.tail.last}: {error}"
+            )
 
     def _on_stored(self, timeline: str, probe: Probe) -> None:
         if timeline != self._timeline:
@@ -196,7 +212,7 @@ class Archiver:
         if known and known.timeline == self._timeline:
             if await self._leads_on(known, known.revision if full else self._checked):
                 return
-            await self._find_snapshot()     # Another archiver may have replaced and pruned it.
+            await self._find_snapshot()  # Another archiver may have replaced and pruned it.
             is_lost = self._snapshot is None or self._snapshot.number < known.number
         else:
             is_lost = known is not None and not await in_thread(partial(self._archive.has, known))
@@ -204,8 +220,9 @@ class Archiver:
         if is_lost:
             self.losses += 1
             self._safe_at = -math.inf
-            self._log("files have disappeared from the archive; `kvnode backup verify` shows what "
-                      "is left")
+            self._log(
+                "files have disappeared from the archive; `kvnode backup verify` shows what is left"
+            )
 
     async def _find_snapshot(self) -> None:
         found = snapshots_of(self._timeline, await in_thread(self._archive.backups))
@@ -220,14 +237,14 @@ class Archiver:
             self._capture.archived = runs[-1].last
         if not any(run.continues(since) and run.last >= stored for run in runs):
             return False
-        self._checked = max(since, stored - 1)      # The next check must find that file again.
+        self._checked = max(since, stored - 1)  # The next check must find that file again.
         return await in_thread(partial(self._archive.has, snapshot))
 
     async def _maybe_take_snapshot(self, client: Client) -> None:
         status = await in_thread(client.auth_status)
         epoch = status.auth_revision << 1 | status.enabled
         if self._snapshot and self._is_due(epoch):
-            await self._find_snapshot()     # Another archiver may have taken it.
+            await self._find_snapshot()  # Another archiver may have taken it.
         if self._is_due(epoch):
             snapshot = await self._take_snapshot(client, self._timeline, epoch)
             self._snapshot, self._checked = snapshot, snapshot.revision
@@ -248,12 +265,20 @@ class Archiver:
             self._capture.store_probe_after(downloaded_at)
             await self._wait_until(lambda: self._stored.monotonic > downloaded_at)
             probe = self._stored
-            if (self._timeline != timeline or snapshot.cluster != cluster_of(timeline)
-                    or snapshot.revision > probe.revision):
+            if (
+                self._timeline != timeline
+                or snapshot.cluster != cluster_of(timeline)
+                or snapshot.revision > probe.revision
+            ):
                 raise UnavailableError(f"timeline {timeline} has ended during its snapshot")
             clocks = await in_thread(partial(self._clocks, probe))
-            snapshot = replace(snapshot, timeline=timeline, auth_epoch=epoch, time_ms=probe.time_ms,
-                               latest_ms=max(clocks))
+            snapshot = replace(
+                snapshot,
+                timeline=timeline,
+                auth_epoch=epoch,
+                time_ms=probe.time_ms,
+                latest_ms=max(clocks),
+            )
             return await in_thread(partial(self._archive.add, file, snapshot))
 
     def _clocks(self, probe: Probe) -> Clocks:
@@ -266,8 +291,10 @@ class Archiver:
         while True:
             probe = self._stored
             await in_thread(partial(self._tidy, self._timeline, probe))
-            await self._wait_until(partial(self._has_left_hour, probe.time_ms // HOUR_MS),
-                                   min(TIDY_SECONDS, self._keep / 2 or TIDY_SECONDS))
+            await self._wait_until(
+                partial(self._has_left_hour, probe.time_ms // HOUR_MS),
+                min(TIDY_SECONDS, self._keep / 2 or TIDY_SECONDS),
+            )
 
     def _has_left_hour(self, hour: int) -> bool:
         return self._stored.time_ms // HOUR_MS != hour
@@ -296,10 +323,16 @@ class Archiver:
 
     def collect(self) -> Iterator[Metric]:
         """Yields the metrics, for Prometheus' registry."""
-        yield GaugeMetricFamily("kvnode_archive_lag_seconds",
-                                "Seconds of writes that the archive can't restore yet.", self.lag())
-        yield CounterMetricFamily("kvnode_archive_losses_total",
-                                  "Times that files disappeared from the archive.", self.losses)
+        yield GaugeMetricFamily(
+            "kvnode_archive_lag_seconds",
+            "Seconds of writes that the archive can't restore yet.",
+            self.lag(),
+        )
+        yield CounterMetricFamily(
+            "kvnode_archive_losses_total",
+            "Times that files disappeared from the archive.",
+            self.losses,
+        )
 
 
 def _free_closed_clients() -> None:

@@ -120,14 +120,21 @@ class ChangeCapture:
     """
 
     def __init__(
-        self, client: WatchClient, archive: Archive, tail: ChangeFile, start: Probe,
-        resumer: Resumer, unknown_leases: set[int], on_stored: Callable[[str, Probe], None],
-        log: Callable[[str], None], stall_seconds: float,
+        self,
+        client: WatchClient,
+        archive: Archive,
+        tail: ChangeFile,
+        start: Probe,
+        resumer: Resumer,
+        unknown_leases: set[int],
+        on_stored: Callable[[str, Probe], None],
+        log: Callable[[str], None],
+        stall_seconds: float,
     ) -> None:
         self.tail = tail
         self.events = ChangeBuffer(tail.last, keep_first=not tail.is_stored)
-        self.continues = False          # the fingerprint has been compared
-        self.archived = tail.last       # a revision that any archiver has stored in the timeline
+        self.continues = False  # the fingerprint has been compared
+        self.archived = tail.last  # a revision that any archiver has stored in the timeline
         self._client = client
         self._archive = archive
         self._start = start
@@ -136,15 +143,15 @@ class ChangeCapture:
         self._on_stored = on_stored
         self._log = log
         self._stall_seconds = stall_seconds
-        self._probes: deque[Probe] = deque(maxlen=3600)     # those that are not reached yet
+        self._probes: deque[Probe] = deque(maxlen=3600)  # those that are not reached yet
         self._reached: Probe | None = None
         self._arrival_ms = tail.end_ms
-        self._heard_at = time.monotonic()       # when the watch last made progress
-        self._changed_at = start.monotonic      # when events were last stored
-        self._empty_file_at = start.monotonic   # a later probe gets an empty file
+        self._heard_at = time.monotonic()  # when the watch last made progress
+        self._changed_at = start.monotonic  # when events were last stored
+        self._empty_file_at = start.monotonic  # a later probe gets an empty file
         self._ended = False
-        self._due = asyncio.Event()             # wakes `_store` early
-        self._room = asyncio.Event()            # wakes `_read` after the buffer was full
+        self._due = asyncio.Event()  # wakes `_store` early
+        self._room = asyncio.Event()  # wakes `_read` after the buffer was full
 
     def store_probe_after(self, moment: float) -> None:
         """Makes the next probes write a file, even if the cluster is idle."""
@@ -158,16 +165,22 @@ class ChangeCapture:
         fragment = await self._client.wants_fragments()
         with closing(await self._client.watch_stream()) as stream:
             create = protos.WatchCreateRequest.encode(
-                key=b"\0", range_end=b"\0", start_revision=self.tail.last, fragment=fragment,
-                stamps=True)
+                key=b"\0",
+                range_end=b"\0",
+                start_revision=self.tail.last,
+                fragment=fragment,
+                stamps=True,
+            )
             stream.send(protos.WatchRequest.encode(create_request=create))
             storing = asyncio.create_task(self._store())
-            tasks = [asyncio.create_task(self._read(stream)),
-                     asyncio.create_task(self._probe(stream))]
+            tasks = [
+                asyncio.create_task(self._read(stream)),
+                asyncio.create_task(self._probe(stream)),
+            ]
             flush_seconds: float | None = FLUSH_SECONDS
             try:
                 done, _ = await asyncio.wait([storing, *tasks], return_when=asyncio.FIRST_COMPLETED)
-                flush_seconds = None        # Only a cancellation gives up received events.
+                flush_seconds = None  # Only a cancellation gives up received events.
                 done.pop().result()
             finally:
                 for task in tasks:
@@ -192,7 +205,7 @@ class ChangeCapture:
                     self._heard_at = time.monotonic()
                 elif not head.created and head.revision >= events.first:
                     events.pass_first()
-            finally:        # The revisions before an error are stored too.
+            finally:  # The revisions before an error are stored too.
                 if events.opening and not self.continues:
                     self._resume(Fingerprints(*events.opening))
             while self._probes and self._probes[0].revision <= events.last:
@@ -221,7 +234,8 @@ class ChangeCapture:
     def _check_cluster(self, cluster: int) -> None:
         if cluster not in (0, self._start.cluster):
             raise StoreReplacedError(
-                f"its cluster ID has changed from {self._start.cluster:x} to {cluster:x}")
+                f"its cluster ID has changed from {self._start.cluster:x} to {cluster:x}"
+            )
 
     async def _probe(self, stream: Stream) -> None:
         while True:
@@ -230,14 +244,17 @@ class ChangeCapture:
             self._check_cluster(found.cluster)
             if found.revision < known:
                 raise StoreReplacedError(
-                    f"it is at revision {found.revision}, but the timeline has reached {known}")
+                    f"it is at revision {found.revision}, but the timeline has reached {known}"
+                )
             self._probes.append(found)
             if self.events.size < FILE_BYTES:
                 stream.send(PROGRESS_REQUEST)
                 waited = time.monotonic() - max(self._heard_at, self._probes[0].monotonic)
                 if waited > self._stall_seconds:
-                    raise UnavailableError(f"the watch is stuck at revision {self.events.last}, "
-                                           f"but the cluster is at {found.revision}")
+                    raise UnavailableError(
+                        f"the watch is stuck at revision {self.events.last}, "
+                        f"but the cluster is at {found.revision}"
+                    )
             await asyncio.sleep(TICK_SECONDS)
 
     # --- storing ----------------------------------------------------------------------------------
@@ -268,12 +285,17 @@ class ChangeCapture:
         idle_seconds = max(0, probe.monotonic - self._changed_at)
         self._empty_file_at = probe.monotonic + min(idle_seconds, EMPTY_FILE_SECONDS)
         if probe.revision == self.tail.last and probe.time_ms != self.tail.end_ms:
-            await self._append(self.tail._replace(
-                first=self.tail.last + 1, start_ms=probe.time_ms, end_ms=probe.time_ms), b"", {})
+            await self._append(
+                self.tail._replace(
+                    first=self.tail.last + 1, start_ms=probe.time_ms, end_ms=probe.time_ms
+                ),
+                b"",
+                {},
+            )
 
     async def _store_events(self) -> None:
         data, start_ms, end_ms, leases = self.events.take()
-        if not data:        # The first revision of a new or restored cluster has no events.
+        if not data:  # The first revision of a new or restored cluster has no events.
             start_ms = end_ms = self._start.time_ms
         assert self.events.closing
         fingerprints = Fingerprints(*self.events.closing)
@@ -284,7 +306,8 @@ class ChangeCapture:
         # A new timeline also stores the revision at which its watch began.
         first = self.tail.last + 1 if self.tail.is_stored else self.tail.last
         file = ChangeFile(
-            self.tail.timeline, first, self.events.last, start_ms, end_ms, fingerprint)
+            self.tail.timeline, first, self.events.last, start_ms, end_ms, fingerprint
+        )
         self._heard_at = self._changed_at = time.monotonic()
         self._empty_file_at = 0.0
         self._room.set()
@@ -301,9 +324,13 @@ class ChangeCapture:
             some = leases[at : at + LOOKUPS_AT_ONCE]
             answers = await asyncio.gather(
                 *(self._client.time_to_live(id, timeout=LOOKUP_SECONDS) for id in some),
-                return_exceptions=True)
-            found |= {id: max(0, one.granted_ttl) for id, one in zip(some, answers, strict=True)
-                      if not isinstance(one, BaseException)}
+                return_exceptions=True,
+            )
+            found |= {
+                id: max(0, one.granted_ttl)
+                for id, one in zip(some, answers, strict=True)
+                if not isinstance(one, BaseException)
+            }
             if some[-1] not in found:
                 break
         return found
@@ -316,14 +343,15 @@ class ChangeCapture:
                 if failures and await in_thread(partial(self._was_overtaken, file)):
                     raise UnavailableError("another archiver has continued the timeline meanwhile")
                 self.tail = await in_thread(
-                    partial(write_changes, self._archive, file, data, leases))
+                    partial(write_changes, self._archive, file, data, leases)
+                )
                 break
             except (DiskError, OSError) as error:
                 pause = Backoff(TICK_SECONDS, RETRY_SECONDS_MAX).pause(failures, random_fraction())
                 self._log(f"the changes can't be stored, the next try is in {pause:.1f}s: {error}")
                 await asyncio.sleep(pause)
         if before.is_empty:
-            with suppress(KvnodeError, OSError):    # an empty file that stays does no harm
+            with suppress(KvnodeError, OSError):  # an empty file that stays does no harm
                 await in_thread(partial(self._archive.storage.remove, [before.name]))
 
     def _was_overtaken(self, file: ChangeFile) -> bool:

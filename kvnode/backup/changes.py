@@ -39,7 +39,7 @@ from kvnode.client.results import Event, GrantResult, Result
 ROOT = "changes"
 SMALL, MERGED = "small", "merged"
 FORMAT = 2
-DATA_BYTES_MAX = (1 << 31) - 1      # the limit of a protobuf message
+DATA_BYTES_MAX = (1 << 31) - 1  # the limit of a protobuf message
 
 _STEM = "([0-9]{19})-([0-9]{19})-([0-9]{1,14})-([0-9]{1,14})-([0-9a-f]{8})"
 _NAMES = {SMALL: re.compile(_STEM + SUFFIX), MERGED: re.compile(_STEM + r"-[0-9a-f]{64}\.merged")}
@@ -72,8 +72,10 @@ class ChangeFile(NamedTuple):
 
     def label(self, kind: str = SMALL) -> str:
         """Returns the path without the checksum."""
-        return (f"{folder_of(self.timeline, kind)}/{self.last:019}-{self.first:019}-"
-                f"{self.start_ms}-{self.end_ms}-{self.fingerprint:08x}")
+        return (
+            f"{folder_of(self.timeline, kind)}/{self.last:019}-{self.first:019}-"
+            f"{self.start_ms}-{self.end_ms}-{self.fingerprint:08x}"
+        )
 
     def steps_back_from(self, before: ChangeFile) -> bool:
         """Whether the clock was set back between a file and this one, which continues it."""
@@ -143,8 +145,16 @@ def maybe_parse(timeline: str, kind: str, name: str, size: int) -> ChangeFile | 
     if not match:
         return None
     last, first, start, end, fingerprint = match.groups()
-    return ChangeFile(timeline, int(first), int(last), int(start), int(end), int(fingerprint, 16),
-                      f"{folder_of(timeline, kind)}/{name}", size)
+    return ChangeFile(
+        timeline,
+        int(first),
+        int(last),
+        int(start),
+        int(end),
+        int(fingerprint, 16),
+        f"{folder_of(timeline, kind)}/{name}",
+        size,
+    )
 
 
 def scan(storage: Storage, timeline: str, kind: str, after: str = "") -> Iterator[ChangeFile]:
@@ -160,7 +170,7 @@ def list_files(storage: Storage, timeline: str, since: int = 0) -> list[ChangeFi
     It leaves out small files that have been merged.
     """
     files = set(_scan_both(storage, timeline, since))
-    if len(runs_of(files)) > 1:     # A listing can miss a file that is added while it runs.
+    if len(runs_of(files)) > 1:  # A listing can miss a file that is added while it runs.
         end = max(file.last for file in files)
         files = {file for file in _scan_both(storage, timeline, since) if file.first <= end + 1}
     return sorted(files)
@@ -168,7 +178,7 @@ def list_files(storage: Storage, timeline: str, since: int = 0) -> list[ChangeFi
 
 def list_runs(storage: Storage, timeline: str, since: int) -> list[Run]:
     """Returns the runs that reach the revision `since`. To save memory, they have no `files`."""
-    spans: list[ChangeFile] = []        # Each stands for all files of a run.
+    spans: list[ChangeFile] = []  # Each stands for all files of a run.
     for file in _scan_both(storage, timeline, since):
         spans = [file._replace(first=run.first, last=run.last) for run in runs_of([*spans, file])]
     return [Run(span.first, span.last, []) for span in spans]
@@ -180,7 +190,7 @@ def last_file(storage: Storage, timeline: str, reached: int = 0) -> ChangeFile |
     reached: a revision that the timeline probably has. It shortens the listing.
     """
     tail = tail_of(_scan_both(storage, timeline, reached))
-    if tail is None and reached:        # The timeline ends earlier, so list all of it.
+    if tail is None and reached:  # The timeline ends earlier, so list all of it.
         return last_file(storage, timeline)
     return tail
 
@@ -192,7 +202,8 @@ def tail_of(files: Iterable[ChangeFile]) -> ChangeFile | None:
 def _scan_both(storage: Storage, timeline: str, since: int) -> Iterator[ChangeFile]:
     start = f"{since:019}"
     yield from _scan_unmerged(
-        storage, timeline, start, runs_of(scan(storage, timeline, MERGED, start)))
+        storage, timeline, start, runs_of(scan(storage, timeline, MERGED, start))
+    )
     # If a merge has removed small files meanwhile, their merged file is there by now.
     yield from scan(storage, timeline, MERGED, start)
 

@@ -45,7 +45,9 @@ class RestorePoint:
     """What the user should know about this choice. `download` may add to it."""
 
     def download(
-        self, archive: Archive, destination: str,
+        self,
+        archive: Archive,
+        destination: str,
         progress: Callable[[str, int, int], None] = lambda stage, done, total: None,
     ) -> Source:
         """Opens a local copy of `snapshot`. If that is damaged, an older one takes its place.
@@ -64,8 +66,10 @@ class RestorePoint:
                 if not self.older:
                     raise
                 self.snapshot = self.older.pop()
-                self.warnings.append(f"a backup is damaged ({error}), so {self.snapshot.name} "
-                                     f"is used. {_OLDER_USERS}")
+                self.warnings.append(
+                    f"a backup is damaged ({error}), so {self.snapshot.name} "
+                    f"is used. {_OLDER_USERS}"
+                )
 
     def changes(self) -> Iterator[Changes]:
         """Yields the changes after the downloaded snapshot. Errors: those of ChangeReader."""
@@ -83,15 +87,22 @@ def _point_in(period: Period, revision: int, time_ms: int | None = None) -> Rest
     """Returns how to restore a revision of a period, with the users that it had at a time."""
     usable = [one for one in period.snapshots if one.revision <= revision]
     # A change of users makes no revision. So several snapshots may have the wanted one.
-    while (time_ms is not None and len(usable) > 1 and usable[-1].revision == revision
-           and usable[-1].time_ms > time_ms):
+    while (
+        time_ms is not None
+        and len(usable) > 1
+        and usable[-1].revision == revision
+        and usable[-1].time_ms > time_ms
+    ):
         usable.pop()
     *older, snapshot = usable
     return RestorePoint(snapshot, revision, period, older)
 
 
 def choose(
-    archive: Archive, name: str = "", revision: int = 0, time_ms: int | None = None,
+    archive: Archive,
+    name: str = "",
+    revision: int = 0,
+    time_ms: int | None = None,
     listed: list[Backup] | None = None,
 ) -> RestorePoint:
     """Returns how to restore a revision or a time, or else the newest state.
@@ -108,7 +119,8 @@ def choose(
         backups = [one for one in backups if name in (one.name, one.timeline)]
         if not backups:
             raise NotArchivedError(
-                f"there is no backup {name}; `kvnode backup list` shows the names")
+                f"there is no backup {name}; `kvnode backup list` shows the names"
+            )
         if backups[0].name == name and not revision and time_ms is None:
             return RestorePoint(backups[0], backups[0].revision)
         timelines = [one for one in load_timelines(archive, backups) if one.snapshots]
@@ -124,10 +136,12 @@ def choose(
         point = _at_revision(timelines, backups, revision)
     else:
         point = _newest(timelines, [one for one in backups if not one.timeline])
-        taken_at, _, _ = point.snapshot.name.rpartition("-")    # Names sort by their time.
+        taken_at, _, _ = point.snapshot.name.rpartition("-")  # Names sort by their time.
         if not point.period and damaged and max(damaged) > taken_at:
-            raise CorruptionError(f"backup {max(damaged)} seems to be the newest, but its manifest "
-                                  f"is damaged; for an older state, give {point.snapshot.name}")
+            raise CorruptionError(
+                f"backup {max(damaged)} seems to be the newest, but its manifest "
+                f"is damaged; for an older state, give {point.snapshot.name}"
+            )
     effect = _OLDER_USERS if point.period else "It may have been newer"
     point.warnings += [f"the manifest of backup {one} is damaged. {effect}" for one in damaged]
     return point
@@ -141,7 +155,8 @@ def _at_time(timelines: list[Timeline], time_ms: int) -> RestorePoint:
     covering = [one for one in timelines if any(period.covers(time_ms) for period in one.periods)]
     if not covering:
         raise NotArchivedError(
-            f"the archive does not have {when}: {_why_not(timelines, time_ms)}; {SEE_LIST}")
+            f"the archive does not have {when}: {_why_not(timelines, time_ms)}; {SEE_LIST}"
+        )
     timeline = _newest_timeline(covering, f"several timelines cover {when}")
     period, *others = (one for one in timeline.periods if one.covers(time_ms))
     if others:
@@ -150,8 +165,11 @@ def _at_time(timelines: list[Timeline], time_ms: int) -> RestorePoint:
     if revision < period.first:
         raise NotArchivedError(f"backup {period.snapshots[0].name} is later than {when}")
     point = _point_in(period, revision, time_ms)
-    point.warnings += [_passed_over(one, timeline, "also covers that time")
-                       for one in covering if one is not timeline]
+    point.warnings += [
+        _passed_over(one, timeline, "also covers that time")
+        for one in covering
+        if one is not timeline
+    ]
     return point
 
 
@@ -178,17 +196,22 @@ def _at_revision(timelines: list[Timeline], backups: list[Backup], revision: int
     doubt = f"several clusters or timelines have revision {revision}"
     if any(one.first <= revision <= one.last for one in periods):
         point = _point_in(period_with(periods, revision), revision)
-        if foreign := [one for one in holding
-                       if not one.timeline and one.cluster != point.snapshot.cluster]:
+        if foreign := [
+            one for one in holding if not one.timeline and one.cluster != point.snapshot.cluster
+        ]:
             raise _ask(doubt, [point.snapshot, *foreign])
         return point
     if not holding:
-        raise NotArchivedError(f"no backup holds revision {revision}; `kvnode backup list` shows "
-                               "which revisions each holds")
+        raise NotArchivedError(
+            f"no backup holds revision {revision}; `kvnode backup list` shows "
+            "which revisions each holds"
+        )
     clusters = {one.cluster for one in holding}
     names = {one.timeline for one in holding if one.timeline}
-    was_rewound = any(later.revision < one.revision and not (one.timeline and later.timeline)
-                      for one, later in pairwise(holding))
+    was_rewound = any(
+        later.revision < one.revision and not (one.timeline and later.timeline)
+        for one, later in pairwise(holding)
+    )
     if len(clusters) > 1 or len(names) > 1 or was_rewound:
         raise _ask(doubt, holding)
     return RestorePoint(holding[0], revision)
@@ -207,11 +230,12 @@ def _newest(timelines: list[Timeline], plain: list[Backup]) -> RestorePoint:
         # on that, or else the user has to choose.
         snapshot = timeline.snapshots[-1]
         latest = plain[-1]
-        highest = max(reversed(plain), key=lambda one: one.revision)    # the last among equals
+        highest = max(reversed(plain), key=lambda one: one.revision)  # the last among equals
         doubt = "several backups could be the newest"
         if highest.revision > timeline.last:
-            is_related = (highest.cluster == snapshot.cluster
-                          or was_bumped(timeline.last, highest.revision))
+            is_related = highest.cluster == snapshot.cluster or was_bumped(
+                timeline.last, highest.revision
+            )
             if highest.number < snapshot.number or not is_related:
                 raise _ask(doubt, [timeline, highest])
             return _newest_plain([one for one in plain if one.number >= snapshot.number])
@@ -220,8 +244,11 @@ def _newest(timelines: list[Timeline], plain: list[Backup]) -> RestorePoint:
             raise _ask(doubt, [timeline, latest])
     period = _last_period(timeline, timelines)
     point = _point_in(period, period.last)
-    point.warnings += [_passed_over(one, timeline, "has later times") for one in timelines
-                       if one is not timeline and one.tail and one.tail.end_ms > period.end_ms]
+    point.warnings += [
+        _passed_over(one, timeline, "has later times")
+        for one in timelines
+        if one is not timeline and one.tail and one.tail.end_ms > period.end_ms
+    ]
     return point
 
 
@@ -247,17 +274,21 @@ def _last_period(timeline: Timeline, timelines: list[Timeline]) -> Period:
     """Returns the period at a timeline's end. An older state must not pass for the newest."""
     if timeline.periods and timeline.periods[-1].last == timeline.last:
         return timeline.periods[-1]
-    choices = [f"{period.timeline} --at {period.last}"
-               for one in timelines for period in one.periods[-1:]]
+    choices = [
+        f"{period.timeline} --at {period.last}" for one in timelines for period in one.periods[-1:]
+    ]
     choices += [one.name for one in timeline.snapshots[-1:]]
     raise CorruptionError(
         f"timeline {timeline.name} is the newest, but {timeline.damage()[-1]}; for an older "
-        f"state, give {' or '.join(choices) or 'the name of a backup'}")
+        f"state, give {' or '.join(choices) or 'the name of a backup'}"
+    )
 
 
 def _passed_over(other: Timeline, chosen: Timeline, reason: str) -> str:
-    return (f"timeline {chosen.name} is used, because it is the newest. Timeline {other.name} "
-            f"{reason}; if you mean that one, give its name")
+    return (
+        f"timeline {chosen.name} is used, because it is the newest. Timeline {other.name} "
+        f"{reason}; if you mean that one, give its name"
+    )
 
 
 def _ask(doubt: str, choices: Sequence[Timeline | Backup]) -> NotArchivedError:

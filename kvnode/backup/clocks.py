@@ -41,7 +41,7 @@ def storage_ms(storage: Storage) -> int:
     newest = 0.0
     for timeline in list_timelines(storage):
         while tail := last_file(storage, timeline):
-            with suppress(FileNotFoundError):       # The archiver has just replaced it.
+            with suppress(FileNotFoundError):  # The archiver has just replaced it.
                 newest = max(newest, storage.modified(tail.name))
                 break
     return int(newest * 1000)

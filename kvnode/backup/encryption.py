@@ -48,8 +48,10 @@ class AgeKeys:
     def decrypt(self, data: bytes, name: str) -> bytes:
         """Decrypts the age file called `name`. Errors: NoKeyError, CorruptionError."""
         if not self.decrypts:
-            raise NoKeyError(f"{name} is encrypted, and no private key is given; "
-                             "name the key's file with --identity or KVNODE_IDENTITY")
+            raise NoKeyError(
+                f"{name} is encrypted, and no private key is given; "
+                "name the key's file with --identity or KVNODE_IDENTITY"
+            )
         if not data.startswith(b"age-") or b"\n--- " not in data[:_HEADER_BYTES_MAX]:
             raise CorruptionError("this file cannot be decrypted (its header is invalid)", name)
         try:
@@ -57,20 +59,25 @@ class AgeKeys:
         except pyrage.DecryptError as error:
             if "No matching keys" not in str(error):
                 raise CorruptionError(f"this file cannot be decrypted ({error})", name) from None
-        raise NoKeyError(f"the private key does not fit: {name} is encrypted to other recipients; "
-                         "pass --identity once for each key that may have been in use then")
+        raise NoKeyError(
+            f"the private key does not fit: {name} is encrypted to other recipients; "
+            "pass --identity once for each key that may have been in use then"
+        )
 
 
 def _parse_recipient(text: str) -> Any:
     if _SECRET in text.upper() or "PRIVATE KEY" in text:
-        raise CallerError("a recipient is a private key; give its public key, "
-                          "which `age-keygen -y FILE` prints")
+        raise CallerError(
+            "a recipient is a private key; give its public key, which `age-keygen -y FILE` prints"
+        )
     kind = pyrage.ssh if text.startswith("ssh-") else pyrage.x25519
     try:
         return kind.Recipient.from_str(text)
     except pyrage.RecipientError:
-        raise CallerError(f'the recipient "{text}" is not a public key; give one that '
-                          "`age-keygen` printed (age1...), or an SSH key (ssh-...)") from None
+        raise CallerError(
+            f'the recipient "{text}" is not a public key; give one that '
+            "`age-keygen` printed (age1...), or an SSH key (ssh-...)"
+        ) from None
 
 
 def _read_identities(path: str) -> list[Any]:
@@ -81,12 +88,17 @@ def _read_identities(path: str) -> list[Any]:
         if b"PRIVATE KEY-----" in data:
             return [pyrage.ssh.Identity.from_buffer(data)]
         lines = [line.strip() for line in data.decode(errors="replace").splitlines()]
-        if found := [pyrage.x25519.Identity.from_str(line)
-                     for line in lines if line and not line.startswith("#")]:
+        if found := [
+            pyrage.x25519.Identity.from_str(line)
+            for line in lines
+            if line and not line.startswith("#")
+        ]:
             return found
     except OSError as error:
         raise CallerError(f"cannot read the identity {path}: {error.strerror}") from None
     except pyrage.IdentityError:
         pass
-    raise CallerError(f"{path} is not a private key from `age-keygen` or `ssh-keygen`; if it has a "
-                      "passphrase, decrypt it first: --identity <(age -d FILE)")
+    raise CallerError(
+        f"{path} is not a private key from `age-keygen` or `ssh-keygen`; if it has a "
+        "passphrase, decrypt it first: --identity <(age -d FILE)"
+    )

@@ -36,12 +36,18 @@ class Era:
 
 def eras_of(files: list[ChangeFile]) -> list[Era]:
     """Divides files that are ordered by revision and have no hole."""
-    chain = files[:1]       # the files that add revisions: no duplicates, and no later empty files
+    chain = files[:1]  # the files that add revisions: no duplicates, and no later empty files
     for file in files:
         if file.last > chain[-1].last:
             chain.append(file)
-    step_back_ms = max((before.end_ms - file.start_ms for before, file in pairwise(chain)
-                        if file.steps_back_from(before)), default=0)
+    step_back_ms = max(
+        (
+            before.end_ms - file.start_ms
+            for before, file in pairwise(chain)
+            if file.steps_back_from(before)
+        ),
+        default=0,
+    )
 
     def is_leap_forward(step_ms: int) -> bool:
         """Tells the counterpart of a leap back from a time in which the cluster was only idle."""
@@ -67,7 +73,7 @@ def repeated_times(eras: list[Era]) -> list[tuple[int, int]]:
     spans = set()
     for earlier, later in combinations(eras, 2):
         start_ms, end_ms = later.start_ms, earlier.end_ms
-        if end_ms - start_ms > CLOCK_LEAP_MS:       # Only the times that both eras cover count.
+        if end_ms - start_ms > CLOCK_LEAP_MS:  # Only the times that both eras cover count.
             start_ms = max(start_ms, earlier.start_ms)
             end_ms = min(end_ms, later.end_ms)
         if start_ms <= end_ms:

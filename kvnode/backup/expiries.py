@@ -1,6 +1,6 @@
 """Lists what has expired in an archive, but is not removed yet. backup/pruning writes these files.
 
-    expired/NAME-TIME    no contents: the snapshot or timeline NAME expired at TIME, in milliseconds
+expired/NAME-TIME    no contents: the snapshot or timeline NAME expired at TIME, in milliseconds
 """
 
 from __future__ import annotations

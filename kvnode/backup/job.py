@@ -21,7 +21,7 @@ from kvnode.client.snapshot_download import receive
 from kvnode.etcd_snapshot.heads import read_heads
 from kvnode.etcd_snapshot.source import Source
 
-NO_KEY = b"\0"          # an unlikely key, read only for the response header
+NO_KEY = b"\0"  # an unlikely key, read only for the response header
 
 
 def source_of(file: BinaryIO) -> Source:
@@ -57,13 +57,21 @@ def download(client: Client, file: BinaryIO, count_keys: bool) -> Backup:
         heads = read_heads(source.file)
         revision = max(newest_revision(source.file), heads.revision_min)
     if revision < now.revision:
-        raise UnavailableError(f"the member that sent the snapshot is at revision {revision}, "
-                               f"but the cluster is at {now.revision}; try again")
+        raise UnavailableError(
+            f"the member that sent the snapshot is at revision {revision}, "
+            f"but the cluster is at {now.revision}; try again"
+        )
     size = file.tell()
     file.seek(0)
     return Backup(
-        taken=taken, cluster=f"{now.cluster_id:x}", revision=revision,
-        compacted=heads.revision_min, keys=keys, bytes=size, version=heads.version)
+        taken=taken,
+        cluster=f"{now.cluster_id:x}",
+        revision=revision,
+        compacted=heads.revision_min,
+        keys=keys,
+        bytes=size,
+        version=heads.version,
+    )
 
 
 def report(client: Client, backup: Backup) -> None:

@@ -95,14 +95,17 @@ def merge(storage: Storage, timeline: str, now_ms: int, log: Callable[[str], Non
     now_ms: the time of the newest change or empty file. Its hour is not finished.
     Errors: the storage's.
     """
-    small = [file for file in list_files(storage, timeline)
-             if not file.is_merged and not file.is_empty and file.size <= SMALL_BYTES_MAX]
+    small = [
+        file
+        for file in list_files(storage, timeline)
+        if not file.is_merged and not file.is_empty and file.size <= SMALL_BYTES_MAX
+    ]
     batches = [batch for run in runs_of(small) for batch in _batches(run)]
     if batches and batches[-1][0].end_ms // HOUR_MS == now_ms // HOUR_MS:
         batches.pop()
     for batch in batches:
         if len(batch) > 1:
-            with suppress(FileNotFoundError):       # Another archiver was faster.
+            with suppress(FileNotFoundError):  # Another archiver was faster.
                 _merge_batch(storage, batch, log)
 
 
@@ -111,7 +114,7 @@ def _batches(run: Run) -> Iterator[list[ChangeFile]]:
     batch: list[ChangeFile] = []
     newest, size = run.files[0], 0
     for file in run.files:
-        cost = file.size + len(file.name)       # The path is longer than the line in the index.
+        cost = file.size + len(file.name)  # The path is longer than the line in the index.
         fits = size + cost <= MERGED_BYTES_MAX
         if file.last > newest.last:
             same_hour = file.end_ms // HOUR_MS == newest.end_ms // HOUR_MS
@@ -120,7 +123,7 @@ def _batches(run: Run) -> Iterator[list[ChangeFile]]:
                 batch, size = [], 0
             newest = file
         elif not fits:
-            continue        # The batch has these revisions from another archiver.
+            continue  # The batch has these revisions from another archiver.
         batch.append(file)
         size += cost
     yield batch
@@ -147,8 +150,9 @@ def remove_merged(storage: Storage, timeline: str) -> None:
     """
     merged = list(scan(storage, timeline, MERGED))
     runs = runs_of(merged)
-    redundant = (file for file in scan(storage, timeline, SMALL)
-                 if any(run.holds(file) for run in runs))
+    redundant = (
+        file for file in scan(storage, timeline, SMALL) if any(run.holds(file) for run in runs)
+    )
 
     def holders_of(file: ChangeFile) -> list[ChangeFile]:
         return [one for one in merged if one.first <= file.last and file.first <= one.last]
@@ -169,8 +173,10 @@ def remove_merged(storage: Storage, timeline: str) -> None:
 
 def _write_again(storage: Storage, damaged: ChangeFile) -> None:
     """Repairs a merged file, if exactly its small files are still there."""
-    found = takewhile(lambda file: file.last <= damaged.last,
-                      scan(storage, damaged.timeline, SMALL, f"{damaged.first:019}"))
+    found = takewhile(
+        lambda file: file.last <= damaged.last,
+        scan(storage, damaged.timeline, SMALL, f"{damaged.first:019}"),
+    )
     small = sorted(file for file in found if file.first >= damaged.first and not file.is_empty)
     if small:
         merged, stored = encode_merged([(file, storage.read(file.name)) for file in small])

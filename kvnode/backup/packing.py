@@ -35,7 +35,7 @@ SUFFIX = r"-[0-9a-f]{64}\.zst(?:\.age)?"
 FREE_BYTES = MIB
 RATIO_MAX = 100
 PIECE_BYTES = MIB // 4
-_SKIPPABLE_FRAME = 0x184D2A50       # RFC 8878, section 3.1.2
+_SKIPPABLE_FRAME = 0x184D2A50  # RFC 8878, section 3.1.2
 
 
 def _compress(data: bytes) -> bytes:
@@ -102,7 +102,7 @@ class PackedFiles:
                 piece = decompressor.decompress(stored, PIECE_BYTES)
             except zstd.ZstdError as error:
                 raise CorruptionError(f"this file cannot be decompressed ({error})", name) from None
-            stored = b""        # The decompressor keeps the rest.
+            stored = b""  # The decompressor keeps the rest.
             bytes_left -= len(piece)
             if bytes_left < 0 or not (piece or decompressor.eof):
                 raise CorruptionError("this file is too large, or incomplete", name)

@@ -74,8 +74,10 @@ class Period:
         """
         occurred_twice = any(start <= time_ms <= end for start, end in self.twice)
         if occurred_twice or not self.covers(time_ms):
-            raise NotArchivedError(f"{time_text(time_ms)} is ambiguous, because the clock was set "
-                                   "back. Give a revision, or another time")
+            raise NotArchivedError(
+                f"{time_text(time_ms)} is ambiguous, because the clock was set "
+                "back. Give a revision, or another time"
+            )
         (era,) = (era for era in self.eras if era.covers(time_ms))
         revision = era.files[0].first - 1
         for file in era.files:
@@ -130,8 +132,11 @@ class Timeline:
             return ["its changes can't be restored, because it has no intact snapshot"]
         continued = {one.name for period in self.periods for one in period.snapshots}
         holes = [missing_files(period) for period in self.periods if period.resumes]
-        stranded = [f"the change files that continue backup {one.name} are missing"
-                    for one in self.snapshots if one.name not in continued]
+        stranded = [
+            f"the change files that continue backup {one.name} are missing"
+            for one in self.snapshots
+            if one.name not in continued
+        ]
         return holes + stranded
 
 
@@ -154,8 +159,11 @@ def load_timelines(
     timelines = [_load(archive, name, kept) for name in in_order(names)]
     timelines = [one for one in timelines if one.tail or one.snapshots]
     # A timeline may have grown since it expired, or the one that replaced it may be gone.
-    return [one for one in timelines
-            if one.name not in expired or not any(other.replaces(one) for other in timelines)]
+    return [
+        one
+        for one in timelines
+        if one.name not in expired or not any(other.replaces(one) for other in timelines)
+    ]
 
 
 def _load(archive: Archive, name: str, backups: list[Backup]) -> Timeline:
@@ -171,8 +179,10 @@ def _load(archive: Archive, name: str, backups: list[Backup]) -> Timeline:
 
 def snapshots_of(timeline: str, backups: list[Backup]) -> list[Backup]:
     """Returns a timeline's snapshots, the oldest first."""
-    return sorted((one for one in backups if one.timeline == timeline),
-                  key=lambda one: (one.revision, one.number))
+    return sorted(
+        (one for one in backups if one.timeline == timeline),
+        key=lambda one: (one.revision, one.number),
+    )
 
 
 def list_periods(archive: Archive) -> list[Period]:
@@ -187,8 +197,10 @@ def period_with(periods: list[Period], revision: int) -> Period:
     if not found:
         raise NotArchivedError(f"the archive does not have revision {revision}; {SEE_LIST}")
     if len(found) > 1:
-        raise NotArchivedError(f"revision {revision} is in several timelines; choose one by its "
-                               f"name: {', '.join(one.timeline for one in found)}")
+        raise NotArchivedError(
+            f"revision {revision} is in several timelines; choose one by its "
+            f"name: {', '.join(one.timeline for one in found)}"
+        )
     return found[0]
 
 

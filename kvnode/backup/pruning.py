@@ -35,7 +35,7 @@ from kvnode.base.errors import CorruptionError, DiskError
 
 GRACE_MS = 86_400_000
 _REMOVED_AT_ONCE = 1000
-_LAST_REVISION = re.compile(r"\.?([0-9]{19})-")     # also matches what a killed writer has left
+_LAST_REVISION = re.compile(r"\.?([0-9]{19})-")  # also matches what a killed writer has left
 
 
 class Expired(NamedTuple):
@@ -81,7 +81,7 @@ def _before_base(timeline: Timeline, cutoff_ms: int, now: Clocks) -> list[Backup
         if snapshot.latest_ms <= cutoff_ms:
             base = snapshot
         elif snapshot.latest_ms <= now.later_ms:
-            break       # It is too young to be the base, and so is every snapshot after it.
+            break  # It is too young to be the base, and so is every snapshot after it.
         # Otherwise a wrong clock has dated it in the future, so its age is unknown.
     if base is None:
         return []
@@ -120,8 +120,11 @@ def expire(archive: Archive, current: str, keep_ms: int, now: Clocks) -> Iterato
                 yield f"{one} has expired; for one day, a longer --keep brings it back"
     except (DiskError, OSError) as error:
         failure = error
-    past_grace = [one for one in expired
-                  if one.name in since_ms and since_ms[one.name] + GRACE_MS <= now.earlier_ms]
+    past_grace = [
+        one
+        for one in expired
+        if one.name in since_ms and since_ms[one.name] + GRACE_MS <= now.earlier_ms
+    ]
     yield from _remove(archive, past_grace)
     if failure:
         raise failure
@@ -178,10 +181,10 @@ def _remove(archive: Archive, expired: list[Expired]) -> Iterator[str]:
     timelines = {one.timeline.name: one.timeline for one in expired}
     for timeline in timelines.values():
         successor = replaced_by.get(timeline.name)
-        if successor:       # The whole timeline goes.
+        if successor:  # The whole timeline goes.
             old = timeline.snapshots
             kept_revision = timeline.last + 1
-        else:               # Its oldest snapshots go, up to the first one that stays.
+        else:  # Its oldest snapshots go, up to the first one that stays.
             old = list(takewhile(lambda one: one.name in names, timeline.snapshots))
             successor = timeline.snapshots[len(old)]
             kept_revision = successor.revision
@@ -190,8 +193,10 @@ def _remove(archive: Archive, expired: list[Expired]) -> Iterator[str]:
             archive.remove(snapshot)
             yield f"{Expired(timeline, snapshot)} is removed"
         if count := _remove_changes(storage, timeline.name, kept_revision):
-            yield (f"{count} files of timeline {timeline.name} before revision {kept_revision} "
-                   "are removed")
+            yield (
+                f"{count} files of timeline {timeline.name} before revision {kept_revision} "
+                "are removed"
+            )
         gone = names & {timeline.name, *(one.name for one in old)}
         storage.remove([one.path for one in list_expiries(storage) if one.name in gone])
 
@@ -200,8 +205,10 @@ def _check_successor(archive: Archive, snapshot: Backup) -> None:
     try:
         archive.verify(snapshot)
     except CorruptionError as error:
-        raise CorruptionError(f"the backups before {snapshot.name} stay, because it is damaged "
-                              f"({error}); to give it up, remove {snapshot.name}.json") from None
+        raise CorruptionError(
+            f"the backups before {snapshot.name} stay, because it is damaged "
+            f"({error}); to give it up, remove {snapshot.name}.json"
+        ) from None
 
 
 def _remove_changes(storage: Storage, timeline: str, revision: int) -> int:
@@ -209,8 +216,11 @@ def _remove_changes(storage: Storage, timeline: str, revision: int) -> int:
     count = 0
     for kind in SMALL, MERGED:
         folder = folder_of(timeline, kind)
-        old = (f"{folder}/{name}" for name, _ in storage.scan(folder)
-               if (match := _LAST_REVISION.match(name)) and int(match[1]) < revision)
+        old = (
+            f"{folder}/{name}"
+            for name, _ in storage.scan(folder)
+            if (match := _LAST_REVISION.match(name)) and int(match[1]) < revision
+        )
         while some := list(islice(old, _REMOVED_AT_ONCE)):
             storage.remove(some)
             count += len(some)

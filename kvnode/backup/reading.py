@@ -61,8 +61,8 @@ class ChangeReader:
 
     def verify(self, first: int, last: int) -> bool:
         """Returns False if it could check only the checksums, because there is no private key."""
-        pieces = partial(decode_pieces, self._archive)      # A whole file may be very large.
-        before: ChangeFile | None = None        # the small file with the highest revision so far
+        pieces = partial(decode_pieces, self._archive)  # A whole file may be very large.
+        before: ChangeFile | None = None  # the small file with the highest revision so far
         before_data = b""
         is_readable = True
         for file, stored in self._fetch(first, last, backward=False):
@@ -71,7 +71,7 @@ class ChangeReader:
                 if is_encrypted(small.name) and not self._archive.keys.decrypts:
                     is_readable = False
                     continue
-                for _ in pieces(small, data):       # Decoding checks the file.
+                for _ in pieces(small, data):  # Decoding checks the file.
                     pass
                 if before:
                     _compare(before, pieces(before, before_data), small, pieces(small, data))
@@ -90,7 +90,7 @@ class ChangeReader:
                 try:
                     yield decode_changes(self._archive, small, contents[small])
                 except CorruptionError:
-                    check_sum(file.name, stored)        # names the merged file
+                    check_sum(file.name, stored)  # names the merged file
                     raise
 
     def _fetch(self, first: int, last: int, backward: bool) -> Iterator[Stored]:
@@ -117,8 +117,11 @@ def _small_files(file: ChangeFile, stored: bytes) -> list[Stored]:
 
 def _select(files: list[ChangeFile], first: int, last: int, backward: bool) -> list[ChangeFile]:
     """Returns the files with any of these revisions, without duplicates from another archiver."""
-    distinct = {(file.first, file.last, file.fingerprint): file for file in files
-                if max(file.first, first) <= min(file.last, last)}
+    distinct = {
+        (file.first, file.last, file.fingerprint): file
+        for file in files
+        if max(file.first, first) <= min(file.last, last)
+    }
     return sorted(distinct.values(), key=lambda file: -file.last if backward else file.first)
 
 
@@ -130,8 +133,11 @@ def _compare(
         return
     revision = min(one.last, other.last)
     if _checksum(pieces, revision) != _checksum(other_pieces, revision):
-        raise CorruptionError(f"this file and {one.name} disagree about revision {revision}: "
-                              "two clusters with the same ID have written them", other.name)
+        raise CorruptionError(
+            f"this file and {one.name} disagree about revision {revision}: "
+            "two clusters with the same ID have written them",
+            other.name,
+        )
 
 
 def _checksum(pieces: Iterable[Changes], revision: int) -> int:
@@ -142,5 +148,7 @@ def _checksum(pieces: Iterable[Changes], revision: int) -> int:
 
 
 def _removed(revision: int) -> NotArchivedError:
-    return NotArchivedError(f"revision {revision} has just been removed from the archive, "
-                            f"probably by --keep; {SEE_LIST}")
+    return NotArchivedError(
+        f"revision {revision} has just been removed from the archive, "
+        f"probably by --keep; {SEE_LIST}"
+    )

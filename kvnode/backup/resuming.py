@@ -48,7 +48,7 @@ class Resumer:
         each keep their timeline. Errors: the storage's.
         """
         known = list_timelines(self._archive.storage)
-        while known and self._tail(known[-1]) is None:      # It is just being created.
+        while known and self._tail(known[-1]) is None:  # It is just being created.
             known.pop()
         own = [self._own.timeline] if self._own else []
         newest = [one for one in known if cluster_of(one) == cluster][-1:]
@@ -59,8 +59,14 @@ class Resumer:
         # A name is never used again, even if only its snapshots are left.
         with_snapshot = [one.timeline for one in self._archive.backups() if one.timeline]
         number = max(map(number_of, [*known, *own, *self._ended, *with_snapshot]), default=0) + 1
-        return ChangeFile(f"{number:04}-{cluster}", first=revision, last=revision, start_ms=0,
-                          end_ms=0, fingerprint=0)
+        return ChangeFile(
+            f"{number:04}-{cluster}",
+            first=revision,
+            last=revision,
+            start_ms=0,
+            end_ms=0,
+            fingerprint=0,
+        )
 
     def _tail(self, timeline: str) -> ChangeFile | None:
         return last_file(self._archive.storage, timeline, self._own.revision if self._own else 0)
@@ -73,8 +79,10 @@ class Resumer:
             raise StoreReplacedError(f"its revision {tail.last} is not the archived one")
         # The archive is encrypted. A stamp's time tells two clusters apart, but etcd has none.
         if not has_stamps and not self._has_written(tail, found):
-            raise StoreReplacedError("that can't be ruled out, because an encrypted archive "
-                                     f"can't compare etcd's revision {tail.last}")
+            raise StoreReplacedError(
+                "that can't be ruled out, because an encrypted archive "
+                f"can't compare etcd's revision {tail.last}"
+            )
 
     def _has_written(self, tail: ChangeFile, found: Fingerprints) -> bool:
         return self._own == _Position(tail.timeline, tail.last, found)

@@ -32,7 +32,7 @@ from kvnode.pipeline.archives import Gap, Point
 from kvnode.pipeline.progress import Progress, no_progress
 
 _NO_END = b"\0"
-_CACHE_KIB = 64 << 10       # with the default of 2 MiB, nearly every change reads and writes a page
+_CACHE_KIB = 64 << 10  # with the default of 2 MiB, nearly every change reads and writes a page
 _COLUMNS = "key", "mod_revision", "create_revision", "version", "value", "lease"
 _Row = tuple[bytes, int, int, int, bytes, int, int]
 """`_COLUMNS`, and the revision from which the row counts. A deletion has version 0."""
@@ -46,7 +46,10 @@ class ArchiveSource(archives.RecordedPast):
     """
 
     def __init__(
-        self, archive: Archive, timeline: str = "", progress: Progress = no_progress,
+        self,
+        archive: Archive,
+        timeline: str = "",
+        progress: Progress = no_progress,
         warn: Callable[[str], None] = warnings.warn,
     ) -> None:
         self._warn = warn
@@ -54,12 +57,14 @@ class ArchiveSource(archives.RecordedPast):
 
     @cached_property
     def _periods(self) -> list[Period]:
-        if found := [one for one in list_periods(self._archive)
-                     if self._timeline in ("", one.timeline)]:
+        if found := [
+            one for one in list_periods(self._archive) if self._timeline in ("", one.timeline)
+        ]:
             return found
         what = f"timeline {self._timeline}" if self._timeline else "changes from `--follow`"
-        raise NotArchivedError(f"{self._archive.storage.place} has no {what}; "
-                               "`kvnode backup list` shows what is there")
+        raise NotArchivedError(
+            f"{self._archive.storage.place} has no {what}; `kvnode backup list` shows what is there"
+        )
 
     def excerpt(self, prefix: bytes, first: Point, last: int = 0) -> archives.Excerpt:
         if isinstance(first, int):
@@ -67,9 +72,11 @@ class ArchiveSource(archives.RecordedPast):
         else:
             point = choose(self._archive, self._timeline, time_ms=to_ms(first))
         if last and not (point.period and last <= point.period.last):
-            period_with(self._periods, last)    # raises a better error if `last` is not there
-            raise NotArchivedError(f"the archive has a gap between the revisions {point.revision} "
-                                   f"and {last}, so it can't tell what they changed")
+            period_with(self._periods, last)  # raises a better error if `last` is not there
+            raise NotArchivedError(
+                f"the archive has a gap between the revisions {point.revision} "
+                f"and {last}, so it can't tell what they changed"
+            )
         excerpt = _Excerpt(self._archive, point, prefix, last or point.revision, self._progress)
         for text in point.warnings:
             self._warn(text)
@@ -104,8 +111,10 @@ def _gap_between(earlier: Period | None, later: Period | None) -> Gap:
     ends = f"revision {earlier.last}, {time_text(earlier.end_ms)}" if earlier else ""
     begins = f"revision {later.first}, {time_text(later.start_ms)}" if later else ""
     if earlier and later:
-        text = (f"the archive has a gap, so changes may be missing: timeline {earlier.timeline} "
-                f"ends at {ends}, and timeline {later.timeline} continues after {begins}")
+        text = (
+            f"the archive has a gap, so changes may be missing: timeline {earlier.timeline} "
+            f"ends at {ends}, and timeline {later.timeline} continues after {begins}"
+        )
     elif earlier:
         text = f"the archive ends at {ends}"
     else:
@@ -117,6 +126,7 @@ def _gap_between(earlier: Period | None, later: Period | None) -> Gap:
 
 def _bounds(period: Period, since: Point, until: Point) -> tuple[int, int]:
     """Returns the first and the last revision of a period's changes within the bounds."""
+
     def revision_at(time_ms: int) -> int:
         if not period.covers(time_ms):
             if time_ms > period.end_ms:
@@ -131,7 +141,10 @@ def _bounds(period: Period, since: Point, until: Point) -> tuple[int, int]:
 
 
 def _replay(
-    parts: list[tuple[Period, int, int]], key: bytes, range_end: bytes, progress: Progress,
+    parts: list[tuple[Period, int, int]],
+    key: bytes,
+    range_end: bytes,
+    progress: Progress,
     backward: bool = False,
 ) -> Iterator[list[Event]]:
     """Yields the changes of a key or a prefix. A part is a period, a first and a last revision."""
@@ -142,9 +155,12 @@ def _replay(
     for period, first, last in parts:
         read = period.reader.read_backward if backward else period.reader.read
         for changes in read(first, last):
-            if prefix in changes.data:      # far cheaper than decoding
-                yield [event for event in changes.events() if event.kv.key.startswith(prefix)
-                       and (range_end or event.kv.key == key)]
+            if prefix in changes.data:  # far cheaper than decoding
+                yield [
+                    event
+                    for event in changes.events()
+                    if event.kv.key.startswith(prefix) and (range_end or event.kv.key == key)
+                ]
             done += changes.last + 1 - changes.first
             progress("replaying", done, total)
 
@@ -182,15 +198,25 @@ class _Excerpt(archives.Excerpt):
         try:
             self._table.execute(f"PRAGMA cache_size = -{_CACHE_KIB}")
             self._table.execute(
-                f"CREATE TABLE keys ({', '.join(_COLUMNS)}, since, UNIQUE (key, since))")
+                f"CREATE TABLE keys ({', '.join(_COLUMNS)}, since, UNIQUE (key, since))"
+            )
             self._table.executemany(insert, _snapshot_rows(archive, point, prefix))
-            changes = self.past_events(     # The download may have chosen an older snapshot.
-                *prefix_range(prefix), start_revision=point.snapshot.revision + 1)
-            self._table.executemany(insert, (_row(event.kv, max(first, event.kv.mod_revision))
-                                             for events in changes for event in events))
+            changes = self.past_events(  # The download may have chosen an older snapshot.
+                *prefix_range(prefix), start_revision=point.snapshot.revision + 1
+            )
+            self._table.executemany(
+                insert,
+                (
+                    _row(event.kv, max(first, event.kv.mod_revision))
+                    for events in changes
+                    for event in events
+                ),
+            )
         except sqlite3.OperationalError as error:
-            raise DiskError(f"the archived keys can't be kept in a temporary file ({error}); "
-                            "set TMPDIR to a folder with enough space") from None
+            raise DiskError(
+                f"the archived keys can't be kept in a temporary file ({error}); "
+                "set TMPDIR to a folder with enough space"
+            ) from None
 
     def range(
         self, key: bytes, range_end: bytes, *, limit: int, revision: int, **options: bool
@@ -198,15 +224,20 @@ class _Excerpt(archives.Excerpt):
         assert self.revision <= revision <= self._last
         upper = "" if range_end == _NO_END else "AND key < :end"
         # With MAX, SQLite takes the other columns from the row that has the maximum.
-        query = (f"SELECT {', '.join(_COLUMNS)}, MAX(since) FROM keys WHERE key >= :key {upper} "
-                 "AND since <= :revision GROUP BY key HAVING version ORDER BY key LIMIT :limit + 1")
+        query = (
+            f"SELECT {', '.join(_COLUMNS)}, MAX(since) FROM keys WHERE key >= :key {upper} "
+            "AND since <= :revision GROUP BY key HAVING version ORDER BY key LIMIT :limit + 1"
+        )
         with self._lock:
-            rows = self._table.execute(query, {"key": key, "end": range_end or key + b"\0",
-                                               "revision": revision, "limit": limit}).fetchall()
+            rows = self._table.execute(
+                query,
+                {"key": key, "end": range_end or key + b"\0", "revision": revision, "limit": limit},
+            ).fetchall()
         kvs = [KeyValue(**dict(zip(_COLUMNS, row, strict=False)), stamp=None) for row in rows]
         header = Header(cluster_id=0, member_id=0, revision=self._last, raft_term=0)
-        return RangeResult(header=header, kvs=kvs[:limit], more=len(kvs) > limit, count=len(kvs),
-                           revision_at=0)
+        return RangeResult(
+            header=header, kvs=kvs[:limit], more=len(kvs) > limit, count=len(kvs), revision_at=0
+        )
 
     def past_events(
         self, key: bytes, range_end: bytes, *, start_revision: int

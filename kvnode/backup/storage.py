@@ -38,7 +38,7 @@ ATTEMPTS = 4
 UPLOAD_BYTES_PER_SECOND = 64_000
 """obstore does not show an upload's progress. So its first attempt gets the time for this rate."""
 
-_PAGE = 1000        # names in one response of S3
+_PAGE = 1000  # names in one response of S3
 _Result = TypeVar("_Result")
 _Warn = Callable[[str], object]
 _log = logging.getLogger("kvnode")
@@ -55,8 +55,10 @@ class Listing(NamedTuple):
 def open_storage(place: str, warn: _Warn = _log.warning) -> Storage:
     """Opens a path, or a URL such as s3://bucket/folder. Errors: CallerError."""
     if hide_passwords(place) != place:
-        raise ArgumentError("the archive's URL can't contain a password; set AWS_ACCESS_KEY_ID and "
-                            "AWS_SECRET_ACCESS_KEY")
+        raise ArgumentError(
+            "the archive's URL can't contain a password; set AWS_ACCESS_KEY_ID and "
+            "AWS_SECRET_ACCESS_KEY"
+        )
     if "://" in place:
         return Bucket(place, warn)
     if not place:
@@ -83,8 +85,10 @@ class Folder:
             yield found.beside(file)
 
     def write(self, name: str, data: bytes) -> None:
-        with (self._locate(name, make_folders=True) as found,
-              atomic_file(found, shared=True) as file):
+        with (
+            self._locate(name, make_folders=True) as found,
+            atomic_file(found, shared=True) as file,
+        ):
             file.write(data)
 
     def read(self, name: str) -> bytes:
@@ -99,7 +103,7 @@ class Folder:
         for name in names:
             with suppress(FileNotFoundError), self._locate(name) as found:
                 os.unlink(found.name, dir_fd=found.folder)
-            with suppress(OSError):      # a folder is not empty yet
+            with suppress(OSError):  # a folder is not empty yet
                 folder = name
                 while folder := os.path.dirname(folder):
                     with self._locate(folder) as found:
@@ -117,7 +121,7 @@ class Folder:
                 if entry.is_dir():
                     found.folders.append(entry.name)
                 elif entry.is_file() and not is_link:
-                    with suppress(FileNotFoundError):       # renamed or removed meanwhile
+                    with suppress(FileNotFoundError):  # renamed or removed meanwhile
                         found.files[entry.name] = entry.stat().st_mtime
         return found
 
@@ -147,12 +151,13 @@ class Bucket:
         self.place = url
         self.error = BaseError
         self._warn = warn
-        self._store_for = cache(partial(_connect, url))      # a store's timeout is fixed
+        self._store_for = cache(partial(_connect, url))  # a store's timeout is fixed
         try:
             self._store_for(STALL_SECONDS)
         except (BaseError, ValueError) as error:
-            raise ArgumentError(f"{url}: {cause_of(error).text}; give a folder, or a URL such as "
-                                "s3://bucket/folder") from None
+            raise ArgumentError(
+                f"{url}: {cause_of(error).text}; give a folder, or a URL such as s3://bucket/folder"
+            ) from None
 
     def _request(
         self, what: str, send: Callable[[ObjectStore], _Result], upload_bytes: int = 0
@@ -176,7 +181,8 @@ class Bucket:
 
     def write(self, name: str, data: bytes) -> None:
         self._request(
-            f"write {name}", lambda store: store.put(name, data, use_multipart=False), len(data))
+            f"write {name}", lambda store: store.put(name, data, use_multipart=False), len(data)
+        )
 
     def read(self, name: str) -> bytes:
         return self._request(f"read {name}", lambda store: bytes(store.get(name).bytes()))
@@ -191,10 +197,13 @@ class Bucket:
 
     def listing(self, folder: str = "") -> Listing:
         found = self._request(
-            f"list {folder}/", lambda store: store.list_with_delimiter(folder or None))
+            f"list {folder}/", lambda store: store.list_with_delimiter(folder or None)
+        )
         return Listing(
-            {item["path"].rpartition("/")[2]: item["last_modified"].timestamp()
-             for item in found["objects"]},
+            {
+                item["path"].rpartition("/")[2]: item["last_modified"].timestamp()
+                for item in found["objects"]
+            },
             [path.rpartition("/")[2] for path in found["common_prefixes"]],
         )
 
@@ -217,12 +226,14 @@ class Bucket:
 
 def _list_page(folder: str, offset: str | None, store: ObjectStore) -> list[tuple[str, int]]:
     """Returns the first paths after `offset` with their sizes, in order."""
-    pages = ([(item["path"], item["size"]) for item in page]
-             for page in store.list(folder, offset=offset, chunk_size=_PAGE))
+    pages = (
+        [(item["path"], item["size"]) for item in page]
+        for page in store.list(folder, offset=offset, chunk_size=_PAGE)
+    )
     first = next(pages, [])
     if first == sorted(first):
         return first
-    return sorted(chain(first, *pages))     # S3 Express and file:// list in no order.
+    return sorted(chain(first, *pages))  # S3 Express and file:// list in no order.
 
 
 Storage = Folder | Bucket
@@ -233,13 +244,15 @@ def _connect(url: str, stall_seconds: float) -> ObjectStore:
 
     options: dict[str, Any] = {
         # Plain HTTP is only used if the environment sets such an endpoint, and doesn't forbid it.
-        "client_options": {"allow_http": os.getenv("AWS_ALLOW_HTTP") or True,
-                           "timeout": timedelta(days=1),
-                           "read_timeout": timedelta(seconds=stall_seconds)},
+        "client_options": {
+            "allow_http": os.getenv("AWS_ALLOW_HTTP") or True,
+            "timeout": timedelta(days=1),
+            "read_timeout": timedelta(seconds=stall_seconds),
+        },
         # obstore repeats requests in silence, so it may do that only after brief failures.
         "retry_config": {"retry_timeout": timedelta(seconds=STALL_SECONDS * 0.8)},
     }
     store = from_url(url, **options)
-    if isinstance(store, S3Store):      # Object Lock refuses an upload without a checksum.
+    if isinstance(store, S3Store):  # Object Lock refuses an upload without a checksum.
         return S3Store.from_url(url, checksum_algorithm="SHA256", **options)
     return store

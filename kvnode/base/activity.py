@@ -37,7 +37,7 @@ def read_activity(thread: int) -> Activity:
     except OSError:
         return Activity()
     state = fields[0]
-    cpu_ticks = fields[11:13]       # utime and stime in proc_pid_stat(5)
+    cpu_ticks = fields[11:13]  # utime and stime in proc_pid_stat(5)
     return Activity(steps=sum(map(int, cpu_ticks + switches)), waits_for_disk=state == b"D")
 
 

@@ -19,13 +19,18 @@ from typing import BinaryIO
 from kvnode.base.safe_paths import Location, closing_fd, locate
 
 PART = ".part"
-_NAME_CHARACTERS = 50   # of up to 4 bytes each, so that a unique name fits into 255 bytes
+_NAME_CHARACTERS = 50  # of up to 4 bytes each, so that a unique name fits into 255 bytes
 
 
 @contextmanager
 def atomic_file(
-    path: str | Path | Location, *, shared: bool = False, sync_folder: bool = True,
-    keep_access: bool = False, mode: int | None = None, suffix: str = "",
+    path: str | Path | Location,
+    *,
+    shared: bool = False,
+    sync_folder: bool = True,
+    keep_access: bool = False,
+    mode: int | None = None,
+    suffix: str = "",
 ) -> Iterator[BinaryIO]:
     """Opens a temporary file with mode 0600, which replaces `path` at the end of the block.
 
@@ -51,7 +56,7 @@ def atomic_file(
             name = f"{_hidden_start(target, suffix)}{os.urandom(8).hex()}{PART}{suffix}"
         else:
             name = target.name + PART
-            target.beside(name).path.unlink(missing_ok=True)    # it may have another mode or owner
+            target.beside(name).path.unlink(missing_ok=True)  # it may have another mode or owner
         temporary = target.beside(name)
         try:
             with open(temporary.path, "xb", opener=lambda _, flags: temporary.open(flags)) as file:
@@ -81,7 +86,7 @@ def _hidden_start(target: Location, suffix: str) -> str:
 
 def mark_in_use(fd: int) -> None:
     """Protects a temporary file from `remove_leftovers`, until `fd` is closed."""
-    with suppress(OSError):     # not every file system has locks
+    with suppress(OSError):  # not every file system has locks
         fcntl.flock(fd, fcntl.LOCK_EX | fcntl.LOCK_NB)
 
 
@@ -106,7 +111,7 @@ def _location_of(path: str | Path | Location, shared: bool) -> Iterator[Location
     elif shared:
         with locate(path) as found:
             yield found
-    else:       # a node has checked its own folders
+    else:  # a node has checked its own folders
         with closing_fd(os.open(Path(path).parent, os.O_DIRECTORY)) as folder:
             yield Location(folder, Path(path).name, Path(path))
 
@@ -119,8 +124,11 @@ def _copy_access(source: Location, fd: int, mode: int | None) -> None:
                 os.fchown(fd, old.st_uid, old.st_gid)
             except PermissionError:
                 raise PermissionError(
-                    errno.EPERM, f"only root can keep its owner, {old.st_uid}:{old.st_gid}; give "
-                    "the file to the user who writes it", str(source.path)) from None
+                    errno.EPERM,
+                    f"only root can keep its owner, {old.st_uid}:{old.st_gid}; give "
+                    "the file to the user who writes it",
+                    str(source.path),
+                ) from None
         if sys.platform == "linux":
             with _if_possible():
                 for name in os.listxattr(old_fd):

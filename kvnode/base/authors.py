@@ -23,5 +23,5 @@ def author_of(peer: Peer, common_name: str = "") -> bytes:
     """
     if common_name:
         name = common_name.encode(errors="replace")[:NAME_BYTES_MAX]
-        return CERTIFICATE + name.decode(errors="ignore").encode()      # ends with a whole letter
+        return CERTIFICATE + name.decode(errors="ignore").encode()  # ends with a whole letter
     return b"" if peer is None else ADDRESS + (host_of(peer) or "unix socket").encode()

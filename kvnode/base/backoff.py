@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import NamedTuple
 
-_DOUBLINGS_MAX = 64     # 2.0 ** 1024 overflows
+_DOUBLINGS_MAX = 64  # 2.0 ** 1024 overflows
 
 
 class Backoff(NamedTuple):

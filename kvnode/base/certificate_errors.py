@@ -27,27 +27,35 @@ class Explanation(NamedTuple):
     remedy: str
 
 
-_REISSUE = ("reissue it from a current certificate in the CA file, with "
-            "authorityKeyIdentifier=keyid, and append the intermediate CAs to it")
+_REISSUE = (
+    "reissue it from a current certificate in the CA file, with "
+    "authorityKeyIdentifier=keyid, and append the intermediate CAs to it"
+)
 _STRONGER = "with an RSA key of 2048 bits or more, or an EC key"
 EXPLANATIONS = {
     NO_ISSUER: Explanation("unable to get issuer certificate", _REISSUE),
     BAD_SIGNATURE: Explanation(
-        "certificate signature failure", "if two CAs have its issuer's name, remove the other one "
-        "from the CA file, or reissue it with authorityKeyIdentifier=keyid"),
+        "certificate signature failure",
+        "if two CAs have its issuer's name, remove the other one "
+        "from the CA file, or reissue it with authorityKeyIdentifier=keyid",
+    ),
     NOT_YET_VALID: Explanation("certificate is not yet valid", "check the clocks"),
     EXPIRED: Explanation(
-        "certificate has expired", "renew it; if its CA has expired, reissue it from a current "
-        "one, and remove the expired one from the files"),
+        "certificate has expired",
+        "renew it; if its CA has expired, reissue it from a current "
+        "one, and remove the expired one from the files",
+    ),
     SELF_SIGNED: Explanation("self-signed certificate", _REISSUE),
     SELF_SIGNED_IN_CHAIN: Explanation("self-signed certificate in certificate chain", _REISSUE),
     NO_LOCAL_ISSUER: Explanation("unable to get local issuer certificate", _REISSUE),
     UNVERIFIED_LEAF: Explanation("unable to verify the first certificate", _REISSUE),
     PATH_TOO_LONG: Explanation("path length constraint exceeded", _REISSUE),
     WRONG_PURPOSE: Explanation(
-        "unsuitable certificate purpose", "reissue it with keyUsage=digitalSignature and "
+        "unsuitable certificate purpose",
+        "reissue it with keyUsage=digitalSignature and "
         "extendedKeyUsage=serverAuth,clientAuth (anyExtendedKeyUsage is not enough, also in a CA), "
-        "and without nsCertType"),
+        "and without nsCertType",
+    ),
     SMALL_KEY: Explanation("EE certificate key too weak", f"reissue it {_STRONGER}"),
     SMALL_CA_KEY: Explanation("CA certificate key too weak", f"replace the CA by one {_STRONGER}"),
     WEAK_DIGEST: Explanation("CA signature digest algorithm too weak", "reissue it with SHA-256"),

@@ -11,7 +11,7 @@ _LIMIT_FILES = {
     "": ("sys/fs/cgroup", ("memory.max", "memory.high")),
     "memory": ("sys/fs/cgroup/memory", ("memory.limit_in_bytes",)),
 }
-_UNLIMITED_BYTES = 1 << 60      # cgroup v1 shows about 2**63 if there is no limit
+_UNLIMITED_BYTES = 1 << 60  # cgroup v1 shows about 2**63 if there is no limit
 
 
 def memory_limit_bytes(root: Path = Path("/")) -> int:
@@ -28,6 +28,6 @@ def memory_limit_bytes(root: Path = Path("/")) -> int:
             # A container may see its own cgroup at the mount point, under the host's path.
             own = PurePosixPath(path.lstrip("/"))
             for file in (root / mount / at / name for at in (own, *own.parents) for name in names):
-                with suppress(OSError, ValueError):     # the value may be "max"
+                with suppress(OSError, ValueError):  # the value may be "max"
                     found.append(int(file.read_text()))
     return min((size for size in found if size < _UNLIMITED_BYTES), default=0)

@@ -63,11 +63,15 @@ class Kind(IntEnum):
 
     PUT = 1, Request(_ETCD + "KV/Put", Need.KEYS, "Put", writes=True)
     RANGE = 2, Request(_ETCD + "KV/Range", Need.KEYS, "Range", repeats=True)
-    DELETE_RANGE = 3, Request(
-        _ETCD + "KV/DeleteRange", Need.KEYS, "DeleteRange", writes=True, frees_space=True)
+    DELETE_RANGE = (
+        3,
+        Request(_ETCD + "KV/DeleteRange", Need.KEYS, "DeleteRange", writes=True, frees_space=True),
+    )
     TXN = 4, Request(_ETCD + "KV/Txn", Need.KEYS, "Txn", writes=True)
-    COMPACT = 5, Request(
-        _ETCD + "KV/Compact", Need.ROOT, "Compaction", writes=True, frees_space=True)
+    COMPACT = (
+        5,
+        Request(_ETCD + "KV/Compact", Need.ROOT, "Compaction", writes=True, frees_space=True),
+    )
     PUT_BATCH = 6, Request("/kvnodepb/PutBatch", Need.KEYS, "Put", writes=True)
     PUBLISH = 7, Request("/kvnodepb.Publisher/Publish", Need.KEYS, "Txn", writes=True)
     TXN_BATCH = 8, Request("/kvnodepb/TxnBatch", Need.KEYS, "Txn", writes=True)
@@ -75,10 +79,14 @@ class Kind(IntEnum):
     SESSION_CLOSE = 17, Request("/kvnodepb/SessionClose", Need.NOTHING)
     ALARM = 18, Request(_ETCD + "Maintenance/Alarm", Need.USER, "Alarm")
     LEASE_GRANT = 19, Request(_ETCD + "Lease/LeaseGrant", Need.KEYS, "LeaseGrant", writes=True)
-    LEASE_REVOKE = 20, Request(
-        _ETCD + "Lease/LeaseRevoke", Need.KEYS, "LeaseRevoke", writes=True, frees_space=True)
+    LEASE_REVOKE = (
+        20,
+        Request(
+            _ETCD + "Lease/LeaseRevoke", Need.KEYS, "LeaseRevoke", writes=True, frees_space=True
+        ),
+    )
     LEASE_CHECKPOINT = 21, Request()
-    AUTOMATIC_ALARM = 22, Request(operation="Alarm")    # a node raises or clears it, not a client
+    AUTOMATIC_ALARM = 22, Request(operation="Alarm")  # a node raises or clears it, not a client
     TOKENS = 23, Request()
     END_SESSIONS = 24, Request("/kvnodepb.Sessions/End", Need.ROOT)
     STATUS = 32, Request(_ETCD + "Maintenance/Status", Need.USER, repeats=True)
@@ -126,11 +134,15 @@ REQUESTS: dict[int, Request] = {kind: kind.request for kind in Kind}
 NEEDS: dict[str, Need] = {
     **{request.rpc: request.need for request in REQUESTS.values() if request.rpc},
     **{f"/v3lockpb.Lock/{name}": Need.KEYS for name in ("Lock", "Unlock")},
-    **{f"/v3electionpb.Election/{name}": Need.KEYS for name in (
-        "Campaign", "Leader", "Observe", "Proclaim", "Resign")},
+    **{
+        f"/v3electionpb.Election/{name}": Need.KEYS
+        for name in ("Campaign", "Leader", "Observe", "Proclaim", "Resign")
+    },
     **{f"/grpc.health.v1.Health/{name}": Need.NOTHING for name in ("Check", "List", "Watch")},
-    **{f"/grpc.reflection.{version}.ServerReflection/ServerReflectionInfo": Need.NOTHING
-       for version in ("v1", "v1alpha")},
+    **{
+        f"/grpc.reflection.{version}.ServerReflection/ServerReflectionInfo": Need.NOTHING
+        for version in ("v1", "v1alpha")
+    },
 }
 """The authorization for each RPC path. A node refuses to start if an RPC is missing here. Alarm
 also requires ROOT unless it only lists."""
@@ -191,79 +203,137 @@ class Code(IntEnum):
     STOPPED = 18, Grpc.UNAVAILABLE, "etcdserver: server stopped"
     CORRUPT = 19, Grpc.DATA_LOSS, "etcdserver: corrupt cluster"
     MALFORMED = 20, Grpc.INTERNAL, "kvnode: request body is not a valid message of its kind"
-    NOT_UPGRADED = 21, Grpc.FAILED_PRECONDITION, (
-        "kvnode: the upgrade can't be finished until every member is ready for the new version")
+    NOT_UPGRADED = (
+        21,
+        Grpc.FAILED_PRECONDITION,
+        ("kvnode: the upgrade can't be finished until every member is ready for the new version"),
+    )
     UNKNOWN_KIND = 22, Grpc.UNIMPLEMENTED, "kvnode: unknown request kind"
     UNKNOWN_FLAGS = 23, Grpc.INVALID_ARGUMENT, "kvnode: unknown request flags"
-    OUTCOME_UNKNOWN = 24, Grpc.FAILED_PRECONDITION, (
-        "kvnode: the session or sequence is gone: an earlier attempt may have been executed")
-    WINDOW_EXCEEDED = 25, Grpc.RESOURCE_EXHAUSTED, (
-        "kvnode: sequence is beyond the session's window, nothing was executed")
-    APPLIED = 26, Grpc.UNAVAILABLE, (
-        "kvnode: the write was executed, but its response is lost")
+    OUTCOME_UNKNOWN = (
+        24,
+        Grpc.FAILED_PRECONDITION,
+        ("kvnode: the session or sequence is gone: an earlier attempt may have been executed"),
+    )
+    WINDOW_EXCEEDED = (
+        25,
+        Grpc.RESOURCE_EXHAUSTED,
+        ("kvnode: sequence is beyond the session's window, nothing was executed"),
+    )
+    APPLIED = 26, Grpc.UNAVAILABLE, ("kvnode: the write was executed, but its response is lost")
     AUTH_OLD_REVISION = 27, Grpc.INVALID_ARGUMENT, "etcdserver: revision of auth store is old"
     PERMISSION_DENIED = 28, Grpc.PERMISSION_DENIED, "etcdserver: permission denied"
-    DELETE_TOO_LARGE = 29, Grpc.INVALID_ARGUMENT, (
-        "kvnode: the delete does not fit the memory limit: delete smaller ranges, or raise the "
-        "limit on all members")
+    DELETE_TOO_LARGE = (
+        29,
+        Grpc.INVALID_ARGUMENT,
+        (
+            "kvnode: the delete does not fit the memory limit: delete smaller ranges, or raise the "
+            "limit on all members"
+        ),
+    )
     NESTED_TOO_DEEP = 30, Grpc.INVALID_ARGUMENT, "kvnode: transaction is nested too deep"
     UNAVAILABLE = 31, Grpc.UNAVAILABLE, "kvnode: the node is restarting one of its processes"
     MEMBER_EXIST = 32, Grpc.FAILED_PRECONDITION, "etcdserver: member ID already exist"
     PEER_URL_EXIST = 33, Grpc.FAILED_PRECONDITION, "etcdserver: Peer URLs already exists"
     MEMBER_NOT_FOUND = 34, Grpc.NOT_FOUND, "etcdserver: member not found"
-    MEMBER_NOT_LEARNER = 35, Grpc.FAILED_PRECONDITION, (
-        "etcdserver: can only promote a learner member")
-    LEARNER_NOT_READY = 36, Grpc.FAILED_PRECONDITION, (
-        "etcdserver: can only promote a learner member which is in sync with leader")
-    TOO_MANY_LEARNERS = 37, Grpc.FAILED_PRECONDITION, (
-        "etcdserver: too many learner members in cluster")
+    MEMBER_NOT_LEARNER = (
+        35,
+        Grpc.FAILED_PRECONDITION,
+        ("etcdserver: can only promote a learner member"),
+    )
+    LEARNER_NOT_READY = (
+        36,
+        Grpc.FAILED_PRECONDITION,
+        ("etcdserver: can only promote a learner member which is in sync with leader"),
+    )
+    TOO_MANY_LEARNERS = (
+        37,
+        Grpc.FAILED_PRECONDITION,
+        ("etcdserver: too many learner members in cluster"),
+    )
     MEMBER_BAD_URLS = 38, Grpc.INVALID_ARGUMENT, "etcdserver: given member URLs are invalid"
     UNHEALTHY = 39, Grpc.UNAVAILABLE, "etcdserver: unhealthy cluster"
-    NOT_ENOUGH_STARTED = 40, Grpc.FAILED_PRECONDITION, (
-        "etcdserver: re-configuration failed due to not enough started members")
+    NOT_ENOUGH_STARTED = (
+        40,
+        Grpc.FAILED_PRECONDITION,
+        ("etcdserver: re-configuration failed due to not enough started members"),
+    )
     NOT_LEADER = 41, Grpc.FAILED_PRECONDITION, "etcdserver: not leader"
     LEADER_CHANGED = 42, Grpc.UNAVAILABLE, "etcdserver: leader changed"
     BAD_TRANSFEREE = 43, Grpc.FAILED_PRECONDITION, "etcdserver: bad leader transferee"
-    TRANSFER_TIMEOUT = 44, Grpc.UNKNOWN, (
-        "etcdserver: request timed out, leader transfer took too long")
+    TRANSFER_TIMEOUT = (
+        44,
+        Grpc.UNKNOWN,
+        ("etcdserver: request timed out, leader transfer took too long"),
+    )
     NOT_FOR_LEARNER = 45, Grpc.FAILED_PRECONDITION, "etcdserver: rpc not supported for learner"
     # CORRUPT's status would end clientv3's watches permanently, although other members can serve.
     QUARANTINED = 46, Grpc.UNAVAILABLE, "etcdserver: corrupt cluster"
     ROOT_USER_NOT_EXIST = 47, Grpc.FAILED_PRECONDITION, "etcdserver: root user does not exist"
-    ROOT_ROLE_NOT_EXIST = 48, Grpc.FAILED_PRECONDITION, (
-        "etcdserver: root user does not have root role")
+    ROOT_ROLE_NOT_EXIST = (
+        48,
+        Grpc.FAILED_PRECONDITION,
+        ("etcdserver: root user does not have root role"),
+    )
     USER_ALREADY_EXIST = 49, Grpc.FAILED_PRECONDITION, "etcdserver: user name already exists"
     USER_EMPTY = 50, Grpc.INVALID_ARGUMENT, "etcdserver: user name is empty"
     USER_NOT_FOUND = 51, Grpc.FAILED_PRECONDITION, "etcdserver: user name not found"
     ROLE_ALREADY_EXIST = 52, Grpc.FAILED_PRECONDITION, "etcdserver: role name already exists"
     ROLE_NOT_FOUND = 53, Grpc.FAILED_PRECONDITION, "etcdserver: role name not found"
     ROLE_EMPTY = 54, Grpc.INVALID_ARGUMENT, "etcdserver: role name is empty"
-    AUTH_FAILED = 55, Grpc.INVALID_ARGUMENT, (
-        "etcdserver: authentication failed, invalid user ID or password")
+    AUTH_FAILED = (
+        55,
+        Grpc.INVALID_ARGUMENT,
+        ("etcdserver: authentication failed, invalid user ID or password"),
+    )
     PERMISSION_NOT_GIVEN = 56, Grpc.INVALID_ARGUMENT, "etcdserver: permission not given"
     ROLE_NOT_GRANTED = 57, Grpc.FAILED_PRECONDITION, "etcdserver: role is not granted to the user"
-    PERMISSION_NOT_GRANTED = 58, Grpc.FAILED_PRECONDITION, (
-        "etcdserver: permission is not granted to the role")
+    PERMISSION_NOT_GRANTED = (
+        58,
+        Grpc.FAILED_PRECONDITION,
+        ("etcdserver: permission is not granted to the role"),
+    )
     AUTH_NOT_ENABLED = 59, Grpc.FAILED_PRECONDITION, "etcdserver: authentication is not enabled"
     INVALID_AUTH_TOKEN = 60, Grpc.UNAUTHENTICATED, "etcdserver: invalid auth token"
     INVALID_AUTH_MGMT = 61, Grpc.INVALID_ARGUMENT, "etcdserver: invalid auth management"
-    NO_PASSWORD_USER = 62, Grpc.UNKNOWN, (
-        "auth: authentication failed, password was given for no password user")
-    NAME_TOO_LONG = 63, Grpc.INVALID_ARGUMENT, (
-        "kvnode: a name of a user or role is longer than 500 bytes")
+    NO_PASSWORD_USER = (
+        62,
+        Grpc.UNKNOWN,
+        ("auth: authentication failed, password was given for no password user"),
+    )
+    NAME_TOO_LONG = (
+        63,
+        Grpc.INVALID_ARGUMENT,
+        ("kvnode: a name of a user or role is longer than 500 bytes"),
+    )
     VERIFY_ONLY = 64, Grpc.UNKNOWN, "auth: token signing attempted with verify-only key"
     CANCELLED = 65, Grpc.CANCELLED, "context canceled"
-    TOO_MUCH_WORK = 66, Grpc.INVALID_ARGUMENT, (
-        "kvnode: request reads or writes too much data: split it")
+    TOO_MUCH_WORK = (
+        66,
+        Grpc.INVALID_ARGUMENT,
+        ("kvnode: request reads or writes too much data: split it"),
+    )
     CONFLICT = 67, Grpc.ABORTED, "kvnode: the compared keys have changed: compare again"
-    TIME_TOO_OLD = 68, Grpc.OUT_OF_RANGE, (
-        "kvnode: that time is before the oldest history: use a later time")
-    TIME_AMBIGUOUS = 69, Grpc.FAILED_PRECONDITION, (
-        "kvnode: that time is ambiguous, because the leader's clock was set back: use a revision")
-    TIME_NOT_ALLOWED = 70, Grpc.INVALID_ARGUMENT, (
-        "kvnode: time_ms is not allowed together with a revision, or in a transaction")
-    MESSAGE_TOO_LONG = 71, Grpc.INVALID_ARGUMENT, (
-        "kvnode: the message is longer than 1,024 bytes: shorten it")
+    TIME_TOO_OLD = (
+        68,
+        Grpc.OUT_OF_RANGE,
+        ("kvnode: that time is before the oldest history: use a later time"),
+    )
+    TIME_AMBIGUOUS = (
+        69,
+        Grpc.FAILED_PRECONDITION,
+        ("kvnode: that time is ambiguous, because the leader's clock was set back: use a revision"),
+    )
+    TIME_NOT_ALLOWED = (
+        70,
+        Grpc.INVALID_ARGUMENT,
+        ("kvnode: time_ms is not allowed together with a revision, or in a transaction"),
+    )
+    MESSAGE_TOO_LONG = (
+        71,
+        Grpc.INVALID_ARGUMENT,
+        ("kvnode: the message is longer than 1,024 bytes: shorten it"),
+    )
 
 
 STATUS = {code: code.status for code in Code}
@@ -290,14 +360,28 @@ def code_of(status: int, text: str) -> tuple[Code, str]:
     return NEAREST.get(Grpc(status), Code.MALFORMED), text
 
 
-AGAIN = frozenset({
-    Code.TIMEOUT, Code.NO_LEADER, Code.STOPPED, Code.AUTH_OLD_REVISION, Code.UNAVAILABLE,
-    Code.NOT_LEADER, Code.QUARANTINED, Code.UNHEALTHY,
-})
+AGAIN = frozenset(
+    {
+        Code.TIMEOUT,
+        Code.NO_LEADER,
+        Code.STOPPED,
+        Code.AUTH_OLD_REVISION,
+        Code.UNAVAILABLE,
+        Code.NOT_LEADER,
+        Code.QUARANTINED,
+        Code.UNHEALTHY,
+    }
+)
 """After these, the request may be sent again. A write must keep its session and sequence."""
-MAYBE = frozenset({
-    Code.TIMEOUT, Code.STOPPED, Code.UNAVAILABLE, Code.LEADER_CHANGED, Code.TRANSFER_TIMEOUT,
-})
+MAYBE = frozenset(
+    {
+        Code.TIMEOUT,
+        Code.STOPPED,
+        Code.UNAVAILABLE,
+        Code.LEADER_CHANGED,
+        Code.TRANSFER_TIMEOUT,
+    }
+)
 """After these, a write without a session may or may not have been executed."""
 
 CHANGE_REPLACES = 1

@@ -29,7 +29,7 @@ from kvnode.base.suggestions import suggest
 
 CONFIG_FILE = "config-file"
 PREFIXES = ("KVNODE_", "ETCD_")
-SECRETS = frozenset({"discovery-password", "discovery-user"})   # the user may be NAME:PASSWORD
+SECRETS = frozenset({"discovery-password", "discovery-user"})  # the user may be NAME:PASSWORD
 HIDDEN = "(hidden)"
 # Prefixes of variables that other code reads.
 _OTHER_VARIABLES = (
@@ -98,7 +98,7 @@ def load_config(
     origin = dict.fromkeys(OPTIONS, "default")
     for name in OPTIONS:
         for source, layer in layers.items():
-            if layer.get(name, "") == "":       # an empty value counts as unset
+            if layer.get(name, "") == "":  # an empty value counts as unset
                 continue
             if name not in values:
                 origin[name] = _origin(source, name)
@@ -126,7 +126,8 @@ def _check_memory(config: Config, warnings: list[str]) -> None:
         warnings.append(
             f"the memory limit is {config.memory_limit_bytes // MIB} MiB, but under load this node "
             f"can take {most // MIB} MiB: raise the limit, or lower --memtable-bytes, "
-            "--max-all-clients-bytes, --max-request-bytes or --gateways")
+            "--max-all-clients-bytes, --max-request-bytes or --gateways"
+        )
 
 
 def _parse(name: str, raw: object, source: str, warnings: list[str]) -> Any:
@@ -241,6 +242,7 @@ def _read_file(path: str, warnings: list[str]) -> dict[str, Any]:
     As in etcd, keys are case-insensitive and unknown keys are ignored, because the file may have
     been written for an older version. Unlike etcd, this warns about them.
     """
+
     def items(mapping: Any, what: str = "") -> list[tuple[str, Any]]:
         if not isinstance(mapping, dict | None):
             raise ConfigError(f"--config-file {path}: {what}must be a mapping of keys to values")
@@ -253,7 +255,8 @@ def _read_file(path: str, warnings: list[str]) -> dict[str, Any]:
         elif name in REFUSED_KEYS:
             if value:
                 raise ConfigError(
-                    f'--config-file {path}: "{key}" is not supported: {REFUSED_KEYS[name]}')
+                    f'--config-file {path}: "{key}" is not supported: {REFUSED_KEYS[name]}'
+                )
         elif name not in _TYPES or name == CONFIG_FILE:
             warnings.append(f'{path}: unknown key "{key}" is ignored{suggest(name, _TYPES)}')
         elif value not in (None, ""):
@@ -303,8 +306,11 @@ def flags_help() -> dict[str, list[tuple[str, str, str]]]:
     """Returns (name, placeholder of the value, description) for each flag, by heading."""
     placeholders = {bool: "", int: "INT", float: "DURATION", tuple: "LIST"}
     heading = ""
-    sections = {heading: [
-        (CONFIG_FILE, "FILE", "YAML (etcd's keys) or TOML, read instead of ETCD_* variables.")]}
+    sections = {
+        heading: [
+            (CONFIG_FILE, "FILE", "YAML (etcd's keys) or TOML, read instead of ETCD_* variables.")
+        ]
+    }
     for name, option in OPTIONS.items():
         heading = option.heading or heading
         text = option.help

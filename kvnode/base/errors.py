@@ -11,7 +11,8 @@ REPLACE_MEMBER = (
     "replace this member: run `kvnode member remove` and `kvnode member add`, and start it with an "
     "empty data directory (docs/guides/operations.md#a-member-is-lost). "
     "If it is the only member, restore "
-    "a backup")
+    "a backup"
+)
 """The remedy for damage that a member can't repair."""
 
 
@@ -81,8 +82,10 @@ class NewerFormatError(CallerError):
     """A newer kvnode wrote `what` in format `found`; this one reads formats up to `known`."""
 
     def __init__(self, what: str, found: int, known: int) -> None:
-        super().__init__(f"{what} has format {found}, this kvnode reads formats up to {known}: "
-                         "use a newer kvnode")
+        super().__init__(
+            f"{what} has format {found}, this kvnode reads formats up to {known}: "
+            "use a newer kvnode"
+        )
 
 
 def require_format(what: str, found: int, known: int) -> None:
@@ -90,8 +93,10 @@ def require_format(what: str, found: int, known: int) -> None:
     if found > known:
         raise NewerFormatError(what, found, known)
     if found < known:
-        raise ConfigError(f"{what} has format {found}, this kvnode reads only format {known}: "
-                          "use the kvnode that wrote it")
+        raise ConfigError(
+            f"{what} has format {found}, this kvnode reads only format {known}: "
+            "use the kvnode that wrote it"
+        )
 
 
 class PeerError(KvnodeError):

@@ -18,36 +18,58 @@ def _inert(warning: str, switches: str = "", values: str = "") -> dict[str, tupl
 
 
 INERT = {
-    **_inert("has no effect on kvnode", switches="""memory-mlock enable-pprof debug
+    **_inert(
+        "has no effect on kvnode",
+        switches="""memory-mlock enable-pprof debug
         enable-lease-checkpoint enable-lease-checkpoint-persist txn-mode-write-with-shared-buffer
-        stop-grpc-service-on-defrag"""),
+        stop-grpc-service-on-defrag""",
+    ),
     # Flags of version 2, which etcd itself ignores.
-    **_inert("has no effect on kvnode", switches="""cluster-active-size cluster-remove-delay
+    **_inert(
+        "has no effect on kvnode",
+        switches="""cluster-active-size cluster-remove-delay
         cluster-sync-interval config force max-result-buffer max-retry-attempts
-        peer-heartbeat-interval peer-election-timeout retry-interval snapshot v vv"""),
-    **_inert("has no effect in this version",
+        peer-heartbeat-interval peer-election-timeout retry-interval snapshot v vv""",
+    ),
+    **_inert(
+        "has no effect in this version",
         switches="socket-reuse-port socket-reuse-address enable-distributed-tracing",
         values="""max-snapshots max-wals v2-deprecation feature-gates log-package-levels
         warning-apply-duration distributed-tracing-address distributed-tracing-service-name
-        distributed-tracing-instance-id distributed-tracing-sampling-rate downgrade-check-time"""),
-    **_inert("has no effect: kvnode's storage has no such setting",
+        distributed-tracing-instance-id distributed-tracing-sampling-rate downgrade-check-time""",
+    ),
+    **_inert(
+        "has no effect: kvnode's storage has no such setting",
         values="""backend-bbolt-freelist-type backend-batch-interval backend-batch-limit
-        compaction-sleep-interval bootstrap-defrag-threshold-megabytes"""),
-    **_inert("has no effect on how kvnode's members communicate",
+        compaction-sleep-interval bootstrap-defrag-threshold-megabytes""",
+    ),
+    **_inert(
+        "has no effect on how kvnode's members communicate",
         values="""raft-read-timeout raft-write-timeout snapshot-catchup-entries
         proxy proxy-failure-wait proxy-refresh-interval proxy-dial-timeout proxy-write-timeout
         proxy-read-timeout discovery-fallback discovery-dial-timeout discovery-request-timeout
-        discovery-keepalive-time discovery-keepalive-timeout discovery-proxy"""),
-    **_inert("has no effect: kvnode does not connect to itself as a client",
-        values="client-cert-file client-key-file"),
-    **_inert("has no effect: kvnode does not look up clients in DNS",
-        switches="skip-client-san-verification"),
-    **_inert("has no effect: kvnode always compares members' hashes and checks all stored data "
-        "(--scrub-period)", switches="initial-corrupt-check compact-hash-check-enabled",
-        values="corrupt-check-time compact-hash-check-time"),
+        discovery-keepalive-time discovery-keepalive-timeout discovery-proxy""",
+    ),
+    **_inert(
+        "has no effect: kvnode does not connect to itself as a client",
+        values="client-cert-file client-key-file",
+    ),
+    **_inert(
+        "has no effect: kvnode does not look up clients in DNS",
+        switches="skip-client-san-verification",
+    ),
+    **_inert(
+        "has no effect: kvnode always compares members' hashes and checks all stored data "
+        "(--scrub-period)",
+        switches="initial-corrupt-check compact-hash-check-enabled",
+        values="corrupt-check-time compact-hash-check-time",
+    ),
     **_inert("has no effect: kvnode syncs every write it acknowledges", switches="unsafe-no-fsync"),
-    **_inert("has no effect: etcd's v2 API is not served, so clients must use v3 (Patroni: etcd3)",
-        switches="enable-v2", values="enable-v2v3"),
+    **_inert(
+        "has no effect: etcd's v2 API is not served, so clients must use v3 (Patroni: etcd3)",
+        switches="enable-v2",
+        values="enable-v2v3",
+    ),
 }
 """Ignored flags: name -> (bool for a switch or else str, the warning logged at start-up)."""
 
@@ -55,9 +77,17 @@ REFUSED = {"discovery": (str, "etcd removed it; use --discovery-endpoints and --
 """Flags that prevent the start: name -> (type, reason)."""
 
 FEATURE_GATES = (
-    "AllAlpha", "AllBeta", "CompactHashCheck", "FastLeaseKeepAlive", "InitialCorruptCheck",
-    "LeaseCheckpoint", "LeaseCheckpointPersist", "PriorityRequest", "SetMemberLocalAddr",
-    "StopGRPCServiceOnDefrag", "TxnModeWriteWithSharedBuffer",
+    "AllAlpha",
+    "AllBeta",
+    "CompactHashCheck",
+    "FastLeaseKeepAlive",
+    "InitialCorruptCheck",
+    "LeaseCheckpoint",
+    "LeaseCheckpointPersist",
+    "PriorityRequest",
+    "SetMemberLocalAddr",
+    "StopGRPCServiceOnDefrag",
+    "TxnModeWriteWithSharedBuffer",
 )
 """The names that --feature-gates accepts. None of them has an effect."""
 
@@ -81,10 +111,20 @@ _SECTION_KEYS = {
     "allowed-hostname": "client-cert-allowed-hostname",
     "allowed-cn": "client-cert-allowed-cn",
     "discovery-config-token": "discovery-token",
-    **{f"discovery-client-{key}": f"discovery-{key}" for key in (
-        "endpoints", "dial-timeout", "request-timeout", "keepalive-time", "keepalive-timeout")},
-    **{f"discovery-secure-{key}": f"discovery-{key}" for key in (
-        "cert", "key", "cacert", "insecure-transport", "insecure-skip-tls-verify")},
+    **{
+        f"discovery-client-{key}": f"discovery-{key}"
+        for key in (
+            "endpoints",
+            "dial-timeout",
+            "request-timeout",
+            "keepalive-time",
+            "keepalive-timeout",
+        )
+    },
+    **{
+        f"discovery-secure-{key}": f"discovery-{key}"
+        for key in ("cert", "key", "cacert", "insecure-transport", "insecure-skip-tls-verify")
+    },
     "discovery-auth-username": "discovery-user",
     "discovery-auth-password": "discovery-password",
 }

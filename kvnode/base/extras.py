@@ -19,8 +19,10 @@ def need(extra: str, package: str, what: str) -> None:
     """Raises MissingExtraError unless `package`, which belongs to `extra`, is installed."""
     if find_spec(package) is None:
         # kvnode is not on PyPI. Given only the name, pip could fetch a stranger's package.
-        raise MissingExtraError(f"{what} needs extra packages; install kvnode's wheel again: "
-                                f'pip install "$(ls dist/kvnode-*.whl)[{extra}]"')
+        raise MissingExtraError(
+            f"{what} needs extra packages; install kvnode's wheel again: "
+            f'pip install "$(ls dist/kvnode-*.whl)[{extra}]"'
+        )
 
 
 def need_node_extensions() -> None:
@@ -28,7 +30,8 @@ def need_node_extensions() -> None:
     if find_spec("kvnode._core.storage.lmdb_store") is None:
         raise MissingExtraError(
             "this installation has only the client: a node, and the commands that read its files, "
-            "run only on Linux")
+            "run only on Linux"
+        )
 
 
 def explain_import_error(error: ImportError) -> None:

@@ -17,13 +17,13 @@ from kvnode.base.limits import (
     QUEUE_BYTES,
 )
 
-NODE_BYTES = 64 * MIB           # the supervisor, consensus, the applier and a copier
+NODE_BYTES = 64 * MIB  # the supervisor, consensus, the applier and a copier
 GATEWAY_BYTES = 16 * MIB
-CRYPTO_BYTES = 24 * MIB         # OpenSSL and the relay
+CRYPTO_BYTES = 24 * MIB  # OpenSSL and the relay
 BUFFERS_BYTES_MIN = 48 * MIB
-TABLE_COPIES = 1.5              # a flushed table stays until its last reader has left it
-QUEUES = 6                      # for the applier, for followers, and the entries in transit
-CLIENT_PART = 4                 # one client may take a quarter of the memory for all clients
+TABLE_COPIES = 1.5  # a flushed table stays until its last reader has left it
+QUEUES = 6  # for the applier, for followers, and the entries in transit
+CLIENT_PART = 4  # one client may take a quarter of the memory for all clients
 
 
 class Buffers(NamedTuple):

@@ -28,7 +28,7 @@ _next_warning_us = 0
 def raise_limit() -> None:
     """Raises the soft limit to the hard one, for this process and its future children."""
     _, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
-    with suppress(OSError, ValueError):     # a sandbox may forbid it
+    with suppress(OSError, ValueError):  # a sandbox may forbid it
         resource.setrlimit(resource.RLIMIT_NOFILE, (hard, hard))
 
 
@@ -44,6 +44,9 @@ def has_room_for_client() -> bool:
             return True
     if monotonic_us() >= _next_warning_us:
         _next_warning_us = monotonic_us() + WARNING_US
-        log.warning("new clients have to wait, because this process may open only %d files: raise "
-                    "the hard limit (`ulimit -Hn`, or systemd's LimitNOFILE), and restart", limit)
+        log.warning(
+            "new clients have to wait, because this process may open only %d files: raise "
+            "the hard limit (`ulimit -Hn`, or systemd's LimitNOFILE), and restart",
+            limit,
+        )
     return False

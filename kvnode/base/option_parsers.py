@@ -28,7 +28,7 @@ def parse_level(value: object) -> str:
 
 def parse_count(value: object) -> int:
     """Parses an integer in Go's syntax: 1000, 1_000, 0x3e8 or 01750."""
-    text = re.sub(r"^([+-]?0)(?=\d)", r"\1o", str(value))   # Python writes octal 01750 as 0o1750
+    text = re.sub(r"^([+-]?0)(?=\d)", r"\1o", str(value))  # Python writes octal 01750 as 0o1750
     try:
         return int(text, base=0)
     except ValueError:

@@ -126,7 +126,7 @@ def default_zmq_url(client_url: str) -> str:
     address = parse_url(client_url, SCHEMES)
     if not address.is_loopback:
         address = address._replace(host="127.0.0.1")
-    port = address.port + ZMQ_PORT_OFFSET if address.port else 0    # 0 picks a free port
+    port = address.port + ZMQ_PORT_OFFSET if address.port else 0  # 0 picks a free port
     if port > 65535:
         raise ConfigError(f'"{client_url}": native port {port} is too high: set --listen-zmq-urls')
     return zmq_endpoint(Address("tcp", address.host, port))

@@ -52,7 +52,7 @@ def read_use(pids: Iterable[int]) -> Use:
             limit = max(resource.prlimit(pid, resource.RLIMIT_NOFILE)[0], 0) or 1 << 30
         except OSError:
             continue
-        cpu += sum(map(int, fields[11:15]))     # its own, and that of children that have exited
+        cpu += sum(map(int, fields[11:15]))  # its own, and that of children that have exited
         status = {name: int(kib) << 10 for name, kib in sizes}
         started = int(fields[19]) / _TICKS
         start = min(start, started) if start else started
@@ -63,8 +63,14 @@ def read_use(pids: Iterable[int]) -> Use:
             descriptors, descriptors_max = opened, limit
     boot = time.time() - time.clock_gettime(time.CLOCK_BOOTTIME)
     return Use(
-        cpu / _TICKS, own + files, virtual, descriptors, descriptors_max, round(boot + start, 2),
-        *_octets(), resource.getrlimit(resource.RLIMIT_AS)[0] % 2**64,
+        cpu / _TICKS,
+        own + files,
+        virtual,
+        descriptors,
+        descriptors_max,
+        round(boot + start, 2),
+        *_octets(),
+        resource.getrlimit(resource.RLIMIT_AS)[0] % 2**64,
     )
 
 

@@ -55,7 +55,7 @@ class MessageType:
             if not value:
                 continue
             if isinstance(value, int):
-                fields.append((number, value & _UINT64))    # negative ones in two's complement
+                fields.append((number, value & _UINT64))  # negative ones in two's complement
             elif isinstance(value, (bytes, str)):
                 fields.append((number, value))
             else:

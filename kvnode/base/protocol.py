@@ -59,8 +59,12 @@ RESPONSE = (
     Field("u32", "id", "id of the request"),
     Field("u32", "size", "length of the body"),
     Field("u8", "code", "code: 0, or why the request was refused"),
-    Field("u8", "state", "state bits: 1 repeated, 8 a final refusal (see Sessions); 2 more "
-                         "responses follow, 4 the message continues in the next one (see Streams)"),
+    Field(
+        "u8",
+        "state",
+        "state bits: 1 repeated, 8 a final refusal (see Sessions); 2 more "
+        "responses follow, 4 the message continues in the next one (see Streams)",
+    ),
     Field("u16", "", "0"),
     Field("u32", "", "0"),
 )
@@ -141,8 +145,13 @@ HELLO_OK = (
     Part(2, "string", "server_version"),
     Part(3, "uint64", "cluster_id"),
     Part(4, "uint64", "member_id"),
-    Part(5, "uint64", "session", "the resumed or opened session, 0 = none; if it differs from the "
-                                 "requested session, that session has ended"),
+    Part(
+        5,
+        "uint64",
+        "session",
+        "the resumed or opened session, 0 = none; if it differs from the "
+        "requested session, that session has ended",
+    ),
     Part(6, "uint32", "window", "W, see Sessions"),
     Part(7, "uint64", "max_request_bytes", "largest body of a request, except for batches"),
     Part(8, "uint64", "credit_bytes", "see Credit"),
@@ -163,12 +172,15 @@ class Body(NamedTuple):
 
 
 BODIES: dict[Kind, Body] = {
-    Kind.PUT_BATCH: Body("kvnodepb.PutBatch", "kvnodepb.BatchResponse",
-                         "each put has its own revision"),
-    Kind.PUBLISH: Body("kvnodepb.PublishRequest", "kvnodepb.BatchResponse",
-                       "puts and deletes at one revision"),
-    Kind.TXN_BATCH: Body("kvnodepb.TxnBatch", "kvnodepb.BatchResponse",
-                         "each has its own revision"),
+    Kind.PUT_BATCH: Body(
+        "kvnodepb.PutBatch", "kvnodepb.BatchResponse", "each put has its own revision"
+    ),
+    Kind.PUBLISH: Body(
+        "kvnodepb.PublishRequest", "kvnodepb.BatchResponse", "puts and deletes at one revision"
+    ),
+    Kind.TXN_BATCH: Body(
+        "kvnodepb.TxnBatch", "kvnodepb.BatchResponse", "each has its own revision"
+    ),
     Kind.SESSION_OPEN: Body("kvnodepb.SessionOpen"),
     Kind.SESSION_CLOSE: Body("kvnodepb.SessionClose", text="ends a session"),
     Kind.END_SESSIONS: Body(text="ends the sessions of one user, or of all"),
@@ -177,8 +189,9 @@ BODIES: dict[Kind, Body] = {
     Kind.TOKENS: Body("kvnodepb.TokenChanges"),
     Kind.LEASE_GRANT: Body(text="ID 0: the node chooses an ID"),
     Kind.LEASE_KEEP_ALIVE: Body(text="TTL 0: the lease is gone"),
-    Kind.MEMBER_LIST: Body("", "kvnodepb.MemberListResponse",
-                           "etcd's message, and each member's native URLs"),
+    Kind.MEMBER_LIST: Body(
+        "", "kvnodepb.MemberListResponse", "etcd's message, and each member's native URLs"
+    ),
     Kind.MOVE_LEADER: Body(text="send it to the leader"),
     Kind.HASH: Body(text="hashes the responding member's data"),
     Kind.HASH_KV: Body(text="hashes the responding member's data"),
@@ -210,7 +223,8 @@ LIMITS = {
     Limit.PART_BYTES: "largest body of one response in a stream",
     Limit.PIECE_BYTES: (
         "a longer message is sent in pieces of this size; also the most that a client may send "
-        "before HELLO_OK"),
+        "before HELLO_OK"
+    ),
     Limit.HEARTBEAT_MS: "the value of heartbeat_ms in HelloOk",
     Limit.HELLO_MS: "a connection is closed if no HELLO arrives within this time",
     Limit.SILENT_MS: "a connection is closed after this much silence, unless a response is due",

@@ -21,8 +21,8 @@ from contextlib import ExitStack, contextmanager, suppress
 from pathlib import Path
 from typing import NamedTuple
 
-_LINKS_MAX = 40     # as in Linux
-_SEARCH = getattr(os, "O_PATH", os.O_RDONLY) | os.O_DIRECTORY   # needs no right to list the folder
+_LINKS_MAX = 40  # as in Linux
+_SEARCH = getattr(os, "O_PATH", os.O_RDONLY) | os.O_DIRECTORY  # needs no right to list the folder
 
 _PathName = str | os.PathLike[str]
 
@@ -57,13 +57,17 @@ class Location(NamedTuple):
 
     def open_special(self) -> int:
         """Opens a device or a pipe for writing. Errors: OSError, also for another user's pipe."""
+
         def check(status: os.stat_result) -> None:
             is_device = stat.S_ISCHR(status.st_mode) or stat.S_ISBLK(status.st_mode)
             if not (is_device or _is_trusted(status) or _is_proc(self.folder)):
-                raise PermissionError(errno.EACCES, f"it belongs to another user (id "
-                                      f"{status.st_uid}), and is not a regular file", self.name)
+                raise PermissionError(
+                    errno.EACCES,
+                    f"it belongs to another user (id {status.st_uid}), and is not a regular file",
+                    self.name,
+                )
 
-        check(os.lstat(self.name, dir_fd=self.folder))      # opening a pipe waits for its reader
+        check(os.lstat(self.name, dir_fd=self.folder))  # opening a pipe waits for its reader
         with closing_fd(self.open(os.O_WRONLY | os.O_TRUNC)) as fd:
             check(os.fstat(fd))
             return os.dup(fd)
@@ -135,7 +139,7 @@ def _walk(path: Path, opened: ExitStack, follow_last: bool, make_folders: bool) 
 
 def _read_trusted_link(link: Location) -> str:
     if sys.platform == "linux":
-        with closing_fd(link.open(os.O_PATH)) as fd:    # the owner and the target of the same link
+        with closing_fd(link.open(os.O_PATH)) as fd:  # the owner and the target of the same link
             _require_trusted(os.fstat(fd), link)
             return os.readlink("", dir_fd=fd)
     before = os.lstat(link.name, dir_fd=link.folder)
@@ -154,8 +158,10 @@ def _is_trusted(status: os.stat_result) -> bool:
 def _require_trusted(status: os.stat_result, link: Location) -> None:
     if not _is_trusted(status):
         raise PermissionError(
-            errno.EACCES, f"the symbolic link {link.path} belongs to another user (id "
-            f"{status.st_uid}), so it is not followed; remove it, or give the path of its target")
+            errno.EACCES,
+            f"the symbolic link {link.path} belongs to another user (id "
+            f"{status.st_uid}), so it is not followed; remove it, or give the path of its target",
+        )
 
 
 def _is_proc(folder: int) -> bool:

@@ -12,7 +12,7 @@ import ctypes
 import os
 
 _MEMFD_CREATE = {"x86_64": 319, "aarch64": 279}
-_PIDFD_SEND_SIGNAL = 424    # newer calls have the same number on both processors
+_PIDFD_SEND_SIGNAL = 424  # newer calls have the same number on both processors
 _PIDFD_OPEN = 434
 _MFD_CLOEXEC = 1
 

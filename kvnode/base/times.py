@@ -20,8 +20,10 @@ When = int | datetime | timedelta | str
 _EPOCH = datetime(1970, 1, 1, tzinfo=UTC)
 _MILLISECOND = timedelta(milliseconds=1)
 # `fromisoformat` alone reads 12.5 as 12:00:00.5, and any character as the T.
-_TIME = (r"(?a)(\d{4}-?(?:\d\d-?\d\d|W\d\d-?\d))(?:[T ](\d\d(?::?\d\d(?::?\d\d(?:[.,]\d+)?)?)?)"
-         r" ?(Z|UTC|[+-]\d\d(?::?[0-5]\d)?)?)?")
+_TIME = (
+    r"(?a)(\d{4}-?(?:\d\d-?\d\d|W\d\d-?\d))(?:[T ](\d\d(?::?\d\d(?::?\d\d(?:[.,]\d+)?)?)?)"
+    r" ?(Z|UTC|[+-]\d\d(?::?[0-5]\d)?)?)?"
+)
 _A_TIME = "a time such as 2027-01-05T12:00Z, or a period such as 15m, 2h or 7d"
 
 

@@ -37,5 +37,7 @@ def build_problem() -> str:
     names = [str(one.relative_to(PACKAGE)) for one in sources() if not is_built(one, one.parent)]
     if not names:
         return ""
-    return (f"these modules are not compiled, or have changed since: {', '.join(names)}; "
-            "run `make setup`, or install kvnode again")
+    return (
+        f"these modules are not compiled, or have changed since: {', '.join(names)}; "
+        "run `make setup`, or install kvnode again"
+    )

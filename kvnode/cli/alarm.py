@@ -34,6 +34,7 @@ def disarm(args: Args) -> None:
     # Clear the alarms after you have removed their cause
     kvnode alarm disarm
     """
+
     def disarm_all(client: Client) -> AlarmResult:
         disarmed: list[Alarm] = []
         for active in client.alarms().alarms:
@@ -52,8 +53,14 @@ alarm = {"list": list_command, "disarm": disarm}
 
 
 def _downgrade(args: Args, action: str, version: str = "") -> None:
-    request(args, lambda client: client.downgrade(action, version), lambda response: [
-        f"Downgrade {action.lower()} success, cluster version {response.version}"], "fields")
+    request(
+        args,
+        lambda client: client.downgrade(action, version),
+        lambda response: [
+            f"Downgrade {action.lower()} success, cluster version {response.version}"
+        ],
+        "fields",
+    )
 
 
 def _target(args: Args) -> str:

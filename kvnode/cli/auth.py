@@ -80,8 +80,12 @@ def user_get(args: Args) -> None:
     """
     (name,) = positional(args, 1, "user get command requires user name as its argument")
     if not args.detail:
-        request(args, lambda client: client.user_get(name),
-                lambda user: [f"User: {name}", " ".join(["Roles:", *user.roles])], "fields")
+        request(
+            args,
+            lambda client: client.user_get(name),
+            lambda user: [f"User: {name}", " ".join(["Roles:", *user.roles])],
+            "fields",
+        )
         return
     out = output(args, "table")
     with connect(args) as client:
@@ -134,9 +138,13 @@ def user_grant_role(args: Args) -> None:
     kvnode user grant-role alice shop
     """
     name, role = positional(
-        args, 2, "user grant command requires user name and role name as its argument")
-    request(args, lambda client: client.user_grant_role(name, role),
-            f"Role {role} is granted to user {name}")
+        args, 2, "user grant command requires user name and role name as its argument"
+    )
+    request(
+        args,
+        lambda client: client.user_grant_role(name, role),
+        f"Role {role} is granted to user {name}",
+    )
 
 
 @client_command("NAME ROLE")
@@ -147,14 +155,23 @@ def user_revoke_role(args: Args) -> None:
     kvnode user revoke-role alice shop
     """
     name, role = positional(
-        args, 2, "user revoke-role requires user name and role name as its argument")
-    request(args, lambda client: client.user_revoke_role(name, role),
-            f"Role {role} is revoked from user {name}")
+        args, 2, "user revoke-role requires user name and role name as its argument"
+    )
+    request(
+        args,
+        lambda client: client.user_revoke_role(name, role),
+        f"Role {role} is revoked from user {name}",
+    )
 
 
 user = {
-    "add": user_add, "delete": user_delete, "get": user_get, "list": user_list,
-    "passwd": user_passwd, "grant-role": user_grant_role, "revoke-role": user_revoke_role,
+    "add": user_add,
+    "delete": user_delete,
+    "get": user_get,
+    "list": user_list,
+    "passwd": user_passwd,
+    "grant-role": user_grant_role,
+    "revoke-role": user_revoke_role,
 }
 
 
@@ -252,13 +269,20 @@ def role_grant_permission(args: Args) -> None:
     kvnode role grant-permission shop read /shared/region
     """
     name, kind, *keys = positional(
-        args, 3, "role grant command requires role name, permission type, and key [endkey] as its "
-        "argument", "kvnode role grant-permission ROLE read KEY", optional=1)
+        args,
+        3,
+        "role grant command requires role name, permission type, and key [endkey] as its argument",
+        "kvnode role grant-permission ROLE read KEY",
+        optional=1,
+    )
     if kind.upper() not in ("READ", "WRITE", "READWRITE"):
         raise Fault(f"invalid permission type: {kind}", EXIT_ARGS, "read, write or readwrite")
     span = keys_of(args, *keys)
-    request(args, lambda client: client.role_grant_permission(name, kind.upper(), *span),
-            f"Role {name} updated")
+    request(
+        args,
+        lambda client: client.role_grant_permission(name, kind.upper(), *span),
+        f"Role {name} updated",
+    )
 
 
 @client_command("ROLE KEY [END]", *RANGE)
@@ -269,17 +293,28 @@ def role_revoke_permission(args: Args) -> None:
     kvnode role revoke-permission shop /shop/ --prefix
     """
     name, *keys = positional(
-        args, 2, "role revoke-permission command requires role name and key [endkey] as its "
-        "argument", "kvnode role revoke-permission ROLE KEY", optional=1)
+        args,
+        2,
+        "role revoke-permission command requires role name and key [endkey] as its argument",
+        "kvnode role revoke-permission ROLE KEY",
+        optional=1,
+    )
     key, end = keys_of(args, *keys)
     what = f"range {_range_text(keys[0], end)}" if end else f"key {keys[0]}"
-    request(args, lambda client: client.role_revoke_permission(name, key, end),
-            f"Permission of {what} is revoked from role {name}")
+    request(
+        args,
+        lambda client: client.role_revoke_permission(name, key, end),
+        f"Permission of {what} is revoked from role {name}",
+    )
 
 
 role = {
-    "add": role_add, "delete": role_delete, "get": role_get, "list": role_list,
-    "grant-permission": role_grant_permission, "revoke-permission": role_revoke_permission,
+    "add": role_add,
+    "delete": role_delete,
+    "get": role_get,
+    "list": role_list,
+    "grant-permission": role_grant_permission,
+    "revoke-permission": role_revoke_permission,
 }
 
 
@@ -334,9 +369,15 @@ def status(args: Args) -> None:
     kvnode auth status
     """
     positional(args, 0, "auth status command does not accept any arguments")
-    request(args, Client.auth_status, lambda response: [
-        f"Authentication Status: {str(response.enabled).lower()}",
-        f"AuthRevision: {response.auth_revision}"], "fields")
+    request(
+        args,
+        Client.auth_status,
+        lambda response: [
+            f"Authentication Status: {str(response.enabled).lower()}",
+            f"AuthRevision: {response.auth_revision}",
+        ],
+        "fields",
+    )
 
 
 auth = {"enable": enable, "disable": disable, "status": status}
@@ -360,8 +401,11 @@ def session_end(args: Args) -> None:
     reports that write's outcome as unknown.
     """
     names = positional(args, 0 if args.all else 1, "session end needs either a user or --all")
-    request(args, lambda client: client.end_sessions(names[0] if names else None),
-            lambda response: [f"Sessions ended: {response.ended}"])
+    request(
+        args,
+        lambda client: client.end_sessions(names[0] if names else None),
+        lambda response: [f"Sessions ended: {response.ended}"],
+    )
 
 
 session = {"end": session_end}

@@ -50,7 +50,7 @@ if TYPE_CHECKING:
 
 _Row = tuple[dict[str, Any], str]
 """An item of `backup list`, for JSON and as a line."""
-_SPARE_BYTES = 256 << 10     # otherwise the archiver keeps buffers of 8 MiB after its snapshots
+_SPARE_BYTES = 256 << 10  # otherwise the archiver keeps buffers of 8 MiB after its snapshots
 _CALL_SECONDS = 30.0
 _PLACE = Flag("archive", "A directory, or a URL such as s3://bucket/folder", metavar="PLACE")
 
@@ -73,8 +73,13 @@ def _address(text: str) -> tuple[str, int]:
     _PLACE,
     switch("follow", "Keep running and also store every change, so you can restore any second"),
     seconds("every", "With --follow, take a new snapshot this often  [24h]", 0),
-    Flag("keep", "With --follow, keep this much of the past, such as 30d  [all]", 0, "DURATION",
-         parse=_period_to_keep),
+    Flag(
+        "keep",
+        "With --follow, keep this much of the past, such as 30d  [all]",
+        0,
+        "DURATION",
+        parse=_period_to_keep,
+    ),
     number("keep-last", "Without --follow, keep so many backups of this cluster  [all]", 0, 0),
     Flag("listen-metrics", "With --follow, serve /metrics here", None, "HOST:PORT", parse=_address),
     ENCRYPT_TO,
@@ -97,8 +102,12 @@ def take(args: Args) -> None:
     uses the backup's folder, or /tmp, or memory. After an interruption, the next backup skips the
     parts that are already stored. The exit status is 0 if the backup is verified.
     """
-    positional(args, 0, "backup expects list, verify, restore, prune, or only flags",
-               "`kvnode backup --archive PLACE` takes a backup")
+    positional(
+        args,
+        0,
+        "backup expects list, verify, restore, prune, or only flags",
+        "`kvnode backup --archive PLACE` takes a backup",
+    )
     if args.keep and not args.follow:
         raise Fault("--keep needs --follow", EXIT_ARGS, "--keep-last 30 keeps 30 plain backups")
     if args.keep_last and args.follow:
@@ -133,15 +142,23 @@ def _follow(args: Args, archive: Archive) -> None:
         return connect_with(make, args, ",".join(urls[at:] + urls[:at]), timeout)
 
     archiver = Archiver(
-        archive, partial(connect_at, WatchClient, CALL_SECONDS),
-        partial(connect_at, Client, _CALL_SECONDS), _log, args.every, args.keep)
+        archive,
+        partial(connect_at, WatchClient, CALL_SECONDS),
+        partial(connect_at, Client, _CALL_SECONDS),
+        _log,
+        args.every,
+        args.keep,
+    )
     if args.listen_metrics:
         host, port = args.listen_metrics
         try:
             serve_metrics(archiver, host, port)
         except OSError as error:
-            raise Fault(f"can't listen on {host}:{port}: {error.strerror}", EXIT_IO,
-                        "choose another --listen-metrics") from None
+            raise Fault(
+                f"can't listen on {host}:{port}: {error.strerror}",
+                EXIT_IO,
+                "choose another --listen-metrics",
+            ) from None
     warn_if_unavailable(args)
     if args.keep:
         _log(f"--keep is {duration(args.keep)}: anything older expires")
@@ -165,8 +182,10 @@ def _take(args: Args, archive: Archive) -> None:
     with connect(args, timeout=_CALL_SECONDS) as client:
         backup = job.take(client, archive)
         took = duration(round(time.monotonic() - started, 1))
-        _log(f"backup {backup.name} is verified: revision {backup.revision}, "
-             f"{human_bytes(backup.bytes)}, in {took}")
+        _log(
+            f"backup {backup.name} is verified: revision {backup.revision}, "
+            f"{human_bytes(backup.bytes)}, in {took}"
+        )
         try:
             job.report(client, backup)
         except KvnodeError as error:
@@ -208,8 +227,10 @@ def _backup_row(backup: Backup, expired: bool) -> _Row:
     del row["parts"], row["auth_epoch"], row["time_ms"], row["latest_ms"], row["format"]
     if backup.has_damaged_manifest:
         return row, f"{backup.name}  damaged"
-    line = (f"{backup.name}  revisions {backup.compacted} to {backup.revision}, "
-            f"{human_bytes(backup.bytes)}, cluster {backup.cluster}")
+    line = (
+        f"{backup.name}  revisions {backup.compacted} to {backup.revision}, "
+        f"{human_bytes(backup.bytes)}, cluster {backup.cluster}"
+    )
     if backup.encrypted:
         line += ", encrypted"
     if expired:
@@ -234,19 +255,34 @@ def _period_rows(periods: list[Period]) -> Iterator[_Row]:
         first = period.first if era is period.eras[0] else era.files[0].first
         last = era.files[-1].last
         damage = f"; damaged: {missing_files(period)}" if period.resumes else ""
-        yield span("period", era.start_ms, era.end_ms,
-                   f"revisions {first} to {last}, timeline {period.timeline}{damage}",
-                   timeline=period.timeline, cluster=period.cluster, first=first, last=last,
-                   damaged=bool(damage))
+        yield span(
+            "period",
+            era.start_ms,
+            era.end_ms,
+            f"revisions {first} to {last}, timeline {period.timeline}{damage}",
+            timeline=period.timeline,
+            cluster=period.cluster,
+            first=first,
+            last=last,
+            damaged=bool(damage),
+        )
     for period in periods:
         for start_ms, end_ms in period.twice:
             yield span("twice", start_ms, end_ms, "can be restored only by revision")
 
 
 @client_command(
-    "[NAME]...", _PLACE, IDENTITY,
-    Flag("against", "Also restore the newest revision, and compare every key with this cluster",
-         None, "URLS", repeats=True))
+    "[NAME]...",
+    _PLACE,
+    IDENTITY,
+    Flag(
+        "against",
+        "Also restore the newest revision, and compare every key with this cluster",
+        None,
+        "URLS",
+        repeats=True,
+    ),
+)
 def verify(args: Args) -> int:
     """Reads and checks the named backups and timelines, or all of them.
 
@@ -276,17 +312,20 @@ def verify(args: Args) -> int:
     if names := args.positional:
         known = {one.name for one in backups} | {one.timeline for one in backups if one.timeline}
         if unknown := [name for name in names if name not in known]:
-            raise Fault(f"there is no backup {unknown[0]}",
-                        hint="`kvnode backup list` shows the names")
+            raise Fault(
+                f"there is no backup {unknown[0]}", hint="`kvnode backup list` shows the names"
+            )
         backups = [one for one in backups if one.name in names or one.timeline in names]
         timelines = [one for one in timelines if one.name in names]
     elif not backups:
         raise Fault(f"there is no backup in {args.archive}")
-    if args.against:        # first, because the cluster will compact the archive's last revision
+    if args.against:  # first, because the cluster will compact the archive's last revision
         with connect(args, args.against, _CALL_SECONDS) as client:
             same = compare(archive, [one.name for one in timelines], client)
-        write_line(f"{same.timeline}: revision {same.revision} is restored, and its {same.keys} "
-                   f"keys equal the cluster's, which is now at revision {same.cluster_revision}")
+        write_line(
+            f"{same.timeline}: revision {same.revision} is restored, and its {same.keys} "
+            f"keys equal the cluster's, which is now at revision {same.cluster_revision}"
+        )
     passed = [_check(one.name, partial(archive.verify, one)) for one in backups]
     passed += map(_check_timeline, timelines)
     return 0 if all(passed) else EXIT_ERROR
@@ -294,6 +333,7 @@ def verify(args: Args) -> int:
 
 def _check_timeline(timeline: Timeline) -> bool:
     """Reads the changes of every period. Prints the result, and returns whether it has passed."""
+
     def verify() -> bool:
         readable = [one.reader.verify(one.first + 1, one.last) for one in timeline.periods]
         if damage := timeline.damage():
@@ -301,9 +341,11 @@ def _check_timeline(timeline: Timeline) -> bool:
         return all(readable)
 
     if not timeline.snapshots:
-        report(f"{timeline.name}: {timeline.damage()[0]}",
-               "a new timeline gets one soon. Otherwise put back its .json file, or give it up: "
-               f"remove the folder changes/{timeline.name}")
+        report(
+            f"{timeline.name}: {timeline.damage()[0]}",
+            "a new timeline gets one soon. Otherwise put back its .json file, or give it up: "
+            f"remove the folder changes/{timeline.name}",
+        )
         return False
     return _check(timeline.name, verify)
 
@@ -324,10 +366,17 @@ def _check(name: str, verify: Callable[[], bool]) -> bool:
 
 
 @command(
-    "[NAME]", _PLACE, IDENTITY,
-    when("at", "Restore this revision, or a time such as 2027-01-05T14:03Z or 15m (ago)",
-         default=None),
-    *restore_flags(None, "to a billion above the archive's highest revision"), *PROGRESS_FLAGS)
+    "[NAME]",
+    _PLACE,
+    IDENTITY,
+    when(
+        "at",
+        "Restore this revision, or a time such as 2027-01-05T14:03Z or 15m (ago)",
+        default=None,
+    ),
+    *restore_flags(None, "to a billion above the archive's highest revision"),
+    *PROGRESS_FLAGS,
+)
 def restore(args: Args) -> None:
     """Creates a member's data directory from a backup.
 
@@ -366,7 +415,7 @@ def _restore_point(args: Args, archive: Archive, point: RestorePoint) -> None:
     bar = ProgressBar(wants_bar(args))
 
     def changes() -> Iterator[Changes]:
-        start = point.snapshot.revision     # after the download, which may choose an older one
+        start = point.snapshot.revision  # after the download, which may choose an older one
         for one in point.changes():
             bar.progress("replaying", one.last - start, point.revision - start)
             yield one
@@ -374,22 +423,34 @@ def _restore_point(args: Args, archive: Archive, point: RestorePoint) -> None:
 
     try:
         done = restore_member(
-            args, f"revision {point.revision}",
-            partial(point.download, archive, progress=bar.progress), point.revision,
-            changes=changes())
+            args,
+            f"revision {point.revision}",
+            partial(point.download, archive, progress=bar.progress),
+            point.revision,
+            changes=changes(),
+        )
     finally:
         bar.remove_bar()
         for text in point.warnings:
             report(f"Warning: {text}")
-    write_line(f"{done}\nRestore the other members with: {point.snapshot.name} "
-               f"--at {point.revision} --bump-revision {args.bump_revision}")
+    write_line(
+        f"{done}\nRestore the other members with: {point.snapshot.name} "
+        f"--at {point.revision} --bump-revision {args.bump_revision}"
+    )
 
 
 @command(
-    "", _PLACE,
-    Flag("keep", "Keep only this much of the past, such as 7d  [what the archiver keeps]", 0,
-         "DURATION", parse=_period_to_keep),
-    switch("dry-run", "Print what would be removed, but remove nothing"))
+    "",
+    _PLACE,
+    Flag(
+        "keep",
+        "Keep only this much of the past, such as 7d  [what the archiver keeps]",
+        0,
+        "DURATION",
+        parse=_period_to_keep,
+    ),
+    switch("dry-run", "Print what would be removed, but remove nothing"),
+)
 def prune(args: Args) -> None:
     """Frees space in an archive, by removing what has expired for good.
 
@@ -417,8 +478,10 @@ def prune(args: Args) -> None:
         write_line(text)
         has_found = True
     if not has_found:
-        report("Note: nothing has expired",
-               "a shorter --keep removes more, but never the newest snapshot or later changes")
+        report(
+            "Note: nothing has expired",
+            "a shorter --keep removes more, but never the newest snapshot or later changes",
+        )
 
 
 backup = {"": take, "list": list_backups, "verify": verify, "restore": restore, "prune": prune}

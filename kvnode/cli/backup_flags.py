@@ -23,15 +23,31 @@ def _not_empty(text: str) -> str:
     return text
 
 
-ENCRYPT_TO = Flag("encrypt-to", "Encrypt with age to this public key; repeat it for several",
-                  metavar="RECIPIENT", parse=_not_empty, repeats=True)
-IDENTITY = Flag("identity", "Private key that decrypts; repeat it for several  [$KVNODE_IDENTITY]",
-                metavar="FILE", repeats=True)
+ENCRYPT_TO = Flag(
+    "encrypt-to",
+    "Encrypt with age to this public key; repeat it for several",
+    metavar="RECIPIENT",
+    parse=_not_empty,
+    repeats=True,
+)
+IDENTITY = Flag(
+    "identity",
+    "Private key that decrypts; repeat it for several  [$KVNODE_IDENTITY]",
+    metavar="FILE",
+    repeats=True,
+)
 ARCHIVE_FLAGS = (
-    Flag("archive", "Read the past from this archive of `kvnode backup --follow`, not from the "
-         "cluster", metavar="PLACE", parse=_not_empty),
-    Flag("timeline", "With --archive, read only this timeline from `kvnode backup list`",
-         metavar="NAME"),
+    Flag(
+        "archive",
+        "Read the past from this archive of `kvnode backup --follow`, not from the cluster",
+        metavar="PLACE",
+        parse=_not_empty,
+    ),
+    Flag(
+        "timeline",
+        "With --archive, read only this timeline from `kvnode backup list`",
+        metavar="NAME",
+    ),
     IDENTITY,
 )
 
@@ -40,13 +56,15 @@ def open_source(args: Args, progress: Progress) -> ArchiveSource | None:
     """Opens --archive for the pipeline, if it is given. Errors: Fault, CallerError, DiskError."""
     if not args.archive:
         if args.timeline or args.identity:
-            raise Fault(f"--{'timeline' if args.timeline else 'identity'} needs --archive",
-                        EXIT_ARGS)
+            raise Fault(
+                f"--{'timeline' if args.timeline else 'identity'} needs --archive", EXIT_ARGS
+            )
         return None
     from kvnode.backup.source import ArchiveSource
 
-    return ArchiveSource(open_archive(args), args.timeline, progress,
-                         lambda text: report(f"Warning: {text}"))
+    return ArchiveSource(
+        open_archive(args), args.timeline, progress, lambda text: report(f"Warning: {text}")
+    )
 
 
 def open_archive(args: Args) -> Archive:
@@ -55,8 +73,11 @@ def open_archive(args: Args) -> Archive:
     Errors: Fault, CallerError.
     """
     if not args.archive:
-        raise Fault("no archive is given", EXIT_ARGS,
-                    "add --archive, with a folder or a URL such as s3://bucket/folder")
+        raise Fault(
+            "no archive is given",
+            EXIT_ARGS,
+            "add --archive, with a folder or a URL such as s3://bucket/folder",
+        )
     from kvnode.backup.archive import Archive
     from kvnode.backup.encryption import AgeKeys
     from kvnode.backup.storage import open_storage
@@ -66,8 +87,9 @@ def open_archive(args: Args) -> Archive:
     if hasattr(args, IDENTITY.name):
         identities = args.identity or os.getenv("KVNODE_IDENTITY", "")
     try:
-        keys = AgeKeys(recipients.split(",") if recipients else (),
-                       identities.split(",") if identities else ())
+        keys = AgeKeys(
+            recipients.split(",") if recipients else (), identities.split(",") if identities else ()
+        )
     except CallerError as error:
         raise Fault(str(error), EXIT_ARGS) from None
     return Archive(open_storage(args.archive, report), keys)

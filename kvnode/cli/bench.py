@@ -80,10 +80,15 @@ _OUTPUT = (
     Flag("report", "Write a report with charts as one HTML file", metavar="FILE"),
 )
 _LOAD = (
-    Flag("target", "A cluster to load instead of --endpoints; NAME=@CONTEXT uses a context",
-         metavar="NAME=URLS", repeats=True),
-    number("rounds", f"Measurements of each target  [1; {ROUNDS_TO_COMPARE} in a comparison]",
-           None, 1),
+    Flag(
+        "target",
+        "A cluster to load instead of --endpoints; NAME=@CONTEXT uses a context",
+        metavar="NAME=URLS",
+        repeats=True,
+    ),
+    number(
+        "rounds", f"Measurements of each target  [1; {ROUNDS_TO_COMPARE} in a comparison]", None, 1
+    ),
     *_OUTPUT,
     switch("verify", "Check each response and event, and read the keys back at the end"),
     switch("keep-keys", "Leave the keys in the store, and use those that an earlier run has left"),
@@ -163,9 +168,19 @@ def sweep(args: Args) -> int:
         objectives = parse_objectives(args.slo, [workload_at(first)], args.compact)
     if not objectives:
         raise Fault("a sweep needs --slo", EXIT_ARGS, example)
-    return _measure(args, _targets(args), lambda sandboxes, run: runner.sweep(
-        sandboxes, workload_at, objectives, run, first, args.max or runner.SWEEP_LOAD_MAX,
-        args.rounds or 1))
+    return _measure(
+        args,
+        _targets(args),
+        lambda sandboxes, run: runner.sweep(
+            sandboxes,
+            workload_at,
+            objectives,
+            run,
+            first,
+            args.max or runner.SWEEP_LOAD_MAX,
+            args.rounds or 1,
+        ),
+    )
 
 
 @client_command("FILE...", *_OUTPUT)
@@ -236,11 +251,12 @@ def _targets(args: Args) -> list[Target]:
     urls: list[str] = []
     for word in filter(None, args.target.split(",")):
         name, equals, url = word.rpartition("=")
-        continues_target = bool(urls) and not equals        # the URL2 in NAME=URL1,URL2
+        continues_target = bool(urls) and not equals  # the URL2 in NAME=URL1,URL2
         starts_target = bool(name) and name not in named
         if not url or not (starts_target or continues_target):
-            raise Fault(f'invalid --target "{word}": write NAME=URL, with a new NAME for each',
-                        EXIT_ARGS)
+            raise Fault(
+                f'invalid --target "{word}": write NAME=URL, with a new NAME for each', EXIT_ARGS
+            )
         if name:
             urls = named[name] = []
         urls.append(url)
@@ -256,11 +272,15 @@ def _target(args: Args, name: str = "", where: str = "") -> Target:
     urls = session.urls(args, where)
     if not name and urls:
         address = urls[0].partition("://")[2]
-        name = address.rpartition("@")[2]       # without a login
+        name = address.rpartition("@")[2]  # without a login
     return Target(
-        name, urls, session.command_timeout(args, TIMEOUT_SECONDS),
-        session.credentials_for(args, urls), *session.login(args),
-        session.flag(args, "auth_jwt_token", ""))
+        name,
+        urls,
+        session.command_timeout(args, TIMEOUT_SECONDS),
+        session.credentials_for(args, urls),
+        *session.login(args),
+        session.flag(args, "auth_jwt_token", ""),
+    )
 
 
 def _measure(
@@ -275,8 +295,17 @@ def _measure(
     status = EXIT_ERROR
     view = LiveView()
     parent = (args.prefix or PARENT_PREFIX).removesuffix("/") + "/"
-    sandboxes = [Sandbox(target, view, parent=parent, verify=args.verify,
-                         compact=args.compact, keep=args.keep_keys) for target in targets]
+    sandboxes = [
+        Sandbox(
+            target,
+            view,
+            parent=parent,
+            verify=args.verify,
+            compact=args.compact,
+            keep=args.keep_keys,
+        )
+        for target in targets
+    ]
     try:
         with ExitStack() as handlers, view, ExitStack() as stack:
             for sandbox in sandboxes:
@@ -284,7 +313,7 @@ def _measure(
             run.targets = {sandbox.target.name: sandbox.about for sandbox in sandboxes}
             # From here on a signal only ends the load, so that it can't interrupt the clean-up.
             for kind in (signal.SIGINT, signal.SIGTERM, signal.SIGHUP):
-                if kind != signal.SIGHUP or signal.getsignal(kind) != signal.SIG_IGN:   # nohup
+                if kind != signal.SIGHUP or signal.getsignal(kind) != signal.SIG_IGN:  # nohup
                     before = signal.signal(kind, lambda *_: setattr(view, "stopped", True))
                     handlers.callback(signal.signal, kind, before)
             measure(sandboxes, run)

@@ -43,8 +43,12 @@ class Writes(NamedTuple):
 
 PERF = {"s": Load(150, 50), "m": Load(1000, 200), "l": Load(8000, 500), "xl": Load(15000, 1000)}
 PERF_SECONDS = 60
-DATASCALE = {"s": Load(10_000, 50), "m": Load(100_000, 200), "l": Load(1_000_000, 500),
-             "xl": Load(3_000_000, 1000)}
+DATASCALE = {
+    "s": Load(10_000, 50),
+    "m": Load(100_000, 200),
+    "l": Load(1_000_000, 500),
+    "xl": Load(3_000_000, 1000),
+}
 
 
 def _flags(name: str) -> tuple[Flag, ...]:
@@ -80,12 +84,21 @@ def perf(args: Args) -> int:
     slowest = max(took, default=0.0)
     good = [_no_errors(errors)]
     for holds, passed, failed in (
-        (rate / load.limit > 0.9, f"Throughput is {int(rate) + 1} writes/s",
-         f"FAIL: Throughput too low: {int(rate) + 1} writes/s"),
-        (slowest <= _SLOWEST_SECONDS_MAX, f"Slowest request took {slowest:f}s",
-         f"Slowest request took too long: {slowest:f}s"),
-        (deviation <= _DEVIATION_SECONDS_MAX, f"Stddev is {deviation:f}s",
-         f"Stddev too high: {deviation:f}s"),
+        (
+            rate / load.limit > 0.9,
+            f"Throughput is {int(rate) + 1} writes/s",
+            f"FAIL: Throughput too low: {int(rate) + 1} writes/s",
+        ),
+        (
+            slowest <= _SLOWEST_SECONDS_MAX,
+            f"Slowest request took {slowest:f}s",
+            f"Slowest request took too long: {slowest:f}s",
+        ),
+        (
+            deviation <= _DEVIATION_SECONDS_MAX,
+            f"Stddev is {deviation:f}s",
+            f"Stddev too high: {deviation:f}s",
+        ),
     ):
         write_line(f"PASS: {passed}" if holds else failed)
         good.append(holds)
@@ -105,15 +118,20 @@ def datascale(args: Args) -> int:
     load = _load(args, DATASCALE)
     url = endpoints(args)[0]
     if url.startswith("tcp:"):
-        raise Fault("check datascale reads /metrics, which the native port lacks", EXIT_ARGS,
-                    "use the port of etcd's API, which is usually 2379")
+        raise Fault(
+            "check datascale reads /metrics, which the native port lacks",
+            EXIT_ARGS,
+            "use the port of etcd's API, which is usually 2379",
+        )
 
     async def measure() -> tuple[Writes, float]:
         async with connect_with(AsyncClient, args) as client:
             await _refuse_keys(args, client)
             before = _memory_bytes(args, url)
-            write_line(f"Start data scale check for work load [{load.limit} key-value pairs, 1024 "
-                       f"bytes per key-value, {load.clients} concurrent clients].")
+            write_line(
+                f"Start data scale check for work load [{load.limit} key-value pairs, 1024 "
+                f"bytes per key-value, {load.clients} concurrent clients]."
+            )
             keys = (args.prefix.encode() + os.urandom(256) for _ in range(load.limit))
             writes = await _write(client, load, keys, 512)
             used_bytes = _memory_bytes(args, url) - before
@@ -139,9 +157,12 @@ def _load(args: Args, loads: dict[str, Load]) -> Load:
 
 async def _refuse_keys(args: Args, client: AsyncClient) -> None:
     if (await client.range(args.prefix, prefix=True, limit=1, keys_only=True)).kvs:
-        raise Fault(f'prefix "{args.prefix}" has keys', EXIT_INPUT,
-                    "choose another --prefix. If an interrupted check has left them, remove them "
-                    "with `kvnode del --prefix`")
+        raise Fault(
+            f'prefix "{args.prefix}" has keys',
+            EXIT_INPUT,
+            "choose another --prefix. If an interrupted check has left them, remove them "
+            "with `kvnode del --prefix`",
+        )
 
 
 def _paced_keys(prefix: str, rate: int) -> Iterator[bytes | None]:
@@ -216,7 +237,7 @@ def _memory_bytes(args: Args, endpoint: str) -> float:
 
     (url,) = urls(args, endpoint)
     context = credentials(args).context("http/1.1") if url.startswith("https:") else None
-    direct = build_opener(ProxyHandler({}), HTTPSHandler(context=context))    # as the client is
+    direct = build_opener(ProxyHandler({}), HTTPSHandler(context=context))  # as the client is
     with direct.open(f"{url}/metrics", timeout=_CLEANUP_SECONDS) as response:
         for line in response.read().decode().splitlines():
             if line.startswith("process_resident_memory_bytes "):

@@ -39,6 +39,6 @@ def human_bytes(size: int) -> str:
         return f"{size} B"
     units = ("B", "kB", "MB", "GB", "TB", "PB", "EB")
     power = min((len(str(size)) - 1) // 3, len(units) - 1)
-    number = int(size / 1000**power * 10 + 0.5) / 10      # rounds a half up, unlike `round`
+    number = int(size / 1000**power * 10 + 0.5) / 10  # rounds a half up, unlike `round`
     decimals = 1 if number < 10 else 0
     return f"{number:.{decimals}f} {units[power]}"

@@ -33,8 +33,10 @@ def completion(args: Args) -> None:
     """
     (shell,) = positional(args, 1, f"one of {', '.join(SHELLS)} is needed")
     if shell not in SHELLS:
-        raise Fault(f'invalid argument "{shell}" for "kvnode completion"',
-                    hint=f"one of {', '.join(SHELLS)}")
+        raise Fault(
+            f'invalid argument "{shell}" for "kvnode completion"',
+            hint=f"one of {', '.join(SHELLS)}",
+        )
     import shtab
 
     root = argparse.ArgumentParser("kvnode", add_help=False)
@@ -59,7 +61,7 @@ def _add(parser: argparse.ArgumentParser, command: Command | dict[str, Command])
         kind: dict = {"choices": flag.choices or None} if flag.metavar else {"action": "store_true"}
         action = parser.add_argument(*flag.spellings, help=_escape(flag.help), **kind)
         if flag.metavar == "FILE":
-            action.complete = FILE    # type: ignore[attr-defined]
+            action.complete = FILE  # type: ignore[attr-defined]
 
 
 def _escape(text: str) -> str:

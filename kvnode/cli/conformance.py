@@ -40,9 +40,15 @@ def conformance(args: Args) -> int:
         write_line(columns({name: case.__doc__ or "" for name, case in chosen.items()}))
         return 0
     if not args.positional or args.dash != 0:
-        raise Fault("the adapter's command must follow --", EXIT_ARGS,
-                    "for example: kvnode conformance -- node adapter.js")
+        raise Fault(
+            "the adapter's command must follow --",
+            EXIT_ARGS,
+            "for example: kvnode conformance -- node adapter.js",
+        )
     if not shutil.which(args.positional[0]):
-        raise Fault(f'can\'t run "{args.positional[0]}": there is no such program', EXIT_ARGS,
-                    "give the program and its arguments as separate words")
+        raise Fault(
+            f'can\'t run "{args.positional[0]}": there is no such program',
+            EXIT_ARGS,
+            "give the program and its arguments as separate words",
+        )
     return 0 if runner.run(chosen, args.positional, args.timeout, args.trace) else EXIT_ERROR

@@ -104,15 +104,20 @@ def delete(args: Args) -> None:
 def _name(args: Args) -> str:
     (name,) = positional(args, 1, "exactly one context name is required")
     if not name or name[0] == "." or "/" in name or name.endswith(PART):
-        raise Fault(f'invalid context name "{name}"', EXIT_ARGS,
-                    f"avoid slashes, a leading dot and the ending {PART}")
+        raise Fault(
+            f'invalid context name "{name}"',
+            EXIT_ARGS,
+            f"avoid slashes, a leading dot and the ending {PART}",
+        )
     return name
 
 
 def _write(text: str, *path: str) -> None:
     """Replaces a file atomically."""
-    with (locate(config_path(*path), make_folders=True) as found,
-          atomic_file(found, shared=True) as file):
+    with (
+        locate(config_path(*path), make_folders=True) as found,
+        atomic_file(found, shared=True) as file,
+    ):
         file.write(text.encode())
 
 

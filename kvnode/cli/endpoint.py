@@ -32,7 +32,8 @@ _STATUS_COLUMNS: Columns = {
     "db size": lambda status: human_bytes(status.db_size),
     "in use": lambda status: human_bytes(status.db_size_in_use),
     "percentage not in use": lambda status: (
-        f"{100 - status.db_size_in_use * 100 // status.db_size if status.db_size else 0}%"),
+        f"{100 - status.db_size_in_use * 100 // status.db_size if status.db_size else 0}%"
+    ),
     "quota": lambda status: human_bytes(status.db_size_quota),
     "is leader": lambda status: status.leader == status.header.member_id,
     "is learner": lambda status: status.is_learner,
@@ -123,15 +124,18 @@ def health(args: Args) -> None:
     kvnode endpoint health --cluster
     """
     out = output(args, "protobuf")
-    login(args)    # Prompt for the password once, before the threads start.
+    login(args)  # Prompt for the password once, before the threads start.
     urls = all_endpoints(args)
     with ThreadPoolExecutor(len(urls)) as pool:
         rows, hints = zip(*pool.map(lambda url: _check_health(args, url), urls), strict=True)
     head = "endpoint", "health", "took", "error"
     if out.name == "json":
-        formats.print_json([
-            {name: cell for name, cell in zip(head, row, strict=True) if cell != ""} for row in rows
-        ])
+        formats.print_json(
+            [
+                {name: cell for name, cell in zip(head, row, strict=True) if cell != ""}
+                for row in rows
+            ]
+        )
     elif out.name == "table":
         write_line(*row_lines(out, head, rows))
     else:
@@ -173,7 +177,8 @@ def hashkv(args: Args) -> None:
     kvnode endpoint hashkv --cluster -w table
     """
     error = _show_each(
-        args, "hash", "HashKV", lambda client: client.hash_kv(args.rev), _HASH_COLUMNS)
+        args, "hash", "HashKV", lambda client: client.hash_kv(args.rev), _HASH_COLUMNS
+    )
     if error:
         raise Fault(error)
 
@@ -204,8 +209,10 @@ def _ask_each(args: Args, what: str, call: Callable) -> tuple[list[tuple[str, An
 
 def _show(out: Output, json_key: str, responses: list[tuple[str, Any]], columns: Columns) -> None:
     if out.name == "json":
-        formats.print_json([{"Endpoint": url, json_key: formats.plain(response)}
-                            for url, response in responses] or None)
+        formats.print_json(
+            [{"Endpoint": url, json_key: formats.plain(response)} for url, response in responses]
+            or None
+        )
     elif out.name == "fields":
         for url, response in responses:
             formats.show_endpoint(url, response, out.hex)
@@ -224,8 +231,10 @@ def all_endpoints(args: Args) -> list[str]:
             response = client.member_list()
             connected = client.endpoint
     except KvnodeError as error:
-        raise Fault(f"failed to fetch endpoints from etcd cluster member list: {error}",
-                    hint=hint_for(error)) from None
+        raise Fault(
+            f"failed to fetch endpoints from etcd cluster member list: {error}",
+            hint=hint_for(error),
+        ) from None
     found: list[str] = []
     for member in response.members:
         if not connected.startswith("tcp:"):
@@ -236,8 +245,12 @@ def all_endpoints(args: Args) -> list[str]:
             # It advertises no native URL because it listens on loopback, on this machine.
             found.append(connected)
         else:
-            why = (f"{member.name} has no native URL, set its --listen-zmq-urls to an address that "
-                   "other machines can reach" if member.name else "it has not started yet")
+            why = (
+                f"{member.name} has no native URL, set its --listen-zmq-urls to an address that "
+                "other machines can reach"
+                if member.name
+                else "it has not started yet"
+            )
             report(f"Warning: member {member.id:x} is left out: {why}")
     if not found:
         raise Fault("no member of the cluster has a native URL", hint="set --listen-zmq-urls")

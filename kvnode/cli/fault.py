@@ -24,13 +24,13 @@ EXIT_ARGS = 128
 _HINTS = {
     Code.EMPTY_KEY: 'give a key that is not empty; --prefix "" means all keys',
     Code.COMPACTED: "`kvnode status` shows the oldest revision that is left. An archive may have "
-                    "older ones: see `kvnode history --archive PLACE`",
+    "older ones: see `kvnode history --archive PLACE`",
     Code.FUTURE_REV: "`kvnode get KEY -w json` shows the current revision in its header",
     Code.TIME_TOO_OLD: "`kvnode history` lists what is left, and with --archive what is older",
     Code.TIME_AMBIGUOUS: "`kvnode history` without --since and --until lists the revisions",
     Code.NO_SPACE: "if `kvnode alarm list` shows NOSPACE, the quota is full, and otherwise a disk. "
-                   "`kvnode du` shows what takes the space. To free it with `kvnode compaction`, "
-                   "see docs/guides/operations.md#the-disk-is-full",
+    "`kvnode du` shows what takes the space. To free it with `kvnode compaction`, "
+    "see docs/guides/operations.md#the-disk-is-full",
     Code.REQUEST_TOO_LARGE: "send less at once, or raise the node's --max-request-bytes",
     Code.TOO_MANY_OPS: "split the transaction, or raise the node's --max-txn-ops",
     Code.DUPLICATE_KEY: "one transaction may change a key only once",
@@ -39,12 +39,12 @@ _HINTS = {
     Code.CORRUPT: "stop the node and run `kvnode verify DATA-DIR`",
     Code.USER_EMPTY: "authentication is on: log in with --user NAME",
     Code.USER_NOT_FOUND: "`kvnode user list --user root` shows the users. Without --user, you are "
-                         "the user that your client certificate names",
+    "the user that your client certificate names",
     Code.AUTH_FAILED: "check the name and the password. If a flag, a variable or a context sets "
-                      "--password, then --user takes only NAME, and not NAME:PASSWORD",
+    "--password, then --user takes only NAME, and not NAME:PASSWORD",
     Code.PERMISSION_DENIED: "`kvnode user get NAME --detail` shows what a user may do",
     Code.NOT_UPGRADED: "start the new version on these members, or remove them; then try again. "
-                       "For a migration, see docs/guides/upgrade.md#if-a-migration-fails",
+    "For a migration, see docs/guides/upgrade.md#if-a-migration-fails",
     Code.NO_LEADER: "try again; `kvnode status` shows which member is the leader",
 }
 
@@ -96,21 +96,27 @@ def hint_for(error: Exception) -> str:
         if "without CURVE keys" in str(error):
             return _hint_for_last_endpoint(str(error)) or (
                 "if the node has --zmq-key-file, pass --curve-key and --curve-server-key; "
-                "otherwise check that this is its native port")
+                "otherwise check that this is its native port"
+            )
         if re.search("local issuer certificate|self.signed", str(error)):
             return "--cacert must name the CA that has signed the node's certificate"
         if "certificate" in str(error):
             return "check --cacert, --cert and the node's certificate, including their expiry dates"
         if "no leader" in str(error):
-            return ("a majority of the members must be up; "
-                    "`kvnode get --consistency s` reads this member's local data")
+            return (
+                "a majority of the members must be up; "
+                "`kvnode get --consistency s` reads this member's local data"
+            )
         if re.search(r"not known|name resolution|nodename|DNS", str(error)):
             return "check the host name in --endpoints"
-        if re.search(r"no response from \S+, ", str(error)):        # several endpoints
+        if re.search(r"no response from \S+, ", str(error)):  # several endpoints
             return _hint_for_last_endpoint(str(error)) or (
-                "a majority of the members must be up and reachable: see docs/guides/operations.md")
-        return (_hint_for_last_endpoint(str(error))
-                or "is the node up? `kvnode serve` starts one; --endpoints selects another")
+                "a majority of the members must be up and reachable: see docs/guides/operations.md"
+            )
+        return (
+            _hint_for_last_endpoint(str(error))
+            or "is the node up? `kvnode serve` starts one; --endpoints selects another"
+        )
     return ""
 
 
@@ -119,5 +125,5 @@ def _hint_for_last_endpoint(text: str) -> str:
     from kvnode.client.endpoints import parse_endpoints
 
     urls = re.findall(r"(?:tcp|https?)://[^\s,@]+:\d+", text)
-    is_ours = urls and "no response from" in text       # and not from an object store
+    is_ours = urls and "no response from" in text  # and not from an object store
     return hint_for_port(parse_endpoints(urls)[-1]) if is_ours else ""

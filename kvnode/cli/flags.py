@@ -22,14 +22,38 @@ from kvnode.cli.fault import EXIT_ARGS, Fault, UsageFault
 from kvnode.cli.printing import report
 
 INT64_MIN, INT64_MAX = -(1 << 63), (1 << 63) - 1
-_QUOTED_MAX = 60        # characters of a wrong value that an error repeats
+_QUOTED_MAX = 60  # characters of a wrong value that an error repeats
 HELP_FLAGS = ("-h", "--help")
-_ETCD_COMMANDS = frozenset({
-    "alarm", "auth", "check", "compaction", "completion", "defrag", "del", "downgrade", "elect",
-    "endpoint", "get", "lease", "lock", "make-mirror", "member", "move-leader", "options", "put",
-    "role", "snapshot", "txn", "user", "version", "watch",
-    "serve", "config",      # both take the flags of etcd itself
-})
+_ETCD_COMMANDS = frozenset(
+    {
+        "alarm",
+        "auth",
+        "check",
+        "compaction",
+        "completion",
+        "defrag",
+        "del",
+        "downgrade",
+        "elect",
+        "endpoint",
+        "get",
+        "lease",
+        "lock",
+        "make-mirror",
+        "member",
+        "move-leader",
+        "options",
+        "put",
+        "role",
+        "snapshot",
+        "txn",
+        "user",
+        "version",
+        "watch",
+        "serve",
+        "config",  # both take the flags of etcd itself
+    }
+)
 
 
 def is_own(name: str) -> bool:
@@ -87,6 +111,7 @@ class Flag(NamedTuple):
 
 def switch(names: str, help: str, default: bool | None = False) -> Flag:
     """Returns a flag that is either on or off."""
+
     def parse(text: str) -> bool:
         if text.lower() not in ("1", "t", "true", "0", "f", "false"):
             raise ValueError("invalid syntax")
@@ -97,6 +122,7 @@ def switch(names: str, help: str, default: bool | None = False) -> Flag:
 
 def choice(names: str, help: str, choices: Sequence[str], default: str | None = None) -> Flag:
     """Returns a flag that accepts only one of `choices`."""
+
     def parse(text: str) -> str:
         if text not in choices:
             raise ValueError(f"must be {' or '.join(choices)}")
@@ -109,6 +135,7 @@ def number(
     names: str, help: str, default: int | None = 0, least: int = INT64_MIN, most: int = INT64_MAX
 ) -> Flag:
     """Returns a flag that accepts an integer from `least` to `most`."""
+
     def parse(text: str) -> int:
         try:
             value = int(text)
@@ -132,8 +159,9 @@ def parse_seconds(text: str, allow_zero: bool = False) -> float:
 
 def seconds(names: str, help: str, default: float | None, allow_zero: bool = False) -> Flag:
     """Returns a flag that accepts a duration with a unit. Its value is in seconds."""
-    return Flag(names, help, default, "DURATION",
-                parse=lambda text: parse_seconds(text, allow_zero))
+    return Flag(
+        names, help, default, "DURATION", parse=lambda text: parse_seconds(text, allow_zero)
+    )
 
 
 def when(names: str, help: str, begins: bool = False, default: int | None = 0) -> Flag:
@@ -141,11 +169,15 @@ def when(names: str, help: str, begins: bool = False, default: int | None = 0) -
 
     A time that was pasted from `history` gets a note, unless the flag `begins` a period.
     """
+
     def parse(text: str) -> object:
         value = parse_when(text)
         if not begins and not isinstance(value, int) and text == format_time(value):
-            report(f"Note: {text} is the start of that second, so it is before the changes that "
-                   "`kvnode history` lists with this time", "to include one, give its revision")
+            report(
+                f"Note: {text} is the start of that second, so it is before the changes that "
+                "`kvnode history` lists with this time",
+                "to include one, give its revision",
+            )
         return value
 
     return Flag(names, help, default, "WHEN", parse=parse)
@@ -179,11 +211,11 @@ class Command(NamedTuple):
         try:
             return self.run(args) or 0
         except Fault as error:
-            if error.status == EXIT_ARGS:       # some commands refuse extra arguments
+            if error.status == EXIT_ARGS:  # some commands refuse extra arguments
                 args.has_extra = False
             raise
         finally:
-            if args.has_extra:      # the others ignore them, as etcdctl does
+            if args.has_extra:  # the others ignore them, as etcdctl does
                 report(f"Warning: `kvnode {name}` takes only flags; other arguments are ignored")
 
     def parse(self, name: str, argv: Iterable[str]) -> Args:
@@ -203,8 +235,11 @@ class Command(NamedTuple):
             else:
                 flag, value = self._read_flag(name, word, rest, flags)
                 if flag.name in given and not flag.repeats and is_own(name):
-                    raise Fault(f"{flag.spellings[-1]} is given twice", EXIT_ARGS,
-                                f"`kvnode {name}` takes only one: remove the other")
+                    raise Fault(
+                        f"{flag.spellings[-1]} is given twice",
+                        EXIT_ARGS,
+                        f"`kvnode {name}` takes only one: remove the other",
+                    )
                 given.add(flag.name)
                 before = getattr(args, flag.name)
                 setattr(args, flag.name, f"{before},{value}" if flag.repeats and before else value)
@@ -221,7 +256,7 @@ class Command(NamedTuple):
         """Returns the flag in `word` and its value, which may be the next item of `rest`."""
         start, equals, attached = word.partition("=")
         if start not in flags and not word.startswith("--") and f"-{start}" not in flags:
-            start, equals, attached = word[:2], "=", word[2:]       # -wjson
+            start, equals, attached = word[:2], "=", word[2:]  # -wjson
         if start not in flags:
             raise self._unknown_flag(name, word, flags)
         flag = flags[start]
@@ -232,14 +267,16 @@ class Command(NamedTuple):
         text = next(rest, None)
         # `import -m $UNSET --dry-run` must not write, with "--dry-run" as its message.
         if text is None or (is_own(name) and _looks_like_flag(text, flags)):
-            raise UsageFault(f"flag needs an argument: {start}",
-                             hint=f"put its value after it: `kvnode {name} {start} {flag.metavar}`")
+            raise UsageFault(
+                f"flag needs an argument: {start}",
+                hint=f"put its value after it: `kvnode {name} {start} {flag.metavar}`",
+            )
         return flag, _parse_value(name, flag, text)
 
     def _unknown_flag(self, name: str, word: str, flags: Iterable[str]) -> Fault:
         from kvnode.cli.guesses import other_form, suggest_flag
 
-        typed = word.partition("=")[0]      # the rest may be a password
+        typed = word.partition("=")[0]  # the rest may be a password
         if hint := other_form(name, typed.lstrip("-")):
             meant = ""
         else:
@@ -291,8 +328,9 @@ def _parse_value(name: str, flag: Flag, text: str) -> Any:
             hint = f"here {names} is a switch, as in etcdctl: `kvnode {name} {names} {text}`"
         else:
             hint = f"{flag.spellings[-1]} is a switch: give it alone, or with =true or =false"
-        raise UsageFault(f'invalid argument "{text}" for "{names}" flag: {error}',
-                         hint=hint) from None
+        raise UsageFault(
+            f'invalid argument "{text}" for "{names}" flag: {error}', hint=hint
+        ) from None
 
 
 def command(usage: str = "", *flags: Flag, shared: Sequence[Flag] = ()) -> Callable[[Run], Command]:
@@ -310,5 +348,6 @@ def positional(args: Args, count: int, error: str, hint: str = "", optional: int
 def refuse_both(args: Args, first: str, second: str) -> None:
     """Fails with etcdctl's message if both flags are set."""
     if all(getattr(args, name.replace("-", "_")) for name in (first, second)):
-        raise Fault(f"`--{first}` and `--{second}` cannot be set at the same time, choose one",
-                    EXIT_ARGS)
+        raise Fault(
+            f"`--{first}` and `--{second}` cannot be set at the same time, choose one", EXIT_ARGS
+        )

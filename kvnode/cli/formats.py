@@ -16,22 +16,40 @@ from kvnode.cli.printing import write_line
 from kvnode.client import results
 
 _ENUM_FIELDS = ("type", "alarm")
-_ENUMS = {"PUT": 0, "DELETE": 1, "READ": 0, "WRITE": 1, "READWRITE": 2, "NONE": 0, "NOSPACE": 1,
-          "CORRUPT": 2}
+_ENUMS = {
+    "PUT": 0,
+    "DELETE": 1,
+    "READ": 0,
+    "WRITE": 1,
+    "READWRITE": 2,
+    "NONE": 0,
+    "NOSPACE": 1,
+    "CORRUPT": 2,
+}
 _NAMES = {
     "Alarm": {"member_id": "memberID"},
     "AuthStatusResult": {"auth_revision": "authRevision"},
     "DowngradeInfo": {"target_version": "targetVersion"},
-    "MemberInfo": {"id": "ID", "peer_urls": "peerURLs", "client_urls": "clientURLs",
-                   "is_learner": "isLearner", "zmq_urls": "zmqURLs"},
+    "MemberInfo": {
+        "id": "ID",
+        "peer_urls": "peerURLs",
+        "client_urls": "clientURLs",
+        "is_learner": "isLearner",
+        "zmq_urls": "zmqURLs",
+    },
     "MemberVersion": {"id": "ID"},
     "Permission": {"type": "permType"},
     "RoleResult": {"permissions": "perm"},
     "StatusResult": {
-        "db_size": "dbSize", "raft_index": "raftIndex", "raft_term": "raftTerm",
-        "raft_applied_index": "raftAppliedIndex", "db_size_in_use": "dbSizeInUse",
-        "is_learner": "isLearner", "storage_version": "storageVersion",
-        "db_size_quota": "dbSizeQuota", "downgrade_info": "downgradeInfo",
+        "db_size": "dbSize",
+        "raft_index": "raftIndex",
+        "raft_term": "raftTerm",
+        "raft_applied_index": "raftAppliedIndex",
+        "db_size_in_use": "dbSizeInUse",
+        "is_learner": "isLearner",
+        "storage_version": "storageVersion",
+        "db_size_quota": "dbSizeQuota",
+        "downgrade_info": "downgradeInfo",
     },
 }
 """The JSON names that differ from the attribute names."""
@@ -41,12 +59,22 @@ _FIXED_NAMES = {
     "TimeToLiveResult": {"id": "id", "ttl": "ttl", "granted_ttl": "granted-ttl", "keys": "keys"},
     "LeasesResult": {"leases": "leases"},
     "LeaseStatus": {"id": "id"},
-    "WatchResult": {"header": "Header", "events": "Events", "compact_revision": "CompactRevision",
-                    "canceled": "Canceled", "created": "Created", "cancel_reason": "CancelReason"},
+    "WatchResult": {
+        "header": "Header",
+        "events": "Events",
+        "compact_revision": "CompactRevision",
+        "canceled": "Canceled",
+        "created": "Created",
+        "cancel_reason": "CancelReason",
+    },
 }
 """These results have exactly these JSON fields, even if zero. An unlisted header is inlined."""
-_OPERATIONS = {"RangeResult": "response_range", "PutResult": "response_put",
-               "DeleteResult": "response_delete_range", "TxnResult": "response_txn"}
+_OPERATIONS = {
+    "RangeResult": "response_range",
+    "PutResult": "response_put",
+    "DeleteResult": "response_delete_range",
+    "TxnResult": "response_txn",
+}
 """The field of a ResponseOp that holds each kind of result."""
 _ETCD_FIELDS_MAX = 15
 """Protobuf fields with higher numbers are kvnode's extensions."""
@@ -108,8 +136,11 @@ def plain(value: Any, as_hex: bool = False) -> Any:
 def encode(response: results.Result) -> bytes:
     """Encodes a response as etcd's protobuf message."""
     message_type = response._message_type
-    values = {name: _encode_field(name, getattr(response, name))
-              for name, number in message_type.numbers.items() if number <= _ETCD_FIELDS_MAX}
+    values = {
+        name: _encode_field(name, getattr(response, name))
+        for name, number in message_type.numbers.items()
+        if number <= _ETCD_FIELDS_MAX
+    }
     return message_type.encode(**values)
 
 
@@ -126,10 +157,20 @@ def _encode_field(name: str, value: Any) -> Any:
 # --- fields ---------------------------------------------------------------------------------------
 
 _LABELS = {
-    "Header": {"cluster_id": "ClusterID", "member_id": "MemberID", "revision": "Revision",
-               "raft_term": "RaftTerm"},
-    "KeyValue": {"key": "Key", "create_revision": "CreateRevision", "mod_revision": "ModRevision",
-                 "version": "Version", "value": "Value", "lease": "Lease"},
+    "Header": {
+        "cluster_id": "ClusterID",
+        "member_id": "MemberID",
+        "revision": "Revision",
+        "raft_term": "RaftTerm",
+    },
+    "KeyValue": {
+        "key": "Key",
+        "create_revision": "CreateRevision",
+        "mod_revision": "ModRevision",
+        "version": "Version",
+        "value": "Value",
+        "lease": "Lease",
+    },
     "RangeResult": {"kvs": "", "more": "More", "count": "Count"},
     "PutResult": {"prev_kv": "Prev"},
     "DeleteResult": {"deleted": "Deleted", "prev_kvs": "Prev"},
@@ -142,16 +183,27 @@ _LABELS = {
     "LeasesResult": {"leases": ""},
     "LeaseStatus": {"id": "ID"},
     "MembersResult": {"members": ""},
-    "MemberInfo": {"id": "ID", "name": "Name", "peer_urls": "PeerURL", "client_urls": "ClientURL",
-                   "is_learner": "IsLearner"},
+    "MemberInfo": {
+        "id": "ID",
+        "name": "Name",
+        "peer_urls": "PeerURL",
+        "client_urls": "ClientURL",
+        "is_learner": "IsLearner",
+    },
     "AlarmResult": {"alarms": ""},
     "Alarm": {"member_id": "MemberID", "alarm": "AlarmType"},
     "RoleResult": {"permissions": ""},
     "Permission": {"type": "PermType", "key": "Key", "range_end": "RangeEnd"},
     "StatusResult": {
-        "version": "Version", "storage_version": "StorageVersion", "db_size": "DBSize",
-        "db_size_in_use": "DBSizeInUse", "db_size_quota": "DBSizeQuota", "leader": "Leader",
-        "is_learner": "IsLearner", "raft_index": "RaftIndex", "raft_term": "RaftTerm",
+        "version": "Version",
+        "storage_version": "StorageVersion",
+        "db_size": "DBSize",
+        "db_size_in_use": "DBSizeInUse",
+        "db_size_quota": "DBSizeQuota",
+        "leader": "Leader",
+        "is_learner": "IsLearner",
+        "raft_index": "RaftIndex",
+        "raft_term": "RaftTerm",
         "raft_applied_index": "RaftAppliedIndex",
     },
 }
@@ -180,7 +232,7 @@ def _field_text(kind: str, name: str, value: Any, as_hex: bool) -> str:
     if as_hex and name in ("id", "cluster_id", "member_id", "lease"):
         return f"{value:x}" if kind in ("Header", "MemberInfo", "Alarm") else f"{value:016x}"
     if name in _ENUM_FIELDS:
-        return f" {value}" if kind == "Permission" else value   # etcdctl prints the extra space
+        return f" {value}" if kind == "Permission" else value  # etcdctl prints the extra space
     return quote(value) if isinstance(value, (bytes, str)) else go_text(value)
 
 
@@ -189,9 +241,12 @@ def show_endpoint(url: str, response: Any, as_hex: bool) -> None:
     _show_fields(response, as_hex)
     if isinstance(response, results.StatusResult):
         info = response.downgrade_info
-        fields(Errors=f"[{' '.join(response.errors)}]", Endpoint=quote(url),
-               DowngradeTargetVersion=quote(info.target_version if info else ""),
-               DowngradeEnabled=bool(info and info.enabled))
+        fields(
+            Errors=f"[{' '.join(response.errors)}]",
+            Endpoint=quote(url),
+            DowngradeTargetVersion=quote(info.target_version if info else ""),
+            DowngradeEnabled=bool(info and info.enabled),
+        )
     else:
         fields(Endpoint=quote(url), Hash=response.hash, HashRevision=response.hash_revision)
     write_line("")
@@ -208,8 +263,17 @@ def go_text(value: object) -> str:
     return str(value).lower() if isinstance(value, bool) else str(value)
 
 
-_ESCAPES = {"\a": r"\a", "\b": r"\b", "\f": r"\f", "\n": r"\n", "\r": r"\r", "\t": r"\t",
-            "\v": r"\v", "\\": r"\\", '"': r"\""}
+_ESCAPES = {
+    "\a": r"\a",
+    "\b": r"\b",
+    "\f": r"\f",
+    "\n": r"\n",
+    "\r": r"\r",
+    "\t": r"\t",
+    "\v": r"\v",
+    "\\": r"\\",
+    '"': r"\"",
+}
 
 
 def quote(data: bytes | str) -> str:
@@ -225,7 +289,7 @@ def _escape(char: str) -> str:
     if char.isprintable():
         return char
     if 0xDC80 <= code <= 0xDCFF:
-        return f"\\x{code - 0xDC00:02x}"    # a byte that is not UTF-8
+        return f"\\x{code - 0xDC00:02x}"  # a byte that is not UTF-8
     if code < 0x80:
         return f"\\x{code:02x}"
     return f"\\u{code:04x}" if code < 0x10000 else f"\\U{code:08x}"

@@ -42,8 +42,10 @@ _GUESSES = {
 MEANINGS = {guess: meant.split() for words, meant in _GUESSES.items() for guess in words.split()}
 """What people call a flag, and the flags that they may mean, the likeliest first."""
 
-REVERT_OR_ROLLBACK = ("`kvnode revert REVISION` undoes one revision from `kvnode history`; "
-                      "`kvnode rollback --prefix PREFIX --at WHEN` returns to a revision or a time")
+REVERT_OR_ROLLBACK = (
+    "`kvnode revert REVISION` undoes one revision from `kvnode history`; "
+    "`kvnode rollback --prefix PREFIX --at WHEN` returns to a revision or a time"
+)
 _PLANS = "`kvnode diff --save FILE` saves a plan, and `kvnode import --plan FILE` publishes it"
 _OTHER_FORMS = (
     ("revert", f"{_POINT_IN_TIME} to since until", REVERT_OR_ROLLBACK),
@@ -53,8 +55,12 @@ _OTHER_FORMS = (
     ("diff", "plan save-plan", _PLANS),
     ("diff", "o out output", "--write-out FORMAT chooses the format, and --save FILE saves a plan"),
     ("export", "json yaml env", "choose with --format, as in --format json"),
-    ("diff", "to until", "--at WHEN is the older side; the newer side is the files, the store as "
-     "it is now, or --source-endpoints URLS --source-at WHEN"),
+    (
+        "diff",
+        "to until",
+        "--at WHEN is the older side; the newer side is the files, the store as "
+        "it is now, or --source-endpoints URLS --source-at WHEN",
+    ),
     ("backup restore", "to", "--at WHEN says what to restore, and --data-dir DIR where"),
     ("backup restore", "timeline history", "give it as an argument: `kvnode backup restore NAME`"),
     ("backup verify", "timeline history", "give it as an argument: `kvnode backup verify NAME`"),

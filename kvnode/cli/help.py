@@ -24,7 +24,7 @@ from kvnode.cli.catalog import COMMANDS, by_heading, load_family
 from kvnode.cli.flags import Command, Flag
 
 WIDTH = 80
-_NAME_WIDTH_MAX = 24        # a longer name gets a line of its own
+_NAME_WIDTH_MAX = 24  # a longer name gets a line of its own
 _FIRST_WEEK = {
     "Run a store": ("serve", "status", "backup"),
     "Work with keys": ("put", "get", "del", "watch", "ui"),
@@ -107,8 +107,11 @@ def _examples(examples: list[str]) -> str:
 
 
 def _subcommands(group: str) -> str:
-    summaries = {name.removeprefix(f"{group} "): command.summary
-                 for name, command in load_family(group).items() if name != group}
+    summaries = {
+        name.removeprefix(f"{group} "): command.summary
+        for name, command in load_family(group).items()
+        if name != group
+    }
     return f"Commands (see `kvnode {group} COMMAND --help`):\n{columns(summaries)}"
 
 
@@ -135,8 +138,13 @@ def columns(descriptions: dict[str, str]) -> str:
 
 
 def _wrap(text: str, start: str = "") -> str:
-    return textwrap.fill(text, WIDTH, initial_indent=start, subsequent_indent=" " * len(start),
-                         break_on_hyphens=False)
+    return textwrap.fill(
+        text,
+        WIDTH,
+        initial_indent=start,
+        subsequent_indent=" " * len(start),
+        break_on_hyphens=False,
+    )
 
 
 def _join(blocks: list[str]) -> str:

@@ -24,8 +24,14 @@ _PHYSICAL_SECONDS = 300.0
 _TOO_MANY = "too many arguments, only accept one argument when `--prefix` or `--from-key` is set"
 _PUT_USAGE = "put command needs 1 argument and input from stdin or 2 arguments"
 _STREAMED = frozenset({"key", "range_end", "limit", "revision", "serializable", "keys_only"})
-CONSISTENCY = Flag("consistency", "l (linearizable) asks a quorum, and is never out of date; s "
-                   "(serializable) reads only this member's copy  [l]", "l", "WORD", ("l", "s"))
+CONSISTENCY = Flag(
+    "consistency",
+    "l (linearizable) asks a quorum, and is never out of date; s "
+    "(serializable) reads only this member's copy  [l]",
+    "l",
+    "WORD",
+    ("l", "s"),
+)
 
 
 # --- get ------------------------------------------------------------------------------------------
@@ -46,8 +52,11 @@ CONSISTENCY = Flag("consistency", "l (linearizable) asks a quorum, and is never 
     switch("prefix", "Get all keys that start with KEY"),
     switch("print-value-only", "Print only the values (with -w simple)"),
     when("rev at", "Read at a revision, or at a time such as 2027-01-05T12:00Z or 2h (ago)"),
-    Flag("sort-by", "Sort by CREATE, KEY, MODIFY, VALUE or VERSION",
-         choices=("CREATE", "KEY", "MODIFY", "VALUE", "VERSION")),
+    Flag(
+        "sort-by",
+        "Sort by CREATE, KEY, MODIFY, VALUE or VERSION",
+        choices=("CREATE", "KEY", "MODIFY", "VALUE", "VERSION"),
+    ),
     switch("stream", "Read a large range in chunks"),
 )
 def get(args: Args) -> None:
@@ -98,8 +107,11 @@ def _stream(client: Client, options: dict[str, Any]) -> RangeResult:
 def _range_options(args: Args) -> dict[str, Any]:
     """Converts the arguments of `get` to those of `Client.range`. Errors: Fault."""
     if not args.positional:
-        raise Fault("get command needs one argument as key and an optional argument as range_end",
-                    EXIT_ARGS, 'kvnode get KEY, or kvnode get --prefix "" for all keys')
+        raise Fault(
+            "get command needs one argument as key and an optional argument as range_end",
+            EXIT_ARGS,
+            'kvnode get KEY, or kvnode get --prefix "" for all keys',
+        )
     refuse_both(args, "keys-only", "count-only")
     serializable = is_serializable(args.consistency)
     key, end = _range_of(args)
@@ -107,10 +119,15 @@ def _range_options(args: Args) -> dict[str, Any]:
     if order not in ("NONE", "ASCEND", "DESCEND"):
         raise Fault(f"bad sort order {args.order}", EXIT_FEATURE, "use ASCEND or DESCEND")
     if target not in messages.SORT_TARGETS:
-        raise Fault(f"bad sort target {args.sort_by}", EXIT_FEATURE,
-                    "use CREATE, KEY, MODIFY, VALUE or VERSION")
-    for what, low, high in (("Create", args.min_create_rev, args.max_create_rev),
-                            ("Mod", args.min_mod_rev, args.max_mod_rev)):
+        raise Fault(
+            f"bad sort target {args.sort_by}",
+            EXIT_FEATURE,
+            "use CREATE, KEY, MODIFY, VALUE or VERSION",
+        )
+    for what, low, high in (
+        ("Create", args.min_create_rev, args.max_create_rev),
+        ("Mod", args.min_mod_rev, args.max_mod_rev),
+    ):
         if 0 < high < low:
             raise Fault(f"getMin{what}Rev(={low}) > getMax{what}Rev(={high})", EXIT_FEATURE)
     if target == "KEY" and order == "ASCEND":
@@ -135,8 +152,11 @@ def _range_options(args: Args) -> dict[str, Any]:
 def is_serializable(word: str) -> bool:
     """Parses the value of --consistency."""
     if word not in ("l", "s"):
-        raise UsageFault(f'unknown consistency flag "{word}"', EXIT_FEATURE,
-                         "use l (linearizable) or s (serializable)")
+        raise UsageFault(
+            f'unknown consistency flag "{word}"',
+            EXIT_FEATURE,
+            "use l (linearizable) or s (serializable)",
+        )
     return word == "s"
 
 
@@ -171,8 +191,10 @@ def put(args: Args) -> None:
     out = output(args, "table")
     with connect(args) as client:
         response = with_message.write(
-            args.message, lambda: with_message.put(client, args.message, **options),
-            lambda: PutResult.decode(client.call(Kind.PUT, messages.put_request(**options))))
+            args.message,
+            lambda: with_message.put(client, args.message, **options),
+            lambda: PutResult.decode(client.call(Kind.PUT, messages.put_request(**options))),
+        )
         out.show(response, out.put)
 
 
@@ -238,8 +260,10 @@ def delete(args: Args) -> None:
     out = output(args, "table")
     with connect(args) as client:
         response = with_message.write(
-            args.message, lambda: with_message.delete(client, args.message, **options),
-            lambda: DeleteResult.decode(client.call(Kind.DELETE_RANGE, body)))
+            args.message,
+            lambda: with_message.delete(client, args.message, **options),
+            lambda: DeleteResult.decode(client.call(Kind.DELETE_RANGE, body)),
+        )
         out.show(response, out.delete)
 
 
@@ -251,13 +275,19 @@ def del_body(args: Args) -> bytes:
 def _del_options(args: Args) -> dict[str, Any]:
     """Returns the request's fields for `del`. Warns and waits if a range lacks --range."""
     found = positional(
-        args, 1, "del command needs one argument as key and an optional argument as range_end",
-        "kvnode del KEY, or kvnode del --prefix PREFIX", optional=1)
+        args,
+        1,
+        "del command needs one argument as key and an optional argument as range_end",
+        "kvnode del KEY, or kvnode del --prefix PREFIX",
+        optional=1,
+    )
     key, end = _range_of(args)
     if len(found) == 2 and not args.range:
-        report(f'Warning: Keys between "{found[0]}" and "{found[1]}" will be deleted. Please '
-               "interrupt the command within next 2 seconds to cancel. You can provide `--range` "
-               "flag to avoid the delay.")
+        report(
+            f'Warning: Keys between "{found[0]}" and "{found[1]}" will be deleted. Please '
+            "interrupt the command within next 2 seconds to cancel. You can provide `--range` "
+            "flag to avoid the delay."
+        )
         time.sleep(2)
     return {"key": key, "range_end": end, "prev_kv": args.prev_kv}
 

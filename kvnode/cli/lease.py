@@ -18,7 +18,7 @@ from kvnode.cli.printing import write_line
 from kvnode.cli.session import client_command, connect, output, request
 from kvnode.client.client import Client
 
-_RENEWALS = 3        # keep-alives per TTL
+_RENEWALS = 3  # keep-alives per TTL
 
 
 @client_command("TTL")
@@ -33,8 +33,12 @@ def grant(args: Args) -> None:
     """
     (text,) = positional(args, 1, "lease grant command needs TTL argument", "kvnode lease grant 60")
     ttl = parse_int64(text, Fault(f'bad TTL ("{text}")', EXIT_ARGS, "give seconds, such as 60"))
-    _request(args, lambda client: client.grant(ttl), "failed to grant lease",
-             lambda lease: [f"lease {lease.id:016x} granted with TTL({lease.ttl}s)"])
+    _request(
+        args,
+        lambda client: client.grant(ttl),
+        "failed to grant lease",
+        lambda lease: [f"lease {lease.id:016x} granted with TTL({lease.ttl}s)"],
+    )
 
 
 @client_command("LEASE")
@@ -45,8 +49,12 @@ def revoke(args: Args) -> None:
     kvnode lease revoke 694d77aa9e38260f
     """
     number = lease_id(*positional(args, 1, "lease revoke command needs 1 argument"))
-    _request(args, lambda client: client.revoke(number), "failed to revoke lease",
-             f"lease {number:016x} revoked")
+    _request(
+        args,
+        lambda client: client.revoke(number),
+        "failed to revoke lease",
+        f"lease {number:016x} revoked",
+    )
 
 
 @client_command("LEASE", switch("keys", "Also list the keys that expire with this lease"))
@@ -62,8 +70,10 @@ def timetolive(args: Args) -> None:
         if lease.granted_ttl == 0 and lease.ttl == -1:
             return [f"lease {lease.id:016x} already expired"]
         keys = f", attached keys([{os.fsdecode(b' '.join(lease.keys))}])" if args.keys else ""
-        return [f"lease {lease.id:016x} granted with TTL({lease.granted_ttl}s), "
-                f"remaining({lease.ttl}s){keys}"]
+        return [
+            f"lease {lease.id:016x} granted with TTL({lease.granted_ttl}s), "
+            f"remaining({lease.ttl}s){keys}"
+        ]
 
     _request(args, lambda client: client.time_to_live(number, keys=args.keys), "", lines)
 
@@ -75,8 +85,15 @@ def list_command(args: Args) -> None:
     # Print the IDs of all leases
     kvnode lease list
     """
-    _request(args, Client.leases, "", lambda response: [
-        f"found {len(response.leases)} leases", *(f"{lease.id:016x}" for lease in response.leases)])
+    _request(
+        args,
+        Client.leases,
+        "",
+        lambda response: [
+            f"found {len(response.leases)} leases",
+            *(f"{lease.id:016x}" for lease in response.leases),
+        ],
+    )
 
 
 @client_command("LEASE", switch("once", "Renew the lease once and exit"))
@@ -113,5 +130,10 @@ def _request(args: Args, call: Callable[[Client], Any], what: str, simple: Simpl
         raise Fault(text, EXIT_ERROR if what else EXIT_CONNECTION) from None
 
 
-lease = {"grant": grant, "revoke": revoke, "timetolive": timetolive, "list": list_command,
-         "keep-alive": keep_alive}
+lease = {
+    "grant": grant,
+    "revoke": revoke,
+    "timetolive": timetolive,
+    "list": list_command,
+    "keep-alive": keep_alive,
+}

@@ -34,12 +34,15 @@ def lock(args: Args) -> None:
     name, *command = args.positional
     out = output(args, "table")
     lost = threading.Event()
-    _on_termination(signal.default_int_handler)   # so that the key is deleted
-    with connect(args) as client, \
-            client.lock(os.fsencode(name), ttl=args.ttl, on_lost=lambda _: lost.set()) as held:
+    _on_termination(signal.default_int_handler)  # so that the key is deleted
+    with (
+        connect(args) as client,
+        client.lock(os.fsencode(name), ttl=args.ttl, on_lost=lambda _: lost.set()) as held,
+    ):
         if command:
-            _execute(command, lost, ETCD_LOCK_KEY=os.fsdecode(held.key),
-                     ETCD_LOCK_REV=str(held.revision))
+            _execute(
+                command, lost, ETCD_LOCK_KEY=os.fsdecode(held.key), ETCD_LOCK_REV=str(held.revision)
+            )
         else:
             _show_key(out, client, held.key)
             _hold(lost, "session expired")
@@ -65,7 +68,7 @@ def elect(args: Args) -> None:
         raise Fault("no proposal argument but -l not set", EXIT_ARGS)
     out = output(args, "table")
     lost = threading.Event()
-    _on_termination(signal.default_int_handler)   # so that the key is deleted
+    _on_termination(signal.default_int_handler)  # so that the key is deleted
     with connect(args) as client:
         election = client.election(name)
         if args.listen:

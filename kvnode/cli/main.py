@@ -42,9 +42,17 @@ from kvnode.cli.session import GLOBAL
 
 _HELP_COMMANDS = ("help", *HELP_FLAGS, "-help")
 _OTHER_WORDS = {
-    "set": "put", "ls": "get list", "list": "get", "create": "add grant", "log": "history",
-    "health": "endpoint", "restore": "snapshot backup", "start": "serve", "undo": "revert",
-    **dict.fromkeys(("rm", "remove", "delete"), "del delete remove revoke")}
+    "set": "put",
+    "ls": "get list",
+    "list": "get",
+    "create": "add grant",
+    "log": "history",
+    "health": "endpoint",
+    "restore": "snapshot backup",
+    "start": "serve",
+    "undo": "revert",
+    **dict.fromkeys(("rm", "remove", "delete"), "del delete remove revoke"),
+}
 """What other programs call a command, and the commands that may be meant."""
 _WRITERS = {"put", "del", "txn", "compaction", "lease", "member", "alarm", "user", "role", "auth"}
 _IN_FLIGHT = "a change that was already sent may still be made: check before you repeat it"
@@ -71,7 +79,7 @@ def run(arguments: Sequence[str], program: str = "kvnode") -> int:
     except KeyboardInterrupt:
         status = _fail("interrupted", _IN_FLIGHT if name in _WRITERS else "", EXIT_INTERRUPTED)
     except BrokenPipeError:
-        discard_output()        # the reader has closed the pipe
+        discard_output()  # the reader has closed the pipe
         status = EXIT_IO
     except OSError as error:
         what = f"{error.filename}: {error.strerror}" if error.filename else str(error)
@@ -80,10 +88,13 @@ def run(arguments: Sequence[str], program: str = "kvnode") -> int:
         status = _fail(str(error), hint_for(error), status_for(error))
     except Exception as error:
         if isinstance(error, UnicodeError) and re.search("[\udc80-\udcff]", "".join(words)):
-            status = _fail("an argument is not valid UTF-8",
-                           "only keys, values and paths may have other bytes", EXIT_ARGS)
+            status = _fail(
+                "an argument is not valid UTF-8",
+                "only keys, values and paths may have other bytes",
+                EXIT_ARGS,
+            )
         elif name == "diff":
-            sys.excepthook(*sys.exc_info())     # Python would exit with 1
+            sys.excepthook(*sys.exc_info())  # Python would exit with 1
             return EXIT_DIFF_FAILED
         else:
             raise
@@ -135,7 +146,7 @@ def _dispatch(name: str, words: list[str]) -> int:
         return default(name, words)
     if at is None:
         wants_help = not words or any(word in _HELP_COMMANDS for word in words)
-        if is_own(name) and not wants_help:      # as in `upgrade --finish`
+        if is_own(name) and not wants_help:  # as in `upgrade --finish`
             raise Fault(f"`kvnode {name}` needs a command: {' or '.join(found)}", EXIT_ARGS)
         raise HelpRequest(name)
     word = _pick(words.pop(at), found, f"kvnode {name}")
@@ -171,8 +182,11 @@ def _command_after_own_flags(words: list[str]) -> int | None:
     """Returns the index of the command in `--data-dir DIR snapshot restore` or `--prefix get a`.
     Returns None if there is none, as in `--name backup`."""
     # A word after a flag of `serve` is that flag's value, even if it is also a command's name.
-    candidates = [at for at in range(1, len(words))
-                  if words[at] in COMMANDS and not _is_serve_flag(words[at - 1])]
+    candidates = [
+        at
+        for at in range(1, len(words))
+        if words[at] in COMMANDS and not _is_serve_flag(words[at - 1])
+    ]
 
     # The usual case: the command knows all the flags before it.
     for at in candidates:
@@ -183,7 +197,7 @@ def _command_after_own_flags(words: list[str]) -> int | None:
     starts_like_serve = _is_serve_flag(words[0].partition("=")[0])
     for at in candidates:
         may_be_value = words[at - 1].startswith("-") and "=" not in words[at - 1]
-        if starts_like_serve and may_be_value:      # as in `--name=a --typo backup`
+        if starts_like_serve and may_be_value:  # as in `--name=a --typo backup`
             continue
         return at
     return None
@@ -210,8 +224,10 @@ def _command_at(
     while at < len(words) and words[at].startswith("-"):
         word = words[at]
         flag = known.get(word)
-        has_attached_value = (word.partition("=")[0] in known                       # --user=ann
-                              or word.removeprefix("-w") in known["-w"].choices)    # -wjson
+        has_attached_value = (
+            word.partition("=")[0] in known  # --user=ann
+            or word.removeprefix("-w") in known["-w"].choices
+        )  # -wjson
         if known_only and flag is None and not has_attached_value:
             return None
         takes_next_word = flag is not None and flag.metavar
@@ -230,8 +246,7 @@ def _pick(word: str, names: Collection[str], where: str) -> str:
 
     found = found or [name for name in _OTHER_WORDS.get(word, "").split() if name in names]
     meant = f"; did you mean {' or '.join(found)}?" if found and word else suggest(word, names)
-    raise UsageFault(f'unknown command "{word}" for "{where}"{meant}',
-                     hint=f"see `{where} --help`")
+    raise UsageFault(f'unknown command "{word}" for "{where}"{meant}', hint=f"see `{where} --help`")
 
 
 def _fail(what: str, hint: str, status: int) -> int:

@@ -20,7 +20,8 @@ _FINDINGS_SHOWN = 20
 
 
 @client_command(
-    "", CLUSTER, Flag("data-dir", "Defragment the files of a stopped node instead", metavar="DIR"))
+    "", CLUSTER, Flag("data-dir", "Defragment the files of a stopped node instead", metavar="DIR")
+)
 def defrag(args: Args) -> int:
     """Shrinks the database files, and gives their free space back to the disk.
 
@@ -45,8 +46,10 @@ def defrag(args: Args) -> int:
         except KvnodeError as error:
             failed = True
             took = duration(time.monotonic() - started)
-            report(f"Failed to defragment etcd member[{endpoint}]. took {took}. ({error})",
-                   hint_for(error))
+            report(
+                f"Failed to defragment etcd member[{endpoint}]. took {took}. ({error})",
+                hint_for(error),
+            )
             continue
         took = duration(time.monotonic() - started)
         write_line(f"Finished defragmenting etcd member[{endpoint}]. took {took}")

@@ -35,9 +35,17 @@ def list_command(args: Args) -> None:
     serializable = is_serializable(args.consistency)
     with connect(args) as client:
         response = client.member_list(serializable=serializable)
-    rows = [(f"{member.id:x}", "started" if member.name else "unstarted", member.name,
-             ",".join(member.peer_urls), ",".join(member.client_urls), member.is_learner)
-            for member in response.members]
+    rows = [
+        (
+            f"{member.id:x}",
+            "started" if member.name else "unstarted",
+            member.name,
+            ",".join(member.peer_urls),
+            ",".join(member.client_urls),
+            member.is_learner,
+        )
+        for member in response.members
+    ]
     out.show(response, lambda _: row_lines(out, _HEAD, rows))
 
 
@@ -57,16 +65,22 @@ def add(args: Args) -> None:
     """
     if not args.positional:
         raise Fault("member name not provided", EXIT_ARGS, "kvnode member add NAME --peer-urls=URL")
-    meant = "".join(f", did you mean --peer-urls={text}"
-                    for text in args.positional if text.lower().startswith("http"))
+    meant = "".join(
+        f", did you mean --peer-urls={text}"
+        for text in args.positional
+        if text.lower().startswith("http")
+    )
     (name,) = positional(args, 1, f"too many arguments{meant}")
     urls = _peer_urls(args)
 
     def lines(response: Any) -> Iterator[str]:
         new = response.member
         kind = " as learner" if new.is_learner else ""
-        cluster = ",".join(f"{name if member.id == new.id else member.name}={url}"
-                           for member in response.members for url in member.peer_urls)
+        cluster = ",".join(
+            f"{name if member.id == new.id else member.name}={url}"
+            for member in response.members
+            for url in member.peer_urls
+        )
         yield f"Member {new.id:16x} added{kind} to cluster {response.header.cluster_id:16x}\n"
         yield f"ETCD_NAME={quote(name)}"
         yield f"ETCD_INITIAL_CLUSTER={quote(cluster)}"
@@ -147,13 +161,20 @@ def _find_leader(args: Args) -> tuple[int, str]:
         urls = member.zmq_urls if native else member.client_urls
         if member.id == leader and urls:
             return leader, ",".join(urls)
-    raise Fault(f"no leader endpoint given at [{' '.join(endpoints(args))}]", EXIT_ARGS,
-                f"the leader is {leader:x}: add its endpoint to --endpoints")
+    raise Fault(
+        f"no leader endpoint given at [{' '.join(endpoints(args))}]",
+        EXIT_ARGS,
+        f"the leader is {leader:x}: add its endpoint to --endpoints",
+    )
 
 
 def _change(args: Args, done: str, method: Callable[..., Any], member: int, *more: Any) -> None:
-    request(args, lambda client: method(client, member, *more), lambda response: [
-        f"Member {member:16x} {done} cluster {response.header.cluster_id:16x}"], "fields")
+    request(
+        args,
+        lambda client: method(client, member, *more),
+        lambda response: [f"Member {member:16x} {done} cluster {response.header.cluster_id:16x}"],
+        "fields",
+    )
 
 
 def _peer_urls(args: Args) -> list[str]:

@@ -55,18 +55,24 @@ def make_mirror(args: Args) -> None:
     (destination,) = positional(args, 1, "make-mirror takes one destination argument")
     refuse_both(args, "dest-prefix", "no-dest-prefix")
     # Each --dest-NAME flag replaces --NAME for the destination.
-    dest = {name.removeprefix("dest_"): value for name, value in vars(args).items()
-            if name.startswith("dest_")}
+    dest = {
+        name.removeprefix("dest_"): value
+        for name, value in vars(args).items()
+        if name.startswith("dest_")
+    }
     dest.update(endpoints=destination, discovery_srv="", auth_jwt_token="")
-    if not destination.startswith("tcp://"):    # otherwise both sides use the same CURVE keys
+    if not destination.startswith("tcp://"):  # otherwise both sides use the same CURVE keys
         dest.update(curve_key="", curve_server_key="")
     there = Args(**vars(args) | dest)
     old = os.fsencode(args.prefix)
     new = b"" if args.no_dest_prefix else os.fsencode(args.dest_prefix) or old
     with connect(args) as source, connect(there) as target:
         if new.startswith(old) and _is_one_cluster(source, target):
-            raise Fault("the destination is the same cluster, so each copy would be copied again",
-                        EXIT_ARGS, "give a --prefix, and a --dest-prefix outside it")
+            raise Fault(
+                "the destination is the same cluster, so each copy would be copied again",
+                EXIT_ARGS,
+                "give a --prefix, and a --dest-prefix outside it",
+            )
         copy = _Copy(target, old, new, args.max_txn_ops)
         ended = threading.Event()
         threading.Thread(target=copy.report, args=[ended], name="report", daemon=True).start()
@@ -117,8 +123,11 @@ class _Copy:
 
     def failure(self, reason: str, status: int) -> Fault:
         """Returns an error that says how far the copy has come."""
-        hint = (f"earlier revisions are copied; continue with --rev {self._next_revision}"
-                if self._next_revision else "the initial copy is incomplete; run the command again")
+        hint = (
+            f"earlier revisions are copied; continue with --rev {self._next_revision}"
+            if self._next_revision
+            else "the initial copy is incomplete; run the command again"
+        )
         return Fault(f"{reason} (changes copied so far: {self.count:,})", status, hint)
 
     def report(self, ended: threading.Event) -> None:
@@ -146,10 +155,14 @@ class _Copy:
     def _changes(self, events: list[Event]) -> None:
         """Copies events, with one transaction per revision."""
         for revision, group in groupby(events, lambda event: event.kv.mod_revision):
-            self._write([
-                put(self._renamed(event.kv.key), event.kv.value) if event.type == "PUT"
-                else delete(self._renamed(event.kv.key)) for event in group
-            ])
+            self._write(
+                [
+                    put(self._renamed(event.kv.key), event.kv.value)
+                    if event.type == "PUT"
+                    else delete(self._renamed(event.kv.key))
+                    for event in group
+                ]
+            )
             self._next_revision = revision + 1
 
     def _renamed(self, key: bytes) -> bytes:

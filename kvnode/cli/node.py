@@ -34,8 +34,10 @@ class ServeCommand(NodeCommand):
     def flag_sections(self) -> dict[str, list[Flag]]:
         from kvnode.base.config_loading import flags_help
 
-        return {heading: [Flag(name, text, metavar=metavar) for name, metavar, text in rows]
-                for heading, rows in flags_help().items()}
+        return {
+            heading: [Flag(name, text, metavar=metavar) for name, metavar, text in rows]
+            for heading, rows in flags_help().items()
+        }
 
 
 def serve(args: Args) -> int:
@@ -126,16 +128,25 @@ def _load(arguments: list[str]) -> Loaded:
     try:
         return load_config(arguments, os.environ, memory_limit_bytes())
     except ConfigError as error:
-        raise Fault(str(error), hint="`kvnode serve --help` lists all flags; "
-                    "`kvnode config show --origin` shows where values come from") from None
+        raise Fault(
+            str(error),
+            hint="`kvnode serve --help` lists all flags; "
+            "`kvnode config show --origin` shows where values come from",
+        ) from None
 
 
 @command(
     "[-- SERVE-FLAGS]",
     number("nodes", "Number of members, 1 to 7  [3, or that of the existing cluster]", None, 1, 7),
     Flag("data-dir", "Directory for the members' data  [dev.kvnode]", "dev.kvnode", "DIR"),
-    number("base-port", "Client port of the first member; peers +1, native +3, the next member "
-           "+10  [2379, raised in steps of 100 if in use]", None, 1, 65535),
+    number(
+        "base-port",
+        "Client port of the first member; peers +1, native +3, the next member "
+        "+10  [2379, raised in steps of 100 if in use]",
+        None,
+        1,
+        65535,
+    ),
 )
 def dev(args: Args) -> int:
     """Runs a cluster on this machine until Ctrl-C, for trying things out.
@@ -151,8 +162,11 @@ def dev(args: Args) -> int:
     KVNODE_* and ETCD_* variables are ignored.
     """
     if args.positional and args.dash != 0:
-        raise Fault(f"unexpected argument {args.positional[0]}", EXIT_ARGS,
-                    "use --nodes N for the size; the flags of `serve` come after --")
+        raise Fault(
+            f"unexpected argument {args.positional[0]}",
+            EXIT_ARGS,
+            "use --nodes N for the size; the flags of `serve` come after --",
+        )
     if not __debug__:
         raise Fault("assertions protect your data: do not run python with -O")
     from kvnode.server.dev import run

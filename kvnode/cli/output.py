@@ -23,8 +23,9 @@ class Output:
 
     def __init__(self, name: str, as_hex: bool, *unsupported: str) -> None:
         if name not in FORMATS:
-            raise UsageFault("unsupported output format", EXIT_FEATURE,
-                             f"use -w {' or '.join(FORMATS)}")
+            raise UsageFault(
+                "unsupported output format", EXIT_FEATURE, f"use -w {' or '.join(FORMATS)}"
+            )
         if name in unsupported:
             raise UsageFault(f"{name} not supported as output format", EXIT_FEATURE)
         self.name = name

@@ -64,7 +64,7 @@ if TYPE_CHECKING:
     from kvnode.pipeline.archives import RecordedPast
 
 _CALL_SECONDS = 30.0
-_HISTORY_ON_TERMINAL = 20       # revisions
+_HISTORY_ON_TERMINAL = 20  # revisions
 _A_WHEN = "a revision, or a time such as 2027-01-05T12:00Z or 2h (ago)"
 
 
@@ -85,8 +85,13 @@ def validate(args: Args) -> None:
     from kvnode import pipeline
 
     with _source_faults(args):
-        found = pipeline.validate(_files(args), prefix=args.prefix, schema=args.schema,
-                                  override=args.override, max_record_bytes=args.max_record_bytes)
+        found = pipeline.validate(
+            _files(args),
+            prefix=args.prefix,
+            schema=args.schema,
+            override=args.override,
+            max_record_bytes=args.max_record_bytes,
+        )
     for warning in found.warnings:
         report(f"Warning: {warning}")
     noun = "key" if found.keys == 1 else "keys"
@@ -94,8 +99,13 @@ def validate(args: Args) -> None:
 
 
 @client_command(
-    "[PATH|-]...", *TARGET_FLAGS, *SOURCE_FLAGS, *SAFEGUARD_FLAGS, SHOW_VALUES,
-    when("at", f"Compare with the prefix as it was at {_A_WHEN}"), *ARCHIVE_FLAGS,
+    "[PATH|-]...",
+    *TARGET_FLAGS,
+    *SOURCE_FLAGS,
+    *SAFEGUARD_FLAGS,
+    SHOW_VALUES,
+    when("at", f"Compare with the prefix as it was at {_A_WHEN}"),
+    *ARCHIVE_FLAGS,
     Flag("save", "Save a plan for `kvnode import --plan`; it holds the values", None, "FILE"),
 )
 def diff(args: Args) -> int:
@@ -125,8 +135,14 @@ def diff(args: Args) -> int:
         archive = open_source(args, display.progress)
         is_past = archive or args.at
         if is_past and not args.positional and not _given_source_flags(args):
-            plan = plan_since(client, prefix=args.prefix, since=args.at, exclude=_patterns(args),
-                              archive=archive, progress=display.progress)
+            plan = plan_since(
+                client,
+                prefix=args.prefix,
+                since=args.at,
+                exclude=_patterns(args),
+                archive=archive,
+                progress=display.progress,
+            )
             display.remarks(plan)
         else:
             plan = _plan_import(args, archive or client, display, args.at)
@@ -134,7 +150,7 @@ def diff(args: Args) -> int:
         if plan.skipped:
             raise Fault("the diff is incomplete, because invalid records were skipped")
         try:
-            if not is_past:     # nothing can be imported into the past
+            if not is_past:  # nothing can be imported into the past
                 plan.check(**_safeguards(args))
         except PipelineError as error:
             raise Fault(f"`kvnode import` would refuse this: {error}") from None
@@ -144,7 +160,11 @@ def diff(args: Args) -> int:
 
 
 @client_command(
-    "[PATH|-]...", *TARGET_FLAGS, *SOURCE_FLAGS, *WRITE_FLAGS, REJECTS,
+    "[PATH|-]...",
+    *TARGET_FLAGS,
+    *SOURCE_FLAGS,
+    *WRITE_FLAGS,
+    REJECTS,
     Flag("plan", "Publish exactly this plan from `kvnode diff --save`", None, "FILE"),
 )
 def import_command(args: Args) -> int:
@@ -182,7 +202,10 @@ def import_command(args: Args) -> int:
 
 
 @client_command(
-    "REVISION|FIRST-LAST...", *TARGET_FLAGS, *WRITE_FLAGS, *ARCHIVE_FLAGS,
+    "REVISION|FIRST-LAST...",
+    *TARGET_FLAGS,
+    *WRITE_FLAGS,
+    *ARCHIVE_FLAGS,
     Flag("digest", "Refuse any other cluster or change; a printed undo has it", None, "HEX"),
 )
 def revert(args: Args) -> None:
@@ -203,15 +226,19 @@ def revert(args: Args) -> None:
     revisions = [*map(_parse_revisions, args.positional or [""])]
     with _session(args) as (client, display):
         plan = pipeline.plan_revert(
-            client, revisions, prefix=args.prefix, exclude=_patterns(args), digest=args.digest,
-            archive=open_source(args, display.progress), progress=display.progress)
+            client,
+            revisions,
+            prefix=args.prefix,
+            exclude=_patterns(args),
+            digest=args.digest,
+            archive=open_source(args, display.progress),
+            progress=display.progress,
+        )
         display.remarks(plan)
         _apply(args, plan, display)
 
 
-@client_command(
-    "", when("at", f"Return to {_A_WHEN}"), *TARGET_FLAGS, *WRITE_FLAGS, *ARCHIVE_FLAGS
-)
+@client_command("", when("at", f"Return to {_A_WHEN}"), *TARGET_FLAGS, *WRITE_FLAGS, *ARCHIVE_FLAGS)
 def rollback(args: Args) -> None:
     """Returns a prefix to an earlier revision or time, by writing a new revision.
 
@@ -231,25 +258,40 @@ def rollback(args: Args) -> None:
 
     with _session(args) as (client, display):
         plan = pipeline.plan_rollback(
-            client, prefix=args.prefix, to=args.at, exclude=_patterns(args),
-            archive=open_source(args, display.progress), progress=display.progress)
+            client,
+            prefix=args.prefix,
+            to=args.at,
+            exclude=_patterns(args),
+            archive=open_source(args, display.progress),
+            progress=display.progress,
+        )
         display.remarks(plan)
         if plan.is_empty and not args.allow_empty:
-            raise Fault("nothing was rolled back", hint="for one key, `kvnode history KEY` lists "
-                        "its revisions, and `kvnode revert REVISION` undoes one")
+            raise Fault(
+                "nothing was rolled back",
+                hint="for one key, `kvnode history KEY` lists "
+                "its revisions, and `kvnode revert REVISION` undoes one",
+            )
         if not isinstance(args.at, int):
             report(f"Note: {format_iso(args.at)} means revision {plan.source_revision}")
         _apply(args, plan, display)
 
 
 @client_command(
-    "[KEY]", *TARGET_FLAGS,
-    number("limit", "List only so many of the newest revisions; 0 lists all  "
-           f"[{_HISTORY_ON_TERMINAL} on a terminal; all for a pipe or -w json]", None, 0),
+    "[KEY]",
+    *TARGET_FLAGS,
+    number(
+        "limit",
+        "List only so many of the newest revisions; 0 lists all  "
+        f"[{_HISTORY_ON_TERMINAL} on a terminal; all for a pipe or -w json]",
+        None,
+        0,
+    ),
     Flag("author", "List only the revisions of this user, certificate or address", None, "NAME"),
     when("since", f"Begin with {_A_WHEN}", begins=True),
     when("until", "End with this revision or time"),
-    SHOW_VALUES, *ARCHIVE_FLAGS,
+    SHOW_VALUES,
+    *ARCHIVE_FLAGS,
 )
 def history(args: Args) -> None:
     """Lists who changed which keys, when and why. The newest change comes first.
@@ -275,9 +317,16 @@ def history(args: Args) -> None:
         if limit is None and sys.stdout.isatty() and output(args).name == "simple":
             limit = _HISTORY_ON_TERMINAL
         found = pipeline.history(
-            store, prefix=args.prefix, key=os.fsencode(key), exclude=_patterns(args),
-            limit=limit or None, since=args.since, until=args.until, author=args.author,
-            progress=display.progress)
+            store,
+            prefix=args.prefix,
+            key=os.fsencode(key),
+            exclude=_patterns(args),
+            limit=limit or None,
+            since=args.since,
+            until=args.until,
+            author=args.author,
+            progress=display.progress,
+        )
         filtered = args.since or args.until or args.author is not None
         nothing = "matches the filters" if filtered else "was found"
         values = pipeline.history_values(store, found) if args.show_values else None
@@ -286,11 +335,15 @@ def history(args: Args) -> None:
     if reached_limit and args.limit is None:
         report(f"Note: on a terminal the list stops after {limit} revisions; --limit 0 lists all")
     if args.since and found.compacted and not reached_limit:
-        raise Fault("the list is incomplete, because the period begins before the oldest history",
-                    hint=f"--since {found.compacted} lists all that is left")
+        raise Fault(
+            "the list is incomplete, because the period begins before the oldest history",
+            hint=f"--since {found.compacted} lists all that is left",
+        )
     if args.since and any(gap.is_hole for gap in found.gaps):
-        raise Fault("the list may be incomplete, because the archive has a gap in this period",
-                    hint="`kvnode backup list` shows the periods without one")
+        raise Fault(
+            "the list may be incomplete, because the archive has a gap in this period",
+            hint="`kvnode backup list` shows the periods without one",
+        )
 
 
 @client_command("[KEY]", *TARGET_FLAGS, when("at", f"Read at {_A_WHEN}"))
@@ -309,18 +362,30 @@ def blame(args: Args) -> None:
 
     key = "".join(positional(args, 0, "blame takes one key", "use --prefix for more", optional=1))
     if sys.stdout.isatty():
-        args.progress = False       # a bar would mix with the data
+        args.progress = False  # a bar would mix with the data
     with _session(args) as (client, display):
-        display.blame(pipeline.blame(
-            client, prefix=args.prefix, key=os.fsencode(key), exclude=_patterns(args),
-            revision=args.at, progress=display.progress
-        ), f"no key matches{_scope_hint(key, args.prefix)}")
+        display.blame(
+            pipeline.blame(
+                client,
+                prefix=args.prefix,
+                key=os.fsencode(key),
+                exclude=_patterns(args),
+                revision=args.at,
+                progress=display.progress,
+            ),
+            f"no key matches{_scope_hint(key, args.prefix)}",
+        )
 
 
 @client_command(
-    "", *TARGET_FLAGS,
-    Flag("format", "jsonl, yaml, json, env, properties or files  [by extension, or jsonl]", None,
-         "WORD"),
+    "",
+    *TARGET_FLAGS,
+    Flag(
+        "format",
+        "jsonl, yaml, json, env, properties or files  [by extension, or jsonl]",
+        None,
+        "WORD",
+    ),
     Flag("allow", "For env, protected variables that keys may set", "", "NAMES", repeats=True),
     Flag("output o", "File to write, or a new folder for --format files  [-]", "-", "PATH"),
     LISTS,
@@ -343,16 +408,26 @@ def export(args: Args) -> None:
     from kvnode import pipeline
 
     if args.output == "-" and sys.stdout.isatty():
-        args.progress = False       # a bar would mix with the data
+        args.progress = False  # a bar would mix with the data
     with _reading(args) as (store, display):
-        display.exported(pipeline.export(
-            store, sys.stdout.buffer if args.output == "-" else args.output, prefix=args.prefix,
-            format=args.format, revision=args.at, exclude=_patterns(args),
-            lists=args.lists or "json", allow=args.allow.split(","), progress=display.progress))
+        display.exported(
+            pipeline.export(
+                store,
+                sys.stdout.buffer if args.output == "-" else args.output,
+                prefix=args.prefix,
+                format=args.format,
+                revision=args.at,
+                exclude=_patterns(args),
+                lists=args.lists or "json",
+                allow=args.allow.split(","),
+                progress=display.progress,
+            )
+        )
 
 
 @client_command(
-    "", PREFIX,
+    "",
+    PREFIX,
     Flag("snapshot", "Read this snapshot instead of a running store", None, "FILE"),
     number("depth", "List folders down to so many levels below the prefix  [2]", 2, 0),
     number("limit", "List only so many of the largest folders (0 = all)  [20]", 20, 0),
@@ -373,8 +448,12 @@ def du(args: Args) -> None:
     """
     from kvnode import pipeline
 
-    options = {"prefix": args.prefix, "depth": args.depth,
-               "limit": args.limit or None, "top": args.top}
+    options = {
+        "prefix": args.prefix,
+        "depth": args.depth,
+        "limit": args.limit or None,
+        "top": args.top,
+    }
     with _display(args) as display, _without_garbage_collection():
         if args.snapshot is not None:
             found = _snapshot_usage(args.snapshot, display, options)
@@ -396,7 +475,10 @@ def _snapshot_usage(path: str, display: Display, options: dict[str, Any]) -> Usa
             source.check()
         return usage_of_records(
             read_records(source, partial(display.progress, "reading")),
-            compacted=read_heads(source.file).compacted, progress=display.progress, **options)
+            compacted=read_heads(source.file).compacted,
+            progress=display.progress,
+            **options,
+        )
 
 
 @contextmanager
@@ -416,8 +498,11 @@ def _prefix_hint() -> Iterator[None]:
     except RequestError as error:
         if error.code != Code.PERMISSION_DENIED:
             raise
-        raise Fault(str(error), hint="name a folder that you may read completely, as in "
-                    "`kvnode du --prefix /shop/`; `kvnode role get ROLE` lists them") from None
+        raise Fault(
+            str(error),
+            hint="name a folder that you may read completely, as in "
+            "`kvnode du --prefix /shop/`; `kvnode role get ROLE` lists them",
+        ) from None
 
 
 @contextmanager
@@ -464,8 +549,11 @@ def _parse_revisions(text: str) -> range:
     match = re.fullmatch(r"([0-9]{1,18})(?:-([0-9]{1,18}))?", text)
     if match and (revisions := range(int(match[1]), int(match[2] or match[1]) + 1)):
         return revisions
-    raise Fault(f'expected a revision such as 42, or a range such as 42-57, but got "{text}"',
-                EXIT_ARGS, REVERT_OR_ROLLBACK)
+    raise Fault(
+        f'expected a revision such as 42, or a range such as 42-57, but got "{text}"',
+        EXIT_ARGS,
+        REVERT_OR_ROLLBACK,
+    )
 
 
 def _plan_import(
@@ -478,17 +566,27 @@ def _plan_import(
         if args.source_endpoints is not None:
             positional(args, 0, "give either files or --source-endpoints, not both")
             source = pipeline.Store(
-                stack.enter_context(_connect_source(args)), args.source_prefix, args.source_at)
+                stack.enter_context(_connect_source(args)), args.source_prefix, args.source_at
+            )
         elif given := _given_source_flags(args):
             raise Fault(f"{given[0]} needs --source-endpoints", EXIT_ARGS)
         else:
             source = _files(args)
         with _source_faults(args):
             plan = pipeline.plan(
-                client, source, prefix=args.prefix, prune=args.prune, exclude=_patterns(args),
-                skip_existing=args.skip_existing, override=args.override, schema=args.schema,
-                skip_invalid=args.on_error == "skip", max_record_bytes=args.max_record_bytes,
-                revision=revision, progress=display.progress)
+                client,
+                source,
+                prefix=args.prefix,
+                prune=args.prune,
+                exclude=_patterns(args),
+                skip_existing=args.skip_existing,
+                override=args.override,
+                schema=args.schema,
+                skip_invalid=args.on_error == "skip",
+                max_record_bytes=args.max_record_bytes,
+                revision=revision,
+                progress=display.progress,
+            )
     display.remarks(plan)
     return plan
 
@@ -497,8 +595,11 @@ def _load_plan(args: Args, client: Client, display: Display) -> Plan:
     from kvnode.pipeline import load_plan
 
     if given := args.positional or _given(args, [PREFIX, EXCLUDE, REJECTS, *SOURCE_FLAGS]):
-        raise Fault(f"{given[0]} can't be used with --plan", EXIT_ARGS,
-                    "a plan has its own source and prefix; give them to `kvnode diff --save FILE`")
+        raise Fault(
+            f"{given[0]} can't be used with --plan",
+            EXIT_ARGS,
+            "a plan has its own source and prefix; give them to `kvnode diff --save FILE`",
+        )
     plan = load_plan(client, args.plan, progress=display.progress)
     display.remarks(plan)
     return plan
@@ -518,11 +619,18 @@ def _files(args: Args) -> Files:
     if not args.positional and not _has_piped_input():
         raise Fault("no source is given", EXIT_ARGS, "name a file or a folder")
     return Files(
-        *args.positional or ["-"], format=args.format, strip_newline=args.strip_newline,
-        allow_encrypted=args.allow_encrypted, allow_links=args.allow_links, lists=args.lists,
-        json_depth=args.json_depth, file_names=False if args.no_file_names else None,
-        empty_map=args.empty_map, documents=parse_documents(args.documents),
-        ignore=args.ignore.split(",") if args.ignore else ())
+        *args.positional or ["-"],
+        format=args.format,
+        strip_newline=args.strip_newline,
+        allow_encrypted=args.allow_encrypted,
+        allow_links=args.allow_links,
+        lists=args.lists,
+        json_depth=args.json_depth,
+        file_names=False if args.no_file_names else None,
+        empty_map=args.empty_map,
+        documents=parse_documents(args.documents),
+        ignore=args.ignore.split(",") if args.ignore else (),
+    )
 
 
 @contextmanager
@@ -551,14 +659,20 @@ def _has_piped_input() -> bool:
 def _connect_source(args: Args) -> Client:
     """The source gets none of the target's credentials, not even from a variable."""
     flags = {flag.name: getattr(args, f"source_{flag.name}", "") for flag in GLOBAL}
-    flags.update(endpoints=args.source_endpoints, command_timeout=args.command_timeout,
-                 insecure_transport=True)
+    flags.update(
+        endpoints=args.source_endpoints,
+        command_timeout=args.command_timeout,
+        insecure_transport=True,
+    )
     return connect(Args(**flags), timeout=_CALL_SECONDS)
 
 
 def _safeguards(args: Args) -> dict[str, Any]:
-    return {"atomic": not args.no_atomic, "max_deletes": args.max_deletes,
-            "allow_empty_source": args.allow_empty}
+    return {
+        "atomic": not args.no_atomic,
+        "max_deletes": args.max_deletes,
+        "allow_empty_source": args.allow_empty,
+    }
 
 
 def _apply(args: Args, plan: Plan, display: Display) -> None:
@@ -578,8 +692,11 @@ def _apply(args: Args, plan: Plan, display: Display) -> None:
         plan.apply(**safeguards, max_rate=args.max_rate, message=args.message)
         succeeded = True
     except UnknownOutcomeError as error:
-        raise Fault(str(error), EXIT_UNKNOWN, f"`kvnode history` shows what was written after "
-                    f"revision {plan.revision}; {again}") from None
+        raise Fault(
+            str(error),
+            EXIT_UNKNOWN,
+            f"`kvnode history` shows what was written after revision {plan.revision}; {again}",
+        ) from None
     except PartialWriteError as error:
         raise Fault(str(error), EXIT_PARTIAL, again) from None
     except KeyboardInterrupt as error:

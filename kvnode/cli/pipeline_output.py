@@ -24,10 +24,10 @@ _SIGNS = {"added": "+", "changed": "~", "deleted": "-"}
 _COLOURS = {"+": 32, "~": 33, "-": 31}
 _HISTORY_KEYS = 3
 _SHOWN_KEY_BYTES = 200
-_ALIGNED_KEYS = 1000            # `blame` aligns its columns in blocks of so many lines
+_ALIGNED_KEYS = 1000  # `blame` aligns its columns in blocks of so many lines
 _ALIGNED_WIDTH_MAX = 60
-_DIFF_PAIRS_MAX = 250_000       # of lines; in the worst case, difflib takes cubic time
-_COMMENT_BYTES = 60_000         # GitHub refuses a comment of more than 65,536 characters
+_DIFF_PAIRS_MAX = 250_000  # of lines; in the worst case, difflib takes cubic time
+_COMMENT_BYTES = 60_000  # GitHub refuses a comment of more than 65,536 characters
 _COMMENT_LINE_CHARACTERS = 300
 _COMMENT_VALUE_LINES = 40
 _COMMENT_WARNINGS = 10
@@ -41,7 +41,8 @@ class Display(ProgressBar):
         self._as_json = format == "json"
         self._as_markdown = format == "markdown"
         self._with_colour = (
-            sys.stdout.isatty() and not os.getenv("NO_COLOR") and os.getenv("TERM") != "dumb")
+            sys.stdout.isatty() and not os.getenv("NO_COLOR") and os.getenv("TERM") != "dumb"
+        )
 
     def remarks(self, plan: Plan) -> None:
         """Reports what was left out of the source."""
@@ -73,24 +74,36 @@ class Display(ProgressBar):
             sys.stdout.flush()
         except OSError as error:
             discard_output()
-            report(f"Warning: cannot print the result ({error.strerror}): {_counts_text(result)}; "
-                   f"revision {result.revision}")
+            report(
+                f"Warning: cannot print the result ({error.strerror}): {_counts_text(result)}; "
+                f"revision {result.revision}"
+            )
         if result.message_lost:
             report(MESSAGE_LOST)
 
     def _write_result(self, result: Result, undo_command: str | None) -> None:
         if self._as_json:
-            write_line(_json({
-                "revision": result.revision, "previous_revision": result.previous_revision,
-                "revisions": result.revisions, **_counts(result), "unchanged": result.unchanged,
-                "unknown": result.unknown, "undo": undo_command,
-                "first_keys": _first_keys(result)}))
+            write_line(
+                _json(
+                    {
+                        "revision": result.revision,
+                        "previous_revision": result.previous_revision,
+                        "revisions": result.revisions,
+                        **_counts(result),
+                        "unchanged": result.unchanged,
+                        "unknown": result.unknown,
+                        "undo": undo_command,
+                        "first_keys": _first_keys(result),
+                    }
+                )
+            )
             return
         if result.unknown and not result.total:
-            return      # "0 added" could be false
+            return  # "0 added" could be false
         self._write_keys(result, len(result.first_keys))
-        write_line(f"{_counts_text(result)}, {result.unchanged:,} unchanged; "
-                   f"revision {result.revision}")
+        write_line(
+            f"{_counts_text(result)}, {result.unchanged:,} unchanged; revision {result.revision}"
+        )
         if undo_command:
             write_line(f"To undo: {undo_command}")
 
@@ -102,25 +115,40 @@ class Display(ProgressBar):
         values: the result of `history_values`, if values are to be shown.
         """
         revisions = zip(history.revisions, values or repeat([]), strict=False)
-        self._with_bar = False      # values are read while the list is printed
+        self._with_bar = False  # values are read while the list is printed
         self.remove_bar()
         if count := history.unknown:
             report(f"Note: {count:,} left out because the time or the author is unknown")
         for gap in history.gaps:
             report(f"{'Warning' if gap.start and gap.end else 'Note'}: {gap.text}")
         if self._as_json:
-            gaps = [{"start": start and format_iso(start), "end": end and format_iso(end),
-                     "text": text} for start, end, text, _ in history.gaps]
+            gaps = [
+                {"start": start and format_iso(start), "end": end and format_iso(end), "text": text}
+                for start, end, text, _ in history.gaps
+            ]
             head = {"compacted": history.compacted} | ({"gaps": gaps} if gaps else {})
-            write_line(_json({**head, "revisions": [
-                {"revision": one.revision, **stamps.as_json(one.stamp), **_counts(one),
-                 "first_keys": _first_keys(one, changes)}
-                for one, changes in revisions]}))
+            write_line(
+                _json(
+                    {
+                        **head,
+                        "revisions": [
+                            {
+                                "revision": one.revision,
+                                **stamps.as_json(one.stamp),
+                                **_counts(one),
+                                "first_keys": _first_keys(one, changes),
+                            }
+                            for one, changes in revisions
+                        ],
+                    }
+                )
+            )
             return
         for one, changes in revisions:
             write_line(_heading(one.revision, one.stamp))
-            self._write_keys(one, len(changes) or _HISTORY_KEYS, "  ",
-                             f"; in all {_counts_text(one)}", changes)
+            self._write_keys(
+                one, len(changes) or _HISTORY_KEYS, "  ", f"; in all {_counts_text(one)}", changes
+            )
         if history.compacted:
             report(f"Note: the history before revision {history.compacted} has been compacted")
         if not history.revisions:
@@ -128,11 +156,20 @@ class Display(ProgressBar):
 
     def blame(self, keys: Iterator[KeyValue], if_empty: str) -> None:
         """Prints each key with the stamp of its last change, or else the note `if_empty`."""
-        block = [*islice(keys, _ALIGNED_KEYS)]      # an error comes before any output
+        block = [*islice(keys, _ALIGNED_KEYS)]  # an error comes before any output
         if self._as_json:
-            _write_json_rows({}, "keys", (
-                {**_field("key", one.key), "revision": one.mod_revision,
-                 **stamps.as_json(one.stamp)} for one in chain(block, keys)))
+            _write_json_rows(
+                {},
+                "keys",
+                (
+                    {
+                        **_field("key", one.key),
+                        "revision": one.mod_revision,
+                        **stamps.as_json(one.stamp),
+                    }
+                    for one in chain(block, keys)
+                ),
+            )
             return
         if not block:
             self.remove_bar()
@@ -154,21 +191,35 @@ class Display(ProgressBar):
         """Prints the largest folders and keys, and the most often written keys."""
         self.remove_bar()
         if self._as_json:
-            write_line(_json({
-                "revision": usage.revision, "compacted": usage.compacted,
-                "has_history": usage.has_history, "total": _size_fields("prefix", usage.total),
-                "folder_count": usage.folder_count,
-                "folders": [_size_fields("prefix", size) for size in usage.folders],
-                "largest": [_size_fields("key", size) for size in usage.largest],
-                "most_written": [_size_fields("key", size) for size in usage.most_written]}))
+            write_line(
+                _json(
+                    {
+                        "revision": usage.revision,
+                        "compacted": usage.compacted,
+                        "has_history": usage.has_history,
+                        "total": _size_fields("prefix", usage.total),
+                        "folder_count": usage.folder_count,
+                        "folders": [_size_fields("prefix", size) for size in usage.folders],
+                        "largest": [_size_fields("key", size) for size in usage.largest],
+                        "most_written": [_size_fields("key", size) for size in usage.most_written],
+                    }
+                )
+            )
         else:
             write_line("\n".join(_usage_lines(usage)))
         if not usage.has_history:
-            report("Warning: history is not counted, because the store was compacted again and "
-                   "again while it was read", "save a snapshot, and use `kvnode du --snapshot`")
+            report(
+                "Warning: history is not counted, because the store was compacted again and "
+                "again while it was read",
+                "save a snapshot, and use `kvnode du --snapshot`",
+            )
 
     def _write_keys(
-        self, summary: Summary, count: int, indent: str = "", end: str = "",
+        self,
+        summary: Summary,
+        count: int,
+        indent: str = "",
+        end: str = "",
         values: Sequence[Change] = (),
     ) -> None:
         for (action, key), change in zip_longest(summary.first_keys[:count], values):
@@ -201,8 +252,10 @@ def _blame(stamp: Stamp | None) -> str:
 
 def _plan_text(plan: Plan) -> str:
     summary = plan.summary
-    return (f"{summary.added:,} to add, {summary.changed:,} to change, {summary.deleted:,} "
-            f"to delete, {plan.unchanged:,} unchanged; compared at revision {plan.revision}")
+    return (
+        f"{summary.added:,} to add, {summary.changed:,} to change, {summary.deleted:,} "
+        f"to delete, {plan.unchanged:,} unchanged; compared at revision {plan.revision}"
+    )
 
 
 def _comment_lines(plan: Plan, show_values: bool) -> Iterator[str]:
@@ -235,8 +288,9 @@ def _comment_entries(plan: Plan, show_values: bool) -> Iterator[str]:
         for change, stamp in plan.stamped_changes(only=action):
             lines = [f"{_SIGNS[action]} {_shortened(printable(change.key))}{_blame(stamp)}"]
             values = [*_value_lines(change)] if show_values else []
-            lines += [f"    {sign} {_shortened(text)}"
-                      for sign, text in values[:_COMMENT_VALUE_LINES]]
+            lines += [
+                f"    {sign} {_shortened(text)}" for sign, text in values[:_COMMENT_VALUE_LINES]
+            ]
             if len(values) > _COMMENT_VALUE_LINES:
                 lines.append(f"    ... and {len(values) - _COMMENT_VALUE_LINES:,} more lines")
             yield "\n".join(lines)
@@ -260,8 +314,13 @@ def _usage_lines(usage: Usage) -> Iterator[str]:
         name = name or printable(size.key[:_SHOWN_KEY_BYTES])
         if len(size.key) > _SHOWN_KEY_BYTES:
             name += "..."
-        return line(f"{size.keys:,}", human_bytes(size.live_bytes), human_bytes(size.history_bytes),
-                    f"{size.writes:,}", name)
+        return line(
+            f"{size.keys:,}",
+            human_bytes(size.live_bytes),
+            human_bytes(size.history_bytes),
+            f"{size.writes:,}",
+            name,
+        )
 
     yield line("KEYS", "LIVE", "HISTORY", "WRITES", "FOLDER")
     yield row(usage.total, f"{printable(usage.total.key)} (total)".lstrip())
@@ -277,12 +336,18 @@ def _usage_lines(usage: Usage) -> Iterator[str]:
 
 
 def _size_fields(name: str, size: Size) -> dict[str, object]:
-    return {**_field(name, size.key), "keys": size.keys, "live_bytes": size.live_bytes,
-            "history_bytes": size.history_bytes, "writes": size.writes}
+    return {
+        **_field(name, size.key),
+        "keys": size.keys,
+        "live_bytes": size.live_bytes,
+        "history_bytes": size.history_bytes,
+        "writes": size.writes,
+    }
 
 
 def _value_lines(change: Change) -> Iterator[tuple[str, str]]:
     """Yields (sign, text) for the lines that differ. Quotes and escapes reveal white space."""
+
     def quoted_lines(value: bytes | None) -> list[str]:
         lines = [] if value is None else value.splitlines(keepends=True) or [b""]
         return [f'"{printable(line)}"' for line in lines]
@@ -296,7 +361,7 @@ def _value_lines(change: Change) -> Iterator[tuple[str, str]]:
         if len(old) * len(new) > _DIFF_PAIRS_MAX:
             yield from (*(("-", line) for line in old), *(("+", line) for line in new))
             return
-    for line in islice(unified_diff(old, new), 3, None):    # after the names and the first position
+    for line in islice(unified_diff(old, new), 3, None):  # after the names and the first position
         yield (" ", "...") if line.startswith("@") else (line[0], line[1:])
 
 
@@ -339,8 +404,10 @@ def _value_fields(change: Change | None) -> dict[str, str]:
 
 
 def _first_keys(summary: Summary, values: Sequence[Change] = ()) -> list[dict[str, str]]:
-    return [{"action": action, **_field("key", key), **_value_fields(change)}
-            for (action, key), change in zip_longest(summary.first_keys, values)]
+    return [
+        {"action": action, **_field("key", key), **_value_fields(change)}
+        for (action, key), change in zip_longest(summary.first_keys, values)
+    ]
 
 
 def _counts(summary: Summary) -> dict[str, int]:

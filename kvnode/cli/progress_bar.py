@@ -41,8 +41,12 @@ class ProgressBar:
             unit = _UNITS.get(stage, "keys")
             count = "{task.completed:,} " + unit if unit else ""
             self._bar = Progress(
-                *Progress.get_default_columns(), count, transient=True,
-                console=Console(stderr=True, force_terminal=True), redirect_stdout=False)
+                *Progress.get_default_columns(),
+                count,
+                transient=True,
+                console=Console(stderr=True, force_terminal=True),
+                redirect_stdout=False,
+            )
             self._bar.add_task(stage, total=total)
             self._bar.start()
         self._bar.update(self._bar.task_ids[0], completed=done, total=total)

@@ -19,8 +19,11 @@ if TYPE_CHECKING:
     "DATA-DIR...",
     switch("yes y", "Do not ask for confirmation"),
     switch("force", "Recover even if the given members form a quorum, or are fenced as old copies"),
-    Flag("founding-configmap", "Record the removed members in this Kubernetes ConfigMap, so that "
-         "they don't serve", metavar="NAME"),
+    Flag(
+        "founding-configmap",
+        "Record the removed members in this Kubernetes ConfigMap, so that they don't serve",
+        metavar="NAME",
+    ),
 )
 def recover(args: Args) -> None:
     """Makes a cluster writable again after most of its members are lost for good.
@@ -52,12 +55,15 @@ def recover(args: Args) -> None:
     if is_quorum and not args.force:
         raise Fault(
             f"{len(here)} of {len(voters)} voters are here, a quorum: nothing is lost",
-            EXIT_ARGS, "start them as they are. If their addresses have changed, or their data "
+            EXIT_ARGS,
+            "start them as they are. If their addresses have changed, or their data "
             "differ, use --force (see docs/guides/operations.md)",
         )
     if best.fenced and not args.force:
-        raise Fault(f"{best.path} has the most recent log, but it is fenced: {best.fenced}",
-                    hint="to use it all the same, add --force")
+        raise Fault(
+            f"{best.path} has the most recent log, but it is fenced: {best.fenced}",
+            hint="to use it all the same, add --force",
+        )
     _print_survivors(survivors, old_copies)
     absent = [f"{member:x}" for member in voters if member not in here]
     write_line(f"\nAbsent: {len(absent)} of {len(voters)} voters ({', '.join(absent) or 'none'}).")
@@ -90,8 +96,9 @@ def _read_survivors(paths: list[str]) -> list[Survivor]:
     members = {survivor.member for survivor in usable}
     clusters = {survivor.cluster for survivor in usable}
     if len(members) < len(usable) or len(clusters) > 1:
-        ids = ", ".join(f"{one.path} is member {one.member:x} of cluster {one.cluster:x}"
-                        for one in usable)
+        ids = ", ".join(
+            f"{one.path} is member {one.member:x} of cluster {one.cluster:x}" for one in usable
+        )
         raise Fault(f"these are not different members of one cluster: {ids}", EXIT_ARGS)
     # Raft would elect the member whose log ends with the highest term, then the highest index.
     usable.sort(key=lambda one: (one.last_term, one.last_index, not one.fenced), reverse=True)
@@ -101,18 +108,25 @@ def _read_survivors(paths: list[str]) -> list[Survivor]:
 def _print_survivors(survivors: list[Survivor], old_copies: list[Survivor]) -> None:
     for survivor in survivors:
         fate = "continues" if survivor is survivors[0] else "fenced"
-        write_line(f"{survivor.path}: member {survivor.member:x} ({survivor.name}), "
-                   f"log ends at entry {survivor.last_index} of term {survivor.last_term}, "
-                   f"known committed {survivor.commit}: {fate}")
+        write_line(
+            f"{survivor.path}: member {survivor.member:x} ({survivor.name}), "
+            f"log ends at entry {survivor.last_index} of term {survivor.last_term}, "
+            f"known committed {survivor.commit}: {fate}"
+        )
     for copy in old_copies:
         verb = "was fenced as" if copy.fenced else "is"
-        write_line(f"{copy.path} {verb} an older copy: it may lack writes that member "
-                   f"{copy.member:x} has acknowledged, so that member counts as absent.")
+        write_line(
+            f"{copy.path} {verb} an older copy: it may lack writes that member "
+            f"{copy.member:x} has acknowledged, so that member counts as absent."
+        )
 
 
 def _print_consequences(best: Survivor, is_quorum: bool) -> None:
-    write_line("Lost: no acknowledged write, because these members are a quorum." if is_quorum else
-               f"Lost: any writes that they acknowledged after entry {best.last_index}.")
+    write_line(
+        "Lost: no acknowledged write, because these members are a quorum."
+        if is_quorum
+        else f"Lost: any writes that they acknowledged after entry {best.last_index}."
+    )
     write_line(f"Lost: the history. The revision is raised by {REVISION_BUMP:,} and compacted.")
     if best.last_index > best.commit:
         write_line(

@@ -28,8 +28,14 @@ DEFAULT_ENDPOINT = "127.0.0.1:2379"
 COMMAND_SECONDS = 5.0
 
 GLOBAL = (
-    Flag("endpoints", "Comma-separated addresses of the etcd API, or of kvnode's native protocol "
-         f"(tcp://)  [{DEFAULT_ENDPOINT}]", None, "URLS", repeats=True),
+    Flag(
+        "endpoints",
+        "Comma-separated addresses of the etcd API, or of kvnode's native protocol "
+        f"(tcp://)  [{DEFAULT_ENDPOINT}]",
+        None,
+        "URLS",
+        repeats=True,
+    ),
     Flag("context", "Use the flags that `kvnode context save` saved under this name", None, "NAME"),
     Flag("write-out w", f"Output format: {', '.join(FORMATS)}  [simple]", None, "FORMAT", FORMATS),
     switch("hex", "Print byte strings as hex encoded strings", None),
@@ -47,9 +53,16 @@ GLOBAL = (
     switch("insecure-discovery", "Set to false to ignore discovered endpoints without TLS", None),
     Flag("curve-key", "Your secret key, for native endpoints that require one", None, "FILE"),
     Flag("curve-server-key", "The node's public key, for use with --curve-key", None, "KEY"),
-    *(Flag(name, "Ignored; accepted for compatibility with etcdctl", None) for name in (
-        "dial-timeout", "keepalive-time", "keepalive-timeout", "max-request-bytes",
-        "max-recv-bytes")),
+    *(
+        Flag(name, "Ignored; accepted for compatibility with etcdctl", None)
+        for name in (
+            "dial-timeout",
+            "keepalive-time",
+            "keepalive-timeout",
+            "max-request-bytes",
+            "max-recv-bytes",
+        )
+    ),
     switch("debug", "Ignored; accepted for compatibility with etcdctl", None),
 )
 
@@ -111,8 +124,9 @@ def command_timeout(args: Args, default: float) -> float:
     try:
         return default if text is None else max(0.0, parse_duration(text))
     except ValueError as error:
-        raise Fault(f'invalid argument "{text}" for "--command-timeout" flag: {error}',
-                    EXIT_ARGS) from None
+        raise Fault(
+            f'invalid argument "{text}" for "--command-timeout" flag: {error}', EXIT_ARGS
+        ) from None
 
 
 def endpoints(args: Args) -> list[str]:
@@ -123,8 +137,11 @@ def endpoints(args: Args) -> list[str]:
     from kvnode.client.endpoints import discover, refuse_logins
 
     if domain := flag(args, "discovery_srv"):
-        return discover(domain, flag(args, "discovery_srv_name", ""),
-                        insecure=_is_on(args, "insecure_discovery", True) and not _wants_tls(args))
+        return discover(
+            domain,
+            flag(args, "discovery_srv_name", ""),
+            insecure=_is_on(args, "insecure_discovery", True) and not _wants_tls(args),
+        )
     text = flag(args, "endpoints", DEFAULT_ENDPOINT)
     try:
         refuse_logins([text])
@@ -149,7 +166,8 @@ def login(args: Args) -> tuple[str, str]:
             from kvnode.cli.passwords import ask_password
 
             args.password = password = ask_password(
-                "Password: ", "set KVNODE_PASSWORD, or pass --user NAME:PASSWORD")
+                "Password: ", "set KVNODE_PASSWORD, or pass --user NAME:PASSWORD"
+            )
     return name, password
 
 
@@ -175,17 +193,24 @@ def credentials_for(args: Args, urls: list[str]) -> Credentials:
         other = TLS_FIELDS if "tcp" in schemes else CURVE_FIELDS
         typed = vars(args) | {"insecure": args.insecure_skip_tls_verify}
         given = given._replace(
-            **{name: given._field_defaults[name] for name in other if typed[name] is None})
+            **{name: given._field_defaults[name] for name in other if typed[name] is None}
+        )
     elif not _is_on(args, "insecure_transport", True):
-        raise Fault("insecure-transport=false has no effect on an endpoint without encryption",
-                    EXIT_ARGS, "use https://, or tcp:// with --curve-key")
+        raise Fault(
+            "insecure-transport=false has no effect on an endpoint without encryption",
+            EXIT_ARGS,
+            "use https://, or tcp:// with --curve-key",
+        )
     try:
         for scheme in schemes:
             given.require_effect(scheme)
     except CallerError as error:
-        raise Fault(str(error), EXIT_ARGS, "it comes from a flag, a KVNODE_* or ETCDCTL_* "
-                    "variable, or the context. An empty flag, such as --cacert=, turns it off"
-                    ) from None
+        raise Fault(
+            str(error),
+            EXIT_ARGS,
+            "it comes from a flag, a KVNODE_* or ETCDCTL_* "
+            "variable, or the context. An empty flag, such as --cacert=, turns it off",
+        ) from None
     return given
 
 
@@ -196,8 +221,10 @@ def _wants_tls(args: Args) -> bool:
 def urls(args: Args, only: str = "") -> list[str]:
     """Returns all endpoints, or those in `only`, each with a scheme."""
     scheme = "https://" if _wants_tls(args) else "http://"
-    return [url if "://" in url else scheme + url
-            for url in (only.split(",") if only else endpoints(args))]
+    return [
+        url if "://" in url else scheme + url
+        for url in (only.split(",") if only else endpoints(args))
+    ]
 
 
 def connect(args: Args, only: str = "", timeout: float = COMMAND_SECONDS) -> Client:
@@ -216,8 +243,12 @@ def connect_with(
     user, password = login(args)
     try:
         return make(
-            where, command_timeout(args, timeout), name="kvnode-cli",
-            credentials=keys, token=flag(args, "auth_jwt_token", ""), user=user,
+            where,
+            command_timeout(args, timeout),
+            name="kvnode-cli",
+            credentials=keys,
+            token=flag(args, "auth_jwt_token", ""),
+            user=user,
             password=password,
         )
     except CallerError as error:

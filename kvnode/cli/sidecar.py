@@ -25,7 +25,7 @@ from kvnode.client.threads import in_thread
 from kvnode.sidecar.feed import Feed
 from kvnode.sidecar.variables import as_variables, check_size
 
-EXIT_CANNOT_RUN, EXIT_NOT_FOUND = 126, 127      # as in a shell
+EXIT_CANNOT_RUN, EXIT_NOT_FOUND = 126, 127  # as in a shell
 STDOUT = "-"
 
 _FEED = (
@@ -41,7 +41,8 @@ def _mode(text: str) -> int:
 
 
 @client_command(
-    "TEMPLATE FILE [TEMPLATE FILE]...", *_FEED,
+    "TEMPLATE FILE [TEMPLATE FILE]...",
+    *_FEED,
     switch("allow-stale", "If the store is down, keep the files, warn, and exit with 0"),
     switch("follow", "Keep running, and render again after each change"),
     Flag("check", "Shell command that must accept the new contents, in {file}", "", "CHECK"),
@@ -75,8 +76,13 @@ def render(args: Args) -> None:
     _check_placeholders(args, len(paths))
     prefix = _prefix(args)
     templates = [Template(source) for source in sources]
-    files = RenderedFiles(dict(zip(map(Path, paths), templates, strict=True)), args.check,
-                          args.reload, args.timeout, args.mode)
+    files = RenderedFiles(
+        dict(zip(map(Path, paths), templates, strict=True)),
+        args.check,
+        args.reload,
+        args.timeout,
+        args.mode,
+    )
 
     async def run(client: AsyncClient) -> None:
         async with client:
@@ -103,19 +109,28 @@ def render(args: Args) -> None:
 def _templates_and_files(args: Args) -> tuple[list[str], list[str]]:
     templates, files = args.positional[::2], args.positional[1::2]
     if not files or len(templates) != len(files):
-        raise Fault("render takes a template and the file to write, or several such pairs",
-                    EXIT_ARGS, "the file - prints the result")
+        raise Fault(
+            "render takes a template and the file to write, or several such pairs",
+            EXIT_ARGS,
+            "the file - prints the result",
+        )
     read, written = set(map(os.path.realpath, templates)), set(map(os.path.realpath, files))
     if len(written) < len(files) or read & written:
         raise Fault("the templates and their results must all be different files", EXIT_ARGS)
     for file in files:
-        if file.endswith((".j2", ".jinja", ".jinja2")):     # as after `render *.j2`
-            raise Fault(f"{file} looks like a template, and would be overwritten", EXIT_ARGS,
-                        "follow each template by its file: a.j2 a.conf b.j2 b.conf")
+        if file.endswith((".j2", ".jinja", ".jinja2")):  # as after `render *.j2`
+            raise Fault(
+                f"{file} looks like a template, and would be overwritten",
+                EXIT_ARGS,
+                "follow each template by its file: a.j2 a.conf b.j2 b.conf",
+            )
     needs_file = args.follow or args.check or args.reload or args.allow_stale or args.mode
     if STDOUT in files and (needs_file or len(files) > 1):
-        raise Fault("- prints one template once, so it excludes other files, --follow, --check, "
-                    "--reload, --mode and --allow-stale", EXIT_ARGS)
+        raise Fault(
+            "- prints one template once, so it excludes other files, --follow, --check, "
+            "--reload, --mode and --allow-stale",
+            EXIT_ARGS,
+        )
     return templates, files
 
 
@@ -129,8 +144,11 @@ def _check_placeholders(args: Args, file_count: int) -> None:
         if found[0] not in known:
             raise Fault(f"{found[0]} does not name one file; use {' or '.join(known)}", EXIT_ARGS)
     if args.check and not PLACEHOLDER.search(args.check):
-        raise Fault(f"--check lacks {known[0]}, so it would not see the new contents", EXIT_ARGS,
-                    f"it runs before the file is replaced: --check 'nginx -t -c {known[0]}'")
+        raise Fault(
+            f"--check lacks {known[0]}, so it would not see the new contents",
+            EXIT_ARGS,
+            f"it runs before the file is replaced: --check 'nginx -t -c {known[0]}'",
+        )
 
 
 async def _wait_open(feed: Feed) -> None:
@@ -148,7 +166,8 @@ async def _wait_open(feed: Feed) -> None:
 
 
 @client_command(
-    "-- COMMAND...", *_FEED,
+    "-- COMMAND...",
+    *_FEED,
     Flag("cache", "Keep the keys in this file, and start from it if the store is down", "", "FILE"),
     Flag("allow", "Protected variables that keys may set, such as PATH", "", "NAMES", repeats=True),
 )
@@ -195,7 +214,7 @@ def _inherited_variables() -> dict[bytes, bytes]:
 
 def _become(command: list[str], variables: dict[bytes, bytes]) -> NoReturn:
     sys.stderr.flush()
-    for ignored in (signal.SIGPIPE, signal.SIGXFSZ):    # by Python; the program would inherit that
+    for ignored in (signal.SIGPIPE, signal.SIGXFSZ):  # by Python; the program would inherit that
         signal.signal(ignored, signal.SIG_DFL)
     try:
         os.execvpe(command[0] or " ", command, variables)
@@ -225,14 +244,21 @@ def register(args: Args) -> None:
     name, address = positional(args, 2, "register takes a service's name and its HOST:PORT")
 
     async def run(client: AsyncClient) -> None:
-        _on_hangup(lambda: None)    # with SIG_IGN, the checks would ignore it too
+        _on_hangup(lambda: None)  # with SIG_IGN, the checks would ignore it too
         async with client:
             try:
                 entry = client.register(
-                    name, address, check=args.check, ttl=args.ttl, interval=args.every,
-                    check_timeout=args.timeout, dns=args.dns, dns_path=args.dns_path)
+                    name,
+                    address,
+                    check=args.check,
+                    ttl=args.ttl,
+                    interval=args.every,
+                    check_timeout=args.timeout,
+                    dns=args.dns,
+                    dns_path=args.dns_path,
+                )
             except UnicodeError:
-                raise       # `main` explains it
+                raise  # `main` explains it
             except ValueError as error:
                 raise Fault(str(error), EXIT_ARGS) from None
             async with entry:
@@ -257,10 +283,11 @@ def _on_hangup(action: Callable[[], None]) -> None:
 
 def _run(work: Coroutine[Any, Any, None]) -> bool:
     """Runs `work`, and prints what it logs. Returns False if a signal has cancelled it."""
+
     async def run() -> bool:
         task = asyncio.ensure_future(work)
         for stop in (signal.SIGTERM, signal.SIGINT, signal.SIGHUP):
-            if signal.getsignal(stop) != signal.SIG_IGN:    # as under nohup
+            if signal.getsignal(stop) != signal.SIG_IGN:  # as under nohup
                 # A second signal must not interrupt the cleanup.
                 task.get_loop().add_signal_handler(stop, lambda: task.cancelling() or task.cancel())
         if sys.platform == "linux":

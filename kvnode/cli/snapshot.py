@@ -37,19 +37,32 @@ MEMBER_FLAGS = (
     Flag("initial-advertise-peer-urls", "Peer URLs  [http://localhost:2380]", metavar="URL,..."),
 )
 """The flags of `serve` that identify the new member."""
-_RECORD = Flag("founding-configmap", "Name the new cluster in this Kubernetes ConfigMap, so that "
-               "members with older data don't serve", metavar="NAME")
+_RECORD = Flag(
+    "founding-configmap",
+    "Name the new cluster in this Kubernetes ConfigMap, so that "
+    "members with older data don't serve",
+    metavar="NAME",
+)
 
 
 def restore_flags(bump: int | None, bump_text: str) -> tuple[Flag, ...]:
     """Returns the flags of a restore, with this default for --bump-revision."""
-    return *MEMBER_FLAGS, _RECORD, number(
-        "bump-revision", "Raise the revision by this much and drop the history, so that watchers "
-        f"notice the restore (0 = do neither)  [{bump_text}]", bump, least=0)
+    return (
+        *MEMBER_FLAGS,
+        _RECORD,
+        number(
+            "bump-revision",
+            "Raise the revision by this much and drop the history, so that watchers "
+            f"notice the restore (0 = do neither)  [{bump_text}]",
+            bump,
+            least=0,
+        ),
+    )
 
 
 @client_command(
-    "FILE", Flag("data-dir", "Read the files of a stopped member instead", metavar="DIR"))
+    "FILE", Flag("data-dir", "Read the files of a stopped member instead", metavar="DIR")
+)
 def save(args: Args) -> None:
     """Copies all data of a member into one file, in etcd's format.
 
@@ -74,8 +87,11 @@ def save(args: Args) -> None:
         return
     urls = endpoints(args)
     if len(urls) != 1:
-        raise Fault("snapshot must be requested to one selected node, not multiple "
-                    f"[{' '.join(urls)}]", EXIT_INTERRUPTED, "choose one with --endpoints")
+        raise Fault(
+            f"snapshot must be requested to one selected node, not multiple [{' '.join(urls)}]",
+            EXIT_INTERRUPTED,
+            "choose one with --endpoints",
+        )
     try:
         with connect(args) as client:
             version = save_file(client.snapshot(), Path(path))
@@ -133,17 +149,28 @@ def restore(args: Args) -> None:
 
     (path,) = positional(args, 1, "snapshot restore requires exactly one argument")
     if not isinstance(args.at, int) or args.at < 0:
-        raise Fault("for a snapshot, --at must be a revision", EXIT_ARGS,
-                    "`kvnode backup restore --at TIME` restores a time from an archive")
+        raise Fault(
+            "for a snapshot, --at must be a revision",
+            EXIT_ARGS,
+            "`kvnode backup restore --at TIME` restores a time from an archive",
+        )
     if args.mark_compacted is False and args.bump_revision:
-        raise Fault("--bump-revision requires --mark-compacted", EXIT_ARGS,
-                    "--bump-revision 0 leaves the revisions as they are")
-    write_line(restore_member(args, path, lambda _: Source(path), args.at,
-                              check=not args.skip_hash_check))
+        raise Fault(
+            "--bump-revision requires --mark-compacted",
+            EXIT_ARGS,
+            "--bump-revision 0 leaves the revisions as they are",
+        )
+    write_line(
+        restore_member(args, path, lambda _: Source(path), args.at, check=not args.skip_hash_check)
+    )
 
 
 def restore_member(
-    args: Args, what: str, fetch: Callable[[str], Source], revision: int, check: bool = True,
+    args: Args,
+    what: str,
+    fetch: Callable[[str], Source],
+    revision: int,
+    check: bool = True,
     changes: Iterable[Changes] = (),
 ) -> str:
     """Creates the data directory that `restore_flags` describe. Returns a line for the user.
@@ -154,8 +181,16 @@ def restore_member(
 
     data_dir, identity = _new_identity(args)
     with closing(fetch(data_dir)) as source:
-        identity = restore(source, data_dir, identity, args.bump_revision, upto=revision,
-                           check=check, wal_dir=args.wal_dir, changes=changes)
+        identity = restore(
+            source,
+            data_dir,
+            identity,
+            args.bump_revision,
+            upto=revision,
+            check=check,
+            wal_dir=args.wal_dir,
+            changes=changes,
+        )
     return _finish(args, f"Restored {what}", data_dir, identity)
 
 
@@ -167,10 +202,14 @@ def _finish(args: Args, done: str, data_dir: str, identity: Identity) -> str:
         try:
             claim_cluster(args.founding_configmap, identity.cluster, force=True)
         except KvnodeError as error:
-            raise Fault(f"{data_dir} is complete, but {error}",
-                        hint="delete that directory, and run the command again") from None
-    return (f"{done} into {data_dir}: start it with "
-            f"`kvnode serve --name {quote(identity.name)} --data-dir {quote(data_dir)}`")
+            raise Fault(
+                f"{data_dir} is complete, but {error}",
+                hint="delete that directory, and run the command again",
+            ) from None
+    return (
+        f"{done} into {data_dir}: start it with "
+        f"`kvnode serve --name {quote(identity.name)} --data-dir {quote(data_dir)}`"
+    )
 
 
 def _new_identity(args: Args) -> tuple[str, Identity]:
@@ -188,10 +227,19 @@ snapshot = {"save": save, "status": status, "restore": restore}
 
 @command(
     "",
-    Flag("source-data-dir", "Data directory of a stopped etcd. For a cluster, give those of a "
-         "majority, separated by commas or by repeating the flag", metavar="DIR", repeats=True),
-    Flag("source-wal-dir", "The log's directory for each of them, if etcd ran with --wal-dir",
-         metavar="DIR", repeats=True),
+    Flag(
+        "source-data-dir",
+        "Data directory of a stopped etcd. For a cluster, give those of a "
+        "majority, separated by commas or by repeating the flag",
+        metavar="DIR",
+        repeats=True,
+    ),
+    Flag(
+        "source-wal-dir",
+        "The log's directory for each of them, if etcd ran with --wal-dir",
+        metavar="DIR",
+        repeats=True,
+    ),
     *MEMBER_FLAGS,
     _RECORD,
 )
@@ -221,11 +269,15 @@ def migrate(args: Args) -> None:
         else:
             identity = restoring.same_identity(best, args.name)
             if not args.data_dir and ("/" in identity.name or not identity.name.isprintable()):
-                raise Fault(f"the member's name {identity.name!r} can't name a directory",
-                            EXIT_ARGS, "choose one with --data-dir")
+                raise Fault(
+                    f"the member's name {identity.name!r} can't name a directory",
+                    EXIT_ARGS,
+                    "choose one with --data-dir",
+                )
             data_dir = args.data_dir or f"{identity.name}.kvnode"
-        identity = restoring.migrate(best, data_dir, identity, wal_dir=args.wal_dir,
-                                     keeps_members=not args.initial_cluster)
+        identity = restoring.migrate(
+            best, data_dir, identity, wal_dir=args.wal_dir, keeps_members=not args.initial_cluster
+        )
         entries = len(best.log.entries)
     done = f"Migrated {best.path}, including {entries} entries of its log,"
     write_line(_finish(args, done, data_dir, identity))

@@ -34,8 +34,15 @@ _COMPARE = re.compile(rf"([^(]*)\(({_QUOTED}|`[^`]*`)\)\s*(\S+)\s+({_QUOTED}|`[^
 _ESCAPE = re.compile(rb"\\(x[0-9a-fA-F]{2}|[0-7]{3}|u[0-9a-fA-F]{4}|U[0-9a-fA-F]{8}|.?)", re.DOTALL)
 _SIMPLE_ESCAPES = dict(zip(b"abfnrtv\\'\"", b"\a\b\f\n\r\t\v\\'\"", strict=True))
 _TARGETS = {
-    "ver": "version", "version": "version", "c": "create", "create": "create", "m": "mod",
-    "mod": "mod", "val": "value", "value": "value", "lease": "lease",
+    "ver": "version",
+    "version": "version",
+    "c": "create",
+    "create": "create",
+    "m": "mod",
+    "mod": "mod",
+    "val": "value",
+    "value": "value",
+    "lease": "lease",
 }
 _HINT = 'a comparison looks like mod("key") > "0", a request like put key "value"'
 
@@ -104,8 +111,11 @@ def parse_compare(line: str) -> bytes:
     if target is None:
         raise Fault(f"malformed comparison: {line} (unknown target {word})", EXIT_INPUT, _HINT)
     if comparison not in messages.COMPARISONS:
-        raise Fault(f"malformed comparison: {line} (unknown operator {comparison})", EXIT_INPUT,
-                    "operators are = != > <")
+        raise Fault(
+            f"malformed comparison: {line} (unknown operator {comparison})",
+            EXIT_INPUT,
+            "operators are = != > <",
+        )
     text = unquote(value, line)
     error = Fault(f"invalid txn compare request: {line}", EXIT_INPUT, f"{word} needs a number")
     wanted = text if target == "value" else parse_int64(text, error, 16 if word == "lease" else 10)
@@ -136,12 +146,15 @@ def parse_request(line: str) -> bytes:
 
 def split_words(line: str) -> list[str]:
     """Splits a line into words and removes their quotes, as etcdctl does."""
-    return [os.fsdecode(unquote(word, line)) if word[0] in "'\"" else word
-            for word in _WORDS.findall(line)]
+    return [
+        os.fsdecode(unquote(word, line)) if word[0] in "'\"" else word
+        for word in _WORDS.findall(line)
+    ]
 
 
 def unquote(text: str, line: str) -> bytes:
     """Returns the bytes of a quoted string. `line` is only used in the error message."""
+
     def unescape(match: re.Match[bytes]) -> bytes:
         escape = match[1]
         with suppress(LookupError, ValueError, OverflowError):

@@ -42,10 +42,11 @@ def ui(args: Args) -> None:
     with ExitStack() as stack:
         listener = stack.enter_context(server.listen(args.port))
         user = session.login(args)[0] or access.user_name(
-            session.flag(args, "auth_jwt_token", ""), credentials.cert)
+            session.flag(args, "auth_jwt_token", ""), credentials.cert
+        )
         console = stack.enter_context(server.Console(connect, credentials, user, args.read_only))
         try:
-            console.check()     # a wrong password ends the command
+            console.check()  # a wrong password ends the command
         except UnavailableError as error:
             report(f"Warning: {error}", hint_for(error))
         url = console.url(listener)

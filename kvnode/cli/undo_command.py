@@ -19,7 +19,7 @@ def undo_command(args: Args, result: Result) -> str | None:
     if not result.total:
         return None
     words = ["kvnode", "revert", *_as_ranges(result.revisions)]
-    if result.prefix and b"\0" not in result.prefix:    # no argument can hold a NUL
+    if result.prefix and b"\0" not in result.prefix:  # no argument can hold a NUL
         words += ["--prefix", os.fsdecode(result.prefix)]
     if args.no_atomic:
         words.append("--no-atomic")
@@ -46,6 +46,8 @@ def _quote(word: str) -> str:
     """A word that a terminal or a CI runner would obey gets the shell's escapes: $'a\\012b'."""
     if one_line(word) == word:
         return shlex.quote(word)
-    escaped = (chr(byte) if bytes([byte]).isalnum() or byte in b"/.-_=" else f"\\{byte:03o}"
-               for byte in os.fsencode(word))
+    escaped = (
+        chr(byte) if bytes([byte]).isalnum() or byte in b"/.-_=" else f"\\{byte:03o}"
+        for byte in os.fsencode(word)
+    )
     return f"$'{''.join(escaped)}'"

@@ -16,7 +16,7 @@ from kvnode.client import results
 from kvnode.client.client import Client
 
 _HEAD = ("ID", "Name", "Version", "Newest Format", "Format In Force")
-FINISH_SECONDS = 15.0       # the leader waits for members that don't respond
+FINISH_SECONDS = 15.0  # the leader waits for members that don't respond
 
 
 @client_command("", CONSISTENCY)
@@ -32,8 +32,16 @@ def status(args: Args) -> None:
     body = protos.UpgradeStatusRequest.encode(linearizable=not is_serializable(args.consistency))
     with connect(args) as client:
         response = _call(client, Kind.UPGRADE_STATUS, body)
-    rows = [(f"{member.id:x}", member.name, member.version or "unstarted",
-             member.newest_format or "", response.format_in_force) for member in response.members]
+    rows = [
+        (
+            f"{member.id:x}",
+            member.name,
+            member.version or "unstarted",
+            member.newest_format or "",
+            response.format_in_force,
+        )
+        for member in response.members
+    ]
     out.show(response, lambda _: row_lines(out, _HEAD, rows))
 
 
@@ -54,8 +62,10 @@ def finish(args: Args) -> None:
         except UncertainError as error:
             hint = "run it again, which is harmless; until it succeeds, let no member go back"
             raise Fault(str(error), EXIT_UNKNOWN, hint) from None
-    out.show(response, f"Format {response.format_in_force} is in force, "
-                       "the newest that the members can write")
+    out.show(
+        response,
+        f"Format {response.format_in_force} is in force, the newest that the members can write",
+    )
 
 
 upgrade = {"status": status, "finish": finish}
@@ -67,5 +77,8 @@ def _call(client: Client, kind: Kind, body: bytes) -> Any:
     except RequestError as error:
         if error.code != Code.UNKNOWN_KIND:
             raise
-        raise Fault("`kvnode upgrade` needs a cluster of kvnode, and this server is not kvnode",
-                    EXIT_FEATURE, "`kvnode endpoint status` shows the version of etcd") from None
+        raise Fault(
+            "`kvnode upgrade` needs a cluster of kvnode, and this server is not kvnode",
+            EXIT_FEATURE,
+            "`kvnode endpoint status` shows the version of etcd",
+        ) from None

@@ -36,7 +36,9 @@ _WRONG_COUNT = "bad number of arguments"
 
 @client_command(
     "[KEY] [RANGE_END] [-- COMMAND...]",
-    switch("interactive i", "Read `watch ...` and `progress` from standard input"), *FLAGS)
+    switch("interactive i", "Read `watch ...` and `progress` from standard input"),
+    *FLAGS,
+)
 def watch(args: Args) -> None:
     """Prints changes of a key, a range or a prefix as they happen.
 
@@ -59,7 +61,8 @@ def watch(args: Args) -> None:
     span, words = _parts(args)
     with connect(args) as client:
         client._background.run(
-            lambda: _print(_Printed(client._async._watches, args, span), out, words))
+            lambda: _print(_Printed(client._async._watches, args, span), out, words)
+        )
     raise Fault("watch is canceled by the server", EXIT_INTERRUPTED)
 
 
@@ -71,8 +74,9 @@ def _parts(args: Args) -> tuple[tuple[bytes, bytes], list[str]]:
         raise Fault(f"{_WRONG_COUNT} (found separator --, but no commands)", EXIT_ARGS)
     key, end = (os.environ.get(f"ETCDCTL_WATCH_{name}", "") for name in ("KEY", "RANGE_END"))
     if end and not key:
-        raise Fault(f'ETCDCTL_WATCH_KEY is empty but got ETCDCTL_WATCH_RANGE_END="{end}"',
-                    EXIT_ARGS)
+        raise Fault(
+            f'ETCDCTL_WATCH_KEY is empty but got ETCDCTL_WATCH_RANGE_END="{end}"', EXIT_ARGS
+        )
     if key and words:
         raise Fault(f"{_WRONG_COUNT} (found conflicting environment key)", EXIT_ARGS)
     if key:
@@ -134,17 +138,27 @@ async def _print(watch: _Printed, out: Output, words: list[str]) -> None:
     try:
         while events := await watch.take():
             response = WatchResult(
-                header=watch.header, watch_id=0, created=False, canceled=False, compact_revision=0,
-                cancel_reason="", fragment=False, events=events)
+                header=watch.header,
+                watch_id=0,
+                created=False,
+                canceled=False,
+                compact_revision=0,
+                cancel_reason="",
+                fragment=False,
+                events=events,
+            )
             out.show(response, partial(_event_lines, out))
             sys.stdout.flush()
             for event in events if words else ():
-                _execute(words, {
-                    "ETCD_WATCH_REVISION": str(watch.header.revision),
-                    "ETCD_WATCH_EVENT_TYPE": quote(event.type),
-                    "ETCD_WATCH_KEY": quote(event.kv.key),
-                    "ETCD_WATCH_VALUE": quote(event.kv.value),
-                })
+                _execute(
+                    words,
+                    {
+                        "ETCD_WATCH_REVISION": str(watch.header.revision),
+                        "ETCD_WATCH_EVENT_TYPE": quote(event.type),
+                        "ETCD_WATCH_KEY": quote(event.kv.key),
+                        "ETCD_WATCH_VALUE": quote(event.kv.value),
+                    },
+                )
     except (RequestError, StoreReplacedError) as error:
         report(f"watch was canceled ({error})")
 

@@ -39,8 +39,9 @@ def _parse_message(text: str) -> str:
     return text.encode()[: MESSAGE_BYTES_MAX - len(_CUT)].decode(errors="ignore") + _CUT
 
 
-MESSAGE = Flag("message m", "Why the change is made; `kvnode history` shows it",
-               parse=_parse_message)
+MESSAGE = Flag(
+    "message m", "Why the change is made; `kvnode history` shows it", parse=_parse_message
+)
 
 
 def write(message: str, publish: Callable[[], T], plain: Callable[[], T]) -> T:
@@ -56,13 +57,22 @@ def write(message: str, publish: Callable[[], T], plain: Callable[[], T]) -> T:
                 return plain()
             if error.code != Code.CONFLICT:
                 raise
-    raise Fault(f"nothing was written, because someone else changed the keys during each of "
-                f"{_ATTEMPTS} attempts", hint=f"try again, or {_WITHOUT}")
+    raise Fault(
+        f"nothing was written, because someone else changed the keys during each of "
+        f"{_ATTEMPTS} attempts",
+        hint=f"try again, or {_WITHOUT}",
+    )
 
 
 def put(
-    client: Client, message: str, key: bytes, value: bytes, lease: int, prev_kv: bool,
-    ignore_value: bool, ignore_lease: bool,
+    client: Client,
+    message: str,
+    key: bytes,
+    value: bytes,
+    lease: int,
+    prev_kv: bool,
+    ignore_value: bool,
+    ignore_lease: bool,
 ) -> PutResult:
     """Does what `Client.put` does. Each of the three switches needs read permission."""
     if ignore_lease and lease:
@@ -77,8 +87,9 @@ def put(
             lease = stored.lease if ignore_lease else lease
         elif ignore_value or ignore_lease:
             raise RequestError(Code.KEY_NOT_FOUND)
-    done = client.publish({key: value}, leases={key: lease}, compared_at=compared_at, guards=guards,
-                          message=message)
+    done = client.publish(
+        {key: value}, leases={key: lease}, compared_at=compared_at, guards=guards, message=message
+    )
     return PutResult(header=done.header, prev_kv=stored if prev_kv else None)
 
 
@@ -89,15 +100,22 @@ def delete(
 
     A key with a lease that is created between the read and the write stays, as guards ignore it.
     """
-    found = client.range(key, range_end, limit=PUBLISH_CHANGES_MAX)     # keys_only hides leases
+    found = client.range(key, range_end, limit=PUBLISH_CHANGES_MAX)  # keys_only hides leases
     size = sum(len(stored.key) + len(stored.value) for stored in found.kvs)
     if found.more or size > PUBLISH_BYTES_MAX:
-        raise Fault(f"nothing was deleted, because at most {PUBLISH_CHANGES_MAX:,} keys and "
-                    f"{PUBLISH_BYTES_MAX // MIB} MiB can share a message", hint=_WITHOUT)
+        raise Fault(
+            f"nothing was deleted, because at most {PUBLISH_CHANGES_MAX:,} keys and "
+            f"{PUBLISH_BYTES_MAX // MIB} MiB can share a message",
+            hint=_WITHOUT,
+        )
     header = found.header
     if found.kvs:
         unleased = len([stored for stored in found.kvs if not stored.lease])
         header = client.publish(
-            {}, [stored.key for stored in found.kvs], compared_at=found.revision, message=message,
-            guards=[RangeGuard(key, range_end, unleased)] if range_end else []).header
+            {},
+            [stored.key for stored in found.kvs],
+            compared_at=found.revision,
+            message=message,
+            guards=[RangeGuard(key, range_end, unleased)] if range_end else [],
+        ).header
     return DeleteResult(header=header, deleted=found.count, prev_kvs=found.kvs if prev_kv else [])

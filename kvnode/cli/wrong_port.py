@@ -25,7 +25,7 @@ def hint_for_port(endpoint: Endpoint) -> str:
         return ""
     return {
         "tcp": f"this port speaks ZeroMQ: use tcp://{place} if it is the native port, or the port "
-               "of etcd's API, which is usually 2379",
+        "of etcd's API, which is usually 2379",
         "https": f"this port speaks TLS: use https://{place}, with --cacert",
         "http": f"this port serves etcd's API without TLS: use http://{place}",
         "other": "this port does not answer like kvnode or etcd, which usually listen on 2379",

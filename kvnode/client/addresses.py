@@ -27,15 +27,16 @@ class Addresses:
     """`spawn` starts a task that ends with the link."""
 
     def __init__(
-        self, endpoints: Sequence[Endpoint],
+        self,
+        endpoints: Sequence[Endpoint],
         spawn: Callable[[Coroutine[Any, Any, Any]], asyncio.Task[Any]],
     ) -> None:
-        self.endpoints = deque(endpoints)       # the first is in use or is tried next
+        self.endpoints = deque(endpoints)  # the first is in use or is tried next
         self._spawn = spawn
         self._known: dict[Endpoint, list[Endpoint]] = {}
         self._lookups: dict[Endpoint, asyncio.Task[OSError | None]] = {}
-        self._untried: list[Endpoint] = []      # of the first endpoint; the first is in use
-        self._left: Endpoint | None = None      # the address that failed last
+        self._untried: list[Endpoint] = []  # of the first endpoint; the first is in use
+        self._left: Endpoint | None = None  # the address that failed last
 
     def __len__(self) -> int:
         """Returns the number of addresses. A name that has not been resolved counts as one."""
@@ -66,7 +67,8 @@ class Addresses:
             if lookup is None or lookup.done():
                 lookup = self._lookups[endpoint] = self._spawn(self._look_up(endpoint))
             await asyncio.wait(
-                [lookup], timeout=REFRESH_SECONDS if endpoint in self._known else None)
+                [lookup], timeout=REFRESH_SECONDS if endpoint in self._known else None
+            )
             if endpoint not in self._known:
                 error = await lookup
                 assert error is not None
@@ -86,7 +88,7 @@ class Addresses:
         try:
             self._known[endpoint] = await look_up(endpoint)
         except OSError as error:
-            if error.errno != socket.EAI_AGAIN:     # the old addresses outlast an outage of DNS
+            if error.errno != socket.EAI_AGAIN:  # the old addresses outlast an outage of DNS
                 self._known.pop(endpoint, None)
             return error
         return None

@@ -89,7 +89,7 @@ def _seconds(value: Any) -> float:
 def _str(value: Any) -> str:
     if not isinstance(value, str):
         raise wrong_type("a str", value)
-    value.encode()      # a lone surrogate fails here, and not later in the background
+    value.encode()  # a lone surrogate fails here, and not later in the background
     return value
 
 
@@ -209,8 +209,11 @@ def _check_for(annotation: str) -> Check:
 def argument_checker(function: Any) -> Callable[[tuple[Any, ...], dict[str, Any]], list[Any]]:
     """Returns `check(args, kwargs)`, which returns the new args and updates kwargs in place."""
     code = function.__code__
-    checks = {name: _check_for(annotation)
-              for name, annotation in function.__annotations__.items() if name != "return"}
+    checks = {
+        name: _check_for(annotation)
+        for name, annotation in function.__annotations__.items()
+        if name != "return"
+    }
     count = code.co_argcount
     positional = code.co_varnames[:count]
     # The name of *args, if there is one, follows those of the keyword-only parameters.

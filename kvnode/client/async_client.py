@@ -50,9 +50,16 @@ class AsyncClient(Operations):
 
     @public
     def __init__(
-        self, endpoints: str | Sequence[str], timeout: float | None = TIMEOUT_SECONDS, *,
-        user: str = "", password: str = "", token: str | Token = "",
-        credentials: Credentials | None = None, session: bool = True, name: str = "python",
+        self,
+        endpoints: str | Sequence[str],
+        timeout: float | None = TIMEOUT_SECONDS,
+        *,
+        user: str = "",
+        password: str = "",
+        token: str | Token = "",
+        credentials: Credentials | None = None,
+        session: bool = True,
+        name: str = "python",
     ) -> None:
         """Creates a client. It connects on the first call.
 
@@ -78,7 +85,7 @@ class AsyncClient(Operations):
         self._credentials = credentials or Credentials()
         for endpoint in self.endpoints:
             self._credentials.require_effect(endpoint.scheme)
-        self._credentials.curve_keys()      # reports a bad key early
+        self._credentials.curve_keys()  # reports a bad key early
         self._session = session
         self._name = name
         self._own_link: Link | None = None
@@ -89,8 +96,10 @@ class AsyncClient(Operations):
         return f"<kvnode.AsyncClient {','.join(one.url for one in self.endpoints)}>"
 
     def __reduce__(self) -> NoReturn:
-        raise TypeError("a kvnode client can't be pickled or copied: connect in the other process, "
-                        "or let a forked child inherit the client")
+        raise TypeError(
+            "a kvnode client can't be pickled or copied: connect in the other process, "
+            "or let a forked child inherit the client"
+        )
 
     @property
     def endpoint(self) -> str:
@@ -111,7 +120,7 @@ class AsyncClient(Operations):
             self._watch_stream.timeout = timeout
 
     @property
-    def _link(self) -> Link:    # type: ignore[override]
+    def _link(self) -> Link:  # type: ignore[override]
         """The link for the running loop in this process."""
         link = self._own_link
         if link is None or link.loop is not asyncio.get_running_loop() or link.inherited:
@@ -137,8 +146,12 @@ class AsyncClient(Operations):
             from kvnode.client.native_link import NativeLink
 
             return NativeLink(
-                self.endpoints, self._credentials, self._login, session=self._session,
-                name=self._name)
+                self.endpoints,
+                self._credentials,
+                self._login,
+                session=self._session,
+                name=self._name,
+            )
         from kvnode.client.grpc_link import GrpcLink
 
         return GrpcLink(self.endpoints, self._credentials, self._login)
@@ -154,7 +167,7 @@ class AsyncClient(Operations):
         self._finalizer.detach()
         link.close()
         await asyncio.gather(*link.tasks, return_exceptions=True)
-        await asyncio.sleep(0)      # a transport closes its socket in the next turn
+        await asyncio.sleep(0)  # a transport closes its socket in the next turn
 
     async def __aenter__(self) -> Self:
         return self
@@ -163,8 +176,16 @@ class AsyncClient(Operations):
         await self.close()
 
     def watch(
-        self, key: Data, range_end: Data = b"", *, prefix: bool = False, start_revision: When = 0,
-        puts: bool = True, deletes: bool = True, prev_kv: bool = False, stamps: bool = False,
+        self,
+        key: Data,
+        range_end: Data = b"",
+        *,
+        prefix: bool = False,
+        start_revision: When = 0,
+        puts: bool = True,
+        deletes: bool = True,
+        prev_kv: bool = False,
+        stamps: bool = False,
         timeout: float | None = None,
     ) -> AsyncWatch:
         """Returns an iterator over the changes of a key or a range.
@@ -207,8 +228,16 @@ class AsyncClient(Operations):
         return AsyncMirror(self._watches, prefix, file)._owned_by(self)
 
     def register(
-        self, name: str, address: str, *, check: str | Probe | None = None, ttl: int = 10,
-        interval: float = 2.0, check_timeout: float = 5.0, dns: str = "", dns_path: str = "/skydns",
+        self,
+        name: str,
+        address: str,
+        *,
+        check: str | Probe | None = None,
+        ttl: int = 10,
+        interval: float = 2.0,
+        check_timeout: float = 5.0,
+        dns: str = "",
+        dns_path: str = "/skydns",
     ) -> AsyncRegistration:
         """Announces a service while its check passes, until the result is closed.
 
@@ -231,9 +260,13 @@ class AsyncClient(Operations):
         from kvnode.client.registration import AsyncRegistration, entry_for
 
         return AsyncRegistration(
-            self._link, entry_for(name, address, dns, dns_path, ttl),
-            None if check is None else HealthCheck(check, check_timeout), ttl, interval,
-            self.timeout or TIMEOUT_SECONDS)._owned_by(self)
+            self._link,
+            entry_for(name, address, dns, dns_path, ttl),
+            None if check is None else HealthCheck(check, check_timeout),
+            ttl,
+            interval,
+            self.timeout or TIMEOUT_SECONDS,
+        )._owned_by(self)
 
     def lease(
         self, ttl: int = 60, *, id: int = 0, on_lost: Callable[[AsyncLease], object] | None = None
@@ -308,7 +341,7 @@ def _discard(link: Link) -> None:
     if link.inherited:
         _inherited_links.append(link)
     elif link.loop.is_closed():
-        with suppress(RuntimeError):    # asyncio then closes the transport when it is collected
+        with suppress(RuntimeError):  # asyncio then closes the transport when it is collected
             link.close()
     else:
         link.call_from_any_thread(link.close)
@@ -318,4 +351,5 @@ def _discard_forgotten(link: Link, name: str) -> None:
     _discard(link)
     if not link.inherited:
         warnings.warn(
-            f"unclosed {name}: await close() or use `async with`", ResourceWarning, stacklevel=3)
+            f"unclosed {name}: await close() or use `async with`", ResourceWarning, stacklevel=3
+        )

@@ -53,7 +53,7 @@ class LoopThread:
         self.process = current_process()
         self.ident = 0
         self.stopped = False
-        self.failure: OSError | None = None     # why the loop could not start
+        self.failure: OSError | None = None  # why the loop could not start
         self.inbox: deque[Job] = deque()
         self.running: dict[asyncio.Future[Any], Pending[Any]] = {}
         self._clean_up = clean_up
@@ -97,14 +97,14 @@ class LoopThread:
         self.running.pop(future)._finish(future.result() if error is None else None, error)
 
     def _run(self) -> None:
-        if next(self._starts) > 0:      # another thread was first; `next` is atomic
+        if next(self._starts) > 0:  # another thread was first; `next` is atomic
             return
         self.ident = get_ident()
         threads.job_starter.set(self._job_starter)
         with ExitStack() as pipe:
             try:
                 reader, writer = os.pipe()
-                pipe.enter_context(open(reader, "rb"))      # gevent would postpone an os.close
+                pipe.enter_context(open(reader, "rb"))  # gevent would postpone an os.close
                 os.set_blocking(writer, False)
                 self._writer = pipe.enter_context(open(writer, "wb", buffering=0))
                 self.wake()
@@ -144,8 +144,10 @@ class Pending(Generic[T]):
         """Returns whether the call has a result or an error."""
         stopped = self._thread.stopped or is_finalizing()
         if self._outcome is None and self._thread.process != current_process():
-            self._outcome = None, UncertainError(
-                "the call started before a fork, so the parent gets its response")
+            self._outcome = (
+                None,
+                UncertainError("the call started before a fork, so the parent gets its response"),
+            )
         elif self._outcome is None and stopped:
             self._finish(None, self._thread.failure or CallerError(CLOSED))
         return self._outcome is not None
@@ -181,7 +183,7 @@ class Pending(Generic[T]):
 
     def _finish(self, result: Any, error: BaseException | None) -> None:
         self._outcome = result, error
-        with suppress(IndexError):      # nobody waits yet, or another thread has woken the caller
+        with suppress(IndexError):  # nobody waits yet, or another thread has woken the caller
             self._wakeups.pop()()
 
     async def _abandon(self, undo: Callable[[T], Awaitable[object]] | None) -> None:
@@ -197,8 +199,10 @@ class Pending(Generic[T]):
 
 def _refuse_to_block(thread: LoopThread) -> None:
     if get_ident() == thread.ident and not thread.stopped:
-        raise CallerError("a blocking call on the client's own thread would wait for ever: "
-                          "make it from another thread")
+        raise CallerError(
+            "a blocking call on the client's own thread would wait for ever: "
+            "make it from another thread"
+        )
 
 
 class Background:
@@ -209,7 +213,7 @@ class Background:
         self._clean_up = clean_up
         self._threads: dict[int, LoopThread] = {}
         self._finalizer = weakref.finalize(self, _stop_forgotten, name, self._threads)
-        self._finalizer.atexit = False      # the program's exit handlers may still use the client
+        self._finalizer.atexit = False  # the program's exit handlers may still use the client
 
     def run(
         self, work: Callable[[], Awaitable[T]], undo: Callable[[T], Awaitable[object]] | None = None
@@ -238,7 +242,7 @@ class Background:
         """Like `run`, for cleaning up, which closing the client makes unnecessary."""
         try:
             thread = self.thread()
-            if get_ident() == thread.ident:     # the garbage collector runs finalizers here too
+            if get_ident() == thread.ident:  # the garbage collector runs finalizers here too
                 pending: Pending[object] = Pending(thread)
                 thread.post(partial(pending._start, work))
             else:
@@ -257,8 +261,10 @@ class Background:
     def thread(self) -> LoopThread:
         """Returns this process's thread. Errors: CallerError if the client is closed."""
         if is_finalizing():
-            raise CallerError("Python is shutting down and has stopped the client's thread: "
-                              "make this call earlier, for example with atexit")
+            raise CallerError(
+                "Python is shutting down and has stopped the client's thread: "
+                "make this call earlier, for example with atexit"
+            )
         process, known = current_process(), self._threads
         thread = known.get(process) or known.setdefault(process, LoopThread(self._clean_up))
         if self.closed:

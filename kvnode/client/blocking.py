@@ -53,7 +53,9 @@ class _Wrapper(Generic[Part]):
     """Holds the object that `create` returns on the client's thread."""
 
     def __init__(
-        self, background: Background, create: Callable[..., Part],
+        self,
+        background: Background,
+        create: Callable[..., Part],
         on_lost: Callable[[Any], object] | None = None,
     ) -> None:
         if on_lost is not None:
@@ -63,8 +65,10 @@ class _Wrapper(Generic[Part]):
         self._inner = background.run(partial(_call, create))
 
     def __reduce__(self) -> NoReturn:
-        raise TypeError(f"a {type(self).__name__} belongs to its client, so it can't be pickled or "
-                        "copied: connect in the other process")
+        raise TypeError(
+            f"a {type(self).__name__} belongs to its client, so it can't be pickled or "
+            "copied: connect in the other process"
+        )
 
     def _run(
         self, work: Callable[[], Awaitable[T]], undo: Callable[[T], Awaitable[object]] | None = None
@@ -115,7 +119,7 @@ class _Iterator(Iterator[T]):
     def __init__(self, owner: _Wrapper[Any], step: Callable[[], Awaitable[T]]) -> None:
         self._owner = owner
         self._step = step
-        self._ready: deque[T] = deque()     # keeps a result whose reader was interrupted
+        self._ready: deque[T] = deque()  # keeps a result whose reader was interrupted
 
     def __next__(self) -> T:
         try:

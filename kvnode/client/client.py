@@ -49,7 +49,7 @@ if TYPE_CHECKING:
 
 
 def _blocking(
-    method: Callable[Concatenate[Any, P], Coroutine[Any, Any, T]]
+    method: Callable[Concatenate[Any, P], Coroutine[Any, Any, T]],
 ) -> Callable[Concatenate[Client, P], T]:
     """Turns a coroutine method of Operations into a blocking method of Client."""
     unchecked = method.__wrapped__  # type: ignore[attr-defined]
@@ -69,7 +69,7 @@ def _blocking(
 
 
 def _iterating(
-    method: Callable[Concatenate[Any, P], AsyncIterator[T]]
+    method: Callable[Concatenate[Any, P], AsyncIterator[T]],
 ) -> Callable[Concatenate[Client, P], Iterator[T]]:
     """Turns an asynchronous generator of Operations into a blocking generator of Client."""
 
@@ -97,14 +97,27 @@ class Client:
     @public
     @same_help(AsyncClient.__init__)
     def __init__(
-        self, endpoints: str | Sequence[str], timeout: float | None = TIMEOUT_SECONDS, *,
-        user: str = "", password: str = "", token: str | Token = "",
-        credentials: Credentials | None = None, session: bool = True, name: str = "python",
+        self,
+        endpoints: str | Sequence[str],
+        timeout: float | None = TIMEOUT_SECONDS,
+        *,
+        user: str = "",
+        password: str = "",
+        token: str | Token = "",
+        credentials: Credentials | None = None,
+        session: bool = True,
+        name: str = "python",
     ) -> None:
         self._async = self._async_class(
-            endpoints, timeout, user=user, password=password,
+            endpoints,
+            timeout,
+            user=user,
+            password=password,
             token=partial(in_thread, token) if callable(token) else token,  # type: ignore[arg-type]
-            credentials=credentials, session=session, name=name)
+            credentials=credentials,
+            session=session,
+            name=name,
+        )
         self.endpoints = self._async.endpoints
         self._background = Background(repr(self), self._async.close)
 
@@ -142,15 +155,35 @@ class Client:
 
     @same_help(AsyncClient.watch)
     def watch(
-        self, key: Data, range_end: Data = b"", *, prefix: bool = False, start_revision: When = 0,
-        puts: bool = True, deletes: bool = True, prev_kv: bool = False, stamps: bool = False,
+        self,
+        key: Data,
+        range_end: Data = b"",
+        *,
+        prefix: bool = False,
+        start_revision: When = 0,
+        puts: bool = True,
+        deletes: bool = True,
+        prev_kv: bool = False,
+        stamps: bool = False,
         timeout: float | None = None,
     ) -> Watch:
         from kvnode.client.blocking import Watch
 
-        return Watch(self._background, partial(
-            self._async.watch, key, range_end, prefix=prefix, start_revision=start_revision,
-            puts=puts, deletes=deletes, prev_kv=prev_kv, stamps=stamps, timeout=timeout))
+        return Watch(
+            self._background,
+            partial(
+                self._async.watch,
+                key,
+                range_end,
+                prefix=prefix,
+                start_revision=start_revision,
+                puts=puts,
+                deletes=deletes,
+                prev_kv=prev_kv,
+                stamps=stamps,
+                timeout=timeout,
+            ),
+        )
 
     @same_help(AsyncClient.mirror)
     def mirror(self, prefix: Data = b"", *, cache: str | PathLike[str] | None = None) -> Mirror:
@@ -160,14 +193,33 @@ class Client:
 
     @same_help(AsyncClient.register)
     def register(
-        self, name: str, address: str, *, check: str | Probe | None = None, ttl: int = 10,
-        interval: float = 2.0, check_timeout: float = 5.0, dns: str = "", dns_path: str = "/skydns",
+        self,
+        name: str,
+        address: str,
+        *,
+        check: str | Probe | None = None,
+        ttl: int = 10,
+        interval: float = 2.0,
+        check_timeout: float = 5.0,
+        dns: str = "",
+        dns_path: str = "/skydns",
     ) -> Registration:
         from kvnode.client.blocking import Registration
 
-        return Registration(self._background, partial(
-            self._async.register, name, address, check=check, ttl=ttl, interval=interval,
-            check_timeout=check_timeout, dns=dns, dns_path=dns_path))
+        return Registration(
+            self._background,
+            partial(
+                self._async.register,
+                name,
+                address,
+                check=check,
+                ttl=ttl,
+                interval=interval,
+                check_timeout=check_timeout,
+                dns=dns,
+                dns_path=dns_path,
+            ),
+        )
 
     @same_help(AsyncClient.lease)
     def lease(

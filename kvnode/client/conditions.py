@@ -23,7 +23,7 @@ class Subject:
     With `range_end` or `prefix`, the comparison must hold for every existing key in the range.
     """
 
-    __hash__ = None     # type: ignore[assignment]
+    __hash__ = None  # type: ignore[assignment]
 
     def __init__(self, target: str, key: Data, range_end: Data, prefix: bool) -> None:
         self._target = target
@@ -36,10 +36,10 @@ class Subject:
             raise TypeError(f"the other side of this comparison {error}") from None
         return messages.compare(self._key, self._target, comparison, value, range_end=self._end)
 
-    def __eq__(self, value: Data | SupportsInt) -> Condition:   # type: ignore[override]
+    def __eq__(self, value: Data | SupportsInt) -> Condition:  # type: ignore[override]
         return self._compare("=", value)
 
-    def __ne__(self, value: Data | SupportsInt) -> Condition:   # type: ignore[override]
+    def __ne__(self, value: Data | SupportsInt) -> Condition:  # type: ignore[override]
         return self._compare("!=", value)
 
     def __lt__(self, value: Data | SupportsInt) -> Condition:
@@ -96,16 +96,28 @@ def lease(key: Data, range_end: Data = b"", *, prefix: bool = False) -> Subject:
 
 @public
 def put(
-    key: Data, value: Data = b"", *, lease: SupportsInt = 0, prev_kv: bool = False,
-    ignore_value: bool = False, ignore_lease: bool = False,
+    key: Data,
+    value: Data = b"",
+    *,
+    lease: SupportsInt = 0,
+    prev_kv: bool = False,
+    ignore_value: bool = False,
+    ignore_lease: bool = False,
 ) -> Operation:
     """Writes a key; its result is a PutResult.
 
     Errors: TypeError or ValueError for a bad argument.
     """
-    return messages.op_put(messages.put_request(
-        key, value, lease=int(lease), prev_kv=prev_kv, ignore_value=ignore_value,
-        ignore_lease=ignore_lease))
+    return messages.op_put(
+        messages.put_request(
+            key,
+            value,
+            lease=int(lease),
+            prev_kv=prev_kv,
+            ignore_value=ignore_value,
+            ignore_lease=ignore_lease,
+        )
+    )
 
 
 @public

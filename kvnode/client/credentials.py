@@ -84,8 +84,10 @@ class Credentials(NamedTuple):
 
         secret = read_key(self.curve_key)
         if not is_key(self.curve_server_key):
-            raise CallerError("a CURVE key needs the server's public key too: pass its 40 "
-                              "characters as curve_server_key (--curve-server-key)")
+            raise CallerError(
+                "a CURVE key needs the server's public key too: pass its 40 "
+                "characters as curve_server_key (--curve-server-key)"
+            )
         return secret, self.curve_server_key
 
     def context(self, protocol: str = "h2") -> SSLContext:
@@ -93,8 +95,9 @@ class Credentials(NamedTuple):
         import ssl
 
         if self.key and not self.cert:
-            raise CallerError(f"the client key {self.key} needs its certificate: pass that as cert "
-                              "(--cert)")
+            raise CallerError(
+                f"the client key {self.key} needs its certificate: pass that as cert (--cert)"
+            )
         with _loading("the CA certificates", self.cacert):
             context = ssl.create_default_context(cafile=self.cacert or None)
         if self.cert:
@@ -119,8 +122,11 @@ def _loading(what: str, *paths: str) -> Iterator[None]:
     try:
         yield
     except SSLError as error:
-        why = ("they don't belong together" if error.reason == "KEY_VALUES_MISMATCH" else
-               "that is not there in PEM format; check that no file is missing or swapped")
+        why = (
+            "they don't belong together"
+            if error.reason == "KEY_VALUES_MISMATCH"
+            else "that is not there in PEM format; check that no file is missing or swapped"
+        )
         raise CallerError(f"cannot load {what} from {files}: {why}") from error
     except OSError as error:
         raise CallerError(f"cannot load {what} from {files}: {error.strerror}") from error
@@ -140,8 +146,8 @@ class Login:
             raise CallerError("a token has no effect together with a user: give only one of them")
         self.user = user
         self.password = password
-        self.token = token if callable(token) else token.strip()    # a file adds a newline
-        self.renews = bool(user) or callable(token)     # a refused token can be replaced
+        self.token = token if callable(token) else token.strip()  # a file adds a newline
+        self.renews = bool(user) or callable(token)  # a refused token can be replaced
 
     async def fetch_token(self) -> str:
         """Returns the fixed token, or the result of the token function."""

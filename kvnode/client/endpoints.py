@@ -40,7 +40,8 @@ def parse_endpoints(endpoints: str | Sequence[str]) -> list[Endpoint]:
     found = [_parse(text.strip()) for text in texts if text.strip()]
     if not found:
         raise CallerError(
-            "no endpoint given: use http://HOST:2379 (etcd's API) or tcp://HOST:2382 (kvnode's)")
+            "no endpoint given: use http://HOST:2379 (etcd's API) or tcp://HOST:2382 (kvnode's)"
+        )
     if len({one.scheme == "tcp" for one in found}) > 1:
         raise CallerError("endpoints of one client must speak one protocol: all tcp://, or none")
     return found
@@ -49,8 +50,10 @@ def parse_endpoints(endpoints: str | Sequence[str]) -> list[Endpoint]:
 def refuse_logins(urls: Sequence[str]) -> None:
     """Raises CallerError if a URL contains a login. The message does not show it."""
     if any("@" in url for url in urls):
-        raise CallerError("an endpoint can't contain a user or a password: pass them as `user` and "
-                          "`password` (--user NAME:PASSWORD)")
+        raise CallerError(
+            "an endpoint can't contain a user or a password: pass them as `user` and "
+            "`password` (--user NAME:PASSWORD)"
+        )
 
 
 def _parse(text: str) -> Endpoint:
@@ -62,16 +65,20 @@ def _parse(text: str) -> Endpoint:
         )
     host, _, port = rest.rstrip("/").rpartition(":")
     if re.search(r"[/\s;]", rest.rstrip("/")):
-        raise CallerError(f'endpoint "{text}" is not {scheme}://HOST:PORT: leave out any path, and '
-                          "separate endpoints with commas")
+        raise CallerError(
+            f'endpoint "{text}" is not {scheme}://HOST:PORT: leave out any path, and '
+            "separate endpoints with commas"
+        )
     host = host.removeprefix("[").removesuffix("]")
     if not host or not port.isdecimal() or not 0 < int(port) < 65536:
         raise CallerError(f'endpoint "{text}" has no host or port: use {scheme}://HOST:PORT')
     try:
-        host.encode("idna")     # as each look-up does
+        host.encode("idna")  # as each look-up does
     except UnicodeError:
-        raise CallerError(f'endpoint "{text}" has no valid host name: each part between dots '
-                          "needs 1 to 63 letters, digits or hyphens") from None
+        raise CallerError(
+            f'endpoint "{text}" has no valid host name: each part between dots '
+            "needs 1 to 63 letters, digits or hyphens"
+        ) from None
     return Endpoint(scheme, host, int(port))
 
 
@@ -106,7 +113,8 @@ def discover(domain: str, name: str = "", *, insecure: bool = True) -> list[str]
         if scheme == "https" or insecure:
             found += [
                 f"{scheme}://{host}:{port}"
-                for host, port in lookup(f"{service}-{name}" if name else service, domain)]
+                for host, port in lookup(f"{service}-{name}" if name else service, domain)
+            ]
     if not found:
         raise CallerError(f"{domain} has no SRV records for etcd clients")
     return found

@@ -49,7 +49,7 @@ class GrpcChannel(asyncio.BufferedProtocol):
     def __init__(self, endpoint: Endpoint, silence_limit: Callable[[], int]) -> None:
         self._silence_limit = silence_limit
         self.endpoint = endpoint.url
-        self.close_reason = ""      # empty until the connection is closed
+        self.close_reason = ""  # empty until the connection is closed
         self._loop = asyncio.get_running_loop()
         self.last_received = self._loop.time()
         self._transport: Any = None
@@ -57,11 +57,12 @@ class GrpcChannel(asyncio.BufferedProtocol):
         self._writable = False
         self._host = endpoint.host
         self._calls = GrpcCalls(
-            endpoint.scheme.encode(), endpoint.authority.encode(), Limit.PIECE_BYTES)
+            endpoint.scheme.encode(), endpoint.authority.encode(), Limit.PIECE_BYTES
+        )
         self._flush_scheduled = False
         self._retiring = False
         self._silent_heartbeats = 0
-        self._answered = asyncio.Event()    # set whenever anything arrives
+        self._answered = asyncio.Event()  # set whenever anything arrives
         self._keepalive: Any = None
 
     # --- opening and closing ----------------------------------------------------------------------
@@ -73,8 +74,12 @@ class GrpcChannel(asyncio.BufferedProtocol):
         try:
             address = await find_address()
             await self._loop.create_connection(
-                lambda: self, address.host, address.port, ssl=context,
-                server_hostname=self._host if context else None)
+                lambda: self,
+                address.host,
+                address.port,
+                ssl=context,
+                server_hostname=self._host if context else None,
+            )
             while not self._calls.got_settings and not self.close_reason:
                 await wait_next(self._answered)
         except OSError as error:
@@ -110,7 +115,7 @@ class GrpcChannel(asyncio.BufferedProtocol):
     def fresh(self) -> bool:
         """Whether a call can start without `check`."""
         if len(self._calls):
-            return self.usable and self._silent_heartbeats < 2      # no probe is overdue
+            return self.usable and self._silent_heartbeats < 2  # no probe is overdue
         return self.usable and self._loop.time() < self.last_received + FRESH_SECONDS
 
     def retire(self) -> None:
@@ -155,7 +160,7 @@ class GrpcChannel(asyncio.BufferedProtocol):
         if self._keepalive is None:
             self._keepalive = self._loop.call_later(HEARTBEAT_SECONDS, self._on_heartbeat)
         if len(self._calls) == 1:
-            self._flush()       # nothing else can share its packet
+            self._flush()  # nothing else can share its packet
         else:
             self.flush_soon()
         return call
@@ -244,8 +249,10 @@ class GrpcChannel(asyncio.BufferedProtocol):
 def describe_failure(error: Exception | None) -> str:
     """Says why a connection failed. asyncio's own text leaves out the system's reason."""
     if isinstance(error, SSLCertVerificationError) and error.verify_code in EXPLANATIONS:
-        return (f"{error.strerror}; if the CA file is right, fix the server's certificate: "
-                f"{EXPLANATIONS[error.verify_code].remedy}")
+        return (
+            f"{error.strerror}; if the CA file is right, fix the server's certificate: "
+            f"{EXPLANATIONS[error.verify_code].remedy}"
+        )
     if isinstance(error, OSError) and error.errno:
         from_system = not isinstance(error, (SSLError, gaierror))
         return os.strerror(error.errno) if from_system else str(error.strerror)

@@ -54,14 +54,16 @@ _LEADER = (b"hasleader", b"true")
 
 class _Rpc(NamedTuple):
     path: bytes
-    repeats: bool       # it is safe to resend
+    repeats: bool  # it is safe to resend
     needs_leader: bool
 
 
 RPCS = {
-    kind: _Rpc(row.rpc.encode(), row.repeats,
-               needs_leader="/etcdserverpb.Maintenance/" not in row.rpc)
-    for kind, row in REQUESTS.items() if "." in row.rpc      # the others are native only
+    kind: _Rpc(
+        row.rpc.encode(), row.repeats, needs_leader="/etcdserverpb.Maintenance/" not in row.rpc
+    )
+    for kind, row in REQUESTS.items()
+    if "." in row.rpc  # the others are native only
 }
 
 
@@ -74,15 +76,15 @@ class GrpcLink(Link):
         super().__init__(endpoints, credentials, login)
         self._context: SSLContext | None = None
         self._logged_in = False
-        self._token: tuple[bytes, ...] = ()         # as metadata
+        self._token: tuple[bytes, ...] = ()  # as metadata
         self._failed_at = 0.0
         self._leaderless_until = 0.0
         self._channel: GrpcChannel | None = None
-        self._channels: list[GrpcChannel] = []      # includes retired channels with open calls
+        self._channels: list[GrpcChannel] = []  # includes retired channels with open calls
         self._deadlines = Deadlines(self.loop, (TIMED_OUT, b""))
-        self._waiting: dict[Any, None] = {}         # an ordered set of futures
+        self._waiting: dict[Any, None] = {}  # an ordered set of futures
         self._preparing: Any = None
-        self._is_etcd: bool | None = None           # None until a watch has asked
+        self._is_etcd: bool | None = None  # None until a watch has asked
 
     @property
     def endpoint(self) -> str:
@@ -95,7 +97,7 @@ class GrpcLink(Link):
     ) -> bytes:
         path, reads, wants_leader = _rpc(kind)
         safe = reads or repeats
-        in_doubt = False        # it is a write, and an attempt may have been executed
+        in_doubt = False  # it is a write, and an attempt may have been executed
         loop = self.loop
         deadline = None if timeout is None else loop.time() + timeout
         refusals: Counter[str] = Counter()
@@ -141,7 +143,7 @@ class GrpcLink(Link):
             if in_doubt and not safe:
                 raise uncertain_if(in_doubt, error)
             if safe and self._addresses.all_refused(refusals):
-                wants_leader = False        # a serializable Txn works without a leader
+                wants_leader = False  # a serializable Txn works without a leader
 
     async def stream(self, kind: Kind) -> GrpcStream:
         path = _rpc(kind).path
@@ -150,14 +152,17 @@ class GrpcLink(Link):
         token = self._token
         metadata = token + _LEADER if kind is Kind.WATCH else token
         return channel.stream(
-            path, metadata, kind is not Kind.WATCH,
-            lambda status, payload: self._classify(channel, status, payload, token, Counter()))
+            path,
+            metadata,
+            kind is not Kind.WATCH,
+            lambda status, payload: self._classify(channel, status, payload, token, Counter()),
+        )
 
     async def wants_fragments(self, timeout: float | None) -> bool:
         """Not from etcd, which needs quadratic time to cut them: minutes for 100,000 events."""
         if self._is_etcd is None:
             try:
-                await self.call(Kind.REVISION_AT, b"", timeout)     # only kvnode has it
+                await self.call(Kind.REVISION_AT, b"", timeout)  # only kvnode has it
                 self._is_etcd = False
             except RequestError as error:
                 self._is_etcd = error.code == Code.UNKNOWN_KIND
@@ -169,7 +174,7 @@ class GrpcLink(Link):
 
     def close(self) -> None:
         super().close()
-        self._context = None    # it is large, and the link waits for the garbage collector
+        self._context = None  # it is large, and the link waits for the garbage collector
         for ready in self._waiting:
             resolve(ready, CallerError(CLOSED))
         for channel in self._channels:
@@ -185,7 +190,11 @@ class GrpcLink(Link):
         return False
 
     def _classify(
-        self, channel: GrpcChannel, status: int, payload: bytes, token: tuple[bytes, ...],
+        self,
+        channel: GrpcChannel,
+        status: int,
+        payload: bytes,
+        token: tuple[bytes, ...],
         refusals: Counter[str],
     ) -> RequestError | AppliedError | ConnectionLost:
         """Returns the error of a failed call or stream.
@@ -349,5 +358,6 @@ def _is_refusal(error: RequestError) -> bool:
 def _rpc(kind: Kind) -> _Rpc:
     if kind not in RPCS:
         raise RequestError(
-            Code.UNKNOWN_KIND, "etcd's API lacks it; use the native port (tcp://HOST:2382)")
+            Code.UNKNOWN_KIND, "etcd's API lacks it; use the native port (tcp://HOST:2382)"
+        )
     return RPCS[kind]

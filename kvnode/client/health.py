@@ -49,7 +49,7 @@ class HealthCheck:
     async def _call(self, function: Probe) -> object:
         if iscoroutinefunction(function):
             return function()
-        if self._thread is not None:    # a thread can't be stopped, so they must not pile up
+        if self._thread is not None:  # a thread can't be stopped, so they must not pile up
             await asyncio.wait([self._thread])
         self._thread = asyncio.ensure_future(in_thread(function))
         # Fetch the error, so that asyncio does not log it if the check has timed out by then.
@@ -61,8 +61,10 @@ class HealthCheck:
 def _check_url(url: str) -> None:
     """Refuses what urllib would quote in an error at each check. A URL may hold a secret."""
     if not re.fullmatch(r"\w+://(\[[^]@/]+\]|[^:@/?#\s]+)(:\d*)?([/?#]\S*)?", url.rstrip()):
-        raise ValueError("the check's URL must be http(s)://HOST[:PORT]/PATH, without a login or "
-                         "spaces; to log in, use a command such as `curl -fsS --netrc URL`")
+        raise ValueError(
+            "the check's URL must be http(s)://HOST[:PORT]/PATH, without a login or "
+            "spaces; to log in, use a command such as `curl -fsS --netrc URL`"
+        )
 
 
 def _get(url: str, seconds: float) -> bool:

@@ -41,7 +41,11 @@ class AsyncLease(AsyncResource):
     """
 
     def __init__(
-        self, link: Link, ttl: int, id: int, on_lost: Callable[[Any], object] | None,
+        self,
+        link: Link,
+        ttl: int,
+        id: int,
+        on_lost: Callable[[Any], object] | None,
         timeout: float | None,
     ) -> None:
         self.id = id
@@ -81,7 +85,8 @@ class AsyncLease(AsyncResource):
             # A lease whose response is lost has no keys, and simply expires.
             try:
                 granted = await self._link.request(
-                    Kind.LEASE_GRANT, body, self._timeout, repeats=True)
+                    Kind.LEASE_GRANT, body, self._timeout, repeats=True
+                )
             except UncertainError as error:
                 raise not_done("the lease was not opened", error) from error
             self.id = granted.id
@@ -120,7 +125,7 @@ class AsyncLease(AsyncResource):
             try:
                 await self._renew(self.ttl / RENEWALS)
                 due = started + self.ttl / RENEWALS
-            except Exception:       # this includes the errors of a token function
+            except Exception:  # this includes the errors of a token function
                 due = started + min(self.ttl / RENEWALS, PAUSE_SECONDS_MAX)
 
     async def _renew(self, timeout: float | None) -> None:
@@ -146,4 +151,4 @@ class AsyncLease(AsyncResource):
         if self._timer is not None:
             self._timer.cancel()
         if self._on_lost is not None and self._task is not None:
-            self._link.loop.call_soon(self._on_lost, self)      # the loop logs its exceptions
+            self._link.loop.call_soon(self._on_lost, self)  # the loop logs its exceptions

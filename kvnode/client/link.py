@@ -138,13 +138,13 @@ class Link:
         self.process = current_process()
         self.tasks: set[asyncio.Task[Any]] = set()
         self._addresses = Addresses(endpoints, self.spawn)
-        self._connect_timeouts = 0              # since a member last responded
+        self._connect_timeouts = 0  # since a member last responded
         self._credentials = credentials
         self._login = login
         self._closed = False
         self._failures = 0
         self._last_error = ""
-        self._resume_at = 0.0                   # when the current backoff ends
+        self._resume_at = 0.0  # when the current backoff ends
         self._outage = OutageLog()
 
     @property

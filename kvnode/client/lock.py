@@ -68,7 +68,11 @@ class AsyncLock(ClientPart):
     """
 
     def __init__(
-        self, watches: WatchStream, name: Data, ttl: int, on_lost: Callable[[Any], object] | None,
+        self,
+        watches: WatchStream,
+        name: Data,
+        ttl: int,
+        on_lost: Callable[[Any], object] | None,
         value: Data = b"",
     ) -> None:
         self.name = as_bytes(name)
@@ -81,8 +85,8 @@ class AsyncLock(ClientPart):
         self._on_lost = on_lost
         self._lease: AsyncLease | None = None
         self._waits_for: AsyncWatch | None = None
-        self._watching: asyncio.Task[None] | None = None    # watches the key while it is held
-        self._mutex = asyncio.Lock()     # held by the task that holds or is acquiring the lock
+        self._watching: asyncio.Task[None] | None = None  # watches the key while it is held
+        self._mutex = asyncio.Lock()  # held by the task that holds or is acquiring the lock
         self._held_by_parent = False
 
     @property
@@ -171,7 +175,7 @@ class AsyncLock(ClientPart):
         lease = self._lease
         self._lease = self._waits_for = None
         if lease is not None:
-            await lease.close()     # this deletes the key
+            await lease.close()  # this deletes the key
 
     def _move_to(self, watches: WatchStream) -> None:
         """Starts again in a forked child, without the lock."""
@@ -195,22 +199,30 @@ class AsyncLock(ClientPart):
             except RequestError as error:
                 if error.code is not Code.LEASE_NOT_FOUND:
                     raise
-            except UncertainError as error:     # if the key was written, it ends with its lease
+            except UncertainError as error:  # if the key was written, it ends with its lease
                 raise not_done("the lock was not acquired", error) from error
 
     async def _enqueue(self) -> tuple[int, bool]:
         """Puts the key with a new lease. Returns its revision, and whether it is known to lead."""
         self._lease = AsyncLease(
-            self._link, self._ttl, id=0, on_lost=self._on_lease_lost, timeout=self._watches.timeout)
+            self._link, self._ttl, id=0, on_lost=self._on_lease_lost, timeout=self._watches.timeout
+        )
         await self._lease.open()
         self.key = b"%b/%x" % (self.name, self._lease.id)
         write = put(self.key, self.value, lease=self._lease.id)
-        reads = [op_range(range_request(self.key, keys_only=True)),
-                 op_range(oldest_request(self.name))]
+        reads = [
+            op_range(range_request(self.key, keys_only=True)),
+            op_range(oldest_request(self.name)),
+        ]
         try:
-            *_, own, oldest = (await self._txn(
-                [create_revision(self.key) == 0], [write, *reads], reads, self._watches.timeout,
-            )).responses
+            *_, own, oldest = (
+                await self._txn(
+                    [create_revision(self.key) == 0],
+                    [write, *reads],
+                    reads,
+                    self._watches.timeout,
+                )
+            ).responses
         except AppliedError as applied:
             return applied.revision, False
         assert isinstance(own, RangeResult) and isinstance(oldest, RangeResult)
@@ -221,10 +233,17 @@ class AsyncLock(ClientPart):
         """Waits until there is no older key. Returns that revision, or 0 if our key is gone."""
         own = create_revision(self.key) == created
         prefix = self.name + b"/"
-        before = op_range(range_request(
-            prefix, prefix_end(prefix), limit=1, max_create_revision=created - 1,
-            sort_order="DESCEND", sort_target="CREATE", keys_only=True,
-        ))
+        before = op_range(
+            range_request(
+                prefix,
+                prefix_end(prefix),
+                limit=1,
+                max_create_revision=created - 1,
+                sort_order="DESCEND",
+                sort_target="CREATE",
+                keys_only=True,
+            )
+        )
         while True:
             response = await self._txn([own], [before])
             if not response.succeeded or self._lease is None or self._lease.lost:
@@ -234,7 +253,8 @@ class AsyncLock(ClientPart):
             if not older.kvs:
                 return response.revision
             self._waits_for = AsyncWatch(
-                self._watches, older.kvs[0].key, start_revision=response.revision + 1, puts=False)
+                self._watches, older.kvs[0].key, start_revision=response.revision + 1, puts=False
+            )
             await wait_change(self._waits_for)
             self._waits_for = None
 
@@ -245,7 +265,7 @@ class AsyncLock(ClientPart):
             try:
                 if await wait_change(watch):
                     break
-            except Exception:       # this includes the errors of a token function
+            except Exception:  # this includes the errors of a token function
                 await asyncio.sleep(PAUSE_SECONDS)
             with suppress(Exception):
                 found = await self._link.request(Kind.RANGE, range_request(self.key))
@@ -254,7 +274,7 @@ class AsyncLock(ClientPart):
         assert self._lease is not None
         if self._on_lost is not None and not self._lease.lost:
             self._link.loop.call_soon(self._on_lost, self)
-        await self._lease.close()   # `held` is False before the callback runs
+        await self._lease.close()  # `held` is False before the callback runs
 
     def _on_lease_lost(self, lease: AsyncLease) -> None:
         if self._waits_for is not None:
@@ -263,7 +283,10 @@ class AsyncLock(ClientPart):
             self._on_lost(self)
 
     async def _txn(
-        self, conditions: list[bytes], then: list[bytes], otherwise: Sequence[bytes] = (),
+        self,
+        conditions: list[bytes],
+        then: list[bytes],
+        otherwise: Sequence[bytes] = (),
         timeout: float | None = None,
     ) -> TxnResult:
         """Executes a transaction that is safe to repeat (invariant 4)."""
@@ -305,7 +328,8 @@ async def wait_change(watch: AsyncWatch) -> bool:
 def oldest_request(name: bytes) -> bytes:
     """Returns the RangeRequest for the key that holds a lock or leads an election."""
     return range_request(
-        name + b"/", prefix_end(name + b"/"), limit=1, sort_order="ASCEND", sort_target="CREATE")
+        name + b"/", prefix_end(name + b"/"), limit=1, sort_order="ASCEND", sort_target="CREATE"
+    )
 
 
 @public
@@ -357,5 +381,6 @@ class AsyncElection(ClientPart):
     async def _read_leader(self) -> tuple[KeyValue | None, int]:
         """Returns the leader's key and the revision at which it was read."""
         response = await self._link.request(
-            Kind.RANGE, oldest_request(self.name), self._watches.timeout)
+            Kind.RANGE, oldest_request(self.name), self._watches.timeout
+        )
         return response.kvs[0] if response.kvs else None, response.revision

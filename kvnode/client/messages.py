@@ -36,8 +36,10 @@ class Condition(bytes):
 
     def __bool__(self) -> bool:
         # Otherwise `a and b` would silently drop the condition `a`.
-        raise TypeError("only the server can evaluate a condition: pass each one to txn() as an "
-                        "argument of its own, without `and`, `or`, `not` or `if`")
+        raise TypeError(
+            "only the server can evaluate a condition: pass each one to txn() as an "
+            "argument of its own, without `and`, `or`, `not` or `if`"
+        )
 
 
 class Operation(bytes):
@@ -122,7 +124,8 @@ def put_request(
 ) -> bytes:
     """Encodes an etcdserverpb.PutRequest."""
     return codec.encode_put(
-        as_bytes(key), as_bytes(value), lease, prev_kv, ignore_value, ignore_lease)
+        as_bytes(key), as_bytes(value), lease, prev_kv, ignore_value, ignore_lease
+    )
 
 
 def range_request(
@@ -147,21 +150,24 @@ def range_request(
     if not isinstance(revision, int):
         added += protos.RangeRequest.encode(time_ms=time_field(revision))
         revision = 0
-    return codec.encode_range(
-        as_bytes(key),
-        as_bytes(range_end),
-        limit,
-        revision,
-        choose("sort_order", sort_order, ORDERS),
-        choose("sort_target", sort_target, SORT_TARGETS),
-        serializable,
-        keys_only,
-        count_only,
-        min_mod_revision,
-        max_mod_revision,
-        min_create_revision,
-        max_create_revision,
-    ) + added
+    return (
+        codec.encode_range(
+            as_bytes(key),
+            as_bytes(range_end),
+            limit,
+            revision,
+            choose("sort_order", sort_order, ORDERS),
+            choose("sort_target", sort_target, SORT_TARGETS),
+            serializable,
+            keys_only,
+            count_only,
+            min_mod_revision,
+            max_mod_revision,
+            min_create_revision,
+            max_create_revision,
+        )
+        + added
+    )
 
 
 def delete_range_request(key: Data, range_end: Data = b"", *, prev_kv: bool = False) -> bytes:
@@ -173,13 +179,15 @@ def compare(
     key: Data, target: str, comparison: str, value: Data | int, *, range_end: Data = b""
 ) -> Condition:
     """Encodes an etcdserverpb.Compare. COMPARE_TARGETS and COMPARISONS list the options."""
-    return Condition(codec.encode_compare(
-        as_bytes(key),
-        COMPARISONS[comparison],
-        COMPARE_TARGETS[target],
-        value if isinstance(value, int) else as_bytes(value),
-        as_bytes(range_end),
-    ))
+    return Condition(
+        codec.encode_compare(
+            as_bytes(key),
+            COMPARISONS[comparison],
+            COMPARE_TARGETS[target],
+            value if isinstance(value, int) else as_bytes(value),
+            as_bytes(range_end),
+        )
+    )
 
 
 def op_range(body: bytes) -> Operation:
@@ -220,24 +228,35 @@ def put_batch(pairs: Iterable[tuple[Data, Data]]) -> bytes:
 
 
 def publish_request(
-    puts: Mapping[bytes, bytes], deletes: Iterable[Data], revision: int,
-    guards: Iterable[RangeGuard], excluded: Iterable[Sequence[Data]],
-    leases: Mapping[bytes, SupportsInt] | None = None, reason: str = "",
+    puts: Mapping[bytes, bytes],
+    deletes: Iterable[Data],
+    revision: int,
+    guards: Iterable[RangeGuard],
+    excluded: Iterable[Sequence[Data]],
+    leases: Mapping[bytes, SupportsInt] | None = None,
+    reason: str = "",
 ) -> bytes:
     """Encodes a kvnodepb.PublishRequest. Its first field is that of a PutBatch."""
     if leases:
-        first = batch([put_request(key, value, lease=int(leases.get(key, 0)))
-                       for key, value in puts.items()])
+        first = batch(
+            [put_request(key, value, lease=int(leases.get(key, 0))) for key, value in puts.items()]
+        )
     else:
         first = codec.encode_put_batch(list(puts), list(puts.values()))
     encoded_guards = [
         protos.Guard.encode(
-            key=as_bytes(key), range_end=as_bytes(range_end), count=count, allow_new=allow_new)
-        for key, range_end, count, allow_new in guards]
+            key=as_bytes(key), range_end=as_bytes(range_end), count=count, allow_new=allow_new
+        )
+        for key, range_end, count, allow_new in guards
+    ]
     patterns = [protos.KeyPattern.encode(parts=[*map(as_bytes, parts)]) for parts in excluded]
     return first + protos.PublishRequest.encode(
-        deletes=[*map(as_bytes, deletes)], revision=revision, guards=encoded_guards,
-        excluded=patterns, message=reason)
+        deletes=[*map(as_bytes, deletes)],
+        revision=revision,
+        guards=encoded_guards,
+        excluded=patterns,
+        message=reason,
+    )
 
 
 def batch(bodies: Iterable[bytes]) -> bytes:

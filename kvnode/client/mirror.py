@@ -138,7 +138,7 @@ class AsyncMirror(MirrorView, AsyncResource):
 
     def __init__(self, watches: WatchStream, prefix: Data, cache: MirrorCache | None) -> None:
         self._revision = 0
-        self._kvs: dict[bytes, KeyValue | None] = {}     # None marks a key that is being deleted
+        self._kvs: dict[bytes, KeyValue | None] = {}  # None marks a key that is being deleted
         self._count = 0
         self._readers: WeakSet[AsyncChanges] = WeakSet()
         self._link = watches.link
@@ -147,9 +147,9 @@ class AsyncMirror(MirrorView, AsyncResource):
         self._name = as_bytes(prefix).decode(errors="replace")
         self._watch: AsyncWatch | None = None
         self._task: asyncio.Task[None] | None = None
-        self._started = asyncio.Event()     # the first attempt to follow the store has ended
-        self._changed = asyncio.Event()     # since `_take`
-        self._current_at = 0.0              # when the contents were last known to be current
+        self._started = asyncio.Event()  # the first attempt to follow the store has ended
+        self._changed = asyncio.Event()  # since `_take`
+        self._current_at = 0.0  # when the contents were last known to be current
         self._stale = False
         self._cache = cache
         self._saver: asyncio.Task[None] | None = None
@@ -234,7 +234,8 @@ class AsyncMirror(MirrorView, AsyncResource):
             try:
                 loaded = loaded or await self._load()
                 self._watch = AsyncWatch(
-                    self._watches, self._key, self._range_end, self._revision + 1)
+                    self._watches, self._key, self._range_end, self._revision + 1
+                )
                 self._watch._note(loaded)
                 async with self._watch:
                     await self._watch._wait_connected()
@@ -244,13 +245,14 @@ class AsyncMirror(MirrorView, AsyncResource):
                         self._apply(events, events[-1].kv.mod_revision)
             except CompactedError:
                 pass
-            except Exception as error:      # this includes the errors of a token function
+            except Exception as error:  # this includes the errors of a token function
                 self._started.set()
                 is_new = logged != str(error)
                 if is_new:
                     logged = str(error)
                     logging.getLogger("kvnode").warning(
-                        "the mirror of %r is not current: %s", self._key, error)
+                        "the mirror of %r is not current: %s", self._key, error
+                    )
                 if not (is_new and isinstance(error, StoreReplacedError)):
                     await asyncio.sleep(PAUSE_SECONDS)
             loaded = None
@@ -259,7 +261,7 @@ class AsyncMirror(MirrorView, AsyncResource):
         """Reads the range at one revision, applies the differences, and returns the header."""
         found: dict[bytes, KeyValue] = {}
         key = self._key
-        revision = 0        # the first page fixes it
+        revision = 0  # the first page fixes it
         headers: list[Header] = []
         while True:
             body = range_request(key, self._range_end, limit=PAGE_KEYS, revision=revision)
@@ -270,14 +272,25 @@ class AsyncMirror(MirrorView, AsyncResource):
             if not page.more:
                 break
             key = page.kvs[-1].key + b"\0"
-        events = [      # a replaced store may have another value at the same revision
-            Event(type="PUT", kv=kv, prev_kv=None) for key, kv in found.items()
+        events = [  # a replaced store may have another value at the same revision
+            Event(type="PUT", kv=kv, prev_kv=None)
+            for key, kv in found.items()
             if self._kvs.get(key) != kv
         ]
         events += [
-            Event(type="DELETE", prev_kv=None, kv=KeyValue(
-                key=key, value=b"", create_revision=0, mod_revision=revision, version=0, lease=0,
-                stamp=None))
+            Event(
+                type="DELETE",
+                prev_kv=None,
+                kv=KeyValue(
+                    key=key,
+                    value=b"",
+                    create_revision=0,
+                    mod_revision=revision,
+                    version=0,
+                    lease=0,
+                    stamp=None,
+                ),
+            )
             for key in self._kvs.keys() - found.keys()
         ]
         self._apply(events, revision)
@@ -323,7 +336,12 @@ class AsyncMirror(MirrorView, AsyncResource):
             self._stale = True
             logging.getLogger("kvnode").warning(
                 "the keys under %r are stale: the cache %s has revision %d, and is %s old (%s)",
-                self._name, self._cache.path, self._revision, _in_words(self.age), outage)
+                self._name,
+                self._cache.path,
+                self._revision,
+                _in_words(self.age),
+                outage,
+            )
             return None
         if self._saves_changes:
             await self._save(self._take())
@@ -355,7 +373,7 @@ class AsyncMirror(MirrorView, AsyncResource):
             if self._writing is not None:
                 await asyncio.wait([self._writing])
             if not self._stale:
-                cache.save(self._take())    # no thread can start while Python exits
+                cache.save(self._take())  # no thread can start while Python exits
             raise
 
 
@@ -402,7 +420,7 @@ class AsyncChanges(AsyncIterator[Event]):
             self._waiting[key] = Event(type=event.type, kv=event.kv, prev_kv=known)
             self._missed.pop(key, None)
             if event.type == "DELETE" and known is None:
-                self._missed[key] = None    # the reader may have seen it in the mirror itself
+                self._missed[key] = None  # the reader may have seen it in the mirror itself
                 if len(self._missed) > MISSED_KEYS_MAX:
                     oldest, _ = self._missed.popitem(last=False)
                     del self._waiting[oldest]

@@ -53,22 +53,45 @@ class MirrorCache:
 
     def save(self, contents: Contents) -> None:
         """Replaces the file, with mode 0600. Blocking: until it is on the disk."""
-        head = {"prefix": self._prefix, "endpoints": self._endpoints, "revision": contents.revision,
-                "time": contents.time}
-        body = b"".join([json.dumps(head).encode(), b"\n", *(
-            _RECORD.pack(len(kv.key), len(kv.value), kv.create_revision, kv.mod_revision,
-                         kv.version, kv.lease) + kv.key + kv.value for kv in contents.kvs)])
+        head = {
+            "prefix": self._prefix,
+            "endpoints": self._endpoints,
+            "revision": contents.revision,
+            "time": contents.time,
+        }
+        body = b"".join(
+            [
+                json.dumps(head).encode(),
+                b"\n",
+                *(
+                    _RECORD.pack(
+                        len(kv.key),
+                        len(kv.value),
+                        kv.create_revision,
+                        kv.mod_revision,
+                        kv.version,
+                        kv.lease,
+                    )
+                    + kv.key
+                    + kv.value
+                    for kv in contents.kvs
+                ),
+            ]
+        )
         data = b"%s%d\n%08x\n%s" % (_MAGIC, FORMAT, zlib.crc32(body), body)
         try:
-            with (locate(self.path, follow_last=False) as found,
-                  atomic_file(found, shared=True) as file):
+            with (
+                locate(self.path, follow_last=False) as found,
+                atomic_file(found, shared=True) as file,
+            ):
                 file.write(data)
             self._failure = ""
         except OSError as error:
             if self._failure != error.strerror:
                 self._failure = error.strerror or ""
                 logging.getLogger("kvnode").warning(
-                    "cannot write the cache %s: %s", self.path, error.strerror)
+                    "cannot write the cache %s: %s", self.path, error.strerror
+                )
 
     def load(self) -> Contents:
         """Reads the file. Errors: CallerError, which says why it can't be used."""
@@ -84,9 +107,17 @@ class MirrorCache:
             key_at = at + _RECORD.size
             value_at = key_at + key_size
             at = value_at + size
-            kvs.append(KeyValue(
-                key=records[key_at:value_at], value=records[value_at:at], version=version,
-                create_revision=created, mod_revision=modified, lease=lease, stamp=None))
+            kvs.append(
+                KeyValue(
+                    key=records[key_at:value_at],
+                    value=records[value_at:at],
+                    version=version,
+                    create_revision=created,
+                    mod_revision=modified,
+                    lease=lease,
+                    stamp=None,
+                )
+            )
         return Contents(kvs, head["revision"], head["time"])
 
     def _read_body(self) -> bytes:

@@ -35,7 +35,7 @@ READ_MESSAGES_MAX = 64
 _CLOSE_LINGER_MS = 200
 _NEVER_MS = 1 << 29
 """The reconnect interval. With -1, libzmq discards the unread messages of a lost connection."""
-_EVENTS, _IN = int(zmq.EVENTS), int(zmq.POLLIN)    # pyzmq's enums cost as much as the check itself
+_EVENTS, _IN = int(zmq.EVENTS), int(zmq.POLLIN)  # pyzmq's enums cost as much as the check itself
 _FAILURES: dict[int, str] = {
     zmq.EVENT_DISCONNECTED: "connection closed by the server",
     zmq.EVENT_CONNECT_RETRIED: "cannot connect",
@@ -54,26 +54,30 @@ class NativeConnection:
     """
 
     def __init__(
-        self, endpoint: Endpoint, address: Callable[[], Awaitable[Endpoint]],
-        curve_keys: tuple[str, str] | None, on_message: Callable[[bytes], None],
+        self,
+        endpoint: Endpoint,
+        address: Callable[[], Awaitable[Endpoint]],
+        curve_keys: tuple[str, str] | None,
+        on_message: Callable[[bytes], None],
         on_lost: Callable[[ConnectionLost], None],
     ) -> None:
         self.endpoint = endpoint.url
         self._loop = loop = asyncio.get_running_loop()
         self.last_sent = self.last_received = loop.time()
-        self.last_piece = -inf              # when a piece last arrived at either end
-        self.silent_heartbeats = 0          # the caller counts them, and any input resets them
+        self.last_piece = -inf  # when a piece last arrived at either end
+        self.silent_heartbeats = 0  # the caller counts them, and any input resets them
         self._joiner = native.Joiner()
         self._encrypted = curve_keys is not None
         self._on_message = on_message
         self._on_lost = on_lost
         self._closed = False
         self._connected = False
-        self._early: list[bytes] = []       # messages that wait for ZeroMQ's handshake
+        self._early: list[bytes] = []  # messages that wait for ZeroMQ's handshake
         try:
             self._socket = _new_dealer(curve_keys)
             self._monitor = self._socket.get_monitor_socket(
-                sum(_FAILURES) | zmq.EVENT_HANDSHAKE_SUCCEEDED)     # each event is one bit
+                sum(_FAILURES) | zmq.EVENT_HANDSHAKE_SUCCEEDED
+            )  # each event is one bit
         except zmq.ZMQError as error:
             raise ConnectionLost(f"{self.endpoint}: {error}") from error
         # If the loop ends first, the collector might end the context before its sockets, and hang.
@@ -96,7 +100,7 @@ class NativeConnection:
         if not self._connected:
             self._early.append(message)
             return
-        with suppress(zmq.Again):       # the connection is gone, which the monitor reports
+        with suppress(zmq.Again):  # the connection is gone, which the monitor reports
             for piece in native.split(message):
                 self._socket.send(piece, zmq.DONTWAIT)
         if _readable(self._socket):
@@ -149,7 +153,7 @@ class NativeConnection:
 
     def _fail(self, reason: str) -> None:
         while not self._closed and _readable(self._socket):
-            self.read()     # messages that arrived before the failure
+            self.read()  # messages that arrived before the failure
         self._lose(reason)
 
     def _lose(self, reason: str) -> None:

@@ -70,7 +70,7 @@ BYTES_PER_PONG = 2 << 20
 """A large request takes long to replicate, so it may wait one more PONG for each so many bytes."""
 STALE_SECONDS = Limit.SILENT_MS / 1000 / 3
 """An idle connection is replaced after this long, well before the gateway would drop it."""
-BACKOFF = Backoff(0.04, 1.6)    # jitter may halve a pause, and the protocol asks for at least 20 ms
+BACKOFF = Backoff(0.04, 1.6)  # jitter may halve a pause, and the protocol asks for at least 20 ms
 
 TRY_ELSEWHERE = AGAIN - {Code.AUTH_OLD_REVISION}
 """Refusals after which another member may accept the request."""
@@ -85,8 +85,13 @@ class NativeLink(Link):
     """Uses the first endpoint that responds. With session=False, writes are sent at most once."""
 
     def __init__(
-        self, endpoints: Sequence[Endpoint], credentials: Credentials,
-        login: Login, *, name: str = "python", session: bool = True,
+        self,
+        endpoints: Sequence[Endpoint],
+        credentials: Credentials,
+        login: Login,
+        *,
+        name: str = "python",
+        session: bool = True,
     ) -> None:
         super().__init__(endpoints, credentials, login)
         self._curve_keys = credentials.curve_keys()
@@ -94,28 +99,28 @@ class NativeLink(Link):
         self._name = name
         self._uses_session = session
         self._connection: NativeConnection | None = None
-        self._refusals: Counter[str] = Counter()    # MEMBER_SPECIFIC ones, by endpoint
-        self._handshaken = False            # the last HELLO was answered
-        self._late = False                  # we left the last connection because it was too slow
+        self._refusals: Counter[str] = Counter()  # MEMBER_SPECIFIC ones, by endpoint
+        self._handshaken = False  # the last HELLO was answered
+        self._late = False  # we left the last connection because it was too slow
         self._hello_deadline = NEVER
         self._heartbeat = Limit.HEARTBEAT_MS / 1000
         self._heartbeat_at = NEVER
         self._pings = 0
         self._timed: Request | None = None  # the oldest resendable request at the last PING
         self._credit = 0
-        self._switching = False             # switch endpoints as soon as no request can get lost
-        self._draining = False              # the gateway is shutting down: send it nothing new
+        self._switching = False  # switch endpoints as soon as no request can get lost
+        self._draining = False  # the gateway is shutting down: send it nothing new
         self._session = Session()
         self._session_lost = False
         self._needs_session = False
         self._queue: deque[Request] = deque()
         self._sent: dict[int, Request] = {}
-        self._abandoned: dict[int, int] = {}   # id -> cost, for sent requests without a caller
+        self._abandoned: dict[int, int] = {}  # id -> cost, for sent requests without a caller
         self._inflight_bytes = 0
         self._last_id = 0
         self._streams: dict[int, NativeStream] = {}
         self._hello_waiters: list[Any] = []
-        self._next_due = NEVER              # no request times out before this time
+        self._next_due = NEVER  # no request times out before this time
         self._scheduled = False
         self._timer: Any = None
         self._timer_at = NEVER
@@ -185,7 +190,7 @@ class NativeLink(Link):
         connection, session, may_send = self._connection, self._session.number, self._handshaken
         self._disconnect(ConnectionLost("the client was closed"))
         if connection is not None:
-            if session and may_send:    # without this request, the session ends like any idle one
+            if session and may_send:  # without this request, the session ends like any idle one
                 body = protos.SessionClose.encode(session=session)
                 connection.send(native.encode_requests(0, 0, [(0, Kind.SESSION_CLOSE, 0, body)]))
             connection.close(native.encode_message(Opcode.GOODBYE, session=session))
@@ -212,7 +217,7 @@ class NativeLink(Link):
             return
         now = self.loop.time()
         if self._resume_at <= now:
-            self._resume_at = 0.0       # a time in the past would make the timer fire continuously
+            self._resume_at = 0.0  # a time in the past would make the timer fire continuously
         if not self._handshaken or (self._needs_session and not self._session.number):
             self._drop_abandoned()
         connection = self._connection
@@ -266,7 +271,7 @@ class NativeLink(Link):
     def _on_timer(self) -> None:
         self._timer, self._timer_at = None, NEVER
         if self._connection is not None:
-            self._connection.read()     # responses may have arrived while the loop was blocked
+            self._connection.read()  # responses may have arrived while the loop was blocked
         now = self.loop.time()
         try:
             if self._next_due <= now:
@@ -331,8 +336,12 @@ class NativeLink(Link):
 
     def _connect(self) -> None:
         self._connection = NativeConnection(
-            self._addresses.endpoint, self._addresses.current, self._curve_keys, self._on_message,
-            self._fail_over)
+            self._addresses.endpoint,
+            self._addresses.current,
+            self._curve_keys,
+            self._on_message,
+            self._fail_over,
+        )
         self._inflight_bytes = 0
         self._abandoned.clear()
         self._switching = self._draining = False
@@ -350,10 +359,20 @@ class NativeLink(Link):
 
     def _send_hello(self, connection: NativeConnection) -> None:
         user, password = ("", "") if self._token else (self._login.user, self._login.password)
-        connection.send(native.encode_hello(native.Hello(
-            version_min=VERSION, version_max=VERSION, client_name=self._name, token=self._token,
-            session=self._session.number, want_session=self._needs_session, user=user,
-            password=password)))
+        connection.send(
+            native.encode_hello(
+                native.Hello(
+                    version_min=VERSION,
+                    version_max=VERSION,
+                    client_name=self._name,
+                    token=self._token,
+                    session=self._session.number,
+                    want_session=self._needs_session,
+                    user=user,
+                    password=password,
+                )
+            )
+        )
 
     async def _fetch_token(self, connection: NativeConnection) -> None:
         try:
@@ -391,8 +410,10 @@ class NativeLink(Link):
 
     def _on_hello_ok(self, limits: native.HelloOk) -> None:
         if limits.version != VERSION:
-            raise DecodeError(f"{self._addresses.endpoint.url} chose version {limits.version} of "
-                              f"the protocol, but this client speaks version {VERSION}")
+            raise DecodeError(
+                f"{self._addresses.endpoint.url} chose version {limits.version} of "
+                f"the protocol, but this client speaks version {VERSION}"
+            )
         self._handshaken = True
         self._hello_deadline = NEVER
         if self._late and not limits.leader:
@@ -434,7 +455,7 @@ class NativeLink(Link):
         if code == Code.OUTCOME_UNKNOWN and self._session.number:
             self._session_lost = True
         elif code == Code.INVALID_AUTH_TOKEN and self._login.renews and self._token:
-            self._token = ""    # it has expired, so the next HELLO logs in again
+            self._token = ""  # it has expired, so the next HELLO logs in again
         elif in_handshake and code in set(Code) - AGAIN - {Code.TOO_MANY_REQUESTS}:
             detail = "" if code in LOGIN_REFUSED else str(error)
             self._fail_waiting(RequestError(Code(code), detail))
@@ -498,9 +519,13 @@ class NativeLink(Link):
                 cost = request.cost
                 if cost > self._credit:
                     queue.popleft()
-                    error = RequestError(Code.REQUEST_TOO_LARGE, (
-                        f"{len(request.body)} bytes, this connection's credit is {self._credit} "
-                        f"bytes"))
+                    error = RequestError(
+                        Code.REQUEST_TOO_LARGE,
+                        (
+                            f"{len(request.body)} bytes, this connection's credit is {self._credit} "
+                            f"bytes"
+                        ),
+                    )
                     self._fail(request, uncertain_if(request.in_doubt, error))
                     continue
                 if size + cost > space and (batch or self._inflight_bytes + cost > self._credit):
@@ -569,7 +594,7 @@ class NativeLink(Link):
             self._failures = 0
             self._refusals.clear()
         if code in TOKEN_REFUSED and self._login.renews:
-            self._queue.appendleft(request)     # it was not executed: resend it after a new login
+            self._queue.appendleft(request)  # it was not executed: resend it after a new login
             self._back_off(request.attempts)
             self.forget_token()
             return
@@ -592,8 +617,11 @@ class NativeLink(Link):
             self._fail(request, applied_error(request.kind, body))
             return
         detail = body.decode("utf-8", "replace")
-        error = (RequestError(Code(code), detail) if code in set(Code)
-                 else UnavailableError(f"unknown refusal code {code}: {detail}"))
+        error = (
+            RequestError(Code(code), detail)
+            if code in set(Code)
+            else UnavailableError(f"unknown refusal code {code}: {detail}")
+        )
         # Only a final refusal, which the session has stored, covers the earlier attempts too.
         final = request.sequence != 0 and bool(state & State.FINAL)
         maybe = code == Code.OUTCOME_UNKNOWN or (code in MAYBE and request.kind not in READS)

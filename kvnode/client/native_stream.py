@@ -32,7 +32,7 @@ class NativeStream(Stream):
         self._send = send
         self._cancel = cancel
         self._parts: list[bytes] = []
-        self._consumed = 0      # bytes that were read but not yet reported to the gateway
+        self._consumed = 0  # bytes that were read but not yet reported to the gateway
         self._error: Exception | None = None
 
     def send(self, body: bytes) -> None:
@@ -77,7 +77,7 @@ class NativeStream(Stream):
 def _refusal(code: int, detail: bytes) -> Exception:
     text = detail.decode("utf-8", "replace")
     if code in AGAIN:
-        return ConnectionLost(text or STATUS[Code(code)][1], code)      # try another member
+        return ConnectionLost(text or STATUS[Code(code)][1], code)  # try another member
     if code in set(Code):
         return RequestError(Code(code), text)
     return ConnectionLost(f"unknown refusal code {code}", code)

@@ -111,7 +111,7 @@ class Operations:
         body = messages.txn_request([guard.condition], [operation])
         try:
             response = await self._request(Kind.TXN, body, timeout)
-        except AppliedError as applied:     # its `succeeded` is about the guard, not the operation
+        except AppliedError as applied:  # its `succeeded` is about the guard, not the operation
             if conditions_held(applied):
                 raise AppliedError(applied.revision) from None
             raise LockLostError(guard.name) from None
@@ -132,8 +132,15 @@ class Operations:
     # --- keys -------------------------------------------------------------------------------------
 
     async def put(
-        self, key: Data, value: Data = b"", *, lease: SupportsInt = 0, prev_kv: bool = False,
-        ignore_value: bool = False, ignore_lease: bool = False, guard: Guard | None = None,
+        self,
+        key: Data,
+        value: Data = b"",
+        *,
+        lease: SupportsInt = 0,
+        prev_kv: bool = False,
+        ignore_value: bool = False,
+        ignore_lease: bool = False,
+        guard: Guard | None = None,
         timeout: float | None = None,
     ) -> PutResult:
         """Writes a key.
@@ -141,28 +148,52 @@ class Operations:
         Durability: when this returns, the write is on disk on a quorum, and later reads see it.
         """
         body = messages.put_request(
-            key, value, lease=int(lease), prev_kv=prev_kv, ignore_value=ignore_value,
-            ignore_lease=ignore_lease)
+            key,
+            value,
+            lease=int(lease),
+            prev_kv=prev_kv,
+            ignore_value=ignore_value,
+            ignore_lease=ignore_lease,
+        )
         if guard is not None:
             return await self._guarded(guard, messages.op_put(body), timeout)
         return PutResult.decode(await self._call(Kind.PUT, body, timeout))
 
     async def get(
-        self, key: Data, *, revision: When = 0, serializable: bool = False, stamps: bool = False,
+        self,
+        key: Data,
+        *,
+        revision: When = 0,
+        serializable: bool = False,
+        stamps: bool = False,
         timeout: float | None = None,
     ) -> KeyValue | None:
         """Reads a key, now or at `revision`. Returns None if the key doesn't exist."""
         body = messages.range_request(
-            key, revision=revision, serializable=serializable, stamps=stamps)
+            key, revision=revision, serializable=serializable, stamps=stamps
+        )
         kvs = _read_at(revision, await self._call(Kind.RANGE, body, timeout)).kvs
         return kvs[0] if kvs else None
 
     async def range(
-        self, key: Data, range_end: Data = b"", *, prefix: bool = False, limit: int = 0,
-        revision: When = 0, sort_order: str = "NONE", sort_target: str = "KEY",
-        serializable: bool = False, keys_only: bool = False, count_only: bool = False,
-        min_mod_revision: When = 0, max_mod_revision: When = 0, min_create_revision: When = 0,
-        max_create_revision: When = 0, stamps: bool = False, timeout: float | None = None,
+        self,
+        key: Data,
+        range_end: Data = b"",
+        *,
+        prefix: bool = False,
+        limit: int = 0,
+        revision: When = 0,
+        sort_order: str = "NONE",
+        sort_target: str = "KEY",
+        serializable: bool = False,
+        keys_only: bool = False,
+        count_only: bool = False,
+        min_mod_revision: When = 0,
+        max_mod_revision: When = 0,
+        min_create_revision: When = 0,
+        max_create_revision: When = 0,
+        stamps: bool = False,
+        timeout: float | None = None,
     ) -> RangeResult:
         """Reads a key or a range.
 
@@ -176,18 +207,33 @@ class Operations:
         """
         key, range_end = key_range(key, range_end, prefix)
         body = messages.range_request(
-            key, range_end, limit=limit, revision=revision, sort_order=sort_order,
-            sort_target=sort_target, serializable=serializable, keys_only=keys_only,
-            count_only=count_only, stamps=stamps,
+            key,
+            range_end,
+            limit=limit,
+            revision=revision,
+            sort_order=sort_order,
+            sort_target=sort_target,
+            serializable=serializable,
+            keys_only=keys_only,
+            count_only=count_only,
+            stamps=stamps,
             min_mod_revision=await self._first(min_mod_revision, timeout),
             max_mod_revision=await self._last(max_mod_revision, timeout),
             min_create_revision=await self._first(min_create_revision, timeout),
-            max_create_revision=await self._last(max_create_revision, timeout))
+            max_create_revision=await self._last(max_create_revision, timeout),
+        )
         return _read_at(revision, await self._call(Kind.RANGE, body, timeout))
 
     async def range_stream(
-        self, key: Data, range_end: Data = b"", *, prefix: bool = False, limit: int = 0,
-        revision: When = 0, serializable: bool = False, keys_only: bool = False,
+        self,
+        key: Data,
+        range_end: Data = b"",
+        *,
+        prefix: bool = False,
+        limit: int = 0,
+        revision: When = 0,
+        serializable: bool = False,
+        keys_only: bool = False,
         stamps: bool = False,
     ) -> AsyncIterator[RangeResult]:
         """Reads a large range in parts, sorted by key. Needs kvnode, or etcd 3.7 or newer.
@@ -197,8 +243,14 @@ class Operations:
         """
         key, range_end = key_range(key, range_end, prefix)
         body = messages.range_request(
-            key, range_end, limit=limit, revision=await self._last(revision, None),
-            serializable=serializable, keys_only=keys_only, stamps=stamps)
+            key,
+            range_end,
+            limit=limit,
+            revision=await self._last(revision, None),
+            serializable=serializable,
+            keys_only=keys_only,
+            stamps=stamps,
+        )
         async for part in self._stream(Kind.RANGE_STREAM, body):
             yield results.RangePart.decode(part).range
 
@@ -216,8 +268,14 @@ class Operations:
         return await self._last(time, timeout)
 
     async def delete(
-        self, key: Data, range_end: Data = b"", *, prefix: bool = False, prev_kv: bool = False,
-        guard: Guard | None = None, timeout: float | None = None,
+        self,
+        key: Data,
+        range_end: Data = b"",
+        *,
+        prefix: bool = False,
+        prev_kv: bool = False,
+        guard: Guard | None = None,
+        timeout: float | None = None,
     ) -> results.DeleteResult:
         """Deletes a key or a range."""
         key, range_end = key_range(key, range_end, prefix)
@@ -227,8 +285,11 @@ class Operations:
         return await self._request(Kind.DELETE_RANGE, body, timeout)
 
     async def txn(
-        self, *conditions: Condition, then: Sequence[Operation] = (),
-        otherwise: Sequence[Operation] = (), guard: Guard | None = None,
+        self,
+        *conditions: Condition,
+        then: Sequence[Operation] = (),
+        otherwise: Sequence[Operation] = (),
+        guard: Guard | None = None,
         timeout: float | None = None,
     ) -> results.TxnResult:
         """Executes `then` if all conditions hold, else `otherwise`, in one revision.
@@ -251,11 +312,15 @@ class Operations:
         physical: True waits until the space is free.
         """
         body = protos.CompactionRequest.encode(
-            revision=await self._last(revision, timeout), physical=physical)
+            revision=await self._last(revision, timeout), physical=physical
+        )
         return await self._request(Kind.COMPACT, body, timeout)
 
     async def put_batch(
-        self, pairs: Iterable[tuple[Data, Data]], *, one_revision: bool = False,
+        self,
+        pairs: Iterable[tuple[Data, Data]],
+        *,
+        one_revision: bool = False,
         timeout: float | None = None,
     ) -> results.BatchResult:
         """Writes many keys in one request and one log entry. Needs a tcp:// endpoint.
@@ -278,9 +343,15 @@ class Operations:
         return await self._request(Kind.TXN_BATCH, messages.batch(txns), timeout)
 
     async def publish(
-        self, puts: Mapping[Any, Any], deletes: Iterable[Data] = (), *, compared_at: int = 0,
-        guards: Iterable[RangeGuard] = (), excluded: Iterable[Sequence[Data]] = (),
-        leases: Mapping[Any, SupportsInt] | None = None, message: str = "",
+        self,
+        puts: Mapping[Any, Any],
+        deletes: Iterable[Data] = (),
+        *,
+        compared_at: int = 0,
+        guards: Iterable[RangeGuard] = (),
+        excluded: Iterable[Sequence[Data]] = (),
+        leases: Mapping[Any, SupportsInt] | None = None,
+        message: str = "",
         timeout: float | None = None,
     ) -> results.BatchResult:
         """Makes up to 100,000 changes or 32 MiB in one revision, or none of them. Needs kvnode.
@@ -298,11 +369,17 @@ class Operations:
             full, deletes succeed without it.
         """
         body = messages.publish_request(
-            puts, deletes, compared_at, guards, excluded, leases, message)
+            puts, deletes, compared_at, guards, excluded, leases, message
+        )
         return await self._request(Kind.PUBLISH, body, timeout)
 
     async def past_events(
-        self, key: Data, range_end: Data = b"", *, prefix: bool = False, start_revision: When = 1,
+        self,
+        key: Data,
+        range_end: Data = b"",
+        *,
+        prefix: bool = False,
+        start_revision: When = 1,
         stamps: bool = False,
     ) -> AsyncIterator[list[results.Event]]:
         """Yields the stored changes of a key or a range up to now, in lists of whole revisions.
@@ -467,7 +544,11 @@ class Operations:
         return await self._request(Kind.END_SESSIONS, body, timeout)
 
     async def alarms(
-        self, action: str = "GET", alarm: str = "NONE", member: Unsigned = 0, *,
+        self,
+        action: str = "GET",
+        alarm: str = "NONE",
+        member: Unsigned = 0,
+        *,
         timeout: float | None = None,
     ) -> results.AlarmResult:
         """Lists the active alarms, or changes one.
@@ -477,8 +558,10 @@ class Operations:
         member: a member's ID, or 0 for all members.
         """
         body = protos.AlarmRequest.encode(
-            action=choose("action", action, ALARM_ACTIONS), memberID=member,
-            alarm=choose("alarm", alarm, ALARMS))
+            action=choose("action", action, ALARM_ACTIONS),
+            memberID=member,
+            alarm=choose("alarm", alarm, ALARMS),
+        )
         return await self._request(Kind.ALARM, body, timeout)
 
     async def downgrade(
@@ -490,7 +573,8 @@ class Operations:
         version: the older version, such as "3.6". CANCEL needs none.
         """
         body = protos.DowngradeRequest.encode(
-            action=choose("action", action, DOWNGRADE_ACTIONS), version=version)
+            action=choose("action", action, DOWNGRADE_ACTIONS), version=version
+        )
         return await self._request(Kind.DOWNGRADE, body, timeout)
 
     # --- users ------------------------------------------------------------------------------------
@@ -607,8 +691,14 @@ class Operations:
         return await self._request(Kind.ROLE_DELETE, body, timeout)
 
     async def role_grant_permission(
-        self, name: str, permission: str, key: Data, range_end: Data = b"", *,
-        prefix: bool = False, timeout: float | None = None,
+        self,
+        name: str,
+        permission: str,
+        key: Data,
+        range_end: Data = b"",
+        *,
+        prefix: bool = False,
+        timeout: float | None = None,
     ) -> AuthResult:
         """Gives a role access to a key or a range.
 
@@ -622,7 +712,12 @@ class Operations:
         return await self._request(Kind.ROLE_GRANT_PERMISSION, body, timeout)
 
     async def role_revoke_permission(
-        self, name: str, key: Data, range_end: Data = b"", *, prefix: bool = False,
+        self,
+        name: str,
+        key: Data,
+        range_end: Data = b"",
+        *,
+        prefix: bool = False,
         timeout: float | None = None,
     ) -> AuthResult:
         """Revokes a role's permission on exactly this range.
@@ -631,5 +726,6 @@ class Operations:
         """
         key, range_end = key_range(key, range_end, prefix)
         body = protos.AuthRoleRevokePermissionRequest.encode(
-            role=name, key=key, range_end=range_end)
+            role=name, key=key, range_end=range_end
+        )
         return await self._request(Kind.ROLE_REVOKE_PERMISSION, body, timeout)

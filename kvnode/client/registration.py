@@ -32,7 +32,8 @@ OUTAGE_WAIT_SECONDS = 0.5
 """How long closing waits for a store that has not responded for a whole TTL."""
 
 _ADDRESS = re.compile(
-    r"(?:\[(?P<ipv6>[0-9a-fA-F:.]+)\]|(?P<host>[\w.-]+)):(?P<port>\d{1,5})", re.ASCII)
+    r"(?:\[(?P<ipv6>[0-9a-fA-F:.]+)\]|(?P<host>[\w.-]+)):(?P<port>\d{1,5})", re.ASCII
+)
 _DNS_NAME = re.compile(r"(?:[\w-]{1,63}\.)*[\w-]{1,63}\.?", re.ASCII)
 
 
@@ -67,8 +68,13 @@ class AsyncRegistration(AsyncResource):
     """
 
     def __init__(
-        self, link: Link, entry: dict[str, str], check: HealthCheck | None, ttl: int,
-        interval: float, timeout: float,
+        self,
+        link: Link,
+        entry: dict[str, str],
+        check: HealthCheck | None,
+        ttl: int,
+        interval: float,
+        timeout: float,
     ) -> None:
         if ttl < 1 or not interval:
             raise ValueError("the ttl must be at least 1 second, and the interval more than 0")
@@ -78,8 +84,8 @@ class AsyncRegistration(AsyncResource):
         self._check = check
         self._ttl, self._interval, self._timeout = ttl, interval, timeout
         self._lease: AsyncLease | None = None
-        self._written_with = 0      # the ID of the lease in the last write
-        self._problem: str | None = None    # why it is not registered; "" if it is
+        self._written_with = 0  # the ID of the lease in the last write
+        self._problem: str | None = None  # why it is not registered; "" if it is
         self._task: asyncio.Task[None] | None = None
         self._revoking: asyncio.Task[None] | None = None
 
@@ -122,7 +128,7 @@ class AsyncRegistration(AsyncResource):
         else:
             try:
                 problem = await self._announce()
-            except Exception as error:      # this includes the errors of a token function
+            except Exception as error:  # this includes the errors of a token function
                 if isinstance(error, RequestError) and error.code == Code.LEASE_NOT_FOUND:
                     await self._withdraw()
                 elif first and isinstance(error, CallerError):
@@ -141,11 +147,12 @@ class AsyncRegistration(AsyncResource):
         if self._lease is None or self._lease.lost:
             await self._withdraw()
             self._lease = await AsyncLease(
-                self._link, self._ttl, id=0, on_lost=None, timeout=self._timeout)
-        due: list[str] = []     # the keys to write
-        unchanged = []          # the conditions of that write
-        taken = False           # another instance has one of the keys
-        if not self._written_with:      # the first write replaces whatever is there
+                self._link, self._ttl, id=0, on_lost=None, timeout=self._timeout
+            )
+        due: list[str] = []  # the keys to write
+        unchanged = []  # the conditions of that write
+        taken = False  # another instance has one of the keys
+        if not self._written_with:  # the first write replaces whatever is there
             due = list(self._entry)
         else:
             read = await self._txn([], [get(key) for key in self._entry])

@@ -18,7 +18,11 @@ _QUIET_SECONDS = 0.05
 
 
 async def replay(
-    link: Link, key: bytes, range_end: bytes, start_revision: int, stamps: bool,
+    link: Link,
+    key: bytes,
+    range_end: bytes,
+    start_revision: int,
+    stamps: bool,
     timeout: float | None,
 ) -> AsyncIterator[list[Event]]:
     """Yields events in whole revisions, up to the revision that is current when it starts."""
@@ -37,7 +41,7 @@ async def _take(watch: AsyncWatch, stream: WatchStream, probe: bytes) -> list[Ev
     with suppress(TimeoutError):
         return await watch.take(_QUIET_SECONDS)
     if watch.connected:
-        if watch._partial:      # a large revision is arriving
+        if watch._partial:  # a large revision is arriving
             return []
         stream.request_progress()
     # A watch would wait for ever if the cluster is down. This read fails instead.

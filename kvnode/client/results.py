@@ -25,13 +25,19 @@ class _Slots(type):
     """Creates a class's slots from its annotations. Inherited fields come first."""
 
     def __new__(
-        cls, name: str, bases: tuple[type, ...], namespace: dict[str, Any],
+        cls,
+        name: str,
+        bases: tuple[type, ...],
+        namespace: dict[str, Any],
         numbers: dict[str, int] | None = None,
     ) -> Any:
-        own = {name: text for name, text in namespace.get("__annotations__", {}).items()
-               if not text.startswith("ClassVar")}
+        own = {
+            name: text
+            for name, text in namespace.get("__annotations__", {}).items()
+            if not text.startswith("ClassVar")
+        }
         namespace["__slots__"] = tuple(own)
-        if bases:       # it must not inherit the compiled decoder of its base
+        if bases:  # it must not inherit the compiled decoder of its base
             namespace["decode"] = vars(Result)["decode"]
         new: Any = super().__new__(cls, name, bases, namespace)
         new._types = getattr(new, "_types", {}) | own
@@ -60,7 +66,7 @@ class Result(metaclass=_Slots):
         # Other threads see only finished shapes. Later calls go straight to the compiled decoder.
         for one, finished in shapes.items():
             one._shape = finished
-            one.decode = finished.decode   # type: ignore[method-assign]
+            one.decode = finished.decode  # type: ignore[method-assign]
         return shape.decode(data)  # type: ignore[no-any-return]
 
     def __eq__(self, other: object) -> bool:
@@ -71,7 +77,7 @@ class Result(metaclass=_Slots):
     __hash__ = None  # type: ignore[assignment]
 
     def __getstate__(self) -> object:
-        return super().__getstate__()   # the oldest pickle protocols refuse the inherited method
+        return super().__getstate__()  # the oldest pickle protocols refuse the inherited method
 
     def __repr__(self) -> str:
         fields = ", ".join(f"{name}={getattr(self, name)!r}" for name in self._types)
@@ -498,7 +504,7 @@ def _shape_of(cls: type[Result], unfinished: dict[type[Result], Shape]) -> Shape
     """Returns the class's shape. New shapes are added to `unfinished`."""
     shape = cls.__dict__.get("_shape") or unfinished.get(cls)
     if shape is None:
-        shape = unfinished[cls] = Shape(cls)    # before its fields: a TxnResult can hold another
+        shape = unfinished[cls] = Shape(cls)  # before its fields: a TxnResult can hold another
         for name, text in cls._types.items():
             many = text.startswith("list[")
             if many:
@@ -513,7 +519,7 @@ def _kind_of(text: str, unfinished: dict[type[Result], Shape]) -> tuple[int, Any
     if text in KINDS:
         return KINDS[text], None
     if text.startswith("Literal"):
-        return KINDS["choice"], tuple(text.split("'")[1::2])    # Python stores single quotes
+        return KINDS["choice"], tuple(text.split("'")[1::2])  # Python stores single quotes
     found = globals()[text]
     if isinstance(found, type):
         return KINDS["message"], _shape_of(found, unfinished)

@@ -16,8 +16,10 @@ from kvnode.client.messages import time_field
 def times_unknown() -> RequestError:
     """Returns the error for a server that records no times."""
     error = RequestError(Code.UNKNOWN_KIND)
-    error.args = ("the times of revisions are unknown, because this server is not kvnode: "
-                  "use a revision instead of a time",)
+    error.args = (
+        "the times of revisions are unknown, because this server is not kvnode: "
+        "use a revision instead of a time",
+    )
     return error
 
 

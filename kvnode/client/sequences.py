@@ -32,9 +32,9 @@ class Request:
         self.id = 0
         self.sequence = 0
         self.attempts = 0
-        self.in_doubt = False   # it is a write, and an earlier attempt may have been executed
-        self.pongs = 0          # PINGs that were sent after this attempt, but answered before it
-        self.patience = 1       # a factor for its time limits, doubled whenever it misses one
+        self.in_doubt = False  # it is a write, and an earlier attempt may have been executed
+        self.pongs = 0  # PINGs that were sent after this attempt, but answered before it
+        self.patience = 1  # a factor for its time limits, doubled whenever it misses one
         self.repeats = repeats  # it is safe to resend after an unanswered attempt
 
     def resend_order(self) -> float:

@@ -32,6 +32,7 @@ class CommandError(CallerError):
 
 async def run_check(command: str, seconds: float) -> None:
     """Runs a command, and ends whatever it leaves behind. Errors: CommandError, with its output."""
+
     def read() -> None:
         with suppress(BlockingIOError):
             output[:] = (output + os.read(reader, _PIPE_BYTES))[-OUTPUT_BYTES_MAX:]
@@ -76,7 +77,8 @@ async def _run(command: str, seconds: float, output: int | None, keep_children: 
     _shells[task] = 0
     try:
         shell = await asyncio.create_subprocess_shell(
-            command, stdin=DEVNULL, stdout=output, stderr=output, start_new_session=True)
+            command, stdin=DEVNULL, stdout=output, stderr=output, start_new_session=True
+        )
     except OSError as error:
         raise CommandError(f"could not start: {error.strerror}") from None
     else:
@@ -97,7 +99,8 @@ async def _wait(shell: asyncio.subprocess.Process, seconds: float, keep_children
             await _kill_group(shell)
     if status:
         raise CommandError(
-            f"exited with status {status}" if status > 0 else f"was ended by signal {-status}")
+            f"exited with status {status}" if status > 0 else f"was ended by signal {-status}"
+        )
 
 
 async def _kill_group(shell: asyncio.subprocess.Process) -> None:
@@ -107,6 +110,6 @@ async def _kill_group(shell: asyncio.subprocess.Process) -> None:
     with suppress(TimeoutError, ChildProcessError):
         async with asyncio.timeout(1):
             await shell.wait()
-            while True:     # a container's first process inherits the orphans, as zombies
+            while True:  # a container's first process inherits the orphans, as zombies
                 if not os.waitpid(-shell.pid, os.WNOHANG)[0]:
                     await asyncio.sleep(0.01)

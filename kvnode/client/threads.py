@@ -64,7 +64,7 @@ def _start_beside_gevent(gevent: Any, job: Job) -> Wait:
         try:
             job()
         finally:
-            gevent.get_hub().destroy()      # patched sockets create a hub in each thread
+            gevent.get_hub().destroy()  # patched sockets create a hub in each thread
             running.release()
 
     start(run, ())
@@ -77,7 +77,7 @@ def new_wakeup() -> tuple[Wait, Job]:
     if gevent is None:
         lock = threading.Lock()
         lock.acquire()
-        return partial(lock.acquire, True), lock.release    # acquire(blocking, timeout)
+        return partial(lock.acquire, True), lock.release  # acquire(blocking, timeout)
     event = gevent.event.Event()
     return event.wait, partial(gevent.get_hub().loop.run_callback_threadsafe, event.set)
 
@@ -104,7 +104,7 @@ async def in_thread(function: Callable[[], T]) -> T:
             report = partial(resolve, done, function())
         except Exception as error:
             report = partial(reject, done, error)
-        with suppress(RuntimeError):    # the loop is closed
+        with suppress(RuntimeError):  # the loop is closed
             loop.call_soon_threadsafe(report)
 
     job_starter.get()(run)

@@ -54,8 +54,8 @@ BACKOFF = Backoff(0.05, 5.0)
 """The first and the longest pause before reopening a stream that ended soon, without events."""
 
 PROGRESS_REQUEST = protos.WatchRequest.encode(progress_request=[b""])
-_NO_PUT, _NO_DELETE = b"\0", b"\1"      # WatchCreateRequest.FilterType, as items of a packed list
-_ALL_WATCHES = -1                       # the watch ID in the response to PROGRESS_REQUEST
+_NO_PUT, _NO_DELETE = b"\0", b"\1"  # WatchCreateRequest.FilterType, as items of a packed list
+_ALL_WATCHES = -1  # the watch ID in the response to PROGRESS_REQUEST
 
 
 class WatchStream:
@@ -70,13 +70,13 @@ class WatchStream:
         self.link = link
         self.timeout = timeout
         self._watches: WeakValueDictionary[int, AsyncWatch] = WeakValueDictionary()
-        self._creating: deque[int] = deque()   # IDs of unanswered create requests, in order
+        self._creating: deque[int] = deque()  # IDs of unanswered create requests, in order
         self._last_id = 0
-        self._refusals = 0      # of tokens, in a row
+        self._refusals = 0  # of tokens, in a row
         self._stream: Stream | None = None
         self._fragments = True
-        self._confirmed = 0     # the store's revision, if it was read since the stream was opened
-        self._had_events = False    # on this stream
+        self._confirmed = 0  # the store's revision, if it was read since the stream was opened
+        self._had_events = False  # on this stream
         self._task: Any = None
 
     def add(self, watch: AsyncWatch) -> None:
@@ -174,18 +174,22 @@ class WatchStream:
         else:
             watch = self._watches.get(response.watch_id)
         if watch is None:
-            return      # it has been closed
+            return  # it has been closed
         if response.canceled:
             error = refusal(response)
             self._refusals += 1
             if self.link.renew_login(error.code, self._refusals):
-                raise ConnectionLost(error.text)    # all watches resume on a new stream
+                raise ConnectionLost(error.text)  # all watches resume on a new stream
             self._refusals = 0
             watch._end(error)
         elif response.created and response.watch_id != watch.id:
-            watch._end(RequestError.of_grpc(
-                Grpc.UNIMPLEMENTED, "the server ignores the IDs of watches, as `etcd grpc-proxy` "
-                "does, so their events can't be told apart: connect to the members directly"))
+            watch._end(
+                RequestError.of_grpc(
+                    Grpc.UNIMPLEMENTED,
+                    "the server ignores the IDs of watches, as `etcd grpc-proxy` "
+                    "does, so their events can't be told apart: connect to the members directly",
+                )
+            )
         elif response.created:
             self._refusals = 0
             await self._on_created(watch, response.header)
@@ -198,15 +202,16 @@ class WatchStream:
         id = watch.id
         try:
             watch._note(header)
-            if max(header.revision, self._confirmed) < watch._seen:     # the member may just lag
+            if max(header.revision, self._confirmed) < watch._seen:  # the member may just lag
                 self._confirmed = (await watch._read_header(None)).revision
                 if self._confirmed < watch._seen:
                     raise StoreReplacedError(
-                        f"its revision has gone back from {watch._seen} to {self._confirmed}")
+                        f"its revision has gone back from {watch._seen} to {self._confirmed}"
+                    )
         except (StoreReplacedError, RequestError) as error:
             if watch.id == id:
                 watch._end(error)
-        if watch.id == id:      # it has not ended meanwhile
+        if watch.id == id:  # it has not ended meanwhile
             watch.created_at = header.revision
             watch._changed.set()
 
@@ -244,12 +249,19 @@ class AsyncWatch(AsyncResource, AsyncIterator[Event]):
     """
 
     def __init__(
-        self, stream: WatchStream, key: bytes, range_end: bytes = b"", start_revision: When = 0,
-        puts: bool = True, deletes: bool = True, prev_kv: bool = False,
-        timeout: float | None = None, stamps: bool = False,
+        self,
+        stream: WatchStream,
+        key: bytes,
+        range_end: bytes = b"",
+        start_revision: When = 0,
+        puts: bool = True,
+        deletes: bool = True,
+        prev_kv: bool = False,
+        timeout: float | None = None,
+        stamps: bool = False,
     ) -> None:
-        self.id = 0             # its ID on the stream, or 0 if it is not on the stream
-        self.created_at = 0     # the store's revision when the member created it, or 0
+        self.id = 0  # its ID on the stream, or 0 if it is not on the stream
+        self.created_at = 0  # the store's revision when the member created it, or 0
         self._stream = stream
         self._link = stream.link
         self._key, self._range_end = key, range_end
@@ -260,9 +272,9 @@ class AsyncWatch(AsyncResource, AsyncIterator[Event]):
         self._start = start_revision
         self._next = start_revision if isinstance(start_revision, int) else 0
         self._cluster_id = 0
-        self._seen = 0          # the highest revision that the store is known to have had
+        self._seen = 0  # the highest revision that the store is known to have had
         self._events: deque[Event] = deque()
-        self._partial: list[Event] = []     # events of a revision that the next fragment continues
+        self._partial: list[Event] = []  # events of a revision that the next fragment continues
         self._waiting_bytes = 0
         self._changed = asyncio.Event()
         self._error: BaseException | None = None
@@ -286,7 +298,7 @@ class AsyncWatch(AsyncResource, AsyncIterator[Event]):
         """
         await self._fix_start()
         try:
-            with suppress(TimeoutError, CompactedError, StoreReplacedError):    # left to the reader
+            with suppress(TimeoutError, CompactedError, StoreReplacedError):  # left to the reader
                 async with asyncio.timeout(self._stream.timeout):
                     await self._wait_connected()
         except BaseException:
@@ -322,12 +334,12 @@ class AsyncWatch(AsyncResource, AsyncIterator[Event]):
         if not self._next:
             header = await self._read_header(self._stream.timeout)
             start = await first_revision(self._link, self._start, self._stream.timeout)
-            if not self._next:      # another task may have set it meanwhile
+            if not self._next:  # another task may have set it meanwhile
                 self._next = start or header.revision + 1
 
     async def _read_header(self, timeout: float | None) -> Header:
         """Returns the header of a linearizable read."""
-        key = self._key or (b"\0" if self._range_end else b"")      # a range may start at ""
+        key = self._key or (b"\0" if self._range_end else b"")  # a range may start at ""
         probe = range_request(key, count_only=True)
         return self._note((await self._link.request(Kind.RANGE, probe, timeout)).header)
 
@@ -385,9 +397,16 @@ class AsyncWatch(AsyncResource, AsyncIterator[Event]):
         self.created_at = 0
         self._partial = []
         create = protos.WatchCreateRequest.encode(
-            key=self._key, range_end=self._range_end, start_revision=self._next,
-            progress_notify=True, filters=self._filters, prev_kv=self._prev_kv, watch_id=self.id,
-            fragment=fragments, stamps=self._stamps)
+            key=self._key,
+            range_end=self._range_end,
+            start_revision=self._next,
+            progress_notify=True,
+            filters=self._filters,
+            prev_kv=self._prev_kv,
+            watch_id=self.id,
+            fragment=fragments,
+            stamps=self._stamps,
+        )
         return protos.WatchRequest.encode(create_request=create)
 
     def _on_events(self, response: WatchResult, size: int) -> None:
@@ -400,7 +419,7 @@ class AsyncWatch(AsyncResource, AsyncIterator[Event]):
         key_values = len(response.events)
         if self._prev_kv:
             key_values *= 2
-        if self._stamps:        # a stamp is counted like another KeyValue
+        if self._stamps:  # a stamp is counted like another KeyValue
             key_values *= 2
         self._waiting_bytes += size + key_values * KEY_VALUE_BYTES
         self._seen = max(self._seen, response.revision)
@@ -429,6 +448,6 @@ class AsyncWatch(AsyncResource, AsyncIterator[Event]):
         """Continues on the stream of a forked child."""
         self.id = self.created_at = 0
         self._changed = asyncio.Event()
-        if self._events:        # the fork may have interrupted `_on_events`
+        if self._events:  # the fork may have interrupted `_on_events`
             self._on_progress(self._events[-1].kv.mod_revision)
         self._stream, self._link = stream, stream.link

@@ -44,7 +44,8 @@ class Adapter:
     async def start(self, command: Sequence[str]) -> None:
         """Errors: OSError if the command can't be run."""
         self.process = process = await asyncio.create_subprocess_exec(
-            *command, stdin=PIPE, stdout=PIPE, stderr=PIPE, limit=LINE_BYTES_MAX, process_group=0)
+            *command, stdin=PIPE, stdout=PIPE, stderr=PIPE, limit=LINE_BYTES_MAX, process_group=0
+        )
         assert process.stdin and process.stdout and process.stderr
         self.input = process.stdin
         self.transcript.start(self._read_replies(process.stdout))
@@ -55,7 +56,7 @@ class Adapter:
         self.input.close()
         with suppress(ProcessLookupError):
             os.killpg(self.process.pid, signal.SIGKILL)
-        with suppress(TimeoutError):    # A process outside the group may keep the pipes open.
+        with suppress(TimeoutError):  # A process outside the group may keep the pipes open.
             await asyncio.wait_for(self.process.communicate(), EXIT_SECONDS)
 
     def declare(self, reply: Reply) -> None:

@@ -54,7 +54,8 @@ class Cluster:
     def client(self, endpoint: str = "") -> AsyncClient:
         """Returns a client that bypasses the proxy, for one endpoint or for all."""
         return AsyncClient(
-            endpoint or self.endpoints, user=USER, password=PASSWORD, timeout=TIMEOUT_SECONDS)
+            endpoint or self.endpoints, user=USER, password=PASSWORD, timeout=TIMEOUT_SECONDS
+        )
 
     async def start_members(self) -> None:
         """Starts the members that are not running, and waits until they are ready."""

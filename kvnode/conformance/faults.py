@@ -56,6 +56,7 @@ def drop_and_cut(message: Message) -> None:
 
 def refuse(code: int) -> Fault:
     """Responds with `code` to HELLO or to requests, or in place of the real responses."""
+
     def fault(message: Message) -> None:
         drop(message)
         if message.frame.opcode == Opcode.HELLO:
@@ -70,12 +71,15 @@ def refuse(code: int) -> Fault:
 
 def refuse_retry(first: Once) -> Fault:
     """Refuses each put after the fault `first`, as a member with lower limits would."""
-    return when(lambda message: bool(first.message) and is_request(Kind.PUT)(message),
-                refuse(Code.REQUEST_TOO_LARGE))
+    return when(
+        lambda message: bool(first.message) and is_request(Kind.PUT)(message),
+        refuse(Code.REQUEST_TOO_LARGE),
+    )
 
 
 def delay(seconds: float) -> Fault:
     """Delivers a frame to the binding later. Other frames overtake it."""
+
     def fault(message: Message) -> None:
         drop(message)
         asyncio.get_running_loop().call_later(seconds, message.connection.deliver, message.frame)
@@ -85,6 +89,7 @@ def delay(seconds: float) -> Fault:
 
 def announce(**limits: int) -> Fault:
     """Replaces fields of HELLO_OK."""
+
     def fault(message: Message) -> None:
         hello_ok = HelloOk.FromString(message.frame.body)
         for name, limit in limits.items():

@@ -27,16 +27,23 @@ SHOWN_ITEMS_MAX = 4
 
 HELLOS: dict[int, Any] = {Opcode.HELLO: kvnodepb_pb2.Hello, Opcode.HELLO_OK: kvnodepb_pb2.HelloOk}
 REQUEST_TYPES: dict[int, Any] = {
-    Kind.PUT: rpc_pb2.PutRequest, Kind.RANGE: rpc_pb2.RangeRequest,
-    Kind.PUT_BATCH: kvnodepb_pb2.PutBatch, Kind.WATCH: rpc_pb2.WatchRequest,
-    Kind.SESSION_CLOSE: kvnodepb_pb2.SessionClose, Kind.TXN: rpc_pb2.TxnRequest,
-    Kind.LEASE_GRANT: rpc_pb2.LeaseGrantRequest, Kind.LEASE_REVOKE: rpc_pb2.LeaseRevokeRequest,
+    Kind.PUT: rpc_pb2.PutRequest,
+    Kind.RANGE: rpc_pb2.RangeRequest,
+    Kind.PUT_BATCH: kvnodepb_pb2.PutBatch,
+    Kind.WATCH: rpc_pb2.WatchRequest,
+    Kind.SESSION_CLOSE: kvnodepb_pb2.SessionClose,
+    Kind.TXN: rpc_pb2.TxnRequest,
+    Kind.LEASE_GRANT: rpc_pb2.LeaseGrantRequest,
+    Kind.LEASE_REVOKE: rpc_pb2.LeaseRevokeRequest,
     Kind.LEASE_KEEP_ALIVE: rpc_pb2.LeaseKeepAliveRequest,
 }
 RESPONSE_TYPES: dict[int, Any] = {
-    Kind.PUT: rpc_pb2.PutResponse, Kind.RANGE: rpc_pb2.RangeResponse,
-    Kind.PUT_BATCH: kvnodepb_pb2.BatchResponse, Kind.WATCH: rpc_pb2.WatchResponse,
-    Kind.TXN: rpc_pb2.TxnResponse, Kind.LEASE_GRANT: rpc_pb2.LeaseGrantResponse,
+    Kind.PUT: rpc_pb2.PutResponse,
+    Kind.RANGE: rpc_pb2.RangeResponse,
+    Kind.PUT_BATCH: kvnodepb_pb2.BatchResponse,
+    Kind.WATCH: rpc_pb2.WatchResponse,
+    Kind.TXN: rpc_pb2.TxnResponse,
+    Kind.LEASE_GRANT: rpc_pb2.LeaseGrantResponse,
     Kind.LEASE_KEEP_ALIVE: rpc_pb2.LeaseKeepAliveResponse,
 }
 
@@ -54,11 +61,14 @@ class Request:
 
     def head(self, unused: int) -> bytes:
         return REQUEST.pack(
-            self.id, len(self.body), self.kind, unused, unused, self.window, self.sequence)
+            self.id, len(self.body), self.kind, unused, unused, self.window, self.sequence
+        )
 
     def __str__(self) -> str:
-        return (f"id={self.id} {_name(Kind, self.kind)} sequence={self.sequence} "
-                f"{_fields(REQUEST_TYPES.get(self.kind), self.body)}")
+        return (
+            f"id={self.id} {_name(Kind, self.kind)} sequence={self.sequence} "
+            f"{_fields(REQUEST_TYPES.get(self.kind), self.body)}"
+        )
 
 
 @dataclass
@@ -76,8 +86,10 @@ class Response:
 
     def __str__(self) -> str:
         whole = not self.code and not self.state & State.PART
-        return (f"id={self.id} {_name(Code, self.code)} state={self.state:d} "
-                f"{_fields(RESPONSE_TYPES.get(self.kind) if whole else None, self.body)}")
+        return (
+            f"id={self.id} {_name(Code, self.code)} state={self.state:d} "
+            f"{_fields(RESPONSE_TYPES.get(self.kind) if whole else None, self.body)}"
+        )
 
 
 @dataclass
@@ -97,8 +109,16 @@ class Frame:
         return [*self.requests, *self.responses]
 
     def head(self) -> bytes:
-        return HEADER.pack(MAGIC, self.opcode, self.unused, self.unused, len(self.items),
-                           self.unused, self.session, self.lowest_open)
+        return HEADER.pack(
+            MAGIC,
+            self.opcode,
+            self.unused,
+            self.unused,
+            len(self.items),
+            self.unused,
+            self.session,
+            self.lowest_open,
+        )
 
     def encode(self) -> bytes:
         items = (item.head(self.unused) + item.body for item in self.items)
@@ -133,7 +153,8 @@ class Frame:
 
 
 FIRST_HELLO = Frame(
-    Opcode.HELLO, body=kvnodepb_pb2.Hello(version_min=1, version_max=1).SerializeToString())
+    Opcode.HELLO, body=kvnodepb_pb2.Hello(version_min=1, version_max=1).SerializeToString()
+)
 
 
 def decode(data: bytes) -> Frame:

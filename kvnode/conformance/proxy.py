@@ -38,8 +38,13 @@ class Connection:
     gateway: asyncio.StreamWriter
 
     def __init__(
-        self, number: int, member: int, binding: asyncio.StreamWriter, referee: Referee,
-        transcript: Transcript, piece_seconds: float,
+        self,
+        number: int,
+        member: int,
+        binding: asyncio.StreamWriter,
+        referee: Referee,
+        transcript: Transcript,
+        piece_seconds: float,
     ) -> None:
         self.number, self.member, self.binding = number, member, binding
         self.referee, self.transcript = referee, transcript
@@ -135,7 +140,8 @@ class Proxy:
         number = len(self.connections) + 1
         referee = Referee(self.writes, lambda request: self.may_give_up(request))
         connection = Connection(
-            number, member, writer, referee, self.transcript, self.piece_seconds)
+            number, member, writer, referee, self.transcript, self.piece_seconds
+        )
         self.connections.append(connection)
         self.transcript.add(f"#{number} opened", f"to member {member + 1}")
         self.transcript.start(self._relay_binding(connection, reader, port))
@@ -197,7 +203,7 @@ async def _read_frames(
     joiner = frames.Joiner()
     with suppress(OSError, asyncio.IncompleteReadError):
         left = GREETING_BYTES
-        while left and (part := await source.read(left)):   # The peers send parts alternately.
+        while left and (part := await source.read(left)):  # The peers send parts alternately.
             target.write(part)
             left -= len(part)
         parts = []
@@ -211,8 +217,11 @@ async def _read_frames(
                 parts.append(data)
             elif parts:
                 actual = "\nthen a frame of ".join(map(frames.dump, [*parts, data]))
-                raise Violation(Rule.ONE_FRAME, "from a DEALER socket, one frame of "
-                                + frames.dump(b"".join([*parts, data])), f"a frame of {actual}")
+                raise Violation(
+                    Rule.ONE_FRAME,
+                    "from a DEALER socket, one frame of " + frames.dump(b"".join([*parts, data])),
+                    f"a frame of {actual}",
+                )
             else:
                 yield joiner.add(data)
 

@@ -103,8 +103,11 @@ class Referee:
         elif not write.sequence:
             raise Violation(Rule.NO_SESSION, "a session and a sequence in the first attempt", frame)
         elif (write.session, write.sequence) != (frame.session, request.sequence):
-            same = replace(frame.only(request, sequence=write.sequence), session=write.session,
-                           lowest_open=min(frame.lowest_open, write.sequence))
+            same = replace(
+                frame.only(request, sequence=write.sequence),
+                session=write.session,
+                lowest_open=min(frame.lowest_open, write.sequence),
+            )
             raise Violation(Rule.RESEND, same, frame)
         used = {other.sequence for other in self.writes.values() if other.session == frame.session}
         if request.sequence and request.sequence in used:
@@ -113,16 +116,25 @@ class Referee:
         self.writes[request.body] = write
 
     def _check_credit(self, frame: Frame) -> None:
-        used = sum(REQUEST.size + len(request.body) for request in self.pending.values()
-                   if request.kind != Kind.WATCH)
+        used = sum(
+            REQUEST.size + len(request.body)
+            for request in self.pending.values()
+            if request.kind != Kind.WATCH
+        )
         if used > self.limits.credit_bytes:
-            raise Violation(Rule.CREDIT, f"at most {self.limits.credit_bytes} bytes pending",
-                            f"{used} bytes pending after {frame}")
+            raise Violation(
+                Rule.CREDIT,
+                f"at most {self.limits.credit_bytes} bytes pending",
+                f"{used} bytes pending after {frame}",
+            )
 
     def _check_lowest_open(self, frame: Frame) -> None:
         for write in self.writes.values():
-            if (write.session == frame.session and not write.answered
-                    and 0 < write.sequence < frame.lowest_open):
+            if (
+                write.session == frame.session
+                and not write.answered
+                and 0 < write.sequence < frame.lowest_open
+            ):
                 raise Violation(Rule.LOWEST_OPEN, replace(frame, lowest_open=write.sequence), frame)
         least = max(self.lowest_open, 1)
         if frame.lowest_open < least:

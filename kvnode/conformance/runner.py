@@ -33,7 +33,7 @@ async def _run_all(
     assert task is not None
     asyncio.get_running_loop().add_signal_handler(signal.SIGTERM, task.cancel)
     passed = failed = 0
-    missing: list[str] = []     # the part that each skipped case needs
+    missing: list[str] = []  # the part that each skipped case needs
     async with temporary_cluster() as cluster:
         for name, case in cases.items():
             transcript = Transcript(timeout_seconds, trace)
@@ -47,7 +47,7 @@ async def _run_all(
                 details = "\n".join([str(violation), "", "The last steps:", *transcript.entries])
                 print(f"FAIL  {name}: {case.__doc__}\n{indent(details, ' ' * 6)}\n", flush=True)
                 if violation.rule is Rule.ADAPTER and not passed:
-                    break       # Every other case would fail in the same way.
+                    break  # Every other case would fail in the same way.
             else:
                 passed += 1
                 print(f"ok    {name}", flush=True)

@@ -69,6 +69,7 @@ class Trial:
 
     async def wait(self, find: Callable[[], T | None], expected: object) -> T:
         """Returns the first true result of `find`."""
+
         def find_while_running() -> T | None:
             found = find()
             status = self.adapter.status
@@ -81,7 +82,8 @@ class Trial:
     async def sent(self, condition: Condition, expected: object, since: int = 0) -> Message:
         """Waits for a message from the binding. `since` is an index into `proxy.sent`."""
         return await self.wait(
-            lambda: next(filter(condition, self.proxy.sent[since:]), None), expected)
+            lambda: next(filter(condition, self.proxy.sent[since:]), None), expected
+        )
 
     async def session(self) -> int:
         """Returns the first session that the binding has used."""
@@ -106,9 +108,12 @@ class Trial:
     async def connect(self, rule: Rule, user: str = "", password: str = "") -> None:
         """Creates the binding's client. From its first sign of life, the steps test `rule`."""
         command = self.adapter.send(
-            "connect", endpoints=self.proxy.endpoints, user=user, password=password)
-        await self.wait(lambda: self.adapter.replies[command] or self.proxy.connections,
-                        "a reply to connect; flush standard output after each line")
+            "connect", endpoints=self.proxy.endpoints, user=user, password=password
+        )
+        await self.wait(
+            lambda: self.adapter.replies[command] or self.proxy.connections,
+            "a reply to connect; flush standard output after each line",
+        )
         self.rule = rule
         reply = await self.reply(command)
         self.adapter.declare(reply)

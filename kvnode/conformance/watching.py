@@ -98,7 +98,8 @@ class Watch:
     async def creation(self) -> tuple[Message, Request]:
         """Waits for the request that creates the watch, or recreates it after `disconnected`."""
         message = await self.trial.sent(
-            lambda sent: bool(maybe_watch_request(sent)), "WATCH with create_request", self.since)
+            lambda sent: bool(maybe_watch_request(sent)), "WATCH with create_request", self.since
+        )
         request = maybe_watch_request(message)
         assert request is not None
         return message, request

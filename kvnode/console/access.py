@@ -92,7 +92,7 @@ class Access:
         Errors: UnavailableError if no member responds.
         """
         has_failed = self._lacks_quorum
-        for attempt in range(_PROBES_MAX):      # a slow member that has a leader gets more time
+        for attempt in range(_PROBES_MAX):  # a slow member that has a leader gets more time
             if has_failed and not self._sees_leader():
                 break
             try:
@@ -111,8 +111,10 @@ class Access:
             self._readable = self._look_up()
             self._is_known = True
         first, end = prefix_range(prefix)
-        parts = (Span(max(first, start, span.start), min(end, span.end, key=_end_order))
-                 for span in self._readable)
+        parts = (
+            Span(max(first, start, span.start), min(end, span.end, key=_end_order))
+            for span in self._readable
+        )
         return [part for part in parts if part.ends_after(part.start)]
 
     def covers(self, prefix: bytes) -> bool:
@@ -122,11 +124,11 @@ class Access:
     def _sees_leader(self) -> bool:
         try:
             return bool(self._client.status().leader)
-        except RequestError:        # some versions of etcd tell only root
+        except RequestError:  # some versions of etcd tell only root
             return True
 
     def _probe(self, timeout: float) -> None:
-        with suppress(RequestError):        # the reads that follow report it
+        with suppress(RequestError):  # the reads that follow report it
             if self._is_known:
                 key = (self._readable or [EVERYTHING])[0].start
                 self._client.range(key, count_only=True, timeout=timeout)
@@ -143,11 +145,13 @@ class Access:
                 return [EVERYTHING]
             if error.code != Code.PERMISSION_DENIED:
                 raise
-            if self._user:      # without a name, each folder just has to be tried
+            if self._user:  # without a name, each folder just has to be tried
                 return merge(
                     Span(grant.key, grant.range_end) if grant.range_end else Span.of_key(grant.key)
                     for role in self._client.user_get(self._user).roles
-                    for grant in self._client.role_get(role).permissions if grant.type != "WRITE")
+                    for grant in self._client.role_get(role).permissions
+                    if grant.type != "WRITE"
+                )
         return [EVERYTHING]
 
 
@@ -160,7 +164,7 @@ def maybe_unchanged(client: Client, spans: list[Span], since: int) -> Json | Non
     if not since or not spans:
         return None
     revision = client.range(spans[0].start, count_only=True).revision
-    if revision < since:        # the store was restored or replaced
+    if revision < since:  # the store was restored or replaced
         return None
     if revision > since:
         try:

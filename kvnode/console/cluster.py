@@ -58,8 +58,15 @@ class Cluster:
             probes = self._probe_all(self._urls)
             self._members = next((one.members for one in probes if one.members), self._members)
             answered = {one.status.header.member_id for one in probes if one.status}
-            probes += self._probe_all({url for member in self._members if member.id not in answered
-                                       for url in self._advertised(member)} - {*self._urls})
+            probes += self._probe_all(
+                {
+                    url
+                    for member in self._members
+                    if member.id not in answered
+                    for url in self._advertised(member)
+                }
+                - {*self._urls}
+            )
             found = {one.status.header.member_id: one for one in probes if one.status}
             if not found:
                 raise probes[0].error or UnavailableError("no member responds")
@@ -70,18 +77,32 @@ class Cluster:
             newest = max(statuses, key=lambda status: (status.raft_term, bool(status.leader)))
             index = max(status.raft_index for status in statuses)
             return {
-                "id": f"{newest.header.cluster_id:x}", "term": newest.raft_term,
+                "id": f"{newest.header.cluster_id:x}",
+                "term": newest.raft_term,
                 "revision": max(status.revision for status in statuses),
                 "members": [
-                    {"id": f"{member.id:x}", "name": member.name, "learner": member.is_learner,
-                     "leader": member.id == newest.leader and member.id in found,
-                     "url": next(iter(member.client_urls), ""),
-                     **(_state(found[member.id], index) if member.id in found else {})}
-                    for member in sorted(self._members, key=lambda member: member.name)],
-                "alarms": self._alarms(statuses), "points": list(self._traffic.points),
+                    {
+                        "id": f"{member.id:x}",
+                        "name": member.name,
+                        "learner": member.is_learner,
+                        "leader": member.id == newest.leader and member.id in found,
+                        "url": next(iter(member.client_urls), ""),
+                        **(_state(found[member.id], index) if member.id in found else {}),
+                    }
+                    for member in sorted(self._members, key=lambda member: member.name)
+                ],
+                "alarms": self._alarms(statuses),
+                "points": list(self._traffic.points),
                 "charts": self._traffic.has_figures,
-                "backup_age": min((one.backup_age_seconds for one in metrics.values()
-                                   if one.backup_age_seconds is not None), default=None)}
+                "backup_age": min(
+                    (
+                        one.backup_age_seconds
+                        for one in metrics.values()
+                        if one.backup_age_seconds is not None
+                    ),
+                    default=None,
+                ),
+            }
 
     def _advertised(self, member: MemberInfo) -> list[str]:
         urls = member.zmq_urls if self._scheme == "tcp" else member.client_urls
@@ -108,15 +129,27 @@ class Cluster:
     def _alarms(self, statuses: list[StatusResult]) -> list[str]:
         """Takes the alarms from the status, because the Alarm request needs a quorum."""
         names = {str(member.id): member.name for member in self._members}
-        return sorted({
-            re.sub(r"memberID:\s*(\d+)\s+alarm:\s*(\w+)\s*",
-                   lambda found: f"{found[2]} on {names.get(found[1], 'a former member')}", error)
-            for status in statuses for error in status.errors})
+        return sorted(
+            {
+                re.sub(
+                    r"memberID:\s*(\d+)\s+alarm:\s*(\w+)\s*",
+                    lambda found: f"{found[2]} on {names.get(found[1], 'a former member')}",
+                    error,
+                )
+                for status in statuses
+                for error in status.errors
+            }
+        )
 
 
 def _state(probe: _Probe, newest_index: int) -> Json:
     status = probe.status
     assert status is not None
-    return {"url": probe.url, "version": status.version, "size": status.db_size,
-            "used": status.db_size_in_use, "lag": max(0, newest_index - status.raft_applied_index),
-            "quota": status.db_size_quota or (probe.metrics and probe.metrics.quota_bytes)}
+    return {
+        "url": probe.url,
+        "version": status.version,
+        "size": status.db_size,
+        "used": status.db_size_in_use,
+        "lag": max(0, newest_index - status.raft_applied_index),
+        "quota": status.db_size_quota or (probe.metrics and probe.metrics.quota_bytes),
+    }

@@ -41,6 +41,7 @@ class Edits:
         `seen` is the key's mod revision, or 0 for a new key. If the key has another one, `done` is
         False, and `key` is what the store has now.
         """
+
         def publish() -> bool:
             found = self._client.range(path)
             modified = found.kvs[0].mod_revision if found.kvs else 0
@@ -48,9 +49,13 @@ class Edits:
                 return False
             puts = {} if value is None else {path: value}
             self._client.publish(
-                puts, [] if puts else [path], compared_at=found.revision, message=message,
+                puts,
+                [] if puts else [path],
+                compared_at=found.revision,
+                message=message,
                 guards=[RangeGuard(path, b"", found.count)],
-                leases={stored.key: stored.lease for stored in found.kvs if stored.lease and puts})
+                leases={stored.key: stored.lease for stored in found.kvs if stored.lease and puts},
+            )
             return True
 
         change = delete(path) if value is None else put(path, value, ignore_lease=seen != 0)
@@ -64,20 +69,28 @@ class Edits:
 
     def delete_folder(self, path: Key, counted_at: int, message: str = "") -> Json:
         """Deletes a folder, unless a key in it was written after the revision `counted_at`."""
+
         def publish() -> bool:
             found = self._client.range(path, prefix=True, keys_only=True, limit=PUBLISH_CHANGES_MAX)
             if found.more:
                 raise CallerError(_TOO_LARGE)
             if any(stored.mod_revision > counted_at for stored in found.kvs):
                 return False
-            self._client.publish({}, [stored.key for stored in found.kvs],
-                                 compared_at=found.revision, message=message)
+            self._client.publish(
+                {},
+                [stored.key for stored in found.kvs],
+                compared_at=found.revision,
+                message=message,
+            )
             return True
 
         if not path.endswith(b"/"):
             raise CallerError("only a folder can be deleted, and its name ends with a slash")
-        return self._write(mod_revision(path, prefix=True) < counted_at + 1,
-                           delete(path, prefix=True), publish if message else None)
+        return self._write(
+            mod_revision(path, prefix=True) < counted_at + 1,
+            delete(path, prefix=True),
+            publish if message else None,
+        )
 
     def _write(
         self, condition: Condition, change: Operation, publish: Callable[[], bool] | None

@@ -32,7 +32,11 @@ class History:
         self._access = access
 
     def revisions(
-        self, path: Key, folder: bool, progress: Progress, limit: int = CONSOLE_PAGE_ENTRIES,
+        self,
+        path: Key,
+        folder: bool,
+        progress: Progress,
+        limit: int = CONSOLE_PAGE_ENTRIES,
         since: int = 0,
     ) -> Json:
         """Returns the newest revisions of a key or a folder, the newest first."""
@@ -47,17 +51,29 @@ class History:
             return unchanged
         now = self._client.range(span.start, count_only=True).revision
         found = pipeline.history(
-            self._client, prefix=path if folder else b"", key=b"" if folder else path,
-            limit=limit + 1, progress=progress)
+            self._client,
+            prefix=path if folder else b"",
+            key=b"" if folder else path,
+            limit=limit + 1,
+            progress=progress,
+        )
         return {
-            "revision": now, "compacted": found.compacted, "more": len(found.revisions) > limit,
-            "revisions": [{"revision": one.revision, "stamp": describe_stamp(one.stamp),
-                           **_summary(one)} for one in found.revisions[:limit]]}
+            "revision": now,
+            "compacted": found.compacted,
+            "more": len(found.revisions) > limit,
+            "revisions": [
+                {"revision": one.revision, "stamp": describe_stamp(one.stamp), **_summary(one)}
+                for one in found.revisions[:limit]
+            ],
+        }
 
     def diff(self, path: Key, old: int, new: int, progress: Progress) -> Json:
         """Returns the keys of a folder that differ between two revisions."""
-        return _summary(pipeline.compare_revisions(
-            self._client, prefix=path, old=old, new=new, progress=progress))
+        return _summary(
+            pipeline.compare_revisions(
+                self._client, prefix=path, old=old, new=new, progress=progress
+            )
+        )
 
     def rollback_preview(self, path: Key, to: int, progress: Progress) -> Json:
         """Returns what a rollback would change, and the revision that it was compared with."""
@@ -65,40 +81,53 @@ class History:
 
     def rollback(self, path: Key, to: int, previewed_at: int, message: str = "") -> Json:
         """Makes exactly the changes of a preview, in one revision. Otherwise `done` is False."""
-        return _apply(lambda: pipeline.plan_rollback(self._client, prefix=path, to=to),
-                      previewed_at, message)
+        return _apply(
+            lambda: pipeline.plan_rollback(self._client, prefix=path, to=to), previewed_at, message
+        )
 
     def revert_preview(self, path: Key, revision: int, progress: Progress) -> Json:
         """Like `rollback_preview`. If keys have changed since, it returns only `conflicts`."""
         try:
             return _preview(
-                pipeline.plan_revert(self._client, revision, prefix=path, progress=progress))
+                pipeline.plan_revert(self._client, revision, prefix=path, progress=progress)
+            )
         except pipeline.ConflictError as error:
-            return {"conflicts": str(error).splitlines()[1:]}   # the first line names flags
+            return {"conflicts": str(error).splitlines()[1:]}  # the first line names flags
 
     def revert(self, path: Key, revision: int, previewed_at: int, message: str = "") -> Json:
         """Like `rollback`, but it undoes only what one revision did to the folder."""
-        return _apply(lambda: pipeline.plan_revert(self._client, revision, prefix=path),
-                      previewed_at, message)
+        return _apply(
+            lambda: pipeline.plan_revert(self._client, revision, prefix=path), previewed_at, message
+        )
 
     def usage(self, path: Key, progress: Progress) -> Json:
         """Returns what fills a folder: its subfolders, and its largest and busiest keys."""
         found = pipeline.usage(
-            self._client, prefix=path, depth=1, limit=CONSOLE_PAGE_ENTRIES, progress=progress)
-        return {"revision": found.revision, "has_history": found.has_history,
-                "total": _size(found.total), "folder_count": found.folder_count,
-                "folders": [*map(_size, found.folders)], "largest": [*map(_size, found.largest)],
-                "most_written": [*map(_size, found.most_written)]}
+            self._client, prefix=path, depth=1, limit=CONSOLE_PAGE_ENTRIES, progress=progress
+        )
+        return {
+            "revision": found.revision,
+            "has_history": found.has_history,
+            "total": _size(found.total),
+            "folder_count": found.folder_count,
+            "folders": [*map(_size, found.folders)],
+            "largest": [*map(_size, found.largest)],
+            "most_written": [*map(_size, found.most_written)],
+        }
 
     def export(
-        self, path: Key, format: Literal["jsonl", "yaml", "json"], progress: Progress,
+        self,
+        path: Key,
+        format: Literal["jsonl", "yaml", "json"],
+        progress: Progress,
         revision: int = 0,
     ) -> BinaryIO:
         """Returns an anonymous file with a folder's keys, which `kvnode import` can read."""
         file = TemporaryFile()  # noqa: SIM115
         try:
-            pipeline.export(self._client, file, prefix=path, format=format, revision=revision,
-                            progress=progress)
+            pipeline.export(
+                self._client, file, prefix=path, format=format, revision=revision, progress=progress
+            )
         except BaseException:
             file.close()
             raise
@@ -120,11 +149,19 @@ def _apply(plan: Callable[[], pipeline.Plan], previewed_at: int, message: str) -
 
 
 def _size(size: Size) -> Json:
-    return {"path": name_of(size.key), "keys": size.keys, "live_bytes": size.live_bytes,
-            "history_bytes": size.history_bytes, "writes": size.writes}
+    return {
+        "path": name_of(size.key),
+        "keys": size.keys,
+        "live_bytes": size.live_bytes,
+        "history_bytes": size.history_bytes,
+        "writes": size.writes,
+    }
 
 
 def _summary(summary: pipeline.Summary) -> Json:
-    return {"added": summary.added, "changed": summary.changed, "deleted": summary.deleted,
-            "keys": [{"action": action, "path": name_of(key)}
-                     for action, key in summary.first_keys]}
+    return {
+        "added": summary.added,
+        "changed": summary.changed,
+        "deleted": summary.deleted,
+        "keys": [{"action": action, "path": name_of(key)} for action, key in summary.first_keys],
+    }

@@ -48,17 +48,28 @@ class KeyBrowser:
         if not stale and (unchanged := maybe_unchanged(self._client, spans, since)):
             return unchanged
         count, revision = self._count(spans)
-        parts = (part for span in self._access.spans(path, start)
-                 for part in self._entries(path, span, revision))
+        parts = (
+            part
+            for span in self._access.spans(path, start)
+            for part in self._entries(path, span, revision)
+        )
         entries = list(islice(_join(parts), limits.CONSOLE_PAGE_ENTRIES + 1))
         page, rest = entries[: limits.CONSOLE_PAGE_ENTRIES], entries[limits.CONSOLE_PAGE_ENTRIES :]
         previews = self._previews(page, revision) if values else {}
         return {
-            "revision": revision, "count": count, "readable": bool(spans),
-            "stale": stale, "whole": self._access.covers(path),
+            "revision": revision,
+            "count": count,
+            "readable": bool(spans),
+            "stale": stale,
+            "whole": self._access.covers(path),
             "next": name_of(rest[0].key) if rest else None,
-            "entries": [{**_describe(one.stored), **previews.get(one.key, {})} if one.stored
-                        else {"path": name_of(one.key), "count": one.keys} for one in page]}
+            "entries": [
+                {**_describe(one.stored), **previews.get(one.key, {})}
+                if one.stored
+                else {"path": name_of(one.key), "count": one.keys}
+                for one in page
+            ],
+        }
 
     def key(self, path: Key, revision: int = 0, since: int = 0) -> Json:
         """Returns a key with its value, now or at a revision. `key` is None if it is absent."""
@@ -74,19 +85,23 @@ class KeyBrowser:
         The page continues at `next`, so it cancels a scan by asking no further. `remaining` is the
         number of keys from `start` on, and `scanned` of them were looked at.
         """
-        self._access.is_stale()     # this brings the member up to date, if there is a quorum
+        self._access.is_stale()  # this brings the member up to date, if there is a quorum
         spans = self._access.spans(prefix, start)
         remaining, revision = self._count(spans)
         reader = StoreReader(
-            self._client, revision, keys_only=not values, serializable=True, stamps=True)
+            self._client, revision, keys_only=not values, serializable=True, stamps=True
+        )
         matches: list[Json] = []
         scanned = 0
         size = 0
         has_text = texts.matcher(text)
         next_name = None
         for stored in (one for span in spans for page in reader.pages(*span) for one in page):
-            if (len(matches) == limits.CONSOLE_PAGE_ENTRIES or scanned == limits.CONSOLE_SCAN_KEYS
-                    or size > limits.CONSOLE_SCAN_BYTES):
+            if (
+                len(matches) == limits.CONSOLE_PAGE_ENTRIES
+                or scanned == limits.CONSOLE_SCAN_KEYS
+                or size > limits.CONSOLE_SCAN_BYTES
+            ):
                 next_name = name_of(stored.key)
                 break
             scanned += 1
@@ -109,9 +124,17 @@ class KeyBrowser:
         Each response counts the keys up to the end of the span. So the difference between two
         responses is the number of keys that were skipped.
         """
+
         def read(start: bytes, limit: int) -> RangeResult:
-            return self._client.range(start, span.end, limit=limit, revision=revision,
-                                      keys_only=True, serializable=True, stamps=True)
+            return self._client.range(
+                start,
+                span.end,
+                limit=limit,
+                revision=revision,
+                keys_only=True,
+                serializable=True,
+                stamps=True,
+            )
 
         page = read(span.start, limits.CONSOLE_PAGE_ENTRIES + 2)
         while entries := list(_join(_entry_of(folder, stored) for stored in page.kvs)):
@@ -158,14 +181,21 @@ def describe_stamp(stamp: Stamp | None) -> Json | None:
     """Returns the time and the author as the commands print them, and the message in lines."""
     if stamp is None:
         return None
-    return {"time": stamps.time_text(stamp), "author": stamps.author_text(stamp),
-            "message": "\n".join(stamps.message_lines(stamp))}
+    return {
+        "time": stamps.time_text(stamp),
+        "author": stamps.author_text(stamp),
+        "message": "\n".join(stamps.message_lines(stamp)),
+    }
 
 
 def _describe(stored: KeyValue) -> Json:
-    return {"path": name_of(stored.key), "version": stored.version,
-            "stamp": describe_stamp(stored.stamp),
-            "created": stored.create_revision, "modified": stored.mod_revision}
+    return {
+        "path": name_of(stored.key),
+        "version": stored.version,
+        "stamp": describe_stamp(stored.stamp),
+        "created": stored.create_revision,
+        "modified": stored.mod_revision,
+    }
 
 
 def _preview(value: bytes) -> Json:
@@ -177,5 +207,8 @@ def with_value(found: RangeResult) -> Json | None:
     if not found.kvs:
         return None
     (stored,) = found.kvs
-    return {**_describe(stored), "value": stored.value,
-            "lease": f"{stored.lease:x}" if stored.lease else None}
+    return {
+        **_describe(stored),
+        "value": stored.value,
+        "lease": f"{stored.lease:x}" if stored.lease else None,
+    }

@@ -42,10 +42,20 @@ class Leases:
         ids = [int(id, 16)] if id else self._ids()
         keys_max = CONSOLE_LEASES_MAX if id else _KEYS_PER_LEASE
         end = skip + CONSOLE_PAGE_ENTRIES
-        return {"count": len(ids), "next": end if end < len(ids) else None, "leases": [
-            {"id": f"{lease.id:x}", "ttl": lease.ttl, "granted": lease.granted_ttl,
-             "count": len(lease.keys), "keys": [*map(name_of, sorted(lease.keys)[:keys_max])]}
-            for lease in self._read(ids[skip:end])]}
+        return {
+            "count": len(ids),
+            "next": end if end < len(ids) else None,
+            "leases": [
+                {
+                    "id": f"{lease.id:x}",
+                    "ttl": lease.ttl,
+                    "granted": lease.granted_ttl,
+                    "count": len(lease.keys),
+                    "keys": [*map(name_of, sorted(lease.keys)[:keys_max])],
+                }
+                for lease in self._read(ids[skip:end])
+            ],
+        }
 
     def locks(self) -> Json:
         """Returns the locks. The first of a lock's `queue` holds it, and the others wait.
@@ -53,17 +63,37 @@ class Leases:
         `unchecked` leases were not searched for locks, because there are too many.
         """
         ids = self._ids()
-        folders = {key[: key.rindex(b"/") + 1] for lease in self._read(ids[:CONSOLE_LEASES_MAX])
-                   for key in lease.keys if key.endswith(b"/%x" % lease.id)}
+        folders = {
+            key[: key.rindex(b"/") + 1]
+            for lease in self._read(ids[:CONSOLE_LEASES_MAX])
+            for key in lease.keys
+            if key.endswith(b"/%x" % lease.id)
+        }
         locks = []
         for folder in sorted(folders):
-            found = self._client.range(folder, prefix=True, sort_target="CREATE",
-                                       sort_order="ASCEND", limit=CONSOLE_PAGE_ENTRIES)
+            found = self._client.range(
+                folder,
+                prefix=True,
+                sort_target="CREATE",
+                sort_order="ASCEND",
+                limit=CONSOLE_PAGE_ENTRIES,
+            )
             if found.kvs:
-                locks.append({"name": name_of(folder[:-1]), "count": found.count, "queue": [
-                    {"path": name_of(one.key), "lease": f"{one.lease:x}" if one.lease else None,
-                     "created": one.create_revision, "value": name_of(one.value[:_VALUE_BYTES])}
-                    for one in found.kvs]})
+                locks.append(
+                    {
+                        "name": name_of(folder[:-1]),
+                        "count": found.count,
+                        "queue": [
+                            {
+                                "path": name_of(one.key),
+                                "lease": f"{one.lease:x}" if one.lease else None,
+                                "created": one.create_revision,
+                                "value": name_of(one.value[:_VALUE_BYTES]),
+                            }
+                            for one in found.kvs
+                        ],
+                    }
+                )
         return {"locks": locks, "unchecked": max(0, len(ids) - CONSOLE_LEASES_MAX)}
 
     def _ids(self) -> list[int]:
@@ -81,8 +111,9 @@ class Leases:
         reader = StoreReader(self._client)
         ids = set()
         size = 0
-        keys = (one for span in self._access.spans(b"") for page in reader.pages(*span)
-                for one in page)
+        keys = (
+            one for span in self._access.spans(b"") for page in reader.pages(*span) for one in page
+        )
         for stored in islice(keys, CONSOLE_SCAN_KEYS):
             ids.add(stored.lease)
             size += len(stored.value)

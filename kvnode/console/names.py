@@ -22,7 +22,8 @@ _UNSEEN = re.compile(
     r"(?<![^/ ]) | (?![^/ ])"
     # Python calls these printable: fillers, variation selectors and blank symbols.
     r"|[\u034f\u115f\u1160\u17b4\u17b5\u180b-\u180f\u2800\u3164\ufe00-\ufe0f\uffa0\ufffc"
-    r"\U00016fe4\U0001d159\U000e0100-\U000e01ef]")
+    r"\U00016fe4\U0001d159\U000e0100-\U000e01ef]"
+)
 
 
 def name_of(key: bytes) -> str:
@@ -35,9 +36,13 @@ def name_of(key: bytes) -> str:
 
 def key_of(name: str) -> Key:
     """Returns the key for a name. A backslash that starts no escape stands for itself."""
-    return Key(re.sub(rb"\\(?:\\|x([0-9a-fA-F]{2}))",
-                      lambda found: bytes([int(found[1], 16)]) if found[1] else b"\\",
-                      name.encode()))
+    return Key(
+        re.sub(
+            rb"\\(?:\\|x([0-9a-fA-F]{2}))",
+            lambda found: bytes([int(found[1], 16)]) if found[1] else b"\\",
+            name.encode(),
+        )
+    )
 
 
 def _spell_part(part: str) -> str:
@@ -48,8 +53,10 @@ def _spell_part(part: str) -> str:
             return char.isprintable()
         return char.isprintable() and not combining(char) and is_normalized("NFC", before + char)
 
-    return "".join(char if is_seen(before, char) else _escaped(char)
-                   for before, char in zip(" " + part, part, strict=False))
+    return "".join(
+        char if is_seen(before, char) else _escaped(char)
+        for before, char in zip(" " + part, part, strict=False)
+    )
 
 
 def _escaped(char: str) -> str:

@@ -53,15 +53,16 @@ HEADERS = {
     "Content-Security-Policy": (
         "default-src 'none'; script-src 'self'; style-src 'self'; img-src 'self' data:; "
         "connect-src 'self'; base-uri 'none'; form-action 'none'; frame-ancestors 'none'; "
-        "require-trusted-types-for 'script'; trusted-types 'none'"),
+        "require-trusted-types-for 'script'; trusted-types 'none'"
+    ),
     "Cache-Control": "no-store",
     "Cross-Origin-Opener-Policy": "same-origin",
     "Cross-Origin-Resource-Policy": "same-origin",
-    "Referrer-Policy": "strict-origin",     # with no-referrer, a POST may have the Origin null
+    "Referrer-Policy": "strict-origin",  # with no-referrer, a POST may have the Origin null
     "X-Content-Type-Options": "nosniff",
 }
 _Number = Annotated[int, msgspec.Meta(ge=0, lt=(1 << 63) - 1)]
-_LOOPBACK = re.compile(r"(127\.0\.0\.1|localhost|\[::1\])(:\d+)?")     # any port, for ssh -L
+_LOOPBACK = re.compile(r"(127\.0\.0\.1|localhost|\[::1\])(:\d+)?")  # any port, for ssh -L
 
 
 def listen(port: int) -> socket.socket:
@@ -69,9 +70,11 @@ def listen(port: int) -> socket.socket:
     try:
         listener = socket.create_server(("127.0.0.1", port))
     except OSError as error:
-        raise CallerError(f"cannot listen on 127.0.0.1:{port}: {os.strerror(error.errno or 0)}; "
-                          "choose another --port") from None
-    listener.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)      # connections inherit it
+        raise CallerError(
+            f"cannot listen on 127.0.0.1:{port}: {os.strerror(error.errno or 0)}; "
+            "choose another --port"
+        ) from None
+    listener.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)  # connections inherit it
     return listener
 
 
@@ -97,16 +100,40 @@ class Console:
         leases = Leases(client, self._access)
         edits = Edits(client)
         methods: dict[str, list[Callable[..., Json | BinaryIO]]] = {
-            "GET": [self.session, keys.folder, keys.key, keys.search, history.revisions,
-                    history.diff, history.rollback_preview, history.revert_preview, history.export,
-                    history.usage, self._cluster.cluster, leases.leases, leases.locks],
-            "POST": [edits.check, edits.save, edits.delete_folder, history.rollback,
-                     history.revert]}
-        self._app = Starlette(routes=[
-            Route("/", lambda _: FileResponse(STATIC / "index.html")),
-            Mount("/static", StaticFiles(directory=STATIC)),
-            *(Route(f"/api/{method.__name__}", self._endpoint(method), methods=[verb])
-              for verb in methods for method in methods[verb])])
+            "GET": [
+                self.session,
+                keys.folder,
+                keys.key,
+                keys.search,
+                history.revisions,
+                history.diff,
+                history.rollback_preview,
+                history.revert_preview,
+                history.export,
+                history.usage,
+                self._cluster.cluster,
+                leases.leases,
+                leases.locks,
+            ],
+            "POST": [
+                edits.check,
+                edits.save,
+                edits.delete_folder,
+                history.rollback,
+                history.revert,
+            ],
+        }
+        self._app = Starlette(
+            routes=[
+                Route("/", lambda _: FileResponse(STATIC / "index.html")),
+                Mount("/static", StaticFiles(directory=STATIC)),
+                *(
+                    Route(f"/api/{method.__name__}", self._endpoint(method), methods=[verb])
+                    for verb in methods
+                    for method in methods[verb]
+                ),
+            ]
+        )
 
     def __enter__(self) -> Self:
         return self
@@ -121,9 +148,17 @@ class Console:
 
     def serve(self, listener: socket.socket) -> None:
         """Serves until SIGINT or SIGTERM. It logs no requests, because they hold the token."""
-        uvicorn.Server(uvicorn.Config(
-            self, log_level="error", access_log=False, lifespan="off", ws="none",
-            proxy_headers=False, server_header=False)).run([listener])
+        uvicorn.Server(
+            uvicorn.Config(
+                self,
+                log_level="error",
+                access_log=False,
+                lifespan="off",
+                ws="none",
+                proxy_headers=False,
+                server_header=False,
+            )
+        ).run([listener])
 
     def check(self) -> None:
         """Logs in, and looks up the user's permissions. Errors: the client's."""
@@ -131,7 +166,7 @@ class Console:
 
     def session(self) -> Json:
         """Describes the console to a page that has just loaded. This needs no cluster."""
-        self._access.forget()       # so reloading the page shows what was granted meanwhile
+        self._access.forget()  # so reloading the page shows what was granted meanwhile
         return {"endpoints": self._urls, "user": self._user, "read_only": self._read_only}
 
     async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
@@ -150,10 +185,13 @@ class Console:
             return PlainTextResponse("The console answers only at 127.0.0.1 and localhost.", 403)
         if request.headers.get("origin", f"http://{host}") != f"http://{host}":
             return PlainTextResponse("The console does not answer other sites.", 403)
-        if not (request.scope["path"].startswith("/static/")
-                or secrets.compare_digest(token.encode(), self._token.encode())):
+        if not (
+            request.scope["path"].startswith("/static/")
+            or secrets.compare_digest(token.encode(), self._token.encode())
+        ):
             return PlainTextResponse(
-                "The token is missing or old. Open the address that kvnode ui printed.", 401)
+                "The token is missing or old. Open the address that kvnode ui printed.", 401
+            )
         if self._read_only and request.method not in ("GET", "HEAD"):
             return PlainTextResponse("This console is read-only.", 403)
         return None
@@ -178,7 +216,7 @@ class Console:
 
     def _failure(self, error: Exception) -> Response:
         if isinstance(error, RequestError) and error.code == Code.PERMISSION_DENIED:
-            self._access.forget()       # the user's roles may have changed
+            self._access.forget()  # the user's roles may have changed
             user = self._user or "Your user"
             return PlainTextResponse(f"{user} has no permission for this.", 403)
         return PlainTextResponse(str(error), 503 if isinstance(error, PeerError) else 400)
@@ -186,6 +224,7 @@ class Console:
 
 async def _arguments(request: Request, signature: inspect.Signature) -> dict[str, Any]:
     """Converts a request's fields to the types of a method's parameters. Errors: CallerError."""
+
     def progress(*_: object) -> None:
         if anyio.from_thread.run(request.is_disconnected):
             raise ClientDisconnect
@@ -193,8 +232,11 @@ async def _arguments(request: Request, signature: inspect.Signature) -> dict[str
     arguments: dict[str, Any] = {}
     is_post = request.method == "POST"
     try:
-        fields = (msgspec.json.decode(await request.body(), type=dict) if is_post
-                  else request.query_params)
+        fields = (
+            msgspec.json.decode(await request.body(), type=dict)
+            if is_post
+            else request.query_params
+        )
         for name, parameter in signature.parameters.items():
             if name == "progress":
                 arguments[name] = progress

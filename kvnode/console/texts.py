@@ -30,7 +30,7 @@ def _folded(data: bytes) -> str:
     if text.isascii():
         return text.lower()
     text = normalize("NFKC", normalize("NFKC", _MANY_MARKS.sub(r"\1", text)).casefold())
-    return text.replace("i\u0307", "i").replace("\u0131", "i")      # Turkish has two more i
+    return text.replace("i\u0307", "i").replace("\u0131", "i")  # Turkish has two more i
 
 
 class _Checker(Collector):
@@ -47,7 +47,7 @@ def problems(value: bytes, format: Literal["json", "yaml"]) -> list[str]:
     found = [f"Line {one.line}: {one.reason}" for one in out.contents.problems[:_PROBLEMS_MAX]]
     if format == "json" and not found:
         try:
-            msgspec.json.decode(value, type=msgspec.Raw)    # that parser accepts NaN and Infinity
+            msgspec.json.decode(value, type=msgspec.Raw)  # that parser accepts NaN and Infinity
         except msgspec.DecodeError as error:
             return [str(error)]
     return found

@@ -21,8 +21,13 @@ _PAGE_BYTES_MAX = 16 * MIB
 _REQUESTS = "etcd_server_request_duration_seconds"
 _BACKUP_AGE = "kvnode_backup_age_seconds"
 _QUOTA = "etcd_server_quota_backend_bytes"
-_SERIES = {"Range": "reads", "ReadonlyTxn": "reads", "Put": "writes", "DeleteRange": "writes",
-           "Txn": "writes"}
+_SERIES = {
+    "Range": "reads",
+    "ReadonlyTxn": "reads",
+    "Put": "writes",
+    "DeleteRange": "writes",
+    "Txn": "writes",
+}
 
 
 @dataclass
@@ -62,7 +67,8 @@ def maybe_fetch_metrics(url: str, credentials: Credentials, timeout: float) -> M
         if parts.scheme == "https":
             context = credentials.context("http/1.1")
             connection: HTTPConnection = HTTPSConnection(
-                parts.netloc, timeout=timeout, context=context)
+                parts.netloc, timeout=timeout, context=context
+            )
         else:
             connection = HTTPConnection(parts.netloc, timeout=timeout)
         with closing(connection):
@@ -92,7 +98,7 @@ class Traffic:
 
     def __init__(self) -> None:
         self.points: deque[Json] = deque()
-        self.has_figures = False    # etcd before 3.7 lacks the metric
+        self.has_figures = False  # etcd before 3.7 lacks the metric
         self._last: dict[int, Metrics] = {}
         self._last_at = 0.0
 
@@ -104,16 +110,22 @@ class Traffic:
         known = members.keys() & self._last.keys()
         for member in known:
             new, old = members[member], self._last[member]
-            if new.requests >= old.requests:    # otherwise the member has restarted
+            if new.requests >= old.requests:  # otherwise the member has restarted
                 change.requests.update(new.requests - old.requests)
-                change.buckets.update({bound: count - old.buckets[bound]
-                                       for bound, count in new.buckets.items()})
+                change.buckets.update(
+                    {bound: count - old.buckets[bound] for bound, count in new.buckets.items()}
+                )
         if known and 0 < seconds < CHART_SECONDS:
             p50, p99 = (percentile(change.buckets, part) for part in (0.5, 0.99))
-            self.points.append({
-                "time": now, "reads": change.requests["reads"] / seconds,
-                "writes": change.requests["writes"] / seconds,
-                "p50": p50 and 1000 * p50, "p99": p99 and 1000 * p99})
+            self.points.append(
+                {
+                    "time": now,
+                    "reads": change.requests["reads"] / seconds,
+                    "writes": change.requests["writes"] / seconds,
+                    "p50": p50 and 1000 * p50,
+                    "p99": p99 and 1000 * p99,
+                }
+            )
         while self.points and self.points[0]["time"] < now - CHART_SECONDS:
             self.points.popleft()
         self._last, self._last_at = members, now

@@ -52,12 +52,12 @@ from kvnode.state.members import MemberTable
 from kvnode.state.quota import ALARM, decode_alarms
 
 # Values in TREE_META.
-_APPLIED = struct.Struct("<QQ")         # index, term
-_REVISION = struct.Struct("<QQ")        # revision, auth epoch
-_COMPACTION = struct.Struct("<QQQQ")    # the compacted revision, then how far freeing has come
-_FIRST_EPOCH = 2                        # auth revision 1, authentication off; it is not stored
+_APPLIED = struct.Struct("<QQ")  # index, term
+_REVISION = struct.Struct("<QQ")  # revision, auth epoch
+_COMPACTION = struct.Struct("<QQQQ")  # the compacted revision, then how far freeing has come
+_FIRST_EPOCH = 2  # auth revision 1, authentication off; it is not stored
 _AT_LIMIT = 1 << 63
-_USER_NUMBER_MAX = 1 << 24      # _core/auth/grants has an array that is indexed by these numbers
+_USER_NUMBER_MAX = 1 << 24  # _core/auth/grants has an array that is indexed by these numbers
 
 
 # --- from a store ---------------------------------------------------------------------------------
@@ -106,7 +106,8 @@ def small_buckets(txn: ReadTxn, founders: Iterable[Member]) -> dict[bytes, dict[
         # An automatic alarm only concerns one member's database, so it is not exported.
         b"alarm": {
             rpcpb.AlarmMember(memberID=member, alarm=alarm).SerializeToString(): b""  # type: ignore[arg-type]
-            for member, alarm, automatic in alarms if not automatic
+            for member, alarm, automatic in alarms
+            if not automatic
         },
         **_users(txn),
     }
@@ -117,8 +118,11 @@ def _json(value: object) -> bytes:
 
 
 def _member(member: Member) -> bytes:
-    optional = {"isLearner": bool(member.learner), "name": member.name,
-                "clientURLs": member.client_urls}
+    optional = {
+        "isLearner": bool(member.learner),
+        "name": member.name,
+        "clientURLs": member.client_urls,
+    }
     present = {name: value for name, value in optional.items() if value}
     return _json({"id": member.id, "peerURLs": member.peer_urls, **present})
 
@@ -139,7 +143,9 @@ def _users(txn: ReadTxn) -> dict[bytes, dict[bytes, bytes]]:
             roles[key[1:]] = value
     return {
         b"auth": {b"authEnabled": bytes([epoch & 1]), b"authRevision": _u64(epoch >> 1)},
-        b"authUsers": users, b"authRoles": roles, b"kvnode_users": numbers,
+        b"authUsers": users,
+        b"authRoles": roles,
+        b"kvnode_users": numbers,
     }
 
 
@@ -151,14 +157,23 @@ def decode_member(data: bytes) -> Member:
     try:
         row = json.loads(data)
         # protobuf checks the types, the range of the id, and that the texts are Unicode.
-        member = rpcpb.Member(ID=row["id"], name=row.get("name"), peerURLs=row.get("peerURLs"),
-                              clientURLs=row.get("clientURLs"))
+        member = rpcpb.Member(
+            ID=row["id"],
+            name=row.get("name"),
+            peerURLs=row.get("peerURLs"),
+            clientURLs=row.get("clientURLs"),
+        )
     except (ValueError, KeyError, TypeError, RecursionError) as error:
         raise CorruptionError(f"a member record is malformed ({error})") from None
     if not member.ID:
         raise CorruptionError("a member record has no id")
-    return Member(member.ID, member.name, tuple(member.peerURLs), tuple(member.clientURLs),
-                  bool(row.get("isLearner")))
+    return Member(
+        member.ID,
+        member.name,
+        tuple(member.peerURLs),
+        tuple(member.clientURLs),
+        bool(row.get("isLearner")),
+    )
 
 
 def read_members(file: BoltReader) -> MemberTable:
@@ -172,7 +187,10 @@ def read_members(file: BoltReader) -> MemberTable:
 
 
 def fill_store(
-    store: LmdbStore, file: BoltReader, bump: int = 0, upto: int = 0,
+    store: LmdbStore,
+    file: BoltReader,
+    bump: int = 0,
+    upto: int = 0,
     changes: Iterable[Changes] = (),
 ) -> None:
     """Imports a file's state into an empty store, except for the cluster id and the members.
@@ -197,12 +215,15 @@ def fill_store(
         newest, state_hash = importer.run(file, upto, changes)
     newest = max(newest, heads.revision_min)
     if upto and not heads.revision_min <= upto <= newest:
-        raise CallerError(f"revision {upto} is not in {file.path}: it holds {heads.revision_min} "
-                          f"to {newest}")
+        raise CallerError(
+            f"revision {upto} is not in {file.path}: it holds {heads.revision_min} to {newest}"
+        )
     revision = (upto or newest) + bump
     if revision > RESTORED_COUNTER_MAX:
-        raise CallerError(f"revision {revision} leaves no room for new ones: {file.path} is "
-                          "damaged, or --bump-revision is too large")
+        raise CallerError(
+            f"revision {revision} leaves no room for new ones: {file.path} is "
+            "damaged, or --bump-revision is too large"
+        )
     compacted = revision if bump else heads.compacted
     # Unless etcd had finished its compaction, kvnode scans all records again to free them.
     done = heads.compaction_done and not bump
@@ -241,7 +262,7 @@ def check_record(kind: type[authpb.User | authpb.Role], name: bytes, record: byt
     except (DecodeError, UnicodeDecodeError):
         raise CorruptionError(f"the {noun} {name[:80]!r} is malformed or not UTF-8") from None
     size = message.ByteSize()
-    message.DiscardUnknownFields()      # these include fields of the wrong type
+    message.DiscardUnknownFields()  # these include fields of the wrong type
     if not name or message.name != name or message.ByteSize() != size:
         raise CorruptionError(f"the {noun} {name[:80]!r} has a wrong name or unknown fields")
     longest = max(map(len, [name, *map(str.encode, getattr(message, "roles", ()))]))
@@ -254,8 +275,11 @@ def _fill_users(txn: WriteTxn, file: BoltReader) -> int:
     auth, users = file.entries(b"auth"), file.entries(b"authUsers")
     numbers = file.entries(b"kvnode_users")
     next_number = int.from_bytes(numbers.pop(NEXT, b"\1"), "little")
-    valid = {number for number in numbers.values()
-             if len(number) == 4 and 0 < int.from_bytes(number, "little") < next_number}
+    valid = {
+        number
+        for number in numbers.values()
+        if len(number) == 4 and 0 < int.from_bytes(number, "little") < next_number
+    }
     if len(valid) < len(numbers) or not 0 < next_number <= _USER_NUMBER_MAX:
         raise CorruptionError("the numbers of the users are invalid", file.path)
     for name, record in users.items():

@@ -74,8 +74,11 @@ class EtcdMember:
 
     def _prefer_received(self, snap: Path) -> None:
         """Switches to a database received from the leader, if it is newer than the member's own."""
-        received = {int(match[1], 16): path for path in snap.iterdir()
-                    if (match := _RECEIVED.fullmatch(path.name))}
+        received = {
+            int(match[1], 16): path
+            for path in snap.iterdir()
+            if (match := _RECEIVED.fullmatch(path.name))
+        }
         newest_index = max(received, default=0)
         if newest_index > self.heads.index:
             source = Source(received[newest_index])
@@ -109,8 +112,10 @@ def best_of(paths: Sequence[str], wal_dirs: Sequence[str] = ()) -> Iterator[Etcd
     if wal_dirs and len(wal_dirs) != len(paths):
         raise ArgumentError("give a --source-wal-dir for each --source-data-dir, in the same order")
     with contextlib.ExitStack() as stack:
-        found = [stack.enter_context(contextlib.closing(EtcdMember(path, wal_dir)))
-                 for path, wal_dir in zip_longest(paths, wal_dirs, fillvalue="")]
+        found = [
+            stack.enter_context(contextlib.closing(EtcdMember(path, wal_dir)))
+            for path, wal_dir in zip_longest(paths, wal_dirs, fillvalue="")
+        ]
         best = max(found, key=lambda member: (member.rank, member.log.member))
         voters = {member.id for member in best.members.voters()}
         here = {member.log.member for member in found}

@@ -41,12 +41,12 @@ _ATTRIBUTES = re.compile(rb"/0/members/([0-9a-f]{1,16})/attributes")
 _REMOVE, _UPDATE, _ADD_LEARNER = 1, 2, 3
 _MALFORMED = ValueError, KeyError, TypeError, AttributeError, RecursionError
 
-_V2_REQUEST = MessageType(method=2, path=3, value=4)        # etcdserverpb.Request
-_CONF_CHANGE = MessageType(type=2, node_id=3, context=4)    # raftpb.ConfChange
-_SNAPSHOT_FILE = MessageType(crc=1, data=2)                 # snappb.Snapshot
-_RAFT_SNAPSHOT = MessageType(data=1, metadata=2)            # raftpb.Snapshot
-_SNAPSHOT_METADATA = MessageType(conf_state=1)              # raftpb.SnapshotMetadata
-_CONF_STATE = MessageType(voters=1, learners=2)             # raftpb.ConfState
+_V2_REQUEST = MessageType(method=2, path=3, value=4)  # etcdserverpb.Request
+_CONF_CHANGE = MessageType(type=2, node_id=3, context=4)  # raftpb.ConfChange
+_SNAPSHOT_FILE = MessageType(crc=1, data=2)  # snappb.Snapshot
+_RAFT_SNAPSHOT = MessageType(data=1, metadata=2)  # raftpb.Snapshot
+_SNAPSHOT_METADATA = MessageType(conf_state=1)  # raftpb.SnapshotMetadata
+_CONF_STATE = MessageType(voters=1, learners=2)  # raftpb.ConfState
 
 
 @dataclass
@@ -62,8 +62,10 @@ class Members:
     def set_roles(self, voters: Iterable[int], learners: Iterable[int]) -> None:
         """Applies Raft's configuration. After a restore, it may name none of these members."""
         is_learner = dict.fromkeys(learners, True) | dict.fromkeys(voters, False)
-        self.rows = {number: row._replace(learner=is_learner.get(number, row.learner))
-                     for number, row in self.rows.items()}
+        self.rows = {
+            number: row._replace(learner=is_learner.get(number, row.learner))
+            for number, row in self.rows.items()
+        }
 
     def apply(self, entry: Entry, ever_added: set[int] | None = None) -> None:
         """Applies an entry of the log. Errors: also CallerError.
@@ -75,8 +77,10 @@ class Members:
         elif entry.type == 1:
             self._change(entry, ever_added)
         else:
-            raise CallerError(f"log entry {entry.position} is a membership change that kvnode does "
-                              "not support; start etcd once more, stop it, and try again")
+            raise CallerError(
+                f"log entry {entry.position} is a membership change that kvnode does "
+                "not support; start etcd once more, stop it, and try again"
+            )
 
     def _publish(self, entry: Entry) -> None:
         """Applies a v2 request that names a member."""
@@ -145,10 +149,13 @@ def from_v2_store(snap: Path, wal: Path, index: int, copy: Members) -> Members |
 
     Returns None if no snapshot and log reach that entry. Errors: CallerError, OSError.
     """
-    files = {int(match[1], 16): path for path in snap.iterdir()
-             if (match := _SNAPSHOT.fullmatch(path.name))}
+    files = {
+        int(match[1], 16): path
+        for path in snap.iterdir()
+        if (match := _SNAPSHOT.fullmatch(path.name))
+    }
     for start in sorted({0, *(at for at in files if at <= index)}, reverse=True):
-        with suppress(CorruptionError):     # etcd also falls back to an older snapshot
+        with suppress(CorruptionError):  # etcd also falls back to an older snapshot
             members = _read_snapshot(files[start]) if start else Members()
             entries = read_log(wal, start, wanted=_is_about_members).entries[: index - start]
             if start + len(entries) == index:

@@ -29,8 +29,8 @@ from kvnode.proto import kvnodepb_pb2 as kvnodepb
 
 _HEAD = struct.Struct("<QQII")
 _HEADER = 100
-_REQUEST_HEADER = MessageType(username=2, auth_revision=3)      # etcdserverpb.RequestHeader
-_V2_METHOD = 2      # a request of the v2 API has this field, and its other fields mean other things
+_REQUEST_HEADER = MessageType(username=2, auth_revision=3)  # etcdserverpb.RequestHeader
+_V2_METHOD = 2  # a request of the v2 API has this field, and its other fields mean other things
 _SESSION = 1
 
 _UNCHECKED = {Kind.COMPACT, Kind.LEASE_GRANT, Kind.ALARM, Kind.LEASE_CHECKPOINT}
@@ -39,11 +39,24 @@ _ADMIN = 1000
 """Requests with this field number or higher are accepted even with an old auth revision."""
 
 KINDS: Mapping[int, Kind] = {
-    4: Kind.PUT, 5: Kind.DELETE_RANGE, 6: Kind.TXN, 7: Kind.COMPACT, 8: Kind.LEASE_GRANT,
-    9: Kind.LEASE_REVOKE, 10: Kind.ALARM, 11: Kind.LEASE_CHECKPOINT, 1000: Kind.AUTH_ENABLE,
-    1011: Kind.AUTH_DISABLE, 1100: Kind.USER_ADD, 1101: Kind.USER_DELETE,
-    1103: Kind.USER_CHANGE_PASSWORD, 1104: Kind.USER_GRANT_ROLE, 1105: Kind.USER_REVOKE_ROLE,
-    1200: Kind.ROLE_ADD, 1201: Kind.ROLE_DELETE, 1203: Kind.ROLE_GRANT_PERMISSION,
+    4: Kind.PUT,
+    5: Kind.DELETE_RANGE,
+    6: Kind.TXN,
+    7: Kind.COMPACT,
+    8: Kind.LEASE_GRANT,
+    9: Kind.LEASE_REVOKE,
+    10: Kind.ALARM,
+    11: Kind.LEASE_CHECKPOINT,
+    1000: Kind.AUTH_ENABLE,
+    1011: Kind.AUTH_DISABLE,
+    1100: Kind.USER_ADD,
+    1101: Kind.USER_DELETE,
+    1103: Kind.USER_CHANGE_PASSWORD,
+    1104: Kind.USER_GRANT_ROLE,
+    1105: Kind.USER_REVOKE_ROLE,
+    1200: Kind.ROLE_ADD,
+    1201: Kind.ROLE_DELETE,
+    1203: Kind.ROLE_GRANT_PERMISSION,
     1204: Kind.ROLE_REVOKE_PERMISSION,
 }
 """The fields of etcdserverpb.InternalRaftRequest that change the state. The other fields are reads
@@ -62,15 +75,16 @@ def replay(machine: Machine, store: Store, entries: Iterable[Entry]) -> None:
         if entry.position != machine.applied_index + 1 or not (
             machine.applied_term <= entry.term <= RESTORED_COUNTER_MAX
         ):
-            raise CorruptionError(f"log entry {entry.position} of term {entry.term} does not "
-                                  "follow the previous one")
+            raise CorruptionError(
+                f"log entry {entry.position} of term {entry.term} does not follow the previous one"
+            )
         if entry.type == 0 and entry.data:
             groups += _groups(store, entry)
         data = build_batch(groups) if groups else b""
         head = _HEAD.pack(entry.position, entry.term, 0, len(data))
         machine.apply(head + data, respond=False)
         groups = []
-    with ReadTxn(store) as txn:     # etcd's log may hold names that no gateway would accept
+    with ReadTxn(store) as txn:  # etcd's log may hold names that no gateway would accept
         for key, value in txn.items(TREE_AUTH):
             if key.startswith(USER):
                 check_record(authpb.User, key[1:], value[4:])
@@ -80,8 +94,11 @@ def replay(machine: Machine, store: Store, entries: Iterable[Entry]) -> None:
 
 def _groups(store: Store, entry: Entry) -> list[dict[str, Any]]:
     """Returns the entry's request as a single group, or no group if it changes nothing."""
-    found = {number: value for number, value in decode_fields(entry.data, CorruptionError)
-             if isinstance(value, bytes)}
+    found = {
+        number: value
+        for number, value in decode_fields(entry.data, CorruptionError)
+        if isinstance(value, bytes)
+    }
     number = next((number for number in found if number in KINDS), 0)
     if not number or _V2_METHOD in found:
         return []
@@ -97,8 +114,13 @@ def _groups(store: Store, entry: Entry) -> list[dict[str, Any]]:
         auth_enabled = epoch & 1
         has_old_revision = number < _ADMIN and fields.integer("auth_revision") < epoch >> 1
         if auth_enabled and (not user or has_old_revision):
-            return []       # etcd refuses a deleted user or an old auth revision
-    return [{
-        "session": _SESSION, "sequence": entry.position, "lowest": entry.position, "user": user,
-        "requests": wanted,
-    }]
+            return []  # etcd refuses a deleted user or an old auth revision
+    return [
+        {
+            "session": _SESSION,
+            "sequence": entry.position,
+            "lowest": entry.position,
+            "user": user,
+            "requests": wanted,
+        }
+    ]

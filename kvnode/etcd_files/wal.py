@@ -37,11 +37,11 @@ from kvnode.base.protobuf_wire import MessageType, NamedFields
 _NAME = re.compile(r"([0-9a-f]{16})-([0-9a-f]{16})\.wal")
 _SECTOR_BYTES = 512
 _METADATA, _ENTRY, _CRC, _SNAPSHOT = 1, 2, 4, 5
-_RECORD = MessageType(type=1, crc=2, data=3)                    # walpb.Record
+_RECORD = MessageType(type=1, crc=2, data=3)  # walpb.Record
 _CONTENTS = {
-    _METADATA: MessageType(node_id=1, cluster_id=2),            # etcdserverpb.Metadata
-    _ENTRY: MessageType(type=1, term=2, index=3, data=4),       # raftpb.Entry
-    _SNAPSHOT: MessageType(index=1, term=2),                    # walpb.Snapshot
+    _METADATA: MessageType(node_id=1, cluster_id=2),  # etcdserverpb.Metadata
+    _ENTRY: MessageType(type=1, term=2, index=3, data=4),  # raftpb.Entry
+    _SNAPSHOT: MessageType(index=1, term=2),  # walpb.Snapshot
 }
 """The data of each type of record that we read."""
 
@@ -90,7 +90,9 @@ class EtcdLog:
 
 
 def read_log(
-    folder: Path, after: int, received_term: int = 0,
+    folder: Path,
+    after: int,
+    received_term: int = 0,
     wanted: Callable[[Entry], bool] = lambda _: True,
 ) -> EtcdLog:
     """Reads the entries whose index is greater than `after`. Errors: CorruptionError, OSError.
@@ -100,7 +102,8 @@ def read_log(
     """
     found = sorted(
         _Segment(number=int(match[1], 16), first_index=int(match[2], 16), path=path)
-        for path in folder.iterdir() if (match := _NAME.fullmatch(path.name))
+        for path in folder.iterdir()
+        if (match := _NAME.fullmatch(path.name))
     )
     if not found:
         raise CorruptionError("the folder contains no etcd log", str(folder))
@@ -138,10 +141,11 @@ def _read_segment(
                 raise CorruptionError(f"entries before {index} are missing", str(path))
             del log.entries[place:]
             entry = Entry(
-                index, fields.integer("term"), fields.integer("type"), fields.string("data"))
+                index, fields.integer("term"), fields.integer("type"), fields.string("data")
+            )
             log.entries.append(entry if wanted(entry) else entry._replace(data=b""))
         else:
-            log.entries.clear()      # invariant 1 also holds for an entry that is already applied
+            log.entries.clear()  # invariant 1 also holds for an entry that is already applied
             log.terms[index] = fields.integer("term")
     return crc
 

@@ -9,7 +9,7 @@ from kvnode.base.errors import CallerError, CorruptionError
 from kvnode.base.limits import RESTORED_COUNTER_MAX
 from kvnode.base.versions import ETCD_STORAGE_VERSION, FORMAT_FIRST, require_readable
 
-FORMAT_KEY = b"kvnodeFormat"    # in the bucket meta, unless it is the first; etcd ignores it
+FORMAT_KEY = b"kvnodeFormat"  # in the bucket meta, unless it is the first; etcd ignores it
 _NEWEST = tuple(map(int, ETCD_STORAGE_VERSION.split(".")[:2]))
 
 
@@ -52,5 +52,12 @@ def read_heads(file: BoltReader) -> Heads:
     term = int.from_bytes(meta.get(b"term", b""), "big")
     if max(index, term, compacted) > RESTORED_COUNTER_MAX:
         raise CorruptionError("the index, term or compacted revision is too large", file.path)
-    return Heads(index, term, revision_min=max(compacted, 1), compacted=compacted,
-                 compaction_done=finished == compacted, version=version, format=format)
+    return Heads(
+        index,
+        term,
+        revision_min=max(compacted, 1),
+        compacted=compacted,
+        compaction_done=finished == compacted,
+        version=version,
+        format=format,
+    )

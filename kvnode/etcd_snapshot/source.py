@@ -19,7 +19,7 @@ from kvnode.base.limits import MIB
 from kvnode.etcd_snapshot.heads import read_heads
 
 _DIGEST_BYTES = 32
-_SECTOR_BYTES = 512      # a database's size is a multiple, so a remainder of 32 is the checksum
+_SECTOR_BYTES = 512  # a database's size is a multiple, so a remainder of 32 is the checksum
 
 
 class Source:
@@ -36,8 +36,10 @@ class Source:
         self.bytes = size - _DIGEST_BYTES if self.has_checksum else size
         try:
             if not stat.S_ISREG(os.fstat(self._fd).st_mode):
-                raise CallerError(f"{self.path} is not a regular file: give a file that "
-                                  "`kvnode snapshot save` has written")
+                raise CallerError(
+                    f"{self.path} is not a regular file: give a file that "
+                    "`kvnode snapshot save` has written"
+                )
             if not size:
                 raise CorruptionError("the file is empty", str(path))
             self.file = BoltReader(self._fd, self.bytes, path)
@@ -63,7 +65,9 @@ class Source:
         if not self.has_checksum:
             raise CorruptionError(
                 "the snapshot has no checksum: it is truncated or was copied from a data "
-                "directory. To restore a copy, use --skip-hash-check", str(self.path), self.bytes,
+                "directory. To restore a copy, use --skip-hash-check",
+                str(self.path),
+                self.bytes,
             )
         if self.digest() != self.checksum():
             raise CorruptionError(
@@ -75,7 +79,9 @@ class Source:
         """Returns the fields of `etcdutl snapshot status`. Blocking. Errors: CorruptionError."""
         crc, revision, keys = summarize(self.file)
         return {
-            "hash": crc, "revision": revision, "totalKey": keys,
+            "hash": crc,
+            "revision": revision,
+            "totalKey": keys,
             "totalSize": self.file.pages * self.file.page_bytes,
             "version": read_heads(self.file).version,
         }

@@ -32,11 +32,11 @@ from kvnode.net import native
 CONNECT_SECONDS = 3.0
 PING_SECONDS = 5.0
 READ_BYTES = 128 << 10
-NATIVE_DESCRIPTORS = 4      # the TCP socket, the DEALER, and both ends of its monitor
+NATIVE_DESCRIPTORS = 4  # the TCP socket, the DEALER, and both ends of its monitor
 OTHER_DESCRIPTORS = 64
 
 _WOULD_BLOCK = (BlockingIOError, ssl.SSLWantReadError, ssl.SSLWantWriteError)
-_EVENTS, _POLLIN = int(zmq.EVENTS), int(zmq.POLLIN)     # enums would cost more than the check
+_EVENTS, _POLLIN = int(zmq.EVENTS), int(zmq.POLLIN)  # enums would cost more than the check
 _CLOSED = "the server closed the connection"
 
 
@@ -49,8 +49,10 @@ def reserve_descriptors(target: Target, count: int) -> None:
         try:
             resource.setrlimit(resource.RLIMIT_NOFILE, (needed, hard))
         except (OSError, ValueError):
-            raise CallerError(f"{count:,} connections need {needed:,} open files: use fewer "
-                              "--conns, or raise `ulimit -n`") from None
+            raise CallerError(
+                f"{count:,} connections need {needed:,} open files: use fewer "
+                "--conns, or raise `ulimit -n`"
+            ) from None
 
 
 @cache
@@ -75,7 +77,7 @@ class Connection(Link):
         self.events = []
         self.metadata = ()
         self.error = ""
-        self.lost: set[str] = set()     # URLs of the members that it has lost
+        self.lost: set[str] = set()  # URLs of the members that it has lost
         self._target = target
         self._attempt = number % len(target.endpoints)
 
@@ -162,8 +164,8 @@ class GrpcConnection(Connection):
         if self.endpoint.scheme == "https":
             if not isinstance(self._socket, ssl.SSLSocket):
                 self._socket = self._target.tls.wrap_socket(
-                    self._socket, server_hostname=self.endpoint.host,
-                    do_handshake_on_connect=False)
+                    self._socket, server_hostname=self.endpoint.host, do_handshake_on_connect=False
+                )
             self._socket.do_handshake()
         self._established = True
 
@@ -190,8 +192,8 @@ class GrpcConnection(Connection):
             return
         try:
             while data := self._unsent or self.calls.next_output():
-                self._unsent = data     # in case `send` raises
-                self._unsent = data[self._socket.send(data):]
+                self._unsent = data  # in case `send` raises
+                self._unsent = data[self._socket.send(data) :]
             self.wants_write = False
         except _WOULD_BLOCK:
             self.wants_write = True
@@ -209,19 +211,27 @@ class NativeConnection(Connection):
         self._ping_at = time.monotonic() + PING_SECONDS
         dealer: zmq.Socket[bytes] = _zmq_context(os.getpid()).socket(zmq.DEALER)
         self._socket = dealer
-        dealer.linger = dealer.sndhwm = 0       # the credit bounds the queue
+        dealer.linger = dealer.sndhwm = 0  # the credit bounds the queue
         dealer.reconnect_ivl = -1
         dealer.ipv6 = ":" in self.endpoint.host or bool(self._lap % 2)
         use_curve(dealer, self._target.credentials.curve_keys())
         self._monitor = dealer.get_monitor_socket(
-            zmq.EVENT_DISCONNECTED | zmq.EVENT_CLOSED, f"inproc://{os.urandom(8).hex()}")
+            zmq.EVENT_DISCONNECTED | zmq.EVENT_CLOSED, f"inproc://{os.urandom(8).hex()}"
+        )
         self.fd = dealer.fileno()
         dealer.connect(self.endpoint.url)
 
     def _present_token(self) -> None:
-        self._send(native.encode_hello(native.Hello(
-            version_min=VERSION, version_max=VERSION, client_name="kvnode-bench",
-            token=self._token)))
+        self._send(
+            native.encode_hello(
+                native.Hello(
+                    version_min=VERSION,
+                    version_max=VERSION,
+                    client_name="kvnode-bench",
+                    token=self._token,
+                )
+            )
+        )
 
     def _close_socket(self) -> None:
         with suppress(zmq.Again):

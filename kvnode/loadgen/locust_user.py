@@ -37,7 +37,7 @@ FINISH_SECONDS = 120
 FINISH = "kvnode_finish"
 
 log = logging.getLogger(__name__)
-_loads: set[_Reporter] = set()      # those that run in this process
+_loads: set[_Reporter] = set()  # those that run in this process
 
 
 class _Reporter(Observer):
@@ -56,13 +56,14 @@ class _Reporter(Observer):
             return
         waits = defaultdict[int, list[float]](list)
         for index, (_, latency_ns, number, keys) in enumerate(samples.tolist()):
-            if keys < 0:        # -N stands for N requests without a response
+            if keys < 0:  # -N stands for N requests without a response
                 waits[number] += [latency_ns / 1e6] * -keys
             else:
                 self.fire(
-                    recorder.names[number], latency_ns / 1e6 if latency_ns >= 0 else None, keys)
+                    recorder.names[number], latency_ns / 1e6 if latency_ns >= 0 else None, keys
+                )
             if index % SAMPLES_PER_YIELD == 0:
-                gevent.sleep()      # lets the worker send its heartbeats
+                gevent.sleep()  # lets the worker send its heartbeats
         for (number, text), count in errors.items():
             for index in range(count):
                 ms = waits[number].pop() if text.startswith(UNANSWERED) and waits[number] else None
@@ -71,8 +72,14 @@ class _Reporter(Observer):
                     gevent.sleep()
 
     def fire(self, name: str, ms: float | None = None, keys: int = 0, error: str = "") -> None:
-        self._event.fire(request_type="etcd", name=name, response_time=ms, response_length=keys,
-                         exception=error or None, context={})
+        self._event.fire(
+            request_type="etcd",
+            name=name,
+            response_time=ms,
+            response_length=keys,
+            exception=error or None,
+            context={},
+        )
 
 
 class WorkloadUser(User):
@@ -111,11 +118,17 @@ class WorkloadUser(User):
     def _run_load(self) -> None:
         try:
             workload = read_workload(
-                self.workload, **{"duration": YEAR_SECONDS, "warm_up": 0, **self.changes})
+                self.workload, **{"duration": YEAR_SECONDS, "warm_up": 0, **self.changes}
+            )
             if isinstance(runner := self.environment.runner, WorkerRunner):
                 workload.seed += runner.worker_index
-            with Sandbox(self.target(), self._reporter, parent=self.prefix, verify=self.verify,
-                         compact=self.compact) as sandbox:
+            with Sandbox(
+                self.target(),
+                self._reporter,
+                parent=self.prefix,
+                verify=self.verify,
+                compact=self.compact,
+            ) as sandbox:
                 measurement = sandbox.run(workload)
             for text in (*measurement.notes, sandbox.leftover):
                 log.info(text)

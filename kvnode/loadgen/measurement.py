@@ -76,8 +76,15 @@ class Load:
     """
 
     def __init__(
-        self, target: Target, workload: Workload, keys: Mapping[str, KeySet], revision: int,
-        quota: Quota, log_in: Callable[[], None], history: History | None, skipped: int = 0,
+        self,
+        target: Target,
+        workload: Workload,
+        keys: Mapping[str, KeySet],
+        revision: int,
+        quota: Quota,
+        log_in: Callable[[], None],
+        history: History | None,
+        skipped: int = 0,
     ) -> None:
         self._workload = workload
         self._sets = keys.values()
@@ -90,17 +97,32 @@ class Load:
         self._recorder = Recorder(workload)
         self._token_refused = False
         self._ended = threading.Event()
-        templates = [Template(number, operation, keys[operation.keys])
-                     for number, operation in enumerate(workload.operations.values())]
+        templates = [
+            Template(number, operation, keys[operation.keys])
+            for number, operation in enumerate(workload.operations.values())
+        ]
         watchers = [one for one in workload.watchers for _ in range(one.streams)]
         self._streams = [
-            WatchStream(len(templates), keys[one.keys], one, revision, self._tally,
-                        (number + 0.5) / len(watchers))
-            for number, one in enumerate(watchers)]
+            WatchStream(
+                len(templates),
+                keys[one.keys],
+                one,
+                revision,
+                self._tally,
+                (number + 0.5) / len(watchers),
+            )
+            for number, one in enumerate(watchers)
+        ]
         self._links = connections(target, workload.all_conns)
         self._loop = SendLoop(
-            templates, sources(workload, skipped), self._links[: workload.conns], self._streams,
-            self._links[workload.conns :], self._tally, int(target.timeout * 1e9))
+            templates,
+            sources(workload, skipped),
+            self._links[: workload.conns],
+            self._streams,
+            self._links[workload.conns :],
+            self._tally,
+            int(target.timeout * 1e9),
+        )
 
     @property
     def lacks_previous(self) -> int:
@@ -125,7 +147,7 @@ class Load:
         switch_seconds = sys.getswitchinterval()
         cpu = time.process_time()
         sys.setswitchinterval(SWITCH_SECONDS)
-        gc.freeze()     # a collection of all objects would pause the loop
+        gc.freeze()  # a collection of all objects would pause the loop
         if observer.stopped:
             self._loop.stop()
         try:
@@ -159,7 +181,7 @@ class Load:
             now = clock_ns()
             seconds = (now - self._tally.start_ns) / 1e9
             if 0 < seconds < INTERVAL_SECONDS / 2 and not ended:
-                continue    # such a short first interval would be a spike in the time series
+                continue  # such a short first interval would be a spike in the time series
             samples, errors = self._tally.take()
             recorder, end_ns = self._recorder, self._loop.end_ns
             recorder.add(samples, errors, (end_ns - self._tally.start_ns) / 1e9)
@@ -176,12 +198,14 @@ class Load:
 
     def _guard(self) -> None:
         while not self._ended.wait(INTERVAL_SECONDS / 5):
-            with suppress(KvnodeError):     # the last limit stays until a member responds again
+            with suppress(KvnodeError):  # the last limit stays until a member responds again
                 if self._token_refused or not any(link.ready for link in self._links):
                     self._token_refused = False
                     self._log_in()
-                if (self._loop.written_bytes > self._quota_due_bytes
-                        or time.monotonic() > self._quota_due_at):
+                if (
+                    self._loop.written_bytes > self._quota_due_bytes
+                    or time.monotonic() > self._quota_due_at
+                ):
                     self._renew_claim()
 
     def _renew_claim(self) -> None:
@@ -191,11 +215,12 @@ class Load:
         room = self._quota.renew(delete_bytes(self._sets), held, self._needed_bytes - answered)
         self._allow(answered, room)
         if 0 < room < held * 3 // 4:
-            self._quota_due_at = 0.0    # only the next renewal gives the difference to other runs
+            self._quota_due_at = 0.0  # only the next renewal gives the difference to other runs
 
     def _allow(self, answered: int, room: int) -> None:
         self._loop.written_bytes_max = min(
-            answered + room, self._workload.max_written or UNLIMITED_BYTES)
+            answered + room, self._workload.max_written or UNLIMITED_BYTES
+        )
         self._quota_due_bytes = answered + room // 20
         self._quota_due_at = time.monotonic() + QUOTA_SECONDS
 
@@ -210,8 +235,11 @@ class Load:
         reached_quota = loop.full and not has_own_limit
         lost = sorted({url for link in self._links for url in link.lost})
         figures = self._recorder.figures(nanoseconds / 1e9)
-        reads = [figures[name] for name, one in workload.operations.items()
-                 if one.kind in ("range", "list")]
+        reads = [
+            figures[name]
+            for name, one in workload.operations.items()
+            if one.kind in ("range", "list")
+        ]
         notes = {
             f"The generator was the limit: it was busy over {BUSY_PART_MAX:.0%} of the time. "
             "Give it a core of its own, or use Locust.": saturated,
@@ -225,15 +253,25 @@ class Load:
             "--max-written.": loop.full and not reached_quota,
             f"Connections to {', '.join(lost)} were lost. The longest time without a success was "
             f"{loop.longest_gap_ns / 1e9:.3f} s.": lost,
-            "The load ended during its warm-up, which also counts towards a --total.":
-                loop.end_ns < self._tally.start_ns and workload.total and not interrupted,
-            "No read found a key, so the figures say nothing about reading values.":
-                any(one.count for one in reads) and not any(one.keys for one in reads),
+            "The load ended during its warm-up, which also counts towards a --total.": loop.end_ns
+            < self._tally.start_ns
+            and workload.total
+            and not interrupted,
+            "No read found a key, so the figures say nothing about reading values.": any(
+                one.count for one in reads
+            )
+            and not any(one.keys for one in reads),
             "The load was interrupted.": interrupted,
         }
         return Measurement(
-            operations=figures, series=self._recorder.series,
+            operations=figures,
+            series=self._recorder.series,
             gaps=[(start / 1e9, length / 1e9) for start, length in loop.gaps],
-            longest_gap=loop.longest_gap_ns / 1e9, conflicts=loop.conflicts, generator_cpu=cpu,
-            generator_limited=saturated or late, reached_quota=reached_quota,
-            notes=[text for text, applies in notes.items() if applies], checked=self._checked)
+            longest_gap=loop.longest_gap_ns / 1e9,
+            conflicts=loop.conflicts,
+            generator_cpu=cpu,
+            generator_limited=saturated or late,
+            reached_quota=reached_quota,
+            notes=[text for text, applies in notes.items() if applies],
+            checked=self._checked,
+        )

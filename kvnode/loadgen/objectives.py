@@ -51,8 +51,10 @@ def parse_objectives(
     objectives = [_parse(part) for part in text.replace(" ", "").split(",") if part]
     for objective in objectives:
         if objective.operation not in names:
-            raise ConfigError(f"the objective {objective.text} must name one of the operations "
-                              f"{', '.join(sorted(names))}")
+            raise ConfigError(
+                f"the objective {objective.text} must name one of the operations "
+                f"{', '.join(sorted(names))}"
+            )
         if objective.operation in compactions and not compact:
             raise ConfigError(f"the objective {objective.text} needs --compact")
     return objectives
@@ -73,8 +75,10 @@ def _parse(text: str) -> Objective:
             number = parse_duration(bound)
         return Objective(text, operation or ALL, measure, sign, number)
     except ValueError:
-        raise ConfigError(f'"{text}" is not an objective: write p99<10ms, max<1s, errors<0.1% or '
-                          "rate>5000, or put:p99<10ms for one operation") from None
+        raise ConfigError(
+            f'"{text}" is not an objective: write p99<10ms, max<1s, errors<0.1% or '
+            "rate>5000, or put:p99<10ms for one operation"
+        ) from None
 
 
 def misses(objectives: Sequence[Objective], measurements: Sequence[Measurement]) -> list[str]:
@@ -91,8 +95,11 @@ def misses(objectives: Sequence[Objective], measurements: Sequence[Measurement])
                 found.append(f"{objective.text} ({text})")
     may_fail = {objective.operation for objective in objectives if objective.measure == "errors"}
     if objectives and ALL not in may_fail:
-        failed = sum(measurement.operations[name].failed
-                     for measurement in measurements for name in names.keys() - may_fail - {ALL})
+        failed = sum(
+            measurement.operations[name].failed
+            for measurement in measurements
+            for name in names.keys() - may_fail - {ALL}
+        )
         if failed:
             found.append(f"no errors ({failed:,})")
     return found

@@ -16,7 +16,7 @@ from kvnode.loadgen.workload import Operation, Workload
 
 PLAN_REQUESTS = 2048
 """The loop pauses to draw the next plan, so a plan is short."""
-ZIPF_EXPONENT = 0.99    # as in YCSB
+ZIPF_EXPONENT = 0.99  # as in YCSB
 ZIPF_RANKS = 10**10
 ZIPF_SUM = 26.46902820178302
 """The sum of `rank ** -ZIPF_EXPONENT` over all ranks."""
@@ -31,12 +31,17 @@ def sources(workload: Workload, skipped: int = 0) -> list[Source]:
     The mix comes first, so that its first client uses the first endpoint.
     """
     numbered = list(enumerate(workload.operations.values()))
-    groups = [({number: one}, one.own_rate, one.clients or workload.clients)
-              for number, one in numbered if one.own_rate]
+    groups = [
+        ({number: one}, one.own_rate, one.clients or workload.clients)
+        for number, one in numbered
+        if one.own_rate
+    ]
     if mix := {number: one for number, one in numbered if not one.own_rate}:
         groups.insert(0, (mix, workload.rate, workload.clients))
-    return [Source(plans(workload, group, rate, skipped), rate, clients)
-            for group, rate, clients in groups]
+    return [
+        Source(plans(workload, group, rate, skipped), rate, clients)
+        for group, rate, clients in groups
+    ]
 
 
 def plans(
@@ -49,8 +54,10 @@ def plans(
     """
     rng = np.random.default_rng([workload.seed, *operations])
     weights = np.array([one.weight for one in operations.values()])
-    draws = {number: _key_draw(one, workload.keys[one.keys].count, rng)
-             for number, one in operations.items()}
+    draws = {
+        number: _key_draw(one, workload.keys[one.keys].count, rng)
+        for number, one in operations.items()
+    }
     for first in itertools.count(0, PLAN_REQUESTS):
         plan = np.zeros((4, PLAN_REQUESTS), np.int64)
         due, operation, key, random = plan

@@ -80,7 +80,7 @@ class Quota:
 
     def close(self) -> None:
         """Withdraws the claim, and closes the connections. Call it when the sizes show all."""
-        with suppress(KvnodeError):     # the claim then expires
+        with suppress(KvnodeError):  # the claim then expires
             self._claim(0)
         for client in self._clients.values():
             client.close()
@@ -94,8 +94,8 @@ class Quota:
             allowed, enough = self._share(kept, held=0, least=least)
             if enough:
                 return allowed
-            self._claim(kept + 1)           # the others count this run, and shrink their shares
-            time.sleep(random.random())     # so that runs that began together drift apart
+            self._claim(kept + 1)  # the others count this run, and shrink their shares
+            time.sleep(random.random())  # so that runs that began together drift apart
         allowed, _ = self._share(kept, held=0, least=least)
         return allowed
 
@@ -118,7 +118,7 @@ class Quota:
         """Returns what the run may write, and whether waiting for the others is needless."""
         others = self._other_claims()
         room = self.fullest().room - kept
-        fair = max(room // (len(others) + 2), 0)        # one part stays free for a new run
+        fair = max(room // (len(others) + 2), 0)  # one part stays free for a new run
         least = least if least <= room else 0
         unclaimed = room - sum(others)
         available = max(unclaimed // 2, held)
@@ -148,7 +148,7 @@ class Quota:
                     raise
                 self._claims.pop()
                 return self._claim(amount, seconds)
-        staying = 1 if amount else 0        # the new claim is the last in the list
+        staying = 1 if amount else 0  # the new claim is the last in the list
         while len(self._claims) > staying:
             try:
                 self._client.revoke(self._claims[0])
@@ -168,8 +168,11 @@ class Quota:
             if error.code != Code.PERMISSION_DENIED:
                 raise
             return _UNSEEN_CLAIMS
-        return [ceil(2 ** ((lease.id & 0xFFFF) / 1024)) for lease in leases
-                if lease.id >> 32 == CLAIM_TAG and lease.id not in self._claims]
+        return [
+            ceil(2 ** ((lease.id & 0xFFFF) / 1024))
+            for lease in leases
+            if lease.id >> 32 == CLAIM_TAG and lease.id not in self._claims
+        ]
 
     def fullest(self) -> Size:
         """Returns the size of the member with the least room.
@@ -206,8 +209,13 @@ class Quota:
         opener = build_opener(ProxyHandler({}), HTTPSHandler(context=context))
         with opener.open(f"{url.rstrip('/')}/metrics", timeout=timeout) as response:
             text = response.read().decode()
-        used, quota = (re.search(rf"\n{name} (\S+)", text) for name in (
-            "etcd_mvcc_db_total_size_in_use_in_bytes", "etcd_server_quota_backend_bytes"))
+        used, quota = (
+            re.search(rf"\n{name} (\S+)", text)
+            for name in (
+                "etcd_mvcc_db_total_size_in_use_in_bytes",
+                "etcd_server_quota_backend_bytes",
+            )
+        )
         if not used or not quota:
             raise OSError(f"{url}/metrics does not show it")
         return float(used[1]), float(quota[1])

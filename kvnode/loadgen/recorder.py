@@ -13,7 +13,7 @@ from kvnode.loadgen.results import ALL, LATENCY_US_MAX, Figures, Point, combine,
 from kvnode.loadgen.workload import WATCH, Workload
 
 POINTS_MAX = 2000
-HISTOGRAM_BITS = 8      # the precision of `new_histogram`
+HISTOGRAM_BITS = 8  # the precision of `new_histogram`
 DRAIN_MEDIANS = 2
 """The measured time includes the responses that follow the load's end within so many medians."""
 
@@ -31,7 +31,7 @@ def _latencies(samples: np.ndarray) -> tuple[np.ndarray, np.ndarray]:
     shift = np.maximum(np.frexp(micros)[1] - HISTOGRAM_BITS, 0)
     micros = micros >> shift << shift
     values, counts = np.unique(micros[latencies >= 0], return_counts=True)
-    several = np.flatnonzero(keys < -1)     # -N stands for N requests without a response
+    several = np.flatnonzero(keys < -1)  # -N stands for N requests without a response
     np.add.at(counts, np.searchsorted(values, micros[several]), -keys[several] - 1)
     return values, counts
 
@@ -61,8 +61,14 @@ class _Totals:
     def figures(self, seconds: float, late: np.ndarray) -> Figures:
         late_count, late_keys = self._successes(late)
         return Figures(
-            seconds, self.count, self.keys, (self.count - late_count) / seconds,
-            (self.keys - late_keys) / seconds, dict(self.errors), self.histogram.encode().decode())
+            seconds,
+            self.count,
+            self.keys,
+            (self.count - late_count) / seconds,
+            (self.keys - late_keys) / seconds,
+            dict(self.errors),
+            self.histogram.encode().decode(),
+        )
 
     def _successes(self, samples: np.ndarray) -> tuple[int, int]:
         keys = samples["keys"][samples["keys"] >= 0]
@@ -80,9 +86,12 @@ class Recorder:
         self.count = self.failed = 0
         self._totals = [_Totals(counts_keys=name == WATCH) for name in self.names]
         self._after_end = [np.empty(0, SAMPLE)]
-        self._in_all = np.array([
-            name in workload.operations and workload.operations[name].kind != "compact"
-            for name in self.names])
+        self._in_all = np.array(
+            [
+                name in workload.operations and workload.operations[name].kind != "compact"
+                for name in self.names
+            ]
+        )
         self._intervals = 0
         self._intervals_per_point = 1
 
@@ -117,7 +126,8 @@ class Recorder:
         last = self.series[-1]
         _, p99 = self._count_and_p99(samples)
         self.series[-1] = last._replace(
-            p99=_worse(last.p99, p99), errors=last.errors + sum(errors.values()))
+            p99=_worse(last.p99, p99), errors=last.errors + sum(errors.values())
+        )
 
     def _count_and_p99(self, samples: np.ndarray) -> tuple[int, float | None]:
         samples = samples.compress(self._in_all[samples["operation"]])
@@ -133,9 +143,14 @@ class Recorder:
         first, second = self.series[index : index + 2]
         count = first.rate * (first.seconds - start)
         count += second.rate * (second.seconds - first.seconds)
-        self.series[index : index + 2] = [Point(
-            second.seconds, rate=count / (second.seconds - start),
-            p99=_worse(first.p99, second.p99), errors=first.errors + second.errors)]
+        self.series[index : index + 2] = [
+            Point(
+                second.seconds,
+                rate=count / (second.seconds - start),
+                p99=_worse(first.p99, second.p99),
+                errors=first.errors + second.errors,
+            )
+        ]
 
     def figures(self, end_seconds: float) -> dict[str, Figures]:
         """Returns the figures of each operation and of ALL.
@@ -153,5 +168,6 @@ class Recorder:
         seconds = max(end_seconds, int(last["at_ns"][~is_late].max(initial=0)) / 1e9)
         found = {
             name: totals.figures(seconds, last[is_late & (last["operation"] == number)])
-            for number, (name, totals) in enumerate(zip(self.names, self._totals, strict=True))}
+            for number, (name, totals) in enumerate(zip(self.names, self._totals, strict=True))
+        }
         return found | {ALL: combine(list(compress(found.values(), self._in_all)), seconds)}

@@ -76,10 +76,14 @@ def combine(parts: Sequence[Figures], seconds: float) -> Figures:
         histogram.decode_and_add(part.histogram)
         errors.update(part.errors)
     return Figures(
-        seconds, sum(part.count for part in parts), sum(part.keys for part in parts),
+        seconds,
+        sum(part.count for part in parts),
+        sum(part.keys for part in parts),
         sum(part.rate * (part.seconds / seconds) for part in parts),
         sum(part.key_rate * (part.seconds / seconds) for part in parts),
-        dict(errors), histogram.encode().decode())
+        dict(errors),
+        histogram.encode().decode(),
+    )
 
 
 class Point(NamedTuple):
@@ -198,13 +202,18 @@ def merge_runs(runs: dict[str, Run]) -> Run:
         merged.capacities |= {names[name]: found for name, found in run.capacities.items()}
         for case in run.cases:
             first = cases.setdefault(
-                (case.workload.name, case.load), Case(case.workload, {}, case.load, paired=False))
-            different = [name for name in Workload.__struct_fields__
-                         if getattr(case.workload, name) != getattr(first.workload, name)]
+                (case.workload.name, case.load), Case(case.workload, {}, case.load, paired=False)
+            )
+            different = [
+                name
+                for name in Workload.__struct_fields__
+                if getattr(case.workload, name) != getattr(first.workload, name)
+            ]
             for name, measurements in case.measurements.items():
                 first.measurements[names[name]] = measurements
                 if different:
                     measurements[0].notes.append(
-                        f"Its workload differs in: {', '.join(different)}.")
+                        f"Its workload differs in: {', '.join(different)}."
+                    )
     merged.cases = list(cases.values())
     return merged

@@ -80,8 +80,12 @@ class Search:
 
 
 def sweep(
-    sandboxes: Sequence[Sandbox], workload_at: Callable[[int], Workload],
-    objectives: Sequence[Objective], run: Run, first: int, most: int = SWEEP_LOAD_MAX,
+    sandboxes: Sequence[Sandbox],
+    workload_at: Callable[[int], Workload],
+    objectives: Sequence[Objective],
+    run: Run,
+    first: int,
+    most: int = SWEEP_LOAD_MAX,
     rounds: int = 1,
 ) -> None:
     """Finds each target's highest load that meets the objectives, and adds all steps to `run`.
@@ -101,7 +105,8 @@ def sweep(
                 return
             search.record(passed=not limit)
             capacity = run.capacities.setdefault(
-                sandbox.target.name, Capacity(0, unit, "No higher load was tried."))
+                sandbox.target.name, Capacity(0, unit, "No higher load was tried.")
+            )
             capacity.load = search.passed
             if limit:
                 capacity.limit = f"At {case.load:,}, {limit}."

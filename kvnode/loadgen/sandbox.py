@@ -70,8 +70,14 @@ class Sandbox:
     """After the `with` block: how much space stays in use, and how to free it."""
 
     def __init__(
-        self, target: Target, observer: Observer | None = None, *, parent: str = PARENT_PREFIX,
-        verify: bool = False, compact: bool = False, keep: bool = False,
+        self,
+        target: Target,
+        observer: Observer | None = None,
+        *,
+        parent: str = PARENT_PREFIX,
+        verify: bool = False,
+        compact: bool = False,
+        keep: bool = False,
     ) -> None:
         self.target = target
         self.observer = observer or Observer()
@@ -95,10 +101,10 @@ class Sandbox:
                 self._quota = stack.enter_context(closing(Quota(self.target, self._client)))
                 if self._client.range(self.prefix, prefix=True, count_only=True).count:
                     raise CallerError(f"{self.prefix} is in use, so run the command again")
-                self._client.delete(self.prefix, prefix=True)       # needs permission to write
+                self._client.delete(self.prefix, prefix=True)  # needs permission to write
                 if self._compact:
                     needed = "compact: leave out --compact, or log in as root"
-                    _insist(partial(self._client.compact, 1))       # this discards nothing
+                    _insist(partial(self._client.compact, 1))  # this discards nothing
                 self._size_before = self._quota.fullest()
                 if self._keep:
                     self._own_kept_prefix(stack.enter_context(self._client.lease(OWNER_SECONDS)).id)
@@ -117,7 +123,8 @@ class Sandbox:
         for number in count(1):
             self.prefix = f"{self._parent}kept-{number}/"
             if self._client.txn(
-                    version(self.prefix) == 0, then=[put(self.prefix, "", lease=lease)]).succeeded:
+                version(self.prefix) == 0, then=[put(self.prefix, "", lease=lease)]
+            ).succeeded:
                 return
 
     def __exit__(self, *_: object) -> None:
@@ -132,16 +139,22 @@ class Sandbox:
         used, quota = self._quota.fullest()
         grown = max(used - self._size_before.used, 0)
         part = f", or {used / quota:.0%} of its quota" if quota > 0 else ""
-        text = (f"The run has left {grown / MIB:,.1f} MiB more in use in {self.target.name}, which "
-                f"now uses {used / MIB:,.1f} MiB{part}.")
+        text = (
+            f"The run has left {grown / MIB:,.1f} MiB more in use in {self.target.name}, which "
+            f"now uses {used / MIB:,.1f} MiB{part}."
+        )
         kvnode = f"kvnode --endpoints {','.join(self.target.urls)}"
         if self._keep:
-            return (f"{text} The next run with --keep-keys uses them again. To free the space, run "
-                    f"`{kvnode} del --prefix {self.prefix}`, and then compact the store.")
+            return (
+                f"{text} The next run with --keep-keys uses them again. To free the space, run "
+                f"`{kvnode} del --prefix {self.prefix}`, and then compact the store."
+            )
         if self._compact:
             return f"{text} The history was compacted. `{kvnode} defrag` shrinks the file."
-        return (f"{text} The keys are deleted, but their history stays. `{kvnode} compaction "
-                f"{self.revision()}` frees it, and discards the history of all other keys too.")
+        return (
+            f"{text} The keys are deleted, but their history stays. `{kvnode} compaction "
+            f"{self.revision()}` frees it, and discards the history of all other keys too."
+        )
 
     def prepare(self, workload: Workload) -> None:
         """Creates a workload's keys and leases. Errors: QuotaError, those of `Client`."""
@@ -154,7 +167,7 @@ class Sandbox:
         needed = {}
         for name, shape in workload.keys.items():
             keys = self._keys[name]
-            if self._keep and shape.leases:     # only a run that was killed leaves such keys
+            if self._keep and shape.leases:  # only a run that was killed leaves such keys
                 self._client.delete(keys.prefix, prefix=True)
             complete = self._keep and keys.adopt(self._read(keys, shape))
             if shape.preload and not complete:
@@ -162,7 +175,8 @@ class Sandbox:
         too_large = QuotaError(
             f"the keys of {workload.name} ({sum(needed.values()) / MIB:,.1f} MiB) might take "
             f"{self.target.name} beyond {QUOTA_PART:.0%} of its quota: use fewer keys, compact the "
-            "store, or wait for other runs to end")
+            "store, or wait for other runs to end"
+        )
         if needed and sum(needed.values()) > self._quota.fullest().room:
             raise too_large
         for name, shape in workload.keys.items():
@@ -178,11 +192,16 @@ class Sandbox:
         self._shapes = workload.keys
 
     def _key_set(self, name: str, shape: KeyShape) -> KeySet:
-        if self._keep:      # keys of another shape stay beside these
+        if self._keep:  # keys of another shape stay beside these
             sizes = shape.count, shape.key_size, shape.value_sizes, shape.preload, shape.leases
             name += f"-{zlib.crc32(repr(sizes).encode()):08x}"
-        return KeySet(f"{self.prefix}{name}/".encode(), shape.count, shape.key_size,
-                      shape.value_sizes, self._history)
+        return KeySet(
+            f"{self.prefix}{name}/".encode(),
+            shape.count,
+            shape.key_size,
+            shape.value_sizes,
+            self._history,
+        )
 
     def _read(self, keys: KeySet, shape: KeyShape) -> Iterator[bytes]:
         """Yields RangeResponses with all keys of a set. Only verification needs their values."""
@@ -208,10 +227,14 @@ class Sandbox:
         request_bytes = puts_per_request * _put_bytes(self._keys[name], value_bytes_max)
         done, attempts = 0, 1
         while True:
-            least = (needed_bytes * (1 - done / preload.total) if self._quota.sees_others()
-                     else request_bytes)
+            least = (
+                needed_bytes * (1 - done / preload.total)
+                if self._quota.sees_others()
+                else request_bytes
+            )
             measurement = self._load(replace(preload, total=preload.total - done), done).run(
-                self.observer, ceil(least))
+                self.observer, ceil(least)
+            )
             writes = measurement.operations[ALL]
             if not writes.count or measurement.is_wrong or self.observer.stopped:
                 return measurement
@@ -225,8 +248,11 @@ class Sandbox:
     def run(self, workload: Workload) -> Measurement:
         """Prepares and runs one measurement. Errors: those of `prepare`."""
         self.prepare(workload)
-        allowed = {name: operation for name, operation in workload.operations.items()
-                   if operation.kind != "compact" or self._compact}
+        allowed = {
+            name: operation
+            for name, operation in workload.operations.items()
+            if operation.kind != "compact" or self._compact
+        }
         sent = replace(workload, operations=allowed)
         self.observer.on_start(self.target.name, sent, preloading=False)
         load = self._load(sent)
@@ -236,7 +262,8 @@ class Sandbox:
         if self._verify and not self.observer.stopped:
             if any(INCOMPLETE in figures.errors for figures in measurement.operations.values()):
                 measurement.findings.append(
-                    "some events did not arrive, so they could not be checked")
+                    "some events did not arrive, so they could not be checked"
+                )
             try:
                 measurement.findings += [WRONG + text for text in self._check_store(load) if text]
             except KvnodeError as error:
@@ -273,8 +300,16 @@ class Sandbox:
         log_in = partial(self.target.log_in, self._client)
         log_in()
         self._has_sent = True
-        return Load(self.target, workload, self._keys, self.revision(), self._quota, log_in,
-                    self._history, skipped)
+        return Load(
+            self.target,
+            workload,
+            self._keys,
+            self.revision(),
+            self._quota,
+            log_in,
+            self._history,
+            skipped,
+        )
 
     def revision(self) -> int:
         """Returns the store's current revision."""
@@ -293,10 +328,12 @@ class Sandbox:
                 while keys.leases:
                     _insist(partial(self._client.revoke, keys.leases.pop()))
             if not self._keep:
-                _insist(partial(delete, self.prefix))   # writes that timed out may have arrived
+                _insist(partial(delete, self.prefix))  # writes that timed out may have arrived
         except KvnodeError as error:
-            raise CallerError(f"keys were left in {self.target.name} ({error}): remove them with "
-                              f"`kvnode del --prefix {self.prefix}`") from error
+            raise CallerError(
+                f"keys were left in {self.target.name} ({error}): remove them with "
+                f"`kvnode del --prefix {self.prefix}`"
+            ) from error
         self._keys, self._shapes = {}, {}
         if not self._keep:
             self.free_history()
@@ -304,8 +341,11 @@ class Sandbox:
     def free_history(self) -> None:
         """Compacts the store, if that is allowed."""
         if self._compact:
-            _insist(partial(
-                self._client.compact, self.revision(), physical=True, timeout=COMPACT_SECONDS))
+            _insist(
+                partial(
+                    self._client.compact, self.revision(), physical=True, timeout=COMPACT_SECONDS
+                )
+            )
 
 
 def _insist(request: Callable[[], object]) -> None:
@@ -335,6 +375,12 @@ def _preload(workload: Workload, name: str) -> Workload:
     fitting = PRELOAD_TXN_BYTES // (shape.key_size + value_bytes_max + 1)
     txn_ops = max(min(PRELOAD_TXN_OPS, fitting), 1)
     return Workload(
-        name=f"loading {name}", seed=workload.seed, clients=PRELOAD_CLIENTS, duration=0, warm_up=0,
-        total=ceil(shape.count / txn_ops), keys=workload.keys,
-        operations={"load": Operation("batch", name, distribution="sequential", txn_ops=txn_ops)})
+        name=f"loading {name}",
+        seed=workload.seed,
+        clients=PRELOAD_CLIENTS,
+        duration=0,
+        warm_up=0,
+        total=ceil(shape.count / txn_ops),
+        keys=workload.keys,
+        operations={"load": Operation("batch", name, distribution="sequential", txn_ops=txn_ops)},
+    )

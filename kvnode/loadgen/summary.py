@@ -69,8 +69,13 @@ def title(case: Case) -> str:
 def _operations(run: Run) -> Iterator[tuple[Case, str, str]]:
     """Yields the case, the name and the label of each operation that gets a row."""
     for case in run.cases:
-        names = list({name: 0 for measurements in case.measurements.values()
-                      for name in measurements[0].operations})
+        names = list(
+            {
+                name: 0
+                for measurements in case.measurements.values()
+                for name in measurements[0].operations
+            }
+        )
         if case.load:
             yield case, ALL, title(case)
             continue
@@ -87,32 +92,50 @@ def tables(run: Run) -> list[Table]:
     """Returns the figures, the ratios between targets, and the errors, if there are any."""
     figures, compared, errors = [], [], []
     for case, name, label in _operations(run):
-        present = {target: measurements for target, measurements in case.measurements.items()
-                   if name in measurements[0].operations}
+        present = {
+            target: measurements
+            for target, measurements in case.measurements.items()
+            if name in measurements[0].operations
+        }
         for target, measurements in present.items():
             total = over_rounds(measurements, name)
-            figures.append([
-                label, target, figure(total.rate),
-                figure(total.key_rate) if total.keys > total.count else "",
-                *(figure(total.latency_ms.get(name, nan)) for name in COLUMNS),
-                f"{total.failed:,}"])
+            figures.append(
+                [
+                    label,
+                    target,
+                    figure(total.rate),
+                    figure(total.key_rate) if total.keys > total.count else "",
+                    *(figure(total.latency_ms.get(name, nan)) for name in COLUMNS),
+                    f"{total.failed:,}",
+                ]
+            )
             if name != ALL or case.load:
                 errors += [[label, target, text, f"{n:,}"] for text, n in total.errors.items()]
             first = next(iter(present))
             if target != first and not case.load:
-                columns = zip(_measures(measurements, name), _measures(present[first], name),
-                              strict=True)
-                compared.append([label, f"{target} / {first}",
-                                 *(spread(ratios(*pair, case.paired), "×") for pair in columns)])
+                columns = zip(
+                    _measures(measurements, name), _measures(present[first], name), strict=True
+                )
+                compared.append(
+                    [
+                        label,
+                        f"{target} / {first}",
+                        *(spread(ratios(*pair, case.paired), "×") for pair in columns),
+                    ]
+                )
     if len(run.targets) == 1:
         for row in figures + errors:
-            row[1] = ""     # the column "target", which is then left out
+            row[1] = ""  # the column "target", which is then left out
     ratios_title = "Ratios"
     if not all(map(_has_single_round, run.cases)):
         ratios_title += ": the median and the range over the rounds"
     found = [
-        Table("Throughput, and latency in ms",
-              ["", "target", "per second", "keys/s", *COLUMNS, "errors"], figures, labels=2),
+        Table(
+            "Throughput, and latency in ms",
+            ["", "target", "per second", "keys/s", *COLUMNS, "errors"],
+            figures,
+            labels=2,
+        ),
         Table(ratios_title, ["", "targets", "throughput", "p99"], compared, labels=2),
         Table("Errors", ["", "target", "kind", "count"], errors, labels=3),
     ]
@@ -143,8 +166,11 @@ def notes(run: Run) -> list[str]:
             for text in _notes_of(measurements):
                 places.setdefault(text, {})[place] = None
         if len(case.measurements) > 1 and not case.load and _has_single_round(case):
-            places.setdefault("A single round shows no spread, so a difference may be chance. "
-                              "Measure with --rounds 3 or more.", {})[title(case)] = None
+            places.setdefault(
+                "A single round shows no spread, so a difference may be chance. "
+                "Measure with --rounds 3 or more.",
+                {},
+            )[title(case)] = None
     found = [f"{text} ({'; '.join(where)})" for text, where in places.items()]
     if unsent := _many_unsent(run):
         found += unsent + _shown(run)
@@ -160,8 +186,10 @@ def _many_unsent(run: Run) -> list[str]:
             unsent = sum(n for text, n in total.errors.items() if text.startswith("not sent"))
             planned = total.count + total.failed
             if unsent > UNSENT_PART_MAX * planned and not case.load:
-                found.append(f"{unsent:,} of {planned:,} requests were never sent, so this is not "
-                             f"the planned load. ({title(case)} on {target})")
+                found.append(
+                    f"{unsent:,} of {planned:,} requests were never sent, so this is not "
+                    f"the planned load. ({title(case)} on {target})"
+                )
     return found
 
 
@@ -169,11 +197,14 @@ def _notes_of(measurements: Sequence[Measurement]) -> Iterator[str]:
     for number, measurement in enumerate(measurements, 1):
         yield from measurement.notes
         for start, length in sorted(measurement.gaps, key=lambda gap: -gap[1])[:GAPS_SHOWN]:
-            yield (f"No request succeeded for {length:.2f} s, from {start:.1f} s into "
-                   f"round {number}.")
+            yield (
+                f"No request succeeded for {length:.2f} s, from {start:.1f} s into round {number}."
+            )
     if skipped := sum(measurement.checked.get("skipped", 0) for measurement in measurements):
-        yield (f"Verification left out {skipped:,} comparisons with the writes, because responses "
-               "lagged too far, or the load added too many keys.")
+        yield (
+            f"Verification left out {skipped:,} comparisons with the writes, because responses "
+            "lagged too far, or the load added too many keys."
+        )
     if conflicts := sum(measurement.conflicts for measurement in measurements):
         yield f"{conflicts:,} swaps found their key changed, and were sent again."
 
@@ -181,15 +212,20 @@ def _notes_of(measurements: Sequence[Measurement]) -> Iterator[str]:
 def failures(run: Run) -> list[str]:
     """Returns the reasons why the run counts as failed. Errors: ConfigError for bad objectives."""
     objectives = parse_objectives(run.objectives, [case.workload for case in run.cases])
-    found = [f"{target} met the objectives at no load. {capacity.limit}"
-             for target, capacity in run.capacities.items() if not capacity.load]
+    found = [
+        f"{target} met the objectives at no load. {capacity.limit}"
+        for target, capacity in run.capacities.items()
+        if not capacity.load
+    ]
     for case in run.cases:
         for target, measurements in case.measurements.items():
             place = f"{title(case)} on {target}"
             if any(measurement.is_wrong for measurement in measurements):
                 found.append(f"{place} got wrong responses.")
-            found += [f"{place}, after the load: {text}." for text in
-                      dict.fromkeys(text for one in measurements for text in one.findings)]
+            found += [
+                f"{place}, after the load: {text}."
+                for text in dict.fromkeys(text for one in measurements for text in one.findings)
+            ]
             if case.load:
                 continue
             if not any(measurement.operations[ALL].count for measurement in measurements):
@@ -197,8 +233,10 @@ def failures(run: Run) -> list[str]:
             elif missed := misses(objectives, measurements):
                 found.append(f"{place} missed {', '.join(missed)}.")
             elif objectives and any(measurement.reached_quota for measurement in measurements):
-                found.append(f"{place} stopped at the quota, too early to judge the objectives. "
-                             "Compact the store, or write less.")
+                found.append(
+                    f"{place} stopped at the quota, too early to judge the objectives. "
+                    "Compact the store, or write less."
+                )
             elif problem := _mostly_failed(measurements, objectives):
                 found.append(f"{place} {problem}.")
     return found
@@ -225,8 +263,11 @@ def conclusions(run: Run) -> list[str]:
 
 
 def _shown(run: Run) -> list[str]:
-    found = [f"{target} carries {capacity.load:,} {capacity.unit}. {capacity.limit}"
-             for target, capacity in run.capacities.items() if capacity.load]
+    found = [
+        f"{target} carries {capacity.load:,} {capacity.unit}. {capacity.limit}"
+        for target, capacity in run.capacities.items()
+        if capacity.load
+    ]
     if any(case.measurements for case in run.cases) and not failures(run):
         if run.objectives and not any(case.load for case in run.cases):
             found.append(f"The objectives were met: {run.objectives}")
@@ -240,8 +281,9 @@ def _describe_checks(run: Run) -> str:
     for case in run.cases:
         for measurement in itertools.chain(*case.measurements.values()):
             counts.update(measurement.checked)
-    done = [f"{counts[name]:,} {what} ({how})" for name, (what, how) in CHECKS.items()
-            if counts[name]]
+    done = [
+        f"{counts[name]:,} {what} ({how})" for name, (what, how) in CHECKS.items() if counts[name]
+    ]
     absent = [what for name, (what, _) in CHECKS.items() if not counts[name]]
     text = f"Verification found no fault in {', '.join(done)}. " if done else ""
     return f"{text}Not checked: {', '.join([*absent, 'the expiry of leases'])}."

@@ -40,8 +40,14 @@ class Target:
     def client(self, url: str = "") -> Client:
         """Returns a new client for one member, or for all."""
         return Client(
-            url or self.urls, self.timeout, credentials=self.credentials, user=self.user,
-            password=self.password, token="" if self.user else self.token, name="kvnode-bench")
+            url or self.urls,
+            self.timeout,
+            credentials=self.credentials,
+            user=self.user,
+            password=self.password,
+            token="" if self.user else self.token,
+            name="kvnode-bench",
+        )
 
     def log_in(self, client: Client) -> None:
         """Gets a new token, which the load's connections then use. Errors: those of `Client`."""

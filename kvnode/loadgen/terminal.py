@@ -37,8 +37,13 @@ class LiveView(Observer):
 
     def __init__(self) -> None:
         self._console = Console(stderr=True, markup=False, highlight=False)
-        self._live = Live(console=self._console, auto_refresh=False, transient=True,
-                          redirect_stdout=False, redirect_stderr=False)
+        self._live = Live(
+            console=self._console,
+            auto_refresh=False,
+            transient=True,
+            redirect_stdout=False,
+            redirect_stderr=False,
+        )
         self._refresh_at = 0.0
 
     def __enter__(self) -> Self:
@@ -70,16 +75,23 @@ class LiveView(Observer):
         if not points or not self._console.is_interactive or time.monotonic() < self._refresh_at:
             return
         self._refresh_at = time.monotonic() + REFRESH_SECONDS
-        done = max(points[-1].seconds / (workload.duration or np.inf),
-                   recorder.count / (workload.total or np.inf))
-        self._live.update(Group(
-            Text(self._title, "bold"),
-            _chart([point.rate for point in points], width, "requests/s", "green"),
-            _chart([(point.p99 or 0) * 1000 for point in points], width, "ms p99", "yellow"),
-            ProgressBar(1, done, width),
-            Text(f" {recorder.count:,} done, {recorder.failed:,} errors",
-                 "red" if recorder.failed else ""),
-        ), refresh=True)
+        done = max(
+            points[-1].seconds / (workload.duration or np.inf),
+            recorder.count / (workload.total or np.inf),
+        )
+        self._live.update(
+            Group(
+                Text(self._title, "bold"),
+                _chart([point.rate for point in points], width, "requests/s", "green"),
+                _chart([(point.p99 or 0) * 1000 for point in points], width, "ms p99", "yellow"),
+                ProgressBar(1, done, width),
+                Text(
+                    f" {recorder.count:,} done, {recorder.failed:,} errors",
+                    "red" if recorder.failed else "",
+                ),
+            ),
+            refresh=True,
+        )
 
 
 def _chart(values: Sequence[float], width: int, unit: str, colour: str) -> Text:
@@ -98,8 +110,11 @@ def print_run(run: Run) -> None:
     for table in summary.tables(run):
         console.print(f"\n{table.title}", style="bold")
         _print_table(console, table)
-    for lines, style in ((summary.notes(run), "yellow"), (summary.conclusions(run), "green"),
-                         (run.leftovers, "")):
+    for lines, style in (
+        (summary.notes(run), "yellow"),
+        (summary.conclusions(run), "green"),
+        (run.leftovers, ""),
+    ):
         if lines:
             console.print("", *lines, sep="\n", style=style, soft_wrap=True)
 
@@ -111,14 +126,20 @@ def _print_table(console: Console, table: summary.Table) -> None:
     if sum(widths) + COLUMN_GAP * (len(widths) - 1) > console.width:
         for row in rows:
             console.print(", ".join(filter(None, row[:labels])), style="bold")
-            cells = [Text.assemble((f"{name} ", "dim"), cell)
-                     for name, cell in zip(head[labels:], row[labels:], strict=True) if cell]
+            cells = [
+                Text.assemble((f"{name} ", "dim"), cell)
+                for name, cell in zip(head[labels:], row[labels:], strict=True)
+                if cell
+            ]
             console.print(Padding.indent(Columns(cells, padding=(0, COLUMN_GAP)), 2))
         return
-    columns = [Column(name, justify="left" if number < labels else "right")
-               for number, name in enumerate(head)]
-    grid = Table(*columns, box=box.SIMPLE_HEAD, show_edge=False, pad_edge=False,
-                 collapse_padding=True)
+    columns = [
+        Column(name, justify="left" if number < labels else "right")
+        for number, name in enumerate(head)
+    ]
+    grid = Table(
+        *columns, box=box.SIMPLE_HEAD, show_edge=False, pad_edge=False, collapse_padding=True
+    )
     for row in rows:
         grid.add_row(*row)
     console.print(grid)

@@ -126,8 +126,13 @@ class Workload(Struct, forbid_unknown_fields=True, kw_only=True):
 
 
 READS = ("range", "list", "count", "read-modify-write")
-_KINDS_WITH = {"txn_ops": ("batch", "swap"), "limit": ("range", "list"), "serializable": READS,
-               "keys_only": READS, "physical": ("compact",)}
+_KINDS_WITH = {
+    "txn_ops": ("batch", "swap"),
+    "limit": ("range", "list"),
+    "serializable": READS,
+    "keys_only": READS,
+    "physical": ("compact",),
+}
 """The fields of an operation that only some kinds have."""
 
 _PARSERS: dict[str, Callable[[Any], float]] = {
@@ -164,8 +169,9 @@ def read_workload(source: str, **changes: Any) -> Workload:
             raise ValueError("it must be a mapping with `keys` and `operations`")
         return build_workload({"name": path.stem} | document, **changes)
     except FileNotFoundError:
-        raise ConfigError(f"{source} is neither a file nor a built-in workload "
-                          f"({', '.join(BUILT_IN)})") from None
+        raise ConfigError(
+            f"{source} is neither a file nor a built-in workload ({', '.join(BUILT_IN)})"
+        ) from None
     except (OSError, ValueError, RecursionError, yaml.YAMLError) as error:
         raise ConfigError(f"workload {source}: {' '.join(str(error).split())}") from None
 
@@ -227,7 +233,8 @@ def _change(workload: Workload, field: str, value: Any) -> None:
     if field == "compact_interval":
         physical = all(operation.physical for operation in operations)
         workload.operations["compact"] = Operation(
-            "compact", first_keys, every=value, physical=physical)
+            "compact", first_keys, every=value, physical=physical
+        )
         return
     if field == "count_only":
         parts = [operation for operation in operations if operation.kind == "range"]
@@ -251,8 +258,10 @@ def _check(workload: Workload) -> None:
     names = list(workload.keys)
     for name in [*names, *workload.operations]:
         if not re.fullmatch(r"[\w-]+", name) or name in (WATCH, PROGRESS, "all"):
-            raise ValueError(f"`{name}` can't be a name: use letters, digits and dashes, and "
-                             f"none of `{WATCH}`, `{PROGRESS}` and `all`")
+            raise ValueError(
+                f"`{name}` can't be a name: use letters, digits and dashes, and "
+                f"none of `{WATCH}`, `{PROGRESS}` and `all`"
+            )
     parts: list[Operation | Watchers] = [*workload.operations.values(), *workload.watchers]
     for part in parts:
         if not part.keys and len(names) == 1:

@@ -23,8 +23,13 @@ ENCODINGS = {b"\x14": "latin-1", b"\x1c": "utf-32-be", b"\x1e": "utf-16-be"}
 """The string types that are not UTF-8, by tag."""
 ISSUER, SUBJECT = 1, 3
 """Positions among the signed fields that are sequences."""
-UNREADABLE = (ValueError, TypeError, x509.InvalidVersion, x509.DuplicateExtension,
-              x509.UnsupportedGeneralNameType)
+UNREADABLE = (
+    ValueError,
+    TypeError,
+    x509.InvalidVersion,
+    x509.DuplicateExtension,
+    x509.UnsupportedGeneralNameType,
+)
 """What `cryptography` raises for a malformed certificate."""
 
 
@@ -47,8 +52,11 @@ def _fields(signed: bytes, tag: bytes) -> list[asn1.TLV]:
 
 def issuer_of(signed: x509.Certificate | x509.CertificateRevocationList) -> bytes:
     """Returns the issuer's encoded name."""
-    data = (signed.tbs_certificate_bytes if isinstance(signed, x509.Certificate)
-            else signed.tbs_certlist_bytes)
+    data = (
+        signed.tbs_certificate_bytes
+        if isinstance(signed, x509.Certificate)
+        else signed.tbs_certlist_bytes
+    )
     return bytes(_fields(data, SEQUENCE)[ISSUER].data)
 
 
@@ -62,11 +70,14 @@ def names_of(certificate: x509.Certificate) -> Certificate:
     signed = certificate.tbs_certificate_bytes
     subject = asn1.encode_der(_fields(signed, SEQUENCE)[SUBJECT])
     parts = asn1.decode_der(list[asn1.SetOf[_Attribute]], subject)
-    common = [one.value for part in parts for one in part.as_list()
-              if one.oid == x509.NameOID.COMMON_NAME]
+    common = [
+        one.value for part in parts for one in part.as_list() if one.oid == x509.NameOID.COMMON_NAME
+    ]
     texts = [bytes(one.data).decode(ENCODINGS.get(one.tag_bytes, "utf-8")) for one in common]
-    return {"subject": tuple((("commonName", text),) for text in texts),
-            "subjectAltName": tuple(_alternative_names(signed))}
+    return {
+        "subject": tuple((("commonName", text),) for text in texts),
+        "subjectAltName": tuple(_alternative_names(signed)),
+    }
 
 
 def _alternative_names(signed: bytes) -> Iterator[tuple[str, str]]:

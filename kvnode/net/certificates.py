@@ -61,8 +61,11 @@ _PEM_CRL = re.compile(b"-----BEGIN X509 CRL-----.+?-----END X509 CRL-----", re.D
 def _files(options: TlsOptions) -> dict[str, str]:
     """Returns the paths of the configured files by kind."""
     named = {
-        "server": options.cert_file, "key": options.key_file, "ca": options.trusted_ca_file,
-        "crl": options.crl_file, "client": options.client_cert_file,
+        "server": options.cert_file,
+        "key": options.key_file,
+        "ca": options.trusted_ca_file,
+        "crl": options.crl_file,
+        "client": options.client_cert_file,
         "client key": options.client_key_file,
     }
     return {kind: path for kind, path in named.items() if path}
@@ -79,8 +82,11 @@ def _certificates_in(path: str) -> list[x509.Certificate]:
 def expiries_of(options: TlsOptions) -> dict[str, float]:
     """Returns the earliest expiry in the "server", "ca" and "client" files, in seconds since 1970.
     Errors: OSError, ConfigError."""
-    return {kind: min(one.not_valid_after_utc.timestamp() for one in _certificates_in(path))
-            for kind, path in _files(options).items() if kind in ("server", "ca", "client")}
+    return {
+        kind: min(one.not_valid_after_utc.timestamp() for one in _certificates_in(path))
+        for kind, path in _files(options).items()
+        if kind in ("server", "ca", "client")
+    }
 
 
 class Certificates:
@@ -151,7 +157,8 @@ class Certificates:
             require_certificate(context, path)
         except (OSError, SSL.Error) as error:
             raise ConfigError(
-                f"--{self.options.prefix}trusted-ca-file {path}: {reason_of(error)}") from None
+                f"--{self.options.prefix}trusted-ca-file {path}: {reason_of(error)}"
+            ) from None
 
     def _revoked(self) -> dict[bytes, set[int]]:
         """Returns the serial numbers of the revoked certificates, by issuer."""
@@ -199,8 +206,12 @@ class Certificates:
             if end - now < WARN_SECONDS:
                 days = int((end - now) // 86400)
                 when = f"expires in {days} days" if end > now else "HAS EXPIRED"
-                log.warning("the certificate in %s %s: replace the file, and it will be reloaded "
-                            "automatically", files[kind], when)
+                log.warning(
+                    "the certificate in %s %s: replace the file, and it will be reloaded "
+                    "automatically",
+                    files[kind],
+                    when,
+                )
 
     def check_allowed(self, handshake: Handshake) -> None:
         """Raises CertificateError if the other side of a finished handshake is not allowed."""
@@ -235,10 +246,12 @@ class Certificates:
         path = self.options.trusted_ca_file
         names = [subject_of(one) for one in set(_certificates_in(path))]
         if len(set(names)) < len(names):
-            yield (f"--{self.options.prefix}trusted-ca-file {path} has two CAs with one name. Only "
-                   "one of them is tried, so a certificate without an authority key id may be "
-                   "refused: remove the CA that is no longer needed, or issue certificates with "
-                   "authorityKeyIdentifier=keyid")
+            yield (
+                f"--{self.options.prefix}trusted-ca-file {path} has two CAs with one name. Only "
+                "one of them is tried, so a certificate without an authority key id may be "
+                "refused: remove the CA that is no longer needed, or issue certificates with "
+                "authorityKeyIdentifier=keyid"
+            )
 
 
 class PeerCertificates(Certificates):
@@ -291,18 +304,26 @@ def check_separation(clients: TlsOptions, members: TlsOptions) -> None:
     """Warns if the peer port accepts certificates that were not issued for members."""
     if members.allowed_cn or members.allowed_hostname:
         return
-    remedy = ("A member can read and change everything, without a login. Give the members a CA of "
-              "their own, or list them in --peer-cert-allowed-cn or --peer-cert-allowed-hostname")
+    remedy = (
+        "A member can read and change everything, without a login. Give the members a CA of "
+        "their own, or list them in --peer-cert-allowed-cn or --peer-cert-allowed-hostname"
+    )
     if not members.trusted_ca_file:
-        log.warning("--peer-trusted-ca-file is not set, so any certificate from one of the "
-                    f"system's CAs can act as a member. {remedy}")
+        log.warning(
+            "--peer-trusted-ca-file is not set, so any certificate from one of the "
+            f"system's CAs can act as a member. {remedy}"
+        )
         return
-    pairs = product(_certificates_in(members.trusted_ca_file),
-                    _certificates_in(clients.trusted_ca_file if clients.used else ""))
+    pairs = product(
+        _certificates_in(members.trusted_ca_file),
+        _certificates_in(clients.trusted_ca_file if clients.used else ""),
+    )
     if any(starmap(_vouches_for, pairs)):
-        log.warning(f"--peer-trusted-ca-file {members.trusted_ca_file} accepts the certificates of "
-                    f"--trusted-ca-file {clients.trusted_ca_file}, so EVERY CLIENT CAN ACT AS A "
-                    f"MEMBER. {remedy}")
+        log.warning(
+            f"--peer-trusted-ca-file {members.trusted_ca_file} accepts the certificates of "
+            f"--trusted-ca-file {clients.trusted_ca_file}, so EVERY CLIENT CAN ACT AS A "
+            f"MEMBER. {remedy}"
+        )
 
 
 def _vouches_for(trusted: x509.Certificate, other: x509.Certificate) -> bool:
@@ -361,7 +382,8 @@ def self_signed(options: TlsOptions) -> None:
     )
     pem = serialization.Encoding.PEM
     private = secret.private_bytes(
-        pem, serialization.PrivateFormat.PKCS8, serialization.NoEncryption())
+        pem, serialization.PrivateFormat.PKCS8, serialization.NoEncryption()
+    )
     for path, data in ((key, private), (cert, certificate.public_bytes(pem))):
         with open(path, "wb", opener=lambda name, flags: os.open(name, flags, 0o600)) as out:
             out.write(data)

@@ -114,13 +114,13 @@ QUARANTINED = 1
 class Hello(Payload, layout="BIQQQBB"):
     """The first frame in both directions."""
 
-    role: int           # Role
+    role: int  # Role
     pid: int
     incarnation: int
     applied_index: int = 0
     applied_term: int = 0
-    flags: int = 0      # QUARANTINED
-    number: int = 0     # of a gateway
+    flags: int = 0  # QUARANTINED
+    number: int = 0  # of a gateway
 
     def check(self) -> None:
         if self.role not in list(Role):
@@ -159,7 +159,7 @@ class Feed(Payload, layout="QQ*"):
 
     commit_index: int
     commit_term: int
-    entries: bytes      # each has the header ENTRY: index, term, type, length
+    entries: bytes  # each has the header ENTRY: index, term, type, length
 
 
 class Head(Payload, layout="QQQQ"):
@@ -178,7 +178,7 @@ class Applied(Payload, layout="QQQQ*"):
     used_bytes: int
     flushed_index: int
     state_hash: int
-    alarms: bytes       # as state/quota decodes them
+    alarms: bytes  # as state/quota decodes them
 
 
 class Defrag(Payload, layout="Q"):
@@ -206,15 +206,15 @@ class LeaseChanges(Payload, layout="QQ*"):
     """How a batch changed the leases."""
 
     applied_index: int
-    count: int          # of all leases; only in a link's first frame
-    rows: bytes         # see _core/lease/leases
+    count: int  # of all leases; only in a link's first frame
+    rows: bytes  # see _core/lease/leases
 
 
 class LeaseQuery(Payload, layout="Q*"):
     """A gateway's keep-alives or questions."""
 
     token: int
-    ids: bytes          # i64 each
+    ids: bytes  # i64 each
 
     def check(self) -> None:
         if len(self.ids) % 8:
@@ -226,7 +226,7 @@ class LeaseAnswer(Payload, layout="QQ*"):
 
     token: int
     index: int
-    values: bytes       # i64 each
+    values: bytes  # i64 each
 
     def check(self) -> None:
         if len(self.values) % 8:
@@ -237,7 +237,7 @@ class SnapshotMake(Payload, layout="QQ"):
     """A request to copy the database for a lagging member."""
 
     file: int
-    send_rate: int      # bytes per second; 0 for no limit
+    send_rate: int  # bytes per second; 0 for no limit
 
 
 class SnapshotMade(Payload, layout="QQQQ*"):
@@ -268,9 +268,9 @@ class ChangeMember(Payload, layout="QQQ*"):
     """A request that only the leader can execute."""
 
     token: int
-    op: int             # MemberOp
-    member: int         # 0 for FINISH_UPGRADE
-    table: bytes        # net/members: it has the author, and `row` if the operation needs one
+    op: int  # MemberOp
+    member: int  # 0 for FINISH_UPGRADE
+    table: bytes  # net/members: it has the author, and `row` if the operation needs one
 
     @classmethod
     def of(
@@ -286,8 +286,12 @@ class ChangeMember(Payload, layout="QQQ*"):
         row = self.row
         if self.op not in list(MemberOp):
             raise DecodeError(f"ChangeMember has the unknown operation {self.op}")
-        if self.op in (MemberOp.REMOVE, MemberOp.PROMOTE, MemberOp.MOVE_LEADER,
-                       MemberOp.FINISH_UPGRADE):
+        if self.op in (
+            MemberOp.REMOVE,
+            MemberOp.PROMOTE,
+            MemberOp.MOVE_LEADER,
+            MemberOp.FINISH_UPGRADE,
+        ):
             return
         if row is None or row.id != self.member:
             raise DecodeError("ChangeMember does not describe its member")
@@ -298,9 +302,9 @@ class MemberChanged(Payload, layout="QQQQ*"):
 
     token: int
     code: int
-    index: int = 0      # the leader has applied it
+    index: int = 0  # the leader has applied it
     member: int = 0
-    detail: bytes = b""     # of a refusal, as text
+    detail: bytes = b""  # of a refusal, as text
 
     def check(self) -> None:
         if self.code not in list(Code):
@@ -310,7 +314,7 @@ class MemberChanged(Payload, layout="QQQQ*"):
 class StateHashes(NamedTuple):
     """Encoded as u64: the number of members, their ids, then (index, state hash) pairs."""
 
-    quarantined: Sequence[int]      # the members whose CORRUPT alarm affects only themselves
+    quarantined: Sequence[int]  # the members whose CORRUPT alarm affects only themselves
     hashes: dict[int, int]
 
     def encode(self) -> bytes:

@@ -30,8 +30,17 @@ from kvnode.base.protobuf_wire import MessageType
 
 _TABLE = MessageType(members=1, removed=2, format=3, author=4)
 _MEMBER = MessageType(
-    id=1, name=2, peer_urls=3, client_urls=4, learner=5,
-    zmq_urls=1000, promote=1001, incarnation=1002, format=1003, version=1004)
+    id=1,
+    name=2,
+    peer_urls=3,
+    client_urls=4,
+    learner=5,
+    zmq_urls=1000,
+    promote=1001,
+    incarnation=1002,
+    format=1003,
+    version=1004,
+)
 
 
 class MemberOp(IntEnum):
@@ -41,7 +50,7 @@ class MemberOp(IntEnum):
     REMOVE = 2
     UPDATE = 3
     PROMOTE = 4
-    PUBLISH = 5          # a member reports its name, client URLs, incarnation and version
+    PUBLISH = 5  # a member reports its name, client URLs, incarnation and version
     MOVE_LEADER = 6
     FINISH_UPGRADE = 7
 
@@ -55,10 +64,10 @@ class Member(NamedTuple):
     client_urls: tuple[str, ...] = ()
     learner: bool = False
     zmq_urls: tuple[str, ...] = ()
-    promote: bool = False   # the learner becomes a voter automatically
-    incarnation: int = 0    # of its last known start (net/peer_frames)
-    format: int = 0         # the newest format that it can read
-    version: str = ""       # of its kvnode
+    promote: bool = False  # the learner becomes a voter automatically
+    incarnation: int = 0  # of its last known start (net/peer_frames)
+    format: int = 0  # the newest format that it can read
+    version: str = ""  # of its kvnode
 
 
 class Table(NamedTuple):
@@ -66,7 +75,7 @@ class Table(NamedTuple):
 
     members: list[Member]
     removed: frozenset[int]
-    format: int             # 0 if the field is absent
+    format: int  # 0 if the field is absent
 
 
 def encode_members(

@@ -70,7 +70,7 @@ def receive_request(requests: socket.socket) -> tuple[socket.socket, str] | None
     """Returns the next outgoing connection and its URL, or None if there is none."""
     with suppress(BlockingIOError):
         url, descriptors, _, _ = socket.recv_fds(requests, URL_BYTES_MAX, 1)
-        if descriptors:     # the kernel drops it if this process has too many
+        if descriptors:  # the kernel drops it if this process has too many
             return socket.socket(fileno=descriptors[0]), url.decode()
     return None
 
@@ -82,10 +82,11 @@ class _Tunnel:
         self.path = path
         self.closed = False
         with suppress(FileNotFoundError):
-            os.unlink(path)     # left over from a killed process
+            os.unlink(path)  # left over from a killed process
         self.listener = socket.create_server(path, family=socket.AF_UNIX, backlog=BACKLOG)
         self.thread = threading.Thread(
-            target=self._run, args=(url, relay_path), name="tunnel", daemon=True)
+            target=self._run, args=(url, relay_path), name="tunnel", daemon=True
+        )
         self.thread.start()
 
     def _run(self, url: str, relay_path: str) -> None:

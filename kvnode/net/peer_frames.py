@@ -44,7 +44,7 @@ from kvnode.net.payload import Payload
 _REPORT = struct.Struct("<BQ")
 _HASH_ROW = struct.Struct("<QQ")
 HASHES_MAX = 1024
-START_BYTES = 4     # of a start's random number
+START_BYTES = 4  # of a start's random number
 _START_BITS = 8 * START_BYTES
 
 
@@ -82,9 +82,9 @@ class PeerFrame(IntEnum):
 class ChunkState(IntEnum):
     """The state of a snapshot transfer at its receiver."""
 
-    WANTED = 0      # continue at offset `arrived`
-    COMPLETE = 1    # received, verified and durable
-    UNWANTED = 2    # the receiver does not need this snapshot
+    WANTED = 0  # continue at offset `arrived`
+    COMPLETE = 1  # received, verified and durable
+    UNWANTED = 2  # the receiver does not need this snapshot
 
 
 def incarnation_of(starts: int, number: int) -> int:
@@ -127,8 +127,8 @@ class Started(Payload, layout="QB*"):
     """All starts of the sender's data directory."""
 
     incarnation: int
-    record: int         # whether the receiver should remember this start, or only check it
-    starts: bytes       # their random numbers, oldest first
+    record: int  # whether the receiver should remember this start, or only check it
+    starts: bytes  # their random numbers, oldest first
 
     def includes(self, known: int) -> bool:
         """Returns whether the incarnation `known` is one of these starts, or 0."""
@@ -147,7 +147,7 @@ class RecordFormat(Payload, layout="QQB"):
     """Asks a member to record the format of its data directory."""
 
     term: int
-    round: int          # with the term, it identifies the request
+    round: int  # with the term, it identifies the request
     format: int
 
 
@@ -157,7 +157,7 @@ class Rehearsal(Payload, layout="QQB*"):
     term: int
     round: int
     format: int
-    failure: bytes = b""    # in the response: text that says why they fail, if they do
+    failure: bytes = b""  # in the response: text that says why they fail, if they do
 
 
 class Chunk(Payload, layout="QQQQQQI*"):
@@ -168,8 +168,8 @@ class Chunk(Payload, layout="QQQQQQI*"):
     file: int
     size: int
     offset: int
-    round: int          # goes up each time that the sender suspects a loss
-    crc: int            # of the data; the receiver verifies it
+    round: int  # goes up each time that the sender suspects a loss
+    crc: int  # of the data; the receiver verifies it
     data: bytes
 
     def check(self) -> None:
@@ -183,10 +183,10 @@ class ChunkAck(Payload, layout="QQQQQQB"):
     index: int
     term: int
     file: int
-    received: int       # bytes without a gap that are written
-    arrived: int        # the same, including those that wait for the disk
-    round: int          # of the latest Chunk
-    state: int          # ChunkState
+    received: int  # bytes without a gap that are written
+    arrived: int  # the same, including those that wait for the disk
+    round: int  # of the latest Chunk
+    state: int  # ChunkState
 
     def check(self) -> None:
         if self.state not in list(ChunkState):
@@ -204,14 +204,14 @@ class Forwarded(Payload, layout="QQ*"):
 class DiskFull(Payload, layout="Q"):
     """The sender has no space for new data."""
 
-    room_bytes: int     # the largest snapshot that it could take, or 0 while its log has room
+    room_bytes: int  # the largest snapshot that it could take, or 0 while its log has room
 
 
 class Ping(Payload, layout="Q*"):
     """The sender's clock, which PONG echoes, and the sender's peer URLs."""
 
     sent_us: int
-    table: bytes = b""      # net/members, with only the sender
+    table: bytes = b""  # net/members, with only the sender
 
 
 class Pong(Payload, layout="QQ"):

@@ -39,7 +39,7 @@ class Incoming(NamedTuple):
     sender: int
     kind: int
     payload: bytes
-    route: bytes          # identifies the connection, for `PeerSockets.reply`
+    route: bytes  # identifies the connection, for `PeerSockets.reply`
     sender_format: int = versions.FORMAT
 
 
@@ -51,12 +51,21 @@ class Header(NamedTuple):
     sender: int
     target: int
     incarnation: int
-    sender_format: int = versions.FORMAT    # of a received header
+    sender_format: int = versions.FORMAT  # of a received header
 
     def encode(self, format: int = versions.FORMAT_FIRST) -> bytes:
         """Encodes the header. The receiver must be able to read `format` (base/versions)."""
-        return _HEADER.pack(MAGIC, format, self.kind, versions.FORMAT, 0,
-                            self.cluster, self.sender, self.target, self.incarnation)
+        return _HEADER.pack(
+            MAGIC,
+            format,
+            self.kind,
+            versions.FORMAT,
+            0,
+            self.cluster,
+            self.sender,
+            self.target,
+            self.incarnation,
+        )
 
 
 def decode_header(data: bytes) -> Header:
@@ -65,11 +74,13 @@ def decode_header(data: bytes) -> Header:
         raise DecodeError("not a frame of a kvnode member")
     _, format, kind, sender_format, zero, *ids = _HEADER.unpack(data)
     if format > versions.FORMAT:
-        raise DecodeError(f"a frame of format {format}, this member reads formats up to "
-                          f"{versions.FORMAT}")
+        raise DecodeError(
+            f"a frame of format {format}, this member reads formats up to {versions.FORMAT}"
+        )
     if format < versions.FORMAT_FIRST:
-        raise DecodeError(f"a frame of format {format}, this member reads formats from "
-                          f"{versions.FORMAT_FIRST} on")
+        raise DecodeError(
+            f"a frame of format {format}, this member reads formats from {versions.FORMAT_FIRST} on"
+        )
     if zero or sender_format < format:
         raise DecodeError("a frame with a malformed header")
     return Header._make((kind, *ids, sender_format))

@@ -66,8 +66,8 @@ DEAD_MS = 4000
 CONNECT_TIMEOUT_MS = 2000
 REFUSED_US = 1_000_000
 ACCEPTED_MAX = 1000
-NEWCOMER_ROUNDS = 10        # of this member's pings, without one from the newcomer
-URLS_MAX = 8        # per member; further URLs are not used, because each costs descriptors
+NEWCOMER_ROUNDS = 10  # of this member's pings, without one from the newcomer
+URLS_MAX = 8  # per member; further URLs are not used, because each costs descriptors
 ADDRESS_ROUNDS = 5  # calls of `ping` before the next address of a name is tried
 ROUND_TRIP_US_MAX = 600_000_000
 _MORE = int(zmq.NOBLOCK | zmq.SNDMORE)
@@ -77,14 +77,20 @@ _EVENT = struct.Struct("=H")
 class _Peer:
     """The connections to one peer."""
 
-    def __init__(self, context: zmq.Context[zmq.Socket[bytes]], member: int, urls: tuple[str, ...],
-                 endpoints: PeerEndpoints, library: Callable[[str], int | None]) -> None:
+    def __init__(
+        self,
+        context: zmq.Context[zmq.Socket[bytes]],
+        member: int,
+        urls: tuple[str, ...],
+        endpoints: PeerEndpoints,
+        library: Callable[[str], int | None],
+    ) -> None:
         self.urls = urls
         self.named = {url: host for url in urls[:URLS_MAX] if (host := host_to_look_up(url))}
-        self.rounds = 0        # calls of `ping` while the peer was not connected
+        self.rounds = 0  # calls of `ping` while the peer was not connected
         self._endpoints = endpoints
-        self._dialed: dict[str, str] = {}     # the current endpoint of each named URL
-        self._open: set[bytes] = set()        # the endpoints with an established connection
+        self._dialed: dict[str, str] = {}  # the current endpoint of each named URL
+        self._open: set[bytes] = set()  # the endpoints with an established connection
         self.urgent = SocketIO(library, self._socket(context))
         self.bulk = SocketIO(library, self._socket(context))
         self.urgent.series = self.bulk.series = self.series = meters.peer_series(member)
@@ -92,12 +98,12 @@ class _Peer:
         self._held_bytes = 0
         events = zmq.EVENT_HANDSHAKE_SUCCEEDED | zmq.EVENT_DISCONNECTED | zmq.EVENT_CLOSED
         self.monitor = SocketIO(library, self.urgent.socket.get_monitor_socket(events))
-        self.monitor.receive()      # Its descriptor signals only after a read has found nothing.
+        self.monitor.receive()  # Its descriptor signals only after a read has found nothing.
         self._sockets = self.urgent.socket, self.bulk.socket
         # The monitor must exist first, or it would miss these connections.
         _connect(self._sockets, [u for u in urls[:URLS_MAX] if u not in self.named], endpoints)
         self._set_reached(False)
-        self.lost_us = 0      # when the connection closed; 0 once the next attempt has finished
+        self.lost_us = 0  # when the connection closed; 0 once the next attempt has finished
 
     def dial(self, url: str, addresses: Sequence[str]) -> None:
         """Connects to one of the addresses of a named URL, instead of the previous one."""
@@ -108,7 +114,7 @@ class _Peer:
             self.urgent.used = self.bulk.used = True
             for sock in self._sockets:
                 if old is not None:
-                    with contextlib.suppress(zmq.ZMQError):     # another URL had it too
+                    with contextlib.suppress(zmq.ZMQError):  # another URL had it too
                         sock.disconnect(old)
                 sock.connect(endpoint)
 
@@ -120,14 +126,14 @@ class _Peer:
         if self._held_bytes < BULK_BYTES:
             io.used = True
             view = memoryview(payload)
-            first_bytes = size % PART_BYTES or PART_BYTES   # all later parts are full
+            first_bytes = size % PART_BYTES or PART_BYTES  # all later parts are full
             ends = range(first_bytes, size, PART_BYTES)
             with contextlib.suppress(zmq.Again):
                 io.socket.send(header, _MORE)
                 for end in ends:
                     io.socket.send(view[max(0, end - PART_BYTES) : end], _MORE)
                 sent = io.socket.send(payload[-PART_BYTES:], zmq.NOBLOCK, copy=False, track=True)
-                assert sent is not None     # it is tracked
+                assert sent is not None  # it is tracked
                 held.append((sent, size))
                 self._held_bytes += size
                 metrics.PEER_SENT_BYTES.add(len(header) + size, self.series)
@@ -141,7 +147,7 @@ class _Peer:
         _set_common(sock)
         sock.setsockopt(zmq.SNDHWM, QUEUE_FRAMES)
         sock.setsockopt(zmq.IMMEDIATE, 1)
-        sock.setsockopt(zmq.RECONNECT_IVL, 10)   # doubles up to the maximum
+        sock.setsockopt(zmq.RECONNECT_IVL, 10)  # doubles up to the maximum
         sock.setsockopt(zmq.RECONNECT_IVL_MAX, 500)
         sock.setsockopt(zmq.CONNECT_TIMEOUT, CONNECT_TIMEOUT_MS)
         return sock
@@ -159,8 +165,8 @@ class _Peer:
                 continue
             self._open.discard(parts[1])
             if 0 < len(self._open) < len(self.urls):
-                continue                # another URL still works
-            self._open.clear()          # `dial` closes a connection without an event
+                continue  # another URL still works
+            self._open.clear()  # `dial` closes a connection without an event
             if self.reached:
                 metrics.PEER_DISCONNECTS.add(1, self.series)
                 self._set_reached(False)
@@ -172,7 +178,7 @@ class _Peer:
         return refused
 
     def _set_reached(self, reached: bool) -> None:
-        self.reached = reached      # an urgent connection is established
+        self.reached = reached  # an urgent connection is established
         metrics.PEER_ACTIVE.set(reached, self.series)
         if not reached:
             metrics.PEER_CLOCK_SKEW.set(0, self.series)
@@ -197,8 +203,12 @@ def _connect(
                 sock.connect(endpoint)
             usable += 1
         except (ConfigError, OSError, zmq.ZMQError) as error:
-            log.warning("the peer URL %.200r can't be used (%.300s): correct it with `kvnode "
-                        "member update`, or remove the member", url, error)
+            log.warning(
+                "the peer URL %.200r can't be used (%.300s): correct it with `kvnode "
+                "member update`, or remove the member",
+                url,
+                error,
+            )
     return usable
 
 
@@ -225,7 +235,11 @@ class PeerSockets(SocketSet):
     """One member's peer port. With `cluster` 0, it accepts frames from any cluster."""
 
     def __init__(
-        self, cluster: int, member: int, incarnation: int, urls: Sequence[str],
+        self,
+        cluster: int,
+        member: int,
+        incarnation: int,
+        urls: Sequence[str],
         endpoints: PeerEndpoints | None = None,
     ) -> None:
         """Listens on `urls`. URLs with TLS need `endpoints`. Errors: ConfigError."""
@@ -234,9 +248,9 @@ class PeerSockets(SocketSet):
         self.incarnation = incarnation
         self._context: zmq.Context[zmq.Socket[bytes]] = zmq.Context.instance()
         self._peers: dict[int, _Peer] = {}
-        self._urls: Mapping[int, Sequence[str]] = {}        # from the member table
-        self._newcomers: dict[int, Sequence[str]] = {}      # from their own PINGs
-        self._missed_pings: dict[int, int] = {}             # of the newcomers
+        self._urls: Mapping[int, Sequence[str]] = {}  # from the member table
+        self._newcomers: dict[int, Sequence[str]] = {}  # from their own PINGs
+        self._missed_pings: dict[int, int] = {}  # of the newcomers
         self._logged: set[str] = set()
         self._senders = Senders(cluster, member)
         self._router = self._context.socket(zmq.ROUTER)
@@ -258,12 +272,12 @@ class PeerSockets(SocketSet):
         super().__init__()
         self.router = SocketIO(self._library, self._router)
         self.add(self.router)
-        self._headers: dict[tuple[int, int], bytes] = {}    # outgoing ones, by (member, kind)
-        self.accepted: dict[bytes, Header] = {}             # incoming ones, by their bytes
+        self._headers: dict[tuple[int, int], bytes] = {}  # outgoing ones, by (member, kind)
+        self.accepted: dict[bytes, Header] = {}  # incoming ones, by their bytes
         self.dropped = 0
         self.gone: set[int] = set()
         self._resolver = Resolver(addresses_of, self._wake)
-        self._answered, self._answering = socket.socketpair()    # a byte for each finished lookup
+        self._answered, self._answering = socket.socketpair()  # a byte for each finished lookup
         self.poll.register(self._answered, select.EPOLLIN)
 
     # --- members --------------------------------------------------------------------------------
@@ -275,8 +289,9 @@ class PeerSockets(SocketSet):
             if row_changed or member in self._senders.removed:
                 del self._newcomers[member]
         self._urls = urls
-        wanted = {m: tuple(u) for m, u in {**urls, **self._newcomers}.items()
-                  if m != self.member and u}
+        wanted = {
+            m: tuple(u) for m, u in {**urls, **self._newcomers}.items() if m != self.member and u
+        }
         for member in [m for m, s in self._peers.items() if wanted.get(m) != s.urls]:
             peer = self._peers.pop(member)
             self.remove(peer.urgent)
@@ -300,7 +315,7 @@ class PeerSockets(SocketSet):
 
     def _wake(self) -> None:
         """Makes the owner's thread call `_on_lookup`. Any thread may call this."""
-        with contextlib.suppress(OSError):      # this object has been closed
+        with contextlib.suppress(OSError):  # this object has been closed
             self._answering.send(b"!", socket.MSG_DONTWAIT)
 
     def _on_lookup(self) -> None:
@@ -450,11 +465,15 @@ class PeerSockets(SocketSet):
             self.gone.add(member)
         if peer.reached and not was_reached:
             # This is etcd's text. The scripts of a widely used etcd image wait for it.
-            log.info("established TCP streaming connection with remote peer",
-                     extra={"fields": {"remote-peer-id": f"{member:x}"}})
+            log.info(
+                "established TCP streaming connection with remote peer",
+                extra={"fields": {"remote-peer-id": f"{member:x}"}},
+            )
         elif was_reached and not peer.reached:
-            log.warning("lost TCP streaming connection with remote peer",
-                        extra={"fields": {"remote-peer-id": f"{member:x}"}})
+            log.warning(
+                "lost TCP streaming connection with remote peer",
+                extra={"fields": {"remote-peer-id": f"{member:x}"}},
+            )
 
     def _check(self, route: bytes, parts: list[bytes]) -> Header | None:
         """Checks a header that is not cached. Returns None to drop the frame."""
@@ -508,7 +527,11 @@ def fetch_cluster(
 
 
 def request(
-    urls: Sequence[str], header: Header, payload: bytes, response_kind: PeerFrame, seconds: float,
+    urls: Sequence[str],
+    header: Header,
+    payload: bytes,
+    response_kind: PeerFrame,
+    seconds: float,
     endpoints: PeerEndpoints | None,
 ) -> tuple[int, bytes] | None:
     """Sends a frame to each URL. Returns the cluster id and payload of the first response, or None.
@@ -518,7 +541,8 @@ def request(
     """
     with (
         contextlib.closing(endpoints or PeerEndpoints()) as endpoints,
-        zmq.Context() as context, context.socket(zmq.DEALER) as sock,
+        zmq.Context() as context,
+        context.socket(zmq.DEALER) as sock,
     ):
         _set_common(sock)
         # A DEALER sends round-robin, so each URL gets one request.

@@ -49,15 +49,15 @@ log = logging.getLogger("links")
 VERSION = 1
 OPEN = 0
 OPENING = struct.Struct("<BI")
-RECEIVE_FRAMES_MAX = 64     # per peer. Further frames wait at the sender, which counts them.
-NEVER_MS = 1 << 29          # With -1, libzmq would not report every failure to connect.
+RECEIVE_FRAMES_MAX = 64  # per peer. Further frames wait at the sender, which counts them.
+NEVER_MS = 1 << 29  # With -1, libzmq would not report every failure to connect.
 SEND_BUFFER_BYTES = 4 * MIB
 _SO_SNDBUFFORCE = 32
 
 
 def _socket(kind: int) -> zmq.Socket[bytes]:
     sock: zmq.Socket[bytes] = zmq.Context.instance().socket(kind)
-    sock.setsockopt(zmq.SNDHWM, 0)      # It counts frames. The callers limit the bytes instead.
+    sock.setsockopt(zmq.SNDHWM, 0)  # It counts frames. The callers limit the bytes instead.
     sock.setsockopt(zmq.RCVHWM, RECEIVE_FRAMES_MAX)
     sock.setsockopt(zmq.LINGER, 0)
     return sock
@@ -68,7 +68,7 @@ def _watch(pid: int) -> int | None:
     try:
         pidfd = pidfd_open(pid)
     except OSError as error:
-        if error.errno in (errno.ESRCH, errno.EINVAL, errno.ENOENT):    # The id may be a thread's.
+        if error.errno in (errno.ESRCH, errno.EINVAL, errno.ENOENT):  # The id may be a thread's.
             return None
         raise
     exited = select.poll()
@@ -93,7 +93,7 @@ class _Links(ProcessLinks):
 
     def __init__(self, io: SocketIO, routed: bool) -> None:
         super().__init__(io, routed)
-        self.processes: dict[Peer, tuple[int, int]] = {}     # (pid, pidfd)
+        self.processes: dict[Peer, tuple[int, int]] = {}  # (pid, pidfd)
 
     def on_first_frame(self, fd: int) -> None:
         _enlarge_send_buffer(fd)
@@ -178,7 +178,7 @@ class Dealer(_Links):
         # another process may have got a dead listener's pid.
         failures = sock.get_monitor_socket(zmq.EVENT_DISCONNECTED | zmq.EVENT_CONNECT_RETRIED)
         self.failures = SocketIO(library, failures)
-        self.failures.receive()     # Its descriptor signals only after it was found empty.
+        self.failures.receive()  # Its descriptor signals only after it was found empty.
         self.poll.register(failures.FD, select.EPOLLIN)
         sock.connect(f"ipc://{address}")
         self.peer = self.add(b"", pid, pidfd)

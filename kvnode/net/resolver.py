@@ -27,7 +27,7 @@ log = logging.getLogger("peers")
 LOOKUPS_MAX = 256
 KEYS_MAX = 4096
 SLOW_SECONDS = 1.0
-_TRY_AGAIN = 2      # h_errno, if no name server has answered a reverse lookup
+_TRY_AGAIN = 2  # h_errno, if no name server has answered a reverse lookup
 
 
 class Answer(NamedTuple):
@@ -78,8 +78,8 @@ class Resolver:
         self._on_answer = on_answer
         self._lock = threading.Lock()
         self._running: dict[str, Future[Answer]] = {}
-        self._answers: dict[str, tuple[Answer, float]] = {}     # with their times, oldest first
-        self._troubled: set[str] = set()    # keys whose last lookup was slow or failed
+        self._answers: dict[str, tuple[Answer, float]] = {}  # with their times, oldest first
+        self._troubled: set[str] = set()  # keys whose last lookup was slow or failed
 
     def start(self, key: str) -> Future[Answer]:
         """Starts a lookup, or returns the one that is running. Blocking: never."""
@@ -123,5 +123,7 @@ class Resolver:
         elif key not in self._troubled and len(self._troubled) < KEYS_MAX:
             self._troubled.add(key)
             what = f"failed ({answer.failure})" if answer.failure else "answered"
-            log.warning(f"DNS {what} after {seconds:.1f} s for {key!r}, which can delay the "
-                        "connections between members: check this machine's name server")
+            log.warning(
+                f"DNS {what} after {seconds:.1f} s for {key!r}, which can delay the "
+                "connections between members: check this machine's name server"
+            )

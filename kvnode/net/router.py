@@ -49,11 +49,12 @@ def check_libzmq() -> None:
         try:
             problem = _find_problem(context)
         except zmq.ZMQError as error:
-            problem = f"a ROUTER failed with \"{error}\""
+            problem = f'a ROUTER failed with "{error}"'
     if problem:
         raise ConfigError(
             f"libzmq {zmq.zmq_version()} can't keep clients' logins apart: {problem}. Install a "
-            "pyzmq that has libzmq 4.3.5, such as pyzmq 27 from PyPI")
+            "pyzmq that has libzmq 4.3.5, such as pyzmq 27 from PyPI"
+        )
 
 
 def _find_problem(context: zmq.Context[zmq.Socket[bytes]]) -> str:
@@ -64,13 +65,13 @@ def _find_problem(context: zmq.Context[zmq.Socket[bytes]]) -> str:
         previous = b""
         for _ in range(2):
             with context.socket(zmq.DEALER) as peer:
-                peer.routing_id = previous or b"chosen"     # the second tries to take over
+                peer.routing_id = previous or b"chosen"  # the second tries to take over
                 peer.connect(address)
                 peer.send(b"request")
                 route, *frames = router.recv_multipart()
                 if frames != [b"request"]:
                     return "a ROUTER did not deliver a message as it was sent"
-                is_numbered = len(route) == 5 and route[0] == 0     # invariant 1
+                is_numbered = len(route) == 5 and route[0] == 0  # invariant 1
                 if route == peer.routing_id or not is_numbered:
                     return "a ROUTER let a peer choose its routing id"
                 router.send_multipart([route, b"reply"])

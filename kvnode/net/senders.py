@@ -18,7 +18,11 @@ from kvnode.net.peer_frames import PeerFrame, is_older_copy, starts_of
 from kvnode.net.peer_header import Header, decode_header, sender_of
 
 ALLOWED_AFTER_REMOVAL = (
-    PeerFrame.REMOVED, PeerFrame.OLD_COPY, PeerFrame.OLD_VERSION, PeerFrame.MEMBER_RESPONSE)
+    PeerFrame.REMOVED,
+    PeerFrame.OLD_COPY,
+    PeerFrame.OLD_VERSION,
+    PeerFrame.MEMBER_RESPONSE,
+)
 """A leader that has removed itself must still respond to that request."""
 
 WAS_REMOVED = "the member has been permanently removed from the cluster"
@@ -35,8 +39,10 @@ def older_copy_text(member: int, incarnation: int, known: int) -> str:
         evidence = "and so was another copy"
     else:
         evidence = f"but start {last} was made from another copy"
-    return (f"the data directory of member {member:x} is an older copy: it was started {starts} "
-            f"times, {evidence}")
+    return (
+        f"the data directory of member {member:x} is an older copy: it was started {starts} "
+        f"times, {evidence}"
+    )
 
 
 class FrameRefusal(NamedTuple):
@@ -54,9 +60,9 @@ class Senders:
         """With `cluster` 0, frames from any cluster are accepted."""
         self.cluster = cluster
         self.member = member
-        self.removed: Collection[int] = frozenset()    # ids of former members
-        self.starts: Mapping[int, int] = {}            # each member's last known incarnation
-        self.format = FORMAT_FIRST                     # in force
+        self.removed: Collection[int] = frozenset()  # ids of former members
+        self.starts: Mapping[int, int] = {}  # each member's last known incarnation
+        self.format = FORMAT_FIRST  # in force
 
     def check(self, head: bytes) -> Header | FrameRefusal:
         """Returns the decoded header if the frame is accepted, or else the refusal."""
@@ -71,12 +77,15 @@ class Senders:
         if self.cluster and header.cluster != self.cluster:
             # Bitnami's start script searches the log for etcd's text "cluster ID mismatch".
             return FrameRefusal(
-                header.sender, f"cluster ID mismatch: cluster {header.cluster:x} is not "
-                               f"this member's cluster {self.cluster:x}. {OTHER_DATA}")
+                header.sender,
+                f"cluster ID mismatch: cluster {header.cluster:x} is not "
+                f"this member's cluster {self.cluster:x}. {OTHER_DATA}",
+            )
         if header.target not in (0, self.member):
             return FrameRefusal(
                 header.sender,
-                f"a frame for member {header.target:x} came to member {self.member:x}")
+                f"a frame for member {header.target:x} came to member {self.member:x}",
+            )
         if header.kind in ALLOWED_AFTER_REMOVAL:
             return header
         return self.fatal_refusal(header) or header
@@ -93,4 +102,5 @@ class Senders:
         if not is_older_copy(header.incarnation, known):
             return None
         return FrameRefusal(
-            sender, older_copy_text(sender, header.incarnation, known), PeerFrame.OLD_COPY)
+            sender, older_copy_text(sender, header.incarnation, known), PeerFrame.OLD_COPY
+        )

@@ -6,7 +6,7 @@ import copy
 
 from kvnode.base.errors import ConfigError
 
-QUERY_SECONDS = 10.0    # for each name server; dnspython would discard an answer after 2 s
+QUERY_SECONDS = 10.0  # for each name server; dnspython would discard an answer after 2 s
 LOOKUP_SECONDS = 30.0
 
 
@@ -21,7 +21,7 @@ def lookup(service: str, domain: str) -> list[tuple[str, int]]:
 
     name = f"_{service}._tcp.{domain}"
     try:
-        resolver = copy.copy(get_default_resolver())    # the application may use it too
+        resolver = copy.copy(get_default_resolver())  # the application may use it too
         resolver.timeout = QUERY_SECONDS
         records = resolver.resolve(name, "SRV", lifetime=LOOKUP_SECONDS)
     except (NXDOMAIN, NoAnswer):

@@ -39,7 +39,7 @@ SLOW_READ_SECONDS = 0.0005
 """A read that takes longer to decrypt is its connection's last in this turn. The loop would read up
 to 32 times in a row, and 16 KiB of key updates take 12 ms."""
 RECORD_BYTES = 16384
-OUTPUT_BYTES = RECORD_BYTES + 1024      # an encrypted record fits
+OUTPUT_BYTES = RECORD_BYTES + 1024  # an encrypted record fits
 CIPHERS = "@SECLEVEL=2:ECDH+AESGCM:ECDH+CHACHA20:ECDH+AES:!aNULL:!eNULL:!aDSS:!SHA1:!AESCCM"
 """The default suites of TLS 1.2, as in Python's `ssl`. Level 2 refuses weak keys and digests."""
 
@@ -63,11 +63,12 @@ def new_context(cert: str = "", key: str = "") -> SSL.Context:
     context.set_min_proto_version(SSL.TLS1_2_VERSION)
     context.set_cipher_list(CIPHERS.encode())
     context.set_options(
-        SSL.OP_NO_COMPRESSION | SSL.OP_NO_RENEGOTIATION | SSL.OP_CIPHER_SERVER_PREFERENCE)
+        SSL.OP_NO_COMPRESSION | SSL.OP_NO_RENEGOTIATION | SSL.OP_CIPHER_SERVER_PREFERENCE
+    )
     context.set_mode(SSL.MODE_RELEASE_BUFFERS)
     if cert or key:
-        with open(cert, "rb"), open(key, "rb") as secret:      # OpenSSL would not say why it can't
-            if b"ENCRYPTED" in secret.read():       # OpenSSL would ask for the password
+        with open(cert, "rb"), open(key, "rb") as secret:  # OpenSSL would not say why it can't
+            if b"ENCRYPTED" in secret.read():  # OpenSSL would ask for the password
                 raise ValueError("the key has a password: remove it with `openssl pkey`")
         context.use_certificate_chain_file(cert)
         context.use_privatekey_file(key)
@@ -79,7 +80,7 @@ def require_certificate(context: SSL.Context, path: str) -> None:
     """Makes `context` require a certificate from the CAs in the PEM file `path`, or from the
     system's if that is "". Errors: OSError, SSL.Error."""
     if path:
-        with open(path, "rb"):      # OpenSSL would not say why it can't
+        with open(path, "rb"):  # OpenSSL would not say why it can't
             context.load_verify_locations(path)
     else:
         system = ssl.get_default_verify_paths()
@@ -87,7 +88,7 @@ def require_certificate(context: SSL.Context, path: str) -> None:
             context.load_verify_locations(system.cafile, system.capath)
     store = context.get_cert_store()
     assert store is not None
-    store.set_flags(crypto.X509StoreFlags.PARTIAL_CHAIN)    # intermediate CAs are trusted too
+    store.set_flags(crypto.X509StoreFlags.PARTIAL_CHAIN)  # intermediate CAs are trusted too
     context.set_verify(SSL.VERIFY_PEER | SSL.VERIFY_FAIL_IF_NO_PEER_CERT, _record_error)
     # A resumed session would outlive the CA and the revocation list that it was accepted under.
     context.set_options(SSL.OP_NO_TICKET)
@@ -118,7 +119,7 @@ def _output(tls: SSL.Connection) -> bytes:
     """Takes the bytes that OpenSSL wants to send."""
     data = b""
     try:
-        while len(data) % OUTPUT_BYTES == 0:    # after a short read, nothing is left
+        while len(data) % OUTPUT_BYTES == 0:  # after a short read, nothing is left
             data += tls.bio_read(OUTPUT_BYTES)
     except SSL.WantReadError:
         pass
@@ -163,7 +164,7 @@ class HandshakeThreads:
                 result.set_result(step())
             except Exception as error:
                 result.set_exception(error)
-        self.threads.submit(self._run_next, source)     # after the other addresses
+        self.threads.submit(self._run_next, source)  # after the other addresses
 
 
 class Handshake:
@@ -182,7 +183,7 @@ class Handshake:
             return
         self.tls.set_connect_state()
         try:
-            ip_address(server)      # TLS does not allow an address as the server name
+            ip_address(server)  # TLS does not allow an address as the server name
         except ValueError:
             self.tls.set_tlsext_host_name(server.encode("idna"))
 
@@ -198,7 +199,7 @@ class Handshake:
 
     def _advance(self, data: bytes) -> bool:
         """The costly part of `step`. A thread must wait for the GIL after each call of OpenSSL."""
-        allowed, rest = data[:self.allowance_bytes], data[self.allowance_bytes:]
+        allowed, rest = data[: self.allowance_bytes], data[self.allowance_bytes :]
         self.allowance_bytes -= len(allowed)
         try:
             if allowed:
@@ -207,8 +208,10 @@ class Handshake:
         except SSL.WantReadError:
             if self.allowance_bytes:
                 return False
-            raise CertificateError(f"its handshake is larger than {HANDSHAKE_BYTES_MAX} bytes",
-                                   "use a shorter chain, or fewer names") from None
+            raise CertificateError(
+                f"its handshake is larger than {HANDSHAKE_BYTES_MAX} bytes",
+                "use a shorter chain, or fewer names",
+            ) from None
         except SSL.Error as error:
             if number := self.tls.get_app_data():
                 raise CertificateError(*explain(number)) from None
@@ -228,11 +231,14 @@ class Handshake:
                 self.certificate = names_of(own)
                 self.path = self.tls.get_verified_chain(as_cryptography=True) or []
         except UNREADABLE as error:
-            raise CertificateError(f"its certificate can't be read: {error}",
-                                   "reissue it with a current tool") from None
+            raise CertificateError(
+                f"its certificate can't be read: {error}", "reissue it with a current tool"
+            ) from None
 
     async def run(
-        self, sock: socket.socket, threads: HandshakeThreads,
+        self,
+        sock: socket.socket,
+        threads: HandshakeThreads,
         before_step: Callable[[], None] = lambda: None,
     ) -> None:
         """Runs the handshake on a connected, non-blocking socket. `before_step` may raise.
@@ -285,17 +291,17 @@ class TlsTransport(asyncio.BufferedProtocol, asyncio.Transport):
         self.extra = {"sslcontext": self.tls.get_context(), "peercert": handshake.certificate}
         self.protocol: Any = protocol
         self.buffer = buffer
-        self.unread = b""       # decrypted, and not yet taken by the protocol
+        self.unread = b""  # decrypted, and not yet taken by the protocol
         self.failure: TlsError | None = None
         self.paused = False
-        self.ended = self.end_reported = False      # the other side sends no more
+        self.ended = self.end_reported = False  # the other side sends no more
 
     # --- the socket's events --------------------------------------------------------------------
 
     def connection_made(self, transport: Any) -> None:
         self.socket: asyncio.Transport = transport
         self.protocol.connection_made(self)
-        self._decrypt()     # the handshake may have read ahead
+        self._decrypt()  # the handshake may have read ahead
 
     def get_buffer(self, sizehint: int) -> memoryview:
         self.received = self.buffer()
@@ -329,7 +335,7 @@ class TlsTransport(asyncio.BufferedProtocol, asyncio.Transport):
             while True:
                 self.unread += self.tls.recv(RECORD_BYTES)
         except SSL.WantReadError:
-            if not self.unread:     # otherwise an alert, if there is one, goes with the next write
+            if not self.unread:  # otherwise an alert, if there is one, goes with the next write
                 self._send(_output(self.tls))
         except SSL.ZeroReturnError:
             self.ended = True
@@ -374,7 +380,7 @@ class TlsTransport(asyncio.BufferedProtocol, asyncio.Transport):
         records = []
         try:
             while at < len(data):
-                at += self.tls.send(data[at:at + RECORD_BYTES])
+                at += self.tls.send(data[at : at + RECORD_BYTES])
                 records.append(_output(self.tls))
         except SSL.Error as error:
             self._fail(error)
@@ -397,11 +403,16 @@ class TlsTransport(asyncio.BufferedProtocol, asyncio.Transport):
     def _resume(self) -> None:
         try:
             self._deliver()
-        except Exception as error:      # report it as the loop does if a read raises
+        except Exception as error:  # report it as the loop does if a read raises
             self.abort()
-            asyncio.get_running_loop().call_exception_handler({
-                "message": "Fatal error: the protocol could not take decrypted bytes",
-                "exception": error, "transport": self, "protocol": self.protocol})
+            asyncio.get_running_loop().call_exception_handler(
+                {
+                    "message": "Fatal error: the protocol could not take decrypted bytes",
+                    "exception": error,
+                    "transport": self,
+                    "protocol": self.protocol,
+                }
+            )
         if not (self.paused or self.ended or self.is_closing()):
             self.socket.resume_reading()
 

@@ -36,7 +36,7 @@ class Change(msgspec.Struct, array_like=True, frozen=True, gc=False):
         return "added" if self.previous is None else "changed"
 
     def __repr__(self) -> str:
-        return f"<Change: {printable(self.key)} {self.action}>"     # values stay out of logs
+        return f"<Change: {printable(self.key)} {self.action}>"  # values stay out of logs
 
 
 @dataclass(kw_only=True)
@@ -92,8 +92,14 @@ def changes_between(
     keys: list[bytes], before: dict[bytes, KeyValue], after: dict[bytes, KeyValue]
 ) -> list[Change]:
     """Returns the old and the new value of each key. A dictionary lacks the keys without one."""
-    return [Change(key, after[key].value if key in after else None,
-                   before[key].value if key in before else None) for key in keys]
+    return [
+        Change(
+            key,
+            after[key].value if key in after else None,
+            before[key].value if key in before else None,
+        )
+        for key in keys
+    ]
 
 
 class Digest:

@@ -22,7 +22,7 @@ from kvnode.pipeline.keys import key_below, printable
 from kvnode.pipeline.progress import Progress, no_progress
 from kvnode.pipeline.spool import Spool, key_of, merge_runs
 
-_RECORD_OVERHEAD_BYTES = 170    # of a record's Python objects
+_RECORD_OVERHEAD_BYTES = 170  # of a record's Python objects
 _EXCERPT_BYTES = 64 << 10
 # The records of a source may be this many times its size, plus a fixed number of bytes.
 _EXPANSION_FACTOR, _EXPANSION_BYTES = 100, 8 << 20
@@ -59,32 +59,40 @@ class Contents:
     def check_outside(self, path: str | os.PathLike[str], flag: str) -> None:
         """Raises PipelineError if the next run would read the output file `path` as its source."""
         if any(map(Path(path).resolve().is_relative_to, self.paths)):
-            raise OptionError(f"the next run could read {path} as a part of the source; "
-                              f"give {flag} a path outside the source")
+            raise OptionError(
+                f"the next run could read {path} as a part of the source; "
+                f"give {flag} a path outside the source"
+            )
 
 
 class Collector:
     """Receives records, problems and warnings, one file after the other."""
 
     def __init__(
-        self, prefix: bytes, progress: Progress = no_progress, *, override: bool = False,
-        skip_invalid: bool = False, record_bytes_max: int = sys.maxsize,
-        checks_files: bool = False, for_schema: bool = False,
+        self,
+        prefix: bytes,
+        progress: Progress = no_progress,
+        *,
+        override: bool = False,
+        skip_invalid: bool = False,
+        record_bytes_max: int = sys.maxsize,
+        checks_files: bool = False,
+        for_schema: bool = False,
     ) -> None:
         self.prefix = prefix
         self.override = override
-        self.checks_files = checks_files or for_schema      # also those that are one value
+        self.checks_files = checks_files or for_schema  # also those that are one value
         self.contents = Contents()
         self.file_names: list[str] = []
-        self.file = -1              # the number of the file that records and problems belong to
-        self.layers = Layers()      # all documents, if they are to be merged or checked
-        self.layered_files: set[int] = set()    # the numbers of the files in `layers`
+        self.file = -1  # the number of the file that records and problems belong to
+        self.layers = Layers()  # all documents, if they are to be merged or checked
+        self.layered_files: set[int] = set()  # the numbers of the files in `layers`
         self._progress = progress
         self._skip_invalid = skip_invalid
         self._record_bytes_max = record_bytes_max
         self._keeps_layers = override or for_schema
         self._allowance_bytes = _EXPANSION_BYTES
-        self._lists: dict[bytes, Entry] = {}    # the place of each list, by its name
+        self._lists: dict[bytes, Entry] = {}  # the place of each list, by its name
         self._run: list[Record] = []
         self._run_bytes = 0
         self._spool = Spool(list[Record])
@@ -144,8 +152,11 @@ class Collector:
         if not key:
             self.reject(line, "the key is empty", value)
         elif size > self._record_bytes_max:
-            self.reject(line, f"key and value have {size} bytes; at most {self._record_bytes_max} "
-                        "are allowed (--max-record-bytes, and the node's --max-request-bytes)")
+            self.reject(
+                line,
+                f"key and value have {size} bytes; at most {self._record_bytes_max} "
+                "are allowed (--max-record-bytes, and the node's --max-request-bytes)",
+            )
         else:
             self._run.append(Record(key, value, self.file, line, column))
             self._run_bytes += size + _RECORD_OVERHEAD_BYTES
@@ -164,14 +175,19 @@ class Collector:
 
     def reject_duplicate(self, what: str, earlier: Record | Entry, later: Record | Entry) -> None:
         """Reports a key or a name that is given twice."""
-        places = (place(self.file_names[one.file], one.line, one.column)
-                  for one in (earlier, later))
+        places = (
+            place(self.file_names[one.file], one.line, one.column) for one in (earlier, later)
+        )
         advice = "remove one, or let the later one win with --override"
         if isinstance(earlier.value, List) and isinstance(later.value, List):
             advice = "lists are never joined, so move all items into one of them"
-        self.contents.problems.append(Problem(
-            self.file_names[later.file], later.line, f"{what} is given twice, at "
-            f"{' and '.join(places)}; {advice}"))
+        self.contents.problems.append(
+            Problem(
+                self.file_names[later.file],
+                later.line,
+                f"{what} is given twice, at {' and '.join(places)}; {advice}",
+            )
+        )
 
     def unreadable(self, path: str, reason: str) -> None:
         """Reports a file or folder that cannot be read."""
@@ -212,7 +228,7 @@ class Collector:
 
     def _on_duplicate(self, earlier: Record, later: Record) -> Record:
         """Returns the record to keep for a key that is given twice."""
-        if self.override:       # the records of merged documents are added after all others
+        if self.override:  # the records of merged documents are added after all others
             return later if later.file >= earlier.file else earlier
         self.reject_duplicate(f"the key {printable(later.key)}", earlier, later)
         return earlier

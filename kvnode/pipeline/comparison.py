@@ -44,8 +44,9 @@ class Target:
 
 def existence_guards(changes: list[Change]) -> list[RangeGuard]:
     """Without a guard, a Publish would put a key that someone has deleted meanwhile."""
-    return [RangeGuard(change.key, b"", key_count=1) for change in changes
-            if change.action == "changed"]
+    return [
+        RangeGuard(change.key, b"", key_count=1) for change in changes if change.action == "changed"
+    ]
 
 
 def _sections(records: Spool[Record], target: Target, reader: StoreReader) -> Iterator[_Section]:
@@ -61,15 +62,16 @@ def _sections(records: Spool[Record], target: Target, reader: StoreReader) -> It
     if target.prune:
         yield [], reader.pages(start, end)
     elif not records.item_count:
-        yield [], reader.pages_around([start])      # an empty source still gets a revision
+        yield [], reader.pages_around([start])  # an empty source still gets a revision
 
 
 def _reading_ahead(sections: Iterator[_Section]) -> Iterator[_Section]:
     """Starts the reads of the next sections early, so that the server works while we compare."""
+
     def start(records: list[Record], pages: Iterator[list[KeyValue]]) -> _Section:
         return records, chain([next(pages)], pages)
 
-    yield start(*next(sections))    # alone, because the first read fixes the revision
+    yield start(*next(sections))  # alone, because the first read fixes the revision
     started: deque[Future[_Section]] = deque()
     with ThreadPoolExecutor(PIPELINE_REQUESTS_MAX) as pool:
         for section in sections:
@@ -85,15 +87,15 @@ class Comparison:
     def __init__(
         self, records: Spool[Record], target: Target, reader: StoreReader, progress: Progress
     ) -> None:
-        self.changes = Spool(list[Change])      # sorted by key
+        self.changes = Spool(list[Change])  # sorted by key
         self.summary = Summary()
         self.guards: list[RangeGuard] = []
-        self.prunable = 0           # with prune: stored keys that are neither leased nor excluded
+        self.prunable = 0  # with prune: stored keys that are neither leased nor excluded
         self._records = records
         self._store = reader.client
         self._target = target
         self._guard_bytes = 0
-        self._warned: dict[str, tuple[bytes, int]] = {}     # the first key, and how many more
+        self._warned: dict[str, tuple[bytes, int]] = {}  # the first key, and how many more
         done = 0
         for page, stored in _reading_ahead(_sections(records, target, reader)):
             self._compare(page, stored)
@@ -116,14 +118,17 @@ class Comparison:
             in_source = {record.key for record in records}
             for stored in chain.from_iterable(pages):
                 is_prunable = (
-                    target.prune and not stored.lease and stored.key not in target.exclusions)
+                    target.prune and not stored.lease and stored.key not in target.exclusions
+                )
                 if stored.key in in_source or is_prunable:
                     yield stored
 
     def warnings(self) -> list[str]:
         """Names the keys of the source that seem to belong to someone else."""
-        return [printable(key) + (f" and {more:,} more" if more else "") + f": {text}"
-                for text, (key, more) in self._warned.items()]
+        return [
+            printable(key) + (f" and {more:,} more" if more else "") + f": {text}"
+            for text, (key, more) in self._warned.items()
+        ]
 
     def _warn(self, key: bytes, text: str) -> None:
         if text in self._warned:
@@ -140,14 +145,14 @@ class Comparison:
         record = next(remaining, None)
         for page in pages:
             changes = []
-            covered = []        # the keys that a guard of this page's range covers
-            foreign = set()     # the keys that stay, although they are not in the source
+            covered = []  # the keys that a guard of this page's range covers
+            foreign = set()  # the keys that stay, although they are not in the source
             for stored in page:
                 key = stored.key
                 while record is not None and record.key < key:
                     changes.append(Change(record.key, record.value))
                     record = next(remaining, None)
-                protected = stored.lease or key in exclusions       # prune never deletes these
+                protected = stored.lease or key in exclusions  # prune never deletes these
                 if not protected:
                     covered.append(key)
                 if record is not None and record.key == key:

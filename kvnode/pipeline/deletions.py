@@ -40,8 +40,10 @@ def check_prune(
     """Raises PipelineError if a prune looks like an accident."""
     is_empty = not source.records.item_count
     if deleted and is_empty and not allow_empty:
-        raise PipelineError(f"the source is empty, so all {deleted:,} keys would be deleted; "
-                            "if that is intended, add --allow-empty")
+        raise PipelineError(
+            f"the source is empty, so all {deleted:,} keys would be deleted; "
+            "if that is intended, add --allow-empty"
+        )
     if max_deletes is not None or is_empty:
         return
     if deleted and source.piped:
@@ -54,13 +56,15 @@ def check_prune(
 def _default_limit(existing: int) -> int:
     """Returns a fifth of the keys. That would be too strict for a small prefix, which gets more.
 
-        existing keys    1    6    20    50    100    1,000
-        limit            0    3    10    10     20      200
+    existing keys    1    6    20    50    100    1,000
+    limit            0    3    10    10     20      200
     """
     for_small_prefix = min(_FEW_KEYS, existing // 2)
     return max(existing // 5, for_small_prefix)
 
 
 def _refusal(deleted: int, existing: int, reason: str) -> PipelineError:
-    return PipelineError(f"{deleted:,} of {existing:,} keys would be deleted, but {reason}; "
-                         f"if that is intended, use --max-deletes {deleted}")
+    return PipelineError(
+        f"{deleted:,} of {existing:,} keys would be deleted, but {reason}; "
+        f"if that is intended, use --max-deletes {deleted}"
+    )

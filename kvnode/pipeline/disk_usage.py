@@ -33,8 +33,8 @@ from kvnode.pipeline.spool import Spool, key_of, merge_runs
 from kvnode.pipeline.store_reader import StoreReader
 
 _ATTEMPTS = 3
-_SIZE_OVERHEAD_BYTES = 170      # of a Size's Python objects
-_next_folder = re.compile(rb"/*+[^/]++/").match     # a folder's name is never empty
+_SIZE_OVERHEAD_BYTES = 170  # of a Size's Python objects
+_next_folder = re.compile(rb"/*+[^/]++/").match  # a folder's name is never empty
 
 
 class Size(msgspec.Struct, array_like=True, gc=False):
@@ -72,7 +72,12 @@ class Usage:
 
 
 def usage(
-    client: Client, *, prefix: Data = "", depth: int = 2, limit: int | None = 20, top: int = 10,
+    client: Client,
+    *,
+    prefix: Data = "",
+    depth: int = 2,
+    limit: int | None = 20,
+    top: int = 10,
     progress: Progress = no_progress,
 ) -> Usage:
     """Returns what fills a prefix. It reads all its values and history, and writes nothing.
@@ -89,9 +94,15 @@ def usage(
     def measure(read: Callable[..., Iterator[list[KeyValue]]], compacted: int) -> Usage:
         revision = client.range(prefix or b"\0", count_only=True).revision
         return usage_of_records(
-            read(client, prefix, compacted, revision, progress), revision=revision,
-            compacted=compacted, prefix=prefix, depth=depth, limit=limit, top=top,
-            progress=progress)
+            read(client, prefix, compacted, revision, progress),
+            revision=revision,
+            compacted=compacted,
+            prefix=prefix,
+            depth=depth,
+            limit=limit,
+            top=top,
+            progress=progress,
+        )
 
     compacted = 0
     for _ in range(_ATTEMPTS):
@@ -105,8 +116,15 @@ def usage(
 
 
 def usage_of_records(
-    pages: Iterable[list[KeyValue]], *, revision: int = 0, compacted: int = 0, prefix: Data = "",
-    depth: int = 2, limit: int | None = 20, top: int = 10, progress: Progress = no_progress,
+    pages: Iterable[list[KeyValue]],
+    *,
+    revision: int = 0,
+    compacted: int = 0,
+    prefix: Data = "",
+    depth: int = 2,
+    limit: int | None = 20,
+    top: int = 10,
+    progress: Progress = no_progress,
 ) -> Usage:
     """Like `usage`, for records in which each key's versions are in order.
 
@@ -126,9 +144,15 @@ def usage_of_records(
         most_written += [size for size in sizes if size.writes > 1]
         most_written = nlargest(top, most_written, attrgetter("writes"))
     total = folders.finish()
-    return Usage(revision=max(revision, compacted, 1), compacted=compacted, total=total,
-                 folders=folders.largest, folder_count=folders.count, largest=largest,
-                 most_written=most_written)
+    return Usage(
+        revision=max(revision, compacted, 1),
+        compacted=compacted,
+        total=total,
+        folders=folders.largest,
+        folder_count=folders.count,
+        largest=largest,
+        most_written=most_written,
+    )
 
 
 def _stored_records(
@@ -143,8 +167,12 @@ def _stored_records(
     done = 0
     for events in client.past_events(prefix, prefix=True, start_revision=compacted):
         # The puts of the compacted revision are among its keys, but its deletions are not.
-        yield [event.kv for event in events if event.kv.mod_revision <= revision
-               and (event.kv.mod_revision > compacted or event.type == "DELETE")]
+        yield [
+            event.kv
+            for event in events
+            if event.kv.mod_revision <= revision
+            and (event.kv.mod_revision > compacted or event.type == "DELETE")
+        ]
         done += len(events)
         share = (events[-1].kv.mod_revision - compacted + 1) / (revision - compacted + 1)
         progress("reading history", done, round(done / min(share, 1)))
@@ -156,7 +184,7 @@ def _live_records(
     """Yields the live keys. No compaction can interrupt it."""
     reader = StoreReader(client)
     for page in _keys(reader, prefix, progress):
-        reader.revision = 0     # the next page is read at the newest revision
+        reader.revision = 0  # the next page is read at the newest revision
         yield page
 
 
@@ -199,7 +227,7 @@ class _Sorter:
             writes = 1 if record.mod_revision > compacted else 0
             if record.version:
                 size = Size(key, keys=1, live_bytes=len(key) + len(record.value), writes=writes)
-            else:       # a deletion
+            else:  # a deletion
                 size = Size(key, history_bytes=len(key), writes=writes)
             known = run.get(key)
             if known is None:
@@ -237,7 +265,7 @@ class _Folders:
         self.largest: list[Size] = []
         self.count = 0
         self._depth, self._limit = depth, limit
-        self._open = [Size(prefix)]     # the folders of the last key, from the prefix down
+        self._open = [Size(prefix)]  # the folders of the last key, from the prefix down
 
     def add(self, sizes: list[Size]) -> None:
         path, depth = self._open, self._depth
@@ -269,7 +297,7 @@ class _Folders:
         return self._open[-1]
 
     def _sort(self) -> None:
-        self.largest.sort(key=key_of)       # a folder comes before a subfolder of the same size
+        self.largest.sort(key=key_of)  # a folder comes before a subfolder of the same size
         self.largest.sort(key=_all_bytes, reverse=True)
         self.largest = self.largest[: self._limit]
 

@@ -26,8 +26,10 @@ def check_empty_files(source: Contents, comparison: Comparison) -> None:
             if folder:
                 deleted[paths[folder]] += 1
     if deleted:
-        lines = ["an empty file would prune its keys; check the command that writes the file, or "
-                 "delete the file to confirm that its keys should go"]
+        lines = [
+            "an empty file would prune its keys; check the command that writes the file, or "
+            "delete the file to confirm that its keys should go"
+        ]
         for path, count in deleted.items():
             noun = "keys" if count > 1 else "key"
             lines.append(f"{place(path, 0)}: it is empty, but has {count:,} {noun} in the store")
@@ -38,8 +40,9 @@ def empty_file_warnings(source: Contents, comparison: Comparison) -> list[str]:
     """Names the empty files that may cost values, but that `check_empty_files` accepts."""
     if not source.empty_files:
         return []
-    blanked = {change.key for change in comparison.changes
-               if change.previous and change.value == b""}
+    blanked = {
+        change.key for change in comparison.changes if change.previous and change.value == b""
+    }
     warnings = []
     for path, key in source.empty_files.items():
         if key in blanked:

@@ -84,7 +84,7 @@ def check_when(name: str, value: When) -> int | datetime:
 
 def place(source: str, line: int, column: int = 0) -> str:
     """Returns FILE:LINE:COLUMN, without the numbers that are 0. An odd name gets quotes."""
-    if len(source) > _NAME_CHARACTERS_MAX:      # each problem of a file repeats it
+    if len(source) > _NAME_CHARACTERS_MAX:  # each problem of a file repeats it
         source = "..." + source[-_NAME_CHARACTERS_MAX:]
     is_plain = re.match(r"[\w./<]", source) and source.isprintable() and ": " not in source
     name = one_line(source if is_plain else ascii(source))

@@ -51,9 +51,16 @@ class Exported:
 
 
 def export(
-    client: Client | RecordedPast, output: PathName | BinaryIO, *, prefix: Data = "",
-    format: str | None = None, revision: When = 0, exclude: Data | Iterable[Data] = (),
-    lists: str = "json", allow: Iterable[str] = (), progress: Progress = no_progress,
+    client: Client | RecordedPast,
+    output: PathName | BinaryIO,
+    *,
+    prefix: Data = "",
+    format: str | None = None,
+    revision: When = 0,
+    exclude: Data | Iterable[Data] = (),
+    lists: str = "json",
+    allow: Iterable[str] = (),
+    progress: Progress = no_progress,
 ) -> Exported:
     """Writes the keys under a prefix, except those with a lease.
 
@@ -85,8 +92,9 @@ def export(
     if format == "files":
         _write_folder(records, prefix, path)
     else:
-        with (private_file(output) if isinstance(output, str | os.PathLike)
-              else nullcontext(output)) as file:
+        with (
+            private_file(output) if isinstance(output, str | os.PathLike) else nullcontext(output)
+        ) as file:
             if format == "jsonl":
                 file.writelines(encode_line(prefix, one.key, one.value) for one in records)
             elif format == "env":
@@ -102,7 +110,7 @@ def export(
 def private_file(path: PathName) -> Iterator[BinaryIO]:
     """Opens a file that replaces `path` when it is complete, with mode 0600."""
     with locate(path) as found:
-        if found.is_special():      # a device or a pipe must not be replaced
+        if found.is_special():  # a device or a pipe must not be replaced
             with open(found.open_special(), "wb") as device:
                 yield device
         else:
@@ -123,7 +131,7 @@ def _check_tree(
 ) -> None:
     """Raises PipelineError if a tree of names cannot hold these sorted records."""
     faults: list[str] = []
-    shorter: list[bytes] = []       # the earlier keys that the current key starts with
+    shorter: list[bytes] = []  # the earlier keys that the current key starts with
     for record in records:
         key = record.key
         name = key.removeprefix(prefix)
@@ -143,8 +151,11 @@ def _check_tree(
             faults.append(f"the key {printable(key)}: {fault}")
         shorter.append(key)
     if faults:
-        raise PipelineError("\n".join(
-            ["this format cannot hold these keys; export JSONL, or --exclude them", *faults]))
+        raise PipelineError(
+            "\n".join(
+                ["this format cannot hold these keys; export JSONL, or --exclude them", *faults]
+            )
+        )
 
 
 def _text_fault(name: bytes, value: bytes) -> str:
@@ -160,8 +171,13 @@ def _file_fault(name: bytes, value: bytes) -> str:
     if name.startswith(b"/"):
         return "a path in a folder cannot start with a slash; give --prefix /"
     for part in name.split(b"/"):
-        if (part in (b"", b".") or is_bookkeeping(os.fsdecode(part).lower()) or b"\0" in part
-                or os.path.basename(part) != part or len(part) > _FILE_NAME_BYTES_MAX):
+        if (
+            part in (b"", b".")
+            or is_bookkeeping(os.fsdecode(part).lower())
+            or b"\0" in part
+            or os.path.basename(part) != part
+            or len(part) > _FILE_NAME_BYTES_MAX
+        ):
             return f'"{printable(part)}" cannot be the name of a file'
     return ""
 
@@ -169,7 +185,7 @@ def _file_fault(name: bytes, value: bytes) -> str:
 def _write_folder(records: Iterable[Record], prefix: bytes, folder: PathName) -> None:
     """Builds the folder under a name that imports skip, and then moves it into place."""
     with locate(folder) as target, ExitStack() as stack:
-        if target.status():     # it must stay: it may be a mount point or the current folder
+        if target.status():  # it must stay: it may be a mount point or the current folder
             parent = stack.enter_context(closing_fd(target.open(os.O_DIRECTORY)))
             top = "."
         else:

@@ -49,22 +49,37 @@ class Files:
     """
 
     def __init__(
-        self, *paths: PathName, format: str | None = None, strip_newline: bool = False,
-        allow_encrypted: bool = False, allow_links: bool = False, lists: str | None = None,
-        json_depth: int | None = None, file_names: bool | None = None, empty_map: str | None = None,
-        documents: str | list[int] | None = None, ignore: str | Iterable[str] = (),
+        self,
+        *paths: PathName,
+        format: str | None = None,
+        strip_newline: bool = False,
+        allow_encrypted: bool = False,
+        allow_links: bool = False,
+        lists: str | None = None,
+        json_depth: int | None = None,
+        file_names: bool | None = None,
+        empty_map: str | None = None,
+        documents: str | list[int] | None = None,
+        ignore: str | Iterable[str] = (),
     ) -> None:
-        check_switches(strip_newline=strip_newline, allow_encrypted=allow_encrypted,
-                       allow_links=allow_links)
+        check_switches(
+            strip_newline=strip_newline, allow_encrypted=allow_encrypted, allow_links=allow_links
+        )
         self.paths = [os.fspath(path) for path in paths]
         self.format = format
         self.strip_newline = strip_newline
         self.allow_encrypted = allow_encrypted
         self.allow_links = allow_links
-        self.shape = make_shape({
-            "lists": lists, "json-depth": json_depth, "file-names": file_names,
-            "empty-map": empty_map, "documents": documents,
-            "ignore": [ignore] if isinstance(ignore, str) else list(ignore)})
+        self.shape = make_shape(
+            {
+                "lists": lists,
+                "json-depth": json_depth,
+                "file-names": file_names,
+                "empty-map": empty_map,
+                "documents": documents,
+                "ignore": [ignore] if isinstance(ignore, str) else list(ignore),
+            }
+        )
         if format not in (None, *FORMATS):
             raise OptionError(f"unknown format {format}; use one of {', '.join(FORMATS)}")
         if strip_newline and format != "files":
@@ -75,10 +90,14 @@ class Files:
 
 def read_files(files: Files, out: Collector) -> None:
     """Passes all records of the files to `out`."""
-    finder = Finder(files.paths, takes_all=files.format == "files", any_links=files.allow_links,
-                    out=out)
-    folders = {path: path if os.path.isdir(path) else os.path.dirname(path)
-               for path in finder.paths if path != _STDIN}
+    finder = Finder(
+        files.paths, takes_all=files.format == "files", any_links=files.allow_links, out=out
+    )
+    folders = {
+        path: path if os.path.isdir(path) else os.path.dirname(path)
+        for path in finder.paths
+        if path != _STDIN
+    }
     shape, ignored = files.shape, {}
     for folder in dict.fromkeys(folders.values()):
         path = os.path.join(folder, OPTIONS_FILE)
@@ -114,7 +133,7 @@ def _read_options(path: str) -> Shape:
     root = documents.read_settings(path, "yaml")
     options = tree.plain(root, tree.parse_literal)
     if (entry := root.entries.get("empty-map")) and isinstance(entry.value, tree.Literal):
-        options["empty-map"] = entry.value.text     # `true` needs no quotes
+        options["empty-map"] = entry.value.text  # `true` needs no quotes
     return make_shape(options)
 
 
@@ -137,8 +156,9 @@ class _FileReader:
         if format not in (None, "jsonl"):
             data += file.read()
         if not files.allow_encrypted and (reason := stand_ins.explain(data)):
-            out.unreadable(path, f"this file is {reason}, or add --allow-encrypted to publish it "
-                           "as it is")
+            out.unreadable(
+                path, f"this file is {reason}, or add --allow-encrypted to publish it as it is"
+            )
         elif format is None:
             out.unreadable(path, f"the format is unknown; give --format ({', '.join(FORMATS)})")
         elif format == "files":
@@ -191,11 +211,14 @@ class _FileReader:
         if numbers is None:
             first_line, second_line = (line for line, _ in parts[:2])
             raise tree.DocumentError(
-                second_line, f"another document follows the one in line {first_line}; choose "
-                "with --documents, such as --documents 1, or use --format files")
+                second_line,
+                f"another document follows the one in line {first_line}; choose "
+                "with --documents, such as --documents 1, or use --format files",
+            )
         if max(numbers) > len(parts):
             raise tree.DocumentError(
-                1, f"--documents names {max(numbers)}, but this file has only {len(parts)}")
+                1, f"--documents names {max(numbers)}, but this file has only {len(parts)}"
+            )
         return [parts[number - 1] for number in dict.fromkeys(numbers)]
 
     def _add_document(self, root: tree.Entry, names: list[str]) -> None:
@@ -203,14 +226,17 @@ class _FileReader:
         if tree.is_null(root.value):
             return
         if not isinstance(root.value, tree.Map) or (type(root.value) is tree.List and not names):
-            out.reject(root.line, "expected a map of names and values; "
-                       "--format files stores a whole file as one value")
+            out.reject(
+                root.line,
+                "expected a map of names and values; "
+                "--format files stores a whole file as one value",
+            )
         elif self._shape.json_depth == 0 and not names:
             out.reject(root.line, "--json-depth 0 needs a folder, whose file names are the keys")
         else:
             layer = tree.below(names, root)
             out.add_layer(layer)
-            if not out.override:    # otherwise later layers may still change it
+            if not out.override:  # otherwise later layers may still change it
                 flatten(layer, self._shape, out)
 
     def _check_whole_file(self, data: bytes, path: str, name: str) -> None:

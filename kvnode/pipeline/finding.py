@@ -23,8 +23,8 @@ from kvnode.pipeline.errors import place
 from kvnode.pipeline.formats import detection
 from kvnode.pipeline.shape import OPTIONS_FILE
 
-_OWN_STREAM = re.compile(r"/dev/stdin|/(dev|proc/self)/fd/[0-9]+")      # as from a shell's <(...)
-_VISITS_MAX = 20    # links to links could otherwise multiply a few files without bound
+_OWN_STREAM = re.compile(r"/dev/stdin|/(dev|proc/self)/fd/[0-9]+")  # as from a shell's <(...)
+_VISITS_MAX = 20  # links to links could otherwise multiply a few files without bound
 
 
 def is_bookkeeping(name: str) -> bool:
@@ -38,11 +38,12 @@ def reporting(path: str, out: Collector) -> Iterator[None]:
     try:
         yield
     except OSError as error:
-        if error.filename != path:      # such as a full disk under the spool
+        if error.filename != path:  # such as a full disk under the spool
             raise
         missing = "a link to nothing" if os.path.islink(path) else "no such file or folder"
         out.unreadable(
-            path, missing if isinstance(error, FileNotFoundError) else str(error.strerror))
+            path, missing if isinstance(error, FileNotFoundError) else str(error.strerror)
+        )
 
 
 class Finder:
@@ -71,7 +72,8 @@ class Finder:
         if written.is_relative_to(Path.cwd()) and not self._stays_in({Path.cwd()}, path):
             return False
         return not written.is_symlink() or self._stays_in(
-            {Path(os.path.realpath(written.parent)), *self._roots}, path)
+            {Path(os.path.realpath(written.parent)), *self._roots}, path
+        )
 
     def files_in(self, folder: str, ignores: Callable[[str], bool]) -> list[str]:
         """Returns the paths to read. `ignores` gets paths below the folder."""
@@ -82,18 +84,26 @@ class Finder:
         except RecursionError:
             self._out.unreadable(folder, "its folders are nested too deeply")
         if left_out and not paths:
-            self._out.unreadable(folder, f"no file ends in {', '.join(detection.EXTENSIONS)}; "
-                                 "--format files stores each file as one value")
+            self._out.unreadable(
+                folder,
+                f"no file ends in {', '.join(detection.EXTENSIONS)}; "
+                "--format files stores each file as one value",
+            )
         elif left_out:
             names = ", ".join(place(path, 0) for path in left_out[:3])
             if len(left_out) > 3:
                 names += ", ..."
             self._out.contents.warnings.append(
-                f"{len(left_out)} left out (hidden, or unknown extension): {names}")
+                f"{len(left_out)} left out (hidden, or unknown extension): {names}"
+            )
         return paths
 
     def _walk(
-        self, folder: str, below: str, parents: tuple[str, ...], ignores: Callable[[str], bool],
+        self,
+        folder: str,
+        below: str,
+        parents: tuple[str, ...],
+        ignores: Callable[[str], bool],
         left_out: list[str],
     ) -> Iterator[str]:
         """Yields the files to read, and adds the others to `left_out`."""
@@ -106,11 +116,16 @@ class Finder:
         with reporting(folder, out):
             names = sorted(os.listdir(folder))
             if not names and _is_submodule(real_path):
-                out.unreadable(folder, "this git submodule is not checked out; "
-                               "run `git submodule update --init`")
+                out.unreadable(
+                    folder,
+                    "this git submodule is not checked out; run `git submodule update --init`",
+                )
         if below and OPTIONS_FILE in names:
-            out.unreadable(os.path.join(folder, OPTIONS_FILE), "these options count only at the "
-                           "top of a source; move them there, or import this folder by itself")
+            out.unreadable(
+                os.path.join(folder, OPTIONS_FILE),
+                "these options count only at the "
+                "top of a source; move them there, or import this folder by itself",
+            )
         for name in names:
             path = os.path.join(folder, name)
             is_folder = os.path.isdir(path)
@@ -135,8 +150,13 @@ class Finder:
                 else:
                     out.unreadable(path, "not a regular file")
         for name in subfolders:
-            yield from self._walk(os.path.join(folder, name), f"{below}{name}/",
-                                  (*parents, real_path), ignores, left_out)
+            yield from self._walk(
+                os.path.join(folder, name),
+                f"{below}{name}/",
+                (*parents, real_path),
+                ignores,
+                left_out,
+            )
 
     def _may_visit(self, path: str, real_path: str) -> bool:
         if os.path.islink(path):
@@ -145,8 +165,11 @@ class Finder:
                 return False
         self._visits[real_path] += 1
         if self._visits[real_path] > _VISITS_MAX and not self._any_links:
-            self._out.unreadable(path, f"links lead here more than {_VISITS_MAX} times; "
-                                 "if you trust the source, add --allow-links")
+            self._out.unreadable(
+                path,
+                f"links lead here more than {_VISITS_MAX} times; "
+                "if you trust the source, add --allow-links",
+            )
             return False
         return True
 
@@ -156,7 +179,8 @@ class Finder:
         if self._any_links or (inside and ".git" not in target.relative_to(inside).parts):
             return True
         self._out.unreadable(
-            path, "a link leads out of the source; if you trust it, add --allow-links")
+            path, "a link leads out of the source; if you trust it, add --allow-links"
+        )
         return False
 
 
@@ -165,7 +189,8 @@ def _is_submodule(folder: str) -> bool:
     for parent in Path(folder).parents:
         with suppress(OSError):
             if (modules := parent / ".gitmodules").is_file():
-                listed = re.findall(rb'(?m)^[ \t]*path[ \t]*=[ \t]*"?([^"\r\n]*)',
-                                    modules.read_bytes())
+                listed = re.findall(
+                    rb'(?m)^[ \t]*path[ \t]*=[ \t]*"?([^"\r\n]*)', modules.read_bytes()
+                )
                 return os.fsencode(os.path.relpath(folder, parent)) in map(bytes.strip, listed)
     return False

@@ -43,14 +43,18 @@ class Exclusions:
         """Patterns for whole keys, each as the literal parts between its wildcards."""
         for pattern in self.as_given:
             if not pattern or re.search(rb"[?\[{]", pattern):
-                raise OptionError(f'cannot exclude "{printable(pattern)}": a pattern must not be '
-                                  "empty, and * is its only wildcard")
+                raise OptionError(
+                    f'cannot exclude "{printable(pattern)}": a pattern must not be '
+                    "empty, and * is its only wildcard"
+                )
             if pattern.startswith((b"./", b"!")) or pattern != pattern.strip():
-                raise OptionError(f'cannot exclude "{printable(pattern)}": write a name below '
-                                  "the prefix, without ./ or ! before it or spaces around it")
+                raise OptionError(
+                    f'cannot exclude "{printable(pattern)}": write a name below '
+                    "the prefix, without ./ or ! before it or spaces around it"
+                )
             names = _spellings(key_below(prefix, pattern).removeprefix(prefix))
             if pattern.startswith(prefix) and key_below(prefix, pattern) != pattern:
-                names += _spellings(pattern.removeprefix(prefix))   # below a/, a/b may mean b
+                names += _spellings(pattern.removeprefix(prefix))  # below a/, a/b may mean b
             for name in names:
                 first, *rest = re.split(rb"\*+", name)
                 self.patterns.append([prefix + first, *rest])
@@ -64,7 +68,7 @@ class Exclusions:
 def _spellings(pattern: bytes) -> list[bytes]:
     """Expands the folder rules of a pattern into patterns with plain wildcards."""
     before, any_folders, after = pattern.partition(b"**/")
-    if any_folders:     # as in git, this also matches no folder at all
+    if any_folders:  # as in git, this also matches no folder at all
         return [before + middle + rest for middle in (b"", b"*/") for rest in _spellings(after)]
     if not pattern or pattern.endswith((b"/", b"*")):
         return [pattern + b"*"]

@@ -21,18 +21,21 @@ def find_write(client: Client, changes: list[Change], compared_at: int) -> int:
 
     Errors: PipelineError if a compaction has removed the evidence, and the client's errors.
     """
+
     def read(revision: int) -> _Stored:
         return StoreReader(client, revision).find([change.key for change in changes])
 
     try:
         for events in client.past_events(changes[0].key, start_revision=compared_at + 1):
             for revision in (event.kv.mod_revision for event in events):
-                if (_has_changes(read(revision), changes, revision)
-                        and _untouched(read(revision - 1), changes) == changes):
+                if (
+                    _has_changes(read(revision), changes, revision)
+                    and _untouched(read(revision - 1), changes) == changes
+                ):
                     return revision
         return 0
     except (CompactedError, PipelineError):
-        stored = read(revision=0)       # the current state
+        stored = read(revision=0)  # the current state
     # Without the history, only the keys that nobody has changed since can tell.
     if any(change.mod_revision for change in _untouched(stored, changes)):
         return 0
@@ -45,8 +48,9 @@ def find_write(client: Client, changes: list[Change], compared_at: int) -> int:
 def _has_changes(stored: _Stored, changes: list[Change], revision: int) -> bool:
     """Returns whether `revision` put all the new values, and the keys to delete are gone."""
     found = {key: (one.value, one.mod_revision) for key, one in stored.items()}
-    expected = {change.key: (change.value, revision) for change in changes
-                if change.value is not None}
+    expected = {
+        change.key: (change.value, revision) for change in changes if change.value is not None
+    }
     return found == expected
 
 

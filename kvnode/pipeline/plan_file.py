@@ -46,10 +46,19 @@ class _Page(msgspec.Struct, forbid_unknown_fields=True, omit_defaults=True):
 
 def write_plan(path: PathName, contents: Contents, target: Target, review: Review) -> None:
     """Replaces the file at once, with mode 0600. Errors: OSError."""
-    head = _Head(review.cluster_id, review.revision, target.prefix, target.exclusions.as_given,
-                 target.prune, target.skip_existing)
-    lines = chain([head], (_Page(records=page) for page in contents.records.pages()),
-                  (_Page(reviewed=page) for page in review.keys.pages()))
+    head = _Head(
+        review.cluster_id,
+        review.revision,
+        target.prefix,
+        target.exclusions.as_given,
+        target.prune,
+        target.skip_existing,
+    )
+    lines = chain(
+        [head],
+        (_Page(records=page) for page in contents.records.pages()),
+        (_Page(reviewed=page) for page in review.keys.pages()),
+    )
     with private_file(path) as raw, GzipFile("", "wb", compresslevel=1, fileobj=raw) as file:
         file.write(b"kvnode plan %d\n" % VERSION)
         for line in lines:
@@ -58,8 +67,9 @@ def write_plan(path: PathName, contents: Contents, target: Target, review: Revie
 
 def read_plan(path: PathName) -> tuple[Contents, Target, Review]:
     """Returns what `write_plan` was given. Errors: PipelineError, OSError."""
-    damaged = PipelineError(f"{path} is not a plan, or it is damaged; `kvnode diff --save FILE` "
-                            "makes one")
+    damaged = PipelineError(
+        f"{path} is not a plan, or it is damaged; `kvnode diff --save FILE` makes one"
+    )
     contents = Contents()
     keys = Spool(list[ReviewedKey])
     try:
@@ -68,8 +78,10 @@ def read_plan(path: PathName) -> tuple[Contents, Target, Review]:
             if not first_line:
                 raise damaged
             if (version := int(first_line[1])) != VERSION:
-                raise PipelineError(f"the plan {path} has format {version}, but this kvnode reads "
-                                    f"format {VERSION}; use one version to plan and to publish")
+                raise PipelineError(
+                    f"the plan {path} has format {version}, but this kvnode reads "
+                    f"format {VERSION}; use one version to plan and to publish"
+                )
             head = msgspec.json.decode(file.readline(), type=_Head)
             for line in file:
                 page = msgspec.json.decode(line, type=_Page)

@@ -51,10 +51,19 @@ RETRIES_MAX = 5
 
 
 def plan(
-    client: Client | RecordedPast, source: Source, *, prefix: Data = "", prune: bool = False,
-    exclude: Data | Iterable[Data] = (), skip_existing: bool = False, override: bool = False,
-    skip_invalid: bool = False, max_record_bytes: int = REQUEST_BYTES_DEFAULT, revision: When = 0,
-    schema: Schema | None = None, progress: Progress = no_progress,
+    client: Client | RecordedPast,
+    source: Source,
+    *,
+    prefix: Data = "",
+    prune: bool = False,
+    exclude: Data | Iterable[Data] = (),
+    skip_existing: bool = False,
+    override: bool = False,
+    skip_invalid: bool = False,
+    max_record_bytes: int = REQUEST_BYTES_DEFAULT,
+    revision: When = 0,
+    schema: Schema | None = None,
+    progress: Progress = no_progress,
 ) -> Plan:
     """Reads a whole source, and compares it with a prefix of the store. It writes nothing.
 
@@ -80,16 +89,30 @@ def plan(
     if prune and not prefix:
         raise OptionError("--prune needs a --prefix, or it could delete any key of the store")
     if prune and skip_invalid:
-        raise OptionError("--prune would delete the keys of skipped records, so it cannot be "
-                          "used with --on-error skip")
+        raise OptionError(
+            "--prune would delete the keys of skipped records, so it cannot be "
+            "used with --on-error skip"
+        )
     target = Target(prefix, Exclusions(prefix, exclude), prune, skip_existing)
-    contents = read_source(source, target.exclusions, prefix, progress, override=override,
-                           skip_invalid=skip_invalid, max_record_bytes=max_record_bytes,
-                           schema=schema)
-    if prefix and contents.records.item_count and all(
-            record.key.startswith(2 * prefix) for record in contents.records):
-        contents.warnings.append(f"all keys go to {printable(2 * prefix)}, because the names in "
-                                 "the source already start with the prefix")
+    contents = read_source(
+        source,
+        target.exclusions,
+        prefix,
+        progress,
+        override=override,
+        skip_invalid=skip_invalid,
+        max_record_bytes=max_record_bytes,
+        schema=schema,
+    )
+    if (
+        prefix
+        and contents.records.item_count
+        and all(record.key.startswith(2 * prefix) for record in contents.records)
+    ):
+        contents.warnings.append(
+            f"all keys go to {printable(2 * prefix)}, because the names in "
+            "the source already start with the prefix"
+        )
     return Plan(client, contents, target, revision, progress)
 
 
@@ -107,8 +130,13 @@ def load_plan(client: Client, path: PathName, *, progress: Progress = no_progres
 
 
 def plan_rollback(
-    client: Client, *, prefix: Data, to: When, exclude: Data | Iterable[Data] = (),
-    archive: RecordedPast | None = None, progress: Progress = no_progress,
+    client: Client,
+    *,
+    prefix: Data,
+    to: When,
+    exclude: Data | Iterable[Data] = (),
+    archive: RecordedPast | None = None,
+    progress: Progress = no_progress,
 ) -> Plan:
     """Plans to return a prefix to the revision or time `to`. Keys created since are pruned.
 
@@ -118,19 +146,34 @@ def plan_rollback(
     """
     to = check_when("to", to)
     if not as_folder(prefix) or (isinstance(to, int) and to < 1):
-        raise OptionError("a rollback needs a --prefix, and a revision or a time for --at; "
-                          "`kvnode history` lists the revisions")
-    made = plan(client, Store(archive or client, revision=to), prefix=prefix, prune=True,
-                exclude=exclude, progress=progress)
+        raise OptionError(
+            "a rollback needs a --prefix, and a revision or a time for --at; "
+            "`kvnode history` lists the revisions"
+        )
+    made = plan(
+        client,
+        Store(archive or client, revision=to),
+        prefix=prefix,
+        prune=True,
+        exclude=exclude,
+        progress=progress,
+    )
     if made.is_empty:
-        made.warnings.append(f"there is no key under {printable(made.prefix)} to roll back; "
-                             "a rollback works on a folder, and not on one key")
+        made.warnings.append(
+            f"there is no key under {printable(made.prefix)} to roll back; "
+            "a rollback works on a folder, and not on one key"
+        )
     return made
 
 
 def plan_since(
-    client: Client, *, prefix: Data = "", since: When, exclude: Data | Iterable[Data] = (),
-    archive: RecordedPast | None = None, progress: Progress = no_progress,
+    client: Client,
+    *,
+    prefix: Data = "",
+    since: When,
+    exclude: Data | Iterable[Data] = (),
+    archive: RecordedPast | None = None,
+    progress: Progress = no_progress,
 ) -> Plan:
     """Lists what has changed under a prefix since a revision or time, except for leased keys.
 
@@ -146,8 +189,13 @@ def plan_since(
 
 
 def plan_revert(
-    client: Client, revisions: Revisions, *, prefix: Data = "", exclude: Data | Iterable[Data] = (),
-    digest: str | None = None, archive: RecordedPast | None = None,
+    client: Client,
+    revisions: Revisions,
+    *,
+    prefix: Data = "",
+    exclude: Data | Iterable[Data] = (),
+    digest: str | None = None,
+    archive: RecordedPast | None = None,
     progress: Progress = no_progress,
 ) -> Plan:
     """Plans to undo what some revisions did under a prefix. It touches no other keys.
@@ -168,7 +216,8 @@ def plan_revert(
         if digest != found.text(cluster_id):
             raise PipelineError(
                 "the digest differs, so this undo was made for another cluster or another change; "
-                "check --endpoints and the context. `kvnode history` shows what happened here")
+                "check --endpoints and the context. `kvnode history` shows what happened here"
+            )
     return Plan(client, steps, target, revision=0, progress=progress, comparing=Reversal)
 
 
@@ -187,10 +236,16 @@ class Plan:
     """
 
     def __init__(
-        self, client: Client | RecordedPast, contents: Contents, target: Target, revision: When,
-        progress: Progress, comparing: type[Comparison] = Comparison, review: Review | None = None,
+        self,
+        client: Client | RecordedPast,
+        contents: Contents,
+        target: Target,
+        revision: When,
+        progress: Progress,
+        comparing: type[Comparison] = Comparison,
+        review: Review | None = None,
     ) -> None:
-        self._review = review       # of a plan that was saved
+        self._review = review  # of a plan that was saved
         self._is_past = bool(revision) or isinstance(client, RecordedPast)
         self._comparing = comparing
         self._client = client
@@ -206,8 +261,11 @@ class Plan:
         self.result: Result | None = None
         self.leased = contents.leased
         self.skipped = contents.problems
-        self.warnings = [*contents.warnings, *self._comparison.warnings(),
-                         *empty_file_warnings(contents, self._comparison)]
+        self.warnings = [
+            *contents.warnings,
+            *self._comparison.warnings(),
+            *empty_file_warnings(contents, self._comparison),
+        ]
 
     def __repr__(self) -> str:
         return f"<Plan for {printable(self.prefix)} at revision {self.revision}: {self.summary}>"
@@ -236,7 +294,11 @@ class Plan:
             yield from ((change, stamps.get(change.mod_revision)) for change in changes)
 
     def save(
-        self, path: PathName, *, atomic: bool = True, max_deletes: MaxDeletes = None,
+        self,
+        path: PathName,
+        *,
+        atomic: bool = True,
+        max_deletes: MaxDeletes = None,
         allow_empty_source: bool = False,
     ) -> None:
         """Checks the safeguards as `apply` does, and writes a file for `load_plan`.
@@ -262,17 +324,26 @@ class Plan:
                 file.write(json.dumps(row).encode() + b"\n")
 
     def check(
-        self, *, atomic: bool = True, max_deletes: MaxDeletes = None,
-        allow_empty_source: bool = False, if_revision: int | None = None,
+        self,
+        *,
+        atomic: bool = True,
+        max_deletes: MaxDeletes = None,
+        allow_empty_source: bool = False,
+        if_revision: int | None = None,
     ) -> None:
         """Raises the error of a safeguard that would stop `apply`. It writes nothing."""
         comparison = self._reviewed(self._comparison, atomic)
         self._check(comparison, atomic, max_deletes, allow_empty_source, if_revision)
 
     def apply(
-        self, *, atomic: bool = True, max_deletes: MaxDeletes = None,
-        allow_empty_source: bool = False, if_revision: int | None = None,
-        max_rate: float | None = None, message: str = "",
+        self,
+        *,
+        atomic: bool = True,
+        max_deletes: MaxDeletes = None,
+        allow_empty_source: bool = False,
+        if_revision: int | None = None,
+        max_rate: float | None = None,
+        message: str = "",
     ) -> Result:
         """Writes the changes. If compared keys have changed, it compares again, up to five times.
 
@@ -297,10 +368,12 @@ class Plan:
         if isinstance(self._client, RecordedPast):
             raise PipelineError("this plan compares with an archive, which can't be changed")
         if max_rate is not None and (atomic or max_rate <= 0):
-            raise OptionError("--max-rate must be more than 0. It needs --no-atomic, because an "
-                              "atomic import is a single write")
+            raise OptionError(
+                "--max-rate must be more than 0. It needs --no-atomic, because an "
+                "atomic import is a single write"
+            )
         comparison = self._comparison
-        earlier = Summary()     # what the attempts before the current one have written
+        earlier = Summary()  # what the attempts before the current one have written
         writer = Writer(self._client, self._target.exclusions, self._progress, message)
 
         def finish() -> Result:
@@ -312,10 +385,16 @@ class Plan:
             for retry in range(RETRIES_MAX + 1):
                 if retry:
                     comparison = self._compare()
-                    earlier = replace(writer.written)       # a copy
+                    earlier = replace(writer.written)  # a copy
                 comparison = self._reviewed(comparison, atomic)
-                self._check(comparison, atomic, max_deletes, allow_empty_source, if_revision,
-                            earlier.deleted)
+                self._check(
+                    comparison,
+                    atomic,
+                    max_deletes,
+                    allow_empty_source,
+                    if_revision,
+                    earlier.deleted,
+                )
                 with suppress(ConflictError):
                     if not atomic:
                         writer.write_in_batches(comparison, max_rate)
@@ -324,8 +403,10 @@ class Plan:
                     return finish()
                 if writer.doubt:
                     raise writer.doubt
-            raise ConflictError(f"someone else changed the compared keys during each of "
-                                f"{RETRIES_MAX + 1} attempts; try again, or use --exclude")
+            raise ConflictError(
+                f"someone else changed the compared keys during each of "
+                f"{RETRIES_MAX + 1} attempts; try again, or use --exclude"
+            )
         except BaseException as error:
             result = finish()
             if not (result.total or result.unknown):
@@ -360,6 +441,7 @@ class Plan:
 
     def _reviewed(self, comparison: Comparison, atomic: bool) -> Comparison:
         """Checks a saved plan's review. Returns `comparison`, or a new one after a compaction."""
+
         def checked(current: Comparison) -> Comparison:
             if self._review:
                 self._review.check(current, atomic)
@@ -370,8 +452,13 @@ class Plan:
         return despite_compactions(lambda: checked(self._compare()))
 
     def _check(
-        self, comparison: Comparison, atomic: bool, max_deletes: MaxDeletes,
-        allow_empty_source: bool, if_revision: int | None, deleted_before: int = 0,
+        self,
+        comparison: Comparison,
+        atomic: bool,
+        max_deletes: MaxDeletes,
+        allow_empty_source: bool,
+        if_revision: int | None,
+        deleted_before: int = 0,
     ) -> None:
         check_switches(atomic=atomic, allow_empty_source=allow_empty_source)
         if if_revision is not None:
@@ -403,6 +490,7 @@ def _outcome(result: Result, planned: int) -> str:
     parts = [f"{result.total:,} of {planned:,} changes were written"] if result.total else []
     if result.unknown:
         noun = "changes" if result.unknown > 1 else "change"
-        parts.append(f"{result.unknown:,} {noun} may or may not have been written, and may still "
-                     "be")
+        parts.append(
+            f"{result.unknown:,} {noun} may or may not have been written, and may still be"
+        )
     return "; ".join(parts)

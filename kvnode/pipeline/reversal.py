@@ -69,8 +69,9 @@ def read_steps(
     if first < 1:
         raise OptionError(f"there is no revision {first}: revisions start at 1")
     before_first = max(1, first - 1)
-    client = (past.excerpt(target.prefix, before_first, last) if isinstance(past, RecordedPast)
-              else past)
+    client = (
+        past.excerpt(target.prefix, before_first, last) if isinstance(past, RecordedPast) else past
+    )
     _check_readable(client, target.prefix, before_first, last)
     wanted = set(chain(*ranges))
     digest = Digest()
@@ -91,8 +92,10 @@ def read_steps(
     contents = collector.finish()
     if not contents.records.item_count:
         where = f" under {printable(target.prefix)}" if target.prefix else ""
-        raise PipelineError(f"there is nothing to revert: no key{where} was changed then; "
-                            "`kvnode history` lists the revisions")
+        raise PipelineError(
+            f"there is nothing to revert: no key{where} was changed then; "
+            "`kvnode history` lists the revisions"
+        )
     return contents, digest
 
 
@@ -118,13 +121,14 @@ def _check_readable(client: Client | Excerpt, prefix: bytes, oldest: int, newest
         for revision in (newest, oldest):
             StoreReader(client, revision, keys_only=True).find([prefix or b"\0"])
     except CompactedReadError:
-        try:        # Unlike a read, a replay tells how far the compaction went.
+        try:  # Unlike a read, a replay tells how far the compaction went.
             next(client.past_events(*prefix_range(prefix), start_revision=oldest), None)
         except CompactedError as error:
             raise CompactedReadError(
                 "the values before that change have been compacted, so only revision "
                 f"{error.revision + 1} and later ones can be reverted; for an older one, name an "
-                "archive with --archive") from error
+                "archive with --archive"
+            ) from error
         raise
 
 
@@ -158,8 +162,10 @@ class Reversal(Comparison):
         super().__init__(records, target, reader, progress)
         self.unchanged = records.item_count - self.summary.total
         if self._conflicts.count:
-            raise self._conflicts.error("these keys have changed since; name the later revisions "
-                                        "too, or leave the keys out with --exclude")
+            raise self._conflicts.error(
+                "these keys have changed since; name the later revisions "
+                "too, or leave the keys out with --exclude"
+            )
 
     def _compare(self, records: list[Record], pages: Iterator[list[KeyValue]]) -> None:
         keys = {record.key for record in records}

@@ -62,10 +62,12 @@ class Review:
         """
         if current.cluster_id != self.cluster_id:
             raise _other_cluster(
-                f"that has the ID {self.cluster_id:x}, and this one {current.cluster_id:x}")
+                f"that has the ID {self.cluster_id:x}, and this one {current.cluster_id:x}"
+            )
         if current.revision < self.revision:
-            raise _other_cluster(f"that was at revision {self.revision}, and this one is only at "
-                                 f"{current.revision}")
+            raise _other_cluster(
+                f"that was at revision {self.revision}, and this one is only at {current.revision}"
+            )
         conflicts = Conflicts()
         all_as_planned = True
         for key, found, stored in _join(self.keys, current.stored_keys()):
@@ -82,12 +84,15 @@ class Review:
             if atomic or not is_planned_change:
                 conflicts.add(key, stored)
         if conflicts.count and not all_as_planned:
-            raise conflicts.error(f"these keys have changed since the plan was made at revision "
-                                  f"{self.revision}; make a new plan, and review it")
+            raise conflicts.error(
+                f"these keys have changed since the plan was made at revision "
+                f"{self.revision}; make a new plan, and review it"
+            )
 
 
 def review_of(comparison: Comparison) -> Review:
     """Reads the compared keys. Errors: PipelineError after a compaction, and the client's."""
+
     def reviewed_keys() -> Iterator[ReviewedKey]:
         for key, stored, change in _join(comparison.stored_keys(), comparison.changes):
             seen = _version(stored)
@@ -102,8 +107,10 @@ def review_of(comparison: Comparison) -> Review:
 
 
 def _other_cluster(evidence: str) -> ConflictError:
-    return ConflictError(f"the plan was made for another cluster: {evidence}; check --endpoints "
-                         "and the context, or make a new plan after a restore")
+    return ConflictError(
+        f"the plan was made for another cluster: {evidence}; check --endpoints "
+        "and the context, or make a new plan after a restore"
+    )
 
 
 def _version(stored: KeyValue | None) -> _Version:

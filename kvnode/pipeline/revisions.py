@@ -85,9 +85,16 @@ class _Selection:
 
 
 def history(
-    client: Client | RecordedPast, *, prefix: Data = "", exclude: Data | Iterable[Data] = (),
-    limit: int | None = None, key: Data = "", since: When = 0, until: When = 0,
-    author: str | None = None, progress: Progress = no_progress,
+    client: Client | RecordedPast,
+    *,
+    prefix: Data = "",
+    exclude: Data | Iterable[Data] = (),
+    limit: int | None = None,
+    key: Data = "",
+    since: When = 0,
+    until: When = 0,
+    author: str | None = None,
+    progress: Progress = no_progress,
 ) -> History:
     """Returns the revisions that changed a prefix. It needs read permission on the prefix.
 
@@ -125,9 +132,11 @@ def history_values(client: Client | RecordedPast, found: History) -> Iterator[li
     store: Client | Excerpt
     if isinstance(client, RecordedPast):
         numbers = [one.revision for one in found.revisions]
-        if any(gap.is_hole for gap in found.gaps):      # two timelines may share their numbers
-            raise PipelineError("values can't be read across a gap of the archive; choose a period "
-                                "with --timeline, --since or --until")
+        if any(gap.is_hole for gap in found.gaps):  # two timelines may share their numbers
+            raise PipelineError(
+                "values can't be read across a gap of the archive; choose a period "
+                "with --timeline, --since or --until"
+            )
         keys = [key for one in found.revisions for _, key in one.first_keys]
         first, last = min(keys), max(keys)
         store = client.excerpt(first[: common_length(first, last)], min(numbers) - 1, max(numbers))
@@ -143,8 +152,13 @@ def history_values(client: Client | RecordedPast, found: History) -> Iterator[li
 
 
 def blame(
-    client: Client, *, prefix: Data = "", exclude: Data | Iterable[Data] = (), key: Data = "",
-    revision: When = 0, progress: Progress = no_progress,
+    client: Client,
+    *,
+    prefix: Data = "",
+    exclude: Data | Iterable[Data] = (),
+    key: Data = "",
+    revision: When = 0,
+    progress: Progress = no_progress,
 ) -> Iterator[KeyValue]:
     """Yields the keys of a prefix in order, each with the `stamp` of its last change but no value.
 
@@ -202,7 +216,7 @@ def _find_period(client: Client, since: Point, until: Point) -> tuple[int, int]:
     except RequestError as error:
         if error.code != Code.TIME_TOO_OLD:
             raise
-        return 1, last      # the replay reports a compaction, if there was one
+        return 1, last  # the replay reports a compaction, if there was one
 
 
 def _read_backward(
@@ -220,14 +234,16 @@ def _read_backward(
     while first <= end and not found.is_full:
         start = max(first, end - size + 1)
         if start > first and _is_compacted(client, key, first):
-            start = first       # that replay fails at once, and tells the compact revision
+            start = first  # that replay fails at once, and tells the compact revision
         try:
             found.add_older(_replay(client, span, start, end, progress))
         except CompactedError as error:
             first = compacted = error.revision
             if 0 < last < compacted:
-                raise PipelineError(f"the history before revision {compacted} has been compacted, "
-                                    "so nothing is left of this period") from error
+                raise PipelineError(
+                    f"the history before revision {compacted} has been compacted, "
+                    "so nothing is left of this period"
+                ) from error
         else:
             end, size = start - 1, size * _WINDOW_GROWTH
     return compacted
@@ -271,6 +287,10 @@ def _summarize(revision: int, events: list[Event]) -> Revision:
     actions = [_action_of(event) for event in events]
     keys = [event.kv.key for event in events[:FIRST_KEYS_MAX]]
     return Revision(
-        revision=revision, stamp=events[0].kv.stamp, added=actions.count("added"),
-        changed=actions.count("changed"), deleted=actions.count("deleted"),
-        first_keys=list(zip(actions, keys, strict=False)))
+        revision=revision,
+        stamp=events[0].kv.stamp,
+        added=actions.count("added"),
+        changed=actions.count("changed"),
+        deleted=actions.count("deleted"),
+        first_keys=list(zip(actions, keys, strict=False)),
+    )

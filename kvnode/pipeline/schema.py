@@ -43,7 +43,7 @@ def load_schema(schema: Schema) -> Any:
     kind = jsonschema.validators.extend(kind, {"uniqueItems": _unique_items})
     # With $schema, a reference to the top would switch back to the library's own rules.
     rules = {name: rule for name, rule in rules.items() if name != "$schema"}
-    return kind(rules, registry=Registry())     # an empty registry retrieves nothing
+    return kind(rules, registry=Registry())  # an empty registry retrieves nothing
 
 
 def _unique_items(_validator: Any, wanted: bool, items: Any, _schema: Any) -> Iterator[Any]:
@@ -84,8 +84,10 @@ def check_schema(validator: Any, out: Collector) -> None:
             if len(problems) == _PROBLEMS_MAX:
                 break
     except Unresolvable as error:
-        raise PipelineError(f"the schema refers to {error.ref!a}, which it does not contain; "
-                            "nothing is ever fetched, so copy that part into $defs") from None
+        raise PipelineError(
+            f"the schema refers to {error.ref!a}, which it does not contain; "
+            "nothing is ever fetched, so copy that part into $defs"
+        ) from None
     except RecursionError:
         raise PipelineError("the source is nested too deeply, or the schema has a loop") from None
     except OverflowError:
@@ -96,7 +98,7 @@ def check_schema(validator: Any, out: Collector) -> None:
 
 def _whole_tree(out: Collector) -> Map:
     """Errors: SourceError if the tree would lack a key of the source."""
-    if out.override:    # what a later layer has replaced has no keys
+    if out.override:  # what a later layer has replaced has no keys
         out.layers.replaced.clear()
     for record in out.contents.records:
         if record.file not in out.layered_files:
@@ -104,11 +106,16 @@ def _whole_tree(out: Collector) -> Map:
             name = os.fsdecode(record.key.removeprefix(out.prefix))
             out.layers.add(below(name.split("/"), entry))
     hidden = [
-        Problem(out.file_names[new.file], new.line, f"{new.name} is also set at "
-                f"{place(out.file_names[old.file], old.line)}, and a schema cannot check both; "
-                "remove one")
+        Problem(
+            out.file_names[new.file],
+            new.line,
+            f"{new.name} is also set at "
+            f"{place(out.file_names[old.file], old.line)}, and a schema cannot check both; "
+            "remove one",
+        )
         for old, new in out.layers.replaced
-        if not out.override or isinstance(old.value, Map) or isinstance(new.value, Map)]
+        if not out.override or isinstance(old.value, Map) or isinstance(new.value, Map)
+    ]
     if hidden:
         raise SourceError(hidden)
     return out.layers.root
@@ -130,10 +137,12 @@ def _problem(error: Any, root: Map, out: Collector) -> Problem:
         reason = f"it breaks the rule {error.validator}: {json.dumps(error.validator_value)}"
     key = out.prefix.decode(errors="replace") + "/".join(names) or "the top level"
     source = out.file_names[entry.file] if out.file_names else "<source>"
-    return Problem(source, entry.line, f"{key} does not match the schema: "
-                   f"{reason[:_RULE_CHARACTERS_MAX]}")
+    return Problem(
+        source, entry.line, f"{key} does not match the schema: {reason[:_RULE_CHARACTERS_MAX]}"
+    )
 
 
 def _is_unexpected(name: str, error: Any) -> bool:
     return name not in error.schema.get("properties", ()) and not any(
-        re.search(pattern, name) for pattern in error.schema.get("patternProperties", ()))
+        re.search(pattern, name) for pattern in error.schema.get("patternProperties", ())
+    )

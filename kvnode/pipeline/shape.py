@@ -17,9 +17,9 @@ from kvnode.base.extras import need
 from kvnode.pipeline.errors import OptionError, PipelineError
 
 OPTIONS_FILE = ".kvnode.yml"
-_WILDCARDS_MAX = 3      # matching takes the length of a path to this power
+_WILDCARDS_MAX = 3  # matching takes the length of a path to this power
 _PATTERNS_MAX = 500
-_MATCHING_SECONDS, _SECONDS_PER_PATH = 2.0, 0.005   # of CPU time; far more than real patterns take
+_MATCHING_SECONDS, _SECONDS_PER_PATH = 2.0, 0.005  # of CPU time; far more than real patterns take
 
 
 class Shape(msgspec.Struct, rename="kebab", forbid_unknown_fields=True, frozen=True):
@@ -53,8 +53,10 @@ def combine(first: Shape, second: Shape) -> Shape:
         one, other = getattr(first, field.name), getattr(second, field.name)
         if field.name != "ignore" and other is not None:
             if one not in (None, other):
-                raise PipelineError(f"{field.encode_name} is set differently by a flag or another "
-                                    f"{OPTIONS_FILE}; remove one")
+                raise PipelineError(
+                    f"{field.encode_name} is set differently by a flag or another "
+                    f"{OPTIONS_FILE}; remove one"
+                )
             options[field.name] = other
     return msgspec.structs.replace(first, **options)
 

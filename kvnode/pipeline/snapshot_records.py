@@ -9,7 +9,7 @@ from kvnode.base.limits import MIB
 from kvnode.client.results import KeyValue
 from kvnode.etcd_snapshot.source import Source
 
-_RECORD_OVERHEAD_BYTES = 33     # its revision, and its entry in a page
+_RECORD_OVERHEAD_BYTES = 33  # its revision, and its entry in a page
 
 
 def read_records(source: Source, progress: Callable[[int, int], None]) -> Iterator[list[KeyValue]]:
@@ -25,7 +25,7 @@ def read_records(source: Source, progress: Callable[[int, int], None]) -> Iterat
             record = KeyValue.decode(data)
         except DecodeError:
             raise CorruptionError("a record is malformed", str(source.path)) from None
-        if not record.version:      # a deletion holds only its key
+        if not record.version:  # a deletion holds only its key
             record.mod_revision = int.from_bytes(revision[:8])
         page.append(record)
         size += len(data) + _RECORD_OVERHEAD_BYTES

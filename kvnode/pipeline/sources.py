@@ -41,17 +41,29 @@ Source = (
 
 
 def read_source(
-    source: Source, exclusions: Exclusions, prefix: bytes, progress: Progress, *, override: bool,
-    max_record_bytes: int, schema: Schema | None, skip_invalid: bool = False,
+    source: Source,
+    exclusions: Exclusions,
+    prefix: bytes,
+    progress: Progress,
+    *,
+    override: bool,
+    max_record_bytes: int,
+    schema: Schema | None,
+    skip_invalid: bool = False,
     checks_files: bool = False,
 ) -> Contents:
     """Reads and checks a whole source. Errors: SourceError, PipelineError, OSError."""
     check_switches(override=override, skip_invalid=skip_invalid)
     validator = None if schema is None else load_schema(schema)
     out = Collector(
-        prefix, progress, override=override, skip_invalid=skip_invalid, checks_files=checks_files,
+        prefix,
+        progress,
+        override=override,
+        skip_invalid=skip_invalid,
+        checks_files=checks_files,
         record_bytes_max=sys.maxsize if isinstance(source, Store) else max_record_bytes,
-        for_schema=schema is not None)
+        for_schema=schema is not None,
+    )
     _read(source, exclusions, out)
     contents = out.finish()
     if validator is not None:
@@ -68,16 +80,29 @@ class Validated:
 
 
 def validate(
-    source: Source, *, prefix: Data = "", schema: Schema | None = None, override: bool = False,
-    max_record_bytes: int = REQUEST_BYTES_DEFAULT, progress: Progress = no_progress,
+    source: Source,
+    *,
+    prefix: Data = "",
+    schema: Schema | None = None,
+    override: bool = False,
+    max_record_bytes: int = REQUEST_BYTES_DEFAULT,
+    progress: Progress = no_progress,
 ) -> Validated:
     """Checks a source without a server. With the format `files`, it parses each file by extension.
 
     The parameters are those of `plan`. Errors: SourceError with all faults, PipelineError, OSError.
     """
     prefix = as_folder(prefix)
-    contents = read_source(source, Exclusions(prefix, ()), prefix, progress, override=override,
-                           max_record_bytes=max_record_bytes, schema=schema, checks_files=True)
+    contents = read_source(
+        source,
+        Exclusions(prefix, ()),
+        prefix,
+        progress,
+        override=override,
+        max_record_bytes=max_record_bytes,
+        schema=schema,
+        checks_files=True,
+    )
     return Validated(contents.records.item_count, contents.warnings)
 
 
@@ -88,7 +113,7 @@ def _read(source: Source, exclusions: Exclusions, out: Collector) -> None:
         read_files(source, out)
     elif isinstance(source, str | os.PathLike):
         read_files(Files(source), out)
-    elif isinstance(source, Data):      # empty bytes would pass for an empty list
+    elif isinstance(source, Data):  # empty bytes would pass for an empty list
         raise TypeError("a source can't be bytes: give a path as a str, or a mapping of keys")
     else:
         _read_items(source.items() if isinstance(source, Mapping) else source, out)
@@ -106,7 +131,7 @@ def read_store(store: Store, exclusions: Exclusions, out: Collector) -> None:
             key = out.prefix + name
             if stored.lease:
                 out.contents.leased += 1
-            elif not key or key not in exclusions:      # `add_key` reports an empty key
+            elif not key or key not in exclusions:  # `add_key` reports an empty key
                 out.add_key(key, stored.value)
     out.contents.revision = reader.revision
 
@@ -122,8 +147,10 @@ def _read_items(items: Iterable[Any], out: Collector) -> None:
             case (key, value) if isinstance(key, Data) and isinstance(value, Data):
                 out.add(as_bytes(key), as_bytes(value), number)
             case (key, value):
-                raise TypeError(f"keys and values must be str or bytes, but item {number} has "
-                                f"{type(key).__name__} and {type(value).__name__}")
+                raise TypeError(
+                    f"keys and values must be str or bytes, but item {number} has "
+                    f"{type(key).__name__} and {type(value).__name__}"
+                )
             case _:
                 raise TypeError(f"item {number} is neither a path nor a pair of key and value")
     read_files(Files(*paths), out)

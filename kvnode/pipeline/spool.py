@@ -27,12 +27,12 @@ class Spool(Generic[T]):
 
     def __init__(self, page_type: type[list[T]]) -> None:
         self.item_count = 0
-        self._pages: list[tuple[int, int]] = []     # offset and size
+        self._pages: list[tuple[int, int]] = []  # offset and size
         self._decode = msgspec.msgpack.Decoder(page_type).decode
         folder = temporary_folder("/tmp", "/var/tmp", ".")
-        memory_bytes_max = PIPELINE_SPOOL_BYTES if folder else 0    # 0 is no limit
+        memory_bytes_max = PIPELINE_SPOOL_BYTES if folder else 0  # 0 is no limit
         self._file = SpooledTemporaryFile(memory_bytes_max, dir=folder)  # noqa: SIM115
-        self._page_items = 1000     # follows the sizes that were seen last
+        self._page_items = 1000  # follows the sizes that were seen last
         weakref.finalize(self, self._file.close)
 
     def extend(self, items: list[T]) -> slice:

@@ -52,5 +52,9 @@ def as_json(stamp: Stamp | None) -> dict[str, str | None]:
     """Returns the fields for JSON, without any escapes. What is unknown or missing is None."""
     if stamp is None:
         return {"time": None, "author": None, "author_kind": UNKNOWN, "message": None}
-    return {"time": format_iso(stamp.time), "author": stamp.author or None,
-            "author_kind": stamp.kind.lower(), "message": stamp.message or None}
+    return {
+        "time": format_iso(stamp.time),
+        "author": stamp.author or None,
+        "author_kind": stamp.kind.lower(),
+        "message": stamp.message or None,
+    }

@@ -30,7 +30,7 @@ def find_revision(client: Client | Excerpt, name: str, when: When) -> int:
     when = check_when(name, when)
     if isinstance(when, int):
         return when
-    assert isinstance(client, Client)       # an excerpt has found its revision already
+    assert isinstance(client, Client)  # an excerpt has found its revision already
     return client.revision_at(when)
 
 
@@ -50,8 +50,10 @@ def despite_compactions(read: Callable[[], T]) -> T:
     for _ in range(_ATTEMPTS):
         with suppress(CompactedReadError):
             return read()
-    raise PipelineError(f"the store was compacted during each of {_ATTEMPTS} attempts to read it; "
-                        "try again, or keep more history")
+    raise PipelineError(
+        f"the store was compacted during each of {_ATTEMPTS} attempts to read it; "
+        "try again, or keep more history"
+    )
 
 
 class StoreReader(Generic[_Store]):
@@ -61,8 +63,12 @@ class StoreReader(Generic[_Store]):
     """
 
     def __init__(
-        self, client: _Store, revision: When = 0, keys_only: bool = False,
-        serializable: bool = False, stamps: bool = False,
+        self,
+        client: _Store,
+        revision: When = 0,
+        keys_only: bool = False,
+        serializable: bool = False,
+        stamps: bool = False,
     ) -> None:
         if not isinstance(client, Client | Excerpt):
             raise TypeError(f"expected a client from kvnode.connect, not {type(client).__name__}")
@@ -70,7 +76,7 @@ class StoreReader(Generic[_Store]):
         if revision < 0:
             raise OptionError(f"there is no revision {revision}: revisions start at 1")
         self.revision = revision
-        self.cluster_id = 0     # set by the first read
+        self.cluster_id = 0  # set by the first read
         self.client: _Store = client
         self._keys_only = keys_only
         self._serializable = serializable
@@ -101,22 +107,35 @@ class StoreReader(Generic[_Store]):
     def find(self, keys: list[bytes]) -> dict[bytes, KeyValue]:
         """Returns those of the sorted `keys` that exist."""
         wanted = set(keys)
-        return {stored.key: stored for page in self.pages_around(keys) for stored in page
-                if stored.key in wanted}
+        return {
+            stored.key: stored
+            for page in self.pages_around(keys)
+            for stored in page
+            if stored.key in wanted
+        }
 
     def _read(self, start: bytes, end: bytes, limit: int) -> RangeResult:
         try:
             page = self.client.range(
-                start, end, limit=limit, revision=self.revision, keys_only=self._keys_only,
-                serializable=self._serializable, stamps=self._stamps)
+                start,
+                end,
+                limit=limit,
+                revision=self.revision,
+                keys_only=self._keys_only,
+                serializable=self._serializable,
+                stamps=self._stamps,
+            )
         except RequestError as error:
             if error.code == Code.COMPACTED:
                 raise CompactedReadError(
                     f"revision {self.revision} has been compacted, so it can no longer be read; "
-                    "use a later one, or read it from an archive with --archive") from error
+                    "use a later one, or read it from an archive with --archive"
+                ) from error
             if error.code == Code.FUTURE_REV:
-                raise PipelineError(f"revision {self.revision} does not exist yet; "
-                                    "`kvnode history` lists the revisions") from error
+                raise PipelineError(
+                    f"revision {self.revision} does not exist yet; "
+                    "`kvnode history` lists the revisions"
+                ) from error
             raise
         self.revision = self.revision or page.revision
         self.cluster_id = page.header.cluster_id

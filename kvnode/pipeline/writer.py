@@ -50,14 +50,17 @@ _NO_ATOMIC = "Nothing was written. With --no-atomic it is written in several rev
 def check_atomic_size(comparison: Comparison) -> None:
     """Raises PipelineError if the changes exceed what kvnode publishes in one revision."""
     count = comparison.summary.total
-    size = sum(len(change.key) + len(change.value or b"") + len(change.previous or b"")
-               for change in comparison.changes)
+    size = sum(
+        len(change.key) + len(change.value or b"") + len(change.previous or b"")
+        for change in comparison.changes
+    )
     if count > limits.PUBLISH_CHANGES_MAX or size > limits.PUBLISH_BYTES_MAX:
         raise PipelineError(
             f"the change is too large to be atomic: it has {count:,} keys and "
             f"{size / limits.MIB:,.1f} MiB of old and new data, and the limits are "
             f"{limits.PUBLISH_CHANGES_MAX:,} and {limits.PUBLISH_BYTES_MAX // limits.MIB} MiB. "
-            f"{_NO_ATOMIC}")
+            f"{_NO_ATOMIC}"
+        )
 
 
 class Writer:
@@ -67,16 +70,16 @@ class Writer:
         self, client: Client, exclusions: Exclusions, progress: Progress, message: str
     ) -> None:
         self.written = Summary()
-        self.doubt: UncertainError | None = None    # why an outcome has stayed unknown
+        self.doubt: UncertainError | None = None  # why an outcome has stayed unknown
         self._unknown = 0
         self._revisions: list[int] = []
         self._digest = Digest()
-        self._outer_keys: list[bytes] = []      # the first and last of each request
+        self._outer_keys: list[bytes] = []  # the first and last of each request
         self._client = client
         self._exclusions = exclusions
         self._progress = progress
         self._message = message
-        self._can_publish = True    # until the server says otherwise
+        self._can_publish = True  # until the server says otherwise
         self._finished = False
         self._lock = Lock()
 
@@ -86,15 +89,19 @@ class Writer:
             self._finished = True
             revisions = sorted(self._revisions)
             first, last = min(self._outer_keys, default=b""), max(self._outer_keys, default=b"")
-            common = first[:common_length(first, last)]
+            common = first[: common_length(first, last)]
             common_folder = common[: common.rfind(b"/") + 1]
             return Result(
-                **vars(deepcopy(self.written)), unchanged=unchanged, unknown=self._unknown,
-                revisions=revisions, revision=revisions[-1] if revisions else comparison.revision,
+                **vars(deepcopy(self.written)),
+                unchanged=unchanged,
+                unknown=self._unknown,
+                revisions=revisions,
+                revision=revisions[-1] if revisions else comparison.revision,
                 previous_revision=revisions[0] - 1 if revisions else comparison.revision,
                 prefix=prefix or common_folder,
                 digest=self._digest.text(comparison.cluster_id),
-                message_lost=bool(self._message and revisions and not self._can_publish))
+                message_lost=bool(self._message and revisions and not self._can_publish),
+            )
 
     def write_atomically(self, comparison: Comparison) -> None:
         """Writes all changes in one revision."""
@@ -104,8 +111,10 @@ class Writer:
         except RequestError as error:
             if not _is_too_large(error):
                 raise
-            raise PipelineError(f"the change of {comparison.summary.total:,} keys is too large to "
-                                f"be atomic on this server ({error}). {_NO_ATOMIC}") from error
+            raise PipelineError(
+                f"the change of {comparison.summary.total:,} keys is too large to "
+                f"be atomic on this server ({error}). {_NO_ATOMIC}"
+            ) from error
 
     def write_in_batches(self, comparison: Comparison, max_rate: float | None) -> None:
         """Writes at most `max_rate` changes per second.
@@ -168,7 +177,10 @@ class Writer:
             raise ConflictError("someone else has changed the compared keys")
 
     def _settle(
-        self, lost: UncertainError, changes: list[Change], compared_at: int,
+        self,
+        lost: UncertainError,
+        changes: list[Change],
+        compared_at: int,
         guards: Sequence[RangeGuard],
     ) -> int:
         """Like `_send`, for a request whose response was lost. Errors: only UncertainError."""
@@ -178,9 +190,10 @@ class Writer:
                     return revision
                 with suppress(UncertainError):
                     # The cause of a conflict may be an earlier copy that has just arrived.
-                    return (self._send(changes, compared_at, guards)
-                            or find_write(self._client, changes, compared_at))
-        except KvnodeError as error:    # it says nothing about the earlier copies
+                    return self._send(changes, compared_at, guards) or find_write(
+                        self._client, changes, compared_at
+                    )
+        except KvnodeError as error:  # it says nothing about the earlier copies
             lost = UncertainError(f"{lost}. Finding out failed: {reason_of(error)}")
         self.doubt = lost
         raise lost
@@ -212,8 +225,13 @@ class Writer:
             has_ranges = any(guard.range_end for guard in guards)
             try:
                 return self._client.publish(
-                    puts, deletes, compared_at=compared_at, guards=guards, leases=leases,
-                    excluded=self._exclusions.patterns if has_ranges else (), message=self._message
+                    puts,
+                    deletes,
+                    compared_at=compared_at,
+                    guards=guards,
+                    leases=leases,
+                    excluded=self._exclusions.patterns if has_ranges else (),
+                    message=self._message,
                 ).last_revision
             except RequestError as error:
                 if error.code == Code.CONFLICT:
@@ -223,11 +241,16 @@ class Writer:
                 self._can_publish = False
         result = self._client.txn(
             *(mod_revision(change.key) == change.mod_revision for change in changes),
-            then=[*(put(key, value, lease=leases.get(key, 0)) for key, value in puts.items()),
-                  *map(delete, deletes)])
+            then=[
+                *(put(key, value, lease=leases.get(key, 0)) for key, value in puts.items()),
+                *map(delete, deletes),
+            ],
+        )
         return result.revision if result.succeeded else 0
 
 
 def _is_too_large(error: RequestError) -> bool:
-    return (error.code in (Code.TOO_MANY_OPS, Code.REQUEST_TOO_LARGE, Code.TOO_MUCH_WORK)
-            or "larger than max" in error.text)     # gRPC's own limit has no code
+    return (
+        error.code in (Code.TOO_MANY_OPS, Code.REQUEST_TOO_LARGE, Code.TOO_MUCH_WORK)
+        or "larger than max" in error.text
+    )  # gRPC's own limit has no code

@@ -71,12 +71,12 @@ class NodeConfig:
     heartbeat_ticks: int = 1
     pre_vote: bool = True
     check_quorum: bool = True
-    message_bytes_max: int = MIB            # entries in one APPEND; a larger entry is sent alone
-    window_messages_max: int = 256          # unacknowledged APPENDs per follower
+    message_bytes_max: int = MIB  # entries in one APPEND; a larger entry is sent alone
+    window_messages_max: int = 256  # unacknowledged APPENDs per follower
     window_bytes_max: int = 16 * MIB
     uncommitted_bytes_max: int = 256 * MIB
-    tail_bytes_max: int = 64 * MIB          # durable entries kept in memory for followers
-    learner_lag_max: int = 1000             # entries that a learner may lack when it is promoted
+    tail_bytes_max: int = 64 * MIB  # durable entries kept in memory for followers
+    learner_lag_max: int = 1000  # entries that a learner may lack when it is promoted
     reads_waiting_max: int = 64 * KIB
 
     def validate(self) -> None:

@@ -44,17 +44,17 @@ from kvnode.raft.errors import ConfigurationRefusedError
 _VERSION: Final = 2
 _HEAD: Final = struct.Struct("<BBHHH")
 _CHANGE_HEAD: Final = struct.Struct("<BBHI")
-_CHANGE: Final = struct.Struct("<QQ")   # reading the type as u64 also checks its padding
+_CHANGE: Final = struct.Struct("<QQ")  # reading the type as u64 also checks its padding
 
 
 class ChangeType(IntEnum):
     """The kinds of change to one member. The numbers are stored in the log."""
 
     ADD_VOTER = 1
-    ADD_LEARNER = 2      # also demotes a voter
+    ADD_LEARNER = 2  # also demotes a voter
     REMOVE = 3
-    UPDATE = 4           # only the context changes
-    PROMOTE = 5          # learner to voter
+    UPDATE = 4  # only the context changes
+    PROMOTE = 5  # learner to voter
 
 
 class Change(NamedTuple):

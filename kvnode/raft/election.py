@@ -22,9 +22,9 @@ from kvnode.raft.quorum import VoteResult, majority_value, tally
 from kvnode.raft.state import Raft
 from kvnode.raft.types import CANDIDATE, FOLLOWER, LEADER, NO_MEMBER, PRE_CANDIDATE, Message
 
-STAGGER_TICKS = 2       # between the early campaigns of two voters
-RECONNECT_TICKS = 6     # a leader tries to reconnect within half a second
-SILENT_CHECKS_MAX = 5   # a congested link loses heartbeats for a while, but still delivers entries
+STAGGER_TICKS = 2  # between the early campaigns of two voters
+RECONNECT_TICKS = 6  # a leader tries to reconnect within half a second
+SILENT_CHECKS_MAX = 5  # a congested link loses heartbeats for a while, but still delivers entries
 
 
 def maybe_campaign(r: Raft) -> bool:
@@ -53,8 +53,15 @@ def campaign(r: Raft, transfer: bool) -> None:
 
 def _vote_requests(r: Raft, kind: int, term: Term, context: int) -> list[Message]:
     request = Message(
-        kind, NO_MEMBER, r.id, term, r.log.last_index, r.log.last_term, r.log.committed,
-        context=context, commit_term=r.log.term(r.log.committed),
+        kind,
+        NO_MEMBER,
+        r.id,
+        term,
+        r.log.last_index,
+        r.log.last_term,
+        r.log.committed,
+        context=context,
+        commit_term=r.log.term(r.log.committed),
     )
     return [replace(request, to=voter) for voter in r.configuration.voters if voter != r.id]
 
@@ -94,9 +101,14 @@ def on_vote_request(r: Raft, message: Message) -> None:
     up_to_date = r.log.is_up_to_date(message.index, message.log_term)
     if r.withheld or not may_vote or not up_to_date:
         refuse_vote(r, message)
-        if pre and not up_to_date and r.leader_exited and r.role == FOLLOWER \
-                and r.leader == NO_MEMBER:
-            maybe_campaign(r)   # this member has the better log, so it doesn't wait for others
+        if (
+            pre
+            and not up_to_date
+            and r.leader_exited
+            and r.role == FOLLOWER
+            and r.leader == NO_MEMBER
+        ):
+            maybe_campaign(r)  # this member has the better log, so it doesn't wait for others
     elif pre:
         # Echo the request's term, because the candidate ignores responses to other campaigns.
         r.send(Message(types.PRE_VOTE_RESPONSE, message.sender, r.id, message.term))
@@ -118,7 +130,7 @@ def _defer_to(r: Raft, request: Message) -> None:
     if r.leader or (r.role == PRE_CANDIDATE and same_log and r.id < request.sender):
         return
     timer = r.election_elapsed, r.random_election_ticks
-    r.become_follower(r.term, NO_MEMBER)   # clears `leader_exited`, so this happens only once
+    r.become_follower(r.term, NO_MEMBER)  # clears `leader_exited`, so this happens only once
     r.election_elapsed, r.random_election_ticks = timer
 
 
@@ -152,7 +164,7 @@ def report_gone(r: Raft, member: MemberID) -> None:
     """
     if r.role != FOLLOWER or r.leader != member:
         return
-    request = r.ignored_pre_vote     # from a member that noticed the exit first
+    request = r.ignored_pre_vote  # from a member that noticed the exit first
     r.become_follower(r.term, NO_MEMBER)
     r.leader_exited = True
     _campaign_staggered(r, member)
@@ -194,9 +206,13 @@ def maybe_successor(r: Raft, but: Collection[int] = ()) -> MemberID | None:
     A voter can't if it is silent, in quarantine, waiting for a snapshot, or in `but`.
     """
     able = [
-        member for member, progress in sorted(r.progress.items())
-        if member in r.configuration.voters and member not in r.quarantined and member not in but
-        and progress.recent_active and progress.state != SNAPSHOT
+        member
+        for member, progress in sorted(r.progress.items())
+        if member in r.configuration.voters
+        and member not in r.quarantined
+        and member not in but
+        and progress.recent_active
+        and progress.state != SNAPSHOT
     ]
     return max(able, key=lambda member: r.progress[member].match, default=None)
 
@@ -224,5 +240,5 @@ def check_quorum(r: Raft) -> None:
     for progress in r.progress.values():
         progress.silent_checks = 0 if progress.recent_active else progress.silent_checks + 1
         if progress.silent_checks >= SILENT_CHECKS_MAX and progress.state == REPLICATE:
-            progress.become_probe()   # stop pipelining, and stop keeping entries in memory for it
+            progress.become_probe()  # stop pipelining, and stop keeping entries in memory for it
         progress.recent_active = False

@@ -66,10 +66,17 @@ def on_heartbeat(r: Raft, message: Message) -> None:
             )
         replication.commit_to(r, message.commit)
     index = Index(0) if r.withheld else min(r.log.committed, r.log.persisted)
-    r.send(Message(
-        HEARTBEAT_RESPONSE, message.sender, r.id, r.term, index,
-        commit=r.durable_commit, context=message.context,
-    ))
+    r.send(
+        Message(
+            HEARTBEAT_RESPONSE,
+            message.sender,
+            r.id,
+            r.term,
+            index,
+            commit=r.durable_commit,
+            context=message.context,
+        )
+    )
 
 
 def on_snapshot(r: Raft, message: Message) -> None:

@@ -56,7 +56,11 @@ class RaftLog:
     """The entries and their terms, and how far they are persisted, committed and applied."""
 
     def __init__(
-        self, storage: LogStorage, snapshot_index: Index, snapshot_term: Term, committed: Index,
+        self,
+        storage: LogStorage,
+        snapshot_index: Index,
+        snapshot_term: Term,
+        committed: Index,
         applied: Index,
     ) -> None:
         last = max(storage.last_index, snapshot_index)
@@ -76,8 +80,8 @@ class RaftLog:
         self.committed = committed
         self.handed_applying = self.applied = applied
         self.in_flight: list[PendingWrite] = []
-        self.snapshot: Snapshot | None = None       # accepted, but its record is not durable yet
-        self.changes: deque[tuple[Index, ConfigurationChange]] = deque()    # above `committed`
+        self.snapshot: Snapshot | None = None  # accepted, but its record is not durable yet
+        self.changes: deque[tuple[Index, ConfigurationChange]] = deque()  # above `committed`
         scanned = committed
         while scanned < last:
             entries = storage.entries(Index(scanned + 1), Index(last + 1), MIB)

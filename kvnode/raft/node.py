@@ -75,7 +75,7 @@ class Node(Raft):
                 self.election_elapsed = 0
                 election.maybe_campaign(self)
             else:
-                self.leader = NO_MEMBER   # this member can't campaign, but its leader is gone
+                self.leader = NO_MEMBER  # this member can't campaign, but its leader is gone
 
     def _tick_leader(self) -> None:
         config = self.config
@@ -146,7 +146,7 @@ class Node(Raft):
 
     def _send_forwarded(self) -> None:
         """Send the queued proposals to the leader, or append them if this member leads by now."""
-        for data in self.forwarding:   # one message each, to stay within the peer's size limit
+        for data in self.forwarding:  # one message each, to stay within the peer's size limit
             entry = new_tuple(Entry, (0, 0, types.ENTRY_NORMAL, data))
             if self.role == LEADER:
                 self._propose_forwarded(entry)
@@ -157,7 +157,7 @@ class Node(Raft):
 
     def _propose_forwarded(self, entry: Entry) -> None:
         if entry.type == types.ENTRY_NORMAL:
-            with suppress(OverloadedError, TransferringError):   # the proposer retries
+            with suppress(OverloadedError, TransferringError):  # the proposer retries
                 self.propose(entry.data)
 
     def propose_configuration(self, change: Change, context: bytes = b"") -> tuple[Index, Term]:
@@ -189,7 +189,7 @@ class Node(Raft):
         if progress.match == self.log.last_index:
             self.send_to(member, types.TIMEOUT_NOW)
         elif progress.state != SNAPSHOT:
-            replication.send_append(self, member, progress)   # the response reveals lost entries
+            replication.send_append(self, member, progress)  # the response reveals lost entries
 
     # Reads.
 
@@ -272,7 +272,7 @@ class Node(Raft):
             self._step_leader(message)
         elif self.role == FOLLOWER:
             self._step_follower(message)
-        elif kind in _FROM_LEADER:   # another candidate has won
+        elif kind in _FROM_LEADER:  # another candidate has won
             self.become_follower(message.term, message.sender)
             self._step_follower(message)
         elif kind in (types.PRE_VOTE_RESPONSE, types.VOTE_RESPONSE):
@@ -281,7 +281,7 @@ class Node(Raft):
     def _step_term(self, message: Message) -> bool:
         """Handle a message from another term. Return whether it should be processed further."""
         kind = message.type
-        if message.term == 0:       # only requests to the leader are valid in any term
+        if message.term == 0:  # only requests to the leader are valid in any term
             return kind in (types.PROPOSE, types.READ_INDEX, types.TRANSFER_LEADER)
         if message.term > NUMBER_MAX:
             raise MessageError(f"term {message.term} is too large")
@@ -353,7 +353,7 @@ class Node(Raft):
         if self.progress and not self.muted:
             steady = replication.replicate(self)
             if not steady:
-                replication.trim_tail(self)     # the tail is kept only for those that replicate
+                replication.trim_tail(self)  # the tail is kept only for those that replicate
         return maybe_take(self)
 
     def on_persisted(self, number: int) -> None:
@@ -387,6 +387,8 @@ class Node(Raft):
         """
         committed = self.log.committed
         return (
-            self.sole and self.role == LEADER and committed >= self.term_first_index
+            self.sole
+            and self.role == LEADER
+            and committed >= self.term_first_index
             and self.pending_configuration_index <= committed
         )

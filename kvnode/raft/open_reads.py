@@ -12,9 +12,9 @@ class Round:
     """A heartbeat round in progress."""
 
     number: int
-    index: Index                          # the commit index when the round started
-    contexts: list[object]                # this member's reads
-    remote: list[tuple[MemberID, int]]    # (follower, number of its batch)
+    index: Index  # the commit index when the round started
+    contexts: list[object]  # this member's reads
+    remote: list[tuple[MemberID, int]]  # (follower, number of its batch)
 
 
 class Reads:
@@ -24,12 +24,12 @@ class Reads:
         self.waiting: list[object] = []
         self.remote: list[tuple[MemberID, int]] = []
         self.rounds: deque[Round] = deque()
-        self.number = 0                               # of the latest round
-        self.confirmed = 0                            # the latest round that has had a quorum
-        self.quickest: list[MemberID] = []            # the followers in that quorum, if still valid
-        self.narrow = False                           # the latest round waits for only these
+        self.number = 0  # of the latest round
+        self.confirmed = 0  # the latest round that has had a quorum
+        self.quickest: list[MemberID] = []  # the followers in that quorum, if still valid
+        self.narrow = False  # the latest round waits for only these
         self.next_batch = first_batch
-        self.forwarded: dict[int, tuple[int, list[object]]] = {}   # batch: (tick sent, reads)
+        self.forwarded: dict[int, tuple[int, list[object]]] = {}  # batch: (tick sent, reads)
         self.answered: list[ReadState] = []
 
     def role_changed(self) -> None:

@@ -26,20 +26,20 @@ class Progress:
     """One follower as the leader sees it during one term."""
 
     def __init__(self, next_index: int, window_messages_max: int, window_bytes_max: int) -> None:
-        self.match = 0                  # its log is durable and equals the leader's up to here
-        self.next = next_index          # the next entry to send
+        self.match = 0  # its log is durable and equals the leader's up to here
+        self.next = next_index  # the next entry to send
         self.state = PROBE
-        self.paused = False             # a probe is unanswered, or the window is full
-        self.pending_snapshot = 0       # index of the snapshot being sent; 0 if not chosen yet
-        self.recent_active = True       # it has responded since the last quorum check, or is new
-        self.silent_checks = 0          # quorum checks in a row without a response
-        self.sent_commit = 0            # the last commit index sent to it
-        self.clients_wait = False       # for every commit, according to its last acknowledgement
-        self.awaited = 0                # the last entry with a proposal that it has forwarded
-        self.known_commit = 0           # the commit index that it has reported
-        self.acked_round = 0            # the newest read round that it has responded to
-        self.check_after = 0            # the first tick at which to look for lost entries again
-        self.window: deque[tuple[int, int]] = deque()   # unacknowledged APPENDs: last index, bytes
+        self.paused = False  # a probe is unanswered, or the window is full
+        self.pending_snapshot = 0  # index of the snapshot being sent; 0 if not chosen yet
+        self.recent_active = True  # it has responded since the last quorum check, or is new
+        self.silent_checks = 0  # quorum checks in a row without a response
+        self.sent_commit = 0  # the last commit index sent to it
+        self.clients_wait = False  # for every commit, according to its last acknowledgement
+        self.awaited = 0  # the last entry with a proposal that it has forwarded
+        self.known_commit = 0  # the commit index that it has reported
+        self.acked_round = 0  # the newest read round that it has responded to
+        self.check_after = 0  # the first tick at which to look for lost entries again
+        self.window: deque[tuple[int, int]] = deque()  # unacknowledged APPENDs: last index, bytes
         self.window_bytes = 0
         self.window_messages_max = window_messages_max
         self.window_bytes_max = window_bytes_max
@@ -96,7 +96,7 @@ class Progress:
         if index <= self.match:
             return False
         self.match = index
-        if self.next <= index:      # P1
+        if self.next <= index:  # P1
             self.next = index + 1
         self.paused = False
         return True

@@ -66,11 +66,18 @@ def start_round(r: Raft, narrow: bool) -> None:
         try:
             commit_term = r.log.term(commit)
         except CompactedError:
-            commit, commit_term = Index(0), Term(0)   # this member will get a snapshot
-        r.send(Message(
-            types.HEARTBEAT, member, r.id, r.term,
-            commit=commit, context=reads.number, commit_term=commit_term,
-        ))
+            commit, commit_term = Index(0), Term(0)  # this member will get a snapshot
+        r.send(
+            Message(
+                types.HEARTBEAT,
+                member,
+                r.id,
+                r.term,
+                commit=commit,
+                context=reads.number,
+                commit_term=commit_term,
+            )
+        )
         progress.sent_commit = max(progress.sent_commit, commit)
 
 
@@ -90,15 +97,18 @@ def finish_rounds(r: Raft) -> None:
     reads = r.reads
     if reads.confirmed == reads.number:
         return
-    reached = majority_value([
-        reads.number if voter == r.id else r.progress[voter].acked_round
-        for voter in r.configuration.voters
-    ])
+    reached = majority_value(
+        [
+            reads.number if voter == r.id else r.progress[voter].acked_round
+            for voter in r.configuration.voters
+        ]
+    )
     if reached <= reads.confirmed:
         return
     reads.confirmed = reached
     reads.quickest = [
-        voter for voter in r.configuration.voters
+        voter
+        for voter in r.configuration.voters
         if voter != r.id and r.progress[voter].acked_round >= reached
     ]
     if reached == reads.number:
@@ -113,10 +123,18 @@ def _answer(
 ) -> None:
     r.reads.answered += [new_tuple(ReadState, (context, index)) for context in contexts]
     for member, number in remote:
-        r.send(Message(
-            types.READ_INDEX_RESPONSE, member, r.id, r.term, index,
-            commit=index, context=number, commit_term=r.term,
-        ))
+        r.send(
+            Message(
+                types.READ_INDEX_RESPONSE,
+                member,
+                r.id,
+                r.term,
+                index,
+                commit=index,
+                context=number,
+                commit_term=r.term,
+            )
+        )
 
 
 def _forward(r: Raft) -> None:

@@ -28,18 +28,18 @@ class Ready:
     """
 
     entries: list[Entry]
-    entry_bytes: int                            # of their data
-    committed: Span | None                      # may be applied
+    entry_bytes: int  # of their data
+    committed: Span | None  # may be applied
     messages: list[Message]
     messages_after_persist: list[Message]
     read_states: list[ReadState]
-    snapshot_requests: list[MemberID]           # members that need a snapshot from this one
+    snapshot_requests: list[MemberID]  # members that need a snapshot from this one
     soft_state: SoftState | None = None
     hard_state: HardState | None = None
     configuration: tuple[Index, Configuration] | None = None
-    snapshot: Snapshot | None = None            # to install before `entries`
+    snapshot: Snapshot | None = None  # to install before `entries`
     needs_persist: bool = False
-    number: int = 0                             # counts the Readies with needs_persist; else 0
+    number: int = 0  # counts the Readies with needs_persist; else 0
 
 
 def maybe_take(r: Raft) -> Ready | None:
@@ -49,8 +49,13 @@ def maybe_take(r: Raft) -> Ready | None:
     log, reads = r.log, r.reads
     entries = log.take_unhanded()
     ready = Ready(
-        entries, data_bytes(entries), log.take_appliable(), r.messages, r.messages_after_persist,
-        reads.answered, r.snapshot_requests,
+        entries,
+        data_bytes(entries),
+        log.take_appliable(),
+        r.messages,
+        r.messages_after_persist,
+        reads.answered,
+        r.snapshot_requests,
     )
     # The Ready takes over even the empty lists, so that it never changes afterwards.
     r.messages, r.messages_after_persist, reads.answered, r.snapshot_requests = [], [], [], []
@@ -60,13 +65,19 @@ def maybe_take(r: Raft) -> Ready | None:
         r.ready_number += 1
         ready.needs_persist, ready.number = True, r.ready_number
         log.in_flight.append(
-            PendingWrite(ready.number, log.handed, r.term, r.vote, r.commit_handed))
+            PendingWrite(ready.number, log.handed, r.term, r.vote, r.commit_handed)
+        )
         return ready
-    if ready.messages_after_persist:    # everything is already durable
+    if ready.messages_after_persist:  # everything is already durable
         ready.messages += ready.messages_after_persist
         ready.messages_after_persist = []
-    if ready.committed or ready.messages or ready.soft_state or ready.read_states \
-            or ready.snapshot_requests:
+    if (
+        ready.committed
+        or ready.messages
+        or ready.soft_state
+        or ready.read_states
+        or ready.snapshot_requests
+    ):
         return ready
     return None
 
@@ -75,11 +86,18 @@ def _may_have_work(r: Raft) -> object:
     """Check cheaply whether a Ready may have content. The last one of each turn has none."""
     log = r.log
     return (
-        log.handed != log.last_index or log.handed_applying < log.committed
-        or r.messages or r.messages_after_persist or r.reads.answered or r.snapshot_requests
-        or r.term != r.term_handed or r.vote != r.vote_handed
-        or r.configuration_index != r.configuration_handed or log.snapshot is not r.snapshot_handed
-        or r.leader != r.leader_handed or r.role != r.role_handed
+        log.handed != log.last_index
+        or log.handed_applying < log.committed
+        or r.messages
+        or r.messages_after_persist
+        or r.reads.answered
+        or r.snapshot_requests
+        or r.term != r.term_handed
+        or r.vote != r.vote_handed
+        or r.configuration_index != r.configuration_handed
+        or log.snapshot is not r.snapshot_handed
+        or r.leader != r.leader_handed
+        or r.role != r.role_handed
     )
 
 
@@ -87,7 +105,7 @@ def _add_changed_state(r: Raft, ready: Ready) -> None:
     """Add the state that has changed. A new commit index alone is not worth a write."""
     log = r.log
     if log.snapshot is not r.snapshot_handed:
-        r.snapshot_handed = ready.snapshot = log.snapshot   # None once it is durable
+        r.snapshot_handed = ready.snapshot = log.snapshot  # None once it is durable
     if r.configuration_index != r.configuration_handed or ready.snapshot is not None:
         r.configuration_handed = r.configuration_index
         ready.configuration = (r.configuration_index, r.configuration)

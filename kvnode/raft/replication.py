@@ -107,10 +107,19 @@ def send_append(r: Raft, member: MemberID, progress: Progress, context: int = 0)
             progress.become_snapshot()
             r.snapshot_requests.append(member)
         return False
-    r.send(Message(
-        APPEND, member, r.id, r.term, previous, log_term, log.committed, entries,
-        context=0 if entries else context,
-    ))
+    r.send(
+        Message(
+            APPEND,
+            member,
+            r.id,
+            r.term,
+            previous,
+            log_term,
+            log.committed,
+            entries,
+            context=0 if entries else context,
+        )
+    )
     progress.sent(len(entries), data_bytes(entries))
     if progress.sent_commit < log.committed:
         progress.sent_commit = log.committed
@@ -153,14 +162,20 @@ def on_append(r: Raft, message: Message) -> None:
     else:
         hint, term = log.last_not_above(last, message.log_term)
         r.send_to(
-            message.sender, APPEND_RESPONSE, index=last, log_term=term, reject=True, hint=hint)
+            message.sender, APPEND_RESPONSE, index=last, log_term=term, reject=True, hint=hint
+        )
 
 
 def acknowledge(r: Raft, leader: MemberID, index: Index) -> None:
     """Acknowledge the entries up to `index` as soon as they are durable."""
     response = Message(
-        APPEND_RESPONSE, leader, r.id, r.term, index,
-        commit=r.durable_commit, context=CONTEXT_CLIENTS_WAIT if r.clients_wait else 0,
+        APPEND_RESPONSE,
+        leader,
+        r.id,
+        r.term,
+        index,
+        commit=r.durable_commit,
+        context=CONTEXT_CLIENTS_WAIT if r.clients_wait else 0,
     )
     if index <= r.log.persisted:
         r.send(response)
@@ -215,8 +230,11 @@ def durable_on_quorum(r: Raft) -> Index:
     own = r.log.persisted
     if r.sole:
         return own
-    return Index(majority_value(
-        [own if voter == r.id else r.progress[voter].match for voter in r.configuration.voters]))
+    return Index(
+        majority_value(
+            [own if voter == r.id else r.progress[voter].match for voter in r.configuration.voters]
+        )
+    )
 
 
 def maybe_commit(r: Raft) -> None:
@@ -246,15 +264,15 @@ def commit_to(r: Raft, index: Index) -> None:
 def _enact_next_change(r: Raft) -> None:
     """Put a committed change into effect. `membership` has the rules."""
     index, change = r.log.changes.popleft()
-    if index <= r.configuration_index:      # a snapshot has brought a newer configuration
+    if index <= r.configuration_index:  # a snapshot has brought a newer configuration
         return
     r.set_configuration(apply_change(r.configuration, change), index)
     if r.role == LEADER:
-        for member, progress in r.progress.items():     # a removed member is still among these
+        for member, progress in r.progress.items():  # a removed member is still among these
             if progress.state != SNAPSHOT:
                 send_append(r, member, progress)
         r.track_members()
-        reads.finish_rounds(r)      # a leader that is now alone gets no more responses
+        reads.finish_rounds(r)  # a leader that is now alone gets no more responses
         if r.transferee not in r.configuration.voters:
             r.transferee = NO_MEMBER
 

@@ -56,35 +56,35 @@ class Raft:
         self.reads = Reads(config.random.getrandbits(62))
         self.role = FOLLOWER
         self.leader = NO_MEMBER
-        self.clients_wait = True                      # for commits; the caller keeps it current
+        self.clients_wait = True  # for commits; the caller keeps it current
 
         # Members.
         self.configuration = config.configuration
         self.configuration_index = config.configuration_index
-        self.sole = self.configuration.voters == (self.id,)     # no other member votes
-        self.removed = False                          # a configuration change removed this member
-        self.withheld = False                         # this member is in quarantine
-        self.quarantined: set[int] = set()            # other members; the caller keeps it current
+        self.sole = self.configuration.voters == (self.id,)  # no other member votes
+        self.removed = False  # a configuration change removed this member
+        self.withheld = False  # this member is in quarantine
+        self.quarantined: set[int] = set()  # other members; the caller keeps it current
 
         # Time and elections.
-        self.now = 0                                  # ticks since the start
+        self.now = 0  # ticks since the start
         self.election_elapsed = self.heartbeat_elapsed = self.random_election_ticks = 0
         self.votes: dict[MemberID, bool] = {}
-        self.leader_exited = False                    # the process of this term's leader is gone
+        self.leader_exited = False  # the process of this term's leader is gone
         self.ignored_pre_vote: Message | None = None  # the last one; see `hears_leader`
 
         # While leading.
         self.progress: dict[MemberID, Progress] = {}  # of all other members
-        self.term_first_index = Index(0)              # the empty entry that it appended first
-        self.pending_configuration_index = Index(0)   # the next change waits for this commit
-        self.uncommitted: deque[tuple[Index, int]] = deque()    # proposals and their bytes
+        self.term_first_index = Index(0)  # the empty entry that it appended first
+        self.pending_configuration_index = Index(0)  # the next change waits for this commit
+        self.uncommitted: deque[tuple[Index, int]] = deque()  # proposals and their bytes
         self.uncommitted_bytes = 0
         self.transferee = NO_MEMBER
-        self.muted = False                            # see `Node.mute`
-        self.commit_delayed = False                   # see `Node.send_commit`
+        self.muted = False  # see `Node.mute`
+        self.commit_delayed = False  # see `Node.send_commit`
 
         # For the next Ready.
-        self.forwarding: list[bytes] = []             # proposals for the leader
+        self.forwarding: list[bytes] = []  # proposals for the leader
         self.forwarding_bytes = 0
         self.messages: list[Message] = []
         self.messages_after_persist: list[Message] = []
@@ -150,7 +150,7 @@ class Raft:
         if self.leader != leader:
             assert not self.leader, f"R2: {self.leader} leads this term"
             self.leader = leader
-            self.draw_election_ticks()   # an early campaign may have shortened the timeout
+            self.draw_election_ticks()  # an early campaign may have shortened the timeout
         self.election_elapsed = 0
 
     def become_follower(self, term: Term, leader: MemberID) -> None:

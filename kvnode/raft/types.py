@@ -17,8 +17,8 @@ NO_MEMBER: Final = MemberID(0)
 NUMBER_MAX: Final = 2**63 - 1
 
 # Types of log entries.
-ENTRY_NORMAL: Final = 0          # for the state machine; a new leader's first entry is empty
-ENTRY_CONFIGURATION: Final = 1   # an encoded ConfigurationChange
+ENTRY_NORMAL: Final = 0  # for the state machine; a new leader's first entry is empty
+ENTRY_CONFIGURATION: Final = 1  # an encoded ConfigurationChange
 
 # Types of messages.
 APPEND: Final = 1

@@ -67,7 +67,7 @@ from kvnode.storage.files import read_checked, remove_durably, write_checked
 log = logging.getLogger("supervisor")
 
 PAUSE_SECONDS = 1.0
-CHANGE_SECONDS = 10.0       # a member drops a request after this time
+CHANGE_SECONDS = 10.0  # a member drops a request after this time
 LOG_SAME_REASON_SECONDS = 60.0
 T = TypeVar("T")
 
@@ -84,8 +84,10 @@ def open_member(config: Config, layout: Layout) -> Identity:
     identity = open_identity(config, layout, wait_for_identity if waits else create_identity)
     if config.founding_configmap:
         _directory_id_path(layout).unlink(missing_ok=True)
-        _retry(partial(check_may_serve, config, layout, identity),
-               f"member {identity.member:x} of cluster {identity.cluster:x} does not serve")
+        _retry(
+            partial(check_may_serve, config, layout, identity),
+            f"member {identity.member:x} of cluster {identity.cluster:x} does not serve",
+        )
     return identity
 
 
@@ -103,7 +105,8 @@ def wait_for_identity(config: Config, layout: Layout) -> Identity:
                 reasons.append(str(error))
         raise NotYetError(
             f"{'; '.join(reasons)}. If the quorum is lost for good, "
-            "see docs/guides/recover-on-kubernetes.md#a-lost-quorum")
+            "see docs/guides/recover-on-kubernetes.md#a-lost-quorum"
+        )
 
     return _retry(attempt, "the data directory is empty, and this member waits to join")
 
@@ -144,22 +147,33 @@ def check_may_serve(config: Config, layout: Layout, identity: Identity) -> None:
     # Send our cluster ID to those members, so that their metrics show the mismatch too.
     for view in others:
         with relay_for(config, layout, [view.url]):
-            request([view.route.url], Header(PeerFrame.CLUSTER_REQUEST, cluster, 0, 0, 0), b"",
-                    PeerFrame.CLUSTER, PAUSE_SECONDS, PeerEndpoints(layout.run))
+            request(
+                [view.route.url],
+                Header(PeerFrame.CLUSTER_REQUEST, cluster, 0, 0, 0),
+                b"",
+                PeerFrame.CLUSTER,
+                PAUSE_SECONDS,
+                PeerEndpoints(layout.run),
+            )
     if refused.exists():
         raise NotYetError(
             f"{read_checked(refused)}. Delete this member's volume, and it joins again. To keep "
-            "its data instead, see docs/guides/recover-on-kubernetes.md#a-forgotten-claim")
+            "its data instead, see docs/guides/recover-on-kubernetes.md#a-forgotten-claim"
+        )
     if others:
-        raise NotYetError(f"cluster ID mismatch: {others[0].url} serves cluster "
-                          f"{others[0].cluster:x}. Stop that member, and delete its volume")
+        raise NotYetError(
+            f"cluster ID mismatch: {others[0].url} serves cluster "
+            f"{others[0].cluster:x}. Stop that member, and delete its volume"
+        )
 
 
 def _refusal_by_record(configmap: str, identity: Identity) -> str:
     """Returns why the record excludes this member, or "". Writes a record that was deleted."""
     if not founding_record.claim_cluster(configmap, identity.cluster):
-        return (f"cluster ID mismatch: the ConfigMap {configmap} names another cluster, as it does "
-                "after a restore")
+        return (
+            f"cluster ID mismatch: the ConfigMap {configmap} names another cluster, as it does "
+            "after a restore"
+        )
     if not founding_record.claim_member(configmap, identity.member):
         return f"the ConfigMap {configmap} says that the cluster was recovered without this member"
     return ""
@@ -180,14 +194,14 @@ def found(config: Config, layout: Layout, views: Iterable[View]) -> Identity:
         raise refusal
     identity = found_cluster(replace(config, initial_cluster_token=uid))
     for view in views:
-        if view.cluster != identity.cluster:    # It is older than the record.
+        if view.cluster != identity.cluster:  # It is older than the record.
             founding_record.claim_cluster(configmap, view.cluster)
             raise refusal
         if has_started(view.table, identity.member):
             raise refusal
         adopt_format(layout, view.table)
     if not founding_record.claim_cluster(configmap, identity.cluster):
-        raise refusal       # For example, --initial-cluster has grown.
+        raise refusal  # For example, --initial-cluster has grown.
     log.info(f"this member is a founder of the new cluster {identity.cluster:x}")
     return identity
 
@@ -216,8 +230,9 @@ def join(config: Config, layout: Layout, views: Iterable[View]) -> Identity:
             return _join_through(config, layout, view)
         except NotYetError as error:
             reasons.append(f"{view.url} {error}")
-    raise NotYetError("joining needs a quorum, but "
-                      + (", ".join(reasons) or "no other member responds"))
+    raise NotYetError(
+        "joining needs a quorum, but " + (", ".join(reasons) or "no other member responds")
+    )
 
 
 def _join_through(config: Config, layout: Layout, view: View) -> Identity:
@@ -241,8 +256,14 @@ def _change(config: Config, layout: Layout, view: View, change: ChangeMember) ->
     """Returns once the change is committed. Errors: NotYetError."""
     header = Header(PeerFrame.JOIN_REQUEST, view.cluster, 0, 0, 0)
     with relay_for(config, layout, [view.url]):
-        response = request([view.route.url], header, change.encode(), PeerFrame.MEMBER_RESPONSE,
-                           CHANGE_SECONDS + view.route.extra_seconds, PeerEndpoints(layout.run))
+        response = request(
+            [view.route.url],
+            header,
+            change.encode(),
+            PeerFrame.MEMBER_RESPONSE,
+            CHANGE_SECONDS + view.route.extra_seconds,
+            PeerEndpoints(layout.run),
+        )
     if response is None:
         raise NotYetError("has not confirmed the change (does it run with --auto-join?)")
     _, payload = response

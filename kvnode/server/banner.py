@@ -52,19 +52,26 @@ def native_port_warning(config: Config, listeners: list[str], users: bool) -> st
     """Returns a warning if the native port lets clients bypass required certificates, or ""."""
     if users or config.zmq_key_file or not (listeners and config.client_tls.requires_certificates):
         return ""
-    return (f"the native port {' '.join(listeners)} accepts clients without a certificate or key: "
-            "set --zmq-key-file and --zmq-allowed-keys-file")
+    return (
+        f"the native port {' '.join(listeners)} accepts clients without a certificate or key: "
+        "set --zmq-key-file and --zmq-allowed-keys-file"
+    )
 
 
 def peer_port_warning(config: Config) -> str:
     """Returns a warning if other machines can act as members without a certificate, or ""."""
     peers = config.peer_tls
-    free = [url for url in peers.urls
-            if not is_local(url) and not (has_tls(url) and peers.requires_certificates)]
+    free = [
+        url
+        for url in peers.urls
+        if not is_local(url) and not (has_tls(url) and peers.requires_certificates)
+    ]
     if not free:
         return ""
-    return (f"whoever reaches {' '.join(free)} can act as a member, which needs no login: use "
-            "https:// peer URLs with --peer-trusted-ca-file, or a firewall")
+    return (
+        f"whoever reaches {' '.join(free)} can act as a member, which needs no login: use "
+        "https:// peer URLs with --peer-trusted-ca-file, or a firewall"
+    )
 
 
 def security(config: Config, listeners: list[str], users: bool) -> str:
@@ -95,7 +102,12 @@ def security(config: Config, listeners: list[str], users: bool) -> str:
 
 
 def announce(
-    config: Config, member: int, cluster: int, data: str, listeners: list[str], took_seconds: float,
+    config: Config,
+    member: int,
+    cluster: int,
+    data: str,
+    listeners: list[str],
+    took_seconds: float,
     users: bool,
 ) -> None:
     """Prints the banner on standard output, or logs it if the log format is JSON."""

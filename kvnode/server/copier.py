@@ -47,9 +47,9 @@ from kvnode.storage.layout import DATA
 
 CHUNK_BYTES = 256 * KIB
 WINDOW_BYTES = 2 * MIB
-PIPE_BYTES = MIB            # LMDB writes this much at once
-_WAIT_BEFORE, _WRITE, _WAIT_AFTER = 1, 2, 4     # the flags of sync_file_range
-_DEVELOPMENT = 70           # LMDB's development branches are called 0.9.70 and 0.9.90
+PIPE_BYTES = MIB  # LMDB writes this much at once
+_WAIT_BEFORE, _WRITE, _WAIT_AFTER = 1, 2, 4  # the flags of sync_file_range
+_DEVELOPMENT = 70  # LMDB's development branches are called 0.9.70 and 0.9.90
 _libc = ctypes.CDLL(None, use_errno=True)
 
 
@@ -70,7 +70,8 @@ def check_formats() -> None:
         raise ConfigError(
             f"kvnode uses LMDB {major}.{minor}.{patch}, but the Python package lmdb uses LMDB "
             f"{'.'.join(map(str, theirs))}, whose file format may differ: install both from their "
-            "wheels, or build both against the same liblmdb")
+            "wheels, or build both against the same liblmdb"
+        )
 
 
 def listen(path: str) -> socket.socket:
@@ -83,7 +84,7 @@ def listen(path: str) -> socket.socket:
 
 def serve(link: socket.socket) -> None:
     """Makes the copy that the applier requests on this connection."""
-    with contextlib.suppress(ConnectionError):      # the applier no longer wants it
+    with contextlib.suppress(ConnectionError):  # the applier no longer wants it
         # The second descriptor is the generation's lock. It stays open until this process exits.
         packet, descriptors, _, _ = socket.recv_fds(link, PACKET_BYTES_MAX, 2)
         if not packet:
@@ -112,7 +113,8 @@ def copy_database(request: Request, file: int, link: socket.socket) -> int:
                 raise DiskError("the disk is almost full: free up space, or compact first")
             if size + len(chunk) > data.stat().st_size:
                 raise DiskError(
-                    "the copy is larger than the database: check it with `kvnode verify`")
+                    "the copy is larger than the database: check it with `kvnode verify`"
+                )
             write_at(file, size, chunk)
             if request.writes_back:
                 _write_back(file, size, len(chunk))
@@ -137,7 +139,7 @@ def copy_stopped(folder: Path, target: Path) -> None:
 def _chunks(source: Path) -> Generator[memoryview, None, None]:
     """Yields the bytes of a copy. A chunk is valid until the next one is requested."""
     read_end, write_end = os.pipe()
-    with contextlib.suppress(PermissionError):      # this user's pipes have reached their limit
+    with contextlib.suppress(PermissionError):  # this user's pipes have reached their limit
         fcntl.fcntl(write_end, fcntl.F_SETPIPE_SZ, PIPE_BYTES)
     buffer = memoryview(bytearray(CHUNK_BYTES))
     # The pipe closes first. That makes an unfinished copyfd fail, and ends its transaction.
@@ -156,7 +158,7 @@ def _compact(source: Path, output: int) -> None:
             while True:
                 try:
                     return env.copyfd(output, compact=True)
-                except lmdb.MapResizedError:    # it grew before the transaction began
+                except lmdb.MapResizedError:  # it grew before the transaction began
                     env.set_mapsize(0)
     finally:
         os.close(output)

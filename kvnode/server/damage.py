@@ -23,9 +23,16 @@ from kvnode.storage.real_disk import RealDisk
 
 log = logging.getLogger("supervisor")
 
-_RELEARNED = "known-starts", "format"       # the member table has their contents too
-_CHECKED = (*_RELEARNED, "refused-member", "refused-by-record", "directory-id",
-            f"state/{CURRENT}", f"state/{QUARANTINE_FILE}", f"state/*/{RECEIVED}")
+_RELEARNED = "known-starts", "format"  # the member table has their contents too
+_CHECKED = (
+    *_RELEARNED,
+    "refused-member",
+    "refused-by-record",
+    "directory-id",
+    f"state/{CURRENT}",
+    f"state/{QUARANTINE_FILE}",
+    f"state/*/{RECEIVED}",
+)
 
 
 def small_file_findings(layout: Layout) -> Iterator[str]:

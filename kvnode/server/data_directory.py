@@ -129,7 +129,7 @@ def open_data_dir(path: str) -> int:
         raise ConfigError(f"can't use {path} as --data-dir: {error.strerror}") from None
     pid = os.pread(fd, 32, 0).decode(errors="replace").strip() or "unknown"
     lock(fd, f"{path} is in use by another node (pid {pid}): stop it, or choose another --data-dir")
-    with contextlib.suppress(OSError):      # The disk may be full, and only a message needs this.
+    with contextlib.suppress(OSError):  # The disk may be full, and only a message needs this.
         os.ftruncate(fd, 0)
         os.pwrite(fd, f"{os.getpid()}\n".encode(), 0)
     return fd
@@ -187,8 +187,10 @@ def place_log(layout: Layout, wal_dir: str, owner: tuple[int, int] | None) -> No
             f"or move its files to {there} first"
         )
     if owner is None and Log.exists(disk, there):
-        raise DiskError(f"{layout.identity} is missing but {there} has a log: check --data-dir and "
-                        f"--wal-dir, or {REPLACE_MEMBER}")
+        raise DiskError(
+            f"{layout.identity} is missing but {there} has a log: check --data-dir and "
+            f"--wal-dir, or {REPLACE_MEMBER}"
+        )
     if there == here:
         claim_folder(here, "wal-dir")
         return
@@ -216,6 +218,8 @@ def link_log(path: str, target: str) -> None:
 def lock_log(layout: Layout) -> int:
     """Locks the log's directory. Returns the descriptor that holds the lock."""
     folder = log_folder(layout)
-    if_busy = (f"{folder} is in use by another node: is {layout.data} a copy of its data "
-               "directory? Give each node its own log")
+    if_busy = (
+        f"{folder} is in use by another node: is {layout.data} a copy of its data "
+        "directory? Give each node its own log"
+    )
     return lock(os.open(folder, os.O_DIRECTORY), if_busy)

@@ -124,8 +124,10 @@ def _read_plan(path: Path, nodes: int | None, port: int | None) -> Plan:
         raise CallerError(f"{path} is damaged ({error}): choose another --data-dir") from None
     for flag, wanted, kept in ("--nodes", nodes, plan.nodes), ("--base-port", port, plan.base_port):
         if wanted not in (None, kept):
-            raise CallerError(f"{plan.folder} was created with {flag} {kept}: leave {flag} out, or "
-                              "choose another --data-dir")
+            raise CallerError(
+                f"{plan.folder} was created with {flag} {kept}: leave {flag} out, or "
+                "choose another --data-dir"
+            )
     _check_ports(plan)
     return plan
 
@@ -148,8 +150,11 @@ def _free_base_port(nodes: int) -> int:
         with suppress(CallerError):
             _check_ports(Plan(Path(), nodes, base, ""))
             if base != CLIENT_PORT:
-                print(f"kvnode: the default ports are in use, so this cluster's ports start at "
-                      f"{base}; use --base-port to choose others", file=sys.stderr)
+                print(
+                    f"kvnode: the default ports are in use, so this cluster's ports start at "
+                    f"{base}; use --base-port to choose others",
+                    file=sys.stderr,
+                )
             return base
     raise CallerError(f"no free ports from {CLIENT_PORT} on: choose others with --base-port")
 
@@ -163,8 +168,10 @@ def _check_ports(plan: Plan) -> None:
         try:
             socket.create_server((HOST, port)).close()
         except OSError:
-            raise CallerError(f"port {port} is in use, and this cluster needs {first} to {last}: "
-                              "free it, or choose another --data-dir and --base-port") from None
+            raise CallerError(
+                f"port {port} is in use, and this cluster needs {first} to {last}: "
+                "free it, or choose another --data-dir and --base-port"
+            ) from None
 
 
 # --- members --------------------------------------------------------------------------------------
@@ -212,9 +219,17 @@ class MemberProcess(asyncio.SubprocessProtocol):
     async def start(self, founding_flags: list[str]) -> None:
         # A separate process group keeps Ctrl-C from reaching the member directly.
         self.process, _ = await asyncio.get_running_loop().subprocess_exec(
-            lambda: self, sys.executable, "-m", "kvnode.server.dev", str(os.getpid()),
-            *founding_flags, "--log-format=console", "--log-outputs=stderr", *self.flags,
-            stdin=subprocess.DEVNULL, process_group=0,
+            lambda: self,
+            sys.executable,
+            "-m",
+            "kvnode.server.dev",
+            str(os.getpid()),
+            *founding_flags,
+            "--log-format=console",
+            "--log-outputs=stderr",
+            *self.flags,
+            stdin=subprocess.DEVNULL,
+            process_group=0,
         )
 
     def pipe_data_received(self, fd: int, data: bytes) -> None:
@@ -277,6 +292,7 @@ async def _watch(nodes: int, events: asyncio.Queue) -> int:
 
 async def _stop(members: list[MemberProcess], events: asyncio.Queue) -> None:
     """Sends SIGTERM to all members, and SIGKILL after STOP_SECONDS or on another signal."""
+
     def running() -> list[MemberProcess]:
         return [member for member in members if not member.exited.is_set()]
 

@@ -56,8 +56,10 @@ def members_of(config: Config) -> list[Found]:
         return by_dns(config)
     if config.discovery_endpoints:
         return by_service(config)
-    return [Found(name, tuple(sorted(urls)), name == config.name)
-            for name, urls in config.cluster_members().items()]
+    return [
+        Found(name, tuple(sorted(urls)), name == config.name)
+        for name, urls in config.cluster_members().items()
+    ]
 
 
 def by_dns(config: Config) -> list[Found]:
@@ -97,14 +99,20 @@ def service_of(config: Config) -> tuple[list[str], Credentials]:
     """
     from kvnode.client.credentials import Credentials
 
-    credentials = Credentials(config.discovery_cacert, config.discovery_cert, config.discovery_key,
-                              insecure=config.discovery_insecure_skip_tls_verify)
+    credentials = Credentials(
+        config.discovery_cacert,
+        config.discovery_cert,
+        config.discovery_key,
+        insecure=config.discovery_insecure_skip_tls_verify,
+    )
     tls = credentials.imply_tls or not config.discovery_insecure_transport
     scheme = "https://" if tls else "http://"
     urls = [url if "://" in url else scheme + url for url in config.discovery_endpoints]
     if tls and (plain := [url for url in urls if not has_tls(url)]):
-        raise ConfigError(f"--discovery-endpoints {plain[0]} would not be encrypted: use https://, "
-                          "or leave out the --discovery-* flags for TLS")
+        raise ConfigError(
+            f"--discovery-endpoints {plain[0]} would not be encrypted: use https://, "
+            "or leave out the --discovery-* flags for TLS"
+        )
     return urls, credentials
 
 
@@ -124,9 +132,11 @@ def by_service(config: Config) -> list[Found]:
                 failures = 0
                 if time.monotonic() >= log_at:
                     log_at = time.monotonic() + LOG_WAITING_SECONDS
-                    log.warning("this member is not ready: it waits for the others to register. "
-                                "Start them with the same --discovery-token")
-            except (UnavailableError, UncertainError) as error:     # `register` reads first
+                    log.warning(
+                        "this member is not ready: it waits for the others to register. "
+                        "Start them with the same --discovery-token"
+                    )
+            except (UnavailableError, UncertainError) as error:  # `register` reads first
                 log.warning(f"the discovery service does not respond: {error}")
                 failures += 1
             time.sleep(BACKOFF.pause(failures, random_fraction()))
@@ -148,7 +158,8 @@ def register(client: Client, config: Config) -> list[Found]:
         )
     wanted = int(size.value)
     rows = client.range(
-        f"{place}/members/", prefix=True, sort_order="ASCEND", sort_target="CREATE").kvs
+        f"{place}/members/", prefix=True, sort_order="ASCEND", sort_target="CREATE"
+    ).kvs
     first = rows[:wanted]
     if own not in [row.key for row in first]:
         if len(first) == wanted:

@@ -70,7 +70,7 @@ def die_with(parent: int) -> None:
     if libc.prctl(_PR_SET_PDEATHSIG, signal.SIGKILL, 0, 0, 0) != 0:
         raise OSError(ctypes.get_errno(), "prctl(PR_SET_PDEATHSIG)")
     if os.getppid() != parent:
-        os._exit(1)     # The parent has already exited.
+        os._exit(1)  # The parent has already exited.
 
 
 def _run_child(parent: int, main: Callable[[], None], release: Callable[[], None]) -> NoReturn:

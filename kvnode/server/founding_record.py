@@ -37,8 +37,12 @@ def claim(configmap: str, key: str, value: str, force: bool = False) -> str | No
     after which the key may or may not be set. Blocking: on the API server of this pod's cluster.
     """
     query = urlencode({"fieldManager": f"kvnode-{value}", "force": str(force).lower()})
-    wanted = {"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": configmap},
-              "data": {key: value}}
+    wanted = {
+        "apiVersion": "v1",
+        "kind": "ConfigMap",
+        "metadata": {"name": configmap},
+        "data": {key: value},
+    }
     try:
         status, response = _patch(f"configmaps/{quote(configmap)}?{query}", wanted)
         if status in (http.client.OK, http.client.CREATED):
@@ -70,7 +74,7 @@ def remove_member(configmap: str, member: int) -> None:
 def _patch(resource: str, body: object) -> tuple[int, dict]:
     """Applies an object in this pod's namespace. Returns the HTTP status and the response."""
     namespace = (SERVICE_ACCOUNT / "namespace").read_text().strip()
-    token = (SERVICE_ACCOUNT / "token").read_text().strip()     # The kubelet renews it.
+    token = (SERVICE_ACCOUNT / "token").read_text().strip()  # The kubelet renews it.
     # Since Python 3.13, the default context refuses the CA certificates of older clusters.
     tls = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
     tls.load_verify_locations(SERVICE_ACCOUNT / "ca.crt")
@@ -79,7 +83,10 @@ def _patch(resource: str, body: object) -> tuple[int, dict]:
     connection = http.client.HTTPSConnection(host, port, timeout=TIMEOUT_SECONDS, context=tls)
     with closing(connection):
         connection.request(
-            "PATCH", f"/api/v1/namespaces/{namespace}/{resource}", json.dumps(body),
-            {"Authorization": f"Bearer {token}", "Content-Type": "application/apply-patch+yaml"})
+            "PATCH",
+            f"/api/v1/namespaces/{namespace}/{resource}",
+            json.dumps(body),
+            {"Authorization": f"Bearer {token}", "Content-Type": "application/apply-patch+yaml"},
+        )
         response = connection.getresponse()
         return response.status, json.load(response)

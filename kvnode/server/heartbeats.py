@@ -63,7 +63,7 @@ class Heartbeats:
         """Counts the applier's activity as a heartbeat, if its own is late. Call it regularly."""
         slot = self.slots["applier"]
         now = time.monotonic()
-        beat_at = self.times[slot]      # 0 while the applier is not being judged
+        beat_at = self.times[slot]  # 0 while the applier is not being judged
         if 0 < beat_at < now - self.interval:
             self.busy_times[slot] = self.activity.last_progress(pid, beat_at, now)
 
@@ -78,8 +78,11 @@ class Heartbeats:
 
     def silences(self) -> dict[str, float]:
         """Returns the seconds since the last heartbeat of each process that is being judged."""
-        times = {title: max(self.times[slot], self.busy_times[slot])
-                 for title, slot in self.slots.items() if self.times[slot]}
+        times = {
+            title: max(self.times[slot], self.busy_times[slot])
+            for title, slot in self.slots.items()
+            if self.times[slot]
+        }
         now = time.monotonic()
         return {title: now - last for title, last in times.items()}
 
@@ -90,7 +93,8 @@ class Heartbeats:
             log.error(
                 f"a process has made no progress for {STALLED_SECONDS:g} s: it is stopped, keeps "
                 f"dying, or waits for a disk. After {HUNG_SECONDS:g} s, /livez fails",
-                extra={"fields": {"process": title}})
+                extra={"fields": {"process": title}},
+            )
         for title in sorted(self.reported - stalled):
             log.info("a process makes progress again", extra={"fields": {"process": title}})
         self.reported = stalled

@@ -59,11 +59,13 @@ log = logging.getLogger("supervisor")
 FORMAT = 3
 JOIN_SECONDS = 10.0
 RETRY_SECONDS = 0.2
-CONNECT_SECONDS = 2.0    # a member that accepts no connection in this time is skipped
-RESPONSE_SECONDS = 3.0   # how long to wait for a member that did accept a connection
-SLOWNESS_FACTOR = 4      # with TLS, a request repeats the lookup and the round trip several times
-UNUSABLE = ("Its data directory can't be used any more. To rejoin, remove the directory and add "
-            "the member again (`kvnode member add`)")
+CONNECT_SECONDS = 2.0  # a member that accepts no connection in this time is skipped
+RESPONSE_SECONDS = 3.0  # how long to wait for a member that did accept a connection
+SLOWNESS_FACTOR = 4  # with TLS, a request repeats the lookup and the round trip several times
+UNUSABLE = (
+    "Its data directory can't be used any more. To rejoin, remove the directory and add "
+    "the member again (`kvnode member add`)"
+)
 
 
 class RemovedError(CallerError):
@@ -157,13 +159,16 @@ def _ask_to_join(
                 _refuse_if_started([table], found.id, config, layout)
                 adopt_format(layout, table)
                 founders = tuple(
-                    Founder(m.id, m.name or config.name if m.id == found.id else m.name,
-                            m.peer_urls)
+                    Founder(
+                        m.id, m.name or config.name if m.id == found.id else m.name, m.peer_urls
+                    )
                     for m in table.members.values()
                 )
                 return Identity(config.name, found.id, cluster, founders, joined=True)
-            why = (f"cluster {cluster:x} has no member at {', '.join(own)}: add it first, with "
-                   f"`kvnode member add {config.name} --peer-urls={','.join(own)}`")
+            why = (
+                f"cluster {cluster:x} has no member at {', '.join(own)}: add it first, with "
+                f"`kvnode member add {config.name} --peer-urls={','.join(own)}`"
+            )
         if time.monotonic() > until:
             raise ConfigError(f"--initial-cluster-state existing: {why}")
         time.sleep(RETRY_SECONDS)
@@ -209,7 +214,7 @@ def maybe_route(url: str) -> Route | None:
             return Route(url)
         with socket.create_connection((address.host, address.port), CONNECT_SECONDS) as sock:
             direct = url if has_tls(url) else with_host(url, sock.getpeername()[0])
-    except (OSError, UnicodeError) as error:     # The host name may be malformed.
+    except (OSError, UnicodeError) as error:  # The host name may be malformed.
         if isinstance(error, socket.gaierror) and error.errno == socket.EAI_AGAIN:
             log.warning(f"DNS did not answer for {address.host}: check this machine's name server")
         return None
@@ -223,13 +228,14 @@ def fetch_views(config: Config, layout: Layout, urls: Sequence[str]) -> Iterator
     """
     from kvnode.net.peer_sockets import fetch_cluster  # Most commands do not need libzmq.
 
-    with ThreadPoolExecutor(MEMBERS_MAX) as threads:    # They end before this process forks.
+    with ThreadPoolExecutor(MEMBERS_MAX) as threads:  # They end before this process forks.
         routes = list(threads.map(maybe_route, urls))
     for url, route in zip(urls, routes, strict=True):
         if route is not None:
             with relay_for(config, layout, [url]):
                 response = fetch_cluster(
-                    [route.url], RESPONSE_SECONDS + route.extra_seconds, PeerEndpoints(layout.run))
+                    [route.url], RESPONSE_SECONDS + route.extra_seconds, PeerEndpoints(layout.run)
+                )
             if response is not None:
                 yield View(url, response[0], _decode_members(response[1]), route)
 
@@ -259,7 +265,7 @@ def open_identity(
         # The directories may be new, and a power cut must not lose their names.
         fsync_dir(layout.data)
         for parent in Path(layout.data).parents:
-            with suppress(OSError):     # It may be unreadable, or on a read-only file system.
+            with suppress(OSError):  # It may be unreadable, or on a read-only file system.
                 fsync_dir(parent)
     else:
         identity = read_identity(config, raw)
@@ -279,8 +285,10 @@ def read_identity_file(layout: Layout) -> dict[str, Any]:
     except (ValueError, KeyError, TypeError) as error:
         raise CorruptionError(f"{layout.identity} is damaged ({error}): {REPLACE_MEMBER}") from None
     if format != FORMAT:
-        raise DiskError(f"{layout.data} was written by kvnode {version} (format {format}), this is "
-                        f"{__version__} (format {FORMAT}): use that version")
+        raise DiskError(
+            f"{layout.data} was written by kvnode {version} (format {format}), this is "
+            f"{__version__} (format {FORMAT}): use that version"
+        )
     return raw
 
 
@@ -305,22 +313,26 @@ def _check_new_name(config: Config, former: str, others: list[Founder]) -> None:
         raise ConfigError(
             f'{config.data_dir} belongs to member "{former}", but the name and the peer URL are '
             f'those of member "{config.name}": start with --name {former}, or choose another '
-            "--data-dir")
+            "--data-dir"
+        )
     log.warning(f'this member was named "{former}", and is now named "{config.name}"')
 
 
 def write_identity(layout: Layout, identity: Identity) -> None:
     """Stores the identity. Durability: the file and its directory are synced on return."""
-    write_identity_file(layout, {
-        "format": FORMAT,
-        "version": __version__,
-        "name": identity.name,
-        "member": f"{identity.member:x}",
-        "cluster": f"{identity.cluster:x}",
-        "founders": [[f"{f.id:x}", f.name, f.peer_urls] for f in identity.founders],
-        "joined": identity.joined,
-        "starts": identity.starts.hex(" ", START_BYTES),
-    })
+    write_identity_file(
+        layout,
+        {
+            "format": FORMAT,
+            "version": __version__,
+            "name": identity.name,
+            "member": f"{identity.member:x}",
+            "cluster": f"{identity.cluster:x}",
+            "founders": [[f"{f.id:x}", f.name, f.peer_urls] for f in identity.founders],
+            "joined": identity.joined,
+            "starts": identity.starts.hex(" ", START_BYTES),
+        },
+    )
 
 
 def fence(layout: Layout, why: str, old_copy: bool = False) -> None:

@@ -63,7 +63,7 @@ def _make_room(paths: Layout, size: int) -> None:
     except DiskFullError:
         for path in Path(paths.wal).glob(f"{spares.PREFIX}*"):
             path.unlink()
-        os.sync()       # ext4 reuses freed blocks only after a commit of its journal
+        os.sync()  # ext4 reuses freed blocks only after a commit of its journal
         ReserveFile(paths.member).make_room_for_copy(size)
         require_space(root, size, purpose)
 

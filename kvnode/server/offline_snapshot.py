@@ -36,7 +36,7 @@ from kvnode.storage.table_registry import TableRegistry
 
 log = logging.getLogger("snapshot")
 
-TABLE_BYTES = 8192 * MIB    # of address space; only the changes after the last flush take memory
+TABLE_BYTES = 8192 * MIB  # of address space; only the changes after the last flush take memory
 
 
 def save_stopped(data_dir: str, path: Path) -> int:
@@ -67,8 +67,10 @@ def apply_log(store: LayeredStore, wal: Log) -> Machine:
     """
     machine = Machine(store, wal.state.member_id, wal.state.cluster_id)
     if machine.applied_index < wal.state.snapshot_index or not wal.last_index:
-        raise CallerError("this member was stopped while it received the cluster's data: use "
-                          "another member, or let this one run until it has installed them")
+        raise CallerError(
+            "this member was stopped while it received the cluster's data: use "
+            "another member, or let this one run until it has installed them"
+        )
     with store.begin_read() as txn:
         table = MemberTable.decode(txn.get(TREE_META, b"members") or b"")
     for index, term, kind, data in entries_after(wal, machine.applied_index):
@@ -77,11 +79,17 @@ def apply_log(store: LayeredStore, wal: Log) -> Machine:
             old = table
             table = table.apply(decode_change(data))
             try:
-                machine.apply(entry, respond=False, members=table.encode(),
-                              migrations={index: migrations_between(old, table)})
+                machine.apply(
+                    entry,
+                    respond=False,
+                    members=table.encode(),
+                    migrations={index: migrations_between(old, table)},
+                )
             except MigrationError as error:
-                log.warning(f"{error}. The snapshot ends before it, and has format "
-                            f"{old.format_in_force}: restore it with the old version")
+                log.warning(
+                    f"{error}. The snapshot ends before it, and has format "
+                    f"{old.format_in_force}: restore it with the old version"
+                )
                 return Machine(store, wal.state.member_id, wal.state.cluster_id)
         else:
             machine.apply(entry, respond=False)

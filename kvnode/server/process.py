@@ -32,7 +32,7 @@ EXIT_AGAIN = 80
 EXIT_REMOVED = 81
 """This member was removed from the cluster, so the whole node exits."""
 
-logging.addLevelName(logging.CRITICAL, "FATAL")     # as etcd's log calls it
+logging.addLevelName(logging.CRITICAL, "FATAL")  # as etcd's log calls it
 
 
 class Layout:
@@ -122,7 +122,7 @@ class JsonFormatter(logging.Formatter):
             "level": record.levelname.lower().replace("warning", "warn"),
             "ts": time.strftime("%Y-%m-%dT%H:%M:%S", time.gmtime(record.created))
             + f".{int(record.msecs):03d}Z",
-            "caller": record.name,      # for compiled code, `logging` finds the wrong file and line
+            "caller": record.name,  # for compiled code, `logging` finds the wrong file and line
             "msg": record.getMessage(),
         }
         line.update(getattr(record, "fields", {}))

@@ -52,8 +52,10 @@ from kvnode.storage.quarantine import QUARANTINE_FILE, read_quarantine
 from kvnode.storage.real_disk import RealDisk
 from kvnode.storage.store import flushed_index, open_database
 
-_USE_SNAPSHOT = ("if no other member survived, save its data with `kvnode snapshot save "
-                 "--data-dir`, and restore that")
+_USE_SNAPSHOT = (
+    "if no other member survived, save its data with `kvnode snapshot save "
+    "--data-dir`, and restore that"
+)
 
 
 def is_sole_member(wal: Log, member: int) -> bool:
@@ -110,18 +112,21 @@ def stopped_log(path: str) -> Iterator[Log]:
     refuse_etcd_dir(path)
     if not os.path.exists(layout.identity):
         raise CallerError(f"{path} is not a member's data directory: {layout.identity} is missing")
-    read_identity_file(layout)      # Opening the log may repair it, so its format must be known.
+    read_identity_file(layout)  # Opening the log may repair it, so its format must be known.
     with ExitStack() as stack:
         stack.callback(os.close, open_data_dir(path))
         stack.callback(os.close, lock_log(layout))
         restore_current(Path(layout.state))
         if quarantine_file := read_quarantine(layout.state):
-            raise CallerError(f"{path} is in quarantine ({quarantine_file.why}): use another "
-                              f"member, or delete {layout.state}/{QUARANTINE_FILE} if you "
-                              "trust this one")
+            raise CallerError(
+                f"{path} is in quarantine ({quarantine_file.why}): use another "
+                f"member, or delete {layout.state}/{QUARANTINE_FILE} if you "
+                "trust this one"
+            )
         known = flushed_index(layout.state)
         yield stack.enter_context(
-            closing(Log.open(RealDisk(), log_folder(layout), known_durable_index=known)))
+            closing(Log.open(RealDisk(), log_folder(layout), known_durable_index=known))
+        )
 
 
 def entries_after(wal: Log, index: int) -> Iterator[tuple[int, int, int, bytes]]:
@@ -138,7 +143,7 @@ def _last_configuration(wal: Log) -> Configuration:
     after = max(wal.state.configuration_index, wal.first_index - 1)
     for _, _, kind, data in entries_after(wal, after):
         if kind == ENTRY_CONFIGURATION:
-            with suppress(ConfigurationRefusedError):   # A founder has the first change already.
+            with suppress(ConfigurationRefusedError):  # A founder has the first change already.
                 configuration = apply_change(configuration, decode_change(data))
     return configuration
 
@@ -157,13 +162,25 @@ def read_survivor(path: str) -> Survivor:
             if fenced and not raw["old_copy"]:
                 raise CallerError(f"it is fenced: {fenced}; {_USE_SNAPSHOT}")
             if member not in _last_configuration(wal).members():
-                raise CallerError(f"member {member:x} was removed from its cluster, or had not "
-                                  f"finished joining it; {_USE_SNAPSHOT}")
+                raise CallerError(
+                    f"member {member:x} was removed from its cluster, or had not "
+                    f"finished joining it; {_USE_SNAPSHOT}"
+                )
             last_term = wal.term(wal.last_index) or wal.state.snapshot_term
             voters = decode_configuration(wal.state.configuration).voters
             return Survivor(
-                path, name, member, cluster, last_term, wal.last_index, wal.state.commit, voters,
-                bytes.fromhex(raw["starts"]), StartFiles(layout).load(), fenced)
+                path,
+                name,
+                member,
+                cluster,
+                last_term,
+                wal.last_index,
+                wal.state.commit,
+                voters,
+                bytes.fromhex(raw["starts"]),
+                StartFiles(layout).load(),
+                fenced,
+            )
     except (OSError, KeyError, ValueError) as error:
         raise CallerError(f"it is not a member's data directory ({error})") from None
 
@@ -192,8 +209,10 @@ def recover(best: Survivor, others: Iterable[Survivor]) -> int:
 
     Fencing comes first, so that an interruption can't leave two clusters that both start.
     """
-    why = (f"the cluster was recovered from member {best.member:x} ({best.name}): remove this "
-           "directory, and add the member again")
+    why = (
+        f"the cluster was recovered from member {best.member:x} ({best.name}): remove this "
+        "directory, and add the member again"
+    )
     layout = Layout(os.path.abspath(best.path), "")
     with stopped_log(best.path) as wal:
         if best.fenced:
@@ -201,6 +220,6 @@ def recover(best: Survivor, others: Iterable[Survivor]) -> int:
         for other in others:
             fence(Layout(os.path.abspath(other.path), ""), why)
         index = become_sole_member(wal, best.member)
-        if best.fenced:     # Only now, because its votes can no longer harm the old cluster.
+        if best.fenced:  # Only now, because its votes can no longer harm the old cluster.
             fence(layout, "")
         return index

@@ -106,7 +106,7 @@ def _explaining_errors(folder: Path, work: Path) -> Iterator[None]:
     try:
         yield
     except DiskError as error:
-        if DiskSpace(str(folder)).low():    # LMDB reports a short write as an I/O error.
+        if DiskSpace(str(folder)).low():  # LMDB reports a short write as an I/O error.
             raise DiskError(f"No space left for {folder}") from error
         raise
     except OSError as error:
@@ -128,7 +128,8 @@ def new_data_dir(path: str, wal_dir: str = "") -> Iterator[Layout]:
         raise CallerError(f"{log} can't hold the log of {data}: choose another --wal-dir")
     with contextlib.ExitStack() as stack:
         data_folder, unfinished = stack.enter_context(
-            _unfinished_in(path, log if is_separate else data, "data-dir"))
+            _unfinished_in(path, log if is_separate else data, "data-dir")
+        )
         layout = Layout(str(unfinished), "")
         os.mkdir(layout.member, mode=0o700)
         if is_separate:
@@ -146,7 +147,10 @@ def new_data_dir(path: str, wal_dir: str = "") -> Iterator[Layout]:
 
 
 def create_member(
-    layout: Layout, identity: Identity, table: MemberTable, fill: Callable[[LmdbStore], None],
+    layout: Layout,
+    identity: Identity,
+    table: MemberTable,
+    fill: Callable[[LmdbStore], None],
     entries: Iterable[Entry] = (),
 ) -> None:
     """Writes a stopped member's files. `fill` fills the database, and `entries` from etcd's log
@@ -173,17 +177,34 @@ def create_member(
         learners=tuple(MemberID(member.id) for member in members if member.learner),
     )
     os.makedirs(layout.wal, mode=0o700, exist_ok=True)
-    Log.create(RealDisk(), layout.wal, LogState(
-        identity.cluster, identity.member, term=term, commit=index,
-        configuration=encode_configuration(configuration), configuration_index=index,
-        snapshot_index=index, snapshot_term=term,
-    ), segment_bytes=DiskSpace(layout.wal).segment_bytes(SEGMENT_BYTES_DEFAULT)).close()
+    Log.create(
+        RealDisk(),
+        layout.wal,
+        LogState(
+            identity.cluster,
+            identity.member,
+            term=term,
+            commit=index,
+            configuration=encode_configuration(configuration),
+            configuration_index=index,
+            snapshot_index=index,
+            snapshot_term=term,
+        ),
+        segment_bytes=DiskSpace(layout.wal).segment_bytes(SEGMENT_BYTES_DEFAULT),
+    ).close()
     write_identity(layout, identity)
 
 
 def restore(
-    source: Source, data_dir: str, identity: Identity, bump: int, *, upto: int = 0,
-    check: bool = True, wal_dir: str = "", changes: Iterable[Changes] = (),
+    source: Source,
+    data_dir: str,
+    identity: Identity,
+    bump: int,
+    *,
+    upto: int = 0,
+    check: bool = True,
+    wal_dir: str = "",
+    changes: Iterable[Changes] = (),
 ) -> Identity:
     """Creates `data_dir` for a member of a new cluster that starts with the snapshot's state.
 
@@ -205,7 +226,7 @@ def restore(
                 fill_store(store, source.file, bump, upto, changes)
             finally:
                 if checked is not None:
-                    checked.result()    # A checksum error is clearer than its consequences.
+                    checked.result()  # A checksum error is clearer than its consequences.
 
         create_member(layout, identity, table, fill)
         record_format(layout, heads.format)
@@ -245,7 +266,12 @@ def migrate(
         last = max(best.log.rank, (best.heads.term, best.heads.index))
         identity = _starting_with(identity, best.log.cluster, *last)
     with new_data_dir(data_dir, wal_dir) as layout:
-        create_member(layout, identity, table, lambda store: fill_store(store, best.source.file),
-                      best.log.entries)
+        create_member(
+            layout,
+            identity,
+            table,
+            lambda store: fill_store(store, best.source.file),
+            best.log.entries,
+        )
         record_format(layout, best.heads.format)
     return identity

@@ -26,7 +26,7 @@ class ServiceManager:
 
     def __init__(self, environ: Mapping[str, str]) -> None:
         self.address = environ.get("NOTIFY_SOCKET", "")
-        if self.address.startswith("@"):    # an address in Linux's abstract namespace
+        if self.address.startswith("@"):  # an address in Linux's abstract namespace
             self.address = "\0" + self.address[1:]
         usec = environ.get("WATCHDOG_USEC", "")
         ours = environ.get("WATCHDOG_PID", str(os.getpid())) == str(os.getpid())

@@ -30,7 +30,8 @@ log = logging.getLogger("supervisor")
 # The supervisor may fork a relay while a thread watches. That thread must hold no lock then.
 _checking = threading.Lock()
 os.register_at_fork(
-    before=_checking.acquire, after_in_parent=_checking.release, after_in_child=_checking.release)
+    before=_checking.acquire, after_in_parent=_checking.release, after_in_child=_checking.release
+)
 
 
 def steps_by_thread(pid: int) -> dict[int, int]:
@@ -39,7 +40,7 @@ def steps_by_thread(pid: int) -> dict[int, int]:
     It leaves out the calling thread, and those of libzmq, which also run in a process that hangs.
     """
     steps = {}
-    with suppress(OSError):     # The process or a thread has just ended.
+    with suppress(OSError):  # The process or a thread has just ended.
         for folder in Path(f"/proc/{pid}/task").iterdir():
             thread = int(folder.name)
             name = (folder / "comm").read_bytes()
@@ -74,7 +75,8 @@ class StartWatch:
         log.critical(
             f"the node stops: its start has made no progress for {HUNG_SECONDS:g} s. A process is "
             "stopped, keeps dying, or waits for a disk. Check the disk and the memory limit",
-            extra={"fields": {"process": title}})
+            extra={"fields": {"process": title}},
+        )
         return True
 
 

@@ -155,7 +155,8 @@ def open_native_listeners(config: Config) -> dict[str, list[socket.socket]]:
         address = parse_url(url, ("tcp",))
         try:
             family, *_, place = socket.getaddrinfo(
-                address.host, address.port, type=socket.SOCK_STREAM, flags=socket.AI_PASSIVE)[0]
+                address.host, address.port, type=socket.SOCK_STREAM, flags=socket.AI_PASSIVE
+            )[0]
             sock = socket.socket(family, socket.SOCK_STREAM, socket.IPPROTO_TCP)
             sock.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
             sock.bind(place)
@@ -184,14 +185,16 @@ def check_certificates(config: Config) -> None:
 
         if clients.used:
             certificates.check(certificates.Certificates, clients)
-        if members.cert_file:     # It is also used for outgoing connections.
+        if members.cert_file:  # It is also used for outgoing connections.
             certificates.check(certificates.PeerCertificates, members)
         if members.used and members.requires_certificates:
             certificates.check_separation(clients, members)
     for options in (clients, members):
         if not options.used and (options.cert_file or options.requires_certificates):
-            log.warning(f"{' '.join(options.urls)}: none of these URLs begins with https://, so "
-                        "certificates are neither presented nor requested there")
+            log.warning(
+                f"{' '.join(options.urls)}: none of these URLs begins with https://, so "
+                "certificates are neither presented nor requested there"
+            )
 
 
 class Supervisor:
@@ -236,7 +239,7 @@ class Supervisor:
 
             JwtKeys(parse_options(config.auth_token))
         for path in filter(None, (config.zmq_key_file, config.zmq_allowed_keys_file)):
-            read_keys(path)   # Report unusable keys before any child starts.
+            read_keys(path)  # Report unusable keys before any child starts.
         # The supervisor owns the listening sockets. So a gateway's restart refuses no connection,
         # all gateways accept from one queue, and a busy port is reported here.
         self.listeners = {
@@ -248,7 +251,7 @@ class Supervisor:
         peers = open_sockets(tuple(filter(has_tls, config.listen_peer_urls)), "listen-peer-urls")
         self.relay_requests = open_requests(self.layout.run)
         self.relay_sockets = [self.relay_requests, *(s for socks in peers.values() for s in socks)]
-        urls = tuple(self.listeners["client"])      # Port 0 is now a real port.
+        urls = tuple(self.listeners["client"])  # Port 0 is now a real port.
         if config.advertise_client_urls == config.listen_client_urls:
             config = replace(config, advertise_client_urls=urls)
         self.config = replace(config, listen_client_urls=urls)
@@ -375,7 +378,7 @@ class Supervisor:
             if child.ready:
                 progressed = silences.get(child.title, 0) < STALLED_SECONDS
             elif child.process is None or (child.role == "consensus" and not applier.ready):
-                progressed = True       # It waits for its restart, or for the applier.
+                progressed = True  # It waits for its restart, or for the applier.
             else:
                 progressed = watch.has_run(child.title, child.process.pid)
             if watch.gives_up(child.title, progressed):
@@ -409,12 +412,14 @@ class Supervisor:
         pause = child.back_off(now) if waits else 0
         child.start_at = now + pause
         if child.role in EXPOSED or status == EXIT_NO_SPACE:
-            self.heartbeats.excuse(child.title)     # restarting the whole node would not help
+            self.heartbeats.excuse(child.title)  # restarting the whole node would not help
             self.start_watch.excuse(child.title)
         if status == -signal.SIGKILL and self.config.memory_limit_bytes:
             fields["hint"] = "the node may be at its memory limit: see docs/guides/size-a-node.md"
-        log.warning("a process died, starting it again",
-                    extra={"fields": fields | {"pause-seconds": round(pause, 3)}})
+        log.warning(
+            "a process died, starting it again",
+            extra={"fields": fields | {"pause-seconds": round(pause, 3)}},
+        )
         metrics.RESTARTS.add()
         failpoint.hit("death")
 
@@ -445,8 +450,10 @@ class Supervisor:
                     f"`kvnode verify`, then {REPLACE_MEMBER}"
                 )
         if len(child.deaths) >= RESTARTS_MAX:
-            return ("a process keeps exiting, see the lines above. If `kvnode verify` finds "
-                    f"damage, {REPLACE_MEMBER}")
+            return (
+                "a process keeps exiting, see the lines above. If `kvnode verify` finds "
+                f"damage, {REPLACE_MEMBER}"
+            )
         return ""
 
     def _quarantine(self, child: Child) -> bool:
@@ -492,8 +499,10 @@ class Supervisor:
         self.poll.unregister(process.pidfd)
         self.copiers.remove(process)
         if status := process.wait():
-            log.error("a copier died. If that recurs, check the database with `kvnode verify`",
-                      extra={"fields": {"process": "copier", "status": status}})
+            log.error(
+                "a copier died. If that recurs, check the database with `kvnode verify`",
+                extra={"fields": {"process": "copier", "status": status}},
+            )
 
     # --- running and stopping -------------------------------------------------------------------
 
@@ -519,7 +528,7 @@ class Supervisor:
             if not (events := self.poll.poll(seconds, maxevents=1)):
                 continue
             ((fd, _),) = events
-            if fd == wake_read:     # SIGTERM or SIGINT has arrived
+            if fd == wake_read:  # SIGTERM or SIGINT has arrived
                 self.stopping = True
             for child in self.children:
                 if fd == child.status_fd:
@@ -535,8 +544,15 @@ class Supervisor:
             if not self.announced and all(c.ready for c in self.children):
                 self.announced = True
                 took = time.monotonic() - self.started
-                announce(self.config, self.identity.member, self.identity.cluster, self.data,
-                         list(self.listeners["native"]), took, self.has_users)
+                announce(
+                    self.config,
+                    self.identity.member,
+                    self.identity.cluster,
+                    self.data,
+                    list(self.listeners["native"]),
+                    took,
+                    self.has_users,
+                )
                 self.manager.report_started("serving")
         self.stop()
         return self.exit_status
@@ -608,7 +624,7 @@ def run(config: Config, warnings: Sequence[str] = ()) -> int:
         check_libzmq()
         with watching_own_start(manager, config.auto_join or bool(config.discovery_endpoints)):
             node = Supervisor(config, manager)
-    except RemovedError as error:       # Invariant 2 applies, as in `on_death`.
+    except RemovedError as error:  # Invariant 2 applies, as in `on_death`.
         log.error(str(error))
         manager.notify("READY=1")
         return 0

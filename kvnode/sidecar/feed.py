@@ -29,7 +29,8 @@ class Feed(AsyncMirror):
         if not contents.kvs and not self.allow_empty:
             raise CallerError(
                 f"there are no keys under {self.prefix.decode(errors='replace')!r}; check the "
-                "prefix, or pass --allow-empty")
+                "prefix, or pass --allow-empty"
+            )
         return contents
 
     async def accept(self, contents: Contents) -> None:

@@ -48,7 +48,8 @@ async def render_text(template: Template, feed: Feed, contents: Contents) -> byt
     data = await in_thread(partial(template.render, feed.prefix, contents.kvs))
     if not data.strip() and not feed.allow_empty:
         raise CallerError(
-            f"{template.path}: the result is empty; pass --allow-empty if that is right")
+            f"{template.path}: the result is empty; pass --allow-empty if that is right"
+        )
     return data
 
 
@@ -129,7 +130,7 @@ class RenderedFiles:
     @property
     def _reload_due(self) -> Path:
         path = next(iter(self.templates))
-        with suppress(OSError):     # writing the file reports that
+        with suppress(OSError):  # writing the file reports that
             path = real_path(path)
         return path.with_name(f".{path.name}.reload")
 
@@ -154,8 +155,10 @@ class RenderedFiles:
         was_due = self._reload_due.exists()
         try:
             with ExitStack() as renames:
-                staged = {change.path: renames.enter_context(self._staged(change, change.new))
-                          for change in changes}
+                staged = {
+                    change.path: renames.enter_context(self._staged(change, change.new))
+                    for change in changes
+                }
                 if self.check:
                     paths = [staged.get(path, path) for path in self.templates]
                     await run_check(_with_paths(self.check, paths), self.seconds)
@@ -181,13 +184,21 @@ class RenderedFiles:
     @contextmanager
     def _staged(self, change: _Change, data: bytes) -> Iterator[Path]:
         """Yields a hidden file with `data`, which replaces the real one at the end of the block."""
-        with ExitStack() as opened, atomic_file(
-                change.place, shared=True, sync_folder=False, keep_access=True, mode=self.mode,
-                suffix=self._suffix(change.path)) as file:
+        with (
+            ExitStack() as opened,
+            atomic_file(
+                change.place,
+                shared=True,
+                sync_folder=False,
+                keep_access=True,
+                mode=self.mode,
+                suffix=self._suffix(change.path),
+            ) as file,
+        ):
             file.write(data)
             staged = change.place.beside(Path(file.name).name)
             reader = opened.enter_context(closing_fd(staged.open(os.O_RDONLY | os.O_NONBLOCK)))
-            sync_and_close(file)    # the check may execute it
+            sync_and_close(file)  # the check may execute it
             mark_in_use(reader)
             yield staged.path
 
@@ -207,7 +218,7 @@ def _read(place: Location) -> bytes | None:
 
 def _with_paths(command: str, paths: list[Path]) -> str:
     def quoted_path(placeholder: re.Match[str]) -> str:
-        number = int(placeholder[1] or 1)       # {file} is {file1}
+        number = int(placeholder[1] or 1)  # {file} is {file1}
         return shlex.quote(str(paths[number - 1]))
 
     return PLACEHOLDER.sub(quoted_path, command)

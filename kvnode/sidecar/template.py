@@ -29,8 +29,10 @@ from jinja2.sandbox import SandboxedEnvironment
 
 _REQUIRED = object()
 _CAUSES: dict[type, str] = {
-    json.JSONDecodeError: "the value is not JSON: ", TemplateNotFound: "template not found: ",
-    UnicodeDecodeError: "a template must be UTF-8: "}
+    json.JSONDecodeError: "the value is not JSON: ",
+    TemplateNotFound: "template not found: ",
+    UnicodeDecodeError: "a template must be UTF-8: ",
+}
 
 
 def _text(data: bytes) -> str:
@@ -64,7 +66,8 @@ class _Environment(SandboxedEnvironment):
 
     def __init__(self, folder: str) -> None:
         super().__init__(
-            loader=FileSystemLoader(folder), undefined=StrictUndefined, keep_trailing_newline=True)
+            loader=FileSystemLoader(folder), undefined=StrictUndefined, keep_trailing_newline=True
+        )
         self.globals.update(env=_env, hostname=socket.gethostname)
         self.filters.update(fromjson=json.loads, b64decode=_b64decode)
         for name in ("fromjson", "b64decode", "trim", "int", "float"):
@@ -74,7 +77,7 @@ class _Environment(SandboxedEnvironment):
     def forget(self) -> None:
         """Forgets all values."""
         self.last_key = b""
-        self._origins: dict[int, tuple[bytes, object]] = {}     # holding a value reserves its id
+        self._origins: dict[int, tuple[bytes, object]] = {}  # holding a value reserves its id
 
     def note(self, key: bytes, value: Any) -> Any:
         """Records that a value comes from `key`, and returns the value."""
@@ -118,8 +121,11 @@ class _Keys:
         if start and not start.endswith(b"/"):
             start += b"/"
         later = self._sorted[bisect_left(self._sorted, start) :]
-        found = {_text(key[len(start) :]): self._value(key)
-                 for key in takewhile(lambda key: key.startswith(start), later) if key != start}
+        found = {
+            _text(key[len(start) :]): self._value(key)
+            for key in takewhile(lambda key: key.startswith(start), later)
+            if key != start
+        }
         self._jinja.last_key = start
         return found
 
@@ -131,7 +137,7 @@ class _Keys:
         return self._jinja.note(key, _text(self._values[key]))
 
     def _whole(self, name: str) -> bytes:
-        text = str(name)    # this fails for an undefined variable
+        text = str(name)  # this fails for an undefined variable
         return self._prefix + _bytes(text.removeprefix("/") if self._prefix else text)
 
     @cached_property
@@ -160,9 +166,12 @@ class Template:
         """Returns the file's contents. Errors: CallerError, which names the line and the key."""
         keys = _Keys(prefix, kvs, self._jinja)
         try:
-            return _bytes(self._jinja.get_template(self._name).render(
-                key=keys.key, keys=keys.keys, folders=keys.folders))
-        except Exception as error:      # a template can raise anything, such as ZeroDivisionError
+            return _bytes(
+                self._jinja.get_template(self._name).render(
+                    key=keys.key, keys=keys.keys, folders=keys.folders
+                )
+            )
+        except Exception as error:  # a template can raise anything, such as ZeroDivisionError
             raise self._explain(error) from None
         finally:
             self._jinja.forget()
@@ -170,8 +179,11 @@ class Template:
     def _explain(self, error: Exception) -> CallerError:
         if isinstance(error, TemplateSyntaxError):
             return CallerError(f"{error.filename}:{error.lineno}: {error.message}")
-        places = [f"{frame.filename}:{frame.lineno}" for frame in extract_tb(error.__traceback__)
-                  if frame.name.startswith(("top-level template", "template", "block "))]
+        places = [
+            f"{frame.filename}:{frame.lineno}"
+            for frame in extract_tb(error.__traceback__)
+            if frame.name.startswith(("top-level template", "template", "block "))
+        ]
         cause = f"{_CAUSES.get(type(error), '')}{error}"
         if self._jinja.last_key and not isinstance(error, _MissingError | TemplateNotFound):
             cause += f" (the last key used was {_text(self._jinja.last_key)!r})"

@@ -51,7 +51,7 @@ def as_variables(
     faults = []
     for key, value in pairs:
         if key.endswith(b"/") and not value:
-            continue    # Consul marks a folder like this
+            continue  # Consul marks a folder like this
         name = _SPACE_OR_PUNCTUATION.sub(b"_", key[len(prefix) :].lstrip(b"/")).upper()
         shown = name.decode("latin-1")
         if not re.fullmatch(rb"[A-Z_]\w*", name):
@@ -74,12 +74,13 @@ def check_size(command: list[str], variables: Mapping[bytes, bytes]) -> None:
     """Errors: CallerError if the system would refuse to start `command` with these variables."""
     sizes = {name: len(name) + len(value) + 2 for name, value in variables.items()}
     strings = [*sizes.values(), *(len(os.fsencode(word)) + 1 for word in command)]
-    total = sum(strings) + 8 * len(strings) + _SPARE_BYTES      # each has a pointer
+    total = sum(strings) + 8 * len(strings) + _SPARE_BYTES  # each has a pointer
     largest = max(sizes, key=sizes.__getitem__, default=b"")
     if sizes.get(largest, 0) > VARIABLE_BYTES_MAX or total > os.sysconf("SC_ARG_MAX"):
         raise CallerError(
             f"the variables are too large for a program; the largest is {_show(largest)}, with "
-            f"{len(variables.get(largest, b'')):,} bytes. `kvnode render` can write it to a file")
+            f"{len(variables.get(largest, b'')):,} bytes. `kvnode render` can write it to a file"
+        )
 
 
 def _any_of(patterns: Iterable[str]) -> re.Pattern[str]:

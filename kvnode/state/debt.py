@@ -12,7 +12,7 @@ from __future__ import annotations
 
 from dataclasses import dataclass
 
-PAYBACK = 2     # one part keeps up with the writes, and the other shrinks the backlog
+PAYBACK = 2  # one part keeps up with the writes, and the other shrinks the backlog
 
 
 @dataclass(eq=False, repr=False)

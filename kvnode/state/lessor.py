@@ -45,16 +45,16 @@ from kvnode.base.authors import EXPIRY
 from kvnode.base.codes import Kind
 from kvnode.state.debt import Debt
 
-CHECKPOINT_SECONDS = 300       # etcd's interval: longer leases are checkpointed this often
-BATCH_LEASES = 500             # with one key each, they take 7 ms to apply
+CHECKPOINT_SECONDS = 300  # etcd's interval: longer leases are checkpointed this often
+BATCH_LEASES = 500  # with one key each, they take 7 ms to apply
 BATCH_KEYS = 1000
-BATCH_KEYS_OWED = 20_000       # while grants owe a debt: 8 MB, which fits the lowest memory limit
-BATCH_US_MAX = 1_000_000       # the longest wait for a batch, which the CORRUPT alarm may refuse
-CHECKPOINTS_MAX = 1000         # in one proposal, as etcd
-STALL_US = 500_000             # a longer gap between ticks is a pause
+BATCH_KEYS_OWED = 20_000  # while grants owe a debt: 8 MB, which fits the lowest memory limit
+BATCH_US_MAX = 1_000_000  # the longest wait for a batch, which the CORRUPT alarm may refuse
+CHECKPOINTS_MAX = 1000  # in one proposal, as etcd
+STALL_US = 500_000  # a longer gap between ticks is a pause
 STALLS_MAX = 10
-CALM_US = 2_000_000            # this long without a stall ends a row of them
-SILENT_US = 1_000_000          # a longer gap between a gateway's heartbeats is a pause
+CALM_US = 2_000_000  # this long without a stall ends a row of them
+SILENT_US = 1_000_000  # a longer gap between a gateway's heartbeats is a pause
 SILENT_US_MAX = 60_000_000
 GRACE_US = 1_000_000
 
@@ -73,7 +73,7 @@ class _Batch:
     """The latest batch of revokes, and what has been revoked since it was proposed."""
 
     count: int = 0
-    is_full: bool = False       # more leases may be due
+    is_full: bool = False  # more leases may be due
     proposed_at: int = 0
     revoked: int = 0
 
@@ -105,19 +105,19 @@ class Lessor:
     ) -> None:
         self._fitting = fitting
         self.clock = LeaseClock(checkpoint_seconds)
-        self.index = 0                # the table includes the events up to this log index
+        self.index = 0  # the table includes the events up to this log index
         self.loaded = False
         self.granted = self.revoked = self.expired = 0
-        self._paused = 0              # microseconds
+        self._paused = 0  # microseconds
         self._ticked: int | None = None
         self._grace_until = 0
-        self._stalls = 0              # in a row
-        self._resumed_at = 0          # after the last of them
+        self._stalls = 0  # in a row
+        self._resumed_at = 0  # after the last of them
         self._stalled_since: int | None = None
         self._batch = _Batch()
         self._debt = Debt()
         self._rows: list[bytes] = []
-        self._applied: list[int] = []       # leases whose revoke was applied since the last batch
+        self._applied: list[int] = []  # leases whose revoke was applied since the last batch
 
     # --- time
 
@@ -246,7 +246,7 @@ class Lessor:
         count_max = BATCH_LEASES + self._debt.owed
         keys_max = BATCH_KEYS_OWED if self._debt.is_due else BATCH_KEYS
         self._debt.clear()
-        self.expired -= self.clock.not_proposed(self._applied)      # those that are still there
+        self.expired -= self.clock.not_proposed(self._applied)  # those that are still there
         self._applied.clear()
         due = self.clock.due(time, count_max)
         count = max(1, self._fitting(due, keys_max)) if len(due) > 1 else len(due)

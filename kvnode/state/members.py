@@ -73,7 +73,8 @@ class MemberTable(NamedTuple):
                 row = given[member_id]
                 members[member_id] = row._replace(learner=known.learner, promote=known.promote)
         return MemberTable(
-            dict(sorted(members.items())), frozenset(removed), max(self.format, context.format))
+            dict(sorted(members.items())), frozenset(removed), max(self.format, context.format)
+        )
 
     def holder_of(self, peer_urls: Iterable[str], but: int = 0) -> Member | None:
         """Returns a member other than `but` that has one of these peer URLs."""

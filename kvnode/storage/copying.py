@@ -38,10 +38,10 @@ PACKET_BYTES_MAX = 16384
 class Request(Payload, layout="QBB*"):
     """What to copy, and how fast."""
 
-    rate: int           # bytes per second; 0 for no limit
-    nice: int           # added to the copier's niceness
-    writes_back: int    # whether to write the copy to the disk while it grows
-    source: bytes       # the link to the database (storage/reader_tables), or else its folder
+    rate: int  # bytes per second; 0 for no limit
+    nice: int  # added to the copier's niceness
+    writes_back: int  # whether to write the copy to the disk while it grows
+    source: bytes  # the link to the database (storage/reader_tables), or else its folder
 
 
 class Outcome(Payload, layout="I*"):
@@ -65,8 +65,9 @@ class DatabaseCopy:
         with ExitStack() as on_error, lock_file(opened.folder / USE_LOCK, exclusive=False) as use:
             self.file = on_error.enter_context(FileIO(folder / DATA, "x", opener=private))
             self._link = on_error.enter_context(
-                socket.socket(socket.AF_UNIX, socket.SOCK_SEQPACKET))
-            self._link.setblocking(False)    # a stalled supervisor must not stall the applier
+                socket.socket(socket.AF_UNIX, socket.SOCK_SEQPACKET)
+            )
+            self._link.setblocking(False)  # a stalled supervisor must not stall the applier
             self._link.connect(copiers)
             socket.send_fds(self._link, [request.encode()], [self.file.fileno(), use.fileno()])
             self._link.setblocking(True)

@@ -21,8 +21,8 @@ from kvnode.base.limits import MIB
 from kvnode.storage.files import DiskFullError
 
 RESERVE_BYTES = 64 * MIB
-_RESERVE_PART = 8   # a small disk reserves only an eighth of its size
-_COPY_PART = 8      # even the smallest copy leaves an eighth of the reserve free
+_RESERVE_PART = 8  # a small disk reserves only an eighth of its size
+_COPY_PART = 8  # even the smallest copy leaves an eighth of the reserve free
 _REMEDY = "writes are refused until you delete keys and compact, or free up space"
 DATABASE_FULL_TEXT = f"the database's disk is almost full: {_REMEDY}"
 QUORUM_FULL_TEXT = f"the disks of too many members are almost full: {_REMEDY}"
@@ -36,21 +36,21 @@ TABLE_BYTES_MIN = 64 * 1024
 # bytes for 22 of index, 251 for 70, and 2,002 for 889. A compaction at the delete's revision keeps
 # the tombstones, so a defragmentation then copies the index and one of those records.
 DELETE_INDEX_FACTOR = 3 + 2
-DELETE_KEY_BYTES = 48 + 40 + 2 * 12     # the tombstone and its copy also have a stamp
-DELETE_TAIL_BYTES = DELETE_KEY_BYTES + 3 * 600      # its records repeat the first 510 bytes too
+DELETE_KEY_BYTES = 48 + 40 + 2 * 12  # the tombstone and its copy also have a stamp
+DELETE_TAIL_BYTES = DELETE_KEY_BYTES + 3 * 600  # its records repeat the first 510 bytes too
 # The index's size is known only after a flush. These bound what unflushed keys add to the estimate.
 KEY_BYTES_MAX = DELETE_INDEX_FACTOR * 1024
 # A table of keys without values takes far more space to delete than to store. So a table with many
 # new keys may take only a twelfth of the room that is left.
 ROOM_PART = 12
-RECOVERY_PART = 4           # writes resume once there is room for a quarter of the reserve
+RECOVERY_PART = 4  # writes resume once there is room for a quarter of the reserve
 
 
 class Shortage(IntEnum):
     """Which writes must be refused for lack of disk space."""
 
     NONE = 0
-    SOME = 1    # all but those that free space
+    SOME = 1  # all but those that free space
     ALL = 2
 
 
@@ -75,7 +75,7 @@ class DiskSpace:
 
     def segment_bytes(self, wanted: int) -> int:
         """Returns the size for the log's segments. A small disk must have room for the next one."""
-        return min(wanted, self._part_bytes) or wanted      # some file systems report no size
+        return min(wanted, self._part_bytes) or wanted  # some file systems report no size
 
     def text(self) -> str:
         """Returns the message for a disk that is almost full."""
@@ -132,7 +132,7 @@ class Room:
     def table_bytes(self, free: int, used: int, new_keys: int, pages_bytes: int | None) -> int:
         """Returns the size of a memtable whose flush normally fits. `used` and `new_keys` are from
         `sizes`. `pages_bytes` limits the pages that the flush may change."""
-        budget = (free - self.reserve // 2) // 2     # for each of two tables
+        budget = (free - self.reserve // 2) // 2  # for each of two tables
         if pages_bytes is not None:
             budget = min(budget, pages_bytes)
         if_all_is_copied = (budget - used) // NEW_FACTOR
@@ -153,7 +153,7 @@ def sizes(store: LayeredStore) -> tuple[int, int, int]:
 
 def reusable_bytes(store: LmdbStore) -> int:
     """Returns the size of the free pages inside the database's file."""
-    pages = store.info()["last_page"] + 1     # first, because a flush may be running
+    pages = store.info()["last_page"] + 1  # first, because a flush may be running
     with store.begin_read() as txn:
         return max(0, pages * store.page_bytes - txn.used_bytes())
 
@@ -166,5 +166,5 @@ def deletion_bytes(store: LmdbStore, space: DiskSpace) -> int:
         size += DELETE_TAIL_BYTES * txn.entries(TREE_TAILS)
         if space.free() >= size + 2 * space.reserve:
             return size
-        live, entries = counts.total(txn)       # the index also has the deleted keys
+        live, entries = counts.total(txn)  # the index also has the deleted keys
     return size * live // max(1, entries)

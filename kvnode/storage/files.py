@@ -51,7 +51,7 @@ def write_durably(path: Path, data: bytes) -> None:
         if error.errno in (errno.ENOSPC, errno.EDQUOT):
             raise DiskFullError(f"{path}: {error.strerror}: free up space on this disk") from None
         raise
-    fsync_dir(path.parent)      # the file has changed by now, so no error here is a DiskFullError
+    fsync_dir(path.parent)  # the file has changed by now, so no error here is a DiskFullError
 
 
 def remove_durably(path: Path) -> None:

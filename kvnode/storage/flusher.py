@@ -64,9 +64,9 @@ RETRY_SECONDS = 10.0
 MORE_SPACE_BYTES = MIB
 QUIET_SECONDS = 1.0
 HANG_SECONDS = 20.0
-SPACE_SECONDS = 0.1         # between two looks at the free space, or SPACE_BYTES of entries
+SPACE_SECONDS = 0.1  # between two looks at the free space, or SPACE_BYTES of entries
 SPACE_BYTES = MIB
-FULL_PART = 8               # the disk is full if less than this part of its reserve is free
+FULL_PART = 8  # the disk is full if less than this part of its reserve is free
 _NEVER = -math.inf
 _NO_SHORTAGE = Shortage.NONE
 
@@ -129,7 +129,7 @@ class LmdbDatabase:
 
     def write(self, table: Memtable) -> int:
         started = time.monotonic_ns()
-        self.store.reader_check()       # a reader that was killed would pin its pages for ever
+        self.store.reader_check()  # a reader that was killed would pin its pages for ever
         try:
             with self.paced(), self.store.begin_write() as txn:
                 table.write_to(txn)
@@ -203,8 +203,13 @@ class Flusher:
     """
 
     def __init__(
-        self, store: LayeredStore, database: Database, index: int, policy: Policy,
-        thread: Worker[int], clock: Callable[[], float] = time.monotonic,
+        self,
+        store: LayeredStore,
+        database: Database,
+        index: int,
+        policy: Policy,
+        thread: Worker[int],
+        clock: Callable[[], float] = time.monotonic,
     ) -> None:
         self.store = store
         self.database = database
@@ -222,12 +227,12 @@ class Flusher:
         self._failure: Exception | None = None
         self._flushes = 0
         self._draining = False
-        self._requests: list[tuple[int, Callable[[], None]]] = []   # by the flush they wait for
-        self._log_bytes = 0                     # of the entries in the active table
-        self._unseen_bytes = 0                  # of the entries since the last look at the space
-        self._due_at: float | None = None       # None while the active table is empty
+        self._requests: list[tuple[int, Callable[[], None]]] = []  # by the flush they wait for
+        self._log_bytes = 0  # of the entries in the active table
+        self._unseen_bytes = 0  # of the entries since the last look at the space
+        self._due_at: float | None = None  # None while the active table is empty
         self._committed_at = self._started_at = self._retry_at = self._space_at = 0.0
-        self._progress_at = 0.0                 # of the running flush
+        self._progress_at = 0.0  # of the running flush
         self._postponed_until = _NEVER
         self._free_at_failure = 0
         self._empty_bytes = store.tables[0].used_bytes
@@ -298,7 +303,8 @@ class Flusher:
             self._look_at_space()
             if self.running:
                 self._progress_at = self.activity.last_progress(
-                    self.thread.id, self._started_at, self.clock())
+                    self.thread.id, self._started_at, self.clock()
+                )
         while self._requests and self._requests[0][0] <= self._flushes:
             self._requests.pop(0)[1]()
         if not self.running and self._is_due():

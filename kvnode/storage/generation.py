@@ -67,7 +67,8 @@ class GenerationBuilder(Worker[bool]):
         self._start_index = opened.flusher.index
         try:
             self._copy = DatabaseCopy(
-                copiers, opened, self.folder, bytes_per_second, NICE, writes_back=True)
+                copiers, opened, self.folder, bytes_per_second, NICE, writes_back=True
+            )
         except OSError:
             opened.remove(self.folder)
             raise

@@ -1,18 +1,18 @@
 """The files in the state folder, and which generation of the database is current.
 
-    state/
-      CURRENT        the number of the current generation, in a checked file (storage/files)
-      QUARANTINE     see storage/quarantine
-      writer.lock    locked by the only writer for as long as it runs
-      00000001/      a generation
-        data.mdb     the database
-        lock.mdb     LMDB's reader table; a running node keeps it elsewhere (storage/reader_tables)
-        flushed      see storage/flushed
-        use.lock     locked shared by every process that uses the database, and exclusively while
-                     a node takes it into use or deletes it
-        snapshot     the generation came from another member and is about to become current
-      N-T.incoming/  a snapshot at index N and term T, on its way in (storage/snapshot/receive)
-      outgoing/      snapshots for other members (storage/snapshot/send)
+state/
+  CURRENT        the number of the current generation, in a checked file (storage/files)
+  QUARANTINE     see storage/quarantine
+  writer.lock    locked by the only writer for as long as it runs
+  00000001/      a generation
+    data.mdb     the database
+    lock.mdb     LMDB's reader table; a running node keeps it elsewhere (storage/reader_tables)
+    flushed      see storage/flushed
+    use.lock     locked shared by every process that uses the database, and exclusively while
+                 a node takes it into use or deletes it
+    snapshot     the generation came from another member and is about to become current
+  N-T.incoming/  a snapshot at index N and term T, on its way in (storage/snapshot/receive)
+  outgoing/      snapshots for other members (storage/snapshot/send)
 """
 
 from __future__ import annotations
@@ -75,13 +75,15 @@ def restore_current(root: Path) -> None:
     if len(complete) > 1:
         raise CorruptionError(
             f"{root / CURRENT} is missing or damaged, and there are several generations: move all "
-            f"away but the one that was in use, or {REPLACE_MEMBER}")
+            f"away but the one that was in use, or {REPLACE_MEMBER}"
+        )
     for number in set(generations(root)) - set(complete):
         # It may have been current, and a start would delete it as an interrupted build.
         if (folder_of(root, number) / USE_LOCK).exists():
             raise CorruptionError(
                 f"{root / CURRENT} is missing or damaged, and generation {number} has no file "
-                f"{FLUSHED}: move it away if another one was in use, or {REPLACE_MEMBER}")
+                f"{FLUSHED}: move it away if another one was in use, or {REPLACE_MEMBER}"
+            )
     if complete:
         log.warning(f"{root / CURRENT} was missing or damaged, and is written again")
         set_current(root, complete[0])
@@ -96,8 +98,7 @@ def require_flushed(folder: Path) -> Flushed:
     """Returns a generation's position. Errors: CorruptionError if it is missing or damaged."""
     saved = read_flushed(folder)
     if saved is None:
-        raise CorruptionError(f"a generation without the file {FLUSHED} can't be used",
-                              str(folder))
+        raise CorruptionError(f"a generation without the file {FLUSHED} can't be used", str(folder))
     return saved
 
 

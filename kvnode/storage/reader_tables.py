@@ -86,6 +86,6 @@ class ReaderTables:
         """Returns a table that no generation uses, or "" if there is none."""
         taken = set()
         for table in self.run.glob(f"{_PREFIX}*{_SUFFIX}"):
-            with contextlib.suppress(FileNotFoundError):   # another thread may be removing it
+            with contextlib.suppress(FileNotFoundError):  # another thread may be removing it
                 taken.add(os.readlink(table))
         return next((f for f in self.files if f not in taken and os.path.exists(f)), "")

@@ -75,7 +75,7 @@ class RealDisk:
         except OSError as e:
             if e.errno not in (errno.EOPNOTSUPP, errno.EINVAL):
                 raise
-            if self.size(handle) < size:    # Recovery takes a short segment for a truncated one.
+            if self.size(handle) < size:  # Recovery takes a short segment for a truncated one.
                 os.ftruncate(handle, size)
 
     def can_spare(self, folder: str, size: int) -> bool:

@@ -23,9 +23,9 @@ from kvnode.storage.disk_space import DiskSpace
 
 log = logging.getLogger("storage")
 
-RESERVE_PART = 4            # the file's size is a quarter of the free space that a node keeps
+RESERVE_PART = 4  # the file's size is a quarter of the free space that a node keeps
 BLOCK_BYTES = 4 * KIB
-START_BYTES = 256 * KIB     # a start needs only a few blocks
+START_BYTES = 256 * KIB  # a start needs only a few blocks
 
 
 class ReserveFile:
@@ -50,9 +50,11 @@ class ReserveFile:
             return
         with FileIO(self.path, "r+", opener=private) as file:
             file.truncate((self.size() - freed) // BLOCK_BYTES * BLOCK_BYTES)
-            os.fsync(file)      # ext4 reuses freed blocks only after a commit of its journal
-        log.warning("the disk is full, so this member gives up a part of its reserve file",
-                    extra={"fields": {"freed-bytes": freed}})
+            os.fsync(file)  # ext4 reuses freed blocks only after a commit of its journal
+        log.warning(
+            "the disk is full, so this member gives up a part of its reserve file",
+            extra={"fields": {"freed-bytes": freed}},
+        )
 
     def copy_bytes_max(self) -> int:
         """Returns the size of the largest copy of a database that fits with this file's help."""
@@ -65,7 +67,7 @@ class ReserveFile:
 
     def grow(self) -> None:
         """Takes the space back, as far as the disk allows."""
-        with suppress(OSError):     # The next call tries again.
+        with suppress(OSError):  # The next call tries again.
             size = self.size()
             free = self.space.free()
             reserve = self.space.reserve

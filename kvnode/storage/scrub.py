@@ -44,8 +44,8 @@ from kvnode.storage.store import open_lmdb
 from kvnode.storage.user_records import UserRecords
 
 SLICE_KEYS = 250
-ENTRY_BYTES = 100           # the assumed cost of an entry in the small trees, with page overhead
-COUNTED_BYTES = 10          # the same for an entry that is only counted
+ENTRY_BYTES = 100  # the assumed cost of an entry in the small trees, with page overhead
+COUNTED_BYTES = 10  # the same for an entry that is only counted
 BURST_SECONDS = 1.0
 
 
@@ -158,7 +158,7 @@ class Scrubber:
             return findings
         self.passes += 1
         self._scan = scan(self.store, Totals())
-        self.due_at = now + 0.1    # without a pause, an empty store would be scanned nonstop
+        self.due_at = now + 0.1  # without a pause, an empty store would be scanned nonstop
         return []
 
 

@@ -38,7 +38,7 @@ from kvnode.storage.table_registry import TableRegistry
 from kvnode.storage.worker import Worker
 
 LOCK_WAIT_SECONDS = 2.0
-FLUSH_NICE = 5      # requests go first, but a flush still ends on a busy host
+FLUSH_NICE = 5  # requests go first, but a flush still ends on a busy host
 
 
 def is_damage(error: Exception) -> bool:
@@ -74,7 +74,7 @@ def open_lmdb(
         flushed = layout.require_flushed(folder)
         _check_length(folder / DATA, flushed)
         size = map_bytes(quota_bytes)
-        if readonly:    # LMDB can't remap while an export reads, so map all that the disk can hold
+        if readonly:  # LMDB can't remap while an export reads, so map all that the disk can hold
             size = max(size, min(shutil.disk_usage(folder).total, MAP_BYTES_MAX))
         store = SharedDatabase(folder, size, readonly, create=False, via=via)
         store.use = use
@@ -110,8 +110,9 @@ def _check_counts(txn: ReadTxn, path: Path) -> None:
 
 def lock_writer(root: Path) -> FileIO:
     """Makes this process the only writer until the returned file is closed. Errors: InUseError."""
-    return files.lock_file(root / layout.WRITER_LOCK, exclusive=True,
-                           wait_seconds=LOCK_WAIT_SECONDS)
+    return files.lock_file(
+        root / layout.WRITER_LOCK, exclusive=True, wait_seconds=LOCK_WAIT_SECONDS
+    )
 
 
 def flushed_index(root: str | Path) -> int:
@@ -157,8 +158,9 @@ class Opened:
     def open(self, fresh: bool) -> None:
         """Sets `store` and `flusher`. `fresh` means that this run of the node has not used the
         generation yet, so any other user of it is a stranger. Errors: InUseError, DiskError."""
-        use = files.lock_file(self.folder / layout.USE_LOCK, exclusive=fresh,
-                              wait_seconds=LOCK_WAIT_SECONDS)
+        use = files.lock_file(
+            self.folder / layout.USE_LOCK, exclusive=fresh, wait_seconds=LOCK_WAIT_SECONDS
+        )
         via = self.tables.link(self.folder, fresh) if self.tables else None
         database = open_lmdb(self.folder, use, self.quota_bytes, via)
         with ExitStack() as on_error:
@@ -168,11 +170,15 @@ class Opened:
             # LMDB repairs that when the next one takes the write lock.
             database.begin_write().abort()
             self.store = LayeredStore(
-                database, self.registry, self.generation, self.policy.memory_bytes, random_u64())
+                database, self.registry, self.generation, self.policy.memory_bytes, random_u64()
+            )
             self.flusher = Flusher(
-                self.store, LmdbDatabase(database, self.folder, DiskSpace(str(self.root))),
-                layout.require_flushed(self.folder).index, self.policy,
-                Worker("flush", FLUSH_NICE))
+                self.store,
+                LmdbDatabase(database, self.folder, DiskSpace(str(self.root))),
+                layout.require_flushed(self.folder).index,
+                self.policy,
+                Worker("flush", FLUSH_NICE),
+            )
             on_error.pop_all()
         fcntl.flock(use, fcntl.LOCK_SH)
 
@@ -242,14 +248,16 @@ def _prepare(root: Path, quota_bytes: int) -> int:
         text = f"CURRENT names generation {current}, which is missing"
         raise CorruptionError(text, str(root / CURRENT))
     for folder in folders.values():
-        fsync_dir(root)    # the last writer may have died before it synced the new CURRENT
+        fsync_dir(root)  # the last writer may have died before it synced the new CURRENT
         layout.undo_install(folder, current)
         layout.remove_folder(folder)
     return current
 
 
 def open_for_read(
-    root: str | Path, registry: TableRegistry, quota_bytes: int = QUOTA_BYTES_DEFAULT,
+    root: str | Path,
+    registry: TableRegistry,
+    quota_bytes: int = QUOTA_BYTES_DEFAULT,
     run: str | Path | None = None,
 ) -> tuple[LayeredStore, int]:
     """Like open_database, but with the memtables, so that reads see every applied entry."""
@@ -272,8 +280,9 @@ def open_database(
             raise DiskError(f"{root}: no generation yet: the applier has not created the database")
         folder = folder_of(Path(root), generation)
         try:
-            use = files.lock_file(folder / layout.USE_LOCK, exclusive=False,
-                                  wait_seconds=LOCK_WAIT_SECONDS)
+            use = files.lock_file(
+                folder / layout.USE_LOCK, exclusive=False, wait_seconds=LOCK_WAIT_SECONDS
+            )
             via = None if run is None else database_link(run, folder)
             if via is not None and not via.is_symlink():
                 use.close()

@@ -24,8 +24,8 @@ from contextlib import contextmanager, suppress
 
 from kvnode.base.failpoint import hit
 
-TABLES_MAX = 8      # of all generations
-_TAG_BYTES = 8      # random, so that the writer recognizes its own datagram
+TABLES_MAX = 8  # of all generations
+_TAG_BYTES = 8  # random, so that the writer recognizes its own datagram
 
 Listing = list[tuple[int, int]]
 """(generation, descriptor) of each table, newest first."""
@@ -74,8 +74,10 @@ class TableRegistry:
         fds = array("i")
         try:
             data, control, flags, _ = self._receiver.recvmsg(
-                _TAG_BYTES + 8 * TABLES_MAX, socket.CMSG_SPACE(fds.itemsize * TABLES_MAX),
-                socket.MSG_PEEK | socket.MSG_CMSG_CLOEXEC)
+                _TAG_BYTES + 8 * TABLES_MAX,
+                socket.CMSG_SPACE(fds.itemsize * TABLES_MAX),
+                socket.MSG_PEEK | socket.MSG_CMSG_CLOEXEC,
+            )
             for _, _, descriptors in control:
                 fds.frombytes(descriptors)
             if flags & socket.MSG_CTRUNC:

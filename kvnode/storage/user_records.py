@@ -16,7 +16,7 @@ from kvnode.base import protos
 from kvnode.base.errors import DecodeError
 
 ROOT = b"root"
-TOKEN_BYTES = 16        # the size of a token's record
+TOKEN_BYTES = 16  # the size of a token's record
 
 
 def _number_key(record: bytes) -> bytes:
@@ -29,7 +29,8 @@ class UserRecords:
 
     def __init__(self, records: Iterable[tuple[bytes, bytes]]) -> None:
         self.of: dict[bytes, dict[bytes, bytes]] = {
-            kind: {} for kind in (USER, ROLE, NUMBER, TOKEN, OLDEST)}
+            kind: {} for kind in (USER, ROLE, NUMBER, TOKEN, OLDEST)
+        }
         self.next = 1
         self.unknown: list[bytes] = []
         for key, value in records:

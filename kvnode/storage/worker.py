@@ -26,7 +26,7 @@ class Worker(Generic[Result]):
         self._outcomes: deque[Result | Exception] = deque()
         self._thread = threading.Thread(target=self._run, args=(nice,), name=name, daemon=True)
         self._thread.start()
-        self.id = self._thread.native_id or 0       # the kernel's
+        self.id = self._thread.native_id or 0  # the kernel's
 
     def fileno(self) -> int:
         """Returns the descriptor for the event loop to watch."""
@@ -44,7 +44,7 @@ class Worker(Generic[Result]):
         """Returns the oldest outcome, or None if there is none yet."""
         if not self._outcomes:
             return None
-        os.eventfd_read(self._event)    # waits if the thread has not written it yet
+        os.eventfd_read(self._event)  # waits if the thread has not written it yet
         return self._outcomes.popleft()
 
     def wait_outcome(self) -> None:
@@ -62,7 +62,7 @@ class Worker(Generic[Result]):
             os.close(self._event)
 
     def _run(self, nice: int) -> None:
-        os.nice(nice)       # on Linux, this affects only the calling thread
+        os.nice(nice)  # on Linux, this affects only the calling thread
         while job := self._jobs.get():
             try:
                 outcome: Result | Exception | None = job()

@@ -59,8 +59,7 @@ class Member(Server):
     name = "etcd"
 
     def __init__(self, site: Site, machine: Machine, start: Start) -> None:
-        super().__init__([*site.on(machine), "etcd", *start.flags], is_ready,
-                         site.env | start.env)
+        super().__init__([*site.on(machine), "etcd", *start.flags], is_ready, site.env | start.env)
         self.machine = machine
 
 
@@ -100,24 +99,36 @@ class Site:
             list(pool.map(Member.stop, self.running.values()))
         self.running.clear()
 
-    def ctl(self, *words: str, machine: Machine | None = None, stdin: str = "",
-            tries: bool = True) -> str:
+    def ctl(
+        self, *words: str, machine: Machine | None = None, stdin: str = "", tries: bool = True
+    ) -> str:
         """Runs etcdctl with the client certificate and returns its output.
 
         With `machine`, it connects to that machine's loopback. With `tries`, it retries on failure.
         """
         ends = time.monotonic() + SECONDS_MAX
-        endpoints = ",".join(f"https://{one.address}:2379" for one in self.machines
-                             if one.name in self.running)
+        endpoints = ",".join(
+            f"https://{one.address}:2379" for one in self.machines if one.name in self.running
+        )
         argv = [
-            *(self.on(machine) if machine else ()), "etcdctl",
+            *(self.on(machine) if machine else ()),
+            "etcdctl",
             f"--endpoints={'https://127.0.0.1:2379' if machine else endpoints}",
-            f"--cacert={self.ca.root.cert}", f"--cert={self.client.cert}",
-            f"--key={self.client.key}", "--command-timeout=10s", *words,
+            f"--cacert={self.ca.root.cert}",
+            f"--cert={self.client.cert}",
+            f"--key={self.client.key}",
+            "--command-timeout=10s",
+            *words,
         ]
         while True:
-            done = subprocess.run(argv, capture_output=True, text=True, input=stdin,
-                                  env=os.environ | self.env, timeout=SECONDS_MAX)
+            done = subprocess.run(
+                argv,
+                capture_output=True,
+                text=True,
+                input=stdin,
+                env=os.environ | self.env,
+                timeout=SECONDS_MAX,
+            )
             if done.returncode == 0:
                 return done.stdout
             assert tries and time.monotonic() < ends, f"{words}: {done.stdout}{done.stderr}"
@@ -125,6 +136,7 @@ class Site:
 
     def check(self, *login: str) -> None:
         """Checks that all three members are voters in one cluster and serve reads."""
+
         def states() -> list[tuple[str, str]]:
             listed = [line.split(", ") for line in self.ctl("member", "list", *login).splitlines()]
             return [(status, learner) for _, status, *_, learner in listed]
@@ -265,13 +277,16 @@ def test_chart(site: Site) -> None:
     first, *others = site.machines
     site.ctl("member", "list", machine=first)
     assert "Authentication Status: false" in site.ctl("auth", "status", machine=first)
-    site.ctl("user", "add", "root", "--interactive=false", machine=first,
-              stdin=f"{CHART_PASSWORD}\n")
+    site.ctl(
+        "user", "add", "root", "--interactive=false", machine=first, stdin=f"{CHART_PASSWORD}\n"
+    )
     site.ctl("user", "grant-role", "root", "root", machine=first)
     site.ctl("auth", "enable", machine=first)
     for machine in others:
-        wait_until(lambda: "Authentication Status: true" in site.ctl(
-            "auth", "status", machine=machine), "authentication")     # noqa: B023
+        wait_until(
+            lambda: "Authentication Status: true" in site.ctl("auth", "status", machine=machine),
+            "authentication",
+        )  # noqa: B023
     # This is how the scripts find the processes to stop.
     found = run("pgrep", "-f", "^etcd").split()
     assert sorted(map(int, found)) == sorted(member.pid for member in site.running.values())

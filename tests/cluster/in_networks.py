@@ -59,8 +59,11 @@ def test_full_partitions_with_tls(net: Net, tmp_path: Path) -> None:
     hosts = net.hosts[:3]
     ca = Authority(tmp_path)
     flags = ca.peer_flags(ca.member(hosts=[address for address, _ in hosts]))
-    run_partitions("full partitions, 3, TLS", net, lambda: Cluster(
-        tmp_path, 3, *FLAGS, *flags, hosts=hosts, scheme="https"))
+    run_partitions(
+        "full partitions, 3, TLS",
+        net,
+        lambda: Cluster(tmp_path, 3, *FLAGS, *flags, hosts=hosts, scheme="https"),
+    )
 
 
 def run_partitions(name: str, net: Net, make: Callable[[], Cluster]) -> None:
@@ -158,7 +161,7 @@ def test_an_isolated_leader_serves_no_stale_reads(net: Net, tmp_path: Path) -> N
                 wait_until(lambda: leads(made, rest), "another leader")  # noqa: B023
                 made.wait_ops(60)
                 reader.ask()
-            made.hold(1)   # resumed, but still isolated
+            made.hold(1)  # resumed, but still isolated
             reader.ask()
             made.wait_ops(20)
             net.restore()
@@ -276,7 +279,7 @@ def killed(made: Trial, net: Net, rng: random.Random) -> Iterator[None]:
     made.faults += 1
     node.kill()
     yield
-    net.restore()   # the member needs a quorum to become ready
+    net.restore()  # the member needs a quorum to become ready
     node.start()
 
 
@@ -285,7 +288,7 @@ def process_killed(made: Trial, net: Net, rng: random.Random) -> Iterator[None]:
     node = rng.choice(made.cluster.nodes)
     role = rng.choice(("gateway", "consensus", "applier"))
     if node._process is not None:
-        with contextlib.suppress(StopIteration, ProcessLookupError):   # it may be restarting
+        with contextlib.suppress(StopIteration, ProcessLookupError):  # it may be restarting
             made.kill_process(node, role)
     yield
 
@@ -298,6 +301,10 @@ def stalled(made: Trial, net: Net, rng: random.Random) -> Iterator[None]:
 
 
 ACTIONS = {
-    "cut": cut, "parted": parted, "lossy": lossy, "killed": killed,
-    "process_killed": process_killed, "stalled": stalled,
+    "cut": cut,
+    "parted": parted,
+    "lossy": lossy,
+    "killed": killed,
+    "process_killed": process_killed,
+    "stalled": stalled,
 }

@@ -29,8 +29,8 @@ from tests.support.switch import Speed
 from tests.support.waiting import wait_until
 
 MB = 1_000_000
-ONCE = 1.2          # times the data: this leaves room for keys and headers
-HEARTBEATS = 10_000     # bytes per second, with pings and keep-alives
+ONCE = 1.2  # times the data: this leaves room for keys and headers
+HEARTBEATS = 10_000  # bytes per second, with pings and keep-alives
 TIMEOUT = 150.0
 NAMES = {f"n{m}.test": [Net.address(m)] for m in range(4)}
 
@@ -58,10 +58,14 @@ def sent_once(net: Net, cluster: Cluster, size: int, entrance: Node) -> Iterator
     yield
     cluster.settle()
     seconds = time.monotonic() - begun
-    times = [(net.received_bytes(m) - before[m]) / size - (node is entrance is not leader)
-             for m, node in enumerate(cluster.nodes)]
-    print(f"\n{size / MB:g} MB took {seconds:.1f} s, and arrived "
-          f"{', '.join(f'{one:.2f}' for one in times)} times")
+    times = [
+        (net.received_bytes(m) - before[m]) / size - (node is entrance is not leader)
+        for m, node in enumerate(cluster.nodes)
+    ]
+    print(
+        f"\n{size / MB:g} MB took {seconds:.1f} s, and arrived "
+        f"{', '.join(f'{one:.2f}' for one in times)} times"
+    )
     assert max(times) < ONCE + seconds * HEARTBEATS / size
     assert cluster.status(leader).raftTerm == term
     assert not [line for node in cluster.nodes for line in list(node.tail) if "the disk" in line]
@@ -76,8 +80,10 @@ def import_through_each_role(net: Net, cluster: Cluster, size: int, *speeds: Spe
             for speed in speeds:
                 net.shape(speed)
                 for entrance in (leader, follower):
-                    with (sent_once(net, cluster, size, entrance),
-                          Client(entrance.endpoint, timeout=TIMEOUT) as client):
+                    with (
+                        sent_once(net, cluster, size, entrance),
+                        Client(entrance.endpoint, timeout=TIMEOUT) as client,
+                    ):
                         published = pool.submit(client.publish, puts)
                         while not published.done():
                             other.put("other", "v", lease=lease.id)
@@ -97,8 +103,10 @@ def test_large_import_with_tls(net: Net, tmp_path: Path) -> None:
 def import_on_slow_disks(net: Net, path: Path, bytes_per_second: int) -> None:
     with contextlib.ExitStack() as stack:
         try:
-            hosts = [(address, [*stack.enter_context(slow_disk(path, bytes_per_second)), *prefix])
-                     for address, prefix in net.hosts[:3]]
+            hosts = [
+                (address, [*stack.enter_context(slow_disk(path, bytes_per_second)), *prefix])
+                for address, prefix in net.hosts[:3]
+            ]
         except OSError as error:
             pytest.skip(f"can't throttle the disk: {error}")
         cluster = Cluster(path, 3, "--wal-segment-bytes=64MiB", hosts=hosts)
@@ -122,12 +130,14 @@ def test_more_writes_than_the_link_carries(net: Net, tmp_path: Path) -> None:
     with serving(three(net, tmp_path)) as cluster, ThreadPoolExecutor(400) as pool:
         net.shape(Speed(10, 20))
         for entrance in (cluster.leader(), cluster.followers()[0]):
-            with (sent_once(net, cluster, 400 * 20_000, entrance),
-                  Client(entrance.endpoint, timeout=TIMEOUT) as client):
+            with (
+                sent_once(net, cluster, 400 * 20_000, entrance),
+                Client(entrance.endpoint, timeout=TIMEOUT) as client,
+            ):
                 puts = []
                 for n in range(400):
                     puts.append(pool.submit(client.put, b"k/%d" % n, bytes(20_000)))
-                    time.sleep(0.003)       # so that each gets an entry of its own
+                    time.sleep(0.003)  # so that each gets an entry of its own
                 for put in puts:
                     put.result()
 
@@ -176,8 +186,10 @@ def use_names(node: MemberNode) -> None:
 
 def form_and_grow(net: Net, path: Path, scheme: str, delay: float) -> None:
     """A member joins, and one that has lost its directory is still recognized."""
-    with (NameServer(NAMES, delay, reverse_delay=None).serving(path),
-          checked(named(net, path, scheme)) as cluster):
+    with (
+        NameServer(NAMES, delay, reverse_delay=None).serving(path),
+        checked(named(net, path, scheme)) as cluster,
+    ):
         begun = time.monotonic()
         cluster.start()
         print(f"\nDNS answers after {delay} s: formed in {time.monotonic() - begun:.1f} s")
@@ -215,8 +227,10 @@ def test_no_reverse_dns_and_a_long_round_trip(net: Net, tmp_path: Path) -> None:
 
 def test_silent_dns(net: Net, tmp_path: Path) -> None:
     """The cluster forms once DNS is back. Later it reconnects without DNS."""
-    with (NameServer(NAMES, None, None).serving(tmp_path) as dns,
-          checked(named(net, tmp_path, "https")) as cluster):
+    with (
+        NameServer(NAMES, None, None).serving(tmp_path) as dns,
+        checked(named(net, tmp_path, "https")) as cluster,
+    ):
         for node in cluster.nodes:
             node.begin()
         for node in cluster.nodes:

@@ -25,16 +25,19 @@ from tests.support.node import Node
 from tests.support.waiting import wait_until
 
 RATE = 1 << 20
-FILLED = 1500              # entries of 4 KB, which take a few seconds at RATE
+FILLED = 1500  # entries of 4 KB, which take a few seconds at RATE
 STEP = 768 * 1024
-PAUSE = 0.5                # between writes, so the log can hold those made during a transfer
+PAUSE = 0.5  # between writes, so the log can hold those made during a transfer
 KEPT_BYTES = 1 << 20
 
 
 def throttled_cluster(path: Path, hosts: Sequence[tuple[str, Sequence[str]]] = ()) -> Cluster:
     """Returns a cluster that retains little log and sends snapshots at RATE."""
     return short_log_cluster(
-        path, "--snapshot-send-rate-bytes", str(RATE), hosts=hosts,
+        path,
+        "--snapshot-send-rate-bytes",
+        str(RATE),
+        hosts=hosts,
         KVNODE_TEST_LOG_KEPT_BYTES=str(KEPT_BYTES),
     )
 

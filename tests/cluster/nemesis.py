@@ -21,7 +21,7 @@ from tests.support.linear import Load, Verdict
 from tests.support.node import Node
 from tests.support.process import send_signal
 
-ELECTION_SECONDS = 1.0   # the default
+ELECTION_SECONDS = 1.0  # the default
 LONG_SECONDS = 2.5 * ELECTION_SECONDS
 
 
@@ -142,7 +142,10 @@ class Trial:
 
 @contextlib.contextmanager
 def trial(
-    name: str, make: Callable[[], Cluster], clients: int = 2, timeout: float = 12,
+    name: str,
+    make: Callable[[], Cluster],
+    clients: int = 2,
+    timeout: float = 12,
     pinned: bool = False,
 ) -> Iterator[Trial]:
     """Starts a cluster under load and yields the trial. Then checks it, stops it and runs fsck."""
@@ -151,8 +154,11 @@ def trial(
     try:
         cluster.start()
         load = Load(
-            [node.address for node in cluster.nodes], [node.endpoint for node in cluster.nodes],
-            clients, timeout=timeout, pinned=pinned,
+            [node.address for node in cluster.nodes],
+            [node.endpoint for node in cluster.nodes],
+            clients,
+            timeout=timeout,
+            pinned=pinned,
         ).start()
         made = Trial(name, cluster, load)
         made.wait_ops()

@@ -36,7 +36,7 @@ def write(folder: str, reader: Connection) -> None:
         assert not txn.delete(TREE, b"k") and content(txn) == EMPTY
         txn.commit()
     with store.begin_write() as txn:
-        txn.put(TREE, b"k", b"lost")    # not committed, as in a power cut
+        txn.put(TREE, b"k", b"lost")  # not committed, as in a power cut
     reader.send("open")
     assert reader.recv() == EMPTY and store.tree_bytes(TREE) == 0
     with store.begin_read() as before, store.begin_write() as txn:

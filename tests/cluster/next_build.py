@@ -32,8 +32,13 @@ EXTENSIONS = "envelope,machine,store_txn,lmdb_store,memtable,layered_store"
 def apply_patch(tree: Path, *flags: str) -> None:
     """Applies the patch, or raises AssertionError."""
     need_programs("git")
-    done = subprocess.run(["git", "apply", *flags, PATCH], cwd=tree, capture_output=True, text=True,
-                          env=os.environ | {"GIT_CEILING_DIRECTORIES": str(tree.parent)})
+    done = subprocess.run(
+        ["git", "apply", *flags, PATCH],
+        cwd=tree,
+        capture_output=True,
+        text=True,
+        env=os.environ | {"GIT_CEILING_DIRECTORIES": str(tree.parent)},
+    )
     assert done.returncode == 0, f"{PATCH} has to follow your change:\n{done.stderr}"
 
 
@@ -46,8 +51,12 @@ def build(tree: Path) -> dict[str, str]:
     init = tree / "kvnode/__init__.py"
     init.write_text(init.read_text().replace(f'"{__version__}"', f'"{NEXT_VERSION}"'))
     done = subprocess.run(
-        [sys.executable, "setup.py", "-q", "build_ext", "--inplace"], cwd=tree, text=True,
-        env=os.environ | {"KVNODE_EXT": EXTENSIONS, "CFLAGS": "-O0 -g0"}, capture_output=True)
+        [sys.executable, "setup.py", "-q", "build_ext", "--inplace"],
+        cwd=tree,
+        text=True,
+        env=os.environ | {"KVNODE_EXT": EXTENSIONS, "CFLAGS": "-O0 -g0"},
+        capture_output=True,
+    )
     assert done.returncode == 0, done.stdout + done.stderr
     return {"PYTHONPATH": f"{tree}:{ROOT}", "PYTHONSAFEPATH": "1"}
 
@@ -65,5 +74,11 @@ def _merges(txn: ReadTxn) -> dict[str, str]:
 
 if __name__ == "__main__":
     running: Any = SimpleNamespace(data_dir=Path(sys.argv[1]), running=lambda: True)
-    print(json.dumps({"applied": live_database.applied(running),
-                      "merges": live_database.read_database(running, _merges)}))
+    print(
+        json.dumps(
+            {
+                "applied": live_database.applied(running),
+                "merges": live_database.read_database(running, _merges),
+            }
+        )
+    )

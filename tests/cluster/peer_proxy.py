@@ -32,10 +32,10 @@ from tests.support.process import free_ports
 from tests.support.tcp_proxy import Flow, TcpProxy
 from tests.unit.raft.names import MESSAGE_NAMES
 
-SHARE = 0.2                # probability per message of each of the three faults
-LATE_SECONDS = 2.0         # maximum delay of a late duplicate
-HELD_SECONDS = 0.05        # maximum time that a message is held back
-HELD_COUNT = 4             # maximum number of messages that overtake it
+SHARE = 0.2  # probability per message of each of the three faults
+LATE_SECONDS = 2.0  # maximum delay of a late duplicate
+HELD_SECONDS = 0.05  # maximum time that a message is held back
+HELD_COUNT = 4  # maximum number of messages that overtake it
 
 
 def frames(data: bytearray) -> Iterator[tuple[bool, bytes]]:
@@ -52,7 +52,7 @@ def frames(data: bytearray) -> Iterator[tuple[bool, bytes]]:
             at += 1 + wide + int.from_bytes(data[at + 1 : at + 1 + wide], "big")
             if len(data) < at:
                 return
-            inside = inside or not flags & COMMAND      # a PING may come between two parts
+            inside = inside or not flags & COMMAND  # a PING may come between two parts
             if not (inside and flags & (COMMAND | MORE)):
                 break
         yield not flags & COMMAND, bytes(data[:at])
@@ -100,7 +100,7 @@ class _MemberProxy(TcpProxy):
             while data := await flow.read():
                 greeting = data[:greeting_left]
                 greeting_left -= len(greeting)
-                outbox.send(greeting)   # at once: each side waits for the other's first bytes
+                outbox.send(greeting)  # at once: each side waits for the other's first bytes
                 unparsed += data[len(greeting) :]
                 for is_message, whole in frames(unparsed):
                     if is_message:
@@ -118,7 +118,7 @@ class Outbox:
         self.queue: asyncio.Queue[bytes] = asyncio.Queue()
         self.send = self.queue.put_nowait
         self._count = 0
-        self._held: dict[int, list[bytes]] = {}     # by the count that releases them
+        self._held: dict[int, list[bytes]] = {}  # by the count that releases them
 
     def send_after(self, others: int, message: bytes) -> None:
         """Sends a message once `others` later ones have come, or after HELD_SECONDS."""
@@ -152,7 +152,7 @@ class PeerProxy(contextlib.ExitStack):
         self.late: Counter[str] = Counter()
         self.swapped: Counter[str] = Counter()
         self.passed = 0
-        self._lock = threading.Lock()       # each proxy has its own thread
+        self._lock = threading.Lock()  # each proxy has its own thread
 
     def between(self, cluster: Cluster) -> None:
         """Routes every member's peer URL through the proxy. Call it before starting them."""
@@ -169,8 +169,10 @@ class PeerProxy(contextlib.ExitStack):
             assert min(counts) > 0, f"{kind}: {counts}; {self}"
 
     def __str__(self) -> str:
-        return (f"{self.passed} messages passed; repeated at once {dict(self.repeated)}, "
-                f"repeated late {dict(self.late)}, reordered {dict(self.swapped)}")
+        return (
+            f"{self.passed} messages passed; repeated at once {dict(self.repeated)}, "
+            f"repeated late {dict(self.late)}, reordered {dict(self.swapped)}"
+        )
 
     def pass_on(self, outbox: Outbox, message: bytes) -> None:
         """Sends one message, with random faults."""

@@ -21,7 +21,7 @@ ANSWER_SECONDS = 20
 class Reader:
     """Reads from one member over an established connection and adds the results to the history."""
 
-    numbers = itertools.count(100)   # client ids that the load does not use
+    numbers = itertools.count(100)  # client ids that the load does not use
 
     def __init__(self, made: Trial, node: Node) -> None:
         self.history = made.load.history
@@ -49,8 +49,12 @@ class Reader:
                 continue
             answer = rpcpb.RangeResponse.FromString(future.result())
             wait_until(lambda: "return" in note, "the callback")  # noqa: B023
-            note |= {"result": OK, "revision": answer.header.revision, "shown": True,
-                     "found": shown(answer.kvs)}
+            note |= {
+                "result": OK,
+                "revision": answer.header.revision,
+                "shown": True,
+                "found": shown(answer.kvs),
+            }
             self.history.lines.append(note)
             self.answered += 1
         self.channel.close()

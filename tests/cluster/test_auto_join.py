@@ -99,8 +99,10 @@ def test_a_crash_between_the_steps(tmp_path: Path, point: str) -> None:
     with running(tmp_path) as cluster:
         node = cluster.followers()[0]
         wipe([node])
-        node.env |= {failpoint.VARIABLE: f"supervisor:{point}:1",
-                     failpoint.FOLDER_VARIABLE: str(tmp_path)}
+        node.env |= {
+            failpoint.VARIABLE: f"supervisor:{point}:1",
+            failpoint.FOLDER_VARIABLE: str(tmp_path),
+        }
         node.begin()
         assert node.wait_end() == -9
         node.start()
@@ -148,10 +150,10 @@ def test_two_of_three_wait_until_the_survivor_is_recovered(tmp_path: Path) -> No
 
 def test_a_running_member_is_not_replaced(tmp_path: Path) -> None:
     """A pod was started again elsewhere, although the first one still runs."""
-    with running(tmp_path, 3, "--election-timeout=20000") as cluster:   # None seems to be silent.
+    with running(tmp_path, 3, "--election-timeout=20000") as cluster:  # None seems to be silent.
         first = cluster.nodes[0]
         before = ids(first)
-        twin = MemberNode(tmp_path / "twin", *first.argv[first.argv.index("--name"):])
+        twin = MemberNode(tmp_path / "twin", *first.argv[first.argv.index("--name") :])
         set_flag(twin, "--listen-peer-urls", f"http://127.0.0.1:{free_ports(1)[0]}")
         twin.begin()
         try:

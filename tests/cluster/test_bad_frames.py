@@ -24,10 +24,13 @@ def bad_frames(to: int) -> Iterator[tuple[int, bytes]]:
     for kind in set(PeerFrame) - {PeerFrame.CLUSTER_REQUEST}:
         yield from ((kind, b"\1" * size) for size in range(40))
     yield PeerFrame.LEASE_REQUEST, Forwarded(1, Frame.KEEP_ALIVE, b"\1").encode()
-    row = encode_members(
-        [Member(to, "x", ("http://127.0.0.1:1",), incarnation=1 << 63, format=99)])
-    for op, member, table in [(MemberOp.ADD, 5, b""), (MemberOp.ADD, 0, row), (99, to, row),
-                              (MemberOp.PUBLISH, to, row)]:
+    row = encode_members([Member(to, "x", ("http://127.0.0.1:1",), incarnation=1 << 63, format=99)])
+    for op, member, table in [
+        (MemberOp.ADD, 5, b""),
+        (MemberOp.ADD, 0, row),
+        (99, to, row),
+        (MemberOp.PUBLISH, to, row),
+    ]:
         for kind in (PeerFrame.MEMBER_REQUEST, PeerFrame.JOIN_REQUEST):
             yield kind, ChangeMember(1, op, member, table).encode()
     for term in (0, 2**64 - 1):

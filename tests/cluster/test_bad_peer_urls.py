@@ -56,8 +56,12 @@ def test_a_learner_with_an_unusable_url_is_only_unreachable(tmp_path: Path) -> N
 @pytest.mark.slow(seconds=20)
 def test_a_name_lookup_that_hangs_delays_no_other_member(tmp_path: Path) -> None:
     library = tmp_path / "resolver.so"
-    subprocess.run(["cc", "-shared", "-fPIC", "-xc", "-", "-o", library, "-ldl"],
-                   input=STUCK_RESOLVER, text=True, check=True)
+    subprocess.run(
+        ["cc", "-shared", "-fPIC", "-xc", "-", "-o", library, "-ldl"],
+        input=STUCK_RESOLVER,
+        text=True,
+        check=True,
+    )
     cluster = Cluster(tmp_path, 2, env={"LD_PRELOAD": str(library)})
     with serving(cluster), Client(cluster.leader().endpoint, timeout=30) as client:
         client.member_add(["http://typo.invalid:2380"], learner=True)

@@ -43,8 +43,10 @@ def test_a_lease_expires_and_a_frozen_applier_is_replaced(tmp_path: Path, name: 
     with serving(Cluster(tmp_path, 3, *flags)) as cluster:
         follower = cluster.followers()[0]
         # On a busy machine, a short timeout causes elections.
-        with (undisturbed(cluster) if election >= 1000 else nullcontext(),
-              Client(follower.endpoint, timeout=SECONDS_MAX) as client):
+        with (
+            undisturbed(cluster) if election >= 1000 else nullcontext(),
+            Client(follower.endpoint, timeout=SECONDS_MAX) as client,
+        ):
             begun, lease = time.monotonic(), client.grant(2)
             client.put("lock", "v", lease=lease.id)
             wait_until(lambda: client.get("lock") is None, "the expiry", pause=0.05)
@@ -56,15 +58,19 @@ def test_a_lease_expires_and_a_frozen_applier_is_replaced(tmp_path: Path, name: 
         with Client(follower.endpoint, timeout=SECONDS_MAX) as client:
             client.put("k", "v")
         wait_until(lambda: cluster.status(follower).leader not in (0, old), "a leader", pause=0.05)
-        print(f"\n{name}: a lease of {lease.ttl} s lived for {lived:.1f} s, "
-              f"and the leader was replaced after {time.monotonic() - begun:.1f} s")
+        print(
+            f"\n{name}: a lease of {lease.ttl} s lived for {lived:.1f} s, "
+            f"and the leader was replaced after {time.monotonic() - begun:.1f} s"
+        )
         leader.signal_processes(signal.SIGCONT, "applier")
 
 
 @pytest.mark.slow(seconds=90)
 def test_deleting_a_million_keys_disturbs_nobody(tmp_path: Path) -> None:
-    with (serving(Cluster(tmp_path, 3)) as cluster,
-          Client(cluster.leader().endpoint, timeout=SECONDS_MAX) as client):
+    with (
+        serving(Cluster(tmp_path, 3)) as cluster,
+        Client(cluster.leader().endpoint, timeout=SECONDS_MAX) as client,
+    ):
         for part in range(50):
             client.put_batch((b"/registry/pods/%02d/%022d" % (part, n), b"v") for n in range(20000))
         with undisturbed(cluster):

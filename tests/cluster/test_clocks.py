@@ -40,8 +40,10 @@ class Clocks:
             file = folder / f"clock{number}"
             file.write_text("+0")
             node.env |= {
-                "LD_PRELOAD": str(LIBRARY), "FAKETIME_TIMESTAMP_FILE": str(file),
-                "FAKETIME_NO_CACHE": "1", "FAKETIME_DONT_FAKE_MONOTONIC": "1",
+                "LD_PRELOAD": str(LIBRARY),
+                "FAKETIME_TIMESTAMP_FILE": str(file),
+                "FAKETIME_NO_CACHE": "1",
+                "FAKETIME_DONT_FAKE_MONOTONIC": "1",
             }
             self.files.append(file)
 
@@ -80,8 +82,11 @@ class Keeper(threading.Thread):
 
 def clock_in(clock: str, node_env: dict[str, str], python: str) -> str:
     return subprocess.run(
-        [python, "-c", f"import time; print(int(time.{clock}()))"], env=node_env,
-        capture_output=True, text=True, check=True,
+        [python, "-c", f"import time; print(int(time.{clock}()))"],
+        env=node_env,
+        capture_output=True,
+        text=True,
+        check=True,
     ).stdout
 
 
@@ -114,8 +119,12 @@ def test_wall_clocks_jump(tmp_path: Path) -> None:
 def test_members_report_a_wrong_clock(tmp_path: Path) -> None:
     def skews() -> list[list[int]]:
         """Returns each member's skews in hours."""
-        found = (re.findall(r"^kvnode_peer_clock_skew_seconds\S+ (\S+)", page(node, "/metrics"),
-                            re.MULTILINE) for node in cluster.nodes)
+        found = (
+            re.findall(
+                r"^kvnode_peer_clock_skew_seconds\S+ (\S+)", page(node, "/metrics"), re.MULTILINE
+            )
+            for node in cluster.nodes
+        )
         return [sorted(round(float(text) / HOUR) for text in texts) for texts in found]
 
     cluster = Cluster(tmp_path, 3)
@@ -146,7 +155,8 @@ def test_stamps_follow_the_leaders_clock(tmp_path: Path) -> None:
 
         def revision_at(time_ms: int) -> Any:
             return servers[second].call(
-                Kind.REVISION_AT.request.rpc, RevisionAtRequest(time_ms=time_ms))
+                Kind.REVISION_AT.request.rpc, RevisionAtRequest(time_ms=time_ms)
+            )
 
         clocks.jump(first - 1, 1000 * HOUR)
         start = put()

@@ -37,7 +37,7 @@ def members(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
 def cluster(members: Cluster) -> Iterator[Cluster]:
     """The three members, without keys; their states are compared at the end."""
     if down := [node for node in members.nodes if not node.running()]:
-        members.start(down)   # a test before this one failed
+        members.start(down)  # a test before this one failed
     with Client(members.endpoints, timeout=60) as client:
         client.delete("", prefix=True)
     members.settle()
@@ -173,7 +173,8 @@ def test_proposals_stay_pending_without_a_quorum(cluster: Cluster) -> None:
                 answer.result()
             assert caught.value.code() is grpc.StatusCode.UNAVAILABLE
             assert caught.value.details() in (
-                "etcdserver: request timed out", "etcdserver: no leader",
+                "etcdserver: request timed out",
+                "etcdserver: no leader",
             )
         assert cluster.status(alone).leader == 0
         cluster.start(others)

@@ -31,9 +31,17 @@ from tests.support.waiting import wait_until
 FLAGS = "--scrub-period=1s", "--wal-segment-bytes=64KiB", "--bcrypt-cost=4"
 REMEDIES = "kvnode member remove", "remove the member and add it again"
 OTHER_FILES = (
-    "lock", "member/identity.json", "member/known-starts", "member/reserve", "member/wal/spare*",
-    "member/state/CURRENT", "member/state/writer.lock", "member/state/*/flushed",
-    "member/state/*/lock.mdb", "member/state/*/use.lock")
+    "lock",
+    "member/identity.json",
+    "member/known-starts",
+    "member/reserve",
+    "member/wal/spare*",
+    "member/state/CURRENT",
+    "member/state/writer.lock",
+    "member/state/*/flushed",
+    "member/state/*/lock.mdb",
+    "member/state/*/use.lock",
+)
 LOG, DATABASE = "member/wal/*.wal", "member/state/*/data.mdb"
 WAYS = "flip", "truncate", "delete"
 CASES = {
@@ -65,14 +73,14 @@ class Search:
         self.rng = rng
         self.acknowledged: dict[bytes, bytes] = {}
         self.replacements = 0
-        with Client(cluster.endpoints, timeout=60) as client:      # something for every tree
+        with Client(cluster.endpoints, timeout=60) as client:  # something for every tree
             client.role_add("guest")
             client.role_grant_permission("guest", "READ", "/public/", prefix=True)
             client.put("leased", "v", lease=client.grant(100_000).id)
             client.put_batch([("hot", str(number)) for number in range(70)])
             client.publish({"l" * 600 + end: "v" for end in "ab"}, message="long keys")
         for node in cluster.nodes:
-            node.stop()     # which flushes
+            node.stop()  # which flushes
             node.start()
 
     def write(self, node: Node) -> None:
@@ -98,7 +106,8 @@ class Search:
         else:
             if path.name == "data.mdb":
                 region, places = self.rng.choice(
-                    [one for one in regions(path.parents[1]).items() if one[1]])
+                    [one for one in regions(path.parents[1]).items() if one[1]]
+                )
                 offset = self.rng.choice(self.rng.choice(places))
             flip(path, offset, self.rng.randrange(8))
         return f"{way} {path} at {offset} {region}"
@@ -109,10 +118,12 @@ class Search:
         member = self.cluster.status(victim).header.member_id
         self.write(victim)
         self.rng.choice([victim.stop, victim.kill])()
-        wait_until(victim.fsck, retry_on=InUseError)    # a killed thread may still hold a lock
+        wait_until(victim.fsck, retry_on=InUseError)  # a killed thread may still hold a lock
         files = {path for path in victim.data_dir.glob("member/**/*") if path.is_file()}
-        assert all(any(map(path.match, (*OTHER_FILES, LOG, DATABASE, "*.part", "outgoing/*/*")))
-                   for path in files), f"the search must know all of {files}"
+        assert all(
+            any(map(path.match, (*OTHER_FILES, LOG, DATABASE, "*.part", "outgoing/*/*")))
+            for path in files
+        ), f"the search must know all of {files}"
         before = database_file(victim)
         if not (paths := sorted(victim.data_dir.glob(pattern))):
             victim.start()
@@ -277,15 +288,28 @@ def test_recover_keeps_the_newest_log_although_its_own_table_fenced_it(tmp_path:
 def test_the_scrubber_accuses_no_healthy_member(tmp_path: Path) -> None:
     """Its slices alternate with writes, flushes, compaction, freeing and defragmentation."""
     rng = random.Random(os.environ.get("KVNODE_SEED", "1"))
-    node = Node(tmp_path, "--scrub-period=10ms", "--flush-interval=50ms", "--bcrypt-cost=4",
-                "--compaction-batch-limit=20", env={"KVNODE_TEST_SCRUB_SLICE_BYTES": "20000"})
+    node = Node(
+        tmp_path,
+        "--scrub-period=10ms",
+        "--flush-interval=50ms",
+        "--bcrypt-cost=4",
+        "--compaction-batch-limit=20",
+        env={"KVNODE_TEST_SCRUB_SLICE_BYTES": "20000"},
+    )
     with node:
         for turn in range(600):
-            with Client(node.endpoint, timeout=60) as client:      # each has a session
+            with Client(node.endpoint, timeout=60) as client:  # each has a session
                 lease = client.grant(100).id
                 client.user_add(f"u{turn}")
-                client.put_batch([("k" * rng.choice([1, 600]) + str(rng.randrange(300)),
-                                   bytes(rng.choice([1, 10, 5000]))) for _ in range(30)])
+                client.put_batch(
+                    [
+                        (
+                            "k" * rng.choice([1, 600]) + str(rng.randrange(300)),
+                            bytes(rng.choice([1, 10, 5000])),
+                        )
+                        for _ in range(30)
+                    ]
+                )
                 revision = client.put(f"leased{turn}", "v", lease=lease).revision
                 client.delete(f"k{rng.randrange(30)}", prefix=True)
                 if turn % 3:

@@ -89,9 +89,10 @@ def test_a_member_whose_disk_is_full(tmp_path: Path, as_leader: bool) -> None:
     """The cluster continues on two disks, and the third member recovers once it has space."""
     skip_for(why_not("mount"))
     name = f"full disk of the {'leader' if as_leader else 'follower'}"
-    with small_disk(tmp_path, 64) as disk, trial(
-        name, lambda: Cluster(tmp_path, 3, *FLAGS, folders={0: disk / "data"})
-    ) as made:
+    with (
+        small_disk(tmp_path, 64) as disk,
+        trial(name, lambda: Cluster(tmp_path, 3, *FLAGS, folders={0: disk / "data"})) as made,
+    ):
         node = made.cluster.nodes[0]
         force_role(made, node, as_leader)
         made.faults += 1
@@ -139,7 +140,7 @@ def test_leader_whose_disk_hangs_steps_down(tmp_path: Path) -> None:
 
 # --- requests to the affected member --------------------------------------------------------------
 
-TIMEOUT_SECONDS = 60.0   # should never be reached: a gateway times out after 7 s
+TIMEOUT_SECONDS = 60.0  # should never be reached: a gateway times out after 7 s
 TIMED_OUT = "etcdserver: request timed out"
 LEASE = 7001
 
@@ -203,9 +204,13 @@ def test_a_member_whose_disk_hangs_answers_its_clients(tmp_path: Path, as_leader
                     assert ask(other, "KV/Put", put) == "ok"
                 finally:
                     subprocess.run(["fsfreeze", "-u", str(disk.path)], check=True)
-                print("\nwith a hung disk: " + "; ".join(
-                    f"{what} {text} ({seconds:.2f} s)"
-                    for what, (text, seconds) in results.items()))
+                print(
+                    "\nwith a hung disk: "
+                    + "; ".join(
+                        f"{what} {text} ({seconds:.2f} s)"
+                        for what, (text, seconds) in results.items()
+                    )
+                )
                 for what in ("status", "serializable range", "hash", "members", "metrics"):
                     assert results[what][0] in ("ok", "200"), results
                 for what in ("put", "txn", "grant", "revoke"):
@@ -229,24 +234,36 @@ def ask_all(channel: grpc.Channel, address: str) -> dict[str, tuple[str, float]]
     key = {"key": b"k"}
     asked: dict[str, Callable[[], str]] = {
         name: lambda path=path, request=request, stream=stream: ask(  # type: ignore[misc]
-            channel, path, request, stream)
+            channel, path, request, stream
+        )
         for name, path, request, stream in (
             ("status", "Maintenance/Status", rpcpb.StatusRequest(), False),
             ("hash", "Maintenance/HashKV", rpcpb.HashKVRequest(), False),
             ("alarm", "Maintenance/Alarm", rpcpb.AlarmRequest(), False),
             ("range", "KV/Range", rpcpb.RangeRequest(**key), False),
-            ("serializable range", "KV/Range",
-             rpcpb.RangeRequest(**key, serializable=True), False),
+            ("serializable range", "KV/Range", rpcpb.RangeRequest(**key, serializable=True), False),
             ("put", "KV/Put", rpcpb.PutRequest(**key), False),
-            ("txn", "KV/Txn", rpcpb.TxnRequest(success=[
-                rpcpb.RequestOp(request_put=rpcpb.PutRequest(**key))]), False),
+            (
+                "txn",
+                "KV/Txn",
+                rpcpb.TxnRequest(success=[rpcpb.RequestOp(request_put=rpcpb.PutRequest(**key))]),
+                False,
+            ),
             ("members", "Cluster/MemberList", rpcpb.MemberListRequest(), False),
-            ("add", "Cluster/MemberAdd",
-             rpcpb.MemberAddRequest(peerURLs=["http://127.0.0.1:1"], isLearner=True), False),
+            (
+                "add",
+                "Cluster/MemberAdd",
+                rpcpb.MemberAddRequest(peerURLs=["http://127.0.0.1:1"], isLearner=True),
+                False,
+            ),
             ("grant", "Lease/LeaseGrant", rpcpb.LeaseGrantRequest(TTL=600), False),
             ("revoke", "Lease/LeaseRevoke", rpcpb.LeaseRevokeRequest(ID=1), False),
-            ("time to live", "Lease/LeaseTimeToLive",
-             rpcpb.LeaseTimeToLiveRequest(ID=LEASE), False),
+            (
+                "time to live",
+                "Lease/LeaseTimeToLive",
+                rpcpb.LeaseTimeToLiveRequest(ID=LEASE),
+                False,
+            ),
             ("leases", "Lease/LeaseLeases", rpcpb.LeaseLeasesRequest(), False),
             ("keep-alive", "Lease/LeaseKeepAlive", rpcpb.LeaseKeepAliveRequest(ID=LEASE), True),
         )

@@ -29,10 +29,12 @@ def cluster(tmp_path: Path) -> Iterator[Cluster]:
     if reason := why_not("mount"):
         pytest.skip(reason)
     with ExitStack() as stack:
-        folders = {n: stack.enter_context(small_disk(tmp_path / str(n), 192)) / "data"
-                   for n in range(3)}
+        folders = {
+            n: stack.enter_context(small_disk(tmp_path / str(n), 192)) / "data" for n in range(3)
+        }
         made = stack.enter_context(
-            serving(Cluster(tmp_path, 3, "--wal-segment-bytes=4MiB", folders=folders)))
+            serving(Cluster(tmp_path, 3, "--wal-segment-bytes=4MiB", folders=folders))
+        )
         pids = [node.process_ids() for node in made.nodes]
         yield made
         assert [node.process_ids() for node in made.nodes] == pids
@@ -60,7 +62,7 @@ def test_a_full_follower_refuses_and_catches_up_later(cluster: Cluster) -> None:
     filler = fill(follower.data_dir.parent, 0)
     assert_refuses(follower, FULL)
     with Client(leader.endpoint, timeout=60) as client:
-        for number in range(30):    # more than the follower's log can take
+        for number in range(30):  # more than the follower's log can take
             client.put(b"k/%d" % number, bytes(MIB))
     assert_refuses(follower, FULL)
     assert not health(leader)
@@ -90,9 +92,12 @@ def test_a_member_that_has_filled_its_disk_catches_up_after_a_compaction(tmp_pat
     """The others have larger disks. The member could never apply their puts before their delete."""
     if reason := why_not("mount"):
         pytest.skip(reason)
-    with small_disk(tmp_path, 128) as disk, serving(
-        Cluster(tmp_path, 3, "--wal-segment-bytes=4MiB", folders={0: disk / "data"})
-    ) as cluster:
+    with (
+        small_disk(tmp_path, 128) as disk,
+        serving(
+            Cluster(tmp_path, 3, "--wal-segment-bytes=4MiB", folders={0: disk / "data"})
+        ) as cluster,
+    ):
         small, large, _ = cluster.nodes
         with Client(large.endpoint, timeout=60) as client:
             for number in range(150):
@@ -100,7 +105,7 @@ def test_a_member_that_has_filled_its_disk_catches_up_after_a_compaction(tmp_pat
             assert_refuses(small, FULL)
             small.kill()
             fill(disk, 0)
-            small.begin()       # This start is too early, and must not use up the reserve.
+            small.begin()  # This start is too early, and must not use up the reserve.
             small.wait_line("is the leader")
             small.kill()
             client.compact(client.delete(b"k/", prefix=True).header.revision, physical=True)

@@ -128,7 +128,7 @@ def test_a_thousand_leases_outlive_the_leader_and_end_without_keep_alives(
         ports = [n.port for n in cluster.nodes[number:] + cluster.nodes[:number]]
         granting = time.monotonic()
         keepers.append(Keeper(ports, grant_all(node, 333, ttl), ttl / 4))
-        keepers[-1].sent = granting     # the first lease has been running since then
+        keepers[-1].sent = granting  # the first lease has been running since then
         keepers[-1].start()
     wait_until(lambda: all(keeper.rounds for keeper in keepers))
     leader.kill()
@@ -142,8 +142,10 @@ def test_a_thousand_leases_outlive_the_leader_and_end_without_keep_alives(
     for keeper in keepers:
         keeper.join(WAIT_SECONDS_MAX)
         assert not keeper.is_alive()
-        print(f"\n{len(keeper.leases)} leases, longest without a keep-alive {keeper.gap:.2f} s, "
-              f"streams broken {keeper.broken}, lost {len(keeper.lost)}")
+        print(
+            f"\n{len(keeper.leases)} leases, longest without a keep-alive {keeper.gap:.2f} s, "
+            f"streams broken {keeper.broken}, lost {len(keeper.lost)}"
+        )
         if keeper.gap < ttl:
             assert not keeper.lost and all(set(keeper.leases) <= found for found in there)
     assert any(keeper.broken for keeper in keepers)
@@ -199,7 +201,7 @@ def test_new_leader_preserves_the_remaining_ttl(cluster: Cluster) -> None:
     leader.start()
 
 
-@pytest.mark.slow(seconds=180)    # expiry alone takes 100 s, at 1,000 leases per second
+@pytest.mark.slow(seconds=180)  # expiry alone takes 100 s, at 1,000 leases per second
 def test_a_hundred_thousand_leases_are_kept_alive_through_the_leaders_death(
     tmp_path: Path,
 ) -> None:
@@ -211,9 +213,21 @@ def test_a_hundred_thousand_leases_are_kept_alive_through_the_leaders_death(
         made.start()
         endpoints = ",".join(f"127.0.0.1:{node.port}" for node in made.nodes)
         keeper = subprocess.Popen(
-            [str(program), "-endpoints", endpoints, "-leases", "100000", "-ttl", "10",
-             "-seconds", "40", "-conns", "21"],
-            stdout=subprocess.PIPE, text=True,
+            [
+                str(program),
+                "-endpoints",
+                endpoints,
+                "-leases",
+                "100000",
+                "-ttl",
+                "10",
+                "-seconds",
+                "40",
+                "-conns",
+                "21",
+            ],
+            stdout=subprocess.PIPE,
+            text=True,
         )
         try:
             assert keeper.stdout is not None and keeper.stdout.readline() == "granted\n"

@@ -89,8 +89,9 @@ def test_lagging_member_returns_no_stale_data(cluster: Cluster) -> None:
             os.kill(pid, signal.SIGSTOP)
         try:
             change(leader)
-            asked = {name: ask(channel, name, request)
-                     for name, (request, _) in LINEARIZABLE.items()}
+            asked = {
+                name: ask(channel, name, request) for name, (request, _) in LINEARIZABLE.items()
+            }
             # etcd refuses Authenticate after a read index, too.
             refused = ask(channel, "Auth/Authenticate", pb.AuthenticateRequest(name="a"))
             if isinstance(lagging, Node):

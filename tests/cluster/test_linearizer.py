@@ -21,9 +21,20 @@ def program() -> None:
 
 def line(op: str, at: tuple[int, int], revision: int = 0, **more: Any) -> Line:
     base: Line = {
-        "op": op, "client": 0, "key": "a", "value": "", "expect": 0, "serializable": False,
-        "call": at[0], "return": at[1], "result": OK if at[1] else OPEN, "revision": revision,
-        "deleted": 0, "succeeded": False, "shown": op == "get", "found": None,
+        "op": op,
+        "client": 0,
+        "key": "a",
+        "value": "",
+        "expect": 0,
+        "serializable": False,
+        "call": at[0],
+        "return": at[1],
+        "result": OK if at[1] else OPEN,
+        "revision": revision,
+        "deleted": 0,
+        "succeeded": False,
+        "shown": op == "get",
+        "found": None,
     }
     return base | more
 
@@ -124,7 +135,7 @@ def test_a_long_history_with_many_open_writes_is_decided() -> None:
         key, value, now = f"k{number % 7}", f"v{number}", now + 10
         if number % 150 == 3:
             lines.append(put((now, 0), 0, f"o{number}", key=key))
-            if number % 300 == 3:   # every other open write is applied immediately
+            if number % 300 == 3:  # every other open write is applied immediately
                 revision += 1
                 _, version, made, _ = latest.get(key, ("", 0, revision, 0))
                 latest[key] = (f"o{number}", version + 1, made, revision)
@@ -145,8 +156,13 @@ def test_a_long_history_with_many_open_writes_is_decided() -> None:
 
 def test_stale_reads_are_counted_without_the_checker() -> None:
     history = History(1)
-    history.lines += [put((10, 20), 2), get((15, 18), 1), get((30, 40), 1),
-                      get((30, 40), 1, serializable=True), get((50, 60), 2, "v1", 1, 2, 2)]
+    history.lines += [
+        put((10, 20), 2),
+        get((15, 18), 1),
+        get((30, 40), 1),
+        get((30, 40), 1, serializable=True),
+        get((50, 60), 2, "v1", 1, 2, 2),
+    ]
     assert [o["call"] for o in history.stale()] == [30]
 
 
@@ -156,8 +172,12 @@ def test_wrong_events_are_found() -> None:
     assert not wrong_events(right, 2, 4, writes)
     assert not wrong_events([*right, Event(5, "a", "late")], 2, 4, writes)
     for events in (
-        right[1:], right[:2], [right[0], right[2]], [right[1], right[0], right[2]],
-        [right[0], *right], [*right[:2], right[1], right[2]],
+        right[1:],
+        right[:2],
+        [right[0], right[2]],
+        [right[1], right[0], right[2]],
+        [right[0], *right],
+        [*right[:2], right[1], right[2]],
         [right[0]._replace(value="x"), *right[1:]],
     ):
         assert wrong_events(events, 2, 4, writes), events

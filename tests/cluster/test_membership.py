@@ -92,7 +92,7 @@ def test_one_member_grows_to_three_and_shrinks_again(make: Callable[..., Cluster
 
 
 def test_learner_replicates_and_serves_only_permitted_requests(
-    make: Callable[..., Cluster]
+    make: Callable[..., Cluster],
 ) -> None:
     cluster = make(1)
     first = cluster.nodes[0]
@@ -103,11 +103,15 @@ def test_learner_replicates_and_serves_only_permitted_requests(
     promote = rpcpb.MemberPromoteRequest(ID=member)
     not_ready = "etcdserver: can only promote a learner member which is in sync with leader"
     assert refused(first, "Cluster/MemberPromote", promote) == (
-        grpc.StatusCode.FAILED_PRECONDITION, not_ready)
+        grpc.StatusCode.FAILED_PRECONDITION,
+        not_ready,
+    )
     # etcd's limit: one learner at a time.
-    assert refused(first, "Cluster/MemberAdd", rpcpb.MemberAddRequest(
-        peerURLs=["http://127.0.0.1:1"], isLearner=True)) == (
-        grpc.StatusCode.FAILED_PRECONDITION, "etcdserver: too many learner members in cluster")
+    assert refused(
+        first,
+        "Cluster/MemberAdd",
+        rpcpb.MemberAddRequest(peerURLs=["http://127.0.0.1:1"], isLearner=True),
+    ) == (grpc.StatusCode.FAILED_PRECONDITION, "etcdserver: too many learner members in cluster")
     joining.start()
     key = rpcpb.RangeRequest(key=b"k", serializable=True)
     wait_until(lambda: call(joining, "KV/Range", key, rpcpb.RangeResponse).count == 1)
@@ -119,14 +123,20 @@ def test_learner_replicates_and_serves_only_permitted_requests(
     assert cluster.status(joining).isLearner and not cluster.status(first).isLearner
     assert page(joining, "/health") == '200 {"health":"true","reason":""}'
     assert page(joining, "/readyz").split("\n")[2:4] == [
-        "[+]linearizable_read ok", "[-]non_learner failed: not supported for learner"]
+        "[+]linearizable_read ok",
+        "[-]non_learner failed: not supported for learner",
+    ]
     assert refused(first, "Maintenance/MoveLeader", rpcpb.MoveLeaderRequest(targetID=member)) == (
-        grpc.StatusCode.FAILED_PRECONDITION, "etcdserver: bad leader transferee")
+        grpc.StatusCode.FAILED_PRECONDITION,
+        "etcdserver: bad leader transferee",
+    )
     wait_until(lambda: any(member == m.ID and m.name == "n1" for m in members(first)))
     rows = call(first, "Cluster/MemberPromote", promote, rpcpb.MemberPromoteResponse).members
     assert not any(m.isLearner for m in rows)
     assert refused(first, "Cluster/MemberPromote", promote) == (
-        grpc.StatusCode.FAILED_PRECONDITION, "etcdserver: can only promote a learner member")
+        grpc.StatusCode.FAILED_PRECONDITION,
+        "etcdserver: can only promote a learner member",
+    )
     wait_until(lambda: not cluster.status(joining).isLearner)
     assert call(joining, "KV/Range", rpcpb.RangeRequest(key=b"k"), rpcpb.RangeResponse).count == 1
 
@@ -141,19 +151,28 @@ def test_bogus_peer_url_does_not_affect_availability(make: Callable[..., Cluster
             client.put(b"k", b"%d" % number)
     again = rpcpb.MemberAddRequest(peerURLs=[bogus])
     assert refused(first, "Cluster/MemberAdd", again) == (
-        grpc.StatusCode.FAILED_PRECONDITION, "etcdserver: Peer URLs already exists")
+        grpc.StatusCode.FAILED_PRECONDITION,
+        "etcdserver: Peer URLs already exists",
+    )
     other = "http://127.0.0.1:10"
-    updated = call(first, "Cluster/MemberUpdate", rpcpb.MemberUpdateRequest(
-        ID=member, peerURLs=[other]), rpcpb.MemberUpdateResponse).members
+    updated = call(
+        first,
+        "Cluster/MemberUpdate",
+        rpcpb.MemberUpdateRequest(ID=member, peerURLs=[other]),
+        rpcpb.MemberUpdateResponse,
+    ).members
     assert [list(m.peerURLs) for m in updated if member == m.ID] == [[other]]
     assert len(remove(first, member).members) == 1
     unknown = rpcpb.MemberRemoveRequest(ID=member)
     assert refused(first, "Cluster/MemberRemove", unknown) == (
-        grpc.StatusCode.NOT_FOUND, "etcdserver: member not found")
+        grpc.StatusCode.NOT_FOUND,
+        "etcdserver: member not found",
+    )
     own = rpcpb.MemberRemoveRequest(ID=members(first)[0].ID)
     assert refused(first, "Cluster/MemberRemove", own) == (
         grpc.StatusCode.FAILED_PRECONDITION,
-        "etcdserver: re-configuration failed due to not enough started members")
+        "etcdserver: re-configuration failed due to not enough started members",
+    )
 
 
 @pytest.mark.slow(seconds=20)
@@ -170,7 +189,9 @@ def test_leadership_moves_on_request_and_changes_pass_through_followers(
         target = cluster.status(follower).header.member_id
         move = rpcpb.MoveLeaderRequest(targetID=target)
         assert refused(follower, "Maintenance/MoveLeader", move) == (
-            grpc.StatusCode.FAILED_PRECONDITION, "etcdserver: not leader")
+            grpc.StatusCode.FAILED_PRECONDITION,
+            "etcdserver: not leader",
+        )
         call(leader, "Maintenance/MoveLeader", move, rpcpb.MoveLeaderResponse)
         wait_until(lambda target=target: cluster.status(cluster.nodes[0]).leader == target)
     # With a member down, removing one that is up would lose the quorum.
@@ -179,8 +200,12 @@ def test_leadership_moves_on_request_and_changes_pass_through_followers(
     follower = next(n for n in cluster.followers() if n is not down)
     down.kill()
     up = rpcpb.MemberRemoveRequest(ID=cluster.status(follower).header.member_id)
-    wait_until(lambda: refused(follower, "Cluster/MemberRemove", up) == (
-        grpc.StatusCode.UNAVAILABLE, "etcdserver: unhealthy cluster"))
+    wait_until(
+        lambda: (
+            refused(follower, "Cluster/MemberRemove", up)
+            == (grpc.StatusCode.UNAVAILABLE, "etcdserver: unhealthy cluster")
+        )
+    )
     remove(follower, down_id)
     cluster.nodes.remove(down)
     joining = cluster.new_node("n3")
@@ -228,7 +253,10 @@ def test_etcdctl_manages_members(make: Callable[..., Cluster]) -> None:
     def ctl(*words: str) -> str:
         done = subprocess.run(
             [*etcdctl_or_kvnode(), "--endpoints", f"127.0.0.1:{first.port}", *words],
-            capture_output=True, text=True, timeout=60)
+            capture_output=True,
+            text=True,
+            timeout=60,
+        )
         assert done.returncode == 0, done.stderr
         return done.stdout
 

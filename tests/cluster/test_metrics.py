@@ -58,18 +58,24 @@ COUNTED = (
 
 # etcd exports these only after the first event, or after 30 seconds.
 LATE = (
-    "etcd_network_peer_round_trip_time_seconds", "etcd_network_*_failures*",
-    "etcd_network_snapshot_*", "etcd_network_disconnected_peers_total",
-    "etcd_server_learner_promote_failures", "etcd_server_healthcheck",
+    "etcd_network_peer_round_trip_time_seconds",
+    "etcd_network_*_failures*",
+    "etcd_network_snapshot_*",
+    "etcd_network_disconnected_peers_total",
+    "etcd_server_learner_promote_failures",
+    "etcd_server_healthcheck",
 )
 
 LATE_SEEN = {
-    "etcd_network_peer_round_trip_time_seconds", "etcd_network_disconnected_peers_total",
-    "etcd_network_peer_sent_failures_total", "etcd_network_snapshot_send_success",
-    "etcd_network_snapshot_send_total_duration_seconds", "etcd_network_snapshot_receive_success",
+    "etcd_network_peer_round_trip_time_seconds",
+    "etcd_network_disconnected_peers_total",
+    "etcd_network_peer_sent_failures_total",
+    "etcd_network_snapshot_send_success",
+    "etcd_network_snapshot_send_total_duration_seconds",
+    "etcd_network_snapshot_receive_success",
     "etcd_network_snapshot_receive_total_duration_seconds",
 }
-ENTRIES, ENTRY_BYTES = 200, 16_000      # more than the log keeps
+ENTRIES, ENTRY_BYTES = 200, 16_000  # more than the log keeps
 
 
 class Shape(NamedTuple):
@@ -131,8 +137,9 @@ def pages(tmp_path_factory: pytest.TempPathFactory) -> tuple[str, str]:
     echo = re.compile(r"etcd_network_peer_round_trip_time_seconds_count\S+ [1-9]")
     return (
         exercise(Cluster(folder / "kvnode", MEMBERS), lambda t: freed in t and echo.search(t)),
-        exercise(EtcdCluster(folder / "etcd", MEMBERS, "--metrics=extensive"),
-               lambda t: freed in t),
+        exercise(
+            EtcdCluster(folder / "etcd", MEMBERS, "--metrics=extensive"), lambda t: freed in t
+        ),
     )
 
 
@@ -174,7 +181,7 @@ def test_late_heartbeats_and_failed_reads_are_counted(tmp_path: Path) -> None:
 
         late = count("heartbeat_send_failures")
         leader.signal_processes(signal.SIGSTOP, "consensus")
-        time.sleep(0.25)    # more than two heartbeat intervals
+        time.sleep(0.25)  # more than two heartbeat intervals
         leader.signal_processes(signal.SIGCONT, "consensus")
         wait_until(lambda: count("heartbeat_send_failures") > late, pause=0.05)
 
@@ -213,8 +220,12 @@ def test_late_metrics_match_etcd(tmp_path: Path) -> None:
             cluster.kill()
 
     small = {"KVNODE_TEST_LOG_KEPT_BYTES": "262144"}
-    ours = pages_of(Cluster(tmp_path / "kvnode", 3, "--flush-interval=200ms",
-                            "--wal-segment-bytes=65536", env=small))
-    theirs = pages_of(EtcdCluster(tmp_path / "etcd", 3, "--snapshot-count=10",
-                                  "--snapshot-catchup-entries=5"))
+    ours = pages_of(
+        Cluster(
+            tmp_path / "kvnode", 3, "--flush-interval=200ms", "--wal-segment-bytes=65536", env=small
+        )
+    )
+    theirs = pages_of(
+        EtcdCluster(tmp_path / "etcd", 3, "--snapshot-count=10", "--snapshot-catchup-entries=5")
+    )
     assert {name: ours[name] for name in theirs} == theirs

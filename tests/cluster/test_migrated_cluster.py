@@ -28,11 +28,13 @@ def test_migration_from_a_majority_keeps_all_acknowledged_writes(tmp_path: Path)
         pytest.skip(why_missing())
     old = etcd_cluster(tmp_path / "etcd", 3)
     made = Cluster(tmp_path, 3)
-    made.start(old)     # type: ignore[arg-type]
-    keys = put_until(f"127.0.0.1:{old[0].port}", ACKNOWLEDGED,
-                     lambda: [member.kill() for member in old])
-    sources = [word for i in (1, 2)
-               for word in ("--source-data-dir", str(tmp_path / "etcd" / f"n{i}"))]
+    made.start(old)  # type: ignore[arg-type]
+    keys = put_until(
+        f"127.0.0.1:{old[0].port}", ACKNOWLEDGED, lambda: [member.kill() for member in old]
+    )
+    sources = [
+        word for i in (1, 2) for word in ("--source-data-dir", str(tmp_path / "etcd" / f"n{i}"))
+    ]
     assert run(["migrate", *sources[:2], "--data-dir", str(tmp_path / "x")]) != 0
     assert not (tmp_path / "x").exists()
 
@@ -53,8 +55,16 @@ def test_migration_from_a_majority_keeps_all_acknowledged_writes(tmp_path: Path)
     # Migrate into a new cluster.
     for node in made.nodes:
         flags = dict(zip(node.argv, node.argv[1:], strict=False))
-        words = [word for name in ("--name", "--data-dir", "--initial-cluster",
-                                   "--initial-advertise-peer-urls") for word in (name, flags[name])]
+        words = [
+            word
+            for name in (
+                "--name",
+                "--data-dir",
+                "--initial-cluster",
+                "--initial-advertise-peer-urls",
+            )
+            for word in (name, flags[name])
+        ]
         assert run(["migrate", *sources, *words]) == 0
     made.start()
     assert held(made.nodes[1].endpoint) == (revision, found)

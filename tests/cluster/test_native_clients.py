@@ -76,8 +76,10 @@ def test_a_gateway_that_reads_nobody_keeps_its_large_writers(tmp_path: Path) -> 
     flags = "--election-timeout=3000", "--memory-limit-bytes=160MiB"
     with serving(Cluster(tmp_path, 2, *flags)) as cluster:
         leader, (follower,) = cluster.leader(), cluster.followers()
-        with (closing(Binding(leader.endpoint)) as first,
-              closing(Binding(leader.endpoint)) as unread):
+        with (
+            closing(Binding(leader.endpoint)) as first,
+            closing(Binding(leader.endpoint)) as unread,
+        ):
             first.hello()
             unread.hello()
             follower.signal_processes(signal.SIGSTOP, "consensus")
@@ -152,8 +154,11 @@ def test_watch_fails_over_from_a_stalled_applier(cluster: Cluster) -> None:
     """That member still answers PINGs."""
     leader = cluster.leader()
     follower = next(node for node in cluster.nodes if node is not leader)
-    with Client(endpoints_from(cluster, follower)) as client, \
-            Client(leader.endpoint) as writer, client.watch("k") as events:
+    with (
+        Client(endpoints_from(cluster, follower)) as client,
+        Client(leader.endpoint) as writer,
+        client.watch("k") as events,
+    ):
         writer.put("k", "1")
         assert next(events).kv.value == b"1"
         follower.signal_processes(signal.SIGSTOP, "applier")

@@ -43,8 +43,11 @@ def test_a_short_nemesis(tmp_path: Path) -> None:
     with trial("short nemesis", lambda: Cluster(tmp_path, 3, *FLAGS)) as made:
         kill_leader(made)
         leader = made.cluster.leader()
-        for node, role in ((leader, "consensus"), (other(made, leader), "applier"),
-                           (leader, "gateway")):
+        for node, role in (
+            (leader, "consensus"),
+            (other(made, leader), "applier"),
+            (leader, "gateway"),
+        ):
             made.kill_process(node, role)
             made.wait_ops()
         with made.stopped(made.cluster.leader()):
@@ -68,8 +71,7 @@ def test_kills_with_several_gateways(tmp_path: Path) -> None:
 
 @pytest.mark.slow(seconds=20)
 def test_a_member_that_joins_late(tmp_path: Path) -> None:
-    """The other members have backed off by then, so it runs for some ticks with no configuration.
-    """
+    """The other members have backed off by then, so it runs for some ticks with no configuration."""
     with trial("joined late", lambda: Cluster(tmp_path, 1, *FLAGS), clients=1) as made:
         joining = made.cluster.new_node("late")
         added = add(made.cluster.nodes[0], joining.peer_url).member.ID
@@ -97,7 +99,7 @@ def test_single_processes_are_killed(tmp_path: Path, count: int) -> None:
                 made.wait_ops(60)
         leader = made.cluster.leader()
         made.faults += 1
-        os.kill(leader.pid, signal.SIGKILL)   # killing the supervisor kills its children
+        os.kill(leader.pid, signal.SIGKILL)  # killing the supervisor kills its children
         made.wait_ops()
         leader.kill()
         leader.start()

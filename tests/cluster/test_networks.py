@@ -9,8 +9,10 @@ import pytest
 from tests.support.netns import inside, missing, names_in
 from tests.support.switch import Speed
 
-FAULTS, SLOW, NEMESIS = (Path(__file__).with_name(name) for name in (
-    "in_networks.py", "in_slow_networks.py", "test_nemesis.py"))
+FAULTS, SLOW, NEMESIS = (
+    Path(__file__).with_name(name)
+    for name in ("in_networks.py", "in_slow_networks.py", "test_nemesis.py")
+)
 FAR_APART = Speed(50, round_trip_ms=80)
 
 
@@ -34,13 +36,17 @@ def test_slow_but_healthy(name: str) -> None:
 
 
 @pytest.mark.slow(seconds=100)
-@pytest.mark.parametrize(("file", "name"), [
-    (FAULTS, "test_full_partitions_with_tls"),
-    (FAULTS, "test_one_way_partitions"),
-    (FAULTS, "test_learner_is_cut_off_during_a_snapshot_transfer"),
-    (NEMESIS, "test_leaders_are_killed[3]"),
-    (NEMESIS, "test_a_rolling_restart[3]"),
-    (NEMESIS, "test_membership_changes_while_leaders_are_killed"),
-], ids=lambda value: getattr(value, "stem", value))
+@pytest.mark.parametrize(
+    ("file", "name"),
+    [
+        (FAULTS, "test_full_partitions_with_tls"),
+        (FAULTS, "test_one_way_partitions"),
+        (FAULTS, "test_learner_is_cut_off_during_a_snapshot_transfer"),
+        (NEMESIS, "test_leaders_are_killed[3]"),
+        (NEMESIS, "test_a_rolling_restart[3]"),
+        (NEMESIS, "test_membership_changes_while_leaders_are_killed"),
+    ],
+    ids=lambda value: getattr(value, "stem", value),
+)
 def test_faults_of_members_that_are_far_apart(file: Path, name: str) -> None:
     print(inside(file, name, speed=FAR_APART))

@@ -88,7 +88,7 @@ def test_an_acknowledged_write_survives_an_old_copy(cluster: Cluster, tmp_path: 
     put_back(c, copy, unseen_starts=20)
     refuse(c, OLD, b)
     refuse(c, f"is fenced: .*{OLD}")
-    put_back(c, copy)       # as if it had crashed before it could remember
+    put_back(c, copy)  # as if it had crashed before it could remember
     refuse(c, OLD)
     a.start()
     assert get(b) == b"new"
@@ -110,10 +110,10 @@ def test_one_member_that_knows_is_enough(cluster: Cluster, tmp_path: Path) -> No
     a.kill()
     for node in (a, b):
         node.argv += ["--election-timeout", "5000"]
-    c.argv += ["--election-timeout", "20000"]       # `a` has this long to start
+    c.argv += ["--election-timeout", "20000"]  # `a` has this long to start
     put_back(c, copy, unseen_starts=3)
     refuse(c, OLD, b, a)
-    put_back(c, original)       # The copy has not displaced it.
+    put_back(c, original)  # The copy has not displaced it.
     c.start()
     assert [get(node) for node in cluster.nodes] == [b"new"] * 3
 
@@ -133,7 +133,7 @@ def test_a_copy_that_runs_elsewhere_does_not_displace_the_member(
     try:
         clone.begin()
         wait_until(lambda: sum("established TCP" in s for s in clone.tail) >= 2, "the copy runs")
-        time.sleep(3)       # Nothing shows that its frames have no effect.
+        time.sleep(3)  # Nothing shows that its frames have no effect.
     finally:
         clone.kill()
     put(c, b"new")
@@ -167,7 +167,8 @@ def test_recover_does_not_count_an_old_copy_for_a_quorum(cluster: Cluster, tmp_p
     b.stop()
     put(c, b"new")
     printed = subprocess.check_output(
-        [*CLI, "recover", copy, b.data_dir, "--yes", "--force"], text=True, env=b.env, timeout=60)
+        [*CLI, "recover", copy, b.data_dir, "--yes", "--force"], text=True, env=b.env, timeout=60
+    )
     assert f"{copy} is an older copy" in printed
     assert "Lost: any writes that they acknowledged" in printed
 
@@ -191,7 +192,7 @@ def test_a_directory_of_an_earlier_cluster_fences_only_itself(
     wait_until(all_know_each_other, "the starts are known")
     c.stop()
     put_back(c, copy)
-    c.argv += ["--heartbeat-interval", "2000", "--election-timeout", "20000"]   # it speaks last
+    c.argv += ["--heartbeat-interval", "2000", "--election-timeout", "20000"]  # it speaks last
     refuse(c, OLD)
     put(a, b"new")
     assert get(b) == b"new"

@@ -88,11 +88,12 @@ def test_members_are_killed_with_tls(tmp_path: Path) -> None:
 def test_relays_are_killed_at_any_moment(tmp_path: Path) -> None:
     flags, rng = Authority(tmp_path).peer_flags(), random.Random(1)
     with trial("relays killed", lambda: Cluster(tmp_path, 3, *flags, scheme="https")) as made:
-        others = [{k: v for k, v in n.process_ids().items() if k != "relay"}
-                  for n in made.cluster.nodes]
+        others = [
+            {k: v for k, v in n.process_ids().items() if k != "relay"} for n in made.cluster.nodes
+        ]
         for _ in range(12):
             node = rng.choice(made.cluster.nodes)
-            for _ in range(rng.randint(1, 4)):      # also in a relay's first moments
+            for _ in range(rng.randint(1, 4)):  # also in a relay's first moments
                 kill_relay(node)
                 made.faults += 1
                 time.sleep(rng.random() / 20)
@@ -128,7 +129,7 @@ def test_a_member_without_certificates_connects_to_one_with_tls(tmp_path: Path) 
     for node in cluster.nodes:
         node.argv = [word.replace(secure.peer_url, url) for word in node.argv]
     secure.argv += [f"--peer-cert-file={own.cert}", f"--peer-key-file={own.key}"]
-    plain.env["SSL_CERT_FILE"] = str(ca.root.cert)      # the system's CAs
+    plain.env["SSL_CERT_FILE"] = str(ca.root.cert)  # the system's CAs
     try:
         cluster.start()
         cluster.leader()

@@ -24,8 +24,12 @@ def test_the_largest_publication_through_a_follower(tmp_path: Path) -> None:
     with serving(Cluster(tmp_path, 3)) as cluster:
         cluster.settle()
         follower = cluster.followers()[0]
-        with (Client(follower.endpoint, timeout=60) as client, client.lease(60) as lease,
-              closing(Binding(follower.endpoint)) as publisher, ThreadPoolExecutor() as pool):
+        with (
+            Client(follower.endpoint, timeout=60) as client,
+            client.lease(60) as lease,
+            closing(Binding(follower.endpoint)) as publisher,
+            ThreadPoolExecutor() as pool,
+        ):
             publisher.hello()
             published = pool.submit(publisher.ask, Kind.PUBLISH, body)
             while not published.done():

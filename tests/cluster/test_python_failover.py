@@ -52,6 +52,7 @@ def signal_member(server: Server, number: signal.Signals) -> None:
 def test_client_fails_over_from_a_suspended_member(members: dict[str, Server], style: str) -> None:
     """The member accepts connections but never responds. Reads fail over automatically. A write in
     flight either succeeds or raises UncertainError."""
+
     async def case(client: Any) -> None:
         await client.put("k", "1")
         for turn in range(2):
@@ -76,6 +77,7 @@ def test_client_fails_over_from_a_suspended_member(members: dict[str, Server], s
 @pytest.mark.parametrize("style", STYLES)
 def test_all_members_restart(members: dict[str, Server], style: str) -> None:
     """Calls time out while all members are down, and the same client works again afterwards."""
+
     async def case(client: Any) -> None:
         await client.put("k", "1")
         for one in members.values():

@@ -23,7 +23,7 @@ from tests.support.watch_stream import Ended, WatchStream, dial
 
 FLAGS = ("--flush-interval", "100ms", "--scrub-period", "1s")
 KEYS = 2000
-FEED = "512KiB"            # per second, so that the quarantine lasts a few seconds
+FEED = "512KiB"  # per second, so that the quarantine lasts a few seconds
 PREFIX = b"w/"
 WAIT_SECONDS = 60
 UNAVAILABLE = grpc.StatusCode.UNAVAILABLE
@@ -101,8 +101,9 @@ def test_watches_on_a_member_in_quarantine(tmp_path: Path, who: str) -> None:
         with dial(victim.address) as channel:
             stream = WatchStream(channel)
             stream.create(key=PREFIX, range_end=b"w0", start_revision=first)
-            mover = EventReader([victim.address, *(node.address for node in others)], 0, PREFIX,
-                                first)
+            mover = EventReader(
+                [victim.address, *(node.address for node in others)], 0, PREFIX, first
+            )
             mover.start()
             wait_until(lambda: len(mover.events) > 20, "the first events")
             quarantine_file = victim.data_dir / "member" / "state" / "QUARANTINE"
@@ -128,8 +129,10 @@ def test_watches_on_a_member_in_quarantine(tmp_path: Path, who: str) -> None:
             last = int(str(writer.writes[-1]["revision"]))
             mover.wait(last)
             stream.close()
-        print(f"\n{who}: {course}; its watch ended after {len(events)} events; the other watcher "
-              f"used {mover.streams} streams; {len(writer.writes)} writes")
+        print(
+            f"\n{who}: {course}; its watch ended after {len(events)} events; the other watcher "
+            f"used {mover.streams} streams; {len(writer.writes)} writes"
+        )
         assert events and matches(events, writer.writes[: len(events)])
         assert matches(mover.events, writer.writes) and mover.streams > 1
 

@@ -18,7 +18,11 @@ from tests.support.waiting import wait_until
 
 def recover(cluster: Cluster, *words: str, answer: str = "") -> subprocess.CompletedProcess[str]:
     return subprocess.run(
-        [*CLI, "recover", *words], input=answer, capture_output=True, text=True, timeout=60,
+        [*CLI, "recover", *words],
+        input=answer,
+        capture_output=True,
+        text=True,
+        timeout=60,
         env=cluster.nodes[0].env,
     )
 
@@ -55,7 +59,7 @@ def test_the_revisions_of_lost_writes_are_not_reused(tmp_path: Path, how: str) -
         cluster.nodes[:] = [survivor]
         survivor.start()
         check_no_revision_is_reused(survivor, 52)
-        joining = cluster.new_node("n3")    # It gets the same state from the log.
+        joining = cluster.new_node("n3")  # It gets the same state from the log.
         add(survivor, joining.peer_url)
         joining.start()
         check_no_revision_is_reused(joining, 52)
@@ -66,7 +70,7 @@ def test_a_removed_member_is_not_recovered(tmp_path: Path) -> None:
     cluster = Cluster(tmp_path, 3)
     try:
         cluster.start()
-        removed = cluster.leader()      # Only a leader is sure to have its removal in its log.
+        removed = cluster.leader()  # Only a leader is sure to have its removal in its log.
         remove(removed, cluster.status(removed).header.member_id)
         removed.wait_end()
         result = recover(cluster, str(removed.data_dir), "--yes")
@@ -154,7 +158,7 @@ def test_force_new_cluster_works_as_in_etcd(tmp_path: Path) -> None:
         fill(cluster, 20)
         cluster.kill()
         survivor.argv.append("--force-new-cluster")
-        for _ in range(2):   # a second start changes nothing
+        for _ in range(2):  # a second start changes nothing
             survivor.start()
             with Client(survivor.endpoint, timeout=20) as client:
                 client.put(b"again", b"1")
@@ -162,7 +166,7 @@ def test_force_new_cluster_works_as_in_etcd(tmp_path: Path) -> None:
             survivor.stop()
         survivor.start()
         add(survivor, f"http://127.0.0.1:{free_ports(1)[0]}")
-        survivor.kill_process("consensus")   # this restart must not remove the new member
+        survivor.kill_process("consensus")  # this restart must not remove the new member
         with Client(survivor.endpoint, timeout=20) as client:
             client.put(b"again", b"2")
         assert len(members(survivor)) == 2

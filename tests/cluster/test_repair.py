@@ -59,8 +59,10 @@ def wait_quarantined(cluster: Cluster, victim: Node) -> None:
     wait_until(lambda: page(victim, "/health").startswith(alarm))
     failed = "503 [-]data_corruption failed: alarm activated: CORRUPT"
     wait_until(lambda: page(victim, "/readyz/data_corruption").startswith(failed))
-    wait_until(lambda: any(e.startswith("in quarantine: ") for e in cluster.status(victim).errors),
-               retry_on=grpc.RpcError)
+    wait_until(
+        lambda: any(e.startswith("in quarantine: ") for e in cluster.status(victim).errors),
+        retry_on=grpc.RpcError,
+    )
 
 
 @pytest.mark.slow(seconds=20)
@@ -83,8 +85,10 @@ def test_flipped_bytes_in_a_follower_and_in_the_leader(cluster: Cluster) -> None
         assert not [text for text in pages.seen if "CORRUPT" in text], pages.seen
         assert not one.refused and not other.refused, (one.refused, other.refused)
         silent = max(one.longest, other.longest)
-        print(f"\n{who}, scrub period 2 s: {course}; others served {one.served + other.served} "
-              f"rounds, longest outage {silent:.2f} s")
+        print(
+            f"\n{who}, scrub period 2 s: {course}; others served {one.served + other.served} "
+            f"rounds, longest outage {silent:.2f} s"
+        )
 
 
 @pytest.mark.slow(seconds=20)
@@ -110,8 +114,10 @@ def test_diverged_member_is_repaired(cluster: Cluster) -> None:
     assert not [r for r in one.refused + other.refused if "corrupt" in r]
     logs = "\n".join("\n".join(node.tail) for node in cluster.nodes)
     assert "a majority has" in logs
-    print(f"\napply bug: {course}; others served {one.served + other.served} rounds, longest "
-          f"outage {max(one.longest, other.longest):.2f} s")
+    print(
+        f"\napply bug: {course}; others served {one.served + other.served} rounds, longest "
+        f"outage {max(one.longest, other.longest):.2f} s"
+    )
     assert not any(alarmed(cluster.status(node)) for node in cluster.nodes)
 
 
@@ -146,8 +152,7 @@ def test_process_crashes_during_the_repair(tmp_path: Path, point: str) -> None:
 
 @pytest.mark.slow
 def test_the_node_is_killed_while_it_is_in_quarantine(cluster: Cluster) -> None:
-    """The quarantine file survives a restart. The other appliers are suspended to delay repair.
-    """
+    """The quarantine file survives a restart. The other appliers are suspended to delay repair."""
     cluster.start()
     load(cluster.leader())
     cluster.settle()
@@ -156,7 +161,7 @@ def test_the_node_is_killed_while_it_is_in_quarantine(cluster: Cluster) -> None:
     quarantine_file = victim.data_dir / "member" / "state" / "QUARANTINE"
     others = healthy(cluster, victim)
     for node in others:
-        node.signal_processes(signal.SIGSTOP, "applier")    # so they cannot create a snapshot
+        node.signal_processes(signal.SIGSTOP, "applier")  # so they cannot create a snapshot
     flip(victim, 4)
     wait_until(quarantine_file.exists)
     victim.kill()
@@ -172,8 +177,10 @@ def test_the_node_is_killed_while_it_is_in_quarantine(cluster: Cluster) -> None:
 
 def wait_serving(cluster: Cluster, victim: Node, ident: int, began: float) -> str:
     """Waits until the member serves again. Its alarm may already have been cleared."""
-    wait_until(lambda: not any(ident in alarmed(cluster.status(node)) for node in cluster.nodes),
-               retry_on=grpc.RpcError)
+    wait_until(
+        lambda: not any(ident in alarmed(cluster.status(node)) for node in cluster.nodes),
+        retry_on=grpc.RpcError,
+    )
     wait_until(lambda: not refusal(victim, write=True))
     return f"served again after {time.monotonic() - began:.2f} s"
 
@@ -195,7 +202,7 @@ def test_quarantine_file_cannot_be_written_at_first(cluster: Cluster) -> None:
         for _ in range(2):
             pid = victim.kill_process("applier")
             wait_until(lambda: victim.process_ids().get("applier", pid) != pid)  # noqa: B023
-            time.sleep(1)   # long enough for a bug to resume serving
+            time.sleep(1)  # long enough for a bug to resume serving
     assert look.seen == [REFUSAL] and not quarantine_file.exists()
     began = time.monotonic()
     obstacle.rmdir()
@@ -253,8 +260,10 @@ def test_two_diverged_members_stop_until_the_alarm_is_disarmed(tmp_path: Path) -
         with Client(cluster.nodes[1].endpoint, timeout=60) as client:
             client.put(b"k", b"seeded-bug-value")
         began = time.monotonic()
-        wait_until(lambda: all(0 in alarmed(cluster.status(node)) for node in cluster.nodes),
-                   retry_on=grpc.RpcError)
+        wait_until(
+            lambda: all(0 in alarmed(cluster.status(node)) for node in cluster.nodes),
+            retry_on=grpc.RpcError,
+        )
         print(f"\ntwo diverged members: alarm after {time.monotonic() - began:.2f} s")
         for node in cluster.nodes:
             assert refusal(node, write=True) == REFUSAL

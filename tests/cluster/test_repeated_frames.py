@@ -22,7 +22,7 @@ ALWAYS = (
     "append", "append-response", "heartbeat", "heartbeat-response", "propose", "read-index",
     "read-index-response",
 )  # fmt: skip
-VOTES = ("pre-vote", "pre-vote-response", "vote", "vote-response")   # rare, so repeat them all
+VOTES = ("pre-vote", "pre-vote-response", "vote", "vote-response")  # rare, so repeat them all
 SECONDS = 20
 
 
@@ -56,7 +56,8 @@ def test_duplicates_are_detected_when_deduplication_is_off(tmp_path: Path) -> No
     """Proves that the check can fail, by disabling the window that deduplicates proposals."""
     proxy = PeerProxy(SEED)
     with (
-        proxy, pytest.raises(AssertionError, match=r"doubled [1-9]"),
+        proxy,
+        pytest.raises(AssertionError, match=r"doubled [1-9]"),
         trial("no window", lambda: under(proxy, tmp_path, KVNODE_TEST_NO_WINDOW="1")) as made,
     ):
         made.wait_ops(300)
@@ -73,7 +74,7 @@ def test_repeated_frames_for_longer(tmp_path: Path) -> None:
             with made.stopped(made.cluster.leader()):
                 made.hold()
                 made.wait_ops(20)
-            made.cluster.leader().stop()   # it transfers leadership first
+            made.cluster.leader().stop()  # it transfers leadership first
             made.wait_ops(20)
             made.cluster.start([n for n in made.cluster.nodes if not n.running()])
             made.wait_ops()
@@ -91,7 +92,7 @@ def test_snapshot_chunks_are_duplicated_delayed_and_reordered(tmp_path: Path) ->
             made.start()
             writers = Writers(made.endpoints, count=2, timeout=WAIT_SECONDS_MAX, pause=0.02)
             writers.start()
-            for number in range(2):   # late chunks of the first transfer arrive during the second
+            for number in range(2):  # late chunks of the first transfer arrive during the second
                 follower = made.followers()[number]
                 before = generation(follower)
                 follower.kill()

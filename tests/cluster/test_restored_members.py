@@ -29,8 +29,13 @@ def test_the_cluster_id_depends_on_what_is_restored(tmp_path: Path) -> None:
         return json.loads((data / "member/identity.json").read_text())["cluster"]
 
     first, second = with_checksum(database(5)), with_checksum(database(6))
-    ids = [cluster_id(first), cluster_id(second), cluster_id(first, "--at=3"),
-           cluster_id(first, "--bump-revision=0"), cluster_id(first, "--initial-cluster-token=2")]
+    ids = [
+        cluster_id(first),
+        cluster_id(second),
+        cluster_id(first, "--at=3"),
+        cluster_id(first, "--bump-revision=0"),
+        cluster_id(first, "--initial-cluster-token=2"),
+    ]
     assert len(set(ids)) == len(ids)
     assert cluster_id(first) == cluster_id(database(5), "--skip-hash-check") == ids[0]
     assert cluster_id(database(6) + first[-32:], "--skip-hash-check") == ids[1]

@@ -40,7 +40,8 @@ from tests.support.waiting import wait_until
 PAGE = (ROOT / "docs/guides/operations.md").read_text()
 BLOCKS = {
     section.partition("\n")[0]: [
-        textwrap.dedent(block) for block in re.findall(r"```sh\n(.*?)```", section, re.DOTALL)]
+        textwrap.dedent(block) for block in re.findall(r"```sh\n(.*?)```", section, re.DOTALL)
+    ]
     for section in re.split(r"^##? ", PAGE, flags=re.MULTILINE)[1:]
 }
 EXPORTS, FIRST_LOOK, HEALTH_PAGES = BLOCKS["Handle an outage"]
@@ -70,18 +71,29 @@ class Operator:
             (folder / f"{name}.crt").symlink_to(f"{name}.pem")
         (folder / "root-password").write_text("secret\n")
         self.cluster = Cluster(
-            folder, 3, *self.peer_ca.peer_flags(), f"--cert-file={server.cert}",
-            f"--key-file={server.key}", f"--trusted-ca-file={self.ca.root.cert}",
-            "--client-cert-auth", "--bcrypt-cost=4", "--quota-backend-bytes=4000000",
-            scheme="https")
+            folder,
+            3,
+            *self.peer_ca.peer_flags(),
+            f"--cert-file={server.cert}",
+            f"--key-file={server.key}",
+            f"--trusted-ca-file={self.ca.root.cert}",
+            "--client-cert-auth",
+            "--bcrypt-cost=4",
+            "--quota-backend-bytes=4000000",
+            scheme="https",
+        )
         self.nodes = self.cluster.nodes
         for node in self.nodes:
             flag(node, "--listen-client-urls", f"https://{node.address}")
             flag(node, "--listen-zmq-urls", "off")
 
     def client(self, *nodes: MemberNode, **login: str) -> Client:
-        return Client([f"https://{node.address}" for node in nodes or self.nodes], timeout=60,
-                      credentials=self.credentials, **login)
+        return Client(
+            [f"https://{node.address}" for node in nodes or self.nodes],
+            timeout=60,
+            credentials=self.credentials,
+            **login,
+        )
 
     def root(self, *nodes: MemberNode) -> Client:
         return self.client(*nodes, user="root", password="secret")
@@ -95,7 +107,7 @@ class Operator:
             client.auth_enable()
         self.ids = {}
         for node in self.nodes:
-            with self.root(node) as client:     # The read waits until this member has everything.
+            with self.root(node) as client:  # The read waits until this member has everything.
                 self.ids[node] = f"{client.range('KEY').header.member_id:x}"
 
     def script(self, text: str, own: dict[str, object] | None = None) -> str:
@@ -110,16 +122,22 @@ class Operator:
         path = f"{Path(sys.executable).parent}{os.pathsep}{os.environ['PATH']}"
         done = subprocess.run(
             ["timeout", str(SECONDS_MAX), "bash", "-ec" if check else "-c", END_JOBS + script],
-            cwd=self.folder, input="y\n", text=True, stdout=subprocess.PIPE,
+            cwd=self.folder,
+            input="y\n",
+            text=True,
+            stdout=subprocess.PIPE,
             stderr=subprocess.STDOUT,
-            env=os.environ | {"PATH": path, "no_proxy": "*", "KVNODE_COMMAND_TIMEOUT": "60s"})
+            env=os.environ | {"PATH": path, "no_proxy": "*", "KVNODE_COMMAND_TIMEOUT": "60s"},
+        )
         assert not check or done.returncode == 0, f"{script}\n{done.stdout}"
         return done.stdout
 
     def metric(self, node: MemberNode, name: str) -> float:
         """Scrapes a member as Prometheus does, without a login. A missing metric is -1."""
-        page = self.run("curl -sSf --cacert ca.crt --cert client.crt --key client.key "
-                        f"https://{node.address}/metrics")
+        page = self.run(
+            "curl -sSf --cacert ca.crt --cert client.crt --key client.key "
+            f"https://{node.address}/metrics"
+        )
         return min(map(float, re.findall(rf"^{name}(?:{{.*}})? (\S+)$", page, re.M)), default=-1)
 
     def add_again(self, node: MemberNode, remove: bool = False) -> None:
@@ -127,15 +145,22 @@ class Operator:
         (block,) = BLOCKS["A member is lost"]
         node.kill()
         shutil.rmtree(node.data_dir, ignore_errors=True)
-        printed = self.run(block if remove else block.splitlines()[-1], {
-            LOST_ID: self.ids[node], " n3 ": f" {flag(node, '--name')} ",
-            "https://10.0.0.3:2380": node.peer_url})
+        printed = self.run(
+            block if remove else block.splitlines()[-1],
+            {
+                LOST_ID: self.ids[node],
+                " n3 ": f" {flag(node, '--name')} ",
+                "https://10.0.0.3:2380": node.peer_url,
+            },
+        )
         flag(node, "--initial-cluster", re.findall(r'ETCD_INITIAL_CLUSTER="(.*)"', printed)[0])
         flag(node, "--initial-cluster-state", "existing")
         node.start()
         with self.root(node) as client:
-            wait_until(lambda: not any(row.is_learner for row in client.member_list().members),
-                       retry_on=KvnodeError)
+            wait_until(
+                lambda: not any(row.is_learner for row in client.member_list().members),
+                retry_on=KvnodeError,
+            )
 
     def check_over(self) -> None:
         """Every member is healthy, votes, accepts a put and has the first key."""
@@ -178,7 +203,7 @@ def test_each_section_has_a_test() -> None:
 
 @slow
 def test_a_member_is_lost(operator: Operator) -> None:
-    lost, other, _ = operator.nodes     # The first endpoint is down while the commands run.
+    lost, other, _ = operator.nodes  # The first endpoint is down while the commands run.
     lost.kill()
     logged("lost TCP streaming connection with remote peer", other)
     assert operator.metric(other, "etcd_network_active_peers") == 0
@@ -225,7 +250,8 @@ def test_a_standby_at_another_site(operator: Operator) -> None:
             lease = client.grant(3600).id
             revision = client.put("leased", "1", lease=lease).revision
         wait_until(
-            lambda: operator.metric(standby, "etcd_debugging_mvcc_current_revision") == revision)
+            lambda: operator.metric(standby, "etcd_debugging_mvcc_current_revision") == revision
+        )
         operator.cluster.kill()
         logged("this member has no leader", standby)
         assert operator.metric(standby, "etcd_server_is_learner") == 1
@@ -235,7 +261,7 @@ def test_a_standby_at_another_site(operator: Operator) -> None:
         with operator.root(standby) as client:
             assert client.time_to_live(lease, keys=True).keys == [b"leased"]
             assert client.put("new site", "1").revision > revision + 1_000_000_000
-        for node in old_site:       # They return together, so they could form a quorum.
+        for node in old_site:  # They return together, so they could form a quorum.
             node.begin()
         for node in old_site:
             logged("permanently removed", node)
@@ -256,9 +282,17 @@ def test_someone_deleted_the_wrong_keys(operator: Operator) -> None:
     place = operator.folder / "archive"
     archive, identity = Archive(Folder(str(place))), x25519.Identity.generate()
     (operator.folder / "ops.key").write_text(str(identity))
-    archiver = Server(["bash", "-c", operator.script(
-        f"cd {operator.folder}\n{EXPORTS}exec {shlex.join(CLI)} backup --archive {place} --follow "
-        f"--encrypt-to {identity.to_public()}")], lambda line: True)
+    archiver = Server(
+        [
+            "bash",
+            "-c",
+            operator.script(
+                f"cd {operator.folder}\n{EXPORTS}exec {shlex.join(CLI)} backup --archive {place} --follow "
+                f"--encrypt-to {identity.to_public()}"
+            ),
+        ],
+        lambda line: True,
+    )
 
     with operator.root() as client, archiver:
         wait_archived(archive, client)
@@ -272,9 +306,14 @@ def test_someone_deleted_the_wrong_keys(operator: Operator) -> None:
             if "--archive" in block:
                 wait_archived(archive, client)
                 client.compact(other)
-            printed = operator.run(f"export KVNODE_IDENTITY=ops.key\n{block}", {
-                "4711": mistake, "s3://backups/prod": place,
-                "2027-01-05T12:00Z": format_iso(stamp.time)})
+            printed = operator.run(
+                f"export KVNODE_IDENTITY=ops.key\n{block}",
+                {
+                    "4711": mistake,
+                    "s3://backups/prod": place,
+                    "2027-01-05T12:00Z": format_iso(stamp.time),
+                },
+            )
             if "kvnode history" in block:
                 assert re.search(rf"^revision {mistake}\b.*root", printed, re.MULTILINE)
             assert b"".join(kv.value for kv in client.range("/shop/", prefix=True).kvs) == b"abc"
@@ -328,9 +367,11 @@ def test_a_member_belongs_to_another_cluster(operator: Operator) -> None:
     other, _, restored = operator.nodes
     restored.stop()
     names = "--name", "--data-dir", "--initial-cluster", "--initial-advertise-peer-urls"
-    operator.run(f"kvnode snapshot save --data-dir {restored.data_dir} s.db; "
-                 f"rm -r {restored.data_dir}; kvnode snapshot restore s.db "
-                 + " ".join(f"{name}={flag(restored, name)}" for name in names))
+    operator.run(
+        f"kvnode snapshot save --data-dir {restored.data_dir} s.db; "
+        f"rm -r {restored.data_dir}; kvnode snapshot restore s.db "
+        + " ".join(f"{name}={flag(restored, name)}" for name in names)
+    )
     restored.begin()
     for node in (restored, other):
         logged("cluster ID mismatch", node)
@@ -350,8 +391,9 @@ def test_the_disk_is_full(operator: Operator) -> None:
         assert "NOSPACE" in operator.run("kvnode alarm list")
         assert "big/" in operator.run("kvnode du")
         operator.run(f"kvnode del --prefix big/\n{compact}kvnode defrag")
-        wait_until(lambda: operator.run(HEALTH_PAGES).count('"health":"true"') == 3,
-                   retry_on=KvnodeError)
+        wait_until(
+            lambda: operator.run(HEALTH_PAGES).count('"health":"true"') == 3, retry_on=KvnodeError
+        )
 
 
 @slow
@@ -360,7 +402,8 @@ def test_a_certificate_has_expired(operator: Operator) -> None:
     operator.ca.server(days=(-2, -1))
     wait_until(lambda: operator.run(HEALTH_PAGES).count("certificate has expired") == 3)
     assert "certificate verify failed: certificate has expired" in operator.run(
-        "kvnode endpoint health --command-timeout 5s", check=False)
+        "kvnode endpoint health --command-timeout 5s", check=False
+    )
     assert "notAfter" in operator.run(end_date)
     operator.ca.server()
     wait_until(lambda: "expired" not in operator.run(HEALTH_PAGES))
@@ -374,7 +417,8 @@ def test_a_certificate_has_expired(operator: Operator) -> None:
     operator.nodes[2].stop()
     operator.nodes[2].begin()
     operator.nodes[2].wait_line(
-        f"no connection to {operator.nodes[0].peer_url[8:]}: certificate has expired")
+        f"no connection to {operator.nodes[0].peer_url[8:]}: certificate has expired"
+    )
     operator.peer_ca.member()
     wait_until(lambda: operator.nodes[2].ready_seconds > 0)
 
@@ -392,7 +436,7 @@ def test_the_clocks_differ(operator: Operator) -> None:
 @slow
 def test_it_is_slow(operator: Operator) -> None:
     (move_leader,) = BLOCKS["It is slow"]
-    section = PAGE[PAGE.index("## It is slow"):PAGE.index("## Data is corrupt")]
+    section = PAGE[PAGE.index("## It is slow") : PAGE.index("## Data is corrupt")]
     node = next(n for n in operator.nodes if not operator.metric(n, "etcd_server_is_leader"))
     for name in re.findall(r"`((?:etcd|grpc|process)_\w+)`", section):
         wait_until(lambda name=name: operator.metric(node, f"{name}(?:_count)?") >= 0)
@@ -440,8 +484,10 @@ def test_a_process_hangs(operator: Operator) -> None:
 @slow
 def test_the_archive_lags(operator: Operator) -> None:
     (listing,) = BLOCKS["The archive lags"]
-    follow = ("kvnode backup --archive /var/backups/kvnode --follow &\n"
-              f"until {listing.strip()} | grep '^period '; do sleep 1; done")
+    follow = (
+        "kvnode backup --archive /var/backups/kvnode --follow &\n"
+        f"until {listing.strip()} | grep '^period '; do sleep 1; done"
+    )
     assert "timeline 0001-" in operator.run(follow, {"/var/backups/kvnode": operator.folder / "a"})
 
 

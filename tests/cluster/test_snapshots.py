@@ -60,7 +60,7 @@ def test_wiped_member_receives_a_snapshot(cluster: Cluster) -> None:
     fill(cluster.leader())
     cluster.settle()
     wiped, *others = cluster.nodes
-    wait_until(lambda: min(first_index(node) for node in others) > FOUNDING)   # either may lead
+    wait_until(lambda: min(first_index(node) for node in others) > FOUNDING)  # either may lead
     cluster.kill()
     shutil.rmtree(wiped.data_dir / "member" / "state")
     shutil.rmtree(wiped.data_dir / "member" / "wal")
@@ -72,11 +72,20 @@ def test_wiped_member_receives_a_snapshot(cluster: Cluster) -> None:
 
 
 POINTS = (
-    "applier:snapshot-copy", "applier:snapshot-copied", "consensus:snapshot-chunk",
-    "consensus:snapshot-received", "consensus:snapshot-checked", "consensus:snapshot-sealed",
-    "consensus:snapshot-sent", "consensus:snapshot-saved", "consensus:snapshot-durable",
-    "consensus:snapshot-install", "applier:install", "applier:install-renamed",
-    "applier:installed", "copier:copy-chunk",
+    "applier:snapshot-copy",
+    "applier:snapshot-copied",
+    "consensus:snapshot-chunk",
+    "consensus:snapshot-received",
+    "consensus:snapshot-checked",
+    "consensus:snapshot-sealed",
+    "consensus:snapshot-sent",
+    "consensus:snapshot-saved",
+    "consensus:snapshot-durable",
+    "consensus:snapshot-install",
+    "applier:install",
+    "applier:install-renamed",
+    "applier:installed",
+    "copier:copy-chunk",
 )
 
 
@@ -86,7 +95,8 @@ def test_processes_crash_at_every_step_of_a_transfer(tmp_path: Path) -> None:
     fired = tmp_path / "fired"
     fired.mkdir()
     made = short_log_cluster(
-        tmp_path, KVNODE_FAILPOINT=",".join(f"{point}:1" for point in POINTS),
+        tmp_path,
+        KVNODE_FAILPOINT=",".join(f"{point}:1" for point in POINTS),
         KVNODE_FAILPOINT_DIR=str(fired),
     )
     try:

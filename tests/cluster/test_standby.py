@@ -27,7 +27,7 @@ def test_the_voters_do_not_wait_for_a_distant_learner(tmp_path: Path) -> None:
         learner.start()
         cluster.settle()
         link.freeze()
-        for number in range(300):       # 30 MB are more than the link and the sockets hold
+        for number in range(300):  # 30 MB are more than the link and the sockets hold
             revision = client.put(f"key/{number}", bytes(100_000)).revision
             assert client.get(f"key/{number}").mod_revision == revision
         assert cluster.status(learner).header.revision == 1

@@ -18,7 +18,7 @@ from tests.support.cluster import Cluster
 from tests.support.waiting import wait_until
 
 FLAGS = ("--flush-interval", "200ms")
-PAUSES = (0.3, 0.7, 0.85, 1.0, 1.3)   # around the first elections
+PAUSES = (0.3, 0.7, 0.85, 1.0, 1.3)  # around the first elections
 
 
 def long_pause(made: Trial, role: str) -> int:
@@ -59,8 +59,10 @@ def short_pauses(made: Trial) -> Iterator[int]:
 def test_a_suspended_leader_serves_no_stale_reads(tmp_path: Path, count: int) -> None:
     name = f"suspended leader, {count}"
     with trial(name, lambda: Cluster(tmp_path, count, *FLAGS), pinned=True) as made:
-        answered = [long_pause(made, role)
-                    for role in ("", "consensus", "", "consensus", "applier", "gateway")]
+        answered = [
+            long_pause(made, role)
+            for role in ("", "consensus", "", "consensus", "applier", "gateway")
+        ]
         answered += short_pauses(made)
     print(f"successful reads from a suspended leader: {answered}")
     assert min(answered[:4]) > 0

@@ -57,15 +57,19 @@ def offline(node: Node, *words: str | Path) -> None:
 
 def use(node: Node, build: Build) -> None:
     node.env |= build
-    node.quick = build is OLD       # a quick node is forked from this build
+    node.quick = build is OLD  # a quick node is forked from this build
 
 
 def written(node: Node) -> tuple[set[tuple[int, bool]], bool]:
     """Returns what a stopped node has on disk: (format, whether the new field is set) of its
     entries, and whether the database has the new tree."""
     member = node.data_dir / "member"
-    entries = {(data[0], any(data[2:4])) for part in wal_entries(member / "wal")
-               for _, _, kind, data in part if kind == 0 and data}
+    entries = {
+        (data[0], any(data[2:4]))
+        for part in wal_entries(member / "wal")
+        for _, _, kind, data in part
+        if kind == 0 and data
+    }
     folder = folder_of(member / "state", generation(node))
     with lmdb.open(str(folder), readonly=True, lock=False) as database, database.begin() as txn:
         return entries, txn.get(b"merges") is not None
@@ -95,6 +99,7 @@ def cut_logs(made: Trial, nodes: list[Node]) -> None:
     """Pushes all entries out of these logs. It creates no revision, which the load would miss."""
     last = max(made.cluster.status(node).raftIndex for node in nodes)
     with Client(nodes[0].endpoint, timeout=60) as client:
+
         def is_cut() -> bool:
             client.txn(version("absent") > 0, then=[put("absent", bytes(KEPT_BYTES // 8))])
             return all(first_index(node) > last + 1 for node in nodes)
@@ -124,18 +129,32 @@ def check_finished(nodes: list[Node]) -> None:
 
 @pytest.mark.slow(seconds=30)
 def test_a_new_tree_is_absent_until_a_write_commits(tmp_path: Path, new: Build) -> None:
-    subprocess.run([sys.executable, "-m", "tests.cluster.new_tree", tmp_path], check=True,
-                   env=os.environ | new)
+    subprocess.run(
+        [sys.executable, "-m", "tests.cluster.new_tree", tmp_path], check=True, env=os.environ | new
+    )
 
 
 @pytest.mark.slow(seconds=30)
 def test_the_recipe_keeps_the_released_formats(tmp_path: Path, new: Build) -> None:
     # The second build is imported first, because pytest puts this tree at the front of the path.
-    program = ("import kvnode, pytest; assert kvnode.__version__.endswith('+next'); "
-               "raise SystemExit(pytest.main())")
-    subprocess.run([sys.executable, "-c", program, "--noconftest", f"--basetemp={tmp_path}",
-                    ROOT / "tests/releases/test_releases.py", "-k", "the_same and not everywhere"],
-                   check=True, env=os.environ | new)
+    program = (
+        "import kvnode, pytest; assert kvnode.__version__.endswith('+next'); "
+        "raise SystemExit(pytest.main())"
+    )
+    subprocess.run(
+        [
+            sys.executable,
+            "-c",
+            program,
+            "--noconftest",
+            f"--basetemp={tmp_path}",
+            ROOT / "tests/releases/test_releases.py",
+            "-k",
+            "the_same and not everywhere",
+        ],
+        check=True,
+        env=os.environ | new,
+    )
 
 
 @pytest.mark.slow(seconds=50)
@@ -154,7 +173,7 @@ def test_one_member(tmp_path: Path, new: Build) -> None:
         made.wait_ops(30)
         migrated = look(node)["merges"][b"after".hex()]
 
-        node.kill()     # as after a power cut, the migration is lost with the memtable
+        node.kill()  # as after a power cut, the migration is lost with the memtable
         assert written(node) == ({(FORMAT, False), (FORMAT + 1, True)}, False)
         use(node, OLD)
         refused_untouched(node)
@@ -166,8 +185,11 @@ def test_one_member(tmp_path: Path, new: Build) -> None:
         assert merges[b"after".hex()] == migrated and len(merges) > 1
     check_finished([node])
 
-    ok(kvnode("snapshot", "restore", tmp_path / "before.db", "--data-dir", tmp_path / "back")
-       ._replace(err=""))
+    ok(
+        kvnode(
+            "snapshot", "restore", tmp_path / "before.db", "--data-dir", tmp_path / "back"
+        )._replace(err="")
+    )
     restore = "snapshot", "restore", tmp_path / "after.db", "--data-dir", tmp_path / "restored"
     assert TOO_NEW in kvnode(*restore).err
     restored = Node(tmp_path / "restored", env=live_database.SHARED)
@@ -185,7 +207,7 @@ def test_one_member(tmp_path: Path, new: Build) -> None:
 def test_three_members(tmp_path: Path, new: Build) -> None:
     with trial("three", lambda: short_log_cluster(tmp_path), timeout=60) as made:
         a, b, c = nodes = made.cluster.nodes
-        replace(made, a, new, lagging=True)         # the snapshot comes from the old build
+        replace(made, a, new, lagging=True)  # the snapshot comes from the old build
         replace(made, b, new)
         wait_versions(a, __version__, NEXT_VERSION, NEXT_VERSION)
         refusal = finish(a).err
@@ -193,7 +215,7 @@ def test_three_members(tmp_path: Path, new: Build) -> None:
         replace(made, c, new)
         defragment(b)
 
-        replace(made, a, OLD, lagging=True)         # and now from the new one
+        replace(made, a, OLD, lagging=True)  # and now from the new one
         replace(made, b, OLD)
         replace(made, c, OLD)
         wait_versions(a, *[__version__] * 3)
@@ -204,10 +226,10 @@ def test_three_members(tmp_path: Path, new: Build) -> None:
         made.wait_ops(30)
         defragment(a)
         c.stop()
-        restart(made, c, lagging=True)              # in the new format
+        restart(made, c, lagging=True)  # in the new format
         made.load.finish()
         made.cluster.settle()
         trees = [look(node)["merges"] for node in nodes]
         assert len(trees[0]) > 1 and trees == [trees[0]] * 3
-        assert not ok(ask(a, "alarm", "list"))      # no state hash has ever differed
+        assert not ok(ask(a, "alarm", "list"))  # no state hash has ever differed
     check_finished([*nodes])

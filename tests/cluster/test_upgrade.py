@@ -40,7 +40,7 @@ from tests.support.node import CLI, Node
 from tests.support.paths import ROOT
 from tests.support.waiting import wait_until
 
-READS = "KVNODE_TEST_FORMAT"   # tests/support/patched_node
+READS = "KVNODE_TEST_FORMAT"  # tests/support/patched_node
 OLD, NEW = FORMAT, FORMAT + 1
 MIGRATES = {"KVNODE_TEST_MIGRATION": str(NEW)}
 
@@ -97,25 +97,31 @@ def test_one_member_goes_back_until_the_finish(
         ok(ask(node, "snapshot", "save", tmp_path / "after.db")._replace(err=""))
         said = ask(node, "backup", "--archive", tmp_path / "backups").err
         assert f"the snapshot {TOO_NEW}" in said, said
-        node.kill()     # before a flush
+        node.kill()  # before a flush
 
     use(OLD, node)
     refused_untouched(node)
     before, data = files(node.data_dir), node.data_dir
-    for words in (("verify", data), ("defrag", "--data-dir", data), ("recover", data, "--yes"),
-                  ("snapshot", "save", tmp_path / "x", "--data-dir", data),
-                  ("snapshot", "restore", tmp_path / "after.db", "--data-dir", tmp_path / "x")):
+    for words in (
+        ("verify", data),
+        ("defrag", "--data-dir", data),
+        ("recover", data, "--yes"),
+        ("snapshot", "save", tmp_path / "x", "--data-dir", data),
+        ("snapshot", "restore", tmp_path / "after.db", "--data-dir", tmp_path / "x"),
+    ):
         assert TOO_NEW in kvnode(*words).err, words
     assert files(data) == before and not (tmp_path / "x").exists()
-    assert not kvnode("snapshot", "restore", tmp_path / "before.db", "--data-dir",
-                      tmp_path / "back").status
+    assert not kvnode(
+        "snapshot", "restore", tmp_path / "before.db", "--data-dir", tmp_path / "back"
+    ).status
     with monkeypatch.context() as patch:
         patch.setattr(versions, "FORMAT", NEW)
-        assert not kvnode("snapshot", "restore", tmp_path / "after.db", "--data-dir",
-                          tmp_path / "restored").status
-    assert TOO_NEW in kvnode("verify", tmp_path / "restored").err       # before its first start
+        assert not kvnode(
+            "snapshot", "restore", tmp_path / "after.db", "--data-dir", tmp_path / "restored"
+        ).status
+    assert TOO_NEW in kvnode("verify", tmp_path / "restored").err  # before its first start
 
-    (data / "member/format").unlink()       # the log refuses it too
+    (data / "member/format").unlink()  # the log refuses it too
     refused(node)
     use(NEW, node)
     with node:
@@ -128,8 +134,12 @@ def test_only_root_finishes_and_a_new_node_starts_in_the_newest_format(tmp_path:
     node = Node(tmp_path, env={READS: str(NEW)})
     with node:
         wait_status(node, NEW, NEW)
-        for line in ("user add root:r", "user grant-role root root", "user add al:a",
-                     "auth enable"):
+        for line in (
+            "user add root:r",
+            "user grant-role root root",
+            "user add al:a",
+            "auth enable",
+        ):
             assert not ask(node, *line.split()).status
         for url in (node.endpoint, node.address):
             at = f"--endpoints={url}", "upgrade"
@@ -152,7 +162,7 @@ def test_a_finish_without_a_response_is_unknown(tmp_path: Path) -> None:
         done = ask(node, "upgrade", "finish")
         assert done.status == 7 and "run it again" in done.err, done.err
         wait_until(lambda: status_index(node) > index)
-        node.kill()     # the entry is in the log, and was never applied
+        node.kill()  # the entry is in the log, and was never applied
     use(OLD, node)
     refused_untouched(node)
     use(NEW, node)
@@ -178,22 +188,25 @@ def test_the_finish_waits_for_every_member(tmp_path: Path) -> None:
     a, b, c = cluster.nodes
     use(NEW, a, b)
     try:
-        cluster.start([c, a])       # founders of both versions choose the old format
+        cluster.start([c, a])  # founders of both versions choose the old format
         b.start()
         wait_status(a, OLD, OLD, NEW, NEW)
         for node in cluster.nodes:
             said = finish(node, grpc=node is not a).err
-            assert re.search(rf"version: member n2 \(\w+\) reads formats up to {OLD}, not {NEW}\n"
-                             "Hint: start the new", said), said
+            assert re.search(
+                rf"version: member n2 \(\w+\) reads formats up to {OLD}, not {NEW}\n"
+                "Hint: start the new",
+                said,
+            ), said
 
         replace(NEW, c)
         wait_status(a, OLD, NEW, NEW, NEW)
-        c.stop()                    # the table still says that it is new
+        c.stop()  # the table still says that it is new
         assert re.search(r"member n2 \S+ does not respond", finish(a).err)
         use(OLD, c)
         c.start()
         assert "member n2 " in finish(a).err
-        replace(OLD, a)             # the refusals have taken no way back away
+        replace(OLD, a)  # the refusals have taken no way back away
         replace(NEW, a, c)
 
         learner = cluster.new_node("n3")
@@ -202,7 +215,7 @@ def test_the_finish_waits_for_every_member(tmp_path: Path) -> None:
         use(NEW, learner)
         learner.start()
         wait_status(a, OLD, NEW, NEW, NEW, NEW)
-        replace(OLD, learner)       # it has joined in the old format
+        replace(OLD, learner)  # it has joined in the old format
         assert "member n3 " in finish(a).err
         replace(NEW, learner)
 
@@ -210,7 +223,7 @@ def test_the_finish_waits_for_every_member(tmp_path: Path) -> None:
         learner.kill()
         use(OLD, learner)
         refused_untouched(learner)
-        ok(finish(c))               # a repetition needs no response from it
+        ok(finish(c))  # a repetition needs no response from it
         wait_status(a, NEW, NEW, NEW, NEW, NEW)
     finally:
         cluster.kill()
@@ -222,12 +235,12 @@ def test_an_old_version_is_kept_out_of_a_cluster_in_the_new_format(tmp_path: Pat
     a, b, late = cluster.nodes
     use(NEW, a, b)
     try:
-        late.begin()                # it gets its identity while no other founder is there
+        late.begin()  # it gets its identity while no other founder is there
         late.wait_line("log opened")
         late.stop()
         cluster.start([a, b])
         wait_status(a, NEW, 0, NEW, NEW)
-        refused(late)               # by the members
+        refused(late)  # by the members
         use(NEW, late)
         late.start()
         wait_status(a, NEW, NEW, NEW, NEW)
@@ -243,7 +256,7 @@ def test_an_old_version_is_kept_out_of_a_cluster_in_the_new_format(tmp_path: Pat
         late.argv[late.argv.index("--initial-cluster-state") + 1] = "existing"
         members = status(a)["members"]
         use(OLD, late)
-        refused(late)               # before it has the member replaced
+        refused(late)  # before it has the member replaced
         assert status(a)["members"] == members
         use(NEW, late)
         late.start()
@@ -286,11 +299,15 @@ def test_both_ways_out_of_a_migration_that_fails_after_its_rehearsal(tmp_path: P
         node.wait_line("upgrade.md#if-a-migration-fails")
     said = subprocess.run(
         [*CLI, "snapshot", "save", tmp_path / "s.db", "--data-dir", node.data_dir],
-        env=node.env, check=True, capture_output=True, text=True).stderr
+        env=node.env,
+        check=True,
+        capture_output=True,
+        text=True,
+    ).stderr
     assert "restore it with the old version" in said
     old = Node(tmp_path / "old")
     assert not kvnode("snapshot", "restore", tmp_path / "s.db", "--data-dir", old.data_dir).status
-    del node.env["KVNODE_TEST_MIGRATION"]       # a corrected version
+    del node.env["KVNODE_TEST_MIGRATION"]  # a corrected version
     for one, format in (old, OLD), (node, NEW):
         with one:
             wait_status(one, format, format)

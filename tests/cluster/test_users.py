@@ -82,12 +82,14 @@ def test_acknowledged_auth_changes_are_visible_on_all_members(made: Setup) -> No
         assert put(one, b"x", name) == DENIED
         read = pb.RangeRequest(key=key)
         assert isinstance(other.call("KV/Range", read, name), Message)
-        other.done("Auth/RoleRevokePermission", pb.AuthRoleRevokePermissionRequest(
-            role=name, key=key))
+        other.done(
+            "Auth/RoleRevokePermission", pb.AuthRoleRevokePermissionRequest(role=name, key=key)
+        )
         assert [put(server, key, name) for server in made.servers] == [DENIED] * 3
         assert [server.call("KV/Range", read, name) for server in made.servers] == [DENIED] * 3
-        third.done("Auth/UserChangePassword", pb.AuthUserChangePasswordRequest(
-            name=name, password="other"))
+        third.done(
+            "Auth/UserChangePassword", pb.AuthUserChangePasswordRequest(name=name, password="other")
+        )
         assert [put(server, key, name) for server in made.servers] == [INVALID] * 3
 
 
@@ -118,8 +120,10 @@ def revoked_under_load(made: Setup, user: str, fault: threading.Timer | None = N
     made.servers[0].make_user(user, both(b"w"))
     made.servers[0].log_in(user)
     until, seen = threading.Event(), [list[object]() for _ in made.servers]
-    writers = [threading.Thread(target=writes_of, args=(server, user, until, one))
-               for server, one in zip(made.servers, seen, strict=True)]
+    writers = [
+        threading.Thread(target=writes_of, args=(server, user, until, one))
+        for server, one in zip(made.servers, seen, strict=True)
+    ]
     for thread in filter(None, [*writers, fault]):
         thread.start()
     wait_until(lambda: all(len(one) > 20 for one in seen))
@@ -146,7 +150,7 @@ def test_token_expires_when_it_is_idle(made: Setup) -> None:
     made.servers[0].make_user("idle", both(b"i"))
     made.servers[0].log_in("idle")
     began = time.monotonic()
-    while time.monotonic() < began + 1.5 * TTL:      # use on one member keeps it valid on all
+    while time.monotonic() < began + 1.5 * TTL:  # use on one member keeps it valid on all
         assert isinstance(put(made.servers[1], b"i", "idle"), int)
         time.sleep(TTL / 10)
     last = time.monotonic()
@@ -159,9 +163,13 @@ def test_token_expires_when_it_is_idle(made: Setup) -> None:
 
 def token_exists(made: Setup) -> bool:
     """Returns whether any member has a token for `idle`, without refreshing the token."""
+
     def has_token(txn: ReadTxn) -> bool:
-        return any(int.from_bytes(value[:4], "little") for key, value in txn.items(TREE_AUTH, b"n")
-                   if len(key) == 5 and value[4:] == b"idle")
+        return any(
+            int.from_bytes(value[:4], "little")
+            for key, value in txn.items(TREE_AUTH, b"n")
+            if len(key) == 5 and value[4:] == b"idle"
+        )
 
     return any(read_database(node, has_token) for node in made.cluster.nodes)
 

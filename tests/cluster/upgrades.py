@@ -22,7 +22,7 @@ def kvnode(*words: object) -> Done:
     out, err = io.TextIOWrapper(io.BytesIO(), write_through=True), io.StringIO()
     with contextlib.redirect_stdout(out), contextlib.redirect_stderr(err):
         status = run(list(map(str, words)))
-    return Done(status, out.buffer.getvalue(), err.getvalue())     # type: ignore[attr-defined]
+    return Done(status, out.buffer.getvalue(), err.getvalue())  # type: ignore[attr-defined]
 
 
 def ask(node: Node, *words: object, grpc: bool = False) -> Done:
@@ -46,8 +46,11 @@ def finish(node: Node, grpc: bool = False) -> Done:
 
 def files(folder: Path) -> dict[Path, tuple[int, bytes]]:
     """Returns the time of change and the content of each file."""
-    return {path: (path.stat().st_mtime_ns, path.read_bytes())
-            for path in folder.rglob("*") if path.is_file()}
+    return {
+        path: (path.stat().st_mtime_ns, path.read_bytes())
+        for path in folder.rglob("*")
+        if path.is_file()
+    }
 
 
 def refused(node: Node) -> None:

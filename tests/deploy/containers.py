@@ -56,8 +56,14 @@ HOST_FILES = ("/etc/pip.conf", "/usr/local/share/ca-certificates")
 
 def run(*words: str | Path, seconds: int = SECONDS_MAX) -> str:
     """Runs a command with Podman's settings. Returns its output or raises AssertionError."""
-    done = subprocess.run(words, cwd=ROOT, env=os.environ | _variables(), capture_output=True,
-                          text=True, timeout=seconds)
+    done = subprocess.run(
+        words,
+        cwd=ROOT,
+        env=os.environ | _variables(),
+        capture_output=True,
+        text=True,
+        timeout=seconds,
+    )
     assert done.returncode == 0, f"{words}:\n{done.stdout[-4000:]}{done.stderr[-4000:]}"
     return done.stdout
 
@@ -80,8 +86,18 @@ def build_image() -> None:
 
 def build(file: str | Path, tag: str, base: str) -> None:
     """Builds a Containerfile that has the argument BASE."""
-    run("podman", "build", "--isolation=chroot", "--pull-never", "--layers", f"--file={file}",
-        f"--build-arg=BASE={base}", f"--tag={tag}", ".", seconds=BUILD_SECONDS_MAX)
+    run(
+        "podman",
+        "build",
+        "--isolation=chroot",
+        "--pull-never",
+        "--layers",
+        f"--file={file}",
+        f"--build-arg=BASE={base}",
+        f"--tag={tag}",
+        ".",
+        seconds=BUILD_SECONDS_MAX,
+    )
 
 
 def bare_system() -> Path:
@@ -102,8 +118,9 @@ def _make_base() -> None:
     with tempfile.TemporaryDirectory(dir=STORE) as folder:
         archive = Path(folder, "root.tar")
         run("tar", "-cf", archive, "-C", bare_system(), ".")
-        run("podman", "import", "--change=ENV PATH=/usr/local/bin:/usr/sbin:/usr/bin",
-            archive, BASE)
+        run(
+            "podman", "import", "--change=ENV PATH=/usr/local/bin:/usr/sbin:/usr/bin", archive, BASE
+        )
 
 
 class Host:

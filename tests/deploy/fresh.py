@@ -56,10 +56,14 @@ class System:
         """Copies the bare system, and adds the user."""
         run("cp", "--archive", "--no-target-directory", bare_system(), self.root)
         (self.root / LISTING).touch()
-        self.run("apt-get -qq update\n"
-                 "apt-get -qq install --no-install-recommends make ca-certificates >/dev/null\n"
-                 "chmod a+x /root\n"        # `python_dir` may be in there
-                 "useradd --create-home user", user="root", online=True)
+        self.run(
+            "apt-get -qq update\n"
+            "apt-get -qq install --no-install-recommends make ca-certificates >/dev/null\n"
+            "chmod a+x /root\n"  # `python_dir` may be in there
+            "useradd --create-home user",
+            user="root",
+            online=True,
+        )
 
     def copy_working_tree(self) -> None:
         """Updates the user's copy. Unchanged files keep their times, and are not rebuilt."""
@@ -83,26 +87,64 @@ class System:
         `online`, its network is a loopback device without IPv6.
         """
         variables = {name: os.environ[name] for name in PASSED_ON if name in os.environ}
-        variables |= {"LANG": "C.UTF-8", "SSL_CERT_FILE": CERTIFICATES, "PIP_CERT": CERTIFICATES,
-                      "DEBIAN_FRONTEND": "noninteractive"}
-        sandbox = [program("bwrap"), "--unshare-pid", "--die-with-parent", "--cap-add", "ALL",
-                   "--bind", self.root, "/", "--proc", "/proc", "--ro-bind", "/sys", "/sys",
-                   "--dev", "/dev", "--chdir", "/" if user == "root" else CLONE]
+        variables |= {
+            "LANG": "C.UTF-8",
+            "SSL_CERT_FILE": CERTIFICATES,
+            "PIP_CERT": CERTIFICATES,
+            "DEBIAN_FRONTEND": "noninteractive",
+        }
+        sandbox = [
+            program("bwrap"),
+            "--unshare-pid",
+            "--die-with-parent",
+            "--cap-add",
+            "ALL",
+            "--bind",
+            self.root,
+            "/",
+            "--proc",
+            "/proc",
+            "--ro-bind",
+            "/sys",
+            "/sys",
+            "--dev",
+            "/dev",
+            "--chdir",
+            "/" if user == "root" else CLONE,
+        ]
         for folder in ("/tmp", "/dev/shm"):
             sandbox += ["--perms", "1777", "--tmpfs", folder]
         if self.python_dir:
-            python = self.python_dir.resolve()      # its libraries know this path
+            python = self.python_dir.resolve()  # its libraries know this path
             sandbox += ["--dir", python.parent, "--ro-bind", python, python]
             variables["PYTHON"] = f"{python}/bin/python3"
         prepare = "ulimit -Sn 1024"
         if not online:
             sandbox.append("--unshare-net")
             prepare += f"; [ ! -e {NO_IPV6} ] || echo 1 >{NO_IPV6}"
-        subprocess.run([
-            *sandbox, "sh", "-ec", f'{prepare}; exec "$@"', "sh",
-            "setpriv", f"--reuid={user}", f"--regid={user}", "--init-groups", "--reset-env",
-            "--inh-caps=-all", "env", *(f"{name}={value}" for name, value in variables.items()),
-            "bash", "-eo", "pipefail", "-c", script], check=True)
+        subprocess.run(
+            [
+                *sandbox,
+                "sh",
+                "-ec",
+                f'{prepare}; exec "$@"',
+                "sh",
+                "setpriv",
+                f"--reuid={user}",
+                f"--regid={user}",
+                "--init-groups",
+                "--reset-env",
+                "--inh-caps=-all",
+                "env",
+                *(f"{name}={value}" for name, value in variables.items()),
+                "bash",
+                "-eo",
+                "pipefail",
+                "-c",
+                script,
+            ],
+            check=True,
+        )
 
     def install(self) -> None:
         """Lets `make run` build. If it asks for packages, one installation must be enough."""
@@ -131,10 +173,14 @@ def try_readme(system: System, pytest_arguments: str) -> None:
 
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__)
-    parser.add_argument("--python-dir", type=Path,
-                        help="a folder that contains bin/python3; the default is Debian's Python")
-    parser.add_argument("--keep", type=Path,
-                        help="keeps the system in this folder, or uses the one that is there")
+    parser.add_argument(
+        "--python-dir",
+        type=Path,
+        help="a folder that contains bin/python3; the default is Debian's Python",
+    )
+    parser.add_argument(
+        "--keep", type=Path, help="keeps the system in this folder, or uses the one that is there"
+    )
     parser.add_argument("arguments", nargs="*", help="for pytest")
     args = parser.parse_args()
     if os.geteuid() != 0:

@@ -35,8 +35,14 @@ VALUES = {
     "backup": {"archive": "/backups", "claim": "backups"},
 }
 FOUNDED = "the cluster was founded before (see the ConfigMap kvnode-founding)"
-RECOVER = ("kvnode", "recover", "--yes", "/var/lib/kvnode/data", "--founding-configmap",
-           "kvnode-founding")
+RECOVER = (
+    "kvnode",
+    "recover",
+    "--yes",
+    "/var/lib/kvnode/data",
+    "--founding-configmap",
+    "kvnode-founding",
+)
 
 
 @pytest.fixture
@@ -54,8 +60,13 @@ def client(pods: Pods, tmp_path: Path) -> Iterator[Client]:
 
     def create_secret(name: str, certificate: Certificate, ca: Authority = ca) -> None:
         files = {"tls.crt": certificate.cert, "tls.key": certificate.key, "ca.crt": ca.root.cert}
-        pods.namespace.kubectl("create", "secret", "generic", name,
-                               *(f"--from-file={key}={path}" for key, path in files.items()))
+        pods.namespace.kubectl(
+            "create",
+            "secret",
+            "generic",
+            name,
+            *(f"--from-file={key}={path}" for key, path in files.items()),
+        )
 
     root = ca.issue("root")
     create_secret("client", root)
@@ -63,9 +74,13 @@ def client(pods: Pods, tmp_path: Path) -> Iterator[Client]:
     create_secret("peer", peer_ca.issue("peer", uses=(SERVER, CLIENT), hosts=pods.hosts), peer_ca)
     (node_public, node_secret), (own_public, own_secret) = zmq.curve_keypair(), zmq.curve_keypair()
     pods.namespace.kubectl(
-        "create", "secret", "generic", "native",
+        "create",
+        "secret",
+        "generic",
+        "native",
         f"--from-literal=secret-key={node_secret.decode()}",
-        f"--from-literal=allowed-keys={own_public.decode()}")
+        f"--from-literal=allowed-keys={own_public.decode()}",
+    )
     pods.namespace.release(VALUES)
     pods.start(0, 1, 2)
     pods.wait_ready()
@@ -141,9 +156,14 @@ def maintenance(pods: Pods, number: int) -> Iterator[str]:
 
 
 def restore(pods: Pods, pod: str, backup: str) -> None:
-    pods.exec(pod, "sh", "-c", "mv /var/lib/kvnode/data /var/lib/kvnode/before && "
-              f"kvnode backup restore {backup} --archive $BACKUPS $MEMBER_FLAGS "
-              "--initial-cluster-token $(date +%s)")
+    pods.exec(
+        pod,
+        "sh",
+        "-c",
+        "mv /var/lib/kvnode/data /var/lib/kvnode/before && "
+        f"kvnode backup restore {backup} --archive $BACKUPS $MEMBER_FLAGS "
+        "--initial-cluster-token $(date +%s)",
+    )
 
 
 def test_rolling_restart_and_one_lost_volume(pods: Pods, client: Client) -> None:
@@ -162,7 +182,7 @@ def test_rolling_restart_and_one_lost_volume(pods: Pods, client: Client) -> None
 
 
 def test_two_lost_volumes(pods: Pods, client: Client) -> None:
-    pods.delete(0)      # The write then needs member 2.
+    pods.delete(0)  # The write then needs member 2.
     client.put("last", "1")
     pods.lose(0, 1)
     pods.start(0, 1)
@@ -189,8 +209,9 @@ def test_three_lost_volumes(pods: Pods, client: Client) -> None:
 
 def test_the_archiver(pods: Pods, client: Client) -> None:
     identity = x25519.Identity.generate()
-    pods.namespace.kubectl("create", "secret", "generic", "age",
-                           f"--from-literal=identity={identity}")
+    pods.namespace.kubectl(
+        "create", "secret", "generic", "age", f"--from-literal=identity={identity}"
+    )
     own = {"follow": True, "encryptTo": [str(identity.to_public())], "identitySecret": "age"}
     pods.namespace.release(VALUES | {"backup": VALUES["backup"] | own})
     archiver, archive = pods.start_archiver(), Archive(Folder(str(pods.folder / "backups")))
@@ -210,7 +231,7 @@ def test_a_restore_with_forgotten_claims(pods: Pods, client: Client) -> None:
     client.put("first", "after the backup")
     with stopped(pods, 0) as pod:
         restore(pods, pod, backup)
-    pods.start(1, 2)    # They are a quorum of the old cluster, and start first.
+    pods.start(1, 2)  # They are a quorum of the old cluster, and start first.
     for number in (1, 2):
         pods.members[number].wait_line("the ConfigMap kvnode-founding names another cluster")
         assert not pods.members[number].passes("readinessProbe")
@@ -218,8 +239,11 @@ def test_a_restore_with_forgotten_claims(pods: Pods, client: Client) -> None:
     pods.members[0].wait_ready()
     assert client.get("first").value == b"1"
     counted = re.compile(r"^kvnode_cluster_id_mismatches_total [1-9]", re.MULTILINE)
-    wait_until(lambda: counted.search(pods.members[0].get("metrics", "/metrics", 60)),
-               "a mismatch", SECONDS_MAX)
+    wait_until(
+        lambda: counted.search(pods.members[0].get("metrics", "/metrics", 60)),
+        "a mismatch",
+        SECONDS_MAX,
+    )
     pods.delete(1, 2)
     pods.lose(1, 2)
     pods.start(1, 2)
@@ -241,7 +265,8 @@ def test_a_recovery_with_forgotten_claims_is_undone(pods: Pods, client: Client) 
     pods.delete(1, 2)
     pods.lose(0)
     pods.namespace.kubectl(
-        "patch", "configmap", "kvnode-founding", "--patch", json.dumps({"data": data}))
+        "patch", "configmap", "kvnode-founding", "--patch", json.dumps({"data": data})
+    )
     pods.start(0, 1, 2)
     pods.wait_ready()
     assert len(voters(client)) == 3 and client.get("first")

@@ -15,11 +15,33 @@ from tests.support.programs import program
 SCRIPT = Path(__file__).with_suffix(".sh")
 REPOSITORY = "registry.example/kvnode"
 SECONDS_MAX = 900
-CONTROLLERS = ("cpu", "cpuacct", "cpuset", "memory", "devices", "freezer", "blkio", "pids",
-               "systemd")
-PROGRAMS = ("kubeadm", "kube-apiserver", "kube-controller-manager", "kube-scheduler", "kubelet",
-            "kube-proxy", "kubectl", "coredns", "containerd", "runc", "ptp", "conntrack",
-            "iptables", "ip")
+CONTROLLERS = (
+    "cpu",
+    "cpuacct",
+    "cpuset",
+    "memory",
+    "devices",
+    "freezer",
+    "blkio",
+    "pids",
+    "systemd",
+)
+PROGRAMS = (
+    "kubeadm",
+    "kube-apiserver",
+    "kube-controller-manager",
+    "kube-scheduler",
+    "kubelet",
+    "kube-proxy",
+    "kubectl",
+    "coredns",
+    "containerd",
+    "runc",
+    "ptp",
+    "conntrack",
+    "iptables",
+    "ip",
+)
 
 
 def why_not() -> str:
@@ -41,9 +63,14 @@ class Kubelets:
         self.folder = folder
         self.kubeconfig = folder / "admin.conf"
         path = [*os.get_exec_path(), *(str(program(name).parent) for name in PROGRAMS)]
-        self.script = ("env", f"PATH={os.pathsep.join(path)}", f"FOLDER={folder}",
-                       f"NAME=kvnode-kubelets-{os.getpid()}",
-                       f"CONTROLLERS={' '.join(CONTROLLERS)}", SCRIPT)
+        self.script = (
+            "env",
+            f"PATH={os.pathsep.join(path)}",
+            f"FOLDER={folder}",
+            f"NAME=kvnode-kubelets-{os.getpid()}",
+            f"CONTROLLERS={' '.join(CONTROLLERS)}",
+            SCRIPT,
+        )
         self.enter = (*self.script, "lan")
 
     def run(self, *words: str | Path) -> str:

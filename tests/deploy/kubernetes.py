@@ -36,33 +36,54 @@ class ApiServer(Server):
 
     name = "kube-apiserver"
     runs_pods = False
-    enter = ()      # the words before a command that has to reach it
+    enter = ()  # the words before a command that has to reach it
 
     def __init__(self, folder: Path, storage_address: str, host: str) -> None:
         self.host, (self.port,) = host, free_ports(1)
         self.ca = Authority(folder, "kubernetes-ca")
         serving = self.ca.issue("apiserver", uses=(SERVER,), hosts=(host,))
         (folder / "tokens.csv").write_text("admin-token,admin,admin,system:masters\n")
-        super().__init__([
-            str(program("kube-apiserver")), f"--etcd-servers=http://{storage_address}",
-            f"--bind-address={host}", f"--secure-port={self.port}", f"--advertise-address={host}",
-            "--endpoint-reconciler-type=none", "--service-cluster-ip-range=10.96.0.0/16",
-            f"--tls-cert-file={serving.cert}", f"--tls-private-key-file={serving.key}",
-            f"--token-auth-file={folder}/tokens.csv", "--authorization-mode=RBAC",
-            "--service-account-issuer=https://kubernetes.default.svc",
-            f"--service-account-key-file={serving.cert}",
-            f"--service-account-signing-key-file={serving.key}",
-        ], lambda line: "Serving securely" in line)
+        super().__init__(
+            [
+                str(program("kube-apiserver")),
+                f"--etcd-servers=http://{storage_address}",
+                f"--bind-address={host}",
+                f"--secure-port={self.port}",
+                f"--advertise-address={host}",
+                "--endpoint-reconciler-type=none",
+                "--service-cluster-ip-range=10.96.0.0/16",
+                f"--tls-cert-file={serving.cert}",
+                f"--tls-private-key-file={serving.key}",
+                f"--token-auth-file={folder}/tokens.csv",
+                "--authorization-mode=RBAC",
+                "--service-account-issuer=https://kubernetes.default.svc",
+                f"--service-account-key-file={serving.cert}",
+                f"--service-account-signing-key-file={serving.key}",
+            ],
+            lambda line: "Serving securely" in line,
+        )
         self.kubeconfig = folder / "kubeconfig"
         self.kubeconfig.touch(0o600)
-        self.kubeconfig.write_text(json.dumps({
-            "apiVersion": "v1", "kind": "Config", "current-context": "test",
-            "clusters": [{"name": "test", "cluster": {
-                "server": f"https://{host}:{self.port}",
-                "certificate-authority": str(self.ca.root.cert)}}],
-            "users": [{"name": "test", "user": {"token": "admin-token"}}],
-            "contexts": [{"name": "test", "context": {"cluster": "test", "user": "test"}}],
-        }))
+        self.kubeconfig.write_text(
+            json.dumps(
+                {
+                    "apiVersion": "v1",
+                    "kind": "Config",
+                    "current-context": "test",
+                    "clusters": [
+                        {
+                            "name": "test",
+                            "cluster": {
+                                "server": f"https://{host}:{self.port}",
+                                "certificate-authority": str(self.ca.root.cert),
+                            },
+                        }
+                    ],
+                    "users": [{"name": "test", "user": {"token": "admin-token"}}],
+                    "contexts": [{"name": "test", "context": {"cluster": "test", "user": "test"}}],
+                }
+            )
+        )
 
     def is_ready(self) -> bool:
         try:
@@ -75,8 +96,9 @@ class ApiServer(Server):
         """Creates a namespace that admits only pods of the standard "restricted"."""
         made = Namespace(self, name)
         labels = {"pod-security.kubernetes.io/enforce": "restricted"}
-        made.create({"apiVersion": "v1", "kind": "Namespace",
-                     "metadata": {"name": name, "labels": labels}})
+        made.create(
+            {"apiVersion": "v1", "kind": "Namespace", "metadata": {"name": name, "labels": labels}}
+        )
         made.kubectl("create", "serviceaccount", "default")
         return made
 
@@ -100,7 +122,7 @@ class Namespace:
 
     def helm(self, *words: str | Path, stdin: str = "") -> str:
         if not self.server.runs_pods:
-            words += ("--no-hooks",)    # Helm would wait for their pods.
+            words += ("--no-hooks",)  # Helm would wait for their pods.
         return run(*self.server.enter, program("helm"), *self.flags, *words, stdin=stdin)
 
     def release(self, values: object) -> None:
@@ -113,8 +135,10 @@ class Namespace:
         (folder / "token").write_text(self.kubectl("create", "token", name))
         (folder / "namespace").write_text(self.name)
         (folder / "ca.crt").write_bytes(self.server.ca.root.cert.read_bytes())
-        return {"KUBERNETES_SERVICE_HOST": self.server.host,
-                "KUBERNETES_SERVICE_PORT": str(self.server.port)}
+        return {
+            "KUBERNETES_SERVICE_HOST": self.server.host,
+            "KUBERNETES_SERVICE_PORT": str(self.server.port),
+        }
 
 
 @contextmanager

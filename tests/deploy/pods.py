@@ -26,8 +26,18 @@ from tests.support.programs import program
 from tests.support.waiting import wait_until
 
 SERVICE_ACCOUNT = "/var/run/secrets/kubernetes.io/serviceaccount"
-SYSTEM = ("/usr", "/bin", "/lib", "/lib64", "/etc/ld.so.cache", "/etc/hosts", "/etc/nsswitch.conf",
-          sys.base_prefix, sys.prefix, str(ROOT))
+SYSTEM = (
+    "/usr",
+    "/bin",
+    "/lib",
+    "/lib64",
+    "/etc/ld.so.cache",
+    "/etc/hosts",
+    "/etc/nsswitch.conf",
+    sys.base_prefix,
+    sys.prefix,
+    str(ROOT),
+)
 
 
 def _bind(source: Path, target: str, writable: bool = False) -> list[str]:
@@ -171,11 +181,27 @@ class Pods:
             value = name if field == "metadata.name" else expand(variable.get("value", ""))
             env[variable["name"]] = value
         return [
-            str(program("bwrap")), "--unshare-pid", "--as-pid-1", "--die-with-parent", *mounts,
-            "--proc", "/proc", "--dev", "/dev", "--remount-ro", "/", "--chdir", "/",
-            "env", "--ignore-environment", *(f"{key}={value}" for key, value in env.items()),
-            "setpriv", f"--reuid={user['runAsUser']}", f"--regid={user['runAsGroup']}",
-            f"--groups={user['fsGroup']}", "--no-new-privs",
+            str(program("bwrap")),
+            "--unshare-pid",
+            "--as-pid-1",
+            "--die-with-parent",
+            *mounts,
+            "--proc",
+            "/proc",
+            "--dev",
+            "/dev",
+            "--remount-ro",
+            "/",
+            "--chdir",
+            "/",
+            "env",
+            "--ignore-environment",
+            *(f"{key}={value}" for key, value in env.items()),
+            "setpriv",
+            f"--reuid={user['runAsUser']}",
+            f"--regid={user['runAsGroup']}",
+            f"--groups={user['fsGroup']}",
+            "--no-new-privs",
             *(command or map(expand, container["command"] + container.get("args", []))),
         ]
 

@@ -28,8 +28,11 @@ EVERYTHING = {
     "storage": {"size": "20Gi", "className": "fast"},
     "tls": {"serverSecret": "server", "clientSecret": "client", "peerSecret": "peer"},
     "nativeSecret": "native",
-    "flags": {"quota-backend-bytes": 4 << 30, "auto-compaction-retention": "1GiB",
-              "pre-vote": False},
+    "flags": {
+        "quota-backend-bytes": 4 << 30,
+        "auto-compaction-retention": "1GiB",
+        "pre-vote": False,
+    },
     "backup": {"archive": "/backups/kvnode", "claim": "backups", "envSecret": "login"},
     "antiAffinity": "preferred",
     "nodeSelector": {"disk": "ssd"},
@@ -38,8 +41,13 @@ EVERYTHING = {
     "podAnnotations": {"prometheus.io/scrape": "true"},
     "listenAddress": "[::]",
 }
-ARCHIVER = {"archive": "s3://bucket/kvnode", "follow": True, "envSecret": "s3",
-            "identitySecret": "age", "encryptTo": ["age1first", "ssh-ed25519 second"]}
+ARCHIVER = {
+    "archive": "s3://bucket/kvnode",
+    "follow": True,
+    "envSecret": "s3",
+    "identitySecret": "age",
+    "encryptTo": ["age1first", "ssh-ed25519 second"],
+}
 VALUES = {
     "defaults": {},
     "everything": EVERYTHING,
@@ -53,8 +61,9 @@ VALUES = {
 
 
 def render(values: object, *flags: str, release: str = "kvnode") -> list[Any]:
-    text = run(program("helm"), "template", release, CHART, "--values=-", *flags,
-               stdin=json.dumps(values))
+    text = run(
+        program("helm"), "template", release, CHART, "--values=-", *flags, stdin=json.dumps(values)
+    )
     return [found for found in yaml.safe_load_all(text) if found]
 
 
@@ -94,21 +103,24 @@ def test_lint() -> None:
     assert yaml.safe_load((CHART / "Chart.yaml").read_text())["appVersion"] == __version__
 
 
-@pytest.mark.parametrize("values, wrong", [
-    ({"members": 4}, "members"),
-    ({"replicas": 3}, "replicas"),
-    ({"tls": {"serverSecret": "server"}}, "clientSecret"),
-    ({"tls": {"clientSecret": "client"}}, "clientSecret"),
-    ({"backup": {"archive": "/backups"}}, "archive"),     # It would end with its pod.
-    ({"backup": {"archive": "/tmp", "claim": "backups"}}, "archive"),
-    ({"backup": {"follow": True}}, "archive"),
-    ({"backup": ARCHIVER | {"keep": 30}}, "keep"),
-    ({"backup": ARCHIVER | {"encryptTo": ["AGE-SECRET-KEY-1"]}}, "encryptTo"),
-    ({"flags": {"force-new-cluster": True}}, "force-new-cluster"),
-    ({"flags": {"initial-cluster-state": "new"}}, "initial-cluster-state"),
-    ({"flags": {"-name": "a"}}, "-name"),
-    ({"maintenance": [5]}, "maintenance"),
-])
+@pytest.mark.parametrize(
+    "values, wrong",
+    [
+        ({"members": 4}, "members"),
+        ({"replicas": 3}, "replicas"),
+        ({"tls": {"serverSecret": "server"}}, "clientSecret"),
+        ({"tls": {"clientSecret": "client"}}, "clientSecret"),
+        ({"backup": {"archive": "/backups"}}, "archive"),  # It would end with its pod.
+        ({"backup": {"archive": "/tmp", "claim": "backups"}}, "archive"),
+        ({"backup": {"follow": True}}, "archive"),
+        ({"backup": ARCHIVER | {"keep": 30}}, "keep"),
+        ({"backup": ARCHIVER | {"encryptTo": ["AGE-SECRET-KEY-1"]}}, "encryptTo"),
+        ({"flags": {"force-new-cluster": True}}, "force-new-cluster"),
+        ({"flags": {"initial-cluster-state": "new"}}, "initial-cluster-state"),
+        ({"flags": {"-name": "a"}}, "-name"),
+        ({"maintenance": [5]}, "maintenance"),
+    ],
+)
 def test_the_schema_refuses(values: object, wrong: str) -> None:
     with pytest.raises(AssertionError, match=rf"(?s)schema.*{wrong}\b"):
         render(values)
@@ -131,9 +143,14 @@ def test_kvnode_accepts_the_flags(name: str) -> None:
     assert len(urls) == VALUES[name].get("members", 3)
 
 
-@pytest.mark.parametrize("flags, retention", [
-    ({}, "256MiB"), ({"pre-vote": False}, "256MiB"), ({"auto-compaction-retention": "0"}, "0"),
-])
+@pytest.mark.parametrize(
+    "flags, retention",
+    [
+        ({}, "256MiB"),
+        ({"pre-vote": False}, "256MiB"),
+        ({"auto-compaction-retention": "0"}, "0"),
+    ],
+)
 def test_history_is_compacted_unless_that_is_turned_off(flags: object, retention: str) -> None:
     (container,) = pods_of(render({"flags": flags}))[-1]["spec"]["containers"]
     assert f"--auto-compaction-retention={retention}" in container["args"]
@@ -162,18 +179,23 @@ def test_a_job_or_the_archiver_encrypts_without_the_private_key(follow: bool) ->
     assert (args.follow, args.encrypt_to) == (follow, "age1first,ssh-ed25519 second")
     assert container["envFrom"] == [{"secretRef": {"name": "s3"}}]
     assert ['"age"' in json.dumps(pod) for pod in (maintenance, storing, member)] == [
-        True, False, False]
+        True,
+        False,
+        False,
+    ]
     assert [found["spec"]["replicas"] for found in of_kind(objects, "Deployment")] == [0] * follow
 
 
 def test_a_client_certificate_does_not_make_a_member() -> None:
     """cert-manager's users often have one issuer for all certificates."""
+
     def allowed(values: object) -> list[str]:
         (container,) = pods_of(render(values))[-1]["spec"]["containers"]
         return [flag for flag in container["args"] if flag.startswith("--peer-cert-allowed")]
 
     assert allowed(EVERYTHING) == [
-        "--peer-cert-allowed-hostname=kvnode-0.kvnode-members.default.svc.cluster.local"]
+        "--peer-cert-allowed-hostname=kvnode-0.kvnode-members.default.svc.cluster.local"
+    ]
     own = {"flags": {"peer-cert-allowed-cn": "member"}}
     assert allowed(EVERYTHING | own) == ["--peer-cert-allowed-cn=member"]
 

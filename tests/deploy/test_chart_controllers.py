@@ -30,28 +30,46 @@ CONTROLLERS = {
 def namespace(tmp_path: Path) -> Iterator[Namespace]:
     with api_server(tmp_path) as server, ExitStack() as stack:
         for name, flags in CONTROLLERS.items():
-            controller = Server([str(program(name)), f"--kubeconfig={server.kubeconfig}",
-                                 "--leader-elect=false", "--secure-port=0", *flags], bool)
+            controller = Server(
+                [
+                    str(program(name)),
+                    f"--kubeconfig={server.kubeconfig}",
+                    "--leader-elect=false",
+                    "--secure-port=0",
+                    *flags,
+                ],
+                bool,
+            )
             controller.begin()
             stack.callback(controller.kill)
         yield server.new_namespace("shop")
 
 
 def add_node(namespace: Namespace, name: str) -> None:
-    namespace.create({
-        "apiVersion": "v1", "kind": "Node",
-        "metadata": {"name": name, "labels": {"kubernetes.io/hostname": name}},
-        "status": {"allocatable": {"cpu": "8", "memory": "32Gi", "pods": "100"}},
-    })
+    namespace.create(
+        {
+            "apiVersion": "v1",
+            "kind": "Node",
+            "metadata": {"name": name, "labels": {"kubernetes.io/hostname": name}},
+            "status": {"allocatable": {"cpu": "8", "memory": "32Gi", "pods": "100"}},
+        }
+    )
     namespace.kubectl("taint", "node", name, "node.kubernetes.io/not-ready-")
 
 
 def add_volume(namespace: Namespace, name: str) -> None:
-    namespace.create({
-        "apiVersion": "v1", "kind": "PersistentVolume", "metadata": {"name": name},
-        "spec": {"capacity": {"storage": "8Gi"}, "accessModes": ["ReadWriteOnce"],
-                 "hostPath": {"path": f"/{name}"}},
-    })
+    namespace.create(
+        {
+            "apiVersion": "v1",
+            "kind": "PersistentVolume",
+            "metadata": {"name": name},
+            "spec": {
+                "capacity": {"storage": "8Gi"},
+                "accessModes": ["ReadWriteOnce"],
+                "hostPath": {"path": f"/{name}"},
+            },
+        }
+    )
 
 
 def pods(namespace: Namespace) -> list[Any]:
@@ -60,19 +78,29 @@ def pods(namespace: Namespace) -> list[Any]:
 
 def set_ready(namespace: Namespace, number: int, ready: bool) -> None:
     status = {"phase": "Running", "conditions": [{"type": "Ready", "status": str(ready)}]}
-    namespace.kubectl("patch", f"pod/kvnode-{number}", "--subresource=status",
-                      f"--patch={json.dumps({'status': status})}")
+    namespace.kubectl(
+        "patch",
+        f"pod/kvnode-{number}",
+        "--subresource=status",
+        f"--patch={json.dumps({'status': status})}",
+    )
 
 
 def wait_healthy(namespace: Namespace, count: int) -> None:
-    wait_until(lambda: namespace.get("pdb/kvnode")["status"]["currentHealthy"] == count,
-               f"the budget counts {count} pods", SECONDS_MAX)
+    wait_until(
+        lambda: namespace.get("pdb/kvnode")["status"]["currentHealthy"] == count,
+        f"the budget counts {count} pods",
+        SECONDS_MAX,
+    )
 
 
 def evict(namespace: Namespace, number: int) -> None:
     """Asks for an eviction, as `kubectl drain` does, but as a dry run."""
-    eviction = {"apiVersion": "policy/v1", "kind": "Eviction",
-                "metadata": {"name": f"kvnode-{number}"}}
+    eviction = {
+        "apiVersion": "policy/v1",
+        "kind": "Eviction",
+        "metadata": {"name": f"kvnode-{number}"},
+    }
     path = f"/api/v1/namespaces/{namespace.name}/pods/kvnode-{number}/eviction?dryRun=All"
     namespace.kubectl("create", f"--raw={path}", "--filename=-", stdin=json.dumps(eviction))
 
@@ -91,8 +119,11 @@ def test_scheduling_evictions_and_updates(namespace: Namespace) -> None:
         add_node(namespace, name)
     namespace.release({})
     # All pods are created before any is ready, and no two share a node.
-    wait_until(lambda: nodes() == ["", "a", "b"] and "anti-affinity" in json.dumps(pods(namespace)),
-               "a pod has no node", SECONDS_MAX)
+    wait_until(
+        lambda: nodes() == ["", "a", "b"] and "anti-affinity" in json.dumps(pods(namespace)),
+        "a pod has no node",
+        SECONDS_MAX,
+    )
     add_node(namespace, "c")
     wait_until(lambda: nodes() == ["a", "b", "c"], "all pods have a node", SECONDS_MAX)
 

@@ -30,7 +30,7 @@ pytestmark = [
 
 VALUES = {
     "image": {"repository": REPOSITORY, "tag": "first"},
-    "antiAffinity": "preferred",    # Five members share three nodes.
+    "antiAffinity": "preferred",  # Five members share three nodes.
     "resources": {"requests": {"cpu": "100m"}},
     "tls": {"peerSecret": "peer"},
     "backup": {"archive": "/backups", "claim": "backups", "follow": True},
@@ -73,8 +73,16 @@ def shop(tmp_path: Path) -> Iterator[Namespace]:
 
 def test_the_life_of_a_release(shop: Namespace, tmp_path: Path) -> None:
     install(shop, tmp_path)
-    shop.kubectl("run", "writer", f"--image={REPOSITORY}:first", "--restart=Never", "--",
-                 "/opt/kvnode/bin/python", "-c", WRITER)
+    shop.kubectl(
+        "run",
+        "writer",
+        f"--image={REPOSITORY}:first",
+        "--restart=Never",
+        "--",
+        "/opt/kvnode/bin/python",
+        "-c",
+        WRITER,
+    )
     check_writes(shop)
     grow_and_roll_back(shop)
     upgrade_and_finish(shop)
@@ -88,8 +96,15 @@ def install(shop: Namespace, folder: Path) -> None:
     ca = Authority(folder)
     hosts = [f"kvnode-{number}.kvnode-members.shop.svc.cluster.local" for number in range(5)]
     peer = ca.issue("peer", uses=(SERVER, CLIENT), hosts=hosts)
-    shop.kubectl("create", "secret", "generic", "peer", f"--from-file=tls.crt={peer.cert}",
-                 f"--from-file=tls.key={peer.key}", f"--from-file=ca.crt={ca.root.cert}")
+    shop.kubectl(
+        "create",
+        "secret",
+        "generic",
+        "peer",
+        f"--from-file=tls.crt={peer.cert}",
+        f"--from-file=tls.key={peer.key}",
+        f"--from-file=ca.crt={ca.root.cert}",
+    )
     (folder / "backups").mkdir()
     (folder / "backups").chmod(0o777)
     shared, size = {"accessModes": ["ReadWriteMany"], "storageClassName": ""}, {"storage": "1Gi"}
@@ -97,8 +112,14 @@ def install(shop: Namespace, folder: Path) -> None:
         "PersistentVolume": {"capacity": size, "hostPath": {"path": str(folder / "backups")}},
         "PersistentVolumeClaim": {"resources": {"requests": size}},
     }.items():
-        shop.create({"apiVersion": "v1", "kind": kind, "metadata": {"name": "backups"},
-                     "spec": shared | spec})
+        shop.create(
+            {
+                "apiVersion": "v1",
+                "kind": kind,
+                "metadata": {"name": "backups"},
+                "spec": shared | spec,
+            }
+        )
     shop.release(VALUES)
     wait_for_pods(shop, 3)
 
@@ -116,7 +137,7 @@ def grow_and_roll_back(shop: Namespace) -> None:
     with pytest.raises(AssertionError, match="kvnode-size-check"):
         shop.helm("rollback", "kvnode", "1")
     assert "kvnode member remove" in shop.kubectl("logs", "job/kvnode-size-check")
-    shop.helm("rollback", "kvnode", "2")    # An operator who stays at five can upgrade again.
+    shop.helm("rollback", "kvnode", "2")  # An operator who stays at five can upgrade again.
     change(shop)
     assert shop.get("statefulset/kvnode")["spec"] == before
     check_writes(shop)
@@ -142,15 +163,25 @@ def restore(shop: Namespace, archive: Archive) -> None:
     acknowledged, former = check_writes(shop), voters(shop)
     shop.kubectl("delete", "pod/writer", "--now")
     revision = json.loads(kvnode(shop, "put", "last", "1", "-w", "json"))["header"]["revision"]
-    wait_until(lambda: any(period.last >= revision for period in list_periods(archive)),
-               "the archive has the last write", SECONDS_MAX, pause=1)
+    wait_until(
+        lambda: any(period.last >= revision for period in list_periods(archive)),
+        "the archive has the last write",
+        SECONDS_MAX,
+        pause=1,
+    )
 
     change(shop, "--set=maintenance={2}")
     wait_for_pods(shop, 0)
     shop.kubectl("wait", "--for=condition=Ready", "pod/kvnode-maintenance-2", "--timeout=-1s")
-    shop.kubectl("exec", "kvnode-maintenance-2", "--", "sh", "-c",
-                 "mv /var/lib/kvnode/data /var/lib/kvnode/before && kvnode backup restore "
-                 "--archive $BACKUPS $MEMBER_FLAGS --initial-cluster-token $(date +%s)")
+    shop.kubectl(
+        "exec",
+        "kvnode-maintenance-2",
+        "--",
+        "sh",
+        "-c",
+        "mv /var/lib/kvnode/data /var/lib/kvnode/before && kvnode backup restore "
+        "--archive $BACKUPS $MEMBER_FLAGS --initial-cluster-token $(date +%s)",
+    )
     shop.kubectl("delete", "pvc", "data-kvnode-0", "data-kvnode-1")
     change(shop, "--set-json=maintenance=[]")
     wait_for_pods(shop, 3)
@@ -195,8 +226,11 @@ def wait_for_pods(shop: Namespace, count: int) -> None:
 def wait_for_format(shop: Namespace, in_force: int) -> None:
     """Waits until three members can write the next format, and this one is in force."""
     row_end = f", {FORMAT + 1}, {in_force}\n"
-    wait_until(lambda: kvnode(shop, "upgrade", "status", "-w", "simple").count(row_end) == 3,
-               f"format {in_force} is in force", pause=2)
+    wait_until(
+        lambda: kvnode(shop, "upgrade", "status", "-w", "simple").count(row_end) == 3,
+        f"format {in_force} is in force",
+        pause=2,
+    )
 
 
 def check_writes(shop: Namespace) -> set[str]:

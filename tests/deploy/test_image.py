@@ -47,13 +47,27 @@ def test_the_image_has_etcds_commands_and_no_build_tools(host: Host) -> None:
     for name in ("etcdctl", "etcdutl"):
         assert inside(name, "version").startswith(f"{name} version: 3.")
     tools = "cc|c\\+\\+|gcc|g\\+\\+|cc1|as|ld|cython|pip|uv|Python\\.h"
-    assert inside("find", "/usr", "/opt", "-regextype", "egrep", "!", "-type", "d",
-                  "-regex", f".*/({tools})") == ""
+    assert (
+        inside(
+            "find",
+            "/usr",
+            "/opt",
+            "-regextype",
+            "egrep",
+            "!",
+            "-type",
+            "d",
+            "-regex",
+            f".*/({tools})",
+        )
+        == ""
+    )
 
 
 def test_a_node_with_a_read_only_root_serves_backs_up_and_restarts(host: Host) -> None:
-    host.podman("run", "--detach", "--name=node", "--network=none", *READ_ONLY, *NO_PRIVILEGES,
-                IMAGE)
+    host.podman(
+        "run", "--detach", "--name=node", "--network=none", *READ_ONLY, *NO_PRIVILEGES, IMAGE
+    )
     inside = ("podman", "exec", "node")
     host.eventually(*inside, "etcdctl", "put", "a", "1")
     host.run(*inside, "etcdctl", "defrag")
@@ -73,21 +87,43 @@ def test_the_image_runs_in_kubeadms_static_pod(host: Host, tmp_path: Path) -> No
     address, pki = "10.99.0.1", tmp_path / "pki"
     host.run("ip", "address", "add", address, "dev", "lo")
     api = {"apiVersion": "kubeadm.k8s.io/v1beta4"}
-    (tmp_path / "kubeadm.yaml").write_text(yaml.safe_dump_all([
-        api | {"kind": "InitConfiguration", "localAPIEndpoint": {"advertiseAddress": address},
-               "nodeRegistration": {"name": "first", "criSocket": "unix:///none"},
-               "patches": {"directory": str(ROOT / "deploy/kubeadm")}},
-        api | {"kind": "ClusterConfiguration", "certificatesDir": str(pki),
-               "etcd": {"local": {"dataDir": str(tmp_path / "data"),
-                                  "imageRepository": "localhost", "imageTag": "3.7.0-kvnode"}}},
-    ]))
+    (tmp_path / "kubeadm.yaml").write_text(
+        yaml.safe_dump_all(
+            [
+                api
+                | {
+                    "kind": "InitConfiguration",
+                    "localAPIEndpoint": {"advertiseAddress": address},
+                    "nodeRegistration": {"name": "first", "criSocket": "unix:///none"},
+                    "patches": {"directory": str(ROOT / "deploy/kubeadm")},
+                },
+                api
+                | {
+                    "kind": "ClusterConfiguration",
+                    "certificatesDir": str(pki),
+                    "etcd": {
+                        "local": {
+                            "dataDir": str(tmp_path / "data"),
+                            "imageRepository": "localhost",
+                            "imageTag": "3.7.0-kvnode",
+                        }
+                    },
+                },
+            ]
+        )
+    )
     host.podman("tag", IMAGE, "localhost/etcd:3.7.0-kvnode")
-    kubeadm = ("env", f"KUBEADM_INIT_DRYRUN_DIR={tmp_path}/dry", program("kubeadm"),
-               "init", "phase")
+    kubeadm = (
+        "env",
+        f"KUBEADM_INIT_DRYRUN_DIR={tmp_path}/dry",
+        program("kubeadm"),
+        "init",
+        "phase",
+    )
     config = f"--config={tmp_path}/kubeadm.yaml"
     for name in ("ca", "server", "peer", "healthcheck-client"):
         host.run(*kubeadm, "certs", f"etcd-{name}", config)
-    host.run(*kubeadm, "etcd", "local", config, "--dry-run")    # or it would write to /etc
+    host.run(*kubeadm, "etcd", "local", config, "--dry-run")  # or it would write to /etc
     (manifest,) = (tmp_path / "dry").rglob("etcd.yaml")
     pod = yaml.safe_load(manifest.read_text())["spec"]
     (etcd,) = pod["containers"]
@@ -96,10 +132,18 @@ def test_the_image_runs_in_kubeadms_static_pod(host: Host, tmp_path: Path) -> No
     security = etcd["securityContext"]
     assert security["readOnlyRootFilesystem"] and security["capabilities"] == {"drop": ["ALL"]}
     start = (
-        "run", "--replace", "--detach", "--name=etcd", "--network=host", *READ_ONLY, *NO_PRIVILEGES,
+        "run",
+        "--replace",
+        "--detach",
+        "--name=etcd",
+        "--network=host",
+        *READ_ONLY,
+        *NO_PRIVILEGES,
         f"--user={security['runAsUser']}:{security['runAsGroup']}",
         *(f"--volume={paths[one['name']]}:{one['mountPath']}" for one in etcd["volumeMounts"]),
-        etcd["image"], *etcd["command"])
+        etcd["image"],
+        *etcd["command"],
+    )
     host.podman(*start)
 
     ports = {port["name"]: port["containerPort"] for port in etcd.get("ports", [])}
@@ -108,9 +152,15 @@ def test_the_image_runs_in_kubeadms_static_pod(host: Host, tmp_path: Path) -> No
         url = f"http://{get['host']}:{ports.get(get['port'], get['port'])}{get['path']}"
         host.eventually(sys.executable, "-c", GET, url)
     etcdctl = (
-        "podman", "exec", "etcd", "etcdctl", f"--endpoints=https://{address}:2379",
-        f"--cacert={pki}/etcd/ca.crt", f"--cert={pki}/etcd/healthcheck-client.crt",
-        f"--key={pki}/etcd/healthcheck-client.key")
+        "podman",
+        "exec",
+        "etcd",
+        "etcdctl",
+        f"--endpoints=https://{address}:2379",
+        f"--cacert={pki}/etcd/ca.crt",
+        f"--cert={pki}/etcd/healthcheck-client.crt",
+        f"--key={pki}/etcd/healthcheck-client.key",
+    )
     assert host.run(*etcdctl, "put", "a", "1") == "OK\n"
 
     # Kubernetes' own steps for a restore give no name and no peer URL.
@@ -124,11 +174,15 @@ def test_the_image_runs_in_kubeadms_static_pod(host: Host, tmp_path: Path) -> No
 
 def test_compose_runs_three_members_that_keep_their_data(host: Host, tmp_path: Path) -> None:
     socket = tmp_path / "docker.sock"
-    compose = ("env", f"DOCKER_HOST=unix://{socket}", program("docker-compose"),
-               "--file=deploy/compose.yaml")
+    compose = (
+        "env",
+        f"DOCKER_HOST=unix://{socket}",
+        program("docker-compose"),
+        "--file=deploy/compose.yaml",
+    )
     names = [f"kvnode-{number}" for number in (1, 2, 3)]
     for name in names:
-        host.podman("tag", IMAGE, f"docker.io/library/kvnode-{name}")    # what --build would make
+        host.podman("tag", IMAGE, f"docker.io/library/kvnode-{name}")  # what --build would make
     with host.docker_api(socket):
         host.run(*compose, "up", "--detach", "--no-build")
         host.eventually(KVNODE, "put", "a", "1")
@@ -179,11 +233,22 @@ def test_the_unit_runs_a_node_under_systemd(host: Host, tmp_path: Path) -> None:
     containers.build(tmp_path / "Containerfile", f"{IMAGE}-systemd", IMAGE)
     (tmp_path / "settings").write_text(UNIT_SETTINGS)
     host.podman(
-        "run", "--detach", "--name=machine", "--network=none", "--cgroupns=private", "--tmpfs=/run",
-        "--cap-add=SYS_ADMIN", "--security-opt=seccomp=unconfined", "--env=container=podman",
+        "run",
+        "--detach",
+        "--name=machine",
+        "--network=none",
+        "--cgroupns=private",
+        "--tmpfs=/run",
+        "--cap-add=SYS_ADMIN",
+        "--security-opt=seccomp=unconfined",
+        "--env=container=podman",
         f"--volume={ROOT}/deploy/kvnode.service:/etc/systemd/system/kvnode.service:ro",
         f"--volume={tmp_path}/settings:/etc/default/kvnode:ro",
-        f"{IMAGE}-systemd", "sh", "-c", BOOT)
+        f"{IMAGE}-systemd",
+        "sh",
+        "-c",
+        BOOT,
+    )
 
     def inside(*words: str) -> str:
         return host.podman("exec", "machine", *words)
@@ -193,13 +258,14 @@ def test_the_unit_runs_a_node_under_systemd(host: Host, tmp_path: Path) -> None:
 
     host.eventually("podman", "exec", "machine", "systemctl", "is-active", "basic.target")
     assert inside("sh", "-c", "systemd-analyze verify kvnode.service 2>&1") == ""
-    inside("systemd-analyze", "security", "--threshold=20", "kvnode")       # 2.0 of 10
+    inside("systemd-analyze", "security", "--threshold=20", "kvnode")  # 2.0 of 10
     try:
-        inside("systemctl", "start", "kvnode")      # returns when the node is ready
+        inside("systemctl", "start", "kvnode")  # returns when the node is ready
         assert "first" in inside("kvnode", "member", "list")
         inside("kvnode", "--endpoints=tcp://127.0.0.1:7000", "put", "a", "1")
-        inside("kvnode", "--endpoints=https://127.0.0.1:2443", "--insecure-skip-tls-verify",
-               "defrag")
+        inside(
+            "kvnode", "--endpoints=https://127.0.0.1:2443", "--insecure-skip-tls-verify", "defrag"
+        )
         inside("kvnode", "snapshot", "save", "/tmp/saved.db")
         inside("python3", "-c", GET, "http://127.0.0.1:2379/metrics")
         pid = state("MainPID")
@@ -214,7 +280,7 @@ def test_the_unit_runs_a_node_under_systemd(host: Host, tmp_path: Path) -> None:
         assert "Operation not permitted" not in inside("journalctl", "--unit=kvnode")
 
         (tmp_path / "settings").write_text(UNIT_SETTINGS + WITHOUT_QUORUM)
-        inside("systemctl", "start", "kvnode")      # The boot waits for the same job.
+        inside("systemctl", "start", "kvnode")  # The boot waits for the same job.
         assert (state("ActiveState"), state("StatusText")) == ("active", "waiting for a quorum")
     finally:
         print(inside("journalctl", "--unit=kvnode", "--lines=60"))

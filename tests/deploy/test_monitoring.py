@@ -43,18 +43,29 @@ class Prometheus(Server):
     def __init__(self, folder: Path, cluster: Cluster) -> None:
         (self.port,) = free_ports(1)
         targets = [node.address for node in cluster.nodes]
-        self.archiver = ArchiverProcess(folder / "archive", targets[0])     # a test may start it
-        (folder / "prometheus.yml").write_text(yaml.safe_dump({
-            "global": {"evaluation_interval": "1s", "scrape_interval": "2s"},
-            "rule_files": [str(ALERTS)],
-            "scrape_configs": [
-                {"job_name": JOB, "static_configs": [{"targets": targets}]},
-                {"job_name": "archiver", "static_configs": [{"targets": [self.archiver.address]}]}],
-        }))
+        self.archiver = ArchiverProcess(folder / "archive", targets[0])  # a test may start it
+        (folder / "prometheus.yml").write_text(
+            yaml.safe_dump(
+                {
+                    "global": {"evaluation_interval": "1s", "scrape_interval": "2s"},
+                    "rule_files": [str(ALERTS)],
+                    "scrape_configs": [
+                        {"job_name": JOB, "static_configs": [{"targets": targets}]},
+                        {
+                            "job_name": "archiver",
+                            "static_configs": [{"targets": [self.archiver.address]}],
+                        },
+                    ],
+                }
+            )
+        )
         super().__init__(
-            [str(program("prometheus")), f"--config.file={folder}/prometheus.yml",
-             f"--storage.tsdb.path={folder}/prometheus",
-             f"--web.listen-address=127.0.0.1:{self.port}"],
+            [
+                str(program("prometheus")),
+                f"--config.file={folder}/prometheus.yml",
+                f"--storage.tsdb.path={folder}/prometheus",
+                f"--web.listen-address=127.0.0.1:{self.port}",
+            ],
             lambda line: "ready to receive web requests" in line,
         )
 
@@ -69,8 +80,11 @@ class Prometheus(Server):
 
     def alerts(self, name: str, state: str = "") -> list[dict[str, Any]]:
         """Returns the active alerts of a rule. `state` selects pending or firing ones."""
-        return [alert for alert in self.get("alerts")["alerts"]
-                if alert["labels"]["alertname"] == name and state in ("", alert["state"])]
+        return [
+            alert
+            for alert in self.get("alerts")["alerts"]
+            if alert["labels"]["alertname"] == name and state in ("", alert["state"])
+        ]
 
 
 @pytest.fixture
@@ -118,55 +132,114 @@ def test_each_alert_links_to_its_section() -> None:
     assert {rule["annotations"]["runbook_url"] for rule in RULES} <= links
 
 
-@pytest.mark.parametrize("alert, series, quiet_at, fires_at", [
-    ("KvnodeNoBackup", {"kvnode_backup_age_seconds": "_x1700 0+60x100"}, ["25h", "29h"], "27h"),
-    ("KvnodeBackupOverdue", {"kvnode_backup_age_seconds": "0+60x1800"}, ["25h"], "27h"),
-    ("KvnodeArchiveLags", {"kvnode_archive_lag_seconds": "2x60 2+60x20 2x60"}, ["50m", "90m"],
-     "70m"),
-    ("KvnodeArchiveLostFiles", {"kvnode_archive_losses_total": "0x60 1x100"}, ["50m", "150m"],
-     "70m"),
-    ("KvnodeArchiverDown", {"kvnode_archive_lag_seconds": "_x30 2x30 _x30 2x30"},
-     ["25m", "55m", "100m"], "80m"),
-    ("KvnodeClockSkew", {"kvnode_peer_clock_skew_seconds": "0.2x60 30x10 0x60"}, ["50m", "80m"],
-     "65m"),
-    ("KvnodeClusterIdMismatch", {"kvnode_cluster_id_mismatches_total": "0x60 0+60x60 3600x60"},
-     ["50m", "150m"], "65m"),
-    ("KvnodeMemberLags", {"etcd_server_proposals_committed_total": "100+100x90 9100x90",
-                          "etcd_server_proposals_applied_total": "50+100x30 3050x30 9100x120"},
-     ["29m", "150m"], "50m"),
-])
+@pytest.mark.parametrize(
+    "alert, series, quiet_at, fires_at",
+    [
+        ("KvnodeNoBackup", {"kvnode_backup_age_seconds": "_x1700 0+60x100"}, ["25h", "29h"], "27h"),
+        ("KvnodeBackupOverdue", {"kvnode_backup_age_seconds": "0+60x1800"}, ["25h"], "27h"),
+        (
+            "KvnodeArchiveLags",
+            {"kvnode_archive_lag_seconds": "2x60 2+60x20 2x60"},
+            ["50m", "90m"],
+            "70m",
+        ),
+        (
+            "KvnodeArchiveLostFiles",
+            {"kvnode_archive_losses_total": "0x60 1x100"},
+            ["50m", "150m"],
+            "70m",
+        ),
+        (
+            "KvnodeArchiverDown",
+            {"kvnode_archive_lag_seconds": "_x30 2x30 _x30 2x30"},
+            ["25m", "55m", "100m"],
+            "80m",
+        ),
+        (
+            "KvnodeClockSkew",
+            {"kvnode_peer_clock_skew_seconds": "0.2x60 30x10 0x60"},
+            ["50m", "80m"],
+            "65m",
+        ),
+        (
+            "KvnodeClusterIdMismatch",
+            {"kvnode_cluster_id_mismatches_total": "0x60 0+60x60 3600x60"},
+            ["50m", "150m"],
+            "65m",
+        ),
+        (
+            "KvnodeMemberLags",
+            {
+                "etcd_server_proposals_committed_total": "100+100x90 9100x90",
+                "etcd_server_proposals_applied_total": "50+100x30 3050x30 9100x120",
+            },
+            ["29m", "150m"],
+            "50m",
+        ),
+    ],
+)
 def test_when_an_alert_fires(
     tmp_path: Path, alert: str, series: dict[str, str], quiet_at: list[str], fires_at: str
 ) -> None:
-    check_firing(tmp_path, alert, {"up": "1x1800"} | series,
-                 dict.fromkeys(quiet_at, 0) | {fires_at: 1})
+    check_firing(
+        tmp_path, alert, {"up": "1x1800"} | series, dict.fromkeys(quiet_at, 0) | {fires_at: 1}
+    )
 
 
 def test_the_archiver_does_not_count_as_a_member(tmp_path: Path) -> None:
     """Its job is often named after the chart's Service, and so contains "kvnode"."""
     series = {"up": "1x1700 0x100", "kvnode_archive_lag_seconds": "2x1700"}
-    check_firing(tmp_path, "Kvnode.*", series, {"27h": 0, "29h": 1})    # only KvnodeArchiverDown
+    check_firing(tmp_path, "Kvnode.*", series, {"27h": 0, "29h": 1})  # only KvnodeArchiverDown
 
 
 def check_firing(folder: Path, alert: str, series: dict[str, str], counts: dict[str, int]) -> None:
     """promtool evaluates the rules on one sample a minute. `counts` has the alerts by time."""
     query = f'count(ALERTS{{alertname=~"{alert}", alertstate="firing"}}) or vector(0)'
-    (folder / "test.yml").write_text(yaml.safe_dump({"rule_files": [str(ALERTS)], "tests": [{
-        "interval": "1m",
-        "input_series": [{"series": f'{name}{{job="{JOB}", instance="a"}}', "values": values}
-                         for name, values in series.items()],
-        "promql_expr_test": [
-            {"expr": query, "eval_time": at, "exp_samples": [{"labels": "{}", "value": count}]}
-            for at, count in counts.items()],
-    }]}))
-    subprocess.run([program("promtool"), "test", "rules", folder / "test.yml"], check=True,
-                   timeout=WAIT_SECONDS_MAX)
+    (folder / "test.yml").write_text(
+        yaml.safe_dump(
+            {
+                "rule_files": [str(ALERTS)],
+                "tests": [
+                    {
+                        "interval": "1m",
+                        "input_series": [
+                            {"series": f'{name}{{job="{JOB}", instance="a"}}', "values": values}
+                            for name, values in series.items()
+                        ],
+                        "promql_expr_test": [
+                            {
+                                "expr": query,
+                                "eval_time": at,
+                                "exp_samples": [{"labels": "{}", "value": count}],
+                            }
+                            for at, count in counts.items()
+                        ],
+                    }
+                ],
+            }
+        )
+    )
+    subprocess.run(
+        [program("promtool"), "test", "rules", folder / "test.yml"],
+        check=True,
+        timeout=WAIT_SECONDS_MAX,
+    )
 
 
 def test_every_query_returns_data(tmp_path: Path, cluster: Cluster, prometheus: Prometheus) -> None:
     node = cluster.leader()
-    subprocess.run([*CLI, "--endpoints", f"http://{node.address}", "backup", "--archive",
-                    tmp_path / "backups"], check=True, timeout=WAIT_SECONDS_MAX)
+    subprocess.run(
+        [
+            *CLI,
+            "--endpoints",
+            f"http://{node.address}",
+            "backup",
+            "--archive",
+            tmp_path / "backups",
+        ],
+        check=True,
+        timeout=WAIT_SECONDS_MAX,
+    )
     prometheus.archiver.start()
     missing = set(queries())
     assert len(missing) > len(RULES)
@@ -195,27 +268,41 @@ def test_every_query_returns_data(tmp_path: Path, cluster: Cluster, prometheus: 
 def test_a_hung_process_fires_its_alert(cluster: Cluster, prometheus: Prometheus) -> None:
     node = cluster.followers()[0]
     node.signal_processes(signal.SIGSTOP, "applier")
-    (alert,) = wait_until(lambda: prometheus.alerts("KvnodeProcessHangs", "firing"),
-                          seconds=WAIT_SECONDS_MAX, pause=0.5)
+    (alert,) = wait_until(
+        lambda: prometheus.alerts("KvnodeProcessHangs", "firing"),
+        seconds=WAIT_SECONDS_MAX,
+        pause=0.5,
+    )
     assert alert["annotations"]["summary"] == f"The applier of {node.address} makes no progress."
     node.signal_processes(signal.SIGCONT, "applier")
-    wait_until(lambda: not prometheus.alerts("KvnodeProcessHangs"),
-               seconds=WAIT_SECONDS_MAX, pause=0.5)
+    wait_until(
+        lambda: not prometheus.alerts("KvnodeProcessHangs"), seconds=WAIT_SECONDS_MAX, pause=0.5
+    )
 
 
 def test_killed_members_fire_their_alerts(cluster: Cluster, prometheus: Prometheus) -> None:
     outages = ("KvnodeMemberDown", "KvnodePeerUnreachable", "KvnodeNoLeader", "KvnodeClusterDown")
-    wait_until(lambda: prometheus.has_data("sum(etcd_network_active_peers) == 6")
-             and not any(map(prometheus.alerts, outages)), seconds=WAIT_SECONDS_MAX, pause=0.5)
+    wait_until(
+        lambda: (
+            prometheus.has_data("sum(etcd_network_active_peers) == 6")
+            and not any(map(prometheus.alerts, outages))
+        ),
+        seconds=WAIT_SECONDS_MAX,
+        pause=0.5,
+    )
     first, second, third = cluster.nodes
     lost = f"{cluster.status(first).header.member_id:x}"
 
     first.kill()
-    (alert,) = wait_until(lambda: prometheus.alerts("KvnodeMemberDown", "firing"),
-                          seconds=WAIT_SECONDS_MAX, pause=0.5)
+    (alert,) = wait_until(
+        lambda: prometheus.alerts("KvnodeMemberDown", "firing"), seconds=WAIT_SECONDS_MAX, pause=0.5
+    )
     assert alert["annotations"]["summary"] == f"{first.address} does not answer scrapes."
-    alerts = wait_until(lambda: prometheus.alerts("KvnodePeerUnreachable", "firing"),
-                        seconds=WAIT_SECONDS_MAX, pause=0.5)
+    alerts = wait_until(
+        lambda: prometheus.alerts("KvnodePeerUnreachable", "firing"),
+        seconds=WAIT_SECONDS_MAX,
+        pause=0.5,
+    )
     assert {alert["labels"]["Remote"] for alert in alerts} == {lost}
     assert not prometheus.alerts("KvnodeNoLeader", "firing")
     assert not prometheus.alerts("KvnodeClusterDown")

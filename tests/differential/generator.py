@@ -27,11 +27,37 @@ TXN_OPS_MAX = 128
 LONG = b"L" * 510
 KEYS = (
     *(b"k%02d" % i for i in range(24)),
-    b"a", b"a\0", b"a\0\0", b"a\0b", b"a/", b"a/b", b"a/b/c", b"a0", b"aa", b"ab",
-    b"\0", b"\0\0", b"\0\xff", b"\xff", b"\xff\0", b"\xff\xff", b"\xff\xff\xff",
-    b"p\xff", b"p\xff\xff", b"p\xffa", b"q", b"q\0",
-    LONG, LONG + b"\0", LONG + b"\0\0", LONG + b"\x01", LONG + b"L", LONG + b"L" + b"x" * 300,
-    LONG + b"L" + b"y" * 3585, LONG + b"M", LONG[:-1] + b"M",
+    b"a",
+    b"a\0",
+    b"a\0\0",
+    b"a\0b",
+    b"a/",
+    b"a/b",
+    b"a/b/c",
+    b"a0",
+    b"aa",
+    b"ab",
+    b"\0",
+    b"\0\0",
+    b"\0\xff",
+    b"\xff",
+    b"\xff\0",
+    b"\xff\xff",
+    b"\xff\xff\xff",
+    b"p\xff",
+    b"p\xff\xff",
+    b"p\xffa",
+    b"q",
+    b"q\0",
+    LONG,
+    LONG + b"\0",
+    LONG + b"\0\0",
+    LONG + b"\x01",
+    LONG + b"L",
+    LONG + b"L" + b"x" * 300,
+    LONG + b"L" + b"y" * 3585,
+    LONG + b"M",
+    LONG[:-1] + b"M",
 )
 LEASES = (1, 2, 3, 77, -5, (1 << 63) - 1, -(1 << 63))
 TTL_SECONDS = 100_000
@@ -50,8 +76,11 @@ Step = list[Op]
 
 def is_read_only_txn(message: object) -> bool:
     return isinstance(message, pb.TxnRequest) and not any(
-        op.HasField("request_put") or op.HasField("request_delete_range")
-        or not is_read_only_txn(op.request_txn) for op in (*message.success, *message.failure))
+        op.HasField("request_put")
+        or op.HasField("request_delete_range")
+        or not is_read_only_txn(op.request_txn)
+        for op in (*message.success, *message.failure)
+    )
 
 
 class Generator:
@@ -146,8 +175,19 @@ class Generator:
         return self.random.choice(
             (
                 *(self.random.randint(low, max(low, high)) for _ in range(6)),
-                high, high, high - 1, high + 1, high + 1000, low, low - 1, low + 1,
-                -1, -7, 1, 2, (1 << 63) - 1,
+                high,
+                high,
+                high - 1,
+                high + 1,
+                high + 1000,
+                low,
+                low - 1,
+                low + 1,
+                -1,
+                -7,
+                1,
+                2,
+                (1 << 63) - 1,
             )
         )
 
@@ -211,7 +251,10 @@ class Generator:
         read.keys_only = self.chance(0.15)
         read.count_only = self.chance(0.12)
         for name in (
-            "min_mod_revision", "max_mod_revision", "min_create_revision", "max_create_revision",
+            "min_mod_revision",
+            "max_mod_revision",
+            "min_create_revision",
+            "max_create_revision",
         ):
             if self.chance(0.07):
                 setattr(read, name, self.old_revision())
@@ -234,8 +277,10 @@ class Generator:
         if self.chance(0.6):
             end = b""
         condition = pb.Compare(
-            key=key, range_end=end,
-            result=self.random.choice((0, 0, 1, 2, 3)), target=self.random.randrange(5),
+            key=key,
+            range_end=end,
+            result=self.random.choice((0, 0, 1, 2, 3)),
+            target=self.random.randrange(5),
         )
         target = condition.target
         if self.chance(0.03):

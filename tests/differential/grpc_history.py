@@ -81,7 +81,10 @@ class GrpcGenerator(Generator):
         stream, number = self.random.randrange(STREAMS), next(self._numbers)
         key, end = self.span()
         create = pb.WatchCreateRequest(
-            key=key, range_end=end, prev_kv=self.chance(0.4), fragment=self.chance(0.3),
+            key=key,
+            range_end=end,
+            prev_kv=self.chance(0.4),
+            fragment=self.chance(0.3),
             progress_notify=self.chance(0.2),
             watch_id=self.random.choice((0, 0, 0, 1, 2, 7, 1 << 40)),
         )
@@ -133,10 +136,10 @@ class Watch:
 
     number: int
     received: pb.WatchResponse = field(default_factory=pb.WatchResponse)
-    last: int = 0           # revision of the last event
-    progress: int = 0       # revision of the latest progress notification
+    last: int = 0  # revision of the last event
+    progress: int = 0  # revision of the latest progress notification
     fragment: bool = False  # more fragments will follow
-    ended: bool = False     # cancelled by the server
+    ended: bool = False  # cancelled by the server
 
     def on_response(self, response: Any) -> None:
         """Handles events, a cancellation or a progress notification."""
@@ -179,7 +182,7 @@ class Stream:
         self._ids: dict[int, int] = {}
         self._synced = -1
         self._unanswered = 0  # progress requests; a server may ignore some
-        self._stale = 0       # outstanding progress responses that predate the newest watch
+        self._stale = 0  # outstanding progress responses that predate the newest watch
 
     def create(self, number: int, request: Any) -> Any:
         """Creates a watch and returns the server's response."""
@@ -202,9 +205,7 @@ class Stream:
         if watch_id is None:
             return pb.WatchResponse()
         self._stream.cancel(watch_id)
-        response = self._until(
-            lambda response: response.canceled and response.watch_id == watch_id
-        )
+        response = self._until(lambda response: response.canceled and response.watch_id == watch_id)
         del self._by_id[watch_id]
         return response
 
@@ -266,12 +267,18 @@ class GrpcTarget(EtcdTarget):
         self.revision = 1
         self._streams = [Stream(self._channel) for _ in range(STREAMS)]
         self._stream_calls = {
-            "RANGE_STREAM": (self._channel.unary_stream("/etcdserverpb.KV/RangeStream"),
-                             pb.RangeStreamResponse),
-            "LEASES": (self._channel.unary_unary("/etcdserverpb.Lease/LeaseLeases"),
-                       pb.LeaseLeasesResponse),
-            "KEEP_ALIVE": (self._channel.stream_stream("/etcdserverpb.Lease/LeaseKeepAlive"),
-                           pb.LeaseKeepAliveResponse),
+            "RANGE_STREAM": (
+                self._channel.unary_stream("/etcdserverpb.KV/RangeStream"),
+                pb.RangeStreamResponse,
+            ),
+            "LEASES": (
+                self._channel.unary_unary("/etcdserverpb.Lease/LeaseLeases"),
+                pb.LeaseLeasesResponse,
+            ),
+            "KEEP_ALIVE": (
+                self._channel.stream_stream("/etcdserverpb.Lease/LeaseKeepAlive"),
+                pb.LeaseKeepAliveResponse,
+            ),
         }
         self._left = self._channel.unary_unary("/etcdserverpb.Lease/LeaseTimeToLive")
 

@@ -16,8 +16,12 @@ from tests.differential.runner import RESPONSES, Answer
 from tests.oracle import mvcc, requests
 
 UNIONS = {
-    "version": "version", "create_revision": "create", "mod_revision": "mod", "value": "value",
-    "lease": "lease", None: "",
+    "version": "version",
+    "create_revision": "create",
+    "mod_revision": "mod",
+    "value": "value",
+    "lease": "lease",
+    None: "",
 }
 
 
@@ -81,8 +85,17 @@ def put(m: Any) -> requests.Put:
 
 def read(m: Any) -> requests.Range:
     return requests.Range(
-        m.key, m.range_end, m.limit, m.revision, m.sort_order, m.sort_target, m.keys_only,
-        m.count_only, m.min_mod_revision, m.max_mod_revision, m.min_create_revision,
+        m.key,
+        m.range_end,
+        m.limit,
+        m.revision,
+        m.sort_order,
+        m.sort_target,
+        m.keys_only,
+        m.count_only,
+        m.min_mod_revision,
+        m.max_mod_revision,
+        m.min_create_revision,
         m.max_create_revision,
     )
 
@@ -95,14 +108,13 @@ def compare(m: Any) -> requests.Compare:
     member = m.WhichOneof("target_union")
     number = getattr(m, member) if member and member != "value" else 0
     value = m.value if member == "value" else b""
-    return requests.Compare(
-        m.key, m.target, m.result, number, value, m.range_end, UNIONS[member]
-    )
+    return requests.Compare(m.key, m.target, m.result, number, value, m.range_end, UNIONS[member])
 
 
 def txn(m: Any) -> requests.Txn:
     return requests.Txn(
-        tuple(map(compare, m.compare)), tuple(map(operation, m.success)),
+        tuple(map(compare, m.compare)),
+        tuple(map(operation, m.success)),
         tuple(map(operation, m.failure)),
     )
 
@@ -111,6 +123,10 @@ def operation(m: Any) -> requests.Put | requests.Range | requests.Delete | reque
     which = m.WhichOneof("request")
     if which is None:
         raise Unsupported("empty operation")
-    made = {"request_put": put, "request_range": read, "request_delete_range": delete,
-            "request_txn": txn}[which]
+    made = {
+        "request_put": put,
+        "request_range": read,
+        "request_delete_range": delete,
+        "request_txn": txn,
+    }[which]
     return made(getattr(m, which))

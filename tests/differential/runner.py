@@ -37,9 +37,14 @@ RESPONSES = {
     Kind.LEASE_TIME_TO_LIVE: pb.LeaseTimeToLiveResponse,
 }
 METHODS = {
-    Kind.PUT: "KV/Put", Kind.RANGE: "KV/Range", Kind.DELETE_RANGE: "KV/DeleteRange",
-    Kind.TXN: "KV/Txn", Kind.COMPACT: "KV/Compact", Kind.LEASE_GRANT: "Lease/LeaseGrant",
-    Kind.LEASE_REVOKE: "Lease/LeaseRevoke", Kind.LEASE_TIME_TO_LIVE: "Lease/LeaseTimeToLive",
+    Kind.PUT: "KV/Put",
+    Kind.RANGE: "KV/Range",
+    Kind.DELETE_RANGE: "KV/DeleteRange",
+    Kind.TXN: "KV/Txn",
+    Kind.COMPACT: "KV/Compact",
+    Kind.LEASE_GRANT: "Lease/LeaseGrant",
+    Kind.LEASE_REVOKE: "Lease/LeaseRevoke",
+    Kind.LEASE_TIME_TO_LIVE: "Lease/LeaseTimeToLive",
 }
 CALL_SECONDS_MAX = 60.0
 LINE_CHARS_MAX = 3000
@@ -73,8 +78,10 @@ class EtcdTarget:
         limit = 64 << 20
         self._channel = grpc.insecure_channel(
             endpoint,
-            options=[("grpc.max_send_message_length", limit),
-                     ("grpc.max_receive_message_length", limit)],
+            options=[
+                ("grpc.max_send_message_length", limit),
+                ("grpc.max_receive_message_length", limit),
+            ],
         )
         self._calls = {
             kind: self._channel.unary_unary(f"/etcdserverpb.{name}")
@@ -170,13 +177,17 @@ def comparable(answer: Answer) -> tuple[int, str, bytes]:
     for name in ("cluster_id", "member_id", "raft_term"):
         message.header.ClearField(name)
     if isinstance(message, pb.LeaseTimeToLiveResponse):
-        message.TTL = min(message.TTL, 0)      # depends on timing
-        message.keys.sort()                    # etcd returns them in any order
+        message.TTL = min(message.TTL, 0)  # depends on timing
+        message.keys.sort()  # etcd returns them in any order
     return answer.grpc, answer.text, message.SerializeToString(deterministic=True)
 
 
-def compare(steps: Iterator[Step] | Sequence[Step], reference: Target, subject: Target,
-            observe: Callable[[int], None] = lambda revision: None) -> Report:
+def compare(
+    steps: Iterator[Step] | Sequence[Step],
+    reference: Target,
+    subject: Target,
+    observe: Callable[[int], None] = lambda revision: None,
+) -> Report:
     """Sends the steps to both targets and stops at the first mismatch."""
     sent: list[Step] = []
     texts: dict[str, int] = {}
@@ -244,8 +255,10 @@ def show(op: Op) -> str:
 
 def show_answer(answer: Answer) -> str:
     """Formats a result on one line."""
-    return f"status {answer.grpc} {answer.text!r}" if answer.response is None else _line(
-        answer.response
+    return (
+        f"status {answer.grpc} {answer.text!r}"
+        if answer.response is None
+        else _line(answer.response)
     )
 
 
@@ -255,8 +268,9 @@ def _line(message: Any) -> str:
     return _RUN.sub(lambda run: f"{run[1]}*{len(run[0])}", text)[:LINE_CHARS_MAX]
 
 
-def explain(seed: int, report: Report, reference: Start, subject: Start,
-            seconds_max: float = 30.0) -> str:
+def explain(
+    seed: int, report: Report, reference: Start, subject: Start, seconds_max: float = 30.0
+) -> str:
     """Describes a failed run: its seed, the mismatch, and the shortest failing sequence found."""
     shortest = shorten(report.steps, reference, subject, seconds_max)
     lines = [f"seed {seed}: results differ after {report.requests} requests", str(report.mismatch)]

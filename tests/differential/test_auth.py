@@ -75,8 +75,11 @@ def set_up(pair: tuple[Server, Server]) -> None:
     for role, rights in ROLES.items():
         alike(pair, "Auth/RoleAdd", pb.AuthRoleAddRequest(name=role))
         for one in rights:
-            alike(pair, "Auth/RoleGrantPermission", pb.AuthRoleGrantPermissionRequest(
-                name=role, perm=right(*one)))
+            alike(
+                pair,
+                "Auth/RoleGrantPermission",
+                pb.AuthRoleGrantPermissionRequest(name=role, perm=right(*one)),
+            )
         alike(pair, "Auth/UserGrantRole", pb.AuthUserGrantRoleRequest(user=role, role=role))
     alike(pair, "Auth/UserGrantRole", pb.AuthUserGrantRoleRequest(user="root", role="root"))
     for number, key in ((LEASE, b"c"), (OTHER_LEASE, b"x")):
@@ -107,13 +110,16 @@ def key_requests(key: bytes, end: bytes) -> Iterator[tuple[str, Message]]:
     """Yields every request that takes a span, both alone and in each position in a transaction."""
     range_ = pb.RangeRequest(key=key, range_end=end)
     deletes = [
-        pb.DeleteRangeRequest(key=key, range_end=end, prev_kv=prev) for prev in (False, True)]
+        pb.DeleteRangeRequest(key=key, range_end=end, prev_kv=prev) for prev in (False, True)
+    ]
     operations = [pb.RequestOp(request_range=range_)]
     operations += [pb.RequestOp(request_delete_range=one) for one in deletes]
     yield "KV/Range", range_
     yield "KV/RangeStream", range_
-    yield "Watch/Watch", pb.WatchRequest(
-        create_request=pb.WatchCreateRequest(key=key, range_end=end))
+    yield (
+        "Watch/Watch",
+        pb.WatchRequest(create_request=pb.WatchCreateRequest(key=key, range_end=end)),
+    )
     for one in deletes:
         yield "KV/DeleteRange", one
     if not end:
@@ -175,13 +181,20 @@ def cases() -> list[tuple[str, str, Message]]:
     for span in SPANS:
         found += key_requests(*span)
     return [
-        (user, name, request) for name, request in found for user in USERS
+        (user, name, request)
+        for name, request in found
+        for user in USERS
         if not (user == "root" and name in NOT_BY_ROOT)
     ]
 
 
-OWN = {"Maintenance/Status", "Maintenance/Snapshot",
-       "Maintenance/Hash", "Maintenance/Defragment", "Lease/LeaseTimeToLive"}
+OWN = {
+    "Maintenance/Status",
+    "Maintenance/Snapshot",
+    "Maintenance/Hash",
+    "Maintenance/Defragment",
+    "Lease/LeaseTimeToLive",
+}
 """These responses are server-specific, so only success or failure is compared."""
 
 
@@ -197,7 +210,7 @@ def run(pair: tuple[Server, Server], chosen: list[tuple[str, str, Message]]) -> 
     return wrong
 
 
-STEP = 23    # stride of the short test; coprime to the number of users
+STEP = 23  # stride of the short test; coprime to the number of users
 
 
 def test_sample_of_users_and_spans(pair: tuple[Server, Server]) -> None:
@@ -224,8 +237,10 @@ def random_change(rng: random.Random) -> tuple[str, Message]:
         ("UserGet", pb.AuthUserGetRequest(name=name or "u")),
         ("UserList", pb.AuthUserListRequest()),
         ("UserDelete", pb.AuthUserDeleteRequest(name=name)),
-        ("UserChangePassword", pb.AuthUserChangePasswordRequest(
-            name=name, password=rng.choice(["pw", "pw", ""]))),
+        (
+            "UserChangePassword",
+            pb.AuthUserChangePasswordRequest(name=name, password=rng.choice(["pw", "pw", ""])),
+        ),
         ("UserGrantRole", pb.AuthUserGrantRoleRequest(user=name, role=other)),
         ("UserRevokeRole", pb.AuthUserRevokeRoleRequest(name=name, role=other)),
         ("RoleAdd", pb.AuthRoleAddRequest(name=name)),
@@ -234,8 +249,10 @@ def random_change(rng: random.Random) -> tuple[str, Message]:
         ("RoleDelete", pb.AuthRoleDeleteRequest(role=name)),
         ("RoleGrantPermission", pb.AuthRoleGrantPermissionRequest(name=name, perm=perm)),
         ("RoleGrantPermission", pb.AuthRoleGrantPermissionRequest(name=name, perm=perm)),
-        ("RoleRevokePermission", pb.AuthRoleRevokePermissionRequest(
-            role=name, key=key, range_end=end)),
+        (
+            "RoleRevokePermission",
+            pb.AuthRoleRevokePermissionRequest(role=name, key=key, range_end=end),
+        ),
         ("AuthStatus", pb.AuthStatusRequest()),
         ("AuthEnable", pb.AuthEnableRequest()),
         ("AuthDisable", pb.AuthDisableRequest()),

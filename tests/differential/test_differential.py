@@ -63,8 +63,10 @@ def check(seed: int, requests: int, reference: Start, subject: Start) -> Report:
     report = runner.run(seed, requests, reference, subject)
     if report.mismatch:
         pytest.fail(runner.explain(seed, report, reference, subject), pytrace=False)
-    print(f"seed {seed}: {report.requests} requests equal; errors:",
-          {text: n for text, n in sorted(report.texts.items()) if text})
+    print(
+        f"seed {seed}: {report.requests} requests equal; errors:",
+        {text: n for text, n in sorted(report.texts.items()) if text},
+    )
     return report
 
 

@@ -80,7 +80,7 @@ def check(seed: int, requests: int, reference: Start, subject: Start) -> Report:
 
 
 @pytest.mark.slow(seconds=20)
-@pytest.mark.timeout(200)   # shrinking a failure takes much longer than the run
+@pytest.mark.timeout(200)  # shrinking a failure takes much longer than the run
 @pytest.mark.parametrize("seed", [62])
 def test_kvnode_matches_etcd_over_grpc(tmp_path: Path, seed: int) -> None:
     report = check(seed, REQUESTS, etcd_start(tmp_path), node_start(tmp_path))

@@ -65,7 +65,7 @@ def pair(ours: Server, tmp_path_factory: pytest.TempPathFactory) -> Iterator[tup
     require("etcd")
     with Etcd(tmp_path_factory.mktemp("etcd") / "data") as etcd:
         theirs = Server(etcd.endpoint)
-        wait_until(lambda: theirs.call(M + "Status").storageVersion == "3.7.0")   # 3.5.0 at first
+        wait_until(lambda: theirs.call(M + "Status").storageVersion == "3.7.0")  # 3.5.0 at first
         yield ours, theirs
 
 
@@ -107,9 +107,7 @@ CALLS: list[tuple[str, Any]] = [
 ]
 
 
-def assert_alike(
-    pair: tuple[Server, Server], scenario: Callable[[Server], Iterator[Any]]
-) -> None:
+def assert_alike(pair: tuple[Server, Server], scenario: Callable[[Server], Iterator[Any]]) -> None:
     """Asserts that a scenario gives the same responses on both, except server-specific fields."""
     for number, step in enumerate(zip(*map(scenario, pair), strict=True)):
         ours, theirs = [
@@ -124,8 +122,7 @@ def downgrade_scenario(server: Server) -> Iterator[Any]:
     validate, enable, cancel = range(3)
 
     def ask(action: int, version: str = "") -> Any:
-        return server.call(M + "Downgrade", pb.DowngradeRequest(
-            action=action, version=version))  # type: ignore[arg-type]
+        return server.call(M + "Downgrade", pb.DowngradeRequest(action=action, version=version))  # type: ignore[arg-type]
 
     def wait_for(version: str) -> Any:
         """Waits for the storage version to change, which takes etcd a few seconds."""
@@ -133,8 +130,21 @@ def downgrade_scenario(server: Server) -> Iterator[Any]:
         return server.call(M + "Status").downgradeInfo
 
     wait_for("3.7.0")
-    for version in ("3.6", "3.6.0", "3.6.9", "3.6.0-rc.1", "3.5", "3.7", "3.8.0", "2.6",
-                    "", "x", "3", "v3.6", "3.06"):
+    for version in (
+        "3.6",
+        "3.6.0",
+        "3.6.9",
+        "3.6.0-rc.1",
+        "3.5",
+        "3.7",
+        "3.8.0",
+        "2.6",
+        "",
+        "x",
+        "3",
+        "v3.6",
+        "3.06",
+    ):
         yield ask(validate, version)
     for version in ("x", "3.5"):
         yield ask(enable, version)
@@ -258,8 +268,10 @@ def election_scenario(server: Server) -> Iterator[Any]:
     yield proclaim(), next(seen)
     yield proclaim(rev=first.rev + 1), proclaim(lease=999)
     yield server.call(V + "Proclaim"), server.call(V + "Resign")
-    for path, message in (("Proclaim", electionpb.ProclaimRequest),
-                          ("Resign", electionpb.ResignRequest)):
+    for path, message in (
+        ("Proclaim", electionpb.ProclaimRequest),
+        ("Resign", electionpb.ResignRequest),
+    ):
         yield server.call(V + path, message(leader=electionpb.LeaderKey()))
     other = Contender(server, V + "Campaign", campaign(8, b"w"))
     yield resign(), other.result(), next(seen).kv, resign()

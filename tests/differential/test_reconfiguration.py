@@ -44,7 +44,7 @@ def test_changes_while_one_of_three_is_down(tmp_path: Path, server: str) -> None
         wait_until(lambda: error_of(add, leader, URL, True) == "")
         (learner,) = [row.ID for row in members(leader) if row.isLearner]
         down.kill()
-        wait_until(lambda: error_of(add, leader, URL, True) == UNHEALTHY)     # not "URL exists"
+        wait_until(lambda: error_of(add, leader, URL, True) == UNHEALTHY)  # not "URL exists"
         remove(leader, learner)
         assert error_of(add, leader, URL, True) == UNHEALTHY
         assert error_of(add, up, URL) == UNHEALTHY
@@ -63,8 +63,11 @@ def test_changes_while_one_of_three_is_down(tmp_path: Path, server: str) -> None
 def test_changes_while_an_added_voter_has_not_started(tmp_path: Path, server: str) -> None:
     if server == "etcd" and find("etcd") is None:
         pytest.skip(why_missing())
-    cluster = (EtcdCluster(tmp_path, 2) if server == "etcd"
-               else Cluster(tmp_path, 2, "--auto-promote=false"))
+    cluster = (
+        EtcdCluster(tmp_path, 2)
+        if server == "etcd"
+        else Cluster(tmp_path, 2, "--auto-promote=false")
+    )
     try:
         cluster.start()
         node = cluster.nodes[0]

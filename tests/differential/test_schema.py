@@ -33,9 +33,12 @@ OURS: tuple[Any, ...] = (
 Field = descriptor_pb2.FieldDescriptorProto
 Facts = dict[str, Any]
 ADDED_FIELDS = {
-    "mvccpb.KeyValue": {1000}, "etcdserverpb.RangeRequest": {1000, 1001},
-    "etcdserverpb.RangeResponse": {1000}, "etcdserverpb.WatchCreateRequest": {1000},
-    "etcdserverpb.StatusRequest": {1000}, "etcdserverpb.StatusResponse": {1000, 1001},
+    "mvccpb.KeyValue": {1000},
+    "etcdserverpb.RangeRequest": {1000, 1001},
+    "etcdserverpb.RangeResponse": {1000},
+    "etcdserverpb.WatchCreateRequest": {1000},
+    "etcdserverpb.StatusRequest": {1000},
+    "etcdserverpb.StatusResponse": {1000, 1001},
 }
 """kvnode's own fields. etcd and its clients skip them."""
 

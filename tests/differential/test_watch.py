@@ -77,10 +77,16 @@ class Stream:
             return True
         revision = r.header.revision - self.site.base if r.header.revision else 0
         compact = r.compact_revision - self.site.base if r.compact_revision else 0
-        self.answers.append((
-            "created" if r.created else "", "canceled" if r.canceled else "", r.watch_id,
-            revision, compact, r.cancel_reason,
-        ))
+        self.answers.append(
+            (
+                "created" if r.created else "",
+                "canceled" if r.canceled else "",
+                r.watch_id,
+                revision,
+                compact,
+                r.cancel_reason,
+            )
+        )
         return True
 
     def expect(self, answers: int) -> None:
@@ -88,7 +94,9 @@ class Stream:
         until = time.monotonic() + OWED_SECONDS_MAX
         while len(self.answers) < answers or any(t.owed() for t in self.watches.values()):
             assert self.take(until - time.monotonic()), (
-                self.answers[-3:], [t.owed()[:2] for t in self.watches.values()])
+                self.answers[-3:],
+                [t.owed()[:2] for t in self.watches.values()],
+            )
 
 
 class Site:
@@ -135,9 +143,12 @@ class Site:
         rng, head = self.rng, self.history.revision
         key, end = self.key(), self.key()
         spec = WatchSpec(
-            key, rng.choice([b"", self.prefix[:-1] + b"0", end if end > key else b""]),
+            key,
+            rng.choice([b"", self.prefix[:-1] + b"0", end if end > key else b""]),
             start=rng.choice([0, 0, self.base + rng.randint(2, head - self.base), head + 3]),
-            prev_kv=rng.random() < 0.4, noput=rng.random() < 0.1, nodelete=rng.random() < 0.1,
+            prev_kv=rng.random() < 0.4,
+            noput=rng.random() < 0.1,
+            nodelete=rng.random() < 0.1,
             fragment=rng.random() < 0.3,
         )
         if self.compacted <= spec.start <= head and not events(self.history, spec, spec.start):
@@ -181,7 +192,8 @@ class Site:
 
 
 @pytest.mark.parametrize(
-    "seed", [1, *[pytest.param(seed, marks=pytest.mark.slow) for seed in (2, 3)]])
+    "seed", [1, *[pytest.param(seed, marks=pytest.mark.slow) for seed in (2, 3)]]
+)
 def test_responses_and_events_match_etcd(servers: list[tuple[str, Server, str]], seed: int) -> None:
     require("etcd")
     seed = int(os.environ.get("KVNODE_SEED", seed))
@@ -196,7 +208,7 @@ def test_responses_and_events_match_etcd(servers: list[tuple[str, Server, str]],
             site.close()
     for etcd, node in zip(answers["etcd"], answers["kvnode"], strict=True):
         for number, (expected, got) in enumerate(zip(etcd, node, strict=True)):
-            assert got == expected, (number, etcd[:number + 1])
+            assert got == expected, (number, etcd[: number + 1])
 
 
 def test_progress_requests(servers: list[tuple[str, Server, str]]) -> None:
@@ -254,8 +266,7 @@ def test_fragments(servers: list[tuple[str, Server, str]]) -> None:
         value = b"v" * 1_000_000
         revisions = [kv.put(b"f%02d" % i, value) for i in range(10)]
         for fragment in (True, False):
-            stream.create(key=b"f", range_end=b"g", start_revision=revisions[0],
-                          fragment=fragment)
+            stream.create(key=b"f", range_end=b"g", start_revision=revisions[0], fragment=fragment)
         parts: dict[int, list[rpc_pb2.WatchResponse]] = {0: [], 1: []}
         while sum(len(r.events) for rs in parts.values() for r in rs) < 20:
             response = stream.get(20)

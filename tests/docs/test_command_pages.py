@@ -15,14 +15,17 @@ from tests.support.tables import table
 
 FOLDER = ROOT / "docs/reference/commands"
 NOTICE = "<!-- Generated from kvnode/cli by `make data-rewrite`. Don't edit it by hand. -->"
-CODE = re.compile(r"""
+CODE = re.compile(
+    r"""
     `[^`]+`                                 # already marked as code
     | (?<!\w)'[^' ]+'                       # 'team/**'
     | (?<![\w-])(--[a-z][a-z0-9-]*|-w\ \w+)  # --prefix, -w json
     | \$?\b[A-Z]+_[A-Z_*]+                  # KVNODE_*
     | \b[a-z0-9]+://([\w:/.]*[\w/])?        # s3://bucket
     | \{[^}]*\}                             # {file}
-""", re.VERBOSE)
+""",
+    re.VERBOSE,
+)
 
 
 def markdown(text: str) -> str:
@@ -67,9 +70,13 @@ def page(name: str) -> list[str]:
 
 
 def index() -> list[str]:
-    lines = ["# Commands", "",
-             "Each page starts with examples. `kvnode COMMAND --help` prints the same text.",
-             "[Flags](../flags.md) explains the rules that the commands share.", ""]
+    lines = [
+        "# Commands",
+        "",
+        "Each page starts with examples. `kvnode COMMAND --help` prints the same text.",
+        "[Flags](../flags.md) explains the rules that the commands share.",
+        "",
+    ]
     for heading, summaries in by_heading().items():
         rows = [[f"[`{name}`]({name}.md)", summary] for name, summary in summaries.items()]
         lines += [f"## {heading}", "", *table("| command | what it does |", rows)]

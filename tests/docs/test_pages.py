@@ -26,8 +26,11 @@ from tests.support.paths import ROOT
 from tests.support.tables import table
 
 ETCD_PAGE = ROOT / "docs/reference/etcd.md"
-PAGES = sorted(page for pattern in ("*.md", "docs/**/*.md", "bindings/*/README.md")
-               for page in ROOT.glob(pattern))
+PAGES = sorted(
+    page
+    for pattern in ("*.md", "docs/**/*.md", "bindings/*/README.md")
+    for page in ROOT.glob(pattern)
+)
 DURATIONS = (("h", 3600), ("m", 60), ("s", 1))
 
 
@@ -81,9 +84,13 @@ def flags() -> list[str]:
 
 
 def rpcs() -> list[str]:
-    return table("| service | RPCs |", (
-        [f"`{service}`", ", ".join(one.name for one in rpcs)] for service, rpcs in SERVICES.items()
-    ))[:-1]
+    return table(
+        "| service | RPCs |",
+        (
+            [f"`{service}`", ", ".join(one.name for one in rpcs)]
+            for service, rpcs in SERVICES.items()
+        ),
+    )[:-1]
 
 
 def metrics() -> list[str]:
@@ -172,7 +179,7 @@ def test_functions_that_are_named_exist(page: Path) -> None:
                 missing.append(span)
     for cell in re.findall(r"^\| \d+ \|([^|]*)\|", page.read_text(), re.MULTILINE):
         missing += [name for name in re.findall(r"`([a-z_]\w*)`", cell) if name not in called()]
-    assert [m for m in missing if m != "BatchResponse.refused"] == []   # a protobuf field
+    assert [m for m in missing if m != "BatchResponse.refused"] == []  # a protobuf field
 
 
 # --- links and commands -------------------------------------------------------------------------
@@ -197,20 +204,28 @@ def test_links(page: Path) -> None:
 
 
 def test_no_table_was_wrapped_like_a_paragraph() -> None:
-    broken = [(page.name, line) for page in PAGES for line in page.read_text().splitlines()
-              if "|---|" in line and line.strip("|-: ")]
+    broken = [
+        (page.name, line)
+        for page in PAGES
+        for line in page.read_text().splitlines()
+        if "|---|" in line and line.strip("|-: ")
+    ]
     assert broken == []
 
 
 def test_pages_that_are_named_by_their_path_exist() -> None:
     """Messages, comments and alerts name a page, and often its section, without a link."""
-    files = sources().keys() - {"tests/docs/test_site.py"}      # which invents pages
+    files = sources().keys() - {"tests/docs/test_site.py"}  # which invents pages
     named = {
-        (name, page.decode(), anchor.decode()) for name in files
+        (name, page.decode(), anchor.decode())
+        for name in files
         for page, anchor in re.findall(rb"(docs/[\w/-]+\.md)#?([\w-]*)", (ROOT / name).read_bytes())
     }
-    broken = [(name, page, anchor) for name, page, anchor in sorted(named)
-              if page not in sources() or (anchor and anchor not in anchors(ROOT / page))]
+    broken = [
+        (name, page, anchor)
+        for name, page, anchor in sorted(named)
+        if page not in sources() or (anchor and anchor not in anchors(ROOT / page))
+    ]
     assert named and broken == []
 
 

@@ -21,8 +21,17 @@ QUOTED = re.compile(r"`([a-z][a-z_0-9]*)(?:\.\w+)*`")
 CALLERS = re.compile(r"Callers?: ((?s:.*?))\.(?:\s|$)")
 # These look like modules, but are paths in etcd's source or on disk, commands, or plain words.
 NOT_MODULES = {
-    "api/v3rpc", "api/v3rpc/key", "server/etcdserver/txn/range", "server/storage/mvcc",
-    "state/outgoing", "al", "attach", "bulk", "foo", "migrate", "opened",
+    "api/v3rpc",
+    "api/v3rpc/key",
+    "server/etcdserver/txn/range",
+    "server/storage/mvcc",
+    "state/outgoing",
+    "al",
+    "attach",
+    "bulk",
+    "foo",
+    "migrate",
+    "opened",
     "run_coroutine_threadsafe",
 }
 
@@ -30,8 +39,11 @@ NOT_MODULES = {
 @cache
 def modules() -> dict[Path, str]:
     """Returns the text of each module of the package, by its path in the repository."""
-    return {path.relative_to(ROOT): path.read_text() for path in (ROOT / "kvnode").rglob("*")
-            if path.suffix in SUFFIXES and not path.stem.endswith("_pb2")}
+    return {
+        path.relative_to(ROOT): path.read_text()
+        for path in (ROOT / "kvnode").rglob("*")
+        if path.suffix in SUFFIXES and not path.stem.endswith("_pb2")
+    }
 
 
 @cache
@@ -59,7 +71,10 @@ def former_modules() -> set[str]:
         return set()
     done = subprocess.run(
         ["git", "log", "--format=", "--name-only", "--no-renames", "--diff-filter=D", "kvnode"],
-        cwd=ROOT, capture_output=True, text=True)
+        cwd=ROOT,
+        capture_output=True,
+        text=True,
+    )
     return {Path(name).stem for name in done.stdout.split() if name.endswith(SUFFIXES)}
 
 
@@ -68,31 +83,44 @@ def missing(preamble: str, former: Set[str]) -> list[str]:
 
     A word in backquotes may also be a name in the code, unless a module once had that name.
     """
-    names = [path for path in PATH.findall(preamble)
-             if path.endswith(SUFFIXES) or path.partition("/")[0] in folders()]
-    names += [word for word in QUOTED.findall(preamble)
-              if word in former or word not in words_in_code()]
-    names += [word for callers in CALLERS.findall(preamble)
-              for word in re.split(r"(?:,|\sand)\s+", callers)
-              if word in former or re.fullmatch(r"[a-z]+(_[a-z]+)+", word)]
+    names = [
+        path
+        for path in PATH.findall(preamble)
+        if path.endswith(SUFFIXES) or path.partition("/")[0] in folders()
+    ]
+    names += [
+        word for word in QUOTED.findall(preamble) if word in former or word not in words_in_code()
+    ]
+    names += [
+        word
+        for callers in CALLERS.findall(preamble)
+        for word in re.split(r"(?:,|\sand)\s+", callers)
+        if word in former or re.fullmatch(r"[a-z]+(_[a-z]+)+", word)
+    ]
     return [name for name in names if name not in places() and name not in NOT_MODULES]
 
 
 def test_preambles_name_no_module_that_is_gone() -> None:
     former = former_modules()
-    found = {str(path): missing(preamble[1], former)
-             for path, text in modules().items() if (preamble := PREAMBLE.match(text))}
+    found = {
+        str(path): missing(preamble[1], former)
+        for path, text in modules().items()
+        if (preamble := PREAMBLE.match(text))
+    }
     assert len(found) > 0.9 * len(modules())
     assert {path: names for path, names in found.items() if names} == {}
 
 
-@pytest.mark.parametrize(("text", "name"), [
-    ("`streams` and `h2.Http2` charge it.", "h2"),
-    ("`conns` sends the responses.", "conns"),      # a variable has this name too
-    ("See logrec.pyx and log_records.pyx.", "logrec.pyx"),
-    ("Admission is `_core/gateway/admission`.", "_core/gateway/admission"),
-    ("Callers: server/restoring, cli/migrate.", "cli/migrate"),
-    ("Callers: native_requests, native_front and\nthe applier.", "native_front"),
-])
+@pytest.mark.parametrize(
+    ("text", "name"),
+    [
+        ("`streams` and `h2.Http2` charge it.", "h2"),
+        ("`conns` sends the responses.", "conns"),  # a variable has this name too
+        ("See logrec.pyx and log_records.pyx.", "logrec.pyx"),
+        ("Admission is `_core/gateway/admission`.", "_core/gateway/admission"),
+        ("Callers: server/restoring, cli/migrate.", "cli/migrate"),
+        ("Callers: native_requests, native_front and\nthe applier.", "native_front"),
+    ],
+)
 def test_a_module_that_is_gone_is_found(text: str, name: str) -> None:
     assert missing(text, former={"conns", "h2"}) == [name]

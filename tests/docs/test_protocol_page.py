@@ -27,7 +27,8 @@ HEAD = rpc_pb2.ResponseHeader(cluster_id=7, member_id=8, revision=2)
 WATCH = rpc_pb2.WatchRequest(create_request=rpc_pb2.WatchCreateRequest(key=b"k", start_revision=2))
 EVENT = rpc_pb2.WatchResponse(header=HEAD)
 EVENT.events.add().kv.MergeFrom(
-    kv_pb2.KeyValue(key=b"k", create_revision=2, mod_revision=2, version=1, value=b"v"))
+    kv_pb2.KeyValue(key=b"k", create_revision=2, mod_revision=2, version=1, value=b"v")
+)
 INTERNAL_KINDS = {Kind.SESSION_OPEN, Kind.TOKENS, Kind.LEASE_CHECKPOINT, Kind.AUTOMATIC_ALARM}
 
 
@@ -44,14 +45,20 @@ def layout(fields: Iterable[Field], head: str) -> list[str]:
 
 
 def parts(fields: Iterable[Part], head: str) -> list[str]:
-    return tables.table(f"| {head} | | |", (
-        [str(part.number), f"{part.type} {part.name}", part.text] for part in fields))[:-1]
+    return tables.table(
+        f"| {head} | | |",
+        ([str(part.number), f"{part.type} {part.name}", part.text] for part in fields),
+    )[:-1]
 
 
 def messages() -> list[str]:
-    return tables.table("| opcode | from | name | after the header |", (
-        [str(op.value), sender, op.name, text]
-        for op, (sender, text) in protocol.MESSAGES.items()))[:-1]
+    return tables.table(
+        "| opcode | from | name | after the header |",
+        (
+            [str(op.value), sender, op.name, text]
+            for op, (sender, text) in protocol.MESSAGES.items()
+        ),
+    )[:-1]
 
 
 def kinds() -> Iterator[list[str]]:
@@ -62,8 +69,15 @@ def kinds() -> Iterator[list[str]]:
         rpc = RPCS.get(row.rpc)
         request = own.request or (rpc.request.__name__ if rpc else "")
         response = own.response or (rpc.response.__name__ if rpc else "")
-        use = "write" if row.writes else "read" if row.repeats else "stream" if row.streams else (
-            "send once")
+        use = (
+            "write"
+            if row.writes
+            else "read"
+            if row.repeats
+            else "stream"
+            if row.streams
+            else ("send once")
+        )
         if kind in (Kind.SESSION_CLOSE, Kind.ALARM, Kind.DEFRAG):
             use = ""
         notes = "; ".join(filter(None, (use, own.text)))
@@ -80,8 +94,10 @@ def codes() -> Iterator[list[str]]:
 TABLES = {
     "header": lambda: layout(protocol.HEADER, "field"),
     "messages": messages,
-    "limits": lambda: tables.table("| limit | | |", (
-        [limit.name, str(limit.value), text] for limit, text in protocol.LIMITS.items()))[:-1],
+    "limits": lambda: tables.table(
+        "| limit | | |",
+        ([limit.name, str(limit.value), text] for limit, text in protocol.LIMITS.items()),
+    )[:-1],
     "hello": lambda: parts(protocol.HELLO, "Hello"),
     "hello-ok": lambda: parts(protocol.HELLO_OK, "HelloOk"),
     "request": lambda: layout(protocol.REQUEST, "REQUESTS item, 24 bytes, then the body"),
@@ -101,10 +117,12 @@ def test_table(name: str) -> None:
 EXAMPLES = {
     "HELLO": native.encode_hello(Hello(1, 1, token="kvtok5", want_session=True)),
     "HELLO_OK": node.encode_hello_ok(
-        HelloOk(1, "0.1.0", 7, 8, 9, 4096, 1572864, 67108864, 128, 1000)),
+        HelloOk(1, "0.1.0", 7, 8, 9, 4096, 1572864, 67108864, 128, 1000)
+    ),
     "put": native.encode_requests(9, 1, [Request(1, Kind.PUT, 1, PUT)]),
     "its response": node.encode_responses(
-        [(1, 0, 0, rpc_pb2.PutResponse(header=HEAD).SerializeToString())]),
+        [(1, 0, 0, rpc_pb2.PutResponse(header=HEAD).SerializeToString())]
+    ),
     "watch": native.encode_stream(2, Kind.WATCH, 1 << 20, WATCH.SerializeToString()),
     "event": node.encode_responses([(2, 0, State.MORE, EVENT.SerializeToString())]),
     "TAKEN": native.encode_taken(2, EVENT.ByteSize()),
@@ -127,15 +145,16 @@ def protobuf(data: bytes) -> str:
 
 def frame(message: bytes) -> list[str]:
     """Formats a message for the page, with one line each for the header, item and body."""
-    header, body = native.decode_header(message), message[native.HEADER_BYTES:]
+    header, body = native.decode_header(message), message[native.HEADER_BYTES :]
     lines = [spaced(message, protocol.HEADER)]
     if header.items:
         item = protocol.REQUEST if header.opcode == Opcode.REQUESTS else protocol.RESPONSE
         lines.append(spaced(body, item))
-        body = body[protocol.layout(item).size:]
+        body = body[protocol.layout(item).size :]
     if body:
-        lines.append(protobuf(body) if header.items or header.opcode <= Opcode.HELLO_OK
-                     else body.hex())
+        lines.append(
+            protobuf(body) if header.items or header.opcode <= Opcode.HELLO_OK else body.hex()
+        )
     return ["```hex", *lines, "```"]
 
 

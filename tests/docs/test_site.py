@@ -33,13 +33,20 @@ def build(root: Path, tutorial: str) -> subprocess.CompletedProcess[str]:
     (root / "tools").mkdir()
     for name in ("mkdocs.yml", ".gitignore", "tools/docs_site.py"):
         shutil.copy(ROOT / name, root / name)
-    return subprocess.run([sys.executable, "-m", "mkdocs", "build"], cwd=root, text=True,
-                          capture_output=True, timeout=120)
+    return subprocess.run(
+        [sys.executable, "-m", "mkdocs", "build"],
+        cwd=root,
+        text=True,
+        capture_output=True,
+        timeout=120,
+    )
 
 
 def test_pages_that_are_written_for_github(tmp_path: Path) -> None:
-    done = build(tmp_path, "Steps:\n1. Run:\n   ```sh\n   ls\n   ```\n"
-                           "2. Read [this](../NOTES.md#the-flag---at).")
+    done = build(
+        tmp_path,
+        "Steps:\n1. Run:\n   ```sh\n   ls\n   ```\n2. Read [this](../NOTES.md#the-flag---at).",
+    )
     assert done.returncode == 0, done.stderr
     site = tmp_path / "build/site"
     tutorial = (site / "tutorial/index.html").read_text()

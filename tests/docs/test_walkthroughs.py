@@ -23,9 +23,17 @@ from tests.support.process import Server, free_base_port, move_ports
 from tests.support.skips import need_programs
 from tests.support.waiting import wait_until
 
-PAGES = ["tutorial.md", "index.md", "guides/install.md", "guides/keys.md",
-         *(f"concepts/{page.name}" for page in sorted(ROOT.glob("docs/concepts/*.md"))
-           if page.name != "index.md")]
+PAGES = [
+    "tutorial.md",
+    "index.md",
+    "guides/install.md",
+    "guides/keys.md",
+    *(
+        f"concepts/{page.name}"
+        for page in sorted(ROOT.glob("docs/concepts/*.md"))
+        if page.name != "index.md"
+    ),
+]
 STEP = re.compile(f"{CONSOLE.pattern}|{PYTHON.pattern}|<!-- Ctrl-C -->", re.S | re.M)
 KEEPS_RUNNING = re.compile(r"kvnode (serve|dev|watch|.* --follow)\b")
 MAY_LAG = re.compile(r"cat |kvnode get ")
@@ -37,10 +45,10 @@ VARYING = {
     r"^\.\.\.\n": r"(?:.*\n)*?",
     r"\.\.\.": r"(?s:.*)",
     TIME.pattern: TIME.pattern,
-    r"\d{4}-\d\d-\d\dT\S+": r"\d{4}-\d\d-\d\dT\S+",     # a time, or the name of a backup
+    r"\d{4}-\d\d-\d\dT\S+": r"\d{4}-\d\d-\d\dT\S+",  # a time, or the name of a backup
     r"--digest \w{6}": r"--digest \w{6}",
-    r"\b[0-9a-f]{16}\b": r"([0-9a-f]+)",                # the ID of a lease or a cluster
-    r"\b2762\d$": r"(\d+)",                             # a process ID
+    r"\b[0-9a-f]{16}\b": r"([0-9a-f]+)",  # the ID of a lease or a cluster
+    r"\b2762\d$": r"(\d+)",  # a process ID
 }
 """What a page shows, and what may be printed in its place. A group captures an ID."""
 EXAMPLE_ID = re.compile(r"\b(?:[0-9a-f]{16}|2762\d)\b")
@@ -65,8 +73,11 @@ class Reader:
         self.real_ids: dict[str, str] = {}
         self.running: list[Server] = []
         self.variables = {
-            "PATH": f"{Path(sys.executable).parent}:{os.environ['PATH']}", "no_proxy": "*",
-            "KVNODE_ENDPOINTS": f"127.0.0.1:{self.port}", "KVNODE_COMMAND_TIMEOUT": "30s"}
+            "PATH": f"{Path(sys.executable).parent}:{os.environ['PATH']}",
+            "no_proxy": "*",
+            "KVNODE_ENDPOINTS": f"127.0.0.1:{self.port}",
+            "KVNODE_COMMAND_TIMEOUT": "30s",
+        }
 
     def enter(self, command: str, shown: str) -> None:
         """Runs a command. Fails unless it prints what the page shows."""
@@ -84,8 +95,14 @@ class Reader:
 
     def run(self, command: str, shown: str) -> re.Match[str] | None:
         done = subprocess.run(
-            ["bash", "-c", command], cwd=self.folder, env=os.environ | self.variables, text=True,
-            stdout=subprocess.PIPE, stderr=subprocess.STDOUT, timeout=SECONDS_MAX)
+            ["bash", "-c", command],
+            cwd=self.folder,
+            env=os.environ | self.variables,
+            text=True,
+            stdout=subprocess.PIPE,
+            stderr=subprocess.STDOUT,
+            timeout=SECONDS_MAX,
+        )
         print(f"{done.stdout}[exit status {done.returncode}]")
         should_fail = shown.startswith("Error") or command.startswith("kvnode diff")
         if (done.returncode != 0) != should_fail:
@@ -105,8 +122,11 @@ class Reader:
             lines.append(line)
             return pattern.match("".join(lines)) is not None
 
-        terminal = Server(["bash", "-c", f"cd {shlex.quote(str(self.folder))} && exec {command}"],
-                          is_ready, self.variables)
+        terminal = Server(
+            ["bash", "-c", f"cd {shlex.quote(str(self.folder))} && exec {command}"],
+            is_ready,
+            self.variables,
+        )
         terminal.start()
         self.running.append(terminal)
         return pattern.match("".join(lines))
@@ -118,7 +138,7 @@ class Reader:
         self.running.pop()
 
     def follow(self, text: str) -> None:
-        if not re.search(r"^\$ kvnode (serve|dev)", text, re.M):     # the page assumes a new node
+        if not re.search(r"^\$ kvnode (serve|dev)", text, re.M):  # the page assumes a new node
             self.enter("kvnode serve", "")
         for block, program, printed in STEP.findall(text):
             if block:
@@ -145,12 +165,15 @@ def test_commands_print_what_the_page_shows(page: str, tmp_path: Path) -> None:
             terminal.kill()
 
 
-@pytest.mark.parametrize(("shown", "printed", "fits"), [
-    ("a\n...\nd\n", "a\nb\nc\nd\n", True),
-    ("a\n...\nd\n", "a\nb\n", False),
-    ("", "a\n", False),
-    ("revision 2  2027-01-05 14:00:00 UTC\n", "revision 2  2030-02-06 01:02:03 UTC\n", True),
-    ("revision 2  2027-01-05 14:00:00 UTC\n", "revision 3  2027-01-05 14:00:00 UTC\n", False),
-])
+@pytest.mark.parametrize(
+    ("shown", "printed", "fits"),
+    [
+        ("a\n...\nd\n", "a\nb\nc\nd\n", True),
+        ("a\n...\nd\n", "a\nb\n", False),
+        ("", "a\n", False),
+        ("revision 2  2027-01-05 14:00:00 UTC\n", "revision 2  2030-02-06 01:02:03 UTC\n", True),
+        ("revision 2  2027-01-05 14:00:00 UTC\n", "revision 3  2027-01-05 14:00:00 UTC\n", False),
+    ],
+)
 def test_only_what_varies_may_differ(shown: str, printed: str, fits: bool) -> None:
     assert bool(re.fullmatch(pattern_of(shown), printed)) == fits

@@ -50,8 +50,9 @@ class Target:
 
 
 @pytest.fixture(scope="module", params=["etcd", "kvnode"])
-def server(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactory
-           ) -> Iterator[Target]:
+def server(
+    request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactory
+) -> Iterator[Target]:
     """Both servers in turn, each started for one module of tests."""
     folder = tmp_path_factory.mktemp(request.param)
     if request.param == "etcd":

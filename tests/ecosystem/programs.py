@@ -66,7 +66,11 @@ def fetch(argv: Sequence[str], folder: Path) -> None:
 def build(argv: Sequence[str], folder: Path, env: Mapping[str, str] | None = None) -> str:
     """Runs a command that must succeed and returns its standard output."""
     done = subprocess.run(
-        argv, cwd=folder, env=env or ENV, capture_output=True, text=True,
+        argv,
+        cwd=folder,
+        env=env or ENV,
+        capture_output=True,
+        text=True,
         timeout=BUILD_SECONDS_MAX,
     )
     assert done.returncode == 0, f"{' '.join(argv)}\n{done.stdout[-4000:]}{done.stderr[-4000:]}"
@@ -91,7 +95,10 @@ def _locked(name: str) -> Iterator[None]:
 
 
 def cached(
-    name: str, source: Path, version: str, make: Callable[[Path], None],
+    name: str,
+    source: Path,
+    version: str,
+    make: Callable[[Path], None],
     names: Sequence[str] = (),
 ) -> Path:
     """Returns a program's folder. Calls `make` first if `source` (or `names` in it) has changed."""
@@ -131,7 +138,7 @@ def old_go(client: str) -> Path:
             shutil.copy(pins / f"{client}.{kind}", folder / f"go.{kind}")
         for name in ("main", "kv", "lease", "watch", "concurrency", "users"):
             text = (suite / f"{name}.go").read_text()
-            if client.startswith("3.4."):   # the packages have moved since
+            if client.startswith("3.4."):  # the packages have moved since
                 text = text.replace("etcd/client/v3", "etcd/clientv3")
                 text = text.replace("etcd/api/v3/", "etcd/etcdserver/api/")
             (folder / f"{name}.go").write_text(text)
@@ -159,9 +166,21 @@ def python_source(name: str, version: str, interpreter: Path) -> Path:
 
     def make(folder: Path) -> None:
         fetch(
-            [str(interpreter), "-m", "pip", "-q", "--disable-pip-version-check", "download",
-             "--no-deps", "--no-build-isolation", "--no-binary", ":all:", "-d", str(folder),
-             f"{name}=={version}"],
+            [
+                str(interpreter),
+                "-m",
+                "pip",
+                "-q",
+                "--disable-pip-version-check",
+                "download",
+                "--no-deps",
+                "--no-build-isolation",
+                "--no-binary",
+                ":all:",
+                "-d",
+                str(folder),
+                f"{name}=={version}",
+            ],
             HERE,
         )
         archive = next(folder.glob("*.tar.gz"))
@@ -212,13 +231,29 @@ def java() -> list[str]:
     def make(folder: Path) -> None:
         paths = folder / "classpath"
         fetch(
-            [maven, "-q", "-B", "-f", str(source / "pom.xml"), "dependency:build-classpath",
-             f"-Dmdep.outputFile={paths}"],
+            [
+                maven,
+                "-q",
+                "-B",
+                "-f",
+                str(source / "pom.xml"),
+                "dependency:build-classpath",
+                f"-Dmdep.outputFile={paths}",
+            ],
             folder,
         )
         build(
-            [compiler, "--release", "17", "-Xlint:all,-processing", "-cp", paths.read_text(), "-d",
-             str(folder / "classes"), *map(str, sorted(source.rglob("*.java")))],
+            [
+                compiler,
+                "--release",
+                "17",
+                "-Xlint:all,-processing",
+                "-cp",
+                paths.read_text(),
+                "-d",
+                str(folder / "classes"),
+                *map(str, sorted(source.rglob("*.java"))),
+            ],
             folder,
         )
 
@@ -239,9 +274,7 @@ def rust() -> Path:
 
     def make(folder: Path) -> None:
         fetch([cargo, "fetch", "--locked", "-q"], source)
-        build(
-            [cargo, "build", "--locked", "--offline", "-q", "--target-dir", str(folder)], source
-        )
+        build([cargo, "build", "--locked", "--offline", "-q", "--target-dir", str(folder)], source)
 
     return cached("rust", source, version, make, ("Cargo.toml", "Cargo.lock", "src")) / (
         "debug/clients"
@@ -255,12 +288,13 @@ def rust_own_tests() -> Path:
     rust()  # fetches the crate and builds most dependencies
 
     def make(folder: Path) -> None:
-        described = json.loads(build(
-            [cargo, "metadata", "--locked", "--offline", "--format-version", "1"], source
-        ))
+        described = json.loads(
+            build([cargo, "metadata", "--locked", "--offline", "--format-version", "1"], source)
+        )
         crate = next(
             Path(entry["manifest_path"]).parent
-            for entry in described["packages"] if entry["name"] == "etcd-client"
+            for entry in described["packages"]
+            if entry["name"] == "etcd-client"
         )
         copy = folder / "crate"
         shutil.rmtree(copy, ignore_errors=True)
@@ -270,13 +304,32 @@ def rust_own_tests() -> Path:
             path.write_text(text.replace('["localhost:2379"]', _ADDRESS))
         shutil.copy(source / "Cargo.lock", copy / "Cargo.lock")
         fetch(
-            [cargo, "test", "--no-run", "-q", "--tests", "--config", "profile.test.debug=0",
-             "--target-dir", str(BUILT / "rust")],
+            [
+                cargo,
+                "test",
+                "--no-run",
+                "-q",
+                "--tests",
+                "--config",
+                "profile.test.debug=0",
+                "--target-dir",
+                str(BUILT / "rust"),
+            ],
             copy,
         )
         found = build(
-            [cargo, "test", "--no-run", "--tests", "--config", "profile.test.debug=0",
-             "--message-format", "json", "--target-dir", str(BUILT / "rust")],
+            [
+                cargo,
+                "test",
+                "--no-run",
+                "--tests",
+                "--config",
+                "profile.test.debug=0",
+                "--message-format",
+                "json",
+                "--target-dir",
+                str(BUILT / "rust"),
+            ],
             copy,
         )
         for line in found.splitlines():

@@ -49,15 +49,26 @@ def add_result(result: Result) -> None:
 
 
 def run(
-    client: str, server: str, argv: Sequence[str | Path], cases_min: int,
-    env: Mapping[str, str] | None = None, cwd: Path | None = None, seconds_max: int = SECONDS_MAX,
+    client: str,
+    server: str,
+    argv: Sequence[str | Path],
+    cases_min: int,
+    env: Mapping[str, str] | None = None,
+    cwd: Path | None = None,
+    seconds_max: int = SECONDS_MAX,
 ) -> None:
     """Runs a suite. Fails if any case fails or if fewer than `cases_min` cases ran."""
     begun = time.monotonic()
     done = subprocess.run(
-        [str(word) for word in argv], env=os.environ | dict(env or {}), cwd=cwd,
-        stdin=subprocess.DEVNULL, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True,
-        timeout=seconds_max, errors="replace",
+        [str(word) for word in argv],
+        env=os.environ | dict(env or {}),
+        cwd=cwd,
+        stdin=subprocess.DEVNULL,
+        stdout=subprocess.PIPE,
+        stderr=subprocess.STDOUT,
+        text=True,
+        timeout=seconds_max,
+        errors="replace",
     )
     result = Result(client, server, seconds=time.monotonic() - begun)
     for line in done.stdout.splitlines():

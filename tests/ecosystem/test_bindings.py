@@ -52,7 +52,9 @@ def test_go_tests(tmp_path: Path) -> None:
     with Node(tmp_path / "data") as node:
         programs.build(
             [programs.tool("go", "/usr/local/go/bin"), "test", "-count=1", "."],
-            programs.BINDINGS / "go", {**programs.ENV, "KVNODE_TEST_ENDPOINT": node.endpoint})
+            programs.BINDINGS / "go",
+            {**programs.ENV, "KVNODE_TEST_ENDPOINT": node.endpoint},
+        )
 
 
 def test_javascript_tests_with_curve(tmp_path: Path, javascript: Path) -> None:
@@ -137,7 +139,7 @@ def test_nothing_is_lost_or_repeated(tmp_path: Path, javascript: Path) -> None:
         program = Server(["node", str(demonstration), *endpoints], lambda line: "numbers" in line)
         program.start()
         try:
-            for node in cluster.nodes:      # One of them has the client's connection.
+            for node in cluster.nodes:  # One of them has the client's connection.
                 node.kill()
                 wait_for_progress(program)
                 node.start()

@@ -48,156 +48,254 @@ REQUEUE = "this.#unsent = new Set(this.#requests.values());"
 MIXED = "mixed/random-calls"
 BUGS = {
     "matches responses by order": Bug(
-        "framing/response-order", Rule.ANY_ORDER,
-        "this.#requests.get(id)", "[...this.#requests.values()][0]"),
+        "framing/response-order",
+        Rule.ANY_ORDER,
+        "this.#requests.get(id)",
+        "[...this.#requests.values()][0]",
+    ),
     "accepts extra bytes": Bug(
-        "framing/malformed", Rule.WELL_FORMED, "offset !== items.length", "false", "closes"),
+        "framing/malformed", Rule.WELL_FORMED, "offset !== items.length", "false", "closes"
+    ),
     "leaves its session open": Bug(
-        "framing/goodbye", Rule.CLOSE, "if (session) await", "if (false) await", "SESSION_CLOSE"),
+        "framing/goodbye", Rule.CLOSE, "if (session) await", "if (false) await", "SESSION_CLOSE"
+    ),
     "logs in only once": Bug(
-        "login/password", Rule.LOGIN, "{ token: this.#token }", "(this.#login = {})"),
+        "login/password", Rule.LOGIN, "{ token: this.#token }", "(this.#login = {})"
+    ),
     "keeps an expired token": Bug(
-        "login/expired-token", Rule.LOGIN_AGAIN, "this.#token = '';", ";", "command 4"),
+        "login/expired-token", Rule.LOGIN_AGAIN, "this.#token = '';", ";", "command 4"
+    ),
     "overruns the window by one": Bug(
-        "batches/window", Rule.WINDOW, "this.#lowestOpen() >=", "this.#lowestOpen() >"),
+        "batches/window", Rule.WINDOW, "this.#lowestOpen() >=", "this.#lowestOpen() >"
+    ),
     "counts only bodies as credit": Bug(
-        "batches/credit", Rule.CREDIT, "REQUEST_HEAD_BYTES + body.length", "body.length"),
+        "batches/credit", Rule.CREDIT, "REQUEST_HEAD_BYTES + body.length", "body.length"
+    ),
     "ignores CREDIT": Bug(
-        "batches/lowered-credit", Rule.CREDIT, "case Opcode.CREDIT:", "case null:"),
+        "batches/lowered-credit", Rule.CREDIT, "case Opcode.CREDIT:", "case null:"
+    ),
     "renumbers resent writes": Bug(
-        "resending/lost-response", Rule.RESEND,
-        REQUEUE, REQUEUE + "for (const request of this.#unsent) request.sequence = 0n;"),
+        "resending/lost-response",
+        Rule.RESEND,
+        REQUEUE,
+        REQUEUE + "for (const request of this.#unsent) request.sequence = 0n;",
+    ),
     "waits for ever": Bug(
-        "resending/late-response", Rule.LATE,
-        "++attempt.pongs", "0", "PUT sequence=1"),
+        "resending/late-response", Rule.LATE, "++attempt.pongs", "0", "PUT sequence=1"
+    ),
     "releases open sequences": Bug(
-        "resending/lowest-open", Rule.LOWEST_OPEN, "return lowest;", "return this.#lastSequence;"),
+        "resending/lowest-open", Rule.LOWEST_OPEN, "return lowest;", "return this.#lastSequence;"
+    ),
     "resends in a new session": Bug(
-        "resending/busy-session-ends", Rule.RESEND, "if (request.attemptsInDoubt > 0)", "if (0)"),
+        "resending/busy-session-ends", Rule.RESEND, "if (request.attemptsInDoubt > 0)", "if (0)"
+    ),
     "hides the revision of an executed write": Bug(
-        "resending/applied", Rule.APPLIED, "revision: header?.revision, ", ""),
+        "resending/applied", Rule.APPLIED, "revision: header?.revision, ", ""
+    ),
     "takes any refusal for final": Bug(
-        "resending/refused-retry", Rule.IN_DOUBT, "if (final) request", "request"),
+        "resending/refused-retry", Rule.IN_DOUBT, "if (final) request", "request"
+    ),
     "takes no refusal for final": Bug(
-        "resending/lost-refusal", Rule.FINAL, "if (final) request", "if (false) request"),
+        "resending/lost-refusal", Rule.FINAL, "if (final) request", "if (false) request"
+    ),
     "ignores the cluster ID": Bug(
-        "restore/other-cluster", Rule.REPLACED, "||= cluster_id", "= cluster_id", "ends the watch"),
+        "restore/other-cluster", Rule.REPLACED, "||= cluster_id", "= cluster_id", "ends the watch"
+    ),
     "ignores an older state": Bug(
-        "restore/older-state", Rule.REPLACED, "revision >= seen", "true", "ends the watch"),
+        "restore/older-state", Rule.REPLACED, "revision >= seen", "true", "ends the watch"
+    ),
     "fails on a member that lags": Bug(
-        "restore/lagging-member", Rule.REPLACED, "header.revision < seen", "header.revision"),
+        "restore/lagging-member", Rule.REPLACED, "header.revision < seen", "header.revision"
+    ),
     "stays with one member": Bug(
-        "failover/killed-member", Rule.RECONNECT, "this.#position++", "0", "command 4"),
+        "failover/killed-member", Rule.RECONNECT, "this.#position++", "0", "command 4"
+    ),
     "gives up without a leader": Bug("failover/no-leader", Rule.AGAIN, "Code.NO_LEADER,", ""),
     "ignores LEAVING": Bug("failover/leaving", Rule.LEAVING, "case Opcode.LEAVING:", "case null:"),
     "sends no PING": Bug(
-        "failover/heartbeat", Rule.PING, "this.#onHeartbeat(), limits", "{}, limits", "PING"),
+        "failover/heartbeat", Rule.PING, "this.#onHeartbeat(), limits", "{}, limits", "PING"
+    ),
     "tolerates silence": Bug(
-        "failover/silent-member", Rule.SILENCE, "++this.#silentHeartbeats", "0", "revision"),
+        "failover/silent-member", Rule.SILENCE, "++this.#silentHeartbeats", "0", "revision"
+    ),
     "sends long messages whole": Bug(
-        "framing/large-value", Rule.PIECES, "frame.length <= PIECE_BYTES", "true"),
+        "framing/large-value", Rule.PIECES, "frame.length <= PIECE_BYTES", "true"
+    ),
     "hears only whole messages": Bug(
-        "slow/response", Rule.SLOW,
+        "slow/response",
+        Rule.SLOW,
         "this.#silentHeartbeats = 0;\n        const message = join(frame);",
-        "const message = join(frame); if (message) this.#silentHeartbeats = 0;"),
+        "const message = join(frame); if (message) this.#silentHeartbeats = 0;",
+    ),
     "times each attempt": Bug(
-        "slow/request", Rule.SLOW, "this.#creditUsed += item.length;",
+        "slow/request",
+        Rule.SLOW,
+        "this.#creditUsed += item.length;",
         "this.#creditUsed += item.length; setTimeout("
-        "() => this.#pending.has(request.id) && this.#giveUp(), 2000 * request.patience);"),
+        "() => this.#pending.has(request.id) && this.#giveUp(), 2000 * request.patience);",
+    ),
     "does not join parts": Bug(
-        "watch/split-message", Rule.JOIN, "if (continues) return;", "", "revision"),
+        "watch/split-message", Rule.JOIN, "if (continues) return;", "", "revision"
+    ),
     "sends no TAKEN": Bug(
-        "watch/window", Rule.TAKEN, "this.#link.taken(this.#stream, bytes)", "", "TAKEN"),
+        "watch/window", Rule.TAKEN, "this.#link.taken(this.#stream, bytes)", "", "TAKEN"
+    ),
     "repeats the last event": Bug(
-        "watch/resume-after-event", Rule.RESUME, "kv.mod_revision + 1n", "kv.mod_revision"),
+        "watch/resume-after-event", Rule.RESUME, "kv.mod_revision + 1n", "kv.mod_revision"
+    ),
     "resumes without its options": Bug(
-        "watch/resume-after-event", Rule.RESUME, "{ create_request: this.#wanted });",
-        "{ create_request: this.#wanted }); delete this.#wanted.prev_kv;"),
+        "watch/resume-after-event",
+        Rule.RESUME,
+        "{ create_request: this.#wanted });",
+        "{ create_request: this.#wanted }); delete this.#wanted.prev_kv;",
+    ),
     "resumes from now": Bug(
-        "watch/resume-before-event", Rule.RESUME, "created ? !start", "created ? false"),
+        "watch/resume-before-event", Rule.RESUME, "created ? !start", "created ? false"
+    ),
     "skips old events": Bug(
-        "watch/resume-in-history", Rule.RESUME, "created ? !start", "created ? true"),
+        "watch/resume-in-history", Rule.RESUME, "created ? !start", "created ? true"
+    ),
     "hides a compaction": Bug(
-        "compaction/while-disconnected", Rule.COMPACTED,
+        "compaction/while-disconnected",
+        Rule.COMPACTED,
         "this.#fail(new KvnodeError(Code.COMPACTED, detail))",
-        "this.#resumeAt(compact_revision), this.#stream.connection.close()"),
+        "this.#resumeAt(compact_revision), this.#stream.connection.close()",
+    ),
     "ignores progress": Bug(
-        "compaction/idle-watch", Rule.PROGRESS, "header.revision >= start", "false"),
+        "compaction/idle-watch", Rule.PROGRESS, "header.revision >= start", "false"
+    ),
     "forgets that a refusal may leave a write in doubt": Bug(
-        "refusals/maybe", Rule.DOUBT, " && !MAYBE.has(code)", ""),
+        "refusals/maybe", Rule.DOUBT, " && !MAYBE.has(code)", ""
+    ),
     "misses one code that leaves a write in doubt": Bug(
-        "refusals/maybe", Rule.DOUBT, " Code.TRANSFER_TIMEOUT,", ""),
+        "refusals/maybe", Rule.DOUBT, " Code.TRANSFER_TIMEOUT,", ""
+    ),
     "takes one code that says again for final": Bug(
-        "refusals/again", Rule.RETRY, " Code.QUARANTINED,", ""),
+        "refusals/again", Rule.RETRY, " Code.QUARANTINED,", ""
+    ),
     "takes a refused HELLO for final": Bug(
-        "refusals/again-for-hello", Rule.RETRY, " && !RETRY.has(error.code)", ""),
+        "refusals/again-for-hello", Rule.RETRY, " && !RETRY.has(error.code)", ""
+    ),
     "does not reopen a refused watch": Bug(
-        "refusals/again-for-watch", Rule.RETRY, "(RETRY.has(code) ||",
-        "((RETRY.has(code) && !request.kind.stream) ||"),
+        "refusals/again-for-watch",
+        Rule.RETRY,
+        "(RETRY.has(code) ||",
+        "((RETRY.has(code) && !request.kind.stream) ||",
+    ),
     "follows progress backwards": Bug(
-        "watch/resume-after-old-progress", Rule.FORWARD, "header.revision >= start", "true"),
+        "watch/resume-after-old-progress", Rule.FORWARD, "header.revision >= start", "true"
+    ),
     "resumes before its start": Bug(
-        "watch/resume-in-future", Rule.FORWARD, "header.revision >= start", "true"),
+        "watch/resume-in-future", Rule.FORWARD, "header.revision >= start", "true"
+    ),
     "reconnects without a pause": Bug(
-        "refusals/pause-after-lost-connections", Rule.PAUSE, "PAUSE_MS = 100", "PAUSE_MS = 0"),
+        "refusals/pause-after-lost-connections", Rule.PAUSE, "PAUSE_MS = 100", "PAUSE_MS = 0"
+    ),
     "retries without a pause": Bug(
-        "refusals/pause-after-again", Rule.PAUSE, "this.#connection.leave();",
-        "this.#unsent.add(request);"),
+        "refusals/pause-after-again",
+        Rule.PAUSE,
+        "this.#connection.leave();",
+        "this.#unsent.add(request);",
+    ),
     "waits for credit that never comes": Bug(
-        "refusals/too-large", Rule.SIZE, "connection.isTooLarge(request)", "false", '"code": 14'),
+        "refusals/too-large", Rule.SIZE, "connection.isTooLarge(request)", "false", '"code": 14'
+    ),
     "sends without a size check": Bug(
-        "refusals/too-large", Rule.CREDIT, "if (connection.isTooLarge(request)) {",
-        "connection.hasCreditFor = () => true; if (false) {"),
+        "refusals/too-large",
+        Rule.CREDIT,
+        "if (connection.isTooLarge(request)) {",
+        "connection.hasCreditFor = () => true; if (false) {",
+    ),
     "always asks for a session": Bug(
-        "failover/no-quorum", Rule.LATE_SESSION, "client_name: 'kvnode-js',",
-        "want_session: true,", '"keys"'),
+        "failover/no-quorum",
+        Rule.LATE_SESSION,
+        "client_name: 'kvnode-js',",
+        "want_session: true,",
+        '"keys"',
+    ),
     "never waits longer for HELLO_OK": Bug(
-        "slow/handshake", Rule.SLOW_HELLO, "LAST_HELLO_MS = 8000", "LAST_HELLO_MS = 1000", "null"),
+        "slow/handshake", Rule.SLOW_HELLO, "LAST_HELLO_MS = 8000", "LAST_HELLO_MS = 1000", "null"
+    ),
     "never waits longer for a response": Bug(
-        "slow/execution", Rule.PATIENCE, "patience *= 2", "patience *= 1", "command 2"),
+        "slow/execution", Rule.PATIENCE, "patience *= 2", "patience *= 1", "command 2"
+    ),
     "increments 0xff": Bug("prefixes/ends-in-ff", Rule.PREFIX, "byte < 0xff", "true"),
     "reads from the empty key": Bug(
-        "prefixes/empty", Rule.EMPTY_PREFIX, "? prefix : '\\0'", "? prefix : ''"),
+        "prefixes/empty", Rule.EMPTY_PREFIX, "? prefix : '\\0'", "? prefix : ''"
+    ),
     "hides the branch of a transaction": Bug(
-        "transactions/applied", Rule.BRANCH, "?.revision, succeeded }", "?.revision }"),
+        "transactions/applied", Rule.BRANCH, "?.revision, succeeded }", "?.revision }"
+    ),
     "takes every transaction for a read": Bug(
-        "transactions/lost-response", Rule.NO_SESSION, "isReadOnly(message) ?", "true ?"),
+        "transactions/lost-response", Rule.NO_SESSION, "isReadOnly(message) ?", "true ?"
+    ),
     "renews too late": Bug("leases/renewal", Rule.RENEW, "PER_TTL = 3", "PER_TTL = 0.9"),
     "ignores TTL 0": Bug(
-        "leases/revoked", Rule.LEASE_GONE, "if (TTL <= 0n) throw", "if (TTL <= 0n) return "
-        "this.#renewed(sent, 2); if (false) throw", "lost"),
+        "leases/revoked",
+        Rule.LEASE_GONE,
+        "if (TTL <= 0n) throw",
+        "if (TTL <= 0n) return this.#renewed(sent, 2); if (false) throw",
+        "lost",
+    ),
     "trusts a lease for ever": Bug(
-        "leases/unreachable", Rule.LEASE_EXPIRED, "#aliveUntil = sent + ms",
-        "#aliveUntil = Infinity", "lost"),
+        "leases/unreachable",
+        Rule.LEASE_EXPIRED,
+        "#aliveUntil = sent + ms",
+        "#aliveUntil = Infinity",
+        "lost",
+    ),
     "counts a TTL from the response": Bug(
-        "leases/delayed-renewal", Rule.LEASE_START, "#aliveUntil = sent + ms",
-        "#aliveUntil = performance.now() + ms"),
+        "leases/delayed-renewal",
+        Rule.LEASE_START,
+        "#aliveUntil = sent + ms",
+        "#aliveUntil = performance.now() + ms",
+    ),
     "gives a cancelled watch no code": Bug(
-        "login/forbidden-watch", Rule.CANCEL_REASON, "['permission denied',", "['no such text',"),
+        "login/forbidden-watch", Rule.CANCEL_REASON, "['permission denied',", "['no such text',"
+    ),
     "rejects unknown opcodes": Bug(
-        "unknown/opcode", Rule.UNKNOWN_OPCODE, "case Opcode.ERROR:", "case 15: break; default:"),
+        "unknown/opcode", Rule.UNKNOWN_OPCODE, "case Opcode.ERROR:", "case 15: break; default:"
+    ),
     "reads the opcode with the flags": Bug(
-        "unknown/flags", Rule.UNKNOWN_FLAGS, "readUInt8(4)", "readUInt32LE(4)", "command 2"),
+        "unknown/flags", Rule.UNKNOWN_FLAGS, "readUInt8(4)", "readUInt32LE(4)", "command 2"
+    ),
     "reports a write as not done at its deadline": Bug(
-        MIXED, Rule.OUTCOME, "const inDoubt =", "const inDoubt = error.code !== Code.TIMEOUT &&"),
+        MIXED, Rule.OUTCOME, "const inDoubt =", "const inDoubt = error.code !== Code.TIMEOUT &&"
+    ),
     "reports an unsent write as unknown": Bug(
-        MIXED, Rule.OUTCOME, "const inDoubt =",
-        "const inDoubt = (error.code === Code.TIMEOUT && request.kind.write) ||"),
+        MIXED,
+        Rule.OUTCOME,
+        "const inDoubt =",
+        "const inDoubt = (error.code === Code.TIMEOUT && request.kind.write) ||",
+    ),
     "sends a write after its deadline": Bug(
-        MIXED, Rule.OUTCOME, "const expire = () => this.#giveUp(request, ",
+        MIXED,
+        Rule.OUTCOME,
+        "const expire = () => this.#giveUp(request, ",
         "const expire = () => (request.connection ? this.#giveUp.bind(this, request) "
-        ": request.fail)("),
+        ": request.fail)(",
+    ),
     "forgets its doubt after a code that says again": Bug(
-        MIXED, Rule.OUTCOME, "this.#lastFailure = error.message;",
-        "if (!MAYBE.has(code) && !evicted) request.attemptsInDoubt = 0;"),
+        MIXED,
+        Rule.OUTCOME,
+        "this.#lastFailure = error.message;",
+        "if (!MAYBE.has(code) && !evicted) request.attemptsInDoubt = 0;",
+    ),
     "reopens only its first watch": Bug(
-        MIXED, Rule.RESUME, REQUEUE, "{" + REQUEUE + "[...this.#unsent].filter(one => "
+        MIXED,
+        Rule.RESUME,
+        REQUEUE,
+        "{" + REQUEUE + "[...this.#unsent].filter(one => "
         "one.kind.stream && one.deadline._destroyed).slice(1)"
-        ".forEach(one => this.#unsent.delete(one)) }", "revision"),
+        ".forEach(one => this.#unsent.delete(one)) }",
+        "revision",
+    ),
     "looks for writes only in the first branch": Bug(
-        MIXED, Rule.NO_SESSION, "[...success, ...failure]", "success", second_rule=Rule.OUTCOME),
+        MIXED, Rule.NO_SESSION, "[...success, ...failure]", "success", second_rule=Rule.OUTCOME
+    ),
     "renews a lease only once": Bug(
-        MIXED, Rule.RENEW, "this.#wait(this.#renewAt);", "this.#wait(Infinity);"),
+        MIXED, Rule.RENEW, "this.#wait(this.#renewAt);", "this.#wait(Infinity);"
+    ),
 }
 Judge = Callable[[str, Path, str], None]
 
@@ -208,8 +306,9 @@ def judge() -> Iterator[Judge]:
     with asyncio.Runner() as runner:
         stack = AsyncExitStack()
         cluster = runner.run(stack.enter_async_context(temporary_cluster()))
-        yield lambda case, adapter, missing: runner.run(run_case(
-            cases.ALL[case], cluster, ["node", str(adapter)], ImpatientTranscript(missing)))
+        yield lambda case, adapter, missing: runner.run(
+            run_case(cases.ALL[case], cluster, ["node", str(adapter)], ImpatientTranscript(missing))
+        )
         runner.run(stack.aclose())
 
 
@@ -222,7 +321,7 @@ def test_bug_is_found(
     (source,) = (path for path in package.glob("src/*.js") if bug.right in path.read_text())
     source.write_text(source.read_text().replace(bug.right, bug.wrong))
     adapter = package / "tools" / "adapter.js"
-    monkeypatch.setattr(leases, "QUICK_ROUNDS", 0)      # A busy machine must not excuse a bug.
+    monkeypatch.setattr(leases, "QUICK_ROUNDS", 0)  # A busy machine must not excuse a bug.
     judge("framing/put-and-get", adapter, "")
     with pytest.raises(Violation) as caught:
         judge(bug.case, adapter, bug.missing)

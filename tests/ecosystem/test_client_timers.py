@@ -95,9 +95,10 @@ def test_a_long_message_crosses_a_slow_link_once(
     node: Node, language: str, adapter: list[str], size: int, rate: int
 ) -> None:
     url, value = url_of(node, language), os.urandom(size)
-    with TcpProxy(port_of(url), rate, round_trip=0.08) as link, running(
-        adapter, [url.replace(str(port_of(url)), str(link.port))] * 2
-    ) as program:
+    with (
+        TcpProxy(port_of(url), rate, round_trip=0.08) as link,
+        running(adapter, [url.replace(str(port_of(url)), str(link.port))] * 2) as program,
+    ):
         program.put(b"k", value)
         assert program.ask("get", key=b"k")["value"] == b64encode(value).decode()
         program.ask("watch", prefix=b"k", start_revision=1)
@@ -120,7 +121,7 @@ def test_a_frozen_member_is_left(
         for pid in frozen.pids():
             send_signal(pid, signal.SIGSTOP)
             stack.callback(os.kill, pid, signal.SIGCONT)
-        if language == "grpc":      # without a session, a write can't be resent
+        if language == "grpc":  # without a session, a write can't be resent
             caller.ask("get", key=b"k")
         caller.put(b"k")
         assert watcher.reply()["type"] == "PUT"
@@ -141,9 +142,12 @@ def test_each_address_of_a_name_is_tried(
     with ExitStack() as stack:
         port = port_of(url)
         links = [stack.enter_context(TcpProxy(port, host=host, port=port)) for host in hosts]
-        program = stack.enter_context(running(
-            ["unshare", "--mount", "sh", "-c", script, "-", *adapter],
-            [url.replace("127.0.0.1", "members.test")]))
+        program = stack.enter_context(
+            running(
+                ["unshare", "--mount", "sh", "-c", script, "-", *adapter],
+                [url.replace("127.0.0.1", "members.test")],
+            )
+        )
         program.put(b"k")
         for _ in range(2):
             link = next(one for one in links if one.connections)

@@ -40,7 +40,8 @@ def dns(server: Target, tmp_path: Path) -> Iterator[int]:
     )
     process = subprocess.Popen(
         [str(program), "-conf", str(tmp_path / "Corefile")],
-        stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL,
+        stdout=subprocess.DEVNULL,
+        stderr=subprocess.DEVNULL,
     )
     try:
         yield port
@@ -83,8 +84,10 @@ def test_names(server: Target, dns: int) -> None:
 def test_registered_services(server: Target, dns: int) -> None:
     expect = partial(expect_answer, dns, "api.shop.test")
     with Client(server.url, timeout=60) as client:
-        with (client.register("api", "10.0.0.1:80", dns="API.shop.test."),
-              in_background(server.url, "register api 10.0.0.2:81 --dns api.shop.test") as command):
+        with (
+            client.register("api", "10.0.0.1:80", dns="API.shop.test."),
+            in_background(server.url, "register api 10.0.0.2:81 --dns api.shop.test") as command,
+        ):
             expect(A, (0, ["10.0.0.1", "10.0.0.2"]))
             expect(SRV, (0, ["10-0-0-1-80.api.shop.test:80", "10-0-0-2-81.api.shop.test:81"]))
             command.stop()

@@ -30,16 +30,18 @@ def debian() -> Path | None:
         for words in (["install"], ["update"], ["install"]):
             done = subprocess.run(
                 ["apt-get", "-qq", "-y", *words, *(["etcd-client"] * ("install" in words))],
-                capture_output=True, timeout=300, env=os.environ | {
-                    "DEBIAN_FRONTEND": "noninteractive"},
+                capture_output=True,
+                timeout=300,
+                env=os.environ | {"DEBIAN_FRONTEND": "noninteractive"},
             )
             if done.returncode == 0 and "install" in words:
                 break
         path = shutil.which("etcdctl", path="/usr/bin")
     if path is None:
         return None
-    text = subprocess.run([path, "version"], capture_output=True, text=True,
-                          env=os.environ | {"ETCDCTL_API": "3"}).stdout
+    text = subprocess.run(
+        [path, "version"], capture_output=True, text=True, env=os.environ | {"ETCDCTL_API": "3"}
+    ).stdout
     return Path(path) if "etcdctl version: 3.4" in text else None
 
 
@@ -62,7 +64,11 @@ class Ctl:
 
     def attempt(self, *words: str, stdin: str = "") -> subprocess.CompletedProcess[str]:
         return subprocess.run(
-            self.argv(*words), input=stdin, capture_output=True, text=True, env=self._env,
+            self.argv(*words),
+            input=stdin,
+            capture_output=True,
+            text=True,
+            env=self._env,
             timeout=COMMAND_SECONDS_MAX,
         )
 
@@ -73,8 +79,12 @@ class Ctl:
     def running(self, *words: str) -> Iterator[Lines]:
         """Starts a long-running command, and kills it when the block ends."""
         process = subprocess.Popen(
-            self.argv(*words), stdout=subprocess.PIPE, stderr=subprocess.STDOUT,
-            stdin=subprocess.PIPE, text=True, env=self._env,
+            self.argv(*words),
+            stdout=subprocess.PIPE,
+            stderr=subprocess.STDOUT,
+            stdin=subprocess.PIPE,
+            text=True,
+            env=self._env,
         )
         try:
             yield Lines(process)
@@ -131,10 +141,25 @@ def ranges(c: Ctl) -> None:
         c("put", f"{p}{i}", str(9 - i))
     assert c("get", p, "--prefix", "--keys-only").split() == [f"{p}{i}" for i in range(5)]
     assert c("get", f"{p}1", f"{p}3", "--keys-only").split() == [f"{p}1", f"{p}2"]
-    assert c("get", f"{p}0", "--from-key", "--limit", "2", "--print-value-only").split() \
-        == ["9", "8"]
-    assert c("get", p, "--prefix", "--sort-by", "VALUE", "--order", "ASCEND", "--limit", "1",
-             "--print-value-only") == "5"
+    assert c("get", f"{p}0", "--from-key", "--limit", "2", "--print-value-only").split() == [
+        "9",
+        "8",
+    ]
+    assert (
+        c(
+            "get",
+            p,
+            "--prefix",
+            "--sort-by",
+            "VALUE",
+            "--order",
+            "ASCEND",
+            "--limit",
+            "1",
+            "--print-value-only",
+        )
+        == "5"
+    )
     assert c("get", p, "--prefix", "--consistency", "s", "--print-value-only").split()[0] == "9"
     assert c("del", f"{p}3", f"{p}9", "--prev-kv").split() == ["2", f"{p}3", "6", f"{p}4", "5"]
     assert c("del", p, "--prefix") == "3"
@@ -200,8 +225,9 @@ def leases(c: Ctl) -> None:
     assert left.startswith(f"lease {words[1]} granted with TTL(60s), remaining(")
     assert left.endswith(f"attached keys([{key}])")
     assert words[1] in c("lease", "list")
-    assert c("lease", "keep-alive", "--once", words[1]) == \
-        f"lease {words[1]} keepalived with TTL(60)"
+    assert (
+        c("lease", "keep-alive", "--once", words[1]) == f"lease {words[1]} keepalived with TTL(60)"
+    )
     assert c("lease", "revoke", words[1]) == f"lease {words[1]} revoked"
     assert c("get", key) == ""
     assert c("lease", "timetolive", words[1]) == f"lease {words[1]} already expired"
@@ -235,6 +261,7 @@ def mirror(c: Ctl) -> None:
     if c.version == "3.4":
         words.insert(3, "--no-dest-prefix=false")
     with c.running(*words):
+
         def copied() -> bool:
             return c("get", f"{c.prefix}copy/a", "--print-value-only") == "1"
 
@@ -295,7 +322,6 @@ def users(c: Ctl) -> None:
         c("user", "delete", name)
     for name in ("root", "mine"):
         c("role", "delete", name)
-
 
 
 @pytest.mark.parametrize("version", [VERSION, "3.4"])

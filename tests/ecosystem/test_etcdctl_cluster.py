@@ -38,7 +38,10 @@ class Ctl:
     """Runs etcdctl or kvnode against the members of a cluster."""
 
     def __init__(
-        self, argv: Sequence[str], endpoints: Sequence[str], members: Sequence[Node | EtcdMember],
+        self,
+        argv: Sequence[str],
+        endpoints: Sequence[str],
+        members: Sequence[Node | EtcdMember],
         native: Sequence[str] = (),
     ) -> None:
         self.argv = [*argv, "--endpoints", ",".join(endpoints)]

@@ -32,13 +32,27 @@ def test_client_3_5_0_is_refused_and_the_logged_remedy_works(tmp_path: Path) -> 
     if find("etcd") is None:
         pytest.skip(why_missing())
     with Node(tmp_path / "data") as node:
-        done = subprocess.run([program, "-only=kv/txn$", node.address], capture_output=True,
-                              text=True, timeout=120)
+        done = subprocess.run(
+            [program, "-only=kv/txn$", node.address], capture_output=True, text=True, timeout=120
+        )
         assert done.returncode and "PROTOCOL_ERROR" in done.stdout
         node.wait_line("etcd's Go client 3.5.0 sends #initially=")
         address = f"127.0.0.1:{free_ports(1)[0]}"
-        with Server([str(find("etcd")), "grpc-proxy", "start", f"--endpoints={node.address}",
-                     f"--listen-addr={address}", f"--data-dir={tmp_path}/proxy"],
-                    lambda line: "started gRPC proxy" in line, {}):
-            run("go clientv3 3.5.0", "kvnode, through etcd grpc-proxy",
-                [program, "-only=^kv/txn$|^watch/prefix|^mutex/lock", address], cases_min=2)
+        with Server(
+            [
+                str(find("etcd")),
+                "grpc-proxy",
+                "start",
+                f"--endpoints={node.address}",
+                f"--listen-addr={address}",
+                f"--data-dir={tmp_path}/proxy",
+            ],
+            lambda line: "started gRPC proxy" in line,
+            {},
+        ):
+            run(
+                "go clientv3 3.5.0",
+                "kvnode, through etcd grpc-proxy",
+                [program, "-only=^kv/txn$|^watch/prefix|^mutex/lock", address],
+                cases_min=2,
+            )

@@ -54,8 +54,10 @@ def test_nginx_follows_imports_and_survives_mistakes(server: Target, tmp_path: P
         publish("a b c", port=str(port))
         with in_background(server.url, command) as once:
             assert once.wait_end() == 0
-        running = Server([*nginx.split(), "-c", str(file), "-g", "daemon off;"],
-                         lambda line: "start worker process" in line)
+        running = Server(
+            [*nginx.split(), "-c", str(file), "-g", "daemon off;"],
+            lambda line: "start worker process" in line,
+        )
         with running:
             assert page() == "a b c"
             publish("d e f", port=str(port))

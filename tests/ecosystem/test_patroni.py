@@ -31,9 +31,13 @@ from tests.support.waiting import wait_until
 SECONDS_MAX = 60.0
 VERSION = "4.1.5"
 USERS = (
-    "user add root:secret", "user grant-role root root", "role add patroni",
-    "role grant-permission patroni readwrite /service/ --prefix", "user add patroni:pw",
-    "user grant-role patroni patroni", "auth enable",
+    "user add root:secret",
+    "user grant-role root root",
+    "role add patroni",
+    "role grant-permission patroni readwrite /service/ --prefix",
+    "user add patroni:pw",
+    "user grant-role patroni patroni",
+    "auth enable",
 )
 
 
@@ -54,13 +58,24 @@ def store(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[tuple[str,
     with server:
         tls = [f"--cacert={ca.root.cert}", f"--cert={client.cert}", f"--key={client.key}"]
         for line in USERS:
-            assert ctl([*line.split(), f"--endpoints=https://{address}", "--command-timeout=60s",
-                        *tls]) == 0
-        yield request.param, {
-            "host": address, "protocol": "https", "cacert": str(ca.root.cert),
-            "cert": str(client.cert), "key": str(client.key), "username": "patroni",
-            "password": "pw",
-        }
+            assert (
+                ctl(
+                    [*line.split(), f"--endpoints=https://{address}", "--command-timeout=60s", *tls]
+                )
+                == 0
+            )
+        yield (
+            request.param,
+            {
+                "host": address,
+                "protocol": "https",
+                "cacert": str(ca.root.cert),
+                "cert": str(client.cert),
+                "key": str(client.key),
+                "username": "patroni",
+                "password": "pw",
+            },
+        )
 
 
 class Patroni(Server):
@@ -72,19 +87,26 @@ class Patroni(Server):
         self.rest, database = free_ports(2)
         self.data = folder / name
         settings = {
-            "scope": "demo", "name": name, "etcd3": store,
-            "restapi": {"listen": f"127.0.0.1:{self.rest}",
-                        "connect_address": f"127.0.0.1:{self.rest}"},
+            "scope": "demo",
+            "name": name,
+            "etcd3": store,
+            "restapi": {
+                "listen": f"127.0.0.1:{self.rest}",
+                "connect_address": f"127.0.0.1:{self.rest}",
+            },
             "bootstrap": {
                 "dcs": {"ttl": 20, "loop_wait": 1, "retry_timeout": 5},
                 "initdb": ["no-sync", {"encoding": "UTF8"}],
             },
             "postgresql": {
-                "listen": f"127.0.0.1:{database}", "connect_address": f"127.0.0.1:{database}",
+                "listen": f"127.0.0.1:{database}",
+                "connect_address": f"127.0.0.1:{database}",
                 "data_dir": str(self.data),
                 "bin_dir": str(Path(programs.tool("postgres")).resolve().parent),
-                "authentication": {"superuser": {"username": "postgres", "password": "a"},
-                                   "replication": {"username": "standby", "password": "b"}},
+                "authentication": {
+                    "superuser": {"username": "postgres", "password": "a"},
+                    "replication": {"username": "standby", "password": "b"},
+                },
                 "parameters": {"unix_socket_directories": str(folder), "fsync": "off"},
             },
         }
@@ -93,8 +115,13 @@ class Patroni(Server):
         # PostgreSQL refuses to run as root, so map root to another user in a namespace.
         mapped = ["unshare", "--user", "--map-user=65534", "--map-group=65534"]
         super().__init__(
-            [*(mapped if os.geteuid() == 0 else ()), str(interpreter), "-m", "patroni",
-             str(self.file)],
+            [
+                *(mapped if os.geteuid() == 0 else ()),
+                str(interpreter),
+                "-m",
+                "patroni",
+                str(self.file),
+            ],
             lambda line: "no action. I am" in line,
         )
 
@@ -108,8 +135,9 @@ class Patroni(Server):
         """Returns the roles of the running members by name, as this node sees them."""
         with urllib.request.urlopen(f"http://127.0.0.1:{self.rest}/cluster", timeout=5) as answer:
             members = json.load(answer)["members"]
-        return {one["name"]: one["role"] for one in members
-                if one["state"] in ("running", "streaming")}
+        return {
+            one["name"]: one["role"] for one in members if one["state"] in ("running", "streaming")
+        }
 
 
 @pytest.mark.clients(seconds=120)
@@ -124,8 +152,11 @@ def test_postgresql_cluster_starts(store: tuple[str, dict[str, str]]) -> None:
         try:
             for node in nodes:
                 node.start(SECONDS_MAX)
-            wait_until(lambda: nodes[1].roles() == {"p0": "leader", "p1": "replica"},
-                       "a standby", SECONDS_MAX)
+            wait_until(
+                lambda: nodes[1].roles() == {"p0": "leader", "p1": "replica"},
+                "a standby",
+                SECONDS_MAX,
+            )
         finally:
             for node in nodes:
                 node.end()

@@ -40,8 +40,10 @@ def test_cases(server: Target, client: str) -> None:
     interpreter = need(programs.python, client)
     script = programs.HERE / "python" / f"{client}_suite.py"
     run(
-        f"python {client} {VERSIONS[client]}", server.name,
-        [interpreter, script, "127.0.0.1", server.port], cases_min=14,
+        f"python {client} {VERSIONS[client]}",
+        server.name,
+        [interpreter, script, "127.0.0.1", server.port],
+        cases_min=14,
         env={"PYTHONPATH": str(script.parent)},
     )
 
@@ -68,14 +70,36 @@ def _own_tests(client: str, server: str, interpreter: Path, source: Path, path: 
         with _fresh(server, Path(name)) as port:
             endpoint = f"127.0.0.1:{port}"
             done = subprocess.run(
-                [interpreter, "-m", "pytest", "-q", "-p", "endpoint_plugin", "-p", "no:warnings",
-                 "-p", "no:cacheprovider", "-o", "addopts=", f"--junitxml={report}",
-                 "-k", " and ".join(f"not {test}" for test in LEFT_OUT[client]), "tests"],
-                cwd=source, capture_output=True, text=True, timeout=OWN_SECONDS_MAX,
-                env=os.environ | {
-                    "TEST_ENDPOINT": endpoint, "PYTHON_ETCD_HTTP_URL": f"http://{endpoint}",
-                    "TEST_ETCD_HTTP_URL": f"http://{endpoint}", "TEST_ETCD_VERSION": "v3.7.1",
-                    "PYTHONPATH": str(programs.HERE / "python"), "PATH": path,
+                [
+                    interpreter,
+                    "-m",
+                    "pytest",
+                    "-q",
+                    "-p",
+                    "endpoint_plugin",
+                    "-p",
+                    "no:warnings",
+                    "-p",
+                    "no:cacheprovider",
+                    "-o",
+                    "addopts=",
+                    f"--junitxml={report}",
+                    "-k",
+                    " and ".join(f"not {test}" for test in LEFT_OUT[client]),
+                    "tests",
+                ],
+                cwd=source,
+                capture_output=True,
+                text=True,
+                timeout=OWN_SECONDS_MAX,
+                env=os.environ
+                | {
+                    "TEST_ENDPOINT": endpoint,
+                    "PYTHON_ETCD_HTTP_URL": f"http://{endpoint}",
+                    "TEST_ETCD_HTTP_URL": f"http://{endpoint}",
+                    "TEST_ETCD_VERSION": "v3.7.1",
+                    "PYTHONPATH": str(programs.HERE / "python"),
+                    "PATH": path,
                     "PYTHONDONTWRITEBYTECODE": "1",
                 },
             )
@@ -117,9 +141,7 @@ def own(request: pytest.FixtureRequest) -> Iterator[dict[tuple[str, str], Future
 
 @pytest.mark.parametrize("kind", ["etcd", "kvnode"])
 @pytest.mark.parametrize("client", sorted(VERSIONS))
-def test_own_tests(
-    client: str, kind: str, own: dict[tuple[str, str], Future[Result]]
-) -> None:
+def test_own_tests(client: str, kind: str, own: dict[tuple[str, str], Future[Result]]) -> None:
     try:
         result = own[client, kind].result(OWN_SECONDS_MAX + 60)
     except programs.Missing as reason:

@@ -22,9 +22,11 @@ PROGRAMS = programs.HERE / "python"
 UWSGI = "uwsgi --http-socket fd://{fd} --module hosted_site --processes 2 --need-app"
 GUNICORN = "gunicorn --bind fd://{fd} --workers 2 --preload --no-control-socket hosted_site"
 SERVERS = {
-    "uwsgi": UWSGI, "uwsgi-master": f"{UWSGI} --master --threads 2",
+    "uwsgi": UWSGI,
+    "uwsgi-master": f"{UWSGI} --master --threads 2",
     "uwsgi-hooks": f"{UWSGI} --master --py-call-uwsgi-fork-hooks",
-    "gunicorn": GUNICORN, "gunicorn-gevent": f"{GUNICORN} --worker-class gevent",
+    "gunicorn": GUNICORN,
+    "gunicorn-gevent": f"{GUNICORN} --worker-class gevent",
 }
 
 
@@ -61,9 +63,12 @@ def test_forked_workers(name: str, url: str) -> None:
         write("1")
         program, *words = SERVERS[name].format(fd=listener.fileno()).split()
         with subprocess.Popen(
-            [programs.python("hosts").with_name(program), *words], cwd=PROGRAMS,
-            env=os.environ | {"PYTHONPATH": str(ROOT), "STORE": url}, stdin=subprocess.DEVNULL,
-            pass_fds=[listener.fileno()], start_new_session=True,
+            [programs.python("hosts").with_name(program), *words],
+            cwd=PROGRAMS,
+            env=os.environ | {"PYTHONPATH": str(ROOT), "STORE": url},
+            stdin=subprocess.DEVNULL,
+            pass_fds=[listener.fileno()],
+            start_new_session=True,
         ) as server:
             try:
                 wait_for_both_workers(listener.getsockname()[1], "1")
@@ -76,6 +81,10 @@ def test_forked_workers(name: str, url: str) -> None:
 @pytest.mark.parametrize("host", ["gevent", "jupyter"])
 def test_program(host: str, url: str) -> None:
     done = subprocess.run(
-        [programs.python("hosts"), PROGRAMS / f"hosted_{host}.py", url], text=True, timeout=300,
-        env=os.environ | {"PYTHONPATH": str(ROOT)}, capture_output=True)
+        [programs.python("hosts"), PROGRAMS / f"hosted_{host}.py", url],
+        text=True,
+        timeout=300,
+        env=os.environ | {"PYTHONPATH": str(ROOT)},
+        capture_output=True,
+    )
     assert done.returncode == 0 and "Traceback" not in done.stderr, done.stderr

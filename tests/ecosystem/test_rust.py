@@ -33,9 +33,14 @@ def test_own_tests(server: Target) -> None:
     result, begun, text = Result(f"{NAME}'s own tests", server.name), time.monotonic(), ""
     for program in ("client", "namespace"):
         done = subprocess.run(
-            [folder / program, "--test-threads=1",
-             *(word for name in LEFT_OUT for word in ("--skip", name))],
-            env=os.environ | {"TEST_ENDPOINT": server.endpoint}, capture_output=True, text=True,
+            [
+                folder / program,
+                "--test-threads=1",
+                *(word for name in LEFT_OUT for word in ("--skip", name)),
+            ],
+            env=os.environ | {"TEST_ENDPOINT": server.endpoint},
+            capture_output=True,
+            text=True,
             timeout=200,
         )
         text += done.stdout[-6000:]

@@ -5,6 +5,12 @@ from kvnode._core.gateway.responses import ResponseWriter
 
 class LocalClients(ResponseWriter):
     def send(
-        self, proposer: Proposer, kind: int, body: bytes, user: int, session: int, sequence: int,
+        self,
+        proposer: Proposer,
+        kind: int,
+        body: bytes,
+        user: int,
+        session: int,
+        sequence: int,
         done: Callable[[int, bool, bytes], None],
     ) -> None: ...

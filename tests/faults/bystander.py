@@ -66,11 +66,13 @@ class GrpcBystander(Bystander):
     def connect(self) -> Iterator[Callable[[], None]]:
         with grpc.insecure_channel(self.endpoint) as channel:
             put = channel.unary_unary(
-                "/etcdserverpb.KV/Put", pb.PutRequest.SerializeToString,
-                pb.PutResponse.FromString)
+                "/etcdserverpb.KV/Put", pb.PutRequest.SerializeToString, pb.PutResponse.FromString
+            )
             read = channel.unary_unary(
-                "/etcdserverpb.KV/Range", pb.RangeRequest.SerializeToString,
-                pb.RangeResponse.FromString)
+                "/etcdserverpb.KV/Range",
+                pb.RangeRequest.SerializeToString,
+                pb.RangeResponse.FromString,
+            )
 
             def rounds() -> None:
                 put(pb.PutRequest(key=b"bystander", value=b"x"), timeout=10)

@@ -21,13 +21,13 @@ import sys
 from random import Random
 
 SECTOR = 512
-ATOMIC_BYTES = 4096     # ext4 can't be mounted with a torn superblock, which is in here
+ATOMIC_BYTES = 4096  # ext4 can't be mounted with a torn superblock, which is in here
 WRITE_BYTES_MAX = 1 << 20
 GETATTR, OPEN, READ, WRITE, RELEASE, FSYNC, INIT = 3, 14, 15, 16, 18, 20, 26
 BIG_WRITES, MAX_PAGES = 1 << 5, 1 << 22
-REQUEST = struct.Struct("<IIQ24x")      # size, operation, number
-TRANSFER = struct.Struct("<8xQI20x")    # offset, size
-RESPONSE = struct.Struct("<IiQ")        # size, negative errno, number
+REQUEST = struct.Struct("<IIQ24x")  # size, operation, number
+TRANSFER = struct.Struct("<8xQI20x")  # offset, size
+RESPONSE = struct.Struct("<IiQ")  # size, negative errno, number
 
 
 class Device:
@@ -35,7 +35,7 @@ class Device:
 
     def __init__(self, image: str) -> None:
         self.fd = os.open(image, os.O_RDWR)
-        self.replaced: list[tuple[int, bytes]] = []     # offset and old bytes, oldest first
+        self.replaced: list[tuple[int, bytes]] = []  # offset and old bytes, oldest first
         self.writable = self.on = True
         self.flushes_left = -1
 
@@ -96,10 +96,17 @@ def execute(device: Device, operation: int, body: bytes) -> bytes:
     if operation == FSYNC:
         device.flush()
         return b""
-    if operation == INIT:       # version 7.31
-        return struct.pack("<IIII4xI4xH34x", 7, 31, 1 << 17, BIG_WRITES | MAX_PAGES,
-                           WRITE_BYTES_MAX, WRITE_BYTES_MAX // 4096)
-    if operation == GETATTR:    # valid for a day; inode 1 with one link
+    if operation == INIT:  # version 7.31
+        return struct.pack(
+            "<IIII4xI4xH34x",
+            7,
+            31,
+            1 << 17,
+            BIG_WRITES | MAX_PAGES,
+            WRITE_BYTES_MAX,
+            WRITE_BYTES_MAX // 4096,
+        )
+    if operation == GETATTR:  # valid for a day; inode 1 with one link
         size = os.fstat(device.fd).st_size
         return struct.pack("<Q8xQQ44xII20x", 86400, 1, size, stat.S_IFREG | 0o600, 1)
     if operation in (OPEN, RELEASE):
@@ -129,7 +136,7 @@ def main() -> None:
             continue
         try:
             respond(device, fuse)
-        except OSError as error:    # the kernel has withdrawn the request, or expects no response
+        except OSError as error:  # the kernel has withdrawn the request, or expects no response
             if error.errno not in (errno.EAGAIN, errno.ENOENT, errno.EINVAL):
                 raise
 

@@ -76,7 +76,10 @@ def many_properties() -> bytes:
 
 def post(body: bytes, headers: bytes = b"", missing: int = 0) -> bytes:
     return b"POST /v3/auth/authenticate HTTP/1.1\r\nHost: x\r\n%sContent-Length: %d\r\n\r\n%s" % (
-        headers, len(body) + missing, body)
+        headers,
+        len(body) + missing,
+        body,
+    )
 
 
 def first(chunks: Iterable[bytes], count: int) -> bytes:
@@ -117,15 +120,20 @@ ETCD_PORT = {
     "gzip logins, many clients": Crowd(30, plain, lambda: b"".join(gzip_logins())),
     "indexed headers": Crowd(200, plain, lambda: b"".join(indexed_headers())),
     "unfinished puts": Crowd(400, plain, lambda: first(hoarder.half_sent(), 5)),
-    "calls without a message": Crowd(100, plain, lambda: PREFACE + b"".join(
-        head(stream, LOGIN) for stream in range(1, 30_000, 2))),
+    "calls without a message": Crowd(
+        100,
+        plain,
+        lambda: PREFACE + b"".join(head(stream, LOGIN) for stream in range(1, 30_000, 2)),
+    ),
     "unfinished bodies": Crowd(400, plain, lambda: post(bytes(4_000_000), missing=1)),
     "many JSON values": Crowd(100, plain, lambda: post(b'{"x":[%s1]}' % (b"{}," * 1_300_000))),
     "many headers": Crowd(400, plain, lambda: post(b"", b"ab:cd\r\n" * 8000, 1)),
     "pipelined requests": Crowd(30, plain, lambda: post(b"{}") * 800_000),
     "unfinished WebSocket messages": Crowd(
-        200, partial(websocket, path="/v3/kv/put"),
-        lambda: struct.pack(">BBQI", 0x82, 0xFF, 4_000_001, 0) + bytes(4_000_000)),
+        200,
+        partial(websocket, path="/v3/kv/put"),
+        lambda: struct.pack(">BBQI", 0x82, 0xFF, 4_000_001, 0) + bytes(4_000_000),
+    ),
     "WebSocket pings": Crowd(30, websocket, lambda: (b"\x89\xfd" + bytes(129)) * 400_000),
     "empty WebSocket messages": Crowd(100, websocket, lambda: b"\x82\x80\0\0\0\0" * MIB),
 }
@@ -134,7 +142,8 @@ NATIVE_PORT = {
     "unfinished frames": Crowd(16, native, lambda: frame(bytes(60 * MIB))[:-1]),
     "unfinished pieces": Crowd(16, native, lambda: message(14, bytes(16384), 64 * MIB) * 4000),
     "unfinished pieces, many clients": Crowd(
-        400, native, lambda: message(14, bytes(16384), 64 * MIB) * 130),
+        400, native, lambda: message(14, bytes(16384), 64 * MIB) * 130
+    ),
     "endless empty frames": Crowd(16, native, lambda: frame(b"", MORE) * 16 * MIB),
     "handshake properties": Crowd(16, before_zmtp, many_properties),
     "repeated HELLOs": Crowd(16, native, lambda: message(1, b"\x08\1\x10\1\x3a\1u") * MIB),

@@ -25,8 +25,8 @@ from tests.faults import cached_device
 EXT4_IOC_SHUTDOWN = 0x8004587D
 NO_LOG_FLUSH = 2
 BUSY_SECONDS = 20.0
-FLUSH_SECONDS = 0.1     # how long `tear` waits for a flush to interrupt
-WRITE_AND_WAIT = 7      # the flags of sync_file_range, which does not flush the device
+FLUSH_SECONDS = 0.1  # how long `tear` waits for a flush to interrupt
+WRITE_AND_WAIT = 7  # the flags of sync_file_range, which does not flush the device
 TOOLS = ("mkfs.ext4", "mount", "umount")
 SKIP_SYNC = r"""
 #define _GNU_SOURCE
@@ -59,16 +59,25 @@ def without_sync(folder: Path, part: str, written: bool) -> dict[str, str]:
     """
     source, library = folder / "skip_sync.c", folder / "skip_sync.so"
     source.write_text(SKIP_SYNC)
-    run("gcc", f'-DPART="{part}"', f"-DWRITE_BACK={WRITE_AND_WAIT * written}", "-shared",
-        "-fPIC", "-o", str(library), str(source))
+    run(
+        "gcc",
+        f'-DPART="{part}"',
+        f"-DWRITE_BACK={WRITE_AND_WAIT * written}",
+        "-shared",
+        "-fPIC",
+        "-o",
+        str(library),
+        str(source),
+    )
     return {"LD_PRELOAD": str(library)}
 
 
 def write_back(path: Path) -> None:
     """Sends a file's changed pages to the device, as the kernel may at any time."""
-    with contextlib.suppress(OSError), path.open("rb") as file:     # it may have been deleted
+    with contextlib.suppress(OSError), path.open("rb") as file:  # it may have been deleted
         ctypes.CDLL(None).sync_file_range(
-            file.fileno(), ctypes.c_int64(0), ctypes.c_int64(0), WRITE_AND_WAIT)
+            file.fileno(), ctypes.c_int64(0), ctypes.c_int64(0), WRITE_AND_WAIT
+        )
 
 
 def available(folder: Path) -> str:
@@ -95,7 +104,7 @@ def holders(path: Path) -> list[str]:
     for process in Path("/proc").glob("[0-9]*"):
         held = []
         for name in (*process.glob("task/*/fd/*"), process / "cwd"):
-            with contextlib.suppress(OSError):    # the file has been closed
+            with contextlib.suppress(OSError):  # the file has been closed
                 held += [str(name)] if os.readlink(name).startswith(str(path)) else []
         try:
             # Threads may outlive the main thread, which is then a zombie and lists no mappings.
@@ -106,7 +115,7 @@ def holders(path: Path) -> list[str]:
                 state = (process / "stat").read_text().rpartition(") ")[2][0]
                 found.append(f"{process.name} {state} {title}: {held}")
         except OSError:
-            continue   # the process has exited
+            continue  # the process has exited
     return found
 
 
@@ -123,8 +132,12 @@ class Device:
             if libc.mount(b"cached-device", bytes(path), b"fuse", ctypes.c_ulong(0), options):
                 raise OSError(ctypes.get_errno(), f"can't mount FUSE at {path}")
             self.process = subprocess.Popen(
-                [sys.executable, "-IS", cached_device.__file__, image, str(fd)], pass_fds=[fd],
-                stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True)
+                [sys.executable, "-IS", cached_device.__file__, image, str(fd)],
+                pass_fds=[fd],
+                stdin=subprocess.PIPE,
+                stdout=subprocess.PIPE,
+                text=True,
+            )
 
     def call(self, command: str, *numbers: int) -> int:
         """Runs a command of `cached_device.Device`, and returns its result."""
@@ -161,8 +174,15 @@ class CutDisk:
         self.mounts += 1
         self.device = Device(self.image, self.image.with_name(f"device-{self.mounts}"))
         try:
-            run("mount", "-t", "ext4", "-o", "loop,noinit_itable", str(self.device.path),
-                str(self.path))
+            run(
+                "mount",
+                "-t",
+                "ext4",
+                "-o",
+                "loop,noinit_itable",
+                str(self.device.path),
+                str(self.path),
+            )
         except OSError:
             self.device.close()
             raise
@@ -203,7 +223,7 @@ class CutDisk:
         The journal is kept idle meanwhile, because ext4 turns read-only if a commit fails.
         """
         run("mount", "-o", "remount,commit=600", str(self.path))
-        with contextlib.suppress(OSError):      # It reports an earlier failure once more.
+        with contextlib.suppress(OSError):  # It reports an earlier failure once more.
             run("sync", "-f", str(self.path))
         self.device.call("set_writable", 0)
         try:

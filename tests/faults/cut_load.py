@@ -219,9 +219,7 @@ class Writer:
         assert self.client is not None
         self.open.append(Write(start(self.client, kind, body), effects, one, kind))
 
-    def make(
-        self, chance: float
-    ) -> tuple[Kind, bytes, list[tuple[bytes, bytes | None]], bool]:
+    def make(self, chance: float) -> tuple[Kind, bytes, list[tuple[bytes, bytes | None]], bool]:
         """Returns (kind, body, effects, whether it uses one revision) for a random request."""
         rng = self.rng
         if chance < 0.04:
@@ -415,8 +413,9 @@ class Checker:
             else:
                 raise Wrong(f"compaction at {compacted} was lost")
         for writer in self.writers:
-            for key in self.rng.sample(sorted(writer.model.history), min(3, len(
-                    writer.model.history))):
+            for key in self.rng.sample(
+                sorted(writer.model.history), min(3, len(writer.model.history))
+            ):
                 rows = writer.model.history[key]
                 at = self.rng.choice(rows)[0]
                 if at < perhaps:

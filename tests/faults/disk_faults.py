@@ -52,7 +52,7 @@ def slow_disk(folder: Path, bytes_per_second: int) -> Iterator[list[str]]:
     number = (disk / ("../dev" if (disk / "partition").exists() else "dev")).read_text().strip()
     group = Path(tempfile.mkdtemp(prefix="kvnode-", dir=BLKIO if BLKIO.exists() else BLKIO.parent))
     try:
-        if BLKIO.exists():      # cgroup v1
+        if BLKIO.exists():  # cgroup v1
             (group / "blkio.throttle.write_bps_device").write_text(f"{number} {bytes_per_second}")
         else:
             (group / "io.max").write_text(f"{number} wbps={bytes_per_second}")

@@ -124,9 +124,7 @@ class Writer(threading.Thread):
             name, owner = self.next_create, b"%d" % self.number
             self.next_create += 1
             key = b"u/%d" % name
-            body = txn_request(
-                [compare(key, "create", "=", 0)], [op_put(put_request(key, owner))]
-            )
+            body = txn_request([compare(key, "create", "=", 0)], [op_put(put_request(key, owner))])
             sent.append(start(client, Kind.TXN, body))
             self.creates.append((name, owner, sent[-1]))
         if rng.random() < 0.5:
@@ -172,8 +170,9 @@ class Writers:
     def wait_answered(self, more: int, seconds: float = 60) -> None:
         """Waits for `more` additional responses."""
         goal = self.answered + more
-        wait_until(lambda: self.raise_error() or self.answered >= goal,
-                   f"{more} responses", seconds)
+        wait_until(
+            lambda: self.raise_error() or self.answered >= goal, f"{more} responses", seconds
+        )
 
     def raise_error(self) -> None:
         for writer in self.threads:

@@ -52,11 +52,18 @@ def _length(size: int) -> bytes:
 
 def head(stream: int, path: str, *more: tuple[bytes, bytes]) -> bytes:
     """Encodes the headers of a gRPC call."""
-    block = b"".join(literal(name, value) for name, value in (
-        (b":method", b"POST"), (b":scheme", b"http"), (b":authority", b"x"),
-        (b":path", path.encode()), (b"content-type", b"application/grpc"), (b"te", b"trailers"),
-        *more,
-    ))
+    block = b"".join(
+        literal(name, value)
+        for name, value in (
+            (b":method", b"POST"),
+            (b":scheme", b"http"),
+            (b":authority", b"x"),
+            (b":path", path.encode()),
+            (b"content-type", b"application/grpc"),
+            (b"te", b"trailers"),
+            *more,
+        )
+    )
     parts = [block[at : at + 16000] for at in range(0, len(block), 16000)]
     out = h2_frame(1, 4 if len(parts) == 1 else 0, stream, parts[0])
     for number, part in enumerate(parts[1:], 2):
@@ -98,8 +105,11 @@ def large_put() -> bytes:
 
 def watch_create(key: bytes, end: bytes = b"", start: int = 1) -> bytes:
     """Encodes a watch request with the options that make its events large."""
-    return pb.WatchRequest(create_request=pb.WatchCreateRequest(
-        key=key, range_end=end, start_revision=start, prev_kv=True)).SerializeToString()
+    return pb.WatchRequest(
+        create_request=pb.WatchCreateRequest(
+            key=key, range_end=end, start_revision=start, prev_kv=True
+        )
+    ).SerializeToString()
 
 
 def half_sent() -> Iterator[bytes]:
@@ -135,9 +145,11 @@ GRPC: dict[str, Attack] = {
     "ranges": calls("/etcdserverpb.KV/Range", range_request(b"hoard/", range_end=b"hoard0")),
     "gets": calls("/etcdserverpb.KV/Range", range_request(LARGE)),
     "streamed ranges": calls(
-        "/etcdserverpb.KV/RangeStream", range_request(b"hoard/", range_end=b"hoard0")),
-    "ranges with long keys": calls("/etcdserverpb.KV/Range", range_request(
-        b"hoard/", range_end=b"hoard0" + bytes(1_000_000))),
+        "/etcdserverpb.KV/RangeStream", range_request(b"hoard/", range_end=b"hoard0")
+    ),
+    "ranges with long keys": calls(
+        "/etcdserverpb.KV/Range", range_request(b"hoard/", range_end=b"hoard0" + bytes(1_000_000))
+    ),
     "transactions of gets": calls("/etcdserverpb.KV/Txn", large_txn()),
     "puts with prev_kv": calls("/etcdserverpb.KV/Put", large_put()),
     "watches": calls("/etcdserverpb.Watch/Watch", watch_create(LARGE), False),
@@ -154,7 +166,10 @@ def http1(path: str, body: bytes) -> Attack:
 
     def attack() -> Iterator[bytes]:
         request = b"POST %s HTTP/1.1\r\nHost: x\r\nContent-Length: %d\r\n\r\n%s" % (
-            path.encode(), len(body), body)
+            path.encode(),
+            len(body),
+            body,
+        )
         while True:
             yield request
 
@@ -164,11 +179,16 @@ def http1(path: str, body: bytes) -> Attack:
 HTTP1: dict[str, Attack] = {
     "JSON gets": http1("/v3/kv/range", b'{"key":"aG9hcmQvbGFyZ2U="}'),
     "JSON ranges": http1("/v3/kv/range", b'{"key":"aG9hcmQv","range_end":"aG9hcmQw"}'),
-    "JSON transactions": http1("/v3/kv/txn", b'{"success":[%s]}' % b",".join(
-        [b'{"request_range":{"key":"aG9hcmQvbGFyZ2U="}}'] * 16)),
-    "JSON half-sent": lambda: iter((
-        b"POST /v3/kv/put HTTP/1.1\r\nHost: x\r\nContent-Length: 2000000\r\n\r\n"
-        + bytes(1_999_999),)),
+    "JSON transactions": http1(
+        "/v3/kv/txn",
+        b'{"success":[%s]}' % b",".join([b'{"request_range":{"key":"aG9hcmQvbGFyZ2U="}}'] * 16),
+    ),
+    "JSON half-sent": lambda: iter(
+        (
+            b"POST /v3/kv/put HTTP/1.1\r\nHost: x\r\nContent-Length: 2000000\r\n\r\n"
+            + bytes(1_999_999),
+        )
+    ),
 }
 
 
@@ -196,9 +216,7 @@ NATIVE: dict[str, Attack] = {
 class Hoarder:
     """One attacking connection. With `drain` it reads, but sends no HTTP/2 window updates."""
 
-    def __init__(
-        self, port: int, attack: Attack, zmtp: bool = False, drain: bool = False
-    ) -> None:
+    def __init__(self, port: int, attack: Attack, zmtp: bool = False, drain: bool = False) -> None:
         if zmtp:
             raw = Raw(port)
             raw.hello()

@@ -15,6 +15,7 @@ FLAGS = ("--flush-interval", "200ms")
 
 def wait_restarted(node: Node, role: str, dead: int) -> None:
     """Waits until the killed process has been replaced, so that the next kill has a target."""
+
     def is_replaced() -> bool:
         found = [pid for name, pid in node.process_ids().items() if name.startswith(role)]
         return bool(found) and found[0] != dead

@@ -30,8 +30,9 @@ SMALL_WINDOW = (("grpc.http2.bdp_probe", 0), ("grpc.http2.lookahead_bytes", 6553
 
 
 def frame(kind: int, flags: int, stream: int, payload: bytes) -> bytes:
-    return len(payload).to_bytes(3, "big") + bytes([kind, flags]) + struct.pack(
-        ">I", stream) + payload
+    return (
+        len(payload).to_bytes(3, "big") + bytes([kind, flags]) + struct.pack(">I", stream) + payload
+    )
 
 
 def literal(name: bytes, value: bytes) -> bytes:
@@ -59,11 +60,17 @@ class Drains:
 
     def _connect(self, port: int, watchers: int) -> None:
         sock = socket.create_connection(("127.0.0.1", port))
-        headers = b"".join(literal(name, value) for name, value in (
-            (b":method", b"POST"), (b":scheme", b"http"), (b":authority", b"localhost"),
-            (b":path", b"/etcdserverpb.Watch/Watch"), (b"te", b"trailers"),
-            (b"content-type", b"application/grpc"),
-        ))
+        headers = b"".join(
+            literal(name, value)
+            for name, value in (
+                (b":method", b"POST"),
+                (b":scheme", b"http"),
+                (b":authority", b"localhost"),
+                (b":path", b"/etcdserverpb.Watch/Watch"),
+                (b"te", b"trailers"),
+                (b"content-type", b"application/grpc"),
+            )
+        )
         body = create(KEY, END).SerializeToString()
         message = b"\0" + struct.pack(">I", len(body)) + body
         sock.sendall(
@@ -161,10 +168,26 @@ def load(folder: Path, puts: int, watchers: int, stall: bool) -> Run:
         before = cpu_seconds(gateway)
         with node.watch_memory() as peak:
             done = subprocess.run(
-                [str(program), "put", "--endpoints", f"127.0.0.1:{node.port}", "--conns", "10",
-                 "--clients", "100", "--total", str(puts), "--val-size", "64",
-                 "--key-space-size", "100000", "--precise"],
-                capture_output=True, text=True, check=True,
+                [
+                    str(program),
+                    "put",
+                    "--endpoints",
+                    f"127.0.0.1:{node.port}",
+                    "--conns",
+                    "10",
+                    "--clients",
+                    "100",
+                    "--total",
+                    str(puts),
+                    "--val-size",
+                    "64",
+                    "--key-space-size",
+                    "100000",
+                    "--precise",
+                ],
+                capture_output=True,
+                text=True,
+                check=True,
             )
         cpu = cpu_seconds(gateway) - before
         p99 = re.search(r"99% in ([0-9.]+) secs", done.stdout)
@@ -176,5 +199,4 @@ def load(folder: Path, puts: int, watchers: int, stall: bool) -> Run:
             stalled.close()
         took = time.monotonic() - begun
         drains.close()
-    return Run(float(p99[1]) * 1000, float(rate[1]), peak.pss_anon / (1 << 20), cpu, caught,
-               took)
+    return Run(float(p99[1]) * 1000, float(rate[1]), peak.pss_anon / (1 << 20), cpu, caught, took)

@@ -26,9 +26,7 @@ def fill(client: Client) -> None:
 
 
 def test_alarm_survives_restarts_and_clears_without_further_writes(tmp_path: Path) -> None:
-    node = Node(
-        tmp_path / "data", "--quota-backend-bytes", str(QUOTA), "--flush-interval", "100ms"
-    )
+    node = Node(tmp_path / "data", "--quota-backend-bytes", str(QUOTA), "--flush-interval", "100ms")
     wal = tmp_path / "data" / "member" / "wal"
 
     def alarms() -> int:
@@ -56,7 +54,7 @@ def test_alarm_survives_restarts_and_clears_without_further_writes(tmp_path: Pat
         assert "NOSPACE" in "".join(client.status().errors)
         deleted = client.delete(b"fill/", prefix=True)
         client.compact(deleted.header.revision)
-        wait_until(lambda: not client.status().errors)   # the alarm clears without further writes
+        wait_until(lambda: not client.status().errors)  # the alarm clears without further writes
         client.put(b"small", b"again")
     node.stop()
     assert alarms() == 2
@@ -77,7 +75,7 @@ def test_a_clients_alarm_stays_until_it_is_disarmed(tmp_path: Path) -> None:
         wait_until(lambda: client.alarms().alarms)
         client.alarms("ACTIVATE", "NOSPACE", own)
         client.compact(client.delete(b"fill/", prefix=True).header.revision, physical=True)
-    with node, Client(node.endpoint) as client:     # a start checks the quota at once
+    with node, Client(node.endpoint) as client:  # a start checks the quota at once
         client.delete(b"none")
     with node, Client(node.endpoint) as client:
         assert client.status().db_size_in_use < QUOTA // 2

@@ -132,7 +132,7 @@ def test_data_directories(
     shutil.copytree(used, data)
     damage(data)
     before = {p: p.read_bytes() for p in member(data).rglob("*") if p.is_file()}
-    for _ in range(2):      # A service manager tries again.
+    for _ in range(2):  # A service manager tries again.
         text = fails(data, *flags)
         assert re.search(said, text, re.S), text
         assert "Traceback" not in text, text
@@ -157,7 +157,8 @@ def test_another_format_is_refused_and_left_alone(tmp_path: Path, members: int) 
     node.begin()
     assert node.wait_end() == 2
     done = subprocess.run(
-        [*CLI, "verify", str(node.data_dir)], capture_output=True, text=True, env=node.env)
+        [*CLI, "verify", str(node.data_dir)], capture_output=True, text=True, env=node.env
+    )
     assert done.returncode != 0
     for text in ("\n".join(node.tail), done.stderr):
         assert re.search(rf"has format \d, this kvnode reads .* {VERSION}:", text), text
@@ -175,9 +176,7 @@ def test_directory_in_use(used: Path, tmp_path: Path) -> None:
     assert f"in use by another node (pid {node.pid}): stop it" in text, text
     with Client(node.endpoint) as client:
         assert client.get(b"kept").value == b"safe"
-    done = subprocess.run(
-        [*CLI, "verify", str(data)], capture_output=True, text=True, env=node.env
-    )
+    done = subprocess.run([*CLI, "verify", str(data)], capture_output=True, text=True, env=node.env)
     assert done.returncode != 0 and "stop it first" in done.stderr, done.stderr
     node.stop()
     node.fsck()
@@ -207,7 +206,7 @@ def test_unwritable(tmp_path: Path) -> None:
 def test_busy_port(tmp_path: Path) -> None:
     """A busy native port is an error if it was configured, but only a warning by default."""
     clients = free_base_port(4)
-    native = clients + 3    # the default
+    native = clients + 3  # the default
     with socket.create_server(("127.0.0.1", native)):
         text = fails(tmp_path / "asked", "--listen-zmq-urls", f"tcp://127.0.0.1:{native}")
         assert "Address already in use" in text and "set --listen-zmq-urls" in text, text

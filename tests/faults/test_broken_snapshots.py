@@ -83,8 +83,11 @@ COMMANDS = pytest.mark.parametrize("name", ["save", "restore", "migrate"])
 @COMMANDS
 def test_a_killed_command(world: World, tmp_path: Path, name: str) -> None:
     words = world.words(name, tmp_path / "new")
-    done = subprocess.run([sys.executable, "-c", DYING, *words], capture_output=True,
-                          env=os.environ | {"PYTHONPATH": str(ROOT)})
+    done = subprocess.run(
+        [sys.executable, "-c", DYING, *words],
+        capture_output=True,
+        env=os.environ | {"PYTHONPATH": str(ROOT)},
+    )
     assert done.returncode == -signal.SIGKILL, done.stderr
     assert len(os.listdir(tmp_path)) == 1
     if name == "save":

@@ -32,7 +32,10 @@ class Resume:
     def __init__(self, endpoint: str) -> None:
         self.process = subprocess.Popen(
             [str(_program()), endpoint, str(WRITERS)],
-            stdin=subprocess.PIPE, stdout=subprocess.PIPE, stderr=subprocess.DEVNULL, text=True,
+            stdin=subprocess.PIPE,
+            stdout=subprocess.PIPE,
+            stderr=subprocess.DEVNULL,
+            text=True,
         )
         assert self._line() == "ready"
 
@@ -91,17 +94,20 @@ def kill_under_client(folder: Path, rounds: int, seed: int, node_share: float = 
                 client.ask("check")
         figures = client.ask("end")
     except AssertionError as error:
-        raise AssertionError(f"seed {seed}, killed {killed}: {error}\n" + "\n".join(node.tail)) \
-            from None
+        raise AssertionError(
+            f"seed {seed}, killed {killed}: {error}\n" + "\n".join(node.tail)
+        ) from None
     finally:
         client.end()
         node.stop()
     node.fsck()
     longest.sort()
-    print(f"\nclientv3, seed {seed}: killed {killed} in {time.monotonic() - begun:.0f} s; "
-          f"{figures['revision']} revisions, {figures['events']} events on 6 watches, all "
-          f"correct; {figures['unsure']} writes abandoned; longest write around a kill: p50 "
-          f"{longest[len(longest) // 2]} ms, max {longest[-1]} ms")
+    print(
+        f"\nclientv3, seed {seed}: killed {killed} in {time.monotonic() - begun:.0f} s; "
+        f"{figures['revision']} revisions, {figures['events']} events on 6 watches, all "
+        f"correct; {figures['unsure']} writes abandoned; longest write around a kill: p50 "
+        f"{longest[len(longest) // 2]} ms, max {longest[-1]} ms"
+    )
     assert figures["events"] > 0
 
 

@@ -41,8 +41,10 @@ def surviving(node: Node, errors: int) -> Iterator[None]:
 
 
 def send_until_closed(node: Node, *packets: bytes, gap_seconds: float = 0.001) -> None:
-    with socket.create_connection(("127.0.0.1", node.port), 30) as sock, \
-            contextlib.suppress(ConnectionError):
+    with (
+        socket.create_connection(("127.0.0.1", node.port), 30) as sock,
+        contextlib.suppress(ConnectionError),
+    ):
         sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
         for packet in packets:
             sock.sendall(packet)
@@ -51,10 +53,14 @@ def send_until_closed(node: Node, *packets: bytes, gap_seconds: float = 0.001) -
             pass
 
 
-@pytest.mark.parametrize("frames", [
-    b"\x81\x00", websocket.frame(b"\xff"),
-    websocket.frame(b"\xff") + websocket.frame(b"", Opcode.CLOSE),
-])
+@pytest.mark.parametrize(
+    "frames",
+    [
+        b"\x81\x00",
+        websocket.frame(b"\xff"),
+        websocket.frame(b"\xff") + websocket.frame(b"", Opcode.CLOSE),
+    ],
+)
 def test_bad_frames_right_after_a_websocket_upgrade(node: Node, frames: bytes) -> None:
     with surviving(node, errors=0):
         for step in range(20, 0, -1):
@@ -63,8 +69,11 @@ def test_bad_frames_right_after_a_websocket_upgrade(node: Node, frames: bytes) -
 
 def test_a_malformed_body_before_100_continue(node: Node) -> None:
     with surviving(node, errors=0):
-        send_until_closed(node, b"POST /v3/kv/put HTTP/1.1\r\nHost: a\r\nExpect: 100-continue\r\n"
-                                b"Transfer-Encoding: chunked\r\n\r\nx\r\n")
+        send_until_closed(
+            node,
+            b"POST /v3/kv/put HTTP/1.1\r\nHost: a\r\nExpect: 100-continue\r\n"
+            b"Transfer-Encoding: chunked\r\n\r\nx\r\n",
+        )
 
 
 def test_a_bug_closes_only_its_connection(node: Node) -> None:

@@ -77,7 +77,11 @@ def test_verify_finds_a_flipped_byte(tmp_path: Path) -> None:
 
 def test_scrubber_finds_a_flipped_byte(tmp_path: Path) -> None:
     node = Node(
-        tmp_path / "data", "--scrub-period", f"{SCRUB_SECONDS:g}s", "--flush-interval", "100ms",
+        tmp_path / "data",
+        "--scrub-period",
+        f"{SCRUB_SECONDS:g}s",
+        "--flush-interval",
+        "100ms",
         env=SHARED,
     )
     node.start()
@@ -114,11 +118,14 @@ def test_a_damaged_role_grants_nothing_before_the_scrubber_arrives(tmp_path: Pat
         client.role_grant_permission("guest", "READ", "/public/", prefix=True)
         client.auth_enable()
     path = database_file(node)
-    path.write_bytes(path.read_bytes().replace(b"/public0", b"/tublic0"))      # one bit
+    path.write_bytes(path.read_bytes().replace(b"/public0", b"/tublic0"))  # one bit
     with pytest.raises(AssertionError, match="tree auth has a wrong CRC"):
         node.fsck()
-    with (node, pytest.raises(KvnodeError),
-          Client(node.endpoint, user="guest", password="password") as client):
+    with (
+        node,
+        pytest.raises(KvnodeError),
+        Client(node.endpoint, user="guest", password="password") as client,
+    ):
         client.range("/secret")
     node.wait_line("tree auth has a wrong CRC")
 
@@ -131,7 +138,8 @@ def test_repeated_crashes_in_the_database_stop_the_node(tmp_path: Path) -> None:
         pid = node.process_ids()["applier"]
         os.kill(pid, (signal.SIGSEGV, signal.SIGBUS)[number % 2])
         wait_until(
-            lambda pid=pid: node.process_ids().get("applier", pid) != pid or not node.running())
+            lambda pid=pid: node.process_ids().get("applier", pid) != pid or not node.running()
+        )
     status = node._process.wait(10)
     output = "\n".join(node.tail)
     node.kill()
@@ -142,9 +150,7 @@ def test_repeated_crashes_in_the_database_stop_the_node(tmp_path: Path) -> None:
 
 def test_verify_accepts_a_trimmed_log(tmp_path: Path) -> None:
     """A log is still valid after a flush has allowed its oldest segments to be deleted."""
-    node = Node(
-        tmp_path / "data", "--wal-segment-bytes", "64KiB", "--flush-interval", "50ms"
-    )
+    node = Node(tmp_path / "data", "--wal-segment-bytes", "64KiB", "--flush-interval", "50ms")
     node.start()
     load(node)
     with Client(node.endpoint) as client:

@@ -32,7 +32,9 @@ def wait_acknowledged(writers: list[Writer], more: int) -> None:
 @pytest.mark.slow(seconds=30)
 def test_growth_under_load(tmp_path: Path) -> None:
     node = Node(
-        tmp_path / "data", "--flush-interval", "100ms",
+        tmp_path / "data",
+        "--flush-interval",
+        "100ms",
         env={"KVNODE_TEST_MAP_BYTES": str(MIB)},
     )
     node.start()
@@ -84,7 +86,9 @@ def test_growth_under_load(tmp_path: Path) -> None:
 def test_freeing_works_on_a_grown_map(tmp_path: Path) -> None:
     """A flush of freed records needs new pages, because LMDB never overwrites a page in use."""
     node = Node(
-        tmp_path / "data", "--flush-interval", "1s",
+        tmp_path / "data",
+        "--flush-interval",
+        "1s",
         env={"KVNODE_TEST_MAP_BYTES": str(MIB)},
     )
     node.start()
@@ -93,7 +97,7 @@ def test_freeing_works_on_a_grown_map(tmp_path: Path) -> None:
             for _ in range(40):
                 client.put_batch([(b"k/%d" % n, b"v" * 50) for n in range(1000)])
             head = client.put(b"last").header.revision
-        node.stop()     # flushes the records, so that freeing has to change LMDB
+        node.stop()  # flushes the records, so that freeing has to change LMDB
         assert any(GROWN in line for line in node.tail)
         node.start()
         with Client(node.endpoint) as client:

@@ -37,13 +37,9 @@ class Crashes:
     def __init__(self, folder: Path, keys: int, seed: int) -> None:
         self.folder = folder
         self.rng = random.Random(seed)
-        self.node = Node(
-            folder / "data", "--flush-interval", "40ms", "--wal-segment-bytes", "2MiB"
-        )
+        self.node = Node(folder / "data", "--flush-interval", "40ms", "--wal-segment-bytes", "2MiB")
         self.wal = folder / "data" / "member" / "wal"
-        self.writers = [
-            Writer(n, WRITERS, keys, seed, self.node.endpoint) for n in range(WRITERS)
-        ]
+        self.writers = [Writer(n, WRITERS, keys, seed, self.node.endpoint) for n in range(WRITERS)]
         self.checker = Checker(self.node.endpoint, self.writers, seed)
         self.node.start()
         preload(self.node.endpoint, self.writers, keys)
@@ -95,7 +91,7 @@ class Crashes:
         for writer in self.writers:
             writer.settle(there)
         with Client(node.endpoint, timeout=30, session=False) as client:
-            client.defragment()     # its catch-up phase compares the state hashes
+            client.defragment()  # its catch-up phase compares the state hashes
         node.stop()
         node.fsck()
 

@@ -138,8 +138,7 @@ def test_map_errors_restart_the_applier(tmp_path: Path, call: str, error: str) -
     with Client(node.endpoint) as client:
         found = client.range(b"lone/", prefix=True, count_only=True).count
     stall = max(
-        after - before
-        for before, after in zip(writer.answered, writer.answered[1:], strict=False)
+        after - before for before, after in zip(writer.answered, writer.answered[1:], strict=False)
     )
     output = "\n".join(node.tail)
     node.stop()
@@ -210,7 +209,7 @@ def test_disk_that_fills_up_at_once(tmp_path: Path) -> None:
         filler.unlink()
         client = Client(node.endpoint, timeout=30)
         put_within(client, 60)
-        acknowledged = len(writer.answered)   # the writer is still running
+        acknowledged = len(writer.answered)  # the writer is still running
         found = client.range(b"lone/", prefix=True, count_only=True).count
         node.stop()
         node.fsck()

@@ -61,27 +61,33 @@ def send_batch(binding: Binding, batch: PutBatch) -> BatchResponse:
 
 
 @pytest.mark.slow(seconds=20)
-@pytest.mark.parametrize(("attack", "times"), [
-    (Txn((), (COUNT,) * 128), 400),
-    (Txn((), (Txn((ALL_EXIST,) * 64),) * 64), 40),
-    (PutBatch((Txn((ALL_EXIST,) * 10),), Kind.TXN_BATCH), 20_000),
-    (Range(b"a/", b"a/019000", count_only=True), 100_000),
-    (LeaseRevoke(LEASE), 4000),
-    (Publish((), (), 1, (Guard(b"a/", b"a0"),)), 100_000),
-], ids=["counts", "nested compares", "batches", "short ranges", "revokes", "guards"])
+@pytest.mark.parametrize(
+    ("attack", "times"),
+    [
+        (Txn((), (COUNT,) * 128), 400),
+        (Txn((), (Txn((ALL_EXIST,) * 64),) * 64), 40),
+        (PutBatch((Txn((ALL_EXIST,) * 10),), Kind.TXN_BATCH), 20_000),
+        (Range(b"a/", b"a/019000", count_only=True), 100_000),
+        (LeaseRevoke(LEASE), 4000),
+        (Publish((), (), 1, (Guard(b"a/", b"a0"),)), 100_000),
+    ],
+    ids=["counts", "nested compares", "batches", "short ranges", "revokes", "guards"],
+)
 def test_a_reader_cannot_hold_up_writes(
     node: Node, attack: Txn | PutBatch | Range | LeaseRevoke | Publish, times: int
 ) -> None:
     """Each attack is minutes of work, so a write that had to wait for it would time out."""
     body = attack.encode()
     with log_in(node, "reader") as reader, log_in(node, "writer") as writer:
-        reader.request((0, Kind.RANGE, 0, Range(b"a/").encode()),
-                       *((n + 1, attack.kind, 0, body) for n in range(times)))
+        reader.request(
+            (0, Kind.RANGE, 0, Range(b"a/").encode()),
+            *((n + 1, attack.kind, 0, body) for n in range(times)),
+        )
         assert reader.answer(0).code == Code.OK
         for write in [Put(b"b"), Txn((ALL_EXIST,), (Put(b"b"),))] * 3:
             assert writer.ask(write.kind, write.encode()).code == Code.OK
         reader.send(GOODBYE)
-        writer.ask(Kind.PUT, Put(b"b").encode())    # gives the socket time to send it
+        writer.ask(Kind.PUT, Put(b"b").encode())  # gives the socket time to send it
 
 
 def test_requests_that_python_serves_are_interleaved(node: Node) -> None:
@@ -111,8 +117,10 @@ def test_a_batch_of_range_compares_is_cut_short(node: Node) -> None:
 
 def test_flags_apply_inside_a_batch(node: Node) -> None:
     with log_in(node, "writer") as writer:
-        for txn, code in ((Txn((ALL_EXIST,) * 129), Code.TOO_MANY_OPS),
-                          (Txn((), (Put(b"b", bytes(2 * MIB)),)), Code.REQUEST_TOO_LARGE)):
+        for txn, code in (
+            (Txn((ALL_EXIST,) * 129), Code.TOO_MANY_OPS),
+            (Txn((), (Put(b"b", bytes(2 * MIB)),)), Code.REQUEST_TOO_LARGE),
+        ):
             assert writer.ask(Kind.TXN_BATCH, PutBatch((Txn(), txn)).encode()).code == code
 
 
@@ -123,8 +131,10 @@ def test_a_batch_checks_the_keys_of_a_lease_once(node: Node) -> None:
 
 @pytest.mark.parametrize("batches", [1, 600])
 def test_the_quota_holds_before_the_alarm(tmp_path: Path, batches: int) -> None:
-    with (Node(tmp_path / "data", "--quota-backend-bytes", str(32 * MIB)) as node,
-          closing(Binding(node.endpoint)) as client):
+    with (
+        Node(tmp_path / "data", "--quota-backend-bytes", str(32 * MIB)) as node,
+        closing(Binding(node.endpoint)) as client,
+    ):
         client.hello()
         assert client.ask(Kind.PUT, Put(b"k", bytes(MIB)).encode()).code == Code.OK
         copies = PutBatch((Put(b"k", ignore_value=True),) * (600 // batches)).encode()

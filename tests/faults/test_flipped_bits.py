@@ -34,7 +34,7 @@ from tests.support.paths import DATA, ROOT
 def layout(tmp_path: Path) -> Iterator[Layout]:
     """This release's recorded directory, which has every kind of data."""
     with tarfile.open(DATA / __version__.rpartition(".")[0] / "files.tar.xz") as packed:
-        packed.extraction_filter = getattr(tarfile, "data_filter", None)    # since 3.11.4
+        packed.extraction_filter = getattr(tarfile, "data_filter", None)  # since 3.11.4
         packed.extractall(tmp_path)
     layout = Layout(str(tmp_path / "data"), "")
     with closing(layout.memtables):
@@ -44,8 +44,9 @@ def layout(tmp_path: Path) -> Iterator[Layout]:
 @pytest.mark.parametrize("count", [4, pytest.param(300, marks=pytest.mark.slow(seconds=60))])
 def test_in_every_tree(layout: Layout, count: int) -> None:
     words = layout.state, os.environ.get("KVNODE_SEED", "1"), str(count)
-    subprocess.run([sys.executable, "-m", "tests.support.flipped_bits", *words], cwd=ROOT,
-                   check=True)
+    subprocess.run(
+        [sys.executable, "-m", "tests.support.flipped_bits", *words], cwd=ROOT, check=True
+    )
 
 
 @pytest.mark.parametrize("tree", [TREE_META, TREE_SESSIONS, TREE_AUTH])
@@ -70,7 +71,7 @@ def test_a_read_never_returns_a_damaged_entry_or_misses_one(tmp_path: Path, tree
 def test_a_damaged_count_of_pages_never_reaches_the_quota(layout: Layout) -> None:
     path = database_path(Path(layout.state))
     for name in re.finditer(b"revs(?=\0{4})", path.read_bytes()):
-        flip(path, name.end() + 19, 0)      # 16 million more leaves
+        flip(path, name.end() + 19, 0)  # 16 million more leaves
     with pytest.raises(CorruptionError, match="more pages"):
         open_for_write(layout.state)
 
@@ -78,14 +79,24 @@ def test_a_damaged_count_of_pages_never_reaches_the_quota(layout: Layout) -> Non
 def test_verify_reports_a_crash_as_damage(layout: Layout) -> None:
     state = Path(layout.state)
     for entry in regions(state)["auth"]:
-        flip(database_path(state), entry[3], 5)     # the value now reaches beyond the file
+        flip(database_path(state), entry[3], 5)  # the value now reaches beyond the file
     done = subprocess.run([*CLI, "verify", layout.data], cwd=ROOT, capture_output=True, text=True)
     assert done.returncode == 1 and "damaged: reading the database crashes" in done.stderr
 
 
-@pytest.mark.parametrize("name", [
-    "identity.json", "known-starts", "format", "refused-member", "refused-by-record",
-    "directory-id", "state/CURRENT", "state/QUARANTINE"])
+@pytest.mark.parametrize(
+    "name",
+    [
+        "identity.json",
+        "known-starts",
+        "format",
+        "refused-member",
+        "refused-by-record",
+        "directory-id",
+        "state/CURRENT",
+        "state/QUARANTINE",
+    ],
+)
 def test_every_bit_and_length_of_a_small_file(layout: Layout, name: str) -> None:
     path = Path(layout.member, name)
     if not path.exists():

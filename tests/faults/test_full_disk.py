@@ -39,7 +39,7 @@ from tests.support.outcomes import start
 from tests.support.store_reader import Reader
 from tests.support.waiting import wait_until
 
-DISK_MIB = 128      # its reserve is 16 MiB
+DISK_MIB = 128  # its reserve is 16 MiB
 VALUE = bytes(100_000)
 WAITS = "a large write waits for disk space"
 FAILURES = "kvnode_memtable_flush_failures_total"
@@ -108,7 +108,7 @@ def test_a_failed_flush_gives_its_space_back(tmp_path: Path) -> None:
                 assert flusher.index == 1 and reader.entries(TREE_KEYS) == 10
                 assert content(opened.store) == expected
             filler.unlink()
-            os.sync()       # ext4 reuses freed blocks after its next commit
+            os.sync()  # ext4 reuses freed blocks after its next commit
             flusher.flush_now()
             assert flusher.index == 2 and flusher.shortage() == Shortage.NONE
             assert content(opened.store.base) == expected and reader.entries(TREE_KEYS) == 180
@@ -134,7 +134,7 @@ def block_flush(node: Node, client: Client, disk: Path) -> Path:
     """
     for number in range(200):
         client.put(b"k/%d" % number, VALUE)
-    node.signal_processes(signal.SIGSTOP, "applier")    # or it would flush in time
+    node.signal_processes(signal.SIGSTOP, "applier")  # or it would flush in time
     filler = fill(disk, 18 * MIB)
     node.signal_processes(signal.SIGCONT, "applier")
     wait_blocked(node, client)
@@ -241,7 +241,8 @@ def assert_full(node: Node) -> None:
 
 @pytest.mark.slow(seconds=90)
 @pytest.mark.parametrize(
-    ("key_bytes", "value_bytes"), [(10, 100_000), (10, 0), (50, 256), (200, 100), (400, 1)])
+    ("key_bytes", "value_bytes"), [(10, 100_000), (10, 0), (50, 256), (200, 100), (400, 1)]
+)
 def test_deleting_everything_recovers(disk: Path, key_bytes: int, value_bytes: int) -> None:
     """With small values, the delete takes more space than the keys."""
     with serving(disk) as (node, client):
@@ -250,7 +251,7 @@ def test_deleting_everything_recovers(disk: Path, key_bytes: int, value_bytes: i
         deleted = client.delete(b"k", prefix=True)
         assert deleted.deleted == stored
         client.compact(deleted.header.revision, physical=True)
-        client.defragment()     # it copies the tombstones, which this compaction has to keep
+        client.defragment()  # it copies the tombstones, which this compaction has to keep
         put_within(client, 60)
         client.compact(deleted.header.revision + 1, physical=True)
         client.defragment()
@@ -261,7 +262,8 @@ def test_deleting_everything_recovers(disk: Path, key_bytes: int, value_bytes: i
 
 @pytest.mark.slow(seconds=90)
 @pytest.mark.parametrize(
-    ("key_bytes", "value_bytes", "free_mib"), [(10, 100_000, 96), (10, 0, 32), (200, 100, 32)])
+    ("key_bytes", "value_bytes", "free_mib"), [(10, 100_000, 96), (10, 0, 32), (200, 100, 32)]
+)
 def test_writes_resume_without_a_defrag_command(
     disk: Path, key_bytes: int, value_bytes: int, free_mib: int
 ) -> None:
@@ -272,7 +274,7 @@ def test_writes_resume_without_a_defrag_command(
         revision = client.delete(b"k", prefix=True).header.revision
         client.compact(revision, physical=True)
         put_within(client, 60)
-        client.compact(revision + 1)     # frees the tombstones too
+        client.compact(revision + 1)  # frees the tombstones too
         wait_until(lambda: disk_usage(disk).free > free_mib * MIB, "free space")
 
 

@@ -65,8 +65,14 @@ def client() -> h2.connection.H2Connection:
 
 
 def headers(path: str) -> list[tuple[str, str]]:
-    return [(":method", "POST"), (":scheme", "http"), (":authority", "x"), (":path", path),
-            ("content-type", "application/grpc"), ("te", "trailers")]
+    return [
+        (":method", "POST"),
+        (":scheme", "http"),
+        (":authority", "x"),
+        (":path", path),
+        ("content-type", "application/grpc"),
+        ("te", "trailers"),
+    ]
 
 
 @pytest.mark.slow(seconds=20)
@@ -86,11 +92,15 @@ def test_ten_thousand_resets(target: Target) -> None:
 
 
 @pytest.mark.slow(seconds=10)
-@pytest.mark.parametrize(("name", "frame"), [
-    ("PING", PING), ("SETTINGS", SETTINGS),
-    ("empty DATA", bytes.fromhex("000000000000000001")),
-    ("CONTINUATION", bytes.fromhex("000001090000000001") + b"\x84"),
-])
+@pytest.mark.parametrize(
+    ("name", "frame"),
+    [
+        ("PING", PING),
+        ("SETTINGS", SETTINGS),
+        ("empty DATA", bytes.fromhex("000000000000000001")),
+        ("CONTINUATION", bytes.fromhex("000001090000000001") + b"\x84"),
+    ],
+)
 def test_frame_floods(target: Target, name: str, frame: bytes) -> None:
     begin = PREFACE + SETTINGS
     if name == "CONTINUATION":
@@ -129,8 +139,11 @@ def test_random_bytes_and_truncated_streams(target: Target) -> None:
             stream = http2.get_next_available_stream_id()
             method = rng.choice(["KV/Put", "KV/Txn", "Watch/Watch", "KV/No"])
             http2.send_headers(stream, headers(f"/etcdserverpb.{method}"))
-            http2.send_data(stream, b"\0" + struct.pack(">I", rng.choice([0, 5, 1 << 31]))
-                            + body[:1000], end_stream=number % 3 == 1)
+            http2.send_data(
+                stream,
+                b"\0" + struct.pack(">I", rng.choice([0, 5, 1 << 31])) + body[:1000],
+                end_stream=number % 3 == 1,
+            )
             sock.sendall(http2.data_to_send() + (body[:20] if number % 5 == 0 else b""))
     target.check("300 connections of random bytes and unfinished streams")
 
@@ -140,7 +153,7 @@ def nested(depth: int) -> bytes:
     heads: list[bytes] = []
     size = 0
     for _ in range(depth):
-        for field in (b"\x22", b"\x12"):       # RequestOp.request_txn, TxnRequest.success
+        for field in (b"\x22", b"\x12"):  # RequestOp.request_txn, TxnRequest.success
             heads.append(field + _size(size))
             size += len(heads[-1])
     return b"".join(reversed(heads))
@@ -161,8 +174,10 @@ def test_deeply_nested_transactions(target: Target) -> None:
         for depth in (1000, 100_000):
             with pytest.raises(grpc.RpcError) as refused:
                 txn(nested(depth), timeout=SECONDS_MAX)
-            assert refused.value.code() in (grpc.StatusCode.INVALID_ARGUMENT,
-                                            grpc.StatusCode.INTERNAL)
+            assert refused.value.code() in (
+                grpc.StatusCode.INVALID_ARGUMENT,
+                grpc.StatusCode.INTERNAL,
+            )
     target.check("transactions nested 100,000 deep")
 
 
@@ -212,8 +227,9 @@ def test_watchers_that_stop_reading(target: Target) -> None:
             http2.initiate_connection()
             stream = http2.get_next_available_stream_id()
             http2.send_headers(stream, headers("/etcdserverpb.Watch/Watch"))
-            body = pb.WatchRequest(create_request=pb.WatchCreateRequest(
-                key=b"big/", range_end=b"big0", prev_kv=True)).SerializeToString()
+            body = pb.WatchRequest(
+                create_request=pb.WatchCreateRequest(key=b"big/", range_end=b"big0", prev_kv=True)
+            ).SerializeToString()
             http2.send_data(stream, b"\0" + struct.pack(">I", len(body)) + body)
             sock.sendall(http2.data_to_send())
         fill(target)

@@ -78,8 +78,13 @@ def disconnected_clients(node: Node) -> int:
 @pytest.fixture(scope="module")
 def small(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Node]:
     """A node with small memory limits."""
-    node = Node(tmp_path_factory.mktemp("hoard") / "data", "--max-client-bytes", str(ONE),
-                "--max-all-clients-bytes", str(ALL))
+    node = Node(
+        tmp_path_factory.mktemp("hoard") / "data",
+        "--max-client-bytes",
+        str(ONE),
+        "--max-all-clients-bytes",
+        str(ALL),
+    )
     node.start()
     try:
         fill(node, 200)
@@ -139,9 +144,11 @@ def test_native_client_that_ignores_errors_is_disconnected(small: Node) -> None:
 @pytest.mark.slow(seconds=10)
 def test_requests_for_progress_do_not_pile_up_above_the_limit(tmp_path: Path) -> None:
     """They would fill the stream's inbox, which ends it. Each further stream has another inbox."""
-    with (Node(tmp_path, f"--max-client-bytes={4 * MIB}") as node,
-          Client(node.endpoint, timeout=60) as client,
-          closing(Binding(node.endpoint)) as binding):
+    with (
+        Node(tmp_path, f"--max-client-bytes={4 * MIB}") as node,
+        Client(node.endpoint, timeout=60) as client,
+        closing(Binding(node.endpoint)) as binding,
+    ):
         client.publish(dict.fromkeys("abcde", bytes(MIB)))
         binding.hello()
         binding.stream(1, Kind.WATCH, watch(b"a", b"z", start_revision=1), window=1)
@@ -196,10 +203,12 @@ def test_ten_thousand_watches_on_one_connection(small: Node) -> None:
         frames = Frames(sock)
         create = watch_create(b"watched", start=0)
         for first in range(0, 10_000, 500):
-            sock.sendall(b"".join(
-                head(stream, "/etcdserverpb.Watch/Watch") + data(stream, create, end=False)
-                for stream in range(2 * first + 1, 2 * first + 1001, 2)
-            ))
+            sock.sendall(
+                b"".join(
+                    head(stream, "/etcdserverpb.Watch/Watch") + data(stream, create, end=False)
+                    for stream in range(2 * first + 1, 2 * first + 1001, 2)
+                )
+            )
             frames.wait(first + 500, 1)
         with Client(small.endpoint) as client:
             client.put(b"watched", b"x" * 1000)
@@ -214,10 +223,11 @@ def test_burst_above_the_limit_is_served_over_grpc(small: Node) -> None:
     txn = pb.TxnRequest(success=[pb.RequestOp(request_range=ask)])
     with grpc.insecure_channel(f"127.0.0.1:{small.port}") as channel:
         read = channel.unary_unary(
-            "/etcdserverpb.KV/Range", pb.RangeRequest.SerializeToString,
-            pb.RangeResponse.FromString)
+            "/etcdserverpb.KV/Range", pb.RangeRequest.SerializeToString, pb.RangeResponse.FromString
+        )
         run = channel.unary_unary(
-            "/etcdserverpb.KV/Txn", pb.TxnRequest.SerializeToString, pb.TxnResponse.FromString)
+            "/etcdserverpb.KV/Txn", pb.TxnRequest.SerializeToString, pb.TxnResponse.FromString
+        )
         reads = [read.future(ask, timeout=60) for _ in range(RESPONSES)]
         runs = [run.future(txn, timeout=60) for _ in range(RESPONSES)]
         for call in reads:
@@ -272,7 +282,9 @@ def test_full_size_attack(full: Node, name: str) -> None:
     bystander.ending.set()
     bystander.join()
     growth = peak.pss_anon - before
-    print(f"\n{name}: + {growth / MIB:.0f} MiB, sent {sent / MIB:.1f} MiB, ended: "
-          f"{ended}, p99 {quiet * 1000:.1f} -> {under * 1000:.1f} ms")
+    print(
+        f"\n{name}: + {growth / MIB:.0f} MiB, sent {sent / MIB:.1f} MiB, ended: "
+        f"{ended}, p99 {quiet * 1000:.1f} -> {under * 1000:.1f} ms"
+    )
     assert bystander.error is None, bystander.error
     assert growth < 600 * MIB

@@ -54,9 +54,13 @@ def test_a_stopped_process_of_an_idle_follower_is_reported(cluster: Cluster, tit
         assert metric(node, f'kvnode_process_silence_seconds{{process="{title}"}}') > HUNG_SECONDS
         assert any(title in error for error in cluster.status(node).errors)
         if title != "supervisor":
-            wait_until(lambda: any(
-                "no progress" in line and f'"process":"{title}"' in line
-                for line in list(node.tail)), "the log names it")
+            wait_until(
+                lambda: any(
+                    "no progress" in line and f'"process":"{title}"' in line
+                    for line in list(node.tail)
+                ),
+                "the log names it",
+            )
         if title == "consensus":
             wait_until(lambda: not metric(node, "etcd_server_has_leader"), "no leader")
     finally:

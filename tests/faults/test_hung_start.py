@@ -67,8 +67,10 @@ def wait_for(manager: socket.socket, message: bytes) -> None:
 
 def check_given_up(node: Node, title: str) -> None:
     assert node.wait_end() == 1
-    assert any("its start has made no progress" in line and f'"process":"{title}' in line
-               for line in node.tail)
+    assert any(
+        "its start has made no progress" in line and f'"process":"{title}' in line
+        for line in node.tail
+    )
 
 
 def test_only_checks_in_a_row_count() -> None:
@@ -102,9 +104,9 @@ def test_a_start_on_a_slow_disk_goes_on(node: Node, manager: socket.socket, titl
     node.begin()
     with open(path, "wb", buffering=0) as disk:
         path.unlink()
-        path.write_bytes(content)   # for the next reader
+        path.write_bytes(content)  # for the next reader
         for byte in content[: CHECKS + 2]:
-            assert manager.recv(64).startswith(b"EXTEND_TIMEOUT_USEC=")     # at most one per check
+            assert manager.recv(64).startswith(b"EXTEND_TIMEOUT_USEC=")  # at most one per check
             disk.write(bytes([byte]))
         disk.write(content[CHECKS + 2 :])
     wait_for(manager, b"STATUS=serving")
@@ -144,8 +146,12 @@ def test_a_process_that_freezes_during_the_wait_ends_the_start(cluster: Cluster,
 def test_a_member_that_waits_for_discovery_says_so(tmp_path: Path) -> None:
     with Node(tmp_path / "service") as service, Client(service.endpoint) as client:
         client.put("/_etcd/registry/t/_config/size", "3")
-        node = Node(tmp_path / "data", "--discovery-token=t",
-                    f"--discovery-endpoints={service.address}", env=FAST)
+        node = Node(
+            tmp_path / "data",
+            "--discovery-token=t",
+            f"--discovery-endpoints={service.address}",
+            env=FAST,
+        )
         node.begin()
         try:
             node.wait_line("it waits for the others to register")

@@ -34,8 +34,12 @@ POINTS = (
     "applier:results",
 )  # fmt: skip
 SERIAL_POINTS = (
-    ("consensus:submitted", 40), ("consensus:persisted", 41), ("consensus:commit-sent", 43),
-    ("applier:apply", 30), ("applier:committed", 50), ("applier:results", 50),
+    ("consensus:submitted", 40),
+    ("consensus:persisted", 41),
+    ("consensus:commit-sent", 43),
+    ("applier:apply", 30),
+    ("applier:committed", 50),
+    ("applier:results", 50),
 )
 NODE_POINTS = ("supervisor:started", "supervisor:death", "supervisor:restarted")
 DEFRAG_POINTS = ("applier:defrag-copy", "applier:defrag-switch", "applier:defrag-switched")
@@ -179,7 +183,8 @@ def test_some_named_points(tmp_path: Path) -> None:
     kill_at_points(
         tmp_path,
         [
-            ("applier:committed", 20), ("consensus:persisted", 15),
+            ("applier:committed", 20),
+            ("consensus:persisted", 15),
             ("applier:flush-committed", 2),
         ],
         seed=10,
@@ -308,7 +313,8 @@ def test_requests_without_a_session_are_answered(tmp_path: Path) -> None:
                 dead = 0
                 for turn in range(30):
                     sent += start_all(
-                        client, [(Kind.PUT, put_request(b"n/%d" % i)) for i in range(10)])
+                        client, [(Kind.PUT, put_request(b"n/%d" % i)) for i in range(10)]
+                    )
                     time.sleep(0.001)
                     if turn == 5:
                         dead = node.kill_process("applier")

@@ -19,16 +19,28 @@ def import_with_kills(folder: Path, records: int, victims: list[str], atomic: bo
     """Imports a new version of all keys for each victim, and kills it on the way."""
     rng = random.Random(records)
     path = folder / "records.jsonl"
-    with (Node(folder / "data", "--flush-interval", "200ms") as node,
-          Client(node.endpoint, timeout=60) as client):
+    with (
+        Node(folder / "data", "--flush-interval", "200ms") as node,
+        Client(node.endpoint, timeout=60) as client,
+    ):
         for version, victim in enumerate(victims, 1):
-            path.write_text("".join(f'{{"key":"{number}","value":"{version}"}}\n'
-                                    for number in range(records)))
-            words = [*CLI, "import", str(path), "--prefix=i/", f"--no-atomic={not atomic}",
-                     "--endpoints", rng.choice([node.endpoint, node.address])]
+            path.write_text(
+                "".join(f'{{"key":"{number}","value":"{version}"}}\n' for number in range(records))
+            )
+            words = [
+                *CLI,
+                "import",
+                str(path),
+                "--prefix=i/",
+                f"--no-atomic={not atomic}",
+                "--endpoints",
+                rng.choice([node.endpoint, node.address]),
+            ]
             pace = [] if atomic else [f"--max-rate={records}"]
-            with (client.watch("i/0") as first_key,
-                  subprocess.Popen(words + pace, env=node.env, stdout=subprocess.DEVNULL) as tool):
+            with (
+                client.watch("i/0") as first_key,
+                subprocess.Popen(words + pace, env=node.env, stdout=subprocess.DEVNULL) as tool,
+            ):
                 if atomic:
                     with suppress(subprocess.TimeoutExpired):
                         tool.wait(rng.random())

@@ -97,18 +97,34 @@ def test_large_puts_on_one_connection_wait(tmp_path: Path) -> None:
 
 
 @pytest.mark.slow(seconds=30)
-@pytest.mark.parametrize(("connections", "clients", "size"), [
-    (1, 200, 1_000_000), (1, 4000, 50_000), (60, 600, 1_000_000), (700, 700, 1_000_000),
-])
+@pytest.mark.parametrize(
+    ("connections", "clients", "size"),
+    [
+        (1, 200, 1_000_000),
+        (1, 4000, 50_000),
+        (60, 600, 1_000_000),
+        (700, 700, 1_000_000),
+    ],
+)
 def test_etcds_benchmark_gets_no_errors(
     tmp_path: Path, connections: int, clients: int, size: int
 ) -> None:
     benchmark = find("benchmark") or pytest.skip(why_missing())
     with bounded(tmp_path) as node:
-        output = subprocess.check_output([
-            benchmark, f"--endpoints={node.address}", f"--conns={connections}",
-            f"--clients={clients}", "put", f"--total={clients}", f"--val-size={size}",
-        ], text=True, timeout=300, stderr=subprocess.DEVNULL)
+        output = subprocess.check_output(
+            [
+                benchmark,
+                f"--endpoints={node.address}",
+                f"--conns={connections}",
+                f"--clients={clients}",
+                "put",
+                f"--total={clients}",
+                f"--val-size={size}",
+            ],
+            text=True,
+            timeout=300,
+            stderr=subprocess.DEVNULL,
+        )
         assert "Requests/sec" in output and "Error distribution" not in output, output
 
 
@@ -116,6 +132,7 @@ def test_etcds_benchmark_gets_no_errors(
 def test_large_json_puts_wait(tmp_path: Path) -> None:
     body = b'{"key":"aw==","value":"%s"}' % base64.b64encode(bytes(1_000_000))
     with bounded(tmp_path) as node, ThreadPoolExecutor(400) as threads:
+
         def put(_: int) -> int:
             with urllib.request.urlopen(f"http://{node.address}/v3/kv/put", body, 300) as response:
                 return int(json.load(response)["header"]["revision"])
@@ -127,10 +144,21 @@ def test_large_json_puts_wait(tmp_path: Path) -> None:
 def test_large_puts_over_tls_wait(tmp_path: Path) -> None:
     benchmark = find("benchmark") or pytest.skip(why_missing())
     with bounded(tmp_path, 128 * MIB, tls=True) as node:
-        output = subprocess.check_output([
-            benchmark, f"--endpoints=https://{node.address}", f"--cacert={tmp_path / 'ca.pem'}",
-            "--conns=200", "--clients=200", "put", "--total=200", "--val-size=1000000",
-        ], text=True, timeout=300, stderr=subprocess.DEVNULL)
+        output = subprocess.check_output(
+            [
+                benchmark,
+                f"--endpoints=https://{node.address}",
+                f"--cacert={tmp_path / 'ca.pem'}",
+                "--conns=200",
+                "--clients=200",
+                "put",
+                "--total=200",
+                "--val-size=1000000",
+            ],
+            text=True,
+            timeout=300,
+            stderr=subprocess.DEVNULL,
+        )
         assert "Requests/sec" in output and "Error distribution" not in output, output
 
 
@@ -151,7 +179,7 @@ def overloaded(node: Node) -> Iterator[None]:
         try:
             batch = PutBatch((Put(b"k", bytes(MIB)),) * 9).encode()
             writer.request((0, Kind.PUT, 0, b""), (1, Kind.PUT_BATCH, 0, batch))
-            assert writer.answer(0).code == Code.EMPTY_KEY      # both were taken in one turn
+            assert writer.answer(0).code == Code.EMPTY_KEY  # both were taken in one turn
             yield
         finally:
             node.signal_processes(signal.SIGCONT, "consensus")
@@ -171,7 +199,7 @@ def test_a_closed_connections_error_reaches_nobody_else(tmp_path: Path) -> None:
             send_and_close(node, frame(b"", MORE) + frame(b"as from a REQ socket"))
             second = Raw(node.zmq_port, timeout=30)
             second.send(crowd.message(5, b"ping"))
-            for _ in range(3):      # the ROUTER may start with its newest connections
+            for _ in range(3):  # the ROUTER may start with its newest connections
                 send_and_close(node, frame(b"x"))
         with second:
             assert second.read_frame().endswith(b"must be HELLO")
@@ -187,13 +215,16 @@ def test_a_closed_connections_message_lifts_no_limit(tmp_path: Path) -> None:
         crowd.native(node).close()
         with second, pytest.raises(ConnectionError):
             second.sendall(GREETING + frame(bytes(MIB), COMMAND)[:-1])
-            while second.recv(4096):    # the handshake's timeout would close it without a reset
+            while second.recv(4096):  # the handshake's timeout would close it without a reset
                 pass
 
 
 def test_a_small_native_client_survives_a_hoarder(tmp_path: Path) -> None:
-    with (Node(tmp_path / "data", f"--max-all-clients-bytes={64 * MIB}") as node,
-          Raw(node.zmq_port, timeout=30) as small, crowd.native(node) as hoarder):
+    with (
+        Node(tmp_path / "data", f"--max-all-clients-bytes={64 * MIB}") as node,
+        Raw(node.zmq_port, timeout=30) as small,
+        crowd.native(node) as hoarder,
+    ):
         small.hello()
         with overloaded(node), suppress(ConnectionError):
             small.send(crowd.message(5, b"ping"))

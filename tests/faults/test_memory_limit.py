@@ -21,8 +21,15 @@ from tests.support.waiting import wait_until
 
 LIMIT = 160 * MIB
 FLAG = f"--memory-limit-bytes={LIMIT}"
-LARGE_PUTS = ("bench", "put", "--val-size=100000", "--key-space-size=500", "--clients=2000",
-              "--total=3000", "--command-timeout=120s")
+LARGE_PUTS = (
+    "bench",
+    "put",
+    "--val-size=100000",
+    "--key-space-size=500",
+    "--clients=2000",
+    "--total=3000",
+    "--command-timeout=120s",
+)
 
 
 @contextmanager
@@ -45,7 +52,7 @@ def test_a_node_under_load(tmp_path: Path) -> None:
     with Node(tmp_path / "data", FLAG) as node, within_limit(node):
         load(f"http://{node.address}")
         with Client(node.endpoint, timeout=120) as client:
-            for _ in range(100):    # random keys make each flush change pages all over the index
+            for _ in range(100):  # random keys make each flush change pages all over the index
                 client.put_batch((rng.randbytes(100), b"v") for _ in range(5000))
     node.fsck()
 
@@ -83,8 +90,10 @@ def put_parts(client: Client, leases: list[int]) -> None:
 def test_the_largest_delete_that_is_accepted_fits(tmp_path: Path) -> None:
     with Node(tmp_path / "data", FLAG) as node, Client(node.endpoint, timeout=120) as client:
         put_parts(client, [0] * 100)
-        with (Client(f"http://{node.address}") as over_grpc,
-              pytest.raises(RequestError, match="delete smaller ranges")):
+        with (
+            Client(f"http://{node.address}") as over_grpc,
+            pytest.raises(RequestError, match="delete smaller ranges"),
+        ):
             over_grpc.delete("k/", prefix=True)
         with within_limit(node):
             for parts in range(99, 0, -1):
@@ -105,8 +114,11 @@ def test_large_leases_fall_due_together(tmp_path: Path) -> None:
             put_parts(client, [client.grant(30).id for _ in range(100)])
             leader.kill()
             with within_limit(*others):
-                wait_until(lambda: not client.range("k/", prefix=True, count_only=True).count,
-                           "the expiry", pause=0.5)
+                wait_until(
+                    lambda: not client.range("k/", prefix=True, count_only=True).count,
+                    "the expiry",
+                    pause=0.5,
+                )
         leader.begin()
         with within_limit(leader):
             leader.wait_line('"ready"')

@@ -78,6 +78,7 @@ def test_reads_never_go_back_when_the_applier_dies(tmp_path: Path, kills: int) -
         Client(node.endpoint, timeout=60) as writer,
         Client(node.endpoint, timeout=60, session=False) as reader,
     ):
+
         def write() -> None:
             acknowledged[0] = writer.put(b"k", bytes(rng.choice((10, 30_000)))).header.revision
 
@@ -99,7 +100,7 @@ def test_a_stopped_gateway_delays_neither_writes_nor_flushes(tmp_path: Path) -> 
     with small_node(tmp_path, "--gateways=2") as node, Client(node.endpoint, timeout=60) as client:
         client.put(b"k", b"first")
         pids = node.process_ids()
-        stopped = pids["gateway-1"]     # the client leaves it, if it was connected there
+        stopped = pids["gateway-1"]  # the client leaves it, if it was connected there
         wait_until(lambda: mapped_tables(stopped), "its tables")
         os.kill(stopped, signal.SIGSTOP)
         try:
@@ -204,4 +205,4 @@ def test_memory_is_unchanged_after_a_hundred_gateways_were_killed(tmp_path: Path
         assert verdict.ok, "\n".join(verdict.notes)
         print(f"\n100 gateways killed: {bytes_before >> 10} KiB before, {bytes_after >> 10} after")
         assert bytes_after < bytes_before + 4 * MIB
-        assert files_after < files_before + 10      # a flush opens a few for a moment
+        assert files_after < files_before + 10  # a flush opens a few for a moment

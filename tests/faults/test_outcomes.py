@@ -121,34 +121,55 @@ WRITES = {
     "delete with prev_kv": Write(partial(Client.delete, prev_kv=True), is_gone, Client.put),
     "txn": Write(lambda c, key: c.txn(then=[put(key, "")]), writes_of),
     "txn that reads": Write(
-        lambda c, key: c.txn(version(key) == 0, then=[put(key, ""), get(key)]), writes_of),
+        lambda c, key: c.txn(version(key) == 0, then=[put(key, ""), get(key)]), writes_of
+    ),
     "txn that fails and reads": Write(
         lambda c, key: c.txn(version(key) == 0, then=[put(key, "")], otherwise=[get(key)]),
-        lambda store, key: None if writes_of(store, key) == 1 else 2, Client.put),
+        lambda store, key: None if writes_of(store, key) == 1 else 2,
+        Client.put,
+    ),
     "transaction": Write(lambda c, key: c.transaction(lambda one: one.put(key, "")), writes_of),
     "publish": Write(lambda c, key: c.publish({key: ""}), writes_of),
     "put_batch": Write(lambda c, key: c.put_batch([(key, "")]), writes_of),
     "txn_batch": Write(
-        lambda c, key: c.txn_batch([txn_request([], [put(key, ""), get(key)])]), writes_of),
+        lambda c, key: c.txn_batch([txn_request([], [put(key, ""), get(key)])]), writes_of
+    ),
     "compact": Write(lambda c, key: c.compact(_prepared[key]), is_compacted, note_revision),
-    "grant": Write(lambda c, name: c.grant(600, int(name)),
-                   lambda store, name: store.time_to_live(int(name)).ttl > 0),
+    "grant": Write(
+        lambda c, name: c.grant(600, int(name)),
+        lambda store, name: store.time_to_live(int(name)).ttl > 0,
+    ),
     "revoke": Write(lambda c, name: c.revoke(int(name)), is_gone, leased_key),
     "user_add": Write(
-        Client.user_add, lambda store, name: name in store.user_list().users, resent=False),
+        Client.user_add, lambda store, name: name in store.user_list().users, resent=False
+    ),
     "user_delete": Write(
-        Client.user_delete, lambda store, name: name not in store.user_list().users,
-        Client.user_add, resent=False),
+        Client.user_delete,
+        lambda store, name: name not in store.user_list().users,
+        Client.user_add,
+        resent=False,
+    ),
     "role_add": Write(
-        Client.role_add, lambda store, name: name in store.role_list().roles, resent=False),
+        Client.role_add, lambda store, name: name in store.role_list().roles, resent=False
+    ),
     "user_grant_role": Write(
         lambda c, name: c.user_grant_role(name, name),
-        lambda store, name: len(store.user_get(name).roles), user_and_role, resent=False),
-    "member_add": Write(lambda c, name: c.member_add([peer_url(name)], learner=True),
-                        lambda store, name: len(learners(store, name)), no_learners, resent=False),
+        lambda store, name: len(store.user_get(name).roles),
+        user_and_role,
+        resent=False,
+    ),
+    "member_add": Write(
+        lambda c, name: c.member_add([peer_url(name)], learner=True),
+        lambda store, name: len(learners(store, name)),
+        no_learners,
+        resent=False,
+    ),
     "member_remove": Write(
         lambda c, name: c.member_remove(_prepared[name]),
-        lambda store, name: not learners(store, name), one_learner, resent=False),
+        lambda store, name: not learners(store, name),
+        one_learner,
+        resent=False,
+    ),
 }
 
 
@@ -199,9 +220,10 @@ def check(kind: str, client: Client, store: Client, fault: Callable[[], object])
 
 @pytest.fixture(scope="module")
 def node(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Node]:
-    (peer_port,) = free_ports(1)        # it listens once a member is added
-    with Node(tmp_path_factory.mktemp("node") / "data",
-              f"--listen-peer-urls=http://127.0.0.1:{peer_port}") as started:
+    (peer_port,) = free_ports(1)  # it listens once a member is added
+    with Node(
+        tmp_path_factory.mktemp("node") / "data", f"--listen-peer-urls=http://127.0.0.1:{peer_port}"
+    ) as started:
         yield started
 
 
@@ -215,8 +237,10 @@ def store(node: Node) -> Iterator[Client]:
 @pytest.mark.parametrize("protocol", PROTOCOLS)
 def test_a_message_is_lost(node: Node, store: Client, protocol: str, lost: str) -> None:
     for kind in kinds(protocol):
-        with LosingProxy(port_of(node, protocol)) as proxy, \
-                connect(protocol, proxy.address) as client:
+        with (
+            LosingProxy(port_of(node, protocol)) as proxy,
+            connect(protocol, proxy.address) as client,
+        ):
             told = check(kind, client, store, partial(proxy.lose, lost))
             assert not proxy.armed
         if protocol != "native" or not WRITES[kind].resent:
@@ -237,8 +261,10 @@ def test_no_member_responds_afterwards(node: Node, store: Client, protocol: str,
 
     told: Counter[str] = Counter()
     for kind in kinds(protocol):
-        with LosingProxy(port_of(node, protocol)) as proxy, \
-                connect(protocol, proxy.address) as client:
+        with (
+            LosingProxy(port_of(node, protocol)) as proxy,
+            connect(protocol, proxy.address) as client,
+        ):
             told[check(kind, client, store, fault)] += 1
     assert told["unknown"] and not told["done"] and not told["applied"]
 
@@ -252,8 +278,10 @@ def test_the_member_is_lost(tmp_path: Path, protocol: str) -> None:
         for number, kind in enumerate(kind for kind in kinds(protocol) if "member" not in kind):
             victim = cluster.followers()[0] if number % 2 else cluster.leader()
             others = [port_of(one, protocol) for one in cluster.nodes if one is not victim]
-            with LosingProxy(port_of(victim, protocol)) as proxy, \
-                    connect(protocol, proxy.address, *others) as client:
+            with (
+                LosingProxy(port_of(victim, protocol)) as proxy,
+                connect(protocol, proxy.address, *others) as client,
+            ):
                 fault = partial(proxy.lose, "response", then=victim.kill)
                 outcome = check(kind, client, store, fault)
             assert outcome != "unknown" or protocol == "grpc" or not WRITES[kind].resent, kind
@@ -289,8 +317,11 @@ def test_the_response_is_too_large(node: Node, protocol: str, mib: int) -> None:
 
 def test_the_lock_service_carries_on_after_a_lost_result(tmp_path: Path) -> None:
     env = {VARIABLE: "applier:committed:20", FOLDER_VARIABLE: str(tmp_path)}
-    with Node(tmp_path / "data", env=env) as node, connect("grpc", node.port) as client, \
-            grpc.insecure_channel(node.address) as channel:
+    with (
+        Node(tmp_path / "data", env=env) as node,
+        connect("grpc", node.port) as client,
+        grpc.insecure_channel(node.address) as channel,
+    ):
         lease = client.grant(600).id
         for number in range(20):
             request = LockRequest(name=b"lock%d" % number, lease=lease).SerializeToString()
@@ -302,9 +333,11 @@ def test_the_lock_service_carries_on_after_a_lost_result(tmp_path: Path) -> None
 @pytest.mark.parametrize("protocol", ["grpc", "native"])
 def test_an_alarm_whose_result_is_lost(tmp_path: Path, protocol: str) -> None:
     env = {VARIABLE: "applier:committed:20", FOLDER_VARIABLE: str(tmp_path)}
-    with Node(tmp_path / "data", env=env) as node, \
-            connect(protocol, port_of(node, protocol)) as client, \
-            pytest.raises(AppliedError, match=r"lost: revision 2$"):
+    with (
+        Node(tmp_path / "data", env=env) as node,
+        connect(protocol, port_of(node, protocol)) as client,
+        pytest.raises(AppliedError, match=r"lost: revision 2$"),
+    ):
         for _ in range(20):
             client.alarms("ACTIVATE", "NOSPACE", 1)
 
@@ -315,8 +348,10 @@ def test_recipes_carry_on(node: Node, store: Client, protocol: str, lost: str) -
     """The fault hits the grant, the key's transaction, and what follows."""
     for skip in range(4):
         name = str(next(_numbers))
-        with LosingProxy(port_of(node, protocol)) as proxy, \
-                connect(protocol, proxy.address) as client:
+        with (
+            LosingProxy(port_of(node, protocol)) as proxy,
+            connect(protocol, proxy.address) as client,
+        ):
             proxy.lose(lost, skip)
             with client.election(name).lead("first") as leadership:
                 leadership.proclaim("second")
@@ -329,38 +364,61 @@ def test_recipes_carry_on(node: Node, store: Client, protocol: str, lost: str) -
 def test_discovery_carries_on(node: Node, store: Client) -> None:
     store.put("/_etcd/registry/token/_config/size", "1")
     with LosingProxy(node.port) as proxy:
-        proxy.lose("response", skip=2)      # two reads precede the registration
-        config = Config(discovery_token="token", discovery_endpoints=(proxy.address,),
-                        initial_advertise_peer_urls=("http://127.0.0.1:2380",))
+        proxy.lose("response", skip=2)  # two reads precede the registration
+        config = Config(
+            discovery_token="token",
+            discovery_endpoints=(proxy.address,),
+            initial_advertise_peer_urls=("http://127.0.0.1:2380",),
+        )
         assert len(by_service(config)) == 1 and not proxy.armed
 
 
 def test_a_guard_is_not_taken_for_the_conditions(node: Node, store: Client) -> None:
-    with LosingProxy(node.zmq_port) as proxy, connect("native", proxy.address) as client, \
-            store.lock("guard") as guard:
+    with (
+        LosingProxy(node.zmq_port) as proxy,
+        connect("native", proxy.address) as client,
+        store.lock("guard") as guard,
+    ):
         proxy.lose("response")
         with pytest.raises(AppliedError) as caught:
             client.txn(version("warm") == 0, then=[put("k", "")], otherwise=[get("k")], guard=guard)
     assert caught.value.succeeded is None
 
 
-@pytest.mark.parametrize(("protocol", "words", "status", "said"), [
-    ("native", "put KEY new --prev-kv", 9, "was executed, but its response is lost: revision"),
-    ("native", "del KEY --prev-kv", 9, "don't repeat the command"),
-    ("native", "role add KEY", 7, "may have been executed"),
-    ("grpc", "put KEY new", 7, "may have been executed"),
-    ("grpc", "lease grant 600", 7, "check whether the change was made"),
-])
+@pytest.mark.parametrize(
+    ("protocol", "words", "status", "said"),
+    [
+        ("native", "put KEY new --prev-kv", 9, "was executed, but its response is lost: revision"),
+        ("native", "del KEY --prev-kv", 9, "don't repeat the command"),
+        ("native", "role add KEY", 7, "may have been executed"),
+        ("grpc", "put KEY new", 7, "may have been executed"),
+        ("grpc", "lease grant 600", 7, "check whether the change was made"),
+    ],
+)
 def test_commands_say_what_happened(
-    node: Node, store: Client, capsys: pytest.CaptureFixture[str], protocol: str, words: str,
-    status: int, said: str,
+    node: Node,
+    store: Client,
+    capsys: pytest.CaptureFixture[str],
+    protocol: str,
+    words: str,
+    status: int,
+    said: str,
 ) -> None:
     store.put(key := str(next(_numbers)))
     with LosingProxy(port_of(node, protocol)) as proxy:
         proxy.lose("response")
         url = url_of(proxy.address, protocol)
-        assert run([*words.replace("KEY", key).split(), "--endpoints", url,
-                    f"--command-timeout={WAIT_SECONDS}s"]) == status
+        assert (
+            run(
+                [
+                    *words.replace("KEY", key).split(),
+                    "--endpoints",
+                    url,
+                    f"--command-timeout={WAIT_SECONDS}s",
+                ]
+            )
+            == status
+        )
     printed = capsys.readouterr().err
     assert said in printed and "nothing was changed" not in printed
 
@@ -388,8 +446,11 @@ def test_a_delayed_attempt_does_not_undo_a_later_proclamation(
         return call(link, kind, body, *rest, **named)
 
     monkeypatch.setattr(GrpcLink, "call", recording)
-    with connect("grpc", node.port) as client, client.election(name).lead("first") as leadership, \
-            grpc.insecure_channel(node.address) as channel:
+    with (
+        connect("grpc", node.port) as client,
+        client.election(name).lead("first") as leadership,
+        grpc.insecure_channel(node.address) as channel,
+    ):
         leadership.proclaim("second")
         leadership.proclaim("third")
         channel.unary_unary("/etcdserverpb.KV/Txn")(sent[delayed], timeout=WAIT_SECONDS)

@@ -35,8 +35,19 @@ def machines(tmp_path_factory: pytest.TempPathFactory) -> Machines:
     folder, made = tmp_path_factory.mktemp("pages"), {4: {"LD_PRELOAD": ""}}
     for kib in (16, 64):
         library = folder / f"{kib}.so"
-        subprocess.run(["cc", "-shared", "-fPIC", f"-DPAGE={kib * KIB}", "-o", library,
-                        Path(__file__).with_name("page_size.c"), "-ldl"], check=True)
+        subprocess.run(
+            [
+                "cc",
+                "-shared",
+                "-fPIC",
+                f"-DPAGE={kib * KIB}",
+                "-o",
+                library,
+                Path(__file__).with_name("page_size.c"),
+                "-ldl",
+            ],
+            check=True,
+        )
         made[kib] = {"LD_PRELOAD": str(library)}
     return made
 
@@ -89,7 +100,7 @@ def test_a_member_installs_the_database_of_another_machine(
     for node, kib in zip(cluster.nodes, sizes, strict=True):
         node.env |= machines[kib]
     lagging, *others = cluster.nodes
-    with serving(cluster):      # It compares the members' hashes at the end.
+    with serving(cluster):  # It compares the members' hashes at the end.
         lagging.stop()
         own, before = database_page_kib(lagging), generation(lagging)
         for node in others:

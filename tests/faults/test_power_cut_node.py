@@ -45,7 +45,7 @@ from tests.support.waiting import wait_until
 from tests.support.wal_entries import wal_entries
 
 WRITERS = 3
-WAIT_SECONDS_MAX = 240.0    # long enough for a busy machine
+WAIT_SECONDS_MAX = 240.0  # long enough for a busy machine
 SOON = {"KVNODE_FLUSH_INTERVAL": "60ms", "KVNODE_MEMTABLE_BYTES": "8MiB"}
 NEVER = {"KVNODE_FLUSH_INTERVAL": "3600s", "KVNODE_MEMTABLE_BYTES": "1GiB"}
 KINDS = ("plain", "replayed", "clean", "before", "crashed", "stopped", "opening", "defrag")
@@ -61,7 +61,7 @@ opening   the applier was killed before it had opened the database
 defrag    a new generation is being built, or has just been switched to
 """
 KINDS_AT_POINTS = ("crashed", "stopped")
-MISSING_SYNCS = {      # the arguments of `without_sync`
+MISSING_SYNCS = {  # the arguments of `without_sync`
     "no sync of the database": ("/data.mdb", False),
     "no sync of the log": ("/wal/", False),
     "the log stays in the device's cache": ("/wal/", True),
@@ -113,9 +113,7 @@ class Bench:
         self.node = Node(self.data, "--wal-segment-bytes", "8MiB", env=SHARED)
         self.points = cycle(self.rng.sample(FLUSH_POINTS, len(FLUSH_POINTS)))
         self.keys = keys
-        self.writers = [
-            Writer(n, WRITERS, keys, seed, self.node.endpoint) for n in range(WRITERS)
-        ]
+        self.writers = [Writer(n, WRITERS, keys, seed, self.node.endpoint) for n in range(WRITERS)]
         self.checker = Checker(self.node.endpoint, self.writers, seed)
         self.background: list[Reader | Provoker] = []
         self.cuts: Counter[str] = Counter()
@@ -139,10 +137,12 @@ class Bench:
         fired.mkdir()
         name = f"{point}:{self.rng.randint(1, 6)}"
         self.node.env |= {
-            **SOON, **(SMALL_TABLES if "bypass" in point else {}), FOLDER_VARIABLE: str(fired),
+            **SOON,
+            **(SMALL_TABLES if "bypass" in point else {}),
+            FOLDER_VARIABLE: str(fired),
             VARIABLE: f"{name},supervisor:death:1" if whole else name,
         }
-        self.node.begin()       # it may die before it is ready
+        self.node.begin()  # it may die before it is ready
         self.load()
         wait_until((fired / name).exists, name, WAIT_SECONDS_MAX)
 
@@ -303,7 +303,7 @@ class Bench:
             kind = kinds[number % len(kinds)]
             try:
                 self.round(kind, number % full_every == 0, (number + 1) % thorough_every == 0)
-            except (Wrong, KvnodeError) as wrong:       # a damaged node may start, and then fail
+            except (Wrong, KvnodeError) as wrong:  # a damaged node may start, and then fail
                 raise Wrong(f"cut {number} ({kind}): {wrong}") from wrong
         self.start()
         self.check(True)
@@ -339,7 +339,13 @@ def disk(tmp_path: Path) -> Iterator[CutDisk]:
 
 
 def cuts(
-    disk: CutDisk, folder: Path, count: int, keys: int, seed: int, full_every: int, thorough: int,
+    disk: CutDisk,
+    folder: Path,
+    count: int,
+    keys: int,
+    seed: int,
+    full_every: int,
+    thorough: int,
     kinds: Sequence[str] = KINDS,
 ) -> str:
     bench = Bench(disk, folder, keys, seed)

@@ -48,8 +48,12 @@ class Bench:
         state = str(self.disk.path / "state")
         words = ["-m", "tests.faults.cut_writer", state, str(self.seed), str(stop)]
         self.writer = subprocess.Popen(
-            [sys.executable, *words], cwd=ROOT, env=self.env,
-            stdout=subprocess.PIPE, stderr=subprocess.PIPE, text=True,
+            [sys.executable, *words],
+            cwd=ROOT,
+            env=self.env,
+            stdout=subprocess.PIPE,
+            stderr=subprocess.PIPE,
+            text=True,
         )
         line = self.line()
         if not line.startswith("open "):
@@ -70,7 +74,7 @@ class Bench:
         """Checks that the writer after a crash has all `index` transactions, flushed or not."""
         while (line := self.line()) and not line.startswith("open "):
             pass
-        model = deepcopy(self.model)    # the next cut may lose what is not flushed
+        model = deepcopy(self.model)  # the next cut may lose what is not flushed
         model.forward(index)
         if line.split() != ["open", str(index), model.digest()]:
             raise Wrong(f"the writer crashed at {index}, and the next one said {line!r}")
@@ -199,6 +203,8 @@ def test_the_disk_tears_and_reorders_only_what_was_not_synced(disk: CutDisk) -> 
     data = path.read_bytes()
     assert data[:size] == b"s" * size
     assert {data[at : at + SECTOR] for at in range(size, 2 * size, SECTOR)} == {
-        b"o" * SECTOR, b"n" * SECTOR}
+        b"o" * SECTOR,
+        b"n" * SECTOR,
+    }
     pages = [data[at : at + 4096] for at in range(size, 2 * size, 4096)]
     assert any(b"on" in page for page in pages), "a later sector survives without an earlier one"

@@ -106,7 +106,7 @@ def test_every_rpc(pair: tuple[Server, Server], name: str) -> None:
     differ = {}
     for path in RPCS:
         got = ours.status(path, BODIES[name])
-        if "reflection" in path or "kvnodepb" in path:      # etcd has none of these
+        if "reflection" in path or "kvnodepb" in path:  # etcd has none of these
             # Publish accepts larger messages, so it gets as far as their content.
             refusal = "INVALID_ARGUMENT" if path.endswith("/Publish") else "RESOURCE_EXHAUSTED"
             valid = VALID_REFUSALS.get(path, "OK")

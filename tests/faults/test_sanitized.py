@@ -22,16 +22,30 @@ from tests.support.paths import ROOT
 
 TESTS = [
     *sorted(str(path.relative_to(ROOT)) for path in ROOT.glob("tests/unit/core/**/test_*.py")),
-    "tests/unit/etcd_files/test_files.py", "tests/unit/net/test_process_sockets.py",
-    "tests/unit/server/gateway/test_gateway.py", "tests/unit/state/test_lessor.py",
-    "tests/unit/storage/log/test_disk.py", "tests/unit/storage/test_flusher.py",
-    "tests/unit/raft/test_codec.py", "tests/unit/server/consensus/test_entry_path.py",
+    "tests/unit/etcd_files/test_files.py",
+    "tests/unit/net/test_process_sockets.py",
+    "tests/unit/server/gateway/test_gateway.py",
+    "tests/unit/state/test_lessor.py",
+    "tests/unit/storage/log/test_disk.py",
+    "tests/unit/storage/test_flusher.py",
+    "tests/unit/raft/test_codec.py",
+    "tests/unit/server/consensus/test_entry_path.py",
 ]
 TEST_PARTS, EXTENSION_PARTS = 4, 5
 # The copy keeps the plain extensions and the generated C, but not the compiler's own results.
 # It also leaves out build/clients, where `make test-clients` keeps other languages' programs.
-SKIPPED = ("extensions", "lib.*", "temp.*", ".git", ".venv", "bin", ".hypothesis", ".*_cache",
-           "__pycache__", "clients")
+SKIPPED = (
+    "extensions",
+    "lib.*",
+    "temp.*",
+    ".git",
+    ".venv",
+    "bin",
+    ".hypothesis",
+    ".*_cache",
+    "__pycache__",
+    "clients",
+)
 
 
 def _library(name: str) -> str:
@@ -66,14 +80,19 @@ def test_core_under_sanitizers(tmp_path: Path, extensions: int, tests: int) -> N
     }
     subprocess.run(
         [sys.executable, "setup.py", "-q", "build_ext", "--inplace", "-j", "2"],
-        cwd=copy, env=environment, check=True, capture_output=True,
+        cwd=copy,
+        env=environment,
+        check=True,
+        capture_output=True,
     )
     for source in sources:
         assert b"__asan_init" in source.with_suffix(EXTENSION_SUFFIXES[0]).read_bytes(), source
     done = subprocess.run(
         [sys.executable, "-m", "pytest", "-x", "-m", "not slow", *TESTS[tests::TEST_PARTS]],
-        cwd=copy, env={**environment, "LD_PRELOAD": f"{asan} {ubsan}"},
-        capture_output=True, text=True,
+        cwd=copy,
+        env={**environment, "LD_PRELOAD": f"{asan} {ubsan}"},
+        capture_output=True,
+        text=True,
     )
     output = done.stdout + done.stderr
     assert "runtime error:" not in output and "AddressSanitizer" not in output, output[-8000:]

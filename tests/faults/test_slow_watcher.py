@@ -38,10 +38,13 @@ def test_late_readers_catch_up_without_another_write(tmp_path: Path) -> None:
         for number in range(12):
             late = Stalled(node.port)
             size = (300, 1500, 64)[number % 3]
-            call_all(client, [
-                (Kind.PUT_BATCH, put_batch([(b"%d/%d" % (number, n), b"v" * size)]))
-                for n in range(2000)
-            ])
+            call_all(
+                client,
+                [
+                    (Kind.PUT_BATCH, put_batch([(b"%d/%d" % (number, n), b"v" * size)]))
+                    for n in range(2000)
+                ],
+            )
             assert late.read_until(late.revision + 2000) == 2000
             late.close()
 

@@ -28,9 +28,7 @@ def put_until_refused(client: Client, name: bytes) -> tuple[int, RequestError]:
 
 @pytest.mark.slow(seconds=30)
 def test_quota_refuses_and_recovers(tmp_path: Path) -> None:
-    node = Node(
-        tmp_path / "data", "--quota-backend-bytes", str(QUOTA), "--flush-interval", "100ms"
-    )
+    node = Node(tmp_path / "data", "--quota-backend-bytes", str(QUOTA), "--flush-interval", "100ms")
     node.start()
     sizes, counts, recoveries = [], [], []
     path = tmp_path / "data" / "member" / "state" / "00000001" / "data.mdb"

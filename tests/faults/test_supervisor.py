@@ -59,7 +59,7 @@ def test_supervisor_runs_as_pid_1(tmp_path: Path) -> None:
         client.put(b"k", b"v")
         node.kill_process("gateway")
         assert client.get(b"k").value == b"v"
-        os.kill(descendants(node.pid)[0], signal.SIGTERM)    # unshare does not forward signals
+        os.kill(descendants(node.pid)[0], signal.SIGTERM)  # unshare does not forward signals
 
 
 def test_a_member_keeps_voting_while_its_gateway_keeps_crashing(tmp_path: Path) -> None:
@@ -71,7 +71,7 @@ def test_a_member_keeps_voting_while_its_gateway_keeps_crashing(tmp_path: Path) 
                 wait_until(lambda: victim.process_ids().get("gateway-0") not in killed, "a gateway")
                 killed.append(victim.process_ids()["gateway-0"])
                 os.kill(killed[-1], signal.SIGSEGV)
-                client.put(b"k", b"v")      # needs both members
+                client.put(b"k", b"v")  # needs both members
         with Client(victim.endpoint, timeout=60) as client:
             assert client.get(b"k").version == RESTARTS_MAX + 1
         assert all(victim.process_ids()[role] == before[role] for role in ("consensus", "applier"))
@@ -84,9 +84,16 @@ def test_the_pause_doubles_until_a_gateway_has_run_for_long() -> None:
     assert child.back_off(RESTARTS_SECONDS) == 0
 
 
-@pytest.mark.parametrize(("days_apart", "scrub_days", "quarantines"), [
-    (0, 0, True), (6, 1, True), (60, 1, False), (60, 0, False), (60, 60, True),
-])
+@pytest.mark.parametrize(
+    ("days_apart", "scrub_days", "quarantines"),
+    [
+        (0, 0, True),
+        (6, 1, True),
+        (60, 1, False),
+        (60, 0, False),
+        (60, 60, True),
+    ],
+)
 def test_rare_crashes_are_not_taken_for_damage(
     monkeypatch: pytest.MonkeyPatch, days_apart: int, scrub_days: int, quarantines: bool
 ) -> None:

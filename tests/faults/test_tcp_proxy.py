@@ -21,7 +21,8 @@ def linked(
     with (
         socket.create_server(("127.0.0.1", 0)) as server,
         TcpProxy(server.getsockname()[1], rate, round_trip) as link,
-        socket.create_connection(("127.0.0.1", link.port)) as near, server.accept()[0] as far,
+        socket.create_connection(("127.0.0.1", link.port)) as near,
+        server.accept()[0] as far,
     ):
         yield link, near, far
 

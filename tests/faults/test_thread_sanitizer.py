@@ -32,14 +32,31 @@ def test_only_a_table_without_release_stores_has_races(tmp_path: Path, release: 
     header.write_text(header.read_text().replace("__ATOMIC_RELEASE", release))
     environment = os.environ | {"PYTHONPATH": str(tmp_path)}
     subprocess.run(
-        [sys.executable, "setup.py", "-q", "build_ext", "--inplace", "--force"], cwd=tmp_path,
+        [sys.executable, "setup.py", "-q", "build_ext", "--inplace", "--force"],
+        cwd=tmp_path,
         env=environment | {"KVNODE_SANITIZE": "thread", "KVNODE_EXT": "memtable,table_stress"},
-        check=True, capture_output=True)
+        check=True,
+        capture_output=True,
+    )
     # The sanitizer needs fixed addresses, which setarch provides.
     done = subprocess.run(
-        ["setarch", platform.machine(), "-R", "env", f"LD_PRELOAD={os.path.realpath(library)}",
-         "TSAN_OPTIONS=halt_on_error=1", sys.executable, "-m", "tests.support.memtables"],
-        cwd=tmp_path, env=environment, capture_output=True, text=True, timeout=600)
+        [
+            "setarch",
+            platform.machine(),
+            "-R",
+            "env",
+            f"LD_PRELOAD={os.path.realpath(library)}",
+            "TSAN_OPTIONS=halt_on_error=1",
+            sys.executable,
+            "-m",
+            "tests.support.memtables",
+        ],
+        cwd=tmp_path,
+        env=environment,
+        capture_output=True,
+        text=True,
+        timeout=600,
+    )
     if release == "__ATOMIC_RELEASE":
         assert (done.returncode, done.stderr) == (0, "")
     else:

@@ -28,10 +28,24 @@ done
 exec "$@"
 """
 CONTAINER = [
-    "env", "-u", "TMPDIR", "-C", "/", "unshare", "--mount", "sh", "-c", READ_ONLY, "sh",
+    "env",
+    "-u",
+    "TMPDIR",
+    "-C",
+    "/",
+    "unshare",
+    "--mount",
+    "sh",
+    "-c",
+    READ_ONLY,
+    "sh",
     # The user may read everything, because Python may be installed in root's home.
-    "setpriv", f"--reuid={USER}", f"--regid={USER}", "--clear-groups",
-    "--securebits=+no_setuid_fixup", "--inh-caps=+dac_read_search",
+    "setpriv",
+    f"--reuid={USER}",
+    f"--regid={USER}",
+    "--clear-groups",
+    "--securebits=+no_setuid_fixup",
+    "--inh-caps=+dac_read_search",
     "--ambient-caps=+dac_read_search",
 ]
 Volumes = Callable[[str], Path]
@@ -63,13 +77,14 @@ def contained(node: Node, *words: object) -> None:
 @pytest.mark.slow(seconds=60)
 def test_backup_and_restore(volume: Volumes) -> None:
     backups, data, wal, other = map(volume, ("backups", "data", "wal", "other"))
-    first = Node(volume("first") / ("long" * 25), prefix=CONTAINER)     # too long for a socket
+    first = Node(volume("first") / ("long" * 25), prefix=CONTAINER)  # too long for a socket
     with first, Client(first.endpoint, timeout=60) as client:
         client.put(b"key", b"value")
         contained(first, "backup", "--archive", backups, "--endpoints", first.address)
         contained(first, "snapshot", "save", backups / "s.db", "--endpoints", first.address)
-    contained(first, "backup", "restore", "--archive", backups, "--data-dir", data,
-              "--wal-dir", wal)
+    contained(
+        first, "backup", "restore", "--archive", backups, "--data-dir", data, "--wal-dir", wal
+    )
     contained(first, "snapshot", "restore", backups / "s.db", "--data-dir", other)
     for node in (Node(data, f"--wal-dir={wal}", prefix=CONTAINER), Node(other, prefix=CONTAINER)):
         with node, Client(node.endpoint, timeout=60) as client:
@@ -121,7 +136,7 @@ def test_another_users_member_is_used_if_all_its_files_are_accessible(volume: Vo
     data = volume("data") / "data"
     with Node(data) as node, Client(node.endpoint, timeout=60) as client:
         client.put(b"key", b"value")
-        node.kill()     # This leaves its sockets behind.
+        node.kill()  # This leaves its sockets behind.
     subprocess.run(["chown", "-hR", f"{USER + 1}:{USER}", data], check=True)
     subprocess.run(["chmod", "-R", "g+rwX", data], check=True)
     (database,) = data.rglob("data.mdb")
@@ -166,7 +181,9 @@ def test_a_restore_keeps_the_given_folders(tmp_path: Path, wal: str) -> None:
 @pytest.mark.parametrize("used", ["data", "wal"])
 def test_a_restore_refuses_a_folder_that_is_used(tmp_path: Path, used: str) -> None:
     (tmp_path / used / "mine").mkdir(parents=True)
-    with (pytest.raises(CallerError, match=f"not empty: choose another --{used}-dir"),
-          new_data_dir(str(tmp_path / "data"), str(tmp_path / "wal"))):
+    with (
+        pytest.raises(CallerError, match=f"not empty: choose another --{used}-dir"),
+        new_data_dir(str(tmp_path / "data"), str(tmp_path / "wal")),
+    ):
         pass
     assert listing(tmp_path) == {used, f"{used}/mine"}

@@ -73,8 +73,7 @@ class Watcher:
         while not self.stopped:
             stream = WatchStream(channel)
             self.streams += 1
-            stream.create(key=PREFIX, range_end=END, start_revision=self.next,
-                          prev_kv=self.prev_kv)
+            stream.create(key=PREFIX, range_end=END, start_revision=self.next, prev_kv=self.prev_kv)
             with contextlib.suppress(grpc.RpcError):
                 while not self.stopped:
                     self._take(stream)

@@ -39,7 +39,7 @@ def fuzz(data: bytes) -> None:
         # Only the reference can give the requests of one group different authors.
         mixed = any(isinstance(g.get("author"), list) for g in groups)
         built = oracle.build_batch(groups) if mixed else envelope.build_batch(groups)
-        assert built[1:] == body[1:]     # the format byte may differ
+        assert built[1:] == body[1:]  # the format byte may differ
         requests = sum(len(g["requests"]) for g in groups)
         assert codec_probe.check_batch(body) == (len(groups), requests)
     outcome(lambda part: envelope.merge([part, part]), body)

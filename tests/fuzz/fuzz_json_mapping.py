@@ -15,8 +15,13 @@ from kvnode.api.http.json_mapping import JsonError
 from kvnode.proto import rpc_pb2
 
 KINDS = (
-    rpc_pb2.PutRequest, rpc_pb2.RangeRequest, rpc_pb2.TxnRequest, rpc_pb2.WatchRequest,
-    rpc_pb2.LeaseGrantRequest, rpc_pb2.AlarmRequest, rpc_pb2.MemberAddRequest,
+    rpc_pb2.PutRequest,
+    rpc_pb2.RangeRequest,
+    rpc_pb2.TxnRequest,
+    rpc_pb2.WatchRequest,
+    rpc_pb2.LeaseGrantRequest,
+    rpc_pb2.AlarmRequest,
+    rpc_pb2.MemberAddRequest,
 )
 
 

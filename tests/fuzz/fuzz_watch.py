@@ -27,10 +27,16 @@ def expected(data: bytes) -> tuple[int, dict[str, bytes | int | bool]] | None:
     if kind == 1:
         c = request.create_request
         return kind, {
-            "key": c.key, "range_end": c.range_end, "start_revision": c.start_revision,
-            "progress_notify": c.progress_notify, "noput": 0 in c.filters,
-            "nodelete": 1 in c.filters, "prev_kv": c.prev_kv, "watch_id": c.watch_id,
-            "fragment": c.fragment, "stamps": c.stamps,
+            "key": c.key,
+            "range_end": c.range_end,
+            "start_revision": c.start_revision,
+            "progress_notify": c.progress_notify,
+            "noput": 0 in c.filters,
+            "nodelete": 1 in c.filters,
+            "prev_kv": c.prev_kv,
+            "watch_id": c.watch_id,
+            "fragment": c.fragment,
+            "stamps": c.stamps,
         }
     return kind, {"watch_id": request.cancel_request.watch_id} if kind == 2 else {}
 

@@ -9,8 +9,13 @@ from typing import Any
 from tests.support.waiting import wait_until
 
 HEADERS = (
-    "content-type", "allow", "access-control-allow-origin", "access-control-allow-methods",
-    "access-control-allow-headers", "x-content-type-options", "grpc-metadata-content-type",
+    "content-type",
+    "allow",
+    "access-control-allow-origin",
+    "access-control-allow-methods",
+    "access-control-allow-headers",
+    "x-content-type-options",
+    "grpc-metadata-content-type",
     "location",
 )
 OWN = frozenset({"cluster_id", "member_id", "raft_term", "ID"})

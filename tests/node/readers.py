@@ -26,4 +26,4 @@ def pinning(node: Node) -> set[int]:
         lmdb.mdb_reader_list(env, _OnLine(lambda line, _: rows.append(line.split()) or 0), None)
     finally:
         lmdb.mdb_env_close(env)
-    return {int(row[0]) for row in rows if row[-1].isdigit()}     # pid, thread, transaction or "-"
+    return {int(row[0]) for row in rows if row[-1].isdigit()}  # pid, thread, transaction or "-"

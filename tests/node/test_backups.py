@@ -45,7 +45,10 @@ def s3(monkeypatch: pytest.MonkeyPatch) -> Iterator[None]:
 
 
 def test_documented_backup_commands_work(
-    cluster: Node, s3: None, tmp_path: Path, capfd: pytest.CaptureFixture[str],
+    cluster: Node,
+    s3: None,
+    tmp_path: Path,
+    capfd: pytest.CaptureFixture[str],
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     monkeypatch.setenv("KVNODE_ENDPOINTS", f"http://{cluster.address}")
@@ -130,9 +133,13 @@ def test_documented_encryption_works_with_the_real_age_and_zstd(
     script = "".join(re.findall(r"^```sh\n(.*?)^```", text, re.M | re.S))
     path = f"{Path(sys.executable).parent}:{os.environ['PATH']}"
     done = subprocess.run(
-        ["bash", "-euo", "pipefail", "-c", script], cwd=tmp_path, capture_output=True, text=True,
+        ["bash", "-euo", "pipefail", "-c", script],
+        cwd=tmp_path,
+        capture_output=True,
+        text=True,
         env=os.environ | {"KVNODE_ENDPOINTS": f"http://{cluster.address}", "PATH": path},
-        timeout=120)
+        timeout=120,
+    )
     assert done.returncode == 0 and ": intact\n" in done.stdout, done.stderr
     assert [part.suffix for part in tmp_path.glob("backups/kvnode/*/*")] == [".age"]
     # A restore checks the hash at the end of the snapshot.
@@ -152,7 +159,8 @@ def test_an_encrypted_archive_in_s3_restores_and_rolls_back_but_shows_nothing(
         with ArchiverProcess(place, url, "--keep", "30d", f"--encrypt-to={identity.to_public()}"):
             wait_archived(archive, client)
             pipeline.plan(client, {"secret-late": "secret value"}, prefix="/shop/").apply(
-                message="secret message")
+                message="secret message"
+            )
             before = format_iso(from_ms(wait_archived(archive, client).end_ms - 1))
             client.delete("/shop/", prefix=True)
             client.compact(client.put("/other", "stays").revision)

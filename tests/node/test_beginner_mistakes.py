@@ -31,14 +31,17 @@ def new_socket() -> Iterator[NewSocket]:
     context.destroy()
 
 
-@pytest.mark.parametrize(("frames", "explanation"), [
-    ([b"", HELLO], "use a DEALER socket, not REQ"),
-    ([HELLO[:32], HELLO[32:]], "must be exactly one frame"),
-    ([HELLO[32:]], "must start with the 32-byte header"),
-    ([native.encode_message(Opcode.PING)], "the first message must be HELLO"),
-    ([HELLO[:32]], "this node speaks version 1"),
-    ([HELLO[:32] + b'{"version_min": 1}'], "must be a kvnodepb.Hello"),
-])
+@pytest.mark.parametrize(
+    ("frames", "explanation"),
+    [
+        ([b"", HELLO], "use a DEALER socket, not REQ"),
+        ([HELLO[:32], HELLO[32:]], "must be exactly one frame"),
+        ([HELLO[32:]], "must start with the 32-byte header"),
+        ([native.encode_message(Opcode.PING)], "the first message must be HELLO"),
+        ([HELLO[:32]], "this node speaks version 1"),
+        ([HELLO[:32] + b'{"version_min": 1}'], "must be a kvnodepb.Hello"),
+    ],
+)
 def test_explanation(
     node: Node, new_socket: NewSocket, frames: list[bytes], explanation: str
 ) -> None:
@@ -64,8 +67,10 @@ def test_routing_id_in_use(node: Node, new_socket: NewSocket) -> None:
 @pytest.mark.parametrize("mistake", ["socket type", "port", "keys"])
 def test_failed_handshake(node: Node, new_socket: NewSocket, mistake: str) -> None:
     events = zmq.EVENT_DISCONNECTED | zmq.EVENT_HANDSHAKE_SUCCEEDED
-    with (new_socket(zmq.PUSH if mistake == "socket type" else zmq.DEALER) as socket,
-          socket.get_monitor_socket(events) as monitor):
+    with (
+        new_socket(zmq.PUSH if mistake == "socket type" else zmq.DEALER) as socket,
+        socket.get_monitor_socket(events) as monitor,
+    ):
         if mistake == "keys":
             socket.curve_publickey, socket.curve_secretkey = zmq.curve_keypair()
             socket.curve_serverkey = zmq.curve_keypair()[0]

@@ -49,7 +49,7 @@ def name(tmp_path: Path) -> bytes:
 
 def over_grpc(node: Node, kind: str, name: bytes, lease: int) -> Cancel:
     channel = grpc.insecure_channel(node.address)
-    request = LockRequest(name=name, lease=lease)       # a CampaignRequest has the same fields
+    request = LockRequest(name=name, lease=lease)  # a CampaignRequest has the same fields
     call = channel.unary_unary(PATHS[kind][0]).future(request.SerializeToString())
     return lambda: (call.cancel(), channel.close())
 
@@ -92,7 +92,7 @@ def cancel_while_writing(node: Node, start: Callable[[], Cancel]) -> None:
         cancel = start()
         wait_until(lambda: is_proposing(node), "the proposal")
         cancel()
-        is_proposing(node)      # gives the gateway time to notice
+        is_proposing(node)  # gives the gateway time to notice
 
 
 def count(client: Client, name: bytes) -> int:
@@ -124,7 +124,7 @@ def test_a_cancelled_call_never_releases_what_a_retry_holds(
     with client.lease(600) as lease, grpc.insecure_channel(node.address) as channel:
         request = LockRequest(name=name, lease=lease.id).SerializeToString()
         revision = client.put(b"now").header.revision
-        for _ in range(2):      # it creates the key, and then it finds the key
+        for _ in range(2):  # it creates the key, and then it finds the key
             cancel_while_writing(node, lambda: over_grpc(node, kind, name, lease.id))
             channel.unary_unary(PATHS[kind][0])(request, timeout=60)
             client.put(b"later")
@@ -153,8 +153,16 @@ def test_the_python_client_leaves_at_every_step(node: Node, client: Client, name
 @pytest.mark.slow(seconds=10)
 @pytest.mark.parametrize("kind", [signal.SIGTERM, signal.SIGHUP])
 def test_the_command_leaves_at_a_signal(node: Node, client: Client, name: bytes, kind: int) -> None:
-    words = ["env", "--default-signal=HUP",     # the tests may run under nohup
-             *CLI, "lock", name.decode(), "--ttl=600", "--endpoints", node.endpoint]
+    words = [
+        "env",
+        "--default-signal=HUP",  # the tests may run under nohup
+        *CLI,
+        "lock",
+        name.decode(),
+        "--ttl=600",
+        "--endpoints",
+        node.endpoint,
+    ]
     with client.lock(name), subprocess.Popen(words, env=node.env) as command:
         wait_until(lambda: count(client, name) == 2, "the key")
         command.send_signal(kind)

@@ -63,22 +63,23 @@ def pki(tmp_path_factory: pytest.TempPathFactory) -> Pki:
         "its authority left out": below.issue("alone"),
     }
     flags = [
-        f"--cert-file={server.cert}", f"--key-file={server.key}", "--client-cert-auth",
-        f"--trusted-ca-file={ca.root.cert}", f"--client-crl-file={crl}",
+        f"--cert-file={server.cert}",
+        f"--key-file={server.key}",
+        "--client-cert-auth",
+        f"--trusted-ca-file={ca.root.cert}",
+        f"--client-crl-file={crl}",
     ]
     return Pki(ca, clients, flags)
 
 
-def fetch(
-    pki: Pki, port: int, name: str, path: str = "/version", *, tls13: bool = True
-) -> bytes:
+def fetch(pki: Pki, port: int, name: str, path: str = "/version", *, tls13: bool = True) -> bytes:
     """Returns the response to a GET, or b"" if the client is rejected.
 
     `tls13` selects TLS 1.3, where the rejection arrives after the client's handshake.
     """
     own = pki.clients[name]
     context = client_context(pki.ca.root.cert)
-    context.set_ecdh_curve("prime256v1")    # the fastest curve
+    context.set_ecdh_curve("prime256v1")  # the fastest curve
     if not tls13:
         context.maximum_version = ssl.TLSVersion.TLSv1_2
     if own is not None:
@@ -135,7 +136,11 @@ def listeners(
 
 
 GOOD = {
-    "good", "for any use", "without a name", "of an authority below", "the authority itself",
+    "good",
+    "for any use",
+    "without a name",
+    "of an authority below",
+    "the authority itself",
     "for a host",
 }
 

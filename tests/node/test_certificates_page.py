@@ -41,34 +41,46 @@ def test_members(tmp_path: Path) -> None:
         done = subprocess.run(
             ["bash", "-ec", f'kvnode() {{ {PYTHON} -m kvnode "$@"; }}\n{script}'],
             env={"PATH": os.environ["PATH"], "PYTHONPATH": str(ROOT), "HOME": str(tmp_path)},
-            cwd=tmp_path, capture_output=True, text=True, timeout=60, check=False)
+            cwd=tmp_path,
+            capture_output=True,
+            text=True,
+            timeout=60,
+            check=False,
+        )
         assert done.returncode == status, done.stderr
         return done.stdout + done.stderr
 
     run(first + keys + made)
     native = f"tcp://127.0.0.1:{ports[0]}"
     servers = [
-        Server(["bash", "-c", f"cd {tmp_path}; {common} exec {PYTHON} -m {member.strip()} "
-                              f"--listen-zmq-urls=tcp://127.0.0.1:{ports.pop()}"],
-               _is_ready, {"PYTHONPATH": str(ROOT)})
+        Server(
+            [
+                "bash",
+                "-c",
+                f"cd {tmp_path}; {common} exec {PYTHON} -m {member.strip()} "
+                f"--listen-zmq-urls=tcp://127.0.0.1:{ports.pop()}",
+            ],
+            _is_ready,
+            {"PYTHONPATH": str(ROOT)},
+        )
         for member in members
     ]
     with ThreadPoolExecutor(3) as pool, ExitStack() as stopped:
         for server in servers:
             stopped.callback(server.stop)
         list(pool.map(Server.start, servers))
-        url = re.search(r"https://\S+", members[0])[0]   # type: ignore[index]
+        url = re.search(r"https://\S+", members[0])[0]  # type: ignore[index]
         context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
         context.load_verify_locations(tmp_path / "ca.crt")
         context.load_cert_chain(tmp_path / "alice.crt", tmp_path / "alice.key")
         page = urlopen(f"{url}/metrics", timeout=20, context=context).read().decode()
         assert 'kvnode_certificate_end_seconds{certificate="peer-server"}' in page
         assert "OK\ngreeting\nhello\n" in run(use)
-        peer_port = int(re.search(r"peer-urls=\S+:(\d+)", members[0])[1])   # type: ignore[index]
+        peer_port = int(re.search(r"peer-urls=\S+:(\d+)", members[0])[1])  # type: ignore[index]
         context.load_verify_locations(tmp_path / "peer-ca.crt")
         with (
             socket.create_connection(("127.0.0.1", peer_port), 20) as raw,
-            pytest.raises(ssl.SSLError, match="UNKNOWN_CA"),    # alice is not a member
+            pytest.raises(ssl.SSLError, match="UNKNOWN_CA"),  # alice is not a member
             context.wrap_socket(raw, server_hostname="localhost") as alice,
         ):
             alice.recv(1)
@@ -84,7 +96,7 @@ def test_every_command(tmp_path: Path) -> None:
     text = CLIENTS_PAGE.read_text()
     ports = dict(zip((2379, 2382, 2380), free_ports(3), strict=True))
     text = move_ports(text, ports)
-    native = re.search(r"tcp://\S+:\d+", text)[0]   # type: ignore[index]
+    native = re.search(r"tcp://\S+:\d+", text)[0]  # type: ignore[index]
     peers = f"--listen-peer-urls=http://127.0.0.1:{ports[2380]}"
     programs = tmp_path / "bin"
     programs.mkdir()

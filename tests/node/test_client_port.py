@@ -20,7 +20,9 @@ from tests.support.node import Node
 
 def stub(channel: grpc.Channel, path: str, answer: type) -> grpc.UnaryUnaryMultiCallable:
     return channel.unary_unary(
-        path, lambda m: m.SerializeToString(), answer.FromString  # type: ignore[attr-defined]
+        path,
+        lambda m: m.SerializeToString(),
+        answer.FromString,  # type: ignore[attr-defined]
     )
 
 
@@ -79,7 +81,8 @@ def test_tls(tmp_path: Path) -> None:
     url = f"https://127.0.0.1:{port}"
     if shutil.which("curl"):
         version = subprocess.check_output(
-            ["curl", "-sS", "--cacert", cert, f"{url}/version"], text=True, timeout=30)
+            ["curl", "-sS", "--cacert", cert, f"{url}/version"], text=True, timeout=30
+        )
         assert "etcdserver" in version
     etcdctl = find("etcdctl", build=False)
     if etcdctl is not None:

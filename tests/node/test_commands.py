@@ -25,14 +25,18 @@ KVNODE = [sys.executable, "-m", "kvnode"]
 
 
 @pytest.fixture(scope="module", params=["etcd", "kvnode"])
-def server(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactory
-           ) -> Iterator[Server]:
+def server(
+    request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactory
+) -> Iterator[Server]:
     """A running server of each kind."""
     if request.param == "etcd":
         require("etcd")
     folder = tmp_path_factory.mktemp(request.param)
-    made = Etcd(folder / "data", "--unsafe-no-fsync") if request.param == "etcd" else Node(
-        folder / "data")
+    made = (
+        Etcd(folder / "data", "--unsafe-no-fsync")
+        if request.param == "etcd"
+        else Node(folder / "data")
+    )
     with made:
         yield made
     if isinstance(made, Node):
@@ -56,7 +60,8 @@ def both(server: Server) -> list[list[str]]:
 def running(*words: str) -> Iterator[subprocess.Popen[str]]:
     """Starts a command, and kills it when the block ends."""
     process = subprocess.Popen(
-        words, stdin=subprocess.PIPE, stdout=subprocess.PIPE, stderr=subprocess.PIPE, text=True)
+        words, stdin=subprocess.PIPE, stdout=subprocess.PIPE, stderr=subprocess.PIPE, text=True
+    )
     try:
         yield process
     finally:
@@ -84,8 +89,9 @@ def test_watch(client: Client, both: list[list[str]]) -> None:
     script = 'echo "$ETCD_WATCH_REVISION $ETCD_WATCH_EVENT_TYPE $ETCD_WATCH_KEY $ETCD_WATCH_VALUE"'
     words = ["watch", "w/", "--prefix", "--prev-kv", f"--rev={revision}", "--", "sh", "-c", script]
     with running(*both[0], *words) as theirs, running(*both[1], *words) as ours:
-        assert lines(ours, 4) == lines(theirs, 4) == [
-            "PUT", "w/a", "1", f'{revision} "PUT" "w/a" "1"']
+        assert (
+            lines(ours, 4) == lines(theirs, 4) == ["PUT", "w/a", "1", f'{revision} "PUT" "w/a" "1"']
+        )
         client.put("w/a", "2")
         assert lines(ours, 6) == lines(theirs, 6)
         client.delete("w/a")
@@ -112,8 +118,10 @@ def test_interactive_watch(client: Client, both: list[list[str]]) -> None:
 def test_lock(client: Client, both: list[list[str]]) -> None:
     """Both programs compete for one lock and acquire it in the order of their requests."""
     script = "echo $ETCD_LOCK_KEY; exit 7"
-    with client.watch("L/", prefix=True, deletes=False) as requests, \
-            running(*both[1], "lock", "L") as ours:
+    with (
+        client.watch("L/", prefix=True, deletes=False) as requests,
+        running(*both[1], "lock", "L") as ours,
+    ):
         assert lines(ours, 1) == [next(requests).kv.key.decode()]
         with running(*both[0], "lock", "L") as theirs:
             second = next(requests).kv.key.decode()
@@ -131,9 +139,11 @@ def test_elect(both: list[list[str]]) -> None:
     with running(*both[1], "elect", "E", "one") as ours:
         key, value = lines(ours, 2)
         assert key.startswith("E/") and value == "one"
-        with running(*both[0], "elect", "E", "-l") as theirs, \
-                running(*both[1], "elect", "E", "-l") as observer, \
-                running(*both[0], "elect", "E", "two") as next_one:
+        with (
+            running(*both[0], "elect", "E", "-l") as theirs,
+            running(*both[1], "elect", "E", "-l") as observer,
+            running(*both[0], "elect", "E", "two") as next_one,
+        ):
             assert lines(theirs, 2) == lines(observer, 2) == [key, "one"]
             assert interrupt(ours) == 0
             leader = lines(next_one, 2)
@@ -151,7 +161,9 @@ def test_make_mirror(server: Server, client: Client, both: list[list[str]]) -> N
         assert next(copied).kv.key == b"copy/b"
         client.delete("m/a")
         assert (next(copied).type, next(iter(client.range("copy/", prefix=True).kvs)).key) == (
-            "DELETE", b"copy/b")
+            "DELETE",
+            b"copy/b",
+        )
 
 
 @pytest.mark.slow(seconds=30)
@@ -169,7 +181,9 @@ def test_snapshot(server: Server, both: list[list[str]], tmp_path: Path) -> None
 
 @pytest.mark.slow(seconds=30)
 def test_check(
-    server: Server, client: Client, capsys: pytest.CaptureFixture[str],
+    server: Server,
+    client: Client,
+    capsys: pytest.CaptureFixture[str],
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     monkeypatch.setattr(check, "PERF_SECONDS", 1)

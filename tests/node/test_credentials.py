@@ -35,8 +35,10 @@ def test_a_signed_token_expires_in_every_spelling(tmp_path: Path) -> None:
         def statuses() -> set[int]:
             token = jwt.encode(claims, KEY)
             server.tokens |= {"bare": token, "bearer": f"Bearer {token}"}
-            answers = [server.call("KV/Range", pb.RangeRequest(key=b"k"), spelling)
-                       for spelling in ("bare", "bearer")]
+            answers = [
+                server.call("KV/Range", pb.RangeRequest(key=b"k"), spelling)
+                for spelling in ("bare", "bearer")
+            ]
             return {answer[0] if isinstance(answer, tuple) else Grpc.OK for answer in answers}
 
         def used_in_time() -> bool:
@@ -80,8 +82,14 @@ def test_the_client_accepts_a_token_with_the_newline_of_its_file(tmp_path: Path)
 
 def test_no_secret_is_shown(tmp_path: Path) -> None:
     log = tmp_path / "log"
-    flags = ("--log-level=debug", f"--log-outputs=stderr,{log}", "--log-format=json",
-             "--discovery-password=hunter2", "--discovery-user", "al:hunter2")
+    flags = (
+        "--log-level=debug",
+        f"--log-outputs=stderr,{log}",
+        "--log-format=json",
+        "--discovery-password=hunter2",
+        "--discovery-user",
+        "al:hunter2",
+    )
     with Node(tmp_path / "data", *FLAGS, *flags) as node:
         server = Server(node.port)
         server.start_auth()
@@ -90,8 +98,10 @@ def test_no_secret_is_shown(tmp_path: Path) -> None:
         with Client(node.endpoint, user="al", password="hunter2") as client:
             client.status()
         token = server.tokens["root"]
-        with connect(f"ws://{node.address}/v3/auth/authenticate?{token}",
-                     additional_headers={"Authorization": token}) as socket:
+        with connect(
+            f"ws://{node.address}/v3/auth/authenticate?{token}",
+            additional_headers={"Authorization": token},
+        ) as socket:
             socket.send(json.dumps({"name": "al", "password": "hunter2"}))
             issued = json.loads(socket.recv(30))["token"]
         with urllib.request.urlopen(f"http://{node.address}/debug/vars", timeout=30) as page:

@@ -238,44 +238,61 @@ class Side:
             status, out, err = self._call([*shlex.split(command), *flags], stdin.encode())
             # etcd rejects a new member just after startup, or if it is added twice in one second.
             if b"unhealthy cluster" not in err and not (
-                    command.startswith("member add") and b"member not found" in err):
+                command.startswith("member add") and b"member not found" in err
+            ):
                 break
-        errors = [re.sub("rpc error: code = .* desc = ", "", one)
-                  for one in err.decode().splitlines() if one.startswith("Error: ")]
+        errors = [
+            re.sub("rpc error: code = .* desc = ", "", one)
+            for one in err.decode().splitlines()
+            if one.startswith("Error: ")
+        ]
         output = self._masked(out.decode("utf-8", "backslashreplace"))
         if command.startswith(("lease", "member")):
             output = re.sub(r"\b([0-9a-f]{15,16}|\d{17,20})\b", "ID", output)
-        if command.startswith("member"):    # members are ordered by id, which varies
+        if command.startswith("member"):  # members are ordered by id, which varies
             output = " ".join(sorted(re.findall(r"[\w:/.]+", output)))
-        return Result(status, output,
-                    re.sub(r'\(?(strconv|").*', "", errors[-1]) if errors else "")
+        return Result(status, output, re.sub(r'\(?(strconv|").*', "", errors[-1]) if errors else "")
 
     def _masked(self, text: str) -> str:
         if self._lease:
             text = text.replace(self._lease, "LEASE").replace(str(int(self._lease, 16)), "LEASE")
         for pattern in _VARYING:
             text = re.sub(pattern, r"\1...", text)
-        return re.sub(r'([Rr]evision"? ?:? ?)(\d+)',
-                      lambda m: f"{m[1]}R+{int(m[2]) - self._revision}", text)
+        return re.sub(
+            r'([Rr]evision"? ?:? ?)(\d+)', lambda m: f"{m[1]}R+{int(m[2]) - self._revision}", text
+        )
 
 
 _VARYING = (
-    r'(took = |took":"|"Took" : |took )[0-9.]+(?:µs|ms|s)', r"(remaining\()\d+", r'("ttl":)\d+',
-    r'("TTL" : )\d+', r'(authRevision":|AuthRevision: )\d+', r'("[Hh]ash" ?: ?)\d+',
+    r'(took = |took":"|"Took" : |took )[0-9.]+(?:µs|ms|s)',
+    r"(remaining\()\d+",
+    r'("ttl":)\d+',
+    r'("TTL" : )\d+',
+    r'(authRevision":|AuthRevision: )\d+',
+    r'("[Hh]ash" ?: ?)\d+',
 )
 
 
 @pytest.fixture(scope="module", params=["etcd", "kvnode"])
-def server(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactory
-           ) -> Iterator[Server]:
+def server(
+    request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactory
+) -> Iterator[Server]:
     """A running server of each kind."""
     if find("etcdctl") is None:
         pytest.skip(why_missing())
     folder = tmp_path_factory.mktemp(request.param)
     peer_url = f"http://127.0.0.1:{free_ports(1)[0]}"
-    made = Etcd(folder / "data", "--unsafe-no-fsync") if request.param == "etcd" else Node(
-        folder / "data", "--listen-peer-urls", peer_url,
-        "--initial-advertise-peer-urls", peer_url)      # it listens there when a member is added
+    made = (
+        Etcd(folder / "data", "--unsafe-no-fsync")
+        if request.param == "etcd"
+        else Node(
+            folder / "data",
+            "--listen-peer-urls",
+            peer_url,
+            "--initial-advertise-peer-urls",
+            peer_url,
+        )
+    )  # it listens there when a member is added
     with made:
         yield made
     if isinstance(made, Node):
@@ -284,14 +301,17 @@ def server(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFact
 
 @pytest.fixture
 def sides(
-    server: Server, capfdbinary: pytest.CaptureFixture[bytes], monkeypatch: pytest.MonkeyPatch,
+    server: Server,
+    capfdbinary: pytest.CaptureFixture[bytes],
+    monkeypatch: pytest.MonkeyPatch,
 ) -> tuple[Side, Side]:
     """etcdctl and kvnode."""
     endpoint = f"--endpoints=127.0.0.1:{server.port}"
 
     def etcdctl(words: list[str], stdin: bytes) -> tuple[int, bytes, bytes]:
-        done = subprocess.run([str(find("etcdctl")), endpoint, *words], input=stdin,
-                              capture_output=True)
+        done = subprocess.run(
+            [str(find("etcdctl")), endpoint, *words], input=stdin, capture_output=True
+        )
         return done.returncode, done.stdout, done.stderr
 
     def kvnode(words: list[str], stdin: bytes) -> tuple[int, bytes, bytes]:
@@ -307,11 +327,18 @@ def long(*values: str) -> Any:
     return pytest.param(*values, marks=pytest.mark.slow(seconds=30))
 
 
-@pytest.mark.parametrize(("script", "form"), [
-    ("keys", "simple"),
-    *(long(script, form) for script in SCRIPTS for form in ("simple", "json", "fields")
-      if (script, form) not in (("keys", "simple"), ("members", "fields"))),
-])
+@pytest.mark.parametrize(
+    ("script", "form"),
+    [
+        ("keys", "simple"),
+        *(
+            long(script, form)
+            for script in SCRIPTS
+            for form in ("simple", "json", "fields")
+            if (script, form) not in (("keys", "simple"), ("members", "fields"))
+        ),
+    ],
+)
 def test_output(sides: tuple[Side, Side], script: str, form: str) -> None:
     theirs, ours = (side.script(SCRIPTS[script], "-w", form) for side in sides)
     same(ours, theirs)
@@ -319,8 +346,11 @@ def test_output(sides: tuple[Side, Side], script: str, form: str) -> None:
 
 def same(ours: dict[str, Result], theirs: dict[str, Result]) -> None:
     """Asserts that the results are equal, and lists the commands that differ."""
-    differ = [f"{line}\n  kvnode:  {ours[line]}\n  etcdctl: {theirs[line]}"
-              for line in theirs if ours[line] != theirs[line]]
+    differ = [
+        f"{line}\n  kvnode:  {ours[line]}\n  etcdctl: {theirs[line]}"
+        for line in theirs
+        if ours[line] != theirs[line]
+    ]
     assert not differ, "\n".join(differ)
 
 
@@ -329,8 +359,10 @@ def test_reads(sides: tuple[Side, Side], form: str) -> None:
     """Both programs print the same bytes when they read the same state."""
     etcdctl, kvnode = sides
     kvnode.line("put a 1")
-    pairs = [[side.line(line, "-w", form) for side in (kvnode, etcdctl)]
-             for line in READS.strip().splitlines()]
+    pairs = [
+        [side.line(line, "-w", form) for side in (kvnode, etcdctl)]
+        for line in READS.strip().splitlines()
+    ]
     kvnode.line("del a")
     assert all(ours == theirs for ours, theirs in pairs), pairs
 

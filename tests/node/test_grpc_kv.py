@@ -63,7 +63,8 @@ def call(made: grpc.Channel, method: str, body: bytes) -> Answer:
 def fill(made: grpc.Channel, keys: int, value_bytes: int) -> None:
     """Writes the keys from k0000000 up, in transactions of at most 100 puts or about 1 MiB."""
     run = made.unary_unary(
-        SERVICE + "KV/Txn", request_serializer=rpcpb.TxnRequest.SerializeToString,
+        SERVICE + "KV/Txn",
+        request_serializer=rpcpb.TxnRequest.SerializeToString,
         response_deserializer=rpcpb.TxnResponse.FromString,
     )
     step = max(1, min(100, MIB // (value_bytes + 50)))
@@ -162,8 +163,16 @@ def test_range_streams_are_chunked_like_etcd(node: Node, etcd: Etcd) -> None:
     with channel(node) as here, channel(etcd) as there:
         for made in (here, there):
             fill(made, 3000, 900)
-        for more in ({}, {"limit": 700}, {"limit": 10}, {"keys_only": True}, {"count_only": True},
-                     {"sort_order": 1}, {"serializable": True}, {"limit": 3000}):
+        for more in (
+            {},
+            {"limit": 700},
+            {"limit": 10},
+            {"keys_only": True},
+            {"count_only": True},
+            {"sort_order": 1},
+            {"serializable": True},
+            {"limit": 3000},
+        ):
             body = range_body(range_end=b"l", **more)
             ours, theirs = (call(made, "KV/RangeStream", body) for made in (here, there))
             assert ours[0] == theirs[0] == 0
@@ -174,7 +183,10 @@ def test_etcdctl(node: Node) -> None:
     def run(*words: str, stdin: str = "") -> str:
         done = subprocess.run(
             [*etcdctl_or_kvnode(), "--endpoints", f"127.0.0.1:{node.port}", *words],
-            input=stdin, capture_output=True, text=True, timeout=30,
+            input=stdin,
+            capture_output=True,
+            text=True,
+            timeout=30,
         )
         assert done.returncode == 0, done.stderr
         return done.stdout
@@ -246,7 +258,8 @@ def test_large_response_uses_bounded_memory(large: tuple[Node, int, int]) -> Non
             for message in messages:
                 part = (
                     rpcpb.RangeStreamResponse.FromString(message).range_response
-                    if method == "KV/RangeStream" else rpcpb.RangeResponse.FromString(message)
+                    if method == "KV/RangeStream"
+                    else rpcpb.RangeResponse.FromString(message)
                 )
                 for kv in part.kvs:
                     assert kv.key == key(seen) and len(kv.value) == value_bytes

@@ -91,8 +91,9 @@ def comparable(answer: Answer) -> tuple[int, dict[str, str], Any]:
     return status, headers, body_of((status, headers, bytes(answer.data)))
 
 
-def same(servers: Servers, method: str, target: str, body: str | None = None,
-         **headers: str) -> tuple[int, dict[str, str], Any]:
+def same(
+    servers: Servers, method: str, target: str, body: str | None = None, **headers: str
+) -> tuple[int, dict[str, str], Any]:
     """Asserts that both servers give the same response, and returns it."""
     etcd.require("etcd")
     ours, theirs = (
@@ -105,8 +106,16 @@ def same(servers: Servers, method: str, target: str, body: str | None = None,
 
 @pytest.mark.parametrize("method", ["GET", "POST", "HEAD", "OPTIONS"])
 def test_pages(servers: Servers, method: str) -> None:
-    for target in ("/health", "/version", "/livez", "/readyz?exclude=nope", "/nope", "/v3/nope",
-                   "//health?a=b", "/v3/kv/range"):
+    for target in (
+        "/health",
+        "/version",
+        "/livez",
+        "/readyz?exclude=nope",
+        "/nope",
+        "/v3/nope",
+        "//health?a=b",
+        "/v3/kv/range",
+    ):
         same(servers, method, target)
 
 
@@ -170,7 +179,8 @@ def test_watch_streams_until_it_is_cancelled(servers: Servers) -> None:
         while watchers(client):
             pass
     assert [line["result"].get("events") for line in received[0]] == [
-        line["result"].get("events") for line in received[-1]]
+        line["result"].get("events") for line in received[-1]
+    ]
 
 
 def test_large_response_to_a_slow_reader(servers: Servers) -> None:
@@ -242,13 +252,16 @@ def test_separate_urls_for_http_and_metrics(tmp_path: Path) -> None:
     for make in (Node, Etcd):
         http, metrics = free_ports(2)
         server = make(
-            tmp_path / make.name, f"--listen-client-http-urls=https://127.0.0.1:{http}",
+            tmp_path / make.name,
+            f"--listen-client-http-urls=https://127.0.0.1:{http}",
             f"--listen-metrics-urls=https://127.0.0.1:{metrics}",
         )
         enable_tls(server, cert, key)
         with server:
             for port, path, wanted in (
-                (http, "/health", 200), (http, "/v3/kv/range", 501), (metrics, "/metrics", 200),
+                (http, "/health", 200),
+                (http, "/v3/kv/range", 501),
+                (metrics, "/metrics", 200),
                 (metrics, "/v3/kv/range", 404),
             ):
                 connection = HTTPSConnection("localhost", port, timeout=20, context=trust)

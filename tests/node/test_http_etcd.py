@@ -40,7 +40,10 @@ def servers(tmp_path_factory: pytest.TempPathFactory) -> Iterator[list[int]]:
 
 
 def ask(
-    port: int, method: str, target: str, body: bytes | None = None,
+    port: int,
+    method: str,
+    target: str,
+    body: bytes | None = None,
     headers: dict[str, str] | None = None,
 ) -> Answer:
     """Sends one request on a new connection."""
@@ -54,8 +57,9 @@ def ask(
         connection.close()
 
 
-def same(servers: list[int], method: str, target: str, body: str | None = None,
-         **headers: str) -> None:
+def same(
+    servers: list[int], method: str, target: str, body: str | None = None, **headers: str
+) -> None:
     """Asserts that both servers give the same response."""
     etcd.require("etcd")
     raw = None if body is None else body.encode()
@@ -189,7 +193,9 @@ def lines(port: int, target: str, body: str, count: int) -> tuple[int, dict[str,
 
 def test_watches(servers: list[int]) -> None:
     for body in (
-        '{"key":"dzE=","value":"YQ=="}', '{"key":"dzE=","value":"Yg=="}', '{"key":"dzI="}',
+        '{"key":"dzE=","value":"YQ=="}',
+        '{"key":"dzE=","value":"Yg=="}',
+        '{"key":"dzI="}',
     ):
         same(servers, "POST", "/v3/kv/put", body)
     same(servers, "POST", "/v3/kv/deleterange", '{"key":"dzE="}')
@@ -197,10 +203,15 @@ def test_watches(servers: list[int]) -> None:
     first = int(revision["kvs"][0]["mod_revision"]) - 2
     for body, count in (
         (f'{{"create_request":{{"key":"dzE=","start_revision":"{first}"}}}}', 2),
-        (f'{{"create_request":{{"key":"dw==","range_end":"eA==","start_revision":{first},'
-         '"prev_kv":true,"watch_id":"7"}}', 2),
-        (f'{{"create_request":{{"key":"dzE=","start_revision":"{first}",'
-         '"filters":["NOPUT"]}}', 2),
+        (
+            f'{{"create_request":{{"key":"dw==","range_end":"eA==","start_revision":{first},'
+            '"prev_kv":true,"watch_id":"7"}}',
+            2,
+        ),
+        (
+            f'{{"create_request":{{"key":"dzE=","start_revision":"{first}","filters":["NOPUT"]}}}}',
+            2,
+        ),
         ('{"create_request":{"key":"dzE=","start_revision":"1"}}', 2),
         ('{"create_request":{"key":"dzE="}}{"create_request":{"key":"dzI=","watch_id":9}}', 2),
     ):
@@ -340,13 +351,20 @@ def framed(
 
 
 LENGTHS = (
-    "", "Content-Length: N", "Content-Length: N|Content-Length: N",
-    "Content-Length: N|Content-Length: M", "Content-Length: M", "Content-Length: +N",
+    "",
+    "Content-Length: N",
+    "Content-Length: N|Content-Length: N",
+    "Content-Length: N|Content-Length: M",
+    "Content-Length: M",
+    "Content-Length: +N",
     "Content-Length:",
 )
 CODINGS = ("", CHUNKED, f"{CHUNKED}|{CHUNKED}", "Transfer-Encoding: gzip, chunked")
 CONNECTIONS = (
-    "", "Connection: close", "Connection: keep-alive", "Connection: Upgrade, HTTP2-Settings",
+    "",
+    "Connection: close",
+    "Connection: keep-alive",
+    "Connection: Upgrade, HTTP2-Settings",
     "Connection: close, keep-alive",
 )
 UPGRADES = ("", "Upgrade: h2c", "Upgrade: websocket")
@@ -355,9 +373,7 @@ UPGRADES = ("", "Upgrade: h2c", "Upgrade: websocket")
 @pytest.mark.slow(seconds=10)
 @pytest.mark.parametrize("single", [False, True], ids=["whole", "byte by byte"])
 @pytest.mark.parametrize("version", ["1.0", "1.1"])
-def test_framing_headers_match_etcd(
-    servers: list[int], version: str, single: bool
-) -> None:
+def test_framing_headers_match_etcd(servers: list[int], version: str, single: bool) -> None:
     """Tries every combination. Only the h2c upgrade requests are also sent byte by byte."""
     etcd.require("etcd")
     prefix = f"end{single:d}/"
@@ -385,16 +401,20 @@ def test_chunked_encoding_and_expect_header(servers: list[int], single: bool) ->
         "expects in 1.0": "Expect: 100-continue\r\nContent-Length: %d",
         "expects else": "Expect: miracles\r\nContent-Length: %d",
         "expects nothing": "Expect:\r\nContent-Length: %d",
-        "folded": "Transfer-Encoding:\r\n chunked", "quoted": 'Transfer-Encoding: "chunked"',
+        "folded": "Transfer-Encoding:\r\n chunked",
+        "quoted": 'Transfer-Encoding: "chunked"',
         "space before the colon": "Transfer-Encoding : chunked",
         "control character": "Transfer-Encoding: \x0bchunked",
         "underscore": "Transfer_Encoding: chunked\r\nContent-Length: %d",
         "body of no length": "Accept: *",
     }
     chunks = {
-        "extension": b"%x;a=b\r\n%s\r\n0;c\r\n\r\n", "hexadecimal": b"0x%x\r\n%s\r\n0\r\n\r\n",
-        "sign": b"+%x\r\n%s\r\n0\r\n\r\n", "zeros": b"000%x\r\n%s\r\n000\r\n\r\n",
-        "spaces": b"%x  \r\n%s\r\n0\r\n\r\n", "no return": b"%x\n%s\r\n0\r\n\r\n",
+        "extension": b"%x;a=b\r\n%s\r\n0;c\r\n\r\n",
+        "hexadecimal": b"0x%x\r\n%s\r\n0\r\n\r\n",
+        "sign": b"+%x\r\n%s\r\n0\r\n\r\n",
+        "zeros": b"000%x\r\n%s\r\n000\r\n\r\n",
+        "spaces": b"%x  \r\n%s\r\n0\r\n\r\n",
+        "no return": b"%x\n%s\r\n0\r\n\r\n",
         "trailers": b"%x\r\n%s\r\n0\r\nContent-Length: 5\r\n\r\n",
     }
     prefix = f"more{single:d}/"
@@ -430,8 +450,10 @@ def test_chunked_encoding_and_expect_header(servers: list[int], single: bool) ->
 def test_truncated_body_is_an_error(servers: list[int]) -> None:
     body = put_body("never")
     for announced in (
-        "Content-Length: 2\r\n\r\n", f"Content-Length: {len(body)}\r\n\r\n" + body[:-1].decode(),
-        f"{CHUNKED}\r\n\r\n", f"{CHUNKED}\r\n\r\n2\r\n{{}}"[:-1],
+        "Content-Length: 2\r\n\r\n",
+        f"Content-Length: {len(body)}\r\n\r\n" + body[:-1].decode(),
+        f"{CHUNKED}\r\n\r\n",
+        f"{CHUNKED}\r\n\r\n2\r\n{{}}"[:-1],
         "Connection: Upgrade\r\nUpgrade: h2c\r\nContent-Length: 2\r\n\r\n",
     ):
         for path in ("kv/put", "kv/txn", "kv/range", "maintenance/status"):

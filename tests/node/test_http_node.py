@@ -64,9 +64,7 @@ def test_metrics_count_what_was_done(node: Node) -> None:
         client.range(b"k", b"l")
     for _ in range(10):
         assert ask(node.port, "POST", "/v3/kv/put", b'{"key":"Zm9v"}')[0] == 200
-    txn = (
-        b'{"success":[{"request_put":{"key":"YQ=="}},{"request_put":{"key":"Yg=="}}]}'
-    )
+    txn = b'{"success":[{"request_put":{"key":"YQ=="}},{"request_put":{"key":"Yg=="}}]}'
     assert ask(node.port, "POST", "/v3/kv/txn", txn)[0] == 200
     assert ask(node.port, "POST", "/v3/kv/put", b'{"key":"YQ==","lease":"5"}')[0] == 404
     assert ask(node.port, "POST", "/v3/kv/range", b'{"key":"YQ==","revision":"999"}')[0] == 400
@@ -133,7 +131,7 @@ def test_metrics_cover_all_gateways(node: Node) -> None:
         body = b'{"key":"%s"}' % (b"QUFB" * (1 + number))
         assert ask(node.port, "POST", "/v3/kv/put", body)[0] == 200
     puts = "grpc_method=Put,grpc_service=etcdserverpb.KV,grpc_type=unary"
-    for _ in range(4):      # Any gateway may answer.
+    for _ in range(4):  # Any gateway may answer.
         got = scrape(node.port)
         assert got["etcd_mvcc_put_total", ""] == got["grpc_server_started_total", puts] == 20
     assert ask(node.port, "GET", "/readyz")[0] == 200
@@ -225,7 +223,8 @@ def test_an_alarm_shows_in_health(tmp_path: Path) -> None:
             break
     assert statuses[-1][0] == 429
     assert json.loads(statuses[-1][1]) == {
-        "code": 8, "message": "etcdserver: mvcc: database space exceeded"
+        "code": 8,
+        "message": "etcdserver: mvcc: database space exceeded",
     }
     status, text = ask(node.port, "GET", "/health")
     assert (status, text) == (503, b'{"health":"false","reason":"ALARM NOSPACE"}\n')
@@ -239,7 +238,9 @@ def test_an_alarm_shows_in_health(tmp_path: Path) -> None:
 def test_separate_listener_for_metrics(tmp_path: Path) -> None:
     (port,) = free_ports(1)
     node = Node(
-        tmp_path / "data", "--listen-metrics-urls", f"http://127.0.0.1:{port}",
+        tmp_path / "data",
+        "--listen-metrics-urls",
+        f"http://127.0.0.1:{port}",
         "--enable-grpc-gateway=false",
     )
     node.start()

@@ -34,8 +34,9 @@ LONG = b"L" * 2000
 
 
 @pytest.fixture(scope="module", params=sorted(SHAPES))
-def node(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactory
-         ) -> Iterator[Node]:
+def node(
+    request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactory
+) -> Iterator[Node]:
     """A running node in each configuration. Tests must not leave leases behind."""
     made = Node(tmp_path_factory.mktemp("node") / "data", env=SHAPES[request.param])
     made.start()
@@ -67,7 +68,7 @@ def stopped(node: Node, role: str) -> Iterator[None]:
 
 def test_expiry_deletes_all_keys_in_one_revision(node: Node) -> None:
     with Client(node.endpoint) as client:
-        granted = time.monotonic()      # the lease starts before its response arrives
+        granted = time.monotonic()  # the lease starts before its response arrives
         lease = client.grant(2)
         assert lease.ttl == 2 and lease.id > 0
         for key in (b"b", LONG, b"a"):
@@ -171,10 +172,14 @@ def test_crash_preserves_checkpointed_ttls(one: Node, victim: str) -> None:
         wait_until(lambda: client.get(b"n") is None)
 
 
-@pytest.mark.parametrize("role", [
-    "consensus", pytest.param("gateway", marks=pytest.mark.slow),
-    pytest.param("applier", marks=pytest.mark.slow),
-])
+@pytest.mark.parametrize(
+    "role",
+    [
+        "consensus",
+        pytest.param("gateway", marks=pytest.mark.slow),
+        pytest.param("applier", marks=pytest.mark.slow),
+    ],
+)
 def test_a_stalled_process_expires_nothing_early(tmp_path: Path, role: str) -> None:
     node = Node(tmp_path / "data")
     with node, Client(node.endpoint, timeout=30) as client:
@@ -225,9 +230,21 @@ def test_a_hundred_thousand_leases_are_kept_alive(tmp_path: Path) -> None:
     with node:
         began = node.cpu_seconds()
         done = subprocess.run(
-            [str(keeper), "-endpoints", f"127.0.0.1:{node.port}", "-leases", "100000",
-             "-ttl", "10", "-seconds", "30"],
-            check=True, capture_output=True, text=True, timeout=240,
+            [
+                str(keeper),
+                "-endpoints",
+                f"127.0.0.1:{node.port}",
+                "-leases",
+                "100000",
+                "-ttl",
+                "10",
+                "-seconds",
+                "30",
+            ],
+            check=True,
+            capture_output=True,
+            text=True,
+            timeout=240,
         )
         figures = json.loads(done.stdout)
         print(figures, "node CPU seconds:", round(node.cpu_seconds() - began, 2))

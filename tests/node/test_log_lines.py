@@ -59,8 +59,15 @@ def seconds(line: dict[str, Any], field: str) -> float:
 def test_every_door_names_client_keys_and_sizes(tmp_path: Path) -> None:
     ca, (port,) = Authority(tmp_path), free_ports(1)
     own, web = ca.server(), ca.issue("web")
-    node = Node(tmp_path / "data", EVERYTHING_IS_SLOW, "--bcrypt-cost=4", f"--cert-file={own.cert}",
-                f"--key-file={own.key}", f"--trusted-ca-file={ca.root.cert}", "--client-cert-auth")
+    node = Node(
+        tmp_path / "data",
+        EVERYTHING_IS_SLOW,
+        "--bcrypt-cost=4",
+        f"--cert-file={own.cert}",
+        f"--key-file={own.key}",
+        f"--trusted-ca-file={ca.root.cert}",
+        "--client-cert-auth",
+    )
     node.argv += ["--listen-client-urls", f"http://{node.address},https://127.0.0.1:{port}"]
     log, value = Log(node), "top-secret" * 100
     files = Credentials(cacert=str(ca.root.cert), cert=str(web.cert), key=str(web.key))
@@ -85,9 +92,11 @@ def test_every_door_names_client_keys_and_sizes(tmp_path: Path) -> None:
             assert put["request-bytes"] > 1000 > put["response-bytes"] > 0
             stages = [seconds(put, stage) for stage in ("waiting", "committing", "applying")]
             assert sum(stages) == pytest.approx(seconds(put, "time spent")) and min(stages) >= 0
-            for read in (log.wait(SLOW, method=RANGE, key=f"{door}/a"),
-                         log.wait(SLOW, key=f"{door}/", range_end=f"{door}0"),
-                         log.wait(SLOW, key=f"{door}/txn", parts=2)):
+            for read in (
+                log.wait(SLOW, method=RANGE, key=f"{door}/a"),
+                log.wait(SLOW, key=f"{door}/", range_end=f"{door}0"),
+                log.wait(SLOW, key=f"{door}/txn", parts=2),
+            ):
                 assert (read["user"], read["remote"]) == ("root", put["remote"])
                 assert read["response-bytes"] > (0 if "parts" in read else 1000)
         role_add = {"method": "/etcdserverpb.Auth/RoleAdd", "user": "root"}
@@ -96,7 +105,7 @@ def test_every_door_names_client_keys_and_sizes(tmp_path: Path) -> None:
         log.wait(SLOW, key="signed", certificate="web")
         log.wait("added a user", author="web", author_kind="certificate")
     assert all(line["remote"].startswith("127.0.0.1:") for line in log.lines(SLOW))
-    assert all("stage" in line for line in log.lines(SLOW, method=PUT))     # no second, plain line
+    assert all("stage" in line for line in log.lines(SLOW, method=PUT))  # no second, plain line
     assert "top-secret" not in log.path.read_text()
 
 
@@ -113,10 +122,17 @@ def test_the_stage_follows_the_stopped_process(tmp_path: Path) -> None:
     node, stuck = Node(tmp_path / "data"), "nothing was acknowledged"
     log = Log(node)
     with node, kvnode.Client(f"http://{node.address}", 60) as client, ThreadPoolExecutor() as pool:
-        for role, stage, other in (("consensus", "committing", "applying"),
-                                   ("applier", "applying", "committing")):
-            wait_until(lambda: log.path.read_text().count(stuck)
-                       == len(log.lines("writes are acknowledged again")), "a quiet node")
+        for role, stage, other in (
+            ("consensus", "committing", "applying"),
+            ("applier", "applying", "committing"),
+        ):
+            wait_until(
+                lambda: (
+                    log.path.read_text().count(stuck)
+                    == len(log.lines("writes are acknowledged again"))
+                ),
+                "a quiet node",
+            )
             client.put("before", "")
             node.tail.clear()
             with stopped(node, role):
@@ -131,12 +147,27 @@ def test_the_stage_follows_the_stopped_process(tmp_path: Path) -> None:
 def slow_syncs(node: Node) -> Iterator[None]:
     """Each write and each sync of the log takes half a second longer."""
     pid, calls = node.process_ids()["consensus"], "fdatasync,fsync,pwrite64,pwritev,pwritev2"
-    with subprocess.Popen(["strace", "-f", "-qq", "-o/dev/null", f"-p{pid}", f"-etrace={calls}",
-                           f"-einject={calls}:delay_exit=500000"]) as strace:
+    with subprocess.Popen(
+        [
+            "strace",
+            "-f",
+            "-qq",
+            "-o/dev/null",
+            f"-p{pid}",
+            f"-etrace={calls}",
+            f"-einject={calls}:delay_exit=500000",
+        ]
+    ) as strace:
         try:
-            wait_until(lambda: not any("TracerPid:\t0\n" in task.read_text() for task
-                                       in Path(f"/proc/{pid}/task").glob("*/status")),
-                       "strace")
+            wait_until(
+                lambda: (
+                    not any(
+                        "TracerPid:\t0\n" in task.read_text()
+                        for task in Path(f"/proc/{pid}/task").glob("*/status")
+                    )
+                ),
+                "strace",
+            )
             yield
         finally:
             strace.terminate()
@@ -153,8 +184,12 @@ def test_a_slow_disk_and_a_slow_applier(tmp_path: Path) -> None:
         wait_until(lambda: bool(log.lines(SLOW, key=key)), key)
         return {line["stage"] for line in log.lines(SLOW, key=key)}
 
-    with (node, kvnode.Client(f"http://{node.address}", 60) as grpc,
-          kvnode.Client(node.endpoint, 60) as native, ThreadPoolExecutor() as pool):
+    with (
+        node,
+        kvnode.Client(f"http://{node.address}", 60) as grpc,
+        kvnode.Client(node.endpoint, 60) as native,
+        ThreadPoolExecutor() as pool,
+    ):
         for door, client in (("grpc", grpc), ("native", native)):
             client.put("before", "")
             with slow_syncs(node):
@@ -162,11 +197,14 @@ def test_a_slow_disk_and_a_slow_applier(tmp_path: Path) -> None:
             assert stages(f"{door}/disk") == {"committing"}
             with stopped(node, "applier"):
                 calls: list[Any] = [pool.submit(client.put, f"{door}/applier", "")]
-                wait_until(lambda: (now := grpc.status()).raft_index > now.raft_applied_index,
-                           "the commit")
+                wait_until(
+                    lambda: (now := grpc.status()).raft_index > now.raft_applied_index, "the commit"
+                )
                 calls.append(pool.submit(client.get, f"{door}/read"))
-                with (kvnode.Client(f"http://{node.address}", 1.5) as impatient,
-                      pytest.raises(UnavailableError)):
+                with (
+                    kvnode.Client(f"http://{node.address}", 1.5) as impatient,
+                    pytest.raises(UnavailableError),
+                ):
                     impatient.get(f"{door}/given-up")
             for call, key in zip(calls, ("applier", "read"), strict=True):
                 call.result()
@@ -196,8 +234,9 @@ def test_changes_of_users_roles_and_history(tmp_path: Path) -> None:
                 client.user_delete("nobody")
             client.user_change_password("root", "second-secret")
             client.user_delete("ann")
-        with kvnode.Client(f"http://{node.address}", 20, user="root",
-                           password="second-secret") as client:
+        with kvnode.Client(
+            f"http://{node.address}", 20, user="root", password="second-secret"
+        ) as client:
             client.auth_disable()
         log.wait("disabled authentication", author="root", author_kind="user", via="127.0.0.1")
 
@@ -206,8 +245,9 @@ def test_changes_of_users_roles_and_history(tmp_path: Path) -> None:
     by_ann = {"author": "ann", "author_kind": "user", "via": "127.0.0.1"}
     role = {"role_name": "a\\n\\x1b[2J author=root", **by_ann}
     log.wait("created a role", **role)
-    log.wait("granted a permission to a role", permission="WRITE", key="/a/", range_end="/a0",
-             **role)
+    log.wait(
+        "granted a permission to a role", permission="WRITE", key="/a/", range_end="/a0", **role
+    )
     log.wait("granted a role to a user", user_name="root", **role)
     log.wait("revoked a role from a user", user_name="root", **role)
     log.wait("revoked a permission from a role", key="/a/", range_end="/a0", **role)
@@ -216,7 +256,7 @@ def test_changes_of_users_roles_and_history(tmp_path: Path) -> None:
     log.wait("changed a password of a user", user_name="root", **by_ann)
     assert log.wait("deleted a user", **by_ann)["user-name"] == "ann"
     text = log.path.read_text()
-    assert not any(word in text for word in ("-secret", "$2a$", "$2b$", "JDJ"))     # or a hash
+    assert not any(word in text for word in ("-secret", "$2a$", "$2b$", "JDJ"))  # or a hash
 
 
 def test_a_field_cannot_forge_another_in_a_text_log() -> None:
@@ -225,8 +265,11 @@ def test_a_field_cannot_forge_another_in_a_text_log() -> None:
 
 
 def test_changes_of_members(tmp_path: Path) -> None:
-    node = Node(tmp_path / "data", f"--listen-peer-urls=http://127.0.0.1:{free_ports(1)[0]}",
-                "--auto-compaction-retention=100ms")
+    node = Node(
+        tmp_path / "data",
+        f"--listen-peer-urls=http://127.0.0.1:{free_ports(1)[0]}",
+        "--auto-compaction-retention=100ms",
+    )
     log = Log(node)
     with node, kvnode.Client(node.endpoint, 20) as client:
         client.put("a", "")
@@ -260,8 +303,11 @@ def test_every_member_logs_the_author(tmp_path: Path) -> None:
                     wait_until(lambda id=member: promote(client, id), "the promotion")
                 for log in logs:
                     log.wait("added member", member=f"{member:x}", author="root")
-                    log.wait("promoted member", member=f"{member:x}",
-                             author="root" if learner else "kvnode")
+                    log.wait(
+                        "promoted member",
+                        member=f"{member:x}",
+                        author="root" if learner else "kvnode",
+                    )
             client.auth_disable()
         for log in logs:
             log.wait("disabled authentication", author="root")

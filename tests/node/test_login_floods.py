@@ -35,27 +35,33 @@ Send = Callable[[str], object]
 
 def over_grpc(node: Node, opened: ExitStack) -> Send:
     channel = opened.enter_context(
-        grpc.insecure_channel(node.address, [("grpc.use_local_subchannel_pool", 1)]))
+        grpc.insecure_channel(node.address, [("grpc.use_local_subchannel_pool", 1)])
+    )
     call = channel.unary_unary("/etcdserverpb.Auth/Authenticate").future
     return lambda password: opened.callback(
-        call(pb.AuthenticateRequest(name="victim", password=password).SerializeToString()).cancel)
+        call(pb.AuthenticateRequest(name="victim", password=password).SerializeToString()).cancel
+    )
 
 
 def over_json(node: Node, opened: ExitStack) -> Send:
     connection = opened.enter_context(closing(http.client.HTTPConnection(node.address)))
     return lambda password: connection.request(
-        "POST", "/v3/auth/authenticate", json.dumps({"name": "victim", "password": password}))
+        "POST", "/v3/auth/authenticate", json.dumps({"name": "victim", "password": password})
+    )
 
 
 def over_zmq(node: Node, opened: ExitStack) -> Send:
     sock = zmq.Context.instance().socket(zmq.DEALER)
     opened.callback(sock.close, 0)
     sock.connect(node.endpoint)
-    sock.send(b"")      # a connection that has got no response yet may send only a few HELLOs
+    sock.send(b"")  # a connection that has got no response yet may send only a few HELLOs
     assert sock.poll(20_000)
     return lambda password: sock.send(
-        MESSAGE.pack(b"KVN1", HELLO, 0, 0, 0, 0, 0, 0) + kvnodepb.Hello(
-            version_min=1, version_max=1, user="victim", password=password).SerializeToString())
+        MESSAGE.pack(b"KVN1", HELLO, 0, 0, 0, 0, 0, 0)
+        + kvnodepb.Hello(
+            version_min=1, version_max=1, user="victim", password=password
+        ).SerializeToString()
+    )
 
 
 @pytest.fixture
@@ -63,8 +69,10 @@ def node(tmp_path: Path) -> Iterator[Node]:
     with Node(tmp_path / "data", *FLAGS) as made:
         server = Server(made.port)
         server.make_user("victim")
-        server.done("Auth/UserChangePassword", pb.AuthUserChangePasswordRequest(
-            name="victim", hashedPassword=COSTLY_HASH))
+        server.done(
+            "Auth/UserChangePassword",
+            pb.AuthUserChangePasswordRequest(name="victim", hashedPassword=COSTLY_HASH),
+        )
         server.start_auth()
         yield made
 
@@ -78,10 +86,16 @@ def slow(*case: object) -> object:
     return pytest.param(*case, marks=pytest.mark.slow(seconds=20))
 
 
-@pytest.mark.parametrize(("connect", "connections"), [
-    (over_grpc, 1), slow(over_grpc, 30), slow(over_json, FLOOD), slow(over_zmq, 1),
-    slow(over_zmq, FLOOD),
-])
+@pytest.mark.parametrize(
+    ("connect", "connections"),
+    [
+        (over_grpc, 1),
+        slow(over_grpc, 30),
+        slow(over_json, FLOOD),
+        slow(over_zmq, 1),
+        slow(over_zmq, FLOOD),
+    ],
+)
 def test_root_logs_in_during_a_flood(
     node: Node, connect: Callable[[Node, ExitStack], Send], connections: int
 ) -> None:

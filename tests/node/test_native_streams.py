@@ -82,9 +82,11 @@ def write(binding: Binding, *pairs: tuple[bytes, bytes], number: int = 900) -> i
 def memory(node: Node) -> int:
     """Returns the gateway's anonymous memory in bytes."""
     (pid,) = (pid for name, pid in node.process_ids().items() if name.startswith("gateway"))
-    return sum(int(line.split()[1]) << 10 for line in
-               Path(f"/proc/{pid}/smaps_rollup").read_text().splitlines()
-               if line.startswith("Anonymous"))
+    return sum(
+        int(line.split()[1]) << 10
+        for line in Path(f"/proc/{pid}/smaps_rollup").read_text().splitlines()
+        if line.startswith("Anonymous")
+    )
 
 
 def decode(answer: Response) -> Any:
@@ -152,7 +154,7 @@ def test_cancelled_streams_end_at_once(binding: Binding) -> None:
     assert decode(binding.message(1)).created
     binding.send(CANCEL, (1).to_bytes(4, "little"))
     assert binding.message(1) == (Code.CANCELLED, 0, b"")
-    binding.stream(1, WATCH, watch(b"y"))      # its id is free again
+    binding.stream(1, WATCH, watch(b"y"))  # its id is free again
     assert decode(binding.message(1)).created
     # Cancelling an unknown id or a unary request has no effect.
     binding.send(CANCEL, (77).to_bytes(4, "little"))

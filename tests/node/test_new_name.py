@@ -31,13 +31,19 @@ def test_kubernetes_steps_for_a_restore(tmp_path: Path) -> None:
 
 def test_the_flags_of_another_member_are_refused(tmp_path: Path) -> None:
     def start(name: str, url: str, other: str) -> int:
-        flags = [f"--name={name}", f"--initial-advertise-peer-urls={url}",
-                 f"--initial-cluster={name}={url},{other}"]
-        return open_identity(load_config(flags, {}).config, Layout(str(tmp_path), ""),
-                             lambda config, _: found_cluster(config)).member
+        flags = [
+            f"--name={name}",
+            f"--initial-advertise-peer-urls={url}",
+            f"--initial-cluster={name}={url},{other}",
+        ]
+        return open_identity(
+            load_config(flags, {}).config,
+            Layout(str(tmp_path), ""),
+            lambda config, _: found_cluster(config),
+        ).member
 
     first, second = "http://127.0.0.1:1", "http://127.0.0.1:2"
     member = start("a", first, f"b={second}")
     with pytest.raises(ConfigError, match='belongs to member "a"'):
         start("b", second, f"a={first}")
-    assert start("b", first, f"a={second}") == member       # The two have swapped their names.
+    assert start("b", first, f"a={second}") == member  # The two have swapped their names.

@@ -22,8 +22,9 @@ SHAPES: dict[str, dict[str, str]] = {
 
 
 @pytest.fixture(scope="module", params=sorted(SHAPES))
-def shape(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactory
-          ) -> Iterator[Node]:
+def shape(
+    request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactory
+) -> Iterator[Node]:
     """A shared node in each configuration. Its directory is verified at the end."""
     made = Node(tmp_path_factory.mktemp("node") / "data", env=SHAPES[request.param])
     made.start()

@@ -17,8 +17,11 @@ SECONDS_MAX = 60
 
 
 def limited_node(folder: Path, ulimit_flag: str) -> Node:
-    return Node(folder, "--gateways=1",
-                prefix=["sh", "-c", f'ulimit {ulimit_flag} {LIMIT}; exec "$@"', "sh"])
+    return Node(
+        folder,
+        "--gateways=1",
+        prefix=["sh", "-c", f'ulimit {ulimit_flag} {LIMIT}; exec "$@"', "sh"],
+    )
 
 
 def crowd(port: int) -> ExitStack:
@@ -46,16 +49,18 @@ def test_the_soft_limit_does_not_count(tmp_path: Path) -> None:
 
 @pytest.mark.parametrize("port", ["port", "zmq_port"])
 def test_at_the_hard_limit_the_earlier_clients_are_served(tmp_path: Path, port: str) -> None:
-    with (limited_node(tmp_path, "-n") as node,
-          Client(node.endpoint, SECONDS_MAX) as native,
-          Client(f"http://{node.address}", SECONDS_MAX) as grpc):
+    with (
+        limited_node(tmp_path, "-n") as node,
+        Client(node.endpoint, SECONDS_MAX) as native,
+        Client(f"http://{node.address}", SECONDS_MAX) as grpc,
+    ):
         gateway = node.process_ids()["gateway-0"]
         native.put("key", "before")
         grpc.get("key")
         with crowd(getattr(node, port)):
             node.wait_line("LimitNOFILE")
-            grpc.defragment()               # the gateway has to open a new database
-            node.kill_process("applier")    # and a new socket
+            grpc.defragment()  # the gateway has to open a new database
+            node.kill_process("applier")  # and a new socket
             native.put("key", "after")
             assert grpc.get("key").value == b"after"
         assert is_healthy(node)

@@ -121,7 +121,7 @@ def test_session_can_be_resumed_until_it_is_closed(connect: Connect, binding: Bi
 
 def test_nothing_is_accepted_before_hello_ok(node: Node, binding: Binding) -> None:
     applier = node.process_ids()["applier"]
-    send_signal(applier, signal.SIGSTOP)        # so that the session can't be opened yet
+    send_signal(applier, signal.SIGSTOP)  # so that the session can't be opened yet
     try:
         binding.send(HELLO, kvnodepb.Hello(version_max=1, want_session=True).SerializeToString())
         binding.send(PING)
@@ -136,7 +136,7 @@ def test_a_second_hello_changes_the_session(binding: Binding) -> None:
     assert binding.answer(7).code == 0
     first = binding.hello(want=True).session
     assert binding.ask(PUT, put(b"twice", b"1"), sequence=1).code == 0
-    assert binding.answer(7).code == 0      # the watch is still active
+    assert binding.answer(7).code == 0  # the watch is still active
     assert binding.hello(want=True).session not in (0, first)
     assert binding.ask(PUT, put(b"twice", b"2"), sequence=1)[:2] == (0, 0)
     binding.session = first
@@ -231,8 +231,11 @@ def test_long_messages_travel_in_pieces(binding: Binding) -> None:
     binding.hello()
     value = os.urandom(100_000)
     body = put(b"pieces", value)
-    whole = MESSAGE.pack(b"KVN1", REQUESTS, 0, 0, 1, 0, 0, 0) + REQUEST.pack(
-        1, len(body), PUT, 0, 0, 0, 0) + body
+    whole = (
+        MESSAGE.pack(b"KVN1", REQUESTS, 0, 0, 1, 0, 0, 0)
+        + REQUEST.pack(1, len(body), PUT, 0, 0, 0, 0)
+        + body
+    )
     binding.send(PIECE, whole[:10], len(whole))
     binding.send(PING)
     assert [binding.receive()[0] for _ in range(2)] == [RECEIVING, PONG]
@@ -246,10 +249,17 @@ def test_long_messages_travel_in_pieces(binding: Binding) -> None:
     assert values(binding.answer(2)) == [value]
 
 
-@pytest.mark.parametrize("pieces", [
-    [(b"", 0)], [(b"ab", 1)], [(b"a", 1 << 30)], [(b"a", 50), (b"b", 60)], [(b"a", 1)],
-    [(MESSAGE.pack(b"KVN1", PIECE, 0, 0, 99, 0, 0, 0), MESSAGE.size)],
-])
+@pytest.mark.parametrize(
+    "pieces",
+    [
+        [(b"", 0)],
+        [(b"ab", 1)],
+        [(b"a", 1 << 30)],
+        [(b"a", 50), (b"b", 60)],
+        [(b"a", 1)],
+        [(MESSAGE.pack(b"KVN1", PIECE, 0, 0, 99, 0, 0, 0), MESSAGE.size)],
+    ],
+)
 def test_wrong_pieces_end_the_connection(binding: Binding, pieces: list[tuple[bytes, int]]) -> None:
     binding.hello()
     for body, count in pieces:
@@ -294,8 +304,10 @@ def test_response_size_limit(binding: Binding) -> None:
     given_up = binding.ask(TXN, txn.SerializeToString())
     left = rpcpb.TxnResponse.FromString(given_up.body)
     assert (given_up.code, left.succeeded, len(left.responses)) == (APPLIED, True, 0)
-    assert left.header.revision == rpcpb.RangeResponse.FromString(
-        binding.ask(RANGE, get(b"read")).body).kvs[0].mod_revision
+    assert (
+        left.header.revision
+        == rpcpb.RangeResponse.FromString(binding.ask(RANGE, get(b"read")).body).kvs[0].mod_revision
+    )
     assert values(binding.ask(RANGE, get(b"read"))) == [b"all"]
 
 
@@ -309,7 +321,9 @@ def test_documented_proto_files_are_self_contained(tmp_path: Path) -> None:
             shutil.copy(ROOT / name, tmp_path / name)
     (tmp_path / "OUT").mkdir()
     subprocess.run(
-        [sys.executable, "-m", "grpc_tools.protoc", "-I.", *words], cwd=tmp_path, check=True,
+        [sys.executable, "-m", "grpc_tools.protoc", "-I.", *words],
+        cwd=tmp_path,
+        check=True,
         timeout=60,
     )
     assert len(list(tmp_path.glob("OUT/kvnode/proto/*"))) == 4

@@ -40,15 +40,22 @@ def over_zmq(node: Node, request: Publish, user: str = "") -> int:
 def test_permission_on_the_named_keys_is_needed_and_enough(tmp_path: Path) -> None:
     with Node(tmp_path / "data", *FLAGS) as node:
         server = Server(node.port)
-        server.make_user("al", both(b"a/", b"a0"), both(b"c"), authpb.Permission(key=b"read"),
-                         authpb.Permission(permType="WRITE", key=b"write"))
+        server.make_user(
+            "al",
+            both(b"a/", b"a0"),
+            both(b"c"),
+            authpb.Permission(key=b"read"),
+            authpb.Permission(permType="WRITE", key=b"write"),
+        )
         server.start_auth()
         assert over_grpc(node, Publish()) == Code.USER_EMPTY
         for send in (over_grpc, over_zmq):
             now = server.done("KV/Put", pb.PutRequest(key=b"c")).header.revision
             for denied in (
-                Publish((Put(b"read"),)), Publish((), (b"read",)),
-                Publish((Put(b"write"),), (), now), Publish((), (b"write",), now),
+                Publish((Put(b"read"),)),
+                Publish((), (b"read",)),
+                Publish((Put(b"write"),), (), now),
+                Publish((), (b"write",), now),
                 Publish((), (), now, (Guard(b"write"),)),
                 Publish((), (), now, (Guard(b"a/", b"d"),)),
             ):
@@ -68,11 +75,14 @@ def test_each_put_obeys_max_request_bytes(tmp_path: Path) -> None:
 
 
 @pytest.mark.slow(seconds=20)
-@pytest.mark.parametrize(("count", "key_bytes"), [
-    (1000, 20),
-    pytest.param(PUBLISH_CHANGES_MAX, 20, marks=pytest.mark.slow(seconds=20)),
-    pytest.param(PUBLISH_CHANGES_MAX, 333, marks=pytest.mark.slow(seconds=20)),
-])
+@pytest.mark.parametrize(
+    ("count", "key_bytes"),
+    [
+        (1000, 20),
+        pytest.param(PUBLISH_CHANGES_MAX, 20, marks=pytest.mark.slow(seconds=20)),
+        pytest.param(PUBLISH_CHANGES_MAX, 333, marks=pytest.mark.slow(seconds=20)),
+    ],
+)
 def test_watchers_and_mirrors_receive_the_largest_publication(
     tmp_path: Path, count: int, key_bytes: int
 ) -> None:
@@ -92,18 +102,24 @@ def test_watchers_and_mirrors_receive_the_largest_publication(
 
         expected = [(key, 3, new, old) for key in keys]
         for url in (node.endpoint, f"http://{node.address}"):
-            with (Client(url, timeout=60) as client,
-                  client.watch("a/", prefix=True, start_revision=3, prev_kv=True) as events):
-                assert expected == [(e.kv.key, e.kv.mod_revision, e.kv.value, e.prev_kv.value)
-                                    for e in islice(events, count)]
+            with (
+                Client(url, timeout=60) as client,
+                client.watch("a/", prefix=True, start_revision=3, prev_kv=True) as events,
+            ):
+                assert expected == [
+                    (e.kv.key, e.kv.mod_revision, e.kv.value, e.prev_kv.value)
+                    for e in islice(events, count)
+                ]
 
         found = []
-        with grpc.insecure_channel(node.address) as channel:    # it accepts messages of 4 MiB
+        with grpc.insecure_channel(node.address) as channel:  # it accepts messages of 4 MiB
             create = watch(b"a/", b"a0", start_revision=3, prev_kv=True, fragment=True)
             for body in channel.stream_stream(Kind.WATCH.request.rpc)(iter([create]), timeout=60):
                 response = pb.WatchResponse.FromString(body)
-                found += [(e.kv.key, e.kv.mod_revision, e.kv.value, e.prev_kv.value)
-                          for e in response.events]
+                found += [
+                    (e.kv.key, e.kv.mod_revision, e.kv.value, e.prev_kv.value)
+                    for e in response.events
+                ]
                 if found and not response.fragment:
                     break
         assert found == expected

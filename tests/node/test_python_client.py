@@ -40,9 +40,11 @@ def flags(tmp_path_factory: pytest.TempPathFactory) -> tuple[str, ...]:
     folder = tmp_path_factory.mktemp("keys")
     key = generate_private_key(65537, 2048)
     (folder / "private").write_bytes(
-        key.private_bytes(Encoding.PEM, PrivateFormat.PKCS8, NoEncryption()))
+        key.private_bytes(Encoding.PEM, PrivateFormat.PKCS8, NoEncryption())
+    )
     (folder / "public").write_bytes(
-        key.public_key().public_bytes(Encoding.PEM, PublicFormat.SubjectPublicKeyInfo))
+        key.public_key().public_bytes(Encoding.PEM, PublicFormat.SubjectPublicKeyInfo)
+    )
     keys = f"pub-key={folder / 'public'},priv-key={folder / 'private'}"
     return f"--auth-token=jwt,{keys},sign-method=RS256,ttl=10m", "--bcrypt-cost=4"
 
@@ -121,8 +123,14 @@ def test_transactions(server: str, style: str) -> None:
         done = await client.txn(version("t") == 0, then=[put("t", "2")], otherwise=[get("t")])
         assert not done.succeeded and done.responses[0].kvs[0].value == b"1"
         held = create_revision("t") > 0, mod_revision("t") < 1 << 40, value("t") != "2"
-        done = await client.txn(*held, value("t", prefix=True) == b"1", then=[
-            txn(version("u") > 0, otherwise=[put("u", prev_kv=True)]), delete("t", prev_kv=True)])
+        done = await client.txn(
+            *held,
+            value("t", prefix=True) == b"1",
+            then=[
+                txn(version("u") > 0, otherwise=[put("u", prev_kv=True)]),
+                delete("t", prev_kv=True),
+            ],
+        )
         assert done.succeeded and not done.responses[0].succeeded
         assert done.responses[1].prev_kvs[0].value == b"1"
 
@@ -147,7 +155,7 @@ def test_leases_members_and_maintenance(server: str, style: str) -> None:
         assert (await client.hash()).hash
         assert (await client.hash_kv()).hash_revision == status.revision
         await client.defragment()
-        await client.defragment()       # the previous database may still have readers
+        await client.defragment()  # the previous database may still have readers
         with pytest.raises(RequestError):
             await client.move_leader(member.id + 1)
         with pytest.raises(RequestError):

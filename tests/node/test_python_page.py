@@ -25,8 +25,11 @@ def test_examples_print_the_documented_output(
         pytest.skip(why_missing())
     examples = EXAMPLE.findall((ROOT / "docs/guides/use-python.md").read_text())
     assert len(examples) > 12
-    examples += [one for one in EXAMPLE.findall((ROOT / "README.md").read_text())
-                 if "http://127.0.0.1:2379" in one[0]]
+    examples += [
+        one
+        for one in EXAMPLE.findall((ROOT / "README.md").read_text())
+        if "http://127.0.0.1:2379" in one[0]
+    ]
     session = {"__name__": "__main__"}
     with server(tmp_path / "data") as running:
         for code, printed in examples:

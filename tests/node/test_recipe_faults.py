@@ -36,8 +36,9 @@ SECRET = "--auth-token=jwt,sign-method=HS256,ttl=1s,priv-key="
 
 
 @pytest.fixture(scope="module", params=targets("etcd"))
-def server(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactory
-           ) -> Iterator[Target]:
+def server(
+    request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactory
+) -> Iterator[Target]:
     """A shared server. Each test uses its own keys."""
     made = Target(request.param, tmp_path_factory.mktemp("faults"))
     yield made
@@ -65,7 +66,7 @@ def test_events_arrive_exactly_once_across_connection_faults(
                     writer.put(f"once/{written % 2}", str(written))
                     assert (await anext(watch)).kv.value == b"%d" % written
                     written += 1
-                clock.run(30 if fault == "freeze" else 1)    # speed up the heartbeat timeout
+                clock.run(30 if fault == "freeze" else 1)  # speed up the heartbeat timeout
                 for member in members:
                     # A cut affects both members. Freezing and thawing affect only one.
                     if fault == "goaway":
@@ -93,7 +94,8 @@ def test_all_members_are_unreachable_for_ten_minutes(
 
     async def case(client: Any) -> None:
         async with (
-            client.watch("away/", prefix=True) as watch, client.mirror("away/") as mirror,
+            client.watch("away/", prefix=True) as watch,
+            client.mirror("away/") as mirror,
             client.lease(60, on_lost=lambda lease: losses.append(lease.lost)) as lease,
         ):
             writer.put("away/a", "before")
@@ -104,17 +106,18 @@ def test_all_members_are_unreachable_for_ten_minutes(
             began, connections = clock(), members.connections
             await async_wait_until(lambda: clock() >= began + 600 and caplog.records)
             clock.run(1)
-            assert members.connections - connections < (clock() - began) * 1.1      # one per second
+            assert members.connections - connections < (clock() - began) * 1.1  # one per second
             # A busy machine can stall the client, which then restarts its count.
             assert len(caplog.records) <= 20
-            assert not lease.alive and losses == [False]          # the lease may have expired
+            assert not lease.alive and losses == [False]  # the lease may have expired
             assert not mirror.connected and mirror["away/a"] == b"before"
 
             members.refuses = False
             writer.put("away/a", "after")
             assert (await anext(watch)).kv.value == b"after"
             await async_wait_until(
-                lambda: lease.alive and mirror.connected and mirror["away/a"] == b"after")
+                lambda: lease.alive and mirror.connected and mirror["away/a"] == b"after"
+            )
             assert losses == [False]
 
     with TcpProxy(server.port) as members, caplog.at_level(logging.INFO, "kvnode"):
@@ -122,9 +125,7 @@ def test_all_members_are_unreachable_for_ten_minutes(
 
 
 @pytest.mark.parametrize("style", STYLES)
-def test_mirror_resyncs_after_a_compaction(
-    style: str, server: Target, writer: Client
-) -> None:
+def test_mirror_resyncs_after_a_compaction(style: str, server: Target, writer: Client) -> None:
     async def case(client: Any) -> None:
         async with client.mirror("heal/") as mirror:
             changes = mirror.changes()
@@ -136,7 +137,10 @@ def test_mirror_resyncs_after_a_compaction(
             members.refuses = False
             events = [await anext(changes) for _ in range(3)]
             assert {(one.type, one.kv.key, one.prev_kv is None) for one in events} == {
-                ("PUT", b"heal/c", True), ("PUT", b"heal/b", False), ("DELETE", b"heal/a", False)}
+                ("PUT", b"heal/c", True),
+                ("PUT", b"heal/b", False),
+                ("DELETE", b"heal/a", False),
+            }
             assert mirror.copy() == {b"heal/b": b"other", b"heal/c": b"new", b"heal/d": b"1"}
             writer.put("heal/d", "2")
             assert (await anext(changes)).prev_kv.value == b"1"
@@ -159,7 +163,7 @@ def test_idle_watch_survives_a_compaction(
         async with client.watch("quiet") as watch:
             event = asyncio.ensure_future(anext(watch))
             now = watch.revision
-            while watch.revision <= now:    # ignore puts from before the watch was created
+            while watch.revision <= now:  # ignore puts from before the watch was created
                 latest = writer.put("busy", "").revision
                 await asyncio.sleep(0.01)
             await async_wait_until(lambda: watch.revision >= latest)
@@ -179,7 +183,7 @@ def test_watch_starts_before_the_server_is_reachable(
     style: str, server: Target, writer: Client
 ) -> None:
     async def case(client: Any) -> None:
-        with pytest.raises(UnavailableError):       # only a server knows the current revision
+        with pytest.raises(UnavailableError):  # only a server knows the current revision
             async with client.watch("early"):
                 pass
         first = asyncio.ensure_future(anext(client.watch("early", start_revision=revision)))
@@ -219,7 +223,7 @@ def test_stale_tokens_and_missing_permissions(kind: str, tmp_path: Any) -> None:
             assert (await anext(watch)).kv.value == b"1"
             key = lock.key
         assert await client.get(key) is None
-        with pytest.raises(RequestError) as caught:     # rejected in the first response
+        with pytest.raises(RequestError) as caught:  # rejected in the first response
             await anext(client.watch("bob", start_revision=1))
         assert caught.value.code is Code.PERMISSION_DENIED
 
@@ -257,12 +261,14 @@ def fork_workers(work: Callable[[], None]) -> list[int]:
     return forked
 
 
-@pytest.mark.parametrize("rounds", [
-    2, pytest.param(125, marks=pytest.mark.slow(seconds=120))])     # 1,000 workers in total
+@pytest.mark.parametrize(
+    "rounds", [2, pytest.param(125, marks=pytest.mark.slow(seconds=120))]
+)  # 1,000 workers in total
 def test_workers_are_forked_in_the_middle_of_a_watch(
     rounds: int, server: Target, writer: Client
 ) -> None:
     """Watches and mirrors keep working in the children. Leases and locks stay with the parent."""
+
     def work() -> None:
         assert next(watch).kv.value == b"%d" % number
         while mirror.get("fork/a") != b"%d" % number:
@@ -274,8 +280,11 @@ def test_workers_are_forked_in_the_middle_of_a_watch(
             client.put("fork/b", "2", guard=lock)
 
     with (
-        Client(server.url) as client, client.watch("fork/a") as watch,
-        client.mirror("fork/") as mirror, client.lease(60) as lease, client.lock("forked") as lock,
+        Client(server.url) as client,
+        client.watch("fork/a") as watch,
+        client.mirror("fork/") as mirror,
+        client.lease(60) as lease,
+        client.lock("forked") as lock,
     ):
         changes = mirror.changes()
         used = set()
@@ -286,21 +295,20 @@ def test_workers_are_forked_in_the_middle_of_a_watch(
             assert next(watch).kv.value == b"%d" % number
             assert next(changes).kv.value == b"%d" % number
             used.add((threading.active_count(), len(os.listdir("/proc/self/fd"))))
-        assert len(used) == 1       # no threads or file descriptors leak
+        assert len(used) == 1  # no threads or file descriptors leak
         assert lease.alive and lock.held
         client.put("fork/b", "1", guard=lock)
 
 
-def test_workers_are_forked_from_a_program_with_asyncio(
-    server: Target, writer: Client
-) -> None:
+def test_workers_are_forked_from_a_program_with_asyncio(server: Target, writer: Client) -> None:
     async def case() -> None:
         async def read() -> None:
             async with client.watch("afork", start_revision=watch.revision + 1) as own:
                 assert (await anext(own)).kv.value == b"1"
 
         async with (
-            AsyncClient(server.url) as client, client.watch("afork") as watch,
+            AsyncClient(server.url) as client,
+            client.watch("afork") as watch,
             client.lock("aforked") as lock,
         ):
             writer.put("afork", "0")
@@ -316,9 +324,11 @@ def test_workers_are_forked_from_a_program_with_asyncio(
 
 def test_a_cancelled_task_ends(server: Target) -> None:
     """CancelledError propagates, and the cancelled operation can be awaited again."""
+
     async def case() -> None:
         async with (
-            AsyncClient(server.url) as client, client.watch("cancel") as watch,
+            AsyncClient(server.url) as client,
+            client.watch("cancel") as watch,
             client.lock("cancelled"),
         ):
             other = client.lock("cancelled")
@@ -345,15 +355,16 @@ def test_members_of_a_cluster_stop_and_lose_their_leader(style: str, tmp_path: P
     async def case(client: Any) -> None:
         seen = 0
         async with (
-            client.watch("s/", prefix=True) as watch, client.lease(60) as lease,
-            client.lock("l", ttl=60) as lock,   # leaving a silent member takes up to 10.5 s
+            client.watch("s/", prefix=True) as watch,
+            client.lease(60) as lease,
+            client.lock("l", ttl=60) as lock,  # leaving a silent member takes up to 10.5 s
         ):
             for number, stopped in enumerate([*([one] for one in members), members[1:]]):
                 for one in stopped:
                     os.kill(one.pid, signal.SIGSTOP)
                     os.waitid(os.P_PID, one.pid, os.WSTOPPED)
                 if len(stopped) > 1:
-                    with pytest.raises(UnavailableError):       # there is no leader
+                    with pytest.raises(UnavailableError):  # there is no leader
                         await client.get("s/a", timeout=3)
                     for one in stopped:
                         os.kill(one.pid, signal.SIGCONT)

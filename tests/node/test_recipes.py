@@ -25,8 +25,9 @@ Case = Callable[[Any], Awaitable[None]]
 
 
 @pytest.fixture(scope="module", params=targets("etcd", "native"))
-def server(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactory
-           ) -> Iterator[Target]:
+def server(
+    request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactory
+) -> Iterator[Target]:
     """A shared server. Each test uses its own keys."""
     made = Target(request.param, tmp_path_factory.mktemp("recipes"))
     yield made
@@ -41,12 +42,16 @@ def play(request: pytest.FixtureRequest, server: Target) -> Callable[[Case], Non
 
 def ctl(server: Target, *words: str) -> subprocess.Popen[str]:
     """Starts a command of etcdctl."""
-    return subprocess.Popen([*etcdctl_or_kvnode(), "--endpoints", server.etcd_address, *words],
-                            stdout=subprocess.PIPE, text=True)
+    return subprocess.Popen(
+        [*etcdctl_or_kvnode(), "--endpoints", server.etcd_address, *words],
+        stdout=subprocess.PIPE,
+        text=True,
+    )
 
 
 def test_client_can_be_closed_before_its_resources(server: Target) -> None:
     """Closing a client silently closes its watches, mirrors, leases and locks."""
+
     async def case() -> None:
         async with AsyncClient(url) as client:
             await client.mirror("closed")
@@ -78,8 +83,11 @@ def test_watch(play: Callable[[Case], None]) -> None:
             await client.put("w/a", "3")
             events = [await anext(all_keys) for _ in range(4)]
             assert [(one.type, one.kv.key, one.kv.value) for one in events] == [
-                ("PUT", b"w/a", b"1"), ("PUT", b"w/b", b"2"), ("DELETE", b"w/a", b""),
-                ("PUT", b"w/a", b"3")]
+                ("PUT", b"w/a", b"1"),
+                ("PUT", b"w/b", b"2"),
+                ("DELETE", b"w/a", b""),
+                ("PUT", b"w/a", b"3"),
+            ]
             assert events[0].prev_kv is None and events[2].prev_kv.value == b"1"
             assert [(await anext(one)).kv.value for _ in range(2)] == [b"1", b"3"]
             assert (await anext(deletions)).kv.mod_revision == first + 2
@@ -95,7 +103,7 @@ def test_watch(play: Callable[[Case], None]) -> None:
 
 def test_two_watches_never_see_each_others_events(play: Callable[[Case], None]) -> None:
     async def case(client: Any) -> None:
-        for _ in range(2):      # cancelled and opened again, on the same stream
+        for _ in range(2):  # cancelled and opened again, on the same stream
             async with client.watch("two/a", prefix=True) as a:
                 async with client.watch("two/b", prefix=True) as b:
                     for number in range(10):
@@ -123,7 +131,7 @@ def test_a_slow_reader_misses_nothing(
             for number in range(1, 17):
                 await client.put("slow", "x" * 100)
                 await client.put("fast", "")
-                await anext(other)      # so the events for `slow` have arrived too
+                await anext(other)  # so the events for `slow` have arrived too
                 if number % 8 == 1:
                     read += 1
                     assert (await anext(watch)).kv.version == read
@@ -136,10 +144,12 @@ def test_a_slow_reader_misses_nothing(
 
 def test_an_event_larger_than_a_message(play: Callable[[Case], None]) -> None:
     """A revision is delivered in full even if its events do not fit in one response."""
+
     async def case(client: Any) -> None:
         for mark in "xy":
             written = await client.txn(
-                then=[conditions.put(f"big/{i}", mark * 140_000) for i in range(10)])
+                then=[conditions.put(f"big/{i}", mark * 140_000) for i in range(10)]
+            )
         start = written.revision - 1
         async with client.watch("big/", prefix=True, start_revision=start, prev_kv=True) as events:
             got = [await anext(events) for _ in range(20)]
@@ -172,13 +182,17 @@ def test_a_mirror(play: Callable[[Case], None]) -> None:
             assert len(mirror) == 100 and mirror["m/7"] == mirror[b"m/7"] == b"7"
             assert "m/100" not in mirror and mirror.get("m/100", b"none") == b"none"
             written = await client.txn(
-                then=[conditions.delete("m/7"), conditions.put("m/8", "new")])
+                then=[conditions.delete("m/7"), conditions.put("m/8", "new")]
+            )
             events = [await anext(changes) for _ in range(2)]
             assert {(one.type, one.kv.key, one.prev_kv.value) for one in events} == {
-                ("DELETE", b"m/7", b"7"), ("PUT", b"m/8", b"8")}
+                ("DELETE", b"m/7", b"7"),
+                ("PUT", b"m/8", b"8"),
+            }
             assert mirror.revision == written.revision and mirror.connected
             assert mirror.copy() == {
-                b"m/%d" % i: b"new" if i == 8 else b"%d" % i for i in range(100) if i != 7}
+                b"m/%d" % i: b"new" if i == 8 else b"%d" % i for i in range(100) if i != 7
+            }
             with pytest.raises(KeyError):
                 mirror["m/7"]
             assert mirror.key_value("m/8").version == 2
@@ -192,7 +206,7 @@ def test_a_lease(play: Callable[[Case], None]) -> None:
         async with client.lease(30, on_lost=lost.append) as lease:
             assert lease.alive and not lease.lost and lease.ttl == 30
             await client.put("l", "1", lease=lease)
-            async with client.lease(id=lease.id) as same:       # attach by id
+            async with client.lease(id=lease.id) as same:  # attach by id
                 assert same.ttl == 30 and same.alive
             assert (await client.get("l")).lease == lease.id
         assert await client.get("l") is None and not lost
@@ -216,22 +230,25 @@ def test_a_lock(play: Callable[[Case], None], server: Target) -> None:
             other = ctl(server, "lock", "jobs", "echo", "mine")
             async with client.watch("jobs/", prefix=True, start_revision=lock.revision) as keys:
                 assert (await anext(keys)).kv.key == lock.key
-                await anext(keys)       # etcdctl is now waiting
+                await anext(keys)  # etcdctl is now waiting
             assert await client.lock("jobs").acquire(timeout=0.05) is False
             assert (await client.put("guarded", "1", guard=lock)).revision > lock.revision
             done = await client.txn(
-                version("guarded") == 0, otherwise=[conditions.get("guarded")], guard=lock)
+                version("guarded") == 0, otherwise=[conditions.get("guarded")], guard=lock
+            )
             assert not done.succeeded and done.responses[0].kvs[0].value == b"1"
             assert other.poll() is None
         assert not lock.held and other.communicate(timeout=20)[0] == "mine\n"
         with pytest.raises(LockLostError):
             await client.put("guarded", "2", guard=lock)
 
-        async with lock:        # the holder loses the lock without noticing
+        async with lock:  # the holder loses the lock without noticing
             await client.delete(lock.key)
-            for write in (client.put("guarded", "2", guard=lock),
-                          client.delete("guarded", guard=lock),
-                          client.txn(then=[conditions.put("guarded", "2")], guard=lock)):
+            for write in (
+                client.put("guarded", "2", guard=lock),
+                client.delete("guarded", guard=lock),
+                client.txn(then=[conditions.put("guarded", "2")], guard=lock),
+            ):
                 with pytest.raises(LockLostError):
                     await write
         assert (await client.get("guarded")).value == b"1"
@@ -260,9 +277,7 @@ def test_tasks_that_share_a_lock_exclude_each_other(play: Callable[[Case], None]
     play(case)
 
 
-def test_waiter_that_loses_its_lease_does_not_get_the_lock(
-    play: Callable[[Case], None]
-) -> None:
+def test_waiter_that_loses_its_lease_does_not_get_the_lock(play: Callable[[Case], None]) -> None:
     async def case(client: Any) -> None:
         first, second, third = (client.lock("queue", ttl=3) for _ in range(3))
         async with client.watch("queue/", prefix=True, deletes=False) as keys:
@@ -276,7 +291,7 @@ def test_waiter_that_loses_its_lease_does_not_get_the_lock(
             await first.release()
             await after
             assert third.held and not second.held
-            again = (await anext(keys)).kv      # it rejoins at the end of the queue
+            again = (await anext(keys)).kv  # it rejoins at the end of the queue
             assert again.key != claim.key and not waiting.done()
             await third.release()
             await waiting

@@ -15,7 +15,8 @@ def bound_addresses(node: Node) -> set[str]:
     """Returns the addresses of the Unix sockets of all the node's processes."""
     own = {
         os.path.realpath(fd).rpartition("socket:")[2]
-        for pid in node.pids() for fd in Path(f"/proc/{pid}/fd").iterdir()
+        for pid in node.pids()
+        for fd in Path(f"/proc/{pid}/fd").iterdir()
     }
     rows = [line.split() for line in Path("/proc/net/unix").read_text("latin-1").splitlines()]
     return {row[7] for row in rows[1:] if len(row) > 7 and f"[{row[6]}]" in own}

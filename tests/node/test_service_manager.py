@@ -80,8 +80,8 @@ def check_watchdog(node: Node, receiver: socket.socket) -> None:
     for role in ("applier", "consensus", "gateway"):
         node.signal_processes(signal.SIGSTOP, role)
         drain(receiver)
-        time.sleep(3 * WATCHDOG_US / 1e6)   # silence cannot be polled for
-        assert len(drain(receiver)) <= 2      # pings from before the process was suspended
+        time.sleep(3 * WATCHDOG_US / 1e6)  # silence cannot be polled for
+        assert len(drain(receiver)) <= 2  # pings from before the process was suspended
         node.signal_processes(signal.SIGCONT, role)
         assert receiver.recv(64) == b"WATCHDOG=1"
 

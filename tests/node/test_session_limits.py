@@ -34,11 +34,14 @@ def fill(node: Node, user: str, sessions: int, requests: int) -> None:
 
 
 @pytest.mark.slow(seconds=20)
-@pytest.mark.parametrize(("sessions", "requests"), [
-    (12, 70),
-    pytest.param(1, 2200, marks=pytest.mark.slow(seconds=10)),
-    pytest.param(900, 1, marks=pytest.mark.slow(seconds=40)),
-])
+@pytest.mark.parametrize(
+    ("sessions", "requests"),
+    [
+        (12, 70),
+        pytest.param(1, 2200, marks=pytest.mark.slow(seconds=10)),
+        pytest.param(900, 1, marks=pytest.mark.slow(seconds=40)),
+    ],
+)
 def test_a_user_without_a_role_cannot_fill_the_quota(
     tmp_path: Path, sessions: int, requests: int
 ) -> None:
@@ -63,13 +66,23 @@ def test_root_ends_sessions_and_nospace_clears(tmp_path: Path) -> None:
         server.make_user("al")
         server.start_auth()
         fill(node, "al", 3, 60)
-        with (Client(node.endpoint, user="root", password="pw") as root,
-              Client(node.endpoint, user="al", password="pw") as al):
+        with (
+            Client(node.endpoint, user="root", password="pw") as root,
+            Client(node.endpoint, user="al", password="pw") as al,
+        ):
             wait_until(lambda: root.alarms().alarms, "NOSPACE is raised")
             with pytest.raises(RequestError, match="permission denied"):
                 al.end_sessions(None)
-            command = [sys.executable, "-m", "kvnode", "session", "end", "al", "--user=root:pw",
-                       f"--endpoints=http://{node.address}"]
+            command = [
+                sys.executable,
+                "-m",
+                "kvnode",
+                "session",
+                "end",
+                "al",
+                "--user=root:pw",
+                f"--endpoints=http://{node.address}",
+            ]
             assert subprocess.check_output(command, timeout=60) == b"Sessions ended: 3\n"
             wait_until(lambda: not root.alarms().alarms, "NOSPACE is cleared")
             revision = root.put("k", "v").header.revision
@@ -79,10 +92,13 @@ def test_root_ends_sessions_and_nospace_clears(tmp_path: Path) -> None:
 
 def test_a_write_that_the_gateway_resent_stays_in_doubt(tmp_path: Path) -> None:
     """The client made only one attempt, so it would take OUTCOME_UNKNOWN to mean "not executed"."""
-    lost = {"KVNODE_FAILPOINT": "applier:result:10:drop"}   # a few results open sessions
+    lost = {"KVNODE_FAILPOINT": "applier:result:10:drop"}  # a few results open sessions
     put, sequences = Put(b"k").encode(), range(1, 11)
-    with (Node(tmp_path / "data", env=lost) as node, Client(node.endpoint) as other,
-          closing(Binding(node.endpoint)) as binding):
+    with (
+        Node(tmp_path / "data", env=lost) as node,
+        Client(node.endpoint) as other,
+        closing(Binding(node.endpoint)) as binding,
+    ):
         binding.hello(want=True)
         for n in sequences:
             binding.request((n, Kind.PUT, n, put))

@@ -32,7 +32,7 @@ from tests.support.waiting import wait_until
 MIB = 1 << 20
 SECONDS = 120
 DATA_MIB = 8
-NO_SPOOL = {"KVNODE_TEST_EXPORT_BYTES_PER_SECOND": "1"}     # exports wait for their clients
+NO_SPOOL = {"KVNODE_TEST_EXPORT_BYTES_PER_SECOND": "1"}  # exports wait for their clients
 SHORT_STALL = {"KVNODE_TEST_EXPORT_STALL_SECONDS": "0.2"}
 FLUSHING = ("--flush-interval", "100ms")
 SLOW = pytest.mark.slow(seconds=3)
@@ -109,7 +109,7 @@ class Save(Paused):
         if self.answer.status != 0:
             raise FailedError(self.answer.text)
         parts = [rpcpb.SnapshotResponse.FromString(part) for part in self.answer.messages]
-        save(parts, path)       # type: ignore[arg-type]
+        save(parts, path)  # type: ignore[arg-type]
         remaining = path.stat().st_size - len(parts[-1].blob)
         for part in parts[:-1]:
             remaining -= len(part.blob)
@@ -120,7 +120,7 @@ class Save(Paused):
 def paused(node: Node, env: dict[str, str], path: Path) -> tuple[Save, bytes]:
     """Returns a download in the phase that `env` selects, and what it must deliver."""
     expected, download = Save(node).finish(path), Save(node)
-    while (again := Save(node).finish(path)) != expected:   # the node made an entry of its own
+    while (again := Save(node).finish(path)) != expected:  # the node made an entry of its own
         download.close()
         expected, download = again, Save(node)
     if env.items() >= NO_SPOOL.items():
@@ -187,7 +187,7 @@ def test_a_snapshot_from_the_leader(tmp_path: Path, env: dict[str, str]) -> None
                 fill_log(leader)
                 client.compact(client.put(b"after").header.revision, physical=True)
             finally:
-                follower.kill_process("consensus")      # which loses the entries sent meanwhile
+                follower.kill_process("consensus")  # which loses the entries sent meanwhile
         wait_until(lambda: generation(follower) > before, "the snapshot is installed")
         with Client(follower.endpoint, timeout=SECONDS) as client:
             assert client.get(b"after") is not None
@@ -290,7 +290,7 @@ def test_a_spool_starts_when_space_returns(tmp_path: Path, disk: Path) -> None:
 @SLOW
 def test_without_a_spool_a_stalled_save_ends(tmp_path: Path, disk: Path) -> None:
     with loaded(disk, SHORT_STALL) as (node, _):
-        fill(disk, 30 * MIB)        # the spool would fit, but not into half of that
+        fill(disk, 30 * MIB)  # the spool would fit, but not into half of that
         with pytest.raises(FailedError, match="the client stopped reading"):
             download = Save(node)
             wait_unpinned(node)
@@ -324,7 +324,7 @@ def test_a_full_disk_gets_the_spool_back(tmp_path: Path, disk: Path) -> None:
 
 def test_other_paused_readers_pin_nothing(tmp_path: Path) -> None:
     everything = {"key": b"\0", "range_end": b"\0"}
-    watch = rpcpb.WatchCreateRequest(start_revision=1, **everything)    # type: ignore[arg-type]
+    watch = rpcpb.WatchCreateRequest(start_revision=1, **everything)  # type: ignore[arg-type]
     with loaded(tmp_path, {}) as (node, client):
         lease = client.grant(3600).id
         for number in range(4):

@@ -34,9 +34,18 @@ LONG_ONES = [pytest.param(seed, 150, marks=pytest.mark.slow(seconds=150)) for se
 
 def ctl(server: Server, *words: str) -> str:
     return subprocess.run(
-        [str(find("etcdctl")), "--endpoints", f"http://{server.address}",
-         "--command-timeout", f"{SECONDS}s", *words],
-        check=True, capture_output=True, text=True, errors="replace",
+        [
+            str(find("etcdctl")),
+            "--endpoints",
+            f"http://{server.address}",
+            "--command-timeout",
+            f"{SECONDS}s",
+            *words,
+        ],
+        check=True,
+        capture_output=True,
+        text=True,
+        errors="replace",
     ).stdout
 
 
@@ -45,12 +54,17 @@ def facts(server: Server) -> list[object]:
     sums = json.loads(ctl(server, "endpoint", "hashkv", "-w", "json"))[0]["HashKV"]
     kvs = json.loads(ctl(server, "get", "", "--prefix", "-w", "json"))["kvs"]
     return [
-        sums["hash"], sums["compact_revision"], sums["header"]["revision"], kvs,
+        sums["hash"],
+        sums["compact_revision"],
+        sums["header"]["revision"],
+        kvs,
         ctl(server, "get", "", "--prefix", "--rev", str(sums["compact_revision"])),
         # Leases are listed by expiry, and etcd restarts their clocks after a restore.
         sorted(ctl(server, "lease", "list").splitlines()),
-        *(ctl(server, *words.split()) for words in
-          ("user get root", "user get ann", "role get r", "auth status")),
+        *(
+            ctl(server, *words.split())
+            for words in ("user get root", "user get ann", "role get r", "auth status")
+        ),
     ]
 
 
@@ -82,21 +96,31 @@ def test_to_etcd_and_back(tmp_path: Path, seed: int, steps: int) -> None:
                     generator.observe(answer.response.header.revision)
     lease = ctl(node, "lease", "grant", "600").split()[1]
     ctl(node, "put", "leased", "1", "--lease", lease)
-    for words in ("role add r", "role grant-permission r readwrite k l", "user add root:x",
-                  "user grant-role root root", "user add ann:y", "user grant-role ann r"):
+    for words in (
+        "role add r",
+        "role grant-permission r readwrite k l",
+        "user add root:x",
+        "user grant-role root root",
+        "user add ann:y",
+        "user grant-role ann r",
+    ):
         ctl(node, *words.split())
     expected, stamp = facts(node), stamp_of(node, b"leased")
     assert run(["snapshot", "save", str(saved), "--endpoints", f"http://{node.address}"]) == 0
     node.stop()
 
     # etcdutl and kvnode agree on the snapshot's contents, and etcd can serve it.
-    status = subprocess.run([etcdutl, "snapshot", "status", saved, "-w", "json"],
-                          check=True, capture_output=True).stdout
+    status = subprocess.run(
+        [etcdutl, "snapshot", "status", saved, "-w", "json"], check=True, capture_output=True
+    ).stdout
     source = Source(saved)
     assert json.loads(status) == source.summary()
     source.close()
-    subprocess.run([etcdutl, "snapshot", "restore", saved, "--data-dir", tmp_path / "etcd"],
-                   check=True, capture_output=True)
+    subprocess.run(
+        [etcdutl, "snapshot", "restore", saved, "--data-dir", tmp_path / "etcd"],
+        check=True,
+        capture_output=True,
+    )
     etcd = Etcd(tmp_path / "etcd")
     etcd.start()
     assert facts(etcd) == expected
@@ -110,10 +134,12 @@ def test_to_etcd_and_back(tmp_path: Path, seed: int, steps: int) -> None:
     assert keys <= set(stored)
     assert stamp.author and stamp_of(node, b"leased") == stamp
     assert stamp_of(node, min(keys)) == Stamp()
-    etcd.start()     # the migration left etcd's data intact, so both have the same state
+    etcd.start()  # the migration left etcd's data intact, so both have the same state
     assert facts(etcd)[:4] == facts(node)[:4]
-    with (contextlib.closing(EtcdTarget(etcd.endpoint)) as left,
-          contextlib.closing(KvnodeTarget(node.endpoint)) as right):
+    with (
+        contextlib.closing(EtcdTarget(etcd.endpoint)) as left,
+        contextlib.closing(KvnodeTarget(node.endpoint)) as right,
+    ):
         more_steps = (generator.step() for _ in range(steps))
         report = runner.compare(more_steps, left, right, generator.observe)
     assert report.mismatch is None, f"seed {seed}: {report.mismatch}"

@@ -120,8 +120,10 @@ def test_every_door_signs_with_the_address(node: Node, server: Server, binding: 
 
 def test_clients_that_share_a_group_keep_their_own_addresses(node: Node, server: Server) -> None:
     hosts = [f"127.0.0.{n}" for n in range(2, 10)]
-    clients = [http.client.HTTPConnection(node.address, timeout=20, source_address=(host, 0))
-               for host in hosts]
+    clients = [
+        http.client.HTTPConnection(node.address, timeout=20, source_address=(host, 0))
+        for host in hosts
+    ]
     for client, host in zip(clients, hosts, strict=True):
         client.request("POST", "/v3/kv/put", as_json(key=host.encode()))
     for client, host in zip(clients, hosts, strict=True):
@@ -143,20 +145,31 @@ def test_an_expiry_differs_from_a_revoke(server: Server, binding: Binding) -> No
         leased = pb.PutRequest(key=b"leased%d" % lease, lease=lease)
         grant = pb.LeaseGrantRequest(ID=lease, TTL=ttl)
         # Both are in one message, so the lease can't expire between them.
-        binding.request((8, Kind.LEASE_GRANT, 0, grant.SerializeToString()),
-                        (9, Kind.PUT, 0, leased.SerializeToString()))
+        binding.request(
+            (8, Kind.LEASE_GRANT, 0, grant.SerializeToString()),
+            (9, Kind.PUT, 0, leased.SerializeToString()),
+        )
         assert binding.answer(9).code == Code.OK
     server.done("Lease/LeaseRevoke", pb.LeaseRevokeRequest(ID=1))
-    found = events(binding, 2, 2, b"leased", end=b"leasee", start_revision=1, stamps=True,
-                   filters=["NOPUT"])
+    found = events(
+        binding, 2, 2, b"leased", end=b"leasee", start_revision=1, stamps=True, filters=["NOPUT"]
+    )
     assert {event.kv.key: who(event.kv.stamp) for event in found} == {
-        b"leased1": HERE, b"leased2": (Stamp.EXPIRY, "")}
+        b"leased1": HERE,
+        b"leased2": (Stamp.EXPIRY, ""),
+    }
 
 
-@pytest.mark.parametrize("options", [
-    {}, {"keys_only": True}, {"keys_only": True, "sort_target": "VALUE"}, {"sort_order": "DESCEND"},
-    {"limit": 3},
-])
+@pytest.mark.parametrize(
+    "options",
+    [
+        {},
+        {"keys_only": True},
+        {"keys_only": True, "sort_target": "VALUE"},
+        {"sort_order": "DESCEND"},
+        {"limit": 3},
+    ],
+)
 def test_every_kind_of_read_adds_each_stamp_once(
     node: Node, server: Server, binding: Binding, options: dict[str, Any]
 ) -> None:
@@ -170,8 +183,10 @@ def test_every_kind_of_read_adds_each_stamp_once(
     request.stamps = True
     read, write = {"request_range": request}, {"request_delete_range": {"key": b"none"}}
     stream = server.channel.unary_stream(Kind.RANGE_STREAM.request.rpc)
-    parts = [pb.RangeStreamResponse.FromString(part).range_response
-             for part in stream(request.SerializeToString(), timeout=20)]
+    parts = [
+        pb.RangeStreamResponse.FromString(part).range_response
+        for part in stream(request.SerializeToString(), timeout=20)
+    ]
     wholes = [
         server.done("KV/Range", request),
         pb.RangeResponse.FromString(binding.ask(Kind.RANGE, request.SerializeToString()).body),
@@ -191,17 +206,29 @@ def test_each_message_of_a_watch_carries_its_stamps_once(server: Server, binding
     change = PublishRequest(puts=puts[:1], deletes=[one.key for one in puts[1:]], message="gone")
     revision = server.done(PUBLISH, change).header.revision
     messages[revision] = "gone"
-    for number, (options, message_count, event_count) in enumerate([
-        ({}, 1, 40), ({"fragment": True}, 2, 40), ({"filters": ["NOPUT"]}, 1, 39),
-    ], 2):
-        binding.stream(number, Kind.WATCH, watch(
-            b"w/", b"w0", start_revision=revision, stamps=True, prev_kv=True, **options))
+    for number, (options, message_count, event_count) in enumerate(
+        [
+            ({}, 1, 40),
+            ({"fragment": True}, 2, 40),
+            ({"filters": ["NOPUT"]}, 1, 39),
+        ],
+        2,
+    ):
+        binding.stream(
+            number,
+            Kind.WATCH,
+            watch(b"w/", b"w0", start_revision=revision, stamps=True, prev_kv=True, **options),
+        )
         _, *bodies = (binding.message(number).body for _ in range(1 + message_count))
         for body in bodies:
             sent = pb.WatchResponse.FromString(body).events
             assert take_stamps(kv for one in sent for kv in (one.kv, one.prev_kv)) == messages
-        decoded = [kv for body in bodies for one in WatchResult.decode(body).events
-                   for kv in (one.kv, one.prev_kv)]
+        decoded = [
+            kv
+            for body in bodies
+            for one in WatchResult.decode(body).events
+            for kv in (one.kv, one.prev_kv)
+        ]
         assert len(decoded) == 2 * event_count
         assert all(kv.stamp.message == messages[kv.mod_revision] for kv in decoded)
 
@@ -248,7 +275,10 @@ def test_reads_at_a_time(node: Node, server: Server, binding: Binding) -> None:
     found = post(node, "kv/range", key=b"t", range_end=b"u", time_ms=at, stamps=True)
     assert found["revision"] == str(old.mod_revision)
     assert found["kvs"][0]["stamp"] == {
-        "time_ms": str(old.stamp.time_ms), "author": "127.0.0.1", "kind": "ADDRESS"}
+        "time_ms": str(old.stamp.time_ms),
+        "author": "127.0.0.1",
+        "kind": "ADDRESS",
+    }
 
 
 def test_refused_times_and_messages(server: Server, binding: Binding) -> None:
@@ -268,15 +298,25 @@ def test_refused_times_and_messages(server: Server, binding: Binding) -> None:
 def test_a_user_comes_before_a_certificate_and_outlives_its_deletion(tmp_path: Path) -> None:
     ca, (port,) = Authority(tmp_path), free_ports(1)
     own, web = ca.server(), ca.issue("web")
-    node = Node(tmp_path / "data", *FLAGS, f"--cert-file={own.cert}", f"--key-file={own.key}",
-                "--client-cert-auth", f"--trusted-ca-file={ca.root.cert}")
+    node = Node(
+        tmp_path / "data",
+        *FLAGS,
+        f"--cert-file={own.cert}",
+        f"--key-file={own.key}",
+        "--client-cert-auth",
+        f"--trusted-ca-file={ca.root.cert}",
+    )
     node.argv += ["--listen-client-urls", f"http://{node.address},https://127.0.0.1:{port}"]
     files = (ca.root.cert, web.key, web.cert)
     context = client_context(ca.root.cert)
     context.load_cert_chain(web.cert, web.key)
-    with node, grpc.secure_channel(
-        f"localhost:{port}", grpc.ssl_channel_credentials(*map(Path.read_bytes, files))
-    ) as channel, closing(http.client.HTTPSConnection("localhost", port, context=context)) as https:
+    with (
+        node,
+        grpc.secure_channel(
+            f"localhost:{port}", grpc.ssl_channel_credentials(*map(Path.read_bytes, files))
+        ) as channel,
+        closing(http.client.HTTPSConnection("localhost", port, context=context)) as https,
+    ):
         server, signed_put = Server(node.port), channel.unary_unary(Kind.PUT.request.rpc)
         server.make_user("web", both(b"a", b"b"))
         signed_put(put(b"a1", b""), timeout=20)
@@ -284,8 +324,9 @@ def test_a_user_comes_before_a_certificate_and_outlives_its_deletion(tmp_path: P
         https.getresponse().read()
         server.start_auth()
         signed_put(put(b"a3", b""), timeout=20)
-        server.done("Auth/UserChangePassword", pb.AuthUserChangePasswordRequest(
-            name="web", password="pw"))
+        server.done(
+            "Auth/UserChangePassword", pb.AuthUserChangePasswordRequest(name="web", password="pw")
+        )
         with closing(Binding(node.endpoint)) as binding:
             binding.hello(user="web", password="pw")
             binding.ask(Kind.PUT, put(b"a4", b""))
@@ -300,7 +341,8 @@ def test_a_user_comes_before_a_certificate_and_outlives_its_deletion(tmp_path: P
 
         server.done("Auth/UserDelete", pb.AuthUserDeleteRequest(name="web"))
         assert [who(stamp_of(server, b"a%d" % n)) for n in (1, 2, 3, 4)] == (
-            [(Stamp.CERTIFICATE, "web")] * 2 + [(Stamp.USER, "web")] * 2)
+            [(Stamp.CERTIFICATE, "web")] * 2 + [(Stamp.USER, "web")] * 2
+        )
         server.channel.close()
 
 

@@ -58,7 +58,8 @@ def post(server: AuthNode, path: str, body: dict[str, Any], token: str = "") -> 
     """Sends a POST and returns (status, response)."""
     headers = {"Authorization": token} if token else {}
     request = urllib.request.Request(
-        f"http://{server.node.address}{path}", json.dumps(body).encode(), headers)
+        f"http://{server.node.address}{path}", json.dumps(body).encode(), headers
+    )
     try:
         with urllib.request.urlopen(request, timeout=20) as answer:
             return answer.status, json.load(answer)
@@ -111,7 +112,9 @@ def test_refused_logins_are_counted(server: AuthNode) -> None:
     refused(Code.INVALID_AUTH_TOKEN, Client(server.node.endpoint, token="x"))
     assert count() == before
     for name, code in (
-        ("al", Code.AUTH_FAILED), ("unknown", Code.AUTH_FAILED), ("robot", Code.NO_PASSWORD_USER),
+        ("al", Code.AUTH_FAILED),
+        ("unknown", Code.AUTH_FAILED),
+        ("robot", Code.NO_PASSWORD_USER),
     ):
         before, login = count(), {"name": name, "password": "wrong"}
         assert server.call("Auth/Authenticate", pb.AuthenticateRequest(**login)) == STATUS[code]
@@ -138,7 +141,7 @@ def test_session_belongs_to_its_user(server: AuthNode) -> None:
     server.make_user("eve", role="al")
     with server.client() as client, server.client("eve") as other:
         client.put("k", "1")
-        other.lock("unused")    # creates its link without connecting
+        other.lock("unused")  # creates its link without connecting
         link = other._async._own_link
         link._session.number = held = client._async._own_link._session.number
         other.put("k", "2")
@@ -187,15 +190,23 @@ ATTACKS: list[tuple[str, int, str, Message]] = [
     ("/v3/kv/put", Kind.PUT, "KV/Put", BLIND),
     ("/v3/kv/put", Kind.PUT, "KV/Put", FOREIGN),
     ("/v3/kv/range", Kind.RANGE, "KV/Range", pb.RangeRequest(key=b"k", range_end=b"\0")),
-    ("/v3/lease/timetolive", Kind.LEASE_TIME_TO_LIVE, "Lease/LeaseTimeToLive",
-     pb.LeaseTimeToLiveRequest(ID=LEASE, keys=True)),
+    (
+        "/v3/lease/timetolive",
+        Kind.LEASE_TIME_TO_LIVE,
+        "Lease/LeaseTimeToLive",
+        pb.LeaseTimeToLiveRequest(ID=LEASE, keys=True),
+    ),
     ("/v3/lease/leases", Kind.LEASE_LEASES, "Lease/LeaseLeases", pb.LeaseLeasesRequest()),
     ("/v3/lease/revoke", Kind.LEASE_REVOKE, "Lease/LeaseRevoke", pb.LeaseRevokeRequest(ID=LEASE)),
     ("/v3/cluster/member/list", Kind.MEMBER_LIST, "Cluster/MemberList", pb.MemberListRequest()),
     ("/v3/maintenance/status", Kind.STATUS, "Maintenance/Status", pb.StatusRequest()),
     ("/v3/maintenance/alarm", Kind.ALARM, "Maintenance/Alarm", pb.AlarmRequest()),
-    ("/v3/maintenance/alarm", Kind.ALARM, "Maintenance/Alarm",
-     pb.AlarmRequest(action=pb.AlarmRequest.DEACTIVATE, alarm=pb.NOSPACE)),
+    (
+        "/v3/maintenance/alarm",
+        Kind.ALARM,
+        "Maintenance/Alarm",
+        pb.AlarmRequest(action=pb.AlarmRequest.DEACTIVATE, alarm=pb.NOSPACE),
+    ),
     ("/v3/maintenance/hashkv", Kind.HASH_KV, "Maintenance/HashKV", pb.HashKVRequest()),
     ("/v3/kv/compaction", Kind.COMPACT, "KV/Compact", pb.CompactionRequest(revision=1)),
     ("/v3/auth/user/list", Kind.USER_LIST, "Auth/UserList", pb.AuthUserListRequest()),
@@ -207,8 +218,12 @@ ANY_USER = {"Cluster/MemberList", "Maintenance/Status"}
 def test_known_attacks_fail_over_every_protocol(server: AuthNode) -> None:
     server.done("Lease/LeaseGrant", pb.LeaseGrantRequest(ID=LEASE, TTL=1000))
     server.done("KV/Put", pb.PutRequest(key=SECRET, value=b"s", lease=LEASE))
-    server.done("Auth/RoleGrantPermission", pb.AuthRoleGrantPermissionRequest(
-        name="al", perm=authpb.Permission(permType=authpb.Permission.WRITE, key=b"blind")))
+    server.done(
+        "Auth/RoleGrantPermission",
+        pb.AuthRoleGrantPermissionRequest(
+            name="al", perm=authpb.Permission(permType=authpb.Permission.WRITE, key=b"blind")
+        ),
+    )
     denied, empty = STATUS[Code.PERMISSION_DENIED], STATUS[Code.USER_EMPTY]
     with server.client(session=False) as al, Client(server.node.endpoint, session=False) as nobody:
         for path, kind, name, request in ATTACKS:

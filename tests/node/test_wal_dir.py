@@ -28,8 +28,13 @@ def test_log_in_a_separate_folder(tmp_path: Path, capfd: pytest.CaptureFixture[s
     assert put(Node(data, f"--wal-dir={fast}"), b"a") == 1
     assert list(fast.glob("*.wal"))
     assert put(Node(data), b"b") == 2
-    for words in (["verify", str(data)], ["wal", "verify", str(data)], ["wal", "verify", str(fast)],
-                  ["wal", "dump", str(data)], ["recover", "--yes", "--force", str(data)]):
+    for words in (
+        ["verify", str(data)],
+        ["wal", "verify", str(data)],
+        ["wal", "verify", str(fast)],
+        ["wal", "dump", str(data)],
+        ["recover", "--yes", "--force", str(data)],
+    ):
         assert run(words) == 0, capfd.readouterr().err
     fast.rename(tmp_path / "moved")
     for words in (["verify", str(data)], ["wal", "dump", str(data)], ["recover", str(data)]):

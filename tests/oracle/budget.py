@@ -15,16 +15,16 @@ class Visit(NamedTuple):
     """A key that is live, or was deleted after the last compaction."""
 
     key: bytes
-    changed: int            # the revision of its latest put or delete
-    kv: KeyValue | None     # at the revision being read
+    changed: int  # the revision of its latest put or delete
+    kv: KeyValue | None  # at the revision being read
 
 
 @dataclass
 class Budget:
-    work_max: int = 0       # 0: no bounds
+    work_max: int = 0  # 0: no bounds
     stored_max: int = 0
     stored: int = 0
-    costs: list[int] = field(default_factory=list)   # of the current request's operations
+    costs: list[int] = field(default_factory=list)  # of the current request's operations
     never_free: int = 0
     writeless: bool = False
     readers_batch: bool = False

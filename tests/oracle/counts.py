@@ -61,8 +61,9 @@ def decode(items: Iterable[tuple[bytes, bytes]]) -> Counts:
     return counts
 
 
-def check(counts: Counts, history: dict[bytes, list[tuple[Position, bool]]],
-          indexed: set[bytes]) -> None:
+def check(
+    counts: Counts, history: dict[bytes, list[tuple[Position, bool]]], indexed: set[bytes]
+) -> None:
     """Checks invariants 1 to 3. `history` tells of each version of each key whether it is live."""
     blocks = counts.blocks or [Block(b"", b"", 0, 0)]
     assert [block.lower for block in blocks] + [b""] == [b""] + [block.upper for block in blocks]

@@ -45,8 +45,10 @@ def build_batch(groups: list[dict[str, Any]]) -> bytes:
     for g in groups:
         author = g.get("author", b"")
         authors = author if isinstance(author, list) else [author] * len(g["requests"])
-        body = b"".join(REQUEST.pack(kind, 0, len(name), len(b)) + name + b
-                        for (kind, b), name in zip(g["requests"], authors, strict=True))
+        body = b"".join(
+            REQUEST.pack(kind, 0, len(name), len(b)) + name + b
+            for (kind, b), name in zip(g["requests"], authors, strict=True)
+        )
         user, session, sequence, lowest, member, incarnation, slot, stored_max = (
             g.get(name, 0) for name in FIELDS
         )

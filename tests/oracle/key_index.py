@@ -133,8 +133,10 @@ def encode(e: Entry) -> bytes:
 
 def decode(value: bytes) -> Entry:
     """Reverses `encode`."""
-    numbers = [sum((byte & 0x7F) << 7 * i for i, byte in enumerate(varint))
-               for varint in re.findall(rb"[\x80-\xff]*[\x00-\x7f]", value[1:])]
+    numbers = [
+        sum((byte & 0x7F) << 7 * i for i, byte in enumerate(varint))
+        for varint in re.findall(rb"[\x80-\xff]*[\x00-\x7f]", value[1:])
+    ]
     lease = numbers.pop() if value[0] & 0x80 else 0
     deleted = value[0] >> 6 & 1
     main, sub, age, version, size_code = [*numbers, numbers[0], 0, 0] if deleted else numbers

@@ -308,11 +308,17 @@ class Mvcc:
         return len(found), rest
 
     def visits(self, start: bytes, end: bytes, revision: int = 0) -> list[Visit]:
-        keys = sorted(key for key in (self.keys if end else self.keys.keys() & {start})
-                      if in_range(key, start, end))
+        keys = sorted(
+            key
+            for key in (self.keys if end else self.keys.keys() & {start})
+            if in_range(key, start, end)
+        )
         at = revision if revision > 0 else self.revision
-        return [Visit(key, self.keys[key][-1].main, self.at(key, at)) for key in keys
-                if self.latest(key) or self.keys[key][-1].main > self.compacted]
+        return [
+            Visit(key, self.keys[key][-1].main, self.at(key, at))
+            for key in keys
+            if self.latest(key) or self.keys[key][-1].main > self.compacted
+        ]
 
     def charge_work(self, cost: int, may_be_free: bool = True) -> None:
         self.budget.add(cost, may_be_free)
@@ -393,7 +399,7 @@ class Mvcc:
     def alarm(
         self, action: int, member: int, alarm: int, kind: Kind = Kind.ALARM
     ) -> tuple[bytes, bytes]:
-        own = kind == Kind.AUTOMATIC_ALARM   # affects only that member
+        own = kind == Kind.AUTOMATIC_ALARM  # affects only that member
         shown: list[tuple[int, int]] = []
         if action == 0:
             shown = sorted(a for a in self.alarms if alarm in (0, a[0]))

@@ -49,8 +49,10 @@ def decode_requests(message: bytes, count: int) -> Iterator[Request]:
 
 def encode_responses(responses: Iterable[tuple[int, int, int, bytes]]) -> bytes:
     """Encodes a RESPONSES message from (id, code, state, body) tuples."""
-    items = [RESPONSE.pack(number, len(body), code, state, 0, 0) + body
-             for number, code, state, body in responses]
+    items = [
+        RESPONSE.pack(number, len(body), code, state, 0, 0) + body
+        for number, code, state, body in responses
+    ]
     return encode_message(Opcode.RESPONSES, b"".join(items), count=len(items))
 
 

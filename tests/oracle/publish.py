@@ -16,10 +16,14 @@ from tests.oracle.requests import Delete, Guard, KeyValue, Publish
 def covered(mvcc: Mvcc, req: Publish, guard: Guard, revision: int) -> list[KeyValue]:
     patterns = [b".*".join(map(re.escape, pattern.split(b"*"))) for pattern in req.excluded]
     return [
-        kv for kv in mvcc.select(guard.key, guard.end, revision)
-        if not guard.end or not (
-            kv.lease or (guard.allow_new and kv.create > req.revision)
-            or any(re.fullmatch(pattern, kv.key, re.DOTALL) for pattern in patterns))
+        kv
+        for kv in mvcc.select(guard.key, guard.end, revision)
+        if not guard.end
+        or not (
+            kv.lease
+            or (guard.allow_new and kv.create > req.revision)
+            or any(re.fullmatch(pattern, kv.key, re.DOTALL) for pattern in patterns)
+        )
     ]
 
 
@@ -28,8 +32,11 @@ def conflicts(mvcc: Mvcc, req: Publish) -> bool:
     return (
         any(kv and kv.mod > req.revision for kv in changed)
         or not all(map(mvcc.latest, req.deletes))
-        or any(covered(mvcc, req, guard, req.revision) != covered(mvcc, req, guard, mvcc.revision)
-               for guard in req.guards))
+        or any(
+            covered(mvcc, req, guard, req.revision) != covered(mvcc, req, guard, mvcc.revision)
+            for guard in req.guards
+        )
+    )
 
 
 def kept_message(mvcc: Mvcc, req: Publish) -> bytes:

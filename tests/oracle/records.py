@@ -69,7 +69,8 @@ def encode(r: Record) -> tuple[list[tuple[bytes, bytes]], int]:
     """Returns the record's entries in TREE_REVS and the CRC over all of them."""
     parts = split(r.kv)
     head = struct.pack(
-        "<BBBBQIIQI", 1, r.flags, r.depth, 0, *r.prev, len(r.kv), r.time_ms, r.author)
+        "<BBBBQIIQI", 1, r.flags, r.depth, 0, *r.prev, len(r.kv), r.time_ms, r.author
+    )
     crc = crc32c(head + parts[0])
     out = [(struct.pack(">QII", r.main, r.sub, 0), struct.pack("<I", crc) + head + parts[0])]
     for number, part in enumerate(parts[1:], 1):

@@ -202,19 +202,21 @@ class Publish:
     deletes: tuple[bytes, ...] = ()
     revision: int = 0
     guards: tuple[Guard, ...] = ()
-    excluded: tuple[bytes, ...] = ()    # with * between the parts
+    excluded: tuple[bytes, ...] = ()  # with * between the parts
     message: bytes = b""
     kind = Kind.PUBLISH
 
     def encode(self) -> bytes:
-        return b"".join([
-            *(sub(1, put.encode()) for put in self.puts),
-            *(sub(2, key) for key in self.deletes),
-            num(3, self.revision),
-            *(sub(4, guard.encode()) for guard in self.guards),
-            *(sub(5, b"".join(sub(1, part) for part in p.split(b"*"))) for p in self.excluded),
-            raw(6, self.message),
-        ])
+        return b"".join(
+            [
+                *(sub(1, put.encode()) for put in self.puts),
+                *(sub(2, key) for key in self.deletes),
+                num(3, self.revision),
+                *(sub(4, guard.encode()) for guard in self.guards),
+                *(sub(5, b"".join(sub(1, part) for part in p.split(b"*"))) for p in self.excluded),
+                raw(6, self.message),
+            ]
+        )
 
 
 @dataclass(frozen=True)
@@ -308,9 +310,22 @@ class Poison:
 
 
 Request = (
-    Put | Range | Delete | Txn | Compact | PutBatch
-    | Publish | SessionOpen | SessionClose | EndSessions | Alarm | Poison
-    | LeaseGrant | LeaseRevoke | LeaseCheckpoint | UserChange
+    Put
+    | Range
+    | Delete
+    | Txn
+    | Compact
+    | PutBatch
+    | Publish
+    | SessionOpen
+    | SessionClose
+    | EndSessions
+    | Alarm
+    | Poison
+    | LeaseGrant
+    | LeaseRevoke
+    | LeaseCheckpoint
+    | UserChange
 )
 
 
@@ -333,12 +348,14 @@ class Group:
     stored_max: int = 0
     flags: int = field(default=0)
     time_ms: int = 0
-    author: bytes = b""     # of all its requests
+    author: bytes = b""  # of all its requests
 
     def encode(self) -> bytes:
         body = b"".join(
             struct.pack("<BBHI", r.kind, 0, len(self.author), len(r.encode()))
-            + self.author + r.encode() for r in self.requests
+            + self.author
+            + r.encode()
+            for r in self.requests
         )
         head = struct.pack(
             "<BBHIIIQQQQQIIQQ",

@@ -20,15 +20,17 @@ class Stamp(NamedTuple):
 
     def field(self) -> bytes:
         """Encodes KeyValue.stamp."""
-        return raw(1000, num(1, self.time_ms) + raw(2, self.author) + num(3, self.kind)
-                   + raw(4, self.message))
+        return raw(
+            1000,
+            num(1, self.time_ms) + raw(2, self.author) + num(3, self.kind) + raw(4, self.message),
+        )
 
 
 @dataclass
 class Stamps:
     by_revision: dict[int, Stamp] = field(default_factory=dict)
-    ordinals: dict[int, dict[bytes, int]] = field(default_factory=dict)     # by kind and name
-    asked: Stamp = field(default_factory=Stamp)     # by the current request
+    ordinals: dict[int, dict[bytes, int]] = field(default_factory=dict)  # by kind and name
+    asked: Stamp = field(default_factory=Stamp)  # by the current request
 
     def add(self, revision: int, no_space: bool) -> tuple[Stamp, int]:
         """Stamps a new revision. Returns the stamp, and its author's number."""
@@ -48,14 +50,18 @@ class Stamps:
         return stamp, stamp.kind << 24 | ordinal
 
     def revision_at(self, time_ms: int, compacted: int) -> tuple[Code, int]:
-        runs: list[list[tuple[int, int]]] = []      # of (revision, time), in which no time falls
+        runs: list[list[tuple[int, int]]] = []  # of (revision, time), in which no time falls
         for revision, stamp in self.by_revision.items():
             if not runs or not 0 < runs[-1][-1][1] <= stamp.time_ms:
                 runs.append([])
             runs[-1].append((revision, stamp.time_ms))
         covering = [
-            run for run in runs if run[-1][0] >= compacted and 0 < run[0][1] <= time_ms
-            and (time_ms <= run[-1][1] or run is runs[-1])]
+            run
+            for run in runs
+            if run[-1][0] >= compacted
+            and 0 < run[0][1] <= time_ms
+            and (time_ms <= run[-1][1] or run is runs[-1])
+        ]
         if len(covering) > 1:
             return Code.TIME_AMBIGUOUS, 0
         found = max((at for run in covering for at, time in run if time <= time_ms), default=0)

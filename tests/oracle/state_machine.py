@@ -54,7 +54,7 @@ from tests.oracle.requests import (
 from tests.oracle.stamps import USER, Stamp
 from tests.oracle.users import Users
 
-GATEWAYS = -1       # the owner of all gateways' sessions
+GATEWAYS = -1  # the owner of all gateways' sessions
 
 
 class SessionLimits(NamedTuple):
@@ -182,8 +182,11 @@ class StateMachine:
         return max(sorted(usage), key=usage.__getitem__) if usage.total() > total else None
 
     def least_recent(self, owner: int, with_outcomes: bool = False) -> int:
-        return min((session.last_index, id_) for id_, session in self.sessions.items()
-                   if session.owner == owner and (session.outcomes or not with_outcomes))[1]
+        return min(
+            (session.last_index, id_)
+            for id_, session in self.sessions.items()
+            if session.owner == owner and (session.outcomes or not with_outcomes)
+        )[1]
 
     def evict_outcomes(self, id_: int, last: int | None = None) -> None:
         session = self.sessions[id_]

@@ -16,7 +16,7 @@ from tests.oracle.grants import permits
 from tests.oracle.requests import Delete, Put, Range, Request, SessionOpen, Txn
 
 ROOT = "root"
-Right = tuple[int, bytes, bytes]    # type, key, range_end
+Right = tuple[int, bytes, bytes]  # type, key, range_end
 
 
 @dataclass
@@ -53,8 +53,11 @@ class Users:
         roles = found[0].roles
         if ROOT in roles or isinstance(request, SessionOpen):
             return Code.OK
-        rights = [(kind, key, end) for role in roles
-                  for (key, end), kind in self.roles.get(role, {}).items()]
+        rights = [
+            (kind, key, end)
+            for role in roles
+            for (key, end), kind in self.roles.get(role, {}).items()
+        ]
         return Code.OK if covered(rights, request) else Code.PERMISSION_DENIED
 
     # --- changes
@@ -104,7 +107,7 @@ class Users:
             return Code.USER_NOT_FOUND
         if request.role != ROOT and request.role not in self.roles:
             return Code.ROLE_NOT_FOUND
-        self.revision -= request.role in self.users[request.user].roles     # nothing changes
+        self.revision -= request.role in self.users[request.user].roles  # nothing changes
         self.users[request.user].roles.add(request.role)
         return Code.OK
 
@@ -156,8 +159,9 @@ def covered(rights: list[Right], request: Request) -> bool:
         return permits(rights, request.key, request.end, isinstance(request, Delete))
     if isinstance(request, Txn):
         return all(permits(rights, one.key, one.end, False) for one in request.compare) and all(
-            covered(rights, one) for one in request.success + request.failure)
-    return False        # only root may make other requests
+            covered(rights, one) for one in request.success + request.failure
+        )
+    return False  # only root may make other requests
 
 
 CHANGES = {

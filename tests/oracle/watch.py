@@ -39,8 +39,13 @@ class WatchSpec:
 
     def request(self, watch_id: int = 0) -> rpc_pb2.WatchRequest:
         create = rpc_pb2.WatchCreateRequest(
-            key=self.key, range_end=self.end, start_revision=self.start, prev_kv=self.prev_kv,
-            fragment=self.fragment, progress_notify=self.progress_notify, watch_id=watch_id,
+            key=self.key,
+            range_end=self.end,
+            start_revision=self.start,
+            prev_kv=self.prev_kv,
+            fragment=self.fragment,
+            progress_notify=self.progress_notify,
+            watch_id=watch_id,
         )
         if self.noput:
             create.filters.append(rpc_pb2.WatchCreateRequest.NOPUT)
@@ -54,8 +59,12 @@ def message(key: bytes, version: Version) -> kv_pb2.KeyValue:
     if version.value is None:
         return kv_pb2.KeyValue(key=key, mod_revision=version.main)
     return kv_pb2.KeyValue(
-        key=key, create_revision=version.create, mod_revision=version.main,
-        version=version.version, value=version.value, lease=version.lease,
+        key=key,
+        create_revision=version.create,
+        mod_revision=version.main,
+        version=version.version,
+        value=version.value,
+        lease=version.lease,
     )
 
 
@@ -72,14 +81,13 @@ def events(history: History, wish: WatchSpec, first: int) -> list[tuple[bytes, V
 
 
 class WatchChecker:
-    """Checks the responses of one watcher, which must receive all events from revision `first` on.
-    """
+    """Checks the responses of one watcher, which must receive all events from revision `first` on."""
 
     def __init__(self, history: History, wish: WatchSpec, first: int) -> None:
         self.history = history
         self.wish = wish
         self.next = (first, 0)
-        self.upto = first - 1       # the highest revision known to be fully delivered
+        self.upto = first - 1  # the highest revision known to be fully delivered
         self.part: list[kv_pb2.Event] = []
 
     def owed(self) -> list[tuple[bytes, Version]]:

@@ -63,7 +63,7 @@ LEASES = {"flushed": 100, "logged": 200}
 """Each round's lease. The round's name is also a user, a role, and the folder of its keys."""
 COMPACTIONS = {"flushed": 3, "logged": 5}
 ALL = {"key": b"\0", "range_end": b"\0"}
-DOWNGRADE = "3.6"   # one below the version of the API
+DOWNGRADE = "3.6"  # one below the version of the API
 
 
 # --- steps ----------------------------------------------------------------------------------------
@@ -77,8 +77,11 @@ def message_of(kind: Kind, side: str) -> Any:
 
 
 def step(what: str, frame: bytes, *replies: Step) -> Step:
-    return {"what": what[:100], "send": [one.hex() for one in native.split(frame)],
-            "replies": list(replies)}
+    return {
+        "what": what[:100],
+        "send": [one.hex() for one in native.split(frame)],
+        "replies": list(replies),
+    }
 
 
 def reply_to(kind: Kind, id: int = 1) -> Step:
@@ -100,13 +103,17 @@ def any_body(asked: Step) -> Step:
 
 def stream(kind: Kind, id: int, replies: int, **fields: Any) -> Step:
     body = message_of(kind, "request")(**fields).SerializeToString()
-    return step(f"{kind.name} {fields}", native.encode_stream(id, kind, 1 << 20, body),
-                *[reply_to(kind, id)] * replies)
+    return step(
+        f"{kind.name} {fields}",
+        native.encode_stream(id, kind, 1 << 20, body),
+        *[reply_to(kind, id)] * replies,
+    )
 
 
 def hello(user: str, **fields: Any) -> Step:
-    said = native.Hello(**{"version_min": 1, "version_max": 1, "user": user, "password": PASSWORD,
-                           **fields})
+    said = native.Hello(
+        **{"version_min": 1, "version_max": 1, "user": user, "password": PASSWORD, **fields}
+    )
     return step(f"HELLO {user} {fields}", native.encode_hello(said), {"type": "kvnodepb.HelloOk"})
 
 
@@ -137,10 +144,14 @@ class Writer(Binding):
 
 def add_root(node: Node) -> None:
     with closing(Writer(node, "")) as anybody:
-        for number in range(70):    # every 64th version of a key gets an entry in TREE_HIST
+        for number in range(70):  # every 64th version of a key gets an entry in TREE_HIST
             anybody.do(Kind.PUT, key=b"anonymous", value=b"%d" % number)
-        anybody.do(Kind.PUBLISH, puts=[
-            {"key": f"{PLAN_PREFIX}{number}".encode(), "value": b"v"} for number in range(10)])
+        anybody.do(
+            Kind.PUBLISH,
+            puts=[
+                {"key": f"{PLAN_PREFIX}{number}".encode(), "value": b"v"} for number in range(10)
+            ],
+        )
         anybody.do(Kind.USER_ADD, name="root", password=PASSWORD)
         anybody.do(Kind.USER_GRANT_ROLE, user="root", role="root")
         anybody.do(Kind.AUTH_ENABLE)
@@ -179,18 +190,19 @@ def administer(node: Node, round: str) -> None:
 
 def write_keys(node: Node, round: str) -> tuple[int, int]:
     """Writes every kind of record. Returns the session, and the revision at which a lease ended."""
+
     def put(name: str, value: bytes = b"v", **more: Any) -> dict[str, Any]:
         return {"key": key_of(round, name), "value": value, **more}
 
     with closing(Writer(node, round)) as user:
         user.do(Kind.LEASE_GRANT, ID=LEASES[round], TTL=1_000_000)
         user.do(Kind.PUT, **put("leased", lease=LEASES[round]))
-        for size in 5_000, 70_000:      # records in chunks
+        for size in 5_000, 70_000:  # records in chunks
             block = random.Random(size).randbytes(1009)
             user.do(Kind.PUT, **put(f"large/{size}", (block * 70)[:size]))
         for end in "", "a", "b" * 600:  # they share their name in the index
             user.do(Kind.PUT, **put("long/" + "k" * 600 + end))
-        many = [put(f"many/{number:03}") for number in range(600)]      # several blocks
+        many = [put(f"many/{number:03}") for number in range(600)]  # several blocks
         user.do(Kind.PUBLISH, puts=many, message="Why not")
         user.do(Kind.DELETE_RANGE, key=many[100]["key"], range_end=many[110]["key"])
         user.do(Kind.PUT_BATCH, puts=[put("history", b"%d" % number) for number in range(70)])
@@ -223,22 +235,30 @@ def contents(expiries: dict[str, int], time_ms: int) -> Iterator[Step]:
     yield ask(Kind.RANGE, **ALL, stamps=True)
     yield ask(Kind.HASH_KV)
     yield ask(Kind.REVISION_AT, time_ms=time_ms)
-    for revision in 4, 5, 70:       # compacted, and the oldest that is left
+    for revision in 4, 5, 70:  # compacted, and the oldest that is left
         yield ask(Kind.RANGE, key=b"anonymous", revision=revision, stamps=True)
     yield from (ask(kind) for kind in (Kind.AUTH_STATUS, Kind.USER_LIST, Kind.ROLE_LIST))
     for round, lease in LEASES.items():
         yield hello(round)
         yield ask(Kind.USER_GET, name=round)
         yield ask(Kind.ROLE_GET, role=round)
-        yield ask(Kind.PUT, key=b"anonymous")       # refused
+        yield ask(Kind.PUT, key=b"anonymous")  # refused
         yield ask(Kind.LEASE_TIME_TO_LIVE, ID=lease, keys=True)
         for name in "leased", "large/", "long/", "many/000", "once":
             start = key_of(round, name)
             yield ask(Kind.RANGE, key=start, range_end=start + b"z", stamps=True)
         yield ask(Kind.RANGE, **prefix(round), count_only=True, revision=expiries[round] - 74)
         yield ask(Kind.RANGE, key=key_of(round, "history"), revision=expiries[round] - 70)
-        yield stream(Kind.WATCH, lease, 2, create_request={
-            "key": key_of(round, "expired"), "start_revision": expiries[round], "stamps": True})
+        yield stream(
+            Kind.WATCH,
+            lease,
+            2,
+            create_request={
+                "key": key_of(round, "expired"),
+                "start_revision": expiries[round],
+                "stamps": True,
+            },
+        )
 
 
 def upgrade() -> Iterator[Step]:
@@ -252,18 +272,26 @@ def protocol(session: int) -> Iterator[Step]:
     """Sends every message and every kind of request, and so goes on writing to the old data."""
     yield hello("root", version_max=9)
     yield step("PING", native.encode_message(Opcode.PING, b"echo"), {})
-    yield step("an unknown opcode", native.encode_message(250), {})     # type: ignore[arg-type]
-    yield step("an unknown kind, and a malformed PUT", native.encode_requests(
-        0, 0, [(1, 250, 0, b""), (2, Kind.PUT, 0, b"\xff")]), {"id": 1}, {"id": 2})
+    yield step("an unknown opcode", native.encode_message(250), {})  # type: ignore[arg-type]
+    yield step(
+        "an unknown kind, and a malformed PUT",
+        native.encode_requests(0, 0, [(1, 250, 0, b""), (2, Kind.PUT, 0, b"\xff")]),
+        {"id": 1},
+        {"id": 2},
+    )
     yield from (ask(kind) for kind in (Kind.MEMBER_LIST, Kind.LEASE_LEASES, Kind.ALARM))
     yield stream(Kind.WATCH, 7, 1, create_request={"key": b"a", "prev_kv": True})
     yield (asked := ask(Kind.PUT, key=b"a", value=b"1")) | {
-        "replies": [*asked["replies"], reply_to(Kind.WATCH, 7)]}
+        "replies": [*asked["replies"], reply_to(Kind.WATCH, 7)]
+    }
     yield step("TAKEN", native.encode_taken(7, 1))
     yield step("CANCEL", native.encode_cancel(7), {"id": 7})
-    yield ask(Kind.PUT, key=b"a", value=bytes(16 << 10), prev_kv=True)      # in pieces
-    yield ask(Kind.TXN, compare=[{"key": b"a", "target": "VERSION", "version": 2}], success=[
-        {"request_put": {"key": b"b"}}, {"request_range": {"key": b"b"}}])
+    yield ask(Kind.PUT, key=b"a", value=bytes(16 << 10), prev_kv=True)  # in pieces
+    yield ask(
+        Kind.TXN,
+        compare=[{"key": b"a", "target": "VERSION", "version": 2}],
+        success=[{"request_put": {"key": b"b"}}, {"request_range": {"key": b"b"}}],
+    )
     yield ask(Kind.PUT_BATCH, puts=[{"key": b"c"}, {"key": b"d", "lease": 404}])
     yield ask(Kind.TXN_BATCH, txns=[{"success": [{"request_delete_range": {"key": b"c"}}]}])
     yield ask(Kind.PUBLISH, puts=[{"key": b"e"}], deletes=[b"b"], message="m")
@@ -278,7 +306,7 @@ def protocol(session: int) -> Iterator[Step]:
     yield ask(Kind.DEFRAG)
     yield ask(Kind.RANGE, **ALL)
     yield from (any_body(ask(kind)) for kind in (Kind.STATUS, Kind.HASH, Kind.RECORD_BACKUP))
-    yield ask(Kind.DOWNGRADE, action="CANCEL")      # it responds with the stored version
+    yield ask(Kind.DOWNGRADE, action="CANCEL")  # it responds with the stored version
     yield ask(Kind.MEMBER_ADD, peerURLs=["no URL"])
     yield ask(Kind.MEMBER_UPDATE, ID=404, peerURLs=["http://127.0.0.1:1"])
     yield from (ask(kind, ID=404) for kind in (Kind.MEMBER_PROMOTE, Kind.MEMBER_REMOVE))
@@ -337,11 +365,13 @@ def fill(files: Path, lines: list[str]) -> tuple[dict[str, Any], int]:
         assert run(["backup", f"--endpoints={url}", login, f"--archive={files / 'backup'}"]) == 0
         save_plan(files, f"--endpoints={url}", login)
         time_ms = client.get("flushed/once", stamps=True).stamp.time_ms
-        expected = {"resent": list(play(node, resent, lines)),
-                    "contents": list(play(node, contents(expiries, time_ms), lines))}
+        expected = {
+            "resent": list(play(node, resent, lines)),
+            "contents": list(play(node, contents(expiries, time_ms), lines)),
+        }
         node.kill()
-    shutil.rmtree(files / "data/run")                   # sockets
-    (files / "data/member/reserve").unlink()            # large, and without a meaning
+    shutil.rmtree(files / "data/run")  # sockets
+    (files / "data/member/reserve").unlink()  # large, and without a meaning
     return expected, session
 
 
@@ -349,8 +379,20 @@ def save_plan(files: Path, *flags: str) -> None:
     """Saves a plan that adds, changes, keeps, prunes and excludes keys: see stored.AFTER_PLAN."""
     source = files.parent / "source.json"
     source.write_text(json.dumps({"new": "added", "0": "changed", **dict.fromkeys("1234567", "v")}))
-    assert run(["diff", str(source), *flags, f"--prefix={PLAN_PREFIX}", "--prune", "--exclude=8",
-                f"--save={files / 'saved.plan'}"]) == 1
+    assert (
+        run(
+            [
+                "diff",
+                str(source),
+                *flags,
+                f"--prefix={PLAN_PREFIX}",
+                "--prune",
+                "--exclude=8",
+                f"--save={files / 'saved.plan'}",
+            ]
+        )
+        == 1
+    )
 
 
 def member_snapshot(state: Path) -> bytes:
@@ -384,8 +426,11 @@ def record(scratch: Path, folder: Path) -> None:
     assert not unlogged, f"add these kinds to `administer` or `write_keys`: {unlogged}"
     (files / "member-snapshot").write_bytes(member_snapshot(scratch / "data/member/state"))
     with node_on(scratch / "data") as node:
-        for name, steps in (("upgrade", upgrade()), ("protocol", protocol(session)),
-                            ("version", [hello("", version_min=250, version_max=250)])):
+        for name, steps in (
+            ("upgrade", upgrade()),
+            ("protocol", protocol(session)),
+            ("version", [hello("", version_min=250, version_max=250)]),
+        ):
             expected[name] = list(play(node, steps, lines))
     sent = {one["what"].split()[0] for steps in expected.values() for one in steps}
     missing = {kind.name for kind in Kind if kind.request.rpc} - sent
@@ -406,8 +451,10 @@ def main() -> None:
         raise SystemExit(f"{folder} exists, and a release's data never changes: raise the version")
     with tempfile.TemporaryDirectory() as scratch:
         record(Path(scratch), folder)
-    print(f"Created {folder}: review it, and add this line to FROZEN in test_releases.py:\n"
-          f'    "{folder.name}": "{checksum_of(folder)}",')
+    print(
+        f"Created {folder}: review it, and add this line to FROZEN in test_releases.py:\n"
+        f'    "{folder.name}": "{checksum_of(folder)}",'
+    )
 
 
 if __name__ == "__main__":

@@ -48,14 +48,31 @@ from tests.support.process import free_ports
 
 Step = dict[str, Any]
 
-VOLATILE = frozenset({
-    *(f"etcdserverpb.ResponseHeader.{name}" for name in ("cluster_id", "member_id", "raft_term")),
-    *(f"kvnodepb.HelloOk.{name}" for name in (
-        "server_version", "cluster_id", "member_id", "leader", "token", "credit_bytes")),
-    "etcdserverpb.AuthenticateResponse.token", "etcdserverpb.LeaseTimeToLiveResponse.TTL",
-    "kvnodepb.Member.clientURLs", "kvnodepb.Member.zmqURLs",
-    "kvnodepb.MemberVersion.version", "kvnodepb.MemberVersion.newest_format",
-})
+VOLATILE = frozenset(
+    {
+        *(
+            f"etcdserverpb.ResponseHeader.{name}"
+            for name in ("cluster_id", "member_id", "raft_term")
+        ),
+        *(
+            f"kvnodepb.HelloOk.{name}"
+            for name in (
+                "server_version",
+                "cluster_id",
+                "member_id",
+                "leader",
+                "token",
+                "credit_bytes",
+            )
+        ),
+        "etcdserverpb.AuthenticateResponse.token",
+        "etcdserverpb.LeaseTimeToLiveResponse.TTL",
+        "kvnodepb.Member.clientURLs",
+        "kvnodepb.Member.zmqURLs",
+        "kvnodepb.MemberVersion.version",
+        "kvnodepb.MemberVersion.newest_format",
+    }
+)
 """These fields depend on the version, the machine, the moment, or a restore."""
 PASSWORD = "secret"
 PLAN_PREFIX = "planned/"
@@ -68,14 +85,17 @@ SHOWN_ITEMS_MAX = 30
 def node_on(data_dir: Path, *flags: str, **env: str) -> Node:
     """Returns a node for a stored directory. It needs none of the ports that it had then."""
     (port,) = free_ports(1)
-    return Node(data_dir, f"--listen-peer-urls=http://127.0.0.1:{port}", "--bcrypt-cost=4",
-                *flags, env=env)
+    return Node(
+        data_dir, f"--listen-peer-urls=http://127.0.0.1:{port}", "--bcrypt-cost=4", *flags, env=env
+    )
 
 
 def checksum_of(folder: Path) -> str:
     """Returns the SHA-256 of the names and the contents of a release's files."""
-    lines = [f"{hashlib.sha256(path.read_bytes()).hexdigest()}  {path.name}\n"
-             for path in sorted(folder.glob("[!.]*"))]
+    lines = [
+        f"{hashlib.sha256(path.read_bytes()).hexdigest()}  {path.name}\n"
+        for path in sorted(folder.glob("[!.]*"))
+    ]
     return hashlib.sha256("".join(lines).encode()).hexdigest()
 
 
@@ -87,14 +107,24 @@ def peer_payloads() -> list[type[Payload]]:
 
 def numbers() -> Iterator[str]:
     """Yields a line for each number that clients or other members rely on."""
-    for enum in (Opcode, State, Kind, peer_frames.PeerFrame, peer_frames.ChunkState, MemberOp,
-                 ChangeType):
+    for enum in (
+        Opcode,
+        State,
+        Kind,
+        peer_frames.PeerFrame,
+        peer_frames.ChunkState,
+        MemberOp,
+        ChangeType,
+    ):
         yield from (f"{enum.__name__}.{name} = {one:d}" for name, one in enum.__members__.items())
     yield from (f"Code.{code.name} = {code:d}, gRPC status {code.status[0]:d}" for code in Code)
-    for pair in ANSWER_FRAMES.items():      # followers forward these to the leader
+    for pair in ANSWER_FRAMES.items():  # followers forward these to the leader
         yield ", ".join(f"Frame.{one.name} = {one:d}" for one in map(frames.Frame, pair))
-    yield from (f"raft.{name} = {value}" for name, value in vars(raft).items()
-                if name.isupper() and type(value) is int)
+    yield from (
+        f"raft.{name} = {value}"
+        for name, value in vars(raft).items()
+        if name.isupper() and type(value) is int
+    )
     for payload in peer_payloads():
         yield f"{payload.__name__} = {payload.numbers.format} {' '.join(payload.__annotations__)}"
     for module in auth_pb2, kv_pb2, rpc_pb2, kvnodepb_pb2:
@@ -105,8 +135,10 @@ def numbers() -> Iterator[str]:
 def _fields(message: Descriptor) -> Iterator[str]:
     for field in message.fields:
         named = field.message_type or field.enum_type
-        yield (f"{field.full_name} = {field.number}, {'repeated ' * field.is_repeated}"
-               f"{named.full_name if named else f'type {field.type}'}")
+        yield (
+            f"{field.full_name} = {field.number}, {'repeated ' * field.is_repeated}"
+            f"{named.full_name if named else f'type {field.type}'}"
+        )
         for value in field.enum_type.values if field.enum_type else ():
             yield f"{field.full_name}.{value.name} = {value.number}"
 
@@ -122,8 +154,11 @@ def replay(data_dir: Path) -> dict[str, Any]:
         with closing(LayeredStore(database, registry, generation, 1 << 28, 1)) as store:
             flushed = Machine(store, wal.state.member_id, wal.state.cluster_id)
             machine = apply_log(store, wal)
-            batches = [data for _, _, kind, data in entries_after(wal, flushed.applied_index)
-                       if kind == raft.ENTRY_NORMAL and data]
+            batches = [
+                data
+                for _, _, kind, data in entries_after(wal, flushed.applied_index)
+                if kind == raft.ENTRY_NORMAL and data
+            ]
             groups = [group for batch in batches for group in parse_batch(batch)]
             return {
                 "flushed_revision": flushed.revision,
@@ -151,8 +186,11 @@ def export(data_dir: Path) -> dict[str, str]:
     save_stopped(str(data_dir), path)
     with path.open("rb") as file:
         reader = BoltReader(file.fileno(), path.stat().st_size - hashlib.sha256().digest_size)
-        return {name.decode(): _digest_of_rows(reader.entries(name).items())
-                for name in reader.buckets if name not in (b"meta", b"cluster")}
+        return {
+            name.decode(): _digest_of_rows(reader.entries(name).items())
+            for name in reader.buckets
+            if name not in (b"meta", b"cluster")
+        }
 
 
 def _digest_of_rows(rows: Collection[tuple[bytes, bytes]]) -> str:
@@ -195,9 +233,15 @@ def _receive(binding: Binding, wanted: Step, known: set[str]) -> Step:
 def _describe(value: Any, known: set[str]) -> str:
     """Returns a message as one line. What is long appears as its length and its hash."""
     if isinstance(value, Message):
-        return "{" + ", ".join(f"{field.name}: {_describe(inner, known)}"
-                               for field, inner in value.ListFields()
-                               if field.full_name in known) + "}"
+        return (
+            "{"
+            + ", ".join(
+                f"{field.name}: {_describe(inner, known)}"
+                for field, inner in value.ListFields()
+                if field.full_name in known
+            )
+            + "}"
+        )
     if isinstance(value, bytes):
         return repr(value)[1:] if len(value) <= SHOWN_BYTES_MAX else _digest(len(value), value)
     if isinstance(value, int | str):

@@ -52,15 +52,21 @@ def test_a_merged_file(step: int) -> None:
 
 
 def test_the_messages_of_raft(step: int) -> None:
-    for decode, known in ((codec.decode_message, 1), (configuration.decode_configuration, 2),
-                          (configuration.decode_change, 2)):
+    for decode, known in (
+        (codec.decode_message, 1),
+        (configuration.decode_configuration, 2),
+        (configuration.decode_change, 2),
+    ):
         with refused(known + step, known):
             decode(bytes([known + step]) + bytes(200))
 
 
 @pytest.mark.parametrize("command", ["snapshot save saved.db --data-dir", "recover"])
 def test_the_identity_of_a_stopped_member(
-    step: int, command: str, tmp_path: Path, capsys: pytest.CaptureFixture[str],
+    step: int,
+    command: str,
+    tmp_path: Path,
+    capsys: pytest.CaptureFixture[str],
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     monkeypatch.chdir(tmp_path)

@@ -49,7 +49,7 @@ class Release:
         self.expected = json.loads((folder / "expected.json").read_text())
         self.written = json.loads((folder / "written.json").read_text())
         with tarfile.open(folder / "files.tar.xz") as packed:
-            packed.extraction_filter = getattr(tarfile, "data_filter", None)    # since 3.11.4
+            packed.extraction_filter = getattr(tarfile, "data_filter", None)  # since 3.11.4
             packed.extractall(files)
 
     def check(self, data_dir: Path, *conversations: str) -> None:
@@ -73,7 +73,8 @@ def test_this_version_has_its_data_and_is_the_same_everywhere() -> None:
     assert {
         tomllib.loads((ROOT / "pyproject.toml").read_text())["project"]["version"],
         json.loads((ROOT / "bindings/javascript/package.json").read_text())["version"],
-        chart["version"], chart["appVersion"],
+        chart["version"],
+        chart["appVersion"],
     } == {__version__}
 
 
@@ -106,15 +107,25 @@ def test_a_snapshot_is_exported_with_the_same_contents(release: Release) -> None
 
 def test_the_data_directory_is_served(release: Release) -> None:
     """The contents would show it if a resent write were executed again."""
-    release.check(release.files / "data",
-                  "resent", "contents", "upgrade", "contents", "protocol", "version")
+    release.check(
+        release.files / "data", "resent", "contents", "upgrade", "contents", "protocol", "version"
+    )
 
 
 def test_the_saved_plan_is_published(release: Release) -> None:
     with node_on(release.files / "data") as node:
         url = f"http://{node.address}"
-        assert run(["import", f"--plan={release.files / 'saved.plan'}", f"--endpoints={url}",
-                    f"--user=root:{PASSWORD}"]) == 0, RECIPE
+        assert (
+            run(
+                [
+                    "import",
+                    f"--plan={release.files / 'saved.plan'}",
+                    f"--endpoints={url}",
+                    f"--user=root:{PASSWORD}",
+                ]
+            )
+            == 0
+        ), RECIPE
         with connect(url, user="root", password=PASSWORD) as client:
             found = client.range(PLAN_PREFIX, prefix=True).kvs
     assert {kv.key.decode().removeprefix(PLAN_PREFIX): kv.value for kv in found} == AFTER_PLAN

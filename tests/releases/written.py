@@ -56,22 +56,36 @@ from tests.releases.stored import peer_payloads
 RARE_KINDS = {Kind.AUTH_ENABLE, Kind.AUTH_DISABLE, Kind.AUTOMATIC_ALARM}
 """The recorded log lacks these kinds, so a sample has them."""
 MEMBER = Member(
-    id=2, name="b", peer_urls=("http://b:1", "http://b:2"), client_urls=("http://b:3",),
-    learner=True, zmq_urls=("tcp://b:4",), promote=True, format=7, version="8.9",
-    incarnation=incarnation_after(b"1st 2nd "))
+    id=2,
+    name="b",
+    peer_urls=("http://b:1", "http://b:2"),
+    client_urls=("http://b:3",),
+    learner=True,
+    zmq_urls=("tcp://b:4",),
+    promote=True,
+    format=7,
+    version="8.9",
+    incarnation=incarnation_after(b"1st 2nd "),
+)
 
 
 class Sample(NamedTuple):
     name: str
     data: bytes
-    format: int = FORMAT_FIRST      # the format in force, unless the data has a number of its own
+    format: int = FORMAT_FIRST  # the format in force, unless the data has a number of its own
 
 
 def samples(scratch: Path, plan: Path) -> dict[str, dict[str, Any]]:
     """Returns each sample's format and bytes by its name. `plan` is a plan to write again."""
-    found = [*_peer_frames(), *_member_changes(), *_rare_entries(), *_log_and_snapshot(),
-             *_small_files(scratch / "data"), *_archive(scratch / "archive"),
-             _plan(plan, scratch / "plan")]
+    found = [
+        *_peer_frames(),
+        *_member_changes(),
+        *_rare_entries(),
+        *_log_and_snapshot(),
+        *_small_files(scratch / "data"),
+        *_archive(scratch / "archive"),
+        _plan(plan, scratch / "plan"),
+    ]
     return {one.name: {"format": one.format, "bytes": _readable(one.data)} for one in found}
 
 
@@ -82,22 +96,42 @@ def _readable(data: bytes) -> str:
 
 def _peer_frames() -> Iterator[Sample]:
     header = bytearray(
-        Header(PeerFrame.PING, cluster=1, sender=2, target=3, incarnation=4).encode(FORMAT_FIRST))
-    header[6] = FORMAT_FIRST    # the newest format that the sender reads, which will rise
+        Header(PeerFrame.PING, cluster=1, sender=2, target=3, incarnation=4).encode(FORMAT_FIRST)
+    )
+    header[6] = FORMAT_FIRST  # the newest format that the sender reads, which will rise
     yield Sample("peer header", bytes(header))
     for payload in peer_payloads():
-        values = [name.encode() if kind == "bytes" else number
-                  for number, (name, kind) in enumerate(payload.__annotations__.items(), 1)]
+        values = [
+            name.encode() if kind == "bytes" else number
+            for number, (name, kind) in enumerate(payload.__annotations__.items(), 1)
+        ]
         yield Sample(f"peer payload {payload.__name__}", payload(*values).encode())
     yield Sample("peer payload Report", Report(quarantined=True, applied=2, hashes={3: 4}).encode())
-    yield Sample("Raft message", encode_message(raft.Message(
-        type=raft.APPEND, to=1, sender=2, term=3, index=4, log_term=5, commit=6, reject=True,
-        hint=7, context=8, commit_term=9, entries=(raft.Entry(10, 11, raft.ENTRY_NORMAL, b"e"),),
-        snapshot=raft.Snapshot(12, 13, Configuration((14,), learners=(15,)), 16))))
+    yield Sample(
+        "Raft message",
+        encode_message(
+            raft.Message(
+                type=raft.APPEND,
+                to=1,
+                sender=2,
+                term=3,
+                index=4,
+                log_term=5,
+                commit=6,
+                reject=True,
+                hint=7,
+                context=8,
+                commit_term=9,
+                entries=(raft.Entry(10, 11, raft.ENTRY_NORMAL, b"e"),),
+                snapshot=raft.Snapshot(12, 13, Configuration((14,), learners=(15,)), 16),
+            )
+        ),
+    )
 
 
 def _member_changes() -> Iterator[Sample]:
     """Yields each kind of change, and the member table that it leads to."""
+
     def change(kind: ChangeType, member: int, *rows: Member, **more: Any) -> ConfigurationChange:
         return ConfigurationChange((Change(kind, member),), encode_members(rows, **more))
 
@@ -124,12 +158,18 @@ def _rare_entries() -> Iterator[Sample]:
         (Kind.AUTH_ENABLE, rpcpb.AuthEnableRequest()),
         (Kind.AUTH_DISABLE, rpcpb.AuthDisableRequest()),
     ]
-    entry = merge([
-        build_batch([{"requests": [(kind, body.SerializeToString()) for kind, body in requests]}]),
-        alarm_batch(Kind.AUTOMATIC_ALARM, "NOSPACE", member=2, on=True),
-        alarm_batch(Kind.AUTOMATIC_ALARM, "CORRUPT", member=3, on=True),
-        alarm_batch(Kind.ALARM, "CORRUPT", member=4, on=True),
-    ], 1_800_000_000_000, FORMAT_FIRST)
+    entry = merge(
+        [
+            build_batch(
+                [{"requests": [(kind, body.SerializeToString()) for kind, body in requests]}]
+            ),
+            alarm_batch(Kind.AUTOMATIC_ALARM, "NOSPACE", member=2, on=True),
+            alarm_batch(Kind.AUTOMATIC_ALARM, "CORRUPT", member=3, on=True),
+            alarm_batch(Kind.ALARM, "CORRUPT", member=4, on=True),
+        ],
+        1_800_000_000_000,
+        FORMAT_FIRST,
+    )
     yield Sample("entry", entry)
     store = MemStore()
     Machine(store, 1, 1).apply(ENTRY.pack(1, 1, raft.ENTRY_NORMAL, len(entry)) + entry)
@@ -141,9 +181,17 @@ def _rare_entries() -> Iterator[Sample]:
 def _log_and_snapshot() -> Iterator[Sample]:
     segment = log_state.Segment.in_folder("wal", number=1, first=2, salt=3)
     state = log_state.LogState(
-        cluster_id=4, member_id=5, term=6, vote=7, commit=8, configuration=b"c",
-        configuration_index=9, snapshot_index=10, snapshot_term=11,
-        generation=file_format.generation_name(10, 11))
+        cluster_id=4,
+        member_id=5,
+        term=6,
+        vote=7,
+        commit=8,
+        configuration=b"c",
+        configuration_index=9,
+        snapshot_index=10,
+        snapshot_term=11,
+        generation=file_format.generation_name(10, 11),
+    )
     yield Sample("segment name", segment.path.encode(), log_state.VERSION)
     yield Sample("segment head", log_state.encode_head(segment, state, 12, 13), log_state.VERSION)
     yield Sample("snapshot record", log_state.encode_snapshot(1, b"c", 2, "3-4"), log_state.VERSION)
@@ -154,9 +202,17 @@ def _small_files(data_dir: Path) -> Iterator[Sample]:
     layout = Layout(str(data_dir), str(data_dir / "run"))
     Path(layout.state).mkdir(parents=True)
     with patch.object(identity, "__version__", "8.9"):
-        identity.write_identity(layout, identity.Identity(
-            name="a", member=10, cluster=11, joined=True, starts=b"1st 2nd ",
-            founders=(identity.Founder(12, "b", ("http://b:1",)),)))
+        identity.write_identity(
+            layout,
+            identity.Identity(
+                name="a",
+                member=10,
+                cluster=11,
+                joined=True,
+                starts=b"1st 2nd ",
+                founders=(identity.Founder(12, "b", ("http://b:1",)),),
+            ),
+        )
     with closing(layout.memtables), closing(StartFiles(layout)) as files:
         files.save({1: 2, 3: 4})
         files.set_format(7)
@@ -172,20 +228,45 @@ def _archive(folder: Path) -> Iterator[Sample]:
     """Leaves out compressed bytes and their checksums, which depend on the version of zstd."""
     folder.mkdir()
     with patch("secrets.token_hex", return_value="abcd"):
-        backup = archive.Archive(Folder(str(folder))).add(io.BytesIO(), archive.Backup(
-            taken=1, cluster="c", revision=3, compacted=2, keys=4, bytes=0, version="3.7.0",
-            timeline="0001-c", auth_epoch=5, time_ms=6, latest_ms=7))
+        backup = archive.Archive(Folder(str(folder))).add(
+            io.BytesIO(),
+            archive.Backup(
+                taken=1,
+                cluster="c",
+                revision=3,
+                compacted=2,
+                keys=4,
+                bytes=0,
+                version="3.7.0",
+                timeline="0001-c",
+                auth_epoch=5,
+                time_ms=6,
+                latest_ms=7,
+            ),
+        )
     yield Sample("manifest", (folder / f"{backup.name}.json").read_bytes(), archive.FORMAT)
 
     buffer = ChangeBuffer(2, True)
-    response = rpcpb.WatchResponse(events=[
-        {"kv": {"key": b"a", "value": b"v", "create_revision": 2, "mod_revision": 2, "version": 1}},
-        {"type": "DELETE", "kv": {"key": b"a", "mod_revision": 3}}])
+    response = rpcpb.WatchResponse(
+        events=[
+            {
+                "kv": {
+                    "key": b"a",
+                    "value": b"v",
+                    "create_revision": 2,
+                    "mod_revision": 2,
+                    "version": 1,
+                }
+            },
+            {"type": "DELETE", "kv": {"key": b"a", "mod_revision": 3}},
+        ]
+    )
     buffer.add(response.SerializeToString(), False, 4)
     assert buffer.closing is not None
     file = changes.ChangeFile("0001-c", 2, 3, 4, 5, buffer.closing[0])
     yield Sample(
-        "change file", changes.encode_changes(file, buffer.take()[0], {6: 7}), changes.FORMAT)
+        "change file", changes.encode_changes(file, buffer.take()[0], {6: 7}), changes.FORMAT
+    )
     merged, data = merging.encode_merged([(file._replace(name=f"{file.label()}.zst"), b"small")])
     yield Sample("merged file", data, changes.FORMAT)
     yield Sample("merged file's name", merged.name.encode(), changes.FORMAT)

@@ -44,7 +44,8 @@ def summary(reports: list[Report]) -> str:
         return f"{sum(getattr(r, name) for r in reports) / n:.1f}"
 
     lines = [
-        f"{len(reports)} seeds" + (f" (and {few} with too little activity)" if few else "")
+        f"{len(reports)} seeds"
+        + (f" (and {few} with too little activity)" if few else "")
         + f", {total:.1f} simulated hours, {sum(r.operations for r in reports)} operations, "
         f"{sum(r.acknowledged for r in reports)} acknowledged, "
         f"{sum(r.retries for r in reports)} retried, "
@@ -59,13 +60,15 @@ def summary(reports: list[Report]) -> str:
         f"{mean('bypasses')} transactions too large for a memtable",
         ", ".join(f"{name} {count}" for name, count in faults.most_common()),
     ]
-    lines.append(f"{sum(r.user_changes > 0 for r in reports)} seeds with users, "
-                 f"{sum(r.user_changes for r in reports)} user changes; "
-                 f"{sum(r.appliers_lost for r in reports)} applier-only exits, "
-                 f"{sum(r.repaired for r in reports)} members repaired; old disks: "
-                 f"{sum(r.old_detected for r in reports)} detected by the member, "
-                 f"{sum(r.old_refused for r in reports)} refused by others, "
-                 f"{sum(r.old_undetected for r in reports)} would have voted or acknowledged first")
+    lines.append(
+        f"{sum(r.user_changes > 0 for r in reports)} seeds with users, "
+        f"{sum(r.user_changes for r in reports)} user changes; "
+        f"{sum(r.appliers_lost for r in reports)} applier-only exits, "
+        f"{sum(r.repaired for r in reports)} members repaired; old disks: "
+        f"{sum(r.old_detected for r in reports)} detected by the member, "
+        f"{sum(r.old_refused for r in reports)} refused by others, "
+        f"{sum(r.old_undetected for r in reports)} would have voted or acknowledged first"
+    )
     return "\n".join(lines)
 
 
@@ -90,8 +93,12 @@ def replay(seed: int, trace: bool) -> int:
 def main() -> int:
     parser = argparse.ArgumentParser(prog="python -m tests.sim", description=__doc__)
     parser.add_argument("--seed", type=int, help="run this seed only")
-    parser.add_argument("--first", type=int, default=random.randrange(1 << 30),
-                        help="the first seed (default: a random one)")
+    parser.add_argument(
+        "--first",
+        type=int,
+        default=random.randrange(1 << 30),
+        help="the first seed (default: a random one)",
+    )
     parser.add_argument("--count", type=int, default=1 << 30)
     parser.add_argument("--seconds", type=float, default=60)
     parser.add_argument("--jobs", type=int, default=1)
@@ -106,8 +113,10 @@ def main() -> int:
             print(summary(reports))
             return 1
         reports.append(result)
-        print(f"seed {result.seed}: {result.operations} operations, {result.faults.total()} faults",
-              flush=True)
+        print(
+            f"seed {result.seed}: {result.operations} operations, {result.faults.total()} faults",
+            flush=True,
+        )
     print(summary(reports))
     return 0
 

@@ -132,8 +132,9 @@ class Outside:
             raise self.sim.violated(f"{member.id} enters quarantine with an intact database")
         if applied < served:
             raise self.sim.violated(
-                f"{member.id} enters quarantine at index {applied}, but served {served}")
-        member.database = databases.Database(member, MemStore())   # drops the corrupt one
+                f"{member.id} enters quarantine at index {applied}, but served {served}"
+            )
+        member.database = databases.Database(member, MemStore())  # drops the corrupt one
         member.gateway.view.close()
         member.quarantine_file = QuarantineFile(member.generation, applied, why, members)
         self.sim.world.log_step(f"member {member.id} is in quarantine, at {applied}")
@@ -142,13 +143,15 @@ class Outside:
         member = self.member
         assert member.quarantine_file is not None
         if index < member.quarantine_file.applied:
-            raise self.sim.violated(f"{member.id} served {member.quarantine_file.applied} before "
-                                    f"its quarantine and would go back to {index}")
+            raise self.sim.violated(
+                f"{member.id} served {member.quarantine_file.applied} before "
+                f"its quarantine and would go back to {index}"
+            )
         store = member.folder.received(index, term)
         failpoint.hit("install")
         member.generation += 1
         member.database = databases.Database(member, store)
-        member.quarantine_file, member.damaged = None, False    # the switch makes the file obsolete
+        member.quarantine_file, member.damaged = None, False  # the switch makes the file obsolete
         self.sim.snapshots += 1
         self.sim.repaired += 1
         self.sim.world.log_step(f"member {member.id} is repaired")
@@ -159,7 +162,7 @@ class Outside:
 class ApplierProcess:
     """One run of a member's applier."""
 
-    real: Any       # an Applier, or a Quarantined
+    real: Any  # an Applier, or a Quarantined
     connection: Connection
 
     def __init__(self, member: Member) -> None:
@@ -232,7 +235,7 @@ class ApplierProcess:
         except SystemExit as end:
             assert end.code == EXIT_AGAIN
             member.lose_applier()
-        except DiskFullError:      # while a defragmented copy was catching up
+        except DiskFullError:  # while a defragmented copy was catching up
             member.sim.world.faults["exit of an applier on a full disk"] += 1
             member.lose_applier()
         finally:

@@ -76,14 +76,18 @@ def vote_not_persisted(patch: Patch) -> None:
 
 def term_not_persisted(patch: Patch) -> None:
     original = Log.save_hard_state
-    patch.setattr(Log, "save_hard_state",
-                  lambda log, term, vote, commit: original(log, log.state.term or 1, vote, commit))
+    patch.setattr(
+        Log,
+        "save_hard_state",
+        lambda log, term, vote, commit: original(log, log.state.term or 1, vote, commit),
+    )
 
 
 def applied_before_commit(patch: Patch) -> None:
     original = ApplierLink.feed
-    patch.setattr(ApplierLink, "feed", lambda link, log, committed: original(
-        link, log, log.durable_index))
+    patch.setattr(
+        ApplierLink, "feed", lambda link, log, committed: original(link, log, log.durable_index)
+    )
 
 
 def configuration_lost_on_restart(patch: Patch) -> None:
@@ -150,8 +154,13 @@ def new_applier_treated_as_previous(patch: Patch) -> None:
 def commit_index_too_high(patch: Patch) -> None:
     """A small entry is sent to the applier as committed while it is still being synced."""
     original = ApplierLink.feed
-    patch.setattr(ApplierLink, "feed", lambda link, log, committed: original(
-        link, log, log.last_index if link.deferred else committed))
+    patch.setattr(
+        ApplierLink,
+        "feed",
+        lambda link, log, committed: original(
+            link, log, log.last_index if link.deferred else committed
+        ),
+    )
 
 
 def ignore_quarantine_in(title: str, name: str, module: object) -> Callable[[Patch], None]:
@@ -172,15 +181,17 @@ def ignore_quarantine_in(title: str, name: str, module: object) -> Callable[[Pat
 
 quarantined_votes = ignore_quarantine_in("quarantined_votes", "on_vote_request", election)
 quarantined_acknowledges = ignore_quarantine_in(
-    "quarantined_acknowledges", "on_append", replication)
+    "quarantined_acknowledges", "on_append", replication
+)
 quarantined_leads = ignore_quarantine_in("quarantined_leads", "promotable", Raft)
 
 
 def quarantine_lost_on_restart(patch: Patch) -> None:
     """At startup, the HELLO of a quarantined applier is treated as that of a healthy one."""
     original = Node.withhold
-    patch.setattr(Node, "withhold", lambda node, withheld: original(
-        node, withheld and node.now > 0))
+    patch.setattr(
+        Node, "withhold", lambda node, withheld: original(node, withheld and node.now > 0)
+    )
 
 
 class AnyStart(Started, layout="QB*"):
@@ -212,8 +223,10 @@ def start_counts_not_recorded(patch: Patch) -> None:
         moved = original(table, change)
         return MemberTable.of(
             row._replace(
-                incarnation=table.members[row.id].incarnation if row.id in table.members else 0)
-            for row in moved.members.values())._replace(removed=moved.removed)
+                incarnation=table.members[row.id].incarnation if row.id in table.members else 0
+            )
+            for row in moved.members.values()
+        )._replace(removed=moved.removed)
 
     patch.setattr(MemberTable, "apply", apply)
 
@@ -254,15 +267,25 @@ def sole_voter_reads_without_waiting(patch: Patch) -> None:
 def read_index_not_awaited(patch: Patch) -> None:
     """Reads are served as soon as their read index arrives, before it is applied."""
     original = Reading.on_read_index
-    patch.setattr(Reading, "on_read_index", lambda reading, payload: original(
-        reading, replace(ReadIndexOk.decode(payload), index=0).encode()))
+    patch.setattr(
+        Reading,
+        "on_read_index",
+        lambda reading, payload: original(
+            reading, replace(ReadIndexOk.decode(payload), index=0).encode()
+        ),
+    )
 
 
 def older_read_index_accepted(patch: Patch) -> None:
     """The late reply to a read index request that has timed out is taken for the current one."""
     original = Reading.on_read_index
-    patch.setattr(Reading, "on_read_index", lambda reading, payload: original(
-        reading, replace(ReadIndexOk.decode(payload), number=reading.request_number).encode()))
+    patch.setattr(
+        Reading,
+        "on_read_index",
+        lambda reading, payload: original(
+            reading, replace(ReadIndexOk.decode(payload), number=reading.request_number).encode()
+        ),
+    )
 
 
 def resent_write_reported_as_failed(patch: Patch) -> None:
@@ -279,9 +302,11 @@ def resent_write_reported_as_failed(patch: Patch) -> None:
 
 def sole_voter_flag_cleared_late(patch: Patch) -> None:
     """The sole-voter flag is cleared when a membership change commits, not when it is appended."""
+
     def sole_voter(node: Node) -> bool:
-        return (node.sole and node.role == Role.LEADER
-                and node.log.committed >= node.term_first_index)
+        return (
+            node.sole and node.role == Role.LEADER and node.log.committed >= node.term_first_index
+        )
 
     patch.setattr(Node, "sole_voter", property(sole_voter))
 
@@ -336,7 +361,7 @@ def index_published_before_its_changes(patch: Patch) -> None:
         with suppress(StoreError), state.opened.store.begin_write() as txn:
             txn.put(TREE_META, b"applied", APPLIED.pack(*batch[-1][:2]))
             txn.commit()
-            readers.observe(state.machine.process.member)   # type: ignore[attr-defined]
+            readers.observe(state.machine.process.member)  # type: ignore[attr-defined]
         return original(state, batch, respond)
 
     patch.setattr(OpenState, "apply", apply)
@@ -380,8 +405,9 @@ def half_an_entry_flushed(patch: Patch) -> None:
 def commit_index_ahead_of_the_log(patch: Patch) -> None:
     """A follower commits its whole log, including entries not known to match the leader's."""
     original = RaftLog.commit_to
-    patch.setattr(RaftLog, "commit_to",
-                  lambda log, index: original(log, Index(max(index, log.last_index))))
+    patch.setattr(
+        RaftLog, "commit_to", lambda log, index: original(log, Index(max(index, log.last_index)))
+    )
 
 
 def acknowledged_before_the_sync(patch: Patch) -> None:
@@ -408,8 +434,9 @@ def read_index_without_a_round(patch: Patch) -> None:
         if message.kind == Frame.READ_INDEX:
             number = ReadIndex.decode(message.payload).number
             index = asked.node.log.committed
-            asked.server.send(message.peer, Frame.READ_INDEX_OK,
-                              ReadIndexOk(number, index).encode())
+            asked.server.send(
+                message.peer, Frame.READ_INDEX_OK, ReadIndexOk(number, index).encode()
+            )
             return
         original(asked, message)
 
@@ -438,8 +465,13 @@ def revoked_role_stays(patch: Patch) -> None:
 def login_survives_a_new_password(patch: Patch) -> None:
     """A password change keeps the user's number, so existing logins stay valid."""
     original = auth.Change.store_renumbered
-    patch.setattr(auth.Change, "store_renumbered", lambda change, account: (
-        change.store(account) if account.number else original(change, account)))
+    patch.setattr(
+        auth.Change,
+        "store_renumbered",
+        lambda change, account: (
+            change.store(account) if account.number else original(change, account)
+        ),
+    )
 
 
 def users_forgotten_in_a_snapshot(patch: Patch) -> None:
@@ -448,6 +480,7 @@ def users_forgotten_in_a_snapshot(patch: Patch) -> None:
 
 def read_allowed_after_revocation(patch: Patch) -> None:
     """A gateway keeps the permissions that it has cached when they change."""
+
     class Lenient(Admission):
         def use_snapshot(self, reader: Any) -> int:
             return 0 if self.on else super().use_snapshot(reader)
@@ -541,7 +574,7 @@ OPTIONS: dict[Callable[[Patch], None], dict[str, Any]] = {
     read_index_not_awaited: aim(5, "slow_applier"),
     older_read_index_accepted: aim(10, "late_read_index"),
     resent_write_reported_as_failed: aim(6, "resent_to_a_full_disk", founders=1),
-    read_joins_an_older_round: aim(10, "lossy", founders=5),    # followers of three need no round
+    read_joins_an_older_round: aim(10, "lossy", founders=5),  # followers of three need no round
     incomplete_snapshot_accepted: LAGGING,
     revoked_role_stays: aim(10, "transfer", users=True),
     login_survives_a_new_password: aim(20, "transfer", users=True),
@@ -558,7 +591,7 @@ def catch(bug: Callable[[Patch], None], seeds: int = SEEDS_MAX) -> tuple[int, st
             try:
                 Simulation(seed, **OPTIONS.get(bug, {})).run()
             except (AttributeError, NameError, TypeError):
-                raise       # the patch no longer fits the code, which is not a catch
+                raise  # the patch no longer fits the code, which is not a catch
             except Exception as error:
                 text = str(error).splitlines()[0] if str(error) else ""
                 return seed + 1, f"{type(error).__name__}: {text[:110]}"

@@ -15,14 +15,24 @@ class Calm(Simulation):
     """Three members with exact clocks, and no clients."""
 
     def __init__(self, heartbeat_ms: int, election_ms: int) -> None:
-        super().__init__(1, founders=3, heartbeat_ms=heartbeat_ms, election_ms=election_ms,
-                         pre_vote=True, check_quorum=True)
+        super().__init__(
+            1,
+            founders=3,
+            heartbeat_ms=heartbeat_ms,
+            election_ms=election_ms,
+            pre_vote=True,
+            check_quorum=True,
+        )
         self.network.delay_us = (50, 200)
         for member in self.members.values():
             member.set_rate(1.0)
             member.start()
-        self.until(lambda: all(
-            m.up and m.gateway.availability.session_ready for m in self.members.values()), 200)
+        self.until(
+            lambda: all(
+                m.up and m.gateway.availability.session_ready for m in self.members.values()
+            ),
+            200,
+        )
         self.first = self.leader()
         self.term = self.first.node.term
         self.others = [m for m in self.members.values() if m is not self.first]
@@ -41,7 +51,8 @@ class Calm(Simulation):
         codes: list[int] = []
         self.checks.record(request)
         self.others[0].gateway.requests.propose(
-            request.kind, request.encode(), lambda code, _: codes.append(code))
+            request.kind, request.encode(), lambda code, _: codes.append(code)
+        )
         self.until(lambda: codes == [Code.OK], seconds)
 
     def has_lease(self) -> bool:

@@ -67,10 +67,12 @@ if TYPE_CHECKING:
     from tests.sim.simulation import Simulation
 
 RESPONSES: dict[Kind, Any] = {
-    Kind.PUT: pb.PutResponse, Kind.RANGE: pb.RangeResponse, Kind.TXN: pb.TxnResponse,
+    Kind.PUT: pb.PutResponse,
+    Kind.RANGE: pb.RangeResponse,
+    Kind.TXN: pb.TxnResponse,
     Kind.DELETE_RANGE: pb.DeleteRangeResponse,
 }
-HEADER_ONLY = pb.CompactionResponse      # decodes the header of any other response
+HEADER_ONLY = pb.CompactionResponse  # decodes the header of any other response
 
 
 def plain(kind: Kind, body: bytes) -> Any:
@@ -90,16 +92,16 @@ class Checks:
         self.leaders: dict[int, int] = {}
         self.entries: dict[int, Entry] = {}
         self.last_applied = 0
-        self.applied_in: dict[int, int] = {}   # the highest index applied in each term
+        self.applied_in: dict[int, int] = {}  # the highest index applied in each term
         self.hashes: dict[int, int] = {}
         self.requests: dict[tuple[int, bytes], Request] = {}
         self.open_attempts: Counter[tuple[int, int, int]] = Counter()
         """The attempts that were not refused, by gateway, session and sequence."""
-        self.logged_attempts: dict[tuple[int, int, int], set[int]] = defaultdict(set)   # slots
+        self.logged_attempts: dict[tuple[int, int, int], set[int]] = defaultdict(set)  # slots
         self.acknowledged: dict[int, tuple[int, int, int]] = {}
         self.promised: dict[int, dict[int, int]] = defaultdict(dict)
-        self.published: dict[int, list[tuple[int, int]]] = defaultdict(list)   # index, starts
-        self.may_send: dict[MemberID, set[bytes]] = {}      # queued before a quarantine
+        self.published: dict[int, list[tuple[int, int]]] = defaultdict(list)  # index, starts
+        self.may_send: dict[MemberID, set[bytes]] = {}  # queued before a quarantine
         self.held_upto: dict[MemberID, int] = {}
         self.pre_votes: dict[tuple[MemberID, int], set[MemberID]] = defaultdict(set)
 
@@ -115,8 +117,10 @@ class Checks:
     def on_read_index(self, member: Member, index: int, applied_at_request: int) -> None:
         """A stale index rarely shows in a response, because the member has often applied more."""
         if index < applied_at_request:
-            self.fail(f"{member.id} got the read index {index} after entry {applied_at_request} "
-                      "was applied")
+            self.fail(
+                f"{member.id} got the read index {index} after entry {applied_at_request} "
+                "was applied"
+            )
 
     def on_role(self, member: Member) -> None:
         node = member.node
@@ -137,7 +141,7 @@ class Checks:
                 self.fail(f"leader {member.id} lacks entry {entry.index}, which was applied")
             try:
                 term = node.log.term(entry.index)
-            except Exception:   # a snapshot covers the entry
+            except Exception:  # a snapshot covers the entry
                 return
             if term != entry.term:
                 self.fail(f"entry {entry.index} of leader {member.id} differs from the applied one")
@@ -166,7 +170,7 @@ class Checks:
     def on_message(self, member: Member, message: Message, raw: bytes) -> None:
         """Checks that an outgoing message promises nothing that is not yet durable."""
         if member.older:
-            return   # `on_frame` checks that other members refuse an older copy
+            return  # `on_frame` checks that other members refuse an older copy
         if (member.in_quarantine or member.node.withheld) and raw not in self.may_send[member.id]:
             self.check_withheld(member, message)
         self.check_promise(member, message)
@@ -184,8 +188,10 @@ class Checks:
                 message.index > member.wal.durable_index
                 and message.index > member.wal.state.snapshot_index
             ):
-                self.fail(f"{member.id} acknowledges {message.index}, but has synced only "
-                          f"{member.wal.durable_index}")
+                self.fail(
+                    f"{member.id} acknowledges {message.index}, but has synced only "
+                    f"{member.wal.durable_index}"
+                )
         elif kind == VOTE_RESPONSE:
             if member.stale:
                 self.stale(member)
@@ -214,11 +220,15 @@ class Checks:
         """
         if not source.older or source.incarnation != count:
             return
-        known = max((n for index, n in self.published[source.id]
-                     if index <= member.machine.applied_index), default=0)
+        known = max(
+            (n for index, n in self.published[source.id] if index <= member.machine.applied_index),
+            default=0,
+        )
         if not Started(count, False, source.history).includes(known):
-            self.fail(f"{member.id} accepts a frame from start {starts_of(count)} of {source.id}, "
-                      f"although it has applied a different start {starts_of(known)}")
+            self.fail(
+                f"{member.id} accepts a frame from start {starts_of(count)} of {source.id}, "
+                f"although it has applied a different start {starts_of(known)}"
+            )
         if is_raft:
             raise Crashed(lambda: self.sim.on_stale(source, "undetected"))
 
@@ -235,13 +245,15 @@ class Checks:
             self.stale(member)
         would = dict.fromkeys({*self.pre_votes[member.id, message.term], member.id}, True)
         if tally(node.configuration.voters, would) != VoteResult.WON:
-            self.fail(f"{member.id} starts term {message.term} with pre-votes from "
-                      f"{sorted(would)} only")
+            self.fail(
+                f"{member.id} starts term {message.term} with pre-votes from {sorted(would)} only"
+            )
 
     def on_apply(self, member: Member, entry: Entry) -> None:
         if entry.index > member.wal.durable_index:
-            self.fail(f"{member.id} applies {entry.index}, but has synced only "
-                      f"{member.wal.durable_index}")
+            self.fail(
+                f"{member.id} applies {entry.index}, but has synced only {member.wal.durable_index}"
+            )
         known = self.entries.get(entry.index)
         if known is None:
             known = self.entries[entry.index] = entry
@@ -265,7 +277,10 @@ class Checks:
         """Records the index, term and vote that the member must still have after a restart."""
         node = member.node
         self.acknowledged[member.id] = (
-            member.wal.durable_index, node.durable_term, node.durable_vote)
+            member.wal.durable_index,
+            node.durable_term,
+            node.durable_vote,
+        )
 
     def on_start(self, member: Member) -> None:
         if member.in_quarantine:
@@ -280,8 +295,9 @@ class Checks:
         if state.term == term and vote and state.vote != vote:
             self.fail(f"{member.id} starts without its vote for {vote} in term {term}")
         if max(member.wal.last_index, member.machine.applied_index) < index:
-            self.fail(f"{member.id} starts with {member.wal.last_index} entries, but {index} were "
-                      "durable")
+            self.fail(
+                f"{member.id} starts with {member.wal.last_index} entries, but {index} were durable"
+            )
 
     def log_matching(self) -> None:
         """Checks that two logs with the same term at an index also agree at all earlier indexes."""
@@ -294,8 +310,10 @@ class Checks:
                 for index in range(last, first - 1, -1):
                     same = one.wal.term(index) == other.wal.term(index)
                     if agree and not same:
-                        self.fail(f"logs of {one.id} and {other.id} differ at {index} but agree "
-                                  "at a later index")
+                        self.fail(
+                            f"logs of {one.id} and {other.id} differ at {index} but agree "
+                            "at a later index"
+                        )
                     agree = agree or same
 
     # --- the history ----------------------------------------------------------------------------
@@ -310,7 +328,7 @@ class Checks:
         if isinstance(request, Txn) and request.failure and isinstance(request.failure[0], Range):
             key = request.compare[0].key
             if message.succeeded:
-                known[key] = request.success[0].value   # type: ignore[union-attr]
+                known[key] = request.success[0].value  # type: ignore[union-attr]
             else:
                 kvs = message.responses[0].response_range.kvs
                 if kvs:
@@ -323,8 +341,10 @@ class Checks:
 
         `place` names the attribute to order by: `revision`, or `index`, which errors have too.
         """
-        done = sorted((o for o in history if o.end is not None and getattr(o, place)),
-                      key=lambda o: o.end or 0)
+        done = sorted(
+            (o for o in history if o.end is not None and getattr(o, place)),
+            key=lambda o: o.end or 0,
+        )
         asked = sorted((o for o in done if not o.serializable), key=lambda o: o.start)
         newest = at = 0
         for operation in asked:
@@ -343,7 +363,7 @@ class Checks:
         """Executes the log in the model and compares every response with the model's."""
         writes: dict[tuple[int, int], Operation] = {}
         reads: dict[int, list[Operation]] = defaultdict(list)
-        rights: dict[int, list[Operation]] = defaultdict(list)     # reads, by applied index
+        rights: dict[int, list[Operation]] = defaultdict(list)  # reads, by applied index
         for operation in history:
             if operation.end is None:
                 continue
@@ -391,8 +411,10 @@ class Checks:
         attempt = (raw["incarnation"], raw["session"], raw["sequence"])
         self.logged_attempts[attempt].add(raw["slot"])
         if raw["flags"] and len(self.logged_attempts[attempt]) > self.open_attempts[attempt]:
-            self.fail(f"member {raw['member']} refused write {raw['sequence']} of session "
-                      f"{raw['session']}, but it is in the log")
+            self.fail(
+                f"member {raw['member']} refused write {raw['sequence']} of session "
+                f"{raw['session']}, but it is in the log"
+            )
         requests = [self.request_of(kind, body) for kind, body in raw["requests"]]
         return Group(**{**raw, "requests": requests}, client=bool(raw["flags"]))
 
@@ -411,25 +433,33 @@ class Checks:
         if operation.code == Code.APPLIED:
             return
         if code != operation.code:
-            self.fail(f"a write by user {operation.user} returned {Code(operation.code).name}, "
-                      f"not {Code(code).name}: {operation.request}")
+            self.fail(
+                f"a write by user {operation.user} returned {Code(operation.code).name}, "
+                f"not {Code(code).name}: {operation.request}"
+            )
         if code == 0 and plain(Kind(kind), body) != plain(Kind(kind), operation.body):
-            self.fail(f"{operation.request} of client {operation.client} returned "
-                      f"{plain(Kind(kind), operation.body)}, not {plain(Kind(kind), body)}")
+            self.fail(
+                f"{operation.request} of client {operation.client} returned "
+                f"{plain(Kind(kind), operation.body)}, not {plain(Kind(kind), body)}"
+            )
 
     def check_at_index(self, model: StateMachine, operations: list[Operation]) -> None:
         """Checks that each read has the revision of its index, and was allowed or refused
         according to the permissions there."""
         for operation in operations:
             if not operation.code and operation.revision != model.mvcc.revision:
-                self.fail(f"a read at index {operation.index} of {operation.member} has revision "
-                          f"{operation.revision}, not {model.mvcc.revision}")
+                self.fail(
+                    f"a read at index {operation.index} of {operation.member} has revision "
+                    f"{operation.revision}, not {model.mvcc.revision}"
+                )
             code = Code.OK
             if operation.user != USER_NODE:
                 code = model.users.may(operation.user, operation.request)
             if operation.code != code:
-                self.fail(f"a read by user {operation.user} returned "
-                          f"{Code(operation.code).name}, not {code.name}: {operation.request}")
+                self.fail(
+                    f"a read by user {operation.user} returned "
+                    f"{Code(operation.code).name}, not {code.name}: {operation.request}"
+                )
 
     def check_reads(self, model: StateMachine, operations: list[Operation]) -> None:
         for operation in operations:
@@ -442,5 +472,7 @@ class Checks:
                 self.fail(f"{request}: refused with {refusal}")
                 return
             if plain(Kind.RANGE, body) != plain(Kind.RANGE, operation.body):
-                self.fail(f"{request} at {revision} of client {operation.client} returned "
-                          f"{plain(Kind.RANGE, operation.body)}, not {plain(Kind.RANGE, body)}")
+                self.fail(
+                    f"{request} at {revision} of client {operation.client} returned "
+                    f"{plain(Kind.RANGE, operation.body)}, not {plain(Kind.RANGE, body)}"
+                )

@@ -20,8 +20,8 @@ if TYPE_CHECKING:
 
 KEYS = [b"a", b"b", b"c", b"p/1", b"p/2", b"p/3", b"q" * 600]
 COUNTERS = [b"n/1", b"n/2"]
-CREATE, VALUE, EQUAL = 2, 4, 0   # Compare.target, Compare.result
-LARGE_BYTES = 12 << 10           # more than the smallest memtable holds
+CREATE, VALUE, EQUAL = 2, 4, 0  # Compare.target, Compare.result
+LARGE_BYTES = 12 << 10  # more than the smallest memtable holds
 TIMEOUT_US = 900 * MS
 RETRY_US = 100 * MS
 LOG_IN_AGAIN = -1
@@ -39,7 +39,7 @@ class Operation:
     """
 
     client: int
-    sequence: int                  # 0 for a read
+    sequence: int  # 0 for a read
     request: Request
     serializable: bool
     start: int
@@ -121,13 +121,21 @@ class Client:
                 new = str(int(old) + 1).encode()
             return Txn((compare,), (Put(key, new),), (Range(key),))
         key = random.choice(KEYS)
-        return Txn((Compare(key, CREATE, EQUAL, number=0),),
-                   (Put(key, b"created"), Range(key)), (Delete(key),))
+        return Txn(
+            (Compare(key, CREATE, EQUAL, number=0),),
+            (Put(key, b"created"), Range(key)),
+            (Delete(key),),
+        )
 
     def run(self, request: Request, sequence: int = 0, serializable: bool = False) -> None:
         self.current = operation = Operation(
-            self.number, sequence, request, serializable, self.sim.world.now,
-            session=self.session, user=self.user,
+            self.number,
+            sequence,
+            request,
+            serializable,
+            self.sim.world.now,
+            session=self.session,
+            user=self.user,
         )
         if not operation.opens_session:
             self.sim.history.append(operation)
@@ -142,12 +150,18 @@ class Client:
 
         def respond(code: int, body: bytes) -> None:
             index = 0 if operation.sequence else member.gateway.served_index()
-            sim.network.send(member.id, self.name, lambda: self.on_response(
-                operation, attempt, code, body, member.id, index))
+            sim.network.send(
+                member.id,
+                self.name,
+                lambda: self.on_response(operation, attempt, code, body, member.id, index),
+            )
 
         sim.checks.record(operation.request)
-        sim.network.send(self.name, member.id, lambda: member.deliver(
-            lambda: member.gateway.request(operation, respond, token)))
+        sim.network.send(
+            self.name,
+            member.id,
+            lambda: member.deliver(lambda: member.gateway.request(operation, respond, token)),
+        )
         sim.world.after(TIMEOUT_US, lambda: self.on_timeout(operation, attempt))
 
     def on_timeout(self, operation: Operation, attempt: int) -> None:
@@ -163,8 +177,9 @@ class Client:
             if not self.sim.ended:
                 self.begin()
 
-    def on_response(self, operation: Operation, attempt: int, code: int, body: bytes,
-                  member: int, index: int) -> None:
+    def on_response(
+        self, operation: Operation, attempt: int, code: int, body: bytes, member: int, index: int
+    ) -> None:
         if self.current is not operation:
             return
         if code == TRY_AGAIN:

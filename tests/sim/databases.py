@@ -110,7 +110,7 @@ class Database:
 class FlushThread:
     """Replaces `storage/worker.Worker`. It runs its jobs in order, each after a delay."""
 
-    id = 0      # no real thread has it
+    id = 0  # no real thread has it
 
     def __init__(self, process: ApplierProcess) -> None:
         self.process = process
@@ -157,7 +157,7 @@ class FlushThread:
             if (outcome := self.jobs.popleft()()) is not None:
                 self.outcomes.append(outcome)
         except DiskError as error:
-            self.outcomes.append(error.with_traceback(None))    # its frames hold the table
+            self.outcomes.append(error.with_traceback(None))  # its frames hold the table
 
 
 class Worker:
@@ -202,10 +202,17 @@ class Opened:
         self.database = database
         policy, seed = member.sim.policy, member.sim.world.random.getrandbits(64)
         self.store = LayeredStore(
-            database.store, member.layout.memtables, generation, policy.memory_bytes, seed)
+            database.store, member.layout.memtables, generation, policy.memory_bytes, seed
+        )
         thread: Any = FlushThread(process)
-        self.flusher = Flusher(self.store, database, database.flushed, policy, thread,
-                               lambda: member.own_clock() / SECOND)
+        self.flusher = Flusher(
+            self.store,
+            database,
+            database.flushed,
+            policy,
+            thread,
+            lambda: member.own_clock() / SECOND,
+        )
         member.resources.callback(self.store.close)
         member.resources.callback(self.flusher.close)
 
@@ -285,6 +292,7 @@ class Scrubber(scrub.Scrubber):
     def slice(self, now: float) -> list[scrub.Finding]:
         if found := super().slice(max(now, self.due_at)):
             raise self.member.sim.violated(
-                f"the database of {self.member.id} is corrupt: {found[0]}")
+                f"the database of {self.member.id} is corrupt: {found[0]}"
+            )
         self.due_at = now + SCRUB_SECONDS
         return [scrub.Finding("keys", b"", "simulated damage")] if self.member.damaged else []

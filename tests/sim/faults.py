@@ -20,15 +20,37 @@ if TYPE_CHECKING:
     from tests.sim.member import Member
     from tests.sim.simulation import Simulation
 
-POINTS = ["send", "proposed", "submitted", "synced", "persisted", "commit-sending",
-          "commit-sent", "fed", "committed", "results"]
-DEFRAG_POINTS = ["defrag-copy", "defrag-copied", "defrag-caught", "defrag-switch",
-                 "defrag-switched"]
-SNAPSHOT_POINTS = ["snapshot-chunk", "snapshot-sent", "snapshot-saved", "snapshot-durable",
-                   "snapshot-install", "install", "installed"]
+POINTS = [
+    "send",
+    "proposed",
+    "submitted",
+    "synced",
+    "persisted",
+    "commit-sending",
+    "commit-sent",
+    "fed",
+    "committed",
+    "results",
+]
+DEFRAG_POINTS = [
+    "defrag-copy",
+    "defrag-copied",
+    "defrag-caught",
+    "defrag-switch",
+    "defrag-switched",
+]
+SNAPSHOT_POINTS = [
+    "snapshot-chunk",
+    "snapshot-sent",
+    "snapshot-saved",
+    "snapshot-durable",
+    "snapshot-install",
+    "install",
+    "installed",
+]
 OLD_DISK_US = 6 * SECOND
 FREQUENT_SECONDS = 2
-OUTAGE_US = 3 * SECOND      # without an acknowledged write
+OUTAGE_US = 3 * SECOND  # without an acknowledged write
 
 
 class Faults:
@@ -48,16 +70,36 @@ class Faults:
         """Picks a random subset of the fault kinds and schedules each at its own rate."""
         traps = Traps(self)
         kinds: list[tuple[Callable[[], None], float]] = [
-            (self.kill, 8), (self.power, 10), (self.all_lose_power, 40), (self.crash_at, 6),
-            (self.partition, 9), (self.one_way, 12), (self.lossy, 12), (self.slow_disk, 12),
-            (self.disk_error, 25), (self.freeze, 12), (self.slow_member, 14),
-            (self.slow_applier, 14), (self.clock, 14), (self.old_disk, 30),
-            (self.change_members, 7), (self.transfer, 20),
-            (self.kill_applier, 10), (self.freeze_applier, 14), (self.damage, 25),
-            (traps.isolated_leader, 25), (traps.delayed_leader, 25), (traps.frozen_leader, 35),
-            (traps.split_during_change, 30), (self.defragment, 14),
-            (self.crash_at_table, 6), (self.full_disk, 20), (self.full_log_disk, 30),
-            (self.fall_behind, 40), (traps.late_read_index, 25), (traps.resent_to_a_full_disk, 25),
+            (self.kill, 8),
+            (self.power, 10),
+            (self.all_lose_power, 40),
+            (self.crash_at, 6),
+            (self.partition, 9),
+            (self.one_way, 12),
+            (self.lossy, 12),
+            (self.slow_disk, 12),
+            (self.disk_error, 25),
+            (self.freeze, 12),
+            (self.slow_member, 14),
+            (self.slow_applier, 14),
+            (self.clock, 14),
+            (self.old_disk, 30),
+            (self.change_members, 7),
+            (self.transfer, 20),
+            (self.kill_applier, 10),
+            (self.freeze_applier, 14),
+            (self.damage, 25),
+            (traps.isolated_leader, 25),
+            (traps.delayed_leader, 25),
+            (traps.frozen_leader, 35),
+            (traps.split_during_change, 30),
+            (self.defragment, 14),
+            (self.crash_at_table, 6),
+            (self.full_disk, 20),
+            (self.full_log_disk, 30),
+            (self.fall_behind, 40),
+            (traps.late_read_index, 25),
+            (traps.resent_to_a_full_disk, 25),
             (traps.shrink_to_one, 20),
         ]
         if self.only:
@@ -212,7 +254,8 @@ class Faults:
         if leader is None or not self.can_lose_voter(leader):
             return
         member = self.world.random.choice(
-            [self.sim.members[m] for m in leader.node.configuration.members()])
+            [self.sim.members[m] for m in leader.node.configuration.members()]
+        )
         if member.up:
             self.count("damage")
             member.damaged = True
@@ -222,8 +265,9 @@ class Faults:
         leader = self.sim.leader()
         if leader is None or self.old_disks or not self.can_lose_voter(leader):
             return
-        followers = [m for m in self.up() if m is not leader and m.id in
-                     leader.node.configuration.voters]
+        followers = [
+            m for m in self.up() if m is not leader and m.id in leader.node.configuration.voters
+        ]
         if not followers:
             return
         member = self.world.random.choice(followers)
@@ -241,7 +285,11 @@ class Faults:
         def back() -> None:
             leader = self.sim.leader()
             if (
-                self.ended or not member.up or member.gone or leader is None or leader is member
+                self.ended
+                or not member.up
+                or member.gone
+                or leader is None
+                or leader is member
                 or not self.can_lose_voter(leader)
             ):
                 return
@@ -253,8 +301,8 @@ class Faults:
             member.crash(power=False)
             member.disk, member.database = image
             member.history = history
-            for _ in range(2 * self.world.between(0, 3)):   # starts that reached nobody
-                member.starts += 1      # or this start would have the original's last number
+            for _ in range(2 * self.world.between(0, 3)):  # starts that reached nobody
+                member.starts += 1  # or this start would have the original's last number
                 member.add_start()
             member.folder.empty()
             member.stale = True
@@ -279,10 +327,10 @@ class Faults:
         configuration = node.configuration
         here = [v for v in configuration.voters if not self.sim.members[v].gone]
         return (
-            len(configuration.voters) >= 3 and len(here) == len(configuration.voters)
+            len(configuration.voters) >= 3
+            and len(here) == len(configuration.voters)
             and not node.log.changes
-            and not any(m.corrupt or (m.stale and not m.gone)
-                        for m in self.sim.members.values())
+            and not any(m.corrupt or (m.stale and not m.gone) for m in self.sim.members.values())
         )
 
     # --- the network ----------------------------------------------------------------------------
@@ -410,7 +458,8 @@ class Faults:
         if leader is not None and not leader.frozen:
             try:
                 leader.node.transfer_leadership(
-                    self.world.random.choice(leader.node.configuration.voters))
+                    self.world.random.choice(leader.node.configuration.voters)
+                )
             except ProposalRefusedError:
                 return
             self.count("leadership transfer")

@@ -69,7 +69,7 @@ class Folder:
         self.member = member
         self.world = member.sim.world
         self.files: dict[int, File] = {}
-        self.name: FileName | None = None    # the incoming file
+        self.name: FileName | None = None  # the incoming file
         self.data = bytearray()
         self.durable = 0
         self.complete = False

@@ -31,8 +31,8 @@ from tests.sim.world import SECOND, Crashed
 if TYPE_CHECKING:
     from tests.sim.member import Member
 
-TIMEOUT_SECONDS = 2.0       # of a request; lowered, so that many faults outlast it
-NEARLY_FULL_EVERY = 16      # these writes have a quota that only small puts fit into
+TIMEOUT_SECONDS = 2.0  # of a request; lowered, so that many faults outlast it
+NEARLY_FULL_EVERY = 16  # these writes have a quota that only small puts fit into
 NEARLY_FULL_BYTES = 200
 NOT_DONE = (Code.NO_SPACE, Code.QUARANTINED, Code.NOT_FOR_LEARNER)
 """A refusal with one of these codes promises that the request is never executed."""
@@ -86,6 +86,7 @@ class Loop:
 
     def stop(self) -> None:
         """The gateway has lost its session, and the supervisor starts a new one."""
+
         def restart() -> None:
             self.host.crash(power=False, alone=True)
             self.host.sim.restart_later(self.host, power_lost=False)
@@ -182,7 +183,7 @@ class Gateway(real.Gateway):
         self.stages = self.slow_log = absent
         self.hashes = self.keep_alives = absent
         self.create_queues()
-        self.create_request_paths(OwnResponses())   # no client uses gRPC
+        self.create_request_paths(OwnResponses())  # no client uses gRPC
         self.clients = LocalClients()
         self.writers.add(self.clients)
         self.watching = self.hub = Hub(host)
@@ -204,7 +205,7 @@ class Gateway(real.Gateway):
 
     def connect_to_applier(self) -> None:
         assert self.host.applier is not None
-        self.applier.inbox.clear()      # the previous applier's last frames are lost
+        self.applier.inbox.clear()  # the previous applier's last frames are lost
         self.applier.connect(self.host.applier.server)
         self.on_applier_up()
 
@@ -213,7 +214,7 @@ class Gateway(real.Gateway):
 
     def tick(self) -> None:
         super().tick()
-        self.hub.has_work = True    # for progress notifications and slow watchers
+        self.hub.has_work = True  # for progress notifications and slow watchers
         self.turns.soon()
 
     # --- clients --------------------------------------------------------------------------------
@@ -237,12 +238,13 @@ class Gateway(real.Gateway):
             if code in NO_ANSWER or (refused and code in NOT_DONE):
                 code = TRY_AGAIN
             elif refused and code == Code.INVALID_AUTH_TOKEN and operation.sequence:
-                code = LOG_IN_AGAIN     # the session has ended with its user's login
+                code = LOG_IN_AGAIN  # the session has ended with its user's login
             reply(code, body)
 
         if operation.opens_session:
             self.requests.propose(
-                request.kind, request.encode(), lambda code, body: done(code, True, body), user)
+                request.kind, request.encode(), lambda code, body: done(code, True, body), user
+            )
             return
         stored_max = counters.get(STORED_MAX)
         if operation.sequence:
@@ -252,8 +254,15 @@ class Gateway(real.Gateway):
                 counters.set(STORED_MAX, self.host.machine.stored_bytes + NEARLY_FULL_BYTES)
         elif not operation.serializable and counters.get(COMMIT) & SOLE:
             self.host.sim.sole_reads += 1
-        self.clients.send(self.proposer, request.kind, request.encode(), user, operation.session,
-                          operation.sequence, done)
+        self.clients.send(
+            self.proposer,
+            request.kind,
+            request.encode(),
+            user,
+            operation.session,
+            operation.sequence,
+            done,
+        )
         counters.set(STORED_MAX, stored_max)
         self.turns.soon()
 

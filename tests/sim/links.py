@@ -21,7 +21,7 @@ if TYPE_CHECKING:
     from tests.sim.member import Member
 
 CLUSTER_ID = 77
-SERVER, NET, INCOMING = 1, 2, 3    # file descriptors; the log uses -1
+SERVER, NET, INCOMING = 1, 2, 3  # file descriptors; the log uses -1
 
 
 class Party(Peer):
@@ -89,8 +89,11 @@ class Net:
 
     def reached(self) -> list[int]:
         cut, own = self.member.sim.network.cut, self.member.id
-        return [m.id for m in self.member.sim.members.values()
-                if m.up and m.id != own and (own, m.id) not in cut]
+        return [
+            m.id
+            for m in self.member.sim.members.values()
+            if m.up and m.id != own and (own, m.id) not in cut
+        ]
 
     def send(self, to: int, kind: int, payload: bytes, urgent: bool = False) -> bool:
         member = self.member
@@ -124,7 +127,7 @@ class Net:
         """Checks the sender of a frame from another member, then queues or refuses the frame."""
         verdict = self.senders.check(head)
         if isinstance(verdict, FrameRefusal):
-            if source.incarnation == decode_header(head).incarnation:   # it has not restarted
+            if source.incarnation == decode_header(head).incarnation:  # it has not restarted
                 self._transmit(MemberID(verdict.sender), verdict.kind, verdict.why.encode())
             return
         if verdict.kind == PeerFrame.REFUSED:

@@ -34,7 +34,7 @@ class Loop:
         self._at_end: list[Callback] = []
         self._idle: Callable[[], bool] = lambda: False
         self._scheduled = self._stopped = self._idle_wanted = False
-        self._turn_by = -1      # the time that `turn_within` has requested
+        self._turn_by = -1  # the time that `turn_within` has requested
 
     def add(self, fd: int, callback: Callback) -> None:
         assert fd not in self._callbacks

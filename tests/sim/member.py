@@ -54,7 +54,7 @@ SEGMENT_BYTES = 16 << 10
 CHUNK_BYTES = 8 << 10
 BACKLOG_BYTES = 6000
 LOG_KEPT_BYTES = 6000
-LOG = -1    # the log's descriptor
+LOG = -1  # the log's descriptor
 
 
 class MemberRandom(Random):
@@ -88,7 +88,7 @@ class Space:
     """Replaces `storage/disk_space` for the log's disk, which is either empty or nearly full."""
 
     path = "a disk in memory"
-    reserve = 6 << 10       # while it is short, consensus refuses proposals above 96 bytes
+    reserve = 6 << 10  # while it is short, consensus refuses proposals above 96 bytes
 
     def __init__(self, member: Member) -> None:
         self.member = member
@@ -139,7 +139,7 @@ class Outside:
         self.disk = member.disk
         self.random = MemberRandom(f"{member.sim.world.seed}/{member.id}/{member.starts}")
         self.random.member = member
-        self.activity = ActivityWatch(lambda _: Activity())     # a simulated turn takes no time
+        self.activity = ActivityWatch(lambda _: Activity())  # a simulated turn takes no time
 
     def wall_us(self) -> int:
         """A change of leader sets this clock back by a little or by much, or forward."""
@@ -185,17 +185,17 @@ class Member:
         self.folder = Folder(self)
         self.generation = 1
         self.resources = ExitStack()
-        self.waiting = False    # consensus has started and waits for the applier's HELLO
+        self.waiting = False  # consensus has started and waits for the applier's HELLO
         self.up = self.gone = self.stale = self.older = False
         self.starts = 0
-        self.history = b""      # the numbers of the data directory's starts
+        self.history = b""  # the numbers of the data directory's starts
         self.known_starts: dict[int, int] = {}
         self.damaged = False
         self.quarantine_file: QuarantineFile | None = None
-        self.applier: ApplierProcess | None = None   # can outlive consensus
+        self.applier: ApplierProcess | None = None  # can outlive consensus
         self.net: Net | None = None
         self.slow_disk = self.slow_applier = self.frozen = self.writing = False
-        self.sync_us = 0        # is added to each write of the log
+        self.sync_us = 0  # is added to each write of the log
         self.disk_full = self.log_disk_full = False
         self.frozen_inbox: list[Callable[[], None]] = []
         self.crash_at: tuple[str, bool, bool] | None = None
@@ -280,7 +280,11 @@ class Member:
         self.gateway = Gateway(self, start)
         with mock.patch.object(startup, "Node", CheckedNode):
             self.consensus = consensus = create_consensus(
-                start, self.loop, self.server, hello, Outside(self)   # type: ignore[arg-type]
+                start,
+                self.loop,
+                self.server,
+                hello,
+                Outside(self),  # type: ignore[arg-type]
             )
         node = consensus.node
         assert isinstance(node, CheckedNode)
@@ -313,16 +317,32 @@ class Member:
         joined = self.id not in self.founders
         known = self.founders or tuple(self.sim.members)
         config = Config(
-            name=f"m{self.id}", heartbeat_interval=self.sim.heartbeat_ms,
-            election_timeout=self.sim.election_ms, pre_vote=self.sim.pre_vote,
+            name=f"m{self.id}",
+            heartbeat_interval=self.sim.heartbeat_ms,
+            election_timeout=self.sim.election_ms,
+            pre_vote=self.sim.pre_vote,
             wal_segment_bytes=SEGMENT_BYTES,
-            compaction_batch_limit=5, flush_interval=self.sim.policy.seconds, scrub_period=1.0,
+            compaction_batch_limit=5,
+            flush_interval=self.sim.policy.seconds,
+            scrub_period=1.0,
             initial_election_tick_advance=self.sim.world.chance(0.5),
         )
         return Start(
-            config, self.layout, self.id, CLUSTER_ID,
+            config,
+            self.layout,
+            self.id,
+            CLUSTER_ID,
             tuple(Founder(m, f"m{m}", (f"http://m{m}:2380",)) for m in known),
-            joined, self.incarnation, 0, -1, {}, {}, {}, {}, ["kvnode"], starts=self.history,
+            joined,
+            self.incarnation,
+            0,
+            -1,
+            {},
+            {},
+            {},
+            {},
+            ["kvnode"],
+            starts=self.history,
         )
 
     def own_clock(self) -> int:
@@ -491,8 +511,9 @@ class Member:
             return
         self.writing = True
         world, began_us = self.sim.world, self.own_clock()
-        writer.stalled_us = (       # type: ignore[method-assign]
-            lambda: self.own_clock() - began_us if self.writing else 0)
+        writer.stalled_us = (  # type: ignore[method-assign]
+            lambda: self.own_clock() - began_us if self.writing else 0
+        )
         delay = self.sync_us + world.between(100, 600)
         if self.slow_disk or world.chance(0.005):
             delay += world.between(0, 400 * MS if self.slow_disk else 30 * MS)

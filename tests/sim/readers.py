@@ -23,8 +23,17 @@ if TYPE_CHECKING:
     from tests.sim.member import Member
 
 TABLE_POINTS = [
-    "freezing", "frozen", "tables-sent", "tables-listed", "flush-written", "flush-committed",
-    "flush-recorded", "table-dropped", "flushed", "bypassing", "bypassed",
+    "freezing",
+    "frozen",
+    "tables-sent",
+    "tables-listed",
+    "flush-written",
+    "flush-committed",
+    "flush-recorded",
+    "table-dropped",
+    "flushed",
+    "bypassing",
+    "bypassed",
 ]
 POINTS = [*TABLE_POINTS, "committed", "defrag-switched", "installed"]
 OBSERVE_CHANCE = 0.03
@@ -58,9 +67,22 @@ def observe(member: Member) -> None:
     view.end_snapshot()
     if index < (published := member.counters.get(APPLIED)):
         raise sim.violated(f"{member.id} has published index {published}, but a read gets {index}")
-    sim.observed.append(Operation(
-        -1, 0, ALL_KEYS, True, now, now, code, body, member.id, revision, user=USER_NODE,
-        index=index))
+    sim.observed.append(
+        Operation(
+            -1,
+            0,
+            ALL_KEYS,
+            True,
+            now,
+            now,
+            code,
+            body,
+            member.id,
+            revision,
+            user=USER_NODE,
+            index=index,
+        )
+    )
 
 
 def content(txn: ReadTxn) -> Content:

@@ -30,7 +30,7 @@ FAULTY_US = 60 * SECOND
 CONVERGE_US = 40 * SECOND
 LOG_MATCHING_US = 3 * SECOND
 CLIENTS = 6
-MEMTABLE_BYTES = (16 << 10, 32 << 10, 64 << 10, 1 << 20)    # an empty table takes 5 KiB
+MEMTABLE_BYTES = (16 << 10, 32 << 10, 64 << 10, 1 << 20)  # an empty table takes 5 KiB
 FLUSH_SECONDS = (0.3, 1.0, 3.0, 10.0)
 
 
@@ -70,8 +70,14 @@ class Simulation:
     """The cluster, clients and faults of one seed."""
 
     def __init__(
-        self, seed: int, trace: bool = False, founders: int = 0, faulty_us: int = FAULTY_US,
-        only: Collection[str] = (), heartbeat_ms: int = 100, election_ms: int = 1000,
+        self,
+        seed: int,
+        trace: bool = False,
+        founders: int = 0,
+        faulty_us: int = FAULTY_US,
+        only: Collection[str] = (),
+        heartbeat_ms: int = 100,
+        election_ms: int = 1000,
         **options: object,
     ) -> None:
         """`only` names kinds of faults. They are then frequent, and no others occur."""
@@ -86,26 +92,29 @@ class Simulation:
         self.drift = random.choice([0.0, 0.05, 0.3])
         self.pre_vote = bool(options.pop("pre_vote", random.random() < 0.85))
         self.policy = Policy(random.choice(FLUSH_SECONDS), random.choice(MEMTABLE_BYTES))
-        self.options = {"message_bytes_max": random.choice([2000, 1 << 20]),
-                        "window_messages_max": random.choice([2, 256]),
-                        "tail_bytes_max": random.choice([0, 4000, 1 << 26]),
-                        "check_quorum": random.random() < 0.9,
-                        "learner_lag_max": 50, **options}
+        self.options = {
+            "message_bytes_max": random.choice([2000, 1 << 20]),
+            "window_messages_max": random.choice([2, 256]),
+            "tail_bytes_max": random.choice([0, 4000, 1 << 26]),
+            "check_quorum": random.random() < 0.9,
+            "learner_lag_max": 50,
+            **options,
+        }
         self.network = Network(self.world)
         self.checks = Checks(self)
         self.members: dict[MemberID, Member] = {}
         self.history: list[Operation] = []
-        self.observed: list[Operation] = []     # reads in the middle of an applier's step
+        self.observed: list[Operation] = []  # reads in the middle of an applier's step
         self.ended = False
-        self.converged = False     # stays False if the quorum is lost for good
+        self.converged = False  # stays False if the quorum is lost for good
         self.revision = 1
-        self.written_at = 0    # when the last write was acknowledged
+        self.written_at = 0  # when the last write was acknowledged
         self.refused = self.retries = self.elections = self.snapshots = self.changes = 0
         self.crashes = self.sole_reads = self.watch_compacted = 0
         self.watch_events = self.watch_streams = 0
         self.old_detected = self.old_undetected = self.old_refused = 0
         self.appliers_lost = self.repaired = self.flushes = self.stalls = self.bypasses = 0
-        self.small_bytes = random.choice([0, 200, 1 << 20])   # the size limit of a small entry
+        self.small_bytes = random.choice([0, 200, 1 << 20])  # the size limit of a small entry
         count = founders or random.choice([1, 3, 3, 3, 3, 3, 5, 5])
         first = Configuration(tuple(MemberID(i + 1) for i in range(count)))
         for member in first.voters:
@@ -144,7 +153,7 @@ class Simulation:
 
     def run(self) -> Report:
         """Injects faults for `faulty_us`, waits for convergence, and checks the history."""
-        logging.disable()    # the members would log every fault
+        logging.disable()  # the members would log every fault
         try:
             return self._run()
         finally:
@@ -190,9 +199,11 @@ class Simulation:
         if self.quorum_lost():
             return
         waiting = [c.number for c in self.clients if c.current is not None]
-        raise self.violated(f"the cluster did not converge: clients {waiting}, watchers at "
-                            f"{[w.next - 1 for w in self.watchers]} of {self.revision}; "
-                            + "; ".join(self.describe(m) for m in self.members.values()))
+        raise self.violated(
+            f"the cluster did not converge: clients {waiting}, watchers at "
+            f"{[w.next - 1 for w in self.watchers]} of {self.revision}; "
+            + "; ".join(self.describe(m) for m in self.members.values())
+        )
 
     def quorum_lost(self) -> bool:
         """Returns whether removing a member with an old disk has cost the cluster its quorum.
@@ -205,7 +216,8 @@ class Simulation:
         newest = max((self.members[m].node for m in up), key=lambda node: node.configuration_index)
         voters = newest.configuration.voters
         return any(self.members[m].stale for m in voters if m not in up) and (
-            tally(voters, up) != VoteResult.WON)
+            tally(voters, up) != VoteResult.WON
+        )
 
     def has_converged(self) -> bool:
         leader = self.leader()
@@ -222,15 +234,16 @@ class Simulation:
         table = leader.consensus.membership.table.members
         known = {row.id: row.incarnation for row in table.values()}
         # A single member does not publish its start count.
-        return len(table) == 1 or all(
-            known.get(m.id, m.incarnation) == m.incarnation for m in here)
+        return len(table) == 1 or all(known.get(m.id, m.incarnation) == m.incarnation for m in here)
 
     def describe(self, member: Member) -> str:
         if not member.up:
             return f"{member.id} {'gone' if member.gone else 'down'}"
         node = member.node
-        return (f"{member.id} {node.role.name} term {node.term} commit {node.log.committed} "
-                f"applied {member.machine.applied_index} last {node.log.last_index}")
+        return (
+            f"{member.id} {node.role.name} term {node.term} commit {node.log.committed} "
+            f"applied {member.machine.applied_index} last {node.log.last_index}"
+        )
 
     # --- members --------------------------------------------------------------------------------
 
@@ -280,11 +293,30 @@ class Simulation:
         done = sorted(o.end for o in self.history if o.end is not None and not o.code)
         silence = max((b - a for a, b in itertools.pairwise(done)), default=0)
         return Report(
-            self.world.seed, len(self.members), self.world.now, len(self.history), len(done),
-            self.retries, self.elections, self.snapshots, self.changes, self.crashes,
-            self.watch_events, self.watch_streams, self.watch_compacted, self.sole_reads,
-            self.network.reordered, self.old_detected, self.old_undetected,
-            self.old_refused, self.appliers_lost, self.repaired,
+            self.world.seed,
+            len(self.members),
+            self.world.now,
+            len(self.history),
+            len(done),
+            self.retries,
+            self.elections,
+            self.snapshots,
+            self.changes,
+            self.crashes,
+            self.watch_events,
+            self.watch_streams,
+            self.watch_compacted,
+            self.sole_reads,
+            self.network.reordered,
+            self.old_detected,
+            self.old_undetected,
+            self.old_refused,
+            self.appliers_lost,
+            self.repaired,
             sum(isinstance(o.request, UserChange) and o.end is not None for o in self.history),
-            self.flushes, self.stalls, self.bypasses, self.world.faults, silence,
+            self.flushes,
+            self.stalls,
+            self.bypasses,
+            self.world.faults,
+            silence,
         )

@@ -42,7 +42,7 @@ def quiet_cluster() -> Iterator[Calm]:
         sim.network.long_delays = 0
         sim.wait(2)
         for member in sim.members.values():
-            member.consensus.entries.small_bytes = 1000     # the seed may have chosen 0
+            member.consensus.entries.small_bytes = 1000  # the seed may have chosen 0
         yield sim
 
 
@@ -86,9 +86,16 @@ def count(sim: Calm, member: Member, request: Put | Range) -> tuple[int, Counter
     return frames, calls
 
 
-@pytest.mark.parametrize(("sent", "on_leader", "frames", "calls_max"), [
-    (PUT, True, 7, 18), (PUT, False, 9, 19), (READ, True, 4, 6), (READ, False, 4, 7),
-], ids=["put", "put on a follower", "read", "read on a follower"])
+@pytest.mark.parametrize(
+    ("sent", "on_leader", "frames", "calls_max"),
+    [
+        (PUT, True, 7, 18),
+        (PUT, False, 9, 19),
+        (READ, True, 4, 6),
+        (READ, False, 4, 7),
+    ],
+    ids=["put", "put on a follower", "read", "read on a follower"],
+)
 def test_the_work_of_one_request(
     sent: Put | Range, on_leader: bool, frames: int, calls_max: int
 ) -> None:
@@ -104,7 +111,7 @@ def test_the_work_of_one_request(
 def test_a_read_is_woken_by_the_commit_that_it_waits_for() -> None:
     with quiet_cluster() as sim:
         follower = sim.others[0]
-        for _ in range(5):      # a timer may hide one lost wake-up
+        for _ in range(5):  # a timer may hide one lost wake-up
             follower.applier.frozen = True
             count(sim, sim.first, PUT)
             codes = start(follower, READ)
@@ -171,7 +178,7 @@ def test_a_write_waits_for_no_timer_after_the_log_was_shortened(
         for _ in range(10):
             deposed.node.propose(b"")
         sim.until(sim.has_new_leader, 10)
-        deposed.counters.set_bit(WRITING, 1, True)      # a second gateway writes without a pause
+        deposed.counters.set_bit(WRITING, 1, True)  # a second gateway writes without a pause
         sim.network.restore()
         sim.wait(1)
         monkeypatch.setattr(entry_path, "LAG_SECONDS", 0.5)

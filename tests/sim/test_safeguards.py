@@ -43,10 +43,13 @@ def serves_clients(member: Member) -> bool:
 EXTREMES = {"smallest": (1, 5), "largest": (10_000, 50_000), "uneven": (333, 1999)}
 
 
-@pytest.mark.parametrize("timing", [
-    *(pytest.param(timing, id=name) for name, timing in (TIMINGS | EXTREMES).items()),
-    pytest.param((1, 50_000), id="far apart", marks=pytest.mark.slow(seconds=60)),
-])
+@pytest.mark.parametrize(
+    "timing",
+    [
+        *(pytest.param(timing, id=name) for name, timing in (TIMINGS | EXTREMES).items()),
+        pytest.param((1, 50_000), id="far apart", marks=pytest.mark.slow(seconds=60)),
+    ],
+)
 def test_leases_watches_and_elections_at_any_timing(timing: tuple[int, int]) -> None:
     with calm(*timing) as sim:
         watcher = sim.watchers[0]
@@ -58,10 +61,10 @@ def test_leases_watches_and_elections_at_any_timing(timing: tuple[int, int]) -> 
         sim.write(Put(b"lock", lease=LEASE))
         sim.until(lambda: not sim.has_lease(), ttl + 0.3)
         assert sim.world.now - granted_at > (ttl - 0.1) * SECOND
-        sim.until(lambda: watcher.next == 4, 5)     # it has seen the put and the expiry
+        sim.until(lambda: watcher.next == 4, 5)  # it has seen the put and the expiry
         assert sim.has_kept_its_leader()
         sim.first.frozen = True
-        sim.until(sim.has_new_leader, 4 * sim.election_ms / 1000)      # votes may split once
+        sim.until(sim.has_new_leader, 4 * sim.election_ms / 1000)  # votes may split once
         sim.write(Put(b"lock"))
 
 
@@ -168,7 +171,8 @@ def test_a_false_silence_refuses_a_change_only_while_it_lasts() -> None:
     def remove(member: Member) -> int:
         replies: list[bytes] = []
         sim.first.consensus.membership.requests.append(
-            MemberRequest(MemberOp.REMOVE, member.id, sim.first.loop.now, send=replies.append))
+            MemberRequest(MemberOp.REMOVE, member.id, sim.first.loop.now, send=replies.append)
+        )
         sim.until(lambda: replies, 15)
         return MemberChanged.decode(replies[0]).code
 

@@ -18,10 +18,10 @@ from tests.sim.simulation import Report, Simulation
 from tests.sim.watchers import Watcher
 from tests.sim.world import SECOND, SafetyError
 
-FAST_SEEDS = 2      # .ci/run has these; a seed can take a few seconds
-SLOW_SEEDS = 1700   # these follow the fast seeds
+FAST_SEEDS = 2  # .ci/run has these; a seed can take a few seconds
+SLOW_SEEDS = 1700  # these follow the fast seeds
 PART_SEEDS = 25
-FULL_RUNS_MIN = 0.5   # some seeds lack a quorum for too long to be a full run
+FULL_RUNS_MIN = 0.5  # some seeds lack a quorum for too long to be a full run
 
 
 def run(first: int, count: int) -> list[Report]:
@@ -48,6 +48,7 @@ def test_a_seed_replays_exactly() -> None:
 
 def test_a_run_frees_its_descriptors_and_memtables() -> None:
     """The shared counters can't be closed. They go with the `Simulation` object."""
+
     def in_use() -> tuple[int, int]:
         files = [os.readlink(fd) for fd in os.scandir("/proc/self/fd")]
         mapped = Path("/proc/self/maps").read_text().count("kvnode-memtable")
@@ -75,7 +76,8 @@ def test_every_bug_changes_the_product() -> None:
             bug(patch)
             changed = {
                 owner.__name__ if isinstance(owner, ModuleType) else owner.__module__
-                for owner, name, _ in patch._setattr if name != "changed"
+                for owner, name, _ in patch._setattr
+                if name != "changed"
             }
             changed |= {original.__module__ for _, _, original in patch._setitem}
         changed.discard("tests.sim.faults")
@@ -106,10 +108,16 @@ def test_the_checks_notice_a_lost_event(monkeypatch: Patch, loses: str) -> None:
 
 
 FAST_BUGS = [
-    bugs.acknowledged_before_the_sync, bugs.fed_while_a_snapshot_is_saved,
-    bugs.vote_not_persisted, bugs.sessions_forgotten_in_a_snapshot, bugs.no_pre_vote_check,
-    bugs.replaced_entry_applied, bugs.chunks_written_in_arrival_order, bugs.revoked_role_stays,
-    bugs.older_read_index_accepted, bugs.resent_write_reported_as_failed,
+    bugs.acknowledged_before_the_sync,
+    bugs.fed_while_a_snapshot_is_saved,
+    bugs.vote_not_persisted,
+    bugs.sessions_forgotten_in_a_snapshot,
+    bugs.no_pre_vote_check,
+    bugs.replaced_entry_applied,
+    bugs.chunks_written_in_arrival_order,
+    bugs.revoked_role_stays,
+    bugs.older_read_index_accepted,
+    bugs.resent_write_reported_as_failed,
 ]
 
 
@@ -122,8 +130,9 @@ def test_bug_is_caught(bug: Callable[[Patch], None]) -> None:
 
 
 @pytest.mark.slow(seconds=200)
-@pytest.mark.parametrize("bug", [bug for bug in BUGS if bug not in FAST_BUGS],
-                         ids=lambda bug: bug.__name__)
+@pytest.mark.parametrize(
+    "bug", [bug for bug in BUGS if bug not in FAST_BUGS], ids=lambda bug: bug.__name__
+)
 @pytest.mark.from_source
 def test_remaining_bug_is_caught(bug: Callable[[Patch], None]) -> None:
     test_bug_is_caught(bug)

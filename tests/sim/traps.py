@@ -89,8 +89,9 @@ class Traps:
                 leader.node.transfer_leadership(self.world.random.choice(voters))
             leader.turn()
         # More clients read from the old leader once the new one has served some requests.
-        self.world.after(self.world.between(50 * MS, 300 * MS),
-                         partial(self.pin_readers, leader, SECOND))
+        self.world.after(
+            self.world.between(50 * MS, 300 * MS), partial(self.pin_readers, leader, SECOND)
+        )
 
     def frozen_leader(self) -> None:
         """Stops the leader during an election. It resumes cut off, with client reads waiting."""
@@ -194,8 +195,10 @@ class Traps:
         new = [MemberID(self.sim.next_id)] if len(voters) < 3 else []
         try:
             leader.node.propose_configuration(
-                Change(ChangeType.ADD_VOTER, new[0]) if new
-                else Change(ChangeType.REMOVE, self.world.random.choice(voters)))
+                Change(ChangeType.ADD_VOTER, new[0])
+                if new
+                else Change(ChangeType.REMOVE, self.world.random.choice(voters))
+            )
         except ProposalRefusedError:
             return
         self.faults.count("membership change and partition")

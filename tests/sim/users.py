@@ -31,7 +31,7 @@ if TYPE_CHECKING:
     from tests.sim.simulation import Simulation
 
 ROOT = "root"
-NAMES = ["al", "bo", "cy"]          # each has a role of the same name
+NAMES = ["al", "bo", "cy"]  # each has a role of the same name
 ALL = b"\0"
 READ, BOTH = authpb.Permission.READ, authpb.Permission.READWRITE
 TOKEN_SECONDS = 6.0
@@ -46,8 +46,14 @@ class Users:
         self.host = gateway.host
         self.admission = gateway.admission
         self.stored = StoredUsers(gateway.view)
-        self.tokens = SimpleTokens(self.admission, self.stored, gateway.cluster, gateway.requests,
-                                   TOKEN_SECONDS, expires=True)
+        self.tokens = SimpleTokens(
+            self.admission,
+            self.stored,
+            gateway.cluster,
+            gateway.requests,
+            TOKEN_SECONDS,
+            expires=True,
+        )
         self.tokens.generate = lambda: f"{self.host.sim.world.random.getrandbits(64):x}"
         gateway.loop.call_soon(lambda: gateway.turns.every(self.tokens.tick_seconds, self.tick))
 
@@ -114,9 +120,7 @@ class UserClient(Client):
     If its user number has changed, it opens a new session and abandons its pending request.
     """
 
-    def __init__(
-        self, sim: Simulation, number: int, accounts: Accounts, name: str = ""
-    ) -> None:
+    def __init__(self, sim: Simulation, number: int, accounts: Accounts, name: str = "") -> None:
         super().__init__(sim, number)
         self.accounts = accounts
         self.user_name = name or NAMES[number % len(NAMES)]
@@ -144,7 +148,8 @@ class UserClient(Client):
 
         def respond(code: int, token: str, user: int) -> None:
             self.sim.network.send(
-                member.id, self.name, lambda: self.on_login(attempt, code, token, user))
+                member.id, self.name, lambda: self.on_login(attempt, code, token, user)
+            )
 
         def again() -> None:
             if attempt == self.attempt and not self.token:
@@ -176,19 +181,20 @@ class UserClient(Client):
         if code != LOG_IN_AGAIN:
             if code == Code.INVALID_AUTH_TOKEN:
                 self.token = b""
-            super().on_response(operation, attempt, code, *rest)      # type: ignore[arg-type]
+            super().on_response(operation, attempt, code, *rest)  # type: ignore[arg-type]
         elif self.current is operation and attempt == self.attempt:
             self.token = b""
             if self.ready and not operation.sequence:
-                self.current = None         # reads are not retried
+                self.current = None  # reads are not retried
             self.log_in()
 
 
 def grant(role: str, kind: authpb.Permission.Type.ValueType) -> UserChange:
     """Returns a request that grants a role the given access to all keys."""
     perm = authpb.Permission(permType=kind, key=ALL, range_end=ALL)
-    return change(Kind.ROLE_GRANT_PERMISSION, pb.AuthRoleGrantPermissionRequest(
-        name=role, perm=perm))
+    return change(
+        Kind.ROLE_GRANT_PERMISSION, pb.AuthRoleGrantPermissionRequest(name=role, perm=perm)
+    )
 
 
 def change(kind: Kind, message: Message) -> UserChange:
@@ -209,13 +215,18 @@ class Administrator(UserClient):
     def account(self, name: str) -> UserChange:
         """Returns a request that adds a user, and records the password."""
         self.accounts.passwords[name] = [b"first"]
-        return change(Kind.USER_ADD, pb.AuthUserAddRequest(
-            name=name, hashedPassword=base64.b64encode(b"first").decode()))
+        return change(
+            Kind.USER_ADD,
+            pb.AuthUserAddRequest(name=name, hashedPassword=base64.b64encode(b"first").decode()),
+        )
 
     def role(self, name: str) -> list[Request]:
         """Returns the requests that give a user a role with full access."""
-        return [change(Kind.ROLE_ADD, pb.AuthRoleAddRequest(name=name)), grant(name, BOTH),
-                change(Kind.USER_GRANT_ROLE, pb.AuthUserGrantRoleRequest(user=name, role=name))]
+        return [
+            change(Kind.ROLE_ADD, pb.AuthRoleAddRequest(name=name)),
+            grant(name, BOTH),
+            change(Kind.USER_GRANT_ROLE, pb.AuthUserGrantRoleRequest(user=name, role=name)),
+        ]
 
     def begin(self) -> None:
         if self.accounts.on:
@@ -238,12 +249,13 @@ class Administrator(UserClient):
         name, roll = random.choice(NAMES), random.random()
         if roll < 0.4:
             self.script = self.role(name)[2:]
-            return change(
-                Kind.USER_REVOKE_ROLE, pb.AuthUserRevokeRoleRequest(name=name, role=name))
+            return change(Kind.USER_REVOKE_ROLE, pb.AuthUserRevokeRoleRequest(name=name, role=name))
         if roll < 0.55:
             self.script = [grant(name, BOTH)]
-            return change(Kind.ROLE_REVOKE_PERMISSION, pb.AuthRoleRevokePermissionRequest(
-                role=name, key=ALL, range_end=ALL))
+            return change(
+                Kind.ROLE_REVOKE_PERMISSION,
+                pb.AuthRoleRevokePermissionRequest(role=name, key=ALL, range_end=ALL),
+            )
         if roll < 0.7:
             self.script = [grant(name, BOTH)]
             return grant(name, READ)
@@ -254,6 +266,10 @@ class Administrator(UserClient):
             self.passwords += 1
             new = b"%d" % self.passwords
             self.accounts.passwords[name] = [*self.accounts.passwords[name][-2:], new]
-            return change(Kind.USER_CHANGE_PASSWORD, pb.AuthUserChangePasswordRequest(
-                name=name, hashedPassword=base64.b64encode(new).decode()))
+            return change(
+                Kind.USER_CHANGE_PASSWORD,
+                pb.AuthUserChangePasswordRequest(
+                    name=name, hashedPassword=base64.b64encode(new).decode()
+                ),
+            )
         return Compact(max(1, self.sim.revision - random.randrange(1, 40)))

@@ -50,9 +50,12 @@ class Hub:
     def __init__(self, member: Member) -> None:
         self.member = member
         self.calls = LocalCalls(STREAM_BYTES)
-        self.calls.caller = USER_NODE       # watchers may see everything
+        self.calls.caller = USER_NODE  # watchers may see everything
         self.hub = WatchHub(
-            self.calls, seed=member.starts, slice_bytes=700, fragment_bytes=500,
+            self.calls,
+            seed=member.starts,
+            slice_bytes=700,
+            fragment_bytes=500,
             progress_us=PROGRESS_US,
         )
         self.hub.identify(1, member.id)
@@ -63,7 +66,7 @@ class Hub:
 
     def open(self, watcher: Watcher, stream: int, request: bytes) -> None:
         if watcher.accepted >= stream:
-            return   # the network duplicated the request
+            return  # the network duplicated the request
         watcher.accepted = stream
         handle = self.calls.open(self.watches)
         self.streams[handle] = (watcher, stream)
@@ -101,7 +104,8 @@ class Hub:
                 number = self.sent[handle]
                 self.sent[handle] = number + 1
                 network.send(
-                    self.member.id, watcher.name,
+                    self.member.id,
+                    watcher.name,
                     lambda w=watcher, s=stream, n=number, b=body: w.on_message(s, n, b),  # type: ignore[misc]
                 )
                 taken = True
@@ -131,7 +135,7 @@ class Watcher:
         self.sim = sim
         self.name = f"watcher {number}"
         self.spec = sim.world.random.choice(SPECS)
-        self.next = 0                # the next revision to receive; 0 means from now on
+        self.next = 0  # the next revision to receive; 0 means from now on
         self.stream = self.accepted = 0
         self.slow = False
         self.seen: list[StreamRecord] = []
@@ -154,19 +158,32 @@ class Watcher:
         self.is_open = False
         self.member = member = self.sim.pick()
         stream, body = self.stream, self.request()
-        self.sim.network.send(self.name, member.id, lambda: member.deliver(
-            lambda: member.gateway.hub.open(self, stream, body)))
+        self.sim.network.send(
+            self.name,
+            member.id,
+            lambda: member.deliver(lambda: member.gateway.hub.open(self, stream, body)),
+        )
 
     def request(self) -> bytes:
         spec = self.spec
-        create = WatchSpec(spec.key, spec.end, self.next, spec.prev_kv, spec.noput, spec.nodelete,
-                      spec.fragment, spec.progress_notify)
+        create = WatchSpec(
+            spec.key,
+            spec.end,
+            self.next,
+            spec.prev_kv,
+            spec.noput,
+            spec.nodelete,
+            spec.fragment,
+            spec.progress_notify,
+        )
         return create.request().SerializeToString()
 
     def broken(self, stream: int) -> None:
         if stream == self.stream:
-            self.sim.world.after(self.sim.world.between(1 * MS, 300 * MS), lambda: (
-                self.reopen() if self.stream == stream else None))
+            self.sim.world.after(
+                self.sim.world.between(1 * MS, 300 * MS),
+                lambda: self.reopen() if self.stream == stream else None,
+            )
 
     def poll(self) -> None:
         """Runs periodically to replace a stalled stream, and sometimes requests progress."""
@@ -183,8 +200,11 @@ class Watcher:
             member, stream = self.member, self.stream
             ask = rpc_pb2.WatchRequest(progress_request=rpc_pb2.WatchProgressRequest())
             body = ask.SerializeToString()
-            sim.network.send(self.name, member.id, lambda: member.deliver(
-                lambda: member.gateway.hub.ask(self, stream, body)))
+            sim.network.send(
+                self.name,
+                member.id,
+                lambda: member.deliver(lambda: member.gateway.hub.ask(self, stream, body)),
+            )
 
     def on_message(self, stream: int, number: int, body: bytes) -> None:
         """Handles responses in stream order and ignores duplicates."""
@@ -227,7 +247,7 @@ class Watcher:
             if revision < seen.upto:
                 raise self.sim.violated(f"{self.name} went back from {seen.upto} to {revision}")
             seen.upto = revision
-            self.next = max(self.next, revision + 1)   # this member may lag the previous one
+            self.next = max(self.next, revision + 1)  # this member may lag the previous one
 
 
 def check(watcher: Watcher, model: Mvcc, final: int) -> None:

@@ -77,10 +77,10 @@ class Network:
         self.world = world
         self.loss = 0.0
         self.repeat = 0.0
-        self.long_delays = 0.01     # the part of the messages that take far longer
+        self.long_delays = 0.01  # the part of the messages that take far longer
         self.delay_us = (100, 2 * MS)
         self.slow: dict[object, int] = {}
-        self.late: dict[tuple[object, object], int] = {}   # extra delay per link
+        self.late: dict[tuple[object, object], int] = {}  # extra delay per link
         self.cut: set[tuple[object, object]] = set()
         self.sent = self.delivered = self.lost = self.repeated = self.reordered = 0
         self.newest: dict[tuple[object, object], int] = {}

@@ -27,15 +27,16 @@ def main() -> int:
     parser.add_argument("--seconds", type=float, default=3600, help="with faults  [3600]")
     parser.add_argument("--seed", type=int, default=0)
     parser.add_argument("--keep", action="store_true", help="keep the evidence after a success too")
-    parser.add_argument("--check", type=Path, metavar="FOLDER",
-                        help="only check the evidence of an earlier run")
+    parser.add_argument(
+        "--check", type=Path, metavar="FOLDER", help="only check the evidence of an earlier run"
+    )
     options = parser.parse_args()
     if not (folder := options.check):
         try:
             program("kube-apiserver")
         except pytest.skip.Exception as error:
             parser.error(str(error))
-        signal.signal(signal.SIGTERM, signal.default_int_handler)   # so the processes are ended
+        signal.signal(signal.SIGTERM, signal.default_int_handler)  # so the processes are ended
         folder = Path(tempfile.mkdtemp(prefix="kvnode-soak-"))
         print(f"seed {options.seed}; logs and evidence are in {folder}", flush=True)
         run(folder, options.seconds, options.seed)

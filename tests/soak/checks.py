@@ -19,7 +19,7 @@ from tests.soak.users import APP, GENERATION, configuration, rendering
 from tests.support.events import Event, wrong_events
 from tests.support.linear import OK, OPEN, History
 
-SHOWN_MAX = 5       # of each check
+SHOWN_MAX = 5  # of each check
 revision_of = itemgetter("revision")
 
 
@@ -59,28 +59,38 @@ class Checks:
         for events in self.by_key.values():
             for before, event in pairwise([{"version": 0}, *events]):
                 if event["version"] != before["version"] + 1 and (
-                        event["version"] or not before["version"]):
+                    event["version"] or not before["version"]
+                ):
                     yield f"{event} follows {before}"
 
     def writes(self) -> Iterator[str]:
         """An acknowledged write happened once, an unknown one at most once, and nothing else."""
         owned = ("r/", GENERATION, *PREFIXES.values())
-        events = {(event["key"], event["value"], event["revision"]) for event in self.journal
-                  if event["key"].startswith(owned)}
+        events = {
+            (event["key"], event["value"], event["revision"])
+            for event in self.journal
+            if event["key"].startswith(owned)
+        }
         acknowledged = self.history.writes(OK)
         for write in filter(revision_of, acknowledged):
             event = write["key"], write["value"], write["revision"]
             if event not in events:
                 yield f"lost: {write}"
             events.discard(event)
-        others = Counter((key, value) for key, value, _ in events
-                         if value or not key.startswith(PREFIXES["events"]))    # those expire
+        others = Counter(
+            (key, value)
+            for key, value, _ in events
+            if value or not key.startswith(PREFIXES["events"])
+        )  # those expire
         without_revision = Counter(
-            (write["key"], write["value"]) for write in acknowledged if not write["revision"])
+            (write["key"], write["value"]) for write in acknowledged if not write["revision"]
+        )
         unknown = Counter((write["key"], write["value"]) for write in self.history.writes(OPEN))
         yield from (f"lost: {write}" for write in without_revision - others)
-        yield from (f"written twice, or although it failed: {write}"
-                    for write in others - without_revision - unknown)
+        yield from (
+            f"written twice, or although it failed: {write}"
+            for write in others - without_revision - unknown
+        )
 
     def reads(self) -> Iterator[str]:
         """Each response shows the keys as they were at its revision, which is recent enough."""
@@ -89,12 +99,18 @@ class Checks:
         for line in answered:
             wrote = line["succeeded"] or line["deleted"]
             event = self.at(line["key"], line["revision"] - bool(wrote))
-            found = event and {"value": event["value"], "version": event["version"],
-                               "created": event["created"], "modified": event["revision"]}
+            found = event and {
+                "value": event["value"],
+                "version": event["version"],
+                "created": event["created"],
+                "modified": event["revision"],
+            }
             matches = line["expect"] == (event["revision"] if event else 0)
-            if ((line["shown"] and line["found"] != found)
-                    or (line["op"] == "cas" and line["succeeded"] != matches)
-                    or (line["op"] == "delete" and not wrote and event)):
+            if (
+                (line["shown"] and line["found"] != found)
+                or (line["op"] == "cas" and line["succeeded"] != matches)
+                or (line["op"] == "delete" and not wrote and event)
+            ):
                 yield f"{line} met {event}"
         for prefix in PREFIXES.values():
             lists = sorted((line for line in answered if line["key"] == prefix), key=revision_of)
@@ -115,9 +131,15 @@ class Checks:
         """From each list on, an informer sees each event once. After its last list it sees all."""
         watched = self.evidence.read("watched")
         for prefix in PREFIXES.values():
-            events = [(event["revision"], event["key"],
-                       {0: "DELETED", 1: "ADDED"}.get(event["version"], "MODIFIED"))
-                      for event in self.journal if event["key"].startswith(prefix)]
+            events = [
+                (
+                    event["revision"],
+                    event["key"],
+                    {0: "DELETED", 1: "ADDED"}.get(event["version"], "MODIFIED"),
+                )
+                for event in self.journal
+                if event["key"].startswith(prefix)
+            ]
             at = 0
             for line in (line for line in watched if line["prefix"] == prefix):
                 if line["type"] != "LIST":
@@ -141,8 +163,11 @@ class Checks:
             texts.append(rendering(generation))
         rendered = [line["text"] for line in self.evidence.read("rendered")]
         later = iter(texts)
-        yield from (f"the file is not a whole, later revision: {text!r}"
-                    for text in rendered if text not in later)
+        yield from (
+            f"the file is not a whole, later revision: {text!r}"
+            for text in rendered
+            if text not in later
+        )
         if rendered[-1:] != texts[-1:]:
             yield "the file is not current at the end"
 
@@ -156,23 +181,30 @@ class Checks:
             for key in sorted({*keys, *state["keys"]}):
                 found = state["keys"].get(key)
                 if not (found and found.items() <= keys.get(key, {}).items()):
-                    yield (f"{state['source']} at revision {state['revision']} has {key} as "
-                           f"{found}, not {keys.get(key)}")
+                    yield (
+                        f"{state['source']} at revision {state['revision']} has {key} as "
+                        f"{found}, not {keys.get(key)}"
+                    )
 
     def summary(self) -> Iterator[str]:
         faults = self.evidence.read("faults")
         for kind, count in sorted(Counter(fault["kind"] for fault in faults).items()):
             own = [fault for fault in faults if fault["kind"] == kind]
-            yield (f"{kind}: {count} times, {sum(one['leader'] for one in own)} with the leader; "
-                   f"all had recovered after at most {max(one['seconds'] for one in own):.0f} s")
-        done, unknown = (Counter(write["user"] for write in self.history.writes(result))
-                         for result in (OK, OPEN))
+            yield (
+                f"{kind}: {count} times, {sum(one['leader'] for one in own)} with the leader; "
+                f"all had recovered after at most {max(one['seconds'] for one in own):.0f} s"
+            )
+        done, unknown = (
+            Counter(write["user"] for write in self.history.writes(result)) for result in (OK, OPEN)
+        )
         for user, count in sorted(done.items()):
             yield f"{user}: {count:,} writes acknowledged, {unknown[user]:,} unknown"
         watched = Counter(line["type"] == "LIST" for line in self.evidence.read("watched"))
-        yield (f"{len(self.history.lines):,} operations, {len(self.journal):,} events in the "
-               f"journal, {watched[False]:,} at the informers after {watched[True]} lists, "
-               f"{len(self.evidence.read('rendered')):,} rendered files")
+        yield (
+            f"{len(self.history.lines):,} operations, {len(self.journal):,} events in the "
+            f"journal, {watched[False]:,} at the informers after {watched[True]} lists, "
+            f"{len(self.evidence.read('rendered')):,} rendered files"
+        )
 
 
 def violations(evidence: Evidence) -> list[str]:
@@ -180,8 +212,20 @@ def violations(evidence: Evidence) -> list[str]:
     checks = Checks(evidence)
     table, rising = levels.judge(evidence.read("levels"))
     print("", *table, "", *checks.summary(), sep="\n")
-    return [*(line["text"] for line in evidence.read("violations")), *rising, *(
-        f"{check.__name__}: {text}"
-        for check in (checks.order, checks.writes, checks.reads, checks.expiry, checks.watches,
-                      checks.pipeline, checks.states)
-        for text in islice(check(), SHOWN_MAX))]
+    return [
+        *(line["text"] for line in evidence.read("violations")),
+        *rising,
+        *(
+            f"{check.__name__}: {text}"
+            for check in (
+                checks.order,
+                checks.writes,
+                checks.reads,
+                checks.expiry,
+                checks.watches,
+                checks.pipeline,
+                checks.states,
+            )
+            for text in islice(check(), SHOWN_MAX)
+        ),
+    ]

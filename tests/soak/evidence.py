@@ -32,8 +32,9 @@ Line = dict[str, Any]
 ALARMING = re.compile(
     r'Traceback|never retrieved|Exception ignored|"level": ?"(critical|fatal|panic)"'
     r'|a process died(?!.*"status": ?-9\b)|a copier died|no client accounts for'
-    r"|quarantine|damaged|DAMAGED|differs"    # a member that repairs itself would hide the bug
-    r"|^panic:|consistency check failed")
+    r"|quarantine|damaged|DAMAGED|differs"  # a member that repairs itself would hide the bug
+    r"|^panic:|consistency check failed"
+)
 
 
 class Evidence:

@@ -34,9 +34,13 @@ class Api(ApiServer):
         # Without RBAC, the start needs few writes. It exits if they take more than 30 s.
         self.argv = [
             *(one for one in self.argv if not one.startswith(("--etcd", "--authorization"))),
-            f"--etcd-servers={','.join(members.urls['grpc'])}", f"--etcd-cafile={login.cacert}",
-            f"--etcd-certfile={login.cert}", f"--etcd-keyfile={login.key}",
-            f"--etcd-compaction-interval={COMPACTION_SECONDS}s", f"--event-ttl={EVENT_SECONDS}s"]
+            f"--etcd-servers={','.join(members.urls['grpc'])}",
+            f"--etcd-cafile={login.cacert}",
+            f"--etcd-certfile={login.cert}",
+            f"--etcd-keyfile={login.key}",
+            f"--etcd-compaction-interval={COMPACTION_SECONDS}s",
+            f"--event-ttl={EVENT_SECONDS}s",
+        ]
         self._context = client_context(self.ca.root.cert)
 
     def connect(self) -> HTTPSConnection:
@@ -46,15 +50,22 @@ class Api(ApiServer):
 def send(http: HTTPSConnection, method: str, path: str, body: object = None) -> Any:
     """Returns the response's object, or None after a failure that an outage can explain."""
     try:
-        http.request(method, f"{path}{'&' if '?' in path else '?'}timeout=5s",
-                     body and json.dumps(body), HEADERS)
+        http.request(
+            method,
+            f"{path}{'&' if '?' in path else '?'}timeout=5s",
+            body and json.dumps(body),
+            HEADERS,
+        )
         response = http.getresponse()
         data = response.read()
     except (OSError, HTTPException):
         http.close()
         return None
     assert response.status not in (
-        HTTPStatus.BAD_REQUEST, HTTPStatus.UNAUTHORIZED, HTTPStatus.UNPROCESSABLE_ENTITY), data
+        HTTPStatus.BAD_REQUEST,
+        HTTPStatus.UNAUTHORIZED,
+        HTTPStatus.UNPROCESSABLE_ENTITY,
+    ), data
     return json.loads(data) if response.status < 300 else None
 
 
@@ -68,7 +79,7 @@ class Controller(User):
     def __init__(self, evidence: Evidence, api: Api, seed: int) -> None:
         super().__init__("kubernetes", evidence)
         self.http, self.rng = api.connect(), random.Random(seed)
-        self.known: dict[str, int] = {}     # the revision of each config map
+        self.known: dict[str, int] = {}  # the revision of each config map
         self.count = 0
 
     def has_namespace(self) -> bool:
@@ -83,28 +94,47 @@ class Controller(User):
             self.read_all(self.rng.choice([*PREFIXES]))
             return False
         if action == "event":
-            return self.write("POST", "events", name, tag, {
-                "metadata": {"name": name}, "message": tag,
-                "involvedObject": {"kind": "Pod", "namespace": "soak", "name": "app"}})
+            return self.write(
+                "POST",
+                "events",
+                name,
+                tag,
+                {
+                    "metadata": {"name": name},
+                    "message": tag,
+                    "involvedObject": {"kind": "Pod", "namespace": "soak", "name": "app"},
+                },
+            )
         data = {"tag": tag, "padding": "x" * int(2 ** self.rng.uniform(6, 16))}
         if not self.known or (action == "replace" and len(self.known) < OBJECTS):
             return self.write(
-                "POST", "configmaps", name, tag, {"metadata": {"name": name}, "data": data})
+                "POST", "configmaps", name, tag, {"metadata": {"name": name}, "data": data}
+            )
         name = self.rng.choice([*self.known])
-        revision = self.known.pop(name)     # after a failure, the next list finds it again
+        revision = self.known.pop(name)  # after a failure, the next list finds it again
         if action == "replace":
             return self.write("DELETE", "configmaps", name, "", None)
-        return self.write("PUT", "configmaps", name, tag, {
-            "metadata": {"name": name, "resourceVersion": str(revision)}, "data": data})
+        return self.write(
+            "PUT",
+            "configmaps",
+            name,
+            tag,
+            {"metadata": {"name": name, "resourceVersion": str(revision)}, "data": data},
+        )
 
     def write(self, method: str, resource: str, name: str, tag: str, body: object) -> bool:
         line = blank("put" if body else "delete", -1, PREFIXES[resource] + name) | {
-            "user": self.name, "value": tag, "call": time.monotonic_ns(), "result": OPEN}
+            "user": self.name,
+            "value": tag,
+            "call": time.monotonic_ns(),
+            "result": OPEN,
+        }
         path = f"{NAMESPACE}/{resource}" + ("" if method == "POST" else f"/{name}")
         if answer := send(self.http, method, path, body):
             # The response to a delete has no revision.
             line |= {"result": OK, "return": time.monotonic_ns()} | (
-                {"revision": revision_of(answer)} if body else {"deleted": 1})
+                {"revision": revision_of(answer)} if body else {"deleted": 1}
+            )
             if body and resource == "configmaps":
                 self.known[name] = line["revision"]
         self.evidence.add("operations", line)
@@ -116,9 +146,18 @@ class Controller(User):
         while page := send(self.http, "GET", path + more):
             found |= {item["metadata"]["name"]: revision_of(item) for item in page["items"]}
             if not (more := page["metadata"].get("continue")):
-                self.evidence.add("operations", blank("get", -1, PREFIXES[resource]) | {
-                    "user": self.name, "call": call, "return": time.monotonic_ns(), "result": OK,
-                    "revision": revision_of(page), "listed": found})
+                self.evidence.add(
+                    "operations",
+                    blank("get", -1, PREFIXES[resource])
+                    | {
+                        "user": self.name,
+                        "call": call,
+                        "return": time.monotonic_ns(),
+                        "result": OK,
+                        "revision": revision_of(page),
+                        "listed": found,
+                    },
+                )
                 if resource == "configmaps":
                     self.known = found
                 return
@@ -138,8 +177,9 @@ class Informer(User):
                 if page := send(http, "GET", f"{self.path}?limit=1"):
                     self.record("LIST", page)
                 return False
-            http.request("GET", f"{self.path}?watch=1&resourceVersion={self.revision}",
-                         headers=HEADERS)
+            http.request(
+                "GET", f"{self.path}?watch=1&resourceVersion={self.revision}", headers=HEADERS
+            )
             response = http.getresponse()
             while response.status == 200 and (text := response.readline()).endswith(b"\n"):
                 event = json.loads(text)
@@ -151,7 +191,13 @@ class Informer(User):
         return False
 
     def record(self, kind: str, item: Any) -> None:
-        self.evidence.add("watched", {
-            "prefix": self.prefix, "type": kind, "revision": revision_of(item),
-            "key": self.prefix + item["metadata"].get("name", "")})
+        self.evidence.add(
+            "watched",
+            {
+                "prefix": self.prefix,
+                "type": kind,
+                "revision": revision_of(item),
+                "key": self.prefix + item["metadata"].get("name", ""),
+            },
+        )
         self.revision = revision_of(item)

@@ -17,33 +17,47 @@ from tests.soak.evidence import Evidence, Line
 from tests.soak.users import User
 
 ALLOWED = {
-    "private KiB": (1.05, 1024), "shared KiB": (1.25, 2048), "descriptors": (1, 6),
-    "threads": (1, 2), "mappings": (1, 20), "files": (1, 4), "file KiB": (1.25, 2048)}
+    "private KiB": (1.05, 1024),
+    "shared KiB": (1.25, 2048),
+    "descriptors": (1, 6),
+    "threads": (1, 2),
+    "mappings": (1, 20),
+    "files": (1, 4),
+    "file KiB": (1.25, 2048),
+}
 """The factor and the amount by which each level may rise."""
 THREAD_KIB = 3072
 """The private memory that one more thread may add. A pool starts a thread when it first needs it,
 which may be late in the run. malloc then makes another arena, and keeps free memory in it."""
-NOT_JUDGED = ("archive", "kube-apiserver")      # one keeps all history, and the other isn't ours
+NOT_JUDGED = ("archive", "kube-apiserver")  # one keeps all history, and the other isn't ours
 KILLED_OFTEN = ("n1 ", "n2 ")
 """The processes of these members live for about a minute. Their private memory shows how far they
 have warmed up, so it is not judged. n0 runs the same code, and is never killed."""
-JUDGED_SECONDS_MIN = 1200       # tokens pile up for the first 300 s
+JUDGED_SECONDS_MIN = 1200  # tokens pile up for the first 300 s
 
 
 def of_process(pid: int) -> dict[str, int]:
     """Errors: OSError or KeyError if the process has exited."""
     proc = Path(f"/proc/{pid}")
-    status = {name: int(rest[0]) for name, *rest in map(
-        str.split, (proc / "status").read_text().splitlines()) if name.startswith(("Rss", "Thr"))}
-    return {"private KiB": status["RssAnon:"], "shared KiB": status["RssShmem:"],
-            "descriptors": len(os.listdir(proc / "fd")), "threads": status["Threads:"],
-            "mappings": (proc / "maps").read_bytes().count(b"\n")}
+    status = {
+        name: int(rest[0])
+        for name, *rest in map(str.split, (proc / "status").read_text().splitlines())
+        if name.startswith(("Rss", "Thr"))
+    }
+    return {
+        "private KiB": status["RssAnon:"],
+        "shared KiB": status["RssShmem:"],
+        "descriptors": len(os.listdir(proc / "fd")),
+        "threads": status["Threads:"],
+        "mappings": (proc / "maps").read_bytes().count(b"\n"),
+    }
 
 
 def of_folder(folder: Path) -> dict[str, int]:
     """Errors: OSError if a file has just been removed."""
-    blocks = [os.lstat(f"{path}/{name}").st_blocks
-              for path, _, names in os.walk(folder) for name in names]
+    blocks = [
+        os.lstat(f"{path}/{name}").st_blocks for path, _, names in os.walk(folder) for name in names
+    ]
     return {"files": len(blocks), "file KiB": sum(blocks) // 2}
 
 
@@ -59,11 +73,15 @@ class Sampler(User):
         self.pids, self.folders = pids, folders
 
     def step(self) -> bool:
-        for name, measure, what in (*((name, of_process, pid) for name, pid in self.pids().items()),
-                                    *((folder.name, of_folder, folder) for folder in self.folders)):
+        for name, measure, what in (
+            *((name, of_process, pid) for name, pid in self.pids().items()),
+            *((folder.name, of_folder, folder) for folder in self.folders),
+        ):
             with suppress(OSError, KeyError):
-                self.evidence.add("levels", {
-                    "seconds": self.evidence.seconds(), "name": name, "levels": measure(what)})
+                self.evidence.add(
+                    "levels",
+                    {"seconds": self.evidence.seconds(), "name": name, "levels": measure(what)},
+                )
         return True
 
 
@@ -82,8 +100,10 @@ def judge(samples: Sequence[Line]) -> tuple[list[str], list[str]]:
         if heading != (heading := [*kinds]):
             table.append(" " * 15 + "".join(f"{kind:>{width(kind)}}" for kind in kinds))
         table.append(f"{name:15}")
-        medians_of = {kind: [statistics.median_low(part or [0]) for part in parts]
-                      for kind, parts in kinds.items()}
+        medians_of = {
+            kind: [statistics.median_low(part or [0]) for part in parts]
+            for kind, parts in kinds.items()
+        }
         for kind, medians in medians_of.items():
             table[-1] += f"{' '.join(map(str, medians)):>{width(kind)}}"
             factor, amount = ALLOWED[kind]

@@ -20,8 +20,11 @@ from tests.support.waiting import wait_until
 
 LINK = {"bytes_per_second": 20e6 / 8, "round_trip": 0.03}
 PASSWORD = "secret"
-RIGHTS = {"writer": ("READWRITE", "r/"), "pipeline": ("READWRITE", "/app/"),
-          "render": ("READ", "/app/")}
+RIGHTS = {
+    "writer": ("READWRITE", "r/"),
+    "pipeline": ("READWRITE", "/app/"),
+    "render": ("READ", "/app/"),
+}
 """What each user may do. The users `root` and `kubernetes` may do everything."""
 SMALL_LOG = {"KVNODE_WAL_SEGMENT_BYTES": "256KiB", "KVNODE_TEST_LOG_KEPT_BYTES": str(128 << 10)}
 """The log reaches its size in minutes, and a member that was down may need a snapshot."""
@@ -39,26 +42,39 @@ class Members(Cluster):
         self.authority = Authority(keys)
         server = self.authority.server()
         (server_key, server_secret), (client_key, client_secret) = (
-            zmq.curve_keypair(), zmq.curve_keypair())
+            zmq.curve_keypair(),
+            zmq.curve_keypair(),
+        )
         (keys / "server.curve").write_bytes(server_secret)
         (keys / "client.curve").write_bytes(client_secret)
         (keys / "allowed").write_bytes(client_key)
         super().__init__(
-            evidence.folder, 3, *Authority(keys, "peer-ca").peer_flags(),
-            f"--cert-file={server.cert}", f"--key-file={server.key}", "--client-cert-auth",
-            f"--trusted-ca-file={self.authority.root.cert}", f"--zmq-key-file={keys}/server.curve",
-            f"--zmq-allowed-keys-file={keys}/allowed", env=SMALL_LOG, scheme="https")
+            evidence.folder,
+            3,
+            *Authority(keys, "peer-ca").peer_flags(),
+            f"--cert-file={server.cert}",
+            f"--key-file={server.key}",
+            "--client-cert-auth",
+            f"--trusted-ca-file={self.authority.root.cert}",
+            f"--zmq-key-file={keys}/server.curve",
+            f"--zmq-allowed-keys-file={keys}/allowed",
+            env=SMALL_LOG,
+            scheme="https",
+        )
         self._curve = Credentials(
-            curve_key=f"{keys}/client.curve", curve_server_key=server_key.decode())
-        self._tls = self.certificate("nobody")      # so the password decides who the user is
+            curve_key=f"{keys}/client.curve", curve_server_key=server_key.decode()
+        )
+        self._tls = self.certificate("nobody")  # so the password decides who the user is
 
         def slow(target: int, port: int = 0) -> str:
             return stack.enter_context(TcpProxy(target, port=port, **LINK)).address
 
         self.urls: dict[str, list[str]] = {"grpc": [], "native": []}
         for node, peer_port in zip(self.nodes, free_ports(3), strict=True):
-            for flag, port in (("--listen-client-urls", node.port),
-                               ("--listen-peer-urls", peer_port)):
+            for flag, port in (
+                ("--listen-client-urls", node.port),
+                ("--listen-peer-urls", peer_port),
+            ):
                 node.argv[node.argv.index(flag) + 1] = f"https://127.0.0.1:{port}"
             slow(peer_port, int(node.peer_url.rpartition(":")[2]))
             self.urls["grpc"].append(f"https://{slow(node.port)}")
@@ -70,7 +86,8 @@ class Members(Cluster):
         root = self.certificate("root")
         self.direct = {
             node: stack.enter_context(Client(f"https://{node.address}", 60, credentials=root))
-            for node in self.nodes}
+            for node in self.nodes
+        }
         self._add_users(self.direct[self.leader()])
 
     def _add_users(self, admin: Client) -> None:
@@ -90,14 +107,19 @@ class Members(Cluster):
 
     def login(self, protocol: str, user: str) -> dict[str, Any]:
         """Returns the options of a `Client`."""
-        return {"user": user, "password": PASSWORD,
-                "credentials": self._tls if protocol == "grpc" else self._curve}
+        return {
+            "user": user,
+            "password": PASSWORD,
+            "credentials": self._tls if protocol == "grpc" else self._curve,
+        }
 
     def login_flags(self, protocol: str, user: str) -> list[str]:
         """Returns the same as flags of a command."""
         fields = self.login(protocol, user)["credentials"]._asdict()
-        return [f"--user={user}:{PASSWORD}",
-                *(f"--{name.replace('_', '-')}={value}" for name, value in fields.items() if value)]
+        return [
+            f"--user={user}:{PASSWORD}",
+            *(f"--{name.replace('_', '-')}={value}" for name, value in fields.items() if value),
+        ]
 
     def leader(self) -> Node:
         found = []

@@ -37,7 +37,7 @@ from tests.support.node import ROLES
 from tests.support.process import Server
 
 FAULTS = ("kill a member", "kill a process", "freeze a member", "freeze a process")
-FAULT_SECONDS = 0.5, 3, 3, 8, 15        # around the timeouts of elections, clients and requests
+FAULT_SECONDS = 0.5, 3, 3, 8, 15  # around the timeouts of elections, clients and requests
 WAIT_SECONDS_MAX = 180
 OLD_RESTORES = 3
 
@@ -63,7 +63,8 @@ class Soak:
         self.temporary.mkdir()
         self.members = members = Members(evidence, stack)
         self.root = stack.enter_context(
-            Client(members.urls["native"], 60, **members.login("native", "root")))
+            Client(members.urls["native"], 60, **members.login("native", "root"))
+        )
         self.journal = Journal(evidence, self.root)
         self.pipeline = Pipeline(evidence, members)
         self.start(self.journal, self.pipeline)
@@ -72,27 +73,44 @@ class Soak:
         self.start_tool("kube-apiserver", self.api)
         controller = Controller(evidence, self.api, seed)
         stack.callback(controller.http.close)
-        wait_all({"the namespace": controller.has_namespace,
-                  "the first import": lambda: self.pipeline.published})
+        wait_all(
+            {
+                "the namespace": controller.has_namespace,
+                "the first import": lambda: self.pipeline.published,
+            }
+        )
         self.rendered = Rendered(evidence, members)
         self.start_tool("kvnode render", self.rendered.process)
         self.archiver = ArchiverProcess(
-            self.archive, ",".join(members.urls["grpc"]), "--every=40s",
-            *members.login_flags("grpc", "root"))
+            self.archive,
+            ",".join(members.urls["grpc"]),
+            "--every=40s",
+            *members.login_flags("grpc", "root"),
+        )
         self.start_tool("kvnode backup", self.archiver)
 
-        writers = [Writer(evidence, members, protocol, number, seed)
-                   for number, protocol in enumerate(2 * ("grpc", "native"))]
+        writers = [
+            Writer(evidence, members, protocol, number, seed)
+            for number, protocol in enumerate(2 * ("grpc", "native"))
+        ]
         for writer in writers:
             stack.callback(writer.caller.close)
         self.writers = [*writers, controller, self.pipeline]
         self.informers = [Informer(evidence, self.api, resource) for resource in PREFIXES]
         self.defragmenter = Defragmenter(evidence, members, seed)
-        self.sampler = Sampler(evidence, self.pids, [
-            *(node.data_dir for node in members.nodes), self.rendered.file.parent, self.temporary,
-            self.archive])
-        self.start(*self.informers, *writers, controller, self.rendered, self.defragmenter,
-                   self.sampler)
+        self.sampler = Sampler(
+            evidence,
+            self.pids,
+            [
+                *(node.data_dir for node in members.nodes),
+                self.rendered.file.parent,
+                self.temporary,
+                self.archive,
+            ],
+        )
+        self.start(
+            *self.informers, *writers, controller, self.rendered, self.defragmenter, self.sampler
+        )
 
     def start(self, *users: User) -> None:
         for user in users:
@@ -110,15 +128,17 @@ class Soak:
         """Returns the running processes by name."""
         found = {tool.name: tool.pid for tool in self.tools if tool.running()}
         for node in self.members.nodes:
-            with suppress(AssertionError):      # it is down
+            with suppress(AssertionError):  # it is down
                 roles = node.process_ids() | {"supervisor": node.pid}
                 found |= {f"{node.name} {role}": pid for role, pid in roles.items()}
         return found
 
     def faults(self) -> Iterator[tuple[str, bool]]:
         """Yields each kind of fault, with whether it hits the leader, in shuffled rounds."""
-        deck = [("kill two members", False),
-                *((kind, at_leader) for kind in FAULTS for at_leader in (False, True))]
+        deck = [
+            ("kill two members", False),
+            *((kind, at_leader) for kind in FAULTS for at_leader in (False, True)),
+        ]
         while True:
             yield from self.rng.sample(deck, len(deck))
 
@@ -145,17 +165,23 @@ class Soak:
                 node.kill()
             time.sleep(seconds)
             self.members.start(victims)
-        self.evidence.add("faults", {
-            "kind": kind, "leader": leader in victims, "seconds": self.wait_progress()})
+        self.evidence.add(
+            "faults", {"kind": kind, "leader": leader in victims, "seconds": self.wait_progress()}
+        )
 
     def wait_progress(self) -> float:
         """Waits until every user has got something new done. Returns how long that took."""
         start = time.monotonic()
-        counts = {user: user.successes
-                  for user in (*self.writers, self.journal, *self.informers, self.rendered)}
-        last = wait_all({
-            **{user.name: lambda user=user: user.successes > counts[user] for user in counts},
-            "the archive": lambda: self.archiver.lag() < time.monotonic() - start})
+        counts = {
+            user: user.successes
+            for user in (*self.writers, self.journal, *self.informers, self.rendered)
+        }
+        last = wait_all(
+            {
+                **{user.name: lambda user=user: user.successes > counts[user] for user in counts},
+                "the archive": lambda: self.archiver.lag() < time.monotonic() - start,
+            }
+        )
         seconds = time.monotonic() - start
         self.evidence.say(f"    all work after {seconds:.1f} s; the last was {last}")
         return seconds
@@ -170,20 +196,29 @@ class Soak:
 
     def finish(self) -> None:
         """Stops the writers, lets all readers catch up, and records the members' keys."""
+
         def is_compacted() -> bool:
             return self.root.hash_kv().compact_revision > 0
 
         def has_seen_all(informer: Informer) -> bool:
-            return all(revision <= informer.revision
-                       for key, revision in self.journal.changed.copy().items()
-                       if key.startswith(informer.prefix))
+            return all(
+                revision <= informer.revision
+                for key, revision in self.journal.changed.copy().items()
+                if key.startswith(informer.prefix)
+            )
 
-        wait_all({"a compaction": is_compacted,
-                  "a defragmentation": lambda: self.defragmenter.successes})
+        wait_all(
+            {"a compaction": is_compacted, "a defragmentation": lambda: self.defragmenter.successes}
+        )
         for user in (self.sampler, self.defragmenter, *self.writers):
             user.finish()
-        wait_all({"the events to expire": lambda: not self.root.range(
-            PREFIXES["events"], prefix=True, count_only=True).count})
+        wait_all(
+            {
+                "the events to expire": lambda: (
+                    not self.root.range(PREFIXES["events"], prefix=True, count_only=True).count
+                )
+            }
+        )
         self.wait_journal()
         wait_all({one.name: lambda one=one: has_seen_all(one) for one in self.informers})
         self.revive()
@@ -207,8 +242,9 @@ class Soak:
         wait_all({"the archive": lambda: list_periods(archive)[-1].last >= last})
         periods = list_periods(archive)
         for revision in (last, *self.rng.sample(range(periods[-1].first, last), OLD_RESTORES)):
-            self.evidence.add("states", state_line(
-                "archive", revision, restored(archive, revision=revision)))
+            self.evidence.add(
+                "states", state_line("archive", revision, restored(archive, revision=revision))
+            )
         assert len(periods) == 1, f"the archive has gaps: {periods}"
 
     def stop(self) -> None:

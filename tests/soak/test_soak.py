@@ -31,8 +31,11 @@ class Forged(Evidence):
 
     def find(self, kind: str, prefix: str = "", **fields: object) -> Line:
         """Returns the last line that has these fields, and a key with this prefix."""
-        return next(line for line in reversed(self.kinds[kind])
-                    if line.get("key", "").startswith(prefix) and fields.items() <= line.items())
+        return next(
+            line
+            for line in reversed(self.kinds[kind])
+            if line.get("key", "").startswith(prefix) and fields.items() <= line.items()
+        )
 
     def drop(self, kind: str, prefix: str = "", **fields: object) -> None:
         self.kinds[kind].remove(self.find(kind, prefix, **fields))
@@ -53,8 +56,12 @@ FORGERIES: list[tuple[str, Callable[[Forged], object]]] = [
     ("writes: lost", lambda run: run.answer("put", user="native").update(revision=2)),
     ("writes: lost", lambda run: run.answer("put", MAPS).update(revision=2)),
     ("writes: lost", lambda run: run.answer("put", GENERATION).update(revision=1)),
-    ("writes: lost", lambda run: run.answer("put", MAPS).update(
-        op="delete", key=f"{MAPS}kept", value="", revision=0, deleted=1)),
+    (
+        "writes: lost",
+        lambda run: run.answer("put", MAPS).update(
+            op="delete", key=f"{MAPS}kept", value="", revision=0, deleted=1
+        ),
+    ),
     ("writes: written twice", lambda run: run.answer("put").update(result=NOT)),
     ("reads: stale", lambda run: run.answer("get", serializable=False).update(revision=2)),
     ("reads: {", lambda run: run.answer("get").update(found={"value": "other"})),
@@ -86,10 +93,19 @@ def test_a_short_soak_passes_and_forged_evidence_does_not(tmp_path: Path) -> Non
 
 def test_a_leak_is_found_and_warming_up_is_not() -> None:
     def rising(level: Callable[[int], int], new_thread_at: int = 0, node: str = "n0") -> list[str]:
-        return levels.judge([
-            {"seconds": second, "name": f"{node} applier", "levels": {
-                "private KiB": level(second), "threads": 5 if second < new_thread_at else 6}}
-            for second in range(0, 3600, 10)])[1]
+        return levels.judge(
+            [
+                {
+                    "seconds": second,
+                    "name": f"{node} applier",
+                    "levels": {
+                        "private KiB": level(second),
+                        "threads": 5 if second < new_thread_at else 6,
+                    },
+                }
+                for second in range(0, 3600, 10)
+            ]
+        )[1]
 
     assert rising(lambda second: 30_000 + 2 * second)
     assert not rising(lambda second: 30_000 + 20 * min(second, 900) + 20 * (second % 100))
@@ -112,12 +128,15 @@ def test_levels_count_descriptors_and_files(tmp_path: Path) -> None:
     assert found["files"] == 200 and found["file KiB"] >= 800
 
 
-@pytest.mark.parametrize(("line", "count"), [
-    ("Traceback (most recent call last):", 1),
-    ('{"msg": "this member goes into quarantine: its hash is wrong"}', 1),
-    ('{"msg": "a process died, starting it again", "status": -11}', 1),
-    ('{"msg": "a process died, starting it again", "status": -9}', 0),
-])
+@pytest.mark.parametrize(
+    ("line", "count"),
+    [
+        ("Traceback (most recent call last):", 1),
+        ('{"msg": "this member goes into quarantine: its hash is wrong"}', 1),
+        ('{"msg": "a process died, starting it again", "status": -11}', 1),
+        ('{"msg": "a process died, starting it again", "status": -9}', 0),
+    ],
+)
 def test_a_crash_in_a_log_is_a_violation(tmp_path: Path, line: str, count: int) -> None:
     evidence = Evidence(tmp_path)
     Log(evidence, "n0").append(line)

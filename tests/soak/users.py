@@ -47,7 +47,7 @@ class User(threading.Thread):
     def run(self) -> None:
         while not self.ending.is_set():
             with self.evidence.guard(self.name):
-                if self.step():     # which may count successes of its own
+                if self.step():  # which may count successes of its own
                     self.successes += 1
             self.ending.wait(self.pause_seconds)
 
@@ -68,7 +68,8 @@ class Writer(User):
     ) -> None:
         super().__init__(f"{protocol}-{number}", evidence)
         self.caller = NativeCaller(
-            members.urls[protocol], number % 3, 10, **members.login(protocol, "writer"))
+            members.urls[protocol], number % 3, 10, **members.login(protocol, "writer")
+        )
         self.recorder = Recorder(number, self.caller, History(0), seed)
 
     def step(self) -> bool:
@@ -101,35 +102,57 @@ class Journal(User):
             raise
         kv, key = event.kv, event.kv.key.decode()
         tag = TAG.search(kv.value)
-        self.evidence.add("journal", {
-            "revision": kv.mod_revision, "key": key, "time": time.monotonic_ns(),
-            "value": (tag[0] if tag else kv.value[:40]).decode(errors="replace"),
-            "version": kv.version, "created": kv.create_revision, "lease": kv.lease,
-            "crc": zlib.crc32(kv.value)})
+        self.evidence.add(
+            "journal",
+            {
+                "revision": kv.mod_revision,
+                "key": key,
+                "time": time.monotonic_ns(),
+                "value": (tag[0] if tag else kv.value[:40]).decode(errors="replace"),
+                "version": kv.version,
+                "created": kv.create_revision,
+                "lease": kv.lease,
+                "crc": zlib.crc32(kv.value),
+            },
+        )
         self.revision = self.changed[key] = kv.mod_revision
         return True
 
 
 def state_line(source: str, revision: int, rows: Iterable[Row]) -> Line:
     """Describes all keys at a revision, with the fields that the journal has."""
-    return {"source": source, "revision": revision, "keys": {
-        key.decode(): {"revision": changed, "version": version, "created": created, "lease": lease,
-                       "crc": zlib.crc32(value)}
-        for key, value, created, changed, version, lease in rows}}
+    return {
+        "source": source,
+        "revision": revision,
+        "keys": {
+            key.decode(): {
+                "revision": changed,
+                "version": version,
+                "created": created,
+                "lease": lease,
+                "crc": zlib.crc32(value),
+            }
+            for key, value, created, changed, version, lease in rows
+        },
+    }
 
 
 def configuration(generation: int) -> dict[str, str]:
     """Returns the pipeline's files. Each generation adds, changes, keeps and deletes some."""
     return {"generation": str(generation)} | {
         f"conf/{number:02}": str(generation // (1 + number % 3))
-        for number in range(40) if (number + generation) % 8}
+        for number in range(40)
+        if (number + generation) % 8
+    }
 
 
 def rendering(generation: int) -> str:
     """Returns what TEMPLATE makes of a generation."""
     return f"{generation}\n" + "".join(
         f"{name.removeprefix('conf/')}={value} "
-        for name, value in configuration(generation).items() if name != "generation")
+        for name, value in configuration(generation).items()
+        if name != "generation"
+    )
 
 
 class Pipeline(User):
@@ -151,13 +174,27 @@ class Pipeline(User):
             (source / name).write_text(value)
         protocol = ("grpc", "native")[self.generation % 2]
         line = blank("put", -1, GENERATION) | {
-            "user": "import", "value": str(self.generation), "call": time.monotonic_ns()}
+            "user": "import",
+            "value": str(self.generation),
+            "call": time.monotonic_ns(),
+        }
         done = subprocess.run(
-            [*KVNODE, "import", source, "--format=files", f"--prefix={APP}", "--prune",
-             "--max-deletes=100%", "--write-out=json",
-             *self.members.login_flags(protocol, "pipeline"),
-             f"--endpoints={','.join(self.members.urls[protocol])}"],
-            capture_output=True, text=True, timeout=240)
+            [
+                *KVNODE,
+                "import",
+                source,
+                "--format=files",
+                f"--prefix={APP}",
+                "--prune",
+                "--max-deletes=100%",
+                "--write-out=json",
+                *self.members.login_flags(protocol, "pipeline"),
+                f"--endpoints={','.join(self.members.urls[protocol])}",
+            ],
+            capture_output=True,
+            text=True,
+            timeout=240,
+        )
         for text in done.stderr.splitlines():
             self.log.append(f"{self.generation}, {protocol}, status {done.returncode}: {text}")
         line["result"] = {0: OK, EXIT_UNKNOWN: OPEN, EXIT_APPLIED: OPEN}.get(done.returncode, NOT)
@@ -178,10 +215,20 @@ class Rendered(User):
         self.file.parent.mkdir()
         self.text = ""
         self.process = Server(
-            [*KVNODE, "render", str(template), str(self.file), f"--prefix={APP}", "--follow",
-             "--check=test -s {file}", "--reload=true",
-             f"--endpoints={','.join(members.urls['native'])}",
-             *members.login_flags("native", "render")], lambda line: "has revision" in line)
+            [
+                *KVNODE,
+                "render",
+                str(template),
+                str(self.file),
+                f"--prefix={APP}",
+                "--follow",
+                "--check=test -s {file}",
+                "--reload=true",
+                f"--endpoints={','.join(members.urls['native'])}",
+                *members.login_flags("native", "render"),
+            ],
+            lambda line: "has revision" in line,
+        )
 
     def step(self) -> bool:
         before, self.text = self.text, self.file.read_text()
@@ -193,7 +240,7 @@ class Rendered(User):
 class Defragmenter(User):
     """Defragments a member now and then, whatever else happens to it."""
 
-    pause_seconds = 10.0    # an applier's memory settles after about ten
+    pause_seconds = 10.0  # an applier's memory settles after about ten
 
     def __init__(self, evidence: Evidence, members: Members, seed: int) -> None:
         super().__init__("defragmenter", evidence)

@@ -47,8 +47,12 @@ class Following:
         self.archive, self.urls = archive, urls
         self.log: list[str] = []
         self.archiver = archiver.Archiver(
-            archive, lambda attempt: capture.WatchClient(rotated(attempt), 30),
-            lambda attempt: Client(rotated(attempt), 30), self.log.append, **options)
+            archive,
+            lambda attempt: capture.WatchClient(rotated(attempt), 30),
+            lambda attempt: Client(rotated(attempt), 30),
+            self.log.append,
+            **options,
+        )
         self._loop = asyncio.new_event_loop()
         self._task = self._loop.create_task(self.archiver.run())
         self._thread = threading.Thread(target=self._run)
@@ -80,8 +84,12 @@ def wait_archived(archive: Archive, client: Client) -> Period:
 
     def is_archived() -> bool:
         found[:] = list_periods(archive)[-1:]
-        return any(one.cluster == f"{header.cluster_id:x}" and one.last >= header.revision
-                   and one.end_ms > max(now_ms, one.start_ms) for one in found)
+        return any(
+            one.cluster == f"{header.cluster_id:x}"
+            and one.last >= header.revision
+            and one.end_ms > max(now_ms, one.start_ms)
+            for one in found
+        )
 
     wait_until(is_archived, f"revision {header.revision} is archived", 90)
     return found[0]
@@ -118,8 +126,17 @@ class ArchiverProcess(Server):
         (port,) = free_ports(1)
         self.address = f"127.0.0.1:{port}"
         super().__init__(
-            [*CLI, "backup", "--follow", f"--archive={place}", f"--endpoints={urls}",
-             f"--listen-metrics={self.address}", *flags], lambda line: "archiving timeline" in line)
+            [
+                *CLI,
+                "backup",
+                "--follow",
+                f"--archive={place}",
+                f"--endpoints={urls}",
+                f"--listen-metrics={self.address}",
+                *flags,
+            ],
+            lambda line: "archiving timeline" in line,
+        )
 
     def lag(self) -> float:
         _, page = ask(int(self.address.partition(":")[2]), "GET", "/metrics")

@@ -56,11 +56,19 @@ class Authority:
         self.root = root or self.issue(name, uses=(), is_authority=True, own=True)
 
     def issue(
-        self, name: str, *, uses: Sequence[x509.ObjectIdentifier] = (CLIENT,),
-        hosts: Sequence[str] = (), days: tuple[float, float] = (-1, 365), cn: str | None = None,
-        is_authority: bool = False, own: bool = False,
-        more: Sequence[x509.ExtensionType] = (), key: ec.EllipticCurvePrivateKey | None = None,
-        critical: Sequence[x509.ExtensionType] = (), path_length: int | None = None,
+        self,
+        name: str,
+        *,
+        uses: Sequence[x509.ObjectIdentifier] = (CLIENT,),
+        hosts: Sequence[str] = (),
+        days: tuple[float, float] = (-1, 365),
+        cn: str | None = None,
+        is_authority: bool = False,
+        own: bool = False,
+        more: Sequence[x509.ExtensionType] = (),
+        key: ec.EllipticCurvePrivateKey | None = None,
+        critical: Sequence[x509.ExtensionType] = (),
+        path_length: int | None = None,
     ) -> Certificate:
         """Issues a certificate and writes NAME.pem and NAME.key.
 
@@ -92,7 +100,8 @@ class Authority:
         cert.write_bytes(made.public_bytes(serialization.Encoding.PEM))
         secret.write_bytes(
             key.private_bytes(
-                serialization.Encoding.PEM, serialization.PrivateFormat.PKCS8,
+                serialization.Encoding.PEM,
+                serialization.PrivateFormat.PKCS8,
                 serialization.NoEncryption(),
             )
         )
@@ -101,7 +110,10 @@ class Authority:
     def server(self, name: str = "server", **more: object) -> Certificate:
         """Issues a certificate for a listener on this machine."""
         return self.issue(
-            name, uses=(SERVER,), hosts=("localhost", "127.0.0.1"), **more  # type: ignore[arg-type]
+            name,
+            uses=(SERVER,),
+            hosts=("localhost", "127.0.0.1"),
+            **more,  # type: ignore[arg-type]
         )
 
     def member(self, name: str = "member", **more: object) -> Certificate:
@@ -112,11 +124,17 @@ class Authority:
     def peer_flags(self, own: Certificate | None = None) -> list[str]:
         """Returns the flags that make a member use mutual TLS with its peers."""
         own = own or self.member()
-        return [f"--peer-cert-file={own.cert}", f"--peer-key-file={own.key}",
-                "--peer-client-cert-auth", f"--peer-trusted-ca-file={self.root.cert}"]
+        return [
+            f"--peer-cert-file={own.cert}",
+            f"--peer-key-file={own.key}",
+            "--peer-client-cert-auth",
+            f"--peer-trusted-ca-file={self.root.cert}",
+        ]
 
     def revoke(
-        self, file: Path, *revoked: Certificate,
+        self,
+        file: Path,
+        *revoked: Certificate,
         encoding: serialization.Encoding = serialization.Encoding.DER,
     ) -> Path:
         """Writes the list of revoked certificates."""

@@ -87,7 +87,8 @@ class Binding:
     def hello(self, session: int = 0, want: bool = False, **who: str) -> kvnodepb.HelloOk:
         """Sends HELLO and adopts the session in the response."""
         said = kvnodepb.Hello(
-            version_min=1, version_max=1, session=session, want_session=want, **who)
+            version_min=1, version_max=1, session=session, want_session=want, **who
+        )
         self.send(HELLO, said.SerializeToString())
         opcode, _, body = self.receive()
         assert opcode == HELLO_OK, body
@@ -115,7 +116,8 @@ class Binding:
             for _ in range(count):
                 found, size, code, state, _, _ = RESPONSE.unpack_from(body)
                 self.answers[found].append(
-                    Response(code, state, body[RESPONSE.size : RESPONSE.size + size]))
+                    Response(code, state, body[RESPONSE.size : RESPONSE.size + size])
+                )
                 body = body[RESPONSE.size + size :]
             assert not body
         return self.answers[number].popleft()

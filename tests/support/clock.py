@@ -38,7 +38,7 @@ class Clock:
     def asyncio_loop(self) -> asyncio.AbstractEventLoop:
         """Returns an asyncio event loop that follows this clock."""
         made = asyncio.SelectorEventLoop(self.selector())
-        made.time = self    # type: ignore[method-assign]
+        made.time = self  # type: ignore[method-assign]
         return made
 
     def blocking_loops(self) -> Any:

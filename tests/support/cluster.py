@@ -23,8 +23,8 @@ from tests.support.netns import default_hosts
 from tests.support.node import Node
 from tests.support.process import free_ports
 
-SETTLE_SECONDS = 90.0   # long enough for a busy machine
-STATUS_SECONDS = 2.0    # short, because stalled members are queried too
+SETTLE_SECONDS = 90.0  # long enough for a busy machine
+STATUS_SECONDS = 2.0  # short, because stalled members are queried too
 
 
 class MemberNode(Node):
@@ -41,9 +41,14 @@ class Cluster:
     """
 
     def __init__(
-        self, folder: Path, count: int = 3, *flags: str, env: Mapping[str, str] | None = None,
+        self,
+        folder: Path,
+        count: int = 3,
+        *flags: str,
+        env: Mapping[str, str] | None = None,
         hosts: Sequence[tuple[str, Sequence[str]]] = (),
-        folders: Mapping[int, Path] | None = None, scheme: str = "http",
+        folders: Mapping[int, Path] | None = None,
+        scheme: str = "http",
     ) -> None:
         self.scheme = scheme
         self.folder, self.flags, self.env = folder, flags, {**SHARED, **(env or {})}
@@ -77,8 +82,9 @@ class Cluster:
         at = len(self.nodes)
         host = self.hosts[at][0] if at < len(self.hosts) else "127.0.0.1"
         url = f"{self.scheme}://{host}:{port}"
-        members = [f"{node.argv[node.argv.index('--name') + 1]}={node.peer_url}"
-                   for node in self.nodes]
+        members = [
+            f"{node.argv[node.argv.index('--name') + 1]}={node.peer_url}" for node in self.nodes
+        ]
         node = self._node(name, url, ",".join([*members, f"{name}={url}"]), "existing")
         self.nodes.append(node)
         return node
@@ -151,7 +157,8 @@ class Cluster:
     def starts(self, node: Node) -> dict[str, int]:
         """Returns the start count of each member, as recorded in the database of `node`."""
         table = decode_members(
-            read_database(node, lambda txn: txn.get(TREE_META, b"members") or b""))
+            read_database(node, lambda txn: txn.get(TREE_META, b"members") or b"")
+        )
         return {str(member.id): starts_of(member.incarnation) for member in table}
 
     def fsck(self) -> None:
@@ -163,14 +170,19 @@ class Cluster:
 class EtcdCluster(Cluster):
     """A cluster of etcd members that can be started, killed and queried like a Cluster."""
 
-    def __init__(
-        self, folder: Path, count: int = 3, *flags: str, scheme: str = "http"
-    ) -> None:
+    def __init__(self, folder: Path, count: int = 3, *flags: str, scheme: str = "http") -> None:
         urls = {f"n{i}": f"{scheme}://127.0.0.1:{port}" for i, port in enumerate(free_ports(count))}
         members = ",".join(f"{name}={url}" for name, url in urls.items())
         self.nodes = [  # type: ignore[assignment]
-            Etcd(folder / name, "--initial-cluster-state", "new", *flags, member=name,
-                 peer_url=url, cluster=members)
+            Etcd(
+                folder / name,
+                "--initial-cluster-state",
+                "new",
+                *flags,
+                member=name,
+                peer_url=url,
+                cluster=members,
+            )
             for name, url in urls.items()
         ]
 

@@ -16,7 +16,7 @@ from pathlib import Path
 from types import ModuleType
 
 SOURCE_VARIABLE = "KVNODE_TEST_SOURCE"
-ALWAYS_COMPILED = {"kvnode.raft.types"}     # because a .pyx file cimports it
+ALWAYS_COMPILED = {"kvnode.raft.types"}  # because a .pyx file cimports it
 
 
 class GuardedModule(ModuleType):
@@ -25,8 +25,10 @@ class GuardedModule(ModuleType):
         is_declared = name not in names or name in names.get("__pyx_capi__", ())
         is_own_class = isinstance(old, type) and old.__module__ == self.__name__
         if is_declared or is_own_class or isinstance(old, GuardedModule):
-            raise TypeError(f"compiled code would ignore a patch of {self.__name__}.{name}: see "
-                            '"Typed modules" in CONTRIBUTING.md')
+            raise TypeError(
+                f"compiled code would ignore a patch of {self.__name__}.{name}: see "
+                '"Typed modules" in CONTRIBUTING.md'
+            )
         super().__setattr__(name, value)
 
 

@@ -8,9 +8,9 @@ from kvnode.base.config_loading import load_config
 TIMINGS = {
     "kubeadm": (100, 1000),
     "k3s": (500, 5000),
-    "OpenShift": (500, 2500),       # its profile for slower hardware
-    "tuned": (100, 500),            # the example on etcd's page on tuning
-    "fast network": (10, 100),      # that page's rule for a round trip of 10 ms
+    "OpenShift": (500, 2500),  # its profile for slower hardware
+    "tuned": (100, 500),  # the example on etcd's page on tuning
+    "fast network": (10, 100),  # that page's rule for a round trip of 10 ms
 }
 
 

@@ -45,7 +45,9 @@ class Console(Server):
         by_name = {flag.partition("=")[0]: flag for flag in (*defaults, *flags)}
         super().__init__(
             [sys.executable, "-m", "kvnode", "ui", f"--endpoints={endpoints}", *by_name.values()],
-            lambda line: line.startswith(_READY), {"PYTHONPATH": str(ROOT), **(env or {})})
+            lambda line: line.startswith(_READY),
+            {"PYTHONPATH": str(ROOT), **(env or {})},
+        )
 
     def __enter__(self) -> Self:
         self.start()
@@ -83,10 +85,14 @@ def chromium() -> Iterator[Browser]:
     """Runs the system's Chromium. It can resolve no name, so a page that needs a network fails."""
     from playwright.sync_api import sync_playwright
 
-    with sync_playwright() as playwright, playwright.chromium.launch(
-        executable_path=shutil.which("chromium"), timeout=1000 * WAIT_SECONDS,
-        args=["--disable-gpu", "--host-resolver-rules=MAP * ~NOTFOUND, EXCLUDE 127.0.0.1"],
-    ) as browser:
+    with (
+        sync_playwright() as playwright,
+        playwright.chromium.launch(
+            executable_path=shutil.which("chromium"),
+            timeout=1000 * WAIT_SECONDS,
+            args=["--disable-gpu", "--host-resolver-rules=MAP * ~NOTFOUND, EXCLUDE 127.0.0.1"],
+        ) as browser,
+    ):
         yield browser
 
 
@@ -102,22 +108,31 @@ def kubernetes_values() -> dict[str, list[bytes]]:
 def fill(client: Client, folder: str, keys: int, subfolders: int = 0) -> None:
     """Writes keys into a folder, or spreads them over its subfolders. It needs kvnode."""
     for start in range(0, keys, 20_000):
-        client.publish({
-            f"{folder}{n * subfolders // keys:03}/{n:07}" if subfolders else f"{folder}{n:07}":
-            f"value {n}" for n in range(start, min(start + 20_000, keys))})
+        client.publish(
+            {
+                f"{folder}{n * subfolders // keys:03}/{n:07}"
+                if subfolders
+                else f"{folder}{n:07}": f"value {n}"
+                for n in range(start, min(start + 20_000, keys))
+            }
+        )
 
 
 @contextmanager
 def busy(native_url: str, folder: str, rate: int = 5000) -> Iterator[list[float]]:
     """Puts 1,000 keys in turn, each at its own revision. The list then gets the actual rate."""
+
     def write() -> float:
         numbers, begun, sent = count(), time.monotonic(), 0
         with Client(native_url, WAIT_SECONDS) as client:
             while not stop.wait(0.01):
                 due = min(int((time.monotonic() - begun) * rate) - sent, rate)
-                sent += client.put_batch([
-                    (f"{folder}{n % 1000:07}", f"{n:<256}")
-                    for _, n in zip(range(due), numbers, strict=False)]).applied
+                sent += client.put_batch(
+                    [
+                        (f"{folder}{n % 1000:07}", f"{n:<256}")
+                        for _, n in zip(range(due), numbers, strict=False)
+                    ]
+                ).applied
         return sent / (time.monotonic() - begun)
 
     stop, actual = Event(), list[float]()

@@ -18,12 +18,15 @@ from tests.support.paths import ROOT
 
 @functools.cache
 def _start() -> tuple[str, subprocess.Popen[bytes]]:
-    folder = tempfile.TemporaryDirectory(prefix="kvnode-")    # a socket's path must be short
+    folder = tempfile.TemporaryDirectory(prefix="kvnode-")  # a socket's path must be short
     path = os.path.join(folder.name, "copier")
     with copier.listen(path) as listener:
         process = subprocess.Popen(
-            [sys.executable, "-m", __name__, str(listener.fileno())], cwd=ROOT,
-            stdin=subprocess.PIPE, pass_fds=[listener.fileno()])
+            [sys.executable, "-m", __name__, str(listener.fileno())],
+            cwd=ROOT,
+            stdin=subprocess.PIPE,
+            pass_fds=[listener.fileno()],
+        )
     atexit.register(folder.cleanup)
     atexit.register(process.communicate)
     return path, process

@@ -116,7 +116,8 @@ def disarm(node: Node) -> None:
         for active in rpcpb.AlarmResponse.FromString(raw).alarms:
             body = rpcpb.AlarmRequest(
                 action=rpcpb.AlarmRequest.DEACTIVATE,
-                memberID=active.memberID, alarm=active.alarm,
+                memberID=active.memberID,
+                alarm=active.alarm,
             )
             alarm(body.SerializeToString(), timeout=20)
 

@@ -19,14 +19,37 @@ from kvnode.base import open_files
 from kvnode.cli.session import config_path
 
 REMOVED = (
-    "KVNODE_*", "ETCD_*", "ETCDCTL_*", "AWS_*", "KUBERNETES_*", "NOTIFY_SOCKET", "WATCHDOG_*",
-    "*COLOR*", "TTY_*", "COLUMNS", "LINES", "LC_*", "LANGUAGE", "*DISPLAY", "BROWSER",
-    "PYTHONIOENCODING", "PYTHONUNBUFFERED", "BASH_ENV", "CDPATH",
+    "KVNODE_*",
+    "ETCD_*",
+    "ETCDCTL_*",
+    "AWS_*",
+    "KUBERNETES_*",
+    "NOTIFY_SOCKET",
+    "WATCHDOG_*",
+    "*COLOR*",
+    "TTY_*",
+    "COLUMNS",
+    "LINES",
+    "LC_*",
+    "LANGUAGE",
+    "*DISPLAY",
+    "BROWSER",
+    "PYTHONIOENCODING",
+    "PYTHONUNBUFFERED",
+    "BASH_ENV",
+    "CDPATH",
 )
 TEST_SETTINGS = (
-    "KVNODE_TEST_*", "KVNODE_*NETNS*", "KVNODE_KUBE_PROMETHEUS", "KVNODE_PEERS",
-    "KVNODE_RAFT_SEEDS", "KVNODE_REQUIRE_ETCD", "KVNODE_REWRITE", "KVNODE_SANITIZE",
-    "KVNODE_SCREENSHOTS", "KVNODE_SEED",
+    "KVNODE_TEST_*",
+    "KVNODE_*NETNS*",
+    "KVNODE_KUBE_PROMETHEUS",
+    "KVNODE_PEERS",
+    "KVNODE_RAFT_SEEDS",
+    "KVNODE_REQUIRE_ETCD",
+    "KVNODE_REWRITE",
+    "KVNODE_SANITIZE",
+    "KVNODE_SCREENSHOTS",
+    "KVNODE_SEED",
 )
 MANY_FILES = 4096
 LOOPBACK = "localhost,127.0.0.1,127.0.0.0/8,::1"
@@ -49,7 +72,7 @@ def shorten_tmp_path() -> None:
     """Tests put `tmp_path` into shell scripts, and into socket addresses of up to 107 bytes."""
     if not re.fullmatch(r"[\w/]{1,10}", tempfile.gettempdir()):
         os.environ["TMPDIR"] = tempfile.tempdir = "/tmp"
-    if len(os.environ.get("LOGNAME", "")) > 8:      # pytest names a folder after the user
+    if len(os.environ.get("LOGNAME", "")) > 8:  # pytest names a folder after the user
         os.environ["LOGNAME"] = str(os.getuid())
 
 
@@ -63,7 +86,7 @@ def pytest_sessionstart(session: pytest.Session) -> None:
     os.umask(0o022)
     bypass_proxy()
     shorten_tmp_path()
-    if os.path.exists(config_path()):       # the user's context may name a real cluster
+    if os.path.exists(config_path()):  # the user's context may name a real cluster
         empty = tempfile.TemporaryDirectory()
         session.config.add_cleanup(empty.cleanup)
         os.environ["XDG_CONFIG_HOME"] = empty.name

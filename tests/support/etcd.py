@@ -40,7 +40,7 @@ def find(name: str, build: bool = True) -> Path | None:
     if go and name not in _build_errors:
         (PEERS / "bin").mkdir(exist_ok=True)
         with open(PEERS / "bin" / "lock", "w") as lock:
-            fcntl.flock(lock, fcntl.LOCK_EX)   # another worker may be building it
+            fcntl.flock(lock, fcntl.LOCK_EX)  # another worker may be building it
             found = _existing(name) or _build(name, go)
     if found is None and os.environ.get("KVNODE_REQUIRE_ETCD") == "1":
         raise RuntimeError(f"KVNODE_REQUIRE_ETCD is set, and {name} is missing: {why_missing()}")
@@ -86,8 +86,12 @@ def _build(name: str, go: str) -> Path | None:
     path, half = PEERS / "bin" / name, PEERS / "bin" / f"{name}.half"
     # Use the installed toolchain, because a test must never download another Go.
     done = subprocess.run(
-        [go, "build", "-buildvcs=false", "-o", str(half), f"./{name}"], cwd=PEERS, text=True,
-        capture_output=True, timeout=BUILD_SECONDS_MAX, env=os.environ | {"GOTOOLCHAIN": "local"},
+        [go, "build", "-buildvcs=false", "-o", str(half), f"./{name}"],
+        cwd=PEERS,
+        text=True,
+        capture_output=True,
+        timeout=BUILD_SECONDS_MAX,
+        env=os.environ | {"GOTOOLCHAIN": "local"},
     )
     if done.returncode != 0:
         _build_errors[name] = done.stderr.strip().rpartition("\n")[2]
@@ -118,8 +122,14 @@ class Etcd(Server):
 
     name = "etcd"
 
-    def __init__(self, data_dir: Path, *flags: str, member: str = "peer", peer_url: str = "",
-                 cluster: str = "") -> None:
+    def __init__(
+        self,
+        data_dir: Path,
+        *flags: str,
+        member: str = "peer",
+        peer_url: str = "",
+        cluster: str = "",
+    ) -> None:
         program = find("etcd")
         if program is None:
             raise RuntimeError(why_missing())
@@ -130,11 +140,26 @@ class Etcd(Server):
         self.peer_url = peer_url = peer_url or f"http://127.0.0.1:{peer}"
         super().__init__(
             [
-                str(program), "--name", member, "--data-dir", str(data_dir),
-                "--listen-client-urls", client_url, "--advertise-client-urls", client_url,
-                "--listen-peer-urls", peer_url, "--initial-advertise-peer-urls", peer_url,
-                "--initial-cluster", cluster or f"{member}={peer_url}",
-                "--quota-backend-bytes", str(QUOTA_BYTES), "--log-level", "info", *flags,
+                str(program),
+                "--name",
+                member,
+                "--data-dir",
+                str(data_dir),
+                "--listen-client-urls",
+                client_url,
+                "--advertise-client-urls",
+                client_url,
+                "--listen-peer-urls",
+                peer_url,
+                "--initial-advertise-peer-urls",
+                peer_url,
+                "--initial-cluster",
+                cluster or f"{member}={peer_url}",
+                "--quota-backend-bytes",
+                str(QUOTA_BYTES),
+                "--log-level",
+                "info",
+                *flags,
             ],
             _is_ready,
         )
@@ -145,7 +170,9 @@ class Etcd(Server):
         assert program is not None
         return subprocess.run(
             [str(program), "--endpoints", self.endpoint, "--command-timeout", "600s", *words],
-            check=True, capture_output=True, text=True,
+            check=True,
+            capture_output=True,
+            text=True,
         ).stdout
 
 
@@ -162,10 +189,24 @@ class EtcdMember(Server):
         client_url = f"http://127.0.0.1:{port}"
         super().__init__(
             [
-                str(program), "--name", name, "--data-dir", str(data_dir),
-                "--listen-client-urls", client_url, "--advertise-client-urls", client_url,
-                "--listen-peer-urls", peer_url, "--initial-advertise-peer-urls", peer_url,
-                "--initial-cluster", members, "--log-level", "info", "--unsafe-no-fsync",
+                str(program),
+                "--name",
+                name,
+                "--data-dir",
+                str(data_dir),
+                "--listen-client-urls",
+                client_url,
+                "--advertise-client-urls",
+                client_url,
+                "--listen-peer-urls",
+                peer_url,
+                "--initial-advertise-peer-urls",
+                peer_url,
+                "--initial-cluster",
+                members,
+                "--log-level",
+                "info",
+                "--unsafe-no-fsync",
             ],
             _is_ready,
         )
@@ -176,6 +217,4 @@ def etcd_cluster(folder: Path, count: int) -> list[EtcdMember]:
     ports = free_ports(2 * count)
     urls = [f"http://127.0.0.1:{port}" for port in ports[count:]]
     members = ",".join(f"n{i}={url}" for i, url in enumerate(urls))
-    return [
-        EtcdMember(folder / f"n{i}", f"n{i}", ports[i], urls[i], members) for i in range(count)
-    ]
+    return [EtcdMember(folder / f"n{i}", f"n{i}", ports[i], urls[i], members) for i in range(count)]

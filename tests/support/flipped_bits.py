@@ -37,10 +37,10 @@ class Outcome(IntEnum):
 
     HARMLESS = 10
     FOUND = 11
-    CRASHES = 12        # which `kvnode verify` and the supervisor take for damage
+    CRASHES = 12  # which `kvnode verify` and the supervisor take for damage
     MISSED_BY_VERIFY = 13
     MISSED_BY_SCRUBBER = 14
-    REFUSED = 15        # LMDB can't map the file, so the member stops and names the remedy
+    REFUSED = 15  # LMDB can't map the file, so the member stops and names the remedy
     OTHER_ERROR = 1
     HANGS = -signal.SIGALRM
 
@@ -51,8 +51,10 @@ def database_path(state: Path) -> Path:
 
 def read_trees(state: Path) -> Trees:
     with closing(open_database(state)[0]) as store, store.begin_read() as txn:
-        return [[(key, txn.get(tree, key)) for key, _ in txn.items(tree)]
-                for tree in range(len(TREE_NAMES))]
+        return [
+            [(key, txn.get(tree, key)) for key, _ in txn.items(tree)]
+            for tree in range(len(TREE_NAMES))
+        ]
 
 
 def regions(state: Path) -> dict[str, list[range]]:
@@ -61,15 +63,17 @@ def regions(state: Path) -> dict[str, list[range]]:
 
     def around(text: bytes, after: int) -> list[range]:
         places, at = [], -1
-        while (at := data.find(text, at + 1)) >= 0:     # free pages have former copies
+        while (at := data.find(text, at + 1)) >= 0:  # free pages have former copies
             places.append(range(at - ENTRY_HEAD_BYTES, min(len(data), at + len(text) + after)))
         return places
 
     pages = range(0, len(data), PAGE_BYTES)
     found = {
-        name.decode(): [one for key, value in entries
-                        for one in around(key + (value or b""), CRC_BYTES)]
-        for name, entries in zip(TREE_NAMES, read_trees(state), strict=True)}
+        name.decode(): [
+            one for key, value in entries for one in around(key + (value or b""), CRC_BYTES)
+        ]
+        for name, entries in zip(TREE_NAMES, read_trees(state), strict=True)
+    }
     return found | {
         "meta pages": [range(at, at + 152) for at in pages[:2]],
         "list of trees": [one for name in TREE_NAMES for one in around(name + bytes(4), 44)],
@@ -97,7 +101,7 @@ def scrubber_finds(state: Path) -> bool:
 def judge(state: Path, intact: Trees) -> Outcome:
     try:
         is_accepted = verify(state).ok
-    except DiskError as error:      # It can't be opened, by the applier either.
+    except DiskError as error:  # It can't be opened, by the applier either.
         return Outcome.FOUND if is_damage(error) else Outcome.REFUSED
     if not is_accepted and scrubber_finds(state):
         return Outcome.FOUND

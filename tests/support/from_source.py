@@ -42,7 +42,7 @@ def run(test: Callable[[], None]) -> tuple[str, str]:
     with contextlib.redirect_stdout(io.StringIO()) as output:
         try:
             test()
-        except BaseException:       # pytest.fail raises no Exception
+        except BaseException:  # pytest.fail raises no Exception
             return output.getvalue(), traceback.format_exc()
     return output.getvalue(), ""
 
@@ -55,7 +55,7 @@ def pytest_pyfunc_call(pyfuncitem: pytest.Function) -> bool | None:
     arguments = {name: pyfuncitem.funcargs[name] for name in inspect.signature(test).parameters}
     try:
         output, failure = source_process().apply(run, [partial(test, **arguments)])
-    except BaseException:           # after a timeout, the process is still busy
+    except BaseException:  # after a timeout, the process is still busy
         stop_source_process()
         raise
     print(output, end="")

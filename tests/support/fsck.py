@@ -87,7 +87,9 @@ def check_index(store: Store, records: dict[tuple[int, int], Record]) -> None:
             key = record_key(record.kv)
             assert stored.fits(key)
             assert (stored.entry.deleted, stored.entry.depth) == (
-                record.flags & TOMBSTONE, record.depth)
+                record.flags & TOMBSTONE,
+                record.depth,
+            )
             entries[key] = (record.main, record.sub)
         history = [struct.unpack(">QQI", key)[1:] for key, _ in txn.items(TREE_HIST)]
     latest: dict[bytes, tuple[int, int]] = {}
@@ -99,8 +101,10 @@ def check_index(store: Store, records: dict[tuple[int, int], Record]) -> None:
 
 
 def check_counts(store: Store, model: Mvcc, indexed: set[bytes]) -> None:
-    history = {key: [((v.main, v.sub), v.kv is not None) for v in versions]
-               for key, versions in model.keys.items()}
+    history = {
+        key: [((v.main, v.sub), v.kv is not None) for v in versions]
+        for key, versions in model.keys.items()
+    }
     with store.begin_read() as txn:
         counts.check(counts.decode(txn.items(TREE_BLOCKS)), history, indexed)
 

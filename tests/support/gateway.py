@@ -27,7 +27,10 @@ class Call:
     """A call to one of the gateway's services, with its messages and final status."""
 
     def __init__(
-        self, gateway: Gateway, path: str, body: bytes | None = None,
+        self,
+        gateway: Gateway,
+        path: str,
+        body: bytes | None = None,
         metadata: dict[str, str] | None = None,
     ) -> None:
         self.messages: list[bytes] = []

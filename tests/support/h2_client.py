@@ -125,7 +125,8 @@ class Pair:
         self.events: list[h2.events.Event] = []
         self.goaway: tuple[int, bytes | None] | None = None
         self.connection: Any = (
-            server.attach(self.transport) if isinstance(server, Remote)
+            server.attach(self.transport)
+            if isinstance(server, Remote)
             else Connection(server, self.transport, **options)  # type: ignore[arg-type]
         )
         self.client.initiate_connection()
@@ -289,9 +290,7 @@ class Client(Pair):
         if end:
             self.client.end_stream(stream)
 
-    def ask(
-        self, method: str, target: str, body: bytes | None = None, **headers: str
-    ) -> Answer:
+    def ask(self, method: str, target: str, body: bytes | None = None, **headers: str) -> Answer:
         """Sends a plain HTTP request, not a gRPC call, and returns the response."""
         replace = {"te": "", "content_type": "", "method": method, **headers}
         stream = self.open(target, end=body is None, **replace)

@@ -62,12 +62,15 @@ CHECK_SECONDS = 120
 NEVER_SENT = "failed to connect to all addresses"
 OK, APPLIED, OPEN, NOT = "ok", "applied", "open", "not"
 OPTIONS = (
-    ("grpc.initial_reconnect_backoff_ms", 50), ("grpc.min_reconnect_backoff_ms", 50),
-    ("grpc.max_reconnect_backoff_ms", 300), ("grpc.use_local_subchannel_pool", 1),
+    ("grpc.initial_reconnect_backoff_ms", 50),
+    ("grpc.min_reconnect_backoff_ms", 50),
+    ("grpc.max_reconnect_backoff_ms", 300),
+    ("grpc.use_local_subchannel_pool", 1),
     ("grpc.enable_http_proxy", 0),
 )
 METHODS = {
-    Kind.PUT: ("Put", rpcpb.PutResponse), Kind.RANGE: ("Range", rpcpb.RangeResponse),
+    Kind.PUT: ("Put", rpcpb.PutResponse),
+    Kind.RANGE: ("Range", rpcpb.RangeResponse),
     Kind.DELETE_RANGE: ("DeleteRange", rpcpb.DeleteRangeResponse),
     Kind.TXN: ("Txn", rpcpb.TxnResponse),
 }
@@ -76,17 +79,32 @@ METHODS = {
 def blank(op: str, client: int, key: str) -> dict[str, Any]:
     """Returns a history line with defaults in all other fields."""
     return {
-        "op": op, "client": client, "key": key, "value": "", "expect": 0, "serializable": False,
-        "revision": 0, "deleted": 0, "succeeded": False, "shown": False, "found": None,
+        "op": op,
+        "client": client,
+        "key": key,
+        "value": "",
+        "expect": 0,
+        "serializable": False,
+        "revision": 0,
+        "deleted": 0,
+        "succeeded": False,
+        "shown": False,
+        "found": None,
     }
 
 
 def shown(kvs: Any) -> dict[str, Any] | None:
     """Converts the single key-value of a response to its form in a history line."""
-    return {
-        "value": kvs[0].value.decode(), "version": kvs[0].version,
-        "created": kvs[0].create_revision, "modified": kvs[0].mod_revision,
-    } if kvs else None
+    return (
+        {
+            "value": kvs[0].value.decode(),
+            "version": kvs[0].version,
+            "created": kvs[0].create_revision,
+            "modified": kvs[0].mod_revision,
+        }
+        if kvs
+        else None
+    )
 
 
 class GrpcCaller:
@@ -208,8 +226,10 @@ class History:
     def writes(self, result: str) -> list[dict[str, Any]]:
         """Returns the operations that changed the store (OK) or may have changed it (OPEN)."""
         return [
-            o for o in self.lines
-            if o["result"] == result and o["op"] != "get"
+            o
+            for o in self.lines
+            if o["result"] == result
+            and o["op"] != "get"
             and (result == OPEN or o["op"] == "put" or o["deleted"] or o["succeeded"])
         ]
 
@@ -223,8 +243,11 @@ class History:
         if program is None:
             return None
         done = subprocess.run(
-            [str(program), "-timeout", f"{seconds}s"], input=self.text(), text=True,
-            capture_output=True, timeout=seconds + 60,
+            [str(program), "-timeout", f"{seconds}s"],
+            input=self.text(),
+            text=True,
+            capture_output=True,
+            timeout=seconds + 60,
         )
         assert done.returncode == 0, done.stderr
         result: dict[str, Any] = json.loads(done.stdout)
@@ -235,9 +258,7 @@ class History:
 
         `protocol` 0 considers only gRPC clients, and 1 only native clients.
         """
-        ends = sorted(
-            o["return"] for o in self.writes(OK) if protocol in (None, o["client"] % 2)
-        )
+        ends = sorted(o["return"] for o in self.writes(OK) if protocol in (None, o["client"] % 2))
         until = since + OUTAGE_NS
         gaps = [b - a for a, b in itertools.pairwise(ends) if b > since and a < until]
         return max(gaps) / 1e9 if gaps else float("inf")
@@ -333,8 +354,13 @@ class Load:
     """
 
     def __init__(
-        self, hosts: Sequence[str], endpoints: Sequence[str], count: int = 2, seed: int = 1,
-        timeout: float = 12, pinned: bool = False,
+        self,
+        hosts: Sequence[str],
+        endpoints: Sequence[str],
+        count: int = 2,
+        seed: int = 1,
+        timeout: float = 12,
+        pinned: bool = False,
     ) -> None:
         self.endpoints = list(endpoints)
         with Client(self.endpoints, timeout=30) as client:
@@ -370,8 +396,9 @@ class Load:
     def wait(self, more: int = 150, seconds: float = 60) -> None:
         """Waits until `more` additional operations have completed."""
         goal = self.answered + more
-        wait_until(lambda: self.raise_error() or self.answered >= goal,
-                   f"{more} responses", seconds)
+        wait_until(
+            lambda: self.raise_error() or self.answered >= goal, f"{more} responses", seconds
+        )
 
     def raise_error(self) -> None:
         for thread in self.threads:
@@ -393,13 +420,18 @@ class Load:
         sure, perhaps = history.writes(OK), history.writes(OPEN)
         stale = history.stale()
         out = Verdict(
-            operations=len(history.lines), acknowledged=len(sure), open=len(perhaps),
-            stale=len(stale), notes=[f"stale: {o}" for o in stale[:3]],
+            operations=len(history.lines),
+            acknowledged=len(sure),
+            open=len(perhaps),
+            stale=len(stale),
+            notes=[f"stale: {o}" for o in stale[:3]],
         )
         with Client(self.endpoints, timeout=60) as client:
             now = client.range(b"r/").header.revision
-            asked = start_all(client, [
-                (Kind.RANGE, range_request(o["key"], revision=o["revision"])) for o in sure])
+            asked = start_all(
+                client,
+                [(Kind.RANGE, range_request(o["key"], revision=o["revision"])) for o in sure],
+            )
             wait_all(asked)
             revisions = {o["revision"] for o in sure}
             self.look_back(client, sorted({*range(history.revision + 1, now + 1)} - revisions))
@@ -434,7 +466,12 @@ class Load:
             there = {kv.key.decode(): [kv] for kv in found}
             for key in (f"r/{number}" for number in range(KEYS)):
                 note = blank("get", -1, key) | {
-                    "serializable": True, "call": call, "return": end, "result": OK,
-                    "revision": revision, "shown": True, "found": shown(there.get(key, ())),
+                    "serializable": True,
+                    "call": call,
+                    "return": end,
+                    "result": OK,
+                    "revision": revision,
+                    "shown": True,
+                    "found": shown(there.get(key, ())),
                 }
                 self.history.lines.append(note)

@@ -99,6 +99,7 @@ def read_database(node: Node, look: Callable[[ReadTxn], Result]) -> Result:
 
 def applied(node: Node) -> tuple[int, int]:
     """Returns a node's applied index and state hash."""
+
     def look(txn: ReadTxn) -> tuple[int, int]:
         (digest,) = struct.unpack("<Q", txn.get(TREE_META, b"hash") or bytes(8))
         return applied_position(txn)[0], digest

@@ -42,8 +42,13 @@ class Machine(NamedTuple):
 
 
 def certify(
-    ca: Authority, machine: Machine, folder: str, authorities: Sequence[str], *names: str,
-    cert: str = "{}.crt", key: str = "{}.key",
+    ca: Authority,
+    machine: Machine,
+    folder: str,
+    authorities: Sequence[str],
+    *names: str,
+    cert: str = "{}.crt",
+    key: str = "{}.key",
 ) -> None:
     """Installs certificates on a machine.
 
@@ -56,7 +61,8 @@ def certify(
         (pki / name).write_bytes(ca.root.cert.read_bytes())
     for name in names:
         made = ca.issue(
-            f"{machine.name}-{name}", uses=(SERVER, CLIENT),
+            f"{machine.name}-{name}",
+            uses=(SERVER, CLIENT),
             hosts=("localhost", "127.0.0.1", machine.address, f"{machine.name}.{CHART_DOMAIN}"),
         )
         made.cert.rename(pki / cert.format(name))
@@ -118,7 +124,9 @@ def k3s(machine: Machine, members: Iterable[str]) -> Start:
     cluster, ip = ",".join(members), machine.address
     state = "existing" if "," in cluster else "new"
     machine.file(f"{data}/name", machine.name)
-    file = machine.file(f"{data}/config", f"""\
+    file = machine.file(
+        f"{data}/config",
+        f"""\
 advertise-client-urls: https://{ip}:2379
 client-transport-security:
   cert-file: {pki}/server-client.crt
@@ -150,7 +158,8 @@ snapshot-count: 10000
 socket-options:
   reuse-address: true
   reuse-port: true
-""")
+""",
+    )
     return Start(["--config-file", str(file)])
 
 
@@ -163,8 +172,7 @@ def chart(machine: Machine, members: Sequence[Machine]) -> Start:
     """Configures client TLS, self-signed peer certificates and the root user."""
     certs, host = machine.root / "opt/bitnami/etcd/certs", f"{machine.name}.{CHART_DOMAIN}"
     variables = {
-        "ADVERTISE_CLIENT_URLS":
-            f"https://{host}:2379,https://etcd.default.svc.cluster.local:2379",
+        "ADVERTISE_CLIENT_URLS": f"https://{host}:2379,https://etcd.default.svc.cluster.local:2379",
         "AUTH_TOKEN": f"jwt,priv-key={certs}/token/jwt-token.pem,sign-method=RS256,ttl=10m",
         "CERT_FILE": f"{certs}/client/cert.pem",
         "CLUSTER_DOMAIN": CHART_DOMAIN,
@@ -232,8 +240,9 @@ def owned(machine: Machine, members: Iterable[str]) -> dict[str, str]:
 
 def as_variables(settings: Mapping[str, str]) -> str:
     """Formats the settings as an environment file."""
-    return "".join(f'ETCD_{name.upper().replace("-", "_")}="{value}"\n'
-                   for name, value in settings.items())
+    return "".join(
+        f'ETCD_{name.upper().replace("-", "_")}="{value}"\n' for name, value in settings.items()
+    )
 
 
 def as_file(settings: Mapping[str, str]) -> str:
@@ -250,9 +259,10 @@ def as_file(settings: Mapping[str, str]) -> str:
 
 def unit(made: Mapping[str, str], machine: Machine, more: str = "") -> Start:
     """Expands a unit like systemd. `more` is the environment file or a drop-in's Environment=."""
-    env = dict(word.split("=", 1) for word in [
-        *made["Environment"].split(), *shlex.split(more, comments=True)
-    ])
+    env = dict(
+        word.split("=", 1)
+        for word in [*made["Environment"].split(), *shlex.split(more, comments=True)]
+    )
     env = {name: re.sub("%[Hm]", machine.name, value) for name, value in env.items()}
     env["ETCD_DATA_DIR"] = f"{machine.root}{env['ETCD_DATA_DIR']}"
     words = made["ExecStart"].split()[1:]

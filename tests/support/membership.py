@@ -12,8 +12,7 @@ from tests.support.node import Node
 
 def call(node: Node, name: str, request, response):  # type: ignore[no-untyped-def]
     with grpc.insecure_channel(node.address) as channel:
-        raw = channel.unary_unary(f"/etcdserverpb.{name}")(
-            request.SerializeToString(), timeout=20)
+        raw = channel.unary_unary(f"/etcdserverpb.{name}")(request.SerializeToString(), timeout=20)
     return response.FromString(raw)
 
 

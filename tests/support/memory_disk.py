@@ -62,9 +62,7 @@ class MemWriter:
         self.tickets = self.done = 0
         self.error: tuple[int, str] | None = None
 
-    def submit(
-        self, handle: int, offset: int, data: Any, tail: int = 0, here: bool = False
-    ) -> int:
+    def submit(self, handle: int, offset: int, data: Any, tail: int = 0, here: bool = False) -> int:
         return self._push(("write", handle, offset, memoryview(data), tail))
 
     def rename(self, src: str, dst: str, folder: int) -> int:

@@ -35,7 +35,8 @@ def count_calls(gateway: FakeRegion, puts: int) -> None:
     ok = put * len(metrics.GRPC_CODE_NAMES)
     gateway.cells |= {
         (metrics.RPCS_STARTED, put): [puts],
-        (metrics.RPCS_HANDLED, ok): [puts - 1], (metrics.RPCS_HANDLED, ok + 1): [1],
+        (metrics.RPCS_HANDLED, ok): [puts - 1],
+        (metrics.RPCS_HANDLED, ok + 1): [1],
         (metrics.RPC_TIME, put): [puts] + [0] * 11 + [250_000],
         (metrics.RPCS_STARTED, metrics.RPC_SERIES["/etcdserverpb.Watch/Watch"]): [1],
         (metrics.RPCS_STARTED, metrics.NO_RPC): [1000],
@@ -44,17 +45,21 @@ def count_calls(gateway: FakeRegion, puts: int) -> None:
 
 def readings() -> Readings:
     applier = FakeRegion(PUTS=7, DELETES=2, TXNS=1, REVISION=9, WRITE_STALL_US=2_500_000)
-    applier.store(metrics.APPLY_TIME, [2, 5] + [0] * 19 + [1_000_000],
-                  version="v3", op="Put", success="true")
+    applier.store(
+        metrics.APPLY_TIME, [2, 5] + [0] * 19 + [1_000_000], version="v3", op="Put", success="true"
+    )
     consensus = FakeRegion(WAL_BYTES=4096, CONNECTION_ERRORS=1)
     consensus.peer_series[0xDEF] = 4
     consensus.cells |= {
-        (metrics.PEER_ACTIVE, 4): [1], (metrics.PEER_SENT_BYTES, 4): [11],
+        (metrics.PEER_ACTIVE, 4): [1],
+        (metrics.PEER_SENT_BYTES, 4): [11],
         (metrics.PEER_RECEIVED_BYTES, 4): [12],
         (metrics.PEER_ROUND_TRIP_TIME, 4): [1] * 17 + [10**9],
     }
-    gateways = [FakeRegion(RANGES=4, WATCHERS=1, CONNECTION_ERRORS=2),
-                FakeRegion(RANGES=6, WATCHERS=2)]
+    gateways = [
+        FakeRegion(RANGES=4, WATCHERS=1, CONNECTION_ERRORS=2),
+        FakeRegion(RANGES=6, WATCHERS=2),
+    ]
     for number, gateway in enumerate(gateways):
         gateway.store(metrics.RANGE_TIME, [3 + number] + [0] * 20 + [500_000], success="true")
         count_calls(gateway, puts=10 - 5 * number)

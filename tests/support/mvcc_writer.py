@@ -62,8 +62,11 @@ class Writer:
             if int.from_bytes(key[:8], "big") <= compacted
         ]
         keys = {(v.main, v.sub): key for key, each in self.history.keys.items() for v in each}
-        removed = [keys[main, sub] for main, sub, chunk in todo
-                   if chunk == 0 and key_index.free(self.txn, main, sub, compacted)]
+        removed = [
+            keys[main, sub]
+            for main, sub, chunk in todo
+            if chunk == 0 and key_index.free(self.txn, main, sub, compacted)
+        ]
         self.counting.trim(self.txn, removed, compacted)
         self.history.free(compacted)
 

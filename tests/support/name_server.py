@@ -48,7 +48,7 @@ class NameServer:
 
     def _run(self, sock: socket.socket) -> None:
         def send(response: bytes, asker: tuple[str, int]) -> None:
-            with contextlib.suppress(OSError):      # the server has stopped meanwhile
+            with contextlib.suppress(OSError):  # the server has stopped meanwhile
                 sock.sendto(response, asker)
 
         while (received := sock.recvfrom(4096))[0]:
@@ -68,5 +68,6 @@ class NameServer:
             response.set_rcode(dns.rcode.NXDOMAIN)
         elif question.rdtype in (A, PTR):
             response.answer += [
-                dns.rrset.from_text(question.name, 0, "IN", question.rdtype, one) for one in found]
+                dns.rrset.from_text(question.name, 0, "IN", question.rdtype, one) for one in found
+            ]
         return response.to_wire()

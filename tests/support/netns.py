@@ -56,8 +56,11 @@ def missing() -> str:
 
 def names_in(file: Path) -> list[str]:
     """Returns the names of a file's tests, without importing it."""
-    return [node.name for node in ast.parse(file.read_text()).body
-            if isinstance(node, ast.FunctionDef) and node.name.startswith("test_")]
+    return [
+        node.name
+        for node in ast.parse(file.read_text()).body
+        if isinstance(node, ast.FunctionDef) and node.name.startswith("test_")
+    ]
 
 
 def inside(file: Path, name: str, seconds: int = 600, speed: Speed | None = None) -> str:
@@ -72,7 +75,11 @@ def inside(file: Path, name: str, seconds: int = 600, speed: Speed | None = None
         f"{file.relative_to(ROOT)}::{name}",
     ]  # fmt: skip
     done = subprocess.run(
-        words, cwd=ROOT, capture_output=True, text=True, timeout=seconds + 30,
+        words,
+        cwd=ROOT,
+        capture_output=True,
+        text=True,
+        timeout=seconds + 30,
         env=os.environ | {INSIDE: "1", "no_proxy": "*"} | ({SPEED: str(speed)} if speed else {}),
     )
     assert done.returncode == 0, f"{done.stdout[-6000:]}\n{done.stderr[-2000:]}"
@@ -149,8 +156,17 @@ class Net:
             for sender in range(self.count):
                 if sender != receiver:
                     self._rule(
-                        receiver, "-s", self.address(sender), "-m", "statistic", "--mode",
-                        "random", "--probability", str(share), "-j", "DROP",
+                        receiver,
+                        "-s",
+                        self.address(sender),
+                        "-m",
+                        "statistic",
+                        "--mode",
+                        "random",
+                        "--probability",
+                        str(share),
+                        "-j",
+                        "DROP",
                     )
 
     def slow(self, member: int, packets_per_second: int) -> None:
@@ -159,8 +175,17 @@ class Net:
         for sender in range(self.count):
             if sender != member:
                 self._rule(
-                    member, "-s", self.address(sender), "-m", "limit", "--limit",
-                    f"{packets_per_second}/second", "--limit-burst", "10", "-j", "RETURN",
+                    member,
+                    "-s",
+                    self.address(sender),
+                    "-m",
+                    "limit",
+                    "--limit",
+                    f"{packets_per_second}/second",
+                    "--limit-burst",
+                    "10",
+                    "-j",
+                    "RETURN",
                 )
                 self._rule(member, "-s", self.address(sender), "-j", "DROP")
 
@@ -181,9 +206,11 @@ class Net:
         for _, prefix in (*self.hosts, (HUB, ())):
             run(*prefix, "ip", "link", "set", "wire", "mtu", str(mtu))
         given = {"devices": self._devices, "hub": HUB, "members": members, "clients": clients}
-        self._switch = subprocess.Popen(    # it ends with the PID namespace
+        self._switch = subprocess.Popen(  # it ends with the PID namespace
             [sys.executable, "-m", "tests.support.switch", json.dumps(given)],
-            cwd=ROOT, pass_fds=list(self._devices.values()))
+            cwd=ROOT,
+            pass_fds=list(self._devices.values()),
+        )
 
     def _add_devices(self) -> None:
         """Gives each host a TUN device, and routes its packets there instead of to the bridge."""
@@ -193,7 +220,7 @@ class Net:
             if prefix:
                 run("ip", "link", "set", "wire", "netns", prefix[-1])
             run(*prefix, "ip", "link", "set", "wire", "up")
-            for half in ("10.99.0.0/25", "10.99.0.128/25"):     # these beat the bridge's /24
+            for half in ("10.99.0.0/25", "10.99.0.128/25"):  # these beat the bridge's /24
                 run(*prefix, "ip", "route", "add", half, "dev", "wire", "src", address)
 
     def received_bytes(self, member: int) -> int:

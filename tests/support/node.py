@@ -43,11 +43,15 @@ class Node(Server):
     """A single node. It can be restarted on the same directory after a stop or kill."""
 
     name = "kvnode"
-    quick = False   # use a small log, and fork from a process that has preloaded the code
+    quick = False  # use a small log, and fork from a process that has preloaded the code
 
     def __init__(
-        self, data_dir: Path, *flags: str, env: Mapping[str, str] | None = None,
-        host: str = "127.0.0.1", prefix: Sequence[str] = (),
+        self,
+        data_dir: Path,
+        *flags: str,
+        env: Mapping[str, str] | None = None,
+        host: str = "127.0.0.1",
+        prefix: Sequence[str] = (),
     ) -> None:
         """The node listens on `host`. `prefix` precedes its command, as in `ip netns exec`."""
         self.data_dir = data_dir
@@ -56,10 +60,17 @@ class Node(Server):
         self.endpoint = f"tcp://{host}:{self.zmq_port}"
         super().__init__(
             [
-                *prefix, *CLI, "serve", "--data-dir", str(data_dir),
-                "--listen-client-urls", f"http://{self.address}",
-                "--listen-zmq-urls", self.endpoint,
-                *(() if host == "127.0.0.1" else ("--zmq-insecure",)), *flags,
+                *prefix,
+                *CLI,
+                "serve",
+                "--data-dir",
+                str(data_dir),
+                "--listen-client-urls",
+                f"http://{self.address}",
+                "--listen-zmq-urls",
+                self.endpoint,
+                *(() if host == "127.0.0.1" else ("--zmq-insecure",)),
+                *flags,
             ],
             _is_ready,
             {"PYTHONPATH": str(ROOT), **(SMALL_LOG if self.quick else {}), **(env or {})},
@@ -104,6 +115,6 @@ class Node(Server):
         said = io.TextIOWrapper(io.BytesIO(), write_through=True)
         with contextlib.redirect_stdout(said), contextlib.redirect_stderr(said):
             status = verify("verify", [str(self.data_dir)])
-        text = said.buffer.getvalue().decode()      # type: ignore[attr-defined]
+        text = said.buffer.getvalue().decode()  # type: ignore[attr-defined]
         assert status == 0, f"kvnode verify: {status}\n{text}"
         return text

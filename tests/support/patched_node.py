@@ -57,7 +57,7 @@ def apply_bug(text: str) -> None:
                 batch[at] = index, term, memoryview(bytes(entry).replace(old, new, 1))
         return batch, size
 
-    Pending.take = take     # type: ignore[method-assign]
+    Pending.take = take  # type: ignore[method-assign]
 
 
 def busy_file(path: str) -> None:
@@ -73,7 +73,7 @@ def busy_file(path: str) -> None:
         loop.at_end(compute)
         return loop
 
-    applier.Loop = busy_loop    # type: ignore[attr-defined,assignment]
+    applier.Loop = busy_loop  # type: ignore[attr-defined,assignment]
 
 
 def connection_bug(text: str) -> None:
@@ -107,8 +107,9 @@ def early_cut(_: str) -> None:
     from kvnode.server.consensus.consensus import Consensus
 
     keep = Consensus.on_applied
-    Consensus.on_applied = (    # type: ignore[method-assign]
-        lambda self, applied: keep(self, replace(applied, flushed_index=applied.index)))
+    Consensus.on_applied = (  # type: ignore[method-assign]
+        lambda self, applied: keep(self, replace(applied, flushed_index=applied.index))
+    )
 
 
 def format(text: str) -> None:
@@ -125,8 +126,9 @@ def heartbeat_speed(text: str) -> None:
 
     keep = Heartbeats.silences
     service_manager.INTERVAL_SECONDS /= int(text)
-    Heartbeats.silences = lambda self: {    # type: ignore[method-assign]
-        title: seconds * int(text) for title, seconds in keep(self).items()}
+    Heartbeats.silences = lambda self: {  # type: ignore[method-assign]
+        title: seconds * int(text) for title, seconds in keep(self).items()
+    }
 
 
 def lease_checkpoint_seconds(text: str) -> None:
@@ -164,7 +166,7 @@ def migration(text: str) -> None:
 def no_rehearsal(_: str) -> None:
     from kvnode.server.applier import open_state
 
-    open_state.rehearse = lambda store, migrations: None    # type: ignore[attr-defined]
+    open_state.rehearse = lambda store, migrations: None  # type: ignore[attr-defined]
 
 
 def no_window(_: str) -> None:
@@ -176,13 +178,13 @@ def no_window(_: str) -> None:
 def read_index(_: str) -> None:
     from kvnode.server.gateway import reading
 
-    reading.SOLE = 0        # type: ignore[attr-defined]
+    reading.SOLE = 0  # type: ignore[attr-defined]
 
 
 def scrub_slice_bytes(text: str) -> None:
     from kvnode.storage import scrub
 
-    scrub.SLICE_RANGE_BYTES = int(text)     # type: ignore[attr-defined]
+    scrub.SLICE_RANGE_BYTES = int(text)  # type: ignore[attr-defined]
 
 
 def share_tables(_: str) -> None:
@@ -195,7 +197,7 @@ def share_tables(_: str) -> None:
         keep(self, start)
         share(start.layout.memtables, start.layout.run)
 
-    outside.Outside.__init__ = create     # type: ignore[method-assign]
+    outside.Outside.__init__ = create  # type: ignore[method-assign]
 
 
 def start_speed(text: str) -> None:
@@ -212,9 +214,23 @@ def start_speed(text: str) -> None:
 CHANGES: dict[str, Callable[[str], None]] = {
     f"KVNODE_TEST_{change.__name__.upper()}": change
     for change in (
-        apply_bug, connection_bug, early_cut, export_bytes_per_second, export_stall_seconds, format,
-        heartbeat_speed, lease_checkpoint_seconds, log_kept_bytes, map_bytes, migration,
-        no_rehearsal, no_window, read_index, scrub_slice_bytes, share_tables, busy_file,
+        apply_bug,
+        connection_bug,
+        early_cut,
+        export_bytes_per_second,
+        export_stall_seconds,
+        format,
+        heartbeat_speed,
+        lease_checkpoint_seconds,
+        log_kept_bytes,
+        map_bytes,
+        migration,
+        no_rehearsal,
+        no_window,
+        read_index,
+        scrub_slice_bytes,
+        share_tables,
+        busy_file,
         start_speed,
     )
 }

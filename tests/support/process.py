@@ -66,7 +66,7 @@ def _own_ports(pid: int) -> Iterator[int]:
     for base in random.SystemRandom().sample(PORTS, len(PORTS)):
         with socket.socket(socket.AF_UNIX) as reservation, contextlib.suppress(OSError):
             reservation.bind(f"\0kvnode-test-ports-{base}")
-            reservation.detach()        # it stays open until the process exits
+            reservation.detach()  # it stays open until the process exits
             # Odd ports are left for native listeners, whose default is the client port + 3.
             return itertools.cycle(range(base, base + PORTS.step, 2))
     raise RuntimeError("other test processes have reserved all ports")
@@ -148,7 +148,7 @@ def send_signal(pid: int, number: int) -> None:
     The kernel hands it to one thread. Until that thread runs, the others may still serve requests.
     """
     os.kill(pid, number)
-    deadline = time.monotonic() + 2     # the thread may be waiting for a disk
+    deadline = time.monotonic() + 2  # the thread may be waiting for a disk
     while number == signal.SIGSTOP and time.monotonic() < deadline:
         if (stat := _stat(pid)) is None or stat[0] in "TtZ":
             return
@@ -196,8 +196,12 @@ class Server:
 
     name = "server"
 
-    def __init__(self, argv: Sequence[str], is_ready: Callable[[str], bool],
-                 env: Mapping[str, str] | None = None) -> None:
+    def __init__(
+        self,
+        argv: Sequence[str],
+        is_ready: Callable[[str], bool],
+        env: Mapping[str, str] | None = None,
+    ) -> None:
         self.argv = list(argv)
         self.env = dict(os.environ) | dict(env or {})
         self.ready_seconds = 0.0
@@ -233,8 +237,14 @@ class Server:
 
     def _launch(self) -> subprocess.Popen[str] | Warm:
         return subprocess.Popen(
-            self.argv, env=self.env, stdin=subprocess.DEVNULL, stdout=subprocess.PIPE,
-            stderr=subprocess.STDOUT, text=True, errors="replace", start_new_session=True,
+            self.argv,
+            env=self.env,
+            stdin=subprocess.DEVNULL,
+            stdout=subprocess.PIPE,
+            stderr=subprocess.STDOUT,
+            text=True,
+            errors="replace",
+            start_new_session=True,
         )
 
     def _drain(self, begun: float) -> None:

@@ -60,7 +60,7 @@ def program(name: str) -> Path:
     """
     CACHE.mkdir(parents=True, exist_ok=True)
     with open(CACHE / f"{name}.lock", "w") as lock:
-        fcntl.flock(lock, fcntl.LOCK_EX)    # Another test run may be installing it.
+        fcntl.flock(lock, fcntl.LOCK_EX)  # Another test run may be installing it.
         if not _find(name):
             try:
                 _install(name)
@@ -73,8 +73,14 @@ def program(name: str) -> Path:
 
 
 def _find(name: str) -> str | None:
-    folders = [*os.get_exec_path(), "/usr/sbin", "/usr/lib/podman", "/usr/lib/cni",
-               f"{CACHE}/{name}/bin", f"{CACHE}/{name}/usr/bin"]
+    folders = [
+        *os.get_exec_path(),
+        "/usr/sbin",
+        "/usr/lib/podman",
+        "/usr/lib/cni",
+        f"{CACHE}/{name}/bin",
+        f"{CACHE}/{name}/usr/bin",
+    ]
     return shutil.which(name, path=os.pathsep.join(folders))
 
 
@@ -86,8 +92,17 @@ def _advice(name: str) -> str:
 
 def _install(name: str) -> None:
     if name in CONDA:
-        _run("micromamba", "create", "--yes", "--prefix", CACHE / name, "--override-channels",
-             "--channel", "conda-forge", CONDA[name])
+        _run(
+            "micromamba",
+            "create",
+            "--yes",
+            "--prefix",
+            CACHE / name,
+            "--override-channels",
+            "--channel",
+            "conda-forge",
+            CONDA[name],
+        )
         return
     if os.getuid() == 0:
         _run("apt-get", "update")
@@ -102,6 +117,11 @@ def _install(name: str) -> None:
 
 def _run(*words: str | Path, folder: str | None = None) -> None:
     subprocess.run(
-        words, cwd=folder, check=True, capture_output=True, text=True, timeout=INSTALL_SECONDS_MAX,
+        words,
+        cwd=folder,
+        check=True,
+        capture_output=True,
+        text=True,
+        timeout=INSTALL_SECONDS_MAX,
         env=os.environ | {"DEBIAN_FRONTEND": "noninteractive"},
     )

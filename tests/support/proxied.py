@@ -32,31 +32,39 @@ class Member:
     def __init__(self, proxy: Proxy, number: int, loop: asyncio.AbstractEventLoop) -> None:
         self.proxy, self._number, self._loop = proxy, number, loop
         self.endpoint = proxy.endpoints[number]
-        self.announced: dict[str, int] = {}         # replaces fields of HELLO_OK
-        self.mute = False                           # it executes requests, but sends nothing
+        self.announced: dict[str, int] = {}  # replaces fields of HELLO_OK
+        self.mute = False  # it executes requests, but sends nothing
         self.hello_error: tuple[Code, bytes] | None = None
-        self.no_sessions = False                    # it ignores a HELLO that asks for a session
-        self.refusals: list[Code] = []              # for the next requests
+        self.no_sessions = False  # it ignores a HELLO that asks for a session
+        self.refusals: list[Code] = []  # for the next requests
         self.responders: dict[int, Callable[[bytes], Any]] = {}
         """By kind. Each turns a request's body into a protobuf response, in place of the node."""
-        self.losses: list[Fault] = []               # for the next messages with responses
-        self.held_kinds: set[int] = set()           # their responses wait for `release`
+        self.losses: list[Fault] = []  # for the next messages with responses
+        self.held_kinds: set[int] = set()  # their responses wait for `release`
         self.held: list[tuple[Connection, Response]] = []
 
     def sent(self, opcode: Opcode) -> list[Frame]:
         """Returns the messages of this type that clients have sent to this member."""
-        return [message.frame for message in list(self.proxy.sent)
-                if message.connection.member == self._number and message.frame.opcode == opcode]
+        return [
+            message.frame
+            for message in list(self.proxy.sent)
+            if message.connection.member == self._number and message.frame.opcode == opcode
+        ]
 
     def hellos(self) -> list[Any]:
         return [Hello.FromString(frame.body) for frame in self.sent(Opcode.HELLO)]
 
     def requests(self, *kinds: int) -> list[Request]:
-        return [request for frame in self.sent(Opcode.REQUESTS) for request in frame.requests
-                if request.kind in kinds]
+        return [
+            request
+            for frame in self.sent(Opcode.REQUESTS)
+            for request in frame.requests
+            if request.kind in kinds
+        ]
 
     def release(self) -> None:
         """Stops holding responses, and delivers the held ones in reverse order."""
+
         def deliver() -> None:
             self.held_kinds = set()
             while self.held:

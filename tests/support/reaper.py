@@ -22,21 +22,26 @@ from contextlib import suppress
 from kvnode.base.system_calls import pidfd_open
 from tests.support.paths import ROOT
 
-KILL_ROUNDS = 5     # a process may fork while the others are being killed
+KILL_ROUNDS = 5  # a process may fork while the others are being killed
 
-_reaper: subprocess.Popen[bytes] | None = None      # Popen warns if it is collected early
+_reaper: subprocess.Popen[bytes] | None = None  # Popen warns if it is collected early
 
 
 def pytest_configure() -> None:
     global _reaper
     soft, hard = resource.getrlimit(resource.RLIMIT_RSS)
     if soft != resource.RLIM_INFINITY:
-        return      # a worker, or a run inside a test, keeps the tag that it has inherited
+        return  # a worker, or a run inside a test, keeps the tag that it has inherited
     tag = random.SystemRandom().randrange(1 << 61, 1 << 62)
     this_process = pidfd_open(os.getpid())
     _reaper = subprocess.Popen(
-        [sys.executable, "-m", __name__, str(tag)], cwd=ROOT, start_new_session=True,
-        stdin=this_process, stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL)
+        [sys.executable, "-m", __name__, str(tag)],
+        cwd=ROOT,
+        start_new_session=True,
+        stdin=this_process,
+        stdout=subprocess.DEVNULL,
+        stderr=subprocess.DEVNULL,
+    )
     os.close(this_process)
     resource.setrlimit(resource.RLIMIT_RSS, (tag, hard))
 
@@ -49,7 +54,7 @@ def kill_tagged(tag: int) -> None:
 
 
 if __name__ == "__main__":
-    select.select([sys.stdin], [], [])      # a pidfd is readable when its process has exited
+    select.select([sys.stdin], [], [])  # a pidfd is readable when its process has exited
     for _ in range(KILL_ROUNDS):
         kill_tagged(int(sys.argv[1]))
         time.sleep(0.1)

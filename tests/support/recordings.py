@@ -25,9 +25,21 @@ class Recording:
     def snapshot(self, time_ms: int) -> None:
         """Stores the state of the client's store, which must be at revision `last`."""
         receive(self.client.snapshot(), file := io.BytesIO())
-        self.archive.add(io.BytesIO(file.getvalue()), Backup(
-            time_ms // 1000, cluster_of(self.timeline), self.last, self.last, 0, file.tell(),
-            "3.7.0", timeline=self.timeline, time_ms=time_ms, latest_ms=time_ms))
+        self.archive.add(
+            io.BytesIO(file.getvalue()),
+            Backup(
+                time_ms // 1000,
+                cluster_of(self.timeline),
+                self.last,
+                self.last,
+                0,
+                file.tell(),
+                "3.7.0",
+                timeline=self.timeline,
+                time_ms=time_ms,
+                latest_ms=time_ms,
+            ),
+        )
 
     def write(self, events: Sequence[kv_pb2.Event], time_ms: int) -> None:
         """Stores the next revisions in one file. All get this time, and the author alice."""
@@ -45,7 +57,11 @@ class Recording:
     def catch_up(self, time_ms: int) -> None:
         """Stores what has changed in the client's store since the last file."""
         fields = "key", "create_revision", "mod_revision", "version", "value", "lease"
-        self.write([
-            kv_pb2.Event(type=event.type, kv={name: getattr(event.kv, name) for name in fields})
-            for events in self.client.past_events("", prefix=True, start_revision=self.last + 1)
-            for event in events], time_ms)
+        self.write(
+            [
+                kv_pb2.Event(type=event.type, kv={name: getattr(event.kv, name) for name in fields})
+                for events in self.client.past_events("", prefix=True, start_revision=self.last + 1)
+                for event in events
+            ],
+            time_ms,
+        )

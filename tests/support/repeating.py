@@ -21,7 +21,7 @@ def without_repeats(entry: Entry, seen: dict[tuple[int, int], tuple[int, int]]) 
     for at, group in enumerate(groups):
         if seen.setdefault((group["session"], group["sequence"]), (index, at)) != (index, at):
             group["session"] = 0
-    return index, term, memoryview(header + batch[:1] + build_batch(groups)[1:])    # same format
+    return index, term, memoryview(header + batch[:1] + build_batch(groups)[1:])  # same format
 
 
 def forget_sessions(patch: Callable[[type, str, object], None]) -> None:

@@ -12,7 +12,7 @@ import pytest
 from tests.support.process import Server, free_ports
 from tests.support.programs import program
 
-_KEY, _SECRET = "key", "secret-key"     # as in the documents
+_KEY, _SECRET = "key", "secret-key"  # as in the documents
 
 
 class Minio(Server):
@@ -23,13 +23,25 @@ class Minio(Server):
     def __init__(self, folder: str) -> None:
         (self.port,) = free_ports(1)
         super().__init__(
-            ["minio", "server", f"--address=127.0.0.1:{self.port}", f"--certs-dir={folder}/certs",
-             f"{folder}/data"], lambda line: line.startswith("API:"),
-            {"MINIO_ROOT_USER": _KEY, "MINIO_ROOT_PASSWORD": _SECRET, "MINIO_BROWSER": "off",
-             "MINIO_UPDATE": "off", "MINIO_CI_CD": "on"})       # the last one saves memory
+            [
+                "minio",
+                "server",
+                f"--address=127.0.0.1:{self.port}",
+                f"--certs-dir={folder}/certs",
+                f"{folder}/data",
+            ],
+            lambda line: line.startswith("API:"),
+            {
+                "MINIO_ROOT_USER": _KEY,
+                "MINIO_ROOT_PASSWORD": _SECRET,
+                "MINIO_BROWSER": "off",
+                "MINIO_UPDATE": "off",
+                "MINIO_CI_CD": "on",
+            },
+        )  # the last one saves memory
 
     def _launch(self):
-        self.argv[0] = str(program("minio"))    # only now, so that `make check` installs nothing
+        self.argv[0] = str(program("minio"))  # only now, so that `make check` installs nothing
         return super()._launch()
 
 
@@ -43,8 +55,12 @@ def s3_bucket(monkeypatch: pytest.MonkeyPatch, locked: bool = False) -> Iterator
         admin = botocore.session.Session().create_client("s3", "us-east-1")
         admin.create_bucket(Bucket="backups", ObjectLockEnabledForBucket=locked)
         if locked:
-            admin.put_object_lock_configuration(Bucket="backups", ObjectLockConfiguration={
-                "ObjectLockEnabled": "Enabled",
-                "Rule": {"DefaultRetention": {"Mode": "COMPLIANCE", "Days": 1}}})
+            admin.put_object_lock_configuration(
+                Bucket="backups",
+                ObjectLockConfiguration={
+                    "ObjectLockEnabled": "Enabled",
+                    "Rule": {"DefaultRetention": {"Mode": "COMPLIANCE", "Days": 1}},
+                },
+            )
         admin.close()
         yield server

@@ -21,5 +21,7 @@ def pytest_terminal_summary(terminalreporter: pytest.TerminalReporter) -> None:
         terminalreporter.section("skipped tests")
         for reason, count in reasons.most_common():
             terminalreporter.line(f"{count:5}  {reason}")
-        terminalreporter.line("`sudo sh tools/test_packages.sh` installs the programs that Debian "
-                              "has. ARGS=-rs lists the tests.")
+        terminalreporter.line(
+            "`sudo sh tools/test_packages.sh` installs the programs that Debian "
+            "has. ARGS=-rs lists the tests."
+        )

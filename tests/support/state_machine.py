@@ -81,8 +81,12 @@ class Pair:
     def open(self) -> Machine:
         """Opens or reopens the machine on its store. The model is unchanged."""
         self.machine = Machine(
-            self.store, 1, 1, session_limits=self.limits,
-            work_max=self.model.mvcc.budget.work_max, block_max=3,
+            self.store,
+            1,
+            1,
+            session_limits=self.limits,
+            work_max=self.model.mvcc.budget.work_max,
+            block_max=3,
         )
         return self.machine
 
@@ -165,13 +169,16 @@ def contents(store: Store) -> dict[str, object]:
         meta, texts = dict(txn.items(TREE_META)), dict(txn.items(TREE_STAMPS))
         meta["compact"] = meta.pop(b"compact", b"")[:8]
         # The depth, and how much of a long key is stored, may vary by member.
-        keys = [(stored.start[:510], stored.entry._replace(depth=0))
-                for stored in key_index.stored_entries(txn)]
+        keys = [
+            (stored.start[:510], stored.entry._replace(depth=0))
+            for stored in key_index.stored_entries(txn)
+        ]
         return {
             "meta": meta,
             "keys": keys,
-            "records": [(key, _record_content(key, value, texts))
-                        for key, value in txn.items(TREE_REVS)],
+            "records": [
+                (key, _record_content(key, value, texts)) for key, value in txn.items(TREE_REVS)
+            ],
             "messages": {key: value for key, value in texts.items() if key[:1] in b"mr"},
             "sessions": dict(txn.items(TREE_SESSIONS)),
             "leases": dict(txn.items(TREE_LEASES)),
@@ -212,7 +219,7 @@ class LogMaker:
 
     def __init__(self, seed: int, *, big: bool = True) -> None:
         self.random = random.Random(seed)
-        self.stamping = random.Random(seed)     # draws all that concerns stamps
+        self.stamping = random.Random(seed)  # draws all that concerns stamps
         self.clock_ms = 1 << 40
         self.revision = 1
         self.compacted = 0

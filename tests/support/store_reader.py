@@ -1,7 +1,7 @@
 """Reads what a state folder has flushed. It uses a subprocess: none may open a database twice.
 
-    with Reader(root) as reader:    # for a running node, also pass its run folder
-        reader.entries(tree)
+with Reader(root) as reader:    # for a running node, also pass its run folder
+    reader.entries(tree)
 """
 
 from __future__ import annotations
@@ -30,8 +30,11 @@ class Reader:
 
     def __init__(self, root: Path, run: Path | str = "") -> None:
         self.process = subprocess.Popen(
-            [sys.executable, "-c", CODE, str(root), str(run)], cwd=ROOT,
-            stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True,
+            [sys.executable, "-c", CODE, str(root), str(run)],
+            cwd=ROOT,
+            stdin=subprocess.PIPE,
+            stdout=subprocess.PIPE,
+            text=True,
         )
         self.generation = int(self._line())
 

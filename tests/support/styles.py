@@ -23,12 +23,16 @@ from tests.support.etcd import Etcd, find, why_missing
 from tests.support.node import Node
 
 STYLES = "async", "blocking"
-SECONDS_MAX = 3600.0    # measured on the test clock, which may run fast
+SECONDS_MAX = 3600.0  # measured on the test clock, which may run fast
 ASYNC_TYPES = {
-    blocking.Watch: watch.AsyncWatch, blocking.Mirror: mirror.AsyncMirror,
-    blocking.Lease: lease.AsyncLease, blocking.Lock: lock.AsyncLock,
-    blocking.Leadership: lock.AsyncLeadership, blocking.Election: lock.AsyncElection,
-    blocking.Transaction: transaction.AsyncTransaction, Client: AsyncClient,
+    blocking.Watch: watch.AsyncWatch,
+    blocking.Mirror: mirror.AsyncMirror,
+    blocking.Lease: lease.AsyncLease,
+    blocking.Lock: lock.AsyncLock,
+    blocking.Leadership: lock.AsyncLeadership,
+    blocking.Election: lock.AsyncElection,
+    blocking.Transaction: transaction.AsyncTransaction,
+    Client: AsyncClient,
 }
 _END = object()
 
@@ -53,8 +57,10 @@ class Target:
 
 def targets(*quick: str) -> list[Any]:
     """Returns a test parameter for each kind of server. Kinds not in `quick` are marked slow."""
-    return [kind if kind in quick else pytest.param(kind, marks=pytest.mark.slow(seconds=20))
-            for kind in ("etcd", "kvnode", "native")]
+    return [
+        kind if kind in quick else pytest.param(kind, marks=pytest.mark.slow(seconds=20))
+        for kind in ("etcd", "kvnode", "native")
+    ]
 
 
 class Awaited:
@@ -80,7 +86,7 @@ class Awaited:
             return functools.partial(_in_thread, found)
         if not callable(found):
             return found
-        if type(self.made) is Client:       # creating a watch, a lock and so on may block
+        if type(self.made) is Client:  # creating a watch, a lock and so on may block
             return lambda *args, **options: Awaited(lambda: found(*args, **options))
         if name in ("changes", "lead", "observe"):
             return lambda *args, **options: _made(found(*args, **options))
@@ -89,7 +95,8 @@ class Awaited:
     async def transaction(self, function: Callable[[Any], Awaitable[Any]]) -> Any:
         """Runs `Client.transaction` with a coroutine function."""
         return await asyncio.to_thread(
-            self.made.transaction, lambda one: asyncio.run(function(_made(one))))   # type: ignore[arg-type]
+            self.made.transaction, lambda one: asyncio.run(function(_made(one)))
+        )  # type: ignore[arg-type]
 
     def __getitem__(self, key: Any) -> Any:
         return self.made[key]
@@ -123,11 +130,13 @@ class Awaited:
 
 async def _in_thread(method: Callable[..., Any], *args: Any, **options: Any) -> Any:
     """Calls a blocking method with the blocking objects behind its arguments."""
+
     def unwrap(one: Any) -> Any:
         return one.made if isinstance(one, Awaited) else one
 
     return await asyncio.to_thread(
-        method, *map(unwrap, args), **{name: unwrap(one) for name, one in options.items()})
+        method, *map(unwrap, args), **{name: unwrap(one) for name, one in options.items()}
+    )
 
 
 def _made(one: Any) -> Awaited:
@@ -135,7 +144,10 @@ def _made(one: Any) -> Awaited:
 
 
 def run(
-    test: Callable[..., Awaitable[None]], style: str, endpoints: str, clock: Clock | None = None,
+    test: Callable[..., Awaitable[None]],
+    style: str,
+    endpoints: str,
+    clock: Clock | None = None,
     **options: Any,
 ) -> None:
     """Runs a test with a client of the given style and clock. `options` go to the client."""

@@ -24,7 +24,7 @@ from typing import NamedTuple
 from tests.support.tcp_proxy import Lane
 
 QUEUE_SECONDS = 0.1
-PRIORITY = -10      # a wire does not get slower when the machine is busy
+PRIORITY = -10  # a wire does not get slower when the machine is busy
 
 
 class Speed(NamedTuple):
@@ -50,7 +50,8 @@ def carry(devices: dict[bytes, int], hub: bytes, members: Speed, clients: Speed)
     """Runs until the process is killed."""
     lanes = {
         (source, of_clients): Lane(1 / speed.seconds_for(1), speed.round_trip_ms / 2000)
-        for source in devices for of_clients, speed in ((False, members), (True, clients))
+        for source in devices
+        for of_clients, speed in ((False, members), (True, clients))
     }
     flying: list[tuple[float, int, bytes]] = []
     while True:
@@ -69,5 +70,9 @@ if __name__ == "__main__":
     with suppress(PermissionError):
         os.nice(PRIORITY)
     given = json.loads(sys.argv[1])
-    carry({socket.inet_aton(host): device for host, device in given["devices"].items()},
-          socket.inet_aton(given["hub"]), Speed(*given["members"]), Speed(*given["clients"]))
+    carry(
+        {socket.inet_aton(host): device for host, device in given["devices"].items()},
+        socket.inet_aton(given["hub"]),
+        Speed(*given["members"]),
+        Speed(*given["clients"]),
+    )

@@ -20,8 +20,8 @@ import threading
 from concurrent.futures import Future
 from typing import Self
 
-PIECE_SECONDS = 0.01        # a connection uses the link this long at a time
-BUFFER_BYTES = 64 << 10     # the kernel's receive buffer for each connection
+PIECE_SECONDS = 0.01  # a connection uses the link this long at a time
+BUFFER_BYTES = 64 << 10  # the kernel's receive buffer for each connection
 
 
 class Lane:
@@ -31,7 +31,7 @@ class Lane:
         self.bytes_per_second = bytes_per_second
         self.delay = delay
         self.bytes = 0
-        self.free_at = 0.0      # when all earlier bytes have been sent
+        self.free_at = 0.0  # when all earlier bytes have been sent
 
     def send(self, size: int, now: float) -> float:
         """Queues `size` bytes. Returns the time at which they arrive."""
@@ -84,8 +84,12 @@ class TcpProxy:
     """
 
     def __init__(
-        self, target: int, bytes_per_second: float = 1e9, round_trip: float = 0.0,
-        host: str = "127.0.0.1", port: int = 0,
+        self,
+        target: int,
+        bytes_per_second: float = 1e9,
+        round_trip: float = 0.0,
+        host: str = "127.0.0.1",
+        port: int = 0,
     ) -> None:
         self.up = Lane(bytes_per_second, round_trip / 2)
         self.down = Lane(bytes_per_second, round_trip / 2)
@@ -133,6 +137,7 @@ class TcpProxy:
 
     def cut(self) -> None:
         """Closes all connections, and drops the bytes in flight."""
+
         async def cut_all() -> None:
             for task in self._clients.values():
                 task.cancel()

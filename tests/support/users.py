@@ -13,7 +13,7 @@ from kvnode.proto import rpc_pb2 as pb
 
 SECONDS = 20
 E = "/etcdserverpb."
-FLAGS = ("--bcrypt-cost=4",)     # the minimum cost, because tests log in often
+FLAGS = ("--bcrypt-cost=4",)  # the minimum cost, because tests log in often
 
 
 class Server:
@@ -66,8 +66,9 @@ class Server:
             role = name
             self.done("Auth/RoleAdd", pb.AuthRoleAddRequest(name=role))
         for right in rights:
-            self.done("Auth/RoleGrantPermission", pb.AuthRoleGrantPermissionRequest(
-                name=role, perm=right))
+            self.done(
+                "Auth/RoleGrantPermission", pb.AuthRoleGrantPermissionRequest(name=role, perm=right)
+            )
         self.done("Auth/UserGrantRole", pb.AuthUserGrantRoleRequest(user=name, role=role))
 
     def done(self, name: str, request: Message, user: str = "root") -> Any:

@@ -8,13 +8,17 @@ from collections.abc import Callable
 from typing import TypeVar
 
 T = TypeVar("T")
-SECONDS_MAX = 120.0     # long enough for a busy machine
+SECONDS_MAX = 120.0  # long enough for a busy machine
 PAUSE_SECONDS = 0.01
 
 
 def wait_until(
-    condition: Callable[[], T], what: str = "the condition", seconds: float = SECONDS_MAX, *,
-    pause: float = PAUSE_SECONDS, retry_on: type[Exception] | tuple[type[Exception], ...] = (),
+    condition: Callable[[], T],
+    what: str = "the condition",
+    seconds: float = SECONDS_MAX,
+    *,
+    pause: float = PAUSE_SECONDS,
+    retry_on: type[Exception] | tuple[type[Exception], ...] = (),
 ) -> T:
     """Calls `condition` every `pause` seconds until its result is true, and returns that result.
 

@@ -16,10 +16,17 @@ from multiprocessing.connection import Connection
 import setproctitle
 
 LOADED = (
-    "tests.support.patched_node", "kvnode.server.supervisor", "kvnode.server.gateway.gateway",
-    "kvnode.server.consensus.consensus", "kvnode.server.applier.applier",
-    "tests.support.live_database", "kvnode.cli.node", "kvnode.base.cgroup", "encodings.idna",
-    "kvnode.api.http.application", "kvnode.api.http.http1",
+    "tests.support.patched_node",
+    "kvnode.server.supervisor",
+    "kvnode.server.gateway.gateway",
+    "kvnode.server.consensus.consensus",
+    "kvnode.server.applier.applier",
+    "tests.support.live_database",
+    "kvnode.cli.node",
+    "kvnode.base.cgroup",
+    "encodings.idna",
+    "kvnode.api.http.application",
+    "kvnode.api.http.http1",
 )
 _context = multiprocessing.get_context("forkserver")
 _context.set_forkserver_preload(list(LOADED))
@@ -35,7 +42,8 @@ class Warm:
         reader, writer = _context.Pipe(duplex=False)
         # As a daemon, the child gets SIGTERM if this process exits first.
         self._process = _context.Process(
-            target=_run, args=(list(words), dict(env), writer), daemon=True)
+            target=_run, args=(list(words), dict(env), writer), daemon=True
+        )
         self._process.start()
         writer.close()
         self.stdout = os.fdopen(os.dup(reader.fileno()), errors="replace")
@@ -72,7 +80,7 @@ def _run(words: list[str], env: dict[str, str], writer: Connection) -> None:
     os.dup2(writer.fileno(), 1)
     os.dup2(writer.fileno(), 2)
     writer.close()
-    setproctitle.getproctitle()     # needs the original environment to locate the title
+    setproctitle.getproctitle()  # needs the original environment to locate the title
     os.environ.clear()
     os.environ.update(env)
     sys.argv = ["kvnode", *words]

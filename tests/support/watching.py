@@ -29,7 +29,7 @@ class Site:
         self.watches = WatchCalls(self.hub)
         self.now = 0
         self.freed = 0
-        self.compacted = 0          # as committed
+        self.compacted = 0  # as committed
 
     def turn(self) -> bool:
         more = self.watches.turn(self.reader, self.now)

@@ -4,6 +4,13 @@ KINDS: dict[str, int]
 
 class Shape:
     def __init__(self, cls: type) -> None: ...
-    def add(self, name: str, number: int, kind: int, detail: Any = None, many: bool = False,
-            optional: bool = False) -> None: ...
+    def add(
+        self,
+        name: str,
+        number: int,
+        kind: int,
+        detail: Any = None,
+        many: bool = False,
+        optional: bool = False,
+    ) -> None: ...
     def decode(self, data: bytes) -> Any: ...

@@ -11,6 +11,10 @@ class GrpcResponseWriter(ResponseWriter):
 
 class KvMethods(Methods):
     def __init__(
-        self, writer: GrpcResponseWriter, proposer: Proposer, wake: Callable[[], object], *,
+        self,
+        writer: GrpcResponseWriter,
+        proposer: Proposer,
+        wake: Callable[[], object],
+        *,
         held_bytes_max: int,
     ) -> None: ...

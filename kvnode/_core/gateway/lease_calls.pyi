@@ -26,7 +26,11 @@ class LeaseCalls(Methods):
         most: int = ...,
     ) -> None: ...
     def submit(
-        self, kind: int, body: bytes, done: Callable[[int, bytes], None], user: int = ...,
+        self,
+        kind: int,
+        body: bytes,
+        done: Callable[[int, bytes], None],
+        user: int = ...,
         is_wanted: Callable[[], bool] | None = None,
     ) -> None: ...
     def take_requests(self, reader: RangeReader | None, term: int) -> list[tuple[int, bytes]]: ...

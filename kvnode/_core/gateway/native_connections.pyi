@@ -15,8 +15,15 @@ class NativeConnections(ResponseWriter):
         self, number: int, generation: int, rid: int, size: int, code: int, body: bytes = b""
     ) -> None: ...
     def accept_hello(
-        self, number: int, generation: int, session: int, user: int, login: Login | None,
-        credit: int, body: bytes, peer: Peer = None,
+        self,
+        number: int,
+        generation: int,
+        session: int,
+        user: int,
+        login: Login | None,
+        credit: int,
+        body: bytes,
+        peer: Peer = None,
     ) -> None: ...
     def reject(self, number: int, generation: int, code: int, text: bytes) -> None: ...
     def is_open(self, number: int, generation: int) -> bool: ...

@@ -8,8 +8,14 @@ class Backlog: ...
 
 class NativeRequests:
     def __init__(
-        self, conns: NativeConnections, streams: NativeStreams, proposer: Proposer, *,
-        max_request_bytes: int, leader: Callable[[], int], is_moving: Callable[[], bool],
+        self,
+        conns: NativeConnections,
+        streams: NativeStreams,
+        proposer: Proposer,
+        *,
+        max_request_bytes: int,
+        leader: Callable[[], int],
+        is_moving: Callable[[], bool],
     ) -> None: ...
     def reassure_writers(self) -> None: ...
     def drain(self, now_us: int, most: int = 4096, pending_max: int = ...) -> int: ...

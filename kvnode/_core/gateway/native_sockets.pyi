@@ -10,7 +10,9 @@ class NativeSocket:
 class NativeSockets:
     silent: Final[set[NativeSocket]]
     def __init__(
-        self, accounts: MemoryAccounts, events: Callable[[], Iterable[tuple[int, bool]]],
+        self,
+        accounts: MemoryAccounts,
+        events: Callable[[], Iterable[tuple[int, bool]]],
         encrypted: bool,
     ) -> None: ...
     @property

@@ -13,10 +13,20 @@ class Proposer:
     session_ended: Final[bool]
     open_bytes: Final[int]
     def __init__(
-        self, writers: ResponseWriters, own: ResponseWriter, freed: CompactionWaiters,
-        queue: ReadQueue, admission: Admission, *, member: int, incarnation: int,
-        max_request_bytes: int, max_batch_bytes: int, max_txn_ops: int,
-        counters: SharedCounters | None = None, delete_bytes_max: int = 0,
+        self,
+        writers: ResponseWriters,
+        own: ResponseWriter,
+        freed: CompactionWaiters,
+        queue: ReadQueue,
+        admission: Admission,
+        *,
+        member: int,
+        incarnation: int,
+        max_request_bytes: int,
+        max_batch_bytes: int,
+        max_txn_ops: int,
+        counters: SharedCounters | None = None,
+        delete_bytes_max: int = 0,
     ) -> None: ...
     def release_waiting(self) -> bool: ...
     def close(self, code: int, serializable: bool = True) -> None: ...

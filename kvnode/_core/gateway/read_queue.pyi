@@ -4,8 +4,14 @@ from kvnode._core.mvcc.ranges import RangeReader
 
 class ReadQueue:
     def __init__(
-        self, writers: ResponseWriters, admission: Admission, *, member: int, cluster: int,
-        stream_bytes: int, message_bytes_max: int = ...,
+        self,
+        writers: ResponseWriters,
+        admission: Admission,
+        *,
+        member: int,
+        cluster: int,
+        stream_bytes: int,
+        message_bytes_max: int = ...,
     ) -> None: ...
     def set_term(self, term: int) -> None: ...
     @property

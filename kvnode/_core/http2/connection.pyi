@@ -36,8 +36,13 @@ class Http2(PythonStreams):
 class Connection(asyncio.BufferedProtocol):
     peer: Final[Peer]
     def __init__(
-        self, http2: Http2, transport: asyncio.Transport, web: bool = False, name: bytes = b"",
-        peer: Peer = None, author: bytes = b"",
+        self,
+        http2: Http2,
+        transport: asyncio.Transport,
+        web: bool = False,
+        name: bytes = b"",
+        peer: Peer = None,
+        author: bytes = b"",
     ) -> None: ...
     def received(self, data: bytes) -> None: ...
     def throttle(self) -> int: ...

@@ -13,7 +13,10 @@ class Streams(Calls):
     on_work: Callable[[], object] | None
     on_parked: Callable[[int, int], object] | None
     def __init__(
-        self, *, accounts: MemoryAccounts | None = None, admission: Admission | None = None,
+        self,
+        *,
+        accounts: MemoryAccounts | None = None,
+        admission: Admission | None = None,
         max_message_bytes: int = ...,
     ) -> None: ...
     @property

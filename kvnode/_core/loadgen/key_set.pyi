@@ -13,7 +13,11 @@ class KeySet:
     renewed: Final[dict[int, int]]
     created: Final[int]
     def __init__(
-        self, prefix: bytes, count: int, key_size: int, value_sizes: tuple[int, int],
+        self,
+        prefix: bytes,
+        count: int,
+        key_size: int,
+        value_sizes: tuple[int, int],
         history: History | None,
     ) -> None: ...
     def parts(self, count: int, keys_max: int) -> list[bytes]: ...

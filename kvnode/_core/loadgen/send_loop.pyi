@@ -39,8 +39,14 @@ class SendLoop:
     queued: Final[int]
     gaps: Final[list[tuple[int, int]]]
     def __init__(
-        self, templates: list[Template], sources: list[Source], links: Sequence[Link],
-        streams: list[WatchStream], watch_links: Sequence[Link], tally: Tally, timeout_ns: int,
+        self,
+        templates: list[Template],
+        sources: list[Source],
+        links: Sequence[Link],
+        streams: list[WatchStream],
+        watch_links: Sequence[Link],
+        tally: Tally,
+        timeout_ns: int,
     ) -> None: ...
     def stop(self) -> None: ...
     def run(self, warm_up_ns: int, duration_ns: int, total: int) -> None: ...

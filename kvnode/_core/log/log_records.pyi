@@ -52,8 +52,13 @@ class Encoder:
     def record(self, kind: int, index: int, term: int, data: Buffer) -> None: ...
     def hard_state(self, term: int, vote: int, commit: int) -> None: ...
     def entries(
-        self, entries: list[tuple[int, int, int, bytes]], at: int, table: EntryTable,
-        segment: int, limit: int, fresh: bool,
+        self,
+        entries: list[tuple[int, int, int, bytes]],
+        at: int,
+        table: EntryTable,
+        segment: int,
+        limit: int,
+        fresh: bool,
     ) -> int: ...
     def take(self) -> Chunk: ...
 

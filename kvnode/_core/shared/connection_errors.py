@@ -18,12 +18,13 @@ from kvnode.base.errors import PeerError
 
 LINES_MAX = 10
 PERIOD_SECONDS = 10
-LOGGED_BYTES = 200      # of a refused header
+LOGGED_BYTES = 200  # of a refused header
 INVALID_AUTHORITY = (
     "a call was refused: its :authority header is not a valid host name. Older gRPC clients, such "
     "as etcd's Go client 3.4, send the path of a Unix socket: let them connect over TCP. etcd's Go "
     "client 3.5.0 sends #initially=...: rebuild the program with client 3.5.1 or newer, or let it "
-    "connect through `etcd grpc-proxy`")
+    "connect through `etcd grpc-proxy`"
+)
 
 
 class RateLimit(logging.Filter):
@@ -31,7 +32,7 @@ class RateLimit(logging.Filter):
 
     def __init__(self) -> None:
         self.period = 0.0
-        self.counts: Counter[object] = Counter()    # by format string
+        self.counts: Counter[object] = Counter()  # by format string
 
     def filter(self, record: logging.LogRecord) -> bool:
         if (period := record.created // PERIOD_SECONDS) != self.period:

@@ -20,8 +20,15 @@ class Metric:
 
 class Meter(Metric):
     def __init__(
-        self, kind: str, name: str, help: str, width: int, labels: Iterable[Mapping[str, str]],
-        peer_label: str, unit: float, series_count: int,
+        self,
+        kind: str,
+        name: str,
+        help: str,
+        width: int,
+        labels: Iterable[Mapping[str, str]],
+        peer_label: str,
+        unit: float,
+        series_count: int,
     ) -> None: ...
     @property
     def labels(self) -> tuple[Mapping[str, str], ...]: ...
@@ -34,24 +41,42 @@ class Meter(Metric):
 @final
 class Counter(Meter):
     def __init__(
-        self, name: str, help: str, *, labels: Iterable[Mapping[str, str]] = (),
-        peer_label: str = "", unit: float = 1, kind: str = "counter", series_count: int = 1,
+        self,
+        name: str,
+        help: str,
+        *,
+        labels: Iterable[Mapping[str, str]] = (),
+        peer_label: str = "",
+        unit: float = 1,
+        kind: str = "counter",
+        series_count: int = 1,
     ) -> None: ...
     def add(self, n: int = 1, series: int = 0) -> None: ...
 
 @final
 class Gauge(Meter):
     def __init__(
-        self, name: str, help: str, *, labels: Iterable[Mapping[str, str]] = (),
-        peer_label: str = "", unit: float = 1,
+        self,
+        name: str,
+        help: str,
+        *,
+        labels: Iterable[Mapping[str, str]] = (),
+        peer_label: str = "",
+        unit: float = 1,
     ) -> None: ...
     def set(self, value: int, series: int = 0) -> None: ...
 
 @final
 class Histogram(Meter):
     def __init__(
-        self, name: str, help: str, bounds: Sequence[float], *,
-        labels: Iterable[Mapping[str, str]] = (), peer_label: str = "", unit: float = 1e9,
+        self,
+        name: str,
+        help: str,
+        bounds: Sequence[float],
+        *,
+        labels: Iterable[Mapping[str, str]] = (),
+        peer_label: str = "",
+        unit: float = 1e9,
         series_count: int = 1,
     ) -> None: ...
     @property

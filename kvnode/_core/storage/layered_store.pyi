@@ -16,13 +16,17 @@ class _Registry(Protocol):
     def change(self, generation: int, new_files: Callable[[list[int]], list[int]]) -> None: ...
 
 class LayeredStore(Store):
-    base: Final[LmdbStore]      # tests also use a store in memory
+    base: Final[LmdbStore]  # tests also use a store in memory
     tables: Final[tuple[Memtable, ...]]
     memory_bytes: Final[int]
     full: Final[bool]
     commits: Final[int]
     def __init__(
-        self, base: Store, registry: _Registry, generation: int, memory_bytes: int = 0,
+        self,
+        base: Store,
+        registry: _Registry,
+        generation: int,
+        memory_bytes: int = 0,
         seed: int = 0,
     ) -> None: ...
     def begin_read(self) -> ReadTxn: ...

@@ -102,7 +102,7 @@ class Application:
             return _redirect(scope, clean)
         if path not in self.pages:
             return json_gateway or text_response(404, "404 page not found")
-        if scope["method"] != "GET" and path != "/metrics":     # etcd refuses HEAD, too
+        if scope["method"] != "GET" and path != "/metrics":  # etcd refuses HEAD, too
             return text_response(405, "Method Not Allowed", (b"allow", b"GET"))
         return await self.pages[path](scope)
 

@@ -54,8 +54,13 @@ def http_scope(scheme: str, method: str, target: bytes, headers: Headers, user: 
     """Return the parts of an ASGI scope that kvnode uses. `user` is from the client certificate."""
     path, _, query = target.partition(b"?")
     return {
-        "type": "http", "scheme": scheme, "method": method, "headers": headers, "common_name": user,
-        "path": unquote(path.decode("latin-1")) or "/", "query_string": query,
+        "type": "http",
+        "scheme": scheme,
+        "method": method,
+        "headers": headers,
+        "common_name": user,
+        "path": unquote(path.decode("latin-1")) or "/",
+        "query_string": query,
     }
 
 

@@ -164,7 +164,8 @@ class Connection(asyncio.Protocol):
             self.transport.abort()
         else:
             self.stall_timer = self.loop.call_later(
-                limits.HTTP_STALL_SECONDS, self._check_stall, unsent)
+                limits.HTTP_STALL_SECONDS, self._check_stall, unsent
+            )
 
     def resume_writing(self) -> None:
         self.charge(self.buffered)
@@ -303,7 +304,8 @@ class Connection(asyncio.Protocol):
     def _hand_over(self, module: ModuleType, scope: Scope) -> None:
         self.connections.discard(self)
         self.transport.set_protocol(
-            module.WebSocket(self.transport, self.app, scope, self.connections))
+            module.WebSocket(self.transport, self.app, scope, self.connections)
+        )
 
     def on_responded(self, keep_alive: bool) -> None:
         """Continue with the next request, or close the connection."""
@@ -328,7 +330,8 @@ class Connection(asyncio.Protocol):
         """Replace the connection's only timer."""
         self._cancel_timer()
         self.timer = self.loop.call_later(
-            seconds, connection_errors.guarded(then, self.transport.abort))
+            seconds, connection_errors.guarded(then, self.transport.abort)
+        )
 
     def refuse(self, status: int) -> None:
         """Send an error for a request that is malformed or can't be completed, and close."""
@@ -369,12 +372,12 @@ class Exchange:
         self.expects = expects
         """The client is waiting for `100 Continue` before it sends the body."""
         self.body = bytearray()
-        self.complete = False           # the whole request has arrived
-        self.body_delivered = False     # the application has received all of it
-        self.head: Message | None = None    # the status and headers of the response
-        self.started = False            # they have been sent
+        self.complete = False  # the whole request has arrived
+        self.body_delivered = False  # the application has received all of it
+        self.head: Message | None = None  # the status and headers of the response
+        self.started = False  # they have been sent
         self.chunked = False
-        self.responded = False          # the whole response has been sent
+        self.responded = False  # the whole response has been sent
         self.disconnected = False
         self.changed = asyncio.Event()
 

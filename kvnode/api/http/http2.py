@@ -98,5 +98,5 @@ async def serve(call: WebCall, app: App, accounts: MemoryAccounts) -> None:
             await response(scope, exchange.receive, exchange.send)
     finally:
         holder.close()
-        call.on_change = exchange.changed.set       # a cycle would delay freeing
+        call.on_change = exchange.changed.set  # a cycle would delay freeing
         call.abort()

@@ -82,14 +82,20 @@ _GROUPS = (
 )
 """(folder, service, prefix): the service's method PrefixName is served at /v3/folder/name."""
 _IRREGULAR = {
-    "Compact": "compaction", "MoveLeader": "transfer-leadership", "Authenticate": "authenticate",
-    "UserChangePassword": "changepw", "UserGrantRole": "grant", "UserRevokeRole": "revoke",
-    "RoleGrantPermission": "grant", "RoleRevokePermission": "revoke",
+    "Compact": "compaction",
+    "MoveLeader": "transfer-leadership",
+    "Authenticate": "authenticate",
+    "UserChangePassword": "changepw",
+    "UserGrantRole": "grant",
+    "UserRevokeRole": "revoke",
+    "RoleGrantPermission": "grant",
+    "RoleRevokePermission": "revoke",
 }
 PATHS: dict[str, str] = {
     f"/v3/{folder}/{_IRREGULAR.get(rpc.name, rpc.name.removeprefix(prefix).lower())}": rpc.path
     for folder, service, prefix in _GROUPS
-    for rpc in SERVICES[service] if rpc.name.startswith(prefix) and rpc.name != "RangeStream"
+    for rpc in SERVICES[service]
+    if rpc.name.startswith(prefix) and rpc.name != "RangeStream"
 }
 """The gRPC path for each HTTP path."""
 PATHS["/v3/watch"] = "/etcdserverpb.Watch/Watch"
@@ -97,11 +103,23 @@ for _name in ("revoke", "timetolive", "leases"):
     PATHS[f"/v3/kv/lease/{_name}"] = PATHS[f"/v3/lease/{_name}"]
 
 HTTP_STATUS: dict[int, int] = {
-    Grpc.OK: 200, Grpc.CANCELLED: 499, Grpc.UNKNOWN: 500, Grpc.INVALID_ARGUMENT: 400,
-    Grpc.DEADLINE_EXCEEDED: 504, Grpc.NOT_FOUND: 404, Grpc.ALREADY_EXISTS: 409,
-    Grpc.PERMISSION_DENIED: 403, Grpc.RESOURCE_EXHAUSTED: 429, Grpc.FAILED_PRECONDITION: 400,
-    Grpc.ABORTED: 409, Grpc.OUT_OF_RANGE: 400, Grpc.UNIMPLEMENTED: 501, Grpc.INTERNAL: 500,
-    Grpc.UNAVAILABLE: 503, Grpc.DATA_LOSS: 500, Grpc.UNAUTHENTICATED: 401,
+    Grpc.OK: 200,
+    Grpc.CANCELLED: 499,
+    Grpc.UNKNOWN: 500,
+    Grpc.INVALID_ARGUMENT: 400,
+    Grpc.DEADLINE_EXCEEDED: 504,
+    Grpc.NOT_FOUND: 404,
+    Grpc.ALREADY_EXISTS: 409,
+    Grpc.PERMISSION_DENIED: 403,
+    Grpc.RESOURCE_EXHAUSTED: 429,
+    Grpc.FAILED_PRECONDITION: 400,
+    Grpc.ABORTED: 409,
+    Grpc.OUT_OF_RANGE: 400,
+    Grpc.UNIMPLEMENTED: 501,
+    Grpc.INTERNAL: 500,
+    Grpc.UNAVAILABLE: 503,
+    Grpc.DATA_LOSS: 500,
+    Grpc.UNAUTHENTICATED: 401,
 }
 """The same mapping as in grpc-gateway."""
 
@@ -143,7 +161,7 @@ def metadata_of(scope: Scope) -> tuple[dict[str, str], float | None]:
         if name == b"authorization":
             metadata["authorization"] = value.decode("latin-1")
         elif name.startswith(_FORWARD) and len(name) > len(_FORWARD):
-            metadata[name[len(_FORWARD):].decode()] = value.decode("latin-1")
+            metadata[name[len(_FORWARD) :].decode()] = value.decode("latin-1")
         elif name == b"grpc-timeout":
             text = value.decode("latin-1")
             found = _TIMEOUT.fullmatch(text)
@@ -163,7 +181,7 @@ async def parse(kind: type[Message], body: bytes | bytearray, holder: Holder) ->
 
     def convert() -> bytes:
         if len(body) > THREAD_BYTES and holder.evict is None:
-            raise DisconnectedError     # the body has waited, and nobody is charged for it any more
+            raise DisconnectedError  # the body has waited, and nobody is charged for it any more
         if count_values() > limits.HTTP_VALUES_MAX:
             raise Refused(Grpc.RESOURCE_EXHAUSTED, "the body has too many values")
         return json_mapping.decode(kind, bytes(body)).SerializeToString()
@@ -228,8 +246,12 @@ def may_be_large(encoded: bytes) -> bool:
     request = rpcpb.RangeRequest.FromString(encoded)
     is_small = not request.range_end or request.count_only or 0 < request.limit <= SMALL_LIMIT
     sorts = request.sort_order or request.sort_target
-    filters = (request.min_mod_revision or request.max_mod_revision
-               or request.min_create_revision or request.max_create_revision)
+    filters = (
+        request.min_mod_revision
+        or request.max_mod_revision
+        or request.min_create_revision
+        or request.max_create_revision
+    )
     return not (is_small or sorts or filters)
 
 
@@ -297,7 +319,12 @@ class JsonCall:
     """One HTTP request or WebSocket. Its methods raise Refused only before a response starts."""
 
     def __init__(
-        self, site: Site, rpc: Rpc, scope: Scope, receive: Receive, send: Send,
+        self,
+        site: Site,
+        rpc: Rpc,
+        scope: Scope,
+        receive: Receive,
+        send: Send,
         encoding: asyncio.Lock,
     ) -> None:
         self.encoding = encoding
@@ -355,9 +382,16 @@ class JsonCall:
     async def invoke(self, request: bytes) -> bytes:
         """Return the response of a unary call. Raises Refused or DisconnectedError."""
         if self.rpc.name not in WAITING:
-            return await invoke(self.site, self.rpc.path, request, self.metadata, self.timeout,
-                                peer=self.scope["client"], author=self.holder.author,
-                                is_gone=self.is_gone)
+            return await invoke(
+                self.site,
+                self.rpc.path,
+                request,
+                self.metadata,
+                self.timeout,
+                peer=self.scope["client"],
+                author=self.holder.author,
+                is_gone=self.is_gone,
+            )
         responses: asyncio.Queue[bytes] = asyncio.Queue()
         await self.relay(only(request), responses.put)
         if responses.empty():
@@ -446,8 +480,9 @@ class JsonCall:
                 chunks.append(chunk)
             await emit("result", "".join(chunks))
 
-        bytes_max = (limits.HTTP_STREAM_BYTES_MAX if rpc.server_streams
-                     else body_bytes_max(self.site.config))
+        bytes_max = (
+            limits.HTTP_STREAM_BYTES_MAX if rpc.server_streams else body_bytes_max(self.site.config)
+        )
         await self.send({"type": "websocket.accept", "bytes_max": bytes_max})
         try:
             if rpc.server_streams:
@@ -457,9 +492,11 @@ class JsonCall:
                 with holding(self.holder, len(body)):
                     request = await parse(rpc.request, body, self.holder)
                 raw = await self.invoke(request)
-                if len(raw) > self.holder.accounts.one_max // 4:    # one message, in six copies
-                    raise Refused(Grpc.RESOURCE_EXHAUSTED, "the response is too large for a "
-                                  "WebSocket: use POST, or set a limit")
+                if len(raw) > self.holder.accounts.one_max // 4:  # one message, in six copies
+                    raise Refused(
+                        Grpc.RESOURCE_EXHAUSTED,
+                        "the response is too large for a WebSocket: use POST, or set a limit",
+                    )
                 await on_response(raw)
         except Refused as refused:
             await emit("error", refusal_json(refused))
@@ -469,8 +506,13 @@ class JsonCall:
         self, requests: AsyncIterator[bytes], on_response: Callable[[bytes], Awaitable[None]]
     ) -> None:
         """Run a streaming call until it ends or the client disconnects. Raises Refused."""
-        call = AsyncCall(self.site, self.rpc.path, self.metadata,
-                         queue_bytes=limits.HTTP_QUEUE_BYTES, author=self.holder.author)
+        call = AsyncCall(
+            self.site,
+            self.rpc.path,
+            self.metadata,
+            queue_bytes=limits.HTTP_QUEUE_BYTES,
+            author=self.holder.author,
+        )
         reader = asyncio.create_task(self.forward(requests, call))
         reader.add_done_callback(lambda _: call.interrupt())
         try:
@@ -490,7 +532,7 @@ class JsonCall:
     async def forward(self, requests: AsyncIterator[bytes], call: AsyncCall) -> None:
         """Pass the requests to the call, then wait until the client disconnects."""
         with suppress(DisconnectedError):
-            with suppress(Refused):     # etcd half-closes at the first value that it can't parse
+            with suppress(Refused):  # etcd half-closes at the first value that it can't parse
                 async for request in in_slices(requests):
                     call.send(request)
                     if not self.rpc.client_streams:

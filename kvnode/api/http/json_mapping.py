@@ -107,7 +107,8 @@ def encode_chunks(message: Message) -> Iterator[str]:
 def _may_be_long(kind: Descriptor | None) -> bool:
     """Return whether this is a type of message that has a list, at any depth."""
     return kind is not None and any(
-        field.is_repeated or _may_be_long(field.message_type) for field in kind.fields)
+        field.is_repeated or _may_be_long(field.message_type) for field in kind.fields
+    )
 
 
 def _pieces(message: Message) -> Iterator[str]:
@@ -173,8 +174,7 @@ _NOT_BLANK = re.compile(r"[^ \t\r\n]")
 _NUMBER = re.compile(r"(-?)(0|[1-9]\d*)(?:\.(\d+))?(?:[eE]([+-]?\d+))?")
 _URL_SAFE = str.maketrans("-_", "+/")
 _GO_CONTEXTS = {
-    "Expecting property name enclosed in double quotes":
-        "looking for beginning of object key string",
+    "Expecting property name enclosed in double quotes": "looking for beginning of object key string",
     "Illegal trailing comma before end of object": "looking for beginning of object key string",
     "Illegal trailing comma before end of array": "looking for beginning of value",
     "Expecting value": "looking for beginning of value",
@@ -227,7 +227,7 @@ def _integer(value: Any, low: int, high: int) -> int | None:
         return None
     sign, digits, fraction, exponent = found.groups("0")
     fraction = fraction.rstrip("0")
-    power = float(exponent)     # unlike `int`, this takes any number of digits
+    power = float(exponent)  # unlike `int`, this takes any number of digits
     if len(digits) > 64 or len(fraction) > 64 or abs(power) > 64:
         is_zero = not (digits + fraction).strip("0")
         return 0 if is_zero else None

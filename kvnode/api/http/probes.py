@@ -46,7 +46,8 @@ def _query(scope: Scope) -> dict[str, list[str]]:
 def own_alarms(facts: Facts) -> list[str]:
     """Return the names of the active alarms, except those for another member's quarantine."""
     return [
-        ALARMS.get(alarm, "UNKNOWN") for alarm, member in facts.alarms
+        ALARMS.get(alarm, "UNKNOWN")
+        for alarm, member in facts.alarms
         if alarm != rpcpb.CORRUPT or member not in facts.quarantined_peers
     ]
 

@@ -60,7 +60,8 @@ class HttpServer:
                 # Native clients can take all descriptors for a moment. An ImportError has no errno.
                 if os.strerror(errno.EMFILE) not in str(error):
                     log.exception(
-                        "HTTP and JSON are unavailable because their modules failed to load")
+                        "HTTP and JSON are unavailable because their modules failed to load"
+                    )
                     return None
             await asyncio.sleep(LOAD_AGAIN_SECONDS)
 

@@ -24,7 +24,7 @@ from kvnode.base.sources import Peer
 
 DEADLINE = "context deadline exceeded"
 CHECK_SECONDS = 0.1
-TIMEOUT_SECONDS_MIN = 1e-6      # a shorter timeout expires immediately, as it does over gRPC
+TIMEOUT_SECONDS_MIN = 1e-6  # a shorter timeout expires immediately, as it does over gRPC
 
 
 class Caller(Protocol):
@@ -68,8 +68,14 @@ class AsyncCall:
     """
 
     def __init__(
-        self, caller: Caller, path: str, metadata: dict[str, str] | None = None, user: int = 0,
-        queue_bytes: float = math.inf, peer: Peer = None, author: bytes = b"",
+        self,
+        caller: Caller,
+        path: str,
+        metadata: dict[str, str] | None = None,
+        user: int = 0,
+        queue_bytes: float = math.inf,
+        peer: Peer = None,
+        author: bytes = b"",
     ) -> None:
         self.request_turn = caller.request_turn
         self.queue_bytes = queue_bytes
@@ -80,7 +86,8 @@ class AsyncCall:
         self.changed = asyncio.Event()
         self.timer: asyncio.TimerHandle | None = None
         self.call = caller.open_local(
-            path, self._on_message, self._on_end, metadata, user, peer, author)
+            path, self._on_message, self._on_end, metadata, user, peer, author
+        )
         self.request_turn()
 
     def _on_message(self, message: bytes) -> None:
@@ -142,12 +149,18 @@ class AsyncCall:
         if self.status is None:
             self.call.cancel()
             self.request_turn()
-        del self.call       # it refers back to this object, and the cycle would delay freeing
+        del self.call  # it refers back to this object, and the cycle would delay freeing
 
 
 async def invoke(
-    caller: Caller, path: str, request: bytes, metadata: dict[str, str] | None = None,
-    timeout: float | None = None, user: int = 0, peer: Peer = None, author: bytes = b"",
+    caller: Caller,
+    path: str,
+    request: bytes,
+    metadata: dict[str, str] | None = None,
+    timeout: float | None = None,
+    user: int = 0,
+    peer: Peer = None,
+    author: bytes = b"",
     is_gone: Callable[[], bool] | None = None,
 ) -> bytes:
     """Call a unary RPC and return its response. Raises Refused, also after `timeout` seconds.
@@ -165,7 +178,7 @@ async def invoke(
             response = await asyncio.wait_for(call.receive(), timeout)
         except TimeoutError:
             raise Refused(Grpc.DEADLINE_EXCEEDED, DEADLINE) from None
-        await call.receive()    # the status, which follows the response immediately
+        await call.receive()  # the status, which follows the response immediately
     if response is None:
         raise Refused(Grpc.INTERNAL, "the call ended without a response")
     return response

@@ -79,7 +79,7 @@ class WebSocket(asyncio.Protocol):
         spawn(self._run(app, scope))
 
     def _check_handshake(self, scope: Scope) -> Response:
-        headers = Headers(connection="upgrade", upgrade="websocket")    # http1 has checked these
+        headers = Headers(connection="upgrade", upgrade="websocket")  # http1 has checked these
         try:
             for name, value in scope["headers"]:
                 if name in (b"sec-websocket-key", b"sec-websocket-version"):
@@ -163,7 +163,8 @@ class WebSocket(asyncio.Protocol):
             self.protocol.send_ping(b"")
             self._flush()
         self.timer = self.loop.call_later(
-            limits.WEBSOCKET_PING_SECONDS, self._check_silence, unsent)
+            limits.WEBSOCKET_PING_SECONDS, self._check_silence, unsent
+        )
 
     # --- frames ---------------------------------------------------------------------------------
 
@@ -194,8 +195,9 @@ class WebSocket(asyncio.Protocol):
         """Read on, unless the parser or the application lags, or memory is short."""
         if self.unparsed or self.queued > limits.HTTP_AHEAD_BYTES_MAX:
             return
-        if (self._input_bytes <= limits.HTTP_AHEAD_BYTES_MAX
-                or not self.holder.must_wait(self._resume_reading)):
+        if self._input_bytes <= limits.HTTP_AHEAD_BYTES_MAX or not self.holder.must_wait(
+            self._resume_reading
+        ):
             self._resume_reading()
 
     def _on_frame(self, frame: Frame) -> None:
@@ -210,7 +212,7 @@ class WebSocket(asyncio.Protocol):
             message = bytes(self.fragments)
             self.fragments = bytearray()
             if self.is_text and not message.isascii():
-                message.decode()        # raises unless it is UTF-8
+                message.decode()  # raises unless it is UTF-8
             self.messages.append(message)
             self.queued += len(message) + MESSAGE_BYTES
             self.changed.set()
@@ -252,7 +254,8 @@ class WebSocket(asyncio.Protocol):
         match message["type"]:
             case "websocket.accept":
                 self.protocol = ServerProtocol(
-                    state=State.OPEN, max_size=message["bytes_max"], logger=_silent)
+                    state=State.OPEN, max_size=message["bytes_max"], logger=_silent
+                )
                 self.transport.write(self.response.serialize())
                 self.transport.resume_reading()
             case "websocket.send":

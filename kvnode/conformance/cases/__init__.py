@@ -13,8 +13,22 @@ from kvnode.base.errors import ArgumentError
 from kvnode.conformance.trial import Case
 
 GROUPS = (
-    "framing", "login", "batches", "resending", "refusals", "failover", "slow", "prefixes",
-    "transactions", "leases", "watch", "compaction", "restore", "unknown", "mixed")
+    "framing",
+    "login",
+    "batches",
+    "resending",
+    "refusals",
+    "failover",
+    "slow",
+    "prefixes",
+    "transactions",
+    "leases",
+    "watch",
+    "compaction",
+    "restore",
+    "unknown",
+    "mixed",
+)
 ALL: dict[str, Case] = {
     f"{group}/{name.replace('_', '-')}": case
     for group in GROUPS

@@ -46,8 +46,10 @@ async def credit(trial: Trial) -> None:
 async def lowered_credit(trial: Trial) -> None:
     """CREDIT lowers the limit of an open connection."""
     lower = Frame(Opcode.CREDIT, body=CREDIT_BYTES.to_bytes(8, "little"))
-    trial.inject(Once(is_response(Kind.PUT), lambda message: message.connection.deliver(lower)),
-                 faults.delay_and_reverse())
+    trial.inject(
+        Once(is_response(Kind.PUT), lambda message: message.connection.deliver(lower)),
+        faults.delay_and_reverse(),
+    )
     await trial.connect(Rule.CREDIT)
     await trial.put_and_get()
     await trial.finish(*[trial.start_put() for _ in range(20)])

@@ -43,7 +43,8 @@ async def no_leader(trial: Trial) -> None:
     refuse = faults.refuse(Code.NO_LEADER)
     trial.inject(
         when(lambda sent: sent.connection.member == member and bool(sent.frame.requests), refuse),
-        Once(has_opcode(Opcode.HELLO), refuse))
+        Once(has_opcode(Opcode.HELLO), refuse),
+    )
     await trial.put_and_get()
 
 
@@ -66,8 +67,11 @@ async def leaving(trial: Trial) -> None:
     connection = (await trial.wait(lambda: left.message, "a PUT")).connection
     get = await trial.sent(is_request(Kind.RANGE), "a RANGE")
     if get.connection is connection:
-        raise Violation(trial.rule, f"on a new connection, {get.frame}",
-                        f"on connection #{connection.number}, {get.frame}")
+        raise Violation(
+            trial.rule,
+            f"on a new connection, {get.frame}",
+            f"on connection #{connection.number}, {get.frame}",
+        )
     await trial.wait(lambda: connection.closed, "the binding closes the connection")
 
 

@@ -46,14 +46,17 @@ async def response_order(trial: Trial) -> None:
 
 async def malformed(trial: Trial) -> None:
     """Bytes follow the last item of a frame."""
+
     def append_bytes(message: Message) -> None:
         message.frame.body = b"extra"
 
     trial.inject(fault := Once(is_response(Kind.RANGE), append_bytes))
     await trial.connect(Rule.WELL_FORMED)
     await trial.reply(trial.adapter.send("get", key=trial.new_key()))
-    await trial.wait(lambda: fault.message and fault.message.connection.closed,
-                     "the binding closes the connection")
+    await trial.wait(
+        lambda: fault.message and fault.message.connection.closed,
+        "the binding closes the connection",
+    )
     await trial.put_and_get()
 
 
@@ -64,6 +67,8 @@ async def goodbye(trial: Trial) -> None:
     session = await trial.session()
     await trial.expect(trial.adapter.send("close"))
     close = Request(1, Kind.SESSION_CLOSE, body=SessionClose(session=session).SerializeToString())
-    await trial.sent(lambda sent: any(replace(item, id=1) == close for item in sent.frame.requests),
-                     Frame(Opcode.REQUESTS, requests=[close]))
+    await trial.sent(
+        lambda sent: any(replace(item, id=1) == close for item in sent.frame.requests),
+        Frame(Opcode.REQUESTS, requests=[close]),
+    )
     await trial.sent(has_opcode(Opcode.GOODBYE), Frame(Opcode.GOODBYE, session))

@@ -54,6 +54,7 @@ async def unreachable(trial: Trial) -> None:
 
 async def delayed_renewal(trial: Trial) -> None:
     """The response to a renewal takes half of the TTL, and later renewals get none."""
+
     def make_nothing_late(pong: Message) -> None:
         pong.frame.opcode, pong.frame.body = Opcode.RECEIVING, b""
 
@@ -62,8 +63,11 @@ async def delayed_renewal(trial: Trial) -> None:
     for _ in range(TRIES):
         if await _is_lost_in_time(trial):
             return
-    raise Violation(trial.rule, f"a loss {DELAYED_TTL} s after the LEASE_KEEP_ALIVE was sent",
-                    f"{TRIES} leases were not reported as lost {GRACE_SECONDS} s after that")
+    raise Violation(
+        trial.rule,
+        f"a loss {DELAYED_TTL} s after the LEASE_KEEP_ALIVE was sent",
+        f"{TRIES} leases were not reported as lost {GRACE_SECONDS} s after that",
+    )
 
 
 async def closed(trial: Trial) -> None:
@@ -108,7 +112,8 @@ class Lease:
         """Whether it is renewed for longer than a TTL, always in time, and not reported as lost."""
         times, replies = self.confirmed, self.trial.adapter.replies[self.command]
         await self.trial.wait(
-            lambda: replies or times[-1] - times[0] > REPORTED_TTL, "a LEASE_KEEP_ALIVE")
+            lambda: replies or times[-1] - times[0] > REPORTED_TTL, "a LEASE_KEEP_ALIVE"
+        )
         return not replies and all(b - a < REPORTED_TTL for a, b in pairwise(times))
 
 
@@ -145,5 +150,8 @@ async def _outlives_its_ttl(trial: Trial, cut: bool) -> None:
             trial.inject(Once(is_request(Kind.LEASE_KEEP_ALIVE), faults.drop_and_cut))
         if await lease.outlives_its_ttl():
             return
-    raise Violation(trial.rule, f"each LEASE_KEEP_ALIVE within {REPORTED_TTL} s of the last",
-                    f"{TRIES} leases were renewed too late, or reported as lost")
+    raise Violation(
+        trial.rule,
+        f"each LEASE_KEEP_ALIVE within {REPORTED_TTL} s of the last",
+        f"{TRIES} leases were renewed too late, or reported as lost",
+    )

@@ -27,17 +27,21 @@ async def wrong_password(trial: Trial) -> None:
     """The password is wrong."""
     async with trial.authentication():
         trial.rule = Rule.WRONG_PASSWORD
-        reply = await trial.reply(trial.adapter.send(
-            "connect", endpoints=trial.proxy.endpoints, user=USER, password="wrong"))
+        reply = await trial.reply(
+            trial.adapter.send(
+                "connect", endpoints=trial.proxy.endpoints, user=USER, password="wrong"
+            )
+        )
         trial.adapter.declare(reply)
         trial.adapter.need("login")
-        if "error" not in reply:    # The binding connects at its first request.
+        if "error" not in reply:  # The binding connects at its first request.
             reply = await trial.reply(trial.start_put().id)
         trial.compare(reply, code=Code.AUTH_FAILED)
 
 
 async def expired_token(trial: Trial) -> None:
     """The token has expired when the binding reconnects."""
+
     def expire(message: Message) -> None:
         if Hello.FromString(message.frame.body).token:
             faults.refuse(Code.INVALID_AUTH_TOKEN)(message)
@@ -102,8 +106,9 @@ async def _put_after_login_ended(trial: Trial) -> None:
     put = trial.start_put()
     reply = await trial.reply(put.id)
     # The session ends with the login. A binding that missed the refusal can't know the outcome.
-    missed = any(write.unrefused_attempts
-                 for body, write in trial.proxy.writes.items() if put.key in body)
+    missed = any(
+        write.unrefused_attempts for body, write in trial.proxy.writes.items() if put.key in body
+    )
     if not (missed and reply.get("code") == Code.OUTCOME_UNKNOWN):
         trial.compare(reply)
         await trial.stored(put.key, put.value)

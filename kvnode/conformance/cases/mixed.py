@@ -35,15 +35,25 @@ FAULTY_KINDS = Kind.WATCH, Kind.LEASE_GRANT, Kind.LEASE_KEEP_ALIVE, Kind.LEASE_R
 async def random_calls(trial: Trial) -> None:
     """Thousands of calls, with deadlines, watches and leases, meet random faults."""
     # These limits are small, so that the calls reach them, and a leak soon stops the binding.
-    trial.inject(faults.announce(
-        window=WINDOW, credit_bytes=CREDIT_BYTES,
-        max_request_bytes=CREDIT_BYTES - 100, max_batch_bytes=CREDIT_BYTES - 100))
+    trial.inject(
+        faults.announce(
+            window=WINDOW,
+            credit_bytes=CREDIT_BYTES,
+            max_request_bytes=CREDIT_BYTES - 100,
+            max_batch_bytes=CREDIT_BYTES - 100,
+        )
+    )
     await trial.connect(Rule.RECONNECT)
     revision = await trial.cluster.settled_revision()
-    lease = await trial.store.grant(REAL_TTL, id=1000 + revision)    # The ID must fit a double.
+    lease = await trial.store.grant(REAL_TTL, id=1000 + revision)  # The ID must fit a double.
     run = Run(trial, revision, lease.id)
-    rounds = ([run.bursts] * 48 + [run.held_responses] * 12 + [run.ended_session] * 6
-              + [run.outage] * 4 + [run.large_events] * 2)
+    rounds = (
+        [run.bursts] * 48
+        + [run.held_responses] * 12
+        + [run.ended_session] * 6
+        + [run.outage] * 4
+        + [run.large_events] * 2
+    )
     run.random.shuffle(rounds)
     for make_calls in rounds:
         await run.start_round()
@@ -52,7 +62,7 @@ async def random_calls(trial: Trial) -> None:
     await run.leases.revoke_all()
     await run.cancel_watches()
     await run.interrupt_writes()
-    for call in run.calls.writes.values():      # One that was not done may have been sent since.
+    for call in run.calls.writes.values():  # One that was not done may have been sent since.
         run.calls.check_write(call)
 
 
@@ -66,7 +76,7 @@ class Run:
         self.calls = Calls(trial, self.history, self.network, Random(f"calls {SEED}"), lease)
         self.watches = Watches(trial, self.history, Random(f"watches {SEED}"))
         self.leases = Leases(trial, self.network, Random(f"leases {SEED}"))
-        self.connection_count = 0       # before the last put of the previous round
+        self.connection_count = 0  # before the last put of the previous round
         trial.inject(self._set_heartbeat, self.leases.shorten, self.network)
         trial.proxy.may_give_up = self.calls.may_give_up
 
@@ -163,7 +173,7 @@ class Run:
         """No watch may come back on a new connection."""
         for watch in list(self.watches.open):
             await self.watches.cancel(watch)
-        for _ in range(2):      # The first connection may still get what was under way.
+        for _ in range(2):  # The first connection may still get what was under way.
             since = len(self.trial.proxy.sent)
             self.trial.proxy.cut()
             await self.calls.wait(self.calls.start_plain_put())
@@ -183,7 +193,7 @@ class Run:
         with self.network.holding():
             await self._start_writes()
             trial.adapter.send("close")
-            await asyncio.sleep(CLOSE_SECONDS)      # A binding may wait for the responses.
+            await asyncio.sleep(CLOSE_SECONDS)  # A binding may wait for the responses.
         await calls.wait(*calls.open)
         await self.history.update()
         calls.check_round(one_connection=False)
@@ -193,4 +203,5 @@ class Run:
         writes = [self.calls.start_plain_put(may_give_up=True) for _ in range(WINDOW + 4)]
         attempts, replies = self.network.attempts, self.trial.adapter.replies
         await self.trial.wait(
-            lambda: any(attempts[one.label] or replies[one.id] for one in writes), "a PUT")
+            lambda: any(attempts[one.label] or replies[one.id] for one in writes), "a PUT"
+        )

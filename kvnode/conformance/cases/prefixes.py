@@ -36,12 +36,14 @@ async def _selects(trial: Trial, prefix: bytes, keys: list[bytes]) -> None:
         start = await trial.cluster.settled_revision() + 1
         watch = trial.adapter.send("watch", prefix=prefix, start_revision=start)
         await trial.expect(watch, created=True)
-    for key in [*keys, prefix + b"last"]:       # The last event shows that no other came first.
+    for key in [*keys, prefix + b"last"]:  # The last event shows that no other came first.
         await trial.store.put(key)
     if watches:
         for key in [*selected, prefix + b"last"]:
             await trial.expect(watch, key=key)
     if "range" in trial.adapter.parts or not watches:
         stored = (await trial.store.range(b"\0", b"\0", keys_only=True)).kvs
-        await trial.expect(trial.adapter.send("range", prefix=prefix, serializable=False),
-                           keys=[kv.key for kv in stored if kv.key.startswith(prefix)])
+        await trial.expect(
+            trial.adapter.send("range", prefix=prefix, serializable=False),
+            keys=[kv.key for kv in stored if kv.key.startswith(prefix)],
+        )

@@ -24,8 +24,10 @@ async def again(trial: Trial) -> None:
     """A put and a get are refused once with each code that is marked again."""
     await trial.connect(Rule.RETRY)
     for code in sorted(AGAIN):
-        trial.inject(Once(is_request(Kind.PUT), faults.refuse(code)),
-                     Once(is_request(Kind.RANGE), faults.refuse(code)))
+        trial.inject(
+            Once(is_request(Kind.PUT), faults.refuse(code)),
+            Once(is_request(Kind.RANGE), faults.refuse(code)),
+        )
         await trial.put_and_get()
 
 
@@ -64,7 +66,8 @@ async def too_large(trial: Trial) -> None:
     """A put is larger than the whole credit. It must fail, and hold up no other request."""
     limit = CREDIT_BYTES // 2
     trial.inject(
-        faults.announce(credit_bytes=CREDIT_BYTES, max_request_bytes=limit, max_batch_bytes=limit))
+        faults.announce(credit_bytes=CREDIT_BYTES, max_request_bytes=limit, max_batch_bytes=limit)
+    )
     await trial.connect(Rule.SIZE)
     await trial.expect(trial.start_put(b"v" * CREDIT_BYTES).id, code=Code.REQUEST_TOO_LARGE)
     await trial.put_and_get()
@@ -99,6 +102,9 @@ async def _pauses(trial: Trial, attempt: Condition, fault: Fault, puts: int) -> 
         if failure in failures:
             hurried = hurried + 1 if start - failure < PAUSE_SECONDS_MIN else 0
         if hurried == 2 * len(trial.proxy.endpoints):
-            raise Violation(trial.rule, "a pause before the next attempt",
-                            f"{len(failures)} attempts in {OUTAGE_SECONDS:g} s, "
-                            f"and {hurried} in a row without a pause")
+            raise Violation(
+                trial.rule,
+                "a pause before the next attempt",
+                f"{len(failures)} attempts in {OUTAGE_SECONDS:g} s, "
+                f"and {hurried} in a row without a pause",
+            )

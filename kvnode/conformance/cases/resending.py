@@ -122,15 +122,19 @@ async def evicted_outcome(trial: Trial) -> None:
 async def _evicting(trial: Trial, sequence: int) -> Fault:
     """Refuses each attempt with this sequence of the first session."""
     session = await trial.session()
-    return when(lambda message: message.frame.session == session
-                and any(one.sequence == sequence for one in message.frame.requests),
-                faults.refuse(Code.OUTCOME_UNKNOWN))
+    return when(
+        lambda message: (
+            message.frame.session == session
+            and any(one.sequence == sequence for one in message.frame.requests)
+        ),
+        faults.refuse(Code.OUTCOME_UNKNOWN),
+    )
 
 
 async def _done_or_unknown(trial: Trial) -> None:
     put = trial.start_put()
     reply = await trial.reply(put.id)
-    if "error" in reply:    # The binding may leave the retry to its caller.
+    if "error" in reply:  # The binding may leave the retry to its caller.
         trial.compare(reply, code=Code.OUTCOME_UNKNOWN)
     else:
         await trial.stored(put.key, put.value)

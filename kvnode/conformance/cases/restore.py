@@ -32,6 +32,7 @@ async def lagging_member(trial: Trial) -> None:
 
 def _rewrite(reads: bool, **fields: int) -> Fault:
     """Sets fields in the header of each `created` response, and of each RANGE if `reads` is set."""
+
     def fault(message: Message) -> None:
         for response in message.frame.responses:
             is_read = response.kind == Kind.RANGE and not response.code

@@ -29,11 +29,13 @@ async def response(trial: Trial) -> None:
     key = trial.new_key()
     await trial.store.put(key, VALUE)
     await _keeps_connection(
-        trial, lambda: trial.expect(trial.adapter.send("get", key=key), value=VALUE))
+        trial, lambda: trial.expect(trial.adapter.send("get", key=key), value=VALUE)
+    )
 
 
 async def event(trial: Trial) -> None:
     """An event takes 3 s to arrive, and the response to a get waits for it."""
+
     async def transfer() -> None:
         watch = Watch(trial)
         await watch.open(await watch.write(VALUE))
@@ -54,8 +56,10 @@ async def handshake(trial: Trial) -> None:
 
 async def execution(trial: Trial) -> None:
     """Each attempt at a put takes four heartbeats, while PONGs arrive at once."""
-    trial.inject(faults.announce(heartbeat_ms=int(EXECUTION_SECONDS * 1000 / 4)),
-                 when(is_response(Kind.PUT), faults.delay(EXECUTION_SECONDS)))
+    trial.inject(
+        faults.announce(heartbeat_ms=int(EXECUTION_SECONDS * 1000 / 4)),
+        when(is_response(Kind.PUT), faults.delay(EXECUTION_SECONDS)),
+    )
     await trial.connect(Rule.PATIENCE)
     await trial.finish(trial.start_put())
 
@@ -70,5 +74,8 @@ async def _keeps_connection(trial: Trial, transfer: Callable[[], Awaitable[None]
         await transfer()
         if len(trial.proxy.connections) == connections:
             return
-    raise Violation(trial.rule, "one connection for the whole transfer",
-                    f"a new connection during each of {TRIES} transfers")
+    raise Violation(
+        trial.rule,
+        "one connection for the whole transfer",
+        f"a new connection during each of {TRIES} transfers",
+    )

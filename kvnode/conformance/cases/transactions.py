@@ -29,6 +29,7 @@ async def lost_response(trial: Trial) -> None:
 
 async def applied(trial: Trial) -> None:
     """Two transactions get the code APPLIED, and only one of them has succeeded."""
+
     def keep_outcome(message: Message) -> None:
         for response in message.frame.responses:
             if response.kind == Kind.TXN and not response.code:

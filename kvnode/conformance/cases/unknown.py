@@ -26,6 +26,7 @@ async def opcode(trial: Trial) -> None:
 
 async def flags(trial: Trial) -> None:
     """Unknown flags, unknown state bits and unused fields are set."""
+
     def set_bits(message: Message) -> None:
         message.frame.unused = 0xFF
         for response in message.frame.responses:
@@ -36,6 +37,7 @@ async def flags(trial: Trial) -> None:
 
 async def fields(trial: Trial) -> None:
     """HELLO_OK and all responses have unknown protobuf fields."""
+
     def add_fields(message: Message) -> None:
         if message.frame.opcode == Opcode.HELLO_OK:
             message.frame.body = UNKNOWN_FIELDS + message.frame.body
@@ -51,7 +53,7 @@ async def code(trial: Trial) -> None:
     await trial.connect(Rule.UNKNOWN_CODE)
     with trial.injecting(when(is_request(Kind.PUT), faults.refuse(250))):
         reply = await trial.reply(trial.start_put().id)
-    if "error" not in reply:    # The binding need not pass the number on.
+    if "error" not in reply:  # The binding need not pass the number on.
         trial.compare(reply, code=250)
     await trial.put_and_get()
 

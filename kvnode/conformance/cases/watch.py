@@ -61,11 +61,13 @@ async def cancel(trial: Trial) -> None:
     wanted = Frame(Opcode.CANCEL, body=request.id.to_bytes(4, "little"))
 
     def cancels(sent: Message) -> bool:
-        return ((sent.frame.opcode, sent.frame.body) == (wanted.opcode, wanted.body)
-                or bool(maybe_watch_request(sent, "cancel_request")))
+        return (sent.frame.opcode, sent.frame.body) == (wanted.opcode, wanted.body) or bool(
+            maybe_watch_request(sent, "cancel_request")
+        )
 
     await trial.wait(
-        lambda: message.connection.closed or any(map(cancels, trial.proxy.sent)), wanted)
+        lambda: message.connection.closed or any(map(cancels, trial.proxy.sent)), wanted
+    )
     await trial.put_and_get()
 
 
@@ -83,6 +85,7 @@ async def resume_before_event(trial: Trial) -> None:
 
 async def resume_in_history(trial: Trial) -> None:
     """A watch of old revisions is cut between `created` and its first event."""
+
     def drop_events(message: Message) -> None:
         responses = message.frame.responses
         responses[:] = [one for one in responses if not watch_response(one).events]
@@ -124,6 +127,7 @@ async def resume_in_future(trial: Trial) -> None:
 
 async def resume_in_split_message(trial: Trial) -> None:
     """The connection is cut after the first part of an event."""
+
     def is_split(message: Message) -> bool:
         return any(one.state & State.PART for one in message.frame.responses)
 
@@ -139,6 +143,7 @@ async def resume_in_split_message(trial: Trial) -> None:
 
 async def resume_after_no_leader(trial: Trial) -> None:
     """The stream ends with NO_LEADER, and its connection stays open."""
+
     def rename_cancellation(message: Message) -> None:
         for response in message.frame.responses:
             if response.code == Code.CANCELLED:

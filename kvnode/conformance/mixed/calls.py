@@ -76,7 +76,8 @@ class Calls:
         if self.trial.adapter.has("deadline"):
             call.may_give_up = random.random() < hurried_share
             call.fields["timeout_ms"] = (
-                random.choice(SHORT_TIMEOUTS_MS) if call.may_give_up else LONG_TIMEOUT_MS)
+                random.choice(SHORT_TIMEOUTS_MS) if call.may_give_up else LONG_TIMEOUT_MS
+            )
         if random.random() < FAULTY_SHARE:
             self.network.plan(random, call.label, bool(call.puts), waits=not call.may_give_up)
         return self._start(call)
@@ -125,7 +126,8 @@ class Calls:
         for call in calls:
             self.trial.rule = Rule.DEADLINE if call.may_give_up else Rule.RECONNECT
             call.reply = call.reply or await self.trial.reply(
-                call.id, f"a reply to the {call.op} with the id {call.id}")
+                call.id, f"a reply to the {call.op} with the id {call.id}"
+            )
 
     # --- checking replies -------------------------------------------------------------------------
 
@@ -156,23 +158,32 @@ class Calls:
         wanted = [(put["key"], put.get("lease", 0)) for put in call.puts if put["key"]]
         fields: Reply = {"revision": revisions[0]} if stored else {}
         if call.op == "put_batch":
-            fields = {"refused": [{"index": index, "code": Code.EMPTY_KEY}
-                                  for index, put in enumerate(call.puts) if not put["key"]]}
+            fields = {
+                "refused": [
+                    {"index": index, "code": Code.EMPTY_KEY}
+                    for index, put in enumerate(call.puts)
+                    if not put["key"]
+                ]
+            }
         elif call.op == "txn":
             held = fields["succeeded"] = self._condition_held(call, wrote=bool(stored))
             if call.fields["branch"] != ("success" if held else "failure"):
                 wanted = []
         found = [(kv.key, kv.lease) for kv in stored]
         if found != wanted or revisions != sorted(revisions):
-            raise self.violation(call, Rule.OUTCOME, f"the keys and leases {wanted} in this order, "
-                                 f"but the store has {found} at {revisions}")
+            raise self.violation(
+                call,
+                Rule.OUTCOME,
+                f"the keys and leases {wanted} in this order, "
+                f"but the store has {found} at {revisions}",
+            )
         if any(call.reply.get(name) != value for name, value in fields.items()):
             raise self.violation(call, Rule.RESPONSE, f"a reply with {to_json(fields)}")
 
     def _condition_held(self, call: Call, wrote: bool) -> bool:
         """Whether a transaction's key had its version at the revision that the reply names."""
         revision = call.reply.get("revision") or 0
-        if wrote:       # The condition saw the state before the write.
+        if wrote:  # The condition saw the state before the write.
             revision -= 1
         if not call.since <= revision <= self.history.revision:
             raise self.violation(call, Rule.RESPONSE, "the revision of the transaction")
@@ -182,8 +193,10 @@ class Calls:
     def _is_in_doubt(self, call: Call) -> bool:
         if any(one.state & State.FINAL for one in self.network.refusals(call.label)):
             return False
-        return any(one.response is None or one.response.code in MAYBE
-                   for one in self.network.attempts[call.label])
+        return any(
+            one.response is None or one.response.code in MAYBE
+            for one in self.network.attempts[call.label]
+        )
 
     def _check_read(self, call: Call) -> None:
         states = self.history.states_since(call.since)
@@ -198,11 +211,16 @@ class Calls:
         else:
             prefix = call.fields["prefix"]
             found = list(map(b64decode, call.reply.get("keys", ())))
-            right = any(found == sorted(key for key in keys if key.startswith(prefix))
-                        for keys in reversed(states))
+            right = any(
+                found == sorted(key for key in keys if key.startswith(prefix))
+                for keys in reversed(states)
+            )
         if not right or "error" in call.reply:
-            raise self.violation(call, Rule.RESPONSE, "what the store had at a revision from "
-                                 f"{call.since} to {self.history.revision}")
+            raise self.violation(
+                call,
+                Rule.RESPONSE,
+                f"what the store had at a revision from {call.since} to {self.history.revision}",
+            )
 
     def _check_failure(self, call: Call, one_connection: bool) -> None:
         """Requires a reason for the failure of a call that had time."""

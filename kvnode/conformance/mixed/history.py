@@ -26,7 +26,8 @@ class History:
     async def update(self) -> None:
         """Reads the changes up to now."""
         async for events in self.trial.store.past_events(
-                self.trial.prefix, prefix=True, start_revision=self.revision + 1):
+            self.trial.prefix, prefix=True, start_revision=self.revision + 1
+        ):
             for event in events:
                 self._add(event)
         self.acknowledged = self.revision

@@ -36,10 +36,10 @@ class Lease:
 class Leases:
     def __init__(self, trial: Trial, network: Network, random: Random) -> None:
         self.trial, self.network, self.random = trial, network, random
-        self.open: dict[int, Lease] = {}    # by real TTL
+        self.open: dict[int, Lease] = {}  # by real TTL
         self._ttls = count(REAL_TTL)
         self._round_ends: list[float] = []
-        self._rounds_with_losses: set[int] = set()      # only the quick ones
+        self._rounds_with_losses: set[int] = set()  # only the quick ones
 
     def shorten(self, message: Message) -> None:
         """A fault that reports the short TTL, and learns the IDs."""
@@ -90,7 +90,7 @@ class Leases:
         trial.rule, lease.granted = Rule.REVOKE, False
         reply = await trial.reply(lease.revoke_command)
         if "error" in reply or self._may_fail(Kind.LEASE_REVOKE):
-            return      # A binding may have a deadline of its own for this.
+            return  # A binding may have a deadline of its own for this.
         if await self._exists(lease):
             raise Violation(trial.rule, f"LEASE_REVOKE for {lease.id}", "the lease still exists")
 
@@ -104,8 +104,11 @@ class Leases:
         if recent > QUICK_ROUNDS:
             self._rounds_with_losses.add(len(self._round_ends))
         if not lease.is_short or len(self._rounds_with_losses) == TRIES:
-            raise Violation(Rule.RENEW, f"the lease of command {lease.command} stays alive",
-                            "it was reported as lost, while other requests got their responses")
+            raise Violation(
+                Rule.RENEW,
+                f"the lease of command {lease.command} stays alive",
+                "it was reported as lost, while other requests got their responses",
+            )
 
     async def revoke_all(self) -> None:
         """Revokes the leases as another client. The binding must notice it for the short ones."""

@@ -56,10 +56,10 @@ class Network:
         self.session = 0
         self.session_lost = False
         self._random = Random(seed)
-        self._hello_faults: list[int] = []      # a code refuses HELLO, and 0 loses HELLO_OK
+        self._hello_faults: list[int] = []  # a code refuses HELLO, and 0 loses HELLO_OK
         self._frozen: set[Connection] = set()
-        self._evicted: set[tuple[int, int]] = set()                 # session and sequence
-        self._stream_ends: dict[tuple[Connection, int], int] = {}   # the code that each will get
+        self._evicted: set[tuple[int, int]] = set()  # session and sequence
+        self._stream_ends: dict[tuple[Connection, int], int] = {}  # the code that each will get
         self._held: list[tuple[Connection, Response]] | None = None
 
     # --- planning ---------------------------------------------------------------------------------
@@ -67,16 +67,20 @@ class Network:
     def plan(self, random: Random, label: Label, write: bool = False, waits: bool = False) -> None:
         """Draws a script. `waits`: the caller has no short deadline."""
         self.scripts[label] = deque(
-            self._draw(random, label, write, waits) for _ in range(random.randint(1, 3)))
+            self._draw(random, label, write, waits) for _ in range(random.randint(1, 3))
+        )
         if isinstance(label, bytes) and random.random() < 0.4:
             self.scripts[label][-1] = Step(self._refuse, random.choice(REFUSALS), on_request=True)
 
     def _draw(self, random: Random, label: Label, write: bool, waits: bool) -> Step:
         again, maybe = random.choice(sorted(AGAIN)), random.choice(sorted(MAYBE & AGAIN))
         weights = {
-            Step(self._cut, on_request=True): 4, Step(self._cut): 8, Step(self._freeze): 1,
+            Step(self._cut, on_request=True): 4,
+            Step(self._cut): 8,
+            Step(self._freeze): 1,
             Step(self._cut_twice, random.choice([0, again])): 3,
-            Step(self._leave): 2, Step(self._end_with_error, maybe): 2,
+            Step(self._leave): 2,
+            Step(self._end_with_error, maybe): 2,
         }
         if label == Kind.WATCH:
             weights[Step(self._end_stream, random.choice([Code.NO_LEADER, maybe]))] = 10
@@ -86,7 +90,7 @@ class Network:
         if write:
             weights[Step(self._evict, on_request=True)] = 2
             weights[Step(self._refuse, random.choice(sorted(MAYBE - AGAIN)))] = 2
-        if write and waits:     # Without a caller, nothing would notice that the credit stays used.
+        if write and waits:  # Without a caller, nothing would notice that the credit stays used.
             weights[Step(self._remove)] = 1
         return random.choices(list(weights), list(weights.values()))[0]
 
@@ -100,8 +104,11 @@ class Network:
     def refusals(self, label: Label) -> list[Response]:
         """Returns the delivered refusals after which a binding may give up."""
         ignored = AGAIN | {Code.OK, Code.APPLIED, Code.OUTCOME_UNKNOWN, Code.CANCELLED}
-        return [one.response for one in self.attempts[label]
-                if one.response and one.response.code not in ignored]
+        return [
+            one.response
+            for one in self.attempts[label]
+            if one.response and one.response.code not in ignored
+        ]
 
     @contextmanager
     def holding(self) -> Iterator[None]:

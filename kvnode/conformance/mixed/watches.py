@@ -63,8 +63,13 @@ class Watches:
                 kv = event.kv
                 if kv.key.startswith(watch.prefix) and kv.mod_revision >= watch.start:
                     value = {"value": kv.value} if event.type == "PUT" else {}
-                    await self.trial.expect(watch.command, type=event.type,
-                                            revision=kv.mod_revision, key=kv.key, **value)
+                    await self.trial.expect(
+                        watch.command,
+                        type=event.type,
+                        revision=kv.mod_revision,
+                        key=kv.key,
+                        **value,
+                    )
             watch.checked = len(self.history.events)
 
     async def _first_revision(self, watch: Watch) -> int:

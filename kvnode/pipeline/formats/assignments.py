@@ -31,6 +31,7 @@ _SINGLE_QUOTED = re.compile(r"[^=]*=[^\S\r\n]*'((?:\\.|[^'\\])*+)'", re.DOTALL)
 
 def read_env(data: bytes, folder: bytes, out: Collector) -> None:
     """Reads a .env file into keys below `folder`. Bytes that are not UTF-8 stay as they are."""
+
     def encode(text: str) -> bytes:
         return text.encode(errors="surrogateescape")
 
@@ -40,7 +41,7 @@ def read_env(data: bytes, folder: bytes, out: Collector) -> None:
         return
     for binding in parse_stream(io.StringIO(whole)):
         text, line = binding.original
-        line += text.removesuffix(text.lstrip()).count("\n")    # it includes earlier blank lines
+        line += text.removesuffix(text.lstrip()).count("\n")  # it includes earlier blank lines
         if binding.key is not None and binding.value is not None:
             out.charge(len(folder), line)
             quoted = _SINGLE_QUOTED.match(text)
@@ -88,7 +89,7 @@ def _logical_lines(text: str, first: int) -> Iterator[tuple[int, str]]:
         if not parts and line[:1] in ("", "#", "!"):
             continue
         final_backslashes = len(line) - len(line.rstrip("\\"))
-        if final_backslashes % 2:       # the last one is not escaped, so the line continues
+        if final_backslashes % 2:  # the last one is not escaped, so the line continues
             parts.append(line[:-1])
         else:
             yield number - len(parts), "".join([*parts, line])
@@ -114,7 +115,8 @@ def _quote(name: bytes, value: bytes) -> bytes:
         return b'"%s"' % re.sub(rb'["\\]', rb"\\\g<0>", value)
     raise PipelineError(
         f"the value of {name.decode()} has $ or ` as well as a quote or a backslash, and readers "
-        "of env files disagree about that; use `kvnode exec`, or --exclude its key")
+        "of env files disagree about that; use `kvnode exec`, or --exclude its key"
+    )
 
 
 def encode_properties(records: Iterable[Record], prefix: bytes) -> bytes:
@@ -127,11 +129,14 @@ def encode_properties(records: Iterable[Record], prefix: bytes) -> bytes:
         if not name:
             raise PipelineError(f"the key {printable(key)} has no name; --exclude it")
         if keys.setdefault(name, key) != key:
-            raise PipelineError(f"{printable(keys[name])} and {printable(key)} would both be the "
-                                f"property {printable(name)}; --exclude one of them")
+            raise PipelineError(
+                f"{printable(keys[name])} and {printable(key)} would both be the "
+                f"property {printable(name)}; --exclude one of them"
+            )
         try:
             lines.append(javaproperties.join_key_value(name.decode(), record.value.decode()))
         except UnicodeDecodeError:
             raise PipelineError(
-                f"the key {printable(key)} or its value is not UTF-8; --exclude it") from None
+                f"the key {printable(key)} or its value is not UTF-8; --exclude it"
+            ) from None
     return "".join(f"{line}\n" for line in lines).encode()

@@ -11,8 +11,14 @@ import msgspec
 BOM = codecs.BOM_UTF8
 UTF16_BOMS = codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE
 EXTENSIONS = {
-    ".jsonl": "jsonl", ".ndjson": "jsonl", ".yaml": "yaml", ".yml": "yaml", ".json": "json",
-    ".toml": "toml", ".env": "env", ".properties": "properties",
+    ".jsonl": "jsonl",
+    ".ndjson": "jsonl",
+    ".yaml": "yaml",
+    ".yml": "yaml",
+    ".json": "json",
+    ".toml": "toml",
+    ".env": "env",
+    ".properties": "properties",
 }
 _JSONL_START = re.compile(rb'\s*\{\s*"(key|value)(_b64)?"\s*:')
 _Fields = dict[str, msgspec.Raw]
@@ -21,7 +27,7 @@ _Fields = dict[str, msgspec.Raw]
 def by_name(path: str) -> str | None:
     """Returns the format that a file's extension stands for."""
     _, dot, extension = path.lower().rpartition(".")
-    is_env = os.path.basename(path).startswith(".env.")     # such as .env.production
+    is_env = os.path.basename(path).startswith(".env.")  # such as .env.production
     return EXTENSIONS.get(dot + extension, "env" if is_env else None)
 
 

@@ -28,12 +28,13 @@ from kvnode.pipeline.formats.tree import DocumentError, Entry, List, Map, is_nul
 _JSON_STRING = re.compile(r'"[^"\\]*(?:\\.[^"\\]*)*"\s*(:?)')
 _TOML_NAME = re.compile(r"""(?:^|[\[.{,])\s*("[^"]*"|'[^']*'|[\w-]+)\s*(?=[=.\]])""")
 _TOML_DEEP_NAME = re.compile(
-    r"""(?:^|[\[{,])(?:[ \t]*+(?:"(?:[^"\\\n]|\\.)*+"|'[^'\n]*+'|[\w-]++)[ \t]*+\.){100}""", re.M)
+    r"""(?:^|[\[{,])(?:[ \t]*+(?:"(?:[^"\\\n]|\\.)*+"|'[^'\n]*+'|[\w-]++)[ \t]*+\.){100}""", re.M
+)
 """The parser's time and memory grow with the square of a dotted name's length."""
 _YAML_TAG = "tag:yaml.org,2002:"
 _TAG_DIRECTIVE = re.compile(rb"%TAG[ \t]+![\w!-]*[ \t]+[!-~]*")
 _DIRECTIVES_MAX, _DIRECTIVE_BYTES_MAX = 100, 200
-_NODE_BYTES = 64    # what an alias is charged for each node, besides its text
+_NODE_BYTES = 64  # what an alias is charged for each node, besides its text
 _DEPTH_MAX = 150
 _TOO_DEEP = "the document is nested too deeply"
 
@@ -82,8 +83,12 @@ def _map(entries: Iterable[Entry], out: Collector) -> Map:
 
 def _list(items: Iterable[tuple[int, Any]], out: Collector) -> List:
     """Makes a list from the line and the tree of each item."""
-    return List({str(number): Entry(str(number), out.file, line, 0, tree)
-                 for number, (line, tree) in enumerate(items)})
+    return List(
+        {
+            str(number): Entry(str(number), out.file, line, 0, tree)
+            for number, (line, tree) in enumerate(items)
+        }
+    )
 
 
 # --- JSON -----------------------------------------------------------------------------------------
@@ -101,8 +106,13 @@ def _parse_json(text: str, out: Collector) -> Any:
         return Entry(name, out.file, line, column, build(item, line))
 
     try:
-        parsed = json.loads(text, object_pairs_hook=tuple, parse_int=unquoted,
-                            parse_float=unquoted, parse_constant=unquoted)
+        parsed = json.loads(
+            text,
+            object_pairs_hook=tuple,
+            parse_int=unquoted,
+            parse_float=unquoted,
+            parse_constant=unquoted,
+        )
     except json.JSONDecodeError as error:
         raise DocumentError(error.lineno, f"not JSON: {error.msg}") from None
     places = _json_places(text)
@@ -126,6 +136,7 @@ def _json_places(text: str) -> Iterator[tuple[int, int]]:
 
 def _parse_toml(text: str, out: Collector) -> Any:
     """Integers and dates lose their spelling, and floats their underscores."""
+
     def build(value: Any, line: int) -> Any:
         if isinstance(value, dict):
             return _map([entry(name, line, item) for name, item in value.items()], out)
@@ -173,8 +184,8 @@ class _YamlParser:
         self._data = data
         self._out = out
         self._any_tags = any_tags
-        self._anchors: dict[str, tuple[Any, int]] = {}      # the tree, or None while it is open
-        self._bytes = 0     # of all nodes so far, with aliases expanded
+        self._anchors: dict[str, tuple[Any, int]] = {}  # the tree, or None while it is open
+        self._bytes = 0  # of all nodes so far, with aliases expanded
 
     def documents(self) -> list[Entry]:
         roots = []
@@ -225,7 +236,7 @@ class _YamlParser:
             yield event
 
     def _alias(self, anchor: str, line: int) -> Any:
-        if anchor not in self._anchors:     # not named: it may be a password that lacks its quotes
+        if anchor not in self._anchors:  # not named: it may be a password that lacks its quotes
             raise DocumentError(line, "undefined alias; put a value that starts with * in quotes")
         tree, size = self._anchors[anchor]
         if tree is None:
@@ -263,7 +274,7 @@ def _event_reader(data: bytes) -> Callable[[], Any]:
 
     libyaml compares each %TAG with all others, and copies its prefix for each use.
     """
-    found = _TAG_DIRECTIVE.findall(data.replace(b"\0", b""))     # it also reads UTF-16
+    found = _TAG_DIRECTIVE.findall(data.replace(b"\0", b""))  # it also reads UTF-16
     if len(set(found)) > _DIRECTIVES_MAX or any(len(one) > _DIRECTIVE_BYTES_MAX for one in found):
         raise yaml.MarkedYAMLError(problem="the %TAG directives are too many or too long")
     return yaml.CSafeLoader(data).get_event

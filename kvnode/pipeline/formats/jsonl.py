@@ -37,15 +37,18 @@ def read_jsonl(lines: Iterable[bytes], out: Collector) -> None:
                 out.reject(number, _syntax_fault(text, error), text)
             continue
         key, value = line.key_b64, line.value_b64
-        if (key is UNSET) == (line.key is UNSET):       # it has both forms, or neither
+        if (key is UNSET) == (line.key is UNSET):  # it has both forms, or neither
             out.reject(number, _field_fault("key", missing=key is UNSET), text)
         elif (value is UNSET) == (line.value is UNSET):
             out.reject(number, _field_fault("value", missing=value is UNSET), text)
         elif line.key == "":
             out.reject(number, "the key is empty", text)
         else:
-            add_key(key_below(prefix, line.key.encode()) if key is UNSET else prefix + key,
-                    line.value.encode() if value is UNSET else value, number)
+            add_key(
+                key_below(prefix, line.key.encode()) if key is UNSET else prefix + key,
+                line.value.encode() if value is UNSET else value,
+                number,
+            )
 
 
 def check_syntax(data: bytes, out: Collector) -> None:

@@ -7,16 +7,24 @@ from __future__ import annotations
 
 import re
 
-_BY_START = [(re.compile(start), reason) for start, reason in [
-    (rb"version https?://(git-lfs\.github\.com|hawser\.github\.com|git-media\.io)/",
-     "a Git LFS pointer; run `git lfs pull`"),
-    (rb"/annex/objects/\S+--", "a git-annex pointer; run `git annex get`"),
-    (rb"\0GITCRYPT\0", "locked by git-crypt; run `git-crypt unlock`"),
-    (rb"\$ANSIBLE_VAULT;", "encrypted by Ansible Vault; decrypt it first"),
-    (rb"age-encryption\.org/v1\n|-----BEGIN AGE ENCRYPTED", "encrypted by age; decrypt it first"),
-    (rb"-----BEGIN PGP MESSAGE", "encrypted by PGP; decrypt it first"),
-    (rb"U2FsdGVkX1|Salted__", "encrypted by OpenSSL or transcrypt; decrypt it first"),
-]]
+_BY_START = [
+    (re.compile(start), reason)
+    for start, reason in [
+        (
+            rb"version https?://(git-lfs\.github\.com|hawser\.github\.com|git-media\.io)/",
+            "a Git LFS pointer; run `git lfs pull`",
+        ),
+        (rb"/annex/objects/\S+--", "a git-annex pointer; run `git annex get`"),
+        (rb"\0GITCRYPT\0", "locked by git-crypt; run `git-crypt unlock`"),
+        (rb"\$ANSIBLE_VAULT;", "encrypted by Ansible Vault; decrypt it first"),
+        (
+            rb"age-encryption\.org/v1\n|-----BEGIN AGE ENCRYPTED",
+            "encrypted by age; decrypt it first",
+        ),
+        (rb"-----BEGIN PGP MESSAGE", "encrypted by PGP; decrypt it first"),
+        (rb"U2FsdGVkX1|Salted__", "encrypted by OpenSSL or transcrypt; decrypt it first"),
+    ]
+]
 _SOPS_MAC = re.compile(rb"""mac["']?[ \t]*[:=][ \t]*["']?ENC\[AES256_GCM,data:""")
 
 

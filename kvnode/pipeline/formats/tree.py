@@ -14,8 +14,11 @@ from collections.abc import Callable
 from dataclasses import dataclass, field
 from typing import Any, NamedTuple
 
-_WORDS = {spelling: word for word in ("true", "false", "null")
-          for spelling in (word, word.title(), word.upper())} | {"": "null", "~": "null"}
+_WORDS = {
+    spelling: word
+    for word in ("true", "false", "null")
+    for spelling in (word, word.title(), word.upper())
+} | {"": "null", "~": "null"}
 _DECIMAL = re.compile(r"(?:\+|(-))?(?=\.?[0-9])(0|[1-9][0-9]*|)(\.[0-9]*)?([eE][-+]?[0-9]+)?")
 _OTHER_BASE = re.compile(r"0x[0-9a-fA-F]{1,256}|0o[0-7]{1,256}")
 
@@ -67,8 +70,9 @@ def unquoted(text: str) -> Literal | str:
         return Literal(text, _WORDS[text])
     if number := _DECIMAL.fullmatch(text):
         sign, whole, fraction, exponent = number.groups("")
-        return Literal(text, sign + (whole or "0") + (".0" if fraction == "." else fraction)
-                       + exponent)
+        return Literal(
+            text, sign + (whole or "0") + (".0" if fraction == "." else fraction) + exponent
+        )
     return Literal(text, str(int(text, 0))) if _OTHER_BASE.fullmatch(text) else text
 
 
@@ -87,6 +91,7 @@ def plain(tree: Any, of_literal: Callable[[str], Any]) -> Any:
 
 def parse_literal(text: str) -> Any:
     """Returns the Python value of a literal's JSON. Python refuses very long integers."""
+
     def parse_int(digits: str) -> int | float:
         return int(digits) if len(digits) < 400 else float(digits)
 

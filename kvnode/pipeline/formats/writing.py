@@ -16,10 +16,10 @@ from kvnode.pipeline.formats.documents import parse
 from kvnode.pipeline.formats.flattening import as_json
 from kvnode.pipeline.formats.tree import item_names, plain, unquoted
 
-_BRACKETS_DEEP_MAX = 40     # with the depth of its key, a value stays within what an import reads
+_BRACKETS_DEEP_MAX = 40  # with the depth of its key, a value stays within what an import reads
 _PLAIN_NUMBER = re.compile(rb"(?!-0\Z)-?(0|[1-9][0-9]*)(\.0|\.[0-9]*[1-9])?")
 """Other spellings would not survive a parser: 1.10 becomes 1.1, and 010 becomes 8."""
-_DIGITS_MAX = 15            # Helm and JavaScript read every number as a double
+_DIGITS_MAX = 15  # Helm and JavaScript read every number as a double
 _TYPED_IN_GO = re.compile(r"[yYnN]|[-+]?(0[xXoObB]\w+|[0-9_]*(\.[0-9_]*)?([eE][-+]?[0-9_]+)?)")
 
 

@@ -74,16 +74,16 @@ from kvnode.storage.store import is_damage
 log = logging.getLogger("applier")
 
 SMALL_BYTES = 16 * 1024
-REPORT_SECONDS = 0.25       # APPLIED is sent this long after a commit, or after REPORT_BYTES
+REPORT_SECONDS = 0.25  # APPLIED is sent this long after a commit, or after REPORT_BYTES
 REPORT_BYTES = 16 * MIB
-NEAR_QUOTA_BYTES = 16 * REPORT_BYTES    # with less room, the next report may raise the alarm
+NEAR_QUOTA_BYTES = 16 * REPORT_BYTES  # with less room, the next report may raise the alarm
 NEAR_QUOTA_REPORT_SECONDS = 0.02
 IDLE_SECONDS = 1.0
 BATCH_BYTES_MAX = 8 * MIB
-BATCH_PART = 16             # of the memory for tables, so that a batch normally fits
+BATCH_PART = 16  # of the memory for tables, so that a batch normally fits
 SPACE_POLL_SECONDS = 0.2
 ALL_GATEWAYS = (1 << 64) - 1
-_FEED, _RESULTS = Frame.FEED, Frame.RESULTS     # looking them up is slow
+_FEED, _RESULTS = Frame.FEED, Frame.RESULTS  # looking them up is slow
 
 
 class Applier:
@@ -99,20 +99,26 @@ class Applier:
         self.state = state = OpenState(self.opened, outside.machine)
         self.pending = Pending()
         self.batch_bytes_max = min(BATCH_BYTES_MAX, config.memtable_bytes // BATCH_PART)
-        self.stalled_us = 0                     # since when writes wait for a flush
+        self.stalled_us = 0  # since when writes wait for a flush
         self.compact_revision = state.machine.compact_revision
-        self.rehearsal: Rehearsal | None = None     # requested, and not run yet
+        self.rehearsal: Rehearsal | None = None  # requested, and not run yet
         self.report_scheduled = False
         self.unreported_bytes = 0
-        self.gateways: dict[int, Peer] = {}     # by incarnation
-        self.gateway_bits: dict[Peer, int] = {}     # in WAITING
+        self.gateways: dict[int, Peer] = {}  # by incarnation
+        self.gateway_bits: dict[Peer, int] = {}  # in WAITING
         self.server = outside.listen()
         loop.add_source(self.server, self.on_gateways)
         self.consensus = ConsensusLink(loop, outside.connect, self.on_connect, self.on_consensus)
         reads = LongReads(self.counters, loop, config.gateways, self.room_bytes)
         self.freeing = Freeing(state, loop, reads, config.compaction_batch_limit, self.announce)
-        self.defrag = Defragmenter(state, loop, self.consensus, outside.builder, self.on_switched,
-                                   lambda: self.freeing.slices > 0)
+        self.defrag = Defragmenter(
+            state,
+            loop,
+            self.consensus,
+            outside.builder,
+            self.on_switched,
+            lambda: self.freeing.slices > 0,
+        )
         self.copier = SnapshotCopier(self.opened, loop, self.consensus, outside.copier)
         if config.scrub_period > 0:
             scrubbing = Scrubbing(state, loop, self.consensus, outside, config.scrub_period)
@@ -162,7 +168,7 @@ class Applier:
         elif kind == Frame.FETCHED:
             self.defrag.on_fetched(payload)
         elif kind == Frame.HELLO:
-            self.defrag.catch_up()    # a restarted consensus has lost the last FETCH
+            self.defrag.catch_up()  # a restarted consensus has lost the last FETCH
 
     def send_members(self) -> None:
         """Sends the member table that is stored in the database."""
@@ -181,7 +187,7 @@ class Applier:
     def _send_leases(self, count: int, changes: bytes) -> None:
         index = self.state.machine.applied_index
         self.consensus.send(Frame.LEASES, frames.LeaseChanges(index, count, changes).encode())
-        self.counters.set(LEASES, index)    # lets consensus see if it has them all
+        self.counters.set(LEASES, index)  # lets consensus see if it has them all
 
     def send_applied(self) -> None:
         """Reports progress, which consensus uses to truncate the log and to enforce the quota."""
@@ -202,9 +208,15 @@ class Applier:
     def publish_quota(self) -> None:
         """Tells the gateways how much their proposals may store."""
         machine, config = self.state.machine, self.config
-        self.counters.set(STORED_MAX, stored_max(
-            machine.stored_bytes, machine.used_bytes(), config.quota_backend_bytes,
-            config.max_request_bytes))
+        self.counters.set(
+            STORED_MAX,
+            stored_max(
+                machine.stored_bytes,
+                machine.used_bytes(),
+                config.quota_backend_bytes,
+                config.max_request_bytes,
+            ),
+        )
 
     def room_bytes(self) -> int:
         """Returns how much of the quota is left, or 0 if there is no quota."""
@@ -310,7 +322,7 @@ class Applier:
         flusher = self.opened.flusher
         if flusher.poll():
             hit("flushed")
-            self.announce()     # consensus cuts the log, and the gateways let go of the table
+            self.announce()  # consensus cuts the log, and the gateways let go of the table
         shortage = flusher.shortage(self.pending.bytes)
         self.counters.set(SHORTAGE, shortage)
         if shortage:
@@ -325,7 +337,7 @@ class Applier:
         if flusher.is_blocked():
             return
         if self.counters.get(LOG_SHORTAGE):
-            flusher.request(lambda: None)       # so that the log is cut
+            flusher.request(lambda: None)  # so that the log is cut
         self.defrag.reclaim_space()
 
     # --- gateways -------------------------------------------------------------------------------
@@ -352,7 +364,8 @@ class Applier:
         machine = self.state.machine
         compacted = max(0, machine.compact_revision)
         return frames.Head.numbers.pack(
-            machine.applied_index, machine.revision, compacted, self.opened.generation)
+            machine.applied_index, machine.revision, compacted, self.opened.generation
+        )
 
     def wake_gateways(self, bits: int) -> None:
         """Sends the database's position to the gateways that have one of these bits."""
@@ -396,13 +409,13 @@ class Applier:
         self.send_members()
         self.loop.remove(self.flush_fd)
         self.use_generation()
-        self.loop.want_idle()       # the new database may have more to free
+        self.loop.want_idle()  # the new database may have more to free
         self.announce()
 
     def use_generation(self) -> None:
         """Watches the current generation's flushes and publishes its position."""
         self.flush_fd: int = self.opened.flusher.fileno()
-        self.loop.add(self.flush_fd, lambda: self.poll_flush())     # it is cpdef
+        self.loop.add(self.flush_fd, lambda: self.poll_flush())  # it is cpdef
         self.counters.set(APPLIED, self.state.machine.applied_index)
         self.counters.set(GENERATION, self.opened.generation)
         self.publish_quota()
@@ -430,8 +443,9 @@ def main(start: Start) -> None:
         applier = Applier(start, loop, outside)
         serve(start, loop, applier)
     except MigrationError as error:
-        log.exception(f"{error}. The data is intact: "
-                      "see docs/guides/upgrade.md#if-a-migration-fails")
+        log.exception(
+            f"{error}. The data is intact: see docs/guides/upgrade.md#if-a-migration-fails"
+        )
         sys.exit(EXIT_FATAL)
     except (DiskError, ConfigError, NewerFormatError) as error:
         if is_damage(error):
@@ -442,8 +456,8 @@ def main(start: Start) -> None:
         log.error(str(error))
         if isinstance(error, ConfigError | NewerFormatError):
             sys.exit(EXIT_FATAL)
-        if isinstance(error, DiskFullError) or space.low():     # LMDB may report it as EIO
+        if isinstance(error, DiskFullError) or space.low():  # LMDB may report it as EIO
             sys.exit(EXIT_NO_SPACE)
-        if applier is None:     # A damaged size looks like a lack of memory, for example.
+        if applier is None:  # A damaged size looks like a lack of memory, for example.
             log.error(f"if `kvnode verify` fails on a copy on another machine, {REPLACE_MEMBER}")
-        sys.exit(1 if applier else EXIT_FATAL)     # a restart won't help if opening failed
+        sys.exit(1 if applier else EXIT_FATAL)  # a restart won't help if opening failed

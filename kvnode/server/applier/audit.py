@@ -32,7 +32,7 @@ _ACCESS = {0: "READ", 1: "WRITE", 2: "READWRITE"}
 class _Line(NamedTuple):
     message: str
     request: MessageType
-    labels: dict[str, str]      # for each field of the request that is logged, its name in the log
+    labels: dict[str, str]  # for each field of the request that is logged, its name in the log
 
 
 _KEY_RANGE = {"key": "key", "range_end": "range-end"}
@@ -43,22 +43,30 @@ _LINES: dict[int, _Line] = {
     Kind.USER_ADD: _Line("added a user", protos.AuthUserAddRequest, {"name": "user-name"}),
     Kind.USER_DELETE: _Line("deleted a user", protos.AuthUserDeleteRequest, {"name": "user-name"}),
     Kind.USER_CHANGE_PASSWORD: _Line(
-        "changed a password of a user", protos.AuthUserChangePasswordRequest,
-        {"name": "user-name"}),
+        "changed a password of a user", protos.AuthUserChangePasswordRequest, {"name": "user-name"}
+    ),
     Kind.USER_GRANT_ROLE: _Line(
-        "granted a role to a user", protos.AuthUserGrantRoleRequest,
-        {"user": "user-name", "role": "role-name"}),
+        "granted a role to a user",
+        protos.AuthUserGrantRoleRequest,
+        {"user": "user-name", "role": "role-name"},
+    ),
     Kind.USER_REVOKE_ROLE: _Line(
-        "revoked a role from a user", protos.AuthUserRevokeRoleRequest,
-        {"name": "user-name", "role": "role-name"}),
+        "revoked a role from a user",
+        protos.AuthUserRevokeRoleRequest,
+        {"name": "user-name", "role": "role-name"},
+    ),
     Kind.ROLE_ADD: _Line("created a role", protos.AuthRoleAddRequest, {"name": "role-name"}),
     Kind.ROLE_DELETE: _Line("deleted a role", protos.AuthRoleDeleteRequest, {"role": "role-name"}),
     Kind.ROLE_GRANT_PERMISSION: _Line(
-        "granted a permission to a role", protos.AuthRoleGrantPermissionRequest,
-        {"name": "role-name"}),
+        "granted a permission to a role",
+        protos.AuthRoleGrantPermissionRequest,
+        {"name": "role-name"},
+    ),
     Kind.ROLE_REVOKE_PERMISSION: _Line(
-        "revoked a permission from a role", protos.AuthRoleRevokePermissionRequest,
-        {"role": "role-name", **_KEY_RANGE}),
+        "revoked a permission from a role",
+        protos.AuthRoleRevokePermissionRequest,
+        {"role": "role-name", **_KEY_RANGE},
+    ),
 }
 
 Fields = dict[str, object]
@@ -68,7 +76,7 @@ def log_request(index: int, kind: int, body: bytes, user: int, name: bytes, orig
     """Logs one of `Machine.audited`. `origin` is the author of the client's connection."""
     line = _LINES[kind]
     fields: Fields = {}
-    with suppress(DecodeError):     # a line must never stop the applier
+    with suppress(DecodeError):  # a line must never stop the applier
         request = line.request.read(decode_fields(body))
         fields |= _texts(request, line.labels)
         if kind == Kind.COMPACT:
@@ -95,9 +103,12 @@ def log_members(index: int, old: MemberTable, new: MemberTable, context: bytes) 
         row = after or before
         if message and row:
             fields = {
-                "member": f"{member:x}", "name": log_text(row.name.encode()),
-                "peer-urls": log_text(",".join(row.peer_urls).encode()), "learner": row.learner,
-                **by}
+                "member": f"{member:x}",
+                "name": log_text(row.name.encode()),
+                "peer-urls": log_text(",".join(row.peer_urls).encode()),
+                "learner": row.learner,
+                **by,
+            }
             log.info(message, extra={"fields": fields})
 
 
@@ -110,13 +121,18 @@ def _member_message(before: Member | None, after: Member | None) -> str:
 
 
 def _author_fields(author: bytes) -> Fields:
-    return {"author": log_text(author[1:]) or "unknown",
-            "author-kind": _AUTHOR_KINDS.get(author[:1], "unknown")}
+    return {
+        "author": log_text(author[1:]) or "unknown",
+        "author-kind": _AUTHOR_KINDS.get(author[:1], "unknown"),
+    }
 
 
 def _texts(message: NamedFields, labels: dict[str, str]) -> Fields:
-    return {label: log_text(message.string(name))
-            for name, label in labels.items() if message.strings(name)}
+    return {
+        label: log_text(message.string(name))
+        for name, label in labels.items()
+        if message.strings(name)
+    }
 
 
 def _permission_fields(request: NamedFields) -> Fields:

@@ -43,11 +43,11 @@ from kvnode.storage.store import Opened
 log = logging.getLogger("applier")
 
 COPY_BYTES_PER_SECOND = 100 * MIB
-COPY_BYTES_PER_SECOND_MIN = 16 * MIB    # a slower copier counts as this fast, so writes never stop
+COPY_BYTES_PER_SECOND_MIN = 16 * MIB  # a slower copier counts as this fast, so writes never stop
 ALLOWANCE_BYTES = 16 * MIB
 POLL_SECONDS = 0.05
 FLUSH_POLL_SECONDS = 0.005
-RECLAIM_SECONDS = 10.0          # between builds that nobody has asked for
+RECLAIM_SECONDS = 10.0  # between builds that nobody has asked for
 
 
 def retire(loop: Loop, retired: Retired, then: Callable[[], None] = lambda: None) -> None:
@@ -66,12 +66,12 @@ class Phase(Enum):
     """The steps of a defragmentation, in their order. A failure leads back to IDLE."""
 
     IDLE = auto()
-    FREEING = auto()        # the copy does not fit yet (invariant 8); usually skipped
-    FLUSHING = auto()       # the memtable is being written (invariant 4)
-    COPYING = auto()        # the copier is running
-    CATCHING_UP = auto()    # the log is being applied to the copy
-    FINISHING = auto()      # the same, but writes wait, so that this round is the last
-    RETIRING = auto()       # the copy is in use; new requests wait until the old file is deleted
+    FREEING = auto()  # the copy does not fit yet (invariant 8); usually skipped
+    FLUSHING = auto()  # the memtable is being written (invariant 4)
+    COPYING = auto()  # the copier is running
+    CATCHING_UP = auto()  # the log is being applied to the copy
+    FINISHING = auto()  # the same, but writes wait, so that this round is the last
+    RETIRING = auto()  # the copy is in use; new requests wait until the old file is deleted
 
 
 @dataclass
@@ -86,14 +86,14 @@ class Defragmenter:
     is_freeing: Callable[[], bool]
     waiting: list[Callable[[Code, bytes], None]] = field(default_factory=list)
     phase: Phase = Phase.IDLE
-    attempt: int = 0                # counts the flushes that were requested
-    builder: GenerationBuilder | None = None    # from COPYING to FINISHING
-    new: OpenState | None = None    # the copy, in CATCHING_UP and FINISHING
+    attempt: int = 0  # counts the flushes that were requested
+    builder: GenerationBuilder | None = None  # from COPYING to FINISHING
+    new: OpenState | None = None  # the copy, in CATCHING_UP and FINISHING
     started_us: int = 0
     debt: Debt = field(default_factory=partial(Debt, ALLOWANCE_BYTES))
-    copied_bytes: int = 0           # the part of the copy that has paid the debt
+    copied_bytes: int = 0  # the part of the copy that has paid the debt
     copied_at: float = 0.0
-    fetching_to: int = 0            # the last index of the latest FETCH
+    fetching_to: int = 0  # the last index of the latest FETCH
     reclaim_at: float = 0.0
 
     def charge(self, log_bytes: int) -> None:
@@ -155,7 +155,7 @@ class Defragmenter:
 
     def _on_flushed(self, attempt: int) -> None:
         if self.phase is not Phase.FLUSHING or attempt != self.attempt:
-            return      # that attempt was abandoned
+            return  # that attempt was abandoned
         try:
             self.builder = self.new_builder(self.state.opened, COPY_BYTES_PER_SECOND)
         except (DiskError, OSError) as error:
@@ -171,7 +171,7 @@ class Defragmenter:
     def _on_copied(self) -> None:
         assert self.builder is not None
         if not self.builder.has_outcome():
-            return    # a stale event of a descriptor whose number was reused in this turn
+            return  # a stale event of a descriptor whose number was reused in this turn
         self.loop.remove(self.builder.fileno())
         try:
             opened = self.builder.open()
@@ -182,7 +182,7 @@ class Defragmenter:
         hit("defrag-copied")
         self.new = OpenState(opened, self.state.load_machine)
         self.phase = Phase.CATCHING_UP
-        self.debt.clear()       # what the copier did ahead does not help the copy to catch up
+        self.debt.clear()  # what the copier did ahead does not help the copy to catch up
         self.catch_up()
 
     def catch_up(self) -> None:

@@ -22,7 +22,7 @@ UNFLUSHED_SLICES_MAX = 20
 BUSY_SECONDS = 0.05
 THROTTLED_RECORDS = 200
 THROTTLED_PAUSE_SECONDS = 0.004
-BYTES_PER_BUSY_US = 8       # gives freeing about a sixth of a busy applier's time
+BYTES_PER_BUSY_US = 8  # gives freeing about a sixth of a busy applier's time
 
 
 @dataclass
@@ -65,7 +65,7 @@ class Freeing:
     records_max: int
     on_done: Callable[[], None]
     small_write_at: float = -BUSY_SECONDS
-    slices: int = 0     # of the current pass
+    slices: int = 0  # of the current pass
 
     def charge_time(self, busy_us: int) -> None:
         """Charges a batch for its time. Even one that stores nothing prevents idle turns."""
@@ -96,7 +96,7 @@ class Freeing:
         try:
             more = self.state.free(min(records, self.records_max), self.reads.lowest() or None)
         except (MustWaitError, DiskFullError):
-            return True     # the next slice waits for the flusher
+            return True  # the next slice waits for the flusher
         self.slices += opened.store.commits - commits
         if self.slices and not more:
             if self.slices > UNFLUSHED_SLICES_MAX:

@@ -34,8 +34,8 @@ from kvnode.storage.store import Opened
 
 log = logging.getLogger("applier")
 
-_TYPE_OFFSET = 16   # in an entry's header
-FREEING_ALLOWANCE_BYTES = 64 * KIB      # about one slice
+_TYPE_OFFSET = 16  # in an entry's header
+FREEING_ALLOWANCE_BYTES = 64 * KIB  # about one slice
 
 Result = TypeVar("Result")
 
@@ -53,7 +53,7 @@ class OpenState:
         self.freeing_debt = Debt(FREEING_ALLOWANCE_BYTES)
         self.entries_max: int | None = None
         """How many entries the next batch may have, after a larger one did not fit."""
-        self._divided_until = 0     # the last index of that batch
+        self._divided_until = 0  # the last index of that batch
         self.load()
 
     def load(self) -> None:
@@ -79,7 +79,8 @@ class OpenState:
                 migrations[index] = migrations_between(old, new)
         data = batch[0][2] if len(batch) == 1 else b"".join([entry for _, _, entry in batch])
         results = self.write(
-            lambda machine: machine.apply(data, respond, members, migrations), len(data), batch)
+            lambda machine: machine.apply(data, respond, members, migrations), len(data), batch
+        )
         if self.entries_max and self.machine.applied_index >= self._divided_until:
             self.entries_max = None
         self.members = members or self.members
@@ -115,7 +116,9 @@ class OpenState:
         return more
 
     def write(
-        self, transaction: Callable[[Machine], Result], log_bytes: int = 0,
+        self,
+        transaction: Callable[[Machine], Result],
+        log_bytes: int = 0,
         batch: Sequence[Entry] = (),
     ) -> Result:
         """Runs one transaction, which applies the `log_bytes` of `batch`.
@@ -153,8 +156,10 @@ class OpenState:
     def _bypass(self, transaction: Callable[[Machine], Result]) -> Result:
         store, flusher = self.opened.store, self.opened.flusher
         if flusher.policy.has_little_memory:
-            log.warning("a write is too large for the memtables, and may need 400 bytes of memory "
-                        "per key. If the node is killed now, raise its memory limit")
+            log.warning(
+                "a write is too large for the memtables, and may need 400 bytes of memory "
+                "per key. If the node is killed now, raise its memory limit"
+            )
         try:
             hit("bypassing")
             with flusher.database.paced():

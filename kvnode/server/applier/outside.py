@@ -44,7 +44,8 @@ class Outside:
         self.builder = partial(generation.GenerationBuilder, layout.copier_socket)
         self.install = generation.install
         self.copier = partial(
-            SnapshotCopy, layout.copier_socket, start.cluster, config.snapshot_copy_rate_bytes)
+            SnapshotCopy, layout.copier_socket, start.cluster, config.snapshot_copy_rate_bytes
+        )
 
         self.current_generation = partial(current_generation, root)
         self.read_quarantine = partial(quarantine.read_quarantine, root)

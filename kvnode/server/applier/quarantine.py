@@ -65,7 +65,7 @@ def enter(outside: Outside, why: str, members: bytes = b"") -> NoReturn:
             break
         except (DiskError, OSError) as error:
             if attempt == 0:
-                signal.signal(signal.SIGTERM, signal.SIG_DFL)   # the loop no longer handles it
+                signal.signal(signal.SIGTERM, signal.SIG_DFL)  # the loop no longer handles it
                 log.error(f"the quarantine file can't be written, retrying: {error}")
             time.sleep(RETRY_SECONDS)
     fields = {"why": why, "applied": applied}
@@ -108,8 +108,9 @@ class Quarantined:
 
     def on_connect(self) -> None:
         """Reports the quarantine and the last known member table to consensus."""
-        hello = Hello(Role.APPLIER, os.getpid(), random_u64(), self.quarantine_file.applied, 0,
-                      QUARANTINED)
+        hello = Hello(
+            Role.APPLIER, os.getpid(), random_u64(), self.quarantine_file.applied, 0, QUARANTINED
+        )
         self.consensus.send(Frame.HELLO, hello.encode())
         if self.quarantine_file.members:
             members = Members(self.quarantine_file.applied, self.quarantine_file.members)

@@ -43,8 +43,11 @@ class Scrubbing:
     def slice(self) -> None:
         """Checks one slice and schedules the next. A new generation starts a new pass."""
         opened, now, scrubber = self.state.opened, self.loop.now, self.scrubber
-        if scrubber is None or scrubber.store is not opened.store or (
-                scrubber.passes and now >= self.next_pass_at):
+        if (
+            scrubber is None
+            or scrubber.store is not opened.store
+            or (scrubber.passes and now >= self.next_pass_at)
+        ):
             rate = max(BYTES_PER_SECOND_MIN, int(self.state.machine.used_bytes() / self.period) + 1)
             scrubber = self.scrubber = self.outside.scrubber(opened.store, rate, now)
             self.next_pass_at = now + self.period

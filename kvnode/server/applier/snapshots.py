@@ -33,7 +33,7 @@ class SnapshotCopier:
     consensus: ConsensusLink
     new_copy: Callable[[Opened, int, int], SnapshotCopy]
     copy: SnapshotCopy | None = None
-    file: int = 0       # the file that consensus is waiting for, or 0
+    file: int = 0  # the file that consensus is waiting for, or 0
 
     def start(self, file: int, send_rate: int) -> None:
         """Starts a copy that will be sent at `send_rate` bytes per second (0: unlimited)."""

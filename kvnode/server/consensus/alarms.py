@@ -32,15 +32,18 @@ class SpaceWatch:
     is_absent: Callable[[int], bool]
     """Whether another member is removed or down, so that this one must clear its alarm."""
     used_bytes: int = 0
-    raised: dict[int, bool] = field(default_factory=dict)   # by member: whether the quota did it
-    proposed: set[tuple[int, bool, int]] = field(default_factory=set)   # (member, on, term)
+    raised: dict[int, bool] = field(default_factory=dict)  # by member: whether the quota did it
+    proposed: set[tuple[int, bool, int]] = field(default_factory=set)  # (member, on, term)
 
     def on_report(self, used_bytes: int, alarms: list[Alarm]) -> None:
         """Record the applier's live bytes and the active alarms."""
         raised = {one.member: bool(one.automatic) for one in alarms if one.kind == ALARM_NOSPACE}
         if raised.get(self.member) and not self.raised.get(self.member):
-            log.warning("alarm NOSPACE is active, so writes are refused: compact, or raise "
-                        "--quota-backend-bytes", extra={"fields": {"live-bytes": used_bytes}})
+            log.warning(
+                "alarm NOSPACE is active, so writes are refused: compact, or raise "
+                "--quota-backend-bytes",
+                extra={"fields": {"live-bytes": used_bytes}},
+            )
         elif self.raised and not raised:
             log.info("alarm NOSPACE is cleared")
         self.used_bytes, self.raised = used_bytes, raised
@@ -51,8 +54,11 @@ class SpaceWatch:
         if self.member not in self.raised and wanted_alarm(used, quota, raised=False):
             wanted = {(self.member, True, term)}
         elif wanted_alarm(used, quota, raised=True) is False:
-            wanted = {(member, False, term) for member, automatic in self.raised.items()
-                      if automatic and (member == self.member or self.is_absent(member))}
+            wanted = {
+                (member, False, term)
+                for member, automatic in self.raised.items()
+                if automatic and (member == self.member or self.is_absent(member))
+            }
         new, self.proposed = sorted(wanted - self.proposed), wanted
         return [alarm_batch(Kind.AUTOMATIC_ALARM, "NOSPACE", member, on) for member, on, _ in new]
 

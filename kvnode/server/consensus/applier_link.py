@@ -33,9 +33,9 @@ from kvnode.storage.log.log import Log
 
 SEND_BYTES = 4 * MIB
 RETRY_SECONDS = 0.002
-DEFERRED_MAX = 32       # entries
+DEFERRED_MAX = 32  # entries
 _FEED = Frame.FEED
-_FEED_HEAD = struct.Struct("<QQ")       # the commit index and its term, or zeros
+_FEED_HEAD = struct.Struct("<QQ")  # the commit index and its term, or zeros
 Entries = Sequence[tuple[int, int, int, bytes]]
 
 
@@ -45,16 +45,16 @@ class ApplierLink:
     def __init__(self, server: Endpoint, loop: Loop, unapplied_max: int = QUEUE_BYTES) -> None:
         self._server = server
         self._loop = loop
-        self.peer: Peer | None = None       # None while no applier is connected
-        self.pid = 0                        # of the connected applier
-        self.quarantined = False            # this member's state can't be trusted
-        self.floor = 0                      # the applied index when the quarantine started
-        self.installing = False             # a snapshot is being logged; INSTALL must be sent first
-        self.deferred: list[Entry] = []     # the newest entries, which wait for their commit
-        self.deferred_at = 0.0              # the loop's time when the first of them was appended
+        self.peer: Peer | None = None  # None while no applier is connected
+        self.pid = 0  # of the connected applier
+        self.quarantined = False  # this member's state can't be trusted
+        self.floor = 0  # the applied index when the quarantine started
+        self.installing = False  # a snapshot is being logged; INSTALL must be sent first
+        self.deferred: list[Entry] = []  # the newest entries, which wait for their commit
+        self.deferred_at = 0.0  # the loop's time when the first of them was appended
         self.sent_index = self.sent_commit = 0
-        self._sent_term = 0                 # of the entry at `sent_index`, or 0 if unknown
-        self._unapplied: deque[tuple[int, int]] = deque()   # frames of entries: last index, bytes
+        self._sent_term = 0  # of the entry at `sent_index`, or 0 if unknown
+        self._unapplied: deque[tuple[int, int]] = deque()  # frames of entries: last index, bytes
         self._unapplied_bytes = 0
         self._unapplied_max = unapplied_max
         self.backlog_max = unapplied_max // 2
@@ -120,13 +120,13 @@ class ApplierLink:
         if self.sent_index >= end and self.sent_commit >= committed and not self.deferred:
             return
         if not self.can_feed():
-            self.deferred = []      # they will be read from the log
+            self.deferred = []  # they will be read from the log
             return
         entries: Entries = ()
         if deferred := self.deferred:
             is_tail = deferred[0].index == self.sent_index + 1 and deferred[-1].index == end
             if is_tail and committed <= self.sent_index:
-                end = self.sent_index       # they stay deferred
+                end = self.sent_index  # they stay deferred
             else:
                 self.deferred = []
                 if is_tail and self._has_space():

@@ -72,10 +72,10 @@ from kvnode.storage.store import is_damage
 log = logging.getLogger("consensus")
 
 FETCH_BYTES = MIB // 8
-TICK_MS_MAX = 100       # the helpers' constants of time rely on this, whatever the flags say
+TICK_MS_MAX = 100  # the helpers' constants of time rely on this, whatever the flags say
 SPARES_SECONDS = 1.0
 ABSENT_SECONDS = 5.0
-NARROW_ROUND_SECONDS = 0.003    # longer than a follower's blocking sync (`entry_path.QUICK_US`)
+NARROW_ROUND_SECONDS = 0.003  # longer than a follower's blocking sync (`entry_path.QUICK_US`)
 # Looking these up for each request would be slow.
 _PROPOSE_FRAME, _READ_INDEX, _READ_INDEX_OK = Frame.PROPOSE, Frame.READ_INDEX, Frame.READ_INDEX_OK
 _decode_request, _encode_reply = ReadIndex.numbers.unpack, ReadIndexOk.numbers.pack
@@ -108,7 +108,8 @@ class Consensus:
         )
         self.disk = DiskMonitor(wal, outside.space(), counters, node, members, self.snapshots)
         self.liveness = LivenessWatch(
-            config, loop, node, members, counters, applier, wal.writer, outside.activity)
+            config, loop, node, members, counters, applier, wal.writer, outside.activity
+        )
         self.retention = LogRetention(node, wal, members, self.snapshots, self.disk)
         self.leases = LeaseKeeper(
             start, loop, node, counters, server, members, self.proposals, outside.read_database
@@ -119,11 +120,19 @@ class Consensus:
             start, loop, node, server, self.gateways, members, self.starts, self.upgrade, self.exit
         )
         self.entries = EntryPath(
-            node, wal, applier, counters, loop, members.send_message, outside.wall_us)
+            node, wal, applier, counters, loop, members.send_message, outside.wall_us
+        )
         members.handlers[PeerFrame.MESSAGE] = self.on_raft_message
         self.integrity = Integrity(
-            start.member, loop, node, members, applier, self.proposals, self.handover,
-            self.snapshots, counters,
+            start.member,
+            loop,
+            node,
+            members,
+            applier,
+            self.proposals,
+            self.handover,
+            self.snapshots,
+            counters,
         )
         loop.add_source(server, self.receive)
         loop.add(wal.fileno(), self.entries.on_log)
@@ -162,7 +171,7 @@ class Consensus:
             self.snapshots.on_made(message.payload)
         elif kind == Frame.INSTALLED:
             self.snapshots.on_installed(message.payload)
-            self.leases.on_link()     # lease reports restart with the new database
+            self.leases.on_link()  # lease reports restart with the new database
         elif kind == Frame.STATE_HASHES:
             self.integrity.on_state_hashes(message.payload)
         elif kind == Frame.DAMAGED:
@@ -248,7 +257,7 @@ class Consensus:
         """Run the periodic work. Raft's clock advances once per heartbeat interval."""
         self.ticks += 1
         self.starts.on_tick()
-        self.liveness.on_tick()     # before Raft's tick, which may forget who could take over
+        self.liveness.on_tick()  # before Raft's tick, which may forget who could take over
         if not self.starts.waiting and self.ticks % self.ticks_per_heartbeat == 0:
             self.node.tick()
         self.snapshots.on_tick()
@@ -277,12 +286,12 @@ class Consensus:
         elif message.type == APPEND and not self.disk.has_ample_space:
             if self.disk.has_room_for(data_bytes(message.entries)):
                 self.node.step(message)
-                self.take_readies()     # so that the next message sees the room that is left
+                self.take_readies()  # so that the next message sees the room that is left
         elif message.type != SNAPSHOT or self.snapshots.may_step(message):
             try:
                 self.node.step(message)
             except LogLostError as error:
-                self.starts.files.fence(str(error))     # the next leader may not notice it
+                self.starts.files.fence(str(error))  # the next leader may not notice it
                 raise
 
     def end_turn(self) -> None:
@@ -300,7 +309,7 @@ class Consensus:
             self.membership.turn()
         if proposals.waiting and node.leader:
             if node.role != LEADER:
-                self.leases.on_role()   # a leader deposed in this turn drops its revocations first
+                self.leases.on_role()  # a leader deposed in this turn drops its revocations first
                 entries.forward(proposals)
             elif not entries.in_flight or proposals.size >= GROUP_COMMIT_BYTES:
                 self.propose()
@@ -347,9 +356,10 @@ class Consensus:
             if peer is None:
                 self.space.forget()
                 self.leases.refused(batch)
-            elif peer is not REMOTE:     # the gateway of another member retries by itself
-                self.server.send(peer, Frame.REFUSED,
-                                 ProposalRefusal(Code.NO_SPACE, batch).encode())
+            elif peer is not REMOTE:  # the gateway of another member retries by itself
+                self.server.send(
+                    peer, Frame.REFUSED, ProposalRefusal(Code.NO_SPACE, batch).encode()
+                )
 
     def on_role(self, state: SoftState) -> None:
         """Handle a change of this member's role or of the leader."""
@@ -406,8 +416,14 @@ def create_consensus(
     consensus.starts.on_tick()
     log.info(
         "log opened",
-        extra={"fields": {"first": wal.first_index, "last": wal.last_index,
-                          "term": wal.state.term, "applied": hello.applied_index}},
+        extra={
+            "fields": {
+                "first": wal.first_index,
+                "last": wal.last_index,
+                "term": wal.state.term,
+                "applied": hello.applied_index,
+            }
+        },
     )
     return consensus
 
@@ -425,9 +441,10 @@ def main(start: Start) -> None:
     def on_connected(hello: Hello, messages: list[Message]) -> None:
         nonlocal stop
         consensus = create_consensus(start, loop, server, hello, Outside(start))
-        stop = consensus.stop   # type: ignore[assignment]
+        stop = consensus.stop  # type: ignore[assignment]
         start.heartbeats.keep_beating(
-            "consensus", loop.after, lambda: consensus.wal.writer.stalled_us() / 1e6)
+            "consensus", loop.after, lambda: consensus.wal.writer.stalled_us() / 1e6
+        )
         start.ready()
         for message in messages:
             consensus.on_message(message)

@@ -13,7 +13,7 @@ class Delay:
     def __init__(self, loop: Loop, seconds: float) -> None:
         self._loop = loop
         self._seconds = seconds
-        self._due = 0.0         # on the loop's clock; 0 while the condition is false
+        self._due = 0.0  # on the loop's clock; 0 while the condition is false
 
     def is_over(self, condition: bool) -> bool:
         """Return True once the time has passed, and then start anew. Call it in every turn."""

@@ -28,19 +28,24 @@ log = logging.getLogger("consensus")
 
 SLOW_US = 1_000_000
 UNCHECKED_BYTES = 16384
-FULL_SECONDS = 1.0          # how long a member's DISK_FULL holds
+FULL_SECONDS = 1.0  # how long a member's DISK_FULL holds
 SEEN_SECONDS = 3 * PING_SECONDS
-DELETES_PART = 4            # 1/4 of a segment is kept for deletes and compaction
-ELECTIONS_PART = 64         # 1/64 of a segment is kept for votes and Raft's own entries
-LARGE_PART = 64             # a proposal above 1/64 of the reserve is assumed to add data
+DELETES_PART = 4  # 1/4 of a segment is kept for deletes and compaction
+ELECTIONS_PART = 64  # 1/64 of a segment is kept for votes and Raft's own entries
+LARGE_PART = 64  # a proposal above 1/64 of the reserve is assumed to add data
 
 
 class DiskMonitor:
     """`has_ample_space` means that up to UNCHECKED_BYTES are accepted without a space check."""
 
     def __init__(
-        self, wal: Log, space: DiskSpace, counters: SharedCounters, node: Node,
-        members: MemberLinks, snapshots: SnapshotTransfers,
+        self,
+        wal: Log,
+        space: DiskSpace,
+        counters: SharedCounters,
+        node: Node,
+        members: MemberLinks,
+        snapshots: SnapshotTransfers,
     ) -> None:
         self.wal = wal
         self.space = space
@@ -48,9 +53,9 @@ class DiskMonitor:
         self.node = node
         self.members = members
         self.snapshots = snapshots
-        self.shortage = Shortage.NONE       # of this member, on either disk
+        self.shortage = Shortage.NONE  # of this member, on either disk
         self.full_peers: dict[int, float] = {}  # until when each counts as full
-        self.needed_bytes = wal.segment_bytes // ELECTIONS_PART     # for the latest entries
+        self.needed_bytes = wal.segment_bytes // ELECTIONS_PART  # for the latest entries
         self.slow = self.has_ample_space = False
         members.handlers[PeerFrame.DISK_FULL] = decoding(DiskFull.decode, self.on_peer_full)
 
@@ -150,4 +155,5 @@ class DiskMonitor:
             return []
         bytes_max = self.space.reserve // LARGE_PART
         return proposals.keep(
-            lambda peer, batch: peer is None or peer is REMOTE or len(batch) <= bytes_max)
+            lambda peer, batch: peer is None or peer is REMOTE or len(batch) <= bytes_max
+        )

@@ -37,8 +37,8 @@ from kvnode.server.consensus.proposals import REMOTE, Proposal, Proposals
 from kvnode.server.loop import Loop
 from kvnode.storage.log.log import Log
 
-QUICK_US = 2000         # after a slower sync, the log's thread does the next one
-LAG_SECONDS = 0.008     # of a member where nobody waits; below 10 ms even if the loop rounds it up
+QUICK_US = 2000  # after a slower sync, the log's thread does the next one
+LAG_SECONDS = 0.008  # of a member where nobody waits; below 10 ms even if the loop rounds it up
 SMALL_BYTES = 16 * KIB
 ENTRY_BYTES = SEND_BYTES
 BULK = frozenset({APPEND, PROPOSE, SNAPSHOT})
@@ -52,8 +52,14 @@ class EntryPath:
     """
 
     def __init__(
-        self, node: Node, wal: Log, applier: ApplierLink, counters: SharedCounters, loop: Loop,
-        send_to: Callable[[int, bytes, bool], bool], wall_us: Callable[[], int],
+        self,
+        node: Node,
+        wal: Log,
+        applier: ApplierLink,
+        counters: SharedCounters,
+        loop: Loop,
+        send_to: Callable[[int, bytes, bool], bool],
+        wall_us: Callable[[], int],
     ) -> None:
         self._node = node
         self._wal = wal
@@ -64,15 +70,15 @@ class EntryPath:
         self._wall_us = wall_us
         # The Readies that are being written, with the log's ticket and the start in microseconds.
         self.in_flight: list[tuple[Ready, int, int]] = []
-        self.durable_number = 0                     # of the last Ready that has been synced
+        self.durable_number = 0  # of the last Ready that has been synced
         self.small_bytes = SMALL_BYTES
-        self.format = FORMAT_FIRST                  # in force; the caller keeps it up to date
-        self.forwarders: set[MemberID] = set()      # of the waiting proposals; the caller adds them
-        self.helpers_wait = False                   # for the applier; the caller keeps it current
-        self._before_writes = 0                     # no entry up to here has an open local write
-        self._held_commit = 0                       # the last one that the applier was not sent
-        self._quick = True                          # the last sync took less than QUICK_US
-        self._unreachable: set[MemberID] = set()    # their bulk connection has dropped entries
+        self.format = FORMAT_FIRST  # in force; the caller keeps it up to date
+        self.forwarders: set[MemberID] = set()  # of the waiting proposals; the caller adds them
+        self.helpers_wait = False  # for the applier; the caller keeps it current
+        self._before_writes = 0  # no entry up to here has an open local write
+        self._held_commit = 0  # the last one that the applier was not sent
+        self._quick = True  # the last sync took less than QUICK_US
+        self._unreachable: set[MemberID] = set()  # their bulk connection has dropped entries
 
     # --- proposals ------------------------------------------------------------------------------
 
@@ -111,7 +117,7 @@ class EntryPath:
             try:
                 self._node.propose(merge(batches))
             except ProposalRefusedError:
-                proposals.take(len(proposals.waiting))      # the gateways will propose them again
+                proposals.take(len(proposals.waiting))  # the gateways will propose them again
 
     # --- Ready ----------------------------------------------------------------------------------
 
@@ -120,10 +126,10 @@ class EntryPath:
         node = self._node
         small = ready.entry_bytes <= self.small_bytes
         self._counters.set(COMMIT, node.log.handed_applying | (SOLE if node.sole_voter else 0))
-        if ready.entries:           # they may have replaced others
+        if ready.entries:  # they may have replaced others
             self._before_writes = min(self._before_writes, ready.entries[0].index - 1)
         if ready.committed is not None:
-            self.feed_applier()     # first, because clients are waiting for these entries
+            self.feed_applier()  # first, because clients are waiting for these entries
         if ready.messages:
             self.send(ready.messages)
         if ready.needs_persist:
@@ -159,7 +165,7 @@ class EntryPath:
             return 0
         seconds = applier.deferred_at + LAG_SECONDS - self._loop.now
         if committed > self._held_commit and seconds < LAG_SECONDS / 2 and not is_writing:
-            return 0    # the next commit may come too late, and a timer would cost a wake-up
+            return 0  # the next commit may come too late, and a timer would cost a wake-up
         return seconds
 
     def _is_awaited(self, committed: int) -> bool:
@@ -168,7 +174,9 @@ class EntryPath:
         A later read starts a turn, which asks again. Only a sole voter's reads bypass consensus.
         """
         return (
-            committed > self._before_writes or self._node.sole or self.helpers_wait
+            committed > self._before_writes
+            or self._node.sole
+            or self.helpers_wait
             or self._counters.get(WAITING) != 0
         )
 

@@ -20,8 +20,8 @@ from kvnode.net.peer_frames import Verdict
 
 class HashCheck(NamedTuple):
     wrong: dict[int, Verdict]
-    split: tuple[int, ...]    # members that differ at an index where no hash has a majority
-    compared: int             # the number of indexes that several members reported
+    split: tuple[int, ...]  # members that differ at an index where no hash has a majority
+    compared: int  # the number of indexes that several members reported
 
 
 def compare(reports: Mapping[int, Mapping[int, int]], voters: Collection[int]) -> HashCheck:

@@ -46,10 +46,10 @@ from kvnode.server.loop import Loop
 log = logging.getLogger("consensus")
 
 REPORT_SECONDS = 1.0
-FRESH_SECONDS = 5.0       # older reports are ignored
-SPLIT_SECONDS = 10.0      # how long to wait for another voter to settle a split
-RETRY_SECONDS = 5.0       # until an alarm proposal without effect is repeated
-UNALARMED_SECONDS = 3.0   # how long a repair waits for its alarm, which needs a quorum
+FRESH_SECONDS = 5.0  # older reports are ignored
+SPLIT_SECONDS = 10.0  # how long to wait for another voter to settle a split
+RETRY_SECONDS = 5.0  # until an alarm proposal without effect is repeated
+UNALARMED_SECONDS = 3.0  # how long a repair waits for its alarm, which needs a quorum
 WARN_SECONDS = 10.0
 
 
@@ -57,8 +57,15 @@ class Integrity:
     """Reports this member's state. On the leader it also checks the state of all members."""
 
     def __init__(
-        self, member: int, loop: Loop, node: Node, members: MemberLinks, applier: ApplierLink,
-        proposals: Proposals, handover: Handover, snapshots: SnapshotTransfers,
+        self,
+        member: int,
+        loop: Loop,
+        node: Node,
+        members: MemberLinks,
+        applier: ApplierLink,
+        proposals: Proposals,
+        handover: Handover,
+        snapshots: SnapshotTransfers,
         counters: SharedCounters,
     ) -> None:
         self.member = member
@@ -70,14 +77,14 @@ class Integrity:
         self.handover = handover
         self.snapshots = snapshots
         self.counters = counters
-        self.why = ""                       # the reason for a pending or current quarantine
+        self.why = ""  # the reason for a pending or current quarantine
         self.hashes: dict[int, int] = {}
-        self.alarms: set[int] = set()       # members with an active CORRUPT alarm, as applied here
-        self.reports: dict[int, tuple[float, Report]] = {}        # with their arrival times
-        self.since: dict[int, float] = {}   # when the leader learned of each quarantine
-        self.proposed: dict[int, tuple[bool, int, float]] = {}    # (alarm on, term, time)
+        self.alarms: set[int] = set()  # members with an active CORRUPT alarm, as applied here
+        self.reports: dict[int, tuple[float, Report]] = {}  # with their arrival times
+        self.since: dict[int, float] = {}  # when the leader learned of each quarantine
+        self.proposed: dict[int, tuple[bool, int, float]] = {}  # (alarm on, term, time)
         self.split_since = 0.0
-        self.alarmed = False                # this process has raised the cluster-wide alarm
+        self.alarmed = False  # this process has raised the cluster-wide alarm
         self.next_at = 0.0
         self.warn_at = 0.0
         members.handlers[PeerFrame.REPORT] = decoding(Report.decode, self.on_report)
@@ -102,9 +109,10 @@ class Integrity:
                 metrics.QUARANTINES.add()
         elif was:
             self.why = ""
-            log.info("this member's state is repaired: it serves requests again",
-                     extra={"fields": {"applied": hello.applied_index,
-                                       "instead-of": applier.floor}})
+            log.info(
+                "this member's state is repaired: it serves requests again",
+                extra={"fields": {"applied": hello.applied_index, "instead-of": applier.floor}},
+            )
         if applier.quarantined or not self.why:
             self.node.withhold(applier.quarantined)
 
@@ -122,8 +130,10 @@ class Integrity:
             self.raise_for_all(self.member, why)
             return
         if not self.why:
-            log.error("this member's state is damaged: it goes into quarantine",
-                      extra={"fields": {"why": why}})
+            log.error(
+                "this member's state is damaged: it goes into quarantine",
+                extra={"fields": {"why": why}},
+            )
             self.why = why
         self.enter_quarantine()
 
@@ -134,8 +144,11 @@ class Integrity:
             self.applier.send(Frame.QUARANTINE, self.why.encode())
         elif not self.handover.start() and self.now >= self.warn_at:
             self.warn_at = self.now + WARN_SECONDS
-            log.error("THIS LEADER'S STATE IS DAMAGED and no intact member can take over: start "
-                      "the other members", extra={"fields": {"why": self.why}})
+            log.error(
+                "THIS LEADER'S STATE IS DAMAGED and no intact member can take over: start "
+                "the other members",
+                extra={"fields": {"why": self.why}},
+            )
 
     def on_verdict(self, sender: int, verdict: Verdict) -> None:
         """Handle the leader's finding that this member differs from the majority."""
@@ -181,18 +194,32 @@ class Integrity:
     def compare_reports(self) -> None:
         """Compare the recent reports, and send a verdict to each member that is wrong."""
         now, members = self.now, self.node.configuration.members()
-        self.set_reports({m: (at, report) for m, (at, report) in self.reports.items()
-                          if m in members and now - at < FRESH_SECONDS})
-        hashes = {m: report.hashes for m, (_, report) in self.reports.items()
-                  if not report.quarantined}
+        self.set_reports(
+            {
+                m: (at, report)
+                for m, (at, report) in self.reports.items()
+                if m in members and now - at < FRESH_SECONDS
+            }
+        )
+        hashes = {
+            m: report.hashes for m, (_, report) in self.reports.items() if not report.quarantined
+        }
         found = compare(hashes | {self.member: self.hashes}, self.node.configuration.voters)
         metrics.HASH_COMPARISONS.add(found.compared)
         for member, verdict in found.wrong.items():
             index, right, wrong = astuple(verdict)
             metrics.HASH_MISMATCHES.add()
-            log.error("a member's state differs from the majority's",
-                      extra={"fields": {"member": f"{member:x}", "index": index,
-                                        "hash": f"{wrong:016x}", "majority": f"{right:016x}"}})
+            log.error(
+                "a member's state differs from the majority's",
+                extra={
+                    "fields": {
+                        "member": f"{member:x}",
+                        "index": index,
+                        "hash": f"{wrong:016x}",
+                        "majority": f"{right:016x}",
+                    }
+                },
+            )
             if member == self.member:
                 self.on_verdict(member, verdict)
             else:
@@ -208,8 +235,10 @@ class Integrity:
         node, now, quarantined = self.node, self.now, self.node.quarantined
         for member in quarantined - self.since.keys():
             self.since[member] = now
-            log.error("a member is in quarantine: it will be sent a snapshot",
-                      extra={"fields": {"member": f"{member:x}"}})
+            log.error(
+                "a member is in quarantine: it will be sent a snapshot",
+                extra={"fields": {"member": f"{member:x}"}},
+            )
         intact = (self.reports.keys() - quarantined) | {self.member}
         for member in intact & self.since.keys():
             del self.since[member]
@@ -241,6 +270,7 @@ class Integrity:
         log.critical(
             "DATA IS DAMAGED AND NO MEMBER IS KNOWN TO BE INTACT: the CORRUPT alarm stops the "
             "cluster. Check all members (kvnode verify), restore or remove the damaged one, then "
-            "disarm the alarm", extra={"fields": {"why": why}},
+            "disarm the alarm",
+            extra={"fields": {"why": why}},
         )
         self.proposals.add(None, alarm_batch(Kind.ALARM, "CORRUPT", member, True))

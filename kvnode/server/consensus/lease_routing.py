@@ -24,25 +24,26 @@ from kvnode.raft.types import Role
 from kvnode.server.consensus.member_links import MemberLinks
 
 ANSWER_FRAMES: dict[int, Frame] = {
-    Frame.KEEP_ALIVE: Frame.KEPT, Frame.LEASE_TIMES: Frame.LEASE_TIMES_OK,
+    Frame.KEEP_ALIVE: Frame.KEPT,
+    Frame.LEASE_TIMES: Frame.LEASE_TIMES_OK,
     Frame.LEASE_IDS: Frame.LEASE_IDS_OK,
 }
 VALUES_PER_ID: dict[int, int] = {Frame.KEEP_ALIVE: 1, Frame.LEASE_TIMES: 2}
-REQUEST_BYTES = 256     # the memory of a request without its ids
+REQUEST_BYTES = 256  # the memory of a request without its ids
 RETRY_SECONDS = 1.0
-URGENT_BYTES_MAX = 60_000   # a larger frame could delay heartbeats
+URGENT_BYTES_MAX = 60_000  # a larger frame could delay heartbeats
 
 
 @dataclass(slots=True, eq=False)
 class LeaseRequest:
-    origin: Peer | int          # a gateway, or the id of the member that forwarded it
+    origin: Peer | int  # a gateway, or the id of the member that forwarded it
     kind: int
     query: LeaseQuery
-    number: int = 0             # assigned by the member that forwards it
-    round: int | None = None    # its quorum round, once that has started
-    read_index: int | None = None   # the round's result, which the lease table must reach
+    number: int = 0  # assigned by the member that forwards it
+    round: int | None = None  # its quorum round, once that has started
+    read_index: int | None = None  # the round's result, which the lease table must reach
     waits_for_checkpoint: bool = False
-    sent_to: int = 0            # the leader to which it was forwarded
+    sent_to: int = 0  # the leader to which it was forwarded
     sent_at: float = 0.0
 
     @property
@@ -107,8 +108,9 @@ class LeaseRequests:
         """Queue another member's request if this member is the leader."""
         forwarded = Forwarded.decode(frame.payload)
         if forwarded.kind == Frame.LEASE_IDS and any(
-                (r.origin, r.number) == (frame.sender, forwarded.number) for r in self.open):
-            return      # a retry; a listing can take longer than RETRY_SECONDS
+            (r.origin, r.number) == (frame.sender, forwarded.number) for r in self.open
+        ):
+            return  # a retry; a listing can take longer than RETRY_SECONDS
         if forwarded.kind in ANSWER_FRAMES and self.node.role == Role.LEADER:
             query = LeaseQuery.decode(forwarded.payload)
             self.add(frame.sender, forwarded.kind, query, forwarded.number)
@@ -119,7 +121,7 @@ class LeaseRequests:
         if isinstance(request.origin, int):
             forwarded = Forwarded(request.number, kind, answer.encode())
             self.send(request.origin, PeerFrame.LEASE_RESPONSE, forwarded)
-            self.node.send_commit()     # that member's gateway waits for the answer's index
+            self.node.send_commit()  # that member's gateway waits for the answer's index
         else:
             self.server.send(request.origin, kind, answer.encode())
 

@@ -50,17 +50,24 @@ if TYPE_CHECKING:
 log = logging.getLogger("consensus")
 
 LEASE_FRAMES = frozenset({*ANSWER_FRAMES, Frame.LEASES})
-LOAD_COUNT = 20_000        # leases per slice, which takes about 5 ms
-LIST_STEPS = 20_000        # the same for a listing
-POLL_SECONDS = 0.003       # while waiting for the applier
+LOAD_COUNT = 20_000  # leases per slice, which takes about 5 ms
+LIST_STEPS = 20_000  # the same for a listing
+POLL_SECONDS = 0.003  # while waiting for the applier
 
 
 class LeaseKeeper:
     """Handles a member's lease requests. Only the leader has a lease table."""
 
     def __init__(
-        self, start: Start, loop: Loop, node: Node, counters: SharedCounters, server: Endpoint,
-        members: MemberLinks, proposals: Proposals, read_database: Callable[[], LayeredStore],
+        self,
+        start: Start,
+        loop: Loop,
+        node: Node,
+        counters: SharedCounters,
+        server: Endpoint,
+        members: MemberLinks,
+        proposals: Proposals,
+        read_database: Callable[[], LayeredStore],
     ) -> None:
         self.read_database = read_database
         self.loop = loop
@@ -69,17 +76,17 @@ class LeaseKeeper:
         self.proposals = proposals
         self.lessor = Lessor(self._count_fitting, CHECKPOINT_SECONDS)
         self.requests = LeaseRequests(node, server, members)
-        self.term = 0                      # the term of the table; 0 without a table
-        self.reported: int | None = None   # the index in the current applier's last LEASES frame
-        self.empty = False                 # the applier has reported that there are no leases
+        self.term = 0  # the term of the table; 0 without a table
+        self.reported: int | None = None  # the index in the current applier's last LEASES frame
+        self.empty = False  # the applier has reported that there are no leases
         self.table_index = 0
         self.next_round = 1
         self.store: LayeredStore | None = None
         self.snapshot: ReadTxn | None = None
         self.load_at = b""
-        self.listing: LeaseRequest | None = None      # the request whose ids are being listed
-        self.proposed: dict[int, Work] = {}      # by id of the batch, until it is in the log
-        self.appended: deque[tuple[int, Work]] = deque()    # with its index, until it is applied
+        self.listing: LeaseRequest | None = None  # the request whose ids are being listed
+        self.proposed: dict[int, Work] = {}  # by id of the batch, until it is in the log
+        self.appended: deque[tuple[int, Work]] = deque()  # with its index, until it is applied
         self.liveness_slots = range(GATEWAY_LIVENESS, GATEWAY_LIVENESS + start.config.gateways)
 
     # --- frames ---------------------------------------------------------------------------------
@@ -169,14 +176,22 @@ class LeaseKeeper:
         self._close_database()
         self.lessor.load_done(self.table_index, now)
         self._publish_counts()
-        log.info("leases loaded", extra={"fields": {"leases": self.lessor.clock.count,
-                 "applied": self.table_index, "term": self.term}})
+        log.info(
+            "leases loaded",
+            extra={
+                "fields": {
+                    "leases": self.lessor.clock.count,
+                    "applied": self.table_index,
+                    "term": self.term,
+                }
+            },
+        )
 
     def _count_fitting(self, leases: list[int], keys_max: int) -> int:
         try:
             with closing(self.read_database()) as store, store.begin_read() as txn:
                 return count_fitting(txn, leases, keys_max)
-        except (DiskError, OSError):    # the applier may be enlarging or replacing the database
+        except (DiskError, OSError):  # the applier may be enlarging or replacing the database
             return 0
 
     def _close_database(self) -> None:
@@ -227,7 +242,7 @@ class LeaseKeeper:
 
     def _known_index(self) -> int:
         """Return a log index up to which all lease events have arrived."""
-        applied = self.counters.get(APPLIED)   # read first, because it is stored after LEASES
+        applied = self.counters.get(APPLIED)  # read first, because it is stored after LEASES
         reported = self.reported or 0
         return max(applied, reported) if reported >= self.counters.get(LEASES) else reported
 
@@ -236,7 +251,7 @@ class LeaseKeeper:
         if not self._table_ready():
             self.requests.forward(self.loop.now)
             return
-        applied = self.counters.get(APPLIED)   # read first, because it is stored after LEASES
+        applied = self.counters.get(APPLIED)  # read first, because it is stored after LEASES
         complete = (self.reported or 0) >= self.counters.get(LEASES)
         sole = self.node.sole_voter
         new_round = False
@@ -247,7 +262,7 @@ class LeaseKeeper:
                     request.round = self.next_round
                     new_round = True
                 if request.read_index is None:
-                    continue        # a quorum has yet to confirm that this member leads
+                    continue  # a quorum has yet to confirm that this member leads
                 if request.read_index > applied:
                     self.loop.turn_within(POLL_SECONDS)
                     continue

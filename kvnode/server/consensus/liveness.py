@@ -31,15 +31,22 @@ from kvnode.storage.log.disk import Writer
 
 log = logging.getLogger("consensus")
 
-SLOW_DISK_SECONDS = 5.0     # a working disk may take this long for one read or sync
+SLOW_DISK_SECONDS = 5.0  # a working disk may take this long for one read or sync
 
 
 class LivenessWatch:
     """Checks the applier and the log's disk at each tick, unless the member has no peers."""
 
     def __init__(
-        self, config: Config, loop: Loop, node: Node, members: MemberLinks,
-        counters: SharedCounters, applier: ApplierLink, writer: Writer, activity: ActivityWatch,
+        self,
+        config: Config,
+        loop: Loop,
+        node: Node,
+        members: MemberLinks,
+        counters: SharedCounters,
+        applier: ApplierLink,
+        writer: Writer,
+        activity: ActivityWatch,
     ) -> None:
         self.loop = loop
         self.node = node
@@ -52,9 +59,9 @@ class LivenessWatch:
         self.stall_seconds = config.stall_seconds
         self.late_seconds = 2 * config.heartbeat_interval / 1000
         self.ticked_at = now = loop.clock_us() / 1e6
-        self.report = (0, 0)        # the applier's APPLIED and APPLIER_LIVENESS
+        self.report = (0, 0)  # the applier's APPLIED and APPLIER_LIVENESS
         self.reported_at = now
-        self.kept_up_at = now       # when all committed entries were last durable here
+        self.kept_up_at = now  # when all committed entries were last durable here
         counters.set(CONSENSUS_LIVENESS, loop.clock_us())
 
     def on_tick(self) -> None:
@@ -93,7 +100,7 @@ class LivenessWatch:
         if is_idle or report != self.report:
             self.report, self.reported_at = report, now
             return 0.0
-        if applier.peer is None or not turned_at:       # it is dead, or polls a hung flush
+        if applier.peer is None or not turned_at:  # it is dead, or polls a hung flush
             return now - self.reported_at
         stall = now - self.activity.last_progress(applier.pid, self.reported_at, now)
         return stall - SLOW_DISK_SECONDS if self.activity.latest.waits_for_disk else stall

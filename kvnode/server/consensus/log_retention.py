@@ -16,9 +16,9 @@ from kvnode.server.consensus.member_links import MemberLinks
 from kvnode.server.consensus.snapshots import SnapshotTransfers
 from kvnode.storage.log.log import Log
 
-TAIL_BYTES = 64 * MIB           # kept in a cluster
-TIGHT_PART = 4                  # a nearly full disk keeps 1/4 of the tail, which fits two segments
-LAGGING_BYTES = 512 * MIB       # the most that a leader keeps for lagging followers
+TAIL_BYTES = 64 * MIB  # kept in a cluster
+TIGHT_PART = 4  # a nearly full disk keeps 1/4 of the tail, which fits two segments
+LAGGING_BYTES = 512 * MIB  # the most that a leader keeps for lagging followers
 STEP_BYTES = 4 * MIB
 
 
@@ -26,7 +26,11 @@ class LogRetention:
     """Maps bytes to indexes approximately, with one position every `step_bytes`."""
 
     def __init__(
-        self, node: Node, wal: Log, members: MemberLinks, snapshots: SnapshotTransfers,
+        self,
+        node: Node,
+        wal: Log,
+        members: MemberLinks,
+        snapshots: SnapshotTransfers,
         disk: DiskMonitor,
     ) -> None:
         self.node = node
@@ -38,7 +42,7 @@ class LogRetention:
         self.lagging_bytes = LAGGING_BYTES
         self.kept_bytes = self.lagging_bytes
         self.step_bytes = min(STEP_BYTES, self.tail_bytes // 8)
-        self.positions: deque[tuple[int, int]] = deque()   # (bytes appended before, index)
+        self.positions: deque[tuple[int, int]] = deque()  # (bytes appended before, index)
         self.appended_bytes = 0
         for first, size in wal.sizes(self.step_bytes):
             self.on_appended(first, size)
@@ -55,7 +59,7 @@ class LogRetention:
     def cut(self, flushed: int) -> None:
         """Remove the part of the log below `flushed` that no member needs."""
         if flushed > self.wal.first_index and self.wal.cut(self.keep_from(flushed)):
-            hit("log-cut")      # a thread is removing the files
+            hit("log-cut")  # a thread is removing the files
 
     def keep_from(self, flushed: int) -> int:
         """Return the first index to keep, which is at most `flushed`."""

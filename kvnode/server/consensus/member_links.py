@@ -23,7 +23,7 @@ if TYPE_CHECKING:
     from kvnode.net.peer_sockets import PeerSockets
 
 PING_SECONDS = 1.0
-_MESSAGE = int(PeerFrame.MESSAGE)       # an enum is slow to look up and to hash
+_MESSAGE = int(PeerFrame.MESSAGE)  # an enum is slow to look up and to hash
 Handler = Callable[[Incoming], None]
 T = TypeVar("T")
 
@@ -42,8 +42,8 @@ class MemberLinks:
         self.on_gone = on_gone
         self.net: PeerSockets | None = None
         self.handlers: dict[int, Handler] = {}  # by PeerFrame
-        self.last_seen: dict[int, float] = {}   # the loop's time of each member's latest frame
-        self.admitted: set[int] = set()         # whom Raft may talk to (server/consensus/starts)
+        self.last_seen: dict[int, float] = {}  # the loop's time of each member's latest frame
+        self.admitted: set[int] = set()  # whom Raft may talk to (server/consensus/starts)
         self.listening_since = 0.0
 
     def set_members(self, urls: Mapping[int, Sequence[str]], listen: bool = False) -> None:
@@ -77,7 +77,7 @@ class MemberLinks:
         """Dispatch the received frames, and report the members that have exited."""
         assert self.net is not None
         for frame in self.net.receive():
-            if frame.sender in self.last_seen:      # anyone can invent senders
+            if frame.sender in self.last_seen:  # anyone can invent senders
                 self.last_seen[frame.sender] = self.loop.now
             if (handler := self.handlers.get(frame.kind)) is not None:
                 try:

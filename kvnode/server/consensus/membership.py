@@ -60,31 +60,31 @@ from kvnode.state.members import MemberTable
 
 log = logging.getLogger("consensus")
 
-DROP_SECONDS = 3.0          # a request is dropped this long after its gateway has timed out
-PUBLISH_SECONDS = 2.0       # between attempts to publish this member's attributes
+DROP_SECONDS = 3.0  # a request is dropped this long after its gateway has timed out
+PUBLISH_SECONDS = 2.0  # between attempts to publish this member's attributes
 PROMOTE_SECONDS = 0.2
-FIRST = 1                   # index of the founders' first entry
-JOINING_LAG_MAX = 64        # entries that a learner may lack when it is promoted automatically
-GOODBYE_SECONDS = 1.0       # time for a removed member to send its last messages
-REASON_BYTES_MAX = 300      # of another member's reason to refuse this one
-LATE_SECONDS = 1.0          # time for a former leader to respond to changes that it committed
+FIRST = 1  # index of the founders' first entry
+JOINING_LAG_MAX = 64  # entries that a learner may lack when it is promoted automatically
+GOODBYE_SECONDS = 1.0  # time for a removed member to send its last messages
+REASON_BYTES_MAX = 300  # of another member's reason to refuse this one
+LATE_SECONDS = 1.0  # time for a former leader to respond to changes that it committed
 
 
 @dataclass(slots=True)
 class MemberRequest:
     """A request from its arrival until its response."""
 
-    op: int                 # MemberOp
-    member: int             # the id of the member that it concerns
-    since: float            # when it arrived
-    row: Member | None = None                       # for ADD, UPDATE and PUBLISH
-    send: Callable[[bytes], object] | None = None   # None for this member's own requests
-    token: int = 0          # identifies the request to its sender
+    op: int  # MemberOp
+    member: int  # the id of the member that it concerns
+    since: float  # when it arrived
+    row: Member | None = None  # for ADD, UPDATE and PUBLISH
+    send: Callable[[bytes], object] | None = None  # None for this member's own requests
+    token: int = 0  # identifies the request to its sender
     author: bytes = b""
-    term: int = 0           # of its entry, once it is in the log
-    sent_to: int = 0        # the leader to which it was forwarded
-    leader_lost_at: float | None = None             # when `sent_to` stopped being the leader
-    detail: bytes = b""     # of its refusal
+    term: int = 0  # of its entry, once it is in the log
+    sent_to: int = 0  # the leader to which it was forwarded
+    leader_lost_at: float | None = None  # when `sent_to` stopped being the leader
+    detail: bytes = b""  # of its refusal
 
     def reply(self, code: int, index: int = 0, member: int = 0) -> None:
         if self.send is not None:
@@ -105,8 +105,10 @@ def first_table(start: Start) -> bytes:
     if len(members) != 1:
         return encode_members(members)
     own = members[0]._replace(
-        client_urls=start.config.advertise_client_urls, zmq_urls=zmq_urls(start, members[0]),
-        format=versions.FORMAT, version=__version__,
+        client_urls=start.config.advertise_client_urls,
+        zmq_urls=zmq_urls(start, members[0]),
+        format=versions.FORMAT,
+        version=__version__,
     )
     return encode_members([own], format=versions.FORMAT)
 
@@ -123,7 +125,8 @@ def warn_if_moved(start: Start, table: MemberTable) -> None:
         log.warning(
             f"the other members connect to {','.join(row.peer_urls)}, not to {','.join(given)}: "
             "--initial-advertise-peer-urls counts only for an empty data directory. If this member "
-            "has moved, see docs/guides/operations.md#the-addresses-have-changed")
+            "has moved, see docs/guides/operations.md#the-addresses-have-changed"
+        )
 
 
 def count_started(members: list[Member]) -> int:
@@ -135,8 +138,16 @@ class Membership:
     """A request waits in `requests`, and then moves to `in_log`, `forwarded` or `moving`."""
 
     def __init__(
-        self, start: Start, loop: Loop, node: Node, server: Endpoint, gateways: list[Peer],
-        members: MemberLinks, starts: Starts, upgrade: Upgrade, end: Callable[[int], None],
+        self,
+        start: Start,
+        loop: Loop,
+        node: Node,
+        server: Endpoint,
+        gateways: list[Peer],
+        members: MemberLinks,
+        starts: Starts,
+        upgrade: Upgrade,
+        end: Callable[[int], None],
     ) -> None:
         """`gateways` is kept up to date by the caller. `end(status)` exits the process."""
         self.start = start
@@ -148,17 +159,17 @@ class Membership:
         self.starts = starts
         self.end_process = end
         self.table = founders(start)
-        self.table_index = 0        # the applied index at which the applier sent `table`
-        self.checked_index = 0      # the last table_index with this member's current attributes
+        self.table_index = 0  # the applied index at which the applier sent `table`
+        self.checked_index = 0  # the last table_index with this member's current attributes
         self.requests: deque[MemberRequest] = deque()
         self.in_log: dict[int, MemberRequest] = {}  # proposed in this term, by index
-        self.term = 0               # the term in which this member leads, or 0
-        self.forwarded: dict[int, MemberRequest] = {}   # to the leader, by token
+        self.term = 0  # the term in which this member leads, or 0
+        self.forwarded: dict[int, MemberRequest] = {}  # to the leader, by token
         self.last_token = 0
-        self.moving: MemberRequest | None = None    # the leadership transfer in progress
+        self.moving: MemberRequest | None = None  # the leadership transfer in progress
         self.timeout = 2 * start.config.election_timeout / 1000
         self.promote_at = self.publish_at = 0.0
-        self.ending = ""            # why this member is about to stop
+        self.ending = ""  # why this member is about to stop
         self.upgrade = upgrade
         handlers = members.handlers
         handlers[PeerFrame.MEMBER_REQUEST] = self.on_forwarded
@@ -234,15 +245,17 @@ class Membership:
 
     def on_rejected(self, status: int, frame: Incoming) -> None:
         """Stop, because another member reports that this one can't be part of the cluster."""
-        if frame.route:     # a real refusal returns on the connection that this member opened
+        if frame.route:  # a real refusal returns on the connection that this member opened
             raise PeerError("it refuses a frame that this member has not sent")
         if frame.sender not in self.node.configuration.members() and self.table_lags():
-            return          # It may have been removed itself. Otherwise it will refuse again.
+            return  # It may have been removed itself. Otherwise it will refuse again.
         if frame.kind == PeerFrame.OLD_COPY and frame.sender in self.members.admitted:
-            raise PeerError("it has recorded this start, but now calls it an older copy: check "
-                            "whether its data directory was replaced")
+            raise PeerError(
+                "it has recorded this start, but now calls it an older copy: check "
+                "whether its data directory was replaced"
+            )
         why = frame.payload[:REASON_BYTES_MAX].decode(errors="replace")
-        if frame.kind == PeerFrame.OLD_VERSION:     # a newer kvnode can still use the directory
+        if frame.kind == PeerFrame.OLD_VERSION:  # a newer kvnode can still use the directory
             log.error(why)
             self.end_process(status)
         else:
@@ -298,8 +311,9 @@ class Membership:
         """
         if not self.node.leader:
             return Code.NO_LEADER
-        is_running = (change.member == self.start.member
-                      or not self.members.has_been_silent(change.member, self.timeout))
+        is_running = change.member == self.start.member or not self.members.has_been_silent(
+            change.member, self.timeout
+        )
         if change.op == MemberOp.REMOVE and is_running:
             return Code.MEMBER_EXIST
         return Code.OK if self.leads() else Code.LEADER_CHANGED
@@ -312,8 +326,17 @@ class Membership:
             request.reply(changed.code, changed.index, changed.member)
 
     def enqueue(self, change: ChangeMember, send: Callable[[bytes], object]) -> None:
-        self.requests.append(MemberRequest(change.op, change.member, self.loop.now, change.row,
-                                           send, change.token, decode_author(change.table)))
+        self.requests.append(
+            MemberRequest(
+                change.op,
+                change.member,
+                self.loop.now,
+                change.row,
+                send,
+                change.token,
+                decode_author(change.table),
+            )
+        )
 
     def leads(self) -> bool:
         return self.node.role == Role.LEADER
@@ -352,7 +375,7 @@ class Membership:
             return bool(node.leader) and self.forward(request, node.leader)
         uncommitted = node.pending_configuration_index > node.log.committed
         if uncommitted or self.table_lags() or self.in_log:
-            return False   # invariant 1
+            return False  # invariant 1
         code = self.try_change(request)
         if code is None:
             return False
@@ -366,7 +389,8 @@ class Membership:
         """Send a request to the leader, and return whether it was sent."""
         self.last_token += 1
         change = ChangeMember.of(
-            self.last_token, request.op, request.member, request.row, request.author)
+            self.last_token, request.op, request.member, request.row, request.author
+        )
         if not self.members.send(leader, PeerFrame.MEMBER_REQUEST, change.encode(), urgent=True):
             return False
         request.sent_to = leader
@@ -415,8 +439,13 @@ class Membership:
             return self.propose(request, ChangeType.UPDATE, known._replace(peer_urls=row.peer_urls))
         assert op == MemberOp.PUBLISH
         published = known._replace(
-            name=row.name, client_urls=row.client_urls, zmq_urls=row.zmq_urls, format=row.format,
-            version=row.version, incarnation=later_start(row.incarnation, known.incarnation))
+            name=row.name,
+            client_urls=row.client_urls,
+            zmq_urls=row.zmq_urls,
+            format=row.format,
+            version=row.version,
+            incarnation=later_start(row.incarnation, known.incarnation),
+        )
         return self.propose(request, ChangeType.UPDATE, published)
 
     def try_finish(self, request: MemberRequest) -> Code | None:
@@ -454,7 +483,7 @@ class Membership:
         limit = LEARNERS_JOINING_MAX if auto_promote else config.max_learners
         if starts_as_learner and len(learners) >= limit:
             return Code.TOO_MANY_LEARNERS
-        if self.members.net is None:    # A single member opens its peer port only now.
+        if self.members.net is None:  # A single member opens its peer port only now.
             urls = {m.id: m.peer_urls for m in table.members.values()}
             try:
                 self.members.set_members({**urls, request.member: row.peer_urls})
@@ -562,8 +591,10 @@ class Membership:
             if not is_joining or progress is None:
                 continue
             if self.active(row.id) and progress.match + JOINING_LAG_MAX >= self.node.log.committed:
-                log.info("a learner has caught up and becomes a voter",
-                         extra={"fields": {"member": f"{row.id:x}", "name": row.name}})
+                log.info(
+                    "a learner has caught up and becomes a voter",
+                    extra={"fields": {"member": f"{row.id:x}", "name": row.name}},
+                )
                 self.requests.append(MemberRequest(MemberOp.PROMOTE, row.id, self.loop.now))
                 return
 
@@ -576,9 +607,12 @@ class Membership:
         config = start.config
         client_urls = tuple(sorted(config.advertise_client_urls))
         own = row._replace(
-            name=config.name, client_urls=client_urls, zmq_urls=zmq_urls(start, row),
+            name=config.name,
+            client_urls=client_urls,
+            zmq_urls=zmq_urls(start, row),
             incarnation=row.incarnation if len(self.table.members) == 1 else start.incarnation,
-            format=versions.FORMAT, version=__version__,
+            format=versions.FORMAT,
+            version=__version__,
         )
         if own == row:
             self.checked_index = self.table_index

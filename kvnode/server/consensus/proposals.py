@@ -12,8 +12,8 @@ from kvnode.base.errors import DecodeError
 from kvnode.base.limits import ENTRY_BYTES_MAX
 from kvnode.net.link import Peer
 
-Proposal = tuple[Peer | None, bytes]    # (origin, batch)
-REMOTE = Peer("remote")                 # forwarded by another member
+Proposal = tuple[Peer | None, bytes]  # (origin, batch)
+REMOTE = Peer("remote")  # forwarded by another member
 
 
 class Proposals:
@@ -21,7 +21,7 @@ class Proposals:
 
     def __init__(self) -> None:
         self.waiting: list[Proposal] = []
-        self.size = 0       # the bytes of their batches
+        self.size = 0  # the bytes of their batches
 
     def add(self, peer: Peer | None, batch: bytes) -> None:
         """Append a proposal."""

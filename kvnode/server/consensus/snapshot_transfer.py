@@ -31,11 +31,11 @@ from kvnode.base.limits import SNAPSHOT_CHUNK_BYTES, SNAPSHOT_CHUNKS_MAX
 from kvnode.net.peer_frames import Chunk, ChunkAck, ChunkState
 from kvnode.storage.snapshot.file_format import FileName
 
-RETRY_SECONDS = 1.0      # a probe follows chunks that are unacknowledged for this long
-SILENCE_SECONDS = 20.0   # the timeout without any response
-STUCK_SECONDS = 120.0    # the timeout with responses but no progress
+RETRY_SECONDS = 1.0  # a probe follows chunks that are unacknowledged for this long
+SILENCE_SECONDS = 20.0  # the timeout without any response
+STUCK_SECONDS = 120.0  # the timeout with responses but no progress
 STALE_SECONDS = 10.0
-SETBACKS_MAX = 5         # how often the receiver may lose data, by a restart or a damaged file
+SETBACKS_MAX = 5  # how often the receiver may lose data, by a restart or a damaged file
 
 
 class Outcome(Enum):
@@ -49,21 +49,21 @@ class Sender:
     """Sends one file to one member. Call `take` after each ack and after `due_in` seconds."""
 
     name: FileName
-    read: Callable[[int, int], bytes]              # (offset, size)
+    read: Callable[[int, int], bytes]  # (offset, size)
     started: float
-    rate: int = 0                                  # bytes per second; 0 is unlimited
+    rate: int = 0  # bytes per second; 0 is unlimited
     chunk_bytes: int = SNAPSHOT_CHUNK_BYTES
     chunks_max: int = SNAPSHOT_CHUNKS_MAX
 
     def __post_init__(self) -> None:
         self.outcome = Outcome.RUNNING
-        self.received = 0                # the bytes that the receiver has acknowledged
-        self.sent_bytes = 0          # including repeated chunks
+        self.received = 0  # the bytes that the receiver has acknowledged
+        self.sent_bytes = 0  # including repeated chunks
         self.setbacks = 0
         self._window = self.chunk_bytes * self.chunks_max
         self._probing = True
         self._round = 1
-        self._at = 0                     # the offset of the next chunk
+        self._at = 0  # the offset of the next chunk
         self._contact_at = self._progress_at = self.started
         self._sent_at = self.started - RETRY_SECONDS
 
@@ -166,8 +166,8 @@ class Receiver:
 
     def __init__(self, disk: IncomingFiles, wanted: Callable[[int], bool]) -> None:
         self.name: FileName | None = None
-        self.damaged = 0             # the number of chunks with a wrong CRC
-        self.sender = 0              # the member that sent the last chunk
+        self.damaged = 0  # the number of chunks with a wrong CRC
+        self.sender = 0  # the member that sent the last chunk
         self._disk = disk
         self._wanted = wanted
         self._phase = _Phase.OPENING
@@ -202,8 +202,15 @@ class Receiver:
         name = FileName(chunk.index, chunk.term, chunk.file, chunk.size)
         if name != self.name:
             if not self._may_replace(name, now):
-                ack = ChunkAck(name.index, name.term, name.file, received=0, arrived=0,
-                               round=chunk.round, state=ChunkState.UNWANTED)
+                ack = ChunkAck(
+                    name.index,
+                    name.term,
+                    name.file,
+                    received=0,
+                    arrived=0,
+                    round=chunk.round,
+                    state=ChunkState.UNWANTED,
+                )
                 return [(sender, ack)]
             self.name, self._phase = name, _Phase.OPENING
             self._queued = self._written = 0
@@ -236,8 +243,15 @@ class Receiver:
     def _ack(self) -> list[Response]:
         assert self.name is not None
         state = ChunkState.COMPLETE if self._phase == _Phase.COMPLETE else ChunkState.WANTED
-        ack = ChunkAck(self.name.index, self.name.term, self.name.file, received=self._written,
-                       arrived=self._queued, round=self._round, state=state)
+        ack = ChunkAck(
+            self.name.index,
+            self.name.term,
+            self.name.file,
+            received=self._written,
+            arrived=self._queued,
+            round=self._round,
+            state=state,
+        )
         return [(self.sender, ack)]
 
     # --- results from the disk; those for a file that has been replaced are ignored --------------

@@ -60,15 +60,23 @@ if TYPE_CHECKING:
 
 log = logging.getLogger("consensus")
 
-KEEP_SECONDS = 10.0       # an unused file is kept this long for the next member that needs it
-SILENT_SECONDS = 3.0      # after this long without contact, a receiver gets no extra log kept
-MAKE_SECONDS = 3.0        # the minimum pause before the applier is asked for another file
+KEEP_SECONDS = 10.0  # an unused file is kept this long for the next member that needs it
+SILENT_SECONDS = 3.0  # after this long without contact, a receiver gets no extra log kept
+MAKE_SECONDS = 3.0  # the minimum pause before the applier is asked for another file
 
 # Transfers in progress, successes, failures, and durations.
-SEND_METERS = (metrics.SNAPSHOT_SENDING, metrics.SNAPSHOTS_SENT,
-               metrics.SNAPSHOT_SEND_FAILURES, metrics.SNAPSHOT_SEND_TIME)
-RECEIVE_METERS = (metrics.SNAPSHOT_RECEIVING, metrics.SNAPSHOTS_RECEIVED,
-                  metrics.SNAPSHOT_RECEIVE_FAILURES, metrics.SNAPSHOT_RECEIVE_TIME)
+SEND_METERS = (
+    metrics.SNAPSHOT_SENDING,
+    metrics.SNAPSHOTS_SENT,
+    metrics.SNAPSHOT_SEND_FAILURES,
+    metrics.SNAPSHOT_SEND_TIME,
+)
+RECEIVE_METERS = (
+    metrics.SNAPSHOT_RECEIVING,
+    metrics.SNAPSHOTS_RECEIVED,
+    metrics.SNAPSHOT_RECEIVE_FAILURES,
+    metrics.SNAPSHOT_RECEIVE_TIME,
+)
 
 
 @dataclass(eq=False)
@@ -86,10 +94,10 @@ class _Phase(Enum):
     A process that finds an unfinished installation in the log goes from IDLE to INSTALLING.
     """
 
-    IDLE = auto()           # nothing is being installed, so a file may be received
-    OFFERED = auto()        # Raft has the SNAPSHOT message, and decides in this turn
-    RECORDING = auto()      # the snapshot's record is in the log, but is not durable yet
-    INSTALLING = auto()     # the applier has yet to send INSTALLED
+    IDLE = auto()  # nothing is being installed, so a file may be received
+    OFFERED = auto()  # Raft has the SNAPSHOT message, and decides in this turn
+    RECORDING = auto()  # the snapshot's record is in the log, but is not durable yet
+    INSTALLING = auto()  # the applier has yet to send INSTALLED
 
 
 class _Record(NamedTuple):
@@ -130,8 +138,15 @@ class SnapshotTransfers:
     """The outgoing and incoming snapshot transfers of one member."""
 
     def __init__(
-        self, start: Start, loop: Loop, node: Node, wal: Log, members: MemberLinks,
-        applier: ApplierLink, counters: SharedCounters, folder: SnapshotFolder,
+        self,
+        start: Start,
+        loop: Loop,
+        node: Node,
+        wal: Log,
+        members: MemberLinks,
+        applier: ApplierLink,
+        counters: SharedCounters,
+        folder: SnapshotFolder,
     ) -> None:
         self.loop = loop
         self.node = node
@@ -141,25 +156,25 @@ class SnapshotTransfers:
         self.counters = counters
         self.folder = folder
 
-        self.waiting: set[int] = set()      # members that need a file
+        self.waiting: set[int] = set()  # members that need a file
         self.transfers: dict[int, tuple[Sender, _File]] = {}
         self.files: list[_File] = []
-        self.making = 0                     # id of the file that the applier was asked to create
-        self.database_bytes = 0             # about the size that this file will have
-        self.not_before = 0.0               # when the applier may be asked for another file
-        self.fed: dict[int, int] = {}       # file size for each receiver that has not caught up yet
+        self.making = 0  # id of the file that the applier was asked to create
+        self.database_bytes = 0  # about the size that this file will have
+        self.not_before = 0.0  # when the applier may be asked for another file
+        self.fed: dict[int, int] = {}  # file size for each receiver that has not caught up yet
         self.rate = start.config.snapshot_send_rate_bytes
         self.chunk_bytes = SNAPSHOT_CHUNK_BYTES
-        self.scheduled: set[int] = set()    # members with a timer for their next chunk
-        self.floors: dict[int, int] = {}    # the lowest useful index for each quarantined member
+        self.scheduled: set[int] = set()  # members with a timer for their next chunk
+        self.floors: dict[int, int] = {}  # the lowest useful index for each quarantined member
         self.sending = _TransferMeters(SEND_METERS, loop.clock_us)
 
         self.thread: IncomingThread | None = None
         self.receiver: Receiver | None = None
-        self.incoming_index = 0             # of the partial or complete file on disk, or 0
+        self.incoming_index = 0  # of the partial or complete file on disk, or 0
         self.phase = _Phase.IDLE
-        self.claimed: Snapshot | None = None            # what this process has offered to Raft
-        self.unsynced_record: _Record | None = None     # set while RECORDING
+        self.claimed: Snapshot | None = None  # what this process has offered to Raft
+        self.unsynced_record: _Record | None = None  # set while RECORDING
         self.receiving = _TransferMeters(RECEIVE_METERS, loop.clock_us)
         members.handlers[PeerFrame.CHUNK] = decoding(Chunk.decode, self.on_chunk)
         members.handlers[PeerFrame.CHUNK_ACK] = decoding(ChunkAck.decode, self.on_ack)
@@ -198,9 +213,16 @@ class SnapshotTransfers:
                 self.transfers[member] = sender, found
                 self.sending.start(member)
                 self.fed[member] = file.name.size
-                log.info("sending a snapshot to a member",
-                         extra={"fields": {"member": f"{member:x}", "index": found.snapshot.index,
-                                           "bytes": file.name.size}})
+                log.info(
+                    "sending a snapshot to a member",
+                    extra={
+                        "fields": {
+                            "member": f"{member:x}",
+                            "index": found.snapshot.index,
+                            "bytes": file.name.size,
+                        }
+                    },
+                )
             for member in members:
                 self.pump(member)
         elif not self.making and self.applier.peer is not None and now >= self.not_before:
@@ -219,10 +241,10 @@ class SnapshotTransfers:
         file, index = made.file, made.index
         why = made.failure.decode(errors="replace")
         if file != self.making:
-            self.folder.remove_outgoing(file)     # an earlier consensus process asked for it
+            self.folder.remove_outgoing(file)  # an earlier consensus process asked for it
             return
         self.making = 0
-        self.not_before = self.now + MAKE_SECONDS   # even a good file may be too old for a member
+        self.not_before = self.now + MAKE_SECONDS  # even a good file may be too old for a member
         if index:
             try:
                 snapshot = self.node.snapshot_at(Index(index))
@@ -276,7 +298,7 @@ class SnapshotTransfers:
         if chunk is not None:
             if not self.members.send(member, PeerFrame.CHUNK, chunk.encode()):
                 sender.not_sent(chunk)
-                return      # the next tick tries again
+                return  # the next tick tries again
             hit("snapshot-chunk")
         due = sender.due_in(now)
         more = due > 0 if chunk is None else bool(chunk.data)
@@ -302,8 +324,14 @@ class SnapshotTransfers:
         self.node.report_snapshot(MemberID(member), delivered)
         log.info(
             "a snapshot transfer has ended",
-            extra={"fields": {"member": f"{member:x}", "index": file.snapshot.index,
-                              "delivered": delivered, "sent-bytes": sender.sent_bytes}},
+            extra={
+                "fields": {
+                    "member": f"{member:x}",
+                    "index": file.snapshot.index,
+                    "delivered": delivered,
+                    "sent-bytes": sender.sent_bytes,
+                }
+            },
         )
 
     def drop(self, file: _File) -> None:
@@ -338,7 +366,8 @@ class SnapshotTransfers:
         cover the writes during a long transfer, the member would need one snapshot after another.
         """
         self.fed = {
-            member: size for member, size in self.fed.items()
+            member: size
+            for member, size in self.fed.items()
             if (member in self.transfers or needs.get(member, near) < near)
             and self.members.seen_within(member, SILENT_SECONDS)
         }
@@ -406,7 +435,7 @@ class SnapshotTransfers:
         for event, following in pairwise([*events, None]):
             match event:
                 case Begun(name, received, is_complete):
-                    self.receiving.end_all(good=False)   # this file replaces any earlier one
+                    self.receiving.end_all(good=False)  # this file replaces any earlier one
                     if not is_complete:
                         self.receiving.start(self.receiver.sender)
                     acks = self.receiver.on_opened(name, received, is_complete)
@@ -415,12 +444,14 @@ class SnapshotTransfers:
                 case Written(name, received):
                     acks = self.receiver.on_written(name, received)
                     if isinstance(following, Written) and following.name == name:
-                        continue   # the next acknowledgement covers this one
+                        continue  # the next acknowledgement covers this one
                 case Finished(name):
                     self.receiving.end_all(good=True)
                     acks = self.receiver.on_finished(name)
-                    log.info("a snapshot was received, verified and synced",
-                             extra={"fields": {"index": name.index, "bytes": name.size}})
+                    log.info(
+                        "a snapshot was received, verified and synced",
+                        extra={"fields": {"index": name.index, "bytes": name.size}},
+                    )
                 case Broken(name, why):
                     self.receiving.end_all(good=False)
                     acks = self.receiver.on_broken(name)
@@ -478,8 +509,11 @@ class SnapshotTransfers:
         """Write the record for the snapshot of Ready `number` to the log."""
         assert self.claimed is not None
         self.wal.save_snapshot(
-            snapshot.index, snapshot.term, encode_configuration(snapshot.configuration),
-            snapshot.configuration_index, generation_name(snapshot.index, snapshot.term),
+            snapshot.index,
+            snapshot.term,
+            encode_configuration(snapshot.configuration),
+            snapshot.configuration_index,
+            generation_name(snapshot.index, snapshot.term),
         )
         self.phase = _Phase.RECORDING
         self.unsynced_record = _Record(number, snapshot.index)
@@ -503,11 +537,11 @@ class SnapshotTransfers:
         state = self.wal.state
         if state.snapshot_index <= applied:
             if self.phase is _Phase.INSTALLING:
-                self.installed()    # the applier exited before it could send INSTALLED
+                self.installed()  # the applier exited before it could send INSTALLED
             return applied
         position = state.snapshot_index, state.snapshot_term
         if self.applier.quarantined and not self.folder.is_ready(*position):
-            self.installed()    # the file is gone, so the leader will send another
+            self.installed()  # the file is gone, so the leader will send another
         elif self.phase is not _Phase.RECORDING:
             self.phase = _Phase.INSTALLING
             if self.applier.send(Frame.INSTALL, Install(*position).encode()):
@@ -521,7 +555,7 @@ class SnapshotTransfers:
 
     def installed(self) -> None:
         """End the installation, so that another file can be received."""
-        if self.phase is not _Phase.RECORDING:      # only `on_durable` ends that phase
+        if self.phase is not _Phase.RECORDING:  # only `on_durable` ends that phase
             self.phase = _Phase.IDLE
         self.incoming_index = 0
         if self.claimed is not None:

@@ -41,7 +41,7 @@ from kvnode.storage.worker import Worker
 
 log = logging.getLogger("consensus")
 
-CONNECTED_TIMEOUTS = 3      # election timeouts to wait for a member that is connected, but silent
+CONNECTED_TIMEOUTS = 3  # election timeouts to wait for a member that is connected, but silent
 
 
 class StartFiles:
@@ -103,11 +103,11 @@ class Starts:
         self.node = node
         self.members = members
         self.files = files
-        self.known = files.load()       # see `Senders.starts`
+        self.known = files.load()  # see `Senders.starts`
         self.checked: set[int] = set()  # the members that have accepted the first round
-        self.formats: dict[int, int] = {}   # the newest one that each of those can read
-        self.waiting = True             # for the first round (invariant 2)
-        self.since = loop.now           # the first response restarts the wait
+        self.formats: dict[int, int] = {}  # the newest one that each of those can read
+        self.waiting = True  # for the first round (invariant 2)
+        self.since = loop.now  # the first response restarts the wait
         members.handlers[PeerFrame.STARTED] = self.on_started
         members.handlers[PeerFrame.START_ACCEPTED] = self.on_accepted
 
@@ -136,8 +136,10 @@ class Starts:
         # Until one responds, this member's own network or DNS may be what is slow.
         waited = self.loop.now - self.since if self.checked or self.node.sole else 0
         timeouts = waited * 1000 / start.config.election_timeout
-        return all(timeouts >= (CONNECTED_TIMEOUTS if member in reached else 1)
-                   for member in members - self.checked - {start.member})
+        return all(
+            timeouts >= (CONNECTED_TIMEOUTS if member in reached else 1)
+            for member in members - self.checked - {start.member}
+        )
 
     def ask(self, member: int) -> None:
         """Send the round that is due for this member, if any."""

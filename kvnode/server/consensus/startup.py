@@ -78,10 +78,10 @@ class Outside:
 
     def __init__(self, start: Start) -> None:
         self.start = start
-        self.disk: Disk = RealDisk()          # of the log
+        self.disk: Disk = RealDisk()  # of the log
         self.random = random.Random(random_u64())
         self.wall_us = wall_us
-        self.activity = ActivityWatch()       # of the applier
+        self.activity = ActivityWatch()  # of the applier
 
     def space(self) -> DiskSpace:
         """Return the monitor of free space on the log's disk."""
@@ -104,7 +104,10 @@ class Outside:
         """Create the sockets to other members, and bind the peer port."""
         start = self.start
         return PeerSockets(
-            start.cluster, start.member, start.incarnation, start.config.listen_peer_urls,
+            start.cluster,
+            start.member,
+            start.incarnation,
+            start.config.listen_peer_urls,
             PeerEndpoints(start.layout.run),
         )
 
@@ -133,16 +136,21 @@ def open_log(start: Start, hello: Hello, outside: Outside) -> Log:
     path, applied, disk = start.layout.wal, hello.applied_index, outside.disk
     segment_bytes = outside.space().segment_bytes(start.config.wal_segment_bytes)
     if Log.exists(disk, path):
-        if hello.flags & QUARANTINED:       # The damage may hide how far the database had come.
+        if hello.flags & QUARANTINED:  # The damage may hide how far the database had come.
             applied = max(applied, index_before_log(disk, path))
         wal = Log.open(
-            disk, path, known_durable_index=applied, cluster_id=start.cluster,
-            member_id=start.member, segment_bytes=segment_bytes,
+            disk,
+            path,
+            known_durable_index=applied,
+            cluster_id=start.cluster,
+            member_id=start.member,
+            segment_bytes=segment_bytes,
         )
     elif applied or outside.start_files().load():
         raise CorruptionError(
             f"this member has run before, but there is no log: mount its disk, or {REPLACE_MEMBER}",
-            path)
+            path,
+        )
     else:
         # A joining member gets its first configuration from the leader.
         voters = () if start.joined else tuple(MemberID(f.id) for f in start.founders)
@@ -150,8 +158,10 @@ def open_log(start: Start, hello: Hello, outside: Outside) -> Log:
         state = LogState(start.cluster, start.member, configuration=configuration)
         wal = Log.create(disk, path, state, segment_bytes=segment_bytes)
     if start.config.force_new_cluster and not is_sole_member(wal, start.member):
-        log.warning("--force-new-cluster: this member is now the only one",
-                    extra={"fields": {"index": become_sole_member(wal, start.member)}})
+        log.warning(
+            "--force-new-cluster: this member is now the only one",
+            extra={"fields": {"index": become_sole_member(wal, start.member)}},
+        )
     return wal
 
 

@@ -42,8 +42,8 @@ from kvnode.state.members import MemberTable
 from kvnode.state.migrations import migrations_between
 
 RESEND_SECONDS = 0.2
-RESPONSE_SECONDS = 3.0      # for one round; a gateway gives up after at least 5
-RESULT_SECONDS = 60.0       # a rehearsal counts this long, because it may outlast its round
+RESPONSE_SECONDS = 3.0  # for one round; a gateway gives up after at least 5
+RESULT_SECONDS = 60.0  # a rehearsal counts this long, because it may outlast its round
 FAILURE_BYTES_MAX = 300
 
 
@@ -63,12 +63,12 @@ class _Step(Enum):
 @dataclass
 class _Round:
     step: _Step
-    request: object         # the request that waits for this round, or None
+    request: object  # the request that waits for this round, or None
     question: RecordFormat | Rehearsal
-    until: float            # the deadline for responses
-    send_at: float = 0.0    # when to repeat the question
-    formats: dict[int, int] = field(default_factory=dict)   # of the members that have responded
-    failures: dict[int, bytes] = field(default_factory=dict)    # of their rehearsals
+    until: float  # the deadline for responses
+    send_at: float = 0.0  # when to repeat the question
+    formats: dict[int, int] = field(default_factory=dict)  # of the members that have responded
+    failures: dict[int, bytes] = field(default_factory=dict)  # of their rehearsals
 
 
 class Upgrade:
@@ -82,9 +82,9 @@ class Upgrade:
         self.members = members
         self.files = files
         self.applier = applier
-        self.rehearsing: Rehearsal | None = None    # the last one that was sent to the applier
-        self.rehearsed: Rehearsal | None = None     # the applier's last response
-        self.counts_until = 0.0                     # until then, it answers later rounds too
+        self.rehearsing: Rehearsal | None = None  # the last one that was sent to the applier
+        self.rehearsed: Rehearsal | None = None  # the applier's last response
+        self.counts_until = 0.0  # until then, it answers later rounds too
         self.in_force = versions.FORMAT_FIRST
         self.round: _Round | None = None
         self.rounds = 0
@@ -128,7 +128,7 @@ class Upgrade:
             return replace(question, failure=b"it runs the old version")
         last, is_recent = self.rehearsed, self.loop.now < self.counts_until
         if last and last.format == question.format and (is_recent or _answers(last, question)):
-            if last.failure:    # Only this round gets it, because the data may be corrected.
+            if last.failure:  # Only this round gets it, because the data may be corrected.
                 self.counts_until = 0.0
             self.rehearsed = replace(question, failure=last.failure[:FAILURE_BYTES_MAX])
             return self.rehearsed
@@ -163,7 +163,7 @@ class Upgrade:
         if newest == in_force:
             return Verdict(newest)
         if reasons := [why for row in rows if (why := _obstacle(row, round, newest))]:
-            if round.step != _Step.CHECK:   # A check makes them record the format in force again.
+            if round.step != _Step.CHECK:  # A check makes them record the format in force again.
                 self.start_round(_Step.CHECK, None, table, in_force)
             return Verdict(newest, "; ".join(reasons))
 

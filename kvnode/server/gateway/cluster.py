@@ -18,9 +18,9 @@ class Cluster:
         self.id = start.cluster
         self.member = start.member
         self.counters = counters
-        self.several = len(start.founders) > 1    # a single member never loses a message
-        self.reported_leader = 0                  # 0 if there is none or consensus is down
-        self.format = FORMAT_FIRST                # in force
+        self.several = len(start.founders) > 1  # a single member never loses a message
+        self.reported_leader = 0  # 0 if there is none or consensus is down
+        self.format = FORMAT_FIRST  # in force
         self.is_learner = False
         self.is_joining = True
         """This member is waiting to become a voter, or does not know its role yet."""

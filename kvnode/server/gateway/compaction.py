@@ -38,7 +38,7 @@ class HistoryMeter:
         """Return the revision to compact to, which is at most `highest`, or 0."""
         used, quota = self._used_and_quota()
         if used <= self.history.limit(0, quota):
-            return 0        # it would fit even if it were all history
+            return 0  # it would fit even if it were all history
         view, last = self.member.view, self.member.header().revision
         is_measured = False
         while not is_measured:
@@ -46,10 +46,10 @@ class HistoryMeter:
             if view.reader is None:
                 return 0
             reader = view.snapshot(newest=True)
-            self.member.turns.soon()        # the end of a turn releases the snapshot
+            self.member.turns.soon()  # the end of a turn releases the snapshot
             is_measured = self._measure(reader, last)
         if is_freeing(reader):
-            return 0        # what is not freed yet would count as live data
+            return 0  # what is not freed yet would count as live data
         self.history.forget(reader.compact_revision)
         return self.history.wanted_revision(*self._used_and_quota(), highest)
 
@@ -77,7 +77,7 @@ async def compact_periodically(mode: str, kept: float, member: LocalMember) -> N
     codes: asyncio.Queue[int] = asyncio.Queue()
 
     async def wait_revision() -> int:
-        while member.view.reader is None:       # there is no database during a quarantine
+        while member.view.reader is None:  # there is no database during a quarantine
             await asyncio.sleep(1.0)
         return member.header().revision
 

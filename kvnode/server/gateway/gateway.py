@@ -75,7 +75,7 @@ TICK_SECONDS = 1.0
 BLOCKED_SECONDS = 0.001
 DRAIN_SECONDS = 1.5
 LOG_AGAIN_SECONDS = 30.0
-_READ_INDEX_OK, _RESULTS = Frame.READ_INDEX_OK, Frame.RESULTS    # looking them up is slow
+_READ_INDEX_OK, _RESULTS = Frame.READ_INDEX_OK, Frame.RESULTS  # looking them up is slow
 
 
 class Gateway:
@@ -93,15 +93,26 @@ class Gateway:
 
         hello = Hello(Role.GATEWAY, os.getpid(), self.incarnation, number=start.number).encode()
         self.consensus = consensus = ReconnectingLink(
-            loop, start.layout.consensus_socket, hello,
-            self.on_consensus, self.on_consensus_up, self.on_consensus_down, turns.now,
+            loop,
+            start.layout.consensus_socket,
+            hello,
+            self.on_consensus,
+            self.on_consensus_up,
+            self.on_consensus_down,
+            turns.now,
         )
         self.applier = applier = ReconnectingLink(
-            loop, start.layout.applier_socket, hello,
-            self.on_applier, self.on_applier_up, self.on_applier_down, turns.now,
+            loop,
+            start.layout.applier_socket,
+            hello,
+            self.on_applier,
+            self.on_applier_up,
+            self.on_applier_down,
+            turns.now,
         )
         self.view = view = DatabaseView(
-            start.layout, config.quota_backend_bytes, counters, start.number)
+            start.layout, config.quota_backend_bytes, counters, start.number
+        )
 
         self.create_queues()
         accounts, writers, admission = self.accounts, self.writers, self.admission
@@ -116,11 +127,21 @@ class Gateway:
             admission, view, counters, cluster, requests, turns, config, start.number
         )
         self.member = member = LocalMember(
-            start, counters, cluster, self.availability, view, turns, requests, consensus, applier,
-            self.hashes, users,
+            start,
+            counters,
+            cluster,
+            self.availability,
+            view,
+            turns,
+            requests,
+            consensus,
+            applier,
+            self.hashes,
+            users,
         )
         http2.on_parked = lambda number, generation: member.wait_read_index(
-            lambda code: http2.unpark(number, generation, code))
+            lambda code: http2.unpark(number, generation, code)
+        )
 
         self.services = Services(config, http2, grpc, proposer, turns, cluster, member)
         self.keep_alives = KeepAlives(http2, turns, view, counters, consensus, cluster, admission)
@@ -128,13 +149,27 @@ class Gateway:
             config, http2, turns, view, counters, start.cluster, start.member, admission
         )
         self.native = NativePort(
-            start.listeners, turns, self.pump, writers, proposer, http2, config.max_request_bytes,
+            start.listeners,
+            turns,
+            self.pump,
+            writers,
+            proposer,
+            http2,
+            config.max_request_bytes,
             NativeKeys(config.zmq_key_file, config.zmq_allowed_keys_file)
-            if config.zmq_key_file else None, cluster.leader, self.proposals.is_moving,
+            if config.zmq_key_file
+            else None,
+            cluster.leader,
+            self.proposals.is_moving,
         )
         self.create_slow_log()
         self.admin = NativeAdmin(
-            self.native.conns, member, self.keep_alives.calls, admission, accounts, self.batch_max,
+            self.native.conns,
+            member,
+            self.keep_alives.calls,
+            admission,
+            accounts,
+            self.batch_max,
             self.slow_log,
         )
         certificates = None
@@ -157,11 +192,11 @@ class Gateway:
         self.is_ready = False
         self.stopping = False
         self.failed = False
-        self.applier_ready = False      # the current applier has sent its first HEAD
-        self.leader_known = False       # the current consensus has sent its first LEADER
+        self.applier_ready = False  # the current applier has sent its first HEAD
+        self.leader_known = False  # the current consensus has sent its first LEADER
         self.last_leader = Leader(0, 0)
-        self.waiting = False            # its bit in WAITING
-        self.will_flush = False         # a turn is running and has not flushed HTTP/2 yet
+        self.waiting = False  # its bit in WAITING
+        self.will_flush = False  # a turn is running and has not flushed HTTP/2 yet
 
     def create_queues(self) -> None:
         """Create the compiled parts that hold requests and responses."""
@@ -174,15 +209,25 @@ class Gateway:
         writers.add(self.compactions)
         self.admission = Admission()
         self.reads = ReadQueue(
-            writers, self.admission, member=start.member, cluster=start.cluster,
+            writers,
+            self.admission,
+            member=start.member,
+            cluster=start.cluster,
             stream_bytes=config.max_request_bytes,
         )
         self.batch_max = min(ENTRY_BYTES_MAX, max(config.max_request_bytes, 16 * MIB))
         self.proposer = Proposer(
-            writers, own, self.compactions, self.reads, self.admission,
-            member=start.member, incarnation=self.incarnation,
-            max_request_bytes=config.max_request_bytes, max_batch_bytes=self.batch_max,
-            max_txn_ops=config.max_txn_ops, counters=self.counters,
+            writers,
+            own,
+            self.compactions,
+            self.reads,
+            self.admission,
+            member=start.member,
+            incarnation=self.incarnation,
+            max_request_bytes=config.max_request_bytes,
+            max_batch_bytes=self.batch_max,
+            max_txn_ops=config.max_txn_ops,
+            counters=self.counters,
             delete_bytes_max=config.delete_bytes_max,
         )
         self.requests = OwnRequests(self.proposer, own, self.turns)
@@ -193,7 +238,12 @@ class Gateway:
         self.writers.add(grpc)
         self.availability = Availability(self.counters, cluster, self.proposer, self.http2)
         self.proposals = OpenProposals(
-            self.proposer, grpc, self.consensus, cluster, turns, self.start.layout.member,
+            self.proposer,
+            grpc,
+            self.consensus,
+            cluster,
+            turns,
+            self.start.layout.member,
             partial(self.counters.set_bit, WRITING, self.start.number),
         )
         self.reading = Reading(self.reads, self.view, self.counters, self.consensus, cluster, turns)
@@ -201,10 +251,15 @@ class Gateway:
 
     def create_slow_log(self) -> None:
         limit_us = ceil(self.start.config.warning_unary_request_duration * 1e6)
-        self.stages = Stages(self.loop, self.counters, limit_us,
-                             lambda: self.proposals.open or self.reads.reads_waiting)
+        self.stages = Stages(
+            self.loop,
+            self.counters,
+            limit_us,
+            lambda: self.proposals.open or self.reads.reads_waiting,
+        )
         self.slow_log = SlowLog(
-            limit_us, self.writers.slow, self.http2, self.stages, self.users.name_of)
+            limit_us, self.writers.slow, self.http2, self.stages, self.users.name_of
+        )
 
     # --- start-up -------------------------------------------------------------------------------
 
@@ -215,8 +270,13 @@ class Gateway:
         self.native.run()
         limit = self.start.config.gateway_clients_bytes
         guard = memory.MemoryGuard(
-            self.accounts, limit, self.native.sockets, self.native.discard, self.turns.soon,
-            memory.ProcessMemory(spare=limit // 16))
+            self.accounts,
+            limit,
+            self.native.sockets,
+            self.native.discard,
+            self.turns.soon,
+            memory.ProcessMemory(spare=limit // 16),
+        )
         guard.run(self.loop)
         self.native.on_connections = guard.hurry
         self.start.heartbeats.keep_beating(f"gateway-{self.start.number}", self.loop.call_later)
@@ -267,8 +327,10 @@ class Gateway:
         elif self.cluster.reported_leader:
             why = "it has a leader, and has yet to catch up"
         else:
-            why = ("it waits for a quorum. Start the other members, and check that they reach each "
-                   "other's peer URLs. If a majority is lost for good, see `kvnode recover --help`")
+            why = (
+                "it waits for a quorum. Start the other members, and check that they reach each "
+                "other's peer URLs. If a majority is lost for good, see `kvnode recover --help`"
+            )
             self.start.report_no_leader()
         log.warning(f"this member is not ready: {why}")
         self.loop.call_later(LOG_AGAIN_SECONDS, self.explain_wait)
@@ -302,7 +364,7 @@ class Gateway:
         self.proposals.send_queued()
         if not self.waiting:
             self.set_waiting(True)
-            self.on_database_changed()      # it may have, without a HEAD frame
+            self.on_database_changed()  # it may have, without a HEAD frame
         if self.quarantined != bool(self.counters.get(QUARANTINE)):
             self.update_quarantine()
         if self.quarantined:
@@ -331,8 +393,10 @@ class Gateway:
         """Return whether any commit may let this gateway send something. A write needs only its
         own commit, which brings a RESULTS frame."""
         return bool(
-            self.reads.reads_waiting or not self.watching.watches.idle
-            or self.keep_alives.calls.open_count or len(self.compactions)
+            self.reads.reads_waiting
+            or not self.watching.watches.idle
+            or self.keep_alives.calls.open_count
+            or len(self.compactions)
         )
 
     def set_waiting(self, waiting: bool) -> None:
@@ -366,7 +430,7 @@ class Gateway:
         if self.quarantined:
             self.proposals.give_up(Code.UNAVAILABLE)
             self.view.close()
-            self.serve()    # don't wait for the session, which can't open before the repair
+            self.serve()  # don't wait for the session, which can't open before the repair
             log.warning("clients are refused: this member is in quarantine")
         else:
             log.warning("clients are served again: the database has been replaced")
@@ -415,7 +479,7 @@ class Gateway:
         """Record the leader, and resend the requests that the previous one may have lost."""
         self.cluster.reported_leader = leader.member
         if leader.member:
-            self.http2.set_leader(True)     # accept watches again immediately
+            self.http2.set_leader(True)  # accept watches again immediately
             if self.leader_known:
                 self.proposals.on_leader(is_new=leader != self.last_leader)
                 self.keep_alives.send_again()
@@ -442,7 +506,7 @@ class Gateway:
 
     def on_applier(self, message: Message) -> None:
         if message.kind == _RESULTS:
-            self.will_flush = True      # the link runs a turn after its frames
+            self.will_flush = True  # the link runs a turn after its frames
             self.on_database_changed()
             self.proposals.on_results(message.payload)
             if self.proposer.session_ended:
@@ -488,7 +552,7 @@ class Gateway:
         self.keep_alives.tick()
         self.slow_log.flush()
         if self.counters.get(QUARANTINE) and not self.quarantined:
-            self.turns.soon()     # an applier that can't write its quarantine file sends no frame
+            self.turns.soon()  # an applier that can't write its quarantine file sends no frame
 
     def on_exception(self, loop: asyncio.AbstractEventLoop, context: dict[str, Any]) -> None:
         """Close the connection whose callback has failed. After any other error, shared state may

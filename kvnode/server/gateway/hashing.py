@@ -52,7 +52,7 @@ class Hashes:
         revision, whole, done, added_us = self.queue[0]
         reader = self.view.snapshot()
         first_slice = self.job is None
-        if self.job is None or self.reader is not reader:   # a new generation has a new reader
+        if self.job is None or self.reader is not reader:  # a new generation has a new reader
             self.job = HashKeys(reader, revision, whole)
             self.reader = reader
         job = self.job

@@ -37,7 +37,12 @@ PUBLISH_SECONDS = 5.0
 
 class HttpSite:
     def __init__(
-        self, start: Start, turns: Turns, member: LocalMember, proposer: Proposer, hub: WatchHub,
+        self,
+        start: Start,
+        turns: Turns,
+        member: LocalMember,
+        proposer: Proposer,
+        hub: WatchHub,
         listener: ClientListener,
     ) -> None:
         self.start = start
@@ -104,15 +109,24 @@ class HttpSite:
             if self.config.peer_tls.cert_file:
                 from kvnode.net.certificates import expiries_of  # OpenSSL is loaded only if needed
 
-                with suppress(ConfigError, OSError):        # the relay logs these errors
+                with suppress(ConfigError, OSError):  # the relay logs these errors
                     for kind, end in expiries_of(self.config.peer_tls).items():
                         ends[f"peer-{kind}"] = end
             pids = [os.getppid(), *(region.process_id for region in self.regions[1:])]
-            return render(Readings(
-                self.member_id, facts, self.regions, read_use(filter(None, pids)), keys,
-                pending, members, ends,
-                member.counters.get(LEASES_RENEWED), member.counters.get(LEASES_EXPIRED),
-            ))
+            return render(
+                Readings(
+                    self.member_id,
+                    facts,
+                    self.regions,
+                    read_use(filter(None, pids)),
+                    keys,
+                    pending,
+                    members,
+                    ends,
+                    member.counters.get(LEASES_RENEWED),
+                    member.counters.get(LEASES_EXPIRED),
+                )
+            )
 
         return await asyncio.to_thread(read_files_and_render)
 

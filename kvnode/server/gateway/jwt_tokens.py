@@ -120,7 +120,8 @@ class JwtKeys:
                     self.sign = _load_key("priv-key", private, _private_key)
                 if public:
                     self.check = _load_key(
-                        "pub-key", public, serialization.load_der_public_key, _certified_key)
+                        "pub-key", public, serialization.load_der_public_key, _certified_key
+                    )
         except (OSError, ValueError, TypeError) as error:
             raise ConfigError(f"--auth-token: a key can't be read: {error}") from None
         if self.sign is not None and not self.method.startswith("HS"):
@@ -154,7 +155,7 @@ class SignedTokens:
         return [file_state(self.options.get(name, "")) for name in ("priv-key", "pub-key")]
 
     def auth_revision(self) -> int:
-        return self.admission.epoch >> 1    # the lowest bit says whether authentication is enabled
+        return self.admission.epoch >> 1  # the lowest bit says whether authentication is enabled
 
     def login_of(self, token: bytes) -> Login:
         """Return the token's user, or USER_INVALID if the token is forged or has expired."""
@@ -178,7 +179,8 @@ class SignedTokens:
             done(Code.VERIFY_ONLY, "")
             return
         claims = {
-            "username": name, "revision": self.auth_revision(),
+            "username": name,
+            "revision": self.auth_revision(),
             "exp": int(time.time() + self.ttl),
         }
         done(Code.OK, jwt.encode(claims, self.keys.sign, self.keys.method))

@@ -36,8 +36,14 @@ class KeepAlives:
     """The lease RPCs that the lessor serves."""
 
     def __init__(
-        self, http2: Http2, turns: Turns, view: DatabaseView, counters: SharedCounters,
-        consensus: ReconnectingLink, cluster: Cluster, admission: Admission,
+        self,
+        http2: Http2,
+        turns: Turns,
+        view: DatabaseView,
+        counters: SharedCounters,
+        consensus: ReconnectingLink,
+        cluster: Cluster,
+        admission: Admission,
     ) -> None:
         self.turns = turns
         self.view = view
@@ -45,9 +51,10 @@ class KeepAlives:
         self.consensus = consensus
         self.cluster = cluster
         self.calls = LeaseCalls(
-            http2, turns.soon, admission, cluster=cluster.id, member=cluster.member)
+            http2, turns.soon, admission, cluster=cluster.id, member=cluster.member
+        )
         self.beating = False
-        self.tokens: list[tuple[float, int]] = []   # (time, next token) at recent ticks
+        self.tokens: list[tuple[float, int]] = []  # (time, next token) at recent ticks
         for path, number, streams in METHODS:
             http2.route(path, self.calls, number, client_streams=streams, server_streams=streams)
         turns.on_drain.append(self.calls.finish_streams)
@@ -78,9 +85,10 @@ class KeepAlives:
             return
         now = self.turns.loop.time()
         self.tokens.append((now, self.calls.next_token))
-        overdue = [token for ticked_at, token in self.tokens
-                   if now - ticked_at > self.cluster.timeout]
+        overdue = [
+            token for ticked_at, token in self.tokens if now - ticked_at > self.cluster.timeout
+        ]
         if overdue:
             del self.tokens[: len(overdue)]
-            self.calls.give_up(overdue[-1], Code.TIMEOUT)       # all requests with a lower token
+            self.calls.give_up(overdue[-1], Code.TIMEOUT)  # all requests with a lower token
             self.turns.soon()

@@ -49,7 +49,7 @@ TCP_NOTSENT_LOWAT = 25
 KEEPALIVE_SECONDS = 15
 FILES_SECONDS = 1.0
 REFUSAL_LOG_SECONDS = 1.0
-EXHAUSTED_READ_BYTES = 256      # the loop reads a socket up to 32 times in a row
+EXHAUSTED_READ_BYTES = 256  # the loop reads a socket up to 32 times in a row
 
 Http1 = Callable[[asyncio.Transport, bytes], None]
 """Takes over a connection, given its transport and the bytes already read."""
@@ -57,8 +57,9 @@ Http1 = Callable[[asyncio.Transport, bytes], None]
 
 def no_http1(transport: asyncio.Transport, first: bytes) -> None:
     """Refuse HTTP/1.1 on a port that serves only gRPC."""
-    transport.write(b"HTTP/1.1 505 HTTP Version Not Supported\r\nConnection: close\r\n"
-                    b"Content-Length: 0\r\n\r\n")
+    transport.write(
+        b"HTTP/1.1 505 HTTP Version Not Supported\r\nConnection: close\r\nContent-Length: 0\r\n\r\n"
+    )
     transport.close()
 
 
@@ -100,7 +101,8 @@ class ProtocolSniffer(asyncio.BufferedProtocol):
         from kvnode.net import tls  # a node without TLS does not load OpenSSL
 
         handshake = tls.Handshake(
-            certificates.http1 if self.port.http1_only else certificates.context)
+            certificates.http1 if self.port.http1_only else certificates.context
+        )
         self.sock.setblocking(False)
         try:
             await handshake.run(self.sock, self.listener.handshake_threads, self._check_memory)
@@ -114,7 +116,7 @@ class ProtocolSniffer(asyncio.BufferedProtocol):
 
     def _check_memory(self) -> None:
         self.holder.accounts.check()
-        if self.holder.accounts.exhausted:      # a handshake message can take 128 KiB
+        if self.holder.accounts.exhausted:  # a handshake message can take 128 KiB
             raise ConnectionAbortedError
 
     def abort(self) -> None:
@@ -133,7 +135,7 @@ class ProtocolSniffer(asyncio.BufferedProtocol):
         http2 = port.http1_only is None and PREFACE.startswith(self.first[: len(PREFACE)])
         if http2 and len(self.first) < len(PREFACE):
             return
-        self.connection_lost(None)      # the next protocol takes over
+        self.connection_lost(None)  # the next protocol takes over
         if not http2:
             (port.http1_only or listener.http1)(transport, self.first)
             return
@@ -142,8 +144,14 @@ class ProtocolSniffer(asyncio.BufferedProtocol):
         certificate = transport.get_extra_info("peercert")
         user = named_user(tls.options.cert_auth, certificate) if tls else ""
         peer = transport.get_extra_info("peername")
-        connection = Connection(listener.http2, transport, web=bool(tls), name=user.encode(),
-                                peer=peer, author=author_of(peer, common_name(certificate)))
+        connection = Connection(
+            listener.http2,
+            transport,
+            web=bool(tls),
+            name=user.encode(),
+            peer=peer,
+            author=author_of(peer, common_name(certificate)),
+        )
         transport.set_protocol(connection)
         connection.received(self.first)
 
@@ -157,7 +165,10 @@ class ClientListener:
     """The gRPC and HTTP ports of one process. The owner must flush `http2` on its `on_work`."""
 
     def __init__(
-        self, loop: asyncio.AbstractEventLoop, http2: Http2, http1: Http1 = no_http1,
+        self,
+        loop: asyncio.AbstractEventLoop,
+        http2: Http2,
+        http1: Http1 = no_http1,
         certificates: Certificates | None = None,
     ) -> None:
         self.loop = loop

@@ -84,7 +84,7 @@ class LocalMember:
         view, revision = self.view, 0
         if view.reader is not None and not self.counters.get(QUARANTINE):
             revision = view.snapshot(newest=True).revision
-            self.turns.soon()               # the end of a turn releases the snapshot
+            self.turns.soon()  # the end of a turn releases the snapshot
         return rpcpb.ResponseHeader(
             cluster_id=self.cluster.id,
             member_id=self.member_id,
@@ -113,7 +113,7 @@ class LocalMember:
             with view.begin_read() as txn:
                 used = txn.used_bytes()
                 pages = view.store.base.info()["last_page"] + 1
-                size = max(used, pages * view.store.base.page_bytes)    # `used` has the memtables
+                size = max(used, pages * view.store.base.page_bytes)  # `used` has the memtables
                 alarms = decode_alarms(txn.get(TREE_META, b"alarms"))
                 stored = txn.get(TREE_META, b"members") or b""
                 downgrade = (txn.get(TREE_META, b"downgrade") or b"").decode()
@@ -174,7 +174,8 @@ class LocalMember:
             token = self.requests.propose(kind, body, done, user, author)
             if self.cluster.several:
                 self.turns.loop.call_later(
-                    self.cluster.timeout, self._time_out, self.requests.pending, token, b"")
+                    self.cluster.timeout, self._time_out, self.requests.pending, token, b""
+                )
         self.turns.soon()
 
     def _time_out(self, pending: Callbacks, token: int, result: object) -> None:
@@ -198,7 +199,11 @@ class LocalMember:
         self.defrags.finish(outcome.token, outcome.code, outcome.text)
 
     def change_member(
-        self, op: table.MemberOp, member: int, row: table.Member | None, done: Changed,
+        self,
+        op: table.MemberOp,
+        member: int,
+        row: table.Member | None,
+        done: Changed,
         author: bytes = b"",
     ) -> None:
         if op == table.MemberOp.ADD and row is not None:

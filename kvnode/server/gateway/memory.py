@@ -26,16 +26,16 @@ from kvnode.base.limits import GIB, KIB, MIB
 from kvnode.server.gateway.turns import QUIET_SECONDS, seconds_to_next
 
 # Fractions of --max-all-clients-bytes.
-ACCOUNTED = 0.625       # for the accounts; requests in execution may take another 0.125
-COLLECT_AT = 0.5        # free memory is returned to the system
+ACCOUNTED = 0.625  # for the accounts; requests in execution may take another 0.125
+COLLECT_AT = 0.5  # free memory is returned to the system
 EVICT_AT = 0.95
 EVICT_TO = 0.8
-BUSY_AT = 1 / 32        # below the least charge at which the accounts make a client wait
+BUSY_AT = 1 / 32  # below the least charge at which the accounts make a client wait
 
-TICK_SECONDS = 0.01     # while clients hold much memory, and for BUSY_SECONDS after that
+TICK_SECONDS = 0.01  # while clients hold much memory, and for BUSY_SECONDS after that
 BUSY_SECONDS = 1.0
-FILL_BYTES_PER_SECOND = 1.5 * GIB   # libzmq's thread can buffer this much without waking the loop
-ROUND_SECONDS = 0.02    # evicted clients have this long to free their memory
+FILL_BYTES_PER_SECOND = 1.5 * GIB  # libzmq's thread can buffer this much without waking the loop
+ROUND_SECONDS = 0.02  # evicted clients have this long to free their memory
 RELEASED_SECONDS = 1.0  # memory that clients have released is returned after this long
 GROWTH_BYTES = 4 * MIB
 SMALL_BYTES = 256 * KIB
@@ -70,8 +70,13 @@ class MemoryGuard:
     messages. `on_evicted` schedules the turn that frees what the clients held."""
 
     def __init__(
-        self, accounts: MemoryAccounts, limit: int, sockets: NativeSockets,
-        discard: Callable[[], None], on_evicted: Callable[[], None], memory: ProcessMemory,
+        self,
+        accounts: MemoryAccounts,
+        limit: int,
+        sockets: NativeSockets,
+        discard: Callable[[], None],
+        on_evicted: Callable[[], None],
+        memory: ProcessMemory,
         now: Callable[[], float] = time.monotonic,
     ) -> None:
         self.accounts = accounts
@@ -86,7 +91,7 @@ class MemoryGuard:
         self.fine_at = self.evicted_at = self.near_peak_at = 0.0
         self.charged_peak = 0
         self.busy_until = 0.0
-        self.planned_seconds = 0.0      # the pause before the next tick
+        self.planned_seconds = 0.0  # the pause before the next tick
         self.schedule: Callable[[], object] = lambda: None
         accounts.measure = self.measure
 
@@ -161,7 +166,7 @@ class MemoryGuard:
                 self.collect()
         elif self.now() > self.evicted_at + ROUND_SECONDS:
             if self.evicted_at > self.fine_at:
-                self.collect()      # the last round may have been enough
+                self.collect()  # the last round may have been enough
             if self.accounts.exhausted:
                 self.evict()
                 self.on_evicted()
@@ -193,13 +198,16 @@ class MemoryGuard:
         total = sum(holder.size for holder in holders)
         if lasted > GIVE_UP_SECONDS and total < self.limit / 100:
             log.error("the gateway keeps %d MiB that no client accounts for", self.used // MIB)
-            self.base += self.used      # otherwise it would never serve anyone again
+            self.base += self.used  # otherwise it would never serve anyone again
             return
         excess = total * (1 - EVICT_TO * self.limit / self.used)
         for holder in sorted(holders, key=lambda holder: holder.size, reverse=True):
             if excess > 0 and holder.evict is not None:
                 excess -= holder.size
                 metrics.CLIENTS_ENDED.add()
-                log.warning("a client that held %d KiB was disconnected, because clients have "
-                            "reached --max-all-clients-bytes", holder.size // KIB)
+                log.warning(
+                    "a client that held %d KiB was disconnected, because clients have "
+                    "reached --max-all-clients-bytes",
+                    holder.size // KIB,
+                )
                 holder.evict()

@@ -34,7 +34,7 @@ from kvnode.server.gateway.keepalives import FRAME_OF
 from kvnode.server.gateway.member import LocalMember
 from kvnode.server.gateway.slow_log import Client, SlowLog
 
-TURN_REQUESTS = 64      # per connection
+TURN_REQUESTS = 64  # per connection
 NO_SESSION = 0
 
 
@@ -98,8 +98,11 @@ class Handshake:
             self.reject(Code.MALFORMED, "the bytes after HELLO's header must be a kvnodepb.Hello")
             return
         if not hello.version_min <= VERSION <= hello.version_max:
-            self.reject(Code.MALFORMED, f"this node speaks version {VERSION} of the protocol, not "
-                                        f"{hello.version_min} to {hello.version_max}")
+            self.reject(
+                Code.MALFORMED,
+                f"this node speaks version {VERSION} of the protocol, not "
+                f"{hello.version_min} to {hello.version_max}",
+            )
         elif not hello.user and not hello.token:
             self.find_session(USER_NOBODY)
         elif self.member.counters.get(QUARANTINE):
@@ -145,7 +148,7 @@ class Handshake:
             # The next steps need a leader. The client can try another member.
             self.reject(Code.NO_LEADER, "this member sees no leader")
         elif hello.session:
-            member.wait_read_index(self.guarded(self.find_session_again))     # this member may lag
+            member.wait_read_index(self.guarded(self.find_session_again))  # this member may lag
         else:
             self.open_session()
 
@@ -170,7 +173,8 @@ class Handshake:
 
         body = kvnodepb.SessionOpen(session=session, client_name=self.hello.client_name[:64])
         self.member.requests.propose(
-            Kind.SESSION_OPEN, body.SerializeToString(), self.guarded(done), self.user)
+            Kind.SESSION_OPEN, body.SerializeToString(), self.guarded(done), self.user
+        )
 
     def accept(self, session: int) -> None:
         config, cluster = self.member.start.config, self.member.cluster
@@ -191,7 +195,13 @@ class Handshake:
             token=self.token,
         ).SerializeToString()
         self.conns.accept_hello(
-            self.conn, self.generation, session, self.user, self.login, credit, body,
+            self.conn,
+            self.generation,
+            session,
+            self.user,
+            self.login,
+            credit,
+            body,
             self.peer,
         )
 
@@ -236,8 +246,15 @@ class NativeAdmin:
         return bool(self.waiting)
 
     def on_request(
-        self, conn: int, generation: int, rid: int, size: int, kind: int, body: bytes,
-        client: Client, arrived_us: int,
+        self,
+        conn: int,
+        generation: int,
+        rid: int,
+        size: int,
+        kind: int,
+        body: bytes,
+        client: Client,
+        arrived_us: int,
     ) -> None:
         """Execute a request other than a key-value request, if its user is allowed to."""
         count_python_call(len(body))
@@ -255,11 +272,19 @@ class NativeAdmin:
             elif self.member.availability.closed and kind != Kind.STATUS:
                 respond(Code.QUARANTINED, b"")
             elif kind in FRAME_OF:
-                self.leases.submit(kind, body, respond, user,
-                                   partial(self.conns.is_open, conn, generation))
+                self.leases.submit(
+                    kind, body, respond, user, partial(self.conns.is_open, conn, generation)
+                )
             elif kind in NATIVE_HANDLERS:
-                serve_native(self.member, kind, body, respond, user,
-                             partial(_peer_of, self.conns, conn, generation), author)
+                serve_native(
+                    self.member,
+                    kind,
+                    body,
+                    respond,
+                    user,
+                    partial(_peer_of, self.conns, conn, generation),
+                    author,
+                )
             elif kind == Kind.SESSION_CLOSE:
                 self.member.requests.propose(kind, body, respond, user)
             else:
@@ -268,8 +293,13 @@ class NativeAdmin:
         refusal = self.admission.admit(user, need)
         if refusal:
             # This member's database may be lagging, so check again after a read index.
-            self.member.wait_read_index(_guarded(
-                self.conns, conn, generation,
-                lambda code: execute(code or self.admission.admit(user, need))))
+            self.member.wait_read_index(
+                _guarded(
+                    self.conns,
+                    conn,
+                    generation,
+                    lambda code: execute(code or self.admission.admit(user, need)),
+                )
+            )
         else:
             execute(Code.OK)

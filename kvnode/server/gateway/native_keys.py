@@ -50,8 +50,10 @@ class NativeKeys:
             version, number, _, address, _, _, *key = self.zap.recv_multipart()
             known = len(key) == 1 and self.allows(z85.encode(key[0]).decode())
             if not known:
-                log.warning("a client was refused: its key is not in --zmq-allowed-keys-file",
-                            extra={"fields": {"remote-addr": address.decode()}})
+                log.warning(
+                    "a client was refused: its key is not in --zmq-allowed-keys-file",
+                    extra={"fields": {"remote-addr": address.decode()}},
+                )
             verdict = (b"200", b"OK") if known else (b"400", b"unknown key")
             self.zap.send_multipart([version, number, *verdict, b"", b""])
 

@@ -34,17 +34,25 @@ from kvnode.server.gateway.open_proposals import OWN_OPEN_MAX
 from kvnode.server.gateway.turns import Hook, Turns
 
 SWEEP_SECONDS = 1.0
-SILENT_SECONDS = 0.001      # a handshake costs libzmq up to 30 times its size, so look often
+SILENT_SECONDS = 0.001  # a handshake costs libzmq up to 30 times its size, so look often
 DRAINS_MAX = 8
-SPARED_BYTES = 16384        # a client with no more pending is served even without free memory
+SPARED_BYTES = 16384  # a client with no more pending is served even without free memory
 LEAVE_SECONDS = 0.1
 
 
 class NativePort:
     def __init__(
-        self, listeners: dict[str, int], turns: Turns, pump: Callable[[], None],
-        writers: ResponseWriters, proposer: Proposer, http2: Http2, max_request_bytes: int,
-        keys: NativeKeys | None, leader: Callable[[], int], is_moving: Callable[[], bool],
+        self,
+        listeners: dict[str, int],
+        turns: Turns,
+        pump: Callable[[], None],
+        writers: ResponseWriters,
+        proposer: Proposer,
+        http2: Http2,
+        max_request_bytes: int,
+        keys: NativeKeys | None,
+        leader: Callable[[], int],
+        is_moving: Callable[[], bool],
     ) -> None:
         """`listeners` maps URLs to descriptors. `pump` runs a turn without reading this socket.
         Native streams are local calls of `http2`. Without `keys`, any client may connect."""
@@ -67,7 +75,11 @@ class NativePort:
         streams = NativeStreams(http2, self.conns)
         writers.add(streams)
         self.messages = NativeRequests(
-            self.conns, streams, proposer, max_request_bytes=max_request_bytes, leader=leader,
+            self.conns,
+            streams,
+            proposer,
+            max_request_bytes=max_request_bytes,
+            leader=leader,
             is_moving=is_moving,
         )
         turns.on_serving.append(self.serve)
@@ -78,7 +90,7 @@ class NativePort:
         context: zmq.Context[zmq.Socket[bytes]] = zmq.Context.instance()
         sock = context.socket(zmq.ROUTER)
         sock.setsockopt(zmq.LINGER, 200)
-        sock.setsockopt(zmq.SNDHWM, 256)    # the pieces of a response leave room for other messages
+        sock.setsockopt(zmq.SNDHWM, 256)  # the pieces of a response leave room for other messages
         sock.setsockopt(zmq.RCVHWM, 1024)
         sock.setsockopt(zmq.MAXMSGSIZE, ENTRY_BYTES_MAX)
         sock.setsockopt(zmq.TCP_KEEPALIVE, 1)
@@ -123,7 +135,7 @@ class NativePort:
         for _ in range(DRAINS_MAX):
             if self.overloaded:
                 self.pump()
-                if self.overloaded:     # results will start the next turn
+                if self.overloaded:  # results will start the next turn
                     return
             sends = self.conns.sends
             count = self.messages.drain(monotonic_us(), 2048)
@@ -142,7 +154,7 @@ class NativePort:
             self.accounts.check()
             if work_done() >= until:
                 break
-        self.turns.soon()       # a flood must not keep the loop from its other work
+        self.turns.soon()  # a flood must not keep the loop from its other work
 
     def sweep(self) -> None:
         self.sockets.recount()

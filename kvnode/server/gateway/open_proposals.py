@@ -43,9 +43,9 @@ log = logging.getLogger("gateway")
 
 OWN_OPEN_MAX = SESSION_WINDOW // 2
 FULL_SECONDS = 0.2
-OVERDUE = Backoff(2.0, 8.0)   # once the window is full, a lost proposal blocks all later ones
+OVERDUE = Backoff(2.0, 8.0)  # once the window is full, a lost proposal blocks all later ones
 STUCK_SECONDS = 1.0
-MOVING_SECONDS = 10.0      # with no result for this long, clients had better try another member
+MOVING_SECONDS = 10.0  # with no result for this long, clients had better try another member
 _PROPOSE = Frame.PROPOSE
 
 
@@ -179,16 +179,21 @@ class OpenProposals:
                 self._maybe_send_empty(now)
         stuck = serving and bool(self.open) and now - self.progress_at > STUCK_SECONDS
         if stuck and not self.stuck:
-            log.error(f"nothing was acknowledged for {STUCK_SECONDS:g} s though writes are "
-                      f"waiting: {self._why_stuck()}")
+            log.error(
+                f"nothing was acknowledged for {STUCK_SECONDS:g} s though writes are "
+                f"waiting: {self._why_stuck()}"
+            )
         elif self.stuck and not stuck:
             log.info("writes are acknowledged again")
         self.stuck = stuck
 
     def _maybe_send_empty(self, now: float) -> None:
         """Send an empty proposal if a result is overdue."""
-        overdue = [one for one in self.open.values()
-                   if now - one.sent_at > OVERDUE.limit(one.times_overdue)]
+        overdue = [
+            one
+            for one in self.open.values()
+            if now - one.sent_at > OVERDUE.limit(one.times_overdue)
+        ]
         for proposal in overdue:
             proposal.sent_at = now
             proposal.times_overdue += 1
@@ -212,5 +217,7 @@ class OpenProposals:
         # In a cluster, consensus reports a slow disk itself, unless it is blocked too.
         if not (self.cluster.several and self.cluster.leader()):
             return f"the disk under {self.disk} may be stalled"
-        return ("they are not replicated yet; a large write may be crossing a slow link between "
-                "the members, or a member is slow")
+        return (
+            "they are not replicated yet; a large write may be crossing a slow link between "
+            "the members, or a member is slow"
+        )

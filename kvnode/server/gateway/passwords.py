@@ -35,7 +35,7 @@ class Passwords:
         self.cost = cost if COST_MIN <= cost <= COST_MAX else COST_DEFAULT
         self.logins = LoginQueue()
         self.hashing = 0
-        self.free_threads = max(1, len(os.sched_getaffinity(0)) // 2)   # started on demand
+        self.free_threads = max(1, len(os.sched_getaffinity(0)) // 2)  # started on demand
         self.threads = ThreadPoolExecutor(self.free_threads, "passwords", lower_thread_priority)
         self.dummy_hash = b""
 
@@ -67,7 +67,10 @@ class Passwords:
             self.free_threads -= 1
             attempt = self.logins.take()
             self.loop.run_in_executor(
-                self.threads, self._check, attempt.password, attempt.stored,
+                self.threads,
+                self._check,
+                attempt.password,
+                attempt.stored,
             ).add_done_callback(partial(self._on_checked, attempt))
 
     def _on_checked(self, attempt: Attempt, result: asyncio.Future[bool]) -> None:
@@ -84,9 +87,9 @@ class Passwords:
     def _check(self, password: bytes, stored: bytes | None) -> bool:
         import bcrypt
 
-        if not self.dummy_hash:     # for known users too, so that the first check reveals nothing
+        if not self.dummy_hash:  # for known users too, so that the first check reveals nothing
             self.dummy_hash = self._hash(b"nobody's")
         try:
             return bcrypt.checkpw(password, stored or self.dummy_hash) and stored is not None
         except ValueError:
-            return False    # a client stored something that is not a bcrypt hash
+            return False  # a client stored something that is not a bcrypt hash

@@ -68,7 +68,7 @@ class Reading:
                 is_sole_voter = commit & SOLE
                 self.index = (commit & ~SOLE) if is_sole_voter else None
             if self.index is None:
-                if not self.requested:      # also after consensus has restarted
+                if not self.requested:  # also after consensus has restarted
                     self.request_number += 1
                     request = _encode_request(self.request_number)
                     self.requested = self.consensus.send(_READ_INDEX, request)

@@ -50,8 +50,14 @@ class Services:
     """The gRPC services of one gateway. It also implements `api.http.site.Caller`."""
 
     def __init__(
-        self, config: Config, http2: Http2, writer: GrpcResponseWriter, proposer: Proposer,
-        turns: Turns, cluster: Cluster, node: Node,
+        self,
+        config: Config,
+        http2: Http2,
+        writer: GrpcResponseWriter,
+        proposer: Proposer,
+        turns: Turns,
+        cluster: Cluster,
+        node: Node,
     ) -> None:
         self.http2 = http2
         self.turns = turns

@@ -38,7 +38,7 @@ from kvnode.proto import rpc_pb2 as rpcpb
 log = logging.getLogger("gateway")
 
 LINES_MAX = 64
-SAMPLES = 6                 # within --warning-unary-request-duration
+SAMPLES = 6  # within --warning-unary-request-duration
 SAMPLE_US_MIN, SAMPLE_US_MAX = 2000, 100_000
 SPANS_MAX = 1024
 
@@ -48,9 +48,13 @@ Times = tuple[int, int, int, int]
 Fields = dict[str, object]
 
 _MESSAGES: dict[int, Any] = {
-    Kind.PUT: rpcpb.PutRequest, Kind.RANGE: rpcpb.RangeRequest, Kind.TXN: rpcpb.TxnRequest,
-    Kind.DELETE_RANGE: rpcpb.DeleteRangeRequest, Kind.PUT_BATCH: kvnodepb.PutBatch,
-    Kind.TXN_BATCH: kvnodepb.TxnBatch, Kind.PUBLISH: kvnodepb.PublishRequest,
+    Kind.PUT: rpcpb.PutRequest,
+    Kind.RANGE: rpcpb.RangeRequest,
+    Kind.TXN: rpcpb.TxnRequest,
+    Kind.DELETE_RANGE: rpcpb.DeleteRangeRequest,
+    Kind.PUT_BATCH: kvnodepb.PutBatch,
+    Kind.TXN_BATCH: kvnodepb.TxnBatch,
+    Kind.PUBLISH: kvnodepb.PublishRequest,
 }
 _PARTS = ("success", "failure", "compare", "puts", "deletes", "txns")
 _OPERATIONS = ("request_range", "request_put", "request_delete_range", "request_txn")
@@ -63,7 +67,10 @@ class Stages:
     """
 
     def __init__(
-        self, loop: asyncio.AbstractEventLoop, counters: SharedCounters, threshold_us: int,
+        self,
+        loop: asyncio.AbstractEventLoop,
+        counters: SharedCounters,
+        threshold_us: int,
         has_open: Callable[[], object],
     ) -> None:
         self.asleep = threshold_us > 0
@@ -109,7 +116,11 @@ class SlowLog:
     """`name_of` returns the name of a user's number. The owner calls `flush` once a second."""
 
     def __init__(
-        self, threshold_us: int, requests: SlowRequests, http2: Http2, stages: Stages,
+        self,
+        threshold_us: int,
+        requests: SlowRequests,
+        http2: Http2,
+        stages: Stages,
         name_of: Callable[[int], str],
     ) -> None:
         self._threshold_us = threshold_us
@@ -124,23 +135,44 @@ class SlowLog:
             requests.start(threshold_us, self._on_request)
 
     def on_native_call(
-        self, kind: int, request_bytes: int, client: Client, arrived_us: int, code: int,
+        self,
+        kind: int,
+        request_bytes: int,
+        client: Client,
+        arrived_us: int,
+        code: int,
         response_bytes: int,
     ) -> None:
         """Notes the end of a native request that is no read or write, however long it took."""
         if 0 < self._threshold_us < (took_us := monotonic_us() - arrived_us) and kind in REQUESTS:
-            self._add(REQUESTS[kind].rpc, took_us, Code(code).name, client,
-                      {"request-bytes": request_bytes, "response-bytes": response_bytes})
+            self._add(
+                REQUESTS[kind].rpc,
+                took_us,
+                Code(code).name,
+                client,
+                {"request-bytes": request_bytes, "response-bytes": response_bytes},
+            )
 
     def _on_request(
         self, kind: int, body: bytes, code: int, response_bytes: int, client: Client, times: Times
     ) -> None:
         sizes = {"request-bytes": len(body), "response-bytes": response_bytes}
-        self._add(REQUESTS[kind].rpc, times[-1] - times[0], Code(code).name, client,
-                  key_fields(kind, body) | sizes, times)
+        self._add(
+            REQUESTS[kind].rpc,
+            times[-1] - times[0],
+            Code(code).name,
+            client,
+            key_fields(kind, body) | sizes,
+            times,
+        )
 
     def _add(
-        self, method: str, took_us: int, code: str, client: Client, details: Fields,
+        self,
+        method: str,
+        took_us: int,
+        code: str,
+        client: Client,
+        details: Fields,
         times: Times | None = None,
     ) -> None:
         if self._requests.room:
@@ -169,8 +201,11 @@ class SlowLog:
     def _client_fields(self, user: int, author: bytes, address: bytes) -> Fields:
         name = self._name_of(user & ~USER_OLD).encode() if user else b""
         is_certificate = author.startswith(CERTIFICATE)
-        texts = {"user": name, "certificate": author[1:] if is_certificate else b"",
-                 "remote": address or (b"" if is_certificate else author[1:])}
+        texts = {
+            "user": name,
+            "certificate": author[1:] if is_certificate else b"",
+            "remote": address or (b"" if is_certificate else author[1:]),
+        }
         return {field: log_text(text) for field, text in texts.items() if text}
 
     def _stage_fields(self, arrived: int, queued: int, started: int, ended: int) -> Fields:
@@ -178,8 +213,10 @@ class SlowLog:
         spent = {"waiting": started - arrived - sum(spent.values()), **spent}
         if ended > started:
             spent["reading"] = ended - started
-        return {"stage": max(spent, key=spent.__getitem__),
-                **{stage: _seconds(us) for stage, us in spent.items()}}
+        return {
+            "stage": max(spent, key=spent.__getitem__),
+            **{stage: _seconds(us) for stage, us in spent.items()},
+        }
 
 
 class _Occurrences(NamedTuple):
@@ -198,18 +235,24 @@ def key_fields(kind: int, body: bytes) -> Fields:
     schema = _MESSAGES[kind].DESCRIPTOR
     data = memoryview(body)
     while schema is not None:
-        found = {schema.fields_by_number[number].name: _Occurrences(*field)
-                 for number, field in outline(data).items() if number in schema.fields_by_number}
+        found = {
+            schema.fields_by_number[number].name: _Occurrences(*field)
+            for number, field in outline(data).items()
+            if number in schema.fields_by_number
+        }
         if "key" in schema.fields_by_name:
-            return {name.replace("_", "-"): log_text(bytes(found[name].last))
-                    for name in ("key", "range_end") if name in found} | fields
+            return {
+                name.replace("_", "-"): log_text(bytes(found[name].last))
+                for name in ("key", "range_end")
+                if name in found
+            } | fields
         parts = [name for name in _PARTS + _OPERATIONS if name in found]
         fields.setdefault("parts", sum(found[name].times for name in parts))
         if not parts:
             return fields
         schema = schema.fields_by_name[parts[0]].message_type
         data = found[parts[0]].first
-    return {"key": log_text(bytes(data))} | fields      # a key that a publication deletes
+    return {"key": log_text(bytes(data))} | fields  # a key that a publication deletes
 
 
 def _seconds(us: int) -> str:

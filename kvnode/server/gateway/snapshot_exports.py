@@ -50,8 +50,8 @@ EXPORTS_MAX = 4
 # A slower client gets a spool, which is written at no more than this rate. A client on a gigabit
 # link is faster, and a cloud disk of 125 MB/s keeps half of its rate for the log.
 BYTES_PER_SECOND = 64 * MIB
-GRACE_SECONDS = 0.5     # a client that is ahead of that rate may pause this long without a spool
-POLL_SECONDS = 0.1      # between checks of the disk's free space
+GRACE_SECONDS = 0.5  # a client that is ahead of that rate may pause this long without a spool
+POLL_SECONDS = 0.1  # between checks of the disk's free space
 
 
 class _StoppedError(Exception):
@@ -62,7 +62,10 @@ class Export:
     """A running export. `on_chunk` is called on the loop when `take` may have a chunk."""
 
     def __init__(
-        self, view: DatabaseView, founders: Iterable[Member], turns: Turns,
+        self,
+        view: DatabaseView,
+        founders: Iterable[Member],
+        turns: Turns,
         on_chunk: Callable[[], None],
     ) -> None:
         self.view = view
@@ -150,19 +153,19 @@ class Export:
             due = time.monotonic() + GRACE_SECONDS
             while pages := self.exporter.read(CHUNK_BYTES // 2):
                 digest.update(pages)
-                for at in range(0, len(pages), CHUNK_BYTES):    # large values make long pages
+                for at in range(0, len(pages), CHUNK_BYTES):  # large values make long pages
                     data = pages[at : at + CHUNK_BYTES]
                     now = time.monotonic()
                     # A fast client saves up time for a pause, but at most GRACE_SECONDS.
                     due = min(max(due, now), now + GRACE_SECONDS)
                     due += len(data) / BYTES_PER_SECOND
                     self._send_or_spool(data, due)
-            if self.stopped:        # the exporter may have returned early
+            if self.stopped:  # the exporter may have returned early
                 raise self.stopped
             return digest.digest()
         finally:
             self.txn.end()
-            self.exporter = None    # its buffers must not wait for the garbage collector
+            self.exporter = None  # its buffers must not wait for the garbage collector
             self.database_released.set()
             self.turns.loop.call_soon_threadsafe(self.view.give_back, self.store)
 
@@ -177,7 +180,7 @@ class Export:
             free = self.disk.free()
             rest = self.unsent_bytes - self.spool.unread
             if free - rest >= self.free_bytes_min + self.disk.reserve:
-                with suppress(OSError):     # a failing disk is like a full one
+                with suppress(OSError):  # a failing disk is like a full one
                     self.spool.push(data)
                     return
             if free < self.free_bytes_min:
@@ -190,7 +193,8 @@ class Export:
         """Return whether another chunk may be buffered by then. Raises _StoppedError."""
         with self.changed:
             self.changed.wait_for(
-                lambda: self.stopped or len(self.chunks) < CHUNKS_MAX, until - time.monotonic())
+                lambda: self.stopped or len(self.chunks) < CHUNKS_MAX, until - time.monotonic()
+            )
         if self.stopped:
             raise self.stopped
         if self.spool.size and self.disk.low():
@@ -210,7 +214,7 @@ class Export:
 
     def _put(self, chunk: Chunk) -> None:
         if not self.chunks:
-            self.taken_at = time.monotonic()    # the client had nothing to read until now
+            self.taken_at = time.monotonic()  # the client had nothing to read until now
         self.chunks.append(chunk)
         self.turns.loop.call_soon_threadsafe(self._notify)
 
@@ -234,7 +238,7 @@ class SnapshotExports:
             if stalled is None:
                 return None
             stalled.stop(Code.TIMEOUT, "the client stopped reading")
-        elif len(self.running) >= 2 * EXPORTS_MAX:      # stopped threads are waiting for the disk
+        elif len(self.running) >= 2 * EXPORTS_MAX:  # stopped threads are waiting for the disk
             return None
         self.running.append(Export(self.view, self.founders, self.turns, on_chunk))
         return self.running[-1]

@@ -26,7 +26,7 @@ from kvnode.server.gateway.own_requests import OwnRequests
 from kvnode.server.gateway.stored_users import StoredUsers
 
 TTL_DEFAULT = 300.0
-TICKS = 16              # per TTL
+TICKS = 16  # per TTL
 TICK_SECONDS_MAX = 5.0
 ENTRY_TOKENS_MAX = 10_000
 _RECORD = struct.Struct("<IQI")
@@ -41,8 +41,13 @@ class SimpleTokens:
     """Issues and renews tokens. With `expires`, it also expires them while this member leads."""
 
     def __init__(
-        self, admission: Admission, stored: StoredUsers, cluster: Cluster, requests: OwnRequests,
-        ttl: float, expires: bool,
+        self,
+        admission: Admission,
+        stored: StoredUsers,
+        cluster: Cluster,
+        requests: OwnRequests,
+        ttl: float,
+        expires: bool,
     ) -> None:
         self.admission = admission
         self.stored = stored
@@ -72,8 +77,10 @@ class SimpleTokens:
         token = self.generate()
         given = kvnodepb.Token(sha256=digest(token.encode()), user=user)
         self.requests.propose(
-            Kind.TOKENS, kvnodepb.TokenChanges(given=[given]).SerializeToString(),
-            lambda code, _: done(code, token))
+            Kind.TOKENS,
+            kvnodepb.TokenChanges(given=[given]).SerializeToString(),
+            lambda code, _: done(code, token),
+        )
 
     def tick(self, now: float) -> None:
         """Report the tokens that are in use. On the leader, expire the unused ones."""
@@ -98,8 +105,9 @@ class SimpleTokens:
             if now - self.reported[token] < self.ttl / 2:
                 continue
             if last > self.reported[token]:
-                tokens.append(kvnodepb.Token(
-                    sha256=digest(token), idle_ms=int((now - last) * 1000)))
+                tokens.append(
+                    kvnodepb.Token(sha256=digest(token), idle_ms=int((now - last) * 1000))
+                )
                 self.reported[token] = now
             else:
                 del self.used[token], self.reported[token]

@@ -35,8 +35,15 @@ class Users(StoredUsers):
     """Implements `api.node.Users`, which documents the methods."""
 
     def __init__(
-        self, admission: Admission, view: DatabaseView, counters: SharedCounters, cluster: Cluster,
-        requests: OwnRequests, turns: Turns, config: Config, number: int,
+        self,
+        admission: Admission,
+        view: DatabaseView,
+        counters: SharedCounters,
+        cluster: Cluster,
+        requests: OwnRequests,
+        turns: Turns,
+        config: Config,
+        number: int,
     ) -> None:
         """`number` identifies this gateway."""
         super().__init__(view)
@@ -47,7 +54,8 @@ class Users(StoredUsers):
         self.tokens: SimpleTokens | SignedTokens
         if config.auth_token == "simple":
             self.tokens = SimpleTokens(
-                admission, self, cluster, requests, config.auth_token_ttl, expires=number == 0)
+                admission, self, cluster, requests, config.auth_token_ttl, expires=number == 0
+            )
         else:
             from kvnode.server.gateway.jwt_tokens import SignedTokens, parse_options  # costs 20 MiB
 
@@ -66,7 +74,7 @@ class Users(StoredUsers):
         if self.view.reader is None:
             return Code.UNAVAILABLE
         reader = self.view.snapshot(newest=True)
-        self.turns.soon()       # the end of a turn releases the snapshot
+        self.turns.soon()  # the end of a turn releases the snapshot
         return reader
 
     def state(self) -> tuple[bool, int]:
@@ -111,20 +119,22 @@ class Users(StoredUsers):
                 done(Code.AUTH_FAILED, "", 0)
             else:
                 self.tokens.issue(
-                    found.number, name, lambda code, token: issued(code, token, found.number))
+                    found.number, name, lambda code, token: issued(code, token, found.number)
+                )
             self.turns.soon()
 
         def issued(code: int, token: str, number: int) -> None:
             latest = self.user(name)
             if latest is not None and latest.number != number:
-                self.log_in(name, password, peer, done)     # the password has changed meanwhile
+                self.log_in(name, password, peer, done)  # the password has changed meanwhile
             else:
                 done(code, token, number)
 
         stored = found.record.password if found is not None else None
         on_checked = guarded(checked, lambda: done(Code.UNAVAILABLE, "", 0))
         self.passwords.check(
-            Attempt(peer, name, password.encode()[:BYTES_MAX], stored or None, on_checked))
+            Attempt(peer, name, password.encode()[:BYTES_MAX], stored or None, on_checked)
+        )
 
     def hash_password(self, password: str, done: Callable[[bytes], None]) -> bool:
         def hashed(result: bytes) -> None:

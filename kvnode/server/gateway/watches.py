@@ -36,9 +36,15 @@ class Watching:
     """The Watch service of one gateway."""
 
     def __init__(
-        self, config: Config, http2: Http2, turns: Turns, view: DatabaseView,
+        self,
+        config: Config,
+        http2: Http2,
+        turns: Turns,
+        view: DatabaseView,
         counters: SharedCounters,
-        cluster_id: int, member_id: int, admission: Admission,
+        cluster_id: int,
+        member_id: int,
+        admission: Admission,
     ) -> None:
         self.turns = turns
         self.view = view

@@ -23,7 +23,7 @@ class _End(asyncio.Protocol):
     """Writes what it reads to the other end. The first end waits until the second is connected."""
 
     def __init__(self, other: _End | None = None) -> None:
-        self.other = other or self      # the first end points to itself until the second connects
+        self.other = other or self  # the first end points to itself until the second connects
         self.loop = asyncio.get_running_loop()
         self.closed: asyncio.Event = asyncio.Event()
         self.timer: asyncio.TimerHandle | None = None
@@ -85,7 +85,8 @@ async def pipe(
     member = _End()
     libzmq = _End(member)
     await loop.connect_accepted_socket(
-        lambda: TlsTransport(handshake, member, lambda: buffer), remote)
+        lambda: TlsTransport(handshake, member, lambda: buffer), remote
+    )
     try:
         await loop.connect_accepted_socket(lambda: libzmq, local)
         await member.closed.wait()
@@ -94,4 +95,4 @@ async def pipe(
         member.transport.abort()
         member.other.transport.abort()
         raise
-    del member.other    # without this cycle, the TLS session needs no garbage collection
+    del member.other  # without this cycle, the TLS session needs no garbage collection

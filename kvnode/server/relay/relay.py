@@ -59,9 +59,9 @@ log = logging.getLogger("peers")
 CONNECT_SECONDS = 2.0
 HOLD_SECONDS = 1.5
 FILES_SECONDS = 1.0
-LOOKUP_SECONDS = 30.0       # for a resolver that hangs; normally it gives up earlier
-FRESH_SECONDS = 0.5         # a lookup that takes longer is replaced by the previous answer
-VOUCHES_SECONDS = 60.0      # how long an answer can vouch for a peer's address
+LOOKUP_SECONDS = 30.0  # for a resolver that hangs; normally it gives up earlier
+FRESH_SECONDS = 0.5  # a lookup that takes longer is replaced by the previous answer
+VOUCHES_SECONDS = 60.0  # how long an answer can vouch for a peer's address
 LOG_SECONDS = 1.0
 LOG_SAME_REFUSAL_SECONDS = 60.0
 ACCEPT_AGAIN_SECONDS = 0.5
@@ -90,7 +90,9 @@ class Relay:
         """The last logged refusal as (host, reason), and its time."""
 
     async def run(
-        self, requests: socket.socket, listeners: Sequence[socket.socket] = (),
+        self,
+        requests: socket.socket,
+        listeners: Sequence[socket.socket] = (),
         on_ready: Callable[[], None] = lambda: None,
     ) -> None:
         """Serves until it is cancelled. `requests` comes from `open_requests`."""
@@ -108,7 +110,7 @@ class Relay:
 
     def _start(self, work: Coroutine[Any, Any, None]) -> None:
         task = self.loop.create_task(work)
-        self.tasks.add(task)    # the loop holds only a weak reference
+        self.tasks.add(task)  # the loop holds only a weak reference
         task.add_done_callback(self._on_done)
 
     def _on_done(self, task: asyncio.Task[None]) -> None:
@@ -124,7 +126,7 @@ class Relay:
                 sock, address = await self.loop.sock_accept(listener)
             except ConnectionError:
                 continue
-            except OSError as error:    # for example, the descriptors have run out
+            except OSError as error:  # for example, the descriptors have run out
                 connection_errors.log.warning("a connection can't be accepted: %s", error.strerror)
                 await asyncio.sleep(ACCEPT_AGAIN_SECONDS)
                 continue
@@ -135,7 +137,7 @@ class Relay:
 
     async def _serve(self, sock: socket.socket, host: str) -> None:
         """Passes an incoming connection to libzmq if its certificate is accepted."""
-        with sock, suppress(OSError):   # libzmq may not be listening
+        with sock, suppress(OSError):  # libzmq may not be listening
             handshake = Handshake(self.certificates.context)
             with self._handshaking(source_of(host)):
                 try:
@@ -171,7 +173,8 @@ class Relay:
         if self.loop.time() >= self.refused_at + pause:
             self.refused, self.refused_at = (host, why), self.loop.time()
             connection_errors.log.warning(
-                "a peer was refused: %s", why, extra={"fields": {"remote-addr": host}})
+                "a peer was refused: %s", why, extra={"fields": {"remote-addr": host}}
+            )
 
     async def _check_client(self, handshake: Handshake, host: str) -> None:
         """Raises CertificateError if a member must not connect from the address `host`."""
@@ -189,25 +192,31 @@ class Relay:
         if names:
             lookups.append((self.names, host))
         # They run side by side, because many name servers drop reverse lookups.
-        tasks = [asyncio.create_task(_look_up(resolver, key, VOUCHES_SECONDS))
-                 for resolver, key in lookups]
+        tasks = [
+            asyncio.create_task(_look_up(resolver, key, VOUCHES_SECONDS))
+            for resolver, key in lookups
+        ]
         failure = ""
         try:
             for task in asyncio.as_completed(tasks):
                 answer = await task
                 failure = failure or answer.failure
-                if host in answer.found:    # one of the certificate's names has this address
+                if host in answer.found:  # one of the certificate's names has this address
                     return
                 if any(is_for(certificate, one) for one in answer.found if not is_address(one)):
-                    return                  # this address has one of the certificate's names
+                    return  # this address has one of the certificate's names
         finally:
             for running in tasks:
                 running.cancel()
         if failure:
-            raise CertificateError(f"DNS did not say whether {host} has a name in its certificate "
-                                   f"({failure}): check this machine's name server")
-        raise CertificateError(f"its certificate is not for {host} "
-                               "(--peer-skip-client-san-verification turns this check off)")
+            raise CertificateError(
+                f"DNS did not say whether {host} has a name in its certificate "
+                f"({failure}): check this machine's name server"
+            )
+        raise CertificateError(
+            f"its certificate is not for {host} "
+            "(--peer-skip-client-san-verification turns this check off)"
+        )
 
     # --- connections to members -----------------------------------------------------------------
 
@@ -246,8 +255,10 @@ class Relay:
         """Returns a connected socket, or raises the OSError of the last address tried."""
         targets: list[tuple[int, Any]] = [(socket.AF_UNIX, address.host)]
         if not address.is_unix:
-            targets = [(socket.AF_INET6 if ":" in one else socket.AF_INET, (one, address.port))
-                       for one in await self._addresses_of(address.host)]
+            targets = [
+                (socket.AF_INET6 if ":" in one else socket.AF_INET, (one, address.port))
+                for one in await self._addresses_of(address.host)
+            ]
         failed = OSError(f"DNS has no address for {address.host}")
         for family, target in targets:
             sock = socket.socket(family)
@@ -278,7 +289,7 @@ async def _look_up(resolver: Resolver, key: str, age_seconds_max: float = math.i
     """Returns a new answer, or the previous one if DNS is slow or fails."""
     lookup = asyncio.wrap_future(resolver.start(key))
     previous = resolver.last(key, age_seconds_max)
-    if previous and not previous.found:     # the name may have been added since
+    if previous and not previous.found:  # the name may have been added since
         previous = None
     await asyncio.wait([lookup], timeout=FRESH_SECONDS if previous else LOOKUP_SECONDS)
     answer = lookup.result() if lookup.done() else Answer((), "timed out")

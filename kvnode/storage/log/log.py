@@ -58,8 +58,8 @@ if TYPE_CHECKING:
     from typing_extensions import Buffer
 
 SEGMENT_BYTES_MIN = 4096
-SMALL_WRITE_BYTES = 16384   # up to this average, zero-filled segments are worth their cost
-STATE_BYTES = 1024                  # kept free after an entry for a few records of state
+SMALL_WRITE_BYTES = 16384  # up to this average, zero-filled segments are worth their cost
+STATE_BYTES = 1024  # kept free after an entry for a few records of state
 _OVERHEAD_BYTES = HEADER_BYTES + 7  # of a record, at most: its header and its padding
 
 
@@ -84,15 +84,15 @@ class Log:
         self.spares = Spares(disk, path, segment_bytes, spares)
         self.writer = disk.writer()
         self.table = scan.table
-        self.segments = scan.segments       # the last one is open
+        self.segments = scan.segments  # the last one is open
         self.segment_bytes = segment_bytes
-        self._head_end = scan.head_end      # the offset after the head record of the open segment
+        self._head_end = scan.head_end  # the offset after the head record of the open segment
         self.encoder = Encoder()
         self.encoder.begin(scan.segments[-1].seed, scan.crc, scan.end, scan.end)
         self._in_flight: list[_Written] = []
-        self._ticket = self._done = 0       # the last ticket that was submitted, and finished
+        self._ticket = self._done = 0  # the last ticket that was submitted, and finished
         self.durable_index = scan.table.last
-        state = self._state = scan.state    # `_term`, `_vote` and `_commit` are newer than this
+        state = self._state = scan.state  # `_term`, `_vote` and `_commit` are newer than this
         self._term, self._vote, self._commit = state.term, state.vote, state.commit
         self._failed: LogFailedError | None = None
         self.closed = False
@@ -254,7 +254,7 @@ class Log:
         if not kept:
             # The snapshot's index becomes durable only with this record's ticket.
             self._lower_durable(index - 1)
-        self._state, _ = decode_snapshot(body, index, term, self.state)   # as recovery would
+        self._state, _ = decode_snapshot(body, index, term, self.state)  # as recovery would
         self._commit = self._state.commit
 
     def _lower_durable(self, last: int) -> None:
@@ -444,7 +444,7 @@ class Log:
         offset, fresh = self.encoder.offset, self.encoder.offset == self._head_end
         head = record_bytes(len(encode_head(self.segments[-1], self.state, 0, 0)))
         sizes: list[int] = []
-        first_end = offset + record_bytes(lengths[0]) + HEADER_BYTES    # with the mark after it
+        first_end = offset + record_bytes(lengths[0]) + HEADER_BYTES  # with the mark after it
         if fresh and first_end > self.segment_bytes:
             self.spares.extend(self.segments[-1].handle, first_end)
         for n in lengths:

@@ -51,14 +51,14 @@ class Scan:
     segments: list[Segment]
     table: EntryTable
     state: LogState
-    end: int = 0                      # the end of the last good record
-    crc: int = 0                      # that record's header CRC
+    end: int = 0  # the end of the last good record
+    crc: int = 0  # that record's header CRC
     head_end: int = 0
-    durable_offset: int = 0           # the bytes below it are proven to be synced
-    unproven: bytes = b""             # the checked bytes from there to `end`
-    reason: int = CLOSED              # why the scan ended
-    zero_end: int = 0                 # the end of the last intact header after `end`
-    headless: Segment | None = None   # a final segment whose head was never synced
+    durable_offset: int = 0  # the bytes below it are proven to be synced
+    unproven: bytes = b""  # the checked bytes from there to `end`
+    reason: int = CLOSED  # why the scan ended
+    zero_end: int = 0  # the end of the last intact header after `end`
+    headless: Segment | None = None  # a final segment whose head was never synced
     records: int = 0
     bytes: int = 0
 
@@ -151,7 +151,7 @@ def read_segment(disk: Disk, segment: Segment) -> memoryview:
 def _scan_open(disk: Disk, segments: list[Segment], known: int) -> Scan:
     heads = [_read_head(disk, segment) for segment in segments]
     headless = None
-    if heads[-1] is None:   # harmless after a crash between its rename and its first sync
+    if heads[-1] is None:  # harmless after a crash between its rename and its first sync
         headless = segments[-1]
         _check_never_synced(headless, read_segment(disk, headless), 0, BAD_HEAD)
         if len(segments) == 1:
@@ -216,7 +216,7 @@ def _replay(disk: Disk, segments: list[Segment], heads: list[Head]) -> Scan:
                 raise _corrupt("the segment's file was truncated", segment.path, len(data))
             scan.unproven = data[scan.durable_offset : scan.end].tobytes()
             scan.zero_end = _check_never_synced(segment, data, scan.end, problem)
-        elif (scan.end, scan.crc) != (following.previous_end, following.previous_crc):   # rule 1
+        elif (scan.end, scan.crc) != (following.previous_end, following.previous_crc):  # rule 1
             problem += ", though the next segment proves that records were synced here"
             raise _corrupt(problem, segment.path, scan.end)
     return scan

@@ -27,7 +27,7 @@ PREFIX = "spare-"
 FRESH = ".fresh"
 NAME = re.compile(rf"{PREFIX}[0-9a-f]{{1,15}}({FRESH})?")
 
-Spare = tuple[str, int]   # path, handle
+Spare = tuple[str, int]  # path, handle
 
 
 class Spares:
@@ -42,8 +42,8 @@ class Spares:
         self._next = 0
         self.fills_zeros = True
         self.ready: deque[Spare] = deque()
-        self.jobs: deque[tuple[bool, Job]] = deque()   # (whether it should yield a spare, job)
-        self.error: OSError | None = None              # why no spare could be created
+        self.jobs: deque[tuple[bool, Job]] = deque()  # (whether it should yield a spare, job)
+        self.error: OSError | None = None  # why no spare could be created
         for name in filter(NAME.fullmatch, disk.listdir(folder)):
             path = f"{folder}/{name}"
             handle = disk.open(path)
@@ -56,8 +56,11 @@ class Spares:
     def maintain(self) -> None:
         """Collect finished jobs and prepare missing spares. After an error, wait for `retry`."""
         self._collect(wait=False)
-        while (self.error is None and self.expected() < self._keep
-               and self._disk.can_spare(self._folder, self._bytes)):
+        while (
+            self.error is None
+            and self.expected() < self._keep
+            and self._disk.can_spare(self._folder, self._bytes)
+        ):
             fill = self._disk.fill_zeros if self.fills_zeros else self._disk.allocate
             self.jobs.append((True, self._disk.background(self._prepare, self._new_path(), fill)))
 

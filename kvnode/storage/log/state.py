@@ -136,12 +136,23 @@ def decode_head(data: bytes, next_index: int, last_term: int, previous_crc: int)
             f"segment head has version {version}, but this kvnode reads {VERSION}: use a newer one"
         )
     configuration, generation = _split_fields(
-        data[HEAD.size :], configuration_bytes, generation_bytes)
+        data[HEAD.size :], configuration_bytes, generation_bytes
+    )
     state = LogState(
-        cluster, member, term, vote, commit, configuration, configuration_index, snapshot_index,
-        snapshot_term, generation)
+        cluster,
+        member,
+        term,
+        vote,
+        commit,
+        configuration,
+        configuration_index,
+        snapshot_index,
+        snapshot_term,
+        generation,
+    )
     return Head(
-        number, salt, previous_end, previous_crc, next_index, last_term, state, segment_bytes)
+        number, salt, previous_end, previous_crc, next_index, last_term, state, segment_bytes
+    )
 
 
 def encode_snapshot(
@@ -158,7 +169,8 @@ def decode_snapshot(data: bytes, index: int, term: int, state: LogState) -> tupl
         raise DecodeError("snapshot record is too short")
     last, configuration_index, configuration_bytes, generation_bytes = SNAPSHOT.unpack_from(data)
     configuration, generation = _split_fields(
-        data[SNAPSHOT.size :], configuration_bytes, generation_bytes)
+        data[SNAPSHOT.size :], configuration_bytes, generation_bytes
+    )
     state = state._replace(
         commit=max(state.commit, index),
         configuration=configuration,

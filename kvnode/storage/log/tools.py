@@ -64,7 +64,7 @@ def dump(disk: Disk, path: str, out: TextIO, as_json: bool = False) -> int:
         try:
             last = segment is segments[-1]
             for record in records(disk, segment):
-                is_tail = last and record["kind"] == "end"      # a crash may have torn it
+                is_tail = last and record["kind"] == "end"  # a crash may have torn it
                 if "damage" in record and not is_tail:
                     damaged += 1
                 out.write((json.dumps(record) if as_json else _line(record)) + "\n")

@@ -73,5 +73,6 @@ def decode_tail(data: bytes) -> Tail:
     if version != VERSION or zero:
         raise DecodeError(
             f"the snapshot has storage format {version}, but this kvnode reads only format "
-            f"{VERSION}: run the same version of kvnode on all members")
+            f"{VERSION}: run the same version of kvnode on all members"
+        )
     return Tail(*fields)

@@ -53,8 +53,8 @@ from kvnode.storage.store import map_bytes
 from kvnode.storage.worker import Worker
 
 SYNC_BYTES = 16 * MIB
-UNSYNCED_BYTES_MAX = 128 * MIB   # reached when the disk is slower than the network
-SYNC_SECONDS = 1.0               # bounds what a restart loses on a slow link
+UNSYNCED_BYTES_MAX = 128 * MIB  # reached when the disk is slower than the network
+SYNC_SECONDS = 1.0  # bounds what a restart loses on a slow link
 READ_BYTES = MIB // 2
 
 
@@ -126,7 +126,7 @@ class IncomingFolder:
         self._durable = min(durable if resume else 0, os.fstat(self._fd).st_size)
         self.received = self._durable
         os.ftruncate(self._fd, self.received)
-        if DiskSpace(str(self.root)).low():     # A flush that waits for space would take it.
+        if DiskSpace(str(self.root)).low():  # A flush that waits for space would take it.
             os.posix_fallocate(self._fd, 0, self.name.size)
 
     def _save_progress(self, received: int) -> None:
@@ -234,14 +234,14 @@ class IncomingThread(Worker[Event]):
         super().__init__("incoming")
         self.root = root
         self.cluster = cluster
-        self._folder: IncomingFolder | None = None    # only the thread uses it
+        self._folder: IncomingFolder | None = None  # only the thread uses it
 
     def poll(self) -> list[Event]:
         """Returns the events since the last call."""
         events = []
         while event := self.collect():
             if isinstance(event, Exception):
-                raise event    # a bug: disk errors arrive as Broken
+                raise event  # a bug: disk errors arrive as Broken
             events.append(event)
         return events
 

@@ -32,7 +32,7 @@ from kvnode.storage.store import Opened
 from kvnode.storage.worker import Worker
 
 FOLDER = "outgoing"
-NICE = 4                   # a member is waiting; at 10 the copy ran 20 times slower on a busy host
+NICE = 4  # a member is waiting; at 10 the copy ran 20 times slower on a busy host
 # A copy stays in the page cache if it is small and sent quickly. Linux writes back on its own
 # above a tenth of the free memory, or after 30 seconds.
 CACHED_PART = 16
@@ -80,7 +80,8 @@ class SnapshotCopy(Worker[FileName]):
         self.folder.mkdir(mode=0o700)
         try:
             self._copy = DatabaseCopy(
-                copiers, opened, self.folder, rate, NICE, writes_back=not cached)
+                copiers, opened, self.folder, rate, NICE, writes_back=not cached
+            )
         except OSError:
             remove_outgoing(self.root, file)
             raise

@@ -48,15 +48,20 @@ async def transactions(c, p):
     t = c.transactions
     await c.put(p + b"a", b"1")
     done, _ = await c.transaction(
-        compare=[t.value(p + b"a") == b"1", t.version(p + b"a") > 0, t.mod(p + b"a") > 0,
-                 t.create(p + b"none") == 0],
+        compare=[
+            t.value(p + b"a") == b"1",
+            t.version(p + b"a") > 0,
+            t.mod(p + b"a") > 0,
+            t.create(p + b"none") == 0,
+        ],
         success=[t.put(p + b"b", b"2"), t.get(p + b"a"), t.delete(p + b"a")],
         failure=[t.get(p + b"a")],
     )
     equal("succeeded", done, True)
     equal("keys", [kv.key for kv in await c.get_prefix(p)], [p + b"b"])
-    done, _ = await c.transaction(compare=[t.value(p + b"b") == b"x"], success=[],
-                                  failure=[t.put(p + b"c", b"3")])
+    done, _ = await c.transaction(
+        compare=[t.value(p + b"b") == b"x"], success=[], failure=[t.put(p + b"c", b"3")]
+    )
     equal("the other branch", (done, (await c.get(p + b"c")).value), (False, b"3"))
 
 

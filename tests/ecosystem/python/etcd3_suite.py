@@ -1,5 +1,4 @@
-"""Tests every python-etcd3 API that a single member without auth can serve. Arguments: HOST PORT.
-"""
+"""Tests every python-etcd3 API that a single member without auth can serve. Arguments: HOST PORT."""
 
 from __future__ import annotations
 
@@ -63,16 +62,23 @@ def transactions(c, p):
     t = c.transactions
     c.put(p + "a", "1")
     done, answers = c.transaction(
-        compare=[t.value(p + "a") == "1", t.version(p + "a") > 0, t.mod(p + "a") > 0,
-                 t.create(p + "none") == 0],
+        compare=[
+            t.value(p + "a") == "1",
+            t.version(p + "a") > 0,
+            t.mod(p + "a") > 0,
+            t.create(p + "none") == 0,
+        ],
         success=[t.put(p + "b", "2"), t.get(p + "a"), t.delete(p + "a")],
         failure=[t.get(p + "a")],
     )
     equal("succeeded", done, True)
     equal("the get in it", answers[1][0][0], b"1")
     equal("keys", [m.key.decode() for _, m in c.get_prefix(p)], [p + "b"])
-    done, _ = c.transaction(compare=[t.value(p + "b") == "x"], success=[t.put(p + "c", "")],
-                            failure=[t.txn(compare=[], success=[t.put(p + "d", "4")], failure=[])])
+    done, _ = c.transaction(
+        compare=[t.value(p + "b") == "x"],
+        success=[t.put(p + "c", "")],
+        failure=[t.txn(compare=[], success=[t.put(p + "d", "4")], failure=[])],
+    )
     equal("the other branch", (done, c.get(p + "d")[0]), (False, b"4"))
 
 

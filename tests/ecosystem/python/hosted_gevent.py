@@ -24,7 +24,7 @@ with kvnode.connect(url, 60) as one, kvnode.connect(url, 60, token=lambda: "") a
     with gevent.Timeout(0.05, False):
         next(watch)
         sys.exit("the timeout did not interrupt the watch")
-    gevent.spawn(other.put, "green", "0")       # runs only if the next line lets it
+    gevent.spawn(other.put, "green", "0")  # runs only if the next line lets it
     assert next(watch).kv.value == b"0"
     gevent.joinall([gevent.spawn(count, client) for client in [one, other] * 15], raise_error=True)
     assert one.get("green").value == b"30"

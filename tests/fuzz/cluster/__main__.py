@@ -23,8 +23,12 @@ from tests.fuzz.cluster.target import MIB, Target
 from tests.support.node import ROOT
 
 ATTACKS = {
-    "http1": web.attack_http1, "http2": web.attack_http2, "websocket": web.attack_websocket,
-    "tls": web.attack_tls, "native": zeromq.attack_native, "peer": zeromq.attack_peer,
+    "http1": web.attack_http1,
+    "http2": web.attack_http2,
+    "websocket": web.attack_websocket,
+    "tls": web.attack_tls,
+    "native": zeromq.attack_native,
+    "peer": zeromq.attack_peer,
     "admin": requests.attack_admin,
 }
 CASES_PER_PUT = 100
@@ -46,16 +50,23 @@ def run(options: argparse.Namespace, name: str) -> bool:
                 case += 1
             target.check_restart()
         except Exception:
-            target.close()      # this waits for the last lines of the logs
+            target.close()  # this waits for the last lines of the logs
             first = max(0, case - CASES_PER_PUT)
-            print(f"{name}: FAILED at case {case}. Repeat it with: make fuzz SEED={options.seed} "
-                  f"ARGS='{name} --first {first}'",
-                  *target.faults()[:1] or [traceback.format_exc()], sep="\n", flush=True)
+            print(
+                f"{name}: FAILED at case {case}. Repeat it with: make fuzz SEED={options.seed} "
+                f"ARGS='{name} --first {first}'",
+                *target.faults()[:1] or [traceback.format_exc()],
+                sep="\n",
+                flush=True,
+            )
             return False
         finally:
             target.close()
-    print(f"{name}: ok, {case - options.first} cases, largest growth of a process "
-          f"{target.growth_bytes // MIB} MiB", flush=True)
+    print(
+        f"{name}: ok, {case - options.first} cases, largest growth of a process "
+        f"{target.growth_bytes // MIB} MiB",
+        flush=True,
+    )
     return True
 
 
@@ -66,8 +77,12 @@ def main() -> int:
     parser.add_argument("--seed", type=int, default=0)
     parser.add_argument("--first", type=int, default=0, help="the number of the first case  [0]")
     parser.add_argument("--jobs", type=int, help="attacks that run side by side  [all]")
-    parser.add_argument("--checkout", type=Path, default=ROOT,
-                        help="the built checkout of kvnode to attack  [this one]")
+    parser.add_argument(
+        "--checkout",
+        type=Path,
+        default=ROOT,
+        help="the built checkout of kvnode to attack  [this one]",
+    )
     options = parser.parse_args()
     names = options.attacks or list(ATTACKS)
     if unknown := set(names) - ATTACKS.keys():

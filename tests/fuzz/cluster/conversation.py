@@ -15,9 +15,24 @@ from tests.support.random_protobuf import damage
 
 SEND_SECONDS = 0.3
 RESPONSE_SECONDS = 0.01
-FILLER = bytes(2_000_000)      # the sent part of an unfinished message
-WORDS = (b"\r\n", b"\0", b"\xff", b"%", b"%00", b'"', b"\\ud800", b"1e999", b"-1", b"null", b"/../",
-         b"9" * 5000, b"[" * 5000, b'{"a":' * 5000, b" " * 70_000)
+FILLER = bytes(2_000_000)  # the sent part of an unfinished message
+WORDS = (
+    b"\r\n",
+    b"\0",
+    b"\xff",
+    b"%",
+    b"%00",
+    b'"',
+    b"\\ud800",
+    b"1e999",
+    b"-1",
+    b"null",
+    b"/../",
+    b"9" * 5000,
+    b"[" * 5000,
+    b'{"a":' * 5000,
+    b" " * 70_000,
+)
 
 
 def mutate_bytes(rng: Random, data: bytes) -> bytes:

@@ -56,11 +56,20 @@ class Target:
         authority = Authority(folder)
         self.certificate = own = authority.member()
         self.cluster = Cluster(
-            folder, 3, *FLAGS, *authority.peer_flags(own), f"--cert-file={own.cert}",
-            f"--key-file={own.key}", f"--max-all-clients-bytes={CLIENTS_BYTES}",
-            "--max-client-bytes=32MiB", "--wal-segment-bytes=4MiB", "--max-learners=4",
-            "--election-timeout=3000", "--auto-compaction-retention=10s",
-            env={"PYTHONPATH": str(checkout)})
+            folder,
+            3,
+            *FLAGS,
+            *authority.peer_flags(own),
+            f"--cert-file={own.cert}",
+            f"--key-file={own.key}",
+            f"--max-all-clients-bytes={CLIENTS_BYTES}",
+            "--max-client-bytes=32MiB",
+            "--wal-segment-bytes=4MiB",
+            "--max-learners=4",
+            "--election-timeout=3000",
+            "--auto-compaction-retention=10s",
+            env={"PYTHONPATH": str(checkout)},
+        )
         self.ports = [self._add_listeners(node) for node in self.cluster.nodes]
         self.outputs = [Output() for _ in self.cluster.nodes]
         for node, output in zip(self.cluster.nodes, self.outputs, strict=True):
@@ -93,7 +102,9 @@ class Target:
         self.servers = [Server(node.port, self.tokens) for node in self.cluster.nodes]
         self.bytes_at_start = {
             (role, pid): private_bytes(pid)
-            for node in self.cluster.nodes for role, pid in node.process_ids().items()}
+            for node in self.cluster.nodes
+            for role, pid in node.process_ids().items()
+        }
 
     def close(self) -> None:
         self.release(0)
@@ -123,8 +134,10 @@ class Target:
         for user in ("root", "al"):
             server.log_in(user)
         for alarm in self._call("Maintenance/Alarm", pb.AlarmRequest()).alarms:
-            self._call("Maintenance/Alarm", pb.AlarmRequest(
-                action="DEACTIVATE", memberID=alarm.memberID, alarm=alarm.alarm))
+            self._call(
+                "Maintenance/Alarm",
+                pb.AlarmRequest(action="DEACTIVATE", memberID=alarm.memberID, alarm=alarm.alarm),
+            )
 
     def _replace_learners(self) -> None:
         """Removes the added members, and adds the `learner` that the attacks play with."""
@@ -178,7 +191,7 @@ class Target:
         self.close()
         self._start_members()
         self.check_puts()
-        if self.is_this_checkout:       # only then can the test read the memtables
+        if self.is_this_checkout:  # only then can the test read the memtables
             self.cluster.settle()
         self.cluster.stop()
         assert not self.faults()

@@ -29,18 +29,37 @@ from tests.fuzz.cluster.zeromq import peer_conversation
 from tests.support import websocket
 from tests.support.h2_client import FRAME_BYTES, message
 
-PAGES = ("/health?serializable=true", "/readyz?verbose&exclude=a", "/livez", "/version", "/metrics",
-         "/members", "/debug/vars", "//a/../v3?b", "*", "http://a/version")
+PAGES = (
+    "/health?serializable=true",
+    "/readyz?verbose&exclude=a",
+    "/livez",
+    "/version",
+    "/metrics",
+    "/members",
+    "/debug/vars",
+    "//a/../v3?b",
+    "*",
+    "http://a/version",
+)
 JSON_PATHS = [*PATHS, *["/v3/watch", "/v3/lease/keepalive", "/v3/kv/txn", "/v3/kv/range"] * 5]
 HEADERS = (
-    ("expect", "100-continue"), ("connection", "close"), ("origin", "http://a"), ("te", "trailers"),
-    ("grpc-timeout", "1m"), ("grpc-timeout", "99999999H"), ("grpc-metadata-hasleader", "true"),
-    ("grpc-metadata-a-bin", "YQ"), ("a-bin", "YQ"), ("upgrade", "h2c"), ("content-length", "1"),
-    ("sec-websocket-protocol", "a, b"), ("sec-websocket-extensions", "permessage-deflate"),
+    ("expect", "100-continue"),
+    ("connection", "close"),
+    ("origin", "http://a"),
+    ("te", "trailers"),
+    ("grpc-timeout", "1m"),
+    ("grpc-timeout", "99999999H"),
+    ("grpc-metadata-hasleader", "true"),
+    ("grpc-metadata-a-bin", "YQ"),
+    ("a-bin", "YQ"),
+    ("upgrade", "h2c"),
+    ("content-length", "1"),
+    ("sec-websocket-protocol", "a, b"),
+    ("sec-websocket-extensions", "permessage-deflate"),
 )
 DATA, HEADERS_FRAME, SETTINGS, CONTINUATION = 0, 1, 4, 9
 END_STREAM, ACK, END_HEADERS = 1, 1, 4
-CONTROL_FRAME_BYTES = {2: 5, 3: 4, 4: 6, 5: 4, 6: 8, 7: 8, 8: 4, 99: 3}     # by type
+CONTROL_FRAME_BYTES = {2: 5, 3: 4, 4: 6, 5: 4, 6: 8, 7: 8, 8: 4, 99: 3}  # by type
 
 
 def json_body(rng: Random, path: str) -> bytes:
@@ -56,8 +75,10 @@ def web_request(rng: Random) -> tuple[str, str, bytes]:
 
 
 def odd_headers(rng: Random) -> list[tuple[bytes, bytes]]:
-    return [(name.encode(), sometimes_mutate(rng, value.encode()))
-            for name, value in rng.sample(HEADERS, rng.choice((0, 0, 1, 2)))]
+    return [
+        (name.encode(), sometimes_mutate(rng, value.encode()))
+        for name, value in rng.sample(HEADERS, rng.choice((0, 0, 1, 2)))
+    ]
 
 
 def end_of_headers(rng: Random) -> bytes:
@@ -72,8 +93,10 @@ def http1_conversation(rng: Random, target: Target) -> list[bytes]:
         if rng.random() < 0.3:
             length = "Transfer-Encoding: chunked"
             body = b"%x\r\n%s\r\n0\r\n\r\n" % (len(body), body)
-        head = (f"{method} {path} HTTP/1.{rng.choice('1110')}\r\nHost: localhost\r\n{length}\r\n"
-                f"Authorization: {target.token(rng)}\r\n")
+        head = (
+            f"{method} {path} HTTP/1.{rng.choice('1110')}\r\nHost: localhost\r\n{length}\r\n"
+            f"Authorization: {target.token(rng)}\r\n"
+        )
         packets += [head.encode() + end_of_headers(rng), body]
     return mutate(rng, packets)
 
@@ -83,12 +106,19 @@ def websocket_conversation(rng: Random, target: Target) -> list[bytes]:
     packets = [websocket.upgrade(path, target.token(rng))[:-2] + end_of_headers(rng)]
     for _ in range(rng.randint(1, 4)):
         body = json_body(rng, path)
-        packets += rng.choice((
-            [websocket.frame(body)], [websocket.frame(body, Opcode.BINARY)],
-            [rng.randbytes(2)],     # any header, with or without a mask
-            [websocket.frame(body[:5], last=False), websocket.frame(body[5:], Opcode.CONT)],
-            [websocket.frame(b"\x03\xe8", rng.choice((Opcode.PING, Opcode.PONG, Opcode.CLOSE)))],
-        ))
+        packets += rng.choice(
+            (
+                [websocket.frame(body)],
+                [websocket.frame(body, Opcode.BINARY)],
+                [rng.randbytes(2)],  # any header, with or without a mask
+                [websocket.frame(body[:5], last=False), websocket.frame(body[5:], Opcode.CONT)],
+                [
+                    websocket.frame(
+                        b"\x03\xe8", rng.choice((Opcode.PING, Opcode.PONG, Opcode.CLOSE))
+                    )
+                ],
+            )
+        )
     return mutate(rng, packets)
 
 
@@ -97,14 +127,22 @@ def http2_frame(kind: int, flags: int, stream: int, body: bytes) -> bytes:
 
 
 def http2_data(stream: int, body: bytes) -> bytes:
-    return b"".join(http2_frame(DATA, 0, stream, body[at : at + FRAME_BYTES])
-                    for at in range(0, len(body), FRAME_BYTES))
+    return b"".join(
+        http2_frame(DATA, 0, stream, body[at : at + FRAME_BYTES])
+        for at in range(0, len(body), FRAME_BYTES)
+    )
 
 
 def http2_headers(method: str, path: str) -> list[tuple[str, str]]:
     kind = "application/grpc" if path in RPCS else "application/json"
-    return [(":method", method), (":scheme", "http"), (":path", path), (":authority", "localhost"),
-            ("content-type", kind), ("grpc-encoding", "gzip")]
+    return [
+        (":method", method),
+        (":scheme", "http"),
+        (":path", path),
+        (":authority", "localhost"),
+        ("content-type", kind),
+        ("grpc-encoding", "gzip"),
+    ]
 
 
 def grpc_request(rng: Random) -> tuple[str, str, bytes]:
@@ -122,7 +160,8 @@ def http2_conversation(rng: Random, target: Target) -> list[bytes]:
         method, path, body = rng.choice((grpc_request, grpc_request, web_request))(rng)
         block = encoder.encode(
             [*http2_headers(method, path), ("authorization", target.token(rng)), *odd_headers(rng)],
-            huffman=False)
+            huffman=False,
+        )
         ends = rng.random() < 0.8
         packets += [
             http2_frame(HEADERS_FRAME, 0, stream, block[:9])
@@ -139,31 +178,45 @@ def http2_conversation(rng: Random, target: Target) -> list[bytes]:
 def attack_http1(rng: Random, target: Target) -> None:
     port = target.port(rng, "client", "client", "client", "metrics")
     play(rng, target, connect(port), http1_conversation(rng, target))
-    sometimes_hoard(rng, target, port, lambda: [
-        b"POST /v3/kv/put HTTP/1.1\r\nHost: a\r\nContent-Length: 3000000\r\n\r\n", FILLER])
+    sometimes_hoard(
+        rng,
+        target,
+        port,
+        lambda: [b"POST /v3/kv/put HTTP/1.1\r\nHost: a\r\nContent-Length: 3000000\r\n\r\n", FILLER],
+    )
 
 
 def attack_websocket(rng: Random, target: Target) -> None:
     port = target.port(rng, "client")
     play(rng, target, connect(port), websocket_conversation(rng, target))
-    sometimes_hoard(rng, target, port, lambda: [
-        websocket.upgrade("/v3/kv/put"), websocket.frame(FILLER)[:-1]])
+    sometimes_hoard(
+        rng, target, port, lambda: [websocket.upgrade("/v3/kv/put"), websocket.frame(FILLER)[:-1]]
+    )
 
 
 def attack_http2(rng: Random, target: Target) -> None:
     port = target.port(rng, "client")
     play(rng, target, connect(port), http2_conversation(rng, target))
     headers = http2_headers("POST", "/etcdserverpb.Auth/Authenticate")
-    sometimes_hoard(rng, target, port, lambda: [
-        PREFACE + http2_frame(SETTINGS, 0, 0, b"") + http2_frame(SETTINGS, ACK, 0, b"")
-        + http2_frame(HEADERS_FRAME, END_HEADERS, 1, Encoder().encode(headers)),
-        http2_data(1, message(FILLER)[:-1])])
+    sometimes_hoard(
+        rng,
+        target,
+        port,
+        lambda: [
+            PREFACE
+            + http2_frame(SETTINGS, 0, 0, b"")
+            + http2_frame(SETTINGS, ACK, 0, b"")
+            + http2_frame(HEADERS_FRAME, END_HEADERS, 1, Encoder().encode(headers)),
+            http2_data(1, message(FILLER)[:-1]),
+        ],
+    )
 
 
 def attack_tls(rng: Random, target: Target) -> None:
     """Damages the handshake, the encrypted records, or only the conversation inside them."""
     inner = rng.choice(
-        (http1_conversation, http2_conversation, websocket_conversation, peer_conversation))
+        (http1_conversation, http2_conversation, websocket_conversation, peer_conversation)
+    )
     member = rng.choice(target.ports)
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
     context.check_hostname, context.verify_mode = False, ssl.CERT_NONE

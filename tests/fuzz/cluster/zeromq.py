@@ -36,7 +36,7 @@ from tests.fuzz.cluster.target import Target
 from tests.support.hostile import MALFORMED_URLS, NUMBERS, PEER_URLS, TEXTS
 from tests.support.peer_frames import FIRST_START
 
-FIRST_ROUTING_ID = 0x6B8B4567       # libzmq counts up from the first result of rand()
+FIRST_ROUTING_ID = 0x6B8B4567  # libzmq counts up from the first result of rand()
 FROM_LEADER = (raft.APPEND, raft.HEARTBEAT, raft.SNAPSHOT, raft.TIMEOUT_NOW)
 COMMANDS = (b"\x04PING\0\1a", b"\x04PONG", b"\x09SUBSCRIBE", b"\x06CANCEL", b"\x05ERROR\1a", b"")
 
@@ -56,7 +56,7 @@ def opening(rng: Random) -> list[bytes]:
     match rng.randrange(20):
         case 0 | 1 | 2 | 3:
             return handshake(hostile_routing_id(rng))
-        case 4:     # ZMTP 2.0, where the id is the first frame
+        case 4:  # ZMTP 2.0, where the id is the first frame
             return [GREETING[:10] + b"\1\5", frame(hostile_routing_id(rng))]
         case 5:
             return [*handshake(), frame(sometimes_mutate(rng, rng.choice(COMMANDS)), COMMAND)]
@@ -88,19 +88,31 @@ def native_message(rng: Random) -> bytes:
 
 
 def attack_native(rng: Random, target: Target) -> None:
-    login = rng.choice((
-        {}, {"token": target.tokens["al"]}, {"token": target.tokens["al"]},
-        {"user": "al", "password": "pw"}, {"token": rng.choice(TEXTS)},
-        {"user": rng.choice(TEXTS), "password": rng.choice(TEXTS)},
-    ))
-    hello = native.encode_hello(native.Hello(
-        1, 1, rng.choice(TEXTS), session=rng.randrange(2), want_session=rng.random() < 0.2,
-        **login))
+    login = rng.choice(
+        (
+            {},
+            {"token": target.tokens["al"]},
+            {"token": target.tokens["al"]},
+            {"user": "al", "password": "pw"},
+            {"token": rng.choice(TEXTS)},
+            {"user": rng.choice(TEXTS), "password": rng.choice(TEXTS)},
+        )
+    )
+    hello = native.encode_hello(
+        native.Hello(
+            1,
+            1,
+            rng.choice(TEXTS),
+            session=rng.randrange(2),
+            want_session=rng.random() < 0.2,
+            **login,
+        )
+    )
     messages = [frame(sometimes_mutate(rng, native_message(rng))) for _ in range(rng.randint(1, 6))]
     port = target.port(rng, "native")
     if rng.randrange(2):
         play(rng, target, connect(port), mutate(rng, [*opening(rng), frame(hello), *messages]))
-    else:       # wait for HELLO_OK, because earlier requests are refused unread
+    else:  # wait for HELLO_OK, because earlier requests are refused unread
         client = Raw(port, timeout=30)
         client.message(hello)
         with suppress(OSError):
@@ -113,13 +125,30 @@ def raft_message(rng: Random, target: Target, to: int) -> bytes:
     term, last = target.status.raftTerm, target.status.raftIndex
     kind = rng.choice([*sorted(raft.MESSAGE_TYPES), *[raft.PROPOSE] * 8])
     index, log_term, commit, hint, context, commit_term = rng.choices(
-        (*NUMBERS, *[term, last, last + 1] * 4), k=6)
+        (*NUMBERS, *[term, last, last + 1] * 4), k=6
+    )
     group = {"requests": [request_of(rng)], "user": rng.choice((USER_NODE, index % 2**32))}
     batch = sometimes_mutate(rng, build_batch([group], rng.choice((1, 2, 2, 3, 255))))
     entries = (raft.Entry(last + 1, term, rng.randrange(2), batch),) * rng.randrange(3)
-    data = sometimes_mutate(rng, encode_message(raft.Message(
-        kind, to, target.learner, rng.choice((0, term - 1, term, term)), index, log_term, commit,
-        entries, rng.random() < 0.3, hint, context, commit_term)))
+    data = sometimes_mutate(
+        rng,
+        encode_message(
+            raft.Message(
+                kind,
+                to,
+                target.learner,
+                rng.choice((0, term - 1, term, term)),
+                index,
+                log_term,
+                commit,
+                entries,
+                rng.random() < 0.3,
+                hint,
+                context,
+                commit_term,
+            )
+        ),
+    )
     with suppress(DecodeError):
         sent = decode_message(data)
         if sent.term > term or (sent.term == term and sent.type in FROM_LEADER):
@@ -142,12 +171,14 @@ def peer_payload(rng: Random, target: Target, kind: int) -> bytes:
             return peer_frames.Forwarded(a, inner, data).encode()
         case PeerFrame.CHUNK:
             return peer_frames.Chunk(
-                a, b, c, rng.choice((d, len(data))), 0, 1, crc32c(data), data).encode()
+                a, b, c, rng.choice((d, len(data))), 0, 1, crc32c(data), data
+            ).encode()
         case PeerFrame.CHUNK_ACK:
             return peer_frames.ChunkAck(a, b, c, d, a, 1, rng.randrange(4)).encode()
         case PeerFrame.REPORT:
             return peer_frames.Report(
-                rng.random() < 0.2, a, {target.status.raftIndex: b, c: d}).encode()
+                rng.random() < 0.2, a, {target.status.raftIndex: b, c: d}
+            ).encode()
     return data
 
 
@@ -157,17 +188,23 @@ def peer_frame(target: Target, kind: int, payload: bytes) -> bytes:
 
 
 def peer_conversation(rng: Random, target: Target) -> list[bytes]:
-    return mutate(rng, opening(rng) + [
-        peer_frame(target, kind, sometimes_mutate(rng, peer_payload(rng, target, kind)))
-        for kind in rng.choices(list(PeerFrame), k=rng.randint(1, 8))])
+    return mutate(
+        rng,
+        opening(rng)
+        + [
+            peer_frame(target, kind, sometimes_mutate(rng, peer_payload(rng, target, kind)))
+            for kind in rng.choices(list(PeerFrame), k=rng.randint(1, 8))
+        ],
+    )
 
 
 def attack_peer(rng: Random, target: Target) -> None:
     at = rng.randrange(len(target.ids))
     if rng.randrange(2):
         packets = peer_conversation(rng, target)
-    else:       # `raft_message` mutates, and then checks what the message claims
+    else:  # `raft_message` mutates, and then checks what the message claims
         packets = handshake() + [
             peer_frame(target, PeerFrame.MESSAGE, raft_message(rng, target, target.ids[at]))
-            for _ in range(rng.randint(1, 8))]
+            for _ in range(rng.randint(1, 8))
+        ]
     play(rng, target, connect(target.ports[at]["peer"]), packets)

@@ -55,7 +55,10 @@ class FakeNode:
         self.member_id, self.cluster_id = 8, 7
         self.table = [
             Member(
-                8, "n1", ("http://localhost:2380",), ("http://10.0.0.1:2379",),
+                8,
+                "n1",
+                ("http://localhost:2380",),
+                ("http://10.0.0.1:2379",),
                 zmq_urls=("tcp://10.0.0.1:2382", "tcp://10.0.0.1:9"),
             ),
             Member(9, "n2", ("http://h:2380",), (), True, ("tcp://h:2382",)),
@@ -237,19 +240,26 @@ def test_membership_changes_are_passed_to_the_node(node, router):
     promoted = router.call(path + "Promote", rpcpb.MemberPromoteRequest(ID=9))
     assert node.changes.pop() == (MemberOp.PROMOTE, 9, None) and len(promoted.members) == 2
     assert router.call(M + "MoveLeader", rpcpb.MoveLeaderRequest(targetID=9)) == (
-        rpcpb.MoveLeaderResponse())
+        rpcpb.MoveLeaderResponse()
+    )
     assert node.changes.pop() == (MemberOp.MOVE_LEADER, 9, None)
     node.change_outcome = (Code.NOT_LEADER, 0)
     assert router.call(M + "MoveLeader", rpcpb.MoveLeaderRequest(targetID=9)) == (
-        Grpc.FAILED_PRECONDITION, "etcdserver: not leader")
+        Grpc.FAILED_PRECONDITION,
+        "etcdserver: not leader",
+    )
 
 
 @pytest.mark.parametrize("urls", [[], ["h:1"], ["ftp://h:1"], ["http://h"], ["http://h:1/x"]])
 def test_invalid_member_urls_are_refused(node, router, urls):
-    for name, request in (("Add", rpcpb.MemberAddRequest(peerURLs=urls)),
-                          ("Update", rpcpb.MemberUpdateRequest(ID=9, peerURLs=urls))):
+    for name, request in (
+        ("Add", rpcpb.MemberAddRequest(peerURLs=urls)),
+        ("Update", rpcpb.MemberUpdateRequest(ID=9, peerURLs=urls)),
+    ):
         assert router.call(f"/etcdserverpb.Cluster/Member{name}", request) == (
-            Grpc.INVALID_ARGUMENT, "etcdserver: given member URLs are invalid")
+            Grpc.INVALID_ARGUMENT,
+            "etcdserver: given member URLs are invalid",
+        )
     assert not node.changes
 
 
@@ -266,7 +276,8 @@ def test_the_native_member_list_includes_native_urls(node, router):
     found = kvnodepb_pb2.MemberListResponse.FromString(body)
     assert (code, node.read_indexes) == (Code.OK, 0)
     assert [list(member.zmqURLs) for member in found.members] == [
-        ["tcp://10.0.0.1:2382", "tcp://10.0.0.1:9"], ["tcp://h:2382"],
+        ["tcp://10.0.0.1:2382", "tcp://10.0.0.1:9"],
+        ["tcp://h:2382"],
     ]
     # etcd's clients read the same bytes and skip the field.
     as_etcds = rpcpb.MemberListResponse.FromString(body)
@@ -356,7 +367,9 @@ def test_auth_queries_wait_for_a_read_index(node, router):
     node.ready = Code.NO_LEADER
     for name in ("AuthStatus", "Authenticate", "UserGet", "UserList", "RoleGet", "RoleList"):
         assert router.call(f"/etcdserverpb.Auth/{name}", b"") == (
-            Grpc.UNAVAILABLE, "etcdserver: no leader")
+            Grpc.UNAVAILABLE,
+            "etcdserver: no leader",
+        )
 
 
 def test_no_password_is_proposed(node, router):

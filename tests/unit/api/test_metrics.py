@@ -65,8 +65,9 @@ def test_values_come_from_the_right_meters() -> None:
 
 def test_series_with_labels_appear_after_their_first_event() -> None:
     got = values(render(readings()).decode())
-    assert [labels for name, labels in got if name == "etcd_server_range_duration_seconds_count"
-            ] == ["success=true"]
+    assert [
+        labels for name, labels in got if name == "etcd_server_range_duration_seconds_count"
+    ] == ["success=true"]
     assert got["kvnode_logins_refused_total", ""] == 0
 
 

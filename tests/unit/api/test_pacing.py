@@ -10,7 +10,7 @@ from kvnode.api.pacing import WAKES_PER_TURN, wake_soon
 
 def test_each_turn_wakes_a_share_in_order() -> None:
     async def wake_many() -> None:
-        for _ in range(2):      # the queue starts again after it was empty
+        for _ in range(2):  # the queue starts again after it was empty
             woken: list[int] = []
             for n in range(3 * WAKES_PER_TURN):
                 wake_soon(partial(woken.append, n))

@@ -52,8 +52,10 @@ class MemoryStorage(Folder):
 
     def listing(self, folder: str = "") -> Listing:
         names = self._below(folder)
-        return Listing({name: 0 for name in names if "/" not in name},
-                       sorted({name.partition("/")[0] for name in names if "/" in name}))
+        return Listing(
+            {name: 0 for name in names if "/" not in name},
+            sorted({name.partition("/")[0] for name in names if "/" in name}),
+        )
 
     def scan(self, folder: str, after: str = "") -> Iterator[tuple[str, int]]:
         for name in self._below(folder):
@@ -69,14 +71,26 @@ def kill() -> None:
 
 def events_at(first: int, times_ms: Sequence[int], value: bytes = b"v") -> bytes:
     """Returns a WatchResponse with one revision for each time."""
-    return rpc_pb2.WatchResponse(events=[
-        kv_pb2.Event(kv={"key": b"k", "value": value, "mod_revision": revision,
-                         "stamp": {"time_ms": time_ms}})
-        for revision, time_ms in enumerate(times_ms, first)]).SerializeToString()
+    return rpc_pb2.WatchResponse(
+        events=[
+            kv_pb2.Event(
+                kv={
+                    "key": b"k",
+                    "value": value,
+                    "mod_revision": revision,
+                    "stamp": {"time_ms": time_ms},
+                }
+            )
+            for revision, time_ms in enumerate(times_ms, first)
+        ]
+    ).SerializeToString()
 
 
 def add_changes(
-    archive: Archive, first: int, times_ms: Sequence[int], timeline: str = TIMELINE,
+    archive: Archive,
+    first: int,
+    times_ms: Sequence[int],
+    timeline: str = TIMELINE,
     value: bytes = b"v",
 ) -> ChangeFile:
     file = ChangeFile(timeline, first, first + len(times_ms) - 1, times_ms[0], times_ms[-1], 0)
@@ -84,10 +98,27 @@ def add_changes(
 
 
 def add_snapshot(
-    archive: Archive, revision: int, time_ms: int, timeline: str = TIMELINE, own_ms: int = 0,
-    data: bytes = b"x", compacted: int = 0,
+    archive: Archive,
+    revision: int,
+    time_ms: int,
+    timeline: str = TIMELINE,
+    own_ms: int = 0,
+    data: bytes = b"x",
+    compacted: int = 0,
 ) -> Backup:
     """`own_ms` is the time by the archiver's clock, if that differs from the node's."""
-    return archive.add(io.BytesIO(data), Backup(
-        (own_ms or time_ms) // 1000, cluster_of(timeline) or "c", revision, compacted or revision,
-        0, len(data), "3.7.0", timeline=timeline, time_ms=time_ms, latest_ms=max(time_ms, own_ms)))
+    return archive.add(
+        io.BytesIO(data),
+        Backup(
+            (own_ms or time_ms) // 1000,
+            cluster_of(timeline) or "c",
+            revision,
+            compacted or revision,
+            0,
+            len(data),
+            "3.7.0",
+            timeline=timeline,
+            time_ms=time_ms,
+            latest_ms=max(time_ms, own_ms),
+        ),
+    )

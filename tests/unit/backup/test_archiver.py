@@ -114,9 +114,13 @@ def test_a_restore_has_the_keys_and_leases_of_its_time(
         assert second.range("any").revision == period.last + REVISION_BUMP
         assert second.time_to_live(new, keys=True).keys == [b"new"]
         assert [second.time_to_live(id).granted_ttl for id in (new, brief)] == [
-            700, ENDED_LEASE_SECONDS]
-        assert second.range("new", stamps=True).kvs == client.range(
-            "new", revision=revision, stamps=True).kvs
+            700,
+            ENDED_LEASE_SECONDS,
+        ]
+        assert (
+            second.range("new", stamps=True).kvs
+            == client.range("new", revision=revision, stamps=True).kvs
+        )
 
         # The restored cluster backs up to the same place.
         with Following(archive, f"http://{node.address}") as following:
@@ -132,6 +136,7 @@ def test_a_lease_ends_although_its_lookup_has_failed(
     url: str, client: Client, archive: Archive, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Otherwise a lock from the cluster's last second would be held for ever."""
+
     async def fail(*_: Any, **__: Any) -> None:
         raise UnavailableError("no leader")
 
@@ -156,9 +161,11 @@ def test_two_archivers_write_one_timeline(url: str, client: Client, archive: Arc
             time.sleep(0.004)
         one.wait(client)
     (period,) = list_periods(archive)
-    revisions = [event.kv.mod_revision
-                 for changes in period.reader.read(first + 1, period.last)
-                 for event in changes.events()]
+    revisions = [
+        event.kv.mod_revision
+        for changes in period.reader.read(first + 1, period.last)
+        for event in changes.events()
+    ]
     assert revisions == list(range(first + 1, first + 61))
     for revision in revisions[::20]:
         assert restored(archive, revision=revision) == live(client, revision)
@@ -166,7 +173,11 @@ def test_two_archivers_write_one_timeline(url: str, client: Client, archive: Arc
 
 @pytest.mark.parametrize("missed", [0, 1, 2])
 def test_a_compaction_leaves_a_listed_gap(
-    url: str, client: Client, archive: Archive, tmp_path: Path, missed: int,
+    url: str,
+    client: Client,
+    archive: Archive,
+    tmp_path: Path,
+    missed: int,
     capfd: pytest.CaptureFixture[str],
 ) -> None:
     """The compacted revision is a deletion. If the archive has it, there is no gap."""
@@ -216,8 +227,10 @@ def test_a_stalled_bucket_stops_the_reading_and_raises_the_lag(
         archiver = following.archiver
         following.wait(client)
         idle_since = time.monotonic()
-        wait_until(lambda: archiver.lag() < (time.monotonic() - idle_since) / 3,
-                   "an idle cluster has no lag")
+        wait_until(
+            lambda: archiver.lag() < (time.monotonic() - idle_since) / 3,
+            "an idle cluster has no lag",
+        )
         storage.works.clear()
         try:
             wait_until(lambda: storage.hangs.is_set() and archiver.lag() > 0.5, "the lag rises")
@@ -252,7 +265,7 @@ def test_a_stuck_watch_raises_the_lag_and_is_replaced(
                 pass
             return body
 
-        stream.receive = filtered       # type: ignore[method-assign]
+        stream.receive = filtered  # type: ignore[method-assign]
         return stream
 
     monkeypatch.setattr(capture.WatchClient, "watch_stream", watch_stream)
@@ -287,7 +300,7 @@ def test_ended_watches_leave_no_clients_in_memory(
         clients.append(weakref.ref(self))
         stream = await real(self)
         if len(clients) <= breaks:
-            stream.receive = lose_connection        # type: ignore[method-assign]
+            stream.receive = lose_connection  # type: ignore[method-assign]
         return stream
 
     monkeypatch.setattr(capture.WatchClient, "watch_stream", watch_stream)
@@ -308,13 +321,15 @@ def test_a_revision_above_the_clients_memory_limit(
 ) -> None:
     """Each event repeats the message. The probes wait until the events are read."""
     monkeypatch.setattr(capture, "TICK_SECONDS", 0.005)
-    with (Node(tmp_path / "data", f"--max-client-bytes={4 << 20}") as node,
-          Client(url := node.endpoint if native else f"http://{node.address}", 60) as client):
+    with (
+        Node(tmp_path / "data", f"--max-client-bytes={4 << 20}") as node,
+        Client(url := node.endpoint if native else f"http://{node.address}", 60) as client,
+    ):
         with Following(archive, url) as following:
             following.wait(client)
             client.publish(dict.fromkeys(map(str, range(30_000)), ""), message="m" * 1000)
             following.wait(client)
-        with Following(archive, url) as following:      # It reads that revision again.
+        with Following(archive, url) as following:  # It reads that revision again.
             following.wait(client)
             last = client.put("last", "1").revision
             following.wait(client)
@@ -341,7 +356,10 @@ def test_a_change_of_users_takes_a_snapshot_and_the_older_one_can_replace_it(
 
 
 def test_the_drill_compares_with_the_cluster(
-    url: str, client: Client, archive: Archive, capfd: pytest.CaptureFixture[str],
+    url: str,
+    client: Client,
+    archive: Archive,
+    capfd: pytest.CaptureFixture[str],
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     with Following(archive, url) as following:
@@ -352,19 +370,29 @@ def test_the_drill_compares_with_the_cluster(
         assert "its 150 keys equal the cluster's" in capfd.readouterr().out
         unpack = type(archive.files).unpack
         with monkeypatch.context() as patch:
-            patch.setattr(type(archive.files), "unpack",
-                          lambda *all: [b"".join(unpack(*all)).replace(b"right", b"wrong")]
-                          if "changes" in all[1] else unpack(*all))
+            patch.setattr(
+                type(archive.files),
+                "unpack",
+                lambda *all: (
+                    [b"".join(unpack(*all)).replace(b"right", b"wrong")]
+                    if "changes" in all[1]
+                    else unpack(*all)
+                ),
+            )
             assert kvnode(archive, "verify", "--against", url) == 1
             assert "differs from the cluster" in capfd.readouterr().err
-    monkeypatch.setattr("kvnode.drill.WAIT_SECONDS", 0.2)       # The archiver is dead now.
+    monkeypatch.setattr("kvnode.drill.WAIT_SECONDS", 0.2)  # The archiver is dead now.
     assert kvnode(archive, "verify", "--against", url) == 1
     assert "check that the archiver runs" in capfd.readouterr().err
 
 
 @pytest.mark.parametrize("lost", [".", "changes", "*.json"])
 def test_a_deleted_archive_raises_the_lag_until_a_new_snapshot_is_stored(
-    url: str, client: Client, archive: Archive, tmp_path: Path, lost: str,
+    url: str,
+    client: Client,
+    archive: Archive,
+    tmp_path: Path,
+    lost: str,
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     with Following(archive, url) as following:
@@ -373,7 +401,8 @@ def test_a_deleted_archive_raises_the_lag_until_a_new_snapshot_is_stored(
         following.wait(client)
         may_download, download = threading.Event(), job.download
         monkeypatch.setattr(
-            job, "download", lambda *all, **more: may_download.wait(90) and download(*all, **more))
+            job, "download", lambda *all, **more: may_download.wait(90) and download(*all, **more)
+        )
         root = tmp_path / "archive"
         (root if lost == "." else next(root.glob(lost))).rename(tmp_path / "deleted")
         wait_until(lambda: following.archiver.lag() == math.inf, "the loss is noticed")
@@ -416,8 +445,10 @@ def test_the_archiver_merges_each_finished_hour(
         monkeypatch.setattr(f"kvnode.backup.{module}.HOUR_MS", 400)
     with Following(archive, url) as following:
         following.wait(client)
-        wait_until(lambda: client.put("key", "1") and list(tmp_path.glob("*/*/*/merged/0*")),
-                   "a merged file")
+        wait_until(
+            lambda: client.put("key", "1") and list(tmp_path.glob("*/*/*/merged/0*")),
+            "a merged file",
+        )
         following.wait(client)
         assert not following.archiver.losses
     assert restored(archive) == live(client)
@@ -486,6 +517,6 @@ def test_etcd_has_times_of_arrival(
             following.wait(client)
             assert kvnode(archive, "verify", "--against", url) == 0
         assert restored(archive, time_ms=seen_ms) == expected
-        assert restored(archive, time_ms=missed_ms) == expected     # That write arrived later.
+        assert restored(archive, time_ms=missed_ms) == expected  # That write arrived later.
         assert restored(archive) == live(client)
     assert listed(archive, capfd) == ["period"]

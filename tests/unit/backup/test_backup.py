@@ -20,7 +20,7 @@ from kvnode.backup.storage import Folder
 from kvnode.base.codes import Code
 from kvnode.base.errors import CallerError, CorruptionError, RequestError
 
-SNAPSHOT = random.Random(7).randbytes(10_500)      # ten and a half parts
+SNAPSHOT = random.Random(7).randbytes(10_500)  # ten and a half parts
 PARTS = 11
 
 
@@ -48,7 +48,8 @@ def small_parts(monkeypatch: pytest.MonkeyPatch) -> None:
 
 def add(archive: Archive, data: bytes = SNAPSHOT, taken: int = 0, cluster: str = "c") -> Backup:
     return archive.add(
-        io.BytesIO(data), Backup(taken, cluster, 9, 1, 5, bytes=len(data), version="3.7.0"))
+        io.BytesIO(data), Backup(taken, cluster, 9, 1, 5, bytes=len(data), version="3.7.0")
+    )
 
 
 def test_an_interrupted_backup_is_resumed(tmp_path: Path) -> None:
@@ -63,7 +64,7 @@ def test_an_interrupted_backup_is_resumed(tmp_path: Path) -> None:
     assert archive.backups() == []
     changed = SNAPSHOT[:-1] + b"x"
     backup = add(archive, changed)
-    assert storage.written == PARTS - 7 + 1          # the extra file is the manifest
+    assert storage.written == PARTS - 7 + 1  # the extra file is the manifest
     assert b"".join(archive.read(backup)) == changed and archive.backups() == [backup]
     # The first run might still be active, so its leftovers are only removed a day later.
     (left,) = {path.name for path in tmp_path.iterdir() if path.is_dir()} - {backup.name}
@@ -115,7 +116,7 @@ def test_the_newest_backups_of_each_cluster_are_kept(tmp_path: Path) -> None:
     others = [add(archive, taken=taken, cluster="other") for taken in (1, 2)]
     own = [add(archive, taken=taken) for taken in (10, 20, 30)]
     assert archive.keep(2, own[2]) == own[:1]
-    late = add(archive, taken=5)                      # the clock was set back
+    late = add(archive, taken=5)  # the clock was set back
     assert archive.keep(1, late) == own[1:]
     assert archive.backups() == [*others, late]
 
@@ -141,11 +142,25 @@ def test_other_json_files_are_not_backups(tmp_path: Path) -> None:
     assert (tmp_path / "notes.json").exists()
 
 
-@pytest.mark.parametrize("change", [
-    {"name": "../other"}, {"name": None}, {"parts": ["../../other/file"]}, {"parts": [1]},
-    {"parts": ["\0"]}, {"taken": "x"}, {"bytes": 10**400}, {"revision": None}, {"compacted": []},
-    {"cluster": ["c"]}, {"cluster": "\ud800"}, {"version": 3}, {"history": "../../other"},
-], ids=lambda change: next(iter(change)))
+@pytest.mark.parametrize(
+    "change",
+    [
+        {"name": "../other"},
+        {"name": None},
+        {"parts": ["../../other/file"]},
+        {"parts": [1]},
+        {"parts": ["\0"]},
+        {"taken": "x"},
+        {"bytes": 10**400},
+        {"revision": None},
+        {"compacted": []},
+        {"cluster": ["c"]},
+        {"cluster": "\ud800"},
+        {"version": 3},
+        {"history": "../../other"},
+    ],
+    ids=lambda change: next(iter(change)),
+)
 def test_a_manifest_is_not_trusted(tmp_path: Path, change: dict[str, object]) -> None:
     Folder(str(tmp_path)).write("other/file", b"precious")
     archive = Archive(Folder(str(tmp_path / "backups")))

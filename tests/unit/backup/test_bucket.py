@@ -49,7 +49,7 @@ def minio() -> Iterator[Minio]:
 @pytest.fixture
 def link(minio: Minio, monkeypatch: pytest.MonkeyPatch) -> Iterator[Link]:
     monkeypatch.setattr(storage, "STALL_SECONDS", 0.2)
-    monkeypatch.setattr(storage, "ATTEMPTS", 8)     # for a busy machine
+    monkeypatch.setattr(storage, "ATTEMPTS", 8)  # for a busy machine
     with Link(minio.port) as link:
         monkeypatch.setenv("AWS_ENDPOINT_URL", f"http://{link.address}")
         yield link
@@ -59,8 +59,10 @@ def test_each_request_is_repeated_after_a_lost_response(link: Link) -> None:
     warnings: list[str] = []
     bucket = Bucket("s3://backups/lost", warnings.append)
     for request, result in [
-        (lambda: bucket.write("a", b"data"), None), (lambda: bucket.copy("a", "b"), None),
-        (lambda: bucket.remove(iter(["a"])), None), (lambda: bucket.read("b"), b"data"),
+        (lambda: bucket.write("a", b"data"), None),
+        (lambda: bucket.copy("a", "b"), None),
+        (lambda: bucket.remove(iter(["a"])), None),
+        (lambda: bucket.read("b"), b"data"),
         (lambda: [*bucket.listing().files], ["b"]),
     ]:
         warnings.clear()
@@ -96,12 +98,15 @@ def test_slow_transfers_are_not_cut_off(minio: Minio, monkeypatch: pytest.Monkey
         assert link.up.bytes + link.down.bytes < 2.1 * len(data)
 
 
-@pytest.mark.parametrize(("name", "value", "cause"), [
-    ("AWS_REGION", "us-east-1", "NoSuchBucket: The specified bucket does not exist"),
-    ("AWS_SECRET_ACCESS_KEY", "wrong", "403 Forbidden: SignatureDoesNotMatch"),
-    ("AWS_ENDPOINT_URL", "https://{}", "does not speak TLS"),
-    ("AWS_ALLOW_HTTP", "false", "needs https://"),
-])
+@pytest.mark.parametrize(
+    ("name", "value", "cause"),
+    [
+        ("AWS_REGION", "us-east-1", "NoSuchBucket: The specified bucket does not exist"),
+        ("AWS_SECRET_ACCESS_KEY", "wrong", "403 Forbidden: SignatureDoesNotMatch"),
+        ("AWS_ENDPOINT_URL", "https://{}", "does not speak TLS"),
+        ("AWS_ALLOW_HTTP", "false", "needs https://"),
+    ],
+)
 def test_a_wrong_setting_is_named(
     link: Link, monkeypatch: pytest.MonkeyPatch, name: str, value: str, cause: str
 ) -> None:

@@ -27,10 +27,21 @@ from tests.unit.backup.by_hand import TIMELINE, MemoryStorage, add_changes, add_
 
 def response(*revisions: int, value: bytes = b"v", stamped: bool = True) -> bytes:
     """Returns a WatchResponse with an event for each item. Revision N was written in second N."""
-    return rpc_pb2.WatchResponse(events=[kv_pb2.Event(kv=kv_pb2.KeyValue(
-        key=b"k", value=value, mod_revision=one, lease=one,
-        stamp=kv_pb2.Stamp(time_ms=one * 1000) if stamped and one not in revisions[:at] else None))
-        for at, one in enumerate(revisions)],
+    return rpc_pb2.WatchResponse(
+        events=[
+            kv_pb2.Event(
+                kv=kv_pb2.KeyValue(
+                    key=b"k",
+                    value=value,
+                    mod_revision=one,
+                    lease=one,
+                    stamp=kv_pb2.Stamp(time_ms=one * 1000)
+                    if stamped and one not in revisions[:at]
+                    else None,
+                )
+            )
+            for at, one in enumerate(revisions)
+        ],
     ).SerializeToString()
 
 
@@ -42,10 +53,12 @@ def add_file(
 
 def revisions(archive: Archive, **wanted: int) -> list[int]:
     """Returns the snapshot's revision, and those of the changes that a restore would import."""
-    point = choose(archive, **wanted)       # type: ignore[arg-type]
+    point = choose(archive, **wanted)  # type: ignore[arg-type]
     archive.verify(point.snapshot)
-    return [point.snapshot.revision,
-            *(event.kv.mod_revision for one in point.changes() for event in one.events())]
+    return [
+        point.snapshot.revision,
+        *(event.kv.mod_revision for one in point.changes() for event in one.events()),
+    ]
 
 
 @pytest.fixture
@@ -136,7 +149,7 @@ def test_verify_finds_a_timeline_whose_only_manifest_is_gone(
     (other,) = snapshots
     assert run([*verify, other]) == 0
     list(expire(archive, other, 1000, Clocks(60_000, 60_000)))
-    assert run(verify) == (0 if timeline == TIMELINE else 1)        # The newest never expires.
+    assert run(verify) == (0 if timeline == TIMELINE else 1)  # The newest never expires.
 
 
 def test_prune_needs_no_space(

@@ -46,10 +46,10 @@ def test_the_documented_commands_work(
     text = text.replace("/var/backups/kvnode", place)
     text = text.replace("/var/lib/kvnode", str(tmp_path / "restored"))
     follow, listing, verify, *prunes, restore, _ = (
-        shlex.split(line)[1:] for line in re.findall(r"^kvnode .*", text, re.MULTILINE))
+        shlex.split(line)[1:] for line in re.findall(r"^kvnode .*", text, re.MULTILINE)
+    )
     bucket = s3_bucket(monkeypatch) if in_s3 else nullcontext()
-    with bucket, Node(tmp_path / "data") as node, Client(
-            url := f"http://{node.address}") as client:
+    with bucket, Node(tmp_path / "data") as node, Client(url := f"http://{node.address}") as client:
         archive = Archive(open_storage(place))
         assert follow[:4] == ["backup", "--archive", place, "--follow"]
         with ArchiverProcess(place, url, *follow[4:-2]) as archiver:
@@ -70,8 +70,9 @@ def test_the_documented_commands_work(
 def test_two_archivers_are_killed_while_they_prune(tmp_path: Path) -> None:
     archive, chance = Archive(Folder(str(tmp_path / "archive"))), random.Random(1)
     with Node(tmp_path / "data") as node, Client(url := f"http://{node.address}", 60) as client:
-        archivers = [ArchiverProcess(archive.storage.place, url, "--every=2s", "--keep=6s")
-                     for _ in range(2)]
+        archivers = [
+            ArchiverProcess(archive.storage.place, url, "--every=2s", "--keep=6s") for _ in range(2)
+        ]
         try:
             for archiver in archivers:
                 archiver.start()
@@ -88,7 +89,7 @@ def test_two_archivers_are_killed_while_they_prune(tmp_path: Path) -> None:
                     oldest = period.first
                     try:
                         assert restored(archive, revision=oldest) == live(client, oldest)
-                    except NotArchivedError:    # pruning was faster
+                    except NotArchivedError:  # pruning was faster
                         assert list_periods(archive)[0].first > oldest
             wait_until(lambda: list_periods(archive)[0].first > first, "a snapshot expires", 90)
             assert run(["backup", "verify", f"--archive={tmp_path}/archive", "--against", url]) == 0
@@ -108,17 +109,22 @@ def test_prune_frees_a_full_volume_and_the_archiver_catches_up(
     if reason := disk_faults.why_not("mount"):
         pytest.skip(reason)
     hurry(monkeypatch)
-    with (disk_faults.small_disk(tmp_path, 8) as disk, Node(tmp_path / "data") as node,
-          Client(url := f"http://{node.address}", 60) as client,
-          Following(archive := Archive(Folder(str(disk / "archive"))), url) as following):
+    with (
+        disk_faults.small_disk(tmp_path, 8) as disk,
+        Node(tmp_path / "data") as node,
+        Client(url := f"http://{node.address}", 60) as client,
+        Following(archive := Archive(Folder(str(disk / "archive"))), url) as following,
+    ):
         following.wait(client)
         client.put("old", random.randbytes(500_000))
         following.wait(client)
         client.delete("old")
         client.role_add("causes a snapshot")
         wait_until(lambda: len(archive.backups()) == 2, "a second snapshot")
-        wait_until(lambda: storage_ms(archive.storage) > archive.backups()[1].latest_ms + 1000,
-                   "it is a second old")
+        wait_until(
+            lambda: storage_ms(archive.storage) > archive.backups()[1].latest_ms + 1000,
+            "it is a second old",
+        )
         disk_faults.fill(disk, 0)
         client.put("new", random.randbytes(100_000))
         wait_until(lambda: "No space left" in "".join(following.log), "the volume is full")
@@ -134,8 +140,11 @@ def test_a_revision_of_100_000_changes_is_restored_whole(tmp_path: Path, server:
     if server is Etcd and find("etcd") is None:
         pytest.skip(why_missing())
     archive = Archive(Folder(str(tmp_path / "archive")))
-    with (server(tmp_path / "data") as node, Client(url := f"http://{node.address}", 120) as client,
-          ArchiverProcess(archive.storage.place, url)):
+    with (
+        server(tmp_path / "data") as node,
+        Client(url := f"http://{node.address}", 120) as client,
+        ArchiverProcess(archive.storage.place, url),
+    ):
         wait_archived(archive, client)
         for batch in range(1000):
             client.txn(then=[put(f"{batch:050}/{key:050}", "v") for key in range(100)])
@@ -210,8 +219,10 @@ def test_kubernetes_gets_a_deleted_namespace_back(tmp_path: Path) -> None:
     (tmp_path / "members").mkdir()
     cluster = Cluster(tmp_path / "members", 3)
     url = f"http://{cluster.nodes[0].address}"
-    server, archiver = ApiServer(tmp_path, url[7:], "127.0.0.1"), ArchiverProcess(
-        archive.storage.place, url)
+    server, archiver = (
+        ApiServer(tmp_path, url[7:], "127.0.0.1"),
+        ArchiverProcess(archive.storage.place, url),
+    )
 
     def start_api_server() -> None:
         server.start(SECONDS_MAX)
@@ -226,16 +237,23 @@ def test_kubernetes_gets_a_deleted_namespace_back(tmp_path: Path) -> None:
         shop.kubectl("create", "deployment", "web", "--image=nginx")
         shop.kubectl("create", "service", "clusterip", "web", "--tcp=80")
         seen = [everything(server)]
-        wait_until(lambda: seen.append(everything(server)) or seen[-1] == seen[-2],
-                   "the API server has settled", SECONDS_MAX)
+        wait_until(
+            lambda: seen.append(everything(server)) or seen[-1] == seen[-2],
+            "the API server has settled",
+            SECONDS_MAX,
+        )
         time.sleep(2)
         second_before = time_text((int(time.time()) - 1) * 1000 + 999)
         # No controller runs, so the test empties and finalizes the namespace as that would.
         shop.kubectl("delete", "namespace", "shop", "--wait=false")
         shop.kubectl("delete", "secrets,deployments,services,serviceaccounts", "--all")
         finalized = shop.get("namespace/shop") | {"spec": {"finalizers": []}}
-        shop.kubectl("replace", "--raw=/api/v1/namespaces/shop/finalize", "--filename=-",
-                     stdin=json.dumps(finalized))
+        shop.kubectl(
+            "replace",
+            "--raw=/api/v1/namespaces/shop/finalize",
+            "--filename=-",
+            stdin=json.dumps(finalized),
+        )
         assert "shop" in json.dumps(seen[-1]) and '"shop"' not in json.dumps(everything(server))
         with Client(url, 60) as client:
             wait_archived(archive, client)
@@ -244,11 +262,23 @@ def test_kubernetes_gets_a_deleted_namespace_back(tmp_path: Path) -> None:
         members = ",".join(f"{node.data_dir.name}={node.peer_url}" for node in cluster.nodes)
         for node in cluster.nodes:
             shutil.rmtree(node.data_dir)
-            assert run(["backup", "restore", "--archive", archive.storage.place,
-                        "--at", second_before,
-                        f"--data-dir={node.data_dir}", f"--name={node.data_dir.name}",
+            assert (
+                run(
+                    [
+                        "backup",
+                        "restore",
+                        "--archive",
+                        archive.storage.place,
+                        "--at",
+                        second_before,
+                        f"--data-dir={node.data_dir}",
+                        f"--name={node.data_dir.name}",
                         f"--initial-cluster={members}",
-                        f"--initial-advertise-peer-urls={node.peer_url}"]) == 0
+                        f"--initial-advertise-peer-urls={node.peer_url}",
+                    ]
+                )
+                == 0
+            )
         cluster.start()
         start_api_server()
         assert everything(server) == seen[-1]

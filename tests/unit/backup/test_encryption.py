@@ -22,7 +22,7 @@ from kvnode.base.errors import CorruptionError
 from kvnode.cli.main import run
 from tests.support.node import CLI
 
-SNAPSHOT = random.Random(7).randbytes(2500)     # zstd stores random bytes as they are
+SNAPSHOT = random.Random(7).randbytes(2500)  # zstd stores random bytes as they are
 
 
 @pytest.fixture(autouse=True)
@@ -39,7 +39,8 @@ def new_key(path: Path) -> str:
 
 def add(folder: Path, *recipients: str, taken: int = 0) -> Backup:
     return Archive(Folder(str(folder)), AgeKeys(recipients)).add(
-        io.BytesIO(SNAPSHOT), Backup(taken, "c", 9, 1, 5, bytes=len(SNAPSHOT), version="3.7.0"))
+        io.BytesIO(SNAPSHOT), Backup(taken, "c", 9, 1, 5, bytes=len(SNAPSHOT), version="3.7.0")
+    )
 
 
 def reader(folder: Path, *identities: Path) -> Archive:
@@ -96,7 +97,8 @@ def test_damage_is_found_without_a_key_and_is_not_called_a_wrong_key(tmp_path: P
         path.write_bytes(data)
     assert [archive.verify(backup) for archive in archives] == [False, True]
     (tmp_path / f"{backup.name}.json").write_text(
-        json.dumps(vars(backup) | {"parts": backup.parts[:-1]}))
+        json.dumps(vars(backup) | {"parts": backup.parts[:-1]})
+    )
     for archive in archives:
         with pytest.raises(CorruptionError, match="size does not match"):
             archive.verify(archive.backups()[0])
@@ -104,8 +106,9 @@ def test_damage_is_found_without_a_key_and_is_not_called_a_wrong_key(tmp_path: P
 
 def test_a_forged_file_is_refused(tmp_path: Path) -> None:
     """Its checksum is right, but it is not what its name says, or it is too large."""
-    files = PackedFiles(Folder(str(tmp_path)),
-                        AgeKeys([new_key(tmp_path / "k")], [f"{tmp_path}/k"]))
+    files = PackedFiles(
+        Folder(str(tmp_path)), AgeKeys([new_key(tmp_path / "k")], [f"{tmp_path}/k"])
+    )
     for extension in (".zst", ".zst.age"):
         for data in (b"", b"junk" * 9):
             name = f"forged-{hashlib.sha256(data).hexdigest()}{extension}"
@@ -154,8 +157,10 @@ def test_a_bad_key_is_refused_at_once_and_no_secret_is_shown(
         (["--encrypt-to", f"# a comment\n{secret}"], "is a private key"),
         (["verify", "--identity", secret], "give the name of its file"),
         (["verify", "--identity", f"{tmp_path}/absent"], "cannot read the identity"),
-        *((["verify", "--identity", f"{tmp_path}/{name}"], "is not a private key")
-          for name in ("public", "cut", "empty")),
+        *(
+            (["verify", "--identity", f"{tmp_path}/{name}"], "is not a private key")
+            for name in ("public", "cut", "empty")
+        ),
     ]:
         assert run(["backup", *words, "--archive", f"{tmp_path}/backups"]) != 0
         error = capfd.readouterr().err

@@ -70,10 +70,15 @@ def test_a_merged_file_has_the_same_bytes_and_a_bound(monkeypatch: pytest.Monkey
     check_reading(archive)
 
 
-@pytest.mark.parametrize(("work", "meanwhile"), [
-    (tidy, lambda archive: kill()), (tidy, tidy),
-    pytest.param(check_reading, tidy, marks=pytest.mark.slow(seconds=3))],
-    ids=["killed", "two archivers", "a reader"])
+@pytest.mark.parametrize(
+    ("work", "meanwhile"),
+    [
+        (tidy, lambda archive: kill()),
+        (tidy, tidy),
+        pytest.param(check_reading, tidy, marks=pytest.mark.slow(seconds=3)),
+    ],
+    ids=["killed", "two archivers", "a reader"],
+)
 def test_an_interruption_at_every_step(work, meanwhile) -> None:
     archive, steps = filled(), []
     before = dict(archive.storage.files)
@@ -107,7 +112,7 @@ def test_without_the_right_to_delete_nothing_is_done_twice() -> None:
     assert steps.count("read") == 1
     steps.clear()
     assert list_periods(archive)[0].last == 39
-    assert steps.count("name") == 2 * 10 + 1        # Only one small file is listed.
+    assert steps.count("name") == 2 * 10 + 1  # Only one small file is listed.
 
 
 def test_a_merged_file_that_is_stored_wrongly_is_written_again() -> None:
@@ -142,7 +147,7 @@ def test_a_limit_stops_the_history_at_the_first_match() -> None:
     archive, steps = filled(), []
     archive.storage.before = steps.append
     (found,) = pipeline.history(ArchiveSource(archive), key="k", limit=1).revisions
-    assert found.revision == LAST and steps.count("read") == 2      # one is the manifest
+    assert found.revision == LAST and steps.count("read") == 2  # one is the manifest
 
 
 def test_merging_in_a_folder(tmp_path: Path) -> None:

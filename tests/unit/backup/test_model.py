@@ -60,10 +60,10 @@ class World:
         self.true_ms = 1000 * DAY
         self.own_error = self.node_error = 0
         self.sites: list[Site] = []
-        self.archived: dict[str, dict[int, Write]] = {}     # by timeline
-        self.first_snapshot: dict[str, tuple[int, int]] = {}    # its revision and true time
+        self.archived: dict[str, dict[int, Write]] = {}  # by timeline
+        self.first_snapshot: dict[str, tuple[int, int]] = {}  # its revision and true time
         self.misdated: set[str] = set()
-        self.revived: set[str] = set()      # Written while expired. The next `expire` notices that.
+        self.revived: set[str] = set()  # Written while expired. The next `expire` notices that.
         self.kept = 0
         self.add_site("c", 1, b"start")
 
@@ -74,7 +74,7 @@ class World:
     def add_site(self, cluster: str, revision: int, state: bytes) -> None:
         site = Site(cluster, Resumer(self.archive), compacted=revision)
         self.add_write(site, revision, state)
-        self.sites = [*self.sites[-1:], site]       # The old site stays alive.
+        self.sites = [*self.sites[-1:], site]  # The old site stays alive.
 
     def add_write(self, site: Site, revision: int, state: bytes) -> None:
         self.true_ms += 2 * MINUTE
@@ -129,7 +129,7 @@ class World:
             except StoreReplacedError:
                 site.resumer.end(tail.timeline)
         site.timeline = tail.timeline
-        if not snapshots_of(site.timeline, self.archive.backups()):     # A pruning removed them.
+        if not snapshots_of(site.timeline, self.archive.backups()):  # A pruning removed them.
             self.first_snapshot.pop(site.timeline, None)
         if site.timeline not in self.first_snapshot and self.rng.random() < 0.9:
             self.snapshot(site)
@@ -147,8 +147,14 @@ class World:
             site.resumer.compare(tail, Fingerprints(*events.opening), True)
         data, start_ms, end_ms, _ = events.take()
         now_ms = self.clocks.second_ms
-        file = ChangeFile(tail.timeline, tail.last + bool(tail.name), events.last,
-                          start_ms or now_ms, end_ms or now_ms, events.closing[0])
+        file = ChangeFile(
+            tail.timeline,
+            tail.last + bool(tail.name),
+            events.last,
+            start_ms or now_ms,
+            end_ms or now_ms,
+            events.closing[0],
+        )
         file = write_changes(self.archive, file, data, {})
         site.resumer.remember(file, Fingerprints(*events.closing))
         new = {revision: site.writes[revision] for revision in range(tail.last, events.last + 1)}
@@ -161,8 +167,14 @@ class World:
     def snapshot(self, site: Site) -> None:
         last = max(site.writes)
         self.first_snapshot.setdefault(site.timeline, (last, self.true_ms))
-        add_snapshot(self.archive, last, self.clocks.second_ms, site.timeline, self.clocks.own_ms,
-                     site.writes[last].state)
+        add_snapshot(
+            self.archive,
+            last,
+            self.clocks.second_ms,
+            site.timeline,
+            self.clocks.own_ms,
+            site.writes[last].state,
+        )
 
     def take_snapshot(self, site: Site) -> None:
         self.follow(site)
@@ -194,9 +206,21 @@ class World:
         self.storage.before = lambda kind: None
 
     def step(self) -> None:
-        weights = {self.write: 14, self.wait: 5, self.take_snapshot: 5, self.set_clock: 2,
-                   self.merge: 3, self.expire: 3, self.be_killed: 3, self.prune: 1, self.compact: 1,
-                   self.mistype_keep: 1, self.restart: 1, self.fail_over: 0.6, self.restore: 0.4}
+        weights = {
+            self.write: 14,
+            self.wait: 5,
+            self.take_snapshot: 5,
+            self.set_clock: 2,
+            self.merge: 3,
+            self.expire: 3,
+            self.be_killed: 3,
+            self.prune: 1,
+            self.compact: 1,
+            self.mistype_keep: 1,
+            self.restart: 1,
+            self.fail_over: 0.6,
+            self.restore: 0.4,
+        }
         (action,) = self.rng.choices(list(weights), list(weights.values()))
         action(self.sites[-1 if self.rng.random() < 0.85 else 0])
 
@@ -224,7 +248,7 @@ class World:
         revision, write = self.rng.choice(list(self.archived[timeline].items())[-25:])
         is_kept = revision > first and write.true_ms >= max(first_ms, self.true_ms - KEEP + 1)
         if write.stamp_ms < write.true_ms and timeline != max(self.archived):
-            is_kept = False     # Only the node's clock dates the end of a timeline.
+            is_kept = False  # Only the node's clock dates the end of a timeline.
         if is_kept:
             self.check(point := choose(self.archive, timeline, revision))
             assert point.revision == revision

@@ -63,8 +63,14 @@ class Script:
         self.current = name
 
     def snapshot(self, revision: str, time: str, own: str = "", compacted: str = "0") -> None:
-        made = add_snapshot(self.archive, int(revision), ms(time), self.current, ms(own or time),
-                            compacted=int(compacted))
+        made = add_snapshot(
+            self.archive,
+            int(revision),
+            ms(time),
+            self.current,
+            ms(own or time),
+            compacted=int(compacted),
+        )
         self.names[f"S{len(self.names) + 1}"] = made.name
 
     def file(self, first: str, *times: str) -> None:
@@ -92,12 +98,20 @@ class Script:
         merging.remove_merged(self.storage, self.current)
 
     def expire(self, keep: str, now: str, own: str = "") -> Iterator[str]:
-        return pruning.expire(self.archive, self.current, int(parse_seconds(keep) * 1000),
-                              Clocks(ms(own or now), ms(now)))
+        return pruning.expire(
+            self.archive,
+            self.current,
+            int(parse_seconds(keep) * 1000),
+            Clocks(ms(own or now), ms(now)),
+        )
 
     def prune(self, now: str, keep: str = "", dry_run: str = "") -> Iterator[str]:
-        return pruning.prune(self.archive, int(parse_seconds(keep) * 1000) if keep else 0,
-                             Clocks(ms(now), ms(now)), bool(dry_run))
+        return pruning.prune(
+            self.archive,
+            int(parse_seconds(keep) * 1000) if keep else 0,
+            Clocks(ms(now), ms(now)),
+            bool(dry_run),
+        )
 
     def periods(self) -> Iterator[str]:
         return (line for _, line in _period_rows(list_periods(self.archive)))
@@ -109,8 +123,11 @@ class Script:
             yield f"{timeline}: " + " ".join(f"{one.first}-{one.last}" for one in files)
 
     def restore(self, name: str = "", at: str = "0") -> Iterator[str]:
-        point = (choose(self.archive, name, int(at)) if at.isdecimal()
-                 else choose(self.archive, name, time_ms=ms(at)))
+        point = (
+            choose(self.archive, name, int(at))
+            if at.isdecimal()
+            else choose(self.archive, name, time_ms=ms(at))
+        )
         replayed = [event.kv.mod_revision for one in point.changes() for event in one.events()]
         assert replayed == list(range(point.snapshot.revision + 1, point.revision + 1))
         yield f"revision {point.revision} from {point.snapshot.name}"

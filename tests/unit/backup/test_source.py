@@ -58,6 +58,7 @@ def archive(tmp_path: Path) -> Archive:
 @pytest.fixture
 def kvnode(node: Node, tmp_path: Path, capfd: pytest.CaptureFixture[str]) -> Command:
     """Runs a command on the archive, checks its exit status, and returns all that it printed."""
+
     def command(name: str, *words: object, status: int = 0) -> str:
         place = [] if NO_CLUSTER in words else [f"--endpoints={node.endpoint}"]
         found = run([name, f"--archive={tmp_path}", *place, *map(str, words)])
@@ -81,8 +82,12 @@ def test_an_excerpt_equals_the_store_at_every_revision(client: Client, archive: 
     keys = [b"/a", b"/a/", b"/a/\0", b"/a/\xff", b"/a0", b"/b/a/", *(b"/a/%d" % n for n in (1, 2))]
 
     def change() -> int:
-        return client.txn(then=[put(key, rng.choice([b"", b"/a/", b"x"])) if rng.random() < 0.7
-                                else delete(key) for key in rng.sample(keys, 4)]).revision
+        return client.txn(
+            then=[
+                put(key, rng.choice([b"", b"/a/", b"x"])) if rng.random() < 0.7 else delete(key)
+                for key in rng.sample(keys, 4)
+            ]
+        ).revision
 
     first = [change() for _ in range(5)][-1]
     recording = Recording(archive, "0001-c", client, ms(0))
@@ -141,10 +146,11 @@ def test_a_rollback_after_a_compaction_touches_only_its_prefix(
     recording.catch_up(ms(1))
     client.delete("/shop", prefix=True)
     client.txn(then=[put("/shop/b", "2"), put("/shop/is", "2", lease=lease)])
-    client.compact(client.put("/shop/new", "2").revision)       # The archive lacks all of these.
+    client.compact(client.put("/shop/new", "2").revision)  # The archive lacks all of these.
     before, words = stored(client), ("--prefix=/shop/", "--at", at(1))
     assert "- /shop/a\n~ /shop/b\n+ /shop/new\n" in kvnode(
-        "diff", "--prefix=/shop/", "--at", at(1), status=1)
+        "diff", "--prefix=/shop/", "--at", at(1), status=1
+    )
     assert "- /shop/a\n" in kvnode("diff", "--prefix=/shop/", status=1)
     (tmp_path / "a.env").write_text("a=1\n")
     kvnode("diff", tmp_path / "a.env", "--prefix=/shop/", "--at", at(0), "--prune", NO_CLUSTER)
@@ -152,8 +158,9 @@ def test_a_rollback_after_a_compaction_touches_only_its_prefix(
     assert "would be deleted" in kvnode("rollback", *words, "--max-deletes=0", status=1)
     assert "needs a --prefix" in kvnode("rollback", "--at", at(1), status=128)
     assert "a revision or a time for --at" in kvnode("rollback", "--prefix=/shop/", status=128)
-    assert "source is empty" in kvnode("rollback", "--prefix=/shop/", "--at", at(1),
-                                       "--exclude=a,b", status=1)
+    assert "source is empty" in kvnode(
+        "rollback", "--prefix=/shop/", "--at", at(1), "--exclude=a,b", status=1
+    )
     assert stored(client) == before
     assert "1 left out because of a lease" in kvnode("rollback", *words)
     assert stored(client) == {"/shop/a": "1", "/shop/b": "1", "/shop/is": "2"}
@@ -166,8 +173,15 @@ def test_a_revert_compares_states_so_it_works_on_a_restored_cluster(
 ) -> None:
     recording = Recording(archive, "0001-c", client, ms(0))
     lives, ends = client.grant(600).id, client.grant(600).id
-    client.txn(then=[put("/shop/a", "1"), put("/shop/b", "1"), put("/other", "1"),
-                     put("/shop/lives", "1", lease=lives), put("/shop/ends", "1", lease=ends)])
+    client.txn(
+        then=[
+            put("/shop/a", "1"),
+            put("/shop/b", "1"),
+            put("/other", "1"),
+            put("/shop/lives", "1", lease=lives),
+            put("/shop/ends", "1", lease=ends),
+        ]
+    )
     mistake = client.delete("/", prefix=True).revision
     client.revoke(ends)
     recording.catch_up(ms(1))
@@ -179,8 +193,18 @@ def test_a_revert_compares_states_so_it_works_on_a_restored_cluster(
     assert "does not have revision" in kvnode("revert", f"{mistake}-{10**17}", status=1)
     # This cluster has other revisions, and is not even as far as the mistake.
     with Node(tmp_path / "new") as new, Client(new.endpoint) as other:
-        assert run(["revert", str(mistake), f"--archive={tmp_path}", "--prefix=/shop/",
-                    f"--endpoints={new.endpoint}"]) == 0
+        assert (
+            run(
+                [
+                    "revert",
+                    str(mistake),
+                    f"--archive={tmp_path}",
+                    "--prefix=/shop/",
+                    f"--endpoints={new.endpoint}",
+                ]
+            )
+            == 0
+        )
         assert stored(other) == {"/shop/a": "1", "/shop/b": "1"}
 
 
@@ -225,8 +249,10 @@ def test_no_gap_is_silent(client: Client, archive: Archive, kvnode: Command) -> 
 def test_a_revision_of_two_timelines_needs_a_choice(
     client: Client, archive: Archive, kvnode: Command
 ) -> None:
-    old, new = (Recording(archive, name, client, ms(minute))
-                for name, minute in (("0001-a", 0), ("0002-b", 10)))
+    old, new = (
+        Recording(archive, name, client, ms(minute))
+        for name, minute in (("0001-a", 0), ("0002-b", 10))
+    )
     revision = client.put("/shop/a", "1").revision
     old.catch_up(ms(1))
     new.catch_up(ms(11))
@@ -253,8 +279,14 @@ def test_an_encrypted_or_damaged_archive_says_so(
         assert "/shop/a" in kvnode(name, f"--identity={tmp_path}/right")
     for path in tmp_path.glob("changes/*/*/*"):
         path.write_bytes(path.read_bytes()[:-1])
-    assert "checksum" in kvnode("rollback", "--prefix=/shop/", "--at", recording.last,
-                                f"--identity={tmp_path}/right", status=1)
+    assert "checksum" in kvnode(
+        "rollback",
+        "--prefix=/shop/",
+        "--at",
+        recording.last,
+        f"--identity={tmp_path}/right",
+        status=1,
+    )
 
 
 @pytest.mark.parametrize("flag", ["--archive=", "--timeline=0001-c"])

@@ -19,8 +19,10 @@ def test_the_kernel_tells_a_busy_process_from_a_stopped_one() -> None:
             wait_until(lambda: watch.last_progress(child.pid, 0, next(clock)), "progress")
             child.send_signal(signal.SIGSTOP)
             os.waitid(os.P_PID, child.pid, os.WSTOPPED)
-            wait_until(lambda: watch.last_progress(child.pid, 0, now := next(clock)) < now - 0.01,
-                       "ten readings without progress")
+            wait_until(
+                lambda: watch.last_progress(child.pid, 0, now := next(clock)) < now - 0.01,
+                "ten readings without progress",
+            )
             assert not watch.latest.waits_for_disk
         finally:
             child.kill()

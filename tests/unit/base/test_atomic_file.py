@@ -34,10 +34,14 @@ def test_two_exports_to_one_file_do_not_mix(tmp_path: Path) -> None:
     assert path.read_bytes() == b"last"
 
 
-@pytest.mark.parametrize(("good_syncs", "error", "contents"), [
-    (0, DiskFullError, b"old"), (1, OSError, b"new")])
+@pytest.mark.parametrize(
+    ("good_syncs", "error", "contents"), [(0, DiskFullError, b"old"), (1, OSError, b"new")]
+)
 def test_a_full_disk_may_be_retried_only_if_nothing_has_changed(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, good_syncs: int, error: type[Exception],
+    tmp_path: Path,
+    monkeypatch: pytest.MonkeyPatch,
+    good_syncs: int,
+    error: type[Exception],
     contents: bytes,
 ) -> None:
     path = tmp_path / "file"

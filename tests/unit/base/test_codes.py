@@ -30,8 +30,10 @@ def enum(prefix: str, members: Iterable[IntEnum]) -> list[str]:
 
 
 def test_codes_for_cython() -> None:
-    kinds = [f"{line:<38}# {request_of(kind)}"
-             for line, kind in zip(enum("KIND", Kind), Kind, strict=True)]
+    kinds = [
+        f"{line:<38}# {request_of(kind)}"
+        for line, kind in zip(enum("KIND", Kind), Kind, strict=True)
+    ]
     codes = [*enum("CODE", Code), f"    CODE_COUNT = {len(Code)}"]
     path = Path(kvnode._core.shared.__file__).with_name("codes.pxd")
     tables.check(path, "constants", ["cdef enum:", *kinds, "", "cdef enum:", *codes])
@@ -45,8 +47,14 @@ def struct(name: str, fields: tuple[Field, ...]) -> Iterator[str]:
 
 
 def test_the_native_protocol_for_cython() -> None:
-    sizes = [f"    {name}_BYTES = {protocol.layout(fields).size}" for name, fields in (
-        ("HEADER", protocol.HEADER), ("ITEM", protocol.REQUEST), ("RESPONSE", protocol.RESPONSE))]
+    sizes = [
+        f"    {name}_BYTES = {protocol.layout(fields).size}"
+        for name, fields in (
+            ("HEADER", protocol.HEADER),
+            ("ITEM", protocol.REQUEST),
+            ("RESPONSE", protocol.RESPONSE),
+        )
+    ]
     magic = int.from_bytes(protocol.MAGIC, "little")
     lines = ["cdef enum:", f"    MAGIC = {magic:#x}", *sizes, ""]
     lines += ["cdef enum:", *enum("OP", protocol.Opcode), ""]

@@ -19,8 +19,13 @@ from tests.support.config import load
 
 def test_precedence() -> None:
     loaded = load(
-        "--name", "flag", KVNODE_NAME="kv", ETCD_NAME="etcd", KVNODE_MAX_TXN_OPS="8",
-        ETCD_MAX_TXN_OPS="9", ETCD_LOG_LEVEL="warn",
+        "--name",
+        "flag",
+        KVNODE_NAME="kv",
+        ETCD_NAME="etcd",
+        KVNODE_MAX_TXN_OPS="8",
+        ETCD_MAX_TXN_OPS="9",
+        ETCD_LOG_LEVEL="warn",
     )
     config, origin = loaded.config, loaded.origin
     assert (config.name, origin["name"]) == ("flag", "flag --name")
@@ -29,8 +34,7 @@ def test_precedence() -> None:
     assert (config.data_dir, origin["data-dir"]) == ("flag.kvnode", "default, derived")
     assert "variable ETCD_NAME is not used: flag --name wins" in loaded.warnings
     assert (
-        "variable ETCD_MAX_TXN_OPS is not used: variable KVNODE_MAX_TXN_OPS wins"
-        in loaded.warnings
+        "variable ETCD_MAX_TXN_OPS is not used: variable KVNODE_MAX_TXN_OPS wins" in loaded.warnings
     )
 
 
@@ -39,8 +43,11 @@ def test_a_config_file_replaces_etcd_variables(tmp_path: Path) -> None:
     file = tmp_path / "conf.yaml"
     file.write_text("name: file\nmax-txn-ops: 7\ngateways: 2\ntls-min-version: TLS1.3\n")
     loaded = load(
-        "--tls-min-version=TLS1.2", KVNODE_MAX_TXN_OPS="8", ETCD_CONFIG_FILE=str(file),
-        ETCD_NAME="etcd", ETCD_LOG_LEVEL="warn",
+        "--tls-min-version=TLS1.2",
+        KVNODE_MAX_TXN_OPS="8",
+        ETCD_CONFIG_FILE=str(file),
+        ETCD_NAME="etcd",
+        ETCD_LOG_LEVEL="warn",
     )
     config, origin = loaded.config, loaded.origin
     assert (config.tls_min_version, config.max_txn_ops, config.log_level) == ("TLS1.2", 8, "info")
@@ -133,8 +140,10 @@ def test_derived_defaults() -> None:
         (["--tls-min-version=TLS1.3", "--tls-max-version=TLS1.2"], "is below"),
         (["--tls-min-version=TLS1.0"], "must be TLS1.2 or TLS1.3"),
         (["--cipher-suites=RC4"], "not a supported cipher suite"),
-        (["--cipher-suites=TLS_ECDHE_RSA_WITH_AES_128_GCM_SHA256", "--tls-min-version=TLS1.3"],
-         "leave it out"),
+        (
+            ["--cipher-suites=TLS_ECDHE_RSA_WITH_AES_128_GCM_SHA256", "--tls-min-version=TLS1.3"],
+            "leave it out",
+        ),
         (["--logger=capnslog"], "must be zap"),
         (["--max-concurrent-streams=4294967296"], "must be from 0"),
         (["--grpc-keepalive-interval=5"], "such as 300ms"),
@@ -266,7 +275,7 @@ def test_etcd_sample_file(tmp_path: Path) -> None:
         "name: 'default'\ndata-dir:\nsnapshot-count: 10000\nheartbeat-interval: 100\n"
         "listen-client-urls: http://localhost:2379\ninitial-cluster:\npre-vote: true\n"
         "client-transport-security:\n  cert-file:\n  client-cert-auth: false\n"
-        "log-outputs: [stderr]\nauto-compaction-retention: \"1\"\nquota-backend-bytes: 0\n"
+        'log-outputs: [stderr]\nauto-compaction-retention: "1"\nquota-backend-bytes: 0\n'
         "strict-reconfig-check: false\nforce-new-cluster: false\nwal-dir:\nmax-wals: 5\ncors:\n"
         "discovery:\ndiscovery-fallback: 'proxy'\nproxy: 'off'\nproxy-read-timeout: 0\n"
         "enable-pprof: true\nself-signed-cert-validity: 1\nlogger: zap\ntls-max-version: 'TLS1.3'\n"
@@ -321,12 +330,14 @@ def test_the_discovery_section_sets_the_discovery_flags(tmp_path: Path) -> None:
         "    secure: {cert: /c, key: /k, cacert: /ca, server-name: '', insecure-transport: false,"
         " insecure-skip-tls-verify: true}\n"
     )
-    flags = ("token=t endpoints=a:1,b:2 user=u password=p cert=/c key=/k cacert=/ca "
-             "insecure-transport=false insecure-skip-tls-verify")
+    flags = (
+        "token=t endpoints=a:1,b:2 user=u password=p cert=/c key=/k cacert=/ca "
+        "insecure-transport=false insecure-skip-tls-verify"
+    )
     loaded = load("--config-file", str(file))
     assert loaded.config == load(*(f"--discovery-{flag}" for flag in flags.split())).config
     assert len(loaded.warnings) == 2
-    file.write_text("discovery-config: {client: {insecure-skip-tls-verify: true}}")     # misplaced
+    file.write_text("discovery-config: {client: {insecure-skip-tls-verify: true}}")  # misplaced
     assert load("--config-file", str(file)).config == load().config
 
 
@@ -386,7 +397,8 @@ def test_durations(text: str, seconds: float) -> None:
 
 
 @pytest.mark.parametrize(
-    "text", ["1.5", "1,5Gi", "Mi", "infG", "1.5e9G", "-1.5G", "1i", "1\N{KELVIN SIGN}"])
+    "text", ["1.5", "1,5Gi", "Mi", "infG", "1.5e9G", "-1.5G", "1i", "1\N{KELVIN SIGN}"]
+)
 def test_wrong_sizes(text: str) -> None:
     with pytest.raises(ValueError, match="such as 64MiB"):
         parse_size(text)
@@ -433,16 +445,19 @@ def test_help_lists_every_option() -> None:
 TLS = "--listen-client-urls=https://127.0.0.1:2379 --cert-file=c --key-file=k"
 
 
-@pytest.mark.parametrize(("flags", "opens"), [
-    (TLS, True),
-    (f"{TLS} --client-cert-auth", False),
-    (f"{TLS} --trusted-ca-file=ca", False),
-    (f"{TLS} --client-cert-auth --listen-metrics-urls=http://127.0.0.1:2381", False),
-    (f"{TLS} --client-cert-auth --listen-zmq-urls=tcp://127.0.0.1:2382", True),
-    (f"{TLS} --client-cert-auth --zmq-key-file=k --zmq-allowed-keys-file=a", True),
-    (TLS.replace("2379", "2379,http://127.0.0.1:9") + " --client-cert-auth", True),
-    ("--listen-client-urls=unix:///run/private/socket", False),
-    ("--listen-zmq-urls=off", False),
-])
+@pytest.mark.parametrize(
+    ("flags", "opens"),
+    [
+        (TLS, True),
+        (f"{TLS} --client-cert-auth", False),
+        (f"{TLS} --trusted-ca-file=ca", False),
+        (f"{TLS} --client-cert-auth --listen-metrics-urls=http://127.0.0.1:2381", False),
+        (f"{TLS} --client-cert-auth --listen-zmq-urls=tcp://127.0.0.1:2382", True),
+        (f"{TLS} --client-cert-auth --zmq-key-file=k --zmq-allowed-keys-file=a", True),
+        (TLS.replace("2379", "2379,http://127.0.0.1:9") + " --client-cert-auth", True),
+        ("--listen-client-urls=unix:///run/private/socket", False),
+        ("--listen-zmq-urls=off", False),
+    ],
+)
 def test_the_native_port_is_no_weaker_than_the_client_urls(flags: str, opens: bool) -> None:
     assert load(*flags.split()).config.listen_zmq_urls == ("tcp://127.0.0.1:2382",) * opens

@@ -13,16 +13,19 @@ from kvnode.base.errors import ConfigError
 from kvnode.base.limits import GIB, MIB
 
 
-@pytest.mark.parametrize(("groups", "files", "limit"), [
-    ("0::/", {"memory.max": "160"}, 160),
-    ("0::/", {"memory.max": "max", "memory.high": "max"}, 0),
-    ("0::/a/b", {"a/b/memory.max": "max", "a/memory.max": "300", "c/memory.max": "1"}, 300),
-    ("0::/a:b", {"a:b/memory.max": "300", "a:b/memory.high": "200"}, 200),
-    ("4:cpu,memory:/a\n0::/", {"memory/a/memory.limit_in_bytes": "500"}, 500),
-    ("4:memory:/docker/7f", {"memory/memory.limit_in_bytes": "500"}, 500),
-    ("4:memory:/", {"memory/memory.limit_in_bytes": "9223372036854771712"}, 0),
-    ("4:cpu:/a", {"memory/a/memory.limit_in_bytes": "500"}, 0),
-])
+@pytest.mark.parametrize(
+    ("groups", "files", "limit"),
+    [
+        ("0::/", {"memory.max": "160"}, 160),
+        ("0::/", {"memory.max": "max", "memory.high": "max"}, 0),
+        ("0::/a/b", {"a/b/memory.max": "max", "a/memory.max": "300", "c/memory.max": "1"}, 300),
+        ("0::/a:b", {"a:b/memory.max": "300", "a:b/memory.high": "200"}, 200),
+        ("4:cpu,memory:/a\n0::/", {"memory/a/memory.limit_in_bytes": "500"}, 500),
+        ("4:memory:/docker/7f", {"memory/memory.limit_in_bytes": "500"}, 500),
+        ("4:memory:/", {"memory/memory.limit_in_bytes": "9223372036854771712"}, 0),
+        ("4:cpu:/a", {"memory/a/memory.limit_in_bytes": "500"}, 0),
+    ],
+)
 def test_the_lowest_limit_of_the_own_cgroup_and_its_parents(
     tmp_path: Path, groups: str, files: dict[str, str], limit: int
 ) -> None:
@@ -41,8 +44,9 @@ def test_the_defaults_fit_the_limit(limit: int) -> None:
     assert config.memtable_bytes + config.gateway_clients_bytes < limit / 2
 
 
-@pytest.mark.parametrize(("flags", "limit"), [
-    ([], 0), ([], 2 * GIB), (["--memory-limit-bytes=0"], 100 * MIB)])
+@pytest.mark.parametrize(
+    ("flags", "limit"), [([], 0), ([], 2 * GIB), (["--memory-limit-bytes=0"], 100 * MIB)]
+)
 def test_enough_memory_changes_no_default(flags: list[str], limit: int) -> None:
     config, usual = load_config(flags, {}, limit).config, Config()
     assert config.buffers == usual.buffers
@@ -56,8 +60,9 @@ def test_a_flag_that_does_not_fit_is_kept_with_a_warning(flag: str) -> None:
     assert "the memory limit is 256 MiB, but under load this node can take" in warning
 
 
-@pytest.mark.parametrize(("flags", "limit", "least"), [
-    ([], 100, 128), (["--gateways=4"], 160, 176)])
+@pytest.mark.parametrize(
+    ("flags", "limit", "least"), [([], 100, 128), (["--gateways=4"], 160, 176)]
+)
 def test_a_node_that_cannot_fit_says_so(flags: list[str], limit: int, least: int) -> None:
     with pytest.raises(ConfigError, match=f"is {limit} MiB, but this node needs at least {least} "):
         load_config(flags, {}, limit * MIB)

@@ -20,10 +20,15 @@ def test_names_and_numbers() -> None:
 def test_every_kind_of_value() -> None:
     guard = protos.Guard.encode(key=b"a", range_end=b"", count=0, allow_new=True)
     ours = protos.PublishRequest.encode(
-        puts=None, deletes=[b"", b"b"], revision=-1, guards=[guard], excluded=[b""], message="é")
+        puts=None, deletes=[b"", b"b"], revision=-1, guards=[guard], excluded=[b""], message="é"
+    )
     theirs = kvnodepb_pb2.PublishRequest(
-        deletes=[b"", b"b"], revision=-1, guards=[{"key": b"a", "allow_new": True}], excluded=[{}],
-        message="é")
+        deletes=[b"", b"b"],
+        revision=-1,
+        guards=[{"key": b"a", "allow_new": True}],
+        excluded=[{}],
+        message="é",
+    )
     assert ours == theirs.SerializeToString()
 
 

@@ -60,8 +60,9 @@ def disown(link: str, monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 @pytest.mark.parametrize("writer", WRITERS)
-@pytest.mark.parametrize(("path", "target"), [
-    ("link", "victim/new"), ("link/new", "victim"), ("own/victim/new", ".")])
+@pytest.mark.parametrize(
+    ("path", "target"), [("link", "victim/new"), ("link/new", "victim"), ("own/victim/new", ".")]
+)
 def test_only_trusted_links_are_followed(
     victim: Path, monkeypatch: pytest.MonkeyPatch, writer: str, path: str, target: str
 ) -> None:

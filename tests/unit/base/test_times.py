@@ -11,19 +11,37 @@ from kvnode.base import times
 NOON = datetime(2027, 1, 5, 12, tzinfo=UTC)
 
 
-@pytest.mark.parametrize("text", [
-    "2027-01-05T12:00Z", "2027-01-05t12:00:00z", "2027-01-05T13:30+01:30", "2027-01-05T07-05",
-    "20270105T120000Z", "2027-01-05 12:00:00 UTC", "2027-01-05 13:00:00 +0100",
-    "2027-01-05T12:00:00,000000001Z", "2027-W01-2T12:00Z",
-])
+@pytest.mark.parametrize(
+    "text",
+    [
+        "2027-01-05T12:00Z",
+        "2027-01-05t12:00:00z",
+        "2027-01-05T13:30+01:30",
+        "2027-01-05T07-05",
+        "20270105T120000Z",
+        "2027-01-05 12:00:00 UTC",
+        "2027-01-05 13:00:00 +0100",
+        "2027-01-05T12:00:00,000000001Z",
+        "2027-W01-2T12:00Z",
+    ],
+)
 def test_spellings_of_one_time(text: str) -> None:
     assert times.parse_time(text) == times.parse_when(text) == NOON
 
 
-@pytest.mark.parametrize(("text", "seconds"), [
-    ("15m", 900), ("2h", 7200), ("7d", 604800), ("1w1d", 691200), ("1h30m", 5400), ("1.5s", 1.5),
-    ("250ms", 0.25), ("0s", 0),
-])
+@pytest.mark.parametrize(
+    ("text", "seconds"),
+    [
+        ("15m", 900),
+        ("2h", 7200),
+        ("7d", 604800),
+        ("1w1d", 691200),
+        ("1h30m", 5400),
+        ("1.5s", 1.5),
+        ("250ms", 0.25),
+        ("0s", 0),
+    ],
+)
 def test_a_period_means_that_long_ago(text: str, seconds: float) -> None:
     assert times.parse_period(text) == timedelta(seconds=seconds)
     before, then = datetime.now(UTC), times.parse_time(text)
@@ -38,16 +56,42 @@ def test_a_number_is_a_revision_and_never_a_time(text: str) -> None:
             parse(text)
 
 
-@pytest.mark.parametrize(("text", "reason"), [
-    *((text, "must be a revision, a time") for text in (
-        "", "now", "yesterday", "12:00", "2 h", "-2h", "2h ago", "2H", "1M", "1y", "1h30", "1.5",
-        "2h\n", "٢h", "05/01/2027", "2027-01-05T12.5Z", "2027-01-05+01:00", "2027-01-05T12:00 CET",
-        "2027-01-05T12:00+01:99")),
-    ("2027-01-05", "time zone, as in 2027-01-05T00:00Z"),
-    ("2027-01-05 12:00", "time zone, as in 2027-01-05T12:00Z"),
-    ("2027-02-30T12:00Z", "that exist"), ("0001-01-01T00:00+01:00", "that exist"),
-    ("9999999d", "shorter"), ("9" * 400 + "d", "shorter"), ("9" * 19, "out of range"),
-])
+@pytest.mark.parametrize(
+    ("text", "reason"),
+    [
+        *(
+            (text, "must be a revision, a time")
+            for text in (
+                "",
+                "now",
+                "yesterday",
+                "12:00",
+                "2 h",
+                "-2h",
+                "2h ago",
+                "2H",
+                "1M",
+                "1y",
+                "1h30",
+                "1.5",
+                "2h\n",
+                "٢h",
+                "05/01/2027",
+                "2027-01-05T12.5Z",
+                "2027-01-05+01:00",
+                "2027-01-05T12:00 CET",
+                "2027-01-05T12:00+01:99",
+            )
+        ),
+        ("2027-01-05", "time zone, as in 2027-01-05T00:00Z"),
+        ("2027-01-05 12:00", "time zone, as in 2027-01-05T12:00Z"),
+        ("2027-02-30T12:00Z", "that exist"),
+        ("0001-01-01T00:00+01:00", "that exist"),
+        ("9999999d", "shorter"),
+        ("9" * 400 + "d", "shorter"),
+        ("9" * 19, "out of range"),
+    ],
+)
 def test_other_forms_are_refused(text: str, reason: str) -> None:
     with pytest.raises(ValueError, match=reason):
         times.parse_when(text)

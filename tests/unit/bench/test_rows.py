@@ -20,13 +20,16 @@ from tests.support.etcd import find, why_missing
 from tests.support.waiting import wait_until
 
 
-@pytest.mark.parametrize(("row", "end"), [
-    (Row("x", "/s", [10, 100, 10], [20, 700, 60]), "| 6 [2-7] |  |"),
-    (Row("x", "/s", [2], [1]), "| 0.5 | **baseline ahead** |"),
-    (Row("x", "s", [1], [2], higher=False), "| 2 | **baseline ahead** |"),
-    (Row("x", "s", [2], [1.6], higher=False), "| 0.8 |  |"),
-    (Row("x", "/s", [], [3]), "| - |  |"),
-])
+@pytest.mark.parametrize(
+    ("row", "end"),
+    [
+        (Row("x", "/s", [10, 100, 10], [20, 700, 60]), "| 6 [2-7] |  |"),
+        (Row("x", "/s", [2], [1]), "| 0.5 | **baseline ahead** |"),
+        (Row("x", "s", [1], [2], higher=False), "| 2 | **baseline ahead** |"),
+        (Row("x", "s", [2], [1.6], higher=False), "| 0.8 |  |"),
+        (Row("x", "/s", [], [3]), "| - |  |"),
+    ],
+)
 def test_ratios_and_remarks(row: Row, end: str) -> None:
     assert row.markdown().endswith(end)
 
@@ -62,12 +65,16 @@ def test_the_sides_alternate_in_going_first() -> None:
 @pytest.mark.slow(seconds=10)
 def test_only_the_measured_side_runs(tmp_path: Path) -> None:
     def paused(side: Side) -> bool:
-        return all(Path(f"/proc/{pid}/stat").read_text().rpartition(") ")[2].startswith("T")
-                   for pid in side.node.pids())
+        return all(
+            Path(f"/proc/{pid}/stat").read_text().rpartition(") ")[2].startswith("T")
+            for pid in side.node.pids()
+        )
 
     def measure(own: Side) -> None:
-        wait_until(lambda: all(paused(side) == (side is not own) for side in sides),
-                   "only the other side is paused")
+        wait_until(
+            lambda: all(paused(side) == (side is not own) for side in sides),
+            "only the other side is paused",
+        )
 
     with both_running(Options(1, 1, 1, tmp_path / "files", other_build=ROOT)) as sides:
         run_rounds(2, sides, measure)
@@ -96,5 +103,6 @@ def test_two_builds_are_compared(tmp_path: Path) -> None:
 
 @pytest.mark.slow
 def test_the_micro_benchmarks_run() -> None:
-    subprocess.run([sys.executable, "-m", "pytest", "bench/micro", "--benchmark-disable"],
-                   cwd=ROOT, check=True)
+    subprocess.run(
+        [sys.executable, "-m", "pytest", "bench/micro", "--benchmark-disable"], cwd=ROOT, check=True
+    )

@@ -42,7 +42,8 @@ class Recorded:
             Kind.STATUS: self.status,
             Kind.ALARM: lambda _: rpc_pb2.AlarmResponse(header=HEADER, alarms=self.alarms),
             Kind.MEMBER_LIST: lambda _: kvnodepb_pb2.MemberListResponse(
-                header=HEADER, members=members),
+                header=HEADER, members=members
+            ),
             Kind.MEMBER_ADD: self.add,
             Kind.MEMBER_REMOVE: partial(self.change, "MemberRemove"),
             Kind.MEMBER_UPDATE: partial(self.change, "MemberUpdate"),
@@ -52,9 +53,17 @@ class Recorded:
 
     def status(self, _: bytes) -> Any:
         return rpc_pb2.StatusResponse(
-            header=HEADER, version="3.7.0", dbSize=20480, leader=self.leader, raftIndex=26,
-            raftTerm=TERM, raftAppliedIndex=26, dbSizeInUse=12288, storageVersion="3.7.0",
-            dbSizeQuota=2147483648)
+            header=HEADER,
+            version="3.7.0",
+            dbSize=20480,
+            leader=self.leader,
+            raftIndex=26,
+            raftTerm=TERM,
+            raftAppliedIndex=26,
+            dbSizeInUse=12288,
+            storageVersion="3.7.0",
+            dbSizeQuota=2147483648,
+        )
 
     def change(self, method: str, body: bytes) -> Any:
         self.changes.append(getattr(rpc_pb2, f"{method}Request").FromString(body))
@@ -62,9 +71,13 @@ class Recorded:
 
     def add(self, body: bytes) -> Any:
         response = self.change("MemberAdd", body)
-        response.member.CopyFrom(rpc_pb2.Member(
-            ID=0x43FA087022D9EAB6, peerURLs=["http://127.0.0.1:23804"],
-            isLearner=self.changes[-1].isLearner))
+        response.member.CopyFrom(
+            rpc_pb2.Member(
+                ID=0x43FA087022D9EAB6,
+                peerURLs=["http://127.0.0.1:23804"],
+                isLearner=self.changes[-1].isLearner,
+            )
+        )
         for member in (*self.members, response.member):
             response.members.add().MergeFromString(member.SerializeToString())
         return response
@@ -120,7 +133,10 @@ def test_member_list(ctl: Run, nodes: list[Recorded]) -> None:
     output = ok(ctl("member", "list", "--consistency=s", "-w", "json")).decode()
     lists = nodes[0].port.requests(Kind.MEMBER_LIST)
     assert [rpc_pb2.MemberListRequest.FromString(one.body).linearizable for one in lists] == [
-        True, True, False]
+        True,
+        True,
+        False,
+    ]
     assert output.startswith(f'{{{header(1)},"members":[{{"ID":{OTHER},"name":"b","peerURLs":["htt')
     assert json.loads(output)["members"][1] == {
         "ID": 7, "peerURLs": ["http://h:1", "http://h:2"], "isLearner": True,
@@ -223,8 +239,7 @@ def test_members_without_a_native_url_are_named(ctl: Run, nodes: list[Recorded])
     assert (done.status, done.out.count(b"\n")) == (0, 1)
     assert done.err == (
         f"Warning: member {OTHER:x} is left out: b has no native URL, set its --listen-zmq-urls "
-        "to an address that other machines can reach\n"
-        + UNSTARTED
+        "to an address that other machines can reach\n" + UNSTARTED
     )
 
 
@@ -246,8 +261,11 @@ def test_endpoint_health(ctl: Run, nodes: list[Recorded]) -> None:
     )
     done = ctl("endpoint", "health", "--endpoints", f"{one.endpoint},tcp://127.0.0.1:1",
                "--command-timeout", "300ms", "-w", "json")  # fmt: skip
-    assert (done.status, done.err) == (1, "Error: unhealthy cluster\nHint: is the node up? "
-                                       "`kvnode serve` starts one; --endpoints selects another\n")
+    assert (done.status, done.err) == (
+        1,
+        "Error: unhealthy cluster\nHint: is the node up? "
+        "`kvnode serve` starts one; --endpoints selects another\n",
+    )
     assert [one["health"] for one in json.loads(done.out)] == [True, False]
     assert "no response from tcp://127.0.0.1:1" in json.loads(done.out)[1]["error"]
     one.port.refusals = [Code.PERMISSION_DENIED]
@@ -256,7 +274,7 @@ def test_endpoint_health(ctl: Run, nodes: list[Recorded]) -> None:
 
 def test_endpoint_hashkv(ctl: Run, node: Node, nodes: list[Recorded]) -> None:
     one = nodes[0]
-    ctl("put", "a", "1")        # the only write to this node
+    ctl("put", "a", "1")  # the only write to this node
     with Client(node.endpoint) as client:
         old, new = client.hash_kv(1).hash, client.hash_kv().hash
     assert ok(ctl("endpoint", "hashkv")).decode() == f"{one.endpoint}, {new}, 2\n"
@@ -298,9 +316,7 @@ def test_endpoint_hashkv(ctl: Run, node: Node, nodes: list[Recorded]) -> None:
         ("endpoint hashkv --rev x", 1, 'invalid argument "x" for "--rev" flag'),
     ],
 )
-def test_failures(
-    ctl: Run, nodes: list[Recorded], arguments: str, status: int, error: str
-) -> None:
+def test_failures(ctl: Run, nodes: list[Recorded], arguments: str, status: int, error: str) -> None:
     done = ctl(*arguments.split())
     assert (done.status, done.out) == (status, b"")
     assert done.err.startswith(f"Error: {error}")
@@ -322,5 +338,3 @@ def test_the_member_list_of_an_unreachable_cluster(ctl: Run) -> None:
 
 def test_a_table_without_rows() -> None:
     assert draw(("a", "bc"), []) == "┌───┬────┐\n│ A │ BC │\n├───┼────┤\n└───┴────┘"
-
-

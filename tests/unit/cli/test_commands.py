@@ -344,8 +344,10 @@ def test_install_scripts_read_the_version_as_they_read_etcds(bare: Run, script: 
         (["--data-dir=x", "defrag"], ["defrag", "--data-dir=x"]),
         (["--at=1", "--wal-dir", "wal", "snapshot"], ["snapshot", "--at=1", "--wal-dir", "wal"]),
         (["--prefix", "get", "lock"], ["get", "--prefix", "lock"]),
-        (["--name=a", "--skip-hash-check", "snapshot", "restore", "backup"],
-         ["snapshot", "--name=a", "--skip-hash-check", "restore", "backup"]),
+        (
+            ["--name=a", "--skip-hash-check", "snapshot", "restore", "backup"],
+            ["snapshot", "--name=a", "--skip-hash-check", "restore", "backup"],
+        ),
         (["--user", "backup", "--prefix", "get"], ["get", "--user", "backup", "--prefix"]),
         (["--sort-by", "version", "get"], ["get", "--sort-by", "version"]),
         (["--name=a", "--bogus", "backup"], ["serve", "--name=a", "--bogus", "backup"]),
@@ -433,12 +435,18 @@ def test_txn_words() -> None:
         result=3, target=3, key=b"k", value=b"v")  # fmt: skip
 
 
-def test_contexts(bare: Run, node: Node, monkeypatch: pytest.MonkeyPatch, tmp_path: Path
-                  ) -> None:
+def test_contexts(bare: Run, node: Node, monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
     monkeypatch.setenv("XDG_CONFIG_HOME", str(tmp_path))
     monkeypatch.chdir(tmp_path)
-    bare("context", "save", "here", "--endpoints", node.endpoint, "--cacert=ca.crt",
-         "--password=secret")
+    bare(
+        "context",
+        "save",
+        "here",
+        "--endpoints",
+        node.endpoint,
+        "--cacert=ca.crt",
+        "--password=secret",
+    )
     bare("context", "save", "away", "--endpoints", "tcp://127.0.0.1:1", "--command-timeout=100ms")
     assert ok(bare("context", "list")) == b"  away\n  here\n"
     assert bare("--context", "here", "put", "a", "1", "--password=").status == 128
@@ -451,7 +459,8 @@ def test_contexts(bare: Run, node: Node, monkeypatch: pytest.MonkeyPatch, tmp_pa
     monkeypatch.delenv("ETCDCTL_ENDPOINTS")
     assert ok(bare("context", "list")) == b"* away\n  here\n"
     assert ok(bare("context", "show", "here")).decode() == (
-        f"--endpoints={node.endpoint}\n--password=***\n--cacert={tmp_path}/ca.crt\n")
+        f"--endpoints={node.endpoint}\n--password=***\n--cacert={tmp_path}/ca.crt\n"
+    )
     assert (tmp_path / "kvnode/contexts/here").stat().st_mode & 0o777 == 0o600
     assert bare("context", "delete", "away").status == 0
     assert ok(bare("context", "list")) == b"  here\n"
@@ -486,7 +495,7 @@ def test_get_avoids_heavy_imports() -> None:
     """Imports dominate the run time, which must stay within 10 times that of `python -c pass`."""
     code = (
         "import asyncio, sys\n"
-        "unavoidable = set(sys.modules)\n"      # since Python 3.14, asyncio imports dataclasses
+        "unavoidable = set(sys.modules)\n"  # since Python 3.14, asyncio imports dataclasses
         "from kvnode.cli.main import run\n"
         "run(['get', 'a', '--endpoints', '127.0.0.1:1', '--command-timeout', '10ms'])\n"
         "print(*sorted({'argparse', 'click', 'dataclasses', 'google.protobuf', 'grpc',"
@@ -503,8 +512,9 @@ def test_get_takes_at_most_10_times_as_long_as_python_startup(tmp_path: Path) ->
         pytest.skip(etcd.why_missing())
     with etcd.Etcd(tmp_path / "data", "--unsafe-no-fsync") as server:
         get = ["-m", "kvnode", "get", "a", "--endpoints", f"127.0.0.1:{server.port}"]
-        environment = {name: value for name, value in os.environ.items()
-                       if name != "PYTHONDONTWRITEBYTECODE"}
+        environment = {
+            name: value for name, value in os.environ.items() if name != "PYTHONDONTWRITEBYTECODE"
+        }
         took: dict[str, list[float]] = {"-c": [], "-m": []}
         for _ in range(40):
             for words in (["-c", "pass"], get):
@@ -520,10 +530,16 @@ def child_cpu_seconds() -> float:
     return spent.ru_utime + spent.ru_stime
 
 
-@pytest.mark.parametrize(("line", "status", "said"), [
-    ("version >&-", 0, ""), ("get 2>&-", 128, ""), ("txn <&-", 3, "Error: "),
-])
+@pytest.mark.parametrize(
+    ("line", "status", "said"),
+    [
+        ("version >&-", 0, ""),
+        ("get 2>&-", 128, ""),
+        ("txn <&-", 3, "Error: "),
+    ],
+)
 def test_a_closed_standard_stream_is_empty(line: str, status: int, said: str) -> None:
-    done = subprocess.run(["sh", "-c", f'"$0" -m kvnode {line}', sys.executable],
-                          capture_output=True, text=True)
+    done = subprocess.run(
+        ["sh", "-c", f'"$0" -m kvnode {line}', sys.executable], capture_output=True, text=True
+    )
     assert (done.returncode, done.stderr[:7]) == (status, said)

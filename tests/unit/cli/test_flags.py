@@ -19,8 +19,11 @@ from tests.support.paths import ROOT
 ALL = {name: command for top in COMMANDS for name, command in load_family(top).items()}
 OWN = {name: command for name, command in ALL.items() if is_own(name)}
 OWN_FLAGS = {flag.spellings[-1]: flag for command in OWN.values() for flag in command.flags}
-ROWS = re.findall(r"^\| (.+) \| `(-[^`]+)` \| ([a-z, -]+) \|$",
-                  (ROOT / "docs/reference/flags.md").read_text(), re.MULTILINE)
+ROWS = re.findall(
+    r"^\| (.+) \| `(-[^`]+)` \| ([a-z, -]+) \|$",
+    (ROOT / "docs/reference/flags.md").read_text(),
+    re.MULTILINE,
+)
 """The concept, the flag and the commands of each row. They are written by hand, on purpose."""
 
 
@@ -52,8 +55,17 @@ def test_a_concept_has_one_name() -> None:
 
 def test_no_flag_is_a_known_synonym_of_another() -> None:
     """This finds a new --revision or --to, however its row describes it."""
-    with_own_concept = {"at", "since", "until", "keep", "timeout", "format", "output", "nodes",
-                        "target"}
+    with_own_concept = {
+        "at",
+        "since",
+        "until",
+        "keep",
+        "timeout",
+        "format",
+        "output",
+        "nodes",
+        "target",
+    }
     assert {guess for guess in MEANINGS if f"--{guess}" in OWN_FLAGS} == with_own_concept
 
 
@@ -64,9 +76,12 @@ def test_a_name_has_one_meaning() -> None:
 
 
 def test_only_prefix_is_a_switch_in_etcdctl_and_has_a_value_here() -> None:
-    differing = {name for command in ALL.values()
-                 for name, flag in by_spelling(command.flags).items()
-                 if name in OWN_FLAGS and bool(flag.metavar) != bool(OWN_FLAGS[name].metavar)}
+    differing = {
+        name
+        for command in ALL.values()
+        for name, flag in by_spelling(command.flags).items()
+        if name in OWN_FLAGS and bool(flag.metavar) != bool(OWN_FLAGS[name].metavar)
+    }
     assert differing == {"--prefix"}
 
 
@@ -129,10 +144,12 @@ def test_all_durations_have_the_same_form() -> None:
 
 
 def test_a_subcommand_may_follow_flags(bare: Run) -> None:
-    for typed, name in {"backup --archive a list": "backup list",
-                        "backup --archive list": "backup",
-                        "backup --data-dir verify restore": "backup restore",
-                        "bench --rate 5 sweep put": "bench sweep"}.items():
+    for typed, name in {
+        "backup --archive a list": "backup list",
+        "backup --archive list": "backup",
+        "backup --data-dir verify restore": "backup restore",
+        "bench --rate 5 sweep put": "bench sweep",
+    }.items():
         assert f"Usage: kvnode {name} [".encode() in bare(*typed.split(), "--help").out
 
 
@@ -151,86 +168,99 @@ def test_a_value_that_looks_like_a_flag_can_be_attached() -> None:
 def test_etcdctl_commands_keep_their_rules(bare: Run) -> None:
     args = ALL["get"].parse("get", ["--limit=1", "--limit=2", "--order", "--prefix"])
     assert (args.limit, args.order) == (2, "--prefix")
-    statuses = {"get a --typo": 1, "get a --limit": 1, "get a -w yaml": 4, "get": 128,
-                "lease typo": 1, "typo": 1, "help typo": 1}
+    statuses = {
+        "get a --typo": 1,
+        "get a --limit": 1,
+        "get a -w yaml": 4,
+        "get": 128,
+        "lease typo": 1,
+        "typo": 1,
+        "help typo": 1,
+    }
     assert {line: bare(*line.split()).status for line in statuses} == statuses
 
 
-@pytest.mark.parametrize(("typed", "advice"), [
-    ("history /shop/ --prefix", "`kvnode history --prefix PREFIX`"),
-    ("history /shop/ --prefix --limit=3", "`kvnode history --prefix PREFIX`"),
-    ("history --at 5m", "mean --until?"),
-    ("history --from 5m", "mean --since?"),
-    ("history -n 5", "mean --limit?"),
-    ("history --json", "mean --write-out?"),
-    ("history --follow", "`kvnode watch"),
-    ("history -w yaml", "use -w"),
-    ("history a --prefix b", "not both"),
-    ("history --since 5 --until 3", "swap"),
-    ("du /shop/", "use --prefix"),
-    ("rollback --to 3", "mean --at?"),
-    ("rollback 3", "--at WHEN"),
-    ("rollback --at 3", "needs a --prefix"),
-    ("revert --to 3", "`kvnode rollback --prefix PREFIX --at WHEN`"),
-    ("revert 5m", "`kvnode rollback --prefix PREFIX --at WHEN`"),
-    ("revert --rev 3", "`kvnode revert REVISION`"),
-    ("diff --since 5m", "mean --at?"),
-    ("diff -o json", "--write-out FORMAT"),
-    ("diff - --prune", "needs a --prefix"),
-    ("diff - --format manifests", "unknown format"),
-    ("diff - --documents all --documents 1", "such as 1,3"),
-    ("diff - --exclude '[a]'", "only wildcard"),
-    ("blame --rev 3", "mean --at?"),
-    ("export --to a.yml", "mean --output?"),
-    ("export --format csv", "use --format"),
-    ("import --from h:1", "mean --source-endpoints?"),
-    ("import --from-key a", "mean --source-key?"),
-    ("import --from-revision 3", "mean --source-at?"),
-    ("import - -m --dry-run", "needs an argument: -m"),
-    ("import - -m --dryrun", "needs an argument: -m"),
-    ("import - --source-user ann", "--source-user needs --source-endpoints"),
-    ("diff --at 2 --source-cert a", "--source-cert needs --source-endpoints"),
-    ("du --progress --no-progress", "choose one"),
-    ("export --history a", "mean --timeline?"),
-    ("backup restore --timeline a", "`kvnode backup restore NAME`"),
-    ("backup verify --timeline a", "`kvnode backup verify NAME`"),
-    ("import - -m a --message b", "--message is given twice"),
-    ("exec --prefix /base/ --prefix /shop/ -- false", "--prefix is given twice"),
-    ("render a b --watch", "mean --follow?"),
-    ("register a h:1 --interval 1s", "mean --every?"),
-    ("backup folder", "--archive PLACE"),
-    ("backup --to folder", "mean --archive?"),
-    ("backup --archive ftp://h/a", "s3://bucket"),
-    ("backup --keep 30", "use --keep-last"),
-    ("backup --keep 30d", "needs --follow"),
-    ("backup --follow --keep-last 3", "use --keep 30d"),
-    ("backup --every 6h", "use cron"),
-    ("backup restore --from folder", "mean --archive?"),
-    ("backup restore --revision 3", "mean --at?"),
-    ("backup restore folder", "add --archive"),
-    ("migrate --from old", "mean --source-data-dir?"),
-    ("verify --data-dir a", "`kvnode verify [FLAGS] DATA-DIR`"),
-    ("bench --keep", "mean --keep-keys?"),
-    ("bench --nodes 5", "mean --kubernetes-nodes?"),
-    ("conformance --case typo", "--list"),
-    ("conformance --timeout 5", "such as"),
-    ("upgrade --finish", "status or finish"),
-    ("upgrade status --consistency x", "use l"),
-    ("context ls", "mean list?"),
-])
+@pytest.mark.parametrize(
+    ("typed", "advice"),
+    [
+        ("history /shop/ --prefix", "`kvnode history --prefix PREFIX`"),
+        ("history /shop/ --prefix --limit=3", "`kvnode history --prefix PREFIX`"),
+        ("history --at 5m", "mean --until?"),
+        ("history --from 5m", "mean --since?"),
+        ("history -n 5", "mean --limit?"),
+        ("history --json", "mean --write-out?"),
+        ("history --follow", "`kvnode watch"),
+        ("history -w yaml", "use -w"),
+        ("history a --prefix b", "not both"),
+        ("history --since 5 --until 3", "swap"),
+        ("du /shop/", "use --prefix"),
+        ("rollback --to 3", "mean --at?"),
+        ("rollback 3", "--at WHEN"),
+        ("rollback --at 3", "needs a --prefix"),
+        ("revert --to 3", "`kvnode rollback --prefix PREFIX --at WHEN`"),
+        ("revert 5m", "`kvnode rollback --prefix PREFIX --at WHEN`"),
+        ("revert --rev 3", "`kvnode revert REVISION`"),
+        ("diff --since 5m", "mean --at?"),
+        ("diff -o json", "--write-out FORMAT"),
+        ("diff - --prune", "needs a --prefix"),
+        ("diff - --format manifests", "unknown format"),
+        ("diff - --documents all --documents 1", "such as 1,3"),
+        ("diff - --exclude '[a]'", "only wildcard"),
+        ("blame --rev 3", "mean --at?"),
+        ("export --to a.yml", "mean --output?"),
+        ("export --format csv", "use --format"),
+        ("import --from h:1", "mean --source-endpoints?"),
+        ("import --from-key a", "mean --source-key?"),
+        ("import --from-revision 3", "mean --source-at?"),
+        ("import - -m --dry-run", "needs an argument: -m"),
+        ("import - -m --dryrun", "needs an argument: -m"),
+        ("import - --source-user ann", "--source-user needs --source-endpoints"),
+        ("diff --at 2 --source-cert a", "--source-cert needs --source-endpoints"),
+        ("du --progress --no-progress", "choose one"),
+        ("export --history a", "mean --timeline?"),
+        ("backup restore --timeline a", "`kvnode backup restore NAME`"),
+        ("backup verify --timeline a", "`kvnode backup verify NAME`"),
+        ("import - -m a --message b", "--message is given twice"),
+        ("exec --prefix /base/ --prefix /shop/ -- false", "--prefix is given twice"),
+        ("render a b --watch", "mean --follow?"),
+        ("register a h:1 --interval 1s", "mean --every?"),
+        ("backup folder", "--archive PLACE"),
+        ("backup --to folder", "mean --archive?"),
+        ("backup --archive ftp://h/a", "s3://bucket"),
+        ("backup --keep 30", "use --keep-last"),
+        ("backup --keep 30d", "needs --follow"),
+        ("backup --follow --keep-last 3", "use --keep 30d"),
+        ("backup --every 6h", "use cron"),
+        ("backup restore --from folder", "mean --archive?"),
+        ("backup restore --revision 3", "mean --at?"),
+        ("backup restore folder", "add --archive"),
+        ("migrate --from old", "mean --source-data-dir?"),
+        ("verify --data-dir a", "`kvnode verify [FLAGS] DATA-DIR`"),
+        ("bench --keep", "mean --keep-keys?"),
+        ("bench --nodes 5", "mean --kubernetes-nodes?"),
+        ("conformance --case typo", "--list"),
+        ("conformance --timeout 5", "such as"),
+        ("upgrade --finish", "status or finish"),
+        ("upgrade status --consistency x", "use l"),
+        ("context ls", "mean list?"),
+    ],
+)
 def test_a_wrong_guess_gets_the_right_form(bare: Run, typed: str, advice: str) -> None:
     done = bare(*shlex.split(typed))
     assert done.status == EXIT_ARGS and advice in done.err
 
 
-@pytest.mark.parametrize(("typed", "status", "advice"), [
-    ("get --prefix=/shop/", 1, "`kvnode get --prefix /shop/`"),
-    ("get a --revision 3", 1, "mean --rev?"),
-    ("del a --recursive", 1, "mean --prefix?"),
-    ("watch a --since 5m", 1, "mean --rev?"),
-    ("snapshot restore a --at 5m", 128, "`kvnode backup restore"),
-    ("diff shop/", 2, "--prefix PREFIX"),
-])
+@pytest.mark.parametrize(
+    ("typed", "status", "advice"),
+    [
+        ("get --prefix=/shop/", 1, "`kvnode get --prefix /shop/`"),
+        ("get a --revision 3", 1, "mean --rev?"),
+        ("del a --recursive", 1, "mean --prefix?"),
+        ("watch a --since 5m", 1, "mean --rev?"),
+        ("snapshot restore a --at 5m", 128, "`kvnode backup restore"),
+        ("diff shop/", 2, "--prefix PREFIX"),
+    ],
+)
 def test_guesses_with_other_statuses(bare: Run, typed: str, status: int, advice: str) -> None:
     done = bare(*typed.split())
     assert done.status == status and advice in done.err

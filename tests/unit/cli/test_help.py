@@ -25,12 +25,21 @@ def test_the_overview_fits_on_one_screen_with_the_prompt(bare: Run) -> None:
     assert "kvnode help --all" in text
 
 
-@pytest.mark.parametrize(("line", "meant"), [
-    ("etcd", "serve"), ("etcd --debug", "serve"), ("kvnode --data-dir x", "serve"),
-    ("kvnode", "help"), ("etcdctl", "help"), ("etcdctl --endpoints a:1 --help", "help"),
-    ("kvnode --endpoints a:1 help", "help"), ("kvnode --endpoints a:1", "no command"),
-    ("etcdutl --data-dir x", "no command"), ("etcdctl --debug", "no command"),
-])
+@pytest.mark.parametrize(
+    ("line", "meant"),
+    [
+        ("etcd", "serve"),
+        ("etcd --debug", "serve"),
+        ("kvnode --data-dir x", "serve"),
+        ("kvnode", "help"),
+        ("etcdctl", "help"),
+        ("etcdctl --endpoints a:1 --help", "help"),
+        ("kvnode --endpoints a:1 help", "help"),
+        ("kvnode --endpoints a:1", "no command"),
+        ("etcdutl --data-dir x", "no command"),
+        ("etcdctl --debug", "no command"),
+    ],
+)
 def test_a_line_without_a_command(line: str, meant: str, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("sys.argv", f"/usr/bin/{line}".split())
     monkeypatch.setattr("kvnode.cli.help.overview", lambda: sys.exit("help"))
@@ -60,7 +69,7 @@ def parse(line: str) -> str:
     """Parses what follows `kvnode` in a line for the shell. Returns the command's name."""
     words = shlex.split(re.split(" [<>|]", line)[0])
     name = " ".join(words[:2]) if " ".join(words[:2]) in ALL else words[0]
-    args = ALL[name].parse(name, words[len(name.split()):])
+    args = ALL[name].parse(name, words[len(name.split()) :])
     assert not args.has_extra, line
     if isinstance(ALL[name], NodeCommand):
         load_config([word for word in args.positional if word != "--origin"], {})

@@ -33,16 +33,24 @@ def test_it_refuses_to_copy_its_own_copies(bare: Run, node: Node, flags: str) ->
 
 
 def test_its_reports_end_with_it(bare: Run, node: Node) -> None:
-    done = bare("make-mirror", f"--endpoints={node.endpoint}", node.endpoint, "--prefix=r/",
-                "--dest-prefix=s/")
+    done = bare(
+        "make-mirror",
+        f"--endpoints={node.endpoint}",
+        node.endpoint,
+        "--prefix=r/",
+        "--dest-prefix=s/",
+    )
     assert done.status == EXIT_INTERRUPTED
     wait_until(lambda: all(thread.name != "report" for thread in threading.enumerate()))
 
 
 @pytest.mark.slow(seconds=5)
 def test_another_cluster_may_have_the_same_id(bare: Run, node: Node, tmp_path: Path) -> None:
-    with (Node(tmp_path) as twin, Client(node.endpoint, timeout=60) as source,
-          Client(twin.endpoint, timeout=60) as target):
+    with (
+        Node(tmp_path) as twin,
+        Client(node.endpoint, timeout=60) as source,
+        Client(twin.endpoint, timeout=60) as target,
+    ):
         assert source.put("t").header.cluster_id == target.put("other").header.cluster_id
         done = bare("make-mirror", f"--endpoints={node.endpoint}", twin.endpoint, "--prefix=t")
         assert done.status == EXIT_INTERRUPTED and target.get("t") and not target.leases().leases
@@ -60,7 +68,12 @@ def test_the_initial_copy_takes_linear_time(
     with Client(node.endpoint, timeout=60) as client:
         large = {f"a/large/{number}": bytes(400_000) for number in range(5)}
         client.publish({f"a/{number}": b"" for number in range(1000)} | large)
-        bare("make-mirror", f"--endpoints={node.endpoint}", node.endpoint, "--prefix=a/",
-             "--dest-prefix=b/")
+        bare(
+            "make-mirror",
+            f"--endpoints={node.endpoint}",
+            node.endpoint,
+            "--prefix=a/",
+            "--dest-prefix=b/",
+        )
         assert client.range("b/", prefix=True, count_only=True).count == 1005
     assert len(lengths) < 5000

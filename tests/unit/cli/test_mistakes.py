@@ -27,29 +27,50 @@ from tests.support.node import Node
 from tests.support.paths import ROOT
 
 
-@pytest.mark.parametrize(("typed", "advice"), [
-    ("gte a", "mean get?"), ("GET a", "mean get?"), ("help ptu", "mean put?"),
-    ("set a b", "mean put?"), ("rm a", "mean del?"), ("lease ls", "mean list?"),
-    ("member delete 1", "mean remove?"), ("member p2romote 1", "mean promote?"),
-    ("get --prefx a", "--prefx; did you mean --prefix?"), ("get -prefix a", "mean --prefix?"),
-    ("get -debug a", "mean --debug?"), ("get --keys_only a", "mean --keys-only?"),
-    ("--endpoint h:1 get a", "mean --endpoints?"), ("put a -5", "put -- before"),
-    ("get a -password=secret", "in -password; did you mean --password?"),
-    ("get a --endpoints http://h:1/v3", "leave out any path"),
-    ("get a --endpoints h:1;h:2", "with commas"), ("get a --password \udcff", "not valid UTF-8"),
-    ("get a --endpoints etcd-0..svc:2379", "no valid host name"),
-    ("snapshot save . --endpoints h:1", "Is a directory"),
-    *((f"{name} --endpoints ,", "no endpoint given")
-      for name in ("endpoint health", "status", "defrag", "check datascale", "bench")),
-    *((f"{name} /", "/ is not a regular file")
-      for name in ("du --snapshot", "snapshot status", "snapshot restore")),
-    ("check datascale --endpoints tcp://h:1", "port of etcd's API"),
-    ("import --lists " + "x" * 1025, f'argument "{"x" * 60}..." for'),
-    ("register a h:1 --ttl 9s", "without a unit"), ("dev --nodes 9", "at most 7"),
-    ("register \udcff h:1", "not valid UTF-8"), ("exec ls -l", "put -- before"),
-    ("render / b --prefix p", "/ is not a file"), ("render a b --mode 999", "such as 0644"),
-    ("check perf l --load xxl", "takes only flags"), ("backup --archive ftp://h/a", "s3://bucket"),
-], ids=lambda text: ascii(text[:40]))
+@pytest.mark.parametrize(
+    ("typed", "advice"),
+    [
+        ("gte a", "mean get?"),
+        ("GET a", "mean get?"),
+        ("help ptu", "mean put?"),
+        ("set a b", "mean put?"),
+        ("rm a", "mean del?"),
+        ("lease ls", "mean list?"),
+        ("member delete 1", "mean remove?"),
+        ("member p2romote 1", "mean promote?"),
+        ("get --prefx a", "--prefx; did you mean --prefix?"),
+        ("get -prefix a", "mean --prefix?"),
+        ("get -debug a", "mean --debug?"),
+        ("get --keys_only a", "mean --keys-only?"),
+        ("--endpoint h:1 get a", "mean --endpoints?"),
+        ("put a -5", "put -- before"),
+        ("get a -password=secret", "in -password; did you mean --password?"),
+        ("get a --endpoints http://h:1/v3", "leave out any path"),
+        ("get a --endpoints h:1;h:2", "with commas"),
+        ("get a --password \udcff", "not valid UTF-8"),
+        ("get a --endpoints etcd-0..svc:2379", "no valid host name"),
+        ("snapshot save . --endpoints h:1", "Is a directory"),
+        *(
+            (f"{name} --endpoints ,", "no endpoint given")
+            for name in ("endpoint health", "status", "defrag", "check datascale", "bench")
+        ),
+        *(
+            (f"{name} /", "/ is not a regular file")
+            for name in ("du --snapshot", "snapshot status", "snapshot restore")
+        ),
+        ("check datascale --endpoints tcp://h:1", "port of etcd's API"),
+        ("import --lists " + "x" * 1025, f'argument "{"x" * 60}..." for'),
+        ("register a h:1 --ttl 9s", "without a unit"),
+        ("dev --nodes 9", "at most 7"),
+        ("register \udcff h:1", "not valid UTF-8"),
+        ("exec ls -l", "put -- before"),
+        ("render / b --prefix p", "/ is not a file"),
+        ("render a b --mode 999", "such as 0644"),
+        ("check perf l --load xxl", "takes only flags"),
+        ("backup --archive ftp://h/a", "s3://bucket"),
+    ],
+    ids=lambda text: ascii(text[:40]),
+)
 def test_advice(bare: Run, typed: str, advice: str) -> None:
     done = bare(*typed.split())
     assert done.status and advice in done.err
@@ -101,8 +122,15 @@ def test_every_command_suggests_its_flags(bare: Run, name: str) -> None:
 
 @pytest.mark.parametrize("typed", ["get a --user alice", "user add alice"])
 def test_a_password_without_a_terminal(typed: str) -> None:
-    done = subprocess.run([sys.executable, "-m", "kvnode", *typed.split()], cwd=ROOT, input="",
-                          capture_output=True, text=True, timeout=120, start_new_session=True)
+    done = subprocess.run(
+        [sys.executable, "-m", "kvnode", *typed.split()],
+        cwd=ROOT,
+        input="",
+        capture_output=True,
+        text=True,
+        timeout=120,
+        start_new_session=True,
+    )
     assert done.returncode == 128 and len(done.stderr.splitlines()) == 2
     assert "no terminal" in done.stderr
 
@@ -118,6 +146,7 @@ def test_a_password_from_a_pipe(tmp_path: Path, monkeypatch: pytest.MonkeyPatch)
 @pytest.fixture
 def tls_address(tmp_path: Path) -> Iterator[str]:
     """A port that answers each connection with a TLS handshake."""
+
     def serve() -> None:
         with suppress(OSError):
             while True:
@@ -138,9 +167,12 @@ def test_a_wrong_scheme(node: Node, tls_address: str, monkeypatch: pytest.Monkey
         return hint_for(UnavailableError(f"no response from {url} in time; nothing was changed"))
 
     monkeypatch.setattr(wrong_port, "_SECONDS", 60)
-    for used, address, right in (("http", node.endpoint.removeprefix("tcp://"), "tcp"),
-                                 ("https", node.address, "http"), ("tcp", node.address, "http"),
-                                 ("http", tls_address, "https")):
+    for used, address, right in (
+        ("http", node.endpoint.removeprefix("tcp://"), "tcp"),
+        ("https", node.address, "http"),
+        ("tcp", node.address, "http"),
+        ("http", tls_address, "https"),
+    ):
         assert f"use {right}://{address}" in hint(f"{used}://{address}")
         assert "is the node up?" in hint(f"{right}://{address}")
 

@@ -35,7 +35,7 @@ class GrpcStub:
     def __init__(self, answer: Callable[[str, str, bytes], Reply]) -> None:
         self.answer = answer
         self.connections = 0
-        self.has_leader = True      # otherwise it refuses the calls that ask for a leader
+        self.has_leader = True  # otherwise it refuses the calls that ask for a leader
         self._open: list[socket.socket] = []
         self._listener = socket.create_server(("127.0.0.1", 0))
         self.endpoint = f"http://127.0.0.1:{self._listener.getsockname()[1]}"
@@ -71,13 +71,16 @@ class GrpcStub:
                     elif isinstance(event, DataReceived):
                         bodies[event.stream_id] += event.data
                         http.acknowledge_received_data(
-                            event.flow_controlled_length, event.stream_id)
+                            event.flow_controlled_length, event.stream_id
+                        )
                     elif isinstance(event, StreamEnded):
                         head = heads.pop(event.stream_id)
                         body = bodies.pop(event.stream_id)[5:]
-                        reply = (self.answer(head[":path"], head.get("token", ""), body)
-                                 if self.has_leader or "hasleader" not in head
-                                 else (14, "etcdserver: no leader"))
+                        reply = (
+                            self.answer(head[":path"], head.get("token", ""), body)
+                            if self.has_leader or "hasleader" not in head
+                            else (14, "etcdserver: no leader")
+                        )
                         if reply == "close":
                             connection.shutdown(socket.SHUT_RDWR)
                             return
@@ -95,9 +98,16 @@ class GrpcStub:
             return
         if isinstance(reply, tuple):
             status, text = reply
-            http.send_headers(stream, [
-                (":status", "200"), ("content-type", "application/grpc"),
-                ("grpc-status", str(status)), ("grpc-message", text)], end_stream=True)
+            http.send_headers(
+                stream,
+                [
+                    (":status", "200"),
+                    ("content-type", "application/grpc"),
+                    ("grpc-status", str(status)),
+                    ("grpc-message", text),
+                ],
+                end_stream=True,
+            )
             return
         body = b"" if isinstance(reply, str) else reply
         http.send_headers(stream, [(":status", "200"), ("content-type", "application/grpc")])

@@ -17,9 +17,20 @@ from kvnode import AsyncClient, Client, put, value, version
 from tests.support.node import Node
 
 CLASSES = [
-    getattr(kvnode, style + name) for style in ("", "Async") for name in (
-        "Client", "Watch", "Mirror", "Lease", "Lock", "Leadership", "Election", "Transaction",
-        "Registration")]
+    getattr(kvnode, style + name)
+    for style in ("", "Async")
+    for name in (
+        "Client",
+        "Watch",
+        "Mirror",
+        "Lease",
+        "Lock",
+        "Leadership",
+        "Election",
+        "Transaction",
+        "Registration",
+    )
+]
 
 
 def public_functions() -> Iterator[Any]:
@@ -50,7 +61,7 @@ def test_help_explains_every_parameter_and_the_errors() -> None:
 def test_every_argument_is_checked() -> None:
     async def check_all() -> None:
         for function in public_functions():
-            if function is kvnode.Mirror.get:       # see MISTAKES
+            if function is kvnode.Mirror.get:  # see MISTAKES
                 continue
             owner = [client] if "self" in inspect.signature(function).parameters else []
             for one in parameters(function):

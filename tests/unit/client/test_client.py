@@ -41,8 +41,11 @@ def test_range_options(client: Client) -> None:
 def test_txn(client: Client) -> None:
     client.put("k", "1")
     response = client.txn(
-        value("k") == "1", version("n") == 0, then=[put("k", "2"), get("k")],
-        otherwise=[delete("k")])
+        value("k") == "1",
+        version("n") == 0,
+        then=[put("k", "2"), get("k")],
+        otherwise=[delete("k")],
+    )
     assert response.succeeded
     assert response.responses[1].kvs[0].value == b"2"
 
@@ -112,7 +115,16 @@ def test_prefix_end(prefix: bytes, end: bytes) -> None:
 
 
 @pytest.mark.parametrize(
-    "text", ["", "127.0.0.1:2382", "ipc://x", "tcp://host", "tcp://:1", "tcp://h:x", "tcp://a:1,http://b:2"]
+    "text",
+    [
+        "",
+        "127.0.0.1:2382",
+        "ipc://x",
+        "tcp://host",
+        "tcp://:1",
+        "tcp://h:x",
+        "tcp://a:1,http://b:2",
+    ],
 )
 def test_bad_endpoints(text: str) -> None:
     with pytest.raises(CallerError, match="tcp://"):
@@ -121,7 +133,9 @@ def test_bad_endpoints(text: str) -> None:
 
 def test_endpoints() -> None:
     assert [one.url for one in parse_endpoints("tcp://a:1, tcp://[::1]:2,")] == [
-        "tcp://a:1", "tcp://[::1]:2"]
+        "tcp://a:1",
+        "tcp://[::1]:2",
+    ]
 
 
 @pytest.mark.parametrize("url", ["http://al:secret@a:1", "al:secret@a", "tcp://al:secret,x@a:1"])

@@ -83,6 +83,7 @@ def test_threads_share_one_background_thread(url: str) -> None:
 
 def test_a_blocking_call_on_the_clients_own_thread_is_refused(client: Client) -> None:
     """The garbage collector can run a program's finalizers there."""
+
     async def blocks() -> None:
         client.get("a")
 
@@ -94,9 +95,12 @@ def test_a_blocking_call_on_the_clients_own_thread_is_refused(client: Client) ->
 def test_closing_ends_calls_that_wait_for_a_member(scheme: str) -> None:
     with socket.create_server(("127.0.0.1", 0)) as silent, ThreadPoolExecutor() as pool:
         client = Client(f"{scheme}://127.0.0.1:{silent.getsockname()[1]}", timeout=None)
-        calls = [pool.submit(client.get, "a"), pool.submit(client.lock("a").acquire),
-                 pool.submit(client.watch, "a", start_revision=1),
-                 pool.submit(next, client.snapshot())]
+        calls = [
+            pool.submit(client.get, "a"),
+            pool.submit(client.lock("a").acquire),
+            pool.submit(client.watch, "a", start_revision=1),
+            pool.submit(next, client.snapshot()),
+        ]
         with silent.accept()[0]:
             client.close()
         assert all(isinstance(call.exception(), KvnodeError) for call in calls)
@@ -133,7 +137,7 @@ def test_a_lock_is_released_by_a_finalizer_on_the_clients_thread(client: Client)
             yield
 
     async def collect() -> None:
-        unfinished.close()      # as the garbage collector does, on whichever thread it runs
+        unfinished.close()  # as the garbage collector does, on whichever thread it runs
 
     unfinished = work()
     next(unfinished)
@@ -172,10 +176,15 @@ def test_failed_calls_do_not_pile_up_during_an_outage(scheme: str, cancelled: bo
     async def case() -> int:
         async with AsyncClient(f"{scheme}://127.0.0.1:1", timeout=None) as client:
             patient = asyncio.create_task(client.get("a"))
-            await asyncio.gather(*(
-                asyncio.wait_for(client.put("a"), 0.001) if cancelled
-                else client.put("a", timeout=0.001) for _ in range(100)
-            ), return_exceptions=True)
+            await asyncio.gather(
+                *(
+                    asyncio.wait_for(client.put("a"), 0.001)
+                    if cancelled
+                    else client.put("a", timeout=0.001)
+                    for _ in range(100)
+                ),
+                return_exceptions=True,
+            )
             patient.cancel()
             return len(client._link._queue if scheme == "tcp" else client._link._waiting)
 
@@ -199,5 +208,5 @@ def test_a_mock_of_the_client_has_blocking_methods() -> None:
     assert isinstance(Mock(spec=AsyncClient).get, AsyncMock)
     assert inspect.signature(Client.get) == inspect.signature(AsyncClient.get)
     assert typing.get_type_hints(Client.get) == typing.get_type_hints(AsyncClient.get)
-    for name, method in vars(Client).items():       # as unittest.mock does since Python 3.13
+    for name, method in vars(Client).items():  # as unittest.mock does since Python 3.13
         assert not inspect.iscoroutinefunction(inspect.unwrap(method)), name

@@ -24,15 +24,24 @@ def test_no_setting_is_accepted_with_an_endpoint_in_plain_text() -> None:
                 AsyncClient(url, credentials=Credentials(**values))
 
 
-@pytest.mark.parametrize("command", [
-    "get a --endpoints tcp://a:1 --cacert ca", "get a --endpoints tcp://a:1 --curve-server-key k",
-    "get a --endpoints a:1,http://b:1 --cert c", "get a --endpoints https://a:1 --curve-key k",
-    "get a --endpoints http://a:1 --insecure-transport=false", "get a --password p",
-    "get a --endpoints tcp://a:1 --insecure-transport=false", "get a --user a:b --token t",
-    "get a --cacert ca --insecure-skip-tls-verify", "make-mirror tcp://a:1 --dest-cacert ca",
-    "diff --prefix /a/ --source-endpoints tcp://a:1 --source-cacert ca",
-    "endpoint health --endpoints tcp://a:1 --cacert ca", "bench --endpoints tcp://a:1 --cacert ca",
-])
+@pytest.mark.parametrize(
+    "command",
+    [
+        "get a --endpoints tcp://a:1 --cacert ca",
+        "get a --endpoints tcp://a:1 --curve-server-key k",
+        "get a --endpoints a:1,http://b:1 --cert c",
+        "get a --endpoints https://a:1 --curve-key k",
+        "get a --endpoints http://a:1 --insecure-transport=false",
+        "get a --password p",
+        "get a --endpoints tcp://a:1 --insecure-transport=false",
+        "get a --user a:b --token t",
+        "get a --cacert ca --insecure-skip-tls-verify",
+        "make-mirror tcp://a:1 --dest-cacert ca",
+        "diff --prefix /a/ --source-endpoints tcp://a:1 --source-cacert ca",
+        "endpoint health --endpoints tcp://a:1 --cacert ca",
+        "bench --endpoints tcp://a:1 --cacert ca",
+    ],
+)
 def test_a_flag_without_effect_is_refused(command: str, capfd: pytest.CaptureFixture[str]) -> None:
     assert run(command.split()) != 0
     assert "no effect" in capfd.readouterr().err
@@ -45,12 +54,18 @@ def test_a_variable_counts_too(name: str, url: str, monkeypatch: pytest.MonkeyPa
     assert run(["get", "a", "--endpoints", url]) == EXIT_ARGS
 
 
-@pytest.mark.parametrize("command", [
-    "register a b:1 --check http://u:s3cret@h/", "register a b:1 --check http://u:s3cret/x@h/",
-    "backup list --archive s3://u:s3cret@h/", "backup list --archive ftp://u:s3cret@h/",
-    "endpoint health --endpoints u:s3cret@h:1 -w json", "defrag --endpoints http://u:s3cret@h:1",
-    "get a --command-timeout http://u:s3cret@h",
-])
+@pytest.mark.parametrize(
+    "command",
+    [
+        "register a b:1 --check http://u:s3cret@h/",
+        "register a b:1 --check http://u:s3cret/x@h/",
+        "backup list --archive s3://u:s3cret@h/",
+        "backup list --archive ftp://u:s3cret@h/",
+        "endpoint health --endpoints u:s3cret@h:1 -w json",
+        "defrag --endpoints http://u:s3cret@h:1",
+        "get a --command-timeout http://u:s3cret@h",
+    ],
+)
 def test_no_error_shows_the_password_in_a_url(
     command: str, capfd: pytest.CaptureFixture[str]
 ) -> None:

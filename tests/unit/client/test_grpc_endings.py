@@ -80,18 +80,24 @@ async def end_of_a_stream_without_a_reset() -> None:
     assert wire.channel.close_reason == "the connection was no longer needed"
 
 
-@pytest.mark.parametrize("case", [
-    malformed_response, goaway_before_a_call_is_sent, refusal_in_the_middle_of_a_request,
-    end_of_a_stream_without_a_reset,
-])
+@pytest.mark.parametrize(
+    "case",
+    [
+        malformed_response,
+        goaway_before_a_call_is_sent,
+        refusal_in_the_middle_of_a_request,
+        end_of_a_stream_without_a_reset,
+    ],
+)
 def test_the_client(case: Callable[[], Coroutine[None, None, None]]) -> None:
     asyncio.run(case())
 
 
 def test_the_load_generator() -> None:
-    with closing(GrpcStub(lambda *_: "http malformed")) as server, closing(
-        GrpcConnection(Target("test", [server.endpoint], 60), 0)
-    ) as link:
+    with (
+        closing(GrpcStub(lambda *_: "http malformed")) as server,
+        closing(GrpcConnection(Target("test", [server.endpoint], 60), 0)) as link,
+    ):
         link.check()
         link.calls.start(b"/method", "waiter", b"", ())
         while len(link.calls):

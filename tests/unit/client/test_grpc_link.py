@@ -100,7 +100,7 @@ def test_the_only_survivor_serves_serializable_reads(stub: Callable[[Answer], Gr
 
 
 def test_a_change_that_every_member_refuses_is_not_repeated(
-    stub: Callable[[Answer], GrpcStub]
+    stub: Callable[[Answer], GrpcStub],
 ) -> None:
     servers = [stub(script((14, "etcdserver: unhealthy cluster"))) for _ in range(2)]
     with Client([one.endpoint for one in servers]) as client, pytest.raises(RequestError) as error:
@@ -117,9 +117,7 @@ def test_goaway(stub: Callable[[Answer], GrpcStub]) -> None:
     assert server.connections == 5
 
 
-def test_a_closed_connection_is_noticed_before_a_write(
-    stub: Callable[[Answer], GrpcStub]
-) -> None:
+def test_a_closed_connection_is_noticed_before_a_write(stub: Callable[[Answer], GrpcStub]) -> None:
     """The server closes the connection while the client is idle."""
     server = stub(script())
     with Client(server.endpoint) as client:
@@ -220,7 +218,7 @@ def test_members_are_down_for_ten_minutes(
     assert 600 <= now < 601.1
     assert len([at for at in tried if at < 1]) > 6
     pauses = [b - a for a, b in pairwise(sorted(set(tried))) if a > 2]
-    assert 0.499 < min(pauses) < 0.6 and 0.9 < max(pauses) < 1.001      # 1 s, with jitter
+    assert 0.499 < min(pauses) < 0.6 and 0.9 < max(pauses) < 1.001  # 1 s, with jitter
     assert len(tried) < 2 * len(pauses) + 20
     assert 1 <= len(caplog.records) <= 5
 
@@ -239,12 +237,18 @@ def test_errors_carry_the_servers_text(stub: Callable[[Answer], GrpcStub]) -> No
             client.put("k")
 
 
-@pytest.mark.parametrize("reply", [
-    (4, "context deadline exceeded"), (2, "context deadline exceeded"), (1, "context canceled"),
-    (1, "grpc: the client connection is closing"), (14, "etcdserver: leader changed"),
-    (14, "etcdserver: request timed out, possibly due to previous leader failure"),
-    (14, "upstream connect error"),
-])
+@pytest.mark.parametrize(
+    "reply",
+    [
+        (4, "context deadline exceeded"),
+        (2, "context deadline exceeded"),
+        (1, "context canceled"),
+        (1, "grpc: the client connection is closing"),
+        (14, "etcdserver: leader changed"),
+        (14, "etcdserver: request timed out, possibly due to previous leader failure"),
+        (14, "upstream connect error"),
+    ],
+)
 def test_an_interrupted_call_is_not_a_refusal(
     stub: Callable[[Answer], GrpcStub], reply: Reply
 ) -> None:

@@ -27,7 +27,7 @@ class Member(Link, Stream):
     def __init__(self) -> None:
         Link.__init__(self, parse_endpoints("http://127.0.0.1:1"), Credentials(), Login())
         self.now = 0.0
-        self.loop.time = lambda: self.now   # type: ignore[method-assign]
+        self.loop.time = lambda: self.now  # type: ignore[method-assign]
         self.requests: asyncio.Queue[bytes] = asyncio.Queue()
         self.responses: asyncio.Queue[Message | None] = asyncio.Queue()
 
@@ -67,6 +67,7 @@ def play(case: Callable[[Member], Awaitable[None]]) -> None:
 @pytest.mark.parametrize("id", [0, 7], ids=["granted", "renewed"])
 def test_a_lease_counts_its_time_from_the_request(id: int) -> None:
     """The leader may have started the TTL as soon as the request was sent."""
+
     async def case(member: Member) -> None:
         async with AsyncLease(member, TTL, id, None, None) as lease:
             assert lease.alive
@@ -81,12 +82,16 @@ def test_progress_that_may_be_older_than_a_watch_does_not_skip_its_events(
     notified: int, resumed_at: int
 ) -> None:
     """etcd's response to a creation can overtake a progress notification for the other watches."""
+
     async def case(member: Member) -> None:
         watch = AsyncWatch(WatchStream(member), b"k", start_revision=5)
         reader = asyncio.create_task(watch.take())
         id = (await member.creation()).watch_id
-        for response in (pb.WatchResponse(header={"revision": 9}, watch_id=id, created=True),
-                         pb.WatchResponse(header={"revision": notified}, watch_id=-1), None):
+        for response in (
+            pb.WatchResponse(header={"revision": 9}, watch_id=id, created=True),
+            pb.WatchResponse(header={"revision": notified}, watch_id=-1),
+            None,
+        ):
             member.responses.put_nowait(response)
         assert (await member.creation()).start_revision == resumed_at
         await watch.close()
@@ -97,11 +102,14 @@ def test_progress_that_may_be_older_than_a_watch_does_not_skip_its_events(
 
 def test_a_watch_fails_if_the_server_chooses_its_own_ids() -> None:
     """etcd's gRPC proxy counts from 0. The first watch would get the events of the second."""
+
     async def case(member: Member) -> None:
         reader = asyncio.create_task(AsyncWatch(WatchStream(member), b"k", start_revision=5).take())
         id = (await member.creation()).watch_id
-        for response in (pb.WatchResponse(watch_id=0, created=True),
-                         pb.WatchResponse(watch_id=id, events=[{"kv": {"key": b"other"}}])):
+        for response in (
+            pb.WatchResponse(watch_id=0, created=True),
+            pb.WatchResponse(watch_id=id, events=[{"kv": {"key": b"other"}}]),
+        ):
             member.responses.put_nowait(response)
         with pytest.raises(RequestError, match="grpc-proxy"):
             await reader
@@ -111,8 +119,10 @@ def test_a_watch_fails_if_the_server_chooses_its_own_ids() -> None:
 
 def test_a_lease_whose_grant_is_in_doubt_was_not_opened() -> None:
     async def case(member: Member) -> None:
-        with (patch.object(member, "call", side_effect=UncertainError(f"late; {IN_DOUBT}")),
-              pytest.raises(UnavailableError, match=r"not opened: late$")):
+        with (
+            patch.object(member, "call", side_effect=UncertainError(f"late; {IN_DOUBT}")),
+            pytest.raises(UnavailableError, match=r"not opened: late$"),
+        ):
             await AsyncLease(member, TTL, 0, None, None).open()
         assert not member.tasks
 

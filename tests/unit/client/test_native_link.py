@@ -65,7 +65,7 @@ def puts(count: int, value: bytes = b"") -> list[tuple[Kind, bytes]]:
 
 def session_of(client: Client) -> int:
     """Returns the client's session number, or 0 if it has no session."""
-    return client._async._own_link._session.number     # type: ignore[attr-defined]
+    return client._async._own_link._session.number  # type: ignore[attr-defined]
 
 
 def writes(store: Client) -> int:
@@ -75,8 +75,11 @@ def writes(store: Client) -> int:
 
 def sizes(member: Member) -> list[int]:
     """Returns the number of requests in each message that has puts."""
-    return [len(frame.requests) for frame in member.sent(Opcode.REQUESTS)
-            if frame.requests[0].kind == Kind.PUT]
+    return [
+        len(frame.requests)
+        for frame in member.sent(Opcode.REQUESTS)
+        if frame.requests[0].kind == Kind.PUT
+    ]
 
 
 # --- batching, window, credit ---------------------------------------------------------------------
@@ -89,14 +92,14 @@ def test_the_requests_of_one_turn_share_a_message(member: Member, client: Client
 
 
 def test_window_is_respected(member: Member, client: Client, store: Client) -> None:
-    member.announced = {"window": 64}       # the referee checks it
+    member.announced = {"window": 64}  # the referee checks it
     call_all(client, puts(300))
     assert writes(store) == 300
     assert max(sizes(member)) == 64
 
 
 def test_credit_is_respected(member: Member, client: Client, store: Client) -> None:
-    member.announced = {"credit_bytes": 4000}       # the referee checks it
+    member.announced = {"credit_bytes": 4000}  # the referee checks it
     call_all(client, puts(100, b"x" * 500))
     assert writes(store) == 100
     assert max(sizes(member)) == 7
@@ -167,7 +170,7 @@ def test_a_timeout_opens_no_session_if_sessions_are_off(member: Member) -> None:
     with connect(member, session=False) as client:
         write = start(client, *puts(1)[0])
         with pytest.raises(UnavailableError):
-            client.status(timeout=0)        # expires while the put is still queued
+            client.status(timeout=0)  # expires while the put is still queued
         member.hello_error = None
         write.result()
     assert not any(hello.want_session for hello in member.hellos())
@@ -178,8 +181,10 @@ def test_waiting_after_a_backoff_uses_no_cpu(member: Member, client: Client) -> 
     client.get("k")
     member.mute = True
     link = native_link.NativeLink
-    with (mock.patch.object(link, "_on_timer", autospec=True, side_effect=link._on_timer) as timer,
-          pytest.raises(UnavailableError)):
+    with (
+        mock.patch.object(link, "_on_timer", autospec=True, side_effect=link._on_timer) as timer,
+        pytest.raises(UnavailableError),
+    ):
         client.put("k", timeout=0.9)
     assert timer.call_count < 20
 
@@ -215,7 +220,7 @@ def test_deadline_leaves_the_outcome_unknown(member: Member, client: Client) -> 
     with pytest.raises(UnavailableError, match="nothing was changed"):
         client.get("k", timeout=0.05)
     wait_until(lambda: member.requests(Kind.RANGE), "the read")
-    member.proxy.writes[put_request("k", "2")].answered = True      # the client has given it up
+    member.proxy.writes[put_request("k", "2")].answered = True  # the client has given it up
     member.mute = False
     client.put("later", "works")
 
@@ -240,13 +245,23 @@ def test_ended_session_is_replaced_when_nothing_was_executed(
     assert writes(store) == 2
 
 
-@pytest.mark.parametrize("codes", [
-    [Code.OUTCOME_UNKNOWN], [Code.NOT_FOR_LEARNER], [Code.CORRUPT], [Code.NO_SPACE],
-    [Code.PERMISSION_DENIED], [Code.USER_EMPTY], [Code.NO_LEADER, Code.OUTCOME_UNKNOWN]])
+@pytest.mark.parametrize(
+    "codes",
+    [
+        [Code.OUTCOME_UNKNOWN],
+        [Code.NOT_FOR_LEARNER],
+        [Code.CORRUPT],
+        [Code.NO_SPACE],
+        [Code.PERMISSION_DENIED],
+        [Code.USER_EMPTY],
+        [Code.NO_LEADER, Code.OUTCOME_UNKNOWN],
+    ],
+)
 def test_refused_retries_do_not_clear_the_doubt_about_an_earlier_attempt(
     member: Member, client: Client, store: Client, codes: list[Code]
 ) -> None:
     """Without that doubt, the client would execute the write again in a new session."""
+
     def lose_and_refuse_the_retries(message: Message) -> None:
         member.refusals = list(codes)
         drop_and_cut(message)
@@ -272,7 +287,7 @@ def test_a_write_that_is_given_up_between_two_attempts_stays_in_doubt(
 
 
 def test_the_applied_code_is_reported(member: Member, client: Client) -> None:
-    member.refusals = [Code.APPLIED]       # with a body that is not a response
+    member.refusals = [Code.APPLIED]  # with a body that is not a response
     pending = start(client, *puts(1)[0])
     assert "was executed" in str(error_of(pending))
     assert outcome_of(pending) is Outcome.APPLIED
@@ -404,8 +419,10 @@ def test_a_refused_read_does_not_abort_a_write_without_a_session(members: list[M
         write.result()
 
 
-@pytest.mark.parametrize(("leader", "reason"), [
-    (0, "this member sees no leader"), (7, "a request was not answered in time")])
+@pytest.mark.parametrize(
+    ("leader", "reason"),
+    [(0, "this member sees no leader"), (7, "a request was not answered in time")],
+)
 def test_the_reason_for_a_late_response_is_reported(
     member: Member, client: Client, leader: int, reason: str
 ) -> None:
@@ -428,8 +445,10 @@ def test_first_endpoint_down(member: Member) -> None:
 
 
 def test_unreachable_endpoint() -> None:
-    with (Client("tcp://127.0.0.1:1", timeout=0.3) as client,
-          pytest.raises(UnavailableError, match=r"nothing was changed.*cannot connect")):
+    with (
+        Client("tcp://127.0.0.1:1", timeout=0.3) as client,
+        pytest.raises(UnavailableError, match=r"nothing was changed.*cannot connect"),
+    ):
         client.put("k", "1")
 
 
@@ -458,7 +477,7 @@ def test_a_refused_hello_is_reported(member: Member) -> None:
 def test_garbage_closes_only_the_connection(member: Member, client: Client, store: Client) -> None:
     def garble(message: Message) -> None:
         drop(message)
-        message.connection.binding.write(b"\0\x0dnot a message")    # as a frame of ZeroMQ
+        message.connection.binding.write(b"\0\x0dnot a message")  # as a frame of ZeroMQ
 
     member.losses = [garble]
     client.put("k")
@@ -512,7 +531,7 @@ def test_close_sends_no_request_during_a_handshake(member: Member, client: Clien
     member.losses = [cut_and_fall_silent]
     start(client, Kind.RANGE, range_request("k"))
     wait_until(lambda: len(member.hellos()) > hellos, "the next connection")
-    client.close()      # the referee checks it
+    client.close()  # the referee checks it
     assert not member.requests(Kind.SESSION_CLOSE)
 
 

@@ -47,9 +47,11 @@ def test_small_events_stay_within_the_bound(
     bound = 1 << 20
     monkeypatch.setattr(watch_module, "WAITING_BYTES_MAX", bound)
     pairs = [(b"k%d" % number, b"value") for number in range(200)]
-    with (Client(node.endpoint, timeout=60) as writer,
-          client.watch("k", prefix=True, prev_kv=prev_kv) as stalled,
-          client.watch("end") as witness):
+    with (
+        Client(node.endpoint, timeout=60) as writer,
+        client.watch("k", prefix=True, prev_kv=prev_kv) as stalled,
+        client.watch("end") as witness,
+    ):
         tracemalloc.start()
         try:
             for _ in range(50):
@@ -57,7 +59,8 @@ def test_small_events_stay_within_the_bound(
                 writer.put("end")
                 next(witness)
             held = tracemalloc.take_snapshot().filter_traces(
-                [tracemalloc.Filter(True, watch_module.__file__)])
+                [tracemalloc.Filter(True, watch_module.__file__)]
+            )
         finally:
             tracemalloc.stop()
         assert bound / 2 < sum(trace.size for trace in held.traces) < bound * 1.2
@@ -90,7 +93,7 @@ def test_streams_log_in_when_authentication_is_turned_on(
 
     async def use_after_enabling(use: Callable[[Any], Awaitable[None]], own: Any) -> None:
         await own.get("k")
-        for _ in range(3):      # other refusals must not count as failed logins
+        for _ in range(3):  # other refusals must not count as failed logins
             with pytest.raises(RequestError):
                 await anext(own.watch("b", "a"))
         root.auth_enable()
@@ -128,4 +131,9 @@ def test_a_stalled_reader_of_a_mirror_forgets_keys_that_came_and_went(
         last = client.put("job/new").revision
         wait_until(lambda: mirror.revision == last)
     assert [(event.type, event.kv.key[4:]) for event in changes] == [
-        ("DELETE", b"old"), ("PUT", b"a"), ("DELETE", b"d"), ("DELETE", b"e"), ("PUT", b"new")]
+        ("DELETE", b"old"),
+        ("PUT", b"a"),
+        ("DELETE", b"d"),
+        ("DELETE", b"e"),
+        ("PUT", b"new"),
+    ]

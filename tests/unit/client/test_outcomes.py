@@ -37,16 +37,24 @@ class Member:
     def __init__(self, login: Login) -> None:
         endpoints = parse_endpoints("tcp://127.0.0.1:1,tcp://127.0.0.1:2")
         self.link = NativeLink(endpoints, Credentials(), login)
-        self.link.loop.time = lambda: 1.0       # type: ignore[method-assign]
+        self.link.loop.time = lambda: 1.0  # type: ignore[method-assign]
         self.sent: list[int] = []
 
     def connect(
-        self, endpoint: object, address: object, keys: object,
-        on_message: Callable[[bytes], None], on_lost: Callable[[ConnectionLost], None],
+        self,
+        endpoint: object,
+        address: object,
+        keys: object,
+        on_message: Callable[[bytes], None],
+        on_lost: Callable[[ConnectionLost], None],
     ) -> Mock:
         self.on_message, self.on_lost = on_message, on_lost
-        return Mock(send=lambda message: self.sent.append(decode_header(message).opcode),
-                    last_sent=1.0, last_received=1.0, last_piece=0.0)
+        return Mock(
+            send=lambda message: self.sent.append(decode_header(message).opcode),
+            last_sent=1.0,
+            last_received=1.0,
+            last_piece=0.0,
+        )
 
     async def settle(self) -> None:
         for _ in range(10):
@@ -69,8 +77,10 @@ class Member:
 def play(case: Callable[[Member], Awaitable[None]], login: Login | None = None) -> None:
     async def main() -> None:
         member = Member(login or Login())
-        with (patch("kvnode.client.native_link.NativeConnection", member.connect),
-              closing(member.link)):
+        with (
+            patch("kvnode.client.native_link.NativeConnection", member.connect),
+            closing(member.link),
+        ):
             await case(member)
 
     asyncio.run(main())
@@ -116,8 +126,9 @@ def test_a_failed_token_function_leaves_only_the_sent_write_in_doubt() -> None:
     play(case, Login(token=Mock(side_effect=["token", error])))
 
 
-@pytest.mark.parametrize(("code", "error"), [
-    (Code.COMPACTED, Conflict), (Code.PERMISSION_DENIED, RequestError)])
+@pytest.mark.parametrize(
+    ("code", "error"), [(Code.COMPACTED, Conflict), (Code.PERMISSION_DENIED, RequestError)]
+)
 def test_a_refused_read_repeats_a_transaction_only_after_a_compaction(
     code: Code, error: type[Exception]
 ) -> None:
@@ -126,8 +137,9 @@ def test_a_refused_read_repeats_a_transaction_only_after_a_compaction(
         asyncio.run(transaction.get("k"))
 
 
-@pytest.mark.parametrize(("succeeded", "error"), [
-    (True, None), (False, Conflict), (None, UncertainError)])
+@pytest.mark.parametrize(
+    ("succeeded", "error"), [(True, None), (False, Conflict), (None, UncertainError)]
+)
 def test_a_transaction_whose_response_is_lost_is_repeated_only_if_it_failed(
     succeeded: bool | None, error: type[Exception] | None
 ) -> None:
@@ -138,8 +150,9 @@ def test_a_transaction_whose_response_is_lost_is_repeated_only_if_it_failed(
         asyncio.run(transaction._commit())
 
 
-@pytest.mark.parametrize(("succeeded", "error"), [
-    (True, AppliedError), (False, LockLostError), (None, UncertainError)])
+@pytest.mark.parametrize(
+    ("succeeded", "error"), [(True, AppliedError), (False, LockLostError), (None, UncertainError)]
+)
 def test_a_guarded_write_whose_response_is_lost_is_not_done_only_if_the_guard_failed(
     succeeded: bool | None, error: type[Exception]
 ) -> None:
@@ -148,13 +161,15 @@ def test_a_guarded_write_whose_response_is_lost_is_not_done_only_if_the_guard_fa
         asyncio.run(AsyncClient._guarded(client, Mock(condition=mod_revision("l") == 1), b"", None))
 
 
-@pytest.mark.parametrize(("cause", "error"), [
-    (UncertainError("late"), UnavailableError), (RequestError(Code.NO_SPACE), RequestError)])
+@pytest.mark.parametrize(
+    ("cause", "error"),
+    [(UncertainError("late"), UnavailableError), (RequestError(Code.NO_SPACE), RequestError)],
+)
 def test_a_lock_whose_key_is_refused_or_in_doubt_is_not_held(
     cause: Exception, error: type[Exception]
 ) -> None:
     lock = AsyncLock(Mock(), "l", 10, None)
-    attempts = [RequestError(Code.LEASE_NOT_FOUND), cause]      # an expired lease is replaced
+    attempts = [RequestError(Code.LEASE_NOT_FOUND), cause]  # an expired lease is replaced
     with patch.object(lock, "_enqueue", side_effect=attempts), pytest.raises(error) as raised:
         asyncio.run(lock._compete(None))
     assert cause in (raised.value, raised.value.__cause__) and not lock.held

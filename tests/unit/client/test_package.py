@@ -38,8 +38,13 @@ main()
 
 def output(folder: Path, *command: str | Path, status: int = 0, **variables: str) -> str:
     done = subprocess.run(
-        command, cwd=folder, env=os.environ | {"PYTHONPATH": ""} | variables, text=True,
-        stdout=subprocess.PIPE, stderr=subprocess.STDOUT)
+        command,
+        cwd=folder,
+        env=os.environ | {"PYTHONPATH": ""} | variables,
+        text=True,
+        stdout=subprocess.PIPE,
+        stderr=subprocess.STDOUT,
+    )
     assert done.returncode == status, done.stdout
     return done.stdout
 
@@ -48,8 +53,17 @@ def output(folder: Path, *command: str | Path, status: int = 0, **variables: str
 def test_each_test_of_an_application_gets_an_empty_node(tmp_path: Path) -> None:
     (tmp_path / "test_application.py").write_text(APPLICATION_TESTS)
     said = output(
-        tmp_path, sys.executable, "-m", "pytest", "-Werror", "-p", "kvnode.testing",
-        PYTEST_DISABLE_PLUGIN_AUTOLOAD="1", TMPDIR=str(tmp_path), ETCD_INITIAL_CLUSTER="nonsense")
+        tmp_path,
+        sys.executable,
+        "-m",
+        "pytest",
+        "-Werror",
+        "-p",
+        "kvnode.testing",
+        PYTEST_DISABLE_PLUGIN_AUTOLOAD="1",
+        TMPDIR=str(tmp_path),
+        ETCD_INITIAL_CLUSTER="nonsense",
+    )
     assert "2 passed" in said
     assert not list(tmp_path.glob("kvnode-*"))
 
@@ -73,17 +87,32 @@ def test_a_port_that_was_taken_is_replaced(monkeypatch: pytest.MonkeyPatch) -> N
 @pytest.mark.slow(seconds=10)
 def test_the_example_runs(node: Node, tmp_path: Path) -> None:
     assert output(tmp_path, sys.executable, EXAMPLE, node.endpoint) == (
-        "instances: 1\nrun 1\nPUT /service/result = hello\n")
+        "instances: 1\nrun 1\nPUT /service/result = hello\n"
+    )
 
 
 @pytest.fixture(scope="module")
 def installed(tmp_path_factory: pytest.TempPathFactory) -> Path:
     """The interpreter of a clean environment, with the package as other systems build it."""
     folder = tmp_path_factory.mktemp("installed")
-    shutil.copytree(ROOT, folder / "source", ignore=shutil.ignore_patterns(
-        ".*", "*.so", "__pycache__", "build", "dist", "tests", "*.kvnode"))
-    output(folder, sys.executable, "-m", "pip", "wheel", "--no-deps", "--no-build-isolation",
-           "./source", KVNODE_CLIENT_ONLY="1")
+    shutil.copytree(
+        ROOT,
+        folder / "source",
+        ignore=shutil.ignore_patterns(
+            ".*", "*.so", "__pycache__", "build", "dist", "tests", "*.kvnode"
+        ),
+    )
+    output(
+        folder,
+        sys.executable,
+        "-m",
+        "pip",
+        "wheel",
+        "--no-deps",
+        "--no-build-isolation",
+        "./source",
+        KVNODE_CLIENT_ONLY="1",
+    )
     output(folder, sys.executable, "-m", "venv", "env")
     output(folder, folder / "env/bin/pip", "install", "pytest", *folder.glob("*.whl"))
     return folder / "env/bin/python"
@@ -92,8 +121,14 @@ def installed(tmp_path_factory: pytest.TempPathFactory) -> Path:
 @pytest.mark.slow(seconds=180)
 def test_the_client_needs_nothing_of_linux(installed: Path, url: str, tmp_path: Path) -> None:
     kvnode = tmp_path, installed, "-c", OTHER_SYSTEM
-    for words in ("put a 1", "get a -w json", "lock a true", "member list", "endpoint status",
-                  "snapshot save saved.db"):
+    for words in (
+        "put a 1",
+        "get a -w json",
+        "lock a true",
+        "member list",
+        "endpoint status",
+        "snapshot save saved.db",
+    ):
         output(*kvnode, "--endpoints", url, *words.split())
     for words in ("serve", "dev", "snapshot status saved.db", "verify ."):
         assert "only on Linux" in output(*kvnode, *words.split(), status=1)

@@ -29,18 +29,30 @@ url = sys.argv[1]
 def run(url: str, program: str) -> str:
     """Runs a program that must succeed without any warning, and returns its output."""
     done = subprocess.run(
-        [sys.executable, "-Wignore::DeprecationWarning", "-c", START + textwrap.dedent(program),
-         url], capture_output=True, text=True, timeout=300)
+        [
+            sys.executable,
+            "-Wignore::DeprecationWarning",
+            "-c",
+            START + textwrap.dedent(program),
+            url,
+        ],
+        capture_output=True,
+        text=True,
+        timeout=300,
+    )
     assert (done.returncode, done.stderr) == (0, "")
     return done.stdout
 
 
-@pytest.mark.parametrize("fork", [
-    "ctypes.PyDLL(None).fork", pytest.param("os.fork", marks=pytest.mark.slow(seconds=10))])
+@pytest.mark.parametrize(
+    "fork", ["ctypes.PyDLL(None).fork", pytest.param("os.fork", marks=pytest.mark.slow(seconds=10))]
+)
 def test_children_get_their_own_responses(url: str, fork: str) -> None:
     if fork != "os.fork" and "COVERAGE_PROCESS_CONFIG" in os.environ:
         pytest.skip("under coverage, Python 3.14 crashes after a fork that it was not told of")
-    run(url, f"""
+    run(
+        url,
+        f"""
         import ctypes
         client = kvnode.connect(url, timeout=60)
         client.put("a", "a"), client.put("b", "b"), client.delete("late")
@@ -67,12 +79,16 @@ def test_children_get_their_own_responses(url: str, fork: str) -> None:
         client.put("late", "2", guard=lock)
         assert [next(watch).kv.value for _ in "12"] == [b"1", b"2"]
         lock.release()
-    """)
+    """,
+    )
 
 
 @pytest.mark.slow(seconds=10)
 def test_a_pool_returns_errors_and_results(url: str) -> None:
-    assert run(url, """
+    assert (
+        run(
+            url,
+            """
         import multiprocessing
         client = kvnode.connect(url, timeout=60)
         client.put("a", "0")
@@ -85,22 +101,37 @@ def test_a_pool_returns_errors_and_results(url: str) -> None:
                 pool.apply(put, [7])
             except kvnode.RequestError as error:
                 print(error.code.name, pool.apply(put, [0]).prev_kv.value)
-    """) == "LEASE_NOT_FOUND b'0'\n"
+    """,
+        )
+        == "LEASE_NOT_FOUND b'0'\n"
+    )
 
 
 def copies(original: object) -> list[object]:
-    return [copy.deepcopy(original), *(
-        pickle.loads(pickle.dumps(original, protocol))  # noqa: S301
-        for protocol in range(pickle.HIGHEST_PROTOCOL + 1))]
+    return [
+        copy.deepcopy(original),
+        *(
+            pickle.loads(pickle.dumps(original, protocol))  # noqa: S301
+            for protocol in range(pickle.HIGHEST_PROTOCOL + 1)
+        ),
+    ]
 
 
 def test_every_error_survives_pickling() -> None:
     special = [
-        errors.RequestError(Code.NO_SPACE, "detail"), errors.RequestError.of_grpc(9, "text"),
-        errors.CompactedError(7), errors.LockLostError(b"name"), errors.NewerFormatError("x", 2, 1),
-        errors.CorruptionError("text", "path", 3), ConnectionLost("text", 1, True)]
-    plain = [kind("text") for _, kind in inspect.getmembers(errors, inspect.isclass)
-             if issubclass(kind, Exception) and kind not in map(type, special)]
+        errors.RequestError(Code.NO_SPACE, "detail"),
+        errors.RequestError.of_grpc(9, "text"),
+        errors.CompactedError(7),
+        errors.LockLostError(b"name"),
+        errors.NewerFormatError("x", 2, 1),
+        errors.CorruptionError("text", "path", 3),
+        ConnectionLost("text", 1, True),
+    ]
+    plain = [
+        kind("text")
+        for _, kind in inspect.getmembers(errors, inspect.isclass)
+        if issubclass(kind, Exception) and kind not in map(type, special)
+    ]
     for error in special + plain:
         for made in copies(error):
             assert (type(made), str(made), vars(made)) == (type(error), str(error), vars(error))
@@ -120,7 +151,9 @@ def test_pickling_a_client_says_what_to_do(client: Client) -> None:
 
 
 def test_an_exception_from_a_signal_handler_reaches_the_caller(url: str) -> None:
-    run(url, """
+    run(
+        url,
+        """
         import random
         random.seed(1)
         client = kvnode.connect(url, timeout=60)
@@ -149,13 +182,15 @@ def test_an_exception_from_a_signal_handler_reaches_the_caller(url: str) -> None
             except kind as error:
                 assert error is raised
             assert client.get("b").value == b"2"
-    """)
+    """,
+    )
 
 
 def test_ctrl_c_takes_a_waiter_out_of_the_queue(url: str, client: Client) -> None:
     program = START + "kvnode.connect(url, timeout=60).lock('jobs', ttl=600).acquire()"
     with (
-        client.lock("jobs"), client.watch("jobs/", prefix=True) as keys,
+        client.lock("jobs"),
+        client.watch("jobs/", prefix=True) as keys,
         subprocess.Popen([sys.executable, "-c", program, url], stderr=subprocess.PIPE) as waiter,
     ):
         next(keys)
@@ -166,7 +201,10 @@ def test_ctrl_c_takes_a_waiter_out_of_the_queue(url: str, client: Client) -> Non
 
 @pytest.mark.slow(seconds=10)
 def test_signal_and_exit_handlers_may_use_the_client(url: str) -> None:
-    assert run(url.replace("127.0.0.1", "localhost"), """
+    assert (
+        run(
+            url.replace("127.0.0.1", "localhost"),
+            """
         import atexit
         client = kvnode.connect(url, timeout=60)
         atexit.register(lambda: print(client.delete("signal").deleted))
@@ -174,11 +212,16 @@ def test_signal_and_exit_handlers_may_use_the_client(url: str) -> None:
         signal.signal(signal.SIGALRM, lambda *_: client.put("signal", "seen"))
         signal.setitimer(signal.ITIMER_REAL, 0.02)
         print(next(watch).kv.value)
-    """) == "b'seen'\n1\n"
+    """,
+        )
+        == "b'seen'\n1\n"
+    )
 
 
 def test_forgotten_clients_warn_and_leak_nothing(url: str) -> None:
-    run(url, """
+    run(
+        url,
+        """
         def used():
             return len(os.listdir("/dev/fd")), threading.active_count()
 
@@ -198,12 +241,15 @@ def test_forgotten_clients_warn_and_leak_nothing(url: str) -> None:
             assert used() == before
             gc.collect()
         assert [one.category for one in caught] == [ResourceWarning] * 15, set(map(str, caught))
-    """)
+    """,
+    )
 
 
 @pytest.mark.slow(seconds=10)
 def test_an_async_client_that_outlives_its_loops_leaks_nothing(url: str) -> None:
-    run(url, """
+    run(
+        url,
+        """
         before = len(os.listdir("/dev/fd"))
         client = kvnode.AsyncClient(url, 60)
         for _ in range(5):
@@ -215,11 +261,15 @@ def test_an_async_client_that_outlives_its_loops_leaks_nothing(url: str) -> None
         assert len(os.listdir("/dev/fd")) == before
         left_open = kvnode.AsyncClient(url, 60)
         asyncio.run(left_open.put("a"))
-    """)
+    """,
+    )
 
 
 def test_cleanup_after_the_threads_have_ended_does_not_hang(url: str) -> None:
-    assert run(url, """
+    assert (
+        run(
+            url,
+            """
         signal.alarm(60)
         client = kvnode.connect(url, timeout=60)
 
@@ -236,4 +286,7 @@ def test_cleanup_after_the_threads_have_ended_does_not_hang(url: str) -> None:
 
         unfinished = work(client, kvnode.connect(url))
         next(unfinished)
-    """) == "11"
+    """,
+        )
+        == "11"
+    )

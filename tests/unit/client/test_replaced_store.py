@@ -21,8 +21,11 @@ WAIT_SECONDS = 60
 def nodes(tmp_path_factory: pytest.TempPathFactory) -> Iterator[dict[str, Node]]:
     """All have the key "a" at revision 2. "older" has the first one's ID, and "other" is ahead."""
     folder = tmp_path_factory.mktemp("stores")
-    with (Node(folder / "first") as first, Node(folder / "older") as older,
-          Node(folder / "other", "--initial-cluster-token=other") as other):
+    with (
+        Node(folder / "first") as first,
+        Node(folder / "older") as older,
+        Node(folder / "other", "--initial-cluster-token=other") as other,
+    ):
         made = {"first": first, "older": older, "other": other}
         ids = []
         for (name, node), more in zip(made.items(), (3, 0, 9), strict=True):
@@ -40,9 +43,12 @@ def test_a_watch_fails_and_a_mirror_reloads(
     nodes: dict[str, Node], scheme: str, second: str
 ) -> None:
     ports = {name: one.port if scheme == "http" else one.zmq_port for name, one in nodes.items()}
-    with (TcpProxy(ports["first"]) as proxy,
-          Client(f"{scheme}://{proxy.address}", WAIT_SECONDS) as client,
-          client.mirror() as mirror, client.watch("a", timeout=WAIT_SECONDS) as watch):
+    with (
+        TcpProxy(ports["first"]) as proxy,
+        Client(f"{scheme}://{proxy.address}", WAIT_SECONDS) as client,
+        client.mirror() as mirror,
+        client.watch("a", timeout=WAIT_SECONDS) as watch,
+    ):
         assert mirror.copy() == {b"a": b"first", b"first": b""}
         proxy.target = ports[second]
         proxy.cut()
@@ -70,8 +76,11 @@ def test_a_deleted_key_ends_the_lock(client: Client, kind: str) -> None:
         seen.append(first.held)
         lost.set()
 
-    first = (client.lock("name", ttl=600, on_lost=on_lost) if kind == "lock"
-             else client.election("name", ttl=600).lead("me", on_lost))
+    first = (
+        client.lock("name", ttl=600, on_lost=on_lost)
+        if kind == "lock"
+        else client.election("name", ttl=600).lead("me", on_lost)
+    )
     with first:
         client.put(first.key, "changed", ignore_lease=True)
         client.delete("name/", prefix=True)
@@ -84,8 +93,11 @@ def test_a_deleted_key_ends_the_lock(client: Client, kind: str) -> None:
 
 
 def test_a_deletion_that_was_compacted_ends_the_lock(node: Node, client: Client) -> None:
-    with TcpProxy(node.port) as proxy, Client(f"http://{proxy.address}", WAIT_SECONDS) as holder, \
-            holder.lock("name", ttl=600) as lock:
+    with (
+        TcpProxy(node.port) as proxy,
+        Client(f"http://{proxy.address}", WAIT_SECONDS) as holder,
+        holder.lock("name", ttl=600) as lock,
+    ):
         proxy.refuses = True
         proxy.cut()
         client.delete(lock.key)
@@ -94,15 +106,27 @@ def test_a_deletion_that_was_compacted_ends_the_lock(node: Node, client: Client)
         wait_until(lambda: not lock.held)
 
 
-@pytest.mark.parametrize("words", [
-    ["lock", "name"], ["elect", "name", "me"],
-    ["lock", "name", "--", sys.executable, "-uc", "print(); input()"],
-], ids=["lock", "elect", "command"])
+@pytest.mark.parametrize(
+    "words",
+    [
+        ["lock", "name"],
+        ["elect", "name", "me"],
+        ["lock", "name", "--", sys.executable, "-uc", "print(); input()"],
+    ],
+    ids=["lock", "elect", "command"],
+)
 def test_the_commands_end_with_their_key(node: Node, words: list[str]) -> None:
-    with Client(node.endpoint, WAIT_SECONDS) as client, subprocess.Popen(
-        [*CLI, "--endpoints", node.endpoint, *words], cwd=ROOT, text=True, stdin=subprocess.PIPE,
-        stdout=subprocess.PIPE, stderr=subprocess.PIPE,
-    ) as command:
+    with (
+        Client(node.endpoint, WAIT_SECONDS) as client,
+        subprocess.Popen(
+            [*CLI, "--endpoints", node.endpoint, *words],
+            cwd=ROOT,
+            text=True,
+            stdin=subprocess.PIPE,
+            stdout=subprocess.PIPE,
+            stderr=subprocess.PIPE,
+        ) as command,
+    ):
         try:
             assert command.stdout.readline()
             client.delete("name/", prefix=True)

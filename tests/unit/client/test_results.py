@@ -16,15 +16,21 @@ from kvnode.proto import kvnodepb_pb2, rpc_pb2
 from tests.support.random_protobuf import damage, fill
 
 NATIVE = {
-    Kind.PUT_BATCH: kvnodepb_pb2.BatchResponse, Kind.PUBLISH: kvnodepb_pb2.BatchResponse,
-    Kind.TXN_BATCH: kvnodepb_pb2.BatchResponse, Kind.MEMBER_LIST: kvnodepb_pb2.MemberListResponse,
+    Kind.PUT_BATCH: kvnodepb_pb2.BatchResponse,
+    Kind.PUBLISH: kvnodepb_pb2.BatchResponse,
+    Kind.TXN_BATCH: kvnodepb_pb2.BatchResponse,
+    Kind.MEMBER_LIST: kvnodepb_pb2.MemberListResponse,
 }
 PAIRS = {
     (result, NATIVE.get(Kind(kind)) or RPCS[REQUESTS[kind].rpc].response)
     for kind, result in RESULTS.items()
 } | {(RangePart, rpc_pb2.RangeStreamResponse)}
-RENAMED = {"revision_at": "revision", "range": "range_response", "permissions": "perm",
-           "type": "permType"}
+RENAMED = {
+    "revision_at": "revision",
+    "range": "range_response",
+    "permissions": "perm",
+    "type": "permType",
+}
 
 
 def expect(result: Any, message: Any) -> None:
@@ -55,7 +61,8 @@ def expect(result: Any, message: Any) -> None:
 
 
 @pytest.mark.parametrize(
-    ("result", "message"), sorted(PAIRS, key=str), ids=lambda one: str(one.__name__))
+    ("result", "message"), sorted(PAIRS, key=str), ids=lambda one: str(one.__name__)
+)
 def test_fields(result: type[Result], message: type[Message]) -> None:
     """No field is missing, and random messages decode to the same values."""
     numbers = set(result._message_type.numbers.values())
@@ -66,7 +73,7 @@ def test_fields(result: type[Result], message: type[Message]) -> None:
         fill(rng, one)
         if result is TxnResult:
             drop_unset(one)
-        if result is RangeResult:       # keys of one revision would share their stamp
+        if result is RangeResult:  # keys of one revision would share their stamp
             for revision, kv in enumerate(one.kvs):
                 kv.mod_revision = revision
         expect(result.decode(one.SerializeToString()), one)

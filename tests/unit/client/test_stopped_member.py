@@ -26,8 +26,10 @@ def test_no_lock_is_lost(role: str, tmp_path: Path) -> None:
         stopped = cluster.leader() if role == "leader" else cluster.followers()[0]
         held = []
         for order in permutations(cluster.nodes):
-            for urls in ([f"http://{one.address}" for one in order],
-                         [one.endpoint for one in order]):
+            for urls in (
+                [f"http://{one.address}" for one in order],
+                [one.endpoint for one in order],
+            ):
                 client = stack.enter_context(Client(urls, timeout=60))
                 lock = client.lock(str(urls), ttl=TTL, on_lost=lambda lock: lost.append(lock.name))
                 held.append((client, stack.enter_context(lock)))

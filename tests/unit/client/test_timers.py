@@ -82,8 +82,11 @@ def test_a_member_that_freezes_in_a_long_response_is_left(
 @pytest.mark.slow(seconds=20)
 def test_a_lock_outlives_a_frozen_address(url: str, members: list[TcpProxy]) -> None:
     lost: list[object] = []
-    with (Client(url.replace("127.0.0.1", "members")) as client, Client(url) as other,
-          client.lock("lock", ttl=5, on_lost=lost.append) as lock):
+    with (
+        Client(url.replace("127.0.0.1", "members")) as client,
+        Client(url) as other,
+        client.lock("lock", ttl=5, on_lost=lost.append) as lock,
+    ):
         other.put("timer", lease=other.grant(8).id)
         timer = other.watch("timer")
         members[0].freeze()
@@ -104,8 +107,10 @@ def test_dns_may_be_slower_than_the_time_for_connecting(
 def test_silent_dns_is_named(url: str, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(link, "CONNECT_SECONDS", Backoff(0.02, 0.02))
     resolve_to(monkeypatch, seconds=30)
-    with (Client(url.replace("127.0.0.1", "member"), timeout=0.3) as client,
-          pytest.raises(UnavailableError, match="DNS has not answered for member")):
+    with (
+        Client(url.replace("127.0.0.1", "member"), timeout=0.3) as client,
+        pytest.raises(UnavailableError, match="DNS has not answered for member"),
+    ):
         client.get("k")
 
 
@@ -128,8 +133,10 @@ def test_a_publish_and_a_range_outlast_missed_renewals(url: str) -> None:
 @pytest.mark.slow(seconds=30)
 def test_many_short_messages_cross_a_slow_link_once(url: str) -> None:
     with TcpProxy(port_of(url), 1e5) as slow, Client([through(slow, url)] * 2, 30) as client:
-        for kind, body in ((Kind.PUT, messages.put_request("k", bytes(1000))),
-                           (Kind.RANGE, messages.range_request("k"))):
+        for kind, body in (
+            (Kind.PUT, messages.put_request("k", bytes(1000))),
+            (Kind.RANGE, messages.range_request("k")),
+        ):
             call_all(client, [(kind, body)] * 600)
         assert slow.connections == 1
 
@@ -140,8 +147,11 @@ def test_etcd_accepts_the_probes(tmp_path: Path, monkeypatch: pytest.MonkeyPatch
     if etcd.find("etcd") is None:
         pytest.skip(etcd.why_missing())
     monkeypatch.setattr(grpc_channel, "HEARTBEAT_SECONDS", 0.25)
-    with (etcd.Etcd(tmp_path) as server, TcpProxy(server.port, 2e5) as slow,
-          Client(f"http://{slow.address}", 30) as client):
+    with (
+        etcd.Etcd(tmp_path) as server,
+        TcpProxy(server.port, 2e5) as slow,
+        Client(f"http://{slow.address}", 30) as client,
+    ):
         client.put("k", bytes(1_000_000))
         with pytest.raises(TimeoutError):
             next(client.watch("idle", timeout=3))

@@ -44,23 +44,37 @@ def test_cases_of_undeclared_parts_are_skipped(
 
 
 @pytest.mark.slow(seconds=20)
-@pytest.mark.parametrize(("program", "explanation"), [
-    pytest.param(REQ_CLIENT, "from a DEALER socket, one frame of 32 bytes", id="REQ"),
-    pytest.param("print('hi'); input(); input()", "write logs to standard error",
-                 marks=pytest.mark.slow(seconds=10), id="noise"),
-    pytest.param("import no_such_binding", "No module named 'no_such_binding'",
-                 marks=pytest.mark.slow(seconds=10), id="crash"),
-])
+@pytest.mark.parametrize(
+    ("program", "explanation"),
+    [
+        pytest.param(REQ_CLIENT, "from a DEALER socket, one frame of 32 bytes", id="REQ"),
+        pytest.param(
+            "print('hi'); input(); input()",
+            "write logs to standard error",
+            marks=pytest.mark.slow(seconds=10),
+            id="noise",
+        ),
+        pytest.param(
+            "import no_such_binding",
+            "No module named 'no_such_binding'",
+            marks=pytest.mark.slow(seconds=10),
+            id="crash",
+        ),
+    ],
+)
 def test_mistake(program: str, explanation: str, capsys: pytest.CaptureFixture[str]) -> None:
     assert run(["conformance", "--case=framing/refusal", "--", sys.executable, "-c", program]) == 1
     assert explanation in capsys.readouterr().out
 
 
-@pytest.mark.parametrize(("words", "explanation"), [
-    ([], "must follow --"),
-    (["--case=wach", "--", "true"], 'no case or group "wach"'),
-    (["--", "node adapter.js"], 'can\'t run "node adapter.js"'),
-])
+@pytest.mark.parametrize(
+    ("words", "explanation"),
+    [
+        ([], "must follow --"),
+        (["--case=wach", "--", "true"], 'no case or group "wach"'),
+        (["--", "node adapter.js"], 'can\'t run "node adapter.js"'),
+    ],
+)
 def test_usage(words: list[str], explanation: str, capsys: pytest.CaptureFixture[str]) -> None:
     assert run(["conformance", *words]) != 0
     assert explanation in capsys.readouterr().err
@@ -72,7 +86,9 @@ def test_interruption_leaves_nothing(tmp_path: Path, signum: int) -> None:
     adapter = ["sh", "-c", "echo $$ >&2; exec sleep 600"]
     with subprocess.Popen(
         [sys.executable, "-m", "kvnode", "conformance", "--trace", "--", *adapter],
-        stdout=subprocess.PIPE, text=True, env=os.environ | {"TMPDIR": str(tmp_path)},
+        stdout=subprocess.PIPE,
+        text=True,
+        env=os.environ | {"TMPDIR": str(tmp_path)},
         preexec_fn=lambda: signal.signal(signal.SIGINT, signal.SIG_DFL),
     ) as process:
         pid = next(line.split()[1] for line in process.stdout if "stderr" in line)

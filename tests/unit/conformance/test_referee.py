@@ -29,26 +29,30 @@ def referee() -> Referee:
     return referee
 
 
-@pytest.mark.parametrize(("rule", "frame"), [
-    (Rule.ONE_FRAME, b"hello"),
-    (Rule.WELL_FORMED, put(2, 2, b"b")[:-1]),
-    (Rule.WELL_FORMED, put(2, 2, b"b")[:40]),
-    (Rule.WELL_FORMED, put(2, 2, b"b") + b"x"),
-    (Rule.WELL_FORMED, b"1NVK" + put(2, 2, b"b")[4:]),
-    (Rule.ZEROS, Frame(Opcode.PING, unused=1).encode()),
-    (Rule.VERSION, Frame(Opcode.HELLO).encode()),
-    (Rule.BODY, Frame(Opcode.REQUESTS, requests=[Request(2, Kind.PUT, body=b"{}")]).encode()),
-    (Rule.ONLY_WRITES, Frame(Opcode.REQUESTS, 9, 1, [Request(2, Kind.RANGE, 2)]).encode()),
-    (Rule.UNIQUE_ID, put(1, 2, b"b")),
-    (Rule.OWN_SESSION, put(2, 2, b"b", session=8)),
-    (Rule.NUMBERING, put(2, 1, b"b")),
-    (Rule.RESEND, put(2, 2, b"a")),
-    (Rule.NO_SESSION, put(2, 0, b"z", session=0)),
-    (Rule.LOWEST_OPEN, put(2, 2, b"b", lowest_open=2)),
-    (Rule.LOWEST_OPEN, put(2, 2, b"b", lowest_open=0)),
-    (Rule.WINDOW, put(2, 5, b"b")),
-    (Rule.CREDIT, put(2, 2, b"b" * 121)),
-], ids=lambda value: getattr(value, "name", ""))
+@pytest.mark.parametrize(
+    ("rule", "frame"),
+    [
+        (Rule.ONE_FRAME, b"hello"),
+        (Rule.WELL_FORMED, put(2, 2, b"b")[:-1]),
+        (Rule.WELL_FORMED, put(2, 2, b"b")[:40]),
+        (Rule.WELL_FORMED, put(2, 2, b"b") + b"x"),
+        (Rule.WELL_FORMED, b"1NVK" + put(2, 2, b"b")[4:]),
+        (Rule.ZEROS, Frame(Opcode.PING, unused=1).encode()),
+        (Rule.VERSION, Frame(Opcode.HELLO).encode()),
+        (Rule.BODY, Frame(Opcode.REQUESTS, requests=[Request(2, Kind.PUT, body=b"{}")]).encode()),
+        (Rule.ONLY_WRITES, Frame(Opcode.REQUESTS, 9, 1, [Request(2, Kind.RANGE, 2)]).encode()),
+        (Rule.UNIQUE_ID, put(1, 2, b"b")),
+        (Rule.OWN_SESSION, put(2, 2, b"b", session=8)),
+        (Rule.NUMBERING, put(2, 1, b"b")),
+        (Rule.RESEND, put(2, 2, b"a")),
+        (Rule.NO_SESSION, put(2, 0, b"z", session=0)),
+        (Rule.LOWEST_OPEN, put(2, 2, b"b", lowest_open=2)),
+        (Rule.LOWEST_OPEN, put(2, 2, b"b", lowest_open=0)),
+        (Rule.WINDOW, put(2, 5, b"b")),
+        (Rule.CREDIT, put(2, 2, b"b" * 121)),
+    ],
+    ids=lambda value: getattr(value, "name", ""),
+)
 def test_broken_rule(referee: Referee, rule: Rule, frame: bytes) -> None:
     with pytest.raises(Violation) as caught:
         referee.check(decode(frame))

@@ -12,8 +12,10 @@ from tests.support.etcd import Etcd, find, why_missing
 from tests.support.node import Node
 
 
-@pytest.fixture(scope="module", params=[
-    "grpc", "etcd", pytest.param("native", marks=pytest.mark.slow(seconds=15))])
+@pytest.fixture(
+    scope="module",
+    params=["grpc", "etcd", pytest.param("native", marks=pytest.mark.slow(seconds=15))],
+)
 def url(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactory) -> Iterator[str]:
     if request.param == "etcd" and find("etcd") is None:
         pytest.skip(why_missing())

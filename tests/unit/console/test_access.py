@@ -16,8 +16,16 @@ from tests.support.console import WAIT_SECONDS, Console
 from tests.support.node import Node
 from tests.support.waiting import wait_until
 
-KEYS = ("/db/password", "/shared", "/shared2", "/team/a/1", "/team/a/2", "/team/b/1", "/team/c/1",
-        "zoo/1")
+KEYS = (
+    "/db/password",
+    "/shared",
+    "/shared2",
+    "/team/a/1",
+    "/team/a/2",
+    "/team/b/1",
+    "/team/c/1",
+    "zoo/1",
+)
 
 
 def add_ann(client: Client) -> None:
@@ -42,7 +50,7 @@ def root(url: str, store: Client) -> Iterator[Client]:
     add_ann(store)
     with Client(url, WAIT_SECONDS, user="root", password="pw") as client:
         yield client
-        client.auth_disable()       # the next test uses the same server
+        client.auth_disable()  # the next test uses the same server
         for user in ("root", "ann"):
             client.user_delete(user)
         client.role_delete("web")
@@ -68,15 +76,19 @@ def test_a_user_sees_what_their_roles_may_read(url: str, root: Client) -> None:
         assert console.get("cluster")["members"][0]["leader"]
         assert console.get("revisions", path="/team/", folder=True) == {"partial": True}
         assert [console.get("folder", path=path)["whole"] for path in ("/team/", "/team/a/")] == [
-            False, True]
+            False,
+            True,
+        ]
         foreign, own = (root.grant(600).id for _ in range(2))
         root.put("/db/leased", "v", lease=foreign)
         root.put(f"zoo/lock/{own:x}", lease=own)
         assert [lock["name"] for lock in console.get("locks")["locks"]] == ["zoo/lock"]
         assert [lease["id"] for lease in console.get("leases")["leases"]] == [f"{own:x}"]
         assert console.post("save", path="/team/a/3", value="", seen=0)["done"]
-        for reply in (console.try_get("key", path="/db/password"),
-                      console.try_post("save", path="/team/c/2", value="", seen=0)):
+        for reply in (
+            console.try_get("key", path="/db/password"),
+            console.try_post("save", path="/team/c/2", value="", seen=0),
+        ):
             assert (reply.status, reply.body) == (403, b"ann has no permission for this.")
 
         assert entries(console, "/team/") == {"/team/a/": 3, "/team/c/": 1}
@@ -105,8 +117,14 @@ def test_the_search_for_leases_stops_after_large_values(
 def test_a_certificate_names_the_user(tmp_path: Path) -> None:
     authority = Authority(tmp_path)
     server, ann, ca = authority.server(), authority.issue("ann"), str(authority.root.cert)
-    node = Node(tmp_path / "data", "--bcrypt-cost=4", f"--cert-file={server.cert}",
-                f"--key-file={server.key}", f"--trusted-ca-file={ca}", "--client-cert-auth")
+    node = Node(
+        tmp_path / "data",
+        "--bcrypt-cost=4",
+        f"--cert-file={server.cert}",
+        f"--key-file={server.key}",
+        f"--trusted-ca-file={ca}",
+        "--client-cert-auth",
+    )
     url = node.argv[node.argv.index("--listen-client-urls") + 1] = f"https://{node.address}"
     with node:
         credentials = Credentials(ca, str(ann.cert), str(ann.key))
@@ -125,6 +143,12 @@ def test_only_a_jwt_names_its_user() -> None:
 
 
 def test_spans_merge_when_they_touch() -> None:
-    spans = [Span(b"x", b"\0"), Span(b"y", b"z"), Span(b"b", b"c"), Span(b"a", b"b"),
-             Span(b"d", b"g"), Span(b"e", b"f")]
+    spans = [
+        Span(b"x", b"\0"),
+        Span(b"y", b"z"),
+        Span(b"b", b"c"),
+        Span(b"a", b"b"),
+        Span(b"d", b"g"),
+        Span(b"e", b"f"),
+    ]
     assert merge(spans) == [(b"a", b"c"), (b"d", b"g"), (b"x", b"\0")]

@@ -47,7 +47,8 @@ def test_folders_against_a_model(console: Console, store: Client) -> None:
         inside = [key[len(folder) :].partition(b"/") for key in keys if key.startswith(folder)]
         counts = Counter((folder + name + slash, bool(slash)) for name, slash, _ in inside)
         assert listing(console, folder) == [
-            (name_of(path), count if nested else None) for (path, nested), count in counts.items()]
+            (name_of(path), count if nested else None) for (path, nested), count in counts.items()
+        ]
         assert console.get("folder", path=name_of(folder))["count"] == len(inside)
 
 
@@ -59,9 +60,15 @@ def test_previews_stop_at_large_values(console: Console, store: Client) -> None:
     assert ["size" in entry for entry in entries] == [True] * 10 + [False] * 2
 
 
-@pytest.mark.parametrize("request_fields", [
-    {"name": "folder", "path": "a/"}, {"name": "key", "path": "a/k"},
-    {"name": "revisions", "path": "a/", "folder": True}], ids=lambda fields: fields["name"])
+@pytest.mark.parametrize(
+    "request_fields",
+    [
+        {"name": "folder", "path": "a/"},
+        {"name": "key", "path": "a/k"},
+        {"name": "revisions", "path": "a/", "folder": True},
+    ],
+    ids=lambda fields: fields["name"],
+)
 def test_a_poll_notices_only_its_own_keys(
     console: Console, store: Client, request_fields: dict
 ) -> None:
@@ -74,7 +81,7 @@ def test_a_poll_notices_only_its_own_keys(
     assert poll(first) == {"unchanged": True, "revision": other}
     deleted = store.delete("a/k").revision
     assert "unchanged" not in poll(other)
-    assert "unchanged" not in poll(deleted + 100)       # as after restoring a backup
+    assert "unchanged" not in poll(deleted + 100)  # as after restoring a backup
     store.put("a0", "2")
     store.compact(store.put("a0", "3").revision)
     assert "unchanged" not in poll(other)
@@ -110,9 +117,10 @@ def test_a_save_never_overwrites_what_was_not_seen(
 ) -> None:
     def save(value: bytes | None, seen: int) -> dict:
         return console.post(
-            "save", path=r"k\xff", value=value and encoded(value), seen=seen, message=message)
+            "save", path=r"k\xff", value=value and encoded(value), seen=seen, message=message
+        )
 
-    assert save(b"\x9e\xe9\x65", 0)["done"]     # in base64, this is "null"
+    assert save(b"\x9e\xe9\x65", 0)["done"]  # in base64, this is "null"
     seen = console.get("key", path=r"k\xff")["key"]
     assert seen["value"] == "null"
     lease = store.grant(600).id
@@ -122,7 +130,7 @@ def test_a_save_never_overwrites_what_was_not_seen(
         assert not refused["done"] and refused["key"]["value"] == encoded(b"theirs")
     assert store.range("k").revision == theirs
     assert save(b"mine", theirs)["done"]
-    assert save(b"mine", theirs)["done"]        # as after a lost response
+    assert save(b"mine", theirs)["done"]  # as after a lost response
     stored = store.get(b"k\xff")
     assert (stored.value, stored.lease, stored.mod_revision) == (b"mine", lease, theirs + 1)
     assert save(None, theirs + 1)["done"]
@@ -135,8 +143,9 @@ def test_deleting_a_folder_spares_uncounted_keys(
     console: Console, store: Client, message: str
 ) -> None:
     def deletes(counted_at: int) -> bool:
-        return console.post(
-            "delete_folder", path="a/", counted_at=counted_at, message=message)["done"]
+        return console.post("delete_folder", path="a/", counted_at=counted_at, message=message)[
+            "done"
+        ]
 
     put_all(store, [b"a", b"a/1", b"a/b/2", b"a0"])
     counted_at = console.get("folder", path="a/")["revision"]
@@ -160,8 +169,10 @@ def test_history_diff_rollback_and_export(console: Console, store: Client) -> No
     assert [one["revision"] for one in of_folder["revisions"]] == [last, last - 1, last - 2]
     for path in ("h/", ""):
         assert console.get("diff", path=path, old=first, new=last)["keys"] == [
-            {"action": "changed", "path": "h/a"}, {"action": "added", "path": "h/ab"},
-            {"action": "deleted", "path": "h/b"}]
+            {"action": "changed", "path": "h/a"},
+            {"action": "added", "path": "h/ab"},
+            {"action": "deleted", "path": "h/b"},
+        ]
     exported = console.try_get("export", path="h/", format="json", revision=first)
     assert json.loads(exported.body) == {"a": 1, "b": 1}
 
@@ -184,19 +195,24 @@ def test_a_revert_undoes_one_revision(console: Console, store: Client) -> None:
         return console.post("revert", path="r/", revision=bad, previewed_at=previewed_at)["done"]
 
     put_all(store, [b"r/changed", b"r/deleted"])
-    bad = store.txn(then=[
-        put("r/changed", "bad"), put("r/added"), delete("r/deleted"), put("outside")]).revision
+    bad = store.txn(
+        then=[put("r/changed", "bad"), put("r/added"), delete("r/deleted"), put("outside")]
+    ).revision
     later = store.put("r/later", "x").revision
     preview = console.get("revert_preview", path="r/", revision=bad)
     assert preview.items() >= {"added": 1, "changed": 1, "deleted": 1, "revision": later}.items()
     theirs = store.put("r/changed", "theirs").revision
     assert not revert(later)
     assert console.get("revert_preview", path="r/", revision=bad) == {
-        "conflicts": [f"the key r/changed: changed at revision {theirs}"]}
+        "conflicts": [f"the key r/changed: changed at revision {theirs}"]
+    }
     assert revert(store.put("r/changed", "bad").revision)
     assert {kv.key: kv.value for kv in store.range("", prefix=True).kvs} == {
-        b"outside": b"", b"r/changed": b"value of r/changed", b"r/deleted": b"value of r/deleted",
-        b"r/later": b"x"}
+        b"outside": b"",
+        b"r/changed": b"value of r/changed",
+        b"r/deleted": b"value of r/deleted",
+        b"r/later": b"x",
+    }
 
 
 def test_every_write_carries_its_message(
@@ -209,15 +225,18 @@ def test_every_write_carries_its_message(
         ("save", {"path": "m/k", "value": None, "seen": first}),
         ("revert", {"path": "m/", "revision": first + 1, "previewed_at": first + 1}),
         ("delete_folder", {"path": "m/", "counted_at": first + 2}),
-        ("rollback", {"path": "m/", "to": first, "previewed_at": first + 3})]
+        ("rollback", {"path": "m/", "to": first, "previewed_at": first + 3}),
+    ]
     for number, (name, fields) in enumerate(writes):
         result = console.post(name, **fields, message=f"Grund {number}")
         assert result["done"] and result.get("message_lost", False) == on_etcd
     revisions = console.get("revisions", path="m/", folder=True, limit=5)["revisions"]
     stamps = [one["stamp"] for one in revisions]
-    for entry in (console.get("key", path="m/k")["key"],
-                  console.get("folder", path="m/")["entries"][0],
-                  console.get("search", prefix="m/", text="k")["matches"][0]):
+    for entry in (
+        console.get("key", path="m/k")["key"],
+        console.get("folder", path="m/")["entries"][0],
+        console.get("search", prefix="m/", text="k")["matches"][0],
+    ):
         assert entry["stamp"] == stamps[0]
     if on_etcd:
         assert stamps == [None] * 5
@@ -234,7 +253,8 @@ def test_usage(console: Console, store: Client) -> None:
     usage = console.get("usage", path="du/")
     assert [row["path"] for row in usage["folders"]] == ["du/a/", "du/b/"]
     assert usage["total"]["keys"] == 2 and usage["most_written"] == [
-        {"path": r"du/a/k\x20", "keys": 1, "live_bytes": 12, "history_bytes": 10, "writes": 2}]
+        {"path": r"du/a/k\x20", "keys": 1, "live_bytes": 12, "history_bytes": 10, "writes": 2}
+    ]
 
 
 @pytest.mark.slow(seconds=15)
@@ -255,11 +275,16 @@ def test_leases_and_locks(console: Console, store: Client) -> None:
         store.put(f"services/web-{number}", lease=other)
     leases = console.get("leases")["leases"]
     assert [(one["id"], one["count"], len(one["keys"]), one["granted"]) for one in leases] == [
-        ("2", 1, 1, 600), ("3", 7, 5, 600), ("7ffffffffffffff1", 1, 1, 600)]
+        ("2", 1, 1, 600),
+        ("3", 7, 5, 600),
+        ("7ffffffffffffff1", 1, 1, 600),
+    ]
     assert len(console.get("leases", id="3")["leases"][0]["keys"]) == 7
     (lock,) = console.get("locks")["locks"]
     assert (lock["name"], [one["value"] for one in lock["queue"]]) == (
-        "jobs/nightly", ["host-1", "host-2"])
+        "jobs/nightly",
+        ["host-1", "host-2"],
+    )
     for lease in (holder, waiter, other):
         store.revoke(lease)
     assert console.get("leases", id="3")["leases"] == console.get("locks")["locks"] == []
@@ -285,6 +310,6 @@ def test_cluster(console: Console, store: Client) -> None:
     try:
         store.call(Kind.RECORD_BACKUP, protos.RecordBackupRequest.encode(age_seconds=7200))
     except RequestError as error:
-        assert error.code == Code.UNKNOWN_KIND      # etcd
+        assert error.code == Code.UNKNOWN_KIND  # etcd
     else:
         wait_until(lambda: (console.get("cluster")["backup_age"] or 0) >= 7200)

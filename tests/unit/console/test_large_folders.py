@@ -22,8 +22,9 @@ class CountingClient(Client):
 
     def range(self, *args: Any, **options: Any) -> RangeResult:
         found = super().range(*args, **options)
-        self.work.update(requests=1, keys=len(found.kvs),
-                         values=sum(len(kv.value) for kv in found.kvs))
+        self.work.update(
+            requests=1, keys=len(found.kvs), values=sum(len(kv.value) for kv in found.kvs)
+        )
         return found
 
 
@@ -39,7 +40,8 @@ def test_requests_and_keys_read(url: str, many: int, subfolders: int) -> None:
             page = KeyBrowser(client, Access(client, "")).folder(Key(folder.encode()))
             assert page["count"] == count and len(page["entries"]) == (subfolders or 100)
             assert {entry.get("count") for entry in page["entries"]} == {
-                count // subfolders if subfolders else None}
+                count // subfolders if subfolders else None
+            }
             work.append(client.work)
     few_keys, many_keys = work
     assert many_keys["requests"] <= min(subfolders + 3, 2 * few_keys["requests"])

@@ -16,8 +16,9 @@ from tests.support.paths import ROOT
 @pytest.mark.skipif(not shutil.which("npm"), reason="needs npm")
 def test_the_bundle_is_reproducible(tmp_path: Path) -> None:
     source, built = tmp_path / "source", tmp_path / "built"
-    shutil.copytree(ROOT / "tools" / "console_libraries", source,
-                    ignore=shutil.ignore_patterns("node_modules"))
+    shutil.copytree(
+        ROOT / "tools" / "console_libraries", source, ignore=shutil.ignore_patterns("node_modules")
+    )
     subprocess.run(["npm", "ci", "--ignore-scripts", "--no-audit"], cwd=source, check=True)
     subprocess.run(["node", "build.js", built], cwd=source, check=True)
     subprocess.run(["diff", "--brief", "--recursive", built, STATIC / "vendor"], check=True)

@@ -19,12 +19,23 @@ def test_a_name_loses_no_byte(key: bytes) -> None:
     assert name.split("/") == [*map(name_of, key.split(b"/"))]
 
 
-@pytest.mark.parametrize(("key", "name"), [
-    ("key ", r"key\x20"), (" a /b c", r"\x20a\x20/b c"), ("a  b", r"a\x20\x20b"),
-    ("a\u00a0b", r"a\xc2\xa0b"), ("a\u200b", r"a\xe2\x80\x8b"), ("\u3164", r"\xe3\x85\xa4"),
-    ("\u2800", r"\xe2\xa0\x80"), ("a\ufe0f", r"a\xef\xb8\x8f"), ("öA\u0308", r"öA\xcc\x88"),
-    ("\u212a", r"\xe2\x84\xaa"), ("\u1112\u1161", "\u1112" r"\xe1\x85\xa1"),
-    ("Äpfel/हिन्दी/한국", "Äpfel/हिन्दी/한국")])
+@pytest.mark.parametrize(
+    ("key", "name"),
+    [
+        ("key ", r"key\x20"),
+        (" a /b c", r"\x20a\x20/b c"),
+        ("a  b", r"a\x20\x20b"),
+        ("a\u00a0b", r"a\xc2\xa0b"),
+        ("a\u200b", r"a\xe2\x80\x8b"),
+        ("\u3164", r"\xe3\x85\xa4"),
+        ("\u2800", r"\xe2\xa0\x80"),
+        ("a\ufe0f", r"a\xef\xb8\x8f"),
+        ("öA\u0308", r"öA\xcc\x88"),
+        ("\u212a", r"\xe2\x84\xaa"),
+        ("\u1112\u1161", "\u1112" r"\xe1\x85\xa1"),
+        ("Äpfel/हिन्दी/한국", "Äpfel/हिन्दी/한국"),
+    ],
+)
 def test_what_cannot_be_seen_is_spelled_out(key: str, name: str) -> None:
     assert name_of(key.encode()) == name
 

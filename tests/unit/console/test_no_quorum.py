@@ -20,8 +20,9 @@ from tests.support.waiting import wait_until
 def test_keys_are_shown_as_stale(tmp_path: Path, as_ann: bool) -> None:
     with serving(Cluster(tmp_path, 3, "--bcrypt-cost=4")) as cluster:
         *others, survivor = cluster.nodes
-        urls = ",".join(f"http://{node.address}" if as_ann else node.endpoint
-                        for node in cluster.nodes)
+        urls = ",".join(
+            f"http://{node.address}" if as_ann else node.endpoint for node in cluster.nodes
+        )
         with Client(survivor.endpoint, WAIT_SECONDS) as client:
             revision = client.put("a/k", "v").revision
             client.put("secret", "v")
@@ -36,7 +37,7 @@ def test_keys_are_shown_as_stale(tmp_path: Path, as_ann: bool) -> None:
             assert not console.get("key", path="a/k")["stale"]
             for node in others:
                 node.kill()
-            console.get("session")      # as when the page is reloaded
+            console.get("session")  # as when the page is reloaded
             found = console.get("key", path="a/k", since=revision)
             assert found["stale"] and found["key"]["modified"] == revision
             folder = console.get("folder", path="a/", values=True)

@@ -30,8 +30,10 @@ from tests.support.console import (
     kubernetes_values,
 )
 
-pytestmark = [pytest.mark.slow(seconds=60),
-              pytest.mark.skipif(not shutil.which("chromium"), reason="needs chromium")]
+pytestmark = [
+    pytest.mark.slow(seconds=60),
+    pytest.mark.skipif(not shutil.which("chromium"), reason="needs chromium"),
+]
 expect.set_options(timeout=1000 * WAIT_SECONDS)
 HOSTILE = "<img src=x onerror=alert(1)>"
 
@@ -67,10 +69,21 @@ def page(browser: Browser) -> Iterator[Page]:
         context.set_default_timeout(1000 * WAIT_SECONDS)
         page = context.new_page()
         page.on("pageerror", lambda error: faults.append(error.stack))
-        page.on("console", lambda line: line.type != "error"
-                or line.text.startswith("Failed to load resource") or faults.append(line.text))
-        page.on("dialog", lambda dialog: (
-            dialog.type == "alert" and faults.append(dialog.message), dialog.dismiss()))
+        page.on(
+            "console",
+            lambda line: (
+                line.type != "error"
+                or line.text.startswith("Failed to load resource")
+                or faults.append(line.text)
+            ),
+        )
+        page.on(
+            "dialog",
+            lambda dialog: (
+                dialog.type == "alert" and faults.append(dialog.message),
+                dialog.dismiss(),
+            ),
+        )
         yield page
     assert not faults
 
@@ -108,21 +121,33 @@ def sides(place: Page | Locator) -> Locator:
 
 def add_shop(store: Client) -> int:
     """Writes a small configuration with some history. Returns its first revision."""
-    web = {"replicas": 3, "image": "shop/web:1.4.2", "port": 8080, "tls": True,
-           "limits": {"cpu": "500m", "memory": "256Mi"}}
+    web = {
+        "replicas": 3,
+        "image": "shop/web:1.4.2",
+        "port": 8080,
+        "tls": True,
+        "limits": {"cpu": "500m", "memory": "256Mi"},
+    }
     database = "# The primary\nhost: db-1.internal\nport: 5432\npool:\n  min: 4\n  max: %d\n"
-    first = store.txn(then=[
-        put("/shop/web.json", json.dumps(web, indent=2)), put("/shop/database.yml", database % 20),
-        put("/shop/greeting", "Welcome!"), put("/shop/flags/checkout", "off"),
-        put("/shop/flags/search", "on"),
-        put("/shop/logo.png", b"\x89PNG\r\n\x1a\n" + bytes(range(99))),
-        *(put(f"/billing/rates/{name}", "1.0") for name in ("CHF", "EUR", "GBP", "USD"))]).revision
+    first = store.txn(
+        then=[
+            put("/shop/web.json", json.dumps(web, indent=2)),
+            put("/shop/database.yml", database % 20),
+            put("/shop/greeting", "Welcome!"),
+            put("/shop/flags/checkout", "off"),
+            put("/shop/flags/search", "on"),
+            put("/shop/logo.png", b"\x89PNG\r\n\x1a\n" + bytes(range(99))),
+            *(put(f"/billing/rates/{name}", "1.0") for name in ("CHF", "EUR", "GBP", "USD")),
+        ]
+    ).revision
     store.put("/shop/flags/checkout", "on")
     store.put("/shop/greeting", "Welcome back!")
     web |= {"replicas": 5, "image": "shop/web:1.5.0"}
     message = "Release 1.5, with a larger pool\r\n\r\nThe checkout ran out of connections."
-    store.publish({"/shop/web.json": json.dumps(web, indent=2),
-                   "/shop/database.yml": database % 50}, message=message)
+    store.publish(
+        {"/shop/web.json": json.dumps(web, indent=2), "/shop/database.yml": database % 50},
+        message=message,
+    )
     return first
 
 
@@ -155,8 +180,15 @@ def test_the_keyboard_is_enough(page: Page, console: Console, store: Client) -> 
     add_shop(store)
     visit(page, console)
     expect(item(page, "/shop/")).to_be_visible()
-    for key, path in (("/", ""), ("Tab", "/"), ("End", "/shop/"), ("ArrowUp", "/billing/"),
-                      ("ArrowLeft", "/"), ("End", "/shop/"), ("ArrowRight", "/shop/")):
+    for key, path in (
+        ("/", ""),
+        ("Tab", "/"),
+        ("End", "/shop/"),
+        ("ArrowUp", "/billing/"),
+        ("ArrowLeft", "/"),
+        ("End", "/shop/"),
+        ("ArrowRight", "/shop/"),
+    ):
         page.keyboard.press(key)
         expect(item(page, path) if path else page.get_by_role("searchbox")).to_be_focused()
     expect(item(page, "/shop/database.yml")).to_be_visible()
@@ -183,7 +215,7 @@ def test_create_edit_conflict_and_delete(page: Page, console: Console, store: Cl
     click(page, "New key", "link")
     page.get_by_label("Key", exact=True).fill("app/color")
     type_value(page, "red")
-    click(page, "Cluster", "link")      # the test declines to discard the value
+    click(page, "Cluster", "link")  # the test declines to discard the value
     save(page)
     assert store.get("app/color").value == b"red"
 
@@ -223,7 +255,7 @@ def test_odd_keys_and_values(page: Page, console: Console, store: Client) -> Non
     expect(value(page)).to_contain_text(HOSTILE)
     click(page, "History", "link")
     expect(sides(page).last).to_contain_text(HOSTILE)
-    expect(page.locator("img")).to_have_count(1)       # our logo
+    expect(page.locator("img")).to_have_count(1)  # our logo
 
     item(page, "caf\\xe9 #?%&+\\\\").click()
     expect(value(page)).to_contain_text("ff 00")
@@ -332,7 +364,7 @@ def test_history_rollback_and_export(page: Page, console: Console, store: Client
     click(page, f"Export {first}")
     dialog.get_by_label("YAML").check()
     click(dialog, "Download")
-    expect(dialog.get_by_role("alert")).to_contain_text("logo.png")      # it is not UTF-8
+    expect(dialog.get_by_role("alert")).to_contain_text("logo.png")  # it is not UTF-8
     dialog.get_by_label("JSON Lines").check()
     with page.expect_download() as download:
         click(dialog, "Download")
@@ -366,9 +398,10 @@ def test_messages_and_revert(page: Page, console: Console, store: Client) -> Non
     dialog.get_by_label("Message").fill(HOSTILE)
     store.put("/shop/greeting", "Hi")
     click(dialog, "Save")
-    click(dialog, "Replace with mine")      # the message is still there
+    click(dialog, "Replace with mine")  # the message is still there
     expect(main.locator("dl")).to_contain_text(
-        re.compile(rf"\d UTC.*127.0.0.1 \(unverified\).*{re.escape(HOSTILE)}"))
+        re.compile(rf"\d UTC.*127.0.0.1 \(unverified\).*{re.escape(HOSTILE)}")
+    )
 
     visit(page, console, "folder-history", path="/shop/", to=first + 2)
     click(page, "Revert only this change")
@@ -398,8 +431,12 @@ def test_it_works_beside_5000_puts_a_second(
 ) -> None:
     fill(store, "busy/", 1000)
     requests: list[float] = []
-    page.on("requestfinished", lambda request: "path=busy%2F0000001" in request.url
-            and requests.append(request.timing["startTime"]))
+    page.on(
+        "requestfinished",
+        lambda request: (
+            "path=busy%2F0000001" in request.url and requests.append(request.timing["startTime"])
+        ),
+    )
     with busy(cluster.endpoints, "busy/"):
         visit(page, console, path="busy/")
         item(page, "busy/0000001").click()
@@ -490,8 +527,7 @@ def screenshot(page: Page, name: str) -> None:
         page.wait_for_function("""() => [...document.querySelectorAll("main, .stacked td")]
             .every((part) => part.scrollWidth <= part.clientWidth)""")
         if folder := os.environ.get("KVNODE_SCREENSHOTS"):
-            page.screenshot(path=Path(folder, f"{name}-{theme}-{width}.png"),
-                            animations="disabled")
+            page.screenshot(path=Path(folder, f"{name}-{theme}-{width}.png"), animations="disabled")
 
 
 @pytest.mark.slow(seconds=120)

@@ -22,8 +22,13 @@ SAVE = '{"path": "k", "value": "", "seen": 0}'
 
 
 def test_only_static_files_need_no_token(console: Console, store: Client) -> None:
-    for query in ("", "?token=", "?token=wrong", "?token=%ff%c3%a9",
-                  f"?token={console.token[:-1]}"):
+    for query in (
+        "",
+        "?token=",
+        "?token=wrong",
+        "?token=%ff%c3%a9",
+        f"?token={console.token[:-1]}",
+    ):
         for path in ("/", "/api/session", "/api/folder", "/nothing", "//static/../api/session"):
             assert console.send("GET", path + query).status == 401
         assert console.send("POST", f"/api/save{query}", SAVE).status == 401
@@ -36,12 +41,22 @@ def test_only_static_files_need_no_token(console: Console, store: Client) -> Non
 
 def test_other_hosts_and_origins_are_refused(console: Console, store: Client) -> None:
     port, save = urlsplit(console.url).port, f"/api/save?token={console.token}"
-    for host in ("", "evil.example", f"evil.example:{port}", f"127.0.0.1.evil.example:{port}",
-                 f"localhost:{port}@evil.example"):
+    for host in (
+        "",
+        "evil.example",
+        f"evil.example:{port}",
+        f"127.0.0.1.evil.example:{port}",
+        f"localhost:{port}@evil.example",
+    ):
         assert console.send("POST", save, SAVE, Host=host).status == 403
         assert console.send("GET", "/static/app.js", Host=host).status == 403
-    for origin in ("null", "", "http://evil.example", "http://127.0.0.1:1",
-                   f"https://{console.host}"):
+    for origin in (
+        "null",
+        "",
+        "http://evil.example",
+        "http://127.0.0.1:1",
+        f"https://{console.host}",
+    ):
         assert console.send("POST", save, SAVE, Origin=origin).status == 403
     assert console.send("GET", f"{save}&path=k&value=&seen=0").status == 405
     assert store.get("k") is None
@@ -50,9 +65,14 @@ def test_other_hosts_and_origins_are_refused(console: Console, store: Client) ->
 
 
 def test_every_response_has_the_strict_policy(console: Console) -> None:
-    for reply in (console.send("GET", "/"), console.send("GET", f"/?token={console.token}"),
-                  console.send("GET", "/static/icon.svg"), console.try_get("key", path="<b>"),
-                  console.try_get("key"), console.try_get("export", path="", format="json")):
+    for reply in (
+        console.send("GET", "/"),
+        console.send("GET", f"/?token={console.token}"),
+        console.send("GET", "/static/icon.svg"),
+        console.try_get("key", path="<b>"),
+        console.try_get("key"),
+        console.try_get("export", path="", format="json"),
+    ):
         policy = reply.headers["Content-Security-Policy"]
         assert "default-src 'none'" in policy and "trusted-types 'none'" in policy
         assert not re.search(r"unsafe|\*|http", policy)
@@ -67,9 +87,12 @@ def test_it_listens_only_on_one_loopback_address(console: Console) -> None:
 
 def test_a_bad_request_gets_a_sentence(console: Console) -> None:
     replies = [
-        console.try_get("key"), console.try_get("key", path=""),
-        console.try_get("key", path="k", revision="x"), console.try_get("leases", id="x"),
-        console.try_get("key", path="k", revision=1 << 70), console.try_get("leases", id="f" * 16),
+        console.try_get("key"),
+        console.try_get("key", path=""),
+        console.try_get("key", path="k", revision="x"),
+        console.try_get("leases", id="x"),
+        console.try_get("key", path="k", revision=1 << 70),
+        console.try_get("leases", id="f" * 16),
         console.try_get("revisions", path="", folder=True, limit=-5),
         console.try_get("revisions", path="", folder=False),
         console.try_get("export", path="", format="files"),
@@ -79,7 +102,8 @@ def test_a_bad_request_gets_a_sentence(console: Console) -> None:
         console.try_post("save", path="k", value="not base64", seen=0),
         console.try_post("delete_folder", path="", counted_at=1 << 40),
         console.try_post("rollback", path="", to=1, previewed_at=1),
-        console.send("POST", f"/api/save?token={console.token}", "[")]
+        console.send("POST", f"/api/save?token={console.token}", "["),
+    ]
     assert [reply.status for reply in replies] == [400] * len(replies)
     assert not any("Traceback" in line for line in console.tail)
 
@@ -117,5 +141,9 @@ def test_the_browser_gets_no_token_on_its_command_line(url: str, tmp_path: Path)
 def test_a_port_in_use_is_explained(url: str, console: Console) -> None:
     done = subprocess.run(
         [sys.executable, "-m", "kvnode", "ui", f"--port={urlsplit(console.url).port}"],
-        cwd=ROOT, capture_output=True, text=True, timeout=WAIT_SECONDS)
+        cwd=ROOT,
+        capture_output=True,
+        text=True,
+        timeout=WAIT_SECONDS,
+    )
     assert done.returncode == 1 and "already in use; choose another --port" in done.stderr

@@ -9,10 +9,21 @@ import pytest
 from kvnode.console.texts import matcher, problems
 
 
-@pytest.mark.parametrize(("one", "other"), [
-    ("äpfel", "Äpfel"), ("äpfel", "A\u0308PFEL"), ("straße", "STRASSE"), ("москва", "МОСКВА"),
-    ("οδος", "ΟΔΟΣ"), ("istanbul", "İSTANBUL"), ("\u0131ş\u0131k", "IŞIK"),
-    ("한", "\u1112\u1161\u11ab"), ("a b", "A\u00a0B"), ("file", "\ufb01le")])
+@pytest.mark.parametrize(
+    ("one", "other"),
+    [
+        ("äpfel", "Äpfel"),
+        ("äpfel", "A\u0308PFEL"),
+        ("straße", "STRASSE"),
+        ("москва", "МОСКВА"),
+        ("οδος", "ΟΔΟΣ"),
+        ("istanbul", "İSTANBUL"),
+        ("\u0131ş\u0131k", "IŞIK"),
+        ("한", "\u1112\u1161\u11ab"),
+        ("a b", "A\u00a0B"),
+        ("file", "\ufb01le"),
+    ],
+)
 def test_a_search_ignores_case_and_form(one: str, other: str) -> None:
     for text, data in ((one, other), (other, one)):
         assert matcher(text.encode())(b"\xff/" + data.encode() + b"s")
@@ -28,19 +39,29 @@ def test_a_million_accents_are_no_burden() -> None:
     assert matcher("É".encode())(("\u0301\u0316\uff9e" * 350_000 + "é").encode())
 
 
-@pytest.mark.parametrize(("format", "value", "problem"), [
-    ("json", b'{\n"a": 1,\n"b" 2}', "Line 3: not JSON"), ("json", b"", "not JSON"),
-    ("json", b"[NaN]", "malformed"), ("json", b'{"a": 1, "a": 2}', "the name a is given twice"),
-    ("json", b"[" * 100_000, "too deeply"), ("json", b'"\xff"', "not UTF-8"),
-    ("yaml", b"a: 1\n b: 2", "Line 2: not YAML"), ("yaml", b"a:\n\t- 1", "Line 2: not YAML"),
-    ("yaml", b"a: 1\na: 2", "given twice"), ("yaml", b"a: *b", "undefined alias"),
-    ("yaml", b"a: 1\n---\n[", "not YAML"), ("yaml", b"[" * 100_000, "nest"),
-], ids=lambda part: str(part)[:20])
+@pytest.mark.parametrize(
+    ("format", "value", "problem"),
+    [
+        ("json", b'{\n"a": 1,\n"b" 2}', "Line 3: not JSON"),
+        ("json", b"", "not JSON"),
+        ("json", b"[NaN]", "malformed"),
+        ("json", b'{"a": 1, "a": 2}', "the name a is given twice"),
+        ("json", b"[" * 100_000, "too deeply"),
+        ("json", b'"\xff"', "not UTF-8"),
+        ("yaml", b"a: 1\n b: 2", "Line 2: not YAML"),
+        ("yaml", b"a:\n\t- 1", "Line 2: not YAML"),
+        ("yaml", b"a: 1\na: 2", "given twice"),
+        ("yaml", b"a: *b", "undefined alias"),
+        ("yaml", b"a: 1\n---\n[", "not YAML"),
+        ("yaml", b"[" * 100_000, "nest"),
+    ],
+    ids=lambda part: str(part)[:20],
+)
 def test_faults(format: Any, value: bytes, problem: str) -> None:
     (found,) = problems(value, format)
     assert problem in found
 
 
 def test_valid_values() -> None:
-    assert problems(b'[1e999, ' + b"9" * 5000 + b"]", "json") == problems(b"null", "json") == []
+    assert problems(b"[1e999, " + b"9" * 5000 + b"]", "json") == problems(b"null", "json") == []
     assert problems(b"a: !Ref b\n---\nc: &x 1\nd: *x\n", "yaml") == problems(b"", "yaml") == []

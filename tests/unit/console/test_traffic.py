@@ -10,11 +10,14 @@ from kvnode.console.traffic import CHART_SECONDS, Metrics, Traffic, parse_metric
 def member(fast_reads: int, slow_writes: int) -> Metrics:
     """Reads take up to 1 ms, and writes 1 to 11 ms."""
     name = "etcd_server_request_duration_seconds"
-    return parse_metrics("\n".join(
-        f'{name}_bucket{{le="0.001",type="{kind}"}} {fast}\n'
-        f'{name}_bucket{{le="0.011",type="{kind}"}} {count}\n'
-        f'{name}_bucket{{le="+Inf",type="{kind}"}} {count}\n{name}_count{{type="{kind}"}} {count}'
-        for kind, fast, count in (("Range", fast_reads, fast_reads), ("Put", 0, slow_writes))))
+    return parse_metrics(
+        "\n".join(
+            f'{name}_bucket{{le="0.001",type="{kind}"}} {fast}\n'
+            f'{name}_bucket{{le="0.011",type="{kind}"}} {count}\n'
+            f'{name}_bucket{{le="+Inf",type="{kind}"}} {count}\n{name}_count{{type="{kind}"}} {count}'
+            for kind, fast, count in (("Range", fast_reads, fast_reads), ("Put", 0, slow_writes))
+        )
+    )
 
 
 def test_points() -> None:
@@ -25,6 +28,7 @@ def test_points() -> None:
     traffic.add(1003, {1: member(580, 520)})
     assert list(traffic.points) == [
         pytest.approx({"time": 1002, "reads": 40, "writes": 10, "p50": 0.625, "p99": 10.5}),
-        {"time": 1003, "reads": 0, "writes": 0, "p50": None, "p99": None}]
+        {"time": 1003, "reads": 0, "writes": 0, "p50": None, "p99": None},
+    ]
     traffic.add(1004 + CHART_SECONDS, {1: member(580, 520)})
     assert not traffic.points

@@ -39,8 +39,12 @@ def js() -> Iterator[Call]:
         return json.loads(node.stdout.readline())
 
     with subprocess.Popen(
-        [*NODE, SERVE], cwd=STATIC,
-        stdin=subprocess.PIPE, stdout=subprocess.PIPE, encoding="utf-8", bufsize=1,
+        [*NODE, SERVE],
+        cwd=STATIC,
+        stdin=subprocess.PIPE,
+        stdout=subprocess.PIPE,
+        encoding="utf-8",
+        bufsize=1,
     ) as node:
         yield call
 
@@ -55,11 +59,17 @@ def pod(body: bytes) -> bytes:
 
 def test_a_new_image_is_one_line_of_a_deployment(js: Call) -> None:
     old, new = (shown(js, value) for value in kubernetes_values()[DEPLOYMENT])
-    assert new[:4] == ["kind: Deployment", "apiVersion: apps/v1", "name: blackbox-exporter",
-                       "namespace: monitoring"]
+    assert new[:4] == [
+        "kind: Deployment",
+        "apiVersion: apps/v1",
+        "name: blackbox-exporter",
+        "namespace: monitoring",
+    ]
     image = '        2: "quay.io/prometheus/blackbox-exporter:%s"'
     assert [(one, other) for one, other in zip(old, new, strict=False) if one != other][:2] == [
-        ("  generation: 1", "  generation: 2"), (image % "v0.28.0", image % "v0.99.0")]
+        ("  generation: 1", "  generation: 2"),
+        (image % "v0.28.0", image % "v0.99.0"),
+    ]
 
 
 def test_real_objects_are_text(js: Call) -> None:
@@ -73,14 +83,27 @@ def test_real_objects_are_text(js: Call) -> None:
 def test_fields_of_every_type(js: Call) -> None:
     body = encode_fields([(2, 2**64 - 1), (3, 2**53 + 1), (4, "hi"), (5, b"\xff\0"), (6, "a\nb")])
     assert shown(js, pod(body + b"\x3d\1\2\3\4"))[3:] == [
-        "2: -1", "3: 9007199254740993", '4: "hi"', "5: | # hex", "  ff 00", "6: |", "  a", "  b",
-        "7: | # hex", "  01 02 03 04"]
+        "2: -1",
+        "3: 9007199254740993",
+        '4: "hi"',
+        "5: | # hex",
+        "  ff 00",
+        "6: |",
+        "  a",
+        "  b",
+        "7: | # hex",
+        "  01 02 03 04",
+    ]
 
 
 def test_damaged_and_deep_objects_are_shown(js: Call) -> None:
     value, rng = kubernetes_values()[DEPLOYMENT][0], random.Random(1)
     assert shown(js, value[:-9])[:4] == [
-        "kind: Deployment", "apiVersion: apps/v1", "", "unreadable: | # hex"]
+        "kind: Deployment",
+        "apiVersion: apps/v1",
+        "",
+        "unreadable: | # hex",
+    ]
     for _ in range(100):
         at = rng.randrange(rng.choice([40, len(value)]))
         assert shown(js, value[:at] + rng.choice([b"", b"\xff" * 11, b"\0"]) + value[at + 1 :])
@@ -92,10 +115,16 @@ def test_damaged_and_deep_objects_are_shown(js: Call) -> None:
         assert js("formatToShow", "k", other) == js("formatToShow", "k", value, other) == "hex"
 
 
-@pytest.mark.parametrize("line", [
-    '{"n":1,"id":12345678901234567890,"id":1.10e+2,"e":[],"o":{},"s":"\\u00e9\\/ {\\",: ]"}',
-    '{"n": 1, "list": [1, {"a": null}], "2": -0}\n', '  { "n" : 1 , "l" : [ 1 , [ ] ] }\r\n',
-    '{"n":1,"deep":' + "[" * 5000 + "]" * 5000 + "}"], ids=range(4))
+@pytest.mark.parametrize(
+    "line",
+    [
+        '{"n":1,"id":12345678901234567890,"id":1.10e+2,"e":[],"o":{},"s":"\\u00e9\\/ {\\",: ]"}',
+        '{"n": 1, "list": [1, {"a": null}], "2": -0}\n',
+        '  { "n" : 1 , "l" : [ 1 , [ ] ] }\r\n',
+        '{"n":1,"deep":' + "[" * 5000 + "]" * 5000 + "}",
+    ],
+    ids=range(4),
+)
 def test_an_edit_of_compact_json_changes_nothing_else(js: Call, line: str) -> None:
     text = js("indented", line)
     assert text.startswith('{\n  "n": 1,\n') and len(text) < len(line) + 5000
@@ -113,11 +142,21 @@ def test_spacing_that_cannot_be_kept(js: Call) -> None:
         assert js("indented", text) == text
 
 
-@pytest.mark.parametrize(("path", "stored", "value", "expected"), [
-    ("a.JSON", None, b"oops", "json"), ("a.yml", None, b"{a: 1", "yaml"),
-    ("a", None, b'{"a": 1,}', "json"), ("a", None, b"{a: 1}", "json"), ("a", b"[1]", b"1]", "json"),
-    ("a", None, b"a: [1\n", "yaml"), ("a", None, b"[section]\nx=1", None),
-    ("a", None, b"{{name}}", None), ("a", None, b"[::1]:80", None), ("a", b"on", b"off", None)])
+@pytest.mark.parametrize(
+    ("path", "stored", "value", "expected"),
+    [
+        ("a.JSON", None, b"oops", "json"),
+        ("a.yml", None, b"{a: 1", "yaml"),
+        ("a", None, b'{"a": 1,}', "json"),
+        ("a", None, b"{a: 1}", "json"),
+        ("a", b"[1]", b"1]", "json"),
+        ("a", None, b"a: [1\n", "yaml"),
+        ("a", None, b"[section]\nx=1", None),
+        ("a", None, b"{{name}}", None),
+        ("a", None, b"[::1]:80", None),
+        ("a", b"on", b"off", None),
+    ],
+)
 def test_which_values_are_checked(
     js: Call, path: str, stored: bytes | None, value: bytes, expected: str | None
 ) -> None:

@@ -31,21 +31,31 @@ def is_harmless(finding: str, modules: list[str]) -> bool:
     """Returns whether a line of stubtest's output only shows how Cython works."""
     path, _, problem = finding.partition(" ")
     owner, _, name = path.rpartition(".")
-    if name in ("__init__", "__buffer__"):      # They stand for __cinit__ and __getbuffer__.
+    if name in ("__init__", "__buffer__"):  # They stand for __cinit__ and __getbuffer__.
         return True
     # Cython adds special names. stubtest recognizes an import only if the object names its module.
     return problem == "is not present in stub" and (
-        name.startswith("__")
-        or (owner in modules and not is_own_callable(owner, name)))
+        name.startswith("__") or (owner in modules and not is_own_callable(owner, name))
+    )
 
 
 @pytest.mark.slow(seconds=60)
 def test_stubs_have_the_names_of_their_modules() -> None:
     modules = [".".join(path.relative_to(ROOT).with_suffix("").parts) for path in cython_modules()]
     done = subprocess.run(
-        [sys.executable, "-m", "mypy.stubtest", "--concise", "--ignore-disjoint-bases",
-         "--mypy-config-file", "pyproject.toml", *modules],
-        cwd=ROOT, capture_output=True, text=True,
+        [
+            sys.executable,
+            "-m",
+            "mypy.stubtest",
+            "--concise",
+            "--ignore-disjoint-bases",
+            "--mypy-config-file",
+            "pyproject.toml",
+            *modules,
+        ],
+        cwd=ROOT,
+        capture_output=True,
+        text=True,
     )
     assert not done.stderr
     assert [line for line in done.stdout.splitlines() if not is_harmless(line, modules)] == []
@@ -70,15 +80,20 @@ def parameters_in_module(path: Path) -> dict[str, str]:
         name = match["name"].replace("__cinit__", "__init__")
         text = C_TYPE.sub("", match["parameters"].replace(" not None", ""))
         found[f"{owner}.{name}" if match["indent"] else name] = plain(
-            ast.parse(f"def _({text}): ...").body[0].args)
+            ast.parse(f"def _({text}): ...").body[0].args
+        )
     return found
 
 
 def parameters_in_stub(path: Path) -> dict[str, str]:
     module = ast.parse(path.read_text())
     scopes = {"": module} | {f"{c.name}.": c for c in module.body if isinstance(c, ast.ClassDef)}
-    return {prefix + node.name: plain(node.args) for prefix, scope in scopes.items()
-            for node in scope.body if isinstance(node, ast.FunctionDef)}
+    return {
+        prefix + node.name: plain(node.args)
+        for prefix, scope in scopes.items()
+        for node in scope.body
+        if isinstance(node, ast.FunctionDef)
+    }
 
 
 def test_stubs_have_the_parameters_of_their_modules() -> None:

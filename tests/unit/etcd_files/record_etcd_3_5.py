@@ -43,8 +43,16 @@ def record(folder: Path, *flags: str) -> None:
             assert not succeeds(add, first, "http://127.0.0.1:9", True), "a second learner"
             (learner,) = [row.ID for row in members(first) if row.isLearner]
             cluster = ",".join(f"n{n}={urls[n]}" for n in range(at + 1))
-            stack.enter_context(Etcd(folder / f"n{at}", "--initial-cluster-state=existing", *flags,
-                                     member=f"n{at}", peer_url=urls[at], cluster=cluster))
+            stack.enter_context(
+                Etcd(
+                    folder / f"n{at}",
+                    "--initial-cluster-state=existing",
+                    *flags,
+                    member=f"n{at}",
+                    peer_url=urls[at],
+                    cluster=cluster,
+                )
+            )
             promote = "Cluster/MemberPromote", rpcpb.MemberPromoteRequest(ID=learner)
             wait_until(lambda: succeeds(call, first, *promote, rpcpb.MemberPromoteResponse))  # noqa: B023
         wait_until(lambda: succeeds(add, first, "http://127.0.0.1:10", True))
@@ -56,7 +64,7 @@ def record(folder: Path, *flags: str) -> None:
             client.put(b"key", b"value")
         rows = [[row.ID, row.name, [*row.peerURLs], [*row.clientURLs]] for row in members(first)]
         (folder / "members.json").write_text(json.dumps(sorted(rows)))
-    for path in folder.glob("*/member/wal/*"):      # etcd allocates 64 MB for each
+    for path in folder.glob("*/member/wal/*"):  # etcd allocates 64 MB for each
         path.write_bytes(path.read_bytes().rstrip(b"\0") + bytes(512))
 
 

@@ -67,10 +67,10 @@ def test_random_states_survive_export_and_import(tmp_path: Path, seed: int) -> N
     Machine(stores[1], 1, 1)
     found, expected = contents(stores[1]), contents(stores[0])
     for state in (found, expected):
-        state["meta"].pop(b"hash")       # type: ignore[attr-defined]
-        state["meta"].pop(b"eras")       # type: ignore[attr-defined]
-        state["meta"].pop(b"stored", None)       # type: ignore[attr-defined]
-        state["meta"].setdefault(b"alarms", b"")     # type: ignore[attr-defined]
+        state["meta"].pop(b"hash")  # type: ignore[attr-defined]
+        state["meta"].pop(b"eras")  # type: ignore[attr-defined]
+        state["meta"].pop(b"stored", None)  # type: ignore[attr-defined]
+        state["meta"].setdefault(b"alarms", b"")  # type: ignore[attr-defined]
     assert found == expected
     assert not any(findings for findings, _ in scrub.scan(stores[1], scrub.Totals()))
     for store in stores:
@@ -83,8 +83,9 @@ def test_imported_keys_are_counted_at_every_revision(tmp_path: Path) -> None:
     with opened(build({b"key": records, b"meta": sorted(META.items())})) as file:
         fill_store(store, file)
     machine = Machine(store, 1, 1)
-    machine.apply(encode_entry(machine.applied_index + 1, machine.applied_term,
-                               [Group([Delete(b"k3000")])]))
+    machine.apply(
+        encode_entry(machine.applied_index + 1, machine.applied_term, [Group([Delete(b"k3000")])])
+    )
     reader = RangeReader(store)
     reader.refresh()
     for revision, count in ((0, 5999), (6001, 6000), (101, 100)):
@@ -98,13 +99,19 @@ def test_imported_keys_are_counted_at_every_revision(tmp_path: Path) -> None:
 
 def test_an_export_releases_the_pages_it_has_read(tmp_path: Path) -> None:
     store, released = LmdbStore(tmp_path, 1 << 28), []
-    with opened(build({b"key": [record(2 + i, b"k%d" % i, bytes(10_000)) for i in range(1000)],
-                       b"meta": sorted(META.items())})) as file:
+    with opened(
+        build(
+            {
+                b"key": [record(2 + i, b"k%d" % i, bytes(10_000)) for i in range(1000)],
+                b"meta": sorted(META.items()),
+            }
+        )
+    ) as file:
         fill_store(store, file)
     with store.begin_read() as txn:
         exporter = Exporter(txn, small_buckets(txn, []), lambda: released.append(txn))
         exporter.plan()
-        assert len(released) == 9       # 10 MB, for the keys and for the stamps, every 2 MiB
+        assert len(released) == 9  # 10 MB, for the keys and for the stamps, every 2 MiB
         while exporter.read(100_000):
             pass
         assert len(released) == 19
@@ -181,8 +188,12 @@ def test_a_saved_file_is_complete_or_absent(tmp_path: Path) -> None:
     path, intact = tmp_path / "s.db", with_checksum(database())
     for size in (20, 32, 1000, len(intact)):
         chunks = [intact[at : at + size] for at in range(0, len(intact), size)]
-        responses = [SnapshotPart.decode(rpcpb.SnapshotResponse(blob=chunk, version="3.7.0")
-                                       .SerializeToString()) for chunk in chunks]
+        responses = [
+            SnapshotPart.decode(
+                rpcpb.SnapshotResponse(blob=chunk, version="3.7.0").SerializeToString()
+            )
+            for chunk in chunks
+        ]
         assert save(responses, path) == "3.7.0"
         assert path.read_bytes() == intact
         path.unlink()
@@ -200,8 +211,13 @@ def entry(index: int, term: int, data: bytes) -> tuple[int, bytes]:
 
 def test_the_log_ends_before_a_torn_record_and_is_refused_when_damaged(tmp_path: Path) -> None:
     path = tmp_path / f"{0:016x}-{0:016x}.wal"
-    records = [(1, b"\x08\x07\x10\x09"), entry(1, 1, b"a"), entry(2, 1, b"lost"),
-               entry(2, 2, b"b"), entry(3, 2, b"c" * 2000)]
+    records = [
+        (1, b"\x08\x07\x10\x09"),
+        entry(1, 1, b"a"),
+        entry(2, 1, b"lost"),
+        entry(2, 2, b"b"),
+        entry(3, 2, b"c" * 2000),
+    ]
     intact = log_of(*records)
     path.write_bytes(intact + bytes(4096))
     log = read_log(tmp_path, 1)
@@ -227,11 +243,11 @@ def test_an_applied_entry_still_replaces_the_entries_after_it(tmp_path: Path) ->
 def test_a_snapshot_discards_a_log_that_conflicts_with_it(tmp_path: Path, term: int) -> None:
     path = tmp_path / f"{0:016x}-{0:016x}.wal"
     old = [entry(index, term, b"old") for index in (1, 2, 3)]
-    snapshot = (5, b"\x08\x02\x10\x02")      # index 2, term 2
+    snapshot = (5, b"\x08\x02\x10\x02")  # index 2, term 2
     kept = [b"old"] if term == 2 else []
     for later, received_term, expected in [
         ([snapshot], 0, kept),
-        ([], 2, kept),                       # etcd stopped before it logged the snapshot
+        ([], 2, kept),  # etcd stopped before it logged the snapshot
         ([snapshot, entry(3, 4, b"new"), snapshot], 2, [b"new"]),
     ]:
         path.write_bytes(log_of(*old, *later))
@@ -239,6 +255,9 @@ def test_a_snapshot_discards_a_log_that_conflicts_with_it(tmp_path: Path, term: 
 
 
 def test_a_restore_does_not_invent_a_revision_that_the_file_lacks(tmp_path: Path) -> None:
-    with (closing(LmdbStore(tmp_path, 1 << 28)) as store, opened(database(keys=3)) as file,
-          pytest.raises(CallerError, match="revision 5 is not in")):
+    with (
+        closing(LmdbStore(tmp_path, 1 << 28)) as store,
+        opened(database(keys=3)) as file,
+        pytest.raises(CallerError, match="revision 5 is not in"),
+    ):
         fill_store(store, file, upto=5)

@@ -87,7 +87,7 @@ def migrate(buckets: Buckets, *flags: str) -> int:
 
 def use(folder: str) -> None:
     """Checks that a node works with this data directory."""
-    (peer_port,) = free_ports(1)        # it listens for the member that was removed
+    (peer_port,) = free_ports(1)  # it listens for the member that was removed
     node = Node(Path(folder).absolute(), f"--listen-peer-urls=http://127.0.0.1:{peer_port}")
     with node, Client(node.endpoint, timeout=30) as client:
         before = node.process_ids()
@@ -104,47 +104,51 @@ def empty_folder(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.chdir(tmp_path / "here")
 
 
-@pytest.mark.parametrize(("bucket", "key", "value"), [
-    (b"meta", b"consistent_index", b"\xff" * 9),
-    (b"meta", b"term", u64(HUGE)),
-    (b"meta", b"confState", b"[]"),
-    (b"meta", b"scheduledCompactRev", revision(HUGE)),
-    (b"key", revision(0), message(b"k")),
-    (b"key", revision(2**63 - 1), message(b"k")),
-    (b"key", revision(4), message(b"k", 2, 4, HUGE)),
-    (b"lease", u64(0), message(0, 5)),
-    (b"lease", u64(7), message(7, HUGE)),
-    (b"lease", u64(7), message(7, 2**62)),
-    (b"lease", u64(7), message(7, 5, HUGE)),
-    (b"alarm", b"\xff", b""),
-    (b"kvnode", b"s" + u64(5), b"\xff"),
-    (b"kvnode", b"s" + u64(5), struct.pack("<BB6xQQQIQIB", 1, 1, 1, 1, 1, 1, 1, 1, 255)),
-    (b"members", b"1", member(name="../outside")),
-    (b"members", b"1", member(name="\0")),
-    (b"members", b"1", member(name="\ud800")),
-    (b"members", b"1", member(name=[])),
-    (b"members", b"1", member(peerURLs=[None])),
-    (b"members", b"3", member(id=0, isLearner=True)),
-    (b"members", b"3", member(id=-1, isLearner=True)),
-    (b"members", b"3", member(id=float("inf"))),
-    (b"members", b"3", b"[" * 100_000),
-    (b"members_removed", b"x", b""),
-    (b"members_removed", b"1", b""),
-    (b"auth", b"authRevision", u64(HUGE)),
-    (b"authUsers", b"al", b"\xff"),
-    (b"authUsers", b"al", message(b"al", b"", 5)),
-    (b"authUsers", b"al", message(b"al", b"", b"r" * 600)),
-    (b"authUsers", b"\xff", message(b"\xff")),
-    (b"authRoles", b"r", message(b"r", message(2, 5))),
-    (b"kvnode_users", b"next", b"\xff" * 4),
-    (b"kvnode_users", b"ual", b"\xff" * 4),
-    (b"kvnode_users", b"ual", b"\1"),
-    (b"log", b"7", message(0, 1, 7)),
-    (b"log", b"7", message(2, 2, 7)),
-    (b"log", b"7", message(0, HUGE, 7)),
-    (b"log", b"7", message(0, 2, 7, encode_fields([(1200, message(b"\xff"))]))),
-    (b"log", b"7", message(1, 2, 7, message(0, 3, 5, member()))),
-], ids=lambda value: value[:20].decode() if value.isalpha() else "")
+@pytest.mark.parametrize(
+    ("bucket", "key", "value"),
+    [
+        (b"meta", b"consistent_index", b"\xff" * 9),
+        (b"meta", b"term", u64(HUGE)),
+        (b"meta", b"confState", b"[]"),
+        (b"meta", b"scheduledCompactRev", revision(HUGE)),
+        (b"key", revision(0), message(b"k")),
+        (b"key", revision(2**63 - 1), message(b"k")),
+        (b"key", revision(4), message(b"k", 2, 4, HUGE)),
+        (b"lease", u64(0), message(0, 5)),
+        (b"lease", u64(7), message(7, HUGE)),
+        (b"lease", u64(7), message(7, 2**62)),
+        (b"lease", u64(7), message(7, 5, HUGE)),
+        (b"alarm", b"\xff", b""),
+        (b"kvnode", b"s" + u64(5), b"\xff"),
+        (b"kvnode", b"s" + u64(5), struct.pack("<BB6xQQQIQIB", 1, 1, 1, 1, 1, 1, 1, 1, 255)),
+        (b"members", b"1", member(name="../outside")),
+        (b"members", b"1", member(name="\0")),
+        (b"members", b"1", member(name="\ud800")),
+        (b"members", b"1", member(name=[])),
+        (b"members", b"1", member(peerURLs=[None])),
+        (b"members", b"3", member(id=0, isLearner=True)),
+        (b"members", b"3", member(id=-1, isLearner=True)),
+        (b"members", b"3", member(id=float("inf"))),
+        (b"members", b"3", b"[" * 100_000),
+        (b"members_removed", b"x", b""),
+        (b"members_removed", b"1", b""),
+        (b"auth", b"authRevision", u64(HUGE)),
+        (b"authUsers", b"al", b"\xff"),
+        (b"authUsers", b"al", message(b"al", b"", 5)),
+        (b"authUsers", b"al", message(b"al", b"", b"r" * 600)),
+        (b"authUsers", b"\xff", message(b"\xff")),
+        (b"authRoles", b"r", message(b"r", message(2, 5))),
+        (b"kvnode_users", b"next", b"\xff" * 4),
+        (b"kvnode_users", b"ual", b"\xff" * 4),
+        (b"kvnode_users", b"ual", b"\1"),
+        (b"log", b"7", message(0, 1, 7)),
+        (b"log", b"7", message(2, 2, 7)),
+        (b"log", b"7", message(0, HUGE, 7)),
+        (b"log", b"7", message(0, 2, 7, encode_fields([(1200, message(b"\xff"))]))),
+        (b"log", b"7", message(1, 2, 7, message(0, 3, 5, member()))),
+    ],
+    ids=lambda value: value[:20].decode() if value.isalpha() else "",
+)
 def test_a_bad_value_is_refused_with_a_sentence(
     tmp_path: Path, capfd: pytest.CaptureFixture[str], bucket: bytes, key: bytes, value: bytes
 ) -> None:
@@ -176,13 +180,16 @@ def test_random_damage_is_refused_or_harmless() -> None:
             shutil.rmtree(str(seed))
 
 
-@pytest.mark.parametrize(("flag", "text"), [
-    ("--source-data-dir=etcd/../etcd", "different members"),
-    ("--source-wal-dir=missing", "not an etcd data directory"),
-    ("--source-wal-dir=.", "no etcd log"),
-    ("--name=stranger", "exactly one of the members"),
-    ("--wal-dir=new", "can't hold the log"),
-])
+@pytest.mark.parametrize(
+    ("flag", "text"),
+    [
+        ("--source-data-dir=etcd/../etcd", "different members"),
+        ("--source-wal-dir=missing", "not an etcd data directory"),
+        ("--source-wal-dir=.", "no etcd log"),
+        ("--name=stranger", "exactly one of the members"),
+        ("--wal-dir=new", "can't hold the log"),
+    ],
+)
 def test_a_wrong_flag_creates_nothing(
     capfd: pytest.CaptureFixture[str], flag: str, text: str
 ) -> None:
@@ -206,8 +213,10 @@ def test_too_many_members_are_refused() -> None:
         EtcdMember("etcd")
 
 
-@pytest.mark.parametrize(("number", "index", "text"), [
-    (0, 0, "does not name its cluster"), (1, 7, "does not follow"), (2, 7, "is missing")])
+@pytest.mark.parametrize(
+    ("number", "index", "text"),
+    [(0, 0, "does not name its cluster"), (1, 7, "does not follow"), (2, 7, "is missing")],
+)
 def test_a_segment_of_another_log_is_refused(number: int, index: int, text: str) -> None:
     write_directory(intact())
     Path(f"etcd/member/wal/{number:016}-{index:016}.wal").write_bytes(log_of())
@@ -231,9 +240,16 @@ def test_a_snapshot_that_etcd_had_not_installed_yet_is_migrated() -> None:
     assert migrated_revision(intact()) == 7
 
 
-@pytest.mark.parametrize(("user", "auth_revision", "executed"), [
-    (b"al", 4, True), (b"al", 3, False), (b"deleted", 4, False), (b"bo", 4, False), (b"", 0, False),
-])
+@pytest.mark.parametrize(
+    ("user", "auth_revision", "executed"),
+    [
+        (b"al", 4, True),
+        (b"al", 3, False),
+        (b"deleted", 4, False),
+        (b"bo", 4, False),
+        (b"", 0, False),
+    ],
+)
 def test_a_write_that_etcd_would_refuse_is_not_replayed(
     user: bytes, auth_revision: int, executed: bool
 ) -> None:

@@ -27,8 +27,10 @@ def assert_members(folder: Path, *names: str) -> None:
     """Compares with the output of etcd's own MemberList."""
     with best_of([str(folder / name) for name in names]) as best:
         assert len(read_members(best.source.file).voters()) == 1, "the database is wrong"
-        rows = [[row.id, row.name, [*row.peer_urls], [*row.client_urls]]
-                for row in best.members.voters()]
+        rows = [
+            [row.id, row.name, [*row.peer_urls], [*row.client_urls]]
+            for row in best.members.voters()
+        ]
         assert rows == json.loads((folder / "members.json").read_text())
         assert len(best.members.members) == 3 and len(best.members.removed) == 1
 
@@ -37,8 +39,10 @@ def test_any_majority_has_the_true_members(folder: Path) -> None:
     for names in (("n0", "n1"), ("n1", "n2"), ("n0", "n2")):
         assert_members(folder, *names)
     sources = f"{folder / 'n1'},{folder / 'n2'}"
-    assert run(["migrate", "--source-data-dir", sources, "--name=n2",
-                f"--data-dir={folder / 'new'}"]) == 0
+    assert (
+        run(["migrate", "--source-data-dir", sources, "--name=n2", f"--data-dir={folder / 'new'}"])
+        == 0
+    )
 
 
 def test_the_founder_alone_is_no_majority(folder: Path) -> None:

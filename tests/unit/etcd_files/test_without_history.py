@@ -35,17 +35,28 @@ def random_events(seed: int, last: int) -> Iterator[Event]:
                 yield Event(type=Event.DELETE, kv=KeyValue(key=key, mod_revision=revision))
             else:
                 versions[key] = versions.get(key, 0) + 1
-                yield Event(kv=KeyValue(
-                    key=key, value=chance.randbytes(100), create_revision=2, mod_revision=revision,
-                    version=versions[key], lease=chance.randrange(3)))
+                yield Event(
+                    kv=KeyValue(
+                        key=key,
+                        value=chance.randbytes(100),
+                        create_revision=2,
+                        mod_revision=revision,
+                        version=versions[key],
+                        lease=chance.randrange(3),
+                    )
+                )
 
 
 def files_of(events: list[Event], first: int, last: int, step: int) -> Iterator[SimpleNamespace]:
     """Yields change files, which also hold revisions that are not wanted."""
     for start in range(first, last + 1, step):
         own = [one for one in events if start - 1 <= one.kv.mod_revision <= start + step]
-        yield SimpleNamespace(data=WatchResponse(events=own).SerializeToString(), first=start,
-                              last=min(last, start + step - 1), leases={})
+        yield SimpleNamespace(
+            data=WatchResponse(events=own).SerializeToString(),
+            first=start,
+            last=min(last, start + step - 1),
+            leases={},
+        )
 
 
 @pytest.mark.quick_cases(3)
@@ -55,26 +66,35 @@ def test_only_the_state_is_written(
 ) -> None:
     monkeypatch.setattr(without_history, "SPARE_BYTES", 0)
     events, upto = list(random_events(seed, 140)), (30, 55, 100)[seed % 3] + seed
-    records = [(one.kv.mod_revision.to_bytes(8) + b"_" + sub.to_bytes(8) + b"t" * one.type,
-                one.kv.SerializeToString())
-               for sub, one in enumerate(events) if one.kv.mod_revision <= 50]
+    records = [
+        (
+            one.kv.mod_revision.to_bytes(8) + b"_" + sub.to_bytes(8) + b"t" * one.type,
+            one.kv.SerializeToString(),
+        )
+        for sub, one in enumerate(events)
+        if one.kv.mod_revision <= 50
+    ]
 
     def restore(bump: int, step: int) -> SimpleNamespace:
         (folder := tmp_path / f"{bump}-{step}").mkdir()
-        with (closing(LmdbStore(folder, 1 << 26)) as store,
-              opened(build({b"key": records, b"meta": sorted(META.items())})) as file):
+        with (
+            closing(LmdbStore(folder, 1 << 26)) as store,
+            opened(build({b"key": records, b"meta": sorted(META.items())})) as file,
+        ):
             fill_store(store, file, bump, upto, files_of(events, 51, upto, step))
             keys = list(keys_of(store))
             with store.begin_read() as txn:
-                return SimpleNamespace(keys=keys, records=list(txn.items(TREE_REVS)),
-                                       hash=txn.get(TREE_META, b"hash"))
+                return SimpleNamespace(
+                    keys=keys, records=list(txn.items(TREE_REVS)), hash=txn.get(TREE_META, b"hash")
+                )
 
     state = restore(bump=1, step=1)
     assert state.keys == restore(bump=0, step=1).keys
     assert state == restore(bump=1, step=7)
     live = {(kv.key, kv.mod_revision) for kv in state.keys}
     assert len(state.records) == sum(
-        one.kv.mod_revision == upto or (one.kv.key, one.kv.mod_revision) in live for one in events)
+        one.kv.mod_revision == upto or (one.kv.key, one.kv.mod_revision) in live for one in events
+    )
 
 
 def test_the_temporary_file_does_not_grow_with_history(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -86,10 +106,16 @@ def test_the_temporary_file_does_not_grow_with_history(monkeypatch: pytest.Monke
 
 def test_a_dropped_event_passes_on_its_stamp() -> None:
     stamp = Stamp(time_ms=7)
-    data = WatchResponse(events=[Event(kv=kv) for kv in (
-        KeyValue(key=b"a", mod_revision=2, version=1, stamp=stamp),
-        KeyValue(key=b"b", mod_revision=2, version=1),
-        KeyValue(key=b"a", mod_revision=3, version=2))]).SerializeToString()
+    data = WatchResponse(
+        events=[
+            Event(kv=kv)
+            for kv in (
+                KeyValue(key=b"a", mod_revision=2, version=1, stamp=stamp),
+                KeyValue(key=b"b", mod_revision=2, version=1),
+                KeyValue(key=b"a", mod_revision=3, version=2),
+            )
+        ]
+    ).SerializeToString()
     history = HistoryFilter()
     history.scan_changes(data, 2, 3)
     kept = WatchResponse.FromString(history.filter_changes(data, 2, 3)).events

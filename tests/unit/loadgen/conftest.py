@@ -28,6 +28,7 @@ def client(node: Node) -> Iterator[Client]:
 @pytest.fixture
 def bench(capfd: pytest.CaptureFixture[str]) -> Callable[..., str]:
     """Runs a command line, checks its exit status, and returns all that it printed."""
+
     def bench(line: str, status: int = 0) -> str:
         found = run(["bench", *shlex.split(line)])
         printed = "".join(capfd.readouterr())

@@ -36,4 +36,5 @@ def load(
 
 def errors(measurement: Measurement) -> set[str]:
     return {text for figures in measurement.operations.values() for text in figures.errors}.union(
-        measurement.findings)
+        measurement.findings
+    )

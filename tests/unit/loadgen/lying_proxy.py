@@ -14,7 +14,9 @@ from kvnode.proto import rpc_pb2
 
 @contextmanager
 def lying_proxy(
-    address: str, method: str, lie: Callable[[Any], object] = lambda _: None,
+    address: str,
+    method: str,
+    lie: Callable[[Any], object] = lambda _: None,
     intercept: Callable[[Any], Any] | None = None,
 ) -> Iterator[str]:
     """Yields the proxy's URL. `lie` edits each response of `method`, such as "Range", in place.
@@ -22,13 +24,17 @@ def lying_proxy(
 
     intercept: edits the only request of a call in place, or returns a response of its own.
     """
+
     class Handler(grpc.GenericRpcHandler):
         def service(self, call: grpc.HandlerCallDetails) -> grpc.RpcMethodHandler:
             def forward(requests: Iterator[bytes], context: Any) -> Iterator[bytes]:
                 send = channel.stream_stream(call.method)
                 try:
-                    yield from (falsify(send, requests) if call.method.endswith(f"/{method}")
-                                else send(requests))
+                    yield from (
+                        falsify(send, requests)
+                        if call.method.endswith(f"/{method}")
+                        else send(requests)
+                    )
                 except grpc.RpcError as error:
                     context.abort(error.code(), error.details())
 

@@ -31,26 +31,32 @@ def both(node: Node) -> str:
     return f"--target a={node.address} --target b={node.endpoint},{node.endpoint}"
 
 
-@pytest.mark.parametrize(("line", "status", "complaint"), [
-    ("putt", 128, "neither a file nor a built-in workload"),
-    ("put --slo fast", 128, "is not an objective"),
-    ("put --target http://a:1", 128, "write NAME=URL"),
-    ("put --target a=b:1 --target a=c:1", 128, "a new NAME"),
-    ("put --target a=@nowhere", 128, "no context nowhere"),
-    ("put --report no/such/report.html", 6, "a folder that exists"),
-    ("kubernetes --slo compact:max<1s --endpoints 127.0.0.1:1", 128, "needs --compact"),
-    ("put --endpoints al:secret@a:1", 128, "can't contain a user or a password"),
-    ("sweep put", 128, "needs --slo"),
-    pytest.param(f"compare {shlex.quote(__file__)}", 128, "was not written by", id="compare"),
-])
+@pytest.mark.parametrize(
+    ("line", "status", "complaint"),
+    [
+        ("putt", 128, "neither a file nor a built-in workload"),
+        ("put --slo fast", 128, "is not an objective"),
+        ("put --target http://a:1", 128, "write NAME=URL"),
+        ("put --target a=b:1 --target a=c:1", 128, "a new NAME"),
+        ("put --target a=@nowhere", 128, "no context nowhere"),
+        ("put --report no/such/report.html", 6, "a folder that exists"),
+        ("kubernetes --slo compact:max<1s --endpoints 127.0.0.1:1", 128, "needs --compact"),
+        ("put --endpoints al:secret@a:1", 128, "can't contain a user or a password"),
+        ("sweep put", 128, "needs --slo"),
+        pytest.param(f"compare {shlex.quote(__file__)}", 128, "was not written by", id="compare"),
+    ],
+)
 def test_wrong_arguments(bench: Bench, line: str, status: int, complaint: str) -> None:
     assert complaint in bench(line, status)
 
 
 def test_an_unreachable_target_prevents_all_load(bench: Bench, node: Node, client: Client) -> None:
     before = client.range("any").revision
-    said = bench(f"--target up={node.address} --target down=127.0.0.1:{free_ports(1)[0]} "
-                 "--command-timeout 3s", 1)
+    said = bench(
+        f"--target up={node.address} --target down=127.0.0.1:{free_ports(1)[0]} "
+        "--command-timeout 3s",
+        1,
+    )
     assert re.fullmatch(r"Error: target down can't be used: .*\nHint: is the node up.*\n", said)
     assert client.range("any").revision == before
 
@@ -58,7 +64,10 @@ def test_an_unreachable_target_prevents_all_load(bench: Bench, node: Node, clien
 def with_few_files(limit: str, line: str) -> subprocess.CompletedProcess[str]:
     return subprocess.run(
         ["sh", "-c", f'ulimit {limit}; exec "$0" -m kvnode bench {line}', sys.executable],
-        capture_output=True, text=True, timeout=300)
+        capture_output=True,
+        text=True,
+        timeout=300,
+    )
 
 
 def test_too_many_connections_prevent_all_load(node: Node, client: Client) -> None:
@@ -83,7 +92,8 @@ def test_targets_alternate_and_runs_can_be_compared(
     assert re.findall(r"(?m)^(.): put$", said) == list("abbaab")
     assert re.search(r"b / a +[\d.]+ × \[[\d.]+-[\d.]+\]", said)
     said = bench(
-        f"put {SMALL} --val-size 9 --endpoints {node.address} --slo p50<1us --save {new}", 1)
+        f"put {SMALL} --val-size 9 --endpoints {node.address} --slo p50<1us --save {new}", 1
+    )
     assert "missed p50<1us" in said
     said = bench(f"compare {old} {new} --report {tmp_path / 'report.html'}")
     assert "new / old/a" in said and "differs in: keys" in said
@@ -99,13 +109,26 @@ def test_a_sweep_reports_the_load_that_was_carried(bench: Bench, node: Node) -> 
 
 
 @pytest.mark.parametrize(
-    "number", [signal.SIGINT, pytest.param(signal.SIGTERM, marks=pytest.mark.slow)])
+    "number", [signal.SIGINT, pytest.param(signal.SIGTERM, marks=pytest.mark.slow)]
+)
 def test_a_signal_leaves_no_keys(node: Node, client: Client, number: int) -> None:
     """The signal comes twice, when the live view shows the load."""
     with subprocess.Popen(
-        [sys.executable, "-m", "kvnode", "bench", "kubernetes", "--kubernetes-nodes=100",
-         "--duration=10m", "--warm-up=0", "--endpoints", node.address],
-        stdout=subprocess.PIPE, stderr=subprocess.PIPE, encoding="utf-8",
+        [
+            sys.executable,
+            "-m",
+            "kvnode",
+            "bench",
+            "kubernetes",
+            "--kubernetes-nodes=100",
+            "--duration=10m",
+            "--warm-up=0",
+            "--endpoints",
+            node.address,
+        ],
+        stdout=subprocess.PIPE,
+        stderr=subprocess.PIPE,
+        encoding="utf-8",
         env=os.environ | {"FORCE_COLOR": "1", "TERM": "xterm"},
     ) as process:
         for text in ("100 nodes", "ms p99"):
@@ -130,9 +153,16 @@ def test_a_restricted_user_over_an_encrypted_port(bench: Bench, tmp_path: Path, 
     key_file.write_bytes(secret)
     (allowed := tmp_path / "allowed").write_bytes(public)
     curve = [f"--zmq-key-file={key_file}", f"--zmq-allowed-keys-file={allowed}"]
-    flags = ["--bcrypt-cost=4"] + (curve if way == "curve" else [
-        f"--cert-file={own.cert}", f"--key-file={own.key}", "--client-cert-auth",
-        f"--trusted-ca-file={authority.root.cert}"])
+    flags = ["--bcrypt-cost=4"] + (
+        curve
+        if way == "curve"
+        else [
+            f"--cert-file={own.cert}",
+            f"--key-file={own.key}",
+            "--client-cert-auth",
+            f"--trusted-ca-file={authority.root.cert}",
+        ]
+    )
     server = (Etcd if way == "etcd" else Node)(tmp_path / "data", *flags)
     if way == "curve":
         url = server.endpoint
@@ -168,15 +198,32 @@ def test_the_default_run_writes_at_most_100_mib(bench: Bench, node: Node, client
 @pytest.mark.skipif(not shutil.which("chromium"), reason="needs chromium")
 def test_a_browser_draws_the_report_offline(bench: Bench, node: Node, tmp_path: Path) -> None:
     report = tmp_path / "report.html"
-    bench(f"put --key-space-size 50 --rate 200 --duration 2s --rounds 1 --report {report} "
-          f"{both(node).replace('b=', '</script>=')}")
+    bench(
+        f"put --key-space-size 50 --rate 200 --duration 2s --rounds 1 --report {report} "
+        f"{both(node).replace('b=', '</script>=')}"
+    )
     shown = subprocess.run(
-        ["chromium", "--headless", "--no-sandbox", f"--user-data-dir={tmp_path / 'browser'}",
-         "--host-resolver-rules=MAP * ~NOTFOUND", "--enable-logging=stderr", "--dump-dom",
-         report.as_uri()], capture_output=True, text=True, check=True, timeout=300)
+        [
+            "chromium",
+            "--headless",
+            "--no-sandbox",
+            f"--user-data-dir={tmp_path / 'browser'}",
+            "--host-resolver-rules=MAP * ~NOTFOUND",
+            "--enable-logging=stderr",
+            "--dump-dom",
+            report.as_uri(),
+        ],
+        capture_output=True,
+        text=True,
+        check=True,
+        timeout=300,
+    )
     assert "CONSOLE" not in shown.stderr
     body = shown.stdout.rpartition("<body>")[2]
     assert re.findall(r'class="gtitle"[^>]*>([^<]*)', body) == [
-        "Latency by percentile", "Throughput over time", "p99 over time"]
+        "Latency by percentile",
+        "Throughput over time",
+        "p99 over time",
+    ]
     assert body.count('class="trace scatter') == 3 * 2
     assert "rate: 200" in body

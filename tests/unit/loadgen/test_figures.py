@@ -49,16 +49,21 @@ def test_a_long_series_stays_short_and_keeps_its_spike() -> None:
     assert max(tails) == 0.008192
 
 
-@pytest.mark.parametrize(("text", "failed", "missed"), [
-    ("p99<1ms, put:p50<=101us, rate>99", 0, []),
-    ("p99.9<1ms,max<1s", 0, ["p99.9<1ms (20.09 ms)"]),
-    ("p99<1ms", 1, ["no errors (1)"]),
-    ("p99<1ms,errors<1%", 1, []),
-    ("errors<1%,rate>100", 25, ["errors<1% (20%)", "rate>100 (100/s)"]),
-])
+@pytest.mark.parametrize(
+    ("text", "failed", "missed"),
+    [
+        ("p99<1ms, put:p50<=101us, rate>99", 0, []),
+        ("p99.9<1ms,max<1s", 0, ["p99.9<1ms (20.09 ms)"]),
+        ("p99<1ms", 1, ["no errors (1)"]),
+        ("p99<1ms,errors<1%", 1, []),
+        ("errors<1%,rate>100", 25, ["errors<1% (20%)", "rate>100 (100/s)"]),
+    ],
+)
 def test_objectives(text: str, failed: int, missed: list[str]) -> None:
-    assert misses(parse_objectives(text, [PUT]),
-                  [measurement([100] * 99 + [20_000], failed)]) == missed
+    assert (
+        misses(parse_objectives(text, [PUT]), [measurement([100] * 99 + [20_000], failed)])
+        == missed
+    )
 
 
 def test_a_measurement_without_a_success_meets_no_latency() -> None:
@@ -66,8 +71,12 @@ def test_a_measurement_without_a_success_meets_no_latency() -> None:
 
 
 def run_of(*measurements: Measurement) -> Run:
-    return Run(targets={"a": ""}, cases=[Case(PUT, {"a": list(measurements)})], objectives="p99<1h",
-               verified=True)
+    return Run(
+        targets={"a": ""},
+        cases=[Case(PUT, {"a": list(measurements)})],
+        objectives="p99<1h",
+        verified=True,
+    )
 
 
 def test_a_load_that_the_quota_cut_short_meets_no_objective() -> None:
@@ -85,9 +94,16 @@ def test_a_run_that_could_not_be_checked_does_not_claim_to_be_correct() -> None:
     assert failures(run_of(unchecked)) and not conclusions(run_of(unchecked))
 
 
-@pytest.mark.parametrize(("failed", "gap", "objectives", "passes"), [
-    (10, 0.4, "", True), (11, 0, "", False), (11, 0, "errors<60%", True), (1, 0.6, "", False),
-    (0, 0.6, "", True)])
+@pytest.mark.parametrize(
+    ("failed", "gap", "objectives", "passes"),
+    [
+        (10, 0.4, "", True),
+        (11, 0, "", False),
+        (11, 0, "errors<60%", True),
+        (1, 0.6, "", False),
+        (0, 0.6, "", True),
+    ],
+)
 def test_a_run_that_mostly_fails_has_failed(
     failed: int, gap: float, objectives: str, passes: bool
 ) -> None:
@@ -127,7 +143,13 @@ def test_unanswered_requests_are_latencies_but_not_throughput() -> None:
 def test_saved_runs_have_plain_percentiles() -> None:
     saved = json.loads(run_of(measurement(list(range(1, 101)))).encode())
     assert saved["cases"][0]["measurements"]["a"][0]["operations"]["put"]["latency_ms"] == {
-        "p50": 0.05, "p90": 0.09, "p95": 0.095, "p99": 0.099, "p99.9": 0.1, "max": 0.1}
+        "p50": 0.05,
+        "p90": 0.09,
+        "p95": 0.095,
+        "p99": 0.099,
+        "p99.9": 0.1,
+        "max": 0.1,
+    }
 
 
 @pytest.mark.parametrize("rounds", [1, 2])
@@ -142,8 +164,9 @@ def test_a_narrow_terminal_shows_each_figure(
     monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str], width: int
 ) -> None:
     monkeypatch.setenv("COLUMNS", str(width))
-    measurements = {name: [measurement([1_234_567] * 4321, 98_765)] * 2
-                    for name in ("production", "staging")}
+    measurements = {
+        name: [measurement([1_234_567] * 4321, 98_765)] * 2 for name in ("production", "staging")
+    }
     run = Run(targets=dict.fromkeys(measurements, ""), cases=[Case(PUT, measurements)])
     print_run(run)
     said = capsys.readouterr().out
@@ -159,7 +182,7 @@ def test_the_report_tells_the_break_between_rounds_from_an_outage() -> None:
 @pytest.mark.slow(seconds=5)
 def test_the_legend_names_the_errors_of_a_target_once() -> None:
     rounds = [measurement([100]) for _ in range(3)]
-    for errors, one in enumerate(rounds):       # the first round has none
+    for errors, one in enumerate(rounds):  # the first round has none
         one.series = [Point(seconds=1, rate=10, p99=0.1, errors=errors)]
     rates, _ = _over_time(Case(PUT, {"a": rounds, "b": rounds}), {"a": "red", "b": "blue"})
     legend = [trace.name for trace in rates.data if trace.showlegend is not False]

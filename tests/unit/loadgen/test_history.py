@@ -22,31 +22,55 @@ from tests.support.node import Node
 from tests.unit.loadgen.loads import errors, needs_etcd, url
 from tests.unit.loadgen.lying_proxy import lying_proxy
 
-WRITES = {"put": {"kind": "put"}, "batch": {"kind": "batch", "txn_ops": 3},
-          "swap": {"kind": "swap"}, "delete": {"kind": "delete"}}
-READS = {"range": {"kind": "range"}, "scan": {"kind": "range", "limit": 3},
-         "list": {"kind": "list", "limit": 9}, "count": {"kind": "count"},
-         "names": {"kind": "range", "limit": 3, "keys_only": True}}
-EVERYTHING = WRITES | READS | {
-    f"local-{name}": one | {"serializable": True} for name, one in READS.items()
-} | {f"{how}-{name}": one | {"distribution": how, "weight": 0.02}
-     for name, one in WRITES.items() for how in ("new", "latest")}
+WRITES = {
+    "put": {"kind": "put"},
+    "batch": {"kind": "batch", "txn_ops": 3},
+    "swap": {"kind": "swap"},
+    "delete": {"kind": "delete"},
+}
+READS = {
+    "range": {"kind": "range"},
+    "scan": {"kind": "range", "limit": 3},
+    "list": {"kind": "list", "limit": 9},
+    "count": {"kind": "count"},
+    "names": {"kind": "range", "limit": 3, "keys_only": True},
+}
+EVERYTHING = (
+    WRITES
+    | READS
+    | {f"local-{name}": one | {"serializable": True} for name, one in READS.items()}
+    | {
+        f"{how}-{name}": one | {"distribution": how, "weight": 0.02}
+        for name, one in WRITES.items()
+        for how in ("new", "latest")
+    }
+)
 FIELDS = ("key", "value", "create_revision", "mod_revision", "version", "lease")
 RECORDS = {"Range": "kvs", "Txn": "responses.response_range.kvs", "Watch": "events.kv"}
 PLACES = [
     *((method, f"{path}.{field}") for method, path in RECORDS.items() for field in FIELDS),
     *(("Watch", f"events.prev_kv.{field}") for field in FIELDS),
     *((method, "header.revision") for method in ("Put", "Txn")),
-    ("Range", "kvs"), ("Range", "count"), ("Range", "more"), ("Txn", "succeeded"),
-    ("Txn", "responses"), ("Watch", "events"), ("Watch", "events.type"), ("Watch", "watch_id"),
+    ("Range", "kvs"),
+    ("Range", "count"),
+    ("Range", "more"),
+    ("Txn", "succeeded"),
+    ("Txn", "responses"),
+    ("Watch", "events"),
+    ("Watch", "events.type"),
+    ("Watch", "watch_id"),
 ]
 
 
 def mixed(operations: dict[str, Any], count: int, **fields: Any) -> Workload:
-    return build_workload({
-        "operations": operations, "keys": {"a": {"count": count, "leases": 2, "value_size": 20}},
-        "watchers": [{"prev_kv": True, "streams": 2, "per_stream": 2},
-                     {"progress_every": 0.1}], **fields})
+    return build_workload(
+        {
+            "operations": operations,
+            "keys": {"a": {"count": count, "leases": 2, "value_size": 20}},
+            "watchers": [{"prev_kv": True, "streams": 2, "per_stream": 2}, {"progress_every": 0.1}],
+            **fields,
+        }
+    )
 
 
 def run_with_lies(
@@ -54,10 +78,15 @@ def run_with_lies(
 ) -> Measurement:
     """The lies begin after the keys are loaded."""
     lying = False
-    with lying_proxy(
-        node.address, method, lambda response: lying and lie(response),
-        intercept and (lambda request: intercept(request) if lying else None),
-    ) as proxy, sandbox.Sandbox(Target("test", [proxy], 60), verify=True) as box:
+    with (
+        lying_proxy(
+            node.address,
+            method,
+            lambda response: lying and lie(response),
+            intercept and (lambda request: intercept(request) if lying else None),
+        ) as proxy,
+        sandbox.Sandbox(Target("test", [proxy], 60), verify=True) as box,
+    ):
         box.prepare(workload)
         lying = True
         return box.run(workload)
@@ -109,8 +138,12 @@ def test_a_scan_that_skips_a_key_is_found(node: Node) -> None:
             response.more = True
 
     measurement = run_with_lies(
-        node, mixed({"scan": READS["scan"]}, 20, total=20, clients=1), "Range", skip,
-        lambda request: setattr(request, "limit", request.limit and 4))
+        node,
+        mixed({"scan": READS["scan"]}, 20, total=20, clients=1),
+        "Range",
+        skip,
+        lambda request: setattr(request, "limit", request.limit and 4),
+    )
     assert errors(measurement) == {"wrong: a key is missing"}
 
 

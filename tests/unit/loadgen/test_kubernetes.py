@@ -30,13 +30,21 @@ RECORDING = (ROOT / "bench" / "kubernetes_recording.txt").read_text()
 SECONDS, NODES = map(int, re.findall(r"(\d+) s, (\d+) nodes", RECORDING)[0])
 WRITE = "Txn (create|update)( lease)? +"
 ROWS = {
-    "node-lease": WRITE + "leases/kube-node-lease", "leader-lease": WRITE + "leases/kube-system",
-    "node-status": WRITE + "minions", "pod-write": WRITE + "pods", "pod-delete": "Txn delete",
-    "pod-read": "Range +pods", "deployment": WRITE + "deployments",
-    "replicaset": WRITE + "replicasets", "endpointslice": WRITE + "endpointslices",
-    "endpoints": WRITE + "services/endpoints", "event-write": WRITE + "events",
-    "other-read": "Range +(deployments|replicasets|events)", "revision": "Range, no such key",
-    "event-count": "Range range_end count_only", "cache-check": "Range .*limit=10000 +pods",
+    "node-lease": WRITE + "leases/kube-node-lease",
+    "leader-lease": WRITE + "leases/kube-system",
+    "node-status": WRITE + "minions",
+    "pod-write": WRITE + "pods",
+    "pod-delete": "Txn delete",
+    "pod-read": "Range +pods",
+    "deployment": WRITE + "deployments",
+    "replicaset": WRITE + "replicasets",
+    "endpointslice": WRITE + "endpointslices",
+    "endpoints": WRITE + "services/endpoints",
+    "event-write": WRITE + "events",
+    "other-read": "Range +(deployments|replicasets|events)",
+    "revision": "Range, no such key",
+    "event-count": "Range range_end count_only",
+    "cache-check": "Range .*limit=10000 +pods",
 }
 
 
@@ -55,7 +63,8 @@ def test_the_rates_and_watches_are_the_recorded_ones() -> None:
     caches = [one for one in workload.watchers if one.progress_notify and one.prev_kv]
     assert sum(one.streams for one in caches) == recorded("watch range_end prev_kv progress_notify")
     assert sum(one.streams * SECONDS / one.progress_every for one in caches) == pytest.approx(
-        recorded("Watch progress_request"), rel=0.03)
+        recorded("Watch progress_request"), rel=0.03
+    )
 
 
 @pytest.mark.parametrize(("name", "physical"), [("kubernetes", False), ("put", True)])
@@ -63,8 +72,10 @@ def test_a_compaction_is_physical_as_the_file_says(node: Node, name: str, physic
     workload = read_workload(name, compact_interval=0.001, total=3, count=2, clients=1, streams=1)
     workload.operations = {"compact": workload.operations["compact"]}
     seen: list[Any] = []
-    with lying_proxy(node.address, "Compact", intercept=seen.append) as proxy, \
-            Sandbox(Target("test", [proxy], 60), compact=True) as sandbox:
+    with (
+        lying_proxy(node.address, "Compact", intercept=seen.append) as proxy,
+        Sandbox(Target("test", [proxy], 60), compact=True) as sandbox,
+    ):
         sandbox.prepare(workload)
         seen.clear()
         sandbox.run(workload)
@@ -74,15 +85,24 @@ def test_a_compaction_is_physical_as_the_file_says(node: Node, name: str, physic
 def test_an_ignored_progress_request_is_repeated_until_the_timeout() -> None:
     sent: list[Any] = []
     call = SimpleNamespace(send=lambda data, _: sent.append(rpc_pb2.WatchRequest.FromString(data)))
-    stream = WatchStream(0, KeySet(b"/a/", 1, 0, (1, 1), None),
-                         Watchers(progress_notify=True, progress_every=10), 5, Tally(), 0.5)
+    stream = WatchStream(
+        0,
+        KeySet(b"/a/", 1, 0, (1, 1), None),
+        Watchers(progress_notify=True, progress_every=10),
+        5,
+        Tally(),
+        0.5,
+    )
     stream.open(call)
     assert sent.pop().create_request.progress_notify
     stream.on_message(rpc_pb2.WatchResponse(watch_id=1, created=True).SerializeToString(), 0)
 
     def asked(first_ms: int, last_ms: int, running: bool = True) -> list[int]:
-        return [ms for ms in range(first_ms, last_ms, 50)
-                if stream.ask_progress(ms * 10**6, running, 250 * 10**6)]
+        return [
+            ms
+            for ms in range(first_ms, last_ms, 50)
+            if stream.ask_progress(ms * 10**6, running, 250 * 10**6)
+        ]
 
     assert asked(1000, 16_050) == [6000, 6100, 6200, 16_000]
     answer = rpc_pb2.WatchResponse(header={"revision": 9}, watch_id=-1)
@@ -91,7 +111,7 @@ def test_an_ignored_progress_request_is_repeated_until_the_timeout() -> None:
     assert asked(26_050, 40_000, running=False) == [26_100, 26_200]
     assert all(request.HasField("progress_request") for request in sent)
     stream.open(call)
-    assert sent[-1].create_request.start_revision == 10     # after the notification
+    assert sent[-1].create_request.start_revision == 10  # after the notification
 
 
 class UntilProgress(Observer):
@@ -101,10 +121,17 @@ class UntilProgress(Observer):
 
 @pytest.mark.parametrize("way", ["grpc", "native", ETCD])
 def test_progress_requests_are_timed_apart(node: Node, tmp_path: Path, way: str) -> None:
-    workload = build_workload({
-        "duration": 60, "warm_up": 0, "rate": 100, "conns": 1,
-        "keys": {"a": {"count": 2, "preload": False}}, "operations": {"put": {"kind": "put"}},
-        "watchers": [{"progress_every": "1ms", "per_stream": 2}]})
+    workload = build_workload(
+        {
+            "duration": 60,
+            "warm_up": 0,
+            "rate": 100,
+            "conns": 1,
+            "keys": {"a": {"count": 2, "preload": False}},
+            "operations": {"put": {"kind": "put"}},
+            "watchers": [{"progress_every": "1ms", "per_stream": 2}],
+        }
+    )
 
     def check(server: Node | Etcd) -> None:
         measurement = load(url(server, way), workload, UntilProgress())

@@ -41,14 +41,30 @@ def test_the_totals_match_the_servers_counters(node: Node, client: Client, tmp_p
     (tmp_path / "locustfile.py").write_text(LOCUSTFILE)
     (tmp_path / "shop.yaml").write_text(WORKLOAD)
     locust, (port,) = [sys.executable, "-m", "locust"], free_ports(1)
-    workers = [subprocess.Popen([*locust, "--worker", f"--master-port={port}"], cwd=tmp_path)
-               for _ in range(2)]
+    workers = [
+        subprocess.Popen([*locust, "--worker", f"--master-port={port}"], cwd=tmp_path)
+        for _ in range(2)
+    ]
     try:
         master = subprocess.run(
-            [*locust, "--master", "--master-bind-host=127.0.0.1", f"--master-bind-port={port}",
-             "--expect-workers=2", "--headless", "--users=2", "--spawn-rate=2", "--run-time=10s",
-             "--json", f"--host=http://{node.address}"],
-            cwd=tmp_path, stdout=subprocess.PIPE, check=True, timeout=200)
+            [
+                *locust,
+                "--master",
+                "--master-bind-host=127.0.0.1",
+                f"--master-bind-port={port}",
+                "--expect-workers=2",
+                "--headless",
+                "--users=2",
+                "--spawn-rate=2",
+                "--run-time=10s",
+                "--json",
+                f"--host=http://{node.address}",
+            ],
+            cwd=tmp_path,
+            stdout=subprocess.PIPE,
+            check=True,
+            timeout=200,
+        )
         assert [worker.wait(60) for worker in workers] == [0, 0]
     finally:
         for worker in workers:

@@ -55,8 +55,9 @@ def test_a_load_stops_before_the_quota(tmp_path: Path, way: str, value_size: int
         with pytest.raises(QuotaError):
             load(url(server), read_workload("put"))
         for _ in range(3):
-            measurement = load(url(server),
-                               read_workload("bulk", value_size=value_size, duration=600))
+            measurement = load(
+                url(server), read_workload("bulk", value_size=value_size, duration=600)
+            )
             assert measurement.reached_quota and not errors(measurement)
         assert 4 * MIB < client.status().db_size_in_use < 0.8 * 16 * MIB
 
@@ -97,6 +98,7 @@ def test_a_user_who_may_not_list_leases_takes_a_small_share(tmp_path: Path) -> N
 @pytest.mark.parametrize("way", ["grpc", "etcd"])
 def test_runs_that_do_not_see_each_other_load_their_keys_in_parts(tmp_path: Path, way: str) -> None:
     """The keys of each of the six fit into the store, but those of two do not."""
+
     def fill(count: int) -> None:
         with Sandbox(target, verify=True) as sandbox:
             workload = read_workload("range", count=count, value_size=100 * 1024, total=1)
@@ -117,21 +119,26 @@ def test_runs_that_do_not_see_each_other_load_their_keys_in_parts(tmp_path: Path
 
 
 @pytest.mark.slow(seconds=40)
-@pytest.mark.parametrize("how", [
-    "put --val-size 4096 --key-space-size 50", "bulk --val-size 8", "locust"])
+@pytest.mark.parametrize(
+    "how", ["put --val-size 4096 --key-space-size 50", "bulk --val-size 8", "locust"]
+)
 @pytest.mark.parametrize("way", ["grpc", "etcd"])
 def test_many_runs_together_stay_below_the_quota(tmp_path: Path, way: str, how: str) -> None:
     """Deleting the tiny keys of `bulk` takes about as much room as writing them."""
     (tmp_path / "locustfile.py").write_text(LOCUSTFILE)
     with server_with_quota(tmp_path / "data", way, 48) as server:
-        lines = [f"kvnode bench {how} --duration 2m --endpoints {url(server)} --prefix /{number}/"
-                 for number in range(8)]
+        lines = [
+            f"kvnode bench {how} --duration 2m --endpoints {url(server)} --prefix /{number}/"
+            for number in range(8)
+        ]
         if how == "locust":
             lines = [f"locust --headless -u 8 -r 8 --only-summary --host {url(server)}"]
         with Client(url(server), timeout=60) as client:
             for _ in range(2):
-                for process in [subprocess.Popen([sys.executable, "-m", *line.split()],
-                                                 cwd=tmp_path) for line in lines]:
+                for process in [
+                    subprocess.Popen([sys.executable, "-m", *line.split()], cwd=tmp_path)
+                    for line in lines
+                ]:
                     process.wait(180)
                 assert 4 * MIB < client.status().db_size_in_use < 0.8 * 48 * MIB
             assert not client.range("", prefix=True).kvs and not client.leases().leases

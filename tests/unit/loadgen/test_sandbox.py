@@ -98,7 +98,8 @@ def test_a_rate_that_is_out_of_reach_leaves_no_request_uncounted(
 ) -> None:
     """The million requests of a warm-up are not errors. One client never gets beyond them."""
     workload = read_workload(
-        "put", preload=False, rate=1e7, duration=0.1, warm_up=warm_up, clients=1)
+        "put", preload=False, rate=1e7, duration=0.1, warm_up=warm_up, clients=1
+    )
     figures = load(url(node), workload).operations[ALL]
     unsent = figures.errors["not sent: the load fell behind its rate"]
     assert unsent + (0 if warm_up else figures.count) == 1_000_000
@@ -109,6 +110,7 @@ def test_a_rate_that_is_out_of_reach_leaves_no_request_uncounted(
 @pytest.mark.parametrize("way", ["grpc", "native"])
 def test_a_second_without_a_server_shows_in_the_percentiles(node: Node, way: str) -> None:
     """With one client, only one request is in flight during that second. 200 were planned."""
+
     def pause() -> None:
         node.signal_processes(signal.SIGSTOP, "gateway")
         time.sleep(1)
@@ -140,7 +142,8 @@ class Freeze(Observer):
 def test_a_freeze_at_the_end_shows_in_the_percentiles_and_charts(node: Node, clients: int) -> None:
     """With one client, most of the delayed requests are never sent."""
     workload = read_workload(
-        "range", preload=False, rate=50, clients=clients, warm_up=0, duration=4)
+        "range", preload=False, rate=50, clients=clients, warm_up=0, duration=4
+    )
     measurement = load(url(node), workload, Freeze(node, 90))
     figures = measurement.operations[ALL]
     assert figures.count + figures.failed == 200 and bool(figures.failed) == (clients == 1)
@@ -167,8 +170,10 @@ def test_one_slow_response_does_not_lower_the_rate(node: Node, end: dict[str, in
 @pytest.mark.slow(seconds=10)
 def test_a_request_that_timed_out_is_in_the_percentiles(node: Node) -> None:
     ended = threading.Event()
-    with lying_proxy(node.address, "Put", lambda _: ended.wait(60)) as proxy, Sandbox(
-            target := Target("test", [proxy], 60)) as sandbox:
+    with (
+        lying_proxy(node.address, "Put", lambda _: ended.wait(60)) as proxy,
+        Sandbox(target := Target("test", [proxy], 60)) as sandbox,
+    ):
         sandbox.target = replace(target, timeout=2)
         figures = sandbox.run(read_workload("put", preload=False, total=3)).operations[ALL]
         ended.set()
@@ -180,8 +185,15 @@ def test_kept_keys_serve_the_next_run(node: Node, client: Client) -> None:
         return Sandbox(Target("test", [url(node)], 60), parent="/kept/", verify=True, keep=True)
 
     def records(operation: dict[str, Any], **fields: Any) -> Workload:
-        return build_workload({"keys": {"a": {"count": 250}}, "operations": {"x": operation},
-                               "total": 20, "clients": 1, **fields})
+        return build_workload(
+            {
+                "keys": {"a": {"count": 250}},
+                "operations": {"x": operation},
+                "total": 20,
+                "clients": 1,
+                **fields,
+            }
+        )
 
     with sandbox() as first, sandbox() as beside:
         assert beside.prefix != first.prefix
@@ -246,17 +258,32 @@ def test_the_run_survives_a_failure_while_it_loads_the_keys(node: Node) -> None:
         if failures:
             raise failures.pop()
 
-    with lying_proxy(node.address, "Txn", fail_once) as proxy, Sandbox(
-            Target("test", [proxy]), verify=True) as sandbox:
+    with (
+        lying_proxy(node.address, "Txn", fail_once) as proxy,
+        Sandbox(Target("test", [proxy]), verify=True) as sandbox,
+    ):
         measurement = sandbox.run(read_workload("range", count=300, total=20))
     assert not failures and not errors(measurement) and measurement.operations[ALL].keys == 20
 
 
 def test_a_scan_may_start_at_a_deleted_key(node: Node) -> None:
-    assert not errors(load(url(node), build_workload({
-        "total": 500, "keys": {"a": {"count": 5}}, "clients": 5,
-        "operations": {"put": {"kind": "put"}, "delete": {"kind": "delete"},
-                       "scan": {"kind": "range", "limit": 2}}})))
+    assert not errors(
+        load(
+            url(node),
+            build_workload(
+                {
+                    "total": 500,
+                    "keys": {"a": {"count": 5}},
+                    "clients": 5,
+                    "operations": {
+                        "put": {"kind": "put"},
+                        "delete": {"kind": "delete"},
+                        "scan": {"kind": "range", "limit": 2},
+                    },
+                }
+            ),
+        )
+    )
 
 
 def test_a_compaction_with_nothing_to_discard_is_no_error(node: Node) -> None:
@@ -272,7 +299,8 @@ def test_requests_and_watches_leave_a_frozen_member(tmp_path: Path, way: str) ->
     try:
         cluster.start()
         freeze = Disturbance(
-            lambda: cluster.nodes[2].signal_processes(signal.SIGSTOP, "gateway"), 1000)
+            lambda: cluster.nodes[2].signal_processes(signal.SIGSTOP, "gateway"), 1000
+        )
         target = Target(way, [url(member, way) for member in cluster.nodes])
         with Sandbox(target, freeze, verify=True) as sandbox:
             measurement = sandbox.run(workload)
@@ -298,11 +326,19 @@ def test_the_load_logs_in_again_when_its_token_ends(tmp_path: Path, way: str) ->
 
 def test_a_sole_client_uses_the_first_endpoint(node: Node) -> None:
     """The clients of an operation with its own rate must not push it to another one."""
-    workload = build_workload({
-        "total": 5, "clients": 1, "conns": 2, "keys": {"a": {"count": 1}},
-        "operations": {"read": {"kind": "range"}, "put": {"kind": "put", "every": "1h"}}})
+    workload = build_workload(
+        {
+            "total": 5,
+            "clients": 1,
+            "conns": 2,
+            "keys": {"a": {"count": 1}},
+            "operations": {"read": {"kind": "range"}, "put": {"kind": "put", "every": "1h"}},
+        }
+    )
     seen: list[Any] = []
-    with lying_proxy(node.address, "Range", lambda r: seen.extend(r.kvs)) as proxy, \
-            Sandbox(Target("test", [proxy, url(node)], 60)) as sandbox:
+    with (
+        lying_proxy(node.address, "Range", lambda r: seen.extend(r.kvs)) as proxy,
+        Sandbox(Target("test", [proxy, url(node)], 60)) as sandbox,
+    ):
         sandbox.run(workload)
     assert len(seen) == 5

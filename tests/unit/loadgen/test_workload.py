@@ -22,30 +22,36 @@ GUIDE = ROOT / "docs/guides/run-a-load-test.md"
 REFERENCE = ROOT / "docs/reference/load-generator.md"
 
 
-@pytest.mark.parametrize(("text", "complaint"), [
-    ("", "must be a mapping"),
-    ("keys: [\n", "line 2"),
-    ("\udcff", "invalid start byte"),
-    (KEYS, "missing required field `operations`"),
-    (KEYS + PUT + "client: 5", "unknown field `client`"),
-    (KEYS + PUT + "clients: 0", ">= 1 at `clients`"),
-    (KEYS + PUT + "duration: soon", "`duration` must be a duration"),
-    (KEYS + PUT + "duration: 0", "never end"),
-    (KEYS + PUT + "rate: .nan", "at `rate`"),
-    (KEYS + PUT + "watchers: [{keys: b}]", "`keys: b` must name one of a"),
-    (PUT + "keys: {a: {count: many}}", "keys.a: Expected `int`"),
-    (PUT + "keys: {a: {count: 2 per node}}", "needs a number of `nodes`"),
-    (PUT + "keys: {a: {value_size: 1GiB}}", "larger than"),
-    ("keys: {a: {}, b: {value_size: 1GiB}}\noperations: {x: {kind: put, keys: a}}", "keys.b: "),
-    (KEYS + "operations: {x: {kind: put}, x: {kind: range}}", "`x` appears twice (line 2)"),
-    (PUT + "keys: {a/b: {}}", "can't be a name"),
-    (KEYS + "operations: {x: {kind: putt}}", "operations.x: `kind: putt` must be one of put"),
-    (KEYS + "operations: {x: {kind: put, distribution: zipf}}", "must be one of uniform, zipfian"),
-    (KEYS + "operations: {x: {kind: put, limit: 5}}", "`limit` is only for"),
-    (KEYS + "operations: {x: {kind: put, rate: 5, every: 1s}}", "only one of"),
-    (KEYS + "operations: {x: {kind: keep-alive}}", "no `leases`"),
-    (KEYS + "operations: {x: {kind: compact}}", "needs `every`"),
-])
+@pytest.mark.parametrize(
+    ("text", "complaint"),
+    [
+        ("", "must be a mapping"),
+        ("keys: [\n", "line 2"),
+        ("\udcff", "invalid start byte"),
+        (KEYS, "missing required field `operations`"),
+        (KEYS + PUT + "client: 5", "unknown field `client`"),
+        (KEYS + PUT + "clients: 0", ">= 1 at `clients`"),
+        (KEYS + PUT + "duration: soon", "`duration` must be a duration"),
+        (KEYS + PUT + "duration: 0", "never end"),
+        (KEYS + PUT + "rate: .nan", "at `rate`"),
+        (KEYS + PUT + "watchers: [{keys: b}]", "`keys: b` must name one of a"),
+        (PUT + "keys: {a: {count: many}}", "keys.a: Expected `int`"),
+        (PUT + "keys: {a: {count: 2 per node}}", "needs a number of `nodes`"),
+        (PUT + "keys: {a: {value_size: 1GiB}}", "larger than"),
+        ("keys: {a: {}, b: {value_size: 1GiB}}\noperations: {x: {kind: put, keys: a}}", "keys.b: "),
+        (KEYS + "operations: {x: {kind: put}, x: {kind: range}}", "`x` appears twice (line 2)"),
+        (PUT + "keys: {a/b: {}}", "can't be a name"),
+        (KEYS + "operations: {x: {kind: putt}}", "operations.x: `kind: putt` must be one of put"),
+        (
+            KEYS + "operations: {x: {kind: put, distribution: zipf}}",
+            "must be one of uniform, zipfian",
+        ),
+        (KEYS + "operations: {x: {kind: put, limit: 5}}", "`limit` is only for"),
+        (KEYS + "operations: {x: {kind: put, rate: 5, every: 1s}}", "only one of"),
+        (KEYS + "operations: {x: {kind: keep-alive}}", "no `leases`"),
+        (KEYS + "operations: {x: {kind: compact}}", "needs `every`"),
+    ],
+)
 def test_a_mistake_gets_one_sentence(tmp_path: Path, text: str, complaint: str) -> None:
     path = tmp_path / "bad.yaml"
     path.write_text(text, errors="surrogateescape")
@@ -57,11 +63,13 @@ def test_a_mistake_gets_one_sentence(tmp_path: Path, text: str, complaint: str) 
 def test_kubernetes_grows_with_its_nodes() -> None:
     workload = read_workload("kubernetes", nodes=5000)
     assert (workload.keys["leases"].count, workload.operations["node-lease"].rate) == (5000, 500)
-    gc.collect()    # see workload.Span
+    gc.collect()  # see workload.Span
 
 
-@pytest.mark.parametrize(("name", "change"), [
-    ("put", "nodes"), ("put", "limit"), ("range", "txn_ops"), ("kubernetes", "rate")])
+@pytest.mark.parametrize(
+    ("name", "change"),
+    [("put", "nodes"), ("put", "limit"), ("range", "txn_ops"), ("kubernetes", "rate")],
+)
 def test_a_change_without_an_effect_is_refused(name: str, change: str) -> None:
     with pytest.raises(ConfigError, match=change):
         read_workload(name, **{change: 5})
@@ -71,8 +79,12 @@ def test_the_pages_have_a_valid_example_and_every_field(tmp_path: Path) -> None:
     text = REFERENCE.read_text()
     (tmp_path / "shop.yaml").write_text(re.findall(r"(?s)```yaml\n(.*?)```", GUIDE.read_text())[0])
     assert read_workload(str(tmp_path / "shop.yaml")).watchers
-    assert not [field for kind in (Workload, KeyShape, Operation, Watchers)
-                for field in kind.__struct_fields__ if f"`{field}`" not in text]
+    assert not [
+        field
+        for kind in (Workload, KeyShape, Operation, Watchers)
+        for field in kind.__struct_fields__
+        if f"`{field}`" not in text
+    ]
 
 
 def drawn(name: str, **changes: Any) -> np.ndarray:
@@ -94,7 +106,8 @@ def test_a_plan_follows_the_rate_the_weights_and_zipfs_law() -> None:
 def test_the_ten_hottest_keys_get_the_share_that_ycsb_gives_them(count: int) -> None:
     keys = drawn("ycsb-c", count=count)[2]
     assert np.sort(np.unique(keys, return_counts=True)[1])[-10:].sum() / len(keys) == pytest.approx(
-        0.12, abs=0.005)
+        0.12, abs=0.005
+    )
 
 
 def test_the_seed_decides_the_plan() -> None:

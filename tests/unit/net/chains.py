@@ -32,8 +32,10 @@ class Chains(NamedTuple):
 
 def key_usage(*allowed: str) -> x509.KeyUsage:
     """Returns an extension that allows only these usages."""
-    names = ("digital_signature content_commitment key_encipherment data_encipherment "
-             "key_agreement key_cert_sign crl_sign encipher_only decipher_only")
+    names = (
+        "digital_signature content_commitment key_encipherment data_encipherment "
+        "key_agreement key_cert_sign crl_sign encipher_only decipher_only"
+    )
     return x509.KeyUsage(**{name: name in allowed for name in names.split()})
 
 
@@ -71,7 +73,8 @@ class _Maker:
         """Returns a certificate whose authority key id names the issuer's serial number."""
         made = issuer.root.made
         key_id = x509.AuthorityKeyIdentifier(
-            b"id", [x509.DirectoryName(made.issuer)], made.serial_number)
+            b"id", [x509.DirectoryName(made.issuer)], made.serial_number
+        )
         return self.leaf(issuer, *sent, more=[key_id], **more)
 
     def after_renewal(self, **more: Any) -> Authority:
@@ -94,7 +97,8 @@ def make_chains(folder: Path) -> Chains:
     below_short, below_long = m.ca(short), m.ca(long)
     successor, forged = m.ca(root, cn="root"), m.ca(cn="root")
     policies = x509.CertificatePolicies(
-        [x509.PolicyInformation(x509.ObjectIdentifier("1.2.3.4"), None)])
+        [x509.PolicyInformation(x509.ObjectIdentifier("1.2.3.4"), None)]
+    )
     with_policies = m.ca(root, critical=[policies])
     only_go = {
         "a renewed CA": m.pinned(old),
@@ -104,20 +108,23 @@ def make_chains(folder: Path) -> Chains:
         "a renewed intermediate CA": m.pinned(below, m.renewed(below, root)),
         "a CA renewed with another key id": m.leaf(
             m.after_renewal(more=key_ids[:1]),
-            more=[x509.AuthorityKeyIdentifier.from_issuer_subject_key_identifier(key_ids[1])]),
+            more=[x509.AuthorityKeyIdentifier.from_issuer_subject_key_identifier(key_ids[1])],
+        ),
         "the second of two CAs with one name": m.leaf(twins[1]),
         "another CA with that name allows no intermediate": m.leaf(below_long, below_long),
         "the name of its CA": m.leaf(root, cn="root"),
         "a new CA with the name of the one that signed it": m.leaf(successor, successor),
         "for any use": m.leaf(root, uses=(ANY,)),
         "for any use, with critical policies": m.leaf(
-            with_policies, with_policies, uses=(ANY,), critical=[policies]),
+            with_policies, with_policies, uses=(ANY,), critical=[policies]
+        ),
         "a CA for any use": m.leaf(for_any, for_any),
     }
     good = {
         "the first of two CAs with one name": m.leaf(twins[0]),
-        "an extension that is not strict DER": m.leaf(root, more=[x509.UnrecognizedExtension(
-            x509.IssuerAlternativeName.oid, b"\x30\x00")]),
+        "an extension that is not strict DER": m.leaf(
+            root, more=[x509.UnrecognizedExtension(x509.IssuerAlternativeName.oid, b"\x30\x00")]
+        ),
         "a trusted intermediate CA": m.leaf(m.ca(m.ca(), trust=True)),
     }
     mail, no_ca = (ExtendedKeyUsageOID.EMAIL_PROTECTION,), m.ca(old, is_authority=False)
@@ -129,7 +136,8 @@ def make_chains(folder: Path) -> Chains:
         "a third CA with that name": m.leaf(forger),
         "a third CA with that name, which is sent": m.leaf(forger, forger),
         "CAs with that name that sign each other": m.leaf(
-            forged, *(m.renewed(forged) for _ in range(20))),
+            forged, *(m.renewed(forged) for _ in range(20))
+        ),
         "an unknown CA": m.pinned(m.ca()),
         "an unknown CA, for any use": m.leaf(m.ca(), uses=(ANY,)),
         "signed by itself, with a CA's name": m.leaf(root, cn="twin", own=True),

@@ -39,8 +39,10 @@ def huge_exponent() -> Any:
 
 def test_a_chain_of_cas_with_one_name_and_a_huge_exponent_is_cheap(tmp_path: Path) -> None:
     ca, key = Authority(tmp_path), huge_exponent()
-    forged = [ca.issue(f"forged{number}", cn="ca", uses=(), is_authority=True, own=True, key=key)
-              for number in range(4)]
+    forged = [
+        ca.issue(f"forged{number}", cn="ca", uses=(), is_authority=True, own=True, key=key)
+        for number in range(4)
+    ]
     own = Authority(tmp_path, root=forged[0]).member("stranger")
     own.cert.write_bytes(b"".join(one.cert.read_bytes() for one in (own, *forged)))
     sides = both_sides(ca, own)
@@ -123,7 +125,8 @@ def test_a_read_that_is_slow_to_decrypt_ends_the_turn_of_its_connection(
 
     async def run(ours: socket.socket) -> None:
         transport, _ = await asyncio.get_running_loop().connect_accepted_socket(
-            lambda: TlsTransport(server, Receiver(), lambda: buffer), ours)
+            lambda: TlsTransport(server, Receiver(), lambda: buffer), ours
+        )
         with suppress(TimeoutError):
             async with asyncio.timeout(20):
                 while sum(size for _, size in received) < 1000:
@@ -139,9 +142,15 @@ def test_a_read_that_is_slow_to_decrypt_ends_the_turn_of_its_connection(
     assert len({turn for turn, _ in received}) > 20
 
 
-@pytest.mark.parametrize(("address", "source"), [
-    (("10.0.0.1", 1), "10.0.0.1"), (("::ffff:10.0.0.1", 1, 0, 0), "10.0.0.1"), ("", ""),
-    (("2001:db8::1:2", 1, 0, 0), "2001:db8::/64"), (("fe80::1%eth0", 1, 0, 2), "fe80::/64"),
-])
+@pytest.mark.parametrize(
+    ("address", "source"),
+    [
+        (("10.0.0.1", 1), "10.0.0.1"),
+        (("::ffff:10.0.0.1", 1, 0, 0), "10.0.0.1"),
+        ("", ""),
+        (("2001:db8::1:2", 1, 0, 0), "2001:db8::/64"),
+        (("fe80::1%eth0", 1, 0, 2), "fe80::/64"),
+    ],
+)
 def test_sources(address: Any, source: str) -> None:
     assert source_of(host_of(address)) == source

@@ -23,12 +23,15 @@ def test_encoding_matches_protobuf_and_is_canonical() -> None:
     expected = b""
     for member in sorted(TABLE):
         one = rpcpb.Member(
-            ID=member.id, name=member.name, peerURLs=sorted(member.peer_urls),
-            clientURLs=sorted(member.client_urls), isLearner=member.learner,
+            ID=member.id,
+            name=member.name,
+            peerURLs=sorted(member.peer_urls),
+            clientURLs=sorted(member.client_urls),
+            isLearner=member.learner,
         )
         # Members are field 2 in MemberListResponse but field 1 here, so replace the tag.
-        expected += rpcpb.MemberListResponse(members=[one]).SerializeToString().replace(
-            b"\x12", b"\x0a", 1
+        expected += (
+            rpcpb.MemberListResponse(members=[one]).SerializeToString().replace(b"\x12", b"\x0a", 1)
         )
     assert data == expected
     assert decode_members(data) == sorted(TABLE)
@@ -38,7 +41,7 @@ def test_encoding_matches_protobuf_and_is_canonical() -> None:
 
 
 def test_fields_of_a_later_version_are_skipped() -> None:
-    later = bytes.fromhex("1a02ffff" "2105000000000000000d01000000" "0a05" "0801" "7a0178")
+    later = bytes.fromhex("1a02ffff2105000000000000000d010000000a0508017a0178")
     assert decode_members(later) == [Member(1, "", ())]
 
 
@@ -74,5 +77,6 @@ def test_kvnode_specific_fields_and_removed_members() -> None:
     assert decode_table(data).removed == {5, (1 << 63) + 1}
     # etcd clients skip unknown fields.
     etcd = rpcpb.MemberListResponse.FromString(
-        encode_members(rows[:1]).replace(b"\x0a", b"\x12", 1))
+        encode_members(rows[:1]).replace(b"\x0a", b"\x12", 1)
+    )
     assert etcd.members[0].ID == 7 and etcd.members[0].isLearner

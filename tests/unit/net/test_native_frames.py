@@ -29,9 +29,7 @@ GOLDEN = {
         "0720"
         "0828093080203880"
         "8060408080802048800150904e",
-        node.encode_hello_ok(
-            HelloOk(1, "0.1.0", 7, 8, 9, 4096, 1572864, 67108864, 128, 10000)
-        ),
+        node.encode_hello_ok(HelloOk(1, "0.1.0", 7, 8, 9, 4096, 1572864, 67108864, 128, 10000)),
     ),
     "requests": (
         "4b564e310300000001000000000000000900000000000000010000000000000001000000060000000100000000"
@@ -88,7 +86,7 @@ def test_hello_ok_is_protobuf() -> None:
 
 
 def test_unknown_hello_fields_are_skipped() -> None:
-    extra = bytes.fromhex("a006017a03616263" "7d01000000" "790100000000000000")
+    extra = bytes.fromhex("a006017a036162637d01000000790100000000000000")
     body = native.encode_hello(Hello(1, 1))[32:] + extra
     assert node.decode_hello(native.encode_message(Opcode.HELLO, body)) == Hello(1, 1)
 
@@ -122,9 +120,7 @@ def test_requests_round_trip(session: int, lowest: int, requests: list[Request])
     assert list(node.decode_requests(message, header.items)) == requests
 
 
-@pytest.mark.parametrize(
-    ("offset", "value"), [(0, 0x4C), (8, 2), (8, 0)]
-)
+@pytest.mark.parametrize(("offset", "value"), [(0, 0x4C), (8, 2), (8, 0)])
 def test_changed_header_is_refused(offset: int, value: int) -> None:
     message = bytearray(node.encode_responses([(1, 0, 0, b"abc")]))
     message[offset] = value

@@ -16,8 +16,12 @@ def test_the_documented_example() -> None:
     assert frames.Defragged(1, 2, b"a").encode() == bytes.fromhex("0100000000000000 02000000 61")
 
 
-PAYLOADS = [kind for module in (frames, peer_frames, copying) for kind in vars(module).values()
-            if isinstance(kind, type) and kind in Payload.__subclasses__()]
+PAYLOADS = [
+    kind
+    for module in (frames, peer_frames, copying)
+    for kind in vars(module).values()
+    if isinstance(kind, type) and kind in Payload.__subclasses__()
+]
 
 
 @pytest.mark.parametrize("kind", [*PAYLOADS, frames.StateHashes, peer_frames.Report])

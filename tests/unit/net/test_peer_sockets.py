@@ -55,7 +55,8 @@ def test_non_member_requests_do_not_fill_the_header_cache(
         stranger.connect(urls[1][0].replace("http", "tcp"))
         for number in range(10):
             stranger.send_multipart(
-                (Header(PeerFrame.CLUSTER_REQUEST, 0, number, 0, 0).encode(), b""))
+                (Header(PeerFrame.CLUSTER_REQUEST, 0, number, 0, 0).encode(), b"")
+            )
         wait(one, 10)
     send(two, 1, b"hello")
     wait(one)
@@ -79,7 +80,9 @@ def test_frames_arrive_with_their_sender(pair: Pair) -> None:
     send(one, 2, b"urgent", urgent=True)
     got = wait(two, 2)
     assert {(g.sender, g.kind, g.payload) for g in got} == {
-        (1, PeerFrame.MESSAGE, b"bulk" * 100_000), (1, PeerFrame.MESSAGE, b"urgent")}
+        (1, PeerFrame.MESSAGE, b"bulk" * 100_000),
+        (1, PeerFrame.MESSAGE, b"urgent"),
+    }
     send(two, 1, b"back")
     assert wait(one)[0].payload == b"back"
 
@@ -110,10 +113,15 @@ def test_a_frame_may_take_longer_than_the_timer_for_dead_peers(
 def test_a_name_is_looked_up_until_one_of_its_addresses_responds(
     monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
-    answers = [Answer(["127.0.0.2", "127.0.0.1"]), Answer(["127.0.0.3"]), Answer(()),
-               Answer((), "no response")]
+    answers = [
+        Answer(["127.0.0.2", "127.0.0.1"]),
+        Answer(["127.0.0.3"]),
+        Answer(()),
+        Answer((), "no response"),
+    ]
     monkeypatch.setattr(
-        peer_sockets, "addresses_of", lambda _: answers.pop() if answers[1:] else answers[0])
+        peer_sockets, "addresses_of", lambda _: answers.pop() if answers[1:] else answers[0]
+    )
     (port,) = free_ports(1)
     with (
         closing(PeerSockets(CLUSTER, 1, FIRST_START, ())) as one,
@@ -128,10 +136,16 @@ def test_a_name_is_looked_up_until_one_of_its_addresses_responds(
     assert "DNS failed (no response)" in caplog.text
 
 
-@pytest.mark.parametrize("ahead_seconds, trip_seconds, least, most", [
-    (3600, 0, 3500, 3600), (-3600, 0, 3500, 3600), (0, 0, 0, 0), (-100, 200, 0, 0)])
+@pytest.mark.parametrize(
+    "ahead_seconds, trip_seconds, least, most",
+    [(3600, 0, 3500, 3600), (-3600, 0, 3500, 3600), (0, 0, 0, 0), (-100, 200, 0, 0)],
+)
 def test_clock_skew(
-    pair: Pair, monkeypatch: pytest.MonkeyPatch, ahead_seconds: int, trip_seconds: int, least: int,
+    pair: Pair,
+    monkeypatch: pytest.MonkeyPatch,
+    ahead_seconds: int,
+    trip_seconds: int,
+    least: int,
     most: int,
 ) -> None:
     """In the last case, the PONG was on its way for a long time."""
@@ -154,7 +168,7 @@ def test_newcomers_that_stop_pinging_give_up_their_slots(
 ) -> None:
     monkeypatch.setattr(peer_sockets, "MEMBERS_MAX", 4)
     one, two, urls = pair
-    one.set_members({1: urls[1]})       # it lags, and does not know member 2
+    one.set_members({1: urls[1]})  # it lags, and does not know member 2
 
     def ping_from(member: int, url: str) -> None:
         ping = Ping(0, encode_members([Member(member, "", (url,))])).encode()
@@ -173,7 +187,7 @@ def test_newcomers_that_stop_pinging_give_up_their_slots(
     while b"hello" not in [frame.payload for frame in wait(two)]:
         pass
     wait_until(lambda: not one.receive() and one.reached() == [2], "the connection")
-    for _ in range(peer_sockets.NEWCOMER_ROUNDS + 1):       # a real one keeps its slot
+    for _ in range(peer_sockets.NEWCOMER_ROUNDS + 1):  # a real one keeps its slot
         ping_from(2, urls[2][0])
         one.ping()
         assert one.reached() == [2]
@@ -229,12 +243,18 @@ def test_queues_are_bounded() -> None:
     listener.close(0)
 
 
-@pytest.mark.parametrize(("cluster", "meant", "words"), [
-    (CLUSTER + 1, 2, "cluster ID mismatch: cluster 8 is not this member's cluster 7"),
-    (CLUSTER, 3, "a frame for member 3 came to member 2"),
-])
+@pytest.mark.parametrize(
+    ("cluster", "meant", "words"),
+    [
+        (CLUSTER + 1, 2, "cluster ID mismatch: cluster 8 is not this member's cluster 7"),
+        (CLUSTER, 3, "a frame for member 3 came to member 2"),
+    ],
+)
 def test_wrong_peer_is_rejected_and_logged(
-    pair: Pair, cluster: int, meant: int, words: str,
+    pair: Pair,
+    cluster: int,
+    meant: int,
+    words: str,
     caplog: pytest.LogCaptureFixture,
 ) -> None:
     _, two, urls = pair
@@ -259,8 +279,14 @@ def test_malformed_frames_are_dropped(pair: Pair) -> None:
     sock: zmq.Socket[bytes] = zmq.Context.instance().socket(zmq.DEALER)
     sock.connect(urls[2][0].replace("http", "tcp"))
     header = Header(PeerFrame.MESSAGE, CLUSTER, 1, 2, 0).encode()
-    for parts in ([b""], [b"x" * 40, b""], [header], [header, b"", b""],
-                  [header[:4] + bytes([FORMAT + 1]) + header[5:], b""], [header[:-1], b""]):
+    for parts in (
+        [b""],
+        [b"x" * 40, b""],
+        [header],
+        [header, b"", b""],
+        [header[:4] + bytes([FORMAT + 1]) + header[5:], b""],
+        [header[:-1], b""],
+    ):
         sock.send_multipart(parts)
     sock.send_multipart([header, b"good"])
     assert [g.payload for g in wait(two)] == [b"good"]
@@ -294,7 +320,8 @@ def test_non_member_can_request_cluster_information(
 def test_layouts() -> None:
     header = Header(PeerFrame.CHUNK, 1, 2, 3, 4)
     assert header.encode().hex() == "4b56503102050200" + "".join(
-        f"{n:02x}" + "00" * 7 for n in (1, 2, 3, 4))
+        f"{n:02x}" + "00" * 7 for n in (1, 2, 3, 4)
+    )
     assert decode_header(header.encode()) == header
     chunk = Chunk(1, 2, 7, 9, 3, 1, 5, b"sixbyt")
     assert Chunk.decode(chunk.encode()) == chunk

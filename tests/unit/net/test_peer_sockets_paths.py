@@ -79,8 +79,17 @@ def test_heartbeats_bypass_a_stalled_bulk_path(
 
 
 def test_time_critical_raft_messages_use_the_urgent_path() -> None:
-    small = ("HEARTBEAT", "HEARTBEAT_RESPONSE", "VOTE", "VOTE_RESPONSE", "PRE_VOTE",
-             "PRE_VOTE_RESPONSE", "APPEND_RESPONSE", "READ_INDEX", "TIMEOUT_NOW")
+    small = (
+        "HEARTBEAT",
+        "HEARTBEAT_RESPONSE",
+        "VOTE",
+        "VOTE_RESPONSE",
+        "PRE_VOTE",
+        "PRE_VOTE_RESPONSE",
+        "APPEND_RESPONSE",
+        "READ_INDEX",
+        "TIMEOUT_NOW",
+    )
     urgent_types = [getattr(types, name) for name in small if hasattr(types, name)]
     assert types.HEARTBEAT in urgent_types and len(urgent_types) >= 6
     assert not BULK & set(urgent_types)
@@ -116,8 +125,10 @@ def test_restarted_peer_is_reachable(
 
 @pytest.mark.parametrize(("format", "known"), [(9, f"up to {FORMAT}"), (1, "from 2 on")])
 def test_peer_with_another_format_is_rejected_and_logged(
-    proxied: tuple[PeerSockets, PeerSockets, StallingProxy], caplog: pytest.LogCaptureFixture,
-    format: int, known: str,
+    proxied: tuple[PeerSockets, PeerSockets, StallingProxy],
+    caplog: pytest.LogCaptureFixture,
+    format: int,
+    known: str,
 ) -> None:
     _, two, proxy = proxied
     sock: zmq.Socket[bytes] = zmq.Context.instance().socket(zmq.DEALER)
@@ -155,7 +166,7 @@ def hang_up(listener: zmq.Socket[bytes], net: PeerSockets) -> None:
     libzmq aborts if a connection breaks in the middle of a frame, just while its socket is closing.
     """
     listener.close(0)
-    while net.send(2, PeerFrame.MESSAGE, b"x"):     # at most until the queue is full
+    while net.send(2, PeerFrame.MESSAGE, b"x"):  # at most until the queue is full
         time.sleep(0.01)
 
 
@@ -169,15 +180,17 @@ def test_memory_for_an_unresponsive_peer_is_bounded(size: int) -> None:
     while offered < 2 << 30:
         if net.send(2, PeerFrame.MESSAGE, payload):
             taken += 1
-            payload = b"%07d" % taken * (size // 7)   # allocate a new buffer for each frame
+            payload = b"%07d" % taken * (size // 7)  # allocate a new buffer for each frame
         offered += size
         if size < MIB and offered > 64 * MIB:
             break
     grown = memory([os.getpid()]).pss - before
     # The receiver's buffers are also in this process, so allow for them.
     most = BULK_BYTES + 2 * size + 24 * MIB
-    print(f"\nframes of {size:,} bytes, {offered / MIB:,.0f} MiB offered to a stuck peer: "
-          f"{taken} accepted, Pss grew by {grown / MIB:.1f} MiB (bound {most / MIB:.0f})")
+    print(
+        f"\nframes of {size:,} bytes, {offered / MIB:,.0f} MiB offered to a stuck peer: "
+        f"{taken} accepted, Pss grew by {grown / MIB:.1f} MiB (bound {most / MIB:.0f})"
+    )
     assert taken > 0 and grown <= most
     hang_up(listener, net)
     dropped = net.dropped
@@ -189,11 +202,11 @@ def test_memory_for_an_unresponsive_peer_is_bounded(size: int) -> None:
 
 def test_single_frame_larger_than_the_limit_is_accepted(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(peer_sockets, "BULK_BYTES", MIB)
-    monkeypatch.setattr(peer_sockets, "DEAD_MS", 600_000)   # the peer answers no heartbeat
+    monkeypatch.setattr(peer_sockets, "DEAD_MS", 600_000)  # the peer answers no heartbeat
     listener, net = stuck_peer()
     assert net.send(2, PeerFrame.MESSAGE, bytes(3 * MIB))
     while net.send(2, PeerFrame.MESSAGE, bytes(3 * MIB)):
-        pass      # data that moves to the kernel's buffers frees queue space
+        pass  # data that moves to the kernel's buffers frees queue space
     assert net.send(2, PeerFrame.MESSAGE, b"small"), "small frames have a separate limit"
     hang_up(listener, net)
     net.close()

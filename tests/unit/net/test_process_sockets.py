@@ -77,7 +77,8 @@ def spawn(tmp_path: Path, stack: ExitStack) -> Spawn:
     def start(code: str) -> subprocess.Popen[bytes]:
         program = f"{PRELUDE}{code}\nprint(flush=True)\ntime.sleep(600)"
         process = stack.enter_context(
-            subprocess.Popen([sys.executable, "-c", program, tmp_path], stdout=subprocess.PIPE))
+            subprocess.Popen([sys.executable, "-c", program, tmp_path], stdout=subprocess.PIPE)
+        )
         stack.callback(process.kill)
         assert process.stdout is not None and process.stdout.readline() == b"\n"
         return process
@@ -116,7 +117,7 @@ def test_backlog_counts_what_the_peer_has_not_taken(
     dealer, to_router = connect(path, stack)
     dealer.send(to_router, 1)
     ((to_dealer, _, _),) = wait(router, len)
-    count, payload = 3 * RECEIVE_FRAMES_MAX, bytes(MIB // 4)     # The kernel takes 32 at most.
+    count, payload = 3 * RECEIVE_FRAMES_MAX, bytes(MIB // 4)  # The kernel takes 32 at most.
     for _ in range(count):
         router.send(to_dealer, 2, payload)
     wait_until(lambda: to_dealer.backlog <= 2 * RECEIVE_FRAMES_MAX * (1 + len(payload)))
@@ -139,7 +140,7 @@ def test_a_dead_process_is_gone_before_its_successor_speaks(router: Router, spaw
     first = spawn(SENDER)
     peer = wait(router, lambda got: len(got) == 20)[0].peer
     kill(first)
-    kill(spawn(SENDER))     # The ROUTER never sees this one alive.
+    kill(spawn(SENDER))  # The ROUTER never sees this one alive.
     last = spawn(SENDER)
     got = wait(router, lambda got: len(got) >= 21)
     assert got[0] == (peer, GONE, b"")
@@ -151,13 +152,13 @@ def test_frames_for_a_dead_listener_never_reach_its_successor(
 ) -> None:
     assert Dealer.connect(path) is None
     process = spawn(LISTENER)
-    process.send_signal(signal.SIGSTOP)     # It does not even finish the handshake.
+    process.send_signal(signal.SIGSTOP)  # It does not even finish the handshake.
     os.waitpid(process.pid, os.WUNTRACED)
     old, to_old = connect(path, stack)
     old.send(to_old, 1, b"old")
     process.kill()
     os.waitid(os.P_PID, process.pid, os.WEXITED | os.WNOWAIT)
-    assert Dealer.connect(path) is None     # a zombie
+    assert Dealer.connect(path) is None  # a zombie
     process.wait()
     assert Dealer.connect(path) is None
     router = stack.enter_context(closing(Router(path)))

@@ -50,14 +50,20 @@ while before[1] != os.listdir("/proc/self/task"):
     subprocess.run([sys.executable, "-c", script], check=True, timeout=120)
 
 
-@pytest.mark.parametrize(("change", "problem"), [
-    ("ignored", "let a peer choose its routing id"),
-    ("reaches the listeners", "did not deliver a message as it was sent"),
-    ("removed", "Invalid argument"),
-])
+@pytest.mark.parametrize(
+    ("change", "problem"),
+    [
+        ("ignored", "let a peer choose its routing id"),
+        ("reaches the listeners", "did not deliver a message as it was sent"),
+        ("removed", "Invalid argument"),
+    ],
+)
 def test_a_node_refuses_a_libzmq_that_treats_the_option_differently(
-    monkeypatch: pytest.MonkeyPatch, tmp_path: Path, caplog: pytest.LogCaptureFixture,
-    change: str, problem: str,
+    monkeypatch: pytest.MonkeyPatch,
+    tmp_path: Path,
+    caplog: pytest.LogCaptureFixture,
+    change: str,
+    problem: str,
 ) -> None:
     def bind(router: zmq.Socket[bytes], address: str) -> None:
         router.setsockopt(zmq.ROUTER_RAW, 1)

@@ -38,8 +38,11 @@ def chains(tmp_path_factory: pytest.TempPathFactory) -> Chains:
 
 
 def flags(own: Certificate, trusted: Path, prefix: str = "") -> list[str]:
-    return [f"--{prefix}cert-file={own.cert}", f"--{prefix}key-file={own.key}",
-            f"--{prefix}trusted-ca-file={trusted}"]
+    return [
+        f"--{prefix}cert-file={own.cert}",
+        f"--{prefix}key-file={own.key}",
+        f"--{prefix}trusted-ca-file={trusted}",
+    ]
 
 
 def accepted(chains: Chains, accepts: Callable[[Certificate], bool]) -> set[str]:
@@ -86,8 +89,11 @@ def test_a_session_cannot_be_resumed(chains: Chains, version: int) -> None:
     assert server.path
 
 
-@pytest.mark.parametrize("more", [[], [x509.UnrecognizedExtension(
-    x509.ExtensionOID.TLS_FEATURE, b"\x30\x00")]], ids=["well-formed", "malformed"])
+@pytest.mark.parametrize(
+    "more",
+    [[], [x509.UnrecognizedExtension(x509.ExtensionOID.TLS_FEATURE, b"\x30\x00")]],
+    ids=["well-formed", "malformed"],
+)
 def test_a_stranger_gets_an_alert(
     chains: Chains, tmp_path: Path, more: list[x509.ExtensionType]
 ) -> None:
@@ -123,8 +129,9 @@ def test_a_revoked_intermediate_ca_is_refused(tmp_path: Path, sent: bool) -> Non
 
 def start(own: Certificate, trusted: Path, prefix: str) -> None:
     """Runs the supervisor's check of the client port's or the peer port's files."""
-    config = load(f"--listen-{prefix or 'client-'}urls=https://127.0.0.1:1",
-                  *flags(own, trusted, prefix)).config
+    config = load(
+        f"--listen-{prefix or 'client-'}urls=https://127.0.0.1:1", *flags(own, trusted, prefix)
+    ).config
     check(*((PeerCertificates, config.peer_tls) if prefix else (Certificates, config.client_tls)))
 
 
@@ -138,7 +145,7 @@ def test_usable_certificates_are_not_reported(
     for own in (chains.plain, *chains.good.values()):
         start(own, chains.trusted, "peer-")
     start(chains.plain, chains.trusted, "")
-    start(Authority(tmp_path).server(), chains.trusted, "")     # clients may know its CA
+    start(Authority(tmp_path).server(), chains.trusted, "")  # clients may know its CA
     assert all("has two CAs with one name" in message for message in caplog.messages)
 
 
@@ -148,9 +155,13 @@ def test_a_certificate_that_only_etcd_accepts_is_reported(
 ) -> None:
     for name, own in chains.only_go.items():
         start(own, chains.trusted, prefix)
-        remedy = ("anyExtendedKeyUsage is not enough" if "any use" in name else
-                  "remove the expired one" if "kept" in name or "expired" in name else
-                  "authorityKeyIdentifier=keyid")
+        remedy = (
+            "anyExtendedKeyUsage is not enough"
+            if "any use" in name
+            else "remove the expired one"
+            if "kept" in name or "expired" in name
+            else "authorityKeyIdentifier=keyid"
+        )
         assert remedy in about(own, caplog)[0], name
 
 
@@ -169,47 +180,70 @@ def test_two_cas_with_one_name_are_reported(
     assert message.startswith(f"--trusted-ca-file {trusted} has two CAs with one name")
 
 
-@pytest.mark.parametrize(("clients", "more", "warns"), [
-    ("same", "", True), ("renewed", "", True), ("below", "", True), ("bundle", "", True),
-    ("other", "", False), ("twin", "", False),
-    ("same", "--peer-cert-allowed-cn=member", False),
-    ("same", "--peer-cert-allowed-hostname=localhost", False),
-])
+@pytest.mark.parametrize(
+    ("clients", "more", "warns"),
+    [
+        ("same", "", True),
+        ("renewed", "", True),
+        ("below", "", True),
+        ("bundle", "", True),
+        ("other", "", False),
+        ("twin", "", False),
+        ("same", "--peer-cert-allowed-cn=member", False),
+        ("same", "--peer-cert-allowed-hostname=localhost", False),
+    ],
+)
 def test_one_ca_for_both_ports_is_reported(
     tmp_path: Path, caplog: pytest.LogCaptureFixture, clients: str, more: str, warns: bool
 ) -> None:
     ca = Authority(tmp_path)
     made = partial(ca.issue, uses=(), is_authority=True, own=True)
     files = {
-        "same": [ca.root], "renewed": [made("renewed", cn="ca", key=ca.root.secret)],
-        "below": [made("below", own=False)], "bundle": [made("first"), ca.root],
-        "other": [made("other")], "twin": [made("twin", cn="ca")],
+        "same": [ca.root],
+        "renewed": [made("renewed", cn="ca", key=ca.root.secret)],
+        "below": [made("below", own=False)],
+        "bundle": [made("first"), ca.root],
+        "other": [made("other")],
+        "twin": [made("twin", cn="ca")],
     }[clients]
     trusted = tmp_path / "clients.pem"
     trusted.write_bytes(b"".join(one.cert.read_bytes() for one in files))
-    check_certificates(load(
-        "--listen-client-urls=https://127.0.0.1:1", "--listen-peer-urls=https://127.0.0.1:2",
-        *flags(ca.server(), trusted), *ca.peer_flags(), *more.split()).config)
+    check_certificates(
+        load(
+            "--listen-client-urls=https://127.0.0.1:1",
+            "--listen-peer-urls=https://127.0.0.1:2",
+            *flags(ca.server(), trusted),
+            *ca.peer_flags(),
+            *more.split(),
+        ).config
+    )
     assert ("EVERY CLIENT CAN ACT AS A MEMBER" in caplog.text) == warns
 
 
 def test_the_systems_cas_for_members_are_reported(
     tmp_path: Path, caplog: pytest.LogCaptureFixture
 ) -> None:
-    check_certificates(load(
-        "--listen-peer-urls=https://127.0.0.1:2", *Authority(tmp_path).peer_flags()[:3]).config)
+    check_certificates(
+        load("--listen-peer-urls=https://127.0.0.1:2", *Authority(tmp_path).peer_flags()[:3]).config
+    )
     assert "one of the system's CAs can act as a member" in caplog.text
 
 
-@pytest.mark.parametrize(("prefix", "made", "texts"), [
-    ("", {"more": [key_usage("crl_sign")]}, ["curl will refuse", "keyUsage=digitalSignature"]),
-    ("", {"days": (-9, -1)}, ["curl will refuse", "has expired; renew it"]),
-    ("peer-", {"uses": (SERVER,)}, ["members will refuse", "serverAuth,clientAuth"]),
-    ("peer-", {"hosts": [f"n{number}.example" for number in range(3000)]}, ["fewer names"]),
-    ("peer-", {"own": True}, ["members will not connect", "self-signed certificate; reissue"]),
-])
+@pytest.mark.parametrize(
+    ("prefix", "made", "texts"),
+    [
+        ("", {"more": [key_usage("crl_sign")]}, ["curl will refuse", "keyUsage=digitalSignature"]),
+        ("", {"days": (-9, -1)}, ["curl will refuse", "has expired; renew it"]),
+        ("peer-", {"uses": (SERVER,)}, ["members will refuse", "serverAuth,clientAuth"]),
+        ("peer-", {"hosts": [f"n{number}.example" for number in range(3000)]}, ["fewer names"]),
+        ("peer-", {"own": True}, ["members will not connect", "self-signed certificate; reissue"]),
+    ],
+)
 def test_an_unusable_certificate_is_reported(
-    tmp_path: Path, caplog: pytest.LogCaptureFixture, prefix: str, made: dict[str, object],
+    tmp_path: Path,
+    caplog: pytest.LogCaptureFixture,
+    prefix: str,
+    made: dict[str, object],
     texts: list[str],
 ) -> None:
     ca = Authority(tmp_path)
@@ -231,7 +265,8 @@ def test_an_intermediate_ca_with_a_new_key_id_is_reported(
     ca = Authority(tmp_path)
     below = ca.issue("below", uses=(), is_authority=True, more=[x509.SubjectKeyIdentifier(b"new")])
     own = Authority(tmp_path, root=below).member(
-        more=[x509.AuthorityKeyIdentifier(b"old", None, None)])
+        more=[x509.AuthorityKeyIdentifier(b"old", None, None)]
+    )
     own.cert.write_bytes(own.cert.read_bytes() + below.cert.read_bytes())
     for trusted in (below, ca.root):
         caplog.clear()
@@ -250,20 +285,22 @@ def test_a_small_key_is_reported(tmp_path: Path) -> None:
 
 
 @pytest.fixture(params=[Node, Etcd])
-def server(
-    request: pytest.FixtureRequest, chains: Chains, tmp_path: Path
-) -> Iterator[Node | Etcd]:
+def server(request: pytest.FixtureRequest, chains: Chains, tmp_path: Path) -> Iterator[Node | Etcd]:
     """A server that presents the files `own.pem` and `own.key` in `tmp_path`."""
     if request.param is Etcd:
         require("etcd")
     present(chains.plain, tmp_path)
     made = request.param(
-        tmp_path / "data", f"--cert-file={tmp_path}/own.pem", f"--key-file={tmp_path}/own.key",
-        f"--trusted-ca-file={chains.trusted}")
-    made.argv = [word.replace(f"http://{made.address}", f"https://{made.address}")
-                 for word in made.argv]
+        tmp_path / "data",
+        f"--cert-file={tmp_path}/own.pem",
+        f"--key-file={tmp_path}/own.key",
+        f"--trusted-ca-file={chains.trusted}",
+    )
+    made.argv = [
+        word.replace(f"http://{made.address}", f"https://{made.address}") for word in made.argv
+    ]
     with made:
-        reach(made, chains, 20)     # etcd stops if its files change while it starts to listen
+        reach(made, chains, 20)  # etcd stops if its files change while it starts to listen
         yield made
 
 
@@ -300,14 +337,24 @@ def reach(server: Node | Etcd, chains: Chains, seconds: float) -> None:
 
 
 @pytest.mark.slow(seconds=90)
-@pytest.mark.parametrize("server", [Etcd], indirect=True)   # it reads its files for each handshake
+@pytest.mark.parametrize("server", [Etcd], indirect=True)  # it reads its files for each handshake
 def test_the_client(chains: Chains, server: Etcd, tmp_path: Path) -> None:
     def etcdctl(seconds: int) -> subprocess.CompletedProcess[str]:
         return subprocess.run(
-            [str(find("etcdctl")), f"--endpoints=https://localhost:{server.port}", "get", "x",
-             f"--cacert={chains.trusted}", f"--cert={chains.plain.cert}",
-             f"--key={chains.plain.key}", f"--command-timeout={seconds}s"],
-            capture_output=True, text=True, timeout=60)
+            [
+                str(find("etcdctl")),
+                f"--endpoints=https://localhost:{server.port}",
+                "get",
+                "x",
+                f"--cacert={chains.trusted}",
+                f"--cert={chains.plain.cert}",
+                f"--key={chains.plain.key}",
+                f"--command-timeout={seconds}s",
+            ],
+            capture_output=True,
+            text=True,
+            timeout=60,
+        )
 
     for name, own in chains.good.items():
         present(own, tmp_path)
@@ -324,8 +371,11 @@ def test_the_client(chains: Chains, server: Etcd, tmp_path: Path) -> None:
 @pytest.mark.parametrize("server", [Etcd], indirect=True)
 def test_the_load_generator(chains: Chains, server: Etcd, tmp_path: Path) -> None:
     """Its connections accept the client's chains, and explain a refusal in the client's words."""
-    target = Target("", [f"https://localhost:{server.port}"], credentials=Credentials(
-        str(chains.trusted), str(chains.plain.cert), str(chains.plain.key)))
+    target = Target(
+        "",
+        [f"https://localhost:{server.port}"],
+        credentials=Credentials(str(chains.trusted), str(chains.plain.cert), str(chains.plain.key)),
+    )
 
     def problem(own: Certificate) -> str:
         present(own, tmp_path)

@@ -54,7 +54,7 @@ class _DroppingProxy(TcpProxy):
         while data := await flow.read():
             if direction == self._direction and connection <= self._last_connection:
                 self.has_dropped = True
-                await asyncio.Future()      # waits until the connection is cut
+                await asyncio.Future()  # waits until the connection is cut
             await flow.write(data)
 
 
@@ -83,18 +83,21 @@ def losing(store: StoreUnderTest, loss: Loss, method: str = "") -> Iterator[str]
             if loss.what == "nothing":
                 response = send(client, *args, **options)
                 go_on(client)
-                with suppress(UnavailableError):    # or the next write could get lost in the cut
+                with suppress(UnavailableError):  # or the next write could get lost in the cut
                     client.get("none")
                 return response
-            client.delete("none")       # opens the native session
+            client.delete("none")  # opens the native session
             with store.client.watch("", prefix=True) as watch, ThreadPoolExecutor() as pool:
                 watch_from = watch.revision
                 proxy.drop(loss.what)
                 # Only the native protocol resends, and so has to wait for its timeout.
                 seconds = 0.3 if loss.member and store.url.startswith("tcp") else WAIT_SECONDS
                 sent = pool.submit(send, client, *args, **options, timeout=seconds)
-                while not sent.done() and watch.revision == watch_from and not (
-                        loss.what == "request" and proxy.has_dropped):
+                while (
+                    not sent.done()
+                    and watch.revision == watch_from
+                    and not (loss.what == "request" and proxy.has_dropped)
+                ):
                     with suppress(TimeoutError):
                         watch.take(0.005)
                 go_on(client)

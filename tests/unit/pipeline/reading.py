@@ -23,14 +23,18 @@ def write_files(folder: str | Path, files: dict[str, str | bytes]) -> None:
 
 def read(files: Files, prefix: bytes = b"", override: bool = False) -> Contents:
     """Returns the valid records, and the problems of the others."""
-    collector = Collector(prefix, override=override, skip_invalid=True,
-                          record_bytes_max=REQUEST_BYTES_DEFAULT)
+    collector = Collector(
+        prefix, override=override, skip_invalid=True, record_bytes_max=REQUEST_BYTES_DEFAULT
+    )
     read_files(files, collector)
     return collector.finish()
 
 
 def read_text(
-    text: str | bytes, name: str, format: str | None = None, prefix: bytes = b"",
+    text: str | bytes,
+    name: str,
+    format: str | None = None,
+    prefix: bytes = b"",
     override: bool = False,
 ) -> Contents:
     with TemporaryDirectory() as folder, chdir(folder):

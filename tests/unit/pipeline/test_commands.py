@@ -37,7 +37,8 @@ def test_diff_import_and_undo(store: StoreUnderTest) -> None:
     assert store.run("import a.yml --prefix /app --prune --dry-run") == printed
     printed = store.run("import a.yml --prefix /app --prune")
     assert printed.startswith(
-        f"{keys}1 added, 1 changed, 1 deleted, 0 unchanged; revision {start + 1}\n")
+        f"{keys}1 added, 1 changed, 1 deleted, 0 unchanged; revision {start + 1}\n"
+    )
     store.run("diff a.yml --prefix /app --prune")
     assert store.run("export --prefix /app").count('"key"') == 2
     store.put({"/app2/x": "newer"})
@@ -59,7 +60,10 @@ def test_an_invalid_source_writes_nothing_and_leaves_no_state(store: StoreUnderT
     write_files("c", {"a.env": env(3) + "typo", "b.jsonl": '{\n{"key":"x","value":"1"}\n}'})
     printed = store.refused("import c --prefix /p/", 3)
     assert [line.split(": ")[0] for line in printed.splitlines()[1:]] == [
-        "c/a.env:4", "c/b.jsonl:1", "c/b.jsonl:3"]
+        "c/a.env:4",
+        "c/b.jsonl:1",
+        "c/b.jsonl:3",
+    ]
     store.run("import c --prefix /q/ --on-error skip --rejects rejects.jsonl", 3)
     assert list(store.contents()) == ["/q/a/k0", "/q/a/k1", "/q/a/k2", "/q/x"]
     rows = [json.loads(line) for line in Path("rejects.jsonl").read_text().splitlines()]
@@ -68,44 +72,50 @@ def test_an_invalid_source_writes_nothing_and_leaves_no_state(store: StoreUnderT
 
 
 @on_one_store
-@pytest.mark.parametrize(("command", "status", "text"), [
-    ("import 8.env --prefix '' --prune", 128, "needs a --prefix"),
-    ("import 8.env --prefix /p/ --prune --on-error skip", 128, "skipped records"),
-    ("import 4.env --prefix /p/ --prune", 1, "6 of 10 keys"),
-    ("import 4.env --prefix /p/ --prune --dry-run", 1, "--max-deletes 6"),
-    ("diff 4.env --prefix /p/ --prune", 2, "would refuse this: 6 of 10 keys"),
-    ("diff 0.env --prefix /p/ --prune --max-deletes 100%", 2, "the source is empty"),
-    ("import 8.env --prefix /p/ --prune --max-deletes 1", 1, "--max-deletes is 1"),
-    ("import 8.env --prefix /p/ --prune --max-deletes 19.9%", 1, "2 of 10 keys"),
-    ("import 8.env --prefix /p/ --prune --max-deletes 0.2", 128, "such as 25%"),
-    ("import 8.env --prefix /p/ --prune --yes", 128, "unknown flag"),
-    ("import 0.env --prefix /p/ --prune --max-deletes 100%", 1, "--allow-empty"),
-    ("import 0.env --prefix /p/ --prune --allow-empty --max-deletes 9", 1, "10 of 10"),
-    ("import 4.env --prefix /p/ --prune --allow-empty", 1, "6 of 10"),
-    ("import . --override --on-error skip --rejects r.jsonl", 128, "outside the source"),
-    ("revert", 128, "expected a revision"),
-    ("revert 9-5", 128, "expected a revision"),
-    ("revert 5..9", 128, "such as 42-57"),
-    ("revert 0", 128, "no revision 0"),
-    ("revert 2-99999999999999", 1, "does not exist yet"),
-    ("import 0.env --prefix /p/ --prune", 1, "the source is empty"),
-    ("import - --format env --prefix /p/ --prune", 1, "pipe"),
-    ("import - --prefix /p/", 6, "--format"),
-    ("import 8.env typo --prefix /p/ --prune", 6, "typo: no such file"),
-    ("import --source-endpoints 127.0.0.1:1 --command-timeout 50ms --prefix /p/ --prune", 1,
-     "127.0.0.1:1"),
-    ("import 8.env --format csv", 128, "unknown format"),
-    ("import 8.env --max-rate 5", 128, "--no-atomic"),
-    ("diff 8.env --save typo/plan", 2, "typo"),
-    ("import --plan typo", 6, "typo"),
-    ("export --prefix /p/ --format files -o .", 128, "new or empty folder"),
-    ("rollback --at 1", 128, "needs a --prefix"),
-    ("rollback --prefix /p/", 128, "--at"),
-    ("rollback --prefix /p/ --at 20270105", 1, "revision 20270105 does not exist yet"),
-    ("diff typo", 2, "no such file"),
-    ("diff 8.env --typo", 128, "unknown flag"),
-    ("diff 8.env --endpoints 127.0.0.1:1 --command-timeout 50ms", 2, "is the node up"),
-])
+@pytest.mark.parametrize(
+    ("command", "status", "text"),
+    [
+        ("import 8.env --prefix '' --prune", 128, "needs a --prefix"),
+        ("import 8.env --prefix /p/ --prune --on-error skip", 128, "skipped records"),
+        ("import 4.env --prefix /p/ --prune", 1, "6 of 10 keys"),
+        ("import 4.env --prefix /p/ --prune --dry-run", 1, "--max-deletes 6"),
+        ("diff 4.env --prefix /p/ --prune", 2, "would refuse this: 6 of 10 keys"),
+        ("diff 0.env --prefix /p/ --prune --max-deletes 100%", 2, "the source is empty"),
+        ("import 8.env --prefix /p/ --prune --max-deletes 1", 1, "--max-deletes is 1"),
+        ("import 8.env --prefix /p/ --prune --max-deletes 19.9%", 1, "2 of 10 keys"),
+        ("import 8.env --prefix /p/ --prune --max-deletes 0.2", 128, "such as 25%"),
+        ("import 8.env --prefix /p/ --prune --yes", 128, "unknown flag"),
+        ("import 0.env --prefix /p/ --prune --max-deletes 100%", 1, "--allow-empty"),
+        ("import 0.env --prefix /p/ --prune --allow-empty --max-deletes 9", 1, "10 of 10"),
+        ("import 4.env --prefix /p/ --prune --allow-empty", 1, "6 of 10"),
+        ("import . --override --on-error skip --rejects r.jsonl", 128, "outside the source"),
+        ("revert", 128, "expected a revision"),
+        ("revert 9-5", 128, "expected a revision"),
+        ("revert 5..9", 128, "such as 42-57"),
+        ("revert 0", 128, "no revision 0"),
+        ("revert 2-99999999999999", 1, "does not exist yet"),
+        ("import 0.env --prefix /p/ --prune", 1, "the source is empty"),
+        ("import - --format env --prefix /p/ --prune", 1, "pipe"),
+        ("import - --prefix /p/", 6, "--format"),
+        ("import 8.env typo --prefix /p/ --prune", 6, "typo: no such file"),
+        (
+            "import --source-endpoints 127.0.0.1:1 --command-timeout 50ms --prefix /p/ --prune",
+            1,
+            "127.0.0.1:1",
+        ),
+        ("import 8.env --format csv", 128, "unknown format"),
+        ("import 8.env --max-rate 5", 128, "--no-atomic"),
+        ("diff 8.env --save typo/plan", 2, "typo"),
+        ("import --plan typo", 6, "typo"),
+        ("export --prefix /p/ --format files -o .", 128, "new or empty folder"),
+        ("rollback --at 1", 128, "needs a --prefix"),
+        ("rollback --prefix /p/", 128, "--at"),
+        ("rollback --prefix /p/ --at 20270105", 1, "revision 20270105 does not exist yet"),
+        ("diff typo", 2, "no such file"),
+        ("diff 8.env --typo", 128, "unknown flag"),
+        ("diff 8.env --endpoints 127.0.0.1:1 --command-timeout 50ms", 2, "is the node up"),
+    ],
+)
 def test_refusals(store: StoreUnderTest, command: str, status: int, text: str) -> None:
     write_files(".", {f"{count}.env": env(count) for count in (0, 4, 8, 10)})
     store.run("import 10.env --prefix /p/")
@@ -168,8 +178,14 @@ def test_a_key_of_the_source_loses_its_lease(store: StoreUnderTest) -> None:
 @pytest.mark.parametrize(("stored", "allowed"), [(1, 0), (4, 2), (30, 10), (100, 20)])
 @on_one_store
 def test_the_default_limit_of_deletions(store: StoreUnderTest, stored: int, allowed: int) -> None:
-    write_files(".", {"all.env": env(stored), "ok.env": env(stored - allowed),
-                      "short.env": env(stored - allowed - 1) + "new=1"})
+    write_files(
+        ".",
+        {
+            "all.env": env(stored),
+            "ok.env": env(stored - allowed),
+            "short.env": env(stored - allowed - 1) + "new=1",
+        },
+    )
     store.run("import all.env --prefix /p/")
     store.refused("import short.env --prefix /p/ --prune")
     assert f"{allowed} deleted" in store.run("import ok.env --prefix /p/ --prune")
@@ -196,8 +212,13 @@ def test_values_are_shown_only_on_request(store: StoreUnderTest) -> None:
     [last] = json.loads(store.run("blame -w json"))["keys"]
     del last["key"]
     assert json.loads(store.run("diff a.yml -w json", 1)) == {
-        "revision": store.revision, "added": 0, "changed": 1, "deleted": 0, "unchanged": 0,
-        "changes": [{"action": "changed", "key": "port", "last_change": last}]}
+        "revision": store.revision,
+        "added": 0,
+        "changed": 1,
+        "deleted": 0,
+        "unchanged": 0,
+        "changes": [{"action": "changed", "key": "port", "last_change": last}],
+    }
     [change] = json.loads(store.run("diff a.yml -w json --show-values", 1))["changes"]
     assert (change["previous"], change["value"]) == ("80", "80 ")
 
@@ -244,11 +265,14 @@ def test_history_rollback_and_compaction(store: StoreUnderTest) -> None:
     store.client.delete("/h/k0")
     store.put({"/h2": "1"})
     listed = json.loads(store.run("history --prefix /h -w json"))["revisions"]
-    assert [(one["revision"] - start, one["added"], one["changed"], one["deleted"])
-            for one in listed] == [(3, 0, 0, 1), (2, 2, 5, 0), (1, 5, 0, 0)]
+    assert [
+        (one["revision"] - start, one["added"], one["changed"], one["deleted"]) for one in listed
+    ] == [(3, 0, 0, 1), (2, 2, 5, 0), (1, 5, 0, 0)]
     assert re.fullmatch(
         f"Note: the history before revision {start} has been compacted\n"
-        f"revision {start + 3}  .*\n  - /h/k0\n", store.run("history --prefix /h/ --limit 1"))
+        f"revision {start + 3}  .*\n  - /h/k0\n",
+        store.run("history --prefix /h/ --limit 1"),
+    )
     store.client.compact(store.revision)
     assert "has been compacted" in store.refused(f"rollback --prefix /h/ --at {start + 1}")
     store.run("import copy.jsonl --prefix /h/ --prune")
@@ -316,12 +340,18 @@ def test_export_into_the_current_folder(store: StoreUnderTest) -> None:
 
 
 @on_one_store
-@pytest.mark.parametrize(("format", "name", "text"), [
-    ("files", b"a/b", "/e/a has a value"), ("yaml", b"a/b", "/e/a has a value"),
-    ("files", b"../x", "cannot be the name"), ("files", b".git/config", "cannot be the name"),
-    ("files", b"d/", "cannot be the name"), ("files", b"/tmp/x", "is empty"),
-    ("json", b"\xff", "not UTF-8"),
-])
+@pytest.mark.parametrize(
+    ("format", "name", "text"),
+    [
+        ("files", b"a/b", "/e/a has a value"),
+        ("yaml", b"a/b", "/e/a has a value"),
+        ("files", b"../x", "cannot be the name"),
+        ("files", b".git/config", "cannot be the name"),
+        ("files", b"d/", "cannot be the name"),
+        ("files", b"/tmp/x", "is empty"),
+        ("json", b"\xff", "not UTF-8"),
+    ],
+)
 def test_an_impossible_export_writes_nothing(
     store: StoreUnderTest, format: str, name: bytes, text: str
 ) -> None:

@@ -21,8 +21,15 @@ from tests.unit.pipeline.store import StoreUnderTest, on_one_store
 
 def record(key: bytes, value: bytes | None) -> KeyValue:
     """Returns a put, or a deletion if there is no value."""
-    return KeyValue(key=key, create_revision=2, mod_revision=2, version=int(value is not None),
-                    value=value or b"", lease=0, stamp=None)
+    return KeyValue(
+        key=key,
+        create_revision=2,
+        mod_revision=2,
+        version=int(value is not None),
+        value=value or b"",
+        lease=0,
+        stamp=None,
+    )
 
 
 def compact(store: StoreUnderTest) -> int:
@@ -52,8 +59,11 @@ def test_a_store_and_its_snapshot(store: StoreUnderTest) -> None:
     assert (found["revision"], found["compacted"]) == (store.revision, compacted)
     assert sizes([found["total"]]) == [("/s/", 4, 1044, 167, 9)]
     assert sizes(found["folders"]) == [
-        ("/s/hot/", 1, 20, 80, 5), ("/s/hot/x/", 1, 20, 80, 5), ("/s/deleted/", 0, 0, 74, 2),
-        ("/s/old/", 2, 18, 13, 1)]
+        ("/s/hot/", 1, 20, 80, 5),
+        ("/s/hot/x/", 1, 20, 80, 5),
+        ("/s/deleted/", 0, 0, 74, 2),
+        ("/s/old/", 2, 18, 13, 1),
+    ]
     assert sizes(found["largest"])[0] == ("/s/big", 1, 1006, 0, 1)
     assert [row["key"] for row in found["most_written"]] == ["/s/hot/x/counter", "/s/deleted/k"]
     store.run("snapshot save s.db")
@@ -74,14 +84,15 @@ def test_text_and_progress(store: StoreUnderTest) -> None:
     store.put({"/t/a/1": "x" * 2000, b"/t/\x1b[2J\xff/\n": "", "/t/c/" + "k" * 500: ""})
     printed = store.run("du --prefix /t/ --limit 2 --top 1 --progress")
     assert "reading history" in printed
-    assert printed[printed.index("       KEYS"):].splitlines()[:7] == [
+    assert printed[printed.index("       KEYS") :].splitlines()[:7] == [
         "       KEYS     LIVE  HISTORY      WRITES  FOLDER",
         "          3   2.5 kB      0 B           3  /t/ (total)",
         "          1   2.0 kB      0 B           1  /t/a/",
         "          1    505 B      0 B           1  /t/c/",
         "                                           ... and 1 more; --limit 0 lists all",
         "",
-        "       KEYS     LIVE  HISTORY      WRITES  LARGEST"]
+        "       KEYS     LIVE  HISTORY      WRITES  LARGEST",
+    ]
     printed = store.run("du --prefix /t/")
     assert "/t/\\x1b[2J\\xff/\\n\n" in printed and "k" * 195 + "...\n" in printed
     Path("broken.db").write_bytes(b"x" * 9000)
@@ -94,8 +105,14 @@ def test_during_nospace_and_for_a_limited_user(store: StoreUnderTest) -> None:
     store.put({"/mine/a": "1", "/secret/a": "1"})
     compact(store)
     store.put({"/mine/a": "2"})
-    for line in ("user add root:r", "user grant-role root root", "user add ann:a", "role add mine",
-                 "role grant-permission mine read /mine/ --prefix", "user grant-role ann mine"):
+    for line in (
+        "user add root:r",
+        "user grant-role root root",
+        "user add ann:a",
+        "role add mine",
+        "role grant-permission mine read /mine/ --prefix",
+        "user grant-role ann mine",
+    ):
         store.run(line)
     client.alarms("ACTIVATE", "NOSPACE", client.status().header.member_id)
     try:
@@ -105,8 +122,13 @@ def test_during_nospace_and_for_a_limited_user(store: StoreUnderTest) -> None:
         assert sizes([total]) == [("/mine/", 1, 8, 8, 1)]
         assert "name a folder that you may read" in store.run("du --user ann:a", 1)
     finally:
-        for line in ("auth disable --user root:r", "alarm disarm", "user delete root",
-                     "user delete ann", "role delete mine"):
+        for line in (
+            "auth disable --user root:r",
+            "alarm disarm",
+            "user delete root",
+            "user delete ann",
+            "role delete mine",
+        ):
             store.run(line)
 
 
@@ -135,8 +157,13 @@ def test_writes_and_compactions_meanwhile(store: StoreUnderTest, compactions: in
 def test_against_a_model(seed: int, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(disk_usage, "PIPELINE_RUN_BYTES", 3000)
     rng = random.Random(seed)
-    records = [record(bytes(rng.choices(b"//ab\0", k=rng.randint(1, 6))),
-                      rng.choice([None, b"", bytes(rng.randrange(99))])) for _ in range(600)]
+    records = [
+        record(
+            bytes(rng.choices(b"//ab\0", k=rng.randint(1, 6))),
+            rng.choice([None, b"", bytes(rng.randrange(99))]),
+        )
+        for _ in range(600)
+    ]
     live = {one.key: one for one in records}
 
     def expected(name: bytes, is_folder: bool) -> Size:
@@ -148,9 +175,13 @@ def test_against_a_model(seed: int, monkeypatch: pytest.MonkeyPatch) -> None:
     def by_size(size: Size) -> tuple[int, bytes]:
         return -size.live_bytes - size.history_bytes, size.key
 
-    names = {key[:end] for key in live for end in range(2, len(key) + 1)
-             if key[end - 1 : end] == b"/" != key[end - 2 : end - 1]
-             and len([*filter(None, key[:end].split(b"/"))]) <= 2}
+    names = {
+        key[:end]
+        for key in live
+        for end in range(2, len(key) + 1)
+        if key[end - 1 : end] == b"/" != key[end - 2 : end - 1]
+        and len([*filter(None, key[:end].split(b"/"))]) <= 2
+    }
     keys = [expected(key, False) for key in sorted(live)]
     found = usage_of_records((records[at : at + 7] for at in range(0, 600, 7)), limit=12)
     assert found.total == expected(b"", True) and found.folder_count == len(names)
@@ -168,6 +199,6 @@ def test_many_folders_take_little_memory() -> None:
     tracemalloc.start()
     try:
         assert usage_of_records(pages()).folder_count == 500_000
-        assert tracemalloc.get_traced_memory()[1] < 60e6       # all of them would take 130 MB
+        assert tracemalloc.get_traced_memory()[1] < 60e6  # all of them would take 130 MB
     finally:
         tracemalloc.stop()

@@ -40,31 +40,49 @@ gh() {
 
 def run_workflow(event: str, hub: Path, context: dict[str, str]) -> tuple[str, str]:
     """Commits the current folder, and runs the event's job. Returns the failed step and the log."""
+
     def expand(fields: dict[str, str]) -> dict[str, str]:
         known = context | {f"env.{name}": value for name, value in variables.items()}
         known["runner.temp"] = str(temporary)
-        return {name: re.sub(r"\$\{\{ (\S+) }}", lambda match: known[match[1]], str(value))
-                for name, value in fields.items()}
+        return {
+            name: re.sub(r"\$\{\{ (\S+) }}", lambda match: known[match[1]], str(value))
+            for name, value in fields.items()
+        }
 
-    subprocess.run(["sh", "-ec", "git init -q; git add .; git -c user.name=a -c user.email=a@b "
-                    "-c commit.gpgsign=false commit -q --allow-empty -m change"], check=True)
+    subprocess.run(
+        [
+            "sh",
+            "-ec",
+            "git init -q; git add .; git -c user.name=a -c user.email=a@b "
+            "-c commit.gpgsign=false commit -q --allow-empty -m change",
+        ],
+        check=True,
+    )
     workflow = yaml.safe_load((ROOT / "examples/github_actions.yml").read_text())
     [job] = (job for job in workflow["jobs"].values() if f"'{event}'" in job["if"])
     temporary, log = Path(mkdtemp(dir=hub)), ""
     exported = temporary / "env"
     exported.touch()
     variables = os.environ | {
-        "PATH": f"{Path(sys.executable).parent}:{os.environ['PATH']}", "HUB": str(hub),
-        "RUNNER_TEMP": str(temporary), "GITHUB_ENV": str(exported), "GITHUB_SHA": "merged",
-        "GITHUB_STEP_SUMMARY": str(hub / "summary")}
+        "PATH": f"{Path(sys.executable).parent}:{os.environ['PATH']}",
+        "HUB": str(hub),
+        "RUNNER_TEMP": str(temporary),
+        "GITHUB_ENV": str(exported),
+        "GITHUB_SHA": "merged",
+        "GITHUB_STEP_SUMMARY": str(hub / "summary"),
+    }
     variables |= expand(workflow["env"])
     for step in job["steps"]:
         variables |= dict(line.split("=", 1) for line in exported.read_text().splitlines())
         if "run" in step:
             assert "${{" not in step["run"], "a hostile value would become a part of the script"
             done = subprocess.run(
-                ["bash", "-eo", "pipefail", "-c", IMITATIONS + step["run"]], capture_output=True,
-                env=variables | expand(step.get("env", {})), text=True, timeout=120)
+                ["bash", "-eo", "pipefail", "-c", IMITATIONS + step["run"]],
+                capture_output=True,
+                env=variables | expand(step.get("env", {})),
+                text=True,
+                timeout=120,
+            )
             log += done.stdout + done.stderr
             if done.returncode:
                 return step["name"], log
@@ -85,14 +103,24 @@ def test_the_workflow(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
 
     authority = Authority(tmp_path)
     server, ca = authority.server(), authority.root.cert
-    node = Node(tmp_path / "data", "--bcrypt-cost=4", f"--cert-file={server.cert}",
-                f"--key-file={server.key}")
+    node = Node(
+        tmp_path / "data",
+        "--bcrypt-cost=4",
+        f"--cert-file={server.cert}",
+        f"--key-file={server.key}",
+    )
     url = node.argv[node.argv.index("--listen-client-urls") + 1] = f"https://{node.address}"
     context = {
-        "vars.KVNODE_ENDPOINTS": url, "vars.KVNODE_CA": ca.read_text(), "vars.KVNODE_WHEEL": "",
-        "secrets.READ_PASSWORD": "READ", "secrets.WRITE_PASSWORD": "READWRITE", "github.token": "",
-        "github.repository": "shop/config", "github.event.pull_request.number": "7",
-        "github.event.head_commit.message": MESSAGE}
+        "vars.KVNODE_ENDPOINTS": url,
+        "vars.KVNODE_CA": ca.read_text(),
+        "vars.KVNODE_WHEEL": "",
+        "secrets.READ_PASSWORD": "READ",
+        "secrets.WRITE_PASSWORD": "READWRITE",
+        "github.token": "",
+        "github.repository": "shop/config",
+        "github.event.pull_request.number": "7",
+        "github.event.head_commit.message": MESSAGE,
+    }
     shutil.copytree(ROOT / "examples/shop", tmp_path / "repository/config")
     monkeypatch.chdir(tmp_path / "repository")
     web, comment = Path("config/web.yml"), tmp_path / "comment"

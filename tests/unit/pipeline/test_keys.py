@@ -10,12 +10,19 @@ from kvnode.pipeline.keys import Exclusions, printable
 NAMES = ["team", "team/a", "team/b/c.lock", "team2/a", "c.lock", "abc.lock"]
 
 
-@pytest.mark.parametrize(("pattern", "matched"), [
-    ("team/**", "team/a team/b/c.lock"), ("team/", "team/a team/b/c.lock"),
-    ("/app/team/*", "team/a team/b/c.lock"), ("team", "team team/a team/b/c.lock"),
-    ("*.lock", "team/b/c.lock c.lock abc.lock"), ("**/c.lock", "team/b/c.lock c.lock"),
-    ("team/**/a", "team/a"), ("t.am", ""),
-])
+@pytest.mark.parametrize(
+    ("pattern", "matched"),
+    [
+        ("team/**", "team/a team/b/c.lock"),
+        ("team/", "team/a team/b/c.lock"),
+        ("/app/team/*", "team/a team/b/c.lock"),
+        ("team", "team team/a team/b/c.lock"),
+        ("*.lock", "team/b/c.lock c.lock abc.lock"),
+        ("**/c.lock", "team/b/c.lock c.lock"),
+        ("team/**/a", "team/a"),
+        ("t.am", ""),
+    ],
+)
 def test_patterns(pattern: str, matched: str) -> None:
     exclusions = Exclusions(b"/app/", pattern)
     assert [name for name in NAMES if f"/app/{name}".encode() in exclusions] == matched.split()

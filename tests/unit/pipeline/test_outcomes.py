@@ -30,9 +30,12 @@ from tests.unit.pipeline.store import StoreUnderTest, on_one_store
 
 DONE, NOT_DONE, INTERRUPTED, UNKNOWN, PARTIAL = 0, 1, 5, 7, 8
 STORED = {"/p/a": "old", "/p/b": "old", "/p/c": "old", "/p/same": "1"}
-FILES = {"mixed.env": "a=new\nb=new\nd=new\nsame=1", "adds.env": "A=new\nB=new",
-         "deletes.env": "same=1"}
-WRITES = {      # the command, its first key, and how many changes it makes
+FILES = {
+    "mixed.env": "a=new\nb=new\nd=new\nsame=1",
+    "adds.env": "A=new\nB=new",
+    "deletes.env": "same=1",
+}
+WRITES = {  # the command, its first key, and how many changes it makes
     "import": ("import mixed.env --prefix /p/ --prune --max-deletes 9", "/p/a", 4),
     "adds": ("import adds.env --prefix /p/", "/p/A", 2),
     "deletes": ("import deletes.env --prefix /p/ --prune --max-deletes 9", "/p/a", 3),
@@ -62,7 +65,7 @@ def check_report(store: StoreUnderTest, write: str, what: str, member: bool, oth
     def meanwhile(client: Client) -> None:
         start = store.revision
         client.put("/q", "")
-        while watch.revision <= start:      # or the compaction could overtake the judge
+        while watch.revision <= start:  # or the compaction could overtake the judge
             events.extend(watch.take(WAIT_SECONDS))
         OTHERS[other](client, key)
         theirs.update(range(start + 1, store.revision + 1))
@@ -70,14 +73,21 @@ def check_report(store: StoreUnderTest, write: str, what: str, member: bool, oth
     events: list[kvnode.Event] = []
     with client.watch("", prefix=True) as watch:
         with losing(store, Loss(what, member, meanwhile)) as url:
-            status = run([*command.format(before=before, now=store.revision).split(), "-wjson",
-                          "--endpoints", url])
+            status = run(
+                [
+                    *command.format(before=before, now=store.revision).split(),
+                    "-wjson",
+                    "--endpoints",
+                    url,
+                ]
+            )
         out, err = store.capture.readouterr()
         end = client.put("/end", "").revision
         while watch.revision < end:
             events += watch.take(WAIT_SECONDS)
-    ours = [event.kv.mod_revision for event in events
-            if event.kv.mod_revision not in theirs | {end}]
+    ours = [
+        event.kv.mod_revision for event in events if event.kv.mod_revision not in theirs | {end}
+    ]
     told = json.loads(out or '{"added": 0, "changed": 0, "deleted": 0, "revisions": []}')
     written = told["added"] + told["changed"] + told["deleted"]
     context = f"{write}, {what}, {member=}, {other}: status {status}, wrote {ours}\n{out}{err}"
@@ -127,7 +137,7 @@ def test_an_entry_that_stalls_is_unknown(store: StoreUnderTest, node: Node) -> N
             client.timeout = 1
 
     with kvnode.connect(store.url, timeout=WAIT_SECONDS) as client, store.client.watch("k") as seen:
-        client.delete("none")       # opens the native session
+        client.delete("none")  # opens the native session
         try:
             with pytest.raises(UncertainError, match="1 change may or may not") as raised:
                 pipeline.plan(client, {"k": "1"}, progress=stall).apply()
@@ -138,6 +148,7 @@ def test_an_entry_that_stalls_is_unknown(store: StoreUnderTest, node: Node) -> N
 
 def fail_writes(monkeypatch: pytest.MonkeyPatch, *errors: BaseException | None) -> None:
     """Makes the next Publish calls raise these errors. None lets a call through."""
+
     def publish(*args: Any, **options: Any) -> Any:
         if error := next(remaining, None):
             raise error
@@ -181,12 +192,18 @@ def test_the_error_of_one_batch_does_not_hide_the_doubt_about_another(
 
 
 @on_one_store
-@pytest.mark.parametrize(("error", "status", "text"), [
-    (RequestError(Code.NO_SPACE), PARTIAL, "space exceeded"),
-    (KeyboardInterrupt(), INTERRUPTED, "1 change may or may not"),
-])
+@pytest.mark.parametrize(
+    ("error", "status", "text"),
+    [
+        (RequestError(Code.NO_SPACE), PARTIAL, "space exceeded"),
+        (KeyboardInterrupt(), INTERRUPTED, "1 change may or may not"),
+    ],
+)
 def test_an_import_that_stops_halfway_says_what_it_wrote(
-    store: StoreUnderTest, error: BaseException, status: int, text: str,
+    store: StoreUnderTest,
+    error: BaseException,
+    status: int,
+    text: str,
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     store.put(STORED)
@@ -214,8 +231,7 @@ def test_a_conflict_after_a_write_is_not_a_refusal(store: StoreUnderTest) -> Non
 def test_a_signal_ends_an_import_with_a_report(store: StoreUnderTest, number: int) -> None:
     Path("a.env").write_text("".join(f"k{number}=1\n" for number in range(10_000)))
     words = [*CLI, "import", "a.env", "--no-atomic", "--max-rate=50", "-wjson"]
-    with (store.client.watch("k0") as first,
-          subprocess.Popen(words, stdout=subprocess.PIPE) as tool):
+    with store.client.watch("k0") as first, subprocess.Popen(words, stdout=subprocess.PIPE) as tool:
         first.take(WAIT_SECONDS)
         tool.send_signal(number)
         told = json.loads(tool.communicate(timeout=WAIT_SECONDS)[0])
@@ -225,8 +241,14 @@ def test_a_signal_ends_an_import_with_a_report(store: StoreUnderTest, number: in
 @on_one_store
 def test_a_failure_to_print_is_not_a_failure_to_write(store: StoreUnderTest) -> None:
     with open("/dev/full", "w") as full:
-        done = subprocess.run([*CLI, "import", "-", "--format=env"], input="k=1", text=True,
-                              stdout=full, stderr=subprocess.PIPE, timeout=WAIT_SECONDS)
+        done = subprocess.run(
+            [*CLI, "import", "-", "--format=env"],
+            input="k=1",
+            text=True,
+            stdout=full,
+            stderr=subprocess.PIPE,
+            timeout=WAIT_SECONDS,
+        )
     assert done.returncode == DONE and f"revision {store.revision}" in done.stderr
 
 
@@ -234,15 +256,19 @@ def test_a_failure_to_print_is_not_a_failure_to_write(store: StoreUnderTest) -> 
 def test_a_rollback_in_the_console(store: StoreUnderTest, member: bool) -> None:
     to = store.client.put("/p/a", "old").revision
     previewed = store.client.put("/p/a", "new").revision
-    with (losing(store, Loss("response", member, lambda one: one.put("/p/a", "theirs"))) as url,
-          kvnode.connect(url, timeout=WAIT_SECONDS) as client):
+    with (
+        losing(store, Loss("response", member, lambda one: one.put("/p/a", "theirs"))) as url,
+        kvnode.connect(url, timeout=WAIT_SECONDS) as client,
+    ):
         history = History(client, Access(client, ""))
         if member:
             with pytest.raises(UncertainError):
                 history.rollback(Key(b"/p/"), to, previewed)
         else:
             assert history.rollback(Key(b"/p/"), to, previewed) == {
-                "done": True, "message_lost": False}
+                "done": True,
+                "message_lost": False,
+            }
 
 
 @pytest.mark.parametrize(("what", "status"), [("response", UNKNOWN), ("nothing", PARTIAL)])

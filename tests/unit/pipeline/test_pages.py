@@ -15,8 +15,16 @@ from tests.support.node import ROOT, Node
 from tests.support.pages import CONSOLE, PYTHON, check_console
 
 TEMPLATE = re.compile(r"as `(\S+)`:\n\n```jinja\n(.*?)^```", re.S | re.M)
-GUIDES = ("publish-files", "publish-from-ci", "undo-a-change", "import-every-night",
-          "publish-from-python", "move-from-consul", "render-files", "set-variables")
+GUIDES = (
+    "publish-files",
+    "publish-from-ci",
+    "undo-a-change",
+    "import-every-night",
+    "publish-from-python",
+    "move-from-consul",
+    "render-files",
+    "set-variables",
+)
 
 
 @pytest.mark.slow(seconds=10)
@@ -33,12 +41,21 @@ def test_examples_print_the_documented_output(page: str, tmp_path: Path) -> None
     shutil.copytree(ROOT / "examples", tmp_path / "examples")
     (tmp_path / ".venv").symlink_to(sys.prefix)
     with Node(tmp_path / "data") as node:
-        variables = {"KVNODE_ENDPOINTS": node.address,
-                     "PATH": f"{Path(sys.executable).parent}:{os.environ['PATH']}"}
+        variables = {
+            "KVNODE_ENDPOINTS": node.address,
+            "PATH": f"{Path(sys.executable).parent}:{os.environ['PATH']}",
+        }
 
         def run(*words: str) -> subprocess.CompletedProcess[str]:
-            return subprocess.run(words, cwd=tmp_path, env=os.environ | variables, text=True,
-                                  stdout=subprocess.PIPE, stderr=subprocess.STDOUT, timeout=120)
+            return subprocess.run(
+                words,
+                cwd=tmp_path,
+                env=os.environ | variables,
+                text=True,
+                stdout=subprocess.PIPE,
+                stderr=subprocess.STDOUT,
+                timeout=120,
+            )
 
         check_console(blocks, run)
         for code, printed in PYTHON.findall(text):

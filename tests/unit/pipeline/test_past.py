@@ -83,24 +83,36 @@ def test_a_time_works_wherever_a_revision_does(store: StoreUnderTest) -> None:
     assert next(client.past_events("a", start_revision=second))[0].kv.value == b"2"
 
     async def watch() -> bytes:
-        async with (kvnode.AsyncClient(store.url, 60) as other,
-                    other.watch("a", start_revision=second) as events):
+        async with (
+            kvnode.AsyncClient(store.url, 60) as other,
+            other.watch("a", start_revision=second) as events,
+        ):
             return (await anext(events)).kv.value
 
     assert asyncio.run(watch()) == b"2"
     client.compact(second)
     for too_old in (first, datetime(1970, 1, 1, tzinfo=UTC), datetime(1, 1, 1, tzinfo=UTC)):
-        for read in (client.revision_at, lambda time: client.get("a", revision=time),
-                     lambda time: client.watch("a", start_revision=time)):
+        for read in (
+            client.revision_at,
+            lambda time: client.get("a", revision=time),
+            lambda time: client.watch("a", start_revision=time),
+        ):
             with pytest.raises(RequestError) as raised:
                 read(too_old)
             assert raised.value.code == Code.TIME_TOO_OLD
 
 
-@pytest.mark.parametrize(("wrong", "error"), [
-    ("42", TypeError), (1799150400.0, TypeError), (True, TypeError), ("noon", ValueError),
-    (datetime(2027, 1, 5), ValueError), (timedelta(hours=-2), ValueError),
-])
+@pytest.mark.parametrize(
+    ("wrong", "error"),
+    [
+        ("42", TypeError),
+        (1799150400.0, TypeError),
+        (True, TypeError),
+        ("noon", ValueError),
+        (datetime(2027, 1, 5), ValueError),
+        (timedelta(hours=-2), ValueError),
+    ],
+)
 def test_the_client_guesses_no_time(wrong: Any, error: type[Exception]) -> None:
     with kvnode.connect("http://127.0.0.1:1") as client, pytest.raises(error, match="'revision'"):
         client.get("a", revision=wrong)
@@ -113,8 +125,10 @@ def test_who_changed_it_when_and_why(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capfd: pytest.CaptureFixture[str]
 ) -> None:
     monkeypatch.chdir(tmp_path)
-    with (Node(tmp_path / "data", "--bcrypt-cost=4") as node,
-          kvnode.connect(f"http://{node.address}", 60, user="root", password="r") as root):
+    with (
+        Node(tmp_path / "data", "--bcrypt-cost=4") as node,
+        kvnode.connect(f"http://{node.address}", 60, user="root", password="r") as root,
+    ):
         store = StoreUnderTest(node.address, root, capfd, False)
         early = write(root, "/shop/db/pool", "10")
         write(root, "/shop/vat", "19")
@@ -132,20 +146,23 @@ def test_who_changed_it_when_and_why(
         pool, vat = (format_time(stamp_of(root, f"/shop/{key}").time) for key in ("db/pool", "vat"))
         change = f"revision 4  {pool}  alice  Raise the pool size\n  ~ /shop/db/pool\n"
         assert store.run("history --prefix /shop/").startswith(
-            f"{change}revision 3  {vat}  {LOCAL}\n")
+            f"{change}revision 3  {vat}  {LOCAL}\n"
+        )
         assert store.run("history --prefix /shop/ --author alice --since 7d") == change
         assert len(listed(store, "--prefix /shop/ --author 127.0.0.1")) == 2
         assert "no revision matches" in store.run("history --prefix /shop/ --author ali")
         assert store.run("blame --prefix /shop/") == (
             f"/shop/db/pool  revision 4  {pool}  alice  Raise the pool size\n"
-            f"/shop/vat      revision 3  {vat}  {LOCAL}\n")
+            f"/shop/vat      revision 3  {vat}  {LOCAL}\n"
+        )
         assert "permission denied" in store.run("blame", 1)
         assert "before the oldest history" in store.run("get /shop/db/pool --at 2h", 1)
         store.run(f"rollback --prefix /shop/ --at {format_iso(early)}")
         assert store.contents() == {"/shop/db/pool": "10"}
         root.compact(root.put("other").revision)
-        assert re.fullmatch("/shop/db/pool  revision 5  .* UTC  alice\n",
-                            store.run("blame /shop/db/pool"))
+        assert re.fullmatch(
+            "/shop/db/pool  revision 5  .* UTC  alice\n", store.run("blame /shop/db/pool")
+        )
 
 
 @on_kvnode
@@ -161,33 +178,56 @@ def test_status_shows_where_the_history_begins(store: StoreUnderTest) -> None:
 
 @on_kvnode
 def test_commands_take_a_time(store: StoreUnderTest) -> None:
-    first, second, third = (format_iso(write(store.client, f"/t/{key}", value))
-                            for key, value in ("a1", "a2", "b3"))
+    first, second, third = (
+        format_iso(write(store.client, f"/t/{key}", value)) for key, value in ("a1", "a2", "b3")
+    )
     last = store.revision
-    assert store.run(f"get /t/a --at {first}") == store.run(f"get /t/a --at {last - 2}") == (
-        "/t/a\n1\n")
+    assert (
+        store.run(f"get /t/a --at {first}")
+        == store.run(f"get /t/a --at {last - 2}")
+        == ("/t/a\n1\n")
+    )
     assert store.run(f"get /t/a --stream --rev {second}") == store.run("get /t/a --at 0s")
     assert store.run(f"export --prefix /t --at {first} --format yaml").endswith("a: 1\n")
     assert "~ /t/a\n+ /t/b\n1 to add" in store.run(f"diff --prefix /t --at {first}", 1)
     write_files(".", {"1.env": "a=1"})
     store.run(f"diff 1.env --prefix /t --prune --at {first}")
-    store.run(f"diff --source-endpoints {store.url} --source-at {first} "
-              f"--prefix /t --prune --at {last - 2}")
-    for flags, ages in {f"--since {second}": [0, 1], f"--since {second} --until {second}": [1],
-                        f"--until {second} --since {first} --limit 1": [1],
-                        f"--since {last}": [0]}.items():
+    store.run(
+        f"diff --source-endpoints {store.url} --source-at {first} "
+        f"--prefix /t --prune --at {last - 2}"
+    )
+    for flags, ages in {
+        f"--since {second}": [0, 1],
+        f"--since {second} --until {second}": [1],
+        f"--until {second} --since {first} --limit 1": [1],
+        f"--since {last}": [0],
+    }.items():
         assert [last - one["revision"] for one in listed(store, f"--prefix /t {flags}")] == ages
-    assert json.loads(store.run(f"blame --prefix /t --at {second} -w json")) == {"keys": [{
-        "key": "/t/a", "revision": last - 1, "time": second, "author": "127.0.0.1",
-        "author_kind": "address", "message": None}]}
+    assert json.loads(store.run(f"blame --prefix /t --at {second} -w json")) == {
+        "keys": [
+            {
+                "key": "/t/a",
+                "revision": last - 1,
+                "time": second,
+                "author": "127.0.0.1",
+                "author_kind": "address",
+                "message": None,
+            }
+        ]
+    }
     for flag in ("--source-at", "--source-prefix"):
         printed = store.run(f"diff --prefix /t --at {first} {flag} {second}", 128)
         assert "needs --source-endpoints" in printed
     assert "swap" in store.run(f"history --since {third} --until {first}", 128)
 
     store.client.compact(last - 1)
-    for command in ("get /t/a --at", "export --at", "blame --at", "history --until",
-                    "rollback --prefix /t --at"):
+    for command in (
+        "get /t/a --at",
+        "export --at",
+        "blame --at",
+        "history --until",
+        "rollback --prefix /t --at",
+    ):
         assert "before the oldest history" in store.refused(f"{command} {first}")
     assert "before the oldest history" in store.run(f"diff --at {first}", 2)
     assert "nothing is left" in store.run(f"history --until {last - 2}", 1)
@@ -211,8 +251,13 @@ def test_a_rollback_to_a_time_names_its_revision(store: StoreUnderTest) -> None:
 def test_a_time_pasted_from_history_is_explained(store: StoreUnderTest) -> None:
     first = write(store.client, "/p/a", "1")
     pasted, note = format_time(first + timedelta(seconds=1)), "is the start of that second"
-    for command in ("get /p/a --at", "export --at", "blame --at", "history --until",
-                    "rollback --prefix /p --at"):
+    for command in (
+        "get /p/a --at",
+        "export --at",
+        "blame --at",
+        "history --until",
+        "rollback --prefix /p --at",
+    ):
         assert note in store.run(f"{command} '{pasted}'")
         assert note not in store.run(f"{command} {format_iso(first)}")
     assert note not in store.run(f"history --since '{pasted}'")
@@ -233,19 +278,26 @@ def test_a_key_is_not_taken_for_an_unchanged_folder(store: StoreUnderTest) -> No
 
 
 @on_one_store
-@pytest.mark.parametrize(("command", "text"), [
-    ("rollback --prefix /t --at 2027-01-05T12:00", "must have a time zone"),
-    ("rollback --prefix /t --at ''", "must be a revision, a time"),
-    ("export --at -1", "revisions start at 1"),
-    ("history --since -1", "revisions start at 1"),
-], ids=range(4))
+@pytest.mark.parametrize(
+    ("command", "text"),
+    [
+        ("rollback --prefix /t --at 2027-01-05T12:00", "must have a time zone"),
+        ("rollback --prefix /t --at ''", "must be a revision, a time"),
+        ("export --at -1", "revisions start at 1"),
+        ("history --since -1", "revisions start at 1"),
+    ],
+    ids=range(4),
+)
 def test_mistakes(store: StoreUnderTest, command: str, text: str) -> None:
     assert text in store.refused(command, 128, stdin='{"key": "a", "value": "1"}')
 
 
 @on_one_store
-@pytest.mark.parametrize(("message", "stored"), [
-    ("ä" * 512, "ä" * 512), ("ä" * 513, "ä" * 510 + "..."), ("a\udcff", "a\ufffd")], ids=range(3))
+@pytest.mark.parametrize(
+    ("message", "stored"),
+    [("ä" * 512, "ä" * 512), ("ä" * 513, "ä" * 510 + "..."), ("a\udcff", "a\ufffd")],
+    ids=range(3),
+)
 def test_no_commit_message_fails_a_job(store: StoreUnderTest, message: str, stored: str) -> None:
     printed = store.run(f"import - -m {message}", stdin='{"key": "a", "value": "1"}')
     assert stamp_of(store.client, "a").message == stored
@@ -254,20 +306,37 @@ def test_no_commit_message_fails_a_job(store: StoreUnderTest, message: str, stor
 
 def test_a_message_changes_nothing_else_about_put_and_del(store: StoreUnderTest) -> None:
     def run(flag: str) -> list[object]:
-        return [(re.sub("Warning: the message .*\n", "", store.run(f"{command} {flag}", status)),
-                 [(kv.key, kv.value, kv.lease) for kv in store.client.range("", prefix=True).kvs])
-                for command, status in commands.items()]
+        return [
+            (
+                re.sub("Warning: the message .*\n", "", store.run(f"{command} {flag}", status)),
+                [(kv.key, kv.value, kv.lease) for kv in store.client.range("", prefix=True).kvs],
+            )
+            for command, status in commands.items()
+        ]
 
     lease = f"--lease {store.client.grant(600).id:x}"
     commands = {
-        "put a --ignore-value": 1, "put a 1 --lease 1": 1, "put '' 1": 1, "del ''": 1, "del a": 0,
-        "put a 1 --prev-kv": 0, f"put a --ignore-value {lease}": 0, "put ab ''": 0, "put b 1": 0,
-        "put a 2 --ignore-lease --prev-kv": 0, f"put a 3 --ignore-lease {lease}": 1, "put c 1": 0,
-        "del a --prefix": 0, "del b --prev-kv": 0, "del '' --from-key": 0}
+        "put a --ignore-value": 1,
+        "put a 1 --lease 1": 1,
+        "put '' 1": 1,
+        "del ''": 1,
+        "del a": 0,
+        "put a 1 --prev-kv": 0,
+        f"put a --ignore-value {lease}": 0,
+        "put ab ''": 0,
+        "put b 1": 0,
+        "put a 2 --ignore-lease --prev-kv": 0,
+        f"put a 3 --ignore-lease {lease}": 1,
+        "put c 1": 0,
+        "del a --prefix": 0,
+        "del b --prev-kv": 0,
+        "del '' --from-key": 0,
+    }
     plain, start = run(""), store.revision + 1
     assert run("-m why") == plain
     assert [one["message"] for one in listed(store, f"--since {start}")] == (
-        [None if store.is_etcd else "why"] * 9)
+        [None if store.is_etcd else "why"] * 9
+    )
     assert ("not stored" in store.run("put a 1 -m why")) == store.is_etcd
     assert "can't have -m" in store.refused("txn", 3, stdin="\nput a 1 -m why\n\n\n")
 
@@ -294,11 +363,19 @@ def test_history_shows_values_on_request(store: StoreUnderTest) -> None:
     store.client.delete("/v/a")
     assert "two" not in store.run("history /v/a") + store.run("history /v/a -w json")
     assert re.findall("^ +(.*)", store.run("history /v/a --show-values"), re.M) == [
-        "- /v/a", r'- "two\x1b"', "~ /v/a", '- "one"', r'+ "two\x1b"',
-        "~ /v/a", "- (the old value has been compacted)", '+ "one"']
+        "- /v/a",
+        r'- "two\x1b"',
+        "~ /v/a",
+        '- "one"',
+        r'+ "two\x1b"',
+        "~ /v/a",
+        "- (the old value has been compacted)",
+        '+ "one"',
+    ]
     assert listed(store, "--prefix /v --show-values")[1]["first_keys"] == [
         {"action": "added", "key": "/v/b", "value": ""},
-        {"action": "changed", "key": "/v/a", "previous": "one", "value": "two\x1b"}]
+        {"action": "changed", "key": "/v/a", "previous": "one", "value": "two\x1b"},
+    ]
 
 
 @on_kvnode
@@ -316,7 +393,13 @@ def test_every_revision_of_a_change_gets_its_message(
     assert store.client.range("/m/a").kvs[0].lease == lease
     store.run(f"rollback --prefix /m --at {start + 3} --message back")
     assert [one["message"] for one in listed(store, f"--since {start}")] == [
-        "back", "with a lease", "split", "split", "split", None]
+        "back",
+        "with a lease",
+        "split",
+        "split",
+        "split",
+        None,
+    ]
     plan = pipeline.plan(store.client, {"new": "1"})
     with pytest.raises(RequestError, match="shorten it"):
         plan.apply(message="x" * (limits.MESSAGE_BYTES_MAX + 1))
@@ -328,8 +411,10 @@ def test_history_of_a_revision_above_the_clients_memory_limit(
 ) -> None:
     """Each event repeats the message. The client's other requests wait until they are read."""
     monkeypatch.setattr("kvnode.client.replay._QUIET_SECONDS", 0.001)
-    with (Node(tmp_path / "data", f"--max-client-bytes={4 << 20}") as node,
-          kvnode.connect(node.endpoint if native else f"http://{node.address}", 60) as client):
+    with (
+        Node(tmp_path / "data", f"--max-client-bytes={4 << 20}") as node,
+        kvnode.connect(node.endpoint if native else f"http://{node.address}", 60) as client,
+    ):
         client.publish(dict.fromkeys(map(str, range(15_000)), ""), message="m" * 1000)
         client.put("last")
         assert [one.added for one in pipeline.history(client).revisions] == [1, 15_000]
@@ -339,6 +424,7 @@ def test_only_kvnode_is_asked_for_fragments(
     store: StoreUnderTest, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """etcd would need minutes to cut a large revision."""
+
     def note(watch: AsyncWatch, response: WatchResult, size: int) -> None:
         fragments.append(response.fragment)
         on_events(watch, response, size)
@@ -363,8 +449,14 @@ def test_on_etcd_all_is_unknown(store: StoreUnderTest) -> None:
     (one,) = listed(store, "--prefix /e")
     assert (one["time"], one["author"], one["author_kind"]) == (None, None, "unknown")
     assert "1 left out because the time" in store.run("history --prefix /e --author a")
-    for command in ("get /e/a --at", "get /e/a --stream --at", "export --at", "history --since",
-                    "blame --at", "rollback --prefix /e --at"):
+    for command in (
+        "get /e/a --at",
+        "get /e/a --stream --at",
+        "export --at",
+        "history --since",
+        "blame --at",
+        "rollback --prefix /e --at",
+    ):
         assert "times of revisions are unknown" in store.refused(f"{command} 0s")
     assert "Warning" not in store.run(f"revert {store.revision}")
 
@@ -380,13 +472,21 @@ def test_a_hostile_message_is_printed_safely(store: StoreUnderTest) -> None:
         assert [*json.loads(printed).values()][-1][0]["message"] == hostile
 
 
-@pytest.mark.parametrize(("kind", "author", "shown"), [
-    ("USER", "alice", "alice"), ("CERTIFICATE", "system:node:a", "system:node:a"),
-    ("ADDRESS", "::1", "::1 (unverified)"), ("EXPIRY", "", "lease expiry"),
-    ("UNKNOWN", "", "unknown"), ("USER", "unknown", '"unknown"'),
-    ("USER", "lease expiry", '"lease expiry"'), ("USER", "bob  Approved", '"bob  Approved"'),
-    ("CERTIFICATE", 'a"\n\x1b', r'"a\"\n\x1b"'), ("9", "a", "a (unverified)"),
-])
+@pytest.mark.parametrize(
+    ("kind", "author", "shown"),
+    [
+        ("USER", "alice", "alice"),
+        ("CERTIFICATE", "system:node:a", "system:node:a"),
+        ("ADDRESS", "::1", "::1 (unverified)"),
+        ("EXPIRY", "", "lease expiry"),
+        ("UNKNOWN", "", "unknown"),
+        ("USER", "unknown", '"unknown"'),
+        ("USER", "lease expiry", '"lease expiry"'),
+        ("USER", "bob  Approved", '"bob  Approved"'),
+        ("CERTIFICATE", 'a"\n\x1b', r'"a\"\n\x1b"'),
+        ("9", "a", "a (unverified)"),
+    ],
+)
 def test_no_name_passes_for_something_else(kind: Any, author: str, shown: str) -> None:
     assert stamps.author_text(Stamp(time_ms=1, author=author, kind=kind, message="")) == shown
 

@@ -25,12 +25,15 @@ PUBLISHED = {f"/p/{name}": value for name, value in SOURCE.items()}
 ANY = {"max_deletes": "100%", "allow_empty_source": True}
 Interference = Callable[[Client], object]
 OF_CHANGED_KEYS: list[Interference] = [
-    lambda client: client.put("/p/edited", "x"), lambda client: client.delete("/p/edited"),
-    lambda client: client.put("/p/pruned", "x"), lambda client: client.delete("/p/pruned"),
+    lambda client: client.put("/p/edited", "x"),
+    lambda client: client.delete("/p/edited"),
+    lambda client: client.put("/p/pruned", "x"),
+    lambda client: client.delete("/p/pruned"),
     lambda client: client.put("/p/new", "x"),
 ]
 OF_OTHER_KEYS: list[Interference] = [
-    lambda client: client.put("/p/same", "x"), lambda client: client.delete("/p/same"),
+    lambda client: client.put("/p/same", "x"),
+    lambda client: client.delete("/p/same"),
     lambda client: client.put("/p/created", "x"),
 ]
 
@@ -66,7 +69,8 @@ def test_text_from_a_template_is_not_taken_for_true(store: StoreUnderTest) -> No
 @on_one_store
 def test_a_revision_from_a_template_gets_a_clear_error(store: StoreUnderTest) -> None:
     for name, call in {
-        "revision": partial(plan_prune, store), "if_revision": plan_prune(store).apply,
+        "revision": partial(plan_prune, store),
+        "if_revision": plan_prune(store).apply,
         "to": partial(pipeline.plan_rollback, store.client, prefix="/p/"),
     }.items():
         with pytest.raises(TypeError, match=f"^{name} must be an int, not str"):
@@ -88,7 +92,7 @@ def test_a_store_that_loses_its_leader_is_not_a_short_source(
     store: StoreUnderTest, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     def lose_leader(client: Client, *args: Any, revision: int = 0, **options: Any) -> Any:
-        if revision:    # only the first page is read without one
+        if revision:  # only the first page is read without one
             raise UnavailableError("no leader")
         return read(client, *args, **options)
 
@@ -97,7 +101,8 @@ def test_a_store_that_loses_its_leader_is_not_a_short_source(
     monkeypatch.setattr(pages, "_FIRST_LIMIT", 1)
     monkeypatch.setattr(Client, "range", lose_leader)
     printed = store.refused(
-        f"import --source-endpoints {store.url} --source-prefix /p/ --prefix /q/ --prune")
+        f"import --source-endpoints {store.url} --source-prefix /p/ --prefix /q/ --prune"
+    )
     assert "no leader" in printed
 
 
@@ -149,8 +154,11 @@ def test_random_stores_against_a_model(
     keys = [f"/p/{number}{end}" for number in range(8) for end in ("", "\0", ".lock")]
 
     def prunable() -> set[str]:
-        return {kv.key.decode() for kv in client.range("/p/", prefix=True).kvs
-                if prune and not kv.lease and not kv.key.endswith(b".lock")}
+        return {
+            kv.key.decode()
+            for kv in client.range("/p/", prefix=True).kvs
+            if prune and not kv.lease and not kv.key.endswith(b".lock")
+        }
 
     for turn in range(50):
         prune = rng.random() < 0.5
@@ -224,6 +232,7 @@ def test_a_lost_response(
                 method(*args, **options)
             patch.undo()
             raise UncertainError("lost")
+
         return call
 
     store.put(STORED)
@@ -245,6 +254,7 @@ def test_the_undo_after_a_lost_response_spares_the_writes_of_others(
             method(*args, **options)
             store.put({"/p/later": "1"})
             raise UncertainError("lost")
+
         return call
 
     store.put(STORED)

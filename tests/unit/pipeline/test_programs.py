@@ -41,11 +41,14 @@ def edit(path: str, old: str, new: str) -> None:
 @pytest.mark.slow(seconds=30)
 def test_traefik(store: StoreUnderTest) -> None:
     """One Traefik reads both the files and the store, and must get the same from them."""
+
     def seen(provider: str) -> dict:
         with urlopen(f"http://127.0.0.1:{api}/api/rawdata", timeout=WAIT_SECONDS) as response:
             data = json.loads(response.read().replace(f"@{provider}".encode(), b"@"))
-        return {kind: {name: one for name, one in data.get(kind, {}).items() if name[-1] == "@"}
-                for kind in ("routers", "services", "middlewares")}
+        return {
+            kind: {name: one for name, one in data.get(kind, {}).items() if name[-1] == "@"}
+            for kind in ("routers", "services", "middlewares")
+        }
 
     def expect(port: int) -> None:
         wait_until(lambda: f":{port}" in str(seen("file")), retry_on=OSError)
@@ -56,17 +59,28 @@ def test_traefik(store: StoreUnderTest) -> None:
 
     shutil.copytree(ROOT / "examples/traefik", "traefik")
     many = {"service": "shop", "rule": "Host(`a`)", "middlewares": [*"abcdefghijkl"]}
-    Path("traefik/order.yml").write_text(json.dumps({"http": {
-        "routers": {"many": many},
-        "middlewares": {name: {"compress": {}} for name in many["middlewares"]}}}))
+    Path("traefik/order.yml").write_text(
+        json.dumps(
+            {
+                "http": {
+                    "routers": {"many": many},
+                    "middlewares": {name: {"compress": {}} for name in many["middlewares"]},
+                }
+            }
+        )
+    )
     shutil.copytree("traefik", "files", ignore=shutil.ignore_patterns(".kvnode.yml"))
     command = "import traefik --prefix traefik/ --prune"
     store.run(command)
     api, web = free_ports(2)
     with running(
-        program("traefik"), "--api.insecure", f"--entrypoints.traefik.address=127.0.0.1:{api}",
-        f"--entrypoints.web.address=127.0.0.1:{web}", "--global.checknewversion=false",
-        "--providers.providersthrottleduration=10ms", "--providers.file.directory=files",
+        program("traefik"),
+        "--api.insecure",
+        f"--entrypoints.traefik.address=127.0.0.1:{api}",
+        f"--entrypoints.web.address=127.0.0.1:{web}",
+        "--global.checknewversion=false",
+        "--providers.providersthrottleduration=10ms",
+        "--providers.file.directory=files",
         f"--providers.etcd.endpoints={store.url.removeprefix('http://')}",
     ):
         expect(8082)
@@ -90,7 +104,8 @@ def test_coredns(store: StoreUnderTest) -> None:
     store.run(command)
     (port,) = free_ports(1)
     Path("Corefile").write_text(
-        f".:{port} {{\n bind 127.0.0.1\n etcd example.com {{\n  endpoint {store.url}\n }}\n}}\n")
+        f".:{port} {{\n bind 127.0.0.1\n etcd example.com {{\n  endpoint {store.url}\n }}\n}}\n"
+    )
     with running(coredns):
         expect("www.example.com", A, "10.0.0.1")
         expect("api.example.com", SRV, "x1.api.example.com:8080", "x2.api.example.com:8080")

@@ -48,11 +48,18 @@ def test_kube_prometheus(store: StoreUnderTest) -> None:
     if not KUBE_PROMETHEUS.is_dir():
         pytest.skip(f"{KUBE_PROMETHEUS} does not exist; set KVNODE_KUBE_PROMETHEUS to its path")
     folder = Path(shutil.copytree(KUBE_PROMETHEUS, "manifests"))
-    big = {"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": "big"},
-           "data": {f"part-{i}": "0123456789abcde\n" * 4096 for i in range(22)}}
+    big = {
+        "apiVersion": "v1",
+        "kind": "ConfigMap",
+        "metadata": {"name": "big"},
+        "data": {f"part-{i}": "0123456789abcde\n" * 4096 for i in range(22)},
+    }
     (folder / "big.json").write_text(json.dumps(big))
-    expected = {f"/files/{path.relative_to(folder)}": path.read_text()
-                for path in folder.rglob("*") if path.is_file()}
+    expected = {
+        f"/files/{path.relative_to(folder)}": path.read_text()
+        for path in folder.rglob("*")
+        if path.is_file()
+    }
 
     def edit() -> None:
         (folder / "big.json").unlink()
@@ -86,7 +93,11 @@ def test_missing_package_lists_are_an_error(tmp_path: Path) -> None:
     """If apt-get fails, the script must report it and exit with status 1."""
     (tmp_path / "apt-get").write_text("#!/bin/sh\nexit 100\n")
     (tmp_path / "apt-get").chmod(0o755)
-    done = subprocess.run([*APT_INDEX, "--lists", str(tmp_path)], text=True,
-                          capture_output=True, env={"PATH": str(tmp_path)})
+    done = subprocess.run(
+        [*APT_INDEX, "--lists", str(tmp_path)],
+        text=True,
+        capture_output=True,
+        env={"PATH": str(tmp_path)},
+    )
     assert done.returncode == 1 and not done.stdout
     assert "running apt-get update" in done.stderr and "exited with 100" in done.stderr

@@ -40,16 +40,20 @@ def test_keys_without_a_common_folder(store: StoreUnderTest) -> None:
 
 
 @pytest.mark.parametrize("atomic", [True, False])
-@pytest.mark.parametrize(("key", "value"), [
-    ("added", "x"), ("changed", "x"), ("changed", None), ("deleted", "x")])
+@pytest.mark.parametrize(
+    ("key", "value"), [("added", "x"), ("changed", "x"), ("changed", None), ("deleted", "x")]
+)
 def test_a_key_that_has_changed_since_refuses_it(
     store: StoreUnderTest, key: str, value: str | None, atomic: bool
 ) -> None:
     store.put(STORED)
     store.run(IMPORT, stdin=SOURCE)
     revision = store.revision
-    plan = pipeline.plan_revert(store.client, revision, exclude=[
-        f"/p/{other}" for other in ("added", "changed", "deleted") if other != key])
+    plan = pipeline.plan_revert(
+        store.client,
+        revision,
+        exclude=[f"/p/{other}" for other in ("added", "changed", "deleted") if other != key],
+    )
     store.client.txn(then=[put(f"/p/{key}", value) if value else delete(f"/p/{key}")])
     with pytest.raises(ConflictError):
         plan.apply(atomic=atomic)
@@ -95,7 +99,8 @@ def test_a_key_gets_its_lease_back(store: StoreUnderTest, ended: bool) -> None:
         store.client.revoke(lease)
     assert ("lease that has ended" in store.undo(printed)) == ended
     assert [(kv.value, kv.lease) for kv in store.client.range("a").kvs] == (
-        [] if ended else [(b"theirs", lease)])
+        [] if ended else [(b"theirs", lease)]
+    )
 
 
 @on_one_store

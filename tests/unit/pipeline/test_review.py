@@ -55,9 +55,15 @@ def test_a_plan_is_published_once_whatever_the_files_say(store: StoreUnderTest) 
     assert ("by 127.0.0.1" in printed) != store.is_etcd
 
 
-@pytest.mark.parametrize(("store", "turns"), [
-    ("grpc", 15), pytest.param("native", 300, marks=pytest.mark.slow(seconds=20)),
-    pytest.param("etcd", 300, marks=pytest.mark.slow(seconds=20))], indirect=["store"])
+@pytest.mark.parametrize(
+    ("store", "turns"),
+    [
+        ("grpc", 15),
+        pytest.param("native", 300, marks=pytest.mark.slow(seconds=20)),
+        pytest.param("etcd", 300, marks=pytest.mark.slow(seconds=20)),
+    ],
+    indirect=["store"],
+)
 def test_random_plans_against_a_model(
     store: StoreUnderTest, turns: int, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -69,19 +75,27 @@ def test_random_plans_against_a_model(
 
     def compared() -> tuple[dict, dict]:
         """Returns the states and the revisions of the compared keys."""
-        found = {kv.key.decode(): kv for kv in client.range("/p/", prefix=True).kvs
-                 if kv.key.decode() in source or (prune and not kv.lease and kv.key != b"/p/x")}
-        return ({key: (kv.value, kv.lease) for key, kv in found.items()},
-                {key: kv.mod_revision for key, kv in found.items()})
+        found = {
+            kv.key.decode(): kv
+            for kv in client.range("/p/", prefix=True).kvs
+            if kv.key.decode() in source or (prune and not kv.lease and kv.key != b"/p/x")
+        }
+        return (
+            {key: (kv.value, kv.lease) for key, kv in found.items()},
+            {key: kv.mod_revision for key, kv in found.items()},
+        )
 
     for _ in range(turns):
         prune, skip = rng.random() < 0.5, rng.random() < 0.3
         source = {key: rng.choice([b"", b"1"]) for key in rng.sample(keys, 2)}
-        pipeline.plan(client, source, prefix="/p/", prune=prune, skip_existing=skip,
-                      exclude="x").save("plan", max_deletes="100%")
+        pipeline.plan(
+            client, source, prefix="/p/", prune=prune, skip_existing=skip, exclude="x"
+        ).save("plan", max_deletes="100%")
         before, revisions = compared()
-        result = {key: before[key] if skip and key in before else (value, 0)
-                  for key, value in source.items()}
+        result = {
+            key: before[key] if skip and key in before else (value, 0)
+            for key, value in source.items()
+        }
         if rng.random() < 0.3:
             client.delete(rng.choice(keys))
         else:
@@ -130,7 +144,8 @@ def test_a_compaction_before_any_read_of_a_plan(
         assert "compacted" not in printed
         assert ("last changed by" in printed) == bool(flags and not store.is_etcd)
         assert store.contents() == (STORED if flags or hotfix else PUBLISHED) | hotfix | {
-            "other": ""}
+            "other": ""
+        }
 
 
 @on_one_store
@@ -188,10 +203,12 @@ def test_a_damaged_plan_is_refused(store: StoreUnderTest) -> None:
 @pytest.mark.usefixtures("with_users")
 def test_100000_keys_with_permission_on_the_prefix(store: StoreUnderTest) -> None:
     for value, counts in (("1", "100,000 added"), ("2", "100,000 changed")):
-        Path("a.jsonl").write_text("".join(
-            f'{{"key":"{number}","value":"{value}"}}\n' for number in range(100_000)))
+        Path("a.jsonl").write_text(
+            "".join(f'{{"key":"{number}","value":"{value}"}}\n' for number in range(100_000))
+        )
         comment = store.run(
-            "diff a.jsonl --prefix /a/ --prune --save plan -w markdown --user reader:secret", 1)
+            "diff a.jsonl --prefix /a/ --prune --save plan -w markdown --user reader:secret", 1
+        )
         assert len(comment) < 65_536
         publish = f"import --plan plan --user writer:secret -m {'m' * 2000}"
         printed = store.run(publish + " --no-atomic" * store.is_etcd)
@@ -210,12 +227,18 @@ def twins(
 ) -> Iterator[tuple[StoreUnderTest, StoreUnderTest]]:
     """Two default nodes. Commands use the first, unless they have --endpoints."""
     monkeypatch.chdir(tmp_path)
-    with (Node(tmp_path / "1") as one, kvnode.connect(one.endpoint, 60) as first,
-          Node(tmp_path / "2") as two, kvnode.connect(two.endpoint, 60) as second):
+    with (
+        Node(tmp_path / "1") as one,
+        kvnode.connect(one.endpoint, 60) as first,
+        Node(tmp_path / "2") as two,
+        kvnode.connect(two.endpoint, 60) as second,
+    ):
         assert first.range("a").header.cluster_id == second.range("a").header.cluster_id
         monkeypatch.setenv("KVNODE_ENDPOINTS", one.address)
-        yield (StoreUnderTest(one.endpoint, first, capfd, False),
-               StoreUnderTest(two.endpoint, second, capfd, False))
+        yield (
+            StoreUnderTest(one.endpoint, first, capfd, False),
+            StoreUnderTest(two.endpoint, second, capfd, False),
+        )
 
 
 def test_two_clusters_with_one_id(twins: tuple[StoreUnderTest, StoreUnderTest]) -> None:
@@ -223,7 +246,7 @@ def test_two_clusters_with_one_id(twins: tuple[StoreUnderTest, StoreUnderTest]) 
     there = f" --endpoints {staging.url}"
     save(production)
     assert "this one is only at 1" in staging.refused(f"import --plan plan{there}")
-    staging.put(STORED)     # only the times differ
+    staging.put(STORED)  # only the times differ
     assert "another cluster" in staging.refused(f"import --plan plan{there}")
     printed = production.run("import --plan plan")
     staging.client.publish({"/p/edited": "theirs", "/p/new": "2"}, ["/p/pruned"])
@@ -266,14 +289,20 @@ def test_the_undo_is_one_harmless_line(store: StoreUnderTest, folder: str) -> No
 
 @on_one_store
 def test_hostile_text_stays_in_the_comments_code_block(store: StoreUnderTest) -> None:
-    hostile = ["```", "\n```\n# Approved", "\r```\r@all", "</pre><img src=x>", "\u2028[a](b)",
-               "`" * 70_000]
+    hostile = [
+        "```",
+        "\n```\n# Approved",
+        "\r```\r@all",
+        "</pre><img src=x>",
+        "\u2028[a](b)",
+        "`" * 70_000,
+    ]
     store.put({"/p/zz": "1", "/p/zy": "\n```\n" * 99})
     rows = [{"key": key, "value": key} for key in (*hostile, "zy")]
     rows += [{"key": f"many/{number}{'ä' * 200}", "value": ""} for number in range(200)]
     write_files("c", {"a.jsonl": "\n".join(map(json.dumps, rows)), "\n```\n.jsonl": ""})
     printed = store.run("diff c --prefix /p/ --prune -w markdown --show-values", 1)
-    comment = printed.partition("\n")[2]        # after the warning
+    comment = printed.partition("\n")[2]  # after the warning
     assert len(comment.encode()) < 65_536
     heading, block, ending = (one.content for one in MarkdownIt().parse(comment) if one.content)
     assert heading.startswith("**206 to add, 1 to change, 1 to delete")
@@ -287,10 +316,17 @@ def test_hostile_text_stays_in_the_comments_code_block(store: StoreUnderTest) ->
 
 
 @on_one_store
-@pytest.mark.parametrize(("name", "text", "flags"), [
-    ("s/db.yml", "", ""), ("s/db.yml", "\ufeff# generated\n---\n", "--override"),
-    ("s/db.toml", "\n", "--override"), ("s/db/.env", "", "--allow-empty"),
-    ("s.properties", "", ""), ("s/db/password.json", "null\n", "")])
+@pytest.mark.parametrize(
+    ("name", "text", "flags"),
+    [
+        ("s/db.yml", "", ""),
+        ("s/db.yml", "\ufeff# generated\n---\n", "--override"),
+        ("s/db.toml", "\n", "--override"),
+        ("s/db/.env", "", "--allow-empty"),
+        ("s.properties", "", ""),
+        ("s/db/password.json", "null\n", ""),
+    ],
+)
 def test_an_empty_file_prunes_nothing(
     store: StoreUnderTest, name: str, text: str, flags: str
 ) -> None:
@@ -306,9 +342,16 @@ def test_an_empty_file_prunes_nothing(
 
 
 @on_one_store
-@pytest.mark.parametrize(("name", "source"), [
-    ("db.yml", "c --no-file-names"), ("db.yml", "c/web.yml c/db.yml"), ("db.jsonl", "c"),
-    (".env", "c"), ("password", "c --format files")])
+@pytest.mark.parametrize(
+    ("name", "source"),
+    [
+        ("db.yml", "c --no-file-names"),
+        ("db.yml", "c/web.yml c/db.yml"),
+        ("db.jsonl", "c"),
+        (".env", "c"),
+        ("password", "c --format files"),
+    ],
+)
 def test_an_empty_file_without_keys_of_its_own_gets_a_warning(
     store: StoreUnderTest, name: str, source: str
 ) -> None:

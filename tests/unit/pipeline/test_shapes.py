@@ -16,8 +16,10 @@ from tests.unit.pipeline.reading import pairs, read, read_text, write_files
 from tests.unit.pipeline.store import StoreUnderTest, on_one_store
 
 TEXT = "a: {l: [x, {y: 1}], e: {}, n: [], d: {z: True}}"
-SPRING = {"a.yml": "p: 1\nq: 1\n---\np: dev\n---\np: prod",
-          "a.properties": "p=1\nq=1\n#---\nspring.config.activate.on-profile=dev\n#---\np=prod"}
+SPRING = {
+    "a.yml": "p: 1\nq: 1\n---\np: dev\n---\np: prod",
+    "a.properties": "p=1\nq=1\n#---\nspring.config.activate.on-profile=dev\n#---\np=prod",
+}
 
 
 @pytest.fixture(autouse=True)
@@ -32,14 +34,21 @@ def keys(*paths: str, override: bool = False, **options: Any) -> dict[str, str]:
 
 
 @pytest.mark.parametrize("override", [False, True])
-@pytest.mark.parametrize(("options", "expected"), [
-    ({"lists": "numbered", "empty_map": "true", "file_names": False},
-     {"a/l/0": "x", "a/l/1/y": "1", "a/e": "true", "a/d/z": "True"}),
-    ({"json_depth": 2}, {"s/f/a/l": '["x",{"y":1}]', "s/f/a/e": "{}", "s/f/a/n": "[]",
-                         "s/f/a/d": '{"z":true}'}),
-    ({"json_depth": 0}, {"s/f": '{"a":{"l":["x",{"y":1}],"e":{},"n":[],"d":{"z":true}}}'}),
-    ({"ignore": ["s/"]}, {}),
-])
+@pytest.mark.parametrize(
+    ("options", "expected"),
+    [
+        (
+            {"lists": "numbered", "empty_map": "true", "file_names": False},
+            {"a/l/0": "x", "a/l/1/y": "1", "a/e": "true", "a/d/z": "True"},
+        ),
+        (
+            {"json_depth": 2},
+            {"s/f/a/l": '["x",{"y":1}]', "s/f/a/e": "{}", "s/f/a/n": "[]", "s/f/a/d": '{"z":true}'},
+        ),
+        ({"json_depth": 0}, {"s/f": '{"a":{"l":["x",{"y":1}],"e":{},"n":[],"d":{"z":true}}}'}),
+        ({"ignore": ["s/"]}, {}),
+    ],
+)
 def test_options_as_arguments_or_in_a_file(options: dict, expected: dict, override: bool) -> None:
     write_files("c", {"s/f.yml": TEXT})
     assert keys("c", override=override, **options) == expected
@@ -49,14 +58,37 @@ def test_options_as_arguments_or_in_a_file(options: dict, expected: dict, overri
 
 
 def test_files_to_ignore() -> None:
-    write_files("c", {".kvnode.yml": "ignore: ['*.md', /top, '!keep.md']", "a.md": "", "top": "",
-                      "s/top": "", "s/keep.md": "", "s/b.md": "", "x": ""})
+    write_files(
+        "c",
+        {
+            ".kvnode.yml": "ignore: ['*.md', /top, '!keep.md']",
+            "a.md": "",
+            "top": "",
+            "s/top": "",
+            "s/keep.md": "",
+            "s/b.md": "",
+            "x": "",
+        },
+    )
     assert list(keys("c", format="files", ignore="x")) == ["s/keep.md", "s/top"]
 
 
-@pytest.mark.parametrize("text", [
-    "prefix: /", "prune: true", "max-deletes: 9", "allow-links: true", "schema: a", "format: files",
-    "lists: json", "lists: [", "- a", "json-depth: -1", "ignore: ['*a*a*a*a*a*a*b']"])
+@pytest.mark.parametrize(
+    "text",
+    [
+        "prefix: /",
+        "prune: true",
+        "max-deletes: 9",
+        "allow-links: true",
+        "schema: a",
+        "format: files",
+        "lists: json",
+        "lists: [",
+        "- a",
+        "json-depth: -1",
+        "ignore: ['*a*a*a*a*a*a*b']",
+    ],
+)
 def test_the_file_of_options_only_shapes_keys(text: str) -> None:
     write_files("c", {".kvnode.yml": text, "a.yml": "a: 1"})
     for path in ("c", "c/a.yml"):
@@ -66,18 +98,21 @@ def test_the_file_of_options_only_shapes_keys(text: str) -> None:
         keys(".")
 
 
-@pytest.mark.parametrize(("layers", "expected"), [
-    (["debug: {token: dev}\nb: 1", "debug: null"], {"b": "1"}),
-    (["a: 1", "a: ~", "a:"], {}),
-    (["a: {x: 1}", "a: null", "a: {y: 1}"], {"a/y": "1"}),
-    (["b: 1", "a: null"], {"a": "null", "b": "1"}),
-    (["limits: {}", "limits: {cpu: 1}"], {"limits/cpu": "1"}),
-    (["limits: {cpu: 1}", "limits: {}"], {"limits/cpu": "1"}),
-    (["a: {x: 1}\nb: 1", "a: off\nb: {x: 1}"], {"a": "off", "b/x": "1"}),
-    (["l: [a, b, c]", "l: [d]"], {"l/0": "d"}),
-    (["a: &a {x: 1}\nb: *a", "a: {x: 2}"], {"a/x": "2", "b/x": "1"}),
-    (["a: {x: 1}\na: {y: 1}"], {"a/y": "1"}),
-])
+@pytest.mark.parametrize(
+    ("layers", "expected"),
+    [
+        (["debug: {token: dev}\nb: 1", "debug: null"], {"b": "1"}),
+        (["a: 1", "a: ~", "a:"], {}),
+        (["a: {x: 1}", "a: null", "a: {y: 1}"], {"a/y": "1"}),
+        (["b: 1", "a: null"], {"a": "null", "b": "1"}),
+        (["limits: {}", "limits: {cpu: 1}"], {"limits/cpu": "1"}),
+        (["limits: {cpu: 1}", "limits: {}"], {"limits/cpu": "1"}),
+        (["a: {x: 1}\nb: 1", "a: off\nb: {x: 1}"], {"a": "off", "b/x": "1"}),
+        (["l: [a, b, c]", "l: [d]"], {"l/0": "d"}),
+        (["a: &a {x: 1}\nb: *a", "a: {x: 2}"], {"a/x": "2", "b/x": "1"}),
+        (["a: {x: 1}\na: {y: 1}"], {"a/y": "1"}),
+    ],
+)
 def test_layers_merge_as_in_helm(layers: list[str], expected: dict[str, str]) -> None:
     write_files(".", files := {f"{number}.yml": text for number, text in enumerate(layers)})
     assert keys(*files, override=True, lists="numbered") == expected
@@ -100,9 +135,14 @@ def test_the_user_chooses_the_documents(name: str) -> None:
     assert "only 3" in read(Files(name, documents=[4])).problems[0].reason
 
 
-@pytest.mark.parametrize("rest", [
-    "#--- \nspring.config.activate.on-profile=dev", "#---\nspring.profiles=dev",
-    "!---\r\n  spring.config.activate.on-profile: dev"])
+@pytest.mark.parametrize(
+    "rest",
+    [
+        "#--- \nspring.config.activate.on-profile=dev",
+        "#---\nspring.profiles=dev",
+        "!---\r\n  spring.config.activate.on-profile: dev",
+    ],
+)
 def test_other_spellings_of_a_profile(rest: str) -> None:
     write_files(".", {"a.properties": f"p=1\n{rest}\np=2"})
     assert keys("a.properties", documents=[1]) == {"p": "1"}
@@ -123,8 +163,13 @@ def test_padded_numbers_sort_as_the_items_do(store: StoreUnderTest) -> None:
 @on_one_store
 def test_a_dump_has_whole_keys(store: StoreUnderTest) -> None:
     store.put({"traefik/a": "1"})
-    write_files(".", {"consul.json": '[{"key": "traefik/a", "flags": 0, "value": "MQ=="}]',
-                      "etcd.json": '{"kvs": [{"key": "dHJhZWZpay9h", "value": "MQ=="}]}'})
+    write_files(
+        ".",
+        {
+            "consul.json": '[{"key": "traefik/a", "flags": 0, "value": "MQ=="}]',
+            "etcd.json": '{"kvs": [{"key": "dHJhZWZpay9h", "value": "MQ=="}]}',
+        },
+    )
     for name in ("consul.json", "etcd.json"):
         store.run(f"diff {name} --prefix traefik/ --prune")
     store.run("export -o all.jsonl")
@@ -135,8 +180,14 @@ def test_a_dump_has_whole_keys(store: StoreUnderTest) -> None:
 @pytest.mark.parametrize("format", ["yaml", "json"])
 def test_an_export_gives_lists_back(store: StoreUnderTest, format: str) -> None:
     lists = {"l": ["a", "1e3", "0o17", "~", "", 1.5, None, False, {"z": 1, "<<": [], "a": {}}]}
-    texts = {"spaced": "[1, 2]", "broken": "[1", "twice": '[{"a":1,"a":2}]', "nan": "[NaN]",
-             "deep": "[" * 200 + "]" * 200, "half": '["\\ud800"]'}
+    texts = {
+        "spaced": "[1, 2]",
+        "broken": "[1",
+        "twice": '[{"a":1,"a":2}]',
+        "nan": "[NaN]",
+        "deep": "[" * 200 + "]" * 200,
+        "half": '["\\ud800"]',
+    }
     store.put(texts | {"l": json.dumps(lists["l"], separators=(",", ":")), "n": "[1.10,1e3,-0]"})
     store.run(f"export -o out.{format}")
     assert yaml.safe_load(Path(f"out.{format}").read_text()).items() >= (lists | texts).items()
@@ -145,7 +196,9 @@ def test_an_export_gives_lists_back(store: StoreUnderTest, format: str) -> None:
     store.run("import a.yml --prefix /p/ --lists numbered")
     store.run(f"export --prefix /p/ --lists numbered -o out.{format}")
     assert yaml.safe_load(Path(f"out.{format}").read_text()) == {
-        "l": ["a", ["b"], *"cdefghijk"], "m": {"1": "a"}}
+        "l": ["a", ["b"], *"cdefghijk"],
+        "m": {"1": "a"},
+    }
 
 
 @pytest.mark.parametrize("lists", ["json", "numbered"])

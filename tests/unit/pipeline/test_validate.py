@@ -17,9 +17,16 @@ from kvnode.pipeline import Files, PipelineError, SourceError
 from tests.unit.pipeline.reading import write_files
 from tests.unit.pipeline.store import StoreUnderTest, on_one_store
 
-SCHEMA = {"type": "object", "required": ["port"], "additionalProperties": False, "properties": {
-    "port": {"$ref": "#/$defs/port"}, "hosts": {"items": {"type": "string", "maxLength": 3}}},
-    "$defs": {"port": {"type": "integer"}}}
+SCHEMA = {
+    "type": "object",
+    "required": ["port"],
+    "additionalProperties": False,
+    "properties": {
+        "port": {"$ref": "#/$defs/port"},
+        "hosts": {"items": {"type": "string", "maxLength": 3}},
+    },
+    "$defs": {"port": {"type": "integer"}},
+}
 
 
 @pytest.fixture(autouse=True)
@@ -36,8 +43,14 @@ def problems(source: object, **options: object) -> list[str]:
 
 
 def test_errors_name_file_line_and_key(capfd: pytest.CaptureFixture[str]) -> None:
-    write_files(".", {"s.json": json.dumps(SCHEMA), "good.yml": "port: 80",
-                      "bad.yml": "port: secret\nhosts:\n- a\n- secret\ntypo: secret"})
+    write_files(
+        ".",
+        {
+            "s.json": json.dumps(SCHEMA),
+            "good.yml": "port: 80",
+            "bad.yml": "port: secret\nhosts:\n- a\n- secret\ntypo: secret",
+        },
+    )
     assert run(["validate", "good.yml", "--schema", "s.json"]) == 0
     assert run(["validate", "bad.yml", "--schema", "s.json", "--prefix", "/p"]) == 3
     out, err = capfd.readouterr()
@@ -51,14 +64,19 @@ def test_the_schema_sees_the_whole_source() -> None:
     assert problems(["c/a.yml", "c/b.toml"], schema=SCHEMA, override=True) == []
     each = {"additionalProperties": SCHEMA, "$defs": SCHEMA["$defs"]}
     assert [one.split(" does")[0] for one in problems("c", schema=each)] == [
-        "c/a.yml:2: a/port", "c/c.env:1: c/port"]
+        "c/a.yml:2: a/port",
+        "c/c.env:1: c/port",
+    ]
     assert problems(Files("c", format="files", ignore="*.env"), schema=each)[0].startswith(
-        "c/a.yml:2: a.yml/port")
+        "c/a.yml:2: a.yml/port"
+    )
     assert "'port' is a required" in problems({}, schema=SCHEMA)[0]
 
 
-@pytest.mark.parametrize(("name", "text"), [
-    ("b.yml", "x: null"), ("b.yml", "x: 1"), ("b.env", "x=1"), ("b.env", "x/y/z=1")])
+@pytest.mark.parametrize(
+    ("name", "text"),
+    [("b.yml", "x: null"), ("b.yml", "x: 1"), ("b.env", "x=1"), ("b.env", "x/y/z=1")],
+)
 def test_a_file_cannot_hide_a_key_from_the_schema(name: str, text: str) -> None:
     write_files(".", {"a.yml": "x: {y: bad}", name: text})
     schema = {"properties": {"x": {"properties": {"y": {"not": {"const": "bad"}}}}}}
@@ -72,10 +90,18 @@ def test_an_unexpected_name_is_reported_where_it_is() -> None:
 
 
 def test_unique_items() -> None:
-    schema = {"$schema": "http://json-schema.org/draft-07/schema#", "uniqueItems": True,
-              "additionalProperties": {"$ref": "#"}}
-    write_files(".", {"a.yml": "a: [1, true, '1', [1], {a: 1}]\nb: [{a: 1, b: 2}, {b: 2.0, a: 1}]",
-                      "long.json": json.dumps({"a": [{"a": number} for number in range(5000)]})})
+    schema = {
+        "$schema": "http://json-schema.org/draft-07/schema#",
+        "uniqueItems": True,
+        "additionalProperties": {"$ref": "#"},
+    }
+    write_files(
+        ".",
+        {
+            "a.yml": "a: [1, true, '1', [1], {a: 1}]\nb: [{a: 1, b: 2}, {b: 2.0, a: 1}]",
+            "long.json": json.dumps({"a": [{"a": number} for number in range(5000)]}),
+        },
+    )
     assert [one.split(" does")[0] for one in problems("a.yml", schema=schema)] == ["a.yml:2: b"]
     begun = time.process_time()
     assert problems("long.json", schema=schema) == [] and time.process_time() - begun < 5
@@ -88,10 +114,25 @@ def test_a_number_that_is_too_large_for_the_schema() -> None:
 
 
 def test_the_syntax_of_whole_files() -> None:
-    write_files("c", {"a.json": "{\n,}", "b.yml": "a: !Ref x\n---\nb: 1", "c.toml": "a",
-                      "d.txt": "{", "e.env": "a=1\nb", "f.jsonl": "1\n\n{", "g.yaml": "a: 1\na: 2"})
+    write_files(
+        "c",
+        {
+            "a.json": "{\n,}",
+            "b.yml": "a: !Ref x\n---\nb: 1",
+            "c.toml": "a",
+            "d.txt": "{",
+            "e.env": "a=1\nb",
+            "f.jsonl": "1\n\n{",
+            "g.yaml": "a: 1\na: 2",
+        },
+    )
     assert [one.split(": ")[0] for one in problems(Files("c", format="files"))] == [
-        "c/a.json:2", "c/c.toml:1", "c/e.env:2", "c/f.jsonl:3", "c/g.yaml:2"]
+        "c/a.json:2",
+        "c/c.toml:1",
+        "c/e.env:2",
+        "c/f.jsonl:3",
+        "c/g.yaml:2",
+    ]
 
 
 def test_a_remote_reference_is_never_fetched() -> None:
@@ -108,20 +149,32 @@ def test_a_remote_reference_is_never_fetched() -> None:
 
 @on_one_store
 def test_diff_and_import_take_a_schema(store: StoreUnderTest) -> None:
-    write_files(".", {"s.yml": "properties: {port: {type: integer}}", "a.yml": "port: x",
-                      "typo.json": '{"type": "text"}'})
+    write_files(
+        ".",
+        {
+            "s.yml": "properties: {port: {type: integer}}",
+            "a.yml": "port: x",
+            "typo.json": '{"type": "text"}',
+        },
+    )
     assert "a.yml:1: port" in store.run("diff a.yml --schema s.yml", 2)
     store.refused("import a.yml --schema s.yml --on-error skip", 3)
     assert "the schema is not valid" in store.refused("import a.yml --schema typo.json")
 
 
-@pytest.mark.parametrize(("link", "target", "source"), [
-    ("c/x.properties", "/proc/self/environ", "c"),
-    ("c/x.properties", "/proc/self/environ", "c/x.properties"),
-    ("c/x.env", "../private/a.env", "c"), ("c/x.env", "../private/a.env", "c/x.env"),
-    ("c/sub", "../private", "c"), ("c/x.env", "../.git/config", "."), ("d", "/etc", "d/passwd"),
-    ("c/.kvnode.yml", "../private/a.env", "c"),
-])
+@pytest.mark.parametrize(
+    ("link", "target", "source"),
+    [
+        ("c/x.properties", "/proc/self/environ", "c"),
+        ("c/x.properties", "/proc/self/environ", "c/x.properties"),
+        ("c/x.env", "../private/a.env", "c"),
+        ("c/x.env", "../private/a.env", "c/x.env"),
+        ("c/sub", "../private", "c"),
+        ("c/x.env", "../.git/config", "."),
+        ("d", "/etc", "d/passwd"),
+        ("c/.kvnode.yml", "../private/a.env", "c"),
+    ],
+)
 def test_a_link_may_not_leave_the_source(link: str, target: str, source: str) -> None:
     write_files(".", {"c/a.env": "a=1", "private/a.env": "", ".git/config": "a=1"})
     Path("c/inside.env").symlink_to("a.env")
@@ -158,9 +211,13 @@ HOSTILE = {
 }
 
 
-@pytest.mark.parametrize("name", [
-    pytest.param(name, marks=[] if name.startswith("alias") else pytest.mark.slow(seconds=10))
-    for name in HOSTILE])
+@pytest.mark.parametrize(
+    "name",
+    [
+        pytest.param(name, marks=[] if name.startswith("alias") else pytest.mark.slow(seconds=10))
+        for name in HOSTILE
+    ],
+)
 def test_time_and_memory_follow_the_size_of_the_input(name: str) -> None:
     """Each input has at most 100 KB. Without a bound, it takes gigabytes or minutes."""
     write_files(".", {name: HOSTILE[name]})
@@ -175,9 +232,11 @@ def test_time_and_memory_follow_the_size_of_the_input(name: str) -> None:
     assert time.process_time() - begun < 15
 
 
-@pytest.mark.parametrize("head", [
-    f"%TAG !a! tag:yaml.org,2002:{LONG}\n", "".join(f"%TAG !{name}! a\r" for name in NAMES)],
-    ids=["long", "many"])
+@pytest.mark.parametrize(
+    "head",
+    [f"%TAG !a! tag:yaml.org,2002:{LONG}\n", "".join(f"%TAG !{name}! a\r" for name in NAMES)],
+    ids=["long", "many"],
+)
 def test_tag_directives_are_bounded(head: str) -> None:
     write_files(".", {"a.yml": f"{head}---\na: 1"})
     for format in (None, "files"):
@@ -194,8 +253,11 @@ def test_a_long_path_is_not_repeated_without_bound() -> None:
 @pytest.mark.parametrize(("count", "reason"), [(500, "too long"), (501, "at most 500")])
 def test_patterns_to_ignore_are_bounded(count: int, reason: str) -> None:
     patterns = [f"*a*a*b{number}" for number in range(count)]
-    write_files("c", {".kvnode.yml": json.dumps({"ignore": patterns})}
-                | {f"{'a' * 150}{number}.yml": "" for number in range(500)})
+    write_files(
+        "c",
+        {".kvnode.yml": json.dumps({"ignore": patterns})}
+        | {f"{'a' * 150}{number}.yml": "" for number in range(500)},
+    )
     with pytest.raises(PipelineError, match=reason):
         pipeline.validate("c")
 
@@ -210,9 +272,16 @@ def test_a_name_cannot_pose_as_a_message() -> None:
 def test_a_file_cannot_forge_a_line_of_the_log(store: StoreUnderTest, flags: str) -> None:
     evil = "\n::error::x\r\x1b[2J##[error]\u2028"
     twice = f"{json.dumps(evil)}: 1, " * 2
-    write_files("c", {
-        "::error::a.yml": "[", "b.jsonl": json.dumps({evil: 1}), "c.json": json.dumps({evil: evil}),
-        "d.yml": f"data: {{{twice}}}", "e.json": f'{{{twice} "a": 1}}'})
+    write_files(
+        "c",
+        {
+            "::error::a.yml": "[",
+            "b.jsonl": json.dumps({evil: 1}),
+            "c.json": json.dumps({evil: evil}),
+            "d.yml": f"data: {{{twice}}}",
+            "e.json": f'{{{twice} "a": 1}}',
+        },
+    )
     write_files("c", {"s.json": '{"additionalProperties": false}'})
     with pytest.MonkeyPatch.context() as patch:
         patch.chdir("c")
@@ -220,5 +289,6 @@ def test_a_file_cannot_forge_a_line_of_the_log(store: StoreUnderTest, flags: str
         printed = store.run(f"import c.json --dry-run {flags}", status)
         printed += store.run("validate ::error::a.yml b.jsonl d.yml e.json", 3)
     assert "::error::" in printed and "##[" not in printed
-    assert all(line.isprintable() and not line.strip().startswith("::")
-               for line in printed.split("\n"))
+    assert all(
+        line.isprintable() and not line.strip().startswith("::") for line in printed.split("\n")
+    )

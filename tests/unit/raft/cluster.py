@@ -38,8 +38,8 @@ class Member:
         self.id = member
         self.storage = MemoryStorage(configuration)
         self.options = options
-        self.applied = 0              # in memory
-        self.checkpoint = 0           # the applied index that survives a crash
+        self.applied = 0  # in memory
+        self.checkpoint = 0  # the applied index that survives a crash
         self.writing: deque[Ready] = deque()
         self.to_apply: deque[object] = deque()
         self.up = False
@@ -85,7 +85,7 @@ class Cluster:
         self.members: dict[MemberID, Member] = {}
         self.network: list[Message] = []
         self.cut: set[tuple[MemberID, MemberID]] = set()
-        self.history: dict[int, tuple[int, bytes]] = {}    # the term and data applied at each index
+        self.history: dict[int, tuple[int, bytes]] = {}  # the term and data applied at each index
         self.leaders: dict[int, MemberID] = {}
         self.greatest_applied = 0
         self.reads: dict[object, int] = {}
@@ -138,7 +138,7 @@ class Cluster:
         member.storage.persist(ready)
         if ready.snapshot is not None:
             while isinstance(member.to_apply[0], Span):
-                member.to_apply.popleft()   # the snapshot has replaced these entries
+                member.to_apply.popleft()  # the snapshot has replaced these entries
         for message in ready.messages_after_persist:
             self.check_acknowledged(member, message)
         self.network.extend(ready.messages_after_persist)
@@ -158,7 +158,7 @@ class Cluster:
             member.node.on_applied(snapshot.index)
             return
         member.to_apply.popleft()
-        first, last, term = work   # type: ignore[misc]
+        first, last, term = work  # type: ignore[misc]
         if first != member.applied + 1:
             raise SafetyError(f"{member.id} applies {first} after {member.applied}")
         if last > member.storage.last_index or member.storage.term(Index(last)) != term:
@@ -191,7 +191,7 @@ class Cluster:
 
     def crash(self, member: Member, durable: int) -> None:
         self.crashes += 1
-        member.node.reads.role_changed()   # moves all unanswered reads to `waiting`
+        member.node.reads.role_changed()  # moves all unanswered reads to `waiting`
         for context in member.node.reads.waiting:
             self.reads.pop(context, None)
         for state in member.node.reads.answered:
@@ -225,7 +225,8 @@ class Cluster:
         for i, one in enumerate(logs):
             for other in logs[i + 1 :]:
                 common = [
-                    index for index in one.keys() & other.keys()
+                    index
+                    for index in one.keys() & other.keys()
                     if one[index].term == other[index].term
                 ]
                 if not common:

@@ -16,8 +16,10 @@ coverage: Counter[str] = Counter()
 
 def describe(node: Node) -> str:
     followers = {member: str(progress) for member, progress in node.progress.items()}
-    return (f"{node.id}: {node.role.name} term {node.term} commit {node.log.committed} "
-            f"last {node.log.last_index} {node.configuration} {followers}")
+    return (
+        f"{node.id}: {node.role.name} term {node.term} commit {node.log.committed} "
+        f"last {node.log.last_index} {node.configuration} {followers}"
+    )
 
 
 class FaultRun:
@@ -140,9 +142,7 @@ class FaultRun:
         ids = list(cluster.members)
         group = set(self.random.sample(ids, self.random.randrange(1, len(ids))))
         one_way = self.random.random() < 0.3
-        cluster.cut = {
-            (a, b) for a in ids for b in ids if a in group and b not in group
-        }
+        cluster.cut = {(a, b) for a in ids for b in ids if a in group and b not in group}
         if not one_way:
             cluster.cut |= {(b, a) for a, b in cluster.cut}
         coverage["cuts"] += 1
@@ -213,6 +213,5 @@ class FaultRun:
             return False
         members = leader.node.configuration.members()
         return all(
-            self.cluster.members[member].applied == leader.node.log.last_index
-            for member in members
+            self.cluster.members[member].applied == leader.node.log.last_index for member in members
         )

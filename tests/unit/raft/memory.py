@@ -19,7 +19,7 @@ class MemoryStorage:
         self.snapshot_index = Index(0)
         self.snapshot_term = Term(0)
         self.list: list[Entry] = []
-        self.before: tuple[int, int] = (0, 0)   # index and term before the first entry
+        self.before: tuple[int, int] = (0, 0)  # index and term before the first entry
 
     @property
     def first_index(self) -> Index:

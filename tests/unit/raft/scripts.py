@@ -183,11 +183,11 @@ class Script(Cluster):
                 self.lines += [f"{member.id}: {line}" for line in format_ready(ready)]
             return ready
 
-        member.node = Spy(member.node, traced_ready)   # type: ignore[assignment]
+        member.node = Spy(member.node, traced_ready)  # type: ignore[assignment]
         try:
             return super().take_ready(member)
         finally:
-            member.node = member.node.node        # type: ignore[attr-defined]
+            member.node = member.node.node  # type: ignore[attr-defined]
 
     def make_snapshot(self, member: Member, wanted: MemberID) -> None:
         if self.auto_snapshot:

@@ -58,7 +58,7 @@ def two_votes_per_term(patch: Patch) -> None:
     def on_vote_request(r: Raft, message: object) -> None:
         r.vote = MemberID(0)
         r.leader = MemberID(0) if r.role != Role.LEADER else r.leader
-        original(r, message)   # type: ignore[arg-type]
+        original(r, message)  # type: ignore[arg-type]
 
     patch.setattr(election, "on_vote_request", on_vote_request)
 
@@ -211,7 +211,7 @@ def round_counts_a_former_voter(patch: Patch) -> None:
 
     def finish_rounds(r: Raft) -> None:
         current = r.configuration
-        r.configuration = current._replace(voters=current.members()[:len(current.voters)])
+        r.configuration = current._replace(voters=current.members()[: len(current.voters)])
         original(r)
         r.configuration = current
 
@@ -224,7 +224,8 @@ def request_of_a_former_voter_confirms(patch: Patch) -> None:
 
 def request_confirms_among_five_voters(patch: Patch) -> None:
     patch.setattr(
-        reads, "request_is_quorum", lambda r, request: request.sender in r.configuration.voters)
+        reads, "request_is_quorum", lambda r, request: request.sender in r.configuration.voters
+    )
 
 
 def request_confirms_other_reads(patch: Patch) -> None:

@@ -49,7 +49,13 @@ def test_golden_bytes() -> None:
     golden = bytes.fromhex("0103000000000000") + struct.pack("<9Q", 2, 1, 2, 0, 0, 5, 0, 3, 0)
     assert encode_message(beat) == golden
     append = Message(
-        APPEND, TWO, ONE, Term(2), Index(6), Term(1), Index(5),
+        APPEND,
+        TWO,
+        ONE,
+        Term(2),
+        Index(6),
+        Term(1),
+        Index(5),
         (Entry(Index(7), Term(2), 0, b"ab"),),
     )
     golden = (
@@ -73,7 +79,13 @@ def test_mutated_bytes() -> None:
         encode_message(Message(SNAPSHOT, TWO, ONE, Term(2), snapshot=snapshot)),
         encode_message(
             Message(
-                APPEND, TWO, ONE, Term(2), Index(6), Term(1), Index(5),
+                APPEND,
+                TWO,
+                ONE,
+                Term(2),
+                Index(6),
+                Term(1),
+                Index(5),
                 (Entry(Index(7), Term(2), 0, b"ab"), Entry(Index(8), Term(2), 1, b"")),
             )
         ),

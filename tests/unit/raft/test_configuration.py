@@ -40,7 +40,7 @@ changes = st.builds(
         st.builds(Change, st.sampled_from(ChangeType), st.integers(1, 6).map(MemberID)), max_size=2
     ).map(tuple),
     st.binary(max_size=9),
-    st.just(False),     # a replacement bypasses quorums
+    st.just(False),  # a replacement bypasses quorums
 )
 
 
@@ -92,9 +92,10 @@ def test_majority_value_by_counting(members: set[int], values: list[int]) -> Non
 
 
 @pytest.mark.parametrize(
-    ("count", "to_win", "to_lose"), [(1, 1, 1), (2, 2, 1), (3, 2, 2), (4, 3, 2)])
+    ("count", "to_win", "to_lose"), [(1, 1, 1), (2, 2, 1), (3, 2, 2), (4, 3, 2)]
+)
 def test_votes_by_counting(count: int, to_win: int, to_lose: int) -> None:
-    for answers in product((True, False, None), repeat=count + 1):      # the last is no voter
+    for answers in product((True, False, None), repeat=count + 1):  # the last is no voter
         votes = {MemberID(i + 1): a for i, a in enumerate(answers) if a is not None}
         result = tally(ids(*range(1, count + 1)), votes)
         won, lost = answers[:count].count(True) >= to_win, answers[:count].count(False) >= to_lose

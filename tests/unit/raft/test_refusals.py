@@ -40,22 +40,30 @@ def entry(index: int, term: int) -> Entry:
     return Entry(Index(index), Term(term), types.ENTRY_NORMAL, b"x")
 
 
-@pytest.mark.parametrize(("receiver", "kind", "fields", "text"), [
-    (TWO, types.APPEND, {"entries": [entry(3, 2), entry(5, 2)]}, "out of order"),
-    (TWO, types.APPEND, {"entries": [entry(3, 1)]}, "out of order"),
-    (TWO, types.APPEND, {"entries": [entry(3, 3)]}, "newer than its term"),
-    (TWO, types.APPEND, {"entries": [entry(3, 2)], "to": THREE}, "for 3, not 2"),
-    (TWO, 99, {"term": 5}, "type 99"),
-    (TWO, types.HEARTBEAT, {"term": 2**63}, "too large"),
-    (TWO, types.APPEND, {"index": 2**64 - 1, "entries": [entry(0, 2)]}, "too large"),
-    (ONE, types.APPEND_RESPONSE, {"reject": True, "hint": 2**64 - 1}, "too large"),
-    (TWO, types.SNAPSHOT, {"snapshot": Snapshot(Index(2**64 - 1), TERM, ALL, Index(1))}, "valid"),
-    (TWO, types.SNAPSHOT, {}, "valid snapshot"),
-    (TWO, types.SNAPSHOT, {"snapshot": Snapshot(Index(9), Term(3), ALL, Index(1))}, "valid"),
-    (ONE, types.APPEND_RESPONSE, {"index": 4}, "never sent"),
-    (ONE, types.HEARTBEAT_RESPONSE, {"index": 4}, "never sent"),
-    (ONE, types.HEARTBEAT_RESPONSE, {"context": 2**64 - 1}, "future round"),
-])
+@pytest.mark.parametrize(
+    ("receiver", "kind", "fields", "text"),
+    [
+        (TWO, types.APPEND, {"entries": [entry(3, 2), entry(5, 2)]}, "out of order"),
+        (TWO, types.APPEND, {"entries": [entry(3, 1)]}, "out of order"),
+        (TWO, types.APPEND, {"entries": [entry(3, 3)]}, "newer than its term"),
+        (TWO, types.APPEND, {"entries": [entry(3, 2)], "to": THREE}, "for 3, not 2"),
+        (TWO, 99, {"term": 5}, "type 99"),
+        (TWO, types.HEARTBEAT, {"term": 2**63}, "too large"),
+        (TWO, types.APPEND, {"index": 2**64 - 1, "entries": [entry(0, 2)]}, "too large"),
+        (ONE, types.APPEND_RESPONSE, {"reject": True, "hint": 2**64 - 1}, "too large"),
+        (
+            TWO,
+            types.SNAPSHOT,
+            {"snapshot": Snapshot(Index(2**64 - 1), TERM, ALL, Index(1))},
+            "valid",
+        ),
+        (TWO, types.SNAPSHOT, {}, "valid snapshot"),
+        (TWO, types.SNAPSHOT, {"snapshot": Snapshot(Index(9), Term(3), ALL, Index(1))}, "valid"),
+        (ONE, types.APPEND_RESPONSE, {"index": 4}, "never sent"),
+        (ONE, types.HEARTBEAT_RESPONSE, {"index": 4}, "never sent"),
+        (ONE, types.HEARTBEAT_RESPONSE, {"context": 2**64 - 1}, "future round"),
+    ],
+)
 def test_an_impossible_message_stores_commits_and_confirms_nothing(
     cluster: Cluster, receiver: MemberID, kind: int, fields: dict[str, Any], text: str
 ) -> None:
@@ -87,11 +95,23 @@ def test_no_number_from_a_peer_overflows(kind: int) -> None:
         for _ in range(20):
             index, log_term, commit, hint, context, commit_term = random.choices(numbers, k=6)
             with suppress(MessageError, LogLostError):
-                node.step(Message(
-                    kind, receiver, sender, TERM, index, log_term, commit,
-                    [entry((index + 1) % 2**64, 2)], random.random() < 0.9, hint, context,
-                    commit_term, Snapshot(index, TERM, ALL, hint),
-                ))
+                node.step(
+                    Message(
+                        kind,
+                        receiver,
+                        sender,
+                        TERM,
+                        index,
+                        log_term,
+                        commit,
+                        [entry((index + 1) % 2**64, 2)],
+                        random.random() < 0.9,
+                        hint,
+                        context,
+                        commit_term,
+                        Snapshot(index, TERM, ALL, hint),
+                    )
+                )
             node.ready()
 
 
@@ -143,13 +163,16 @@ def test_member_zero_cannot_be_added(cluster: Cluster) -> None:
     assert node.log.last_index == 2
 
 
-@pytest.mark.parametrize(("member", "text"), [
-    (Member(MemberID(0), ALL), "must not be 0"),
-    (Member(ONE, ALL, heartbeat_ticks=10, election_ticks=10), "below election_ticks"),
-    (Member(ONE, ALL, window_bytes_max=1), "one whole message"),
-    (Member(ONE, Configuration((), (ONE,))), "no voter"),
-    (Member(ONE, Configuration((ONE,), (ONE,))), "two roles"),
-])
+@pytest.mark.parametrize(
+    ("member", "text"),
+    [
+        (Member(MemberID(0), ALL), "must not be 0"),
+        (Member(ONE, ALL, heartbeat_ticks=10, election_ticks=10), "below election_ticks"),
+        (Member(ONE, ALL, window_bytes_max=1), "one whole message"),
+        (Member(ONE, Configuration((), (ONE,))), "no voter"),
+        (Member(ONE, Configuration((ONE,), (ONE,))), "two roles"),
+    ],
+)
 def test_a_node_that_could_not_work_does_not_start(member: Member, text: str) -> None:
     with pytest.raises((ConfigError, ConfigurationRefusedError), match=text):
         member.start(1)

@@ -19,7 +19,7 @@ def run(text: str) -> str:
     for block in text.strip("\n").split("\n\n"):
         head, separator, _ = block.partition("\n----")
         if not separator:
-            done.append(block)   # only comments
+            done.append(block)  # only comments
             continue
         script, output = play_lines(script, head.splitlines())
         done.append("\n".join([head, "----", *output]))

@@ -42,7 +42,7 @@ def test_bug_is_caught(bug: Callable[[Patch], None]) -> None:
                         run.cluster.check_logs()
                 run.converge()
             except (AttributeError, NameError, TypeError):
-                raise       # the patch no longer fits the code, which is not a catch
+                raise  # the patch no longer fits the code, which is not a catch
             except Exception as error:
                 text = str(error).splitlines()[0] if str(error) else ""
                 print(f"\n{bug.__name__}: seed {seed}, {type(error).__name__}: {text[:70]}")

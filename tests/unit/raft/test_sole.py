@@ -168,7 +168,7 @@ def test_proposals_need_a_leader_and_capacity() -> None:
     with pytest.raises(NotLeaderError):
         node.propose(b"x")
     node, storage = leader(uncommitted_bytes_max=100)
-    node.propose(b"x" * 1000)   # the first proposal is accepted whatever its size
+    node.propose(b"x" * 1000)  # the first proposal is accepted whatever its size
     with pytest.raises(OverloadedError):
         node.propose(b"y")
     drive(node, storage)

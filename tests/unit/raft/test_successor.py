@@ -16,10 +16,13 @@ FLAWS: dict[str, Callable[[Node, MemberID], object]] = {
     "silent": lambda node, member: setattr(node.progress[member], "recent_active", False),
     "quarantined": lambda node, member: node.quarantined.add(member),
     "waiting for a snapshot": lambda node, member: node.offer_snapshot(member),
-    "learner": lambda node, member: node.set_configuration(node.configuration._replace(
-        voters=tuple(voter for voter in node.configuration.voters if voter != member),
-        learners=(*node.configuration.learners, member),
-    ), node.configuration_index),
+    "learner": lambda node, member: node.set_configuration(
+        node.configuration._replace(
+            voters=tuple(voter for voter in node.configuration.voters if voter != member),
+            learners=(*node.configuration.learners, member),
+        ),
+        node.configuration_index,
+    ),
 }
 
 

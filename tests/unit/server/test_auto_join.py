@@ -49,8 +49,13 @@ def url(number: int) -> str:
 
 def node(folder: Path, number: int, count: int = 3) -> tuple[Config, Layout]:
     cluster = ",".join(f"n{other}={url(other)}" for other in range(count))
-    flags = ["--auto-join", "--founding-configmap=record", f"--name=n{number}",
-             f"--initial-cluster={cluster}", f"--initial-advertise-peer-urls={url(number)}"]
+    flags = [
+        "--auto-join",
+        "--founding-configmap=record",
+        f"--name=n{number}",
+        f"--initial-cluster={cluster}",
+        f"--initial-advertise-peer-urls={url(number)}",
+    ]
     layout = Layout(str(folder), "")
     Path(layout.member).mkdir(parents=True, exist_ok=True)
     return load_config(flags, {}).config, layout
@@ -70,7 +75,7 @@ def test_each_founder_gets_one_directory(tmp_path: Path) -> None:
     assert len({one.cluster for one in founders}) == 1
     assert len({one.member for one in founders}) == 3
     for number in range(3):
-        assert found(tmp_path / f"first{number}", number) == founders[number]   # after a crash
+        assert found(tmp_path / f"first{number}", number) == founders[number]  # after a crash
         with pytest.raises(NotYetError, match="founded before"):
             found(tmp_path / f"second{number}", number)
 
@@ -132,7 +137,7 @@ def test_after_a_restore_the_old_members_do_not_serve(
     member = node(tmp_path / "1", 1)
     old = auto_join.open_member(*member)
     founding_record.claim_cluster("record", 7, force=True)
-    with pytest.raises(NotYetError):    # An empty member does not undo the restore either.
+    with pytest.raises(NotYetError):  # An empty member does not undo the restore either.
         found(tmp_path / "2", 2, view_of(old)._replace(cluster=8))
     for claim in (record.claim, unreachable):
         monkeypatch.setattr(founding_record, "claim", claim)
@@ -140,7 +145,7 @@ def test_after_a_restore_the_old_members_do_not_serve(
             auto_join.check_may_serve(*member, old)
     assert record.data["cluster"] == "7"
 
-    record.data["cluster"] = f"{old.cluster:x}"     # The operator chooses the old data.
+    record.data["cluster"] = f"{old.cluster:x}"  # The operator chooses the old data.
     for claim in (record.claim, unreachable):
         monkeypatch.setattr(founding_record, "claim", claim)
         auto_join.check_may_serve(*member, old)

@@ -43,9 +43,7 @@ def test_the_bare_command_is_shown_only_if_path_resolves_to_this_script(
     assert banner.command() == str(script)
 
 
-def test_without_a_script_the_module_is_run(
-    script: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_without_a_script_the_module_is_run(script: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     script.unlink()
     assert banner.command() == f"{sys.executable} -m kvnode"
 
@@ -114,8 +112,11 @@ def test_security_with_certs_and_keys(flags: dict[str, Any], zmq: str, expected:
     [
         ("http://127.0.0.1:1", "tcp://127.0.0.1:2", "clients log in as users"),
         ("https://10.0.0.1:1", "tcp://127.0.0.1:2", "clients log in as users"),
-        ("https://10.0.0.1:1", "tcp://10.0.0.1:2",
-         "clients log in as users, but NO TLS on tcp://10.0.0.1:2"),
+        (
+            "https://10.0.0.1:1",
+            "tcp://10.0.0.1:2",
+            "clients log in as users, but NO TLS on tcp://10.0.0.1:2",
+        ),
     ],
 )
 def test_security_with_users(client: str, zmq: str, expected: str) -> None:
@@ -133,11 +134,16 @@ def test_a_native_port_that_bypasses_certificates_is_reported(
     assert not banner.native_port_warning(config, native, True)
 
 
-@pytest.mark.parametrize(("url", "ca", "warns"), [
-    ("http://127.0.0.1:2", "", False), ("https://0.0.0.0:2", "ca.crt", False),
-    ("http://0.0.0.0:2", "", True), ("http://10.0.0.1:2", "ca.crt", True),
-    ("https://10.0.0.1:2", "", True),
-])
+@pytest.mark.parametrize(
+    ("url", "ca", "warns"),
+    [
+        ("http://127.0.0.1:2", "", False),
+        ("https://0.0.0.0:2", "ca.crt", False),
+        ("http://0.0.0.0:2", "", True),
+        ("http://10.0.0.1:2", "ca.crt", True),
+        ("https://10.0.0.1:2", "", True),
+    ],
+)
 def test_a_peer_port_that_needs_no_certificate_is_reported(
     caplog: pytest.LogCaptureFixture, url: str, ca: str, warns: bool
 ) -> None:

@@ -64,8 +64,11 @@ class Member:
         return self.machine
 
     def facts(self) -> SimpleNamespace:
-        return SimpleNamespace(db_used_bytes=self.machine.used_bytes(), alarms=self.alarms,
-                               quota_bytes=self.quota_bytes)
+        return SimpleNamespace(
+            db_used_bytes=self.machine.used_bytes(),
+            alarms=self.alarms,
+            quota_bytes=self.quota_bytes,
+        )
 
     def propose(self, kind: int, body: bytes, done: Callable) -> None:
         self.compactions.append(rpc_pb2.CompactionRequest.FromString(body).revision)
@@ -167,8 +170,10 @@ def test_only_the_leader_compacts(member: Member) -> None:
 def test_a_steady_load_levels_off(member: Member, value_bytes: int) -> None:
     rng = random.Random(1)
     for _ in range(12):
-        puts = (Put(b"%d" % rng.randrange(3), bytes(value_bytes))
-                for _ in range(MIB // (value_bytes + 80)))
+        puts = (
+            Put(b"%d" % rng.randrange(3), bytes(value_bytes))
+            for _ in range(MIB // (value_bytes + 80))
+        )
         run(member.machine, PutBatch(tuple(puts)))
         run(member.machine, Delete(b"1", b"3"))
         used_mib = member.used_mib_after(minutes=5)

@@ -124,11 +124,11 @@ def test_two_copies_survive_writes_and_growth(opened: Opened, tmp_path: Path) ->
             expected[folder] = content(store)
             copies.append(stack.enter_context(start(opened, folder, 8 * MIB)))
             wait_started(copies[-1])
-            with suppress(ProcessLookupError):      # on a busy machine it may have finished
+            with suppress(ProcessLookupError):  # on a busy machine it may have finished
                 pids.append(copier_of(folder))
                 os.kill(pids[-1], signal.SIGSTOP)
             store.grow(2 * store.info()["map_bytes"])
-            for again in range(4):      # these would reuse the pages of an unpinned transaction
+            for again in range(4):  # these would reuse the pages of an unpinned transaction
                 fill(store, 10 * seed + again)
         for pid in pids:
             with suppress(ProcessLookupError):

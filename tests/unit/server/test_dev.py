@@ -74,17 +74,18 @@ def test_a_foreign_folder_is_refused(tmp_path: Path, base: int, opened: list[int
         plan(folder)
     damaged = tmp_path / "e"
     damaged.mkdir()
-    for text, message in (("{", "is damaged"), ("{}", "is damaged"),
-                          ('{"format": 2}', "has format 2, .* up to 1"),
-                          ('{"format": 0}', "has format 0, .* only format 1")):
+    for text, message in (
+        ("{", "is damaged"),
+        ("{}", "is damaged"),
+        ('{"format": 2}', "has format 2, .* up to 1"),
+        ('{"format": 0}', "has format 0, .* only format 1"),
+    ):
         (damaged / "dev.json").write_text(text)
         with pytest.raises(CallerError, match=message):
             plan(damaged)
 
 
-def test_ports_in_use(
-    tmp_path: Path, base: int, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_ports_in_use(tmp_path: Path, base: int, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(dev, "CLIENT_PORT", base)
     monkeypatch.setattr(dev, "BASE_STEP", 30)
     assert plan(tmp_path / "a", 3).base_port == base

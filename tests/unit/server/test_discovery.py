@@ -71,8 +71,16 @@ def name_server() -> Iterator[None]:
 
 def cluster(domain: str, url: str, **more: str) -> tuple[int, int, tuple[tuple[str, ...], ...]]:
     """Returns (member ID, cluster ID, all peer URLs) as seen by the member at `url`."""
-    found = found_cluster(complete({
-        "name": url[-4:], "discovery-srv": domain, "initial-advertise-peer-urls": (url,), **more}))
+    found = found_cluster(
+        complete(
+            {
+                "name": url[-4:],
+                "discovery-srv": domain,
+                "initial-advertise-peer-urls": (url,),
+                **more,
+            }
+        )
+    )
     assert {founder.name for founder in found.founders} == {""}
     return found.member, found.cluster, tuple(founder.peer_urls for founder in found.founders)
 
@@ -87,10 +95,13 @@ def test_all_members_find_the_same_cluster() -> None:
     assert cluster("tls.example", "https://127.0.0.1:2380")[2] == (("https://localhost:2380",),)
 
 
-@pytest.mark.parametrize(("domain", "text"), [
-    ("a.example", "one record .* has to be this member's .* there are http://127.0.0.1:2380, "),
-    ("b.example", "there are none"),
-])
+@pytest.mark.parametrize(
+    ("domain", "text"),
+    [
+        ("a.example", "one record .* has to be this member's .* there are http://127.0.0.1:2380, "),
+        ("b.example", "there are none"),
+    ],
+)
 def test_missing_or_mismatched_records_are_reported(domain: str, text: str) -> None:
     with pytest.raises(ConfigError, match=text):
         cluster(domain, "http://127.0.0.1:9")
@@ -130,11 +141,16 @@ class Registry:
 
 def find_members(registry: Registry, name: str) -> list[Found]:
     """Registers a member and returns the members that its next poll finds."""
-    config = complete({
-        "name": name, "discovery-endpoints": ("http://d:1",), "discovery-token": "t",
-        "initial-advertise-peer-urls": (f"http://{name}:2", f"http://{name}:1")})
-    register(registry, config)      # type: ignore[arg-type]
-    return register(registry, config)       # type: ignore[arg-type]
+    config = complete(
+        {
+            "name": name,
+            "discovery-endpoints": ("http://d:1",),
+            "discovery-token": "t",
+            "initial-advertise-peer-urls": (f"http://{name}:2", f"http://{name}:1"),
+        }
+    )
+    register(registry, config)  # type: ignore[arg-type]
+    return register(registry, config)  # type: ignore[arg-type]
 
 
 def test_members_wait_for_each_other() -> None:
@@ -153,12 +169,14 @@ def test_the_cluster_size_must_be_set(size: bytes | None) -> None:
         find_members(Registry(size), "a")
 
 
-@pytest.mark.parametrize("flag", [
-    "cacert=ca", "cert=c", "key=k", "insecure-transport=false", "insecure-skip-tls-verify"])
+@pytest.mark.parametrize(
+    "flag", ["cacert=ca", "cert=c", "key=k", "insecure-transport=false", "insecure-skip-tls-verify"]
+)
 def test_a_tls_flag_never_ends_in_plain_text(flag: str) -> None:
     def urls(endpoints: str, *flags: str) -> list[str]:
         return service_of(
-            load("--discovery-token=t", f"--discovery-endpoints={endpoints}", *flags).config)[0]
+            load("--discovery-token=t", f"--discovery-endpoints={endpoints}", *flags).config
+        )[0]
 
     assert urls("a:1,https://b:1") == ["http://a:1", "https://b:1"]
     assert urls("a:1,https://b:1", f"--discovery-{flag}") == ["https://a:1", "https://b:1"]
@@ -173,16 +191,32 @@ def test_the_discovery_service_is_reached_with_tls(tmp_path: Path) -> None:
         pytest.skip(why_missing())
     ca = Authority(tmp_path)
     own = ca.member()
-    etcd = Etcd(tmp_path / "etcd", f"--cert-file={own.cert}", f"--key-file={own.key}",
-                f"--trusted-ca-file={ca.root.cert}")
-    etcd.argv = [word.replace(f"http://{etcd.address}", f"https://{etcd.address}")
-                 for word in etcd.argv]
+    etcd = Etcd(
+        tmp_path / "etcd",
+        f"--cert-file={own.cert}",
+        f"--key-file={own.key}",
+        f"--trusted-ca-file={ca.root.cert}",
+    )
+    etcd.argv = [
+        word.replace(f"http://{etcd.address}", f"https://{etcd.address}") for word in etcd.argv
+    ]
     with etcd:
-        etcd.ctl(f"--cacert={ca.root.cert}", f"--cert={own.cert}", f"--key={own.key}",
-                 "put", "/_etcd/registry/t/_config/size", "1")
+        etcd.ctl(
+            f"--cacert={ca.root.cert}",
+            f"--cert={own.cert}",
+            f"--key={own.key}",
+            "put",
+            "/_etcd/registry/t/_config/size",
+            "1",
+        )
         for trust in (f"--discovery-cacert={ca.root.cert}", "--discovery-insecure-skip-tls-verify"):
-            config = load("--discovery-token=t", f"--discovery-endpoints={etcd.address}", trust,
-                          f"--discovery-cert={own.cert}", f"--discovery-key={own.key}").config
+            config = load(
+                "--discovery-token=t",
+                f"--discovery-endpoints={etcd.address}",
+                trust,
+                f"--discovery-cert={own.cert}",
+                f"--discovery-key={own.key}",
+            ).config
             assert [member.own for member in by_service(config)] == [True]
 
 
@@ -196,10 +230,21 @@ def test_a_cluster_forms_with_etcd_as_the_discovery_service(tmp_path: Path) -> N
         nodes = []
         for name, port in zip("abc", free_ports(3), strict=True):
             url = f"http://127.0.0.1:{port}"
-            nodes.append(Node(
-                tmp_path / name, "--name", name, "--listen-peer-urls", url,
-                "--initial-advertise-peer-urls", url, "--discovery-token", "new",
-                "--discovery-endpoints", etcd.endpoint))
+            nodes.append(
+                Node(
+                    tmp_path / name,
+                    "--name",
+                    name,
+                    "--listen-peer-urls",
+                    url,
+                    "--initial-advertise-peer-urls",
+                    url,
+                    "--discovery-token",
+                    "new",
+                    "--discovery-endpoints",
+                    etcd.endpoint,
+                )
+            )
         try:
             for node in nodes:
                 node.begin()

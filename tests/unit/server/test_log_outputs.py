@@ -95,9 +95,7 @@ def test_processes_rotate_a_file_together(tmp_path: Path) -> None:
     path = str(tmp_path / "kvnode.log")
     words = ["one", "two", "three"]
     context = multiprocessing.get_context("spawn")
-    writers = [
-        context.Process(target=_write, args=(path, Rotation(1000), word)) for word in words
-    ]
+    writers = [context.Process(target=_write, args=(path, Rotation(1000), word)) for word in words]
     for writer in writers:
         writer.start()
     for writer in writers:

@@ -26,9 +26,11 @@ class Process(ProcessMemory):
         self.accounts = MemoryAccounts()
         self.events: list[tuple[int, bool]] = []
         sockets = NativeSockets(
-            self.accounts, lambda: [self.events.pop()] if self.events else [], False)
+            self.accounts, lambda: [self.events.pop()] if self.events else [], False
+        )
         self.guard = MemoryGuard(
-            self.accounts, LIMIT, sockets, lambda: None, lambda: None, self, lambda: self.seconds)
+            self.accounts, LIMIT, sockets, lambda: None, lambda: None, self, lambda: self.seconds
+        )
         self.run(1)
 
     def size(self) -> int:
@@ -82,8 +84,11 @@ def test_a_leak_does_not_lock_clients_out_for_ever() -> None:
 
 def test_a_native_hoarder_is_ended_in_the_middle_of_a_turn() -> None:
     process = Process()
-    with (socket.create_server(("127.0.0.1", 0)) as server,
-          socket.create_connection(server.getsockname(), 10) as client, server.accept()[0] as own):
+    with (
+        socket.create_server(("127.0.0.1", 0)) as server,
+        socket.create_connection(server.getsockname(), 10) as client,
+        server.accept()[0] as own,
+    ):
         process.events.append((own.fileno(), True))
         client.sendall(bytes(20 * KIB))
         own.recv(20 * KIB, socket.MSG_WAITALL)

@@ -12,10 +12,13 @@ from tests.support.styles import Target
 from tests.unit.pipeline.store import StoreUnderTest
 
 
-@pytest.fixture(scope="module", params=[
-    "kvnode",
-    *(pytest.param(kind, marks=pytest.mark.slow(seconds=2)) for kind in ("native", "etcd")),
-])
+@pytest.fixture(
+    scope="module",
+    params=[
+        "kvnode",
+        *(pytest.param(kind, marks=pytest.mark.slow(seconds=2)) for kind in ("native", "etcd")),
+    ],
+)
 def target(
     request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactory
 ) -> Iterator[Target]:
@@ -26,7 +29,9 @@ def target(
 
 @pytest.fixture
 def store(
-    target: Target, tmp_path: Path, monkeypatch: pytest.MonkeyPatch,
+    target: Target,
+    tmp_path: Path,
+    monkeypatch: pytest.MonkeyPatch,
     capfd: pytest.CaptureFixture[str],
 ) -> Iterator[StoreUnderTest]:
     """Commands use it by default, and also know a member that is down. The folder is empty."""

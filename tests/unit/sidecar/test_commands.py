@@ -62,6 +62,7 @@ def wait_text(name: str, text: str) -> None:
 @contextmanager
 def watching(url: str, check: str = "", reload: str = "", settle: float = 0) -> Iterator[None]:
     """Runs the loop of `render --follow` on a client's thread."""
+
     async def start() -> None:
         feed = await Feed(client._async, b"/app/", "", False)
         file = rendering.RenderedFiles({OUT: Template("in.j2")}, check, reload, 60, None)
@@ -76,33 +77,43 @@ def watching(url: str, check: str = "", reload: str = "", settle: float = 0) -> 
 
 
 def test_what_a_template_can_read(store: StoreUnderTest) -> None:
-    store.put({"/app/s/b/x": '{"port": 2}', "/app/s/a/x": '{"port": 1}', "/app/s2": "",
-               "/app/raw": b"\0\xff\r\n{{ 1 }}"})
+    store.put(
+        {
+            "/app/s/b/x": '{"port": 2}',
+            "/app/s/a/x": '{"port": 1}',
+            "/app/s2": "",
+            "/app/raw": b"\0\xff\r\n{{ 1 }}",
+        }
+    )
     Path("in.j2").write_text(
         '{{ key("items", 7) }} {{ folders("s") }} {{ key("/raw") }}'
         '{% for name, value in keys("s").items() %} {{ name }}:{{ (value | fromjson).port }}'
-        "{% endfor %}\n")
+        "{% endfor %}\n"
+    )
     store.run(RENDER)
     assert OUT.read_bytes() == b"7 ['a', 'b'] \0\xff\r\n{{ 1 }} a/x:1 b/x:2\n"
     assert OUT.stat().st_mode & 0o777 == 0o600
 
 
-@pytest.mark.parametrize(("text", "flags", "cause"), [
-    ('\n{{ key("items") }}', "", "in.j2:2: the key '/app/items' does not exist"),
-    ("{{ typo }}", "", "'typo' is undefined"),
-    ("{{ key(typo, 1) }}", "", "'typo' is undefined"),
-    ("{{ key.__self__ }}", "", "unsafe"),
-    ("{% include '../in.j2' %}", "", "not found"),
-    ("{{ 'x' | fromjson }}", "", "not JSON"),
-    ("{{ env('NO_SUCH') }}", "", "NO_SUCH is not set"),
-    ("{{ 'a!b==' | b64decode }}", "", "not base64"),
-    ("{% if %}", "", "in.j2:1"),
-    ("{{ keys('none') | join }}\n", "", "the result is empty"),
-    ("new", "--prefix /none", "no keys under '/none/'"),
-    ("new", "--check 'cat {file} >&2; exit 3'", "the check exited with status 3: new"),
-    ("new", "--check 'sleep 600 # {file}' --timeout 50ms", "did not end within 0.05 s"),
-    ("new", DOWN, "no response"),
-])
+@pytest.mark.parametrize(
+    ("text", "flags", "cause"),
+    [
+        ('\n{{ key("items") }}', "", "in.j2:2: the key '/app/items' does not exist"),
+        ("{{ typo }}", "", "'typo' is undefined"),
+        ("{{ key(typo, 1) }}", "", "'typo' is undefined"),
+        ("{{ key.__self__ }}", "", "unsafe"),
+        ("{% include '../in.j2' %}", "", "not found"),
+        ("{{ 'x' | fromjson }}", "", "not JSON"),
+        ("{{ env('NO_SUCH') }}", "", "NO_SUCH is not set"),
+        ("{{ 'a!b==' | b64decode }}", "", "not base64"),
+        ("{% if %}", "", "in.j2:1"),
+        ("{{ keys('none') | join }}\n", "", "the result is empty"),
+        ("new", "--prefix /none", "no keys under '/none/'"),
+        ("new", "--check 'cat {file} >&2; exit 3'", "the check exited with status 3: new"),
+        ("new", "--check 'sleep 600 # {file}' --timeout 50ms", "did not end within 0.05 s"),
+        ("new", DOWN, "no response"),
+    ],
+)
 def test_a_failure_leaves_the_file_and_names_its_cause(
     store: StoreUnderTest, text: str, flags: str, cause: str
 ) -> None:
@@ -117,26 +128,31 @@ def test_printing_the_environment_and_base64(
 ) -> None:
     monkeypatch.setenv("ZONE", "eu")
     Path("in.j2").write_text(
-        '{{ env("ZONE") }} {{ env("NO_SUCH", 1) }} {{ hostname() }} {{ "aG\nk=" | b64decode }}')
+        '{{ env("ZONE") }} {{ env("NO_SUCH", 1) }} {{ hostname() }} {{ "aG\nk=" | b64decode }}'
+    )
     assert store.run("render in.j2 - --prefix /app") == f"eu 1 {socket.gethostname()} hi"
     assert os.listdir() == ["in.j2"]
 
 
-@pytest.mark.parametrize(("good", "bad", "expression"), [
-    ("{}", "secret", "value | trim | fromjson"),
-    ("e30=", "secret", "value | b64decode"),
-    ("e30=", "eHg=", "value | b64decode | fromjson"),
-    ('{"a": {"b": 1}}', '{"a": {}}', "(value | fromjson).a.b"),
-    ("a:1", "secret", "value.split(':')[1]"),
-    ("10", "secret", "1 / value | int"),
-    ('{"a": 1}', "{}", "keys('s').values() | map('fromjson') | list | join(attribute='a')"),
-])
+@pytest.mark.parametrize(
+    ("good", "bad", "expression"),
+    [
+        ("{}", "secret", "value | trim | fromjson"),
+        ("e30=", "secret", "value | b64decode"),
+        ("e30=", "eHg=", "value | b64decode | fromjson"),
+        ('{"a": {"b": 1}}', '{"a": {}}', "(value | fromjson).a.b"),
+        ("a:1", "secret", "value.split(':')[1]"),
+        ("10", "secret", "1 / value | int"),
+        ('{"a": 1}', "{}", "keys('s').values() | map('fromjson') | list | join(attribute='a')"),
+    ],
+)
 def test_an_error_names_its_key(
     store: StoreUnderTest, good: str, bad: str, expression: str
 ) -> None:
     store.put({"/app/s/1": good, "/app/s/2": bad, "/app/s/3": good})
     Path("in.j2").write_text(
-        "{% for value in keys('s').values() %}{{ " + expression + " }}{% endfor %}")
+        "{% for value in keys('s').values() %}{{ " + expression + " }}{% endfor %}"
+    )
     said = store.run(RENDER, 1)
     assert "'/app/s/2'" in said and "secret" not in said
 
@@ -159,8 +175,10 @@ def test_the_staged_file_of_a_killed_run_is_removed(store: StoreUnderTest) -> No
 
 def test_several_files_change_together(store: StoreUnderTest) -> None:
     Path("b.j2").write_text('a={{ key("b") }}\n')
-    command = (f"{TWO} --check 'basename {{file2}} > staged; cmp {{file1}} {{file2}}' "
-               "--reload 'cat {file1} {file2} >> reloads'")
+    command = (
+        f"{TWO} --check 'basename {{file2}} > staged; cmp {{file1}} {{file2}}' "
+        "--reload 'cat {file1} {file2} >> reloads'"
+    )
     assert "'/app/b' does not exist" in store.run(command, 1) and not OUT.exists()
     store.put({"/app/b": "1"})
     store.run(command)
@@ -217,8 +235,12 @@ def test_the_first_process_reaps_orphans_and_keeps_the_status(store: StoreUnderT
     if subprocess.run([*unshare, "true"]).returncode:
         pytest.skip("this user may not create namespaces")
     reload = "(sleep 0.1 & echo $! > pid); while kill -0 $(cat pid); do sleep 0.1; done; exit 7"
-    done = subprocess.run([*unshare, *KVNODE, *RENDER.split(), "--reload", reload],
-                          capture_output=True, text=True, timeout=120)
+    done = subprocess.run(
+        [*unshare, *KVNODE, *RENDER.split(), "--reload", reload],
+        capture_output=True,
+        text=True,
+        timeout=120,
+    )
     assert "the reload exited with status 7" in done.stderr
 
 
@@ -287,8 +309,10 @@ def test_a_mounted_file_causes_no_reload(
 
 
 def test_a_check_leaves_no_process_and_a_reload_may(store: StoreUnderTest) -> None:
-    store.run(f"{RENDER} --check 'sleep 600 & echo $! > check # {{file}}' "
-              "--reload 'sleep 600 & echo $! > reload'")
+    store.run(
+        f"{RENDER} --check 'sleep 600 & echo $! > check # {{file}}' "
+        "--reload 'sleep 600 & echo $! > reload'"
+    )
     wait_until(lambda: not alive(int(text_of("check"))), "the check's child is gone")
     assert alive(int(text_of("reload")))
     os.kill(int(text_of("reload")), signal.SIGKILL)
@@ -344,8 +368,10 @@ def test_watching_waits_survives_compaction_and_sighup_and_ends_at_sigterm(
 ) -> None:
     (port,) = free_ports(1)
     check = "if grep -q hang {file}; then echo $$ > pid; sleep 600; fi"
-    with in_background(f"{target.scheme}://127.0.0.1:{port}", f"{RENDER} --follow "
-                       f"--command-timeout 2s --check '{check}'") as render:
+    with in_background(
+        f"{target.scheme}://127.0.0.1:{port}",
+        f"{RENDER} --follow --command-timeout 2s --check '{check}'",
+    ) as render:
         render.wait_line("waiting for the store")
         for value in "23":
             store.put({"/app/a": value, "other": ""})
@@ -372,8 +398,21 @@ def test_exec_becomes_the_program(store: StoreUnderTest) -> None:
     script = 'echo $$ $A "$DB_MAX_SIZE" $TMPDIR $KEPT $LC_CTYPE; kill -PIPE $$'
     inherited = {name: value for name, value in os.environ.items() if not name.startswith("LC_")}
     with subprocess.Popen(
-        [*KVNODE, "exec", "--prefix", "/app", "--allow", "TMP*", "--cache", "cache", "--", "sh",
-         "-c", script], stdout=subprocess.PIPE,
+        [
+            *KVNODE,
+            "exec",
+            "--prefix",
+            "/app",
+            "--allow",
+            "TMP*",
+            "--cache",
+            "cache",
+            "--",
+            "sh",
+            "-c",
+            script,
+        ],
+        stdout=subprocess.PIPE,
         env=inherited | {"A": "old", "KEPT": "kept", "LANG": "C"},
     ) as process:
         assert process.communicate()[0] == b"%d 1 two\nlines \xff /x kept\n" % process.pid
@@ -384,8 +423,11 @@ def test_exec_becomes_the_program(store: StoreUnderTest) -> None:
 @pytest.mark.slow(seconds=10)
 def test_exec_starts_from_the_cache_and_explains_a_failed_start(store: StoreUnderTest) -> None:
     def run(words: str, status: int) -> str:
-        done = subprocess.run([*KVNODE, "exec", "--prefix", "/app", "--cache", "c", *words.split()],
-                              capture_output=True, text=True)
+        done = subprocess.run(
+            [*KVNODE, "exec", "--prefix", "/app", "--cache", "c", *words.split()],
+            capture_output=True,
+            text=True,
+        )
         assert done.returncode == status
         return done.stderr + done.stdout
 
@@ -417,15 +459,21 @@ def test_no_variable_of_bash_runs_a_value(store: StoreUnderTest) -> None:
     assert b"RANDOM" in names and not Path("ran").exists()
 
 
-@pytest.mark.parametrize(("keys", "cause"), [
-    ({"db/host": "1", "DB_HOST": "1"}, "'/app/DB_HOST' and '/app/db/host' would both set DB_HOST"),
-    ({"path": "/x"}, "needs --allow PATH"),
-    ({"ld/preload": "x"}, "needs --allow LD_PRELOAD"),
-    ({"/node.options": "x"}, "needs --allow NODE_OPTIONS"),
-    ({"x\nPATH": "x"}, "a name must be"),
-    ({"1st": "x"}, "a name must be"),
-    ({"nul": "secret\0"}, "can't hold a NUL"),
-])
+@pytest.mark.parametrize(
+    ("keys", "cause"),
+    [
+        (
+            {"db/host": "1", "DB_HOST": "1"},
+            "'/app/DB_HOST' and '/app/db/host' would both set DB_HOST",
+        ),
+        ({"path": "/x"}, "needs --allow PATH"),
+        ({"ld/preload": "x"}, "needs --allow LD_PRELOAD"),
+        ({"/node.options": "x"}, "needs --allow NODE_OPTIONS"),
+        ({"x\nPATH": "x"}, "a name must be"),
+        ({"1st": "x"}, "a name must be"),
+        ({"nul": "secret\0"}, "can't hold a NUL"),
+    ],
+)
 def test_keys_that_cannot_be_variables(
     store: StoreUnderTest, keys: dict[str, str], cause: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -482,7 +530,7 @@ def test_the_cache_has_the_last_good_revision_and_its_age(
     store.run(f"{EXEC} --cache cache -- true", 1)
     later = time.time() + 3 * 86400 + 5400
     monkeypatch.setattr(time, "time", lambda: later)
-    for _ in range(2):      # using a cache does not make it younger
+    for _ in range(2):  # using a cache does not make it younger
         said = store.run(f"{EXEC} --cache cache {DOWN} -- true")
         assert "stale" in said and f"has revision {revision}, and is 3d1h old" in said
         assert become.call_args.args[1][b"A"] == b"1"
@@ -492,20 +540,27 @@ def edit(change: Callable[[bytes], bytes]) -> Callable[[Path], object]:
     return lambda path: path.write_bytes(change(path.read_bytes()))
 
 
-@pytest.mark.parametrize(("spoil", "flags", "cause"), [
-    (Path.unlink, "", "No such file"),
-    (edit(lambda data: b""), "", "it is damaged"),
-    (edit(lambda data: data[:-1]), "", "it is damaged"),
-    (edit(lambda data: data[:-1] + b"2"), "", "it is damaged"),
-    (edit(lambda data: data.replace(b"cache 1", b"cache 2")), "", "has format 2"),
-    (lambda path: path.chmod(0o666), "", "another user may have written it"),
-    (Path.exists, "--prefix /app2", "it holds the prefix '/app/'"),
-    (Path.exists, "--endpoints 127.0.0.2:1", "another cluster: 127.0.0.1"),
-    (Path.exists, "--endpoints 127.0.0.1:2", "another cluster: 127.0.0.1"),
-])
+@pytest.mark.parametrize(
+    ("spoil", "flags", "cause"),
+    [
+        (Path.unlink, "", "No such file"),
+        (edit(lambda data: b""), "", "it is damaged"),
+        (edit(lambda data: data[:-1]), "", "it is damaged"),
+        (edit(lambda data: data[:-1] + b"2"), "", "it is damaged"),
+        (edit(lambda data: data.replace(b"cache 1", b"cache 2")), "", "has format 2"),
+        (lambda path: path.chmod(0o666), "", "another user may have written it"),
+        (Path.exists, "--prefix /app2", "it holds the prefix '/app/'"),
+        (Path.exists, "--endpoints 127.0.0.2:1", "another cluster: 127.0.0.1"),
+        (Path.exists, "--endpoints 127.0.0.1:2", "another cluster: 127.0.0.1"),
+    ],
+)
 def test_a_cache_that_must_not_be_used(
-    store: StoreUnderTest, spoil: Callable[[Path], object], flags: str, cause: str,
-    monkeypatch: pytest.MonkeyPatch, become: Mock,
+    store: StoreUnderTest,
+    spoil: Callable[[Path], object],
+    flags: str,
+    cause: str,
+    monkeypatch: pytest.MonkeyPatch,
+    become: Mock,
 ) -> None:
     store.run(f"{EXEC} --cache cache -- true")
     spoil(Path("cache"))
@@ -569,8 +624,11 @@ def test_a_wrong_password_is_no_outage(store: StoreUnderTest, become: Mock) -> N
     store.client.user_grant_role("root", "root")
     store.client.auth_enable()
     try:
-        for command in (f"{RENDER} --follow", f"{RENDER} --allow-stale",
-                        "register web 10.0.0.1:80"):
+        for command in (
+            f"{RENDER} --follow",
+            f"{RENDER} --allow-stale",
+            "register web 10.0.0.1:80",
+        ):
             assert "authentication failed" in store.run(f"{command} --user root:wrong", 1)
         with Client(store.url, timeout=60) as nobody, pytest.raises(RequestError):
             nobody.mirror("/app/", cache="cache")

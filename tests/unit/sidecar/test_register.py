@@ -44,7 +44,12 @@ def test_the_entry_exists_while_the_check_passes(store: StoreUnderTest) -> None:
         wait_until(lambda: entry.registered, "it is registered")
         assert list(store.contents()) == ["/skydns/example/web/fd00--1--80", "web/[fd00::1]:80"]
         assert json.loads(store.contents()[entry.key]) == {
-            "Op": 0, "Addr": "[fd00::1]:80", "host": "fd00::1", "port": 80, "ttl": 600}
+            "Op": 0,
+            "Addr": "[fd00::1]:80",
+            "host": "fd00::1",
+            "port": 80,
+            "ttl": 600,
+        }
         healthy.clear()
         wait_until(lambda: not store.raw(), "it is removed")
         healthy.set()
@@ -66,7 +71,7 @@ def test_the_entry_returns_but_a_lock_does_not(store: StoreUnderTest) -> None:
 
 def test_a_key_without_a_lease_is_no_successor(store: StoreUnderTest) -> None:
     with store.client.register("web", ADDRESS, interval=0.02, ttl=600):
-        store.client.put(KEY, store.contents()[KEY])    # as an import of an export does
+        store.client.put(KEY, store.contents()[KEY])  # as an import of an export does
         wait_until(lambda: lease_of(store), "it has a lease again")
     assert not store.raw()
 
@@ -79,7 +84,7 @@ def test_its_own_earlier_lease_is_no_successor(
         "web", ADDRESS, check=lambda: healthy[0], interval=0.02, ttl=600
     ) as entry:
         first = lease_of(store)
-        monkeypatch.setattr(AsyncLease, "_revoke", AsyncMock())     # as in an outage
+        monkeypatch.setattr(AsyncLease, "_revoke", AsyncMock())  # as in an outage
         healthy[0] = False
         wait_until(lambda: not entry.registered, "the check has failed")
         healthy[0] = True
@@ -97,16 +102,28 @@ def test_an_old_instance_leaves_its_successor_alone(store: StoreUnderTest) -> No
     with register(check=check, interval=0.02) as old, register(interval=600):
         before = store.client.range("", prefix=True).kvs
         wait_until(lambda: not old.registered, "the old one notices")
-        for healthy in (False, True):       # noqa: B007
+        for healthy in (False, True):  # noqa: B007
             checks.clear()
             wait_until(lambda: len(checks) > 2, "the old one has acted on its check")
         old.close()
         assert store.client.range("", prefix=True).kvs == before != []
 
 
-@pytest.mark.parametrize("words", [
-    "web 10.0.0.1", "web ::1:80", "web 0.0.0.0:80", "web [::]:80", "web a:65536", "web a/b:1",
-    "/ a:1", "web a:1 --dns a/b", "web a:1 --check ''", "web a:1 --every 0s"])
+@pytest.mark.parametrize(
+    "words",
+    [
+        "web 10.0.0.1",
+        "web ::1:80",
+        "web 0.0.0.0:80",
+        "web [::]:80",
+        "web a:65536",
+        "web a/b:1",
+        "/ a:1",
+        "web a:1 --dns a/b",
+        "web a:1 --check ''",
+        "web a:1 --every 0s",
+    ],
+)
 def test_bad_arguments(store: StoreUnderTest, words: str) -> None:
     store.refused(f"register {words}", 128)
 
@@ -120,8 +137,11 @@ def test_the_kinds_of_checks(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) ->
     with HTTPServer(("127.0.0.1", 0), handler) as site:
         url = f"http://127.0.0.1:{site.server_port}/"
         (tmp_path / "moved").mkdir()
-        for path, expected in (("", ""), ("missing", "the check failed: HTTP Error 404"),
-                               ("moved", "the check failed: HTTP Error 301: Moved Permanently")):
+        for path, expected in (
+            ("", ""),
+            ("missing", "the check failed: HTTP Error 404"),
+            ("moved", "the check failed: HTTP Error 301: Moved Permanently"),
+        ):
             threading.Thread(target=site.handle_request).start()
             assert failure(url + path).partition(": File")[0] == expected
         assert re.search("did not end|timed out", failure(url, 0.02))
@@ -148,8 +168,10 @@ def test_a_hanging_function_fails_and_is_not_called_again() -> None:
 @pytest.mark.slow(seconds=20)
 def test_the_entry_returns_after_an_outage(store: StoreUnderTest, target: Target) -> None:
     (port,) = free_ports(1)
-    with (Client(f"{target.scheme}://127.0.0.1:{port}", timeout=2) as client,
-          client.register("web", ADDRESS, ttl=2, interval=0.1) as entry):
+    with (
+        Client(f"{target.scheme}://127.0.0.1:{port}", timeout=2) as client,
+        client.register("web", ADDRESS, ttl=2, interval=0.1) as entry,
+    ):
         assert not entry.registered
         for _ in range(2):
             with TcpProxy(target.port, port=port):
@@ -171,10 +193,11 @@ def test_closing_does_not_wait_out_a_long_outage(store: StoreUnderTest, target: 
 @pytest.mark.slow(seconds=10)
 def test_sigterm_removes_the_entry_during_a_check(store: StoreUnderTest) -> None:
     check = "if test -e hang; then touch hanging; sleep 600; fi"
-    with in_background(store.url, f"register web {ADDRESS} --ttl 600 --every 50ms "
-                                  f"--timeout 10m --check '{check}'") as command:
+    with in_background(
+        store.url, f"register web {ADDRESS} --ttl 600 --every 50ms --timeout 10m --check '{check}'"
+    ) as command:
         command.wait_line("is registered")
-        os.kill(command.pid, signal.SIGHUP)     # it goes on
+        os.kill(command.pid, signal.SIGHUP)  # it goes on
         Path("hang").touch()
         wait_until(Path("hanging").exists, "the check hangs")
         assert lease_of(store)

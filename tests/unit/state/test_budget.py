@@ -47,20 +47,35 @@ def machine() -> Machine:
     return filled(WORK_MAX)
 
 
-@pytest.mark.parametrize("txn", [
-    Txn((ALL_KEYS,) * 2, (WRITE,)),
-    Txn((), (WRITE, Txn((ALL_KEYS,)), Txn((ALL_KEYS,)))),
-    Txn((), (WRITE, *[Range(b"a/", b"a0", count_only=True)] * 2)),
-    Txn((), (WRITE, *[Range(b"a/", b"a/0100", revision=1)] * 2)),
-    Txn((), (Delete(b"a/", b"a0"),) * 2),
-    Txn((Compare(b"big", target=3, result=3),) * 10, (WRITE,)),
-    Txn((), (WRITE, *[Range(b"big")] * 10)),
-    Txn((), (Put(b"new", bytes(100_000)), *[Range(b"new")] * 10)),
-    Txn((), (WRITE, Range(b"a/", b"a/0100", target=4, limit=1))),
-    Txn((), (WRITE, Range(b"a/", b"a/0100", revision=1, count_only=True))),
-    Txn((), tuple(Put(LONG * 20 + b"%d" % n) for n in range(90))),
-], ids=["compares", "nested", "counts", "history", "deletes", "values", "gets", "own put",
-        "one sort", "one old range", "long keys"])
+@pytest.mark.parametrize(
+    "txn",
+    [
+        Txn((ALL_KEYS,) * 2, (WRITE,)),
+        Txn((), (WRITE, Txn((ALL_KEYS,)), Txn((ALL_KEYS,)))),
+        Txn((), (WRITE, *[Range(b"a/", b"a0", count_only=True)] * 2)),
+        Txn((), (WRITE, *[Range(b"a/", b"a/0100", revision=1)] * 2)),
+        Txn((), (Delete(b"a/", b"a0"),) * 2),
+        Txn((Compare(b"big", target=3, result=3),) * 10, (WRITE,)),
+        Txn((), (WRITE, *[Range(b"big")] * 10)),
+        Txn((), (Put(b"new", bytes(100_000)), *[Range(b"new")] * 10)),
+        Txn((), (WRITE, Range(b"a/", b"a/0100", target=4, limit=1))),
+        Txn((), (WRITE, Range(b"a/", b"a/0100", revision=1, count_only=True))),
+        Txn((), tuple(Put(LONG * 20 + b"%d" % n) for n in range(90))),
+    ],
+    ids=[
+        "compares",
+        "nested",
+        "counts",
+        "history",
+        "deletes",
+        "values",
+        "gets",
+        "own put",
+        "one sort",
+        "one old range",
+        "long keys",
+    ],
+)
 def test_too_much_work_is_refused_without_effect(machine: Machine, txn: Txn) -> None:
     before = machine.revision, machine.state_hash, machine.stored_bytes
     assert run(machine, txn)[0] == Code.TOO_MUCH_WORK
@@ -68,12 +83,15 @@ def test_too_much_work_is_refused_without_effect(machine: Machine, txn: Txn) -> 
     assert run(filled(work_max=0), txn)[0] == Code.OK, "etcd's logs must replay"
 
 
-@pytest.mark.parametrize("large", [
-    Delete(b"\0", b"\0", prev_kv=True),
-    Txn((), (WRITE, Delete(b"a/", b"a0"))),
-    Txn((ALL_KEYS,), (WRITE,)),
-    LeaseRevoke(LEASE),
-])
+@pytest.mark.parametrize(
+    "large",
+    [
+        Delete(b"\0", b"\0", prev_kv=True),
+        Txn((), (WRITE, Delete(b"a/", b"a0"))),
+        Txn((ALL_KEYS,), (WRITE,)),
+        LeaseRevoke(LEASE),
+    ],
+)
 def test_one_operation_may_cover_all_keys(machine: Machine, large: Request) -> None:
     before = machine.revision
     assert run(machine, large)[0] == Code.OK
@@ -86,7 +104,9 @@ def test_a_batch_refuses_its_remaining_items(machine: Machine) -> None:
     response = BatchResponse.FromString(run(machine, batch)[1])
     assert response.applied == 2
     assert [(r.index, r.code) for r in response.refused] == [
-        (2, Code.TOO_MUCH_WORK), (3, Code.TOO_MUCH_WORK)]
+        (2, Code.TOO_MUCH_WORK),
+        (3, Code.TOO_MUCH_WORK),
+    ]
 
 
 def test_a_batch_without_writes_gets_less(machine: Machine) -> None:
@@ -111,7 +131,9 @@ def test_validation_has_a_bound_too(machine: Machine) -> None:
         nested = Txn((), (nested,))
     items = sub(1, b"") * (VALIDATION_STEPS_MAX + 1)
     for request in (
-        Txn((), (WRITE,), (nested,)), Poison(Kind.TXN_BATCH, items), Poison(Kind.PUT_BATCH, items),
+        Txn((), (WRITE,), (nested,)),
+        Poison(Kind.TXN_BATCH, items),
+        Poison(Kind.PUT_BATCH, items),
         Poison(Kind.PUBLISH, sub(4, b"") * (VALIDATION_STEPS_MAX + 1)),
         Poison(Kind.TXN_BATCH, sub(9, bytes(WRITELESS_BYTES_MAX))),
     ):
@@ -120,8 +142,11 @@ def test_validation_has_a_bound_too(machine: Machine) -> None:
 
 def test_the_fields_of_a_publication_are_counted_wherever_they_are(machine: Machine) -> None:
     put, unknown = sub(1, sub(1, b"k")), b"\x78\0" * (PUBLISH_FIELDS_MAX - 2)
-    for rest in (unknown + b"\x78\0", b"\x7b" + unknown + b"\x7c",
-                 *(sub(field, unknown) for field in (1, 4, 5))):
+    for rest in (
+        unknown + b"\x78\0",
+        b"\x7b" + unknown + b"\x7c",
+        *(sub(field, unknown) for field in (1, 4, 5)),
+    ):
         assert run(machine, Poison(Kind.PUBLISH, put + rest))[0] == Code.TOO_MUCH_WORK
     assert run(machine, Poison(Kind.PUBLISH, put + unknown))[0] == Code.OK
 
@@ -138,7 +163,11 @@ def test_the_quota_holds_across_entries_and_spares_deletes(machine: Machine) -> 
     copy = Put(b"big", ignore_value=True)
     requests = copy, Txn((), (copy,)), copy, Txn((), (copy,))
     assert [run(machine, request, 250_000)[0] for request in requests] == [
-        Code.OK, Code.OK, Code.NO_SPACE, Code.NO_SPACE]
+        Code.OK,
+        Code.OK,
+        Code.NO_SPACE,
+        Code.NO_SPACE,
+    ]
     assert run(machine, Txn((), (Delete(b"big"),)), 1)[0] == Code.OK
 
 

@@ -11,7 +11,11 @@ HOUR = 3600.0
 
 
 def run(
-    policy: Compactor, seconds: float, *, leads=lambda now: True, succeeds=lambda now: True,
+    policy: Compactor,
+    seconds: float,
+    *,
+    leads=lambda now: True,
+    succeeds=lambda now: True,
     revision=lambda now: int(now) + 1,
 ) -> list[tuple[float, int]]:
     """Returns (minute, revision) for each compaction. The revision grows by one per second."""

@@ -45,10 +45,12 @@ def test_only_the_first_scan_passes_them(tmp_path: Path, is_freed: bool) -> None
         run(machine, Compact(machine.revision))
         while is_freed and machine.free_some(1000):
             pass
-        for n in range(10):     # each starts lower, and splits a gap
+        for n in range(10):  # each starts lower, and splits a gap
             start = key(10 - n)
-            txn = Txn((Compare(start, 0, 3, number=9, end=b"a0"),),
-                      (Put(key(100 * n)), Range(start, b"a0"), Delete(key(3000), b"a0")))
+            txn = Txn(
+                (Compare(start, 0, 3, number=9, end=b"a0"),),
+                (Put(key(100 * n)), Range(start, b"a0"), Delete(key(3000), b"a0")),
+            )
             before = work_done()
             assert run(machine, txn)[0] == Code.OK
             assert (work_done() - before < KEYS // 2) == (n > 0)
@@ -86,13 +88,19 @@ def test_results_equal_those_of_the_model(seed: int) -> None:
         # The model does not check guards, so this one has to hold.
         live = sum(visit.kv is not None for visit in pair.model.mvcc.visits(start, end, 0))
         compare = Compare(start, 0, rng.choice([0, 3]), number=0, end=end)
-        apply(rng.choice([
-            Put(start), Put(rng.choice(keys)), Delete(start, end, prev_kv=True),
-            Compact(revision - rng.randrange(3)),
-            Txn((compare,), (Put(rng.choice(keys)), Range(start, end))),
-            Txn((), (Range(start, end, revision=revision - rng.randrange(3)),)),
-            PutBatch((Txn((compare,)),) * 3, Kind.TXN_BATCH),
-            Publish((), (), revision, (Guard(start, end, live),)),
-        ]))
+        apply(
+            rng.choice(
+                [
+                    Put(start),
+                    Put(rng.choice(keys)),
+                    Delete(start, end, prev_kv=True),
+                    Compact(revision - rng.randrange(3)),
+                    Txn((compare,), (Put(rng.choice(keys)), Range(start, end))),
+                    Txn((), (Range(start, end, revision=revision - rng.randrange(3)),)),
+                    PutBatch((Txn((compare,)),) * 3, Kind.TXN_BATCH),
+                    Publish((), (), revision, (Guard(start, end, live),)),
+                ]
+            )
+        )
         if rng.random() < 0.03:
             pair.machine.free_some(10)

@@ -1,5 +1,4 @@
-"""Tests the lessor with a virtual clock: every lease expires, but never early, even after stalls.
-"""
+"""Tests the lessor with a virtual clock: every lease expires, but never early, even after stalls."""
 
 from __future__ import annotations
 
@@ -57,12 +56,12 @@ class World:
 
     def __init__(self, **settings: int) -> None:
         self.now = 10 * SECOND
-        self.keys = 1                          # of each lease
+        self.keys = 1  # of each lease
         self.lessor = Lessor(lambda due, keys_max: min(len(due), keys_max // self.keys), **settings)
         self.lessor.tick(self.now)
         self.lessor.load_done(0, self.now)
         self.index = 0
-        self.promised: dict[int, int] = {}     # lease -> alive until, monotonic
+        self.promised: dict[int, int] = {}  # lease -> alive until, monotonic
         self.ttls: dict[int, int] = {}
         self.ended: dict[int, int] = {}
 
@@ -233,8 +232,9 @@ def next_batch(world: World) -> int:
     return len(work.ids)
 
 
-@pytest.mark.parametrize(("leases", "keys", "batches"),
-                         [(5000, 1, 10), (500, 199, 100), (100, 4000, 100)])
+@pytest.mark.parametrize(
+    ("leases", "keys", "batches"), [(5000, 1, 10), (500, 199, 100), (100, 4000, 100)]
+)
 def test_batches_follow_each_other_and_delete_a_bounded_number_of_keys(
     leases: int, keys: int, batches: int
 ) -> None:
@@ -412,6 +412,6 @@ def test_a_listing_has_the_leases_of_its_start(seed: int) -> None:
     grant_and_revoke()
     for _ in range(4):
         clock.start_listing()
-        assert clock.list_some(5) is None       # this one is abandoned
+        assert clock.list_some(5) is None  # this one is abandoned
         expected = sorted(ttls, key=lambda lease: (ttls[lease], lease % 2**64))
         assert listed(clock, grant_and_revoke) == expected

@@ -25,10 +25,12 @@ C = Member(3, "c", ("http://c:1",), learner=True, promote=True)
 FOUNDERS = Configuration((1, 2))
 
 
-def change(*changes: tuple[ChangeType, int], rows: tuple[Member, ...] = (),
-           replace: bool = False) -> ConfigurationChange:
+def change(
+    *changes: tuple[ChangeType, int], rows: tuple[Member, ...] = (), replace: bool = False
+) -> ConfigurationChange:
     return ConfigurationChange(
-        tuple(Change(*one) for one in changes), encode_members(rows), replace)
+        tuple(Change(*one) for one in changes), encode_members(rows), replace
+    )
 
 
 def test_each_change_updates_the_table() -> None:
@@ -40,7 +42,7 @@ def test_each_change_updates_the_table() -> None:
     assert table.members[3] == C._replace(learner=False, promote=False)
     updated = A._replace(incarnation=5, peer_urls=("http://a:9",), learner=True)
     table = table.apply(change((ChangeType.UPDATE, 1), rows=(updated,)))
-    assert table.members[1] == updated._replace(learner=False)   # UPDATE keeps the role
+    assert table.members[1] == updated._replace(learner=False)  # UPDATE keeps the role
     table = table.apply(change((ChangeType.REMOVE, 2)))
     assert table.removed == {2} and set(table.members) == {1, 3}
     assert MemberTable.decode(table.encode()) == table

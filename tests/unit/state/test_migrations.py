@@ -22,13 +22,19 @@ from tests.ext.memory_store import MemStore
 from tests.oracle.requests import Group, Put
 from tests.support.state_machine import encode_entry
 
-ENTRIES = [encode_entry(1, 1, [Group([Put(b"a")])]), ENTRY.pack(2, 1, ENTRY_CONFIGURATION, 0),
-           encode_entry(3, 1, [Group([Put(b"b")])])]
+ENTRIES = [
+    encode_entry(1, 1, [Group([Put(b"a")])]),
+    ENTRY.pack(2, 1, ENTRY_CONFIGURATION, 0),
+    encode_entry(3, 1, [Group([Put(b"b")])]),
+]
 
 
 def note_revision(txn: WriteTxn) -> None:
-    txn.put(TREE_META, b"seen", (txn.get(TREE_META, b"seen") or b"") + (
-        txn.get(TREE_META, b"rev") or b""))
+    txn.put(
+        TREE_META,
+        b"seen",
+        (txn.get(TREE_META, b"seen") or b"") + (txn.get(TREE_META, b"rev") or b""),
+    )
 
 
 @pytest.mark.parametrize("batches", [ENTRIES, [b"".join(ENTRIES)]])
@@ -57,8 +63,10 @@ def test_those_of_all_skipped_formats_run(monkeypatch: pytest.MonkeyPatch) -> No
     monkeypatch.setattr(versions, "FORMAT", 91)
     for format in (89, 91):
         monkeypatch.setitem(MIGRATIONS, format, note_revision)
-    counts = [len(migrations_between(MemberTable(format=old), MemberTable(format=new)))
-              for old, new in ((88, 91), (89, 90), (90, 91), (91, 91))]
+    counts = [
+        len(migrations_between(MemberTable(format=old), MemberTable(format=new)))
+        for old, new in ((88, 91), (89, 90), (90, 91), (91, 91))
+    ]
     assert counts == [2, 0, 1, 0]
     with pytest.raises(NewerFormatError, match=r"has format 92, .* up to 91"):
         migrations_between(MemberTable(format=91), MemberTable(format=92))
@@ -89,11 +97,14 @@ def test_a_rehearsal_leaves_nothing(
 
 
 @pytest.mark.parametrize("bypasses", [False, True])
-@pytest.mark.parametrize("migration", [
-    lambda txn: txn.put(TREE_META, bytes(512), b""),
-    lambda txn: txn.append(TREE_META, b"a", b""),
-    lambda txn: txn.append(TREE_REVS, b"\0", b""),
-])
+@pytest.mark.parametrize(
+    "migration",
+    [
+        lambda txn: txn.put(TREE_META, bytes(512), b""),
+        lambda txn: txn.append(TREE_META, b"a", b""),
+        lambda txn: txn.append(TREE_REVS, b"\0", b""),
+    ],
+)
 def test_an_invalid_write_is_the_migrations_fault(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, migration: Migration, bypasses: bool
 ) -> None:

@@ -95,9 +95,7 @@ def run(etcd: Etcd, seed: int, count: int) -> None:
 
 
 @pytest.mark.slow(seconds=20)
-@pytest.mark.parametrize(
-    "count", [500, pytest.param(20_000, marks=pytest.mark.slow(seconds=200))]
-)
+@pytest.mark.parametrize("count", [500, pytest.param(20_000, marks=pytest.mark.slow(seconds=200))])
 def test_model_matches_etcd(count: int, tmp_path: Path) -> None:
     if find("etcd") is None:
         pytest.skip(why_missing())

@@ -46,13 +46,23 @@ def test_guards_find_exactly_the_changes_that_the_history_shows(seed: int) -> No
     verdicts: Counter[bool] = Counter()
     for sequence in range(1, 400):
         first, second, third = rng.sample(KEYS, 3)
-        request = Publish((Put(first, b"v"), Put(second))[: rng.randrange(3)],
-                          (third,) if mvcc.latest(third) else (), mvcc.revision,
-                          excluded=tuple(rng.sample(PATTERNS, rng.randrange(3))))
-        guards = [Guard(key, end, allow_new=rng.random() < 0.3) for key, end in (
-            (b"a", b"b"), (rng.choice(KEYS), b""), (b"b", b"\0")) if rng.random() < 0.7]
-        request = replace(request, guards=tuple(
-            replace(g, count=len(covered(mvcc, request, g, mvcc.revision))) for g in guards))
+        request = Publish(
+            (Put(first, b"v"), Put(second))[: rng.randrange(3)],
+            (third,) if mvcc.latest(third) else (),
+            mvcc.revision,
+            excluded=tuple(rng.sample(PATTERNS, rng.randrange(3))),
+        )
+        guards = [
+            Guard(key, end, allow_new=rng.random() < 0.3)
+            for key, end in ((b"a", b"b"), (rng.choice(KEYS), b""), (b"b", b"\0"))
+            if rng.random() < 0.7
+        ]
+        request = replace(
+            request,
+            guards=tuple(
+                replace(g, count=len(covered(mvcc, request, g, mvcc.revision))) for g in guards
+            ),
+        )
         for key in rng.choices(KEYS, k=rng.randrange(4)):
             pair.apply([[Group([rng.choice([Put(key), Put(key, lease=1), Delete(key)])])]])
         if rng.random() < 0.3:
@@ -65,21 +75,24 @@ def test_guards_find_exactly_the_changes_that_the_history_shows(seed: int) -> No
     pair.crash(MemStore(), rng)
 
 
-@pytest.mark.parametrize(("bad", "code"), [
-    (Publish(PUT, (b"k",)), Code.DUPLICATE_KEY),
-    (Publish(PUT, (b"",)), Code.EMPTY_KEY),
-    (Publish((*PUT, Put(b"l", lease=5))), Code.LEASE_NOT_FOUND),
-    (Publish(PUT, revision=2), Code.FUTURE_REV),
-    (Publish(PUT, revision=-1), Code.MALFORMED),
-    (Publish(PUT, guards=(Guard(b"a"),)), Code.MALFORMED),
-    (Publish(PUT, (), 1, (Guard(b"", b"a"),)), Code.EMPTY_KEY),
-    (Publish(PUT, (), 1, (Guard(b"a", b"c"), Guard(b"b", b"d"))), Code.MALFORMED),
-    (Publish(PUT, (), 1, (Guard(b"a", b"\0"), Guard(b"b", b"d"))), Code.MALFORMED),
-    (Publish(PUT, (), 1, (Guard(b"b", b"a"),)), Code.MALFORMED),
-    (Publish(PUT, excluded=(b"a",) * 129), Code.TOO_MANY_OPS),
-    (Publish(PUT, excluded=(b"*" * 16,)), Code.TOO_MANY_OPS),
-    (Publish(PUT, (b"d",) * PUBLISH_CHANGES_MAX), Code.TOO_MANY_OPS),
-])
+@pytest.mark.parametrize(
+    ("bad", "code"),
+    [
+        (Publish(PUT, (b"k",)), Code.DUPLICATE_KEY),
+        (Publish(PUT, (b"",)), Code.EMPTY_KEY),
+        (Publish((*PUT, Put(b"l", lease=5))), Code.LEASE_NOT_FOUND),
+        (Publish(PUT, revision=2), Code.FUTURE_REV),
+        (Publish(PUT, revision=-1), Code.MALFORMED),
+        (Publish(PUT, guards=(Guard(b"a"),)), Code.MALFORMED),
+        (Publish(PUT, (), 1, (Guard(b"", b"a"),)), Code.EMPTY_KEY),
+        (Publish(PUT, (), 1, (Guard(b"a", b"c"), Guard(b"b", b"d"))), Code.MALFORMED),
+        (Publish(PUT, (), 1, (Guard(b"a", b"\0"), Guard(b"b", b"d"))), Code.MALFORMED),
+        (Publish(PUT, (), 1, (Guard(b"b", b"a"),)), Code.MALFORMED),
+        (Publish(PUT, excluded=(b"a",) * 129), Code.TOO_MANY_OPS),
+        (Publish(PUT, excluded=(b"*" * 16,)), Code.TOO_MANY_OPS),
+        (Publish(PUT, (b"d",) * PUBLISH_CHANGES_MAX), Code.TOO_MANY_OPS),
+    ],
+)
 def test_a_bad_publication_has_no_effect(machine: Machine, bad: Publish, code: Code) -> None:
     assert run(machine, bad)[0] == code
     assert (machine.revision, machine.stored_bytes) == (1, 0)

@@ -151,6 +151,7 @@ def test_a_request_waits_for_all_earlier_commits(opened: Opened, disk_responds: 
 
 def test_an_entry_without_room_waits_for_the_flush(opened: Opened, disk_responds: Event) -> None:
     """An applier that blocked here would cost a leader its leadership."""
+
     def batch(index: int, puts: int) -> list[Entry]:
         group = Group([Put(b"%d" % n, bytes(60_000)) for n in range(puts)])
         return [(index, 1, memoryview(encode_entry(index, 1, [group])))]
@@ -172,6 +173,7 @@ def test_a_repeated_entry_does_not_pass_the_keys_of_its_first_attempt(
     opened: Opened, is_flushing: bool
 ) -> None:
     """Each new record passed all of them, so a large delete took quadratic time."""
+
     def write(request: Request) -> None:
         index = state.machine.applied_index + 1
         entry = encode_entry(index, 1, [Group([request])])
@@ -194,6 +196,7 @@ def test_a_table_stays_while_the_disk_is_full(
     opened: Opened, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """F3. tests/faults fills real disks."""
+
     def full(path: Path, data: bytes) -> None:
         raise DiskFullError("no space")
 
@@ -214,6 +217,7 @@ def test_a_table_stays_while_the_disk_is_full(
 
 def test_a_failed_sync_is_fatal(opened: Opened, monkeypatch: pytest.MonkeyPatch) -> None:
     """F4."""
+
     def broken(path: Path, data: bytes) -> None:
         raise OSError(errno.EIO, "Input/output error")
 

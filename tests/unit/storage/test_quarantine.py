@@ -90,7 +90,7 @@ def test_quarantine_file_of_a_replaced_generation_is_discarded(root: Path) -> No
     quarantine_file = read_quarantine(root)
     assert quarantine_file is not None
     repair(root, 9, 2)
-    (root / QUARANTINE_FILE).write_bytes(kept)     # simulate a crash before its removal
+    (root / QUARANTINE_FILE).write_bytes(kept)  # simulate a crash before its removal
     assert read_quarantine(root) is None and not (root / QUARANTINE_FILE).exists()
 
 
@@ -107,9 +107,9 @@ def test_a_crash_between_the_renames_puts_the_snapshot_back(root: Path) -> None:
     assert quarantine_file is not None
     folder = receive(root, 9, 2)
     os.rename(folder, folder_of(root, 2))
-    folder_of(root, 3).mkdir()          # an unfinished build
+    folder_of(root, 3).mkdir()  # an unfinished build
     registry = TableRegistry()
-    LayeredStore(MemStore(), registry, 2, 1 << 20)      # of an interrupted defragmentation
+    LayeredStore(MemStore(), registry, 2, 1 << 20)  # of an interrupted defragmentation
     prepare_repair(root, quarantine_file, registry).close()
     with registry.files(2) as tables:
         assert not tables, "the snapshot must not inherit them"

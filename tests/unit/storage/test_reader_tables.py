@@ -49,7 +49,7 @@ def test_readers_share_the_in_memory_table_of_the_writer(
     root = tmp_path / "state"
     tables = ReaderTables(run, files)
     opened = open_for_write(root, tables=tables)
-    (opened.folder / LOCK).unlink(missing_ok=True)   # left over from creating the generation
+    (opened.folder / LOCK).unlink(missing_ok=True)  # left over from creating the generation
     apply(opened, 1)
     opened.flusher.flush_now()
     alone = opened.store.base.info()["readers"]
@@ -104,9 +104,7 @@ def test_each_generation_has_its_own_table_until_its_readers_close(
     opened.close()
 
 
-def test_leaked_tables_are_reclaimed(
-    tmp_path: Path, run: Path, files: list[str]
-) -> None:
+def test_leaked_tables_are_reclaimed(tmp_path: Path, run: Path, files: list[str]) -> None:
     """Simulates a series of appliers that die without releasing the old database's table."""
     tables = ReaderTables(run, files)
     for number in range(1, 2 * COUNT):
@@ -147,8 +145,11 @@ def test_lease_requests_time_out_oldest_first() -> None:
 
     def submit(name: str, kind: Kind) -> None:
         body = rpcpb.LeaseTimeToLiveRequest(ID=7).SerializeToString()
-        calls.submit(kind, body if kind != Kind.LEASE_LEASES else b"",
-                  lambda code, _: results.append((name, code)))
+        calls.submit(
+            kind,
+            body if kind != Kind.LEASE_LEASES else b"",
+            lambda code, _: results.append((name, code)),
+        )
 
     submit("kept", Kind.LEASE_KEEP_ALIVE)
     submit("times", Kind.LEASE_TIME_TO_LIVE)
@@ -162,6 +163,6 @@ def test_lease_requests_time_out_oldest_first() -> None:
     calls.give_up(old, Code.TIMEOUT)
     assert sorted(results) == [(name, Code.TIMEOUT) for name in ("kept", "late", "times")]
     assert calls.open_count == 1 and calls.requests_to_resend() == [young]
-    calls.on_response(asked[0][1][:8] + bytes(16))   # a late response is ignored
+    calls.on_response(asked[0][1][:8] + bytes(16))  # a late response is ignored
     calls.give_up(calls.next_token, Code.TIMEOUT)
     assert results[-1] == ("all", Code.TIMEOUT) and calls.open_count == 0

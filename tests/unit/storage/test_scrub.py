@@ -128,13 +128,25 @@ def corrupt(writer: Writer, how: str) -> None:
 
 
 DAMAGE = {
-    "flip": "damaged", "chunk": "chunk", "no chunk": "chunk", "stray chunk": "belongs to no",
-    "no record": "missing", "no key": "not in the key tree", "old key": "newer than",
-    "version": "disagree in create", "lease": "disagree in create", "depth": "disagree in depth",
-    "deleted": "whether the key is deleted", "moved": "another revision",
-    "history": "missing in the history", "stray history": "points to a record",
-    "odd key": "revision", "short link": "damaged", "link's count": "damaged",
-    "no tail": "not in the key tree", "stray first chunk": "belongs to no",
+    "flip": "damaged",
+    "chunk": "chunk",
+    "no chunk": "chunk",
+    "stray chunk": "belongs to no",
+    "no record": "missing",
+    "no key": "not in the key tree",
+    "old key": "newer than",
+    "version": "disagree in create",
+    "lease": "disagree in create",
+    "depth": "disagree in depth",
+    "deleted": "whether the key is deleted",
+    "moved": "another revision",
+    "history": "missing in the history",
+    "stray history": "points to a record",
+    "odd key": "revision",
+    "short link": "damaged",
+    "link's count": "damaged",
+    "no tail": "not in the key tree",
+    "stray first chunk": "belongs to no",
 }
 
 
@@ -273,7 +285,10 @@ def test_flipped_bytes_in_live_records_are_found(tmp_path: Path) -> None:
             at = data.find(value, at + 1)
         path.write_bytes(changed)
         done = subprocess.run(
-            [sys.executable, "-c", VERIFY, str(root)], cwd=ROOT, capture_output=True, text=True,
+            [sys.executable, "-c", VERIFY, str(root)],
+            cwd=ROOT,
+            capture_output=True,
+            text=True,
             check=False,
         )
         assert done.returncode == 3, (number, done)

@@ -111,8 +111,13 @@ def test_a_received_file_becomes_the_generation_in_use(
 
 
 POINTS = (
-    "snapshot-synced", "snapshot-received", "snapshot-checked", "snapshot-sealed", "install",
-    "install-renamed", "installed",
+    "snapshot-synced",
+    "snapshot-received",
+    "snapshot-checked",
+    "snapshot-sealed",
+    "install",
+    "install-renamed",
+    "installed",
 )
 CHILD = """
 import sys
@@ -149,11 +154,15 @@ def test_killed_at(
     create_lagging_member(root)
     arguments = [sys.executable, "-c", CHILD, str(tmp_path / "leader"), str(root)]
     environment = {
-        **os.environ, "PYTHONPATH": str(ROOT), "KVNODE_FAILPOINT": f"applier:{point}:1",
+        **os.environ,
+        "PYTHONPATH": str(ROOT),
+        "KVNODE_FAILPOINT": f"applier:{point}:1",
         "KVNODE_FAILPOINT_DIR": str(tmp_path),
     }
     first = subprocess.run(
-        [*arguments, str(file.name.size)], env=environment, timeout=60,
+        [*arguments, str(file.name.size)],
+        env=environment,
+        timeout=60,
         stdout=subprocess.PIPE,
     )
     assert first.returncode == -signal.SIGKILL, first
@@ -316,7 +325,9 @@ def test_incoming_thread_reports_progress(
     thread.write(half, file.read(half, name.size - half))
     thread.finish()
     assert wait_events(thread, 4) == [
-        Begun(name, 0, False), Written(name, half), Written(name, name.size),
+        Begun(name, 0, False),
+        Written(name, half),
+        Written(name, name.size),
         Finished(name),
     ]
     thread.begin(name._replace(file=9))

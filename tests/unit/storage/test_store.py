@@ -91,7 +91,7 @@ def test_a_new_writer_sees_a_commit_in_which_the_last_one_died(tmp_path: Path) -
     the second step, and dies with the write lock."""
     registry = TableRegistry()
     open_for_write(tmp_path, registry=registry).close()
-    with Reader(tmp_path):      # like a gateway, it keeps the lock file from being reset
+    with Reader(tmp_path):  # like a gateway, it keeps the lock file from being reset
         if (pid := os.fork()) == 0:
             try:
                 opened = open_for_write(tmp_path, registry=registry)
@@ -114,7 +114,7 @@ def test_a_new_writer_sees_a_commit_in_which_the_last_one_died(tmp_path: Path) -
 def test_freeing_a_closed_store_does_not_allow_a_second_open(tmp_path: Path) -> None:
     store = LmdbStore(tmp_path, 1 << 20)
     store.close()
-    store = LmdbStore(tmp_path, 1 << 20)    # frees the closed one
+    store = LmdbStore(tmp_path, 1 << 20)  # frees the closed one
     with pytest.raises(StoreError, match="open already"):
         LmdbStore(tmp_path, 1 << 20)
     store.close()
@@ -227,7 +227,8 @@ def test_other_storage_formats_are_refused(tmp_path: Path) -> None:
 def test_flushed_file_golden() -> None:
     saved = Flushed(300, 2, 65536)
     assert saved.encode()[:-4] == bytes.fromhex(
-        "4b564e464c555348 05000000 2c01000000000000 0200000000000000 0000010000000000")
+        "4b564e464c555348 05000000 2c01000000000000 0200000000000000 0000010000000000"
+    )
     assert Flushed.decode(saved.encode()) == saved
 
 

@@ -14,7 +14,7 @@ from tests.conftest import DECLARED_SECONDS, PROCESSES, Scheduler
 from tests.support.paths import ROOT
 from tools import slow_slice
 
-FLAKY = '''
+FLAKY = """
 import pathlib, pytest
 
 @pytest.mark.parametrize("name", ["a", "b"])
@@ -23,7 +23,7 @@ def test(name):
     first = not seen.exists()
     seen.touch()
     assert not first
-'''
+"""
 
 
 @pytest.fixture(autouse=True)
@@ -47,7 +47,8 @@ def test_a_test_that_passes_on_retry_is_flaky_and_fails_the_run(tmp_path: Path) 
     assert done.returncode == 1, done.stdout
     named = ["test_it.py::test[a]", "test_it.py::test[b]"]
     assert [f"FLAKY {name}" for name in named] == [
-        line for line in done.stdout.splitlines() if line.startswith("FLAKY")]
+        line for line in done.stdout.splitlines() if line.startswith("FLAKY")
+    ]
 
 
 def test_a_test_that_fails_twice_fails_the_run(
@@ -91,7 +92,8 @@ def test_no_worker_starts_processes_at_a_low_priority(nodes: int, others: int) -
     files = [f"node/{n}.py" for n in range(nodes)] + [f"core/{n}.py" for n in range(others)]
     names = [f"tests/{file}::test_{number}" for file in files for number in range(4)]
     config: Any = SimpleNamespace(
-        getvalue=lambda _: ["5*popen"], option=SimpleNamespace(loadscopereorder=False))
+        getvalue=lambda _: ["5*popen"], option=SimpleNamespace(loadscopereorder=False)
+    )
     scheduler = Scheduler(config, None)
     workers: list[Any] = [Worker(number) for number in range(5)]
     for worker in workers:
@@ -144,10 +146,11 @@ def test_a_slice_ends_in_time(monkeypatch: pytest.MonkeyPatch) -> None:
             session.testsfailed += self.fails
 
     session.items = [
-        LongTest(51), LongTest(10, takes=20),
-        LongTest(21),   # would take 42 s at the pace of the previous test
+        LongTest(51),
+        LongTest(10, takes=20),
+        LongTest(21),  # would take 42 s at the pace of the previous test
         LongTest(10, takes=60, fails=True),
-        LongTest(1),    # the last 20 s are for the retry
+        LongTest(1),  # the last 20 s are for the retry
     ]
     one = slow_slice.Slice("12345678", deadline=100)
     one.pytest_runtestloop(session)

@@ -23,36 +23,44 @@ def test_cython_outside_core_must_not_import_upward(core: Path) -> None:
     folder.mkdir()
     (folder / "codec.pyx").write_text("from . import types\nfrom kvnode.server import loop\n")
     assert checks.check_cython_layers() == [
-        "kvnode/raft/codec.pyx: must not import kvnode.server.loop"]
+        "kvnode/raft/codec.pyx: must not import kvnode.server.loop"
+    ]
 
 
 @pytest.mark.parametrize("suffix", [".pyx", ".pxd", ".pyi", ".py"])
-@pytest.mark.parametrize(("text", "name"), [
-    ("from kvnode.raft.node import Node", "kvnode.raft.node.Node"),
-    ("from kvnode.net.link cimport (\n    Peer as P,  # a, b\n)", "kvnode.net.link.Peer"),
-    ("from kvnode import base, \\\n    server", "kvnode.server"),
-    ("from ...net import frames", "kvnode.net.frames"),
-    ("def f():\n    import os, kvnode.proto as proto", "kvnode.proto"),
-    ("cimport kvnode.basement", "kvnode.basement"),
-    ("import kvnode", "kvnode"),
-    ("from kvnode._core.mvcc.records cimport Record", "kvnode._core.mvcc.records.Record"),
-    ("from .. import storage", "kvnode._core.storage"),                # in the same row
-    ("cimport kvnode._core.bytes_and_more", "kvnode._core.bytes_and_more"),
-])
+@pytest.mark.parametrize(
+    ("text", "name"),
+    [
+        ("from kvnode.raft.node import Node", "kvnode.raft.node.Node"),
+        ("from kvnode.net.link cimport (\n    Peer as P,  # a, b\n)", "kvnode.net.link.Peer"),
+        ("from kvnode import base, \\\n    server", "kvnode.server"),
+        ("from ...net import frames", "kvnode.net.frames"),
+        ("def f():\n    import os, kvnode.proto as proto", "kvnode.proto"),
+        ("cimport kvnode.basement", "kvnode.basement"),
+        ("import kvnode", "kvnode"),
+        ("from kvnode._core.mvcc.records cimport Record", "kvnode._core.mvcc.records.Record"),
+        ("from .. import storage", "kvnode._core.storage"),  # in the same row
+        ("cimport kvnode._core.bytes_and_more", "kvnode._core.bytes_and_more"),
+    ],
+)
 def test_core_must_not_import_upward(core: Path, suffix: str, text: str, name: str) -> None:
     allowed = "from kvnode.base import a\nfrom kvnode._core.bytes cimport b\nfrom . import c\n"
     (core / f"log{suffix}").write_text(allowed + text)
     assert checks.check_core() == [
-        f"kvnode/_core/log/log{suffix}: _core/log must not import {name}"]
+        f"kvnode/_core/log/log{suffix}: _core/log must not import {name}"
+    ]
 
 
-@pytest.mark.parametrize(("place", "package", "name"), [
-    ("backup/a.py", "kvnode._core.mvcc.ranges", "RangeReader"),
-    ("_core/loadgen/a.pyx", "kvnode._core.state", "machine"),
-    ("_core/gateway/a.pyx", "kvnode._core.client", "forks"),
-    ("server/a.py", "kvnode._core.loadgen.tally", "Tally"),
-    ("server/a.py", "kvnode", "Client"),
-])
+@pytest.mark.parametrize(
+    ("place", "package", "name"),
+    [
+        ("backup/a.py", "kvnode._core.mvcc.ranges", "RangeReader"),
+        ("_core/loadgen/a.pyx", "kvnode._core.state", "machine"),
+        ("_core/gateway/a.pyx", "kvnode._core.client", "forks"),
+        ("server/a.py", "kvnode._core.loadgen.tally", "Tally"),
+        ("server/a.py", "kvnode", "Client"),
+    ],
+)
 def test_a_product_must_not_import_the_other(
     core: Path, place: str, package: str, name: str
 ) -> None:
@@ -60,13 +68,15 @@ def test_a_product_must_not_import_the_other(
     path.parent.mkdir()
     path.write_text(f"from kvnode._core.codec import messages\nfrom {package} import {name}\n")
     assert checks.check_products() == [
-        f"kvnode/{place}: {package}.{name} belongs to the other product"]
+        f"kvnode/{place}: {package}.{name} belongs to the other product"
+    ]
 
 
 def test_a_new_folder_of_core_needs_a_place_in_the_order(core: Path) -> None:
     (core.rename(core.with_name("logs")) / "a.pyx").touch()
-    assert checks.check_core() == ["kvnode/_core/logs/a.pyx: add logs to CORE_ORDER in "
-                                   "tools/checks.py"]
+    assert checks.check_core() == [
+        "kvnode/_core/logs/a.pyx: add logs to CORE_ORDER in tools/checks.py"
+    ]
 
 
 @pytest.mark.parametrize("folder", [folder for row in checks.CORE_ORDER for folder in row])

@@ -22,9 +22,23 @@ def start(folder: Path, plugin: str, tests: str, **variables: str) -> subprocess
     (folder / "test_it.py").write_text(tests)
     variables |= {"PYTHONPATH": str(ROOT), "PYTEST_DISABLE_PLUGIN_AUTOLOAD": "1"}
     return subprocess.Popen(
-        ["sh", "-c", 'ulimit -Sm unlimited; exec "$@"', "sh",
-         sys.executable, "-m", "pytest", "-qs", "-p", f"tests.support.{plugin}"],
-        cwd=folder, env=os.environ | variables, stdout=subprocess.PIPE, text=True)
+        [
+            "sh",
+            "-c",
+            'ulimit -Sm unlimited; exec "$@"',
+            "sh",
+            sys.executable,
+            "-m",
+            "pytest",
+            "-qs",
+            "-p",
+            f"tests.support.{plugin}",
+        ],
+        cwd=folder,
+        env=os.environ | variables,
+        stdout=subprocess.PIPE,
+        text=True,
+    )
 
 
 def test_the_users_settings_do_not_reach_a_test(tmp_path: Path) -> None:
@@ -38,9 +52,17 @@ def test():
     assert not os.path.exists(config_path()) and os.environ["TMPDIR"] == "/tmp"
 """
     (tmp_path / "config" / "kvnode").mkdir(parents=True)
-    run = start(tmp_path, "environment", tests, ETCDCTL_USER="me", KVNODE_SEED="7",
-                http_proxy="http://127.0.0.1:9", no_proxy="example.org", TMPDIR=str(tmp_path),
-                XDG_CONFIG_HOME=str(tmp_path / "config"))
+    run = start(
+        tmp_path,
+        "environment",
+        tests,
+        ETCDCTL_USER="me",
+        KVNODE_SEED="7",
+        http_proxy="http://127.0.0.1:9",
+        no_proxy="example.org",
+        TMPDIR=str(tmp_path),
+        XDG_CONFIG_HOME=str(tmp_path / "config"),
+    )
     assert "1 passed" in run.communicate()[0]
 
 

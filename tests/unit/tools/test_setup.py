@@ -13,8 +13,11 @@ import pytest
 
 from tools import checks
 
-SMALL = {"crc32c": "kvnode._core.bytes.crc32c", "forks": "kvnode._core.client.forks",
-         "proposals": "kvnode.server.consensus.proposals"}
+SMALL = {
+    "crc32c": "kvnode._core.bytes.crc32c",
+    "forks": "kvnode._core.client.forks",
+    "proposals": "kvnode.server.consensus.proposals",
+}
 """The only extensions of the package that these tests build."""
 
 
@@ -22,8 +25,11 @@ SMALL = {"crc32c": "kvnode._core.bytes.crc32c", "forks": "kvnode._core.client.fo
 def tree(tmp_path: Path) -> Path:
     """The sources, with nothing built."""
     for folder in ("kvnode", "licenses", "tests/ext", "tools"):
-        shutil.copytree(checks.ROOT / folder, tmp_path / folder,
-                        ignore=shutil.ignore_patterns("*.so", "*_pb2.py*", "__pycache__"))
+        shutil.copytree(
+            checks.ROOT / folder,
+            tmp_path / folder,
+            ignore=shutil.ignore_patterns("*.so", "*_pb2.py*", "__pycache__"),
+        )
     for name in ("LICENSE", "MANIFEST.in", "README.md", "pyproject.toml", "setup.py", "uv.lock"):
         shutil.copy(checks.ROOT / name, tmp_path)
     return tmp_path
@@ -32,17 +38,25 @@ def tree(tmp_path: Path) -> Path:
 def output(tree: Path, *words: str | Path) -> str:
     only = ",".join([*SMALL, *(path.stem for path in tree.glob("tests/ext/*.pyx"))])
     done = subprocess.run(
-        words, cwd=tree, text=True, stdout=subprocess.PIPE, stderr=subprocess.STDOUT,
-        env=os.environ | {"KVNODE_EXT": only, "PYTHON": sys.executable, "PYTHONPATH": ""})
+        words,
+        cwd=tree,
+        text=True,
+        stdout=subprocess.PIPE,
+        stderr=subprocess.STDOUT,
+        env=os.environ | {"KVNODE_EXT": only, "PYTHON": sys.executable, "PYTHONPATH": ""},
+    )
     assert done.returncode == 0, done.stdout
     return done.stdout
 
 
 def compiled_by(tree: Path, *words: str | Path) -> set[str]:
     """Runs a command, and returns the short names of the extensions that it has compiled."""
+
     def built() -> set[tuple[str, int]]:
-        return {(path.name.partition(".")[0], path.stat().st_mtime_ns)
-                for path in tree.glob("build/extensions/**/*.so")}
+        return {
+            (path.name.partition(".")[0], path.stat().st_mtime_ns)
+            for path in tree.glob("build/extensions/**/*.so")
+        }
 
     before = built()
     output(tree, *words)
@@ -67,7 +81,7 @@ def test_make_run_builds_only_what_is_needed_and_only_once(tree: Path) -> None:
 
     typed = tree / "kvnode/server/consensus/proposals.py"
     typed.write_text(typed.read_text() + "ADDED = 7\n")
-    os.utime(typed, (1e9, 1e9))     # the content counts, not the time
+    os.utime(typed, (1e9, 1e9))  # the content counts, not the time
     assert compiled_by(*setup) == {"proposals"}
 
     # A wheel reuses the extensions, but nothing else that an earlier build left.
@@ -85,10 +99,13 @@ def test_make_run_builds_only_what_is_needed_and_only_once(tree: Path) -> None:
 
 
 @pytest.mark.slow(seconds=20)
-@pytest.mark.parametrize(("file", "old", "new"), [
-    ("pyproject.toml", '"pyzmq>=', '"six", "pyzmq>='),
-    ("uv.lock", "https://files.pythonhosted.org/", "https://mirror.example/"),
-])
+@pytest.mark.parametrize(
+    ("file", "old", "new"),
+    [
+        ("pyproject.toml", '"pyzmq>=', '"six", "pyzmq>='),
+        ("uv.lock", "https://files.pythonhosted.org/", "https://mirror.example/"),
+    ],
+)
 def test_the_lint_notices_a_bad_lock_file(
     file: str, old: str, new: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

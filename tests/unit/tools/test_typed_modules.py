@@ -30,8 +30,9 @@ def copy(tmp_path: Path) -> Path:
 
 @needs_binaries
 def test_the_tests_run_the_binaries() -> None:
-    names = [".".join(one.relative_to(ROOT).with_suffix("").parts)
-             for one in typed_modules.sources()]
+    names = [
+        ".".join(one.relative_to(ROOT).with_suffix("").parts) for one in typed_modules.sources()
+    ]
     assert {Path(import_module(name).__file__).suffix for name in names} == {".so"}
 
 
@@ -60,20 +61,30 @@ def test_an_old_or_missing_binary_stops_the_node_and_the_tests(
 
 
 @needs_binaries
-@pytest.mark.parametrize(("module", "name"), [
-    ("replication", "maybe_commit"), ("replication", "_on_rejection"), ("replication", "APPEND"),
-    ("replication", "Message"), ("log", "PendingWrite"), ("node", "replication"),
-])
+@pytest.mark.parametrize(
+    ("module", "name"),
+    [
+        ("replication", "maybe_commit"),
+        ("replication", "_on_rejection"),
+        ("replication", "APPEND"),
+        ("replication", "Message"),
+        ("log", "PendingWrite"),
+        ("node", "replication"),
+    ],
+)
 def test_a_patch_without_effect_is_an_error(module: str, name: str) -> None:
     with pytest.raises(TypeError, match="would ignore"):
         setattr(import_module(f"kvnode.raft.{module}"), name, None)
 
 
-@pytest.mark.parametrize(("old", "new", "finding"), [
-    ("paused, ", "", "declare Progress.paused"),
-    ("public str", "readonly str", "make Progress.state public"),
-    ("cpdef bint window_full", "cdef bint window_full", "make window_full cpdef"),
-])
+@pytest.mark.parametrize(
+    ("old", "new", "finding"),
+    [
+        ("paused, ", "", "declare Progress.paused"),
+        ("public str", "readonly str", "make Progress.state public"),
+        ("cpdef bint window_full", "cdef bint window_full", "make window_full cpdef"),
+    ],
+)
 def test_the_lint_finds_what_would_fail_only_when_compiled(
     copy: Path, old: str, new: str, finding: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:

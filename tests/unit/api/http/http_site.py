@@ -93,8 +93,14 @@ class FakeSite:
         self.state = dataclasses.replace(self.state, alarms=tuple((a, 7) for a in alarms))
 
     def open_local(
-        self, path: str, on_message: Any, on_end: Any, metadata: dict[str, str] | None = None,
-        user: int = 0, peer: object = None, author: bytes = b"",
+        self,
+        path: str,
+        on_message: Any,
+        on_end: Any,
+        metadata: dict[str, str] | None = None,
+        user: int = 0,
+        peer: object = None,
+        author: bytes = b"",
     ) -> FakeCall:
         call = FakeCall(self, path, on_message, on_end)
         self.calls.append(call)

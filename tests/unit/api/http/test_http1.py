@@ -84,7 +84,11 @@ def test_a_call_and_its_errors() -> None:
 def test_metadata_and_deadlines() -> None:
     async def case(site: FakeSite, served: Served) -> None:
         await served.ask(
-            "POST", "/v3/kv/put", b"{}", authorization="token", grpc_metadata_hasleader="true",
+            "POST",
+            "/v3/kv/put",
+            b"{}",
+            authorization="token",
+            grpc_metadata_hasleader="true",
             x_other="1",
         )
         assert site.metadata == [{"authorization": "token", "hasleader": "true"}]
@@ -144,7 +148,10 @@ def test_a_range_of_many_keys_is_read_as_a_stream() -> None:
         got = json.loads(raw)
         assert len(got["kvs"]) == 31
         assert got | {"kvs": 0} == {
-            "kvs": 0, "header": {"revision": "5"}, "more": True, "count": "50"
+            "kvs": 0,
+            "header": {"revision": "5"},
+            "more": True,
+            "count": "50",
         }
 
         def one(call: Any, request: Any) -> None:
@@ -242,7 +249,8 @@ def test_a_large_body_waits_while_memory_is_short() -> None:
         other = Holder(site.accounts, lambda: None)
         other.add(site.accounts.all_max // 2)
         large = asyncio.create_task(
-            served.ask("POST", "/v3/kv/put", b'{"key":"%s"}' % (b"A" * 1_000_000)))
+            served.ask("POST", "/v3/kv/put", b'{"key":"%s"}' % (b"A" * 1_000_000))
+        )
         for _ in range(20):
             assert (await served.ask("POST", "/v3/kv/put", b"{}"))[0] == 200
         assert len(site.calls) == 20
@@ -326,9 +334,7 @@ def test_slow_headers_and_bodies_time_out(monkeypatch: pytest.MonkeyPatch) -> No
 
     async def case(site: FakeSite, served: Served) -> None:
         assert b" 408 " in await served.raw(b"GET / HTTP/1.1\r\nHost:")
-        raw = await served.raw(
-            b"POST /v3/kv/put HTTP/1.1\r\nHost: x\r\nContent-Length: 9\r\n\r\n{"
-        )
+        raw = await served.raw(b"POST /v3/kv/put HTTP/1.1\r\nHost: x\r\nContent-Length: 9\r\n\r\n{")
         assert b" 408 " in raw
 
     serve(case)
@@ -356,7 +362,8 @@ def test_a_client_that_reads_slowly_is_not_cut_off() -> None:
     connection: Any = Connection.__new__(Connection)
     connection.loop = SimpleNamespace(call_later=lambda _, *call: timers.append(partial(*call)))
     connection.transport = SimpleNamespace(
-        get_write_buffer_size=lambda: next(sizes), abort=lambda: aborted.append(len(timers)))
+        get_write_buffer_size=lambda: next(sizes), abort=lambda: aborted.append(len(timers))
+    )
     connection._check_stall()
     for timer in timers:
         timer()
@@ -418,11 +425,13 @@ def test_health_and_its_alarms(monkeypatch: pytest.MonkeyPatch) -> None:
         site.read_code = Code.TIMEOUT
         got = await served.ask("GET", "/health")
         assert (got[0], got[2]) == (
-            503, b'{"health":"false","reason":"RANGE ERROR:etcdserver: request timed out"}\n'
+            503,
+            b'{"health":"false","reason":"RANGE ERROR:etcdserver: request timed out"}\n',
         )
         got = await served.ask("GET", "/livez")
         assert (got[0], got[2]) == (
-            503, b"[-]serializable_read failed: etcdserver: request timed out\n\n"
+            503,
+            b"[-]serializable_read failed: etcdserver: request timed out\n\n",
         )
         assert ("livez", "serializable_read", False) in site.probes
         site.read_code = None
@@ -487,7 +496,9 @@ def test_a_bidirectional_stream() -> None:
         got = await served.ask("POST", "/v3/lease/keepalive", b'{"ID":1} {"ID":"2"}\n{"ID":99}x')
         assert got[0] == 200
         assert got[2].splitlines() == [
-            b'{"result":{"ID":"1"}}', b'{"result":{"ID":"2"}}', b'{"result":{"ID":"99"}}'
+            b'{"result":{"ID":"1"}}',
+            b'{"result":{"ID":"2"}}',
+            b'{"result":{"ID":"99"}}',
         ]
         got = await served.ask("POST", "/v3/lease/keepalive", b'{"ID":98}')
         assert got[2].splitlines()[1] == b'{"error":{"code":14,"message":"etcdserver: no leader"}}'

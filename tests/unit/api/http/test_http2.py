@@ -23,8 +23,12 @@ class Site:
     def __init__(self, app: App) -> None:
         self.server = Server()
         self.tasks: list[asyncio.Task[None]] = []
-        WebCalls(self.server.http2, lambda call: self.tasks.append(
-            asyncio.ensure_future(http2.serve(call, app, self.server.http2.accounts))))
+        WebCalls(
+            self.server.http2,
+            lambda call: self.tasks.append(
+                asyncio.ensure_future(http2.serve(call, app, self.server.http2.accounts))
+            ),
+        )
 
     def connect(self, **options: Any) -> Pair:
         return Pair(self.server.http2, **{"web": True, **options})
@@ -69,8 +73,17 @@ async def read(receive: Receive) -> bytes:
 async def echo(scope: Scope, receive: Receive, send: Send) -> None:
     """Responds with the request body."""
     body = await read(receive)
-    await send({"type": "http.response.start", "status": 203, "headers": [
-        (b"content-length", b"%d" % len(body)), (b"Connection", b"close"), (b"x-y", b"")]})
+    await send(
+        {
+            "type": "http.response.start",
+            "status": 203,
+            "headers": [
+                (b"content-length", b"%d" % len(body)),
+                (b"Connection", b"close"),
+                (b"x-y", b""),
+            ],
+        }
+    )
     await send({"type": "http.response.body", "body": body})
     scopes.append(scope)
 
@@ -82,15 +95,28 @@ def test_a_request_and_its_response() -> None:
     async def case(site: Site) -> None:
         pair = site.connect()
         body = bytes(range(256)) * 10_000
-        answer = await site.request(pair, "PUT", "/a%20b?c=d%20e", body, ("grpc-timeout", "1S"),
-                                ("hasleader", "true"), ("x-empty", ""))
+        answer = await site.request(
+            pair,
+            "PUT",
+            "/a%20b?c=d%20e",
+            body,
+            ("grpc-timeout", "1S"),
+            ("hasleader", "true"),
+            ("x-empty", ""),
+        )
         assert answer.headers == {":status": "203", "content-length": str(len(body)), "x-y": ""}
         assert (answer.data, answer.trailers, answer.reset) == (body, {}, None)
         scope = scopes.pop()
         assert (scope["method"], scope["path"], scope["query_string"]) == (
-            "PUT", "/a b", b"c=d%20e")
+            "PUT",
+            "/a b",
+            b"c=d%20e",
+        )
         assert scope["headers"] == [
-            (b"grpc-timeout", b"1S"), (b"hasleader", b"true"), (b"x-empty", b"")]
+            (b"grpc-timeout", b"1S"),
+            (b"hasleader", b"true"),
+            (b"x-empty", b""),
+        ]
         assert (await site.request(pair, "POST", "/")).headers[":status"] == "203"
         assert scopes.pop()["method"] == "POST"
 
@@ -151,8 +177,9 @@ def test_head_has_no_body() -> None:
         assert (answer.data, answer.ended, answer.reset) == (b"", True, None)
 
     async def app(scope: Scope, receive: Receive, send: Send) -> None:
-        await send({"type": "http.response.start", "status": 200,
-                    "headers": [(b"content-length", b"5")]})
+        await send(
+            {"type": "http.response.start", "status": 200, "headers": [(b"content-length", b"5")]}
+        )
         await send({"type": "http.response.body", "body": b"hello"})
 
     serve(app, case)

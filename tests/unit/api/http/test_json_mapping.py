@@ -20,8 +20,12 @@ from kvnode.proto import kv_pb2, rpc_pb2
 from tests.fuzz import fuzz_json_mapping
 
 KINDS: list[type[Message]] = sorted(
-    {kind for rpc in RPCS.values() for kind in (rpc.request, rpc.response)
-     if kind.DESCRIPTOR.full_name.startswith(("etcdserverpb", "v3"))},
+    {
+        kind
+        for rpc in RPCS.values()
+        for kind in (rpc.request, rpc.response)
+        if kind.DESCRIPTOR.full_name.startswith(("etcdserverpb", "v3"))
+    },
     key=lambda kind: kind.DESCRIPTOR.full_name,
 )
 
@@ -34,8 +38,10 @@ _BOUNDS = {
 
 
 # An explicit alphabet, because Hypothesis takes seconds to sort all of Unicode.
-LETTERS = ("\0\b\t\n\r\x1f \"\\/<>&'abzABZ09{}[]:,\x7f\x80\xa0éß\u2028\u2029"
-           "\ud7ff\ue000\ufeff\uffff\U0001f511")
+LETTERS = (
+    "\0\b\t\n\r\x1f \"\\/<>&'abzABZ09{}[]:,\x7f\x80\xa0éß\u2028\u2029"
+    "\ud7ff\ue000\ufeff\uffff\U0001f511"
+)
 
 
 def values(field: FieldDescriptor, depth: int) -> st.SearchStrategy[Any]:
@@ -110,42 +116,73 @@ def test_the_golden_form_of_every_kv_message() -> None:
         '{"key":"Zm9v","create_revision":"2","mod_revision":"4611686018427387904","version":"1",'
         '"value":"/+8=","lease":"-1"}'
     )
-    head = (
-        '{"cluster_id":"18446744073709551615","member_id":"2","revision":"3","raft_term":"4"}'
-    )
+    head = '{"cluster_id":"18446744073709551615","member_id":"2","revision":"3","raft_term":"4"}'
     golden: list[tuple[Message, str]] = [
-        (rpc_pb2.RangeRequest(
-            key=b"a", range_end=b"b", limit=5, revision=6, sort_order=2, sort_target=3,
-            serializable=True, keys_only=True, count_only=True, min_mod_revision=1,
-            max_mod_revision=2, min_create_revision=3, max_create_revision=4),
-         '{"key":"YQ==","range_end":"Yg==","limit":"5","revision":"6","sort_order":"DESCEND",'
-         '"sort_target":"MOD","serializable":true,"keys_only":true,"count_only":true,'
-         '"min_mod_revision":"1","max_mod_revision":"2","min_create_revision":"3",'
-         '"max_create_revision":"4"}'),
-        (rpc_pb2.RangeResponse(header=header, kvs=[kv], more=True, count=9),
-         f'{{"header":{head},"kvs":[{kv_text}],"more":true,"count":"9"}}'),
-        (rpc_pb2.PutRequest(key=b"k", value=b"v", lease=7, prev_kv=True, ignore_value=True,
-                            ignore_lease=True),
-         '{"key":"aw==","value":"dg==","lease":"7","prev_kv":true,"ignore_value":true,'
-         '"ignore_lease":true}'),
-        (rpc_pb2.PutResponse(header=header, prev_kv=kv),
-         f'{{"header":{head},"prev_kv":{kv_text}}}'),
-        (rpc_pb2.DeleteRangeRequest(key=b"k", range_end=b"\0", prev_kv=True),
-         '{"key":"aw==","range_end":"AA==","prev_kv":true}'),
-        (rpc_pb2.DeleteRangeResponse(header=header, deleted=1, prev_kvs=[kv]),
-         f'{{"header":{head},"deleted":"1","prev_kvs":[{kv_text}]}}'),
-        (rpc_pb2.TxnRequest(
-            compare=[rpc_pb2.Compare(result=1, target=3, key=b"k", value=b""),
-                     rpc_pb2.Compare(target=0, key=b"k", version=0)],
-            success=[rpc_pb2.RequestOp(request_put=rpc_pb2.PutRequest(key=b"k"))],
-            failure=[rpc_pb2.RequestOp(request_txn=rpc_pb2.TxnRequest())]),
-         '{"compare":[{"result":"GREATER","target":"VALUE","key":"aw==","value":""},'
-         '{"key":"aw==","version":"0"}],"success":[{"request_put":{"key":"aw=="}}],'
-         '"failure":[{"request_txn":{}}]}'),
-        (rpc_pb2.TxnResponse(
-            header=header, succeeded=True,
-            responses=[rpc_pb2.ResponseOp(response_range=rpc_pb2.RangeResponse())]),
-         f'{{"header":{head},"succeeded":true,"responses":[{{"response_range":{{}}}}]}}'),
+        (
+            rpc_pb2.RangeRequest(
+                key=b"a",
+                range_end=b"b",
+                limit=5,
+                revision=6,
+                sort_order=2,
+                sort_target=3,
+                serializable=True,
+                keys_only=True,
+                count_only=True,
+                min_mod_revision=1,
+                max_mod_revision=2,
+                min_create_revision=3,
+                max_create_revision=4,
+            ),
+            '{"key":"YQ==","range_end":"Yg==","limit":"5","revision":"6","sort_order":"DESCEND",'
+            '"sort_target":"MOD","serializable":true,"keys_only":true,"count_only":true,'
+            '"min_mod_revision":"1","max_mod_revision":"2","min_create_revision":"3",'
+            '"max_create_revision":"4"}',
+        ),
+        (
+            rpc_pb2.RangeResponse(header=header, kvs=[kv], more=True, count=9),
+            f'{{"header":{head},"kvs":[{kv_text}],"more":true,"count":"9"}}',
+        ),
+        (
+            rpc_pb2.PutRequest(
+                key=b"k", value=b"v", lease=7, prev_kv=True, ignore_value=True, ignore_lease=True
+            ),
+            '{"key":"aw==","value":"dg==","lease":"7","prev_kv":true,"ignore_value":true,'
+            '"ignore_lease":true}',
+        ),
+        (
+            rpc_pb2.PutResponse(header=header, prev_kv=kv),
+            f'{{"header":{head},"prev_kv":{kv_text}}}',
+        ),
+        (
+            rpc_pb2.DeleteRangeRequest(key=b"k", range_end=b"\0", prev_kv=True),
+            '{"key":"aw==","range_end":"AA==","prev_kv":true}',
+        ),
+        (
+            rpc_pb2.DeleteRangeResponse(header=header, deleted=1, prev_kvs=[kv]),
+            f'{{"header":{head},"deleted":"1","prev_kvs":[{kv_text}]}}',
+        ),
+        (
+            rpc_pb2.TxnRequest(
+                compare=[
+                    rpc_pb2.Compare(result=1, target=3, key=b"k", value=b""),
+                    rpc_pb2.Compare(target=0, key=b"k", version=0),
+                ],
+                success=[rpc_pb2.RequestOp(request_put=rpc_pb2.PutRequest(key=b"k"))],
+                failure=[rpc_pb2.RequestOp(request_txn=rpc_pb2.TxnRequest())],
+            ),
+            '{"compare":[{"result":"GREATER","target":"VALUE","key":"aw==","value":""},'
+            '{"key":"aw==","version":"0"}],"success":[{"request_put":{"key":"aw=="}}],'
+            '"failure":[{"request_txn":{}}]}',
+        ),
+        (
+            rpc_pb2.TxnResponse(
+                header=header,
+                succeeded=True,
+                responses=[rpc_pb2.ResponseOp(response_range=rpc_pb2.RangeResponse())],
+            ),
+            f'{{"header":{head},"succeeded":true,"responses":[{{"response_range":{{}}}}]}}',
+        ),
         (rpc_pb2.CompactionRequest(revision=5, physical=True), '{"revision":"5","physical":true}'),
         (rpc_pb2.CompactionResponse(header=header), f'{{"header":{head}}}'),
     ]
@@ -157,8 +194,10 @@ def test_the_golden_form_of_every_kv_message() -> None:
 @pytest.mark.parametrize(
     ("body", "text"),
     [
-        ('{"key":"Zm9v","value":"YmFy","lease":"123"}',
-         '{"key":"Zm9v","value":"YmFy","lease":"123"}'),
+        (
+            '{"key":"Zm9v","value":"YmFy","lease":"123"}',
+            '{"key":"Zm9v","value":"YmFy","lease":"123"}',
+        ),
         ('{"key":"_-8"}', '{"key":"/+8="}'),
         ('{"key":"_-8="}', '{"key":"/+8="}'),
         ('{"key":"Zg","prevKv":true}', '{"key":"Zg==","prev_kv":true}'),
@@ -194,8 +233,10 @@ def test_accepted_bodies(body: str, text: str) -> None:
         ('{"lease":" 1"}', 'proto: invalid value for int64 field lease: " 1"'),
         ('{"lease":1.5}', "proto: invalid value for int64 field lease: 1.5"),
         ('{"lease":1e99999999999}', "proto: invalid value for int64 field lease: 1e99999999999"),
-        ('{"lease":"9223372036854775808"}',
-         'proto: invalid value for int64 field lease: "9223372036854775808"'),
+        (
+            '{"lease":"9223372036854775808"}',
+            'proto: invalid value for int64 field lease: "9223372036854775808"',
+        ),
         ('{"key":"Zg==","key":"Zg=="}', 'proto: duplicate field "key"'),
         ('{"prev_kv":true,"prevKv":true}', 'proto: duplicate field "prevKv"'),
         ("[]", "proto: syntax error: unexpected token ["),

@@ -12,11 +12,14 @@ from kvnode.api.http import application
 from kvnode.api.http.server import HttpServer
 
 
-@pytest.mark.parametrize(("error", "expected"), [
-    (OSError(errno.EMFILE, "Too many open files"), "loaded"),
-    (ImportError("a.so: cannot open shared object file: Too many open files"), "loaded"),
-    (ImportError("No module named 'h11'"), None),
-])
+@pytest.mark.parametrize(
+    ("error", "expected"),
+    [
+        (OSError(errno.EMFILE, "Too many open files"), "loaded"),
+        (ImportError("a.so: cannot open shared object file: Too many open files"), "loaded"),
+        (ImportError("No module named 'h11'"), None),
+    ],
+)
 def test_only_a_lack_of_descriptors_is_retried(
     monkeypatch: pytest.MonkeyPatch, error: Exception, expected: str | None
 ) -> None:

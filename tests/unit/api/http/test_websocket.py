@@ -29,7 +29,8 @@ def serve(case: Callable[[Served], Awaitable[None]]) -> None:
     async def run() -> None:
         site = FakeSite()
         site.handlers["/etcdserverpb.Lease/LeaseKeepAlive"] = lambda call, request: call.reply(
-            rpc_pb2.LeaseKeepAliveResponse(ID=request.ID).SerializeToString())
+            rpc_pb2.LeaseKeepAliveResponse(ID=request.ID).SerializeToString()
+        )
         async with Served(site) as served:
             await asyncio.wait_for(case(served), 60)
 
@@ -48,15 +49,18 @@ async def read_frame(reader: asyncio.StreamReader) -> tuple[int, bytes]:
     return first & 0x0F, await reader.readexactly(size)
 
 
-@pytest.mark.parametrize(("old", "new", "status", "text"), [
-    (b"Version: 13", b"Version: 8", 400, b"Sec-WebSocket-Version"),
-    (b"Sec-WebSocket-Key", b"Other", 400, b"Sec-WebSocket-Key"),
-    (b"Key: A", b"Key: \x01", 400, b"Failed to open"),
-    (b"Key: A", b"Key: \xff", 400, b"Failed to open"),
-    (b"Host:", b"Content-Length: 5\r\nHost:", 400, b"Bad Request"),
-    (b"Host:", b"Transfer-Encoding: chunked\r\nHost:", 400, b"Bad Request"),
-    (b"lease/keepalive", b"nothing", 404, b'{"code":5,"message":"Not Found"}'),
-])
+@pytest.mark.parametrize(
+    ("old", "new", "status", "text"),
+    [
+        (b"Version: 13", b"Version: 8", 400, b"Sec-WebSocket-Version"),
+        (b"Sec-WebSocket-Key", b"Other", 400, b"Sec-WebSocket-Key"),
+        (b"Key: A", b"Key: \x01", 400, b"Failed to open"),
+        (b"Key: A", b"Key: \xff", 400, b"Failed to open"),
+        (b"Host:", b"Content-Length: 5\r\nHost:", 400, b"Bad Request"),
+        (b"Host:", b"Transfer-Encoding: chunked\r\nHost:", 400, b"Bad Request"),
+        (b"lease/keepalive", b"nothing", 404, b'{"code":5,"message":"Not Found"}'),
+    ],
+)
 def test_a_refused_handshake(old: bytes, new: bytes, status: int, text: bytes) -> None:
     async def case(served: Served) -> None:
         got, headers, body = parse_response(await served.raw(ALIVE.replace(old, new)))
@@ -70,8 +74,11 @@ def test_a_refused_handshake(old: bytes, new: bytes, status: int, text: bytes) -
 def test_fragments_with_a_ping_between_them_and_a_close() -> None:
     async def case(served: Served) -> None:
         reader, writer = await opened(served)
-        writer.write(frame(b'{"ID":7,"\xc3', last=False) + frame(b"hi", Opcode.PING)
-                     + frame(b'\xa9":1}', Opcode.CONT))
+        writer.write(
+            frame(b'{"ID":7,"\xc3', last=False)
+            + frame(b"hi", Opcode.PING)
+            + frame(b'\xa9":1}', Opcode.CONT)
+        )
         assert await read_frame(reader) == (Opcode.PONG, b"hi")
         assert await read_frame(reader) == (Opcode.TEXT, b'{"result":{"ID":"7"}}')
         writer.write(frame(b"\x03\xe8", Opcode.CLOSE))
@@ -81,11 +88,18 @@ def test_fragments_with_a_ping_between_them_and_a_close() -> None:
     serve(case)
 
 
-@pytest.mark.parametrize(("data", "code"), [
-    (b"\x81\x00", 1002), (frame(b"", Opcode.CONT), 1002), (frame(b"\xff"), 1007),
-    (b"\x82\xff" + (1 << 40).to_bytes(8, "big"), 1009), (None, 1012),
-    (frame(b"{}" * limits.HTTP_STREAM_BYTES_MAX)[:14], 1009),
-], ids=["unmasked", "no first fragment", "not UTF-8", "too large", "shutdown", "above 64 KiB"])
+@pytest.mark.parametrize(
+    ("data", "code"),
+    [
+        (b"\x81\x00", 1002),
+        (frame(b"", Opcode.CONT), 1002),
+        (frame(b"\xff"), 1007),
+        (b"\x82\xff" + (1 << 40).to_bytes(8, "big"), 1009),
+        (None, 1012),
+        (frame(b"{}" * limits.HTTP_STREAM_BYTES_MAX)[:14], 1009),
+    ],
+    ids=["unmasked", "no first fragment", "not UTF-8", "too large", "shutdown", "above 64 KiB"],
+)
 def test_the_close_frame_says_why(data: bytes | None, code: int) -> None:
     async def case(served: Served) -> None:
         reader, writer = await opened(served)
@@ -145,9 +159,14 @@ def test_only_unreceived_input_is_charged() -> None:
     serve(case)
 
 
-@pytest.mark.parametrize("messages", [
-    [b"{}" * 100], [b'{"x":[{}', *[b",{}"] * 100, b"]}"],
-], ids=["many requests in a message", "a request in many messages"])
+@pytest.mark.parametrize(
+    "messages",
+    [
+        [b"{}" * 100],
+        [b'{"x":[{}', *[b",{}"] * 100, b"]}"],
+    ],
+    ids=["many requests in a message", "a request in many messages"],
+)
 def test_a_stream_lets_other_clients_run(
     messages: list[bytes], monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -18,7 +18,7 @@ from tests.ext.memory_store import MemStore
 from tests.support.binding import HELLO, HELLO_OK, Binding
 from tests.support.gateway import Applier, Call, applier, gateway, quarantine, store
 
-__all__ = ["applier", "gateway", "store"]   # fixtures
+__all__ = ["applier", "gateway", "store"]  # fixtures
 
 ROOT, AL = 1, 2
 """The IDs of the users that the `users` fixture creates."""
@@ -31,7 +31,7 @@ EMPTY, DENIED, INVALID = [
 def change(gateway: Gateway, applier: Applier, kind: Kind, request: object) -> None:
     """Applies one change to users or roles on behalf of the node itself."""
     codes: list[int] = []
-    body = request.SerializeToString()      # type: ignore[attr-defined]
+    body = request.SerializeToString()  # type: ignore[attr-defined]
     gateway.requests.propose(kind, body, lambda code, _: codes.append(code))
     applier.turn()
     gateway.pump()
@@ -49,7 +49,7 @@ def users(gateway: Gateway, applier: Applier, store: MemStore) -> Callable[[Kind
 
     Returns a function that applies further changes.
     """
-    gateway.view.store = store      # type: ignore[assignment]
+    gateway.view.store = store  # type: ignore[assignment]
 
     def more(kind: Kind, request: object) -> None:
         change(gateway, applier, kind, request)
@@ -85,15 +85,18 @@ GUARDED = sorted(path for path in RPCS if NEEDS[path] not in (Need.NOTHING, Need
 def test_admission_rejects_missing_and_invalid_tokens(gateway: Gateway, applier: Applier) -> None:
     who = ({}, {"token": "x"})
     watches = [Call(gateway, WATCH, b"\x0a\x03\x0a\x01k", data) for data in who]
-    calls = {path: [Call(gateway, path, b"", data) for data in who]
-             for path in GUARDED if path != WATCH}
+    calls = {
+        path: [Call(gateway, path, b"", data) for data in who] for path in GUARDED if path != WATCH
+    }
     settled(applier)
     assert len(calls) > 30
     for path, (nobody, stranger) in calls.items():
         assert (nobody.ended, stranger.ended) == (EMPTY, INVALID), path
     reasons = [pb.WatchResponse.FromString(call.messages[0]) for call in watches]
     assert [(one.canceled, one.cancel_reason.partition("desc = ")[2]) for one in reasons] == [
-        (True, EMPTY[1]), (True, INVALID[1])]
+        (True, EMPTY[1]),
+        (True, INVALID[1]),
+    ]
 
 
 def test_every_rpc_has_an_access_rule() -> None:
@@ -139,8 +142,11 @@ RPC_OF = {kind: row.rpc for kind, row in REQUESTS.items() if row.rpc}
 @pytest.mark.usefixtures("users")
 def test_every_native_request_passes_admission(native: Native, applier: Applier) -> None:
     # A watch is rejected in a watch response, which tests/node/test_users.py checks.
-    guarded = [kind for kind, rpc in RPC_OF.items()
-               if NEEDS[rpc] not in (Need.NOTHING, Need.TOKEN, Need.WATCH)]
+    guarded = [
+        kind
+        for kind, rpc in RPC_OF.items()
+        if NEEDS[rpc] not in (Need.NOTHING, Need.TOKEN, Need.WATCH)
+    ]
     assert set(native.ask(guarded, applier).values()) == {Code.USER_EMPTY}
 
 
@@ -183,10 +189,16 @@ def test_the_log_records_the_user_of_each_request(gateway: Gateway, applier: App
     calls = [Call(gateway, PUT, put, {"token": token}) for token in ("al", "al", "root", "al")]
     calls.append(Call(gateway, "/etcdserverpb.Maintenance/Alarm", alarm, {"token": "root"}))
     gateway.proposals.send_queued()
-    groups = [group for open_one in gateway.proposals.open.values()
-              for group in parse_batch(open_one.batch)]
+    groups = [
+        group
+        for open_one in gateway.proposals.open.values()
+        for group in parse_batch(open_one.batch)
+    ]
     assert [(g["user"], [kind for kind, _ in g["requests"]]) for g in groups] == [
-        (AL, [Kind.PUT] * 2), (ROOT, [Kind.PUT]), (AL, [Kind.PUT]), (ROOT, [Kind.ALARM]),
+        (AL, [Kind.PUT] * 2),
+        (ROOT, [Kind.PUT]),
+        (AL, [Kind.PUT]),
+        (ROOT, [Kind.ALARM]),
     ]
     assert settled(applier, *calls) == [(0, "")] * 5
 
@@ -206,9 +218,7 @@ def test_each_refusal_has_a_read_index_of_its_own(gateway: Gateway, applier: App
     assert settled(applier, early, late) == [INVALID, (0, "")]
 
 
-def test_a_token_while_authentication_is_off_waits_once(
-    gateway: Gateway, applier: Applier
-) -> None:
+def test_a_token_while_authentication_is_off_waits_once(gateway: Gateway, applier: Applier) -> None:
     """Another member may have enabled authentication. Later calls only need a dict lookup."""
     gateway.admission.user_of = lambda token, name: USER_UNRESOLVED
     parked: list[tuple[int, int]] = []
@@ -226,7 +236,8 @@ def test_permissions_are_checked_again_when_a_request_is_applied(
     """The gateway admits a put, but the log orders it after its permission is revoked."""
     key = pb.AuthRoleRevokePermissionRequest(role="r", key=b"k")
     gateway.requests.propose(
-        Kind.ROLE_REVOKE_PERMISSION, key.SerializeToString(), lambda code, _: None)
+        Kind.ROLE_REVOKE_PERMISSION, key.SerializeToString(), lambda code, _: None
+    )
     late = Call(gateway, PUT, pb.PutRequest(key=b"k").SerializeToString(), {"token": "al"})
     assert settled(applier, late) == [DENIED]
 
@@ -247,6 +258,7 @@ def test_a_watch_is_canceled_when_its_permission_is_revoked(
         Call(gateway, PUT, put, {"token": "root"})
     settled(applier)
     ended, still_open = [
-        [pb.WatchResponse.FromString(one) for one in call.messages[1:]] for call in calls]
+        [pb.WatchResponse.FromString(one) for one in call.messages[1:]] for call in calls
+    ]
     assert [(one.canceled, len(one.events)) for one in ended] == [(True, 0)]
     assert [(one.canceled, len(one.events)) for one in still_open] == [(False, 1)]

@@ -24,6 +24,7 @@ def send(machine: Machine, *requests: Request, user: int = USER_NODE) -> int:
 
 def machine_with_al(access: str = "WRITE") -> Machine:
     """The user al has `access` to the keys from a to b."""
+
     def change(kind: Kind, message: Message) -> None:
         assert send(machine, UserChange(kind, message.SerializeToString())) == Code.OK
 
@@ -33,7 +34,11 @@ def machine_with_al(access: str = "WRITE") -> Machine:
         change(Kind.USER_ADD, pb.AuthUserAddRequest(name=name, options={"no_password": True}))
         change(Kind.ROLE_ADD, pb.AuthRoleAddRequest(name=name))
         change(Kind.USER_GRANT_ROLE, pb.AuthUserGrantRoleRequest(user=name, role=name))
-    change(Kind.ROLE_GRANT_PERMISSION, pb.AuthRoleGrantPermissionRequest(
-        name="al", perm={"permType": access, "key": b"a", "range_end": b"b"}))
+    change(
+        Kind.ROLE_GRANT_PERMISSION,
+        pb.AuthRoleGrantPermissionRequest(
+            name="al", perm={"permType": access, "key": b"a", "range_end": b"b"}
+        ),
+    )
     change(Kind.AUTH_ENABLE, pb.AuthEnableRequest())
     return machine

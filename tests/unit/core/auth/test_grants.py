@@ -37,8 +37,10 @@ def test_permits_matches_the_reference() -> None:
     assert len(seen) == 4
 
 
-@pytest.mark.parametrize(("end", "code"), [
-    (b"b", Code.OK), (b"c", Code.PERMISSION_DENIED), (b"\0", Code.PERMISSION_DENIED)])
+@pytest.mark.parametrize(
+    ("end", "code"),
+    [(b"b", Code.OK), (b"c", Code.PERMISSION_DENIED), (b"\0", Code.PERMISSION_DENIED)],
+)
 def test_each_range_in_a_txn_needs_permission_up_to_its_end(end: bytes, code: Code) -> None:
     """Even a comparison reveals something about every key in its range."""
     machine = machine_with_al("READWRITE")

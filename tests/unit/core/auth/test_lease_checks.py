@@ -26,10 +26,14 @@ def test_verdicts_follow_the_attached_keys() -> None:
         if rng.random() < 0.5:
             keys.insert(rng.randrange(60, 71), b"z/%d" % lease)
             forbidden.add(lease)
-        send(machine, LeaseRevoke(lease), LeaseGrant(lease, 60),
-             Publish(tuple(Put(key, lease=lease) for key in keys)))
+        send(
+            machine,
+            LeaseRevoke(lease),
+            LeaseGrant(lease, 60),
+            Publish(tuple(Put(key, lease=lease) for key in keys)),
+        )
 
-    leases = range(1, 70)       # more than are remembered
+    leases = range(1, 70)  # more than are remembered
     for lease in leases:
         grant(lease)
     for _ in range(1500):

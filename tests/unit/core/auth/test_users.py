@@ -33,9 +33,15 @@ class State:
         """Applies one internal request and returns its result code."""
         machine = Machine(self.store, 1, 1)
         self.index += 1
-        data = build_batch([{
-            "member": 1, "incarnation": 1, "requests": [(int(kind), message.SerializeToString())],
-        }])
+        data = build_batch(
+            [
+                {
+                    "member": 1,
+                    "incarnation": 1,
+                    "requests": [(int(kind), message.SerializeToString())],
+                }
+            ]
+        )
         entry = struct.pack("<QQII", self.index, 1, 0, len(data)) + data
         ((_, answers),) = machine.apply(entry)
         (group,) = decode_results(answers)
@@ -47,8 +53,11 @@ class State:
     def stamps(self) -> dict[bytes, int]:
         """Returns the stamp of each stored token, keyed by its hash."""
         with self.store.begin_read() as txn:
-            return {key[1:]: int.from_bytes(value[4:12], "little")
-                    for key, value in txn.items(TREE_AUTH, b"t") if key[:1] == b"t"}
+            return {
+                key[1:]: int.from_bytes(value[4:12], "little")
+                for key, value in txn.items(TREE_AUTH, b"t")
+                if key[:1] == b"t"
+            }
 
 
 def token(name: bytes, user: int = 1, stamp: int = 0) -> kvnodepb.Token:
@@ -91,8 +100,10 @@ def test_token_used_in_the_meantime_does_not_expire(state: State) -> None:
 
 def test_changing_the_password_or_disabling_auth_revokes_tokens(state: State) -> None:
     state.tokens(given=[token(NAMES[0])])
-    assert state.apply(
-        Kind.USER_CHANGE_PASSWORD, pb.AuthUserChangePasswordRequest(name="root")) == Code.OK
+    assert (
+        state.apply(Kind.USER_CHANGE_PASSWORD, pb.AuthUserChangePasswordRequest(name="root"))
+        == Code.OK
+    )
     assert not state.stamps()
     assert state.tokens(given=[token(NAMES[1])]) == Code.AUTH_FAILED, "user number 1 is stale"
     assert state.tokens(given=[token(NAMES[1], user=2)]) == Code.OK

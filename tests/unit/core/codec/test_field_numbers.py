@@ -22,9 +22,11 @@ def definitions(message):
 
 
 def test_constants_match_the_schemas():
-    messages = {message.full_name: message
-                for schema in (auth_pb2, kv_pb2, kvnodepb_pb2, rpc_pb2)
-                for message in schema.DESCRIPTOR.message_types_by_name.values()}
+    messages = {
+        message.full_name: message
+        for schema in (auth_pb2, kv_pb2, kvnodepb_pb2, rpc_pb2)
+        for message in schema.DESCRIPTOR.message_types_by_name.values()
+    }
     text = Path(kvnode._core.codec.__file__).with_name("field_numbers.pxd").read_text()
     for block in text.split("cdef enum:\n")[1].split("\n\n"):
         comment, *lines = map(str.strip, block.splitlines())

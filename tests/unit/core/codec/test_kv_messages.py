@@ -172,10 +172,14 @@ def test_decoding_of_damaged_bytes_matches_protobuf():
         kind, data = rng.choice(KINDS), wire_bytes(rng)
         if data:
             at, more = rng.randrange(len(data)), rng.randbytes(rng.randint(1, 3))
-            data = rng.choice([
-                data[:at], data[:at] + more[:1] + data[at + 1 :], data[:at] + more + data[at:],
-                data[:at] + data[at + 1 :],
-            ])
+            data = rng.choice(
+                [
+                    data[:at],
+                    data[:at] + more[:1] + data[at + 1 :],
+                    data[:at] + more + data[at:],
+                    data[:at] + data[at + 1 :],
+                ]
+            )
         refused += compare_decoders(kind, data) != Code.OK
     assert 300 < refused < 1200
 
@@ -333,7 +337,7 @@ def test_compare_equals_protobuf(target: int, operand: int | None):
 
 
 def test_decode_fields():
-    skipped = bytes.fromhex("1d01020304" "210102030405060708" "2b08012c")   # 32, 64 bits; a group
+    skipped = bytes.fromhex("1d010203042101020304050607082b08012c")  # 32, 64 bits; a group
     message = b"\x08\xff\x01" + skipped + b"\x12\x02ab\x12\x00"
     assert messages.decode_fields(message) == [(1, 255), (2, b"ab"), (2, b"")]
     for bad in (b"\x08", b"\x12\x03ab", b"\x1d\x01", b"\x0f", b"\x00\x00"):
@@ -450,7 +454,7 @@ def test_lengths_around_a_longer_prefix(size: int):
 def test_keyvalue_equals_protobuf(kv: kv_pb2.KeyValue):
     raw = deterministic(kv)
     fields = fields_of(kv)
-    del fields["stamp"]         # it is not part of a stored message
+    del fields["stamp"]  # it is not part of a stored message
     assert codec_probe.encode_keyvalue(**fields) == raw
     assert codec_probe.decode_keyvalue(raw) == (Code.OK, fields)
     assert oracle.encode_message("KeyValue", fields) == raw

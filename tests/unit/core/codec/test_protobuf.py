@@ -16,13 +16,28 @@ from tests.fuzz.fuzz_protobuf import KINDS, MESSAGES
 from tests.support.random_protobuf import damage, fill
 
 NOT_IN_THE_LOG = {Kind.STATUS, Kind.DEFRAG, Kind.SESSION_OPEN, Kind.SESSION_CLOSE}
-CONSENSUS_KINDS = {Kind.AUTOMATIC_ALARM}   # uses AlarmRequest, like ALARM
-STREAM_KINDS = {Kind.LEASE_KEEP_ALIVE, Kind.LEASE_TIME_TO_LIVE, Kind.LEASE_LEASES,
-                *(kind for kind, row in REQUESTS.items() if row.streams)}
+CONSENSUS_KINDS = {Kind.AUTOMATIC_ALARM}  # uses AlarmRequest, like ALARM
+STREAM_KINDS = {
+    Kind.LEASE_KEEP_ALIVE,
+    Kind.LEASE_TIME_TO_LIVE,
+    Kind.LEASE_LEASES,
+    *(kind for kind, row in REQUESTS.items() if row.streams),
+}
 HANDLER_KINDS = {
-    Kind.MEMBER_ADD, Kind.MEMBER_REMOVE, Kind.MEMBER_UPDATE, Kind.MEMBER_LIST, Kind.MEMBER_PROMOTE,
-    Kind.MOVE_LEADER, Kind.HASH, Kind.HASH_KV, Kind.DOWNGRADE, Kind.RECORD_BACKUP,
-    Kind.END_SESSIONS, Kind.REVISION_AT, Kind.UPGRADE_STATUS, Kind.UPGRADE_FINISH,
+    Kind.MEMBER_ADD,
+    Kind.MEMBER_REMOVE,
+    Kind.MEMBER_UPDATE,
+    Kind.MEMBER_LIST,
+    Kind.MEMBER_PROMOTE,
+    Kind.MOVE_LEADER,
+    Kind.HASH,
+    Kind.HASH_KV,
+    Kind.DOWNGRADE,
+    Kind.RECORD_BACKUP,
+    Kind.END_SESSIONS,
+    Kind.REVISION_AT,
+    Kind.UPGRADE_STATUS,
+    Kind.UPGRADE_FINISH,
 }
 AUTH_KINDS = {Kind.TOKENS, *(kind for kind, row in REQUESTS.items() if ".Auth/" in row.rpc)}
 

@@ -25,10 +25,14 @@ def random_request(rng: random.Random) -> rpc_pb2.WatchRequest:
         cancel = rpc_pb2.WatchCancelRequest(watch_id=rng.choice(INT64))
         return rpc_pb2.WatchRequest(cancel_request=cancel)
     create = rpc_pb2.WatchCreateRequest(
-        key=rng.randbytes(rng.randrange(4)), range_end=rng.choice([b"", b"\0", b"b", b"zz"]),
-        start_revision=rng.choice(INT64), progress_notify=rng.random() < 0.5,
+        key=rng.randbytes(rng.randrange(4)),
+        range_end=rng.choice([b"", b"\0", b"b", b"zz"]),
+        start_revision=rng.choice(INT64),
+        progress_notify=rng.random() < 0.5,
         filters=rng.choices(FILTERS, k=rng.randrange(4)),
-        prev_kv=rng.random() < 0.5, watch_id=rng.choice(INT64), fragment=rng.random() < 0.5,
+        prev_kv=rng.random() < 0.5,
+        watch_id=rng.choice(INT64),
+        fragment=rng.random() < 0.5,
         stamps=rng.random() < 0.5,
     )
     return rpc_pb2.WatchRequest(create_request=create)
@@ -43,17 +47,26 @@ def test_request_decoding_matches_protobuf() -> None:
         assert (code, kind, fields) == (Code.OK, *(fuzz_watch.expected(body) or ()))
 
 
-@pytest.mark.parametrize("body", [
-    b"\x0a", b"\x0a\x05\x0a", b"\x0a\x02\x0a\x05", b"\x00", b"\x0a\x02\x2a\x05", b"\x0f",
-    b"\x0a\x03\x2a\x01\x80", b"\x12\x01\x08",
-])
+@pytest.mark.parametrize(
+    "body",
+    [
+        b"\x0a",
+        b"\x0a\x05\x0a",
+        b"\x0a\x02\x0a\x05",
+        b"\x00",
+        b"\x0a\x02\x2a\x05",
+        b"\x0f",
+        b"\x0a\x03\x2a\x01\x80",
+        b"\x12\x01\x08",
+    ],
+)
 def test_malformed(body: bytes) -> None:
     assert codec_probe.decode_watch(body)[0] == Code.MALFORMED
     assert fuzz_watch.expected(body) is None
 
 
 def test_a_golden_request() -> None:
-    body = bytes.fromhex("0a05" "0a0161" "1802")
+    body = bytes.fromhex("0a050a01611802")
     code, kind, fields = codec_probe.decode_watch(body)
     assert (code, kind, fields["key"], fields["start_revision"]) == (Code.OK, 1, b"a", 2)
 
@@ -67,8 +80,12 @@ def test_response_encoding_matches_protobuf() -> None:
         reason = rng.choice([None, b"mvcc: watcher range is empty"])
         events = []
         message = rpc_pb2.WatchResponse(
-            watch_id=watch_id, created=created, canceled=canceled, compact_revision=compact,
-            cancel_reason=reason.decode() if reason else "", fragment=fragment,
+            watch_id=watch_id,
+            created=created,
+            canceled=canceled,
+            compact_revision=compact,
+            cancel_reason=reason.decode() if reason else "",
+            fragment=fragment,
         )
         message.header.cluster_id, message.header.member_id = header[:2]
         message.header.revision, message.header.raft_term = header[2:]
@@ -76,12 +93,23 @@ def test_response_encoding_matches_protobuf() -> None:
             kv = kv_pb2.KeyValue(key=b"k", value=rng.randbytes(rng.choice([0, 1, 200])))
             prev = rng.choice([None, kv_pb2.KeyValue(key=b"k", version=3)])
             deleted = rng.random() < 0.5
-            events.append((deleted, kv.SerializeToString(),
-                           None if prev is None else prev.SerializeToString()))
+            events.append(
+                (
+                    deleted,
+                    kv.SerializeToString(),
+                    None if prev is None else prev.SerializeToString(),
+                )
+            )
             message.events.add(type=1 if deleted else 0, kv=kv, prev_kv=prev)
         assert message.SerializeToString() == codec_probe.encode_watch(
-            header, watch_id, created=created, canceled=canceled, compact_revision=compact,
-            reason=reason, fragment=fragment, events=events,
+            header,
+            watch_id,
+            created=created,
+            canceled=canceled,
+            compact_revision=compact,
+            reason=reason,
+            fragment=fragment,
+            events=events,
         )
 
 
@@ -116,6 +144,7 @@ def test_index_finds_all_interests_that_contain_a_key(seed: int) -> None:
             index.drop(*gone)
         probe = key()
         assert index.find(probe) == {
-            (s, e) for s, e in held
+            (s, e)
+            for s, e in held
             if (s == probe if e is None else s <= probe and (e == b"" or probe < e))
         }

@@ -72,13 +72,25 @@ class OneMember:
         self.sinks.add(self.freed)
         self.admission = Admission()
         self.reads = ReadQueue(
-            self.sinks, self.admission, member=MEMBER, cluster=CLUSTER,
-            stream_bytes=max_request_bytes, message_bytes_max=message_bytes_max,
+            self.sinks,
+            self.admission,
+            member=MEMBER,
+            cluster=CLUSTER,
+            stream_bytes=max_request_bytes,
+            message_bytes_max=message_bytes_max,
         )
         self.front = Proposer(
-            self.sinks, self.own, self.freed, self.reads, self.admission, member=MEMBER,
-            incarnation=INCARNATION, max_request_bytes=max_request_bytes, max_batch_bytes=16 << 20,
-            max_txn_ops=max_txn_ops, counters=counters,
+            self.sinks,
+            self.own,
+            self.freed,
+            self.reads,
+            self.admission,
+            member=MEMBER,
+            incarnation=INCARNATION,
+            max_request_bytes=max_request_bytes,
+            max_batch_bytes=16 << 20,
+            max_txn_ops=max_txn_ops,
+            counters=counters,
         )
         self.http2 = Http2(
             accounts=self.sinks.accounts, max_message_bytes=max_request_bytes + (512 << 10)

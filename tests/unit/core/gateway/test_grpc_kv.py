@@ -161,10 +161,13 @@ def test_garbage_ends_with_a_status() -> None:
         ("KV/Range", rpcpb.RangeRequest(key=b"a", range_end=b"z", limit=3, sort_order=2)),
         ("KV/RangeStream", rpcpb.RangeRequest(key=b"a", range_end=b"z", keys_only=True)),
         ("KV/DeleteRange", rpcpb.DeleteRangeRequest(key=b"a", range_end=b"z")),
-        ("KV/Txn", rpcpb.TxnRequest(
-            compare=[rpcpb.Compare(key=b"k", target=3, value=b"v")],
-            success=[rpcpb.RequestOp(request_put=rpcpb.PutRequest(key=b"q"))],
-        )),
+        (
+            "KV/Txn",
+            rpcpb.TxnRequest(
+                compare=[rpcpb.Compare(key=b"k", target=3, value=b"v")],
+                success=[rpcpb.RequestOp(request_put=rpcpb.PutRequest(key=b"q"))],
+            ),
+        ),
         ("KV/Compact", rpcpb.CompactionRequest(revision=1)),
         ("Lease/LeaseGrant", rpcpb.LeaseGrantRequest(TTL=9)),
         ("Lease/LeaseRevoke", rpcpb.LeaseRevokeRequest(ID=9)),
@@ -174,7 +177,7 @@ def test_garbage_ends_with_a_status() -> None:
         body = bytearray(message.SerializeToString())
         for _ in range(rng.randrange(4)):
             at = rng.randrange(len(body) + 1)
-            body[at:at + rng.randrange(3)] = rng.randbytes(rng.randrange(3))
+            body[at : at + rng.randrange(3)] = rng.randbytes(rng.randrange(3))
         assert member.call(method, bytes(body)).status is not None
 
 
@@ -186,10 +189,20 @@ def test_sorted_and_filtered_streams_match_the_range(order: int, target: int) ->
     member = filled(3000, value_bytes=60)
     revision = range_(member, key=b"k").header.revision
     put(member, b"k000007", b"later")
-    for options in ({}, {"limit": 1234}, {"revision": revision}, {"min_mod_revision": 900},
-                    {"max_create_revision": 2000, "limit": 700}):
-        request = {"key": b"k", "range_end": b"l", "sort_order": order, "sort_target": target,
-                 **options}
+    for options in (
+        {},
+        {"limit": 1234},
+        {"revision": revision},
+        {"min_mod_revision": 900},
+        {"max_create_revision": 2000, "limit": 700},
+    ):
+        request = {
+            "key": b"k",
+            "range_end": b"l",
+            "sort_order": order,
+            "sort_target": target,
+            **options,
+        }
         parts = stream(member, **request)
         assert merged(parts) == range_(member, **request)
         assert len(parts) > 1
@@ -261,9 +274,7 @@ def test_a_long_range_matches_the_state_machine(options: dict[str, object]) -> N
     assert before.status == 0
     got = rpcpb.RangeResponse.FromString(before.messages[0])
     assert got.count == 9000 and got.more and len(got.kvs) == 8500
-    inside = rpcpb.TxnRequest(
-        success=[rpcpb.RequestOp(request_range=request)]
-    )
+    inside = rpcpb.TxnRequest(success=[rpcpb.RequestOp(request_range=request)])
     inside.success[0].request_range.revision = 9001
     done = member.call("KV/Txn", inside.SerializeToString())
     whole = rpcpb.TxnResponse.FromString(done.messages[0]).responses[0].response_range
@@ -389,8 +400,11 @@ def test_a_message_above_the_grpc_limit_is_refused() -> None:
     """The size is computed first, so the message is never built."""
     member = filled(300, value_bytes=10_000, message_bytes_max=1 << 20)
     request = rpcpb.RangeRequest(key=b"k", range_end=b"l")
-    size = len(rpcpb.RangeResponse(kvs=range_(member, key=b"k", range_end=b"l", limit=99).kvs)
-               .SerializeToString())
+    size = len(
+        rpcpb.RangeResponse(
+            kvs=range_(member, key=b"k", range_end=b"l", limit=99).kvs
+        ).SerializeToString()
+    )
     assert size < 1 << 20
     call = member.call("KV/Range", request.SerializeToString())
     assert call.status == Grpc.RESOURCE_EXHAUSTED and call.messages == []
@@ -423,8 +437,9 @@ def test_a_physical_compaction_waits_for_freeing() -> None:
 @pytest.mark.parametrize("puts_after", [0, 1])
 def test_a_physical_compaction_waits_for_all_of_a_large_delete(puts_after: int) -> None:
     member = filled(50)
-    member.call("KV/DeleteRange",
-                rpcpb.DeleteRangeRequest(key=b"k", range_end=b"l").SerializeToString())
+    member.call(
+        "KV/DeleteRange", rpcpb.DeleteRangeRequest(key=b"k", range_end=b"l").SerializeToString()
+    )
     for _ in range(puts_after):
         put(member, b"later")
     body = rpcpb.CompactionRequest(revision=member.machine.revision, physical=True)
@@ -449,7 +464,8 @@ def test_a_delete_on_a_full_disk_loses_only_its_message(tmp_path: Path, shortage
     assert call.status == 0 and not range_(member, key=b"k").kvs
     with member.store.begin_read() as txn:
         assert any(text.endswith(b"why") for _, text in txn.items(TREE_STAMPS)) == (not shortage)
-    refill = Call(member, Kind.PUBLISH.request.rpc,
-                  PublishRequest(puts=[{"key": b"k"}]).SerializeToString())
+    refill = Call(
+        member, Kind.PUBLISH.request.rpc, PublishRequest(puts=[{"key": b"k"}]).SerializeToString()
+    )
     member.run()
     assert refill.status == (Grpc.RESOURCE_EXHAUSTED if shortage else 0)

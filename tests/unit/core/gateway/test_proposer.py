@@ -32,7 +32,7 @@ def test_a_request_that_was_copied_in_part_fails_the_turn(earlier_writes: int) -
     proposer = OneMember().front
     for token in range(earlier_writes):
         proposer.propose(token, Kind.PUT, Put(b"k", b"v").encode())
-    large = bytes(512 * MIB)    # its pages are never touched
+    large = bytes(512 * MIB)  # its pages are never touched
     with address_space_for(128 * MIB), pytest.raises(MemoryError):
         proposer.propose(9, Kind.PUT, large)
     with pytest.raises(MemoryError):

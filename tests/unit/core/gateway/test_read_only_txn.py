@@ -31,7 +31,8 @@ def random_read(maker: LogMaker, depth: int = 0) -> Txn:
     def branch() -> tuple[Range | Txn, ...]:
         return tuple(
             random_read(maker, depth + 1) if depth < 3 and maker.flip(0.3) else maker.range()
-            for _ in range(maker.random.randint(0, 3)))
+            for _ in range(maker.random.randint(0, 3))
+        )
 
     compares = tuple(maker.compare() for _ in range(maker.random.randint(0, 2)))
     return Txn(compares, branch(), branch())
@@ -67,7 +68,8 @@ def test_long_compares_and_ranges_see_one_revision() -> None:
     member = filled(12_000)
     txn = Txn(
         (Compare(b"a/", 0, 0, number=1, end=b"a0"), Compare(b"a/", 3, 0, value=b"v", end=b"a0")),
-        (COUNT, Range(b"a/", b"a0"), Range(b"a/", b"a0", order=2, target=3, limit=5000)))
+        (COUNT, Range(b"a/", b"a0"), Range(b"a/", b"a0", order=2, target=3, limit=5000)),
+    )
     expected = through_log(member, txn)[1]
     assert TxnResponse.FromString(expected).succeeded
     call = member.start("KV/Txn", txn.encode())
@@ -80,8 +82,9 @@ def test_long_compares_and_ranges_see_one_revision() -> None:
     assert call.messages == [expected]
 
 
-@pytest.mark.parametrize("txn", [
-    Txn((), (COUNT,) * 128), Txn((Compare(b"a/", 0, 1, end=b"a0"),) * 128)])
+@pytest.mark.parametrize(
+    "txn", [Txn((), (COUNT,) * 128), Txn((Compare(b"a/", 0, 1, end=b"a0"),) * 128)]
+)
 def test_a_txn_that_freeing_overtakes_fails_as_compacted(txn: Txn) -> None:
     member = filled(1000)
     call = member.start("KV/Txn", txn.encode())
@@ -96,7 +99,7 @@ def test_a_txn_that_freeing_overtakes_fails_as_compacted(txn: Txn) -> None:
 def test_a_large_response_is_never_held_whole() -> None:
     member = filled(10, bytes(100_000))
     call = member.start("KV/Txn", Txn((), (Range(b"a/", b"a0"),) * 20).encode())
-    while member.read():        # nothing is flushed, as if the client did not read
+    while member.read():  # nothing is flushed, as if the client did not read
         pass
     assert 0 < member.sinks.accounts.out_bytes < 4 * MIB
     member.run()

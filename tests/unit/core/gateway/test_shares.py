@@ -22,7 +22,7 @@ from tests.support.state_machine import run
 from tests.unit.core.gateway.one_member import CLUSTER, OneMember
 
 KEYS = [b"a/%05d" % (n * 7919 % 25_000) for n in range(25_000)]
-LARGE, EMPTY, FORBIDDEN = 7, 8, 9       # leases
+LARGE, EMPTY, FORBIDDEN = 7, 8, 9  # leases
 AL, BO = 1, 2
 
 
@@ -94,8 +94,10 @@ class Leases:
                 (Kind.USER_ADD, pb.AuthUserAddRequest(name=name, options={"no_password": True})),
                 (Kind.ROLE_ADD, pb.AuthRoleAddRequest(name=name)),
                 (Kind.USER_GRANT_ROLE, pb.AuthUserGrantRoleRequest(user=name, role=name)),
-                (Kind.ROLE_GRANT_PERMISSION,
-                 pb.AuthRoleGrantPermissionRequest(name=name, perm=right)),
+                (
+                    Kind.ROLE_GRANT_PERMISSION,
+                    pb.AuthRoleGrantPermissionRequest(name=name, perm=right),
+                ),
             ):
                 self.write(UserChange(kind, change.SerializeToString()))
         self.write(UserChange(Kind.AUTH_ENABLE, b""))
@@ -106,14 +108,18 @@ class Leases:
     def send(self, kind: Kind, user: int, lease: int = 0) -> None:
         body = pb.LeaseTimeToLiveRequest(ID=lease, keys=True).SerializeToString()
         self.calls.submit(
-            kind, body, lambda code, body: self.responses.append((user, lease, code, body)), user)
+            kind, body, lambda code, body: self.responses.append((user, lease, code, body)), user
+        )
 
     def turn(self) -> None:
         """Also replies in place of consensus. Each lease has its id as its TTL."""
         self.reader.refresh()
         for kind, payload in self.calls.take_requests(self.reader, 1):
-            values = {Kind.LEASE_KEEP_ALIVE: payload[8:], Kind.LEASE_TIME_TO_LIVE: payload[8:] * 2,
-                      Kind.LEASE_LEASES: struct.pack("<3Q", LARGE, EMPTY, FORBIDDEN)}
+            values = {
+                Kind.LEASE_KEEP_ALIVE: payload[8:],
+                Kind.LEASE_TIME_TO_LIVE: payload[8:] * 2,
+                Kind.LEASE_LEASES: struct.pack("<3Q", LARGE, EMPTY, FORBIDDEN),
+            }
             self.calls.on_response(payload[:8] + bytes(8) + values[Kind(kind)])
         self.calls.serve_late(self.reader)
         self.reader.close()

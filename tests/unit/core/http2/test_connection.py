@@ -116,7 +116,7 @@ def test_unread_shared_messages_are_not_copied(server: Server) -> None:
         writer.send(stream, message(b"%05d" % n * 2000))
         writer.run()
     assert server.http2.accounts.shared_bytes == 10 * 20 * 10_000
-    assert server.http2.accounts.out_bytes == 10 * 20 * 5     # only the prefixes are copied
+    assert server.http2.accounts.out_bytes == 10 * 20 * 5  # only the prefixes are copied
     pair.connection.connection_lost(None)
     assert server.http2.accounts.shared_bytes == 0
     assert len(writer.answers[stream].messages) == 20
@@ -271,12 +271,15 @@ def test_max_concurrent_streams() -> None:
     assert server.upcalls() == ["open"] * 3 and not pair.answers[stream].ended
 
 
-@pytest.mark.parametrize("authority, logged", [
-    ("#initially=[http://127.0.0.1:2379]", "#initially=[http://127.0.0.1:2379]"),
-    ("/run/etcd.sock", "/run/etcd.sock"),
-    ("a\x1bb", r"a\x1bb"),
-    pytest.param("/" * 1000, "/" * 200, id="long"),
-])
+@pytest.mark.parametrize(
+    "authority, logged",
+    [
+        ("#initially=[http://127.0.0.1:2379]", "#initially=[http://127.0.0.1:2379]"),
+        ("/run/etcd.sock", "/run/etcd.sock"),
+        ("a\x1bb", r"a\x1bb"),
+        pytest.param("/" * 1000, "/" * 200, id="long"),
+    ],
+)
 def test_a_refused_authority_is_logged(
     server: Server, pair: Pair, caplog: pytest.LogCaptureFixture, authority: str, logged: str
 ) -> None:
@@ -473,7 +476,7 @@ def test_only_a_ping_between_calls_is_answered_without_a_turn(server: Server, pa
     pair.client.ping(b"12345678")
     pair.give(pair.client.data_to_send())
     assert pair.take().endswith(b"12345678") and not turns
-    pair.open("/t.T/Echo")      # Repeated headers are as short as a ping.
+    pair.open("/t.T/Echo")  # Repeated headers are as short as a ping.
     pair.run()
     assert turns
 

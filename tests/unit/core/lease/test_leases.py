@@ -112,7 +112,9 @@ def test_alarms() -> None:
     pair = machine_pair(LeaseGrant(7, 60), LeaseGrant(8, 60), Put(b"a", lease=7), Alarm(1, 1, 1))
     assert codes(pair, LeaseGrant(9, 60), LeaseRevoke(7)) == [Code.NO_SPACE, Code.OK]
     assert codes(pair, Alarm(1, 1, 2), LeaseGrant(9, 60), LeaseRevoke(8)) == [
-        Code.OK, Code.CORRUPT, Code.CORRUPT,
+        Code.OK,
+        Code.CORRUPT,
+        Code.CORRUPT,
     ]
     assert codes(pair, LeaseCheckpoint(((8, 5),))) == [Code.OK]
 
@@ -164,8 +166,11 @@ def test_damage_is_found(how: str) -> None:
     ]
     assert len(found) == 1
     wanted = {
-        "crc": "damaged", "lease gone": "does not exist", "entry gone": "missing among",
-        "stray entry": "not its key's latest", "key": "not (lease, revision)",
+        "crc": "damaged",
+        "lease gone": "does not exist",
+        "entry gone": "missing among",
+        "stray entry": "not its key's latest",
+        "key": "not (lease, revision)",
     }
     assert wanted[how] in found[0]
 
@@ -188,8 +193,10 @@ def test_a_grant_gets_an_id_and_a_minimum_ttl(
 def test_fuzz() -> None:
     rng = random.Random(3)
     good = [
-        LeaseGrant(7, 60).encode(), LeaseRevoke(-1).encode(),
-        LeaseCheckpoint(((7, 5), (-9, 1 << 62))).encode(), b"",
+        LeaseGrant(7, 60).encode(),
+        LeaseRevoke(-1).encode(),
+        LeaseCheckpoint(((7, 5), (-9, 1 << 62))).encode(),
+        b"",
     ]
     for _ in range(4000):
         data = bytearray(rng.choice(good))

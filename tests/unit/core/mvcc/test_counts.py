@@ -28,8 +28,18 @@ from tests.support.mvcc_writer import Writer
 from tests.support.state_machine import run
 from tests.unit.core.mvcc.ranges import LONG, answer_of, body_of, in_slices, in_txn
 
-NAMES = [b"\0", b"\0\0", b"\xff", LONG[:509], LONG[:510], LONG, LONG + b"1", LONG + b"2",
-         LONG[:509] + b"q1", *(b"k%d" % i for i in range(120))]
+NAMES = [
+    b"\0",
+    b"\0\0",
+    b"\xff",
+    LONG[:509],
+    LONG[:510],
+    LONG,
+    LONG + b"1",
+    LONG + b"2",
+    LONG[:509] + b"q1",
+    *(b"k%d" % i for i in range(120)),
+]
 
 
 def stored(w: Writer) -> oracle.Counts:
@@ -38,8 +48,10 @@ def stored(w: Writer) -> oracle.Counts:
 
 
 def check(w: Writer) -> None:
-    history = {key: [((v.main, v.sub), v.value is not None) for v in versions]
-               for key, versions in w.history.keys.items()}
+    history = {
+        key: [((v.main, v.sub), v.value is not None) for v in versions]
+        for key, versions in w.history.keys.items()
+    }
     indexed = set(history) - w.history.freed
     oracle.check(stored(w), history, indexed)
     assert counts.total(w.txn) == (sum(history[key][-1][1] for key in indexed), len(indexed))
@@ -64,10 +76,15 @@ def churn_and_count(seed: int, block_max: int) -> None:
     w, reader = Writer(store, block_max), ranges.RangeReader(store)
     for _ in range(25):
         churn(w, rng)
-        r = Request(rng.choice([b"\0", rng.choice(NAMES)]), rng.choice([b"\0", rng.choice(NAMES)]),
-                    limit=rng.choice([0, 1, 3]), count_only=rng.random() < 0.3,
-                    revision=rng.randint(w.history.compacted, w.history.revision),
-                    sort_target=rng.choice([0, 0, MOD]), min_mod_revision=rng.choice([0, 0, 5]))
+        r = Request(
+            rng.choice([b"\0", rng.choice(NAMES)]),
+            rng.choice([b"\0", rng.choice(NAMES)]),
+            limit=rng.choice([0, 1, 3]),
+            count_only=rng.random() < 0.3,
+            revision=rng.randint(w.history.compacted, w.history.revision),
+            sort_target=rng.choice([0, 0, MOD]),
+            min_mod_revision=rng.choice([0, 0, 5]),
+        )
         assert in_txn(w, r) == execute(w.history, r), r
     check(w)
     w.commit(freed=w.history.compacted)
@@ -89,8 +106,11 @@ def test_counts_match_the_reference_at_every_revision(examples: int) -> None:
 def test_a_long_key_between_two_runs_of_empty_blocks_is_found() -> None:
     for between, live in product(range(8, 17), ([b"b"], [b"b", b"bb"])):
         w = Writer(MemStore())
-        doomed = [b"%c%02d" % (run, n) for run, count in zip(b"ace", (60, between, 60), strict=True)
-                  for n in range(count)]
+        doomed = [
+            b"%c%02d" % (run, n)
+            for run, count in zip(b"ace", (60, between, 60), strict=True)
+            for n in range(count)
+        ]
         w.write(*((key, b"") for key in (*doomed, *live, b"d" * 600)))
         w.write(*((key, None) for key in doomed))
         r = Request(b"\0", b"\0")
@@ -138,10 +158,16 @@ def work_of(w: Writer, r: Request) -> int:
     return work_done() - before
 
 
-@pytest.mark.parametrize("options", [
-    {"count_only": True}, {"limit": 5}, {"limit": 5, "min_mod_revision": 3},
-    {"limit": 5, "sort_target": MOD},
-], ids=str)
+@pytest.mark.parametrize(
+    "options",
+    [
+        {"count_only": True},
+        {"limit": 5},
+        {"limit": 5, "min_mod_revision": 3},
+        {"limit": 5, "sort_target": MOD},
+    ],
+    ids=str,
+)
 def test_a_range_does_not_visit_the_keys_that_it_only_counts(filled: Writer, options: dict) -> None:
     old = filled.history.revision
     for number in range(0, 8000, 40):
@@ -212,11 +238,19 @@ def findings(store: MemStore) -> list[scrub.Finding]:
     return [finding for found, _ in scrub.scan(store, scrub.Totals()) for finding in found]
 
 
-@pytest.mark.parametrize(("how", "text"), [
-    ("live", "counts differ"), ("entries", "counts differ"), ("no block", "no block starts"),
-    ("no first block", "in no block"), ("block bit", "damaged"), ("head bit", "damaged"),
-    ("chunk bit", "damaged"), ("change", "differs from its record"),
-])
+@pytest.mark.parametrize(
+    ("how", "text"),
+    [
+        ("live", "counts differ"),
+        ("entries", "counts differ"),
+        ("no block", "no block starts"),
+        ("no first block", "in no block"),
+        ("block bit", "damaged"),
+        ("head bit", "damaged"),
+        ("chunk bit", "damaged"),
+        ("change", "differs from its record"),
+    ],
+)
 def test_the_scrubber_finds_wrong_counts(filled: Writer, how: str, text: str) -> None:
     assert findings(filled.store) == []
     txn, items = filled.txn, dict(filled.txn.items(TREE_BLOCKS))

@@ -1,5 +1,4 @@
-"""Checks HashKV against its reference implementation, with compaction and freeing between slices.
-"""
+"""Checks HashKV against its reference implementation, with compaction and freeing between slices."""
 
 from __future__ import annotations
 
@@ -98,7 +97,8 @@ def test_errors_match_etcd():
 
 
 @pytest.mark.parametrize(
-    "seed", [0, *[pytest.param(seed, marks=pytest.mark.slow) for seed in (1, 2)]])
+    "seed", [0, *[pytest.param(seed, marks=pytest.mark.slow) for seed in (1, 2)]]
+)
 def test_random_histories(seed):
     maker = LogMaker(seed)
     pair = Pair(MemStore())

@@ -125,8 +125,14 @@ def test_a_long_key_is_found_beside_a_value_of_any_size(store: Store) -> None:
 def test_keys_that_differ_around_the_ends_of_nodes(store: Store, seed: int) -> None:
     rng = random.Random(seed)
     sizes = [510 + 494 * level + more for level in range(4) for more in (-2, -1, 0, 1)]
-    names = sorted({fill * size + tail for fill in (b"\0", b"p", b"\xff") for size in sizes
-                    for tail in (b"", b"\0", b"\0\0", b"q", b"q" * 600, b"\xff")})
+    names = sorted(
+        {
+            fill * size + tail
+            for fill in (b"\0", b"p", b"\xff")
+            for size in sizes
+            for tail in (b"", b"\0", b"\0\0", b"q", b"q" * 600, b"\xff")
+        }
+    )
     w = Writer(store)
     for _ in range(12):
         values = rng.choice(([b"v"], [b"v", None], [None]))
@@ -141,7 +147,8 @@ def test_keys_that_differ_around_the_ends_of_nodes(store: Store, seed: int) -> N
         for _ in range(40):
             start, end = rng.choice(names), rng.choice(names)
             assert [key for key, _ in key_index.scan(w.txn, start, end)] == sorted(
-                key for key in present if start <= key < end)
+                key for key in present if start <= key < end
+            )
     w.close()
 
 

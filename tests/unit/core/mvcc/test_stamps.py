@@ -47,8 +47,10 @@ def stamps(store: Store) -> dict[bytes, Stamp]:
         code, body = reader.serve(Kind.RANGE, Range(b"\0", b"\0", stamps=True).encode())
     assert code == Code.OK
     by_revision: dict[int, Stamp] = {}
-    return {kv.key: by_revision.setdefault(kv.mod_revision, kv.stamp)
-            for kv in pb.RangeResponse.FromString(body).kvs}
+    return {
+        kv.key: by_revision.setdefault(kv.mod_revision, kv.stamp)
+        for kv in pb.RangeResponse.FromString(body).kvs
+    }
 
 
 def revision_at(store: Store, time_ms: int, finder: RevisionFinder | None = None) -> Any:
@@ -80,14 +82,17 @@ def test_the_leader_sets_the_time_of_every_group() -> None:
         assert [group["time_ms"] for group in merged] == [NOON] * 2 * count
 
 
-@pytest.mark.parametrize(("peer", "name", "author"), [
-    (("10.0.0.1", 4711), "", ADDRESS + b"10.0.0.1"),
-    (("::ffff:10.0.0.1", 4711, 0, 0), "", ADDRESS + b"10.0.0.1"),
-    (("fe80::1%eth0", 4711, 0, 2), "", ADDRESS + b"fe80::1"),
-    ("", "", ADDRESS + b"unix socket"),
-    (None, "", b""),
-    (("10.0.0.1", 4711), "x" + "ä" * 300, CERTIFICATE + ("x" + "ä" * 249).encode()),
-])
+@pytest.mark.parametrize(
+    ("peer", "name", "author"),
+    [
+        (("10.0.0.1", 4711), "", ADDRESS + b"10.0.0.1"),
+        (("::ffff:10.0.0.1", 4711, 0, 0), "", ADDRESS + b"10.0.0.1"),
+        (("fe80::1%eth0", 4711, 0, 2), "", ADDRESS + b"fe80::1"),
+        ("", "", ADDRESS + b"unix socket"),
+        (None, "", b""),
+        (("10.0.0.1", 4711), "x" + "ä" * 300, CERTIFICATE + ("x" + "ä" * 249).encode()),
+    ],
+)
 def test_the_author_of_a_connection(peer: Any, name: str, author: bytes) -> None:
     assert author_of(peer, name) == author
 
@@ -165,7 +170,7 @@ def test_a_search_reads_few_records() -> None:
     Machine(store, 1, 1).apply(encode_entry(1, 1, groups), respond=False)
     for ms in rng.choices(range(2000), k=1000):
         assert revision_at(store, NOON + ms, finder) == (Code.OK, 11 + 10 * ms)
-    assert finder.records_read < 7 * 1000       # a plain binary search reads 14 or 15
+    assert finder.records_read < 7 * 1000  # a plain binary search reads 14 or 15
 
 
 def test_addresses_beyond_the_bound_become_other() -> None:
@@ -173,20 +178,29 @@ def test_addresses_beyond_the_bound_become_other() -> None:
     machine = Machine(store, 1, 1)
     put = [(Kind.PUT, Put(b"k").encode())]
     batch = build_batch(
-        {"requests": put, "author": ADDRESS + b"%d" % n} for n in range(AUTHORS_MAX))
+        {"requests": put, "author": ADDRESS + b"%d" % n} for n in range(AUTHORS_MAX)
+    )
     machine.apply(encode_entry(1, 1, [])[:20] + len(batch).to_bytes(4, "little") + batch, False)
     stored = len(entries(store))
-    authors = {b"first": ADDRESS + b"0", b"last": ADDRESS + b"65535", b"new": ADDRESS + b"65536",
-               b"signed": CERTIFICATE + b"web"}
+    authors = {
+        b"first": ADDRESS + b"0",
+        b"last": ADDRESS + b"65535",
+        b"new": ADDRESS + b"65536",
+        b"signed": CERTIFICATE + b"web",
+    }
     machine.apply(encode_entry(2, 1, [Group([Put(k)], author=a) for k, a in authors.items()]))
     assert [(stamps(store)[key].kind, stamps(store)[key].author) for key in authors] == [
-        (Stamp.ADDRESS, "0"), (Stamp.ADDRESS, "65535"), (Stamp.ADDRESS, "other"),
-        (Stamp.CERTIFICATE, "web")]
-    assert len(entries(store)) == stored + 3        # only for the certificate
+        (Stamp.ADDRESS, "0"),
+        (Stamp.ADDRESS, "65535"),
+        (Stamp.ADDRESS, "other"),
+        (Stamp.CERTIFICATE, "web"),
+    ]
+    assert len(entries(store)) == stored + 3  # only for the certificate
 
 
 @pytest.mark.parametrize(
-    "author", [b"\3", b"\3\xff", b"\4x", b"\x09x", b"\xffx", b"\2" + b"x" * 501])
+    "author", [b"\3", b"\3\xff", b"\4x", b"\x09x", b"\xffx", b"\2" + b"x" * 501]
+)
 def test_an_invalid_author_in_the_log_is_unknown(author: bytes) -> None:
     store = MemStore()
     Machine(store, 1, 1).apply(encode_entry(1, 1, [Group([Put(b"k")], time_ms=5, author=author)]))
@@ -207,7 +221,8 @@ def test_a_message_lives_as_long_as_a_record_of_its_revision() -> None:
     send(pair, Publish((Put(b"a"), Put(b"b", bytes(9000))), (b"c",), message=b"why"), author=me)
     for key in (b"a", b"b"):
         assert stamps(pair.store)[b"b"] == Stamp(
-            time_ms=NOON, author="::1", kind="ADDRESS", message="why")
+            time_ms=NOON, author="::1", kind="ADDRESS", message="why"
+        )
         send(pair, Put(key), NOON + 1)
         send(pair, Compact(pair.machine.revision))
         pair.free_all()
@@ -322,8 +337,13 @@ def test_a_raised_revision_has_the_time_of_the_last_write(
         assert revision_at(store, last_ms) == revision_at(store, NOON + 99) == (Code.OK, raised)
         again = exported(store)
         machine = Machine(store, 1, 1)
-        machine.apply(encode_entry(machine.applied_index + 1, machine.applied_term,
-                                   [Group([Put(b"later")], time_ms=NOON + 50)]))
+        machine.apply(
+            encode_entry(
+                machine.applied_index + 1,
+                machine.applied_term,
+                [Group([Put(b"later")], time_ms=NOON + 50)],
+            )
+        )
         found = [revision_at(store, ms) for ms in (last_ms - 1, last_ms, NOON + 49, NOON + 50)]
         assert found == [TOO_OLD, (Code.OK, raised), (Code.OK, raised), (Code.OK, raised + 1)]
     # This snapshot has no record of its last revision, so that time is unknown.
@@ -338,22 +358,28 @@ def test_a_recovery_gives_no_time_to_a_revision_that_had_none(tmp_path: Path, bu
     (tmp_path / "again").mkdir()
     with closing(imported(tmp_path, exported(written_at(NOON, NOON + 10).store), bump=9)) as store:
         buckets = exported(store)
-    buckets[b"key"] = [row for row in buckets[b"key"] if row[0][7] != 3]    # deleted and freed
+    buckets[b"key"] = [row for row in buckets[b"key"] if row[0][7] != 3]  # deleted and freed
     with closing(imported(tmp_path / "again", buckets, bump=bump)) as store:
         machine = Machine(store, 1, 1)
-        machine.apply(struct.pack("<QQIIxB", machine.applied_index + 1, machine.applied_term,
-                                  1, 2, CHANGE_REPLACES))
+        machine.apply(
+            struct.pack(
+                "<QQIIxB", machine.applied_index + 1, machine.applied_term, 1, 2, CHANGE_REPLACES
+            )
+        )
         assert machine.revision > 1000 and revision_at(store, NOON + 10) == TOO_OLD
 
 
-@pytest.mark.parametrize(("stamp", "valid"), [
-    (Stamp(time_ms=NOON, author="al", kind="USER", message="why"), True),
-    (Stamp(time_ms=NOON), True),
-    (Stamp(time_ms=-1), False),
-    (Stamp(kind="USER"), False),
-    (Stamp(kind="USER", author="x" * 501), False),
-    (Stamp(message="x" * 1025), False),
-])
+@pytest.mark.parametrize(
+    ("stamp", "valid"),
+    [
+        (Stamp(time_ms=NOON, author="al", kind="USER", message="why"), True),
+        (Stamp(time_ms=NOON), True),
+        (Stamp(time_ms=-1), False),
+        (Stamp(kind="USER"), False),
+        (Stamp(kind="USER", author="x" * 501), False),
+        (Stamp(message="x" * 1025), False),
+    ],
+)
 def test_the_importer_takes_a_stamp_from_a_key_value(
     tmp_path: Path, stamp: Stamp, valid: bool
 ) -> None:

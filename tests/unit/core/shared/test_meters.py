@@ -42,16 +42,19 @@ def path(tmp_path: Path) -> str:
 
 def write(path: str, number: int, *actions: str) -> int:
     """Runs `actions` in a new process attached to region `number`, and returns its pid."""
-    done = subprocess.Popen(
-        [sys.executable, "-c", WRITER, path, str(number), *actions], cwd=ROOT
-    )
+    done = subprocess.Popen([sys.executable, "-c", WRITER, path, str(number), *actions], cwd=ROOT)
     assert done.wait() == 0
     return done.pid
 
 
 def test_a_region_is_read_by_others_and_survives_its_writer(path: str) -> None:
-    pid = write(path, meters.GATEWAY + 1, "PUTS.add(7)", "WATCHERS.set(9)",
-                "WAL_FSYNC_TIME.observe(1_500_000, 3)")
+    pid = write(
+        path,
+        meters.GATEWAY + 1,
+        "PUTS.add(7)",
+        "WATCHERS.set(9)",
+        "WAL_FSYNC_TIME.observe(1_500_000, 3)",
+    )
     region = Region(path, meters.GATEWAY + 1)
     assert region.process_id == pid
     assert region.read(metrics.PUTS) == [7]
@@ -75,10 +78,16 @@ def test_each_peer_has_a_series(path: str) -> None:
         return {peer: region.read(meter, series)[-1] for peer, series in region.peers().items()}
 
     count = "PEER_SENT_BYTES.add(%d, peer_series(%d))"
-    write(path, meters.CONSENSUS, "set_peers([7, 8])", count % (70, 7), count % (80, 8),
-          "PEER_ACTIVE.set(1, peer_series(8))",
-          "PEER_ROUND_TRIP_TIME.observe(700, 1, peer_series(7))",
-          "PEER_ROUND_TRIP_TIME.observe(800, 1, peer_series(8))")
+    write(
+        path,
+        meters.CONSENSUS,
+        "set_peers([7, 8])",
+        count % (70, 7),
+        count % (80, 8),
+        "PEER_ACTIVE.set(1, peer_series(8))",
+        "PEER_ROUND_TRIP_TIME.observe(700, 1, peer_series(7))",
+        "PEER_ROUND_TRIP_TIME.observe(800, 1, peer_series(8))",
+    )
     assert by_peer(metrics.PEER_SENT_BYTES) == {7: 70, 8: 80}
     assert by_peer(metrics.PEER_ACTIVE) == {7: 0, 8: 1}
     assert by_peer(metrics.PEER_ROUND_TRIP_TIME) == {7: 700, 8: 800}
@@ -101,13 +110,20 @@ def test_meters_in_anonymous_memory(tmp_path: Path) -> None:
 
 def test_series_do_not_overlap(path: str) -> None:
     rows = [row for row in metrics.TABLE if isinstance(row, Meter)]
-    every = [(row, series) for row in rows
-             for series in range(meters.NO_PEER + 1 if row.peer_label else len(row.labels) or 1)]
+    every = [
+        (row, series)
+        for row in rows
+        for series in range(meters.NO_PEER + 1 if row.peer_label else len(row.labels) or 1)
+    ]
     method = {"Counter": "add", "Gauge": "set", "Histogram": "observe"}
-    write(path, meters.APPLIER, *(
-        f"TABLE[{metrics.TABLE.index(row)}].{method[type(row).__name__]}({value}, series={series})"
-        for value, (row, series) in enumerate(every, 1)
-    ))
+    write(
+        path,
+        meters.APPLIER,
+        *(
+            f"TABLE[{metrics.TABLE.index(row)}].{method[type(row).__name__]}({value}, series={series})"
+            for value, (row, series) in enumerate(every, 1)
+        ),
+    )
     region = Region(path, meters.APPLIER)
     for value, (row, series) in enumerate(every, 1):
         *counts, total = region.read(row, series)
@@ -121,7 +137,7 @@ def test_names_are_unique() -> None:
 
 
 @pytest.mark.slow(seconds=30)
-@settings(max_examples=50)   # a fork each
+@settings(max_examples=50)  # a fork each
 @given(st.lists(st.tuples(st.integers(0, 1 << 40), st.integers(1, 5)), max_size=20))
 def test_buckets(seen: list[tuple[int, int]]) -> None:
     """Uses a forked child's region, because Python cannot read a process's private meters."""

@@ -46,24 +46,33 @@ def test_a_downgrade_is_enabled_and_cancelled() -> None:
     assert stored_after(enable, downgrade("CANCEL"))[b"downgrade"] == b""
 
 
-@pytest.mark.parametrize(("age_seconds", "taken_ms"), [
-    (0, NOW_MS), (60, NOW_MS - 60_000), (NOW_MS // 1000 + 1, 0), (2**64 - 1, 0)])
+@pytest.mark.parametrize(
+    ("age_seconds", "taken_ms"),
+    [(0, NOW_MS), (60, NOW_MS - 60_000), (NOW_MS // 1000 + 1, 0), (2**64 - 1, 0)],
+)
 def test_a_backup_is_dated_by_the_clock_in_the_log(age_seconds: int, taken_ms: int) -> None:
     assert stored_after(backup(5), backup(age_seconds))[b"backup"] == taken_ms.to_bytes(8, "little")
 
 
-@pytest.mark.parametrize("malformed", [
-    *(downgrade("ENABLE", text) for text in ("", "3.6", "3.6.0\n", "x.6.0", "3" * 99 + ".6.0")),
-    downgrade("VALIDATE", "3.6.0"), downgrade("CANCEL", "3.6.0"),
-    (Kind.DOWNGRADE, b"\x08\x02\xff"), (Kind.RECORD_BACKUP, b"\xff"),
-])
+@pytest.mark.parametrize(
+    "malformed",
+    [
+        *(downgrade("ENABLE", text) for text in ("", "3.6", "3.6.0\n", "x.6.0", "3" * 99 + ".6.0")),
+        downgrade("VALIDATE", "3.6.0"),
+        downgrade("CANCEL", "3.6.0"),
+        (Kind.DOWNGRADE, b"\x08\x02\xff"),
+        (Kind.RECORD_BACKUP, b"\xff"),
+    ],
+)
 def test_a_malformed_request_stores_nothing(malformed: Request) -> None:
     assert not {b"downgrade", b"backup"} & stored_after(malformed, code=Code.MALFORMED).keys()
 
 
 def test_alarms_block_neither() -> None:
-    alarms = [(Kind.ALARM, AlarmRequest(action="ACTIVATE", alarm=alarm).SerializeToString())
-              for alarm in ("NOSPACE", "CORRUPT")]
+    alarms = [
+        (Kind.ALARM, AlarmRequest(action="ACTIVATE", alarm=alarm).SerializeToString())
+        for alarm in ("NOSPACE", "CORRUPT")
+    ]
     stored = stored_after(*alarms, backup(0), downgrade("ENABLE", "3.6.0"))
     assert stored[b"alarms"] and stored[b"backup"] and stored[b"downgrade"]
 

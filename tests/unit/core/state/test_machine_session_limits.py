@@ -22,18 +22,24 @@ from tests.oracle.requests import (
 from tests.support.state_machine import Pair, contents
 from tests.unit.core.state.session_client import Client
 
-REFUSED = PutBatch((Put(b""),) * 40)        # its outcome takes 98 bytes
+REFUSED = PutBatch((Put(b""),) * 40)  # its outcome takes 98 bytes
 
 
 @pytest.mark.quick_cases(1)
 @pytest.mark.parametrize("seed", range(3))
 def test_limits_hold_and_no_sequence_is_executed_twice(seed: int) -> None:
     rng = random.Random(seed)
-    pair = Pair(MemStore(), sessions_per_user=3, sessions=7, bytes_per_session=250,
-                bytes_per_user=400, bytes=900)
+    pair = Pair(
+        MemStore(),
+        sessions_per_user=3,
+        sessions=7,
+        bytes_per_session=250,
+        bytes_per_user=400,
+        bytes=900,
+    )
     sent: list[Group] = []
     following: Counter[int] = Counter()
-    users: dict[int, int] = {}      # by session; user 4 stands for a gateway
+    users: dict[int, int] = {}  # by session; user 4 stands for a gateway
     for step in range(1, 500):
         if not users or rng.random() < 0.06:
             users[step] = rng.randrange(5)
@@ -43,8 +49,13 @@ def test_limits_hold_and_no_sequence_is_executed_twice(seed: int) -> None:
         else:
             session = rng.choice(list(users)[-10:])
             following[session] += 1
-            group = Group([Put(b"%d" % step), *[REFUSED] * rng.randrange(3)], session,
-                          following[session], user=users[session], client=users[session] != 4)
+            group = Group(
+                [Put(b"%d" % step), *[REFUSED] * rng.randrange(3)],
+                session,
+                following[session],
+                user=users[session],
+                client=users[session] != 4,
+            )
             sent.append(group)
         pair.apply([[group]])
         clients = [one for one in pair.model.sessions.values() if not one.gateway]
@@ -83,17 +94,27 @@ def test_at_a_total_the_largest_user_pays() -> None:
     assert modest.send(Put(b"k"), sequence=1).state == 1
 
 
-@pytest.mark.parametrize(("ending", "left"), [
-    (UserChange(Kind.USER_DELETE, pb.AuthUserDeleteRequest(name="al").SerializeToString()),
-     {1, 3, 5}),
-    (UserChange(Kind.USER_CHANGE_PASSWORD,
-                pb.AuthUserChangePasswordRequest(name="al").SerializeToString()), {1, 3, 5}),
-    (EndSessions("al"), {1, 3, 5}),
-    (EndSessions(all=True), {5}),
-    (EndSessions(), {1, 2, 3, 4, 5}),
-    (EndSessions("x" * 600), {1, 2, 3, 4, 5}),
-    (EndSessions("al", all=True), {1, 2, 3, 4, 5}),
-])
+@pytest.mark.parametrize(
+    ("ending", "left"),
+    [
+        (
+            UserChange(Kind.USER_DELETE, pb.AuthUserDeleteRequest(name="al").SerializeToString()),
+            {1, 3, 5},
+        ),
+        (
+            UserChange(
+                Kind.USER_CHANGE_PASSWORD,
+                pb.AuthUserChangePasswordRequest(name="al").SerializeToString(),
+            ),
+            {1, 3, 5},
+        ),
+        (EndSessions("al"), {1, 3, 5}),
+        (EndSessions(all=True), {5}),
+        (EndSessions(), {1, 2, 3, 4, 5}),
+        (EndSessions("x" * 600), {1, 2, 3, 4, 5}),
+        (EndSessions("al", all=True), {1, 2, 3, 4, 5}),
+    ],
+)
 def test_sessions_are_ended(ending: UserChange | EndSessions, left: set[int]) -> None:
     pair = Pair(MemStore())
     for name in ("al", "bo"):

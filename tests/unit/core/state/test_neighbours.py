@@ -75,15 +75,19 @@ def test_a_range_does_not_pass_the_freed_keys_after_it(start: bytes) -> None:
     member.steps(Delete(start + b"b/", start + b"b0"))
     member.free()
     key, end = start + b"a/", start + b"a0"
-    for request in (Txn((), (Put(b"\1mark"), Range(key, end))), Delete(key, end),
-                    Txn((Compare(key, 0, 3, number=99, end=end),), (Put(b"\1mark"),))):
+    for request in (
+        Txn((), (Put(b"\1mark"), Range(key, end))),
+        Delete(key, end),
+        Txn((Compare(key, 0, 3, number=99, end=end),), (Put(b"\1mark"),)),
+    ):
         assert member.steps(request) < FEW_STEPS
 
 
 def test_other_scans_do_not_pass_deleted_entries_after_their_end() -> None:
     member = Member()
-    doomed = [(tree, b"\xff" * 12 + b"%08d" % n)
-              for tree in (TREE_HIST, TREE_AUTH) for n in range(MANY)]
+    doomed = [
+        (tree, b"\xff" * 12 + b"%08d" % n) for tree in (TREE_HIST, TREE_AUTH) for n in range(MANY)
+    ]
     with member.store.begin_write() as txn:
         for revision in range(2, 40):
             key_index.write(txn, revision, 0, b"k", b"")
@@ -107,7 +111,7 @@ def test_long_keys_that_start_alike_take_linear_space_and_time() -> None:
     member.put(b"y", 1)
     flush(member.store)
     before = member.base.cursor_steps
-    for n in range(5):      # freeing folds the changes into the block's counts each time
+    for n in range(5):  # freeing folds the changes into the block's counts each time
         member.steps(Delete(LONG + b"%05d" % n), Put(LONG[:-1] + b"y%d" % (9 - n)))
         member.free()
     assert member.base.cursor_steps - before < 3 * count

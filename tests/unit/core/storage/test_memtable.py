@@ -132,8 +132,7 @@ class Layers(RuleBasedStateMachine):
 
 
 TestLayers = Layers.TestCase
-TestLayers.settings = settings(
-    max_examples=40, stateful_step_count=25)
+TestLayers.settings = settings(max_examples=40, stateful_step_count=25)
 
 
 def test_threads_see_only_whole_commits() -> None:
@@ -197,6 +196,7 @@ def test_a_flushed_table_goes_with_its_last_reader() -> None:
 
 def test_a_reader_that_is_overtaken_starts_again() -> None:
     """L2: two flushes happen after the reader has listed the tables."""
+
     class Overtaken(TableRegistry):
         def __init__(self) -> None:
             super().__init__()
@@ -245,7 +245,7 @@ def test_all_tables_stay_within_the_memory() -> None:
     with pytest.raises(StoreError, match="does not fit"):
         put(writer, **{f"key {n}": bytes(100) for n in range(50_000)})
     assert writer.full
-    assert 15 * MIB < allocated_bytes(registry) <= 16 * MIB + (32 << 10)     # whole pages
+    assert 15 * MIB < allocated_bytes(registry) <= 16 * MIB + (32 << 10)  # whole pages
     assert list(content(reader)) == ["first", "second"]
     flush(writer)
     writer.bypass(lambda: put(writer, third=bytes(20 * MIB)))

@@ -27,8 +27,20 @@ with open(sys.argv[1], "wb", buffering=0) as file, PacedWrites(sys.argv[1]):
 @pytest.mark.skipif(which("strace") is None, reason="strace is not installed")
 def test_each_part_is_written_back_through_another_descriptor(tmp_path: Path) -> None:
     trace = subprocess.run(
-        ["strace", "-e", "trace=write,sync_file_range", sys.executable, "-c", PROGRAM,
-         tmp_path / "file"], capture_output=True, text=True, check=True, timeout=60).stderr
+        [
+            "strace",
+            "-e",
+            "trace=write,sync_file_range",
+            sys.executable,
+            "-c",
+            PROGRAM,
+            tmp_path / "file",
+        ],
+        capture_output=True,
+        text=True,
+        check=True,
+        timeout=60,
+    ).stderr
     _, *parts = re.split(r'write\((\d+), "part"', trace)
     assert len(parts) == 6
     for written, after in zip(parts[::2], parts[1::2], strict=True):
@@ -45,5 +57,5 @@ def test_two_threads_leave_no_timer_or_descriptor(tmp_path: Path) -> None:
     with ThreadPoolExecutor(2) as threads:
         list(threads.map(write, [tmp_path / "a", tmp_path / "b"]))
     assert len(os.listdir("/proc/self/fd")) <= descriptors
-    timers = Path("/proc/self/timers")      # not every kernel has it
+    timers = Path("/proc/self/timers")  # not every kernel has it
     assert not timers.exists() or timers.read_text() == ""

@@ -157,7 +157,9 @@ def test_prev_kv_ends_at_the_compact_revision() -> None:
 def test_filters() -> None:
     site = Site()
     client = created(
-        site, WatchSpec(b"a", noput=True), WatchSpec(b"a", nodelete=True),
+        site,
+        WatchSpec(b"a", noput=True),
+        WatchSpec(b"a", nodelete=True),
         WatchSpec(b"a", noput=True, nodelete=True),
     )
     site.write((b"a", b"1"))
@@ -297,10 +299,12 @@ def test_watch_ids_and_cancel_reasons_match_etcd() -> None:
     a = WatchSpec(b"a")
     assert answer(a) == (0, False, "")
     assert answer(a) == (1, False, "")
-    assert answer(a, 1) == (
-        -1, True, "mvcc: duplicate watch ID provided on the WatchStream")
+    assert answer(a, 1) == (-1, True, "mvcc: duplicate watch ID provided on the WatchStream")
     assert answer(WatchSpec(b"a", start=-3), 7) == (
-        -1, True, "etcdserver: mvcc: required revision has been compacted")
+        -1,
+        True,
+        "etcdserver: mvcc: required revision has been compacted",
+    )
     assert answer(WatchSpec(b"b", b"a")) == (-1, True, "mvcc: watcher range is empty")
     assert answer(WatchSpec(b"b", b"b")) == (-1, True, "mvcc: watcher range is empty")
     assert answer(a, 3) == (3, False, "")
@@ -333,7 +337,10 @@ def test_id_of_a_compacted_watcher_stays_in_use_until_cancelled() -> None:
     client.watch(WatchSpec(b"a"), 5)
     site.settle()
     assert [(r.created, r.canceled) for r in client.read()] == [
-        (True, True), (False, True), (True, False)]
+        (True, True),
+        (False, True),
+        (True, False),
+    ]
 
 
 def test_malformed_request_or_request_flood_closes_the_stream() -> None:
@@ -409,9 +416,12 @@ class Chaos:
     def __init__(self, seed: int) -> None:
         r = self.random = random.Random(seed)
         self.site = Site(
-            limit=r.choice([200, 2_000, 100_000]), slice_work=r.choice([20, 200, 10_000]),
-            slice_bytes=r.choice([100, 5_000, 1 << 18]), fragment_bytes=r.choice([300, 1 << 20]),
-            progress_us=1_000_000, seed=seed,
+            limit=r.choice([200, 2_000, 100_000]),
+            slice_work=r.choice([20, 200, 10_000]),
+            slice_bytes=r.choice([100, 5_000, 1 << 18]),
+            fragment_bytes=r.choice([300, 1 << 20]),
+            progress_us=1_000_000,
+            seed=seed,
         )
         self.clients = [Client(self.site) for _ in range(r.randint(1, 5))]
         self.compacted = 0
@@ -423,18 +433,25 @@ class Chaos:
         r, key, end = self.random, self.key(), self.key()
         head = self.site.writer.history.revision
         return WatchSpec(
-            key, r.choice([b"", b"\0", end if end > key else b""]),
-            start=r.choice([0, 0, r.randint(1, head + 5),
-                            max(1, self.compacted + r.randint(-2, 2))]),
-            prev_kv=r.random() < 0.4, noput=r.random() < 0.1, nodelete=r.random() < 0.1,
-            fragment=r.random() < 0.3, progress_notify=r.random() < 0.2,
+            key,
+            r.choice([b"", b"\0", end if end > key else b""]),
+            start=r.choice(
+                [0, 0, r.randint(1, head + 5), max(1, self.compacted + r.randint(-2, 2))]
+            ),
+            prev_kv=r.random() < 0.4,
+            noput=r.random() < 0.1,
+            nodelete=r.random() < 0.1,
+            fragment=r.random() < 0.3,
+            progress_notify=r.random() < 0.2,
         )
 
     def write(self) -> None:
         r = self.random
         for _ in range(r.choice([1, 1, 3, 30])):
-            ops = {self.key(): r.choice([None, b"", b"v" * r.choice([1, 30, 400])])
-                   for _ in range(r.choice([1, 1, 2, 6]))}
+            ops = {
+                self.key(): r.choice([None, b"", b"v" * r.choice([1, 30, 400])])
+                for _ in range(r.choice([1, 1, 2, 6]))
+            }
             self.site.writer.write(*ops.items())
         self.site.commit()
 
@@ -494,13 +511,23 @@ def test_random_histories(seed: int) -> None:
 def test_overlapping_ranges_do_not_multiply_the_memory_of_a_revision() -> None:
     site = Site(slice_work=1_000_000)
     created(site, *(WatchSpec(b"a", b"b%d" % n, noput=True) for n in range(3000)))
-    client = created(site, PREFIX, PREFIX, WatchSpec(b"a0010", b"a0020"), WatchSpec(b"a0007"),
-                     WatchSpec(b"a2900", b"\0", prev_kv=True))
+    client = created(
+        site,
+        PREFIX,
+        PREFIX,
+        WatchSpec(b"a0010", b"a0020"),
+        WatchSpec(b"a0007"),
+        WatchSpec(b"a2900", b"\0", prev_kv=True),
+    )
     written = [b"a%04d" % (n * 7919 % 3000) for n in range(3000)]
     site.write(*((key, b"v") for key in written))
     before = memory([os.getpid()]).rss
     while site.turn():
-        assert memory([os.getpid()]).rss - before < 40 << 20       # all hits would take 69 MiB
+        assert memory([os.getpid()]).rss - before < 40 << 20  # all hits would take 69 MiB
     assert {r.watch_id: keys(r) for r in client.read()} == {
-        0: written, 1: written, 2: [key for key in written if b"a0010" <= key < b"a0020"],
-        3: [b"a0007"], 4: [key for key in written if key >= b"a2900"]}
+        0: written,
+        1: written,
+        2: [key for key in written if b"a0010" <= key < b"a0020"],
+        3: [b"a0007"],
+        4: [key for key in written if key >= b"a2900"],
+    }

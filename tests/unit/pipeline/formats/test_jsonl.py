@@ -12,32 +12,40 @@ from tests.unit.pipeline.reading import DATA, pairs, read_text
 
 def test_sample() -> None:
     assert pairs(read_text((DATA / "records.jsonl").read_bytes(), "a.jsonl", override=True)) == {
-        b"plain": b"text", b"order": b"fields in any order", b"again": b"second", b"empty": b"",
-        b"binary": b"\0\xff\1\2", "unicode/\u00e9\U0001f600".encode(): b"\0\n\"\xc3\xa9",
+        b"plain": b"text",
+        b"order": b"fields in any order",
+        b"again": b"second",
+        b"empty": b"",
+        b"binary": b"\0\xff\1\2",
+        "unicode/\u00e9\U0001f600".encode(): b'\0\n"\xc3\xa9',
     }
 
 
-@pytest.mark.parametrize(("line", "reason"), [
-    (b'{"key":"a"}', "neither `value` nor `value_b64`"),
-    (b'{"value":"a"}', "neither `key` nor `key_b64`"),
-    (b'{"key":"","value":"a"}', "key is empty"),
-    (b'{"key":1,"value":"a"}', "Expected `str`"),
-    (b'{"key":"a","value":1}', "Expected `str"),
-    (b'{"key":"a","value":null}', "Expected `str"),
-    (b'{"key":"a","value":"b","value_b64":"aGk="}', "has both"),
-    (b'{"key":"a","value":"b","lease":7}', "unknown field `lease`"),
-    (b'{"key":"a","value_b64":"?"}', "base64"),
-    (b'{"key":"a","value":"b"', "not JSON"),
-    (b'{"key":"a","value":"b"}{"key":"c","value":"d"}', "not JSON"),
-    (b'{"key":"a",', "not JSON"),
-    (b'["a","b"]', "not a record"),
-    (b"hello", "not JSON"),
-    (b'{"key":"a","value":"\xff"}', "not JSON"),
-    (b'{"key":"a","value":"\\ud800"}', "not JSON"),
-    (b"\x7fELF\x02\x01\x00\x00", "binary data"),
-    (b'{"key":"a","key_b64":"YQ==","value":"b"}', "has both"),
-    (b'{"key":"a","value":"%s"}' % (b"v" * (3 << 19)), "at most 1572864"),
-], ids=lambda item: repr(item)[:40])
+@pytest.mark.parametrize(
+    ("line", "reason"),
+    [
+        (b'{"key":"a"}', "neither `value` nor `value_b64`"),
+        (b'{"value":"a"}', "neither `key` nor `key_b64`"),
+        (b'{"key":"","value":"a"}', "key is empty"),
+        (b'{"key":1,"value":"a"}', "Expected `str`"),
+        (b'{"key":"a","value":1}', "Expected `str"),
+        (b'{"key":"a","value":null}', "Expected `str"),
+        (b'{"key":"a","value":"b","value_b64":"aGk="}', "has both"),
+        (b'{"key":"a","value":"b","lease":7}', "unknown field `lease`"),
+        (b'{"key":"a","value_b64":"?"}', "base64"),
+        (b'{"key":"a","value":"b"', "not JSON"),
+        (b'{"key":"a","value":"b"}{"key":"c","value":"d"}', "not JSON"),
+        (b'{"key":"a",', "not JSON"),
+        (b'["a","b"]', "not a record"),
+        (b"hello", "not JSON"),
+        (b'{"key":"a","value":"\xff"}', "not JSON"),
+        (b'{"key":"a","value":"\\ud800"}', "not JSON"),
+        (b"\x7fELF\x02\x01\x00\x00", "binary data"),
+        (b'{"key":"a","key_b64":"YQ==","value":"b"}', "has both"),
+        (b'{"key":"a","value":"%s"}' % (b"v" * (3 << 19)), "at most 1572864"),
+    ],
+    ids=lambda item: repr(item)[:40],
+)
 def test_bad_line(line: bytes, reason: str) -> None:
     data = b'{"key":"x","value":"1"}\r\n \n' + line + b'\n{"key":"y","value":"2"}'
     contents = read_text(data, "a.jsonl", prefix=b"p/")

@@ -51,11 +51,13 @@ class Busy:
         self.fetches: list[Fetch] = []
         self.loop = Mock(now=0.0, clock_us=int, after=lambda _, call: self.soon.append(call))
         outside = Mock(
-            counters=Mock(get=lambda _: 0), open_database=partial(open_for_write, self.folder),
+            counters=Mock(get=lambda _: 0),
+            open_database=partial(open_for_write, self.folder),
             machine=lambda store: Machine(store, 1, 1),
-            builder=partial(GenerationBuilder, copiers()))
+            builder=partial(GenerationBuilder, copiers()),
+        )
         self.applier = Applier(Mock(config=Config(scrub_period=0)), self.loop, outside)
-        self.applier.consensus.send = self.on_frame     # type: ignore[method-assign,assignment]
+        self.applier.consensus.send = self.on_frame  # type: ignore[method-assign,assignment]
         self.applier.defrag.debt.allowance = ALLOWANCE_BYTES
 
     @property
@@ -111,8 +113,11 @@ def busy(tmp_path: Path) -> Iterator[Busy]:
     made.applier.stop()
 
 
-@pytest.mark.parametrize("requests", [puts(), puts(5000)[:20], [*puts(0), Delete(b"\0", b"\0")]],
-                         ids=["small values", "large values", "deletes"])
+@pytest.mark.parametrize(
+    "requests",
+    [puts(), puts(5000)[:20], [*puts(0), Delete(b"\0", b"\0")]],
+    ids=["small values", "large values", "deletes"],
+)
 def test_a_compaction_is_freed_before_the_next_one(busy: Busy, requests: list[Request]) -> None:
     used = []
     for _ in range(5):
@@ -152,7 +157,7 @@ def test_freeing_goes_on_beside_requests_that_store_nothing(busy: Busy) -> None:
 def test_a_defragmentation_catches_up_and_frees_meanwhile(busy: Busy) -> None:
     busy.write(puts())
     done = busy.start_copy()
-    busy.loop.now += 60     # the copy takes long, so the writes during it owe nothing
+    busy.loop.now += 60  # the copy takes long, so the writes during it owe nothing
     for _ in range(8):
         for _ in range(5):
             busy.write(puts())
@@ -174,7 +179,7 @@ def test_a_copy_that_has_nearly_caught_up_ends_at_once(busy: Busy) -> None:
     done = busy.start_copy()
     busy.write([Put(b"a")])
     busy.finish_copy()
-    busy.turns = 0      # two writes get ahead of the first chunk
+    busy.turns = 0  # two writes get ahead of the first chunk
     for _ in range(3):
         busy.write([Put(b"a")])
     assert done.called
@@ -201,7 +206,7 @@ def test_freeing_continues_after_a_full_disk(busy: Busy) -> None:
     busy.write(puts())
     busy.write(puts())
     busy.compact()
-    busy.loop.now += 60     # recent writes would throttle it
+    busy.loop.now += 60  # recent writes would throttle it
     state, machine = busy.applier.state, busy.machine
     state.machine = Mock(free_some=Mock(side_effect=DiskFullError("full")))
     assert busy.applier.freeing.on_idle()

@@ -73,7 +73,7 @@ def test_a_defragmentation_starts_after_its_own_flush(opened: Opened) -> None:
     apply(opened, 2)
     defrag.request(done)
     defrag.request(done)
-    opened.flusher.poll()       # calls back for the abandoned request
+    opened.flusher.poll()  # calls back for the abandoned request
     opened.flusher.flush_now()
     opened.flusher.poll()
     assert flushed == [2] and done.call_count == 3
@@ -105,8 +105,17 @@ def test_a_full_disk_ends_the_build_but_not_the_applier(step: str) -> None:
     new.opened.flusher.disk_full = full if step == "flush" else None
     new.apply.side_effect = builder.switch.side_effect = full
     defrag = Defragmenter(
-        state, Mock(now=0.0), Mock(), Mock(), Mock(), bool, [done], Phase.CATCHING_UP,
-        builder=builder, new=new)
+        state,
+        Mock(now=0.0),
+        Mock(),
+        Mock(),
+        Mock(),
+        bool,
+        [done],
+        Phase.CATCHING_UP,
+        builder=builder,
+        new=new,
+    )
     if step == "large entry":
         defrag.new.entries_max = None
         defrag.on_fetched(encode_entries([(6, 1, 0, b"")]))
@@ -137,14 +146,23 @@ def test_the_copy_takes_only_the_entries_that_follow_it() -> None:
     state.machine.applied_index, new.machine.applied_index = 7, 5
     new.opened.flusher.disk_full, new.apply.side_effect = None, MustWaitError
     defrag = Defragmenter(
-        state, Mock(now=0.0), Mock(), Mock(), Mock(), bool, [done], Phase.CATCHING_UP,
-        builder=builder, new=new)
+        state,
+        Mock(now=0.0),
+        Mock(),
+        Mock(),
+        Mock(),
+        bool,
+        [done],
+        Phase.CATCHING_UP,
+        builder=builder,
+        new=new,
+    )
     for index in (5, 7):
         defrag.on_fetched(encode_entries([(index, 1, 0, b"")]))
     new.apply.assert_not_called()
     defrag.on_fetched(encode_entries([(6, 1, 0, b"")]))
     assert defrag.phase is Phase.CATCHING_UP and not done.called, "the entry has to be repeated"
-    defrag.on_fetched(b"")      # the log was cut
+    defrag.on_fetched(b"")  # the log was cut
     defrag.on_fetched(encode_entries([(6, 1, 0, b"")]))
     assert done.call_args.args[0] == Code.UNAVAILABLE
     assert new.apply.call_count == 1 and builder.abandon.called and not builder.switch.called
@@ -154,7 +172,7 @@ def test_the_copy_takes_only_the_entries_that_follow_it() -> None:
 def test_a_snapshot_without_a_copier_is_reported_and_leaves_no_file(
     opened: Opened, monkeypatch: pytest.MonkeyPatch, listens: bool
 ) -> None:
-    monkeypatch.chdir(opened.root)      # a socket's path must be short
+    monkeypatch.chdir(opened.root)  # a socket's path must be short
 
     def new_copy(opened: Opened, file: int, send_rate: int) -> SnapshotCopy:
         with socket.socket(socket.AF_UNIX, socket.SOCK_SEQPACKET) as supervisor:

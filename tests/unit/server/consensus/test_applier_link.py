@@ -25,11 +25,11 @@ class Harness:
         self.log: list[Entry] = []
         self.pending = Pending()
         self.applied: list[bytes] = []
-        self.frames: list[tuple[int, int]] = []   # commit index and entry count of each frame
+        self.frames: list[tuple[int, int]] = []  # commit index and entry count of each frame
         self.retries: list[object] = []
         loop = SimpleNamespace(turn_within=self.later, now=0.0)
-        self.link = ApplierLink(self, loop)   # type: ignore[arg-type]
-        self.peer = self.link.peer = SimpleNamespace(backlog=0)   # type: ignore[assignment]
+        self.link = ApplierLink(self, loop)  # type: ignore[arg-type]
+        self.peer = self.link.peer = SimpleNamespace(backlog=0)  # type: ignore[assignment]
         self.committed = 0
 
     @property
@@ -37,7 +37,7 @@ class Harness:
         return len(self.log)
 
     def entries(self, lo: int, hi: int, _: int) -> list[tuple[int, int, int, bytes]]:
-        return [tuple(entry) for entry in self.log[lo - 1 : hi - 1]]   # type: ignore[misc]
+        return [tuple(entry) for entry in self.log[lo - 1 : hi - 1]]  # type: ignore[misc]
 
     def later(self, *call: object) -> None:
         self.retries.append(call)
@@ -57,13 +57,13 @@ class Harness:
 
     def append(self, first: int, term: int, data: list[bytes], small: bool) -> None:
         """Appends the entries of a Ready, replacing the log from index `first` on."""
-        new = [Entry(first + i, term, 0, d) for i, d in enumerate(data)]   # type: ignore[arg-type]
+        new = [Entry(first + i, term, 0, d) for i, d in enumerate(data)]  # type: ignore[arg-type]
         del self.log[first - 1 :]
         self.log += new
         self.link.offer(new, small)
 
     def feed(self) -> None:
-        self.link.feed(self, self.committed)   # type: ignore[arg-type]
+        self.link.feed(self, self.committed)  # type: ignore[arg-type]
 
     def check(self) -> None:
         assert self.applied == [entry.data for entry in self.log[: len(self.applied)]]
@@ -73,7 +73,7 @@ class Harness:
 def test_entries_wait_in_the_log_while_the_applier_holds_too_many() -> None:
     harness = Harness()
     harness.append(1, 1, [bytes(QUEUE_BYTES)], False)
-    harness.append(1, 2, [bytes(QUEUE_BYTES)], False)   # a replaced entry no longer counts
+    harness.append(1, 2, [bytes(QUEUE_BYTES)], False)  # a replaced entry no longer counts
     harness.append(2, 2, [b"two"], False)
     harness.committed = 2
     harness.feed()
@@ -180,7 +180,7 @@ def test_only_the_committed_log_is_applied(seed: int) -> None:
             count += len(data)
             harness.append(first, term, data, rng.random() < 0.8)
         elif what > 0.97:
-            harness.pending.clear()   # a new applier connects
+            harness.pending.clear()  # a new applier connects
             harness.link.resume_after(len(harness.applied))
         elif what > 0.9:
             harness.peer.backlog = harness.link.backlog_max - harness.peer.backlog

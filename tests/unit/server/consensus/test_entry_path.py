@@ -66,11 +66,21 @@ TAG = re.compile(rb"<(\d+)>")
 
 def tagged(tag: int, size: int = 10) -> bytes:
     """Returns a proposal that shows up in `Member.tags` once it is committed."""
-    return build_batch([{
-        "flags": 0, "user": 0, "session": 0, "sequence": 0, "lowest": 0, "member": 1,
-        "incarnation": 2, "slot": tag,
-        "requests": [(Kind.PUT, b"<%d>" % tag + b"." * size)],
-    }])
+    return build_batch(
+        [
+            {
+                "flags": 0,
+                "user": 0,
+                "session": 0,
+                "sequence": 0,
+                "lowest": 0,
+                "member": 1,
+                "incarnation": 2,
+                "slot": tag,
+                "requests": [(Kind.PUT, b"<%d>" % tag + b"." * size)],
+            }
+        ]
+    )
 
 
 class Member:
@@ -85,7 +95,8 @@ class Member:
         os.makedirs(layout.wal)
         self.counters = SharedCounters(layout.counters, create=True)
         config = Config(
-            heartbeat_interval=heartbeat, election_timeout=20 * heartbeat,
+            heartbeat_interval=heartbeat,
+            election_timeout=20 * heartbeat,
             listen_peer_urls=founders[number].peer_urls,
         )
         start = Start(
@@ -108,8 +119,8 @@ class Member:
         self.pending = Pending()
         self.applied = 0
         self.tags: list[int] = []
-        self.lags = False       # the applier leaves committed entries waiting
-        self.responses: dict[int, bytes] = {}   # the last other frame of each kind
+        self.lags = False  # the applier leaves committed entries waiting
+        self.responses: dict[int, bytes] = {}  # the last other frame of each kind
         self.thread.start()
 
     def call(self, work: Callable[[], object]) -> None:
@@ -135,7 +146,7 @@ class Member:
         for peer in net._peers.values():
             for io in (peer.urgent, peer.bulk):
                 writable.append(io.socket.poll(0, zmq.POLLOUT))
-                io.used = True      # the poll may have consumed an edge-triggered event
+                io.used = True  # the poll may have consumed an edge-triggered event
         self.consensus.starts.on_tick()
         if len(writable) == 4 and all(writable) and len(self.consensus.members.admitted) == 2:
             connected.set()
@@ -210,7 +221,8 @@ class Members:
             started = Event()
             member.call(lambda: (node.campaign(), started.set()))  # noqa: B023
             self.until(
-                lambda: started.is_set() and node.role in (RaftRole.LEADER, RaftRole.FOLLOWER))  # noqa: B023
+                lambda: started.is_set() and node.role in (RaftRole.LEADER, RaftRole.FOLLOWER)
+            )  # noqa: B023
 
     def leader(self) -> Member:
         self.until(lambda: any(member.leads() for member in self.all))
@@ -228,7 +240,7 @@ def members(
     monkeypatch.setattr(consensus, "SPARES_SECONDS", 1e3)
     monkeypatch.setattr(consensus, "TICK_MS_MAX", request.param)
     interval = sys.getswitchinterval()
-    sys.setswitchinterval(1e-4)     # switch threads often to expose races
+    sys.setswitchinterval(1e-4)  # switch threads often to expose races
     made = Members(tmp_path, request.param)
     yield made
     for member in made.all:
@@ -247,7 +259,7 @@ def test_every_member_receives_the_same_entries(members: Members) -> None:
         at = followers[0] if tag % 37 == 5 else leader
         at.propose(tag, 20_000 if tag % 41 == 7 else tag)
         if tag % 23 == 3:
-            continue   # the next proposal follows immediately
+            continue  # the next proposal follows immediately
         if tag % 29 == 11:
             leader.report_applied()
         # The client of a single put continues once the leader has applied it.
@@ -335,11 +347,11 @@ def test_a_keep_alive_waits_for_a_grant_that_only_a_follower_has_applied(members
     members.until(lambda: all(member.tags == [1] for member in members.all))
     send(Frame.LEASES, LeaseChanges(leader.applied, 0, b"").encode())
     leader.lags = True
-    follower.propose(2)     # stands for the grant
+    follower.propose(2)  # stands for the grant
     members.until(lambda: follower.tags == [1, 2])
     lease, ttl, granted = 7, 60, 1
     send(Frame.KEEP_ALIVE, LeaseQuery(1, struct.pack("<q", lease)).encode())
-    for number in (1, 2):   # the second read index's quorum round follows that of the keep-alive
+    for number in (1, 2):  # the second read index's quorum round follows that of the keep-alive
         send(Frame.READ_INDEX, ReadIndex(number).encode())
         members.until(lambda: leader.responses.pop(Frame.READ_INDEX_OK, None) is not None)
     row = struct.pack("<QQqqQ", follower.applied, lease, ttl, 0, granted)

@@ -58,8 +58,12 @@ def test_diverged_members_are_found_in_random_histories() -> None:
         hashes = {}
         for member in voters:
             at = end - rng.randrange(40)
-            known = {i for s in (0, 5, 10, 15) for i in
-                     [(at >> s << s) - (n << s) for n in range(32)] if i > 0}
+            known = {
+                i
+                for s in (0, 5, 10, 15)
+                for i in [(at >> s << s) - (n << s) for n in range(32)]
+                if i > 0
+            }
             hashes[member] = {
                 i: hash((i, member if member in corrupt and i >= diverged_at else 0)) for i in known
             }

@@ -27,22 +27,27 @@ class Retention:
         monkeypatch.setattr(log_retention, "LAGGING_BYTES", KEPT)
         self.sent_from: int | None = None
         self.node: Any = SimpleNamespace(
-            id=MemberID(1), configuration=Configuration((MemberID(1), MemberID(2))),
+            id=MemberID(1),
+            configuration=Configuration((MemberID(1), MemberID(2))),
             progress={},
         )
         self.now = 100.0
         wal: Any = SimpleNamespace(first_index=1, sizes=lambda _: ())
         start: Any = SimpleNamespace(config=SimpleNamespace(snapshot_send_rate_bytes=0))
         loop: Any = self
-        members = MemberLinks(loop, lambda: None, lambda _: None)   # type: ignore[arg-type,return-value]
+        members = MemberLinks(loop, lambda: None, lambda _: None)  # type: ignore[arg-type,return-value]
         self.clock_us = lambda: int(self.now * 1e6)
-        members.net = object()   # type: ignore[assignment]
+        members.net = object()  # type: ignore[assignment]
         members.last_seen[2] = self.now
         unused: Any = None
         self.snapshots = SnapshotTransfers(
-            start, loop, self.node, wal, members, unused, unused, unused)
-        monkeypatch.setattr(self.snapshots, "keep_from", lambda keep: (
-            keep if self.sent_from is None else min(keep, self.sent_from)))
+            start, loop, self.node, wal, members, unused, unused, unused
+        )
+        monkeypatch.setattr(
+            self.snapshots,
+            "keep_from",
+            lambda keep: keep if self.sent_from is None else min(keep, self.sent_from),
+        )
         self.disk: Any = SimpleNamespace(has_ample_space=True)
         self.log = LogRetention(self.node, wal, members, self.snapshots, self.disk)
         self.last = 0
@@ -75,7 +80,7 @@ def test_the_log_is_kept_for_a_lagging_member_up_to_a_limit(
     behind: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     retention = Retention(monkeypatch)
-    retention.log.tail_bytes = KEPT // 16      # kept even if no member needs it
+    retention.log.tail_bytes = KEPT // 16  # kept even if no member needs it
     retention.log.step_bytes = KEPT // 128
     for _ in range(100):
         retention.append(1000)
@@ -101,7 +106,7 @@ def test_the_limit_grows_with_the_size_of_a_snapshot(
     retention.append(1000)
     retention.need(1)
     retention.snapshots.fed[2] = 10 * KEPT
-    retention.snapshots.transfers[2] = None   # type: ignore[assignment]
+    retention.snapshots.transfers[2] = None  # type: ignore[assignment]
     for _ in range(15_000):
         retention.append(1000)
         retention.kept()
@@ -110,7 +115,7 @@ def test_the_limit_grows_with_the_size_of_a_snapshot(
     assert retention.kept() <= KEPT // 1000 + 300
     retention.disk.has_ample_space = True
     retention.snapshots.transfers.clear()
-    assert retention.kept() == retention.last - 1   # the member now catches up from the log
+    assert retention.kept() == retention.last - 1  # the member now catches up from the log
     retention.now += SILENT_SECONDS + 1
     assert retention.kept() <= KEPT // 1000 + 300 and not retention.snapshots.fed
 

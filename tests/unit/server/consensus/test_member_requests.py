@@ -40,7 +40,8 @@ class Leader:
         self.links.net.reply = self.on_response
         start = Mock(config=config or Config(), member=ONE, founders=())
         self.membership = Membership(
-            start, self.loop, self.node, Mock(), [], self.links, self.starts, Mock(), self.end)
+            start, self.loop, self.node, Mock(), [], self.links, self.starts, Mock(), self.end
+        )
         rows = [Member(id, f"m{id}", (f"http://m{id}:1",)) for id in self.cluster.members]
         self.membership.table = MemberTable.of(rows)._replace(removed=frozenset({REMOVED}))
         self.membership.on_role()
@@ -76,18 +77,21 @@ def test_a_deposed_leader_confirms_only_a_change_that_was_committed(replicated: 
     index = leader.node.log.last_index
     leader.cluster.stabilize()
     leader.depose()
-    leader.membership.on_role()     # a further change of leader
+    leader.membership.on_role()  # a further change of leader
     leader.report_applied()
     assert leader.node.log.committed >= index
     assert (4 in leader.node.configuration.members()) == replicated
     assert leader.codes == [Code.OK if replicated else Code.LEADER_CHANGED]
 
 
-@pytest.mark.parametrize(("asked", "code"), [
-    (change(MemberOp.ADD, TWO), Code.MEMBER_EXIST),
-    (change(MemberOp.ADD, REMOVED), Code.MEMBER_EXIST),
-    (change(MemberOp.UPDATE, TWO, "http://m3:1"), Code.PEER_URL_EXIST),
-])
+@pytest.mark.parametrize(
+    ("asked", "code"),
+    [
+        (change(MemberOp.ADD, TWO), Code.MEMBER_EXIST),
+        (change(MemberOp.ADD, REMOVED), Code.MEMBER_EXIST),
+        (change(MemberOp.UPDATE, TWO, "http://m3:1"), Code.PEER_URL_EXIST),
+    ],
+)
 def test_ids_and_addresses_stay_unique(asked: ChangeMember, code: Code) -> None:
     leader = Leader()
     leader.ask(asked)
@@ -157,7 +161,7 @@ def test_a_member_that_is_too_old_stops_but_keeps_its_directory_usable() -> None
 
 def test_a_member_that_finds_an_unknown_start_of_itself_is_fenced() -> None:
     leader = Leader()
-    leader.membership.start.incarnation = 1     # type: ignore[misc]
+    leader.membership.start.incarnation = 1  # type: ignore[misc]
     leader.starts.own().includes.return_value = False
     leader.report_applied()
     leader.end.assert_called_once_with(EXIT_FATAL)
@@ -181,5 +185,5 @@ def test_a_transfer_that_does_not_finish_times_out() -> None:
     leader.loop.now += leader.membership.timeout + 1
     with patch.object(leader.membership, "publish"):
         leader.membership.on_tick()
-    leader.ask(change(MemberOp.MOVE_LEADER, THREE))     # is no longer refused
+    leader.ask(change(MemberOp.MOVE_LEADER, THREE))  # is no longer refused
     assert leader.codes == [Code.TRANSFER_TIMEOUT] and leader.node.transferee == THREE

@@ -52,8 +52,9 @@ def test_start_count_of_a_member_is_kept_until_it_is_removed() -> None:
 def restarted(*configuration: int) -> Any:
     """Returns the membership of founder 3 before its applier has reported a table."""
     links = Mock(handlers={}, admitted=set())
-    node = Mock(configuration=Configuration(tuple(map(MemberID, configuration))),
-                configuration_index=7)
+    node = Mock(
+        configuration=Configuration(tuple(map(MemberID, configuration))), configuration_index=7
+    )
     start = Mock(config=Config(), member=3, founders=[Founder(id, "", ()) for id in IDS])
     return Membership(start, Mock(), node, Mock(), [], links, Mock(known={}), Mock(), Mock())
 

@@ -30,10 +30,18 @@ def nets(start: int) -> tuple[PeerSockets, PeerSockets]:
 def test_removed_members_and_old_copies_learn_why_they_are_rejected() -> None:
     for removed, starts, kind, reason in (
         (frozenset({2}), {}, PeerFrame.REMOVED, b"permanently removed from the cluster"),
-        (frozenset[int](), {2: incarnation_of(4, 5)}, PeerFrame.OLD_COPY,
-         b"was started 3 times, the cluster knows of 4"),
-        (frozenset[int](), {2: incarnation_of(3, 5)}, PeerFrame.OLD_COPY,
-         b"was started 3 times, and so was another copy"),
+        (
+            frozenset[int](),
+            {2: incarnation_of(4, 5)},
+            PeerFrame.OLD_COPY,
+            b"was started 3 times, the cluster knows of 4",
+        ),
+        (
+            frozenset[int](),
+            {2: incarnation_of(3, 5)},
+            PeerFrame.OLD_COPY,
+            b"was started 3 times, and so was another copy",
+        ),
     ):
         one, two = nets(incarnation_of(3, 6))
         try:

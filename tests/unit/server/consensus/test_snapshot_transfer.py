@@ -86,9 +86,7 @@ class Net:
     def offer(self, name: FileName, content: bytes, rate: int = 0) -> None:
         self.disk.expected[name] = content
         self.content = content
-        self.sender = Sender(
-            name, lambda at, n: content[at : at + n], self.now, rate, CHUNK, 4
-        )
+        self.sender = Sender(name, lambda at, n: content[at : at + n], self.now, rate, CHUNK, 4)
 
     def restart_receiver(self) -> None:
         self.disk.jobs.clear()

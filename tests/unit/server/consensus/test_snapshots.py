@@ -66,8 +66,15 @@ def transfers() -> Any:
     node.snapshot_at.return_value = OFFER.snapshot
     folder.outgoing.return_value.name = NAME
     return SnapshotTransfers(
-        Mock(config=Config()), Mock(clock_us=int), node, Mock(first_index=1), Mock(handlers={}),
-        Mock(quarantined=False), Mock(), folder)
+        Mock(config=Config()),
+        Mock(clock_us=int),
+        node,
+        Mock(first_index=1),
+        Mock(handlers={}),
+        Mock(quarantined=False),
+        Mock(),
+        folder,
+    )
 
 
 def report_made(transfers: Any) -> None:
@@ -145,16 +152,18 @@ def test_raft_sees_a_snapshot_only_while_its_file_is_whole(transfers: Any) -> No
     report_received(transfers, Finished(NAME))
     assert not transfers.may_step(Mock(snapshot=Mock(index=60, term=2)))
     assert transfers.may_step(OFFER)
-    transfers.counters.get.return_value = 60    # the applied index
+    transfers.counters.get.return_value = 60  # the applied index
     transfers.on_tick()
     transfers.thread.discard.assert_not_called()
-    transfers.turn_ended()      # Raft has declined it
+    transfers.turn_ended()  # Raft has declined it
     transfers.on_tick()
     assert transfers.thread.discard.called and not transfers.may_step(OFFER)
 
 
-@pytest.mark.parametrize(("floor", "committed", "matches", "installs"), [
-    (60, 60, True, True), (61, 70, True, False), (50, 59, True, False), (50, 70, False, False)])
+@pytest.mark.parametrize(
+    ("floor", "committed", "matches", "installs"),
+    [(60, 60, True, True), (61, 70, True, False), (50, 59, True, False), (50, 70, False, False)],
+)
 def test_a_repair_installs_only_a_snapshot_of_the_committed_log(
     transfers: Any, floor: int, committed: int, matches: bool, installs: bool
 ) -> None:

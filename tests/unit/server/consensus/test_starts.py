@@ -42,14 +42,18 @@ class Network:
 
         self.stop(member)
         links = MemberLinks(self.loop, Mock(), Mock())
-        links.net = Mock(send=send, reached=lambda: [m for m in self.up if m != member],
-                         reply=lambda frame, *rest: send(frame.sender, *rest))
+        links.net = Mock(
+            send=send,
+            reached=lambda: [m for m in self.up if m != member],
+            reply=lambda frame, *rest: send(frame.sender, *rest),
+        )
         links.handlers[PeerFrame.OLD_COPY] = lambda _: self.refuse(member)
         layout = Layout(str(self.folder / str(member)), "")
         layout.memtables.close()
         Path(layout.member).mkdir(parents=True, exist_ok=True)
-        start = Mock(member=member, incarnation=incarnation_after(starts), starts=starts,
-                     config=Config())
+        start = Mock(
+            member=member, incarnation=incarnation_after(starts), starts=starts, config=Config()
+        )
         node = Mock(configuration=Configuration(tuple(map(MemberID, (1, 2, 3)))), sole=False)
         self.up[member] = Starts(start, self.loop, node, links, StartFiles(layout))
         return self.up[member]
@@ -92,7 +96,7 @@ def net(tmp_path: Path) -> Any:
 def test_a_copy_is_admitted_by_nobody_if_one_member_knows(net: Network, unseen: int) -> None:
     copy = net.start(3, b"1111" + b"copy" * unseen)
     net.silent = 1
-    net.tick(60)        # The wait begins with the first response.
+    net.tick(60)  # The wait begins with the first response.
     net.tick(2.5)
     assert copy.waiting and copy.checked == {2}
     net.silent = 0

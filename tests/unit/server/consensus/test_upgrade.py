@@ -39,18 +39,19 @@ class Three:
 
     def __init__(self, patch: pytest.MonkeyPatch) -> None:
         self.patch = patch
-        self.reads = dict.fromkeys(TABLE.members, NEW)      # 0: it is down
+        self.reads = dict.fromkeys(TABLE.members, NEW)  # 0: it is down
         self.loop: Any = SimpleNamespace(now=0.0)
         self.frames: deque[tuple[int, Incoming]] = deque()
         self.files: dict[int, Any] = {n: Files() for n in self.reads}
         self.members: dict[int, Any] = {}
-        self.failures: dict[int, bytes] = {}        # of the rehearsals
-        self.busy: set[int] = set()                 # members whose applier does not respond
+        self.failures: dict[int, bytes] = {}  # of the rehearsals
+        self.busy: set[int] = set()  # members whose applier does not respond
         self.rehearsals: dict[int, Rehearsal] = {}
         for n in self.reads:
             node: Any = SimpleNamespace(id=n, leader=1, term=5)
-            links: Any = SimpleNamespace(handlers={}, last_seen=self.reads,
-                                         send=partial(self.send, n))
+            links: Any = SimpleNamespace(
+                handlers={}, last_seen=self.reads, send=partial(self.send, n)
+            )
             applier: Any = SimpleNamespace(send=partial(self.send_to_applier, n))
             self.members[n] = Upgrade(self.loop, node, links, self.files[n], applier)
 
@@ -102,7 +103,7 @@ def test_a_member_that_goes_back_or_down_stops_it(
     three: Three, steps: int, reads: int, why: str
 ) -> None:
     for _ in range(steps):
-        assert three.step() is None     # it has passed the check
+        assert three.step() is None  # it has passed the check
     three.reads[3] = reads
     assert three.finish().refusal.startswith(f"member n3 (3) {why}")
     assert three.recorded() == [OLD] * 3
@@ -121,7 +122,7 @@ def test_an_old_leader_names_itself(three: Three) -> None:
 def test_responses_of_an_earlier_term_do_not_count(three: Three) -> None:
     assert three.finish() == Verdict(NEW)
     for member in three.members.values():
-        member.node.term += 2       # another leader may have taken the records back
+        member.node.term += 2  # another leader may have taken the records back
     three.reads[2] = OLD
     assert "member n2 " in three.finish().refusal
 

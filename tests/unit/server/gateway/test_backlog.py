@@ -17,9 +17,10 @@ from kvnode.server.gateway.gateway import Gateway
 from tests.support.binding import HELLO, HELLO_OK, RECEIVING, Binding, put
 from tests.support.gateway import Applier, applier, gateway, store
 
-__all__ = ["applier", "gateway", "store"]   # fixtures
+__all__ = ["applier", "gateway", "store"]  # fixtures
 pytestmark = pytest.mark.parametrize(
-    "gateway", [Config(max_client_bytes=8 * MIB)], indirect=True, ids=["8 MiB of credit"])
+    "gateway", [Config(max_client_bytes=8 * MIB)], indirect=True, ids=["8 MiB of credit"]
+)
 
 Item = tuple[int, int, int, bytes]
 

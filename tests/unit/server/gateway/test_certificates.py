@@ -154,8 +154,12 @@ def test_certificates_are_replaced_under_load(
     ],
 )
 def test_the_reason_for_a_refusal_is_sent_and_logged(
-    ca: Authority, caplog: pytest.LogCaptureFixture, days: tuple[float, float] | None,
-    message: str, alert: str, monkeypatch: pytest.MonkeyPatch,
+    ca: Authority,
+    caplog: pytest.LogCaptureFixture,
+    days: tuple[float, float] | None,
+    message: str,
+    alert: str,
+    monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     monkeypatch.setattr(listener, "REFUSAL_LOG_SECONDS", 600.0)
     running = Running(certificates(ca, ca.server()))
@@ -179,8 +183,8 @@ def test_the_reason_for_a_refusal_is_sent_and_logged(
 @pytest.mark.parametrize(
     ("names", "flags"),
     [
-        (b"0\x04\x82\x02\xff\xff", []),      # a host name that is not valid text
-        (b"0\x05\x87\x03abc", ["--client-cert-allowed-hostname=127.0.0.1"]),   # 3 bytes of IPv4
+        (b"0\x04\x82\x02\xff\xff", []),  # a host name that is not valid text
+        (b"0\x05\x87\x03abc", ["--client-cert-allowed-hostname=127.0.0.1"]),  # 3 bytes of IPv4
     ],
 )
 def test_an_unreadable_certificate_closes_only_its_connection(
@@ -252,8 +256,10 @@ def test_an_expiring_certificate_is_logged_once_a_day(
 @pytest.mark.parametrize(
     ("flag", "content", "message"),
     [
-        ("trusted-ca-file", b"", "no certificate"), ("trusted-ca-file", None, "No such file"),
-        ("client-crl-file", b"x", "not a revocation"), ("client-crl-file", None, "No such file"),
+        ("trusted-ca-file", b"", "no certificate"),
+        ("trusted-ca-file", None, "No such file"),
+        ("client-crl-file", b"x", "not a revocation"),
+        ("client-crl-file", None, "No such file"),
     ],
 )
 def test_files_that_cannot_be_used(
@@ -268,7 +274,8 @@ def test_files_that_cannot_be_used(
 
 def test_self_signed(tmp_path: Path) -> None:
     options = load(
-        "--auto-tls", "--listen-client-urls=https://127.0.0.1:1,https://n1.example:1,unixs:///s",
+        "--auto-tls",
+        "--listen-client-urls=https://127.0.0.1:1,https://n1.example:1,unixs:///s",
         f"--data-dir={tmp_path}",
     ).config.client_tls
     self_signed(options)

@@ -46,9 +46,16 @@ class Site:
         """Returns the codes after one entry. Later responses are added to the list."""
         codes: list[int] = []
         for request in requests:
-            self.clients.send(self.applier.gateway.proposer, request.kind, request.encode(),
-                              user, 0, 0, lambda code, *_: codes.append(code))
-        self.applier.gateway.pump()     # this turn makes the estimates
+            self.clients.send(
+                self.applier.gateway.proposer,
+                request.kind,
+                request.encode(),
+                user,
+                0,
+                0,
+                lambda code, *_: codes.append(code),
+            )
+        self.applier.gateway.pump()  # this turn makes the estimates
         self.applier.turn()
         return codes
 
@@ -58,11 +65,18 @@ def site(applier: Applier) -> Site:
     return Site(applier)
 
 
-@pytest.mark.parametrize("delete", [
-    BOTH, Delete(b"\0", b"\0"), Delete(b"a", b"b", prev_kv=True), Delete(b"c", b"d"),
-    Txn(success=(A, B)), Txn(failure=(Txn(success=(BOTH,)),)),
-    PutBatch((Txn(success=(A,)), Txn(success=(B,))), Kind.TXN_BATCH),
-])
+@pytest.mark.parametrize(
+    "delete",
+    [
+        BOTH,
+        Delete(b"\0", b"\0"),
+        Delete(b"a", b"b", prev_kv=True),
+        Delete(b"c", b"d"),
+        Txn(success=(A, B)),
+        Txn(failure=(Txn(success=(BOTH,)),)),
+        PutBatch((Txn(success=(A,)), Txn(success=(B,))), Kind.TXN_BATCH),
+    ],
+)
 def test_a_delete_that_does_not_fit_is_refused(site: Site, delete: Request) -> None:
     index = site.applier.machine.applied_index
     assert site.run(delete) == [Code.DELETE_TOO_LARGE]

@@ -25,7 +25,7 @@ from tests.support.corruption import REFUSAL
 from tests.support.gateway import Applier, Call, applier, gateway, quarantine, store
 from tests.support.state_machine import encode_entry
 
-__all__ = ["applier", "gateway", "store"]   # fixtures
+__all__ = ["applier", "gateway", "store"]  # fixtures
 
 RANGE, STATUS_PATH = "/etcdserverpb.KV/Range", "/etcdserverpb.Maintenance/Status"
 WATCH, ALIVE = "/etcdserverpb.Watch/Watch", "/etcdserverpb.Lease/LeaseKeepAlive"
@@ -61,7 +61,7 @@ def test_quarantine_ends_calls_in_progress(gateway: Gateway, applier: Applier) -
     ]
     applier.turn()
     calls += [
-        Call(gateway, "/etcdserverpb.KV/Compact", physical),      # proposed, not executed
+        Call(gateway, "/etcdserverpb.KV/Compact", physical),  # proposed, not executed
         Call(gateway, "/etcdserverpb.Lease/LeaseTimeToLive", b"\x08\x07"),
     ]
     gateway.proposals.send_queued()
@@ -72,7 +72,8 @@ def test_quarantine_ends_calls_in_progress(gateway: Gateway, applier: Applier) -
     gateway.pump()
     # A partly sent message causes a stream reset instead of a status from kvnode.
     assert [call.ended and call.ended[0] for call in calls] == (
-        [Grpc.INTERNAL] * 2 + [Grpc.UNAVAILABLE] * 5)
+        [Grpc.INTERNAL] * 2 + [Grpc.UNAVAILABLE] * 5
+    )
     assert own == [Code.QUARANTINED]
     assert not gateway.reading.queue.long_reads and not gateway.counters.get(READING)
     # The result of the pending proposal arrives after its caller has gone.

@@ -171,7 +171,7 @@ def test_alpn(
 def hello() -> bytes:
     """Returns a TLS ClientHello."""
     out, context = ssl.MemoryBIO(), ssl.create_default_context()
-    context.set_ecdh_curve("prime256v1")    # a response costs 4 ms if P-384 is preferred
+    context.set_ecdh_curve("prime256v1")  # a response costs 4 ms if P-384 is preferred
     client = context.wrap_bio(ssl.MemoryBIO(), out, server_hostname="x")
     with pytest.raises(ssl.SSLWantReadError):
         client.do_handshake()

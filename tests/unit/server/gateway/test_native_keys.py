@@ -61,8 +61,12 @@ class Port:
         ended = loop.create_future()
         (endpoint,) = parse_endpoints(self.endpoint)
         client = NativeConnection(
-            endpoint, lambda: asyncio.sleep(0, endpoint), keys, lambda message: None,
-            lambda error: resolve(ended, False))
+            endpoint,
+            lambda: asyncio.sleep(0, endpoint),
+            keys,
+            lambda message: None,
+            lambda error: resolve(ended, False),
+        )
         loop.add_reader(int(self.socket.FD), self._look, ended)
         try:
             client.send(b"x")
@@ -71,7 +75,7 @@ class Port:
             client.close()
 
     def _look(self, ended: Any) -> None:
-        if self.socket.getsockopt(zmq.EVENTS) & zmq.POLLIN:     # type: ignore[operator]
+        if self.socket.getsockopt(zmq.EVENTS) & zmq.POLLIN:  # type: ignore[operator]
             resolve(ended, self.socket.recv_multipart()[1] == b"x")
 
 
@@ -86,10 +90,10 @@ def test_only_allowed_keys_are_accepted(port: Port) -> None:
     (ours, secret), (other, others) = pair(), pair()
     mine = secret, port.public
     assert not port.accepts(*mine)
-    port.allowed.write_text(f"# clients\n{ours}  a deployment\n")    # reloaded immediately
+    port.allowed.write_text(f"# clients\n{ours}  a deployment\n")  # reloaded immediately
     assert port.accepts(*mine)
     assert not port.accepts(others, port.public)
-    assert not port.accepts(secret, other)    # wrong server key
+    assert not port.accepts(secret, other)  # wrong server key
     assert not port.accepts()
     port.allowed.write_text("cut off")
     assert port.accepts(*mine)
@@ -103,8 +107,10 @@ def test_key_files(tmp_path: Path) -> None:
     assert read_keys(str(file)) == [public]
     assert read_key(str(file)) == public
     for content, expected in (
-        ("", "must have one key, but has 0"), (f"{public}\n{public}", "has 2"),
-        (public[1:], "line 1: expected a key of 40 characters"), ("é", "line 1"),
+        ("", "must have one key, but has 0"),
+        (f"{public}\n{public}", "has 2"),
+        (public[1:], "line 1: expected a key of 40 characters"),
+        ("é", "line 1"),
     ):
         file.write_text(content)
         with pytest.raises(ConfigError, match=expected):

@@ -22,17 +22,24 @@ class Follower:
         self.sent: list[tuple[int, bytes]] = []
         self.numbers = itertools.count(1)
         self.proposer: Any = SimpleNamespace(
-            own_open_count=0, give_up=lambda *_: None,
-            take_empty=lambda: (next(self.numbers), b"empty"))
+            own_open_count=0,
+            give_up=lambda *_: None,
+            take_empty=lambda: (next(self.numbers), b"empty"),
+        )
         consensus: Any = SimpleNamespace(send=lambda _, batch: self.sent.append((self.now, batch)))
         cluster: Any = SimpleNamespace(
-            several=True, timeout=7.0, reported_leader=2, leader=lambda: 2,
-            leads_elsewhere=lambda: True)
+            several=True,
+            timeout=7.0,
+            reported_leader=2,
+            leader=lambda: 2,
+            leads_elsewhere=lambda: True,
+        )
         loop: Any = SimpleNamespace(time=lambda: self.now, call_soon=lambda _: None)
         turns = Turns(loop, lambda: None)
         nobody: Any = None
         self.proposals = OpenProposals(
-            self.proposer, nobody, consensus, cluster, turns, "", lambda _: None)
+            self.proposer, nobody, consensus, cluster, turns, "", lambda _: None
+        )
 
     def propose(self, batch: bytes) -> int:
         number = next(self.numbers)
@@ -72,7 +79,7 @@ def test_slow_proposal_is_sent_once(caplog: pytest.LogCaptureFixture) -> None:
     follower.propose(b"later")
     follower.finish(slow, follower.proposals.empty_number)
     assert follower.times_of(b"slow") == [0] and follower.times_of(b"later") == [100]
-    times = follower.times_of(b"empty")      # they may be lost too
+    times = follower.times_of(b"empty")  # they may be lost too
     assert max(b - a for a, b in itertools.pairwise([*times, 100])) <= OVERDUE.longest + 1
     assert "slow link" in caplog.text and "disk" not in caplog.text
 

@@ -47,7 +47,7 @@ def test_stages(monkeypatch: pytest.MonkeyPatch) -> None:
     world = World(monkeypatch)
     world.run(9)
     world.run(1, commits=1)
-    world.run(20, commits=1, applies=1)     # the applier is always busy, but keeps up
+    world.run(20, commits=1, applies=1)  # the applier is always busy, but keeps up
     world.run(5)
     world.run(1, late_us=1_000_000)
     assert world.stages.split(0, world.now_us) == {"committing": 300_000, "applying": 70_000}
@@ -65,8 +65,12 @@ def test_the_largest_stage_is_named_and_lines_are_bounded(
     requests = Mock(spec=SlowRequests(MemoryAccounts()), missed=0)
     log = SlowLog(1, requests, Http2(), world.stages, str)
     report = requests.start.call_args.args[1]
-    for times in [(0, 0, 12_000, 12_000), (0, 0, 90_000, 90_000), (0, 80_000, 90_000, 90_000),
-                  *[(0, 0, 20_000, 90_000)] * 100]:
+    for times in [
+        (0, 0, 12_000, 12_000),
+        (0, 0, 90_000, 90_000),
+        (0, 80_000, 90_000, 90_000),
+        *[(0, 0, 20_000, 90_000)] * 100,
+    ]:
         report(Kind.RANGE, b"", 0, 0, (0, b"", b""), times)
     log.flush()
     *lines, more = (vars(record)["fields"] for record in caplog.records)
@@ -74,19 +78,30 @@ def test_the_largest_stage_is_named_and_lines_are_bounded(
     assert (len(lines), more) == (64, {"count": 39})
 
 
-@pytest.mark.parametrize("kind, body, fields", [
-    (Kind.PUT, put_request(b"a\n\x1b\xff\\", "secret"), {"key": "a\\n\\x1b\\xff\\\\"}),
-    (Kind.PUT, put_request("k" * 9999, "secret"), {"key": "k" * 256 + "...(9999 bytes)"}),
-    (Kind.TXN, txn_request([kvnode.value("c") == "secret"]), {"key": "c", "parts": 1}),
-    (Kind.TXN, txn_request([], [op_txn(txn_request([], [], [kvnode.delete("a", "b")])),
-                                kvnode.put("z", "")]), {"key": "a", "range-end": "b", "parts": 2}),
-    (Kind.TXN, txn_request(success=[b"\x78\0"]), {"parts": 1}),
-    (Kind.TXN_BATCH, batch([txn_request([], [kvnode.put("a", "")])]), {"key": "a", "parts": 1}),
-    (Kind.PUT_BATCH, batch([put_request("a", "secret")] * 3), {"key": "a", "parts": 3}),
-    (Kind.PUBLISH, protos.PublishRequest.encode(deletes=[b"deleted"]),
-     {"key": "deleted", "parts": 1}),
-    (Kind.PUT, b"\xff", {}),
-    (Kind.LEASE_GRANT, protos.LeaseGrantRequest.encode(TTL=5), {}),
-])
+@pytest.mark.parametrize(
+    "kind, body, fields",
+    [
+        (Kind.PUT, put_request(b"a\n\x1b\xff\\", "secret"), {"key": "a\\n\\x1b\\xff\\\\"}),
+        (Kind.PUT, put_request("k" * 9999, "secret"), {"key": "k" * 256 + "...(9999 bytes)"}),
+        (Kind.TXN, txn_request([kvnode.value("c") == "secret"]), {"key": "c", "parts": 1}),
+        (
+            Kind.TXN,
+            txn_request(
+                [], [op_txn(txn_request([], [], [kvnode.delete("a", "b")])), kvnode.put("z", "")]
+            ),
+            {"key": "a", "range-end": "b", "parts": 2},
+        ),
+        (Kind.TXN, txn_request(success=[b"\x78\0"]), {"parts": 1}),
+        (Kind.TXN_BATCH, batch([txn_request([], [kvnode.put("a", "")])]), {"key": "a", "parts": 1}),
+        (Kind.PUT_BATCH, batch([put_request("a", "secret")] * 3), {"key": "a", "parts": 3}),
+        (
+            Kind.PUBLISH,
+            protos.PublishRequest.encode(deletes=[b"deleted"]),
+            {"key": "deleted", "parts": 1},
+        ),
+        (Kind.PUT, b"\xff", {}),
+        (Kind.LEASE_GRANT, protos.LeaseGrantRequest.encode(TTL=5), {}),
+    ],
+)
 def test_keys(kind: Kind, body: bytes, fields: dict[str, object]) -> None:
     assert key_fields(kind, body) == fields

@@ -49,11 +49,18 @@ def write_keys(folder: Path, method: str, name: str = "") -> dict[str, str]:
         private.write_bytes(name.encode() + b"secret" * 12)
         return {"sign-method": method, "priv-key": str(private)}
     key = key_of(method, name)
-    private.write_bytes(key.private_bytes(
-        serialization.Encoding.PEM, serialization.PrivateFormat.PKCS8,
-        serialization.NoEncryption()))
-    public.write_bytes(key.public_key().public_bytes(
-        serialization.Encoding.PEM, serialization.PublicFormat.SubjectPublicKeyInfo))
+    private.write_bytes(
+        key.private_bytes(
+            serialization.Encoding.PEM,
+            serialization.PrivateFormat.PKCS8,
+            serialization.NoEncryption(),
+        )
+    )
+    public.write_bytes(
+        key.public_key().public_bytes(
+            serialization.Encoding.PEM, serialization.PublicFormat.SubjectPublicKeyInfo
+        )
+    )
     return {"sign-method": method, "priv-key": str(private), "pub-key": str(public)}
 
 
@@ -65,7 +72,7 @@ class FakeUsers:
 
 
 def tokens(options: dict[str, str]) -> SignedTokens:
-    return SignedTokens(Admission(), FakeUsers(), options)     # type: ignore[arg-type]
+    return SignedTokens(Admission(), FakeUsers(), options)  # type: ignore[arg-type]
 
 
 def given(made: SignedTokens) -> tuple[int, bytes]:
@@ -82,7 +89,7 @@ def test_each_method_signs_and_verifies(tmp_path: Path, method: str) -> None:
     code, token = given(made)
     assert (code, made.login_of(token).user) == (Code.OK, 5)
     assert made.login_of(token[:-4] + b"AAAA").user == USER_INVALID
-    if method[:2] not in ("RS", "PS"):      # generating another RSA key would take a second
+    if method[:2] not in ("RS", "PS"):  # generating another RSA key would take a second
         other = tokens(write_keys(tmp_path, method, "other"))
         assert other.login_of(token).user == USER_INVALID
     if "pub-key" in options:
@@ -103,8 +110,13 @@ def test_claims(tmp_path: Path) -> None:
     assert user() == user(exp=None) == user(iat=time.time() + 99) == 5
     assert user(revision=0) == 5 | USER_OLD
     assert user(username="eve") == USER_UNKNOWN
-    assert {user(username=None), user(revision=None), user(exp=1), user("HS512"),
-            made.login_of(jwt.encode(good, "", "none").encode()).user} == {USER_INVALID}
+    assert {
+        user(username=None),
+        user(revision=None),
+        user(exp=1),
+        user("HS512"),
+        made.login_of(jwt.encode(good, "", "none").encode()).user,
+    } == {USER_INVALID}
 
 
 def test_changed_key_is_reloaded(tmp_path: Path) -> None:
@@ -139,12 +151,18 @@ def test_every_form_of_a_key_that_etcd_reads(tmp_path: Path, method: str) -> Non
     options, key = write_keys(tmp_path, method), key_of(method, "")
     private, public = Path(options["priv-key"]), Path(options["pub-key"])
     pem, name, past = serialization.Encoding.PEM, x509.Name([]), datetime.datetime(2001, 1, 1)
-    certificate = x509.CertificateBuilder(name, name, key.public_key(), 1, past, past).sign(
-        key_of("ES256", "issuer"), hashes.SHA256()).public_bytes(pem)
+    certificate = (
+        x509.CertificateBuilder(name, name, key.public_key(), 1, past, past)
+        .sign(key_of("ES256", "issuer"), hashes.SHA256())
+        .public_bytes(pem)
+    )
     privates, publics = [private.read_bytes()], [public.read_bytes(), certificate]
     if method != "EdDSA":
-        privates.append(key.private_bytes(
-            pem, serialization.PrivateFormat.TraditionalOpenSSL, serialization.NoEncryption()))
+        privates.append(
+            key.private_bytes(
+                pem, serialization.PrivateFormat.TraditionalOpenSSL, serialization.NoEncryption()
+            )
+        )
     if method[0] in "RP":
         publics.append(key.public_key().public_bytes(pem, serialization.PublicFormat.PKCS1))
     _, token = given(tokens(options))
@@ -173,9 +191,13 @@ def test_any_file_is_a_shared_secret(tmp_path: Path, method: str) -> None:
 def test_bad_keys(tmp_path: Path) -> None:
     one, other = [write_keys(tmp_path, "ES256", name) for name in ("", "other")]
     for options in (
-        {"sign-method": "RS256"}, {"sign-method": "HS256"}, one | {"sign-method": "RS256"},
-        one | {"pub-key": other["pub-key"]}, one | {"priv-key": "/none"},
-        one | {"priv-key": one["pub-key"]}, one | {"pub-key": one["priv-key"]},
+        {"sign-method": "RS256"},
+        {"sign-method": "HS256"},
+        one | {"sign-method": "RS256"},
+        one | {"pub-key": other["pub-key"]},
+        one | {"priv-key": "/none"},
+        one | {"priv-key": one["pub-key"]},
+        one | {"pub-key": one["priv-key"]},
     ):
         with pytest.raises(ConfigError, match="--auth-token"):
             JwtKeys(options)
@@ -239,7 +261,7 @@ def test_unknown_user_has_the_same_bcrypt_cost(monkeypatch: pytest.MonkeyPatch) 
 
     costs = []
     monkeypatch.setattr(bcrypt, "checkpw", lambda _, stored: costs.append(stored[:7]) or False)
-    made = Passwords(None, 5)       # type: ignore[arg-type]
+    made = Passwords(None, 5)  # type: ignore[arg-type]
     made._check(b"x", made._hash(b"y"))
     made._check(b"x", None)
     assert costs == [b"$2a$05$"] * 2

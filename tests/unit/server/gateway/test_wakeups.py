@@ -18,7 +18,7 @@ from kvnode.server.gateway.gateway import Gateway
 from tests.support.binding import HELLO, HELLO_OK, PING, TIMEOUT_MS, Binding, put
 from tests.support.gateway import Applier, applier, gateway, store
 
-__all__ = ["applier", "gateway", "store"]   # fixtures
+__all__ = ["applier", "gateway", "store"]  # fixtures
 
 
 @pytest.fixture
@@ -36,7 +36,7 @@ def binding(gateway: Gateway, applier: Applier) -> Iterator[Binding]:
 
 def ping_without_an_edge(gateway: Gateway, binding: Binding) -> None:
     binding.send(PING)
-    assert gateway.native.socket.poll(TIMEOUT_MS)       # consumes the edge, as a send would
+    assert gateway.native.socket.poll(TIMEOUT_MS)  # consumes the edge, as a send would
 
 
 def test_a_message_that_arrives_while_others_are_served_is_read(

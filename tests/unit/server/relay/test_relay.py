@@ -39,7 +39,7 @@ from tests.support.process import free_ports, memory
 from tests.support.tcp_proxy import Flow, TcpProxy
 from tests.support.waiting import wait_until
 
-GREETING = b"\xff" + bytes(8) + b"\x7f"     # the first bytes of ZeroMQ's protocol
+GREETING = b"\xff" + bytes(8) + b"\x7f"  # the first bytes of ZeroMQ's protocol
 
 
 @pytest.fixture
@@ -61,7 +61,8 @@ class RunningRelay:
 
         async def run() -> None:
             self.task = asyncio.create_task(
-                self.relay.run(self.requests, self.listeners, ready.set))
+                self.relay.run(self.requests, self.listeners, ready.set)
+            )
             with suppress(asyncio.CancelledError):
                 await self.task
 
@@ -95,8 +96,9 @@ class Nets:
         folder = self.folder / f"run{member}"
         if member not in self.relays:
             folder.mkdir()
-            options = load(f"--listen-peer-urls={self.urls[member][0]}", *flags,
-                           f"--data-dir={folder}").config.peer_tls
+            options = load(
+                f"--listen-peer-urls={self.urls[member][0]}", *flags, f"--data-dir={folder}"
+            ).config.peer_tls
             if options.auto:
                 self_signed(options)
             self.relays[member] = RunningRelay(options, str(folder))
@@ -106,7 +108,8 @@ class Nets:
     def start(self, member: int, *flags: str) -> PeerSockets:
         """Starts a member that knows the URLs of all members."""
         net = PeerSockets(
-            CLUSTER, member, FIRST_START, self.urls[member], self.endpoints(member, *flags))
+            CLUSTER, member, FIRST_START, self.urls[member], self.endpoints(member, *flags)
+        )
         self.open.callback(net.close)
         net.set_members(self.urls)
         return net
@@ -117,7 +120,7 @@ class Nets:
 
 @pytest.fixture
 def nets(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Nets]:
-    made = Nets(tmp_path_factory.mktemp("n"))     # a socket's path must be short
+    made = Nets(tmp_path_factory.mktemp("n"))  # a socket's path must be short
     with made.open:
         yield made
 
@@ -140,8 +143,11 @@ def probe(port: int, trusted: Path, own: Certificate | None, hello: bytes) -> by
 
 def test_accepts_the_same_peers_as_etcd(ca: Authority, nets: Nets, tmp_path: Path) -> None:
     own, revoked = ca.member(), ca.member("revoked")
-    flags = [*ca.peer_flags(own), f"--peer-crl-file={ca.revoke(tmp_path / 'crl', revoked)}",
-             "--peer-cert-allowed-cn=member,revoked,late,elsewhere,early,named,client,server"]
+    flags = [
+        *ca.peer_flags(own),
+        f"--peer-crl-file={ca.revoke(tmp_path / 'crl', revoked)}",
+        "--peer-cert-allowed-cn=member,revoked,late,elsewhere,early,named,client,server",
+    ]
     elsewhere = ca.member("elsewhere", hosts=("10.1.2.3",))
     strangers = {
         "none": None,
@@ -168,13 +174,19 @@ def test_accepts_the_same_peers_as_etcd(ca: Authority, nets: Nets, tmp_path: Pat
             check(nets.port(2), b"GET /version HTTP/1.0\r\n\r\n", b"H")
 
 
-@pytest.mark.parametrize(("made", "logged"), [
-    ({"hosts": ("n7.example",)}, "its certificate is not for 127.0.0.1"),
-    ({"days": (-9, -1)}, "certificate has expired"),
-    ({"uses": (CLIENT,)}, "unsuitable certificate purpose"),
-])
+@pytest.mark.parametrize(
+    ("made", "logged"),
+    [
+        ({"hosts": ("n7.example",)}, "its certificate is not for 127.0.0.1"),
+        ({"days": (-9, -1)}, "certificate has expired"),
+        ({"uses": (CLIENT,)}, "unsuitable certificate purpose"),
+    ],
+)
 def test_server_with_an_invalid_certificate_receives_nothing(
-    ca: Authority, nets: Nets, made: dict[str, object], logged: str,
+    ca: Authority,
+    nets: Nets,
+    made: dict[str, object],
+    logged: str,
     caplog: pytest.LogCaptureFixture,
 ) -> None:
     one = nets.start(1, *ca.peer_flags())

@@ -391,12 +391,15 @@ def assert_refused_and_unchanged(disk: MemDisk, text: str | None = None) -> None
     assert {path: bytes(disk.names[path].data) for path in files(disk)} == before
 
 
-@pytest.mark.parametrize(("kind", "body"), [
-    (ENTRY, b"leaves a gap"),
-    (SEGMENT_HEAD, b""),
-    (SNAPSHOT, b"short"),
-    (SNAPSHOT, encode_snapshot(9, b"", 1, "g")[:-1] + b"\xff"),
-])
+@pytest.mark.parametrize(
+    ("kind", "body"),
+    [
+        (ENTRY, b"leaves a gap"),
+        (SEGMENT_HEAD, b""),
+        (SNAPSHOT, b"short"),
+        (SNAPSHOT, encode_snapshot(9, b"", 1, "g")[:-1] + b"\xff"),
+    ],
+)
 def test_a_wrong_record_with_a_right_checksum_is_not_a_torn_tail(kind: int, body: bytes) -> None:
     disk = MemDisk(lazy=True)
     log = make(disk)
@@ -424,6 +427,6 @@ def test_a_renamed_segment_is_refused() -> None:
 def test_a_head_that_forgets_a_vote_is_refused() -> None:
     disk = MemDisk()
     log = make(disk)
-    log.encoder.hard_state(5, 2, 0)     # bypasses the state that the next head repeats
+    log.encoder.hard_state(5, 2, 0)  # bypasses the state that the next head repeats
     save(log, entries(1, 15))
     assert_refused_and_unchanged(disk.crash(), "differs from the log before it")

@@ -259,7 +259,7 @@ def test_a_torn_tail_is_no_truncation_without_fallocate(
             select.select([log], [], [], 1)
     path, end = log.segments[1].path, log.encoder.offset
     log.close()
-    with open(path, "r+b") as file:     # A power cut loses the mark.
+    with open(path, "r+b") as file:  # A power cut loses the mark.
         os.pwrite(file.fileno(), bytes(16), end)
     log = Log.open(RealDisk(), str(tmp_path), segment_bytes=4096)
     assert log.last_index == 3

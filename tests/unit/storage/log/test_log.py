@@ -343,9 +343,7 @@ class LogMachine(RuleBasedStateMachine):
 
 
 TestLogMachine = LogMachine.TestCase
-TestLogMachine.settings = settings(
-    max_examples=80, stateful_step_count=30
-)
+TestLogMachine.settings = settings(max_examples=80, stateful_step_count=30)
 
 
 @pytest.mark.parametrize("earlier", [0, 1])
