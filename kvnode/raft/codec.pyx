@@ -136,9 +136,17 @@ cdef object decode(const uint8_t *p, size_t n):
         kind, length = kv_load_u32(p + 16), kv_load_u32(p + 20)
         if length > <size_t> (end - p) - ENTRY or kind > ENTRY_TYPE_MAX:
             raise DecodeError("message: an entry is truncated or of an unknown type")
-        entries.append(new_tuple(Entry, (
-            kv_load_u64(p), kv_load_u64(p + 8), kind, (<const char *> p)[ENTRY:ENTRY + length],
-        )))
+        entries.append(
+            new_tuple(
+                Entry,
+                (
+                    kv_load_u64(p),
+                    kv_load_u64(p + 8),
+                    kind,
+                    (<const char *> p)[ENTRY : ENTRY + length],
+                ),
+            )
+        )
         p += ENTRY + length
     snapshot = None
     if head[2] & SNAPSHOT:
@@ -146,8 +154,9 @@ cdef object decode(const uint8_t *p, size_t n):
             raise DecodeError("message: the snapshot is truncated")
         length = <uint32_t> kv_load_u64(p + 24)
         snapshot = Snapshot(
-            kv_load_u64(p), kv_load_u64(p + 8),
-            decode_configuration((<const char *> p)[SNAPSHOT_HEAD:SNAPSHOT_HEAD + length]),
+            kv_load_u64(p),
+            kv_load_u64(p + 8),
+            decode_configuration((<const char *> p)[SNAPSHOT_HEAD : SNAPSHOT_HEAD + length]),
             kv_load_u64(p + 16),
         )
         p += SNAPSHOT_HEAD + length

@@ -3,7 +3,7 @@
 cimport cython
 from libc.stdint cimport uint64_t
 
-cdef class PendingWrite:    # in the order of the dataclass
+cdef class PendingWrite:  # in the order of the dataclass
     cdef public uint64_t number, last, term, vote, commit
 
 cdef list _changes_in(entries)

@@ -2,7 +2,7 @@
 
 from libc.stdint cimport uint64_t
 
-cdef class Round:       # in the order of the dataclass
+cdef class Round:  # in the order of the dataclass
     cdef public uint64_t number, index
     cdef public list contexts, remote
 

@@ -5,7 +5,7 @@ from libc.stdint cimport uint64_t
 from kvnode.raft.log cimport PendingWrite
 from kvnode.raft.state cimport Raft
 
-cdef class Ready:       # in the order of the dataclass
+cdef class Ready:  # in the order of the dataclass
     cdef public list entries
     cdef public Py_ssize_t entry_bytes
     cdef public object committed

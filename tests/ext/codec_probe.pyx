@@ -6,8 +6,17 @@ A `header` argument is (cluster_id, member_id, revision, raft_term), or None to 
 from libc.stdint cimport int64_t, uint32_t, uint64_t
 
 from kvnode._core.bytes.buf cimport (
-    kv_arena, kv_arena_free, kv_arena_reset, kv_buf, kv_buf_clear, kv_buf_free, kv_buf_grow,
-    kv_put_bytes, kv_rd, kv_rd_init, kv_slice,
+    kv_arena,
+    kv_arena_free,
+    kv_arena_reset,
+    kv_buf,
+    kv_buf_clear,
+    kv_buf_free,
+    kv_buf_grow,
+    kv_put_bytes,
+    kv_rd,
+    kv_rd_init,
+    kv_slice,
 )
 from kvnode._core.bytes.protobuf_fields cimport Fields, fields_of, next_field
 from kvnode._core.bytes.slices cimport bytes_of, empty_buf, slice_of, take_bytes
@@ -50,30 +59,47 @@ def check(int kind, bytes body not None, int64_t max_txn_ops=128, Py_ssize_t tim
 
 
 cdef dict put_view(const PutReq *r):
-    return {"key": bytes_of(r.key), "value": bytes_of(r.value), "lease": r.lease,
-            "prev_kv": bool(r.prev_kv), "ignore_value": bool(r.ignore_value),
-            "ignore_lease": bool(r.ignore_lease)}
+    return {
+        "key": bytes_of(r.key),
+        "value": bytes_of(r.value),
+        "lease": r.lease,
+        "prev_kv": bool(r.prev_kv),
+        "ignore_value": bool(r.ignore_value),
+        "ignore_lease": bool(r.ignore_lease),
+    }
 
 
 cdef dict range_view(const RangeReq *r):
-    return {"key": bytes_of(r.key), "range_end": bytes_of(r.range_end), "limit": r.limit,
-            "revision": r.revision, "sort_order": r.sort_order, "sort_target": r.sort_target,
-            "serializable": bool(r.serializable), "keys_only": bool(r.keys_only),
-            "count_only": bool(r.count_only), "min_mod_revision": r.min_mod_revision,
-            "max_mod_revision": r.max_mod_revision,
-            "min_create_revision": r.min_create_revision,
-            "max_create_revision": r.max_create_revision, "stamps": bool(r.stamps),
-            "time_ms": r.time_ms}
+    return {
+        "key": bytes_of(r.key),
+        "range_end": bytes_of(r.range_end),
+        "limit": r.limit,
+        "revision": r.revision,
+        "sort_order": r.sort_order,
+        "sort_target": r.sort_target,
+        "serializable": bool(r.serializable),
+        "keys_only": bool(r.keys_only),
+        "count_only": bool(r.count_only),
+        "min_mod_revision": r.min_mod_revision,
+        "max_mod_revision": r.max_mod_revision,
+        "min_create_revision": r.min_create_revision,
+        "max_create_revision": r.max_create_revision,
+        "stamps": bool(r.stamps),
+        "time_ms": r.time_ms,
+    }
 
 
 cdef dict delete_view(const DeleteReq *r):
-    return {"key": bytes_of(r.key), "range_end": bytes_of(r.range_end),
-            "prev_kv": bool(r.prev_kv)}
+    return {"key": bytes_of(r.key), "range_end": bytes_of(r.range_end), "prev_kv": bool(r.prev_kv)}
 
 
 cdef dict compare_view(const Compare *c):
-    cdef dict out = {"result": c.result, "target": c.target, "key": bytes_of(c.key),
-                     "range_end": bytes_of(c.range_end)}
+    cdef dict out = {
+        "result": c.result,
+        "target": c.target,
+        "key": bytes_of(c.key),
+        "range_end": bytes_of(c.range_end),
+    }
     if c.union_case == UNION_VALUE:
         out["value"] = bytes_of(c.value)
     elif c.union_case != UNION_NONE:
@@ -95,9 +121,11 @@ cdef dict op_view(const Op *op):
 
 cdef dict txn_view(const TxnReq *r):
     cdef size_t i
-    return {"compare": [compare_view(&r.compare[i]) for i in range(r.compare_n)],
-            "success": [op_view(&r.success[i]) for i in range(r.success_n)],
-            "failure": [op_view(&r.failure[i]) for i in range(r.failure_n)]}
+    return {
+        "compare": [compare_view(&r.compare[i]) for i in range(r.compare_n)],
+        "success": [op_view(&r.success[i]) for i in range(r.success_n)],
+        "failure": [op_view(&r.failure[i]) for i in range(r.failure_n)],
+    }
 
 
 def parse_lease(int kind, bytes body not None):
@@ -105,8 +133,11 @@ def parse_lease(int kind, bytes body not None):
     cdef lease_messages.LeaseCheckpoint point
     cdef lease_messages.LeaseReq req
     cdef kv_rd r = fields_of(body, len(body)).reader
-    decoder = (lease_messages.decode_lease_grant if kind == KIND_LEASE_GRANT
-               else lease_messages.decode_lease)
+    decoder = (
+        lease_messages.decode_lease_grant
+        if kind == KIND_LEASE_GRANT
+        else lease_messages.decode_lease
+    )
     if kind == KIND_LEASE_CHECKPOINT:
         points = []
         while (status := lease_messages.next_checkpoint(&r, &point)) == 1:
@@ -175,13 +206,18 @@ def decode(int kind, bytes body not None):
         return code, None if code else <dict>compact
     if kind == KIND_SESSION_OPEN or kind == KIND_SESSION_CLOSE:
         code = decode_session(s.p, s.n, &session)
-        return code, None if code else {"session": session.session,
-                                        "gateway": bool(session.gateway),
-                                        "client_name": bytes_of(session.client_name)}
+        return code, None if code else {
+            "session": session.session,
+            "gateway": bool(session.gateway),
+            "client_name": bytes_of(session.client_name),
+        }
     if kind == KIND_ALARM:
         code = decode_alarm(s.p, s.n, &alarm)
-        return code, None if code else {"action": alarm.action, "memberID": alarm.member_id,
-                                        "alarm": alarm.alarm}
+        return code, None if code else {
+            "action": alarm.action,
+            "memberID": alarm.member_id,
+            "alarm": alarm.alarm,
+        }
     if kind in (KIND_PUT_BATCH, KIND_PUBLISH, KIND_TXN_BATCH):
         return decode_batch(KIND_TXN if kind == KIND_TXN_BATCH else KIND_PUT, body)
     code = lease_messages.check_lease_request(kind, s.p, s.n)
@@ -196,13 +232,22 @@ def decode_watch(bytes body not None):
     if q.kind != watch_messages.WATCH_CREATE:
         cancels = q.kind == watch_messages.WATCH_CANCEL
         return code, q.kind, {"watch_id": q.watch_id} if cancels else {}
-    return code, q.kind, {
-        "key": bytes_of(q.key), "range_end": bytes_of(q.range_end),
-        "start_revision": q.start_revision, "progress_notify": q.progress_notify,
-        "noput": bool(q.filters & watch_messages.FILTER_NOPUT),
-        "nodelete": bool(q.filters & watch_messages.FILTER_NODELETE),
-        "prev_kv": q.prev_kv, "watch_id": q.watch_id, "fragment": q.fragment, "stamps": q.stamps,
-    }
+    return (
+        code,
+        q.kind,
+        {
+            "key": bytes_of(q.key),
+            "range_end": bytes_of(q.range_end),
+            "start_revision": q.start_revision,
+            "progress_notify": q.progress_notify,
+            "noput": bool(q.filters & watch_messages.FILTER_NOPUT),
+            "nodelete": bool(q.filters & watch_messages.FILTER_NODELETE),
+            "prev_kv": q.prev_kv,
+            "watch_id": q.watch_id,
+            "fragment": q.fragment,
+            "stamps": q.stamps,
+        },
+    )
 
 
 # --- KeyValue -----------------------------------------------------------------------------------
@@ -214,16 +259,28 @@ def decode_keyvalue(bytes raw not None):
     cdef int code = decode_kv(s.p, s.n, &kv)
     if code:
         return code, None
-    return code, {"key": bytes_of(kv.key), "create_revision": kv.create_revision,
-                  "mod_revision": kv.mod_revision, "version": kv.version,
-                  "value": bytes_of(kv.value), "lease": kv.lease}
+    return code, {
+        "key": bytes_of(kv.key),
+        "create_revision": kv.create_revision,
+        "mod_revision": kv.mod_revision,
+        "version": kv.version,
+        "value": bytes_of(kv.value),
+        "lease": kv.lease,
+    }
 
 
-def encode_keyvalue(bytes key not None, int64_t create_revision=0, int64_t mod_revision=0,
-                    int64_t version=0, bytes value not None=b"", int64_t lease=0):
+def encode_keyvalue(
+    bytes key not None,
+    int64_t create_revision=0,
+    int64_t mod_revision=0,
+    int64_t version=0,
+    bytes value not None=b"",
+    int64_t lease=0,
+):
     cdef kv_buf b = empty_buf()
-    cdef KeyValue kv = KeyValue(slice_of(key), create_revision, mod_revision, version,
-                                slice_of(value), lease)
+    cdef KeyValue kv = KeyValue(
+        slice_of(key), create_revision, mod_revision, version, slice_of(value), lease
+    )
     kv_write(kv_buf_grow(&b, kv_size(&kv)), &kv)
     return take_bytes(&b)
 
@@ -301,8 +358,9 @@ def encode_answer(int op_kind, dict answer not None, bint late_header=False):
     return take_bytes(&b)
 
 
-def encode_batch_answer(header, refused=(), int64_t first_revision=0, int64_t last_revision=0,
-                        uint64_t applied=0):
+def encode_batch_answer(
+    header, refused=(), int64_t first_revision=0, int64_t last_revision=0, uint64_t applied=0
+):
     cdef kv_buf b = empty_buf()
     cdef RespHeader h
     put_header(&b, header_of(header, &h))
@@ -328,13 +386,15 @@ def encode_alarm_answer(header, alarms=()):
     return take_bytes(&b)
 
 
-def encode_watch(header, watch_id, *, created, canceled, compact_revision, reason, fragment,
-                 events):
+def encode_watch(
+    header, watch_id, *, created, canceled, compact_revision, reason, fragment, events
+):
     """Encodes a WatchResponse. Each event is (deleted, kv, prev_kv or None)."""
     cdef kv_buf b = empty_buf()
     cdef RespHeader h
-    cdef WatchHead w = WatchHead(watch_id, created, canceled, compact_revision,
-                                 optional_slice(reason), fragment)
+    cdef WatchHead w = WatchHead(
+        watch_id, created, canceled, compact_revision, optional_slice(reason), fragment
+    )
     watch_messages.put_watch_head(&b, header_of(header, &h), &w)
     for deleted, kv, prev in events:
         watch_messages.put_watch_event(&b, deleted, slice_of(kv), optional_slice(prev))
@@ -376,12 +436,21 @@ def parse_batch(bytes data not None):
         while is_item(env.env_next_request(&items, &items_left, &q), "request"):
             requests.append((q.kind, bytes_of(q.body)))
             authors.append(bytes_of(q.author))
-        group = {"flags": g.flags, "user": g.user, "session": g.session, "sequence": g.sequence,
-                 "lowest": g.lowest, "member": g.member, "incarnation": g.incarnation,
-                 "slot": g.slot, "stored_max": g.stored_max, "requests": requests}
+        group = {
+            "flags": g.flags,
+            "user": g.user,
+            "session": g.session,
+            "sequence": g.sequence,
+            "lowest": g.lowest,
+            "member": g.member,
+            "incarnation": g.incarnation,
+            "slot": g.slot,
+            "stored_max": g.stored_max,
+            "requests": requests,
+        }
         if g.time_ms:
             group["time_ms"] = g.time_ms
-        if any(authors):       # build_batch can't give the requests of a group different ones
+        if any(authors):  # build_batch can't give the requests of a group different ones
             group["author"] = authors[0] if len(set(authors)) == 1 else authors
         out.append(group)
     return out
@@ -425,6 +494,7 @@ def parse_results(bytes data not None):
         while is_item(env.res_next(&items, &left, &q), "result"):
             results.append((q.code, q.kind, bytes_of(q.body)))
         rest = {"count": g.count} if g.state == env.STATE_REFUSED else {"results": results}
-        out.append({"slot": g.slot, "incarnation": g.incarnation, "state": g.state, "code": g.code,
-                    **rest})
+        out.append(
+            {"slot": g.slot, "incarnation": g.incarnation, "state": g.state, "code": g.code, **rest}
+        )
     return out

@@ -26,8 +26,8 @@ cdef class EchoMethods(Methods):
     """If `log` is a list, each upcall appends (upcall, method, call number) to it."""
 
     cdef Calls calls
-    cdef dict left             # call number -> bytes or messages that are still to be sent
-    cdef dict members          # open SHARED calls: number -> generation
+    cdef dict left  # call number -> bytes or messages that are still to be sent
+    cdef dict members  # open SHARED calls: number -> generation
     cdef uint8_t chunk[CHUNK_BYTES]
     cdef public object log
 

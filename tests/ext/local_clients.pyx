@@ -23,8 +23,16 @@ cdef class LocalClients(ResponseWriter):
     def __dealloc__(self):
         kv_buf_free(&self.body)
 
-    def send(self, Proposer proposer not None, int kind, bytes body not None, uint32_t user,
-             uint64_t session, uint64_t sequence, done):
+    def send(
+        self,
+        Proposer proposer not None,
+        int kind,
+        bytes body not None,
+        uint32_t user,
+        uint64_t session,
+        uint64_t sequence,
+        done,
+    ):
         """Hands over a request, and later calls `done(code, refused, body)`.
 
         A read has the sequence 0. A write is the only open one of its session. A change of users
@@ -50,7 +58,8 @@ cdef class LocalClients(ResponseWriter):
     cdef int close_response(self, const RequestHandle *ref, int code) except -1:
         return self.respond(ref, code, 0, self.body.p, 0 if code else self.body.n)
 
-    cdef int respond(self, const RequestHandle *ref, int code, int state, const uint8_t *p,
-                     size_t n) except -1:
+    cdef int respond(
+        self, const RequestHandle *ref, int code, int state, const uint8_t *p, size_t n
+    ) except -1:
         self.pending.pop(ref.id)(code, state == STATE_REFUSED, p[:n])
         return 0

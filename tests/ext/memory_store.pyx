@@ -27,13 +27,19 @@ from libc.string cimport memcpy, memset
 from kvnode._core.bytes.buf cimport kv_slice, kv_slice_cmp
 from kvnode._core.shared.work cimport BYTES_PER_WORK, WORK_LOOKUP, WORK_STEP, count_work
 from kvnode._core.storage.store cimport (
-    ST_FAILED, ST_KEY_MAX, ST_NOTFOUND, ST_OK, TREE_COUNT, Store, is_below,
+    ST_FAILED,
+    ST_KEY_MAX,
+    ST_NOTFOUND,
+    ST_OK,
+    TREE_COUNT,
+    Store,
+    is_below,
 )
 
 from kvnode._core.storage.store_txn import ReadTxn, WriteTxn
 
 cdef enum:
-    ENTRY_OVERHEAD = 16     # approximate size of LMDB's node header and page slot
+    ENTRY_OVERHEAD = 16  # approximate size of LMDB's node header and page slot
 
 ctypedef struct item:
     size_t refs
@@ -464,8 +470,9 @@ cdef int settle(mem_cur *c, item *it, kv_slice *k, kv_slice *v) noexcept nogil:
     return ST_OK
 
 
-cdef int mem_cursor_seek(void *cur, kv_slice start, kv_slice end, kv_slice *k,
-                         kv_slice *v) noexcept nogil:
+cdef int mem_cursor_seek(
+    void *cur, kv_slice start, kv_slice end, kv_slice *k, kv_slice *v
+) noexcept nogil:
     cdef mem_cur *c = <mem_cur *>cur
     c.end = end
     count_work(WORK_LOOKUP)

@@ -9,8 +9,23 @@ from libc.string cimport memset
 
 from kvnode._core.bytes.buf cimport kv_slice, kv_slice_cmp, kv_store_be64
 from kvnode._core.storage.memtable cimport (
-    Commit, Memtable, Node, Ref, Table, Version, commit_at, key_of, kv_acquire, table_abort,
-    table_commit, table_find, table_next, table_seek, table_write, value_of, visible,
+    Commit,
+    Memtable,
+    Node,
+    Ref,
+    Table,
+    Version,
+    commit_at,
+    key_of,
+    kv_acquire,
+    table_abort,
+    table_commit,
+    table_find,
+    table_next,
+    table_seek,
+    table_write,
+    value_of,
+    visible,
 )
 from kvnode._core.storage.store cimport TREE_KEYS
 

@@ -15,10 +15,10 @@ cdef inline bint is_unresolved(uint32_t user) noexcept:
 
 cdef class Admission:
     cdef Grants grants
-    cdef uint64_t revision         # of the last snapshot
-    cdef readonly bint on          # whether authentication is enabled in the last snapshot
+    cdef uint64_t revision  # of the last snapshot
+    cdef readonly bint on  # whether authentication is enabled in the last snapshot
     cdef public dict logins
-    cdef dict names                # users by the common name of their certificate
+    cdef dict names  # users by the common name of their certificate
     cdef public object user_of
     cdef public object newest
     cdef public object on_change

@@ -22,19 +22,37 @@ from libc.math cimport INFINITY
 from posix.time cimport CLOCK_REALTIME, clock_gettime, timespec
 
 from kvnode._core.auth.grants cimport (
-    grants_forget_leases, grants_free, grants_init, grants_keys, grants_lease, grants_need,
-    grants_on, grants_request, grants_set_epoch,
+    grants_forget_leases,
+    grants_free,
+    grants_init,
+    grants_keys,
+    grants_lease,
+    grants_need,
+    grants_on,
+    grants_request,
+    grants_set_epoch,
 )
 from kvnode._core.auth.users cimport EPOCH_FIRST
 from kvnode._core.shared.codes cimport (
-    CODE_INVALID_AUTH_TOKEN, CODE_OK, CODE_QUARANTINED, CODE_UNAVAILABLE, CODE_USER_EMPTY,
-    KIND_TXN, NEED_KEYS, NEED_TOKEN, NEED_USER, NEED_WATCH, USER_INVALID, USER_NOBODY, USER_NODE,
+    CODE_INVALID_AUTH_TOKEN,
+    CODE_OK,
+    CODE_QUARANTINED,
+    CODE_UNAVAILABLE,
+    CODE_USER_EMPTY,
+    KIND_TXN,
+    NEED_KEYS,
+    NEED_TOKEN,
+    NEED_USER,
+    NEED_WATCH,
+    USER_INVALID,
+    USER_NOBODY,
+    USER_NODE,
 )
 from kvnode._core.shared.work cimport SLICE_WORK, WORK_PYTHON, count_work
 
 cdef enum:
     NAMES_MAX = 10000
-    TOKEN_BYTES_MAX = 1024       # of an invalid token that is cached
+    TOKEN_BYTES_MAX = 1024  # of an invalid token that is cached
 
 
 cdef class Login:
@@ -78,7 +96,7 @@ cdef class Admission:
 
     cpdef int use_snapshot(self, RangeReader reader) except -1:
         assert reader is not None
-        if reader.heads.revision < self.revision:        # the database was replaced
+        if reader.heads.revision < self.revision:  # the database was replaced
             grants_forget_leases(&self.grants)
         self.revision = reader.heads.revision
         if reader.heads.auth_epoch != self.grants.epoch:
@@ -95,12 +113,20 @@ cdef class Admission:
         if need == NEED_KEYS or need == NEED_WATCH or need == NEED_TOKEN:
             if is_unresolved(user):
                 return CODE_INVALID_AUTH_TOKEN
-            if not self.on or USER_NOBODY < user < USER_UNRESOLVED \
-                    or user == USER_UNKNOWN or user == USER_NODE:
+            if (
+                not self.on
+                or USER_NOBODY < user < USER_UNRESOLVED
+                or user == USER_UNKNOWN
+                or user == USER_NODE
+            ):
                 return CODE_OK
-            if need != NEED_KEYS and user == USER_NOBODY or need == NEED_WATCH \
-                    and user == USER_INVALID:
-                return CODE_OK               # each watch is refused, but the stream stays open
+            if (
+                need != NEED_KEYS
+                and user == USER_NOBODY
+                or need == NEED_WATCH
+                and user == USER_INVALID
+            ):
+                return CODE_OK  # each watch is refused, but the stream stays open
             # Authentication may have been turned off since the last read.
             count_work(WORK_PYTHON // 4)
             if self.newest is not None and isinstance(found := self.newest(), RangeReader):

@@ -9,15 +9,15 @@ from kvnode._core.shared.work cimport BYTES_PER_WORK, count_work
 
 # Identifies a request. It stays safe to use after the client has gone.
 cdef struct RequestHandle:
-    uint32_t writer        # the number of its ResponseWriter
+    uint32_t writer  # the number of its ResponseWriter
     uint32_t account
-    uint32_t conn          # the writer defines the meaning of conn, generation and id
+    uint32_t conn  # the writer defines the meaning of conn, generation and id
     uint32_t generation
     uint32_t id
-    uint32_t size          # of the request, in bytes
-    uint32_t expected      # the estimated size of the response; set by start_write
-    uint32_t user          # as recorded in the log; 0 is anonymous
-    uint64_t arrived_us    # monotonic; 0 if it is never logged as slow
+    uint32_t size  # of the request, in bytes
+    uint32_t expected  # the estimated size of the response; set by start_write
+    uint32_t user  # as recorded in the log; 0 is anonymous
+    uint64_t arrived_us  # monotonic; 0 if it is never logged as slow
 
 # A write's place in its client's session. Sequence 0 means that it has no session.
 cdef struct Origin:
@@ -30,26 +30,26 @@ cdef struct Waiting:
     RequestHandle ref
     Origin origin
     int kind
-    int flags              # of a read: READ_*; of a write: its number of scans
+    int flags  # of a read: READ_*; of a write: its number of scans
     vector[uint8_t] body
 
 # One client: a connection, or a call made inside the process.
 cdef cppclass Account:
     uint32_t number
-    uint32_t refs                # its connection, each request in progress, and `backlogged`
-    int64_t in_bytes             # calls, headers, incomplete messages and waiting requests
-    int64_t out_bytes            # unread responses
-    int64_t expected             # the estimated size of the responses to its open writes
-    int64_t estimate             # the estimated size of the next such response
-    int64_t turn_bytes           # response bytes queued during `turn`
+    uint32_t refs  # its connection, each request in progress, and `backlogged`
+    int64_t in_bytes  # calls, headers, incomplete messages and waiting requests
+    int64_t out_bytes  # unread responses
+    int64_t expected  # the estimated size of the responses to its open writes
+    int64_t estimate  # the estimated size of the next such response
+    int64_t turn_bytes  # response bytes queued during `turn`
     uint64_t turn
-    uint64_t work                # done for it during `served_turn`
+    uint64_t work  # done for it during `served_turn`
     uint64_t served_turn
-    uint32_t longs               # long reads in progress
-    bint starved                 # one of its streams was limited because of its other streams
+    uint32_t longs  # long reads in progress
+    bint starved  # one of its streams was limited because of its other streams
     linked_list[Waiting] waiting
-    vector[uint8_t] author       # of its writes (base/authors)
-    vector[uint8_t] address      # of its connection, for the log
+    vector[uint8_t] author  # of its writes (base/authors)
+    vector[uint8_t] address  # of its connection, for the log
 
 # Returns (user, author, address), which name a request's client in the log.
 cdef tuple client_of(Account *account, uint32_t user)
@@ -58,24 +58,24 @@ cdef tuple client_of(Account *account, uint32_t user)
 cdef class MemoryAccounts:
     cdef vector[Account *] table
     cdef vector[uint32_t] free_numbers
-    cdef vector[Account *] backlogged        # accounts with waiting requests
+    cdef vector[Account *] backlogged  # accounts with waiting requests
     cdef readonly int64_t one_max
     cdef readonly int64_t all_max
-    cdef int64_t responses_max               # above this, a client's requests wait
+    cdef int64_t responses_max  # above this, a client's requests wait
     cdef readonly int64_t in_bytes
-    cdef readonly int64_t out_bytes          # not counting shared bytes
-    cdef readonly int64_t shared_bytes       # counted once for each recipient
+    cdef readonly int64_t out_bytes  # not counting shared bytes
+    cdef readonly int64_t shared_bytes  # counted once for each recipient
     cdef readonly uint32_t clients
     cdef uint64_t turn
-    cdef readonly int64_t fixed_bytes        # the cost of the open connections themselves
-    cdef readonly int64_t pending_max        # for requests that are being executed
-    cdef public bint overloaded              # they exceed pending_max, so no client is read
-    cdef public bint exhausted               # the measured memory is at its limit
-    cdef public object measure               # updates `exhausted`
+    cdef readonly int64_t fixed_bytes  # the cost of the open connections themselves
+    cdef readonly int64_t pending_max  # for requests that are being executed
+    cdef public bint overloaded  # they exceed pending_max, so no client is read
+    cdef public bint exhausted  # the measured memory is at its limit
+    cdef public object measure  # updates `exhausted`
     cdef uint64_t measured_ns
     cdef readonly set holders
-    cdef object paused                       # how to resume each waiting Holder, oldest first
-    cdef bint progressed                     # a Holder has finished a message since the last tick
+    cdef object paused  # how to resume each waiting Holder, oldest first
+    cdef bint progressed  # a Holder has finished a message since the last tick
 
     # Calls `measure` unless it has just run. Call it after reading from a client.
     cpdef int check(self) except -1
@@ -122,8 +122,15 @@ cdef class MemoryAccounts:
     # Whether the client has had its share of this turn, so that its reads wait for the next.
     cdef bint used_allowance(self, const Account *account) noexcept nogil
 
-    cdef int wait(self, const RequestHandle *ref, int kind, int flags, const Origin *origin,
-                  const uint8_t *p, size_t n) except -1
+    cdef int wait(
+        self,
+        const RequestHandle *ref,
+        int kind,
+        int flags,
+        const Origin *origin,
+        const uint8_t *p,
+        size_t n,
+    ) except -1
     cdef void pop_waiting(self, Account *account) noexcept nogil
 
     # Counts a write, or returns False if it must wait. `reads`: its response can be large.
@@ -134,12 +141,12 @@ cdef class MemoryAccounts:
 
 cdef class Holder:
     cdef readonly MemoryAccounts accounts
-    cdef Account *account                    # NULL once it is closed
+    cdef Account *account  # NULL once it is closed
     cdef readonly object evict
     cdef int64_t fixed
     cdef int64_t added
     cdef int64_t buffered
-    cdef bint admitted                       # it may finish its message despite congestion
+    cdef bint admitted  # it may finish its message despite congestion
 
     cpdef void add(self, int64_t n) noexcept
     cpdef void set_buffered(self, int64_t n) noexcept

@@ -35,17 +35,17 @@ from kvnode.base.open_files import has_room_for_client
 from kvnode.base.sources import address_of
 
 cdef enum:
-    SHARED_PART = 8              # shared bytes exist only once, so they count at an eighth
-    ESTIMATE_FIRST = 16 << 20    # of a transaction's response, in bytes
+    SHARED_PART = 8  # shared bytes exist only once, so they count at an eighth
+    ESTIMATE_FIRST = 16 << 20  # of a transaction's response, in bytes
     ESTIMATE_MAX = 1 << 30
     ESTIMATE_MIN = 256
-    LONGS_MAX = 100              # long reads per client; a turn reads only two slices
-    LONG_BYTES = 16384           # the cost of a long read besides its response
-    ALLOWANCE_BYTES = 2097152    # response bytes per client and turn
-    MODEST_BYTES = 65536         # a client that holds no more is served even without free memory
+    LONGS_MAX = 100  # long reads per client; a turn reads only two slices
+    LONG_BYTES = 16384  # the cost of a long read besides its response
+    ALLOWANCE_BYTES = 2097152  # response bytes per client and turn
+    MODEST_BYTES = 65536  # a client that holds no more is served even without free memory
     MEASURE_NS = 2000000
-    QUIET_PART = 32              # of the memory; while clients hold less, it is measured rarely
-    ADMIT_MAX = 16               # paused connections that a tick resumes after congestion
+    QUIET_PART = 32  # of the memory; while clients hold less, it is measured rarely
+    ADMIT_MAX = 16  # paused connections that a tick resumes after congestion
 
 cdef Waiting EMPTY
 
@@ -59,8 +59,9 @@ cdef tuple client_of(Account *account, uint32_t user):
 cdef class MemoryAccounts:
     """`one_max` limits the bytes held for one client, `all_max` those for all clients."""
 
-    def __cinit__(self, *, int64_t one_max=CLIENT_BYTES_DEFAULT,
-                  int64_t all_max=CLIENTS_BYTES_DEFAULT):
+    def __cinit__(
+        self, *, int64_t one_max=CLIENT_BYTES_DEFAULT, int64_t all_max=CLIENTS_BYTES_DEFAULT
+    ):
         self.one_max = one_max
         self.all_max = all_max
         self.responses_max = min(one_max - one_max // 4, all_max // 4)
@@ -84,7 +85,7 @@ cdef class MemoryAccounts:
         account.number = self.free_numbers.back()
         self.free_numbers.pop_back()
         account.refs = 1
-        account.served_turn = self.turn    # so that it does not overtake the clients that wait
+        account.served_turn = self.turn  # so that it does not overtake the clients that wait
         account.estimate = ESTIMATE_FIRST
         self.clients += 1
         return account
@@ -134,8 +135,11 @@ cdef class MemoryAccounts:
     cdef bint full(self, const Account *account) noexcept nogil:
         if account.number == 0:
             return False
-        return (account.out_bytes > self.responses_max or account.longs >= LONGS_MAX
-                or self.above_share(account.out_bytes))
+        return (
+            account.out_bytes > self.responses_max
+            or account.longs >= LONGS_MAX
+            or self.above_share(account.out_bytes)
+        )
 
     cdef bint used_allowance(self, const Account *account) noexcept nogil:
         if account.number == 0:
@@ -168,15 +172,22 @@ cdef class MemoryAccounts:
         if not self.congested():
             for _ in range(ADMIT_MAX):
                 self.admit_next()
-        elif not self.progressed:    # no admitted connection has finished its message
+        elif not self.progressed:  # no admitted connection has finished its message
             self.admit_next()
         self.progressed = False
         return bool(self.paused)
 
     # --- requests that wait ---------------------------------------------------------------------
 
-    cdef int wait(self, const RequestHandle *ref, int kind, int flags, const Origin *origin,
-                  const uint8_t *p, size_t n) except -1:
+    cdef int wait(
+        self,
+        const RequestHandle *ref,
+        int kind,
+        int flags,
+        const Origin *origin,
+        const uint8_t *p,
+        size_t n,
+    ) except -1:
         cdef Account *account = self.of(ref)
         if account.waiting.empty():
             self.backlogged.push_back(account)
@@ -204,8 +215,10 @@ cdef class MemoryAccounts:
         if self.full(account):
             return False
         if reads and account.number:
-            if (account.expected and account.out_bytes + account.expected
-                    + account.estimate > self.responses_max):
+            if (
+                account.expected
+                and account.out_bytes + account.expected + account.estimate > self.responses_max
+            ):
                 return False
             ref.expected = <uint32_t> account.estimate
             account.expected += ref.expected

@@ -7,7 +7,7 @@ from kvnode._core.codec.txn_check cimport KeySet
 from kvnode._core.storage.store cimport kv_store
 
 cdef enum:
-    GRANTS_UNDECIDED = 1 << 16       # not a CODE_*: the check of a lease needs another call
+    GRANTS_UNDECIDED = 1 << 16  # not a CODE_*: the check of a lease needs another call
 
 cdef inline uint32_t user_old() noexcept nogil:
     """USER_OLD of base/codes."""
@@ -20,21 +20,21 @@ cdef struct Span:
 
 # A user's permissions, as sorted spans that neither overlap nor touch.
 cdef struct Rights:
-    bint exists              # a user has this number
+    bint exists  # a user has this number
     bint root
-    Span *spans              # those for reading, then those for writing
+    Span *spans  # those for reading, then those for writing
     size_t reads
     size_t writes
 
 cdef struct Grants:
-    uint64_t epoch           # auth revision << 1 | whether authentication is on
-    Rights **users           # a cache, indexed by user number
+    uint64_t epoch  # auth revision << 1 | whether authentication is on
+    Rights **users  # a cache, indexed by user number
     size_t users_n
-    kv_arena arena           # holds a decoded transaction
-    KeySet leases            # the ids that the current request is known to have access to
+    kv_arena arena  # holds a decoded transaction
+    KeySet leases  # the ids that the current request is known to have access to
     kv_arena leases_arena
-    void *known_leases       # a cache: how far the keys of large leases have been checked
-    uint64_t work_max        # per call, for the keys of leases; 0: always decide
+    void *known_leases  # a cache: how far the keys of large leases have been checked
+    uint64_t work_max  # per call, for the keys of leases; 0: always decide
 
 cdef void grants_init(Grants *grants) noexcept nogil
 cdef void grants_free(Grants *grants) noexcept nogil
@@ -50,14 +50,24 @@ cdef inline bint grants_on(const Grants *grants) noexcept nogil:
 # same epoch as `grants`.
 
 # Checks that `user` meets a NEED_* from codes.pxd.
-cdef int grants_need(Grants *grants, const kv_store *ops, void *txn, uint32_t user,
-                     int need) noexcept nogil
+cdef int grants_need(
+    Grants *grants, const kv_store *ops, void *txn, uint32_t user, int need
+) noexcept nogil
 # Checks access to one key (end.n = 0) or to a range.
-cdef int grants_keys(Grants *grants, const kv_store *ops, void *txn, uint32_t user, kv_slice key,
-                     kv_slice end, bint write) noexcept nogil
+cdef int grants_keys(
+    Grants *grants,
+    const kv_store *ops,
+    void *txn,
+    uint32_t user,
+    kv_slice key,
+    kv_slice end,
+    bint write,
+) noexcept nogil
 # Checks access to all keys that are attached to a lease.
-cdef int grants_lease(Grants *grants, const kv_store *ops, void *txn, uint32_t user, int64_t lease,
-                      bint write) noexcept nogil
+cdef int grants_lease(
+    Grants *grants, const kv_store *ops, void *txn, uint32_t user, int64_t lease, bint write
+) noexcept nogil
 # Checks a request from the log, or a read.
-cdef int grants_request(Grants *grants, const kv_store *ops, void *txn, uint32_t user, int kind,
-                        kv_slice body) noexcept nogil
+cdef int grants_request(
+    Grants *grants, const kv_store *ops, void *txn, uint32_t user, int kind, kv_slice body
+) noexcept nogil

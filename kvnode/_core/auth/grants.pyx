@@ -28,21 +28,45 @@ import logging
 
 from kvnode._core.auth.records cimport AuthTree, auth_tree
 from kvnode._core.bytes.buf cimport (
-    kv_arena_alloc, kv_arena_free, kv_arena_reset, kv_slice, kv_slice_cmp,
+    kv_arena_alloc,
+    kv_arena_free,
+    kv_arena_reset,
+    kv_slice,
+    kv_slice_cmp,
 )
 from kvnode._core.bytes.protobuf_fields cimport Fields, decode_status, fields_of, next_repeated
 from kvnode._core.bytes.slices cimport slice_of
 from kvnode._core.codec.field_numbers cimport (
-    FIELD_PERMISSION_KEY, FIELD_PERMISSION_PERM_TYPE, FIELD_PERMISSION_RANGE_END,
-    FIELD_ROLE_KEY_PERMISSION, FIELD_TXN_BATCH_TXNS, FIELD_USER_ROLES,
+    FIELD_PERMISSION_KEY,
+    FIELD_PERMISSION_PERM_TYPE,
+    FIELD_PERMISSION_RANGE_END,
+    FIELD_ROLE_KEY_PERMISSION,
+    FIELD_TXN_BATCH_TXNS,
+    FIELD_USER_ROLES,
 )
 from kvnode._core.codec.kv_messages cimport (
-    OP_DELETE_RANGE, OP_PUT, OP_RANGE, OP_TXN, DeleteReq, Op, PutReq, RangeReq, TxnReq,
-    decode_delete_range, decode_put, decode_range, decode_txn,
+    OP_DELETE_RANGE,
+    OP_PUT,
+    OP_RANGE,
+    OP_TXN,
+    DeleteReq,
+    Op,
+    PutReq,
+    RangeReq,
+    TxnReq,
+    decode_delete_range,
+    decode_put,
+    decode_range,
+    decode_txn,
 )
 from kvnode._core.codec.lease_messages cimport LeaseReq, decode_lease
 from kvnode._core.codec.publication cimport (
-    Guard, Publication, decode_publication, next_delete, next_guard, next_put,
+    Guard,
+    Publication,
+    decode_publication,
+    next_delete,
+    next_guard,
+    next_put,
 )
 from kvnode._core.codec.txn_check cimport keyset_add, new_keyset
 from kvnode._core.lease.leases cimport Attachment, visit_lease_keys
@@ -58,15 +82,15 @@ from kvnode.base.errors import CorruptionError
 
 cdef enum:
     USERS_MIN = 64
-    READ = 0                         # authpb.Permission.Type
+    READ = 0  # authpb.Permission.Type
     WRITE = 1
     READWRITE = 2
-    KNOWN_LEASES_MAX = 131072        # 10 MiB
-    KNOWN_WORK_MIN = 64              # a lease that takes less to check is not worth remembering
+    KNOWN_LEASES_MAX = 131072  # 10 MiB
+    KNOWN_WORK_MIN = 64  # a lease that takes less to check is not worth remembering
 
 # The user has access to all keys of the lease that were attached before this point. Keys that are
 # attached later have a higher revision, so that stays true until the epoch changes.
-ctypedef pair[uint64_t, int64_t] LeaseAccess      # user << 1 | write, and the lease
+ctypedef pair[uint64_t, int64_t] LeaseAccess  # user << 1 | write, and the lease
 ctypedef ordered_map[LeaseAccess, Attachment] KnownLeases
 
 # The context of one permission check.
@@ -76,8 +100,8 @@ cdef struct Check:
     void *txn
     const Rights *rights
     uint32_t user
-    uint64_t until                   # the work at which checks of leases pause
-    bint undecided                   # one of them has paused
+    uint64_t until  # the work at which checks of leases pause
+    bint undecided  # one of them has paused
 
 cdef struct LeaseCheck:
     const Rights *rights
@@ -88,10 +112,11 @@ cdef struct LeaseCheck:
 cdef Rights UNRESTRICTED = Rights(exists=True, root=True, spans=NULL, reads=0, writes=0)
 cdef Rights NO_USER = Rights(exists=False, root=False, spans=NULL, reads=0, writes=0)
 cdef kv_slice NO_END = kv_slice(NULL, 0)
-cdef int[256] need_of                # by kind
+cdef int[256] need_of  # by kind
 for _kind in range(256):
-    need_of[_kind] = NEEDS[REQUESTS[_kind].rpc] if _kind in REQUESTS and REQUESTS[_kind].rpc \
-        else NEED_USER
+    need_of[_kind] = (
+        NEEDS[REQUESTS[_kind].rpc] if _kind in REQUESTS and REQUESTS[_kind].rpc else NEED_USER
+    )
 
 log = logging.getLogger("auth")
 
@@ -135,8 +160,11 @@ cdef list merged_spans(list permissions, int access):
 
     Each permission is (type, key, range_end). In the result, an end of b"" is unbounded.
     """
-    spans = [(key, b"" if end == b"\0" else end or key + b"\0")
-             for kind, key, end in permissions if kind in (access, READWRITE)]
+    spans = [
+        (key, b"" if end == b"\0" else end or key + b"\0")
+        for kind, key, end in permissions
+        if kind in (access, READWRITE)
+    ]
     out = []
     for begin, end in sorted(spans):
         if not out or (out[-1][1] and begin > out[-1][1]):
@@ -187,7 +215,7 @@ cdef Rights *load(Check *check, uint32_t user) noexcept with gil:
         tree = auth_tree(check.ops, check.txn)
         record = tree.get(NUMBER + user.to_bytes(4, "big"))
         if record is None:
-            return &NO_USER     # not cached, because an invented number would enlarge the cache
+            return &NO_USER  # not cached, because an invented number would enlarge the cache
         if user >= grants.users_n:
             grown = <Rights **> realloc(grants.users, n * sizeof(Rights *))
             if grown == NULL:
@@ -215,8 +243,11 @@ cdef inline int identify(Check *check, uint32_t user) noexcept nogil:
         return CODE_INVALID_AUTH_TOKEN
     if user & user_old():
         return CODE_AUTH_OLD_REVISION
-    check.rights = (check.grants.users[user] if user < check.grants.users_n
-                    and check.grants.users[user] else load(check, user))
+    check.rights = (
+        check.grants.users[user]
+        if user < check.grants.users_n and check.grants.users[user]
+        else load(check, user)
+    )
     if check.rights == NULL:
         return CODE_CORRUPT
     return CODE_OK if check.rights.exists else CODE_INVALID_AUTH_TOKEN
@@ -231,7 +262,7 @@ cdef int check_keys(const Rights *rights, kv_slice key, kv_slice end, bint write
     cdef const Span *spans = rights.spans + (rights.reads if write else 0)
     cdef size_t low = 0, high = rights.writes if write else rights.reads, middle
     cdef bint open_end = end.n == 1 and end.p[0] == 0
-    while low < high:                     # find the last span that starts at or before the key
+    while low < high:  # find the last span that starts at or before the key
         middle = (low + high) // 2
         if kv_slice_cmp(spans[middle].begin, key) <= 0:
             low = middle + 1
@@ -274,14 +305,14 @@ cdef int check_lease(Check *c, int64_t lease, bint write) noexcept nogil:
     cdef LeaseCheck check = LeaseCheck(c.rights, write, CODE_OK, c.until)
     cdef Attachment at = Attachment(0, 0)
     cdef uint64_t before = work_done()
-    cdef uint64_t[2] stored = [0, 0]      # the revision of the last commit, and the epoch
+    cdef uint64_t[2] stored = [0, 0]  # the revision of the last commit, and the epoch
     if known.count(access):
         at = dereference(known)[access]
     if visit_lease_keys(c.ops, c.txn, lease, &at, permits_attached, &check) != REC_OK:
         return CODE_CORRUPT
     c.undecided = check.code == GRANTS_UNDECIDED
     if work_done() - before >= KNOWN_WORK_MIN:
-        at.sub += c.undecided             # that key is permitted
+        at.sub += c.undecided  # that key is permitted
         if check.code == CODE_OK:
             # A memtable may remember many detached keys after the last attached one.
             read_numbers(c.ops, c.txn, "rev", stored, 1, 2)
@@ -307,14 +338,20 @@ cdef int check_put(Check *check, const PutReq *request) noexcept nogil:
     # A user who may not revoke the lease must not attach a key to it.
     if code == CODE_OK and request.lease and is_new_lease(check.grants, request.lease):
         code = check_lease(check, request.lease, WRITE)
-    return (check_keys(check.rights, request.key, NO_END, READ) if code == CODE_OK
-            and request.prev_kv else code)
+    return (
+        check_keys(check.rights, request.key, NO_END, READ)
+        if code == CODE_OK and request.prev_kv
+        else code
+    )
 
 
 cdef int check_delete(Check *check, const DeleteReq *request) noexcept nogil:
     cdef int code = check_keys(check.rights, request.key, request.range_end, WRITE)
-    return (check_keys(check.rights, request.key, request.range_end, READ) if code == CODE_OK
-            and request.prev_kv else code)
+    return (
+        check_keys(check.rights, request.key, request.range_end, READ)
+        if code == CODE_OK and request.prev_kv
+        else code
+    )
 
 
 cdef int check_op(Check *check, const Op *op) noexcept nogil:
@@ -332,8 +369,9 @@ cdef int check_txn(Check *check, const TxnReq *request) noexcept nogil:
     cdef int code = CODE_OK
     cdef size_t i
     for i in range(request.compare_n):
-        code = code or check_keys(check.rights, request.compare[i].key,
-                                  request.compare[i].range_end, READ)
+        code = code or check_keys(
+            check.rights, request.compare[i].key, request.compare[i].range_end, READ
+        )
     for i in range(request.success_n):
         code = code or check_op(check, request.success + i)
     for i in range(request.failure_n):
@@ -344,7 +382,7 @@ cdef int check_txn(Check *check, const TxnReq *request) noexcept nogil:
 cdef int check_batch(Check *check, int item_kind, kv_slice body) noexcept nogil:
     cdef Fields fields = fields_of(body.p, body.n)
     cdef int code = CODE_OK
-    while code == CODE_OK and next_repeated(&fields, FIELD_TXN_BATCH_TXNS):    # or PutBatch.puts
+    while code == CODE_OK and next_repeated(&fields, FIELD_TXN_BATCH_TXNS):  # or PutBatch.puts
         code = check_body(check, item_kind, fields.data)
     return code or decode_status(&fields)
 
@@ -372,13 +410,14 @@ cdef int check_body(Check *check, int kind, kv_slice body) noexcept nogil:
     cdef DeleteReq delete
     cdef TxnReq txn
     cdef LeaseReq lease
-    if check.rights.root or kind == KIND_LEASE_GRANT:      # any user may grant a lease
+    if check.rights.root or kind == KIND_LEASE_GRANT:  # any user may grant a lease
         return CODE_OK
     if kind == KIND_PUT:
         return decode_put(body.p, body.n, &put) or check_put(check, &put)
     if kind == KIND_RANGE:
-        return (decode_range(body.p, body.n, &read)
-                or check_keys(check.rights, read.key, read.range_end, READ))
+        return decode_range(body.p, body.n, &read) or check_keys(
+            check.rights, read.key, read.range_end, READ
+        )
     if kind == KIND_TXN:
         kv_arena_reset(&check.grants.arena)
         return decode_txn(body.p, body.n, &txn, &check.grants.arena) or check_txn(check, &txn)
@@ -395,8 +434,9 @@ cdef int check_body(Check *check, int kind, kv_slice body) noexcept nogil:
 
 # --- entry points ---------------------------------------------------------------------------------
 
-cdef inline Check new_check(Grants *grants, const kv_store *ops, void *txn,
-                            uint32_t user) noexcept nogil:
+cdef inline Check new_check(
+    Grants *grants, const kv_store *ops, void *txn, uint32_t user
+) noexcept nogil:
     cdef uint64_t until = work_done() + grants.work_max if grants.work_max else UINT64_MAX
     return Check(grants, ops, txn, NULL, user, until, False)
 
@@ -405,8 +445,9 @@ cdef inline int decided(const Check *check) noexcept nogil:
     return GRANTS_UNDECIDED if check.undecided else CODE_OK
 
 
-cdef int grants_need(Grants *grants, const kv_store *ops, void *txn, uint32_t user,
-                     int need) noexcept nogil:
+cdef int grants_need(
+    Grants *grants, const kv_store *ops, void *txn, uint32_t user, int need
+) noexcept nogil:
     cdef Check check = new_check(grants, ops, txn, user)
     if need == NEED_NOTHING or not grants_on(grants):
         return CODE_OK
@@ -420,20 +461,29 @@ cdef int grants_need(Grants *grants, const kv_store *ops, void *txn, uint32_t us
     return code
 
 
-cdef int grants_keys(Grants *grants, const kv_store *ops, void *txn, uint32_t user, kv_slice key,
-                     kv_slice end, bint write) noexcept nogil:
+cdef int grants_keys(
+    Grants *grants,
+    const kv_store *ops,
+    void *txn,
+    uint32_t user,
+    kv_slice key,
+    kv_slice end,
+    bint write,
+) noexcept nogil:
     cdef Check check = new_check(grants, ops, txn, user)
     return identify(&check, user) or check_keys(check.rights, key, end, write)
 
 
-cdef int grants_lease(Grants *grants, const kv_store *ops, void *txn, uint32_t user, int64_t lease,
-                      bint write) noexcept nogil:
+cdef int grants_lease(
+    Grants *grants, const kv_store *ops, void *txn, uint32_t user, int64_t lease, bint write
+) noexcept nogil:
     cdef Check check = new_check(grants, ops, txn, user)
     return identify(&check, user) or check_lease(&check, lease, write) or decided(&check)
 
 
-cdef int grants_request(Grants *grants, const kv_store *ops, void *txn, uint32_t user, int kind,
-                        kv_slice body) noexcept nogil:
+cdef int grants_request(
+    Grants *grants, const kv_store *ops, void *txn, uint32_t user, int kind, kv_slice body
+) noexcept nogil:
     cdef Check check = new_check(grants, ops, txn, user)
     cdef int need = need_of[kind & 255]
     if need != NEED_KEYS:

@@ -28,7 +28,14 @@ This module uses Python objects, because its operations are rare or cached by th
 from kvnode._core.bytes.buf cimport kv_slice
 from kvnode._core.bytes.slices cimport bytes_of, slice_of
 from kvnode._core.storage.store cimport (
-    ST_KEY_MAX, ST_NOTFOUND, ST_OK, TREE_AUTH, Scan, scan_close, scan_next, scan_range,
+    ST_KEY_MAX,
+    ST_NOTFOUND,
+    ST_OK,
+    TREE_AUTH,
+    Scan,
+    scan_close,
+    scan_next,
+    scan_range,
 )
 
 from kvnode.base.errors import DiskError

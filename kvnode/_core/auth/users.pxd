@@ -6,12 +6,19 @@ from kvnode._core.bytes.buf cimport kv_slice
 from kvnode._core.storage.store cimport kv_store
 
 cdef enum:
-    EPOCH_FIRST = 2      # the epoch of a new store: auth revision 1, authentication off
+    EPOCH_FIRST = 2  # the epoch of a new store: auth revision 1, authentication off
 
 # Executes one request of the log. *epoch: auth revision << 1 | whether authentication is on.
 # Returns a REC_* from mvcc/records.pxd. A refused request sets *code and writes nothing.
-cdef int auth_execute(const kv_store *ops, void *txn, int kind, kv_slice body, uint64_t index,
-                      uint64_t *epoch, int *code) noexcept nogil
+cdef int auth_execute(
+    const kv_store *ops,
+    void *txn,
+    int kind,
+    kv_slice body,
+    uint64_t index,
+    uint64_t *epoch,
+    int *code,
+) noexcept nogil
 
 # Returns the number of the user with this name, or USER_NOBODY. Errors: DiskError.
 cdef int64_t user_number(const kv_store *ops, void *txn, kv_slice name) except -1 nogil

@@ -21,17 +21,39 @@ import logging
 
 from kvnode._core.auth.records cimport AuthTree, auth_tree
 from kvnode._core.codec.field_numbers cimport (
-    FIELD_PERMISSION_KEY, FIELD_PERMISSION_PERM_TYPE, FIELD_PERMISSION_RANGE_END,
-    FIELD_ROLE_ADD_NAME, FIELD_ROLE_DELETE_ROLE, FIELD_ROLE_GRANT_PERMISSION_NAME,
-    FIELD_ROLE_GRANT_PERMISSION_PERM, FIELD_ROLE_KEY_PERMISSION, FIELD_ROLE_NAME,
-    FIELD_ROLE_REVOKE_PERMISSION_KEY, FIELD_ROLE_REVOKE_PERMISSION_RANGE_END,
-    FIELD_ROLE_REVOKE_PERMISSION_ROLE, FIELD_TOKEN_CHANGES_GIVEN, FIELD_TOKEN_CHANGES_USED,
-    FIELD_TOKEN_IDLE_MS, FIELD_TOKEN_SHA256, FIELD_TOKEN_STAMP, FIELD_TOKEN_USER,
-    FIELD_USER_ADD_HASHED_PASSWORD, FIELD_USER_ADD_NAME, FIELD_USER_ADD_OPTIONS,
-    FIELD_USER_ADD_OPTIONS_NO_PASSWORD, FIELD_USER_CHANGE_PASSWORD_HASHED_PASSWORD,
-    FIELD_USER_CHANGE_PASSWORD_NAME, FIELD_USER_DELETE_NAME, FIELD_USER_GRANT_ROLE_ROLE,
-    FIELD_USER_GRANT_ROLE_USER, FIELD_USER_NAME, FIELD_USER_OPTIONS, FIELD_USER_PASSWORD,
-    FIELD_USER_REVOKE_ROLE_NAME, FIELD_USER_REVOKE_ROLE_ROLE, FIELD_USER_ROLES,
+    FIELD_PERMISSION_KEY,
+    FIELD_PERMISSION_PERM_TYPE,
+    FIELD_PERMISSION_RANGE_END,
+    FIELD_ROLE_ADD_NAME,
+    FIELD_ROLE_DELETE_ROLE,
+    FIELD_ROLE_GRANT_PERMISSION_NAME,
+    FIELD_ROLE_GRANT_PERMISSION_PERM,
+    FIELD_ROLE_KEY_PERMISSION,
+    FIELD_ROLE_NAME,
+    FIELD_ROLE_REVOKE_PERMISSION_KEY,
+    FIELD_ROLE_REVOKE_PERMISSION_RANGE_END,
+    FIELD_ROLE_REVOKE_PERMISSION_ROLE,
+    FIELD_TOKEN_CHANGES_GIVEN,
+    FIELD_TOKEN_CHANGES_USED,
+    FIELD_TOKEN_IDLE_MS,
+    FIELD_TOKEN_SHA256,
+    FIELD_TOKEN_STAMP,
+    FIELD_TOKEN_USER,
+    FIELD_USER_ADD_HASHED_PASSWORD,
+    FIELD_USER_ADD_NAME,
+    FIELD_USER_ADD_OPTIONS,
+    FIELD_USER_ADD_OPTIONS_NO_PASSWORD,
+    FIELD_USER_CHANGE_PASSWORD_HASHED_PASSWORD,
+    FIELD_USER_CHANGE_PASSWORD_NAME,
+    FIELD_USER_DELETE_NAME,
+    FIELD_USER_GRANT_ROLE_ROLE,
+    FIELD_USER_GRANT_ROLE_USER,
+    FIELD_USER_NAME,
+    FIELD_USER_OPTIONS,
+    FIELD_USER_PASSWORD,
+    FIELD_USER_REVOKE_ROLE_NAME,
+    FIELD_USER_REVOKE_ROLE_ROLE,
+    FIELD_USER_ROLES,
 )
 from kvnode._core.mvcc.records cimport REC_CORRUPT, REC_FAILED, REC_OK
 from kvnode._core.shared.codes cimport *
@@ -97,8 +119,12 @@ class User:
         """Returns the record as it is stored."""
         password = [(FIELD_USER_PASSWORD, self.password)] if self.password else []
         roles = [(FIELD_USER_ROLES, role) for role in self.roles]
-        items = [(FIELD_USER_NAME, self.name), *password, *roles,
-                 (FIELD_USER_OPTIONS, self.options)]
+        items = [
+            (FIELD_USER_NAME, self.name),
+            *password,
+            *roles,
+            (FIELD_USER_OPTIONS, self.options),
+        ]
         return little(self.number) + encode_fields(items)
 
 
@@ -137,12 +163,17 @@ class Change:
     def role(self, name: bytes) -> list:
         """Returns the role's permissions, each an encoded message."""
         record = self.load(ROLE, name, CODE_ROLE_NOT_FOUND)
-        return [value for field, value in decode_fields(record, CorruptionError)
-                if field == FIELD_ROLE_KEY_PERMISSION]
+        return [
+            value
+            for field, value in decode_fields(record, CorruptionError)
+            if field == FIELD_ROLE_KEY_PERMISSION
+        ]
 
     def store_role(self, name: bytes, permissions: list) -> None:
-        items = [(FIELD_ROLE_NAME, name),
-                 *((FIELD_ROLE_KEY_PERMISSION, permission) for permission in permissions)]
+        items = [
+            (FIELD_ROLE_NAME, name),
+            *((FIELD_ROLE_KEY_PERMISSION, permission) for permission in permissions),
+        ]
         self.tree.put(ROLE + name, encode_fields(items))
 
     def store_renumbered(self, account: User) -> None:
@@ -195,8 +226,9 @@ class Change:
         account = User(value_of(message, FIELD_USER_ADD_NAME))
         self.check_new_name(USER, account.name, CODE_USER_EMPTY, CODE_USER_ALREADY_EXIST)
         account.options = value_of(message, FIELD_USER_ADD_OPTIONS)
-        account.password = self.hashed(value_of(message, FIELD_USER_ADD_HASHED_PASSWORD),
-                                       account.options)
+        account.password = self.hashed(
+            value_of(message, FIELD_USER_ADD_HASHED_PASSWORD), account.options
+        )
         self.store_renumbered(account)
         self.bump_revision()
 
@@ -211,7 +243,8 @@ class Change:
     def user_change_password(self, message: list) -> None:
         account = self.user(value_of(message, FIELD_USER_CHANGE_PASSWORD_NAME))
         account.password = self.hashed(
-            value_of(message, FIELD_USER_CHANGE_PASSWORD_HASHED_PASSWORD), account.options)
+            value_of(message, FIELD_USER_CHANGE_PASSWORD_HASHED_PASSWORD), account.options
+        )
         self.store_renumbered(account)
         self.bump_revision()
 
@@ -264,8 +297,11 @@ class Change:
 
         As in etcd, only the first permission with the same key is compared.
         """
-        given = [value for field, value in message if field == FIELD_ROLE_GRANT_PERMISSION_PERM
-                 and isinstance(value, bytes)]
+        given = [
+            value
+            for field, value in message
+            if field == FIELD_ROLE_GRANT_PERMISSION_PERM and isinstance(value, bytes)
+        ]
         if not given:
             raise AuthRefusal(CODE_PERMISSION_NOT_GIVEN)
         parts = parse(given[-1])
@@ -275,8 +311,11 @@ class Change:
             raise AuthRefusal(CODE_INVALID_AUTH_MGMT)
         name = value_of(message, FIELD_ROLE_GRANT_PERMISSION_NAME)
         permissions = self.role(name)
-        fields = ((FIELD_PERMISSION_PERM_TYPE, value_of(parts, FIELD_PERMISSION_PERM_TYPE, 0)),
-                  (FIELD_PERMISSION_KEY, key), (FIELD_PERMISSION_RANGE_END, end))
+        fields = (
+            (FIELD_PERMISSION_PERM_TYPE, value_of(parts, FIELD_PERMISSION_PERM_TYPE, 0)),
+            (FIELD_PERMISSION_KEY, key),
+            (FIELD_PERMISSION_RANGE_END, end),
+        )
         new = [(field, value) for field, value in fields if value]
         ranges = [key_range(permission) for permission in permissions]
         at = next((at for at, (start, _) in enumerate(ranges) if start >= key), None)
@@ -290,8 +329,10 @@ class Change:
 
     def role_revoke_permission(self, message: list) -> None:
         name = value_of(message, FIELD_ROLE_REVOKE_PERMISSION_ROLE)
-        wanted = (value_of(message, FIELD_ROLE_REVOKE_PERMISSION_KEY),
-                  value_of(message, FIELD_ROLE_REVOKE_PERMISSION_RANGE_END))
+        wanted = (
+            value_of(message, FIELD_ROLE_REVOKE_PERMISSION_KEY),
+            value_of(message, FIELD_ROLE_REVOKE_PERMISSION_RANGE_END),
+        )
         permissions = self.role(name)
         left = [permission for permission in permissions if key_range(permission) != wanted]
         if len(left) == len(permissions):
@@ -365,8 +406,15 @@ RULES = {
 }
 
 
-cdef int auth_execute(const kv_store *ops, void *txn, int kind, kv_slice body, uint64_t index,
-                      uint64_t *epoch, int *code) noexcept nogil:
+cdef int auth_execute(
+    const kv_store *ops,
+    void *txn,
+    int kind,
+    kv_slice body,
+    uint64_t index,
+    uint64_t *epoch,
+    int *code,
+) noexcept nogil:
     with gil:
         try:
             change = Change(auth_tree(ops, txn), epoch[0], index)

@@ -17,8 +17,16 @@ from libc.stdint cimport int32_t, int64_t, uint8_t, uint32_t, uint64_t
 from libc.string cimport memcpy
 
 from kvnode._core.bytes.buf cimport (
-    kv_buf, kv_buf_need, kv_get_bytes, kv_get_varint, kv_put_u8, kv_put_varint, kv_rd, kv_slice,
-    kv_varint_size, kv_varint_write,
+    kv_buf,
+    kv_buf_need,
+    kv_get_bytes,
+    kv_get_varint,
+    kv_put_u8,
+    kv_put_varint,
+    kv_rd,
+    kv_slice,
+    kv_varint_size,
+    kv_varint_write,
 )
 from kvnode._core.shared.codes cimport CODE_MALFORMED, CODE_OK
 
@@ -28,7 +36,7 @@ cdef enum:
     # A tag is a field's number << 3 | its wire type.
     WIRE_VARINT = 0
     WIRE_FIXED64 = 1
-    WIRE_DELIMITED = 2         # a length, then bytes or a message
+    WIRE_DELIMITED = 2  # a length, then bytes or a message
     WIRE_GROUP_START = 3
     WIRE_GROUP_END = 4
     WIRE_FIXED32 = 5
@@ -36,9 +44,9 @@ cdef enum:
 # An iterator over the fields of a message.
 cdef struct Fields "kv_fields":
     kv_rd reader
-    uint32_t tag               # of the current field
-    uint64_t value             # its value, if it is a varint
-    kv_slice data              # its content, if it is length-delimited
+    uint32_t tag  # of the current field
+    uint64_t value  # its value, if it is a varint
+    kv_slice data  # its content, if it is length-delimited
 
 
 # --- readers -------------------------------------------------------------------------------------
@@ -224,8 +232,9 @@ cdef inline void put_int_pair(kv_buf *buf, uint8_t tag, uint64_t x, uint64_t y) 
     put_int_field(buf, 2 << 3 | WIRE_VARINT, y)
 
 
-cdef inline void put_message_field(kv_buf *buf, uint8_t tag, const uint8_t *p,
-                                   size_t n) noexcept nogil:
+cdef inline void put_message_field(
+    kv_buf *buf, uint8_t tag, const uint8_t *p, size_t n
+) noexcept nogil:
     """Appends a nested message, even if it is empty."""
     cdef uint8_t *dst
     if not kv_buf_need(buf, n + 11):

@@ -26,16 +26,22 @@ from libc.stdint cimport int32_t, uint8_t, uint32_t
 from libc.string cimport memcmp, memcpy
 
 from kvnode._core.bytes.buf cimport (
-    kv_buf, kv_buf_clear, kv_buf_free, kv_buf_grow, kv_buf_trim, kv_load_be32, kv_put_bytes,
+    kv_buf,
+    kv_buf_clear,
+    kv_buf_free,
+    kv_buf_grow,
+    kv_buf_trim,
+    kv_load_be32,
+    kv_put_bytes,
     kv_store_be32,
 )
 from kvnode._core.http2.nghttp2 cimport *
 
 cdef enum:
     STREAM_WINDOW = 8 << 20
-    CONN_WINDOW = 1 << 30         # only streams are paused, never the connection
+    CONN_WINDOW = 1 << 30  # only streams are paused, never the connection
     OUTPUT_BYTES = 256 << 10
-    PREFIX_BYTES = 5              # before each message: u8 compressed, u32 big-endian length
+    PREFIX_BYTES = 5  # before each message: u8 compressed, u32 big-endian length
     STATUS_NONE = -1
     NO_COPY = NGHTTP2_NV_FLAG_NO_COPY_NAME | NGHTTP2_NV_FLAG_NO_COPY_VALUE
 
@@ -45,8 +51,13 @@ UNPROCESSED = -3
 
 
 cdef inline nghttp2_nv pair(bytes name, bytes value, uint8_t flags=NO_COPY) noexcept:
-    return nghttp2_nv(<uint8_t *> PyBytes_AS_STRING(name), <uint8_t *> PyBytes_AS_STRING(value),
-                      <size_t> PyBytes_GET_SIZE(name), <size_t> PyBytes_GET_SIZE(value), flags)
+    return nghttp2_nv(
+        <uint8_t *> PyBytes_AS_STRING(name),
+        <uint8_t *> PyBytes_AS_STRING(value),
+        <size_t> PyBytes_GET_SIZE(name),
+        <size_t> PyBytes_GET_SIZE(value),
+        flags,
+    )
 
 
 @cython.final
@@ -56,7 +67,7 @@ cdef class Call:
 
     cdef GrpcCalls calls
     cdef object waiter
-    cdef int32_t id               # 0 after the call has ended
+    cdef int32_t id  # 0 after the call has ended
     cdef bint unary
     # sending
     cdef kv_buf out
@@ -73,7 +84,7 @@ cdef class Call:
     cdef int http_status
     cdef int status
     cdef bytes text
-    cdef public bint paused       # set it to make the server wait until `resume`
+    cdef public bint paused  # set it to make the server wait until `resume`
     cdef size_t unread
 
     def __dealloc__(self):
@@ -99,8 +110,9 @@ cdef class Call:
     def cancel(self) -> None:
         """Resets the HTTP/2 stream. The call gets no further events."""
         if self.id:
-            nghttp2_submit_rst_stream(self.calls.session, NGHTTP2_FLAG_NONE, self.id,
-                                      NGHTTP2_CANCEL)
+            nghttp2_submit_rst_stream(
+                self.calls.session, NGHTTP2_FLAG_NONE, self.id, NGHTTP2_CANCEL
+            )
             self.calls.remove(self)
 
     def resume(self) -> None:
@@ -119,8 +131,16 @@ cdef inline Call call_of(nghttp2_session *session, int32_t stream_id):
     return None if found == NULL else <Call> found
 
 
-cdef int cb_header(nghttp2_session *session, const nghttp2_frame *frame, const uint8_t *name,
-                   size_t n, const uint8_t *value, size_t m, uint8_t flags, void *user) noexcept:
+cdef int cb_header(
+    nghttp2_session *session,
+    const nghttp2_frame *frame,
+    const uint8_t *name,
+    size_t n,
+    const uint8_t *value,
+    size_t m,
+    uint8_t flags,
+    void *user,
+) noexcept:
     cdef Call call = call_of(session, frame.hd.stream_id)
     if call is None:
         return 0
@@ -146,8 +166,14 @@ cdef int number_of(const uint8_t *p, size_t n) noexcept:
     return v
 
 
-cdef int cb_data(nghttp2_session *session, uint8_t flags, int32_t stream_id, const uint8_t *p,
-                 size_t n, void *user) noexcept:
+cdef int cb_data(
+    nghttp2_session *session,
+    uint8_t flags,
+    int32_t stream_id,
+    const uint8_t *p,
+    size_t n,
+    void *user,
+) noexcept:
     cdef GrpcCalls self = <GrpcCalls> user
     cdef Call call = call_of(session, stream_id)
     nghttp2_session_consume_connection(session, n)
@@ -174,8 +200,9 @@ cdef int cb_frame(nghttp2_session *session, const nghttp2_frame *frame, void *us
     elif frame.hd.type <= NGHTTP2_HEADERS and frame.hd.flags & NGHTTP2_FLAG_END_STREAM:
         # The response is complete. HTTP/2 would keep the stream open until the request is too.
         if nghttp2_session_get_stream_local_close(session, frame.hd.stream_id) == 0:
-            nghttp2_submit_rst_stream(session, NGHTTP2_FLAG_NONE, frame.hd.stream_id,
-                                      NGHTTP2_NO_ERROR)
+            nghttp2_submit_rst_stream(
+                session, NGHTTP2_FLAG_NONE, frame.hd.stream_id, NGHTTP2_NO_ERROR
+            )
     return 0
 
 
@@ -192,8 +219,15 @@ cdef int cb_close(nghttp2_session *session, int32_t stream_id, uint32_t code, vo
     return 0
 
 
-cdef ssize_t read_data(nghttp2_session *session, int32_t stream_id, uint8_t *buf, size_t length,
-                       uint32_t *flags, nghttp2_data_source *source, void *user) noexcept:
+cdef ssize_t read_data(
+    nghttp2_session *session,
+    int32_t stream_id,
+    uint8_t *buf,
+    size_t length,
+    uint32_t *flags,
+    nghttp2_data_source *source,
+    void *user,
+) noexcept:
     cdef Call call = call_of(session, stream_id)
     if call is None:
         return NGHTTP2_ERR_TEMPORAL_CALLBACK_FAILURE
@@ -223,7 +257,7 @@ cdef class GrpcCalls:
     cdef object error
     cdef kv_buf scratch
     cdef size_t probe_bytes
-    cdef size_t unprobed          # bytes of output since the last probe
+    cdef size_t unprobed  # bytes of output since the last probe
     cdef readonly bint draining
     """The connection accepts no more calls."""
     cdef readonly bint got_settings
@@ -293,7 +327,7 @@ cdef class GrpcCalls:
             n += 1
         call.id = nghttp2_submit_request(self.session, NULL, nv, n, &self.provider, <void *> call)
         if call.id < 0:
-            self.draining = True         # the stream ids are used up, or the server sent GOAWAY
+            self.draining = True  # the stream ids are used up, or the server sent GOAWAY
             return None
         self.calls.add(call)
         return call

@@ -6,7 +6,7 @@ from kvnode._core.bytes.buf cimport kv_slice
 from kvnode._core.bytes.protobuf_fields cimport Fields
 
 cdef struct Change:
-    kv_slice kv                # the encoded KeyValue
+    kv_slice kv  # the encoded KeyValue
     bint deleted
     int64_t revision
 

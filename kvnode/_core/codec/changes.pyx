@@ -13,13 +13,33 @@ from libc.stdint cimport int64_t, uint8_t, uint32_t, uint64_t
 from libc.string cimport memmove, memset
 
 from kvnode._core.bytes.buf cimport (
-    kv_buf, kv_buf_clear, kv_buf_free, kv_buf_trim, kv_get_u8, kv_get_varint, kv_put_bytes,
-    kv_put_u8, kv_put_varint, kv_rd, kv_slice, kv_store_be64,
+    kv_buf,
+    kv_buf_clear,
+    kv_buf_free,
+    kv_buf_trim,
+    kv_get_u8,
+    kv_get_varint,
+    kv_put_bytes,
+    kv_put_u8,
+    kv_put_varint,
+    kv_rd,
+    kv_slice,
+    kv_store_be64,
 )
 from kvnode._core.bytes.crc cimport kv_crc32c, kv_crc_init
 from kvnode._core.bytes.protobuf_fields cimport (
-    WIRE_DELIMITED, Fields, bytes_field_size, fields_of, int_field_size, next_field, next_repeated,
-    put_int_field, put_message_field, read_bool, read_bytes, read_int,
+    WIRE_DELIMITED,
+    Fields,
+    bytes_field_size,
+    fields_of,
+    int_field_size,
+    next_field,
+    next_repeated,
+    put_int_field,
+    put_message_field,
+    read_bool,
+    read_bytes,
+    read_int,
 )
 from kvnode._core.bytes.slices cimport bytes_of, slice_of
 from kvnode._core.codec.field_numbers cimport TAG_EVENT_KV, TAG_EVENT_TYPE, TAG_STAMP_TIME_MS
@@ -38,7 +58,7 @@ cdef enum:
     EVENTS = 11
     STAMP = 1000
     FIELD_HEAD_BYTES_MAX = 11  # a tag of one byte, and a varint
-    SPARE_BYTES = 16 << 20     # of a buffer that one large revision has grown
+    SPARE_BYTES = 16 << 20  # of a buffer that one large revision has grown
 
 cdef struct Parts:
     kv_slice key, value
@@ -108,8 +128,12 @@ cdef uint32_t add_contents(uint32_t crc, const Parts *parts) noexcept nogil:
 
 
 cdef bint is_known(uint32_t tag) noexcept nogil:
-    return tag in (FORMAT << 3, LABEL << 3 | WIRE_DELIMITED, LEASES << 3 | WIRE_DELIMITED,
-                   EVENTS << 3 | WIRE_DELIMITED)
+    return tag in (
+        FORMAT << 3,
+        LABEL << 3 | WIRE_DELIMITED,
+        LEASES << 3 | WIRE_DELIMITED,
+        EVENTS << 3 | WIRE_DELIMITED,
+    )
 
 
 def whole_fields_size(bytearray data not None):
@@ -170,7 +194,7 @@ cdef class ChangeBuffer:
     cdef bint keep_first
     cdef kv_buf events, kv
     cdef set leases
-    cdef int64_t first_ms, last_ms     # of the whole revisions in `events`
+    cdef int64_t first_ms, last_ms  # of the whole revisions in `events`
     # The revision that is being received, or 0:
     cdef int64_t revision, time_ms
     cdef uint32_t full_crc, public_crc
@@ -224,8 +248,12 @@ cdef class ChangeBuffer:
 
     def take(self):
         """Removes the whole revisions. Returns (events, first time, last time, lease IDs)."""
-        taken = (bytes_of(kv_slice(self.events.p, self.size)), self.first_ms, self.last_ms,
-                 self.leases)
+        taken = (
+            bytes_of(kv_slice(self.events.p, self.size)),
+            self.first_ms,
+            self.last_ms,
+            self.leases,
+        )
         self.events.n -= self.size
         if self.events.n:
             memmove(self.events.p, self.events.p + self.size, self.events.n)
@@ -268,7 +296,7 @@ cdef class ChangeBuffer:
         """`begins`: it is the first event of its revision."""
         cdef kv_slice kv = change.kv
         if not begins:
-            kv = without_stamp(kv)      # each fragment repeats it
+            kv = without_stamp(kv)  # each fragment repeats it
         elif not self.stamped:
             kv_buf_clear(&self.kv)
             kv_put_bytes(&self.kv, kv.p, kv.n)

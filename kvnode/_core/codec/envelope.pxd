@@ -10,28 +10,28 @@ from libc.stdint cimport uint8_t, uint16_t, uint32_t, uint64_t
 from kvnode._core.bytes.buf cimport kv_buf, kv_rd, kv_slice
 
 cdef enum:
-    ENV_FORMAT_FIRST = 2       # FORMAT_FIRST of base/versions
-    ENV_VERSION = 1            # of a group's header
-    ENV_HEAD_BYTES = 8         # batch head
-    ENV_GROUP_BYTES = 80       # group header
-    ENV_REQUEST_BYTES = 8      # request header
+    ENV_FORMAT_FIRST = 2  # FORMAT_FIRST of base/versions
+    ENV_VERSION = 1  # of a group's header
+    ENV_HEAD_BYTES = 8  # batch head
+    ENV_GROUP_BYTES = 80  # group header
+    ENV_REQUEST_BYTES = 8  # request header
     RES_GROUP_BYTES = 24
     RES_REQUEST_BYTES = 8
 
-    FLAG_CLIENT_SESSION = 1    # the group's session is a client's, not its gateway's
-    ENV_GROUP_FLAGS = 1        # all known group flags
-    ENV_REQUEST_FLAGS = 0      # all known request flags
+    FLAG_CLIENT_SESSION = 1  # the group's session is a client's, not its gateway's
+    ENV_GROUP_FLAGS = 1  # all known group flags
+    ENV_REQUEST_FLAGS = 0  # all known request flags
 
     STATE_EXECUTED = 0
-    STATE_REPEATED = 1         # answered from the stored outcome
-    STATE_REFUSED = 2          # nothing was executed or consumed; the group's code is the reason
+    STATE_REPEATED = 1  # answered from the stored outcome
+    STATE_REFUSED = 2  # nothing was executed or consumed; the group's code is the reason
 
     # return values of readers
     ENV_ITEM = 1
     ENV_END = 0
-    ENV_BAD = -1               # CODE_MALFORMED
-    ENV_BAD_FLAGS = -2         # CODE_UNKNOWN_FLAGS
-    ENV_BAD_VERSION = -3       # CODE_MALFORMED
+    ENV_BAD = -1  # CODE_MALFORMED
+    ENV_BAD_FLAGS = -2  # CODE_UNKNOWN_FLAGS
+    ENV_BAD_VERSION = -3  # CODE_MALFORMED
 
 # As it is encoded. Readers check it, and return a Group.
 cdef packed struct GroupHeader:
@@ -44,7 +44,7 @@ cdef packed struct GroupHeader:
 
 cdef struct Group:
     uint8_t flags
-    uint32_t count             # requests
+    uint32_t count  # requests
     uint32_t user
     uint64_t session
     uint64_t sequence
@@ -54,7 +54,7 @@ cdef struct Group:
     uint32_t slot
     uint64_t time_ms
     uint64_t stored_max
-    kv_slice body              # all requests: headers and bodies
+    kv_slice body  # all requests: headers and bodies
 
 cdef struct Request:
     uint8_t kind
@@ -66,9 +66,9 @@ cdef struct ResultGroup:
     uint32_t slot
     uint32_t count
     uint64_t incarnation
-    uint8_t state              # STATE_*
-    uint8_t code               # for STATE_REFUSED
-    kv_slice body              # all results: headers and bodies
+    uint8_t state  # STATE_*
+    uint8_t code  # for STATE_REFUSED
+    kv_slice body  # all results: headers and bodies
 
 cdef struct Result:
     uint8_t code
@@ -89,27 +89,30 @@ cdef void env_put_request(kv_buf *buf, const Request *request) noexcept nogil
 
 # To read a batch, call env_read_head, then env_next_group until ENV_END. *left counts the remaining
 # groups. Missing groups and trailing bytes are errors.
-cdef int env_read_head(kv_rd *reader, uint32_t *left) noexcept nogil      # ENV_ITEM or an error
+cdef int env_read_head(kv_rd *reader, uint32_t *left) noexcept nogil  # ENV_ITEM or an error
 cdef int env_next_group(kv_rd *reader, uint32_t *left, Group *group) noexcept nogil
 # Prepares *reader and *left for env_next_request.
 cdef void env_requests(const Group *group, kv_rd *reader, uint32_t *left) noexcept nogil
 cdef int env_next_request(kv_rd *reader, uint32_t *left, Request *request) noexcept nogil
 # Checks the framing of every group and request. Returns ENV_ITEM or an error.
-cdef int env_check_batch(const uint8_t *p, size_t n, uint32_t *groups,
-                         uint64_t *requests) noexcept nogil
+cdef int env_check_batch(
+    const uint8_t *p, size_t n, uint32_t *groups, uint64_t *requests
+) noexcept nogil
 # Converts a reader's return value to a CODE_*.
 cdef int env_code(int status) noexcept nogil
 
 # --- results ------------------------------------------------------------------------------------
 
-cdef size_t res_open_group(kv_buf *buf, uint32_t slot, uint64_t incarnation, uint8_t state,
-                           uint8_t code) noexcept nogil
+cdef size_t res_open_group(
+    kv_buf *buf, uint32_t slot, uint64_t incarnation, uint8_t state, uint8_t code
+) noexcept nogil
 # To add a result, call res_open, append the body, and pass the returned offset to res_close.
 cdef size_t res_open(kv_buf *buf, size_t group_at, uint8_t kind) noexcept nogil
 cdef void res_close(kv_buf *buf, size_t group_at, size_t open_at, uint8_t code) noexcept nogil
 # Writes a refused group. It has no results, and `code` applies to all its `count` requests.
-cdef void res_refuse_group(kv_buf *buf, uint32_t slot, uint64_t incarnation, uint32_t count,
-                           uint8_t code) noexcept nogil
+cdef void res_refuse_group(
+    kv_buf *buf, uint32_t slot, uint64_t incarnation, uint32_t count, uint8_t code
+) noexcept nogil
 
 cdef int res_next_group(kv_rd *reader, ResultGroup *group) noexcept nogil
 cdef void res_results(const ResultGroup *group, kv_rd *reader, uint32_t *left) noexcept nogil

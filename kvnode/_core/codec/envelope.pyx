@@ -73,9 +73,9 @@ from kvnode.base.errors import DecodeError
 
 # The header of a batch, a request or a result.
 cdef packed struct ShortHeader:
-    uint8_t first, second      # (format, zero), (kind, flags) or (code, kind)
-    uint16_t author_bytes      # of a request, otherwise zero
-    uint32_t size              # groups of a batch, otherwise bytes of the body
+    uint8_t first, second  # (format, zero), (kind, flags) or (code, kind)
+    uint16_t author_bytes  # of a request, otherwise zero
+    uint32_t size  # groups of a batch, otherwise bytes of the body
 
 cdef packed struct ResultsHeader:
     uint32_t slot, count
@@ -111,16 +111,29 @@ cdef void env_set_groups(kv_buf *buf, size_t at, uint32_t groups) noexcept nogil
 
 cdef size_t env_open_group(kv_buf *buf, const Group *group) noexcept nogil:
     cdef GroupHeader header = GroupHeader(
-        version=ENV_VERSION, flags=group.flags, zero2=0, count=0, size=0, user=group.user,
-        session=group.session, sequence=group.sequence, lowest=group.lowest, member=group.member,
-        incarnation=group.incarnation, slot=group.slot, zero60=0, time_ms=group.time_ms,
-        stored_max=group.stored_max)
+        version=ENV_VERSION,
+        flags=group.flags,
+        zero2=0,
+        count=0,
+        size=0,
+        user=group.user,
+        session=group.session,
+        sequence=group.sequence,
+        lowest=group.lowest,
+        member=group.member,
+        incarnation=group.incarnation,
+        slot=group.slot,
+        zero60=0,
+        time_ms=group.time_ms,
+        stored_max=group.stored_max,
+    )
     return append(buf, &header, ENV_GROUP_BYTES)
 
 
 cdef void env_put_request(kv_buf *buf, const Request *request) noexcept nogil:
-    cdef ShortHeader header = ShortHeader(request.kind, request.flags, request.author.n,
-                                          request.body.n)
+    cdef ShortHeader header = ShortHeader(
+        request.kind, request.flags, request.author.n, request.body.n
+    )
     append(buf, &header, ENV_REQUEST_BYTES)
     append(buf, request.author.p, request.author.n)
     append(buf, request.body.p, request.body.n)
@@ -158,9 +171,20 @@ cdef int env_next_group(kv_rd *reader, uint32_t *left, Group *group) noexcept no
         return ENV_BAD_FLAGS
     if header.zero2 or header.zero60 or read_body(reader, header.size, &body) != ENV_ITEM:
         return ENV_BAD
-    group[0] = Group(header.flags, header.count, header.user, header.session, header.sequence,
-                     header.lowest, header.member, header.incarnation, header.slot, header.time_ms,
-                     header.stored_max, body)
+    group[0] = Group(
+        header.flags,
+        header.count,
+        header.user,
+        header.session,
+        header.sequence,
+        header.lowest,
+        header.member,
+        header.incarnation,
+        header.slot,
+        header.time_ms,
+        header.stored_max,
+        body,
+    )
     left[0] -= 1
     return ENV_ITEM
 
@@ -170,8 +194,9 @@ cdef void env_requests(const Group *group, kv_rd *reader, uint32_t *left) noexce
     left[0] = group.count
 
 
-cdef inline int next_item(kv_rd *reader, uint32_t *left, uint8_t *first, uint8_t *second,
-                          kv_slice *author, kv_slice *body) noexcept nogil:
+cdef inline int next_item(
+    kv_rd *reader, uint32_t *left, uint8_t *first, uint8_t *second, kv_slice *author, kv_slice *body
+) noexcept nogil:
     """Reads a request or a result."""
     if left[0] == 0:
         return ENV_END if kv_rd_left(reader) == 0 else ENV_BAD
@@ -186,13 +211,15 @@ cdef inline int next_item(kv_rd *reader, uint32_t *left, uint8_t *first, uint8_t
 
 cdef int env_next_request(kv_rd *reader, uint32_t *left, Request *request) noexcept nogil:
     request.flags = 0
-    cdef int status = next_item(reader, left, &request.kind, &request.flags, &request.author,
-                                &request.body)
+    cdef int status = next_item(
+        reader, left, &request.kind, &request.flags, &request.author, &request.body
+    )
     return ENV_BAD_FLAGS if request.flags & ~ENV_REQUEST_FLAGS else status
 
 
-cdef int env_check_batch(const uint8_t *p, size_t n, uint32_t *groups,
-                         uint64_t *requests) noexcept nogil:
+cdef int env_check_batch(
+    const uint8_t *p, size_t n, uint32_t *groups, uint64_t *requests
+) noexcept nogil:
     cdef kv_rd items, reader = kv_rd(p, p + n, 0)
     cdef uint32_t left, items_left
     cdef Group group
@@ -219,8 +246,9 @@ cdef int env_code(int status) noexcept nogil:
 
 # --- results ------------------------------------------------------------------------------------
 
-cdef size_t res_open_group(kv_buf *buf, uint32_t slot, uint64_t incarnation, uint8_t state,
-                           uint8_t code) noexcept nogil:
+cdef size_t res_open_group(
+    kv_buf *buf, uint32_t slot, uint64_t incarnation, uint8_t state, uint8_t code
+) noexcept nogil:
     cdef ResultsHeader header = ResultsHeader(slot, 0, incarnation, 0, state, code, 0)
     return append(buf, &header, RES_GROUP_BYTES)
 
@@ -240,8 +268,9 @@ cdef void res_close(kv_buf *buf, size_t group_at, size_t open_at, uint8_t code) 
         group.size = buf.n - group_at - RES_GROUP_BYTES
 
 
-cdef void res_refuse_group(kv_buf *buf, uint32_t slot, uint64_t incarnation, uint32_t count,
-                           uint8_t code) noexcept nogil:
+cdef void res_refuse_group(
+    kv_buf *buf, uint32_t slot, uint64_t incarnation, uint32_t count, uint8_t code
+) noexcept nogil:
     cdef ResultsHeader header = ResultsHeader(slot, count, incarnation, 0, STATE_REFUSED, code, 0)
     append(buf, &header, RES_GROUP_BYTES)
 
@@ -253,11 +282,13 @@ cdef int res_next_group(kv_rd *reader, ResultGroup *group) noexcept nogil:
     if header == NULL or header.zero or header.state > STATE_REFUSED:
         return ENV_BAD
     # A refused group has a code and no results. Other groups have no code.
-    if ((header.state == STATE_REFUSED) != (header.code != CODE_OK)
-            or (header.state == STATE_REFUSED and header.size)):
+    if (header.state == STATE_REFUSED) != (header.code != CODE_OK) or (
+        header.state == STATE_REFUSED and header.size
+    ):
         return ENV_BAD
-    group[0] = ResultGroup(header.slot, header.count, header.incarnation, header.state, header.code,
-                           kv_slice(NULL, 0))
+    group[0] = ResultGroup(
+        header.slot, header.count, header.incarnation, header.state, header.code, kv_slice(NULL, 0)
+    )
     return read_body(reader, header.size, &group.body)
 
 
@@ -274,11 +305,35 @@ cdef int res_next(kv_rd *reader, uint32_t *left, Result *result) noexcept nogil:
 
 # --- Python interface ---------------------------------------------------------------------------
 
-def encode_group(requests, flags=0, user=0, session=0, sequence=0, lowest=0, member=0,
-                 incarnation=0, slot=0, stored_max=0, time_ms=0, bytes author not None=b""):
+def encode_group(
+    requests,
+    flags=0,
+    user=0,
+    session=0,
+    sequence=0,
+    lowest=0,
+    member=0,
+    incarnation=0,
+    slot=0,
+    stored_max=0,
+    time_ms=0,
+    bytes author not None=b"",
+):
     """Encodes a group. `requests` is a sequence of (kind, body), all by the same author."""
-    cdef Group group = Group(flags, 0, user, session, sequence, lowest, member, incarnation, slot,
-                             time_ms, stored_max, kv_slice(NULL, 0))
+    cdef Group group = Group(
+        flags,
+        0,
+        user,
+        session,
+        sequence,
+        lowest,
+        member,
+        incarnation,
+        slot,
+        time_ms,
+        stored_max,
+        kv_slice(NULL, 0),
+    )
     cdef Request request
     cdef kv_buf buf = empty_buf()
     try:

@@ -85,11 +85,11 @@ cdef struct CompactReq:
     bint physical
 
 cdef struct Compare:
-    int32_t result        # COMPARE_*; unknown values are left to the state machine
-    int32_t target        # TARGET_*
-    int32_t union_case    # UNION_*: which value the client set, independent of target
-    int64_t number        # when union_case is one of the int64 members
-    kv_slice value        # when union_case is UNION_VALUE
+    int32_t result  # COMPARE_*; unknown values are left to the state machine
+    int32_t target  # TARGET_*
+    int32_t union_case  # UNION_*: which value the client set, independent of target
+    int64_t number  # when union_case is one of the int64 members
+    kv_slice value  # when union_case is UNION_VALUE
     kv_slice key
     kv_slice range_end
 
@@ -100,8 +100,8 @@ cdef union OpBody:
     TxnReq *txn_req
 
 cdef struct Op:
-    int kind              # OP_*
-    OpBody body           # the member that kind names
+    int kind  # OP_*
+    OpBody body  # the member that kind names
 
 cdef struct TxnReq:
     Compare *compare
@@ -162,16 +162,22 @@ cdef void put_put_response(kv_buf *buf, const RespHeader *header, kv_slice prev_
 
 # DeleteRangeResponse: collect prev_kvs in a separate buffer, then write the response.
 cdef void add_prev_kv(kv_buf *fields, kv_slice raw_kv) noexcept nogil
-cdef void put_delete_response(kv_buf *buf, const RespHeader *header, int64_t deleted,
-                              const uint8_t *prev_fields, size_t prev_n) noexcept nogil
+cdef void put_delete_response(
+    kv_buf *buf,
+    const RespHeader *header,
+    int64_t deleted,
+    const uint8_t *prev_fields,
+    size_t prev_n,
+) noexcept nogil
 
 # RangeResponse: put_header, range_add for each key, range_finish.
 cdef void range_add(kv_buf *buf, kv_slice raw_kv) noexcept nogil
 # Like range_add, without the value. Returns 0, or -1 without writing if raw_kv is malformed.
 cdef int range_add_keys_only(kv_buf *buf, kv_slice raw_kv) noexcept nogil
 # If the request has a time, its `revision` must be the one found for it.
-cdef void range_finish(kv_buf *buf, const RangeReq *request, bint more,
-                       int64_t count) noexcept nogil
+cdef void range_finish(
+    kv_buf *buf, const RangeReq *request, bint more, int64_t count
+) noexcept nogil
 cdef size_t range_finish_size(const RangeReq *request, bint more, int64_t count) noexcept nogil
 
 # TxnResponse: txn_begin; per executed op: m = op_open(kind), the response of that kind
@@ -182,8 +188,9 @@ cdef void op_close(kv_buf *buf, int kind, size_t open_at) noexcept nogil
 
 # kvnodepb.BatchResponse: put_header, refusals in index order, batch_finish.
 cdef void batch_refuse(kv_buf *buf, uint32_t index, uint32_t code) noexcept nogil
-cdef void batch_finish(kv_buf *buf, int64_t first_revision, int64_t last_revision,
-                       uint64_t applied) noexcept nogil
+cdef void batch_finish(
+    kv_buf *buf, int64_t first_revision, int64_t last_revision, uint64_t applied
+) noexcept nogil
 
 # kvnodepb.SessionOpen {uint64 session=1; bool gateway=2; string client_name=3} and SessionClose
 # {uint64 session=1}
@@ -196,9 +203,9 @@ cdef int decode_session(const uint8_t *p, size_t n, SessionReq *out) noexcept no
 
 # etcdserverpb.AlarmRequest
 cdef struct AlarmReq:
-    int32_t action        # 0 GET, 1 ACTIVATE, 2 DEACTIVATE
+    int32_t action  # 0 GET, 1 ACTIVATE, 2 DEACTIVATE
     uint64_t member_id
-    int32_t alarm         # 0 NONE, 1 NOSPACE, 2 CORRUPT
+    int32_t alarm  # 0 NONE, 1 NOSPACE, 2 CORRUPT
 
 cdef int decode_alarm(const uint8_t *p, size_t n, AlarmReq *out) noexcept nogil
 # AlarmResponse {header=1; repeated AlarmMember alarms=2}

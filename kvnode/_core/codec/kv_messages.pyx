@@ -32,34 +32,75 @@ There are no UTF-8 checks, because keys and values are bytes.
 from libc.string cimport memmove, memset
 
 from kvnode._core.bytes.buf cimport (
-    kv_arena_alloc, kv_buf_grow, kv_put_bytes, kv_put_u8, kv_put_varint, kv_varint_size,
+    kv_arena_alloc,
+    kv_buf_grow,
+    kv_put_bytes,
+    kv_put_u8,
+    kv_put_varint,
+    kv_varint_size,
     kv_varint_write,
 )
 from kvnode._core.bytes.protobuf_fields cimport (
-    WIRE_DELIMITED, WIRE_VARINT, Fields, bytes_field_size, decode_status, delimited_number,
-    fields_of, int_field_size, next_field, next_repeated, put_int_field, put_int_pair,
-    put_message_field, read_bool, read_bytes, read_enum, read_int, write_bytes_field,
+    WIRE_DELIMITED,
+    WIRE_VARINT,
+    Fields,
+    bytes_field_size,
+    decode_status,
+    delimited_number,
+    fields_of,
+    int_field_size,
+    next_field,
+    next_repeated,
+    put_int_field,
+    put_int_pair,
+    put_message_field,
+    read_bool,
+    read_bytes,
+    read_enum,
+    read_int,
+    write_bytes_field,
     write_int_field,
 )
 from kvnode._core.codec.field_numbers cimport (
-    FIELD_PUT_BATCH_PUTS, FIELD_TXN_COMPARE, FIELD_TXN_FAILURE, FIELD_TXN_SUCCESS,
-    TAG_ALARM_RESPONSE_ALARMS, TAG_BATCH_RESPONSE_APPLIED, TAG_BATCH_RESPONSE_FIRST_REVISION,
-    TAG_BATCH_RESPONSE_LAST_REVISION, TAG_BATCH_RESPONSE_REFUSED, TAG_DELETE_RANGE_RESPONSE_DELETED,
-    TAG_DELETE_RANGE_RESPONSE_PREV_KVS, TAG_KEY_VALUE_CREATE_REVISION, TAG_KEY_VALUE_KEY,
-    TAG_KEY_VALUE_LEASE, TAG_KEY_VALUE_MOD_REVISION, TAG_KEY_VALUE_VALUE, TAG_KEY_VALUE_VERSION,
-    TAG_PUT_RESPONSE_PREV_KV, TAG_RANGE_RESPONSE_COUNT, TAG_RANGE_RESPONSE_HEADER,
-    TAG_RANGE_RESPONSE_KVS, TAG_RANGE_RESPONSE_MORE, TAG_RESPONSE_HEADER_CLUSTER_ID,
-    TAG_RESPONSE_HEADER_MEMBER_ID, TAG_RESPONSE_HEADER_RAFT_TERM, TAG_RESPONSE_HEADER_REVISION,
+    FIELD_PUT_BATCH_PUTS,
+    FIELD_TXN_COMPARE,
+    FIELD_TXN_FAILURE,
+    FIELD_TXN_SUCCESS,
+    TAG_ALARM_RESPONSE_ALARMS,
+    TAG_BATCH_RESPONSE_APPLIED,
+    TAG_BATCH_RESPONSE_FIRST_REVISION,
+    TAG_BATCH_RESPONSE_LAST_REVISION,
+    TAG_BATCH_RESPONSE_REFUSED,
+    TAG_DELETE_RANGE_RESPONSE_DELETED,
+    TAG_DELETE_RANGE_RESPONSE_PREV_KVS,
+    TAG_KEY_VALUE_CREATE_REVISION,
+    TAG_KEY_VALUE_KEY,
+    TAG_KEY_VALUE_LEASE,
+    TAG_KEY_VALUE_MOD_REVISION,
+    TAG_KEY_VALUE_VALUE,
+    TAG_KEY_VALUE_VERSION,
+    TAG_PUT_RESPONSE_PREV_KV,
+    TAG_RANGE_RESPONSE_COUNT,
+    TAG_RANGE_RESPONSE_HEADER,
+    TAG_RANGE_RESPONSE_KVS,
+    TAG_RANGE_RESPONSE_MORE,
+    TAG_RESPONSE_HEADER_CLUSTER_ID,
+    TAG_RESPONSE_HEADER_MEMBER_ID,
+    TAG_RESPONSE_HEADER_RAFT_TERM,
+    TAG_RESPONSE_HEADER_REVISION,
     TAG_TXN_RESPONSE_SUCCEEDED,
 )
 from kvnode._core.shared.codes cimport (
-    CODE_MALFORMED, CODE_NESTED_TOO_DEEP, CODE_OK, CODE_UNAVAILABLE,
+    CODE_MALFORMED,
+    CODE_NESTED_TOO_DEEP,
+    CODE_OK,
+    CODE_UNAVAILABLE,
 )
 
 from kvnode.base.limits import TXN_DEPTH_MAX
 
 cdef enum:
-    FIELD_REVISION_AT_TIME = 1000      # kvnode's addition to RangeResponse
+    FIELD_REVISION_AT_TIME = 1000  # kvnode's addition to RangeResponse
 
 cdef int txn_depth_max = TXN_DEPTH_MAX
 # The size of an operation's struct, indexed by OP_*.
@@ -168,8 +209,12 @@ cdef int decode_compare(kv_slice body, Compare *out) noexcept nogil:
         if delimited_number(&fields) == UNION_VALUE:
             out.value = fields.data
             out.union_case = UNION_VALUE
-        elif (fields.tag & 7 == WIRE_VARINT
-              and fields.tag >> 3 in (UNION_VERSION, UNION_CREATE, UNION_MOD, UNION_LEASE)):
+        elif fields.tag & 7 == WIRE_VARINT and fields.tag >> 3 in (
+            UNION_VERSION,
+            UNION_CREATE,
+            UNION_MOD,
+            UNION_LEASE,
+        ):
             out.number = <int64_t>fields.value
             out.union_case = fields.tag >> 3
     return decode_status(&fields)
@@ -184,12 +229,13 @@ cdef int copy_message(uint8_t *dst, kv_slice body) noexcept nogil:
     return decode_status(&fields)
 
 
-cdef inline int decode_member(kv_slice body, Op *op, int depth, bint is_copy,
-                              kv_arena *arena) noexcept nogil:
+cdef inline int decode_member(
+    kv_slice body, Op *op, int depth, bint is_copy, kv_arena *arena
+) noexcept nogil:
     """Decodes the member of a RequestOp that op.kind selects."""
     if op.kind == OP_NONE:
         return CODE_OK
-    op.body.txn_req = <TxnReq *>kv_arena_alloc(arena, op_bytes[op.kind])    # sets the whole union
+    op.body.txn_req = <TxnReq *>kv_arena_alloc(arena, op_bytes[op.kind])  # sets the whole union
     if arena.err:
         return CODE_UNAVAILABLE
     if op.kind == OP_PUT:
@@ -226,19 +272,24 @@ cdef int decode_op(kv_slice body, Op *out, int depth, bint is_copy, kv_arena *ar
             member = fields.data
         elif fields.data.n:
             joined = joined or <uint8_t *>kv_arena_alloc(
-                arena, member.n + (fields.reader.end - fields.data.p))
+                arena, member.n + (fields.reader.end - fields.data.p)
+            )
             if joined == NULL:
                 return CODE_UNAVAILABLE
             if member.p != joined:
                 code = copy_message(joined, member)
             code = code or copy_message(joined + member.n, fields.data)
             member = kv_slice(joined, member.n + fields.data.n)
-    return (code or decode_status(&fields)
-            or decode_member(member, out, depth, is_copy or member.p == joined, arena))
+    return (
+        code
+        or decode_status(&fields)
+        or decode_member(member, out, depth, is_copy or member.p == joined, arena)
+    )
 
 
-cdef int decode_txn_level(kv_slice body, TxnReq *out, int depth, bint is_copy,
-                          kv_arena *arena) noexcept nogil:
+cdef int decode_txn_level(
+    kv_slice body, TxnReq *out, int depth, bint is_copy, kv_arena *arena
+) noexcept nogil:
     """Counts the items and checks their framing, then fills arrays of exactly that size."""
     cdef Fields fields = fields_of(body.p, body.n)
     cdef size_t compares = 0, successes = 0, failures = 0
@@ -286,7 +337,7 @@ cdef void batch_iter(BatchIter *it, const uint8_t *p, size_t n) noexcept nogil:
 
 cdef int next_in_batch(BatchIter *it, kv_slice *item) noexcept nogil:
     cdef Fields fields = fields_of(it.p, it.end - it.p)
-    cdef int found = next_repeated(&fields, FIELD_PUT_BATCH_PUTS)      # the same in a TxnBatch
+    cdef int found = next_repeated(&fields, FIELD_PUT_BATCH_PUTS)  # the same in a TxnBatch
     it.p = fields.reader.p
     item[0] = fields.data
     return -1 if fields.reader.bad else found
@@ -295,9 +346,14 @@ cdef int next_in_batch(BatchIter *it, kv_slice *item) noexcept nogil:
 # --- encoders -----------------------------------------------------------------------------------
 
 cdef size_t kv_size(const KeyValue *kv) noexcept nogil:
-    return (bytes_field_size(kv.key.n) + int_field_size(<uint64_t>kv.create_revision)
-            + int_field_size(<uint64_t>kv.mod_revision) + int_field_size(<uint64_t>kv.version)
-            + bytes_field_size(kv.value.n) + int_field_size(<uint64_t>kv.lease))
+    return (
+        bytes_field_size(kv.key.n)
+        + int_field_size(<uint64_t>kv.create_revision)
+        + int_field_size(<uint64_t>kv.mod_revision)
+        + int_field_size(<uint64_t>kv.version)
+        + bytes_field_size(kv.value.n)
+        + int_field_size(<uint64_t>kv.lease)
+    )
 
 
 cdef uint8_t *kv_write(uint8_t *dst, const KeyValue *kv) noexcept nogil:
@@ -310,8 +366,12 @@ cdef uint8_t *kv_write(uint8_t *dst, const KeyValue *kv) noexcept nogil:
 
 
 cdef size_t header_size(const RespHeader *header) noexcept nogil:
-    return (int_field_size(header.cluster_id) + int_field_size(header.member_id)
-            + int_field_size(<uint64_t>header.revision) + int_field_size(header.raft_term))
+    return (
+        int_field_size(header.cluster_id)
+        + int_field_size(header.member_id)
+        + int_field_size(<uint64_t>header.revision)
+        + int_field_size(header.raft_term)
+    )
 
 
 cdef inline uint8_t *insert_gap(kv_buf *buf, size_t at, size_t n) noexcept nogil:
@@ -331,8 +391,8 @@ cdef void insert_header(kv_buf *buf, size_t at, const RespHeader *header) noexce
     cdef uint8_t *dst = insert_gap(buf, at, n + 2)
     if dst == NULL:
         return
-    dst[0] = TAG_RANGE_RESPONSE_HEADER      # the same in every response
-    dst[1] = <uint8_t>n          # at most 44: one byte
+    dst[0] = TAG_RANGE_RESPONSE_HEADER  # the same in every response
+    dst[1] = <uint8_t>n  # at most 44: one byte
     dst = write_int_field(dst + 2, TAG_RESPONSE_HEADER_CLUSTER_ID, header.cluster_id)
     dst = write_int_field(dst, TAG_RESPONSE_HEADER_MEMBER_ID, header.member_id)
     dst = write_int_field(dst, TAG_RESPONSE_HEADER_REVISION, <uint64_t>header.revision)
@@ -353,8 +413,13 @@ cdef void add_prev_kv(kv_buf *fields, kv_slice raw_kv) noexcept nogil:
     put_message_field(fields, TAG_DELETE_RANGE_RESPONSE_PREV_KVS, raw_kv.p, raw_kv.n)
 
 
-cdef void put_delete_response(kv_buf *buf, const RespHeader *header, int64_t deleted,
-                              const uint8_t *prev_fields, size_t prev_n) noexcept nogil:
+cdef void put_delete_response(
+    kv_buf *buf,
+    const RespHeader *header,
+    int64_t deleted,
+    const uint8_t *prev_fields,
+    size_t prev_n,
+) noexcept nogil:
     put_header(buf, header)
     put_int_field(buf, TAG_DELETE_RANGE_RESPONSE_DELETED, <uint64_t>deleted)
     kv_put_bytes(buf, prev_fields, prev_n)
@@ -377,8 +442,9 @@ cdef int range_add_keys_only(kv_buf *buf, kv_slice raw_kv) noexcept nogil:
     return 0
 
 
-cdef void range_finish(kv_buf *buf, const RangeReq *request, bint more,
-                       int64_t count) noexcept nogil:
+cdef void range_finish(
+    kv_buf *buf, const RangeReq *request, bint more, int64_t count
+) noexcept nogil:
     put_int_field(buf, TAG_RANGE_RESPONSE_MORE, 1 if more else 0)
     put_int_field(buf, TAG_RANGE_RESPONSE_COUNT, <uint64_t>count)
     if request.time_ms:
@@ -387,8 +453,11 @@ cdef void range_finish(kv_buf *buf, const RangeReq *request, bint more,
 
 
 cdef size_t range_finish_size(const RangeReq *request, bint more, int64_t count) noexcept nogil:
-    return (int_field_size(more) + int_field_size(count)
-            + (2 + kv_varint_size(request.revision) if request.time_ms else 0))
+    return (
+        int_field_size(more)
+        + int_field_size(count)
+        + (2 + kv_varint_size(request.revision) if request.time_ms else 0)
+    )
 
 
 cdef void txn_begin(kv_buf *buf, const RespHeader *header, bint succeeded) noexcept nogil:
@@ -423,8 +492,9 @@ cdef void batch_refuse(kv_buf *buf, uint32_t index, uint32_t code) noexcept nogi
     put_int_pair(buf, TAG_BATCH_RESPONSE_REFUSED, index, code)
 
 
-cdef void batch_finish(kv_buf *buf, int64_t first_revision, int64_t last_revision,
-                       uint64_t applied) noexcept nogil:
+cdef void batch_finish(
+    kv_buf *buf, int64_t first_revision, int64_t last_revision, uint64_t applied
+) noexcept nogil:
     put_int_field(buf, TAG_BATCH_RESPONSE_FIRST_REVISION, <uint64_t>first_revision)
     put_int_field(buf, TAG_BATCH_RESPONSE_LAST_REVISION, <uint64_t>last_revision)
     put_int_field(buf, TAG_BATCH_RESPONSE_APPLIED, applied)

@@ -28,8 +28,9 @@ cdef int check_lease_request(int kind, const uint8_t *p, size_t n) noexcept nogi
 # Writes the fields that a gateway appends to a LeaseGrantRequest before proposing it: an id if the
 # client gave none, and the minimum TTL if it requested less. In protobuf the last value wins.
 # Returns CODE_OK or CODE_MALFORMED.
-cdef int lease_grant_complete(const uint8_t *p, size_t n, int64_t new_id, int64_t ttl_min,
-                              kv_buf *added) noexcept nogil
+cdef int lease_grant_complete(
+    const uint8_t *p, size_t n, int64_t new_id, int64_t ttl_min, kv_buf *added
+) noexcept nogil
 
 # The fields after the header of a LeaseGrantResponse or LeaseKeepAliveResponse.
 cdef void put_lease_response(kv_buf *buf, int64_t id, int64_t ttl) noexcept nogil

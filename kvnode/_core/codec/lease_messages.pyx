@@ -15,16 +15,33 @@ The response encoders write the fields after the header, which kv_messages.put_h
 
 from kvnode._core.bytes.buf cimport kv_rd_left
 from kvnode._core.bytes.protobuf_fields cimport (
-    Fields, decode_status, fields_of, next_field, next_repeated, put_int_field, put_int_pair,
-    put_message_field, read_bool, read_int,
+    Fields,
+    decode_status,
+    fields_of,
+    next_field,
+    next_repeated,
+    put_int_field,
+    put_int_pair,
+    put_message_field,
+    read_bool,
+    read_int,
 )
 from kvnode._core.codec.field_numbers cimport (
-    FIELD_LEASE_CHECKPOINT_CHECKPOINTS, TAG_LEASE_GRANT_ID, TAG_LEASE_GRANT_RESPONSE_ID,
-    TAG_LEASE_GRANT_RESPONSE_TTL, TAG_LEASE_GRANT_TTL, TAG_LEASE_LEASES_RESPONSE_LEASES,
-    TAG_LEASE_TIME_TO_LIVE_RESPONSE_GRANTED_TTL, TAG_LEASE_TIME_TO_LIVE_RESPONSE_KEYS,
+    FIELD_LEASE_CHECKPOINT_CHECKPOINTS,
+    TAG_LEASE_GRANT_ID,
+    TAG_LEASE_GRANT_RESPONSE_ID,
+    TAG_LEASE_GRANT_RESPONSE_TTL,
+    TAG_LEASE_GRANT_TTL,
+    TAG_LEASE_LEASES_RESPONSE_LEASES,
+    TAG_LEASE_TIME_TO_LIVE_RESPONSE_GRANTED_TTL,
+    TAG_LEASE_TIME_TO_LIVE_RESPONSE_KEYS,
 )
 from kvnode._core.shared.codes cimport (
-    CODE_MALFORMED, CODE_OK, CODE_UNKNOWN_KIND, KIND_LEASE_CHECKPOINT, KIND_LEASE_GRANT,
+    CODE_MALFORMED,
+    CODE_OK,
+    CODE_UNKNOWN_KIND,
+    KIND_LEASE_CHECKPOINT,
+    KIND_LEASE_GRANT,
     KIND_LEASE_REVOKE,
 )
 
@@ -77,8 +94,9 @@ cdef int check_lease_request(int kind, const uint8_t *p, size_t n) noexcept nogi
     return CODE_OK if rc == 0 else CODE_MALFORMED
 
 
-cdef int lease_grant_complete(const uint8_t *p, size_t n, int64_t new_id, int64_t ttl_min,
-                              kv_buf *added) noexcept nogil:
+cdef int lease_grant_complete(
+    const uint8_t *p, size_t n, int64_t new_id, int64_t ttl_min, kv_buf *added
+) noexcept nogil:
     cdef LeaseReq req
     if decode_lease_grant(p, n, &req) != CODE_OK:
         return CODE_MALFORMED

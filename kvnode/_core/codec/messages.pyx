@@ -8,20 +8,52 @@ from libc.stdint cimport int64_t, uint8_t, uint64_t
 
 from kvnode._core.bytes.buf cimport kv_buf, kv_buf_free, kv_put_u8, kv_put_varint, kv_slice
 from kvnode._core.bytes.protobuf_fields cimport (
-    WIRE_DELIMITED, WIRE_VARINT, Fields, bytes_field_size, fields_of, next_field, put_bytes_field,
-    put_int_field, put_int_pair, put_message_field,
+    WIRE_DELIMITED,
+    WIRE_VARINT,
+    Fields,
+    bytes_field_size,
+    fields_of,
+    next_field,
+    put_bytes_field,
+    put_int_field,
+    put_int_pair,
+    put_message_field,
 )
 from kvnode._core.bytes.slices cimport bytes_of, empty_buf, slice_of, take_bytes
 from kvnode._core.codec.field_numbers cimport (
-    TAG_COMPARE_KEY, TAG_COMPARE_RESULT, TAG_COMPARE_TARGET, TAG_COMPARE_VALUE,
-    TAG_DELETE_RANGE_KEY, TAG_DELETE_RANGE_PREV_KV, TAG_DELETE_RANGE_RANGE_END,
-    TAG_LEASE_CHECKPOINT_CHECKPOINTS, TAG_LEASE_TIME_TO_LIVE_ID, TAG_LEASE_TIME_TO_LIVE_KEYS,
-    TAG_PUT_BATCH_PUTS, TAG_PUT_IGNORE_LEASE, TAG_PUT_IGNORE_VALUE, TAG_PUT_KEY, TAG_PUT_LEASE,
-    TAG_PUT_PREV_KV, TAG_PUT_VALUE, TAG_RANGE_COUNT_ONLY, TAG_RANGE_KEY, TAG_RANGE_KEYS_ONLY,
-    TAG_RANGE_LIMIT, TAG_RANGE_MAX_CREATE_REVISION, TAG_RANGE_MAX_MOD_REVISION,
-    TAG_RANGE_MIN_CREATE_REVISION, TAG_RANGE_MIN_MOD_REVISION, TAG_RANGE_RANGE_END,
-    TAG_RANGE_REVISION, TAG_RANGE_SERIALIZABLE, TAG_RANGE_SORT_ORDER, TAG_RANGE_SORT_TARGET,
-    TAG_TXN_COMPARE, TAG_TXN_FAILURE, TAG_TXN_SUCCESS,
+    TAG_COMPARE_KEY,
+    TAG_COMPARE_RESULT,
+    TAG_COMPARE_TARGET,
+    TAG_COMPARE_VALUE,
+    TAG_DELETE_RANGE_KEY,
+    TAG_DELETE_RANGE_PREV_KV,
+    TAG_DELETE_RANGE_RANGE_END,
+    TAG_LEASE_CHECKPOINT_CHECKPOINTS,
+    TAG_LEASE_TIME_TO_LIVE_ID,
+    TAG_LEASE_TIME_TO_LIVE_KEYS,
+    TAG_PUT_BATCH_PUTS,
+    TAG_PUT_IGNORE_LEASE,
+    TAG_PUT_IGNORE_VALUE,
+    TAG_PUT_KEY,
+    TAG_PUT_LEASE,
+    TAG_PUT_PREV_KV,
+    TAG_PUT_VALUE,
+    TAG_RANGE_COUNT_ONLY,
+    TAG_RANGE_KEY,
+    TAG_RANGE_KEYS_ONLY,
+    TAG_RANGE_LIMIT,
+    TAG_RANGE_MAX_CREATE_REVISION,
+    TAG_RANGE_MAX_MOD_REVISION,
+    TAG_RANGE_MIN_CREATE_REVISION,
+    TAG_RANGE_MIN_MOD_REVISION,
+    TAG_RANGE_RANGE_END,
+    TAG_RANGE_REVISION,
+    TAG_RANGE_SERIALIZABLE,
+    TAG_RANGE_SORT_ORDER,
+    TAG_RANGE_SORT_TARGET,
+    TAG_TXN_COMPARE,
+    TAG_TXN_FAILURE,
+    TAG_TXN_SUCCESS,
 )
 from kvnode._core.codec.kv_messages cimport TARGET_VALUE, UNION_VERSION
 
@@ -45,8 +77,14 @@ def decode_fields(bytes message not None, error=DecodeError) -> list:
     return out
 
 
-def encode_put(bytes key not None, bytes value not None, int64_t lease=0, bint prev_kv=False,
-               bint ignore_value=False, bint ignore_lease=False):
+def encode_put(
+    bytes key not None,
+    bytes value not None,
+    int64_t lease=0,
+    bint prev_kv=False,
+    bint ignore_value=False,
+    bint ignore_lease=False,
+):
     """Encodes a PutRequest."""
     cdef kv_buf buf = empty_buf()
     put_bytes_field(&buf, TAG_PUT_KEY, slice_of(key))
@@ -74,11 +112,21 @@ def encode_checkpoints(points):
     return take_bytes(&buf)
 
 
-def encode_range(bytes key not None, bytes range_end not None=b"", int64_t limit=0,
-                 int64_t revision=0, int sort_order=0, int sort_target=0, bint serializable=False,
-                 bint keys_only=False, bint count_only=False, int64_t min_mod_revision=0,
-                 int64_t max_mod_revision=0, int64_t min_create_revision=0,
-                 int64_t max_create_revision=0):
+def encode_range(
+    bytes key not None,
+    bytes range_end not None=b"",
+    int64_t limit=0,
+    int64_t revision=0,
+    int sort_order=0,
+    int sort_target=0,
+    bint serializable=False,
+    bint keys_only=False,
+    bint count_only=False,
+    int64_t min_mod_revision=0,
+    int64_t max_mod_revision=0,
+    int64_t min_create_revision=0,
+    int64_t max_create_revision=0,
+):
     """Encodes a RangeRequest."""
     cdef kv_buf buf = empty_buf()
     put_bytes_field(&buf, TAG_RANGE_KEY, slice_of(key))
@@ -106,8 +154,9 @@ def encode_delete_range(bytes key not None, bytes range_end not None=b"", bint p
     return take_bytes(&buf)
 
 
-def encode_compare(bytes key not None, int result, int target, operand=None,
-                   bytes range_end not None=b""):
+def encode_compare(
+    bytes key not None, int result, int target, operand=None, bytes range_end not None=b""
+):
     """Encodes a Compare. `operand` is an int, or bytes if the target is VALUE. None leaves it
     unset, which compares with 0 or an empty value."""
     cdef kv_buf buf = empty_buf()
@@ -121,7 +170,7 @@ def encode_compare(bytes key not None, int result, int target, operand=None,
         kv_put_u8(&buf, (UNION_VERSION + target) << 3)
         kv_put_varint(&buf, <int64_t>operand)
     if range_end:
-        kv_put_u8(&buf, 0x82)                    # field 64 has the two-byte tag 82 04
+        kv_put_u8(&buf, 0x82)  # field 64 has the two-byte tag 82 04
         put_bytes_field(&buf, 0x04, slice_of(range_end))
     return take_bytes(&buf)
 
@@ -138,8 +187,11 @@ def encode_txn(compare=(), success=(), failure=()):
     cdef kv_buf buf = empty_buf()
     cdef uint8_t tag
     try:
-        for tag, items in ((TAG_TXN_COMPARE, compare), (TAG_TXN_SUCCESS, success),
-                           (TAG_TXN_FAILURE, failure)):
+        for tag, items in (
+            (TAG_TXN_COMPARE, compare),
+            (TAG_TXN_SUCCESS, success),
+            (TAG_TXN_FAILURE, failure),
+        ):
             for item in items:
                 put_message_field(&buf, tag, <bytes?>item, len(item))
         return take_bytes(&buf)

@@ -102,8 +102,9 @@ cdef inline uint8_t *write_item(uint8_t *dst, uint32_t id, int kind, uint32_t si
     return dst + ITEM_BYTES
 
 
-cdef inline void write_response(uint8_t *dst, uint32_t id, int code, int state,
-                                size_t size) noexcept nogil:
+cdef inline void write_response(
+    uint8_t *dst, uint32_t id, int code, int state, size_t size
+) noexcept nogil:
     """Writes the header of a response whose body has `size` bytes."""
     cdef ResponseHead *response = <ResponseHead *>dst
     memset(dst, 0, RESPONSE_BYTES)

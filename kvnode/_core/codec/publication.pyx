@@ -11,8 +11,20 @@ from libc.string cimport memset
 
 from kvnode._core.bytes.buf cimport kv_rd
 from kvnode._core.bytes.protobuf_fields cimport (
-    WIRE_DELIMITED, WIRE_GROUP_END, WIRE_GROUP_START, Fields, decode_status, delimited_number,
-    fields_of, next_field, next_repeated, next_slice, next_tag, read_bool, read_bytes, read_int,
+    WIRE_DELIMITED,
+    WIRE_GROUP_END,
+    WIRE_GROUP_START,
+    Fields,
+    decode_status,
+    delimited_number,
+    fields_of,
+    next_field,
+    next_repeated,
+    next_slice,
+    next_tag,
+    read_bool,
+    read_bytes,
+    read_int,
     skip_field,
 )
 from kvnode._core.codec.field_numbers cimport FIELD_KEY_PATTERN_PARTS
@@ -42,8 +54,11 @@ cdef size_t count_fields(kv_slice body, size_t count, bint is_item) noexcept nog
     while reader.p < reader.end and count <= fields_max:
         tag = next_tag(&reader)
         count += 1
-        if (not is_item and tag & 7 == WIRE_DELIMITED
-                and tag >> 3 in (FIELD_PUTS, FIELD_GUARDS, FIELD_EXCLUDED)):
+        if (
+            not is_item
+            and tag & 7 == WIRE_DELIMITED
+            and tag >> 3 in (FIELD_PUTS, FIELD_GUARDS, FIELD_EXCLUDED)
+        ):
             next_slice(&reader, &item)
             count = count_fields(item, count, is_item=True)
         elif tag & 7 not in (WIRE_GROUP_START, WIRE_GROUP_END):
@@ -73,7 +88,7 @@ cdef int add_pattern(kv_slice body, Publication *out) noexcept nogil:
             return CODE_TOO_MANY_OPS
         pattern.parts[pattern.parts_n] = fields.data
         pattern.parts_n += 1
-    if pattern.parts_n != 0:       # without parts it matches no key
+    if pattern.parts_n != 0:  # without parts it matches no key
         out.excluded_n += 1
     return decode_status(&fields)
 
@@ -111,8 +126,9 @@ cdef bint next_item(Items *items, uint32_t field, kv_slice *item) noexcept nogil
     cdef Fields fields = fields_of(items.rest.p, items.rest.n)
     if items.count == 0 or not next_repeated(&fields, field):
         return False
-    items[0] = Items(kv_slice(fields.reader.p, fields.reader.end - fields.reader.p),
-                     items.count - 1)
+    items[0] = Items(
+        kv_slice(fields.reader.p, fields.reader.end - fields.reader.p), items.count - 1
+    )
     item[0] = fields.data
     return True
 

@@ -11,10 +11,10 @@ from kvnode._core.codec.publication cimport Publication
 
 # What a request could do, in any of its branches. A gateway schedules the request by it.
 ctypedef struct Shape:
-    size_t writes             # puts and deletes inside transactions and publications
-    size_t scans              # compares, Ranges and deletes with a range_end; guards
-    size_t serializable       # Ranges inside transactions that allow stale data
-    size_t linearizable       # all other Ranges there, and nested transactions
+    size_t writes  # puts and deletes inside transactions and publications
+    size_t scans  # compares, Ranges and deletes with a range_end; guards
+    size_t serializable  # Ranges inside transactions that allow stale data
+    size_t linearizable  # all other Ranges there, and nested transactions
 
 cdef int check_put(const PutReq *request) noexcept nogil
 cdef int check_range(const RangeReq *request) noexcept nogil
@@ -26,5 +26,12 @@ cdef int check_publication(const Publication *publication, kv_arena *arena) noex
 # The items of PUT_BATCH and TXN_BATCH only have to decode, because the applier refuses them one by
 # one. But a transaction above max_txn_ops refuses its whole batch. Each one resets the arena.
 # Also limits the size of each transaction in a batch, and adds to *shape.
-cdef int inspect_request(int kind, const uint8_t *p, size_t n, int64_t max_txn_ops,
-                         size_t max_txn_bytes, kv_arena *arena, Shape *shape) noexcept nogil
+cdef int inspect_request(
+    int kind,
+    const uint8_t *p,
+    size_t n,
+    int64_t max_txn_ops,
+    size_t max_txn_bytes,
+    kv_arena *arena,
+    Shape *shape,
+) noexcept nogil

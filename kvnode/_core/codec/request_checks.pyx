@@ -11,13 +11,34 @@ from kvnode._core.bytes.buf cimport kv_arena_reset, kv_slice, kv_slice_cmp
 from kvnode._core.bytes.protobuf_fields cimport Fields, decode_status, fields_of, next_repeated
 from kvnode._core.codec.field_numbers cimport FIELD_PUT_BATCH_PUTS, FIELD_TXN_BATCH_TXNS
 from kvnode._core.codec.kv_messages cimport (
-    AlarmReq, CompactReq, OP_DELETE_RANGE, OP_PUT, OP_RANGE, OP_TXN, Op, SORT_BY_KEY,
-    SORT_BY_VALUE, SORT_DESCEND, SORT_NONE, SessionReq, decode_alarm, decode_compact,
-    decode_delete_range, decode_put, decode_range, decode_session, decode_txn,
+    AlarmReq,
+    CompactReq,
+    OP_DELETE_RANGE,
+    OP_PUT,
+    OP_RANGE,
+    OP_TXN,
+    Op,
+    SORT_BY_KEY,
+    SORT_BY_VALUE,
+    SORT_DESCEND,
+    SORT_NONE,
+    SessionReq,
+    decode_alarm,
+    decode_compact,
+    decode_delete_range,
+    decode_put,
+    decode_range,
+    decode_session,
+    decode_txn,
 )
 from kvnode._core.codec.lease_messages cimport check_lease_request
 from kvnode._core.codec.publication cimport (
-    Guard, Items, decode_publication, next_delete, next_guard, next_put,
+    Guard,
+    Items,
+    decode_publication,
+    next_delete,
+    next_guard,
+    next_put,
 )
 from kvnode._core.codec.txn_check cimport KeySet, check_intervals, keyset_add, new_keyset
 from kvnode._core.shared.codes cimport *
@@ -72,8 +93,9 @@ cdef inline int check_op(const Op *op, int64_t max_ops) noexcept nogil:
 
 cdef int check_level(const TxnReq *request, int64_t max_ops) noexcept nogil:
     """As in etcd, a level counts as its longest list, and nested levels get the rest of max_ops."""
-    cdef int64_t ops_left = max_ops - <int64_t>max(request.compare_n, request.success_n,
-                                                   request.failure_n)
+    cdef int64_t ops_left = max_ops - <int64_t>max(
+        request.compare_n, request.success_n, request.failure_n
+    )
     cdef int code = CODE_TOO_MANY_OPS if ops_left < 0 else CODE_OK
     cdef size_t i
     for i in range(request.compare_n):
@@ -98,15 +120,21 @@ cdef size_t branch_steps(const Op *ops, size_t n, size_t depth) noexcept nogil:
 
 
 cdef size_t txn_steps(const TxnReq *request, size_t depth) noexcept nogil:
-    return (1 + request.compare_n + branch_steps(request.success, request.success_n, depth)
-            + branch_steps(request.failure, request.failure_n, depth))
+    return (
+        1
+        + request.compare_n
+        + branch_steps(request.success, request.success_n, depth)
+        + branch_steps(request.failure, request.failure_n, depth)
+    )
 
 
 cdef int check_txn(const TxnReq *request, int64_t max_ops, kv_arena *arena) noexcept nogil:
-    return (check_level(request, max_ops)
-            or (CODE_TOO_MUCH_WORK if txn_steps(request, 1) > steps_max else CODE_OK)
-            or check_intervals(request.success, request.success_n, arena)
-            or check_intervals(request.failure, request.failure_n, arena))
+    return (
+        check_level(request, max_ops)
+        or (CODE_TOO_MUCH_WORK if txn_steps(request, 1) > steps_max else CODE_OK)
+        or check_intervals(request.success, request.success_n, arena)
+        or check_intervals(request.failure, request.failure_n, arena)
+    )
 
 
 cdef void add_ops(Shape *shape, const Op *ops, size_t n) noexcept nogil:
@@ -139,8 +167,9 @@ cdef void add_txn(Shape *shape, const TxnReq *request) noexcept nogil:
     add_ops(shape, request.failure, request.failure_n)
 
 
-cdef int check_txn_batch(const uint8_t *p, size_t n, int64_t max_ops, size_t max_bytes,
-                         kv_arena *arena, Shape *shape) noexcept nogil:
+cdef int check_txn_batch(
+    const uint8_t *p, size_t n, int64_t max_ops, size_t max_bytes, kv_arena *arena, Shape *shape
+) noexcept nogil:
     """Checks the limits that are flags. The applier cannot, because flags differ by member."""
     cdef Fields fields = fields_of(p, n)
     cdef TxnReq txn
@@ -171,8 +200,11 @@ cdef int check_put_batch(const uint8_t *p, size_t n) noexcept nogil:
     cdef size_t steps = 0
     while code == CODE_OK and next_repeated(&fields, FIELD_PUT_BATCH_PUTS):
         steps += 1
-        code = (CODE_TOO_MUCH_WORK if steps > steps_max
-                else decode_put(fields.data.p, fields.data.n, &put))
+        code = (
+            CODE_TOO_MUCH_WORK
+            if steps > steps_max
+            else decode_put(fields.data.p, fields.data.n, &put)
+        )
     return code or decode_status(&fields)
 
 
@@ -214,8 +246,9 @@ cdef int check_publication(const Publication *publication, kv_arena *arena) noex
     return code or check_guards(publication.guards)
 
 
-cdef int inspect_publication(kv_slice body, size_t max_put_bytes, kv_arena *arena,
-                             Shape *shape) noexcept nogil:
+cdef int inspect_publication(
+    kv_slice body, size_t max_put_bytes, kv_arena *arena, Shape *shape
+) noexcept nogil:
     cdef Publication publication
     cdef PutReq put
     cdef int code = decode_publication(body, &publication) or check_publication(&publication, arena)
@@ -229,8 +262,15 @@ cdef int inspect_publication(kv_slice body, size_t max_put_bytes, kv_arena *aren
     return code
 
 
-cdef int inspect_request(int kind, const uint8_t *p, size_t n, int64_t max_txn_ops,
-                         size_t max_txn_bytes, kv_arena *arena, Shape *shape) noexcept nogil:
+cdef int inspect_request(
+    int kind,
+    const uint8_t *p,
+    size_t n,
+    int64_t max_txn_ops,
+    size_t max_txn_bytes,
+    kv_arena *arena,
+    Shape *shape,
+) noexcept nogil:
     cdef int code
     cdef PutReq put
     cdef RangeReq rng

@@ -17,7 +17,12 @@ from libc.stdint cimport int64_t, uint32_t, uint64_t
 
 from kvnode._core.bytes.buf cimport kv_slice
 from kvnode._core.bytes.protobuf_fields cimport (
-    WIRE_DELIMITED, WIRE_VARINT, Fields, delimited_number, fields_of, next_field,
+    WIRE_DELIMITED,
+    WIRE_VARINT,
+    Fields,
+    delimited_number,
+    fields_of,
+    next_field,
 )
 from kvnode._core.bytes.slices cimport bytes_of, slice_of
 
@@ -33,17 +38,25 @@ cdef enum:
     FIELDS_MAX = 16
     DEPTH_MAX = 100
 
-    INT = 0           # int64, also enums
-    UNSIGNED = 1      # uint64
+    INT = 0  # int64, also enums
+    UNSIGNED = 1  # uint64
     BOOL = 2
     BYTES = 3
     TEXT = 4
-    CHOICE = 5        # an enum, decoded as its name
+    CHOICE = 5  # an enum, decoded as its name
     MESSAGE = 6
-    ONE_OF = 7        # a message with one field, whose number selects the shape of its content
+    ONE_OF = 7  # a message with one field, whose number selects the shape of its content
 
-KINDS = {"int": INT, "Unsigned": UNSIGNED, "bool": BOOL, "bytes": BYTES, "str": TEXT,
-         "choice": CHOICE, "message": MESSAGE, "one of": ONE_OF}
+KINDS = {
+    "int": INT,
+    "Unsigned": UNSIGNED,
+    "bool": BOOL,
+    "bytes": BYTES,
+    "str": TEXT,
+    "choice": CHOICE,
+    "message": MESSAGE,
+    "one of": ONE_OF,
+}
 
 cdef tuple ZEROS = (0, 0, False, b"", "")
 
@@ -52,8 +65,8 @@ cdef struct Field:
     int kind
     bint many
     bint optional
-    PyObject *descriptor        # of the attribute; `Shape.descriptors` owns it
-    descrsetfunc set            # its `__set__`: with `setattr`, decoding takes 1.5 times as long
+    PyObject *descriptor  # of the attribute; `Shape.descriptors` owns it
+    descrsetfunc set  # its `__set__`: with `setattr`, decoding takes 1.5 times as long
 
 
 cdef int share_stamp(kv, dict stamps) except -1:
@@ -72,9 +85,9 @@ cdef class Shape:
     cdef Field[FIELDS_MAX] fields
     cdef int count
     cdef bint has_list
-    cdef int stamp_at           # the index of the field `stamp`, or -1
+    cdef int stamp_at  # the index of the field `stamp`, or -1
     cdef list descriptors
-    cdef list details           # CHOICE: tuple of names; MESSAGE: Shape; ONE_OF: tuple of Shapes
+    cdef list details  # CHOICE: tuple of names; MESSAGE: Shape; ONE_OF: tuple of Shapes
 
     def __init__(self, cls not None):
         self.cls = cls
@@ -82,16 +95,28 @@ cdef class Shape:
         self.descriptors = []
         self.details = []
 
-    def add(self, str name not None, uint32_t number, int kind, detail=None, bint many=False,
-            bint optional=False) -> None:
+    def add(
+        self,
+        str name not None,
+        uint32_t number,
+        int kind,
+        detail=None,
+        bint many=False,
+        bint optional=False,
+    ) -> None:
         """Adds a field. CHOICE, MESSAGE and ONE_OF need a `detail`."""
         assert self.count < FIELDS_MAX
         descriptor = getattr(self.cls, name)
         cdef void *setter = PyType_GetSlot(Py_TYPE(descriptor), Py_tp_descr_set)
-        assert setter != NULL and descriptor.__objclass__       # it is one of the `__slots__`
+        assert setter != NULL and descriptor.__objclass__  # it is one of the `__slots__`
         self.fields[self.count] = Field(
-            number << 3 | (WIRE_VARINT if kind <= BOOL or kind == CHOICE else WIRE_DELIMITED), kind,
-            many, optional, <PyObject *> descriptor, <descrsetfunc> setter)
+            number << 3 | (WIRE_VARINT if kind <= BOOL or kind == CHOICE else WIRE_DELIMITED),
+            kind,
+            many,
+            optional,
+            <PyObject *> descriptor,
+            <descrsetfunc> setter,
+        )
         self.descriptors.append(descriptor)
         self.details.append(detail)
         self.has_list |= many
@@ -106,7 +131,7 @@ cdef class Shape:
     cdef object read(self, kv_slice s, int depth, dict stamps):
         """`stamps` are those in the enclosing list so far, by revision. None: there is no list."""
         cdef Fields fields = fields_of(s.p, s.n)
-        cdef PyObject *seen[FIELDS_MAX]         # the values so far, which `result` owns
+        cdef PyObject *seen[FIELDS_MAX]  # the values so far, which `result` owns
         cdef int i, at = 0
         if depth > DEPTH_MAX:
             raise DecodeError("the response is nested too deeply")
@@ -123,8 +148,11 @@ cdef class Shape:
                 at = at + 1 if at + 1 < self.count else 0
             else:
                 continue
-            value = (self.content(at, fields.data, depth, stamps) if fields.tag & 7
-                     else self.number(at, fields.value))
+            value = (
+                self.content(at, fields.data, depth, stamps)
+                if fields.tag & 7
+                else self.number(at, fields.value)
+            )
             if self.fields[at].many:
                 if seen[at] != NULL:
                     (<list> seen[at]).append(value)

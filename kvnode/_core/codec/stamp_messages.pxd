@@ -5,7 +5,7 @@ from libc.stdint cimport int32_t, int64_t
 from kvnode._core.bytes.buf cimport kv_buf, kv_slice
 
 cdef enum:
-    AUTHOR_UNKNOWN = 0        # mvccpb.Stamp.Kind
+    AUTHOR_UNKNOWN = 0  # mvccpb.Stamp.Kind
     AUTHOR_USER = 1
     AUTHOR_CERTIFICATE = 2
     AUTHOR_ADDRESS = 3

@@ -15,11 +15,24 @@ from libc.string cimport memset
 
 from kvnode._core.bytes.buf cimport kv_put_varint
 from kvnode._core.bytes.protobuf_fields cimport (
-    WIRE_DELIMITED, Fields, bytes_field_size, decode_status, fields_of, int_field_size, next_field,
-    put_bytes_field, put_int_field, read_bytes, read_enum, read_int,
+    WIRE_DELIMITED,
+    Fields,
+    bytes_field_size,
+    decode_status,
+    fields_of,
+    int_field_size,
+    next_field,
+    put_bytes_field,
+    put_int_field,
+    read_bytes,
+    read_enum,
+    read_int,
 )
 from kvnode._core.codec.field_numbers cimport (
-    TAG_STAMP_AUTHOR, TAG_STAMP_KIND, TAG_STAMP_MESSAGE, TAG_STAMP_TIME_MS,
+    TAG_STAMP_AUTHOR,
+    TAG_STAMP_KIND,
+    TAG_STAMP_MESSAGE,
+    TAG_STAMP_TIME_MS,
 )
 from kvnode._core.shared.codes cimport CODE_MALFORMED, CODE_MESSAGE_TOO_LONG, CODE_OK
 
@@ -30,7 +43,7 @@ cdef enum:
 
 assert NAME_BYTES_MAX == AUTHOR_NAME_BYTES_MAX
 cdef size_t message_bytes_max = MESSAGE_BYTES_MAX
-cdef uint32_t[4] LOWEST_LETTER = [0, 0x80, 0x800, 0x10000]      # by its number of further bytes
+cdef uint32_t[4] LOWEST_LETTER = [0, 0x80, 0x800, 0x10000]  # by its number of further bytes
 
 
 cdef bint is_utf8(kv_slice text) noexcept nogil:
@@ -64,8 +77,11 @@ cdef bint is_utf8(kv_slice text) noexcept nogil:
 cdef bint is_author(int32_t kind, kv_slice name) noexcept nogil:
     if kind == AUTHOR_UNKNOWN or kind == AUTHOR_EXPIRY:
         return name.n == 0
-    return (AUTHOR_UNKNOWN < kind < AUTHOR_EXPIRY and 0 < name.n <= AUTHOR_NAME_BYTES_MAX
-            and is_utf8(name))
+    return (
+        AUTHOR_UNKNOWN < kind < AUTHOR_EXPIRY
+        and 0 < name.n <= AUTHOR_NAME_BYTES_MAX
+        and is_utf8(name)
+    )
 
 
 cdef int check_message(kv_slice message) noexcept nogil:
@@ -103,8 +119,12 @@ cdef void put_stamp(kv_buf *buf, const StampMessage *stamp) noexcept nogil:
 
 
 cdef void put_stamp_field(kv_buf *buf, const StampMessage *stamp) noexcept nogil:
-    cdef size_t n = (int_field_size(stamp.time_ms) + bytes_field_size(stamp.author.n)
-                     + int_field_size(stamp.kind) + bytes_field_size(stamp.message.n))
+    cdef size_t n = (
+        int_field_size(stamp.time_ms)
+        + bytes_field_size(stamp.author.n)
+        + int_field_size(stamp.kind)
+        + bytes_field_size(stamp.message.n)
+    )
     if n:
         kv_put_varint(buf, FIELD_STAMP << 3 | WIRE_DELIMITED)
         kv_put_varint(buf, n)

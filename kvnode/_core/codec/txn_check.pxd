@@ -10,10 +10,10 @@ from kvnode._core.bytes.buf cimport kv_arena, kv_slice
 from kvnode._core.codec.kv_messages cimport Op
 
 cdef struct KeySet:
-    kv_slice *keys            # in order of addition
+    kv_slice *keys  # in order of addition
     size_t count
-    uint64_t *table           # 0 = empty; hash's high half << 32 | index + 1
-    size_t slots              # size of the table, a power of two; at most half are used
+    uint64_t *table  # 0 = empty; hash's high half << 32 | index + 1
+    size_t slots  # size of the table, a power of two; at most half are used
     kv_arena *arena
 
 cdef KeySet new_keyset(kv_arena *arena, size_t expected) noexcept nogil

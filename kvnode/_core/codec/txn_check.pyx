@@ -84,8 +84,10 @@ cdef inline uint64_t *keyset_slot(const KeySet *keys, kv_slice key, uint64_t h) 
     """Returns the key's slot, or the empty slot where it belongs."""
     cdef size_t i = h & (keys.slots - 1)
     while keys.table[i]:
-        if (keys.table[i] >> 32 == h >> 32
-                and kv_slice_cmp(keys.keys[<uint32_t>keys.table[i] - 1], key) == 0):
+        if (
+            keys.table[i] >> 32 == h >> 32
+            and kv_slice_cmp(keys.keys[<uint32_t>keys.table[i] - 1], key) == 0
+        ):
             break
         i = (i + 1) & (keys.slots - 1)
     return keys.table + i
@@ -114,14 +116,14 @@ cdef bint keyset_has(const KeySet *keys, kv_slice key) noexcept nogil:
 cdef struct Span:
     kv_slice begin
     kv_slice end
-    kv_slice max_end          # largest end in the subtree
-    Span *child[2]            # left, right
+    kv_slice max_end  # largest end in the subtree
+    Span *child[2]  # left, right
     uint64_t priority
 
 cdef struct Writes:
     KeySet puts
-    KeySet deletes            # single keys
-    Span *ranges              # root of the deleted ranges
+    KeySet deletes  # single keys
+    Span *ranges  # root of the deleted ranges
     uint64_t range_count
 
 
@@ -153,7 +155,7 @@ cdef void add_delete(Writes *writes, kv_slice key, kv_slice end) noexcept nogil:
     if end.n == 0:
         keyset_add(&writes.deletes, key)
     if kv_slice_cmp(key, end) >= 0:
-        return                # a single key, or an empty range
+        return  # a single key, or an empty range
     cdef Span *span = <Span *>kv_arena_alloc(writes.deletes.arena, sizeof(Span))
     if span != NULL:
         writes.range_count += 1
@@ -203,8 +205,10 @@ cdef bint add_put(Writes *writes, kv_slice key) noexcept nogil:
 cdef bint add_nested(Writes *writes, const TxnReq *txn, kv_arena *arena) noexcept nogil:
     cdef Writes success, failure
     cdef kv_slice key
-    if not (collect_writes(&success, txn.success, txn.success_n, arena)
-            and collect_writes(&failure, txn.failure, txn.failure_n, arena)):
+    if not (
+        collect_writes(&success, txn.success, txn.success_n, arena)
+        and collect_writes(&failure, txn.failure, txn.failure_n, arena)
+    ):
         return False
     for key in success.puts.keys[:success.puts.count]:
         if not add_put(writes, key):

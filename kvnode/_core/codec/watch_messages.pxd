@@ -12,16 +12,16 @@ cdef enum:
     WATCH_CANCEL = 2
     WATCH_PROGRESS = 3
 
-    FILTER_NOPUT = 1         # bits of WatchReq.filters; unknown filters are ignored
+    FILTER_NOPUT = 1  # bits of WatchReq.filters; unknown filters are ignored
     FILTER_NODELETE = 2
 
 # Slices point into the body that was decoded.
 cdef struct WatchReq:
-    int kind                 # WATCH_*
-    kv_slice key             # this and the following fields are for WATCH_CREATE
+    int kind  # WATCH_*
+    kv_slice key  # this and the following fields are for WATCH_CREATE
     kv_slice range_end
     int64_t start_revision
-    int64_t watch_id         # also for WATCH_CANCEL
+    int64_t watch_id  # also for WATCH_CANCEL
     uint32_t filters
     bint progress_notify
     bint prev_kv
@@ -40,8 +40,9 @@ cdef struct WatchHead:
     kv_slice reason
     bint fragment
 
-cdef void put_watch_head(kv_buf *buf, const RespHeader *header,
-                         const WatchHead *head) noexcept nogil
+cdef void put_watch_head(
+    kv_buf *buf, const RespHeader *header, const WatchHead *head
+) noexcept nogil
 
 # Appends an event to a WatchResponse. prev.p is NULL if there is no previous value.
 cdef void put_watch_event(kv_buf *buf, bint deleted, kv_slice kv, kv_slice prev) noexcept nogil

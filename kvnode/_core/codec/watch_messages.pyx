@@ -20,14 +20,30 @@ from libc.string cimport memset
 
 from kvnode._core.bytes.buf cimport kv_get_varint, kv_put_u8, kv_put_varint, kv_rd, kv_varint_size
 from kvnode._core.bytes.protobuf_fields cimport (
-    Fields, decode_status, delimited_number, fields_of, next_field, put_bytes_field, put_int_field,
-    put_message_field, read_bool, read_bytes, read_int,
+    Fields,
+    decode_status,
+    delimited_number,
+    fields_of,
+    next_field,
+    put_bytes_field,
+    put_int_field,
+    put_message_field,
+    read_bool,
+    read_bytes,
+    read_int,
 )
 from kvnode._core.codec.field_numbers cimport (
-    FIELD_WATCH_CREATE_FILTERS, TAG_EVENT_KV, TAG_EVENT_PREV_KV, TAG_EVENT_TYPE,
-    TAG_WATCH_RESPONSE_CANCELED, TAG_WATCH_RESPONSE_CANCEL_REASON,
-    TAG_WATCH_RESPONSE_COMPACT_REVISION, TAG_WATCH_RESPONSE_CREATED, TAG_WATCH_RESPONSE_EVENTS,
-    TAG_WATCH_RESPONSE_FRAGMENT, TAG_WATCH_RESPONSE_WATCH_ID,
+    FIELD_WATCH_CREATE_FILTERS,
+    TAG_EVENT_KV,
+    TAG_EVENT_PREV_KV,
+    TAG_EVENT_TYPE,
+    TAG_WATCH_RESPONSE_CANCELED,
+    TAG_WATCH_RESPONSE_CANCEL_REASON,
+    TAG_WATCH_RESPONSE_COMPACT_REVISION,
+    TAG_WATCH_RESPONSE_CREATED,
+    TAG_WATCH_RESPONSE_EVENTS,
+    TAG_WATCH_RESPONSE_FRAGMENT,
+    TAG_WATCH_RESPONSE_WATCH_ID,
 )
 from kvnode._core.codec.kv_messages cimport put_header
 from kvnode._core.shared.codes cimport CODE_MALFORMED, CODE_OK
@@ -82,8 +98,9 @@ cdef int decode_watch(const uint8_t *p, size_t n, WatchReq *out) noexcept nogil:
     return decode_status(&fields)
 
 
-cdef void put_watch_head(kv_buf *buf, const RespHeader *header,
-                         const WatchHead *head) noexcept nogil:
+cdef void put_watch_head(
+    kv_buf *buf, const RespHeader *header, const WatchHead *head
+) noexcept nogil:
     put_header(buf, header)
     put_int_field(buf, TAG_WATCH_RESPONSE_WATCH_ID, <uint64_t>head.watch_id)
     put_int_field(buf, TAG_WATCH_RESPONSE_CREATED, head.created != 0)

@@ -19,12 +19,12 @@ Example, the entry "a" = "1" and the start of its leaf, page 3:
 from libc.stdint cimport uint8_t, uint16_t, uint32_t, uint64_t
 
 cdef enum:
-    BOLT_HEAD_BYTES = 16       # size of a page header and of an entry header
+    BOLT_HEAD_BYTES = 16  # size of a page header and of an entry header
     BOLT_BRANCH = 1
     BOLT_LEAF = 2
     BOLT_META = 4
     BOLT_FREE = 16
-    BOLT_BUCKET = 1            # flag of a leaf's entry
+    BOLT_BUCKET = 1  # flag of a leaf's entry
     BOLT_BUCKET_BYTES = 16
     BOLT_MAGIC = 0xED0CDAED
     BOLT_VERSION = 2

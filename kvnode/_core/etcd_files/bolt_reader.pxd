@@ -10,7 +10,7 @@ cdef enum:
 # A page on the path from the root to the current leaf.
 ctypedef struct Step:
     kv_buf page
-    uint32_t at                # the next entry to visit
+    uint32_t at  # the next entry to visit
 
 
 cdef class BoltReader:
@@ -18,17 +18,17 @@ cdef class BoltReader:
     cdef int fd
     cdef readonly uint64_t page_bytes
     cdef readonly uint64_t pages
-    cdef readonly dict buckets     # name -> bucket header, in order
+    cdef readonly dict buckets  # name -> bucket header, in order
 
 
 cdef class Walk:
     cdef BoltReader file
-    cdef uint64_t pages_read   # bounds the walk through a damaged file
+    cdef uint64_t pages_read  # bounds the walk through a damaged file
     cdef uint64_t page_number  # the page read last, for error messages
     cdef int depth
     cdef Step steps[DEPTH_MAX]
     cdef kv_buf previous_key
-    cdef uint32_t flags        # of the current entry
+    cdef uint32_t flags  # of the current entry
 
     cdef int damaged(self) except -1 with gil
     cdef int read_pages(self, kv_buf *buf, uint64_t first, uint64_t count) except -1 nogil

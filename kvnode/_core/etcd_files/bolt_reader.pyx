@@ -18,12 +18,26 @@ from libc.stdint cimport uint8_t
 from posix.unistd cimport pread
 
 from kvnode._core.bytes.buf cimport (
-    kv_buf_clear, kv_buf_free, kv_buf_need, kv_load_u64, kv_slice_cmp,
+    kv_buf_clear,
+    kv_buf_free,
+    kv_buf_need,
+    kv_load_u64,
+    kv_slice_cmp,
 )
 from kvnode._core.bytes.slices cimport append_bytes, bytes_of
 from kvnode._core.etcd_files.bolt_format cimport (
-    BOLT_BRANCH, BOLT_BUCKET, BOLT_BUCKET_BYTES, BOLT_HEAD_BYTES, BOLT_LEAF, BOLT_MAGIC,
-    BOLT_VERSION, BoltMeta, BranchEntry, LeafEntry, PageHeader, fnv1a,
+    BOLT_BRANCH,
+    BOLT_BUCKET,
+    BOLT_BUCKET_BYTES,
+    BOLT_HEAD_BYTES,
+    BOLT_LEAF,
+    BOLT_MAGIC,
+    BOLT_VERSION,
+    BoltMeta,
+    BranchEntry,
+    LeafEntry,
+    PageHeader,
+    fnv1a,
 )
 
 from kvnode.base.errors import CorruptionError
@@ -37,9 +51,13 @@ cdef tuple read_meta(int fd, path):
         for at in (0, page_bytes):
             data = os.pread(fd, sizeof(BoltMeta), at + BOLT_HEAD_BYTES)
             meta = <const BoltMeta *><const uint8_t *>data
-            if (len(data) == sizeof(BoltMeta) and meta.magic == BOLT_MAGIC
-                    and meta.version == BOLT_VERSION and meta.page_bytes == page_bytes
-                    and meta.checksum == fnv1a(meta, sizeof(BoltMeta) - 8)):
+            if (
+                len(data) == sizeof(BoltMeta)
+                and meta.magic == BOLT_MAGIC
+                and meta.version == BOLT_VERSION
+                and meta.page_bytes == page_bytes
+                and meta.checksum == fnv1a(meta, sizeof(BoltMeta) - 8)
+            ):
                 valid[meta.transaction] = (page_bytes, meta.pages, meta.root)
         if valid:
             return valid[max(valid)]
@@ -54,8 +72,12 @@ cdef class BoltReader:
         self.fd = fd
         self.page_bytes, self.pages, root = read_meta(fd, self.path)
         if self.pages > length // self.page_bytes:
-            raise CorruptionError(f"the database is truncated: only {length // self.page_bytes} of "
-                                  f"its {self.pages} pages are present", self.path, length)
+            raise CorruptionError(
+                f"the database is truncated: only {length // self.page_bytes} of "
+                f"its {self.pages} pages are present",
+                self.path,
+                length,
+            )
         self.buckets = {}
         cdef Walk walk = Walk(self)
         walk.open_page(root)
@@ -70,7 +92,7 @@ cdef class BoltReader:
         cdef bytes header = self.buckets.get(name)
         if header and kv_load_u64(header):
             walk.open_page(kv_load_u64(header))
-        elif header:                   # a small bucket's only page follows its header
+        elif header:  # a small bucket's only page follows its header
             page = header[BOLT_BUCKET_BYTES:]
             append_bytes(&walk.steps[0].page, <const uint8_t *>page, len(page))
             walk.enter(&walk.steps[0])
@@ -95,8 +117,11 @@ cdef class Walk:
         kv_buf_free(&self.previous_key)
 
     cdef int damaged(self) except -1 with gil:
-        raise CorruptionError("this page of the database is damaged", self.file.path,
-                              self.page_number * self.file.page_bytes)
+        raise CorruptionError(
+            "this page of the database is damaged",
+            self.file.path,
+            self.page_number * self.file.page_bytes,
+        )
 
     cdef int read_pages(self, kv_buf *buf, uint64_t first, uint64_t count) except -1 nogil:
         """Fills `buf` until it holds `count` pages, starting at page `first`."""
@@ -106,8 +131,9 @@ cdef class Walk:
             with gil:
                 raise MemoryError
         while buf.n < size:
-            done = pread(self.file.fd, buf.p + buf.n, size - buf.n,
-                         first * self.file.page_bytes + buf.n)
+            done = pread(
+                self.file.fd, buf.p + buf.n, size - buf.n, first * self.file.page_bytes + buf.n
+            )
             if done > 0:
                 buf.n += done
             elif done == 0 or errno != EINTR:
@@ -134,8 +160,9 @@ cdef class Walk:
         """Checks a whole page (invariant 1) and makes it the deepest step."""
         cdef const PageHeader *page = <const PageHeader *>step.page.p
         cdef uint64_t i, end
-        if (step.page.n < BOLT_HEAD_BYTES
-                or step.page.n < BOLT_HEAD_BYTES * (1 + <size_t>page.count)):
+        if step.page.n < BOLT_HEAD_BYTES or step.page.n < BOLT_HEAD_BYTES * (
+            1 + <size_t>page.count
+        ):
             self.damaged()
         if page.kind != BOLT_LEAF and (page.kind != BOLT_BRANCH or page.count == 0):
             self.damaged()

@@ -11,17 +11,17 @@ cdef enum:
 # The open page of one level of a tree. Level 0 holds the leaves.
 ctypedef struct Level:
     uint32_t count
-    size_t bytes               # total size of the keys and values
-    uint32_t first_key         # length of the first key
-    kv_buf heads               # entry headers, with offsets relative to `data`
+    size_t bytes  # total size of the keys and values
+    uint32_t first_key  # length of the first key
+    kv_buf heads  # entry headers, with offsets relative to `data`
     kv_buf data
 
 
 cdef class BoltWriter:
-    cdef bint counting         # pages are only numbered, not written
-    cdef uint64_t next         # number of the next page
-    cdef uint64_t root         # the root page of the tree of buckets, set by `finish`
-    cdef dict roots            # name -> root page of each finished bucket
+    cdef bint counting  # pages are only numbered, not written
+    cdef uint64_t next  # number of the next page
+    cdef uint64_t root  # the root page of the tree of buckets, set by `finish`
+    cdef dict roots  # name -> root page of each finished bucket
     cdef int top
     cdef Level levels[LEVELS_MAX]
     cdef kv_buf out

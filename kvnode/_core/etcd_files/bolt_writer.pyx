@@ -18,12 +18,24 @@ from libc.string cimport memcpy, memset
 from kvnode._core.bytes.buf cimport kv_buf_clear, kv_buf_free, kv_buf_grow
 from kvnode._core.bytes.slices cimport append_bytes, bytes_of, slice_of
 from kvnode._core.etcd_files.bolt_format cimport (
-    BOLT_BRANCH, BOLT_BUCKET, BOLT_BUCKET_BYTES, BOLT_FREE, BOLT_HEAD_BYTES, BOLT_LEAF, BOLT_MAGIC,
-    BOLT_META, BOLT_VERSION, BoltMeta, BranchEntry, LeafEntry, PageHeader, fnv1a,
+    BOLT_BRANCH,
+    BOLT_BUCKET,
+    BOLT_BUCKET_BYTES,
+    BOLT_FREE,
+    BOLT_HEAD_BYTES,
+    BOLT_LEAF,
+    BOLT_MAGIC,
+    BOLT_META,
+    BOLT_VERSION,
+    BoltMeta,
+    BranchEntry,
+    LeafEntry,
+    PageHeader,
+    fnv1a,
 )
 
 cdef enum:
-    FREELIST_PAGE = 2          # follows the two meta pages
+    FREELIST_PAGE = 2  # follows the two meta pages
 
 
 cdef class BoltWriter:
@@ -41,8 +53,18 @@ cdef class BoltWriter:
         for number in range(2):
             meta = <BoltMeta *>new_page(self, PageHeader(number, BOLT_META, 0, 0))
             # bbolt expects transaction t in page t % 2.
-            meta[0] = BoltMeta(BOLT_MAGIC, BOLT_VERSION, PAGE_BYTES, 0, plan.root, 0, FREELIST_PAGE,
-                               plan.next, 2 - number, 0)
+            meta[0] = BoltMeta(
+                BOLT_MAGIC,
+                BOLT_VERSION,
+                PAGE_BYTES,
+                0,
+                plan.root,
+                0,
+                FREELIST_PAGE,
+                plan.next,
+                2 - number,
+                0,
+            )
             meta.checksum = fnv1a(meta, sizeof(BoltMeta) - 8)
         new_page(self, PageHeader(FREELIST_PAGE, BOLT_FREE, 0, 0))
 
@@ -94,8 +116,9 @@ cdef inline void shift_offset(uint8_t *entry, int height, size_t n) noexcept nog
         (<LeafEntry *>entry).offset += n
 
 
-cdef int add_entry(BoltWriter writer, int height, uint8_t *entry, kv_slice key,
-                   kv_slice value) except -1 nogil:
+cdef int add_entry(
+    BoltWriter writer, int height, uint8_t *entry, kv_slice key, kv_slice value
+) except -1 nogil:
     """Adds an entry to a level, after closing the level's page if it is full."""
     if height == LEVELS_MAX:
         with gil:
@@ -123,8 +146,10 @@ cdef uint64_t close_page(BoltWriter writer, int height, bint is_root) except 0 n
     cdef uint32_t overflow = (BOLT_HEAD_BYTES + heads + level.bytes - 1) // PAGE_BYTES
     cdef BranchEntry link = BranchEntry(0, level.first_key, writer.next)
     if not writer.counting:
-        body = new_page(writer, PageHeader(writer.next, BOLT_BRANCH if height else BOLT_LEAF,
-                                           level.count, overflow))
+        body = new_page(
+            writer,
+            PageHeader(writer.next, BOLT_BRANCH if height else BOLT_LEAF, level.count, overflow),
+        )
         if level.count:
             memcpy(body, level.heads.p, heads)
             memcpy(body + heads, level.data.p, level.data.n)
@@ -132,8 +157,13 @@ cdef uint64_t close_page(BoltWriter writer, int height, bint is_root) except 0 n
             shift_offset(body + i * BOLT_HEAD_BYTES, height, heads - i * BOLT_HEAD_BYTES)
     writer.next += 1 + overflow
     if not is_root:
-        add_entry(writer, height + 1, <uint8_t *>&link, kv_slice(level.data.p, level.first_key),
-                  kv_slice(NULL, 0))
+        add_entry(
+            writer,
+            height + 1,
+            <uint8_t *>&link,
+            kv_slice(level.data.p, level.first_key),
+            kv_slice(NULL, 0),
+        )
     level.count = level.bytes = level.heads.n = level.data.n = 0
     return link.child
 
@@ -141,7 +171,7 @@ cdef uint64_t close_page(BoltWriter writer, int height, bint is_root) except 0 n
 cdef uint64_t end_tree(BoltWriter writer) except 0:
     """Closes all open pages and returns the number of the root page."""
     cdef int height = 0
-    while height < writer.top:              # closing a page may add a level
+    while height < writer.top:  # closing a page may add a level
         close_page(writer, height, is_root=False)
         height += 1
     writer.top = 0

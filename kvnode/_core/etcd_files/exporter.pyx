@@ -26,7 +26,13 @@ from libc.stdint cimport int64_t, uint8_t, uint32_t, uint64_t
 from libc.string cimport memcpy
 
 from kvnode._core.bytes.buf cimport (
-    kv_buf, kv_buf_clear, kv_buf_free, kv_load_u32, kv_slice, kv_store_be64, kv_varint_size,
+    kv_buf,
+    kv_buf_clear,
+    kv_buf_free,
+    kv_load_u32,
+    kv_slice,
+    kv_store_be64,
+    kv_varint_size,
 )
 from kvnode._core.bytes.protobuf_fields cimport WIRE_VARINT, write_int_field
 from kvnode._core.bytes.slices cimport slice_of
@@ -34,20 +40,30 @@ from kvnode._core.codec.stamp_messages cimport StampMessage, put_stamp
 from kvnode._core.etcd_files.bolt_writer cimport PAGE_BYTES, BoltWriter
 from kvnode._core.lease.leases cimport Lease, decode_lease_record
 from kvnode._core.mvcc.records cimport (
-    REC_CORRUPT, REC_FAILED, REC_HEAD_BYTES, REC_NOMEM, REC_NONE, REC_OK, REC_TOMBSTONE, Record,
-    Stamp, decode_record, decode_record_key, finish_record, key_of_kv, stamp_of_head,
+    REC_CORRUPT,
+    REC_FAILED,
+    REC_HEAD_BYTES,
+    REC_NOMEM,
+    REC_NONE,
+    REC_OK,
+    REC_TOMBSTONE,
+    Record,
+    Stamp,
+    decode_record,
+    decode_record_key,
+    finish_record,
+    key_of_kv,
+    stamp_of_head,
 )
 from kvnode._core.mvcc.stamps cimport read_stamp
-from kvnode._core.storage.store cimport (
-    ST_NOTFOUND, ST_OK, TREE_LEASES, TREE_REVS, TREE_SESSIONS,
-)
+from kvnode._core.storage.store cimport ST_NOTFOUND, ST_OK, TREE_LEASES, TREE_REVS, TREE_SESSIONS
 from kvnode._core.storage.store_txn cimport ReadTxn
 
 from kvnode.base.errors import CorruptionError, DiskError
 
 cdef enum:
     REVISION_BYTES = 17
-    RELEASE_BYTES = 2 << 20    # bytes read between releases; reading one page may map 16
+    RELEASE_BYTES = 2 << 20  # bytes read between releases; reading one page may map 16
 
     # Offsets in the header of a record (mvcc/records).
     RECORD_FLAGS_AT = 5
@@ -72,14 +88,14 @@ cdef class Exporter:
     cdef ReadTxn txn
     cdef dict small
     cdef object release
-    cdef size_t unreleased     # bytes read since the last release
-    cdef list pending          # unfinished buckets: (name, iterator over a small bucket's entries)
+    cdef size_t unreleased  # bytes read since the last release
+    cdef list pending  # unfinished buckets: (name, iterator over a small bucket's entries)
     cdef void *cursor
     cdef BoltWriter pages
-    cdef kv_buf scratch        # holds a record that is stored in several chunks
-    cdef uint64_t revision     # of the current record
-    cdef uint64_t stamped      # the last revision whose stamp was looked at
-    cdef Stamp stamp           # the last one that was written
+    cdef kv_buf scratch  # holds a record that is stored in several chunks
+    cdef uint64_t revision  # of the current record
+    cdef uint64_t stamped  # the last revision whose stamp was looked at
+    cdef Stamp stamp  # the last one that was written
     cdef bint stopped
 
     def __cinit__(self, ReadTxn txn not None, dict small not None, release):
@@ -104,7 +120,7 @@ cdef class Exporter:
 
     def plan(self):
         """Returns the length of the file in bytes."""
-        self.read(1)           # a counting writer has no output, so this runs to the end
+        self.read(1)  # a counting writer has no output, so this runs to the end
         total = self.pages.next * PAGE_BYTES
         self.start(BoltWriter(plan=self.pages))
         return total
@@ -128,8 +144,10 @@ cdef class Exporter:
         """Starts a pass over all buckets."""
         self.pages = pages
         self.stamped = 0
-        self.pending = [(name, iter(sorted(self.small.get(name, {}).items())))
-                        for name in sorted([*TREES, *self.small])]
+        self.pending = [
+            (name, iter(sorted(self.small.get(name, {}).items())))
+            for name in sorted([*TREES, *self.small])
+        ]
 
     cdef bint needs_more(self, size_t enough) noexcept nogil:
         return self.pages.out.n < enough and not self.stopped
@@ -195,7 +213,7 @@ cdef class Exporter:
         cdef bint tombstone = (value.p[RECORD_FLAGS_AT] & REC_TOMBSTONE) != 0
         if self.pages.counting:
             message = kv_slice(NULL, kv_load_u32(value.p + RECORD_KV_BYTES_AT))
-            if tombstone:              # etcd's tombstones have no mod_revision field
+            if tombstone:  # etcd's tombstones have no mod_revision field
                 message.n -= 1 + kv_varint_size(self.revision)
         else:
             self.check(decode_record(value, self.revision, sub, &rec))
@@ -225,8 +243,11 @@ cdef class Exporter:
         """Writes an entry, unless the last one has the same stamp."""
         cdef uint8_t name[8]
         cdef StampMessage texts
-        if (stamp.time_ms == self.stamp.time_ms and stamp.author == self.stamp.author
-                and not (stamp.has_message or self.stamp.has_message)):
+        if (
+            stamp.time_ms == self.stamp.time_ms
+            and stamp.author == self.stamp.author
+            and not (stamp.has_message or self.stamp.has_message)
+        ):
             return 0
         self.stamp = stamp
         self.check(read_stamp(self.txn.ops, self.txn.txn, revision, &stamp, &texts))
@@ -237,7 +258,7 @@ cdef class Exporter:
         self.pages.add(kv_slice(&name[0], 8), kv_slice(self.scratch.p, self.scratch.n))
 
     cdef int add_lease(self, kv_slice key, kv_slice value) except -1 nogil:
-        cdef uint8_t message[3 * 11]   # three tags and varints
+        cdef uint8_t message[3 * 11]  # three tags and varints
         cdef int64_t id
         cdef Lease lease
         self.check(decode_lease_record(key, value, &id, &lease))

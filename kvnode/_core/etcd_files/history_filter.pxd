@@ -8,10 +8,10 @@ from kvnode._core.codec.kv_messages cimport KeyValue
 
 
 cdef class HistoryFilter:
-    cdef dict keep_from        # key -> the oldest revision of it that is kept
-    cdef bint drops            # `keep_from` is not empty; this can be read without the GIL
-    cdef int64_t newest        # the last revision that was scanned
-    cdef bint newest_deletes   # that revision has deleted a key
+    cdef dict keep_from  # key -> the oldest revision of it that is kept
+    cdef bint drops  # `keep_from` is not empty; this can be read without the GIL
+    cdef int64_t newest  # the last revision that was scanned
+    cdef bint newest_deletes  # that revision has deleted a key
     cdef kv_buf events, kv
 
     cdef int append(self, const Change *change, kv_slice stamp) except -1

@@ -13,10 +13,20 @@ Invariants:
 from libc.stdint cimport int64_t
 
 from kvnode._core.bytes.buf cimport (
-    kv_buf_clear, kv_buf_free, kv_load_be64, kv_put_bytes, kv_put_varint, kv_slice,
+    kv_buf_clear,
+    kv_buf_free,
+    kv_load_be64,
+    kv_put_bytes,
+    kv_put_varint,
+    kv_slice,
 )
 from kvnode._core.bytes.protobuf_fields cimport (
-    WIRE_DELIMITED, Fields, bytes_field_size, fields_of, int_field_size, put_int_field,
+    WIRE_DELIMITED,
+    Fields,
+    bytes_field_size,
+    fields_of,
+    int_field_size,
+    put_int_field,
     put_message_field,
 )
 from kvnode._core.bytes.slices cimport bytes_of, slice_of
@@ -29,7 +39,7 @@ from kvnode._core.etcd_files.bolt_reader cimport BoltReader, Walk
 from kvnode.base.errors import CorruptionError
 
 cdef enum:
-    REVISION_BYTES = 17        # a tombstone's name has one more
+    REVISION_BYTES = 17  # a tombstone's name has one more
     EVENTS = 11
     STAMP = 1000
 
@@ -82,7 +92,7 @@ cdef class HistoryFilter:
         cdef Fields message = fields_of(slice_of(data).p, len(data))
         cdef Change change
         cdef int64_t revision = 0
-        cdef kv_slice stamp = kv_slice(NULL, 0)     # of `revision`, until a kept event has it
+        cdef kv_slice stamp = kv_slice(NULL, 0)  # of `revision`, until a kept event has it
         kv_buf_clear(&self.events)
         while next_change(&message, &change):
             if change.revision != revision:

@@ -18,8 +18,17 @@ from libc.stdlib cimport calloc, free, qsort
 from libc.string cimport memcpy, memset
 
 from kvnode._core.bytes.buf cimport (
-    kv_arena, kv_arena_alloc, kv_arena_free, kv_buf, kv_buf_clear, kv_buf_free, kv_load_be64,
-    kv_put_bytes, kv_slice, kv_slice_cmp, kv_store_be64,
+    kv_arena,
+    kv_arena_alloc,
+    kv_arena_free,
+    kv_buf,
+    kv_buf_clear,
+    kv_buf_free,
+    kv_load_be64,
+    kv_put_bytes,
+    kv_slice,
+    kv_slice_cmp,
+    kv_store_be64,
 )
 from kvnode._core.bytes.protobuf_fields cimport Fields, fields_of, next_field, read_int
 from kvnode._core.bytes.slices cimport slice_of
@@ -30,23 +39,33 @@ from kvnode._core.etcd_files.bolt_reader cimport BoltReader, Walk
 from kvnode._core.etcd_files.bolt_format cimport fnv1a
 from kvnode._core.etcd_files.history_filter cimport HistoryFilter
 from kvnode._core.mvcc.eras cimport eras_add, eras_store
-from kvnode._core.mvcc.lease_keys cimport (
-    LEASE_KEY_BYTES, lease_attach, lease_detach, lease_entry,
-)
+from kvnode._core.mvcc.lease_keys cimport LEASE_KEY_BYTES, lease_attach, lease_detach, lease_entry
 from kvnode._core.lease.leases cimport Lease, lease_put, lease_ttl_max
 from kvnode._core.mvcc.counts cimport counter_build
 from kvnode._core.mvcc.key_index cimport (
-    HIST_STRIDE, META_TOMBSTONE, SHORT_KEY_MAX, Meta, hist_put, index_get, index_write, size_code,
+    HIST_STRIDE,
+    META_TOMBSTONE,
+    SHORT_KEY_MAX,
+    Meta,
+    hist_put,
+    index_get,
+    index_write,
+    size_code,
 )
 from kvnode._core.mvcc.records cimport (
-    REC_CORRUPT, REC_FAILED, REC_NOMEM, REC_NONE, REC_OK, REC_TOMBSTONE, Stamp, append_record,
+    REC_CORRUPT,
+    REC_FAILED,
+    REC_NOMEM,
+    REC_NONE,
+    REC_OK,
+    REC_TOMBSTONE,
+    Stamp,
+    append_record,
     check_memory,
 )
 from kvnode._core.mvcc.stamps cimport hold_message, number_author
 from kvnode._core.mvcc.writer cimport Writer, find_lease, fold, writer_free, writer_init
-from kvnode._core.storage.store cimport (
-    ST_NOTFOUND, ST_OK, TREE_LEASE_KEYS, TREE_SESSIONS, Store,
-)
+from kvnode._core.storage.store cimport ST_NOTFOUND, ST_OK, TREE_LEASE_KEYS, TREE_SESSIONS, Store
 from kvnode._core.storage.store_txn cimport WriteTxn
 
 from kvnode.base.errors import CorruptionError, DiskError
@@ -56,12 +75,12 @@ cdef enum:
     SLICE_BYTES = 8 << 20
     REVISION_BYTES = 17
     TABLE_BYTES = 96 << 20
-    TABLE_SLOTS = 1 << 21      # a row takes at least 64 bytes, so at most 3/4 of them are used
-    WRITE_ROWS = 50000         # rows per transaction: a few megabytes of pages
+    TABLE_SLOTS = 1 << 21  # a row takes at least 64 bytes, so at most 3/4 of them are used
+    WRITE_ROWS = 50000  # rows per transaction: a few megabytes of pages
 
 ctypedef struct KeyRow:
     Meta meta
-    size_t key_bytes           # the key follows the row
+    size_t key_bytes  # the key follows the row
 
 # Imports one entry of a bucket and returns a REC_*.
 ctypedef int (*AddEntry)(Importer, kv_slice, kv_slice) except -2 nogil
@@ -85,7 +104,7 @@ cdef class KeyTable:
 
     cdef KeyRow **slots
     cdef kv_arena rows
-    cdef size_t used           # bytes of rows; the caller stops adding at TABLE_BYTES
+    cdef size_t used  # bytes of rows; the caller stops adding at TABLE_BYTES
 
     def __cinit__(self):
         self.slots = <KeyRow **>calloc(TABLE_SLOTS, sizeof(KeyRow *))
@@ -129,7 +148,7 @@ cdef class StampBucket:
     """Reads a file's stamps in step with its records. See exporter.pyx."""
 
     cdef Walk walk
-    cdef kv_buf current        # an encoded Stamp
+    cdef kv_buf current  # an encoded Stamp
     cdef kv_slice name, value  # of the next entry
     cdef bint more
 
@@ -156,13 +175,13 @@ cdef class StampBucket:
 cdef class ChangeWalk:
     """Yields the events of an archive as if they were further records of the file."""
 
-    cdef object files          # an iterator of `Changes`, see etcd_files/without_history
-    cdef object current        # owns the bytes of `message`
+    cdef object files  # an iterator of `Changes`, see etcd_files/without_history
+    cdef object current  # owns the bytes of `message`
     cdef Fields message
     cdef int64_t first, last, revision
     cdef uint64_t sub
     cdef uint8_t name[REVISION_BYTES + 1]
-    cdef dict leases           # the TTL by ID; 0 if it is only known that the lease has ended
+    cdef dict leases  # the TTL by ID; 0 if it is only known that the lease has ended
 
     def __cinit__(self, files):
         self.files = iter(files)
@@ -208,14 +227,14 @@ cdef class Importer:
     cdef Store store
     cdef HistoryFilter history
     cdef Writer writer
-    cdef KeyTable keys         # index entries that are not in the store yet
-    cdef bint flushed          # an earlier KeyTable has been written to the store
+    cdef KeyTable keys  # index entries that are not in the store yet
+    cdef bint flushed  # an earlier KeyTable has been written to the store
     cdef Walk walk
     cdef StampBucket stamps
-    cdef uint64_t stamped      # the revision that w.stamp belongs to
-    cdef ChangeWalk changes    # is read instead of `walk` if that is None
+    cdef uint64_t stamped  # the revision that w.stamp belongs to
+    cdef ChangeWalk changes  # is read instead of `walk` if that is None
     cdef object release
-    cdef uint64_t revision     # the newest revision read
+    cdef uint64_t revision  # the newest revision read
     cdef uint64_t upto
 
     def __cinit__(self, Store store not None, release, HistoryFilter history not None):
@@ -253,7 +272,7 @@ cdef class Importer:
 
     def pass_time(self, WriteTxn txn not None, uint64_t revision, int64_t raised):
         """Gives the time of `revision`, the last one imported, to the one that it is raised to."""
-        if revision != self.stamped:        # it has no record, so its time is unknown
+        if revision != self.stamped:  # it has no record, so its time is unknown
             eras_add(&self.writer.eras, revision, 0, 0)
         elif raised != <int64_t>revision:
             eras_add(&self.writer.eras, raised, 0, raised)
@@ -275,8 +294,11 @@ cdef class Importer:
             raise DiskError(f"cannot write to the store: {text.decode('utf-8', 'replace')}")
         if self.walk is None:
             raise CorruptionError("a change in the archive is malformed")
-        raise CorruptionError("the database has a malformed entry", self.walk.file.path,
-                              self.walk.page_number * self.walk.file.page_bytes)
+        raise CorruptionError(
+            "the database has a malformed entry",
+            self.walk.file.path,
+            self.walk.page_number * self.walk.file.page_bytes,
+        )
 
     cdef add_bucket(self, Walk walk, AddEntry add):
         cdef bint more = True
@@ -295,8 +317,11 @@ cdef class Importer:
         cdef size_t spent = 0
         cdef kv_slice key, value
         while spent < SLICE_BYTES and self.keys.used < TABLE_BYTES:
-            if not (self.changes.next(&key, &value) if self.walk is None
-                    else self.walk.next(&key, &value)):
+            if not (
+                self.changes.next(&key, &value)
+                if self.walk is None
+                else self.walk.next(&key, &value)
+            ):
                 return False
             self.check(add(self, key, value))
             spent += key.n + value.n
@@ -310,7 +335,8 @@ cdef class Importer:
             with self.begin() as txn:
                 for row in self.keys.slots[first:min(first + WRITE_ROWS, count)]:
                     self.check(
-                        index_write(self.writer.ops, self.writer.txn, key_of(row), &row.meta))
+                        index_write(self.writer.ops, self.writer.txn, key_of(row), &row.meta)
+                    )
                 txn.commit()
         self.keys = KeyTable()
         self.flushed = True
@@ -321,12 +347,12 @@ cdef class Importer:
         cdef KeyRow *row = NULL
         cdef int rc
         memset(old, 0, sizeof(Meta))
-        if key.n <= SHORT_KEY_MAX:     # long keys bypass the table: they are found by their records
+        if key.n <= SHORT_KEY_MAX:  # long keys bypass the table: they are found by their records
             row = self.keys.row(key)
             if row == NULL:
                 return REC_NOMEM
             old[0] = row.meta
-        if row == NULL or (self.flushed and self.keys.used != used):      # not seen in this table
+        if row == NULL or (self.flushed and self.keys.used != used):  # not seen in this table
             rc = index_get(self.writer.ops, self.writer.txn, key, old)
             if rc != REC_OK and rc != REC_NONE:
                 return rc
@@ -347,13 +373,21 @@ cdef class Importer:
             self.stamped = main
             self.stamps.advance(main)
             encoded = stamp_of_kv(kv)
-            if decode_stamp(encoded if encoded.n else kv_slice(
-                    self.stamps.current.p, self.stamps.current.n), &stamp):
+            if decode_stamp(
+                encoded if encoded.n else kv_slice(self.stamps.current.p, self.stamps.current.n),
+                &stamp,
+            ):
                 return REC_CORRUPT
             writer.stamp = Stamp(stamp.time_ms, 0, stamp.message.n != 0)
             eras_add(&writer.eras, main, stamp.time_ms, 0)
-            rc = number_author(&writer.authors, writer.ops, writer.txn, stamp.kind, stamp.author,
-                               &writer.stamp.author)
+            rc = number_author(
+                &writer.authors,
+                writer.ops,
+                writer.txn,
+                stamp.kind,
+                stamp.author,
+                &writer.stamp.author,
+            )
         if rc == REC_OK and writer.stamp.has_message:
             rc = hold_message(writer.ops, writer.txn, main, stamp.message, 1)
         return rc
@@ -376,7 +410,7 @@ cdef class Importer:
             return REC_OK
         if decode_kv(value.p, value.n, &kv) != 0:
             return REC_CORRUPT
-        if kv.key.n == 0:              # the record that `etcdutl --bump-revision` leaves
+        if kv.key.n == 0:  # the record that `etcdutl --bump-revision` leaves
             return REC_OK
         if not self.history.keeps(kv.key, main):
             return REC_OK
@@ -397,14 +431,25 @@ cdef class Importer:
             new.size_code = size_code(kv.value.n)
         rc = self.add_stamp(main, value) or self.replace_entry(kv.key, &new, &old)
         if rc == REC_OK:
-            rc = append_record(self.writer.ops, self.writer.txn, main, <uint32_t>sub,
-                               REC_TOMBSTONE if tombstone else 0, new.depth, old.mod_main,
-                               old.mod_sub, &self.writer.stamp, &kv, &crc)
+            rc = append_record(
+                self.writer.ops,
+                self.writer.txn,
+                main,
+                <uint32_t>sub,
+                REC_TOMBSTONE if tombstone else 0,
+                new.depth,
+                old.mod_main,
+                old.mod_sub,
+                &self.writer.stamp,
+                &kv,
+                &crc,
+            )
         if rc == REC_OK and new.depth == 0:
             rc = hist_put(self.writer.ops, self.writer.txn, kv.key, main, <uint32_t>sub)
         if rc == REC_OK and old.lease:
-            rc = lease_detach(self.writer.ops, self.writer.txn, old.lease, old.mod_main,
-                              old.mod_sub)
+            rc = lease_detach(
+                self.writer.ops, self.writer.txn, old.lease, old.mod_main, old.mod_sub
+            )
         if rc == REC_OK and new.lease:
             rc = lease_attach(self.writer.ops, self.writer.txn, new.lease, main, <uint32_t>sub)
         if rc == REC_OK:
@@ -431,7 +476,7 @@ cdef class Importer:
                 id = kv_load_be64(key.p)
                 rc = find_lease(self.writer.ops, self.writer.txn, <int64_t>id)
                 ttl = self.changes.leases.get(<int64_t>id, -1)
-                if rc == REC_NONE or (rc == REC_OK and ttl > 0):    # an ID can be granted again
+                if rc == REC_NONE or (rc == REC_OK and ttl > 0):  # an ID can be granted again
                     lease.ttl = lease_ttl_max()
                     if 0 <= ttl < lease.ttl:
                         lease.ttl = ttl or ENDED_LEASE_SECONDS
@@ -439,8 +484,9 @@ cdef class Importer:
                 if id == ~<uint64_t>0:
                     st = ST_NOTFOUND
                 else:
-                    st = self.writer.ops.cursor_seek(cursor, lease_entry(entry, id + 1, 0, 0),
-                                                     no_key, &key, &value)
+                    st = self.writer.ops.cursor_seek(
+                        cursor, lease_entry(entry, id + 1, 0, 0), no_key, &key, &value
+                    )
             self.writer.ops.cursor_close(cursor)
         return rc == REC_OK and st == ST_NOTFOUND
 
@@ -455,13 +501,15 @@ cdef class Importer:
             return REC_CORRUPT
         if not 0 < lease.ttl <= lease_ttl_max() or lease.remaining < 0:
             return REC_CORRUPT
-        lease.remaining = min(lease.remaining, lease.ttl)      # etcd extends leases at an election
+        lease.remaining = min(lease.remaining, lease.ttl)  # etcd extends leases at an election
         return lease_put(&self.writer, <int64_t>kv_load_be64(name.p), &lease)
 
     cdef int add_session(self, kv_slice name, kv_slice value) except -2 nogil:
         if name.n != 9 or name.p[0] != c"s":
-            return REC_OK              # not a session
-        if self.writer.ops.put(self.writer.txn, TREE_SESSIONS, kv_slice(name.p + 1, 8),
-                               value) != ST_OK:
+            return REC_OK  # not a session
+        if (
+            self.writer.ops.put(self.writer.txn, TREE_SESSIONS, kv_slice(name.p + 1, 8), value)
+            != ST_OK
+        ):
             return REC_FAILED
         return REC_OK

@@ -9,8 +9,8 @@ from kvnode._core.gateway.responses cimport RequestHandle, ResponseWriter, Respo
 cdef class CompactionWaiters(ResponseWriter):
     cdef:
         ResponseWriters writers
-        dict proposed          # (original handle, revision) by id
-        list executed          # (original handle, revision, response)
+        dict proposed  # (original handle, revision) by id
+        list executed  # (original handle, revision, response)
         uint32_t next_id
 
     # Redirects `ref`, so that its response waits until everything below `revision` is freed.

@@ -34,8 +34,9 @@ cdef class CompactionWaiters(ResponseWriter):
         ref.id = self.next_id
         return 0
 
-    cdef int respond(self, const RequestHandle *ref, int code, int state, const uint8_t *p,
-                     size_t n) except -1:
+    cdef int respond(
+        self, const RequestHandle *ref, int code, int state, const uint8_t *p, size_t n
+    ) except -1:
         if ref.id in self.proposed:
             original, revision = self.proposed.pop(ref.id)
             if code != CODE_OK:

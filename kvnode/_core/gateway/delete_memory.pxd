@@ -7,5 +7,6 @@ from kvnode._core.mvcc.ranges cimport RangeReader
 
 # Returns the bytes for a valid write, by the reader's snapshot. It may stop counting above
 # `bytes_max`. It resets the arena.
-cdef uint64_t delete_memory(RangeReader reader, int kind, kv_slice body, uint64_t bytes_max,
-                            kv_arena *arena) noexcept
+cdef uint64_t delete_memory(
+    RangeReader reader, int kind, kv_slice body, uint64_t bytes_max, kv_arena *arena
+) noexcept

@@ -18,26 +18,42 @@ from kvnode._core.bytes.buf cimport kv_arena_reset, kv_buf
 from kvnode._core.bytes.protobuf_fields cimport Fields, fields_of, next_repeated
 from kvnode._core.codec.field_numbers cimport FIELD_TXN_BATCH_TXNS
 from kvnode._core.codec.kv_messages cimport (
-    OP_DELETE_RANGE, OP_TXN, DeleteReq, Op, RangeReq, TxnReq, decode_delete_range, decode_txn,
+    OP_DELETE_RANGE,
+    OP_TXN,
+    DeleteReq,
+    Op,
+    RangeReq,
+    TxnReq,
+    decode_delete_range,
+    decode_txn,
 )
 from kvnode._core.codec.lease_messages cimport LeaseReq, decode_lease
 from kvnode._core.mvcc.lease_keys cimport LEASE_KEY_BYTES, lease_entry
 from kvnode._core.mvcc.ranges cimport RangeState, range_free, range_init, range_step
 from kvnode._core.shared.codes cimport (
-    CODE_OK, KIND_DELETE_RANGE, KIND_LEASE_REVOKE, KIND_TXN, KIND_TXN_BATCH,
+    CODE_OK,
+    KIND_DELETE_RANGE,
+    KIND_LEASE_REVOKE,
+    KIND_TXN,
+    KIND_TXN_BATCH,
 )
 from kvnode._core.shared.work cimport work_done
 from kvnode._core.storage.store cimport (
-    TREE_LEASE_KEYS, Scan, kv_store, scan_close, scan_next, scan_range,
+    TREE_LEASE_KEYS,
+    Scan,
+    kv_store,
+    scan_close,
+    scan_next,
+    scan_range,
 )
 
 # Deleting a key of 13, 40 or 250 bytes took 220, 390 or 1,700 bytes.
 cdef enum:
-    BYTES_PER_KEY = 160       # besides the copies
+    BYTES_PER_KEY = 160  # besides the copies
     KEY_COPIES = 7
     RESPONSE_COPIES = 3
     BYTES_PER_LEASE_KEY = 500
-    WORK_MAX = 500_000        # in the units of shared/work
+    WORK_MAX = 500_000  # in the units of shared/work
     SAMPLE_WORK = 10_000
     WORK_PER_RANGE = 50
 
@@ -45,14 +61,15 @@ cdef struct Estimate:
     const kv_store *ops
     void *txn
     int64_t revision
-    kv_buf *out               # stays empty
+    kv_buf *out  # stays empty
     uint64_t bytes_max
     int64_t count_work_left
     int64_t scan_work_left
 
 
-cdef uint64_t measure(Estimate *estimate, const RangeReq *request,
-                      int64_t *work_left) noexcept nogil:
+cdef uint64_t measure(
+    Estimate *estimate, const RangeReq *request, int64_t *work_left
+) noexcept nogil:
     """Returns the count of a Range with `count_only`, and otherwise the average size of a key."""
     cdef RangeState state
     cdef uint64_t before = work_done()
@@ -60,8 +77,15 @@ cdef uint64_t measure(Estimate *estimate, const RangeReq *request,
         return 0
     range_init(&state, request, estimate.revision, 0, NULL, estimate.out)
     state.sizing = True
-    range_step(&state, estimate.ops, estimate.txn, 0,
-               work_left[0] if request.count_only else SAMPLE_WORK, 0, estimate.out)
+    range_step(
+        &state,
+        estimate.ops,
+        estimate.txn,
+        0,
+        work_left[0] if request.count_only else SAMPLE_WORK,
+        0,
+        estimate.out,
+    )
     work_left[0] -= WORK_PER_RANGE + work_done() - before
     cdef uint64_t found = state.count
     if found and not request.count_only:
@@ -83,8 +107,9 @@ cdef uint64_t of_delete(Estimate *estimate, const DeleteReq *delete) noexcept no
         return keys * BYTES_PER_KEY
     request.count_only = False
     request.keys_only = True
-    cdef uint64_t each = (BYTES_PER_KEY
-                          + KEY_COPIES * measure(estimate, &request, &estimate.scan_work_left))
+    cdef uint64_t each = BYTES_PER_KEY + KEY_COPIES * measure(
+        estimate, &request, &estimate.scan_work_left
+    )
     if delete.prev_kv:
         request.keys_only = False
         each += RESPONSE_COPIES * measure(estimate, &request, &estimate.scan_work_left)
@@ -103,8 +128,10 @@ cdef uint64_t of_branch(Estimate *estimate, const Op *ops, size_t count) noexcep
 
 
 cdef uint64_t of_txn(Estimate *estimate, const TxnReq *txn) noexcept nogil:
-    return max(of_branch(estimate, txn.success, txn.success_n),
-               of_branch(estimate, txn.failure, txn.failure_n))
+    return max(
+        of_branch(estimate, txn.success, txn.success_n),
+        of_branch(estimate, txn.failure, txn.failure_n),
+    )
 
 
 cdef uint64_t of_encoded_txn(Estimate *estimate, kv_slice body, kv_arena *arena) noexcept nogil:
@@ -117,19 +144,31 @@ cdef uint64_t of_lease(Estimate *estimate, int64_t lease) noexcept nogil:
     cdef uint8_t start[LEASE_KEY_BYTES]
     cdef uint8_t end[LEASE_KEY_BYTES]
     cdef uint64_t keys = 0
-    cdef Scan scan = scan_range(estimate.ops,
-                                estimate.txn, TREE_LEASE_KEYS, lease_entry(start, lease, 0, 0),
-                                lease_entry(end, lease, UINT64_MAX, UINT32_MAX))
+    cdef Scan scan = scan_range(
+        estimate.ops,
+        estimate.txn,
+        TREE_LEASE_KEYS,
+        lease_entry(start, lease, 0, 0),
+        lease_entry(end, lease, UINT64_MAX, UINT32_MAX),
+    )
     while keys < WORK_MAX and scan_next(&scan):
         keys += 1
     scan_close(&scan)
     return BYTES_PER_LEASE_KEY * keys
 
 
-cdef uint64_t delete_memory(RangeReader reader, int kind, kv_slice body, uint64_t bytes_max,
-                            kv_arena *arena) noexcept:
-    cdef Estimate estimate = Estimate(&reader.store.ops, reader.txn, reader.heads.revision,
-                                      &reader.out, bytes_max, WORK_MAX, WORK_MAX)
+cdef uint64_t delete_memory(
+    RangeReader reader, int kind, kv_slice body, uint64_t bytes_max, kv_arena *arena
+) noexcept:
+    cdef Estimate estimate = Estimate(
+        &reader.store.ops,
+        reader.txn,
+        reader.heads.revision,
+        &reader.out,
+        bytes_max,
+        WORK_MAX,
+        WORK_MAX,
+    )
     cdef Fields items = fields_of(body.p, body.n)
     cdef DeleteReq delete
     cdef LeaseReq lease

@@ -13,7 +13,12 @@ Invariants:
 from libc.stdint cimport uint8_t, uint64_t
 
 from kvnode._core.bytes.buf cimport (
-    kv_buf, kv_get_varint, kv_put_bytes, kv_rd, kv_rd_init, kv_rd_left,
+    kv_buf,
+    kv_get_varint,
+    kv_put_bytes,
+    kv_rd,
+    kv_rd_init,
+    kv_rd_left,
 )
 from kvnode._core.codec.field_numbers cimport TAG_RESPONSE_HEADER_REVISION
 from kvnode._core.codec.request_checks cimport check_range
@@ -28,7 +33,7 @@ from kvnode.base.codes import Code
 from kvnode.base.errors import AppliedError
 
 cdef enum:
-    RANGE_STREAM = 64            # the other methods are numbered by their KIND_*
+    RANGE_STREAM = 64  # the other methods are numbered by their KIND_*
 
 METHODS = (
     (b"/etcdserverpb.KV/Range", KIND_RANGE, False),
@@ -61,7 +66,7 @@ cdef bytes applied_text(int kind, const uint8_t *p, size_t n):
 cdef class GrpcResponseWriter(ResponseWriter):
     """Writes responses to gRPC streams. A RequestHandle's id is the method's number."""
 
-    cdef bint awake              # a turn has been requested
+    cdef bint awake  # a turn has been requested
 
     def __cinit__(self, Calls calls not None):
         self.calls = calls
@@ -69,8 +74,9 @@ cdef class GrpcResponseWriter(ResponseWriter):
     cdef bint alive(self, const RequestHandle *ref) noexcept:
         return self.calls.alive(call_of(ref))
 
-    cdef int respond(self, const RequestHandle *ref, int code, int state, const uint8_t *p,
-                     size_t n) except -1:
+    cdef int respond(
+        self, const RequestHandle *ref, int code, int state, const uint8_t *p, size_t n
+    ) except -1:
         if code == CODE_APPLIED:
             return self.calls.finish(call_of(ref), applied_status, applied_text(ref.id, p, n))
         if code == CODE_OK and self.alive(ref):
@@ -108,8 +114,14 @@ cdef class KvMethods(Methods):
         object wake
         uint64_t held_bytes_max
 
-    def __cinit__(self, GrpcResponseWriter writer not None, Proposer proposer not None, wake, *,
-                  held_bytes_max):
+    def __cinit__(
+        self,
+        GrpcResponseWriter writer not None,
+        Proposer proposer not None,
+        wake,
+        *,
+        held_bytes_max,
+    ):
         self.writer = writer
         self.calls = writer.calls
         self.proposer = proposer
@@ -118,8 +130,8 @@ cdef class KvMethods(Methods):
 
     cdef int on_message(self, Call call, int method, const uint8_t *p, size_t n) except -1:
         cdef RequestHandle ref = self.writer.handle(
-            call.number, call.generation, method, n, self.calls.account(call),
-            self.calls.user(call))
+            call.number, call.generation, method, n, self.calls.account(call), self.calls.user(call)
+        )
         cdef RangeReq req
         cdef int code
         if not self.writer.awake:
@@ -131,12 +143,13 @@ cdef class KvMethods(Methods):
             code = decode_range(p, n, &req) or check_range(&req)
             if code == CODE_OK:
                 self.proposer.queue.add_read(
-                    &ref, READ_STREAM | (READ_SERIALIZABLE if req.serializable else 0), p, n)
+                    &ref, READ_STREAM | (READ_SERIALIZABLE if req.serializable else 0), p, n
+                )
         else:
             ref.arrived_us = self.calls.take_start(call)
             code = self.proposer.take(&ref, method, NULL, p, n)
         if self.proposer.held_bytes() > <uint64_t> self.proposer.accounts.pending_max:
-            self.proposer.accounts.overloaded = True     # stop reading now, not after this turn
+            self.proposer.accounts.overloaded = True  # stop reading now, not after this turn
         return self.writer.refuse(&ref, code) if code else 0
 
     cdef int on_gone(self, Call call, int method) except -1:

@@ -31,11 +31,19 @@ from libcpp.vector cimport vector
 
 from kvnode._core.auth.grants cimport GRANTS_UNDECIDED
 from kvnode._core.bytes.buf cimport (
-    kv_buf, kv_buf_free, kv_buf_trim, kv_load_u64, kv_put_bytes, kv_put_u64,
+    kv_buf,
+    kv_buf_free,
+    kv_buf_trim,
+    kv_load_u64,
+    kv_put_bytes,
+    kv_put_u64,
 )
 from kvnode._core.codec.kv_messages cimport RespHeader, put_header
 from kvnode._core.codec.lease_messages cimport (
-    LeaseReq, decode_lease, put_lease_response, put_time_to_live,
+    LeaseReq,
+    decode_lease,
+    put_lease_response,
+    put_time_to_live,
 )
 from kvnode._core.admission.admission cimport Admission
 from kvnode._core.gateway.lease_listings cimport IdListing, KeyListing, Listing
@@ -43,8 +51,14 @@ from kvnode._core.http2.calls cimport Call, Calls, Methods
 from kvnode._core.mvcc.ranges cimport RangeReader
 from kvnode._core.mvcc.records cimport check_memory
 from kvnode._core.shared.codes cimport (
-    CODE_OK, CODE_STOPPED, CODE_TOO_MANY_REQUESTS, CODE_UNKNOWN_KIND, KIND_LEASE_KEEP_ALIVE,
-    KIND_LEASE_LEASES, KIND_LEASE_TIME_TO_LIVE, USER_NODE,
+    CODE_OK,
+    CODE_STOPPED,
+    CODE_TOO_MANY_REQUESTS,
+    CODE_UNKNOWN_KIND,
+    KIND_LEASE_KEEP_ALIVE,
+    KIND_LEASE_LEASES,
+    KIND_LEASE_TIME_TO_LIVE,
+    USER_NODE,
 )
 from kvnode._core.shared.work cimport CLIENT_WORK, QUEUE_WORK, WORK_PYTHON, count_work, work_done
 
@@ -54,7 +68,7 @@ cdef enum:
     KEEP_ALIVE = 0
     TIME_TO_LIVE = 1
     LEASES = 2
-    HEAD_BYTES = 16            # a reply starts with u64 token, u64 index
+    HEAD_BYTES = 16  # a reply starts with u64 token, u64 index
     SCRATCH_KEEP = 1 << 20
     LARGE_BYTES = 1 << 20
 
@@ -68,8 +82,8 @@ METHODS = (
 cdef tuple KINDS = (KIND_LEASE_KEEP_ALIVE, KIND_LEASE_TIME_TO_LIVE, KIND_LEASE_LEASES)  # by method
 
 cdef struct Request:
-    Call call                  # (0, 0), which no stream has, for a request from Python
-    uint64_t callback          # its key in `callbacks` if it is from Python, otherwise 0
+    Call call  # (0, 0), which no stream has, for a request from Python
+    uint64_t callback  # its key in `callbacks` if it is from Python, otherwise 0
     uint32_t user
     int64_t lease
     bint keys
@@ -77,7 +91,7 @@ cdef struct Request:
 # An open keep-alive stream.
 cdef struct Stream:
     Call call
-    uint32_t pending           # unanswered requests
+    uint32_t pending  # unanswered requests
     bint half_closed
 
 
@@ -110,23 +124,24 @@ cdef class LeaseCalls(Methods):
         Admission admission
         object wake
         bint awake
-        vector[vector[Request]] queued     # by method
+        vector[vector[Request]] queued  # by method
         unordered_map[uint64_t, Stream] streams
-        dict sent                          # by token: batches that wait for their reply
-        dict replied                       # by token: batches that wait for this member's database
-        object jobs                        # a deque for each user; the first user is next
+        dict sent  # by token: batches that wait for their reply
+        dict replied  # by token: batches that wait for this member's database
+        object jobs  # a deque for each user; the first user is next
         Job large
-        dict callbacks                     # (done, is_wanted)
+        dict callbacks  # (done, is_wanted)
         uint64_t last_callback
         readonly uint64_t next_token
-        readonly uint64_t open_count       # unanswered requests
-        readonly uint64_t keep_alives      # received so far
+        readonly uint64_t open_count  # unanswered requests
+        readonly uint64_t keep_alives  # received so far
         uint64_t most
         RespHeader head
         kv_buf scratch
 
-    def __cinit__(self, Calls calls not None, wake, Admission admission=None, *, cluster, member,
-                  most=1 << 20):
+    def __cinit__(
+        self, Calls calls not None, wake, Admission admission=None, *, cluster, member, most=1 << 20
+    ):
         self.calls = calls
         self.admission = Admission() if admission is None else admission
         self.wake = wake
@@ -155,8 +170,9 @@ cdef class LeaseCalls(Methods):
             self.streams[key_of(call)].pending += 1
         return self.enqueue(Request(call, 0, self.calls.user(call), 0, False), method, p, n)
 
-    def submit(self, int kind, bytes body not None, done, uint32_t user=USER_NODE,
-               is_wanted=None) -> None:
+    def submit(
+        self, int kind, bytes body not None, done, uint32_t user=USER_NODE, is_wanted=None
+    ) -> None:
         """Queues a request of one of the three kinds. `done(code, body)` is called once.
 
         A listing is given up once `is_wanted()` returns False.
@@ -166,8 +182,12 @@ cdef class LeaseCalls(Methods):
             return
         self.last_callback += 1
         self.callbacks[self.last_callback] = done, is_wanted
-        self.enqueue(Request(Call(0, 0), self.last_callback, user, 0, False), KINDS.index(kind),
-                     body, len(body))
+        self.enqueue(
+            Request(Call(0, 0), self.last_callback, user, 0, False),
+            KINDS.index(kind),
+            body,
+            len(body),
+        )
 
     cdef int enqueue(self, Request request, int method, const uint8_t *p, size_t n) except -1:
         cdef LeaseReq decoded
@@ -253,7 +273,7 @@ cdef class LeaseCalls(Methods):
     cdef int check_keep_alives(self, Batch batch, RangeReader reader) except -1:
         """Leaves the permitted keep-alives in the batch. The others are refused or queued again."""
         cdef vector[Request] requests, served_users
-        cdef unordered_map[uint32_t, uint64_t] work      # by user
+        cdef unordered_map[uint32_t, uint64_t] work  # by user
         cdef uint64_t before, until = work_done() + QUEUE_WORK
         cdef int code
         requests.swap(batch.requests)
@@ -309,7 +329,7 @@ cdef class LeaseCalls(Methods):
     def refuse_all(self, int code) -> None:
         """Refuses all requests, including those that have been listed in part."""
         cdef Job job
-        self.take_requests(None, 0)       # this assigns tokens to the queued requests
+        self.take_requests(None, 0)  # this assigns tokens to the queued requests
         self.give_up(self.next_token, code)
         while self.jobs:
             for job in self.jobs.popitem()[1]:
@@ -322,7 +342,7 @@ cdef class LeaseCalls(Methods):
             raise DecodeError("a lease reply is shorter than its header")
         cdef Batch batch = self.sent.pop(kv_load_u64(payload), None)
         if batch is None:
-            return                        # the batch was given up, or sent and answered twice
+            return  # the batch was given up, or sent and answered twice
         if batch.method == KEEP_ALIVE and n != HEAD_BYTES + 8 * batch.requests.size():
             raise DecodeError("the length of KEPT does not match its request")
         if batch.method == TIME_TO_LIVE and n != HEAD_BYTES + 16 * batch.requests.size():
@@ -417,8 +437,9 @@ cdef class LeaseCalls(Methods):
 
     cdef kv_buf *open_response(self, Request request, int64_t revision) except NULL:
         self.scratch.n = 0
-        cdef kv_buf *out = (&self.scratch if request.callback
-                            else self.calls.begin_message(request.call))
+        cdef kv_buf *out = (
+            &self.scratch if request.callback else self.calls.begin_message(request.call)
+        )
         self.head.revision = revision
         put_header(out, &self.head)
         return out
@@ -444,25 +465,32 @@ cdef class LeaseCalls(Methods):
         for i in range(batch.requests.size()):
             request = batch.requests[i]
             if batch.method == KEEP_ALIVE:
-                put_lease_response(self.open_response(request, batch.revision), request.lease,
-                                   kv_load_u64(p + 8 * i))
+                put_lease_response(
+                    self.open_response(request, batch.revision),
+                    request.lease,
+                    kv_load_u64(p + 8 * i),
+                )
                 self.close_response(request)
             elif batch.method == LEASES:
-                self.add_job(request,
-                             IdListing(memoryview(batch.reply)[HEAD_BYTES:], batch.revision))
+                self.add_job(
+                    request, IdListing(memoryview(batch.reply)[HEAD_BYTES:], batch.revision)
+                )
             elif self.is_full(request):
                 self.refuse(request, CODE_TOO_MANY_REQUESTS)
             else:
-                self.answer_time(request, reader, kv_load_u64(p + 16 * i),
-                                 kv_load_u64(p + 16 * i + 8))
+                self.answer_time(
+                    request, reader, kv_load_u64(p + 16 * i), kv_load_u64(p + 16 * i + 8)
+                )
         return 0
 
-    cdef int answer_time(self, Request request, RangeReader reader, int64_t left,
-                         int64_t granted) except -1:
+    cdef int answer_time(
+        self, Request request, RangeReader reader, int64_t left, int64_t granted
+    ) except -1:
         if request.keys:
             return self.add_job(request, KeyListing(request.lease, left, granted))
-        put_time_to_live(self.open_response(request, reader.heads.revision), request.lease, left,
-                         granted)
+        put_time_to_live(
+            self.open_response(request, reader.heads.revision), request.lease, left, granted
+        )
         return self.close_response(request)
 
     def finish_streams(self) -> None:

@@ -10,12 +10,12 @@ from kvnode._core.mvcc.ranges cimport RangeReader
 
 
 cdef class Listing:
-    cdef kv_buf out            # the fields of the response after its header
-    cdef size_t held_bytes     # about the size of what it has gathered
-    cdef int64_t revision      # for the header
-    cdef int code              # once it has ended
+    cdef kv_buf out  # the fields of the response after its header
+    cdef size_t held_bytes  # about the size of what it has gathered
+    cdef int64_t revision  # for the header
+    cdef int code  # once it has ended
     cdef size_t listed
-    cdef uint64_t until        # the work at which the slice ends
+    cdef uint64_t until  # the work at which the slice ends
 
     # Runs one slice. Returns whether the listing has ended.
     cdef bint step(self, Admission admission, RangeReader reader, uint32_t user) except -1
@@ -26,8 +26,8 @@ cdef class KeyListing(Listing):
     cdef bint is_alive
     cdef Attachment at
     cdef bint gathered
-    cdef kv_buf keys           # see push_key
-    cdef kv_buf order          # a u32 offset into `keys` for each
+    cdef kv_buf keys  # see push_key
+    cdef kv_buf order  # a u32 offset into `keys` for each
     cdef Sorter sorter
 
     cdef int gather(self, RangeReader reader) except -1

@@ -70,8 +70,11 @@ cdef class KeyListing(Listing):
         self.revision = reader.heads.revision
         self.gathered = True
         if self.is_alive:
-            must(visit_lease_keys(&reader.store.ops, reader.txn, self.lease, &self.at, gather_key,
-                                  <void *> self))
+            must(
+                visit_lease_keys(
+                    &reader.store.ops, reader.txn, self.lease, &self.at, gather_key, <void *> self
+                )
+            )
         check_memory(self.keys.err or self.order.err)
         self.at.sub += 1
         self.held_bytes = self.keys.n
@@ -86,8 +89,9 @@ cdef class KeyListing(Listing):
             if self.code:
                 return self.code != GRANTS_UNDECIDED
         cdef size_t count = self.order.n // sizeof(uint32_t)
-        if not (self.gathered
-                and go_sort(&self.sorter, listing, count, key_less, swap_keys, self.until)):
+        if not (
+            self.gathered and go_sort(&self.sorter, listing, count, key_less, swap_keys, self.until)
+        ):
             return False
         while self.listed < count:
             if work_done() >= self.until:

@@ -15,52 +15,74 @@ from kvnode._core.mvcc.read_only_txn cimport ReadOnlyTxn
 cdef cppclass LongRead:
     RequestHandle ref
     int mode
-    bint is_txn            # it uses `txn` instead of `req`, `state` and `saved`
+    bint is_txn  # it uses `txn` instead of `req`, `state` and `saved`
     ReadOnlyTxn txn
     RangeReq req
     RangeState state
-    RangePosition saved    # the start of the current message
+    RangePosition saved  # the start of the current message
     RespHeader head
-    vector[uint8_t] body   # `req` points into this
+    vector[uint8_t] body  # `req` points into this
     kv_buf out
-    bint last              # the current message is the last
-    bint more              # `more` and `count` are known once the last message has been sized
+    bint last  # the current message is the last
+    bint more  # `more` and `count` are known once the last message has been sized
     int64_t count
-    int64_t keys_max       # of the current message
-    uint64_t left          # unsent bytes of the current message
-    uint64_t sent          # bytes of all chunks so far
+    int64_t keys_max  # of the current message
+    uint64_t left  # unsent bytes of the current message
+    uint64_t sent  # bytes of all chunks so far
     uint64_t queued_ns
     uint64_t started_ns
-    int64_t charged        # bytes of `out` charged to the client's account
-    int64_t held           # bytes of the request charged to it
+    int64_t charged  # bytes of `out` charged to the client's account
+    int64_t held  # bytes of the request charged to it
 
 
 cdef class LongReads:
     cdef:
         ResponseWriters writers
         deque[LongRead *] reads
-        LongRead *large        # the one buffered read that may exceed its client's limit
+        LongRead *large  # the one buffered read that may exceed its client's limit
         int64_t stream_bytes
         uint64_t message_bytes_max
         uint64_t whole_bytes_max
-        uint64_t queued_ns     # when the reads that are being handed over were queued
+        uint64_t queued_ns  # when the reads that are being handed over were queued
 
     cdef size_t sort_space(self) noexcept nogil
     # Takes over a Range, and its state, after its first slice. `done` is the output of that slice,
     # including the header, and `phase` is the phase that the slice started in.
-    cdef int take(self, const RequestHandle *ref, const uint8_t *body, size_t body_n,
-                  RangeState *state, int phase, const RespHeader *head, const uint8_t *done,
-                  size_t done_n) except -1
-    cdef int start_stream(self, const RequestHandle *ref, const uint8_t *body, size_t body_n,
-                          const RespHeader *head, RangeReader reader) except -1
-    cdef int start_txn(self, const RequestHandle *ref, const uint8_t *body, size_t body_n,
-                       const RespHeader *head, RangeReader reader) except -1
+    cdef int take(
+        self,
+        const RequestHandle *ref,
+        const uint8_t *body,
+        size_t body_n,
+        RangeState *state,
+        int phase,
+        const RespHeader *head,
+        const uint8_t *done,
+        size_t done_n,
+    ) except -1
+    cdef int start_stream(
+        self,
+        const RequestHandle *ref,
+        const uint8_t *body,
+        size_t body_n,
+        const RespHeader *head,
+        RangeReader reader,
+    ) except -1
+    cdef int start_txn(
+        self,
+        const RequestHandle *ref,
+        const uint8_t *body,
+        size_t body_n,
+        const RespHeader *head,
+        RangeReader reader,
+    ) except -1
     # Ends a read at its client's request.
-    cdef int cancel(self, uint32_t writer, uint32_t conn, uint32_t generation,
-                    uint32_t id) except -1
+    cdef int cancel(
+        self, uint32_t writer, uint32_t conn, uint32_t generation, uint32_t id
+    ) except -1
 
-    cdef LongRead *new_read(self, const RequestHandle *ref, const uint8_t *body, size_t n,
-                            const RespHeader *head) except NULL
+    cdef LongRead *new_read(
+        self, const RequestHandle *ref, const uint8_t *body, size_t n, const RespHeader *head
+    ) except NULL
     cdef bint may_continue(self, ResponseWriter writer, LongRead *read) noexcept
     cdef void charge(self, LongRead *read) noexcept
     cdef bint step_one(self, RangeReader reader, LongRead *read) except -1

@@ -27,7 +27,13 @@ from libc.string cimport memset
 from libcpp.algorithm cimport rotate
 
 from kvnode._core.bytes.buf cimport (
-    kv_buf_clear, kv_buf_free, kv_buf_trim, kv_put_bytes, kv_put_varint, kv_slice, kv_varint_size,
+    kv_buf_clear,
+    kv_buf_free,
+    kv_buf_trim,
+    kv_put_bytes,
+    kv_put_varint,
+    kv_slice,
+    kv_varint_size,
 )
 from kvnode._core.codec.envelope cimport STATE_EXECUTED
 from kvnode._core.codec.field_numbers cimport TAG_RANGE_STREAM_RESPONSE_RANGE_RESPONSE
@@ -36,10 +42,18 @@ from kvnode._core.admission.memory_accounts cimport MemoryAccounts
 from kvnode._core.gateway.responses cimport call_of
 from kvnode._core.http2.calls cimport GRPC_RESOURCE_EXHAUSTED
 from kvnode._core.mvcc.ranges cimport (
-    RANGE_MORE, range_back, range_free, range_init, range_save, range_step,
+    RANGE_MORE,
+    range_back,
+    range_free,
+    range_init,
+    range_save,
+    range_step,
 )
 from kvnode._core.mvcc.read_only_txn cimport (
-    read_txn_bytes, read_txn_free, read_txn_init, read_txn_step,
+    read_txn_bytes,
+    read_txn_free,
+    read_txn_init,
+    read_txn_step,
 )
 from kvnode._core.mvcc.records cimport REC_CORRUPT, REC_NOMEM, REC_NONE, REC_OK
 from kvnode._core.mvcc.revision_set cimport revisions_bytes
@@ -56,15 +70,22 @@ cdef enum:
     LONG_STREAM = 2
 
     SLICE_BYTES = 262144
-    SORT_BYTES_MAX = 268435456   # the memory for the items of all sorted reads together
+    SORT_BYTES_MAX = 268435456  # the memory for the items of all sorted reads together
     TURN_SLICES = 2
     FIRST_KEYS = 10
-    LARGE_HELD_BYTES = 65536     # a read that holds less is never refused for its memory
+    LARGE_HELD_BYTES = 65536  # a read that holds less is never refused for its memory
 
 
 cdef int read_slice(RangeReader reader, RangeState *state, kv_buf *out) noexcept nogil:
-    return range_step(state, &reader.store.ops, reader.txn, <int64_t> reader.heads.freed,
-                      SLICE_WORK, SLICE_BYTES, out)
+    return range_step(
+        state,
+        &reader.store.ops,
+        reader.txn,
+        <int64_t> reader.heads.freed,
+        SLICE_WORK,
+        SLICE_BYTES,
+        out,
+    )
 
 
 cdef int read_code(int rc) noexcept nogil:
@@ -127,8 +148,13 @@ cdef int send_chunk(Calls calls, LongRead *read, int rc) except -100:
 cdef int64_t next_keys_max(LongRead *read, int64_t stream_bytes) noexcept:
     """Returns the number of keys for a RangeStream's next message, given the one just sent."""
     # etcd includes the header's revision, more and count in the size.
-    cdef int64_t size = (read.state.size + 5 + kv_varint_size(<uint64_t> read.head.revision)
-                         + 1 + kv_varint_size(<uint64_t> read.keys_max + 1))
+    cdef int64_t size = (
+        read.state.size
+        + 5
+        + kv_varint_size(<uint64_t> read.head.revision)
+        + 1
+        + kv_varint_size(<uint64_t> read.keys_max + 1)
+    )
     if size < stream_bytes // 2:
         return read.keys_max * 2
     return max(read.keys_max // 2, 1) if size > stream_bytes * 2 else read.keys_max
@@ -136,8 +162,9 @@ cdef int64_t next_keys_max(LongRead *read, int64_t stream_bytes) noexcept:
 
 cdef void start_sizing(LongRead *read, int64_t keys_max) noexcept:
     """Starts the first pass of a RangeStream's next message."""
-    read.keys_max = (min(keys_max, read.state.limit - read.state.emitted) if read.state.limit
-                     else keys_max)
+    read.keys_max = (
+        min(keys_max, read.state.limit - read.state.emitted) if read.state.limit else keys_max
+    )
     range_save(&read.state, &read.saved)
     read.state.size = 0
     read.state.sizing = True
@@ -148,14 +175,16 @@ cdef void start_sizing(LongRead *read, int64_t keys_max) noexcept:
 cdef class LongReads:
     """The long reads in progress. `stream_bytes` is the target size of a RangeStream message."""
 
-    def __cinit__(self, ResponseWriters writers not None, int64_t stream_bytes,
-                  uint64_t message_bytes_max):
+    def __cinit__(
+        self, ResponseWriters writers not None, int64_t stream_bytes, uint64_t message_bytes_max
+    ):
         self.writers = writers
         self.stream_bytes = stream_bytes
         self.message_bytes_max = message_bytes_max
         # A whole response is copied once, and both copies must fit into the gateway's memory.
-        self.whole_bytes_max = min(message_bytes_max, RESPONSE_BYTES_MAX,
-                                   writers.accounts.all_max // 5 * 3)
+        self.whole_bytes_max = min(
+            message_bytes_max, RESPONSE_BYTES_MAX, writers.accounts.all_max // 5 * 3
+        )
 
     def __dealloc__(self):
         for read in self.reads:
@@ -180,8 +209,9 @@ cdef class LongReads:
 
     # --- starting -------------------------------------------------------------------------------
 
-    cdef LongRead *new_read(self, const RequestHandle *ref, const uint8_t *body, size_t n,
-                            const RespHeader *head) except NULL:
+    cdef LongRead *new_read(
+        self, const RequestHandle *ref, const uint8_t *body, size_t n, const RespHeader *head
+    ) except NULL:
         cdef LongRead *read = new LongRead()
         read.body.assign(body, body + n)
         read.ref = ref[0]
@@ -191,9 +221,17 @@ cdef class LongReads:
         self.writers.accounts.count_long(ref, 1)
         return read
 
-    cdef int take(self, const RequestHandle *ref, const uint8_t *body, size_t body_n,
-                  RangeState *state, int phase, const RespHeader *head, const uint8_t *done,
-                  size_t done_n) except -1:
+    cdef int take(
+        self,
+        const RequestHandle *ref,
+        const uint8_t *body,
+        size_t body_n,
+        RangeState *state,
+        int phase,
+        const RespHeader *head,
+        const uint8_t *done,
+        size_t done_n,
+    ) except -1:
         cdef LongRead *read = self.new_read(ref, body, body_n, head)
         decode_range(read.body.data(), body_n, &read.req)
         read.state = state[0]
@@ -211,12 +249,24 @@ cdef class LongReads:
         self.reads.push_back(read)
         return 0
 
-    cdef int start_stream(self, const RequestHandle *ref, const uint8_t *body, size_t body_n,
-                          const RespHeader *head, RangeReader reader) except -1:
+    cdef int start_stream(
+        self,
+        const RequestHandle *ref,
+        const uint8_t *body,
+        size_t body_n,
+        const RespHeader *head,
+        RangeReader reader,
+    ) except -1:
         cdef LongRead *read = self.new_read(ref, body, body_n, head)
         decode_range(read.body.data(), body_n, &read.req)
-        cdef int code = range_init(&read.state, &read.req, <int64_t> reader.heads.revision,
-                                   <int64_t> reader.heads.compacted, NULL, &read.out)
+        cdef int code = range_init(
+            &read.state,
+            &read.req,
+            <int64_t> reader.heads.revision,
+            <int64_t> reader.heads.compacted,
+            NULL,
+            &read.out,
+        )
         read.mode = LONG_STREAM
         if code != CODE_OK:
             return self.end(read, code)
@@ -226,8 +276,14 @@ cdef class LongReads:
             self.reads.push_back(read)
         return 0
 
-    cdef int start_txn(self, const RequestHandle *ref, const uint8_t *body, size_t body_n,
-                       const RespHeader *head, RangeReader reader) except -1:
+    cdef int start_txn(
+        self,
+        const RequestHandle *ref,
+        const uint8_t *body,
+        size_t body_n,
+        const RespHeader *head,
+        RangeReader reader,
+    ) except -1:
         cdef LongRead *read = self.new_read(ref, body, body_n, head)
         read.is_txn = True
         read.mode = LONG_WHOLE if self.writers.of(ref).calls is None else LONG_CHUNKED
@@ -247,7 +303,7 @@ cdef class LongReads:
         cdef LongRead *read
         cdef ResponseWriter writer
         cdef bint ready = False
-        cdef size_t served = 0       # the reads up to the last that got a slice
+        cdef size_t served = 0  # the reads up to the last that got a slice
         cdef size_t kept = 0
         # The other reads stay in the list during a slice, because sort_space counts them.
         for _ in range(self.reads.size()):
@@ -287,8 +343,9 @@ cdef class LongReads:
         cdef MemoryAccounts accounts = self.writers.accounts
         accounts.count_out(accounts.of(&read.ref), <int64_t> read.out.n - read.charged)
         read.charged = <int64_t> read.out.n
-        cdef int64_t held = (read.body.size() + read_txn_bytes(&read.txn)
-                             + revisions_bytes(&read.state.stamped))
+        cdef int64_t held = (
+            read.body.size() + read_txn_bytes(&read.txn) + revisions_bytes(&read.state.stamped)
+        )
         accounts.count_in(accounts.of(&read.ref), held - read.held)
         read.held = held
 
@@ -305,7 +362,7 @@ cdef class LongReads:
         for _ in range(2):
             if read.state.sizing:
                 rc = size_slice(reader, read)
-                self.charge(read)          # the second pass needs no more memory than this
+                self.charge(read)  # the second pass needs no more memory than this
                 if holds_too_much(self.writers.accounts, read):
                     rc = REC_NOMEM
                 if rc == RANGE_MORE:
@@ -371,13 +428,19 @@ cdef class LongReads:
         """Ends the read if it may not send `size` bytes at once. Returns whether it has ended."""
         cdef ResponseWriter writer = self.writers.of(&read.ref)
         if read.mode == LONG_WHOLE and size > self.whole_bytes_max:
-            writer.refuse(&read.ref, CODE_REQUEST_TOO_LARGE,
-                          b"the response is larger than %d bytes: "
-                          b"read fewer keys at a time" % self.whole_bytes_max)
+            writer.refuse(
+                &read.ref,
+                CODE_REQUEST_TOO_LARGE,
+                b"the response is larger than %d bytes: "
+                b"read fewer keys at a time" % self.whole_bytes_max,
+            )
         elif size > self.message_bytes_max:
             writer.calls.finish(
-                call_of(&read.ref), GRPC_RESOURCE_EXHAUSTED, b"grpc: trying to send message larger "
-                b"than max (%d vs. %d)" % (size, self.message_bytes_max))
+                call_of(&read.ref),
+                GRPC_RESOURCE_EXHAUSTED,
+                b"grpc: trying to send message larger "
+                b"than max (%d vs. %d)" % (size, self.message_bytes_max),
+            )
         else:
             return False
         self.note(read, CODE_REQUEST_TOO_LARGE, meter_now_ns())
@@ -415,15 +478,20 @@ cdef class LongReads:
         for read in todo:
             self.end(read, code)
 
-    cdef int cancel(self, uint32_t writer, uint32_t conn, uint32_t generation,
-                    uint32_t id) except -1:
+    cdef int cancel(
+        self, uint32_t writer, uint32_t conn, uint32_t generation, uint32_t id
+    ) except -1:
         cdef size_t i
         cdef LongRead *read
         count_work(self.reads.size() // 8)
         for i in range(self.reads.size()):
             read = self.reads[i]
-            if (read.ref.id == id and read.ref.conn == conn and read.ref.generation == generation
-                    and read.ref.writer == writer):
+            if (
+                read.ref.id == id
+                and read.ref.conn == conn
+                and read.ref.generation == generation
+                and read.ref.writer == writer
+            ):
                 self.reads.erase(self.reads.begin() + i)
                 return self.end(read, CODE_CANCELLED)
         return 0
@@ -447,9 +515,15 @@ cdef class LongReads:
     cdef int note(self, LongRead *read, int code, uint64_t now_ns) except -1:
         """Reports a read that has ended, if it was slow."""
         if self.writers.slow.wants(&read.ref, now_ns):
-            self.writers.slow.note(&read.ref, KIND_TXN if read.is_txn else KIND_RANGE,
-                                   kv_slice(read.body.data(), read.body.size()), code,
-                                   read.sent + read.out.n, read.queued_ns, read.started_ns)
+            self.writers.slow.note(
+                &read.ref,
+                KIND_TXN if read.is_txn else KIND_RANGE,
+                kv_slice(read.body.data(), read.body.size()),
+                code,
+                read.sent + read.out.n,
+                read.queued_ns,
+                read.started_ns,
+            )
         return 0
 
     cdef int drop(self, LongRead *read) except -1:

@@ -14,27 +14,27 @@ from kvnode._core.net.zmq_functions cimport Zmq, zmq_msg
 cdef cppclass Conn:
     uint32_t number
     uint32_t generation
-    uint32_t rid           # its ZeroMQ routing id
+    uint32_t rid  # its ZeroMQ routing id
     bint used
-    bint accepted          # its HELLO was accepted
-    bint blocked           # the socket did not accept its responses; each turn retries
-    bint active            # in NativeConnections.active
+    bint accepted  # its HELLO was accepted
+    bint blocked  # the socket did not accept its responses; each turn retries
+    bint active  # in NativeConnections.active
     Account *account
-    int64_t queued         # bytes of large messages that libzmq holds
-    int64_t charged        # response bytes charged to the account
+    int64_t queued  # bytes of large messages that libzmq holds
+    int64_t charged  # response bytes charged to the account
     uint32_t user
     uint64_t session
-    uint64_t inflight      # bytes of unanswered requests
+    uint64_t inflight  # bytes of unanswered requests
     uint64_t credit
-    uint64_t blocked_us    # when it was last able to send
+    uint64_t blocked_us  # when it was last able to send
     uint64_t receiving_us  # when RECEIVING was last sent
     uint64_t seen_us
-    uint32_t streams       # open streams (native_streams)
-    uint32_t responses     # in `out`
+    uint32_t streams  # open streams (native_streams)
+    uint32_t responses  # in `out`
     kv_buf out
-    kv_buf long_out        # the message that is being sent in pieces
-    size_t long_sent       # its bytes that libzmq has accepted
-    kv_buf long_in         # the pieces that have arrived of the client's next message
+    kv_buf long_out  # the message that is being sent in pieces
+    size_t long_sent  # its bytes that libzmq has accepted
+    kv_buf long_in  # the pieces that have arrived of the client's next message
     uint32_t long_in_size  # the length of that message
 
 
@@ -55,27 +55,29 @@ cdef class NativeConnections(ResponseWriter):
         vector[Conn *] conns
         vector[Conn *] unused
         unordered_map[uint32_t, Conn *] by_rid
-        vector[Conn *] active       # connections with responses in `out` or in libzmq
+        vector[Conn *] active  # connections with responses in `out` or in libzmq
         NativeSockets sockets
-        list socket_of              # the NativeSocket of each connection, by number
-        list login_of               # likewise the Login of its token, or None
-        list holder_of              # likewise its Holder
+        list socket_of  # the NativeSocket of each connection, by number
+        list login_of  # likewise the Login of its token, or None
+        list holder_of  # likewise its Holder
         uint64_t now_us
-        readonly uint64_t sends     # send attempts on the socket
+        readonly uint64_t sends  # send attempts on the socket
         list events
-        vector[uint64_t] ended      # keys of connections that closed with open streams
-        size_t open_at              # where the open response starts in `out`
+        vector[uint64_t] ended  # keys of connections that closed with open streams
+        size_t open_at  # where the open response starts in `out`
 
     cdef Conn *conn_of(self, zmq_msg *ident, zmq_msg *body) except? NULL
     cdef Conn *find(self, uint32_t number, uint32_t generation) noexcept
     cdef bint charge(self, Conn *conn) noexcept
-    cdef uint8_t *add_response(self, Conn *conn, uint32_t id, int code, int state,
-                               size_t n) except NULL
+    cdef uint8_t *add_response(
+        self, Conn *conn, uint32_t id, int code, int state, size_t n
+    ) except NULL
     cdef int64_t stream_space(self, Conn *conn) noexcept
     cdef bint send_frame(self, zmq_msg *m, int flags) noexcept
     cdef bint send_ident(self, Conn *conn) noexcept
-    cdef bint send_counted(self, Conn *conn, int op, uint32_t count, const uint8_t *p,
-                           size_t n) noexcept
+    cdef bint send_counted(
+        self, Conn *conn, int op, uint32_t count, const uint8_t *p, size_t n
+    ) noexcept
     cdef bint send_pieces(self, Conn *conn) noexcept
     cdef bint send_responses(self, Conn *conn) noexcept
     cdef bint send_plain(self, Conn *conn, int op, bytes body) noexcept

@@ -27,13 +27,30 @@ from libc.stdlib cimport free, malloc
 from libc.string cimport memcpy
 
 from kvnode._core.bytes.buf cimport (
-    kv_buf_free, kv_buf_grow, kv_buf_init, kv_buf_trim, kv_load_u32, kv_store_u32,
+    kv_buf_free,
+    kv_buf_grow,
+    kv_buf_init,
+    kv_buf_trim,
+    kv_load_u32,
+    kv_store_u32,
 )
 from kvnode._core.codec.envelope cimport STATE_EXECUTED, STATE_REFUSED, STATE_REPEATED
 from kvnode._core.codec.native cimport (
-    RESPONSE_BYTES, RESPONSE_EXECUTED, RESPONSE_FINAL, RESPONSE_REPEATED, HEADER_BYTES, HELLO_MS,
-    OP_RESPONSES, OP_ERROR, OP_HELLO_OK, OP_LEAVING, OP_PIECE, PIECE_BYTES, SILENT_MS,
-    write_response, write_header,
+    RESPONSE_BYTES,
+    RESPONSE_EXECUTED,
+    RESPONSE_FINAL,
+    RESPONSE_REPEATED,
+    HEADER_BYTES,
+    HELLO_MS,
+    OP_RESPONSES,
+    OP_ERROR,
+    OP_HELLO_OK,
+    OP_LEAVING,
+    OP_PIECE,
+    PIECE_BYTES,
+    SILENT_MS,
+    write_response,
+    write_header,
 )
 from kvnode._core.net.zmq_functions cimport ZMQ_DONTWAIT_, ZMQ_SNDMORE_, ZMQ_SRCFD_, zmq_load
 from kvnode._core.shared.codes cimport CODE_APPLIED, CODE_OK, CODE_TIMEOUT
@@ -51,13 +68,13 @@ cdef extern from *:
     int64_t kv_count(int64_t *p, int64_t n) noexcept nogil
 
 cdef enum:
-    CHARGE_BYTES = 16384         # a larger batch is charged before the end of the turn
-    COUNTED_BYTES = 4096         # the socket's high-water mark bounds smaller messages
+    CHARGE_BYTES = 16384  # a larger batch is charged before the end of the turn
+    COUNTED_BYTES = 4096  # the socket's high-water mark bounds smaller messages
     OUT_KEEP_BYTES = 65536
-    STREAMS_BYTES = 1048576      # a connection's streams pause above this much unsent output
-    QUEUED_MAX = 1572864         # bytes in libzmq per connection; less than the high-water mark
-    FAULTS_MAX = 100             # a client is disconnected after this many errors
-    OUT_LIMITS = 4               # one long read may exceed the client's limit by this factor
+    STREAMS_BYTES = 1048576  # a connection's streams pause above this much unsent output
+    QUEUED_MAX = 1572864  # bytes in libzmq per connection; less than the high-water mark
+    FAULTS_MAX = 100  # a client is disconnected after this many errors
+    OUT_LIMITS = 4  # one long read may exceed the client's limit by this factor
 
 cdef struct Sent:
     int64_t *queued
@@ -67,11 +84,12 @@ cdef struct Sent:
 cdef void free_data(void *data, void *hint) noexcept nogil:
     cdef Sent *sent = <Sent *> hint
     kv_count(sent.queued, -sent.n)
-    free(sent)                   # the data follows it in the same block
+    free(sent)  # the data follows it in the same block
 
 
-cdef bint allocate_counted(NativeConnections connections, Conn *conn, zmq_msg *message,
-                           size_t n) noexcept:
+cdef bint allocate_counted(
+    NativeConnections connections, Conn *conn, zmq_msg *message, size_t n
+) noexcept:
     """Creates a message for a header and n bytes. Returns False if there is no memory."""
     if n < COUNTED_BYTES:
         return connections.z.init_size(message, HEADER_BYTES + n) == 0
@@ -168,12 +186,13 @@ cdef class NativeConnections(ResponseWriter):
         conn.charged = unsent
         return queued > 0
 
-    cdef uint8_t *add_response(self, Conn *conn, uint32_t id, int code, int state,
-                               size_t n) except NULL:
+    cdef uint8_t *add_response(
+        self, Conn *conn, uint32_t id, int code, int state, size_t n
+    ) except NULL:
         """Appends a response to the batch and returns where to write its n bytes."""
         if conn.responses == 0:
             conn.out.n = 0
-            kv_buf_grow(&conn.out, HEADER_BYTES)    # filled in by send_responses
+            kv_buf_grow(&conn.out, HEADER_BYTES)  # filled in by send_responses
         cdef uint8_t *dst = kv_buf_grow(&conn.out, RESPONSE_BYTES + n)
         if dst == NULL:
             raise MemoryError
@@ -184,14 +203,15 @@ cdef class NativeConnections(ResponseWriter):
             self.active.push_back(conn)
         return dst + RESPONSE_BYTES
 
-    cdef int respond(self, const RequestHandle *ref, int code, int state, const uint8_t *p,
-                     size_t n) except -1:
+    cdef int respond(
+        self, const RequestHandle *ref, int code, int state, const uint8_t *p, size_t n
+    ) except -1:
         cdef Conn *conn = self.find(ref.conn, ref.generation)
         if conn == NULL:
             return 0
         cdef int bits = RESPONSE_REPEATED if state == STATE_REPEATED else RESPONSE_EXECUTED
         if code != CODE_OK and code != CODE_APPLIED and state != STATE_REFUSED:
-            bits |= RESPONSE_FINAL       # the applier has refused it, and stored that outcome
+            bits |= RESPONSE_FINAL  # the applier has refused it, and stored that outcome
         cdef uint8_t *dst = self.add_response(conn, ref.id, code, bits, n)
         if n:
             memcpy(dst, p, n)
@@ -208,8 +228,15 @@ cdef class NativeConnections(ResponseWriter):
         cdef int64_t unsent = conn.out.n + conn.long_out.n - conn.long_sent
         return STREAMS_BYTES - unsent - kv_count(&conn.queued, 0)
 
-    def respond_to_request(self, uint32_t number, uint32_t generation, uint32_t rid, uint32_t size,
-                           int code, bytes body=b"") -> None:
+    def respond_to_request(
+        self,
+        uint32_t number,
+        uint32_t generation,
+        uint32_t rid,
+        uint32_t size,
+        int code,
+        bytes body=b"",
+    ) -> None:
         """Answers a request that `take_events` returned."""
         cdef RequestHandle ref = self.handle(number, generation, rid, size, 0, 0)
         if self.alive(&ref):
@@ -264,14 +291,15 @@ cdef class NativeConnections(ResponseWriter):
     cdef bint send_ident(self, Conn *conn) noexcept:
         cdef zmq_msg message
         self.sends += 1
-        self.z.init_size(&message, 5)      # so short a message allocates nothing
+        self.z.init_size(&message, 5)  # so short a message allocates nothing
         cdef uint8_t *dst = <uint8_t *> self.z.data(&message)
         dst[0] = 0
         kv_store_u32(dst + 1, conn.rid)
         return self.send_frame(&message, ZMQ_SNDMORE_)
 
-    cdef bint send_counted(self, Conn *conn, int op, uint32_t count, const uint8_t *p,
-                           size_t n) noexcept:
+    cdef bint send_counted(
+        self, Conn *conn, int op, uint32_t count, const uint8_t *p, size_t n
+    ) noexcept:
         """Sends a header and a copy of n bytes, which count in `queued` while libzmq holds them.
         Returns False if the socket is full, there is no memory, or the client is gone."""
         cdef zmq_msg message
@@ -294,8 +322,9 @@ cdef class NativeConnections(ResponseWriter):
         cdef size_t n
         while conn.long_sent < conn.long_out.n:
             n = min(conn.long_out.n - conn.long_sent, <size_t> PIECE_BYTES)
-            if not self.send_counted(conn, OP_PIECE, conn.long_out.n,
-                                     conn.long_out.p + conn.long_sent, n):
+            if not self.send_counted(
+                conn, OP_PIECE, conn.long_out.n, conn.long_out.p + conn.long_sent, n
+            ):
                 return False
             conn.long_sent += n
         kv_buf_free(&conn.long_out)
@@ -316,8 +345,13 @@ cdef class NativeConnections(ResponseWriter):
             conn.responses = 0
             return self.send_pieces(conn)
         if conn.responses:
-            if not self.send_counted(conn, OP_RESPONSES, conn.responses,
-                                     conn.out.p + HEADER_BYTES, conn.out.n - HEADER_BYTES):
+            if not self.send_counted(
+                conn,
+                OP_RESPONSES,
+                conn.responses,
+                conn.out.p + HEADER_BYTES,
+                conn.out.n - HEADER_BYTES,
+            ):
                 return False
         kv_buf_trim(&conn.out, OUT_KEEP_BYTES)
         conn.responses = 0
@@ -338,8 +372,17 @@ cdef class NativeConnections(ResponseWriter):
 
     # --- connections ----------------------------------------------------------------------------
 
-    def accept_hello(self, uint32_t number, uint32_t generation, uint64_t session, uint32_t user,
-                     login, uint64_t credit, bytes body not None, peer=None) -> None:
+    def accept_hello(
+        self,
+        uint32_t number,
+        uint32_t generation,
+        uint64_t session,
+        uint32_t user,
+        login,
+        uint64_t credit,
+        bytes body not None,
+        peer=None,
+    ) -> None:
         """Accepts a HELLO and sends HELLO_OK with `body`. `credit` limits the connection's
         unanswered requests, in bytes. It acts as `user` until `login`, if it has one, expires."""
         cdef Conn *conn = self.find(number, generation)
@@ -372,8 +415,9 @@ cdef class NativeConnections(ResponseWriter):
 
     cdef int drop_with_error(self, Conn *conn, int code, bytes text) except -1:
         """Returns whether the client was still connected."""
-        cdef bint connected = self.send_plain(conn, OP_ERROR,
-                                              int(code).to_bytes(4, "little") + text)
+        cdef bint connected = self.send_plain(
+            conn, OP_ERROR, int(code).to_bytes(4, "little") + text
+        )
         self.drop(conn)
         return connected
 
@@ -392,7 +436,7 @@ cdef class NativeConnections(ResponseWriter):
         self.holder_of[conn.number].close()
         cdef NativeSocket socket = self.socket_of[conn.number]
         if kv_count(&conn.queued, 0) > STREAMS_BYTES and not socket.ended:
-            socket.end()                         # no account is left to charge for these bytes
+            socket.end()  # no account is left to charge for these bytes
             if socket.fd >= 0:
                 metrics.CLIENTS_ENDED.add()
 
@@ -430,8 +474,13 @@ cdef class NativeConnections(ResponseWriter):
                 self.disconnect(conn)
             elif conn.used and not conn.inflight and now_us > conn.seen_us + timeout_us:
                 # Without the error, a client that only reads a stream would never notice.
-                self.drop_with_error(conn, CODE_TIMEOUT, b"silent for too long" if conn.accepted
-                                     else b"no HELLO could be accepted in time")
+                self.drop_with_error(
+                    conn,
+                    CODE_TIMEOUT,
+                    b"silent for too long"
+                    if conn.accepted
+                    else b"no HELLO could be accepted in time",
+                )
         return before - self.by_rid.size()
 
     def leave(self) -> None:

@@ -19,8 +19,22 @@ from libc.stdint cimport INT64_MAX, int64_t, uint8_t, uint32_t, uint64_t
 from kvnode._core.admission.memory_accounts cimport Holder, client_of
 from kvnode._core.bytes.buf cimport kv_buf, kv_buf_free, kv_buf_init, kv_load_u32, kv_put_bytes
 from kvnode._core.codec.native cimport (
-    HEADER_BYTES, ITEM_BYTES, OP_CANCEL, OP_GOODBYE, OP_HELLO, OP_PING, OP_PONG, OP_REQUESTS,
-    PIECE_BYTES, PING_BYTES, OP_TAKEN, OP_UNKNOWN, OP_PIECE, OP_RECEIVING, Header, Item,
+    HEADER_BYTES,
+    ITEM_BYTES,
+    OP_CANCEL,
+    OP_GOODBYE,
+    OP_HELLO,
+    OP_PING,
+    OP_PONG,
+    OP_REQUESTS,
+    PIECE_BYTES,
+    PING_BYTES,
+    OP_TAKEN,
+    OP_UNKNOWN,
+    OP_PIECE,
+    OP_RECEIVING,
+    Header,
+    Item,
     read_header,
 )
 from kvnode._core.gateway.native_connections cimport Conn, NativeConnections, event_cost, key_of
@@ -31,19 +45,23 @@ from kvnode._core.gateway.responses cimport RequestHandle
 from kvnode._core.net.zmq_functions cimport ZMQ_DONTWAIT_, zmq_msg
 from kvnode._core.shared.codes cimport *
 from kvnode._core.shared.work cimport (
-    DECODED_PER_WORK, QUEUE_WORK, WORK_REQUEST, count_work, work_done,
+    DECODED_PER_WORK,
+    QUEUE_WORK,
+    WORK_REQUEST,
+    count_work,
+    work_done,
 )
 
 from kvnode._core.shared import connection_errors, metrics
 
 cdef enum:
     DRAIN_BYTES = 4194304
-    MESSAGE_BYTES = 64         # the cost of a message in a backlog, besides its bytes
-    CHECK_ITEMS = 1024         # memory is checked after this many items of a message
-    RECEIVING_US = 100000      # the shortest time between two RECEIVING messages
-    SPARED_BYTES = 65536       # this much of a long message is collected even without free memory
-    COSTLY_BYTES = 262144      # open requests of this size are too costly to resend on a guess
-    CHEAP_BYTES = 1024         # a client with less may resend it, whatever the others have open
+    MESSAGE_BYTES = 64  # the cost of a message in a backlog, besides its bytes
+    CHECK_ITEMS = 1024  # memory is checked after this many items of a message
+    RECEIVING_US = 100000  # the shortest time between two RECEIVING messages
+    SPARED_BYTES = 65536  # this much of a long message is collected even without free memory
+    COSTLY_BYTES = 262144  # open requests of this size are too costly to resend on a guess
+    CHEAP_BYTES = 1024  # a client with less may resend it, whatever the others have open
 
 
 cdef class Backlog:
@@ -53,7 +71,7 @@ cdef class Backlog:
     would put a client that uses its whole credit over the limit.
     """
 
-    cdef Header header         # its `count` is the number of items left
+    cdef Header header  # its `count` is the number of items left
     cdef bytes items
     cdef size_t at
     cdef object later
@@ -73,10 +91,18 @@ cdef class NativeRequests:
         NativeStreams streams
         uint64_t max_request
         object leader, is_moving
-        dict backlogs          # by key_of; the first is next
+        dict backlogs  # by key_of; the first is next
 
-    def __cinit__(self, NativeConnections conns not None, NativeStreams streams not None,
-                  Proposer proposer not None, *, max_request_bytes, leader, is_moving):
+    def __cinit__(
+        self,
+        NativeConnections conns not None,
+        NativeStreams streams not None,
+        Proposer proposer not None,
+        *,
+        max_request_bytes,
+        leader,
+        is_moving,
+    ):
         self.conns = conns
         self.streams = streams
         self.proposer = proposer
@@ -93,7 +119,8 @@ cdef class NativeRequests:
         if size < CHEAP_BYTES or not self.leader():
             return False
         return size >= COSTLY_BYTES or (
-            self.proposer.held_bytes() >= COSTLY_BYTES and self.is_moving())
+            self.proposer.held_bytes() >= COSTLY_BYTES and self.is_moving()
+        )
 
     def reassure_writers(self) -> None:
         """Sends RECEIVING to the clients that should wait, whether their requests are read or not.
@@ -138,7 +165,7 @@ cdef class NativeRequests:
                 break
             size = self.next_frame(&body)
             more = connections.z.more(&body)
-            while more:                          # the protocol allows only one frame
+            while more:  # the protocol allows only one frame
                 size += self.next_frame(&extra)
                 more = connections.z.more(&extra)
             count += 1
@@ -188,7 +215,8 @@ cdef class NativeRequests:
         cdef Holder holder = backlog.holder
         if backlog.items is not None:
             if not self.take_items(
-                    conn, &backlog.header, backlog.items, len(backlog.items), &backlog.at):
+                conn, &backlog.header, backlog.items, len(backlog.items), &backlog.at
+            ):
                 holder.add(-len(backlog.items))
                 backlog.items = None
         while conn.used and backlog.items is None and backlog.later and work_done() < until:
@@ -196,7 +224,7 @@ cdef class NativeRequests:
             holder.add(-MESSAGE_BYTES - len(message))
             count_work(WORK_REQUEST)
             self.on_message(conn, message, len(message))
-            if key_of(conn) in self.backlogs:       # this message has a rest too
+            if key_of(conn) in self.backlogs:  # this message has a rest too
                 successor = self.backlogs[key_of(conn)]
                 successor.later = backlog.later
                 successor.holder.add(holder.size)
@@ -210,14 +238,14 @@ cdef class NativeRequests:
         cdef Backlog backlog = self.backlogs[key_of(conn)]
         backlog.later.append(message)
         backlog.holder.add(MESSAGE_BYTES + len(message))
-        if backlog.holder.size > 3 * self.conns.accounts.one_max:    # far beyond its credit
+        if backlog.holder.size > 3 * self.conns.accounts.one_max:  # far beyond its credit
             self.conns.fail(conn, CODE_TOO_MANY_REQUESTS, b"credit exceeded")
         return 0
 
     cdef int64_t next_frame(self, zmq_msg *frame) except -1:
         """Receives a further frame of a message. Returns its size with the shortest ZMTP header."""
         while self.conns.z.recv(frame, self.conns.sock, ZMQ_DONTWAIT_) < 0:
-            assert self.conns.z.err() == EINTR   # libzmq delivers only whole messages
+            assert self.conns.z.err() == EINTR  # libzmq delivers only whole messages
         return 2 + self.conns.z.size(frame)
 
     cdef int on_frames(self, Conn *conn, zmq_msg *first, int64_t size) except -1:
@@ -229,14 +257,18 @@ cdef class NativeRequests:
         if socket.ended:
             connections.drop(conn)
         elif not connections.z.more(first):
-            self.on_message(conn, <const uint8_t *> connections.z.data(first),
-                            connections.z.size(first))
+            self.on_message(
+                conn, <const uint8_t *> connections.z.data(first), connections.z.size(first)
+            )
         elif connections.z.size(first) == 0:
             # A REQ socket discards the ERROR, because the ROUTER can't send an empty frame first.
             connection_errors.log.warning("a native client must use a DEALER socket, not REQ")
-            connections.fail(conn, CODE_MALFORMED,
-                             b"a message must be exactly one frame: use a DEALER socket, "
-                             b"not REQ, and send no empty frame first")
+            connections.fail(
+                conn,
+                CODE_MALFORMED,
+                b"a message must be exactly one frame: use a DEALER socket, "
+                b"not REQ, and send no empty frame first",
+            )
         else:
             connections.fail(conn, CODE_MALFORMED, b"a message must be exactly one frame")
         return 0
@@ -248,12 +280,15 @@ cdef class NativeRequests:
             return self.postpone(conn, p[:n])
         if header == NULL:
             return connections.fail(
-                conn, CODE_MALFORMED,
-                b"a message must start with the 32-byte header, whose first bytes are KVN1")
+                conn,
+                CODE_MALFORMED,
+                b"a message must start with the 32-byte header, whose first bytes are KVN1",
+            )
         p += HEADER_BYTES
         n -= HEADER_BYTES
-        if ((header.opcode == OP_HELLO and n > PIECE_BYTES)
-                or (header.opcode == OP_PING and n > PING_BYTES)):
+        if (header.opcode == OP_HELLO and n > PIECE_BYTES) or (
+            header.opcode == OP_PING and n > PING_BYTES
+        ):
             connections.fail(conn, CODE_MALFORMED, b"a HELLO or PING is too large")
         elif header.opcode == OP_HELLO and connections.accounts.exhausted:
             connections.fail(conn, CODE_TOO_MANY_REQUESTS, b"the gateway is out of memory")
@@ -266,9 +301,9 @@ cdef class NativeRequests:
         elif header.opcode == OP_PIECE:
             self.on_piece(conn, header.count, p, n)
         elif header.opcode == OP_PING:
-            if self.should_wait(conn.inflight):     # PONGs would make its requests late
+            if self.should_wait(conn.inflight):  # PONGs would make its requests late
                 connections.send_plain(conn, OP_RECEIVING, b"")
-            elif not conn.blocked:                  # a PONG must not overtake responses
+            elif not conn.blocked:  # a PONG must not overtake responses
                 connections.send_plain(conn, OP_PONG, p[:n])
         elif header.opcode == OP_GOODBYE:
             connections.drop(conn)
@@ -278,8 +313,9 @@ cdef class NativeRequests:
             self.streams.widen(conn, kv_load_u32(p), kv_load_u32(p + 4))
         elif header.opcode == OP_CANCEL:
             if not self.streams.cancel(conn, kv_load_u32(p)):
-                self.proposer.queue.longs.cancel(connections.number, conn.number, conn.generation,
-                                                 kv_load_u32(p))
+                self.proposer.queue.longs.cancel(
+                    connections.number, conn.number, conn.generation, kv_load_u32(p)
+                )
         else:
             connections.send_plain(conn, OP_UNKNOWN, int(header.opcode).to_bytes(4, "little"))
         return 0
@@ -289,11 +325,17 @@ cdef class NativeRequests:
         cdef NativeConnections connections = self.conns
         if conn.long_in.n == 0:
             conn.long_in_size = size
-        if (size != conn.long_in_size or conn.long_in.n + n > size
-                or size > conn.credit + HEADER_BYTES):
-            return connections.fail(conn, CODE_MALFORMED,
-                                    b"the count of a PIECE must be the length of the "
-                                    b"whole message, which must fit into the credit")
+        if (
+            size != conn.long_in_size
+            or conn.long_in.n + n > size
+            or size > conn.credit + HEADER_BYTES
+        ):
+            return connections.fail(
+                conn,
+                CODE_MALFORMED,
+                b"the count of a PIECE must be the length of the "
+                b"whole message, which must fit into the credit",
+            )
         connections.accounts.check()  # a small piece can make the whole buffer move
         if connections.accounts.exhausted and conn.long_in.n > SPARED_BYTES:
             return connections.fail(conn, CODE_TOO_MANY_REQUESTS, b"the gateway is out of memory")
@@ -306,26 +348,29 @@ cdef class NativeRequests:
             connections.send_plain(conn, OP_RECEIVING, b"")
         if conn.long_in.n < size:
             return 0
-        cdef kv_buf whole = conn.long_in            # it must outlive a connection that is dropped
+        cdef kv_buf whole = conn.long_in  # it must outlive a connection that is dropped
         kv_buf_init(&conn.long_in)
         connections.holder_of[conn.number].add(-<int64_t> size)
         cdef const Header *header = read_header(whole.p, size)
         try:
             if header == NULL or header.opcode != OP_REQUESTS:
-                return connections.fail(conn, CODE_MALFORMED,
-                                        b"pieces must add up to a REQUESTS message")
+                return connections.fail(
+                    conn, CODE_MALFORMED, b"pieces must add up to a REQUESTS message"
+                )
             return self.on_requests(conn, header, whole.p + HEADER_BYTES, size - HEADER_BYTES)
         finally:
             kv_buf_free(&whole)
 
-    cdef int on_requests(self, Conn *conn, const Header *header, const uint8_t *p,
-                         size_t n) except -1:
+    cdef int on_requests(
+        self, Conn *conn, const Header *header, const uint8_t *p, size_t n
+    ) except -1:
         cdef NativeConnections connections = self.conns
         cdef size_t at = 0
         cdef Header rest = header[0]
         if header.session != 0 and header.session != conn.session:
-            return connections.fail(conn, CODE_OUTCOME_UNKNOWN,
-                                    b"not the session of this connection's HELLO")
+            return connections.fail(
+                conn, CODE_OUTCOME_UNKNOWN, b"not the session of this connection's HELLO"
+            )
         if not self.take_items(conn, &rest, p, n, &at):
             return 0
         cdef Backlog backlog = Backlog()
@@ -337,8 +382,9 @@ cdef class NativeRequests:
         self.backlogs[key_of(conn)] = backlog
         return 0
 
-    cdef bint take_items(self, Conn *conn, Header *header, const uint8_t *p, size_t n,
-                         size_t *position) except -1:
+    cdef bint take_items(
+        self, Conn *conn, Header *header, const uint8_t *p, size_t n, size_t *position
+    ) except -1:
         """Takes items from *position on. Returns True if header.count more must wait for a turn."""
         cdef NativeConnections connections = self.conns
         cdef uint64_t until = work_done() + QUEUE_WORK
@@ -355,8 +401,9 @@ cdef class NativeRequests:
             if i % CHECK_ITEMS == CHECK_ITEMS - 1:
                 connections.accounts.check()
                 if connections.accounts.exhausted:
-                    return connections.fail(conn, CODE_TOO_MANY_REQUESTS,
-                                            b"the gateway is out of memory")
+                    return connections.fail(
+                        conn, CODE_TOO_MANY_REQUESTS, b"the gateway is out of memory"
+                    )
             if n - at < ITEM_BYTES:
                 return connections.fail(conn, CODE_MALFORMED, b"item header is truncated")
             item = <const Item *> (p + at)
@@ -369,10 +416,11 @@ cdef class NativeRequests:
             count_work(WORK_REQUEST + item.size // DECODED_PER_WORK)
             self.on_item(conn, item, Origin(header.session, item.sequence, header.lowest), p + at)
             if not conn.used:
-                return False                     # it was disconnected at its memory limit
+                return False  # it was disconnected at its memory limit
             at += item.size
-        if (conn.account.in_bytes > connections.accounts.one_max // 2
-                and connections.accounts.full(conn.account)):
+        if conn.account.in_bytes > connections.accounts.one_max // 2 and connections.accounts.full(
+            conn.account
+        ):
             # Too many of its requests are waiting for it to read responses.
             metrics.CLIENTS_ENDED.add()
             connections.disconnect(conn)
@@ -382,18 +430,27 @@ cdef class NativeRequests:
 
     cdef int on_item(self, Conn *conn, const Item *item, Origin origin, const uint8_t *p) except -1:
         cdef RequestHandle ref = self.conns.handle(
-            conn.number, conn.generation, item.id, item.size + ITEM_BYTES, conn.account.number,
-            conn.user)
+            conn.number,
+            conn.generation,
+            item.id,
+            item.size + ITEM_BYTES,
+            conn.account.number,
+            conn.user,
+        )
         ref.arrived_us = self.conns.now_us
         # native_admin makes stricter checks for administration.
         cdef int code = self.proposer.admission.admit(
-            conn.user, NEED_KEYS if item.kind < KIND_STATUS else NEED_WATCH)
+            conn.user, NEED_KEYS if item.kind < KIND_STATUS else NEED_WATCH
+        )
         if code:
             return self.conns.refuse(&ref, code)
         if origin.sequence != 0 and (origin.session == 0 or not is_write(item.kind)):
             # The sender expects exactly-once execution, which this request would not get.
-            return self.conns.refuse(&ref, CODE_MALFORMED, b"only a write in a session may have a "
-                                     b"sequence number: nothing was executed")
+            return self.conns.refuse(
+                &ref,
+                CODE_MALFORMED,
+                b"only a write in a session may have a sequence number: nothing was executed",
+            )
         code = self.proposer.take(&ref, item.kind, &origin, p, item.size)
         if code != CODE_UNKNOWN_KIND:
             return self.conns.refuse(&ref, code) if code else 0
@@ -408,6 +465,16 @@ cdef class NativeRequests:
             return 0
         self.conns.holder_of[conn.number].add(event_cost(ref.size))
         self.conns.events.append(
-            ("request", conn.number, conn.generation, ref.id, ref.size, item.kind, p[:item.size],
-             client_of(conn.account, conn.user), ref.arrived_us))
+            (
+                "request",
+                conn.number,
+                conn.generation,
+                ref.id,
+                ref.size,
+                item.kind,
+                p[: item.size],
+                client_of(conn.account, conn.user),
+                ref.arrived_us,
+            )
+        )
         return 0

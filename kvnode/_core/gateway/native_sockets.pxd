@@ -8,12 +8,12 @@ from kvnode._core.admission.memory_accounts cimport MemoryAccounts, Holder
 
 cdef class NativeSocket:
     cdef NativeSockets table
-    cdef int fd                # -1 once libzmq has closed it
+    cdef int fd  # -1 once libzmq has closed it
     cdef Holder holder
     cdef uint64_t accepted_ns
-    cdef int64_t read          # bytes that libzmq had read at the last `recount`
-    cdef int64_t delivered     # bytes of the messages that it has delivered
-    cdef int faults            # messages that were answered with ERROR
+    cdef int64_t read  # bytes that libzmq had read at the last `recount`
+    cdef int64_t delivered  # bytes of the messages that it has delivered
+    cdef int faults  # messages that were answered with ERROR
     cdef bint ended
 
     cdef int on_message(self, int64_t size) except -1
@@ -25,8 +25,8 @@ cdef class NativeSockets:
     cdef MemoryAccounts accounts
     cdef object events
     cdef bint encrypted
-    cdef dict open             # by descriptor
-    cdef readonly set silent   # those to which libzmq has sent no message so far
-    cdef bint emptied          # the ROUTER was found empty after the last `recount` or close
+    cdef dict open  # by descriptor
+    cdef readonly set silent  # those to which libzmq has sent no message so far
+    cdef bint emptied  # the ROUTER was found empty after the last `recount` or close
 
     cpdef int poll(self) except -1

@@ -58,10 +58,10 @@ cdef extern from *:
     void kv_tcp_reset(int fd) noexcept nogil
 
 cdef enum:
-    HANDSHAKE_FACTOR = 16      # libzmq keeps a handshake's properties in two maps
-    PLAIN_HANDSHAKE_BYTES = 128                  # libzmq writes 107, and a message has at least 34
-    CURVE_HANDSHAKE_BYTES = 320                  # 307, and at least 67
-    UNDELIVERED_MAX = 2 * CREDIT_BYTES           # the credit leaves out the headers
+    HANDSHAKE_FACTOR = 16  # libzmq keeps a handshake's properties in two maps
+    PLAIN_HANDSHAKE_BYTES = 128  # libzmq writes 107, and a message has at least 34
+    CURVE_HANDSHAKE_BYTES = 320  # 307, and at least 67
+    UNDELIVERED_MAX = 2 * CREDIT_BYTES  # the credit leaves out the headers
 
 
 cdef class NativeSocket:
@@ -90,17 +90,25 @@ cdef class NativeSocket:
         self.read = kv_tcp_read(self.fd)
         if self.ended or self.read <= 0:
             return 0
-        self.delivered = min(self.delivered, self.read)          # invariant 3
+        self.delivered = min(self.delivered, self.read)  # invariant 3
         cdef int64_t held = self.read - self.delivered
         self.holder.set_buffered(held)
         silent = self.table.silent
-        if self.delivered and self in silent and kv_tcp_written(self.fd) > (
-                CURVE_HANDSHAKE_BYTES if self.table.encrypted else PLAIN_HANDSHAKE_BYTES):
+        if (
+            self.delivered
+            and self in silent
+            and kv_tcp_written(self.fd)
+            > (CURVE_HANDSHAKE_BYTES if self.table.encrypted else PLAIN_HANDSHAKE_BYTES)
+        ):
             silent.remove(self)
         if held > UNDELIVERED_MAX or self.read > PIECE_BYTES and self in silent:
             metrics.CLIENTS_ENDED.add()
-            log.warning("a native client was disconnected: it sent %s", "more than its credit"
-                        if self not in silent else "too much before its HELLO was accepted")
+            log.warning(
+                "a native client was disconnected: it sent %s",
+                "more than its credit"
+                if self not in silent
+                else "too much before its HELLO was accepted",
+            )
             self.end()
         return 0
 
@@ -140,7 +148,7 @@ cdef class NativeSockets:
                     surplus.append(sock)
             elif (sock := self.open.pop(fd, None)) is not None:
                 sock.fd = -1
-                self.emptied = False             # its last messages may be unread
+                self.emptied = False  # its last messages may be unread
                 sock.holder.close()
                 self.silent.discard(sock)
         for sock in surplus:
@@ -163,8 +171,10 @@ cdef class NativeSockets:
         for sock in list(self.open.values()):
             if sock.read - sock.delivered > size and not sock.ended:
                 metrics.CLIENTS_ENDED.add()
-                log.warning("a native client was disconnected, because clients have exceeded "
-                            "--max-all-clients-bytes")
+                log.warning(
+                    "a native client was disconnected, because clients have exceeded "
+                    "--max-all-clients-bytes"
+                )
                 sock.end()
 
     def check_silent(self) -> None:

@@ -12,9 +12,9 @@ from kvnode._core.http2.python_calls cimport LocalClient, PythonStreams
 cdef class NativeStreams(ResponseWriter):
     cdef PythonStreams streams
     cdef NativeConnections conns
-    cdef dict paths            # the gRPC path of each streaming kind
-    cdef dict open             # {connection key: {id: NativeStream}}
-    cdef dict waiting          # {connection key: [NativeStream that found the connection full]}
+    cdef dict paths  # the gRPC path of each streaming kind
+    cdef dict open  # {connection key: {id: NativeStream}}
+    cdef dict waiting  # {connection key: [NativeStream that found the connection full]}
 
     # Handles a request that opens or continues a stream.
     cdef int take(self, Conn *conn, const Item *item, const uint8_t *p) except -1

@@ -24,7 +24,7 @@ from kvnode._core.shared.codes cimport CODE_CANCELLED, KIND_WATCH
 
 from kvnode.base.codes import REQUESTS, code_of
 
-cdef bytes PROGRESS_MESSAGE = b"\0\0\0\0\2\x1a\0"     # gRPC's prefix, and a request for progress
+cdef bytes PROGRESS_MESSAGE = b"\0\0\0\0\2\x1a\0"  # gRPC's prefix, and a request for progress
 
 
 cdef class NativeStream(LocalClient):
@@ -32,13 +32,13 @@ cdef class NativeStream(LocalClient):
 
     cdef NativeStreams table
     cdef Conn *conn
-    cdef uint64_t key          # of the connection
+    cdef uint64_t key  # of the connection
     cdef uint32_t id
     cdef bint is_watch
-    cdef bint asked            # for progress, since the stream has last sent something
-    cdef bint bounded          # the client set a window
-    cdef int64_t window        # bytes that may still be sent
-    cdef bint waiting          # in table.waiting
+    cdef bint asked  # for progress, since the stream has last sent something
+    cdef bint bounded  # the client set a window
+    cdef int64_t window  # bytes that may still be sent
+    cdef bint waiting  # in table.waiting
 
     cdef int open(self, NativeStreams table, Conn *conn, const Item *item) except -1:
         self.table = table
@@ -64,10 +64,10 @@ cdef class NativeStream(LocalClient):
         cdef uint8_t *dst
         cdef size_t n
         if not self.conn.used or key_of(self.conn) != self.key:
-            return 0                         # the connection closed; the table's flush cleans up
+            return 0  # the connection closed; the table's flush cleans up
         while stream.queued:
             if self.bounded and self.window <= 0 and self.left == 0:
-                return 0                     # the window applies only between messages
+                return 0  # the window applies only between messages
             if conns.stream_space(self.conn) <= 0:
                 if not self.waiting:
                     self.waiting = True
@@ -76,21 +76,24 @@ cdef class NativeStream(LocalClient):
             n = self.next_chunk(stream, PART_BYTES)
             if n == 0 and self.left:
                 break
-            dst = conns.add_response(self.conn, self.id, 0,
-                                     RESPONSE_MORE | (RESPONSE_PART if self.left else 0), n)
+            dst = conns.add_response(
+                self.conn, self.id, 0, RESPONSE_MORE | (RESPONSE_PART if self.left else 0), n
+            )
             self.streams.take_output(stream, dst, n)
             self.window -= n
             self.asked = False
         if stream.finished:
-            code, detail = code_of(stream.status,
-                                   stream.text.p[:stream.text.n].decode("utf-8", "replace"))
+            code, detail = code_of(
+                stream.status, stream.text.p[: stream.text.n].decode("utf-8", "replace")
+            )
             self.finish(code, detail.encode())
         return 0
 
     cdef int finish(self, int code, bytes detail) except -1:
         """Sends the last response and removes the stream."""
         cdef uint8_t *dst = self.table.conns.add_response(
-            self.conn, self.id, code, RESPONSE_EXECUTED, len(detail))
+            self.conn, self.id, code, RESPONSE_EXECUTED, len(detail)
+        )
         memcpy(dst, <char *> detail, len(detail))
         del self.table.open[self.key][self.id]
         self.conn.streams -= 1
@@ -115,15 +118,19 @@ cdef class NativeStreams(ResponseWriter):
 
     cdef int take(self, Conn *conn, const Item *item, const uint8_t *p) except -1:
         cdef NativeStream stream = self.find(conn, item.id)
-        cdef bint asks_progress = (stream is not None and stream.is_watch and item.size == 2
-                                   and p[:2] == PROGRESS_MESSAGE[-2:])
+        cdef bint asks_progress = (
+            stream is not None
+            and stream.is_watch
+            and item.size == 2
+            and p[:2] == PROGRESS_MESSAGE[-2:]
+        )
         if stream is None:
             stream = NativeStream()
             stream.open(self, conn, item)
         cdef Stream *s = self.streams.find(stream.call)
         if s == NULL:
-            return 0                         # its last response is about to be sent
-        if asks_progress:                    # invariant 4
+            return 0  # its last response is about to be sent
+        if asks_progress:  # invariant 4
             if stream.asked and self.streams.accounts.over_limit(s.account):
                 return 0
             stream.asked = True

@@ -34,21 +34,54 @@ from libcpp.algorithm cimport stable_sort
 
 from kvnode._core.auth.grants cimport GRANTS_UNDECIDED, grants_request
 from kvnode._core.bytes.buf cimport (
-    kv_arena, kv_arena_free, kv_arena_init, kv_arena_reset, kv_buf_clear, kv_buf_free,
-    kv_buf_trim, kv_put_bytes, kv_rd, kv_rd_init, kv_slice,
+    kv_arena,
+    kv_arena_free,
+    kv_arena_init,
+    kv_arena_reset,
+    kv_buf_clear,
+    kv_buf_free,
+    kv_buf_trim,
+    kv_put_bytes,
+    kv_rd,
+    kv_rd_init,
+    kv_slice,
 )
 from kvnode._core.bytes.slices cimport slice_of
 from kvnode._core.codec.envelope cimport (
-    ENV_FORMAT_FIRST, ENV_ITEM, FLAG_CLIENT_SESSION, STATE_REFUSED, Group, GroupHeader, Request,
-    Result, ResultGroup, env_add_request, env_begin_batch, env_next_group, env_next_request,
-    env_open_group, env_put_request, env_read_head, env_requests, env_set_groups, res_next,
-    res_next_group, res_results,
+    ENV_FORMAT_FIRST,
+    ENV_ITEM,
+    FLAG_CLIENT_SESSION,
+    STATE_REFUSED,
+    Group,
+    GroupHeader,
+    Request,
+    Result,
+    ResultGroup,
+    env_add_request,
+    env_begin_batch,
+    env_next_group,
+    env_next_request,
+    env_open_group,
+    env_put_request,
+    env_read_head,
+    env_requests,
+    env_set_groups,
+    res_next,
+    res_next_group,
+    res_results,
 )
 from kvnode._core.codec.field_numbers cimport TAG_TXN_RESPONSE_SUCCEEDED
 from kvnode._core.codec.publication cimport Publication, decode_publication
 from kvnode._core.codec.request_checks cimport Shape, check_range, inspect_request
 from kvnode._core.codec.kv_messages cimport (
-    CompactReq, PutReq, RangeReq, TxnReq, decode_compact, decode_put, decode_range, decode_txn,
+    CompactReq,
+    PutReq,
+    RangeReq,
+    TxnReq,
+    decode_compact,
+    decode_put,
+    decode_range,
+    decode_txn,
 )
 from kvnode._core.codec.lease_messages cimport lease_grant_complete
 from kvnode._core.gateway.delete_memory cimport delete_memory
@@ -57,31 +90,42 @@ from kvnode._core.mvcc.ranges cimport RangeReader
 from kvnode._core.mvcc.txn_executor cimport txn_has_put
 from kvnode._core.shared.codes cimport *
 from kvnode._core.shared.counters cimport (
-    COUNTER_LOG_SHORTAGE, COUNTER_QUORUM_SHORTAGE, COUNTER_SHORTAGE, COUNTER_STORED_MAX,
+    COUNTER_LOG_SHORTAGE,
+    COUNTER_QUORUM_SHORTAGE,
+    COUNTER_SHORTAGE,
+    COUNTER_STORED_MAX,
 )
 from kvnode._core.shared.meters cimport meter_now_ns
 from kvnode._core.shared.request_meters cimport meter_response
 from kvnode._core.shared.work cimport (
-    BYTES_PER_WORK, DECODED_PER_WORK, QUEUE_WORK, WORK_REQUEST, count_work, work_done,
+    BYTES_PER_WORK,
+    DECODED_PER_WORK,
+    QUEUE_WORK,
+    WORK_REQUEST,
+    count_work,
+    work_done,
 )
 
 from kvnode.base.codes import REQUESTS
 from kvnode.base.errors import DecodeError
 from kvnode.base.limits import (
-    GRPC_OVERHEAD_BYTES, OPEN_SCANS_MAX, PROPOSAL_BYTES_SOFT, PUBLISH_MESSAGE_BYTES_MAX,
+    GRPC_OVERHEAD_BYTES,
+    OPEN_SCANS_MAX,
+    PROPOSAL_BYTES_SOFT,
+    PUBLISH_MESSAGE_BYTES_MAX,
     RESPONSE_BYTES_MAX,
 )
 
 
 cdef enum:
-    RELEASE_MAX = 100            # waiting requests released per client and turn
-    ARENA_KEEP_REQUEST_BYTES = 65536     # a decoded Txn is up to 36 times its size
-    DELETES_PART = 4             # of the memory: other gateways add to the same entry
-    NEEDS_ESTIMATE = 1 << 30     # in the flags of a waiting write
-    SHORTAGE_ALL = 2             # storage/disk_space.Shortage
+    RELEASE_MAX = 100  # waiting requests released per client and turn
+    ARENA_KEEP_REQUEST_BYTES = 65536  # a decoded Txn is up to 36 times its size
+    DELETES_PART = 4  # of the memory: other gateways add to the same entry
+    NEEDS_ESTIMATE = 1 << 30  # in the flags of a waiting write
+    SHORTAGE_ALL = 2  # storage/disk_space.Shortage
 
 cdef size_t overhead_bytes = GRPC_OVERHEAD_BYTES
-cdef bint[256] writes            # by kind
+cdef bint[256] writes  # by kind
 cdef bint[256] frees_space
 for _kind, _row in REQUESTS.items():
     writes[<size_t> _kind] = _row.writes
@@ -95,8 +139,11 @@ cdef bint is_write(int kind) noexcept nogil:
 cdef inline uint64_t shortage_of(SharedCounters counters) noexcept:
     if counters is None:
         return 0
-    return max(counters.load(COUNTER_SHORTAGE), counters.load(COUNTER_LOG_SHORTAGE),
-               counters.load(COUNTER_QUORUM_SHORTAGE))
+    return max(
+        counters.load(COUNTER_SHORTAGE),
+        counters.load(COUNTER_LOG_SHORTAGE),
+        counters.load(COUNTER_QUORUM_SHORTAGE),
+    )
 
 
 cdef bint may_add_data(int kind, const uint8_t *p, size_t n, kv_arena *arena) noexcept:
@@ -122,7 +169,8 @@ cdef uint64_t memory_for(Proposer proposer, uint32_t user, int kind, kv_slice bo
     count_work(body.n // DECODED_PER_WORK)
     admission.use_snapshot(reader)
     cdef int code = grants_request(
-        &admission.grants, &reader.store.ops, reader.txn, user, kind, body)
+        &admission.grants, &reader.store.ops, reader.txn, user, kind, body
+    )
     if code != CODE_OK and code != GRANTS_UNDECIDED:
         return 0
     size = delete_memory(reader, kind, body, proposer.delete_bytes_max, &proposer.arena)
@@ -147,7 +195,7 @@ cdef cpp_bool has_waited_longer(Account *a, Account *b) noexcept nogil:
 
 cdef size_t summary_bytes(const uint8_t *p, size_t n) noexcept nogil:
     """Returns how much of a response goes with APPLIED: its header and `succeeded`."""
-    cdef size_t size = min(n, 2 + <size_t> p[1]) if n > 1 else 0      # a header is under 128 bytes
+    cdef size_t size = min(n, 2 + <size_t> p[1]) if n > 1 else 0  # a header is under 128 bytes
     if size + 2 <= n and p[size] == TAG_TXN_RESPONSE_SUCCEEDED and p[size + 1] == 1:
         size += 2
     return size
@@ -171,11 +219,22 @@ cdef class Proposer:
     """Sends responses to `writers` and reads to `queue`. Among the writers, `own` receives Python's
     responses and `freed` delays those of physical compactions. `counters` supplies the quota."""
 
-    def __cinit__(self, ResponseWriters writers not None, ResponseWriter own not None,
-                  CompactionWaiters freed not None, ReadQueue queue not None,
-                  Admission admission not None, *, member,
-                  incarnation, max_request_bytes, max_batch_bytes, max_txn_ops,
-                  SharedCounters counters=None, delete_bytes_max=0):
+    def __cinit__(
+        self,
+        ResponseWriters writers not None,
+        ResponseWriter own not None,
+        CompactionWaiters freed not None,
+        ReadQueue queue not None,
+        Admission admission not None,
+        *,
+        member,
+        incarnation,
+        max_request_bytes,
+        max_batch_bytes,
+        max_txn_ops,
+        SharedCounters counters=None,
+        delete_bytes_max=0,
+    ):
         self.delete_bytes_max = delete_bytes_max
         self.counters = counters
         self.scans_max = OPEN_SCANS_MAX
@@ -218,8 +277,9 @@ cdef class Proposer:
 
     # --- requests -------------------------------------------------------------------------------
 
-    cdef int take(self, const RequestHandle *ref, int kind, const Origin *origin, const uint8_t *p,
-                  size_t n) except -1:
+    cdef int take(
+        self, const RequestHandle *ref, int kind, const Origin *origin, const uint8_t *p, size_t n
+    ) except -1:
         cdef RangeReq request
         cdef int code
         cdef bint batch = kind in (KIND_PUT_BATCH, KIND_TXN_BATCH)
@@ -261,17 +321,25 @@ cdef class Proposer:
             return CODE_NO_SPACE
         cdef int scans = min(shape.scans, <size_t> self.scans_max)
         if kind in (KIND_TXN_BATCH, KIND_PUBLISH) and shape.writes == 0:
-            scans = self.scans_max       # it needs no write permission, so it always runs alone
+            scans = self.scans_max  # it needs no write permission, so it always runs alone
         may_delete = kind == KIND_LEASE_REVOKE or (shape.scans != 0 and kind != KIND_PUBLISH)
         if self.delete_bytes_max and may_delete:
             self.accounts.wait(ref, kind, scans | NEEDS_ESTIMATE, origin, p, n)
-        elif (self.accounts.of(ref).waiting.size()
-                or not self.add_write(ref[0], kind, origin, p, n, scans)):
+        elif self.accounts.of(ref).waiting.size() or not self.add_write(
+            ref[0], kind, origin, p, n, scans
+        ):
             self.accounts.wait(ref, kind, scans, origin, p, n)
         return CODE_OK
 
-    cdef bint add_write(self, RequestHandle ref, int kind, const Origin *origin, const uint8_t *p,
-                        size_t n, int scans) except -1:
+    cdef bint add_write(
+        self,
+        RequestHandle ref,
+        int kind,
+        const Origin *origin,
+        const uint8_t *p,
+        size_t n,
+        int scans,
+    ) except -1:
         """Adds a valid write to the proposal. Returns False if it must wait."""
         cdef CompactReq compact
         cdef PutReq put
@@ -295,7 +363,8 @@ cdef class Proposer:
             if compact.physical:
                 self.freed.wrap(&ref, compact.revision)
         cdef Request request = Request(
-            kind, 0, kv_slice(client.author.data(), client.author.size()), kv_slice(p, n))
+            kind, 0, kv_slice(client.author.data(), client.author.size()), kv_slice(p, n)
+        )
         if origin != NULL and origin.sequence != 0:
             at = self.open_group(&ref, 1, origin[0], FLAG_CLIENT_SESSION)
             env_add_request(&self.batch, at, &request)
@@ -332,14 +401,20 @@ cdef class Proposer:
                 waiting = &account.waiting.front()
                 if self.writers.of(&waiting.ref).alive(&waiting.ref):
                     if waiting.kind == KIND_RANGE:
-                        self.queue.enqueue(&waiting.ref, waiting.flags, waiting.body.data(),
-                                           waiting.body.size())
+                        self.queue.enqueue(
+                            &waiting.ref, waiting.flags, waiting.body.data(), waiting.body.size()
+                        )
                     else:
                         if waiting.flags & NEEDS_ESTIMATE and not charge_deletes(self, waiting):
                             too_large.push_back(waiting.ref)
-                        elif not self.add_write(waiting.ref, waiting.kind, &waiting.origin,
-                                                waiting.body.data(), waiting.body.size(),
-                                                waiting.flags):
+                        elif not self.add_write(
+                            waiting.ref,
+                            waiting.kind,
+                            &waiting.origin,
+                            waiting.body.data(),
+                            waiting.body.size(),
+                            waiting.flags,
+                        ):
                             break
                         accounts.charge_work(account, work_done() - before)
                     progressed = True
@@ -349,7 +424,7 @@ cdef class Proposer:
                 accounts.unref(account)
             else:
                 accounts.backlogged.push_back(account)
-        for ref in too_large:       # last, because a response may close its client's account
+        for ref in too_large:  # last, because a response may close its client's account
             self.writers.of(&ref).refuse(&ref, CODE_DELETE_TOO_LARGE)
         return progressed
 
@@ -388,8 +463,13 @@ cdef class Proposer:
                 return <int64_t> z
 
     cdef uint64_t held_bytes(self) noexcept nogil:
-        return (self.open_bytes + self.own_body.n + self.own_refs.size() * sizeof(RequestHandle)
-                + (self.batch.n if self.batch_groups else 0) + self.queue.bytes())
+        return (
+            self.open_bytes
+            + self.own_body.n
+            + self.own_refs.size() * sizeof(RequestHandle)
+            + (self.batch.n if self.batch_groups else 0)
+            + self.queue.bytes()
+        )
 
     # --- proposals ------------------------------------------------------------------------------
 
@@ -419,8 +499,9 @@ cdef class Proposer:
         cdef Slot *slot = &self.slots[number & self.slot_mask]
         return slot if slot.count and slot.number == number else NULL
 
-    cdef size_t open_group(self, const RequestHandle *refs, uint32_t count, Origin origin,
-                           uint8_t flags) except 0:
+    cdef size_t open_group(
+        self, const RequestHandle *refs, uint32_t count, Origin origin, uint8_t flags
+    ) except 0:
         """Assigns a slot to these requests, writes their group's header and returns its offset."""
         cdef Slot *slot = self.new_slot()
         cdef Group group
@@ -437,7 +518,7 @@ cdef class Proposer:
         if count > 1:
             slot.many = <RequestHandle *> malloc(count * sizeof(RequestHandle))
             if slot.many == NULL:
-                self.batch.err = True        # the group is counted, but has no header
+                self.batch.err = True  # the group is counted, but has no header
                 raise MemoryError
             memcpy(slot.many, refs, count * sizeof(RequestHandle))
         memset(&group, 0, sizeof(Group))
@@ -450,7 +531,7 @@ cdef class Proposer:
         group.slot = slot.number
         group.user = refs[0].user
         if shortage_of(self.counters):
-            group.stored_max = 1             # no room, so deletes store no message; 0 is no limit
+            group.stored_max = 1  # no room, so deletes store no message; 0 is no limit
         elif self.counters is not None:
             group.stored_max = self.counters.load(COUNTER_STORED_MAX)
         cdef size_t at = env_open_group(&self.batch, &group)
@@ -503,7 +584,8 @@ cdef class Proposer:
         batch = self.batches[self.proposal_next] = self.batch.p[:self.batch.n]
         self.sealed.append((self.proposal_next, batch))
         self.proposals[self.proposal_next] = Proposal(
-            left=self.batch_groups, size=self.batch.n, scans=self.batch_scans)
+            left=self.batch_groups, size=self.batch.n, scans=self.batch_scans
+        )
         self.open_bytes += self.batch.n
         self.proposal_next += 1
         self.batch_groups = self.batch_scans = 0
@@ -544,8 +626,14 @@ cdef class Proposer:
         """The used part of the own session's window: all sequences from the lowest open one on."""
         return self.own_sequence - dereference(self.own_open.begin()) if self.own_open.size() else 0
 
-    def propose(self, uint32_t token, int kind, const unsigned char[::1] body not None,
-                uint32_t user=USER_NODE, bytes author not None=b"") -> None:
+    def propose(
+        self,
+        uint32_t token,
+        int kind,
+        const unsigned char[::1] body not None,
+        uint32_t user=USER_NODE,
+        bytes author not None=b"",
+    ) -> None:
         """Proposes a request from Python. `own` receives the response under `token`."""
         cdef RequestHandle ref = self.own.handle(0, 0, token, 0, 0, user)
         if shortage_of(self.counters) == SHORTAGE_ALL:
@@ -614,21 +702,32 @@ cdef class Proposer:
             while res_next(&results, &left, &result) == ENV_ITEM and i < slot.count:
                 if slot.since_ns and self.writers.slow.wants(&refs[i], now):
                     self.note_slow(slot, i, result.code, result.body.n)
-                self.settle(&refs[i], code if group.state == STATE_REFUSED else result.code,
-                            group.state, result.body.p, result.body.n)
+                self.settle(
+                    &refs[i],
+                    code if group.state == STATE_REFUSED else result.code,
+                    group.state,
+                    result.body.p,
+                    result.body.n,
+                )
                 i += 1
                 if slot.since_ns:
                     meter_response(result.kind, failed=False, ns=now - slot.since_ns, times=1)
             while i < slot.count:
-                self.settle(&refs[i], code if group.state == STATE_REFUSED else CODE_UNAVAILABLE,
-                            group.state, NULL, 0)
+                self.settle(
+                    &refs[i],
+                    code if group.state == STATE_REFUSED else CODE_UNAVAILABLE,
+                    group.state,
+                    NULL,
+                    0,
+                )
                 i += 1
             self.end_slot(slot)
         if verdict < 0:
             raise DecodeError("results are not well-formed")
 
-    cdef int settle(self, RequestHandle *ref, int code, int state, const uint8_t *p,
-                    size_t n) except -1:
+    cdef int settle(
+        self, RequestHandle *ref, int code, int state, const uint8_t *p, size_t n
+    ) except -1:
         """Ends a write and sends its response."""
         self.accounts.end_write(ref, n)
         if ref.account and (<int64_t> n > self.response_max or self.accounts.above_share(n)):
@@ -651,9 +750,15 @@ cdef class Proposer:
                 env_requests(&group, &requests, &left)
                 for _ in range(item + 1):
                     env_next_request(&requests, &left, &request)
-                return self.writers.slow.note(&slot.many[item] if slot.many != NULL else &slot.one,
-                                              request.kind, request.body, code, size,
-                                              slot.since_ns, 0)
+                return self.writers.slow.note(
+                    &slot.many[item] if slot.many != NULL else &slot.one,
+                    request.kind,
+                    request.body,
+                    code,
+                    size,
+                    slot.since_ns,
+                    0,
+                )
         return 0
 
     cdef int end_slot(self, Slot *slot) except -1:
@@ -680,8 +785,9 @@ cdef class Proposer:
         finished, self.finished = self.finished, []
         return finished
 
-    def give_up(self, const unsigned char[::1] batch not None, int code,
-                ResponseWriter writer not None) -> None:
+    def give_up(
+        self, const unsigned char[::1] batch not None, int code, ResponseWriter writer not None
+    ) -> None:
         """Answers the clients of `writer` in a proposal with `code`. The proposal stays open, and
         their results are discarded when they arrive."""
         self.fail(batch, code, writer)
@@ -708,7 +814,8 @@ cdef class Proposer:
             failed = False
             for i in range(slot.count):
                 if writer is not None and (
-                        self.freed.original_writer(&refs[i]) != <int> writer.number):
+                    self.freed.original_writer(&refs[i]) != <int> writer.number
+                ):
                     continue
                 failed = True
                 if slot.since_ns and self.writers.slow.wants(&refs[i], now):

@@ -14,9 +14,9 @@ from kvnode._core.mvcc.eras cimport RevisionFinder
 from kvnode._core.mvcc.ranges cimport RangeReader
 
 cdef enum:
-    READ_SERIALIZABLE = 1    # needs no read index
-    READ_STREAM = 2          # a RangeStream
-    READ_TXN = 4             # a Txn without writes
+    READ_SERIALIZABLE = 1  # needs no read index
+    READ_STREAM = 2  # a RangeStream
+    READ_TXN = 4  # a Txn without writes
 
 cdef struct ReadItem:
     RequestHandle ref
@@ -25,7 +25,7 @@ cdef struct ReadItem:
     size_t n
 
 cdef cppclass ReadSet:
-    uint64_t since_ns      # when its first read arrived
+    uint64_t since_ns  # when its first read arrived
     kv_buf bodies
     vector[ReadItem] items
 
@@ -40,23 +40,32 @@ cdef class ReadQueue:
         ReadSet serial
         LongReads longs
         RespHeader head
-        uint64_t started_ns    # when the current set began to be served
+        uint64_t started_ns  # when the current set began to be served
         RevisionFinder finder
-        kv_buf resolved        # a RangeRequest whose time was turned into a revision
+        kv_buf resolved  # a RangeRequest whose time was turned into a revision
 
     # Queues a valid read. If its client is full, it waits in the account first.
-    cdef int add_read(self, const RequestHandle *ref, int flags, const uint8_t *p,
-                      size_t n) except -1
-    cdef int enqueue(self, const RequestHandle *ref, int flags, const uint8_t *p,
-                     size_t n) except -1
+    cdef int add_read(
+        self, const RequestHandle *ref, int flags, const uint8_t *p, size_t n
+    ) except -1
+    cdef int enqueue(
+        self, const RequestHandle *ref, int flags, const uint8_t *p, size_t n
+    ) except -1
     # Returns the memory held by queued reads.
     cdef size_t bytes(self) noexcept nogil
     cdef int note(self, const ReadItem *item, kv_slice body, int code, size_t size) except -1
     cdef int refuse_set(self, ReadSet *reads, int code) except -1
     cdef int serve(self, RangeReader reader, ReadSet *reads) except -1
-    cdef int serve_range(self, RangeReader reader, ResponseWriter writer, ReadItem *item,
-                         const uint8_t *p) except -1
+    cdef int serve_range(
+        self, RangeReader reader, ResponseWriter writer, ReadItem *item, const uint8_t *p
+    ) except -1
     cdef int resolve_time(self, RangeReader reader, RangeReq *req, kv_slice *body) except -1
     cdef int serve_txn(self, RangeReader reader, ReadItem *item, const uint8_t *p) except -1
-    cdef int serve_short(self, RangeReader reader, ResponseWriter writer, ReadItem *item,
-                         const RangeReq *req, kv_slice body) except -1
+    cdef int serve_short(
+        self,
+        RangeReader reader,
+        ResponseWriter writer,
+        ReadItem *item,
+        const RangeReq *req,
+        kv_slice body,
+    ) except -1

@@ -22,9 +22,7 @@ from kvnode._core.codec.field_numbers cimport TAG_RANGE_REVISION
 from kvnode._core.codec.kv_messages cimport decode_range
 from kvnode._core.admission.memory_accounts cimport Account
 from kvnode._core.gateway.long_reads cimport read_code, read_slice
-from kvnode._core.mvcc.ranges cimport (
-    RANGE_MORE, RangeState, range_free, range_init, reader_serve,
-)
+from kvnode._core.mvcc.ranges cimport RANGE_MORE, RangeState, range_free, range_init, reader_serve
 from kvnode._core.shared.codes cimport *
 from kvnode._core.shared.meters cimport meter_now_ns
 from kvnode._core.shared.request_meters cimport meter_range, meter_ranges, meter_response
@@ -49,8 +47,16 @@ cdef class ReadQueue:
     `message_bytes_max` is sent; the default is grpc-go's.
     """
 
-    def __cinit__(self, ResponseWriters writers not None, Admission admission not None, *, member,
-                  cluster, stream_bytes, message_bytes_max=0x7fffffff):
+    def __cinit__(
+        self,
+        ResponseWriters writers not None,
+        Admission admission not None,
+        *,
+        member,
+        cluster,
+        stream_bytes,
+        message_bytes_max=0x7fffffff,
+    ):
         self.writers = writers
         self.admission = admission
         self.accounts = writers.accounts
@@ -69,15 +75,17 @@ cdef class ReadQueue:
         """Sets the Raft term in response headers."""
         self.head.raft_term = term
 
-    cdef int add_read(self, const RequestHandle *ref, int flags, const uint8_t *p,
-                      size_t n) except -1:
+    cdef int add_read(
+        self, const RequestHandle *ref, int flags, const uint8_t *p, size_t n
+    ) except -1:
         cdef Account *account = self.accounts.of(ref)
         if not account.waiting.empty() or self.accounts.full(account):
             return self.accounts.wait(ref, KIND_RANGE, flags, NULL, p, n)
         return self.enqueue(ref, flags, p, n)
 
-    cdef int enqueue(self, const RequestHandle *ref, int flags, const uint8_t *p,
-                     size_t n) except -1:
+    cdef int enqueue(
+        self, const RequestHandle *ref, int flags, const uint8_t *p, size_t n
+    ) except -1:
         cdef ReadSet *reads = &self.serial if flags & READ_SERIALIZABLE else &self.arriving
         if reads.items.empty():
             reads.since_ns = meter_now_ns()
@@ -137,9 +145,16 @@ cdef class ReadQueue:
             return 0
         cdef RequestHandle ref = item.ref
         if not self.writers.of(&ref).alive(&ref):
-            ref.account = 0      # its own may belong to another client by now
-        return self.writers.slow.note(&ref, KIND_TXN if item.flags & READ_TXN else KIND_RANGE,
-                                      body, code, size, self.longs.queued_ns, self.started_ns)
+            ref.account = 0  # its own may belong to another client by now
+        return self.writers.slow.note(
+            &ref,
+            KIND_TXN if item.flags & READ_TXN else KIND_RANGE,
+            body,
+            code,
+            size,
+            self.longs.queued_ns,
+            self.started_ns,
+        )
 
     cdef int refuse_set(self, ReadSet *reads, int code) except -1:
         self.longs.queued_ns = reads.since_ns
@@ -147,8 +162,12 @@ cdef class ReadQueue:
         for item in reads.items:
             self.note(&item, kv_slice(reads.bodies.p + item.at, item.n), code, 0)
             self.writers.of(&item.ref).refuse(&item.ref, code)
-            meter_response(KIND_TXN if item.flags & READ_TXN else KIND_RANGE, failed=True,
-                           ns=meter_now_ns() - reads.since_ns, times=1)
+            meter_response(
+                KIND_TXN if item.flags & READ_TXN else KIND_RANGE,
+                failed=True,
+                ns=meter_now_ns() - reads.since_ns,
+                times=1,
+            )
         clear_set(reads)
         return 0
 
@@ -170,8 +189,11 @@ cdef class ReadQueue:
                 continue
             account = self.accounts.of(&item.ref)
             before = work_done()
-            if (self.accounts.full(account) or self.accounts.used_allowance(account)
-                    or before >= until):
+            if (
+                self.accounts.full(account)
+                or self.accounts.used_allowance(account)
+                or before >= until
+            ):
                 self.accounts.wait(&item.ref, KIND_RANGE, item.flags, NULL, p, item.n)
                 continue
             count_work(item.n // DECODED_PER_WORK)
@@ -185,8 +207,9 @@ cdef class ReadQueue:
         clear_set(reads)
         return 0
 
-    cdef int serve_range(self, RangeReader reader, ResponseWriter writer, ReadItem *item,
-                         const uint8_t *p) except -1:
+    cdef int serve_range(
+        self, RangeReader reader, ResponseWriter writer, ReadItem *item, const uint8_t *p
+    ) except -1:
         cdef kv_buf *out
         cdef size_t base
         cdef RangeReq req
@@ -235,23 +258,36 @@ cdef class ReadQueue:
         meter_response(KIND_TXN, failed=True, ns=meter_now_ns() - self.longs.queued_ns, times=1)
         return self.writers.of(&item.ref).refuse(&item.ref, code)
 
-    cdef int serve_short(self, RangeReader reader, ResponseWriter writer, ReadItem *item,
-                         const RangeReq *req, kv_slice body) except -1:
+    cdef int serve_short(
+        self,
+        RangeReader reader,
+        ResponseWriter writer,
+        ReadItem *item,
+        const RangeReq *req,
+        kv_slice body,
+    ) except -1:
         """Answers a Range over several keys, or hands it to `longs` after its first slice."""
         cdef RangeState state
         cdef kv_buf *out = writer.open_response(&item.ref)
         cdef size_t base = out.n
         cdef int phase, rc, code
         self.head.revision = <int64_t> reader.heads.revision
-        code = range_init(&state, req, <int64_t> reader.heads.revision,
-                          <int64_t> reader.heads.compacted, &self.head, out)
+        code = range_init(
+            &state,
+            req,
+            <int64_t> reader.heads.revision,
+            <int64_t> reader.heads.compacted,
+            &self.head,
+            out,
+        )
         if code == CODE_OK:
             phase = state.phase
             state.items_bytes_max = self.longs.sort_space()
             rc = read_slice(reader, &state, out)
             if rc == RANGE_MORE:
-                self.longs.take(&item.ref, body.p, body.n, &state, phase, &self.head, out.p + base,
-                                out.n - base)
+                self.longs.take(
+                    &item.ref, body.p, body.n, &state, phase, &self.head, out.p + base, out.n - base
+                )
                 return writer.undo_response(&item.ref)
             range_free(&state)
             code = read_code(rc)

@@ -16,17 +16,25 @@ cdef inline Call call_of(const RequestHandle *ref) noexcept:
 cdef class ResponseWriter:
     cdef uint32_t number
     cdef MemoryAccounts accounts
-    cdef Calls calls       # set if the requests are gRPC calls, which can be answered in chunks
+    cdef Calls calls  # set if the requests are gRPC calls, which can be answered in chunks
 
-    cdef inline RequestHandle handle(self, uint32_t conn, uint32_t generation, uint32_t id,
-                                     uint32_t size, uint32_t account, uint32_t user) noexcept:
+    cdef inline RequestHandle handle(
+        self,
+        uint32_t conn,
+        uint32_t generation,
+        uint32_t id,
+        uint32_t size,
+        uint32_t account,
+        uint32_t user,
+    ) noexcept:
         return RequestHandle(self.number, account, conn, generation, id, size, 0, user, 0)
 
     # Whether the client is still waiting for the response.
     cdef bint alive(self, const RequestHandle *ref) noexcept
     # Queues the response. Each request gets exactly one, unless its client is gone.
-    cdef int respond(self, const RequestHandle *ref, int code, int state, const uint8_t *p,
-                     size_t n) except -1
+    cdef int respond(
+        self, const RequestHandle *ref, int code, int state, const uint8_t *p, size_t n
+    ) except -1
     cdef int refuse(self, const RequestHandle *ref, int code, bytes detail=*) except -1
     # Returns a buffer to append the response to. Then call close_response, which discards the body
     # unless `code` is 0, or undo_response to answer later.

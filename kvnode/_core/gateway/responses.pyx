@@ -19,8 +19,9 @@ cdef class ResponseWriter:
     cdef bint alive(self, const RequestHandle *ref) noexcept:
         return False
 
-    cdef int respond(self, const RequestHandle *ref, int code, int state, const uint8_t *p,
-                     size_t n) except -1:
+    cdef int respond(
+        self, const RequestHandle *ref, int code, int state, const uint8_t *p, size_t n
+    ) except -1:
         raise NotImplementedError
 
     cdef kv_buf *open_response(self, const RequestHandle *ref) except NULL:
@@ -87,8 +88,9 @@ cdef class OwnResponses(ResponseWriter):
         kv_buf_trim(&self.body, 1 << 20)
         return 0
 
-    cdef int respond(self, const RequestHandle *ref, int code, int state, const uint8_t *p,
-                     size_t n) except -1:
+    cdef int respond(
+        self, const RequestHandle *ref, int code, int state, const uint8_t *p, size_t n
+    ) except -1:
         self.responses.append((ref.id, code, p[:n]))
         return 0
 

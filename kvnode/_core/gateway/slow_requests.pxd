@@ -10,8 +10,8 @@ cdef class SlowRequests:
     cdef MemoryAccounts accounts
     cdef uint64_t threshold_ns
     cdef object report
-    cdef public uint64_t room      # how many more are reported
-    cdef public uint64_t missed    # those that found no room
+    cdef public uint64_t room  # how many more are reported
+    cdef public uint64_t missed  # those that found no room
 
     # Whether to call `note` for a request that is answered at `now_ns`.
     cdef inline bint wants(self, const RequestHandle *ref, uint64_t now_ns) noexcept:
@@ -22,5 +22,13 @@ cdef class SlowRequests:
         return self.room != 0
 
     # It was proposed or queued at `queued_ns`. A read began at `started_ns`; a write passes 0.
-    cdef int note(self, const RequestHandle *ref, int kind, kv_slice body, int code,
-                  uint64_t response_bytes, uint64_t queued_ns, uint64_t started_ns) except -1
+    cdef int note(
+        self,
+        const RequestHandle *ref,
+        int kind,
+        kv_slice body,
+        int code,
+        uint64_t response_bytes,
+        uint64_t queued_ns,
+        uint64_t started_ns,
+    ) except -1

@@ -15,7 +15,7 @@ from kvnode._core.bytes.slices cimport bytes_of
 from kvnode._core.shared.meters cimport meter_now_ns
 
 cdef enum:
-    NUMBERS = 65               # a Compare's range_end has the number 64
+    NUMBERS = 65  # a Compare's range_end has the number 64
     FIELDS_MAX = 200_000
 
 
@@ -39,9 +39,15 @@ def outline(message):
             first[n] = first[n] if counts[n] else fields.data
             last[n] = fields.data
             counts[n] += 1
-    return {n: (counts[n], message[first[n].p - start:][:first[n].n],
-                message[last[n].p - start:][:last[n].n])
-            for n in range(1, NUMBERS) if counts[n]}
+    return {
+        n: (
+            counts[n],
+            message[first[n].p - start :][: first[n].n],
+            message[last[n].p - start :][: last[n].n],
+        )
+        for n in range(1, NUMBERS)
+        if counts[n]
+    }
 
 
 cdef class SlowRequests:
@@ -60,11 +66,23 @@ cdef class SlowRequests:
         self.threshold_ns = min(threshold_us, INT64_MAX // 1000) * 1000
         self.report = report
 
-    cdef int note(self, const RequestHandle *ref, int kind, kv_slice body, int code,
-                  uint64_t response_bytes, uint64_t queued_ns, uint64_t started_ns) except -1:
+    cdef int note(
+        self,
+        const RequestHandle *ref,
+        int kind,
+        kv_slice body,
+        int code,
+        uint64_t response_bytes,
+        uint64_t queued_ns,
+        uint64_t started_ns,
+    ) except -1:
         cdef Account *account = self.accounts.of(ref)
         cdef uint64_t ended_us = meter_now_ns() // 1000
-        times = (ref.arrived_us, max(ref.arrived_us, queued_ns // 1000),
-                 started_ns // 1000 or ended_us, ended_us)
+        times = (
+            ref.arrived_us,
+            max(ref.arrived_us, queued_ns // 1000),
+            started_ns // 1000 or ended_us,
+            ended_us,
+        )
         self.report(kind, bytes_of(body), code, response_bytes, client_of(account, ref.user), times)
         return 0

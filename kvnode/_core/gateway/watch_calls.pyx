@@ -23,7 +23,11 @@ from libcpp.list cimport list as linked_list
 from kvnode._core.bytes.buf cimport kv_buf_trim, kv_load_u32, kv_put_bytes, kv_put_u32
 from kvnode._core.bytes.slices cimport slice_of
 from kvnode._core.codec.watch_messages cimport (
-    WATCH_CANCEL, WATCH_CREATE, WATCH_PROGRESS, WatchReq, decode_watch,
+    WATCH_CANCEL,
+    WATCH_CREATE,
+    WATCH_PROGRESS,
+    WatchReq,
+    decode_watch,
 )
 from kvnode._core.admission.admission cimport Admission
 from kvnode._core.http2.calls cimport Call, Calls, Methods
@@ -35,7 +39,7 @@ from kvnode._core.watch.watch_hub cimport WatchHub
 from kvnode.base.codes import STATUS
 
 cdef enum:
-    TURN_REQUESTS = 2048         # per turn, over all streams: about 1.5 ms
+    TURN_REQUESTS = 2048  # per turn, over all streams: about 1.5 ms
 
 
 cdef bytes reason_of(int code):
@@ -51,13 +55,14 @@ cdef class WatchCalls(Methods):
     cdef readonly WatchHub hub
     cdef Calls calls
     cdef Admission admission
-    cdef uint64_t epoch                  # the auth epoch in which permissions were last checked
-    cdef linked_list[Stream *] ready     # streams that need the next turn
-    cdef set progress_requests           # the call numbers of streams with an unanswered one
+    cdef uint64_t epoch  # the auth epoch in which permissions were last checked
+    cdef linked_list[Stream *] ready  # streams that need the next turn
+    cdef set progress_requests  # the call numbers of streams with an unanswered one
     cdef size_t inbox_max
 
-    def __cinit__(self, WatchHub hub not None, Admission admission=None, *,
-                  size_t inbox_max=1 << 22):
+    def __cinit__(
+        self, WatchHub hub not None, Admission admission=None, *, size_t inbox_max=1 << 22
+    ):
         self.hub = hub
         self.admission = Admission() if admission is None else admission
         self.calls = hub.calls
@@ -105,7 +110,7 @@ cdef class WatchCalls(Methods):
 
     def finish_all(self, int status, bytes text not None):
         """Ends every stream with this gRPC status."""
-        streams = self.hub.streams       # a copy
+        streams = self.hub.streams  # a copy
         for entry in streams:
             self.calls.finish(entry.second.call, status, text)
             self.close(entry.second)
@@ -167,7 +172,7 @@ cdef class WatchCalls(Methods):
         cdef Stream *stream = self.find(call)
         if stream != NULL:
             self.hub.resume(stream)
-            self.mark_ready(stream)           # even without requests, its watchers need a turn
+            self.mark_ready(stream)  # even without requests, its watchers need a turn
         return 0
 
     # --- requests -------------------------------------------------------------------------------
@@ -178,7 +183,7 @@ cdef class WatchCalls(Methods):
         cdef uint32_t n
         while stream.inbox_at < stream.inbox.n and budget > 0:
             if self.calls.space(stream.call) <= 0:
-                return budget            # on_space marks it ready again
+                return budget  # on_space marks it ready again
             n = kv_load_u32(stream.inbox.p + stream.inbox_at)
             decode_watch(stream.inbox.p + stream.inbox_at + 4, n, &request)
             self.respond(stream, &request)
@@ -198,8 +203,15 @@ cdef class WatchCalls(Methods):
             return self.on_create(stream, request)
         if request.kind == WATCH_CANCEL:
             if hub.cancel(stream, request.watch_id):
-                hub.control(stream, hub.revision, request.watch_id, created=False, canceled=True,
-                            compact_revision=0, reason=b"")
+                hub.control(
+                    stream,
+                    hub.revision,
+                    request.watch_id,
+                    created=False,
+                    canceled=True,
+                    compact_revision=0,
+                    reason=b"",
+                )
         elif request.kind == WATCH_PROGRESS:
             self.progress_requests.add(stream.call.number)
         return 0
@@ -214,12 +226,23 @@ cdef class WatchCalls(Methods):
                 watcher = entry.second
                 if watcher.state == DEAD:
                     continue
-                code = self.admission.read(hub.reader, self.calls.user(watcher.stream.call),
-                                           watcher.node.key, watcher.node.end)
+                code = self.admission.read(
+                    hub.reader,
+                    self.calls.user(watcher.stream.call),
+                    watcher.node.key,
+                    watcher.node.end,
+                )
                 if code:
                     hub.kill(watcher)
-                    hub.control(watcher.stream, hub.revision, watcher.id, created=False,
-                                canceled=True, compact_revision=0, reason=reason_of(code))
+                    hub.control(
+                        watcher.stream,
+                        hub.revision,
+                        watcher.id,
+                        created=False,
+                        canceled=True,
+                        compact_revision=0,
+                        reason=reason_of(code),
+                    )
         return 0
 
     cdef int on_create(self, Stream *stream, WatchReq *request) except -1:
@@ -230,11 +253,26 @@ cdef class WatchCalls(Methods):
         if request.start_revision < 0:
             error = b"etcdserver: mvcc: required revision has been compacted"
         else:
-            code = self.admission.read(hub.reader, self.calls.user(stream.call), request.key,
-                                       request.range_end)
+            code = self.admission.read(
+                hub.reader, self.calls.user(stream.call), request.key, request.range_end
+            )
             error = reason_of(code) if code else hub.create(stream, request)
         if error is not None:
-            return hub.control(stream, hub.revision, id=-1, created=True, canceled=True,
-                               compact_revision=0, reason=error)
-        return hub.control(stream, hub.revision, request.watch_id, created=True, canceled=False,
-                           compact_revision=0, reason=b"")
+            return hub.control(
+                stream,
+                hub.revision,
+                id=-1,
+                created=True,
+                canceled=True,
+                compact_revision=0,
+                reason=error,
+            )
+        return hub.control(
+            stream,
+            hub.revision,
+            request.watch_id,
+            created=True,
+            canceled=False,
+            compact_revision=0,
+            reason=b"",
+        )

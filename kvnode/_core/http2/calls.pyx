@@ -85,10 +85,13 @@ cdef class Calls:
         if code == CODE_OK:
             return self.finish(call, GRPC_OK, b"")
         status, text = status_of(code)
-        if code == CODE_MALFORMED:       # grpc-go's texts
+        if code == CODE_MALFORMED:  # grpc-go's texts
             status = GRPC_INTERNAL
-            text = (b"grpc: failed to unmarshal the received message" if streaming
-                    else b"grpc: error unmarshalling request")
+            text = (
+                b"grpc: failed to unmarshal the received message"
+                if streaming
+                else b"grpc: error unmarshalling request"
+            )
             text += b": proto: cannot parse invalid wire-format data"
         return self.finish(call, status, text)
 

@@ -34,20 +34,37 @@ from libcpp.set cimport set as ordered_set
 from libcpp.vector cimport vector
 
 from kvnode._core.bytes.buf cimport (
-    kv_buf, kv_buf_clear, kv_buf_free, kv_buf_grow, kv_buf_trim, kv_put_bytes, kv_slice,
+    kv_buf,
+    kv_buf_clear,
+    kv_buf_free,
+    kv_buf_grow,
+    kv_buf_trim,
+    kv_put_bytes,
+    kv_slice,
     kv_slice_cmp,
 )
 from kvnode._core.bytes.slices cimport bytes_of, slice_of
 from kvnode._core.admission.memory_accounts cimport Account, MemoryAccounts, Holder
 from kvnode._core.http2.calls cimport (
-    GRPC_CODES, GRPC_DEADLINE_EXCEEDED, GRPC_INTERNAL, GRPC_INVALID_ARGUMENT,
-    GRPC_UNIMPLEMENTED, GRPC_UNKNOWN,
+    GRPC_CODES,
+    GRPC_DEADLINE_EXCEEDED,
+    GRPC_INTERNAL,
+    GRPC_INVALID_ARGUMENT,
+    GRPC_UNIMPLEMENTED,
+    GRPC_UNKNOWN,
 )
 from kvnode._core.http2.header_fields cimport is_base64, parse_timeout, starts_with, static_field
 from kvnode._core.http2.nghttp2 cimport *
 from kvnode._core.http2.python_calls cimport PythonStreams
 from kvnode._core.http2.streams cimport (
-    RESERVE_BYTES, Route, Stream, add_metadata, equals, is_open, metadata_of, missing_input,
+    RESERVE_BYTES,
+    Route,
+    Stream,
+    add_metadata,
+    equals,
+    is_open,
+    metadata_of,
+    missing_input,
 )
 from kvnode._core.shared.work cimport QUEUE_WORK, work_done
 
@@ -70,38 +87,54 @@ cdef extern from *:
 cdef enum:
     FRAME_HEADER_BYTES = 9
     READ_BYTES = 262144
-    PIECE_BYTES = 2048             # the work is checked after this much input
-    SHORT_READ_BYTES = 16384       # for a connection that may have to pause
-    LARGE_HEADERS_BYTES = 4096     # HPACK fits thousands of these into one read
-    PING_BYTES = 30                # grpc-go sends a WINDOW_UPDATE and a PING after each response
+    PIECE_BYTES = 2048  # the work is checked after this much input
+    SHORT_READ_BYTES = 16384  # for a connection that may have to pause
+    LARGE_HEADERS_BYTES = 4096  # HPACK fits thousands of these into one read
+    PING_BYTES = 30  # grpc-go sends a WINDOW_UPDATE and a PING after each response
     WRITE_BYTES = 262144
     SCRATCH_KEEP = 1048576
     STREAM_WINDOW = 1048576
     NARROW_WINDOW = 2048
     CONN_WINDOW = 8388608
-    CONN_WINDOW_PART = 8           # of a client's memory, if that is less
+    CONN_WINDOW_PART = 8  # of a client's memory, if that is less
     RESETS_BURST = 2000
     RESETS_PER_SECOND = 200
     USELESS_FRAMES_MAX = 10000
     REFUSALS_MAX = 100
     STRIKES_MAX = 2
-    READ_US = 2000                 # a connection is read for this long, then the others
+    READ_US = 2000  # a connection is read for this long, then the others
     LINGER_US = 1000000
     SWEEP_US = 400000
     IDLE_PING_US = 7200000000
 
 cdef const char **STATUS_TEXT = [
-    b"0", b"1", b"2", b"3", b"4", b"5", b"6", b"7", b"8", b"9", b"10", b"11", b"12", b"13", b"14",
-    b"15", b"16"]
+    b"0",
+    b"1",
+    b"2",
+    b"3",
+    b"4",
+    b"5",
+    b"6",
+    b"7",
+    b"8",
+    b"9",
+    b"10",
+    b"11",
+    b"12",
+    b"13",
+    b"14",
+    b"15",
+    b"16",
+]
 
 # The findings from a request's headers. A connection receives one header block at a time.
 cdef struct Headers:
-    Stream *stream             # NULL between requests
-    size_t size                # of the header list, as HTTP/2 counts it
+    Stream *stream  # NULL between requests
+    size_t size  # of the header list, as HTTP/2 counts it
     bint is_post
     bint is_grpc
     bint malformed
-    int64_t timeout_us         # -1 if there is none
+    int64_t timeout_us  # -1 if there is none
 
 
 # --- nghttp2's callbacks; `user` is the Connection ------------------------------------------------
@@ -117,16 +150,25 @@ cdef int defer_error(void *user, error) noexcept:
     return NGHTTP2_ERR_CALLBACK_FAILURE
 
 
-cdef int cb_begin_headers(nghttp2_session *session, const nghttp2_frame *frame,
-                          void *user) noexcept:
+cdef int cb_begin_headers(
+    nghttp2_session *session, const nghttp2_frame *frame, void *user
+) noexcept:
     try:
         return (<Connection> user).on_headers_begin(frame)
     except BaseException as error:
         return defer_error(user, error)
 
 
-cdef int cb_header(nghttp2_session *session, const nghttp2_frame *frame, const uint8_t *name,
-                   size_t n, const uint8_t *value, size_t m, uint8_t flags, void *user) noexcept:
+cdef int cb_header(
+    nghttp2_session *session,
+    const nghttp2_frame *frame,
+    const uint8_t *name,
+    size_t n,
+    const uint8_t *value,
+    size_t m,
+    uint8_t flags,
+    void *user,
+) noexcept:
     cdef Stream *stream = (<Connection> user).headers.stream
     if stream == NULL or stream.id != frame.hd.stream_id or stream.reset:
         return 0
@@ -136,8 +178,9 @@ cdef int cb_header(nghttp2_session *session, const nghttp2_frame *frame, const u
         return defer_error(user, error)
 
 
-cdef int cb_error(nghttp2_session *session, int code, const char *text, size_t n,
-                  void *user) noexcept:
+cdef int cb_error(
+    nghttp2_session *session, int code, const char *text, size_t n, void *user
+) noexcept:
     """Explains a refusal whose client sees only PROTOCOL_ERROR. nghttp2 can't be made to accept
     this header while it validates any, and it reports the header only in this text."""
     try:
@@ -156,12 +199,18 @@ cdef int cb_frame(nghttp2_session *session, const nghttp2_frame *frame, void *us
         return defer_error(user, error)
 
 
-cdef inline int64_t event_bytes(const Stream *stream) noexcept:     # only events are not in `out`
+cdef inline int64_t event_bytes(const Stream *stream) noexcept:  # only events are not in `out`
     return 0 if stream == NULL else max(0, <int64_t> (stream.queued + stream.out_at - stream.out.n))
 
 
-cdef int cb_data(nghttp2_session *session, uint8_t flags, int32_t stream_id, const uint8_t *p,
-                 size_t n, void *user) noexcept:
+cdef int cb_data(
+    nghttp2_session *session,
+    uint8_t flags,
+    int32_t stream_id,
+    const uint8_t *p,
+    size_t n,
+    void *user,
+) noexcept:
     cdef Connection conn = <Connection> user
     cdef Stream *stream = stream_of(session, stream_id)
     nghttp2_session_consume_connection(session, n)
@@ -182,8 +231,15 @@ cdef int cb_close(nghttp2_session *session, int32_t stream_id, uint32_t code, vo
         return defer_error(user, error)
 
 
-cdef ssize_t size_data(nghttp2_session *session, int32_t stream_id, uint8_t *buf, size_t length,
-                       uint32_t *flags, nghttp2_data_source *source, void *user) noexcept:
+cdef ssize_t size_data(
+    nghttp2_session *session,
+    int32_t stream_id,
+    uint8_t *buf,
+    size_t length,
+    uint32_t *flags,
+    nghttp2_data_source *source,
+    void *user,
+) noexcept:
     """Returns the size of a stream's next DATA frame. `send_data` copies its bytes."""
     cdef Stream *stream = stream_of(session, stream_id)
     cdef nghttp2_nv trailers[2]
@@ -202,8 +258,14 @@ cdef ssize_t size_data(nghttp2_session *session, int32_t stream_id, uint8_t *buf
     return length
 
 
-cdef int send_data(nghttp2_session *session, nghttp2_frame *frame, const uint8_t *head,
-                   size_t length, nghttp2_data_source *source, void *user) noexcept:
+cdef int send_data(
+    nghttp2_session *session,
+    nghttp2_frame *frame,
+    const uint8_t *head,
+    size_t length,
+    nghttp2_data_source *source,
+    void *user,
+) noexcept:
     cdef Connection conn = <Connection> user
     cdef Stream *stream = stream_of(session, frame.hd.stream_id)
     if conn.http2.scratch.n >= WRITE_BYTES:
@@ -268,28 +330,35 @@ cdef size_t fill_trailers(nghttp2_nv *fields, Stream *stream) noexcept:
 cdef class Http2(PythonStreams):
     """All HTTP/2 connections of a gateway."""
 
-    cdef dict conns                    # the open Connections, as keys
-    cdef list dirty                    # connections that may have output
-    cdef list backlog                  # connections with unread input; the first is next
-    cdef uint64_t input_work           # since the last flush
-    cdef kv_buf scratch                # the bytes of the next write
-    cdef readonly bytearray buffer     # all connections read into this
+    cdef dict conns  # the open Connections, as keys
+    cdef list dirty  # connections that may have output
+    cdef list backlog  # connections with unread input; the first is next
+    cdef uint64_t input_work  # since the last flush
+    cdef kv_buf scratch  # the bytes of the next write
+    cdef readonly bytearray buffer  # all connections read into this
     cdef readonly object short_buffer  # its first SHORT_READ_BYTES
     cdef uint32_t max_streams
     cdef uint32_t header_bytes_max
     cdef uint64_t ping_min_us
     cdef uint64_t ping_interval_us
     cdef uint64_t ping_timeout_us
-    cdef readonly uint64_t goaways     # clients disconnected for misbehaving
+    cdef readonly uint64_t goaways  # clients disconnected for misbehaving
     cdef bint draining
-    cdef readonly bint reading         # input is being processed, and on_work will follow
-    cdef public object on_unblocked        # called instead of on_work after on_space upcalls
+    cdef readonly bint reading  # input is being processed, and on_work will follow
+    cdef public object on_unblocked  # called instead of on_work after on_space upcalls
     cdef uint64_t swept_us
     cdef uint64_t flushes
 
-    def __cinit__(self, *, uint64_t max_streams=0xffffffff, uint32_t header_bytes_max=65536,
-                  uint64_t ping_min_us=5000000, uint64_t ping_interval_us=7200000000,
-                  uint64_t ping_timeout_us=20000000, **_):
+    def __cinit__(
+        self,
+        *,
+        uint64_t max_streams=0xffffffff,
+        uint32_t header_bytes_max=65536,
+        uint64_t ping_min_us=5000000,
+        uint64_t ping_interval_us=7200000000,
+        uint64_t ping_timeout_us=20000000,
+        **_,
+    ):
         self.max_streams = <uint32_t> min(max_streams, 0xffffffff)
         self.header_bytes_max = header_bytes_max
         self.ping_min_us = ping_min_us
@@ -399,28 +468,28 @@ cdef class Connection:
     """
 
     cdef Http2 http2
-    cdef nghttp2_session *session      # NULL once the connection is lost
+    cdef nghttp2_session *session  # NULL once the connection is lost
     cdef object transport
     cdef bytes name
     cdef readonly object peer
     cdef bint web
     cdef Holder holder
     cdef Account *account
-    cdef Stream *streams               # the first of a linked list
-    cdef object error                  # raised in a callback
-    cdef bytes unread                  # input that waits for a turn, or None
-    cdef bint dirty                    # in Http2.dirty
+    cdef Stream *streams  # the first of a linked list
+    cdef object error  # raised in a callback
+    cdef bytes unread  # input that waits for a turn, or None
+    cdef bint dirty  # in Http2.dirty
     cdef bint write_paused
     cdef bint read_paused
-    cdef bint closing                  # further input is ignored
-    cdef bint goaway_sent              # the final GOAWAY of a shutdown
-    cdef uint64_t full_flush           # the last flush in which it wrote WRITE_BYTES
-    cdef uint64_t read_us              # when input last arrived
-    cdef uint64_t reading_us           # spent on its input since the last flush
-    cdef uint64_t ping_sent_us         # when our unanswered ping was sent, or 0
-    cdef uint64_t close_us             # when lingering ends, or 0
+    cdef bint closing  # further input is ignored
+    cdef bint goaway_sent  # the final GOAWAY of a shutdown
+    cdef uint64_t full_flush  # the last flush in which it wrote WRITE_BYTES
+    cdef uint64_t read_us  # when input last arrived
+    cdef uint64_t reading_us  # spent on its input since the last flush
+    cdef uint64_t ping_sent_us  # when our unanswered ping was sent, or 0
+    cdef uint64_t close_us  # when lingering ends, or 0
     # Flow control (invariant 5).
-    cdef int64_t reserved              # the sum over its streams
+    cdef int64_t reserved  # the sum over its streams
     cdef ordered_set[int32_t] wanting  # the ids of the streams that wait for a reservation
     cdef bint narrow
     # Flood protection.
@@ -429,9 +498,9 @@ cdef class Connection:
     cdef bint sent_since_ping
     cdef int64_t resets_left
     cdef uint64_t resets_us
-    cdef uint32_t useless_frames       # since the last message
-    cdef uint32_t refusals             # since it last used less than half of its limit
-    cdef Stream *excused               # its events refuse no call (invariant 3); or NULL
+    cdef uint32_t useless_frames  # since the last message
+    cdef uint32_t refusals  # since it last used less than half of its limit
+    cdef Stream *excused  # its events refuse no call (invariant 3); or NULL
     # The request whose headers are arriving. The three texts are empty for a valid gRPC call.
     cdef Headers headers
     cdef bytes fault
@@ -441,8 +510,15 @@ cdef class Connection:
     cdef bytes last_path
     cdef Route *last_route
 
-    def __cinit__(self, Http2 http2 not None, transport, bint web=False, bytes name not None=b"",
-                  peer=None, bytes author not None=b""):
+    def __cinit__(
+        self,
+        Http2 http2 not None,
+        transport,
+        bint web=False,
+        bytes name not None=b"",
+        peer=None,
+        bytes author not None=b"",
+    ):
         cdef nghttp2_settings_entry[3] settings = [
             nghttp2_settings_entry(NGHTTP2_SETTINGS_INITIAL_WINDOW_SIZE, STREAM_WINDOW),
             nghttp2_settings_entry(NGHTTP2_SETTINGS_MAX_HEADER_LIST_SIZE, http2.header_bytes_max),
@@ -458,7 +534,8 @@ cdef class Connection:
         if nghttp2_session_server_new2(&self.session, callbacks, <void *> self, option):
             raise MemoryError
         self.holder = Holder(
-            http2.accounts, transport.abort, TLS_CONNECTION_BYTES if web else CONNECTION_BYTES)
+            http2.accounts, transport.abort, TLS_CONNECTION_BYTES if web else CONNECTION_BYTES
+        )
         self.holder.author = author
         self.holder.set_peer(peer)
         self.account = self.holder.account
@@ -552,7 +629,7 @@ cdef class Connection:
             self.holder.add(n)
         elif may_be_ping and not self.dirty:
             if nghttp2_session_get_last_proc_stream_id(self.session) == last_id:
-                return self.write_output()       # no call has started, so no turn is needed
+                return self.write_output()  # no call has started, so no turn is needed
         self.reading_us += http2.now() - self.read_us
         http2.accounts.check()
         self.throttle()
@@ -580,9 +657,12 @@ cdef class Connection:
         """Pauses or resumes reading (invariants 3 and 5)."""
         if self.session == NULL:
             return 0
-        cdef bint pause = (self.http2.accounts.overloaded or self.reading_us > READ_US
-                           or self.unread is not None
-                           or (self.write_paused and self.uses_half_of_limit()))
+        cdef bint pause = (
+            self.http2.accounts.overloaded
+            or self.reading_us > READ_US
+            or self.unread is not None
+            or (self.write_paused and self.uses_half_of_limit())
+        )
         if self.reserved > SHORT_READ_BYTES:
             pause = pause or self.holder.must_wait((<object> self).throttle)
         elif self.wanting.empty():
@@ -596,8 +676,11 @@ cdef class Connection:
 
     cdef int on_headers_begin(self, const nghttp2_frame *frame) except -1:
         self.headers.stream = NULL
-        if (self.closing or frame.hd.type != NGHTTP2_HEADERS
-                or frame.headers.cat != NGHTTP2_HCAT_REQUEST):
+        if (
+            self.closing
+            or frame.hd.type != NGHTTP2_HEADERS
+            or frame.headers.cat != NGHTTP2_HCAT_REQUEST
+        ):
             return 0
         cdef Stream *stream = self.http2.new_stream(self.account)
         stream.id = frame.hd.stream_id
@@ -609,7 +692,8 @@ cdef class Connection:
             stream.next.link = &stream.next
         self.streams = stream
         self.headers = Headers(
-            stream=stream, size=0, is_post=False, is_grpc=False, malformed=False, timeout_us=-1)
+            stream=stream, size=0, is_post=False, is_grpc=False, malformed=False, timeout_us=-1
+        )
         self.fault = self.bad_content_type = self.bad_encoding = b""
         nghttp2_session_set_stream_user_data(self.session, stream.id, stream)
         return 0
@@ -641,7 +725,8 @@ cdef class Connection:
             if not self.headers.is_post:
                 add_metadata(stream, name, value)
                 self.note_fault(
-                    b'Received a HEADERS frame with :method "%s" which should be POST', value)
+                    b'Received a HEADERS frame with :method "%s" which should be POST', value
+                )
         return 0
 
     cdef int on_header(self, Stream *stream, kv_slice name, kv_slice value) except -1:
@@ -652,12 +737,13 @@ cdef class Connection:
         if name.p[0] == c':':
             return self.on_pseudo_header(stream, name, value)
         if stream.route == NULL:
-            add_metadata(stream, name, value)         # a web request needs all of its headers
+            add_metadata(stream, name, value)  # a web request needs all of its headers
             if equals(name, b"content-length"):  # nghttp2 has checked that it is a number
                 stream.body_end = min(int(bytes_of(value)[-18:]), 2 * self.http2.max_message_bytes)
         if equals(name, b"content-type"):
             headers.is_grpc = starts_with(value, b"application/grpc") and (
-                value.n == 16 or value.p[16] in b"+;")
+                value.n == 16 or value.p[16] in b"+;"
+            )
             if not headers.is_grpc:
                 self.bad_content_type = bytes_of(value)
         elif equals(name, b"grpc-timeout"):
@@ -669,8 +755,11 @@ cdef class Connection:
             stream.gzip = equals(value, b"gzip")
             is_known = stream.gzip or equals(value, b"identity")
             self.bad_encoding = b"" if is_known else bytes_of(value)
-        elif (name.n > 4 and equals(kv_slice(name.p + name.n - 4, 4), b"-bin")
-              and not is_base64(value)):
+        elif (
+            name.n > 4
+            and equals(kv_slice(name.p + name.n - 4, 4), b"-bin")
+            and not is_base64(value)
+        ):
             headers.malformed = True
             self.note_fault(b'malformed binary metadata "%s"', value)
         elif not (name.n > 5 and starts_with(name, b"grpc-") or equals(name, b"te")):
@@ -688,7 +777,7 @@ cdef class Connection:
         cdef Headers *headers = &self.headers
         headers.stream = NULL
         if stream.reset or self.closing:
-            stream.reset = True                       # the rest of the request must be ignored too
+            stream.reset = True  # the rest of the request must be ignored too
             return 0
         http2.charge(stream.call, headers.size)
         if headers.size > LARGE_HEADERS_BYTES:
@@ -700,8 +789,11 @@ cdef class Connection:
             return http2.open_call(stream)
         if not headers.is_grpc:
             stream.http_status = b"415"
-            return http2.refuse(stream, GRPC_INVALID_ARGUMENT,
-                                b'invalid gRPC request content-type "%s"' % self.bad_content_type)
+            return http2.refuse(
+                stream,
+                GRPC_INVALID_ARGUMENT,
+                b'invalid gRPC request content-type "%s"' % self.bad_content_type,
+            )
         if headers.malformed or not headers.is_post:
             stream.http_status = <const char *>b"400" if headers.malformed else <const char *>b"405"
             return http2.refuse(stream, GRPC_INTERNAL, self.fault)
@@ -710,8 +802,11 @@ cdef class Connection:
         if stream.route == NULL:
             return http2.refuse_unknown(stream, dict(metadata_of(stream)).get(b":path", b""))
         if self.bad_encoding:
-            return http2.refuse(stream, GRPC_UNIMPLEMENTED, b'grpc: Decompressor is not installed '
-                                b'for grpc-encoding "%s"' % self.bad_encoding)
+            return http2.refuse(
+                stream,
+                GRPC_UNIMPLEMENTED,
+                b'grpc: Decompressor is not installed for grpc-encoding "%s"' % self.bad_encoding,
+            )
         if not self.uses_half_of_limit():
             self.refusals = 0
         if headers.timeout_us > 0:
@@ -752,7 +847,7 @@ cdef class Connection:
     cdef int extend_window(self, Stream *stream) except -1:
         """Lets the client continue after a DATA frame, or makes the stream wait."""
         if stream.received < stream.granted:
-            return 0                             # inside a reserved message
+            return 0  # inside a reserved message
         self.end_reservation(stream)
         if missing_input(stream) > NARROW_WINDOW:
             stream.wants_window = True
@@ -764,7 +859,8 @@ cdef class Connection:
 
     cdef void grant(self, Stream *stream, int64_t position) noexcept:
         nghttp2_submit_window_update(
-            self.session, NGHTTP2_FLAG_NONE, stream.id, <int32_t> (position - stream.granted))
+            self.session, NGHTTP2_FLAG_NONE, stream.id, <int32_t> (position - stream.granted)
+        )
         stream.granted = position
 
     cdef void end_reservation(self, Stream *stream) noexcept:
@@ -778,8 +874,9 @@ cdef class Connection:
         """Reserves the messages of the oldest waiting streams, and sets the others' windows."""
         cdef MemoryAccounts accounts = self.http2.accounts
         cdef int64_t most = 0 if accounts.congested() else accounts.one_max // 4
-        cdef bint backlog = (not self.account.waiting.empty()
-                             and self.account.in_bytes > accounts.one_max // 4)
+        cdef bint backlog = (
+            not self.account.waiting.empty() and self.account.in_bytes > accounts.one_max // 4
+        )
         cdef nghttp2_settings_entry window
         while not self.wanting.empty() and self.reserved <= most and not backlog:
             stream = stream_of(self.session, dereference(self.wanting.begin()))
@@ -790,8 +887,10 @@ cdef class Connection:
                 self.grant(stream, stream.received + missing_input(stream))
         if self.narrow != (backlog or not self.wanting.empty()):
             self.narrow = not self.narrow
-            window = nghttp2_settings_entry(NGHTTP2_SETTINGS_INITIAL_WINDOW_SIZE,
-                                            NARROW_WINDOW if self.narrow else STREAM_WINDOW)
+            window = nghttp2_settings_entry(
+                NGHTTP2_SETTINGS_INITIAL_WINDOW_SIZE,
+                NARROW_WINDOW if self.narrow else STREAM_WINDOW,
+            )
             nghttp2_submit_settings(self.session, NGHTTP2_FLAG_NONE, &window, 1)
 
     # --- flood protection -------------------------------------------------------------------------
@@ -879,7 +978,8 @@ cdef class Connection:
                 nghttp2_submit_response(self.session, stream.id, fields, 2, &provider)
             elif stream.finished:
                 nghttp2_submit_response(
-                    self.session, stream.id, fields, 2 + fill_trailers(&fields[2], stream), NULL)
+                    self.session, stream.id, fields, 2 + fill_trailers(&fields[2], stream), NULL
+                )
             else:
                 return 0
             stream.submitted = True
@@ -935,9 +1035,12 @@ cdef class Connection:
         if out.n >= WRITE_BYTES:
             self.full_flush = self.http2.flushes
             self.mark_dirty()
-        elif not (self.closing or nghttp2_session_want_read(self.session)
-                  or nghttp2_session_want_write(self.session)):
-            self.close()                         # the final GOAWAY is written and no call is left
+        elif not (
+            self.closing
+            or nghttp2_session_want_read(self.session)
+            or nghttp2_session_want_write(self.session)
+        ):
+            self.close()  # the final GOAWAY is written and no call is left
         return 0
 
     cdef void unblock_streams(self) noexcept:
@@ -983,13 +1086,13 @@ cdef class Connection:
 
     cdef int check_timers(self, uint64_t now) except -1:
         if self.narrow:
-            self.mark_dirty()                    # a reservation may have become possible
+            self.mark_dirty()  # a reservation may have become possible
         if self.close_us and now >= self.close_us:
             self.close_us = 0
             if self.closing:
-                self.transport.abort()           # close() would wait for the client to read
+                self.transport.abort()  # close() would wait for the client to read
             else:
-                self.finish_shutdown()           # even if the ping was never acknowledged
+                self.finish_shutdown()  # even if the ping was never acknowledged
         elif self.ping_sent_us:
             if 0 < self.http2.ping_timeout_us <= now - self.ping_sent_us:
                 self.close()

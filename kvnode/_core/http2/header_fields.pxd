@@ -5,14 +5,21 @@ from libc.string cimport strlen
 
 from kvnode._core.bytes.buf cimport kv_slice
 from kvnode._core.http2.nghttp2 cimport (
-    NGHTTP2_NV_FLAG_NO_COPY_NAME, NGHTTP2_NV_FLAG_NO_COPY_VALUE, nghttp2_nv,
+    NGHTTP2_NV_FLAG_NO_COPY_NAME,
+    NGHTTP2_NV_FLAG_NO_COPY_VALUE,
+    nghttp2_nv,
 )
 from kvnode._core.http2.streams cimport equals
 
 
 cdef inline nghttp2_nv static_field(const char *name, const char *value) noexcept:
-    return nghttp2_nv(<uint8_t *> name, <uint8_t *> value, strlen(name), strlen(value),
-                      NGHTTP2_NV_FLAG_NO_COPY_NAME | NGHTTP2_NV_FLAG_NO_COPY_VALUE)
+    return nghttp2_nv(
+        <uint8_t *> name,
+        <uint8_t *> value,
+        strlen(name),
+        strlen(value),
+        NGHTTP2_NV_FLAG_NO_COPY_NAME | NGHTTP2_NV_FLAG_NO_COPY_VALUE,
+    )
 
 
 cdef inline int64_t parse_timeout(kv_slice text) noexcept:

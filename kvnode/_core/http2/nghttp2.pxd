@@ -48,38 +48,57 @@ cdef extern from "<nghttp2/nghttp2.h>":
         nghttp2_data_source_read_callback read_callback
 
     ctypedef int (*nghttp2_on_frame_recv_callback)(
-        nghttp2_session *, const nghttp2_frame *, void *) noexcept
+        nghttp2_session *, const nghttp2_frame *, void *
+    ) noexcept
     ctypedef int (*nghttp2_on_data_chunk_recv_callback)(
-        nghttp2_session *, uint8_t, int32_t, const uint8_t *, size_t, void *) noexcept
+        nghttp2_session *, uint8_t, int32_t, const uint8_t *, size_t, void *
+    ) noexcept
     ctypedef int (*nghttp2_on_stream_close_callback)(
-        nghttp2_session *, int32_t, uint32_t, void *) noexcept
+        nghttp2_session *, int32_t, uint32_t, void *
+    ) noexcept
     ctypedef int (*nghttp2_on_header_callback)(
-        nghttp2_session *, const nghttp2_frame *, const uint8_t *, size_t, const uint8_t *, size_t,
-        uint8_t, void *) noexcept
+        nghttp2_session *,
+        const nghttp2_frame *,
+        const uint8_t *,
+        size_t,
+        const uint8_t *,
+        size_t,
+        uint8_t,
+        void *,
+    ) noexcept
     ctypedef int (*nghttp2_error_callback2)(
-        nghttp2_session *, int, const char *, size_t, void *) noexcept
+        nghttp2_session *, int, const char *, size_t, void *
+    ) noexcept
     ctypedef int (*nghttp2_send_data_callback)(
-        nghttp2_session *, nghttp2_frame *, const uint8_t *, size_t, nghttp2_data_source *,
-        void *) noexcept
+        nghttp2_session *, nghttp2_frame *, const uint8_t *, size_t, nghttp2_data_source *, void *
+    ) noexcept
 
     int nghttp2_session_callbacks_new(nghttp2_session_callbacks **)
     void nghttp2_session_callbacks_del(nghttp2_session_callbacks *)
     void nghttp2_session_callbacks_set_on_frame_recv_callback(
-        nghttp2_session_callbacks *, nghttp2_on_frame_recv_callback)
+        nghttp2_session_callbacks *, nghttp2_on_frame_recv_callback
+    )
     void nghttp2_session_callbacks_set_on_frame_send_callback(
-        nghttp2_session_callbacks *, nghttp2_on_frame_recv_callback)
+        nghttp2_session_callbacks *, nghttp2_on_frame_recv_callback
+    )
     void nghttp2_session_callbacks_set_on_data_chunk_recv_callback(
-        nghttp2_session_callbacks *, nghttp2_on_data_chunk_recv_callback)
+        nghttp2_session_callbacks *, nghttp2_on_data_chunk_recv_callback
+    )
     void nghttp2_session_callbacks_set_on_stream_close_callback(
-        nghttp2_session_callbacks *, nghttp2_on_stream_close_callback)
+        nghttp2_session_callbacks *, nghttp2_on_stream_close_callback
+    )
     void nghttp2_session_callbacks_set_on_begin_headers_callback(
-        nghttp2_session_callbacks *, nghttp2_on_frame_recv_callback)
+        nghttp2_session_callbacks *, nghttp2_on_frame_recv_callback
+    )
     void nghttp2_session_callbacks_set_on_header_callback(
-        nghttp2_session_callbacks *, nghttp2_on_header_callback)
+        nghttp2_session_callbacks *, nghttp2_on_header_callback
+    )
     void nghttp2_session_callbacks_set_error_callback2(
-        nghttp2_session_callbacks *, nghttp2_error_callback2)
+        nghttp2_session_callbacks *, nghttp2_error_callback2
+    )
     void nghttp2_session_callbacks_set_send_data_callback(
-        nghttp2_session_callbacks *, nghttp2_send_data_callback)
+        nghttp2_session_callbacks *, nghttp2_send_data_callback
+    )
 
     int nghttp2_option_new(nghttp2_option **)
     void nghttp2_option_del(nghttp2_option *)
@@ -88,9 +107,11 @@ cdef extern from "<nghttp2/nghttp2.h>":
     void nghttp2_option_set_max_send_header_block_length(nghttp2_option *, size_t)
 
     int nghttp2_session_server_new2(
-        nghttp2_session **, const nghttp2_session_callbacks *, void *, const nghttp2_option *)
+        nghttp2_session **, const nghttp2_session_callbacks *, void *, const nghttp2_option *
+    )
     int nghttp2_session_client_new2(
-        nghttp2_session **, const nghttp2_session_callbacks *, void *, const nghttp2_option *)
+        nghttp2_session **, const nghttp2_session_callbacks *, void *, const nghttp2_option *
+    )
     void nghttp2_session_del(nghttp2_session *)
     ssize_t nghttp2_session_mem_recv(nghttp2_session *, const uint8_t *, size_t)
     ssize_t nghttp2_session_mem_send(nghttp2_session *, const uint8_t **)
@@ -107,18 +128,24 @@ cdef extern from "<nghttp2/nghttp2.h>":
     void *nghttp2_session_get_stream_user_data(nghttp2_session *, int32_t)
     int32_t nghttp2_session_get_last_proc_stream_id(nghttp2_session *)
 
-    int nghttp2_submit_settings(
-        nghttp2_session *, uint8_t, const nghttp2_settings_entry *, size_t)
+    int nghttp2_submit_settings(nghttp2_session *, uint8_t, const nghttp2_settings_entry *, size_t)
     int32_t nghttp2_submit_request(
-        nghttp2_session *, const nghttp2_priority_spec *, const nghttp2_nv *, size_t,
-        const nghttp2_data_provider *, void *)
+        nghttp2_session *,
+        const nghttp2_priority_spec *,
+        const nghttp2_nv *,
+        size_t,
+        const nghttp2_data_provider *,
+        void *,
+    )
     int nghttp2_submit_response(
-        nghttp2_session *, int32_t, const nghttp2_nv *, size_t, const nghttp2_data_provider *)
+        nghttp2_session *, int32_t, const nghttp2_nv *, size_t, const nghttp2_data_provider *
+    )
     int nghttp2_submit_trailer(nghttp2_session *, int32_t, const nghttp2_nv *, size_t)
     int nghttp2_submit_rst_stream(nghttp2_session *, uint8_t, int32_t, uint32_t)
     int nghttp2_submit_ping(nghttp2_session *, uint8_t, const uint8_t *)
     int nghttp2_submit_goaway(
-        nghttp2_session *, uint8_t, int32_t, uint32_t, const uint8_t *, size_t)
+        nghttp2_session *, uint8_t, int32_t, uint32_t, const uint8_t *, size_t
+    )
     int nghttp2_submit_shutdown_notice(nghttp2_session *)
     const char *nghttp2_strerror(int)
 

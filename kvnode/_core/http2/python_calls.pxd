@@ -11,7 +11,7 @@ from kvnode._core.http2.streams cimport Stream, Streams
 cdef class LocalClient:
     cdef PythonStreams streams
     cdef Call call
-    cdef size_t left           # unread bytes of the current response message
+    cdef size_t left  # unread bytes of the current response message
 
     cdef Stream *start(self, PythonStreams streams, bytes path, Account *account) except? NULL
     cdef int feed(self, Stream *stream, const uint8_t *p, size_t n) except -1
@@ -22,6 +22,6 @@ cdef class LocalClient:
 
 
 cdef class PythonStreams(Streams):
-    cdef dict local_clients    # by stream number
+    cdef dict local_clients  # by stream number
 
     cdef int drain_local(self, Stream *stream) except -1

@@ -24,7 +24,7 @@ from kvnode._core.shared.work cimport WORK_PYTHON, count_work
 from kvnode._core.shared import connection_errors
 
 cdef enum:
-    HANDLER_BYTES = 4096       # the Python objects of one call
+    HANDLER_BYTES = 4096  # the Python objects of one call
 
 
 cdef dict decode_metadata(list pairs):
@@ -74,8 +74,9 @@ cdef class PythonCall:
     def author(self) -> bytes:
         """The author of the client's writes (base/authors), or b"" once the call has ended."""
         cdef Stream *stream = self.method.streams.find(self.call)
-        return (stream.account.author.data()[:stream.account.author.size()] if stream != NULL
-                else b"")
+        return (
+            stream.account.author.data()[: stream.account.author.size()] if stream != NULL else b""
+        )
 
     @property
     def peer(self):
@@ -127,7 +128,7 @@ cdef class PythonMethod(Methods):
     cdef Streams streams
     cdef str path
     cdef object handler
-    cdef dict calls            # the open PyCalls by stream number
+    cdef dict calls  # the open PyCalls by stream number
 
     def __cinit__(self, Streams streams, str path, handler):
         self.streams = streams
@@ -150,7 +151,7 @@ cdef class PythonMethod(Methods):
         if python_call is None or stream == NULL:
             return 0
         if not stream.route.client_streams:
-            self.streams.charge(call, 2 * n)     # the handler keeps the decoded request
+            self.streams.charge(call, 2 * n)  # the handler keeps the decoded request
         if self.streams.accounts.exhausted:
             return self.streams.refuse_for_memory(stream)
         return python_call.run(python_call.on_message, (p[:n],))
@@ -216,8 +217,11 @@ cdef class LocalClient:
     cdef int wake(self) except -1:
         """Makes the next flush call `drain`, unless the stream has been released."""
         cdef Stream *stream = self.streams.streams[self.call.number]
-        return (self.streams.touch(stream) if stream.used
-                and stream.call.generation == self.call.generation else 0)
+        return (
+            self.streams.touch(stream)
+            if stream.used and stream.call.generation == self.call.generation
+            else 0
+        )
 
     cdef int release(self) except -1:
         """Cancels the call if it is still open, and frees its stream."""
@@ -236,7 +240,7 @@ cdef class LocalCall(LocalClient):
     cdef object on_message
     cdef object on_end
     cdef Holder holder
-    cdef list chunks           # of the current response message
+    cdef list chunks  # of the current response message
     cdef bint paused
     cdef bint draining
     cdef readonly bint done
@@ -290,20 +294,29 @@ cdef class LocalCall(LocalClient):
             self.streams.take_output(stream, chunk, len(chunk))
             self.chunks.append(chunk)
             self.holder.add(len(chunk))
-            if (not stream.route.server_streams
-                    and self.left > <size_t> self.streams.accounts.one_max):
+            if (
+                not stream.route.server_streams
+                and self.left > <size_t> self.streams.accounts.one_max
+            ):
                 # Python would decode it in one turn, into several times its size.
                 self.cancel()
-                self.run(self.on_end, GRPC_RESOURCE_EXHAUSTED, "the response is larger than "
-                         "--max-client-bytes: read fewer keys at a time, or use gRPC")
+                self.run(
+                    self.on_end,
+                    GRPC_RESOURCE_EXHAUSTED,
+                    "the response is larger than "
+                    "--max-client-bytes: read fewer keys at a time, or use gRPC",
+                )
             elif self.left == 0:
                 message, self.chunks = b"".join(self.chunks), []
                 self.holder.add(-len(message))
                 self.run(self.on_message, message)
         if stream.finished and not self.done and not self.paused:
             self.done = True
-            self.run(self.on_end, GRPC_INTERNAL if stream.truncated else stream.status,
-                     stream.text.p[:stream.text.n].decode("utf-8", "replace"))
+            self.run(
+                self.on_end,
+                GRPC_INTERNAL if stream.truncated else stream.status,
+                stream.text.p[: stream.text.n].decode("utf-8", "replace"),
+            )
         self.draining = False
         return self.release() if self.done else 0
 
@@ -321,14 +334,29 @@ cdef class PythonStreams(Streams):
     def __cinit__(self, **_):
         self.local_clients = {}
 
-    def route_python(self, str path not None, handler, bint client_streams=False,
-                     bint server_streams=False) -> None:
+    def route_python(
+        self, str path not None, handler, bint client_streams=False, bint server_streams=False
+    ) -> None:
         """Calls `handler(PythonCall)` whenever the headers of a call to `path` have arrived."""
-        self.route(path.encode(), PythonMethod(self, path, handler), 0, client_streams,
-                   server_streams, metadata=True)
+        self.route(
+            path.encode(),
+            PythonMethod(self, path, handler),
+            0,
+            client_streams,
+            server_streams,
+            metadata=True,
+        )
 
-    def open_local(self, str path not None, on_message, on_end, dict metadata=None,
-                   uint32_t user=0, peer=None, bytes author not None=b"") -> LocalCall:
+    def open_local(
+        self,
+        str path not None,
+        on_message,
+        on_end,
+        dict metadata=None,
+        uint32_t user=0,
+        peer=None,
+        bytes author not None=b"",
+    ) -> LocalCall:
         """Calls a routed method as `user`, or as the owner of a token in `metadata`.
 
         `peer` and `author` are those of the client for which the call is made.
@@ -347,8 +375,11 @@ cdef class PythonStreams(Streams):
             stream.user = user
             for name, value in (metadata or {}).items():
                 key = name.lower().encode()
-                encoded = (binascii.b2a_base64(value, newline=False) if isinstance(value, bytes)
-                           else str(value).encode("latin-1", "replace"))
+                encoded = (
+                    binascii.b2a_base64(value, newline=False)
+                    if isinstance(value, bytes)
+                    else str(value).encode("latin-1", "replace")
+                )
                 self.on_metadata(stream, slice_of(key), slice_of(encoded))
             self.open_call(stream)
         return call

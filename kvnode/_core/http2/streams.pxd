@@ -16,73 +16,73 @@ cdef enum:
 
 # A run of a stream's output.
 cdef struct Segment:
-    Shared *shared             # NULL: the bytes are the next ones in Stream.out
-    size_t n                   # bytes left to send
+    Shared *shared  # NULL: the bytes are the next ones in Stream.out
+    size_t n  # bytes left to send
 
 cdef struct Route:
-    void *methods              # a Methods; Streams.referenced keeps it alive
-    void *path                 # a str; likewise
+    void *methods  # a Methods; Streams.referenced keeps it alive
+    void *path  # a str; likewise
     int method
     bint client_streams
     bint server_streams
     bint wants_metadata
-    bint always_open           # exempt from close_calls
-    int need                   # the permission that it requires: NEED_* of codes.pxd
-    bint raw                   # for web requests, whose bodies are not gRPC messages
-    size_t series              # in the metrics of RPCs
-    uint64_t large_bytes       # the size that its messages may have despite max_message_bytes
+    bint always_open  # exempt from close_calls
+    int need  # the permission that it requires: NEED_* of codes.pxd
+    bint raw  # for web requests, whose bodies are not gRPC messages
+    size_t series  # in the metrics of RPCs
+    uint64_t large_bytes  # the size that its messages may have despite max_message_bytes
 
 # The part of a stream that is zeroed between calls.
 cdef cppclass CallState:
-    Route *route               # NULL if the path is unknown
-    void *conn                 # the Connection; NULL for a local call
-    int32_t id                 # the HTTP/2 stream id
+    Route *route  # NULL if the path is unknown
+    void *conn  # the Connection; NULL for a local call
+    int32_t id  # the HTTP/2 stream id
     Account *account
-    int64_t charged            # bytes charged to the account besides input and output
+    int64_t charged  # bytes charged to the account besides input and output
     uint32_t user
-    void *name                 # bytes: the user that the client's certificate names; or NULL
-    bint has_token             # the token overrides the certificate
-    bint needs_leader          # the client wants an error if this member has no leader
+    void *name  # bytes: the user that the client's certificate names; or NULL
+    bint has_token  # the token overrides the certificate
+    bint needs_leader  # the client wants an error if this member has no leader
     bint gzip
     bint used
-    bint opened                # it reached open_call
-    bint half_closed           # the client has sent everything
-    bint finished              # the trailers are queued
-    bint reset                 # it was cancelled or lost its connection
-    bint truncated             # it finished inside a long message, so RST_STREAM replaces trailers
-    bint submitted             # nghttp2 has the response headers
-    bint deferred              # nghttp2 is waiting for more output
-    bint blocked               # the method is waiting for on_space
-    bint delivering            # an upcall is reading `input`
-    bint parked                # its messages are waiting for a read index (invariant 5)
-    bint in_message            # between begin_message and end_message
-    bint timed_by_method       # it is left out of take_slow
+    bint opened  # it reached open_call
+    bint half_closed  # the client has sent everything
+    bint finished  # the trailers are queued
+    bint reset  # it was cancelled or lost its connection
+    bint truncated  # it finished inside a long message, so RST_STREAM replaces trailers
+    bint submitted  # nghttp2 has the response headers
+    bint deferred  # nghttp2 is waiting for more output
+    bint blocked  # the method is waiting for on_space
+    bint delivering  # an upcall is reading `input`
+    bint parked  # its messages are waiting for a read index (invariant 5)
+    bint in_message  # between begin_message and end_message
+    bint timed_by_method  # it is left out of take_slow
     const char *http_status
     int status
-    size_t queued              # unsent bytes in all segments
-    size_t segments_at         # the first unsent segment
-    size_t out_at              # the first unsent byte in `out`
-    size_t message_at          # where begin_message started in `out`
-    uint64_t long_left         # bytes that add_long still has to supply
+    size_t queued  # unsent bytes in all segments
+    size_t segments_at  # the first unsent segment
+    size_t out_at  # the first unsent byte in `out`
+    size_t message_at  # where begin_message started in `out`
+    uint64_t long_left  # bytes that add_long still has to supply
     uint64_t started_us
     # Flow control (connection.pyx). Positions count the bytes of the request's DATA frames.
     int64_t received
-    int64_t granted            # the sum of the window updates
-    int64_t body_end           # a web request's Content-Length
-    int64_t reserved           # the size of the large message that it may complete, or 0
-    bint wants_window          # in Connection.wanting
+    int64_t granted  # the sum of the window updates
+    int64_t body_end  # a web request's Content-Length
+    int64_t reserved  # the size of the large message that it may complete, or 0
+    bint wants_window  # in Connection.wanting
 
 cdef cppclass Stream(CallState):
     Call call
-    bint touched               # in Streams.touched
-    bint unblocked             # in Streams.unblocked
-    kv_buf input               # an incomplete request message
-    kv_buf metadata            # for each pair: u32 name length, u32 value length, name, value
+    bint touched  # in Streams.touched
+    bint unblocked  # in Streams.unblocked
+    kv_buf input  # an incomplete request message
+    kv_buf metadata  # for each pair: u32 name length, u32 value length, name, value
     kv_buf out
     vector[Segment] segments
-    kv_buf text                # the status text, percent-encoded unless the call is local
-    Stream *next               # in its connection's list
-    Stream **link              # the pointer to it in that list
+    kv_buf text  # the status text, percent-encoded unless the call is local
+    Stream *next  # in its connection's list
+    Stream **link  # the pointer to it in that list
 
 
 cdef inline bint is_open(const Stream *stream) noexcept:
@@ -100,29 +100,29 @@ cdef list metadata_of(Stream *stream)
 
 
 cdef class Streams(Calls):
-    cdef vector[Stream *] streams             # by number
-    cdef vector[uint64_t] deadlines_us        # by number; dense, so that scanning it is cheap
+    cdef vector[Stream *] streams  # by number
+    cdef vector[uint64_t] deadlines_us  # by number; dense, so that scanning it is cheap
     cdef vector[Stream *] unused
-    cdef vector[Stream *] touched             # streams with new output
-    cdef vector[Stream *] unblocked           # streams that are due an on_space
+    cdef vector[Stream *] touched  # streams with new output
+    cdef vector[Stream *] unblocked  # streams that are due an on_space
     cdef deque[Route] routes
-    cdef dict route_indexes                   # by path
+    cdef dict route_indexes  # by path
     cdef Route *web_route
     cdef list referenced
     cdef readonly MemoryAccounts accounts
     cdef readonly Admission admission
-    cdef bint starved                         # a stream was limited because the gateway is crowded
+    cdef bint starved  # a stream was limited because the gateway is crowded
     cdef readonly uint64_t max_message_bytes
     cdef readonly bint leader
-    cdef int closed_status                    # new calls are refused with this status, unless 0
+    cdef int closed_status  # new calls are refused with this status, unless 0
     cdef bytes closed_text
-    cdef bint busy                            # inside nghttp2 or a flush
+    cdef bint busy  # inside nghttp2 or a flush
     cdef bint flush_requested
     cdef public object on_work
-    cdef dict parked                          # messages by (number, generation); None: half-close
+    cdef dict parked  # messages by (number, generation); None: half-close
     cdef public object on_parked
     cdef uint64_t fixed_us
-    cdef kv_buf discarded                     # receives the messages of streams that are gone
+    cdef kv_buf discarded  # receives the messages of streams that are gone
     cdef uint64_t slow_us
     cdef list slow_calls
     cdef uint64_t slow_count

@@ -26,14 +26,30 @@ from libc.string cimport memcpy, memmove, memset
 
 from kvnode._core.admission.memory_accounts cimport client_of
 from kvnode._core.bytes.buf cimport (
-    kv_buf_free, kv_buf_grow, kv_buf_trim, kv_load_be32, kv_load_u32, kv_put_bytes, kv_put_u8,
-    kv_put_u32, kv_store_be32,
+    kv_buf_free,
+    kv_buf_grow,
+    kv_buf_trim,
+    kv_load_be32,
+    kv_load_u32,
+    kv_put_bytes,
+    kv_put_u8,
+    kv_put_u32,
+    kv_store_be32,
 )
 from kvnode._core.bytes.slices cimport bytes_of, slice_of
 from kvnode._core.admission.admission cimport is_unresolved
 from kvnode._core.http2.calls cimport (
-    GRPC_CANCELLED, GRPC_CODES, GRPC_DEADLINE_EXCEEDED, GRPC_INTERNAL, GRPC_RESOURCE_EXHAUSTED,
-    GRPC_UNAVAILABLE, GRPC_UNIMPLEMENTED, GRPC_UNKNOWN, PREFIX_BYTES, shared_drop, status_of,
+    GRPC_CANCELLED,
+    GRPC_CODES,
+    GRPC_DEADLINE_EXCEEDED,
+    GRPC_INTERNAL,
+    GRPC_RESOURCE_EXHAUSTED,
+    GRPC_UNAVAILABLE,
+    GRPC_UNIMPLEMENTED,
+    GRPC_UNKNOWN,
+    PREFIX_BYTES,
+    shared_drop,
+    status_of,
 )
 from kvnode._core.shared.codes cimport NEED_NOTHING
 from kvnode._core.shared.meters cimport Counter, Histogram, meter_now_ns
@@ -45,10 +61,10 @@ from kvnode.base.codes import NEEDS, Need
 cdef enum:
     HIGH_BYTES = 524288
     LOW_BYTES = 131072
-    KEEP_BYTES = 4096              # an empty buffer up to this size is kept for reuse
-    KEEP_STREAMS = 2048            # at most this many unused streams keep their buffers
-    STREAM_BYTES = 2048            # the fixed cost of a call here, in nghttp2 and in its method
-    PARKED_BYTES = 64              # the cost of a parked message besides its bytes
+    KEEP_BYTES = 4096  # an empty buffer up to this size is kept for reuse
+    KEEP_STREAMS = 2048  # at most this many unused streams keep their buffers
+    STREAM_BYTES = 2048  # the fixed cost of a call here, in nghttp2 and in its method
+    PARKED_BYTES = 64  # the cost of a parked message besides its bytes
     SLOW_MAX = 64
 
 cdef Counter RPCS_STARTED = metrics.RPCS_STARTED
@@ -69,8 +85,11 @@ cdef int64_t missing_input(const Stream *stream) noexcept:
     """Returns the bytes that the current message or body still lacks, or 0 if that is unknown."""
     if stream.route.raw:
         return max(stream.body_end - stream.received, 0)
-    return (framed_size(stream.input.p, stream.input.n) - stream.input.n
-            if stream.input.n >= PREFIX_BYTES else 0)
+    return (
+        framed_size(stream.input.p, stream.input.n) - stream.input.n
+        if stream.input.n >= PREFIX_BYTES
+        else 0
+    )
 
 
 cdef int write_prefix(uint8_t *dst, uint64_t n) except -1:
@@ -143,8 +162,14 @@ cdef list metadata_of(Stream *stream):
 cdef class Streams(Calls):
     """The streams of a gateway. `on_work` is called when a flush is needed."""
 
-    def __cinit__(self, *, MemoryAccounts accounts=None, Admission admission=None,
-                  uint64_t max_message_bytes=2 << 20, **_):
+    def __cinit__(
+        self,
+        *,
+        MemoryAccounts accounts=None,
+        Admission admission=None,
+        uint64_t max_message_bytes=2 << 20,
+        **_,
+    ):
         self.accounts = MemoryAccounts() if accounts is None else accounts
         self.admission = Admission() if admission is None else admission
         self.max_message_bytes = max_message_bytes
@@ -170,8 +195,15 @@ cdef class Streams(Calls):
 
     # --- routes ---------------------------------------------------------------------------------
 
-    def route(self, bytes path not None, Methods methods not None, int number,
-              bint client_streams=False, bint server_streams=False, bint metadata=False) -> None:
+    def route(
+        self,
+        bytes path not None,
+        Methods methods not None,
+        int number,
+        bint client_streams=False,
+        bint server_streams=False,
+        bint metadata=False,
+    ) -> None:
         """Routes the calls of `path` ("/package.Service/Method") to `methods`."""
         cdef Route *route = self.add_route(self.find_route(path), path.decode(), methods)
         self.route_indexes.setdefault(path, self.routes.size() - 1)
@@ -206,10 +238,13 @@ cdef class Streams(Calls):
         cdef Stream *stream
         self.leader = has
         if not has and end_streams:
-            for i in range(self.streams.size()):     # an upcall may add streams
+            for i in range(self.streams.size()):  # an upcall may add streams
                 stream = self.streams[i]
-                if stream.opened and stream.needs_leader and (
-                        stream.route.client_streams or stream.route.server_streams):
+                if (
+                    stream.opened
+                    and stream.needs_leader
+                    and (stream.route.client_streams or stream.route.server_streams)
+                ):
                     self.refuse(stream, GRPC_UNAVAILABLE, b"etcdserver: no leader")
 
     def keep_open(self, paths) -> None:
@@ -231,7 +266,7 @@ cdef class Streams(Calls):
     def end_streams(self, int status, str text not None) -> None:
         """Ends the client-streaming calls, such as watches, which never end by themselves."""
         cdef Stream *stream
-        for i in range(self.streams.size()):     # an upcall may add streams
+        for i in range(self.streams.size()):  # an upcall may add streams
             stream = self.streams[i]
             if stream.opened and stream.route.client_streams and not stream.route.raw:
                 self.refuse(stream, status, text.encode())
@@ -301,7 +336,7 @@ cdef class Streams(Calls):
             stream.needs_leader = equals(value, b"true")
         if is_token(name):
             if value.n >= 7 and equals(kv_slice(value.p, 7), b"Bearer "):
-                value = kv_slice(value.p + 7, value.n - 7)      # all later code sees the bare token
+                value = kv_slice(value.p + 7, value.n - 7)  # all later code sees the bare token
             stream.has_token = True
             stream.user = self.admission.identify(bytes_of(value), b"")
         if stream.route.wants_metadata or is_unresolved(stream.user):
@@ -331,9 +366,12 @@ cdef class Streams(Calls):
             self.buffer_input(stream, p, n)
             size = framed_size(stream.input.p, stream.input.n)
             if self.check_size(stream, size) and stream.input.n > size:
-                self.refuse(stream, GRPC_INTERNAL,
-                            b"cardinality violation: received multiple request "
-                            b"messages for non-client-streaming RPC")
+                self.refuse(
+                    stream,
+                    GRPC_INTERNAL,
+                    b"cardinality violation: received multiple request "
+                    b"messages for non-client-streaming RPC",
+                )
             return 0
         while n and is_open(stream):
             part = framed_size(p, n)
@@ -362,8 +400,11 @@ cdef class Streams(Calls):
         cdef uint64_t most = max(self.max_message_bytes, stream.route.large_bytes)
         if size - PREFIX_BYTES <= most:
             return True
-        self.refuse(stream, GRPC_RESOURCE_EXHAUSTED, b"grpc: received message larger than max "
-                    b"(%d vs. %d)" % (size - PREFIX_BYTES, most))
+        self.refuse(
+            stream,
+            GRPC_RESOURCE_EXHAUSTED,
+            b"grpc: received message larger than max (%d vs. %d)" % (size - PREFIX_BYTES, most),
+        )
         return False
 
     cdef int half_close(self, Stream *stream) except -1:
@@ -373,16 +414,20 @@ cdef class Streams(Calls):
         stream.half_closed = True
         if not is_open(stream) or not stream.opened:
             return 0
-        if (not stream.route.raw
-                and 0 < stream.input.n < framed_size(stream.input.p, stream.input.n)):
+        if not stream.route.raw and 0 < stream.input.n < framed_size(
+            stream.input.p, stream.input.n
+        ):
             return self.refuse(stream, GRPC_INTERNAL, b"unexpected EOF")
         if stream.route.client_streams:
             if stream.parked:
                 return self.park(stream, None)
             return (<Methods> stream.route.methods).on_half_close(stream.call, stream.route.method)
         if stream.input.n == 0:
-            return self.refuse(stream, GRPC_INTERNAL, b"cardinality violation: received no request "
-                               b"message from non-client-streaming RPC")
+            return self.refuse(
+                stream,
+                GRPC_INTERNAL,
+                b"cardinality violation: received no request message from non-client-streaming RPC",
+            )
         return self.deliver_input(stream)
 
     cdef int deliver_input(self, Stream *stream) except -1:
@@ -405,11 +450,13 @@ cdef class Streams(Calls):
         if p[0] == 0:
             return self.hand_over(stream, p + PREFIX_BYTES, n - PREFIX_BYTES)
         if p[0] != 1:
-            return self.refuse(stream, GRPC_INTERNAL,
-                               b"grpc: received unexpected payload format %d" % p[0])
+            return self.refuse(
+                stream, GRPC_INTERNAL, b"grpc: received unexpected payload format %d" % p[0]
+            )
         if not stream.gzip:
-            return self.refuse(stream, GRPC_INTERNAL,
-                               b"grpc: compressed flag set with identity or empty encoding")
+            return self.refuse(
+                stream, GRPC_INTERNAL, b"grpc: compressed flag set with identity or empty encoding"
+            )
         # One read can hold hundreds of messages that each grow a thousandfold.
         self.accounts.check()
         if self.accounts.exhausted or self.accounts.over_limit(stream.account):
@@ -421,23 +468,32 @@ cdef class Streams(Calls):
         except zlib.error as error:
             count_work(self.max_message_bytes // DECODED_PER_WORK)
             return self.refuse(
-                stream, GRPC_INTERNAL,
-                b"grpc: failed to decompress the received message:" b" %s" % str(error).encode())
+                stream,
+                GRPC_INTERNAL,
+                b"grpc: failed to decompress the received message: %s" % str(error).encode(),
+            )
         if <uint64_t> len(message) > self.max_message_bytes:
-            return self.refuse(stream, GRPC_RESOURCE_EXHAUSTED, b"grpc: received message after "
-                               b"decompression larger than max %d" % self.max_message_bytes)
+            return self.refuse(
+                stream,
+                GRPC_RESOURCE_EXHAUSTED,
+                b"grpc: received message after "
+                b"decompression larger than max %d" % self.max_message_bytes,
+            )
         if not inflate.eof:
             return self.refuse(
-                stream, GRPC_INTERNAL,
-                b"grpc: failed to decompress the received message:" b" unexpected EOF")
+                stream,
+                GRPC_INTERNAL,
+                b"grpc: failed to decompress the received message: unexpected EOF",
+            )
         return self.hand_over(stream, message, len(message))
 
     cdef int hand_over(self, Stream *stream, const uint8_t *p, size_t n) except -1:
         """Passes a message to its method if it is admitted, and parks it otherwise."""
         cdef Route *route = stream.route
         count_work(WORK_REQUEST + n // DECODED_PER_WORK)
-        if route.need != NEED_NOTHING and (stream.parked
-                                           or self.admission.admit(stream.user, route.need)):
+        if route.need != NEED_NOTHING and (
+            stream.parked or self.admission.admit(stream.user, route.need)
+        ):
             return self.park(stream, p[:n])
         return (<Methods> route.methods).on_message(stream.call, route.method, p, n)
 
@@ -481,8 +537,9 @@ cdef class Streams(Calls):
                 (<Methods> stream.route.methods).on_half_close(call, stream.route.method)
                 break
             self.charge(call, -PARKED_BYTES - len(message))
-            (<Methods> stream.route.methods).on_message(call, stream.route.method, message,
-                                                        len(message))
+            (<Methods> stream.route.methods).on_message(
+                call, stream.route.method, message, len(message)
+            )
 
     # --- output ---------------------------------------------------------------------------------
 
@@ -500,8 +557,11 @@ cdef class Streams(Calls):
         if self.accounts.crowded(2):
             self.starved = True
             # Clients that use a lot of memory must not keep the others from getting a little.
-            limit = (0 if self.accounts.above_share(stream.account.out_bytes)
-                     else min(limit, <int64_t> RESERVE_BYTES))
+            limit = (
+                0
+                if self.accounts.above_share(stream.account.out_bytes)
+                else min(limit, <int64_t> RESERVE_BYTES)
+            )
         if limit <= <int64_t> stream.queued:
             stream.blocked = True
         return limit - <int64_t> stream.queued
@@ -546,8 +606,11 @@ cdef class Streams(Calls):
         stream.in_message = False
         if stream.out.err:
             raise MemoryError
-        frame_response(stream, stream.out.p + stream.message_at,
-                       stream.out.n - stream.message_at - PREFIX_BYTES)
+        frame_response(
+            stream,
+            stream.out.p + stream.message_at,
+            stream.out.n - stream.message_at - PREFIX_BYTES,
+        )
         return self.queue_own(stream, stream.out.n - stream.message_at)
 
     cdef int undo_message(self, Call call) except -1:
@@ -628,8 +691,9 @@ cdef class Streams(Calls):
             to += part
             n -= part
         if stream.segments_at > stream.segments.size() // 2:
-            stream.segments.erase(stream.segments.begin(),
-                                  stream.segments.begin() + stream.segments_at)
+            stream.segments.erase(
+                stream.segments.begin(), stream.segments.begin() + stream.segments_at
+            )
             stream.segments_at = 0
         if stream.queued == 0 and not stream.in_message:
             stream.out_at = 0
@@ -735,14 +799,18 @@ cdef class Streams(Calls):
         cdef uint64_t us = self.now() - stream.started_us
         # A method can't report when, or from where, a client has given up.
         cdef bint reported = stream.timed_by_method and status not in (
-            GRPC_CANCELLED, GRPC_DEADLINE_EXCEEDED)
+            GRPC_CANCELLED,
+            GRPC_DEADLINE_EXCEEDED,
+        )
         if 0 < self.slow_us < us and not (route.client_streams or route.server_streams or reported):
             if self.slow_count < SLOW_MAX:
                 self.slow_calls.append(
-                    (<str> route.path, us, status, client_of(stream.account, stream.user)))
+                    (<str> route.path, us, status, client_of(stream.account, stream.user))
+                )
             self.slow_count += 1
         RPCS_HANDLED.add(
-            1, route.series * GRPC_CODES + (status if 0 <= status < GRPC_CODES else GRPC_UNKNOWN))
+            1, route.series * GRPC_CODES + (status if 0 <= status < GRPC_CODES else GRPC_UNKNOWN)
+        )
         RPC_TIME.observe(us, 1, route.series)
         return 0
 

@@ -30,13 +30,13 @@ cdef class WebCall:
     cdef Streams http2
     cdef Call call
     cdef readonly str method
-    cdef readonly bytes target    # path and query
-    cdef readonly bytes name      # the user that the client's certificate names
-    cdef readonly object peer     # the client's address
-    cdef readonly bytes author    # of its writes (base/authors)
-    cdef readonly list headers    # [(name, value)], without pseudo-headers
-    cdef readonly bint whole      # the whole body has arrived
-    cdef readonly bint gone       # the stream was reset
+    cdef readonly bytes target  # path and query
+    cdef readonly bytes name  # the user that the client's certificate names
+    cdef readonly object peer  # the client's address
+    cdef readonly bytes author  # of its writes (base/authors)
+    cdef readonly list headers  # [(name, value)], without pseudo-headers
+    cdef readonly bint whole  # the whole body has arrived
+    cdef readonly bint gone  # the stream was reset
     cdef public object on_change
 
     cdef int changed(self) except -1:
@@ -93,7 +93,7 @@ cdef class WebCalls(Methods):
 
     cdef Streams http2
     cdef object handler
-    cdef dict open                # by stream number
+    cdef dict open  # by stream number
 
     def __init__(self, Streams http2 not None, handler):
         cdef Route *route = http2.add_route(NULL, "", self)

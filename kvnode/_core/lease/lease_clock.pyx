@@ -32,7 +32,12 @@ from libcpp.vector cimport vector
 from kvnode._core.bytes.buf cimport kv_load_u64, kv_store_u64
 from kvnode._core.bytes.slices cimport bytes_of, slice_of
 from kvnode._core.lease.leases cimport (
-    LEASE_CHECKPOINTED, LEASE_GRANTED, LEASE_REVOKED, Lease, LeaseEvent, decode_lease_record,
+    LEASE_CHECKPOINTED,
+    LEASE_GRANTED,
+    LEASE_REVOKED,
+    Lease,
+    LeaseEvent,
+    decode_lease_record,
 )
 from kvnode._core.mvcc.records cimport REC_OK
 from kvnode._core.storage.store cimport ST_OK, TREE_LEASES, Scan, scan_close, scan_next, scan_open
@@ -47,11 +52,11 @@ ctypedef struct Slot:
     int64_t id
     uint64_t serial
     int64_t expiry
-    int64_t ttl                # granted seconds
-    int64_t persisted          # remaining seconds according to the log; 0: the whole TTL
-    uint64_t listing           # the last listing that has taken it, or that started before it
-    bint revoking              # a revoke has been proposed
-    bint clearing              # a checkpoint that clears `persisted` has been proposed
+    int64_t ttl  # granted seconds
+    int64_t persisted  # remaining seconds according to the log; 0: the whole TTL
+    uint64_t listing  # the last listing that has taken it, or that started before it
+    bint revoking  # a revoke has been proposed
+    bint clearing  # a checkpoint that clears `persisted` has been proposed
 
 ctypedef pair[int64_t, uint64_t] Pair
 # (-time, (id, serial)). The time is negated because priority_queue yields the largest entry first.
@@ -80,15 +85,15 @@ cdef inline int64_t seconds_up(int64_t us) noexcept:
 cdef class LeaseClock:
     """Leases by id. A lease with more than `checkpoint_seconds` left is checkpointed that often."""
 
-    cdef unordered_map[uint64_t, Slot] slots     # by mix(id)
+    cdef unordered_map[uint64_t, Slot] slots  # by mix(id)
     cdef Heap expiries, checkpoint_times
     cdef uint64_t serial
     cdef int64_t checkpoint_us
     cdef readonly uint64_t renewed
     # A listing first moves all leases into a heap, and then takes them out in order.
-    cdef uint64_t listing                        # its number
+    cdef uint64_t listing  # its number
     cdef unordered_map[uint64_t, Slot].iterator unvisited
-    cdef priority_queue[Pair] by_expiry          # (-expiry, ~id)
+    cdef priority_queue[Pair] by_expiry  # (-expiry, ~id)
     cdef bytearray listed
 
     def __cinit__(self, long long checkpoint_seconds=300):
@@ -105,18 +110,26 @@ cdef class LeaseClock:
         cdef unordered_map[uint64_t, Slot].iterator it = self.slots.find(mix(id))
         return &dereference(it).second if it != self.slots.end() else NULL
 
-    cdef int add(self, int64_t id, int64_t ttl, int64_t persisted, int64_t left,
-                 int64_t now) except -1:
+    cdef int add(
+        self, int64_t id, int64_t ttl, int64_t persisted, int64_t left, int64_t now
+    ) except -1:
         """Adds a lease with `left` seconds to live, replacing any with the same id."""
         self.serial += 1
         cdef Slot slot = Slot(
-            id=id, serial=self.serial, expiry=now + left * US, ttl=ttl, persisted=persisted,
-            listing=self.listing, revoking=False, clearing=False)
+            id=id,
+            serial=self.serial,
+            expiry=now + left * US,
+            ttl=ttl,
+            persisted=persisted,
+            listing=self.listing,
+            revoking=False,
+            clearing=False,
+        )
         cdef size_t buckets = self.slots.bucket_count()
         self.remove(id)
         cdef bint is_visiting = self.unvisited != self.slots.end()
         self.slots[mix(id)] = slot
-        if self.slots.bucket_count() != buckets:      # the table has a new order
+        if self.slots.bucket_count() != buckets:  # the table has a new order
             self.unvisited = self.slots.begin() if is_visiting else self.slots.end()
         schedule(&self.expiries, slot.expiry, &slot)
         if left * US > self.checkpoint_us:
@@ -265,7 +278,7 @@ cdef class LeaseClock:
         self.listed += (<char *>ids.data())[:8 * ids.size()]
         if ids.size() == steps_max:
             return None
-        self.by_expiry = priority_queue[Pair]()       # frees its memory
+        self.by_expiry = priority_queue[Pair]()  # frees its memory
         listed, self.listed = self.listed, bytearray()
         return bytes(listed)
 

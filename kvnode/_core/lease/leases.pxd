@@ -7,7 +7,7 @@ from kvnode._core.mvcc.writer cimport Writer
 from kvnode._core.storage.store cimport kv_store
 
 cdef enum:
-    LEASE_BYTES = 24           # a stored lease
+    LEASE_BYTES = 24  # a stored lease
 
     # values of LeaseEvent.what
     LEASE_GRANTED = 1
@@ -19,22 +19,21 @@ cdef inline int64_t lease_ttl_max() noexcept nogil:
     return 9000000000
 
 ctypedef struct Lease:
-    int64_t ttl                # granted, seconds
-    int64_t remaining          # persisted, seconds; 0: the whole ttl
+    int64_t ttl  # granted, seconds
+    int64_t remaining  # persisted, seconds; 0: the whole ttl
 
 # The applier sends these 40 bytes to consensus for each change of a lease, in apply order.
 ctypedef struct LeaseEvent:
-    uint64_t index             # log index
+    uint64_t index  # log index
     uint64_t id
-    int64_t ttl                # granted
-    int64_t remaining          # persisted, 0: the whole ttl. For a revoke, the keys it deleted
-    uint64_t what              # LEASE_GRANTED...
+    int64_t ttl  # granted
+    int64_t remaining  # persisted, 0: the whole ttl. For a revoke, the keys it deleted
+    uint64_t what  # LEASE_GRANTED...
 
 # REC_NONE: no such lease.
 cdef int lease_get(const kv_store *ops, void *txn, int64_t id, Lease *lease) noexcept nogil
 cdef int lease_put(const Writer *writer, int64_t id, const Lease *lease) noexcept nogil
-cdef int decode_lease_record(kv_slice key, kv_slice value, int64_t *id,
-                             Lease *lease) noexcept nogil
+cdef int decode_lease_record(kv_slice key, kv_slice value, int64_t *id, Lease *lease) noexcept nogil
 
 # Calls `visit` for each attached key, in the order of their revisions, until it returns False. It
 # starts at *at, and leaves there the last revision that it visited. The keys point into the store.
@@ -43,20 +42,24 @@ ctypedef struct Attachment:
     uint32_t sub
 
 ctypedef bint (*KeyVisitor)(void *context, kv_slice key) noexcept nogil
-cdef int visit_lease_keys(const kv_store *ops, void *txn, int64_t id, Attachment *at,
-                          KeyVisitor visit, void *context) noexcept nogil
+cdef int visit_lease_keys(
+    const kv_store *ops, void *txn, int64_t id, Attachment *at, KeyVisitor visit, void *context
+) noexcept nogil
 
 # Appends the attached keys to `keys` in byte order (see push_key), and sets *count. `list` is
 # scratch space. Returns REC_CORRUPT if an entry does not point to a live record.
-cdef int lease_keys(const kv_store *ops, void *txn, int64_t id, kv_buf *keys, kv_buf *list,
-                    uint64_t *count) noexcept nogil
+cdef int lease_keys(
+    const kv_store *ops, void *txn, int64_t id, kv_buf *keys, kv_buf *list, uint64_t *count
+) noexcept nogil
 
 # These execute a request and append a LeaseEvent to `events` for each lease that changed. They
 # return CODE_*; a refused request writes nothing.
-cdef int lease_grant(Writer *writer, uint64_t index, int64_t id, int64_t ttl,
-                     kv_buf *events) except -1 nogil
+cdef int lease_grant(
+    Writer *writer, uint64_t index, int64_t id, int64_t ttl, kv_buf *events
+) except -1 nogil
 # Deletes all attached keys in one revision, which the caller ends (writer_end).
 cdef int lease_revoke(Writer *writer, uint64_t index, int64_t id, kv_buf *events) except -1 nogil
 # `body` is a checked LeaseCheckpointRequest. Unknown leases are skipped.
-cdef int lease_checkpoint(Writer *writer, uint64_t index, kv_slice body,
-                          kv_buf *events) except -1 nogil
+cdef int lease_checkpoint(
+    Writer *writer, uint64_t index, kv_slice body, kv_buf *events
+) except -1 nogil

@@ -24,25 +24,56 @@ from libc.stdlib cimport qsort
 from libc.string cimport memset
 
 from kvnode._core.bytes.buf cimport (
-    kv_buf_clear, kv_load_be32, kv_load_be64, kv_load_u32, kv_load_u64, kv_put_bytes, kv_rd,
-    kv_rd_init, kv_slice_cmp, kv_store_u32, kv_store_u64,
+    kv_buf_clear,
+    kv_load_be32,
+    kv_load_be64,
+    kv_load_u32,
+    kv_load_u64,
+    kv_put_bytes,
+    kv_rd,
+    kv_rd_init,
+    kv_slice_cmp,
+    kv_store_u32,
+    kv_store_u64,
 )
 from kvnode._core.bytes.crc cimport kv_crc32c, kv_crc_init
 from kvnode._core.codec.lease_messages cimport LeaseCheckpoint, next_checkpoint
 from kvnode._core.mvcc.lease_keys cimport LEASE_KEY_BYTES, lease_entry
 from kvnode._core.mvcc.records cimport (
-    REC_CORRUPT, REC_NOMEM, REC_OK, REC_TOMBSTONE, Record, check_memory, exists, id_key, key_of_kv,
-    must, read_head, required,
+    REC_CORRUPT,
+    REC_NOMEM,
+    REC_OK,
+    REC_TOMBSTONE,
+    Record,
+    check_memory,
+    exists,
+    id_key,
+    key_of_kv,
+    must,
+    read_head,
+    required,
 )
 from kvnode._core.mvcc.writer cimport (
-    EVENT_LEASE_CHECKPOINT, EVENT_LEASE_GRANT, EVENT_LEASE_REVOKE, delete_keys, fold_event,
+    EVENT_LEASE_CHECKPOINT,
+    EVENT_LEASE_GRANT,
+    EVENT_LEASE_REVOKE,
+    delete_keys,
+    fold_event,
     push_key,
 )
 from kvnode._core.shared.codes cimport (
-    CODE_LEASE_EXIST, CODE_LEASE_NOT_FOUND, CODE_LEASE_TTL_TOO_LARGE, CODE_OK,
+    CODE_LEASE_EXIST,
+    CODE_LEASE_NOT_FOUND,
+    CODE_LEASE_TTL_TOO_LARGE,
+    CODE_OK,
 )
 from kvnode._core.storage.store cimport (
-    TREE_LEASES, TREE_LEASE_KEYS, Scan, scan_close, scan_next, scan_range,
+    TREE_LEASES,
+    TREE_LEASE_KEYS,
+    Scan,
+    scan_close,
+    scan_next,
+    scan_range,
 )
 
 kv_crc_init()
@@ -57,8 +88,9 @@ cdef inline uint32_t lease_crc(const uint8_t *name, const uint8_t *value) noexce
     return kv_crc32c(kv_crc32c(0, name, 8), value + 4, LEASE_BYTES - 4)
 
 
-cdef int decode_lease_record(kv_slice key, kv_slice value, int64_t *id,
-                             Lease *lease) noexcept nogil:
+cdef int decode_lease_record(
+    kv_slice key, kv_slice value, int64_t *id, Lease *lease
+) noexcept nogil:
     if key.n != 8 or value.n != LEASE_BYTES or value.p[4] != LEASE_VERSION:
         return REC_CORRUPT
     if kv_load_u32(value.p) != lease_crc(key.p, value.p):
@@ -95,17 +127,24 @@ cdef int compare_slices(const void *a, const void *b) noexcept nogil:
 
 cdef int key_of_entry(const kv_store *ops, void *txn, kv_slice entry, kv_slice *key) noexcept nogil:
     cdef Record rec
-    cdef int rc = (read_head(ops, txn, kv_load_be64(entry.p + 8), kv_load_be32(entry.p + 16), &rec)
-                   or key_of_kv(rec.kv, key))
+    cdef int rc = read_head(
+        ops, txn, kv_load_be64(entry.p + 8), kv_load_be32(entry.p + 16), &rec
+    ) or key_of_kv(rec.kv, key)
     return REC_CORRUPT if rc == REC_OK and rec.flags & REC_TOMBSTONE else required(rc)
 
 
-cdef int visit_lease_keys(const kv_store *ops, void *txn, int64_t id, Attachment *at,
-                          KeyVisitor visit, void *context) noexcept nogil:
+cdef int visit_lease_keys(
+    const kv_store *ops, void *txn, int64_t id, Attachment *at, KeyVisitor visit, void *context
+) noexcept nogil:
     cdef uint8_t space[LEASE_KEY_BYTES]
     cdef uint8_t end[LEASE_KEY_BYTES]
-    cdef Scan scan = scan_range(ops, txn, TREE_LEASE_KEYS, lease_entry(space, id, at.main, at.sub),
-                                lease_entry(end, id, UINT64_MAX, UINT32_MAX))
+    cdef Scan scan = scan_range(
+        ops,
+        txn,
+        TREE_LEASE_KEYS,
+        lease_entry(space, id, at.main, at.sub),
+        lease_entry(end, id, UINT64_MAX, UINT32_MAX),
+    )
     cdef kv_slice key
     cdef int rc = REC_OK
     while rc == REC_OK and scan_next(&scan):
@@ -124,8 +163,9 @@ cdef bint list_key(void *list, kv_slice key) noexcept nogil:
     return True
 
 
-cdef int lease_keys(const kv_store *ops, void *txn, int64_t id, kv_buf *keys, kv_buf *list,
-                    uint64_t *count) noexcept nogil:
+cdef int lease_keys(
+    const kv_store *ops, void *txn, int64_t id, kv_buf *keys, kv_buf *list, uint64_t *count
+) noexcept nogil:
     cdef size_t i
     cdef Attachment at = Attachment(0, 0)
     kv_buf_clear(list)
@@ -145,11 +185,12 @@ cdef int add_event(kv_buf *events, LeaseEvent event) except -1 nogil:
     check_memory(events.err)
 
 
-cdef int lease_grant(Writer *writer, uint64_t index, int64_t id, int64_t ttl,
-                     kv_buf *events) except -1 nogil:
+cdef int lease_grant(
+    Writer *writer, uint64_t index, int64_t id, int64_t ttl, kv_buf *events
+) except -1 nogil:
     cdef Lease lease
     if id == 0:
-        return CODE_LEASE_NOT_FOUND         # in etcd, 0 means "no lease"
+        return CODE_LEASE_NOT_FOUND  # in etcd, 0 means "no lease"
     if ttl > lease_ttl_max():
         return CODE_LEASE_TTL_TOO_LARGE
     if exists(lease_get(writer.ops, writer.txn, id, &lease)):
@@ -176,8 +217,9 @@ cdef int lease_revoke(Writer *writer, uint64_t index, int64_t id, kv_buf *events
     return CODE_OK
 
 
-cdef int lease_checkpoint(Writer *writer, uint64_t index, kv_slice body,
-                          kv_buf *events) except -1 nogil:
+cdef int lease_checkpoint(
+    Writer *writer, uint64_t index, kv_slice body, kv_buf *events
+) except -1 nogil:
     cdef LeaseCheckpoint checkpoint
     cdef Lease lease
     cdef kv_rd reader
@@ -188,6 +230,7 @@ cdef int lease_checkpoint(Writer *writer, uint64_t index, kv_slice body,
         lease.remaining = checkpoint.remaining if 0 <= checkpoint.remaining < lease.ttl else 0
         must(lease_put(writer, checkpoint.id, &lease))
         fold_event(&writer.hash, EVENT_LEASE_CHECKPOINT, checkpoint.id, lease.remaining, 0, NULL, 0)
-        add_event(events,
-                  LeaseEvent(index, checkpoint.id, lease.ttl, lease.remaining, LEASE_CHECKPOINTED))
+        add_event(
+            events, LeaseEvent(index, checkpoint.id, lease.ttl, lease.remaining, LEASE_CHECKPOINTED)
+        )
     return CODE_OK

@@ -10,32 +10,32 @@ cdef struct Checked:
 
 # An open request.
 cdef struct Ticket:
-    int64_t revision           # the highest that was seen before it was sent
+    int64_t revision  # the highest that was seen before it was sent
     int group
 
 
 cdef class Claim:
     cdef Model model
-    cdef int64_t at                    # its revision
-    cdef int64_t position              # a write comes before the other claims of its revision
+    cdef int64_t at  # its revision
+    cdef int64_t position  # a write comes before the other claims of its revision
     cdef int64_t size_bytes
-    cdef int number                    # of its operation in the tally
+    cdef int number  # of its operation in the tally
 
     cdef str check(self)
 
 
 cdef class Write(Claim):
-    cdef int64_t index, count          # its keys
-    cdef int64_t stamp                 # 0 for a delete
-    cdef int64_t compared              # the first key's revision before; -1 without a comparison
+    cdef int64_t index, count  # its keys
+    cdef int64_t stamp  # 0 for a delete
+    cdef int64_t compared  # the first key's revision before; -1 without a comparison
     cdef bint is_new
 
 
 cdef class Read(Claim):
     cdef Fact *facts
     cdef int64_t fact_count
-    cdef int64_t count                 # of the keys from `first` on; -1 if it claims none
-    cdef int64_t first                 # -1 for the whole set
+    cdef int64_t count  # of the keys from `first` on; -1 if it claims none
+    cdef int64_t first  # -1 for the whole set
 
 
 cdef class Event(Claim):
@@ -47,19 +47,19 @@ cdef class Previous(Event):
 
 
 cdef class Quiet(Claim):
-    cdef int64_t since                 # the revision of the watch's last event
-    cdef int64_t events                # of that revision; 0 if the watch began after it
+    cdef int64_t since  # the revision of the watch's last event
+    cdef int64_t events  # of that revision; 0 if the watch began after it
 
 
 cdef class History:
-    cdef readonly int64_t revision     # the highest in any response
-    cdef int64_t start                 # the models know nothing of earlier revisions
+    cdef readonly int64_t revision  # the highest in any response
+    cdef int64_t start  # the models know nothing of earlier revisions
     cdef int64_t settled
-    cdef int64_t position              # of the last claim that has left `claims`
-    cdef list claims                   # sorted by position
+    cdef int64_t position  # of the last claim that has left `claims`
+    cdef list claims  # sorted by position
     cdef int64_t size_bytes, window_bytes
     cdef Ticket next_ticket
-    cdef int64_t[2] open_requests      # by group
+    cdef int64_t[2] open_requests  # by group
     cdef uint64_t[::1] digests
     cdef Tally tally
     cdef Checked checked

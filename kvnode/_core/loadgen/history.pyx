@@ -21,10 +21,10 @@ import numpy as np
 cdef enum:
     CLAIM_BYTES = 128
     WINDOWS_MAX = 8
-    STEP_BYTES = 32 << 10      # checking so many at a time does not show in the latencies
+    STEP_BYTES = 32 << 10  # checking so many at a time does not show in the latencies
     DIGESTS = 1 << 16
 
-cdef int64_t REVISION_MAX = 1LL << 61      # so that a position can't overflow
+cdef int64_t REVISION_MAX = 1LL << 61  # so that a position can't overflow
 
 MISSING_EVENTS = "events are missing, repeated or changed"
 WRONG_PREVIOUS = "an event has the wrong previous value"
@@ -116,7 +116,8 @@ cdef class Quiet(Claim):
         if model.last_write > self.at:
             model.skipped += 1
         elif model.last_write > self.since or (
-                model.last_write == self.since and self.events not in (0, model.last_write_keys)):
+            model.last_write == self.since and self.events not in (0, model.last_write_keys)
+        ):
             return MISSING_EVENTS
 
 
@@ -174,7 +175,7 @@ cdef class History:
         claim.model = model
         claim.at = at
         claim.number = number
-        claim.position = 2 * at if is_write else 2 * at + 1      # a revision's write comes first
+        claim.position = 2 * at if is_write else 2 * at + 1  # a revision's write comes first
         claim.size_bytes += CLAIM_BYTES
         self.see(at)
         if claim.position <= self.position:

@@ -5,7 +5,8 @@ from libc.stdint cimport int64_t, uint64_t
 from kvnode._core.bytes.buf cimport kv_buf, kv_slice
 from kvnode._core.bytes.protobuf_fields cimport Fields, fields_of, next_field, read_bytes, read_int
 from kvnode._core.codec.field_numbers cimport (
-    FIELD_RANGE_RESPONSE_HEADER, FIELD_RESPONSE_HEADER_REVISION,
+    FIELD_RANGE_RESPONSE_HEADER,
+    FIELD_RESPONSE_HEADER_REVISION,
 )
 from kvnode._core.loadgen.history cimport History
 from kvnode._core.loadgen.model cimport Fact, Model
@@ -50,7 +51,7 @@ cdef inline int64_t int_at(kv_slice message, int number) noexcept:
 
 
 cdef inline int64_t header_revision(kv_slice response) noexcept:
-    cdef kv_slice header = bytes_at(response, FIELD_RANGE_RESPONSE_HEADER)    # as in every response
+    cdef kv_slice header = bytes_at(response, FIELD_RANGE_RESPONSE_HEADER)  # as in every response
     return int_at(header, FIELD_RESPONSE_HEADER_REVISION)
 
 
@@ -70,19 +71,19 @@ cdef class KeySet:
     cdef readonly bytes end
     cdef readonly size_t key_bytes
     cdef readonly list leases
-    cdef readonly dict renewed         # by lease: when its last verified renewal was planned
-    cdef readonly int64_t created      # keys that the load has created
-    cdef int64_t count                 # keys with a lower index are tracked
-    cdef int64_t next_new              # the first index that was never used
-    cdef int64_t newest                # the highest index that was written
-    cdef int64_t revision              # of the latest acknowledged change
-    cdef int64_t changes               # acknowledged puts and deletes
-    cdef int64_t uncertain             # puts and deletes that failed, and may have been executed
-    cdef uint64_t checksum             # of `changes`
+    cdef readonly dict renewed  # by lease: when its last verified renewal was planned
+    cdef readonly int64_t created  # keys that the load has created
+    cdef int64_t count  # keys with a lower index are tracked
+    cdef int64_t next_new  # the first index that was never used
+    cdef int64_t newest  # the highest index that was written
+    cdef int64_t revision  # of the latest acknowledged change
+    cdef int64_t changes  # acknowledged puts and deletes
+    cdef int64_t uncertain  # puts and deletes that failed, and may have been executed
+    cdef uint64_t checksum  # of `changes`
     cdef bint verify
-    cdef History history               # these two are None without `verify`
+    cdef History history  # these two are None without `verify`
     cdef Model model
-    cdef int64_t[::1] revisions        # of each key's latest change; negative for a delete
+    cdef int64_t[::1] revisions  # of each key's latest change; negative for a delete
     cdef bytearray text
     cdef bytes noise
     cdef size_t value_min

@@ -16,11 +16,18 @@ from libc.stdint cimport uint8_t
 from libc.string cimport memcmp
 
 from kvnode._core.bytes.buf cimport (
-    kv_load_u64, kv_put_bytes, kv_put_u8, kv_put_varint, kv_slice_cmp,
+    kv_load_u64,
+    kv_put_bytes,
+    kv_put_u8,
+    kv_put_varint,
+    kv_slice_cmp,
 )
 from kvnode._core.bytes.protobuf_fields cimport next_repeated, put_bytes_field, put_int_field
 from kvnode._core.codec.field_numbers cimport (
-    FIELD_RANGE_RESPONSE_KVS, TAG_PUT_KEY, TAG_PUT_LEASE, TAG_PUT_VALUE,
+    FIELD_RANGE_RESPONSE_KVS,
+    TAG_PUT_KEY,
+    TAG_PUT_LEASE,
+    TAG_PUT_VALUE,
 )
 
 import numpy as np
@@ -110,8 +117,10 @@ cdef class KeySet:
             while next_repeated(&fields, FIELD_RANGE_RESPONSE_KVS):
                 record = decode_record(fields.data)
                 fact = self.fact_of(record)
-                if problem := (self.check_record(record, fact.index, revision, keys_only=False)
-                               or self.model.check_key(fact, revision)):
+                if problem := (
+                    self.check_record(record, fact.index, revision, keys_only=False)
+                    or self.model.check_key(fact, revision)
+                ):
                     return problem
                 count += 1
         return self.model.check_count(count, -1, -1, revision)
@@ -153,8 +162,9 @@ cdef class KeySet:
     cdef int encode_put(self, kv_buf *out, int64_t index, int64_t stamp, uint64_t random) except -1:
         """Appends the fields of a PutRequest. `random` selects the value's size."""
         cdef const uint8_t *noise = self.noise
-        cdef size_t size = (
-            self.value_min + scatter(random + index) % (self.value_max - self.value_min + 1))
+        cdef size_t size = self.value_min + scatter(random + index) % (
+            self.value_max - self.value_min + 1
+        )
         cdef size_t stamp_bytes = STAMP_BYTES
         if size < STAMP_BYTES:
             stamp = stamp_bytes = 0
@@ -194,8 +204,13 @@ cdef class KeySet:
             self.model.sort(np.lexsort((np.asarray(ids), np.asarray(ids) % 1000)))
 
     cdef Fact fact_of(self, Record record) except *:
-        return Fact(self.index_of(record.key), record.revision, record.created, record.version,
-                    self.stamp_of(record.value))
+        return Fact(
+            self.index_of(record.key),
+            record.revision,
+            record.created,
+            record.version,
+            self.stamp_of(record.value),
+        )
 
     cdef bint is_intact(self, Record record) except -1:
         """Returns whether the value is one that `encode_put` makes for this key."""
@@ -218,10 +233,13 @@ cdef class KeySet:
             return "a value was never written to its key"
         if self.leases:
             lease = self.leases[index % len(self.leases)]
-        if record.lease != lease and (record.lease or not keys_only):   # etcd then leaves it out
+        if record.lease != lease and (record.lease or not keys_only):  # etcd then leaves it out
             return "a key has the wrong lease"
         if record.revision > revision:
             return "a value is newer than its response or list"
-        if not (0 < record.created <= record.revision and record.version > 0
-                and (record.version == 1) == (record.created == record.revision)):
+        if not (
+            0 < record.created <= record.revision
+            and record.version > 0
+            and (record.version == 1) == (record.created == record.revision)
+        ):
             return "a key's version and revisions contradict each other"

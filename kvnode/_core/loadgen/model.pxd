@@ -12,7 +12,7 @@ cdef struct Fact:
     int64_t stamp
 
 cdef struct State:
-    int64_t revision           # of its last change; negative for a delete
+    int64_t revision  # of its last change; negative for a delete
     int64_t created
     int64_t version
     int64_t stamp
@@ -22,17 +22,17 @@ cdef struct State:
 
 cdef class Model:
     cdef State *states
-    cdef int64_t size                  # keys with a lower index are tracked
-    cdef int64_t live                  # keys that exist
+    cdef int64_t size  # keys with a lower index are tracked
+    cdef int64_t live  # keys that exist
     cdef int64_t live_untracked
     cdef int64_t unknown_puts, unknown_deletes
-    cdef int64_t counts_since          # the last four fields hold from this revision on
-    cdef int64_t last_write            # the revision of the last acknowledged write
+    cdef int64_t counts_since  # the last four fields hold from this revision on
+    cdef int64_t last_write  # the revision of the last acknowledged write
     cdef int64_t last_write_keys
-    cdef int64_t skipped               # checks that it could not make
+    cdef int64_t skipped  # checks that it could not make
     cdef bint is_sorted
-    cdef int64_t[::1] ranks            # of each key, from 1 for the last key in the store
-    cdef int64_t[::1] sums             # a Fenwick tree of the keys that exist, by rank
+    cdef int64_t[::1] ranks  # of each key, from 1 for the last key in the store
+    cdef int64_t[::1] sums  # a Fenwick tree of the keys that exist, by rank
 
     cdef void set(self, Fact fact, int64_t at) noexcept
     cdef void write(self, int64_t index, int64_t at, int64_t stamp, bint is_new) noexcept

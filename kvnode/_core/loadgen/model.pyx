@@ -134,8 +134,10 @@ cdef class Model:
     cdef str check_delete(self, int64_t index, int64_t at):
         """Checks that a key was deleted at exactly this revision."""
         if self.check_key(Fact(index, 0, 0, 0, 0), at) or (
-                index < self.size and abs(self.states[index].revision) < at
-                and not self.states[index].unknown_deletes):
+            index < self.size
+            and abs(self.states[index].revision) < at
+            and not self.states[index].unknown_deletes
+        ):
             return "an event has a delete that nobody made"
 
     cdef str check_count(self, int64_t count, int64_t first, int64_t end, int64_t at):

@@ -7,11 +7,25 @@ code. Caller: loadgen/connections, which handles all messages but REQUESTS and R
 from libc.stdint cimport int64_t, uint8_t, uint32_t
 
 from kvnode._core.bytes.buf cimport (
-    kv_buf, kv_buf_clear, kv_buf_free, kv_get_bytes, kv_put_bytes, kv_rd, kv_rd_init, kv_rd_left,
+    kv_buf,
+    kv_buf_clear,
+    kv_buf_free,
+    kv_get_bytes,
+    kv_put_bytes,
+    kv_rd,
+    kv_rd_init,
+    kv_rd_left,
 )
 from kvnode._core.codec.native cimport (
-    HEADER_BYTES, ITEM_BYTES, OP_REQUESTS, RESPONSE_BYTES, RESPONSE_MORE, RESPONSE_PART,
-    ResponseHead, write_header, write_item,
+    HEADER_BYTES,
+    ITEM_BYTES,
+    OP_REQUESTS,
+    RESPONSE_BYTES,
+    RESPONSE_MORE,
+    RESPONSE_PART,
+    ResponseHead,
+    write_header,
+    write_item,
 )
 
 from collections import deque
@@ -33,7 +47,7 @@ cdef class Call:
     cdef uint32_t id
     cdef int kind
     cdef int64_t credit_bytes  # 0 for a stream
-    cdef list parts            # of a stream's next message
+    cdef list parts  # of a stream's next message
 
     cpdef send(self, bytes body, bint last):
         """Queues a message."""

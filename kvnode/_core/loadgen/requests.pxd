@@ -13,12 +13,12 @@ cdef enum Action:
 
 cdef enum Outcome:
     DONE
-    NEXT_PAGE                  # the page counts as a request, and another one follows
-    NEXT_STEP                  # the operation needs another request
-    CONFLICT                   # the key had changed, so the request must be sent again
-    WRONG                      # `problem` says why
+    NEXT_PAGE  # the page counts as a request, and another one follows
+    NEXT_STEP  # the operation needs another request
+    CONFLICT  # the key had changed, so the request must be sent again
+    WRONG  # `problem` says why
     FAILED
-    NO_WORK                    # it is neither a sample nor an error
+    NO_WORK  # it is neither a sample nor an error
 
 
 cdef class Template:
@@ -29,12 +29,12 @@ cdef class Template:
     cdef bint latest_keys
     cdef bint serializable
     cdef bint keys_only
-    cdef bint physical         # a compaction responds only when its work is done
+    cdef bint physical  # a compaction responds only when its work is done
     cdef int64_t txn_ops
     cdef int64_t limit_min
     cdef int64_t limit_max
     cdef int64_t compact_at
-    cdef int64_t begun                 # verified requests so far
+    cdef int64_t begun  # verified requests so far
     cdef kv_buf body
     cdef kv_buf part
 
@@ -43,20 +43,20 @@ cdef class Request:
     cdef Template template
     cdef KeySet keys
     cdef Action action
-    cdef int64_t planned               # nanoseconds
-    cdef int64_t index                 # of its first key
+    cdef int64_t planned  # nanoseconds
+    cdef int64_t index  # of its first key
     cdef uint64_t random
-    cdef int64_t key_count             # keys written or returned
-    cdef int64_t revision              # to compare with, or to list or compact at
+    cdef int64_t key_count  # keys written or returned
+    cdef int64_t revision  # to compare with, or to list or compact at
     cdef Ticket ticket
     cdef bint has_ticket
-    cdef int64_t count                 # keys that the list still has
-    cdef bint probes                   # it includes a request that the server must refuse
-    cdef bint probing                  # this is that request
+    cdef int64_t count  # keys that the list still has
+    cdef bint probes  # it includes a request that the server must refuse
+    cdef bint probing  # this is that request
     cdef int64_t lease
-    cdef bytes start                   # of the range, or None for a single key
-    cdef int kind                      # of the encoded request
-    cdef int64_t stored_bytes          # an estimate of the space that it takes in the store
+    cdef bytes start  # of the range, or None for a single key
+    cdef int kind  # of the encoded request
+    cdef int64_t stored_bytes  # an estimate of the space that it takes in the store
     cdef str problem
 
     cdef int begin(self, Template template, int64_t index, uint64_t random) except -1

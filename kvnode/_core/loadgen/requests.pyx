@@ -13,27 +13,63 @@ some operations include a *probe*: a request that the server must refuse.
 from libc.stdint cimport uint8_t
 
 from kvnode._core.bytes.buf cimport (
-    kv_buf_clear, kv_buf_free, kv_put_u8, kv_put_varint, kv_slice_cmp,
+    kv_buf_clear,
+    kv_buf_free,
+    kv_put_u8,
+    kv_put_varint,
+    kv_slice_cmp,
 )
 from kvnode._core.bytes.protobuf_fields cimport (
-    Fields, bytes_field_size, fields_of, next_repeated, put_bytes_field, put_int_field,
+    Fields,
+    bytes_field_size,
+    fields_of,
+    next_repeated,
+    put_bytes_field,
+    put_int_field,
     put_message_field,
 )
 from kvnode._core.codec.field_numbers cimport (
-    FIELD_DELETE_RANGE_RESPONSE_DELETED, FIELD_LEASE_GRANT_RESPONSE_ID,
-    FIELD_LEASE_GRANT_RESPONSE_TTL, FIELD_RANGE_RESPONSE_COUNT, FIELD_RANGE_RESPONSE_KVS,
-    FIELD_RANGE_RESPONSE_MORE, FIELD_RESPONSE_OP_RESPONSE_RANGE, FIELD_TXN_RESPONSE_RESPONSES,
-    FIELD_TXN_RESPONSE_SUCCEEDED, TAG_COMPACTION_PHYSICAL, TAG_COMPACTION_REVISION, TAG_COMPARE_KEY,
-    TAG_COMPARE_MOD_REVISION, TAG_COMPARE_TARGET, TAG_DELETE_RANGE_KEY, TAG_LEASE_GRANT_TTL,
-    TAG_LEASE_REVOKE_ID, TAG_RANGE_COUNT_ONLY, TAG_RANGE_KEY, TAG_RANGE_KEYS_ONLY, TAG_RANGE_LIMIT,
-    TAG_RANGE_RANGE_END, TAG_RANGE_REVISION, TAG_RANGE_SERIALIZABLE,
+    FIELD_DELETE_RANGE_RESPONSE_DELETED,
+    FIELD_LEASE_GRANT_RESPONSE_ID,
+    FIELD_LEASE_GRANT_RESPONSE_TTL,
+    FIELD_RANGE_RESPONSE_COUNT,
+    FIELD_RANGE_RESPONSE_KVS,
+    FIELD_RANGE_RESPONSE_MORE,
+    FIELD_RESPONSE_OP_RESPONSE_RANGE,
+    FIELD_TXN_RESPONSE_RESPONSES,
+    FIELD_TXN_RESPONSE_SUCCEEDED,
+    TAG_COMPACTION_PHYSICAL,
+    TAG_COMPACTION_REVISION,
+    TAG_COMPARE_KEY,
+    TAG_COMPARE_MOD_REVISION,
+    TAG_COMPARE_TARGET,
+    TAG_DELETE_RANGE_KEY,
+    TAG_LEASE_GRANT_TTL,
+    TAG_LEASE_REVOKE_ID,
+    TAG_RANGE_COUNT_ONLY,
+    TAG_RANGE_KEY,
+    TAG_RANGE_KEYS_ONLY,
+    TAG_RANGE_LIMIT,
+    TAG_RANGE_RANGE_END,
+    TAG_RANGE_REVISION,
+    TAG_RANGE_SERIALIZABLE,
 )
 from kvnode._core.loadgen.history cimport Read, Write, new_read
 from kvnode._core.loadgen.key_set cimport (
-    Record, bytes_at, decode_record, header_revision, int_at, whole,
+    Record,
+    bytes_at,
+    decode_record,
+    header_revision,
+    int_at,
+    whole,
 )
 from kvnode._core.shared.codes cimport (
-    KIND_COMPACT, KIND_LEASE_GRANT, KIND_LEASE_KEEP_ALIVE, KIND_LEASE_REVOKE, KIND_PUT, KIND_RANGE,
+    KIND_COMPACT,
+    KIND_LEASE_GRANT,
+    KIND_LEASE_KEEP_ALIVE,
+    KIND_LEASE_REVOKE,
+    KIND_PUT,
+    KIND_RANGE,
     KIND_TXN,
 )
 
@@ -41,14 +77,25 @@ from kvnode._core.loadgen.history import FALSE_COMPARISON
 from kvnode._core.loadgen.key_set import OLD_READ
 from kvnode.base.codes import STATUS, Code
 
-LEASE_SECONDS = 7 * 24 * 3600       # of the leases of a key set
-KINDS = ("put", "batch", "swap", "delete", "read-modify-write", "range", "list", "count",
-         "keep-alive", "grant", "compact")
+LEASE_SECONDS = 7 * 24 * 3600  # of the leases of a key set
+KINDS = (
+    "put",
+    "batch",
+    "swap",
+    "delete",
+    "read-modify-write",
+    "range",
+    "list",
+    "count",
+    "keep-alive",
+    "grant",
+    "compact",
+)
 
 cdef enum:
     GRANT_SECONDS = 60
-    PROBE_PERIOD = 256         # two requests of so many probe, which is too few to move p99
-    NO_REVISION = 1            # no key has it, because an empty store starts there
+    PROBE_PERIOD = 256  # two requests of so many probe, which is too few to move p99
+    NO_REVISION = 1  # no key has it, because an empty store starts there
     COMPARE_MOD = 2
     # The tags of TxnRequest and RequestOp.
     COMPARE = 0x0A
@@ -194,7 +241,7 @@ cdef class Request:
         self.stored_bytes = 0
         if self.kind == KIND_PUT or self.kind == KIND_TXN:
             self.stored_bytes = body.n + self.key_count * overhead_bytes(self.keys)
-            if not self.keys.revision_of(self.index):       # a new key is deleted in the end
+            if not self.keys.revision_of(self.index):  # a new key is deleted in the end
                 self.stored_bytes += self.key_count * overhead_bytes(self.keys)
         return body.p[:body.n]
 
@@ -203,7 +250,7 @@ cdef class Request:
         if self.action != BATCH:
             put_int_field(part, TAG_COMPARE_TARGET, COMPARE_MOD)
             put_bytes_field(part, TAG_COMPARE_KEY, self.keys.key(self.index))
-            kv_put_u8(part, TAG_COMPARE_MOD_REVISION)      # written even if it is 0
+            kv_put_u8(part, TAG_COMPARE_MOD_REVISION)  # written even if it is 0
             kv_put_varint(part, self.revision)
             put_message_field(body, COMPARE, part.p, part.n)
             kv_buf_clear(part)
@@ -313,12 +360,13 @@ cdef class Request:
             return self.wrong(problem)
         self.probing = False
         if compares and not int_at(response, FIELD_TXN_RESPONSE_SUCCEEDED):
-            otherwise = bytes_at(bytes_at(response, FIELD_TXN_RESPONSE_RESPONSES),
-                                 FIELD_RESPONSE_OP_RESPONSE_RANGE)
+            otherwise = bytes_at(
+                bytes_at(response, FIELD_TXN_RESPONSE_RESPONSES), FIELD_RESPONSE_OP_RESPONSE_RANGE
+            )
             self.revision = decode_record(bytes_at(otherwise, FIELD_RANGE_RESPONSE_KVS)).revision
             return NEXT_STEP if probed else CONFLICT
         if self.action == DELETE and not self.revision:
-            self.key_count = 0                      # the key did not exist
+            self.key_count = 0  # the key did not exist
         for index in range(self.index, self.index + self.key_count):
             keys.on_change(index, revision, 0 if self.action == DELETE else self.planned)
         return DONE
@@ -360,14 +408,15 @@ cdef class Request:
         self.keys.history.checked.writes += 1
         if self.action != PUT:
             while next_repeated(&fields, FIELD_TXN_RESPONSE_RESPONSES):
-                result = bytes_at(fields.data, tag >> 3)     # ResponseOp has the tags of RequestOp
+                result = bytes_at(fields.data, tag >> 3)  # ResponseOp has the tags of RequestOp
                 if result.p == NULL:
                     return WRONG_RESULTS
                 if header_revision(result) not in (0, revision):
                     return "a transaction has several revisions"
                 results += 1
             if results != (self.key_count if succeeded else 1) or (
-                    self.action == BATCH and not succeeded):
+                self.action == BATCH and not succeeded
+            ):
                 return WRONG_RESULTS
         if not succeeded:
             if decode_record(bytes_at(result, FIELD_RANGE_RESPONSE_KVS)).revision == self.revision:
@@ -375,8 +424,9 @@ cdef class Request:
             return self.check_range(result, revision, count_records(result))
         if self.probing and self.revision:
             return FALSE_COMPARISON
-        if (self.action == DELETE
-                and int_at(result, FIELD_DELETE_RANGE_RESPONSE_DELETED) != (1 if changes else 0)):
+        if self.action == DELETE and int_at(result, FIELD_DELETE_RANGE_RESPONSE_DELETED) != (
+            1 if changes else 0
+        ):
             return "a delete reports the wrong number of keys"
         if revision < self.ticket.revision + (1 if changes else 0):
             return "a write is not newer than an earlier response"
@@ -408,7 +458,7 @@ cdef class Request:
         self.keys.history.see(revision)
         if self.action == LIST:
             revision = self.revision or revision
-        if revision < self.keys.history.start:      # this member may have an earlier load's keys
+        if revision < self.keys.history.start:  # this member may have an earlier load's keys
             self.keys.history.checked.skipped += 1
         elif self.start is None and not returned:
             self.claim_absent(revision)
@@ -437,7 +487,7 @@ cdef class Request:
             if kv_slice_cmp(record.key, previous) <= 0:
                 return "keys are out of order"
             previous = record.key
-        if self.start is not None and not self.revision:    # `check_count` covers later pages
+        if self.start is not None and not self.revision:  # `check_count` covers later pages
             read.count = int_at(response, FIELD_RANGE_RESPONSE_COUNT)
             read.first = self.index if self.action == RANGE else -1
         keys.history.add(read, keys.model, revision, self.template.number)

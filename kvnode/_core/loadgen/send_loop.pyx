@@ -18,7 +18,15 @@ from libc.stdlib cimport calloc, free
 from posix.time cimport CLOCK_MONOTONIC, clock_gettime, timespec
 
 from kvnode._core.loadgen.requests cimport (
-    COMPACT, CONFLICT, DONE, FAILED, NEXT_PAGE, NO_WORK, WRONG, Request, Template,
+    COMPACT,
+    CONFLICT,
+    DONE,
+    FAILED,
+    NEXT_PAGE,
+    NO_WORK,
+    WRONG,
+    Request,
+    Template,
 )
 from kvnode._core.loadgen.tally cimport Tally
 
@@ -51,13 +59,13 @@ cdef extern from "<poll.h>" nogil:
 
 cdef enum:
     MS = 1_000_000
-    CHECK_NS = 50 * MS         # between checks of timeouts and connections
-    GRACE_NS = 1000 * MS       # after the end, for requests that were planned before it
-    GAP_NS = 500 * MS          # a time without any success that is worth reporting
-    COMPACTION_TIMEOUTS = 30   # a compaction may take this many times as long as other requests
-    LATENCY_STEPS = 256        # unsent requests whose waits differ by less share one sample
-    RESUMED_STREAMS = 8        # so many streams probe a resumption after the load
-    WARM_UP_PARTS = 5          # the warm-up ends early if it uses a fifth of the allowed bytes
+    CHECK_NS = 50 * MS  # between checks of timeouts and connections
+    GRACE_NS = 1000 * MS  # after the end, for requests that were planned before it
+    GAP_NS = 500 * MS  # a time without any success that is worth reporting
+    COMPACTION_TIMEOUTS = 30  # a compaction may take this many times as long as other requests
+    LATENCY_STEPS = 256  # unsent requests whose waits differ by less share one sample
+    RESUMED_STREAMS = 8  # so many streams probe a resumption after the load
+    WARM_UP_PARTS = 5  # the warm-up ends early if it uses a fifth of the allowed bytes
 
 # The rows of a plan.
 cdef enum:
@@ -77,13 +85,13 @@ cpdef int64_t clock_ns() noexcept:
 cdef class Link:
     """The part of a connection that the loop reads. `connections.Connection` adds the methods."""
 
-    cdef public object calls           # GrpcCalls or NativeCalls
+    cdef public object calls  # GrpcCalls or NativeCalls
     cdef public tuple metadata
-    cdef public list events            # of `calls`; the loop takes them
-    cdef public int fd                 # -1 while it is closed
-    cdef public bint ready             # it accepts calls
+    cdef public list events  # of `calls`; the loop takes them
+    cdef public int fd  # -1 while it is closed
+    cdef public bint ready  # it accepts calls
     cdef public bint wants_write
-    cdef public bint has_input         # input is waiting that `fd` does not signal
+    cdef public bint has_input  # input is waiting that `fd` does not signal
     cdef bint flush_due
 
 
@@ -115,11 +123,11 @@ cdef class Source:
 @cython.final
 cdef class Client(Request):
     cdef Source source
-    cdef int home              # the number of its usual link
-    cdef Link link             # None while it is idle
+    cdef int home  # the number of its usual link
+    cdef Link link  # None while it is idle
     cdef int64_t deadline
     cdef int64_t idle_since
-    cdef int64_t own_delay     # how long the request waited for the loop itself
+    cdef int64_t own_delay  # how long the request waited for the loop itself
 
 
 @cython.final
@@ -127,24 +135,24 @@ cdef class SendLoop:
     """One run. Other threads may use its attributes, and call `stop`."""
 
     cdef list templates, sources, clients, streams, links, unflushed
-    cdef int request_links             # the other links carry the watches
+    cdef int request_links  # the other links carry the watches
     cdef Tally tally
     cdef pollfd *fds
     cdef int64_t now, timeout, start, next_check, unconnected_at, last_event
-    cdef int64_t remaining             # requests that may still be started
+    cdef int64_t remaining  # requests that may still be started
     cdef int in_flight, compactions
     cdef bint sending, stopped
-    cdef int64_t waiting_since         # for any success; 0 if no request is waiting
+    cdef int64_t waiting_since  # for any success; 0 if no request is waiting
     cdef readonly int64_t end_ns
     cdef public int64_t written_bytes_max
     cdef readonly int64_t written_bytes, answered_bytes
-    cdef readonly bint full            # it stopped because of `written_bytes_max`
+    cdef readonly bint full  # it stopped because of `written_bytes_max`
     # These describe the time after the warm-up.
     cdef readonly int64_t idle_ns, longest_gap_ns
     cdef readonly int64_t conflicts
-    cdef readonly int64_t delayed      # requests whose latency was mostly the loop's own delay
-    cdef readonly int64_t queued       # requests that had to wait for a free client
-    cdef readonly list gaps            # (start, length)
+    cdef readonly int64_t delayed  # requests whose latency was mostly the loop's own delay
+    cdef readonly int64_t queued  # requests that had to wait for a free client
+    cdef readonly list gaps  # (start, length)
 
     def __init__(self, templates, sources, links, streams, watch_links, tally, timeout_ns):
         cdef Source source
@@ -232,13 +240,15 @@ cdef class SendLoop:
         cdef int64_t first, planned = self.start + source.plan[<int> DUE, source.at]
         # A load that was cut short had no time for the requests of its last moments.
         cdef int64_t end = self.end_ns - (GRACE_NS if self.stopped or self.full else 0)
-        cdef int64_t until = min(self.now, max(
-            end + GRACE_NS, (<Client> source.idle[0]).idle_since))
+        cdef int64_t until = min(
+            self.now, max(end + GRACE_NS, (<Client> source.idle[0]).idle_since)
+        )
         while source.rate and self.remaining and planned < end:
             first = planned
             unsent = [0] * len(self.templates)
             while self.remaining and planned < min(
-                    end, first + 1 + max(until - first, 0) // LATENCY_STEPS):
+                end, first + 1 + max(until - first, 0) // LATENCY_STEPS
+            ):
                 if planned >= self.tally.start_ns:
                     unsent[source.plan[<int> OPERATION, source.at]] += 1
                 self.remaining -= 1
@@ -246,8 +256,13 @@ cdef class SendLoop:
                 planned = self.start + source.plan[<int> DUE, source.at]
             for number, count in enumerate(unsent):
                 if count:
-                    self.tally.give_up(number, self.now, until - first,
-                                       "not sent: the load fell behind its rate", count)
+                    self.tally.give_up(
+                        number,
+                        self.now,
+                        until - first,
+                        "not sent: the load fell behind its rate",
+                        count,
+                    )
 
     cdef int finish_watches(self) except -1:
         self.last_event = self.now
@@ -345,7 +360,8 @@ cdef class SendLoop:
     cdef bint may_send(self) noexcept:
         """A load that has started its whole total may take any time to finish it."""
         return not (self.stopped or self.full) and (
-            self.now < self.end_ns + GRACE_NS or not self.remaining)
+            self.now < self.end_ns + GRACE_NS or not self.remaining
+        )
 
     cdef Link ready_link(self, int home):
         cdef int i
@@ -380,7 +396,8 @@ cdef class SendLoop:
         if client.idle_since > client.planned >= self.tally.start_ns:
             self.queued += 1
         client.begin(
-            template, source.plan[<int> KEY, source.at], source.plan[<int> RANDOM, source.at])
+            template, source.plan[<int> KEY, source.at], source.plan[<int> RANDOM, source.at]
+        )
         source.advance()
         self.in_flight += 1
         if client.action == COMPACT:
@@ -405,15 +422,22 @@ cdef class SendLoop:
                 return self.release(client)
             if self.written_bytes > self.written_bytes_max // WARM_UP_PARTS:
                 self.tally.start_ns = min(self.tally.start_ns, self.now)
-        if link is None or link.calls.start(
-                PATHS[client.kind], client, body, link.metadata) is None:
-            self.tally.give_up(client.template.number, self.now, self.now - client.planned,
-                               "not sent: no connection")
+        if (
+            link is None
+            or link.calls.start(PATHS[client.kind], client, body, link.metadata) is None
+        ):
+            self.tally.give_up(
+                client.template.number,
+                self.now,
+                self.now - client.planned,
+                "not sent: no connection",
+            )
             return self.release(client)
         self.written_bytes += client.stored_bytes
         client.link = link
         client.deadline = self.now + self.timeout * (
-            COMPACTION_TIMEOUTS if client.action == COMPACT else 1)
+            COMPACTION_TIMEOUTS if client.action == COMPACT else 1
+        )
         self.flush_later(link)
 
     cdef int flush_later(self, Link link) except -1:

@@ -6,12 +6,13 @@ from kvnode._core.bytes.buf cimport kv_buf
 
 
 cdef class Tally:
-    cdef readonly int64_t start_ns     # when the warm-up ends
+    cdef readonly int64_t start_ns  # when the warm-up ends
     cdef kv_buf samples
     cdef dict errors
 
     cdef void succeed(self, int32_t operation, int64_t now, int64_t latency, int32_t keys) noexcept
     cdef int fail(self, int operation, int64_t now, str text, int64_t count=*) except -1
     cdef int give_up(
-        self, int operation, int64_t now, int64_t waited, str text, int32_t count=*) except -1
+        self, int operation, int64_t now, int64_t waited, str text, int32_t count=*
+    ) except -1
     cdef int wrong(self, int operation, str text) except -1

@@ -11,13 +11,13 @@ import numpy as np
 
 cdef struct Sample:
     int64_t at_ns
-    int64_t latency_ns         # negative if it is unknown
+    int64_t latency_ns  # negative if it is unknown
     int32_t operation
-    int32_t keys               # -n stands for n requests that got no response
+    int32_t keys  # -n stands for n requests that got no response
 
 SAMPLE = np.dtype([("at_ns", "i8"), ("latency_ns", "i8"), ("operation", "i4"), ("keys", "i4")])
 WRONG = "wrong: "
-UNANSWERED = ("timed out", "not sent", "still in conflict")     # how such errors start
+UNANSWERED = ("timed out", "not sent", "still in conflict")  # how such errors start
 
 
 cdef class Tally:

@@ -16,16 +16,33 @@ from libc.stdint cimport int64_t, uint64_t
 from kvnode._core.bytes.buf cimport kv_slice
 from kvnode._core.bytes.protobuf_fields cimport Fields, fields_of, next_repeated
 from kvnode._core.codec.field_numbers cimport (
-    FIELD_EVENT_KV, FIELD_EVENT_PREV_KV, FIELD_EVENT_TYPE, FIELD_WATCH_CREATE_KEY,
-    FIELD_WATCH_CREATE_PREV_KV, FIELD_WATCH_CREATE_PROGRESS_NOTIFY, FIELD_WATCH_CREATE_RANGE_END,
-    FIELD_WATCH_CREATE_REQUEST, FIELD_WATCH_CREATE_START_REVISION, FIELD_WATCH_CREATE_WATCH_ID,
-    FIELD_WATCH_RESPONSE_CANCELED, FIELD_WATCH_RESPONSE_CANCEL_REASON,
-    FIELD_WATCH_RESPONSE_COMPACT_REVISION, FIELD_WATCH_RESPONSE_CREATED,
-    FIELD_WATCH_RESPONSE_EVENTS, FIELD_WATCH_RESPONSE_WATCH_ID,
+    FIELD_EVENT_KV,
+    FIELD_EVENT_PREV_KV,
+    FIELD_EVENT_TYPE,
+    FIELD_WATCH_CREATE_KEY,
+    FIELD_WATCH_CREATE_PREV_KV,
+    FIELD_WATCH_CREATE_PROGRESS_NOTIFY,
+    FIELD_WATCH_CREATE_RANGE_END,
+    FIELD_WATCH_CREATE_REQUEST,
+    FIELD_WATCH_CREATE_START_REVISION,
+    FIELD_WATCH_CREATE_WATCH_ID,
+    FIELD_WATCH_RESPONSE_CANCELED,
+    FIELD_WATCH_RESPONSE_CANCEL_REASON,
+    FIELD_WATCH_RESPONSE_COMPACT_REVISION,
+    FIELD_WATCH_RESPONSE_CREATED,
+    FIELD_WATCH_RESPONSE_EVENTS,
+    FIELD_WATCH_RESPONSE_WATCH_ID,
 )
 from kvnode._core.loadgen.history cimport Event, History, Previous, Quiet
 from kvnode._core.loadgen.key_set cimport (
-    KeySet, Record, bytes_at, decode_record, header_revision, int_at, scatter, whole,
+    KeySet,
+    Record,
+    bytes_at,
+    decode_record,
+    header_revision,
+    int_at,
+    scatter,
+    whole,
 )
 from kvnode._core.loadgen.model cimport Fact
 from kvnode._core.loadgen.tally cimport Tally
@@ -37,18 +54,18 @@ INCOMPLETE = "events did not arrive"
 PROGRESS_REQUEST = b"\x1a\x00"
 
 cdef enum:
-    ALL_WATCHES = -1           # the id in the answer to a progress request
+    ALL_WATCHES = -1  # the id in the answer to a progress request
     ASK_AGAIN_NS = 100_000_000
-    PROBE_NS = 1_000_000_000   # between the progress requests that verification adds
+    PROBE_NS = 1_000_000_000  # between the progress requests that verification adds
     EVENT_DELETE = 1
 
 # What a watch has seen.
 cdef struct Seen:
-    int64_t revision           # everything up to here
-    int64_t last_revision      # of its last event, or the one before its start
-    int64_t last_events        # of that revision
+    int64_t revision  # everything up to here
+    int64_t last_revision  # of its last event, or the one before its start
+    int64_t last_events  # of that revision
     int64_t last_index
-    int64_t changes            # these two follow the fields of the KeySet
+    int64_t changes  # these two follow the fields of the KeySet
     uint64_t checksum
 
 
@@ -73,8 +90,8 @@ cdef str check_order(Seen *seen, int64_t index, int64_t at):
 cdef class Watch:
     cdef Seen seen
     cdef int64_t opened_after  # the revision before its start on this call
-    cdef bint created          # on this call
-    cdef bint is_probe         # it is not measured
+    cdef bint created  # on this call
+    cdef bint is_probe  # it is not measured
 
     def __init__(self, KeySet keys, revision):
         self.seen = Seen(revision, revision, 0, 0, keys.changes, keys.checksum)
@@ -90,20 +107,20 @@ cdef class WatchStream:
     cdef int number
     cdef KeySet keys
     cdef Tally tally
-    cdef dict watches          # by id
+    cdef dict watches  # by id
     cdef dict canceled
-    cdef Seen earlier          # what a watch had seen before the stream's last events
+    cdef Seen earlier  # what a watch had seen before the stream's last events
     cdef bint prev_kv, progress_notify
     cdef object call
     cdef double phase
-    cdef int64_t ask_every     # 0 if it never asks for progress
-    cdef int64_t ask_at        # when the next request or repetition is due; 0 before the load
-    cdef int64_t asked_at      # 0 unless a request is unanswered
+    cdef int64_t ask_every  # 0 if it never asks for progress
+    cdef int64_t ask_at  # when the next request or repetition is due; 0 before the load
+    cdef int64_t asked_at  # 0 unless a request is unanswered
     cdef int64_t probe_at
     cdef readonly bint is_open
-    cdef readonly str error    # why a watch or the stream last ended
-    cdef readonly int64_t compacted         # the highest compact revision in a cancellation
-    cdef readonly int64_t lacks_previous    # the last event's revision that had no previous value
+    cdef readonly str error  # why a watch or the stream last ended
+    cdef readonly int64_t compacted  # the highest compact revision in a cancellation
+    cdef readonly int64_t lacks_previous  # the last event's revision that had no previous value
 
     def __init__(self, number, KeySet keys not None, watchers, revision, Tally tally, phase):
         self.number = number
@@ -126,20 +143,22 @@ cdef class WatchStream:
     cdef int create(self, id, Watch watch) except -1:
         watch.created = False
         watch.opened_after = watch.seen.revision
-        create = encode_fields([
-            (FIELD_WATCH_CREATE_KEY, self.keys.prefix),
-            (FIELD_WATCH_CREATE_RANGE_END, self.keys.end),
-            (FIELD_WATCH_CREATE_START_REVISION, watch.opened_after + 1),
-            (FIELD_WATCH_CREATE_PROGRESS_NOTIFY, self.progress_notify),
-            (FIELD_WATCH_CREATE_PREV_KV, self.prev_kv),
-            (FIELD_WATCH_CREATE_WATCH_ID, id),
-        ])
+        create = encode_fields(
+            [
+                (FIELD_WATCH_CREATE_KEY, self.keys.prefix),
+                (FIELD_WATCH_CREATE_RANGE_END, self.keys.end),
+                (FIELD_WATCH_CREATE_START_REVISION, watch.opened_after + 1),
+                (FIELD_WATCH_CREATE_PROGRESS_NOTIFY, self.progress_notify),
+                (FIELD_WATCH_CREATE_PREV_KV, self.prev_kv),
+                (FIELD_WATCH_CREATE_WATCH_ID, id),
+            ]
+        )
         self.call.send(encode_fields([(FIELD_WATCH_CREATE_REQUEST, create)]), False)
 
     def probe_resumption(self):
         """With verification, adds a watch in the past, which must get the last events again."""
         if self.keys.verify and self.is_open and self.earlier.revision and self.is_current():
-            self.send_progress_request()    # so that even a short load gets a notification
+            self.send_progress_request()  # so that even a short load gets a notification
             watch = Watch(self.keys, 0)
             watch.seen = self.earlier
             watch.is_probe = True
@@ -232,7 +251,7 @@ cdef class WatchStream:
             self.tally.wrong(self.number, problem)
 
     cdef int on_progress(self, Watch watch, int64_t revision) except -1:
-        if watch.is_probe:      # this may answer a request from before the watch existed
+        if watch.is_probe:  # this may answer a request from before the watch existed
             return 0
         # A watch may have resumed on a member that lags, so only this call's responses count.
         if revision < watch.seen.revision and watch.seen.revision > watch.opened_after:
@@ -273,7 +292,8 @@ cdef class WatchStream:
                 self.check_event(&watch.seen, last)
         watch.seen.changes += count
         watch.seen.revision = watch.seen.last_revision = decode_record(
-            bytes_at(last, FIELD_EVENT_KV)).revision
+            bytes_at(last, FIELD_EVENT_KV)
+        ).revision
         if self.keys.verify:
             self.keys.history.checked.events += count
             if not watch.created:
@@ -313,13 +333,14 @@ cdef class WatchStream:
         cdef Event claim
         cdef Fact before = fact
         cdef uint64_t digest = add_to_digest(
-            scatter(scatter(scatter(at) + seen.last_revision) + seen.last_events), fact)
+            scatter(scatter(scatter(at) + seen.last_revision) + seen.last_events), fact
+        )
         if previous.key.n:
             before = keys.fact_of(previous)
             if before.index != fact.index or keys.check_record(previous, fact.index, at - 1, False):
                 return self.wrong(WRONG_PREVIOUS)
             digest = add_to_digest(digest, before)
-        elif self.prev_kv and fact.version != 1:    # this is right if a compaction has discarded it
+        elif self.prev_kv and fact.version != 1:  # this is right if a compaction has discarded it
             self.lacks_previous = max(self.lacks_previous, at)
         if not history.is_new(digest):
             return 0
@@ -356,7 +377,8 @@ cdef class WatchStream:
                 if is_behind or extra < 0:
                     self.tally.fail(self.number, now, INCOMPLETE)
             elif not 0 <= extra <= keys.uncertain or (
-                    not extra and watch.seen.checksum != keys.checksum):
+                not extra and watch.seen.checksum != keys.checksum
+            ):
                 self.wrong(MISSING_EVENTS)
             else:
                 if watch.is_probe:

@@ -29,7 +29,7 @@ cdef enum:
 ctypedef struct row_t:
     uint64_t term
     uint32_t segment
-    uint32_t offset8    # the file offset divided by 8
+    uint32_t offset8  # the file offset divided by 8
     uint32_t length
     uint32_t kind
 
@@ -49,10 +49,18 @@ cdef class Encoder:
     cdef readonly uint32_t crc
     cdef uint64_t base
     cdef public uint64_t durable_offset
-    cdef int put(self, int kind, int entry_type, uint64_t index, uint64_t term,
-                 const uint8_t *data, size_t n) except -1
-    cpdef Py_ssize_t entries(self, list entries, Py_ssize_t at, EntryTable table, uint32_t segment,
-                             uint64_t limit, bint fresh) except -1
+    cdef int put(
+        self, int kind, int entry_type, uint64_t index, uint64_t term, const uint8_t *data, size_t n
+    ) except -1
+    cpdef Py_ssize_t entries(
+        self,
+        list entries,
+        Py_ssize_t at,
+        EntryTable table,
+        uint32_t segment,
+        uint64_t limit,
+        bint fresh,
+    ) except -1
     cpdef Chunk take(self)
 
 cdef class Scanner:

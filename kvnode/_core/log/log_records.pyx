@@ -39,7 +39,12 @@ from libc.stdlib cimport free, realloc
 from libc.string cimport memcpy, memmove, memset
 
 from kvnode._core.bytes.buf cimport (
-    kv_buf_free, kv_buf_grow, kv_buf_init, kv_load_u64, kv_store_u32, kv_store_u64,
+    kv_buf_free,
+    kv_buf_grow,
+    kv_buf_init,
+    kv_load_u64,
+    kv_store_u32,
+    kv_store_u64,
 )
 from kvnode._core.bytes.crc cimport kv_crc_init, kv_crc32c
 
@@ -49,8 +54,12 @@ from kvnode.base.limits import ENTRY_BYTES_MAX
 kv_crc_init()
 
 KIND_NAMES = {
-    SEGMENT_HEAD: "segment_head", ENTRY: "entry", HARD_STATE: "hard_state",
-    CONFIGURATION: "configuration", SNAPSHOT: "snapshot", MARK: "mark",
+    SEGMENT_HEAD: "segment_head",
+    ENTRY: "entry",
+    HARD_STATE: "hard_state",
+    CONFIGURATION: "configuration",
+    SNAPSHOT: "snapshot",
+    MARK: "mark",
 }
 # An unsynced write can cause these reasons. The others never indicate a torn tail.
 TORN_REASONS = frozenset((END_SPACE, END_CHAIN, END_DATA))
@@ -75,7 +84,7 @@ cdef size_t LENGTH_MAX = ENTRY_BYTES_MAX + (1 << 20)
 
 cdef enum:
     CRC_BYTES = 4
-    SKIPPED_BYTES_MAX = 65536   # between two entries of one read
+    SKIPPED_BYTES_MAX = 65536  # between two entries of one read
 
 cdef packed struct Header:
     uint32_t header_crc, prev_crc, data_crc, length
@@ -301,17 +310,27 @@ cdef class Encoder:
         """The number of bytes that have been encoded since the last `take`."""
         return self.buf.n
 
-    cdef int put(self, int kind, int entry_type, uint64_t index, uint64_t term,
-                 const uint8_t *data, size_t n) except -1:
+    cdef int put(
+        self, int kind, int entry_type, uint64_t index, uint64_t term, const uint8_t *data, size_t n
+    ) except -1:
         cdef size_t size = HEADER_BYTES + padded(n)
         assert n <= LENGTH_MAX, "record above the entry limit: the proposer must refuse it"
         cdef Header *header = <Header *>kv_buf_grow(&self.buf, size)
         if header == NULL:
             raise MemoryError
         header[0] = Header(
-            header_crc=0, prev_crc=self.crc, data_crc=0, length=n, magic=MAGIC, kind=kind,
-            entry_type=entry_type, zero=0, index=index, term=term,
-            durable_offset=self.durable_offset)
+            header_crc=0,
+            prev_crc=self.crc,
+            data_crc=0,
+            length=n,
+            magic=MAGIC,
+            kind=kind,
+            entry_type=entry_type,
+            zero=0,
+            index=index,
+            term=term,
+            durable_offset=self.durable_offset,
+        )
         if n:
             memcpy(data_of(header), data, n)
             memset(data_of(header) + n, 0, padded(n) - n)
@@ -330,8 +349,15 @@ cdef class Encoder:
         kv_store_u64(data, vote)
         self.put(HARD_STATE, 0, commit, term, data, 8)
 
-    cpdef Py_ssize_t entries(self, list entries, Py_ssize_t at, EntryTable table, uint32_t segment,
-                             uint64_t limit, bint fresh) except -1:
+    cpdef Py_ssize_t entries(
+        self,
+        list entries,
+        Py_ssize_t at,
+        EntryTable table,
+        uint32_t segment,
+        uint64_t limit,
+        bint fresh,
+    ) except -1:
         """Encode entries[at:], each (index, term, entry type, data), and add them to `table`.
 
         Stop at the first entry whose record and a mark would exceed the offset `limit`, and return
@@ -382,8 +408,14 @@ cdef class Scanner:
     is needed for the oldest remaining segment.
     """
 
-    def __init__(self, const uint8_t[::1] data not None, uint32_t seed, prev_crc,
-                 EntryTable table not None, uint32_t segment):
+    def __init__(
+        self,
+        const uint8_t[::1] data not None,
+        uint32_t seed,
+        prev_crc,
+        EntryTable table not None,
+        uint32_t segment,
+    ):
         self.view = data
         self.seed = seed
         self.chained = prev_crc is not None
@@ -437,8 +469,9 @@ cdef class Scanner:
             if kind == ENTRY:
                 if index <= self.commit and index - self.table.first < self.table.count:
                     return self.stop(END_COMMITTED)
-                row = row_t(term, self.segment, <uint32_t>(self.offset >> 3), length,
-                            header.entry_type)
+                row = row_t(
+                    term, self.segment, <uint32_t>(self.offset >> 3), length, header.entry_type
+                )
                 reason = self.table.put(index, &row)
                 if reason != 0:
                     return self.stop(reason)
@@ -497,12 +530,28 @@ def decode_header(const uint8_t[::1] data not None, uint64_t offset, uint32_t se
     cdef const Header *header = <const Header *>&data[offset]
     if not header_intact(header, seed):
         return None
-    return (header.header_crc, header.prev_crc, header.data_crc, header.length, header.kind,
-            header.entry_type, header.index, header.term, header.durable_offset)
+    return (
+        header.header_crc,
+        header.prev_crc,
+        header.data_crc,
+        header.length,
+        header.kind,
+        header.entry_type,
+        header.index,
+        header.term,
+        header.durable_offset,
+    )
 
 
-def read_entries(const uint8_t[::1] data not None, uint64_t base, uint32_t seed,
-                 EntryTable table not None, uint64_t lo, uint64_t hi, path):
+def read_entries(
+    const uint8_t[::1] data not None,
+    uint64_t base,
+    uint32_t seed,
+    EntryTable table not None,
+    uint64_t lo,
+    uint64_t hi,
+    path,
+):
     """Decode entries lo..hi-1 as (index, term, type, data) from bytes read at file offset `base`.
 
     Raises CorruptionError if the bytes are not the records that the table describes.

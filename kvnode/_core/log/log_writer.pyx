@@ -57,16 +57,16 @@ cdef extern from "threads.h" nogil:
     int pthread_cond_wait(pthread_cond_t *c, pthread_mutex_t *m)
 
 cdef enum:
-    IOV = 256           # buffers joined in one pwritev
+    IOV = 256  # buffers joined in one pwritev
     PART_BYTES = 8 << 20
-    NS_PER_BYTE = 500   # the slowest disk that never counts as stalled writes 2 MB/s
+    NS_PER_BYTE = 500  # the slowest disk that never counts as stalled writes 2 MB/s
 
 cdef struct op_t:
     uint64_t ticket
-    int fd              # the file to write, or the folder to sync after a rename
-    const uint8_t *p    # NULL for a rename
+    int fd  # the file to write, or the folder to sync after a rename
+    const uint8_t *p  # NULL for a rename
     size_t n
-    size_t tail         # the bytes of the mark, which follows the n bytes
+    size_t tail  # the bytes of the mark, which follows the n bytes
     int64_t offset
     const char *src
     const char *dst
@@ -77,12 +77,12 @@ cdef struct state_t:
     pthread_cond_t wake
     int event_fd
     bint stop
-    kv_buf inbox            # an array of op_t that waits for the thread
-    kv_buf group            # the array of op_t that the thread is working on
-    uint64_t done           # the highest finished ticket
-    uint64_t wakeups        # each is counted before it is written to the eventfd
-    uint64_t due_ns         # when the current part should be synced, or when the last one was
-    int failed              # errno, or 0
+    kv_buf inbox  # an array of op_t that waits for the thread
+    kv_buf group  # the array of op_t that the thread is working on
+    uint64_t done  # the highest finished ticket
+    uint64_t wakeups  # each is counted before it is written to the eventfd
+    uint64_t due_ns  # when the current part should be synced, or when the last one was
+    int failed  # errno, or 0
     const char *failed_in
 
 
@@ -225,9 +225,9 @@ cdef class LogWriter:
     cdef state_t state
     cdef pthread_t thread
     cdef bint running
-    cdef uint64_t ticket    # the last one submitted
+    cdef uint64_t ticket  # the last one submitted
     cdef uint64_t wakeups_read
-    cdef object held        # (ticket, objects that the thread still reads, submit time in ns)
+    cdef object held  # (ticket, objects that the thread still reads, submit time in ns)
 
     def __cinit__(self):
         pthread_mutex_init(&self.state.lock, NULL)
@@ -267,7 +267,7 @@ cdef class LogWriter:
         if not self.running:
             raise DiskError("the log's writer is closed")
         op.ticket = self.ticket + 1
-        if here and self._done() == self.ticket:    # a failed ticket is never done
+        if here and self._done() == self.ticket:  # a failed ticket is never done
             with nogil:
                 run_group(&self.state, op, 1, notify=False)
         else:
@@ -295,8 +295,16 @@ cdef class LogWriter:
         owner = memoryview(data)
         cdef Py_buffer *view = PyMemoryView_GET_BUFFER(owner)
         assert PyBuffer_IsContiguous(view, b"C") and <size_t>view.len > tail, "nothing to write"
-        cdef op_t op = op_t(ticket=0, fd=handle, p=<uint8_t *>view.buf, n=view.len - tail,
-                            tail=tail, offset=<int64_t>offset, src=NULL, dst=NULL)
+        cdef op_t op = op_t(
+            ticket=0,
+            fd=handle,
+            p=<uint8_t *>view.buf,
+            n=view.len - tail,
+            tail=tail,
+            offset=<int64_t>offset,
+            src=NULL,
+            dst=NULL,
+        )
         return self._submit(&op, owner, here)
 
     def rename(self, str src, str dst, int folder):

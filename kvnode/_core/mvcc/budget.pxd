@@ -12,31 +12,31 @@ from kvnode._core.mvcc.writer cimport Writer
 
 # One unit of work is one step through the index.
 cdef enum:
-    COST_VISIT = 16           # a key of a range, with the unfreed keys or the gap before it
-    COST_LOOKUP = 16          # finding one key
-    COST_SCAN = 1024          # starting a scan, which may read a long key beside the range
-    COST_READ = 16            # reading a record, besides its bytes
-    COST_WRITE = 32           # writing a record, besides its bytes
-    COST_HISTORY = 1024       # finding an older version of a key
-    COST_STAMP = 64           # looking up and copying the longest author and message
+    COST_VISIT = 16  # a key of a range, with the unfreed keys or the gap before it
+    COST_LOOKUP = 16  # finding one key
+    COST_SCAN = 1024  # starting a scan, which may read a long key beside the range
+    COST_READ = 16  # reading a record, besides its bytes
+    COST_WRITE = 32  # writing a record, besides its bytes
+    COST_HISTORY = 1024  # finding an older version of a key
+    COST_STAMP = 64  # looking up and copying the longest author and message
     READ_BYTES_PER_UNIT = 128
     WRITE_BYTES_PER_UNIT = 32
     READS_PER_SORTED_VALUE = 32
     RECORD_OVERHEAD_BYTES = 64
-    WRITELESS_PART = 8        # a request without writes gets this fraction of the budget
+    WRITELESS_PART = 8  # a request without writes gets this fraction of the budget
 
 ctypedef struct Budget:
-    uint64_t work_max         # per request; 0: no bounds, for the replay of etcd's log
-    uint64_t work             # of the current request
-    uint64_t largest          # the work of its most expensive operation
-    bint shared               # by the items of a batch
-    bint writeless            # the request can't write, so any reader may send it
-    uint64_t stored_max       # from the current group; 0: no quota
-    uint64_t stored           # logical bytes put since the last compaction
+    uint64_t work_max  # per request; 0: no bounds, for the replay of etcd's log
+    uint64_t work  # of the current request
+    uint64_t largest  # the work of its most expensive operation
+    bint shared  # by the items of a batch
+    bint writeless  # the request can't write, so any reader may send it
+    uint64_t stored_max  # from the current group; 0: no quota
+    uint64_t stored  # logical bytes put since the last compaction
 
 ctypedef struct PutCost:
     uint64_t work
-    uint64_t stored           # logical bytes
+    uint64_t stored  # logical bytes
 
 cdef inline uint64_t start_cost(kv_slice range_end) noexcept nogil:
     return COST_SCAN if range_end.n else COST_LOOKUP
@@ -77,8 +77,9 @@ cdef int charge_fully(Budget *budget, uint64_t work) noexcept nogil
 # Counts logical bytes, or returns CODE_NO_SPACE. This must be the last check before the writes.
 cdef int charge_space(Budget *budget, uint64_t size) noexcept nogil
 # Checks a put against the state, charges its work, and adds its logical bytes to *stored.
-cdef int admit_put(Writer *writer, Budget *budget, const PutReq *request,
-                   uint64_t *stored) except -1 nogil
+cdef int admit_put(
+    Writer *writer, Budget *budget, const PutReq *request, uint64_t *stored
+) except -1 nogil
 
 # These measure a checked operation against the current state, without executing it.
 cdef int measure_put(Writer *writer, const PutReq *request, PutCost *cost) except -1 nogil

@@ -15,7 +15,12 @@ from libc.stdint cimport INT64_MAX, uint32_t
 
 from kvnode._core.codec.kv_messages cimport SORT_BY_KEY, SORT_BY_VALUE, SORT_DESCEND
 from kvnode._core.mvcc.key_index cimport (
-    Meta, index_at, index_get, iter_close, iter_next, meta_kv_bytes,
+    Meta,
+    index_at,
+    index_get,
+    iter_close,
+    iter_next,
+    meta_kv_bytes,
 )
 from kvnode._core.mvcc.ranges cimport has_filters
 from kvnode._core.mvcc.records cimport Record, exists, must, read_head
@@ -48,14 +53,26 @@ cdef int charge_space(Budget *budget, uint64_t size) noexcept nogil:
     return CODE_OK
 
 
-cdef int64_t size_at(Writer *writer, kv_slice key, const Meta *meta,
-                     uint64_t revision) except -1 nogil:
+cdef int64_t size_at(
+    Writer *writer, kv_slice key, const Meta *meta, uint64_t revision
+) except -1 nogil:
     """Returns the size of the key's KeyValue message at `revision`, or 0 if it had none."""
     cdef uint64_t main
     cdef uint32_t sub, steps = 0
     cdef Record rec
-    if not exists(index_at(writer.ops, writer.txn, key, meta, revision, max(writer.compacted, 0),
-                           &main, &sub, &steps)):
+    if not exists(
+        index_at(
+            writer.ops,
+            writer.txn,
+            key,
+            meta,
+            revision,
+            max(writer.compacted, 0),
+            &main,
+            &sub,
+            &steps,
+        )
+    ):
         return 0
     if meta.mod_main <= revision and meta.size_code:
         return meta_kv_bytes(key.n, meta)
@@ -76,8 +93,9 @@ cdef int measure_put(Writer *writer, const PutReq *request, PutCost *cost) excep
     cost.stored = RECORD_OVERHEAD_BYTES + size
 
 
-cdef int admit_put(Writer *writer, Budget *budget, const PutReq *request,
-                   uint64_t *stored) except -1 nogil:
+cdef int admit_put(
+    Writer *writer, Budget *budget, const PutReq *request, uint64_t *stored
+) except -1 nogil:
     cdef PutCost cost
     cdef int code = put_prepare(writer, request)
     if code != CODE_OK:
@@ -105,8 +123,11 @@ cdef int64_t records_read_max(const RangeReq *request) noexcept nogil:
     """Returns how many records a Range reads at most. They are those of its first keys."""
     if request.count_only:
         return 0
-    if (request.sort_target != SORT_BY_KEY or request.sort_order == SORT_DESCEND
-            or has_filters(request)):
+    if (
+        request.sort_target != SORT_BY_KEY
+        or request.sort_order == SORT_DESCEND
+        or has_filters(request)
+    ):
         return INT64_MAX
     if request.keys_only and not request.stamps:
         return 0

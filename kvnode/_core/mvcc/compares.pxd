@@ -12,22 +12,23 @@ ctypedef struct CompareView:
     const kv_store *ops
     void *txn
     uint64_t revision
-    uint64_t floor            # records up to this revision may have been freed
-    int64_t uncounted         # tombstones up to this revision cost no work
-    kv_buf *scratch           # for chunked values
-    Gaps *gaps                # NULL in a gateway
+    uint64_t floor  # records up to this revision may have been freed
+    int64_t uncounted  # tombstones up to this revision cost no work
+    kv_buf *scratch  # for chunked values
+    Gaps *gaps  # NULL in a gateway
 
 # A compare in progress. It starts as all zeros, and can be reused once it has finished.
 ctypedef struct CompareRun:
-    kv_buf at                 # the key at which the next slice starts; its owner frees it
+    kv_buf at  # the key at which the next slice starts; its owner frees it
     bint any_key
-    bint holds                # the result
-    uint64_t work             # of the last slice (budget.pxd)
+    bint holds  # the result
+    uint64_t work  # of the last slice (budget.pxd)
 
 # Compares until about `work_max` is spent; 0 = unbounded. Returns REC_OK when run.holds is known,
 # RANGE_MORE if it must be called again, or a failure (records.pxd).
-cdef int compare_step(CompareRun *run, const CompareView *view, const Compare *compare,
-                      uint64_t work_max) noexcept nogil
+cdef int compare_step(
+    CompareRun *run, const CompareView *view, const Compare *compare, uint64_t work_max
+) noexcept nogil
 
 # Checks the revision of a Range inside a Txn, and returns CODE_*. `compacted` is -1 at first.
 cdef int check_range_op(const RangeReq *request, int64_t current, int64_t compacted) noexcept nogil

@@ -12,16 +12,40 @@ from libc.string cimport memset
 
 from kvnode._core.bytes.buf cimport kv_buf_clear, kv_put_bytes, kv_slice, kv_slice_cmp
 from kvnode._core.codec.kv_messages cimport (
-    COMPARE_EQUAL, COMPARE_GREATER, COMPARE_LESS, COMPARE_NOT_EQUAL, TARGET_CREATE, TARGET_LEASE,
-    TARGET_MOD, TARGET_VALUE, TARGET_VERSION, UNION_VALUE, UNION_VERSION, KeyValue, decode_kv,
+    COMPARE_EQUAL,
+    COMPARE_GREATER,
+    COMPARE_LESS,
+    COMPARE_NOT_EQUAL,
+    TARGET_CREATE,
+    TARGET_LEASE,
+    TARGET_MOD,
+    TARGET_VALUE,
+    TARGET_VERSION,
+    UNION_VALUE,
+    UNION_VERSION,
+    KeyValue,
+    decode_kv,
 )
 from kvnode._core.mvcc.budget cimport COST_READ, read_cost, step_cost
 from kvnode._core.mvcc.key_index cimport (
-    IndexIter, index_at, iter_close, iter_init, iter_next, iter_use_gaps, meta_live,
+    IndexIter,
+    index_at,
+    iter_close,
+    iter_init,
+    iter_next,
+    iter_use_gaps,
+    meta_live,
 )
 from kvnode._core.mvcc.ranges cimport RANGE_MORE
 from kvnode._core.mvcc.records cimport (
-    REC_CORRUPT, REC_NOMEM, REC_NONE, REC_OK, REC_TOMBSTONE, Record, read_record, required,
+    REC_CORRUPT,
+    REC_NOMEM,
+    REC_NONE,
+    REC_OK,
+    REC_TOMBSTONE,
+    Record,
+    read_record,
+    required,
 )
 from kvnode._core.shared.codes cimport CODE_COMPACTED, CODE_FUTURE_REV, CODE_OK
 
@@ -55,28 +79,34 @@ cdef inline bint holds_for(const Compare *compare, const KeyValue *kv) noexcept 
         ours = kv.lease
     else:
         return satisfies(compare.result, sign=0)
-    if compare.union_case == UNION_VERSION + compare.target:    # both have the same order
+    if compare.union_case == UNION_VERSION + compare.target:  # both have the same order
         theirs = compare.number
     if ours == theirs:
         return satisfies(compare.result, sign=0)
     return satisfies(compare.result, sign=1 if ours > theirs else -1)
 
 
-cdef inline int load_key(const CompareView *view, const IndexIter *it, bint with_value,
-                         KeyValue *kv, uint64_t *work) noexcept nogil:
+cdef inline int load_key(
+    const CompareView *view, const IndexIter *it, bint with_value, KeyValue *kv, uint64_t *work
+) noexcept nogil:
     """Reads the iterator's key as the view sees it. Returns REC_NONE if it does not exist there."""
     cdef uint64_t main
     cdef uint32_t sub, steps = 0
     cdef Record rec
     if it.meta.mod_main <= view.revision and not with_value:
-        kv[0] = KeyValue(it.key, it.meta.create, it.meta.mod_main, it.meta.version,
-                         kv_slice(NULL, 0), it.meta.lease)
+        kv[0] = KeyValue(
+            it.key,
+            it.meta.create,
+            it.meta.mod_main,
+            it.meta.version,
+            kv_slice(NULL, 0),
+            it.meta.lease,
+        )
         return REC_OK if meta_live(&it.meta) else REC_NONE
-    cdef int rc = (
-        index_at(view.ops, view.txn, it.key, &it.meta, view.revision, view.floor, &main, &sub,
-                 &steps)
-        or required(read_record(view.ops, view.txn, main, sub, &rec, view.scratch)))
-    work[0] += steps * COST_READ            # 0 in the applier, which sees the latest revision
+    cdef int rc = index_at(
+        view.ops, view.txn, it.key, &it.meta, view.revision, view.floor, &main, &sub, &steps
+    ) or required(read_record(view.ops, view.txn, main, sub, &rec, view.scratch))
+    work[0] += steps * COST_READ  # 0 in the applier, which sees the latest revision
     if rc != REC_OK:
         return rc
     work[0] += read_cost(rec.kv.n)
@@ -85,8 +115,9 @@ cdef inline int load_key(const CompareView *view, const IndexIter *it, bint with
     return REC_OK
 
 
-cdef int compare_step(CompareRun *run, const CompareView *view, const Compare *compare,
-                      uint64_t work_max) noexcept nogil:
+cdef int compare_step(
+    CompareRun *run, const CompareView *view, const Compare *compare, uint64_t work_max
+) noexcept nogil:
     cdef kv_slice start = kv_slice(run.at.p, run.at.n)
     cdef IndexIter it
     cdef KeyValue kv

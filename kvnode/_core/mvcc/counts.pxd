@@ -6,8 +6,8 @@ from kvnode._core.bytes.buf cimport kv_buf, kv_slice
 from kvnode._core.storage.store cimport Scan, kv_store
 
 cdef enum:
-    SPAN_NONE = 0             # no span is chosen
-    SPAN_REWINDING = 1        # `live` still includes changes after the revision
+    SPAN_NONE = 0  # no span is chosen
+    SPAN_REWINDING = 1  # `live` still includes changes after the revision
     SPAN_READY = 2
 
 # The position of a record.
@@ -16,8 +16,8 @@ ctypedef struct Position:
     uint32_t sub
 
 ctypedef struct Tally:
-    int64_t live              # keys that are not deleted
-    int64_t entries           # index entries, including tombstones
+    int64_t live  # keys that are not deleted
+    int64_t entries  # index entries, including tombstones
 
 # The keys of [lower, upper). The last block has an empty `upper`.
 ctypedef struct Block:
@@ -38,18 +38,19 @@ ctypedef struct Change:
 # Gathers the changes of a write transaction. It can't be used again after an abort.
 ctypedef struct Counter:
     const kv_store *ops
-    kv_buf changes            # not stored yet
-    kv_buf removed            # entries that freeing has removed, as changes
-    Position last             # of the last change in `changes`
-    int64_t unfolded          # what the changes since the last fold cost a reader
-    int64_t block_max         # a block with more entries is split
+    kv_buf changes  # not stored yet
+    kv_buf removed  # entries that freeing has removed, as changes
+    Position last  # of the last change in `changes`
+    int64_t unfolded  # what the changes since the last fold cost a reader
+    int64_t block_max  # a block with more entries is split
 
 cdef void counter_init(Counter *counter, const kv_store *ops) noexcept nogil
 cdef void counter_free(Counter *counter) noexcept nogil
 
 # Notes that the record at `at` has created or deleted `key`. The index must already show it.
-cdef int counter_add(Counter *counter, void *txn, kv_slice key, Position at,
-                     Tally by) except -1 nogil
+cdef int counter_add(
+    Counter *counter, void *txn, kv_slice key, Position at, Tally by
+) except -1 nogil
 # Stores the gathered changes. Call it before a commit, and before a Range in the transaction.
 cdef int counter_flush(Counter *counter, void *txn) except -1 nogil
 
@@ -68,14 +69,21 @@ ctypedef struct Span:
     kv_buf low
     kv_buf high
     int64_t live
-    Position at               # the changes in (at, folded] are still to be taken back
+    Position at  # the changes in (at, folded] are still to be taken back
     Position folded
-    int64_t work_left         # after this much, visiting the keys is cheaper
+    int64_t work_left  # after this much, visiting the keys is cheaper
 
 # Chooses the blocks after the one of `key`, up to `end` ("\0": no end). With `empty`, it chooses
 # only blocks that seem to have no live key. The state is SPAN_NONE if there is nothing to choose.
-cdef int span_choose(Span *span, const kv_store *ops, void *txn, kv_slice key, kv_slice end,
-                     uint64_t revision, bint empty) noexcept nogil
+cdef int span_choose(
+    Span *span,
+    const kv_store *ops,
+    void *txn,
+    kv_slice key,
+    kv_slice end,
+    uint64_t revision,
+    bint empty,
+) noexcept nogil
 # Continues until the state changes or work_done() reaches `until`. Each call may use a
 # newer snapshot.
 cdef int span_rewind(Span *span, const kv_store *ops, void *txn, uint64_t until) noexcept nogil
@@ -86,19 +94,21 @@ cdef void span_free(Span *span) noexcept nogil
 # Finds the block of `key`. Its slices point into the store.
 cdef int block_find(const kv_store *ops, void *txn, kv_slice key, Block *block) noexcept nogil
 # Counts a block twice: *stored from its tally and the unfolded changes, *actual from the index.
-cdef int block_recount(const kv_store *ops, void *txn, const Block *block, Tally *stored,
-                       Tally *actual) noexcept nogil
+cdef int block_recount(
+    const kv_store *ops, void *txn, const Block *block, Tally *stored, Tally *actual
+) noexcept nogil
 
 # Yields the stored changes after a position, in order. Do not write before changes_close.
 ctypedef struct ChangeIter:
-    Change change             # current
+    Change change  # current
     kv_slice key
     Position after
     Scan scan
-    kv_slice rest             # of the current chunk
+    kv_slice rest  # of the current chunk
 
-cdef void changes_open(ChangeIter *it, const kv_store *ops, void *txn,
-                       Position after) noexcept nogil
+cdef void changes_open(
+    ChangeIter *it, const kv_store *ops, void *txn, Position after
+) noexcept nogil
 # Returns REC_NONE at the end.
 cdef int changes_next(ChangeIter *it) noexcept nogil
 cdef void changes_close(ChangeIter *it) noexcept nogil

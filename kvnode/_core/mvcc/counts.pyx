@@ -34,20 +34,45 @@ from libc.stdlib cimport qsort
 from libc.string cimport memcpy, memset
 
 from kvnode._core.bytes.buf cimport (
-    kv_buf_clear, kv_buf_free, kv_load_be64, kv_load_u32, kv_put_bytes, kv_slice_cmp,
-    kv_store_be32, kv_store_be64, kv_store_u32,
+    kv_buf_clear,
+    kv_buf_free,
+    kv_load_be64,
+    kv_load_u32,
+    kv_put_bytes,
+    kv_slice_cmp,
+    kv_store_be32,
+    kv_store_be64,
+    kv_store_u32,
 )
 from kvnode._core.bytes.crc cimport kv_crc32c, kv_crc_init
 from kvnode._core.bytes.slices cimport slice_of
 from kvnode._core.mvcc.key_index cimport (
-    SHORT_KEY_MAX, IndexIter, iter_close, iter_init, iter_next, meta_live,
+    SHORT_KEY_MAX,
+    IndexIter,
+    iter_close,
+    iter_init,
+    iter_next,
+    meta_live,
 )
 from kvnode._core.mvcc.records cimport (
-    REC_CORRUPT, REC_NOMEM, REC_NONE, REC_OK, check_memory, exists, must, raise_for,
+    REC_CORRUPT,
+    REC_NOMEM,
+    REC_NONE,
+    REC_OK,
+    check_memory,
+    exists,
+    must,
+    raise_for,
 )
 from kvnode._core.shared.work cimport count_work, work_done
 from kvnode._core.storage.store cimport (
-    ST_KEY_MAX, TREE_BLOCKS, is_below, scan_close, scan_next, scan_open, scan_range,
+    ST_KEY_MAX,
+    TREE_BLOCKS,
+    is_below,
+    scan_close,
+    scan_next,
+    scan_open,
+    scan_range,
 )
 from kvnode._core.storage.store_txn cimport ReadTxn, WriteTxn
 
@@ -63,10 +88,10 @@ cdef enum:
 
     CRC_BYTES = 4
     CHUNK_KEY_BYTES = 13
-    CHUNK_BYTES = 7600        # with one more change, a chunk still fits into two pages
-    CHUNK_COST = 8            # a reader's step to the next chunk takes as long as this many changes
+    CHUNK_BYTES = 7600  # with one more change, a chunk still fits into two pages
+    CHUNK_COST = 8  # a reader's step to the next chunk takes as long as this many changes
     CHANGE_BYTES_PER_WORK = 128
-    FOLD_BLOCKS = 4           # a fold is due when the changes cost this many times block_max
+    FOLD_BLOCKS = 4  # a fold is due when the changes cost this many times block_max
 
 cdef int64_t block_entries_max = BLOCK_ENTRIES_MAX
 
@@ -117,8 +142,9 @@ cdef int unseal(kv_slice key, kv_slice value, kv_slice *body) noexcept nogil:
     return REC_OK
 
 
-cdef int put_sealed(Counter *counter, void *txn, kv_slice key, uint8_t *value,
-                    size_t n) except -1 nogil:
+cdef int put_sealed(
+    Counter *counter, void *txn, kv_slice key, uint8_t *value, size_t n
+) except -1 nogil:
     """Stores a value, after filling in the CRC at its start."""
     kv_store_u32(value, crc_of(key, value, n))
     must(counter.ops.put(txn, TREE_BLOCKS, key, kv_slice(value, n)))
@@ -130,8 +156,7 @@ cdef inline kv_slice head_key() noexcept nogil:
 
 cdef int head_get(const kv_store *ops, void *txn, Head *head) noexcept nogil:
     cdef kv_slice value
-    cdef int rc = (ops.get(txn, TREE_BLOCKS, head_key(), &value)
-                   or unseal(head_key(), value, &value))
+    cdef int rc = ops.get(txn, TREE_BLOCKS, head_key(), &value) or unseal(head_key(), value, &value)
     memset(head, 0, sizeof(Head))
     if rc != REC_OK:
         return REC_OK if rc == REC_NONE else rc
@@ -176,8 +201,10 @@ cdef int blocks_next(Scan *scan, Block *block) noexcept nogil:
     if not scan_next(scan):
         block[0] = Block(no_key(), no_key(), Tally(0, 0))
         return REC_OK if scan.status == REC_NONE else scan.status
-    if (unseal(scan.key, scan.value, &body) != REC_OK
-            or not sizeof(Tally) <= body.n <= sizeof(Tally) + SHORT_KEY_MAX):
+    if (
+        unseal(scan.key, scan.value, &body) != REC_OK
+        or not sizeof(Tally) <= body.n <= sizeof(Tally) + SHORT_KEY_MAX
+    ):
         return REC_CORRUPT
     memcpy(&block.tally, body.p, sizeof(Tally))
     block.lower = kv_slice(body.p + sizeof(Tally), body.n - sizeof(Tally))
@@ -185,8 +212,9 @@ cdef int blocks_next(Scan *scan, Block *block) noexcept nogil:
     return REC_OK
 
 
-cdef int blocks_open(Scan *scan, const kv_store *ops, void *txn, kv_slice key,
-                     Block *block) noexcept nogil:
+cdef int blocks_open(
+    Scan *scan, const kv_store *ops, void *txn, kv_slice key, Block *block
+) noexcept nogil:
     """Starts a scan at the block of `key`. The caller closes it, even after a failure."""
     cdef uint8_t space[ST_KEY_MAX]
     key = shortened(key)
@@ -209,16 +237,19 @@ cdef int block_copy(Counter *counter, void *txn, kv_slice key, BlockCopy *copy) 
     copy.block.upper = copy_to(copy.upper, copy.block.upper)
 
 
-cdef void iter_block(IndexIter *it, const kv_store *ops, void *txn,
-                     const Block *block) noexcept nogil:
+cdef void iter_block(
+    IndexIter *it, const kv_store *ops, void *txn, const Block *block
+) noexcept nogil:
     # The index takes "\0" as the lowest start and as no end. No block ends at the key "\0".
     cdef kv_slice zero = kv_slice(<const uint8_t *>b"\0", 1)
-    iter_init(it, ops, txn, block.lower if block.lower.n else zero,
-              block.upper if block.upper.n else zero)
+    iter_init(
+        it, ops, txn, block.lower if block.lower.n else zero, block.upper if block.upper.n else zero
+    )
 
 
-cdef int tally_index(const kv_store *ops, void *txn, const Block *block,
-                     Tally *tally) noexcept nogil:
+cdef int tally_index(
+    const kv_store *ops, void *txn, const Block *block, Tally *tally
+) noexcept nogil:
     cdef IndexIter it
     iter_block(&it, ops, txn, block)
     tally[0] = Tally(0, 0)
@@ -252,8 +283,9 @@ cdef inline kv_slice load_change(const uint8_t *p, Change *change) noexcept nogi
     return kv_slice(p + sizeof(Change), change.key_bytes)
 
 
-cdef void changes_open(ChangeIter *it, const kv_store *ops, void *txn,
-                       Position after) noexcept nogil:
+cdef void changes_open(
+    ChangeIter *it, const kv_store *ops, void *txn, Position after
+) noexcept nogil:
     cdef uint8_t space[CHUNK_KEY_BYTES]
     it.scan = scan_open(ops, txn, TREE_BLOCKS, chunk_key(space, after))
     it.after = after
@@ -282,8 +314,9 @@ cdef void changes_close(ChangeIter *it) noexcept nogil:
     scan_close(&it.scan)
 
 
-cdef int add_changes(const kv_store *ops, void *txn, Block *block, Position *at, Position upto,
-                     uint64_t until) noexcept nogil:
+cdef int add_changes(
+    const kv_store *ops, void *txn, Block *block, Position *at, Position upto, uint64_t until
+) noexcept nogil:
     """Adds the block's changes in (*at, upto] to its tally, and advances *at.
 
     Returns REC_NONE if it got to the end, and REC_OK if it stopped at the work `until`.
@@ -306,8 +339,9 @@ cdef int add_changes(const kv_store *ops, void *txn, Block *block, Position *at,
     return rc
 
 
-cdef int add_unfolded(const kv_store *ops, void *txn, Block *block,
-                      uint64_t revision) noexcept nogil:
+cdef int add_unfolded(
+    const kv_store *ops, void *txn, Block *block, uint64_t revision
+) noexcept nogil:
     """Brings a tally from the last fold up to `revision`."""
     cdef Head head
     cdef int rc = head_get(ops, txn, &head)
@@ -316,8 +350,9 @@ cdef int add_unfolded(const kv_store *ops, void *txn, Block *block,
     return REC_OK if rc == REC_NONE else rc
 
 
-cdef int block_recount(const kv_store *ops, void *txn, const Block *block, Tally *stored,
-                       Tally *actual) noexcept nogil:
+cdef int block_recount(
+    const kv_store *ops, void *txn, const Block *block, Tally *stored, Tally *actual
+) noexcept nogil:
     cdef Block now = block[0]
     cdef int rc = add_unfolded(ops, txn, &now, UINT64_MAX)
     stored[0] = now.tally
@@ -396,8 +431,8 @@ cdef int rebalance(Counter *counter, void *txn, kv_slice key) except -1 nogil:
 # The buffers of one fold. They are copies, because a write invalidates what was read.
 ctypedef struct Fold:
     kv_buf changes
-    kv_buf order              # pointers to the changes, sorted by key
-    kv_buf blocks             # the changed blocks: each a Block, then its two bounds
+    kv_buf order  # pointers to the changes, sorted by key
+    kv_buf blocks  # the changed blocks: each a Block, then its two bounds
 
 
 cdef int compare_changes(const void *a, const void *b) noexcept nogil:
@@ -502,7 +537,7 @@ cdef void counter_init(Counter *counter, const kv_store *ops) noexcept nogil:
     memset(counter, 0, sizeof(Counter))
     counter.ops = ops
     counter.block_max = block_entries_max
-    counter.unfolded = INT64_MAX // 2           # unknown after a restart, so the first change folds
+    counter.unfolded = INT64_MAX // 2  # unknown after a restart, so the first change folds
 
 
 cdef void counter_free(Counter *counter) noexcept nogil:
@@ -510,8 +545,9 @@ cdef void counter_free(Counter *counter) noexcept nogil:
     kv_buf_free(&counter.removed)
 
 
-cdef int counter_add(Counter *counter, void *txn, kv_slice key, Position at,
-                     Tally by) except -1 nogil:
+cdef int counter_add(
+    Counter *counter, void *txn, kv_slice key, Position at, Tally by
+) except -1 nogil:
     cdef uint32_t crc = 0
     if counter.changes.n == 0:
         kv_put_bytes(&counter.changes, &crc, CRC_BYTES)
@@ -582,8 +618,9 @@ cdef inline bint ends_by(const Block *block, kv_slice end) noexcept nogil:
     return block.upper.n != 0 and (end.n == 0 or kv_slice_cmp(block.upper, end) <= 0)
 
 
-cdef int join_blocks(const kv_store *ops, void *txn, kv_slice key, kv_slice end, bint empty,
-                     Block *whole) noexcept nogil:
+cdef int join_blocks(
+    const kv_store *ops, void *txn, kv_slice key, kv_slice end, bint empty, Block *whole
+) noexcept nogil:
     """Joins the blocks that span_choose describes. whole.upper is empty if there are none."""
     cdef Block block
     cdef Scan scan
@@ -601,8 +638,15 @@ cdef int join_blocks(const kv_store *ops, void *txn, kv_slice key, kv_slice end,
     return scan_close(&scan) or rc
 
 
-cdef int span_choose(Span *span, const kv_store *ops, void *txn, kv_slice key, kv_slice end,
-                     uint64_t revision, bint empty) noexcept nogil:
+cdef int span_choose(
+    Span *span,
+    const kv_store *ops,
+    void *txn,
+    kv_slice key,
+    kv_slice end,
+    uint64_t revision,
+    bint empty,
+) noexcept nogil:
     cdef Block whole
     cdef Head head
     if end.n == 1 and end.p[0] == 0:
@@ -628,8 +672,9 @@ cdef int span_choose(Span *span, const kv_store *ops, void *txn, kv_slice key, k
 
 
 cdef int span_rewind(Span *span, const kv_store *ops, void *txn, uint64_t until) noexcept nogil:
-    cdef Block later = Block(kv_slice(span.low.p, span.low.n), kv_slice(span.high.p, span.high.n),
-                             Tally(0, 0))
+    cdef Block later = Block(
+        kv_slice(span.low.p, span.low.n), kv_slice(span.high.p, span.high.n), Tally(0, 0)
+    )
     cdef uint64_t before = work_done(), stop = before + span.work_left
     cdef Head head
     cdef int rc = head_get(ops, txn, &head)
@@ -680,10 +725,18 @@ cdef class Counting:
     def __dealloc__(self):
         counter_free(&self.counter)
 
-    def add(self, WriteTxn txn not None, bytes key not None, uint64_t main, uint32_t sub, int live,
-            int entries):
-        counter_add(&self.counter, txn.txn, slice_of(key), Position(main, sub),
-                    Tally(live, entries))
+    def add(
+        self,
+        WriteTxn txn not None,
+        bytes key not None,
+        uint64_t main,
+        uint32_t sub,
+        int live,
+        int entries,
+    ):
+        counter_add(
+            &self.counter, txn.txn, slice_of(key), Position(main, sub), Tally(live, entries)
+        )
 
     def flush(self, WriteTxn txn not None):
         counter_flush(&self.counter, txn.txn)

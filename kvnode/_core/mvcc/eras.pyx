@@ -30,7 +30,11 @@ from kvnode._core.bytes.buf cimport kv_load_u32, kv_slice, kv_store_u32
 from kvnode._core.bytes.crc cimport kv_crc32c, kv_crc_init
 from kvnode._core.mvcc.records cimport REC_CORRUPT, REC_NONE, REC_OK, Record, read_head
 from kvnode._core.shared.codes cimport (
-    CODE_CORRUPT, CODE_OK, CODE_TIME_AMBIGUOUS, CODE_TIME_TOO_OLD, CODE_UNAVAILABLE,
+    CODE_CORRUPT,
+    CODE_OK,
+    CODE_TIME_AMBIGUOUS,
+    CODE_TIME_TOO_OLD,
+    CODE_UNAVAILABLE,
 )
 from kvnode._core.storage.store cimport TREE_META
 
@@ -64,10 +68,11 @@ cdef void drop_oldest(EraTable *table) noexcept nogil:
     memmove(&table.eras[0], &table.eras[1], table.count * sizeof(Era))
 
 
-cdef void eras_add(EraTable *table, uint64_t revision, uint64_t time_ms,
-                   int64_t compacted) noexcept nogil:
+cdef void eras_add(
+    EraTable *table, uint64_t revision, uint64_t time_ms, int64_t compacted
+) noexcept nogil:
     cdef uint64_t last = table.eras[table.count - 1].high_ms if table.count else 0
-    if <int64_t>revision == compacted:      # a recovery or a restore
+    if <int64_t>revision == compacted:  # a recovery or a restore
         table.eras[0] = Era(revision, last, last)
         table.count = 1
         table.dirty = True
@@ -81,8 +86,11 @@ cdef void eras_add(EraTable *table, uint64_t revision, uint64_t time_ms,
     while is_compacted(table, 0, compacted):
         drop_oldest(table)
     if table.count == ERAS_MAX:
-        table.eras[1] = Era(0, min(table.eras[0].low_ms, table.eras[1].low_ms),
-                            max(table.eras[0].high_ms, table.eras[1].high_ms))
+        table.eras[1] = Era(
+            0,
+            min(table.eras[0].low_ms, table.eras[1].low_ms),
+            max(table.eras[0].high_ms, table.eras[1].high_ms),
+        )
         drop_oldest(table)
     table.eras[table.count] = Era(revision, time_ms, time_ms)
     table.count += 1
@@ -95,8 +103,12 @@ cdef int eras_load(EraTable *table, const kv_store *ops, void *txn) noexcept nog
     if rc != REC_OK:
         return REC_OK if rc == REC_NONE else rc
     cdef size_t n = value.n - CRC_BYTES
-    if (value.n < CRC_BYTES or n > sizeof(table.eras) or n % sizeof(Era)
-            or kv_load_u32(value.p) != kv_crc32c(0, value.p + CRC_BYTES, n)):
+    if (
+        value.n < CRC_BYTES
+        or n > sizeof(table.eras)
+        or n % sizeof(Era)
+        or kv_load_u32(value.p) != kv_crc32c(0, value.p + CRC_BYTES, n)
+    ):
         return REC_CORRUPT
     memcpy(table.eras, value.p + CRC_BYTES, n)
     table.count = n // sizeof(Era)
@@ -118,8 +130,11 @@ cdef int eras_store(EraTable *table, const kv_store *ops, void *txn) noexcept no
 
 cdef inline bint covers(const EraTable *table, size_t i, uint64_t time_ms) noexcept nogil:
     cdef const Era *era = &table.eras[i]
-    return (era.high_ms != 0 and era.low_ms <= time_ms
-            and (time_ms <= era.high_ms or i + 1 == table.count))
+    return (
+        era.high_ms != 0
+        and era.low_ms <= time_ms
+        and (time_ms <= era.high_ms or i + 1 == table.count)
+    )
 
 
 cdef inline uint64_t roundest(uint64_t low, uint64_t high) noexcept nogil:
@@ -143,7 +158,7 @@ def oldest_time_ms(RangeReader reader not None):
     cdef Record rec
     cdef uint64_t compacted = reader.heads.compacted
     assert reader.txn != NULL, "refresh the reader first"
-    eras_load(&table, &reader.store.ops, reader.txn)        # a failure leaves no eras
+    eras_load(&table, &reader.store.ops, reader.txn)  # a failure leaves no eras
     for era in range(table.count):
         if table.eras[era].high_ms == 0 or is_compacted(&table, era, compacted):
             continue
@@ -180,8 +195,9 @@ cdef class RevisionFinder:
         if time_ms <= 0:
             return CODE_TIME_TOO_OLD
         for era in range(table.count):
-            if (covers(&table, era, time_ms)
-                    and not is_compacted(&table, era, reader.heads.compacted)):
+            if covers(&table, era, time_ms) and not is_compacted(
+                &table, era, reader.heads.compacted
+            ):
                 if found != ERAS_MAX or table.eras[era].first == 0:
                     return CODE_TIME_AMBIGUOUS
                 found = era
@@ -194,11 +210,12 @@ cdef class RevisionFinder:
         revision[0] = 0
         rc = self.search(reader, time_ms, max(first, reader.heads.compacted), last, revision)
         if rc == REC_NONE and revision[0] == first == reader.heads.compacted:
-            return CODE_OK      # it has no record, but the era has its time
+            return CODE_OK  # it has no record, but the era has its time
         return code_of(rc)
 
-    cdef int search(self, RangeReader reader, uint64_t time_ms, uint64_t low, uint64_t high,
-                    int64_t *revision) noexcept nogil:
+    cdef int search(
+        self, RangeReader reader, uint64_t time_ms, uint64_t low, uint64_t high, int64_t *revision
+    ) noexcept nogil:
         """Searches [low, high]. Returns REC_NONE if the answer is not certain to be there.
 
         A restore or a recovery leaves no record at `low`. If the answer can only be that revision,

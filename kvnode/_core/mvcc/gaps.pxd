@@ -6,10 +6,10 @@ from kvnode._core.bytes.buf cimport kv_slice
 
 # It starts as all zeros.
 ctypedef struct Gaps:
-    void *bounds              # NULL while there is no gap
+    void *bounds  # NULL while there is no gap
     size_t bytes
-    int doublings             # of the least work that is worth a gap
-    int64_t compacted         # tombstones up to this revision belong into gaps
+    int doublings  # of the least work that is worth a gap
+    int64_t compacted  # tombstones up to this revision belong into gaps
 
 cdef inline uint64_t gap_work_min(const Gaps *gaps) noexcept nogil:
     """A jump takes as long as about 16 steps."""

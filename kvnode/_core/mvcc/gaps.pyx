@@ -25,10 +25,10 @@ from kvnode._core.storage.store cimport is_below
 
 cdef enum:
     BYTES_MAX = 16 << 20
-    GAP_BYTES = 128           # besides its bounds
+    GAP_BYTES = 128  # besides its bounds
     DOUBLINGS_MAX = 6
 
-ctypedef ordered_map[string, string] Bounds       # from each gap's low bound to its high one
+ctypedef ordered_map[string, string] Bounds  # from each gap's low bound to its high one
 ctypedef ordered_map[string, string].iterator Gap
 
 

@@ -12,9 +12,9 @@ ctypedef void (*swap_fn)(void *ctx, size_t i, size_t j) noexcept nogil
 ctypedef struct SortSpan:
     size_t a
     size_t b
-    size_t bad_left           # unbalanced splits until heap sort takes over
-    bint balanced             # the last split was balanced
-    bint moved                # and it moved an element
+    size_t bad_left  # unbalanced splits until heap sort takes over
+    bint balanced  # the last split was balanced
+    bint moved  # and it moved an element
 
 # A sort in progress. It starts as all zeros.
 ctypedef struct Sorter:
@@ -23,14 +23,15 @@ ctypedef struct Sorter:
     swap_fn swap
     int phase
     SortSpan span
-    kv_buf later              # a stack of SortSpans; the owner frees it and checks `err`
-    size_t i                  # each phase says what i and j are
+    kv_buf later  # a stack of SortSpans; the owner frees it and checks `err`
+    size_t i  # each phase says what i and j are
     size_t j
     size_t pivot
-    int exchanges             # while choosing the pivot
+    int exchanges  # while choosing the pivot
     int repairs
     bint splits_equals
 
 # Sorts n elements until work_done() reaches `until`. Returns False if it must be called again.
-cdef bint go_sort(Sorter *sorter, void *ctx, size_t n, less_fn less, swap_fn swap,
-                  uint64_t until) noexcept nogil
+cdef bint go_sort(
+    Sorter *sorter, void *ctx, size_t n, less_fn less, swap_fn swap, uint64_t until
+) noexcept nogil

@@ -99,7 +99,7 @@ cdef size_t median(Sorter *sorter, size_t i, size_t j, size_t k) noexcept nogil:
         i, j = j, i
     if lt(sorter, k, j):
         sorter.exchanges += 1
-        j = k                 # the greatest is no longer needed
+        j = k  # the greatest is no longer needed
     if lt(sorter, j, i):
         sorter.exchanges += 1
         j = i
@@ -208,8 +208,9 @@ cdef int start_split(Sorter *sorter) noexcept nogil:
 
 
 cdef inline bint belongs_left(Sorter *sorter, size_t k) noexcept nogil:
-    return (not lt(sorter, sorter.span.a, k) if sorter.splits_equals
-            else lt(sorter, k, sorter.span.a))
+    return (
+        not lt(sorter, sorter.span.a, k) if sorter.splits_equals else lt(sorter, k, sorter.span.a)
+    )
 
 
 cdef int split_left(Sorter *sorter) noexcept nogil:
@@ -267,8 +268,9 @@ cdef inline int advance(Sorter *sorter) noexcept nogil:
     return heap(sorter) if sorter.phase == HEAP else DONE
 
 
-cdef bint go_sort(Sorter *sorter, void *ctx, size_t n, less_fn less, swap_fn swap,
-                  uint64_t until) noexcept nogil:
+cdef bint go_sort(
+    Sorter *sorter, void *ctx, size_t n, less_fn less, swap_fn swap, uint64_t until
+) noexcept nogil:
     cdef int _
     sorter.ctx = ctx
     sorter.less = less
@@ -279,7 +281,7 @@ cdef bint go_sort(Sorter *sorter, void *ctx, size_t n, less_fn less, swap_fn swa
     while True:
         for _ in range(COMPARISONS_PER_STEP):
             sorter.phase = advance(sorter)
-            if sorter.phase == CHOOSE or sorter.phase == HEAP:      # these make dozens
+            if sorter.phase == CHOOSE or sorter.phase == HEAP:  # these make dozens
                 break
         count_work(WORK_STEP)
         if sorter.phase == DONE or work_done() >= until:

@@ -38,7 +38,13 @@ from libc.stdint cimport int64_t, uint8_t, uint32_t, uint64_t
 from libc.string cimport memcmp
 
 from kvnode._core.bytes.buf cimport (
-    kv_buf, kv_buf_clear, kv_buf_free, kv_put_bytes, kv_slice, kv_slice_cmp, kv_store_be64,
+    kv_buf,
+    kv_buf_clear,
+    kv_buf_free,
+    kv_put_bytes,
+    kv_slice,
+    kv_slice_cmp,
+    kv_store_be64,
 )
 from kvnode._core.bytes.crc cimport kv_crc32c, kv_crc_init
 from kvnode._core.bytes.protobuf_fields cimport write_int_field
@@ -46,23 +52,42 @@ from kvnode._core.codec.field_numbers cimport TAG_KEY_VALUE_KEY
 from kvnode._core.mvcc.key_index cimport Meta, index_at, index_get
 from kvnode._core.mvcc.ranges cimport RangeReader, read_numbers
 from kvnode._core.mvcc.records cimport (
-    REC_CORRUPT, REC_NOMEM, REC_NONE, REC_OK, REC_TOMBSTONE, Record, decode_record,
-    decode_record_key, finish_record, key_of_kv,
+    REC_CORRUPT,
+    REC_NOMEM,
+    REC_NONE,
+    REC_OK,
+    REC_TOMBSTONE,
+    Record,
+    decode_record,
+    decode_record_key,
+    finish_record,
+    key_of_kv,
 )
 from kvnode._core.shared.codes cimport (
-    CODE_COMPACTED, CODE_CORRUPT, CODE_FUTURE_REV, CODE_UNAVAILABLE,
+    CODE_COMPACTED,
+    CODE_CORRUPT,
+    CODE_FUTURE_REV,
+    CODE_UNAVAILABLE,
 )
 from kvnode._core.storage.store cimport (
-    TREE_AUTH, TREE_LEASES, TREE_META, TREE_REVS, TREE_SESSIONS, Scan, kv_store, scan_close,
-    scan_next, scan_open,
+    TREE_AUTH,
+    TREE_LEASES,
+    TREE_META,
+    TREE_REVS,
+    TREE_SESSIONS,
+    Scan,
+    kv_store,
+    scan_close,
+    scan_next,
+    scan_open,
 )
 
 kv_crc_init()
 
 cdef enum:
     WORK_RECORD = 2
-    WORK_LOOKUP = 15           # a random index entry, and a record or two
-    WORK_BYTES = 512           # bytes per unit: two CRCs, and a copy if the record is chunked
+    WORK_LOOKUP = 15  # a random index entry, and a record or two
+    WORK_BYTES = 512  # bytes per unit: two CRCs, and a copy if the record is chunked
     REV_BYTES = 18
 
 # The trees that Hash covers, in order. HashKV covers only the first.
@@ -80,12 +105,12 @@ cdef class HashKeys:
     cdef:
         RangeReader reader
         bint whole
-        bint found             # a key is live at R
-        bint split             # `crc` and `fallback` cover different records
+        bint found  # a key is live at R
+        bint split  # `crc` and `fallback` cover different records
         readonly uint32_t crc  # with the versions at R
-        uint32_t fallback      # with the versions at C; the result if no key is live at R
-        int stage              # position in TREES
-        kv_buf last            # the last key processed in that tree
+        uint32_t fallback  # with the versions at C; the result if no key is live at R
+        int stage  # position in TREES
+        kv_buf last  # the last key processed in that tree
         kv_buf scratch
         readonly int code
         readonly bint done
@@ -212,8 +237,9 @@ cdef class HashKeys:
             self.fallback = sum_record(self.fallback, rec)
         return REC_OK
 
-    cdef int visible(self, const Record *rec, int64_t at, bint *yes,
-                     uint64_t *spent) noexcept nogil:
+    cdef int visible(
+        self, const Record *rec, int64_t at, bint *yes, uint64_t *spent
+    ) noexcept nogil:
         """Sets *yes to whether the record is its key's version at revision `at`."""
         cdef const kv_store *ops = &self.reader.store.ops
         cdef void *txn = self.reader.txn
@@ -221,8 +247,11 @@ cdef class HashKeys:
         cdef Meta meta
         cdef uint64_t main, floor = self.reader.heads.freed
         cdef uint32_t sub, steps = 0
-        cdef int rc = (key_of_kv(rec.kv, &key) or index_get(ops, txn, key, &meta)
-                       or index_at(ops, txn, key, &meta, at, floor, &main, &sub, &steps))
+        cdef int rc = (
+            key_of_kv(rec.kv, &key)
+            or index_get(ops, txn, key, &meta)
+            or index_at(ops, txn, key, &meta, at, floor, &main, &sub, &steps)
+        )
         spent[0] += WORK_LOOKUP
         yes[0] = rc == REC_OK and main == rec.main and sub == rec.sub
         return REC_OK if rc == REC_NONE else rc
@@ -238,13 +267,13 @@ cdef uint32_t sum_record(uint32_t crc, const Record *rec) noexcept nogil:
     cdef uint8_t field[11]
     cdef kv_slice key
     kv_store_be64(head, rec.main)
-    head[8] = 95               # _
+    head[8] = 95  # _
     kv_store_be64(head + 9, rec.sub)
-    head[17] = 116             # t
+    head[17] = 116  # t
     if not rec.flags & REC_TOMBSTONE:
         return kv_crc32c(kv_crc32c(crc, head, REV_BYTES - 1), rec.kv.p, rec.kv.n)
     if key_of_kv(rec.kv, &key) != REC_OK:
-        return crc             # cannot happen in a record that append_record wrote
+        return crc  # cannot happen in a record that append_record wrote
     cdef uint8_t *end = write_int_field(field, TAG_KEY_VALUE_KEY, key.n)
     crc = kv_crc32c(kv_crc32c(crc, head, REV_BYTES), field, <size_t>(end - field))
     return kv_crc32c(crc, key.p, key.n)

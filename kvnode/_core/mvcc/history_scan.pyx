@@ -16,15 +16,23 @@ from libc.stdint cimport uint8_t, uint32_t, uint64_t
 from kvnode._core.codec.stamp_messages cimport StampMessage
 from kvnode._core.mvcc.ranges cimport RangeReader
 from kvnode._core.mvcc.records cimport (
-    REC_HEAD_BYTES, REC_KEY_BYTES, REC_OK, REC_TOMBSTONE, Record, decode_record, decode_record_key,
-    must, read_head, record_key,
+    REC_HEAD_BYTES,
+    REC_KEY_BYTES,
+    REC_OK,
+    REC_TOMBSTONE,
+    Record,
+    decode_record,
+    decode_record_key,
+    must,
+    read_head,
+    record_key,
 )
 from kvnode._core.mvcc.stamps cimport read_stamp
 from kvnode._core.storage.store cimport TREE_REVS, Scan, kv_store, scan_close, scan_next, scan_open
 
 cdef enum:
     LMDB_ENTRY_BYTES = 10
-    SLICE_CHUNKS_MAX = 200      # each may need a page from the disk
+    SLICE_CHUNKS_MAX = 200  # each may need a page from the disk
 
 
 cdef uint64_t record_bytes(const kv_store *ops, void *txn, const Record *rec) noexcept:
@@ -32,7 +40,7 @@ cdef uint64_t record_bytes(const kv_store *ops, void *txn, const Record *rec) no
     cdef uint64_t size = LMDB_ENTRY_BYTES + REC_KEY_BYTES + REC_HEAD_BYTES + rec.kv_bytes
     cdef StampMessage stamp
     if rec.flags & REC_TOMBSTONE:
-        size += LMDB_ENTRY_BYTES + rec.kv_bytes     # about the size of its key in the index
+        size += LMDB_ENTRY_BYTES + rec.kv_bytes  # about the size of its key in the index
     if rec.sub == 0 and rec.stamp.has_message:
         if read_stamp(ops, txn, rec.main, &rec.stamp, &stamp) == REC_OK:
             size += stamp.message.n
@@ -44,7 +52,7 @@ cdef uint64_t history_bytes(const kv_store *ops, void *txn, const Record *rec) n
     cdef uint64_t size = record_bytes(ops, txn, rec) if rec.flags & REC_TOMBSTONE else 0
     cdef Record previous
     if rec.prev_main and read_head(ops, txn, rec.prev_main, rec.prev_sub, &previous) == REC_OK:
-        if not previous.flags & REC_TOMBSTONE:      # a tombstone has counted itself
+        if not previous.flags & REC_TOMBSTONE:  # a tombstone has counted itself
             size += record_bytes(ops, txn, &previous)
     return size
 
@@ -70,8 +78,9 @@ cdef class HistoryScan:
             self.next_sub = 0
         cdef const kv_store *ops = &reader.store.ops
         cdef uint8_t space[REC_KEY_BYTES]
-        cdef Scan scan = scan_open(ops, reader.txn, TREE_REVS,
-                                   record_key(space, self.revision, self.next_sub, 0))
+        cdef Scan scan = scan_open(
+            ops, reader.txn, TREE_REVS, record_key(space, self.revision, self.next_sub, 0)
+        )
         cdef uint64_t main, found = 0, chunks = 0
         cdef uint32_t sub, chunk
         cdef bint has_moved = False
@@ -80,7 +89,7 @@ cdef class HistoryScan:
             chunks += 1
             if decode_record_key(scan.key, &main, &sub, &chunk) != REC_OK or chunk != 0:
                 continue
-            if not self.revision <= main <= reader.heads.revision:      # a damaged key
+            if not self.revision <= main <= reader.heads.revision:  # a damaged key
                 continue
             self.revision = main
             self.next_sub = sub + 1

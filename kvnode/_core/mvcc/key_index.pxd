@@ -13,19 +13,19 @@ from kvnode._core.storage.store cimport ST_KEY_MAX, kv_store
 
 cdef enum:
     META_TOMBSTONE = 1
-    SHORT_KEY_MAX = 510       # longer keys are read from their records
+    SHORT_KEY_MAX = 510  # longer keys are read from their records
     HIST_STRIDE = 64
 
 # An index entry. mod_main = 0 means that there is no entry.
 ctypedef struct Meta:
     uint64_t mod_main
     uint64_t create
-    uint64_t version          # 0 in a tombstone, as are create and lease
+    uint64_t version  # 0 in a tombstone, as are create and lease
     uint64_t lease
     uint32_t mod_sub
     uint8_t flags
     uint8_t depth
-    uint16_t size_code        # length of the value + 1, or 0 if only the record has it
+    uint16_t size_code  # length of the value + 1, or 0 if only the record has it
 
 cdef inline uint16_t size_code(size_t n) noexcept nogil:
     return <uint16_t> (n + 1) if n < 65535 else 0
@@ -47,23 +47,42 @@ cdef int index_write(const kv_store *ops, void *txn, kv_slice key, const Meta *m
 # Adds a version of kv.key at (kv.mod_revision, sub) to the index, the records and the history, and
 # fills in kv.create_revision and kv.version. *old is the previous entry. *crc covers the record.
 # Returns False, and changes nothing, for a tombstone of a key that is not live.
-cdef bint write_version(const kv_store *ops, void *txn, KeyValue *kv, uint32_t sub, bint tombstone,
-                        const Stamp *stamp, Meta *old, uint32_t *crc) except -1 nogil
+cdef bint write_version(
+    const kv_store *ops,
+    void *txn,
+    KeyValue *kv,
+    uint32_t sub,
+    bint tombstone,
+    const Stamp *stamp,
+    Meta *old,
+    uint32_t *crc,
+) except -1 nogil
 
 # Deletes a record with its chunks and what refers to it. The key's last tombstone takes the entry
 # with it: then it returns True. `key` must not point into the store.
-cdef bint free_version(const kv_store *ops, void *txn, kv_slice key,
-                       const Record *rec) except -1 nogil
+cdef bint free_version(
+    const kv_store *ops, void *txn, kv_slice key, const Record *rec
+) except -1 nogil
 
 # Adds a record of depth 0 to TREE_HIST.
-cdef int hist_put(const kv_store *ops, void *txn, kv_slice key, uint64_t main,
-                  uint32_t sub) noexcept nogil
+cdef int hist_put(
+    const kv_store *ops, void *txn, kv_slice key, uint64_t main, uint32_t sub
+) noexcept nogil
 
 # Finds the record (*main, *sub) that is visible at revision `at`, starting from the key's entry.
 # Returns REC_NONE if the key did not exist then. Records up to `floor` (<= at) may have been freed;
 # a missing record above it is corruption. Adds the number of records read to *steps.
-cdef int index_at(const kv_store *ops, void *txn, kv_slice key, const Meta *meta, uint64_t at,
-                  uint64_t floor, uint64_t *main, uint32_t *sub, uint32_t *steps) noexcept nogil
+cdef int index_at(
+    const kv_store *ops,
+    void *txn,
+    kv_slice key,
+    const Meta *meta,
+    uint64_t at,
+    uint64_t floor,
+    uint64_t *main,
+    uint32_t *sub,
+    uint32_t *steps,
+) noexcept nogil
 
 # --- ordered iteration -------------------------------------------------------------------------
 
@@ -72,22 +91,23 @@ cdef int index_at(const kv_store *ops, void *txn, kv_slice key, const Meta *meta
 # iterator. `key` and `meta` are valid until the next iter_next. Do not write to the store, or copy
 # the iterator, before iter_close.
 ctypedef struct IndexIter:
-    kv_slice key              # current
+    kv_slice key  # current
     Meta meta
     const kv_store *ops
     void *txn
-    void *cursor              # in TREE_KEYS
+    void *cursor  # in TREE_KEYS
     kv_slice start
-    kv_slice end              # empty: none
+    kv_slice end  # empty: none
     int mode
-    void *tails               # a cursor in TREE_TAILS
-    kv_buf path               # the links that lead to the current node
+    void *tails  # a cursor in TREE_TAILS
+    kv_buf path  # the links that lead to the current node
     uint8_t node_end[ST_KEY_MAX + 1]
-    Gaps *gaps                # with gaps, `end` is where the next one starts
-    kv_slice range_end        # and this is the end of the whole range
+    Gaps *gaps  # with gaps, `end` is where the next one starts
+    kv_slice range_end  # and this is the end of the whole range
 
-cdef void iter_init(IndexIter *it, const kv_store *ops, void *txn, kv_slice start,
-                    kv_slice end) noexcept nogil
+cdef void iter_init(
+    IndexIter *it, const kv_store *ops, void *txn, kv_slice start, kv_slice end
+) noexcept nogil
 # Makes a new iterator leave out the compacted tombstones of a range, unless `gaps` is NULL. It
 # jumps over known gaps, and adds those that it finds. Only one such iterator may be open.
 cdef void iter_use_gaps(IndexIter *it, Gaps *gaps) noexcept nogil

@@ -41,22 +41,57 @@ from libc.stdint cimport int64_t
 from libc.string cimport memcmp, memcpy, memset
 
 from kvnode._core.bytes.buf cimport (
-    kv_buf_free, kv_buf_init, kv_get_u8, kv_get_varint, kv_load_be32, kv_load_be64, kv_load_u32,
-    kv_load_u64, kv_put_bytes, kv_rd, kv_slice_cmp, kv_store_be32, kv_store_be64, kv_store_u32,
-    kv_store_u64, kv_varint_write,
+    kv_buf_free,
+    kv_buf_init,
+    kv_get_u8,
+    kv_get_varint,
+    kv_load_be32,
+    kv_load_be64,
+    kv_load_u32,
+    kv_load_u64,
+    kv_put_bytes,
+    kv_rd,
+    kv_slice_cmp,
+    kv_store_be32,
+    kv_store_be64,
+    kv_store_u32,
+    kv_store_u64,
+    kv_varint_write,
 )
 from kvnode._core.bytes.crc cimport kv_crc32c, kv_crc_init
 from kvnode._core.bytes.slices cimport bytes_of, slice_of
 from kvnode._core.codec.kv_messages cimport kv_size
 from kvnode._core.mvcc.gaps cimport gap_work_min, gaps_add, gaps_make_room, gaps_skip
 from kvnode._core.mvcc.records cimport (
-    REC_CORRUPT, REC_KEY_BYTES, REC_NOMEM, REC_NONE, REC_OK, REC_TOMBSTONE, append_record, exists,
-    key_of_kv, must, raise_for, read_head, read_record, record_chunks, record_key, required,
+    REC_CORRUPT,
+    REC_KEY_BYTES,
+    REC_NOMEM,
+    REC_NONE,
+    REC_OK,
+    REC_TOMBSTONE,
+    append_record,
+    exists,
+    key_of_kv,
+    must,
+    raise_for,
+    read_head,
+    read_record,
+    record_chunks,
+    record_key,
+    required,
 )
 from kvnode._core.mvcc.stamps cimport release_message
 from kvnode._core.shared.work cimport BYTES_PER_WORK, work_done
 from kvnode._core.storage.store cimport (
-    TREE_HIST, TREE_KEYS, TREE_REVS, TREE_TAILS, Scan, is_below, scan_close, scan_next, scan_range,
+    TREE_HIST,
+    TREE_KEYS,
+    TREE_REVS,
+    TREE_TAILS,
+    Scan,
+    is_below,
+    scan_close,
+    scan_next,
+    scan_range,
 )
 from kvnode._core.storage.store_txn cimport ReadTxn, WriteTxn
 
@@ -67,21 +102,21 @@ cdef enum:
     ENTRY_LEASE = 0x80
     ENTRY_BYTES_MAX = 49
 
-    LINK_TAG = ENTRY_TOMBSTONE | ENTRY_LEASE      # no entry has both
-    LINK_KEYS_AT = 13                             # offsets in a link
+    LINK_TAG = ENTRY_TOMBSTONE | ENTRY_LEASE  # no entry has both
+    LINK_KEYS_AT = 13  # offsets in a link
     LINK_CRC_AT = 21
     LINK_BYTES = 25
     REVISION_BYTES = 12
     NODE_BYTES = 16
-    TAIL_BYTES = SHORT_KEY_MAX - NODE_BYTES       # of a key, in each node
-    BESIDE_KEY_BYTES_MAX = 65536                  # in a record's first chunk (records.pyx)
+    TAIL_BYTES = SHORT_KEY_MAX - NODE_BYTES  # of a key, in each node
+    BESIDE_KEY_BYTES_MAX = 65536  # in a record's first chunk (records.pyx)
 
     HIST_KEY_BYTES = 20
-    HIST_AFTER = 8        # steps along prev before TREE_HIST is consulted
+    HIST_AFTER = 8  # steps along prev before TREE_HIST is consulted
 
     ITER_DONE = 0
     ITER_SINGLE = 1
-    ITER_SEEK = 2         # the next key is the first from `start` on
+    ITER_SEEK = 2  # the next key is the first from `start` on
     ITER_RANGE = 3
 
 # TREE_KEYS is the node at level 0.
@@ -103,7 +138,7 @@ ctypedef struct Place:
 ctypedef struct Step:
     kv_slice name
     Node node
-    bint has_start            # the range starts inside the node
+    bint has_start  # the range starts inside the node
     bint has_end
 
 
@@ -125,8 +160,13 @@ cdef inline int meta_decode(kv_slice value, Meta *meta) noexcept nogil:
         meta.lease = kv_get_varint(&reader)
     meta.mod_sub = <uint32_t>sub
     meta.size_code = <uint16_t>code
-    if (reader.bad or reader.p != reader.end or meta.mod_main == 0 or meta.mod_sub != sub
-            or meta.size_code != code):
+    if (
+        reader.bad
+        or reader.p != reader.end
+        or meta.mod_main == 0
+        or meta.mod_sub != sub
+        or meta.size_code != code
+    ):
         return REC_CORRUPT
     return REC_OK
 
@@ -190,8 +230,9 @@ cdef int link_decode(kv_slice value, uint32_t level, Link *link) noexcept nogil:
     return REC_OK
 
 
-cdef int link_write(const kv_store *ops, void *txn, const Place *place,
-                    const Link *link) noexcept nogil:
+cdef int link_write(
+    const kv_store *ops, void *txn, const Place *place, const Link *link
+) noexcept nogil:
     """Stores the link, or deletes it if it has no keys."""
     cdef uint8_t value[LINK_BYTES]
     if link.keys == 0:
@@ -203,27 +244,32 @@ cdef int link_write(const kv_store *ops, void *txn, const Place *place,
     return ops.put(txn, place.tree, place.name, kv_slice(&value[0], LINK_BYTES))
 
 
-cdef int read_long_key(const kv_store *ops, void *txn, const Meta *meta,
-                       kv_slice *key) noexcept nogil:
+cdef int read_long_key(
+    const kv_store *ops, void *txn, const Meta *meta, kv_slice *key
+) noexcept nogil:
     cdef Record rec
     cdef int rc = read_head(ops, txn, meta.mod_main, meta.mod_sub, &rec) or key_of_kv(rec.kv, key)
     return REC_CORRUPT if rc == REC_OK and key.n <= SHORT_KEY_MAX else required(rc)
 
 
-cdef bint has_longer_key(const kv_store *ops, void *txn, const Meta *meta,
-                         size_t key_n) noexcept nogil:
+cdef bint has_longer_key(
+    const kv_store *ops, void *txn, const Meta *meta, size_t key_n
+) noexcept nogil:
     """Returns whether the size of the record's first chunk shows that its key is longer.
 
     Reading the key would check the CRC of all its bytes, and a lookup pays only for its own.
     """
     cdef uint8_t space[REC_KEY_BYTES]
     cdef kv_slice chunk
-    return (ops.get(txn, TREE_REVS, record_key(space, meta.mod_main, meta.mod_sub, 0), &chunk)
-            == REC_OK and chunk.n > key_n + BESIDE_KEY_BYTES_MAX)
+    return (
+        ops.get(txn, TREE_REVS, record_key(space, meta.mod_main, meta.mod_sub, 0), &chunk) == REC_OK
+        and chunk.n > key_n + BESIDE_KEY_BYTES_MAX
+    )
 
 
-cdef int follow_links(const kv_store *ops, void *txn, kv_slice key, int added, Place *place,
-                      Node *node, Meta *found) noexcept nogil:
+cdef int follow_links(
+    const kv_store *ops, void *txn, kv_slice key, int added, Place *place, Node *node, Meta *found
+) noexcept nogil:
     """Finds the last node and the place of a long key, and adds `added` keys to each link.
 
     *found is the entry there, which may belong to another key. Returns REC_NONE if there is none.
@@ -245,8 +291,9 @@ cdef int follow_links(const kv_store *ops, void *txn, kv_slice key, int added, P
     return rc
 
 
-cdef int long_get(const kv_store *ops, void *txn, kv_slice key, Place *place,
-                  Meta *meta) noexcept nogil:
+cdef int long_get(
+    const kv_store *ops, void *txn, kv_slice key, Place *place, Meta *meta
+) noexcept nogil:
     cdef kv_slice owner = key
     cdef Node node
     cdef Meta found
@@ -261,14 +308,16 @@ cdef int long_get(const kv_store *ops, void *txn, kv_slice key, Place *place,
     return REC_OK
 
 
-cdef int entry_put(const kv_store *ops, void *txn, int tree, kv_slice name,
-                   const Meta *meta) noexcept nogil:
+cdef int entry_put(
+    const kv_store *ops, void *txn, int tree, kv_slice name, const Meta *meta
+) noexcept nogil:
     cdef uint8_t space[ENTRY_BYTES_MAX]
     return ops.put(txn, tree, name, meta_encode(space, meta))
 
 
-cdef int make_place(const kv_store *ops, void *txn, kv_slice key, const Meta *meta,
-                    Place *place) noexcept nogil:
+cdef int make_place(
+    const kv_store *ops, void *txn, kv_slice key, const Meta *meta, Place *place
+) noexcept nogil:
     """Finds a place for a new long key. If another key has it, both move into a new node."""
     cdef kv_slice owner
     cdef Place moved
@@ -300,8 +349,10 @@ cdef int make_place(const kv_store *ops, void *txn, kv_slice key, const Meta *me
 cdef bint leads_to(kv_slice name, uint32_t level, kv_slice key) noexcept nogil:
     """Returns whether this cut name is the key's name in a node at `level` that has the key."""
     cdef size_t at = NODE_BYTES if level else 0
-    return (key.n > bytes_above(level + 1)
-            and memcmp(name.p + at, key.p + bytes_above(level), SHORT_KEY_MAX - at) == 0)
+    return (
+        key.n > bytes_above(level + 1)
+        and memcmp(name.p + at, key.p + bytes_above(level), SHORT_KEY_MAX - at) == 0
+    )
 
 
 # --- entries ------------------------------------------------------------------------------------
@@ -332,8 +383,9 @@ cdef int index_remove(const kv_store *ops, void *txn, kv_slice key) noexcept nog
     cdef Meta old
     if key.n <= SHORT_KEY_MAX:
         return ops.delete(txn, TREE_KEYS, key)
-    return (follow_links(ops, txn, key, -1, &place, &node, &old)
-            or ops.delete(txn, place.tree, place.name))
+    return follow_links(ops, txn, key, -1, &place, &node, &old) or ops.delete(
+        txn, place.tree, place.name
+    )
 
 
 cdef size_t meta_kv_bytes(size_t key_n, const Meta *meta) noexcept nogil:
@@ -351,9 +403,8 @@ cdef size_t meta_kv_bytes(size_t key_n, const Meta *meta) noexcept nogil:
 
 cdef bint make_successor(const Meta *old, bint tombstone, Meta *new) except -1 nogil:
     """Turns *new from a first version into the successor of *old. False: nothing to delete."""
-    if old.mod_main > new.mod_main or (old.mod_main == new.mod_main
-                                       and old.mod_sub >= new.mod_sub):
-        raise_for(REC_CORRUPT)              # a key's revisions only grow
+    if old.mod_main > new.mod_main or (old.mod_main == new.mod_main and old.mod_sub >= new.mod_sub):
+        raise_for(REC_CORRUPT)  # a key's revisions only grow
     new.depth = (old.depth + 1) % HIST_STRIDE
     if tombstone:
         new.flags = META_TOMBSTONE
@@ -364,12 +415,27 @@ cdef bint make_successor(const Meta *old, bint tombstone, Meta *new) except -1 n
     return meta_live(old) or not tombstone
 
 
-cdef bint index_upsert(const kv_store *ops, void *txn, const KeyValue *kv, uint32_t sub,
-                       bint tombstone, Meta *old, Meta *new) except -1 nogil:
+cdef bint index_upsert(
+    const kv_store *ops,
+    void *txn,
+    const KeyValue *kv,
+    uint32_t sub,
+    bint tombstone,
+    Meta *old,
+    Meta *new,
+) except -1 nogil:
     """Updates the index for write_version."""
     memset(old, 0, sizeof(Meta))
-    new[0] = Meta(mod_main=kv.mod_revision, create=kv.mod_revision, version=1, lease=kv.lease,
-                  mod_sub=sub, flags=0, depth=1, size_code=size_code(kv.value.n))
+    new[0] = Meta(
+        mod_main=kv.mod_revision,
+        create=kv.mod_revision,
+        version=1,
+        lease=kv.lease,
+        mod_sub=sub,
+        flags=0,
+        depth=1,
+        size_code=size_code(kv.value.n),
+    )
     if kv.key.n == 0 and tombstone:
         return False
     exists(index_get(ops, txn, kv.key, old))
@@ -381,29 +447,55 @@ cdef bint index_upsert(const kv_store *ops, void *txn, const KeyValue *kv, uint3
 
 # --- writing and freeing versions ---------------------------------------------------------------
 
-cdef bint write_version(const kv_store *ops, void *txn, KeyValue *kv, uint32_t sub, bint tombstone,
-                        const Stamp *stamp, Meta *old, uint32_t *crc) except -1 nogil:
+cdef bint write_version(
+    const kv_store *ops,
+    void *txn,
+    KeyValue *kv,
+    uint32_t sub,
+    bint tombstone,
+    const Stamp *stamp,
+    Meta *old,
+    uint32_t *crc,
+) except -1 nogil:
     cdef Meta new
     if not index_upsert(ops, txn, kv, sub, tombstone, old, &new):
         return False
     kv.create_revision = new.create
     kv.version = new.version
-    must(append_record(ops, txn, new.mod_main, sub, REC_TOMBSTONE if tombstone else 0, new.depth,
-                       old.mod_main, old.mod_sub, stamp, kv, crc))
+    must(
+        append_record(
+            ops,
+            txn,
+            new.mod_main,
+            sub,
+            REC_TOMBSTONE if tombstone else 0,
+            new.depth,
+            old.mod_main,
+            old.mod_sub,
+            stamp,
+            kv,
+            crc,
+        )
+    )
     if new.depth == 0:
         must(hist_put(ops, txn, kv.key, new.mod_main, sub))
     return True
 
 
-cdef bint free_version(const kv_store *ops, void *txn, kv_slice key,
-                       const Record *rec) except -1 nogil:
+cdef bint free_version(
+    const kv_store *ops, void *txn, kv_slice key, const Record *rec
+) except -1 nogil:
     cdef uint8_t space[HIST_KEY_BYTES]
     cdef uint32_t chunk
     cdef Meta meta
-    cdef bint is_last = (rec.flags & REC_TOMBSTONE != 0 and exists(index_get(ops, txn, key, &meta))
-                         and meta.mod_main == rec.main and meta.mod_sub == rec.sub)
+    cdef bint is_last = (
+        rec.flags & REC_TOMBSTONE != 0
+        and exists(index_get(ops, txn, key, &meta))
+        and meta.mod_main == rec.main
+        and meta.mod_sub == rec.sub
+    )
     if is_last:
-        must(index_remove(ops, txn, key))       # before its record (invariant 2)
+        must(index_remove(ops, txn, key))  # before its record (invariant 2)
     for chunk in range(record_chunks(rec)):
         must(ops.delete(txn, TREE_REVS, record_key(space, rec.main, rec.sub, chunk)))
     if rec.depth == 0:
@@ -434,19 +526,28 @@ cdef kv_slice hist_key(uint8_t *space, kv_slice key, uint64_t main, uint32_t sub
     return kv_slice(space, HIST_KEY_BYTES)
 
 
-cdef int hist_put(const kv_store *ops, void *txn, kv_slice key, uint64_t main,
-                  uint32_t sub) noexcept nogil:
+cdef int hist_put(
+    const kv_store *ops, void *txn, kv_slice key, uint64_t main, uint32_t sub
+) noexcept nogil:
     cdef uint8_t space[HIST_KEY_BYTES]
     return ops.put(txn, TREE_HIST, hist_key(space, key, main, sub), kv_slice(&space[0], 0))
 
 
-cdef int hist_skip(const kv_store *ops, void *txn, kv_slice key, uint64_t at, uint64_t *main,
-                   uint32_t *sub, uint32_t *steps) noexcept nogil:
+cdef int hist_skip(
+    const kv_store *ops,
+    void *txn,
+    kv_slice key,
+    uint64_t at,
+    uint64_t *main,
+    uint32_t *sub,
+    uint32_t *steps,
+) noexcept nogil:
     """Moves (*main, *sub) back to the key's first version after `at` in TREE_HIST, if any."""
     cdef uint8_t space[HIST_KEY_BYTES]
     cdef uint8_t end[HIST_KEY_BYTES]
-    cdef Scan scan = scan_range(ops, txn, TREE_HIST, hist_key(space, key, at + 1, 0),
-                                hist_key(end, key, main[0], 0))
+    cdef Scan scan = scan_range(
+        ops, txn, TREE_HIST, hist_key(space, key, at + 1, 0), hist_key(end, key, main[0], 0)
+    )
     cdef kv_slice other
     cdef Record rec
     cdef int rc = REC_OK
@@ -455,8 +556,9 @@ cdef int hist_skip(const kv_store *ops, void *txn, kv_slice key, uint64_t at, ui
             rc = REC_CORRUPT
             break
         steps[0] += 1
-        rc = (read_head(ops, txn, kv_load_be64(scan.key.p + 8), kv_load_be32(scan.key.p + 16), &rec)
-              or key_of_kv(rec.kv, &other))
+        rc = read_head(
+            ops, txn, kv_load_be64(scan.key.p + 8), kv_load_be32(scan.key.p + 16), &rec
+        ) or key_of_kv(rec.kv, &other)
         if rc == REC_OK and kv_slice_cmp(other, key) == 0:
             main[0] = rec.main
             sub[0] = rec.sub
@@ -464,8 +566,17 @@ cdef int hist_skip(const kv_store *ops, void *txn, kv_slice key, uint64_t at, ui
     return scan_close(&scan) or required(rc)
 
 
-cdef int index_at(const kv_store *ops, void *txn, kv_slice key, const Meta *meta, uint64_t at,
-                  uint64_t floor, uint64_t *main, uint32_t *sub, uint32_t *steps) noexcept nogil:
+cdef int index_at(
+    const kv_store *ops,
+    void *txn,
+    kv_slice key,
+    const Meta *meta,
+    uint64_t at,
+    uint64_t floor,
+    uint64_t *main,
+    uint32_t *sub,
+    uint32_t *steps,
+) noexcept nogil:
     cdef Record rec
     cdef uint32_t hops = 0
     cdef int rc
@@ -494,8 +605,9 @@ cdef int index_at(const kv_store *ops, void *txn, kv_slice key, const Meta *meta
 
 # --- iteration ----------------------------------------------------------------------------------
 
-cdef void iter_init(IndexIter *it, const kv_store *ops, void *txn, kv_slice start,
-                    kv_slice end) noexcept nogil:
+cdef void iter_init(
+    IndexIter *it, const kv_store *ops, void *txn, kv_slice start, kv_slice end
+) noexcept nogil:
     it.ops = ops
     it.txn = txn
     it.cursor = it.tails = NULL
@@ -543,8 +655,9 @@ cdef int seek_in_node(IndexIter *it, kv_slice name, kv_slice *value) noexcept no
     """Moves to `name` in the current node, and lets the cursor end with the node or the range."""
     cdef const Step *step = last_step(it)
     memset(it.node_end, 0xFF, sizeof(it.node_end))
-    cdef kv_slice end = in_node(it.node_end, sizeof(it.node_end), &step.node,
-                                it.end if step.has_end else kv_slice(NULL, 0))
+    cdef kv_slice end = in_node(
+        it.node_end, sizeof(it.node_end), &step.node, it.end if step.has_end else kv_slice(NULL, 0)
+    )
     if not step.has_end:
         end.n = sizeof(it.node_end)
     return it.ops.cursor_seek(it.tails, name, end, &it.key, value)
@@ -602,7 +715,7 @@ cdef int next_entry(IndexIter *it) noexcept nogil:
                 rc = REC_OK if is_below(it.key, it.end) else REC_NONE
                 break
             rc = rc or next_name(it, &value)
-    it.start.n = 0          # all later keys are above it, and the caller may reuse its bytes
+    it.start.n = 0  # all later keys are above it, and the caller may reuse its bytes
     return rc
 
 
@@ -625,7 +738,7 @@ cdef void iter_use_gaps(IndexIter *it, Gaps *gaps) noexcept nogil:
 
 cdef int next_outside_gaps(IndexIter *it) noexcept nogil:
     cdef kv_slice previous = it.key
-    cdef bint has_previous = it.mode == ITER_RANGE      # otherwise it is the range's start
+    cdef bint has_previous = it.mode == ITER_RANGE  # otherwise it is the range's start
     cdef uint64_t before = work_done()
     cdef int rc
     while True:
@@ -637,7 +750,8 @@ cdef int next_outside_gaps(IndexIter *it) noexcept nogil:
     cdef kv_slice reached = it.key if rc == REC_OK else it.range_end
     # Long keys take work even if nothing lies between them.
     cdef uint64_t work_min = gap_work_min(it.gaps) * (
-        1 + (previous.n + reached.n) // BYTES_PER_WORK)
+        1 + (previous.n + reached.n) // BYTES_PER_WORK
+    )
     if rc in (REC_OK, REC_NONE) and work_done() - before >= work_min:
         gaps_add(it.gaps, previous, has_previous, reached)
     return rc
@@ -650,8 +764,15 @@ cdef int iter_next(IndexIter *it) noexcept nogil:
 # --- for tests and benchmarks -------------------------------------------------------------------
 
 cdef tuple as_tuple(const Meta *meta):
-    return (meta.mod_main, meta.mod_sub, meta.create, meta.version, meta.lease,
-            bool(meta.flags & META_TOMBSTONE), meta.depth)
+    return (
+        meta.mod_main,
+        meta.mod_sub,
+        meta.create,
+        meta.version,
+        meta.lease,
+        bool(meta.flags & META_TOMBSTONE),
+        meta.depth,
+    )
 
 
 def get(ReadTxn txn not None, bytes key not None):
@@ -665,8 +786,9 @@ def at(ReadTxn txn not None, bytes key not None, uint64_t revision, uint64_t flo
     cdef Meta meta
     cdef uint64_t main
     cdef uint32_t sub, steps = 0
-    rc = (index_get(txn.ops, txn.txn, slice_of(key), &meta)
-          or index_at(txn.ops, txn.txn, slice_of(key), &meta, revision, floor, &main, &sub, &steps))
+    rc = index_get(txn.ops, txn.txn, slice_of(key), &meta) or index_at(
+        txn.ops, txn.txn, slice_of(key), &meta, revision, floor, &main, &sub, &steps
+    )
     return ((main, sub), steps) if exists(rc) else (None, steps)
 
 
@@ -694,8 +816,14 @@ def read(ReadTxn txn not None, uint64_t main, uint32_t sub=0):
         kv_buf_free(&buf)
 
 
-def write(WriteTxn txn not None, uint64_t main, uint32_t sub, bytes key not None, bytes value,
-          uint64_t lease=0):
+def write(
+    WriteTxn txn not None,
+    uint64_t main,
+    uint32_t sub,
+    bytes key not None,
+    bytes value,
+    uint64_t lease=0,
+):
     """Puts `key`, or deletes it if `value` is None. Returns the new record's CRC, or None."""
     cdef KeyValue kv = KeyValue(slice_of(key), 0, main, 0, kv_slice(NULL, 0), 0)
     cdef uint32_t crc
@@ -729,5 +857,8 @@ def free(WriteTxn txn not None, uint64_t main, uint32_t sub, uint64_t compacted)
     copy = bytes_of(key)
     if rec.prev_main and exists(read_head(txn.ops, txn.txn, rec.prev_main, rec.prev_sub, &prev)):
         free_version(txn.ops, txn.txn, slice_of(copy), &prev)
-    return (rec.flags & REC_TOMBSTONE != 0 and main < compacted
-            and free_version(txn.ops, txn.txn, slice_of(copy), &rec))
+    return (
+        rec.flags & REC_TOMBSTONE != 0
+        and main < compacted
+        and free_version(txn.ops, txn.txn, slice_of(copy), &rec)
+    )

@@ -16,8 +16,9 @@ cdef enum:
     LEASE_KEY_BYTES = 20
 
 
-cdef inline kv_slice lease_entry(uint8_t *space, uint64_t lease, uint64_t main,
-                                 uint32_t sub) noexcept nogil:
+cdef inline kv_slice lease_entry(
+    uint8_t *space, uint64_t lease, uint64_t main, uint32_t sub
+) noexcept nogil:
     """Builds a record's TREE_LEASE_KEYS key in `space` (LEASE_KEY_BYTES)."""
     kv_store_be64(space, lease)
     kv_store_be64(space + 8, main)
@@ -25,16 +26,18 @@ cdef inline kv_slice lease_entry(uint8_t *space, uint64_t lease, uint64_t main,
     return kv_slice(space, LEASE_KEY_BYTES)
 
 
-cdef inline int lease_attach(const kv_store *ops, void *txn, uint64_t lease, uint64_t main,
-                             uint32_t sub) noexcept nogil:
+cdef inline int lease_attach(
+    const kv_store *ops, void *txn, uint64_t lease, uint64_t main, uint32_t sub
+) noexcept nogil:
     """Attaches the key whose latest record is (main, sub) to the lease."""
     cdef uint8_t space[LEASE_KEY_BYTES]
     cdef kv_slice entry = lease_entry(space, lease, main, sub)
     return ops.put(txn, TREE_LEASE_KEYS, entry, kv_slice(entry.p, 0))
 
 
-cdef inline int lease_detach(const kv_store *ops, void *txn, uint64_t lease, uint64_t main,
-                             uint32_t sub) noexcept nogil:
+cdef inline int lease_detach(
+    const kv_store *ops, void *txn, uint64_t lease, uint64_t main, uint32_t sub
+) noexcept nogil:
     """Removes the entry, if it exists, when the key gets a newer record."""
     cdef uint8_t space[LEASE_KEY_BYTES]
     if ops.delete(txn, TREE_LEASE_KEYS, lease_entry(space, lease, main, sub)) == ST_FAILED:

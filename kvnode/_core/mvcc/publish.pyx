@@ -18,19 +18,39 @@ from libc.string cimport memchr, memcmp
 from kvnode._core.bytes.buf cimport kv_slice
 from kvnode._core.codec.kv_messages cimport DeleteReq, PutReq
 from kvnode._core.codec.publication cimport (
-    Guard, Items, KeyPattern, next_delete, next_guard, next_put,
+    Guard,
+    Items,
+    KeyPattern,
+    next_delete,
+    next_guard,
+    next_put,
 )
 from kvnode._core.mvcc.budget cimport (
-    COST_LOOKUP, admit_put, charge_fully, charge_space, charge_work, work_limit, write_cost,
+    COST_LOOKUP,
+    admit_put,
+    charge_fully,
+    charge_space,
+    charge_work,
+    work_limit,
+    write_cost,
 )
 from kvnode._core.mvcc.key_index cimport (
-    IndexIter, Meta, index_get, iter_close, iter_next, meta_live,
+    IndexIter,
+    Meta,
+    index_get,
+    iter_close,
+    iter_next,
+    meta_live,
 )
 from kvnode._core.mvcc.records cimport exists, must
 from kvnode._core.mvcc.stamps cimport hold_message
 from kvnode._core.mvcc.writer cimport read_value, write_delete, write_put, writer_scan
 from kvnode._core.shared.codes cimport (
-    CODE_CONFLICT, CODE_FUTURE_REV, CODE_OK, CODE_REQUEST_TOO_LARGE, CODE_TOO_MUCH_WORK,
+    CODE_CONFLICT,
+    CODE_FUTURE_REV,
+    CODE_OK,
+    CODE_REQUEST_TOO_LARGE,
+    CODE_TOO_MUCH_WORK,
 )
 
 from kvnode.base.limits import PUBLISH_BYTES_MAX
@@ -38,8 +58,8 @@ from kvnode.base.limits import PUBLISH_BYTES_MAX
 # The work of matching patterns, in ticks. These are part of the log format.
 cdef enum:
     TICKS_PER_UNIT = 8
-    TICKS_PER_PATTERN = 1     # comparing its first and last part with a key
-    TICKS_PER_TRY = 2         # finding a place where another part may start, and comparing it
+    TICKS_PER_PATTERN = 1  # comparing its first and last part with a key
+    TICKS_PER_TRY = 2  # finding a place where another part may start, and comparing it
     BYTES_PER_TICK = 64
 
 cdef uint64_t bytes_max = PUBLISH_BYTES_MAX
@@ -47,8 +67,9 @@ cdef uint64_t bytes_max = PUBLISH_BYTES_MAX
 
 # --- guards ---------------------------------------------------------------------------------------
 
-cdef const uint8_t *find(const uint8_t *at, const uint8_t *end, kv_slice part,
-                         int64_t *ticks_left) noexcept nogil:
+cdef const uint8_t *find(
+    const uint8_t *at, const uint8_t *end, kv_slice part, int64_t *ticks_left
+) noexcept nogil:
     """Returns the end of the part's first occurrence, or NULL. Unlike memmem, it knows its cost."""
     cdef const uint8_t *start
     cdef size_t places
@@ -87,8 +108,9 @@ cdef bint matches(const KeyPattern *pattern, kv_slice key, int64_t *ticks_left) 
     return True
 
 
-cdef bint covers(const Publication *publication, const Guard *guard, const IndexIter *it,
-                 int64_t *ticks_left) noexcept nogil:
+cdef bint covers(
+    const Publication *publication, const Guard *guard, const IndexIter *it, int64_t *ticks_left
+) noexcept nogil:
     """Returns whether the guard applies to this live key. Meaningless if the ticks run out."""
     cdef size_t i
     if guard.range_end.n == 0:
@@ -101,8 +123,9 @@ cdef bint covers(const Publication *publication, const Guard *guard, const Index
     return True
 
 
-cdef int check_guard(Writer *writer, const Publication *publication, const Guard *guard,
-                     int64_t *ticks_left) except -1 nogil:
+cdef int check_guard(
+    Writer *writer, const Publication *publication, const Guard *guard, int64_t *ticks_left
+) except -1 nogil:
     cdef int64_t count = 0
     cdef int code = CODE_OK
     cdef IndexIter it
@@ -118,8 +141,9 @@ cdef int check_guard(Writer *writer, const Publication *publication, const Guard
     return code or (CODE_OK if count == guard.count else CODE_CONFLICT)
 
 
-cdef int check_guards(Writer *writer, Budget *budget,
-                      const Publication *publication) except -1 nogil:
+cdef int check_guards(
+    Writer *writer, Budget *budget, const Publication *publication
+) except -1 nogil:
     cdef int64_t ticks = work_limit(budget) * TICKS_PER_UNIT if budget.work_max else INT64_MAX
     cdef int64_t ticks_left = ticks
     cdef Items guards = publication.guards
@@ -132,8 +156,9 @@ cdef int check_guards(Writer *writer, Budget *budget,
 
 # --- changes --------------------------------------------------------------------------------------
 
-cdef int check_change(Writer *writer, const Publication *publication, kv_slice key,
-                      const PutReq *put, uint64_t *size) except -1 nogil:
+cdef int check_change(
+    Writer *writer, const Publication *publication, kv_slice key, const PutReq *put, uint64_t *size
+) except -1 nogil:
     """Checks a put or, if `put` is NULL, a delete. Adds its key and both values to *size."""
     cdef kv_slice old = kv_slice(NULL, 0)
     cdef Meta meta
@@ -152,24 +177,28 @@ cdef int check_change(Writer *writer, const Publication *publication, kv_slice k
     return CODE_REQUEST_TOO_LARGE if size[0] > bytes_max else CODE_OK
 
 
-cdef int check_changes(Writer *writer, Budget *budget,
-                       const Publication *publication) except -1 nogil:
+cdef int check_changes(
+    Writer *writer, Budget *budget, const Publication *publication
+) except -1 nogil:
     cdef Items puts = publication.puts, deletes = publication.deletes
     cdef uint64_t size = 0, stored = publication.message.n if puts.count else 0
     cdef PutReq put
     cdef kv_slice key
     cdef int code = CODE_OK
     while code == CODE_OK and next_put(&puts, &put):
-        code = (check_change(writer, publication, put.key, &put, &size)
-                or admit_put(writer, budget, &put, &stored))
+        code = check_change(writer, publication, put.key, &put, &size) or admit_put(
+            writer, budget, &put, &stored
+        )
     while code == CODE_OK and next_delete(&deletes, &key):
-        code = (check_change(writer, publication, key, NULL, &size)
-                or charge_work(budget, write_cost(key.n)))
+        code = check_change(writer, publication, key, NULL, &size) or charge_work(
+            budget, write_cost(key.n)
+        )
     return code or charge_space(budget, stored)
 
 
-cdef bint keeps_message(Writer *writer, Budget *budget,
-                        const Publication *publication) except -1 nogil:
+cdef bint keeps_message(
+    Writer *writer, Budget *budget, const Publication *publication
+) except -1 nogil:
     """Charges the message of deletes if it fits. With puts, check_changes has charged it."""
     cdef Items deletes = publication.deletes
     cdef kv_slice key
@@ -189,8 +218,9 @@ cdef int publish(Writer *writer, Budget *budget, const Publication *publication)
     if publication.revision > writer.revision:
         return CODE_FUTURE_REV
     budget.writeless = puts.count + deletes.count == 0
-    cdef int code = (check_guards(writer, budget, publication)
-                     or check_changes(writer, budget, publication))
+    cdef int code = check_guards(writer, budget, publication) or check_changes(
+        writer, budget, publication
+    )
     if code != CODE_OK:
         return code
     if publication.message.n and keeps_message(writer, budget, publication):
@@ -200,6 +230,9 @@ cdef int publish(Writer *writer, Budget *budget, const Publication *publication)
     while next_delete(&deletes, &delete.key):
         write_delete(writer, &delete, NULL, NULL)
     if writer.signature.message.n:
-        must(hold_message(writer.ops, writer.txn, writer.revision + 1, publication.message,
-                          writer.sub))
+        must(
+            hold_message(
+                writer.ops, writer.txn, writer.revision + 1, publication.message, writer.sub
+            )
+        )
     return CODE_OK

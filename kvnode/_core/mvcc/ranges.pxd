@@ -14,14 +14,14 @@ from kvnode._core.mvcc.go_sort cimport Sorter
 from kvnode._core.storage.store cimport Store, kv_store
 
 cdef enum:
-    RANGE_MORE = 16           # range_step: the budget is spent, call again
+    RANGE_MORE = 16  # range_step: the budget is spent, call again
 
 # One collected key of a sorted Range.
 ctypedef struct RangeItem:
     uint64_t main
     uint32_t sub
-    uint32_t lead_n           # SORT_BY_VALUE: the value's length up to 16, 17 = longer
-    int64_t number            # what the sort compares: version, create or mod revision
+    uint32_t lead_n  # SORT_BY_VALUE: the value's length up to 16, 17 = longer
+    int64_t number  # what the sort compares: version, create or mod revision
     # SORT_BY_VALUE: the first 16 bytes of the value, big-endian and padded with zeros.
     # Other targets: lead[0] is the size of the KeyValue message, or 0 if that is unknown.
     uint64_t lead[2]
@@ -29,34 +29,34 @@ ctypedef struct RangeItem:
 # A Range in progress. The request's slices must remain valid until range_free.
 ctypedef struct RangeState:
     const RangeReq *req
-    int64_t revision          # the revision being read
-    int64_t head_revision     # for the response header: the current revision at the start
+    int64_t revision  # the revision being read
+    int64_t head_revision  # for the response header: the current revision at the start
     int phase
     int keys_mode
-    int64_t limit             # the most keys to return; 0: all
-    int64_t take              # the most keys to collect for sorting; 0: all
+    int64_t limit  # the most keys to return; 0: all
+    int64_t take  # the most keys to collect for sorting; 0: all
     int64_t count
     int64_t emitted
     bint more
-    kv_buf at                 # the key at which the next slice starts
-    Span span                 # the next blocks to skip
-    bint span_sought          # for the rest of the range, of which only the count is needed
-    uint64_t unseen           # entries passed since the last skip that had no key at `revision`
-    kv_buf scratch            # chunked values
+    kv_buf at  # the key at which the next slice starts
+    Span span  # the next blocks to skip
+    bint span_sought  # for the rest of the range, of which only the count is needed
+    uint64_t unseen  # entries passed since the last skip that had no key at `revision`
+    kv_buf scratch  # chunked values
     kv_buf scratch2
-    Revisions stamped         # those whose stamps are in the current message
+    Revisions stamped  # those whose stamps are in the current message
     RangeItem *items
     size_t items_n
     size_t items_cap
     size_t items_at
-    size_t items_bytes_max    # 0 = unbounded; beyond it range_step returns REC_NOMEM
-    bint sizing               # add the size of the output to `size` instead of appending it
+    size_t items_bytes_max  # 0 = unbounded; beyond it range_step returns REC_NOMEM
+    bint sizing  # add the size of the output to `size` instead of appending it
     uint64_t size
-    int64_t stop_at           # pause and set `stopped` after this many keys; 0: never
-    bint stop_hard            # pause even if there is no further key to emit
+    int64_t stop_at  # pause and set `stopped` after this many keys; 0: never
+    bint stop_hard  # pause even if there is no further key to emit
     bint stopped
     Sorter sorter
-    Gaps *gaps                # NULL in a gateway
+    Gaps *gaps  # NULL in a gateway
 
 # A saved position in a Range, so that the same part can first be measured and then emitted.
 ctypedef struct RangePosition:
@@ -67,20 +67,37 @@ ctypedef struct RangePosition:
     int64_t emitted
 
 cdef inline bint has_filters(const RangeReq *request) noexcept nogil:
-    return (request.min_mod_revision != 0 or request.max_mod_revision != 0
-            or request.min_create_revision != 0 or request.max_create_revision != 0)
+    return (
+        request.min_mod_revision != 0
+        or request.max_mod_revision != 0
+        or request.min_create_revision != 0
+        or request.max_create_revision != 0
+    )
 
 # Returns CODE_OK, or CODE_FUTURE_REV or CODE_COMPACTED, after which range_step must not be called.
 # On success, appends the header `header` (unless NULL) with revision = current to `out`.
-cdef int range_init(RangeState *state, const RangeReq *req, int64_t current, int64_t compacted,
-                    const RespHeader *header, kv_buf *out) noexcept nogil
+cdef int range_init(
+    RangeState *state,
+    const RangeReq *req,
+    int64_t current,
+    int64_t compacted,
+    const RespHeader *header,
+    kv_buf *out,
+) noexcept nogil
 
 # Appends to `out` until about work_max units (shared/work) or bytes_max are spent; 0 = unbounded.
 # Returns REC_OK when the response is complete, or RANGE_MORE; the next call may use a newer
 # snapshot. `floor` is the freed revision of this snapshot. If it is above the Range's revision, the
 # result is REC_NONE, and the caller responds with CODE_COMPACTED.
-cdef int range_step(RangeState *state, const kv_store *ops, void *txn, int64_t floor,
-                    uint64_t work_max, size_t bytes_max, kv_buf *out) noexcept nogil
+cdef int range_step(
+    RangeState *state,
+    const kv_store *ops,
+    void *txn,
+    int64_t floor,
+    uint64_t work_max,
+    size_t bytes_max,
+    kv_buf *out,
+) noexcept nogil
 cdef void range_free(RangeState *state) noexcept nogil
 # These save and restore the position. The caller frees saved.at. A sort is never repeated: going
 # back to a position before the sort leads to the first sorted item. Both functions start a new
@@ -91,27 +108,38 @@ cdef int range_back(RangeState *state, const RangePosition *saved) noexcept nogi
 # Executes a whole Range and appends the RangeResponse to `out`. *code is as for range_init; a
 # refused request appends nothing. After a failure the caller truncates `out`. In a Txn that has
 # written, `current` is the revision of those writes. `buf` is scratch space for chunked values.
-cdef int range_execute(const kv_store *ops, void *txn, const RangeReq *req, int64_t current,
-                       int64_t compacted, int64_t floor, const RespHeader *header, Gaps *gaps,
-                       kv_buf *buf, kv_buf *out, int *code) noexcept nogil
+cdef int range_execute(
+    const kv_store *ops,
+    void *txn,
+    const RangeReq *req,
+    int64_t current,
+    int64_t compacted,
+    int64_t floor,
+    const RespHeader *header,
+    Gaps *gaps,
+    kv_buf *buf,
+    kv_buf *out,
+    int *code,
+) noexcept nogil
 
 cdef enum:
-    AT_LIMIT_BIT = 63        # of the cursor's sub in "compact"
+    AT_LIMIT_BIT = 63  # of the cursor's sub in "compact"
 
 # A snapshot's "rev", "compact" and "applied" values from TREE_META.
 ctypedef struct Heads:
     uint64_t revision
     uint64_t compacted
-    uint64_t freed           # reads below this revision may miss records
-    uint64_t freed_wholly    # all that a compaction at this revision discards is gone
+    uint64_t freed  # reads below this revision may miss records
+    uint64_t freed_wholly  # all that a compaction at this revision discards is gone
     uint64_t applied_index
     uint64_t applied_term
-    uint64_t auth_epoch      # auth revision << 1 | whether authentication is on
+    uint64_t auth_epoch  # auth revision << 1 | whether authentication is on
 
 # Reads a value of n_min to n_max numbers from TREE_META. Numbers that are not stored keep their
 # previous value, so a missing key is no error.
-cdef int read_numbers(const kv_store *ops, void *txn, const char *name, uint64_t *numbers,
-                      size_t n_min, size_t n_max) noexcept nogil
+cdef int read_numbers(
+    const kv_store *ops, void *txn, const char *name, uint64_t *numbers, size_t n_min, size_t n_max
+) noexcept nogil
 cdef int read_heads(const kv_store *ops, void *txn, Heads *heads) noexcept nogil
 
 cdef class RangeReader:
@@ -125,5 +153,6 @@ cdef class RangeReader:
 
 # Executes a KIND_RANGE on the reader's snapshot, sets header.revision, and returns CODE_*.
 # The response is appended to `out` only for CODE_OK.
-cdef int reader_serve(RangeReader reader, int kind, const uint8_t *body, size_t n,
-                      RespHeader *header, kv_buf *out) noexcept nogil
+cdef int reader_serve(
+    RangeReader reader, int kind, const uint8_t *body, size_t n, RespHeader *header, kv_buf *out
+) noexcept nogil

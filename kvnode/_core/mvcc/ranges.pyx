@@ -32,35 +32,91 @@ from libc.stdlib cimport realloc, free as c_free
 from libc.string cimport memcmp, memcpy, memmove, memset, strlen
 
 from kvnode._core.bytes.buf cimport (
-    kv_buf_clear, kv_buf_free, kv_buf_grow, kv_buf_init, kv_buf_trim, kv_get_varint, kv_load_be64,
-    kv_put_bytes, kv_rd, kv_slice, kv_slice_cmp, kv_varint_size, kv_varint_write,
+    kv_buf_clear,
+    kv_buf_free,
+    kv_buf_grow,
+    kv_buf_init,
+    kv_buf_trim,
+    kv_get_varint,
+    kv_load_be64,
+    kv_put_bytes,
+    kv_rd,
+    kv_slice,
+    kv_slice_cmp,
+    kv_varint_size,
+    kv_varint_write,
 )
 from kvnode._core.codec.field_numbers cimport (
-    TAG_KEY_VALUE_CREATE_REVISION, TAG_KEY_VALUE_MOD_REVISION, TAG_KEY_VALUE_VERSION,
+    TAG_KEY_VALUE_CREATE_REVISION,
+    TAG_KEY_VALUE_MOD_REVISION,
+    TAG_KEY_VALUE_VERSION,
     TAG_RANGE_RESPONSE_KVS,
 )
 from kvnode._core.codec.request_checks cimport check_range
 from kvnode._core.codec.kv_messages cimport (
-    SORT_BY_CREATE, SORT_BY_KEY, SORT_BY_MOD, SORT_BY_VALUE, SORT_BY_VERSION, SORT_DESCEND,
-    SORT_NONE, KeyValue, decode_kv, decode_range, kv_size, kv_write, put_header, range_add,
-    range_add_keys_only, range_finish, range_finish_size,
+    SORT_BY_CREATE,
+    SORT_BY_KEY,
+    SORT_BY_MOD,
+    SORT_BY_VALUE,
+    SORT_BY_VERSION,
+    SORT_DESCEND,
+    SORT_NONE,
+    KeyValue,
+    decode_kv,
+    decode_range,
+    kv_size,
+    kv_write,
+    put_header,
+    range_add,
+    range_add_keys_only,
+    range_finish,
+    range_finish_size,
 )
 from kvnode._core.mvcc.counts cimport (
-    SPAN_NONE, SPAN_READY, SPAN_REWINDING, span_choose, span_free, span_rewind,
+    SPAN_NONE,
+    SPAN_READY,
+    SPAN_REWINDING,
+    span_choose,
+    span_free,
+    span_rewind,
 )
 from kvnode._core.mvcc.go_sort cimport go_sort, less_fn
 from kvnode._core.mvcc.key_index cimport (
-    META_TOMBSTONE, IndexIter, Meta, index_at, index_get, iter_close, iter_init, iter_next,
-    iter_use_gaps, meta_kv_bytes,
+    META_TOMBSTONE,
+    IndexIter,
+    Meta,
+    index_at,
+    index_get,
+    iter_close,
+    iter_init,
+    iter_next,
+    iter_use_gaps,
+    meta_kv_bytes,
 )
 from kvnode._core.mvcc.records cimport (
-    REC_CORRUPT, REC_FAILED, REC_NOMEM, REC_NONE, REC_OK, SCRATCH_KEEP, Record, exists, key_of_kv,
-    must, read_head, read_record, required,
+    REC_CORRUPT,
+    REC_FAILED,
+    REC_NOMEM,
+    REC_NONE,
+    REC_OK,
+    SCRATCH_KEEP,
+    Record,
+    exists,
+    key_of_kv,
+    must,
+    read_head,
+    read_record,
+    required,
 )
 from kvnode._core.mvcc.revision_set cimport revisions_add, revisions_clear
 from kvnode._core.mvcc.stamps cimport append_stamp
 from kvnode._core.shared.codes cimport (
-    CODE_COMPACTED, CODE_CORRUPT, CODE_FUTURE_REV, CODE_OK, CODE_UNAVAILABLE, CODE_UNKNOWN_KIND,
+    CODE_COMPACTED,
+    CODE_CORRUPT,
+    CODE_FUTURE_REV,
+    CODE_OK,
+    CODE_UNAVAILABLE,
+    CODE_UNKNOWN_KIND,
     KIND_RANGE,
 )
 from kvnode._core.shared.work cimport WORK_STEP, count_work, work_done
@@ -71,18 +127,18 @@ from kvnode.base.errors import DiskError
 
 cdef enum:
     KEYS_NO = 0
-    KEYS_BARE = 1         # key, create, mod, version: from the index, no record is read
-    KEYS_LEASE = 2        # everything but the value
+    KEYS_BARE = 1  # key, create, mod, version: from the index, no record is read
+    KEYS_LEASE = 2  # everything but the value
 
     PHASE_DONE = 0
-    PHASE_STREAM = 1      # emits keys in key order while scanning
+    PHASE_STREAM = 1  # emits keys in key order while scanning
     PHASE_COUNT = 2
-    PHASE_COLLECT = 3     # collects items to sort
+    PHASE_COLLECT = 3  # collects items to sort
     PHASE_SORT = 4
-    PHASE_EMIT = 5        # emits the sorted items
+    PHASE_EMIT = 5  # emits the sorted items
 
     LEAD_BYTES = 16
-    UNSEEN_MIN = 16       # this many deleted keys make a scan look for empty blocks
+    UNSEEN_MIN = 16  # this many deleted keys make a scan look for empty blocks
 
 
 # The version of a key that a Range sees.
@@ -91,17 +147,19 @@ ctypedef struct Seen:
     uint32_t sub
     int64_t create
     int64_t version
-    size_t kv_bytes       # size of its message; 0 if the index does not have it
+    size_t kv_bytes  # size of its message; 0 if the index does not have it
 
 
 # --- the request's meaning ----------------------------------------------------------------------
 
 cdef inline bint passes_filters(const RangeReq *request, const Seen *seen) noexcept nogil:
     cdef int64_t mod = <int64_t>seen.main
-    return not ((request.max_mod_revision != 0 and mod > request.max_mod_revision)
-                or (request.min_mod_revision != 0 and mod < request.min_mod_revision)
-                or (request.max_create_revision != 0 and seen.create > request.max_create_revision)
-                or (request.min_create_revision != 0 and seen.create < request.min_create_revision))
+    return not (
+        (request.max_mod_revision != 0 and mod > request.max_mod_revision)
+        or (request.min_mod_revision != 0 and mod < request.min_mod_revision)
+        or (request.max_create_revision != 0 and seen.create > request.max_create_revision)
+        or (request.min_create_revision != 0 and seen.create < request.min_create_revision)
+    )
 
 
 cdef inline int keys_mode_of(const RangeReq *request) noexcept nogil:
@@ -110,8 +168,14 @@ cdef inline int keys_mode_of(const RangeReq *request) noexcept nogil:
     return KEYS_LEASE if request.sort_target == SORT_BY_VALUE else KEYS_BARE
 
 
-cdef int start_response(const RangeReq *request, int64_t current, int64_t compacted,
-                        const RespHeader *header, kv_buf *out, int64_t *at) noexcept nogil:
+cdef int start_response(
+    const RangeReq *request,
+    int64_t current,
+    int64_t compacted,
+    const RespHeader *header,
+    kv_buf *out,
+    int64_t *at,
+) noexcept nogil:
     """Sets *at to the revision to read and appends the header. Returns CODE_*."""
     cdef RespHeader head
     if request.revision > current:
@@ -148,14 +212,24 @@ cdef int read_fields(const kv_store *ops, void *txn, Seen *seen, kv_slice *key) 
     return REC_CORRUPT if reader.bad else REC_OK
 
 
-cdef int find_version(const kv_store *ops, void *txn, kv_slice key, const Meta *meta, uint64_t at,
-                      uint64_t floor, bint fields, Seen *seen, uint32_t *steps) noexcept nogil:
+cdef int find_version(
+    const kv_store *ops,
+    void *txn,
+    kv_slice key,
+    const Meta *meta,
+    uint64_t at,
+    uint64_t floor,
+    bint fields,
+    Seen *seen,
+    uint32_t *steps,
+) noexcept nogil:
     """Finds the key's version at `at`. Its create and version are valid only with `fields`."""
     if meta.mod_main <= at:
         if meta.flags & META_TOMBSTONE:
             return REC_NONE
-        seen[0] = Seen(meta.mod_main, meta.mod_sub, meta.create, meta.version,
-                       meta_kv_bytes(key.n, meta))
+        seen[0] = Seen(
+            meta.mod_main, meta.mod_sub, meta.create, meta.version, meta_kv_bytes(key.n, meta)
+        )
         return REC_OK
     seen.kv_bytes = 0
     cdef int rc = index_at(ops, txn, key, meta, at, floor, &seen.main, &seen.sub, steps)
@@ -177,8 +251,15 @@ cdef inline bint is_key(kv_slice kv, kv_slice key) noexcept nogil:
     return kv.n >= lead + key.n and memcmp(kv.p + lead, key.p, key.n) == 0
 
 
-cdef int emit_plain(const kv_store *ops, void *txn, int keys_mode, kv_slice key, Seen *seen,
-                    kv_buf *scratch, kv_buf *out) noexcept nogil:
+cdef int emit_plain(
+    const kv_store *ops,
+    void *txn,
+    int keys_mode,
+    kv_slice key,
+    Seen *seen,
+    kv_buf *scratch,
+    kv_buf *out,
+) noexcept nogil:
     cdef Record rec
     cdef int rc
     if keys_mode == KEYS_BARE:
@@ -198,8 +279,9 @@ cdef int emit_plain(const kv_store *ops, void *txn, int keys_mode, kv_slice key,
     return REC_OK
 
 
-cdef int add_stamp(const kv_store *ops, void *txn, const Seen *seen, size_t at,
-                   kv_buf *out) noexcept nogil:
+cdef int add_stamp(
+    const kv_store *ops, void *txn, const Seen *seen, size_t at, kv_buf *out
+) noexcept nogil:
     """Adds the stamp to the `kvs` field that starts at `at` and ends `out`."""
     cdef Record rec
     cdef int rc = read_head(ops, txn, seen.main, seen.sub, &rec)
@@ -216,16 +298,25 @@ cdef int add_stamp(const kv_store *ops, void *txn, const Seen *seen, size_t at,
     return rc
 
 
-cdef inline int emit(const kv_store *ops, void *txn, const RangeReq *req, kv_slice key, Seen *seen,
-                     bint with_stamp, kv_buf *scratch, kv_buf *out) noexcept nogil:
+cdef inline int emit(
+    const kv_store *ops,
+    void *txn,
+    const RangeReq *req,
+    kv_slice key,
+    Seen *seen,
+    bint with_stamp,
+    kv_buf *scratch,
+    kv_buf *out,
+) noexcept nogil:
     """Appends one `kvs` field. `key` is empty for a sorted item, whose key is in the record."""
     cdef size_t at = out.n
     cdef int rc = emit_plain(ops, txn, keys_mode_of(req), key, seen, scratch, out)
     return add_stamp(ops, txn, seen, at, out) if with_stamp and rc == REC_OK else rc
 
 
-cdef int emit_or_measure(RangeState *state, const kv_store *ops, void *txn, kv_slice key,
-                         Seen *seen, kv_buf *out) noexcept nogil:
+cdef int emit_or_measure(
+    RangeState *state, const kv_store *ops, void *txn, kv_slice key, Seen *seen, kv_buf *out
+) noexcept nogil:
     """Emits a key or, while sizing, adds the size of its field to state.size."""
     cdef Record rec
     cdef int rc
@@ -254,8 +345,14 @@ cdef int emit_or_measure(RangeState *state, const kv_store *ops, void *txn, kv_s
 
 # --- slices -------------------------------------------------------------------------------------
 
-cdef int range_init(RangeState *state, const RangeReq *req, int64_t current, int64_t compacted,
-                    const RespHeader *header, kv_buf *out) noexcept nogil:
+cdef int range_init(
+    RangeState *state,
+    const RangeReq *req,
+    int64_t current,
+    int64_t compacted,
+    const RespHeader *header,
+    kv_buf *out,
+) noexcept nogil:
     memset(state, 0, sizeof(RangeState))
     state.req = req
     state.head_revision = current
@@ -268,7 +365,7 @@ cdef int range_init(RangeState *state, const RangeReq *req, int64_t current, int
         state.phase = PHASE_COUNT
     elif req.sort_target != SORT_BY_KEY or req.sort_order == SORT_DESCEND:
         state.phase = PHASE_COLLECT
-        if req.sort_order == SORT_NONE and state.limit and not has_filters(req):      # rule 4
+        if req.sort_order == SORT_NONE and state.limit and not has_filters(req):  # rule 4
             state.take = state.limit + 1 if state.limit < INT64_MAX else state.limit
     else:
         state.phase = PHASE_STREAM
@@ -287,8 +384,9 @@ cdef void range_free(RangeState *state) noexcept nogil:
     state.items_n = state.items_cap = 0
 
 
-cdef int collect(RangeState *state, const kv_store *ops, void *txn,
-                 const Seen *seen) noexcept nogil:
+cdef int collect(
+    RangeState *state, const kv_store *ops, void *txn, const Seen *seen
+) noexcept nogil:
     cdef RangeItem *item
     cdef void *grown
     cdef size_t cap
@@ -319,8 +417,9 @@ cdef int collect(RangeState *state, const kv_store *ops, void *txn,
     return REC_OK
 
 
-cdef int value_of(const kv_store *ops, void *txn, const RangeItem *item, kv_buf *scratch,
-                  kv_slice *value) noexcept nogil:
+cdef int value_of(
+    const kv_store *ops, void *txn, const RangeItem *item, kv_buf *scratch, kv_slice *value
+) noexcept nogil:
     cdef Record rec
     cdef KeyValue kv
     cdef int rc = read_record(ops, txn, item.main, item.sub, &rec, scratch)
@@ -332,8 +431,9 @@ cdef int value_of(const kv_store *ops, void *txn, const RangeItem *item, kv_buf 
     return REC_OK
 
 
-cdef int collect_value(RangeState *state, const kv_store *ops, void *txn,
-                       RangeItem *item) noexcept nogil:
+cdef int collect_value(
+    RangeState *state, const kv_store *ops, void *txn, RangeItem *item
+) noexcept nogil:
     cdef kv_slice value
     cdef uint8_t space[LEAD_BYTES]
     cdef int rc = value_of(ops, txn, item, &state.scratch, &value)
@@ -350,8 +450,11 @@ cdef int collect_value(RangeState *state, const kv_store *ops, void *txn,
 
 cdef inline bint only_counts(const RangeState *state) noexcept nogil:
     """Returns whether the remaining keys matter only for the count."""
-    return (state.phase == PHASE_COUNT or state.more
-            or (state.take != 0 and <int64_t>state.items_n >= state.take))
+    return (
+        state.phase == PHASE_COUNT
+        or state.more
+        or (state.take != 0 and <int64_t>state.items_n >= state.take)
+    )
 
 
 cdef int choose_span(RangeState *state, const IndexIter *it) noexcept nogil:
@@ -365,8 +468,15 @@ cdef int choose_span(RangeState *state, const IndexIter *it) noexcept nogil:
         return REC_OK
     else:
         state.unseen += 1
-    return span_choose(&state.span, it.ops, it.txn, it.key, state.req.range_end, state.revision,
-                       not state.span_sought)
+    return span_choose(
+        &state.span,
+        it.ops,
+        it.txn,
+        it.key,
+        state.req.range_end,
+        state.revision,
+        not state.span_sought,
+    )
 
 
 cdef int skip_blocks(RangeState *state, IndexIter *it, uint64_t until) noexcept nogil:
@@ -379,23 +489,34 @@ cdef int skip_blocks(RangeState *state, IndexIter *it, uint64_t until) noexcept 
         rc = span_rewind(&state.span, it.ops, it.txn, until)
         if rc == REC_OK and state.span.state == SPAN_REWINDING:
             return RANGE_MORE
-    if (rc != REC_OK or state.span.state != SPAN_READY
-            or kv_slice_cmp(it.key, kv_slice(state.span.low.p, state.span.low.n)) < 0):
+    if (
+        rc != REC_OK
+        or state.span.state != SPAN_READY
+        or kv_slice_cmp(it.key, kv_slice(state.span.low.p, state.span.low.n)) < 0
+    ):
         return rc
     state.span.state = SPAN_NONE
     if state.span.live and not only_counts(state):
-        return REC_OK                     # the blocks only seemed to be empty
+        return REC_OK  # the blocks only seemed to be empty
     state.count += state.span.live
     state.unseen = 0
     iter_close(it)
-    iter_init(it, it.ops, it.txn, kv_slice(state.span.high.p, state.span.high.n),
-              state.req.range_end)
+    iter_init(
+        it, it.ops, it.txn, kv_slice(state.span.high.p, state.span.high.n), state.req.range_end
+    )
     iter_use_gaps(it, state.gaps)
     return iter_next(it)
 
 
-cdef int scan(RangeState *state, const kv_store *ops, void *txn, uint64_t floor, uint64_t until,
-              size_t bytes_max, kv_buf *out) noexcept nogil:
+cdef int scan(
+    RangeState *state,
+    const kv_store *ops,
+    void *txn,
+    uint64_t floor,
+    uint64_t until,
+    size_t bytes_max,
+    kv_buf *out,
+) noexcept nogil:
     """Scans the index to the end of the range (REC_OK) or of the budget (RANGE_MORE)."""
     cdef const RangeReq *req = state.req
     cdef IndexIter it
@@ -405,8 +526,11 @@ cdef int scan(RangeState *state, const kv_store *ops, void *txn, uint64_t floor,
     cdef bint advanced = False
     cdef uint32_t steps = 0
     cdef bint filters = has_filters(req) and state.phase != PHASE_COUNT
-    cdef bint fields = (filters or state.keys_mode == KEYS_BARE
-                        or (state.phase == PHASE_COLLECT and req.sort_target != SORT_BY_VALUE))
+    cdef bint fields = (
+        filters
+        or state.keys_mode == KEYS_BARE
+        or (state.phase == PHASE_COLLECT and req.sort_target != SORT_BY_VALUE)
+    )
     cdef int rc = REC_OK
     cdef kv_slice resume = kv_slice(state.at.p, state.at.n)
     iter_init(&it, ops, txn, resume if resume.n else req.key, req.range_end)
@@ -416,16 +540,20 @@ cdef int scan(RangeState *state, const kv_store *ops, void *txn, uint64_t floor,
         if rc != REC_OK:
             break
         state.stopped = state.stop_hard and state.emitted >= state.stop_at
-        if (state.stopped or (advanced and work_done() >= until)
-                or (bytes_max and out.n - base >= bytes_max)):
+        if (
+            state.stopped
+            or (advanced and work_done() >= until)
+            or (bytes_max and out.n - base >= bytes_max)
+        ):
             rc = RANGE_MORE
             break
         rc = skip_blocks(state, &it, until)
         if rc != REC_OK:
             break
         advanced = True
-        rc = find_version(ops, txn, it.key, &it.meta, <uint64_t>state.revision, floor, fields,
-                          &seen, &steps)
+        rc = find_version(
+            ops, txn, it.key, &it.meta, <uint64_t>state.revision, floor, fields, &seen, &steps
+        )
         if rc == REC_NONE:
             state.unseen += 1
             rc = REC_OK
@@ -492,7 +620,7 @@ cdef bint value_less(void *ctx, size_t i, size_t j) noexcept nogil:
     if a.lead[1] != b.lead[1]:
         return a.lead[1] < b.lead[1]
     if a.lead_n <= LEAD_BYTES or b.lead_n <= LEAD_BYTES:
-        return a.lead_n < b.lead_n        # one is the other's prefix
+        return a.lead_n < b.lead_n  # one is the other's prefix
     if sort.rc == REC_OK:
         sort.rc = value_of(sort.ops, sort.txn, a, &sort.state.scratch, &va)
     if sort.rc == REC_OK:
@@ -504,8 +632,9 @@ cdef bint value_greater(void *ctx, size_t i, size_t j) noexcept nogil:
     return value_less(ctx, j, i)
 
 
-cdef int sort_items(RangeState *state, const kv_store *ops, void *txn,
-                    uint64_t until) noexcept nogil:
+cdef int sort_items(
+    RangeState *state, const kv_store *ops, void *txn, uint64_t until
+) noexcept nogil:
     cdef SortCtx sort = SortCtx(state, ops, txn, REC_OK)
     cdef bint down = state.req.sort_order == SORT_DESCEND
     cdef less_fn less = number_greater if down else number_less
@@ -523,8 +652,9 @@ cdef int sort_items(RangeState *state, const kv_store *ops, void *txn,
     return sort.rc or (REC_OK if done else RANGE_MORE)
 
 
-cdef int emit_items(RangeState *state, const kv_store *ops, void *txn, uint64_t until,
-                    size_t bytes_max, kv_buf *out) noexcept nogil:
+cdef int emit_items(
+    RangeState *state, const kv_store *ops, void *txn, uint64_t until, size_t bytes_max, kv_buf *out
+) noexcept nogil:
     cdef size_t base = out.n
     cdef Seen seen
     cdef int rc
@@ -551,8 +681,15 @@ cdef int emit_items(RangeState *state, const kv_store *ops, void *txn, uint64_t 
     return REC_OK
 
 
-cdef int range_step(RangeState *state, const kv_store *ops, void *txn, int64_t floor,
-                    uint64_t work_max, size_t bytes_max, kv_buf *out) noexcept nogil:
+cdef int range_step(
+    RangeState *state,
+    const kv_store *ops,
+    void *txn,
+    int64_t floor,
+    uint64_t work_max,
+    size_t bytes_max,
+    kv_buf *out,
+) noexcept nogil:
     cdef uint64_t until = work_done() + work_max if work_max else UINT64_MAX
     cdef int rc
     if state.phase == PHASE_DONE:
@@ -598,7 +735,7 @@ cdef int range_back(RangeState *state, const RangePosition *saved) noexcept nogi
     state.emitted = saved.emitted
     state.stopped = False
     if state.items != NULL:
-        state.phase = PHASE_EMIT             # the items stay sorted, and the count is known
+        state.phase = PHASE_EMIT  # the items stay sorted, and the count is known
         state.items_at = saved.items_at
         return REC_OK
     kv_buf_clear(&state.at)
@@ -612,15 +749,22 @@ cdef int range_back(RangeState *state, const RangePosition *saved) noexcept nogi
 
 # --- whole --------------------------------------------------------------------------------------
 
-cdef int range_one(const kv_store *ops, void *txn, const RangeReq *req, int64_t at, int64_t floor,
-                   kv_buf *scratch, kv_buf *out) noexcept nogil:
+cdef int range_one(
+    const kv_store *ops,
+    void *txn,
+    const RangeReq *req,
+    int64_t at,
+    int64_t floor,
+    kv_buf *scratch,
+    kv_buf *out,
+) noexcept nogil:
     """The fast path for a single key, where limit and order have no effect."""
     cdef Meta meta
     cdef Seen seen
     cdef uint32_t steps = 0
-    cdef int rc = (index_get(ops, txn, req.key, &meta)
-                   or find_version(ops, txn, req.key, &meta, at, floor, fields=True, seen=&seen,
-                                   steps=&steps))
+    cdef int rc = index_get(ops, txn, req.key, &meta) or find_version(
+        ops, txn, req.key, &meta, at, floor, fields=True, seen=&seen, steps=&steps
+    )
     if rc == REC_OK and not req.count_only and passes_filters(req, &seen):
         rc = emit(ops, txn, req, req.key, &seen, req.stamps, scratch, out)
     if rc != REC_OK and rc != REC_NONE:
@@ -629,9 +773,19 @@ cdef int range_one(const kv_store *ops, void *txn, const RangeReq *req, int64_t 
     return REC_NOMEM if out.err else REC_OK
 
 
-cdef int range_execute(const kv_store *ops, void *txn, const RangeReq *req, int64_t current,
-                       int64_t compacted, int64_t floor, const RespHeader *header, Gaps *gaps,
-                       kv_buf *buf, kv_buf *out, int *code) noexcept nogil:
+cdef int range_execute(
+    const kv_store *ops,
+    void *txn,
+    const RangeReq *req,
+    int64_t current,
+    int64_t compacted,
+    int64_t floor,
+    const RespHeader *header,
+    Gaps *gaps,
+    kv_buf *buf,
+    kv_buf *out,
+    int *code,
+) noexcept nogil:
     cdef RangeState state
     cdef int64_t at
     cdef int rc
@@ -649,13 +803,14 @@ cdef int range_execute(const kv_store *ops, void *txn, const RangeReq *req, int6
     buf[0] = state.scratch
     kv_buf_init(&state.scratch)
     range_free(&state)
-    return required(rc)                   # freeing never passes the compact revision
+    return required(rc)  # freeing never passes the compact revision
 
 
 # --- snapshots ----------------------------------------------------------------------------------
 
-cdef int read_numbers(const kv_store *ops, void *txn, const char *name, uint64_t *numbers,
-                      size_t n_min, size_t n_max) noexcept nogil:
+cdef int read_numbers(
+    const kv_store *ops, void *txn, const char *name, uint64_t *numbers, size_t n_min, size_t n_max
+) noexcept nogil:
     cdef kv_slice value
     cdef int rc = ops.get(txn, TREE_META, kv_slice(<const uint8_t *>name, strlen(name)), &value)
     if rc != REC_OK:
@@ -671,21 +826,30 @@ cdef int read_heads(const kv_store *ops, void *txn, Heads *heads) noexcept nogil
     cdef uint64_t[2] rev = [1, 2]
     cdef uint64_t[4] compact = [0, 0, 0, 0]
     cdef uint64_t[2] applied = [0, 0]
-    cdef int rc = (read_numbers(ops, txn, "rev", rev, n_min=1, n_max=2)
-                   or read_numbers(ops, txn, "compact", compact, n_min=4, n_max=4)
-                   or read_numbers(ops, txn, "applied", applied, n_min=2, n_max=2))
+    cdef int rc = (
+        read_numbers(ops, txn, "rev", rev, n_min=1, n_max=2)
+        or read_numbers(ops, txn, "compact", compact, n_min=4, n_max=4)
+        or read_numbers(ops, txn, "applied", applied, n_min=2, n_max=2)
+    )
     cdef bint pass_ended = compact[2] == <uint64_t>1 << AT_LIMIT_BIT
-    cdef uint64_t freed_wholly = compact[1]       # the revision at freeing's cursor
+    cdef uint64_t freed_wholly = compact[1]  # the revision at freeing's cursor
     if freed_wholly and not pass_ended:
         freed_wholly -= 1
-    heads[0] = Heads(revision=rev[0], compacted=compact[0], freed=compact[3],
-                     freed_wholly=freed_wholly,
-                     applied_index=applied[0], applied_term=applied[1], auth_epoch=rev[1])
+    heads[0] = Heads(
+        revision=rev[0],
+        compacted=compact[0],
+        freed=compact[3],
+        freed_wholly=freed_wholly,
+        applied_index=applied[0],
+        applied_term=applied[1],
+        auth_epoch=rev[1],
+    )
     return rc
 
 
-cdef int reader_serve(RangeReader reader, int kind, const uint8_t *body, size_t n,
-                      RespHeader *header, kv_buf *out) noexcept nogil:
+cdef int reader_serve(
+    RangeReader reader, int kind, const uint8_t *body, size_t n, RespHeader *header, kv_buf *out
+) noexcept nogil:
     cdef RangeReq req
     cdef size_t base = out.n
     cdef int code, rc
@@ -697,9 +861,19 @@ cdef int reader_serve(RangeReader reader, int kind, const uint8_t *body, size_t 
     if code != CODE_OK:
         return code
     header.revision = <int64_t>reader.heads.revision
-    rc = range_execute(&reader.store.ops, reader.txn, &req, <int64_t>reader.heads.revision,
-                       <int64_t>reader.heads.compacted, <int64_t>reader.heads.freed, header, NULL,
-                       &reader.scratch, out, &code)
+    rc = range_execute(
+        &reader.store.ops,
+        reader.txn,
+        &req,
+        <int64_t>reader.heads.revision,
+        <int64_t>reader.heads.compacted,
+        <int64_t>reader.heads.freed,
+        header,
+        NULL,
+        &reader.scratch,
+        out,
+        &code,
+    )
     if rc != REC_OK:
         out.n = base
         return CODE_CORRUPT if rc == REC_CORRUPT else CODE_UNAVAILABLE
@@ -763,8 +937,14 @@ cdef class RangeReader:
         """Auth revision << 1 | whether authentication is on."""
         return self.heads.auth_epoch
 
-    def serve(self, int kind, bytes body not None, uint64_t cluster_id=0, uint64_t member_id=0,
-              uint64_t raft_term=0):
+    def serve(
+        self,
+        int kind,
+        bytes body not None,
+        uint64_t cluster_id=0,
+        uint64_t member_id=0,
+        uint64_t raft_term=0,
+    ):
         """Executes one request on the current snapshot and returns (code, response)."""
         cdef RespHeader header = RespHeader(cluster_id, member_id, 0, raft_term)
         kv_buf_trim(&self.out, SCRATCH_KEEP)
@@ -801,8 +981,14 @@ cdef class LongRange:
         self.body = body
         self.code = decode_range(body, len(body), &self.req) or check_range(&self.req)
         if self.code == CODE_OK:
-            self.code = range_init(&self.state, &self.req, <int64_t>reader.heads.revision,
-                                   <int64_t>reader.heads.compacted, &header, &self.out)
+            self.code = range_init(
+                &self.state,
+                &self.req,
+                <int64_t>reader.heads.revision,
+                <int64_t>reader.heads.compacted,
+                &header,
+                &self.out,
+            )
         self.state.items_bytes_max = items_bytes_max
         self.done = self.code != CODE_OK
 
@@ -824,8 +1010,15 @@ cdef class LongRange:
             return True
         if self.reader.txn == NULL:
             raise DiskError("the reader is closed")
-        rc = range_step(&self.state, &self.reader.store.ops, self.reader.txn,
-                        <int64_t>self.reader.heads.freed, work_max, bytes_max, &self.out)
+        rc = range_step(
+            &self.state,
+            &self.reader.store.ops,
+            self.reader.txn,
+            <int64_t>self.reader.heads.freed,
+            work_max,
+            bytes_max,
+            &self.out,
+        )
         if rc != RANGE_MORE and not exists(rc):
             self.code = CODE_COMPACTED
             self.out.n = 0
@@ -839,8 +1032,13 @@ cdef class LongRange:
         return part
 
 
-def execute(ReadTxn txn not None, bytes body not None, long long current, long long compacted=0,
-            long long floor=0):
+def execute(
+    ReadTxn txn not None,
+    bytes body not None,
+    long long current,
+    long long compacted=0,
+    long long floor=0,
+):
     """Calls range_execute like the state machine. Returns (code, response without header)."""
     cdef RangeReq req
     cdef kv_buf scratch, out
@@ -850,8 +1048,11 @@ def execute(ReadTxn txn not None, bytes body not None, long long current, long l
     kv_buf_init(&scratch)
     kv_buf_init(&out)
     try:
-        must(range_execute(txn.ops, txn.txn, &req, current, compacted, floor, NULL, NULL, &scratch,
-                           &out, &code))
+        must(
+            range_execute(
+                txn.ops, txn.txn, &req, current, compacted, floor, NULL, NULL, &scratch, &out, &code
+            )
+        )
         return code, out.p[:out.n]
     finally:
         kv_buf_free(&scratch)

@@ -12,37 +12,39 @@ cdef struct TxnPart:
     Op op
     TxnPart *next
     TxnPart *parent
-    bint last                 # of its branch
-    bint succeeded            # for a Txn
-    uint64_t size             # of its response, in bytes
-    int64_t keys              # for a Range: what the first pass found
+    bint last  # of its branch
+    bint succeeded  # for a Txn
+    uint64_t size  # of its response, in bytes
+    int64_t keys  # for a Range: what the first pass found
     int64_t count
     bint more
 
 # It starts as all zeros. It points into itself, so it must not be copied.
 ctypedef struct ReadOnlyTxn:
-    kv_arena arena            # the decoded request and the parts
+    kv_arena arena  # the decoded request and the parts
     TxnReq request
-    RespHeader head           # has the revision that the Txn reads
-    int64_t compacted         # at the start
-    int64_t lowest            # the lowest revision that it may read
+    RespHeader head  # has the revision that the Txn reads
+    int64_t compacted  # at the start
+    int64_t lowest  # the lowest revision that it may read
     TxnPart whole
-    TxnPart *part             # the current one
-    size_t compares_done      # of the current part
+    TxnPart *part  # the current one
+    size_t compares_done  # of the current part
     CompareRun compare
     RangeState range
-    bint in_range             # `range` belongs to the current part
-    bint measured             # the first pass is over, so whole.size is known
-    size_t sort_bytes_max     # for a sorted Range; set it before each slice
-    int code                  # the CODE_* that refuses the Txn
+    bint in_range  # `range` belongs to the current part
+    bint measured  # the first pass is over, so whole.size is known
+    size_t sort_bytes_max  # for a sorted Range; set it before each slice
+    int code  # the CODE_* that refuses the Txn
 
 # Starts a valid Txn without writes at the reader's revision. `body` must outlive it. Returns REC_*.
-cdef int read_txn_init(ReadOnlyTxn *txn, RangeReader reader, kv_slice body,
-                       const RespHeader *head) noexcept nogil
+cdef int read_txn_init(
+    ReadOnlyTxn *txn, RangeReader reader, kv_slice body, const RespHeader *head
+) noexcept nogil
 # Runs one slice of the current pass, with the budgets and results of range_step. REC_OK ends the
 # pass. After the first pass, check txn.code. The second appends the TxnResponse to `out`.
-cdef int read_txn_step(ReadOnlyTxn *txn, RangeReader reader, uint64_t work_max, size_t bytes_max,
-                       kv_buf *out) noexcept nogil
+cdef int read_txn_step(
+    ReadOnlyTxn *txn, RangeReader reader, uint64_t work_max, size_t bytes_max, kv_buf *out
+) noexcept nogil
 # Returns the memory of the decoded request and the parts.
 cdef size_t read_txn_bytes(const ReadOnlyTxn *txn) noexcept nogil
 cdef void read_txn_free(ReadOnlyTxn *txn) noexcept nogil

@@ -13,12 +13,23 @@ Invariants:
 from libc.string cimport memset
 
 from kvnode._core.bytes.buf cimport (
-    kv_arena_alloc, kv_arena_free, kv_buf_free, kv_put_u8, kv_put_varint, kv_varint_size,
+    kv_arena_alloc,
+    kv_arena_free,
+    kv_buf_free,
+    kv_put_u8,
+    kv_put_varint,
+    kv_varint_size,
 )
 from kvnode._core.bytes.protobuf_fields cimport WIRE_DELIMITED, int_field_size
 from kvnode._core.codec.field_numbers cimport TAG_TXN_RESPONSE_RESPONSES
 from kvnode._core.codec.kv_messages cimport (
-    OP_RANGE, OP_TXN, decode_txn, header_size, put_header, range_finish, txn_begin,
+    OP_RANGE,
+    OP_TXN,
+    decode_txn,
+    header_size,
+    put_header,
+    range_finish,
+    txn_begin,
 )
 from kvnode._core.mvcc.compares cimport CompareView, check_range_op, compare_step
 from kvnode._core.mvcc.ranges cimport RANGE_MORE, range_free, range_init, range_step, read_numbers
@@ -48,8 +59,9 @@ cdef void find_lowest(ReadOnlyTxn *txn, const Op *ops, size_t n) noexcept nogil:
             txn.lowest = min(txn.lowest, ops[i].body.range_req.revision)
 
 
-cdef int read_txn_init(ReadOnlyTxn *txn, RangeReader reader, kv_slice body,
-                       const RespHeader *head) noexcept nogil:
+cdef int read_txn_init(
+    ReadOnlyTxn *txn, RangeReader reader, kv_slice body, const RespHeader *head
+) noexcept nogil:
     # reader.heads does not tell "never compacted" from "compacted at 0", but etcd's Txn does.
     cdef int64_t[4] compact = [-1, 0, 0, 0]
     cdef int rc = read_numbers(&reader.store.ops, reader.txn, "compact", <uint64_t *>compact, 4, 4)
@@ -85,19 +97,22 @@ cdef RespHeader header_of(const ReadOnlyTxn *txn, const TxnPart *part) noexcept 
     return RespHeader(0, 0, txn.head.revision if part.op.kind == OP_RANGE else 0, 0)
 
 
-cdef int step_range(ReadOnlyTxn *txn, RangeReader reader, uint64_t work_max, size_t bytes_max,
-                    kv_buf *out) noexcept nogil:
+cdef int step_range(
+    ReadOnlyTxn *txn, RangeReader reader, uint64_t work_max, size_t bytes_max, kv_buf *out
+) noexcept nogil:
     """Starts or continues the current Range. The second pass stops after its last key."""
     if not txn.in_range:
         range_free(&txn.range)
-        range_init(&txn.range, txn.part.op.body.range_req, txn.head.revision, txn.compacted,
-                   NULL, NULL)
+        range_init(
+            &txn.range, txn.part.op.body.range_req, txn.head.revision, txn.compacted, NULL, NULL
+        )
         txn.range.sizing = not txn.measured
         txn.range.stop_hard = txn.measured
         txn.range.stop_at = txn.part.keys
     txn.range.items_bytes_max = txn.sort_bytes_max
-    cdef int rc = range_step(&txn.range, &reader.store.ops, reader.txn, reader.heads.freed,
-                             work_max, bytes_max, out)
+    cdef int rc = range_step(
+        &txn.range, &reader.store.ops, reader.txn, reader.heads.freed, work_max, bytes_max, out
+    )
     if rc == RANGE_MORE and txn.range.stopped:
         range_finish(out, txn.part.op.body.range_req, txn.part.more, txn.part.count)
         rc = REC_OK
@@ -142,9 +157,15 @@ cdef int choose_branch(ReadOnlyTxn *txn, bint succeeded) noexcept nogil:
 cdef int decide(ReadOnlyTxn *txn, RangeReader reader, uint64_t work_max) noexcept nogil:
     """Works on the next compare, and chooses a branch once the result is known."""
     cdef const TxnReq *request = txn.part.op.body.txn_req
-    cdef CompareView view = CompareView(ops=&reader.store.ops, txn=reader.txn,
-                                        revision=txn.head.revision, floor=reader.heads.freed,
-                                        uncounted=0, scratch=&reader.scratch, gaps=NULL)
+    cdef CompareView view = CompareView(
+        ops=&reader.store.ops,
+        txn=reader.txn,
+        revision=txn.head.revision,
+        floor=reader.heads.freed,
+        uncounted=0,
+        scratch=&reader.scratch,
+        gaps=NULL,
+    )
     if txn.compares_done == request.compare_n:
         return choose_branch(txn, succeeded=True)
     if view.floor > view.revision:
@@ -156,8 +177,9 @@ cdef int decide(ReadOnlyTxn *txn, RangeReader reader, uint64_t work_max) noexcep
     return RANGE_MORE if txn.compare.holds else choose_branch(txn, succeeded=False)
 
 
-cdef int measure(ReadOnlyTxn *txn, RangeReader reader, uint64_t work_max,
-                 kv_buf *out) noexcept nogil:
+cdef int measure(
+    ReadOnlyTxn *txn, RangeReader reader, uint64_t work_max, kv_buf *out
+) noexcept nogil:
     txn.code = check_range_op(txn.part.op.body.range_req, txn.head.revision, txn.compacted)
     if txn.code:
         return REC_OK
@@ -187,8 +209,9 @@ cdef void open_part(ReadOnlyTxn *txn, kv_buf *out) noexcept nogil:
         put_header(out, &head)
 
 
-cdef int emit(ReadOnlyTxn *txn, RangeReader reader, uint64_t work_max, size_t bytes_max,
-              kv_buf *out) noexcept nogil:
+cdef int emit(
+    ReadOnlyTxn *txn, RangeReader reader, uint64_t work_max, size_t bytes_max, kv_buf *out
+) noexcept nogil:
     if not txn.in_range:
         open_part(txn, out)
     if txn.part.keys:
@@ -198,8 +221,9 @@ cdef int emit(ReadOnlyTxn *txn, RangeReader reader, uint64_t work_max, size_t by
     return REC_OK
 
 
-cdef int read_txn_step(ReadOnlyTxn *txn, RangeReader reader, uint64_t work_max, size_t bytes_max,
-                       kv_buf *out) noexcept nogil:
+cdef int read_txn_step(
+    ReadOnlyTxn *txn, RangeReader reader, uint64_t work_max, size_t bytes_max, kv_buf *out
+) noexcept nogil:
     cdef size_t out_max = out.n + bytes_max
     cdef int rc
     cdef uint64_t until = work_done() + work_max

@@ -16,7 +16,12 @@ so it raises instead, through `must` and `exists`. They take the GIL only to rai
 from libc.stdint cimport uint8_t, uint32_t, uint64_t
 
 from kvnode._core.bytes.buf cimport (
-    kv_buf, kv_load_u32, kv_load_u64, kv_slice, kv_store_be32, kv_store_be64,
+    kv_buf,
+    kv_load_u32,
+    kv_load_u64,
+    kv_slice,
+    kv_store_be32,
+    kv_store_be64,
 )
 from kvnode._core.codec.kv_messages cimport KeyValue
 from kvnode._core.storage.store cimport kv_store
@@ -31,10 +36,10 @@ cdef enum:
     REC_VERSION = 1
     REC_KEY_BYTES = 16
     REC_HEAD_BYTES = 36
-    REC_TOMBSTONE = 1        # flags
+    REC_TOMBSTONE = 1  # flags
     REC_MESSAGE = 2
 
-    SCRATCH_KEEP = 1 << 20   # larger scratch buffers are released after use
+    SCRATCH_KEEP = 1 << 20  # larger scratch buffers are released after use
 
 # Raises MemoryError, DiskError for REC_FAILED, or else CorruptionError.
 cdef int raise_for(int rc) except -1 nogil
@@ -73,15 +78,16 @@ ctypedef struct Record:
     uint32_t sub
     uint8_t flags
     uint8_t depth
-    uint64_t prev_main       # 0: none
+    uint64_t prev_main  # 0: none
     uint32_t prev_sub
     uint32_t kv_bytes
-    uint32_t crc             # of chunk 0
+    uint32_t crc  # of chunk 0
     Stamp stamp
     kv_slice kv
 
-cdef inline kv_slice record_key(uint8_t *space, uint64_t main, uint32_t sub,
-                                uint32_t chunk) noexcept nogil:
+cdef inline kv_slice record_key(
+    uint8_t *space, uint64_t main, uint32_t sub, uint32_t chunk
+) noexcept nogil:
     """Builds a chunk's TREE_REVS key in `space` (REC_KEY_BYTES)."""
     kv_store_be64(space, main)
     kv_store_be32(space + 8, sub)
@@ -97,20 +103,33 @@ cdef inline kv_slice id_key(uint8_t *space, uint64_t id) noexcept nogil:
 cdef uint32_t record_chunks(const Record *rec) noexcept nogil
 
 # Appends the record of `kv` at (main, sub). `flags` is REC_TOMBSTONE or 0. *crc covers all chunks.
-cdef int append_record(const kv_store *ops, void *txn, uint64_t main, uint32_t sub, uint8_t flags,
-                       uint8_t depth, uint64_t prev_main, uint32_t prev_sub, const Stamp *stamp,
-                       const KeyValue *kv, uint32_t *crc) noexcept nogil
+cdef int append_record(
+    const kv_store *ops,
+    void *txn,
+    uint64_t main,
+    uint32_t sub,
+    uint8_t flags,
+    uint8_t depth,
+    uint64_t prev_main,
+    uint32_t prev_sub,
+    const Stamp *stamp,
+    const KeyValue *kv,
+    uint32_t *crc,
+) noexcept nogil
 
 # Reads a whole record. `buf` is used only if the record is chunked.
-cdef int read_record(const kv_store *ops, void *txn, uint64_t main, uint32_t sub, Record *rec,
-                     kv_buf *buf) noexcept nogil
+cdef int read_record(
+    const kv_store *ops, void *txn, uint64_t main, uint32_t sub, Record *rec, kv_buf *buf
+) noexcept nogil
 # Reads only chunk 0, which holds everything that precedes the value.
-cdef int read_head(const kv_store *ops, void *txn, uint64_t main, uint32_t sub,
-                   Record *rec) noexcept nogil
+cdef int read_head(
+    const kv_store *ops, void *txn, uint64_t main, uint32_t sub, Record *rec
+) noexcept nogil
 
 # For scans of TREE_REVS, which skip keys whose chunk is not 0.
-cdef int decode_record_key(kv_slice key, uint64_t *main, uint32_t *sub,
-                           uint32_t *chunk) noexcept nogil
+cdef int decode_record_key(
+    kv_slice key, uint64_t *main, uint32_t *sub, uint32_t *chunk
+) noexcept nogil
 cdef int decode_record(kv_slice value, uint64_t main, uint32_t sub, Record *rec) noexcept nogil
 # Reads the remaining chunks, if any, after decode_record or read_head.
 cdef int finish_record(const kv_store *ops, void *txn, Record *rec, kv_buf *buf) noexcept nogil

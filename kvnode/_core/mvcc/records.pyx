@@ -45,14 +45,27 @@ This module caches nothing and does not know the current revision.
 from libc.string cimport memcpy
 
 from kvnode._core.bytes.buf cimport (
-    kv_buf_clear, kv_get_u8, kv_get_varint, kv_load_be32, kv_load_be64, kv_load_u32, kv_load_u64,
-    kv_put_bytes, kv_rd, kv_rd_init, kv_rd_left, kv_store_u32, kv_store_u64,
+    kv_buf_clear,
+    kv_get_u8,
+    kv_get_varint,
+    kv_load_be32,
+    kv_load_be64,
+    kv_load_u32,
+    kv_load_u64,
+    kv_put_bytes,
+    kv_rd,
+    kv_rd_init,
+    kv_rd_left,
+    kv_store_u32,
+    kv_store_u64,
 )
 from kvnode._core.bytes.crc cimport kv_crc32c, kv_crc_init
 from kvnode._core.bytes.protobuf_fields cimport write_int_field
 from kvnode._core.bytes.slices cimport bytes_of, slice_of
 from kvnode._core.codec.field_numbers cimport (
-    TAG_KEY_VALUE_KEY, TAG_KEY_VALUE_LEASE, TAG_KEY_VALUE_VALUE,
+    TAG_KEY_VALUE_KEY,
+    TAG_KEY_VALUE_LEASE,
+    TAG_KEY_VALUE_VALUE,
 )
 from kvnode._core.codec.kv_messages cimport kv_size, kv_write
 from kvnode._core.storage.store cimport ST_OK, TREE_REVS
@@ -65,11 +78,11 @@ kv_crc_init()
 cdef enum:
     CRC_BYTES = 4
     PAGE_BYTES = 4096
-    PAGE_HEAD_BYTES = 16          # once for all pages of a value
+    PAGE_HEAD_BYTES = 16  # once for all pages of a value
     LEAF_VALUE_BYTES_MAX = 2014
-    SMALL_CHUNK_BYTES = 654       # six fill a leaf
+    SMALL_CHUNK_BYTES = 654  # six fill a leaf
     REST_BYTES_MAX = 4 * SMALL_CHUNK_BYTES - REC_HEAD_BYTES - 3 * CRC_BYTES
-    LARGE_CHUNK_BYTES = 16 * PAGE_BYTES - PAGE_HEAD_BYTES   # longer runs of free pages are rare
+    LARGE_CHUNK_BYTES = 16 * PAGE_BYTES - PAGE_HEAD_BYTES  # longer runs of free pages are rare
 
 
 cdef int raise_for(int rc) except -1 nogil:
@@ -102,8 +115,15 @@ cdef uint32_t record_chunks(const Record *rec) noexcept nogil:
 
 # --- append -------------------------------------------------------------------------------------
 
-cdef inline void fill_head(uint8_t *dst, uint8_t flags, uint8_t depth, uint64_t prev_main,
-                           uint32_t prev_sub, uint32_t kv_bytes, const Stamp *stamp) noexcept nogil:
+cdef inline void fill_head(
+    uint8_t *dst,
+    uint8_t flags,
+    uint8_t depth,
+    uint64_t prev_main,
+    uint32_t prev_sub,
+    uint32_t kv_bytes,
+    const Stamp *stamp,
+) noexcept nogil:
     dst[4] = REC_VERSION
     dst[5] = flags | (REC_MESSAGE if stamp.has_message else 0)
     dst[6] = depth
@@ -115,17 +135,30 @@ cdef inline void fill_head(uint8_t *dst, uint8_t flags, uint8_t depth, uint64_t 
     kv_store_u32(dst + 32, stamp.author)
 
 
-cdef int append_record(const kv_store *ops, void *txn, uint64_t main, uint32_t sub, uint8_t flags,
-                       uint8_t depth, uint64_t prev_main, uint32_t prev_sub, const Stamp *stamp,
-                       const KeyValue *kv, uint32_t *crc) noexcept nogil:
+cdef int append_record(
+    const kv_store *ops,
+    void *txn,
+    uint64_t main,
+    uint32_t sub,
+    uint8_t flags,
+    uint8_t depth,
+    uint64_t prev_main,
+    uint32_t prev_sub,
+    const Stamp *stamp,
+    const KeyValue *kv,
+    uint32_t *crc,
+) noexcept nogil:
     cdef size_t n = kv_size(kv)
     cdef uint8_t space[REC_KEY_BYTES]
     cdef uint8_t *dst
     if REC_HEAD_BYTES + n > LEAF_VALUE_BYTES_MAX:
-        return append_chunked(ops, txn, main, sub, flags, depth, prev_main, prev_sub, stamp, kv, n,
-                              crc)
-    if ops.append(txn, TREE_REVS, record_key(space, main, sub, 0), REC_HEAD_BYTES + n,
-                  &dst) != ST_OK:
+        return append_chunked(
+            ops, txn, main, sub, flags, depth, prev_main, prev_sub, stamp, kv, n, crc
+        )
+    if (
+        ops.append(txn, TREE_REVS, record_key(space, main, sub, 0), REC_HEAD_BYTES + n, &dst)
+        != ST_OK
+    ):
         return REC_FAILED
     fill_head(dst, flags, depth, prev_main, prev_sub, <uint32_t>n, stamp)
     kv_write(dst + REC_HEAD_BYTES, kv)
@@ -147,9 +180,20 @@ cdef void take_bytes(uint8_t *dst, kv_slice *part, size_t n) noexcept nogil:
         part += 1
 
 
-cdef int append_chunked(const kv_store *ops, void *txn, uint64_t main, uint32_t sub, uint8_t flags,
-                        uint8_t depth, uint64_t prev_main, uint32_t prev_sub, const Stamp *stamp,
-                        const KeyValue *kv, size_t n, uint32_t *crc) noexcept nogil:
+cdef int append_chunked(
+    const kv_store *ops,
+    void *txn,
+    uint64_t main,
+    uint32_t sub,
+    uint8_t flags,
+    uint8_t depth,
+    uint64_t prev_main,
+    uint32_t prev_sub,
+    const Stamp *stamp,
+    const KeyValue *kv,
+    size_t n,
+    uint32_t *crc,
+) noexcept nogil:
     """Encodes the message as a list of parts, so that the key and the value are copied once."""
     cdef KeyValue numbers = kv[0]
     cdef uint8_t space[REC_KEY_BYTES]
@@ -159,12 +203,13 @@ cdef int append_chunked(const kv_store *ops, void *txn, uint64_t main, uint32_t 
     cdef kv_slice parts[5]
     cdef uint32_t chunk = 0
     if n > 0xFFFFFFFFu:
-        return REC_FAILED               # limits.py allows far less
+        return REC_FAILED  # limits.py allows far less
     numbers.key.n = numbers.value.n = numbers.lease = 0
     cdef uint8_t *dst = kv_write(middle, &numbers)
     # &array[0] is required: Cython miscompiles a bare array in a struct constructor.
-    parts[0] = kv_slice(&key_tag[0],
-                        write_int_field(key_tag, TAG_KEY_VALUE_KEY, kv.key.n) - key_tag)
+    parts[0] = kv_slice(
+        &key_tag[0], write_int_field(key_tag, TAG_KEY_VALUE_KEY, kv.key.n) - key_tag
+    )
     parts[1] = kv.key
     parts[2] = kv_slice(&middle[0], write_int_field(dst, TAG_KEY_VALUE_VALUE, kv.value.n) - middle)
     parts[3] = kv.value
@@ -189,8 +234,9 @@ cdef int append_chunked(const kv_store *ops, void *txn, uint64_t main, uint32_t 
 
 # --- read ---------------------------------------------------------------------------------------
 
-cdef int decode_record_key(kv_slice key, uint64_t *main, uint32_t *sub,
-                           uint32_t *chunk) noexcept nogil:
+cdef int decode_record_key(
+    kv_slice key, uint64_t *main, uint32_t *sub, uint32_t *chunk
+) noexcept nogil:
     if key.n != REC_KEY_BYTES:
         return REC_CORRUPT
     main[0] = kv_load_be64(key.p)
@@ -201,17 +247,30 @@ cdef int decode_record_key(kv_slice key, uint64_t *main, uint32_t *sub,
 
 cdef int decode_record(kv_slice value, uint64_t main, uint32_t sub, Record *rec) noexcept nogil:
     cdef const uint8_t *p = value.p
-    if (value.n < REC_HEAD_BYTES
-            or kv_crc32c(0, p + CRC_BYTES, value.n - CRC_BYTES) != kv_load_u32(p)):
+    if value.n < REC_HEAD_BYTES or kv_crc32c(0, p + CRC_BYTES, value.n - CRC_BYTES) != kv_load_u32(
+        p
+    ):
         return REC_CORRUPT
     cdef size_t part = value.n - REC_HEAD_BYTES
     rec[0] = Record(
-        main=main, sub=sub, flags=p[5] & REC_TOMBSTONE, depth=p[6],
-        prev_main=kv_load_u64(p + 8), prev_sub=kv_load_u32(p + 16), kv_bytes=kv_load_u32(p + 20),
-        crc=kv_load_u32(p), stamp=stamp_of_head(p), kv=kv_slice(p + REC_HEAD_BYTES, part),
+        main=main,
+        sub=sub,
+        flags=p[5] & REC_TOMBSTONE,
+        depth=p[6],
+        prev_main=kv_load_u64(p + 8),
+        prev_sub=kv_load_u32(p + 16),
+        kv_bytes=kv_load_u32(p + 20),
+        crc=kv_load_u32(p),
+        stamp=stamp_of_head(p),
+        kv=kv_slice(p + REC_HEAD_BYTES, part),
     )
-    if (p[4] != REC_VERSION or p[5] & ~(REC_TOMBSTONE | REC_MESSAGE) or p[7] or p[6] >= 64
-            or part > rec.kv_bytes):
+    if (
+        p[4] != REC_VERSION
+        or p[5] & ~(REC_TOMBSTONE | REC_MESSAGE)
+        or p[7]
+        or p[6] >= 64
+        or part > rec.kv_bytes
+    ):
         return REC_CORRUPT
     # Invariant 3. Without it, following prev could loop forever.
     if rec.prev_main > main or (rec.prev_main == main and rec.prev_sub >= sub):
@@ -219,8 +278,9 @@ cdef int decode_record(kv_slice value, uint64_t main, uint32_t sub, Record *rec)
     return REC_OK
 
 
-cdef int read_head(const kv_store *ops, void *txn, uint64_t main, uint32_t sub,
-                   Record *rec) noexcept nogil:
+cdef int read_head(
+    const kv_store *ops, void *txn, uint64_t main, uint32_t sub, Record *rec
+) noexcept nogil:
     cdef uint8_t space[REC_KEY_BYTES]
     cdef kv_slice value
     cdef int status = ops.get(txn, TREE_REVS, record_key(space, main, sub, 0), &value)
@@ -255,8 +315,9 @@ cdef int finish_record(const kv_store *ops, void *txn, Record *rec, kv_buf *buf)
     return REC_OK
 
 
-cdef int read_record(const kv_store *ops, void *txn, uint64_t main, uint32_t sub, Record *rec,
-                     kv_buf *buf) noexcept nogil:
+cdef int read_record(
+    const kv_store *ops, void *txn, uint64_t main, uint32_t sub, Record *rec, kv_buf *buf
+) noexcept nogil:
     return read_head(ops, txn, main, sub, rec) or finish_record(ops, txn, rec, buf)
 
 

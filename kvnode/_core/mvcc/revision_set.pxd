@@ -10,7 +10,7 @@ ctypedef struct RevisionBlock:
 # It starts as all zeros.
 ctypedef struct Revisions:
     RevisionBlock *slots
-    size_t slot_count         # 0 or a power of two
+    size_t slot_count  # 0 or a power of two
     size_t used
 
 cdef inline size_t revisions_bytes(const Revisions *revisions) noexcept nogil:

@@ -26,7 +26,8 @@ cdef RevisionBlock *find_slot(const Revisions *revisions, uint64_t number) noexc
 cdef int grow(Revisions *revisions) noexcept nogil:
     cdef size_t i, count = max(2 * revisions.slot_count, <size_t>SLOTS_MIN)
     cdef Revisions grown = Revisions(
-        <RevisionBlock *>calloc(count, sizeof(RevisionBlock)), count, revisions.used)
+        <RevisionBlock *>calloc(count, sizeof(RevisionBlock)), count, revisions.used
+    )
     if grown.slots == NULL:
         return REC_NOMEM
     for i in range(revisions.slot_count):

@@ -9,7 +9,7 @@ from kvnode._core.storage.store cimport kv_store
 
 cdef enum:
     RECENT_AUTHORS = 1024
-    RECENT_NAME_BYTES_MAX = 66    # fits an address, and the longest common name that X.509 allows
+    RECENT_NAME_BYTES_MAX = 66  # fits an address, and the longest common name that X.509 allows
 
 ctypedef struct RecentAuthor:
     uint32_t number
@@ -23,26 +23,31 @@ ctypedef struct Authors:
 
 # Sets *number to the number of an author, and stores the name if it is new. `kind` is an AUTHOR_*.
 # An author that fails is_author is unknown, which is number 0.
-cdef int number_author(Authors *authors, const kv_store *ops, void *txn, int32_t kind,
-                       kv_slice name, uint32_t *number) noexcept nogil
+cdef int number_author(
+    Authors *authors, const kv_store *ops, void *txn, int32_t kind, kv_slice name, uint32_t *number
+) noexcept nogil
 # The same for a user's number (auth/records). Returns REC_NONE if there is no such user.
-cdef int number_user(Authors *authors, const kv_store *ops, void *txn, uint32_t user,
-                     uint32_t *number) noexcept nogil
+cdef int number_user(
+    Authors *authors, const kv_store *ops, void *txn, uint32_t user, uint32_t *number
+) noexcept nogil
 # Renames an address or a certificate (base/authors) to "other", unless its name is stored already.
 cdef int replace_new_author(const kv_store *ops, void *txn, kv_slice *author) noexcept nogil
 
 # Notes that `records` more records of the revision have this message.
-cdef int hold_message(const kv_store *ops, void *txn, uint64_t revision, kv_slice message,
-                      uint32_t records) noexcept nogil
+cdef int hold_message(
+    const kv_store *ops, void *txn, uint64_t revision, kv_slice message, uint32_t records
+) noexcept nogil
 # Notes that one of them was deleted. The message is deleted with the last.
 cdef int release_message(const kv_store *ops, void *txn, uint64_t revision) noexcept nogil
 
 # Looks up the texts of a record's stamp. They point into the store.
-cdef int read_stamp(const kv_store *ops, void *txn, uint64_t revision, const Stamp *stamp,
-                    StampMessage *out) noexcept nogil
+cdef int read_stamp(
+    const kv_store *ops, void *txn, uint64_t revision, const Stamp *stamp, StampMessage *out
+) noexcept nogil
 # Appends the record's stamp as a field of KeyValue, unless it is unknown.
 cdef int append_stamp(const kv_store *ops, void *txn, const Record *rec, kv_buf *out) noexcept nogil
 
 # Checks one entry of TREE_STAMPS.
-cdef int check_stamp_entry(const kv_store *ops, void *txn, kv_slice key,
-                           kv_slice value) noexcept nogil
+cdef int check_stamp_entry(
+    const kv_store *ops, void *txn, kv_slice key, kv_slice value
+) noexcept nogil

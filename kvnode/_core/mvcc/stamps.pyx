@@ -24,18 +24,39 @@ Invariants:
 from libc.string cimport memcmp, memcpy
 
 from kvnode._core.bytes.buf cimport (
-    kv_load_be64, kv_load_u32, kv_store_be32, kv_store_be64, kv_store_u32,
+    kv_load_be64,
+    kv_load_u32,
+    kv_store_be32,
+    kv_store_be64,
+    kv_store_u32,
 )
 from kvnode._core.bytes.crc cimport kv_crc32c, kv_crc_init
 from kvnode._core.codec.stamp_messages cimport (
-    AUTHOR_ADDRESS, AUTHOR_CERTIFICATE, AUTHOR_EXPIRY, AUTHOR_UNKNOWN, AUTHOR_USER, is_author,
+    AUTHOR_ADDRESS,
+    AUTHOR_CERTIFICATE,
+    AUTHOR_EXPIRY,
+    AUTHOR_UNKNOWN,
+    AUTHOR_USER,
+    is_author,
     put_stamp_field,
 )
 from kvnode._core.mvcc.records cimport (
-    REC_CORRUPT, REC_KEY_BYTES, REC_NONE, REC_OK, record_key, required,
+    REC_CORRUPT,
+    REC_KEY_BYTES,
+    REC_NONE,
+    REC_OK,
+    record_key,
+    required,
 )
 from kvnode._core.storage.store cimport (
-    ST_KEY_MAX, TREE_AUTH, TREE_REVS, TREE_STAMPS, Scan, scan_close, scan_next, scan_range,
+    ST_KEY_MAX,
+    TREE_AUTH,
+    TREE_REVS,
+    TREE_STAMPS,
+    Scan,
+    scan_close,
+    scan_next,
+    scan_range,
 )
 
 from kvnode.base.limits import AUTHORS_MAX, MESSAGE_BYTES_MAX
@@ -47,7 +68,7 @@ cdef enum:
     VALUE_BYTES_MAX = 1024
     KIND_SHIFT = 24
     ORDINAL_MAX = (1 << KIND_SHIFT) - 1
-    BY_USER_NUMBER = 255      # the kind of a recent author whose name is a user's number
+    BY_USER_NUMBER = 255  # the kind of a recent author whose name is a user's number
 
 # The first byte of a key.
 cdef uint8_t NAME_OF_NUMBER = c"a"
@@ -126,8 +147,9 @@ cdef int get_number(const kv_store *ops, void *txn, kv_slice key, uint32_t *numb
 
 # --- authors --------------------------------------------------------------------------------------
 
-cdef int store_author(const kv_store *ops, void *txn, int32_t kind, kv_slice name,
-                      uint32_t *number) noexcept nogil:
+cdef int store_author(
+    const kv_store *ops, void *txn, int32_t kind, kv_slice name, uint32_t *number
+) noexcept nogil:
     """Like number_author, but does not use the cache of recent authors."""
     cdef uint8_t space[ST_KEY_MAX]
     cdef uint8_t other[5]
@@ -149,17 +171,22 @@ cdef int store_author(const kv_store *ops, void *txn, int32_t kind, kv_slice nam
         return rc
     number[0] |= last + 1
     # `name` may point into the store, so its copy in the key is used from here on.
-    return (put_number(ops, txn, count_key, last + 1) or put_number(ops, txn, key, number[0])
-            or put_entry(ops, txn, number_key(other, NAME_OF_NUMBER, number[0]),
-                         kv_slice(key.p + 2, name.n)))
+    return (
+        put_number(ops, txn, count_key, last + 1)
+        or put_number(ops, txn, key, number[0])
+        or put_entry(
+            ops, txn, number_key(other, NAME_OF_NUMBER, number[0]), kv_slice(key.p + 2, name.n)
+        )
+    )
 
 
 cdef inline RecentAuthor *recent_slot(Authors *authors, kv_slice name) noexcept nogil:
     return &authors.recent[kv_crc32c(0, name.p, name.n) % RECENT_AUTHORS]
 
 
-cdef inline bint recall(const RecentAuthor *slot, int32_t kind, kv_slice name,
-                        uint32_t *number) noexcept nogil:
+cdef inline bint recall(
+    const RecentAuthor *slot, int32_t kind, kv_slice name, uint32_t *number
+) noexcept nogil:
     number[0] = slot.number
     return slot.kind == kind and slot.name_bytes == name.n and not memcmp(slot.name, name.p, name.n)
 
@@ -172,8 +199,9 @@ cdef void remember(RecentAuthor *slot, int32_t kind, kv_slice name, uint32_t num
         memcpy(slot.name, name.p, name.n)
 
 
-cdef int number_author(Authors *authors, const kv_store *ops, void *txn, int32_t kind,
-                       kv_slice name, uint32_t *number) noexcept nogil:
+cdef int number_author(
+    Authors *authors, const kv_store *ops, void *txn, int32_t kind, kv_slice name, uint32_t *number
+) noexcept nogil:
     if name.n == 0 or kind == BY_USER_NUMBER:
         return store_author(ops, txn, kind, name, number)
     cdef RecentAuthor *slot = recent_slot(authors, name)
@@ -185,12 +213,13 @@ cdef int number_author(Authors *authors, const kv_store *ops, void *txn, int32_t
     return rc
 
 
-cdef int number_user(Authors *authors, const kv_store *ops, void *txn, uint32_t user,
-                     uint32_t *number) noexcept nogil:
+cdef int number_user(
+    Authors *authors, const kv_store *ops, void *txn, uint32_t user, uint32_t *number
+) noexcept nogil:
     cdef uint8_t space[5]
-    cdef kv_slice record, key = number_key(space, c"n", user)      # NUMBER of auth/records
+    cdef kv_slice record, key = number_key(space, c"n", user)  # NUMBER of auth/records
     cdef RecentAuthor *slot = recent_slot(authors, key)
-    if recall(slot, BY_USER_NUMBER, key, number):       # a user's number is never reused
+    if recall(slot, BY_USER_NUMBER, key, number):  # a user's number is never reused
         return REC_OK
     cdef int rc = ops.get(txn, TREE_AUTH, key, &record)
     if rc == REC_OK and record.n < 4:
@@ -218,8 +247,9 @@ cdef int replace_new_author(const kv_store *ops, void *txn, kv_slice *author) no
 
 # --- messages -------------------------------------------------------------------------------------
 
-cdef int hold_message(const kv_store *ops, void *txn, uint64_t revision, kv_slice message,
-                      uint32_t records) noexcept nogil:
+cdef int hold_message(
+    const kv_store *ops, void *txn, uint64_t revision, kv_slice message, uint32_t records
+) noexcept nogil:
     cdef uint8_t space[9]
     cdef uint32_t held
     cdef int rc = get_number(ops, txn, revision_key(space, RECORD_COUNT, revision), &held)
@@ -235,18 +265,22 @@ cdef int release_message(const kv_store *ops, void *txn, uint64_t revision) noex
     cdef int rc = get_number(ops, txn, key, &held)
     if rc != REC_OK or held > 1:
         return rc or put_number(ops, txn, key, held - 1)
-    return required(ops.delete(txn, TREE_STAMPS, key)
-                    or ops.delete(txn, TREE_STAMPS, revision_key(space, MESSAGE, revision)))
+    return required(
+        ops.delete(txn, TREE_STAMPS, key)
+        or ops.delete(txn, TREE_STAMPS, revision_key(space, MESSAGE, revision))
+    )
 
 
 # --- reading --------------------------------------------------------------------------------------
 
-cdef int read_stamp(const kv_store *ops, void *txn, uint64_t revision, const Stamp *stamp,
-                    StampMessage *out) noexcept nogil:
+cdef int read_stamp(
+    const kv_store *ops, void *txn, uint64_t revision, const Stamp *stamp, StampMessage *out
+) noexcept nogil:
     cdef uint8_t space[9]
     cdef int rc = REC_OK
-    out[0] = StampMessage(stamp.time_ms, kv_slice(NULL, 0), stamp.author >> KIND_SHIFT,
-                          kv_slice(NULL, 0))
+    out[0] = StampMessage(
+        stamp.time_ms, kv_slice(NULL, 0), stamp.author >> KIND_SHIFT, kv_slice(NULL, 0)
+    )
     if stamp.author & ORDINAL_MAX:
         rc = get_entry(ops, txn, number_key(space, NAME_OF_NUMBER, stamp.author), &out.author)
     elif out.kind != AUTHOR_UNKNOWN and out.kind != AUTHOR_EXPIRY:
@@ -256,8 +290,9 @@ cdef int read_stamp(const kv_store *ops, void *txn, uint64_t revision, const Sta
     return required(rc)
 
 
-cdef int append_stamp(const kv_store *ops, void *txn, const Record *rec,
-                      kv_buf *out) noexcept nogil:
+cdef int append_stamp(
+    const kv_store *ops, void *txn, const Record *rec, kv_buf *out
+) noexcept nogil:
     cdef StampMessage stamp
     cdef int rc = read_stamp(ops, txn, rec.main, &rec.stamp, &stamp)
     if rc == REC_OK:
@@ -267,8 +302,9 @@ cdef int append_stamp(const kv_store *ops, void *txn, const Record *rec,
 
 # --- checking -------------------------------------------------------------------------------------
 
-cdef int check_stamp_entry(const kv_store *ops, void *txn, kv_slice key,
-                           kv_slice value) noexcept nogil:
+cdef int check_stamp_entry(
+    const kv_store *ops, void *txn, kv_slice key, kv_slice value
+) noexcept nogil:
     """Checks the CRC, and that a message has a count and a record (invariant 2)."""
     cdef uint8_t space[9]
     cdef uint8_t start[REC_KEY_BYTES]
@@ -278,9 +314,11 @@ cdef int check_stamp_entry(const kv_store *ops, void *txn, kv_slice key,
     if rc != REC_OK or key.n != 9 or key.p[0] != MESSAGE:
         return rc
     cdef uint64_t revision = kv_load_be64(key.p + 1)
-    cdef Scan scan = scan_range(ops, txn, TREE_REVS, record_key(start, revision, 0, 0),
-                                record_key(end, revision + 1, 0, 0))
+    cdef Scan scan = scan_range(
+        ops, txn, TREE_REVS, record_key(start, revision, 0, 0), record_key(end, revision + 1, 0, 0)
+    )
     cdef bint has_record = scan_next(&scan)
-    rc = (scan_close(&scan)
-          or get_number(ops, txn, revision_key(space, RECORD_COUNT, revision), &held))
+    rc = scan_close(&scan) or get_number(
+        ops, txn, revision_key(space, RECORD_COUNT, revision), &held
+    )
     return rc or (REC_OK if has_record and held else REC_CORRUPT)

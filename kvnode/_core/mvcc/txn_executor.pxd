@@ -10,9 +10,9 @@ from kvnode._core.mvcc.writer cimport Writer
 # The puts checked so far. They are not in the store yet, but later operations may visit them.
 ctypedef struct PlannedPuts:
     uint64_t count
-    uint64_t stored           # logical bytes
-    uint64_t read_all         # the work of reading them all
-    uint64_t read_one         # the work of reading the largest
+    uint64_t stored  # logical bytes
+    uint64_t read_all  # the work of reading them all
+    uint64_t read_one  # the work of reading the largest
 
 # The machine has one TxnRun and reuses its buffers.
 ctypedef struct TxnRun:
@@ -20,14 +20,14 @@ ctypedef struct TxnRun:
     Budget *budget
     PlannedPuts puts
     const RangeReq *deferred  # a Range that is not charged yet, or NULL
-    uint64_t deferred_work    # its work besides range_cost
-    kv_buf path               # one byte per transaction, depth first: 1 = success branch
-    size_t at                 # the next byte of `path`
-    kv_buf deletes            # pointers to the DeleteReqs checked so far
-    kv_buf *out               # TxnResponse without its header; NULL if unwanted or dropped
-    size_t out_at             # offset of the response in `out`
-    kv_buf *tail              # the part of the outcome after the revision
-    bint partial              # the response cannot be rebuilt from the outcome
+    uint64_t deferred_work  # its work besides range_cost
+    kv_buf path  # one byte per transaction, depth first: 1 = success branch
+    size_t at  # the next byte of `path`
+    kv_buf deletes  # pointers to the DeleteReqs checked so far
+    kv_buf *out  # TxnResponse without its header; NULL if unwanted or dropped
+    size_t out_at  # offset of the response in `out`
+    kv_buf *tail  # the part of the outcome after the revision
+    bint partial  # the response cannot be rebuilt from the outcome
 
 cdef enum:
     # Once one call of apply has produced RESULTS_BYTES_MAX, large responses are dropped.

@@ -20,22 +20,53 @@ from libc.stdint cimport int64_t
 from libc.string cimport memset
 
 from kvnode._core.bytes.buf cimport (
-    kv_buf_clear, kv_buf_free, kv_put_bytes, kv_put_u8, kv_put_varint, kv_slice, kv_slice_cmp,
+    kv_buf_clear,
+    kv_buf_free,
+    kv_put_bytes,
+    kv_put_u8,
+    kv_put_varint,
+    kv_slice,
+    kv_slice_cmp,
 )
 from kvnode._core.codec.kv_messages cimport (
-    OP_DELETE_RANGE, OP_PUT, OP_RANGE, OP_TXN, SORT_BY_VALUE, DeleteReq, Op, PutReq, RangeReq,
-    RespHeader, op_close, op_open, txn_begin,
+    OP_DELETE_RANGE,
+    OP_PUT,
+    OP_RANGE,
+    OP_TXN,
+    SORT_BY_VALUE,
+    DeleteReq,
+    Op,
+    PutReq,
+    RangeReq,
+    RespHeader,
+    op_close,
+    op_open,
+    txn_begin,
 )
 from kvnode._core.mvcc.budget cimport (
-    COST_LOOKUP, PutCost, charge_fully, charge_space, charge_work, delete_cost, measure_put,
-    range_cost, read_cost, scan_limit, start_cost,
+    COST_LOOKUP,
+    PutCost,
+    charge_fully,
+    charge_space,
+    charge_work,
+    delete_cost,
+    measure_put,
+    range_cost,
+    read_cost,
+    scan_limit,
+    start_cost,
 )
 from kvnode._core.mvcc.compares cimport CompareRun, CompareView, check_range_op, compare_step
 from kvnode._core.mvcc.ranges cimport RANGE_MORE
 from kvnode._core.mvcc.records cimport check_memory, must
 from kvnode._core.mvcc.writer cimport put_prepare, read_range, write_delete, write_put, writer_gaps
 from kvnode._core.shared.codes cimport (
-    CODE_KEY_NOT_FOUND, CODE_OK, KIND_DELETE_RANGE, KIND_PUT, KIND_RANGE, KIND_TXN,
+    CODE_KEY_NOT_FOUND,
+    CODE_OK,
+    KIND_DELETE_RANGE,
+    KIND_PUT,
+    KIND_RANGE,
+    KIND_TXN,
 )
 
 
@@ -48,8 +79,9 @@ cdef bint ops_have_put(const Op *ops, size_t n) noexcept nogil:
 
 
 cdef bint txn_has_put(const TxnReq *request) noexcept nogil:
-    return (ops_have_put(request.success, request.success_n)
-            or ops_have_put(request.failure, request.failure_n))
+    return ops_have_put(request.success, request.success_n) or ops_have_put(
+        request.failure, request.failure_n
+    )
 
 
 # --- checks ---------------------------------------------------------------------------------------
@@ -107,12 +139,18 @@ cdef int prepare_range(TxnRun *run, const RangeReq *request) except -1 nogil:
     if code != CODE_OK:
         return code
     if request.sort_target == SORT_BY_VALUE or 0 < request.revision < run.writer.revision:
-        charge_fully(run.budget, range_cost(run.writer, request, scan_limit(run.budget)
-                                            or run.budget.work_max) + unwritten)
+        charge_fully(
+            run.budget,
+            range_cost(run.writer, request, scan_limit(run.budget) or run.budget.work_max)
+            + unwritten,
+        )
         return charge(run, 0)
     # A batch can't defer, because its next item would measure the Range after this one's writes.
-    if request.range_end.n and (request.count_only
-                                or request.limit > 0) and not (run.deferred or run.budget.shared):
+    if (
+        request.range_end.n
+        and (request.count_only or request.limit > 0)
+        and not (run.deferred or run.budget.shared)
+    ):
         run.deferred = request
         run.deferred_work = unwritten
         return charge(run, 0)
@@ -121,16 +159,23 @@ cdef int prepare_range(TxnRun *run, const RangeReq *request) except -1 nogil:
 
 cdef int prepare_delete(TxnRun *run, const DeleteReq *request) except -1 nogil:
     kv_put_bytes(&run.deletes, &request, sizeof(void *))
-    return charge(run,
-                  delete_cost(run.writer, request) + (run.puts.count if request.range_end.n else 0))
+    return charge(
+        run, delete_cost(run.writer, request) + (run.puts.count if request.range_end.n else 0)
+    )
 
 
 cdef int decide(TxnRun *run, const TxnReq *request, bint *taken) except -1 nogil:
     """Sets *taken to whether all compares hold. Returns CODE_*."""
     cdef Writer *writer = run.writer
-    cdef CompareView view = CompareView(ops=writer.ops, txn=writer.txn, revision=writer.revision,
-                                        floor=0, uncounted=writer.compacted, scratch=&writer.value,
-                                        gaps=writer_gaps(writer))
+    cdef CompareView view = CompareView(
+        ops=writer.ops,
+        txn=writer.txn,
+        revision=writer.revision,
+        floor=0,
+        uncounted=writer.compacted,
+        scratch=&writer.value,
+        gaps=writer_gaps(writer),
+    )
     cdef CompareRun compare
     cdef size_t i = 0
     cdef int rc, code = charge(run, COST_LOOKUP)
@@ -138,7 +183,7 @@ cdef int decide(TxnRun *run, const TxnReq *request, bint *taken) except -1 nogil
     taken[0] = True
     while code == CODE_OK and taken[0] and i < request.compare_n:
         rc = compare_step(&compare, &view, &request.compare[i], scan_limit(run.budget))
-        if rc == RANGE_MORE:      # it needs too much work, so `charge` refuses it below
+        if rc == RANGE_MORE:  # it needs too much work, so `charge` refuses it below
             kv_buf_free(&compare.at)
         else:
             must(rc)

@@ -33,30 +33,30 @@ cdef enum:
 
 # What the stamp of the current request is made from.
 ctypedef struct Signature:
-    uint64_t clock_ms         # the leader's; 0: unknown
-    uint32_t user             # 0: none, so the author counts
-    kv_slice author           # base/authors; empty: unknown
+    uint64_t clock_ms  # the leader's; 0: unknown
+    uint32_t user  # 0: none, so the author counts
+    kv_slice author  # base/authors; empty: unknown
     kv_slice message
 
 ctypedef struct Writer:
     const kv_store *ops
     void *txn
-    int64_t revision          # of the last completed request that wrote
-    uint32_t sub              # records written by the current request
-    uint64_t hash             # state hash
-    int64_t compacted         # compact revision, -1: never compacted
-    uint64_t puts             # for metrics, counted per transaction of the store
-    uint64_t put_bytes        # keys and values of those puts
+    int64_t revision  # of the last completed request that wrote
+    uint32_t sub  # records written by the current request
+    uint64_t hash  # state hash
+    int64_t compacted  # compact revision, -1: never compacted
+    uint64_t puts  # for metrics, counted per transaction of the store
+    uint64_t put_bytes  # keys and values of those puts
     uint64_t deletes
-    Signature signature       # set it before each request
-    Stamp stamp               # of the current revision
+    Signature signature  # set it before each request
+    Stamp stamp  # of the current revision
     Authors authors
-    EraTable eras             # store it before each commit
-    Counter counter           # flush it before each commit
-    Gaps gaps                 # use it through writer_gaps
-    kv_buf keys               # scratch: keys to delete
-    kv_buf value              # scratch: the value kept by ignore_value, chunked records
-    kv_buf prevs              # scratch: the prev_kv fields of a delete
+    EraTable eras  # store it before each commit
+    Counter counter  # flush it before each commit
+    Gaps gaps  # use it through writer_gaps
+    kv_buf keys  # scratch: keys to delete
+    kv_buf value  # scratch: the value kept by ignore_value, chunked records
+    kv_buf prevs  # scratch: the prev_kv fields of a delete
 
 cdef void writer_init(Writer *writer, const kv_store *ops) noexcept nogil
 cdef void writer_free(Writer *writer) noexcept nogil
@@ -93,12 +93,15 @@ cdef int put_prepare(Writer *writer, const PutReq *request) except -1 nogil
 
 # These execute a checked operation. Unless `out` is NULL, they set header.revision and append the
 # response. write_delete returns the number of keys deleted.
-cdef int write_put(Writer *writer, const PutReq *request, RespHeader *header,
-                   kv_buf *out) except -1 nogil
-cdef int64_t write_delete(Writer *writer, const DeleteReq *request, RespHeader *header,
-                          kv_buf *out) except -1 nogil
-cdef int read_range(Writer *writer, const RangeReq *request, RespHeader *header,
-                    kv_buf *out) except -1 nogil
+cdef int write_put(
+    Writer *writer, const PutReq *request, RespHeader *header, kv_buf *out
+) except -1 nogil
+cdef int64_t write_delete(
+    Writer *writer, const DeleteReq *request, RespHeader *header, kv_buf *out
+) except -1 nogil
+cdef int read_range(
+    Writer *writer, const RangeReq *request, RespHeader *header, kv_buf *out
+) except -1 nogil
 
 # Deletes the keys listed in writer.keys, which must be live. Returns their number.
 cdef int64_t delete_keys(Writer *writer) except -1 nogil
@@ -110,5 +113,12 @@ cdef int read_value(Writer *writer, const Meta *meta, kv_slice *value) except -1
 cdef int find_lease(const kv_store *ops, void *txn, int64_t lease) noexcept nogil
 
 cdef void fold(uint64_t *state_hash, uint32_t crc) noexcept nogil
-cdef void fold_event(uint64_t *state_hash, uint64_t tag, uint64_t a, uint64_t b, uint64_t c,
-                     const uint8_t *tail, size_t n) noexcept nogil
+cdef void fold_event(
+    uint64_t *state_hash,
+    uint64_t tag,
+    uint64_t a,
+    uint64_t b,
+    uint64_t c,
+    const uint8_t *tail,
+    size_t n,
+) noexcept nogil

@@ -27,24 +27,52 @@ Invariants:
 from libc.string cimport memset
 
 from kvnode._core.bytes.buf cimport (
-    kv_buf_clear, kv_buf_free, kv_buf_trim, kv_store_u32, kv_store_u64,
+    kv_buf_clear,
+    kv_buf_free,
+    kv_buf_trim,
+    kv_store_u32,
+    kv_store_u64,
 )
 from kvnode._core.bytes.crc cimport kv_crc32c, kv_crc_init
 from kvnode._core.codec.kv_messages cimport (
-    KeyValue, add_prev_kv, decode_kv, put_delete_response, put_put_response,
+    KeyValue,
+    add_prev_kv,
+    decode_kv,
+    put_delete_response,
+    put_put_response,
 )
 from kvnode._core.mvcc.eras cimport eras_add, eras_next
 from kvnode._core.mvcc.gaps cimport gaps_clear, gaps_remove
 from kvnode._core.mvcc.lease_keys cimport lease_attach, lease_detach
 from kvnode._core.mvcc.counts cimport (
-    Position, Tally, counter_add, counter_flush, counter_free, counter_init,
+    Position,
+    Tally,
+    counter_add,
+    counter_flush,
+    counter_free,
+    counter_init,
 )
 from kvnode._core.mvcc.key_index cimport (
-    IndexIter, index_get, iter_close, iter_init, iter_next, iter_use_gaps, meta_live, write_version,
+    IndexIter,
+    index_get,
+    iter_close,
+    iter_init,
+    iter_next,
+    iter_use_gaps,
+    meta_live,
+    write_version,
 )
 from kvnode._core.mvcc.ranges cimport range_execute
 from kvnode._core.mvcc.records cimport (
-    REC_CORRUPT, REC_TOMBSTONE, SCRATCH_KEEP, Record, check_memory, exists, id_key, must, raise_for,
+    REC_CORRUPT,
+    REC_TOMBSTONE,
+    SCRATCH_KEEP,
+    Record,
+    check_memory,
+    exists,
+    id_key,
+    must,
+    raise_for,
     read_record,
 )
 from kvnode._core.mvcc.stamps cimport number_author, number_user
@@ -77,8 +105,15 @@ cdef void fold(uint64_t *state_hash, uint32_t crc) noexcept nogil:
     state_hash[0] = ((mixed << 23) | (mixed >> 41)) * <uint64_t>0x9E3779B97F4A7C15u
 
 
-cdef void fold_event(uint64_t *state_hash, uint64_t tag, uint64_t a, uint64_t b, uint64_t c,
-                     const uint8_t *tail, size_t n) noexcept nogil:
+cdef void fold_event(
+    uint64_t *state_hash,
+    uint64_t tag,
+    uint64_t a,
+    uint64_t b,
+    uint64_t c,
+    const uint8_t *tail,
+    size_t n,
+) noexcept nogil:
     cdef uint64_t[4] head = [tag, a, b, c]
     cdef uint32_t crc = kv_crc32c(0, head, sizeof(head))
     fold(state_hash, kv_crc32c(crc, tail, n) if n else crc)
@@ -127,18 +162,31 @@ cdef int read_value(Writer *writer, const Meta *meta, kv_slice *value) except -1
     value[0] = kv.value
 
 
-cdef int read_range(Writer *writer, const RangeReq *request, RespHeader *header,
-                    kv_buf *out) except -1 nogil:
+cdef int read_range(
+    Writer *writer, const RangeReq *request, RespHeader *header, kv_buf *out
+) except -1 nogil:
     cdef int code
     if out != NULL:
         if request.range_end.n:
             counter_flush(&writer.counter, writer.txn)
         header.revision = writer_seen(writer)
-        must(range_execute(writer.ops, writer.txn, request, header.revision, writer.compacted,
-                           max(writer.compacted, 0), header, writer_gaps(writer), &writer.value,
-                           out, &code))
+        must(
+            range_execute(
+                writer.ops,
+                writer.txn,
+                request,
+                header.revision,
+                writer.compacted,
+                max(writer.compacted, 0),
+                header,
+                writer_gaps(writer),
+                &writer.value,
+                out,
+                &code,
+            )
+        )
         if code != CODE_OK:
-            raise_for(REC_CORRUPT)          # the caller has checked the revision
+            raise_for(REC_CORRUPT)  # the caller has checked the revision
 
 
 cdef int find_lease(const kv_store *ops, void *txn, int64_t lease) noexcept nogil:
@@ -153,37 +201,62 @@ cdef int stamp_revision(Writer *writer) except -1 nogil:
     """Makes the stamp of a new revision from the signature."""
     cdef const Signature *signature = &writer.signature
     cdef Stamp *stamp = &writer.stamp
-    if not (signature.user and exists(
-            number_user(&writer.authors, writer.ops, writer.txn, signature.user, &stamp.author))):
+    if not (
+        signature.user
+        and exists(
+            number_user(&writer.authors, writer.ops, writer.txn, signature.user, &stamp.author)
+        )
+    ):
         stamp.author = 0
         if signature.author.n:
-            must(number_author(&writer.authors, writer.ops, writer.txn, signature.author.p[0],
-                               kv_slice(signature.author.p + 1, signature.author.n - 1),
-                               &stamp.author))
+            must(
+                number_author(
+                    &writer.authors,
+                    writer.ops,
+                    writer.txn,
+                    signature.author.p[0],
+                    kv_slice(signature.author.p + 1, signature.author.n - 1),
+                    &stamp.author,
+                )
+            )
     stamp.time_ms = eras_next(&writer.eras, signature.clock_ms)
     stamp.has_message = signature.message.n != 0
     eras_add(&writer.eras, writer.revision + 1, stamp.time_ms, writer.compacted)
     if stamp.time_ms or stamp.author or stamp.has_message:
-        fold_event(&writer.hash, EVENT_STAMP, stamp.time_ms, stamp.author, 0, signature.message.p,
-                   signature.message.n)
+        fold_event(
+            &writer.hash,
+            EVENT_STAMP,
+            stamp.time_ms,
+            stamp.author,
+            0,
+            signature.message.p,
+            signature.message.n,
+        )
 
 
 cdef bint write_key(Writer *writer, KeyValue *kv, bint tombstone, Meta *old) except -1 nogil:
     """Calls write_version, then updates the counts, the lease's keys and the state hash."""
     cdef uint32_t crc
     if writer.sub == 0:
-        if tombstone and not (exists(index_get(writer.ops, writer.txn, kv.key, old))
-                              and meta_live(old)):
+        if tombstone and not (
+            exists(index_get(writer.ops, writer.txn, kv.key, old)) and meta_live(old)
+        ):
             return False
         stamp_revision(writer)
-    if not write_version(writer.ops, writer.txn, kv, writer.sub, tombstone, &writer.stamp,
-                         old, &crc):
+    if not write_version(
+        writer.ops, writer.txn, kv, writer.sub, tombstone, &writer.stamp, old, &crc
+    ):
         return False
     if not meta_live(old):
         gaps_remove(&writer.gaps, kv.key)
     if tombstone or not meta_live(old):
-        counter_add(&writer.counter, writer.txn, kv.key, Position(kv.mod_revision, writer.sub),
-                    Tally(-1 if tombstone else 1, 1 if old.mod_main == 0 else 0))
+        counter_add(
+            &writer.counter,
+            writer.txn,
+            kv.key,
+            Position(kv.mod_revision, writer.sub),
+            Tally(-1 if tombstone else 1, 1 if old.mod_main == 0 else 0),
+        )
     if old.lease:
         must(lease_detach(writer.ops, writer.txn, old.lease, old.mod_main, old.mod_sub))
     if kv.lease:
@@ -198,8 +271,9 @@ cdef int put_prepare(Writer *writer, const PutReq *request) except -1 nogil:
     if request.lease and not exists(find_lease(writer.ops, writer.txn, request.lease)):
         return CODE_LEASE_NOT_FOUND
     if request.ignore_value or request.ignore_lease:
-        if (not exists(index_get(writer.ops, writer.txn, request.key, &meta))
-                or not meta_live(&meta)):
+        if not exists(index_get(writer.ops, writer.txn, request.key, &meta)) or not meta_live(
+            &meta
+        ):
             return CODE_KEY_NOT_FOUND
     return CODE_OK
 
@@ -221,10 +295,17 @@ cdef int keep_old(Writer *writer, const PutReq *request, KeyValue *kv) except -1
         kv.value = value
 
 
-cdef int write_put(Writer *writer, const PutReq *request, RespHeader *header,
-                   kv_buf *out) except -1 nogil:
-    cdef KeyValue kv = KeyValue(key=request.key, create_revision=0, mod_revision=writer.revision
-                                + 1, version=0, value=request.value, lease=request.lease)
+cdef int write_put(
+    Writer *writer, const PutReq *request, RespHeader *header, kv_buf *out
+) except -1 nogil:
+    cdef KeyValue kv = KeyValue(
+        key=request.key,
+        create_revision=0,
+        mod_revision=writer.revision + 1,
+        version=0,
+        value=request.value,
+        lease=request.lease,
+    )
     cdef kv_slice prev = kv_slice(NULL, 0)
     cdef Meta old
     if request.ignore_value or request.ignore_lease:
@@ -241,8 +322,14 @@ cdef int write_put(Writer *writer, const PutReq *request, RespHeader *header,
 
 cdef bint delete_key(Writer *writer, kv_slice key, Meta *old) except -1 nogil:
     """Writes a tombstone if the key is live, and returns whether it was."""
-    cdef KeyValue kv = KeyValue(key=key, create_revision=0, mod_revision=writer.revision + 1,
-                                version=0, value=kv_slice(NULL, 0), lease=0)
+    cdef KeyValue kv = KeyValue(
+        key=key,
+        create_revision=0,
+        mod_revision=writer.revision + 1,
+        version=0,
+        value=kv_slice(NULL, 0),
+        lease=0,
+    )
     cdef bint deleted = write_key(writer, &kv, tombstone=True, old=old)
     if deleted:
         writer.deletes += 1
@@ -268,8 +355,9 @@ cdef int add_prev(Writer *writer, const Meta *meta) except -1 nogil:
     check_memory(writer.prevs.err)
 
 
-cdef int64_t write_delete(Writer *writer, const DeleteReq *request, RespHeader *header,
-                          kv_buf *out) except -1 nogil:
+cdef int64_t write_delete(
+    Writer *writer, const DeleteReq *request, RespHeader *header, kv_buf *out
+) except -1 nogil:
     cdef bint with_prev = request.prev_kv and out != NULL
     cdef int64_t deleted
     cdef IndexIter it

@@ -1,7 +1,7 @@
 """The base class of the event loop and its sources. See event_loop.pyx."""
 
 cdef class Poller:
-    cdef readonly object poll           # select.epoll
+    cdef readonly object poll  # select.epoll
     cdef int poll_fd
 
     cdef bint has_pending(self) except -1

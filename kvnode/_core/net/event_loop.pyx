@@ -40,14 +40,14 @@ cdef class Poller:
 cdef class EventLoop(Poller):
     """Runs until `stop`. Times are monotonic seconds."""
 
-    cdef dict callbacks                 # by descriptor
-    cdef tuple sources                  # immutable, because callbacks add and remove sources
-    cdef list timers                    # a heap of (time, number, callback)
+    cdef dict callbacks  # by descriptor
+    cdef tuple sources  # immutable, because callbacks add and remove sources
+    cdef list timers  # a heap of (time, number, callback)
     cdef unsigned long long timer_count
     cdef list end_callbacks, idle_work
     cdef bint idle_wanted, stopped
-    cdef double turn_by                 # the deadline for the next turn, or 0
-    cdef readonly double now            # when this turn started
+    cdef double turn_by  # the deadline for the next turn, or 0
+    cdef readonly double now  # when this turn started
 
     def __init__(self):
         self.callbacks = {}

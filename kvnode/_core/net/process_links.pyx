@@ -26,7 +26,7 @@ cdef extern from *:
 GONE = 0
 Message = namedtuple("Message", ["peer", "kind", "payload"])
 
-cdef object new_tuple = tuple.__new__       # a named tuple's own constructor is interpreted
+cdef object new_tuple = tuple.__new__  # a named tuple's own constructor is interpreted
 
 # It precedes the bytes of each frame that libzmq holds.
 cdef struct Queued:
@@ -86,8 +86,8 @@ cdef class ProcessLinks(Poller):
 
     cdef readonly SocketIO io
     cdef bint routed
-    cdef readonly dict peers            # by routing id, which is b"" on a DEALER
-    cdef readonly list inbox            # of Message, for the next `receive`
+    cdef readonly dict peers  # by routing id, which is b"" on a DEALER
+    cdef readonly list inbox  # of Message, for the next `receive`
 
     def __init__(self, SocketIO io not None, bint routed):
         self.io = io

@@ -3,7 +3,7 @@
 from kvnode._core.net.event_loop cimport Poller
 
 cdef class SocketSet(Poller):
-    cdef dict sockets           # by descriptor
-    cdef public bint woken      # one of the other descriptors was readable; the owner clears it
+    cdef dict sockets  # by descriptor
+    cdef public bint woken  # one of the other descriptors was readable; the owner clears it
 
     cpdef list read(self)

@@ -26,4 +26,4 @@ cdef extern from "<sys/socket.h>" nogil:
     const int SOCK_NONBLOCK, SOCK_CLOEXEC, MSG_DONTWAIT, MSG_NOSIGNAL
 
 cdef enum:
-    EVENTS = 64     # per call of epoll_wait
+    EVENTS = 64  # per call of epoll_wait

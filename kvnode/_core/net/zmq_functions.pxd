@@ -30,8 +30,20 @@ cdef struct Zmq:
 
 cdef inline zmq_load(Zmq *z, address_of):
     """Fills a table from `net/zmq_library.functions()`, which are in the order of its fields."""
-    names = ("msg_init", "msg_init_size", "msg_init_data", "msg_close", "msg_more", "msg_data",
-             "msg_size", "msg_recv", "msg_send", "msg_get", "getsockopt", "errno")
+    names = (
+        "msg_init",
+        "msg_init_size",
+        "msg_init_data",
+        "msg_close",
+        "msg_more",
+        "msg_data",
+        "msg_size",
+        "msg_recv",
+        "msg_send",
+        "msg_get",
+        "getsockopt",
+        "errno",
+    )
     assert len(names) * sizeof(uintptr_t) == sizeof(Zmq)
     for i in range(len(names)):
         (<uintptr_t *> z)[i] = address_of("zmq_" + names[i])

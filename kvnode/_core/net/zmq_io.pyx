@@ -17,7 +17,12 @@ from libc.stdint cimport uintptr_t
 from libc.string cimport memcpy
 
 from kvnode._core.net.zmq_functions cimport (
-    ZMQ_DONTWAIT_, ZMQ_EVENTS_, ZMQ_POLLIN_, ZMQ_SNDMORE_, zmq_load, zmq_msg,
+    ZMQ_DONTWAIT_,
+    ZMQ_EVENTS_,
+    ZMQ_POLLIN_,
+    ZMQ_SNDMORE_,
+    zmq_load,
+    zmq_msg,
 )
 from kvnode._core.shared.meters cimport Counter
 

@@ -16,7 +16,7 @@ cdef class Meter(Metric):
     cdef readonly str peer_label
     cdef readonly double unit
     cdef size_t first_cell
-    cdef size_t width             # cells per series
+    cdef size_t width  # cells per series
     cdef size_t series_count
 
 
@@ -32,7 +32,7 @@ cdef class Gauge(Meter):
 
 @cython.final
 cdef class Histogram(Meter):
-    cdef uint64_t limits[BOUNDS_MAX]      # the upper bounds, in the unit of the values
+    cdef uint64_t limits[BOUNDS_MAX]  # the upper bounds, in the unit of the values
     cpdef void observe(self, uint64_t value, uint64_t times=*, size_t series=*) noexcept nogil
 
 

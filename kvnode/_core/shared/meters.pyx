@@ -45,18 +45,18 @@ cdef extern from *:
     uint64_t kv_meter_load(const uint64_t *p) noexcept nogil
 
 cdef enum:
-    BASE_BYTES = 65536            # a mapping starts at a page, and pages have up to 64 KiB
+    BASE_BYTES = 65536  # a mapping starts at a page, and pages have up to 64 KiB
     PEERS_AT = 16
-    PEER_SERIES = 16              # peers without a series of their own share the last one
+    PEER_SERIES = 16  # peers without a series of their own share the last one
     GAUGES_AT = 32
     TOTALS_AT = 512
-    REGION_CELLS = 8192           # 64 KiB too
+    REGION_CELLS = 8192  # 64 KiB too
 
 cdef uint64_t MAGIC = 0x323053524554454D
 
 cdef uint64_t private[REGION_CELLS]
 cdef uint64_t *own = private
-cdef Region attached = None       # keeps `own` mapped
+cdef Region attached = None  # keeps `own` mapped
 cdef size_t gauges_end = GAUGES_AT
 cdef size_t totals_end = TOTALS_AT
 
@@ -96,8 +96,17 @@ cdef class Meter(Metric):
     divides the values by `unit`.
     """
 
-    def __init__(self, str kind, str name, str help, size_t width, labels, str peer_label,
-                 double unit, size_t series_count):
+    def __init__(
+        self,
+        str kind,
+        str name,
+        str help,
+        size_t width,
+        labels,
+        str peer_label,
+        double unit,
+        size_t series_count,
+    ):
         global gauges_end, totals_end
         Metric.__init__(self, kind, name, help)
         self.labels = tuple(labels)
@@ -129,8 +138,17 @@ cdef inline uint64_t *cells_of(Meter meter, uint64_t *region, size_t series) exc
 cdef class Counter(Meter):
     """A total that survives the restart of a process."""
 
-    def __init__(self, str name, str help, *, labels=(), str peer_label="", double unit=1,
-                 str kind="counter", size_t series_count=1):
+    def __init__(
+        self,
+        str name,
+        str help,
+        *,
+        labels=(),
+        str peer_label="",
+        double unit=1,
+        str kind="counter",
+        size_t series_count=1,
+    ):
         Meter.__init__(self, kind, name, help, 1, labels, peer_label, unit, series_count)
 
     cpdef void add(self, uint64_t n=1, size_t series=0) noexcept nogil:
@@ -155,11 +173,21 @@ cdef class Histogram(Meter):
     They are in the unit of /metrics. By default that is seconds, and values are nanoseconds.
     """
 
-    def __init__(self, str name, str help, bounds, *, labels=(), str peer_label="",
-                 double unit=1e9, size_t series_count=1):
+    def __init__(
+        self,
+        str name,
+        str help,
+        bounds,
+        *,
+        labels=(),
+        str peer_label="",
+        double unit=1e9,
+        size_t series_count=1,
+    ):
         assert len(bounds) <= BOUNDS_MAX
-        Meter.__init__(self, "histogram", name, help, len(bounds) + 2, labels, peer_label, unit,
-                       series_count)
+        Meter.__init__(
+            self, "histogram", name, help, len(bounds) + 2, labels, peer_label, unit, series_count
+        )
         for i, bound in enumerate(bounds):
             self.limits[i] = round(bound * unit)
 

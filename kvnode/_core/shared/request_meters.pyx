@@ -8,7 +8,12 @@ from libc.string cimport memset
 from libc.time cimport time
 
 from kvnode._core.shared.codes cimport (
-    CODE_OK, KIND_LEASE_GRANT, KIND_LEASE_REVOKE, KIND_RANGE, KIND_TXN, KIND_TXN_BATCH,
+    CODE_OK,
+    KIND_LEASE_GRANT,
+    KIND_LEASE_REVOKE,
+    KIND_RANGE,
+    KIND_TXN,
+    KIND_TXN_BATCH,
 )
 from kvnode._core.shared.meters cimport Counter, Gauge, Histogram, meter_now_ns
 
@@ -33,13 +38,13 @@ cdef Histogram FREEING_TIME = metrics.FREEING_TIME
 cdef Histogram FREEING_SLICE_TIME = metrics.FREEING_SLICE_TIME
 
 # In these arrays, the last index is 0 for requests that succeeded and 1 for those that failed.
-cdef uint64_t applied[KINDS][2]         # not published yet
-cdef uint64_t ranges[2]                 # not published yet
+cdef uint64_t applied[KINDS][2]  # not published yet
+cdef uint64_t ranges[2]  # not published yet
 cdef int apply_series[KINDS][2]
-cdef int request_series[KINDS][2]       # -1 if REQUEST_TIME leaves the kind out
+cdef int request_series[KINDS][2]  # -1 if REQUEST_TIME leaves the kind out
 cdef int range_series[2]
 
-cdef uint64_t applied_count             # the sum of `applied`
+cdef uint64_t applied_count  # the sum of `applied`
 cdef uint64_t freeing_since
 
 
@@ -50,7 +55,8 @@ def _find_series():
             op = REQUESTS.get(kind, Request()).operation
             apply_series[kind][failed] = APPLY_TIME.series(version="v3", op=op, success=success)
             request_series[kind][failed] = (
-                REQUEST_TIME.series(type=op, success=success) if op in metrics.OPERATIONS else -1)
+                REQUEST_TIME.series(type=op, success=success) if op in metrics.OPERATIONS else -1
+            )
 
 
 _find_series()

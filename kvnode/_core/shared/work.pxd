@@ -5,14 +5,14 @@ from libc.stdint cimport uint64_t
 cdef enum:
     WORK_STEP = 1
     WORK_LOOKUP = 3
-    BYTES_PER_WORK = 512       # read from the store, or written into a response
-    DECODED_PER_WORK = 16      # bytes of a request
-    WORK_REQUEST = 8           # passing a request on, or refusing it
-    WORK_PYTHON = 256          # a call into a Python handler
+    BYTES_PER_WORK = 512  # read from the store, or written into a response
+    DECODED_PER_WORK = 16  # bytes of a request
+    WORK_REQUEST = 8  # passing a request on, or refusing it
+    WORK_PYTHON = 256  # a call into a Python handler
 
-    SLICE_WORK = 10_000        # a long request pauses after this much
-    CLIENT_WORK = 65_536       # a client's share of a turn
-    QUEUE_WORK = 131_072       # the share of all clients in one queue
+    SLICE_WORK = 10_000  # a long request pauses after this much
+    CLIENT_WORK = 65_536  # a client's share of a turn
+    QUEUE_WORK = 131_072  # the share of all clients in one queue
 
 cdef void count_work(uint64_t units) noexcept nogil
 cpdef uint64_t work_done() noexcept nogil

@@ -6,23 +6,25 @@ from kvnode._core.bytes.buf cimport kv_buf
 from kvnode._core.state.requests cimport Executor
 
 cdef enum:
-    RECORD_BYTES = 64          # what a record counts for in a debt, apart from its key and value
+    RECORD_BYTES = 64  # what a record counts for in a debt, apart from its key and value
 
 # The records that were found due after the cursor, and are not deleted yet. It starts as zeros, and
 # its owner frees `due`.
 ctypedef struct Window:
     kv_buf due
     size_t bytes_max
-    uint64_t end_main          # the next record to examine
+    uint64_t end_main  # the next record to examine
     uint32_t end_sub
-    bint is_complete           # collecting has ended
+    bint is_complete  # collecting has ended
 
 # Returns whether anything is left to free up to `limit`.
-cdef bint freeing_pending(const Executor *executor, const Window *window,
-                          uint64_t limit) noexcept nogil
+cdef bint freeing_pending(
+    const Executor *executor, const Window *window, uint64_t limit
+) noexcept nogil
 
 # Examines or deletes about `budget` records in the writer's transaction. The caller stores the
 # position (executor.cursor_*, executor.freed) and commits. Returns the number deleted, and adds
 # the work to *paid. A whole pass pays the bytes of the records that it examines.
-cdef int64_t free_slice(Executor *executor, Window *window, uint64_t limit, uint64_t budget,
-                        uint64_t *paid) except -1 nogil
+cdef int64_t free_slice(
+    Executor *executor, Window *window, uint64_t limit, uint64_t budget, uint64_t *paid
+) except -1 nogil

@@ -35,25 +35,35 @@ from kvnode._core.mvcc.counts cimport counter_remove, counter_trim
 from kvnode._core.mvcc.gaps cimport gaps_clear
 from kvnode._core.mvcc.key_index cimport free_version
 from kvnode._core.mvcc.records cimport (
-    REC_KEY_BYTES, REC_TOMBSTONE, Record, check_memory, decode_record, decode_record_key, exists,
-    key_of_kv, must, read_head, record_key,
+    REC_KEY_BYTES,
+    REC_TOMBSTONE,
+    Record,
+    check_memory,
+    decode_record,
+    decode_record_key,
+    exists,
+    key_of_kv,
+    must,
+    read_head,
+    record_key,
 )
 from kvnode._core.storage.store cimport TREE_REVS, Scan, scan_close, scan_next, scan_open
 
 cdef enum:
-    BYTES_PER_UNIT = 16384     # a large record counts as several
+    BYTES_PER_UNIT = 16384  # a large record counts as several
     WINDOW_BYTES_MIN = 16 << 10
     WINDOW_BYTES_MAX = 8 << 20
-    SCAN_PART = 4              # finding a due record is about a quarter of the work
+    SCAN_PART = 4  # finding a due record is about a quarter of the work
 
 ctypedef struct Due:
     uint64_t main
     uint32_t sub
-    uint32_t unpaid_bytes      # what its deletion pays of the debt
+    uint32_t unpaid_bytes  # what its deletion pays of the debt
 
 
-cdef bint freeing_pending(const Executor *executor, const Window *window,
-                          uint64_t limit) noexcept nogil:
+cdef bint freeing_pending(
+    const Executor *executor, const Window *window, uint64_t limit
+) noexcept nogil:
     if window.due.n or executor.freed < limit or executor.cursor_main < limit:
         return True
     return executor.cursor_main == limit and executor.cursor_sub > 0
@@ -79,8 +89,9 @@ cdef int pop_oldest(kv_buf *heap, Due *due) except -1 nogil:
 
 # --- slices ---------------------------------------------------------------------------------------
 
-cdef bint collect(Executor *executor, Window *window, uint64_t budget,
-                  uint64_t *paid) except -1 nogil:
+cdef bint collect(
+    Executor *executor, Window *window, uint64_t budget, uint64_t *paid
+) except -1 nogil:
     """Scans on from the window's end, and adds what is due. Returns whether the pass goes on."""
     cdef uint8_t space[REC_KEY_BYTES]
     cdef kv_slice key = record_key(space, window.end_main, window.end_sub, 0)
@@ -125,8 +136,9 @@ cdef bint collect(Executor *executor, Window *window, uint64_t budget,
     return False
 
 
-cdef int64_t delete_oldest(Executor *executor, Window *window, uint64_t budget,
-                           uint64_t *paid) except -1 nogil:
+cdef int64_t delete_oldest(
+    Executor *executor, Window *window, uint64_t budget, uint64_t *paid
+) except -1 nogil:
     """Deletes about `budget` due records. Returns how many of them still existed."""
     cdef kv_buf *copy = &executor.writer.keys
     cdef uint64_t spent = 0
@@ -138,8 +150,10 @@ cdef int64_t delete_oldest(Executor *executor, Window *window, uint64_t budget,
         pop_oldest(&window.due, &due)
         paid[0] += due.unpaid_bytes
         spent += 1
-        if exists(read_head(executor.writer.ops, executor.writer.txn, due.main, due.sub, &rec)
-                  or key_of_kv(rec.kv, &key)):
+        if exists(
+            read_head(executor.writer.ops, executor.writer.txn, due.main, due.sub, &rec)
+            or key_of_kv(rec.kv, &key)
+        ):
             kv_buf_clear(copy)
             kv_put_bytes(copy, key.p, key.n)
             check_memory(copy.err)
@@ -162,23 +176,27 @@ cdef int open_window(Executor *executor, Window *window, uint64_t limit) except 
     window.is_complete = False
 
 
-cdef int64_t free_slice(Executor *executor, Window *window, uint64_t limit, uint64_t budget,
-                        uint64_t *paid) except -1 nogil:
+cdef int64_t free_slice(
+    Executor *executor, Window *window, uint64_t limit, uint64_t budget, uint64_t *paid
+) except -1 nogil:
     cdef int64_t deleted = 0
     if not window.due.n:
         open_window(executor, window, limit)
     if not window.is_complete:
-        window.is_complete = (limit != executor.pass_limit
-                              or not collect(executor, window, budget, paid)
-                              or window.due.n >= window.bytes_max)
+        window.is_complete = (
+            limit != executor.pass_limit
+            or not collect(executor, window, budget, paid)
+            or window.due.n >= window.bytes_max
+        )
     if window.is_complete:
         # Enough for all that one slice can collect: two for each record, and one more record.
         deleted = delete_oldest(executor, window, 2 * (budget + 1), paid)
     if not window.due.n:
         executor.cursor_main = window.end_main
         executor.cursor_sub = window.end_sub
-        window.bytes_max = min(max(4 * window.bytes_max, <size_t>WINDOW_BYTES_MIN),
-                               <size_t>WINDOW_BYTES_MAX)
+        window.bytes_max = min(
+            max(4 * window.bytes_max, <size_t>WINDOW_BYTES_MIN), <size_t>WINDOW_BYTES_MAX
+        )
         kv_buf_trim(&window.due, WINDOW_BYTES_MIN)
     counter_trim(&executor.writer.counter, executor.writer.txn, executor.freed)
     if not freeing_pending(executor, window, limit):

@@ -32,8 +32,15 @@ from posix.signal cimport sigaction, sigaction_t
 from posix.unistd cimport STDERR_FILENO, _exit, write
 
 from kvnode._core.bytes.buf cimport (
-    kv_buf, kv_buf_free, kv_load_be32, kv_load_be64, kv_load_u64, kv_slice, kv_slice_cmp,
-    kv_store_be32, kv_store_be64,
+    kv_buf,
+    kv_buf_free,
+    kv_load_be32,
+    kv_load_be64,
+    kv_load_u64,
+    kv_slice,
+    kv_slice_cmp,
+    kv_store_be32,
+    kv_store_be64,
 )
 from kvnode._core.bytes.slices cimport bytes_of, slice_of
 from kvnode._core.codec.kv_messages cimport KeyValue, decode_kv
@@ -41,29 +48,69 @@ from kvnode._core.codec.stamp_messages cimport StampMessage
 from kvnode._core.mvcc.lease_keys cimport LEASE_KEY_BYTES, lease_entry
 from kvnode._core.lease.leases cimport Lease, decode_lease_record, lease_get
 from kvnode._core.mvcc.counts cimport (
-    Block, ChangeIter, Position, Tally, block_find, block_recount, changes_close, changes_next,
+    Block,
+    ChangeIter,
+    Position,
+    Tally,
+    block_find,
+    block_recount,
+    changes_close,
+    changes_next,
     changes_open,
 )
 from kvnode._core.mvcc.key_index cimport (
-    META_TOMBSTONE, SHORT_KEY_MAX, IndexIter, Meta, index_get, iter_close, iter_init, iter_next,
-    meta_kv_bytes, size_code,
+    META_TOMBSTONE,
+    SHORT_KEY_MAX,
+    IndexIter,
+    Meta,
+    index_get,
+    iter_close,
+    iter_init,
+    iter_next,
+    meta_kv_bytes,
+    size_code,
 )
 from kvnode._core.mvcc.records cimport (
-    REC_CORRUPT, REC_FAILED, REC_KEY_BYTES, REC_NONE, REC_OK, REC_TOMBSTONE, Record, decode_record,
-    decode_record_key, finish_record, key_of_kv, read_head, record_chunks, record_key,
+    REC_CORRUPT,
+    REC_FAILED,
+    REC_KEY_BYTES,
+    REC_NONE,
+    REC_OK,
+    REC_TOMBSTONE,
+    Record,
+    decode_record,
+    decode_record_key,
+    finish_record,
+    key_of_kv,
+    read_head,
+    record_chunks,
+    record_key,
 )
 from kvnode._core.mvcc.stamps cimport check_stamp_entry, read_stamp
 from kvnode._core.storage.store cimport (
-    ST_OK, TREE_BLOCKS, TREE_HIST, TREE_KEYS, TREE_LEASES, TREE_LEASE_KEYS, TREE_META, TREE_REVS,
-    TREE_STAMPS, Scan, Store, kv_store, scan_close, scan_next, scan_open,
+    ST_OK,
+    TREE_BLOCKS,
+    TREE_HIST,
+    TREE_KEYS,
+    TREE_LEASES,
+    TREE_LEASE_KEYS,
+    TREE_META,
+    TREE_REVS,
+    TREE_STAMPS,
+    Scan,
+    Store,
+    kv_store,
+    scan_close,
+    scan_next,
+    scan_open,
 )
 from kvnode._core.storage.store_txn cimport ReadTxn
 
 cdef enum:
-    FINDINGS_MAX = 64         # per slice; a longer list would not help anyone
+    FINDINGS_MAX = 64  # per slice; a longer list would not help anyone
     KEY_SHOWN_BYTES = 600
     HIST_KEY_BYTES = 20
-    SEARCH_BYTES = 64         # what a search for one key counts as, in a slice's size
+    SEARCH_BYTES = 64  # what a search for one key counts as, in a slice's size
 
 # How LMDB ends a process that reads a damaged page.
 CRASH_SIGNALS = (SIGSEGV, SIGBUS, SIGABRT, SIGFPE)
@@ -82,7 +129,7 @@ cdef class Slice:
     cdef void *txn
     cdef uint64_t compact
     cdef int tree
-    cdef bint full            # FINDINGS_MAX is reached
+    cdef bint full  # FINDINGS_MAX is reached
     cdef kv_buf buf
 
 
@@ -107,19 +154,27 @@ cdef uint64_t hist_hash(kv_slice key) noexcept nogil:
     return h ^ (h >> 33)
 
 
-cdef const char *compare_head(const Record *rec, const KeyValue *kv,
-                              const Meta *meta) noexcept nogil:
+cdef const char *compare_head(
+    const Record *rec, const KeyValue *kv, const Meta *meta
+) noexcept nogil:
     """Returns how an index entry differs from its record, or NULL if they agree."""
     cdef bint dead = (rec.flags & REC_TOMBSTONE) != 0
     if dead != ((meta.flags & META_TOMBSTONE) != 0):
         return b"key tree and record disagree whether the key is deleted"
     if rec.depth != meta.depth:
         return b"key tree and record disagree in depth"
-    if (<uint64_t>kv.create_revision != meta.create or <uint64_t>kv.version != meta.version
-            or <uint64_t>kv.lease != meta.lease):
+    if (
+        <uint64_t>kv.create_revision != meta.create
+        or <uint64_t>kv.version != meta.version
+        or <uint64_t>kv.lease != meta.lease
+    ):
         return b"key tree and record disagree in create revision, version or lease"
-    if (not dead and meta.size_code != size_code(kv.value.n)
-            or meta.size_code and meta_kv_bytes(kv.key.n, meta) != rec.kv_bytes):
+    if (
+        not dead
+        and meta.size_code != size_code(kv.value.n)
+        or meta.size_code
+        and meta_kv_bytes(kv.key.n, meta) != rec.kv_bytes
+    ):
         return b"key tree and record disagree in the value's length"
     return NULL
 
@@ -203,8 +258,9 @@ cdef bint scan_records(Slice slice, kv_slice start, uint64_t bytes_max) except -
                 check_record(slice, scan.key, &rec)
             else:
                 note(slice, scan.key, b"record is damaged (CRC or header)")
-        elif (slice.records == 0
-              or (known and (main != rec.main or sub != rec.sub or chunk >= chunks))):
+        elif slice.records == 0 or (
+            known and (main != rec.main or sub != rec.sub or chunk >= chunks)
+        ):
             note(slice, scan.key, b"chunk belongs to no record")
     return scan_close(&scan) == ST_OK
 
@@ -292,13 +348,15 @@ cdef bint scan_blocks(Slice slice, kv_slice start, uint64_t count_max) except -1
 cdef bint matches_record(Slice slice, const ChangeIter *it) noexcept nogil:
     cdef Record rec
     cdef kv_slice key
-    if (read_head(slice.ops, slice.txn, it.change.main, it.change.sub, &rec)
-            or key_of_kv(rec.kv, &key)):
+    if read_head(slice.ops, slice.txn, it.change.main, it.change.sub, &rec) or key_of_kv(
+        rec.kv, &key
+    ):
         return False
     slice.size += rec.kv.n
     key.n = min(key.n, <size_t>SHORT_KEY_MAX)
-    return (kv_slice_cmp(key, it.key) == 0
-            and it.change.live == (-1 if rec.flags & REC_TOMBSTONE else 1))
+    return kv_slice_cmp(key, it.key) == 0 and it.change.live == (
+        -1 if rec.flags & REC_TOMBSTONE else 1
+    )
 
 
 cdef bint scan_changes(Slice slice, kv_slice start, uint64_t bytes_max) except -1 nogil:
@@ -320,8 +378,9 @@ cdef bint scan_changes(Slice slice, kv_slice start, uint64_t bytes_max) except -
             break
         rc = changes_next(&it)
     if rc == REC_CORRUPT:
-        note(slice, it.scan.key,
-             b"a chunk of changes is damaged, so the later ones were not checked")
+        note(
+            slice, it.scan.key, b"a chunk of changes is damaged, so the later ones were not checked"
+        )
     changes_close(&it)
     return rc != REC_FAILED
 
@@ -333,8 +392,10 @@ cdef int check_hist(Slice slice, kv_slice k) except -1 nogil:
     cdef Record rec
     if k.n != HIST_KEY_BYTES:
         note(slice, k, b"key is not (hash, revision)")
-    elif read_head(slice.ops, slice.txn, kv_load_be64(k.p + 8), kv_load_be32(k.p + 16),
-                   &rec) != REC_OK:
+    elif (
+        read_head(slice.ops, slice.txn, kv_load_be64(k.p + 8), kv_load_be32(k.p + 16), &rec)
+        != REC_OK
+    ):
         note(slice, k, b"points to a record that is missing or damaged")
     elif key_of_kv(rec.kv, &key) != REC_OK or hist_hash(key) != kv_load_be64(k.p):
         note(slice, k, b"points to a record of another key")
@@ -362,11 +423,17 @@ cdef int check_attached(Slice slice, kv_slice k) except -1 nogil:
     cdef uint32_t sub = kv_load_be32(k.p + 16)
     if lease_get(slice.ops, slice.txn, <int64_t>id, &lease) == REC_NONE:
         note(slice, k, b"points to a lease that does not exist")
-    if (read_head(slice.ops, slice.txn, main, sub, &rec) != REC_OK
-            or key_of_kv(rec.kv, &key) != REC_OK):
+    if (
+        read_head(slice.ops, slice.txn, main, sub, &rec) != REC_OK
+        or key_of_kv(rec.kv, &key) != REC_OK
+    ):
         note(slice, k, b"points to a record that is missing or damaged")
-    elif (index_get(slice.ops, slice.txn, key, &meta) != REC_OK or meta.mod_main != main
-            or meta.mod_sub != sub or meta.flags & META_TOMBSTONE):
+    elif (
+        index_get(slice.ops, slice.txn, key, &meta) != REC_OK
+        or meta.mod_main != main
+        or meta.mod_sub != sub
+        or meta.flags & META_TOMBSTONE
+    ):
         note(slice, k, b"points to a record that is not its key's latest")
     elif meta.lease != id:
         note(slice, k, b"points to a record with another lease")
@@ -471,8 +538,10 @@ cdef class Checker:
         slice.ops = txn.ops
         slice.txn = txn.txn
         slice.tree = tree
-        if (slice.ops.get(slice.txn, TREE_META, slice_of(b"compact"), &value) == ST_OK
-                and value.n >= 8):
+        if (
+            slice.ops.get(slice.txn, TREE_META, slice_of(b"compact"), &value) == ST_OK
+            and value.n >= 8
+        ):
             slice.compact = kv_load_u64(value.p)
         try:
             with nogil:

@@ -15,7 +15,7 @@ ctypedef struct Outbox:
 cdef enum:
     SAMPLE_LEVELS = 4
     SAMPLE_ROWS = 32
-    SAMPLE_SHIFT = 5          # a level keeps every 32nd index of the one below
+    SAMPLE_SHIFT = 5  # a level keeps every 32nd index of the one below
 
 # The state hash after an entry, for comparison with other members.
 ctypedef struct HashSample:
@@ -27,19 +27,19 @@ ctypedef struct MachineState:
     Executor executor
     uint64_t applied_index
     uint64_t applied_term
-    uint8_t format            # the newest entry format that it can apply
-    uint64_t saved_stored     # the value of "stored" in TREE_META
-    bint responding           # whether to encode results and update metrics
-    kv_slice members          # the member table to store with the entries; empty if unchanged
-    void *audited             # Machine.audited
-    void *store               # Machine.store
-    void *migrations          # the argument of the running `apply`
-    kv_buf outcome            # of the current group
+    uint8_t format  # the newest entry format that it can apply
+    uint64_t saved_stored  # the value of "stored" in TREE_META
+    bint responding  # whether to encode results and update metrics
+    kv_slice members  # the member table to store with the entries; empty if unchanged
+    void *audited  # Machine.audited
+    void *store  # Machine.store
+    void *migrations  # the argument of the running `apply`
+    kv_buf outcome  # of the current group
     Outbox *outboxes
     size_t outbox_count
     size_t outbox_capacity
-    uint64_t repeated         # groups answered from their stored outcome
-    uint64_t started_ns       # when the current transaction started
+    uint64_t repeated  # groups answered from their stored outcome
+    uint64_t started_ns  # when the current transaction started
     HashSample samples[SAMPLE_LEVELS][SAMPLE_ROWS]
 
 cdef class Machine:
@@ -47,8 +47,8 @@ cdef class Machine:
     cdef MachineState state
     cdef Window window
     cdef bint dead
-    cdef readonly uint64_t paid_bytes         # by the last call of free_some
-    cdef readonly list audited    # see `apply`
+    cdef readonly uint64_t paid_bytes  # by the last call of free_some
+    cdef readonly list audited  # see `apply`
     cdef int check(self) except -1
     cdef int fail(self, error, str doing) except -1
     cdef snapshot(self, str doing)

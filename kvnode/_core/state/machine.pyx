@@ -56,14 +56,36 @@ from kvnode._core.auth.grants cimport grants_need, grants_on, grants_set_epoch
 from kvnode._core.auth.records cimport auth_tree
 from kvnode._core.auth.users cimport EPOCH_FIRST
 from kvnode._core.bytes.buf cimport (
-    kv_buf_clear, kv_buf_free, kv_buf_trim, kv_get_bytes, kv_load_u64, kv_put_bytes, kv_rd,
+    kv_buf_clear,
+    kv_buf_free,
+    kv_buf_trim,
+    kv_get_bytes,
+    kv_load_u64,
+    kv_put_bytes,
+    kv_rd,
     kv_rd_init,
 )
 from kvnode._core.bytes.slices cimport bytes_of, slice_of
 from kvnode._core.codec.envelope cimport (
-    ENV_GROUP_BYTES, ENV_HEAD_BYTES, ENV_ITEM, FLAG_CLIENT_SESSION, STATE_EXECUTED, STATE_REPEATED,
-    Group, GroupHeader, Request, env_check_batch, env_code, env_next_group, env_next_request,
-    env_read_head, env_requests, res_close, res_open, res_open_group, res_refuse_group,
+    ENV_GROUP_BYTES,
+    ENV_HEAD_BYTES,
+    ENV_ITEM,
+    FLAG_CLIENT_SESSION,
+    STATE_EXECUTED,
+    STATE_REPEATED,
+    Group,
+    GroupHeader,
+    Request,
+    env_check_batch,
+    env_code,
+    env_next_group,
+    env_next_request,
+    env_read_head,
+    env_requests,
+    res_close,
+    res_open,
+    res_open_group,
+    res_refuse_group,
 )
 from kvnode._core.codec.kv_messages cimport RespHeader
 from kvnode._core.lease.leases cimport LeaseEvent
@@ -74,25 +96,55 @@ from kvnode._core.mvcc.ranges cimport AT_LIMIT_BIT, Heads, read_heads, read_numb
 from kvnode._core.mvcc.records cimport REC_CORRUPT, check_memory, exists, must, raise_for
 from kvnode._core.mvcc.txn_executor cimport too_large
 from kvnode._core.mvcc.writer cimport (
-    EVENT_COMPACT, EVENT_MALFORMED, EVENT_REPEATED, Writer, fold_event,
+    EVENT_COMPACT,
+    EVENT_MALFORMED,
+    EVENT_REPEATED,
+    Writer,
+    fold_event,
 )
 from kvnode._core.shared.codes cimport (
-    CODE_MALFORMED, CODE_OK, CODE_OUTCOME_UNKNOWN, CODE_PERMISSION_DENIED,
-    KIND_AUTH_ENABLE, KIND_COMPACT, KIND_LEASE_GRANT, KIND_ROLE_REVOKE_PERMISSION, NEED_USER,
+    CODE_MALFORMED,
+    CODE_OK,
+    CODE_OUTCOME_UNKNOWN,
+    CODE_PERMISSION_DENIED,
+    KIND_AUTH_ENABLE,
+    KIND_COMPACT,
+    KIND_LEASE_GRANT,
+    KIND_ROLE_REVOKE_PERMISSION,
+    NEED_USER,
     USER_NODE,
 )
 from kvnode._core.shared.meters cimport Counter, Gauge, Histogram, meter_now_ns
 from kvnode._core.shared.request_meters cimport (
-    meter_applied, meter_forget, meter_freed, meter_request,
+    meter_applied,
+    meter_forget,
+    meter_freed,
+    meter_request,
 )
 from kvnode._core.state.outcomes cimport outcome_requests, put_results
 from kvnode._core.state.requests cimport (
-    ALARM_AUTOMATIC, ALARM_CORRUPT, Alarm, alarms_changed, exec_free, exec_init, exec_request,
+    ALARM_AUTOMATIC,
+    ALARM_CORRUPT,
+    Alarm,
+    alarms_changed,
+    exec_free,
+    exec_init,
+    exec_request,
     put_meta,
 )
 from kvnode._core.state.sessions cimport (
-    SESSION_CLIENT, SESSION_WINDOW, Session, SessionLimits, session_admits, session_find,
-    session_keep, session_outcome, session_touch, sessions_count, sessions_flush, sessions_load,
+    SESSION_CLIENT,
+    SESSION_WINDOW,
+    Session,
+    SessionLimits,
+    session_admits,
+    session_find,
+    session_keep,
+    session_outcome,
+    session_touch,
+    sessions_count,
+    sessions_flush,
+    sessions_load,
 )
 from kvnode._core.storage.store cimport TREE_LEASES, TREE_META
 from kvnode._core.storage.store_txn cimport ReadTxn, WriteTxn
@@ -112,13 +164,17 @@ cdef Histogram LEASE_TTL = metrics.LEASE_TTL
 
 assert limits.SESSION_WINDOW == SESSION_WINDOW
 SESSION_LIMITS = (
-    limits.SESSIONS_PER_USER_MAX, limits.SESSIONS_MAX, limits.OUTCOME_BYTES_PER_SESSION_MAX,
-    limits.OUTCOME_BYTES_PER_USER_MAX, limits.OUTCOME_BYTES_TOTAL_MAX)
+    limits.SESSIONS_PER_USER_MAX,
+    limits.SESSIONS_MAX,
+    limits.OUTCOME_BYTES_PER_SESSION_MAX,
+    limits.OUTCOME_BYTES_PER_USER_MAX,
+    limits.OUTCOME_BYTES_TOTAL_MAX,
+)
 
 cdef enum:
     ENTRY_NORMAL = 0
     ENTRY_CONFIGURATION = 1
-    OUT_KEEP = 4 << 20         # larger result buffers are released after use
+    OUT_KEEP = 4 << 20  # larger result buffers are released after use
     OUTBOXES_KEEP = 64
 
 
@@ -126,7 +182,7 @@ cdef packed struct EntryHeader:
     uint64_t index
     uint64_t term
     uint32_t type
-    uint32_t size              # of the data that follows
+    uint32_t size  # of the data that follows
 
 
 # A flag in the stored cursor sub. The cursor is in the last revision of its pass, whose tombstones
@@ -147,8 +203,9 @@ cdef kv_buf *outbox_for(MachineState *machine, uint64_t incarnation) except NULL
         cap = machine.outbox_capacity * 2 if machine.outbox_capacity else 8
         outboxes = <Outbox *>realloc(machine.outboxes, cap * sizeof(Outbox))
         check_memory(outboxes == NULL)
-        memset(&outboxes[machine.outbox_capacity], 0,
-               (cap - machine.outbox_capacity) * sizeof(Outbox))
+        memset(
+            &outboxes[machine.outbox_capacity], 0, (cap - machine.outbox_capacity) * sizeof(Outbox)
+        )
         machine.outboxes = outboxes
         machine.outbox_capacity = cap
     machine.outboxes[machine.outbox_count].incarnation = incarnation
@@ -165,20 +222,28 @@ cdef void reset_outboxes(MachineState *machine) noexcept nogil:
 
 # --- one group ------------------------------------------------------------------------------------
 
-cdef int repeat(MachineState *machine, const Group *group, Session *session, kv_slice outcome,
-                kv_buf *out) except -1 nogil:
+cdef int repeat(
+    MachineState *machine, const Group *group, Session *session, kv_slice outcome, kv_buf *out
+) except -1 nogil:
     """Answers a group that was executed before from its outcome. Returns CODE_*."""
     cdef Executor *executor = &machine.executor
     cdef int64_t n = outcome_requests(outcome)
     cdef size_t at
     if n < 0:
         raise_for(REC_CORRUPT)
-    if n != group.count:                    # the sequence was reused for different requests
+    if n != group.count:  # the sequence was reused for different requests
         return CODE_MALFORMED
     session_touch(&executor.sessions, session, group.lowest, executor.index)
     machine.repeated += 1
-    fold_event(&executor.writer.hash, EVENT_REPEATED, group.session, group.sequence, session.lowest,
-               NULL, 0)
+    fold_event(
+        &executor.writer.hash,
+        EVENT_REPEATED,
+        group.session,
+        group.sequence,
+        session.lowest,
+        NULL,
+        0,
+    )
     if out != NULL:
         at = res_open_group(out, group.slot, group.incarnation, STATE_REPEATED, CODE_OK)
         put_results(executor.head, outcome, out, at)
@@ -194,8 +259,14 @@ cdef inline bint is_audited(int kind) noexcept nogil:
     return kind == KIND_COMPACT or KIND_AUTH_ENABLE <= kind <= KIND_ROLE_REVOKE_PERMISSION
 
 
-cdef int execute_audited(MachineState *machine, const Group *group, const Request *request,
-                         uint32_t user, bint internal, kv_buf *out) except -1 with gil:
+cdef int execute_audited(
+    MachineState *machine,
+    const Group *group,
+    const Request *request,
+    uint32_t user,
+    bint internal,
+    kv_buf *out,
+) except -1 with gil:
     """Like `exec_request`. It first looks up the user, whom the request may delete."""
     cdef Writer *writer = &machine.executor.writer
     found = None
@@ -203,10 +274,17 @@ cdef int execute_audited(MachineState *machine, const Group *group, const Reques
         found = auth_tree(writer.ops, writer.txn).get(NUMBER + (<object>user).to_bytes(4, "big"))
     cdef int code = exec_request(&machine.executor, request, user, internal, out, &machine.outcome)
     if code == CODE_OK:
-        user_name = (found or b"")[4:]      # it follows the user's number of tokens
+        user_name = (found or b"")[4:]  # it follows the user's number of tokens
         (<list>machine.audited).append(
-            (machine.executor.index, request.kind, bytes_of(request.body), group.user, user_name,
-             bytes_of(request.author)))
+            (
+                machine.executor.index,
+                request.kind,
+                bytes_of(request.body),
+                group.user,
+                user_name,
+                bytes_of(request.author),
+            )
+        )
     return code
 
 
@@ -239,7 +317,7 @@ cdef int execute(MachineState *machine, const Group *group, kv_buf *out) except 
             if request.kind == KIND_LEASE_GRANT and code == CODE_OK:
                 LEASE_TTL.observe(granted_ttl(&executor.leases))
         if out != NULL and too_large(out, open_at):
-            out.n = open_at                # respond as to a retry
+            out.n = open_at  # respond as to a retry
             outcome = kv_slice(machine.outcome.p + outcome_at, machine.outcome.n - outcome_at)
             put_results(executor.head, outcome, out, at)
         elif out != NULL:
@@ -254,8 +332,10 @@ cdef int execute_once(MachineState *machine, const Group *group, kv_buf *out) ex
     cdef kv_slice outcome
     if session == NULL and group.flags & FLAG_CLIENT_SESSION:
         # The session may have ended with its user's login. Then the client is told that instead.
-        return (grants_need(&executor.grants, writer.ops, writer.txn, group.user, NEED_USER)
-                or CODE_OUTCOME_UNKNOWN)
+        return (
+            grants_need(&executor.grants, writer.ops, writer.txn, group.user, NEED_USER)
+            or CODE_OUTCOME_UNKNOWN
+        )
     if session == NULL:
         return CODE_OUTCOME_UNKNOWN
     # A gateway's session carries the requests of many users.
@@ -269,11 +349,16 @@ cdef int execute_once(MachineState *machine, const Group *group, kv_buf *out) ex
     if session_outcome(session, group.sequence, &outcome):
         return repeat(machine, group, session, outcome, out)
     execute(machine, group, out)
-    session = session_find(&executor.sessions, group.session)      # it may have closed or moved
+    session = session_find(&executor.sessions, group.session)  # it may have closed or moved
     if session != NULL:
         session_touch(&executor.sessions, session, group.lowest, executor.index)
-        session_keep(&executor.sessions, session, group.sequence,
-                     kv_slice(machine.outcome.p, machine.outcome.n), &writer.hash)
+        session_keep(
+            &executor.sessions,
+            session,
+            group.sequence,
+            kv_slice(machine.outcome.p, machine.outcome.n),
+            &writer.hash,
+        )
     return CODE_OK
 
 
@@ -298,13 +383,19 @@ cdef int refuse_entry(MachineState *machine, const uint8_t *p, size_t n, int cod
     """Refuses a malformed batch, and notifies each sender whose group header is readable."""
     cdef const GroupHeader *group
     cdef size_t at = ENV_HEAD_BYTES
-    fold_event(&machine.executor.writer.hash, EVENT_MALFORMED, machine.executor.index, 0, 0,
-               NULL, 0)
+    fold_event(
+        &machine.executor.writer.hash, EVENT_MALFORMED, machine.executor.index, 0, 0, NULL, 0
+    )
     while machine.responding and n >= at and n - at >= ENV_GROUP_BYTES:
         group = <const GroupHeader *>(p + at)
         if group.member == machine.executor.head.member_id:
-            res_refuse_group(outbox_for(machine, group.incarnation), group.slot, group.incarnation,
-                             group.count, <uint8_t>code)
+            res_refuse_group(
+                outbox_for(machine, group.incarnation),
+                group.slot,
+                group.incarnation,
+                group.count,
+                <uint8_t>code,
+            )
         at += ENV_GROUP_BYTES + <uint64_t>group.size
 
 
@@ -387,8 +478,12 @@ cdef inline void sample_hash(MachineState *machine) noexcept nogil:
 
 cdef int store_compact(MachineState *machine) except -1 nogil:
     cdef Executor *executor = &machine.executor
-    cdef uint64_t[4] row = [executor.writer.compacted, executor.cursor_main, executor.cursor_sub,
-                            executor.freed]
+    cdef uint64_t[4] row = [
+        executor.writer.compacted,
+        executor.cursor_main,
+        executor.cursor_sub,
+        executor.freed,
+    ]
     if executor.cursor_main == executor.pass_limit:
         row[2] |= AT_LIMIT
     executor.compact_dirty = False
@@ -524,10 +619,17 @@ cdef int apply_entries(MachineState *machine, const uint8_t *p, size_t n) except
 cdef class Machine:
     """The state machine over a store. Not thread-safe. It blocks when the store does."""
 
-    def __cinit__(self, Store store not None, unsigned long long member_id,
-                  unsigned long long cluster_id, *, session_limits=SESSION_LIMITS,
-                  unsigned char format=FORMAT, uint64_t work_max=limits.REQUEST_WORK_MAX,
-                  int64_t block_max=limits.BLOCK_ENTRIES_MAX):
+    def __cinit__(
+        self,
+        Store store not None,
+        unsigned long long member_id,
+        unsigned long long cluster_id,
+        *,
+        session_limits=SESSION_LIMITS,
+        unsigned char format=FORMAT,
+        uint64_t work_max=limits.REQUEST_WORK_MAX,
+        int64_t block_max=limits.BLOCK_ENTRIES_MAX,
+    ):
         cdef MachineState *machine = &self.state
         self.store = store
         self.audited = []
@@ -535,10 +637,15 @@ cdef class Machine:
         machine.store = <void *>store
         exec_init(&machine.executor, &store.ops)
         machine.executor.sessions.limits = SessionLimits(
-            session_limits[0], session_limits[1], session_limits[2], session_limits[3],
-            session_limits[4])
-        machine.executor.head = RespHeader(cluster_id=cluster_id, member_id=member_id, revision=0,
-                                           raft_term=0)
+            session_limits[0],
+            session_limits[1],
+            session_limits[2],
+            session_limits[3],
+            session_limits[4],
+        )
+        machine.executor.head = RespHeader(
+            cluster_id=cluster_id, member_id=member_id, revision=0, raft_term=0
+        )
         machine.format = format
         machine.executor.budget.work_max = work_max
         machine.executor.writer.counter.block_max = block_max
@@ -575,8 +682,13 @@ cdef class Machine:
         reason = text.decode("utf-8", "replace") if text else "store failed"
         raise DiskError(f"{doing}: {reason}") from error
 
-    def apply(self, const unsigned char[::1] entries not None, bint respond=True,
-              bytes members=None, dict migrations=None):
+    def apply(
+        self,
+        const unsigned char[::1] entries not None,
+        bint respond=True,
+        bytes members=None,
+        dict migrations=None,
+    ):
         """Applies committed entries in one transaction and returns [(incarnation, results)].
 
         Without `respond` no results are encoded, which suits replaying the log at start-up.
@@ -608,8 +720,9 @@ cdef class Machine:
             self.fail(error, f"applying entry {machine.executor.index}")
         cdef const Outbox *outboxes = machine.outboxes
         return [
-            (outboxes[i].incarnation, (<char *>outboxes[i].buf.p)[:outboxes[i].buf.n])
-            for i in range(machine.outbox_count) if outboxes[i].buf.n
+            (outboxes[i].incarnation, (<char *>outboxes[i].buf.p)[: outboxes[i].buf.n])
+            for i in range(machine.outbox_count)
+            if outboxes[i].buf.n
         ]
 
     # --- freeing and status
@@ -633,8 +746,9 @@ cdef class Machine:
         try:
             with nogil:
                 start(machine)
-                deleted = free_slice(&machine.executor, &self.window, limit, budget
-                                     or 1, &self.paid_bytes)
+                deleted = free_slice(
+                    &machine.executor, &self.window, limit, budget or 1, &self.paid_bytes
+                )
                 store_compact(machine)
                 must(commit(machine))
         except BaseException as error:
@@ -732,15 +846,20 @@ cdef class Machine:
     def alarms(self):
         """(alarm, member) pairs, sorted."""
         cdef const Alarm *alarms = <const Alarm *>self.state.executor.alarms.p
-        return [(alarms[i].alarm, alarms[i].member)
-                for i in range(self.state.executor.alarms.n // sizeof(Alarm))]
+        return [
+            (alarms[i].alarm, alarms[i].member)
+            for i in range(self.state.executor.alarms.n // sizeof(Alarm))
+        ]
 
     @property
     def quarantined(self):
         """The members with a CORRUPT alarm that affects only them."""
         cdef const Alarm *alarms = <const Alarm *>self.state.executor.alarms.p
-        return [alarms[i].member for i in range(self.state.executor.alarms.n // sizeof(Alarm))
-                if alarms[i].alarm == ALARM_CORRUPT and alarms[i].flags & ALARM_AUTOMATIC]
+        return [
+            alarms[i].member
+            for i in range(self.state.executor.alarms.n // sizeof(Alarm))
+            if alarms[i].alarm == ALARM_CORRUPT and alarms[i].flags & ALARM_AUTOMATIC
+        ]
 
     @property
     def repeated_groups(self):

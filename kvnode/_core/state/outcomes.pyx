@@ -14,17 +14,33 @@ from libc.stdint cimport uint8_t, uint32_t
 from kvnode._core.bytes.buf cimport kv_get_varint, kv_rd_init, kv_rd_left
 from kvnode._core.codec.envelope cimport res_close, res_open
 from kvnode._core.codec.kv_messages cimport (
-    OP_DELETE_RANGE, OP_PUT, OP_TXN, batch_finish, batch_refuse, op_close, op_open,
-    put_delete_response, put_header, txn_begin,
+    OP_DELETE_RANGE,
+    OP_PUT,
+    OP_TXN,
+    batch_finish,
+    batch_refuse,
+    op_close,
+    op_open,
+    put_delete_response,
+    put_header,
+    txn_begin,
 )
 from kvnode._core.codec.lease_messages cimport put_lease_response
 from kvnode._core.shared.codes cimport (
-    CODE_APPLIED, CODE_OK, KIND_DELETE_RANGE, KIND_END_SESSIONS, KIND_LEASE_GRANT, KIND_PUT,
-    KIND_PUT_BATCH, KIND_PUBLISH, KIND_TXN, KIND_TXN_BATCH,
+    CODE_APPLIED,
+    CODE_OK,
+    KIND_DELETE_RANGE,
+    KIND_END_SESSIONS,
+    KIND_LEASE_GRANT,
+    KIND_PUT,
+    KIND_PUT_BATCH,
+    KIND_PUBLISH,
+    KIND_TXN,
+    KIND_TXN_BATCH,
 )
 
 cdef enum:
-    TXN_DEPTH_BOUND = 256      # far deeper than kv_messages accepts
+    TXN_DEPTH_BOUND = 256  # far deeper than kv_messages accepts
 
 
 cdef inline bint is_batch(uint64_t kind) noexcept nogil:
@@ -38,7 +54,7 @@ cdef bint skip_txn(kv_rd *reader, int depth, bint *changed) noexcept nogil:
     cdef uint64_t _i, n, kind
     if depth > TXN_DEPTH_BOUND:
         return False
-    kv_get_varint(reader)                # succeeded
+    kv_get_varint(reader)  # succeeded
     n = kv_get_varint(reader)
     for _i in range(n):
         kind = kv_get_varint(reader)
@@ -61,27 +77,27 @@ cdef bint skip_request(kv_rd *reader) noexcept nogil:
     cdef bint changed = False
     cdef uint64_t _i, n
     kind >>= 1
-    kv_get_varint(reader)                # revision
+    kv_get_varint(reader)  # revision
     if code == CODE_OK and partial and kind == KIND_TXN:
-        kv_get_varint(reader)            # succeeded
+        kv_get_varint(reader)  # succeeded
     if reader.bad:
         return False
     if code != CODE_OK or partial:
         return True
     if kind in (KIND_DELETE_RANGE, KIND_END_SESSIONS):
-        kv_get_varint(reader)            # how many were deleted or ended
+        kv_get_varint(reader)  # how many were deleted or ended
     elif kind == KIND_LEASE_GRANT:
-        kv_get_varint(reader)            # id
-        kv_get_varint(reader)            # TTL
+        kv_get_varint(reader)  # id
+        kv_get_varint(reader)  # TTL
     elif kind == KIND_TXN:
         return skip_txn(reader, 0, &changed)
     elif is_batch(kind):
-        kv_get_varint(reader)            # first revision
-        kv_get_varint(reader)            # applied
+        kv_get_varint(reader)  # first revision
+        kv_get_varint(reader)  # applied
         n = kv_get_varint(reader)
         for _i in range(n):
-            kv_get_varint(reader)        # the index of a refused item
-            kv_get_varint(reader)        # its code
+            kv_get_varint(reader)  # the index of a refused item
+            kv_get_varint(reader)  # its code
             if reader.bad:
                 return False
     return not reader.bad
@@ -100,8 +116,9 @@ cdef int64_t outcome_requests(kv_slice outcome) noexcept nogil:
 
 # --- responses ------------------------------------------------------------------------------------
 
-cdef void put_txn(kv_rd *reader, const RespHeader *header, int64_t *seen, int64_t last,
-                  kv_buf *out) noexcept nogil:
+cdef void put_txn(
+    kv_rd *reader, const RespHeader *header, int64_t *seen, int64_t last, kv_buf *out
+) noexcept nogil:
     """Appends a TxnResponse. Operations report *seen, which becomes `last` at the first write."""
     cdef RespHeader inner
     cdef size_t open_at
@@ -125,7 +142,7 @@ cdef void put_txn(kv_rd *reader, const RespHeader *header, int64_t *seen, int64_
             if op == OP_PUT or deleted:
                 seen[0] = last
             inner.revision = seen[0]
-            put_delete_response(out, &inner, deleted, NULL, 0)      # for a put: only the header
+            put_delete_response(out, &inner, deleted, NULL, 0)  # for a put: only the header
         op_close(out, op, open_at)
 
 
@@ -140,8 +157,9 @@ cdef void put_batch(kv_rd *reader, const RespHeader *header, kv_buf *out) noexce
     batch_finish(out, first, header.revision if first else 0, applied)
 
 
-cdef void put_response(kv_rd *reader, uint64_t kind, const RespHeader *header,
-                       kv_buf *out) noexcept nogil:
+cdef void put_response(
+    kv_rd *reader, uint64_t kind, const RespHeader *header, kv_buf *out
+) noexcept nogil:
     cdef int64_t seen, id
     cdef bint changed = False
     cdef kv_rd ahead = reader[0]
@@ -149,7 +167,7 @@ cdef void put_response(kv_rd *reader, uint64_t kind, const RespHeader *header,
         skip_txn(&ahead, 0, &changed)
         seen = header.revision - 1 if changed else header.revision
         put_txn(reader, header, &seen, header.revision, out)
-    elif kind in (KIND_DELETE_RANGE, KIND_END_SESSIONS):    # their responses have the same fields
+    elif kind in (KIND_DELETE_RANGE, KIND_END_SESSIONS):  # their responses have the same fields
         put_delete_response(out, header, <int64_t>kv_get_varint(reader), NULL, 0)
     elif is_batch(kind):
         put_batch(reader, header, out)
@@ -160,8 +178,9 @@ cdef void put_response(kv_rd *reader, uint64_t kind, const RespHeader *header,
             put_lease_response(out, id, <int64_t>kv_get_varint(reader))
 
 
-cdef void put_results(RespHeader header, kv_slice outcome, kv_buf *out,
-                      size_t group_at) noexcept nogil:
+cdef void put_results(
+    RespHeader header, kv_slice outcome, kv_buf *out, size_t group_at
+) noexcept nogil:
     cdef uint64_t code, kind
     cdef bint partial, succeeded
     cdef size_t open_at
@@ -177,7 +196,7 @@ cdef void put_results(RespHeader header, kv_slice outcome, kv_buf *out,
         if code == CODE_OK and partial:
             code = CODE_APPLIED
             succeeded = kind == KIND_TXN and kv_get_varint(&reader) != 0
-            txn_begin(out, &header, succeeded)      # for other kinds: only the header
+            txn_begin(out, &header, succeeded)  # for other kinds: only the header
         elif code == CODE_OK:
             put_response(&reader, kind, &header, out)
         res_close(out, group_at, open_at, <uint8_t>code)

@@ -13,15 +13,15 @@ from kvnode._core.state.sessions cimport Sessions
 from kvnode._core.storage.store cimport kv_store
 
 cdef enum:
-    OUTCOME_BYTES_MAX = 4096      # an outcome with a longer tail is stored as partial
+    OUTCOME_BYTES_MAX = 4096  # an outcome with a longer tail is stored as partial
     ALARMS_MAX = 256
 
     ALARM_NONE = 0
     ALARM_NOSPACE = 1
     ALARM_CORRUPT = 2
-    ALARM_AUTOMATIC = 1           # flag: a node raised it, and clears it again
+    ALARM_AUTOMATIC = 1  # flag: a node raised it, and clears it again
 
-ctypedef struct Alarm:            # as stored, TREE_META "alarms"
+ctypedef struct Alarm:  # as stored, TREE_META "alarms"
     uint64_t member
     int32_t alarm
     uint32_t flags
@@ -32,24 +32,24 @@ ctypedef struct Executor:
     Budget budget
     TxnRun txn
     Sessions sessions
-    Grants grants                 # also holds the state's auth epoch
-    kv_arena arena                # the decoded request
-    kv_buf tail                   # the part of the outcome after the revision
-    bint partial                  # the response cannot be rebuilt from the outcome
-    kv_buf refused                # varints: index and code of each refused item of a batch
-    kv_buf leases                 # the LeaseEvents of the current call of apply
-    kv_buf alarms                 # Alarm, sorted by (alarm, member)
+    Grants grants  # also holds the state's auth epoch
+    kv_arena arena  # the decoded request
+    kv_buf tail  # the part of the outcome after the revision
+    bint partial  # the response cannot be rebuilt from the outcome
+    kv_buf refused  # varints: index and code of each refused item of a batch
+    kv_buf leases  # the LeaseEvents of the current call of apply
+    kv_buf alarms  # Alarm, sorted by (alarm, member)
     bint alarms_dirty
     bint compact_dirty
     bint no_space
     bint corrupt
-    RespHeader head               # has the term of the current entry
-    uint64_t index                # of the current entry
-    uint64_t clock_ms             # the leader's, from the current group
-    uint64_t cursor_main          # freeing: the next record to examine
+    RespHeader head  # has the term of the current entry
+    uint64_t index  # of the current entry
+    uint64_t clock_ms  # the leader's, from the current group
+    uint64_t cursor_main  # freeing: the next record to examine
     uint32_t cursor_sub
-    uint64_t freed                # freeing: reads below this revision may miss records
-    uint64_t pass_limit           # freeing: the revision at which the current pass ends
+    uint64_t freed  # freeing: reads below this revision may miss records
+    uint64_t pass_limit  # freeing: the revision at which the current pass ends
 
 cdef void exec_init(Executor *executor, const kv_store *ops) noexcept nogil
 cdef void exec_free(Executor *executor) noexcept nogil
@@ -60,5 +60,11 @@ cdef void alarms_changed(Executor *executor) noexcept nogil
 
 # Executes one request, appends its outcome to `outcome`, and returns CODE_*. For CODE_OK it appends
 # the response to `out`, unless that is NULL. An `internal` request needs no permission.
-cdef int exec_request(Executor *executor, const Request *request, uint32_t user, bint internal,
-                      kv_buf *out, kv_buf *outcome) except -1 nogil
+cdef int exec_request(
+    Executor *executor,
+    const Request *request,
+    uint32_t user,
+    bint internal,
+    kv_buf *out,
+    kv_buf *outcome,
+) except -1 nogil

@@ -35,27 +35,70 @@ from libc.stdint cimport int64_t, uint8_t
 from libc.string cimport memcpy, memset, strlen
 
 from kvnode._core.auth.grants cimport (
-    grants_free, grants_init, grants_on, grants_request, grants_set_epoch,
+    grants_free,
+    grants_init,
+    grants_on,
+    grants_request,
+    grants_set_epoch,
 )
 from kvnode._core.auth.users cimport EPOCH_FIRST, auth_execute, user_exists, user_number
 from kvnode._core.bytes.buf cimport (
-    kv_arena_free, kv_arena_reset, kv_buf_free, kv_buf_trim, kv_put_bytes, kv_put_varint, kv_rd,
-    kv_rd_init, kv_slice,
+    kv_arena_free,
+    kv_arena_reset,
+    kv_buf_free,
+    kv_buf_trim,
+    kv_put_bytes,
+    kv_put_varint,
+    kv_rd,
+    kv_rd_init,
+    kv_slice,
 )
 from kvnode._core.bytes.protobuf_fields cimport (
-    Fields, decode_status, fields_of, next_field, read_bool, read_bytes, read_enum, read_int,
+    Fields,
+    decode_status,
+    fields_of,
+    next_field,
+    read_bool,
+    read_bytes,
+    read_enum,
+    read_int,
 )
 from kvnode._core.codec.request_checks cimport (
-    Shape, check_delete_range, check_publication, check_put, check_range, check_txn,
+    Shape,
+    check_delete_range,
+    check_publication,
+    check_put,
+    check_range,
+    check_txn,
     inspect_request,
 )
 from kvnode._core.codec.kv_messages cimport (
-    AlarmReq, BatchIter, CompactReq, DeleteReq, PutReq, RangeReq, SessionReq, TxnReq, alarm_add,
-    batch_iter, decode_alarm, decode_compact, decode_delete_range, decode_put, decode_range,
-    decode_session, decode_txn, insert_header, next_in_batch, put_header,
+    AlarmReq,
+    BatchIter,
+    CompactReq,
+    DeleteReq,
+    PutReq,
+    RangeReq,
+    SessionReq,
+    TxnReq,
+    alarm_add,
+    batch_iter,
+    decode_alarm,
+    decode_compact,
+    decode_delete_range,
+    decode_put,
+    decode_range,
+    decode_session,
+    decode_txn,
+    insert_header,
+    next_in_batch,
+    put_header,
 )
 from kvnode._core.codec.lease_messages cimport (
-    LeaseReq, check_lease_request, decode_lease, decode_lease_grant,
+    LeaseReq,
+    check_lease_request,
+    decode_lease,
+    decode_lease_grant,
 )
 from kvnode._core.codec.publication cimport Publication, decode_publication
 from kvnode._core.lease.leases cimport lease_checkpoint, lease_grant, lease_revoke
@@ -65,14 +108,30 @@ from kvnode._core.mvcc.records cimport SCRATCH_KEEP, check_memory, must
 from kvnode._core.mvcc.stamps cimport replace_new_author
 from kvnode._core.mvcc.txn_executor cimport txn_has_put, txn_run
 from kvnode._core.mvcc.writer cimport (
-    EVENT_ALARM_CLEAR, EVENT_ALARM_SET, EVENT_AUTH, EVENT_BACKUP, EVENT_COMPACT, EVENT_DOWNGRADE,
-    Signature, fold_event, read_range, write_delete, write_put, writer_end, writer_free,
-    writer_init, writer_seen,
+    EVENT_ALARM_CLEAR,
+    EVENT_ALARM_SET,
+    EVENT_AUTH,
+    EVENT_BACKUP,
+    EVENT_COMPACT,
+    EVENT_DOWNGRADE,
+    Signature,
+    fold_event,
+    read_range,
+    write_delete,
+    write_put,
+    writer_end,
+    writer_free,
+    writer_init,
+    writer_seen,
 )
 from kvnode._core.shared.codes cimport *
 from kvnode._core.state.outcomes cimport put_response
 from kvnode._core.state.sessions cimport (
-    session_close, session_open, sessions_end, sessions_free, splice,
+    session_close,
+    session_open,
+    sessions_end,
+    sessions_free,
+    splice,
 )
 from kvnode._core.storage.store cimport TREE_META
 
@@ -136,10 +195,13 @@ cdef inline int alarm_code(const Executor *executor, bint writes) noexcept nogil
 cdef int do_put(Executor *executor, kv_slice body, kv_buf *out) except -1 nogil:
     cdef PutReq request
     cdef uint64_t stored = 0
-    cdef int code = (decode_put(body.p, body.n, &request) or check_put(&request)
-                     or alarm_code(executor, writes=True)
-                     or admit_put(&executor.writer, &executor.budget, &request, &stored)
-                     or charge_space(&executor.budget, stored))
+    cdef int code = (
+        decode_put(body.p, body.n, &request)
+        or check_put(&request)
+        or alarm_code(executor, writes=True)
+        or admit_put(&executor.writer, &executor.budget, &request, &stored)
+        or charge_space(&executor.budget, stored)
+    )
     if code == CODE_OK:
         write_put(&executor.writer, &request, &executor.head, out)
         executor.partial = request.prev_kv
@@ -149,8 +211,11 @@ cdef int do_put(Executor *executor, kv_slice body, kv_buf *out) except -1 nogil:
 cdef int do_delete(Executor *executor, kv_slice body, kv_buf *out) except -1 nogil:
     cdef int64_t deleted
     cdef DeleteReq request
-    cdef int code = (decode_delete_range(body.p, body.n, &request) or check_delete_range(&request)
-                     or alarm_code(executor, writes=False))
+    cdef int code = (
+        decode_delete_range(body.p, body.n, &request)
+        or check_delete_range(&request)
+        or alarm_code(executor, writes=False)
+    )
     if code == CODE_OK:
         deleted = write_delete(&executor.writer, &request, &executor.head, out)
         kv_put_varint(&executor.tail, deleted)
@@ -161,8 +226,11 @@ cdef int do_delete(Executor *executor, kv_slice body, kv_buf *out) except -1 nog
 cdef int do_range(Executor *executor, kv_slice body, kv_buf *out) except -1 nogil:
     """A Range in the log reads the state at its own position in the log."""
     cdef RangeReq request
-    cdef int code = (decode_range(body.p, body.n, &request) or check_range(&request)
-                     or alarm_code(executor, writes=False))
+    cdef int code = (
+        decode_range(body.p, body.n, &request)
+        or check_range(&request)
+        or alarm_code(executor, writes=False)
+    )
     if code != CODE_OK:
         return code
     if request.time_ms:
@@ -178,8 +246,9 @@ cdef int do_range(Executor *executor, kv_slice body, kv_buf *out) except -1 nogi
 
 cdef int do_txn(Executor *executor, kv_slice body, kv_buf *out) except -1 nogil:
     cdef TxnReq request
-    cdef int code = (decode_txn(body.p, body.n, &request, &executor.arena)
-                     or check_txn(&request, TXN_OPS_UNBOUNDED, &executor.arena))
+    cdef int code = decode_txn(body.p, body.n, &request, &executor.arena) or check_txn(
+        &request, TXN_OPS_UNBOUNDED, &executor.arena
+    )
     check_memory(executor.arena.err)
     code = code or alarm_code(executor, writes=executor.no_space and txn_has_put(&request))
     code = code or txn_run(&executor.txn, &request, out, &executor.tail)
@@ -207,8 +276,9 @@ cdef int do_compact(Executor *executor, kv_slice body) except -1 nogil:
 
 # --- batches --------------------------------------------------------------------------------------
 
-cdef void put_batch_outcome(Executor *executor, int64_t before, uint64_t applied,
-                            uint64_t refused) noexcept nogil:
+cdef void put_batch_outcome(
+    Executor *executor, int64_t before, uint64_t applied, uint64_t refused
+) noexcept nogil:
     cdef int64_t first_revision = before + 1 if writer_seen(&executor.writer) > before else 0
     kv_put_varint(&executor.tail, first_revision)
     kv_put_varint(&executor.tail, applied)
@@ -217,23 +287,32 @@ cdef void put_batch_outcome(Executor *executor, int64_t before, uint64_t applied
 
 cdef int do_publish(Executor *executor, kv_slice body) except -1 nogil:
     cdef Publication publication
-    cdef int code = (decode_publication(body, &publication)
-                     or check_publication(&publication, &executor.arena))
+    cdef int code = decode_publication(body, &publication) or check_publication(
+        &publication, &executor.arena
+    )
     check_memory(executor.arena.err)
     if executor.no_space:
-        publication.message.n = 0         # deletes still work, but their message is not stored
-    code = (code or alarm_code(executor, writes=publication.puts.count != 0)
-            or publish(&executor.writer, &executor.budget, &publication))
+        publication.message.n = 0  # deletes still work, but their message is not stored
+    code = (
+        code
+        or alarm_code(executor, writes=publication.puts.count != 0)
+        or publish(&executor.writer, &executor.budget, &publication)
+    )
     if code == CODE_OK:
-        put_batch_outcome(executor, executor.writer.revision,
-                          publication.puts.count + publication.deletes.count, refused=0)
+        put_batch_outcome(
+            executor,
+            executor.writer.revision,
+            publication.puts.count + publication.deletes.count,
+            refused=0,
+        )
     return code
 
 
 cdef int do_item(Executor *executor, int kind, kv_slice item) except -1 nogil:
     """Executes one item of a batch. Only its code is reported."""
-    cdef int code = (do_put(executor, item, NULL) if kind == KIND_PUT_BATCH
-                     else do_txn(executor, item, NULL))
+    cdef int code = (
+        do_put(executor, item, NULL) if kind == KIND_PUT_BATCH else do_txn(executor, item, NULL)
+    )
     writer_end(&executor.writer)
     reset_request(executor)
     return code
@@ -248,7 +327,8 @@ cdef int do_batch(Executor *executor, int kind, kv_slice body) except -1 nogil:
     cdef BatchIter it
     cdef Shape shape = Shape(0, 0, 0, 0)
     cdef int code = inspect_request(
-        kind, body.p, body.n, TXN_OPS_UNBOUNDED, body.n, &executor.arena, &shape)
+        kind, body.p, body.n, TXN_OPS_UNBOUNDED, body.n, &executor.arena, &shape
+    )
     executor.budget.writeless = kind == KIND_TXN_BATCH and shape.writes == 0
     check_memory(executor.arena.err)
     code = code or alarm_code(executor, writes=kind != KIND_TXN_BATCH)
@@ -283,43 +363,50 @@ cdef void alarms_changed(Executor *executor) noexcept nogil:
             executor.corrupt = True
 
 
-cdef void report_alarm(Executor *executor, uint64_t member, int32_t alarm,
-                       kv_buf *out) noexcept nogil:
+cdef void report_alarm(
+    Executor *executor, uint64_t member, int32_t alarm, kv_buf *out
+) noexcept nogil:
     executor.partial = True
     if out != NULL:
         alarm_add(out, member, alarm)
 
 
-cdef int change_alarm(Executor *executor, const AlarmReq *request, uint32_t flags,
-                      kv_buf *out) except -1 nogil:
+cdef int change_alarm(
+    Executor *executor, const AlarmReq *request, uint32_t flags, kv_buf *out
+) except -1 nogil:
     cdef Alarm *alarms = <Alarm *>executor.alarms.p
     cdef Alarm new = Alarm(request.member_id, request.alarm, flags)
     cdef size_t i = 0, n = executor.alarms.n // sizeof(Alarm)
     while i < n and (
-            alarms[i].alarm < request.alarm
-            or (alarms[i].alarm == request.alarm and alarms[i].member < request.member_id)):
+        alarms[i].alarm < request.alarm
+        or (alarms[i].alarm == request.alarm and alarms[i].member < request.member_id)
+    ):
         i += 1
-    cdef bint active = (i < n and alarms[i].alarm == request.alarm
-                        and alarms[i].member == request.member_id)
+    cdef bint active = (
+        i < n and alarms[i].alarm == request.alarm and alarms[i].member == request.member_id
+    )
     if request.action == ACTION_DEACTIVATE:
         # A client may have raised NOSPACE since the quota decided to clear its own.
         if not active or (request.alarm == ALARM_NOSPACE and flags and not alarms[i].flags):
             return CODE_OK
         splice(&executor.alarms, i * sizeof(Alarm), sizeof(Alarm), 0)
-        fold_event(&executor.writer.hash, EVENT_ALARM_CLEAR, request.member_id, request.alarm, 0,
-                   NULL, 0)
+        fold_event(
+            &executor.writer.hash, EVENT_ALARM_CLEAR, request.member_id, request.alarm, 0, NULL, 0
+        )
     elif request.alarm == ALARM_NONE:
         return CODE_OK
     elif not active:
         if n >= ALARMS_MAX:
             return CODE_TOO_MANY_REQUESTS
         memcpy(splice(&executor.alarms, i * sizeof(Alarm), 0, sizeof(Alarm)), &new, sizeof(Alarm))
-        fold_event(&executor.writer.hash, EVENT_ALARM_SET, request.member_id, request.alarm, flags,
-                   NULL, 0)
-    elif alarms[i].flags and not flags:       # a client takes over a member's automatic alarm
+        fold_event(
+            &executor.writer.hash, EVENT_ALARM_SET, request.member_id, request.alarm, flags, NULL, 0
+        )
+    elif alarms[i].flags and not flags:  # a client takes over a member's automatic alarm
         alarms[i].flags = 0
-        fold_event(&executor.writer.hash, EVENT_ALARM_SET, request.member_id, request.alarm, 0,
-                   NULL, 0)
+        fold_event(
+            &executor.writer.hash, EVENT_ALARM_SET, request.member_id, request.alarm, 0, NULL, 0
+        )
     executor.alarms_dirty = True
     alarms_changed(executor)
     report_alarm(executor, request.member_id, request.alarm, out)
@@ -352,8 +439,14 @@ cdef int do_session(Executor *executor, int kind, uint32_t user, kv_slice body) 
     cdef SessionReq request
     cdef int code = decode_session(body.p, body.n, &request)
     if kind == KIND_SESSION_OPEN:
-        return code or session_open(&executor.sessions, request.session, user, request.gateway,
-                                    executor.index, &executor.writer.hash)
+        return code or session_open(
+            &executor.sessions,
+            request.session,
+            user,
+            request.gateway,
+            executor.index,
+            &executor.writer.hash,
+        )
     return code or session_close(&executor.sessions, request.session, user, &executor.writer.hash)
 
 
@@ -379,15 +472,20 @@ cdef int do_end_sessions(Executor *executor, kv_slice body) except -1 nogil:
     cdef uint32_t user = user_number(executor.writer.ops, executor.writer.txn, name)
     if user == USER_NOBODY and not everyone:
         return CODE_USER_NOT_FOUND
-    kv_put_varint(&executor.tail, sessions_end(&executor.sessions, is_chosen,
-                                               NULL if everyone else &user, &executor.writer.hash))
+    kv_put_varint(
+        &executor.tail,
+        sessions_end(
+            &executor.sessions, is_chosen, NULL if everyone else &user, &executor.writer.hash
+        ),
+    )
     return CODE_OK
 
 
 cdef int do_lease_grant(Executor *executor, kv_slice body) except -1 nogil:
     cdef LeaseReq request
-    cdef int code = (decode_lease_grant(body.p, body.n, &request)
-                     or alarm_code(executor, writes=True))
+    cdef int code = decode_lease_grant(body.p, body.n, &request) or alarm_code(
+        executor, writes=True
+    )
     if code != CODE_OK:
         return code
     request.ttl = max(request.ttl, 1)
@@ -412,8 +510,11 @@ cdef int do_auth(Executor *executor, int kind, kv_slice body) except -1 nogil:
     """Alarms do not block these requests, because an administrator may need them then."""
     cdef uint64_t epoch = executor.grants.epoch
     cdef int code = CODE_OK
-    must(auth_execute(executor.writer.ops, executor.writer.txn, kind, body, executor.index, &epoch,
-                      &code))
+    must(
+        auth_execute(
+            executor.writer.ops, executor.writer.txn, kind, body, executor.index, &epoch, &code
+        )
+    )
     if code == CODE_OK:
         grants_set_epoch(&executor.grants, epoch)
         fold_event(&executor.writer.hash, EVENT_AUTH, kind, epoch, 0, body.p, body.n)
@@ -464,8 +565,9 @@ cdef int do_record_backup(Executor *executor, kv_slice body) except -1 nogil:
 
 # --- one request ----------------------------------------------------------------------------------
 
-cdef int dispatch(Executor *executor, int kind, kv_slice body, uint32_t user,
-                  kv_buf *out) except -1 nogil:
+cdef int dispatch(
+    Executor *executor, int kind, kv_slice body, uint32_t user, kv_buf *out
+) except -1 nogil:
     cdef int code = CODE_UNKNOWN_KIND
     cdef kv_rd tail
     if kind == KIND_PUT:
@@ -518,32 +620,51 @@ cdef inline void reset_request(Executor *executor) noexcept nogil:
     kv_buf_trim(&executor.writer.value, SCRATCH_KEEP)
 
 
-cdef int exec_request(Executor *executor, const Request *request, uint32_t user, bint internal,
-                      kv_buf *out, kv_buf *outcome) except -1 nogil:
+cdef int exec_request(
+    Executor *executor,
+    const Request *request,
+    uint32_t user,
+    bint internal,
+    kv_buf *out,
+    kv_buf *outcome,
+) except -1 nogil:
     cdef size_t at = out.n if out != NULL else 0
     cdef int code = CODE_OK
     reset_work(&executor.budget)
     executor.writer.signature = Signature(
-        executor.clock_ms, user if grants_on(&executor.grants) else 0, request.author,
-        kv_slice(NULL, 0))
+        executor.clock_ms,
+        user if grants_on(&executor.grants) else 0,
+        request.author,
+        kv_slice(NULL, 0),
+    )
     if executor.no_space:
-        must(replace_new_author(executor.writer.ops, executor.writer.txn,
-                                &executor.writer.signature.author))
+        must(
+            replace_new_author(
+                executor.writer.ops, executor.writer.txn, &executor.writer.signature.author
+            )
+        )
     if grants_on(&executor.grants) and not internal:
-        code = grants_request(&executor.grants, executor.writer.ops, executor.writer.txn, user,
-                              request.kind, request.body)
+        code = grants_request(
+            &executor.grants,
+            executor.writer.ops,
+            executor.writer.txn,
+            user,
+            request.kind,
+            request.body,
+        )
     code = code or dispatch(executor, request.kind, request.body, user, out)
     writer_end(&executor.writer)
     check_memory(executor.tail.err)
-    cdef bint partial = code == CODE_OK and (executor.partial
-                                             or executor.tail.n > OUTCOME_BYTES_MAX)
+    cdef bint partial = code == CODE_OK and (
+        executor.partial or executor.tail.n > OUTCOME_BYTES_MAX
+    )
     kv_put_varint(outcome, code)
     kv_put_varint(outcome, (<uint64_t>request.kind << 1) | partial)
     kv_put_varint(outcome, executor.writer.revision)
     if code == CODE_OK and not partial:
         kv_put_bytes(outcome, executor.tail.p, executor.tail.n)
     elif partial and request.kind == KIND_TXN:
-        kv_put_bytes(outcome, executor.tail.p, 1)      # only `succeeded`
+        kv_put_bytes(outcome, executor.tail.p, 1)  # only `succeeded`
     if code != CODE_OK and out != NULL:
         out.n = at
     check_memory(outcome.err or (out != NULL and out.err != 0))

@@ -6,8 +6,8 @@ from kvnode._core.bytes.buf cimport kv_buf, kv_slice
 from kvnode._core.storage.store cimport kv_store
 
 cdef enum:
-    SESSION_WINDOW = 4096         # as in limits.py
-    SESSION_CLIENT = 1            # flag: the session belongs to a client, not to a gateway
+    SESSION_WINDOW = 4096  # as in limits.py
+    SESSION_CLIENT = 1  # flag: the session belongs to a client, not to a gateway
 
 ctypedef struct Session:
     uint64_t id
@@ -16,19 +16,19 @@ ctypedef struct Session:
     bint dirty
     uint64_t lowest
     uint64_t highest
-    uint64_t last_index           # log index of the last use
-    kv_buf outcomes               # encoded as in the stored record
-    size_t start                  # outcomes before this offset have been dropped
-    size_t hint                   # the offset at which the last search ended
-    uint32_t count                # outcomes from `start` on
+    uint64_t last_index  # log index of the last use
+    kv_buf outcomes  # encoded as in the stored record
+    size_t start  # outcomes before this offset have been dropped
+    size_t hint  # the offset at which the last search ended
+    uint32_t count  # outcomes from `start` on
 
 # What the sessions of one owner hold. An owner is a user, or all gateways together.
 ctypedef struct Usage:
     uint64_t owner
     int64_t sessions
-    int64_t size                  # bytes of outcomes
+    int64_t size  # bytes of outcomes
 
-ctypedef struct SessionLimits:    # as in limits.py
+ctypedef struct SessionLimits:  # as in limits.py
     int64_t sessions_per_user
     int64_t sessions
     int64_t bytes_per_session
@@ -37,11 +37,11 @@ ctypedef struct SessionLimits:    # as in limits.py
 
 # All zeros except the limits is a valid empty table.
 ctypedef struct Sessions:
-    kv_buf table                  # Sessions, sorted by id
-    kv_buf owners                 # a Usage for each owner of a session, sorted by owner
-    Usage clients                 # the sum over all users
-    kv_buf dirty                  # u64 ids of the sessions changed or removed since the last flush
-    kv_buf record                 # scratch space for sessions_flush
+    kv_buf table  # Sessions, sorted by id
+    kv_buf owners  # a Usage for each owner of a session, sorted by owner
+    Usage clients  # the sum over all users
+    kv_buf dirty  # u64 ids of the sessions changed or removed since the last flush
+    kv_buf record  # scratch space for sessions_flush
     SessionLimits limits
 
 ctypedef bint (*UserFilter)(void *context, uint32_t user) except -1 nogil
@@ -60,22 +60,27 @@ cdef int sessions_flush(Sessions *all, const kv_store *ops, void *txn) except -1
 # Returns NULL for an unknown id. The pointer is valid until any session is opened or ends.
 cdef Session *session_find(const Sessions *all, uint64_t id) noexcept nogil
 # These execute KIND_SESSION_OPEN and KIND_SESSION_CLOSE, and return CODE_*.
-cdef int session_open(Sessions *all, uint64_t id, uint32_t user, bint gateway, uint64_t index,
-                      uint64_t *state_hash) except -1 nogil
-cdef int session_close(Sessions *all, uint64_t id, uint32_t user,
-                       uint64_t *state_hash) except -1 nogil
+cdef int session_open(
+    Sessions *all, uint64_t id, uint32_t user, bint gateway, uint64_t index, uint64_t *state_hash
+) except -1 nogil
+cdef int session_close(
+    Sessions *all, uint64_t id, uint32_t user, uint64_t *state_hash
+) except -1 nogil
 # Ends the client sessions of the users that `selects` accepts, and returns their number.
-cdef int64_t sessions_end(Sessions *all, UserFilter selects, void *context,
-                          uint64_t *state_hash) except -1 nogil
+cdef int64_t sessions_end(
+    Sessions *all, UserFilter selects, void *context, uint64_t *state_hash
+) except -1 nogil
 
 # Returns CODE_OK inside the window, CODE_OUTCOME_UNKNOWN below it, CODE_WINDOW_EXCEEDED above it.
 cdef int session_admits(const Session *session, uint64_t sequence, uint64_t lowest) noexcept nogil
 # Looks up the outcome of `sequence`. It is valid until the next session_keep or flush.
 cdef bint session_outcome(Session *session, uint64_t sequence, kv_slice *outcome) noexcept nogil
 # Records a use of the session and drops the outcomes below `lowest`.
-cdef int session_touch(Sessions *all, Session *session, uint64_t lowest,
-                       uint64_t index) except -1 nogil
+cdef int session_touch(
+    Sessions *all, Session *session, uint64_t lowest, uint64_t index
+) except -1 nogil
 # Stores a copy of the outcome, and evicts what exceeds the limits, which may end any session. Call
 # session_touch first.
-cdef int session_keep(Sessions *all, Session *session, uint64_t sequence, kv_slice outcome,
-                      uint64_t *state_hash) except -1 nogil
+cdef int session_keep(
+    Sessions *all, Session *session, uint64_t sequence, kv_slice outcome, uint64_t *state_hash
+) except -1 nogil

@@ -38,27 +38,60 @@ from libc.stdint cimport UINT64_MAX
 from libc.string cimport memcpy, memmove, memset
 
 from kvnode._core.bytes.buf cimport (
-    kv_buf_clear, kv_buf_free, kv_buf_need, kv_buf_trim, kv_get_bytes, kv_get_u8, kv_get_u16,
-    kv_get_u32, kv_get_u64, kv_load_be64, kv_load_u32, kv_load_u64, kv_put_bytes, kv_put_u8,
-    kv_put_u16, kv_put_u32, kv_put_u64, kv_rd, kv_rd_init, kv_rd_left, kv_store_u32, kv_store_u64,
+    kv_buf_clear,
+    kv_buf_free,
+    kv_buf_need,
+    kv_buf_trim,
+    kv_get_bytes,
+    kv_get_u8,
+    kv_get_u16,
+    kv_get_u32,
+    kv_get_u64,
+    kv_load_be64,
+    kv_load_u32,
+    kv_load_u64,
+    kv_put_bytes,
+    kv_put_u8,
+    kv_put_u16,
+    kv_put_u32,
+    kv_put_u64,
+    kv_rd,
+    kv_rd_init,
+    kv_rd_left,
+    kv_store_u32,
+    kv_store_u64,
 )
 from kvnode._core.mvcc.records cimport (
-    REC_CORRUPT, SCRATCH_KEEP, check_memory, exists, id_key, must, raise_for,
+    REC_CORRUPT,
+    SCRATCH_KEEP,
+    check_memory,
+    exists,
+    id_key,
+    must,
+    raise_for,
 )
 from kvnode._core.mvcc.writer cimport (
-    EVENT_CLOSE, EVENT_EVICT, EVENT_OPEN, EVENT_OUTCOME, fold_event,
+    EVENT_CLOSE,
+    EVENT_EVICT,
+    EVENT_OPEN,
+    EVENT_OUTCOME,
+    fold_event,
 )
 from kvnode._core.shared.codes cimport (
-    CODE_MALFORMED, CODE_OK, CODE_OUTCOME_UNKNOWN, CODE_PERMISSION_DENIED, CODE_WINDOW_EXCEEDED,
+    CODE_MALFORMED,
+    CODE_OK,
+    CODE_OUTCOME_UNKNOWN,
+    CODE_PERMISSION_DENIED,
+    CODE_WINDOW_EXCEEDED,
 )
 from kvnode._core.state.outcomes cimport outcome_requests
 from kvnode._core.storage.store cimport TREE_SESSIONS, Scan, scan_close, scan_next, scan_open
 
 cdef enum:
     RECORD_VERSION = 1
-    ITEM_HEAD_BYTES = 12          # an outcome's sequence and length
+    ITEM_HEAD_BYTES = 12  # an outcome's sequence and length
 
-cdef uint64_t GATEWAYS = <uint64_t>1 << 32      # an owner, above all users
+cdef uint64_t GATEWAYS = <uint64_t>1 << 32  # an owner, above all users
 
 
 cdef uint8_t *splice(kv_buf *buf, size_t at, size_t old, size_t new) except NULL nogil:
@@ -181,8 +214,11 @@ cdef Session *least_recent(const Sessions *all, uint64_t owner, bint with_outcom
     cdef size_t i
     for i in range(sessions_count(all)):
         session = nth(all, i)
-        if (owner_of(session.user, session.flags) == owner and (session.count or not with_outcomes)
-                and (oldest == NULL or session.last_index < oldest.last_index)):
+        if (
+            owner_of(session.user, session.flags) == owner
+            and (session.count or not with_outcomes)
+            and (oldest == NULL or session.last_index < oldest.last_index)
+        ):
             oldest = session
     return oldest
 
@@ -196,10 +232,11 @@ cdef int make_room(Sessions *all, uint64_t owner, uint64_t *state_hash) except -
     remove(all, least_recent(all, owner, with_outcomes=False), EVENT_EVICT, state_hash)
 
 
-cdef int evict_outcomes(Sessions *all, Session *session, uint64_t last,
-                        uint64_t *state_hash) except -1 nogil:
+cdef int evict_outcomes(
+    Sessions *all, Session *session, uint64_t last, uint64_t *state_hash
+) except -1 nogil:
     """Drops the outcomes up to the sequence `last`."""
-    if last == UINT64_MAX:                  # `lowest` can't rise above it
+    if last == UINT64_MAX:  # `lowest` can't rise above it
         return remove(all, session, EVENT_EVICT, state_hash)
     raise_lowest(all, session, last + 1)
     fold_event(state_hash, EVENT_EVICT, session.id, session.lowest, 0, NULL, 0)
@@ -221,15 +258,17 @@ cdef int enforce_limits(Sessions *all, Session *session, uint64_t *state_hash) e
 
 # --- open and close -------------------------------------------------------------------------------
 
-cdef int session_open(Sessions *all, uint64_t id, uint32_t user, bint gateway, uint64_t index,
-                      uint64_t *state_hash) except -1 nogil:
+cdef int session_open(
+    Sessions *all, uint64_t id, uint32_t user, bint gateway, uint64_t index, uint64_t *state_hash
+) except -1 nogil:
     cdef uint8_t flags = 0 if gateway else SESSION_CLIENT
     cdef Session *session = session_find(all, id)
     if id == 0:
         return CODE_MALFORMED
     if session != NULL:
-        return (CODE_OK if session.user == user and session.flags == flags
-                else CODE_PERMISSION_DENIED)
+        return (
+            CODE_OK if session.user == user and session.flags == flags else CODE_PERMISSION_DENIED
+        )
     make_room(all, owner_of(user, flags), state_hash)
     session = <Session *>add_row(&all.table, sizeof(Session), id)
     session.user = user
@@ -240,8 +279,9 @@ cdef int session_open(Sessions *all, uint64_t id, uint32_t user, bint gateway, u
     return CODE_OK
 
 
-cdef int session_close(Sessions *all, uint64_t id, uint32_t user,
-                       uint64_t *state_hash) except -1 nogil:
+cdef int session_close(
+    Sessions *all, uint64_t id, uint32_t user, uint64_t *state_hash
+) except -1 nogil:
     cdef Session *session = session_find(all, id)
     if session != NULL:
         if session.user != user:
@@ -250,8 +290,9 @@ cdef int session_close(Sessions *all, uint64_t id, uint32_t user,
     return CODE_OK
 
 
-cdef int64_t sessions_end(Sessions *all, UserFilter selects, void *context,
-                          uint64_t *state_hash) except -1 nogil:
+cdef int64_t sessions_end(
+    Sessions *all, UserFilter selects, void *context, uint64_t *state_hash
+) except -1 nogil:
     cdef size_t i, kept = 0, before = sessions_count(all)
     cdef Session *session
     for i in range(before):
@@ -287,8 +328,10 @@ cdef bint find_item(Session *session, uint64_t sequence, size_t *at) noexcept no
         at[0] = session.outcomes.n
         return False
     at[0] = session.start
-    if (session.start < session.hint < session.outcomes.n
-            and kv_load_u64(session.outcomes.p + session.hint) <= sequence):
+    if (
+        session.start < session.hint < session.outcomes.n
+        and kv_load_u64(session.outcomes.p + session.hint) <= sequence
+    ):
         at[0] = session.hint
     while at[0] < session.outcomes.n and kv_load_u64(session.outcomes.p + at[0]) < sequence:
         at[0] += item_size(session, at[0])
@@ -300,8 +343,9 @@ cdef bint session_outcome(Session *session, uint64_t sequence, kv_slice *outcome
     cdef size_t at
     if not find_item(session, sequence, &at):
         return False
-    outcome[0] = kv_slice(session.outcomes.p + at + ITEM_HEAD_BYTES,
-                          item_size(session, at) - ITEM_HEAD_BYTES)
+    outcome[0] = kv_slice(
+        session.outcomes.p + at + ITEM_HEAD_BYTES, item_size(session, at) - ITEM_HEAD_BYTES
+    )
     return True
 
 
@@ -316,15 +360,16 @@ cdef int raise_lowest(Sessions *all, Session *session, uint64_t lowest) except -
     mark_dirty(all, session)
 
 
-cdef int session_touch(Sessions *all, Session *session, uint64_t lowest,
-                       uint64_t index) except -1 nogil:
+cdef int session_touch(
+    Sessions *all, Session *session, uint64_t lowest, uint64_t index
+) except -1 nogil:
     session.last_index = index
     raise_lowest(all, session, lowest)
 
 
 cdef int insert_item(Session *session, uint64_t sequence, kv_slice outcome) except -1 nogil:
     cdef size_t at, old = 0
-    if find_item(session, sequence, &at):         # only when a test has switched the window off
+    if find_item(session, sequence, &at):  # only when a test has switched the window off
         old = item_size(session, at)
     else:
         session.count += 1
@@ -336,13 +381,15 @@ cdef int insert_item(Session *session, uint64_t sequence, kv_slice outcome) exce
     session.highest = max(session.highest, sequence)
 
 
-cdef int session_keep(Sessions *all, Session *session, uint64_t sequence, kv_slice outcome,
-                      uint64_t *state_hash) except -1 nogil:
+cdef int session_keep(
+    Sessions *all, Session *session, uint64_t sequence, kv_slice outcome, uint64_t *state_hash
+) except -1 nogil:
     cdef int64_t before = held(session)
     insert_item(session, sequence, outcome)
     account(all, session, sessions=0, size=held(session) - before)
-    fold_event(state_hash, EVENT_OUTCOME, session.id, sequence, session.lowest, outcome.p,
-               outcome.n)
+    fold_event(
+        state_hash, EVENT_OUTCOME, session.id, sequence, session.lowest, outcome.p, outcome.n
+    )
     enforce_limits(all, session, state_hash)
 
 
@@ -362,7 +409,7 @@ cdef int encode(kv_buf *buf, Session *session) except -1 nogil:
     kv_put_u32(buf, session.count)
     kv_put_bytes(buf, session.outcomes.p + session.start, size)
     check_memory(buf.err)
-    if session.start > size:          # copy the window only once most of the buffer is unused
+    if session.start > size:  # copy the window only once most of the buffer is unused
         session.start = session.hint = 0
         kv_buf_trim(&session.outcomes, 4 * size + 4096)
         kv_put_bytes(&session.outcomes, buf.p + buf.n - size, size)
@@ -410,8 +457,11 @@ cdef bint decode(Session *session, kv_slice record) except -1 nogil:
         sequence = kv_get_u64(&reader)
         outcome.n = kv_get_u32(&reader)
         outcome.p = kv_get_bytes(&reader, outcome.n)
-        if (reader.bad or session_admits(session, sequence, lowest=0) != CODE_OK
-                or outcome_requests(outcome) < 0):
+        if (
+            reader.bad
+            or session_admits(session, sequence, lowest=0) != CODE_OK
+            or outcome_requests(outcome) < 0
+        ):
             return False
         insert_item(session, sequence, outcome)
     session.highest = max(session.highest, highest)  # set last, so that insert_item need not search

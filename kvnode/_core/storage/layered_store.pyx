@@ -33,11 +33,34 @@ from libc.string cimport memcmp, memcpy
 from kvnode._core.bytes.buf cimport kv_slice, kv_slice_cmp
 from kvnode._core.shared.work cimport BYTES_PER_WORK, WORK_LOOKUP, WORK_STEP, count_work
 from kvnode._core.storage.memtable cimport (
-    Commit, Memtable, Node, Ref, Table, Version, commit_at, key_of, kv_acquire, table_abort,
-    table_commit, table_find, table_next, table_seek, table_sort, table_write, value_of, visible,
+    Commit,
+    Memtable,
+    Node,
+    Ref,
+    Table,
+    Version,
+    commit_at,
+    key_of,
+    kv_acquire,
+    table_abort,
+    table_commit,
+    table_find,
+    table_next,
+    table_seek,
+    table_sort,
+    table_write,
+    value_of,
+    visible,
 )
 from kvnode._core.storage.store cimport (
-    ST_FAILED, ST_KEY_MAX, ST_NOTFOUND, ST_OK, TREE_COUNT, Store, is_below, kv_store,
+    ST_FAILED,
+    ST_KEY_MAX,
+    ST_NOTFOUND,
+    ST_OK,
+    TREE_COUNT,
+    Store,
+    is_below,
+    kv_store,
 )
 
 from kvnode._core.storage.store_txn import ReadTxn, StoreError, WriteTxn
@@ -54,20 +77,20 @@ cdef extern from * nogil:
     void kv_raise_epoch(uint64_t *p) noexcept
 
 cdef enum:
-    LAYERS_MAX = 3          # the active table, and the two that a dead writer can leave
-    ABSENT = -1             # in place of a value's size
+    LAYERS_MAX = 3  # the active table, and the two that a dead writer can leave
+    ABSENT = -1  # in place of a value's size
     VALUE_BYTES_MAX = 0x7FFFFFFF
     # For the estimate of used_bytes. A value above half a page gets pages of its own.
     PAGE_BYTES = 4096
     ENTRY_OVERHEAD_BYTES = 16
 
-cdef Ref UNCOMMITTED = <Ref>-1      # as a snapshot, shows the writer its own changes
+cdef Ref UNCOMMITTED = <Ref>-1  # as a snapshot, shows the writer its own changes
 
 ctypedef struct Env:
     PyObject *store
     const kv_store *base
     uint64_t *epoch
-    const Node *appended    # no layer has a key after this node of the active table
+    const Node *appended  # no layer has a key after this node of the active table
     uint64_t commits
     bint full
     char error[240]
@@ -79,11 +102,11 @@ ctypedef struct Layer:
 ctypedef struct Txn:
     Env *env
     void *base
-    PyObject *tables        # keeps them mapped
+    PyObject *tables  # keeps them mapped
     Layer layers[LAYERS_MAX]
     int layer_count
     Cursor *cursors
-    const Commit *totals    # NULL if the base has them
+    const Commit *totals  # NULL if the base has them
 
 ctypedef struct WritingTxn:
     Txn txn
@@ -91,7 +114,7 @@ ctypedef struct WritingTxn:
     bint wrote
     bint failed
     # The latest lookup. A write usually follows one, and needs the size of the value it replaces.
-    int known_tree          # -1: none
+    int known_tree  # -1: none
     int64_t known_size
     size_t known_key_bytes
     uint8_t known_key[ST_KEY_MAX]
@@ -106,7 +129,7 @@ ctypedef struct Cursor:
     kv_slice base_key
     kv_slice base_value
     const Node *nodes[LAYERS_MAX]
-    unsigned int current    # a bit for each layer, and one after them for the base, at this key
+    unsigned int current  # a bit for each layer, and one after them for the base, at this key
 
 
 # --- transactions ---------------------------------------------------------------------------------
@@ -228,8 +251,11 @@ cdef int fail_full(Txn *txn) noexcept nogil:
 
 cdef int commit(void *txn) noexcept nogil:
     cdef WritingTxn *write_txn = <WritingTxn *>txn
-    if (write_txn.wrote and not write_txn.failed
-            and not table_commit(write_txn.txn.layers[0].table, &write_txn.commit)):
+    if (
+        write_txn.wrote
+        and not write_txn.failed
+        and not table_commit(write_txn.txn.layers[0].table, &write_txn.commit)
+    ):
         fail_full(&write_txn.txn)
     if write_txn.failed:
         abort(txn)
@@ -250,8 +276,11 @@ cdef void abort(void *txn) noexcept nogil:
 
 cdef uint64_t entries(void *txn, int tree) noexcept nogil:
     cdef Txn *layered = <Txn *>txn
-    return (layered.totals.entries[tree] if layered.totals != NULL
-            else layered.env.base.entries(layered.base, tree))
+    return (
+        layered.totals.entries[tree]
+        if layered.totals != NULL
+        else layered.env.base.entries(layered.base, tree)
+    )
 
 
 cdef uint64_t used_bytes(void *txn) noexcept nogil:
@@ -302,8 +331,11 @@ cdef int check_write(Txn *txn, kv_slice key, size_t value_bytes) noexcept nogil:
 cdef int learn_size(WritingTxn *write_txn, int tree, kv_slice key) noexcept nogil:
     """Sets write_txn.known_size to the size of the key's value."""
     cdef kv_slice value
-    if (write_txn.known_tree == tree and write_txn.known_key_bytes == key.n
-            and memcmp(write_txn.known_key, key.p, key.n) == 0):
+    if (
+        write_txn.known_tree == tree
+        and write_txn.known_key_bytes == key.n
+        and memcmp(write_txn.known_key, key.p, key.n) == 0
+    ):
         return ST_OK
     return ST_FAILED if get(write_txn, tree, key, &value) == ST_FAILED else ST_OK
 
@@ -316,8 +348,9 @@ cdef inline int64_t stored_bytes(size_t key_bytes, int64_t size) noexcept nogil:
     return ENTRY_OVERHEAD_BYTES + key_bytes + size
 
 
-cdef int replace(WritingTxn *write_txn, int tree, kv_slice key, int64_t old_size, int64_t size,
-                 uint8_t **space) noexcept nogil:
+cdef int replace(
+    WritingTxn *write_txn, int tree, kv_slice key, int64_t old_size, int64_t size, uint8_t **space
+) noexcept nogil:
     """Adds a version, whose value the caller writes to *space, and updates the totals."""
     cdef int64_t growth = stored_bytes(key.n, size) - stored_bytes(key.n, old_size)
     write_txn.wrote = True
@@ -338,8 +371,11 @@ cdef int replace(WritingTxn *write_txn, int tree, kv_slice key, int64_t old_size
 cdef int put(void *txn, int tree, kv_slice key, kv_slice value) noexcept nogil:
     cdef WritingTxn *write_txn = <WritingTxn *>txn
     cdef uint8_t *space
-    if (check_write(&write_txn.txn, key, value.n) or learn_size(write_txn, tree, key)
-            or replace(write_txn, tree, key, write_txn.known_size, value.n, &space)):
+    if (
+        check_write(&write_txn.txn, key, value.n)
+        or learn_size(write_txn, tree, key)
+        or replace(write_txn, tree, key, write_txn.known_size, value.n, &space)
+    ):
         return ST_FAILED
     if value.n:
         memcpy(space, value.p, value.n)
@@ -364,8 +400,11 @@ cdef int check_last(Txn *txn, int tree, kv_slice key) noexcept nogil:
 
 cdef int append(void *txn, int tree, kv_slice key, size_t size, uint8_t **space) noexcept nogil:
     cdef WritingTxn *write_txn = <WritingTxn *>txn
-    if (check_write(&write_txn.txn, key, size) or check_last(&write_txn.txn, tree, key)
-            or replace(write_txn, tree, key, ABSENT, size, space)):
+    if (
+        check_write(&write_txn.txn, key, size)
+        or check_last(&write_txn.txn, tree, key)
+        or replace(write_txn, tree, key, ABSENT, size, space)
+    ):
         return ST_FAILED
     write_txn.txn.env.appended = write_txn.txn.layers[0].table.tails[tree][0]
     return ST_OK
@@ -417,7 +456,8 @@ cdef inline void advance(Cursor *cursor) noexcept nogil:
             cursor.nodes[i] = table_next(cursor.txn.layers[i].table, cursor.nodes[i])
     if cursor.current & (1 << LAYERS_MAX):
         cursor.base_status = cursor.txn.env.base.cursor_next(
-            cursor.base, &cursor.base_key, &cursor.base_value)
+            cursor.base, &cursor.base_key, &cursor.base_value
+        )
 
 
 cdef int settle(Cursor *cursor, kv_slice *key, kv_slice *value) noexcept nogil:
@@ -460,8 +500,9 @@ cdef int settle(Cursor *cursor, kv_slice *key, kv_slice *value) noexcept nogil:
     return ST_FAILED
 
 
-cdef int cursor_seek(void *cursor, kv_slice start, kv_slice end, kv_slice *key,
-                     kv_slice *value) noexcept nogil:
+cdef int cursor_seek(
+    void *cursor, kv_slice start, kv_slice end, kv_slice *key, kv_slice *value
+) noexcept nogil:
     cdef Cursor *layered = <Cursor *>cursor
     cdef Layer *layer
     cdef int i
@@ -472,7 +513,8 @@ cdef int cursor_seek(void *cursor, kv_slice start, kv_slice end, kv_slice *key,
         layered.nodes[i] = table_seek(layer.table, layered.tree, start) if layer.snapshot else NULL
     layered.end = end
     layered.base_status = layered.txn.env.base.cursor_seek(
-        layered.base, start, kv_slice(NULL, 0), &layered.base_key, &layered.base_value)
+        layered.base, start, kv_slice(NULL, 0), &layered.base_key, &layered.base_value
+    )
     return settle(layered, key, value)
 
 
@@ -499,10 +541,16 @@ cdef class LayeredStore(Store):
     cdef object registry
     cdef uint64_t[::1] epoch
     cdef uint64_t generation, seed
-    cdef object listed_at           # the epoch of a reader's `tables`
+    cdef object listed_at  # the epoch of a reader's `tables`
 
-    def __cinit__(self, Store base not None, registry, uint64_t generation,
-                  uint64_t memory_bytes=0, uint64_t seed=0):
+    def __cinit__(
+        self,
+        Store base not None,
+        registry,
+        uint64_t generation,
+        uint64_t memory_bytes=0,
+        uint64_t seed=0,
+    ):
         self.base = base
         self.registry = registry
         self.generation = generation
@@ -514,11 +562,23 @@ cdef class LayeredStore(Store):
         self.env.base = &base.ops
         self.env.epoch = &self.epoch[0]
         self.ops = self.layered_ops = kv_store(
-            env=&self.env, begin_write=begin_write, commit=commit, abort=abort,
-            begin_read=begin_read, end_read=end, get=get, put=put,
-            append=append, delete=delete, cursor_open=cursor_open, cursor_close=cursor_close,
-            cursor_seek=cursor_seek, cursor_next=cursor_next,
-            used_bytes=used_bytes, entries=entries, last_error=last_error,
+            env=&self.env,
+            begin_write=begin_write,
+            commit=commit,
+            abort=abort,
+            begin_read=begin_read,
+            end_read=end,
+            get=get,
+            put=put,
+            append=append,
+            delete=delete,
+            cursor_open=cursor_open,
+            cursor_close=cursor_close,
+            cursor_seek=cursor_seek,
+            cursor_next=cursor_next,
+            used_bytes=used_bytes,
+            entries=entries,
+            last_error=last_error,
         )
         if memory_bytes:
             self.tables = self.map_listed()
@@ -601,7 +661,7 @@ cdef class LayeredStore(Store):
         finally:
             self.ops = self.layered_ops
             self.env.commits += 1
-            self.freeze()       # L2: no reader may combine the old base with later changes
+            self.freeze()  # L2: no reader may combine the old base with later changes
 
     cdef use(self, tuple tables):
         self.tables = tables

@@ -78,12 +78,8 @@ cdef extern from "lmdb.h" nogil:
     int mdb_get(MDB_txn *txn, MDB_dbi dbi, MDB_val *key, MDB_val *data) noexcept
     int mdb_cursor_open(MDB_txn *txn, MDB_dbi dbi, MDB_cursor **cursor) noexcept
     void mdb_cursor_close(MDB_cursor *cursor) noexcept
-    int mdb_cursor_get(
-        MDB_cursor *cursor, MDB_val *key, MDB_val *data, MDB_cursor_op op
-    ) noexcept
-    int mdb_cursor_put(
-        MDB_cursor *cursor, MDB_val *key, MDB_val *data, unsigned int flags
-    ) noexcept
+    int mdb_cursor_get(MDB_cursor *cursor, MDB_val *key, MDB_val *data, MDB_cursor_op op) noexcept
+    int mdb_cursor_put(MDB_cursor *cursor, MDB_val *key, MDB_val *data, unsigned int flags) noexcept
     int mdb_cursor_del(MDB_cursor *cursor, unsigned int flags) noexcept
     int mdb_reader_check(MDB_env *env, int *dead) noexcept
 
@@ -97,7 +93,7 @@ cdef extern from "<pthread.h>" nogil:
 
 ctypedef struct lm_cur:
     lm_txn *txn
-    lm_cur *next            # in the transaction's list of open cursors
+    lm_cur *next  # in the transaction's list of open cursors
     lm_cur *prev
     MDB_cursor *cursor
     int tree
@@ -110,14 +106,14 @@ ctypedef struct lm_txn:
     lm_txn *next
     lm_cur *cursors
     bint writes
-    bint failed             # an operation failed: commit aborts
-    int trees               # how many of the trees it can use
+    bint failed  # an operation failed: commit aborts
+    int trees  # how many of the trees it can use
     MDB_cursor *write_cursor[TREE_COUNT]
 
 ctypedef struct lm_env:
     MDB_env *env
     MDB_dbi dbi[TREE_COUNT]
-    int trees               # how many of them are open
+    int trees  # how many of them are open
     unsigned int page_bytes
     pthread_mutex_t lock
     lm_txn *idle
@@ -125,7 +121,7 @@ ctypedef struct lm_env:
     bint writing
     bint map_full
     int fd
-    char *address           # of the mapping; NULL if unknown
+    char *address  # of the mapping; NULL if unknown
     size_t address_bytes
     char error[240]
 

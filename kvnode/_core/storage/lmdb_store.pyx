@@ -38,7 +38,14 @@ from kvnode._core.bytes.crc cimport kv_crc32c, kv_crc_init
 from kvnode._core.shared.meters cimport Histogram, meter_now_ns
 from kvnode._core.shared.work cimport BYTES_PER_WORK, WORK_LOOKUP, WORK_STEP, count_work
 from kvnode._core.storage.store cimport (
-    ST_FAILED, ST_KEY_MAX, ST_NOTFOUND, ST_OK, TREE_AUTH, TREE_META, TREE_SESSIONS, is_below,
+    ST_FAILED,
+    ST_KEY_MAX,
+    ST_NOTFOUND,
+    ST_OK,
+    TREE_AUTH,
+    TREE_META,
+    TREE_SESSIONS,
+    is_below,
     kv_store,
 )
 
@@ -58,12 +65,21 @@ cdef enum:
     CRC_BYTES = 4
     IDLE_READS_MAX = 64
     RELEASE_CHUNK_BYTES = 16 << 20
-    FIRST_TREES = 11        # those of the first format, which every database has
-    MAIN_DBI = 1            # LMDB's list of the trees
+    FIRST_TREES = 11  # those of the first format, which every database has
+    MAIN_DBI = 1  # LMDB's list of the trees
 
 TREE_NAMES = (
-    b"meta", b"revs", b"keys", b"hist", b"sessions", b"leases", b"lease_keys", b"auth", b"blocks",
-    b"tails", b"stamps",
+    b"meta",
+    b"revs",
+    b"keys",
+    b"hist",
+    b"sessions",
+    b"leases",
+    b"lease_keys",
+    b"auth",
+    b"blocks",
+    b"tails",
+    b"stamps",
 )
 assert len(TREE_NAMES) == TREE_COUNT
 
@@ -75,8 +91,15 @@ _open_databases = set()
 # ---- errors ------------------------------------------------------------------------------------
 
 cdef inline bint means_damage(int rc) noexcept nogil:
-    return rc in (MDB_PAGE_NOTFOUND, MDB_CORRUPTED, MDB_VERSION_MISMATCH, MDB_INVALID,
-                  MDB_INCOMPATIBLE, MDB_CURSOR_FULL, MDB_PAGE_FULL)
+    return rc in (
+        MDB_PAGE_NOTFOUND,
+        MDB_CORRUPTED,
+        MDB_VERSION_MISMATCH,
+        MDB_INVALID,
+        MDB_INCOMPATIBLE,
+        MDB_CURSOR_FULL,
+        MDB_PAGE_FULL,
+    )
 
 
 cdef int fail(lm_env *e, int rc, const char *what) noexcept nogil:
@@ -91,8 +114,8 @@ cdef int fail(lm_env *e, int rc, const char *what) noexcept nogil:
 cdef int fail_txn(lm_txn *t, int rc, const char *what) noexcept nogil:
     if rc == MDB_BAD_TXN:
         if t.failed:
-            return ST_FAILED        # the earlier error is the cause
-        rc = MDB_PAGE_NOTFOUND      # LMDB does not report that when it opens a cursor
+            return ST_FAILED  # the earlier error is the cause
+        rc = MDB_PAGE_NOTFOUND  # LMDB does not report that when it opens a cursor
     t.failed = True
     return fail(t.env, rc, what)
 
@@ -126,14 +149,16 @@ for number, name in enumerate(TREE_NAMES):
     tree_names[number] = name
 
 
-cdef int open_more(lm_env *e, MDB_txn *txn, int *trees, int wanted,
-                   unsigned int flags) noexcept nogil:
+cdef int open_more(
+    lm_env *e, MDB_txn *txn, int *trees, int wanted, unsigned int flags
+) noexcept nogil:
     """Opens trees until *trees is `wanted`. Other transactions can use them once `txn` commits."""
     cdef int rc
-    cdef unsigned int stored_flags = 0      # no tree has any; they would change the order of keys
+    cdef unsigned int stored_flags = 0  # no tree has any; they would change the order of keys
     while trees[0] < wanted:
-        rc = (mdb_dbi_open(txn, tree_names[trees[0]], flags, &e.dbi[trees[0]])
-              or mdb_dbi_flags(txn, e.dbi[trees[0]], &stored_flags))
+        rc = mdb_dbi_open(txn, tree_names[trees[0]], flags, &e.dbi[trees[0]]) or mdb_dbi_flags(
+            txn, e.dbi[trees[0]], &stored_flags
+        )
         if rc or stored_flags:
             return rc or MDB_INCOMPATIBLE
         trees[0] += 1
@@ -161,8 +186,11 @@ cdef int open_existing(lm_env *e) noexcept nogil:
 cdef inline bint misses_a_tree(lm_txn *t) noexcept nogil:
     """Returns whether a writer has added a tree that this transaction can't use."""
     cdef MDB_stat st
-    return (t.trees < TREE_COUNT and mdb_stat(t.txn, MAIN_DBI, &st) == 0
-            and st.ms_entries > <size_t>t.trees)
+    return (
+        t.trees < TREE_COUNT
+        and mdb_stat(t.txn, MAIN_DBI, &st) == 0
+        and st.ms_entries > <size_t>t.trees
+    )
 
 
 # ---- checksums ---------------------------------------------------------------------------------
@@ -184,8 +212,13 @@ cdef int strip_checksum(lm_txn *t, int tree, MDB_val key, MDB_val *value) noexce
         if kv_load_u32(p + value.mv_size) == checksum(key, p, value.mv_size):
             return ST_OK
     t.failed = True
-    snprintf(t.env.error, sizeof(t.env.error), b"%s: an entry of the tree %s has a wrong CRC",
-             damaged, tree_names[tree])
+    snprintf(
+        t.env.error,
+        sizeof(t.env.error),
+        b"%s: an entry of the tree %s has a wrong CRC",
+        damaged,
+        tree_names[tree],
+    )
     return ST_FAILED
 
 
@@ -287,7 +320,7 @@ cdef int renew(lm_env *e, lm_txn *t, int trees) noexcept nogil:
     mdb_txn_reset(t.txn)
     rc = open_existing(e)
     if rc == 0 and e.trees == trees:
-        return mdb_txn_renew(t.txn)     # the other trees are not kvnode's
+        return mdb_txn_renew(t.txn)  # the other trees are not kvnode's
     return rc or renew(e, t, e.trees)
 
 
@@ -383,8 +416,9 @@ cdef int prepare_write(lm_txn *t, int tree, size_t key_bytes) noexcept nogil:
     if key_bytes == 0 or key_bytes > ST_KEY_MAX:
         return misuse(t, b"key is empty or longer than 511 bytes")
     if t.write_cursor[tree] == NULL:
-        rc = (open_more(t.env, t.txn, &t.trees, tree + 1, MDB_CREATE)
-              or mdb_cursor_open(t.txn, t.env.dbi[tree], &t.write_cursor[tree]))
+        rc = open_more(t.env, t.txn, &t.trees, tree + 1, MDB_CREATE) or mdb_cursor_open(
+            t.txn, t.env.dbi[tree], &t.write_cursor[tree]
+        )
         if rc:
             return fail_txn(t, rc, b"open cursor")
     return ST_OK
@@ -471,8 +505,10 @@ cdef void lm_cursor_close(void *cur) noexcept nogil:
 cdef int step(lm_cur *c, MDB_val key, MDB_cursor_op op, kv_slice *k, kv_slice *v) noexcept nogil:
     cdef MDB_val val
     cdef int rc = mdb_cursor_get(c.cursor, &key, &val, op) if c.cursor != NULL else MDB_NOTFOUND
-    count_work((WORK_STEP if op == MDB_NEXT else WORK_LOOKUP)
-               + (0 if rc else val.mv_size // BYTES_PER_WORK))
+    count_work(
+        (WORK_STEP if op == MDB_NEXT else WORK_LOOKUP)
+        + (0 if rc else val.mv_size // BYTES_PER_WORK)
+    )
     if rc == 0 and has_checksums(c.tree) and strip_checksum(c.txn, c.tree, key, &val) != ST_OK:
         return ST_FAILED
     c.ended = rc == MDB_NOTFOUND or (rc == 0 and not is_below(to_slice(key), c.end))
@@ -483,8 +519,9 @@ cdef int step(lm_cur *c, MDB_val key, MDB_cursor_op op, kv_slice *k, kv_slice *v
     return ST_OK
 
 
-cdef int lm_cursor_seek(void *cur, kv_slice start, kv_slice end, kv_slice *k,
-                        kv_slice *v) noexcept nogil:
+cdef int lm_cursor_seek(
+    void *cur, kv_slice start, kv_slice end, kv_slice *k, kv_slice *v
+) noexcept nogil:
     (<lm_cur *>cur).end = end
     return step(<lm_cur *>cur, to_val(start), MDB_SET_RANGE if start.n else MDB_FIRST, k, v)
 
@@ -558,11 +595,22 @@ cdef class LmdbStore(Store):
         self.check(mdb_env_get_fd(self.lm.env, &self.lm.fd), "fd")
         self.open_trees(create and not readonly)
         self.ops = kv_store(
-            env=&self.lm, begin_write=lm_begin_write, commit=lm_commit, abort=lm_abort,
-            begin_read=lm_begin_read, end_read=lm_end_read, get=lm_get, put=lm_put,
-            append=lm_append, delete=lm_delete,
-            cursor_open=lm_cursor_open, cursor_close=lm_cursor_close, cursor_seek=lm_cursor_seek,
-            cursor_next=lm_cursor_next, used_bytes=lm_used_bytes, entries=lm_entries,
+            env=&self.lm,
+            begin_write=lm_begin_write,
+            commit=lm_commit,
+            abort=lm_abort,
+            begin_read=lm_begin_read,
+            end_read=lm_end_read,
+            get=lm_get,
+            put=lm_put,
+            append=lm_append,
+            delete=lm_delete,
+            cursor_open=lm_cursor_open,
+            cursor_close=lm_cursor_close,
+            cursor_seek=lm_cursor_seek,
+            cursor_next=lm_cursor_next,
+            used_bytes=lm_used_bytes,
+            entries=lm_entries,
             last_error=lm_last_error,
         )
         self.find_database()
@@ -695,8 +743,11 @@ cdef class LmdbStore(Store):
                 if self.lm.address == NULL or at >= self.lm.address_bytes:
                     end = 0
                 else:
-                    madvise(self.lm.address + at, min(end - at, <size_t>RELEASE_CHUNK_BYTES),
-                            MADV_DONTNEED)
+                    madvise(
+                        self.lm.address + at,
+                        min(end - at, <size_t>RELEASE_CHUNK_BYTES),
+                        MADV_DONTNEED,
+                    )
                 pthread_mutex_unlock(&self.lm.lock)
                 at += RELEASE_CHUNK_BYTES
 
@@ -741,11 +792,11 @@ cdef class LmdbStore(Store):
             mdb_txn_abort(t.txn)
             free(t)
         if self.lm.env != NULL:
-            with nogil:             # unmaps: tens of milliseconds for a large database
+            with nogil:  # unmaps: tens of milliseconds for a large database
                 mdb_env_close(self.lm.env)
             self.lm.env = NULL
         _open_databases.discard(self.real_path)
-        self.real_path = None       # another store may open the database before __dealloc__ runs
+        self.real_path = None  # another store may open the database before __dealloc__ runs
         snprintf(self.lm.error, sizeof(self.lm.error), b"lmdb: the store is closed")
 
     def __dealloc__(self):

@@ -15,7 +15,7 @@ cdef extern from * nogil:
     void prefetch "__builtin_prefetch"(const void *address) noexcept
 
 cdef enum:
-    HEIGHT_MAX = 12           # with one node in four on the next level, enough for 16 M keys
+    HEIGHT_MAX = 12  # with one node in four on the next level, enough for 16 M keys
     UNIT_BYTES = 8
     CACHE_LINE_BYTES = 64
     UNSORTED_MAX = 16
@@ -27,7 +27,7 @@ ctypedef uint32_t Ref
 ctypedef struct Node:
     uint32_t hash
     Ref next_in_bucket
-    Ref newest                # a version
+    Ref newest  # a version
     uint16_t key_bytes
     uint8_t tree
     uint8_t height
@@ -35,20 +35,20 @@ ctypedef struct Node:
 # One value of a key, or its deletion. The value's bytes follow it.
 ctypedef struct Version:
     Ref older
-    int size                  # negative for a deletion
+    int size  # negative for a deletion
 
 # The state of the whole store after a transaction.
 ctypedef struct Commit:
     uint64_t entries[TREE_COUNT]
     uint64_t used_bytes
-    int64_t growth_bytes      # the part of used_bytes that this table has added
+    int64_t growth_bytes  # the part of used_bytes that this table has added
 
 ctypedef struct Header:
     uint64_t capacity_bytes
     uint64_t seed
-    Ref committed             # the latest Commit
+    Ref committed  # the latest Commit
     Ref heads[TREE_COUNT]
-    uint64_t node_bytes       # in use; only writers look at these two
+    uint64_t node_bytes  # in use; only writers look at these two
     uint64_t version_bytes
 
 # One process's view of a table.
@@ -63,7 +63,7 @@ ctypedef struct Table:
     uint64_t limit_bytes
     uint64_t random
     Node *tails[TREE_COUNT][HEIGHT_MAX]
-    Node *unsorted[UNSORTED_MAX]    # new nodes that are not in their skip lists yet
+    Node *unsorted[UNSORTED_MAX]  # new nodes that are not in their skip lists yet
     int unsorted_count
 
 cdef inline Node *node_at(const Table *table, Ref ref) noexcept nogil:
@@ -88,7 +88,7 @@ cdef inline void prefetch_node(const Node *node) noexcept nogil:
 cdef inline Node *table_next(const Table *table, const Node *node) noexcept nogil:
     """Returns the node with the next key of the tree, or NULL."""
     cdef Node *following = node_at(table, kv_acquire(links_of(node)))
-    if following != NULL:       # neighbours in key order are far apart in memory
+    if following != NULL:  # neighbours in key order are far apart in memory
         prefetch_node(node_at(table, kv_acquire(links_of(following))))
         prefetch(version_at(table, kv_acquire(&following.newest)))
     return following

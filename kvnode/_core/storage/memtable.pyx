@@ -46,18 +46,18 @@ cdef extern from * nogil:
 
 cdef enum:
     HEADER_BYTES = 4096
-    BYTES_PER_BUCKET = 512      # of the capacity; a table is frozen when it is less than half full
+    BYTES_PER_BUCKET = 512  # of the capacity; a table is frozen when it is less than half full
 
 # A descent through a skip list.
 ctypedef struct Search:
     kv_slice key
-    int level                   # negative when the search has ended
-    Node *node                  # is below `key`
-    Node *candidate             # follows `node` on this level
-    Node *after                 # is not below `key`
-    Node *before[HEIGHT_MAX]    # the last node below `key` on each finished level
+    int level  # negative when the search has ended
+    Node *node  # is below `key`
+    Node *candidate  # follows `node` on this level
+    Node *after  # is not below `key`
+    Node *before[HEIGHT_MAX]  # the last node below `key` on each finished level
 
-CAPACITY_BYTES_MAX = 16 << 30       # half of what a Ref can address
+CAPACITY_BYTES_MAX = 16 << 30  # half of what a Ref can address
 
 
 cdef inline uint64_t rounded(uint64_t size) noexcept nogil:
@@ -65,8 +65,12 @@ cdef inline uint64_t rounded(uint64_t size) noexcept nogil:
 
 
 cdef inline uint64_t used_bytes(const Table *table) noexcept nogil:
-    return (HEADER_BYTES + (<uint64_t>table.bucket_mask + 1) * sizeof(Ref) + table.header.node_bytes
-            + table.header.version_bytes)
+    return (
+        HEADER_BYTES
+        + (<uint64_t>table.bucket_mask + 1) * sizeof(Ref)
+        + table.header.node_bytes
+        + table.header.version_bytes
+    )
 
 
 # --- reading --------------------------------------------------------------------------------------
@@ -87,8 +91,12 @@ cdef uint32_t hash_of(const Table *table, int tree, kv_slice key) noexcept nogil
 
 cdef Node *find_hashed(const Table *table, int tree, kv_slice key, uint32_t hash) noexcept nogil:
     cdef Node *node = node_at(table, kv_acquire(&table.buckets[hash & table.bucket_mask]))
-    while node != NULL and not (node.hash == hash and node.tree == tree and node.key_bytes == key.n
-                                and memcmp(key_of(node).p, key.p, key.n) == 0):
+    while node != NULL and not (
+        node.hash == hash
+        and node.tree == tree
+        and node.key_bytes == key.n
+        and memcmp(key_of(node).p, key.p, key.n) == 0
+    ):
         node = node_at(table, node.next_in_bucket)
     return node
 
@@ -102,8 +110,9 @@ cdef inline void fetch_candidate(const Table *table, Search *search) noexcept no
     prefetch_node(search.candidate)
 
 
-cdef inline void start_search(const Table *table, Search *search, int tree,
-                              kv_slice key) noexcept nogil:
+cdef inline void start_search(
+    const Table *table, Search *search, int tree, kv_slice key
+) noexcept nogil:
     search.key = key
     search.level = HEIGHT_MAX - 1
     search.node = node_at(table, table.header.heads[tree])
@@ -115,8 +124,11 @@ cdef inline bint step_search(const Table *table, Search *search) noexcept nogil:
     """Moves right or down. Returns whether the search goes on."""
     if search.level < 0:
         return False
-    if (search.candidate != NULL and search.candidate != search.after
-            and kv_slice_cmp(key_of(search.candidate), search.key) < 0):
+    if (
+        search.candidate != NULL
+        and search.candidate != search.after
+        and kv_slice_cmp(key_of(search.candidate), search.key) < 0
+    ):
         search.node = search.candidate
     else:
         search.after = search.candidate
@@ -151,8 +163,9 @@ cdef Ref allocate(Table *table, uint64_t *part_bytes, uint64_t size) noexcept no
 
 
 cdef Ref new_node(Table *table, int tree, kv_slice key, int height) noexcept nogil:
-    cdef Ref ref = allocate(table, &table.header.node_bytes,
-                            sizeof(Node) + height * sizeof(Ref) + key.n)
+    cdef Ref ref = allocate(
+        table, &table.header.node_bytes, sizeof(Node) + height * sizeof(Ref) + key.n
+    )
     cdef Node *node = node_at(table, ref)
     if ref:
         node[0] = Node(0, 0, 0, <uint16_t>key.n, tree, height)
@@ -232,7 +245,7 @@ cdef Version *table_write(Table *table, int tree, kv_slice key, int size) noexce
     if node == NULL:
         return NULL
     if node.newest > table.header.committed and version_at(table, node.newest).size == size:
-        return version_at(table, node.newest)       # no reader looks at this value yet
+        return version_at(table, node.newest)  # no reader looks at this value yet
     cdef Ref ref = allocate(table, &table.header.version_bytes, sizeof(Version) + max(size, 0))
     if ref == 0:
         return NULL
@@ -280,7 +293,7 @@ cdef int write_tree(const Table *table, int tree, const kv_store *ops, void *txn
     cdef Ref commit = kv_acquire(&table.header.committed)
     cdef const Node *node = first_node(table, tree)
     cdef const Version *version
-    cdef bint appending = False     # an append needs no search, and fills the pages completely
+    cdef bint appending = False  # an append needs no search, and fills the pages completely
     cdef int status = ST_OK
     cdef uint8_t *space
     while node != NULL and status != ST_FAILED:
@@ -320,8 +333,12 @@ cdef class Memtable:
         assert capacity_bytes <= CAPACITY_BYTES_MAX
         if capacity_bytes:
             protection |= PROT_WRITE
-            os.ftruncate(fd, HEADER_BYTES + bucket_count(capacity_bytes) * sizeof(Ref)
-                         + 2 * rounded(capacity_bytes))
+            os.ftruncate(
+                fd,
+                HEADER_BYTES
+                + bucket_count(capacity_bytes) * sizeof(Ref)
+                + 2 * rounded(capacity_bytes),
+            )
         file = os.fstat(fd)
         self.inode = file.st_ino
         cdef void *address = mmap(NULL, file.st_size, protection, MAP_SHARED, fd, 0)
@@ -342,7 +359,7 @@ cdef class Memtable:
 
     def __dealloc__(self):
         if self.mapped_bytes:
-            with nogil:     # the last process to unmap a table frees it, which takes milliseconds
+            with nogil:  # the last process to unmap a table frees it, which takes milliseconds
                 munmap(self.table.header, self.mapped_bytes)
 
     @property
@@ -373,7 +390,7 @@ cdef int add_heads(Table *table) except -1:
     """Starts each tree's skip list with a node whose empty key is below all others."""
     cdef int tree, level
     table.limit_bytes = table.header.capacity_bytes
-    table.header.node_bytes = table.header.version_bytes = UNIT_BYTES       # offset 0 means none
+    table.header.node_bytes = table.header.version_bytes = UNIT_BYTES  # offset 0 means none
     for tree in range(TREE_COUNT):
         table.header.heads[tree] = new_node(table, tree, kv_slice(NULL, 0), HEIGHT_MAX)
         assert table.header.heads[tree], "the capacity is too small"

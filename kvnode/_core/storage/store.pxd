@@ -25,17 +25,17 @@ cdef enum:
 
     ST_KEY_MAX = 511
 
-    TREE_META = 0        # small named values: applied index, revisions, configuration
-    TREE_REVS = 1        # revision -> record, append-only
-    TREE_KEYS = 2        # key -> index entry
-    TREE_HIST = 3        # (key hash, revision) of every 64th version, for reads at old revisions
-    TREE_SESSIONS = 4    # session -> window of outcomes
-    TREE_LEASES = 5      # lease -> lease record
+    TREE_META = 0  # small named values: applied index, revisions, configuration
+    TREE_REVS = 1  # revision -> record, append-only
+    TREE_KEYS = 2  # key -> index entry
+    TREE_HIST = 3  # (key hash, revision) of every 64th version, for reads at old revisions
+    TREE_SESSIONS = 4  # session -> window of outcomes
+    TREE_LEASES = 5  # lease -> lease record
     TREE_LEASE_KEYS = 6  # (lease, revision) of each attached key
     TREE_AUTH = 7
-    TREE_BLOCKS = 8      # the number of keys in each block of TREE_KEYS, and its changes
-    TREE_TAILS = 9       # continues TREE_KEYS for long keys that start alike
-    TREE_STAMPS = 10     # the names of authors, and messages
+    TREE_BLOCKS = 8  # the number of keys in each block of TREE_KEYS, and its changes
+    TREE_TAILS = 9  # continues TREE_KEYS for long keys that start alike
+    TREE_STAMPS = 10  # the names of authors, and messages
     TREE_COUNT = 11
 
 ctypedef struct kv_store:
@@ -87,8 +87,9 @@ ctypedef struct Scan:
     int status
     bint started
 
-cdef inline Scan scan_range(const kv_store *ops, void *txn, int tree, kv_slice start,
-                            kv_slice end) noexcept nogil:
+cdef inline Scan scan_range(
+    const kv_store *ops, void *txn, int tree, kv_slice start, kv_slice end
+) noexcept nogil:
     """Yields the keys of [start, end). `end` must outlive the scan. scan_close reports failures."""
     cdef Scan scan = Scan(ops, NULL, start, start, ST_FAILED, False)
     if ops.cursor_open(txn, tree, &scan.cursor) == ST_OK:

@@ -16,7 +16,12 @@ from kvnode._core.bytes.buf cimport kv_slice
 from kvnode._core.bytes.slices cimport bytes_of, slice_of
 from kvnode._core.storage cimport store as st
 from kvnode._core.storage.store cimport (
-    ST_FAILED, ST_NOTFOUND, Scan, scan_close, scan_next, scan_range,
+    ST_FAILED,
+    ST_NOTFOUND,
+    Scan,
+    scan_close,
+    scan_next,
+    scan_range,
 )
 
 from kvnode.base.errors import DiskError
@@ -85,7 +90,7 @@ cdef class ReadTxn:
                 yield bytes_of(scan.key), bytes_of(scan.value)
                 self.need()
         finally:
-            if self.txn != NULL:        # otherwise the store has closed the cursor
+            if self.txn != NULL:  # otherwise the store has closed the cursor
                 self.check(scan_close(&scan))
 
     def end(self):

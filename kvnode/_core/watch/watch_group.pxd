@@ -13,36 +13,36 @@ from kvnode._core.bytes.buf cimport kv_buf, kv_slice
 from kvnode._core.http2.calls cimport Call
 
 cdef enum:
-    W_PREV = 1               # Watcher.flags; the first five change the content of a response
+    W_PREV = 1  # Watcher.flags; the first five change the content of a response
     W_NOPUT = 2
     W_NODELETE = 4
     W_FRAGMENT = 8
     W_STAMPS = 16
-    W_VARIANTS = 32          # the number of combinations of those five
+    W_VARIANTS = 32  # the number of combinations of those five
     W_PROGRESS = 32
-    W_QUIET = 64             # no event since the last tick, so the next tick sends progress
+    W_QUIET = 64  # no event since the last tick, so the next tick sends progress
 
-    AT_HEAD = 0              # Watcher.state; the first two also index Node.watchers
+    AT_HEAD = 0  # Watcher.state; the first two also index Node.watchers
     AT_LAG = 1
-    PARKED = 2               # its stream is full
-    DEAD = 3                 # the server ended it; its id stays in use until the client cancels
+    PARKED = 2  # its stream is full
+    DEAD = 3  # the server ended it; its id stays in use until the client cancels
 
-    IN_NODE = 0              # indexes of Watcher.prev and Watcher.next
-    IN_GROUP = 1             # also used for Stream.parked
+    IN_NODE = 0  # indexes of Watcher.prev and Watcher.next
+    IN_GROUP = 1  # also used for Stream.parked
 
-    NODE_KEY = 0             # Node.kind: a single key
-    NODE_RANGE = 1           # [key, end)
-    NODE_FROM = 2            # all keys from `key` on
+    NODE_KEY = 0  # Node.kind: a single key
+    NODE_RANGE = 1  # [key, end)
+    NODE_FROM = 2  # all keys from `key` on
 
 cdef cppclass Watcher:
     Stream *stream
     Node *node
-    Group *group             # valid while AT_HEAD or AT_LAG
+    Group *group  # valid while AT_HEAD or AT_LAG
     Watcher *prev[2]
     Watcher *next[2]
     int64_t id
-    int64_t start            # the requested start revision; 0 means "from now on"
-    int64_t first            # it gets no event below this revision; if parked, it resumes here
+    int64_t start  # the requested start revision; 0 means "from now on"
+    int64_t first  # it gets no event below this revision; if parked, it resumes here
     uint8_t flags
     uint8_t state
 
@@ -53,47 +53,47 @@ cdef struct WatcherList:
 
 # A key or interval, shared by all watchers of exactly that key or interval.
 cdef struct Node:
-    kv_slice key             # the bytes of key and end follow the struct
+    kv_slice key  # the bytes of key and end follow the struct
     kv_slice end
     int kind
-    uint32_t refs            # its live watchers, plus one while it is touched
-    uint32_t prevs           # its watchers that want prev_kv
-    uint32_t stamps          # and those that want stamps
+    uint32_t refs  # its live watchers, plus one while it is touched
+    uint32_t prevs  # its watchers that want prev_kv
+    uint32_t stamps  # and those that want stamps
     WatcherList watchers[2]
     # Used by watch_slice.
-    bint touched             # the current slice has events for it
+    bint touched  # the current slice has events for it
     uint32_t hit_first
     uint32_t hit_last
     # Used by watch_index.
     uint64_t hash
-    Node *chain              # the next node in its hash bucket
+    Node *chain  # the next node in its hash bucket
     Node *left
     Node *right
-    Node *far                # the node in its subtree that ends last
+    Node *far  # the node in its subtree that ends last
     uint64_t priority
 
 # Watchers with the same cursor.
 cdef cppclass Group:
     WatcherList watchers
-    int64_t cursor           # the next main revision to send to them
-    uint64_t stamp           # the number of slices started before it was created
-    bint served              # by the current slice
+    int64_t cursor  # the next main revision to send to them
+    uint64_t stamp  # the number of slices started before it was created
+    bint served  # by the current slice
 
 # One Watch call.
 cdef cppclass Stream:
     Call call
-    map[int64_t, Watcher *] watchers     # by id
+    map[int64_t, Watcher *] watchers  # by id
     WatcherList parked
-    uint32_t alive           # watchers that are not DEAD
+    uint32_t alive  # watchers that are not DEAD
     uint32_t at_head
-    uint32_t progress_n      # live watchers with progress_notify
+    uint32_t progress_n  # live watchers with progress_notify
     int64_t next_id
-    int64_t start_max        # the highest requested start revision
-    uint64_t due_us          # its next progress tick, or 0
+    int64_t start_max  # the highest requested start revision
+    uint64_t due_us  # its next progress tick, or 0
     # Used by watch_calls.
-    kv_buf inbox             # queued requests, each a u32 length and its bytes
+    kv_buf inbox  # queued requests, each a u32 length and its bytes
     size_t inbox_at
-    bint ready               # in WatchCalls.ready
+    bint ready  # in WatchCalls.ready
     linked_list[Stream *].iterator ready_at
 
 

@@ -31,19 +31,19 @@ cdef class WatchHub:
     cdef uint64_t random
     # Watchers.
     cdef Group head
-    cdef multimap[int64_t, Group *] lagging      # by cursor
-    cdef map[uint32_t, Stream *] streams         # by call number
-    cdef readonly size_t watchers                # not counting dead ones
-    cdef size_t ids                              # watchers including dead ones
+    cdef multimap[int64_t, Group *] lagging  # by cursor
+    cdef map[uint32_t, Stream *] streams  # by call number
+    cdef readonly size_t watchers  # not counting dead ones
+    cdef size_t ids  # watchers including dead ones
     cdef size_t watchers_max
     cdef size_t interest_bytes
     cdef size_t interest_bytes_max
     # The current slice.
     cdef int phase
-    cdef int side                                # AT_HEAD or AT_LAG
+    cdef int side  # AT_HEAD or AT_LAG
     cdef bint lag_first
     cdef int64_t start
-    cdef int64_t end                             # exclusive; an upper bound until reading is done
+    cdef int64_t end  # exclusive; an upper bound until reading is done
     cdef int64_t scan_main
     cdef uint32_t scan_sub
     cdef uint64_t slice_work
@@ -52,9 +52,9 @@ cdef class WatchHub:
     cdef uint64_t stamp
     cdef vector[Group *] served
     cdef Slice slice
-    cdef size_t next_node                        # an index into slice.touched
+    cdef size_t next_node  # an index into slice.touched
     cdef Watcher *next_watcher
-    cdef kv_buf header                           # the response header, then one watcher's fields
+    cdef kv_buf header  # the response header, then one watcher's fields
     cdef size_t header_n
     # Statistics.
     cdef readonly uint64_t events_sent
@@ -68,8 +68,16 @@ cdef class WatchHub:
     cdef bint cancel(self, Stream *stream, int64_t id) except -1
     cdef void kill(self, Watcher *watcher) noexcept
     cdef int resume(self, Stream *stream) except -1
-    cdef int control(self, Stream *stream, int64_t revision, int64_t id, bint created,
-                     bint canceled, int64_t compact_revision, bytes reason) except -1
+    cdef int control(
+        self,
+        Stream *stream,
+        int64_t revision,
+        int64_t id,
+        bint created,
+        bint canceled,
+        int64_t compact_revision,
+        bytes reason,
+    ) except -1
     cdef bint answer_progress(self, Stream *stream) except -1
     cdef bint run(self) except -1
 
@@ -86,8 +94,9 @@ cdef class WatchHub:
     cdef bint start_lag(self) except -1
     cdef void start_scan(self, int side, int64_t start, int64_t end) noexcept
     cdef int scan(self, uint64_t budget, uint64_t *spent) except? -1 nogil
-    cdef int add_record(self, kv_slice value, int64_t main, uint32_t sub,
-                        uint64_t *spent) except? -1 nogil
+    cdef int add_record(
+        self, kv_slice value, int64_t main, uint32_t sub, uint64_t *spent
+    ) except? -1 nogil
     cdef int end_scan(self) except -1
     cdef int fail_slice(self) except -1
     cdef void clear_slice(self) noexcept

@@ -44,35 +44,64 @@ from kvnode._core.bytes.buf cimport kv_buf_clear, kv_buf_free, kv_slice_cmp
 from kvnode._core.bytes.protobuf_fields cimport put_int_field
 from kvnode._core.bytes.slices cimport slice_of
 from kvnode._core.codec.field_numbers cimport (
-    TAG_WATCH_RESPONSE_FRAGMENT, TAG_WATCH_RESPONSE_WATCH_ID,
+    TAG_WATCH_RESPONSE_FRAGMENT,
+    TAG_WATCH_RESPONSE_WATCH_ID,
 )
 from kvnode._core.codec.kv_messages cimport put_header
 from kvnode._core.codec.watch_messages cimport (
-    FILTER_NODELETE, FILTER_NOPUT, WatchHead, put_watch_head,
+    FILTER_NODELETE,
+    FILTER_NOPUT,
+    WatchHead,
+    put_watch_head,
 )
 from kvnode._core.mvcc.records cimport (
-    REC_CORRUPT, REC_FAILED, REC_KEY_BYTES, REC_NOMEM, REC_OK, Record, decode_record,
-    decode_record_key, key_of_kv, record_key,
+    REC_CORRUPT,
+    REC_FAILED,
+    REC_KEY_BYTES,
+    REC_NOMEM,
+    REC_OK,
+    Record,
+    decode_record,
+    decode_record_key,
+    key_of_kv,
+    record_key,
 )
 from kvnode._core.shared.work cimport work_done
 from kvnode._core.storage.store cimport ST_NOTFOUND, ST_OK, TREE_REVS, kv_store
 from kvnode._core.watch.watch_group cimport (
-    AT_HEAD, AT_LAG, DEAD, IN_GROUP, IN_NODE, NODE_FROM, NODE_KEY, NODE_RANGE, PARKED, W_FRAGMENT,
-    W_NODELETE, W_NOPUT, W_PREV, W_PROGRESS, W_QUIET, W_STAMPS, list_append, list_remove, xorshift,
+    AT_HEAD,
+    AT_LAG,
+    DEAD,
+    IN_GROUP,
+    IN_NODE,
+    NODE_FROM,
+    NODE_KEY,
+    NODE_RANGE,
+    PARKED,
+    W_FRAGMENT,
+    W_NODELETE,
+    W_NOPUT,
+    W_PREV,
+    W_PROGRESS,
+    W_QUIET,
+    W_STAMPS,
+    list_append,
+    list_remove,
+    xorshift,
 )
 from kvnode._core.watch.watch_slice cimport NO_HIT, WORK_BYTES, Response
 
 from kvnode.base.errors import CorruptionError, DiskError
 
 cdef enum:
-    IDLE = 0                 # the phases of a slice
+    IDLE = 0  # the phases of a slice
     SCAN = 1
     SEND = 2
 
-    SCAN_MORE = 64           # distinct from all REC_*: reading paused inside a main revision
-    WORK_RECORD = 2          # besides what the store counts (shared/work)
+    SCAN_MORE = 64  # distinct from all REC_*: reading paused inside a main revision
+    WORK_RECORD = 2  # besides what the store counts (shared/work)
     WORK_SEND = 3
-    WATCHER_BYTES = 136      # a Watcher and its entry in Stream.watchers
+    WATCHER_BYTES = 136  # a Watcher and its entry in Stream.watchers
 
 ctypedef pair[int64_t, Group *] GroupByCursor
 
@@ -95,10 +124,18 @@ cdef class WatchHub:
     watchers_max, interest_bytes_max: limit the number of watchers and the total size of their keys.
     """
 
-    def __cinit__(self, Calls calls not None, *, unsigned long long seed=0,
-                  unsigned long long slice_work=10_000, size_t slice_bytes=1 << 18,
-                  size_t fragment_bytes=1 << 21, unsigned long long progress_us=600_000_000,
-                  size_t watchers_max=1_000_000, size_t interest_bytes_max=1 << 28):
+    def __cinit__(
+        self,
+        Calls calls not None,
+        *,
+        unsigned long long seed=0,
+        unsigned long long slice_work=10_000,
+        size_t slice_bytes=1 << 18,
+        size_t fragment_bytes=1 << 21,
+        unsigned long long progress_us=600_000_000,
+        size_t watchers_max=1_000_000,
+        size_t interest_bytes_max=1 << 28,
+    ):
         self.calls = calls
         self.index = Index(seed)
         self.random = seed ^ 0x2545F4914F6CDD1D
@@ -177,8 +214,10 @@ cdef class WatchHub:
             return b"mvcc: watcher range is empty"
         if request.watch_id and stream.watchers.count(request.watch_id):
             return b"mvcc: duplicate watch ID provided on the WatchStream"
-        if (self.ids >= self.watchers_max
-                or self.interest_bytes + request.key.n + end.n > self.interest_bytes_max):
+        if (
+            self.ids >= self.watchers_max
+            or self.interest_bytes + request.key.n + end.n > self.interest_bytes_max
+        ):
             return b"etcdserver: too many requests"
         if request.watch_id == 0:
             while stream.watchers.count(stream.next_id):
@@ -186,19 +225,21 @@ cdef class WatchHub:
             request.watch_id = stream.next_id
             stream.next_id += 1
         cdef Watcher *watcher = new Watcher()
-        watcher.state = DEAD                    # until `place`
+        watcher.state = DEAD  # until `place`
         watcher.stream = stream
         watcher.id = request.watch_id
         stream.watchers[watcher.id] = watcher
         self.ids += 1
         watcher.start = request.start_revision
         watcher.first = watcher.start or self.revision + 1
-        watcher.flags = ((W_PREV if request.prev_kv else 0)
-                         | (W_FRAGMENT if request.fragment else 0)
-                         | (W_STAMPS if request.stamps else 0)
-                         | (W_NOPUT if request.filters & FILTER_NOPUT else 0)
-                         | (W_NODELETE if request.filters & FILTER_NODELETE else 0)
-                         | (W_PROGRESS | W_QUIET if request.progress_notify else 0))
+        watcher.flags = (
+            (W_PREV if request.prev_kv else 0)
+            | (W_FRAGMENT if request.fragment else 0)
+            | (W_STAMPS if request.stamps else 0)
+            | (W_NOPUT if request.filters & FILTER_NOPUT else 0)
+            | (W_NODELETE if request.filters & FILTER_NODELETE else 0)
+            | (W_PROGRESS | W_QUIET if request.progress_notify else 0)
+        )
         watcher.node = self.index.acquire(request.key, end, kind)
         self.interest_bytes += watcher.node.key.n + watcher.node.end.n
         self.calls.charge(stream.call, WATCHER_BYTES + watcher.node.key.n + watcher.node.end.n)
@@ -295,10 +336,14 @@ cdef class WatchHub:
         if watcher.first < (self.end if self.head_busy() else self.head.cursor):
             # Reuse the newest group with this cursor, unless that would break invariant 2.
             after = self.lagging.upper_bound(watcher.first)
-            group = (dereference(predecrement(after)).second if after != self.lagging.begin()
-                     else NULL)
-            if (group == NULL or group.cursor != watcher.first
-                    or (self.phase != IDLE and group.stamp != self.stamp)):
+            group = (
+                dereference(predecrement(after)).second if after != self.lagging.begin() else NULL
+            )
+            if (
+                group == NULL
+                or group.cursor != watcher.first
+                or (self.phase != IDLE and group.stamp != self.stamp)
+            ):
                 group = new Group()
                 group.cursor = watcher.first
                 group.stamp = self.stamp
@@ -325,8 +370,15 @@ cdef class WatchHub:
             if not compact_revision or watcher.first < compact_revision:
                 self.kill(watcher)
                 # Like etcd, send no revision in the header.
-                self.control(watcher.stream, revision=0, id=watcher.id, created=False,
-                             canceled=True, compact_revision=compact_revision, reason=reason)
+                self.control(
+                    watcher.stream,
+                    revision=0,
+                    id=watcher.id,
+                    created=False,
+                    canceled=True,
+                    compact_revision=compact_revision,
+                    reason=reason,
+                )
         return 0
 
     # --- a slice: reading -----------------------------------------------------------------------
@@ -391,15 +443,22 @@ cdef class WatchHub:
         cdef int64_t reading = self.scan_main if self.scan_sub else 0
         if ops.cursor_open(self.reader.txn, TREE_REVS, &cursor) != ST_OK:
             return REC_FAILED
-        status = ops.cursor_seek(cursor, record_key(seek, self.scan_main, self.scan_sub, 0),
-                                 kv_slice(NULL, 0), &key, &value)
+        status = ops.cursor_seek(
+            cursor,
+            record_key(seek, self.scan_main, self.scan_sub, 0),
+            kv_slice(NULL, 0),
+            &key,
+            &value,
+        )
         while status == ST_OK:
             rc = decode_record_key(key, &main, &sub, &chunk)
             if rc != REC_OK or <int64_t> main >= self.end:
                 break
             if chunk == 0:
-                full = (self.slice_spent + spent[0] >= self.slice_work
-                        or self.slice.bytes.n >= self.slice_bytes)
+                full = (
+                    self.slice_spent + spent[0] >= self.slice_work
+                    or self.slice.bytes.n >= self.slice_bytes
+                )
                 if <int64_t> main != reading:
                     if full and reading:
                         self.end = <int64_t> main
@@ -424,8 +483,9 @@ cdef class WatchHub:
             return REC_NOMEM
         return rc
 
-    cdef int add_record(self, kv_slice value, int64_t main, uint32_t sub,
-                        uint64_t *spent) except? -1 nogil:
+    cdef int add_record(
+        self, kv_slice value, int64_t main, uint32_t sub, uint64_t *spent
+    ) except? -1 nogil:
         """Adds a record to the slice as an event if it has watchers. Returns REC_*."""
         cdef Record rec
         cdef kv_slice key
@@ -445,8 +505,9 @@ cdef class WatchHub:
                 stamps = stamps or node.stamps != 0
                 self.slice.touch(node)
         if wanted:
-            rc = self.slice.add(&self.reader.store.ops, self.reader.txn, &rec, prevs, stamps,
-                                self.compacted)
+            rc = self.slice.add(
+                &self.reader.store.ops, self.reader.txn, &rec, prevs, stamps, self.compacted
+            )
         spent[0] += self.index.found.size() + (self.slice.bytes.n - before) // WORK_BYTES
         return rc
 
@@ -478,8 +539,11 @@ cdef class WatchHub:
             self.end_group(&self.head, 0, b"etcdserver: corrupt cluster")
             self.head.cursor = self.revision + 1
         else:
-            self.end_group(dereference(self.lagging.lower_bound(self.start)).second, 0,
-                           b"etcdserver: corrupt cluster")
+            self.end_group(
+                dereference(self.lagging.lower_bound(self.start)).second,
+                0,
+                b"etcdserver: corrupt cluster",
+            )
         self.clear_slice()
         return 0
 
@@ -549,8 +613,12 @@ cdef class WatchHub:
         if self.header.err:
             raise MemoryError
         for part in response.parts:
-            self.calls.send_tail(watcher.stream.call, self.header.p,
-                                 head_n if part == response.parts.back() else self.header.n, part)
+            self.calls.send_tail(
+                watcher.stream.call,
+                self.header.p,
+                head_n if part == response.parts.back() else self.header.n,
+                part,
+            )
         watcher.flags &= <uint8_t> ~W_QUIET
         self.events_sent += response.events
         spent[0] += WORK_SEND * response.parts.size()
@@ -567,13 +635,14 @@ cdef class WatchHub:
             if self.phase == IDLE:
                 # The head and the lagging groups alternate, so that neither starves.
                 self.lag_first = not self.lag_first
-                if not ((self.lag_first and self.start_lag()) or self.start_head()
-                        or self.start_lag()):
+                if not (
+                    (self.lag_first and self.start_lag()) or self.start_head() or self.start_lag()
+                ):
                     break
             elif self.phase == SCAN and (
                 self.freed > self.start or (self.side == AT_LAG and self.compacted > self.start)
             ):
-                self.clear_slice()        # its revisions were compacted while it was paused
+                self.clear_slice()  # its revisions were compacted while it was paused
                 continue
             if self.phase == SCAN:
                 with nogil:
@@ -592,16 +661,28 @@ cdef class WatchHub:
                     self.end_slice()
                 spent += part + 1
         self.tick()
-        return (self.phase != IDLE or not self.lagging.empty()
-                or (self.head.watchers.n != 0 and self.head.cursor <= self.revision))
+        return (
+            self.phase != IDLE
+            or not self.lagging.empty()
+            or (self.head.watchers.n != 0 and self.head.cursor <= self.revision)
+        )
 
     # --- control responses and progress ---------------------------------------------------------
 
-    cdef int control(self, Stream *stream, int64_t revision, int64_t id, bint created,
-                     bint canceled, int64_t compact_revision, bytes reason) except -1:
+    cdef int control(
+        self,
+        Stream *stream,
+        int64_t revision,
+        int64_t id,
+        bint created,
+        bint canceled,
+        int64_t compact_revision,
+        bytes reason,
+    ) except -1:
         """Sends a response without events."""
         cdef WatchHead head = WatchHead(
-            id, created, canceled, compact_revision, slice_of(reason), False)
+            id, created, canceled, compact_revision, slice_of(reason), False
+        )
         self.identity.revision = revision
         put_watch_head(self.calls.begin_message(stream.call), &self.identity, &head)
         return self.calls.end_message(stream.call)
@@ -624,15 +705,25 @@ cdef class WatchHub:
             for entry in stream.watchers:
                 if entry.second.state == AT_HEAD and entry.second.start > self.revision:
                     return True
-        self.control(stream, self.revision, id=-1, created=False, canceled=False,
-                     compact_revision=0, reason=b"")
+        self.control(
+            stream,
+            self.revision,
+            id=-1,
+            created=False,
+            canceled=False,
+            compact_revision=0,
+            reason=b"",
+        )
         return True
 
     cdef void schedule(self, Stream *stream) noexcept:
         """Makes sure that the stream has a progress tick. Up to 10% jitter spreads the ticks."""
         if stream.due_us == 0:
-            stream.due_us = (self.now_us + self.progress_us
-                             + xorshift(&self.random) % (self.progress_us // 10 + 1))
+            stream.due_us = (
+                self.now_us
+                + self.progress_us
+                + xorshift(&self.random) % (self.progress_us // 10 + 1)
+            )
         self.next_due = min(self.next_due, stream.due_us)
 
     cdef int tick(self) except -1:
@@ -652,10 +743,20 @@ cdef class WatchHub:
                 for entry in stream.watchers:
                     watcher = entry.second
                     if watcher.flags & W_PROGRESS and watcher.state == AT_HEAD:
-                        if (watcher.flags & W_QUIET and watcher.start <= self.revision
-                                and self.calls.space(stream.call) > 0):
-                            self.control(stream, self.revision, watcher.id, created=False,
-                                         canceled=False, compact_revision=0, reason=b"")
+                        if (
+                            watcher.flags & W_QUIET
+                            and watcher.start <= self.revision
+                            and self.calls.space(stream.call) > 0
+                        ):
+                            self.control(
+                                stream,
+                                self.revision,
+                                watcher.id,
+                                created=False,
+                                canceled=False,
+                                compact_revision=0,
+                                reason=b"",
+                            )
                         watcher.flags |= W_QUIET
             self.schedule(stream)
         return 0

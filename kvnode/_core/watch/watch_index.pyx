@@ -40,7 +40,7 @@ cdef Node *new_node(kv_slice key, kv_slice end, int kind) except NULL:
 # --- the tree -----------------------------------------------------------------------------------
 
 cdef inline int end_cmp(const Node *a, const Node *b) noexcept nogil:
-    if a.kind == NODE_FROM:         # it has no end, so it sorts last
+    if a.kind == NODE_FROM:  # it has no end, so it sorts last
         return 0 if b.kind == NODE_FROM else 1
     if b.kind == NODE_FROM:
         return -1

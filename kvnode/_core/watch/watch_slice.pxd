@@ -14,7 +14,7 @@ from kvnode._core.watch.watch_index cimport Index
 
 cdef enum:
     NO_HIT = 0xFFFFFFFF
-    WORK_BYTES = 512         # copying this many bytes is one unit of work
+    WORK_BYTES = 512  # copying this many bytes is one unit of work
 
 # A range of Slice.bytes.
 cdef struct Span:
@@ -22,14 +22,14 @@ cdef struct Span:
     size_t n
 
 cdef struct EncodedStamp:
-    Span field               # KeyValue.stamp
-    uint64_t message         # the number of the last message that carried it
+    Span field  # KeyValue.stamp
+    uint64_t message  # the number of the last message that carried it
 
 # The kv or the prev_kv of an event.
 cdef struct Version:
-    Span event               # the encoded event that ends with it
-    size_t kv_bytes          # 0 if the event has no prev_kv
-    EncodedStamp *stamp      # NULL unless a watcher wants it
+    Span event  # the encoded event that ends with it
+    size_t kv_bytes  # 0 if the event has no prev_kv
+    EncodedStamp *stamp  # NULL unless a watcher wants it
 
 cdef struct Event:
     int64_t main
@@ -44,37 +44,46 @@ cdef struct Hit:
 # The events for some watchers of one node.
 cdef struct Response:
     bint cached
-    uint32_t start           # the first hit
+    uint32_t start  # the first hit
     size_t head_n
     size_t events
-    vector[Shared *] parts   # several if fragmented, none if all events were filtered out
+    vector[Shared *] parts  # several if fragmented, none if all events were filtered out
 
 cdef class Slice:
     cdef vector[Event] events
     cdef vector[Hit] hits
-    cdef const Node *searched            # the last node whose hits were found while sending
-    cdef size_t read_hits                # the hits after these belong to that node
-    cdef vector[Node *] touched          # nodes with hits, in the order of their first hit
-    cdef vector[Response] responses      # the latest for each combination of flags
-    cdef vector[Span] selected           # the events of the message being built
-    cdef uint64_t message                # its number
-    cdef map[uint64_t, EncodedStamp] stamps      # by revision
+    cdef const Node *searched  # the last node whose hits were found while sending
+    cdef size_t read_hits  # the hits after these belong to that node
+    cdef vector[Node *] touched  # nodes with hits, in the order of their first hit
+    cdef vector[Response] responses  # the latest for each combination of flags
+    cdef vector[Span] selected  # the events of the message being built
+    cdef uint64_t message  # its number
+    cdef map[uint64_t, EncodedStamp] stamps  # by revision
     cdef kv_buf bytes
-    cdef size_t read_bytes               # the bytes after these belong to the message being built
+    cdef size_t read_bytes  # the bytes after these belong to the message being built
     cdef kv_buf scratch
     cdef kv_buf scratch_prev
     cdef kv_buf stamped
     cdef size_t fragment_bytes
 
     cdef int touch(self, Node *node) except -1 nogil
-    cdef int add(self, const kv_store *ops, void *txn, Record *rec, bint prevs, bint stamps,
-                 int64_t compacted) except? -1 nogil
-    cdef int add_stamp(self, const kv_store *ops, void *txn, const Record *rec,
-                       Version *version) except? -1 nogil
+    cdef int add(
+        self,
+        const kv_store *ops,
+        void *txn,
+        Record *rec,
+        bint prevs,
+        bint stamps,
+        int64_t compacted,
+    ) except? -1 nogil
+    cdef int add_stamp(
+        self, const kv_store *ops, void *txn, const Record *rec, Version *version
+    ) except? -1 nogil
     cdef int search_hits(self, Node *node, uint64_t *spent) except -1
     cdef uint32_t first_hit(self, Node *node, int64_t since, uint64_t *spent) except? 0
-    cdef Response *response(self, uint32_t hit, uint8_t flags, size_t head_n,
-                            uint64_t *spent) except NULL
+    cdef Response *response(
+        self, uint32_t hit, uint8_t flags, size_t head_n, uint64_t *spent
+    ) except NULL
     cdef size_t select(self, uint32_t *hit, uint8_t flags, size_t head_n, uint64_t *spent) except? 0
     cdef Span encoding(self, const Event *event, uint8_t flags) noexcept
     cdef bint lacks_stamp(self, const Version *version) noexcept

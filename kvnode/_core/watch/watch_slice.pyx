@@ -20,22 +20,39 @@ Invariants:
 from libc.string cimport memcpy
 
 from kvnode._core.bytes.buf cimport (
-    kv_buf_clear, kv_buf_free, kv_buf_trim, kv_put_bytes, kv_slice_cmp,
+    kv_buf_clear,
+    kv_buf_free,
+    kv_buf_trim,
+    kv_put_bytes,
+    kv_slice_cmp,
 )
 from kvnode._core.codec.watch_messages cimport put_watch_event
 from kvnode._core.http2.calls cimport shared_drop, shared_new
 from kvnode._core.mvcc.records cimport (
-    REC_NONE, REC_OK, REC_TOMBSTONE, finish_record, key_of_kv, must, read_head,
+    REC_NONE,
+    REC_OK,
+    REC_TOMBSTONE,
+    finish_record,
+    key_of_kv,
+    must,
+    read_head,
 )
 from kvnode._core.mvcc.stamps cimport append_stamp
 from kvnode._core.watch.watch_group cimport (
-    NODE_FROM, NODE_KEY, W_FRAGMENT, W_NODELETE, W_NOPUT, W_PREV, W_STAMPS, W_VARIANTS,
+    NODE_FROM,
+    NODE_KEY,
+    W_FRAGMENT,
+    W_NODELETE,
+    W_NOPUT,
+    W_PREV,
+    W_STAMPS,
+    W_VARIANTS,
 )
 
 cdef enum:
-    BYTES_KEPT = 1 << 20     # larger buffers are freed between slices
+    BYTES_KEPT = 1 << 20  # larger buffers are freed between slices
     ITEMS_KEPT = 16384
-    HITS_PER_EVENT = 8       # a slice collects this many, and SPARE_HITS more
+    HITS_PER_EVENT = 8  # a slice collects this many, and SPARE_HITS more
     SPARE_HITS = 1 << 20
 
 
@@ -59,8 +76,9 @@ cdef kv_slice message_of(const kv_buf *encoded, const Version *version) noexcept
     return kv_slice(end - version.kv_bytes, version.kv_bytes)
 
 
-cdef int read_before(const kv_store *ops, void *txn, const Record *rec, Record *before,
-                     kv_buf *scratch, bint *found) noexcept nogil:
+cdef int read_before(
+    const kv_store *ops, void *txn, const Record *rec, Record *before, kv_buf *scratch, bint *found
+) noexcept nogil:
     """Reads the record of prev_kv, if there is one. It skips changes in the same revision."""
     cdef int rc = REC_OK
     before[0] = rec[0]
@@ -69,7 +87,7 @@ cdef int read_before(const kv_store *ops, void *txn, const Record *rec, Record *
             return REC_OK
         rc = read_head(ops, txn, before.prev_main, before.prev_sub, before)
     if rc != REC_OK:
-        return REC_OK if rc == REC_NONE else rc       # a tombstone that was freed
+        return REC_OK if rc == REC_NONE else rc  # a tombstone that was freed
     found[0] = not before.flags & REC_TOMBSTONE
     return finish_record(ops, txn, before, scratch) if found[0] else REC_OK
 
@@ -114,8 +132,15 @@ cdef class Slice:
 
     # --- reading --------------------------------------------------------------------------------
 
-    cdef int add(self, const kv_store *ops, void *txn, Record *rec, bint prevs, bint stamps,
-                 int64_t compacted) except? -1 nogil:
+    cdef int add(
+        self,
+        const kv_store *ops,
+        void *txn,
+        Record *rec,
+        bint prevs,
+        bint stamps,
+        int64_t compacted,
+    ) except? -1 nogil:
         """Adds a record as an event, also with prev_kv or stamps if wanted. Returns REC_*."""
         cdef Record before
         cdef Event event
@@ -142,8 +167,9 @@ cdef class Slice:
         self.read_hits = self.hits.size()
         return rc
 
-    cdef int add_stamp(self, const kv_store *ops, void *txn, const Record *rec,
-                       Version *version) except? -1 nogil:
+    cdef int add_stamp(
+        self, const kv_store *ops, void *txn, const Record *rec, Version *version
+    ) except? -1 nogil:
         """Points `version` to the record's stamp, and encodes that if it is new. Returns REC_*."""
         version.stamp = &self.stamps[rec.main]
         if version.stamp.field.n:
@@ -160,8 +186,11 @@ cdef class Slice:
             raise MemoryError
         if node.touched and node.hit_last == NO_HIT:
             return 0
-        if node.touched and node.kind != NODE_KEY and (
-                hit > SPARE_HITS + HITS_PER_EVENT * self.events.size()):
+        if (
+            node.touched
+            and node.kind != NODE_KEY
+            and (hit > SPARE_HITS + HITS_PER_EVENT * self.events.size())
+        ):
             node.hit_last = NO_HIT
             return 0
         self.hits.push_back(Hit(<uint32_t> self.events.size(), NO_HIT))
@@ -188,7 +217,8 @@ cdef class Slice:
         for i in range(self.events.size()):
             must(key_of_kv(message_of(&self.bytes, &self.events[i].kv), &key))
             if kv_slice_cmp(key, node.key) >= 0 and (
-                    node.kind == NODE_FROM or kv_slice_cmp(key, node.end) < 0):
+                node.kind == NODE_FROM or kv_slice_cmp(key, node.end) < 0
+            ):
                 self.hits.push_back(Hit(i, self.hits.size() + 1))
             spent[0] += 1 + key.n // WORK_BYTES
         self.hits[self.hits.size() - 1].next = NO_HIT
@@ -205,23 +235,27 @@ cdef class Slice:
         spent[0] += steps // 16
         return hit
 
-    cdef Response *response(self, uint32_t hit, uint8_t flags, size_t head_n,
-                            uint64_t *spent) except NULL:
+    cdef Response *response(
+        self, uint32_t hit, uint8_t flags, size_t head_n, uint64_t *spent
+    ) except NULL:
         """Returns the events from `hit` on for a watcher with these flags.
 
         `head_n` is the size of the fields before the events. The result is valid until the next
         call.
         """
         cdef Response *response = &self.responses[flags % W_VARIANTS]
-        if (response.cached and response.start == hit
-                and (response.head_n == head_n or not flags & W_FRAGMENT)):
+        if (
+            response.cached
+            and response.start == hit
+            and (response.head_n == head_n or not flags & W_FRAGMENT)
+        ):
             return response
         clear_response(response)
         response.start = hit
         response.head_n = head_n
         response.events = 0
         cdef size_t size = self.select(&hit, flags, head_n, spent)
-        if hit != NO_HIT:                 # it needs fragments, which have one more field
+        if hit != NO_HIT:  # it needs fragments, which have one more field
             hit = response.start
             head_n += 2
             size = self.select(&hit, flags, head_n, spent)
@@ -233,8 +267,9 @@ cdef class Slice:
         response.cached = True
         return response
 
-    cdef size_t select(self, uint32_t *hit, uint8_t flags, size_t head_n,
-                       uint64_t *spent) except? 0:
+    cdef size_t select(
+        self, uint32_t *hit, uint8_t flags, size_t head_n, uint64_t *spent
+    ) except? 0:
         """Selects the events of one message, and moves *hit past them. Returns their bytes."""
         cdef size_t size = 0
         cdef Event *event
@@ -268,8 +303,9 @@ cdef class Slice:
         cdef size_t n = both.n
         if flags & W_PREV:
             self.copy_version(&event.prev)
-        return encode_event(&self.bytes, event.deleted, kv_slice(both.p, n),
-                            kv_slice(both.p + n, both.n - n))
+        return encode_event(
+            &self.bytes, event.deleted, kv_slice(both.p, n), kv_slice(both.p + n, both.n - n)
+        )
 
     cdef bint lacks_stamp(self, const Version *version) noexcept:
         """Returns whether the current message still lacks the version's stamp."""

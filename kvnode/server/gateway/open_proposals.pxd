@@ -5,11 +5,11 @@ from kvnode.server.gateway.turns cimport Turns
 cdef dict armed
 cdef object _PROPOSE
 
-cdef class Proposal:            # in the order of the dataclass
+cdef class Proposal:  # in the order of the dataclass
     cdef public object batch, created_at, sent_at, times_overdue
     cdef public bint clients_wait, repeated
 
-cdef class OpenProposals:       # in the order of the dataclass
+cdef class OpenProposals:  # in the order of the dataclass
     cdef public object proposer, clients, consensus, cluster
     cdef public Turns turns
     cdef public object disk, set_writing

@@ -5,7 +5,7 @@ from kvnode.server.gateway.turns cimport Turns
 
 cdef object COMMIT, TERM, _READ_INDEX, _encode_request, _decode_reply
 
-cdef class Reading:     # in the order of the dataclass
+cdef class Reading:  # in the order of the dataclass
     cdef public object queue
     cdef public DatabaseView view
     cdef public object counters, consensus, cluster

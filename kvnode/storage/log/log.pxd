@@ -7,7 +7,7 @@ from kvnode._core.log.log_records cimport Encoder, EntryTable
 
 cdef uint64_t HEADER_BYTES, _OVERHEAD_BYTES
 
-cdef class _Written:    # in the order of the dataclass
+cdef class _Written:  # in the order of the dataclass
     cdef public uint64_t ticket
     cdef public object segment
     cdef public uint64_t offset
