@@ -46,7 +46,7 @@ lint: setup
 
 check: lint
 	@$(PY) -m pytest -n auto --maxprocesses $$(($$(nproc) + 1)) $(QUICK) \
-	  -p tests.support.without_servers -o testpaths=tests/unit $(ARGS)
+	  -p tests.support.plugins.without_servers -o testpaths=tests/unit $(ARGS)
 
 test: setup
 	@$(PY) -m pytest -n auto $(QUICK) $(ARGS)
@@ -84,7 +84,7 @@ bench-costs: setup
 	@$(PY) -m bench.costs $(ARGS)
 
 bench-cleaning: setup
-	@$(PY) -m bench.cleaning $(ARGS)
+	@$(PY) -m bench.features.cleaning $(ARGS)
 
 sim: setup
 	@$(PY) -m tests.sim --seed $(or $(SEED),0) $(ARGS)

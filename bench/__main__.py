@@ -18,10 +18,10 @@ from collections.abc import Mapping
 from pathlib import Path
 from tempfile import TemporaryDirectory
 
-from bench import other_build
 from bench.groups import BUILDS, GROUPS, LARGE, USUAL, Group
-from bench.rows import FULL_KEYS, HEAD, ROOT, Options, results_path, save_rows
-from bench.servers import stop_filled
+from bench.harness import other_build
+from bench.harness.rows import FULL_KEYS, HEAD, ROOT, Options, results_path, save_rows
+from bench.harness.servers import stop_filled
 from kvnode.loadgen.results import describe_machine
 
 

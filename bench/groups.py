@@ -6,7 +6,7 @@ from collections.abc import Callable, Iterable
 from functools import partial
 from typing import NamedTuple
 
-from bench import (
+from bench.comparisons import (
     clusters,
     console,
     etcd_benchmark,
@@ -19,7 +19,7 @@ from bench import (
     sizing,
     storage,
 )
-from bench.rows import Options, Row
+from bench.harness.rows import Options, Row
 
 
 class Group(NamedTuple):

@@ -12,11 +12,11 @@ from collections.abc import Mapping
 from pathlib import Path
 from statistics import median
 
-from bench.chart import chart
-from bench.clusters import FROZEN, KILLED
+from bench.comparisons.clusters import FROZEN, KILLED
+from bench.comparisons.requests import IN_FLIGHT, point_name
 from bench.groups import PUBLISHED
-from bench.requests import IN_FLIGHT, point_name
-from bench.rows import FULL_KEYS, HEAD, ROOT, Row, read_rows, results_path, save_rows
+from bench.harness.chart import chart
+from bench.harness.rows import FULL_KEYS, HEAD, ROOT, Row, read_rows, results_path, save_rows
 
 PANELS = {
     title: [(f"{kind}s", point_name(kind, clients) + ending) for clients in IN_FLIGHT]

@@ -28,9 +28,9 @@ import grpc
 
 from kvnode.proto import rpc_pb2
 from tests.deploy.kubernetes import SECONDS_MAX, ApiServer, run
-from tests.support.etcd import Etcd
-from tests.support.process import Server
-from tests.support.programs import program
+from tests.support.servers.etcd import Etcd
+from tests.support.servers.process import Server
+from tests.support.servers.programs import program
 from tests.support.waiting import wait_until
 
 NODES, DEPLOYMENTS, REPLICAS = 20, 10, 10

@@ -98,14 +98,14 @@ if TYPE_CHECKING:
     )
     from kvnode.client.credentials import Credentials
     from kvnode.client.endpoints import discover
-    from kvnode.client.lease import AsyncLease
-    from kvnode.client.lock import AsyncElection, AsyncLeadership, AsyncLock
     from kvnode.client.messages import Condition, Operation
-    from kvnode.client.mirror import AsyncMirror
-    from kvnode.client.registration import AsyncRegistration
+    from kvnode.client.reads.watch import AsyncWatch
+    from kvnode.client.recipes.lease import AsyncLease
+    from kvnode.client.recipes.lock import AsyncElection, AsyncLeadership, AsyncLock
+    from kvnode.client.recipes.mirror import AsyncMirror
+    from kvnode.client.recipes.registration import AsyncRegistration
+    from kvnode.client.recipes.transaction import AsyncTransaction
     from kvnode.client.results import Event, KeyValue, Stamp
-    from kvnode.client.transaction import AsyncTransaction
-    from kvnode.client.watch import AsyncWatch
 
 _MODULES = (
     "base.errors",

@@ -1,4 +1,4 @@
-"""Compares a restore from an archive with the cluster. Caller: cli/backup.
+"""Compares a restore from an archive with the cluster. Caller: cli/commands/backup.
 
 Invariant: the comparison uses the importer of a real restore. It reads the cluster first, so a
 compaction during a long restore does not spoil it.
@@ -19,18 +19,18 @@ from typing import NamedTuple
 from kvnode._core.mvcc.ranges import RangeReader
 from kvnode._core.storage.lmdb_store import LmdbStore
 from kvnode.backup import capture
-from kvnode.backup.archive import Archive
-from kvnode.backup.changes import cluster_of, last_file, list_timelines
-from kvnode.backup.choosing import choose
+from kvnode.backup.files.archive import Archive
+from kvnode.backup.files.changes import cluster_of, last_file, list_timelines
+from kvnode.backup.files.revision_reader import NotArchivedError
 from kvnode.backup.job import NO_KEY
-from kvnode.backup.reading import NotArchivedError
+from kvnode.backup.restore.restore_point import choose
 from kvnode.base.codes import Code, Kind
 from kvnode.base.errors import CorruptionError, RequestError
-from kvnode.base.folders import scratch, temporary_folder
+from kvnode.base.files.folders import scratch, temporary_folder
 from kvnode.base.limits import QUOTA_BYTES_DEFAULT, REVISION_BUMP
 from kvnode.client.client import Client
 from kvnode.client.messages import range_request
-from kvnode.client.pages import Pager
+from kvnode.client.reads.pages import Pager
 from kvnode.client.results import KeyValue, RangeResult
 from kvnode.etcd_files.buckets import fill_store
 from kvnode.storage.store import create_generation

@@ -22,15 +22,15 @@ from xdist.scheduler import LoadScopeScheduling
 from xdist.workermanage import WorkerController
 
 from kvnode._core.shared.connection_errors import rate_limit
-from tests.support.node import Node
 from tests.support.paths import ROOT
-from tests.support.process import recent_output
+from tests.support.servers.node import Node
+from tests.support.servers.process import recent_output
 
 pytest_plugins = [
-    "tests.support.environment",
-    "tests.support.from_source",
-    "tests.support.reaper",
-    "tests.support.skips",
+    "tests.support.plugins.environment",
+    "tests.support.plugins.from_source",
+    "tests.support.plugins.reaper",
+    "tests.support.plugins.skips",
 ]
 
 Node.quick = True
@@ -38,7 +38,7 @@ Node.quick = True
 signal.signal(signal.SIGINT, signal.default_int_handler)
 
 PROCESSES = ("tests/cluster/", "tests/node/", "tests/faults/", "tests/unit/client/")
-WORKERS_MAX = 15  # each reserves one of the 25 blocks of ports in support/process
+WORKERS_MAX = 15  # each reserves one of the 25 blocks of ports in support/servers/process
 HEAVY = frozenset({"tests/sim/test_simulation.py"})  # each of their tests is a unit of work
 BUILDS_ETCD = "tests/differential/test_differential.py"  # unless it is already built
 NICE = 10

@@ -25,6 +25,7 @@ LINES_MAX = {".py": 650, ".pyx": 1000, ".h": 400}
 SANS_IO = (
     "_core/",
     "base/",
+    "config/",
     "proto/",
     "raft/",
     "state/",
@@ -33,19 +34,19 @@ SANS_IO = (
     "net/frames",
     "net/members",
     "net/native",
-    "net/peer_frames.",
+    "net/peers/peer_frames.",
     "server/applier/pending",
-    "server/consensus/hash_check",
-    "server/consensus/snapshot_transfer",
+    "server/consensus/safeguards/hash_check",
+    "server/consensus/catch_up/snapshot_transfer",
 )
 OUTSIDE = re.compile(
     r"^\s*(?:import|from)\s+(time|random|socket|zmq|lmdb|select|subprocess|asyncio|threading|pickle)\b"
 )
 # Exceptions to SANS_IO: the modules that each file may import anyway.
 OUTSIDE_ALLOWED: dict[str, set[str]] = {
-    "base/clock.py": {"time"},
-    "base/ports.py": {"socket"},
-    "base/processes.py": {"time"},
+    "base/system/clock.py": {"time"},
+    "base/connections/ports.py": {"socket"},
+    "base/system/process_usage.py": {"time"},
     "_core/net/event_loop.pyx": {"select"},
 }
 # The folders of _core. Each imports only from the rows after its own, and from base.
@@ -123,7 +124,7 @@ def cython_modules() -> list[Path]:
 
 
 def check_ruff() -> list[str]:
-    return tool("ruff", "check", ".")
+    return tool("ruff", "check", ".") + tool("ruff", "format", "--check", ".")
 
 
 def check_mypy() -> list[str]:

@@ -21,7 +21,7 @@ from kvnode.base.limits import (
     REQUEST_BYTES_DEFAULT,
     TXN_OPS_DEFAULT,
 )
-from kvnode.base.protobuf_wire import encode_fields
+from kvnode.base.wire.protobuf_wire import encode_fields
 from kvnode.proto import kvnodepb_pb2 as kvnodepb
 
 KINDS = {kind.request.rpc: kind for kind in Kind if kind.request.rpc}

@@ -17,7 +17,7 @@ from typing import Any
 from kvnode.cli.main import main
 from kvnode.server.applier.freeing import LongReads
 from kvnode.server.heartbeats import Heartbeats, Later
-from tests.support.node import Node
+from tests.support.servers.node import Node
 
 PROCESSES = ("gateway-0", "consensus", "applier")
 TICK_SECONDS = 0.003

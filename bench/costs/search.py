@@ -24,7 +24,7 @@ from kvnode.base.limits import MIB
 from kvnode.net import native
 from kvnode.proto import auth_pb2 as authpb
 from kvnode.proto import rpc_pb2 as pb
-from tests.support import users
+from tests.support.clients import users
 
 # A case is cut off after this much CPU time of the node. Its later turns would be like the first.
 SHORT_SECONDS, LONG_SECONDS = 0.04, 0.5

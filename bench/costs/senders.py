@@ -24,7 +24,7 @@ from kvnode.api.service import RPCS
 from kvnode.base.codes import Code, Grpc
 from kvnode.base.limits import MIB
 from kvnode.net import native
-from tests.support.node import Node
+from tests.support.servers.node import Node
 
 JSON_PATHS = {rpc: path for path, rpc in PATHS.items()}
 DATA, HEADERS, SETTINGS, WINDOW_UPDATE = 0, 1, 4, 8  # HTTP/2's frames

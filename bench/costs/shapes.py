@@ -10,7 +10,7 @@ from itertools import islice
 
 from kvnode.base.codes import Kind
 from kvnode.base.limits import KIB, MESSAGE_BYTES_MAX, MIB
-from kvnode.base.protobuf_wire import encode_fields
+from kvnode.base.wire.protobuf_wire import encode_fields
 from kvnode.proto import kvnodepb_pb2 as kvnodepb
 from kvnode.proto import rpc_pb2 as pb
 

@@ -45,7 +45,7 @@ from tests.oracle.requests import (
     decode_results,
     sub,
 )
-from tests.support.state_machine import encode_entry
+from tests.support.in_memory.state_machine import encode_entry
 
 STEPS_PER_UNIT_MAX = 6  # a lookup misses the processor's cache, and a step does not
 BYTES_PER_UNIT = 2  # decoding is bounded by the size of a request, so it is not charged

@@ -11,9 +11,9 @@ from typing import Any
 
 import pytest
 
+from kvnode.storage.disk.real_disk import RealDisk
 from kvnode.storage.log.log import Log
 from kvnode.storage.log.state import LogState
-from kvnode.storage.real_disk import RealDisk
 
 
 @pytest.fixture

@@ -23,8 +23,8 @@ from kvnode.api.errors import Refused, refusal
 from kvnode.api.node import Node
 from kvnode.api.service import RPCS
 from kvnode.base.codes import Code, Grpc
+from kvnode.base.connections.source_address import Peer
 from kvnode.base.errors import AppliedError
-from kvnode.base.sources import Peer
 from kvnode.proto.rpc_pb2 import CompactionResponse
 
 Handler = Callable[..., Message | None]
@@ -58,7 +58,7 @@ class Reply:
     def __init__(self, call: PythonCall) -> None:
         self.call = call
         self.author = call.author
-        """The client's certificate name or address (base/authors)."""
+        """The client's certificate name or address (base/connections/authors)."""
         self.on_disconnect: Callable[[], object] = lambda: None
         call.on_gone = self._disconnected
 

@@ -12,10 +12,10 @@ from typing import Any
 from kvnode.api.calls import Reply
 from kvnode.api.errors import refusal
 from kvnode.api.node import Node
-from kvnode.base.authors import UNKNOWN, USER
 from kvnode.base.codes import Code
+from kvnode.base.connections.authors import UNKNOWN, USER
+from kvnode.base.connections.ports import SCHEMES, parse_url
 from kvnode.base.errors import ConfigError
-from kvnode.base.ports import SCHEMES, parse_url
 from kvnode.net.members import Member, MemberOp
 from kvnode.proto import kvnodepb_pb2 as kvnodepb
 from kvnode.proto import rpc_pb2 as rpcpb

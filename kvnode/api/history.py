@@ -6,7 +6,7 @@ from google.protobuf.message import Message
 
 from kvnode.api.calls import Reply
 from kvnode.api.node import Node
-from kvnode.base.clock import wall_us
+from kvnode.base.system.clock import wall_us
 from kvnode.proto import kvnodepb_pb2 as kvnodepb
 from kvnode.proto import rpc_pb2 as rpcpb
 

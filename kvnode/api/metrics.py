@@ -1,4 +1,4 @@
-"""Renders /metrics in the Prometheus text format. Caller: server/gateway/http_site.
+"""Renders /metrics in the Prometheus text format. Caller: server/gateway/etcd_port/http_site.
 
 `_core/shared/metrics.py` lists the metrics. This module adds up the counted ones, and computes the
 values of the others.
@@ -27,7 +27,7 @@ from kvnode._core.shared.meters import CONSENSUS, GATEWAY, Histogram, Meter, Met
 from kvnode.api.node import Facts
 from kvnode.api.service import RPCS, Rpc
 from kvnode.base import versions
-from kvnode.base.processes import Use
+from kvnode.base.system.process_usage import Use
 from kvnode.base.versions import ETCD_CLUSTER_VERSION, ETCD_VERSION
 
 RPC_METERS = (

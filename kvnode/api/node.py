@@ -10,7 +10,7 @@ from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import Any, NamedTuple, Protocol
 
-from kvnode.base.sources import Peer
+from kvnode.base.connections.source_address import Peer
 from kvnode.base.versions import FORMAT_FIRST
 from kvnode.net.members import Member, MemberOp
 from kvnode.proto import auth_pb2 as authpb
@@ -150,7 +150,7 @@ class Node(Protocol):
         self, op: MemberOp, member: int, row: Member | None, done: Changed, author: bytes = b""
     ) -> None:
         """Send a change to the leader and call `done` once this member has applied it. The node
-        chooses the id of a new member. Every member logs `author` (base/authors)."""
+        chooses the id of a new member. Every member logs `author` (base/connections/authors)."""
 
     def header(self) -> rpcpb.ResponseHeader:
         """Return a response header for the current state."""

@@ -18,7 +18,7 @@ from kvnode.api.http.site import Caller
 from kvnode.api.node import Done, Node
 from kvnode.api.service import RPCS
 from kvnode.base.codes import REQUESTS, Code, Kind
-from kvnode.base.sources import Peer
+from kvnode.base.connections.source_address import Peer
 
 HANDLERS: dict[int, Handler] = {
     Kind.STATUS: maintenance.status,

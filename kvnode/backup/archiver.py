@@ -1,4 +1,4 @@
-"""The archiver: keeps a cluster's snapshots and changes in an archive. Caller: cli/backup.
+"""The archiver: keeps a cluster's snapshots and changes in an archive. Caller: cli/commands/backup.
 
 It runs three loops. None waits for another's slow work, and each tries again after a failure:
 
@@ -30,20 +30,20 @@ import prometheus_client
 from prometheus_client.core import CounterMetricFamily, GaugeMetricFamily, Metric
 
 from kvnode.backup import capture, job
-from kvnode.backup.archive import Archive, Backup, PlainTextError
 from kvnode.backup.capture import ChangeCapture, Probe, WatchClient
-from kvnode.backup.changes import cluster_of, list_runs, list_timelines
 from kvnode.backup.clocks import Clocks, now_ms, storage_ms
-from kvnode.backup.merging import HOUR_MS, merge, remove_merged
-from kvnode.backup.periods import snapshots_of
+from kvnode.backup.files.archive import Archive, Backup, PlainTextError
+from kvnode.backup.files.changes import cluster_of, list_runs, list_timelines
+from kvnode.backup.files.merging import HOUR_MS, merge, remove_merged
 from kvnode.backup.pruning import expire
-from kvnode.backup.resuming import Resumer
-from kvnode.base import malloc
+from kvnode.backup.restore.periods import snapshots_of
+from kvnode.backup.timeline_choice import Resumer
 from kvnode.base.backoff import Backoff
-from kvnode.base.clock import random_fraction
 from kvnode.base.errors import CompactedError, KvnodeError, StoreReplacedError, UnavailableError
+from kvnode.base.system import malloc
+from kvnode.base.system.clock import random_fraction
 from kvnode.client.client import Client
-from kvnode.client.threads import in_thread
+from kvnode.client.concurrency.threads import in_thread
 
 SNAPSHOT_SECONDS = 86_400.0
 CHECK_SECONDS = 5.0

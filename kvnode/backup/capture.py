@@ -3,7 +3,7 @@
 Three tasks share a buffer of events: `_read` fills it, `_store` writes it to a file every tick, and
 `_probe` checks that the watch keeps up.
 
-The watch starts *at* the archive's last revision, not after it, so that backup/resuming can compare
+The watch starts *at* the archive's last revision, not after it, so that backup/timeline_choice can compare
 that revision. This also avoids a start at the compacted revision, whose deletions older versions of
 etcd leave out.
 
@@ -30,14 +30,12 @@ from itertools import count
 from typing import NamedTuple
 
 from kvnode._core.codec.changes import ChangeBuffer
-from kvnode.backup.archive import Archive
-from kvnode.backup.changes import ChangeFile, list_files, write_changes
 from kvnode.backup.clocks import now_ms
+from kvnode.backup.files.archive import Archive
+from kvnode.backup.files.changes import ChangeFile, list_files, write_changes
 from kvnode.backup.job import NO_KEY
-from kvnode.backup.resuming import Fingerprints, Resumer
-from kvnode.base import protos
+from kvnode.backup.timeline_choice import Fingerprints, Resumer
 from kvnode.base.backoff import Backoff
-from kvnode.base.clock import random_fraction
 from kvnode.base.codes import Code, Kind
 from kvnode.base.errors import (
     DiskError,
@@ -47,11 +45,13 @@ from kvnode.base.errors import (
     UnavailableError,
 )
 from kvnode.base.limits import CLOCK_STEP_MS_MAX, MIB
+from kvnode.base.system.clock import random_fraction
+from kvnode.base.wire import protos
 from kvnode.client.async_client import AsyncClient
-from kvnode.client.link import ConnectionLost, Stream
+from kvnode.client.concurrency.threads import in_thread
+from kvnode.client.links.link import ConnectionLost, Stream
+from kvnode.client.reads.watch import PROGRESS_REQUEST, refusal
 from kvnode.client.results import RevisionAtResult, WatchHead
-from kvnode.client.threads import in_thread
-from kvnode.client.watch import PROGRESS_REQUEST, refusal
 
 TICK_SECONDS = 1.0
 FILE_BYTES = 8 * MIB

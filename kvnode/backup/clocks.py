@@ -1,4 +1,4 @@
-"""Reads the two clocks that must agree before anything expires. Callers: backup/, cli/backup."""
+"""Reads the two clocks that must agree before anything expires. Callers: backup/, cli/commands/backup."""
 
 from __future__ import annotations
 
@@ -6,8 +6,8 @@ import time
 from contextlib import suppress
 from typing import NamedTuple
 
-from kvnode.backup.changes import last_file, list_timelines
-from kvnode.backup.storage import Storage
+from kvnode.backup.files.changes import last_file, list_timelines
+from kvnode.backup.files.storage import Storage
 
 
 class Clocks(NamedTuple):

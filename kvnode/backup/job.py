@@ -1,4 +1,4 @@
-"""Takes a backup of a cluster. Callers: cli/backup, archiver.
+"""Takes a backup of a cluster. Callers: cli/commands/backup, archiver.
 
 The snapshot is first downloaded into a local file (`scratch`). This way a slow object store does
 not pin pages of the member's database, and the snapshot is verified before it is stored.
@@ -11,13 +11,13 @@ from contextlib import closing
 from typing import BinaryIO
 
 from kvnode._core.etcd_files.summary import newest_revision
-from kvnode.backup.archive import Archive, Backup
-from kvnode.base import protos
+from kvnode.backup.files.archive import Archive, Backup
 from kvnode.base.codes import Code, Kind
 from kvnode.base.errors import RequestError, UnavailableError
-from kvnode.base.folders import scratch
+from kvnode.base.files.folders import scratch
+from kvnode.base.wire import protos
 from kvnode.client.client import Client
-from kvnode.client.snapshot_download import receive
+from kvnode.client.reads.snapshot_download import receive
 from kvnode.etcd_snapshot.heads import read_heads
 from kvnode.etcd_snapshot.source import Source
 

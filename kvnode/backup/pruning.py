@@ -1,4 +1,4 @@
-"""Decides what has expired in an archive, and removes it. Callers: backup/archiver, cli/backup.
+"""Decides what has expired in an archive, and removes it. Callers: backup/archiver, cli/commands/backup.
 
 A restore of the oldest time to keep needs the last snapshot before that time, the *base*. The
 snapshots before the base expire, and with them the changes that lead to it:
@@ -25,12 +25,12 @@ from collections.abc import Iterator
 from itertools import islice, takewhile
 from typing import NamedTuple
 
-from kvnode.backup.archive import Archive, Backup
-from kvnode.backup.changes import MERGED, SMALL, folder_of
 from kvnode.backup.clocks import Clocks
-from kvnode.backup.expiries import Expiry, list_expiries
-from kvnode.backup.periods import Timeline, load_timelines
-from kvnode.backup.storage import Storage
+from kvnode.backup.files.archive import Archive, Backup
+from kvnode.backup.files.changes import MERGED, SMALL, folder_of
+from kvnode.backup.files.expiries import Expiry, list_expiries
+from kvnode.backup.files.storage import Storage
+from kvnode.backup.restore.periods import Timeline, load_timelines
 from kvnode.base.errors import CorruptionError, DiskError
 
 GRACE_MS = 86_400_000

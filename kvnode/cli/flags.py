@@ -17,9 +17,9 @@ from contextlib import suppress
 from types import SimpleNamespace
 from typing import Any, NamedTuple
 
-from kvnode.base.times import format_time, parse_period, parse_when
+from kvnode.base.text.times import format_time, parse_period, parse_when
 from kvnode.cli.fault import EXIT_ARGS, Fault, UsageFault
-from kvnode.cli.printing import report
+from kvnode.cli.output.printing import report
 
 INT64_MIN, INT64_MAX = -(1 << 63), (1 << 63) - 1
 _QUOTED_MAX = 60  # characters of a wrong value that an error repeats

@@ -1,4 +1,4 @@
-"""Names the right form of a command line that a user has guessed. Callers: flags, cli/pipeline.
+"""Names the right form of a command line that a user has guessed. Callers: flags, cli/pipeline/commands.
 
 A guess never works as an alias, because one concept has one name. docs/reference/flags.md lists the
 names.
@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Collection
 
-from kvnode.base.suggestions import suggest
+from kvnode.base.text.suggestions import suggest
 
 _POINT_IN_TIME = "rev revision at time timestamp date when as-of before to-rev to-revision"
 _GUESSES = {

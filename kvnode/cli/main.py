@@ -37,7 +37,7 @@ from kvnode.cli.fault import (
     status_for,
 )
 from kvnode.cli.flags import HELP_FLAGS, Command, Flag, HelpRequest, by_spelling, is_own
-from kvnode.cli.printing import discard_output, report
+from kvnode.cli.output.printing import discard_output, report
 from kvnode.cli.session import GLOBAL
 
 _HELP_COMMANDS = ("help", *HELP_FLAGS, "-help")
@@ -204,7 +204,7 @@ def _command_after_own_flags(words: list[str]) -> int | None:
 
 
 def _is_serve_flag(word: str) -> bool:
-    from kvnode.base.config_loading import is_flag
+    from kvnode.config.loader import is_flag
 
     return word.startswith("-") and is_flag(word.lstrip("-"))
 
@@ -242,7 +242,7 @@ def _pick(word: str, names: Collection[str], where: str) -> str:
     found = [name for name in names if name.startswith(word)]
     if len(found) == 1:
         return found[0]
-    from kvnode.base.suggestions import suggest
+    from kvnode.base.text.suggestions import suggest
 
     found = found or [name for name in _OTHER_WORDS.get(word, "").split() if name in names]
     meant = f"; did you mean {' or '.join(found)}?" if found and word else suggest(word, names)

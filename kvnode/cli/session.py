@@ -12,12 +12,12 @@ from contextlib import suppress
 from functools import partial
 from typing import TYPE_CHECKING, Any, TypeVar
 
-from kvnode.base.durations import parse_duration
 from kvnode.base.errors import CallerError, RequestError, UnavailableError
+from kvnode.base.text.durations import parse_duration
 from kvnode.cli.fault import EXIT_ARGS, Fault, hint_for
 from kvnode.cli.flags import Args, Flag, choice, command, switch
-from kvnode.cli.output import FORMATS, Output, Simple
-from kvnode.cli.printing import report
+from kvnode.cli.output.printing import report
+from kvnode.cli.output.responses import FORMATS, Output, Simple
 
 if TYPE_CHECKING:
     from kvnode.client.client import Client

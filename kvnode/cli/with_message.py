@@ -1,4 +1,4 @@
-"""The flag -m, and a put and a delete that carry its message. Callers: cli/kv, cli/pipeline.
+"""The flag -m, and a put and a delete that carry its message. Callers: cli/etcdctl/kv, cli/pipeline/commands.
 
 Only a Publish has a message. It names single keys and returns no old values. So these functions
 read what they need first, and the Publish is refused with CONFLICT if that has changed.
@@ -15,7 +15,7 @@ from kvnode.base.errors import RequestError
 from kvnode.base.limits import MESSAGE_BYTES_MAX, MIB, PUBLISH_BYTES_MAX, PUBLISH_CHANGES_MAX
 from kvnode.cli.fault import Fault
 from kvnode.cli.flags import Flag
-from kvnode.cli.printing import report
+from kvnode.cli.output.printing import report
 from kvnode.client.messages import RangeGuard
 from kvnode.client.results import DeleteResult, PutResult
 

@@ -19,7 +19,7 @@ from os import PathLike, fspath
 from types import FunctionType
 from typing import Any, TypeVar
 
-from kvnode.base.times import as_time
+from kvnode.base.text.times import as_time
 from kvnode.client.credentials import Credentials
 from kvnode.client.help_texts import complete_help
 from kvnode.client.messages import (

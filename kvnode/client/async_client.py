@@ -18,7 +18,7 @@ from typing import TYPE_CHECKING
 from kvnode.client.arguments import public
 from kvnode.client.credentials import Credentials, Login, Token
 from kvnode.client.endpoints import parse_endpoints
-from kvnode.client.link import Link
+from kvnode.client.links.link import Link
 from kvnode.client.messages import Data, as_bytes, key_range
 from kvnode.client.operations import Operations
 
@@ -27,14 +27,14 @@ if TYPE_CHECKING:
     from os import PathLike
     from typing import Any, NoReturn, Self, TypeVar
 
-    from kvnode.base.times import When
-    from kvnode.client.health import Probe
-    from kvnode.client.lease import AsyncLease
-    from kvnode.client.lock import AsyncElection, AsyncLock
-    from kvnode.client.mirror import AsyncMirror
-    from kvnode.client.registration import AsyncRegistration
-    from kvnode.client.transaction import AsyncTransaction
-    from kvnode.client.watch import AsyncWatch, WatchStream
+    from kvnode.base.text.times import When
+    from kvnode.client.reads.watch import AsyncWatch, WatchStream
+    from kvnode.client.recipes.health_checks import Probe
+    from kvnode.client.recipes.lease import AsyncLease
+    from kvnode.client.recipes.lock import AsyncElection, AsyncLock
+    from kvnode.client.recipes.mirror import AsyncMirror
+    from kvnode.client.recipes.registration import AsyncRegistration
+    from kvnode.client.recipes.transaction import AsyncTransaction
 
     T = TypeVar("T")
 
@@ -135,7 +135,7 @@ class AsyncClient(Operations):
     @property
     def _watches(self) -> WatchStream:
         """The stream that all watches of this client share."""
-        from kvnode.client.watch import WatchStream
+        from kvnode.client.reads.watch import WatchStream
 
         if self._watch_stream is None or self._watch_stream.link is not self._link:
             self._watch_stream = WatchStream(self._link, self.timeout)
@@ -143,7 +143,7 @@ class AsyncClient(Operations):
 
     def _create_link(self) -> Link:
         if self.endpoints[0].scheme == "tcp":
-            from kvnode.client.native_link import NativeLink
+            from kvnode.client.links.native_link import NativeLink
 
             return NativeLink(
                 self.endpoints,
@@ -152,7 +152,7 @@ class AsyncClient(Operations):
                 session=self._session,
                 name=self._name,
             )
-        from kvnode.client.grpc_link import GrpcLink
+        from kvnode.client.links.grpc_link import GrpcLink
 
         return GrpcLink(self.endpoints, self._credentials, self._login)
 
@@ -203,7 +203,7 @@ class AsyncClient(Operations):
         StoreReplacedError if the store was replaced or restored, and TimeoutError if no event
         arrives in time. After a TimeoutError, the next read continues without a gap.
         """
-        from kvnode.client.watch import AsyncWatch
+        from kvnode.client.reads.watch import AsyncWatch
 
         key, range_end = key_range(key, range_end, prefix)
         return AsyncWatch(
@@ -221,8 +221,8 @@ class AsyncClient(Operations):
         cache: a file in which the mirror keeps a copy, with mode 0600. If no member responds in
             time, the mirror starts from it and logs a warning. `stale` and `age` then say so.
         """
-        from kvnode.client.mirror import AsyncMirror
-        from kvnode.client.mirror_cache import MirrorCache
+        from kvnode.client.recipes.mirror import AsyncMirror
+        from kvnode.client.recipes.mirror_cache import MirrorCache
 
         file = MirrorCache(str(cache), as_bytes(prefix), self.endpoints) if cache else None
         return AsyncMirror(self._watches, prefix, file)._owned_by(self)
@@ -256,8 +256,8 @@ class AsyncClient(Operations):
         Errors: RequestError if the server refuses the first attempt. A failed check or an outage is
         no error: see `registered`.
         """
-        from kvnode.client.health import HealthCheck
-        from kvnode.client.registration import AsyncRegistration, entry_for
+        from kvnode.client.recipes.health_checks import HealthCheck
+        from kvnode.client.recipes.registration import AsyncRegistration, entry_for
 
         return AsyncRegistration(
             self._link,
@@ -280,7 +280,7 @@ class AsyncClient(Operations):
         on_lost: called with the lease when it may have expired (`alive` is False), and again when
             it certainly has (`lost` is True).
         """
-        from kvnode.client.lease import AsyncLease
+        from kvnode.client.recipes.lease import AsyncLease
 
         return AsyncLease(self._link, ttl, id, on_lost, self.timeout)._owned_by(self)
 
@@ -298,7 +298,7 @@ class AsyncClient(Operations):
 
         Errors: TypeError or ValueError for a bad argument.
         """
-        from kvnode.client.lock import AsyncLock
+        from kvnode.client.recipes.lock import AsyncLock
 
         return AsyncLock(self._watches, name, ttl, on_lost)._owned_by(self)
 
@@ -310,7 +310,7 @@ class AsyncClient(Operations):
 
         Errors: TypeError or ValueError for a bad argument.
         """
-        from kvnode.client.lock import AsyncElection
+        from kvnode.client.recipes.lock import AsyncElection
 
         return AsyncElection(self._watches, name, ttl)._owned_by(self)
 
@@ -321,7 +321,7 @@ class AsyncClient(Operations):
             changes a key that it has read. If it raises, nothing is written. An AsyncClient needs
             a coroutine function.
         """
-        from kvnode.client.transaction import Conflict
+        from kvnode.client.recipes.transaction import Conflict
 
         while True:
             transaction = self._new_transaction()
@@ -331,7 +331,7 @@ class AsyncClient(Operations):
                 return result
 
     def _new_transaction(self) -> AsyncTransaction:
-        from kvnode.client.transaction import AsyncTransaction
+        from kvnode.client.recipes.transaction import AsyncTransaction
 
         return AsyncTransaction(self._link, self.timeout)._owned_by(self)
 

@@ -17,18 +17,18 @@ from typing import Any, Generic, Literal, NoReturn, Self, SupportsInt, TypeVar
 
 from kvnode._core.client.forks import current_process
 from kvnode.client.arguments import public
-from kvnode.client.background import Background
+from kvnode.client.concurrency.loop_thread import Background
+from kvnode.client.concurrency.resource import AsyncResource, ClientPart
+from kvnode.client.concurrency.threads import job_starter
 from kvnode.client.help_texts import same_help
-from kvnode.client.lease import AsyncLease
-from kvnode.client.lock import AsyncElection, AsyncLeadership, AsyncLock
 from kvnode.client.messages import Condition, Data
-from kvnode.client.mirror import AsyncMirror, MirrorView
-from kvnode.client.registration import AsyncRegistration
-from kvnode.client.resource import AsyncResource, ClientPart
+from kvnode.client.reads.watch import AsyncWatch
+from kvnode.client.recipes.lease import AsyncLease
+from kvnode.client.recipes.lock import AsyncElection, AsyncLeadership, AsyncLock
+from kvnode.client.recipes.mirror import AsyncMirror, MirrorView
+from kvnode.client.recipes.registration import AsyncRegistration
+from kvnode.client.recipes.transaction import AsyncTransaction
 from kvnode.client.results import Event, KeyValue
-from kvnode.client.threads import job_starter
-from kvnode.client.transaction import AsyncTransaction
-from kvnode.client.watch import AsyncWatch
 
 T = TypeVar("T")
 Part = TypeVar("Part", bound=ClientPart)

@@ -20,17 +20,17 @@ from kvnode._core.client.forks import current_process
 from kvnode.base.errors import CallerError
 from kvnode.client.arguments import argument_checker, public
 from kvnode.client.async_client import TIMEOUT_SECONDS, AsyncClient
-from kvnode.client.background import Background
+from kvnode.client.concurrency.loop_thread import Background
+from kvnode.client.concurrency.threads import in_thread
 from kvnode.client.help_texts import same_help
 from kvnode.client.operations import Operations
-from kvnode.client.threads import in_thread
 
 if TYPE_CHECKING:
     from collections.abc import AsyncIterator, Callable, Coroutine, Iterator, Sequence
     from os import PathLike
     from typing import Any, Concatenate, NoReturn, ParamSpec, Self, TypeVar
 
-    from kvnode.base.times import When
+    from kvnode.base.text.times import When
     from kvnode.client.blocking import (
         Election,
         Lease,
@@ -41,8 +41,8 @@ if TYPE_CHECKING:
         Watch,
     )
     from kvnode.client.credentials import Credentials, Token
-    from kvnode.client.health import Probe
     from kvnode.client.messages import Data
+    from kvnode.client.recipes.health_checks import Probe
 
     P = ParamSpec("P")
     T = TypeVar("T")
@@ -246,7 +246,7 @@ class Client:
     @same_help(AsyncClient.transaction)
     def transaction(self, function: Callable[[Transaction], T]) -> T:
         from kvnode.client.blocking import Transaction
-        from kvnode.client.transaction import Conflict
+        from kvnode.client.recipes.transaction import Conflict
 
         while True:
             transaction = Transaction(self._background, self._async._new_transaction)

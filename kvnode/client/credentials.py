@@ -80,7 +80,7 @@ class Credentials(NamedTuple):
         """Returns the client's secret key and the server's key, if any. Errors: CallerError."""
         if not self.curve_key:
             return None
-        from kvnode.base.curve_keys import is_key, read_key
+        from kvnode.base.connections.curve_keys import is_key, read_key
 
         secret = read_key(self.curve_key)
         if not is_key(self.curve_server_key):

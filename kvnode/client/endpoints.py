@@ -10,7 +10,7 @@ from typing import NamedTuple
 
 from kvnode.base.errors import CallerError
 from kvnode.client.arguments import public
-from kvnode.client.threads import in_thread
+from kvnode.client.concurrency.threads import in_thread
 
 SCHEMES = "tcp", "http", "https"
 

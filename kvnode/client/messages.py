@@ -2,7 +2,7 @@
 
 These functions accept names instead of enum numbers. The encoding itself is in
 `_core/codec/messages`: a put takes 0.1 µs there and 3.5 µs in plain Python.
-The rarer requests are in `base/protos`.
+The rarer requests are in `base/wire/protos`.
 Callers: the rest of the client, cli/, and applications that use `call`.
 
 Keys and values are bytes or str (sent as UTF-8).
@@ -15,8 +15,8 @@ from datetime import datetime, timedelta
 from typing import NamedTuple, SupportsInt
 
 from kvnode._core.codec import messages as codec
-from kvnode.base import protos
-from kvnode.base.times import When, as_time, to_ms
+from kvnode.base.text.times import When, as_time, to_ms
+from kvnode.base.wire import protos
 
 Data = bytes | bytearray | memoryview | str
 

@@ -10,13 +10,13 @@ import asyncio
 from collections.abc import AsyncIterator, Coroutine, Iterable, Mapping, Sequence
 from typing import Any, Protocol, SupportsInt
 
-from kvnode.base import protos
 from kvnode.base.codes import Kind
 from kvnode.base.errors import AppliedError, LockLostError, RequestError
-from kvnode.base.times import When
+from kvnode.base.text.times import When
+from kvnode.base.wire import protos
 from kvnode.client import messages, results
 from kvnode.client.arguments import public
-from kvnode.client.link import ConnectionLost, Link, conditions_held
+from kvnode.client.links.link import ConnectionLost, Link, conditions_held
 from kvnode.client.messages import (
     Condition,
     Data,
@@ -25,6 +25,7 @@ from kvnode.client.messages import (
     choose,
     key_range,
 )
+from kvnode.client.reads.revision_lookup import first_revision, last_revision, times_unknown
 from kvnode.client.results import (
     AuthResult,
     KeyValue,
@@ -33,7 +34,6 @@ from kvnode.client.results import (
     RangeResult,
     Unsigned,
 )
-from kvnode.client.revision_lookup import first_revision, last_revision, times_unknown
 
 ALARMS = {"NONE": 0, "NOSPACE": 1, "CORRUPT": 2}
 ALARM_ACTIONS = {"GET": 0, "ACTIVATE": 1, "DEACTIVATE": 2}
@@ -391,7 +391,7 @@ class Operations:
         Errors: CompactedError if that revision is gone. RequestError if the server refuses.
         UnavailableError if no member responds in time.
         """
-        from kvnode.client.replay import replay
+        from kvnode.client.reads.past_events import replay
 
         key, range_end = key_range(key, range_end, prefix)
         start = await self._first(start_revision or 1, None)

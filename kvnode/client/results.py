@@ -15,8 +15,8 @@ from typing import Any, ClassVar, Literal, Self, dataclass_transform
 
 from kvnode._core.codec.results import KINDS, Shape
 from kvnode.base.codes import Kind
-from kvnode.base.protobuf_wire import MessageType
-from kvnode.base.times import from_ms
+from kvnode.base.text.times import from_ms
+from kvnode.base.wire.protobuf_wire import MessageType
 
 Unsigned = int
 

@@ -12,8 +12,8 @@ from pathlib import Path
 from tempfile import TemporaryDirectory
 
 from kvnode import AsyncClient
+from kvnode.base.connections.ports import parse_url
 from kvnode.base.errors import CallerError, UnavailableError
-from kvnode.base.ports import parse_url
 from kvnode.server import dev
 
 MEMBERS = 3

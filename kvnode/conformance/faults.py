@@ -6,7 +6,7 @@ import asyncio
 from collections.abc import Callable
 
 from kvnode.base.codes import Code, Kind
-from kvnode.base.protocol import Opcode
+from kvnode.base.wire.protocol import Opcode
 from kvnode.conformance.frames import Frame, Response
 from kvnode.conformance.proxy import Connection, Fault, Message
 from kvnode.proto.kvnodepb_pb2 import HelloOk

@@ -12,9 +12,9 @@ from typing import Any
 from google.protobuf import text_format
 from google.protobuf.message import DecodeError
 
-from kvnode.base import protocol
 from kvnode.base.codes import Code, Kind
-from kvnode.base.protocol import MAGIC, Limit, Opcode, State
+from kvnode.base.wire import protocol
+from kvnode.base.wire.protocol import MAGIC, Limit, Opcode, State
 from kvnode.conformance.rules import Rule, Violation
 from kvnode.proto import kvnodepb_pb2, rpc_pb2
 

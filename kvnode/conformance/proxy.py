@@ -17,7 +17,7 @@ from dataclasses import dataclass
 from functools import partial
 from time import monotonic
 
-from kvnode.base.protocol import Opcode
+from kvnode.base.wire.protocol import Opcode
 from kvnode.conformance import frames
 from kvnode.conformance.frames import Frame, Request
 from kvnode.conformance.referee import Referee, Write

@@ -15,7 +15,7 @@ from typing import Any
 from google.protobuf.message import DecodeError
 
 from kvnode.base.codes import MAYBE, REQUESTS, Code, Kind
-from kvnode.base.protocol import VERSION, Opcode, State
+from kvnode.base.wire.protocol import VERSION, Opcode, State
 from kvnode.conformance.frames import FIRST_HELLO, REQUEST, REQUEST_TYPES, Frame, Request, Response
 from kvnode.conformance.rules import Rule, Violation
 from kvnode.proto.kvnodepb_pb2 import Hello, HelloOk

@@ -1,4 +1,4 @@
-"""Runs cases one after another, and prints their results. Caller: cli/conformance."""
+"""Runs cases one after another, and prints their results. Caller: cli/commands/conformance."""
 
 from __future__ import annotations
 

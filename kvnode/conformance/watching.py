@@ -8,7 +8,7 @@ from contextlib import contextmanager
 from google.protobuf.message import DecodeError
 
 from kvnode.base.codes import Code, Kind
-from kvnode.base.protocol import Opcode
+from kvnode.base.wire.protocol import Opcode
 from kvnode.conformance.faults import drop_and_cut, has_opcode, when
 from kvnode.conformance.frames import Request, Response
 from kvnode.conformance.proxy import Message

@@ -17,8 +17,8 @@ from kvnode.client.messages import prefix_range
 from kvnode.console.access import Access, Json, Span, maybe_unchanged
 from kvnode.console.keys import describe_stamp
 from kvnode.console.names import Key, name_of
-from kvnode.pipeline.disk_usage import Size
 from kvnode.pipeline.progress import Progress
+from kvnode.pipeline.reports.disk_usage import Size
 
 _ANY_DELETIONS: Json = {"max_deletes": "100%", "allow_empty_source": True}
 """The user confirms a preview of exactly the changes that are written."""

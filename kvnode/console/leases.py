@@ -1,7 +1,7 @@
 """Lists leases and locks. Each public method answers one request of the page.
 
 A store has no list of locks. But a client that wants the lock NAME attaches the key NAME/LEASE to
-its lease (client/lock.py), so the leases lead to the locks. An election looks the same.
+its lease (client/recipes/lock.py), so the leases lead to the locks. An election looks the same.
 """
 
 from __future__ import annotations

@@ -9,9 +9,9 @@ from unicodedata import normalize
 
 import msgspec
 
-from kvnode.pipeline.collector import Collector, Record
 from kvnode.pipeline.formats.documents import parse
 from kvnode.pipeline.formats.tree import Entry
+from kvnode.pipeline.source.collector import Collector, Record
 
 _PROBLEMS_MAX = 5
 _MANY_MARKS = re.compile(r"((?:[^\w\0-\x7f]|[\uff9e\uff9f]){30})(?:[^\w\0-\x7f]|[\uff9e\uff9f])++")

@@ -2,7 +2,7 @@
 
 This covers all state except keys, leases and sessions, which `_core/etcd_files` converts.
 `small_buckets` exports from a store, and `fill_store` imports from a file.
-Callers: server/gateway/snapshot_exports; server/restoring.
+Callers: server/gateway/maintenance/snapshot_exports; server/offline/restore.
 
     meta             consistent_index, term  u64 BE: how far the log was applied
                      finishedCompactRev, scheduledCompactRev  the compaction, as a record's key
@@ -36,7 +36,7 @@ from kvnode._core.etcd_files.importer import Importer
 from kvnode._core.storage.lmdb_store import LmdbStore
 from kvnode._core.storage.store_txn import TREE_AUTH, TREE_META, ReadTxn, WriteTxn
 from kvnode.base.errors import CallerError, CorruptionError
-from kvnode.base.folders import scratch
+from kvnode.base.files.folders import scratch
 from kvnode.base.limits import NAME_BYTES_MAX, RESTORED_COUNTER_MAX
 from kvnode.base.versions import (
     ETCD_CLUSTER_VERSION,

@@ -1,6 +1,6 @@
 """Reads the data directory of a stopped etcd member, without modifying it.
 
-Callers: server/restoring, cli/snapshot.
+Callers: server/offline/restore, cli/etcdctl/snapshot.
 
     member/snap/db                  the database
     member/snap/<index>.snap.db     a database received from the leader but not yet installed

@@ -30,7 +30,7 @@ from typing import Any
 from kvnode._core.bytes.crc32c import crc32c
 from kvnode._core.etcd_files.bolt_reader import BoltReader
 from kvnode.base.errors import CallerError, CorruptionError
-from kvnode.base.protobuf_wire import MessageType
+from kvnode.base.wire.protobuf_wire import MessageType
 from kvnode.etcd_files.buckets import decode_member, read_members
 from kvnode.etcd_files.wal import Entry, read_log, read_message
 from kvnode.net.members import Member

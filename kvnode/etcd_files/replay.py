@@ -1,6 +1,6 @@
 """Replays entries of etcd's log on kvnode's state machine.
 
-Caller: server/restoring. An etcd entry holds one request and the name of its user. It becomes a
+Caller: server/offline/restore. An etcd entry holds one request and the name of its user. It becomes a
 group of the same user at the same index, so permissions, refusals and revisions match etcd's.
 
 Invariant: the same entries applied to the same store always yield the same state.
@@ -21,7 +21,7 @@ from kvnode._core.storage.store_txn import TREE_AUTH, TREE_META, ReadTxn
 from kvnode.base.codes import Kind
 from kvnode.base.errors import CorruptionError
 from kvnode.base.limits import RESTORED_COUNTER_MAX
-from kvnode.base.protobuf_wire import MessageType
+from kvnode.base.wire.protobuf_wire import MessageType
 from kvnode.etcd_files.buckets import check_record
 from kvnode.etcd_files.wal import Entry, read_message
 from kvnode.proto import auth_pb2 as authpb

@@ -32,7 +32,7 @@ from typing import NamedTuple
 from kvnode._core.bytes.crc32c import crc32c
 from kvnode._core.codec.messages import decode_fields
 from kvnode.base.errors import CorruptionError
-from kvnode.base.protobuf_wire import MessageType, NamedFields
+from kvnode.base.wire.protobuf_wire import MessageType, NamedFields
 
 _NAME = re.compile(r"([0-9a-f]{16})-([0-9a-f]{16})\.wal")
 _SECTOR_BYTES = 512

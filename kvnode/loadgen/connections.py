@@ -23,9 +23,9 @@ from kvnode._core.client.grpc_calls import GrpcCalls
 from kvnode._core.loadgen.native_calls import NativeCalls
 from kvnode._core.loadgen.send_loop import Link
 from kvnode.base.errors import CallerError, DecodeError
-from kvnode.base.protocol import VERSION, Opcode
-from kvnode.client.grpc_channel import describe_failure
-from kvnode.client.native_connection import use_curve
+from kvnode.base.wire.protocol import VERSION, Opcode
+from kvnode.client.links.grpc_channel import describe_failure
+from kvnode.client.links.native_connection import use_curve
 from kvnode.loadgen.target import Target
 from kvnode.net import native
 

@@ -7,8 +7,8 @@ import re
 from collections.abc import Iterable, Sequence
 from typing import NamedTuple
 
-from kvnode.base.durations import parse_duration
 from kvnode.base.errors import ConfigError
+from kvnode.base.text.durations import parse_duration
 from kvnode.loadgen.results import ALL, Figures, Measurement, over_rounds
 from kvnode.loadgen.workload import Workload
 

@@ -16,10 +16,10 @@ import yaml
 from msgspec import Meta, Struct
 
 from kvnode._core.loadgen.requests import KINDS
-from kvnode.base.durations import parse_duration
 from kvnode.base.errors import ConfigError
 from kvnode.base.limits import MIB
-from kvnode.base.option_parsers import parse_size
+from kvnode.base.text.durations import parse_duration
+from kvnode.config.option_parsers import parse_size
 
 BUILT_IN = {path.stem: path for path in sorted(Path(__file__).parent.glob("workloads/*.yaml"))}
 WATCH, PROGRESS = "watch", "progress"

@@ -42,7 +42,7 @@ payload's type. G is a gateway, C consensus and A the applier.
     DAMAGED         A->C   text that describes corruption in the applier's data
     QUARANTINE      C->A   text that explains why the applier's data must be replaced
 
-    REHEARSE        C->A   Rehearsal (net/peer_frames)
+    REHEARSE        C->A   Rehearsal (net/peers/peer_frames)
     REHEARSED       A->C   the same Rehearsal, with its result
 """
 

@@ -8,8 +8,8 @@ import socket
 import stat
 from typing import Any
 
+from kvnode.base.connections.ports import SCHEMES, Address, parse_url
 from kvnode.base.errors import ConfigError
-from kvnode.base.ports import SCHEMES, Address, parse_url
 
 
 def open_sockets(urls: tuple[str, ...], flag: str) -> dict[str, list[socket.socket]]:

@@ -7,7 +7,7 @@ supervisor start without the protobuf library:
     1  repeated etcdserverpb.Member, with kvnode's own fields from number 1000 on
     2  repeated id of a removed member
     3  the format in force (base/versions); absent until a new cluster has chosen it
-    4  only in requests and changes: who asked for it (base/authors); absent if a node did
+    4  only in requests and changes: who asked for it (base/connections/authors); absent if a node did
 
 Invariants:
   1. Equal tables have equal bytes: members and URLs are sorted, and empty fields are left out.
@@ -26,7 +26,7 @@ from typing import NamedTuple
 from kvnode._core.codec.messages import decode_fields
 from kvnode.base.errors import DecodeError
 from kvnode.base.limits import NAME_BYTES_MAX
-from kvnode.base.protobuf_wire import MessageType
+from kvnode.base.wire.protobuf_wire import MessageType
 
 _TABLE = MessageType(members=1, removed=2, format=3, author=4)
 _MEMBER = MessageType(
@@ -65,7 +65,7 @@ class Member(NamedTuple):
     learner: bool = False
     zmq_urls: tuple[str, ...] = ()
     promote: bool = False  # the learner becomes a voter automatically
-    incarnation: int = 0  # of its last known start (net/peer_frames)
+    incarnation: int = 0  # of its last known start (net/peers/peer_frames)
     format: int = 0  # the newest format that it can read
     version: str = ""  # of its kvnode
 

@@ -1,6 +1,6 @@
 """Encodes and decodes the messages of the native protocol (port 2382) for the Python client.
 
-Each message is one ZeroMQ frame. base/protocol.py defines the layouts and
+Each message is one ZeroMQ frame. base/wire/protocol.py defines the layouts and
 docs/reference/protocol.md specifies them. The gateway's side is compiled
 (`_core/gateway/native_requests` and `native_connections`).
 
@@ -26,10 +26,10 @@ from dataclasses import dataclass, field
 from typing import Any, NamedTuple
 
 from kvnode._core.codec.messages import decode_fields
-from kvnode.base import protocol, protos
 from kvnode.base.errors import DecodeError
-from kvnode.base.protobuf_wire import MessageType
-from kvnode.base.protocol import MAGIC, VERSION, Limit, Opcode
+from kvnode.base.wire import protocol, protos
+from kvnode.base.wire.protobuf_wire import MessageType
+from kvnode.base.wire.protocol import MAGIC, VERSION, Limit, Opcode
 
 __all__ = ["VERSION", "Opcode"]
 

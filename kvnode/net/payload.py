@@ -1,4 +1,4 @@
-"""The base of the named payloads in net/frames and net/peer_frames.
+"""The base of the named payloads in net/frames and net/peers/peer_frames.
 
 Invariant: `decode` returns a payload that has passed its `check`, or raises DecodeError.
 """

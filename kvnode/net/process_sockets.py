@@ -40,7 +40,7 @@ import zmq
 from kvnode._core.net.process_links import GONE, Message, Peer, ProcessLinks
 from kvnode._core.net.zmq_io import SocketIO
 from kvnode.base.limits import MIB
-from kvnode.base.system_calls import pidfd_open
+from kvnode.base.system.system_calls import pidfd_open
 from kvnode.net.router import binding
 from kvnode.net.zmq_library import functions
 

@@ -1,4 +1,4 @@
-"""Looks up DNS SRV records, from which server/discovery learns the members of a new cluster."""
+"""Looks up DNS SRV records, from which server/bootstrap/discovery learns the members of a new cluster."""
 
 from __future__ import annotations
 

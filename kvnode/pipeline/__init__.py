@@ -28,12 +28,18 @@ for _package in ("msgspec", "yaml", "dotenv", "javaproperties"):
 
 # ruff: noqa: E402
 from kvnode.pipeline.changes import Change, PartialWriteError, Result, Summary, UnknownOutcomeError
-from kvnode.pipeline.disk_usage import Size, Usage, usage
 from kvnode.pipeline.errors import ConflictError, OptionError, PipelineError, Problem, SourceError
-from kvnode.pipeline.exports import Exported, export
-from kvnode.pipeline.files import Files
-from kvnode.pipeline.plans import Plan, load_plan, plan, plan_revert, plan_rollback, plan_since
-from kvnode.pipeline.revisions import (
+from kvnode.pipeline.planning.plans import (
+    Plan,
+    load_plan,
+    plan,
+    plan_revert,
+    plan_rollback,
+    plan_since,
+)
+from kvnode.pipeline.reports.disk_usage import Size, Usage, usage
+from kvnode.pipeline.reports.exports import Exported, export
+from kvnode.pipeline.reports.revisions import (
     History,
     Revision,
     blame,
@@ -41,7 +47,8 @@ from kvnode.pipeline.revisions import (
     history,
     history_values,
 )
-from kvnode.pipeline.sources import Store, Validated, validate
+from kvnode.pipeline.source.files import Files
+from kvnode.pipeline.source.kinds import Store, Validated, validate
 
 __all__ = [
     "Change",

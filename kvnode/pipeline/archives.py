@@ -1,6 +1,6 @@
 """What the pipeline needs from an archive, to read the past there instead of in a cluster.
 
-kvnode/backup/source implements it. Callers: store_reader, revisions, reversal.
+kvnode/backup/restore/pipeline_source implements it. Callers: store_reader, revisions, reversal.
 """
 
 from __future__ import annotations
@@ -50,7 +50,7 @@ class Excerpt(ABC):
 
 
 class RecordedPast(ABC):
-    """The recorded past of a cluster. `kvnode.backup.source.ArchiveSource` opens one.
+    """The recorded past of a cluster. `kvnode.backup.restore.pipeline_source.ArchiveSource` opens one.
 
     A time or revision that it does not have raises CallerError, and damage CorruptionError.
     """

@@ -7,7 +7,7 @@ from dataclasses import dataclass, field
 from datetime import datetime
 
 from kvnode.base.errors import ArgumentError, CallerError
-from kvnode.base.times import When
+from kvnode.base.text.times import When
 from kvnode.client.arguments import when
 
 _NAME_CHARACTERS_MAX = 250

@@ -15,7 +15,7 @@ from typing import Generic, TypeVar
 
 import msgspec
 
-from kvnode.base.folders import temporary_folder
+from kvnode.base.files.folders import temporary_folder
 from kvnode.base.limits import PIPELINE_PAGE_BYTES, PIPELINE_SPOOL_BYTES
 
 T = TypeVar("T")

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import re
 
-from kvnode.base.times import format_iso, format_time
+from kvnode.base.text.times import format_iso, format_time
 from kvnode.client.results import Stamp
 from kvnode.pipeline.errors import one_line
 from kvnode.pipeline.keys import printable

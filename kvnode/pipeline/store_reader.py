@@ -9,9 +9,9 @@ from typing import Generic, TypeVar
 
 from kvnode.base.codes import Code
 from kvnode.base.errors import RequestError
-from kvnode.base.times import When
+from kvnode.base.text.times import When
 from kvnode.client.client import Client
-from kvnode.client.pages import Pager
+from kvnode.client.reads.pages import Pager
 from kvnode.client.results import KeyValue, RangeResult
 from kvnode.pipeline.archives import Excerpt, RecordedPast
 from kvnode.pipeline.errors import CompactedReadError, OptionError, PipelineError, check_when

@@ -36,13 +36,13 @@ import lmdb
 
 from kvnode._core.bytes.crc32c import crc32c
 from kvnode._core.storage.lmdb_store import engine_version
-from kvnode.base.atomic_file import private
 from kvnode.base.errors import ConfigError, DiskError
 from kvnode.base.failpoint import hit
+from kvnode.base.files.atomic_file import private
 from kvnode.base.limits import KIB, MIB
 from kvnode.storage.copying import PACKET_BYTES_MAX, Outcome, Request
-from kvnode.storage.disk_space import DiskSpace
-from kvnode.storage.files import write_at
+from kvnode.storage.disk.disk_space import DiskSpace
+from kvnode.storage.disk.files import write_at
 from kvnode.storage.layout import DATA
 
 CHUNK_BYTES = 256 * KIB

@@ -28,12 +28,12 @@ from contextlib import suppress
 from dataclasses import dataclass, field
 from pathlib import Path
 
+from kvnode.base.connections.ports import CLIENT_PORT, PEER_PORT, ZMQ_PORT
 from kvnode.base.errors import ArgumentError, CallerError, ConfigError, require_format
-from kvnode.base.folders import names_in
-from kvnode.base.ports import CLIENT_PORT, PEER_PORT, ZMQ_PORT
-from kvnode.server.banner import command
-from kvnode.server.data_directory import lock, refuse_etcd_dir
-from kvnode.server.identity import replace_json
+from kvnode.base.files.folders import names_in
+from kvnode.server.bootstrap.data_directory import lock, refuse_etcd_dir
+from kvnode.server.bootstrap.identity import replace_json
+from kvnode.server.supervisor.banner import command
 
 FORMAT = 1
 NODES_DEFAULT = 3
@@ -347,9 +347,9 @@ def main() -> int:
 
     It ignores environment variables, because all members would get the same values.
     """
-    from kvnode.base.config_loading import load_config
-    from kvnode.server import supervisor
-    from kvnode.server.forked import die_with
+    from kvnode.config.loader import load_config
+    from kvnode.server.supervisor import supervisor
+    from kvnode.server.supervisor.forked import die_with
 
     die_with(int(sys.argv[1]))
     try:

@@ -9,7 +9,7 @@ Invariants:
      take long.
   2. A process sends its first heartbeat only after one interval. So one that is killed right after
      each start counts as making no progress.
-  3. The applier needs no heartbeat while it works on a long entry (base/activity). A restart would
+  3. The applier needs no heartbeat while it works on a long entry (base/system/thread_activity). A restart would
      only begin that entry again.
 """
 
@@ -20,8 +20,8 @@ import mmap
 import time
 from collections.abc import Callable, Iterable
 
-from kvnode.base.activity import ActivityWatch
 from kvnode.base.limits import HUNG_SECONDS, STALLED_SECONDS
+from kvnode.base.system.thread_activity import ActivityWatch
 
 log = logging.getLogger("supervisor")
 

@@ -18,7 +18,7 @@ import time
 from datetime import UTC, datetime
 from logging.handlers import WatchedFileHandler
 
-from kvnode.base.config import Rotation
+from kvnode.config.node_config import Rotation
 
 DAY_SECONDS = 86400
 

@@ -15,7 +15,7 @@ import setproctitle
 
 from kvnode._core.shared import meters
 from kvnode.base import failpoint
-from kvnode.base.config import Config, Rotation
+from kvnode.config.node_config import Config, Rotation
 from kvnode.server.heartbeats import Heartbeats
 from kvnode.server.log_outputs import LogFile
 from kvnode.storage.table_registry import TableRegistry
@@ -87,7 +87,7 @@ class Start:
     founders: tuple[Founder, ...]
     joined: bool
     incarnation: int
-    """Identifies this start of the data directory. See net/peer_frames."""
+    """Identifies this start of the data directory. See net/peers/peer_frames."""
     number: int
     status_fd: int
     listeners: dict[str, int]
@@ -99,7 +99,7 @@ class Start:
     relay_fds: tuple[int, ...] = ()
     """The relay's socket for outgoing connections, and then its listeners."""
     starts: bytes = b""
-    """The random numbers of all starts of the data directory. See server/consensus/starts."""
+    """The random numbers of all starts of the data directory. See server/consensus/safeguards/old_copy_guard."""
 
     def ready(self, users: bool = False) -> None:
         """Notifies the supervisor that this process is ready.

@@ -1,4 +1,4 @@
-"""The mirror of `kvnode render` and `kvnode exec`. Callers: rendering, cli/sidecar.
+"""The mirror of `kvnode render` and `kvnode exec`. Callers: rendering, cli/commands/sidecar.
 
 The cache of `exec` holds the last revision that was usable. So a bad value or an emptied prefix
 can't keep a program from starting in a later outage.
@@ -8,8 +8,8 @@ from __future__ import annotations
 
 from kvnode.base.errors import CallerError
 from kvnode.client.async_client import AsyncClient
-from kvnode.client.mirror import AsyncMirror
-from kvnode.client.mirror_cache import Contents, MirrorCache
+from kvnode.client.recipes.mirror import AsyncMirror
+from kvnode.client.recipes.mirror_cache import Contents, MirrorCache
 
 
 class Feed(AsyncMirror):

@@ -1,6 +1,6 @@
 """Keeps files current: renders a revision, checks the results, replaces the files, and reloads.
 
-Caller: cli/sidecar.
+Caller: cli/commands/sidecar.
 
 Invariants:
   1. No file is replaced until all have rendered from one whole revision, and passed the check.
@@ -24,15 +24,22 @@ from functools import partial
 from pathlib import Path
 from typing import NamedTuple
 
-from kvnode.base.atomic_file import atomic_file, mark_in_use, remove_leftovers, sync_and_close
 from kvnode.base.backoff import Backoff
-from kvnode.base.clock import random_fraction
 from kvnode.base.errors import CallerError, UnavailableError
-from kvnode.base.safe_paths import Location, closing_fd, locate, real_path, remove_file, touch_file
-from kvnode.client.mirror import REFRESH_SECONDS
-from kvnode.client.mirror_cache import Contents
-from kvnode.client.shell import CommandError, run_action, run_check
-from kvnode.client.threads import in_thread
+from kvnode.base.files.atomic_file import atomic_file, mark_in_use, remove_leftovers, sync_and_close
+from kvnode.base.files.safe_paths import (
+    Location,
+    closing_fd,
+    locate,
+    real_path,
+    remove_file,
+    touch_file,
+)
+from kvnode.base.system.clock import random_fraction
+from kvnode.client.concurrency.threads import in_thread
+from kvnode.client.recipes.mirror import REFRESH_SECONDS
+from kvnode.client.recipes.mirror_cache import Contents
+from kvnode.client.recipes.shell_command import CommandError, run_action, run_check
 from kvnode.sidecar.feed import Feed
 from kvnode.sidecar.template import Template
 

@@ -1,4 +1,4 @@
-"""Turns keys into environment variables. Callers: cli/sidecar, pipeline/formats/assignments.
+"""Turns keys into environment variables. Callers: cli/commands/sidecar, pipeline/formats/assignments.
 
 Below the prefix /shop/, the key /shop/db/max-size becomes DB_MAX_SIZE.
 """

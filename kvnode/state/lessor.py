@@ -1,6 +1,6 @@
 """The lessor decides when leases expire and when their remaining time is checkpointed.
 
-It runs in the leader's consensus process, called by server/consensus/leasing. Only a revoke in the
+It runs in the leader's consensus process, called by server/consensus/leases/expiry. Only a revoke in the
 log ends a lease, so the lessor just returns batches to propose. Its inputs are stored leases, lease
 events in apply order (`_core/lease/leases`), keep-alives and gateway heartbeats. Callers pass in
 the monotonic time in microseconds. The table of leases is `_core/lease/lease_clock`.
@@ -41,8 +41,8 @@ from kvnode._core.codec.envelope import build_batch
 from kvnode._core.codec.messages import encode_checkpoints, encode_lease
 from kvnode._core.lease.lease_clock import LeaseClock
 from kvnode._core.storage.store_txn import TREE_LEASE_KEYS, ReadTxn
-from kvnode.base.authors import EXPIRY
 from kvnode.base.codes import Kind
+from kvnode.base.connections.authors import EXPIRY
 from kvnode.state.debt import Debt
 
 CHECKPOINT_SECONDS = 300  # etcd's interval: longer leases are checkpointed this often

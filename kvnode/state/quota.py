@@ -1,6 +1,6 @@
 """Decides when to raise and clear the NOSPACE alarm, and what may be stored until it is raised.
 
-server/consensus/alarms watches the store's live bytes, calls `wanted_alarm`, and proposes the
+server/consensus/safeguards/alarms watches the store's live bytes, calls `wanted_alarm`, and proposes the
 change, so that the alarm enters the state through the log.
 
 The alarm is cleared only once deletes and compaction have brought the live bytes below

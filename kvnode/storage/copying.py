@@ -24,10 +24,10 @@ from contextlib import ExitStack
 from io import FileIO
 from pathlib import Path
 
-from kvnode.base.atomic_file import private
 from kvnode.base.errors import DiskError
+from kvnode.base.files.atomic_file import private
 from kvnode.net.payload import Payload
-from kvnode.storage.files import lock_file
+from kvnode.storage.disk.files import lock_file
 from kvnode.storage.layout import DATA, USE_LOCK
 from kvnode.storage.reader_tables import database_link
 from kvnode.storage.store import Opened

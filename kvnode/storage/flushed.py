@@ -33,7 +33,7 @@ from kvnode._core.bytes.crc32c import crc32c
 from kvnode._core.storage.lmdb_store import LmdbStore
 from kvnode._core.storage.store_txn import TREE_META, ReadTxn
 from kvnode.base.errors import CorruptionError, require_format
-from kvnode.storage.files import write_durably
+from kvnode.storage.disk.files import write_durably
 
 FLUSHED = "flushed"
 MAGIC = b"KVNFLUSH"

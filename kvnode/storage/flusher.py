@@ -4,7 +4,7 @@ Role: a table is frozen between two transactions, when it is large or old. A thr
 in key order in one synced transaction, and records the position (storage/flushed). The applier
 goes on with a new table meanwhile. Flushing rarely is the point: a flush writes each page of the
 index once, however many of its keys have changed.
-storage/disk_space has the estimates for F6 and F8.
+storage/disk/disk_space has the estimates for F6 and F8.
 Caller: the applier. The simulator runs `Flusher` with its own `Database` and thread.
 
 Invariants:
@@ -44,15 +44,16 @@ from kvnode._core.storage.lmdb_store import LmdbStore
 from kvnode._core.storage.memtable import Memtable
 from kvnode._core.storage.paced_writes import PacedWrites
 from kvnode._core.storage.store_txn import TREE_META, StoreError
-from kvnode.base.activity import ActivityWatch
 from kvnode.base.errors import DiskError
 from kvnode.base.failpoint import hit
 from kvnode.base.limits import FLUSH_PAGES_BYTES, FLUSH_SECONDS, MEMTABLE_BYTES_DEFAULT, MIB
-from kvnode.storage import disk_space, flushed
-from kvnode.storage.disk_space import DiskSpace, Room, Shortage
-from kvnode.storage.files import DiskFullError
+from kvnode.base.system.thread_activity import ActivityWatch
+from kvnode.storage import flushed
+from kvnode.storage.disk import disk_space
+from kvnode.storage.disk.disk_space import DiskSpace, Room, Shortage
+from kvnode.storage.disk.files import DiskFullError
+from kvnode.storage.disk.worker import Worker
 from kvnode.storage.layout import DATA, require_flushed
-from kvnode.storage.worker import Worker
 
 log = logging.getLogger("applier")
 

@@ -33,17 +33,17 @@ from pathlib import Path
 from threading import Thread
 
 from kvnode._core.storage.lmdb_store import LmdbStore
-from kvnode.base.atomic_file import fsync_dir
 from kvnode.base.errors import CorruptionError, DiskError
 from kvnode.base.failpoint import hit
+from kvnode.base.files.atomic_file import fsync_dir
 from kvnode.base.limits import MIB
 from kvnode.storage import layout
 from kvnode.storage.copying import DatabaseCopy
-from kvnode.storage.disk_space import require_space
-from kvnode.storage.files import InUseError, lock_file, remove_durably
+from kvnode.storage.disk.disk_space import require_space
+from kvnode.storage.disk.files import InUseError, lock_file, remove_durably
+from kvnode.storage.disk.worker import Worker
 from kvnode.storage.flushed import FLUSHED, seal
 from kvnode.storage.store import Opened
-from kvnode.storage.worker import Worker
 
 NICE = 10
 FREE_BYTES = 16 * MIB

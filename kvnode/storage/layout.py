@@ -1,7 +1,7 @@
 """The files in the state folder, and which generation of the database is current.
 
 state/
-  CURRENT        the number of the current generation, in a checked file (storage/files)
+  CURRENT        the number of the current generation, in a checked file (storage/disk/files)
   QUARANTINE     see storage/quarantine
   writer.lock    locked by the only writer for as long as it runs
   00000001/      a generation
@@ -23,9 +23,9 @@ import shutil
 from contextlib import suppress
 from pathlib import Path
 
-from kvnode.base.atomic_file import fsync_dir
 from kvnode.base.errors import REPLACE_MEMBER, CorruptionError
-from kvnode.storage.files import read_checked, remove_durably, write_checked
+from kvnode.base.files.atomic_file import fsync_dir
+from kvnode.storage.disk.files import read_checked, remove_durably, write_checked
 from kvnode.storage.flushed import FLUSHED, Flushed, read_flushed
 from kvnode.storage.snapshot.file_format import generation_name
 

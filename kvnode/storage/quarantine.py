@@ -3,7 +3,7 @@
 Role: the file `QUARANTINE` next to CURRENT names a generation that must not be read or written. It
 exists, across restarts, from the moment corruption is found until another member's snapshot has
 replaced the database. Callers: the applier, the supervisor, gateways. It has a checksum
-(storage/files), and three lines:
+(storage/disk/files), and three lines:
 
     the generation and its applied index
     the reason
@@ -29,7 +29,7 @@ from typing import NamedTuple
 from kvnode.base.errors import CorruptionError, DiskError
 from kvnode.base.failpoint import hit
 from kvnode.storage import layout
-from kvnode.storage.files import read_checked, remove_durably, write_checked
+from kvnode.storage.disk.files import read_checked, remove_durably, write_checked
 from kvnode.storage.generation import adopt
 from kvnode.storage.store import flushed_index, lock_writer
 from kvnode.storage.table_registry import TableRegistry

@@ -38,7 +38,7 @@ from kvnode._core.storage.store_txn import (
 from kvnode.base.errors import CorruptionError, DiskError
 from kvnode.base.limits import QUOTA_BYTES_DEFAULT, SLICE_RANGE_BYTES
 from kvnode.storage import layout
-from kvnode.storage.files import lock_file
+from kvnode.storage.disk.files import lock_file
 from kvnode.storage.flushed import applied_position
 from kvnode.storage.store import open_lmdb
 from kvnode.storage.user_records import UserRecords

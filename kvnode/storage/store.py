@@ -24,18 +24,19 @@ from pathlib import Path
 from kvnode._core.storage.layered_store import LayeredStore
 from kvnode._core.storage.lmdb_store import DAMAGED, LmdbStore
 from kvnode._core.storage.store_txn import TREE_COUNT, TREE_META, ReadTxn
-from kvnode.base.atomic_file import fsync_dir
-from kvnode.base.clock import random_u64
 from kvnode.base.errors import CorruptionError, DiskError
+from kvnode.base.files.atomic_file import fsync_dir
 from kvnode.base.limits import MAP_BYTES_MAX, MAP_BYTES_MIN, MAP_QUOTA_FACTOR, QUOTA_BYTES_DEFAULT
-from kvnode.storage import files, layout
-from kvnode.storage.disk_space import DiskSpace
+from kvnode.base.system.clock import random_u64
+from kvnode.storage import layout
+from kvnode.storage.disk import files
+from kvnode.storage.disk.disk_space import DiskSpace
+from kvnode.storage.disk.worker import Worker
 from kvnode.storage.flushed import Flushed, applied_position, read_flushed, seal
 from kvnode.storage.flusher import Flusher, LmdbDatabase, Policy
 from kvnode.storage.layout import CURRENT, DATA, current_generation, folder_of
 from kvnode.storage.reader_tables import ReaderTables, database_link
 from kvnode.storage.table_registry import TableRegistry
-from kvnode.storage.worker import Worker
 
 LOCK_WAIT_SECONDS = 2.0
 FLUSH_NICE = 5  # requests go first, but a flush still ends on a busy host

@@ -12,8 +12,8 @@ from collections.abc import Iterable, Iterator
 
 from kvnode._core.auth.records import NEXT, NUMBER, OLDEST, ROLE, TOKEN, USER
 from kvnode._core.codec.messages import decode_fields
-from kvnode.base import protos
 from kvnode.base.errors import DecodeError
+from kvnode.base.wire import protos
 
 ROOT = b"root"
 TOKEN_BYTES = 16  # the size of a token's record

@@ -1,7 +1,7 @@
-"""Starts three members the way common deployment tools start etcd (tests/support/manifests).
+"""Starts three members the way common deployment tools start etcd (tests/support/servers/manifests).
 
 pytest does not collect this file. test_manifests runs each test in its own network namespace
-(tests/support/netns), so every machine has its own loopback and etcd's default ports are free. Each
+(tests/support/faults/netns), so every machine has its own loopback and etcd's default ports are free. Each
 test runs once with `etcd` and `etcdctl` linked to kvnode. It also runs with the real programs, to
 prove that the manifest is correct.
 """
@@ -23,10 +23,11 @@ from pathlib import Path
 
 import pytest
 
-from tests.support.authority import Authority
-from tests.support.etcd import _is_ready as is_ready
-from tests.support.etcd import find
-from tests.support.manifests import (
+from tests.support.faults.netns import Net, run
+from tests.support.servers.authority import Authority
+from tests.support.servers.etcd import _is_ready as is_ready
+from tests.support.servers.etcd import find
+from tests.support.servers.manifests import (
     CHART_DOMAIN,
     CHART_PASSWORD,
     DEBIAN_UNIT,
@@ -46,8 +47,7 @@ from tests.support.manifests import (
     owned,
     unit,
 )
-from tests.support.netns import Net, run
-from tests.support.process import Server
+from tests.support.servers.process import Server
 from tests.support.waiting import wait_until
 
 SECONDS_MAX = 60.0

@@ -1,7 +1,7 @@
 """Tests a cluster under load with full and one-way partitions, packet loss and slow links.
 
 pytest does not collect this file. test_networks runs each test in its own network namespace
-(tests/support/netns). Clients can reach every member unless a test hides one.
+(tests/support/faults/netns). Clients can reach every member unless a test hides one.
 """
 
 from __future__ import annotations
@@ -19,15 +19,15 @@ import pytest
 from kvnode.base.errors import KvnodeError
 from kvnode.client.client import Client
 from kvnode.proto import rpc_pb2 as rpcpb
-from kvnode.server.consensus.snapshot_transfer import SILENCE_SECONDS
+from kvnode.server.consensus.catch_up.snapshot_transfer import SILENCE_SECONDS
 from tests.cluster.joining import STEP, joining, learner, next_chunk, throttled_cluster
 from tests.cluster.nemesis import LONG_SECONDS, Trial, trial
 from tests.cluster.stale_reads import Reader
-from tests.support.authority import Authority
-from tests.support.catch_up import received
-from tests.support.cluster import Cluster
-from tests.support.netns import Net, shared_net
-from tests.support.node import Node
+from tests.support.faults.netns import Net, shared_net
+from tests.support.servers.authority import Authority
+from tests.support.servers.catch_up import received
+from tests.support.servers.cluster import Cluster
+from tests.support.servers.node import Node
 from tests.support.waiting import wait_until
 
 FLAGS = ("--flush-interval", "200ms")

@@ -18,14 +18,14 @@ import pytest
 
 from kvnode.client.client import Client
 from tests.faults.disk_faults import slow_disk
-from tests.support.authority import Authority
-from tests.support.catch_up import fill, generation, short_log_cluster
-from tests.support.cluster import Cluster, MemberNode, checked, serving
-from tests.support.membership import add
-from tests.support.name_server import NameServer
-from tests.support.netns import FAST, Net, shared_net
-from tests.support.node import Node
-from tests.support.switch import Speed
+from tests.support.faults.name_server import NameServer
+from tests.support.faults.netns import FAST, Net, shared_net
+from tests.support.faults.switch import Speed
+from tests.support.servers.authority import Authority
+from tests.support.servers.catch_up import fill, generation, short_log_cluster
+from tests.support.servers.cluster import Cluster, MemberNode, checked, serving
+from tests.support.servers.membership import add
+from tests.support.servers.node import Node
 from tests.support.waiting import wait_until
 
 MB = 1_000_000

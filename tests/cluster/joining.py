@@ -9,7 +9,7 @@ from pathlib import Path
 import grpc
 
 from tests.faults.history import Writers
-from tests.support.catch_up import (
+from tests.support.servers.catch_up import (
     FOUNDING,
     WAIT_SECONDS_MAX,
     fill,
@@ -19,9 +19,9 @@ from tests.support.catch_up import (
     received,
     short_log_cluster,
 )
-from tests.support.cluster import Cluster, MemberNode
-from tests.support.membership import add, members, voter
-from tests.support.node import Node
+from tests.support.servers.cluster import Cluster, MemberNode
+from tests.support.servers.membership import add, members, voter
+from tests.support.servers.node import Node
 from tests.support.waiting import wait_until
 
 RATE = 1 << 20

@@ -1,6 +1,6 @@
 """Injects faults into a cluster while clients record a history, and then checks the result.
 
-A `Trial` holds a running cluster, its load (tests/support/linear) and a count of the faults. At the
+A `Trial` holds a running cluster, its load (tests/support/checkers/linear) and a count of the faults. At the
 end, the history is checked, the members' states are compared, and `fsck` runs. The fault tests in
 this folder are built on it.
 """
@@ -16,10 +16,10 @@ from dataclasses import dataclass, field
 
 import grpc
 
-from tests.support.cluster import Cluster
-from tests.support.linear import Load, Verdict
-from tests.support.node import Node
-from tests.support.process import send_signal
+from tests.support.checkers.linear import Load, Verdict
+from tests.support.servers.cluster import Cluster
+from tests.support.servers.node import Node
+from tests.support.servers.process import send_signal
 
 ELECTION_SECONDS = 1.0  # the default
 LONG_SECONDS = 2.5 * ELECTION_SECONDS

@@ -18,10 +18,10 @@ from typing import Any
 from kvnode import __version__
 from kvnode._core.storage.lmdb_store import TREE_NAMES
 from kvnode._core.storage.store_txn import ReadTxn
-from tests.support import live_database
-from tests.support.node import Node
+from tests.support.files import live_database
 from tests.support.paths import ROOT
-from tests.support.skips import need_programs
+from tests.support.plugins.skips import need_programs
+from tests.support.servers.node import Node
 
 PATCH = ROOT / "tests/cluster/next_format.patch"
 NEXT_VERSION = f"{__version__}+next"

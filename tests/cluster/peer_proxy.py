@@ -23,13 +23,13 @@ from collections import Counter
 from collections.abc import Iterator, Sequence
 
 from kvnode.base.errors import DecodeError
-from kvnode.net.peer_frames import PeerFrame
-from kvnode.net.peer_header import HEADER_BYTES, decode_header
+from kvnode.net.peers.peer_frames import PeerFrame
+from kvnode.net.peers.peer_header import HEADER_BYTES, decode_header
 from kvnode.raft.codec import decode_message
 from tests.faults.zmtp import COMMAND, GREETING, LONG, MORE
-from tests.support.cluster import Cluster
-from tests.support.process import free_ports
-from tests.support.tcp_proxy import Flow, TcpProxy
+from tests.support.faults.tcp_proxy import Flow, TcpProxy
+from tests.support.servers.cluster import Cluster
+from tests.support.servers.process import free_ports
 from tests.unit.raft.names import MESSAGE_NAMES
 
 SHARE = 0.2  # probability per message of each of the three faults
@@ -60,7 +60,7 @@ def frames(data: bytearray) -> Iterator[tuple[bool, bytes]]:
 
 
 def body(message: bytes) -> tuple[bytes, bytes]:
-    """Returns the header and payload of a message (see net/peer_frames)."""
+    """Returns the header and payload of a message (see net/peers/peer_frames)."""
     parts, at = [], 0
     while at < len(message):
         flags = message[at]

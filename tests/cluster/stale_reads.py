@@ -11,8 +11,8 @@ import grpc
 from kvnode.client.messages import range_request
 from kvnode.proto import rpc_pb2 as rpcpb
 from tests.cluster.nemesis import Trial
-from tests.support.linear import KEYS, OK, OPTIONS, blank, shown
-from tests.support.node import Node
+from tests.support.checkers.linear import KEYS, OK, OPTIONS, blank, shown
+from tests.support.servers.node import Node
 from tests.support.waiting import wait_until
 
 ANSWER_SECONDS = 20

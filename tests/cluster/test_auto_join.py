@@ -13,10 +13,10 @@ import pytest
 from kvnode.base import failpoint
 from kvnode.client.client import Client
 from kvnode.proto.rpc_pb2 import StatusRequest, StatusResponse
-from tests.support.cluster import Cluster, MemberNode, serving
-from tests.support.membership import call, members, voter
-from tests.support.node import CLI, Node
-from tests.support.process import free_ports
+from tests.support.servers.cluster import Cluster, MemberNode, serving
+from tests.support.servers.membership import call, members, voter
+from tests.support.servers.node import CLI, Node
+from tests.support.servers.process import free_ports
 from tests.support.waiting import wait_until
 
 pytestmark = pytest.mark.slow(seconds=60)

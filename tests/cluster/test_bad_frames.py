@@ -9,13 +9,13 @@ from kvnode._core.codec.envelope import build_batch
 from kvnode.client.client import Client
 from kvnode.net.frames import ChangeMember, Frame
 from kvnode.net.members import Member, MemberOp, encode_members
-from kvnode.net.peer_frames import Forwarded, PeerFrame
-from kvnode.net.peer_header import HEADER_BYTES, Header, decode_header
+from kvnode.net.peers.peer_frames import Forwarded, PeerFrame
+from kvnode.net.peers.peer_header import HEADER_BYTES, Header, decode_header
 from kvnode.raft.codec import encode_message
 from kvnode.raft.types import HEARTBEAT, PROPOSE, Entry, Message
 from tests.faults.zmtp import MORE, Raw
-from tests.support.cluster import Cluster, serving
-from tests.support.peer_frames import FIRST_START
+from tests.support.clients.peer_frames import FIRST_START
+from tests.support.servers.cluster import Cluster, serving
 
 SENDER = 77
 

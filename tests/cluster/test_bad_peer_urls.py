@@ -11,8 +11,8 @@ from kvnode.base.codes import Code
 from kvnode.base.errors import RequestError
 from kvnode.base.limits import MEMBERS_MAX
 from kvnode.client.client import Client
-from tests.support.cluster import Cluster, serving
-from tests.support.hostile import MALFORMED_URLS, PEER_URLS
+from tests.support.faults.hostile import MALFORMED_URLS, PEER_URLS
+from tests.support.servers.cluster import Cluster, serving
 
 STUCK_RESOLVER = r"""
 #define _GNU_SOURCE

@@ -11,10 +11,10 @@ from pathlib import Path
 import pytest
 
 from kvnode.client.client import Client
-from tests.support.cluster import Cluster, serving
+from tests.support.clients.watch_stream import WatchStream, dial
 from tests.support.config import TIMINGS
+from tests.support.servers.cluster import Cluster, serving
 from tests.support.waiting import SECONDS_MAX, wait_until
-from tests.support.watch_stream import WatchStream, dial
 
 
 @contextmanager

@@ -21,9 +21,9 @@ from kvnode.client.client import Client
 from kvnode.proto import rpc_pb2 as pb
 from kvnode.proto.kvnodepb_pb2 import RevisionAtRequest
 from tests.cluster.nemesis import Trial, trial
-from tests.support.cluster import Cluster, serving
-from tests.support.corruption import page
-from tests.support.users import Server
+from tests.support.clients.users import Server
+from tests.support.faults.corruption import page
+from tests.support.servers.cluster import Cluster, serving
 from tests.support.waiting import wait_until
 
 LIBRARY = Path(f"/usr/lib/{platform.machine()}-linux-gnu/faketime/libfaketimeMT.so.1")

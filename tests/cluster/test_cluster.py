@@ -11,15 +11,15 @@ from urllib.request import urlopen
 import grpc
 import pytest
 
-from kvnode.base import protos
 from kvnode.base.codes import Kind
+from kvnode.base.wire import protos
 from kvnode.client.client import Client
 from kvnode.client.messages import put_request
 from kvnode.proto import rpc_pb2 as rpcpb
 from tests.faults.history import Writers
-from tests.support.cluster import Cluster, serving
-from tests.support.node import Node
-from tests.support.outcomes import start
+from tests.support.clients.outcomes import start
+from tests.support.servers.cluster import Cluster, serving
+from tests.support.servers.node import Node
 from tests.support.waiting import wait_until
 
 ROLES = ("gateway", "consensus", "applier")

@@ -19,13 +19,13 @@ import pytest
 
 from kvnode import Client
 from kvnode.base.errors import KvnodeError
-from kvnode.storage.files import InUseError, read_numbers, write_checked
+from kvnode.storage.disk.files import InUseError, read_numbers, write_checked
 from tests.cluster.upgrades import kvnode
-from tests.support.cluster import Cluster, MemberNode, serving
-from tests.support.corruption import database_file
-from tests.support.flipped_bits import flip, regions
-from tests.support.membership import add, remove, voter
-from tests.support.node import CLI, Node
+from tests.support.faults.corruption import database_file
+from tests.support.faults.flipped_bits import flip, regions
+from tests.support.servers.cluster import Cluster, MemberNode, serving
+from tests.support.servers.membership import add, remove, voter
+from tests.support.servers.node import CLI, Node
 from tests.support.waiting import wait_until
 
 FLAGS = "--scrub-period=1s", "--wal-segment-bytes=64KiB", "--bcrypt-cost=4"

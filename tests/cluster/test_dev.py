@@ -12,8 +12,8 @@ from pathlib import Path
 import pytest
 
 from kvnode.client.client import Client
-from tests.support.node import CLI, ROOT, Node
-from tests.support.process import Server, alive, free_base_port
+from tests.support.servers.node import CLI, ROOT, Node
+from tests.support.servers.process import Server, alive, free_base_port
 
 WAIT_SECONDS = 60
 

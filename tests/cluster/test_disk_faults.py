@@ -18,9 +18,9 @@ from kvnode.proto import rpc_pb2 as rpcpb
 from tests.cluster.nemesis import TOTALS, Trial, trial
 from tests.faults.cut_disk import CutDisk, available
 from tests.faults.disk_faults import Injector, fill, small_disk, why_not
-from tests.support.cluster import Cluster, serving
-from tests.support.linear import OK
-from tests.support.node import Node
+from tests.support.checkers.linear import OK
+from tests.support.servers.cluster import Cluster, serving
+from tests.support.servers.node import Node
 from tests.support.waiting import wait_until
 
 FLAGS = ("--flush-interval", "200ms", "--wal-segment-bytes", "1MiB")

@@ -13,11 +13,11 @@ from kvnode.base.errors import RequestError
 from kvnode.base.limits import MIB
 from kvnode.client.client import Client
 from tests.faults.disk_faults import fill, small_disk, why_not
-from tests.support.cluster import Cluster, serving
-from tests.support.corruption import page
-from tests.support.full_disk import health, put_until_full
-from tests.support.node import Node
-from tests.support.node_storage import metric
+from tests.support.faults.corruption import page
+from tests.support.faults.full_disk import health, put_until_full
+from tests.support.servers.cluster import Cluster, serving
+from tests.support.servers.node import Node
+from tests.support.servers.node_storage import metric
 from tests.support.waiting import wait_until
 
 FULL = "NOSPACE: the disk is full"

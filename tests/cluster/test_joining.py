@@ -15,8 +15,8 @@ from tests.cluster.joining import (
     next_chunk,
     throttled_cluster,
 )
-from tests.support.catch_up import durable, generation, received, resume_offset
-from tests.support.membership import voter
+from tests.support.servers.catch_up import durable, generation, received, resume_offset
+from tests.support.servers.membership import voter
 from tests.support.waiting import wait_until
 
 

@@ -24,14 +24,14 @@ from kvnode.base.codes import Kind
 from kvnode.client.client import Client
 from kvnode.client.results import KeepAliveResult
 from kvnode.proto import rpc_pb2 as rpcpb
-from kvnode.server.consensus.leasing import LIST_STEPS
+from kvnode.server.consensus.leases.expiry import LIST_STEPS
 from tests.oracle.requests import LeaseGrant
-from tests.support.binding import Binding
-from tests.support.cluster import Cluster, serving
-from tests.support.etcd import find, why_missing
-from tests.support.node import Node
-from tests.support.outcomes import start
-from tests.support.process import send_signal
+from tests.support.clients.binding import Binding
+from tests.support.clients.outcomes import start
+from tests.support.servers.cluster import Cluster, serving
+from tests.support.servers.etcd import find, why_missing
+from tests.support.servers.node import Node
+from tests.support.servers.process import send_signal
 from tests.support.waiting import wait_until
 
 FLAGS = ("--flush-interval", "200ms")

@@ -19,9 +19,9 @@ from google.protobuf.message import Message
 from kvnode.api.service import RPCS
 from kvnode.client.client import Client
 from kvnode.proto import rpc_pb2 as pb
-from tests.support.cluster import Cluster, EtcdCluster
-from tests.support.etcd import Etcd, find, why_missing
-from tests.support.node import Node
+from tests.support.servers.cluster import Cluster, EtcdCluster
+from tests.support.servers.etcd import Etcd, find, why_missing
+from tests.support.servers.node import Node
 
 LEASE, KEY, LEARNER = 77, b"k", "http://127.0.0.1:1"
 READ = pb.RequestOp(request_range=pb.RangeRequest(key=KEY))

@@ -6,9 +6,9 @@ from typing import Any
 
 import pytest
 
-from tests.support.etcd import find, why_missing
-from tests.support.events import Event, wrong_events
-from tests.support.linear import OK, OPEN, History
+from tests.support.checkers.events import Event, wrong_events
+from tests.support.checkers.linear import OK, OPEN, History
+from tests.support.servers.etcd import find, why_missing
 
 Line = dict[str, Any]
 

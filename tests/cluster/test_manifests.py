@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.support.netns import inside, missing
+from tests.support.faults.netns import inside, missing
 
 FILE = Path(__file__).with_name("in_manifests.py")
 

@@ -16,10 +16,10 @@ import grpc
 import pytest
 
 from kvnode.proto import rpc_pb2 as pb
-from tests.support.cluster import Cluster, EtcdCluster
-from tests.support.etcd import _is_ready, etcdctl_or_kvnode, find, require
-from tests.support.node import CLI, ROOT
-from tests.support.process import Server, free_ports
+from tests.support.servers.cluster import Cluster, EtcdCluster
+from tests.support.servers.etcd import _is_ready, etcdctl_or_kvnode, find, require
+from tests.support.servers.node import CLI, ROOT
+from tests.support.servers.process import Server, free_ports
 
 
 @pytest.fixture(params=["kvnode", "etcd"])

@@ -14,11 +14,11 @@ import pytest
 from kvnode.client.client import Client
 from kvnode.proto import rpc_pb2 as rpcpb
 from tests.faults.history import Writers
-from tests.support.cluster import Cluster
-from tests.support.corruption import page
-from tests.support.etcd import etcdctl_or_kvnode
-from tests.support.membership import add, call, members, remove, votes
-from tests.support.node import Node
+from tests.support.faults.corruption import page
+from tests.support.servers.cluster import Cluster
+from tests.support.servers.etcd import etcdctl_or_kvnode
+from tests.support.servers.membership import add, call, members, remove, votes
+from tests.support.servers.node import Node
 from tests.support.waiting import wait_until
 
 FLAGS = ("--flush-interval", "200ms")

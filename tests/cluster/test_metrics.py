@@ -17,10 +17,10 @@ from typing import Any, NamedTuple
 import pytest
 from prometheus_client.parser import text_string_to_metric_families
 
-from tests.support.cluster import Cluster, EtcdCluster
-from tests.support.etcd import find, why_missing
-from tests.support.http_requests import ask
+from tests.support.clients.http_requests import ask
 from tests.support.paths import ROOT
+from tests.support.servers.cluster import Cluster, EtcdCluster
+from tests.support.servers.etcd import find, why_missing
 from tests.support.waiting import wait_until
 
 PAGE = ROOT / "docs/reference/metrics.md"

@@ -8,10 +8,10 @@ import pytest
 
 from kvnode.cli.main import run
 from kvnode.client.client import Client
-from tests.support.cluster import Cluster
-from tests.support.etcd import etcd_cluster, find, why_missing
-from tests.support.load import put_until
-from tests.support.node import Node
+from tests.support.clients.load import put_until
+from tests.support.servers.cluster import Cluster
+from tests.support.servers.etcd import etcd_cluster, find, why_missing
+from tests.support.servers.node import Node
 
 ACKNOWLEDGED = 2_000
 

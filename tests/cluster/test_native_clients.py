@@ -13,12 +13,12 @@ import pytest
 
 from kvnode.base.codes import Code, Kind
 from kvnode.base.errors import UnavailableError, UncertainError
-from kvnode.base.protocol import Opcode
+from kvnode.base.wire.protocol import Opcode
 from kvnode.client.client import Client
-from tests.support.binding import Binding, put
-from tests.support.cluster import Cluster, serving
-from tests.support.node import Node
-from tests.support.process import send_signal
+from tests.support.clients.binding import Binding, put
+from tests.support.servers.cluster import Cluster, serving
+from tests.support.servers.node import Node
+from tests.support.servers.process import send_signal
 from tests.support.waiting import wait_until
 
 WAIT_SECONDS = 60.0

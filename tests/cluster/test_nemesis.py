@@ -12,9 +12,9 @@ import grpc
 import pytest
 
 from tests.cluster.nemesis import TOTALS, Trial, trial
-from tests.support.cluster import Cluster
-from tests.support.membership import add, members, remove, voter
-from tests.support.node import Node
+from tests.support.servers.cluster import Cluster
+from tests.support.servers.membership import add, members, remove, voter
+from tests.support.servers.node import Node
 from tests.support.waiting import wait_until
 
 FLAGS = ("--flush-interval", "200ms")

@@ -6,8 +6,8 @@ from pathlib import Path
 
 import pytest
 
-from tests.support.netns import inside, missing, names_in
-from tests.support.switch import Speed
+from tests.support.faults.netns import inside, missing, names_in
+from tests.support.faults.switch import Speed
 
 FAULTS, SLOW, NEMESIS = (
     Path(__file__).with_name(name)

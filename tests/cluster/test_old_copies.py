@@ -11,14 +11,14 @@ from pathlib import Path
 
 import pytest
 
-from kvnode.base.config import Config
 from kvnode.client.client import Client
-from kvnode.server.identity import open_identity
+from kvnode.config.node_config import Config
+from kvnode.server.bootstrap.identity import open_identity
 from kvnode.server.process import Layout
-from kvnode.storage.files import read_numbers
-from tests.support.cluster import Cluster
-from tests.support.membership import remove
-from tests.support.node import CLI, Node
+from kvnode.storage.disk.files import read_numbers
+from tests.support.servers.cluster import Cluster
+from tests.support.servers.membership import remove
+from tests.support.servers.node import CLI, Node
 from tests.support.waiting import wait_until
 
 OLD = "is an older copy: it was started"

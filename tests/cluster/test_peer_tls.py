@@ -18,10 +18,10 @@ from kvnode.client.client import Client
 from kvnode.proto import rpc_pb2 as rpcpb
 from kvnode.server.process import run_folder
 from tests.cluster.nemesis import Trial, trial
-from tests.support.authority import Authority
-from tests.support.cluster import Cluster, MemberNode, serving
-from tests.support.membership import call
-from tests.support.process import free_ports
+from tests.support.servers.authority import Authority
+from tests.support.servers.cluster import Cluster, MemberNode, serving
+from tests.support.servers.membership import call
+from tests.support.servers.process import free_ports
 from tests.support.waiting import wait_until
 
 

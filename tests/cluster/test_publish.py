@@ -12,8 +12,8 @@ from kvnode import Client
 from kvnode.base.codes import Code, Kind
 from kvnode.base.limits import PUBLISH_BYTES_MAX, PUBLISH_CHANGES_MAX
 from tests.oracle.requests import Guard, Publish, Put
-from tests.support.binding import Binding
-from tests.support.cluster import Cluster, serving
+from tests.support.clients.binding import Binding
+from tests.support.servers.cluster import Cluster, serving
 
 
 @pytest.mark.slow(seconds=20)

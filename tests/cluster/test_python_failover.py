@@ -10,10 +10,10 @@ from typing import Any
 import pytest
 
 from kvnode.base.errors import UnavailableError, UncertainError
-from tests.support.cluster import Cluster, serving
-from tests.support.etcd import etcd_cluster, find, why_missing
-from tests.support.process import Server, send_signal
-from tests.support.styles import STYLES, run
+from tests.support.clients.styles import STYLES, run
+from tests.support.servers.cluster import Cluster, serving
+from tests.support.servers.etcd import etcd_cluster, find, why_missing
+from tests.support.servers.process import Server, send_signal
 
 
 @pytest.fixture(scope="module", params=["etcd", "kvnode"])

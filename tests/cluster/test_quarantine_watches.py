@@ -14,12 +14,20 @@ import grpc
 import pytest
 
 from kvnode.client.client import Client
-from tests.support.cluster import Cluster, checked
-from tests.support.corruption import REFUSAL, database_file, flip, follow, load, member_id, page
-from tests.support.events import Event, EventReader
-from tests.support.node import Node
+from tests.support.checkers.events import Event, EventReader
+from tests.support.clients.watch_stream import Ended, WatchStream, dial
+from tests.support.faults.corruption import (
+    REFUSAL,
+    database_file,
+    flip,
+    follow,
+    load,
+    member_id,
+    page,
+)
+from tests.support.servers.cluster import Cluster, checked
+from tests.support.servers.node import Node
 from tests.support.waiting import wait_until
-from tests.support.watch_stream import Ended, WatchStream, dial
 
 FLAGS = ("--flush-interval", "100ms", "--scrub-period", "1s")
 KEYS = 2000

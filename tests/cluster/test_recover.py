@@ -9,10 +9,10 @@ import pytest
 
 from kvnode.base.errors import CompactedError
 from kvnode.client.client import Client
-from tests.support.cluster import Cluster, checked
-from tests.support.membership import add, members, remove, votes
-from tests.support.node import CLI, Node
-from tests.support.process import free_ports
+from tests.support.servers.cluster import Cluster, checked
+from tests.support.servers.membership import add, members, remove, votes
+from tests.support.servers.node import CLI, Node
+from tests.support.servers.process import free_ports
 from tests.support.waiting import wait_until
 
 

@@ -18,8 +18,7 @@ import pytest
 from kvnode.base.codes import Kind
 from kvnode.client.client import Client
 from kvnode.proto import rpc_pb2 as rpcpb
-from tests.support.cluster import Cluster, checked
-from tests.support.corruption import (
+from tests.support.faults.corruption import (
     REFUSAL,
     Pages,
     Probe,
@@ -35,7 +34,8 @@ from tests.support.corruption import (
     page,
     refusal,
 )
-from tests.support.node import Node
+from tests.support.servers.cluster import Cluster, checked
+from tests.support.servers.node import Node
 from tests.support.waiting import wait_until
 
 FLAGS = ("--flush-interval", "100ms", "--scrub-period", "2s")

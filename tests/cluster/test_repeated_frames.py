@@ -12,8 +12,14 @@ from kvnode.client.client import Client
 from tests.cluster.nemesis import Trial, trial
 from tests.cluster.peer_proxy import PeerProxy
 from tests.faults.history import Writers
-from tests.support.catch_up import WAIT_SECONDS_MAX, fill, generation, left_over, short_log_cluster
-from tests.support.cluster import Cluster
+from tests.support.servers.catch_up import (
+    WAIT_SECONDS_MAX,
+    fill,
+    generation,
+    left_over,
+    short_log_cluster,
+)
+from tests.support.servers.cluster import Cluster
 from tests.support.waiting import wait_until
 
 FLAGS = ("--flush-interval", "200ms")

@@ -9,14 +9,14 @@ from pathlib import Path
 
 import pytest
 
-from kvnode.cli.snapshot import restore
+from kvnode.cli.etcdctl.snapshot import restore
 from kvnode.client.client import Client
-from kvnode.client.snapshot_download import save
+from kvnode.client.reads.snapshot_download import save
 from tests.fuzz.fuzz_bolt_reader import with_checksum
-from tests.support.cluster import Cluster, MemberNode, serving
-from tests.support.etcd_databases import database
-from tests.support.http_requests import ask
+from tests.support.clients.http_requests import ask
+from tests.support.files.etcd_databases import database
 from tests.support.metrics import values
+from tests.support.servers.cluster import Cluster, MemberNode, serving
 from tests.support.waiting import wait_until
 
 

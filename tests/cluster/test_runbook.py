@@ -22,19 +22,19 @@ from pathlib import Path
 import pytest
 from pyrage import x25519
 
-from kvnode.backup.archive import Archive
-from kvnode.backup.storage import Folder
+from kvnode.backup.files.archive import Archive
+from kvnode.backup.files.storage import Folder
 from kvnode.base.errors import KvnodeError, RequestError
-from kvnode.base.times import format_iso
+from kvnode.base.text.times import format_iso
 from kvnode.client.client import Client
 from kvnode.client.credentials import Credentials
-from tests.support.archives import wait_archived
-from tests.support.authority import Authority
-from tests.support.cluster import Cluster, MemberNode
-from tests.support.node import CLI
+from tests.support.files.archives import wait_archived
 from tests.support.paths import ROOT
-from tests.support.process import Server, free_ports
-from tests.support.skips import need_programs
+from tests.support.plugins.skips import need_programs
+from tests.support.servers.authority import Authority
+from tests.support.servers.cluster import Cluster, MemberNode
+from tests.support.servers.node import CLI
+from tests.support.servers.process import Server, free_ports
 from tests.support.waiting import wait_until
 
 PAGE = (ROOT / "docs/guides/operations.md").read_text()

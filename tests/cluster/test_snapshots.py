@@ -14,7 +14,7 @@ import pytest
 
 from kvnode.client.client import Client
 from tests.faults.history import Writers
-from tests.support.catch_up import (
+from tests.support.servers.catch_up import (
     FOUNDING,
     WAIT_SECONDS_MAX,
     durable,
@@ -26,7 +26,7 @@ from tests.support.catch_up import (
     resume_offset,
     short_log_cluster,
 )
-from tests.support.cluster import Cluster, serving
+from tests.support.servers.cluster import Cluster, serving
 from tests.support.waiting import wait_until
 
 RANDOM_ROUNDS = 8

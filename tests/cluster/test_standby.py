@@ -1,4 +1,4 @@
-"""A distant learner never holds up the voters. bench/standby.py measures their speed."""
+"""A distant learner never holds up the voters. bench/features/standby.py measures their speed."""
 
 from __future__ import annotations
 
@@ -8,9 +8,9 @@ from urllib.parse import urlsplit
 import pytest
 
 from kvnode.client.client import Client
-from tests.support.cluster import Cluster, checked
-from tests.support.process import free_ports
-from tests.support.tcp_proxy import TcpProxy
+from tests.support.faults.tcp_proxy import TcpProxy
+from tests.support.servers.cluster import Cluster, checked
+from tests.support.servers.process import free_ports
 
 
 @pytest.mark.slow(seconds=20)

@@ -14,7 +14,7 @@ import pytest
 
 from tests.cluster.nemesis import Trial, trial
 from tests.cluster.stale_reads import Reader
-from tests.support.cluster import Cluster
+from tests.support.servers.cluster import Cluster
 from tests.support.waiting import wait_until
 
 FLAGS = ("--flush-interval", "200ms")

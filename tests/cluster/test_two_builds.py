@@ -21,14 +21,15 @@ from tests.cluster import next_build
 from tests.cluster.nemesis import Trial, trial
 from tests.cluster.next_build import NEXT_VERSION, look
 from tests.cluster.upgrades import TOO_NEW, ask, finish, kvnode, refused_untouched, status
-from tests.support import cluster, live_database
-from tests.support.catch_up import KEPT_BYTES, first_index, generation, short_log_cluster
-from tests.support.cluster import Cluster
-from tests.support.commands import ok
-from tests.support.node import CLI, Node
+from tests.support.clients.commands import ok
+from tests.support.files import live_database
+from tests.support.files.wal_entries import wal_entries
 from tests.support.paths import ROOT
+from tests.support.servers import cluster
+from tests.support.servers.catch_up import KEPT_BYTES, first_index, generation, short_log_cluster
+from tests.support.servers.cluster import Cluster
+from tests.support.servers.node import CLI, Node
 from tests.support.waiting import wait_until
-from tests.support.wal_entries import wal_entries
 
 OLD = {"PYTHONPATH": str(ROOT), "PYTHONSAFEPATH": ""}
 Build = dict[str, str]

@@ -7,8 +7,8 @@ from pathlib import Path
 import pytest
 
 from kvnode.client.client import Client
-from tests.support.cluster import Cluster, MemberNode, serving
-from tests.support.membership import add, voter
+from tests.support.servers.cluster import Cluster, MemberNode, serving
+from tests.support.servers.membership import add, voter
 from tests.support.waiting import wait_until
 
 

@@ -32,15 +32,15 @@ from tests.cluster.upgrades import (
     status,
 )
 from tests.oracle.requests import Publish, Put, Range, Txn
-from tests.support.binding import Binding
-from tests.support.cluster import Cluster, serving
-from tests.support.commands import ok
-from tests.support.etcd import Etcd, find, why_missing
-from tests.support.node import CLI, Node
+from tests.support.clients.binding import Binding
+from tests.support.clients.commands import ok
 from tests.support.paths import ROOT
+from tests.support.servers.cluster import Cluster, serving
+from tests.support.servers.etcd import Etcd, find, why_missing
+from tests.support.servers.node import CLI, Node
 from tests.support.waiting import wait_until
 
-READS = "KVNODE_TEST_FORMAT"  # tests/support/patched_node
+READS = "KVNODE_TEST_FORMAT"  # tests/support/servers/patched_node
 OLD, NEW = FORMAT, FORMAT + 1
 MIGRATES = {"KVNODE_TEST_MIGRATION": str(NEW)}
 

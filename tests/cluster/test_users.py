@@ -19,10 +19,10 @@ from kvnode.base.codes import STATUS, Code
 from kvnode.client.client import Client
 from kvnode.proto import rpc_pb2 as pb
 from tests.cluster.peer_proxy import Outbox, PeerProxy
-from tests.support.cluster import Cluster, serving
-from tests.support.live_database import read_database
-from tests.support.node import Node
-from tests.support.users import FLAGS, Server, both
+from tests.support.clients.users import FLAGS, Server, both
+from tests.support.files.live_database import read_database
+from tests.support.servers.cluster import Cluster, serving
+from tests.support.servers.node import Node
 from tests.support.waiting import wait_until
 
 TTL = 2

@@ -13,8 +13,8 @@ import grpc
 import pytest
 
 from kvnode.client.client import Client
-from tests.support.cluster import Cluster, MemberNode, serving
-from tests.support.membership import add, remove, voter
+from tests.support.servers.cluster import Cluster, MemberNode, serving
+from tests.support.servers.membership import add, remove, voter
 from tests.support.waiting import wait_until
 
 FLAGS = ("--flush-interval", "200ms")

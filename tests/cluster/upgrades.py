@@ -11,8 +11,8 @@ from typing import Any
 from kvnode.base.versions import FORMAT
 from kvnode.cli.fault import EXIT_UNKNOWN
 from kvnode.cli.main import run
-from tests.support.commands import Done, ok
-from tests.support.node import Node
+from tests.support.clients.commands import Done, ok
+from tests.support.servers.node import Node
 
 TOO_NEW = f"has format {FORMAT + 1}, this kvnode reads formats up to {FORMAT}"
 

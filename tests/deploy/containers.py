@@ -15,8 +15,8 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
 
-from tests.support.process import Server
-from tests.support.programs import CACHE, program
+from tests.support.servers.process import Server
+from tests.support.servers.programs import CACHE, program
 from tests.support.waiting import wait_until
 
 ROOT = Path(__file__).resolve().parents[2]

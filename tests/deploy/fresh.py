@@ -23,7 +23,7 @@ import pytest
 
 from tests.deploy.containers import bare_system, run
 from tests.support.paths import ROOT
-from tests.support.programs import CACHE, program
+from tests.support.servers.programs import CACHE, program
 
 CLONE = "/home/user/my projects/kvnode"
 LISTING = "copied-files"

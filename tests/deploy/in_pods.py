@@ -17,16 +17,16 @@ import pytest
 import zmq
 from pyrage import x25519
 
-from kvnode.backup.archive import Archive
-from kvnode.backup.storage import Folder
+from kvnode.backup.files.archive import Archive
+from kvnode.backup.files.storage import Folder
 from kvnode.base.errors import UnavailableError, UncertainError
 from kvnode.client.client import Client
 from kvnode.client.credentials import Credentials
 from tests.deploy.kubernetes import CHART, SECONDS_MAX, api_server
 from tests.deploy.pods import Pods
-from tests.support.archives import wait_archived
-from tests.support.authority import CLIENT, SERVER, Authority, Certificate
-from tests.support.netns import HUB, Net
+from tests.support.faults.netns import HUB, Net
+from tests.support.files.archives import wait_archived
+from tests.support.servers.authority import CLIENT, SERVER, Authority, Certificate
 from tests.support.waiting import wait_until
 
 VALUES = {

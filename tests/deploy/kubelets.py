@@ -10,7 +10,7 @@ from contextlib import contextmanager
 from pathlib import Path
 
 from tests.deploy.containers import IMAGE, run
-from tests.support.programs import program
+from tests.support.servers.programs import program
 
 SCRIPT = Path(__file__).with_suffix(".sh")
 REPOSITORY = "registry.example/kvnode"

@@ -13,11 +13,11 @@ from pathlib import Path
 from typing import Any
 
 from tests.deploy.kubelets import Kubelets
-from tests.support.authority import SERVER, Authority
-from tests.support.node import Node
 from tests.support.paths import ROOT
-from tests.support.process import Server, free_ports
-from tests.support.programs import program
+from tests.support.servers.authority import SERVER, Authority
+from tests.support.servers.node import Node
+from tests.support.servers.process import Server, free_ports
+from tests.support.servers.programs import program
 from tests.support.waiting import wait_until
 
 CHART = ROOT / "deploy" / "chart"

@@ -19,10 +19,10 @@ from pathlib import Path
 from typing import Any
 
 from tests.deploy.kubernetes import SECONDS_MAX, Namespace, run
-from tests.support.netns import Net
+from tests.support.faults.netns import Net
 from tests.support.paths import ROOT
-from tests.support.process import Server, descendants
-from tests.support.programs import program
+from tests.support.servers.process import Server, descendants
+from tests.support.servers.programs import program
 from tests.support.waiting import wait_until
 
 SERVICE_ACCOUNT = "/var/run/secrets/kubernetes.io/serviceaccount"

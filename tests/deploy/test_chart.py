@@ -13,12 +13,12 @@ import pytest
 import yaml
 
 from kvnode import __version__
-from kvnode.base.config_loading import load_config
 from kvnode.base.errors import UnavailableError
-from kvnode.cli.backup import backup
-from kvnode.server import founding_record
+from kvnode.cli.commands.backup import backup
+from kvnode.config.loader import load_config
+from kvnode.server.bootstrap import founding_record
 from tests.deploy.kubernetes import CHART, ApiServer, Namespace, api_server, run
-from tests.support.programs import program
+from tests.support.servers.programs import program
 
 pytestmark = pytest.mark.deploy
 

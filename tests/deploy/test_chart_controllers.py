@@ -14,8 +14,8 @@ from typing import Any
 import pytest
 
 from tests.deploy.kubernetes import SECONDS_MAX, Namespace, api_server
-from tests.support.process import Server
-from tests.support.programs import program
+from tests.support.servers.process import Server
+from tests.support.servers.programs import program
 from tests.support.waiting import wait_until
 
 pytestmark = pytest.mark.deploy

@@ -11,15 +11,15 @@ from pathlib import Path
 
 import pytest
 
-from kvnode.backup.archive import Archive
-from kvnode.backup.periods import list_periods
-from kvnode.backup.storage import Folder
+from kvnode.backup.files.archive import Archive
+from kvnode.backup.files.storage import Folder
+from kvnode.backup.restore.periods import list_periods
 from kvnode.base.versions import FORMAT
 from tests.deploy import containers
 from tests.deploy.containers import IMAGE
 from tests.deploy.kubelets import REPOSITORY, SECONDS_MAX, kubelets, why_not
 from tests.deploy.kubernetes import CHART, Namespace
-from tests.support.authority import CLIENT, SERVER, Authority
+from tests.support.servers.authority import CLIENT, SERVER, Authority
 from tests.support.waiting import wait_until
 
 pytestmark = [

@@ -6,8 +6,8 @@ from pathlib import Path
 
 import pytest
 
-from tests.support.netns import inside, missing
-from tests.support.programs import program
+from tests.support.faults.netns import inside, missing
+from tests.support.servers.programs import program
 
 pytestmark = pytest.mark.deploy
 

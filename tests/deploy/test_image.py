@@ -13,7 +13,7 @@ import yaml
 
 from tests.deploy import containers
 from tests.deploy.containers import IMAGE, ROOT, Host
-from tests.support.programs import program
+from tests.support.servers.programs import program
 
 pytestmark = [
     pytest.mark.deploy,

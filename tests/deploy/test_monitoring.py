@@ -16,14 +16,14 @@ from urllib.parse import urlencode
 import pytest
 import yaml
 
-from tests.support.archives import ArchiverProcess
-from tests.support.authority import Authority
-from tests.support.cluster import Cluster
-from tests.support.http_requests import ask
-from tests.support.node import CLI, Node
+from tests.support.clients.http_requests import ask
+from tests.support.files.archives import ArchiverProcess
 from tests.support.paths import ROOT
-from tests.support.process import Server, free_ports
-from tests.support.programs import program
+from tests.support.servers.authority import Authority
+from tests.support.servers.cluster import Cluster
+from tests.support.servers.node import CLI, Node
+from tests.support.servers.process import Server, free_ports
+from tests.support.servers.programs import program
 from tests.support.waiting import wait_until
 
 pytestmark = pytest.mark.deploy

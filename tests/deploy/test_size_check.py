@@ -10,7 +10,7 @@ import pytest
 
 from kvnode.client.client import Client
 from tests.deploy.kubernetes import CHART
-from tests.support.cluster import Cluster
+from tests.support.servers.cluster import Cluster
 from tests.support.waiting import wait_until
 
 pytestmark = pytest.mark.deploy

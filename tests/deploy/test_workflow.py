@@ -7,7 +7,7 @@ import subprocess
 import pytest
 
 from tests.support.paths import ROOT
-from tests.support.programs import program
+from tests.support.servers.programs import program
 
 WORKFLOWS = [*(ROOT / ".github/workflows").iterdir(), ROOT / "examples/github_actions.yml"]
 

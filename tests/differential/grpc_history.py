@@ -28,7 +28,7 @@ from kvnode.base.codes import Kind
 from kvnode.proto import rpc_pb2 as pb
 from tests.differential.generator import KEYS, LEASES, Generator, Op, Step
 from tests.differential.runner import CALL_SECONDS_MAX, Answer, EtcdTarget
-from tests.support.watch_stream import Ended, WatchStream
+from tests.support.clients.watch_stream import Ended, WatchStream
 
 STREAMS = 3
 WATCHES_MAX = 24

@@ -24,7 +24,7 @@ from google.protobuf import text_format
 from kvnode.base.codes import Kind
 from kvnode.proto import rpc_pb2 as pb
 from tests.differential.generator import Generator, Op, Step
-from tests.support.outcomes import start_all
+from tests.support.clients.outcomes import start_all
 
 RESPONSES = {
     Kind.PUT: pb.PutResponse,

@@ -20,9 +20,9 @@ from kvnode.api.service import RPCS
 from kvnode.proto import auth_pb2 as authpb
 from kvnode.proto import rpc_pb2 as pb
 from tests.differential.responses import blank
-from tests.support.etcd import Etcd, find, why_missing
-from tests.support.node import Node
-from tests.support.users import FLAGS, E, Server
+from tests.support.clients.users import FLAGS, E, Server
+from tests.support.servers.etcd import Etcd, find, why_missing
+from tests.support.servers.node import Node
 
 READ, WRITE, BOTH = range(3)
 LEASE, OTHER_LEASE = 7, 8

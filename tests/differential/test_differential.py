@@ -18,8 +18,8 @@ from tests.differential import runner
 from tests.differential.generator import TXN_OPS_MAX, Generator, Step
 from tests.differential.oracle import OracleTarget
 from tests.differential.runner import Answer, EtcdTarget, KvnodeTarget, Report, Start, Target
-from tests.support.etcd import Etcd, require
-from tests.support.node import Node
+from tests.support.servers.etcd import Etcd, require
+from tests.support.servers.node import Node
 
 SEEDS = (1,)
 REQUESTS = 1000

@@ -18,12 +18,12 @@ from urllib.request import urlopen
 
 import pytest
 
-from kvnode.base.config_loading import load_config
 from kvnode.base.errors import ConfigError
-from tests.support import etcd
-from tests.support.etcd import Etcd
-from tests.support.node import Node
-from tests.support.skips import need_programs
+from kvnode.config.loader import load_config
+from tests.support.plugins.skips import need_programs
+from tests.support.servers import etcd
+from tests.support.servers.etcd import Etcd
+from tests.support.servers.node import Node
 
 NATURAL = ("0", "1", "0x10", "1_000", "010")
 NUMBER = ("0", "-1", "1", "+0x10")

@@ -15,8 +15,8 @@ import pytest
 from tests.differential import runner
 from tests.differential.grpc_history import Call, GrpcGenerator, GrpcTarget
 from tests.differential.runner import Answer, Report, Start, Target
-from tests.support.etcd import Etcd, find, why_missing
-from tests.support.node import Node
+from tests.support.servers.etcd import Etcd, find, why_missing
+from tests.support.servers.node import Node
 
 REQUESTS = 1500
 SLOW_REQUESTS = 3000

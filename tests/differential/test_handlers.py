@@ -19,8 +19,8 @@ from kvnode.proto import rpc_pb2 as pb
 from kvnode.proto import v3election_pb2 as electionpb
 from kvnode.proto import v3lock_pb2 as lockpb
 from tests.differential.responses import blank
-from tests.support.etcd import Etcd, find, require
-from tests.support.node import Node
+from tests.support.servers.etcd import Etcd, find, require
+from tests.support.servers.node import Node
 from tests.support.waiting import wait_until
 
 M, C = "/etcdserverpb.Maintenance/", "/etcdserverpb.Cluster/"

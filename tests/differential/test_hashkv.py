@@ -14,8 +14,8 @@ from kvnode.base.codes import STATUS, Code, Kind
 from kvnode.proto import rpc_pb2 as pb
 from tests.ext.memory_store import MemStore
 from tests.oracle.requests import Group, Poison
-from tests.support.etcd import Etcd, find, why_missing
-from tests.support.state_machine import encode_entry
+from tests.support.in_memory.state_machine import encode_entry
+from tests.support.servers.etcd import Etcd, find, why_missing
 
 KEYS = [b"a", b"b", b"c", b"p/1", b"p/2", b"p/3", b"\0", b"\xff", b"k" * 600]
 ENDS = [b"", b"", b"", b"c", b"p0", b"\0"]

@@ -12,9 +12,9 @@ import grpc
 import pytest
 
 from kvnode.proto import rpc_pb2 as rpcpb
-from tests.support.cluster import Cluster, EtcdCluster
-from tests.support.etcd import find, why_missing
-from tests.support.membership import add, call, members, remove
+from tests.support.servers.cluster import Cluster, EtcdCluster
+from tests.support.servers.etcd import find, why_missing
+from tests.support.servers.membership import add, call, members, remove
 from tests.support.waiting import wait_until
 
 UNHEALTHY = "etcdserver: unhealthy cluster"

@@ -24,7 +24,7 @@ from kvnode.proto import (
     v3election_pb2,
     v3lock_pb2,
 )
-from tests.support.etcd import find, why_missing
+from tests.support.servers.etcd import find, why_missing
 
 OURS: tuple[Any, ...] = (
     rpc_pb2, kv_pb2, auth_pb2, v3lock_pb2, v3election_pb2, health_pb2, reflection_pb2,

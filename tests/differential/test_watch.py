@@ -20,10 +20,10 @@ import pytest
 from kvnode.proto import rpc_pb2
 from tests.oracle.key_index import History
 from tests.oracle.watch import WatchChecker, WatchSpec, events
-from tests.support.etcd import Etcd, find, require, server_kinds
-from tests.support.node import Node
-from tests.support.process import Server
-from tests.support.watch_stream import Kv, WatchStream, dial
+from tests.support.clients.watch_stream import Kv, WatchStream, dial
+from tests.support.servers.etcd import Etcd, find, require, server_kinds
+from tests.support.servers.node import Node
+from tests.support.servers.process import Server
 
 OWED_SECONDS_MAX = 20.0
 STEPS = 150

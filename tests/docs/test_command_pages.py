@@ -10,8 +10,8 @@ from kvnode.cli.catalog import COMMANDS, by_heading, load_family
 from kvnode.cli.flags import Command, Flag
 from kvnode.cli.help import flag_form, read_help
 from kvnode.cli.session import GLOBAL
+from tests.support.checkers.tables import table
 from tests.support.paths import ROOT
-from tests.support.tables import table
 
 FOLDER = ROOT / "docs/reference/commands"
 NOTICE = "<!-- Generated from kvnode/cli by `make data-rewrite`. Don't edit it by hand. -->"

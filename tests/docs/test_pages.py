@@ -18,12 +18,12 @@ from pathspec import GitIgnoreSpec
 from kvnode._core.shared.metrics import TABLE
 from kvnode.api.http.application import Application
 from kvnode.api.service import SERVICES
-from kvnode.base.config import OPTIONS, Config, parse_list
-from kvnode.base.etcd_flags import INERT, REFUSED
 from kvnode.cli.catalog import COMMANDS
-from tests.support import tables
+from kvnode.config.etcd_flags import INERT, REFUSED
+from kvnode.config.node_config import OPTIONS, Config, parse_list
+from tests.support.checkers import tables
+from tests.support.checkers.tables import table
 from tests.support.paths import ROOT
-from tests.support.tables import table
 
 ETCD_PAGE = ROOT / "docs/reference/etcd.md"
 PAGES = sorted(

@@ -118,7 +118,7 @@ def test_preambles_name_no_module_that_is_gone() -> None:
         ("`conns` sends the responses.", "conns"),  # a variable has this name too
         ("See logrec.pyx and log_records.pyx.", "logrec.pyx"),
         ("Admission is `_core/gateway/admission`.", "_core/gateway/admission"),
-        ("Callers: server/restoring, cli/migrate.", "cli/migrate"),
+        ("Callers: server/offline/restore, cli/migrate.", "cli/migrate"),
         ("Callers: native_requests, native_front and\nthe applier.", "native_front"),
     ],
 )

@@ -8,18 +8,18 @@ import pytest
 
 from kvnode._core.codec.messages import decode_fields
 from kvnode.api.service import RPCS
-from kvnode.base import protocol
 from kvnode.base.codes import AGAIN, MAYBE, REQUESTS, STATUS, Code, Kind
-from kvnode.base.protobuf_wire import encode_fields
-from kvnode.base.protocol import BODIES, Body, Field, Opcode, Part, State
+from kvnode.base.wire import protocol
+from kvnode.base.wire.protobuf_wire import encode_fields
+from kvnode.base.wire.protocol import BODIES, Body, Field, Opcode, Part, State
 from kvnode.conformance.frames import spaced
 from kvnode.net import native
 from kvnode.net.native import Hello, HelloOk
 from kvnode.proto import kv_pb2, rpc_pb2
 from tests.oracle import native as node
 from tests.oracle.native import Request
-from tests.support import tables
-from tests.support.node import ROOT
+from tests.support.checkers import tables
+from tests.support.servers.node import ROOT
 
 PAGE = ROOT / "docs/reference/protocol.md"
 PUT = rpc_pb2.PutRequest(key=b"k", value=b"v").SerializeToString()

@@ -17,10 +17,10 @@ from pathlib import Path
 
 import pytest
 
-from tests.support.pages import CONSOLE, PYTHON, TIME, commands_in
+from tests.support.checkers.pages import CONSOLE, PYTHON, TIME, commands_in
 from tests.support.paths import ROOT
-from tests.support.process import Server, free_base_port, move_ports
-from tests.support.skips import need_programs
+from tests.support.plugins.skips import need_programs
+from tests.support.servers.process import Server, free_base_port, move_ports
 from tests.support.waiting import wait_until
 
 PAGES = [

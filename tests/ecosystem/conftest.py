@@ -12,9 +12,9 @@ from dataclasses import dataclass
 import pytest
 
 from tests.ecosystem.suite import RESULTS
-from tests.support.etcd import Etcd, find, why_missing
-from tests.support.node import Node
-from tests.support.process import Server
+from tests.support.servers.etcd import Etcd, find, why_missing
+from tests.support.servers.node import Node
+from tests.support.servers.process import Server
 
 
 def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:

@@ -13,13 +13,13 @@ import pytest
 import zmq
 
 from kvnode import Client
-from kvnode.base.ports import DEFAULT_ENDPOINT
+from kvnode.base.connections.ports import DEFAULT_ENDPOINT
 from kvnode.cli.main import run
 from tests.ecosystem import programs
 from tests.ecosystem.suite import need
-from tests.support.cluster import Cluster, serving
-from tests.support.node import ROOT, Node
-from tests.support.process import Server
+from tests.support.servers.cluster import Cluster, serving
+from tests.support.servers.node import ROOT, Node
+from tests.support.servers.process import Server
 
 
 @pytest.fixture

@@ -19,10 +19,10 @@ from kvnode import Client
 from kvnode.conformance.adapter import to_json
 from tests.ecosystem import programs
 from tests.ecosystem.suite import need
-from tests.support.cluster import Cluster, serving
-from tests.support.node import ROOT, Node
-from tests.support.process import send_signal
-from tests.support.tcp_proxy import TcpProxy
+from tests.support.faults.tcp_proxy import TcpProxy
+from tests.support.servers.cluster import Cluster, serving
+from tests.support.servers.node import ROOT, Node
+from tests.support.servers.process import send_signal
 
 
 class Program:

@@ -16,10 +16,10 @@ from kvnode.proto import rpc_pb2 as pb
 from tests.ecosystem import programs
 from tests.ecosystem.conftest import Target
 from tests.ecosystem.suite import Result, add_result, need
-from tests.support.commands import in_background
-from tests.support.dns_client import NXDOMAIN, SRV, TXT, A, ask
-from tests.support.process import free_ports
-from tests.support.watch_stream import Kv, dial
+from tests.support.clients.commands import in_background
+from tests.support.clients.dns_client import NXDOMAIN, SRV, TXT, A, ask
+from tests.support.clients.watch_stream import Kv, dial
+from tests.support.servers.process import free_ports
 
 ANSWER_SECONDS_MAX = 30.0
 RECORDS = {

@@ -16,7 +16,7 @@ import pytest
 
 from tests.ecosystem.conftest import Target
 from tests.ecosystem.suite import Result, add_result
-from tests.support.etcd import VERSION, find, why_missing
+from tests.support.servers.etcd import VERSION, find, why_missing
 from tests.support.waiting import wait_until
 
 COMMAND_SECONDS_MAX = 40

@@ -16,10 +16,10 @@ from typing import NamedTuple
 
 import pytest
 
-from tests.support.cluster import Cluster
-from tests.support.etcd import EtcdMember, etcd_cluster, find, why_missing
-from tests.support.node import CLI, Node
-from tests.support.process import free_ports
+from tests.support.servers.cluster import Cluster
+from tests.support.servers.etcd import EtcdMember, etcd_cluster, find, why_missing
+from tests.support.servers.node import CLI, Node
+from tests.support.servers.process import free_ports
 from tests.support.waiting import wait_until
 
 COMMAND_SECONDS_MAX = 40

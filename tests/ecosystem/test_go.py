@@ -10,9 +10,9 @@ import pytest
 from tests.ecosystem import programs
 from tests.ecosystem.conftest import Target
 from tests.ecosystem.suite import need, run
-from tests.support.etcd import find, why_missing
-from tests.support.node import Node
-from tests.support.process import Server, free_ports
+from tests.support.servers.etcd import find, why_missing
+from tests.support.servers.node import Node
+from tests.support.servers.process import Server, free_ports
 
 
 def test_clientv3(server: Target) -> None:

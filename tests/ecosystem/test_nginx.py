@@ -10,8 +10,8 @@ from kvnode import Client, pipeline
 from tests.ecosystem import programs
 from tests.ecosystem.conftest import Target
 from tests.ecosystem.suite import need
-from tests.support.commands import in_background
-from tests.support.process import Server, free_ports
+from tests.support.clients.commands import in_background
+from tests.support.servers.process import Server, free_ports
 from tests.support.waiting import wait_until
 
 TEMPLATE = """

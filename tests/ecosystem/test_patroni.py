@@ -21,11 +21,11 @@ import yaml
 from kvnode.cli.main import run as ctl
 from tests.ecosystem import programs
 from tests.ecosystem.suite import Result, add_result, need
-from tests.support.authority import CLIENT, SERVER, Authority
-from tests.support.etcd import Etcd, find, why_missing
-from tests.support.node import Node
-from tests.support.process import Server, free_ports
-from tests.support.users import FLAGS
+from tests.support.clients.users import FLAGS
+from tests.support.servers.authority import CLIENT, SERVER, Authority
+from tests.support.servers.etcd import Etcd, find, why_missing
+from tests.support.servers.node import Node
+from tests.support.servers.process import Server, free_ports
 from tests.support.waiting import wait_until
 
 SECONDS_MAX = 60.0

@@ -17,8 +17,8 @@ import pytest
 from tests.ecosystem import programs
 from tests.ecosystem.conftest import Target
 from tests.ecosystem.suite import Result, add_result, need, run
-from tests.support.etcd import Etcd, find, why_missing
-from tests.support.node import Node
+from tests.support.servers.etcd import Etcd, find, why_missing
+from tests.support.servers.node import Node
 
 OWN_SECONDS_MAX = 280
 VERSIONS = {"etcd3": "0.12.0", "aetcd": "1.0.0"}

@@ -16,7 +16,7 @@ import pytest
 
 from kvnode import Client
 from tests.ecosystem import programs
-from tests.support.node import ROOT, Node
+from tests.support.servers.node import ROOT, Node
 
 PROGRAMS = programs.HERE / "python"
 UWSGI = "uwsgi --http-socket fd://{fd} --module hosted_site --processes 2 --need-app"

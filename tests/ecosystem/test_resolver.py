@@ -8,8 +8,8 @@ from kvnode import Client
 from tests.ecosystem import programs
 from tests.ecosystem.conftest import Target
 from tests.ecosystem.suite import need
-from tests.support.commands import in_background
-from tests.support.process import Server
+from tests.support.clients.commands import in_background
+from tests.support.servers.process import Server
 
 
 def test_a_grpc_client_follows_a_registered_service(server: Target) -> None:

@@ -10,9 +10,9 @@ import pytest
 
 from tests.ecosystem import programs
 from tests.ecosystem.suite import need, run
-from tests.support.authority import Authority
-from tests.support.etcd import Etcd, find, why_missing
-from tests.support.node import Node
+from tests.support.servers.authority import Authority
+from tests.support.servers.etcd import Etcd, find, why_missing
+from tests.support.servers.node import Node
 
 
 class Secure(NamedTuple):

@@ -16,8 +16,8 @@ import grpc
 
 from kvnode.client.client import Client
 from kvnode.proto import rpc_pb2 as pb
-from tests.support.node import Node
-from tests.support.process import memory
+from tests.support.servers.node import Node
+from tests.support.servers.process import memory
 
 MIB = 1 << 20
 ROUNDS = 150

@@ -18,8 +18,8 @@ from kvnode.proto import rpc_pb2 as pb
 from tests.faults import hoarder
 from tests.faults.hoarder import MIB, PREFACE, h2_frame, head, literal
 from tests.faults.zmtp import COMMAND, GREETING, MORE, Raw, frame
-from tests.support.node import Node
-from tests.support.websocket import upgrade
+from tests.support.clients.websocket import upgrade
+from tests.support.servers.node import Node
 
 LOGIN = "/etcdserverpb.Auth/Authenticate"
 

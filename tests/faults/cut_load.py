@@ -23,9 +23,9 @@ import time
 from dataclasses import dataclass, field
 from typing import NamedTuple
 
-from kvnode.base import protos
 from kvnode.base.codes import Code, Kind
 from kvnode.base.errors import RequestError
+from kvnode.base.wire import protos
 from kvnode.client.client import Client
 from kvnode.client.messages import (
     delete_range_request,
@@ -34,7 +34,7 @@ from kvnode.client.messages import (
     range_request,
 )
 from kvnode.client.results import decode
-from tests.support.outcomes import Outcome, Pending, call_all, outcome_of, start, wait_all
+from tests.support.clients.outcomes import Outcome, Pending, call_all, outcome_of, start, wait_all
 
 BATCH = 100
 SPAN = 5

@@ -30,7 +30,7 @@ from kvnode.base.codes import Kind
 from kvnode.client.client import Client
 from kvnode.client.messages import compare, op_put, put_batch, put_request, txn_request
 from kvnode.client.results import decode
-from tests.support.outcomes import Outcome, Pending, outcome_of, start, wait_all
+from tests.support.clients.outcomes import Outcome, Pending, outcome_of, start, wait_all
 from tests.support.waiting import wait_until
 
 BATCH = 20

@@ -6,8 +6,8 @@ import os
 import signal
 from contextlib import suppress
 
-from tests.support.node import Node
-from tests.support.process import alive, descendants
+from tests.support.servers.node import Node
+from tests.support.servers.process import alive, descendants
 from tests.support.waiting import wait_until
 
 FLAGS = ("--flush-interval", "200ms")

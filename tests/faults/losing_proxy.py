@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 
-from tests.support.tcp_proxy import Flow, TcpProxy
+from tests.support.faults.tcp_proxy import Flow, TcpProxy
 
 
 class LosingProxy(TcpProxy):

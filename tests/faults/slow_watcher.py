@@ -17,10 +17,10 @@ from dataclasses import dataclass
 from pathlib import Path
 
 from kvnode.proto import rpc_pb2
-from tests.support.etcd import find
-from tests.support.node import Node
-from tests.support.process import cpu_seconds
-from tests.support.watch_stream import dial
+from tests.support.clients.watch_stream import dial
+from tests.support.servers.etcd import find
+from tests.support.servers.node import Node
+from tests.support.servers.process import cpu_seconds
 
 WINDOW = 1 << 30
 PER_CONNECTION = 111

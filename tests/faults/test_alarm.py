@@ -11,9 +11,9 @@ import pytest
 from kvnode.base.codes import Code, Kind
 from kvnode.base.errors import RequestError
 from kvnode.client.client import Client
-from tests.support.node import Node
+from tests.support.files.wal_entries import first_kinds
+from tests.support.servers.node import Node
 from tests.support.waiting import wait_until
-from tests.support.wal_entries import first_kinds
 
 QUOTA = 16 << 20
 

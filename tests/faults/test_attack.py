@@ -17,7 +17,7 @@ from kvnode.net import native
 from kvnode.net.native import Opcode
 from tests.faults.bystander import MIB, Target
 from tests.faults.zmtp import MORE, Raw, frame
-from tests.support.node import Node
+from tests.support.servers.node import Node
 
 
 @pytest.fixture

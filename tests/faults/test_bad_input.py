@@ -17,12 +17,12 @@ from kvnode.base.codes import Code, Kind
 from kvnode.base.errors import RequestError
 from kvnode.client.client import Client
 from kvnode.client.messages import put_request, range_request
-from kvnode.server.identity import read_identity_file, write_identity_file
+from kvnode.server.bootstrap.identity import read_identity_file, write_identity_file
 from kvnode.server.process import Layout
 from kvnode.storage.flushed import VERSION
-from tests.support.cluster import Cluster, serving
-from tests.support.node import CLI, Node
-from tests.support.process import free_base_port
+from tests.support.servers.cluster import Cluster, serving
+from tests.support.servers.node import CLI, Node
+from tests.support.servers.process import free_base_port
 
 
 @pytest.fixture(scope="module")

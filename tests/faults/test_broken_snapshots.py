@@ -20,14 +20,14 @@ import pytest
 from kvnode.base.errors import ConfigError, KvnodeError
 from kvnode.cli.main import run
 from kvnode.client.client import Client
+from kvnode.client.reads.snapshot_download import save
 from kvnode.client.results import SnapshotPart
-from kvnode.client.snapshot_download import save
 from kvnode.etcd_snapshot.source import Source
-from kvnode.server.data_directory import open_data_dir
-from kvnode.server.gateway.snapshot_exports import EXPORTS_MAX
+from kvnode.server.bootstrap.data_directory import open_data_dir
+from kvnode.server.gateway.maintenance.snapshot_exports import EXPORTS_MAX
 from tests.faults.disk_faults import small_disk, why_not
-from tests.support.etcd_logs import log_of, varint
-from tests.support.node import ROOT, Node
+from tests.support.files.etcd_logs import log_of, varint
+from tests.support.servers.node import ROOT, Node
 
 MIB = 1 << 20
 SECONDS = 30

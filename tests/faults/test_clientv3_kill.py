@@ -17,8 +17,8 @@ import pytest
 
 from tests.ecosystem import programs
 from tests.faults.kills import wait_restarted
-from tests.support.node import Node
-from tests.support.process import descendants
+from tests.support.servers.node import Node
+from tests.support.servers.process import descendants
 
 ROLES = ("gateway", "consensus", "applier")
 WRITERS = 4

@@ -16,8 +16,8 @@ from websockets.frames import Opcode
 from kvnode._core.shared.connection_errors import LINES_MAX, PERIOD_SECONDS, log
 from kvnode.net import native
 from tests.faults.zmtp import Raw
-from tests.support import websocket
-from tests.support.node import Node
+from tests.support.clients import websocket
+from tests.support.servers.node import Node
 
 
 @pytest.fixture(scope="module")

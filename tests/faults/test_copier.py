@@ -11,7 +11,7 @@ from kvnode.base.errors import UncertainError
 from kvnode.base.limits import MIB
 from kvnode.client.client import Client
 from kvnode.storage.layout import generations
-from tests.support.node import Node
+from tests.support.servers.node import Node
 from tests.support.waiting import wait_until
 
 

@@ -14,10 +14,10 @@ import pytest
 from kvnode.base.codes import Code, Kind
 from kvnode.base.errors import KvnodeError, RequestError
 from kvnode.client.client import Client
-from tests.support.corruption import disarm
-from tests.support.live_database import SHARED, wait_flushed
-from tests.support.node import CLI, Node
-from tests.support.outcomes import call_all
+from tests.support.clients.outcomes import call_all
+from tests.support.faults.corruption import disarm
+from tests.support.files.live_database import SHARED, wait_flushed
+from tests.support.servers.node import CLI, Node
 from tests.support.waiting import wait_until
 
 SCRUB_SECONDS = 2.0

@@ -9,7 +9,7 @@ import pytest
 
 from kvnode.client.client import Client
 from tests.faults.cut_load import Checker, Reader, Writer, preload
-from tests.support.node import Node
+from tests.support.servers.node import Node
 from tests.support.waiting import wait_until
 
 KEYS = 6_000

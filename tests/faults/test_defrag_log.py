@@ -17,10 +17,10 @@ from kvnode.base.codes import Kind
 from kvnode.base.failpoint import FOLDER_VARIABLE, VARIABLE
 from kvnode.client.client import Client
 from tests.faults.cut_load import Checker, Writer, preload
-from tests.support.node import Node
-from tests.support.outcomes import start
+from tests.support.clients.outcomes import start
+from tests.support.files.wal_entries import wal_entries
+from tests.support.servers.node import Node
 from tests.support.waiting import wait_until
-from tests.support.wal_entries import wal_entries
 
 POINTS = (
     "defrag-copy:1", "defrag-copied:1", "defrag-caught:1", "defrag-caught:3", "defrag-switch:1",

@@ -19,8 +19,8 @@ from kvnode.base.errors import KvnodeError, RequestError
 from kvnode.client.client import Client
 from tests.faults.cut_disk import CutDisk, available
 from tests.faults.disk_faults import Injector, fill, small_disk, why_not
-from tests.support.node import Node
-from tests.support.node_storage import put_within
+from tests.support.servers.node import Node
+from tests.support.servers.node_storage import put_within
 from tests.support.waiting import wait_until
 
 MIB = 1 << 20

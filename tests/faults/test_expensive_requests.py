@@ -24,10 +24,10 @@ from tests.oracle.requests import (
     Range,
     Txn,
 )
-from tests.support.binding import GOODBYE, Binding
-from tests.support.cluster import Cluster
-from tests.support.node import Node
-from tests.support.users import FLAGS, Server, both
+from tests.support.clients.binding import GOODBYE, Binding
+from tests.support.clients.users import FLAGS, Server, both
+from tests.support.servers.cluster import Cluster
+from tests.support.servers.node import Node
 
 KEYS, LEASE = 100_000, 7
 COUNT = Range(b"a/", b"a0", count_only=True)

@@ -15,22 +15,22 @@ from typing import Any
 
 import pytest
 
-from kvnode.base.atomic_file import atomic_file
 from kvnode.base.errors import DiskError, KvnodeError
+from kvnode.base.files.atomic_file import atomic_file
 from kvnode.base.limits import MIB
 from kvnode.client.client import Client
-from kvnode.storage.files import write_durably
+from kvnode.storage.disk.files import write_durably
+from kvnode.storage.disk.real_disk import RealDisk
 from kvnode.storage.generation import install
 from kvnode.storage.log.log import Log
 from kvnode.storage.log.state import LogState
-from kvnode.storage.real_disk import RealDisk
 from kvnode.storage.snapshot.receive import IncomingFolder
 from kvnode.storage.store import open_for_write
 from tests.faults.cut_disk import CutDisk, available
-from tests.support.generations import delete
-from tests.support.node import Node
-from tests.support.opened import applied, apply, content
-from tests.support.snapshot_files import CLUSTER, create_snapshot
+from tests.support.files.generations import delete
+from tests.support.files.opened import applied, apply, content
+from tests.support.files.snapshot_files import CLUSTER, create_snapshot
+from tests.support.servers.node import Node
 from tests.support.waiting import wait_until
 
 

@@ -17,17 +17,17 @@ from kvnode import __version__
 from kvnode._core.storage.lmdb_store import DAMAGED, LmdbStore
 from kvnode._core.storage.store_txn import TREE_AUTH, TREE_META, TREE_SESSIONS, StoreError
 from kvnode.base.errors import CorruptionError
-from kvnode.server.damage import repair_small_files, small_file_findings
-from kvnode.server.data_directory import record_format, recorded_format
+from kvnode.server.bootstrap.damage import repair_small_files, small_file_findings
+from kvnode.server.bootstrap.data_directory import record_format, recorded_format
 from kvnode.server.process import Layout
-from kvnode.storage.files import write_checked
+from kvnode.storage.disk.files import write_checked
+from kvnode.storage.disk.real_disk import RealDisk
 from kvnode.storage.log.recover import scan_log
-from kvnode.storage.real_disk import RealDisk
 from kvnode.storage.store import flushed_index, open_for_write
 from tests.cluster.upgrades import kvnode
-from tests.support.flipped_bits import database_path, flip, regions
-from tests.support.node import CLI
+from tests.support.faults.flipped_bits import database_path, flip, regions
 from tests.support.paths import DATA, ROOT
+from tests.support.servers.node import CLI
 
 
 @pytest.fixture
@@ -45,7 +45,7 @@ def layout(tmp_path: Path) -> Iterator[Layout]:
 def test_in_every_tree(layout: Layout, count: int) -> None:
     words = layout.state, os.environ.get("KVNODE_SEED", "1"), str(count)
     subprocess.run(
-        [sys.executable, "-m", "tests.support.flipped_bits", *words], cwd=ROOT, check=True
+        [sys.executable, "-m", "tests.support.faults.flipped_bits", *words], cwd=ROOT, check=True
     )
 
 

@@ -23,20 +23,20 @@ from kvnode.client import conditions
 from kvnode.client.client import Client
 from kvnode.client.messages import delete_range_request
 from kvnode.client.results import decode
-from kvnode.storage.disk_space import Shortage
-from kvnode.storage.files import DiskFullError, write_durably
-from kvnode.storage.reserve_file import START_BYTES, ReserveFile
+from kvnode.storage.disk.disk_space import Shortage
+from kvnode.storage.disk.files import DiskFullError, write_durably
+from kvnode.storage.disk.reserve_file import START_BYTES, ReserveFile
 from kvnode.storage.store import flushed_index, open_for_write
 from tests.faults.cut_disk import CutDisk, available
 from tests.faults.disk_faults import fill, small_disk, why_not
 from tests.faults.kills import wait_restarted
-from tests.support.corruption import page
-from tests.support.full_disk import health, put_until_full
-from tests.support.node import Node
-from tests.support.node_storage import first_in_log, metric, put_within
-from tests.support.opened import apply, content
-from tests.support.outcomes import start
-from tests.support.store_reader import Reader
+from tests.support.clients.outcomes import start
+from tests.support.faults.corruption import page
+from tests.support.faults.full_disk import health, put_until_full
+from tests.support.files.opened import apply, content
+from tests.support.files.store_reader import Reader
+from tests.support.servers.node import Node
+from tests.support.servers.node_storage import first_in_log, metric, put_within
 from tests.support.waiting import wait_until
 
 DISK_MIB = 128  # its reserve is 16 MiB

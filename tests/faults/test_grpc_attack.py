@@ -23,7 +23,7 @@ import pytest
 from kvnode import Client
 from kvnode.proto import rpc_pb2 as pb
 from tests.faults.bystander import MIB, ROUNDS, Target
-from tests.support.node import Node
+from tests.support.servers.node import Node
 
 PREFACE = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n"
 SETTINGS = bytes.fromhex("000000040000000000")

@@ -39,7 +39,7 @@ from tests.faults.hoarder import (
     head,
     watch_create,
 )
-from tests.support.binding import (
+from tests.support.clients.binding import (
     MESSAGE,
     PIECE,
     PING,
@@ -50,8 +50,8 @@ from tests.support.binding import (
     Binding,
     watch,
 )
-from tests.support.node import Node
-from tests.support.outcomes import start_all
+from tests.support.clients.outcomes import start_all
+from tests.support.servers.node import Node
 from tests.support.waiting import wait_until
 
 ATTACKS = {**GRPC, **HTTP1, **NATIVE}

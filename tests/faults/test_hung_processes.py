@@ -13,9 +13,9 @@ from pathlib import Path
 import pytest
 
 from kvnode.base.limits import HUNG_SECONDS
-from tests.support.cluster import Cluster, serving
-from tests.support.http_requests import ask
-from tests.support.node import Node
+from tests.support.clients.http_requests import ask
+from tests.support.servers.cluster import Cluster, serving
+from tests.support.servers.node import Node
 from tests.support.waiting import wait_until
 
 FAST = {"KVNODE_TEST_HEARTBEAT_SPEED": "50"}

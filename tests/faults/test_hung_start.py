@@ -16,10 +16,10 @@ import pytest
 from kvnode.base.limits import HUNG_SECONDS
 from kvnode.client.client import Client
 from kvnode.server.heartbeats import INTERVAL_SECONDS
-from kvnode.server.start_watch import StartWatch
+from kvnode.server.supervisor.start_monitor import StartWatch
 from kvnode.storage.quarantine import QUARANTINE_FILE, write_quarantine
-from tests.support.cluster import Cluster
-from tests.support.node import Node
+from tests.support.servers.cluster import Cluster
+from tests.support.servers.node import Node
 from tests.support.waiting import SECONDS_MAX
 
 FAST = {"KVNODE_TEST_START_SPEED": "15"}

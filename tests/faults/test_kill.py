@@ -21,9 +21,9 @@ from kvnode.client.messages import put_request
 from tests.faults.flush_points import FLUSH_POINTS, SMALL_TABLES
 from tests.faults.history import Verdict, Writers
 from tests.faults.kills import FLAGS, count_orphans, kill_node, wait_restarted
-from tests.support.node import Node
-from tests.support.outcomes import Outcome, outcome_of, start_all, wait_all
-from tests.support.process import descendants
+from tests.support.clients.outcomes import Outcome, outcome_of, start_all, wait_all
+from tests.support.servers.node import Node
+from tests.support.servers.process import descendants
 from tests.support.waiting import wait_until
 
 ROLES = ("gateway", "consensus", "applier")

@@ -10,7 +10,7 @@ from pathlib import Path
 import pytest
 
 from kvnode import Client
-from tests.support.node import CLI, ROLES, Node
+from tests.support.servers.node import CLI, ROLES, Node
 
 VICTIMS = (*ROLES, "node", "import")
 

@@ -13,8 +13,8 @@ import pytest
 
 from kvnode.base.failpoint import FOLDER_VARIABLE, VARIABLE
 from tests.faults.history import Verdict, Writers
-from tests.support.node import Node
-from tests.support.tcp_proxy import Flow, TcpProxy
+from tests.support.faults.tcp_proxy import Flow, TcpProxy
+from tests.support.servers.node import Node
 
 HOPS = {"applier to gateway": "applier:result:40:drop", "to consensus": "gateway:proposal:40:drop"}
 

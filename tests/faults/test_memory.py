@@ -24,11 +24,11 @@ from tests.faults import crowd
 from tests.faults.crowd import ETCD_PORT, NATIVE_PORT
 from tests.faults.zmtp import COMMAND, GREETING, MORE, Raw, frame
 from tests.oracle.requests import Put, PutBatch, Range, Txn
-from tests.support import users
-from tests.support.authority import Authority
-from tests.support.binding import Binding
-from tests.support.etcd import find, why_missing
-from tests.support.node import Node
+from tests.support.clients import users
+from tests.support.clients.binding import Binding
+from tests.support.servers.authority import Authority
+from tests.support.servers.etcd import find, why_missing
+from tests.support.servers.node import Node
 
 ATTACKS = ETCD_PORT | NATIVE_PORT
 

@@ -15,8 +15,8 @@ from kvnode.base.errors import RequestError
 from kvnode.base.limits import MIB
 from kvnode.client.client import Client
 from tests.oracle.requests import Put, PutBatch
-from tests.support.cluster import Cluster, serving
-from tests.support.node import CLI, Node
+from tests.support.servers.cluster import Cluster, serving
+from tests.support.servers.node import CLI, Node
 from tests.support.waiting import wait_until
 
 LIMIT = 160 * MIB

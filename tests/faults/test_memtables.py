@@ -20,10 +20,10 @@ from kvnode.client.client import Client
 from kvnode.storage.store import flushed_index
 from tests.faults.history import Writers
 from tests.faults.kills import wait_restarted
-from tests.support.live_database import SHARED, applied, wait_flushed
-from tests.support.node import Node
-from tests.support.node_storage import first_in_log, metric
-from tests.support.process import memory
+from tests.support.files.live_database import SHARED, applied, wait_flushed
+from tests.support.servers.node import Node
+from tests.support.servers.node_storage import first_in_log, metric
+from tests.support.servers.process import memory
 from tests.support.waiting import wait_until
 
 TABLES_BYTES = MIB

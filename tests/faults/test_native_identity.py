@@ -15,8 +15,8 @@ from kvnode.proto import kvnodepb_pb2 as kvnodepb
 from kvnode.proto import rpc_pb2 as pb
 from tests.faults import hoarder
 from tests.faults.zmtp import Raw
-from tests.support import users
-from tests.support.node import Node
+from tests.support.clients import users
+from tests.support.servers.node import Node
 
 FIRST_ID = 0x6B8B4567
 """The first routing id of a process. libzmq takes it from rand(), which it never seeds."""

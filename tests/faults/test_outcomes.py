@@ -28,18 +28,18 @@ from kvnode import (
     version,
 )
 from kvnode.base.codes import Kind
-from kvnode.base.config import Config
 from kvnode.base.failpoint import FOLDER_VARIABLE, VARIABLE
 from kvnode.cli.main import run
-from kvnode.client.grpc_link import GrpcLink
+from kvnode.client.links.grpc_link import GrpcLink
 from kvnode.client.messages import txn_request
+from kvnode.config.node_config import Config
 from kvnode.proto.v3lock_pb2 import LockRequest
-from kvnode.server.discovery import by_service
+from kvnode.server.bootstrap.discovery import by_service
 from tests.faults.losing_proxy import LosingProxy
-from tests.support.cluster import Cluster, serving
-from tests.support.console import Console
-from tests.support.node import Node
-from tests.support.process import free_ports
+from tests.support.servers.cluster import Cluster, serving
+from tests.support.servers.console import Console
+from tests.support.servers.node import Node
+from tests.support.servers.process import free_ports
 
 WAIT_SECONDS = 60
 PROTOCOLS = "grpc", "native", "native without a session"

@@ -16,11 +16,11 @@ import pytest
 from kvnode._core.storage.lmdb_store import LmdbStore
 from kvnode.base.limits import KIB, MIB
 from kvnode.client.client import Client
-from kvnode.storage.disk_space import CHANGE_BYTES, Room
+from kvnode.storage.disk.disk_space import CHANGE_BYTES, Room
 from kvnode.storage.layout import folder_of
-from tests.support.catch_up import fill, generation, short_log_cluster
-from tests.support.cluster import serving
-from tests.support.node import CLI, Node
+from tests.support.servers.catch_up import fill, generation, short_log_cluster
+from tests.support.servers.cluster import serving
+from tests.support.servers.node import CLI, Node
 from tests.support.waiting import wait_until
 
 pytestmark = pytest.mark.skipif(mmap.PAGESIZE != 4 * KIB, reason="can't pretend smaller pages")

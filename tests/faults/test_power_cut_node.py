@@ -37,12 +37,12 @@ from kvnode.storage.store import open_for_write
 from tests.faults.cut_disk import CutDisk, available, without_sync
 from tests.faults.cut_load import Checker, Reader, Writer, Wrong, preload
 from tests.faults.flush_points import FLUSH_POINTS, SMALL_TABLES
-from tests.support.live_database import SHARED, applied
-from tests.support.node import Node
-from tests.support.outcomes import start
-from tests.support.process import descendants
+from tests.support.clients.outcomes import start
+from tests.support.files.live_database import SHARED, applied
+from tests.support.files.wal_entries import wal_entries
+from tests.support.servers.node import Node
+from tests.support.servers.process import descendants
 from tests.support.waiting import wait_until
-from tests.support.wal_entries import wal_entries
 
 WRITERS = 3
 WAIT_SECONDS_MAX = 240.0  # long enough for a busy machine

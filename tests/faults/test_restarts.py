@@ -16,8 +16,8 @@ import pytest
 
 from kvnode.client.client import Client
 from tests.faults.history import Writers
-from tests.support.node import ROLES, Node
-from tests.support.process import descendants
+from tests.support.servers.node import ROLES, Node
+from tests.support.servers.process import descendants
 
 KILLS = 300
 KILLS_PER_CASE = 60

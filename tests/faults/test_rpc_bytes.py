@@ -15,8 +15,8 @@ import pytest
 
 from kvnode.api.service import RPCS
 from kvnode.proto import rpc_pb2 as pb
-from tests.support.etcd import Etcd, find, why_missing
-from tests.support.node import Node
+from tests.support.servers.etcd import Etcd, find, why_missing
+from tests.support.servers.node import Node
 
 SECONDS = 20
 MIB = 1 << 20

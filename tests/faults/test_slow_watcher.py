@@ -10,9 +10,9 @@ from kvnode.base.codes import Kind
 from kvnode.client.client import Client
 from kvnode.client.messages import put_batch
 from tests.faults.slow_watcher import Stalled, load
-from tests.support.etcd import find, why_missing
-from tests.support.node import Node
-from tests.support.outcomes import call_all
+from tests.support.clients.outcomes import call_all
+from tests.support.servers.etcd import find, why_missing
+from tests.support.servers.node import Node
 
 
 def check(folder: Path, puts: int, watchers: int) -> None:

@@ -10,8 +10,8 @@ import pytest
 from kvnode.base.codes import Code
 from kvnode.base.errors import RequestError
 from kvnode.client.client import Client
-from tests.support.node import Node
-from tests.support.node_storage import put_within
+from tests.support.servers.node import Node
+from tests.support.servers.node_storage import put_within
 
 MIB = 1 << 20
 QUOTA = 16 * MIB

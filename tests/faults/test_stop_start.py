@@ -10,9 +10,9 @@ from kvnode.client.client import Client
 from kvnode.storage.store import flushed_index
 from tests.faults.history import Writers
 from tests.faults.kills import kill_node
-from tests.support.live_database import SHARED, applied
-from tests.support.node import Node
-from tests.support.wal_entries import wal_entries
+from tests.support.files.live_database import SHARED, applied
+from tests.support.files.wal_entries import wal_entries
+from tests.support.servers.node import Node
 
 
 def flushed(node: Node) -> int:

@@ -12,16 +12,22 @@ import pytest
 
 from kvnode.client.client import Client
 from kvnode.server.process import EXIT_NO_SPACE
-from kvnode.server.supervisor import FAULTS_MAX, RESTARTS_MAX, RESTARTS_SECONDS, Child, Supervisor
-from tests.support.cluster import Cluster, serving
-from tests.support.node import Node
-from tests.support.process import descendants
+from kvnode.server.supervisor.supervisor import (
+    FAULTS_MAX,
+    RESTARTS_MAX,
+    RESTARTS_SECONDS,
+    Child,
+    Supervisor,
+)
+from tests.support.servers.cluster import Cluster, serving
+from tests.support.servers.node import Node
+from tests.support.servers.process import descendants
 from tests.support.waiting import wait_until
 
 LATE = """
 import sys, time
 from kvnode.cli.main import main
-from kvnode.server.supervisor import Supervisor
+from kvnode.server.supervisor.supervisor import Supervisor
 
 release = Supervisor._release
 
@@ -99,7 +105,7 @@ def test_rare_crashes_are_not_taken_for_damage(
 ) -> None:
     day = 24 * 3600
     clock = Mock()
-    monkeypatch.setattr("kvnode.server.supervisor.time", clock)
+    monkeypatch.setattr("kvnode.server.supervisor.supervisor.time", clock)
     supervisor = Mock()
     supervisor.config.scrub_period = scrub_days * day
     child = Child("applier")

@@ -49,7 +49,7 @@ def test_only_a_table_without_release_stores_has_races(tmp_path: Path, release: 
             "TSAN_OPTIONS=halt_on_error=1",
             sys.executable,
             "-m",
-            "tests.support.memtables",
+            "tests.support.in_memory.memtables",
         ],
         cwd=tmp_path,
         env=environment,

@@ -13,12 +13,12 @@ import pytest
 from kvnode.base.errors import CallerError, ConfigError
 from kvnode.base.limits import PIPELINE_SPOOL_BYTES
 from kvnode.client.client import Client
-from kvnode.server.data_directory import open_data_dir
+from kvnode.server.bootstrap.data_directory import open_data_dir
 from kvnode.server.dev import open_plan
-from kvnode.server.restoring import new_data_dir
+from kvnode.server.offline.restore import new_data_dir
 from tests.faults.disk_faults import small_disk, why_not
-from tests.support.etcd import Etcd, find, why_missing
-from tests.support.node import CLI, Node
+from tests.support.servers.etcd import Etcd, find, why_missing
+from tests.support.servers.node import CLI, Node
 
 USER = 12345
 READ_ONLY = """

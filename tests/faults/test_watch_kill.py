@@ -16,9 +16,9 @@ import grpc
 import pytest
 
 from tests.faults.kills import FLAGS, kill_node, wait_restarted
-from tests.support.node import Node
+from tests.support.clients.watch_stream import Kv, WatchStream, dial
+from tests.support.servers.node import Node
 from tests.support.waiting import wait_until
-from tests.support.watch_stream import Kv, WatchStream, dial
 
 PREFIX, END = b"w/", b"w0"
 ROLES = ("gateway", "applier", "consensus")

@@ -13,7 +13,7 @@ from collections.abc import Iterator
 
 from kvnode._core.etcd_files.bolt_reader import BoltReader
 from kvnode.base.errors import CorruptionError
-from kvnode.base.system_calls import memfd_create
+from kvnode.base.system.system_calls import memfd_create
 
 
 @contextlib.contextmanager

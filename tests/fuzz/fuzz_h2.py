@@ -6,7 +6,7 @@ import random
 
 from kvnode._core.http2.connection import Connection, Http2
 from tests.ext.echo_calls import CHAT, ECHO, EchoMethods
-from tests.support.h2_client import Pair, Transport, message
+from tests.support.clients.h2_client import Pair, Transport, message
 
 BYTES_MAX = 40 << 20
 

@@ -17,7 +17,7 @@ from kvnode.base.codes import Code, Kind
 from kvnode.base.errors import NewerFormatError
 from tests.ext.memory_store import MemStore
 from tests.oracle.requests import Group, Poison, Put, PutBatch, SessionOpen, decode_results
-from tests.support.state_machine import encode_entry
+from tests.support.in_memory.state_machine import encode_entry
 
 END = 0xE0D
 KINDS = [*Kind, 0, 99, 255]

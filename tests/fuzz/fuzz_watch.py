@@ -12,7 +12,7 @@ from google.protobuf.message import DecodeError
 from kvnode.base.codes import Code
 from kvnode.proto import rpc_pb2
 from tests.ext import codec_probe
-from tests.support.watching import Site
+from tests.support.in_memory.watching import Site
 
 KINDS = {None: 0, "create_request": 1, "cancel_request": 2, "progress_request": 3}
 

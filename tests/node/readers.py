@@ -8,7 +8,7 @@ import ctypes.util
 from kvnode.server.process import run_folder
 from kvnode.storage.layout import current_generation, folder_of
 from kvnode.storage.reader_tables import database_link
-from tests.support.node import Node
+from tests.support.servers.node import Node
 
 _NOSUBDIR, _RDONLY = 0x4000, 0x20000
 _OnLine = ctypes.CFUNCTYPE(ctypes.c_int, ctypes.c_char_p, ctypes.c_void_p)

@@ -17,15 +17,15 @@ from obstore.store import from_url
 from pyrage import x25519
 
 from kvnode import pipeline
-from kvnode.backup.archive import Archive
-from kvnode.backup.storage import open_storage
-from kvnode.base.times import format_iso, from_ms
+from kvnode.backup.files.archive import Archive
+from kvnode.backup.files.storage import open_storage
+from kvnode.base.text.times import format_iso, from_ms
 from kvnode.cli.main import run
 from kvnode.client.client import Client
-from tests.support.archives import ArchiverProcess, wait_archived
-from tests.support.etcd import Etcd, find, why_missing
-from tests.support.node import ROOT, Node
-from tests.support.s3 import s3_bucket
+from tests.support.files.archives import ArchiverProcess, wait_archived
+from tests.support.servers.etcd import Etcd, find, why_missing
+from tests.support.servers.node import ROOT, Node
+from tests.support.servers.s3 import s3_bucket
 
 BACKUP_PAGE = ROOT / "docs/guides/back-up.md"
 RESTORE_PAGE = ROOT / "docs/guides/restore-a-cluster.md"

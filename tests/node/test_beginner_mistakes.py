@@ -9,9 +9,9 @@ import zmq
 from zmq.utils.monitor import recv_monitor_message
 
 from kvnode.base.codes import Code
-from kvnode.base.protocol import Opcode
+from kvnode.base.wire.protocol import Opcode
 from kvnode.net import native
-from tests.support.node import Node
+from tests.support.servers.node import Node
 
 HELLO = native.encode_hello(native.Hello(1, 1))
 NewSocket = Callable[[int], zmq.Socket]

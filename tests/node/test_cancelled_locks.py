@@ -18,8 +18,8 @@ import pytest
 
 from kvnode.client.client import AsyncClient, Client
 from kvnode.proto.v3lock_pb2 import LockRequest
-from tests.support import websocket
-from tests.support.node import CLI, Node
+from tests.support.clients import websocket
+from tests.support.servers.node import CLI, Node
 from tests.support.waiting import wait_until
 
 PATHS = {

@@ -16,10 +16,10 @@ from kvnode.base.codes import Code
 from kvnode.base.errors import RequestError, UnavailableError
 from kvnode.client.client import Client
 from kvnode.client.credentials import Credentials
-from tests.support.authority import SERVER, Authority, Certificate, client_context
-from tests.support.etcd import Etcd, etcdctl_or_kvnode, require, server_kinds
-from tests.support.node import Node
-from tests.support.process import free_ports
+from tests.support.servers.authority import SERVER, Authority, Certificate, client_context
+from tests.support.servers.etcd import Etcd, etcdctl_or_kvnode, require, server_kinds
+from tests.support.servers.node import Node
+from tests.support.servers.process import free_ports
 
 
 class Pki(NamedTuple):

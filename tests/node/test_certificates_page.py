@@ -17,11 +17,11 @@ from urllib.request import urlopen
 import pytest
 
 from kvnode.proto import kvnodepb_pb2 as kvnodepb
-from tests.support.binding import HELLO, HELLO_OK, MESSAGE
-from tests.support.etcd import find
-from tests.support.node import ROOT, _is_ready
-from tests.support.process import Server, free_ports, move_ports
-from tests.support.skips import need_programs
+from tests.support.clients.binding import HELLO, HELLO_OK, MESSAGE
+from tests.support.plugins.skips import need_programs
+from tests.support.servers.etcd import find
+from tests.support.servers.node import ROOT, _is_ready
+from tests.support.servers.process import Server, free_ports, move_ports
 
 CLIENTS_PAGE = ROOT / "docs/guides/set-up-tls.md"
 MEMBERS_PAGE = ROOT / "docs/guides/set-up-peer-tls.md"

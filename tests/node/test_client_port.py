@@ -13,9 +13,9 @@ import grpc
 import pytest
 
 from kvnode.proto import rpc_pb2 as pb
-from tests.support.authority import Authority
-from tests.support.etcd import find
-from tests.support.node import Node
+from tests.support.servers.authority import Authority
+from tests.support.servers.etcd import find
+from tests.support.servers.node import Node
 
 
 def stub(channel: grpc.Channel, path: str, answer: type) -> grpc.UnaryUnaryMultiCallable:

@@ -14,12 +14,12 @@ from pathlib import Path
 
 import pytest
 
-from kvnode.cli import check
+from kvnode.cli.etcdctl import check
 from kvnode.cli.main import run
 from kvnode.client.client import Client
-from tests.support.etcd import Etcd, etcdctl_or_kvnode, require
-from tests.support.node import Node
-from tests.support.process import Server
+from tests.support.servers.etcd import Etcd, etcdctl_or_kvnode, require
+from tests.support.servers.node import Node
+from tests.support.servers.process import Server
 
 KVNODE = [sys.executable, "-m", "kvnode"]
 

@@ -16,9 +16,9 @@ from kvnode.base.codes import Code, Grpc, Kind
 from kvnode.client.client import Client
 from kvnode.proto import kvnodepb_pb2 as kvnodepb
 from kvnode.proto import rpc_pb2 as pb
-from tests.support.binding import HELLO, HELLO_OK, Binding, put
-from tests.support.node import Node
-from tests.support.users import FLAGS, Server
+from tests.support.clients.binding import HELLO, HELLO_OK, Binding, put
+from tests.support.clients.users import FLAGS, Server
+from tests.support.servers.node import Node
 from tests.support.waiting import wait_until
 
 KEY = b"k" * 32

@@ -14,11 +14,11 @@ from kvnode.base.codes import Code
 from kvnode.base.errors import RequestError
 from kvnode.client.client import Client
 from kvnode.proto import rpc_pb2 as pb
-from tests.support.authority import Authority
-from tests.support.etcd import _is_ready as etcd_is_ready
-from tests.support.manifests import KUBEADM_PKI, Machine, certify, kubeadm
-from tests.support.node import CLI, ROOT, Node
-from tests.support.process import Server, free_ports, move_ports
+from tests.support.servers.authority import Authority
+from tests.support.servers.etcd import _is_ready as etcd_is_ready
+from tests.support.servers.manifests import KUBEADM_PKI, Machine, certify, kubeadm
+from tests.support.servers.node import CLI, ROOT, Node
+from tests.support.servers.process import Server, free_ports, move_ports
 
 READY = "ready to serve client requests"
 COMPACTED_SECONDS_MAX = 20.0

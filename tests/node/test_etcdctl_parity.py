@@ -17,9 +17,9 @@ from typing import Any, NamedTuple
 import pytest
 
 from kvnode.cli.main import run
-from tests.support.etcd import Etcd, find, why_missing
-from tests.support.node import Node
-from tests.support.process import Server, free_ports
+from tests.support.servers.etcd import Etcd, find, why_missing
+from tests.support.servers.node import Node
+from tests.support.servers.process import Server, free_ports
 
 KEYS = """
 put a 1

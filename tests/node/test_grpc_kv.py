@@ -11,8 +11,8 @@ import grpc
 import pytest
 
 from kvnode.proto import rpc_pb2 as rpcpb
-from tests.support.etcd import Etcd, etcdctl_or_kvnode, find, why_missing
-from tests.support.node import Node
+from tests.support.servers.etcd import Etcd, etcdctl_or_kvnode, find, why_missing
+from tests.support.servers.node import Node
 
 MIB = 1 << 20
 GROWTH_BYTES_MAX = 100 * MIB

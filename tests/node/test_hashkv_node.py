@@ -9,7 +9,7 @@ import grpc
 
 from kvnode.client.client import Client
 from kvnode.proto import rpc_pb2 as pb
-from tests.support.node import Node
+from tests.support.servers.node import Node
 
 KEYS, VERSIONS = 2_000, 6
 SECONDS = 30

@@ -20,13 +20,13 @@ import pytest
 
 from kvnode.proto import rpc_pb2 as pb
 from tests.node.http_comparison import HEADERS, body_of, plain, wait_for_version
-from tests.support import etcd
-from tests.support.authority import client_context
-from tests.support.etcd import Etcd
-from tests.support.h2_client import Answer, Client, message
-from tests.support.node import Node
-from tests.support.process import free_ports
-from tests.support.skips import need_programs
+from tests.support.clients.h2_client import Answer, Client, message
+from tests.support.plugins.skips import need_programs
+from tests.support.servers import etcd
+from tests.support.servers.authority import client_context
+from tests.support.servers.etcd import Etcd
+from tests.support.servers.node import Node
+from tests.support.servers.process import free_ports
 
 BIG = 5
 

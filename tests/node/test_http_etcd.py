@@ -23,9 +23,9 @@ import pytest
 
 from kvnode.proto import rpc_pb2 as pb
 from tests.node.http_comparison import HEADERS, Answer, body_of, plain, wait_for_version
-from tests.support import etcd
-from tests.support.h2_client import Client
-from tests.support.process import free_ports
+from tests.support.clients.h2_client import Client
+from tests.support.servers import etcd
+from tests.support.servers.process import free_ports
 
 
 @pytest.fixture(scope="module")

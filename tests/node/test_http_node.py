@@ -13,9 +13,9 @@ import pytest
 from prometheus_client.parser import text_string_to_metric_families
 
 from kvnode.client.client import Client
-from tests.support.http_requests import ask
-from tests.support.node import Node
-from tests.support.process import free_ports
+from tests.support.clients.http_requests import ask
+from tests.support.servers.node import Node
+from tests.support.servers.process import free_ports
 
 
 @pytest.fixture

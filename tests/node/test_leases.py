@@ -18,11 +18,11 @@ from kvnode.base.codes import Code, Kind
 from kvnode.base.errors import RequestError
 from kvnode.client.client import Client
 from kvnode.client.results import decode
-from tests.support.etcd import find, why_missing
-from tests.support.node import Node
-from tests.support.node_storage import metric
-from tests.support.outcomes import start
-from tests.support.process import send_signal
+from tests.support.clients.outcomes import start
+from tests.support.servers.etcd import find, why_missing
+from tests.support.servers.node import Node
+from tests.support.servers.node_storage import metric
+from tests.support.servers.process import send_signal
 from tests.support.waiting import wait_until
 
 SHAPES: dict[str, dict[str, str]] = {

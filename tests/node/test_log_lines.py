@@ -20,11 +20,11 @@ from kvnode.base.errors import RequestError, UnavailableError
 from kvnode.client.credentials import Credentials
 from kvnode.server.process import TextFormatter
 from tests.faults.disk_faults import why_not
-from tests.support.authority import Authority
-from tests.support.cluster import Cluster, serving
-from tests.support.http_requests import ask
-from tests.support.node import Node
-from tests.support.process import free_ports
+from tests.support.clients.http_requests import ask
+from tests.support.servers.authority import Authority
+from tests.support.servers.cluster import Cluster, serving
+from tests.support.servers.node import Node
+from tests.support.servers.process import free_ports
 from tests.support.waiting import wait_until
 
 SLOW = "request stats"

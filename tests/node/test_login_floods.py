@@ -22,10 +22,10 @@ from kvnode.base.limits import PASSWORDS_WAITING_MAX
 from kvnode.client.client import Client
 from kvnode.proto import kvnodepb_pb2 as kvnodepb
 from kvnode.proto import rpc_pb2 as pb
-from tests.support.binding import HELLO, MESSAGE
+from tests.support.clients.binding import HELLO, MESSAGE
+from tests.support.clients.users import FLAGS, Server
 from tests.support.metrics import values
-from tests.support.node import Node
-from tests.support.users import FLAGS, Server
+from tests.support.servers.node import Node
 from tests.support.waiting import wait_until
 
 FLOOD = PASSWORDS_WAITING_MAX + 40

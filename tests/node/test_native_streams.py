@@ -13,7 +13,7 @@ import pytest
 from kvnode.base.codes import Code
 from kvnode.proto import kvnodepb_pb2 as kvnodepb
 from kvnode.proto import rpc_pb2 as rpcpb
-from tests.support.binding import (
+from tests.support.clients.binding import (
     CANCEL,
     GOODBYE,
     LEAVING,
@@ -34,7 +34,7 @@ from tests.support.binding import (
     put,
     watch,
 )
-from tests.support.node import Node
+from tests.support.servers.node import Node
 
 MIB = 1 << 20
 Connect = Callable[..., Binding]

@@ -6,13 +6,13 @@ from pathlib import Path
 
 import pytest
 
-from kvnode.base.config_loading import load_config
 from kvnode.base.errors import ConfigError
 from kvnode.cli.main import run
 from kvnode.client.client import Client
-from kvnode.server.identity import found_cluster, open_identity
+from kvnode.config.loader import load_config
+from kvnode.server.bootstrap.identity import found_cluster, open_identity
 from kvnode.server.process import Layout
-from tests.support.node import Node
+from tests.support.servers.node import Node
 from tests.support.waiting import wait_until
 
 

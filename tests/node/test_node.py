@@ -11,8 +11,8 @@ from kvnode.base.errors import RequestError
 from kvnode.client.client import Client
 from kvnode.client.messages import put_request, range_request
 from kvnode.client.results import PutResult, RangeResult, decode
-from tests.support.node import Node
-from tests.support.outcomes import call_all
+from tests.support.clients.outcomes import call_all
+from tests.support.servers.node import Node
 
 SHAPES: dict[str, dict[str, str]] = {
     "unix": {},

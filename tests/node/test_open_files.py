@@ -10,7 +10,7 @@ from urllib.request import urlopen
 import pytest
 
 from kvnode.client.client import Client
-from tests.support.node import Node
+from tests.support.servers.node import Node
 
 LIMIT = 256
 SECONDS_MAX = 60

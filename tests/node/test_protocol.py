@@ -17,7 +17,7 @@ import pytest
 
 from kvnode.proto import kvnodepb_pb2 as kvnodepb
 from kvnode.proto import rpc_pb2 as rpcpb
-from tests.support.binding import (
+from tests.support.clients.binding import (
     ERROR,
     HELLO,
     LEASE_KEEP_ALIVE,
@@ -44,8 +44,8 @@ from tests.support.binding import (
     values,
     watch,
 )
-from tests.support.node import ROOT, Node
-from tests.support.process import send_signal
+from tests.support.servers.node import ROOT, Node
+from tests.support.servers.process import send_signal
 
 LEASE_NOT_FOUND, REQUEST_TOO_LARGE, APPLIED = 11, 14, 26
 Connect = Callable[[], Binding]

@@ -16,9 +16,9 @@ from kvnode.proto import auth_pb2 as authpb
 from kvnode.proto import rpc_pb2 as pb
 from kvnode.proto.kvnodepb_pb2 import PublishRequest
 from tests.oracle.requests import Guard, Publish, Put
-from tests.support.binding import Binding, watch
-from tests.support.node import Node
-from tests.support.users import FLAGS, Server, both
+from tests.support.clients.binding import Binding, watch
+from tests.support.clients.users import FLAGS, Server, both
+from tests.support.servers.node import Node
 
 
 def over_grpc(node: Node, request: Publish, user: str = "") -> int:

@@ -27,9 +27,9 @@ from kvnode import (
 )
 from kvnode.base.codes import Code
 from kvnode.client.client import Client
-from tests.support.etcd import Etcd, find, why_missing
-from tests.support.node import Node
-from tests.support.styles import STYLES, run
+from tests.support.clients.styles import STYLES, run
+from tests.support.servers.etcd import Etcd, find, why_missing
+from tests.support.servers.node import Node
 
 TRIES = 3
 

@@ -10,9 +10,9 @@ from pathlib import Path
 
 import pytest
 
-from tests.support.etcd import Etcd, find, why_missing
-from tests.support.node import Node
 from tests.support.paths import ROOT
+from tests.support.servers.etcd import Etcd, find, why_missing
+from tests.support.servers.node import Node
 
 EXAMPLE = re.compile(r"^```python\n(.*?)^```\n(?:\n```text\n(.*?)^```\n)?", re.S | re.M)
 

@@ -23,10 +23,10 @@ import pytest
 from kvnode.base.codes import Code
 from kvnode.base.errors import LockLostError, RequestError, UnavailableError, UncertainError
 from kvnode.client.client import AsyncClient, Client
-from tests.support.clock import Clock
-from tests.support.etcd import etcd_cluster, find, why_missing
-from tests.support.styles import STYLES, Target, run, targets
-from tests.support.tcp_proxy import TcpProxy
+from tests.support.clients.clock import Clock
+from tests.support.clients.styles import STYLES, Target, run, targets
+from tests.support.faults.tcp_proxy import TcpProxy
+from tests.support.servers.etcd import etcd_cluster, find, why_missing
 from tests.support.waiting import async_wait_until
 
 GOAWAY = struct.pack(">BHBBIII", 0, 8, 7, 0, 0, 0x7FFFFFFF, 0)
@@ -157,7 +157,7 @@ def test_idle_watch_survives_a_compaction(
     style: str, server: Target, writer: Client, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """The watch tracks the store's revision even though its own key does not change."""
-    monkeypatch.setattr("kvnode.client.watch.PROGRESS_SECONDS", 0.02)
+    monkeypatch.setattr("kvnode.client.reads.watch.PROGRESS_SECONDS", 0.02)
 
     async def case(client: Any) -> None:
         async with client.watch("quiet") as watch:

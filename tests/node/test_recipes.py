@@ -17,8 +17,8 @@ from kvnode.base.codes import Code
 from kvnode.base.errors import CallerError, CompactedError, LockLostError, RequestError
 from kvnode.client import conditions
 from kvnode.client.client import AsyncClient, Client
-from tests.support.etcd import etcdctl_or_kvnode
-from tests.support.styles import STYLES, Target, run, targets
+from tests.support.clients.styles import STYLES, Target, run, targets
+from tests.support.servers.etcd import etcdctl_or_kvnode
 from tests.support.waiting import async_wait_until
 
 Case = Callable[[Any], Awaitable[None]]
@@ -122,7 +122,7 @@ def test_a_slow_reader_misses_nothing(
     play: Callable[[Case], None], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """The watch pauses when its buffer is full and resumes when the buffer is read."""
-    monkeypatch.setattr("kvnode.client.watch.WAITING_BYTES_MAX", 500)
+    monkeypatch.setattr("kvnode.client.reads.watch.WAITING_BYTES_MAX", 500)
 
     async def case(client: Any) -> None:
         await client.delete("slow")

@@ -8,7 +8,7 @@ from contextlib import ExitStack
 from pathlib import Path
 
 from kvnode.client.client import Client
-from tests.support.node import Node
+from tests.support.servers.node import Node
 
 
 def bound_addresses(node: Node) -> set[str]:

@@ -10,8 +10,8 @@ from pathlib import Path
 import pytest
 
 from kvnode.cli.main import run
-from tests.support.node import Node
 from tests.support.paths import ROOT
+from tests.support.servers.node import Node
 
 PAGE = ROOT / "docs/guides/add-users.md"
 

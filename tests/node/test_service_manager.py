@@ -12,9 +12,9 @@ from pathlib import Path
 
 import pytest
 
-from kvnode.server.service_manager import ServiceManager
-from tests.support.etcd import Etcd, require
-from tests.support.node import Node
+from kvnode.server.supervisor.service_manager import ServiceManager
+from tests.support.servers.etcd import Etcd, require
+from tests.support.servers.node import Node
 
 NOTIFY_SECONDS_MAX = 20.0
 WATCHDOG_US = 200_000

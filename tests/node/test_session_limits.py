@@ -16,9 +16,9 @@ from kvnode.base.limits import MIB, OUTCOME_BYTES_PER_USER_MAX
 from kvnode.proto import rpc_pb2 as pb
 from kvnode.proto.kvnodepb_pb2 import TxnBatch
 from tests.oracle.requests import Put
-from tests.support.binding import Binding
-from tests.support.node import Node
-from tests.support.users import FLAGS, Server
+from tests.support.clients.binding import Binding
+from tests.support.clients.users import FLAGS, Server
+from tests.support.servers.node import Node
 from tests.support.waiting import wait_until
 
 # Each item has one empty operation, which needs no permission. The refusals take 3.8 KB.

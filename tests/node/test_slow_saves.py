@@ -16,17 +16,17 @@ from pathlib import Path
 import pytest
 
 from kvnode.client.client import Client
-from kvnode.client.snapshot_download import save
+from kvnode.client.reads.snapshot_download import save
 from kvnode.proto import rpc_pb2 as rpcpb
-from kvnode.server.gateway.snapshot_exports import EXPORTS_MAX
+from kvnode.server.gateway.maintenance.snapshot_exports import EXPORTS_MAX
 from tests.faults.disk_faults import fill, small_disk, why_not
 from tests.node.readers import pinning
-from tests.support import h2_client
-from tests.support.catch_up import fill as fill_log
-from tests.support.catch_up import generation, short_log_cluster
-from tests.support.cluster import serving
-from tests.support.node import Node
-from tests.support.process import memory
+from tests.support.clients import h2_client
+from tests.support.servers.catch_up import fill as fill_log
+from tests.support.servers.catch_up import generation, short_log_cluster
+from tests.support.servers.cluster import serving
+from tests.support.servers.node import Node
+from tests.support.servers.process import memory
 from tests.support.waiting import wait_until
 
 MIB = 1 << 20

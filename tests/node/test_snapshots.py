@@ -21,11 +21,11 @@ from kvnode.proto.rpc_pb2 import RangeRequest, RangeResponse
 from tests.differential import runner
 from tests.differential.generator import Generator
 from tests.differential.runner import EtcdTarget, KvnodeTarget
-from tests.support.binding import Binding
-from tests.support.etcd import Etcd, find, require
-from tests.support.load import put_until
-from tests.support.node import Node
-from tests.support.process import Server
+from tests.support.clients.binding import Binding
+from tests.support.clients.load import put_until
+from tests.support.servers.etcd import Etcd, find, require
+from tests.support.servers.node import Node
+from tests.support.servers.process import Server
 
 SECONDS = 60
 ACKNOWLEDGED = 400

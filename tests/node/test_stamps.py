@@ -22,12 +22,12 @@ from kvnode.proto import rpc_pb2 as pb
 from kvnode.proto.kv_pb2 import Event, KeyValue, Stamp
 from kvnode.proto.kvnodepb_pb2 import PublishRequest, RevisionAtRequest, RevisionAtResponse
 from kvnode.proto.v3lock_pb2 import LockRequest, UnlockRequest
-from tests.support.authority import Authority, client_context
-from tests.support.binding import Binding, put, watch
-from tests.support.http_requests import ask
-from tests.support.node import Node
-from tests.support.process import free_ports
-from tests.support.users import FLAGS, Server, both
+from tests.support.clients.binding import Binding, put, watch
+from tests.support.clients.http_requests import ask
+from tests.support.clients.users import FLAGS, Server, both
+from tests.support.servers.authority import Authority, client_context
+from tests.support.servers.node import Node
+from tests.support.servers.process import free_ports
 from tests.support.waiting import wait_until
 
 HERE = (Stamp.ADDRESS, "127.0.0.1")

@@ -11,10 +11,10 @@ from kvnode.base.errors import CallerError, CompactedError
 from kvnode.base.limits import REVISION_BUMP
 from kvnode.client.client import Client
 from kvnode.etcd_snapshot.source import Source
-from kvnode.server.offline_snapshot import save_stopped
-from kvnode.server.quorum_recovery import read_survivor, recover
+from kvnode.server.offline.quorum_recovery import read_survivor, recover
+from kvnode.server.offline.snapshot import save_stopped
 from kvnode.storage.quarantine import write_quarantine
-from tests.support.node import Node
+from tests.support.servers.node import Node
 
 
 def test_a_snapshot_and_a_recovery_include_the_unflushed_log(tmp_path: Path) -> None:

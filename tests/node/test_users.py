@@ -18,13 +18,13 @@ from google.protobuf.message import Message
 from kvnode.base.codes import STATUS, Code, Kind
 from kvnode.base.errors import RequestError
 from kvnode.client.client import Client
-from kvnode.client.link import ConnectionLost
+from kvnode.client.links.link import ConnectionLost
 from kvnode.proto import auth_pb2 as authpb
 from kvnode.proto import rpc_pb2 as pb
-from tests.support.binding import WATCH, Binding, watch
+from tests.support.clients.binding import WATCH, Binding, watch
+from tests.support.clients.users import FLAGS, Server, both
 from tests.support.metrics import values
-from tests.support.node import Node
-from tests.support.users import FLAGS, Server, both
+from tests.support.servers.node import Node
 from tests.support.waiting import wait_until
 
 

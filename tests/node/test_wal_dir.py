@@ -8,7 +8,7 @@ import pytest
 
 from kvnode.cli.main import run
 from kvnode.client.client import Client
-from tests.support.node import Node
+from tests.support.servers.node import Node
 
 
 def put(node: Node, key: bytes) -> int:

@@ -5,9 +5,9 @@ from __future__ import annotations
 from collections.abc import Iterable, Iterator
 from typing import NamedTuple
 
-from kvnode.base import protos
 from kvnode.base.errors import DecodeError
-from kvnode.base.protocol import Opcode
+from kvnode.base.wire import protos
+from kvnode.base.wire.protocol import Opcode
 from kvnode.net.native import (
     _CREDIT,
     _U32,

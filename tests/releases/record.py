@@ -26,11 +26,11 @@ from google.protobuf.message_factory import GetMessageClass
 import kvnode
 from kvnode._core.state.machine import Machine
 from kvnode.api.service import RPCS
-from kvnode.backup.archive import Archive
-from kvnode.backup.merging import merge, remove_merged
-from kvnode.backup.storage import Folder
+from kvnode.backup.files.archive import Archive
+from kvnode.backup.files.merging import merge, remove_merged
+from kvnode.backup.files.storage import Folder
 from kvnode.base.codes import Code, Kind
-from kvnode.base.protocol import BODIES, Body, Opcode
+from kvnode.base.wire.protocol import BODIES, Body, Opcode
 from kvnode.cli.main import run
 from kvnode.net import native
 from kvnode.proto import POOL
@@ -50,12 +50,12 @@ from tests.releases.stored import (
     replay,
 )
 from tests.releases.written import RARE_KINDS, samples
-from tests.support import state_machine
-from tests.support.archives import ArchiverProcess, wait_archived
-from tests.support.binding import Binding
-from tests.support.copiers import copiers
-from tests.support.node import Node
+from tests.support.clients.binding import Binding
+from tests.support.files.archives import ArchiverProcess, wait_archived
+from tests.support.files.copiers import copiers
+from tests.support.in_memory import state_machine
 from tests.support.paths import DATA
+from tests.support.servers.node import Node
 from tests.support.waiting import wait_until
 
 FLAGS = "--flush-interval=1h", "--wal-segment-bytes=64KiB"

@@ -29,22 +29,23 @@ from kvnode._core.state.machine import Machine
 from kvnode._core.storage.layered_store import LayeredStore
 from kvnode._core.storage.lmdb_store import TREE_NAMES
 from kvnode.base.codes import Code, Kind
-from kvnode.base.protocol import Opcode, State
-from kvnode.net import frames, peer_frames
+from kvnode.base.wire.protocol import Opcode, State
+from kvnode.net import frames
 from kvnode.net.members import MemberOp
 from kvnode.net.payload import Payload
+from kvnode.net.peers import peer_frames
 from kvnode.proto import POOL, auth_pb2, kv_pb2, kvnodepb_pb2, rpc_pb2
 from kvnode.raft import types as raft
 from kvnode.raft.configuration import ChangeType
-from kvnode.server.consensus.lease_routing import ANSWER_FRAMES
-from kvnode.server.offline_snapshot import apply_log, save_stopped
-from kvnode.server.quorum_recovery import entries_after, stopped_log
+from kvnode.server.consensus.leases.routing import ANSWER_FRAMES
+from kvnode.server.offline.quorum_recovery import entries_after, stopped_log
+from kvnode.server.offline.snapshot import apply_log, save_stopped
 from kvnode.storage.store import open_database
 from kvnode.storage.table_registry import TableRegistry
 from tests.oracle.envelope import parse_batch
-from tests.support.binding import Binding
-from tests.support.node import Node
-from tests.support.process import free_ports
+from tests.support.clients.binding import Binding
+from tests.support.servers.node import Node
+from tests.support.servers.process import free_ports
 
 Step = dict[str, Any]
 

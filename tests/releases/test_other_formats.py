@@ -11,15 +11,15 @@ from pathlib import Path
 
 import pytest
 
-from kvnode.backup import changes, merging
-from kvnode.backup.archive import Archive
-from kvnode.backup.storage import Folder
+from kvnode.backup.files import changes, merging
+from kvnode.backup.files.archive import Archive
+from kvnode.backup.files.storage import Folder
 from kvnode.base.errors import KvnodeError
 from kvnode.cli.main import run
 from kvnode.raft import codec, configuration
+from kvnode.storage.disk.real_disk import RealDisk
 from kvnode.storage.log import state
 from kvnode.storage.log.log import Log
-from kvnode.storage.real_disk import RealDisk
 
 pytestmark = pytest.mark.parametrize("step", [-1, 1])
 

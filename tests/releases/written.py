@@ -22,15 +22,15 @@ from kvnode._core.codec.changes import ChangeBuffer
 from kvnode._core.codec.envelope import build_batch, merge
 from kvnode._core.state.machine import Machine
 from kvnode._core.storage.store_txn import TREE_META
-from kvnode.backup import archive, changes, merging
-from kvnode.backup.storage import Folder
+from kvnode.backup.files import archive, changes, merging
+from kvnode.backup.files.storage import Folder
 from kvnode.base.codes import Kind
 from kvnode.base.versions import FORMAT_FIRST
 from kvnode.net.frames import ENTRY
 from kvnode.net.members import Member, encode_members
-from kvnode.net.peer_frames import PeerFrame, Report, incarnation_after
-from kvnode.net.peer_header import Header
-from kvnode.pipeline import plan_file
+from kvnode.net.peers.peer_frames import PeerFrame, Report, incarnation_after
+from kvnode.net.peers.peer_header import Header
+from kvnode.pipeline.planning import plan_file
 from kvnode.proto import rpc_pb2 as rpcpb
 from kvnode.raft import types as raft
 from kvnode.raft.codec import encode_message
@@ -41,9 +41,9 @@ from kvnode.raft.configuration import (
     ConfigurationChange,
     encode_change,
 )
-from kvnode.server import identity
-from kvnode.server.consensus.alarms import alarm_batch
-from kvnode.server.consensus.starts import StartFiles
+from kvnode.server.bootstrap import identity
+from kvnode.server.consensus.safeguards.alarms import alarm_batch
+from kvnode.server.consensus.safeguards.old_copy_guard import StartFiles
 from kvnode.server.process import Layout
 from kvnode.state.members import MemberTable
 from kvnode.storage.log import state as log_state

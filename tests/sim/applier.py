@@ -23,7 +23,7 @@ from kvnode.server.applier import quarantine
 from kvnode.server.applier.applier import Applier
 from kvnode.server.applier.pending import split_entries
 from kvnode.server.process import EXIT_AGAIN
-from kvnode.storage.files import DiskFullError
+from kvnode.storage.disk.files import DiskFullError
 from kvnode.storage.quarantine import QuarantineFile
 from tests.ext.memory_store import MemStore
 from tests.sim import databases, readers

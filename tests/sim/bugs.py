@@ -28,8 +28,8 @@ from kvnode.base.codes import Kind
 from kvnode.base.ids import Index
 from kvnode.net.frames import Frame, ReadIndex, ReadIndexOk
 from kvnode.net.link import Message as LinkMessage
-from kvnode.net.peer_frames import Chunk, Started, is_older_copy
-from kvnode.net.senders import Senders
+from kvnode.net.peers.peer_frames import Chunk, Started, is_older_copy
+from kvnode.net.peers.sender_check import Senders
 from kvnode.raft import election, reads, replication
 from kvnode.raft.configuration import ConfigurationChange
 from kvnode.raft.log import RaftLog
@@ -40,15 +40,15 @@ from kvnode.raft.types import Message, Role, Snapshot
 from kvnode.server.applier.applier import Applier
 from kvnode.server.applier.open_state import OpenState
 from kvnode.server.applier.pending import Entry
-from kvnode.server.consensus import starts
 from kvnode.server.consensus.applier_link import ApplierLink
+from kvnode.server.consensus.catch_up.snapshot_transfer import Outcome, Receiver, Response, Sender
+from kvnode.server.consensus.catch_up.snapshots import SnapshotTransfers, _Phase
 from kvnode.server.consensus.consensus import Consensus
 from kvnode.server.consensus.entry_path import EntryPath
-from kvnode.server.consensus.snapshot_transfer import Outcome, Receiver, Response, Sender
-from kvnode.server.consensus.snapshots import SnapshotTransfers, _Phase
+from kvnode.server.consensus.safeguards import old_copy_guard
 from kvnode.server.gateway import gateway
-from kvnode.server.gateway.open_proposals import OpenProposals
-from kvnode.server.gateway.reading import Reading
+from kvnode.server.gateway.requests.linearizable_reads import Reading
+from kvnode.server.gateway.requests.open_proposals import OpenProposals
 from kvnode.state.members import MemberTable
 from kvnode.storage.flushed import APPLIED
 from kvnode.storage.flusher import Flusher
@@ -58,7 +58,7 @@ from tests.sim import databases, faults, readers
 from tests.sim.simulation import Simulation
 from tests.sim.world import SECOND
 from tests.support import compiled
-from tests.support.repeating import forget_sessions
+from tests.support.faults.repeating import forget_sessions
 from tests.unit.raft import seeded_bugs as raft_bugs
 
 Patch = pytest.MonkeyPatch
@@ -206,13 +206,13 @@ class HigherCount(Started, layout="QB*"):
 
 def older_copy_not_refused(patch: Patch) -> None:
     """The starts of a frame's sender are not checked."""
-    patch.setattr(starts, "Started", AnyStart)
+    patch.setattr(old_copy_guard, "Started", AnyStart)
     patch.setattr(Senders, "fatal_refusal", lambda known, header: None)
 
 
 def higher_start_count_not_refused(patch: Patch) -> None:
     """A copy is accepted once it has been started more often than the original."""
-    patch.setattr(starts, "Started", HigherCount)
+    patch.setattr(old_copy_guard, "Started", HigherCount)
 
 
 def start_counts_not_recorded(patch: Patch) -> None:

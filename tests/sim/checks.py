@@ -24,7 +24,7 @@ from kvnode.base.codes import USER_NODE, Code, Kind
 from kvnode.base.ids import MemberID
 from kvnode.base.limits import REQUEST_WORK_MAX
 from kvnode.net.members import decode_members
-from kvnode.net.peer_frames import Started, starts_of
+from kvnode.net.peers.peer_frames import Started, starts_of
 from kvnode.proto import kvnodepb_pb2 as kvnodepb
 from kvnode.proto import rpc_pb2 as pb
 from kvnode.raft.codec import encode_message

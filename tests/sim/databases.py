@@ -17,7 +17,7 @@ from kvnode._core.storage.store_txn import StoreError
 from kvnode.base.errors import DiskError
 from kvnode.base.failpoint import hit
 from kvnode.storage import scrub
-from kvnode.storage.files import DiskFullError
+from kvnode.storage.disk.files import DiskFullError
 from kvnode.storage.flushed import applied_position
 from kvnode.storage.flusher import Flusher
 from kvnode.storage.snapshot.file_format import FileName
@@ -39,7 +39,7 @@ def position(store: MemStore | LayeredStore) -> tuple[int, int]:
 
 
 class Space:
-    """Replaces `storage/disk_space` for the database's disk, which is either empty or full."""
+    """Replaces `storage/disk/disk_space` for the database's disk, which is either empty or full."""
 
     path = "a disk in memory"
     reserve = 1 << 20
@@ -108,7 +108,7 @@ class Database:
 
 
 class FlushThread:
-    """Replaces `storage/worker.Worker`. It runs its jobs in order, each after a delay."""
+    """Replaces `storage/disk/worker.Worker`. It runs its jobs in order, each after a delay."""
 
     id = 0  # no real thread has it
 

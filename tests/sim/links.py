@@ -1,7 +1,7 @@
 """The links of a simulated member: those between its processes, and those to other members.
 
 `Server` is the listening end of consensus or of the applier, and a `Party` is a process connected
-to it. `Net` replaces `net/peer_sockets` on the simulated network.
+to it. `Net` replaces `net/peers/peer_sockets` on the simulated network.
 """
 
 from __future__ import annotations
@@ -11,9 +11,9 @@ from typing import TYPE_CHECKING
 
 from kvnode.base.ids import MemberID
 from kvnode.net.link import GONE, Message, Peer
-from kvnode.net.peer_frames import PeerFrame, StartAccepted
-from kvnode.net.peer_header import Header, Incoming, decode_header
-from kvnode.net.senders import FrameRefusal, Senders
+from kvnode.net.peers.peer_frames import PeerFrame, StartAccepted
+from kvnode.net.peers.peer_header import Header, Incoming, decode_header
+from kvnode.net.peers.sender_check import FrameRefusal, Senders
 from kvnode.raft.codec import decode_message
 
 if TYPE_CHECKING:
@@ -66,7 +66,7 @@ class Server:
 
 
 class Net:
-    """Replaces `net/peer_sockets.PeerSockets` for one run of consensus."""
+    """Replaces `net/peers/peer_sockets.PeerSockets` for one run of consensus."""
 
     def __init__(self, member: Member) -> None:
         self.member = member

@@ -20,14 +20,14 @@ from kvnode._core.shared.counters import SharedCounters
 from kvnode._core.state.machine import Machine
 from kvnode._core.storage.layered_store import LayeredStore
 from kvnode.base import failpoint
-from kvnode.base.activity import Activity, ActivityWatch
-from kvnode.base.config import Config
 from kvnode.base.errors import CallerError, DiskError
 from kvnode.base.ids import MemberID
-from kvnode.base.system_calls import memfd_create
+from kvnode.base.system.system_calls import memfd_create
+from kvnode.base.system.thread_activity import Activity, ActivityWatch
 from kvnode.base.versions import FORMAT
+from kvnode.config.node_config import Config
 from kvnode.net.frames import Hello
-from kvnode.net.peer_frames import START_BYTES, incarnation_after
+from kvnode.net.peers.peer_frames import START_BYTES, incarnation_after
 from kvnode.raft.errors import LogLostError
 from kvnode.raft.node import Node
 from kvnode.raft.ready import Ready
@@ -45,7 +45,7 @@ from tests.sim.links import CLUSTER_ID, Net, Server
 from tests.sim.loop import Loop
 from tests.sim.readers import SlowReader
 from tests.sim.world import MS, SECOND, Crashed
-from tests.support.memory_disk import MemDisk
+from tests.support.in_memory.memory_disk import MemDisk
 
 if TYPE_CHECKING:
     from tests.sim.simulation import Simulation
@@ -85,7 +85,7 @@ class CheckedNode(Node):
 
 
 class Space:
-    """Replaces `storage/disk_space` for the log's disk, which is either empty or nearly full."""
+    """Replaces `storage/disk/disk_space` for the log's disk, which is either empty or nearly full."""
 
     path = "a disk in memory"
     reserve = 6 << 10  # while it is short, consensus refuses proposals above 96 bytes
@@ -107,7 +107,7 @@ class Space:
 
 
 class StartFiles:
-    """Replaces `server/consensus/starts.StartFiles`. It loses fences: safety must not need them."""
+    """Replaces `server/consensus/safeguards/old_copy_guard.StartFiles`. It loses fences: safety must not need them."""
 
     def __init__(self, member: Member) -> None:
         self.member = member

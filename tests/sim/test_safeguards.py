@@ -9,15 +9,15 @@ from unittest.mock import Mock
 import pytest
 
 from kvnode._core.shared.counters import CONSENSUS_LIVENESS, QUORUM_SHORTAGE
-from kvnode.base.activity import Activity
 from kvnode.base.codes import Code
 from kvnode.base.errors import DiskError
+from kvnode.base.system.thread_activity import Activity
 from kvnode.net.frames import Frame, LeaseQuery, MemberChanged
 from kvnode.net.members import MemberOp
-from kvnode.net.peer_frames import DiskFull
-from kvnode.server.consensus.liveness import SLOW_DISK_SECONDS
+from kvnode.net.peers.peer_frames import DiskFull
 from kvnode.server.consensus.membership import MemberRequest
-from kvnode.server.gateway.services import lease_ttl_min
+from kvnode.server.consensus.safeguards.stall_monitor import SLOW_DISK_SECONDS
+from kvnode.server.gateway.etcd_port.grpc_services import lease_ttl_min
 from tests.oracle.requests import LeaseGrant, Put
 from tests.sim import databases
 from tests.sim.calm import calm

@@ -19,7 +19,7 @@ import pytest
 from tests.soak.checks import violations
 from tests.soak.evidence import Evidence
 from tests.soak.run import run
-from tests.support.programs import program
+from tests.support.servers.programs import program
 
 
 def main() -> int:

@@ -16,8 +16,8 @@ from tests.soak import levels
 from tests.soak.evidence import Evidence, Line
 from tests.soak.kubernetes import EVENT_SECONDS, PREFIXES
 from tests.soak.users import APP, GENERATION, configuration, rendering
-from tests.support.events import Event, wrong_events
-from tests.support.linear import OK, OPEN, History
+from tests.support.checkers.events import Event, wrong_events
+from tests.support.checkers.linear import OK, OPEN, History
 
 SHOWN_MAX = 5  # of each check
 revision_of = itemgetter("revision")

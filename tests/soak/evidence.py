@@ -2,7 +2,7 @@
 
 | file, with .jsonl | each line is |
 |---|---|
-| operations | a client's request and its outcome, as in support/linear |
+| operations | a client's request and its outcome, as in support/checkers/linear |
 | journal | an event of a watch on all keys |
 | watched | an event of a watch on the API server, or the list that it starts from |
 | rendered | new contents of the file that `render` writes |

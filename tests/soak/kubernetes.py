@@ -14,8 +14,8 @@ from tests.deploy.kubernetes import ApiServer
 from tests.soak.evidence import Evidence
 from tests.soak.members import Members
 from tests.soak.users import User
-from tests.support.authority import client_context
-from tests.support.linear import OK, OPEN, blank
+from tests.support.checkers.linear import OK, OPEN, blank
+from tests.support.servers.authority import client_context
 
 NAMESPACE = "/api/v1/namespaces/soak"
 PREFIXES = {resource: f"/registry/{resource}/soak/" for resource in ("configmaps", "events")}

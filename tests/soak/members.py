@@ -11,11 +11,11 @@ from kvnode.base.errors import PeerError, RequestError
 from kvnode.client.client import Client
 from kvnode.client.credentials import Credentials
 from tests.soak.evidence import Evidence, Log
-from tests.support.authority import Authority
-from tests.support.cluster import SETTLE_SECONDS, Cluster
-from tests.support.node import Node
-from tests.support.process import free_ports
-from tests.support.tcp_proxy import TcpProxy
+from tests.support.faults.tcp_proxy import TcpProxy
+from tests.support.servers.authority import Authority
+from tests.support.servers.cluster import SETTLE_SECONDS, Cluster
+from tests.support.servers.node import Node
+from tests.support.servers.process import free_ports
 from tests.support.waiting import wait_until
 
 LINK = {"bytes_per_second": 20e6 / 8, "round_trip": 0.03}

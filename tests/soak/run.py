@@ -13,9 +13,9 @@ from collections.abc import Callable, Iterator, Mapping
 from contextlib import ExitStack, suppress
 from pathlib import Path
 
-from kvnode.backup.archive import Archive
-from kvnode.backup.periods import list_periods
-from kvnode.backup.storage import open_storage
+from kvnode.backup.files.archive import Archive
+from kvnode.backup.files.storage import open_storage
+from kvnode.backup.restore.periods import list_periods
 from kvnode.client.client import Client
 from tests.cluster.nemesis import suspended
 from tests.soak.evidence import Evidence, Log
@@ -32,9 +32,9 @@ from tests.soak.users import (
     rendering,
     state_line,
 )
-from tests.support.archives import ArchiverProcess, live, restored
-from tests.support.node import ROLES
-from tests.support.process import Server
+from tests.support.files.archives import ArchiverProcess, live, restored
+from tests.support.servers.node import ROLES
+from tests.support.servers.process import Server
 
 FAULTS = ("kill a member", "kill a process", "freeze a member", "freeze a process")
 FAULT_SECONDS = 0.5, 3, 3, 8, 15  # around the timeouts of elections, clients and requests

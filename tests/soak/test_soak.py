@@ -16,8 +16,8 @@ from tests.soak.evidence import Evidence, Line, Log
 from tests.soak.kubernetes import PREFIXES
 from tests.soak.run import run
 from tests.soak.users import GENERATION
-from tests.support.linear import NOT, OK
-from tests.support.programs import program
+from tests.support.checkers.linear import NOT, OK
+from tests.support.servers.programs import program
 
 
 class Forged(Evidence):

@@ -18,10 +18,10 @@ from kvnode.cli.fault import EXIT_APPLIED, EXIT_UNKNOWN
 from kvnode.client.client import Client
 from tests.soak.evidence import Evidence, Line, Log
 from tests.soak.members import Members
-from tests.support.archives import Row
-from tests.support.commands import KVNODE
-from tests.support.linear import NOT, OK, OPEN, History, NativeCaller, Recorder, blank
-from tests.support.process import Server
+from tests.support.checkers.linear import NOT, OK, OPEN, History, NativeCaller, Recorder, blank
+from tests.support.clients.commands import KVNODE
+from tests.support.files.archives import Row
+from tests.support.servers.process import Server
 
 APP, GENERATION = "/app/", "/app/generation"
 TEMPLATE = """{{ key("generation") }}

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from kvnode.base.config_loading import load_config
+from kvnode.config.loader import load_config
 
 # --heartbeat-interval and --election-timeout, as they are used in practice.
 TIMINGS = {

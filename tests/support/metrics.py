@@ -8,7 +8,7 @@ from kvnode._core.shared import metrics
 from kvnode._core.shared.meters import Histogram, Meter
 from kvnode.api.metrics import PROBE_FAILED, PROBE_SUCCEEDED, Readings
 from kvnode.api.node import Facts
-from kvnode.base.processes import Use
+from kvnode.base.system.process_usage import Use
 
 
 class FakeRegion:

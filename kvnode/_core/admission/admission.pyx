@@ -1,7 +1,7 @@
 """Admission, which every client request passes. It identifies the user and checks permissions.
 
 `http2.streams` calls it for each gRPC, JSON and WebSocket message, `native_requests` and
-`server/gateway/native_admin` for native requests. Permissions on keys are checked where the request
+`server/gateway/native/admin` for native requests. Permissions on keys are checked where the request
 is executed: for reads, watches and leases in the snapshot that serves them (`use_snapshot`), and
 for writes in the state machine. Both use the rules in `_core/auth/grants`.
 

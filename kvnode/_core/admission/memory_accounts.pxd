@@ -48,7 +48,7 @@ cdef cppclass Account:
     uint32_t longs  # long reads in progress
     bint starved  # one of its streams was limited because of its other streams
     linked_list[Waiting] waiting
-    vector[uint8_t] author  # of its writes (base/authors)
+    vector[uint8_t] author  # of its writes (base/connections/authors)
     vector[uint8_t] address  # of its connection, for the log
 
 # Returns (user, author, address), which name a request's client in the log.

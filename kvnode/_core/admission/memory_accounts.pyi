@@ -1,7 +1,7 @@
 from collections.abc import Callable
 from typing import Final
 
-from kvnode.base.sources import Peer
+from kvnode.base.connections.source_address import Peer
 
 class MemoryAccounts:
     one_max: Final[int]

@@ -31,8 +31,8 @@ from kvnode._core.shared.work cimport CLIENT_WORK
 
 from kvnode._core.shared.connection_errors import log
 from kvnode.base.limits import CLIENT_BYTES_DEFAULT, CLIENTS_BYTES_DEFAULT, PENDING_BYTES_MAX
-from kvnode.base.open_files import has_room_for_client
-from kvnode.base.sources import address_of
+from kvnode.base.system.open_files import has_room_for_client
+from kvnode.base.connections.source_address import address_of
 
 cdef enum:
     SHARED_PART = 8  # shared bytes exist only once, so they count at an eighth
@@ -272,7 +272,7 @@ cdef class Holder:
 
     @property
     def author(self) -> bytes:
-        """The author of its writes (base/authors). It is empty if unknown."""
+        """The author of its writes (base/connections/authors). It is empty if unknown."""
         return self.account.author.data()[:self.account.author.size()] if self.account else b""
 
     @author.setter

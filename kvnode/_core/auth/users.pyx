@@ -62,7 +62,7 @@ from kvnode._core.auth.records import NEXT, NUMBER, OLDEST, ROLE, TOKEN, USER
 from kvnode._core.codec.messages import decode_fields
 from kvnode.base.errors import CorruptionError, DecodeError
 from kvnode.base.limits import NAME_BYTES_MAX, TOKENS_PER_USER_MAX
-from kvnode.base.protobuf_wire import encode_fields
+from kvnode.base.wire.protobuf_wire import encode_fields
 
 ROOT = b"root"
 TOKEN_BYTES = 32

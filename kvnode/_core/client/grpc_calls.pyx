@@ -2,7 +2,7 @@
 
 `start` adds a call, `next_output` returns bytes to write, and `receive` turns received bytes into
 events. Sending can end a call too, so call `take_events` after `next_output`.
-Caller: client/grpc_channel, which owns the socket. Only one thread may use it at a time.
+Caller: client/links/grpc_channel, which owns the socket. Only one thread may use it at a time.
 
 An event is (waiter, status, payload), where `waiter` is the object that was passed to `start`:
 

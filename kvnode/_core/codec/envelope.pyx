@@ -30,7 +30,7 @@ Group, 80 bytes and its requests:
     64 u64 time_ms       the leader's clock, which `merge` sets; 0 = unknown
     72 u64 stored_max    the quota as a bound on logical bytes (state/quota); 0 = none
     80 requests, each { u8 kind, u8 flags, u16 author's length, u32 body's length }, the author
-       (base/authors) and the body, a client's bytes
+       (base/connections/authors) and the body, a client's bytes
 
 Results (applier to gateway), groups one after the other, 24 bytes and the results:
 

@@ -1,6 +1,6 @@
 """Streams one snapshot of the database as an etcd database file.
 
-Caller: server/gateway/snapshot_exports, in a separate thread. The input is a read transaction and
+Caller: server/gateway/maintenance/snapshot_exports, in a separate thread. The input is a read transaction and
 the small buckets, which kvnode/etcd_files/buckets builds.
 
 Four buckets come from the store's trees:

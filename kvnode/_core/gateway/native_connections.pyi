@@ -4,7 +4,7 @@ from typing import Any, Final
 from kvnode._core.admission.admission import Login
 from kvnode._core.gateway.native_sockets import NativeSockets
 from kvnode._core.gateway.responses import ResponseWriter
-from kvnode.base.sources import Peer
+from kvnode.base.connections.source_address import Peer
 
 class NativeConnections(ResponseWriter):
     sends: Final[int]

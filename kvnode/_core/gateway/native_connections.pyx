@@ -56,7 +56,7 @@ from kvnode._core.net.zmq_functions cimport ZMQ_DONTWAIT_, ZMQ_SNDMORE_, ZMQ_SRC
 from kvnode._core.shared.codes cimport CODE_APPLIED, CODE_OK, CODE_TIMEOUT
 
 from kvnode._core.shared import metrics
-from kvnode.base.authors import author_of
+from kvnode.base.connections.authors import author_of
 
 cdef extern from *:
     """

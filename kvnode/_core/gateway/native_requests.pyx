@@ -1,7 +1,7 @@
 # distutils: language = c++
 """Reads the ZeroMQ messages of native clients and dispatches their requests.
 
-server/gateway/native_port calls `drain`, which validates each message on the ROUTER socket.
+server/gateway/native/port calls `drain`, which validates each message on the ROUTER socket.
 Key-value requests go to `proposer` and streams to `native_streams`. Rare messages (HELLO,
 administration) become events for Python. `native_connections` sends the responses.
 

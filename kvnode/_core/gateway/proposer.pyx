@@ -122,7 +122,7 @@ cdef enum:
     ARENA_KEEP_REQUEST_BYTES = 65536  # a decoded Txn is up to 36 times its size
     DELETES_PART = 4  # of the memory: other gateways add to the same entry
     NEEDS_ESTIMATE = 1 << 30  # in the flags of a waiting write
-    SHORTAGE_ALL = 2  # storage/disk_space.Shortage
+    SHORTAGE_ALL = 2  # storage/disk/disk_space.Shortage
 
 cdef size_t overhead_bytes = GRPC_OVERHEAD_BYTES
 cdef bint[256] writes  # by kind

@@ -1,7 +1,7 @@
 # distutils: language = c++
 """Queues a gateway's reads for read indexes and answers them from snapshots.
 
-Every valid Range and read-only Txn comes here, whatever its protocol. server/gateway/reading
+Every valid Range and read-only Txn comes here, whatever its protocol. server/gateway/requests/linearizable_reads
 requests the read indexes and supplies the snapshots. This module decides which read is answered
 when.
 

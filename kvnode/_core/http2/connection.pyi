@@ -5,7 +5,7 @@ from typing import Final
 from kvnode._core.admission.admission import Admission
 from kvnode._core.admission.memory_accounts import MemoryAccounts
 from kvnode._core.http2.python_calls import PythonStreams
-from kvnode.base.sources import Peer
+from kvnode.base.connections.source_address import Peer
 
 class Http2(PythonStreams):
     buffer: Final[bytearray]

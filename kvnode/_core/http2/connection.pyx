@@ -2,7 +2,7 @@
 """gRPC over HTTP/2: connections, request headers and the scheduling of writes.
 
 This is the top layer of the gRPC server, built on nghttp2. It does no I/O itself:
-`server/gateway/listener` owns the sockets and passes their bytes to a `Connection`, and each turn
+`server/gateway/etcd_port/listener` owns the sockets and passes their bytes to a `Connection`, and each turn
 of the gateway calls `Http2.flush`, which writes to the asyncio transports. It is not thread-safe.
 
 nghttp2 reports a call's headers (`on_header`, then `on_headers_end`, with grpc-go's checks, codes

@@ -72,7 +72,7 @@ cdef class PythonCall:
 
     @property
     def author(self) -> bytes:
-        """The author of the client's writes (base/authors), or b"" once the call has ended."""
+        """The author of the client's writes (base/connections/authors), or b"" once the call has ended."""
         cdef Stream *stream = self.method.streams.find(self.call)
         return (
             stream.account.author.data()[: stream.account.author.size()] if stream != NULL else b""

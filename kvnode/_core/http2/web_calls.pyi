@@ -3,7 +3,7 @@ from typing import Final
 
 from kvnode._core.http2.calls import Methods
 from kvnode._core.http2.connection import Http2
-from kvnode.base.sources import Peer
+from kvnode.base.connections.source_address import Peer
 
 class WebCall:
     method: Final[str]

@@ -33,7 +33,7 @@ cdef class WebCall:
     cdef readonly bytes target  # path and query
     cdef readonly bytes name  # the user that the client's certificate names
     cdef readonly object peer  # the client's address
-    cdef readonly bytes author  # of its writes (base/authors)
+    cdef readonly bytes author  # of its writes (base/connections/authors)
     cdef readonly list headers  # [(name, value)], without pseudo-headers
     cdef readonly bint whole  # the whole body has arrived
     cdef readonly bint gone  # the stream was reset

@@ -48,7 +48,7 @@ from kvnode._core.loadgen.model cimport Fact
 from kvnode._core.loadgen.tally cimport Tally
 
 from kvnode._core.loadgen.history import MISSING_EVENTS, WRONG_PREVIOUS
-from kvnode.base.protobuf_wire import encode_fields
+from kvnode.base.wire.protobuf_wire import encode_fields
 
 INCOMPLETE = "events did not arrive"
 PROGRESS_REQUEST = b"\x1a\x00"

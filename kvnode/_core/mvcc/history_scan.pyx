@@ -1,6 +1,6 @@
 """Measures history: the stored bytes that a compaction would free.
 
-Caller: server/gateway/compaction. A put makes its key's previous version history, and a delete also
+Caller: server/gateway/maintenance/auto_compaction. A put makes its key's previous version history, and a delete also
 its own tombstone. Those bytes count for the revision of the put or the delete, because a compaction
 at that revision frees them:
 

@@ -30,7 +30,7 @@ cdef int number_author(
 cdef int number_user(
     Authors *authors, const kv_store *ops, void *txn, uint32_t user, uint32_t *number
 ) noexcept nogil
-# Renames an address or a certificate (base/authors) to "other", unless its name is stored already.
+# Renames an address or a certificate (base/connections/authors) to "other", unless its name is stored already.
 cdef int replace_new_author(const kv_store *ops, void *txn, kv_slice *author) noexcept nogil
 
 # Notes that `records` more records of the revision have this message.

@@ -35,7 +35,7 @@ cdef enum:
 ctypedef struct Signature:
     uint64_t clock_ms  # the leader's; 0: unknown
     uint32_t user  # 0: none, so the author counts
-    kv_slice author  # base/authors; empty: unknown
+    kv_slice author  # base/connections/authors; empty: unknown
     kv_slice message
 
 ctypedef struct Writer:

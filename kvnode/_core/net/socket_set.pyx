@@ -1,4 +1,4 @@
-"""Reads from many ZeroMQ sockets through one descriptor. net/peer_sockets owns the sockets."""
+"""Reads from many ZeroMQ sockets through one descriptor. net/peers/peer_sockets owns the sockets."""
 
 from kvnode._core.net.event_loop cimport Poller
 from kvnode._core.net.sockets cimport EPOLLIN, EVENTS, epoll_event, epoll_wait

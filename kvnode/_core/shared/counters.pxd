@@ -26,7 +26,7 @@ cdef enum:
     COUNTER_OTHERS = 177  # number of other voters, according to consensus
     COUNTER_CONSENSUS_LIVENESS = 179  # monotonic microseconds of consensus' last tick
     COUNTER_STORED_MAX = 184  # from the applier, for the groups that gateways propose (state/quota)
-    # Each of the next three is a storage/disk_space.Shortage. Gateways obey the highest.
+    # Each of the next three is a storage/disk/disk_space.Shortage. Gateways obey the highest.
     COUNTER_SHORTAGE = 185  # from the applier, for the database's disk
     COUNTER_LOG_SHORTAGE = 186  # from consensus, for the log's disk
     COUNTER_QUORUM_SHORTAGE = 187  # from consensus: the voters that have space are no quorum

@@ -64,7 +64,7 @@ from kvnode._core.storage.store cimport (
 )
 
 from kvnode._core.storage.store_txn import ReadTxn, StoreError, WriteTxn
-from kvnode.base.system_calls import memfd_create
+from kvnode.base.system.system_calls import memfd_create
 
 cdef extern from * nogil:
     """

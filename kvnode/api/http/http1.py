@@ -39,8 +39,8 @@ from kvnode.api.http.asgi import (
 from kvnode.api.http.json_gateway import body_bytes_max, body_too_large
 from kvnode.api.http.site import Site
 from kvnode.base import limits
-from kvnode.base.authors import author_of
-from kvnode.base.peer_certificate import common_name, named_user
+from kvnode.base.connections.authors import author_of
+from kvnode.base.connections.peer_certificate import common_name, named_user
 
 log = logging.getLogger("gateway")
 

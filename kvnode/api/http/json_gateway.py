@@ -46,7 +46,7 @@ from kvnode.api.http.site import DEADLINE, AsyncCall, Site, invoke
 from kvnode.api.service import RPCS, SERVICES, Rpc
 from kvnode.base import limits
 from kvnode.base.codes import Grpc
-from kvnode.base.config import Config
+from kvnode.config.node_config import Config
 from kvnode.proto import rpc_pb2 as rpcpb
 
 THREAD_BYTES = 64 * limits.KIB

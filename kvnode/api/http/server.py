@@ -1,6 +1,6 @@
 """The HTTP server of a gateway. It serves HTTP/1.1, and HTTP/2 requests that are not gRPC calls.
 
-`server/gateway/listener` accepts the connections. This module passes them to `http1` and
+`server/gateway/etcd_port/listener` accepts the connections. This module passes them to `http1` and
 `http2`, which run the same application.
 
 The application and h11 are imported in a thread, so that neither start-up nor clients wait for

@@ -1,6 +1,6 @@
 """The interface from the HTTP pages to their gateway, and RPCs that a gateway calls on itself.
 
-`server/gateway/http_site` implements `Site`. Callers: api/http/application, json_gateway, probes,
+`server/gateway/etcd_port/http_site` implements `Site`. Callers: api/http/application, json_gateway, probes,
 locks.
 """
 
@@ -19,8 +19,8 @@ from kvnode.api.errors import Refused
 from kvnode.api.node import Done, Facts
 from kvnode.api.pacing import wake_soon
 from kvnode.base.codes import Grpc
-from kvnode.base.config import Config
-from kvnode.base.sources import Peer
+from kvnode.base.connections.source_address import Peer
+from kvnode.config.node_config import Config
 
 DEADLINE = "context deadline exceeded"
 CHECK_SECONDS = 0.1

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from kvnode.base.codes import Code, Kind
-from kvnode.base.protocol import Opcode
+from kvnode.base.wire.protocol import Opcode
 from kvnode.conformance import faults
 from kvnode.conformance.faults import Once, is_request, is_response
 from kvnode.conformance.frames import Frame

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from kvnode.base.codes import Code, Kind
-from kvnode.base.protocol import Opcode
+from kvnode.base.wire.protocol import Opcode
 from kvnode.conformance import faults
 from kvnode.conformance.faults import Once, has_opcode, is_request, is_response, when
 from kvnode.conformance.frames import Frame

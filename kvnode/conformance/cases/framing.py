@@ -5,7 +5,7 @@ from __future__ import annotations
 from dataclasses import replace
 
 from kvnode.base.codes import Code, Kind
-from kvnode.base.protocol import Opcode
+from kvnode.base.wire.protocol import Opcode
 from kvnode.conformance import faults
 from kvnode.conformance.faults import Once, has_opcode, is_response
 from kvnode.conformance.frames import Frame, Request

@@ -10,7 +10,7 @@ from itertools import pairwise
 from time import monotonic
 
 from kvnode.base.codes import Kind
-from kvnode.base.protocol import Opcode
+from kvnode.base.wire.protocol import Opcode
 from kvnode.conformance import faults
 from kvnode.conformance.faults import Once, is_request, is_response, when
 from kvnode.conformance.frames import RESPONSE_TYPES, Frame

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from kvnode.base.codes import Code
-from kvnode.base.protocol import Opcode
+from kvnode.base.wire.protocol import Opcode
 from kvnode.conformance import faults
 from kvnode.conformance.cluster import GUEST, PASSWORD, USER
 from kvnode.conformance.faults import has_opcode, when

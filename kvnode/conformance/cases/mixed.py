@@ -10,7 +10,7 @@ import asyncio
 from random import Random
 
 from kvnode.base.codes import Code, Kind
-from kvnode.base.protocol import Limit, Opcode
+from kvnode.base.wire.protocol import Limit, Opcode
 from kvnode.conformance import faults
 from kvnode.conformance.faults import Once, has_opcode, when
 from kvnode.conformance.mixed.calls import CREDIT_BYTES, Calls

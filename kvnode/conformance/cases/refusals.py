@@ -6,7 +6,7 @@ from itertools import pairwise
 from time import monotonic
 
 from kvnode.base.codes import AGAIN, MAYBE, Code, Kind
-from kvnode.base.protocol import Opcode
+from kvnode.base.wire.protocol import Opcode
 from kvnode.conformance import faults
 from kvnode.conformance.faults import Condition, Once, has_opcode, is_request, is_response, when
 from kvnode.conformance.proxy import Fault, Message

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Awaitable, Callable
 
 from kvnode.base.codes import Kind
-from kvnode.base.protocol import Limit, Opcode
+from kvnode.base.wire.protocol import Limit, Opcode
 from kvnode.conformance import faults
 from kvnode.conformance.faults import has_opcode, is_response, when
 from kvnode.conformance.rules import Rule, Violation

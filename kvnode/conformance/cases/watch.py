@@ -6,7 +6,7 @@ import struct
 from dataclasses import replace
 
 from kvnode.base.codes import Code, Kind
-from kvnode.base.protocol import Limit, Opcode, State
+from kvnode.base.wire.protocol import Limit, Opcode, State
 from kvnode.conformance import faults
 from kvnode.conformance.faults import Once, is_response, when
 from kvnode.conformance.frames import Frame

@@ -11,7 +11,7 @@ from random import Random
 from typing import Any
 
 from kvnode.base.codes import MAYBE, Code, Kind
-from kvnode.base.protocol import Limit, State
+from kvnode.base.wire.protocol import Limit, State
 from kvnode.conformance.adapter import Reply, to_json
 from kvnode.conformance.frames import Request, shortened
 from kvnode.conformance.mixed.history import History

@@ -18,7 +18,7 @@ from random import Random
 from typing import NamedTuple
 
 from kvnode.base.codes import AGAIN, MAYBE, Code, Kind
-from kvnode.base.protocol import Opcode, State
+from kvnode.base.wire.protocol import Opcode, State
 from kvnode.conformance import faults
 from kvnode.conformance.frames import Frame, Request, Response
 from kvnode.conformance.proxy import Connection, Message

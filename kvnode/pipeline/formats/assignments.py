@@ -14,9 +14,9 @@ import javaproperties
 from dotenv.parser import parse_stream
 
 from kvnode.base.errors import CallerError
-from kvnode.pipeline.collector import Collector, Record
 from kvnode.pipeline.errors import PipelineError
 from kvnode.pipeline.keys import printable
+from kvnode.pipeline.source.collector import Collector, Record
 from kvnode.sidecar.variables import as_variables
 
 _NOT_PROPERTIES = re.compile(rb"\0|^<{7} ", re.MULTILINE)

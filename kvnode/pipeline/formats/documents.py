@@ -21,9 +21,9 @@ from typing import Any
 import msgspec
 import yaml
 
-from kvnode.pipeline.collector import Collector
 from kvnode.pipeline.errors import PipelineError
 from kvnode.pipeline.formats.tree import DocumentError, Entry, List, Map, is_null, unquoted
+from kvnode.pipeline.source.collector import Collector
 
 _JSON_STRING = re.compile(r'"[^"\\]*(?:\\.[^"\\]*)*"\s*(:?)')
 _TOML_NAME = re.compile(r"""(?:^|[\[.{,])\s*("[^"]*"|'[^']*'|[\w-]+)\s*(?=[=.\]])""")

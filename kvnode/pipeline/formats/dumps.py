@@ -8,8 +8,8 @@ from typing import TypeVar
 
 import msgspec
 
-from kvnode.pipeline.collector import Collector
 from kvnode.pipeline.keys import printable
+from kvnode.pipeline.source.collector import Collector
 
 T = TypeVar("T")
 

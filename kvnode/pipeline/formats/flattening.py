@@ -10,9 +10,9 @@ from typing import Any
 
 import msgspec
 
-from kvnode.pipeline.collector import Collector
 from kvnode.pipeline.formats.tree import Entry, List, Literal, Map, item_names, plain
-from kvnode.pipeline.shape import Shape
+from kvnode.pipeline.source.collector import Collector
+from kvnode.pipeline.source.shape import Shape
 
 
 def flatten(tree: Map, shape: Shape, out: Collector) -> None:

@@ -12,8 +12,8 @@ from typing import Any
 import msgspec
 from msgspec import UNSET, UnsetType
 
-from kvnode.pipeline.collector import Collector
 from kvnode.pipeline.keys import key_below
+from kvnode.pipeline.source.collector import Collector
 
 
 class _Line(msgspec.Struct, forbid_unknown_fields=True, gc=False):

@@ -11,10 +11,10 @@ import msgspec
 import yaml
 from msgspec import Raw
 
-from kvnode.pipeline.collector import Collector, Record
 from kvnode.pipeline.formats.documents import parse
 from kvnode.pipeline.formats.flattening import as_json
 from kvnode.pipeline.formats.tree import item_names, plain, unquoted
+from kvnode.pipeline.source.collector import Collector, Record
 
 _BRACKETS_DEEP_MAX = 40  # with the depth of its key, a value stays within what an import reads
 _PLAIN_NUMBER = re.compile(rb"(?!-0\Z)-?(0|[1-9][0-9]*)(\.0|\.[0-9]*[1-9])?")

@@ -44,15 +44,15 @@ from kvnode._core.shared.counters import (
 )
 from kvnode._core.shared.request_meters import count_applied
 from kvnode._core.storage.store_txn import TREE_META
-from kvnode.base.clock import random_u64
 from kvnode.base.codes import Code
 from kvnode.base.errors import REPLACE_MEMBER, ConfigError, DiskError, NewerFormatError
 from kvnode.base.failpoint import armed, hit
 from kvnode.base.limits import MIB
+from kvnode.base.system.clock import random_u64
 from kvnode.net import frames
 from kvnode.net.frames import Frame, Hello, Role
 from kvnode.net.link import GONE, Peer
-from kvnode.net.peer_frames import Rehearsal
+from kvnode.net.peers.peer_frames import Rehearsal
 from kvnode.server.applier import quarantine
 from kvnode.server.applier.consensus_link import ConsensusLink
 from kvnode.server.applier.defrag import Defragmenter, retire
@@ -62,13 +62,13 @@ from kvnode.server.applier.outside import Outside
 from kvnode.server.applier.pending import Pending
 from kvnode.server.applier.scrubbing import Scrubbing
 from kvnode.server.applier.snapshots import SnapshotCopier
-from kvnode.server.damage import has_other_voters
+from kvnode.server.bootstrap.damage import has_other_voters
 from kvnode.server.loop import Loop
 from kvnode.server.process import EXIT_FATAL, EXIT_NO_SPACE, Start, set_up_child
 from kvnode.state.migrations import MigrationError
 from kvnode.state.quota import stored_max
-from kvnode.storage.disk_space import DiskSpace
-from kvnode.storage.files import DiskFullError
+from kvnode.storage.disk.disk_space import DiskSpace
+from kvnode.storage.disk.files import DiskFullError
 from kvnode.storage.store import is_damage
 
 log = logging.getLogger("applier")

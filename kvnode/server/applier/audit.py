@@ -13,12 +13,12 @@ from contextlib import suppress
 from typing import NamedTuple
 
 from kvnode._core.codec.messages import decode_fields
-from kvnode.base import protos
-from kvnode.base.authors import ADDRESS, CERTIFICATE, USER
 from kvnode.base.codes import USER_NODE, Kind
+from kvnode.base.connections.authors import ADDRESS, CERTIFICATE, USER
 from kvnode.base.errors import DecodeError
-from kvnode.base.log_text import log_text
-from kvnode.base.protobuf_wire import MessageType, NamedFields
+from kvnode.base.text.log_text import log_text
+from kvnode.base.wire import protos
+from kvnode.base.wire.protobuf_wire import MessageType, NamedFields
 from kvnode.net.members import Member, decode_author
 from kvnode.state.members import MemberTable
 

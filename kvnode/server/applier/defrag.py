@@ -36,7 +36,7 @@ from kvnode.server.applier.open_state import MustWaitError, OpenState
 from kvnode.server.applier.pending import split_entries
 from kvnode.server.loop import Loop
 from kvnode.state.debt import Debt
-from kvnode.storage.files import DiskFullError
+from kvnode.storage.disk.files import DiskFullError
 from kvnode.storage.generation import GenerationBuilder, Retired
 from kvnode.storage.store import Opened
 

@@ -13,7 +13,7 @@ from kvnode._core.shared.counters import READING, SharedCounters
 from kvnode.base.limits import READING_SECONDS_MAX
 from kvnode.server.applier.open_state import MustWaitError, OpenState
 from kvnode.server.loop import Loop
-from kvnode.storage.files import DiskFullError
+from kvnode.storage.disk.files import DiskFullError
 
 RECORDS = 500
 # A scan steps over each freed key until its table is flushed, so a longer pass ends with a flush.

@@ -28,7 +28,7 @@ from kvnode.server.applier.pending import Entry
 from kvnode.state.debt import Debt
 from kvnode.state.members import MemberTable
 from kvnode.state.migrations import MigrationError, migrations_between, rehearse
-from kvnode.storage.files import DiskFullError
+from kvnode.storage.disk.files import DiskFullError
 from kvnode.storage.flushed import APPLIED, applied_position
 from kvnode.storage.store import Opened
 

@@ -2,7 +2,7 @@
 
 Role: runs instead of `Applier` while the quarantine file exists (storage/quarantine). It opens no
 database and applies nothing. Its HELLO reports the quarantine, so consensus requests a snapshot
-from the leader (server/consensus/integrity) and sends INSTALL once it has arrived. The snapshot
+from the leader (server/consensus/safeguards/integrity) and sends INSTALL once it has arrived. The snapshot
 replaces the corrupt database, this process exits, and the supervisor starts a normal applier.
 Started by: server/applier/applier. Owns: `member/state`.
 
@@ -25,9 +25,9 @@ from dataclasses import astuple
 from typing import NoReturn
 
 from kvnode._core.shared.counters import APPLIED, APPLIER_LIVENESS, DAMAGE, GENERATION, QUARANTINE
-from kvnode.base.clock import random_u64
 from kvnode.base.codes import Code
 from kvnode.base.errors import CorruptionError, DiskError
+from kvnode.base.system.clock import random_u64
 from kvnode.net.frames import (
     QUARANTINED,
     Defrag,

@@ -39,28 +39,28 @@ from kvnode.net.frames import (
     Role,
 )
 from kvnode.net.link import GONE, Endpoint, Message, Peer
-from kvnode.net.peer_frames import PeerFrame
-from kvnode.net.peer_header import Incoming
+from kvnode.net.peers.peer_frames import PeerFrame
+from kvnode.net.peers.peer_header import Incoming
 from kvnode.net.process_sockets import Router
 from kvnode.raft.codec import decode_message, encode_entries
 from kvnode.raft.errors import LogLostError
 from kvnode.raft.node import Node
 from kvnode.raft.types import APPEND, LEADER, PROPOSE, SNAPSHOT, ReadState, SoftState, data_bytes
-from kvnode.server.consensus.alarms import SpaceWatch
 from kvnode.server.consensus.applier_link import ApplierLink
+from kvnode.server.consensus.catch_up.log_retention import LogRetention
+from kvnode.server.consensus.catch_up.snapshots import SnapshotTransfers
 from kvnode.server.consensus.delay import Delay
-from kvnode.server.consensus.disk_monitor import DiskMonitor
 from kvnode.server.consensus.entry_path import LAG_SECONDS, EntryPath
-from kvnode.server.consensus.handover import Handover
-from kvnode.server.consensus.integrity import Integrity
-from kvnode.server.consensus.leasing import LEASE_FRAMES, LeaseKeeper
-from kvnode.server.consensus.liveness import LivenessWatch
-from kvnode.server.consensus.log_retention import LogRetention
+from kvnode.server.consensus.leases.expiry import LEASE_FRAMES, LeaseKeeper
 from kvnode.server.consensus.member_links import MemberLinks
 from kvnode.server.consensus.membership import Membership
 from kvnode.server.consensus.proposals import REMOTE, Proposal, Proposals
-from kvnode.server.consensus.snapshots import SnapshotTransfers
-from kvnode.server.consensus.starts import Starts
+from kvnode.server.consensus.safeguards.alarms import SpaceWatch
+from kvnode.server.consensus.safeguards.disk_monitor import DiskMonitor
+from kvnode.server.consensus.safeguards.handover import Handover
+from kvnode.server.consensus.safeguards.integrity import Integrity
+from kvnode.server.consensus.safeguards.old_copy_guard import Starts
+from kvnode.server.consensus.safeguards.stall_monitor import LivenessWatch
 from kvnode.server.consensus.startup import Outside, make_node, open_log, wait_for_applier
 from kvnode.server.consensus.upgrade import Upgrade
 from kvnode.server.loop import Loop

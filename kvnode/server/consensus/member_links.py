@@ -1,6 +1,6 @@
 """Connections to the other members, and the dispatch of their frames to registered handlers.
 
-The peer sockets (net/peer_sockets) are created only when the cluster gets a second member,
+The peer sockets (net/peers/peer_sockets) are created only when the cluster gets a second member,
 unless other nodes may ask to join (--auto-join), or removed members may return.
 
 A handler decodes and checks its frame before it changes anything. If it raises PeerError, the frame
@@ -15,12 +15,12 @@ from typing import TYPE_CHECKING, TypeVar
 from kvnode._core.shared import connection_errors
 from kvnode.base.errors import PeerError
 from kvnode.base.ids import MemberID
-from kvnode.net.peer_frames import PeerFrame
-from kvnode.net.peer_header import Incoming
+from kvnode.net.peers.peer_frames import PeerFrame
+from kvnode.net.peers.peer_header import Incoming
 from kvnode.server.loop import Loop
 
 if TYPE_CHECKING:
-    from kvnode.net.peer_sockets import PeerSockets
+    from kvnode.net.peers.peer_sockets import PeerSockets
 
 PING_SECONDS = 1.0
 _MESSAGE = int(PeerFrame.MESSAGE)  # an enum is slow to look up and to hash
@@ -43,7 +43,9 @@ class MemberLinks:
         self.net: PeerSockets | None = None
         self.handlers: dict[int, Handler] = {}  # by PeerFrame
         self.last_seen: dict[int, float] = {}  # the loop's time of each member's latest frame
-        self.admitted: set[int] = set()  # whom Raft may talk to (server/consensus/starts)
+        self.admitted: set[int] = (
+            set()
+        )  # whom Raft may talk to (server/consensus/safeguards/old_copy_guard)
         self.listening_since = 0.0
 
     def set_members(self, urls: Mapping[int, Sequence[str]], listen: bool = False) -> None:

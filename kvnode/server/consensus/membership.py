@@ -31,17 +31,17 @@ from kvnode import __version__
 from kvnode._core.shared import metrics
 from kvnode.base import versions
 from kvnode.base.codes import Code
-from kvnode.base.config import Config
+from kvnode.base.connections.ports import reachable_zmq_urls
 from kvnode.base.errors import ConfigError, PeerError
 from kvnode.base.ids import MemberID, Term
 from kvnode.base.limits import LEARNERS_JOINING_MAX, MEMBERS_MAX
-from kvnode.base.ports import reachable_zmq_urls
+from kvnode.config.node_config import Config
 from kvnode.net.frames import ChangeMember, Frame, MemberChanged, Members
 from kvnode.net.link import Endpoint, Peer
 from kvnode.net.members import Member, MemberOp, decode_author, encode_members
-from kvnode.net.peer_frames import PeerFrame, later_start
-from kvnode.net.peer_header import Incoming
-from kvnode.net.senders import WAS_REMOVED, older_copy_text
+from kvnode.net.peers.peer_frames import PeerFrame, later_start
+from kvnode.net.peers.peer_header import Incoming
+from kvnode.net.peers.sender_check import WAS_REMOVED, older_copy_text
 from kvnode.raft.configuration import Change, ChangeType, ConfigurationChange, apply_change
 from kvnode.raft.errors import (
     ConfigurationRefusedError,
@@ -50,10 +50,10 @@ from kvnode.raft.errors import (
 )
 from kvnode.raft.node import Node
 from kvnode.raft.types import Role
+from kvnode.server.bootstrap.identity import UNUSABLE
 from kvnode.server.consensus.member_links import MemberLinks
-from kvnode.server.consensus.starts import Starts
+from kvnode.server.consensus.safeguards.old_copy_guard import Starts
 from kvnode.server.consensus.upgrade import Upgrade
-from kvnode.server.identity import UNUSABLE
 from kvnode.server.loop import Loop
 from kvnode.server.process import EXIT_FATAL, EXIT_REMOVED, Start
 from kvnode.state.members import MemberTable

@@ -12,15 +12,15 @@ from collections.abc import Callable
 from pathlib import Path
 
 from kvnode._core.storage.layered_store import LayeredStore
-from kvnode.base.activity import ActivityWatch
-from kvnode.base.clock import random_u64, wall_us
 from kvnode.base.errors import REPLACE_MEMBER, CorruptionError
 from kvnode.base.ids import Index, MemberID, Term
 from kvnode.base.limits import MIB
+from kvnode.base.system.clock import random_u64, wall_us
+from kvnode.base.system.thread_activity import ActivityWatch
 from kvnode.net.frames import QUARANTINED, Frame, Hello, Role
 from kvnode.net.link import Endpoint, Message
-from kvnode.net.peer_endpoints import PeerEndpoints
-from kvnode.net.peer_sockets import PeerSockets
+from kvnode.net.peers.peer_endpoints import PeerEndpoints
+from kvnode.net.peers.peer_sockets import PeerSockets
 from kvnode.raft.config import NodeConfig
 from kvnode.raft.configuration import (
     Configuration,
@@ -31,16 +31,16 @@ from kvnode.raft.errors import CompactedError
 from kvnode.raft.node import Node
 from kvnode.raft.types import Entry, HardState
 from kvnode.server.consensus.membership import first_table
-from kvnode.server.consensus.starts import StartFiles
+from kvnode.server.consensus.safeguards.old_copy_guard import StartFiles
 from kvnode.server.loop import Loop
+from kvnode.server.offline.quorum_recovery import become_sole_member, is_sole_member
 from kvnode.server.process import Start
-from kvnode.server.quorum_recovery import become_sole_member, is_sole_member
-from kvnode.storage.disk_space import DiskSpace
+from kvnode.storage.disk.disk_space import DiskSpace
+from kvnode.storage.disk.real_disk import RealDisk
 from kvnode.storage.log.disk import Disk
 from kvnode.storage.log.log import Log
 from kvnode.storage.log.recover import index_before_log
 from kvnode.storage.log.state import LogState
-from kvnode.storage.real_disk import RealDisk
 from kvnode.storage.snapshot.folder import SnapshotFolder
 from kvnode.storage.store import open_for_read
 

@@ -7,7 +7,7 @@ reported. So the leader asks all members, in three rounds:
     rehearse  Each member's applier runs the migrations in a transaction that it aborts. The member
               responds with the result. A format without migrations skips this round.
     record    Each member writes the new format into its data directory, and responds. From then on
-              the old version refuses that directory (server/data_directory).
+              the old version refuses that directory (server/bootstrap/data_directory).
 
 server/consensus/membership then proposes a configuration change with the format. No other change
 comes between the rounds and this one. If a round fails, the members record the format in force
@@ -18,7 +18,7 @@ Invariants:
      first, and the upgrade is refused, or its old version is refused before it changes a file.
   2. A member never records less than the format in force, or more than it can read.
   3. Safety does not depend on the record. The applier and the other members refuse an old version
-     too (state/migrations, net/senders).
+     too (state/migrations, net/peers/sender_check).
   4. No member records a format until all have rehearsed its migrations without a failure.
 """
 
@@ -31,12 +31,12 @@ from typing import NamedTuple
 from kvnode.base import versions
 from kvnode.net.frames import Frame
 from kvnode.net.members import Member
-from kvnode.net.peer_frames import PeerFrame, RecordFormat, Rehearsal
-from kvnode.net.peer_header import Incoming
+from kvnode.net.peers.peer_frames import PeerFrame, RecordFormat, Rehearsal
+from kvnode.net.peers.peer_header import Incoming
 from kvnode.raft.node import Node
 from kvnode.server.consensus.applier_link import ApplierLink
 from kvnode.server.consensus.member_links import MemberLinks
-from kvnode.server.consensus.starts import StartFiles
+from kvnode.server.consensus.safeguards.old_copy_guard import StartFiles
 from kvnode.server.loop import Loop
 from kvnode.state.members import MemberTable
 from kvnode.state.migrations import migrations_between

@@ -3,8 +3,8 @@
 from __future__ import annotations
 
 from kvnode._core.shared.counters import CONSENSUS_LIVENESS, SharedCounters
-from kvnode.base.clock import monotonic_us
 from kvnode.base.limits import STALLED_SECONDS
+from kvnode.base.system.clock import monotonic_us
 from kvnode.base.versions import FORMAT_FIRST
 from kvnode.net.frames import Members
 from kvnode.net.members import decode_table

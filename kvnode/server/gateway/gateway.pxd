@@ -1,8 +1,8 @@
 """C types for gateway.py."""
 
 from kvnode.server.gateway.database_view cimport DatabaseView
-from kvnode.server.gateway.open_proposals cimport OpenProposals
-from kvnode.server.gateway.reading cimport Reading
+from kvnode.server.gateway.requests.open_proposals cimport OpenProposals
+from kvnode.server.gateway.requests.linearizable_reads cimport Reading
 from kvnode.server.gateway.turns cimport Turns
 
 cdef dict armed

@@ -38,35 +38,35 @@ from kvnode._core.gateway.read_queue import ReadQueue
 from kvnode._core.gateway.responses import OwnResponses, ResponseWriter, ResponseWriters
 from kvnode._core.shared import connection_errors
 from kvnode._core.shared.counters import QUARANTINE, READING, WAITING, WRITING, SharedCounters
-from kvnode.base.clock import random_u64
 from kvnode.base.codes import Code, Kind
 from kvnode.base.failpoint import armed, hit
 from kvnode.base.limits import ENTRY_BYTES_MAX, MIB, QUORUM_WAIT_SECONDS
+from kvnode.base.system.clock import random_u64
 from kvnode.net.frames import Frame, Head, Hello, Leader, MemberChanged, Role
 from kvnode.net.link import Message
 from kvnode.proto import kvnodepb_pb2 as kvnodepb
 from kvnode.server.gateway import memory
+from kvnode.server.gateway.auth.users import Users
 from kvnode.server.gateway.availability import Availability
 from kvnode.server.gateway.cluster import Cluster
-from kvnode.server.gateway.compaction import compact_periodically
 from kvnode.server.gateway.database_view import DatabaseView
-from kvnode.server.gateway.hashing import Hashes
-from kvnode.server.gateway.http_site import HttpSite
-from kvnode.server.gateway.keepalives import LEASE_RESPONSES, KeepAlives
+from kvnode.server.gateway.etcd_port.grpc_services import Services, create_http2
+from kvnode.server.gateway.etcd_port.http_site import HttpSite
+from kvnode.server.gateway.etcd_port.listener import ClientListener
 from kvnode.server.gateway.links import ReconnectingLink
-from kvnode.server.gateway.listener import ClientListener
+from kvnode.server.gateway.maintenance.auto_compaction import compact_periodically
+from kvnode.server.gateway.maintenance.hashing import Hashes
 from kvnode.server.gateway.member import LocalMember
-from kvnode.server.gateway.native_admin import NativeAdmin
-from kvnode.server.gateway.native_keys import NativeKeys
-from kvnode.server.gateway.native_port import NativePort
-from kvnode.server.gateway.open_proposals import FULL_SECONDS, OpenProposals
-from kvnode.server.gateway.own_requests import OwnRequests
-from kvnode.server.gateway.reading import Reading
-from kvnode.server.gateway.services import Services, create_http2
-from kvnode.server.gateway.slow_log import SlowLog, Stages
+from kvnode.server.gateway.native.admin import NativeAdmin
+from kvnode.server.gateway.native.curve_auth import NativeKeys
+from kvnode.server.gateway.native.port import NativePort
+from kvnode.server.gateway.requests.keepalives import LEASE_RESPONSES, KeepAlives
+from kvnode.server.gateway.requests.linearizable_reads import Reading
+from kvnode.server.gateway.requests.open_proposals import FULL_SECONDS, OpenProposals
+from kvnode.server.gateway.requests.own_requests import OwnRequests
+from kvnode.server.gateway.requests.slow_log import SlowLog, Stages
+from kvnode.server.gateway.requests.watches import Watching
 from kvnode.server.gateway.turns import Turns
-from kvnode.server.gateway.users import Users
-from kvnode.server.gateway.watches import Watching
 from kvnode.server.process import Start, set_up_child
 
 log = logging.getLogger("gateway")
@@ -174,7 +174,7 @@ class Gateway:
         )
         certificates = None
         if config.client_tls.used:
-            from kvnode.net.certificates import Certificates, wait_for  # this loads OpenSSL
+            from kvnode.net.tls.certificates import Certificates, wait_for  # this loads OpenSSL
 
             certificates = wait_for(Certificates, config.client_tls)
         listener = ClientListener(loop, http2, certificates=certificates)

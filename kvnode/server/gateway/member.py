@@ -24,24 +24,24 @@ from kvnode._core.shared.counters import (
 )
 from kvnode._core.storage.store_txn import TREE_META, TREE_SESSIONS
 from kvnode.api.node import Changed, Done, Facts, HashDone, describe_stalls
-from kvnode.base.clock import random_u64
 from kvnode.base.codes import Code
 from kvnode.base.limits import STALLED_SECONDS
+from kvnode.base.system.clock import random_u64
 from kvnode.net import members as table
 from kvnode.net.frames import ChangeMember, Defrag, Defragged, Frame, MemberChanged
 from kvnode.proto import rpc_pb2 as rpcpb
+from kvnode.server.gateway.auth.users import Users
 from kvnode.server.gateway.availability import Availability
 from kvnode.server.gateway.cluster import Cluster
 from kvnode.server.gateway.database_view import DatabaseView
-from kvnode.server.gateway.hashing import Hashes
 from kvnode.server.gateway.links import ReconnectingLink
-from kvnode.server.gateway.own_requests import Callbacks, OwnRequests
-from kvnode.server.gateway.snapshot_exports import Export, SnapshotExports
+from kvnode.server.gateway.maintenance.hashing import Hashes
+from kvnode.server.gateway.maintenance.snapshot_exports import Export, SnapshotExports
+from kvnode.server.gateway.requests.own_requests import Callbacks, OwnRequests
 from kvnode.server.gateway.turns import Turns
-from kvnode.server.gateway.users import Users
 from kvnode.server.process import Start
 from kvnode.state.quota import ALARM_CORRUPT, Alarm, decode_alarms
-from kvnode.storage.disk_space import DATABASE_FULL_TEXT, QUORUM_FULL_TEXT, DiskSpace
+from kvnode.storage.disk.disk_space import DATABASE_FULL_TEXT, QUORUM_FULL_TEXT, DiskSpace
 from kvnode.storage.quarantine import read_quarantine
 
 APPLIED_SECONDS = 0.002

@@ -20,9 +20,9 @@ from kvnode._core.admission.memory_accounts import MemoryAccounts
 from kvnode._core.gateway.native_sockets import NativeSockets
 from kvnode._core.shared import metrics
 from kvnode._core.shared.connection_errors import log
-from kvnode.base import malloc
-from kvnode.base.config import Config
 from kvnode.base.limits import GIB, KIB, MIB
+from kvnode.base.system import malloc
+from kvnode.config.node_config import Config
 from kvnode.server.gateway.turns import QUIET_SECONDS, seconds_to_next
 
 # Fractions of --max-all-clients-bytes.

@@ -13,7 +13,7 @@ import asyncio
 import socket
 from typing import Any
 
-from kvnode.net.tls import Handshake, TlsTransport
+from kvnode.net.tls.transport import Handshake, TlsTransport
 
 LINGER_SECONDS = 5.0
 STALL_SECONDS = 30.0

@@ -3,7 +3,7 @@
     libzmq's DEALER -- RUN/to-N -- relay == TLS == relay -- RUN/peers -- libzmq's ROUTER
 
 RUN is the node's private folder. The supervisor owns the relay's listening sockets, and consensus
-sends each outgoing connection together with its URL (net/peer_endpoints). So the relay has no
+sends each outgoing connection together with its URL (net/peers/peer_endpoints). So the relay has no
 state but its open connections. When it dies, libzmq reconnects and waits for the next relay.
 
 Invariants:
@@ -35,14 +35,14 @@ from typing import Any
 import uvloop
 
 from kvnode._core.shared import connection_errors
-from kvnode.base.peer_certificate import Certificate, is_for
-from kvnode.base.ports import SCHEMES, Address, parse_url
-from kvnode.base.sources import host_of, source_of
-from kvnode.base.tls_options import TlsOptions
-from kvnode.net.certificates import PeerCertificates, wait_for
-from kvnode.net.peer_endpoints import open_requests, receive_request, router_path
+from kvnode.base.connections.peer_certificate import Certificate, is_for
+from kvnode.base.connections.ports import SCHEMES, Address, parse_url
+from kvnode.base.connections.source_address import host_of, source_of
+from kvnode.base.connections.tls_options import TlsOptions
+from kvnode.net.peers.peer_endpoints import open_requests, receive_request, router_path
 from kvnode.net.resolver import Answer, Resolver, addresses_of, is_address, names_of
-from kvnode.net.tls import (
+from kvnode.net.tls.certificates import PeerCertificates, wait_for
+from kvnode.net.tls.transport import (
     CertificateError,
     Handshake,
     HandshakeThreads,
@@ -50,9 +50,9 @@ from kvnode.net.tls import (
     linger,
     reason_of,
 )
-from kvnode.server.forked import Process
 from kvnode.server.process import Start, set_up_child
 from kvnode.server.relay.pipe import pipe
+from kvnode.server.supervisor.forked import Process
 
 log = logging.getLogger("peers")
 

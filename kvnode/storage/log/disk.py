@@ -1,4 +1,4 @@
-"""The disk interface of the log. storage/real_disk.py and the simulator implement it.
+"""The disk interface of the log. storage/disk/real_disk.py and the simulator implement it.
 
 Handles are small integers. Any call may raise OSError, and `pwrite` writes everything or raises.
 Only `Writer` and `Job` run in the background, so the log itself has no thread, clock or randomness.

@@ -1,6 +1,6 @@
 """The snapshot files that a member sends and receives.
 
-Role: all disk access of server/consensus/snapshots. The simulator has an in-memory replacement.
+Role: all disk access of server/consensus/catch_up/snapshots. The simulator has an in-memory replacement.
 """
 
 from __future__ import annotations
@@ -10,8 +10,8 @@ from dataclasses import dataclass
 from pathlib import Path
 
 from kvnode.base.errors import CorruptionError
+from kvnode.storage.disk.reserve_file import ReserveFile
 from kvnode.storage.layout import has_snapshot
-from kvnode.storage.reserve_file import ReserveFile
 from kvnode.storage.snapshot.file_format import FileName
 from kvnode.storage.snapshot.receive import IncomingThread, remove_obsolete
 from kvnode.storage.snapshot.send import FOLDER, OutgoingFile, remove_outgoing

@@ -2,7 +2,7 @@
 
 Role: writes the chunks, records how much is durable so that a transfer can resume after a restart,
 verifies the complete file, and turns it into a complete generation.
-Caller: server/consensus/snapshots. One thread does the disk work, so heartbeats never wait for it.
+Caller: server/consensus/catch_up/snapshots. One thread does the disk work, so heartbeats never wait for it.
 A second thread syncs, so chunks don't wait for syncs.
 
     state/<index>-<term>.incoming/
@@ -32,12 +32,14 @@ from typing import NamedTuple
 from kvnode._core.bytes.crc32c import crc32c
 from kvnode._core.shared import metrics
 from kvnode._core.storage.lmdb_store import LmdbStore
-from kvnode.base.atomic_file import fsync_dir, private
 from kvnode.base.errors import CorruptionError, DecodeError, DiskError
 from kvnode.base.failpoint import hit
+from kvnode.base.files.atomic_file import fsync_dir, private
 from kvnode.base.limits import MIB
-from kvnode.storage import files
-from kvnode.storage.disk_space import DiskSpace, require_space
+from kvnode.storage.disk import files
+from kvnode.storage.disk.disk_space import DiskSpace, require_space
+from kvnode.storage.disk.reserve_file import ReserveFile
+from kvnode.storage.disk.worker import Worker
 from kvnode.storage.flushed import FLUSHED, seal
 from kvnode.storage.layout import (
     DATA,
@@ -47,10 +49,8 @@ from kvnode.storage.layout import (
     incoming_folder,
     remove_folder,
 )
-from kvnode.storage.reserve_file import ReserveFile
 from kvnode.storage.snapshot.file_format import TAIL_BYTES, FileName, Tail, decode_tail
 from kvnode.storage.store import map_bytes
-from kvnode.storage.worker import Worker
 
 SYNC_BYTES = 16 * MIB
 UNSYNCED_BYTES_MAX = 128 * MIB  # reached when the disk is slower than the network
@@ -225,7 +225,7 @@ def remove_obsolete(root: Path, applied: int) -> int:
 
 
 class IncomingThread(Worker[Event]):
-    """Runs an IncomingFolder in a thread, for the receiver in server/consensus/snapshot_transfer.
+    """Runs an IncomingFolder in a thread, for the receiver in server/consensus/catch_up/snapshot_transfer.
 
     `fileno` is readable when `poll` has events.
     """

@@ -1,7 +1,7 @@
 """Snapshots for other members: a compact copy of the current database, followed by a tail.
 
 Role: `SnapshotCopy` creates the file while writes continue. `OutgoingFile` reads it.
-Callers: server/applier/snapshots creates files; server/consensus/snapshots sends and removes them.
+Callers: server/applier/snapshots creates files; server/consensus/catch_up/snapshots sends and removes them.
 
     state/outgoing/<file>/data.mdb         see storage/snapshot/file_format; `file` is hexadecimal
 
@@ -20,16 +20,16 @@ from contextlib import closing
 from pathlib import Path
 
 from kvnode._core.storage.lmdb_store import LmdbStore
-from kvnode.base.atomic_file import private
 from kvnode.base.errors import DiskError
+from kvnode.base.files.atomic_file import private
 from kvnode.storage.copying import DatabaseCopy
-from kvnode.storage.disk_space import require_space
-from kvnode.storage.files import write_at
+from kvnode.storage.disk.disk_space import require_space
+from kvnode.storage.disk.files import write_at
+from kvnode.storage.disk.worker import Worker
 from kvnode.storage.flushed import applied_position
 from kvnode.storage.layout import DATA
 from kvnode.storage.snapshot.file_format import TAIL_BYTES, FileName, Tail
 from kvnode.storage.store import Opened
-from kvnode.storage.worker import Worker
 
 FOLDER = "outgoing"
 NICE = 4  # a member is waiting; at 10 the copy ran 20 times slower on a busy host

@@ -20,7 +20,7 @@ from random import Random
 
 from tests.fuzz.cluster import requests, web, zeromq
 from tests.fuzz.cluster.target import MIB, Target
-from tests.support.node import ROOT
+from tests.support.servers.node import ROOT
 
 ATTACKS = {
     "http1": web.attack_http1,

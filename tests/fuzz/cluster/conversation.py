@@ -10,8 +10,8 @@ from contextlib import ExitStack, suppress
 from random import Random
 
 from tests.fuzz.cluster.target import MIB, Target
-from tests.support.hostile import NUMBERS
-from tests.support.random_protobuf import damage
+from tests.support.faults.hostile import NUMBERS
+from tests.support.faults.random_protobuf import damage
 
 SEND_SECONDS = 0.3
 RESPONSE_SECONDS = 0.01

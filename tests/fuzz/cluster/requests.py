@@ -10,7 +10,7 @@ import grpc
 
 from kvnode.api.service import RPCS
 from tests.fuzz.cluster.target import Target
-from tests.support import hostile, random_protobuf
+from tests.support.faults import hostile, random_protobuf
 
 # Membership has few methods, but its values travel furthest.
 ADMIN_PATHS = [*RPCS, *[path for path in RPCS if path.endswith(("MemberAdd", "MemberUpdate"))] * 5]

@@ -16,11 +16,11 @@ from google.protobuf.message import Message
 
 from kvnode.base.limits import MIB
 from kvnode.proto import rpc_pb2 as pb
-from tests.support.authority import Authority
-from tests.support.cluster import Cluster, MemberNode
-from tests.support.node import CLI, ROOT
-from tests.support.process import free_ports
-from tests.support.users import FLAGS, Server, both
+from tests.support.clients.users import FLAGS, Server, both
+from tests.support.servers.authority import Authority
+from tests.support.servers.cluster import Cluster, MemberNode
+from tests.support.servers.node import CLI, ROOT
+from tests.support.servers.process import free_ports
 
 CLIENTS_BYTES = 128 * MIB
 GROWTH_BYTES_MAX = CLIENTS_BYTES * 1.2

@@ -13,7 +13,7 @@ from websockets.frames import Opcode
 
 from kvnode.api.http.json_gateway import PATHS
 from kvnode.api.service import RPCS
-from kvnode.server.gateway.listener import PREFACE
+from kvnode.server.gateway.etcd_port.listener import PREFACE
 from tests.fuzz.cluster.conversation import (
     FILLER,
     connect,
@@ -26,8 +26,8 @@ from tests.fuzz.cluster.conversation import (
 from tests.fuzz.cluster.requests import hostile_request
 from tests.fuzz.cluster.target import Target
 from tests.fuzz.cluster.zeromq import peer_conversation
-from tests.support import websocket
-from tests.support.h2_client import FRAME_BYTES, message
+from tests.support.clients import websocket
+from tests.support.clients.h2_client import FRAME_BYTES, message
 
 PAGES = (
     "/health?serializable=true",

@@ -15,11 +15,12 @@ from kvnode._core.codec.envelope import build_batch
 from kvnode.api.service import RPCS
 from kvnode.base.codes import REQUESTS, USER_NODE, Kind
 from kvnode.base.errors import DecodeError
-from kvnode.base.protobuf_wire import encode_fields
-from kvnode.net import frames, native, peer_frames
+from kvnode.base.wire.protobuf_wire import encode_fields
+from kvnode.net import frames, native
 from kvnode.net.members import Member, MemberOp, encode_members
-from kvnode.net.peer_frames import PeerFrame
-from kvnode.net.peer_header import Header
+from kvnode.net.peers import peer_frames
+from kvnode.net.peers.peer_frames import PeerFrame
+from kvnode.net.peers.peer_header import Header
 from kvnode.raft import types as raft
 from kvnode.raft.codec import decode_message, encode_message
 from tests.faults.zmtp import COMMAND, GREETING, MORE, Raw, frame
@@ -33,8 +34,8 @@ from tests.fuzz.cluster.conversation import (
 )
 from tests.fuzz.cluster.requests import hostile_request
 from tests.fuzz.cluster.target import Target
-from tests.support.hostile import MALFORMED_URLS, NUMBERS, PEER_URLS, TEXTS
-from tests.support.peer_frames import FIRST_START
+from tests.support.clients.peer_frames import FIRST_START
+from tests.support.faults.hostile import MALFORMED_URLS, NUMBERS, PEER_URLS, TEXTS
 
 FIRST_ROUTING_ID = 0x6B8B4567  # libzmq counts up from the first result of rand()
 FROM_LEADER = (raft.APPEND, raft.HEARTBEAT, raft.SNAPSHOT, raft.TIMEOUT_NOW)

@@ -10,11 +10,11 @@ from kvnode.api.node import Done, Facts, HashOfKeys
 from kvnode.api.routes import NATIVE_HANDLERS, attach, serve_native
 from kvnode.api.service import RPCS
 from kvnode.base.codes import Code, Grpc, Kind
-from kvnode.base.config import complete
+from kvnode.config.node_config import complete
 from kvnode.net.members import Member, MemberOp
 from kvnode.proto import POOL, health_pb2, kvnodepb_pb2, reflection_pb2, reflection_v1alpha_pb2
 from kvnode.proto import rpc_pb2 as rpcpb
-from tests.support.random_protobuf import damage, fill
+from tests.support.faults.random_protobuf import damage, fill
 from tests.unit.api.calls import Router
 
 HOT = ("/etcdserverpb.KV/", "/etcdserverpb.Watch/", "/etcdserverpb.Lease/", "/kvnodepb.Publisher/")

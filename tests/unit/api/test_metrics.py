@@ -15,7 +15,7 @@ from typing import Any
 from prometheus_client.parser import text_string_to_metric_families
 
 from kvnode.api.metrics import render
-from kvnode.base.processes import read_use
+from kvnode.base.system.process_usage import read_use
 from tests.support.metrics import readings, values
 
 

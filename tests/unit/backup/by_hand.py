@@ -5,9 +5,9 @@ from __future__ import annotations
 import io
 from collections.abc import Callable, Iterable, Iterator, Sequence
 
-from kvnode.backup.archive import Archive, Backup
-from kvnode.backup.changes import ChangeFile, cluster_of, write_changes
-from kvnode.backup.storage import Folder, Listing
+from kvnode.backup.files.archive import Archive, Backup
+from kvnode.backup.files.changes import ChangeFile, cluster_of, write_changes
+from kvnode.backup.files.storage import Folder, Listing
 from kvnode.proto import kv_pb2, rpc_pb2
 
 TIMELINE = "0001-c"

@@ -19,22 +19,22 @@ from typing import Any
 import pytest
 
 from kvnode.backup import capture, clocks, job
-from kvnode.backup.archive import Archive
-from kvnode.backup.changes import list_timelines
-from kvnode.backup.choosing import choose
-from kvnode.backup.encryption import AgeKeys
-from kvnode.backup.periods import list_periods, time_text
-from kvnode.backup.reading import NotArchivedError
-from kvnode.backup.storage import Folder
+from kvnode.backup.files.archive import Archive
+from kvnode.backup.files.changes import list_timelines
+from kvnode.backup.files.encryption import AgeKeys
+from kvnode.backup.files.revision_reader import NotArchivedError
+from kvnode.backup.files.storage import Folder
+from kvnode.backup.restore.periods import list_periods, time_text
+from kvnode.backup.restore.restore_point import choose
 from kvnode.base.errors import DiskError, UnavailableError
 from kvnode.base.limits import ENDED_LEASE_SECONDS, REVISION_BUMP
 from kvnode.cli.main import run
 from kvnode.client.client import Client
-from kvnode.client.link import ConnectionLost
-from tests.support.archives import Following, hurry, live, restored
-from tests.support.etcd import Etcd, require
-from tests.support.node import Node
+from kvnode.client.links.link import ConnectionLost
+from tests.support.files.archives import Following, hurry, live, restored
 from tests.support.paths import ROOT
+from tests.support.servers.etcd import Etcd, require
+from tests.support.servers.node import Node
 from tests.support.waiting import wait_until
 from tests.unit.backup.by_hand import add_changes
 

@@ -12,11 +12,11 @@ from unittest.mock import Mock
 
 import pytest
 
-from kvnode.backup import archive as module
-from kvnode.backup.archive import ABANDONED_SECONDS, Archive, Backup
-from kvnode.backup.choosing import choose
+from kvnode.backup.files import archive as module
+from kvnode.backup.files.archive import ABANDONED_SECONDS, Archive, Backup
+from kvnode.backup.files.storage import Folder
 from kvnode.backup.job import report
-from kvnode.backup.storage import Folder
+from kvnode.backup.restore.restore_point import choose
 from kvnode.base.codes import Code
 from kvnode.base.errors import CallerError, CorruptionError, RequestError
 

@@ -13,12 +13,12 @@ from pathlib import Path
 
 import pytest
 
-from kvnode.backup import storage
-from kvnode.backup.storage import Bucket
+from kvnode.backup.files import storage
+from kvnode.backup.files.storage import Bucket
 from kvnode.base.errors import DiskError
-from tests.support.authority import Authority
-from tests.support.s3 import Minio, s3_bucket
-from tests.support.tcp_proxy import Flow, TcpProxy
+from tests.support.faults.tcp_proxy import Flow, TcpProxy
+from tests.support.servers.authority import Authority
+from tests.support.servers.s3 import Minio, s3_bucket
 
 
 class Link(TcpProxy):

@@ -8,16 +8,16 @@ from pathlib import Path
 import pytest
 
 from kvnode._core.codec.changes import ChangeBuffer
-from kvnode.backup.archive import Archive
-from kvnode.backup.changes import ChangeFile, last_file, list_timelines
-from kvnode.backup.choosing import choose
 from kvnode.backup.clocks import Clocks
-from kvnode.backup.merging import encode_merged
-from kvnode.backup.periods import list_periods
+from kvnode.backup.files.archive import Archive
+from kvnode.backup.files.changes import ChangeFile, last_file, list_timelines
+from kvnode.backup.files.merging import encode_merged
+from kvnode.backup.files.revision_reader import NotArchivedError
+from kvnode.backup.files.storage import Folder
 from kvnode.backup.pruning import expire
-from kvnode.backup.reading import NotArchivedError
-from kvnode.backup.resuming import Fingerprints, Resumer
-from kvnode.backup.storage import Folder
+from kvnode.backup.restore.periods import list_periods
+from kvnode.backup.restore.restore_point import choose
+from kvnode.backup.timeline_choice import Fingerprints, Resumer
 from kvnode.base.errors import CorruptionError, DecodeError, StoreReplacedError, UnavailableError
 from kvnode.cli.main import run
 from kvnode.client.results import WatchResult

@@ -16,21 +16,28 @@ from typing import Any
 import pytest
 
 from kvnode import put
-from kvnode.backup.archive import Archive
 from kvnode.backup.clocks import storage_ms
-from kvnode.backup.periods import list_periods, time_text
-from kvnode.backup.reading import NotArchivedError
-from kvnode.backup.storage import Folder, open_storage
+from kvnode.backup.files.archive import Archive
+from kvnode.backup.files.revision_reader import NotArchivedError
+from kvnode.backup.files.storage import Folder, open_storage
+from kvnode.backup.restore.periods import list_periods, time_text
 from kvnode.cli.main import run
 from kvnode.client.client import Client
 from tests.deploy.kubernetes import SECONDS_MAX, ApiServer, Namespace
 from tests.faults import disk_faults
-from tests.support.archives import ArchiverProcess, Following, hurry, live, restored, wait_archived
-from tests.support.cluster import Cluster
-from tests.support.etcd import Etcd, find, why_missing
-from tests.support.node import Node
+from tests.support.files.archives import (
+    ArchiverProcess,
+    Following,
+    hurry,
+    live,
+    restored,
+    wait_archived,
+)
 from tests.support.paths import ROOT
-from tests.support.s3 import s3_bucket
+from tests.support.servers.cluster import Cluster
+from tests.support.servers.etcd import Etcd, find, why_missing
+from tests.support.servers.node import Node
+from tests.support.servers.s3 import s3_bucket
 from tests.support.waiting import wait_until
 
 

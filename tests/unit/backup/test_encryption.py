@@ -13,14 +13,14 @@ from pathlib import Path
 import pytest
 from pyrage import x25519
 
-from kvnode.backup import archive as module
-from kvnode.backup.archive import Archive, Backup
-from kvnode.backup.encryption import AgeKeys, NoKeyError
-from kvnode.backup.packing import PackedFiles
-from kvnode.backup.storage import Folder
+from kvnode.backup.files import archive as module
+from kvnode.backup.files.archive import Archive, Backup
+from kvnode.backup.files.encryption import AgeKeys, NoKeyError
+from kvnode.backup.files.packing import PackedFiles
+from kvnode.backup.files.storage import Folder
 from kvnode.base.errors import CorruptionError
 from kvnode.cli.main import run
-from tests.support.node import CLI
+from tests.support.servers.node import CLI
 
 SNAPSHOT = random.Random(7).randbytes(2500)  # zstd stores random bytes as they are
 

@@ -9,16 +9,16 @@ from pathlib import Path
 import pytest
 
 from kvnode import pipeline
-from kvnode.backup import merging
-from kvnode.backup.archive import Archive
-from kvnode.backup.changes import MERGED, SMALL, last_file, scan
-from kvnode.backup.choosing import choose
-from kvnode.backup.merging import HOUR_MS, decode_merged, merge, remove_merged
-from kvnode.backup.periods import list_periods
-from kvnode.backup.source import ArchiveSource
-from kvnode.backup.storage import Storage, open_storage
+from kvnode.backup.files import merging
+from kvnode.backup.files.archive import Archive
+from kvnode.backup.files.changes import MERGED, SMALL, last_file, scan
+from kvnode.backup.files.merging import HOUR_MS, decode_merged, merge, remove_merged
+from kvnode.backup.files.storage import Storage, open_storage
+from kvnode.backup.restore.periods import list_periods
+from kvnode.backup.restore.pipeline_source import ArchiveSource
+from kvnode.backup.restore.restore_point import choose
 from kvnode.base.errors import CorruptionError, DiskError, KvnodeError
-from tests.support.s3 import s3_bucket
+from tests.support.servers.s3 import s3_bucket
 from tests.unit.backup.by_hand import (
     TIMELINE,
     Killed,
@@ -159,7 +159,7 @@ def test_merging_in_a_folder(tmp_path: Path) -> None:
 @pytest.mark.slow(seconds=10)
 @pytest.mark.parametrize("locked", [False, True])
 def test_merging_in_a_bucket(locked: bool, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("kvnode.backup.storage._PAGE", 3)
+    monkeypatch.setattr("kvnode.backup.files.storage._PAGE", 3)
     with s3_bucket(monkeypatch, locked):
         archive = filled(open_storage("s3://backups/prod"))
         merge(archive.storage, TIMELINE, 2 * HOUR_MS, print)

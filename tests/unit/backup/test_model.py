@@ -16,15 +16,16 @@ from typing import NamedTuple
 import pytest
 
 from kvnode._core.codec.changes import ChangeBuffer
-from kvnode.backup import merging, pruning
-from kvnode.backup.archive import Archive
-from kvnode.backup.changes import ChangeFile, list_timelines, write_changes
-from kvnode.backup.choosing import RestorePoint, choose, highest_revision
+from kvnode.backup import pruning
 from kvnode.backup.clocks import Clocks
-from kvnode.backup.expiries import expired_names
-from kvnode.backup.periods import snapshots_of
-from kvnode.backup.reading import NotArchivedError
-from kvnode.backup.resuming import Fingerprints, Resumer
+from kvnode.backup.files import merging
+from kvnode.backup.files.archive import Archive
+from kvnode.backup.files.changes import ChangeFile, list_timelines, write_changes
+from kvnode.backup.files.expiries import expired_names
+from kvnode.backup.files.revision_reader import NotArchivedError
+from kvnode.backup.restore.periods import snapshots_of
+from kvnode.backup.restore.restore_point import RestorePoint, choose, highest_revision
+from kvnode.backup.timeline_choice import Fingerprints, Resumer
 from kvnode.base.errors import CorruptionError, StoreReplacedError, UnavailableError
 from kvnode.base.limits import REVISION_BUMP
 from tests.unit.backup.by_hand import Killed, MemoryStorage, add_snapshot, events_at, kill

@@ -11,12 +11,12 @@ from pathlib import Path
 import pytest
 from pyrage import x25519
 
-from kvnode.backup.archive import Archive
-from kvnode.backup.changes import ChangeFile, write_changes
-from kvnode.backup.encryption import AgeKeys
-from kvnode.backup.packing import FREE_BYTES, PackedFiles, zstd
-from kvnode.backup.reading import ChangeReader
-from kvnode.backup.storage import Folder
+from kvnode.backup.files.archive import Archive
+from kvnode.backup.files.changes import ChangeFile, write_changes
+from kvnode.backup.files.encryption import AgeKeys
+from kvnode.backup.files.packing import FREE_BYTES, PackedFiles, zstd
+from kvnode.backup.files.revision_reader import ChangeReader
+from kvnode.backup.files.storage import Folder
 from kvnode.base.errors import CallerError, CorruptionError
 from kvnode.base.limits import MIB
 from tests.unit.backup.by_hand import TIMELINE, MemoryStorage, add_changes, events_at
@@ -76,7 +76,7 @@ def test_verify_holds_no_whole_file() -> None:
 
 @pytest.mark.parametrize("piece_bytes", [100, 101, 102, 103, 400])
 def test_a_piece_may_end_anywhere(piece_bytes: int, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("kvnode.backup.packing.PIECE_BYTES", piece_bytes)
+    monkeypatch.setattr("kvnode.backup.files.packing.PIECE_BYTES", piece_bytes)
     archive, leases = Archive(MemoryStorage()), {id: id * 10 for id in range(1, 40)}
     events = events_at(1, [1] * 3, bytes(200))
     whole, cut = (write_changes(archive, FILE, data, leases) for data in (events, events[:-1]))

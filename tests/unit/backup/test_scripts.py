@@ -14,15 +14,16 @@ from pathlib import Path
 
 import pytest
 
-from kvnode.backup import merging, pruning
-from kvnode.backup.archive import Archive
-from kvnode.backup.changes import ChangeFile, list_files, list_timelines, write_changes
-from kvnode.backup.choosing import choose
+from kvnode.backup import pruning
 from kvnode.backup.clocks import Clocks
-from kvnode.backup.periods import list_periods
+from kvnode.backup.files import merging
+from kvnode.backup.files.archive import Archive
+from kvnode.backup.files.changes import ChangeFile, list_files, list_timelines, write_changes
+from kvnode.backup.restore.periods import list_periods
+from kvnode.backup.restore.restore_point import choose
 from kvnode.base.errors import KvnodeError
-from kvnode.base.times import to_ms
-from kvnode.cli.backup import _period_rows
+from kvnode.base.text.times import to_ms
+from kvnode.cli.commands.backup import _period_rows
 from kvnode.cli.flags import parse_seconds
 from tests.unit.backup.by_hand import TIMELINE, MemoryStorage, add_changes, add_snapshot
 

@@ -13,16 +13,16 @@ from pyrage import x25519
 
 from kvnode import delete, pipeline, put
 from kvnode.backup import job
-from kvnode.backup.archive import Archive
-from kvnode.backup.encryption import AgeKeys
-from kvnode.backup.source import ArchiveSource
-from kvnode.backup.storage import Folder
-from kvnode.base.times import format_iso, from_ms
+from kvnode.backup.files.archive import Archive
+from kvnode.backup.files.encryption import AgeKeys
+from kvnode.backup.files.storage import Folder
+from kvnode.backup.restore.pipeline_source import ArchiveSource
+from kvnode.base.text.times import format_iso, from_ms
 from kvnode.cli.main import run
 from kvnode.client.client import Client
 from kvnode.pipeline.store_reader import StoreReader
-from tests.support.node import Node
-from tests.support.recordings import Recording
+from tests.support.files.recordings import Recording
+from tests.support.servers.node import Node
 
 NO_CLUSTER = "--endpoints=http://127.0.0.1:1"
 Command = Callable[..., str]

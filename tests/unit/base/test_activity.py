@@ -7,8 +7,8 @@ import signal
 import subprocess
 from itertools import count
 
-from kvnode.base.activity import Activity, ActivityWatch, read_activity
 from kvnode.base.limits import BUSY_SECONDS_MAX
+from kvnode.base.system.thread_activity import Activity, ActivityWatch, read_activity
 from tests.support.waiting import wait_until
 
 

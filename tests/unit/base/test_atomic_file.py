@@ -9,9 +9,9 @@ from unittest.mock import Mock
 
 import pytest
 
-from kvnode.base.atomic_file import atomic_file, remove_leftovers
-from kvnode.pipeline.exports import private_file
-from kvnode.storage.files import DiskFullError, write_durably
+from kvnode.base.files.atomic_file import atomic_file, remove_leftovers
+from kvnode.pipeline.reports.exports import private_file
+from kvnode.storage.disk.files import DiskFullError, write_durably
 
 
 @pytest.mark.parametrize("shared", [False, True])

@@ -1,7 +1,7 @@
 """The back-off's growth and its jitter."""
 
 from kvnode.base.backoff import Backoff
-from kvnode.client import native_link
+from kvnode.client.links import native_link
 
 
 def test_the_limit_doubles_up_to_the_longest() -> None:

@@ -6,7 +6,7 @@ import ssl
 
 import pytest
 
-from kvnode.base.ciphers import OF_TLS13, OPENSSL, check_suites, openssl_list
+from kvnode.base.connections.ciphers import OF_TLS13, OPENSSL, check_suites, openssl_list
 
 
 @pytest.mark.parametrize("name", sorted(OPENSSL))

@@ -9,10 +9,10 @@ from pathlib import Path
 import kvnode._core.codec
 import kvnode._core.shared
 from kvnode.api.service import RPCS
-from kvnode.base import protocol
 from kvnode.base.codes import REQUESTS, STATUS, Code, Grpc, Kind, code_of
-from kvnode.base.protocol import BODIES, Body, Field
-from tests.support import tables
+from kvnode.base.wire import protocol
+from kvnode.base.wire.protocol import BODIES, Body, Field
+from tests.support.checkers import tables
 
 TYPES = {"u8": "uint8_t", "u16": "uint16_t", "u32": "uint32_t", "u64": "uint64_t",
          "4s": "uint32_t"}  # fmt: skip

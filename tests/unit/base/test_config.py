@@ -7,13 +7,18 @@ from pathlib import Path
 
 import pytest
 
-from kvnode.base import etcd_flags
-from kvnode.base.config import OPTIONS
-from kvnode.base.config_loading import flags_help, parse_flags
-from kvnode.base.durations import parse_duration
+from kvnode.base.connections.ports import (
+    default_zmq_url,
+    parse_url,
+    reachable_zmq_urls,
+    zmq_endpoint,
+)
 from kvnode.base.errors import ConfigError
-from kvnode.base.option_parsers import parse_size
-from kvnode.base.ports import default_zmq_url, parse_url, reachable_zmq_urls, zmq_endpoint
+from kvnode.base.text.durations import parse_duration
+from kvnode.config import etcd_flags
+from kvnode.config.loader import flags_help, parse_flags
+from kvnode.config.node_config import OPTIONS
+from kvnode.config.option_parsers import parse_size
 from tests.support.config import load
 
 

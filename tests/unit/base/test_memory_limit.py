@@ -6,11 +6,11 @@ from pathlib import Path
 
 import pytest
 
-from kvnode.base.cgroup import memory_limit_bytes
-from kvnode.base.config import Config
-from kvnode.base.config_loading import load_config
 from kvnode.base.errors import ConfigError
 from kvnode.base.limits import GIB, MIB
+from kvnode.base.system.cgroup import memory_limit_bytes
+from kvnode.config.loader import load_config
+from kvnode.config.node_config import Config
 
 
 @pytest.mark.parametrize(

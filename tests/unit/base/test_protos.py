@@ -1,10 +1,10 @@
-"""Tests that base/protos agrees with the .proto files, and encodes as protobuf does."""
+"""Tests that base/wire/protos agrees with the .proto files, and encodes as protobuf does."""
 
 import pytest
 
 from kvnode._core.codec.messages import decode_fields
-from kvnode.base import protos
-from kvnode.base.protobuf_wire import MessageType, encode_fields
+from kvnode.base.wire import protos
+from kvnode.base.wire.protobuf_wire import MessageType, encode_fields
 from kvnode.proto import auth_pb2, kvnodepb_pb2, rpc_pb2
 
 

@@ -12,12 +12,12 @@ from types import SimpleNamespace
 
 import pytest
 
-from kvnode.backup.storage import Folder
-from kvnode.base.atomic_file import atomic_file
-from kvnode.base.safe_paths import Location, open_file, real_path
-from kvnode.client.snapshot_download import save
-from kvnode.pipeline.exports import _write_folder, private_file
-from kvnode.server.restoring import new_data_dir
+from kvnode.backup.files.storage import Folder
+from kvnode.base.files.atomic_file import atomic_file
+from kvnode.base.files.safe_paths import Location, open_file, real_path
+from kvnode.client.reads.snapshot_download import save
+from kvnode.pipeline.reports.exports import _write_folder, private_file
+from kvnode.server.offline.restore import new_data_dir
 
 
 def snapshot(data: bytes) -> Iterator[SimpleNamespace]:

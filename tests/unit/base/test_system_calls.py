@@ -8,7 +8,7 @@ import subprocess
 
 import pytest
 
-from kvnode.base.system_calls import memfd_create, pidfd_open, pidfd_send_signal
+from kvnode.base.system.system_calls import memfd_create, pidfd_open, pidfd_send_signal
 
 
 def test_a_file_in_memory_has_its_name_and_is_closed_on_exec() -> None:

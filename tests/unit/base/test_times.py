@@ -6,7 +6,7 @@ from datetime import UTC, datetime, timedelta
 
 import pytest
 
-from kvnode.base import times
+from kvnode.base.text import times
 
 NOON = datetime(2027, 1, 5, 12, tzinfo=UTC)
 

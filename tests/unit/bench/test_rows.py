@@ -13,10 +13,10 @@ import pytest
 
 from bench.__main__ import measure
 from bench.groups import BUILDS, USUAL, Group
+from bench.harness.rows import ROOT, Options, Row, read_rows, save_rows
+from bench.harness.servers import Side, alternate, both_running, run_rounds, stop_filled
 from bench.publish import FAILOVERS, README_ROWS, publish
-from bench.rows import ROOT, Options, Row, read_rows, save_rows
-from bench.servers import Side, alternate, both_running, run_rounds, stop_filled
-from tests.support.etcd import find, why_missing
+from tests.support.servers.etcd import find, why_missing
 from tests.support.waiting import wait_until
 
 

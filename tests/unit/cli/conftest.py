@@ -8,8 +8,8 @@ from collections.abc import Iterator
 import pytest
 
 from kvnode.cli.main import run
-from tests.support.commands import Done, Run
-from tests.support.node import Node
+from tests.support.clients.commands import Done, Run
+from tests.support.servers.node import Node
 
 
 @pytest.fixture(scope="module")

@@ -15,14 +15,14 @@ from typing import Any
 import pytest
 
 from kvnode.base.codes import Code, Kind
-from kvnode.base.protocol import Opcode
-from kvnode.cli.cluster_view import draw
+from kvnode.base.wire.protocol import Opcode
+from kvnode.cli.output.tables import draw
 from kvnode.client.client import Client
 from kvnode.conformance.faults import drop_and_cut
 from kvnode.proto import kvnodepb_pb2, rpc_pb2
-from tests.support.commands import CLUSTER, MEMBER, TERM, Done, Run, header, ok
-from tests.support.node import Node
-from tests.support.proxied import Member, proxied
+from tests.support.clients.commands import CLUSTER, MEMBER, TERM, Done, Run, header, ok
+from tests.support.faults.proxied import Member, proxied
+from tests.support.servers.node import Node
 
 OTHER = 0x2943212F5E2CF73
 UNSTARTED = "Warning: member 7 is left out: it has not started yet\n"

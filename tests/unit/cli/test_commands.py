@@ -17,18 +17,18 @@ import pytest
 
 from kvnode.base.codes import Code
 from kvnode.base.versions import ETCD_VERSION
-from kvnode.cli import cluster_view, formats, printing
 from kvnode.cli.catalog import COMMANDS
+from kvnode.cli.etcdctl.txn import parse_compare, split_words, unquote
 from kvnode.cli.fault import Fault
 from kvnode.cli.main import split
-from kvnode.cli.txn import parse_compare, split_words, unquote
+from kvnode.cli.output import formats, printing, tables
 from kvnode.client.client import Client
 from kvnode.client.results import RolesResult
 from kvnode.proto import rpc_pb2
-from tests.support import etcd
-from tests.support.commands import Run, header, ok
-from tests.support.node import Node
-from tests.support.proxied import Member, proxied
+from tests.support.clients.commands import Run, header, ok
+from tests.support.faults.proxied import Member, proxied
+from tests.support.servers import etcd
+from tests.support.servers.node import Node
 
 
 @pytest.fixture
@@ -132,7 +132,7 @@ def test_del(fresh: Run) -> None:
 
 def test_del_of_a_range_waits(kv: Run, monkeypatch: pytest.MonkeyPatch) -> None:
     slept: list[float] = []
-    monkeypatch.setattr("kvnode.cli.kv.time.sleep", slept.append)
+    monkeypatch.setattr("kvnode.cli.etcdctl.kv.time.sleep", slept.append)
     done = kv("del", "y", "z")
     assert (done.status, done.out, slept) == (0, b"0\n", [2])
     assert 'Keys between "y" and "z" will be deleted' in done.err
@@ -377,7 +377,7 @@ def test_config_show(bare: Run, monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 def test_serve_hands_over_the_config(bare: Run, monkeypatch: pytest.MonkeyPatch) -> None:
-    from kvnode.server import supervisor
+    from kvnode.server.supervisor import supervisor
 
     seen = []
     monkeypatch.setattr(supervisor, "run", lambda *given: seen.append(given) or 7)
@@ -400,7 +400,7 @@ def test_interrupt_and_broken_pipe(kv: Run, monkeypatch: pytest.MonkeyPatch) -> 
     [(0, "0 B"), (999, "999 B"), (1000, "1.0 kB"), (20480, "20 kB"), (2 << 30, "2.1 GB")],
 )
 def test_human_bytes(size: int, text: str) -> None:
-    assert cluster_view.human_bytes(size) == text
+    assert tables.human_bytes(size) == text
 
 
 @pytest.mark.parametrize(

@@ -13,7 +13,7 @@ from kvnode.cli.fault import EXIT_ARGS, Fault
 from kvnode.cli.flags import Flag, by_spelling, is_own
 from kvnode.cli.guesses import MEANINGS
 from kvnode.cli.session import GLOBAL
-from tests.support.commands import Run
+from tests.support.clients.commands import Run
 from tests.support.paths import ROOT
 
 ALL = {name: command for top in COMMANDS for name, command in load_family(top).items()}

@@ -9,12 +9,12 @@ from pathlib import Path
 
 import pytest
 
-from kvnode.base.config_loading import load_config
 from kvnode.cli import main
 from kvnode.cli.catalog import COMMANDS, load_family
+from kvnode.cli.commands.node import NodeCommand
 from kvnode.cli.help import read_help
-from kvnode.cli.node import NodeCommand
-from tests.support.commands import Run
+from kvnode.config.loader import load_config
+from tests.support.clients.commands import Run
 
 ALL = {name: command for top in COMMANDS for name, command in load_family(top).items()}
 

@@ -9,10 +9,10 @@ from typing import Any
 import pytest
 
 from kvnode import Client
-from kvnode.cli import mirror
+from kvnode.cli.etcdctl import make_mirror
 from kvnode.cli.fault import EXIT_ARGS, EXIT_INTERRUPTED
-from tests.support.commands import Run
-from tests.support.node import Node
+from tests.support.clients.commands import Run
+from tests.support.servers.node import Node
 from tests.support.waiting import wait_until
 
 
@@ -64,7 +64,7 @@ def test_the_initial_copy_takes_linear_time(
         return lengths[-1]
 
     lengths: list[int] = []
-    monkeypatch.setattr(mirror, "len", counted, raising=False)
+    monkeypatch.setattr(make_mirror, "len", counted, raising=False)
     with Client(node.endpoint, timeout=60) as client:
         large = {f"a/large/{number}": bytes(400_000) for number in range(5)}
         client.publish({f"a/{number}": b"" for number in range(1000)} | large)

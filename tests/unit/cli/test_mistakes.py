@@ -21,10 +21,10 @@ from kvnode.cli.fault import hint_for
 from kvnode.cli.flags import Command
 from kvnode.cli.main import split
 from kvnode.cli.passwords import ask_password
-from tests.support.authority import Authority
-from tests.support.commands import Run
-from tests.support.node import Node
+from tests.support.clients.commands import Run
 from tests.support.paths import ROOT
+from tests.support.servers.authority import Authority
+from tests.support.servers.node import Node
 
 
 @pytest.mark.parametrize(

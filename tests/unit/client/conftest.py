@@ -7,7 +7,7 @@ from collections.abc import Iterator
 import pytest
 
 from kvnode import Client
-from tests.support.node import Node
+from tests.support.servers.node import Node
 
 
 @pytest.fixture(scope="module")

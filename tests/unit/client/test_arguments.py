@@ -14,7 +14,7 @@ import pytest
 
 import kvnode
 from kvnode import AsyncClient, Client, put, value, version
-from tests.support.node import Node
+from tests.support.servers.node import Node
 
 CLASSES = [
     getattr(kvnode, style + name)

@@ -18,8 +18,8 @@ import pytest
 import uvloop
 
 from kvnode import AsyncClient, CallerError, Client, KvnodeError, RequestError, UnavailableError
-from tests.support.node import Node
-from tests.support.styles import STYLES, run
+from tests.support.clients.styles import STYLES, run
+from tests.support.servers.node import Node
 
 
 @pytest.mark.parametrize("style", STYLES)

@@ -12,7 +12,7 @@ from kvnode.cli.fault import EXIT_ARGS
 from kvnode.cli.main import run
 from kvnode.client.async_client import AsyncClient
 from kvnode.client.credentials import Credentials
-from kvnode.client.health import HealthCheck
+from kvnode.client.recipes.health_checks import HealthCheck
 
 
 def test_no_setting_is_accepted_with_an_endpoint_in_plain_text() -> None:

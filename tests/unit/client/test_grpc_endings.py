@@ -14,7 +14,7 @@ from h2.connection import H2Connection
 
 from kvnode._core.client.grpc_calls import LOST, UNPROCESSED
 from kvnode.client.endpoints import Endpoint
-from kvnode.client.grpc_channel import GrpcChannel
+from kvnode.client.links.grpc_channel import GrpcChannel
 from kvnode.loadgen.connections import GrpcConnection
 from kvnode.loadgen.target import Target
 from tests.unit.client.grpc_stub import GrpcStub

@@ -14,17 +14,18 @@ from typing import Any
 
 import pytest
 
-from kvnode.base import protos
 from kvnode.base.codes import Code, Kind
 from kvnode.base.errors import AppliedError, RequestError, UnavailableError, UncertainError
-from kvnode.client import background, grpc_channel
+from kvnode.base.wire import protos
 from kvnode.client.client import Client
-from kvnode.client.grpc_link import GrpcLink
-from kvnode.client.link import ConnectionLost
+from kvnode.client.concurrency import loop_thread
+from kvnode.client.links import grpc_channel
+from kvnode.client.links.grpc_link import GrpcLink
+from kvnode.client.links.link import ConnectionLost
 from kvnode.client.messages import put_request
 from kvnode.proto import rpc_pb2
-from tests.support.collector import no_collection
-from tests.support.outcomes import call_all
+from tests.support.checkers.collector import no_collection
+from tests.support.clients.outcomes import call_all
 from tests.unit.client.grpc_stub import GrpcStub, Reply
 
 Answer = Callable[[str, str, bytes], Reply]
@@ -211,7 +212,7 @@ def test_members_are_down_for_ten_minutes(
             raise ConnectionLost("refused")
         return Channel()
 
-    monkeypatch.setattr(background, "new_loop", lambda: Loop(Selector()))
+    monkeypatch.setattr(loop_thread, "new_loop", lambda: Loop(Selector()))
     monkeypatch.setattr(GrpcLink, "_open", open_channel)
     with Client("http://a:1,http://b:1", timeout=None) as client:
         client.put("k", "v")

@@ -13,9 +13,9 @@ from kvnode.base.codes import Kind
 from kvnode.base.errors import RequestError, UnavailableError, UncertainError
 from kvnode.client.credentials import Credentials, Login
 from kvnode.client.endpoints import parse_endpoints
-from kvnode.client.lease import AsyncLease
-from kvnode.client.link import IN_DOUBT, Link, Stream
-from kvnode.client.watch import AsyncWatch, WatchStream
+from kvnode.client.links.link import IN_DOUBT, Link, Stream
+from kvnode.client.reads.watch import AsyncWatch, WatchStream
+from kvnode.client.recipes.lease import AsyncLease
 from kvnode.proto import rpc_pb2 as pb
 
 TTL = 3000

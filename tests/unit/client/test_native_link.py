@@ -11,18 +11,18 @@ import pytest
 
 from kvnode.base.codes import Code, Kind
 from kvnode.base.errors import CallerError, RequestError, UnavailableError, UncertainError
-from kvnode.base.protocol import Opcode
-from kvnode.client import native_link
+from kvnode.base.wire.protocol import Opcode
 from kvnode.client.client import Client
+from kvnode.client.links import native_link
 from kvnode.client.messages import put_request, range_request
 from kvnode.client.results import PutResult
 from kvnode.conformance.faults import drop, drop_and_cut
 from kvnode.conformance.proxy import Message
 from kvnode.proto.kvnodepb_pb2 import SessionClose
-from tests.support.node import Node
-from tests.support.outcomes import Outcome, call_all, error_of, outcome_of, start, start_all
-from tests.support.process import free_ports
-from tests.support.proxied import Member, proxied
+from tests.support.clients.outcomes import Outcome, call_all, error_of, outcome_of, start, start_all
+from tests.support.faults.proxied import Member, proxied
+from tests.support.servers.node import Node
+from tests.support.servers.process import free_ports
 from tests.support.waiting import wait_until
 
 SECONDS = 60
@@ -203,7 +203,7 @@ def test_a_refused_login_leaves_a_sent_write_uncertain(
 def test_a_watch_that_gets_events_resumes_without_a_pause(
     member: Member, client: Client, store: Client
 ) -> None:
-    with mock.patch("kvnode.client.watch.BACKOFF") as backoff, client.watch("k") as watch:
+    with mock.patch("kvnode.client.reads.watch.BACKOFF") as backoff, client.watch("k") as watch:
         backoff.pause.return_value = 0
         for value in b"1", b"2", b"3":
             member.losses.append(drop_and_cut)

@@ -10,9 +10,9 @@ from typing import Any
 import pytest
 
 from kvnode import Client, RequestError
-from kvnode.client import watch as watch_module
-from tests.support.node import Node
-from tests.support.styles import STYLES, run
+from kvnode.client.reads import watch as watch_module
+from tests.support.clients.styles import STYLES, run
+from tests.support.servers.node import Node
 from tests.support.waiting import wait_until
 
 
@@ -117,7 +117,7 @@ def test_streams_log_in_when_authentication_is_turned_on(
 def test_a_stalled_reader_of_a_mirror_forgets_keys_that_came_and_went(
     client: Client, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("kvnode.client.mirror.MISSED_KEYS_MAX", 2)
+    monkeypatch.setattr("kvnode.client.recipes.mirror.MISSED_KEYS_MAX", 2)
     client.delete("job/", prefix=True)
     client.put("job/old")
     with client.mirror("job/") as mirror:

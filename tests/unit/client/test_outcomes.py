@@ -18,15 +18,15 @@ from kvnode.base.errors import (
     UnavailableError,
     UncertainError,
 )
-from kvnode.base.protocol import VERSION, Opcode
+from kvnode.base.wire.protocol import VERSION, Opcode
 from kvnode.client.async_client import AsyncClient
 from kvnode.client.conditions import mod_revision
 from kvnode.client.credentials import Credentials, Login
 from kvnode.client.endpoints import parse_endpoints
-from kvnode.client.link import ConnectionLost
-from kvnode.client.lock import AsyncLock
-from kvnode.client.native_link import NativeLink
-from kvnode.client.transaction import AsyncTransaction, Conflict
+from kvnode.client.links.link import ConnectionLost
+from kvnode.client.links.native_link import NativeLink
+from kvnode.client.recipes.lock import AsyncLock
+from kvnode.client.recipes.transaction import AsyncTransaction, Conflict
 from kvnode.net.native import decode_header, encode_message
 from kvnode.proto.kvnodepb_pb2 import HelloOk
 
@@ -78,7 +78,7 @@ def play(case: Callable[[Member], Awaitable[None]], login: Login | None = None) 
     async def main() -> None:
         member = Member(login or Login())
         with (
-            patch("kvnode.client.native_link.NativeConnection", member.connect),
+            patch("kvnode.client.links.native_link.NativeConnection", member.connect),
             closing(member.link),
         ):
             await case(member)

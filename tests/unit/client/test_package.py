@@ -12,7 +12,7 @@ from pathlib import Path
 import pytest
 
 from kvnode import testing
-from tests.support.node import ROOT, Node
+from tests.support.servers.node import ROOT, Node
 
 EXAMPLE = ROOT / "examples" / "typed_service.py"
 APPLICATION_TESTS = """

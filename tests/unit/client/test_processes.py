@@ -17,7 +17,7 @@ import kvnode
 from kvnode import Client, Code
 from kvnode.base import errors
 from kvnode.client import results
-from kvnode.client.link import ConnectionLost
+from kvnode.client.links.link import ConnectionLost
 
 START = """
 import asyncio, gc, os, signal, sys, threading, warnings

@@ -10,8 +10,8 @@ from collections.abc import Iterator
 import pytest
 
 from kvnode import Client, LockLostError, StoreReplacedError
-from tests.support.node import CLI, ROOT, Node
-from tests.support.tcp_proxy import TcpProxy
+from tests.support.faults.tcp_proxy import TcpProxy
+from tests.support.servers.node import CLI, ROOT, Node
 from tests.support.waiting import wait_until
 
 WAIT_SECONDS = 60

@@ -13,7 +13,7 @@ from kvnode.base.codes import REQUESTS, Kind
 from kvnode.base.errors import DecodeError
 from kvnode.client.results import RESULTS, RangePart, RangeResult, Result, TxnResult
 from kvnode.proto import kvnodepb_pb2, rpc_pb2
-from tests.support.random_protobuf import damage, fill
+from tests.support.faults.random_protobuf import damage, fill
 
 NATIVE = {
     Kind.PUT_BATCH: kvnodepb_pb2.BatchResponse,

@@ -11,8 +11,8 @@ from pathlib import Path
 import pytest
 
 from kvnode import Client
-from tests.support.cluster import Cluster, serving
-from tests.support.process import descendants, send_signal
+from tests.support.servers.cluster import Cluster, serving
+from tests.support.servers.process import descendants, send_signal
 
 TTL = 6
 """Too short for pings to notice the stopped member."""

@@ -17,10 +17,11 @@ import pytest
 from kvnode import Client, UnavailableError
 from kvnode.base.backoff import Backoff
 from kvnode.base.codes import Kind
-from kvnode.client import addresses, grpc_channel, link, messages
-from tests.support import etcd
-from tests.support.outcomes import call_all, start
-from tests.support.tcp_proxy import TcpProxy
+from kvnode.client import messages
+from kvnode.client.links import addresses, grpc_channel, link
+from tests.support.clients.outcomes import call_all, start
+from tests.support.faults.tcp_proxy import TcpProxy
+from tests.support.servers import etcd
 from tests.support.waiting import wait_until
 
 HOSTS = "127.0.0.2", "127.0.0.3", "127.0.0.4"

@@ -12,7 +12,7 @@ from pathlib import Path
 import pytest
 
 from kvnode.cli.main import run
-from tests.support.node import ROOT
+from tests.support.servers.node import ROOT
 
 REQ_CLIENT = """
 import json, zmq

@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from kvnode.base.codes import Code, Kind
-from kvnode.base.protocol import Opcode
+from kvnode.base.wire.protocol import Opcode
 from kvnode.conformance.frames import Frame, Request, Response, decode
 from kvnode.conformance.referee import Referee
 from kvnode.conformance.rules import Rule, Violation

@@ -7,9 +7,9 @@ from collections.abc import Iterator
 import pytest
 
 from kvnode import Client
-from tests.support.console import WAIT_SECONDS, Console
-from tests.support.etcd import Etcd, find, why_missing
-from tests.support.node import Node
+from tests.support.servers.console import WAIT_SECONDS, Console
+from tests.support.servers.etcd import Etcd, find, why_missing
+from tests.support.servers.node import Node
 
 
 @pytest.fixture(

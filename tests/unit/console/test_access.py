@@ -11,9 +11,9 @@ import pytest
 from kvnode import Client, Credentials
 from kvnode.console.access import Access, Span, merge, user_name
 from kvnode.console.leases import Leases
-from tests.support.authority import Authority
-from tests.support.console import WAIT_SECONDS, Console
-from tests.support.node import Node
+from tests.support.servers.authority import Authority
+from tests.support.servers.console import WAIT_SECONDS, Console
+from tests.support.servers.node import Node
 from tests.support.waiting import wait_until
 
 KEYS = (

@@ -10,11 +10,11 @@ from collections import Counter
 import pytest
 
 from kvnode import Client, Code, RequestError, delete, put
-from kvnode.base import protos
 from kvnode.base.codes import Kind
 from kvnode.base.limits import MIB
+from kvnode.base.wire import protos
 from kvnode.console.names import name_of
-from tests.support.console import Console
+from tests.support.servers.console import Console
 from tests.support.waiting import wait_until
 
 

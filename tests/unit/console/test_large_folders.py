@@ -12,7 +12,7 @@ from kvnode.client.results import RangeResult
 from kvnode.console.access import Access
 from kvnode.console.keys import KeyBrowser
 from kvnode.console.names import Key
-from tests.support.console import WAIT_SECONDS, fill
+from tests.support.servers.console import WAIT_SECONDS, fill
 
 pytestmark = pytest.mark.parametrize("url", ["grpc"], indirect=True)
 

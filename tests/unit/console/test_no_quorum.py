@@ -10,8 +10,8 @@ import pytest
 from kvnode import Client
 from kvnode.base.errors import UnavailableError
 from kvnode.console.access import Access
-from tests.support.cluster import Cluster, serving
-from tests.support.console import WAIT_SECONDS, Console
+from tests.support.servers.cluster import Cluster, serving
+from tests.support.servers.console import WAIT_SECONDS, Console
 from tests.support.waiting import wait_until
 
 

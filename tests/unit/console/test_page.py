@@ -19,8 +19,8 @@ from playwright.sync_api import Browser, Locator, Page, Route, expect
 
 from kvnode import Client, put
 from kvnode.base.limits import MIB
-from tests.support.cluster import Cluster, serving
-from tests.support.console import (
+from tests.support.servers.cluster import Cluster, serving
+from tests.support.servers.console import (
     DEPLOYMENT,
     WAIT_SECONDS,
     Console,

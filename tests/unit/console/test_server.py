@@ -12,9 +12,9 @@ from urllib.parse import urlsplit
 import pytest
 
 from kvnode import Client
-from tests.support.console import WAIT_SECONDS, Console
 from tests.support.paths import ROOT
-from tests.support.process import free_ports
+from tests.support.servers.console import WAIT_SECONDS, Console
+from tests.support.servers.process import free_ports
 from tests.support.waiting import wait_until
 
 pytestmark = pytest.mark.parametrize("url", ["grpc"], indirect=True)

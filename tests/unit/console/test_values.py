@@ -12,9 +12,9 @@ from typing import Any
 
 import pytest
 
-from kvnode.base.protobuf_wire import encode_fields
+from kvnode.base.wire.protobuf_wire import encode_fields
 from kvnode.console.server import STATIC
-from tests.support.console import DEPLOYMENT, kubernetes_values
+from tests.support.servers.console import DEPLOYMENT, kubernetes_values
 
 NODE = ["node", "--experimental-detect-module", "--input-type=module", "-e"]
 Call = Callable[..., Any]

@@ -18,10 +18,10 @@ import grpc
 
 from kvnode.client.client import Client
 from kvnode.proto import rpc_pb2 as rpcpb
-from tests.support.etcd import Etcd
-from tests.support.membership import add, call, members, remove
 from tests.support.paths import DATA
-from tests.support.process import free_ports
+from tests.support.servers.etcd import Etcd
+from tests.support.servers.membership import add, call, members, remove
+from tests.support.servers.process import free_ports
 from tests.support.waiting import wait_until
 
 ARCHIVE = DATA / "etcd-3.5-cluster.tar.xz"

@@ -18,21 +18,21 @@ from kvnode._core.storage.lmdb_store import LmdbStore
 from kvnode._core.storage.store_txn import TREE_AUTH, TREE_LEASES
 from kvnode.base.codes import Kind
 from kvnode.base.errors import CallerError, CorruptionError
+from kvnode.client.reads.snapshot_download import save
 from kvnode.client.results import SnapshotPart
-from kvnode.client.snapshot_download import save
 from kvnode.etcd_files.buckets import fill_store, small_buckets
 from kvnode.etcd_files.wal import read_log
 from kvnode.etcd_snapshot.source import Source
 from kvnode.proto import rpc_pb2 as rpcpb
-from kvnode.server.restoring import new_identity, restore
+from kvnode.server.offline.restore import new_identity, restore
 from kvnode.storage import scrub
 from tests.fuzz import fuzz_bolt_reader
 from tests.fuzz.fuzz_bolt_reader import opened, with_checksum
 from tests.oracle.requests import Delete, Group
-from tests.support.etcd_databases import META, database, record
-from tests.support.etcd_logs import log_of, varint
+from tests.support.files.etcd_databases import META, database, record
+from tests.support.files.etcd_logs import log_of, varint
+from tests.support.in_memory.state_machine import LogMaker, Pair, contents, encode_entry
 from tests.support.paths import DATA
-from tests.support.state_machine import LogMaker, Pair, contents, encode_entry
 
 
 def test_buckets_survive_a_round_trip(tmp_path: Path) -> None:

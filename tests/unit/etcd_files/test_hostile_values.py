@@ -18,16 +18,16 @@ from kvnode._core.etcd_files.bolt_writer import build
 from kvnode._core.storage.store_txn import TREE_META
 from kvnode.base.errors import CallerError, CorruptionError
 from kvnode.base.limits import MEMBERS_MAX
-from kvnode.base.protobuf_wire import encode_fields
+from kvnode.base.wire.protobuf_wire import encode_fields
 from kvnode.cli.main import run
 from kvnode.client.client import Client
 from kvnode.etcd_files.member import EtcdMember
 from kvnode.storage.store import open_database
-from tests.support.etcd_logs import log_of
-from tests.support.hostile import MALFORMED_URLS, PEER_URLS
-from tests.support.node import Node
-from tests.support.process import free_ports
-from tests.support.random_protobuf import damage
+from tests.support.faults.hostile import MALFORMED_URLS, PEER_URLS
+from tests.support.faults.random_protobuf import damage
+from tests.support.files.etcd_logs import log_of
+from tests.support.servers.node import Node
+from tests.support.servers.process import free_ports
 from tests.support.waiting import wait_until
 
 HUGE = 2**64 - 1

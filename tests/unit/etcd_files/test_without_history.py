@@ -21,7 +21,7 @@ from kvnode.etcd_files.buckets import fill_store
 from kvnode.proto.kv_pb2 import Event, KeyValue, Stamp
 from kvnode.proto.rpc_pb2 import WatchResponse
 from tests.fuzz.fuzz_bolt_reader import opened
-from tests.support.etcd_databases import META
+from tests.support.files.etcd_databases import META
 
 
 def random_events(seed: int, last: int) -> Iterator[Event]:

@@ -9,7 +9,7 @@ import pytest
 
 from kvnode import Client
 from kvnode.cli.main import run
-from tests.support.node import Node
+from tests.support.servers.node import Node
 
 
 @pytest.fixture(scope="module")

@@ -11,8 +11,8 @@ from kvnode.loadgen.results import Measurement
 from kvnode.loadgen.sandbox import Sandbox
 from kvnode.loadgen.target import Target
 from kvnode.loadgen.workload import Workload
-from tests.support.etcd import Etcd, find, why_missing
-from tests.support.node import Node
+from tests.support.servers.etcd import Etcd, find, why_missing
+from tests.support.servers.node import Node
 
 ETCD = pytest.param("etcd", marks=pytest.mark.slow)
 

@@ -18,10 +18,10 @@ import zmq
 
 from kvnode import Client, Credentials
 from kvnode.base.limits import MIB
-from tests.support.authority import Authority
-from tests.support.etcd import Etcd, find, why_missing
-from tests.support.node import Node
-from tests.support.process import free_ports
+from tests.support.servers.authority import Authority
+from tests.support.servers.etcd import Etcd, find, why_missing
+from tests.support.servers.node import Node
+from tests.support.servers.process import free_ports
 
 Bench = Callable[..., str]
 SMALL = "--key-space-size 50 --total 100"

@@ -10,12 +10,12 @@ import pytest
 from kvnode._core.loadgen.tally import SAMPLE
 from kvnode.base.errors import ConfigError
 from kvnode.loadgen.objectives import misses, parse_objectives
+from kvnode.loadgen.output.report import _over_time, render
+from kvnode.loadgen.output.summary import conclusions, failures, notes, ratios, spread, tables
+from kvnode.loadgen.output.terminal import print_run
 from kvnode.loadgen.recorder import POINTS_MAX, Recorder
-from kvnode.loadgen.report import _over_time, render
 from kvnode.loadgen.results import ALL, Case, Measurement, Point, Run, new_histogram
 from kvnode.loadgen.runner import Search
-from kvnode.loadgen.summary import conclusions, failures, notes, ratios, spread, tables
-from kvnode.loadgen.terminal import print_run
 from kvnode.loadgen.workload import read_workload
 
 PUT = read_workload("put")

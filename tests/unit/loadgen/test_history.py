@@ -17,8 +17,8 @@ from kvnode.loadgen.recorder import Recorder
 from kvnode.loadgen.results import ALL, Measurement
 from kvnode.loadgen.target import Target
 from kvnode.loadgen.workload import Workload, build_workload
-from tests.support.cluster import Cluster, EtcdCluster
-from tests.support.node import Node
+from tests.support.servers.cluster import Cluster, EtcdCluster
+from tests.support.servers.node import Node
 from tests.unit.loadgen.loads import errors, needs_etcd, url
 from tests.unit.loadgen.lying_proxy import lying_proxy
 

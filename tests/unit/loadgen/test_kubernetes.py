@@ -20,9 +20,9 @@ from kvnode.loadgen.sandbox import Sandbox
 from kvnode.loadgen.target import Target
 from kvnode.loadgen.workload import PROGRESS, Watchers, build_workload, read_workload
 from kvnode.proto import rpc_pb2
-from tests.support.etcd import Etcd
-from tests.support.node import Node
 from tests.support.paths import ROOT
+from tests.support.servers.etcd import Etcd
+from tests.support.servers.node import Node
 from tests.unit.loadgen.loads import ETCD, errors, load, needs_etcd, url
 from tests.unit.loadgen.lying_proxy import lying_proxy
 

@@ -12,8 +12,8 @@ from urllib.request import urlopen
 import pytest
 
 from kvnode import Client
-from tests.support.node import Node
-from tests.support.process import free_ports
+from tests.support.servers.node import Node
+from tests.support.servers.process import free_ports
 
 LOCUSTFILE = """
 from kvnode.loadgen import locust_user

@@ -19,8 +19,8 @@ from kvnode.loadgen.quota import UNSEEN_RUNS, Quota, QuotaError
 from kvnode.loadgen.sandbox import PARENT_PREFIX, PRELOAD_TXN_BYTES, Sandbox
 from kvnode.loadgen.target import Target
 from kvnode.loadgen.workload import read_workload
-from tests.support.etcd import Etcd
-from tests.support.node import Node
+from tests.support.servers.etcd import Etcd
+from tests.support.servers.node import Node
 from tests.unit.loadgen.loads import ETCD, errors, load, needs_etcd, url
 
 LOCUSTFILE = """

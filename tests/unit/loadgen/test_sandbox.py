@@ -22,9 +22,9 @@ from kvnode.loadgen.results import ALL
 from kvnode.loadgen.sandbox import PARENT_PREFIX, Sandbox
 from kvnode.loadgen.target import Target
 from kvnode.loadgen.workload import BUILT_IN, WATCH, Workload, build_workload, read_workload
-from tests.support.cluster import Cluster, EtcdCluster
-from tests.support.etcd import Etcd
-from tests.support.node import Node
+from tests.support.servers.cluster import Cluster, EtcdCluster
+from tests.support.servers.etcd import Etcd
+from tests.support.servers.node import Node
 from tests.unit.loadgen.loads import ETCD, errors, load, needs_etcd, url
 from tests.unit.loadgen.lying_proxy import lying_proxy
 

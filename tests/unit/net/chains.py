@@ -11,8 +11,8 @@ from typing import Any, NamedTuple
 from cryptography import x509
 from cryptography.x509.oid import ExtendedKeyUsageOID
 
-from kvnode.net.tls import Handshake
-from tests.support.authority import Authority, Certificate
+from kvnode.net.tls.transport import Handshake
+from tests.support.servers.authority import Authority, Certificate
 
 ANY = ExtendedKeyUsageOID.ANY_EXTENDED_KEY_USAGE
 

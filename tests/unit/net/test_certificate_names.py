@@ -8,9 +8,9 @@ import pytest
 from cryptography import x509
 from cryptography.hazmat.primitives.serialization import Encoding
 
-from kvnode.base.peer_certificate import common_name
-from kvnode.net.certificate_names import issuer_of, names_of, subject_of
-from tests.support.authority import Authority
+from kvnode.base.connections.peer_certificate import common_name
+from kvnode.net.tls.certificate_names import issuer_of, names_of, subject_of
+from tests.support.servers.authority import Authority
 
 
 @pytest.mark.parametrize(

@@ -14,13 +14,19 @@ import pytest
 import uvloop
 from cryptography.hazmat.primitives.asymmetric import rsa
 
+from kvnode.base.connections.source_address import host_of, source_of
 from kvnode.base.limits import HANDSHAKE_BYTES_MAX, HANDSHAKE_THREADS
-from kvnode.base.sources import host_of, source_of
-from kvnode.net import tls
-from kvnode.net.certificates import PeerCertificates
-from kvnode.net.tls import CertificateError, Handshake, HandshakeThreads, TlsTransport, new_context
-from tests.support.authority import Authority, Certificate
+from kvnode.net.tls import transport as tls
+from kvnode.net.tls.certificates import PeerCertificates
+from kvnode.net.tls.transport import (
+    CertificateError,
+    Handshake,
+    HandshakeThreads,
+    TlsTransport,
+    new_context,
+)
 from tests.support.config import load
+from tests.support.servers.authority import Authority, Certificate
 from tests.unit.net.chains import shake
 
 

@@ -7,8 +7,9 @@ import random
 import pytest
 
 from kvnode.base.errors import DecodeError
-from kvnode.net import frames, peer_frames
+from kvnode.net import frames
 from kvnode.net.payload import Payload
+from kvnode.net.peers import peer_frames
 from kvnode.storage import copying
 
 

@@ -16,18 +16,25 @@ import pytest
 import zmq
 
 from kvnode._core.shared import metrics
-from kvnode.base.clock import monotonic_us, wall_us
 from kvnode.base.errors import ConfigError, DecodeError
+from kvnode.base.system.clock import monotonic_us, wall_us
 from kvnode.base.versions import FORMAT
-from kvnode.net import peer_sockets
 from kvnode.net.members import Member, encode_members
-from kvnode.net.peer_frames import Chunk, ChunkAck, ChunkState, PeerFrame, Ping, incarnation_of
-from kvnode.net.peer_header import Header, decode_header
-from kvnode.net.peer_sockets import PART_BYTES, PeerSockets
+from kvnode.net.peers import peer_sockets
+from kvnode.net.peers.peer_frames import (
+    Chunk,
+    ChunkAck,
+    ChunkState,
+    PeerFrame,
+    Ping,
+    incarnation_of,
+)
+from kvnode.net.peers.peer_header import Header, decode_header
+from kvnode.net.peers.peer_sockets import PART_BYTES, PeerSockets
 from kvnode.net.resolver import Answer
-from tests.support.peer_frames import CLUSTER, FIRST_START, SECONDS_MAX, send, wait
-from tests.support.process import free_ports
-from tests.support.tcp_proxy import TcpProxy
+from tests.support.clients.peer_frames import CLUSTER, FIRST_START, SECONDS_MAX, send, wait
+from tests.support.faults.tcp_proxy import TcpProxy
+from tests.support.servers.process import free_ports
 from tests.support.waiting import wait_until
 
 Pair = tuple[PeerSockets, PeerSockets, dict[int, list[str]]]
@@ -393,7 +400,7 @@ def test_a_member_that_lags_finds_one_that_has_moved(
 def test_a_member_stays_reached_while_one_of_its_urls_works(
     pair: Pair,
 ) -> None:
-    """Raft talks only to members that are reached (server/consensus/starts)."""
+    """Raft talks only to members that are reached (server/consensus/safeguards/old_copy_guard)."""
     one, _, urls = pair
     with socket.create_server(("127.0.0.1", 0)) as broken:
         broken.settimeout(SECONDS_MAX)

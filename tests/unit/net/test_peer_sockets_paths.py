@@ -13,15 +13,15 @@ import zmq
 
 from kvnode.base.errors import ConfigError
 from kvnode.base.versions import FORMAT
-from kvnode.net import peer_sockets
-from kvnode.net.peer_frames import PeerFrame, incarnation_of
-from kvnode.net.peer_header import Header, decode_header, split_reply
-from kvnode.net.peer_sockets import BULK_BYTES, PeerSockets
+from kvnode.net.peers import peer_sockets
+from kvnode.net.peers.peer_frames import PeerFrame, incarnation_of
+from kvnode.net.peers.peer_header import Header, decode_header, split_reply
+from kvnode.net.peers.peer_sockets import BULK_BYTES, PeerSockets
 from kvnode.raft import types
 from kvnode.server.consensus.entry_path import BULK
-from tests.support.peer_frames import CLUSTER, FIRST_START, SECONDS_MAX, send, wait
-from tests.support.process import free_ports, memory
-from tests.support.tcp_proxy import Flow, TcpProxy
+from tests.support.clients.peer_frames import CLUSTER, FIRST_START, SECONDS_MAX, send, wait
+from tests.support.faults.tcp_proxy import Flow, TcpProxy
+from tests.support.servers.process import free_ports, memory
 from tests.support.waiting import async_wait_until, wait_until
 
 MIB = 1 << 20

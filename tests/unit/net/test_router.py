@@ -9,9 +9,9 @@ from pathlib import Path
 import pytest
 import zmq
 
-from kvnode.base.config import Config
+from kvnode.config.node_config import Config
 from kvnode.net.router import binding
-from kvnode.server import supervisor
+from kvnode.server.supervisor import supervisor
 from tests.faults.zmtp import Raw
 
 

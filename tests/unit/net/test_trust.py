@@ -22,13 +22,13 @@ from kvnode.client.client import Client
 from kvnode.client.credentials import Credentials
 from kvnode.loadgen.connections import connections
 from kvnode.loadgen.target import Target
-from kvnode.net.certificates import Certificates, PeerCertificates, check
-from kvnode.net.tls import CertificateError, Handshake, TlsError, new_context
-from kvnode.server.supervisor import check_certificates
-from tests.support.authority import SERVER, Authority, Certificate
+from kvnode.net.tls.certificates import Certificates, PeerCertificates, check
+from kvnode.net.tls.transport import CertificateError, Handshake, TlsError, new_context
+from kvnode.server.supervisor.supervisor import check_certificates
 from tests.support.config import load
-from tests.support.etcd import Etcd, find, require
-from tests.support.node import Node
+from tests.support.servers.authority import SERVER, Authority, Certificate
+from tests.support.servers.etcd import Etcd, find, require
+from tests.support.servers.node import Node
 from tests.unit.net.chains import Chains, key_usage, make_chains, shake
 
 

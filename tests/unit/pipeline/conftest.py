@@ -8,8 +8,8 @@ from pathlib import Path
 import pytest
 
 import kvnode
-from tests.support.etcd import Etcd, find, why_missing
-from tests.support.node import Node
+from tests.support.servers.etcd import Etcd, find, why_missing
+from tests.support.servers.node import Node
 from tests.unit.pipeline.store import StoreUnderTest
 
 

@@ -14,7 +14,7 @@ from typing import Any
 from unittest.mock import patch
 
 from kvnode import Client, RequestError, UnavailableError, UncertainError
-from tests.support.tcp_proxy import Flow, TcpProxy
+from tests.support.faults.tcp_proxy import Flow, TcpProxy
 from tests.unit.pipeline.store import StoreUnderTest
 
 WAIT_SECONDS = 60

@@ -7,8 +7,8 @@ from pathlib import Path
 from tempfile import TemporaryDirectory
 
 from kvnode.base.limits import REQUEST_BYTES_DEFAULT
-from kvnode.pipeline.collector import Collector, Contents
-from kvnode.pipeline.files import Files, read_files
+from kvnode.pipeline.source.collector import Collector, Contents
+from kvnode.pipeline.source.files import Files, read_files
 from tests.support import paths
 
 DATA = paths.DATA / "pipeline"

@@ -11,7 +11,7 @@ from pathlib import Path
 import pytest
 
 import kvnode
-from tests.support.etcd import Etcd
+from tests.support.servers.etcd import Etcd
 from tests.unit.pipeline.reading import write_files
 from tests.unit.pipeline.store import StoreUnderTest, on_etcd, on_one_store
 

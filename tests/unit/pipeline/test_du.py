@@ -14,8 +14,9 @@ import pytest
 import kvnode
 from kvnode import pipeline
 from kvnode.client.results import KeyValue
-from kvnode.pipeline import Size, disk_usage
-from kvnode.pipeline.disk_usage import usage_of_records
+from kvnode.pipeline import Size
+from kvnode.pipeline.reports import disk_usage
+from kvnode.pipeline.reports.disk_usage import usage_of_records
 from tests.unit.pipeline.store import StoreUnderTest, on_one_store
 
 

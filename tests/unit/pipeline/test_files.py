@@ -10,7 +10,8 @@ from pathlib import Path
 
 import pytest
 
-from kvnode.pipeline import Files, SourceError, collector, spool
+from kvnode.pipeline import Files, SourceError, spool
+from kvnode.pipeline.source import collector
 from tests.unit.pipeline.reading import pairs, read, read_text, write_files
 
 

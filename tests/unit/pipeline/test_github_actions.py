@@ -18,8 +18,8 @@ import yaml
 
 from kvnode import Client, pipeline
 from kvnode.client.credentials import Credentials
-from tests.support.authority import Authority
-from tests.support.node import ROOT, Node
+from tests.support.servers.authority import Authority
+from tests.support.servers.node import ROOT, Node
 
 MESSAGE = '--dry-run "$(false)"\n\n' + "A long story. " * 100
 USERS = {"root": "READ", "ci-read": "READ", "ci-write": "READWRITE"}

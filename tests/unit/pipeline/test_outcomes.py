@@ -23,7 +23,7 @@ from kvnode.console.access import Access
 from kvnode.console.history import History
 from kvnode.console.names import Key
 from kvnode.pipeline import spool
-from tests.support.node import CLI, Node
+from tests.support.servers.node import CLI, Node
 from tests.unit.pipeline.losses import WAIT_SECONDS, Loss, losing
 from tests.unit.pipeline.reading import write_files
 from tests.unit.pipeline.store import StoreUnderTest, on_one_store

@@ -11,8 +11,8 @@ from pathlib import Path
 
 import pytest
 
-from tests.support.node import ROOT, Node
-from tests.support.pages import CONSOLE, PYTHON, check_console
+from tests.support.checkers.pages import CONSOLE, PYTHON, check_console
+from tests.support.servers.node import ROOT, Node
 
 TEMPLATE = re.compile(r"as `(\S+)`:\n\n```jinja\n(.*?)^```", re.S | re.M)
 GUIDES = (

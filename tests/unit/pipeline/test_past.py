@@ -16,11 +16,11 @@ import pytest
 import kvnode
 from kvnode import Code, RequestError, Stamp, pipeline
 from kvnode.base import limits
-from kvnode.base.times import format_iso, format_time, from_ms
+from kvnode.base.text.times import format_iso, format_time, from_ms
+from kvnode.client.reads.watch import AsyncWatch
 from kvnode.client.results import WatchResult
-from kvnode.client.watch import AsyncWatch
 from kvnode.pipeline import stamps
-from tests.support.node import Node
+from tests.support.servers.node import Node
 from tests.unit.pipeline.reading import write_files
 from tests.unit.pipeline.store import StoreUnderTest, on_etcd, on_kvnode, on_one_store
 
@@ -386,7 +386,7 @@ def test_every_revision_of_a_change_gets_its_message(
     store.client.put("/m/a", "theirs", lease=lease)
     start = store.revision
     write_files(".", {"1.env": "a=1\nb=1\nc=1"})
-    monkeypatch.setattr("kvnode.pipeline.writer._PACED_BATCH_SECONDS", 0)
+    monkeypatch.setattr("kvnode.pipeline.planning.writer._PACED_BATCH_SECONDS", 0)
     printed = store.run("import 1.env --prefix /m --no-atomic --max-rate 1000 -m split")
     assert "not stored" not in printed
     store.run(f"revert {start + 1}-{start + 3} -m 'with a lease'")
@@ -410,7 +410,7 @@ def test_history_of_a_revision_above_the_clients_memory_limit(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, native: bool
 ) -> None:
     """Each event repeats the message. The client's other requests wait until they are read."""
-    monkeypatch.setattr("kvnode.client.replay._QUIET_SECONDS", 0.001)
+    monkeypatch.setattr("kvnode.client.reads.past_events._QUIET_SECONDS", 0.001)
     with (
         Node(tmp_path / "data", f"--max-client-bytes={4 << 20}") as node,
         kvnode.connect(node.endpoint if native else f"http://{node.address}", 60) as client,

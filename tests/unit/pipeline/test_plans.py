@@ -15,8 +15,9 @@ import pytest
 
 from kvnode import Client, UnavailableError, UncertainError, pipeline
 from kvnode.base.limits import MIB, PUBLISH_BYTES_MAX, PUBLISH_CHANGES_MAX
-from kvnode.client import pages
-from kvnode.pipeline import ConflictError, PipelineError, comparison, spool
+from kvnode.client.reads import pages
+from kvnode.pipeline import ConflictError, PipelineError, spool
+from kvnode.pipeline.planning import comparison
 from tests.unit.pipeline.store import StoreUnderTest, on_kvnode, on_one_store
 
 STORED = {"/p/edited": "1", "/p/pruned": "1", "/p/same": "1"}

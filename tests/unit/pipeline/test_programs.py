@@ -14,10 +14,10 @@ import pytest
 
 from tests.ecosystem import programs
 from tests.ecosystem.suite import need
-from tests.support.dns_client import SRV, A, ask
-from tests.support.node import ROOT
-from tests.support.process import free_ports
-from tests.support.programs import program
+from tests.support.clients.dns_client import SRV, A, ask
+from tests.support.servers.node import ROOT
+from tests.support.servers.process import free_ports
+from tests.support.servers.programs import program
 from tests.support.waiting import wait_until
 from tests.unit.pipeline.store import StoreUnderTest
 

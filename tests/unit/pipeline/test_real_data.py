@@ -13,7 +13,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.support.node import ROOT
+from tests.support.servers.node import ROOT
 from tests.unit.pipeline.store import StoreUnderTest
 
 APT_INDEX = [sys.executable, str(ROOT / "examples" / "apt_index.py")]

@@ -7,7 +7,8 @@ import random
 import pytest
 
 from kvnode import delete, pipeline, put
-from kvnode.pipeline import ConflictError, collector, spool
+from kvnode.pipeline import ConflictError, spool
+from kvnode.pipeline.source import collector
 from tests.unit.pipeline.losses import Loss, losing
 from tests.unit.pipeline.store import StoreUnderTest, on_one_store
 

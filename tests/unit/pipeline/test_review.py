@@ -18,10 +18,10 @@ from markdown_it import MarkdownIt
 
 import kvnode
 from kvnode import pipeline
-from kvnode.client import pages
+from kvnode.client.reads import pages
 from kvnode.pipeline import ConflictError, PipelineError, spool
-from tests.support.etcd import Etcd
-from tests.support.node import Node
+from tests.support.servers.etcd import Etcd
+from tests.support.servers.node import Node
 from tests.unit.pipeline.reading import write_files
 from tests.unit.pipeline.store import StoreUnderTest, on_etcd, on_one_store
 

@@ -10,8 +10,8 @@ import pytest
 import yaml
 
 from kvnode.pipeline import Files, SourceError
-from kvnode.pipeline.collector import Record
 from kvnode.pipeline.formats.writing import encode_document
+from kvnode.pipeline.source.collector import Record
 from tests.unit.pipeline.reading import pairs, read, read_text, write_files
 from tests.unit.pipeline.store import StoreUnderTest, on_one_store
 

@@ -10,13 +10,13 @@ from pathlib import Path
 
 import pytest
 
-from kvnode.base.config import Config
-from kvnode.base.config_loading import load_config
 from kvnode.base.errors import UnavailableError
+from kvnode.config.loader import load_config
+from kvnode.config.node_config import Config
 from kvnode.net.members import Member
-from kvnode.server import auto_join, founding_record
-from kvnode.server.auto_join import NotYetError
-from kvnode.server.identity import Identity, Route, View
+from kvnode.server.bootstrap import auto_join, founding_record
+from kvnode.server.bootstrap.auto_join import NotYetError
+from kvnode.server.bootstrap.identity import Identity, Route, View
 from kvnode.server.process import Layout
 from kvnode.state.members import MemberTable
 

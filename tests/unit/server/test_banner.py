@@ -10,8 +10,8 @@ from typing import Any
 
 import pytest
 
-from kvnode.base.config import Config
-from kvnode.server import banner
+from kvnode.config.node_config import Config
+from kvnode.server.supervisor import banner
 
 
 @pytest.fixture

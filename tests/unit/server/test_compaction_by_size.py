@@ -16,10 +16,10 @@ from kvnode._core.mvcc.ranges import RangeReader
 from kvnode._core.state.machine import Machine
 from kvnode._core.storage.lmdb_store import LmdbStore
 from kvnode.proto import rpc_pb2
-from kvnode.server.gateway.compaction import compact_periodically
+from kvnode.server.gateway.maintenance.auto_compaction import compact_periodically
 from kvnode.state.quota import ALARM_NOSPACE
 from tests.oracle.requests import Compact, Delete, Put, PutBatch
-from tests.support.state_machine import run
+from tests.support.in_memory.state_machine import run
 
 MIB = 1 << 20
 VALUE = bytes(16_000)

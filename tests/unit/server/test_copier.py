@@ -20,14 +20,14 @@ from kvnode._core.storage.store_txn import TREE_KEYS, TREE_REVS
 from kvnode.base.errors import ConfigError, DiskError
 from kvnode.base.limits import MIB
 from kvnode.server import copier
-from kvnode.storage import disk_space
 from kvnode.storage.copying import DatabaseCopy, Request
-from kvnode.storage.files import InUseError, lock_file
+from kvnode.storage.disk import disk_space
+from kvnode.storage.disk.files import InUseError, lock_file
 from kvnode.storage.layout import DATA, USE_LOCK
 from kvnode.storage.store import Opened, open_for_write
-from tests.support.copiers import copiers, copiers_parent
-from tests.support.opened import content
-from tests.support.process import descendants
+from tests.support.files.copiers import copiers, copiers_parent
+from tests.support.files.opened import content
+from tests.support.servers.process import descendants
 from tests.support.waiting import wait_until
 
 WAIT_SECONDS = 60.0

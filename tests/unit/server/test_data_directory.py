@@ -12,12 +12,12 @@ import pytest
 
 from kvnode.base.errors import ConfigError, DiskError
 from kvnode.cli.main import run
-from kvnode.server.data_directory import lock_log, log_folder, place_log
+from kvnode.server.bootstrap.data_directory import lock_log, log_folder, place_log
 from kvnode.server.process import Layout
+from kvnode.storage.disk.real_disk import RealDisk
 from kvnode.storage.log.log import Log
 from kvnode.storage.log.state import LogState
-from kvnode.storage.real_disk import RealDisk
-from tests.support import etcd
+from tests.support.servers import etcd
 
 ETCD_DIRECTORY_HINT = "--data-dir NEW`, or choose another --"
 OWNER = (7, 8)

@@ -10,11 +10,11 @@ from pathlib import Path
 
 import pytest
 
-from kvnode.base.config_loading import load_config
 from kvnode.base.errors import CallerError
 from kvnode.cli.main import run as run_command
+from kvnode.config.loader import load_config
 from kvnode.server import dev
-from tests.support.process import free_base_port
+from tests.support.servers.process import free_base_port
 
 
 @pytest.fixture

@@ -15,18 +15,18 @@ import dns.resolver
 import dns.rrset
 import pytest
 
-from kvnode.base.config import complete
 from kvnode.base.errors import CallerError, ConfigError
 from kvnode.client.client import Client
 from kvnode.client.endpoints import discover
+from kvnode.config.node_config import complete
 from kvnode.net import srv
-from kvnode.server.discovery import Found, by_service, register, service_of
-from kvnode.server.identity import found_cluster
-from tests.support.authority import Authority
+from kvnode.server.bootstrap.discovery import Found, by_service, register, service_of
+from kvnode.server.bootstrap.identity import found_cluster
 from tests.support.config import load
-from tests.support.etcd import Etcd, find, why_missing
-from tests.support.node import Node
-from tests.support.process import free_ports
+from tests.support.servers.authority import Authority
+from tests.support.servers.etcd import Etcd, find, why_missing
+from tests.support.servers.node import Node
+from tests.support.servers.process import free_ports
 
 RECORDS = {
     "_etcd-server._tcp.a.example.": ["0 0 2380 127.0.0.1.", "0 0 2381 127.0.0.1."],

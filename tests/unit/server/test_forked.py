@@ -10,7 +10,7 @@ from collections.abc import Callable
 
 import pytest
 
-from kvnode.server.forked import Process
+from kvnode.server.supervisor.forked import Process
 
 
 def nothing() -> None:

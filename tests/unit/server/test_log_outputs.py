@@ -13,9 +13,9 @@ from pathlib import Path
 
 import pytest
 
-from kvnode.base.config import Config, Rotation
-from kvnode.base.config_loading import load_config
 from kvnode.base.errors import ConfigError
+from kvnode.config.loader import load_config
+from kvnode.config.node_config import Config, Rotation
 from kvnode.server.log_outputs import LogFile
 from kvnode.server.process import log_handler, set_up_log
 

@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 
 from kvnode import Client
-from tests.support.styles import Target
+from tests.support.clients.styles import Target
 from tests.unit.pipeline.store import StoreUnderTest
 
 

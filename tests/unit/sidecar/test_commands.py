@@ -18,17 +18,17 @@ import pytest
 
 from kvnode import AsyncClient, CallerError, Client, RequestError, UnavailableError, put
 from kvnode.base.backoff import Backoff
-from kvnode.client import mirror
 from kvnode.client.endpoints import parse_endpoints
-from kvnode.client.mirror_cache import MirrorCache
+from kvnode.client.recipes import mirror
+from kvnode.client.recipes.mirror_cache import MirrorCache
 from kvnode.sidecar import rendering
 from kvnode.sidecar.feed import Feed
 from kvnode.sidecar.template import Template
 from kvnode.sidecar.variables import VARIABLE_BYTES_MAX, as_variables
-from tests.support.commands import KVNODE, in_background
-from tests.support.process import alive, free_ports
-from tests.support.styles import Target
-from tests.support.tcp_proxy import TcpProxy
+from tests.support.clients.commands import KVNODE, in_background
+from tests.support.clients.styles import Target
+from tests.support.faults.tcp_proxy import TcpProxy
+from tests.support.servers.process import alive, free_ports
 from tests.support.waiting import wait_until
 from tests.unit.pipeline.store import StoreUnderTest
 
@@ -442,7 +442,9 @@ def test_exec_starts_from_the_cache_and_explains_a_failed_start(store: StoreUnde
 def test_variables_that_are_too_large_stay_out_of_the_cache(
     store: StoreUnderTest, count: int, size: int, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("kvnode.cli.sidecar._become", lambda *_: pytest.fail("it has started"))
+    monkeypatch.setattr(
+        "kvnode.cli.commands.sidecar._become", lambda *_: pytest.fail("it has started")
+    )
     monkeypatch.setattr(os, "sysconf", lambda _: 256 << 10)
     store.put({f"/app/x{number}": "x" * size for number in range(count)})
     assert f"'X0', with {size:,} bytes" in store.run("exec --prefix /app --cache cache -- true", 1)
@@ -477,7 +479,9 @@ def test_no_variable_of_bash_runs_a_value(store: StoreUnderTest) -> None:
 def test_keys_that_cannot_be_variables(
     store: StoreUnderTest, keys: dict[str, str], cause: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("kvnode.cli.sidecar._become", lambda *_: pytest.fail("it has started"))
+    monkeypatch.setattr(
+        "kvnode.cli.commands.sidecar._become", lambda *_: pytest.fail("it has started")
+    )
     store.put({f"/app/{name}": value for name, value in keys.items()})
     for command in ("exec --prefix /app --cache cache -- true", "export --prefix /app -o a.env"):
         said = store.run(command, 1)
@@ -513,7 +517,7 @@ def test_exported_properties(store: StoreUnderTest) -> None:
 @pytest.fixture
 def become(monkeypatch: pytest.MonkeyPatch) -> Mock:
     """Gets the command and the variables that `exec` would start."""
-    monkeypatch.setattr("kvnode.cli.sidecar._become", mock := Mock())
+    monkeypatch.setattr("kvnode.cli.commands.sidecar._become", mock := Mock())
     return mock
 
 

@@ -16,12 +16,12 @@ from unittest.mock import AsyncMock
 import pytest
 
 from kvnode import Client
-from kvnode.client.health import HealthCheck
-from kvnode.client.lease import AsyncLease
-from tests.support.commands import in_background
-from tests.support.process import free_ports
-from tests.support.styles import Target
-from tests.support.tcp_proxy import TcpProxy
+from kvnode.client.recipes.health_checks import HealthCheck
+from kvnode.client.recipes.lease import AsyncLease
+from tests.support.clients.commands import in_background
+from tests.support.clients.styles import Target
+from tests.support.faults.tcp_proxy import TcpProxy
+from tests.support.servers.process import free_ports
 from tests.support.waiting import wait_until
 from tests.unit.pipeline.store import StoreUnderTest
 

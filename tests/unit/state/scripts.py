@@ -43,8 +43,8 @@ from tests.oracle.requests import (
     Txn,
     decode_results,
 )
-from tests.support.fsck import read_records, record_key
-from tests.support.state_machine import encode_entry
+from tests.support.checkers.fsck import read_records, record_key
+from tests.support.in_memory.state_machine import encode_entry
 
 RESPONSES = {
     Kind.PUT: rpc_pb2.PutResponse,

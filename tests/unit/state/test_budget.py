@@ -26,7 +26,7 @@ from tests.oracle.requests import (
     Txn,
     sub,
 )
-from tests.support.state_machine import LONG, LogMaker, Pair, run
+from tests.support.in_memory.state_machine import LONG, LogMaker, Pair, run
 
 KEYS, WORK_MAX, LEASE = 6000, 5000, 7
 ALL_KEYS = Compare(b"a/", target=0, result=3, number=9, end=b"a0")

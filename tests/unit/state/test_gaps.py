@@ -26,7 +26,7 @@ from tests.oracle.requests import (
     Request,
     Txn,
 )
-from tests.support.state_machine import LONG, Pair, run
+from tests.support.in_memory.state_machine import LONG, Pair, run
 
 KEYS = 5000
 

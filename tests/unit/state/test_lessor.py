@@ -27,7 +27,7 @@ from kvnode.state.lessor import (
 from tests.ext.codec_probe import parse_batch, parse_lease
 from tests.ext.memory_store import MemStore
 from tests.oracle.requests import Group, LeaseCheckpoint, LeaseGrant, Put
-from tests.support.state_machine import encode_entry
+from tests.support.in_memory.state_machine import encode_entry
 
 SECOND = 1_000_000
 TICK = 100_000

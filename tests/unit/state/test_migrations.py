@@ -20,7 +20,7 @@ from kvnode.storage.flusher import Policy
 from kvnode.storage.store import open_for_write
 from tests.ext.memory_store import MemStore
 from tests.oracle.requests import Group, Put
-from tests.support.state_machine import encode_entry
+from tests.support.in_memory.state_machine import encode_entry
 
 ENTRIES = [
     encode_entry(1, 1, [Group([Put(b"a")])]),

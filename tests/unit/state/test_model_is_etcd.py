@@ -17,8 +17,8 @@ from kvnode.base.codes import STATUS
 from kvnode.proto import rpc_pb2
 from tests.oracle.mvcc import Mvcc, Refused
 from tests.oracle.requests import Compact, Delete, Put, Range, Request, Txn
-from tests.support.etcd import Etcd, find, why_missing
-from tests.support.state_machine import KEYS, LogMaker
+from tests.support.in_memory.state_machine import KEYS, LogMaker
+from tests.support.servers.etcd import Etcd, find, why_missing
 
 PATHS = {Put: "put", Range: "range", Delete: "deleterange", Txn: "txn", Compact: "compaction"}
 NAMES = {Put: "Put", Range: "Range", Delete: "DeleteRange", Txn: "Txn", Compact: "Compaction"}

@@ -25,7 +25,7 @@ from tests.oracle.requests import (
     Put,
     SessionOpen,
 )
-from tests.support.state_machine import Pair, run
+from tests.support.in_memory.state_machine import Pair, run
 
 KEYS = [b"a", b"ab", b"aba", b"abba", b"a/\n/b", b"b", b"b/a", b"bab", b"c", b"c" * 600]
 PATTERNS = [b"a*", b"*a", b"ab*ba", b"a*b*a", b"*b*b*", b"b", b"a/**", b""]

@@ -15,19 +15,19 @@ from kvnode._core.shared.work import work_done
 from kvnode._core.state.machine import Machine
 from kvnode._core.storage.store_txn import TREE_KEYS
 from kvnode.base import failpoint
-from kvnode.base.activity import Activity
 from kvnode.base.errors import DiskError
 from kvnode.base.limits import MIB
+from kvnode.base.system.thread_activity import Activity
 from kvnode.server.applier.open_state import MustWaitError, OpenState
 from kvnode.server.applier.pending import Entry
 from kvnode.storage import flushed, store
-from kvnode.storage.files import DiskFullError
+from kvnode.storage.disk.files import DiskFullError
 from kvnode.storage.flushed import applied_position, read_flushed
 from kvnode.storage.flusher import HANG_SECONDS, RETRY_SECONDS, Policy
 from kvnode.storage.store import Opened, open_for_write
 from tests.oracle.requests import Delete, Group, Put, PutBatch, Request
-from tests.support.opened import applied, apply, content
-from tests.support.state_machine import encode_entry
+from tests.support.files.opened import applied, apply, content
+from tests.support.in_memory.state_machine import encode_entry
 
 
 class Clock:

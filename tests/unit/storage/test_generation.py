@@ -11,15 +11,15 @@ import pytest
 
 from kvnode._core.storage.store_txn import TREE_KEYS
 from kvnode.base.errors import DiskError
-from kvnode.storage import disk_space
-from kvnode.storage.files import DiskFullError
+from kvnode.storage.disk import disk_space
+from kvnode.storage.disk.files import DiskFullError
 from kvnode.storage.generation import GenerationBuilder
 from kvnode.storage.layout import CURRENT, current_generation, generations, set_current
 from kvnode.storage.store import open_database, open_for_write
-from tests.support.copiers import copiers
-from tests.support.generations import delete
-from tests.support.opened import apply, content
-from tests.support.store_reader import Reader
+from tests.support.files.copiers import copiers
+from tests.support.files.generations import delete
+from tests.support.files.opened import apply, content
+from tests.support.files.store_reader import Reader
 
 
 def catch_up(builder: GenerationBuilder, to: int) -> None:

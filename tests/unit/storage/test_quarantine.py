@@ -17,16 +17,17 @@ from kvnode._core.shared.counters import GENERATION, OTHERS, QUARANTINE, SharedC
 from kvnode._core.storage.layered_store import LayeredStore
 from kvnode._core.storage.lmdb_store import LmdbStore
 from kvnode._core.storage.store_txn import TREE_META
-from kvnode.base.config import Config
 from kvnode.base.errors import CorruptionError, DecodeError
-from kvnode.base.system_calls import memfd_create
-from kvnode.net import frames, peer_frames
+from kvnode.base.system.system_calls import memfd_create
+from kvnode.config.node_config import Config
+from kvnode.net import frames
+from kvnode.net.peers import peer_frames
 from kvnode.server.applier.outside import Outside
 from kvnode.server.applier.quarantine import check
-from kvnode.server.identity import Identity
+from kvnode.server.bootstrap.identity import Identity
 from kvnode.server.process import EXIT_AGAIN, Layout, Start
-from kvnode.server.supervisor import Child, Supervisor
-from kvnode.storage.files import DiskFullError
+from kvnode.server.supervisor.supervisor import Child, Supervisor
+from kvnode.storage.disk.files import DiskFullError
 from kvnode.storage.flushed import APPLIED, read_flushed, seal
 from kvnode.storage.layout import INCOMING, RECEIVED, current_generation, folder_of, generations
 from kvnode.storage.quarantine import (
@@ -143,7 +144,7 @@ def start(root: Path) -> Iterator[Start]:
 
 ENTER = """
 import signal, sys
-from kvnode.base.config import Config
+from kvnode.config.node_config import Config
 from kvnode.server.loop import Loop
 from kvnode.server.process import Layout, Start
 from kvnode.server.applier.outside import Outside
@@ -202,7 +203,7 @@ def test_supervisor_leaves_the_quarantine_file_to_the_applier_if_the_disk_is_ful
     def full(*_: object) -> None:
         raise DiskFullError("no room")
 
-    monkeypatch.setattr("kvnode.server.supervisor.write_quarantine", full)
+    monkeypatch.setattr("kvnode.server.supervisor.supervisor.write_quarantine", full)
     node = object.__new__(Supervisor)
     node.layout, node.children = start.layout, []
     node.counters = SharedCounters(start.layout.counters)

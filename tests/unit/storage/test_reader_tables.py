@@ -19,10 +19,10 @@ from kvnode.storage.generation import GenerationBuilder
 from kvnode.storage.layout import LOCK
 from kvnode.storage.reader_tables import COUNT, ReaderTables, create_files, names_of
 from kvnode.storage.store import open_database, open_for_write
-from tests.support.copiers import copiers
-from tests.support.generations import delete
-from tests.support.opened import apply
-from tests.support.store_reader import Reader
+from tests.support.files.copiers import copiers
+from tests.support.files.generations import delete
+from tests.support.files.opened import apply
+from tests.support.files.store_reader import Reader
 
 
 @pytest.fixture

@@ -16,13 +16,13 @@ from kvnode._core.storage.lmdb_store import LmdbStore
 from kvnode._core.storage.store_txn import TREE_HIST, TREE_KEYS, TREE_REVS, TREE_TAILS
 from kvnode.base.errors import CorruptionError, DiskError
 from kvnode.storage import scrub
-from kvnode.storage.files import InUseError
+from kvnode.storage.disk.files import InUseError
 from kvnode.storage.flusher import Policy
 from kvnode.storage.scrub import Finding, Scrubber, Totals, check_counts, verify
 from kvnode.storage.store import open_for_write
 from tests.ext.memory_store import MemStore
 from tests.oracle import key_index
-from tests.support.mvcc_writer import Writer
+from tests.support.in_memory.mvcc_writer import Writer
 from tests.support.paths import ROOT
 
 LONG = b"p" * 511

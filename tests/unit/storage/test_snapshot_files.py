@@ -15,7 +15,7 @@ from unittest import mock
 import pytest
 
 from kvnode.base.errors import CorruptionError, DecodeError, DiskError
-from kvnode.storage import disk_space
+from kvnode.storage.disk import disk_space
 from kvnode.storage.generation import GenerationBuilder, install
 from kvnode.storage.layout import (
     FLUSHED,
@@ -42,12 +42,12 @@ from kvnode.storage.snapshot.receive import (
 )
 from kvnode.storage.snapshot.send import FOLDER, OutgoingFile, SnapshotCopy
 from kvnode.storage.store import open_for_write
-from tests.support.copiers import copiers, copiers_parent
-from tests.support.generations import delete
-from tests.support.opened import apply, content
+from tests.support.files.copiers import copiers, copiers_parent
+from tests.support.files.generations import delete
+from tests.support.files.opened import apply, content
+from tests.support.files.snapshot_files import CHUNK, CLUSTER, Content, create_snapshot, receive
+from tests.support.files.store_reader import Reader
 from tests.support.paths import ROOT
-from tests.support.snapshot_files import CHUNK, CLUSTER, Content, create_snapshot, receive
-from tests.support.store_reader import Reader
 
 
 @pytest.fixture
@@ -128,7 +128,7 @@ from kvnode.storage.snapshot.receive import IncomingFolder
 from kvnode.storage.snapshot.send import OutgoingFile
 from kvnode.storage.store import open_for_write
 from kvnode.storage.snapshot.file_format import FileName
-from tests.support.snapshot_files import CLUSTER, receive
+from tests.support.files.snapshot_files import CLUSTER, receive
 failpoint.arm("applier")
 leader, root, size = sys.argv[1:]
 name = FileName(60, 1, 5, int(size))

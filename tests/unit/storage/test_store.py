@@ -15,15 +15,15 @@ from kvnode._core.storage.lmdb_store import LmdbStore
 from kvnode._core.storage.store_txn import TREE_KEYS, StoreError
 from kvnode.base.errors import ConfigError, CorruptionError, NewerFormatError
 from kvnode.storage import store as env_store
-from kvnode.storage.files import InUseError
+from kvnode.storage.disk.files import InUseError
 from kvnode.storage.flushed import Flushed, read_flushed
 from kvnode.storage.flusher import Policy
 from kvnode.storage.layout import current_generation
 from kvnode.storage.store import open_database, open_for_write
 from kvnode.storage.table_registry import TableRegistry
 from tests.fuzz import fuzz_flushed
-from tests.support.opened import applied, apply, content
-from tests.support.store_reader import Reader
+from tests.support.files.opened import applied, apply, content
+from tests.support.files.store_reader import Reader
 
 QUIET = {"policy": Policy(3600.0)}
 

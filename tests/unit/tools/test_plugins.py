@@ -11,8 +11,8 @@ from pathlib import Path
 
 import pytest
 
-from tests.support import etcd
 from tests.support.paths import ROOT
+from tests.support.servers import etcd
 
 SECONDS_MAX = 60
 
@@ -68,7 +68,7 @@ def test():
 
 def test_skips_are_counted_by_reason(tmp_path: Path) -> None:
     tests = """
-from tests.support.skips import need_programs
+from tests.support.plugins.skips import need_programs
 
 def test_one(): need_programs("sh", "no-such-program")
 def test_two(): need_programs("no-such-program")

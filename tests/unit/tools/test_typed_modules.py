@@ -9,11 +9,12 @@ from pathlib import Path
 import pytest
 
 from kvnode.base import typed_modules
-from kvnode.base.config import Config
+from kvnode.config.node_config import Config
 from kvnode.raft import replication
-from kvnode.server import supervisor
-from tests.support import compiled, from_source
+from kvnode.server.supervisor import supervisor
+from tests.support import compiled
 from tests.support.paths import ROOT
+from tests.support.plugins import from_source
 from tools import checks
 
 needs_binaries = pytest.mark.skipif(compiled.uses_source(), reason="KVNODE_TEST_SOURCE is set")

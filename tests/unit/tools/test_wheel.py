@@ -20,10 +20,10 @@ import pytest
 
 from kvnode import __version__
 from kvnode.base import typed_modules
-from tests.support.node import Node
-from tests.support.pages import CONSOLE, check_console
+from tests.support.checkers.pages import CONSOLE, check_console
 from tests.support.paths import ROOT
-from tests.support.process import Server, free_base_port, free_ports
+from tests.support.servers.node import Node
+from tests.support.servers.process import Server, free_base_port, free_ports
 
 README = (ROOT / "README.md").read_text()
 PYTHON = re.compile(r"^```python\n(.*?)^```", re.S | re.M)

@@ -17,7 +17,7 @@ from kvnode.api.errors import Refused
 from kvnode.api.http.server import HttpServer
 from kvnode.api.node import Facts
 from kvnode.api.service import RPCS
-from kvnode.base.config import Config
+from kvnode.config.node_config import Config
 from kvnode.proto import rpc_pb2
 
 FACTS = Facts(4096, 2048, 1 << 31, 7, 20, 20, 2)
@@ -123,7 +123,7 @@ class FakeSite:
 
 
 class _First(asyncio.Protocol):
-    """Hands a connection over when its first bytes arrive, like server/gateway/listener."""
+    """Hands a connection over when its first bytes arrive, like server/gateway/etcd_port/listener."""
 
     def __init__(self, http: HttpServer) -> None:
         self.http = http

@@ -400,7 +400,7 @@ def test_a_client_that_does_not_read_is_cut_off(monkeypatch: pytest.MonkeyPatch)
 
 
 def test_health_and_its_alarms(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("kvnode.base.config.Config.request_seconds", 0.1)
+    monkeypatch.setattr("kvnode.config.node_config.Config.request_seconds", 0.1)
 
     async def case(site: FakeSite, served: Served) -> None:
         got = await served.ask("GET", "/health")

@@ -12,7 +12,7 @@ import pytest
 from kvnode._core.http2.web_calls import WebCalls
 from kvnode.api.http import http2
 from kvnode.api.http.asgi import App, Receive, Scope, Send
-from tests.support.h2_client import Answer, Pair, Server, message
+from tests.support.clients.h2_client import Answer, Pair, Server, message
 
 Case = Callable[["Site"], Awaitable[None]]
 

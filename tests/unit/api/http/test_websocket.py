@@ -18,8 +18,8 @@ from kvnode._core.shared import metrics
 from kvnode.api.http import json_gateway, json_mapping
 from kvnode.base import limits
 from kvnode.proto import rpc_pb2
+from tests.support.clients.websocket import frame, upgrade
 from tests.support.waiting import async_wait_until
-from tests.support.websocket import frame, upgrade
 from tests.unit.api.http.http_site import FakeSite, Served, parse_response
 
 ALIVE = upgrade("/v3/lease/keepalive")

@@ -15,8 +15,8 @@ from kvnode.proto import rpc_pb2 as pb
 from kvnode.server.gateway.gateway import Gateway
 from tests.ext.codec_probe import parse_batch
 from tests.ext.memory_store import MemStore
-from tests.support.binding import HELLO, HELLO_OK, Binding
-from tests.support.gateway import Applier, Call, applier, gateway, quarantine, store
+from tests.support.clients.binding import HELLO, HELLO_OK, Binding
+from tests.support.in_memory.gateway import Applier, Call, applier, gateway, quarantine, store
 
 __all__ = ["applier", "gateway", "store"]  # fixtures
 

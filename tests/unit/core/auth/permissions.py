@@ -9,7 +9,7 @@ from kvnode.base.codes import USER_NODE, Code, Kind
 from kvnode.proto import rpc_pb2 as pb
 from tests.ext.memory_store import MemStore
 from tests.oracle.requests import Group, Request, SessionOpen, UserChange, decode_results
-from tests.support.state_machine import encode_entry
+from tests.support.in_memory.state_machine import encode_entry
 
 AL = 1
 

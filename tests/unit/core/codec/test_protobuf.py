@@ -13,7 +13,7 @@ from kvnode.proto import kv_pb2
 from kvnode.proto import rpc_pb2 as pb
 from tests.fuzz import fuzz_protobuf
 from tests.fuzz.fuzz_protobuf import KINDS, MESSAGES
-from tests.support.random_protobuf import damage, fill
+from tests.support.faults.random_protobuf import damage, fill
 
 NOT_IN_THE_LOG = {Kind.STATUS, Kind.DEFRAG, Kind.SESSION_OPEN, Kind.SESSION_CLOSE}
 CONSENSUS_KINDS = {Kind.AUTOMATIC_ALARM}  # uses AlarmRequest, like ALARM

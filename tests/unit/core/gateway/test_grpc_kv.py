@@ -14,7 +14,7 @@ from kvnode._core.storage.store_txn import TREE_STAMPS
 from kvnode.base.codes import STATUS, Code, Grpc, Kind
 from kvnode.proto import rpc_pb2 as rpcpb
 from kvnode.proto.kvnodepb_pb2 import PublishRequest
-from kvnode.storage.disk_space import Shortage
+from kvnode.storage.disk.disk_space import Shortage
 from tests.unit.core.gateway.one_member import CLUSTER, MEMBER, TERM, Call, OneMember
 
 

@@ -8,7 +8,7 @@ from kvnode.base.codes import STATUS, Code, Kind
 from kvnode.base.limits import MIB, OPEN_SCANS_MAX
 from kvnode.proto.rpc_pb2 import TxnResponse
 from tests.oracle.requests import Compact, Compare, Delete, Put, PutBatch, Range, Request, Txn
-from tests.support.state_machine import LogMaker
+from tests.support.in_memory.state_machine import LogMaker
 from tests.unit.core.gateway.one_member import OneMember
 
 COUNT = Range(b"a/", b"a0", count_only=True)

@@ -17,8 +17,8 @@ from kvnode.base.codes import Code, Kind
 from kvnode.proto import rpc_pb2 as pb
 from tests.ext.memory_store import MemStore
 from tests.oracle.requests import LeaseGrant, Put, PutBatch, Range, Request, UserChange
-from tests.support.h2_client import Pair, message
-from tests.support.state_machine import run
+from tests.support.clients.h2_client import Pair, message
+from tests.support.in_memory.state_machine import run
 from tests.unit.core.gateway.one_member import CLUSTER, OneMember
 
 KEYS = [b"a/%05d" % (n * 7919 % 25_000) for n in range(25_000)]

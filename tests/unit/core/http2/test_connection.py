@@ -13,7 +13,7 @@ import h2.events
 import h2.exceptions
 import pytest
 
-from tests.support.h2_client import SECOND, SETTINGS_FRAME, Pair, Server, message
+from tests.support.clients.h2_client import SECOND, SETTINGS_FRAME, Pair, Server, message
 
 
 @pytest.fixture

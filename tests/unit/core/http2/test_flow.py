@@ -19,7 +19,7 @@ from kvnode._core.shared import meters, metrics
 from kvnode.api.metrics import render
 from tests.ext.echo_calls import CHAT, ECHO, EchoMethods
 from tests.fuzz.fuzz_h2 import fuzz, mutate, session
-from tests.support.h2_client import SECOND, SETTINGS_FRAME, Answer, Pair, Server, message
+from tests.support.clients.h2_client import SECOND, SETTINGS_FRAME, Answer, Pair, Server, message
 from tests.support.metrics import readings, values
 
 

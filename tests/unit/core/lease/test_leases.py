@@ -30,8 +30,8 @@ from tests.oracle.requests import (
     Txn,
 )
 from tests.oracle.state_machine import StateMachine
-from tests.support.fsck import check_state
-from tests.support.state_machine import Pair
+from tests.support.checkers.fsck import check_state
+from tests.support.in_memory.state_machine import Pair
 
 ROW = struct.Struct("<QqqqQ")
 KEPT = b"k" * 600

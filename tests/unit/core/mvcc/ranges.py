@@ -8,7 +8,7 @@ from kvnode._core.mvcc import ranges
 from kvnode.base.codes import Code
 from kvnode.proto import rpc_pb2
 from tests.oracle.ranges import KV, Answer, Request
-from tests.support.mvcc_writer import Writer
+from tests.support.in_memory.mvcc_writer import Writer
 
 LONG = b"p" * 511
 

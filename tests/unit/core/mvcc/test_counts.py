@@ -24,8 +24,8 @@ from tests.ext.memory_store import MemStore
 from tests.oracle import counts as oracle
 from tests.oracle.ranges import MOD, Request, execute
 from tests.oracle.requests import Compact, Delete, Put, PutBatch, Range, Txn
-from tests.support.mvcc_writer import Writer
-from tests.support.state_machine import run
+from tests.support.in_memory.mvcc_writer import Writer
+from tests.support.in_memory.state_machine import run
 from tests.unit.core.mvcc.ranges import LONG, answer_of, body_of, in_slices, in_txn
 
 NAMES = [

@@ -17,7 +17,7 @@ from kvnode.proto import kv_pb2
 from tests.ext.memory_store import MemStore
 from tests.oracle.hashkv import Written, crc32c, hash_kv, living
 from tests.oracle.requests import Compact, Delete, Group, Put
-from tests.support.state_machine import LogMaker, Pair, encode_entry
+from tests.support.in_memory.state_machine import LogMaker, Pair, encode_entry
 
 CHUNK = 65_536
 TOMBSTONE = 1

@@ -17,7 +17,7 @@ from kvnode._core.storage.store_txn import TREE_TAILS
 from kvnode.base.errors import CorruptionError
 from tests.ext.memory_store import MemStore
 from tests.oracle import key_index as oracle
-from tests.support.mvcc_writer import HIST, KEYS, REVS, Writer
+from tests.support.in_memory.mvcc_writer import HIST, KEYS, REVS, Writer
 
 PREFIX = b"p" * 511
 

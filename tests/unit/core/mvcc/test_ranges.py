@@ -17,7 +17,7 @@ from kvnode.proto import rpc_pb2
 from tests.ext.memory_store import MemStore
 from tests.oracle import ranges as oracle
 from tests.oracle.ranges import Request
-from tests.support.mvcc_writer import KEYS, REVS, Writer
+from tests.support.in_memory.mvcc_writer import KEYS, REVS, Writer
 from tests.unit.core.mvcc.ranges import LONG, answer_of, body_of, in_slices, in_txn
 
 KEY = st.one_of(

@@ -22,8 +22,8 @@ from kvnode._core.state.machine import Machine
 from kvnode._core.storage.lmdb_store import LmdbStore
 from kvnode._core.storage.store import Store
 from kvnode._core.storage.store_txn import TREE_META, TREE_REVS, TREE_STAMPS
-from kvnode.base.authors import ADDRESS, CERTIFICATE, author_of
 from kvnode.base.codes import CHANGE_REPLACES, Code, Kind
+from kvnode.base.connections.authors import ADDRESS, CERTIFICATE, author_of
 from kvnode.base.errors import CorruptionError
 from kvnode.base.limits import AUTHORS_MAX, MESSAGE_BYTES_MAX
 from kvnode.etcd_files.buckets import fill_store, small_buckets
@@ -33,8 +33,8 @@ from tests.ext import codec_probe
 from tests.ext.memory_store import MemStore
 from tests.fuzz.fuzz_bolt_reader import opened
 from tests.oracle.requests import Alarm, Compact, Delete, Group, Publish, Put, Range, Request
-from tests.support.etcd_databases import META, record
-from tests.support.state_machine import LogMaker, Pair, encode_entry
+from tests.support.files.etcd_databases import META, record
+from tests.support.in_memory.state_machine import LogMaker, Pair, encode_entry
 
 NOON, MINUTE = 1_800_000_000_000, 60_000
 TOO_OLD, AMBIGUOUS = (Code.TIME_TOO_OLD, 0), (Code.TIME_AMBIGUOUS, 0)

@@ -16,7 +16,7 @@ from hypothesis import strategies as st
 from kvnode._core.shared import meters, metrics
 from kvnode._core.shared.meters import Histogram, Meter, Region
 from kvnode.base.codes import Code, Kind
-from kvnode.base.system_calls import memfd_create
+from kvnode.base.system.system_calls import memfd_create
 from tests.support.paths import ROOT
 
 WRITER = """

@@ -10,7 +10,7 @@ from tests.oracle.requests import (
     SessionOpen,
     decode_results,
 )
-from tests.support.state_machine import Pair, encode_entry
+from tests.support.in_memory.state_machine import Pair, encode_entry
 
 
 class Client:

@@ -13,7 +13,7 @@ from kvnode.proto.kvnodepb_pb2 import RecordBackupRequest
 from kvnode.proto.rpc_pb2 import AlarmRequest, DowngradeRequest
 from tests.ext.memory_store import MemStore
 from tests.oracle.requests import Group, decode_results
-from tests.support.state_machine import encode_entry
+from tests.support.in_memory.state_machine import encode_entry
 
 NOW_MS = 1_800_000_000_123
 Request = tuple[Kind, bytes]

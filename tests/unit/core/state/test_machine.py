@@ -23,8 +23,8 @@ from tests.oracle.requests import (
     Txn,
     decode_results,
 )
-from tests.support.fsck import check_state
-from tests.support.state_machine import LogMaker, Pair, contents, encode_entry, regroup
+from tests.support.checkers.fsck import check_state
+from tests.support.in_memory.state_machine import LogMaker, Pair, contents, encode_entry, regroup
 
 SEEDS = range(8)
 

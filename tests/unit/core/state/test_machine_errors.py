@@ -16,8 +16,8 @@ from kvnode.base.versions import FORMAT
 from tests.ext.memory_store import MemStore
 from tests.fuzz.fuzz_machine import fuzz
 from tests.oracle.requests import Compare, Delete, Group, Put, PutBatch, SessionOpen, Txn
-from tests.support.fsck import check_state
-from tests.support.state_machine import LogMaker, Pair, contents, encode_entry
+from tests.support.checkers.fsck import check_state
+from tests.support.in_memory.state_machine import LogMaker, Pair, contents, encode_entry
 
 
 def seeds() -> list[bytes]:

@@ -14,8 +14,8 @@ from kvnode.base.codes import Code, Kind
 from kvnode.etcd_files.buckets import small_buckets
 from tests.ext.memory_store import MemStore
 from tests.oracle.requests import Compact, Delete, Group, Put, PutBatch, Range
-from tests.support.fsck import check_state, read_records
-from tests.support.state_machine import KEYS, Pair
+from tests.support.checkers.fsck import check_state, read_records
+from tests.support.in_memory.state_machine import KEYS, Pair
 
 
 def put_many(pair: Pair, *items: Put) -> None:

@@ -19,7 +19,7 @@ from tests.oracle.requests import (
     SessionOpen,
     UserChange,
 )
-from tests.support.state_machine import Pair, contents
+from tests.support.in_memory.state_machine import Pair, contents
 from tests.unit.core.state.session_client import Client
 
 REFUSED = PutBatch((Put(b""),) * 40)  # its outcome takes 98 bytes

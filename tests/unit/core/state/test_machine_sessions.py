@@ -27,7 +27,7 @@ from tests.oracle.requests import (
     header,
     sub,
 )
-from tests.support.state_machine import Pair
+from tests.support.in_memory.state_machine import Pair
 from tests.unit.core.state.session_client import Client
 
 

@@ -25,8 +25,8 @@ from tests.oracle.requests import (
     Request,
     Txn,
 )
-from tests.support.memtables import flush
-from tests.support.state_machine import run
+from tests.support.in_memory.memtables import flush
+from tests.support.in_memory.state_machine import run
 
 MANY = 1000
 FEW_STEPS = 50

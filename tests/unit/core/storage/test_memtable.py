@@ -22,12 +22,12 @@ from kvnode._core.storage.memtable import Memtable
 from kvnode._core.storage.store_txn import TREE_COUNT, TREE_KEYS, TREE_REVS, ReadTxn, StoreError
 from kvnode.base import failpoint
 from kvnode.base.limits import MIB
-from kvnode.base.system_calls import memfd_create
+from kvnode.base.system.system_calls import memfd_create
 from kvnode.storage.table_registry import TableRegistry
 from tests.ext import table_stress
 from tests.ext.memory_store import MemStore
 from tests.oracle.store import OracleStore, OracleTxn
-from tests.support.memtables import flush, read_while_writing, write_oldest
+from tests.support.in_memory.memtables import flush, read_while_writing, write_oldest
 from tests.unit.core.storage.store_scripts import assert_equal, operations, perform
 
 

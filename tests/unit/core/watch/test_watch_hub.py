@@ -9,8 +9,8 @@ import pytest
 
 from kvnode.proto import rpc_pb2
 from tests.oracle.watch import WatchSpec
-from tests.support.process import memory
-from tests.support.watching import Client, Site
+from tests.support.in_memory.watching import Client, Site
+from tests.support.servers.process import memory
 
 PREFIX = WatchSpec(b"a", b"b")
 

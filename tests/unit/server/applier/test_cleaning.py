@@ -13,18 +13,18 @@ import pytest
 
 from kvnode._core.state.machine import Machine
 from kvnode.base.codes import Code
-from kvnode.base.config import Config
 from kvnode.base.errors import DiskError
 from kvnode.base.limits import KIB
+from kvnode.config.node_config import Config
 from kvnode.net.frames import Feed, Fetch, Frame, Install
 from kvnode.server.applier import defrag
 from kvnode.server.applier.applier import Applier
-from kvnode.storage.files import DiskFullError
+from kvnode.storage.disk.files import DiskFullError
 from kvnode.storage.generation import GenerationBuilder
 from kvnode.storage.store import open_for_write
 from tests.oracle.requests import Compact, Delete, Group, Put, Request
-from tests.support.copiers import copiers
-from tests.support.state_machine import encode_entry
+from tests.support.files.copiers import copiers
+from tests.support.in_memory.state_machine import encode_entry
 
 KEYS = 200
 ALLOWANCE_BYTES = 64 * KIB

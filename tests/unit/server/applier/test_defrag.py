@@ -20,12 +20,12 @@ from kvnode.server.applier.open_state import MustWaitError, OpenState
 from kvnode.server.applier.snapshots import SnapshotCopier
 from kvnode.server.loop import Loop
 from kvnode.storage import generation
-from kvnode.storage.files import DiskFullError
+from kvnode.storage.disk.files import DiskFullError
 from kvnode.storage.layout import generations
 from kvnode.storage.snapshot.send import SnapshotCopy
 from kvnode.storage.store import Opened, open_for_write
-from tests.support.copiers import copiers
-from tests.support.opened import apply
+from tests.support.files.copiers import copiers
+from tests.support.files.opened import apply
 
 
 @pytest.fixture

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from kvnode.base.limits import MIB, QUOTA_CLEAR_PART
 from kvnode.proto import rpc_pb2 as rpcpb
-from kvnode.server.consensus.alarms import SpaceWatch
+from kvnode.server.consensus.safeguards.alarms import SpaceWatch
 from kvnode.state.quota import ALARM_CORRUPT, ALARM_NOSPACE, Alarm
 from tests.oracle.envelope import parse_batch
 

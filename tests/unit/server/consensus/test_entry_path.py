@@ -32,10 +32,10 @@ from kvnode._core.shared.counters import (
     SOLE,
     SharedCounters,
 )
-from kvnode.base.clock import monotonic_us
 from kvnode.base.codes import Kind
-from kvnode.base.config import Config
-from kvnode.base.system_calls import memfd_create
+from kvnode.base.system.clock import monotonic_us
+from kvnode.base.system.system_calls import memfd_create
+from kvnode.config.node_config import Config
 from kvnode.net.frames import (
     Applied,
     Frame,
@@ -46,7 +46,7 @@ from kvnode.net.frames import (
     ReadIndex,
     Role,
 )
-from kvnode.net.peer_frames import incarnation_of
+from kvnode.net.peers.peer_frames import incarnation_of
 from kvnode.net.process_sockets import Dealer, Router
 from kvnode.raft.types import Role as RaftRole
 from kvnode.server.applier.pending import Pending
@@ -56,9 +56,9 @@ from kvnode.server.consensus.startup import Outside
 from kvnode.server.loop import Loop
 from kvnode.server.process import Founder, Layout, Start
 from kvnode.state.lessor import Work
+from kvnode.storage.disk.real_disk import RealDisk
 from kvnode.storage.log.log import Log
-from kvnode.storage.real_disk import RealDisk
-from tests.support.process import free_ports
+from tests.support.servers.process import free_ports
 
 SECONDS_MAX = 30.0
 TAG = re.compile(rb"<(\d+)>")

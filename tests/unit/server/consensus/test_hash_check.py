@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import random
 
-from kvnode.net.peer_frames import Verdict
-from kvnode.server.consensus.hash_check import compare
+from kvnode.net.peers.peer_frames import Verdict
+from kvnode.server.consensus.safeguards.hash_check import compare
 
 VOTERS = (1, 2, 3)
 

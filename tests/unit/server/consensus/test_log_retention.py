@@ -9,12 +9,12 @@ import pytest
 
 from kvnode.base.ids import MemberID
 from kvnode.raft.configuration import Configuration
-from kvnode.server.consensus import log_retention
-from kvnode.server.consensus.log_retention import LogRetention
+from kvnode.server.consensus.catch_up import log_retention
+from kvnode.server.consensus.catch_up.log_retention import LogRetention
+from kvnode.server.consensus.catch_up.snapshots import SILENT_SECONDS, SnapshotTransfers
 from kvnode.server.consensus.member_links import MemberLinks
-from kvnode.server.consensus.snapshots import SILENT_SECONDS, SnapshotTransfers
-from tests.support.logs import entries, make, reopen, save
-from tests.support.memory_disk import MemDisk
+from tests.support.in_memory.logs import entries, make, reopen, save
+from tests.support.in_memory.memory_disk import MemDisk
 
 KEPT = 1 << 20
 

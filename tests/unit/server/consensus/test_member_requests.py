@@ -7,13 +7,13 @@ from unittest.mock import Mock, patch
 import pytest
 
 from kvnode.base.codes import Code
-from kvnode.base.config import Config
 from kvnode.base.errors import ConfigError
 from kvnode.base.ids import MemberID
+from kvnode.config.node_config import Config
 from kvnode.net.frames import ChangeMember, MemberChanged, Members
 from kvnode.net.members import Member, MemberOp, encode_members
-from kvnode.net.peer_frames import PeerFrame
-from kvnode.net.peer_header import Incoming
+from kvnode.net.peers.peer_frames import PeerFrame
+from kvnode.net.peers.peer_header import Incoming
 from kvnode.raft.types import TIMEOUT_NOW, Message
 from kvnode.server.consensus.membership import DROP_SECONDS, Membership
 from kvnode.server.process import EXIT_FATAL

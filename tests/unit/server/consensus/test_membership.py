@@ -9,16 +9,16 @@ from unittest.mock import Mock
 
 import pytest
 
-from kvnode.base.config import Config
 from kvnode.base.errors import PeerError
 from kvnode.base.ids import MemberID
+from kvnode.config.node_config import Config
 from kvnode.net.frames import Members
 from kvnode.net.members import Member
-from kvnode.net.peer_frames import PeerFrame
-from kvnode.net.peer_header import Incoming
+from kvnode.net.peers.peer_frames import PeerFrame
+from kvnode.net.peers.peer_header import Incoming
 from kvnode.raft.configuration import Configuration
 from kvnode.server.consensus.membership import Membership
-from kvnode.server.consensus.starts import Starts
+from kvnode.server.consensus.safeguards.old_copy_guard import Starts
 from kvnode.server.process import Founder
 from kvnode.state.members import MemberTable
 

@@ -11,8 +11,8 @@ from kvnode.base import versions
 from kvnode.base.codes import Kind
 from kvnode.base.errors import DecodeError
 from kvnode.base.ids import Index, MemberID, Term
-from kvnode.net.peer_frames import PeerFrame
-from kvnode.net.peer_header import Incoming
+from kvnode.net.peers.peer_frames import PeerFrame
+from kvnode.net.peers.peer_header import Incoming
 from kvnode.raft.codec import encode_message
 from kvnode.raft.errors import CompactedError, LogLostError
 from kvnode.raft.types import HEARTBEAT, Message
@@ -20,8 +20,8 @@ from kvnode.server.consensus.consensus import Consensus
 from kvnode.server.consensus.entry_path import EntryPath
 from kvnode.server.consensus.proposals import Proposals
 from kvnode.server.consensus.startup import LogReader
-from tests.support.logs import entries, make, save
-from tests.support.memory_disk import MemDisk
+from tests.support.in_memory.logs import entries, make, save
+from tests.support.in_memory.memory_disk import MemDisk
 from tests.unit.raft.cluster import Cluster
 
 ONE, TWO, THREE = map(MemberID, (1, 2, 3))

@@ -11,10 +11,10 @@ import time
 
 import zmq
 
-from kvnode.net.peer_frames import PeerFrame, incarnation_of, later_start, starts_of
-from kvnode.net.peer_sockets import PeerSockets, fetch_cluster
-from tests.support.peer_frames import CLUSTER, FIRST_START, SECONDS_MAX, send, wait
-from tests.support.process import free_ports
+from kvnode.net.peers.peer_frames import PeerFrame, incarnation_of, later_start, starts_of
+from kvnode.net.peers.peer_sockets import PeerSockets, fetch_cluster
+from tests.support.clients.peer_frames import CLUSTER, FIRST_START, SECONDS_MAX, send, wait
+from tests.support.servers.process import free_ports
 
 
 def nets(start: int) -> tuple[PeerSockets, PeerSockets]:

@@ -10,9 +10,9 @@ import pytest
 
 from kvnode._core.bytes.crc32c import crc32c
 from kvnode.base.errors import DecodeError
-from kvnode.net.peer_frames import Chunk, ChunkAck, ChunkState
-from kvnode.server.consensus import snapshot_transfer
-from kvnode.server.consensus.snapshot_transfer import Outcome, Receiver, Response, Sender
+from kvnode.net.peers.peer_frames import Chunk, ChunkAck, ChunkState
+from kvnode.server.consensus.catch_up import snapshot_transfer
+from kvnode.server.consensus.catch_up.snapshot_transfer import Outcome, Receiver, Response, Sender
 from kvnode.storage.snapshot.file_format import FileName, Tail, decode_tail
 
 CHUNK = 100

@@ -9,17 +9,17 @@ from unittest.mock import Mock
 
 import pytest
 
-from kvnode.base.config import Config
+from kvnode.config.node_config import Config
 from kvnode.net.frames import Frame, Install, SnapshotMade
-from kvnode.net.peer_frames import Chunk, ChunkAck, ChunkState
+from kvnode.net.peers.peer_frames import Chunk, ChunkAck, ChunkState
 from kvnode.raft.errors import CompactedError
 from kvnode.raft.types import Role
-from kvnode.server.consensus.snapshots import SnapshotTransfers
+from kvnode.server.consensus.catch_up.snapshots import SnapshotTransfers
 from kvnode.storage.log.state import LogState
 from kvnode.storage.snapshot.file_format import FileName
 from kvnode.storage.snapshot.folder import SnapshotFolder
 from kvnode.storage.snapshot.receive import Begun, Broken, Event, Finished, IncomingFolder
-from tests.support.snapshot_files import CLUSTER, create_snapshot, receive
+from tests.support.files.snapshot_files import CLUSTER, create_snapshot, receive
 
 
 def test_a_newer_snapshot_waits_for_an_installation_from_before_a_restart(tmp_path: Path) -> None:

@@ -9,17 +9,17 @@ from unittest.mock import Mock
 
 import pytest
 
-from kvnode.base.config import Config
 from kvnode.base.ids import MemberID
-from kvnode.net.peer_frames import PeerFrame, incarnation_after
-from kvnode.net.peer_header import Incoming
-from kvnode.net.senders import WAS_REMOVED
+from kvnode.config.node_config import Config
+from kvnode.net.peers.peer_frames import PeerFrame, incarnation_after
+from kvnode.net.peers.peer_header import Incoming
+from kvnode.net.peers.sender_check import WAS_REMOVED
 from kvnode.raft.configuration import Configuration
+from kvnode.server.bootstrap.identity import Identity, read_identity_file, write_identity
 from kvnode.server.consensus.member_links import MemberLinks
-from kvnode.server.consensus.starts import StartFiles, Starts
-from kvnode.server.identity import Identity, read_identity_file, write_identity
+from kvnode.server.consensus.safeguards.old_copy_guard import StartFiles, Starts
 from kvnode.server.process import Layout
-from tests.support.flipped_bits import flip
+from tests.support.faults.flipped_bits import flip
 
 ORIGINAL = b"11112222"
 

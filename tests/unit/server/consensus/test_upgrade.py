@@ -12,8 +12,8 @@ import pytest
 
 from kvnode.base import versions
 from kvnode.net.members import Member
-from kvnode.net.peer_frames import Rehearsal
-from kvnode.net.peer_header import Incoming
+from kvnode.net.peers.peer_frames import Rehearsal
+from kvnode.net.peers.peer_header import Incoming
 from kvnode.server.consensus.upgrade import Upgrade, Verdict
 from kvnode.state.members import MemberTable
 from kvnode.state.migrations import MIGRATIONS

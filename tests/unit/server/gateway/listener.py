@@ -12,8 +12,8 @@ import uvloop
 
 from kvnode._core.admission.admission import Admission
 from kvnode._core.http2.connection import Http2
-from kvnode.net.certificates import Certificates
-from kvnode.server.gateway.listener import ClientListener
+from kvnode.net.tls.certificates import Certificates
+from kvnode.server.gateway.etcd_port.listener import ClientListener
 from tests.ext.echo_calls import CHAT, ECHO, LONG, EchoMethods
 from tests.support.waiting import wait_until
 

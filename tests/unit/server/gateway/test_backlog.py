@@ -7,15 +7,15 @@ from collections.abc import Iterator
 import pytest
 
 from kvnode._core.shared.counters import CONSENSUS_LIVENESS
-from kvnode.base.clock import monotonic_us
 from kvnode.base.codes import Code, Kind
-from kvnode.base.config import Config
 from kvnode.base.limits import MIB
+from kvnode.base.system.clock import monotonic_us
+from kvnode.config.node_config import Config
 from kvnode.proto import kvnodepb_pb2 as kvnodepb
 from kvnode.proto import rpc_pb2 as rpcpb
 from kvnode.server.gateway.gateway import Gateway
-from tests.support.binding import HELLO, HELLO_OK, RECEIVING, Binding, put
-from tests.support.gateway import Applier, applier, gateway, store
+from tests.support.clients.binding import HELLO, HELLO_OK, RECEIVING, Binding, put
+from tests.support.in_memory.gateway import Applier, applier, gateway, store
 
 __all__ = ["applier", "gateway", "store"]  # fixtures
 pytestmark = pytest.mark.parametrize(

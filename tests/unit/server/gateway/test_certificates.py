@@ -14,13 +14,13 @@ import grpc
 import pytest
 from cryptography import x509
 
+from kvnode.base.connections.peer_certificate import common_name, is_for
 from kvnode.base.errors import ConfigError
-from kvnode.base.peer_certificate import common_name, is_for
-from kvnode.net import certificates as tls
-from kvnode.net.certificates import Certificates, self_signed
-from kvnode.server.gateway import listener
-from tests.support.authority import Authority, Certificate, client_context
+from kvnode.net.tls import certificates as tls
+from kvnode.net.tls.certificates import Certificates, self_signed
+from kvnode.server.gateway.etcd_port import listener
 from tests.support.config import load
+from tests.support.servers.authority import Authority, Certificate, client_context
 from tests.unit.server.gateway.listener import Running
 
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from kvnode.base.codes import Code, Kind
-from kvnode.base.config import Config
+from kvnode.config.node_config import Config
 from kvnode.proto import rpc_pb2 as pb
 from tests.ext.local_clients import LocalClients
 from tests.ext.memory_store import MemStore
@@ -19,7 +19,7 @@ from tests.oracle.requests import (
     Request,
     Txn,
 )
-from tests.support.gateway import Applier, applier, gateway, store
+from tests.support.in_memory.gateway import Applier, applier, gateway, store
 
 __all__ = ["applier", "gateway", "store"]
 

@@ -10,20 +10,20 @@ import threading
 import pytest
 
 from kvnode._core.shared.counters import QUARANTINE, READING
-from kvnode.base.clock import monotonic_us
 from kvnode.base.codes import STATUS, USER_NODE, Code, Grpc, Kind
-from kvnode.base.config import Config
 from kvnode.base.limits import MIB
+from kvnode.base.system.clock import monotonic_us
 from kvnode.client.messages import put_batch
+from kvnode.config.node_config import Config
 from kvnode.proto import kvnodepb_pb2 as kvnodepb
 from kvnode.proto import rpc_pb2 as rpcpb
 from kvnode.server.gateway.gateway import Gateway
 from tests.ext.memory_store import MemStore
 from tests.oracle.requests import Group, UserChange
-from tests.support.binding import HELLO, HELLO_OK, MALFORMED, PING, PONG, Binding, put
-from tests.support.corruption import REFUSAL
-from tests.support.gateway import Applier, Call, applier, gateway, quarantine, store
-from tests.support.state_machine import encode_entry
+from tests.support.clients.binding import HELLO, HELLO_OK, MALFORMED, PING, PONG, Binding, put
+from tests.support.faults.corruption import REFUSAL
+from tests.support.in_memory.gateway import Applier, Call, applier, gateway, quarantine, store
+from tests.support.in_memory.state_machine import encode_entry
 
 __all__ = ["applier", "gateway", "store"]  # fixtures
 

@@ -13,13 +13,13 @@ import grpc
 import pytest
 
 from kvnode.base.errors import ConfigError
-from kvnode.net import tls
-from kvnode.net.certificates import Certificates
-from kvnode.server.gateway import listener
-from kvnode.server.gateway.listener import PREFACE
-from tests.support.authority import Authority, client_context
+from kvnode.net.tls import transport
+from kvnode.net.tls.certificates import Certificates
+from kvnode.server.gateway.etcd_port import listener
+from kvnode.server.gateway.etcd_port.listener import PREFACE
+from tests.support.clients.h2_client import message
 from tests.support.config import load
-from tests.support.h2_client import message
+from tests.support.servers.authority import Authority, client_context
 from tests.unit.server.gateway.listener import Running
 
 
@@ -183,7 +183,7 @@ def test_stalled_handshakes_are_closed(
     monkeypatch: pytest.MonkeyPatch, certificate: tuple[Path, Path]
 ) -> None:
     """Clients are served while 1,000 others stall before, during or after their ClientHello."""
-    monkeypatch.setattr(tls, "HANDSHAKE_SECONDS", 0.5)
+    monkeypatch.setattr(transport, "HANDSHAKE_SECONDS", 0.5)
     secure = Running(certificates(*certificate))
     first = hello()
     held = []

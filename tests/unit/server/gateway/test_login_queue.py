@@ -7,8 +7,8 @@ from collections.abc import Callable
 import pytest
 
 from kvnode.base.limits import PASSWORDS_WAITING_MAX
-from kvnode.server.gateway import login_queue
-from kvnode.server.gateway.login_queue import Attempt, LoginQueue
+from kvnode.server.gateway.auth import login_queue
+from kvnode.server.gateway.auth.login_queue import Attempt, LoginQueue
 
 HERE = "10.0.0.1"
 Flood = Callable[[int], tuple[str, int, str, str]]

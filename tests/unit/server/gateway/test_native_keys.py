@@ -11,12 +11,12 @@ from typing import Any
 import pytest
 import zmq
 
-from kvnode.base.curve_keys import read_key, read_keys
+from kvnode.base.connections.curve_keys import read_key, read_keys
 from kvnode.base.errors import ConfigError
+from kvnode.client.concurrency.futures import resolve
 from kvnode.client.endpoints import parse_endpoints
-from kvnode.client.futures import resolve
-from kvnode.client.native_connection import NativeConnection
-from kvnode.server.gateway.native_keys import NativeKeys
+from kvnode.client.links.native_connection import NativeConnection
+from kvnode.server.gateway.native.curve_auth import NativeKeys
 
 
 def pair() -> tuple[str, str]:

@@ -8,7 +8,7 @@ from typing import Any
 
 import pytest
 
-from kvnode.server.gateway.open_proposals import OVERDUE, OpenProposals
+from kvnode.server.gateway.requests.open_proposals import OVERDUE, OpenProposals
 from kvnode.server.gateway.turns import Turns
 
 HOUR = 3600

@@ -12,11 +12,11 @@ from kvnode._core.admission.memory_accounts import MemoryAccounts
 from kvnode._core.gateway.slow_requests import SlowRequests
 from kvnode._core.http2.connection import Http2
 from kvnode._core.shared.counters import APPLIED, COMMIT
-from kvnode.base import protos
 from kvnode.base.codes import Kind
+from kvnode.base.wire import protos
 from kvnode.client.messages import batch, op_txn, put_request, txn_request
-from kvnode.server.gateway import slow_log
-from kvnode.server.gateway.slow_log import SlowLog, Stages, key_fields
+from kvnode.server.gateway.requests import slow_log
+from kvnode.server.gateway.requests.slow_log import SlowLog, Stages, key_fields
 
 INTERVAL_US = 10_000
 

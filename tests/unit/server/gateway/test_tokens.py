@@ -24,10 +24,10 @@ from kvnode.base.codes import USER_INVALID, USER_OLD, USER_UNKNOWN, Code
 from kvnode.base.errors import ConfigError
 from kvnode.proto import auth_pb2 as authpb
 from kvnode.proto import kvnodepb_pb2 as kvnodepb
-from kvnode.server.gateway.jwt_tokens import METHODS, JwtKeys, SignedTokens, parse_options
-from kvnode.server.gateway.login_queue import Attempt
-from kvnode.server.gateway.passwords import Passwords
-from kvnode.server.gateway.tokens import SimpleTokens, digest
+from kvnode.server.gateway.auth.jwt_tokens import METHODS, JwtKeys, SignedTokens, parse_options
+from kvnode.server.gateway.auth.login_queue import Attempt
+from kvnode.server.gateway.auth.passwords import Passwords
+from kvnode.server.gateway.auth.tokens import SimpleTokens, digest
 
 CURVES = {"ES256": ec.SECP256R1, "ES384": ec.SECP384R1, "ES512": ec.SECP521R1}
 

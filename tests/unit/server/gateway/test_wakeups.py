@@ -15,8 +15,8 @@ import pytest
 from kvnode.base.codes import Kind
 from kvnode.proto import kvnodepb_pb2 as kvnodepb
 from kvnode.server.gateway.gateway import Gateway
-from tests.support.binding import HELLO, HELLO_OK, PING, TIMEOUT_MS, Binding, put
-from tests.support.gateway import Applier, applier, gateway, store
+from tests.support.clients.binding import HELLO, HELLO_OK, PING, TIMEOUT_MS, Binding, put
+from tests.support.in_memory.gateway import Applier, applier, gateway, store
 
 __all__ = ["applier", "gateway", "store"]  # fixtures
 

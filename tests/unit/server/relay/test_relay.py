@@ -21,22 +21,22 @@ from typing import Any
 import pytest
 import uvloop
 
-from kvnode.base.tls_options import TlsOptions
-from kvnode.net import tls
-from kvnode.net.certificates import self_signed
+from kvnode.base.connections.tls_options import TlsOptions
 from kvnode.net.listening import open_sockets
-from kvnode.net.peer_endpoints import PeerEndpoints, open_requests, router_path
-from kvnode.net.peer_frames import PeerFrame
-from kvnode.net.peer_sockets import PeerSockets, fetch_cluster
+from kvnode.net.peers.peer_endpoints import PeerEndpoints, open_requests, router_path
+from kvnode.net.peers.peer_frames import PeerFrame
+from kvnode.net.peers.peer_sockets import PeerSockets, fetch_cluster
 from kvnode.net.resolver import Answer
+from kvnode.net.tls import transport
+from kvnode.net.tls.certificates import self_signed
 from kvnode.server.relay import pipe, relay
-from tests.support.authority import CLIENT, Authority, Certificate, client_context
-from tests.support.collector import no_collection
+from tests.support.checkers.collector import no_collection
+from tests.support.clients.peer_frames import CLUSTER, FIRST_START, SECONDS_MAX, send, wait
 from tests.support.config import load
-from tests.support.etcd import Etcd, find
-from tests.support.peer_frames import CLUSTER, FIRST_START, SECONDS_MAX, send, wait
-from tests.support.process import free_ports, memory
-from tests.support.tcp_proxy import Flow, TcpProxy
+from tests.support.faults.tcp_proxy import Flow, TcpProxy
+from tests.support.servers.authority import CLIENT, Authority, Certificate, client_context
+from tests.support.servers.etcd import Etcd, find
+from tests.support.servers.process import free_ports, memory
 from tests.support.waiting import wait_until
 
 GREETING = b"\xff" + bytes(8) + b"\x7f"  # the first bytes of ZeroMQ's protocol
@@ -302,8 +302,8 @@ def test_a_closed_connection_is_freed_at_once(
 ) -> None:
     sessions = []
 
-    def handshake(*arguments: Any) -> tls.Handshake:
-        made = tls.Handshake(*arguments)
+    def handshake(*arguments: Any) -> transport.Handshake:
+        made = transport.Handshake(*arguments)
         sessions.append(weakref.ref(made.tls))
         return made
 
@@ -377,7 +377,7 @@ def test_the_busiest_address_loses_its_oldest_handshake(
     ca: Authority, nets: Nets, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(relay, "HANDSHAKES_MAX", 3)
-    monkeypatch.setattr(tls, "HANDSHAKE_SECONDS", 600.0)
+    monkeypatch.setattr(transport, "HANDSHAKE_SECONDS", 600.0)
     nets.endpoints(1, *ca.peer_flags())
     with (
         socket.create_connection(("127.0.0.1", nets.port(1)), 1, ("127.0.0.2", 0)) as other,

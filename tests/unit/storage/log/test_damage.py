@@ -17,8 +17,8 @@ from kvnode.storage.log import tools
 from kvnode.storage.log.log import Log
 from kvnode.storage.log.recover import close_segments, list_segments, log_owner, scan_log
 from kvnode.storage.log.state import LogState, encode_snapshot
-from tests.support.logs import all_entries, entries, make, reopen, save
-from tests.support.memory_disk import MemDisk, MemFile
+from tests.support.in_memory.logs import all_entries, entries, make, reopen, save
+from tests.support.in_memory.memory_disk import MemDisk, MemFile
 
 BIG = 65536
 

@@ -17,11 +17,11 @@ import pytest
 
 from kvnode._core.log.log_writer import LogWriter
 from kvnode.base.errors import CorruptionError, DiskError
+from kvnode.storage.disk.real_disk import RealDisk
 from kvnode.storage.log import tools
 from kvnode.storage.log.disk import LogFailedError
 from kvnode.storage.log.log import Log
 from kvnode.storage.log.state import LogState
-from kvnode.storage.real_disk import RealDisk
 from tests.support.waiting import wait_until
 
 STATE = LogState(1, 2)
@@ -145,7 +145,7 @@ def test_files_and_modes(tmp_path: Path) -> None:
 
 CHILD = """
 import os, select, sys
-from kvnode.storage.real_disk import RealDisk
+from kvnode.storage.disk.real_disk import RealDisk
 from kvnode.storage.log.log import Log
 from kvnode.storage.log.state import LogState
 log = Log.create(RealDisk(), sys.argv[1], LogState(1, 2), segment_bytes=16384)
@@ -187,7 +187,7 @@ def test_kill_9_keeps_vote_and_entries(tmp_path: Path, lines: int) -> None:
 
 LIMITED = """
 import os, resource, select, signal, sys
-from kvnode.storage.real_disk import RealDisk
+from kvnode.storage.disk.real_disk import RealDisk
 from kvnode.storage.log.disk import LogFailedError
 from kvnode.storage.log.log import Log
 from kvnode.storage.log.state import LogState

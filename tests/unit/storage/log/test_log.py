@@ -18,8 +18,8 @@ from kvnode.storage.log.disk import LogFailedError, NoSpaceError
 from kvnode.storage.log.log import Log
 from kvnode.storage.log.state import LogState
 from tests.oracle.log_records import ListLog
-from tests.support.logs import all_entries, entries, make, reopen, save
-from tests.support.memory_disk import MemDisk
+from tests.support.in_memory.logs import all_entries, entries, make, reopen, save
+from tests.support.in_memory.memory_disk import MemDisk
 
 
 def test_vote_survives_three_rounds_of_recycling() -> None:

@@ -1,0 +1,1 @@
+"""The measurements of `make bench` and `make bench-large`. bench/groups.py lists them."""

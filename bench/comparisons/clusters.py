@@ -1,0 +1,106 @@
+"""What only three members show: failover, catching up, the cost of TLS, and Kubernetes' load."""
+
+from __future__ import annotations
+
+import signal
+import time
+from collections.abc import Iterator
+from functools import partial
+
+from bench.harness.rows import Options, Row
+from bench.harness.servers import (
+    PUTS,
+    START_SECONDS,
+    Metered,
+    Pair,
+    Side,
+    both_running,
+    cpu_row,
+    filled,
+    latency_row,
+    ordinary_cluster,
+    rate_row,
+    run_rounds,
+    running,
+    send_signal,
+    urls_of,
+)
+from kvnode.loadgen.workload import read_workload
+from tests.support.servers.authority import Authority
+from tests.support.servers.node import Node
+
+KILLED = "No writes after kill -9 of the leader"
+FROZEN = "No writes after the leader freezes"
+FAILOVER_SECONDS = 4.0
+"""The length of a measurement, and its timeout. An election takes up to 2 s."""
+
+
+def failover(options: Options) -> Iterator[Row]:
+    """The followers get a put every 2 ms, and the longest time without a success counts."""
+    pair = ordinary_cluster(options)
+    pair.compact()
+
+    def gap_ms(fault: int, side: Side) -> float:
+        leader = side.cluster.leader()
+        urls = urls_of(side.cluster.followers())
+        workload = pair.workload(PUTS, rate=500, clients=5000, duration=FAILOVER_SECONDS)
+
+        def strike() -> None:
+            send_signal(leader, fault)
+            time.sleep(FAILOVER_SECONDS)
+            leader.kill()
+
+        one = side.run_beside(strike, workload, urls=urls, timeout=FAILOVER_SECONDS)
+        leader.start(START_SECONDS)
+        return one.measurement.longest_gap * 1000
+
+    for name, fault in ((KILLED, signal.SIGKILL), (FROZEN, signal.SIGSTOP)):
+        yield Row(name, "ms", *pair.measure_both(partial(gap_ms, fault)), higher=False)
+
+
+def puts_beside_catch_up(options: Options) -> Iterator[Row]:
+    """A follower returns after it has missed a new value for half of the keys."""
+    pair = filled(options, 3)
+
+    def measure(side: Side) -> Metered:
+        leader = side.cluster.leader()
+        away = next(node for node in side.cluster.followers() if node is not side.node)
+        away.kill()
+        pair.rewrite(side, options.keys // 2, urls=urls_of([leader]))
+        one = side.run_beside(
+            partial(away.start, START_SECONDS),
+            pair.workload(PUTS, rate=500, duration=3 * options.seconds),
+            urls=urls_of([leader]),
+        )
+        while _applied(side, away) < _applied(side, leader):
+            time.sleep(0.1)
+        return one
+
+    yield latency_row("Puts at 500/s beside a member that catches up", pair.measure_both(measure))
+
+
+def _applied(side: Side, node: Node) -> int:
+    return side.cluster.status(node).raftAppliedIndex
+
+
+def tls(options: Options) -> Iterator[Row]:
+    flags = Authority(options.folder).peer_flags()
+    with (
+        running(options, "kvnode", 3) as plain,
+        running(options, "kvnode", 3, flags, "https") as secure,
+    ):
+        yield rate_row(
+            "Puts, 1,000 in flight, against kvnode without TLS",
+            Pair(options.scaled(0.1), [plain, secure]).run(PUTS),
+        )
+
+
+def kubernetes(options: Options) -> Iterator[Row]:
+    """At full size there are 2,000 nodes, which both sides carry."""
+    workload = read_workload("kubernetes", nodes=options.keys // 500, duration=2 * options.seconds)
+    with both_running(options, 3) as sides:
+        run_rounds(1, sides, lambda side: side.sandbox.prepare(workload))
+        results = run_rounds(options.rounds, sides, lambda side: side.run(workload))
+    for percentile in (50, 99):
+        yield latency_row(f"Requests of {workload.nodes:,} nodes", results, percentile=percentile)
+    yield cpu_row(results, workload.warm_up + workload.duration)

@@ -1,0 +1,185 @@
+"""Measures `kvnode import`: its speed and memory, and how long a publication holds up others.
+
+The import reads random keys from JSONL, and its time includes the start of its process. etcd gets
+the same keys from the Go feeder, in transactions of 100 puts from 50 clients.
+"""
+
+from __future__ import annotations
+
+import json
+import os
+import random
+import struct
+import subprocess
+import sys
+import time
+from collections.abc import Iterator
+from concurrent.futures import ThreadPoolExecutor
+from pathlib import Path
+from tempfile import TemporaryDirectory
+from typing import NamedTuple
+
+from bench.harness.rows import Options, Row
+from kvnode import Client
+from kvnode.base.limits import PUBLISH_BYTES_MAX, PUBLISH_CHANGES_MAX
+from tests.support.servers.cluster import Cluster, serving
+from tests.support.servers.etcd import QUOTA_BYTES, Etcd, find
+from tests.support.servers.node import Node
+
+KEY_BYTES, VALUE_BYTES = 32, 256
+ROUNDS_MAX = 2
+LEASE_SECONDS = 2
+# A process inherits its parent's peak memory, so a small parent measures the command.
+WITH_PEAK_KIB = """import resource, subprocess, sys
+subprocess.run(sys.argv[1:], check=True)
+print(resource.getrusage(resource.RUSAGE_CHILDREN).ru_maxrss)"""
+
+
+class Run(NamedTuple):
+    """The duration and the peak memory of one import."""
+
+    seconds: float
+    megabytes: float
+
+
+def records(count: int, value_bytes: int, change_every: int = 0) -> Iterator[tuple[bytes, bytes]]:
+    """Yields the same random records each time. Every `change_every`-th value is different."""
+    rng = random.Random(1)
+    for number in range(count):
+        text = rng.randbytes((KEY_BYTES + value_bytes + 1) // 2).hex().encode()
+        value = text[KEY_BYTES : KEY_BYTES + value_bytes]
+        changed = change_every and number % change_every == 0
+        yield text[:KEY_BYTES], b"x" + value[1:] if changed else value
+
+
+def write_jsonl(path: Path, pairs: Iterator[tuple[bytes, bytes]]) -> Path:
+    """Writes a source for `kvnode import`, and returns its path."""
+    with path.open("wb") as file:
+        file.writelines(b'{"key":"%s","value":"%s"}\n' % pair for pair in pairs)
+    return path
+
+
+def run_import(node: Node, path: Path, writes: int, *flags: str) -> Run:
+    """Runs `kvnode import`, which must write exactly `writes` keys."""
+    begun = time.monotonic()
+    printed, peak_kib = subprocess.check_output(
+        [
+            sys.executable,
+            "-c",
+            WITH_PEAK_KIB,
+            sys.executable,
+            "-m",
+            "kvnode",
+            "import",
+            str(path),
+            "--endpoints",
+            node.address,
+            "-w",
+            "json",
+            "--no-progress",
+            *flags,
+        ]
+    ).splitlines()
+    seconds, result = time.monotonic() - begun, json.loads(printed)
+    assert result["added"] + result["changed"] == writes, result
+    return Run(seconds, int(peak_kib) * 1024 / 1e6)
+
+
+def import_rows(folder: Path, keys: int, rounds: int) -> Iterator[Row]:
+    """Measures a first import, and two repeated ones."""
+    original = write_jsonl(folder / "original.jsonl", records(keys, VALUE_BYTES))
+    edited = write_jsonl(folder / "edited.jsonl", records(keys, VALUE_BYTES, 100))
+    edits = len(range(0, keys, 100))
+    with (folder / "feed").open("wb") as feed:
+        lengths = struct.pack("<II", KEY_BYTES, VALUE_BYTES)
+        feed.writelines(lengths + key + value for key, value in records(keys, VALUE_BYTES))
+    os.sync()
+    fed, first, same, changed = [], [], [], []
+    for _ in range(rounds):
+        with TemporaryDirectory(dir=folder) as data, Etcd(Path(data, "etcd")) as etcd:
+            fed.append(
+                json.loads(
+                    subprocess.check_output(
+                        [
+                            str(find("feeder")),
+                            "-endpoints",
+                            etcd.endpoint,
+                            "-file",
+                            feed.name,
+                            "-clients",
+                            "50",
+                            "-batch",
+                            "100",
+                        ]
+                    )
+                )["keys_per_s"]
+            )
+        with (
+            TemporaryDirectory(dir=folder) as data,
+            Node(Path(data, "node"), f"--quota-backend-bytes={QUOTA_BYTES}") as node,
+        ):
+            first.append(run_import(node, original, keys, "--no-atomic"))
+            same.append(run_import(node, original, 0))
+            changed.append(run_import(node, edited, edits))
+
+    def speed_row(name: str, baseline: list[float], runs: list[Run]) -> Row:
+        return Row(
+            name=name,
+            unit="keys/s",
+            baseline=baseline,
+            higher=True,
+            kvnode=[keys / run.seconds for run in runs],
+        )
+
+    first_rates = [keys / run.seconds for run in first]
+    yield speed_row(f"first import of {keys:,} keys, against the Go feeder", fed, first)
+    yield speed_row("again, 0 keys written, against the first", first_rates, same)
+    yield speed_row(f"again, {edits:,} keys written, against the first", first_rates, changed)
+    yield Row(
+        name="peak memory of the import",
+        unit="MB",
+        baseline=[],
+        higher=False,
+        kvnode=[
+            max(run.megabytes for run in runs) for runs in zip(first, same, changed, strict=True)
+        ],
+    )
+
+
+def publication_row(folder: Path, keys: int, rounds: int) -> Row:
+    """Times another client's puts on three members. Fails on an election or a lost lease."""
+    value_bytes = (PUBLISH_BYTES_MAX // PUBLISH_CHANGES_MAX) - KEY_BYTES - len("0/")
+    path = write_jsonl(folder / "publication.jsonl", records(keys, value_bytes))
+    waits = []
+    with (
+        serving(Cluster(folder / "cluster", 3)) as cluster,
+        ThreadPoolExecutor() as pool,
+        Client(f"http://{cluster.leader().address}", timeout=30) as client,
+        client.lease(LEASE_SECONDS) as lease,
+    ):
+        term = client.status().raft_term
+        for number in range(rounds):
+            importing = pool.submit(run_import, cluster.leader(), path, keys, f"--prefix={number}/")
+            longest = 0.0
+            while not importing.done():
+                begun = time.monotonic()
+                client.put("bystander", "x", lease=lease)
+                longest = max(longest, time.monotonic() - begun)
+                time.sleep(0.005)
+            importing.result()
+            waits.append(longest)
+        assert client.status().raft_term == term and not lease.lost
+    return Row(
+        name=f"longest put during a publication of {keys:,} keys, three members",
+        unit="s",
+        baseline=[],
+        kvnode=waits,
+        higher=False,
+    )
+
+
+def rows(options: Options) -> Iterator[Row]:
+    """Yields the rows for `options.keys` keys. Its files go to `options.folder`."""
+    rounds = min(options.rounds, ROUNDS_MAX)
+    yield from import_rows(options.folder, options.keys, rounds)
+    yield publication_row(options.folder, min(options.keys, PUBLISH_CHANGES_MAX), rounds)

@@ -1,0 +1,113 @@
+"""Throughput and latency of each kind of request, on filled stores with a watch open."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Sequence
+
+from bench.harness.rows import Options, Row, results_path
+from bench.harness.servers import (
+    PUTS,
+    Pair,
+    filled,
+    latency_row,
+    ordinary_cluster,
+    rate_row,
+    row,
+)
+from kvnode.loadgen.output.report import render
+from kvnode.loadgen.results import Case, Run
+
+SOME_PUTS = {"put": {"kind": "put", "rate": 100, "clients": 1000}}
+KINDS = {"put": ("Puts", PUTS), "read": ("Reads", {"read": {"kind": "range"}} | SOME_PUTS)}
+IN_FLIGHT = (1, 10, 100, 1000)
+
+
+def point_name(kind: str, clients: int) -> str:
+    """Names the row of throughput for one point of a curve."""
+    return f"{KINDS[kind][0]}, {clients:,} in flight"
+
+
+def curve(pair: Pair, kind: str, in_flight: Sequence[int] = IN_FLIGHT) -> Iterator[Row]:
+    """Yields the throughput and the p99 of one of KINDS, for each number of requests in flight."""
+    for clients in in_flight:
+        results = pair.run(KINDS[kind][1], clients=clients)
+        yield rate_row(point_name(kind, clients), results, kind)
+        yield latency_row(point_name(kind, clients), results, kind)
+
+
+def whole_curve(options: Options, kind: str) -> Iterator[Row]:
+    return curve(ordinary_cluster(options), kind)
+
+
+def ends_of_curves(options: Options, members: int) -> Iterator[Row]:
+    """The rows by which two builds are compared."""
+    pair = filled(options.scaled(0.1), members)
+    for kind, clients in (("put", 1), ("put", 1000), ("read", 1000)):
+        yield rate_row(
+            f"{point_name(kind, clients)}, cluster of {members}",
+            pair.run(KINDS[kind][1], clients=clients),
+            kind,
+        )
+
+
+def native_puts(options: Options) -> Iterator[Row]:
+    yield rate_row(
+        "Puts, 1,000 in flight, kvnode over ZeroMQ",
+        ordinary_cluster(options).run(PUTS, native=True),
+    )
+
+
+def swaps(options: Options) -> Iterator[Row]:
+    swap = {"kind": "swap", "among": 20_000, "distribution": "sequential"}
+    yield rate_row(
+        "Compare-and-swap, 100 in flight",
+        ordinary_cluster(options).run({"swap": swap}, clients=100),
+    )
+
+
+def lists(options: Options) -> Iterator[Row]:
+    results = ordinary_cluster(options).run(
+        {"list": {"kind": "list", "limit": 500}} | SOME_PUTS, clients=1
+    )
+    yield row(
+        "One client lists all keys in pages of 500",
+        "keys/s",
+        results,
+        lambda one: one.measurement.operations["list"].key_rate,
+    )
+
+
+def mix(options: Options) -> Iterator[Row]:
+    """Also writes the report that docs/guides/run-a-load-test.md shows."""
+    pair = ordinary_cluster(options)
+    operations = {
+        "read": {"kind": "range", "weight": 19, "distribution": "zipfian"},
+        "update": {"kind": "put", "distribution": "zipfian"},
+    }
+    results = pair.run(operations, clients=100)
+    yield rate_row("95% reads and 5% puts of Zipfian keys, 100 in flight", results)
+    case = Case(
+        pair.workload(operations, clients=100, name=f"95% reads of {pair.options.keys:,} keys"),
+        {
+            side.name: [one.measurement for one in own]
+            for side, own in zip(pair.sides, results, strict=True)
+        },
+    )
+    run = Run(targets={side.name: side.target.urls[0] for side in pair.sides}, cases=[case])
+    path = results_path(options.keys, pair.sides[0].name).with_suffix(".html")
+    path.parent.mkdir(parents=True, exist_ok=True)
+    path.write_text(render(run), encoding="utf-8")
+
+
+def watch_events(options: Options) -> Iterator[Row]:
+    results = ordinary_cluster(options).run(
+        PUTS, clients=10, watchers=[{"streams": 10, "per_stream": 10}]
+    )
+    yield rate_row("Events to 100 watches, from 10 writers", results, "watch")
+
+
+def leases(options: Options) -> Iterator[Row]:
+    yield rate_row(
+        "Leases granted and revoked, 100 in flight",
+        ordinary_cluster(options).run({"grant": {"kind": "grant"}}, clients=100),
+    )

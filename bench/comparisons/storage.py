@@ -1,0 +1,162 @@
+"""A single member with much data: loading, cleaning, restarts and snapshots."""
+
+from __future__ import annotations
+
+import shutil
+import subprocess
+import time
+from collections.abc import Iterator
+from pathlib import Path
+from statistics import mean
+from typing import NamedTuple
+
+from bench.harness.rows import Options, Row
+from bench.harness.servers import (
+    PUTS,
+    SIDES,
+    START_SECONDS,
+    Metered,
+    Pair,
+    Side,
+    alternate,
+    both_running,
+    device_bytes,
+    filled,
+    latency_row,
+    rate_row,
+    running,
+)
+from kvnode.base.limits import MIB
+from tests.support.servers.etcd import find
+from tests.support.servers.node import CLI
+
+
+class Loaded(NamedTuple):
+    """What a load cost. The time and the bytes include the clean stop after it."""
+
+    keys_per_second: float
+    device_mib: float
+    memory_mib: float
+
+
+def load(options: Options, part: float, value_size: int) -> Iterator[Row]:
+    """Loads `part` times the usual number of keys into a new server in each measurement."""
+    options = options.scaled(part)
+
+    def measure(name: str) -> Loaded:
+        with running(options, name) as side:
+            before = device_bytes(options.folder)
+            ((one,),) = Pair(options, [side], value_size).loads
+            used = side.node.memory()
+            side.clients.close()
+            seconds = one.measurement.operations["load"].seconds + side.node.stop()
+            return Loaded(
+                options.keys / seconds,
+                (device_bytes(options.folder) - before) / MIB,
+                (used.pss_anon + used.pss_shmem) / MIB,
+            )
+
+    rates, written, memory = zip(
+        *(
+            map(list, zip(*measurements, strict=True))
+            for measurements in alternate(options.rounds, SIDES, measure)
+        ),
+        strict=True,
+    )
+    what = f"{options.keys:,} values of {value_size:,} bytes"
+    yield Row(f"Load of {what}, by Txns of 100 puts", "keys/s", *rates)
+    if all(written[0]):
+        yield Row(f"Written to the device for {what}", "MiB", *written, higher=False)
+    yield Row(f"Anonymous and shared memory with {what}", "MiB", *memory, higher=False)
+
+
+def compacted_puts(options: Options, part: float, value_size: int) -> Iterator[Row]:
+    """A measurement has three compactions. The warm-up has one more, to start the cleaning."""
+    options = options.scaled(part)
+    every = options.seconds
+    operations = PUTS | {"compact": {"kind": "compact", "every": every}}
+    with both_running(options) as sides:
+        results = Pair(options, sides, value_size).run(
+            operations, warm_up=every, duration=3 * every
+        )
+    yield rate_row(
+        f"Puts of {value_size:,} bytes on {options.keys:,} keys, 1,000 in flight, "
+        f"compacted every {every:.3g} s",
+        results,
+        "put",
+    )
+
+
+def puts_beside_defragmentation(options: Options) -> Iterator[Row]:
+    pair = filled(options)
+
+    def measure(side: Side) -> Metered:
+        workload = pair.workload(PUTS, rate=500, clients=10_000)
+        with side.target.client() as client:
+            return side.run_beside(client.defragment, workload, timeout=START_SECONDS)
+
+    yield latency_row("Puts at 500/s beside a defragmentation", pair.measure_both(measure))
+
+
+def beyond_memory(options: Options) -> Iterator[Row]:
+    """Loads 30 GB at full size. It takes about twice as much disk."""
+    options = options.scaled(3)
+    what = f"{options.keys:,} values of 10 KB"
+    with running(options, "kvnode") as side:
+        ((loaded,),) = Pair(options, [side], 10_000).loads
+        rates = [point.rate * 100 for point in loaded.measurement.series]
+        tenth = len(rates) // 10 + 1
+        yield Row(f"Load of {what}, first tenth of the time", "keys/s", [], [mean(rates[:tenth])])
+        yield Row(f"Load of {what}, last tenth of the time", "keys/s", [], [mean(rates[-tenth:])])
+        yield Row("Restart after kill -9", "s", [], [_restart_seconds(side)], higher=False)
+
+
+def restart(options: Options) -> Iterator[Row]:
+    pair = filled(options)
+
+    def after_writes(side: Side) -> float:
+        pair.rewrite(side, options.keys // 10)
+        return _restart_seconds(side)
+
+    yield Row(
+        "From kill -9 after a burst of writes, to the first read",
+        "s",
+        *pair.measure_both(after_writes),
+        higher=False,
+    )
+
+
+def _restart_seconds(side: Side) -> float:
+    side.node.kill()
+    started = time.monotonic()
+    side.node.start(START_SECONDS)
+    with side.target.client() as client:
+        client.get("any")
+        return time.monotonic() - started
+
+
+def snapshots(options: Options) -> Iterator[Row]:
+    """Each side uses its own commands."""
+
+    def seconds(side: Side, etcd_program: str, *words: str | Path) -> float:
+        program = [find(etcd_program)] if side.name == "etcd" else side.node.argv[: len(CLI)]
+        started = time.monotonic()
+        subprocess.run(
+            [*program, "snapshot", *words, options.folder / side.name],
+            check=True,
+            env=side.node.env,
+            capture_output=True,
+            timeout=START_SECONDS,
+        )
+        return time.monotonic() - started
+
+    def save(side: Side) -> float:
+        return seconds(side, "etcdctl", "save", "--endpoints", side.target.urls[0])
+
+    def restore(side: Side) -> float:
+        shutil.rmtree(options.folder / "restored", ignore_errors=True)
+        return seconds(side, "etcdutl", "restore", "--data-dir", options.folder / "restored")
+
+    pair = filled(options)
+    yield Row("Snapshot save", "s", *pair.measure_both(save), higher=False)
+    yield Row("Snapshot restore", "s", *pair.measure_both(restore), higher=False)

@@ -1,0 +1,1 @@
+"""Scripts that measure one feature each, such as `python -m bench.features.archive`."""

@@ -1,0 +1,1 @@
+"""What all benchmarks share: servers, rows of results, charts and a second build."""

@@ -1,0 +1,43 @@
+"""Builds another version of kvnode, so that `--against` can use it as the baseline."""
+
+from __future__ import annotations
+
+import subprocess
+from pathlib import Path
+
+from bench.harness.rows import ROOT
+from tests.support.servers.node import Node
+
+
+def checkout(source: str) -> Path:
+    """Returns the built folder of `source`, which is a checkout's path or a commit of this one.
+
+    A commit is built once, below build/bench. Errors: CalledProcessError.
+    """
+    folder = Path(source).resolve()
+    if not (folder / "tools/setup.sh").exists():
+        commit = _git(ROOT, "rev-parse", "--short=8", "--verify", f"{source}^{{commit}}")
+        folder = ROOT / "build" / "bench" / commit
+        if not folder.exists():
+            _git(ROOT, "clone", "--quiet", "--shared", "--no-checkout", ".", str(folder))
+        _git(folder, "checkout", "--quiet", "--detach", commit)
+    subprocess.run(["sh", "tools/setup.sh", "run"], cwd=folder, check=True)
+    return folder
+
+
+def describe(folder: Path) -> str:
+    """Names the commit of a checkout, and says if its files were changed."""
+    try:
+        return _git(folder, "describe", "--always", "--dirty")
+    except (FileNotFoundError, subprocess.CalledProcessError):  # no Git, or no checkout
+        return "unknown"
+
+
+def switch_to(folder: Path, node: Node) -> None:
+    """Makes a node run the code in `folder`, and never that in the current directory."""
+    node.argv[0] = str(folder / ".venv/bin/python")
+    node.env |= {"PYTHONPATH": str(folder), "PYTHONSAFEPATH": "1"}
+
+
+def _git(folder: Path, *words: str) -> str:
+    return subprocess.check_output(["git", *words], cwd=folder, text=True).strip()

@@ -1,0 +1,89 @@
+"""A row of the comparison, and the options that all measurements get.
+
+A measurement is a function that takes `Options` and yields rows.
+"""
+
+from __future__ import annotations
+
+from dataclasses import dataclass, replace
+from math import isfinite
+from pathlib import Path
+from statistics import median
+
+import msgspec
+
+from kvnode.loadgen.output.summary import ratios, spread
+
+ROOT = Path(__file__).resolve().parents[2]
+FULL_KEYS = 1_000_000
+HEAD = "| measure | baseline | kvnode | ratio | |\n|---|---|---|---|---|"
+
+
+@dataclass(frozen=True)
+class Options:
+    """The size of a run. `seconds` is the length of a measurement, and `folder` is empty."""
+
+    keys: int
+    seconds: float
+    rounds: int
+    folder: Path
+    node_flags: tuple[str, ...] = ()
+    other_build: Path | None = None
+    """A built checkout of kvnode that is the baseline, instead of etcd."""
+
+    def scaled(self, part: float) -> Options:
+        """Returns these options with `part` times as many keys."""
+        return replace(self, keys=round(self.keys * part))
+
+
+class Row(msgspec.Struct):
+    """One value for each round and side. The baseline is etcd, unless the name says otherwise."""
+
+    name: str
+    unit: str
+    baseline: list[float]
+    kvnode: list[float]
+    higher: bool = True
+    """Whether a higher value is better."""
+    note: str = ""
+    group: str = ""
+    conditions: str = ""
+
+    @property
+    def ratio(self) -> float:
+        """The median of the rounds' ratios. A ratio of medians would hide the machine's drift."""
+        return median(ratios(self.kvnode, self.baseline))
+
+    def markdown(self) -> str:
+        """Returns the row as a line below HEAD."""
+        found = ratios(self.kvnode, self.baseline)
+        remarks = [self.note] if self.note else []
+        if found and (self.ratio < 1 if self.higher else self.ratio > 1):
+            remarks.insert(0, "**baseline ahead**")
+        cells = (
+            self.name,
+            spread(self.baseline, self.unit),
+            spread(self.kvnode, self.unit),
+            spread(found),
+            "; ".join(remarks),
+        )
+        return f"| {' | '.join(cells)} |"
+
+
+def results_path(keys: int, baseline: str = "etcd") -> Path:
+    """Each size and baseline has its own file, so that a trial never replaces a full run."""
+    return ROOT / "build" / "bench" / f"{baseline}-{keys}.json"
+
+
+def read_rows(path: Path) -> list[Row]:
+    """Returns the saved rows, if there are any."""
+    return msgspec.json.decode(path.read_bytes(), type=list[Row]) if path.exists() else []
+
+
+def save_rows(path: Path, rows: list[Row]) -> None:
+    """Adds rows to a file. They replace the rows with the same group and name."""
+    if not all(isfinite(value) for row in rows for value in (*row.baseline, *row.kvnode)):
+        raise ValueError("a round measured nothing, so the row is not saved")
+    merged = {(row.group, row.name): row for row in read_rows(path) + rows}
+    path.parent.mkdir(parents=True, exist_ok=True)
+    path.write_bytes(b"[\n" + b",\n".join(map(msgspec.json.encode, merged.values())) + b"\n]\n")

@@ -1,0 +1,297 @@
+"""Writes, verifies, reads and removes the backups in one Storage.
+
+Callers: backup/job, cli/commands/backup.
+
+    2026-12-21T020000Z-9f3a/00000-<SHA-256>.zst    a part: PART_BYTES of the snapshot, packed
+                            00001-<SHA-256>.zst    by backup/files/packing
+    2026-12-21T020000Z-9f3a.json                   the manifest, which lists the parts in order
+
+`cat 2026-12-21T020000Z-9f3a/* | zstd -d` gives the snapshot, in etcd's format.
+
+Invariants:
+  1. The manifest is written after all parts have been read back and verified, and is removed before
+     them. A folder without a manifest is an interrupted or running backup.
+  2. The parts of an unfinished backup may be copied, but are not removed until they are a day old.
+     So concurrent runs don't interfere, and a retry does not upload unchanged parts again,
+     unless they are encrypted.
+  3. Only one part and its packed form are in memory at a time.
+  4. A manifest is input. It counts as damaged unless it names its own folder, and parts in there.
+  5. A manifest of another format stops every command. Otherwise a restore would take an older
+     backup for the newest, and pruning would remove what that manifest needs.
+"""
+
+from __future__ import annotations
+
+import errno
+import json
+import re
+import secrets
+import time
+from collections.abc import Iterator
+from contextlib import contextmanager
+from dataclasses import asdict, dataclass, fields, replace
+from typing import BinaryIO
+
+from kvnode.backup.files.encryption import AgeKeys
+from kvnode.backup.files.packing import SUFFIX, PackedFiles, check_sum, is_encrypted
+from kvnode.backup.files.storage import Storage
+from kvnode.base.errors import CallerError, CorruptionError, require_format
+from kvnode.base.limits import MIB
+
+FORMAT = 2
+PART_BYTES = 8 * MIB
+ABANDONED_SECONDS = 86_400.0
+_MANIFEST = ".json"
+_NAME = re.compile(r"\d{4}-\d\d-\d\dT\d{6}Z-[0-9a-f]{4}")
+TIMELINE = re.compile(r"[0-9]{4,18}-[0-9a-f]{1,16}")
+_PART = re.compile("[0-9]+" + SUFFIX)
+
+
+class PlainTextError(CallerError):
+    """The archive is encrypted, but the writer has no recipient."""
+
+
+@dataclass(frozen=True)
+class Backup:
+    """The manifest of a backup."""
+
+    taken: int
+    """When the snapshot was taken, in Unix time. It gives the name, but never the order."""
+    cluster: str
+    """The cluster's id in hexadecimal digits."""
+    revision: int
+    compacted: int
+    """The oldest revision that `restore` can go back to."""
+    keys: int
+    """The number of live keys, which etcdutl calls totalKey. The archiver leaves it 0."""
+    bytes: int
+    """The uncompressed size of the snapshot."""
+    version: str
+    """The version of etcd's database format that the snapshot has."""
+    name: str = ""
+    parts: tuple[str, ...] = ()
+    number: int = 0
+    """It is above that of every backup that was in the archive when this one began."""
+    timeline: str = ""
+    """The timeline whose change files continue this snapshot, if the archiver took it."""
+    auth_epoch: int = 0
+    """With `timeline`: a number that changes whenever the users or roles do."""
+    time_ms: int = 0
+    """With `timeline`: a time just after the download, by the clock that dates the changes."""
+    latest_ms: int = 0
+    """With `timeline`: that moment by the later of two clocks. Pruning counts the age from it."""
+    format: int = FORMAT
+
+    @property
+    def has_damaged_manifest(self) -> bool:
+        """If so, only `name` is known."""
+        return not self.cluster
+
+    @property
+    def encrypted(self) -> bool:
+        return any(map(is_encrypted, self.parts))
+
+
+def _decode_manifest(name: str, data: bytes) -> Backup:
+    """Parses and checks a manifest.
+
+    Errors: ValueError, TypeError, KeyError or RecursionError if it is damaged. CallerError if it
+    has another format.
+    """
+    row = json.loads(data)
+    require_format(name + _MANIFEST, row["format"], FORMAT)
+    backup = Backup(**{**row, "parts": tuple(row["parts"])})
+    numbers = (
+        backup.taken,
+        backup.revision,
+        backup.compacted,
+        backup.keys,
+        backup.bytes,
+        backup.number,
+        backup.auth_epoch,
+        backup.time_ms,
+        backup.latest_ms,
+    )
+    if not (
+        len(row) == len(fields(Backup))
+        and backup.name == name
+        and all(type(number) is int and 0 <= number < 1 << 63 for number in numbers)
+        and all(str.isprintable(text) for text in (backup.cluster, backup.version))
+        and (backup.timeline == "" or TIMELINE.fullmatch(backup.timeline))
+        and all(
+            _PART.fullmatch(part) and part.startswith(f"{at:05}-")
+            for at, part in enumerate(backup.parts)
+        )
+    ):
+        raise ValueError("a field of the manifest is invalid")
+    return backup
+
+
+@contextmanager
+def _must_exist(path: str) -> Iterator[None]:
+    try:
+        yield
+    except FileNotFoundError:
+        raise CorruptionError("this part is missing", path) from None
+
+
+class Archive:
+    """The backups in one storage. Every method may raise the storage's errors."""
+
+    def __init__(self, storage: Storage, keys: AgeKeys | None = None) -> None:
+        self.storage = storage
+        self.keys = keys or AgeKeys()
+        self.files = PackedFiles(storage, self.keys)
+
+    def backups(self) -> list[Backup]:
+        """Returns the complete backups, oldest first.
+
+        A backup with a damaged manifest is listed too, and fails `verify`.
+        Errors: CallerError if a manifest has another format.
+        """
+        found = []
+        for file in sorted(self.storage.listing().files):
+            name = file.removesuffix(_MANIFEST)
+            if file.endswith(_MANIFEST) and _NAME.fullmatch(name):
+                try:
+                    found.append(_decode_manifest(name, self.storage.read(file)))
+                except FileNotFoundError:
+                    continue  # removed meanwhile
+                except (ValueError, TypeError, KeyError, RecursionError):
+                    found.append(
+                        Backup(
+                            taken=0,
+                            cluster="",
+                            revision=0,
+                            compacted=0,
+                            keys=0,
+                            bytes=-1,
+                            version="",
+                            name=name,
+                        )
+                    )
+        return sorted(found, key=lambda backup: backup.number)
+
+    def has(self, backup: Backup) -> bool:
+        """Whether all files of a backup are still there. It does not check their contents."""
+        try:
+            self.storage.modified(backup.name + _MANIFEST)
+        except FileNotFoundError:
+            return False
+        return set(backup.parts) <= self.storage.listing(backup.name).files.keys()
+
+    def refuse_plain_text(self) -> None:
+        """Checks that new files are encrypted, if any backup is. Errors: PlainTextError."""
+        for backup in self.backups():
+            for part in backup.parts:
+                self.refuse_plain_text_after(part)
+
+    def refuse_plain_text_after(self, name: str) -> None:
+        """Checks that new files are encrypted, if this one is. Errors: PlainTextError."""
+        if is_encrypted(name) and not self.keys.encrypts:
+            raise PlainTextError(
+                f"{self.storage.place} is encrypted, and this would add plain "
+                "text; pass --encrypt-to, or use another --archive"
+            )
+
+    def add(self, file: BinaryIO, manifest: Backup) -> Backup:
+        """Stores the snapshot that `file` yields and verifies the copy. Errors: CorruptionError."""
+        number = max((backup.number for backup in self.backups()), default=0) + 1
+        moment = time.strftime("%Y-%m-%dT%H%M%SZ", time.gmtime(manifest.taken))
+        name = f"{moment}-{secrets.token_hex(2)}"
+        try:
+            parts = self._add_parts(file, name)
+        except OSError as error:
+            if error.errno in (errno.ENOSPC, errno.EDQUOT):  # The changes need that space.
+                self._remove_parts(name)
+            raise
+        backup = replace(manifest, name=name, parts=parts, number=number)
+        self.verify(backup)
+        self.storage.write(name + _MANIFEST, json.dumps(asdict(backup)).encode())
+        return backup
+
+    def _add_parts(self, file: BinaryIO, name: str) -> tuple[str, ...]:
+        known = {
+            part: folder
+            for folder in self._unfinished()
+            for part in self.storage.listing(folder).files
+        }
+        parts: list[str] = []
+        while data := file.read(PART_BYTES):
+            part, stored = self.files.pack(f"{len(parts):05}", data)
+            try:
+                self.storage.copy(f"{known[part]}/{part}", f"{name}/{part}")
+            except (KeyError, FileNotFoundError):
+                self.storage.write(f"{name}/{part}", stored)
+            parts.append(part)
+        return tuple(parts)
+
+    def read(self, backup: Backup) -> Iterator[bytes]:
+        """Yields the snapshot in verified parts. Errors: CorruptionError, NoKeyError."""
+        for part in backup.parts:
+            with _must_exist(path := f"{backup.name}/{part}"):
+                data = self.files.read(path, PART_BYTES)
+            yield data
+
+    def verify(self, backup: Backup) -> bool:
+        """Reads and checks a whole backup. Errors: CorruptionError, NoKeyError for a wrong key.
+
+        Returns False if it could check only the checksums, because there is no private key.
+        """
+        if backup.has_damaged_manifest:
+            raise CorruptionError("the manifest is invalid; remove it", backup.name + _MANIFEST)
+        readable = self.keys.decrypts or not backup.encrypted
+        if readable:
+            complete = sum(map(len, self.read(backup))) == backup.bytes
+        else:
+            for part in backup.parts:
+                with _must_exist(path := f"{backup.name}/{part}"):
+                    check_sum(path, self.storage.read(path))
+            complete = len(backup.parts) == (backup.bytes + PART_BYTES - 1) // PART_BYTES
+        if not complete:
+            raise CorruptionError("the backup's size does not match its manifest", backup.name)
+        return readable
+
+    def keep(self, count: int, newest: Backup) -> list[Backup]:
+        """Removes all but the last `count` backups of a cluster, and returns the removed ones.
+
+        `newest` was just taken and is always kept. Abandoned unfinished backups are removed too.
+        The archiver's snapshots don't count, and stay.
+        """
+        older = [
+            backup
+            for backup in self.backups()
+            if backup.cluster == newest.cluster
+            and backup.name != newest.name
+            and not backup.timeline
+        ]
+        total = len(older) + 1  # with `newest`
+        removed = older[: max(0, total - count)]
+        for backup in removed:
+            self.remove(backup)
+        self.remove_abandoned(newest)
+        return removed
+
+    def remove(self, backup: Backup) -> None:
+        self.storage.remove([backup.name + _MANIFEST])
+        self._remove_parts(backup.name)
+
+    def remove_abandoned(self, newest: Backup) -> None:
+        """Removes the unfinished backups that are a day older than `newest`."""
+        now = self.storage.listing().files.get(newest.name + _MANIFEST, 0)
+        for folder in self._unfinished():
+            written = max(self.storage.listing(folder).files.values(), default=now)
+            if now - written > ABANDONED_SECONDS:
+                self._remove_parts(folder)
+
+    def _unfinished(self) -> list[str]:
+        """Returns the backup folders that have no manifest. Other folders are not ours."""
+        found = self.storage.listing()
+        return [
+            name
+            for name in found.folders
+            if _NAME.fullmatch(name) and name + _MANIFEST not in found.files
+        ]
+
+    def _remove_parts(self, name: str) -> None:
+        self.storage.remove([f"{name}/{part}" for part in self.storage.listing(name).files])

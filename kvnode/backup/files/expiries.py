@@ -1,0 +1,34 @@
+"""Lists what has expired in an archive, but is not removed yet. backup/pruning writes these files.
+
+expired/NAME-TIME    no contents: the snapshot or timeline NAME expired at TIME, in milliseconds
+"""
+
+from __future__ import annotations
+
+import re
+from typing import NamedTuple
+
+from kvnode.backup.files.storage import Storage
+
+_FOLDER = "expired"
+_FILE = re.compile("(.+)-([0-9]{1,19})")
+
+
+class Expiry(NamedTuple):
+    """The snapshot or timeline of this `name` has been expired since `time_ms`."""
+
+    name: str
+    time_ms: int
+
+    @property
+    def path(self) -> str:
+        return f"{_FOLDER}/{self.name}-{self.time_ms}"
+
+
+def list_expiries(storage: Storage) -> list[Expiry]:
+    matches = map(_FILE.fullmatch, storage.listing(_FOLDER).files)
+    return sorted(Expiry(match[1], int(match[2])) for match in matches if match)
+
+
+def expired_names(storage: Storage) -> set[str]:
+    return {expiry.name for expiry in list_expiries(storage)}

@@ -1,0 +1,160 @@
+"""Reads a range of revisions from small and merged files. Callers: backup/restore/periods, drill.
+
+Invariants:
+  1. A reader gets each revision once and in order, or an error. None is skipped.
+  2. If a merge has removed a listed file, the reader lists again, and goes on.
+  3. Files that overlap are compared. So a reader never mixes the writes of two clusters.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator
+from functools import partial
+
+from kvnode._core.codec.changes import checksum_at
+from kvnode.backup.files.archive import Archive
+from kvnode.backup.files.changes import (
+    ChangeFile,
+    Changes,
+    decode_changes,
+    decode_pieces,
+    list_files,
+)
+from kvnode.backup.files.merging import Stored, decode_merged
+from kvnode.backup.files.packing import check_sum, is_encrypted
+from kvnode.backup.files.parallel_fetch import fetch_ahead
+from kvnode.base.errors import CallerError, CorruptionError
+
+SEE_LIST = "`kvnode backup list` shows what can be restored"
+
+
+class NotArchivedError(CallerError):
+    """The archive does not have this time or revision, or has it more than once."""
+
+
+class ChangeReader:
+    """Reads the `files` of one timeline.
+
+    Errors: CorruptionError, NewerFormatError, NoKeyError, NotArchivedError, the storage's.
+    """
+
+    def __init__(self, archive: Archive, timeline: str, files: list[ChangeFile]) -> None:
+        self._archive, self._timeline, self._files = archive, timeline, files
+
+    def read(self, first: int, last: int) -> Iterator[Changes]:
+        """Yields the revisions `first` to `last`, one small file at a time."""
+        before = None
+        for changes in self._decode(first, last, backward=False):
+            if before:
+                _compare(before.file, [before], changes.file, [changes])
+            if changes.first <= first <= min(changes.last, last):
+                yield changes._replace(first=first, last=min(changes.last, last))
+                first, before = changes.last + 1, changes
+        if first <= last:
+            raise _removed(first)
+
+    def read_backward(self, first: int, last: int) -> Iterator[Changes]:
+        """Like `read`, but begins with the newest file."""
+        after = None
+        for changes in self._decode(first, last, backward=True):
+            if after:
+                _compare(after.file, [after], changes.file, [changes])
+            if max(changes.first, first) <= last <= changes.last:
+                yield changes._replace(first=max(changes.first, first), last=last)
+                last, after = changes.first - 1, changes
+        if first <= last:
+            raise _removed(last)
+
+    def verify(self, first: int, last: int) -> bool:
+        """Returns False if it could check only the checksums, because there is no private key."""
+        pieces = partial(decode_pieces, self._archive)  # A whole file may be very large.
+        before: ChangeFile | None = None  # the small file with the highest revision so far
+        before_data = b""
+        is_readable = True
+        for file, stored in self._fetch(first, last, backward=False):
+            check_sum(file.name, stored)
+            for small, data in _small_files(file, stored):
+                if is_encrypted(small.name) and not self._archive.keys.decrypts:
+                    is_readable = False
+                    continue
+                for _ in pieces(small, data):  # Decoding checks the file.
+                    pass
+                if before:
+                    _compare(before, pieces(before, before_data), small, pieces(small, data))
+                if before is None or small.last > before.last:
+                    before, before_data = small, data
+            if file.first <= first:
+                first = max(first, file.last + 1)
+        if first <= last:
+            raise _removed(first)
+        return is_readable
+
+    def _decode(self, first: int, last: int, backward: bool) -> Iterator[Changes]:
+        for file, stored in self._fetch(first, last, backward):
+            contents = dict(_small_files(file, stored))
+            for small in _select(list(contents), first, last, backward):
+                try:
+                    yield decode_changes(self._archive, small, contents[small])
+                except CorruptionError:
+                    check_sum(file.name, stored)  # names the merged file
+                    raise
+
+    def _fetch(self, first: int, last: int, backward: bool) -> Iterator[Stored]:
+        """Yields the files that hold any of these revisions."""
+        storage = self._archive.storage
+        done: set[ChangeFile] = set()
+        while True:
+            rest = [one for one in _select(self._files, first, last, backward) if one not in done]
+            try:
+                for file, stored in fetch_ahead(lambda one: (one, storage.read(one.name)), rest):
+                    done.add(file)
+                    yield file, stored
+                return
+            except FileNotFoundError:
+                missing = next(one for one in rest if one not in done)
+                self._files = list_files(storage, self._timeline)
+                if missing in self._files:
+                    raise
+
+
+def _small_files(file: ChangeFile, stored: bytes) -> list[Stored]:
+    return decode_merged(file, stored) if file.is_merged else [(file, stored)]
+
+
+def _select(files: list[ChangeFile], first: int, last: int, backward: bool) -> list[ChangeFile]:
+    """Returns the files with any of these revisions, without duplicates from another archiver."""
+    distinct = {
+        (file.first, file.last, file.fingerprint): file
+        for file in files
+        if max(file.first, first) <= min(file.last, last)
+    }
+    return sorted(distinct.values(), key=lambda file: -file.last if backward else file.first)
+
+
+def _compare(
+    one: ChangeFile, pieces: Iterable[Changes], other: ChangeFile, other_pieces: Iterable[Changes]
+) -> None:
+    """Checks the last revision that both files have, if they overlap. Errors: CorruptionError."""
+    if one.last < other.first or other.last < one.first:
+        return
+    revision = min(one.last, other.last)
+    if _checksum(pieces, revision) != _checksum(other_pieces, revision):
+        raise CorruptionError(
+            f"this file and {one.name} disagree about revision {revision}: "
+            "two clusters with the same ID have written them",
+            other.name,
+        )
+
+
+def _checksum(pieces: Iterable[Changes], revision: int) -> int:
+    checksum = 0
+    for piece in pieces:
+        checksum = checksum_at(piece.data, revision, checksum)
+    return checksum
+
+
+def _removed(revision: int) -> NotArchivedError:
+    return NotArchivedError(
+        f"revision {revision} has just been removed from the archive, "
+        f"probably by --keep; {SEE_LIST}"
+    )

@@ -1,0 +1,81 @@
+"""Finds which times a run of change files covers, although clocks jump. Caller: backup/restore/periods.
+
+An *era* is a part of a run in which the times ascend. A correct clock gives one era.
+
+A clock that is set back begins a new era. Here it was ten minutes ahead, so the times from 12:01
+to 12:10 occurred twice, and a restore refuses them:
+
+    11:58 11:59 12:10 | 12:01 12:02 12:15
+
+A *leap* is a step of more than a day. It must not spoil all the days that it passes over. So if a
+run has a leap back, the matching leap forward begins an era too, and covers no time:
+
+    Jan 4, Jan 5 | Feb 14 | Jan 5, Jan 6
+"""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+from itertools import combinations, pairwise
+
+from kvnode.backup.files.changes import ChangeFile
+from kvnode.base.limits import CLOCK_LEAP_MS
+
+
+@dataclass
+class Era:
+    """The times `start_ms` to `end_ms`. Each of the `files` adds revisions to the one before."""
+
+    start_ms: int
+    end_ms: int
+    files: list[ChangeFile]
+
+    def covers(self, time_ms: int) -> bool:
+        return self.start_ms <= time_ms <= self.end_ms
+
+
+def eras_of(files: list[ChangeFile]) -> list[Era]:
+    """Divides files that are ordered by revision and have no hole."""
+    chain = files[:1]  # the files that add revisions: no duplicates, and no later empty files
+    for file in files:
+        if file.last > chain[-1].last:
+            chain.append(file)
+    step_back_ms = max(
+        (
+            before.end_ms - file.start_ms
+            for before, file in pairwise(chain)
+            if file.steps_back_from(before)
+        ),
+        default=0,
+    )
+
+    def is_leap_forward(step_ms: int) -> bool:
+        """Tells the counterpart of a leap back from a time in which the cluster was only idle."""
+        return step_back_ms > CLOCK_LEAP_MS and step_ms > step_back_ms / 2
+
+    eras = [Era(chain[0].start_ms, chain[0].end_ms, chain[:1])]
+    for before, file in pairwise(chain):
+        if file.steps_back_from(before) or is_leap_forward(file.start_ms - before.end_ms):
+            eras.append(Era(file.start_ms, file.end_ms, []))
+        eras[-1].files.append(file)
+        eras[-1].end_ms = max(eras[-1].end_ms, file.end_ms)
+
+    # Empty files say for how long the last revision stayed the newest.
+    idle_until_ms = max(file.end_ms for file in files if file.last == chain[-1].last)
+    if is_leap_forward(idle_until_ms - eras[-1].end_ms):
+        eras.append(Era(idle_until_ms, idle_until_ms, chain[-1:]))
+    eras[-1].end_ms = max(eras[-1].end_ms, idle_until_ms)
+    return eras
+
+
+def repeated_times(eras: list[Era]) -> list[tuple[int, int]]:
+    """Returns the first and the last time of each span that occurred twice."""
+    spans = set()
+    for earlier, later in combinations(eras, 2):
+        start_ms, end_ms = later.start_ms, earlier.end_ms
+        if end_ms - start_ms > CLOCK_LEAP_MS:  # Only the times that both eras cover count.
+            start_ms = max(start_ms, earlier.start_ms)
+            end_ms = min(end_ms, later.end_ms)
+        if start_ms <= end_ms:
+            spans.add((start_ms, end_ms))
+    return sorted(spans)

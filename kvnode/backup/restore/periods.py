@@ -1,0 +1,214 @@
+"""Finds what an archive can restore. Callers: cli/commands/backup, drill, the rest of backup/.
+
+A *timeline* is a run of one cluster's revisions that the archiver has seen without a break. A
+*period* is a part of it that can be restored: it begins with a snapshot, and lasts as long as the
+change files follow one another. So a timeline has one period, unless files are missing:
+
+    snapshots       3         9                   20
+    files         1-4  5-8  9-12  (missing)  17-19  20-24
+    periods         3 ------- 12                  20 - 24
+
+Invariants:
+  1. Every revision of a period restores. So does every time of its eras, unless it occurred twice.
+  2. Order comes from numbers and revisions, never from a clock.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Collection
+from dataclasses import dataclass
+from itertools import zip_longest
+
+from kvnode.backup.files.archive import Archive, Backup
+from kvnode.backup.files.changes import (
+    ChangeFile,
+    Run,
+    cluster_of,
+    in_order,
+    list_files,
+    list_timelines,
+    number_of,
+    runs_of,
+    tail_of,
+)
+from kvnode.backup.files.expiries import expired_names
+from kvnode.backup.files.revision_reader import SEE_LIST, ChangeReader, NotArchivedError
+from kvnode.backup.restore.eras import eras_of, repeated_times
+from kvnode.base.limits import REVISION_BUMP
+from kvnode.base.text.times import format_iso, from_ms
+
+
+class Period:
+    """The revisions `first` to `last` of a timeline. Times are milliseconds since 1970.
+
+    snapshots: those that `run` continues, ordered by revision.
+    resumes: if files are missing after `last`, the next revision that is there. Otherwise 0.
+    """
+
+    def __init__(self, archive: Archive, snapshots: list[Backup], run: Run, resumes: int) -> None:
+        self.snapshots, self.resumes = snapshots, resumes
+        self.timeline = snapshots[0].timeline
+        self.cluster = cluster_of(self.timeline)
+        self.first, self.last = snapshots[0].revision, run.last
+        files = [file for file in run.files if file.last >= self.first]
+        self.reader = ChangeReader(archive, self.timeline, files)
+        self.eras = eras_of(files)
+        self.twice = repeated_times(self.eras)
+        # The first file may begin before the snapshot. If the snapshot's time does not fit, the
+        # end of that file is the first time that is certain.
+        era, taken_ms = self.eras[0], snapshots[0].time_ms
+        era.start_ms = taken_ms if era.covers(taken_ms) else files[0].end_ms
+        self.start_ms, self.end_ms = era.start_ms, self.eras[-1].end_ms
+
+    def __repr__(self) -> str:
+        return f"<revisions {self.first} to {self.last} of timeline {self.timeline}>"
+
+    def covers(self, time_ms: int) -> bool:
+        return any(era.covers(time_ms) for era in self.eras)
+
+    def revision_at(self, time_ms: int) -> int:
+        """Returns the last revision at or before a time.
+
+        It can be below `first`, if a wrong clock has dated the first snapshot.
+        Errors: NotArchivedError unless the time occurred exactly once; those of ChangeReader.
+        """
+        occurred_twice = any(start <= time_ms <= end for start, end in self.twice)
+        if occurred_twice or not self.covers(time_ms):
+            raise NotArchivedError(
+                f"{time_text(time_ms)} is ambiguous, because the clock was set "
+                "back. Give a revision, or another time"
+            )
+        (era,) = (era for era in self.eras if era.covers(time_ms))
+        revision = era.files[0].first - 1
+        for file in era.files:
+            if file.start_ms > time_ms:
+                break
+            if file.end_ms > time_ms:
+                return self._search(revision + 1, file.last, time_ms)
+            revision = file.last
+        return revision
+
+    def _search(self, first: int, last: int, time_ms: int) -> int:
+        for changes in self.reader.read(first, last):
+            if changes.file.end_ms > time_ms:
+                for event in changes.events():
+                    if event.kv.stamp and event.kv.stamp.time_ms > time_ms:
+                        return event.kv.mod_revision - 1
+        return last
+
+
+@dataclass
+class Timeline:
+    """What an archive has of a timeline. `snapshots` and `periods` are ordered by revision."""
+
+    name: str
+    snapshots: list[Backup]
+    periods: list[Period]
+    tail: ChangeFile | None
+
+    @property
+    def last(self) -> int:
+        """The highest revision, whether or not it can be restored."""
+        return max([self.tail.last if self.tail else 0, *(one.revision for one in self.snapshots)])
+
+    def replaces(self, other: Timeline) -> bool:
+        """Whether this timeline is newer by its number and its revision, and has the same origin.
+
+        Equal revisions leave the number to decide: an idle cluster may begin a new timeline.
+        """
+        if number_of(self.name) <= number_of(other.name) or self.last < other.last:
+            return False
+        if cluster_of(self.name) == cluster_of(other.name) or was_bumped(other.last, self.last):
+            return True
+        # A cluster with another ID must go on where the other has ended, and not run beside it.
+        if not self.periods:
+            return False
+        ended_ms = other.tail.end_ms if other.tail else 0
+        return self.periods[0].first >= other.last and self.periods[0].start_ms >= ended_ms
+
+    def damage(self) -> list[str]:
+        """Returns a sentence for each part that is missing."""
+        if not self.snapshots:
+            return ["its changes can't be restored, because it has no intact snapshot"]
+        continued = {one.name for period in self.periods for one in period.snapshots}
+        holes = [missing_files(period) for period in self.periods if period.resumes]
+        stranded = [
+            f"the change files that continue backup {one.name} are missing"
+            for one in self.snapshots
+            if one.name not in continued
+        ]
+        return holes + stranded
+
+
+def was_bumped(old_revision: int, new_revision: int) -> bool:
+    """Whether a revision is in a higher billion, as after a restore."""
+    return new_revision // REVISION_BUMP > old_revision // REVISION_BUMP
+
+
+def load_timelines(
+    archive: Archive, backups: list[Backup], expired: Collection[str] = ()
+) -> list[Timeline]:
+    """Returns the timelines, the lowest number first. It needs no private key.
+
+    backups: from `archive.backups()`. They are listed first, so the change files reach them.
+    expired: the names of the timelines and the snapshots to leave out.
+    Errors: the storage's.
+    """
+    names = {*list_timelines(archive.storage), *(one.timeline for one in backups if one.timeline)}
+    kept = [one for one in backups if one.name not in expired]
+    timelines = [_load(archive, name, kept) for name in in_order(names)]
+    timelines = [one for one in timelines if one.tail or one.snapshots]
+    # A timeline may have grown since it expired, or the one that replaced it may be gone.
+    return [
+        one
+        for one in timelines
+        if one.name not in expired or not any(other.replaces(one) for other in timelines)
+    ]
+
+
+def _load(archive: Archive, name: str, backups: list[Backup]) -> Timeline:
+    snapshots = snapshots_of(name, backups)
+    files = list_files(archive.storage, name)
+    runs = runs_of(files)
+    periods = []
+    for run, next_run in zip_longest(runs, runs[1:]):
+        if own := [one for one in snapshots if run.continues(one.revision)]:
+            periods.append(Period(archive, own, run, resumes=next_run.first if next_run else 0))
+    return Timeline(name, snapshots, periods, tail_of(files))
+
+
+def snapshots_of(timeline: str, backups: list[Backup]) -> list[Backup]:
+    """Returns a timeline's snapshots, the oldest first."""
+    return sorted(
+        (one for one in backups if one.timeline == timeline),
+        key=lambda one: (one.revision, one.number),
+    )
+
+
+def list_periods(archive: Archive) -> list[Period]:
+    """Returns the periods that have not expired, in order. Errors: the storage's."""
+    timelines = load_timelines(archive, archive.backups(), expired_names(archive.storage))
+    return [period for timeline in timelines for period in timeline.periods]
+
+
+def period_with(periods: list[Period], revision: int) -> Period:
+    """Returns the only period that has a revision. Errors: NotArchivedError."""
+    found = [one for one in periods if one.first <= revision <= one.last]
+    if not found:
+        raise NotArchivedError(f"the archive does not have revision {revision}; {SEE_LIST}")
+    if len(found) > 1:
+        raise NotArchivedError(
+            f"revision {revision} is in several timelines; choose one by its "
+            f"name: {', '.join(one.timeline for one in found)}"
+        )
+    return found[0]
+
+
+def missing_files(period: Period) -> str:
+    """Describes the damage of a period whose `resumes` is set."""
+    return f"the files for the revisions {period.last + 1} to {period.resumes - 1} are missing"
+
+
+def time_text(time_ms: int) -> str:
+    """Returns a time exactly, in a form that --at accepts."""
+    return format_iso(from_ms(time_ms))

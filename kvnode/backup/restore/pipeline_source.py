@@ -1,0 +1,246 @@
+"""Makes an archive a source for the pipeline: history, diff, export, rollback and revert.
+
+Caller: cli/pipeline/commands. The keys at a revision are those of a snapshot plus the changes after it. They
+are loaded into a temporary SQLite database, which has no name, and keeps the memory bounded.
+
+Invariants:
+  1. An excerpt has the keys that a restore would have. It never spans a gap, or two timelines.
+  2. Whatever `replay` skips, `gaps` reports.
+"""
+
+from __future__ import annotations
+
+import sqlite3
+import threading
+import warnings
+import weakref
+from collections.abc import Callable, Iterator
+from contextlib import closing
+from functools import cached_property
+from itertools import pairwise
+
+from kvnode.backup.files.archive import Archive
+from kvnode.backup.files.revision_reader import NotArchivedError
+from kvnode.backup.restore.periods import Period, list_periods, period_with, time_text
+from kvnode.backup.restore.restore_point import RestorePoint, choose
+from kvnode.base.errors import DiskError
+from kvnode.base.text.times import from_ms, just_before, to_ms
+from kvnode.client.messages import prefix_range
+from kvnode.client.results import Event, Header, KeyValue, RangeResult
+from kvnode.pipeline import archives
+from kvnode.pipeline.archives import Gap, Point
+from kvnode.pipeline.progress import Progress, no_progress
+
+_NO_END = b"\0"
+_CACHE_KIB = 64 << 10  # with the default of 2 MiB, nearly every change reads and writes a page
+_COLUMNS = "key", "mod_revision", "create_revision", "version", "value", "lease"
+_Row = tuple[bytes, int, int, int, bytes, int, int]
+"""`_COLUMNS`, and the revision from which the row counts. A deletion has version 0."""
+
+
+class ArchiveSource(archives.RecordedPast):
+    """An archive, or only its `timeline` of this name. `progress` counts the replayed revisions.
+
+    `warn` is told if a damaged snapshot or another timeline is passed over.
+    Backups that were taken without --follow have keys, but no changes to replay.
+    """
+
+    def __init__(
+        self,
+        archive: Archive,
+        timeline: str = "",
+        progress: Progress = no_progress,
+        warn: Callable[[str], None] = warnings.warn,
+    ) -> None:
+        self._warn = warn
+        self._archive, self._timeline, self._progress = archive, timeline, progress
+
+    @cached_property
+    def _periods(self) -> list[Period]:
+        if found := [
+            one for one in list_periods(self._archive) if self._timeline in ("", one.timeline)
+        ]:
+            return found
+        what = f"timeline {self._timeline}" if self._timeline else "changes from `--follow`"
+        raise NotArchivedError(
+            f"{self._archive.storage.place} has no {what}; `kvnode backup list` shows what is there"
+        )
+
+    def excerpt(self, prefix: bytes, first: Point, last: int = 0) -> archives.Excerpt:
+        if isinstance(first, int):
+            point = choose(self._archive, self._timeline, first)
+        else:
+            point = choose(self._archive, self._timeline, time_ms=to_ms(first))
+        if last and not (point.period and last <= point.period.last):
+            period_with(self._periods, last)  # raises a better error if `last` is not there
+            raise NotArchivedError(
+                f"the archive has a gap between the revisions {point.revision} "
+                f"and {last}, so it can't tell what they changed"
+            )
+        excerpt = _Excerpt(self._archive, point, prefix, last or point.revision, self._progress)
+        for text in point.warnings:
+            self._warn(text)
+        return excerpt
+
+    def replay(
+        self, key: bytes, range_end: bytes, since: Point, until: Point
+    ) -> Iterator[list[Event]]:
+        parts = [(one, *_bounds(one, since, until)) for one in reversed(self._periods)]
+        return _replay(parts, key, range_end, self._progress, backward=True)
+
+    def gaps(self, since: Point, until: Point) -> list[Gap]:
+        found = []
+        for earlier, later in pairwise([None, *self._periods, None]):
+            starts_after_gap = since and later and _is_after_start(since, later)
+            ends_before_gap = until and earlier and _is_before_end(until, earlier)
+            if not starts_after_gap and not ends_before_gap:
+                found.append(_gap_between(earlier, later))
+        return found
+
+
+def _is_after_start(point: Point, period: Period) -> bool:
+    return point > period.first if isinstance(point, int) else to_ms(point) >= period.start_ms
+
+
+def _is_before_end(point: Point, period: Period) -> bool:
+    return point <= period.last if isinstance(point, int) else to_ms(point) <= period.end_ms
+
+
+def _gap_between(earlier: Period | None, later: Period | None) -> Gap:
+    """Describes what the archive lacks between two periods, before the first or after the last."""
+    ends = f"revision {earlier.last}, {time_text(earlier.end_ms)}" if earlier else ""
+    begins = f"revision {later.first}, {time_text(later.start_ms)}" if later else ""
+    if earlier and later:
+        text = (
+            f"the archive has a gap, so changes may be missing: timeline {earlier.timeline} "
+            f"ends at {ends}, and timeline {later.timeline} continues after {begins}"
+        )
+    elif earlier:
+        text = f"the archive ends at {ends}"
+    else:
+        text = f"the archive begins after {begins}"
+    start = from_ms(earlier.end_ms) if earlier else None
+    end = from_ms(later.start_ms) if later else None
+    return Gap(start, end, text, is_hole=bool(earlier and later))
+
+
+def _bounds(period: Period, since: Point, until: Point) -> tuple[int, int]:
+    """Returns the first and the last revision of a period's changes within the bounds."""
+
+    def revision_at(time_ms: int) -> int:
+        if not period.covers(time_ms):
+            if time_ms > period.end_ms:
+                return period.last
+            if time_ms < period.start_ms:
+                return period.first
+        return max(period.first, period.revision_at(time_ms))
+
+    first = since if isinstance(since, int) else revision_at(to_ms(just_before(since))) + 1
+    last = until if isinstance(until, int) else revision_at(to_ms(until))
+    return max(first, period.first + 1), min(last or period.last, period.last)
+
+
+def _replay(
+    parts: list[tuple[Period, int, int]],
+    key: bytes,
+    range_end: bytes,
+    progress: Progress,
+    backward: bool = False,
+) -> Iterator[list[Event]]:
+    """Yields the changes of a key or a prefix. A part is a period, a first and a last revision."""
+    parts = [(period, first, last) for period, first, last in parts if first <= last]
+    done = 0
+    total = sum(last + 1 - first for _, first, last in parts)
+    prefix = b"" if key == range_end == _NO_END else key
+    for period, first, last in parts:
+        read = period.reader.read_backward if backward else period.reader.read
+        for changes in read(first, last):
+            if prefix in changes.data:  # far cheaper than decoding
+                yield [
+                    event
+                    for event in changes.events()
+                    if event.kv.key.startswith(prefix) and (range_end or event.kv.key == key)
+                ]
+            done += changes.last + 1 - changes.first
+            progress("replaying", done, total)
+
+
+def _snapshot_rows(archive: Archive, point: RestorePoint, prefix: bytes) -> Iterator[_Row]:
+    """Yields the records of a prefix up to the point's revision, the oldest first."""
+    with closing(point.download(archive, "")) as source:
+        source.check()
+        for name, record, _ in source.file.walk(b"key"):
+            if int.from_bytes(name[:8], "big") > point.revision:
+                return
+            if prefix in record and (stored := KeyValue.decode(record)).key.startswith(prefix):
+                yield _row(stored, point.revision)
+
+
+def _row(kv: KeyValue, since: int) -> _Row:
+    return kv.key, kv.mod_revision, kv.create_revision, kv.version, kv.value, kv.lease, since
+
+
+class _Excerpt(archives.Excerpt):
+    """Keeps one row for each key at the point, and one for each later change up to `last`."""
+
+    def __init__(
+        self, archive: Archive, point: RestorePoint, prefix: bytes, last: int, progress: Progress
+    ) -> None:
+        self.revision = first = point.revision
+        self._period = point.period
+        self._last = last
+        self._progress = progress
+        self._lock = threading.Lock()
+        self._table = sqlite3.connect("", check_same_thread=False)
+        weakref.finalize(self, self._table.close)
+        progress("downloading", 0, None)
+        insert = "REPLACE INTO keys VALUES (?, ?, ?, ?, ?, ?, ?)"
+        try:
+            self._table.execute(f"PRAGMA cache_size = -{_CACHE_KIB}")
+            self._table.execute(
+                f"CREATE TABLE keys ({', '.join(_COLUMNS)}, since, UNIQUE (key, since))"
+            )
+            self._table.executemany(insert, _snapshot_rows(archive, point, prefix))
+            changes = self.past_events(  # The download may have chosen an older snapshot.
+                *prefix_range(prefix), start_revision=point.snapshot.revision + 1
+            )
+            self._table.executemany(
+                insert,
+                (
+                    _row(event.kv, max(first, event.kv.mod_revision))
+                    for events in changes
+                    for event in events
+                ),
+            )
+        except sqlite3.OperationalError as error:
+            raise DiskError(
+                f"the archived keys can't be kept in a temporary file ({error}); "
+                "set TMPDIR to a folder with enough space"
+            ) from None
+
+    def range(
+        self, key: bytes, range_end: bytes, *, limit: int, revision: int, **options: bool
+    ) -> RangeResult:
+        assert self.revision <= revision <= self._last
+        upper = "" if range_end == _NO_END else "AND key < :end"
+        # With MAX, SQLite takes the other columns from the row that has the maximum.
+        query = (
+            f"SELECT {', '.join(_COLUMNS)}, MAX(since) FROM keys WHERE key >= :key {upper} "
+            "AND since <= :revision GROUP BY key HAVING version ORDER BY key LIMIT :limit + 1"
+        )
+        with self._lock:
+            rows = self._table.execute(
+                query,
+                {"key": key, "end": range_end or key + b"\0", "revision": revision, "limit": limit},
+            ).fetchall()
+        kvs = [KeyValue(**dict(zip(_COLUMNS, row, strict=False)), stamp=None) for row in rows]
+        header = Header(cluster_id=0, member_id=0, revision=self._last, raft_term=0)
+        return RangeResult(
+            header=header, kvs=kvs[:limit], more=len(kvs) > limit, count=len(kvs), revision_at=0
+        )
+
+    def past_events(
+        self, key: bytes, range_end: bytes, *, start_revision: int
+    ) -> Iterator[list[Event]]:
+        parts = [(self._period, start_revision, self._last)] if self._period else []
+        return _replay(parts, key, range_end, self._progress)

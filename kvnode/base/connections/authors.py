@@ -1,0 +1,27 @@
+"""Names the client of a connection, for the stamps of its writes and for the node's log.
+
+An author is one byte, the kind of a Stamp in kv.proto, followed by a name in UTF-8. It goes into
+the log with each write. The state machine prefers the request's user (`_core/mvcc/writer`).
+"""
+
+from __future__ import annotations
+
+from kvnode.base.connections.source_address import Peer, host_of
+from kvnode.base.limits import NAME_BYTES_MAX
+
+UNKNOWN = b"\0"
+USER = b"\1"
+CERTIFICATE = b"\2"
+ADDRESS = b"\3"
+EXPIRY = b"\4"
+
+
+def author_of(peer: Peer, common_name: str = "") -> bytes:
+    """Returns the author for the name in a verified certificate, or else for an address.
+
+    It is empty if the connection is gone.
+    """
+    if common_name:
+        name = common_name.encode(errors="replace")[:NAME_BYTES_MAX]
+        return CERTIFICATE + name.decode(errors="ignore").encode()  # ends with a whole letter
+    return b"" if peer is None else ADDRESS + (host_of(peer) or "unix socket").encode()

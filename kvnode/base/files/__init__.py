@@ -1,0 +1,1 @@
+"""Safe ways to find, write and check files and folders."""

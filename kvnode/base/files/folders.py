@@ -1,0 +1,43 @@
+"""What kvnode may assume about folders that others provide: mount points and temporary folders."""
+
+from __future__ import annotations
+
+import os
+from pathlib import Path
+from typing import BinaryIO, cast
+
+from kvnode.base.system.system_calls import memfd_create
+
+LOST_AND_FOUND = "lost+found"
+"""A new ext4 volume has this folder. Usually only root can read it."""
+
+
+def names_in(folder: str | os.PathLike[str]) -> set[str]:
+    """Returns the names in a folder, which are none for a new volume. Errors: OSError."""
+    return set(os.listdir(folder)) - {LOST_AND_FOUND}
+
+
+def temporary_folder(*candidates: str) -> str | None:
+    """Returns TMPDIR, or else the first candidate in which this user can create files.
+
+    Returns None if there is none, as in a container with a read-only root.
+    """
+    for folder in (os.environ.get("TMPDIR", ""), *candidates):
+        if os.path.isdir(folder) and os.access(folder, os.W_OK | os.X_OK):
+            return os.path.abspath(folder)
+    return None
+
+
+def scratch(destination: str = "") -> BinaryIO:
+    """Returns an anonymous temporary file for data that is on its way to a path or a URL.
+
+    It is in TMPDIR, /var/tmp, the destination or /tmp. If none is writable, it is in memory.
+    """
+    import tempfile  # slow to import, and most commands don't need it
+
+    local = destination and "://" not in destination
+    near = [Path(destination), *Path(destination).parents] if local else []
+    existing = [str(path) for path in near if os.path.isdir(path)]
+    if folder := temporary_folder("/var/tmp", *existing[:1], "/tmp"):
+        return cast(BinaryIO, tempfile.TemporaryFile(dir=folder))
+    return open(memfd_create("kvnode-backup"), "w+b")

@@ -1,0 +1,52 @@
+"""The limit on open files. Each connection of a client takes one file descriptor.
+
+A login shell has a soft limit of 1,024, for the sake of programs that call select(2). Like Go's
+runtime, a node raises it to the hard limit. Callers: server/supervisor/supervisor, the memory accounts.
+
+Invariant: clients don't keep the last descriptors. A gateway needs those to open a new database,
+to import a module, or to reach a process that has restarted. libzmq accepts connections without
+asking, so native clients can hold them for a moment, until the gateway disconnects those clients.
+"""
+
+from __future__ import annotations
+
+import logging
+import os
+import resource
+from contextlib import suppress
+
+from kvnode.base.system.clock import monotonic_us
+
+log = logging.getLogger("connections")
+
+RESERVED_MAX = 64
+WARNING_US = 60_000_000
+
+_next_warning_us = 0
+
+
+def raise_limit() -> None:
+    """Raises the soft limit to the hard one, for this process and its future children."""
+    _, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
+    with suppress(OSError, ValueError):  # a sandbox may forbid it
+        resource.setrlimit(resource.RLIMIT_NOFILE, (hard, hard))
+
+
+def has_room_for_client() -> bool:
+    """Returns whether a descriptor is free, beside the reserve. If not, warns once a minute."""
+    global _next_warning_us
+    limit, _ = resource.getrlimit(resource.RLIMIT_NOFILE)
+    reserved = min(RESERVED_MAX, limit // 8)
+    with suppress(OSError):
+        lowest_free = os.open("/", os.O_PATH)
+        os.close(lowest_free)
+        if lowest_free < limit - reserved:
+            return True
+    if monotonic_us() >= _next_warning_us:
+        _next_warning_us = monotonic_us() + WARNING_US
+        log.warning(
+            "new clients have to wait, because this process may open only %d files: raise "
+            "the hard limit (`ulimit -Hn`, or systemd's LimitNOFILE), and restart",
+            limit,
+        )
+    return False

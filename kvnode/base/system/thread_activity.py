@@ -1,0 +1,65 @@
+"""Tells a busy thread from a frozen one, by what the kernel has counted for it.
+
+One entry or one flush can take minutes inside compiled code, which reports nothing meanwhile. But a
+thread that works uses CPU time, or wakes up after each read or write. A thread that is stopped,
+deadlocked or waiting for a hung disk does neither. The watched thread pays nothing for this.
+
+An endless loop looks like work, so activity counts as progress only for BUSY_SECONDS_MAX.
+Callers: server/consensus/safeguards/stall_monitor, server/heartbeats, server/supervisor/start_monitor and storage/flusher.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Callable
+from pathlib import Path
+from typing import NamedTuple
+
+from kvnode.base.limits import BUSY_SECONDS_MAX
+
+
+class Activity(NamedTuple):
+    """`steps` grows whenever the thread runs. It has no unit."""
+
+    steps: int = 0
+    waits_for_disk: bool = False
+
+
+def read_activity(thread: int) -> Activity:
+    """Returns the activity of a thread, or none if /proc doesn't show it.
+
+    `thread` is the kernel's id. A process id stands for the main thread alone.
+    """
+    folder = Path(f"/proc/{thread}/task/{thread}")
+    try:
+        fields = (folder / "stat").read_bytes().rpartition(b") ")[2].split()
+        switches = re.findall(rb"ctxt_switches:\s+(\d+)", (folder / "status").read_bytes())
+    except OSError:
+        return Activity()
+    state = fields[0]
+    cpu_ticks = fields[11:13]  # utime and stime in proc_pid_stat(5)
+    return Activity(steps=sum(map(int, cpu_ticks + switches)), waits_for_disk=state == b"D")
+
+
+class ActivityWatch:
+    """Follows a thread between its own reports of progress. `latest` is the last reading."""
+
+    def __init__(self, read: Callable[[int], Activity] = read_activity) -> None:
+        self.read = read
+        self.latest = Activity()
+        self._watched: tuple[int, float] | None = None
+        self._active_at = 0.0
+
+    def last_progress(self, thread: int, reported_at: float, now: float) -> float:
+        """Returns when the thread last made progress. All times are monotonic seconds.
+
+        Call it regularly, because it sees only activity between two calls after the same report.
+        """
+        before = self.latest
+        self.latest = self.read(thread)
+        if self._watched != (thread, reported_at):
+            self._watched = (thread, reported_at)
+            self._active_at = reported_at
+        elif self.latest.steps > before.steps and now - reported_at < BUSY_SECONDS_MAX:
+            self._active_at = now
+        return self._active_at

@@ -1,0 +1,1 @@
+"""Reads and writes text for people: times, durations, log lines and suggestions."""

@@ -1,0 +1,1 @@
+"""What clients and nodes agree on: protobuf's encoding and the native protocol."""

@@ -1,0 +1,1 @@
+"""kvnode's own commands, except for those of the configuration pipeline."""

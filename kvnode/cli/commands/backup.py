@@ -1,0 +1,487 @@
+"""The `backup` commands, which keep backups of a cluster in a directory or an object store.
+
+Exit status: 0 done and verified; 1 failed, or a backup is damaged; 128 wrong flags.
+"""
+
+from __future__ import annotations
+
+import json
+import sys
+import time
+from collections.abc import Callable, Iterator
+from datetime import UTC, datetime
+from functools import partial
+from typing import TYPE_CHECKING, Any
+
+from kvnode.base.errors import CorruptionError, KvnodeError
+from kvnode.base.limits import REVISION_BUMP
+from kvnode.base.text.times import to_ms
+from kvnode.cli.commands.backup_flags import ENCRYPT_TO, IDENTITY, open_archive
+from kvnode.cli.etcdctl.snapshot import restore_flags, restore_member
+from kvnode.cli.fault import EXIT_ARGS, EXIT_ERROR, EXIT_IO, Fault
+from kvnode.cli.flags import (
+    Args,
+    Flag,
+    command,
+    number,
+    parse_seconds,
+    positional,
+    seconds,
+    switch,
+    when,
+)
+from kvnode.cli.output.printing import duration, report, write_line
+from kvnode.cli.output.progress_bar import PROGRESS_FLAGS, ProgressBar, wants_bar
+from kvnode.cli.output.tables import human_bytes
+from kvnode.cli.session import (
+    SIMPLE_OR_JSON,
+    client_command,
+    connect,
+    connect_with,
+    endpoints,
+    warn_if_unavailable,
+)
+
+if TYPE_CHECKING:
+    from kvnode.backup.files.archive import Archive, Backup
+    from kvnode.backup.files.changes import Changes
+    from kvnode.backup.restore.periods import Period, Timeline
+    from kvnode.backup.restore.restore_point import RestorePoint
+
+_Row = tuple[dict[str, Any], str]
+"""An item of `backup list`, for JSON and as a line."""
+_SPARE_BYTES = 256 << 10  # otherwise the archiver keeps buffers of 8 MiB after its snapshots
+_CALL_SECONDS = 30.0
+_PLACE = Flag("archive", "A directory, or a URL such as s3://bucket/folder", metavar="PLACE")
+
+
+def _period_to_keep(text: str) -> float:
+    if text.isdecimal():
+        raise ValueError("must be a period such as 30d; for a number of backups, use --keep-last")
+    return parse_seconds(text)
+
+
+def _address(text: str) -> tuple[str, int]:
+    host, _, port = text.removeprefix("http://").rpartition(":")
+    if not port.isdecimal() or not 0 < int(port) < 1 << 16:
+        raise ValueError("must be HOST:PORT, such as 127.0.0.1:2384")
+    return host.strip("[]") or "0.0.0.0", int(port)
+
+
+@client_command(
+    "[list|verify|restore|prune]",
+    _PLACE,
+    switch("follow", "Keep running and also store every change, so you can restore any second"),
+    seconds("every", "With --follow, take a new snapshot this often  [24h]", 0),
+    Flag(
+        "keep",
+        "With --follow, keep this much of the past, such as 30d  [all]",
+        0,
+        "DURATION",
+        parse=_period_to_keep,
+    ),
+    number("keep-last", "Without --follow, keep so many backups of this cluster  [all]", 0, 0),
+    Flag("listen-metrics", "With --follow, serve /metrics here", None, "HOST:PORT", parse=_address),
+    ENCRYPT_TO,
+)
+def take(args: Args) -> None:
+    """Takes a compressed backup, and verifies it by reading it back.
+
+    # Take one backup, and keep the newest 30; run this from cron
+    kvnode backup --archive backups/ --keep-last 30
+
+    # Store every change, so that you can restore any second of 30 days
+    kvnode backup --archive s3://bucket/folder --follow --keep 30d
+
+    For s3://, set AWS_ACCESS_KEY_ID, AWS_SECRET_ACCESS_KEY and AWS_REGION. For a provider other
+    than Amazon, also set AWS_ENDPOINT_URL.
+
+    With --encrypt-to, the job needs no private key, and verifies the checksums of what it stored.
+
+    It needs space for the cluster's data in TMPDIR, by default /var/tmp. If that is read-only, it
+    uses the backup's folder, or /tmp, or memory. After an interruption, the next backup skips the
+    parts that are already stored. The exit status is 0 if the backup is verified.
+    """
+    positional(
+        args,
+        0,
+        "backup expects list, verify, restore, prune, or only flags",
+        "`kvnode backup --archive PLACE` takes a backup",
+    )
+    if args.keep and not args.follow:
+        raise Fault("--keep needs --follow", EXIT_ARGS, "--keep-last 30 keeps 30 plain backups")
+    if args.keep_last and args.follow:
+        raise Fault("--keep-last counts plain backups", EXIT_ARGS, "with --follow, use --keep 30d")
+    if args.every and not args.follow:
+        raise Fault("--every needs --follow", EXIT_ARGS, "to repeat a plain backup, use cron")
+    if args.listen_metrics and not args.follow:
+        raise Fault("--listen-metrics needs --follow", EXIT_ARGS)
+    archive = open_archive(args)
+    if args.follow:
+        _follow(args, archive)
+    else:
+        _take(args, archive)
+
+
+def _follow(args: Args, archive: Archive) -> None:
+    """Runs the archiver until SIGTERM or Ctrl-C."""
+    import asyncio
+    import signal
+
+    from kvnode.backup.archiver import Archiver, serve_metrics
+    from kvnode.backup.capture import CALL_SECONDS, WatchClient
+    from kvnode.base.system import malloc
+    from kvnode.client.client import Client
+
+    malloc.limit_spare(_SPARE_BYTES)
+    malloc.share_one_arena()
+    urls = endpoints(args)
+
+    def connect_at(make: Callable[..., Any], timeout: float, attempt: int) -> Any:
+        at = attempt % len(urls)
+        return connect_with(make, args, ",".join(urls[at:] + urls[:at]), timeout)
+
+    archiver = Archiver(
+        archive,
+        partial(connect_at, WatchClient, CALL_SECONDS),
+        partial(connect_at, Client, _CALL_SECONDS),
+        _log,
+        args.every,
+        args.keep,
+    )
+    if args.listen_metrics:
+        host, port = args.listen_metrics
+        try:
+            serve_metrics(archiver, host, port)
+        except OSError as error:
+            raise Fault(
+                f"can't listen on {host}:{port}: {error.strerror}",
+                EXIT_IO,
+                "choose another --listen-metrics",
+            ) from None
+    warn_if_unavailable(args)
+    if args.keep:
+        _log(f"--keep is {duration(args.keep)}: anything older expires")
+
+    async def run() -> None:
+        running = asyncio.create_task(archiver.run())
+        for stop in signal.SIGTERM, signal.SIGINT:
+            asyncio.get_running_loop().add_signal_handler(stop, running.cancel)
+        await asyncio.wait([running])
+        if not running.cancelled():
+            running.result()
+
+    asyncio.run(run())
+
+
+def _take(args: Args, archive: Archive) -> None:
+    """Takes one backup, records it in the cluster, and removes old backups."""
+    from kvnode.backup import job
+
+    started = time.monotonic()
+    with connect(args, timeout=_CALL_SECONDS) as client:
+        backup = job.take(client, archive)
+        took = duration(round(time.monotonic() - started, 1))
+        _log(
+            f"backup {backup.name} is verified: revision {backup.revision}, "
+            f"{human_bytes(backup.bytes)}, in {took}"
+        )
+        try:
+            job.report(client, backup)
+        except KvnodeError as error:
+            report(f"Warning: the cluster's metrics will not show this backup: {error}")
+    if args.keep_last:
+        for old in archive.keep(args.keep_last, backup):
+            _log(f"backup {old.name} is removed: --keep-last {args.keep_last}")
+
+
+def _log(text: str) -> None:
+    write_line(f"{datetime.now(UTC):%Y-%m-%dT%H:%M:%SZ} {text}")
+    sys.stdout.flush()
+
+
+@command("", _PLACE, SIMPLE_OR_JSON)
+def list_backups(args: Args) -> None:
+    """Lists the backups, and the periods in which every second can be restored.
+
+    # See what you can restore
+    kvnode backup list --archive backups/
+    """
+    from kvnode.backup.files.expiries import expired_names
+    from kvnode.backup.restore.periods import list_periods
+
+    archive = open_archive(args)
+    expired = expired_names(archive.storage)
+    rows = [_backup_row(one, bool({one.name, one.timeline} & expired)) for one in archive.backups()]
+    rows += _period_rows(list_periods(archive))
+    if args.write_out == "json":
+        write_line(json.dumps([row for row, _ in rows]))
+    elif rows:
+        write_line("\n".join(line for _, line in rows))
+    else:
+        report(f"Note: there is no backup in {args.archive}")
+
+
+def _backup_row(backup: Backup, expired: bool) -> _Row:
+    row = {"type": "backup", **vars(backup), "encrypted": backup.encrypted, "expired": expired}
+    del row["parts"], row["auth_epoch"], row["time_ms"], row["latest_ms"], row["format"]
+    if backup.has_damaged_manifest:
+        return row, f"{backup.name}  damaged"
+    line = (
+        f"{backup.name}  revisions {backup.compacted} to {backup.revision}, "
+        f"{human_bytes(backup.bytes)}, cluster {backup.cluster}"
+    )
+    if backup.encrypted:
+        line += ", encrypted"
+    if expired:
+        line += ", expired"
+    return row, line
+
+
+def _period_rows(periods: list[Period]) -> Iterator[_Row]:
+    from kvnode.backup.restore.periods import missing_files, time_text
+
+    def span(kind: str, start_ms: int, end_ms: int, text: str, **more: object) -> _Row:
+        start, end = time_text(start_ms), time_text(end_ms)
+        row = {"type": kind, "start": start, "end": end, **more}
+        return row, f"{kind:6}  {start} to {end}  {text}"
+
+    covered_ms = 0
+    eras = [(era, period) for period in periods for era in period.eras]
+    for era, period in sorted(eras, key=lambda pair: pair[0].start_ms):
+        if 0 < covered_ms < era.start_ms:
+            yield span("gap", covered_ms, era.start_ms, "can't be restored")
+        covered_ms = max(covered_ms, era.end_ms)
+        first = period.first if era is period.eras[0] else era.files[0].first
+        last = era.files[-1].last
+        damage = f"; damaged: {missing_files(period)}" if period.resumes else ""
+        yield span(
+            "period",
+            era.start_ms,
+            era.end_ms,
+            f"revisions {first} to {last}, timeline {period.timeline}{damage}",
+            timeline=period.timeline,
+            cluster=period.cluster,
+            first=first,
+            last=last,
+            damaged=bool(damage),
+        )
+    for period in periods:
+        for start_ms, end_ms in period.twice:
+            yield span("twice", start_ms, end_ms, "can be restored only by revision")
+
+
+@client_command(
+    "[NAME]...",
+    _PLACE,
+    IDENTITY,
+    Flag(
+        "against",
+        "Also restore the newest revision, and compare every key with this cluster",
+        None,
+        "URLS",
+        repeats=True,
+    ),
+)
+def verify(args: Args) -> int:
+    """Reads and checks the named backups and timelines, or all of them.
+
+    # Check everything in an archive
+    kvnode backup verify --archive backups/
+
+    # Rehearse a restore, and compare the result with the cluster
+    kvnode backup verify --archive s3://bucket/folder \\
+        --against http://10.0.0.1:2379
+
+    Without --identity, it checks only the checksums of an encrypted backup. The exit status is 1 if
+    a backup is damaged, if the identity does not decrypt one, if there are no backups, or if the
+    archive differs from the cluster. --against also fails if no archiver stores the cluster's
+    present state within 30 s. For it, TMPDIR needs twice the size of the database.
+    """
+    from kvnode.backup.files.expiries import expired_names
+    from kvnode.backup.restore.periods import load_timelines
+    from kvnode.drill import compare
+
+    if args.against == "":
+        raise Fault("--against is empty", EXIT_ARGS, "give an endpoint of the cluster")
+    archive = open_archive(args)
+    expired = set() if args.positional else expired_names(archive.storage)
+    listed = archive.backups()
+    backups = [one for one in listed if not {one.name, one.timeline} & expired]
+    timelines = load_timelines(archive, listed, expired)
+    if names := args.positional:
+        known = {one.name for one in backups} | {one.timeline for one in backups if one.timeline}
+        if unknown := [name for name in names if name not in known]:
+            raise Fault(
+                f"there is no backup {unknown[0]}", hint="`kvnode backup list` shows the names"
+            )
+        backups = [one for one in backups if one.name in names or one.timeline in names]
+        timelines = [one for one in timelines if one.name in names]
+    elif not backups:
+        raise Fault(f"there is no backup in {args.archive}")
+    if args.against:  # first, because the cluster will compact the archive's last revision
+        with connect(args, args.against, _CALL_SECONDS) as client:
+            same = compare(archive, [one.name for one in timelines], client)
+        write_line(
+            f"{same.timeline}: revision {same.revision} is restored, and its {same.keys} "
+            f"keys equal the cluster's, which is now at revision {same.cluster_revision}"
+        )
+    passed = [_check(one.name, partial(archive.verify, one)) for one in backups]
+    passed += map(_check_timeline, timelines)
+    return 0 if all(passed) else EXIT_ERROR
+
+
+def _check_timeline(timeline: Timeline) -> bool:
+    """Reads the changes of every period. Prints the result, and returns whether it has passed."""
+
+    def verify() -> bool:
+        readable = [one.reader.verify(one.first + 1, one.last) for one in timeline.periods]
+        if damage := timeline.damage():
+            raise CorruptionError("; ".join(damage))
+        return all(readable)
+
+    if not timeline.snapshots:
+        report(
+            f"{timeline.name}: {timeline.damage()[0]}",
+            "a new timeline gets one soon. Otherwise put back its .json file, or give it up: "
+            f"remove the folder changes/{timeline.name}",
+        )
+        return False
+    return _check(timeline.name, verify)
+
+
+def _check(name: str, verify: Callable[[], bool]) -> bool:
+    """Prints the result of a check, and returns whether it has passed."""
+    from kvnode.backup.files.encryption import NoKeyError
+
+    try:
+        how = "" if verify() else " by its checksums; --identity also decrypts it"
+        write_line(f"{name}: intact{how}")
+        return True
+    except CorruptionError as error:
+        report(f"{name}: damaged: {error}")
+    except NoKeyError as error:
+        report(f"{name}: {error}")
+    return False
+
+
+@command(
+    "[NAME]",
+    _PLACE,
+    IDENTITY,
+    when(
+        "at",
+        "Restore this revision, or a time such as 2027-01-05T14:03Z or 15m (ago)",
+        default=None,
+    ),
+    *restore_flags(None, "to a billion above the archive's highest revision"),
+    *PROGRESS_FLAGS,
+)
+def restore(args: Args) -> None:
+    """Creates a member's data directory from a backup.
+
+    # Restore the newest state
+    kvnode backup restore --archive backups/ --data-dir restored
+
+    # Restore a moment that `backup --follow` has recorded
+    kvnode backup restore --archive s3://bucket/folder --data-dir restored \\
+        --at 2027-01-05T14:03:00Z
+
+    It restores the newest state, or that of --at. NAME is a backup or a timeline, from `kvnode
+    backup list`. Afterwards, start the node with the same member flags.
+
+    To restore several members, run it on one machine. On the others, give the NAME, --at and
+    --bump-revision that it prints. All need the same --initial-cluster.
+    """
+    from kvnode.backup.restore.restore_point import choose, highest_revision
+
+    (name,) = positional(args, 1, "backup restore takes one name") if args.positional else ("",)
+    if isinstance(args.at, int) and args.at < 1:
+        raise Fault(f"there is no revision {args.at}: revisions start at 1", EXIT_ARGS)
+    archive = open_archive(args)
+    listed = archive.backups()
+    if isinstance(args.at, datetime):
+        point = choose(archive, name, time_ms=to_ms(args.at), listed=listed)
+    else:
+        point = choose(archive, name, args.at or 0, listed=listed)
+    if args.bump_revision is None:
+        # Clients may have seen any revision of any timeline.
+        highest = highest_revision(archive, listed)
+        args.bump_revision = max(highest - point.revision, 0) + REVISION_BUMP
+    _restore_point(args, archive, point)
+
+
+def _restore_point(args: Args, archive: Archive, point: RestorePoint) -> None:
+    bar = ProgressBar(wants_bar(args))
+
+    def changes() -> Iterator[Changes]:
+        start = point.snapshot.revision  # after the download, which may choose an older one
+        for one in point.changes():
+            bar.progress("replaying", one.last - start, point.revision - start)
+            yield one
+        bar.progress("restoring", 0, None)
+
+    try:
+        done = restore_member(
+            args,
+            f"revision {point.revision}",
+            partial(point.download, archive, progress=bar.progress),
+            point.revision,
+            changes=changes(),
+        )
+    finally:
+        bar.remove_bar()
+        for text in point.warnings:
+            report(f"Warning: {text}")
+    write_line(
+        f"{done}\nRestore the other members with: {point.snapshot.name} "
+        f"--at {point.revision} --bump-revision {args.bump_revision}"
+    )
+
+
+@command(
+    "",
+    _PLACE,
+    Flag(
+        "keep",
+        "Keep only this much of the past, such as 7d  [what the archiver keeps]",
+        0,
+        "DURATION",
+        parse=_period_to_keep,
+    ),
+    switch("dry-run", "Print what would be removed, but remove nothing"),
+)
+def prune(args: Args) -> None:
+    """Frees space in an archive, by removing what has expired for good.
+
+    # See what would go if you kept only a week
+    kvnode backup prune --archive backups/ --keep 7d --dry-run
+
+    # Remove it
+    kvnode backup prune --archive backups/ --keep 7d
+
+    `kvnode backup --follow` also removes expired files, but it waits for a day first.
+
+    It needs no cluster and no free space. The newest state always stays, and so do backups that
+    were taken without --follow. --keep counts back from the last write to the archive.
+    """
+    from kvnode.backup import pruning
+    from kvnode.backup.clocks import Clocks, now_ms, storage_ms
+
+    positional(args, 0, "backup prune takes only flags")
+    archive = open_archive(args)
+    if not archive.backups():
+        raise Fault(f"there is no backup in {args.archive}")
+    now = Clocks(now_ms(), storage_ms(archive.storage))
+    has_found = False
+    for text in pruning.prune(archive, round(args.keep * 1000), now, args.dry_run):
+        write_line(text)
+        has_found = True
+    if not has_found:
+        report(
+            "Note: nothing has expired",
+            "a shorter --keep removes more, but never the newest snapshot or later changes",
+        )
+
+
+backup = {"": take, "list": list_backups, "verify": verify, "restore": restore, "prune": prune}

@@ -1,0 +1,354 @@
+"""The `bench` commands, which generate load and compare clusters.
+
+Exit status: 0 done; 1 an objective was missed, a response was wrong, most requests failed, or the
+run failed; 5 interrupted; 128 wrong flags or a bad workload.
+
+Shell completion imports this module, so the functions import kvnode.loadgen only when they run.
+"""
+
+from __future__ import annotations
+
+import signal
+import sys
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import ExitStack, contextmanager
+from pathlib import Path
+from typing import TYPE_CHECKING, Any
+
+from kvnode.base.errors import ConfigError
+from kvnode.base.files.safe_paths import open_file
+from kvnode.cli import session
+from kvnode.cli.fault import EXIT_ARGS, EXIT_ERROR, EXIT_IO, Fault
+from kvnode.cli.flags import (
+    Args,
+    Flag,
+    choice,
+    command,
+    number,
+    positional,
+    refuse_both,
+    seconds,
+    switch,
+)
+from kvnode.cli.output.printing import report, write_line
+from kvnode.cli.session import client_command
+from kvnode.config.option_parsers import parse_size
+
+if TYPE_CHECKING:
+    from kvnode.loadgen.results import Run
+    from kvnode.loadgen.sandbox import Sandbox
+    from kvnode.loadgen.target import Target
+
+ROUNDS_TO_COMPARE = 3
+SWEEP_FIRST_RATE = 1000
+
+
+def _duration(names: str, help: str) -> Flag:
+    return seconds(names, help, None, allow_zero=True)
+
+
+def _size(names: str, help: str) -> Flag:
+    return Flag(names, help, None, "BYTES", parse=parse_size)
+
+
+_FIELDS = {
+    "clients": number("clients", "Requests in flight, at most", None, 1),
+    "conns": number("conns", "Connections, which are spread over the endpoints", None, 1),
+    "rate": number("rate", "Requests per second; 0 is as fast as possible", None, 0),
+    "total": number("total", "Send this many requests, without a warm-up", None, 1),
+    "duration": _duration("duration", "How long each measurement lasts"),
+    "warm_up": _duration("warm-up", "How long the load runs before each measurement"),
+    "max_written": _size("max-written", "End a measurement when it has written this much"),
+    "nodes": number("kubernetes-nodes", "Nodes of the Kubernetes cluster", None, 1),
+    "seed": number("seed", "Seed for the choice of requests and keys", None, 0),
+    "count": number("key-space-size", "Number of keys", None, 1),
+    "key_size": _size("key-size", "Pad keys to this size; they have about 55 bytes without it"),
+    "value_size": _size("val-size", "Size of the values"),
+    "txn_ops": number("txn-ops", "Puts per transaction", None, 1),
+    "limit": number("limit", "Keys per range, or per page of a list", None, 0),
+    "keys_only": switch("keys-only", "Read keys without their values", None),
+    "streams": number("streams", "Watch streams; this adds watchers to any workload", None, 1),
+    "per_stream": number("watch-per-stream", "Watches per stream", None, 1),
+    "prev_kv": switch("prev-kv", "Watch events include the previous value", None),
+    "compact_interval": _duration("compact-interval", "With --compact, compact this often"),
+}
+"""The flags that set a field of the workload."""
+
+_OUTPUT = (
+    Flag("slo", "Objectives that set the exit status: 'p99<10ms,errors<0.1%'", repeats=True),
+    Flag("save", "Save the run as JSON", metavar="FILE"),
+    Flag("report", "Write a report with charts as one HTML file", metavar="FILE"),
+)
+_LOAD = (
+    Flag(
+        "target",
+        "A cluster to load instead of --endpoints; NAME=@CONTEXT uses a context",
+        metavar="NAME=URLS",
+        repeats=True,
+    ),
+    number(
+        "rounds", f"Measurements of each target  [1; {ROUNDS_TO_COMPARE} in a comparison]", None, 1
+    ),
+    *_OUTPUT,
+    switch("verify", "Check each response and event, and read the keys back at the end"),
+    switch("keep-keys", "Leave the keys in the store, and use those that an earlier run has left"),
+    switch("compact", "Allow compactions, which discard the history of the whole store"),
+    Flag("prefix", "The run makes its own folder in this one  [/kvnode-bench/]", metavar="PREFIX"),
+    *_FIELDS.values(),
+    switch("sequential-keys", "Use each key in turn"),
+    switch("count-only", "Count all keys instead of reading one"),
+    choice("consistency", "Linearizable (l) or serializable (s) reads", ("l", "s")),
+)
+
+
+@client_command("[WORKLOAD]...", *_LOAD)
+def run_command(args: Args) -> int:
+    """Generates load on kvnode or any etcd, and reports throughput and latency.
+
+    # Get a short overview; it writes less than 100 MiB
+    kvnode bench
+
+    # Send 5,000 puts a second, and fail unless 99% take under 10 ms
+    kvnode bench put --rate 5000 --duration 30s --slo 'p99<10ms'
+
+    # Compare two clusters, with charts
+    kvnode bench ycsb-a --target old=http://a:2379 --target new=http://b:2379 \\
+        --report ab.html
+
+    A WORKLOAD is a YAML file, or put, range, txn, list, watch, lease, bulk, ycsb-a to ycsb-f or
+    kubernetes. Flags override its settings. The run writes only under a prefix of its own, removes
+    it afterwards, and stops before it and other runs together reach 80% of the quota.
+    """
+    from kvnode.loadgen.objectives import parse_objectives
+    from kvnode.loadgen.results import Case
+    from kvnode.loadgen.runner import overview, run_rounds
+    from kvnode.loadgen.workload import read_workload
+
+    targets = _targets(args)
+    rounds = args.rounds or (ROUNDS_TO_COMPARE if len(targets) > 1 else 1)
+    with _checking_arguments(args):
+        workloads = [read_workload(source, **_changes(args)) for source in args.positional]
+        workloads = workloads or overview(len(targets), rounds, **_changes(args))
+        parse_objectives(args.slo, workloads, args.compact)
+
+    def measure(sandboxes: Sequence[Sandbox], run: Run) -> None:
+        run.cases = [Case(workload) for workload in workloads]
+        for case in run.cases:
+            run_rounds(sandboxes, case, rounds)
+
+    return _measure(args, targets, measure)
+
+
+@client_command("WORKLOAD", number("max", "The highest load to try", None, 1), *_LOAD)
+def sweep(args: Args) -> int:
+    """Finds the highest load that meets --slo, to within 10%.
+
+    # Find the highest rate at which 99% of the puts take under 10 ms
+    kvnode bench sweep put --slo 'p99<10ms'
+
+    # Find how many Kubernetes nodes the store can serve
+    kvnode bench sweep kubernetes --slo 'p99<100ms'
+
+    The load is the number of nodes if the workload has nodes, and otherwise the rate. The search
+    starts at --kubernetes-nodes or --rate.
+    """
+    from kvnode.loadgen import runner
+    from kvnode.loadgen.objectives import parse_objectives
+    from kvnode.loadgen.workload import Workload, read_workload
+
+    example = "kvnode bench sweep put --slo 'p99<10ms'"
+    (source,) = positional(args, 1, "a sweep needs exactly one workload", example)
+
+    def workload_at(load: int) -> Workload:
+        return read_workload(source, **_changes(args) | {"nodes" if given.nodes else "rate": load})
+
+    with _checking_arguments(args):
+        given = read_workload(source, **_changes(args))
+        first = given.nodes or int(given.rate) or SWEEP_FIRST_RATE
+        objectives = parse_objectives(args.slo, [workload_at(first)], args.compact)
+    if not objectives:
+        raise Fault("a sweep needs --slo", EXIT_ARGS, example)
+    return _measure(
+        args,
+        _targets(args),
+        lambda sandboxes, run: runner.sweep(
+            sandboxes,
+            workload_at,
+            objectives,
+            run,
+            first,
+            args.max or runner.SWEEP_LOAD_MAX,
+            args.rounds or 1,
+        ),
+    )
+
+
+@client_command("FILE...", *_OUTPUT)
+def compare(args: Args) -> int:
+    """Shows saved runs side by side, with ratios to the first.
+
+    # Compare two runs that `kvnode bench --save FILE` has saved
+    kvnode bench compare before.json after.json --report change.html
+    """
+    from kvnode.loadgen.objectives import parse_objectives
+    from kvnode.loadgen.results import merge_runs, read_run
+
+    paths = [Path(name) for name in args.positional]
+    if not paths:
+        raise Fault("no runs to compare", EXIT_ARGS, "`kvnode bench --save FILE` saves one")
+    unique = len({path.stem for path in paths}) == len(paths)
+    with _checking_arguments(args):
+        runs = {path.stem if unique else str(path): read_run(path) for path in paths}
+        run = merge_runs(runs) if len(runs) > 1 else runs.popitem()[1]
+        run.objectives = args.slo or run.objectives
+        parse_objectives(run.objectives, [case.workload for case in run.cases])
+    return _present(args, run)
+
+
+@command("WORKLOAD")
+def show(args: Args) -> None:
+    """Prints the file of a built-in workload, as a start for your own.
+
+    # Copy a workload, to edit it
+    kvnode bench show kubernetes > mine.yaml
+    """
+    from kvnode.loadgen.workload import BUILT_IN
+
+    if len(args.positional) != 1 or args.positional[0] not in BUILT_IN:
+        raise Fault(f"name one of the workloads {', '.join(BUILT_IN)}", EXIT_ARGS)
+    sys.stdout.write(BUILT_IN[args.positional[0]].read_text())
+
+
+bench = {"": run_command, "sweep": sweep, "compare": compare, "show": show}
+
+
+@contextmanager
+def _checking_arguments(args: Args) -> Iterator[None]:
+    """Checks the output flags, and treats a ConfigError as a wrong argument."""
+    if session.flag(args, "write_out", "simple") not in ("simple", "table", "json"):
+        raise Fault("kvnode bench writes only a table or json", EXIT_ARGS)
+    for path in map(Path, filter(None, (args.save, args.report))):
+        if path.is_dir() or not path.parent.is_dir():
+            raise Fault(f"can't write {path}: name a file in a folder that exists", EXIT_IO)
+    try:
+        yield
+    except ConfigError as error:
+        raise Fault(str(error), EXIT_ARGS) from None
+
+
+def _changes(args: Args) -> dict[str, Any]:
+    changes = {field: getattr(args, flag.name) for field, flag in _FIELDS.items()} | {
+        "distribution": "sequential" if args.sequential_keys else None,
+        "count_only": args.count_only or None,
+        "serializable": args.consistency and args.consistency == "s",
+    }
+    return {field: value for field, value in changes.items() if value is not None}
+
+
+def _targets(args: Args) -> list[Target]:
+    refuse_both(args, "target", "endpoints")
+    named: dict[str, list[str]] = {}
+    urls: list[str] = []
+    for word in filter(None, args.target.split(",")):
+        name, equals, url = word.rpartition("=")
+        continues_target = bool(urls) and not equals  # the URL2 in NAME=URL1,URL2
+        starts_target = bool(name) and name not in named
+        if not url or not (starts_target or continues_target):
+            raise Fault(
+                f'invalid --target "{word}": write NAME=URL, with a new NAME for each', EXIT_ARGS
+            )
+        if name:
+            urls = named[name] = []
+        urls.append(url)
+    return [_target(args, name, ",".join(urls)) for name, urls in named.items()] or [_target(args)]
+
+
+def _target(args: Args, name: str = "", where: str = "") -> Target:
+    from kvnode.loadgen.target import TIMEOUT_SECONDS, Target
+
+    if where.startswith("@"):
+        args = Args(**vars(args) | {"context": where[1:]} | session.read_context(where[1:]))
+        where = ""
+    urls = session.urls(args, where)
+    if not name and urls:
+        address = urls[0].partition("://")[2]
+        name = address.rpartition("@")[2]  # without a login
+    return Target(
+        name,
+        urls,
+        session.command_timeout(args, TIMEOUT_SECONDS),
+        session.credentials_for(args, urls),
+        *session.login(args),
+        session.flag(args, "auth_jwt_token", ""),
+    )
+
+
+def _measure(
+    args: Args, targets: Sequence[Target], measure: Callable[[Sequence[Sandbox], Run], None]
+) -> int:
+    """Runs `measure`, cleans up, and presents what was measured, also after an error."""
+    from kvnode.loadgen.output.terminal import LiveView
+    from kvnode.loadgen.results import Run
+    from kvnode.loadgen.sandbox import PARENT_PREFIX, Sandbox
+
+    run = Run(targets={}, cases=[], objectives=args.slo, verified=args.verify)
+    status = EXIT_ERROR
+    view = LiveView()
+    parent = (args.prefix or PARENT_PREFIX).removesuffix("/") + "/"
+    sandboxes = [
+        Sandbox(
+            target,
+            view,
+            parent=parent,
+            verify=args.verify,
+            compact=args.compact,
+            keep=args.keep_keys,
+        )
+        for target in targets
+    ]
+    try:
+        with ExitStack() as handlers, view, ExitStack() as stack:
+            for sandbox in sandboxes:
+                stack.enter_context(sandbox)
+            run.targets = {sandbox.target.name: sandbox.about for sandbox in sandboxes}
+            # From here on a signal only ends the load, so that it can't interrupt the clean-up.
+            for kind in (signal.SIGINT, signal.SIGTERM, signal.SIGHUP):
+                if kind != signal.SIGHUP or signal.getsignal(kind) != signal.SIG_IGN:  # nohup
+                    before = signal.signal(kind, lambda *_: setattr(view, "stopped", True))
+                    handlers.callback(signal.signal, kind, before)
+            measure(sandboxes, run)
+            view.say("finishing" if args.keep_keys else "removing the keys")
+    finally:
+        run.leftovers = [sandbox.leftover for sandbox in sandboxes if sandbox.leftover]
+        if run.capacities or any(case.measurements for case in run.cases):
+            status = _present(args, run)
+        else:
+            for text in run.leftovers:
+                report(text)
+    if view.stopped:
+        raise KeyboardInterrupt
+    return status
+
+
+def _present(args: Args, run: Run) -> int:
+    from kvnode.loadgen.output.summary import failures
+    from kvnode.loadgen.output.terminal import print_run
+
+    try:
+        if args.save:
+            with open(args.save, "wb", opener=open_file) as file:
+                file.write(run.encode())
+        if args.report:
+            from kvnode.loadgen.output.report import render
+
+            with open(args.report, "wb", opener=open_file) as file:
+                file.write(render(run).encode())
+    finally:
+        if session.flag(args, "write_out") == "json":
+            write_line(run.encode())
+        else:
+            print_run(run)
+    failed = failures(run)
+    for text in failed:
+        report(f"Failed: {text}")
+    return EXIT_ERROR if failed else 0

@@ -1,0 +1,207 @@
+"""The `defrag` command, and `verify` and `wal`, which inspect the files of a stopped node."""
+
+from __future__ import annotations
+
+import sys
+import time
+from contextlib import suppress
+from pathlib import Path
+
+from kvnode.base.errors import CorruptionError, DiskError, KvnodeError
+from kvnode.cli.etcdctl.endpoint import CLUSTER, all_endpoints
+from kvnode.cli.fault import EXIT_ARGS, EXIT_ERROR, Fault, hint_for
+from kvnode.cli.flags import Args, Flag, command, positional
+from kvnode.cli.output.printing import duration, report, write_line
+from kvnode.cli.output.tables import human_bytes
+from kvnode.cli.session import SIMPLE_OR_JSON, client_command, connect, output
+
+_DEFRAG_SECONDS = 600.0
+_FINDINGS_SHOWN = 20
+
+
+@client_command(
+    "", CLUSTER, Flag("data-dir", "Defragment the files of a stopped node instead", metavar="DIR")
+)
+def defrag(args: Args) -> int:
+    """Shrinks the database files, and gives their free space back to the disk.
+
+    # Shrink the files of all members, one after the other
+    kvnode defrag --cluster
+
+    # Shrink those of a stopped node
+    kvnode defrag --data-dir /var/lib/kvnode
+
+    It helps if `kvnode status` shows a "db size" far above "in use". kvnode keeps accepting writes
+    meanwhile.
+    """
+    if args.data_dir:
+        return _defrag_stopped(args.data_dir)
+    output(args)
+    failed = False
+    for endpoint in all_endpoints(args):
+        started = time.monotonic()
+        try:
+            with connect(args, endpoint, _DEFRAG_SECONDS) as client:
+                client.defragment()
+        except KvnodeError as error:
+            failed = True
+            took = duration(time.monotonic() - started)
+            report(
+                f"Failed to defragment etcd member[{endpoint}]. took {took}. ({error})",
+                hint_for(error),
+            )
+            continue
+        took = duration(time.monotonic() - started)
+        write_line(f"Finished defragmenting etcd member[{endpoint}]. took {took}")
+    return EXIT_ERROR if failed else 0
+
+
+# --- offline --------------------------------------------------------------------------------------
+
+
+def _defrag_stopped(data_dir: str) -> int:
+    from kvnode.server.bootstrap.data_directory import refuse_etcd_dir
+    from kvnode.server.offline.defrag import defragment
+
+    refuse_etcd_dir(data_dir)
+    before, after = map(human_bytes, defragment(data_dir))
+    write_line(f"Finished defragmenting {data_dir}: from {before} to {after}")
+    return 0
+
+
+@command("DATA-DIR")
+def verify(args: Args) -> int:
+    """Checks all files of a stopped node, and exits with 1 if one is damaged.
+
+    # Check a node's data after a disk error
+    kvnode verify /var/lib/kvnode
+
+    After a crash, the database may be behind the log. That is no damage: the node catches up when
+    it starts.
+    """
+    root = _existing(args)
+    state = root / "member" / "state"
+    folder = _wal_folder(root)
+    if not state.is_dir():
+        raise Fault(f"{state} is missing: is {root} a kvnode data directory?", EXIT_ARGS)
+    intact = _verify_small_files(root), _verify_state(state), _verify_wal(folder)
+    return 0 if all(intact) else EXIT_ERROR
+
+
+def _verify_small_files(root: Path) -> bool:
+    from kvnode.server.bootstrap.damage import small_file_findings
+    from kvnode.server.process import Layout
+
+    findings = list(small_file_findings(Layout(str(root), "")))
+    for finding in findings:
+        report(f"files: damaged: {finding}")
+    return not findings
+
+
+def _verify_state(state: Path) -> bool:
+    from kvnode._core.state.fsck import ExitOnCrash
+    from kvnode.storage.scrub import verify as verify_state
+    from kvnode.storage.store import is_damage
+
+    try:
+        with ExitOnCrash(b"state: damaged: reading the database crashes\n"):
+            result = verify_state(state)
+    except DiskError as error:
+        if not is_damage(error):
+            raise
+        report(f"state: damaged: {error}")
+        return False
+    if not result.ok:
+        report(f"state: damaged: {len(result.findings)} findings")
+        for finding in result.findings[:_FINDINGS_SHOWN]:
+            report(f"       {finding}")
+        return False
+    totals = result.totals
+    write_line(
+        f"state: intact: generation {result.generation}, applied index {result.index}, "
+        f"{totals.keys} keys ({totals.deleted_keys} deleted), {totals.records} records, "
+        f"{result.used_bytes} bytes"
+    )
+    return True
+
+
+def _verify_wal(folder: Path) -> bool:
+    from kvnode.storage.disk.real_disk import RealDisk
+    from kvnode.storage.log import tools
+
+    result = tools.verify(RealDisk(), str(folder), _flushed(folder))
+    (write_line if result.ok else report)(f"wal:   {result.text()}")
+    return result.ok
+
+
+def _flushed(folder: Path) -> int:
+    """Returns the index of the database's last flush. The log needs no entries up to that index.
+
+    If no intact database is next to the log, as with --wal-dir, the log's own start is trusted.
+    """
+    from kvnode.storage.disk.real_disk import RealDisk
+    from kvnode.storage.layout import current_generation, folder_of, require_flushed
+    from kvnode.storage.log.recover import index_before_log
+
+    state = folder.parent / "state"
+    with suppress(CorruptionError, OSError):
+        return require_flushed(folder_of(state, current_generation(state) or 0)).index
+    with suppress(CorruptionError, OSError):
+        return index_before_log(RealDisk(), str(folder))
+    return 0
+
+
+@command("DIR", SIMPLE_OR_JSON)
+def wal_dump(args: Args) -> None:
+    """Prints each record of the write-ahead log. Exits with 1 if one is damaged.
+
+    # See the last records that a node wrote
+    kvnode wal dump /var/lib/kvnode | tail
+
+    DIR is the data directory of a stopped node, or the wal folder in it.
+    """
+    from kvnode.storage.disk.real_disk import RealDisk
+    from kvnode.storage.log import tools
+
+    folder = str(_wal_folder(_existing(args)))
+    if damaged := tools.dump(RealDisk(), folder, sys.stdout, args.write_out == "json"):
+        raise Fault(f"{damaged} damaged places", hint="restore the files from a copy or a backup")
+
+
+@command("DIR")
+def wal_verify(args: Args) -> int:
+    """Checks the write-ahead log, and exits with 1 if it is damaged.
+
+    # Check only the log; `kvnode verify` also checks the database
+    kvnode wal verify /var/lib/kvnode
+    """
+    return 0 if _verify_wal(_wal_folder(_existing(args))) else EXIT_ERROR
+
+
+wal = {"dump": wal_dump, "verify": wal_verify}
+
+
+def _existing(args: Args) -> Path:
+    (directory,) = positional(args, 1, "one directory is needed", "give a node's data directory")
+    path = Path(directory)
+    if not path.is_dir():
+        what = "is not a directory" if path.exists() else "does not exist"
+        raise Fault(f"{directory} {what}", EXIT_ARGS, "give a node's data directory")
+    from kvnode.server.bootstrap.data_directory import refuse_etcd_dir, refuse_newer_format
+    from kvnode.server.process import Layout
+
+    refuse_etcd_dir(directory)
+    refuse_newer_format(Layout(directory, ""))
+    return path
+
+
+def _wal_folder(root: Path) -> Path:
+    from kvnode.server.bootstrap.data_directory import log_folder
+    from kvnode.server.process import Layout
+
+    layout = Layout(str(root), "")
+    if Path(log_folder(layout)).is_dir():
+        return Path(layout.wal)
+    if any(root.glob("*.seg*")) or any(root.glob("*.wal")) or root.name == "wal":
+        return root
+    raise Fault(f"{layout.wal} is missing: is {root} a kvnode data directory?", EXIT_ARGS)

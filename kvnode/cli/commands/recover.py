@@ -1,0 +1,150 @@
+"""The `recover` command: makes a cluster writable again after a permanent loss of quorum."""
+
+from __future__ import annotations
+
+import sys
+from typing import TYPE_CHECKING
+
+from kvnode.base.errors import KvnodeError
+from kvnode.base.limits import REVISION_BUMP
+from kvnode.cli.fault import EXIT_ARGS, EXIT_INTERRUPTED, Fault
+from kvnode.cli.flags import Args, Flag, command, switch
+from kvnode.cli.output.printing import report, write_line
+
+if TYPE_CHECKING:
+    from kvnode.server.offline.quorum_recovery import Survivor
+
+
+@command(
+    "DATA-DIR...",
+    switch("yes y", "Do not ask for confirmation"),
+    switch("force", "Recover even if the given members form a quorum, or are fenced as old copies"),
+    Flag(
+        "founding-configmap",
+        "Record the removed members in this Kubernetes ConfigMap, so that they don't serve",
+        metavar="NAME",
+    ),
+)
+def recover(args: Args) -> None:
+    """Makes a cluster writable again after most of its members are lost for good.
+
+    # Stop the last member, then make it a cluster of one
+    kvnode recover /var/lib/kvnode
+
+    # With two survivors out of five, let it choose the newer one
+    kvnode recover n1.kvnode n2.kvnode
+
+    Give the data directories of all surviving members; copy them from other machines if needed.
+    The member with the most recent log becomes the only member. The others are fenced, so they
+    refuse to start. Then start that member as before, and add new ones with `kvnode member add`.
+
+    Writes that only the lost members had are gone. So is the history: the revision is raised and
+    compacted, so that watchers notice. The command says what will be lost, and asks first.
+    """
+    from kvnode.server.bootstrap import founding_record
+    from kvnode.server.offline import quorum_recovery
+
+    if not args.positional:
+        raise Fault("a data directory is needed", EXIT_ARGS, "give those of all surviving members")
+    survivors = _read_survivors(args.positional)
+    best, *others = survivors
+    voters = best.voters or (best.member,)
+    old_copies = [survivor for survivor in survivors if survivor.is_old_copy(survivors)]
+    here = {survivor.member for survivor in survivors if survivor.member in voters}
+    here -= {copy.member for copy in old_copies}
+    is_quorum = len(here) > len(voters) // 2
+    if is_quorum and not args.force:
+        raise Fault(
+            f"{len(here)} of {len(voters)} voters are here, a quorum: nothing is lost",
+            EXIT_ARGS,
+            "start them as they are. If their addresses have changed, or their data "
+            "differ, use --force (see docs/guides/operations.md)",
+        )
+    if best.fenced and not args.force:
+        raise Fault(
+            f"{best.path} has the most recent log, but it is fenced: {best.fenced}",
+            hint="to use it all the same, add --force",
+        )
+    _print_survivors(survivors, old_copies)
+    absent = [f"{member:x}" for member in voters if member not in here]
+    write_line(f"\nAbsent: {len(absent)} of {len(voters)} voters ({', '.join(absent) or 'none'}).")
+    _print_consequences(best, is_quorum)
+    if not args.yes:
+        _confirm()
+    if args.founding_configmap:
+        for member in set(voters) - {best.member}:
+            founding_record.remove_member(args.founding_configmap, member)
+    index = quorum_recovery.recover(best, others)
+    write_line(
+        f"Recovered: entry {index} makes member {best.member:x} the only one. Start it on "
+        f"{best.path} with its usual flags. If its address has changed, run `kvnode member "
+        f"update {best.member:x} --peer-urls URL`. Then add members with `kvnode member add`"
+    )
+
+
+def _read_survivors(paths: list[str]) -> list[Survivor]:
+    """Reads the usable directories. The one with the most recent log is first. Errors: Fault."""
+    from kvnode.server.offline.quorum_recovery import read_survivor
+
+    usable = []
+    for path in paths:
+        try:
+            usable.append(read_survivor(path))
+        except KvnodeError as error:
+            report(f"{path}: not usable: {error}")
+    if not usable:
+        raise Fault("no directory can be used", hint="give the data directory of a stopped member")
+    members = {survivor.member for survivor in usable}
+    clusters = {survivor.cluster for survivor in usable}
+    if len(members) < len(usable) or len(clusters) > 1:
+        ids = ", ".join(
+            f"{one.path} is member {one.member:x} of cluster {one.cluster:x}" for one in usable
+        )
+        raise Fault(f"these are not different members of one cluster: {ids}", EXIT_ARGS)
+    # Raft would elect the member whose log ends with the highest term, then the highest index.
+    usable.sort(key=lambda one: (one.last_term, one.last_index, not one.fenced), reverse=True)
+    return usable
+
+
+def _print_survivors(survivors: list[Survivor], old_copies: list[Survivor]) -> None:
+    for survivor in survivors:
+        fate = "continues" if survivor is survivors[0] else "fenced"
+        write_line(
+            f"{survivor.path}: member {survivor.member:x} ({survivor.name}), "
+            f"log ends at entry {survivor.last_index} of term {survivor.last_term}, "
+            f"known committed {survivor.commit}: {fate}"
+        )
+    for copy in old_copies:
+        verb = "was fenced as" if copy.fenced else "is"
+        write_line(
+            f"{copy.path} {verb} an older copy: it may lack writes that member "
+            f"{copy.member:x} has acknowledged, so that member counts as absent."
+        )
+
+
+def _print_consequences(best: Survivor, is_quorum: bool) -> None:
+    write_line(
+        "Lost: no acknowledged write, because these members are a quorum."
+        if is_quorum
+        else f"Lost: any writes that they acknowledged after entry {best.last_index}."
+    )
+    write_line(f"Lost: the history. The revision is raised by {REVISION_BUMP:,} and compacted.")
+    if best.last_index > best.commit:
+        write_line(
+            f"Kept: entries {best.commit + 1} to {best.last_index}, which are not known to be "
+            "committed. Some of them may never have been acknowledged."
+        )
+    write_line(
+        f"Member {best.member:x} will be the only member. Never start the others with their old "
+        "directories again. If you do, they exit as soon as they reach this member."
+    )
+
+
+def _confirm() -> None:
+    sys.stdout.flush()
+    try:
+        reply = input("\nContinue? [y/N]: ")
+    except EOFError:
+        raise Fault("nothing was changed", EXIT_INTERRUPTED, "pass --yes to confirm") from None
+    if reply.strip().lower() not in ("y", "yes"):
+        raise Fault("nothing was changed", EXIT_INTERRUPTED)

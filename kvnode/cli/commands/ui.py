@@ -1,0 +1,58 @@
+"""`kvnode ui`, which serves the console. It imports kvnode.console only when it runs."""
+
+from __future__ import annotations
+
+import signal
+import sys
+from contextlib import ExitStack, suppress
+from functools import partial
+
+from kvnode.base.errors import UnavailableError
+from kvnode.cli import session
+from kvnode.cli.fault import hint_for
+from kvnode.cli.flags import Args, number, switch
+from kvnode.cli.output.printing import report, write_line
+
+_CALL_SECONDS = 10.0
+
+
+@session.client_command(
+    "",
+    number("port", "The port on 127.0.0.1  [any free one]", 0, 0, 65535),
+    switch("read-only", "Refuse every change"),
+    switch("no-browser", "Print the address, but do not open it"),
+)
+def ui(args: Args) -> None:
+    """Shows the store in a browser: keys, their history, and the cluster.
+
+    # Open the console in your browser
+    kvnode ui
+
+    # Look at another cluster, without the risk of changing it
+    kvnode ui --context prod --read-only
+
+    It works with kvnode and etcd, and runs until you press Ctrl-C. The address that it prints has a
+    secret token. Anybody on this machine who knows it can act as your user.
+    """
+    from kvnode.console import access, open_browser, server
+
+    credentials = session.credentials(args)
+    connect = partial(session.connect, args, timeout=_CALL_SECONDS)
+    signal.signal(signal.SIGTERM, signal.default_int_handler)
+    with ExitStack() as stack:
+        listener = stack.enter_context(server.listen(args.port))
+        user = session.login(args)[0] or access.user_name(
+            session.flag(args, "auth_jwt_token", ""), credentials.cert
+        )
+        console = stack.enter_context(server.Console(connect, credentials, user, args.read_only))
+        try:
+            console.check()  # a wrong password ends the command
+        except UnavailableError as error:
+            report(f"Warning: {error}", hint_for(error))
+        url = console.url(listener)
+        with suppress(KeyboardInterrupt):
+            write_line(f"The console is at {url}")
+            sys.stdout.flush()
+            if not args.no_browser:
+                stack.enter_context(open_browser.opened(url))
+            console.serve(listener)

@@ -1,0 +1,1 @@
+"""The commands that etcdctl has too, with its flags and its output."""

@@ -1,0 +1,245 @@
+"""The `check` commands, with the same workloads, thresholds and output as etcdctl.
+
+The load uses one connection, with as many concurrent requests as etcdctl has clients.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import os
+import time
+from collections import Counter
+from collections.abc import Iterator
+from statistics import pstdev
+from typing import NamedTuple
+
+from kvnode.base.errors import KvnodeError
+from kvnode.cli.fault import EXIT_ARGS, EXIT_FEATURE, EXIT_INPUT, Fault
+from kvnode.cli.flags import Args, Flag, switch
+from kvnode.cli.output.printing import write_line
+from kvnode.cli.session import client_command, connect_with, credentials, endpoints, urls
+from kvnode.client.async_client import AsyncClient
+
+_NAMES = {"small": "s", "medium": "m", "large": "l", "xLarge": "xl"}
+_CLEANUP_SECONDS = 30.0
+_SLOWEST_SECONDS_MAX = 0.5
+_DEVIATION_SECONDS_MAX = 0.1
+
+
+class Load(NamedTuple):
+    """`limit` is writes per second (perf) or in total (datascale). `clients` is the concurrency."""
+
+    limit: int
+    clients: int
+
+
+class Writes(NamedTuple):
+    """The seconds that each put took, the count of each error, and the seconds for all puts."""
+
+    took: list[float]
+    errors: dict[str, int]
+    seconds: float
+
+
+PERF = {"s": Load(150, 50), "m": Load(1000, 200), "l": Load(8000, 500), "xl": Load(15000, 1000)}
+PERF_SECONDS = 60
+DATASCALE = {
+    "s": Load(10_000, 50),
+    "m": Load(100_000, 200),
+    "l": Load(1_000_000, 500),
+    "xl": Load(3_000_000, 1000),
+}
+
+
+def _flags(name: str) -> tuple[Flag, ...]:
+    return (
+        Flag("load", "s (small), m (medium), l (large) or xl (xLarge)  [s]", "s", choices=[*PERF]),
+        Flag("prefix", f"Key prefix  [/etcdctl-check-{name}/]", f"/etcdctl-check-{name}/"),
+        switch("auto-compact", "Compact the history afterwards"),
+        switch("auto-defrag", "Defragment the storage afterwards"),
+    )
+
+
+@client_command("", *_flags("perf"))
+def perf(args: Args) -> int:
+    """Writes at a steady rate for a minute, and says whether the cluster kept up.
+
+    # Test with 1,000 writes a second
+    kvnode check perf --load m
+
+    This is etcdctl's test. `kvnode bench` measures more.
+    """
+    load = _load(args, PERF)
+
+    async def measure() -> Writes:
+        async with connect_with(AsyncClient, args) as client:
+            await _refuse_keys(args, client)
+            writes = await _write(client, load, _paced_keys(args.prefix, load.limit), 1024)
+            await _clean_up(args, client)
+        return writes
+
+    took, errors, seconds = asyncio.run(measure())
+    rate = len(took) / seconds
+    deviation = pstdev(took) if took else 0.0
+    slowest = max(took, default=0.0)
+    good = [_no_errors(errors)]
+    for holds, passed, failed in (
+        (
+            rate / load.limit > 0.9,
+            f"Throughput is {int(rate) + 1} writes/s",
+            f"FAIL: Throughput too low: {int(rate) + 1} writes/s",
+        ),
+        (
+            slowest <= _SLOWEST_SECONDS_MAX,
+            f"Slowest request took {slowest:f}s",
+            f"Slowest request took too long: {slowest:f}s",
+        ),
+        (
+            deviation <= _DEVIATION_SECONDS_MAX,
+            f"Stddev is {deviation:f}s",
+            f"Stddev too high: {deviation:f}s",
+        ),
+    ):
+        write_line(f"PASS: {passed}" if holds else failed)
+        good.append(holds)
+    write_line("PASS" if all(good) else "FAIL")
+    return 0 if all(good) else 1
+
+
+@client_command("", *_flags("datascale"))
+def datascale(args: Args) -> int:
+    """Writes many keys, and reports how much memory the member needed for them.
+
+    # Test with 100,000 keys
+    kvnode check datascale --load m
+
+    It measures the member at the first endpoint, and deletes its keys afterwards.
+    """
+    load = _load(args, DATASCALE)
+    url = endpoints(args)[0]
+    if url.startswith("tcp:"):
+        raise Fault(
+            "check datascale reads /metrics, which the native port lacks",
+            EXIT_ARGS,
+            "use the port of etcd's API, which is usually 2379",
+        )
+
+    async def measure() -> tuple[Writes, float]:
+        async with connect_with(AsyncClient, args) as client:
+            await _refuse_keys(args, client)
+            before = _memory_bytes(args, url)
+            write_line(
+                f"Start data scale check for work load [{load.limit} key-value pairs, 1024 "
+                f"bytes per key-value, {load.clients} concurrent clients]."
+            )
+            keys = (args.prefix.encode() + os.urandom(256) for _ in range(load.limit))
+            writes = await _write(client, load, keys, 512)
+            used_bytes = _memory_bytes(args, url) - before
+            await _clean_up(args, client)
+        return writes, used_bytes
+
+    writes, used_bytes = asyncio.run(measure())
+    if not _no_errors(writes.errors):
+        return 1
+    write_line(f"PASS: Approximate system memory used : {used_bytes / (1 << 20):.2f} MB.")
+    return 0
+
+
+check = {"perf": perf, "datascale": datascale}
+
+
+def _load(args: Args, loads: dict[str, Load]) -> Load:
+    found = loads.get(_NAMES.get(args.load, args.load))
+    if found is None:
+        raise Fault(f"unknown load option {args.load}", EXIT_FEATURE, "use s, m, l or xl")
+    return found
+
+
+async def _refuse_keys(args: Args, client: AsyncClient) -> None:
+    if (await client.range(args.prefix, prefix=True, limit=1, keys_only=True)).kvs:
+        raise Fault(
+            f'prefix "{args.prefix}" has keys',
+            EXIT_INPUT,
+            "choose another --prefix. If an interrupted check has left them, remove them "
+            "with `kvnode del --prefix`",
+        )
+
+
+def _paced_keys(prefix: str, rate: int) -> Iterator[bytes | None]:
+    """Yields `rate` keys per second, and None whenever the next key is not due yet."""
+    started, count = time.monotonic(), 0
+    while (elapsed := time.monotonic() - started) < PERF_SECONDS:
+        if count < elapsed * rate:
+            count += 1
+            yield prefix.encode() + os.urandom(128)
+        else:
+            yield None
+
+
+async def _write(
+    client: AsyncClient, load: Load, keys: Iterator[bytes | None], value_bytes: int
+) -> Writes:
+    """Puts all keys, with at most `load.clients` requests open."""
+    took: list[float] = []
+    errors: Counter[str] = Counter()
+    idle_clients = asyncio.Semaphore(load.clients)
+
+    async def put(key: bytes) -> None:
+        sent_at = time.monotonic()
+        try:
+            await client.put(key, bytes(value_bytes))
+        except KvnodeError as error:
+            errors[str(error)] += 1
+        took.append(time.monotonic() - sent_at)
+        idle_clients.release()
+
+    started = time.monotonic()
+    async with asyncio.TaskGroup() as puts:
+        for key in keys:
+            if key is None:
+                await asyncio.sleep(0.001)
+            else:
+                await idle_clients.acquire()
+                puts.create_task(put(key))
+    return Writes(took, errors, time.monotonic() - started)
+
+
+def _no_errors(errors: dict[str, int]) -> bool:
+    if errors:
+        write_line("FAIL: too many errors")
+    for text, count in errors.items():
+        write_line(f"FAIL: ERROR({text}) -> {count}")
+    return not errors
+
+
+async def _clean_up(args: Args, client: AsyncClient) -> None:
+    """Deletes the keys, then compacts and defragments if the flags request it."""
+    try:
+        deleted = await client.delete(args.prefix, prefix=True, timeout=_CLEANUP_SECONDS)
+        revision = deleted.revision
+        if args.auto_compact:
+            write_line(f"Compacting with revision {revision}")
+            await client.compact(revision, physical=True, timeout=_CLEANUP_SECONDS)
+            write_line(f"Compacted with revision {revision}")
+    except KvnodeError as error:
+        write_line(f"FAIL: Cleanup failed during key deletion: ERROR({error})")
+        return
+    for url in endpoints(args) if args.auto_defrag else ():
+        write_line(f'Defragmenting "{url}"')
+        async with connect_with(AsyncClient, args, url) as other:
+            await other.defragment(timeout=_CLEANUP_SECONDS)
+        write_line(f'Defragmented "{url}"')
+
+
+def _memory_bytes(args: Args, endpoint: str) -> float:
+    """Reads the member's resident memory from its metrics. Errors: Fault."""
+    from urllib.request import HTTPSHandler, ProxyHandler, build_opener
+
+    (url,) = urls(args, endpoint)
+    context = credentials(args).context("http/1.1") if url.startswith("https:") else None
+    direct = build_opener(ProxyHandler({}), HTTPSHandler(context=context))  # as the client is
+    with direct.open(f"{url}/metrics", timeout=_CLEANUP_SECONDS) as response:
+        for line in response.read().decode().splitlines():
+            if line.startswith("process_resident_memory_bytes "):
+                return float(line.split()[1])
+    raise Fault("could not read process_resident_memory_bytes from the member's /metrics")

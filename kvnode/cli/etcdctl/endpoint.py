@@ -1,0 +1,257 @@
+"""etcdctl's `endpoint` commands, and our own `status`. They query each member."""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Callable
+from concurrent.futures import ThreadPoolExecutor
+from typing import Any
+
+from kvnode.base.codes import Code
+from kvnode.base.errors import KvnodeError, RequestError
+from kvnode.base.text.times import format_time, from_ms
+from kvnode.cli.fault import EXIT_ERROR, Fault, hint_for
+from kvnode.cli.flags import Args, number, switch
+from kvnode.cli.output import formats
+from kvnode.cli.output.printing import duration, report, write_line
+from kvnode.cli.output.responses import Output
+from kvnode.cli.output.tables import human_bytes, row_lines
+from kvnode.cli.session import client_command, connect, endpoints, login, output
+from kvnode.client.client import Client
+from kvnode.client.results import StatusResult
+
+CLUSTER = switch("cluster", "Use all endpoints from the cluster's member list")
+
+Columns = dict[str, Callable[[Any], object]]
+"""Maps each heading to a function that reads its cell from a response."""
+
+_STATUS_COLUMNS: Columns = {
+    "ID": lambda status: f"{status.header.member_id:x}",
+    "version": lambda status: status.version,
+    "storage version": lambda status: status.storage_version,
+    "db size": lambda status: human_bytes(status.db_size),
+    "in use": lambda status: human_bytes(status.db_size_in_use),
+    "percentage not in use": lambda status: (
+        f"{100 - status.db_size_in_use * 100 // status.db_size if status.db_size else 0}%"
+    ),
+    "quota": lambda status: human_bytes(status.db_size_quota),
+    "is leader": lambda status: status.leader == status.header.member_id,
+    "is learner": lambda status: status.is_learner,
+    "raft term": lambda status: status.raft_term,
+    "raft index": lambda status: status.raft_index,
+    "raft applied index": lambda status: status.raft_applied_index,
+    "errors": lambda status: ", ".join(status.errors),
+    "downgrade target version": lambda status: getattr(status.downgrade_info, "target_version", ""),
+    "downgrade enabled": lambda status: getattr(status.downgrade_info, "enabled", False),
+}
+_HASH_COLUMNS: Columns = {
+    "hash": lambda result: result.hash,
+    "hash revision": lambda result: result.hash_revision,
+}
+
+
+def _role(status: StatusResult) -> str:
+    if status.leader == status.header.member_id:
+        return "leader"
+    return "learner" if status.is_learner else "follower"
+
+
+def _history(status: StatusResult) -> str:
+    if not status.oldest_revision:
+        return ""
+    text = f"since revision {status.oldest_revision}"
+    if status.oldest_time_ms:
+        # Rounded up, so that --at accepts the printed time.
+        text += f", {format_time(from_ms(status.oldest_time_ms + 999))}"
+    return text
+
+
+_OVERVIEW_COLUMNS: Columns = {
+    "ID": _STATUS_COLUMNS["ID"],
+    "role": _role,
+    "revision": lambda status: status.header.revision,
+    "history": _history,
+    **{name: _STATUS_COLUMNS[name] for name in ("db size", "in use", "quota", "errors")},
+}
+
+
+@client_command("", CLUSTER)
+def status(args: Args) -> int:
+    """Prints the status of each endpoint, with etcdctl's columns.
+
+    # Show all members in a table with headings
+    kvnode endpoint status --cluster -w table
+
+    Without -w table the columns have no headings, as in etcdctl. `kvnode status` is easier to read.
+    """
+    return EXIT_ERROR if _show_each(args, "status", "Status", Client.status, _STATUS_COLUMNS) else 0
+
+
+@client_command("", CLUSTER)
+def overview(args: Args) -> int:
+    """Prints each member's role and size, and how far back its history goes.
+
+    # Look at the member that you connect to
+    kvnode status
+
+    # Compare all members, and see which one leads
+    kvnode status --cluster
+
+    The revision counts the changes of the store. "history" is the oldest point that you can still
+    read or roll back to. "db size" is the size of the database, and "in use" is the part that holds
+    data. "quota" is the limit at which the store refuses writes.
+
+    `kvnode endpoint status` prints etcdctl's columns instead.
+    """
+    out = output(args, "protobuf")
+    responses, error = _ask_each(args, "status", lambda client: client.status(history=True))
+    if out.name == "simple":
+        for url, response in responses:
+            write_line(url)
+            for name, cell in _OVERVIEW_COLUMNS.items():
+                if text := cell(response):
+                    write_line(f"  {name:9} {text}")
+    else:
+        _show(out, "Status", responses, _OVERVIEW_COLUMNS)
+    return EXIT_ERROR if error else 0
+
+
+@client_command("", CLUSTER)
+def health(args: Args) -> None:
+    """Checks that each endpoint can reach a quorum, and that no alarm is active.
+
+    # Exit with 1 unless all members are healthy
+    kvnode endpoint health --cluster
+    """
+    out = output(args, "protobuf")
+    login(args)  # Prompt for the password once, before the threads start.
+    urls = all_endpoints(args)
+    with ThreadPoolExecutor(len(urls)) as pool:
+        rows, hints = zip(*pool.map(lambda url: _check_health(args, url), urls), strict=True)
+    head = "endpoint", "health", "took", "error"
+    if out.name == "json":
+        formats.print_json(
+            [
+                {name: cell for name, cell in zip(head, row, strict=True) if cell != ""}
+                for row in rows
+            ]
+        )
+    elif out.name == "table":
+        write_line(*row_lines(out, head, rows))
+    else:
+        for url, ok, took, error in rows:
+            if out.name == "fields":
+                formats.fields(Endpoint=formats.quote(url), Health=ok, Took=took, Error=error)
+                write_line("")
+            elif ok:
+                write_line(f"{url} is healthy: successfully committed proposal: took = {took}")
+            else:
+                report(f"{url} is unhealthy: failed to commit proposal: {error}")
+    if any(error for *_, error in rows):
+        raise Fault("unhealthy cluster", hint="\nHint: ".join(dict.fromkeys(filter(None, hints))))
+
+
+def _check_health(args: Args, url: str) -> tuple[tuple[str, bool, str, str], str]:
+    """Returns a row and a hint. A row is (endpoint, is healthy, the read's duration, error)."""
+    started = time.monotonic()
+    try:
+        with connect(args, url) as client:
+            try:
+                client.get("health")
+            except RequestError as error:
+                # A denied read has still been confirmed by a quorum.
+                if error.code is not Code.PERMISSION_DENIED:
+                    raise
+            took = duration(time.monotonic() - started)
+            alarms = "".join(f"{alarm.alarm} " for alarm in client.alarms().alarms)
+    except KvnodeError as error:
+        return (url, False, duration(time.monotonic() - started), str(error)), hint_for(error)
+    return (url, not alarms, took, f"Active Alarm(s): {alarms}" if alarms else ""), ""
+
+
+@client_command("", number("rev", "Maximum revision to hash  [the latest]"), CLUSTER)
+def hashkv(args: Args) -> None:
+    """Prints the hash of the key-value history of each endpoint's member.
+
+    # Compare the members; at the same revision, their hashes must be equal
+    kvnode endpoint hashkv --cluster -w table
+    """
+    error = _show_each(
+        args, "hash", "HashKV", lambda client: client.hash_kv(args.rev), _HASH_COLUMNS
+    )
+    if error:
+        raise Fault(error)
+
+
+endpoint = {"status": status, "health": health, "hashkv": hashkv}
+
+
+def _show_each(args: Args, what: str, json_key: str, call: Callable, columns: Columns) -> str:
+    """Calls each endpoint, and prints the responses and errors. Returns the last error, or ""."""
+    out = output(args, "protobuf")
+    responses, last_error = _ask_each(args, what, call)
+    _show(out, json_key, responses, columns)
+    return last_error
+
+
+def _ask_each(args: Args, what: str, call: Callable) -> tuple[list[tuple[str, Any]], str]:
+    """Returns each endpoint that responds with its response, and the last error or ""."""
+    responses, last_error = [], ""
+    for url in all_endpoints(args):
+        try:
+            with connect(args, url) as client:
+                responses.append((url, call(client)))
+        except KvnodeError as error:
+            last_error = str(error) or repr(error)
+            report(f"Failed to get the {what} of endpoint {url} ({error})", hint_for(error))
+    return responses, last_error
+
+
+def _show(out: Output, json_key: str, responses: list[tuple[str, Any]], columns: Columns) -> None:
+    if out.name == "json":
+        formats.print_json(
+            [{"Endpoint": url, json_key: formats.plain(response)} for url, response in responses]
+            or None
+        )
+    elif out.name == "fields":
+        for url, response in responses:
+            formats.show_endpoint(url, response, out.hex)
+    else:
+        rows = [[url, *(cell(result) for cell in columns.values())] for url, result in responses]
+        for line in row_lines(out, ["endpoint", *columns], rows):
+            write_line(line)
+
+
+def all_endpoints(args: Args) -> list[str]:
+    """Returns the configured endpoints or, with --cluster, those that the members advertise."""
+    if not args.cluster:
+        return endpoints(args)
+    try:
+        with connect(args) as client:
+            response = client.member_list()
+            connected = client.endpoint
+    except KvnodeError as error:
+        raise Fault(
+            f"failed to fetch endpoints from etcd cluster member list: {error}",
+            hint=hint_for(error),
+        ) from None
+    found: list[str] = []
+    for member in response.members:
+        if not connected.startswith("tcp:"):
+            found += member.client_urls
+        elif member.zmq_urls:
+            found += member.zmq_urls
+        elif response.header.member_id == member.id:
+            # It advertises no native URL because it listens on loopback, on this machine.
+            found.append(connected)
+        else:
+            why = (
+                f"{member.name} has no native URL, set its --listen-zmq-urls to an address that "
+                "other machines can reach"
+                if member.name
+                else "it has not started yet"
+            )
+            report(f"Warning: member {member.id:x} is left out: {why}")
+    if not found:
+        raise Fault("no member of the cluster has a native URL", hint="set --listen-zmq-urls")
+    return found

@@ -1,0 +1,139 @@
+"""The `lease` commands, compatible with etcdctl. Lease IDs are hexadecimal."""
+
+from __future__ import annotations
+
+import os
+import sys
+import time
+from collections.abc import Callable
+from typing import Any
+
+from kvnode.base.codes import Code
+from kvnode.base.errors import RequestError
+from kvnode.cli.etcdctl.kv import lease_id
+from kvnode.cli.fault import EXIT_ARGS, EXIT_CONNECTION, EXIT_ERROR, Fault
+from kvnode.cli.flags import Args, parse_int64, positional, switch
+from kvnode.cli.output.printing import write_line
+from kvnode.cli.output.responses import Simple
+from kvnode.cli.session import client_command, connect, output, request
+from kvnode.client.client import Client
+
+_RENEWALS = 3  # keep-alives per TTL
+
+
+@client_command("TTL")
+def grant(args: Args) -> None:
+    """Creates a lease: a timer that deletes its keys when it runs out.
+
+    # Make a key that expires in a minute; use the ID that grant prints
+    kvnode lease grant 60
+    kvnode put /workers/a alive --lease 694d77aa9e38260f
+
+    TTL is the time to live, in seconds. `kvnode lease keep-alive` restarts the timer.
+    """
+    (text,) = positional(args, 1, "lease grant command needs TTL argument", "kvnode lease grant 60")
+    ttl = parse_int64(text, Fault(f'bad TTL ("{text}")', EXIT_ARGS, "give seconds, such as 60"))
+    _request(
+        args,
+        lambda client: client.grant(ttl),
+        "failed to grant lease",
+        lambda lease: [f"lease {lease.id:016x} granted with TTL({lease.ttl}s)"],
+    )
+
+
+@client_command("LEASE")
+def revoke(args: Args) -> None:
+    """Revokes a lease and deletes the keys attached to it.
+
+    # End a lease now, and delete its keys
+    kvnode lease revoke 694d77aa9e38260f
+    """
+    number = lease_id(*positional(args, 1, "lease revoke command needs 1 argument"))
+    _request(
+        args,
+        lambda client: client.revoke(number),
+        "failed to revoke lease",
+        f"lease {number:016x} revoked",
+    )
+
+
+@client_command("LEASE", switch("keys", "Also list the keys that expire with this lease"))
+def timetolive(args: Args) -> None:
+    """Prints the granted and the remaining time of a lease.
+
+    # See when a lease expires, and which keys go with it
+    kvnode lease timetolive 694d77aa9e38260f --keys
+    """
+    number = lease_id(*positional(args, 1, "lease timetolive command needs lease ID as argument"))
+
+    def lines(lease: Any) -> list[str]:
+        if lease.granted_ttl == 0 and lease.ttl == -1:
+            return [f"lease {lease.id:016x} already expired"]
+        keys = f", attached keys([{os.fsdecode(b' '.join(lease.keys))}])" if args.keys else ""
+        return [
+            f"lease {lease.id:016x} granted with TTL({lease.granted_ttl}s), "
+            f"remaining({lease.ttl}s){keys}"
+        ]
+
+    _request(args, lambda client: client.time_to_live(number, keys=args.keys), "", lines)
+
+
+@client_command()
+def list_command(args: Args) -> None:
+    """Lists all leases in order of expiry.
+
+    # Print the IDs of all leases
+    kvnode lease list
+    """
+    _request(
+        args,
+        Client.leases,
+        "",
+        lambda response: [
+            f"found {len(response.leases)} leases",
+            *(f"{lease.id:016x}" for lease in response.leases),
+        ],
+    )
+
+
+@client_command("LEASE", switch("once", "Renew the lease once and exit"))
+def keep_alive(args: Args) -> None:
+    """Renews a lease again and again, so that its keys stay.
+
+    # Keep a lease alive until Ctrl-C
+    kvnode lease keep-alive 694d77aa9e38260f
+
+    # Restart its timer once
+    kvnode lease keep-alive 694d77aa9e38260f --once
+    """
+    number = lease_id(*positional(args, 1, "lease keep-alive command needs lease ID as argument"))
+    out = output(args, "table")
+    with connect(args) as client:
+        while (kept := client.keep_alive(number)).ttl > 0:
+            out.show(kept, f"lease {kept.id:016x} keepalived with TTL({kept.ttl})")
+            if args.once:
+                return
+            sys.stdout.flush()
+            time.sleep(kept.ttl / _RENEWALS)
+    if args.once:
+        raise Fault(str(RequestError(Code.LEASE_NOT_FOUND)), EXIT_CONNECTION)
+    if out.name == "simple":
+        write_line(f"lease {number:016x} expired or revoked.")
+
+
+def _request(args: Args, call: Callable[[Client], Any], what: str, simple: Simple) -> None:
+    """Like `request`, but fails with etcdctl's message (`what`) and exit status for leases."""
+    try:
+        request(args, call, simple)
+    except RequestError as error:
+        text = f"{what} ({error})" if what else str(error)
+        raise Fault(text, EXIT_ERROR if what else EXIT_CONNECTION) from None
+
+
+lease = {
+    "grant": grant,
+    "revoke": revoke,
+    "timetolive": timetolive,
+    "list": list_command,
+    "keep-alive": keep_alive,
+}

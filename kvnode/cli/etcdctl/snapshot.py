@@ -1,0 +1,283 @@
+"""Commands for etcd's files: `snapshot`, with the flags of etcdctl and etcdutl, and `migrate`.
+
+Snapshots use etcd's format. etcdctl and etcdutl read kvnode's snapshots, and kvnode reads those of
+etcd 3.5, 3.6 and 3.7.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable
+from contextlib import closing
+from pathlib import Path
+from shlex import quote
+from typing import TYPE_CHECKING
+
+from kvnode.base.errors import ConfigError, KvnodeError
+from kvnode.base.limits import REVISION_BUMP
+from kvnode.cli.fault import EXIT_ARGS, EXIT_INTERRUPTED, Fault, UsageFault, hint_for
+from kvnode.cli.flags import Args, Flag, command, number, positional, switch, when
+from kvnode.cli.output import formats
+from kvnode.cli.output.printing import write_line
+from kvnode.cli.output.tables import human_bytes, row_lines
+from kvnode.cli.session import client_command, connect, endpoints, output
+
+if TYPE_CHECKING:
+    from kvnode.etcd_files.without_history import Changes
+    from kvnode.etcd_snapshot.source import Source
+    from kvnode.server.bootstrap.identity import Identity
+
+_STATUS_HEAD = ("hash", "revision", "total keys", "total size", "version")
+
+MEMBER_FLAGS = (
+    Flag("name", "Name of the member  [default]", metavar="NAME"),
+    Flag("data-dir", "New or empty data directory  [NAME.kvnode]", metavar="DIR"),
+    Flag("wal-dir", "New or empty directory for the log, on a separate disk", metavar="DIR"),
+    Flag("initial-cluster", "Members of the new cluster  [only this one]", metavar="NAME=URL,..."),
+    Flag("initial-cluster-token", "Distinguishes clusters with the same addresses  [etcd-cluster]"),
+    Flag("initial-advertise-peer-urls", "Peer URLs  [http://localhost:2380]", metavar="URL,..."),
+)
+"""The flags of `serve` that identify the new member."""
+_RECORD = Flag(
+    "founding-configmap",
+    "Name the new cluster in this Kubernetes ConfigMap, so that "
+    "members with older data don't serve",
+    metavar="NAME",
+)
+
+
+def restore_flags(bump: int | None, bump_text: str) -> tuple[Flag, ...]:
+    """Returns the flags of a restore, with this default for --bump-revision."""
+    return (
+        *MEMBER_FLAGS,
+        _RECORD,
+        number(
+            "bump-revision",
+            "Raise the revision by this much and drop the history, so that watchers "
+            f"notice the restore (0 = do neither)  [{bump_text}]",
+            bump,
+            least=0,
+        ),
+    )
+
+
+@client_command(
+    "FILE", Flag("data-dir", "Read the files of a stopped member instead", metavar="DIR")
+)
+def save(args: Args) -> None:
+    """Copies all data of a member into one file, in etcd's format.
+
+    # Save the data of a running member
+    kvnode snapshot save backup.db
+
+    # Save that of a stopped member; this needs no quorum and no login
+    kvnode snapshot save backup.db --data-dir /var/lib/kvnode
+
+    For regular backups, use `kvnode backup`. It also compresses, verifies and expires them.
+    """
+    from kvnode.base.files.atomic_file import remove_leftovers
+    from kvnode.client.reads.snapshot_download import save as save_file
+
+    (path,) = positional(args, 1, "snapshot save expects one argument <filename>")
+    remove_leftovers(path)
+    if args.data_dir:
+        from kvnode.server.offline.snapshot import save_stopped
+
+        revision = save_stopped(args.data_dir, Path(path))
+        write_line(f"Snapshot saved at {path}\nRevision {revision}")
+        return
+    urls = endpoints(args)
+    if len(urls) != 1:
+        raise Fault(
+            f"snapshot must be requested to one selected node, not multiple [{' '.join(urls)}]",
+            EXIT_INTERRUPTED,
+            "choose one with --endpoints",
+        )
+    try:
+        with connect(args) as client:
+            version = save_file(client.snapshot(), Path(path))
+    except KvnodeError as error:
+        raise Fault(str(error), EXIT_INTERRUPTED, hint_for(error)) from None
+    write_line(f"Snapshot saved at {path}")
+    if version:
+        write_line(f"Server version {version}")
+
+
+@client_command("FILE")
+def status(args: Args) -> None:
+    """Checks a snapshot and shows its hash, revision, key count, size and version.
+
+    # Check a snapshot before you rely on it
+    kvnode snapshot status backup.db -w table
+    """
+    from kvnode.etcd_snapshot.source import Source
+
+    (path,) = positional(args, 1, "snapshot status requires exactly one argument")
+    out = output(args, "protobuf")
+    with closing(Source(path)) as source:
+        if source.has_checksum:
+            source.check()
+        summary = source.summary()
+    digest, revision, keys, size, version = summary.values()
+    if out.name == "json":
+        formats.print_json(summary)
+    elif out.name == "fields":
+        formats.fields(Hash=digest, Revision=revision, Keys=keys, Size=size, Version=version)
+    else:
+        row = f"{digest:x}", revision, keys, human_bytes(int(size)), version
+        write_line(*row_lines(out, _STATUS_HEAD, [row]))
+
+
+@command(
+    "FILE",
+    *restore_flags(REVISION_BUMP, str(REVISION_BUMP)),
+    when("at", "Restore the state at this revision  [the newest]"),
+    switch("skip-hash-check", "Accept a copy of member/snap/db, which has no checksum"),
+    switch("mark-compacted", "Implied by --bump-revision; accepted as in etcdutl", None),
+)
+def restore(args: Args) -> None:
+    """Creates a member's data directory from a snapshot.
+
+    # Restore a single node, and start it
+    kvnode snapshot restore backup.db --name n1 --data-dir n1.kvnode
+    kvnode serve --name n1 --data-dir n1.kvnode
+
+    Afterwards, start the node with the same member flags. To restore several members, run it on
+    each machine with the same file, --initial-cluster and revision flags. They form a new cluster,
+    which no member of the old one can join. To replace one lost member, use `kvnode member add`.
+    """
+    from kvnode.etcd_snapshot.source import Source
+
+    (path,) = positional(args, 1, "snapshot restore requires exactly one argument")
+    if not isinstance(args.at, int) or args.at < 0:
+        raise Fault(
+            "for a snapshot, --at must be a revision",
+            EXIT_ARGS,
+            "`kvnode backup restore --at TIME` restores a time from an archive",
+        )
+    if args.mark_compacted is False and args.bump_revision:
+        raise Fault(
+            "--bump-revision requires --mark-compacted",
+            EXIT_ARGS,
+            "--bump-revision 0 leaves the revisions as they are",
+        )
+    write_line(
+        restore_member(args, path, lambda _: Source(path), args.at, check=not args.skip_hash_check)
+    )
+
+
+def restore_member(
+    args: Args,
+    what: str,
+    fetch: Callable[[str], Source],
+    revision: int,
+    check: bool = True,
+    changes: Iterable[Changes] = (),
+) -> str:
+    """Creates the data directory that `restore_flags` describe. Returns a line for the user.
+
+    `fetch(data directory)` opens the snapshot `what`. See also server/offline/restore.
+    """
+    from kvnode.server.offline.restore import restore
+
+    data_dir, identity = _new_identity(args)
+    with closing(fetch(data_dir)) as source:
+        identity = restore(
+            source,
+            data_dir,
+            identity,
+            args.bump_revision,
+            upto=revision,
+            check=check,
+            wal_dir=args.wal_dir,
+            changes=changes,
+        )
+    return _finish(args, f"Restored {what}", data_dir, identity)
+
+
+def _finish(args: Args, done: str, data_dir: str, identity: Identity) -> str:
+    """Records the new cluster if that is wanted. Returns how to start the member."""
+    if args.founding_configmap:
+        from kvnode.server.bootstrap.founding_record import claim_cluster
+
+        try:
+            claim_cluster(args.founding_configmap, identity.cluster, force=True)
+        except KvnodeError as error:
+            raise Fault(
+                f"{data_dir} is complete, but {error}",
+                hint="delete that directory, and run the command again",
+            ) from None
+    return (
+        f"{done} into {data_dir}: start it with "
+        f"`kvnode serve --name {quote(identity.name)} --data-dir {quote(data_dir)}`"
+    )
+
+
+def _new_identity(args: Args) -> tuple[str, Identity]:
+    """Returns the data directory and the identity that MEMBER_FLAGS describe."""
+    from kvnode.server.offline.restore import new_identity
+
+    try:
+        return new_identity({flag.name: getattr(args, flag.name) for flag in MEMBER_FLAGS})
+    except ConfigError as error:
+        raise UsageFault(str(error)) from None
+
+
+snapshot = {"save": save, "status": status, "restore": restore}
+
+
+@command(
+    "",
+    Flag(
+        "source-data-dir",
+        "Data directory of a stopped etcd. For a cluster, give those of a "
+        "majority, separated by commas or by repeating the flag",
+        metavar="DIR",
+        repeats=True,
+    ),
+    Flag(
+        "source-wal-dir",
+        "The log's directory for each of them, if etcd ran with --wal-dir",
+        metavar="DIR",
+        repeats=True,
+    ),
+    *MEMBER_FLAGS,
+    _RECORD,
+)
+def migrate(args: Args) -> None:
+    """Converts the data of a stopped etcd: keys, history, leases, users and alarms.
+
+    # Convert a single node
+    kvnode migrate --source-data-dir /var/lib/etcd --data-dir /var/lib/kvnode
+
+    # Convert member n1 of three, from the directories of a majority
+    kvnode migrate --source-data-dir n1.etcd,n2.etcd --name n1 \\
+        --data-dir n1.kvnode
+
+    The old directory is not modified. Revisions are preserved, so watchers can resume. Members keep
+    their IDs: run it once for each --name, with the same --source-data-dir. With
+    --initial-cluster, the members form a new cluster instead.
+    """
+    from kvnode.etcd_files.member import best_of
+    from kvnode.server.offline import restore as restoring
+
+    sources = [path for path in args.source_data_dir.split(",") if path]
+    if not sources:
+        raise Fault("--source-data-dir is missing", EXIT_ARGS, "give that of a stopped etcd")
+    with best_of(sources, [path for path in args.source_wal_dir.split(",") if path]) as best:
+        if args.initial_cluster:
+            data_dir, identity = _new_identity(args)
+        else:
+            identity = restoring.same_identity(best, args.name)
+            if not args.data_dir and ("/" in identity.name or not identity.name.isprintable()):
+                raise Fault(
+                    f"the member's name {identity.name!r} can't name a directory",
+                    EXIT_ARGS,
+                    "choose one with --data-dir",
+                )
+            data_dir = args.data_dir or f"{identity.name}.kvnode"
+        identity = restoring.migrate(
+            best, data_dir, identity, wal_dir=args.wal_dir, keeps_members=not args.initial_cluster
+        )
+        entries = len(best.log.entries)
+    done = f"Migrated {best.path}, including {entries} entries of its log,"
+    write_line(_finish(args, done, data_dir, identity))

@@ -1,0 +1,1 @@
+"""What several commands use to print: responses, tables, messages and progress bars."""

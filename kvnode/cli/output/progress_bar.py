@@ -1,0 +1,58 @@
+"""The progress bar of the commands that take long. Callers: cli/pipeline/commands, cli/commands/backup."""
+
+from __future__ import annotations
+
+import sys
+from typing import Any
+
+from kvnode.cli.flags import Args, refuse_both, switch
+
+PROGRESS_FLAGS = (
+    switch("progress", "Show a progress bar  [on a terminal]", None),
+    switch("no-progress", "Do not show a progress bar"),
+)
+_UNITS = {"downloading": "bytes", "replaying": "revisions", "restoring": ""}
+"""What the stages in an archive count. All other stages count keys."""
+
+
+def wants_bar(args: Args) -> bool:
+    """Reads PROGRESS_FLAGS. Errors: Fault."""
+    refuse_both(args, "progress", "no-progress")
+    wanted = sys.stderr.isatty() if args.progress is None else args.progress
+    return wanted and not args.no_progress
+
+
+class ProgressBar:
+    """A bar on standard error. Without `with_bar`, it draws nothing."""
+
+    def __init__(self, with_bar: bool) -> None:
+        self._with_bar = with_bar
+        self._bar: Any = None
+
+    def progress(self, stage: str, done: int, total: int | None) -> None:
+        """Updates the bar. Each stage gets a new one."""
+        if not self._with_bar:
+            return
+        from rich.console import Console
+        from rich.progress import Progress
+
+        if self._bar is None or self._bar.tasks[0].description != stage:
+            self.remove_bar()
+            unit = _UNITS.get(stage, "keys")
+            count = "{task.completed:,} " + unit if unit else ""
+            self._bar = Progress(
+                *Progress.get_default_columns(),
+                count,
+                transient=True,
+                console=Console(stderr=True, force_terminal=True),
+                redirect_stdout=False,
+            )
+            self._bar.add_task(stage, total=total)
+            self._bar.start()
+        self._bar.update(self._bar.task_ids[0], completed=done, total=total)
+
+    def remove_bar(self) -> None:
+        """Removes the bar until the next progress."""
+        if self._bar is not None:
+            self._bar.stop()
+            self._bar = None

@@ -1,0 +1,1 @@
+"""The commands of the configuration pipeline, such as `import`, `diff` and `history`."""

@@ -1,0 +1,132 @@
+"""The flags that `import`, `diff` and their relatives share. Caller: cli/pipeline/commands."""
+
+from __future__ import annotations
+
+import os
+import re
+
+from kvnode.base.limits import REQUEST_BYTES_CEILING, REQUEST_BYTES_DEFAULT
+from kvnode.cli.fault import EXIT_ARGS, Fault
+from kvnode.cli.flags import Flag, choice, number, switch, when
+from kvnode.cli.output.progress_bar import PROGRESS_FLAGS
+from kvnode.cli.with_message import MESSAGE
+
+
+def _parse_max_deletes(text: str) -> str:
+    from kvnode.pipeline.planning.deletions import parse_limit
+
+    parse_limit(text)
+    return text
+
+
+def parse_documents(text: str | None) -> str | list[int] | None:
+    """Parses the value of --documents. Errors: Fault."""
+    if text is None or text == "all":
+        return text
+    if not re.fullmatch(r"[0-9]{1,9}(,[0-9]{1,9})*", text):
+        raise Fault("--documents must be all, or numbers such as 1,3", EXIT_ARGS)
+    return [*map(int, text.split(","))]
+
+
+PREFIX = Flag(
+    "prefix", "The folder of keys to work on, such as /shop/", "", "PREFIX", parse=os.fsencode
+)
+EXCLUDE = Flag(
+    "exclude",
+    "Keys below the prefix to leave alone, such as 'team/**'; comma-separated or repeated",
+    None,
+    "PATTERNS",
+    repeats=True,
+)
+TARGET_FLAGS = (PREFIX, EXCLUDE, *PROGRESS_FLAGS)
+REJECTS = Flag("rejects", "List the skipped records in this file, outside the source", None, "FILE")
+LISTS = choice(
+    "lists",
+    "How a list is stored: json (one value), numbered (a key for each item), "
+    "or padded (numbered with leading zeros, so that the keys sort)  [json]",
+    ("json", "numbered", "padded"),
+)
+FILE_FLAGS = (
+    Flag(
+        "format",
+        "jsonl, yaml, json, toml, env, properties, files, consul or etcdctl"
+        "  [by extension and content]",
+        None,
+        "WORD",
+    ),
+    LISTS,
+    number(
+        "json-depth",
+        "Split a file into keys down to this depth, and store deeper parts as JSON",
+        None,
+        0,
+    ),
+    switch("no-file-names", "Leave the names of files and folders out of the keys"),
+    Flag("empty-map", "The value of an empty map  [{}]", None),
+    Flag(
+        "documents",
+        "The documents to read from a file that has several: all, or numbers such as 1,3",
+        None,
+        "LIST",
+        repeats=True,
+    ),
+    Flag(
+        "ignore",
+        "Files to leave out, as in .gitignore; comma-separated or repeated",
+        None,
+        "PATTERNS",
+        repeats=True,
+    ),
+    switch("strip-newline", "With --format files, drop the newline at the end of each file"),
+    switch("allow-encrypted", "Publish encrypted files and Git LFS pointers as they are"),
+    switch("allow-links", "Follow links that lead out of the source"),
+    switch("override", "Merge later files over earlier ones, as Helm does"),
+    Flag("schema", "A JSON Schema that the whole source must match", None, "FILE"),
+    number(
+        "max-record-bytes",
+        f"Maximum size of a key plus its value  [{REQUEST_BYTES_DEFAULT}]",
+        REQUEST_BYTES_DEFAULT,
+        1,
+        REQUEST_BYTES_CEILING,
+    ),
+)
+SOURCE_FLAGS = (
+    switch("prune", "Delete the keys that the source lacks, unless they are leased or excluded"),
+    switch("skip-existing", "Keep the value of each key that exists"),
+    *FILE_FLAGS,
+    choice("on-error", "What to do with an invalid record: fail or skip  [fail]", ("fail", "skip")),
+    Flag("source-endpoints", "Read from this store instead of files", None, "URLS", repeats=True),
+    Flag(
+        "source-prefix",
+        "Where the keys are in that store  [--prefix]",
+        None,
+        "PREFIX",
+        parse=os.fsencode,
+    ),
+    when("source-at", "The revision or time to read in that store  [now]"),
+    Flag("source-user", "User for that store", "", "NAME[:PASSWORD]"),
+    Flag("source-cacert", "CA certificates for verifying that store", "", "FILE"),
+    Flag("source-cert", "Client certificate for that store", "", "FILE"),
+    Flag("source-key", "Private key for --source-cert", "", "FILE"),
+)
+SHOW_VALUES = switch("show-values", "Show old and new values; they may be secret")
+SAFEGUARD_FLAGS = (
+    Flag(
+        "max-deletes",
+        "The most keys to delete: a number, or a share such as 25%. Without it, "
+        "a prune or a rollback may delete 20% of the keys: 200 of 1,000. A prefix with under 50 "
+        "keys may lose half of them, but at most 10. A revert has no default limit",
+        None,
+        "LIMIT",
+        parse=_parse_max_deletes,
+    ),
+    switch("allow-empty", "Let a source without any key prune the whole prefix"),
+    switch("no-atomic", "Write in several revisions, which allows changes of any size"),
+)
+WRITE_FLAGS = (
+    MESSAGE,
+    *SAFEGUARD_FLAGS,
+    switch("dry-run", "Print the diff and check the safeguards, but write nothing"),
+    SHOW_VALUES,
+    number("max-rate", "With --no-atomic, the maximum changes per second", None, 1),
+)

@@ -1,0 +1,1 @@
+"""How the client reaches a cluster: over gRPC, or over the native protocol."""

@@ -1,0 +1,315 @@
+"""A client's connection to etcd's gRPC API, with TLS and heartbeats.
+
+It moves bytes between an asyncio transport and `_core/client/grpc_calls`.
+Caller: grpc_link, which opens a new channel when this one is lost.
+
+Invariants:
+  1. Every call gets a final status, even if the connection is lost or silent.
+  2. While calls are open, the server gets a probe at each heartbeat, and more inside a long
+     request. The channel closes only if no byte arrives for several heartbeats.
+  3. The unread bytes of a stream are bounded, because `GrpcStream` makes the server wait.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import os
+from collections.abc import Awaitable, Callable
+from functools import partial
+from socket import gaierror
+from ssl import SSLCertVerificationError, SSLContext, SSLError
+from typing import Any
+
+from kvnode._core.client.grpc_calls import MESSAGE, UNPROCESSED, Call, GrpcCalls
+from kvnode.base.connections.certificate_errors import EXPLANATIONS
+from kvnode.base.wire.protocol import Limit
+from kvnode.client.concurrency.futures import wait_next
+from kvnode.client.endpoints import Endpoint
+from kvnode.client.links.link import ConnectionLost, Stream
+
+READ_BYTES = 256 << 10
+_NO_BUFFER = memoryview(b"")
+FRESH_SECONDS = 0.01
+"""After a longer pause the program may have blocked its loop, and missed a disconnection."""
+HEARTBEAT_SECONDS = 1.0
+
+UNREAD_BYTES_MAX = 4 << 20
+"""A stream with more unread bytes than this makes the server wait."""
+
+Classify = Callable[[int, bytes], Exception]
+"""Returns the error for the status and payload of a failed stream."""
+
+
+class GrpcChannel(asyncio.BufferedProtocol):
+    """A connection to an http:// or https:// endpoint. Call `open` once before using it.
+
+    silence_limit: returns the number of heartbeats for which the server may be silent.
+    """
+
+    def __init__(self, endpoint: Endpoint, silence_limit: Callable[[], int]) -> None:
+        self._silence_limit = silence_limit
+        self.endpoint = endpoint.url
+        self.close_reason = ""  # empty until the connection is closed
+        self._loop = asyncio.get_running_loop()
+        self.last_received = self._loop.time()
+        self._transport: Any = None
+        self._buffer = _NO_BUFFER
+        self._writable = False
+        self._host = endpoint.host
+        self._calls = GrpcCalls(
+            endpoint.scheme.encode(), endpoint.authority.encode(), Limit.PIECE_BYTES
+        )
+        self._flush_scheduled = False
+        self._retiring = False
+        self._silent_heartbeats = 0
+        self._answered = asyncio.Event()  # set whenever anything arrives
+        self._keepalive: Any = None
+
+    # --- opening and closing ----------------------------------------------------------------------
+
+    async def open(
+        self, find_address: Callable[[], Awaitable[Endpoint]], context: SSLContext | None
+    ) -> None:
+        """Connects, and waits for the server's first frame. Errors: ConnectionLost."""
+        try:
+            address = await find_address()
+            await self._loop.create_connection(
+                lambda: self,
+                address.host,
+                address.port,
+                ssl=context,
+                server_hostname=self._host if context else None,
+            )
+            while not self._calls.got_settings and not self.close_reason:
+                await wait_next(self._answered)
+        except OSError as error:
+            self._fail(describe_failure(error))
+        except BaseException:
+            self.close()
+            raise
+        if self.close_reason:
+            raise ConnectionLost(self.close_reason)
+
+    def close(self, reason: str = "the client was closed") -> None:
+        """Closes the connection and fails its open calls."""
+        if self.close_reason:
+            return
+        self.close_reason = reason
+        if self._transport is not None:
+            self._transport.abort()
+        self._answered.set()
+        if self._keepalive is not None:
+            self._keepalive.cancel()
+        _deliver(self._calls.end(reason.encode()))
+
+    def _fail(self, reason: str) -> None:
+        self.close(f"{self.endpoint}: {reason}")
+
+    # --- calls ------------------------------------------------------------------------------------
+
+    @property
+    def usable(self) -> bool:
+        """Whether the channel accepts new calls."""
+        return not self.close_reason and not self._calls.draining
+
+    def fresh(self) -> bool:
+        """Whether a call can start without `check`."""
+        if len(self._calls):
+            return self.usable and self._silent_heartbeats < 2  # no probe is overdue
+        return self.usable and self._loop.time() < self.last_received + FRESH_SECONDS
+
+    def retire(self) -> None:
+        """Closes the channel as soon as it has no open calls."""
+        self._retiring = True
+        if not self._calls:
+            self.close("the connection was no longer needed")
+
+    def call(
+        self, path: bytes, body: bytes, metadata: tuple[bytes, ...], future: Any
+    ) -> Call | None:
+        """Starts a unary call. `future` receives (status, payload), as defined in `grpc_calls`."""
+        return self._start(path, partial(_complete, future), body, metadata)
+
+    def stream(
+        self, path: bytes, metadata: tuple[bytes, ...], one_request: bool, classify: Classify
+    ) -> GrpcStream:
+        """Starts a call with many responses, and with many requests unless `one_request` is set."""
+        stream = GrpcStream(self.flush_soon, one_request, classify)
+        stream.call = self._start(path, stream.on_event, None, metadata)
+        return stream
+
+    async def check(self) -> None:
+        """Probes a quiet server, so that a dead connection does not leave a write in doubt."""
+        quiet = self._loop.time() - self.last_received
+        if self.fresh() or not self.usable or quiet < HEARTBEAT_SECONDS:
+            return
+        self._probe()
+        timer = self._loop.call_later(HEARTBEAT_SECONDS, self._give_up_if_idle)
+        try:
+            await wait_next(self._answered)
+        finally:
+            timer.cancel()
+
+    def _start(
+        self, path: bytes, waiter: Any, body: bytes | None, metadata: tuple[bytes, ...]
+    ) -> Call | None:
+        call = self._calls.start(path, waiter, body, metadata) if self.usable else None
+        if call is None:
+            waiter(UNPROCESSED, b"the connection accepts no more calls")
+            return None
+        if self._keepalive is None:
+            self._keepalive = self._loop.call_later(HEARTBEAT_SECONDS, self._on_heartbeat)
+        if len(self._calls) == 1:
+            self._flush()  # nothing else can share its packet
+        else:
+            self.flush_soon()
+        return call
+
+    # --- bytes ------------------------------------------------------------------------------------
+
+    def flush_soon(self) -> None:
+        """Flushes at the end of this turn, so that calls share a packet."""
+        if not self._flush_scheduled:
+            self._flush_scheduled = True
+            self._loop.call_soon(self._scheduled_flush)
+
+    def _scheduled_flush(self) -> None:
+        self._flush_scheduled = False
+        self._flush()
+
+    def _flush(self) -> None:
+        while self._writable and not self.close_reason and not self._transport.is_closing():
+            if not (data := self._calls.next_output()):
+                break
+            self._transport.write(data)
+        _deliver(self._calls.take_events())
+
+    def connection_made(self, transport: asyncio.BaseTransport) -> None:
+        self._transport = transport
+        self._buffer = memoryview(bytearray(READ_BYTES))
+        self.resume_writing()
+
+    def pause_writing(self) -> None:
+        self._writable = False
+
+    def resume_writing(self) -> None:
+        self._writable = True
+        self.flush_soon()
+
+    def connection_lost(self, error: Exception | None) -> None:
+        if self._transport is not None:
+            # A closed channel may wait for the garbage collector for hours.
+            self._writable = False
+            self._transport = None
+            self._buffer = _NO_BUFFER
+            self._fail(describe_failure(error))
+
+    def get_buffer(self, size_hint: int) -> memoryview:
+        return self._buffer
+
+    def buffer_updated(self, size: int) -> None:
+        self.last_received = self._loop.time()
+        self._silent_heartbeats = 0
+        try:
+            events = self._calls.receive(self._buffer[:size])
+        except ValueError as error:
+            self._fail(f"{error}; does this port serve etcd's API?")
+            return
+        self._answered.set()
+        _deliver(events)
+        self._flush()
+        if self._retiring:
+            self.retire()
+
+    # --- keepalive --------------------------------------------------------------------------------
+
+    def _on_heartbeat(self) -> None:
+        self._keepalive = None
+        if not self._calls and not self._silent_heartbeats:
+            return
+        self._silent_heartbeats += 1
+        if self._silent_heartbeats >= self._silence_limit():
+            self._give_up()
+        else:
+            self._keepalive = self._loop.call_later(HEARTBEAT_SECONDS, self._on_heartbeat)
+            self._probe()
+
+    def _give_up_if_idle(self) -> None:
+        if not self._calls:
+            self._give_up()
+
+    def _give_up(self) -> None:
+        self._fail(f"silent for {self._loop.time() - self.last_received:.1f} s")
+
+    def _probe(self) -> None:
+        self._calls.probe()
+        self._flush()
+
+
+def describe_failure(error: Exception | None) -> str:
+    """Says why a connection failed. asyncio's own text leaves out the system's reason."""
+    if isinstance(error, SSLCertVerificationError) and error.verify_code in EXPLANATIONS:
+        return (
+            f"{error.strerror}; if the CA file is right, fix the server's certificate: "
+            f"{EXPLANATIONS[error.verify_code].remedy}"
+        )
+    if isinstance(error, OSError) and error.errno:
+        from_system = not isinstance(error, (SSLError, gaierror))
+        return os.strerror(error.errno) if from_system else str(error.strerror)
+    return str(error or "") or "connection closed by the server"
+
+
+def _deliver(events: list[tuple[Any, int, bytes]]) -> None:
+    for waiter, status, payload in events:
+        waiter(status, payload)
+
+
+def _complete(future: Any, status: int, payload: bytes) -> None:
+    if not future.done():
+        future.set_result((status, payload))
+
+
+class GrpcStream(Stream):
+    """A streaming gRPC call."""
+
+    def __init__(self, flush: Callable[[], None], one_request: bool, classify: Classify) -> None:
+        super().__init__()
+        self.call: Call | None = None
+        self._flush = flush
+        self._one_request = one_request
+        self._classify = classify
+        self._unread = 0
+
+    def on_event(self, status: int, payload: bytes) -> None:
+        """Handles a message or the final status."""
+        if status == MESSAGE:
+            self._messages.append(payload)
+            self._unread += len(payload)
+            if self._unread > UNREAD_BYTES_MAX and self.call is not None:
+                self.call.paused = True
+        elif not self._ended:
+            self._ended = True
+            self._status, self._reason = status, payload
+        self._changed.set()
+
+    def send(self, body: bytes) -> None:
+        if not self._ended and self.call is not None:
+            self.call.send(body, self._one_request)
+            self._flush()
+
+    def close(self) -> None:
+        if not self._ended and self.call is not None:
+            self.call.cancel()
+            self._flush()
+        self._messages.clear()
+        self.on_event(0, b"")
+
+    def _raise_if_failed(self) -> None:
+        if self._status:
+            raise self._classify(self._status, self._reason)
+
+    def _on_consumed(self, size: int) -> None:
+        self._unread -= size
+        if self.call is not None and self.call.paused and self._unread < UNREAD_BYTES_MAX // 2:
+            self.call.resume()
+            self._flush()

@@ -1,0 +1,369 @@
+"""The `Link` for etcd's gRPC API, as served by kvnode and by etcd 3.5 or newer.
+
+A call uses the current channel, or waits while `_prepare` connects and logs in for all waiting
+calls. If the call is refused or lost, `_classify` decides whether it is retried.
+
+Invariants:
+  1. A write is resent only if it was certainly not executed: its connection accepted no more calls,
+     or it was refused before it was proposed (no leader, an expired token).
+  2. Wherever a call waits, its deadline ends the wait.
+  3. Addresses are tried in turn. The pause doubles after each failed round, up to
+     `BACKOFF.longest`. Nothing is tried while no call is waiting.
+  4. A member that misses one renewal of a lease is left. A short lease can't wait for heartbeats.
+  5. Soon after a member had no leader, a serializable Range accepts any member that responds.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections import Counter
+from collections.abc import Sequence
+from ssl import SSLContext
+from typing import Any, NamedTuple
+
+from kvnode._core.client.grpc_calls import LOST, UNPROCESSED
+from kvnode._core.codec.messages import decode_fields
+from kvnode.base.backoff import Backoff
+from kvnode.base.codes import AGAIN, MAYBE, REQUESTS, Code, Grpc, Kind
+from kvnode.base.errors import AppliedError, CallerError, RequestError
+from kvnode.base.system.clock import random_fraction
+from kvnode.base.wire import protos
+from kvnode.client.concurrency.futures import Deadlines, resolve
+from kvnode.client.credentials import TOKEN_REFUSED, Credentials, Login
+from kvnode.client.endpoints import Endpoint
+from kvnode.client.links.grpc_channel import GrpcChannel, GrpcStream
+from kvnode.client.links.link import (
+    CLOSED,
+    FAILURES_RESET_SECONDS,
+    ConnectionLost,
+    Link,
+    uncertain_if,
+)
+from kvnode.client.results import AuthenticateResult
+
+BACKOFF = Backoff(0.2, 1.0)
+
+TIMED_OUT = -4
+"""A status in addition to those of `grpc_calls`: the deadline passed before a response arrived."""
+
+_MEMBER_SPECIFIC = frozenset({Code.NOT_FOR_LEARNER, Code.CORRUPT, Code.NOT_LEADER, Code.UNHEALTHY})
+"""Refusals that concern one member. They are final once every endpoint has sent one."""
+_TRY_ELSEWHERE = AGAIN | MAYBE | _MEMBER_SPECIFIC
+_FAILURES = frozenset({Grpc.UNKNOWN, Grpc.INTERNAL, Grpc.DATA_LOSS})
+"""With an unknown text, these statuses don't say whether a write was executed."""
+_INTERRUPTED = "context deadline exceeded", "context canceled"
+"""etcd may send these with the status UNKNOWN, when it stops waiting for a request's result."""
+
+_LEADER = (b"hasleader", b"true")
+"""Metadata that makes a member without a leader refuse at once instead of waiting for one."""
+
+
+class _Rpc(NamedTuple):
+    path: bytes
+    repeats: bool  # it is safe to resend
+    needs_leader: bool
+
+
+RPCS = {
+    kind: _Rpc(
+        row.rpc.encode(), row.repeats, needs_leader="/etcdserverpb.Maintenance/" not in row.rpc
+    )
+    for kind, row in REQUESTS.items()
+    if "." in row.rpc  # the others are native only
+}
+
+
+class GrpcLink(Link):
+    """A link to http:// and https:// endpoints."""
+
+    def __init__(
+        self, endpoints: Sequence[Endpoint], credentials: Credentials, login: Login
+    ) -> None:
+        super().__init__(endpoints, credentials, login)
+        self._context: SSLContext | None = None
+        self._logged_in = False
+        self._token: tuple[bytes, ...] = ()  # as metadata
+        self._failed_at = 0.0
+        self._leaderless_until = 0.0
+        self._channel: GrpcChannel | None = None
+        self._channels: list[GrpcChannel] = []  # includes retired channels with open calls
+        self._deadlines = Deadlines(self.loop, (TIMED_OUT, b""))
+        self._waiting: dict[Any, None] = {}  # an ordered set of futures
+        self._preparing: Any = None
+        self._is_etcd: bool | None = None  # None until a watch has asked
+
+    @property
+    def endpoint(self) -> str:
+        return "" if self._channel is None else self._channel.endpoint
+
+    # --- calls and streams ------------------------------------------------------------------------
+
+    async def call(
+        self, kind: Kind, body: bytes, timeout: float | None = None, repeats: bool = False
+    ) -> bytes:
+        path, reads, wants_leader = _rpc(kind)
+        safe = reads or repeats
+        in_doubt = False  # it is a write, and an attempt may have been executed
+        loop = self.loop
+        deadline = None if timeout is None else loop.time() + timeout
+        refusals: Counter[str] = Counter()
+        while True:
+            channel = self._channel
+            if channel is None or not self._logged_in or not channel.fresh():
+                try:
+                    channel = await self._wait_channel(deadline)
+                except Exception as failure:
+                    raise uncertain_if(in_doubt, failure) from failure.__cause__
+                if channel is None:
+                    raise self.timeout_error(in_doubt)
+            if self._leaderless_until and kind == Kind.RANGE and self._needs_no_leader(body):
+                wants_leader = False
+            token = self._token
+            response = loop.create_future()
+            call = channel.call(path, body, token + _LEADER if wants_leader else token, response)
+            heard_at = channel.last_received
+            if deadline is not None:
+                self._deadlines.add(deadline, response)
+            try:
+                status, payload = await response
+            except BaseException:
+                status = TIMED_OUT
+                raise
+            finally:
+                if status == TIMED_OUT and call is not None:
+                    call.cancel()
+                    channel.flush_soon()
+            if status == 0:
+                return payload  # type: ignore[no-any-return]
+            if status == TIMED_OUT:
+                if kind == Kind.LEASE_KEEP_ALIVE:
+                    self._leave(channel, silent=channel.last_received == heard_at)
+                raise self.timeout_error(not reads)
+            error = self._classify(channel, status, payload, token, refusals)
+            if isinstance(error, AppliedError):
+                raise error
+            if isinstance(error, RequestError):
+                unexplained = error.grpc in _FAILURES and not _is_refusal(error)
+                raise uncertain_if(in_doubt or (unexplained and not reads), error)
+            in_doubt |= error.in_doubt and not reads
+            if in_doubt and not safe:
+                raise uncertain_if(in_doubt, error)
+            if safe and self._addresses.all_refused(refusals):
+                wants_leader = False  # a serializable Txn works without a leader
+
+    async def stream(self, kind: Kind) -> GrpcStream:
+        path = _rpc(kind).path
+        channel = await self._wait_channel(None)
+        assert channel is not None
+        token = self._token
+        metadata = token + _LEADER if kind is Kind.WATCH else token
+        return channel.stream(
+            path,
+            metadata,
+            kind is not Kind.WATCH,
+            lambda status, payload: self._classify(channel, status, payload, token, Counter()),
+        )
+
+    async def wants_fragments(self, timeout: float | None) -> bool:
+        """Not from etcd, which needs quadratic time to cut them: minutes for 100,000 events."""
+        if self._is_etcd is None:
+            try:
+                await self.call(Kind.REVISION_AT, b"", timeout)  # only kvnode has it
+                self._is_etcd = False
+            except RequestError as error:
+                self._is_etcd = error.code == Code.UNKNOWN_KIND
+        return not self._is_etcd
+
+    def forget_token(self) -> None:
+        if self._login.renews:
+            self._logged_in = False
+
+    def close(self) -> None:
+        super().close()
+        self._context = None  # it is large, and the link waits for the garbage collector
+        for ready in self._waiting:
+            resolve(ready, CallerError(CLOSED))
+        for channel in self._channels:
+            channel.close()
+
+    # --- failures ---------------------------------------------------------------------------------
+
+    def _needs_no_leader(self, range_request: bytes) -> bool:
+        if self.loop.time() < self._leaderless_until:
+            serializable = protos.RangeRequest.numbers["serializable"]
+            return (serializable, True) in decode_fields(range_request, CallerError)
+        self._leaderless_until = 0.0
+        return False
+
+    def _classify(
+        self,
+        channel: GrpcChannel,
+        status: int,
+        payload: bytes,
+        token: tuple[bytes, ...],
+        refusals: Counter[str],
+    ) -> RequestError | AppliedError | ConnectionLost:
+        """Returns the error of a failed call or stream.
+
+        ConnectionLost means that another member or a new token may help, and the next call will use
+        that member or token. The others are final.
+        """
+        text = payload.decode("utf-8", "replace")
+        if status in (LOST, UNPROCESSED):
+            self._fail_over(channel, text)
+            return ConnectionLost(text, in_doubt=status == LOST)
+        if "%" in text:
+            from urllib.parse import unquote
+
+            text = unquote(text)
+        if applied := AppliedError.maybe_of_text(text):
+            return applied
+        if status == Grpc.CANCELLED or text in _INTERRUPTED:
+            status = Grpc.UNAVAILABLE
+        error = RequestError.of_grpc(status, text)
+        if error.code in TOKEN_REFUSED and (self._login.user or self._login.token):
+            if not self._login.renews:
+                return error
+            if token == self._token:
+                self.forget_token()
+                self._count_failure(text)
+        elif error.code in _TRY_ELSEWHERE:
+            self._fail_over(channel, text)
+            refusals[channel.endpoint] += 1
+            if error.code == Code.NO_LEADER:
+                self._leaderless_until = self.loop.time() + FAILURES_RESET_SECONDS
+            if error.code in _MEMBER_SPECIFIC and self._addresses.all_refused(refusals):
+                return error
+        else:
+            return error
+        return ConnectionLost(text, error.code, in_doubt=error.code in MAYBE)
+
+    def _fail_over(self, channel: GrpcChannel, reason: str) -> None:
+        """Retires a channel, so that new calls go to the next address."""
+        if channel is self._channel:
+            self._channel = None
+            self._addresses.advance()
+            self._count_failure(reason)
+        channel.retire()
+
+    def _leave(self, channel: GrpcChannel, silent: bool) -> None:
+        """Leaves a member that missed a renewal. If it is silent, watches and calls leave too."""
+        reason = f"{channel.endpoint}: a lease was not renewed in time"
+        self._fail_over(channel, reason)
+        if silent and len(self._addresses) > 1:
+            channel.close(reason)
+
+    def _count_failure(self, reason: str) -> None:
+        now = self.loop.time()
+        if now > self._failed_at + FAILURES_RESET_SECONDS:
+            self._failures = 0
+        self._failed_at = now
+        self._last_error = reason
+        self._failures += 1
+        rounds, rest = divmod(self._failures, len(self._addresses))
+        if rest == 0 and rounds > 1:
+            self._resume_at = now + BACKOFF.pause(rounds - 2, random_fraction())
+            self._outage.note(now, reason)
+
+    # --- connections ------------------------------------------------------------------------------
+
+    async def _wait_channel(self, deadline: float | None) -> GrpcChannel | None:
+        """Waits for a connected, logged-in channel. Returns None if the deadline passes first.
+
+        Errors: RequestError if the login is refused.
+        """
+        self.check_open()
+        ready = self.loop.create_future()
+        self._waiting[ready] = None
+        if self._preparing is None or self._preparing.done():
+            self._preparing = self.spawn(self._prepare())
+        try:
+            async with asyncio.timeout_at(deadline):
+                outcome = await ready
+        except TimeoutError:
+            return None
+        finally:
+            del self._waiting[ready]
+        if isinstance(outcome, Exception):
+            raise outcome
+        return outcome  # type: ignore[no-any-return]
+
+    async def _prepare(self) -> None:
+        """Connects and logs in, retrying as long as a call waits in `_wait_channel`."""
+        outcome: GrpcChannel | Exception | None = None
+        while outcome is None and any(not ready.done() for ready in self._waiting):
+            try:
+                pause = self._resume_at - self.loop.time()
+                if pause > 0:
+                    await asyncio.sleep(pause)
+                channel = self._channel
+                if channel is not None:
+                    await channel.check()
+                    if not channel.usable:
+                        self._fail_over(channel, channel.close_reason)
+                        channel = None
+                if channel is None:
+                    channel = self._channel = await self._open()
+                if not self._logged_in:
+                    await self._log_in(channel)
+                outcome = channel
+            except ConnectionLost as error:
+                if self._channel is not None:
+                    self._fail_over(self._channel, str(error))
+                else:
+                    self._addresses.advance()
+                    self._count_failure(str(error))
+            except Exception as error:
+                outcome = error
+        for ready in self._waiting:
+            resolve(ready, outcome)
+
+    async def _open(self) -> GrpcChannel:
+        endpoint = self._addresses.endpoint
+        channel = GrpcChannel(endpoint, self._silence_limit)
+        context = None
+        if endpoint.scheme == "https":
+            context = self._context = self._context or self._credentials.context()
+        timeout = self._connect_timeout()
+        try:
+            async with asyncio.timeout(timeout):
+                await channel.open(self._addresses.current, context)
+        except TimeoutError:
+            raise self._connect_timed_out(f"cannot connect in {timeout:g} s") from None
+        self._connect_timeouts = 0
+        self._channels = [one for one in self._channels if not one.close_reason]
+        self._channels.append(channel)
+        return channel
+
+    async def _log_in(self, channel: GrpcChannel) -> None:
+        """Gets a token, if the client has a login. Errors: ConnectionLost, RequestError."""
+        login = self._login
+        if login.user:
+            response = self.loop.create_future()
+            body = protos.AuthenticateRequest.encode(name=login.user, password=login.password)
+            channel.call(RPCS[Kind.AUTHENTICATE].path, body, (), response)
+            status, payload = await response
+            if status == 0:
+                token = AuthenticateResult.decode(payload).token
+            else:
+                error = self._classify(channel, status, payload, (), Counter())
+                if getattr(error, "code", None) != Code.AUTH_NOT_ENABLED:
+                    raise error
+                token = ""
+        else:
+            token = await login.fetch_token()
+        self._token = (b"token", token.encode()) if token else ()
+        self._logged_in = True
+
+
+def _is_refusal(error: RequestError) -> bool:
+    """Whether the text is one of kvnode's codes, or says that the request could not be decoded."""
+    return error.code is not Code.MALFORMED or "unmarshal" in error.text
+
+
+def _rpc(kind: Kind) -> _Rpc:
+    if kind not in RPCS:
+        raise RequestError(
+            Code.UNKNOWN_KIND, "etcd's API lacks it; use the native port (tcp://HOST:2382)"
+        )
+    return RPCS[kind]

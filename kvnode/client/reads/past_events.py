@@ -1,0 +1,49 @@
+"""Reads the stored events of a range up to now, through a watch that ends. Caller: operations.
+
+Only a progress notification can tell that no further event is stored, so the watch asks for them.
+"""
+
+from __future__ import annotations
+
+from collections.abc import AsyncIterator
+from contextlib import suppress
+
+from kvnode.base.codes import Kind
+from kvnode.client.links.link import Link
+from kvnode.client.messages import range_request
+from kvnode.client.reads.watch import AsyncWatch, WatchStream
+from kvnode.client.results import Event
+
+_QUIET_SECONDS = 0.05
+
+
+async def replay(
+    link: Link,
+    key: bytes,
+    range_end: bytes,
+    start_revision: int,
+    stamps: bool,
+    timeout: float | None,
+) -> AsyncIterator[list[Event]]:
+    """Yields events in whole revisions, up to the revision that is current when it starts."""
+    probe = range_request(key, count_only=True)
+    last = (await link.request(Kind.RANGE, probe, timeout)).revision
+    stream = WatchStream(link, timeout, shared=False)
+    async with AsyncWatch(stream, key, range_end, start_revision, stamps=stamps) as watch:
+        while watch.revision < last:
+            events = await _take(watch, stream, probe)
+            if events := [event for event in events if event.kv.mod_revision <= last]:
+                yield events
+
+
+async def _take(watch: AsyncWatch, stream: WatchStream, probe: bytes) -> list[Event]:
+    """Returns the next events. If none arrive soon, it asks for progress and returns none."""
+    with suppress(TimeoutError):
+        return await watch.take(_QUIET_SECONDS)
+    if watch.connected:
+        if watch._partial:  # a large revision is arriving
+            return []
+        stream.request_progress()
+    # A watch would wait for ever if the cluster is down. This read fails instead.
+    await stream.link.request(Kind.RANGE, probe, stream.timeout)
+    return []

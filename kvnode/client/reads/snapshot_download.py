@@ -1,0 +1,49 @@
+"""Downloads a snapshot into a file.
+
+Callers: cli/etcdctl/snapshot, backup.
+
+Invariant: the file only appears under its name once it is complete, durable and verified.
+"""
+
+from __future__ import annotations
+
+import hashlib
+from collections.abc import Iterable
+from pathlib import Path
+from typing import BinaryIO
+
+from kvnode.base.errors import CorruptionError
+from kvnode.base.files.atomic_file import atomic_file
+from kvnode.client.results import SnapshotPart
+
+_DIGEST_BYTES = 32
+
+
+def save(parts: Iterable[SnapshotPart], path: Path) -> str:
+    """Saves a snapshot and returns the etcd version that the server reported, if any.
+
+    Errors: CorruptionError, OSError, and whatever `parts` raises. A failure leaves no file.
+    """
+    with atomic_file(path, shared=True) as file:
+        return receive(parts, file)
+
+
+def receive(parts: Iterable[SnapshotPart], file: BinaryIO) -> str:
+    """Like `save`, but writes to an open file."""
+    version = ""
+    digest = hashlib.sha256()
+    tail = b""
+    for part in parts:
+        version = part.version or version
+        blob = part.blob
+        file.write(blob)
+        # The stream ends with the checksum, which may or may not be a message of its own.
+        if len(blob) < _DIGEST_BYTES:
+            blob = tail + blob
+        else:
+            digest.update(tail)
+        digest.update(memoryview(blob)[:-_DIGEST_BYTES])
+        tail = blob[-_DIGEST_BYTES:]
+    if digest.digest() != tail:
+        raise CorruptionError("the downloaded snapshot does not match its checksum; take it again")
+    return version

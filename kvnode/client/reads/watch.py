@@ -1,0 +1,453 @@
+"""Watches that deliver every event once and in order, even if connections break.
+
+A watch is an iterator of events that an application, a mirror or a lock reads. All watches of a
+client share one stream to a member. `WatchStream` opens that stream, and reopens it when it ends.
+
+Invariants:
+  1. A watch always knows the revision to resume from, because a read turns "from now" into a
+     number. After a lost stream, a fork or a slow reader, the watch is created again from there.
+  2. Only whole revisions are delivered, although a large response may arrive in fragments that
+     end inside a revision.
+  3. Each creation on a stream has a new ID, so late events for an earlier one are recognized.
+  4. A watch never resumes in another history. It fails if the cluster ID has changed, or if a
+     linearizable read confirms that the store is behind a revision that the watch has seen.
+  5. An open watch is on the stream whether or not anyone reads it, unless its buffer is full.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from bisect import bisect_left
+from collections import deque
+from collections.abc import AsyncIterator
+from contextlib import asynccontextmanager, suppress
+from typing import Any, Self
+from weakref import WeakValueDictionary
+
+from kvnode.base.backoff import Backoff
+from kvnode.base.codes import STATUS, Grpc, Kind
+from kvnode.base.errors import (
+    CallerError,
+    CompactedError,
+    PeerError,
+    RequestError,
+    StoreReplacedError,
+)
+from kvnode.base.system.clock import random_fraction
+from kvnode.base.text.times import When
+from kvnode.base.wire import protos
+from kvnode.client.arguments import public
+from kvnode.client.concurrency.futures import wait_next
+from kvnode.client.concurrency.resource import AsyncResource
+from kvnode.client.links.link import CLOSED, ConnectionLost, Link, Stream
+from kvnode.client.messages import range_request
+from kvnode.client.reads.revision_lookup import first_revision
+from kvnode.client.results import Event, Header, WatchHead, WatchResult
+
+WAITING_BYTES_MAX = 64 << 20
+"""A watch buffers this much for a slow reader. Then it pauses until everything has been read."""
+KEY_VALUE_BYTES = 400
+"""The memory that a decoded event or its prev_kv takes, in addition to its bytes on the wire."""
+PROGRESS_SECONDS = 60.0
+"""How often idle watches request the store's revision, so that compaction doesn't overtake them."""
+BACKOFF = Backoff(0.05, 5.0)
+"""The first and the longest pause before reopening a stream that ended soon, without events."""
+
+PROGRESS_REQUEST = protos.WatchRequest.encode(progress_request=[b""])
+_NO_PUT, _NO_DELETE = b"\0", b"\1"  # WatchCreateRequest.FilterType, as items of a packed list
+_ALL_WATCHES = -1  # the watch ID in the response to PROGRESS_REQUEST
+
+
+class WatchStream:
+    """The stream that carries all watches of a client. It is open only while a watch needs it.
+
+    timeout: how many seconds a watch may take to start. With None, it waits for a member.
+    shared: False for a stream that carries only one watch.
+    """
+
+    def __init__(self, link: Link, timeout: float | None = None, shared: bool = True) -> None:
+        self._shared = shared
+        self.link = link
+        self.timeout = timeout
+        self._watches: WeakValueDictionary[int, AsyncWatch] = WeakValueDictionary()
+        self._creating: deque[int] = deque()  # IDs of unanswered create requests, in order
+        self._last_id = 0
+        self._refusals = 0  # of tokens, in a row
+        self._stream: Stream | None = None
+        self._fragments = True
+        self._confirmed = 0  # the store's revision, if it was read since the stream was opened
+        self._had_events = False  # on this stream
+        self._task: Any = None
+
+    def add(self, watch: AsyncWatch) -> None:
+        """Creates the watch on the stream."""
+        self._last_id = watch.id = self._last_id + 1
+        self._watches[watch.id] = watch
+        if self._task is None:
+            self._task = self.link.spawn(self._run())
+            self._task.add_done_callback(self._on_stopped)
+        elif self._stream is not None:
+            self._create(watch, self._stream)
+
+    def drop(self, id: int) -> None:
+        """Cancels a watch, and closes the stream if it was the last one."""
+        self._watches.pop(id, None)
+        if self._task is not None and not self._watches:
+            self._task.cancel()
+            self._task = self._stream = None
+        elif self._stream is not None:
+            cancel = protos.WatchCancelRequest.encode(watch_id=id)
+            self._stream.send(protos.WatchRequest.encode(cancel_request=cancel))
+
+    def request_progress(self) -> None:
+        """Requests a progress notification, which all watches receive through `on_progress`."""
+        if self._stream is not None:
+            self._stream.send(PROGRESS_REQUEST)
+
+    def on_progress(self, revision: int) -> None:
+        """Advances the watches that existed on the member when it sent this notification."""
+        for watch in list(self._watches.values()):
+            # A watch certainly existed if the store has changed since it was created, or if it is
+            # the only one that can have asked.
+            if watch.created_at and (watch.created_at < revision or not self._shared):
+                watch._on_progress(revision)
+
+    def _on_stopped(self, task: asyncio.Task[None]) -> None:
+        """Ends the watches if the stream was refused or the client was closed."""
+        error = CallerError(CLOSED) if task.cancelled() else task.exception()
+        if task is self._task:
+            self._task = None
+            for watch in list(self._watches.values()):
+                watch._end(error)
+
+    async def _run(self) -> None:
+        loop = self.link.loop
+        failures = 0
+        while True:
+            started = loop.time()
+            self._had_events = False
+            with suppress(PeerError):
+                self._fragments = await self.link.wants_fragments(self.timeout)
+                await self._follow(await self.link.stream(Kind.WATCH))
+            if self._had_events or loop.time() - started > 1:
+                failures = 0
+            await asyncio.sleep(BACKOFF.pause(failures - 1, random_fraction()) if failures else 0)
+            failures += 1
+
+    async def _follow(self, stream: Stream) -> None:
+        """Creates all watches on a new stream, and delivers its responses until it ends."""
+        timer: Any
+
+        def poll_progress() -> None:
+            nonlocal timer
+            self.request_progress()
+            timer = self.link.loop.call_later(PROGRESS_SECONDS, poll_progress)
+
+        timer = self.link.loop.call_later(PROGRESS_SECONDS, poll_progress)
+        self._stream = stream
+        self._creating.clear()
+        self._confirmed = 0
+        try:
+            for watch in list(self._watches.values()):
+                self._create(watch, stream)
+            while (body := await stream.receive()) is not None:
+                await self._on_response(WatchResult.decode(body), len(body))
+        finally:
+            timer.cancel()
+            if self._stream is stream:
+                self._stream = None
+                for watch in list(self._watches.values()):
+                    watch.created_at = 0
+            stream.close()
+
+    def _create(self, watch: AsyncWatch, stream: Stream) -> None:
+        self._creating.append(watch.id)
+        stream.send(watch._request(self._fragments))
+
+    async def _on_response(self, response: WatchResult, size: int) -> None:
+        if response.created:
+            # The response to a refused creation has no watch ID, so match by order.
+            watch = self._watches.get(self._creating.popleft())
+        elif response.watch_id == _ALL_WATCHES:
+            self.on_progress(response.revision)
+            return
+        else:
+            watch = self._watches.get(response.watch_id)
+        if watch is None:
+            return  # it has been closed
+        if response.canceled:
+            error = refusal(response)
+            self._refusals += 1
+            if self.link.renew_login(error.code, self._refusals):
+                raise ConnectionLost(error.text)  # all watches resume on a new stream
+            self._refusals = 0
+            watch._end(error)
+        elif response.created and response.watch_id != watch.id:
+            watch._end(
+                RequestError.of_grpc(
+                    Grpc.UNIMPLEMENTED,
+                    "the server ignores the IDs of watches, as `etcd grpc-proxy` "
+                    "does, so their events can't be told apart: connect to the members directly",
+                )
+            )
+        elif response.created:
+            self._refusals = 0
+            await self._on_created(watch, response.header)
+        else:
+            self._had_events |= bool(response.events)
+            watch._on_events(response, size)
+
+    async def _on_created(self, watch: AsyncWatch, header: Header) -> None:
+        """Lets a watch continue, unless the member has another history than the watch has seen."""
+        id = watch.id
+        try:
+            watch._note(header)
+            if max(header.revision, self._confirmed) < watch._seen:  # the member may just lag
+                self._confirmed = (await watch._read_header(None)).revision
+                if self._confirmed < watch._seen:
+                    raise StoreReplacedError(
+                        f"its revision has gone back from {watch._seen} to {self._confirmed}"
+                    )
+        except (StoreReplacedError, RequestError) as error:
+            if watch.id == id:
+                watch._end(error)
+        if watch.id == id:  # it has not ended meanwhile
+            watch.created_at = header.revision
+            watch._changed.set()
+
+
+@asynccontextmanager
+async def event_timeout(seconds: float | None) -> AsyncIterator[None]:
+    """Like `asyncio.timeout`, with a message for the reader of a watch."""
+    try:
+        async with asyncio.timeout(seconds):
+            yield
+    except TimeoutError:
+        raise TimeoutError(f"no event arrived within {seconds} s") from None
+
+
+def refusal(response: WatchHead) -> RequestError:
+    """Returns the error for a watch that the node has cancelled."""
+    if response.compact_revision:
+        return CompactedError(response.compact_revision)
+    for code, (_, text) in STATUS.items():
+        if text and text in response.cancel_reason:
+            return RequestError(code)
+    return RequestError.of_grpc(Grpc.FAILED_PRECONDITION, response.cancel_reason)
+
+
+@public
+class AsyncWatch(AsyncResource, AsyncIterator[Event]):
+    """The changes of a key or a range, as `Event` objects.
+
+    Each event is delivered once and in revision order, even if connections break. No event is
+    missed after the watch is opened. Closing it ends the iteration, also for a waiting reader.
+
+    Errors while reading: CompactedError if the history that it needs is gone, StoreReplacedError if
+    the store was replaced or restored, and RequestError if the node refuses the watch. After a
+    TimeoutError, the watch can be read again.
+    """
+
+    def __init__(
+        self,
+        stream: WatchStream,
+        key: bytes,
+        range_end: bytes = b"",
+        start_revision: When = 0,
+        puts: bool = True,
+        deletes: bool = True,
+        prev_kv: bool = False,
+        timeout: float | None = None,
+        stamps: bool = False,
+    ) -> None:
+        self.id = 0  # its ID on the stream, or 0 if it is not on the stream
+        self.created_at = 0  # the store's revision when the member created it, or 0
+        self._stream = stream
+        self._link = stream.link
+        self._key, self._range_end = key, range_end
+        self._filters = (b"" if puts else _NO_PUT) + (b"" if deletes else _NO_DELETE)
+        self._prev_kv = prev_kv
+        self._timeout = timeout
+        self._stamps = stamps
+        self._start = start_revision
+        self._next = start_revision if isinstance(start_revision, int) else 0
+        self._cluster_id = 0
+        self._seen = 0  # the highest revision that the store is known to have had
+        self._events: deque[Event] = deque()
+        self._partial: list[Event] = []  # events of a revision that the next fragment continues
+        self._waiting_bytes = 0
+        self._changed = asyncio.Event()
+        self._error: BaseException | None = None
+        self._closed = False
+
+    @property
+    def revision(self) -> int:
+        """The revision up to which all events have been delivered."""
+        return (self._events[0].kv.mod_revision if self._events else self._next) - 1
+
+    @property
+    def connected(self) -> bool:
+        """Whether a member is serving the watch now."""
+        return self.created_at != 0 and not self._link.inherited
+
+    async def open(self) -> Self:
+        """Starts the watch, and waits until a member serves it. Idempotent.
+
+        Errors: RequestError if the server refuses it. UnavailableError if it starts from now and no
+        member responds. A watch with a start revision keeps trying in the background instead.
+        """
+        await self._fix_start()
+        try:
+            with suppress(TimeoutError, CompactedError, StoreReplacedError):  # left to the reader
+                async with asyncio.timeout(self._stream.timeout):
+                    await self._wait_connected()
+        except BaseException:
+            self._leave()
+            raise
+        return self
+
+    async def close(self) -> None:
+        """Ends the watch, also for a waiting reader. Idempotent. Errors: none."""
+        self._end()
+
+    async def __anext__(self) -> Event:
+        if not self._events and not await self._wait():
+            raise StopAsyncIteration
+        return self._events.popleft()
+
+    async def take(self, timeout: float | None = None) -> list[Event]:
+        """Waits for events and returns all that have arrived, in whole revisions; [] if closed.
+
+        timeout: how many seconds to wait. None uses the watch's timeout.
+
+        Errors: TimeoutError if no event arrives in time; the watch stays open. CompactedError if
+        the history that it needs is gone. StoreReplacedError if the store was replaced or restored.
+        RequestError if the server refuses the watch.
+        """
+        await self._wait(timeout)
+        events = list(self._events)
+        self._events.clear()
+        return events
+
+    async def _fix_start(self) -> None:
+        """Turns "from now" into a revision."""
+        if not self._next:
+            header = await self._read_header(self._stream.timeout)
+            start = await first_revision(self._link, self._start, self._stream.timeout)
+            if not self._next:  # another task may have set it meanwhile
+                self._next = start or header.revision + 1
+
+    async def _read_header(self, timeout: float | None) -> Header:
+        """Returns the header of a linearizable read."""
+        key = self._key or (b"\0" if self._range_end else b"")  # a range may start at ""
+        probe = range_request(key, count_only=True)
+        return self._note((await self._link.request(Kind.RANGE, probe, timeout)).header)
+
+    def _note(self, header: Header) -> Header:
+        """Records which store responded. Errors: StoreReplacedError if it is another cluster."""
+        known, found = self._cluster_id, header.cluster_id
+        if known and found and known != found:
+            raise StoreReplacedError(f"its cluster ID has changed from {known:x} to {found:x}")
+        self._cluster_id = known or found
+        self._seen = max(self._seen, header.revision)
+        return header
+
+    def _end(self, error: BaseException | None = None) -> None:
+        """Closes the watch, or makes it raise `error` after the buffered events."""
+        self._error = error
+        self._closed = error is None
+        self._leave()
+        self._changed.set()
+
+    async def _wait(self, timeout: float | None = None) -> bool:
+        """Waits until there are events. Returns False if the watch is closed instead."""
+        await self._fix_start()
+        async with event_timeout(self._timeout if timeout is None else timeout):
+            while not self._events and not self._closed:
+                await self._wait_news()
+        return bool(self._events)
+
+    async def _wait_connected(self) -> None:
+        while not (self.connected or self._events or self._closed):
+            await self._wait_news()
+
+    async def _wait_news(self) -> None:
+        """Joins the stream if necessary, and waits until the state of the watch changes."""
+        if self._error is not None:
+            raise self._error
+        self._link.check_open()
+        if not self.id:
+            self._stream.add(self)
+        await wait_next(self._changed)
+
+    def _leave(self) -> None:
+        id = self.id
+        self.id = self.created_at = 0
+        if id and not self._link.inherited:
+            self._stream.drop(id)
+
+    def __del__(self) -> None:
+        if self.id:
+            self._link.call_from_any_thread(self._stream.drop, self.id)
+
+    # --- called by the stream ---------------------------------------------------------------------
+
+    def _request(self, fragments: bool) -> bytes:
+        """Returns the WatchRequest that creates the watch at its next revision."""
+        self.created_at = 0
+        self._partial = []
+        create = protos.WatchCreateRequest.encode(
+            key=self._key,
+            range_end=self._range_end,
+            start_revision=self._next,
+            progress_notify=True,
+            filters=self._filters,
+            prev_kv=self._prev_kv,
+            watch_id=self.id,
+            fragment=fragments,
+            stamps=self._stamps,
+        )
+        return protos.WatchRequest.encode(create_request=create)
+
+    def _on_events(self, response: WatchResult, size: int) -> None:
+        """Handles events, a fragment of events, or a progress notification."""
+        if not response.events:
+            self._on_progress(response.revision)
+            return
+        if not self._events and not self._partial:
+            self._waiting_bytes = 0
+        key_values = len(response.events)
+        if self._prev_kv:
+            key_values *= 2
+        if self._stamps:  # a stamp is counted like another KeyValue
+            key_values *= 2
+        self._waiting_bytes += size + key_values * KEY_VALUE_BYTES
+        self._seen = max(self._seen, response.revision)
+        events = self._partial
+        events += response.events
+        whole = len(events)
+        if response.fragment:
+            last = events[-1].kv.mod_revision
+            whole = bisect_left(events, last, key=lambda event: event.kv.mod_revision)
+        self._partial = events[whole:]
+        del events[whole:]
+        if not events:
+            return
+        self._events.extend(events)
+        self._next = events[-1].kv.mod_revision + 1
+        if self._waiting_bytes > WAITING_BYTES_MAX:
+            self._leave()
+        self._changed.set()
+
+    def _on_progress(self, revision: int) -> None:
+        """Records that all events up to `revision` have arrived."""
+        self._next = max(self._next, revision + 1)
+        self._seen = max(self._seen, revision)
+
+    def _move_to(self, stream: WatchStream) -> None:
+        """Continues on the stream of a forked child."""
+        self.id = self.created_at = 0
+        self._changed = asyncio.Event()
+        if self._events:  # the fork may have interrupted `_on_events`
+            self._on_progress(self._events[-1].kv.mod_revision)
+        self._stream, self._link = stream, stream.link

@@ -1,0 +1,1 @@
+"""What the client builds from several requests: leases, locks, mirrors and others."""

@@ -1,0 +1,432 @@
+"""Mirrors: mappings that follow the store, for configuration that is always current.
+
+A mirror reads a range once and then applies the events of a watch.
+
+Invariants:
+  1. No thread sees half of a revision, because one call of dict.update applies it. That call sets
+     deleted keys to None, and they are removed afterwards. Readers take no lock, which a fork or
+     a signal handler could find held.
+  2. If the history that a mirror needs was compacted, or the store was replaced, it reads the range
+     again and reports the differences as events.
+  3. A mirror starts from its cache only if no member responds, never after a refusal. It then reads
+     the whole range as soon as it can, because the cache may be from another history.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+import time
+from collections import OrderedDict
+from collections.abc import AsyncIterator, ItemsView, Iterator, Mapping, ValuesView
+from contextlib import suppress
+from functools import partial
+from typing import Any, Self, TypeVar, overload
+from weakref import WeakSet
+
+from kvnode.base.codes import Kind
+from kvnode.base.errors import CallerError, CompactedError, StoreReplacedError, UnavailableError
+from kvnode.client.arguments import public
+from kvnode.client.concurrency.futures import wait_next
+from kvnode.client.concurrency.resource import AsyncResource
+from kvnode.client.concurrency.threads import in_thread
+from kvnode.client.messages import Data, as_bytes, prefix_range, range_request
+from kvnode.client.reads.watch import AsyncWatch, WatchStream, event_timeout
+from kvnode.client.recipes.mirror_cache import Contents, MirrorCache
+from kvnode.client.results import Event, Header, KeyValue
+
+PAGE_KEYS = 1000
+"""Keys per request while reading the range."""
+PAUSE_SECONDS = 5.0
+"""The pause after an error. Even a refusal is retried, because permissions may be restored."""
+CACHE_WAIT_SECONDS = 5.0
+"""How long a client without a timeout waits for the store before it uses the cache."""
+SAVE_PAUSE_SECONDS = 1.0
+"""The pause after writing the cache."""
+REFRESH_SECONDS = 600.0
+"""A cache is written this often without a change, to record that it is still current."""
+MISSED_KEYS_MAX = 10_000
+"""A slow reader of changes learns of this many keys that came and went since its last read."""
+
+T = TypeVar("T")
+
+
+class MirrorView(Mapping[Data, bytes]):
+    """The methods that read a mirror. They are the same with and without asyncio."""
+
+    def _source(self) -> AsyncMirror:
+        raise NotImplementedError
+
+    @property
+    def revision(self) -> int:
+        """The revision of the last change that was applied."""
+        return self._source()._revision
+
+    @property
+    def connected(self) -> bool:
+        """Whether changes are arriving. If not, the contents may be stale until it reconnects."""
+        watch = self._source()._watch
+        return watch is not None and watch.connected
+
+    @property
+    def stale(self) -> bool:
+        """Whether the contents come from the cache file, because the store has not responded."""
+        return self._source()._stale
+
+    @property
+    def age(self) -> float:
+        """How many seconds ago stale contents were last known to be current. Otherwise 0."""
+        return max(0.0, time.time() - self._source()._current_at) if self.stale else 0.0
+
+    def __getitem__(self, key: Data) -> bytes:
+        kv = self._source()._kvs.get(as_bytes(key))
+        if kv is None:
+            raise KeyError(key)
+        return kv.value
+
+    @overload
+    def get(self, key: Data) -> bytes | None: ...
+    @overload
+    def get(self, key: Data, default: T) -> bytes | T: ...
+    def get(self, key: Data, default: Any = None) -> Any:
+        """Returns the key's value.
+
+        key: the whole key, including the prefix, as bytes or str.
+        default: the result if the key doesn't exist.
+
+        Errors: TypeError for a key of another type.
+        """
+        kv = self._source()._kvs.get(as_bytes(key))
+        return default if kv is None else kv.value
+
+    @public
+    def key_value(self, key: Data) -> KeyValue | None:
+        """Returns the key with its value, revisions and lease, or None if it doesn't exist.
+
+        Errors: TypeError for a key of another type.
+        """
+        return self._source()._kvs.get(as_bytes(key))
+
+    def __iter__(self) -> Iterator[bytes]:
+        return iter(self.copy())
+
+    def __len__(self) -> int:
+        return self._source()._count
+
+    def copy(self) -> dict[bytes, bytes]:
+        """Returns all keys and values as of one revision. Errors: none."""
+        return {key: kv.value for key, kv in self._source()._kvs.copy().items() if kv is not None}
+
+    def items(self) -> ItemsView[bytes, bytes]:
+        """Returns all (key, value) pairs as of one revision. Errors: none."""
+        return self.copy().items()
+
+    def values(self) -> ValuesView[bytes]:
+        """Returns all values as of one revision. Errors: none."""
+        return self.copy().values()
+
+
+@public
+class AsyncMirror(MirrorView, AsyncResource):
+    """Maps the keys with a prefix to their current values.
+
+    Keys include the prefix and may be str or bytes. Reading sends no request and is safe from any
+    thread. A closed mirror keeps its contents, and its `changes` iterators end.
+    """
+
+    _saves_changes = True
+
+    def __init__(self, watches: WatchStream, prefix: Data, cache: MirrorCache | None) -> None:
+        self._revision = 0
+        self._kvs: dict[bytes, KeyValue | None] = {}  # None marks a key that is being deleted
+        self._count = 0
+        self._readers: WeakSet[AsyncChanges] = WeakSet()
+        self._link = watches.link
+        self._watches = watches
+        self._key, self._range_end = prefix_range(prefix)
+        self._name = as_bytes(prefix).decode(errors="replace")
+        self._watch: AsyncWatch | None = None
+        self._task: asyncio.Task[None] | None = None
+        self._started = asyncio.Event()  # the first attempt to follow the store has ended
+        self._changed = asyncio.Event()  # since `_take`
+        self._current_at = 0.0  # when the contents were last known to be current
+        self._stale = False
+        self._cache = cache
+        self._saver: asyncio.Task[None] | None = None
+        self._writing: asyncio.Future[None] | None = None
+
+    def _source(self) -> AsyncMirror:
+        return self
+
+    async def open(self) -> Self:
+        """Reads the keys, and starts to follow their changes. Idempotent."""
+        if self._task is None or self._task.done():
+            self._start(await self._load_first())
+            try:
+                await self._wait_started()
+            except BaseException:
+                await self.close()
+                raise
+        return self
+
+    async def close(self) -> None:
+        """Stops following the store. Idempotent. Errors: none."""
+        if self._task is not None and not self._task.done() and not self._link.inherited:
+            self._task.cancel()
+            await asyncio.wait(filter(None, (self._task, self._saver)))
+
+    def changes(self, timeout: float | None = None) -> AsyncChanges:
+        """Returns the events from now on. A slow reader gets only the newest one for each key.
+
+        timeout: how many seconds each read waits for an event. None waits without a limit.
+
+        Errors: a read raises TimeoutError if no event arrives in time. The next read continues.
+        """
+        reader = AsyncChanges(timeout)
+        self._readers.add(reader)
+        if self._task is not None and self._task.done():
+            reader._end()
+        return reader
+
+    # --- following the store ----------------------------------------------------------------------
+
+    def _start(self, loaded: Header | None) -> None:
+        self._started = asyncio.Event()
+        self._task = self._link.spawn(self._follow(loaded))
+        self._task.add_done_callback(self._on_stopped)
+        if self._cache and self._saves_changes:
+            self._saver = self._link.spawn(self._save_changes(self._cache))
+        if self._stale:
+            self._started.set()
+
+    def _stop_soon(self) -> None:
+        """Stops following the store. Any thread may call this."""
+        if self._task is not None:
+            self._link.call_from_any_thread(self._task.cancel)
+
+    async def _wait_started(self) -> None:
+        with suppress(TimeoutError):
+            async with asyncio.timeout(self._watches.timeout):
+                await self._started.wait()
+
+    def _on_stopped(self, _: object) -> None:
+        self._started.set()
+        if self._saver is not None and not self._saver.cancelling():
+            self._saver.cancel()
+        for reader in list(self._readers):
+            reader._end()
+
+    def _move_to(self, watches: WatchStream) -> None:
+        """Reads the range again in a forked child, whose copy may be hours old."""
+        self._watches, self._link = watches, watches.link
+        self._kvs = {key: kv for key, kv in self._kvs.items() if kv is not None}
+        self._changed = asyncio.Event()
+        self._writing = None
+        for reader in self._readers:
+            reader._changed = asyncio.Event()
+        if self._task is not None and not self._task.done():
+            self._start(None)
+
+    async def _follow(self, loaded: Header | None) -> None:
+        """`loaded` is the result of `_load`, or None if the range must be read first."""
+        logged = ""
+        while True:
+            try:
+                loaded = loaded or await self._load()
+                self._watch = AsyncWatch(
+                    self._watches, self._key, self._range_end, self._revision + 1
+                )
+                self._watch._note(loaded)
+                async with self._watch:
+                    await self._watch._wait_connected()
+                    self._started.set()
+                    while True:
+                        events = await self._watch.take()
+                        self._apply(events, events[-1].kv.mod_revision)
+            except CompactedError:
+                pass
+            except Exception as error:  # this includes the errors of a token function
+                self._started.set()
+                is_new = logged != str(error)
+                if is_new:
+                    logged = str(error)
+                    logging.getLogger("kvnode").warning(
+                        "the mirror of %r is not current: %s", self._key, error
+                    )
+                if not (is_new and isinstance(error, StoreReplacedError)):
+                    await asyncio.sleep(PAUSE_SECONDS)
+            loaded = None
+
+    async def _load(self, timeout: float | None = None) -> Header:
+        """Reads the range at one revision, applies the differences, and returns the header."""
+        found: dict[bytes, KeyValue] = {}
+        key = self._key
+        revision = 0  # the first page fixes it
+        headers: list[Header] = []
+        while True:
+            body = range_request(key, self._range_end, limit=PAGE_KEYS, revision=revision)
+            page = await self._link.request(Kind.RANGE, body, timeout)
+            found.update((kv.key, kv) for kv in page.kvs)
+            headers.append(page.header)
+            revision = headers[0].revision
+            if not page.more:
+                break
+            key = page.kvs[-1].key + b"\0"
+        events = [  # a replaced store may have another value at the same revision
+            Event(type="PUT", kv=kv, prev_kv=None)
+            for key, kv in found.items()
+            if self._kvs.get(key) != kv
+        ]
+        events += [
+            Event(
+                type="DELETE",
+                prev_kv=None,
+                kv=KeyValue(
+                    key=key,
+                    value=b"",
+                    create_revision=0,
+                    mod_revision=revision,
+                    version=0,
+                    lease=0,
+                    stamp=None,
+                ),
+            )
+            for key in self._kvs.keys() - found.keys()
+        ]
+        self._apply(events, revision)
+        if self._stale:
+            self._stale = False
+            logging.getLogger("kvnode").info("the keys under %r are current again", self._name)
+        return headers[0]
+
+    def _apply(self, events: list[Event], revision: int) -> None:
+        """Applies whole revisions and passes their events to the readers of changes."""
+        changed: dict[bytes, KeyValue | None] = {}
+        for event in events:
+            key = event.kv.key
+            event.prev_kv = changed[key] if key in changed else self._kvs.get(key)
+            changed[key] = event.kv if event.type == "PUT" else None
+        self._kvs.update(changed)
+        for key, kv in changed.items():
+            if kv is None:
+                del self._kvs[key]
+        self._count = len(self._kvs)
+        self._revision = revision
+        for reader in list(self._readers):
+            reader._add(events)
+        self._current_at = time.time()
+        self._changed.set()
+
+    # --- the cache --------------------------------------------------------------------------------
+
+    async def _load_first(self) -> Header | None:
+        """Like `_load`. Returns None if it has read the cache instead."""
+        timeout = self._watches.timeout
+        if self._cache is None:
+            return await self._load(timeout)
+        try:
+            header = await self._load(CACHE_WAIT_SECONDS if timeout is None else timeout)
+        except UnavailableError as outage:
+            try:
+                kvs, self._revision, self._current_at = await in_thread(self._cache.load)
+            except CallerError as error:
+                raise UnavailableError(f"{outage}; and {error}") from None
+            self._kvs = {kv.key: kv for kv in kvs}
+            self._count = len(kvs)
+            self._stale = True
+            logging.getLogger("kvnode").warning(
+                "the keys under %r are stale: the cache %s has revision %d, and is %s old (%s)",
+                self._name,
+                self._cache.path,
+                self._revision,
+                _in_words(self.age),
+                outage,
+            )
+            return None
+        if self._saves_changes:
+            await self._save(self._take())
+        return header
+
+    def _take(self) -> Contents:
+        self._changed.clear()
+        if self.connected:
+            self._current_at = time.time()
+        return Contents(list(filter(None, self._kvs.values())), self._revision, self._current_at)
+
+    async def _wait_change(self, seconds: float) -> None:
+        with suppress(TimeoutError):
+            async with asyncio.timeout(seconds):
+                await self._changed.wait()
+
+    async def _save(self, contents: Contents) -> None:
+        if self._cache is not None and not self._stale:
+            self._writing = asyncio.ensure_future(in_thread(partial(self._cache.save, contents)))
+            await asyncio.shield(self._writing)
+
+    async def _save_changes(self, cache: MirrorCache) -> None:
+        try:
+            while True:
+                await self._wait_change(REFRESH_SECONDS)
+                await self._save(self._take())
+                await asyncio.sleep(SAVE_PAUSE_SECONDS)
+        except asyncio.CancelledError:
+            if self._writing is not None:
+                await asyncio.wait([self._writing])
+            if not self._stale:
+                cache.save(self._take())  # no thread can start while Python exits
+            raise
+
+
+def _in_words(seconds: float) -> str:
+    """Returns text such as 3d4h, 2h0m, 5m10s or 7s."""
+    minutes, rest = divmod(round(seconds), 60)
+    hours, minutes = divmod(minutes, 60)
+    if hours:
+        return f"{hours // 24}d{hours % 24}h" if hours >= 24 else f"{hours}h{minutes}m"
+    return f"{minutes}m{rest}s" if minutes else f"{rest}s"
+
+
+class AsyncChanges(AsyncIterator[Event]):
+    """An asynchronous iterator over the changes of a mirror.
+
+    It keeps only the newest change of each key, with `prev_kv` set to the state that the reader saw
+    last. Of the keys that were created and deleted since then, it keeps the newest 10,000. So a
+    slow reader costs at most one event for each other key that the mirror had or has.
+    """
+
+    def __init__(self, timeout: float | None) -> None:
+        self._timeout = timeout
+        self._waiting: OrderedDict[bytes, Event] = OrderedDict()
+        self._missed: OrderedDict[bytes, None] = OrderedDict()  # waiting keys that came and went
+        self._changed = asyncio.Event()
+        self._ended = False
+
+    async def __anext__(self) -> Event:
+        async with event_timeout(self._timeout):
+            while not self._waiting and not self._ended:
+                await wait_next(self._changed)
+        if not self._waiting:
+            raise StopAsyncIteration
+        key, event = self._waiting.popitem(last=False)
+        self._missed.pop(key, None)
+        return event
+
+    def _add(self, events: list[Event]) -> None:
+        """Queues events that the mirror has just applied."""
+        for event in events:
+            key = event.kv.key
+            before = self._waiting.pop(key, None)
+            known = event.prev_kv if before is None else before.prev_kv
+            self._waiting[key] = Event(type=event.type, kv=event.kv, prev_kv=known)
+            self._missed.pop(key, None)
+            if event.type == "DELETE" and known is None:
+                self._missed[key] = None  # the reader may have seen it in the mirror itself
+                if len(self._missed) > MISSED_KEYS_MAX:
+                    oldest, _ = self._missed.popitem(last=False)
+                    del self._waiting[oldest]
+        self._changed.set()
+
+    def _end(self) -> None:
+        """Ends the iteration after the queued events."""
+        self._ended = True
+        self._changed.set()

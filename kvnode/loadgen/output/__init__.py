@@ -1,0 +1,1 @@
+"""Shows the results of a run, in the terminal or as an HTML page."""

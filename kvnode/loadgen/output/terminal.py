@@ -1,0 +1,145 @@
+"""Shows a run in the terminal: a live view on standard error, and the result on standard output."""
+
+from __future__ import annotations
+
+import os
+import time
+from collections.abc import Sequence
+from typing import Self
+
+import numpy as np
+from rich import box
+from rich.columns import Columns
+from rich.console import Console, Group
+from rich.live import Live
+from rich.padding import Padding
+from rich.progress_bar import ProgressBar
+from rich.table import Column, Table
+from rich.text import Text
+
+from kvnode.loadgen.measurement import Observer
+from kvnode.loadgen.output import summary
+from kvnode.loadgen.output.summary import figure
+from kvnode.loadgen.recorder import Errors, Recorder
+from kvnode.loadgen.results import Run
+from kvnode.loadgen.workload import Workload
+
+REFRESH_SECONDS = 0.45
+CHART_WIDTH = 48
+LABEL_WIDTH = 20
+PIPE_WIDTH = 200
+COLUMN_GAP = 3
+_BARS = " ▁▂▃▄▅▆▇█"
+
+
+class LiveView(Observer):
+    """Shows the current measurement. Without a terminal, it prints a line when each one starts."""
+
+    def __init__(self) -> None:
+        self._console = Console(stderr=True, markup=False, highlight=False)
+        self._live = Live(
+            console=self._console,
+            auto_refresh=False,
+            transient=True,
+            redirect_stdout=False,
+            redirect_stderr=False,
+        )
+        self._refresh_at = 0.0
+
+    def __enter__(self) -> Self:
+        self._live.start()
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        self._live.stop()
+
+    def say(self, text: str) -> None:
+        """Shows what is happening now."""
+        if self._console.is_interactive:
+            self._live.update(Text(text, "bold"), refresh=True)
+        else:
+            self._console.print(text, soft_wrap=True)
+
+    def on_start(self, target: str, workload: Workload, preloading: bool) -> None:
+        self._workload = workload
+        self._title = f"{target}: {workload.name}"
+        if workload.nodes:
+            self._title += f", {workload.nodes:,} nodes"
+        elif workload.rate:
+            self._title += f" at {figure(workload.rate)}/s"
+        self.say(self._title)
+
+    def on_samples(self, recorder: Recorder, samples: np.ndarray, errors: Errors) -> None:
+        width = max(min(CHART_WIDTH, self._console.width - LABEL_WIDTH), 1)
+        points, workload = recorder.series[-width:], self._workload
+        if not points or not self._console.is_interactive or time.monotonic() < self._refresh_at:
+            return
+        self._refresh_at = time.monotonic() + REFRESH_SECONDS
+        done = max(
+            points[-1].seconds / (workload.duration or np.inf),
+            recorder.count / (workload.total or np.inf),
+        )
+        self._live.update(
+            Group(
+                Text(self._title, "bold"),
+                _chart([point.rate for point in points], width, "requests/s", "green"),
+                _chart([(point.p99 or 0) * 1000 for point in points], width, "ms p99", "yellow"),
+                ProgressBar(1, done, width),
+                Text(
+                    f" {recorder.count:,} done, {recorder.failed:,} errors",
+                    "red" if recorder.failed else "",
+                ),
+            ),
+            refresh=True,
+        )
+
+
+def _chart(values: Sequence[float], width: int, unit: str, colour: str) -> Text:
+    scale = (len(_BARS) - 1) / (max(values) or 1)
+    bars = "".join(_BARS[round(value * scale)] for value in values)
+    return Text.assemble((bars.ljust(width), colour), f" {figure(values[-1])} {unit}")
+
+
+def print_run(run: Run) -> None:
+    """Prints the tables, the notes and the conclusions."""
+    console = Console(markup=False, highlight=False)
+    if not console.is_terminal and "COLUMNS" not in os.environ:
+        console.width = PIPE_WIDTH
+    for name, about in run.targets.items():
+        console.print(about if about.partition("://")[2].startswith(name) else f"{name}: {about}")
+    for table in summary.tables(run):
+        console.print(f"\n{table.title}", style="bold")
+        _print_table(console, table)
+    for lines, style in (
+        (summary.notes(run), "yellow"),
+        (summary.conclusions(run), "green"),
+        (run.leftovers, ""),
+    ):
+        if lines:
+            console.print("", *lines, sep="\n", style=style, soft_wrap=True)
+
+
+def _print_table(console: Console, table: summary.Table) -> None:
+    """Prints each row as lines of text if the window is too narrow for the columns."""
+    _, head, rows, labels = table
+    widths = [max(map(len, column)) for column in zip(head, *rows, strict=True)]
+    if sum(widths) + COLUMN_GAP * (len(widths) - 1) > console.width:
+        for row in rows:
+            console.print(", ".join(filter(None, row[:labels])), style="bold")
+            cells = [
+                Text.assemble((f"{name} ", "dim"), cell)
+                for name, cell in zip(head[labels:], row[labels:], strict=True)
+                if cell
+            ]
+            console.print(Padding.indent(Columns(cells, padding=(0, COLUMN_GAP)), 2))
+        return
+    columns = [
+        Column(name, justify="left" if number < labels else "right")
+        for number, name in enumerate(head)
+    ]
+    grid = Table(
+        *columns, box=box.SIMPLE_HEAD, show_edge=False, pad_edge=False, collapse_padding=True
+    )
+    for row in rows:
+        grid.add_row(*row)
+    console.print(grid)

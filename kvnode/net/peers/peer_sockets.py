@@ -1,0 +1,560 @@
+"""The sockets between members: one ROUTER for receiving, and two DEALERs per peer for sending.
+
+`PeerSockets` sends frames (net/peers/peer_frames) by member id and checks the sender of each received
+frame. A peer's `urgent` connection carries heartbeats, votes, read rounds and responses. Its `bulk`
+connection carries entries, proposals and snapshots, so a large entry never delays a heartbeat.
+
+Invariants:
+  1. `send` never blocks. It drops the frame and returns False if the peer's queue is full or the
+     peer is not connected. Raft tolerates lost frames.
+  2. A refused frame (net/peers/sender_check) is not delivered. The reason goes to its sender and is logged
+     once.
+  3. Queues are bounded. A connection holds QUEUE_FRAMES frames. A peer's large frames exceed
+     BULK_BYTES by at most one frame. libzmq counts only messages, so this module tracks which ones
+     it still holds. Both bounds are above Raft's window, so a slow link drops no entry.
+  4. A peer URL comes from the log, so it must never stop this member. A URL that can't be used
+     is logged and skipped. libzmq gets no host names, because its thread would block in DNS.
+  5. A member that lags can respond to members that were added or moved meanwhile, because each PING
+     has its sender's URLs. Otherwise it could never catch up while one of those is the leader.
+     Such a newcomer is forgotten when its PINGs stop, so made-up ones don't keep the slots.
+  6. A connection that moves PART_BYTES in DEAD_MS stays open. libzmq sees life only in complete
+     parts of a message, so a large payload is sent in parts.
+
+`gone` collects members whose connection closed and whose port then refused the next one, which
+means that the process has exited. The caller empties it. A machine that vanishes is not detected.
+
+There are no retries and no ordering between the two connections. For TLS, see net/peers/peer_endpoints.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import logging
+import select
+import socket
+import struct
+from collections import deque
+from collections.abc import Callable, Mapping, Sequence
+
+import zmq
+
+from kvnode._core.net.socket_set import SocketSet
+from kvnode._core.net.zmq_io import SocketIO
+from kvnode._core.shared import meters, metrics
+from kvnode.base.errors import ConfigError, DecodeError
+from kvnode.base.limits import ENTRY_BYTES_MAX, KIB, MEMBERS_MAX, MIB
+from kvnode.base.system.clock import monotonic_us, wall_us
+from kvnode.base.tuples import new_tuple
+from kvnode.net.members import Member, decode_members, encode_members
+from kvnode.net.peers.peer_endpoints import PeerEndpoints, host_to_look_up, with_host
+from kvnode.net.peers.peer_frames import PeerFrame, Ping, Pong
+from kvnode.net.peers.peer_header import Header, Incoming, decode_header, split_reply
+from kvnode.net.peers.sender_check import FrameRefusal, Senders
+from kvnode.net.resolver import Resolver, addresses_of
+from kvnode.net.router import binding
+from kvnode.net.zmq_library import functions
+
+log = logging.getLogger("peers")
+
+QUEUE_FRAMES = 1024
+QUEUE_REPLIES = 64
+PART_BYTES = 64 * KIB
+BULK_BYTES = 32 * MIB
+MESSAGE_BYTES_MAX = ENTRY_BYTES_MAX + MIB
+HEARTBEAT_MS = 1000
+DEAD_MS = 4000
+CONNECT_TIMEOUT_MS = 2000
+REFUSED_US = 1_000_000
+ACCEPTED_MAX = 1000
+NEWCOMER_ROUNDS = 10  # of this member's pings, without one from the newcomer
+URLS_MAX = 8  # per member; further URLs are not used, because each costs descriptors
+ADDRESS_ROUNDS = 5  # calls of `ping` before the next address of a name is tried
+ROUND_TRIP_US_MAX = 600_000_000
+_MORE = int(zmq.NOBLOCK | zmq.SNDMORE)
+_EVENT = struct.Struct("=H")
+
+
+class _Peer:
+    """The connections to one peer."""
+
+    def __init__(
+        self,
+        context: zmq.Context[zmq.Socket[bytes]],
+        member: int,
+        urls: tuple[str, ...],
+        endpoints: PeerEndpoints,
+        library: Callable[[str], int | None],
+    ) -> None:
+        self.urls = urls
+        self.named = {url: host for url in urls[:URLS_MAX] if (host := host_to_look_up(url))}
+        self.rounds = 0  # calls of `ping` while the peer was not connected
+        self._endpoints = endpoints
+        self._dialed: dict[str, str] = {}  # the current endpoint of each named URL
+        self._open: set[bytes] = set()  # the endpoints with an established connection
+        self.urgent = SocketIO(library, self._socket(context))
+        self.bulk = SocketIO(library, self._socket(context))
+        self.urgent.series = self.bulk.series = self.series = meters.peer_series(member)
+        self._held: deque[tuple[zmq.MessageTracker, int]] = deque()
+        self._held_bytes = 0
+        events = zmq.EVENT_HANDSHAKE_SUCCEEDED | zmq.EVENT_DISCONNECTED | zmq.EVENT_CLOSED
+        self.monitor = SocketIO(library, self.urgent.socket.get_monitor_socket(events))
+        self.monitor.receive()  # Its descriptor signals only after a read has found nothing.
+        self._sockets = self.urgent.socket, self.bulk.socket
+        # The monitor must exist first, or it would miss these connections.
+        _connect(self._sockets, [u for u in urls[:URLS_MAX] if u not in self.named], endpoints)
+        self._set_reached(False)
+        self.lost_us = 0  # when the connection closed; 0 once the next attempt has finished
+
+    def dial(self, url: str, addresses: Sequence[str]) -> None:
+        """Connects to one of the addresses of a named URL, instead of the previous one."""
+        address = addresses[self.rounds // ADDRESS_ROUNDS % len(addresses)]
+        endpoint, old = self._endpoints.for_connect(with_host(url, address)), self._dialed.get(url)
+        if endpoint != old:
+            self._dialed[url] = endpoint
+            self.urgent.used = self.bulk.used = True
+            for sock in self._sockets:
+                if old is not None:
+                    with contextlib.suppress(zmq.ZMQError):  # another URL had it too
+                        sock.disconnect(old)
+                sock.connect(endpoint)
+
+    def send_large(self, io: SocketIO, header: bytes, payload: bytes) -> bool:
+        """Sends a frame in parts (invariant 6). Returns False if the queue is full."""
+        held, size = self._held, len(payload)
+        while held and held[0][0].done:
+            self._held_bytes -= held.popleft()[1]
+        if self._held_bytes < BULK_BYTES:
+            io.used = True
+            view = memoryview(payload)
+            first_bytes = size % PART_BYTES or PART_BYTES  # all later parts are full
+            ends = range(first_bytes, size, PART_BYTES)
+            with contextlib.suppress(zmq.Again):
+                io.socket.send(header, _MORE)
+                for end in ends:
+                    io.socket.send(view[max(0, end - PART_BYTES) : end], _MORE)
+                sent = io.socket.send(payload[-PART_BYTES:], zmq.NOBLOCK, copy=False, track=True)
+                assert sent is not None  # it is tracked
+                held.append((sent, size))
+                self._held_bytes += size
+                metrics.PEER_SENT_BYTES.add(len(header) + size, self.series)
+                return True
+        metrics.PEER_SEND_FAILURES.add(1, self.series)
+        return False
+
+    @staticmethod
+    def _socket(context: zmq.Context[zmq.Socket[bytes]]) -> zmq.Socket[bytes]:
+        sock = context.socket(zmq.DEALER)
+        _set_common(sock)
+        sock.setsockopt(zmq.SNDHWM, QUEUE_FRAMES)
+        sock.setsockopt(zmq.IMMEDIATE, 1)
+        sock.setsockopt(zmq.RECONNECT_IVL, 10)  # doubles up to the maximum
+        sock.setsockopt(zmq.RECONNECT_IVL_MAX, 500)
+        sock.setsockopt(zmq.CONNECT_TIMEOUT, CONNECT_TIMEOUT_MS)
+        return sock
+
+    def gone(self) -> bool:
+        """Handles the monitor's events. Returns whether the peer's port refused a connection right
+        after the previous one closed."""
+        refused = False
+        while parts := self.monitor.receive():
+            (event,) = _EVENT.unpack_from(parts[0])
+            if event == zmq.EVENT_HANDSHAKE_SUCCEEDED:
+                self.lost_us = 0
+                self._open.add(parts[1])
+                self._set_reached(True)
+                continue
+            self._open.discard(parts[1])
+            if 0 < len(self._open) < len(self.urls):
+                continue  # another URL still works
+            self._open.clear()  # `dial` closes a connection without an event
+            if self.reached:
+                metrics.PEER_DISCONNECTS.add(1, self.series)
+                self._set_reached(False)
+                self.lost_us = monotonic_us()
+            elif self.lost_us:
+                # An attempt failed. Without any response it would have taken CONNECT_TIMEOUT_MS.
+                refused = monotonic_us() - self.lost_us < REFUSED_US
+                self.lost_us = 0
+        return refused
+
+    def _set_reached(self, reached: bool) -> None:
+        self.reached = reached  # an urgent connection is established
+        metrics.PEER_ACTIVE.set(reached, self.series)
+        if not reached:
+            metrics.PEER_CLOCK_SKEW.set(0, self.series)
+
+    def close(self) -> None:
+        if not self.urgent.socket.closed:
+            self.urgent.socket.disable_monitor()
+        self.monitor.socket.close(0)
+        self.urgent.socket.close(0)
+        self.bulk.socket.close(0)
+
+
+def _connect(
+    sockets: Sequence[zmq.Socket[bytes]], urls: Sequence[str], endpoints: PeerEndpoints
+) -> int:
+    """Connects each socket to each usable URL, and returns the number of those (invariant 4)."""
+    usable = 0
+    for url in urls:
+        try:
+            endpoint = endpoints.for_connect(url)
+            for sock in sockets:
+                sock.connect(endpoint)
+            usable += 1
+        except (ConfigError, OSError, zmq.ZMQError) as error:
+            log.warning(
+                "the peer URL %.200r can't be used (%.300s): correct it with `kvnode "
+                "member update`, or remove the member",
+                url,
+                error,
+            )
+    return usable
+
+
+def _join(parts: list[bytes]) -> list[bytes]:
+    """Returns the header and payload of a frame in many parts. Malformed ones stay as they are."""
+    sizes = [len(part) for part in parts[1:]]
+    if set(sizes[1:]) != {PART_BYTES} or sum(sizes) > MESSAGE_BYTES_MAX:
+        return parts
+    return [parts[0], b"".join(parts[1:])]
+
+
+def _set_common(sock: zmq.Socket[bytes]) -> None:
+    sock.setsockopt(zmq.LINGER, 0)
+    sock.setsockopt(zmq.RCVHWM, QUEUE_FRAMES)
+    sock.setsockopt(zmq.MAXMSGSIZE, MESSAGE_BYTES_MAX)
+    sock.setsockopt(zmq.HEARTBEAT_IVL, HEARTBEAT_MS)
+    sock.setsockopt(zmq.HEARTBEAT_TIMEOUT, DEAD_MS)
+    sock.setsockopt(zmq.HEARTBEAT_TTL, DEAD_MS)
+    sock.setsockopt(zmq.HANDSHAKE_IVL, 5000)
+    sock.setsockopt(zmq.IPV6, 1)
+
+
+class PeerSockets(SocketSet):
+    """One member's peer port. With `cluster` 0, it accepts frames from any cluster."""
+
+    def __init__(
+        self,
+        cluster: int,
+        member: int,
+        incarnation: int,
+        urls: Sequence[str],
+        endpoints: PeerEndpoints | None = None,
+    ) -> None:
+        """Listens on `urls`. URLs with TLS need `endpoints`. Errors: ConfigError."""
+        self.cluster = cluster
+        self.member = member
+        self.incarnation = incarnation
+        self._context: zmq.Context[zmq.Socket[bytes]] = zmq.Context.instance()
+        self._peers: dict[int, _Peer] = {}
+        self._urls: Mapping[int, Sequence[str]] = {}  # from the member table
+        self._newcomers: dict[int, Sequence[str]] = {}  # from their own PINGs
+        self._missed_pings: dict[int, int] = {}  # of the newcomers
+        self._logged: set[str] = set()
+        self._senders = Senders(cluster, member)
+        self._router = self._context.socket(zmq.ROUTER)
+        _set_common(self._router)
+        self._router.setsockopt(zmq.SNDHWM, QUEUE_REPLIES)
+        self._endpoints = endpoints or PeerEndpoints()
+        with binding(self._router):
+            for endpoint, url in {self._endpoints.for_bind(url): url for url in urls}.items():
+                try:
+                    self._router.bind(endpoint)
+                except zmq.ZMQError as error:
+                    self._router.close(0)
+                    self._endpoints.close()
+                    raise ConfigError(
+                        f"can't listen on {url}: {error.strerror}; stop what uses it, or set "
+                        "--listen-peer-urls"
+                    ) from None
+        self._library = functions()
+        super().__init__()
+        self.router = SocketIO(self._library, self._router)
+        self.add(self.router)
+        self._headers: dict[tuple[int, int], bytes] = {}  # outgoing ones, by (member, kind)
+        self.accepted: dict[bytes, Header] = {}  # incoming ones, by their bytes
+        self.dropped = 0
+        self.gone: set[int] = set()
+        self._resolver = Resolver(addresses_of, self._wake)
+        self._answered, self._answering = socket.socketpair()  # a byte for each finished lookup
+        self.poll.register(self._answered, select.EPOLLIN)
+
+    # --- members --------------------------------------------------------------------------------
+
+    def set_members(self, urls: Mapping[int, Sequence[str]]) -> None:
+        """Connects to these peer URLs, by member id, and disconnects from former members."""
+        for member in list(self._newcomers):
+            row_changed = urls.get(member) != self._urls.get(member)
+            if row_changed or member in self._senders.removed:
+                del self._newcomers[member]
+        self._urls = urls
+        wanted = {
+            m: tuple(u) for m, u in {**urls, **self._newcomers}.items() if m != self.member and u
+        }
+        for member in [m for m, s in self._peers.items() if wanted.get(m) != s.urls]:
+            peer = self._peers.pop(member)
+            self.remove(peer.urgent)
+            self.remove(peer.bulk)
+            self.poll.unregister(peer.monitor.socket.FD)
+            peer.close()
+        meters.set_peers(wanted)
+        for member, peer_urls in wanted.items():
+            if member not in self._peers:
+                peer = _Peer(self._context, member, peer_urls, self._endpoints, self._library)
+                self._peers[member] = peer
+                self.add(peer.urgent)
+                self.add(peer.bulk)
+                self.poll.register(peer.monitor.socket.FD, select.EPOLLIN)
+                self._start_lookups(peer)
+        self._endpoints.keep(url for urls in wanted.values() for url in urls)
+
+    def _start_lookups(self, peer: _Peer) -> None:
+        for host in peer.named.values():
+            self._resolver.start(host)
+
+    def _wake(self) -> None:
+        """Makes the owner's thread call `_on_lookup`. Any thread may call this."""
+        with contextlib.suppress(OSError):  # this object has been closed
+            self._answering.send(b"!", socket.MSG_DONTWAIT)
+
+    def _on_lookup(self) -> None:
+        """Dials the members that are not connected, if a lookup has finished."""
+        try:
+            self._answered.recv(4096, socket.MSG_DONTWAIT)
+        except BlockingIOError:
+            return
+        for peer in self._peers.values():
+            if peer.reached:
+                continue
+            for url, host in peer.named.items():
+                answer = self._resolver.last(host)
+                if answer and answer.found:
+                    peer.dial(url, answer.found)
+                elif answer:
+                    self._warn_once(f"no connection to {url}: DNS has no address for {host}")
+
+    def set_known(self, removed: frozenset[int], starts: Mapping[int, int], format: int) -> None:
+        """Sets the ids of removed members, each member's last known incarnation, and the format
+        in force."""
+        self.accepted.clear()
+        self._headers.clear()
+        self._senders.format = format
+        self._senders.removed = removed
+        self._senders.starts = starts
+        if not removed.isdisjoint(self._newcomers):
+            self.set_members(self._urls)
+
+    def reached(self) -> list[int]:
+        """Returns the members that are connected."""
+        return [member for member, sockets in self._peers.items() if sockets.reached]
+
+    # --- sending --------------------------------------------------------------------------------
+
+    def send(self, member: int, kind: int, payload: bytes, urgent: bool = False) -> bool:
+        """Queues a frame. Returns False if the peer is unknown, disconnected or its queue full."""
+        if (peer := self._peers.get(member)) is None:
+            return False
+        if (header := self._headers.get((member, kind))) is None:
+            fields = Header(kind, self.cluster, self.member, member, self.incarnation)
+            header = self._headers[member, kind] = fields.encode(self._senders.format)
+        io = peer.urgent if urgent else peer.bulk
+        if len(payload) < PART_BYTES:
+            queued = io.send(header, payload)
+        else:
+            queued = peer.send_large(io, header, payload)
+        self.dropped += not queued
+        return queued
+
+    def reply(self, to: Incoming, kind: int, payload: bytes) -> None:
+        """Responds on the connection that a frame arrived on, if that is still open."""
+        self._send_back(to.route, to.sender, kind, payload)
+
+    def _send_back(self, route: bytes, member: int, kind: int, payload: bytes) -> None:
+        header = Header(kind, self.cluster, self.member, member, self.incarnation).encode()
+        self.router.used = True
+        try:
+            self._router.send_multipart([route, header + payload], zmq.NOBLOCK)
+        except zmq.ZMQError:
+            self.dropped += 1
+
+    # --- round trips ----------------------------------------------------------------------------
+
+    def ping(self) -> None:
+        """Sends PING to each connected member, to measure round trips and clock skew. Looks up
+        the names of the others again, because they may have moved. Call it once a second."""
+        self._forget_silent_newcomers()
+        for peer in self._peers.values():
+            if not peer.reached:
+                peer.rounds += 1
+                self._start_lookups(peer)
+        own = Member(self.member, "", tuple(self._urls.get(self.member, ())))
+        ping = Ping(monotonic_us(), encode_members([own])).encode()
+        for member in self.reached():
+            self.send(member, PeerFrame.PING, ping, urgent=True)
+
+    def _forget_silent_newcomers(self) -> None:
+        self._missed_pings = {m: self._missed_pings.get(m, 0) + 1 for m in self._newcomers}
+        if silent := [m for m, missed in self._missed_pings.items() if missed > NEWCOMER_ROUNDS]:
+            for member in silent:
+                del self._newcomers[member]
+            self.set_members(self._urls)
+
+    def on_ping(self, frame: Incoming) -> None:
+        """Echoes a PING, and connects to its sender if that is new or has moved (invariant 5)."""
+        ping = Ping.decode(frame.payload)
+        self._missed_pings.pop(frame.sender, None)
+        if frame.sender not in (*self._newcomers, *self.reached()):
+            for row in decode_members(ping.table):
+                if row.id == frame.sender and (urls := self._urls_to_try(row)):
+                    self._newcomers[row.id] = urls
+                    self.set_members(self._urls)
+                    break
+        self.send(frame.sender, PeerFrame.PONG, Pong(ping.sent_us, wall_us()).encode(), urgent=True)
+
+    def _urls_to_try(self, sender: Member) -> tuple[str, ...]:
+        """Returns the URLs for the sender of a PING, or () if the PING changes nothing."""
+        if sender.id not in self._peers:
+            return sender.peer_urls if len(self._peers) < MEMBERS_MAX else ()
+        # The table's URLs stay, because the sender may be the one that lags.
+        taken = {url for urls in self._urls.values() for url in urls}
+        new = [url for url in sender.peer_urls if url not in taken]
+        return (*self._urls[sender.id], *new) if new else ()
+
+    def on_pong(self, frame: Incoming) -> None:
+        """Records a round-trip time, and the skew between the two wall clocks."""
+        pong, now_us = Pong.decode(frame.payload), wall_us()
+        took = monotonic_us() - pong.sent_us
+        if 0 <= took <= ROUND_TRIP_US_MAX:
+            series = meters.peer_series(frame.sender)
+            metrics.PEER_ROUND_TRIP_TIME.observe(took * 1000, 1, series)
+            # The peer read its clock at some time during the trip, so a slow link is no skew.
+            skew_us = max(0, pong.wall_us - now_us, now_us - took - pong.wall_us)
+            metrics.PEER_CLOCK_SKEW.set(skew_us, series)
+
+    # --- receiving ------------------------------------------------------------------------------
+
+    def receive(self) -> list[Incoming]:
+        """Returns the frames that have arrived and were accepted. Blocking: never."""
+        frames = []
+        for io, message in self.read():
+            if io is self.router:
+                route, parts = message[0], message[1:]
+            else:
+                route, parts = b"", split_reply(message[0])
+            if len(parts) > 2:
+                parts = _join(parts)
+            header = self.accepted.get(parts[0]) if len(parts) == 2 else None
+            if header is None and (header := self._check(route, parts)) is None:
+                continue
+            fields = header.sender, header.kind, parts[1], route, header.sender_format
+            frames.append(new_tuple(Incoming, fields))
+            if (peer := self._peers.get(header.sender)) is not None:
+                metrics.PEER_RECEIVED_BYTES.add(len(parts[0]) + len(parts[1]), peer.series)
+        if self.woken:
+            self.woken = False
+            self._on_lookup()
+            for member, peer in self._peers.items():
+                self._on_monitor(member, peer)
+        return frames
+
+    def _on_monitor(self, member: int, peer: _Peer) -> None:
+        """Notices if a connection to a member has opened or closed."""
+        was_reached = peer.reached
+        if peer.gone():
+            self.gone.add(member)
+        if peer.reached and not was_reached:
+            # This is etcd's text. The scripts of a widely used etcd image wait for it.
+            log.info(
+                "established TCP streaming connection with remote peer",
+                extra={"fields": {"remote-peer-id": f"{member:x}"}},
+            )
+        elif was_reached and not peer.reached:
+            log.warning(
+                "lost TCP streaming connection with remote peer",
+                extra={"fields": {"remote-peer-id": f"{member:x}"}},
+            )
+
+    def _check(self, route: bytes, parts: list[bytes]) -> Header | None:
+        """Checks a header that is not cached. Returns None to drop the frame."""
+        if len(parts) != 2:
+            self._refuse(route, FrameRefusal(0, "a frame must have a header and a payload"))
+            return None
+        header = self._senders.check(parts[0])
+        if isinstance(header, FrameRefusal):
+            self._refuse(route, header)
+            return None
+        if header.kind == PeerFrame.REFUSED:
+            why = parts[1][:200].decode(errors="replace")
+            self._warn_once(f"member {header.sender:x} refuses this member: {why}")
+            return None
+        # Anyone may send CLUSTER_REQUEST under any id, so those headers must not fill the cache.
+        if header.kind != PeerFrame.CLUSTER_REQUEST and len(self.accepted) < ACCEPTED_MAX:
+            self.accepted[parts[0]] = header
+        return header
+
+    def _refuse(self, route: bytes, refusal: FrameRefusal) -> None:
+        sender, why, kind = refusal
+        self._warn_once(f"a peer that claims to be member {sender:x} is refused: {why}")
+        if (sockets := self._peers.get(sender)) is not None:
+            metrics.PEER_RECEIVE_FAILURES.add(1, sockets.series)
+        if route:
+            self._send_back(route, sender, kind, why.encode())
+
+    def _warn_once(self, text: str) -> None:
+        """Logs each text once, and at most 100 texts, so that outsiders can't flood the log."""
+        if text not in self._logged and len(self._logged) < 100:
+            self._logged.add(text)
+            log.warning(text)
+
+    def close(self) -> None:
+        """Closes all sockets and discards queued frames."""
+        for peer in self._peers.values():
+            peer.close()
+        self._router.close(0)
+        self._endpoints.close()
+        self.poll.close()
+        self._answered.close()
+        self._answering.close()
+
+
+def fetch_cluster(
+    urls: Sequence[str], seconds: float, endpoints: PeerEndpoints | None = None
+) -> tuple[int, bytes] | None:
+    """Returns the cluster id and member table from the first member that responds, or None."""
+    header = Header(PeerFrame.CLUSTER_REQUEST, 0, 0, 0, 0)
+    return request(urls, header, b"", PeerFrame.CLUSTER, seconds, endpoints)
+
+
+def request(
+    urls: Sequence[str],
+    header: Header,
+    payload: bytes,
+    response_kind: PeerFrame,
+    seconds: float,
+    endpoints: PeerEndpoints | None,
+) -> tuple[int, bytes] | None:
+    """Sends a frame to each URL. Returns the cluster id and payload of the first response, or None.
+
+    The caller is not a member yet. It forks later, so no libzmq thread may outlive this call.
+    Blocking: up to `seconds`.
+    """
+    with (
+        contextlib.closing(endpoints or PeerEndpoints()) as endpoints,
+        zmq.Context() as context,
+        context.socket(zmq.DEALER) as sock,
+    ):
+        _set_common(sock)
+        # A DEALER sends round-robin, so each URL gets one request.
+        for _ in range(_connect([sock], urls, endpoints)):
+            sock.send_multipart((header.encode(), payload))
+        until = monotonic_us() + int(seconds * 1e6)
+        while (left := until - monotonic_us()) > 0 and sock.poll(left // 1000 + 1):
+            parts = split_reply(sock.recv())
+            try:
+                response = decode_header(parts[0])
+            except DecodeError:
+                continue
+            if response.kind == response_kind:
+                return response.cluster, parts[1]
+        return None

@@ -1,0 +1,397 @@
+"""Loads the certificate files that etcd's TLS flags name, and decides which clients are accepted.
+
+`Certificates` serves the gateway's listeners, and `PeerCertificates` serves the relay. The
+supervisor calls `check` to report unusable files before it starts any process. `self_signed`
+implements --auto-tls and --peer-auto-tls.
+
+Invariant: if changed files can't be used, the previous certificates stay in use and a warning is
+logged.
+
+OpenSSL checks signatures, dates and key usage. This module checks revocation as etcd does: by
+serial number, regardless of the list's signer and age.
+"""
+
+from __future__ import annotations
+
+import datetime
+import ipaddress
+import logging
+import os
+import re
+import time
+from collections.abc import Iterator
+from itertools import product, starmap
+from pathlib import Path
+from typing import Any, TypeVar
+
+from cryptography import x509
+from cryptography.exceptions import InvalidSignature, UnsupportedAlgorithm
+from cryptography.hazmat.primitives import hashes, serialization
+from cryptography.hazmat.primitives.asymmetric import ec
+from cryptography.x509.oid import ExtendedKeyUsageOID, NameOID
+from OpenSSL import SSL
+
+from kvnode.base.connections.certificate_errors import REMEDIES
+from kvnode.base.connections.ciphers import openssl_list
+from kvnode.base.connections.peer_certificate import common_name, is_for
+from kvnode.base.connections.ports import SCHEMES, parse_url
+from kvnode.base.connections.tls_options import TlsOptions
+from kvnode.base.errors import ConfigError
+from kvnode.base.files.file_state import file_state
+from kvnode.net.tls.certificate_names import UNREADABLE, issuer_of, subject_of
+from kvnode.net.tls.transport import (
+    CertificateError,
+    Handshake,
+    TlsError,
+    new_context,
+    reason_of,
+    require_certificate,
+)
+
+log = logging.getLogger("tls")
+
+VERSIONS = {"TLS1.2": SSL.TLS1_2_VERSION, "TLS1.3": SSL.TLS1_3_VERSION}
+WARN_SECONDS = 30 * 86400.0
+WARN_AGAIN_SECONDS = 86400.0
+LOAD_TIMEOUT_SECONDS = 20.0
+RETRY_SECONDS = 0.5
+_PEM_CRL = re.compile(b"-----BEGIN X509 CRL-----.+?-----END X509 CRL-----", re.DOTALL)
+
+
+def _files(options: TlsOptions) -> dict[str, str]:
+    """Returns the paths of the configured files by kind."""
+    named = {
+        "server": options.cert_file,
+        "key": options.key_file,
+        "ca": options.trusted_ca_file,
+        "crl": options.crl_file,
+        "client": options.client_cert_file,
+        "client key": options.client_key_file,
+    }
+    return {kind: path for kind, path in named.items() if path}
+
+
+def _certificates_in(path: str) -> list[x509.Certificate]:
+    """Returns the certificates in a PEM file, or none for "". Errors: OSError, ConfigError."""
+    try:
+        return x509.load_pem_x509_certificates(Path(path).read_bytes()) if path else []
+    except UNREADABLE as error:
+        raise ConfigError(f"{path}: {error}") from None
+
+
+def expiries_of(options: TlsOptions) -> dict[str, float]:
+    """Returns the earliest expiry in the "server", "ca" and "client" files, in seconds since 1970.
+    Errors: OSError, ConfigError."""
+    return {
+        kind: min(one.not_valid_after_utc.timestamp() for one in _certificates_in(path))
+        for kind, path in _files(options).items()
+        if kind in ("server", "ca", "client")
+    }
+
+
+class Certificates:
+    """The certificates of a node's listeners. Errors: ConfigError if the first load fails."""
+
+    def __init__(self, options: TlsOptions) -> None:
+        self.options = options
+        self.seen = self._file_states()
+        self.warned = 0.0
+        """When `warn` last checked for expiry."""
+        self._read()
+
+    def _file_states(self) -> list[tuple[int, ...]]:
+        """Returns a value that changes when a file is written or replaced."""
+        return [file_state(path) for path in _files(self.options).values()]
+
+    def _read(self) -> None:
+        context = self._context(b"h2", b"http/1.1")
+        http1 = self._context(b"http/1.1")
+        revoked = self._revoked()
+        expiries = expiries_of(self.options)
+        self.context, self.http1 = context, http1
+        """The contexts for listeners with and without HTTP/2."""
+        self.revoked = revoked
+        self.expiries = expiries
+
+    def _context(self, *protocols: bytes) -> SSL.Context:
+        """Creates a server context. Like etcd, it prefers HTTP/2 if a client offers both protocols,
+        because proxies send gRPC on such connections."""
+
+        def select(_: SSL.Connection, offered: list[bytes]) -> Any:
+            return next((one for one in protocols if one in offered), SSL.NO_OVERLAPPING_PROTOCOLS)
+
+        context = self._new()
+        context.set_alpn_select_callback(select)
+        if self.options.requires_certificates:
+            self._trust(context)
+        return context
+
+    def _new(self, outgoing: bool = False) -> SSL.Context:
+        """Creates a context that presents this node's certificate. For `outgoing` connections,
+        that is the client certificate if there is one."""
+        options = self.options
+        if outgoing and options.client_cert_file:
+            flag = f"--{options.prefix}client-"
+            cert, key = options.client_cert_file, options.client_key_file
+        else:
+            flag = f"--{options.prefix}"
+            cert, key = options.cert_file, options.key_file
+        try:
+            context = new_context(cert, key)
+        except (OSError, ValueError, SSL.Error) as error:
+            why = reason_of(error)
+            if why in REMEDIES:
+                why += f": {REMEDIES[why]}"
+            raise ConfigError(f"{flag}cert-file {cert}, {flag}key-file {key}: {why}") from None
+        context.set_min_proto_version(VERSIONS[options.min_version])
+        if options.max_version:
+            context.set_max_proto_version(VERSIONS[options.max_version])
+        if suites := openssl_list(options.cipher_suites):
+            context.set_cipher_list(suites.encode())
+        return context
+
+    def _trust(self, context: SSL.Context) -> None:
+        """Requires a certificate that a trusted CA has signed."""
+        path = self.options.trusted_ca_file
+        try:
+            require_certificate(context, path)
+        except (OSError, SSL.Error) as error:
+            raise ConfigError(
+                f"--{self.options.prefix}trusted-ca-file {path}: {reason_of(error)}"
+            ) from None
+
+    def _revoked(self) -> dict[bytes, set[int]]:
+        """Returns the serial numbers of the revoked certificates, by issuer."""
+        path = self.options.crl_file
+        if not path:
+            return {}
+        flag = f"--{self.options.prefix or 'client-'}crl-file"
+        try:
+            data = Path(path).read_bytes()
+            lists = [x509.load_pem_x509_crl(one) for one in _PEM_CRL.findall(data)]
+            lists = lists or [x509.load_der_x509_crl(data)]
+        except OSError as error:
+            raise ConfigError(f"{flag} {path}: {error.strerror}") from None
+        except ValueError:
+            raise ConfigError(f"{flag} {path}: not a revocation list in DER or PEM") from None
+        revoked: dict[bytes, set[int]] = {}
+        for each in lists:
+            revoked.setdefault(issuer_of(each), set()).update(one.serial_number for one in each)
+        return revoked
+
+    def renew(self) -> bool:
+        """Reloads the files if they have changed. Returns True if there are new contexts."""
+        seen = self._file_states()
+        if seen == self.seen:
+            return False
+        self.seen = seen
+        try:
+            self._read()
+        except (ConfigError, OSError) as error:
+            # This is normal between the replacement of a certificate and that of its key.
+            log.warning("certificates can't be used yet, keeping the previous ones: %s", error)
+            return False
+        self.warned = 0.0
+        log.info("certificates have changed and were read again")
+        return True
+
+    def warn(self) -> None:
+        """Warns once a day about certificates that expire within 30 days."""
+        now = time.time()
+        if now - self.warned < WARN_AGAIN_SECONDS:
+            return
+        self.warned = now
+        files = _files(self.options)
+        for kind, end in self.expiries.items():
+            if end - now < WARN_SECONDS:
+                days = int((end - now) // 86400)
+                when = f"expires in {days} days" if end > now else "HAS EXPIRED"
+                log.warning(
+                    "the certificate in %s %s: replace the file, and it will be reloaded "
+                    "automatically",
+                    files[kind],
+                    when,
+                )
+
+    def check_allowed(self, handshake: Handshake) -> None:
+        """Raises CertificateError if the other side of a finished handshake is not allowed."""
+        certificate, options = handshake.certificate, self.options
+        if certificate is None:
+            return
+        for issuer, serials in self.revoked.items():
+            # etcd looks only at the certificates that were sent. The others need the right issuer.
+            issued = [one for one in handshake.path if issuer_of(one) == issuer]
+            if any(one.serial_number in serials for one in (*handshake.sent, *issued)):
+                raise CertificateError("its certificate was revoked")
+        allowed = f"--{options.prefix or 'client-'}cert-allowed"
+        if options.allowed_cn and common_name(certificate) not in options.allowed_cn:
+            raise CertificateError(f"its certificate's common name is not in {allowed}-cn")
+        hosts = options.allowed_hostname
+        if hosts and not any(is_for(certificate, host) for host in hosts):
+            raise CertificateError(f"its certificate matches no host in {allowed}-hostname")
+
+    def problems(self) -> Iterator[str]:
+        """Yields the reasons why others would refuse this node's certificate, with remedies."""
+        path, ca_file = self.options.cert_file, self.options.trusted_ca_file
+        issuers = set(map(issuer_of, _certificates_in(path)))
+        # Clients may trust a CA that this node does not know. Then only the chain is checked.
+        known = not issuers.isdisjoint(map(subject_of, _certificates_in(ca_file)))
+        context = self._new()
+        require_certificate(context, ca_file if known else path)
+        if error := _rehearse(context, self._new()):
+            yield f"clients such as kvnode and curl will refuse --cert-file {path}: {error}"
+
+    def ambiguous_authorities(self) -> Iterator[str]:
+        """Yields a warning if OpenSSL may select the wrong CA for others' certificates."""
+        path = self.options.trusted_ca_file
+        names = [subject_of(one) for one in set(_certificates_in(path))]
+        if len(set(names)) < len(names):
+            yield (
+                f"--{self.options.prefix}trusted-ca-file {path} has two CAs with one name. Only "
+                "one of them is tried, so a certificate without an authority key id may be "
+                "refused: remove the CA that is no longer needed, or issue certificates with "
+                "authorityKeyIdentifier=keyid"
+            )
+
+
+class PeerCertificates(Certificates):
+    """The certificates for connections between members."""
+
+    def _read(self) -> None:
+        outgoing = self._new(outgoing=True)
+        if not self.options.auto:
+            self._trust(outgoing)
+        super()._read()
+        self.outgoing = outgoing
+        """The context for outgoing connections. The relay checks the host's name."""
+
+    def problems(self) -> Iterator[str]:
+        """Yields the reasons why members with the same CAs would refuse this one."""
+        options = self.options
+        if options.used and (error := _rehearse(self.outgoing, self._new())):
+            yield f"members will not connect to --peer-cert-file {options.cert_file}: {error}"
+        if error := _rehearse(self._new(outgoing=True), self.context):
+            kind = "client-" if options.client_cert_file else ""
+            path = options.client_cert_file or options.cert_file
+            yield f"members will refuse connections with --peer-{kind}cert-file {path}: {error}"
+
+
+def _rehearse(client_context: SSL.Context, server_context: SSL.Context) -> str:
+    """Runs a handshake in memory. Returns why it fails and the remedy, or ""."""
+    client = Handshake(client_context, "localhost")
+    server = Handshake(server_context)
+    client_done = server_done = False
+    try:
+        while not (client_done and server_done):
+            client_done = client.step(server.output())
+            server_done = server.step(client.output())
+    except TlsError as error:
+        return "; ".join(filter(None, (str(error), error.remedy)))
+    return ""
+
+
+def check(kind: type[Certificates], options: TlsOptions) -> None:
+    """Raises ConfigError if the files can't be used, and logs a certificate that others would
+    refuse. With auto TLS, creates the files first."""
+    if options.auto:
+        self_signed(options)
+    certificates = kind(options)
+    for problem in (*certificates.problems(), *certificates.ambiguous_authorities()):
+        log.warning(problem)
+
+
+def check_separation(clients: TlsOptions, members: TlsOptions) -> None:
+    """Warns if the peer port accepts certificates that were not issued for members."""
+    if members.allowed_cn or members.allowed_hostname:
+        return
+    remedy = (
+        "A member can read and change everything, without a login. Give the members a CA of "
+        "their own, or list them in --peer-cert-allowed-cn or --peer-cert-allowed-hostname"
+    )
+    if not members.trusted_ca_file:
+        log.warning(
+            "--peer-trusted-ca-file is not set, so any certificate from one of the "
+            f"system's CAs can act as a member. {remedy}"
+        )
+        return
+    pairs = product(
+        _certificates_in(members.trusted_ca_file),
+        _certificates_in(clients.trusted_ca_file if clients.used else ""),
+    )
+    if any(starmap(_vouches_for, pairs)):
+        log.warning(
+            f"--peer-trusted-ca-file {members.trusted_ca_file} accepts the certificates of "
+            f"--trusted-ca-file {clients.trusted_ca_file}, so EVERY CLIENT CAN ACT AS A "
+            f"MEMBER. {remedy}"
+        )
+
+
+def _vouches_for(trusted: x509.Certificate, other: x509.Certificate) -> bool:
+    """Returns whether the CA `other` is `trusted`, a renewal of it, or was signed by it."""
+    try:
+        if trusted.public_key() != other.public_key():
+            other.verify_directly_issued_by(trusted)
+    except (InvalidSignature, UnsupportedAlgorithm, *UNREADABLE):
+        return trusted == other
+    return True
+
+
+Kind = TypeVar("Kind", bound=Certificates)
+
+
+def wait_for(kind: type[Kind], options: TlsOptions) -> Kind:
+    """Loads certificates with retries, since a process may restart while they are being replaced.
+    Blocking: up to LOAD_TIMEOUT_SECONDS, then raises ConfigError."""
+    until = time.monotonic() + LOAD_TIMEOUT_SECONDS
+    while True:
+        try:
+            return kind(options)
+        except ConfigError as error:
+            if time.monotonic() > until:
+                raise
+            log.warning("waiting for certificates that can be used: %s", error)
+            time.sleep(RETRY_SECONDS)
+
+
+def self_signed(options: TlsOptions) -> None:
+    """Creates a key and a self-signed certificate for the URLs, unless unexpired ones exist."""
+    cert, key = options.cert_file, options.key_file
+    now = datetime.datetime.now(datetime.UTC)
+    if os.path.exists(cert) and os.path.exists(key):
+        with open(cert, "rb") as file:
+            if x509.load_pem_x509_certificate(file.read()).not_valid_after_utc > now:
+                return
+    os.makedirs(os.path.dirname(cert), mode=0o700, exist_ok=True)
+    addresses = [parse_url(url, SCHEMES) for url in options.urls]
+    hosts = {"localhost" if address.is_unix else address.host for address in addresses}
+    secret = ec.generate_private_key(ec.SECP256R1())
+    subject = x509.Name([x509.NameAttribute(NameOID.ORGANIZATION_NAME, "kvnode")])
+    years = datetime.timedelta(days=365 * options.validity_years)
+    certificate = (
+        x509.CertificateBuilder()
+        .subject_name(subject)
+        .issuer_name(subject)
+        .public_key(secret.public_key())
+        .serial_number(x509.random_serial_number())
+        .not_valid_before(now)
+        .not_valid_after(now + years)
+        .add_extension(x509.BasicConstraints(ca=True, path_length=None), critical=True)
+        .add_extension(x509.ExtendedKeyUsage([ExtendedKeyUsageOID.SERVER_AUTH]), critical=False)
+        .add_extension(x509.SubjectAlternativeName(map(_name_of, sorted(hosts))), critical=False)
+        .sign(secret, hashes.SHA256())
+    )
+    pem = serialization.Encoding.PEM
+    private = secret.private_bytes(
+        pem, serialization.PrivateFormat.PKCS8, serialization.NoEncryption()
+    )
+    for path, data in ((key, private), (cert, certificate.public_bytes(pem))):
+        with open(path, "wb", opener=lambda name, flags: os.open(name, flags, 0o600)) as out:
+            out.write(data)
+    log.warning("created a self-signed certificate: %s", cert)
+
+
+def _name_of(host: str) -> x509.GeneralName:
+    try:
+        return x509.IPAddress(ipaddress.ip_address(host))
+    except ValueError:
+        return x509.DNSName(host)

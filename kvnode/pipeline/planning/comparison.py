@@ -1,0 +1,198 @@
+"""Compares a source with its target at one revision.
+
+The *compared keys* are the keys of the source and, with prune, the keys that prune would delete.
+Besides the changes, a comparison produces guards: they let the store check that no compared key
+has changed, without a list of all of them. docs/reference/protocol.md defines guards.
+"""
+
+from __future__ import annotations
+
+from collections import deque
+from collections.abc import Iterator
+from concurrent.futures import Future, ThreadPoolExecutor
+from dataclasses import dataclass
+from itertools import chain, groupby
+
+from kvnode.base.limits import PIPELINE_GUARD_BYTES, PIPELINE_REQUESTS_MAX
+from kvnode.client.messages import RangeGuard, prefix_range
+from kvnode.client.results import KeyValue
+from kvnode.pipeline.changes import Change, Summary, count_changes
+from kvnode.pipeline.keys import Exclusions, printable
+from kvnode.pipeline.progress import Progress
+from kvnode.pipeline.source.collector import Record
+from kvnode.pipeline.spool import Spool
+from kvnode.pipeline.store_reader import StoreReader
+
+_GUARD_OVERHEAD_BYTES = 32
+_STAYS_LEASED = "not written, and has a lease in the store, so it is deleted when that expires"
+_LOSES_LEASE = "leased in the store; writing it removes the lease"
+_EXCLUDED = "excluded, but in the source, so it is written"
+
+_Section = tuple[list[Record], Iterator[list[KeyValue]]]
+"""A page of the source, and the stored pages to compare it with. Iterating reads them."""
+
+
+@dataclass(frozen=True)
+class Target:
+    """A prefix, and what may happen to its keys."""
+
+    prefix: bytes
+    exclusions: Exclusions
+    prune: bool
+    skip_existing: bool
+
+
+def existence_guards(changes: list[Change]) -> list[RangeGuard]:
+    """Without a guard, a Publish would put a key that someone has deleted meanwhile."""
+    return [
+        RangeGuard(change.key, b"", key_count=1) for change in changes if change.action == "changed"
+    ]
+
+
+def _sections(records: Spool[Record], target: Target, reader: StoreReader) -> Iterator[_Section]:
+    """Yields at least one section. With prune, their ranges cover the whole prefix."""
+    start, end = prefix_range(target.prefix)
+    for page in records.pages():
+        if target.prune:
+            page_end = page[-1].key + b"\0"
+            yield page, reader.pages(start, page_end)
+            start = page_end
+        else:
+            yield page, reader.pages_around([record.key for record in page])
+    if target.prune:
+        yield [], reader.pages(start, end)
+    elif not records.item_count:
+        yield [], reader.pages_around([start])  # an empty source still gets a revision
+
+
+def _reading_ahead(sections: Iterator[_Section]) -> Iterator[_Section]:
+    """Starts the reads of the next sections early, so that the server works while we compare."""
+
+    def start(records: list[Record], pages: Iterator[list[KeyValue]]) -> _Section:
+        return records, chain([next(pages)], pages)
+
+    yield start(*next(sections))  # alone, because the first read fixes the revision
+    started: deque[Future[_Section]] = deque()
+    with ThreadPoolExecutor(PIPELINE_REQUESTS_MAX) as pool:
+        for section in sections:
+            started.append(pool.submit(start, *section))
+            if len(started) == PIPELINE_REQUESTS_MAX:
+                yield started.popleft().result()
+        yield from (future.result() for future in started)
+
+
+class Comparison:
+    """The difference between a source and its target. Creating it reads the store."""
+
+    def __init__(
+        self, records: Spool[Record], target: Target, reader: StoreReader, progress: Progress
+    ) -> None:
+        self.changes = Spool(list[Change])  # sorted by key
+        self.summary = Summary()
+        self.guards: list[RangeGuard] = []
+        self.prunable = 0  # with prune: stored keys that are neither leased nor excluded
+        self._records = records
+        self._store = reader.client
+        self._target = target
+        self._guard_bytes = 0
+        self._warned: dict[str, tuple[bytes, int]] = {}  # the first key, and how many more
+        done = 0
+        for page, stored in _reading_ahead(_sections(records, target, reader)):
+            self._compare(page, stored)
+            done += len(page)
+            progress("comparing", done, records.item_count)
+        if target.prune:
+            self.guards.append(RangeGuard(*prefix_range(target.prefix), self.prunable))
+        self.revision = reader.revision
+        self.cluster_id = reader.cluster_id
+        self.unchanged = records.item_count - self.summary.added - self.summary.changed
+
+    def stored_keys(self) -> Iterator[KeyValue]:
+        """Reads the compared keys that exist once more, in order and with their stamps.
+
+        The comparison itself keeps only the changes, because most imports need no more.
+        """
+        target = self._target
+        reader = StoreReader(self._store, self.revision, stamps=True)
+        for records, pages in _reading_ahead(_sections(self._records, target, reader)):
+            in_source = {record.key for record in records}
+            for stored in chain.from_iterable(pages):
+                is_prunable = (
+                    target.prune and not stored.lease and stored.key not in target.exclusions
+                )
+                if stored.key in in_source or is_prunable:
+                    yield stored
+
+    def warnings(self) -> list[str]:
+        """Names the keys of the source that seem to belong to someone else."""
+        return [
+            printable(key) + (f" and {more:,} more" if more else "") + f": {text}"
+            for text, (key, more) in self._warned.items()
+        ]
+
+    def _warn(self, key: bytes, text: str) -> None:
+        if text in self._warned:
+            first, more = self._warned[text]
+            self._warned[text] = first, more + 1
+        else:
+            self._warned[text] = key, 0
+
+    def _compare(self, records: list[Record], pages: Iterator[list[KeyValue]]) -> None:
+        """Compares records with the stored keys of their range. Both are sorted."""
+        target = self._target
+        exclusions = target.exclusions if target.exclusions.patterns else ()
+        remaining = iter(records)
+        record = next(remaining, None)
+        for page in pages:
+            changes = []
+            covered = []  # the keys that a guard of this page's range covers
+            foreign = set()  # the keys that stay, although they are not in the source
+            for stored in page:
+                key = stored.key
+                while record is not None and record.key < key:
+                    changes.append(Change(record.key, record.value))
+                    record = next(remaining, None)
+                protected = stored.lease or key in exclusions  # prune never deletes these
+                if not protected:
+                    covered.append(key)
+                if record is not None and record.key == key:
+                    if (record.value != stored.value or stored.lease) and not target.skip_existing:
+                        changes.append(Change(key, record.value, stored.value, stored.mod_revision))
+                    if protected:
+                        self.guards.append(RangeGuard(key, b"", key_count=1))
+                    if stored.lease:
+                        self._warn(key, _STAYS_LEASED if target.skip_existing else _LOSES_LEASE)
+                    record = next(remaining, None)
+                elif target.prune and not protected:
+                    changes.append(Change(key, None, stored.value, stored.mod_revision))
+                else:
+                    foreign.add(key)
+            self._add(changes)
+            if target.prune:
+                self.prunable += len(covered)
+            elif covered:
+                self._guard_runs(covered, foreign)
+        if record is not None:
+            self._add([Change(new.key, new.value) for new in (record, *remaining)])
+
+    def _add(self, changes: list[Change]) -> None:
+        self.changes.extend(changes)
+        count_changes(self.summary, changes)
+        if self._target.exclusions.patterns:
+            for change in changes:
+                if change.key in self._target.exclusions:
+                    self._warn(change.key, _EXCLUDED)
+
+    def _guard_runs(self, keys: list[bytes], foreign: set[bytes]) -> None:
+        """Guards each run of neighbouring keys that are in the source.
+
+        When the request has no room for more, a guard includes the foreign keys between them. That
+        can cause a needless conflict, but never hides one.
+        """
+        runs = [keys]
+        if foreign and self._guard_bytes < PIPELINE_GUARD_BYTES:
+            runs = [list(run) for skip, run in groupby(keys, foreign.__contains__) if not skip]
+        for run in runs:
+            end = run[-1] + b"\0" if len(run) > 1 else b""
+            self.guards.append(RangeGuard(run[0], end, len(run), allow_new=True))
+            self._guard_bytes += len(run[0]) + len(end) + _GUARD_OVERHEAD_BYTES

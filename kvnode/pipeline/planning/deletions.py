@@ -1,0 +1,70 @@
+"""Decides how many keys a plan may delete. Caller: plans."""
+
+from __future__ import annotations
+
+import re
+from fractions import Fraction
+
+from kvnode.pipeline.errors import PipelineError
+from kvnode.pipeline.source.collector import Contents
+
+MaxDeletes = int | str | None
+"""A number of keys, a share such as "25%", or None for the default."""
+
+_FEW_KEYS = 10
+
+
+def parse_limit(max_deletes: int | str) -> int | Fraction:
+    """Returns a number of keys, or a share of them. Errors: ValueError."""
+    text = str(max_deletes)
+    if re.fullmatch(r"[0-9]+", text):
+        return int(text)
+    if re.fullmatch(r"[0-9]+(\.[0-9]+)?%", text):
+        share = Fraction(text.removesuffix("%")) / 100
+        if share <= 1:
+            return share
+    raise ValueError("the limit of deletions must be a number of keys, or a share such as 25%")
+
+
+def check_limit(deleted: int, existing: int, max_deletes: int | str) -> None:
+    """Raises PipelineError if deleting so many of the existing keys exceeds the limit."""
+    limit = parse_limit(max_deletes)
+    allowed = limit if isinstance(limit, int) else limit * existing
+    if deleted > allowed:
+        raise _refusal(deleted, existing, f"--max-deletes is {max_deletes}")
+
+
+def check_prune(
+    deleted: int, existing: int, source: Contents, max_deletes: MaxDeletes, allow_empty: bool
+) -> None:
+    """Raises PipelineError if a prune looks like an accident."""
+    is_empty = not source.records.item_count
+    if deleted and is_empty and not allow_empty:
+        raise PipelineError(
+            f"the source is empty, so all {deleted:,} keys would be deleted; "
+            "if that is intended, add --allow-empty"
+        )
+    if max_deletes is not None or is_empty:
+        return
+    if deleted and source.piped:
+        raise _refusal(deleted, existing, "a pipe that breaks looks like a shorter source")
+    limit = _default_limit(existing)
+    if deleted > limit:
+        raise _refusal(deleted, existing, f"the default limit for so many keys is {limit:,}")
+
+
+def _default_limit(existing: int) -> int:
+    """Returns a fifth of the keys. That would be too strict for a small prefix, which gets more.
+
+    existing keys    1    6    20    50    100    1,000
+    limit            0    3    10    10     20      200
+    """
+    for_small_prefix = min(_FEW_KEYS, existing // 2)
+    return max(existing // 5, for_small_prefix)
+
+
+def _refusal(deleted: int, existing: int, reason: str) -> PipelineError:
+    return PipelineError(
+        f"{deleted:,} of {existing:,} keys would be deleted, but {reason}; "
+        f"if that is intended, use --max-deletes {deleted}"
+    )

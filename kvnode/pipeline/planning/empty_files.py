@@ -1,0 +1,52 @@
+"""Finds the values that a plan would lose because a file is empty. Caller: plans.
+
+If `sops -d secrets.enc.yml > secrets.yml` fails, it leaves an empty file, which is valid YAML.
+"""
+
+from __future__ import annotations
+
+from collections import Counter
+
+from kvnode.pipeline.errors import PipelineError, place
+from kvnode.pipeline.planning.comparison import Comparison
+from kvnode.pipeline.source.collector import Contents
+
+
+def check_empty_files(source: Contents, comparison: Comparison) -> None:
+    """Raises PipelineError if a key at or below the name of an empty file would be deleted."""
+    if not source.empty_files:
+        return
+    paths = {key: path for path, key in source.empty_files.items()}
+    deleted: Counter[str] = Counter()
+    for change in comparison.changes:
+        if change.action == "deleted":
+            folder = change.key
+            while folder and folder not in paths:
+                folder = folder.rpartition(b"/")[0]
+            if folder:
+                deleted[paths[folder]] += 1
+    if deleted:
+        lines = [
+            "an empty file would prune its keys; check the command that writes the file, or "
+            "delete the file to confirm that its keys should go"
+        ]
+        for path, count in deleted.items():
+            noun = "keys" if count > 1 else "key"
+            lines.append(f"{place(path, 0)}: it is empty, but has {count:,} {noun} in the store")
+        raise PipelineError("\n".join(lines))
+
+
+def empty_file_warnings(source: Contents, comparison: Comparison) -> list[str]:
+    """Names the empty files that may cost values, but that `check_empty_files` accepts."""
+    if not source.empty_files:
+        return []
+    blanked = {
+        change.key for change in comparison.changes if change.previous and change.value == b""
+    }
+    warnings = []
+    for path, key in source.empty_files.items():
+        if key in blanked:
+            warnings.append(f"{place(path, 0)}: it is empty, and replaces a value that is not")
+        elif not key and comparison.summary.deleted:
+            warnings.append(f"{place(path, 0)}: it is empty, which may be why keys are deleted")
+    return warnings

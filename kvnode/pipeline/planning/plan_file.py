@@ -1,0 +1,94 @@
+"""Writes and reads the file of a saved plan. Caller: plans.
+
+It is text inside gzip, whose checksum finds a file that is damaged or cut short:
+
+    kvnode plan 1           the version of the format
+    {"cluster_id": ...}     a `_Head` in JSON, with bytes in base64
+    {"records": [...]}      a `_Page` in each further line
+
+The file is not signed. Whoever can write it decides what is published.
+"""
+
+from __future__ import annotations
+
+import re
+import zlib
+from gzip import BadGzipFile, GzipFile
+from itertools import chain
+
+import msgspec
+
+from kvnode.pipeline.errors import PipelineError
+from kvnode.pipeline.keys import Exclusions
+from kvnode.pipeline.planning.comparison import Target
+from kvnode.pipeline.planning.review import Review, ReviewedKey
+from kvnode.pipeline.reports.exports import private_file
+from kvnode.pipeline.source.collector import Contents, Record
+from kvnode.pipeline.source.files import PathName
+from kvnode.pipeline.spool import Spool
+
+VERSION = 1
+
+
+class _Head(msgspec.Struct, forbid_unknown_fields=True):
+    cluster_id: int
+    revision: int
+    prefix: bytes
+    exclude: list[bytes]
+    prune: bool
+    skip_existing: bool
+
+
+class _Page(msgspec.Struct, forbid_unknown_fields=True, omit_defaults=True):
+    records: list[Record] = []
+    reviewed: list[ReviewedKey] = []
+
+
+def write_plan(path: PathName, contents: Contents, target: Target, review: Review) -> None:
+    """Replaces the file at once, with mode 0600. Errors: OSError."""
+    head = _Head(
+        review.cluster_id,
+        review.revision,
+        target.prefix,
+        target.exclusions.as_given,
+        target.prune,
+        target.skip_existing,
+    )
+    lines = chain(
+        [head],
+        (_Page(records=page) for page in contents.records.pages()),
+        (_Page(reviewed=page) for page in review.keys.pages()),
+    )
+    with private_file(path) as raw, GzipFile("", "wb", compresslevel=1, fileobj=raw) as file:
+        file.write(b"kvnode plan %d\n" % VERSION)
+        for line in lines:
+            file.write(msgspec.json.encode(line) + b"\n")
+
+
+def read_plan(path: PathName) -> tuple[Contents, Target, Review]:
+    """Returns what `write_plan` was given. Errors: PipelineError, OSError."""
+    damaged = PipelineError(
+        f"{path} is not a plan, or it is damaged; `kvnode diff --save FILE` makes one"
+    )
+    contents = Contents()
+    keys = Spool(list[ReviewedKey])
+    try:
+        with GzipFile(path) as file:
+            first_line = re.fullmatch(rb"kvnode plan ([0-9]{1,9})\n", file.readline())
+            if not first_line:
+                raise damaged
+            if (version := int(first_line[1])) != VERSION:
+                raise PipelineError(
+                    f"the plan {path} has format {version}, but this kvnode reads "
+                    f"format {VERSION}; use one version to plan and to publish"
+                )
+            head = msgspec.json.decode(file.readline(), type=_Head)
+            for line in file:
+                page = msgspec.json.decode(line, type=_Page)
+                contents.records.extend(page.records)
+                keys.extend(page.reviewed)
+    except (BadGzipFile, EOFError, zlib.error, msgspec.DecodeError, UnicodeError, OverflowError):
+        raise damaged from None
+    exclusions = Exclusions(head.prefix, head.exclude)
+    target = Target(head.prefix, exclusions, head.prune, head.skip_existing)
+    return contents, target, Review(head.cluster_id, head.revision, keys)

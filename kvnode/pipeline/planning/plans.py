@@ -1,0 +1,496 @@
+"""Plans an import, a rollback or a revert, checks its safeguards, and applies it."""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Iterable, Iterator
+from contextlib import suppress
+from dataclasses import replace
+
+from kvnode.base.errors import reason_of
+from kvnode.base.limits import REQUEST_BYTES_DEFAULT
+from kvnode.base.text.times import When
+from kvnode.client.client import Client
+from kvnode.client.messages import Data
+from kvnode.client.results import Stamp
+from kvnode.pipeline.archives import RecordedPast
+from kvnode.pipeline.changes import (
+    Action,
+    Change,
+    PartialWriteError,
+    Result,
+    Summary,
+    UnknownOutcomeError,
+)
+from kvnode.pipeline.errors import (
+    CompactedReadError,
+    ConflictError,
+    OptionError,
+    PipelineError,
+    check_revision,
+    check_switches,
+    check_when,
+)
+from kvnode.pipeline.keys import Exclusions, as_folder, printable
+from kvnode.pipeline.planning.comparison import Comparison, Target
+from kvnode.pipeline.planning.deletions import MaxDeletes, check_limit, check_prune
+from kvnode.pipeline.planning.empty_files import check_empty_files, empty_file_warnings
+from kvnode.pipeline.planning.plan_file import read_plan, write_plan
+from kvnode.pipeline.planning.reversal import Reversal, Revisions, read_steps
+from kvnode.pipeline.planning.review import Review, review_of
+from kvnode.pipeline.planning.writer import Writer, check_atomic_size
+from kvnode.pipeline.progress import Progress, no_progress
+from kvnode.pipeline.reports.exports import private_file
+from kvnode.pipeline.source.collector import Collector, Contents
+from kvnode.pipeline.source.files import PathName
+from kvnode.pipeline.source.kinds import Source, Store, read_source, read_store
+from kvnode.pipeline.source.schema import Schema
+from kvnode.pipeline.store_reader import StoreReader, despite_compactions, open_reader
+
+RETRIES_MAX = 5
+
+
+def plan(
+    client: Client | RecordedPast,
+    source: Source,
+    *,
+    prefix: Data = "",
+    prune: bool = False,
+    exclude: Data | Iterable[Data] = (),
+    skip_existing: bool = False,
+    override: bool = False,
+    skip_invalid: bool = False,
+    max_record_bytes: int = REQUEST_BYTES_DEFAULT,
+    revision: When = 0,
+    schema: Schema | None = None,
+    progress: Progress = no_progress,
+) -> Plan:
+    """Reads a whole source, and compares it with a prefix of the store. It writes nothing.
+
+    client: with a `RecordedPast` instead, the plan only shows the difference, and can't be applied.
+    source: a path, several paths, `Files`, `Store`, a mapping, or an iterable of (key, value).
+        Keys and values are str or bytes.
+    prefix: the folder that the keys go to. A missing final slash is added.
+    prune: delete the keys under the prefix that the source lacks, except leased keys.
+    exclude: patterns of keys that prune leaves alone, such as "team/**".
+    skip_existing: keep the value of each key that exists.
+    override: later files are layers over earlier ones, as in Helm. The later value of a key wins.
+    skip_invalid: leave out invalid records, and list them in `Plan.skipped`.
+    max_record_bytes: a larger key plus value is invalid, unless it comes from a store.
+    revision: compare with this revision instead of the current one. It may be a time, in any of
+        the forms that `Client.revision_at` takes.
+    schema: a JSON Schema that the whole source must match, or the path of one.
+    progress: called with a stage's name, the keys done, and their total or None.
+
+    Errors: SourceError with all faults of the source, PipelineError, and the client's errors.
+    """
+    check_switches(prune=prune, skip_existing=skip_existing, skip_invalid=skip_invalid)
+    prefix = as_folder(prefix)
+    if prune and not prefix:
+        raise OptionError("--prune needs a --prefix, or it could delete any key of the store")
+    if prune and skip_invalid:
+        raise OptionError(
+            "--prune would delete the keys of skipped records, so it cannot be "
+            "used with --on-error skip"
+        )
+    target = Target(prefix, Exclusions(prefix, exclude), prune, skip_existing)
+    contents = read_source(
+        source,
+        target.exclusions,
+        prefix,
+        progress,
+        override=override,
+        skip_invalid=skip_invalid,
+        max_record_bytes=max_record_bytes,
+        schema=schema,
+    )
+    if (
+        prefix
+        and contents.records.item_count
+        and all(record.key.startswith(2 * prefix) for record in contents.records)
+    ):
+        contents.warnings.append(
+            f"all keys go to {printable(2 * prefix)}, because the names in "
+            "the source already start with the prefix"
+        )
+    return Plan(client, contents, target, revision, progress)
+
+
+def load_plan(client: Client, path: PathName, *, progress: Progress = no_progress) -> Plan:
+    """Reads the file of `Plan.save`, and compares its source with the store again.
+
+    `apply` then writes exactly the saved changes, or nothing if the store has their result. It
+    raises ConflictError on another cluster, or if a compared key has changed, and so does `check`.
+    The saved deletions have passed their limit, so the default limit does not apply again.
+
+    Errors: PipelineError if the file is not a whole plan, OSError, and the client's errors.
+    """
+    contents, target, review = read_plan(path)
+    return Plan(client, contents, target, revision=0, progress=progress, review=review)
+
+
+def plan_rollback(
+    client: Client,
+    *,
+    prefix: Data,
+    to: When,
+    exclude: Data | Iterable[Data] = (),
+    archive: RecordedPast | None = None,
+    progress: Progress = no_progress,
+) -> Plan:
+    """Plans to return a prefix to the revision or time `to`. Keys created since are pruned.
+
+    archive: read the old keys there, and not in the store's own history.
+    The other parameters are those of `plan`. Excluded keys are neither restored nor deleted.
+    Errors: PipelineError, also if the revision is compacted, and the client's errors.
+    """
+    to = check_when("to", to)
+    if not as_folder(prefix) or (isinstance(to, int) and to < 1):
+        raise OptionError(
+            "a rollback needs a --prefix, and a revision or a time for --at; "
+            "`kvnode history` lists the revisions"
+        )
+    made = plan(
+        client,
+        Store(archive or client, revision=to),
+        prefix=prefix,
+        prune=True,
+        exclude=exclude,
+        progress=progress,
+    )
+    if made.is_empty:
+        made.warnings.append(
+            f"there is no key under {printable(made.prefix)} to roll back; "
+            "a rollback works on a folder, and not on one key"
+        )
+    return made
+
+
+def plan_since(
+    client: Client,
+    *,
+    prefix: Data = "",
+    since: When,
+    exclude: Data | Iterable[Data] = (),
+    archive: RecordedPast | None = None,
+    progress: Progress = no_progress,
+) -> Plan:
+    """Lists what has changed under a prefix since a revision or time, except for leased keys.
+
+    The plan's source is the store as it is now, so there is nothing to apply. The other parameters
+    and the errors are those of `plan_rollback`.
+    """
+    prefix = as_folder(prefix)
+    target = Target(prefix, Exclusions(prefix, exclude), prune=True, skip_existing=False)
+    since = check_when("since", since)
+    collector = Collector(prefix, progress)
+    read_store(Store(client), target.exclusions, collector)
+    return Plan(archive or client, collector.finish(), target, since, progress)
+
+
+def plan_revert(
+    client: Client,
+    revisions: Revisions,
+    *,
+    prefix: Data = "",
+    exclude: Data | Iterable[Data] = (),
+    digest: str | None = None,
+    archive: RecordedPast | None = None,
+    progress: Progress = no_progress,
+) -> Plan:
+    """Plans to undo what some revisions did under a prefix. It touches no other keys.
+
+    revisions: a number, a range, or several of them, such as `Result.revisions`.
+    digest: the `Result.digest` of the write to undo. It guards against a wrong cluster.
+    archive: read the revisions there, and not in the store's own history.
+    prefix, exclude, progress: as for `plan`. It needs read permission on the prefix.
+
+    Errors: ConflictError if one of the keys has changed since. PipelineError if the revisions
+    changed no key, have another digest, or the one before them is compacted. The client's errors.
+    """
+    prefix = as_folder(prefix)
+    target = Target(prefix, Exclusions(prefix, exclude), prune=False, skip_existing=False)
+    steps, found = read_steps(archive or client, revisions, target, progress)
+    if digest is not None:
+        cluster_id = client.range(prefix or b"\0", count_only=True).header.cluster_id
+        if digest != found.text(cluster_id):
+            raise PipelineError(
+                "the digest differs, so this undo was made for another cluster or another change; "
+                "check --endpoints and the context. `kvnode history` shows what happened here"
+            )
+    return Plan(client, steps, target, revision=0, progress=progress, comparing=Reversal)
+
+
+class Plan:
+    """The difference between a source and its target. The `plan` functions create it.
+
+    prefix: the target's prefix.
+    revision: the revision that was compared.
+    source_revision: the revision that was read, if the source is a store. Otherwise 0.
+    summary: how many keys would be added, changed and deleted.
+    unchanged: how many keys of the source would not be written.
+    leased: how many keys were left out of the source because they have a lease.
+    skipped: the invalid records that were left out.
+    warnings: remarks on input that was accepted.
+    result: what the last `apply` wrote, even if it failed or was interrupted. None before that.
+    """
+
+    def __init__(
+        self,
+        client: Client | RecordedPast,
+        contents: Contents,
+        target: Target,
+        revision: When,
+        progress: Progress,
+        comparing: type[Comparison] = Comparison,
+        review: Review | None = None,
+    ) -> None:
+        self._review = review  # of a plan that was saved
+        self._is_past = bool(revision) or isinstance(client, RecordedPast)
+        self._comparing = comparing
+        self._client = client
+        self._contents = contents
+        self._target = target
+        self._progress = progress
+        self._comparison = self._compare(revision)
+        self.prefix = target.prefix
+        self.revision = self._comparison.revision
+        self.source_revision = contents.revision
+        self.summary = self._comparison.summary
+        self.unchanged = self._comparison.unchanged
+        self.result: Result | None = None
+        self.leased = contents.leased
+        self.skipped = contents.problems
+        self.warnings = [
+            *contents.warnings,
+            *self._comparison.warnings(),
+            *empty_file_warnings(contents, self._comparison),
+        ]
+
+    def __repr__(self) -> str:
+        return f"<Plan for {printable(self.prefix)} at revision {self.revision}: {self.summary}>"
+
+    @property
+    def is_empty(self) -> bool:
+        """Whether the source has no key, and nothing would be deleted."""
+        return not (self.summary.total or self.unchanged or self.leased)
+
+    def changes(self) -> Iterator[Change]:
+        """Yields all changes, sorted by key."""
+        return iter(self._comparison.changes)
+
+    def stamped_changes(self, only: Action | None = None) -> Iterator[tuple[Change, Stamp | None]]:
+        """Like `changes`, and reads who wrote each value that would be replaced or deleted.
+
+        only: yield only the changes with this action.
+
+        The stamp is None for a new key, on etcd, and in a comparison with the past. It is also None
+        if the key has changed since, and `revision` is compacted.
+        Errors: PipelineError, and the client's errors.
+        """
+        for page in self._comparison.changes.pages():
+            changes = [change for change in page if only in (None, change.action)]
+            stamps = self._stamps([change.key for change in changes if change.previous is not None])
+            yield from ((change, stamps.get(change.mod_revision)) for change in changes)
+
+    def save(
+        self,
+        path: PathName,
+        *,
+        atomic: bool = True,
+        max_deletes: MaxDeletes = None,
+        allow_empty_source: bool = False,
+    ) -> None:
+        """Checks the safeguards as `apply` does, and writes a file for `load_plan`.
+
+        The file has all values of the source, and hashes of the stored ones. Its mode is 0600.
+        Errors: PipelineError, OSError, and the client's errors. An older file then stays.
+        """
+        if self._is_past or self._comparing is Reversal:
+            raise OptionError("a revert or a comparison with the past can't be saved as a plan")
+        self._contents.check_outside(path, "--save")
+        self.check(atomic=atomic, max_deletes=max_deletes, allow_empty_source=allow_empty_source)
+        write_plan(path, self._contents, self._target, review_of(self._comparison))
+
+    def save_skipped(self, path: PathName) -> None:
+        """Lists `skipped` in a JSONL file with mode 0600.
+
+        Errors: PipelineError if the file would be a part of the source; OSError.
+        """
+        self._contents.check_outside(path, "--rejects")
+        with private_file(path) as file:
+            for one in self.skipped:
+                row = {name: getattr(one, name) for name in ("source", "line", "reason", "record")}
+                file.write(json.dumps(row).encode() + b"\n")
+
+    def check(
+        self,
+        *,
+        atomic: bool = True,
+        max_deletes: MaxDeletes = None,
+        allow_empty_source: bool = False,
+        if_revision: int | None = None,
+    ) -> None:
+        """Raises the error of a safeguard that would stop `apply`. It writes nothing."""
+        comparison = self._reviewed(self._comparison, atomic)
+        self._check(comparison, atomic, max_deletes, allow_empty_source, if_revision)
+
+    def apply(
+        self,
+        *,
+        atomic: bool = True,
+        max_deletes: MaxDeletes = None,
+        allow_empty_source: bool = False,
+        if_revision: int | None = None,
+        max_rate: float | None = None,
+        message: str = "",
+    ) -> Result:
+        """Writes the changes. If compared keys have changed, it compares again, up to five times.
+
+        A plan without changes returns its own revision, and does not compare again.
+
+        atomic: all changes become visible at one revision. False allows any size.
+        max_deletes: the most keys to delete: a number, or a share such as "25%". By default a prune
+            may delete half of up to 20 keys, 10 of up to 50 keys, and a fifth of more keys. If the
+            source is a pipe, the default is 0.
+        allow_empty_source: let a source without any key prune the whole prefix.
+        if_revision: write only if the compared keys are as they were at this revision. Pass
+            `plan.revision` to write exactly the changes of this plan, or none. The revision must
+            not be compacted yet, so use `save` for a review that takes long.
+        max_rate: the most changes per second. It needs atomic=False.
+        message: why the change is made. Each new revision gets it, but see `Result.message_lost`.
+
+        Errors: PartialWriteError if only some changes were written. UnknownOutcomeError if it is
+        unknown whether some were. After any other error nothing was written: ConflictError,
+        PipelineError if a safeguard refuses, OSError, and the client's errors. After a
+        KeyboardInterrupt, see `result`. Planning and applying again completes the import.
+        """
+        if isinstance(self._client, RecordedPast):
+            raise PipelineError("this plan compares with an archive, which can't be changed")
+        if max_rate is not None and (atomic or max_rate <= 0):
+            raise OptionError(
+                "--max-rate must be more than 0. It needs --no-atomic, because an "
+                "atomic import is a single write"
+            )
+        comparison = self._comparison
+        earlier = Summary()  # what the attempts before the current one have written
+        writer = Writer(self._client, self._target.exclusions, self._progress, message)
+
+        def finish() -> Result:
+            unchanged = self.unchanged if earlier.total else comparison.unchanged
+            self.result = writer.finish(self.prefix, comparison, unchanged)
+            return self.result
+
+        try:
+            for retry in range(RETRIES_MAX + 1):
+                if retry:
+                    comparison = self._compare()
+                    earlier = replace(writer.written)  # a copy
+                comparison = self._reviewed(comparison, atomic)
+                self._check(
+                    comparison,
+                    atomic,
+                    max_deletes,
+                    allow_empty_source,
+                    if_revision,
+                    earlier.deleted,
+                )
+                with suppress(ConflictError):
+                    if not atomic:
+                        writer.write_in_batches(comparison, max_rate)
+                    elif comparison.summary.total:
+                        writer.write_atomically(comparison)
+                    return finish()
+                if writer.doubt:
+                    raise writer.doubt
+            raise ConflictError(
+                f"someone else changed the compared keys during each of "
+                f"{RETRIES_MAX + 1} attempts; try again, or use --exclude"
+            )
+        except BaseException as error:
+            result = finish()
+            if not (result.total or result.unknown):
+                raise
+            outcome = _outcome(result, earlier.total + comparison.summary.total)
+            if not isinstance(error, Exception):
+                error.add_note(outcome)
+                raise
+            kind = UnknownOutcomeError if result.unknown else PartialWriteError
+            raise kind(f"{outcome}: {reason_of(writer.doubt or error)}", result) from error
+
+    def _stamps(self, keys: list[bytes]) -> dict[int, Stamp | None]:
+        """Returns the stamps of the sorted keys, by revision."""
+        client = self._client
+        if self._is_past or not isinstance(client, Client):
+            return {}
+
+        def read(revision: int = 0) -> dict[int, Stamp | None]:
+            found = StoreReader(client, revision, keys_only=True, stamps=True).find(keys)
+            return {stored.mod_revision: stored.stamp for stored in found.values()}
+
+        with suppress(CompactedReadError):
+            return read(self.revision)
+        return despite_compactions(read)
+
+    def _compare(self, revision: When = 0) -> Comparison:
+        def read() -> Comparison:
+            reader = open_reader(self._client, self._target.prefix, revision)
+            return self._comparing(self._contents.records, self._target, reader, self._progress)
+
+        return read() if revision else despite_compactions(read)
+
+    def _reviewed(self, comparison: Comparison, atomic: bool) -> Comparison:
+        """Checks a saved plan's review. Returns `comparison`, or a new one after a compaction."""
+
+        def checked(current: Comparison) -> Comparison:
+            if self._review:
+                self._review.check(current, atomic)
+            return current
+
+        with suppress(CompactedReadError):
+            return checked(comparison)
+        return despite_compactions(lambda: checked(self._compare()))
+
+    def _check(
+        self,
+        comparison: Comparison,
+        atomic: bool,
+        max_deletes: MaxDeletes,
+        allow_empty_source: bool,
+        if_revision: int | None,
+        deleted_before: int = 0,
+    ) -> None:
+        check_switches(atomic=atomic, allow_empty_source=allow_empty_source)
+        if if_revision is not None:
+            self._check_since(comparison, atomic, if_revision)
+        deleted = deleted_before + comparison.summary.deleted
+        existing = self._contents.records.item_count
+        if self._target.prune:
+            existing = deleted_before + comparison.prunable
+        if self._target.prune and not self._review:
+            check_empty_files(self._contents, comparison)
+            check_prune(deleted, existing, self._contents, max_deletes, allow_empty_source)
+        if max_deletes is not None:
+            check_limit(deleted, existing, max_deletes)
+        if atomic:
+            check_atomic_size(comparison)
+
+    def _check_since(self, comparison: Comparison, atomic: bool, revision: int) -> None:
+        check_revision("if_revision", revision)
+        if revision < 1:
+            raise OptionError("if_revision must be a revision, such as `Plan.revision`")
+        if revision == comparison.revision or not comparison.summary.total:
+            return
+        reviewed = self._comparison if revision == self.revision else self._compare(revision)
+        review_of(reviewed).check(comparison, atomic)
+
+
+def _outcome(result: Result, planned: int) -> str:
+    """Says what a failed `apply` has written."""
+    parts = [f"{result.total:,} of {planned:,} changes were written"] if result.total else []
+    if result.unknown:
+        noun = "changes" if result.unknown > 1 else "change"
+        parts.append(
+            f"{result.unknown:,} {noun} may or may not have been written, and may still be"
+        )
+    return "; ".join(parts)

@@ -1,0 +1,196 @@
+"""Finds the changes that undo some revisions, as `git revert` does. Caller: plans.
+
+For each key that those revisions changed, the history gives its state before and after them. The
+key is restored only if it still has the second state. As in git, states are compared and not
+revisions. So reverts can be stacked, and a repeated revert does nothing.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator
+from functools import cache
+from itertools import chain, groupby
+from typing import Any
+
+import msgspec
+
+from kvnode.base.errors import CompactedError
+from kvnode.client.client import Client
+from kvnode.client.messages import prefix_range
+from kvnode.client.results import Event, KeyValue
+from kvnode.pipeline.archives import Excerpt, RecordedPast
+from kvnode.pipeline.changes import Change, Digest, changes_between
+from kvnode.pipeline.errors import CompactedReadError, OptionError, PipelineError, check_revision
+from kvnode.pipeline.keys import printable
+from kvnode.pipeline.planning.comparison import Comparison, Target, existence_guards
+from kvnode.pipeline.planning.conflicts import Conflicts
+from kvnode.pipeline.progress import Progress
+from kvnode.pipeline.source.collector import Collector, Contents, Record
+from kvnode.pipeline.spool import Spool
+from kvnode.pipeline.store_reader import StoreReader
+
+Revisions = int | Iterable[int | range]
+
+_State = tuple[bytes, int] | None
+"""A key's value and lease, or None if the key does not exist."""
+_LEASE_ENDED = "had a lease that has ended since, so its old value is not restored"
+
+
+class _Step(msgspec.Struct, array_like=True, gc=False):
+    """What the revisions did to a key. A record holds it as its value."""
+
+    before: _State
+    after: _State
+    disturbed: bool = False
+    """Whether another revision changed the key between two of them."""
+
+
+_decode_step = msgspec.msgpack.Decoder(_Step).decode
+
+
+class _StepCollector(Collector):
+    def _on_duplicate(self, earlier: Record, later: Record) -> Record:
+        first, last = _decode_step(earlier.value), _decode_step(later.value)
+        disturbed = first.disturbed or last.disturbed or first.after != last.before
+        later.value = msgspec.msgpack.encode(_Step(first.before, last.after, disturbed))
+        return later
+
+
+def read_steps(
+    past: Client | RecordedPast, revisions: Revisions, target: Target, progress: Progress
+) -> tuple[Contents, Digest]:
+    """Returns a record for each key of the target that the revisions changed, and their digest.
+
+    The digest includes excluded keys, so that --exclude can be added to a printed undo.
+    """
+    ranges = _ranges(revisions)
+    ends = [end for one in ranges for end in (one[0], one[-1])]
+    first, last = min(ends), max(ends)
+    if first < 1:
+        raise OptionError(f"there is no revision {first}: revisions start at 1")
+    before_first = max(1, first - 1)
+    client = (
+        past.excerpt(target.prefix, before_first, last) if isinstance(past, RecordedPast) else past
+    )
+    _check_readable(client, target.prefix, before_first, last)
+    wanted = set(chain(*ranges))
+    digest = Digest()
+    collector = _StepCollector(target.prefix, progress)
+    collector.begin("<history>")
+    for revision, group in groupby(_events(client, target.prefix, first, last), _revision_of):
+        if revision not in wanted:
+            continue
+        events = {event.kv.key: event for event in group}
+        keys = sorted(events)
+        before = StoreReader(client, revision - 1).find(keys)
+        after = {key: event.kv for key, event in events.items() if event.type == "PUT"}
+        digest.add(revision, changes_between(keys, before, after))
+        for key in keys:
+            if key not in target.exclusions:
+                step = _Step(_state(before.get(key)), _state(after.get(key)))
+                collector.add_key(key, msgspec.msgpack.encode(step))
+    contents = collector.finish()
+    if not contents.records.item_count:
+        where = f" under {printable(target.prefix)}" if target.prefix else ""
+        raise PipelineError(
+            f"there is nothing to revert: no key{where} was changed then; "
+            "`kvnode history` lists the revisions"
+        )
+    return contents, digest
+
+
+def _ranges(revisions: Revisions) -> list[range]:
+    """Returns one or more ranges, each with at least one revision."""
+    ranges = []
+    is_many = isinstance(revisions, Iterable) and not isinstance(revisions, range | str | bytes)
+    given: Any = revisions if is_many else [revisions]
+    for one in given:
+        if not isinstance(one, range):
+            check_revision("a revision", one)
+            one = range(one, one + 1)
+        if one:
+            ranges.append(one)
+    if not ranges:
+        raise OptionError("a revert needs a revision; `kvnode history` lists them")
+    return ranges
+
+
+def _check_readable(client: Client | Excerpt, prefix: bytes, oldest: int, newest: int) -> None:
+    """Raises PipelineError if one of the two revisions is compacted, or does not exist yet."""
+    try:
+        for revision in (newest, oldest):
+            StoreReader(client, revision, keys_only=True).find([prefix or b"\0"])
+    except CompactedReadError:
+        try:  # Unlike a read, a replay tells how far the compaction went.
+            next(client.past_events(*prefix_range(prefix), start_revision=oldest), None)
+        except CompactedError as error:
+            raise CompactedReadError(
+                "the values before that change have been compacted, so only revision "
+                f"{error.revision + 1} and later ones can be reverted; for an older one, name an "
+                "archive with --archive"
+            ) from error
+        raise
+
+
+def _events(client: Client | Excerpt, prefix: bytes, first: int, last: int) -> Iterator[Event]:
+    try:
+        for events in client.past_events(*prefix_range(prefix), start_revision=first):
+            for event in events:
+                if _revision_of(event) > last:
+                    return
+                yield event
+    except CompactedError as error:
+        raise PipelineError(f"revision {first} has just been compacted") from error
+
+
+def _revision_of(event: Event) -> int:
+    return event.kv.mod_revision
+
+
+def _state(stored: KeyValue | None) -> _State:
+    return None if stored is None else (stored.value, stored.lease)
+
+
+class Reversal(Comparison):
+    """Compares the records of `read_steps` with the store. Errors: ConflictError."""
+
+    def __init__(
+        self, records: Spool[Record], target: Target, reader: StoreReader, progress: Progress
+    ) -> None:
+        self._has_ended = cache(lambda lease: reader.client.time_to_live(lease).ttl < 0)
+        self._conflicts = Conflicts()
+        super().__init__(records, target, reader, progress)
+        self.unchanged = records.item_count - self.summary.total
+        if self._conflicts.count:
+            raise self._conflicts.error(
+                "these keys have changed since; name the later revisions "
+                "too, or leave the keys out with --exclude"
+            )
+
+    def _compare(self, records: list[Record], pages: Iterator[list[KeyValue]]) -> None:
+        keys = {record.key for record in records}
+        found = {stored.key: stored for page in pages for stored in page if stored.key in keys}
+        changes = []
+        for record in records:
+            key = record.key
+            step = _decode_step(record.value)
+            stored = found.get(key)
+            wanted = step.before
+            if wanted is not None:
+                _, old_lease = wanted
+                if old_lease and self._has_ended(old_lease):
+                    self._warn(key, _LEASE_ENDED)
+                    wanted = None
+            if _state(stored) == wanted:
+                continue
+            if _state(stored) == step.after and not step.disturbed:
+                value, lease = wanted or (None, 0)
+                previous = stored.value if stored else None
+                written_at = stored.mod_revision if stored else 0
+                changes.append(Change(key, value, previous, written_at, lease))
+            elif step.disturbed:
+                self._conflicts.add(key, stored, "changed between the revisions")
+            else:
+                self._conflicts.add(key, stored)
+        self._add(changes)
+        self.guards += existence_guards(changes)

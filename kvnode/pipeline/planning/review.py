@@ -1,0 +1,145 @@
+"""Checks that a store is still as a reviewer saw it. Callers: plans, plan_file.
+
+A review lists every compared key. So the check needs no history, and a compaction doesn't matter.
+
+Clusters that were founded with equal flags share an ID. But within one cluster, a key that was last
+written before the review is exactly as the review saw it. If one differs, this is another cluster.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator
+from dataclasses import dataclass
+from hashlib import blake2b
+from itertools import islice
+from typing import TypeVar
+
+import msgspec
+
+from kvnode.base.limits import PAGE_KEYS_MAX
+from kvnode.client.results import KeyValue
+from kvnode.pipeline.errors import ConflictError
+from kvnode.pipeline.keys import printable
+from kvnode.pipeline.planning.comparison import Comparison
+from kvnode.pipeline.planning.conflicts import Conflicts
+from kvnode.pipeline.spool import Spool, key_of
+
+_Left = TypeVar("_Left")
+_Right = TypeVar("_Right")
+
+_ABSENT = b""
+
+
+class _Version(msgspec.Struct, array_like=True, frozen=True, gc=False):
+    """The last write of a key. The defaults stand for a key that does not exist."""
+
+    mod_revision: int = 0
+    time_ms: int = 0
+    state: bytes = _ABSENT
+    """A hash of its value and its lease."""
+
+
+class ReviewedKey(msgspec.Struct, array_like=True, gc=False):
+    """A compared key: how it was `seen`, and which state the plan leaves it in."""
+
+    key: bytes
+    seen: _Version = _Version()
+    planned: bytes = _ABSENT
+
+
+@dataclass(frozen=True)
+class Review:
+    """What a comparison saw. `keys` are sorted."""
+
+    cluster_id: int
+    revision: int
+    keys: Spool[ReviewedKey]
+
+    def check(self, current: Comparison, atomic: bool) -> None:
+        """Raises ConflictError, unless the keys are all as they were seen, or all as planned.
+
+        Without `atomic`, an interrupted run may have made some of the planned changes.
+        """
+        if current.cluster_id != self.cluster_id:
+            raise _other_cluster(
+                f"that has the ID {self.cluster_id:x}, and this one {current.cluster_id:x}"
+            )
+        if current.revision < self.revision:
+            raise _other_cluster(
+                f"that was at revision {self.revision}, and this one is only at {current.revision}"
+            )
+        conflicts = Conflicts()
+        all_as_planned = True
+        for key, found, stored in _join(self.keys, current.stored_keys()):
+            reviewed = found or ReviewedKey(key)
+            version = _version(stored)
+            is_as_planned = version.state == reviewed.planned
+            if not is_as_planned:
+                all_as_planned = False
+            if version == reviewed.seen:
+                continue
+            if stored and stored.mod_revision <= self.revision:
+                raise _other_cluster(f"the key {printable(key)} has another history here")
+            is_planned_change = is_as_planned and reviewed.planned != reviewed.seen.state
+            if atomic or not is_planned_change:
+                conflicts.add(key, stored)
+        if conflicts.count and not all_as_planned:
+            raise conflicts.error(
+                f"these keys have changed since the plan was made at revision "
+                f"{self.revision}; make a new plan, and review it"
+            )
+
+
+def review_of(comparison: Comparison) -> Review:
+    """Reads the compared keys. Errors: PipelineError after a compaction, and the client's."""
+
+    def reviewed_keys() -> Iterator[ReviewedKey]:
+        for key, stored, change in _join(comparison.stored_keys(), comparison.changes):
+            seen = _version(stored)
+            planned = _state(change.value, change.lease) if change else seen.state
+            yield ReviewedKey(key, seen, planned)
+
+    keys = Spool(list[ReviewedKey])
+    remaining = reviewed_keys()
+    while page := [*islice(remaining, PAGE_KEYS_MAX)]:
+        keys.extend(page)
+    return Review(comparison.cluster_id, comparison.revision, keys)
+
+
+def _other_cluster(evidence: str) -> ConflictError:
+    return ConflictError(
+        f"the plan was made for another cluster: {evidence}; check --endpoints "
+        "and the context, or make a new plan after a restore"
+    )
+
+
+def _version(stored: KeyValue | None) -> _Version:
+    if stored is None:
+        return _Version()
+    time_ms = stored.stamp.time_ms if stored.stamp else 0
+    return _Version(stored.mod_revision, time_ms, _state(stored.value, stored.lease))
+
+
+def _state(value: bytes | None, lease: int) -> bytes:
+    return _ABSENT if value is None else blake2b(b"%d %b" % (lease, value), digest_size=16).digest()
+
+
+def _join(
+    lefts: Iterable[_Left], rights: Iterable[_Right]
+) -> Iterator[tuple[bytes, _Left | None, _Right | None]]:
+    """Yields each key of two sorted lists, with its item in either list or None."""
+    remaining = iter(rights)
+    right = next(remaining, None)
+    for left in lefts:
+        key = key_of(left)
+        while right is not None and key_of(right) < key:
+            yield key_of(right), None, right
+            right = next(remaining, None)
+        if right is not None and key_of(right) == key:
+            yield key, left, right
+            right = next(remaining, None)
+        else:
+            yield key, left, None
+    while right is not None:
+        yield key_of(right), None, right
+        right = next(remaining, None)

@@ -1,0 +1,256 @@
+"""Writes the changes of a comparison: in one request, or in many.
+
+A request is a Publish on kvnode, and a Txn on etcd. Either one is refused if a key that it changes
+has been put or deleted since the comparison.
+
+Invariants:
+  1. A change counts as unknown from before it is sent until its outcome is certain. So no error or
+     interrupt, on any thread, can hide it.
+  2. A request without a response is sent again only if the history shows that it was not executed.
+     If the first copy arrives after all, the second makes it conflict. The exception is a request
+     that only adds keys, if someone deletes all of them between the two copies.
+"""
+
+from __future__ import annotations
+
+import time
+from collections import deque
+from collections.abc import Iterator, Sequence
+from concurrent.futures import Future, ThreadPoolExecutor
+from contextlib import suppress
+from copy import deepcopy
+from threading import Lock
+
+from kvnode.base import limits
+from kvnode.base.codes import Code
+from kvnode.base.errors import (
+    AppliedError,
+    CallerError,
+    KvnodeError,
+    RequestError,
+    UnavailableError,
+    UncertainError,
+    reason_of,
+)
+from kvnode.client.client import Client
+from kvnode.client.conditions import delete, mod_revision, put
+from kvnode.client.messages import RangeGuard
+from kvnode.pipeline.changes import Change, Digest, Result, Summary, count_changes
+from kvnode.pipeline.errors import ConflictError, PipelineError
+from kvnode.pipeline.keys import Exclusions, common_length
+from kvnode.pipeline.planning.comparison import Comparison, existence_guards
+from kvnode.pipeline.planning.lost_writes import find_write
+from kvnode.pipeline.progress import Progress
+
+_RESENDS_MAX = 4
+_PACED_BATCH_SECONDS = 0.1
+_NO_ATOMIC = "Nothing was written. With --no-atomic it is written in several revisions"
+
+
+def check_atomic_size(comparison: Comparison) -> None:
+    """Raises PipelineError if the changes exceed what kvnode publishes in one revision."""
+    count = comparison.summary.total
+    size = sum(
+        len(change.key) + len(change.value or b"") + len(change.previous or b"")
+        for change in comparison.changes
+    )
+    if count > limits.PUBLISH_CHANGES_MAX or size > limits.PUBLISH_BYTES_MAX:
+        raise PipelineError(
+            f"the change is too large to be atomic: it has {count:,} keys and "
+            f"{size / limits.MIB:,.1f} MiB of old and new data, and the limits are "
+            f"{limits.PUBLISH_CHANGES_MAX:,} and {limits.PUBLISH_BYTES_MAX // limits.MIB} MiB. "
+            f"{_NO_ATOMIC}"
+        )
+
+
+class Writer:
+    """Writes changes, and keeps count of them. Its methods raise ConflictError."""
+
+    def __init__(
+        self, client: Client, exclusions: Exclusions, progress: Progress, message: str
+    ) -> None:
+        self.written = Summary()
+        self.doubt: UncertainError | None = None  # why an outcome has stayed unknown
+        self._unknown = 0
+        self._revisions: list[int] = []
+        self._digest = Digest()
+        self._outer_keys: list[bytes] = []  # the first and last of each request
+        self._client = client
+        self._exclusions = exclusions
+        self._progress = progress
+        self._message = message
+        self._can_publish = True  # until the server says otherwise
+        self._finished = False
+        self._lock = Lock()
+
+    def finish(self, prefix: bytes, comparison: Comparison, unchanged: int) -> Result:
+        """Returns what has been written. No write starts after this."""
+        with self._lock:
+            self._finished = True
+            revisions = sorted(self._revisions)
+            first, last = min(self._outer_keys, default=b""), max(self._outer_keys, default=b"")
+            common = first[: common_length(first, last)]
+            common_folder = common[: common.rfind(b"/") + 1]
+            return Result(
+                **vars(deepcopy(self.written)),
+                unchanged=unchanged,
+                unknown=self._unknown,
+                revisions=revisions,
+                revision=revisions[-1] if revisions else comparison.revision,
+                previous_revision=revisions[0] - 1 if revisions else comparison.revision,
+                prefix=prefix or common_folder,
+                digest=self._digest.text(comparison.cluster_id),
+                message_lost=bool(self._message and revisions and not self._can_publish),
+            )
+
+    def write_atomically(self, comparison: Comparison) -> None:
+        """Writes all changes in one revision."""
+        self._progress("writing", 0, comparison.summary.total)
+        try:
+            self._write(list(comparison.changes), comparison.revision, comparison.guards)
+        except RequestError as error:
+            if not _is_too_large(error):
+                raise
+            raise PipelineError(
+                f"the change of {comparison.summary.total:,} keys is too large to "
+                f"be atomic on this server ({error}). {_NO_ATOMIC}"
+            ) from error
+
+    def write_in_batches(self, comparison: Comparison, max_rate: float | None) -> None:
+        """Writes at most `max_rate` changes per second.
+
+        Deletions come after all puts, so that a renamed key always has one of its names.
+        """
+        total = self.written.total + comparison.summary.total
+        due = time.monotonic()
+        pending: deque[Future[None]] = deque()
+        with ThreadPoolExecutor(limits.PIPELINE_REQUESTS_MAX) as pool:
+            for deleting in (False, True):
+                if deleting and not comparison.summary.deleted:
+                    break
+                for batch in self._batches(comparison, deleting, max_rate):
+                    if max_rate:
+                        due = max(due + len(batch) / max_rate, time.monotonic())
+                        time.sleep(max(0.0, due - time.monotonic()))
+                    if len(pending) == limits.PIPELINE_REQUESTS_MAX:
+                        pending.popleft().result()
+                    pending.append(pool.submit(self._write_or_split, batch, comparison))
+                    self._progress("writing", self.written.total, total)
+                while pending:
+                    pending.popleft().result()
+
+    def _batches(
+        self, comparison: Comparison, deleting: bool, max_rate: float | None
+    ) -> Iterator[list[Change]]:
+        for page in comparison.changes.pages():
+            size = len(page) if self._can_publish else limits.TXN_OPS_DEFAULT
+            if max_rate:
+                size = max(1, int(min(size, max_rate * _PACED_BATCH_SECONDS)))
+            changes = [change for change in page if (change.value is None) is deleting]
+            yield from (changes[at : at + size] for at in range(0, len(changes), size))
+
+    def _write_or_split(self, changes: list[Change], comparison: Comparison) -> None:
+        """A server does not tell its limits, so a batch that it refuses is cut in half."""
+        try:
+            self._write(changes, comparison.revision, existence_guards(changes))
+        except RequestError as error:
+            if len(changes) == 1 or not _is_too_large(error):
+                raise
+            self._write_or_split(changes[: len(changes) // 2], comparison)
+            self._write_or_split(changes[len(changes) // 2 :], comparison)
+
+    def _write(self, changes: list[Change], compared_at: int, guards: Sequence[RangeGuard]) -> None:
+        """Writes changes in one revision, and records the outcome."""
+        with self._lock:
+            if self._finished:
+                return
+            self._unknown += len(changes)
+        try:
+            revision = self._send(changes, compared_at, guards)
+        except UncertainError as error:
+            revision = self._settle(error, changes, compared_at, guards)
+        except (CallerError, UnavailableError):
+            self._record(changes, revision=0)
+            raise
+        self._record(changes, revision)
+        if not revision:
+            raise ConflictError("someone else has changed the compared keys")
+
+    def _settle(
+        self,
+        lost: UncertainError,
+        changes: list[Change],
+        compared_at: int,
+        guards: Sequence[RangeGuard],
+    ) -> int:
+        """Like `_send`, for a request whose response was lost. Errors: only UncertainError."""
+        try:
+            for _ in range(_RESENDS_MAX):
+                if revision := find_write(self._client, changes, compared_at):
+                    return revision
+                with suppress(UncertainError):
+                    # The cause of a conflict may be an earlier copy that has just arrived.
+                    return self._send(changes, compared_at, guards) or find_write(
+                        self._client, changes, compared_at
+                    )
+        except KvnodeError as error:  # it says nothing about the earlier copies
+            lost = UncertainError(f"{lost}. Finding out failed: {reason_of(error)}")
+        self.doubt = lost
+        raise lost
+
+    def _record(self, changes: list[Change], revision: int) -> None:
+        """Records that changes were written at a revision. 0 means that they were not."""
+        with self._lock:
+            if revision:
+                self._revisions.append(revision)
+                self._digest.add(revision, changes)
+                self._outer_keys += changes[0].key, changes[-1].key
+                count_changes(self.written, changes)
+            self._unknown -= len(changes)
+
+    def _send(self, changes: list[Change], compared_at: int, guards: Sequence[RangeGuard]) -> int:
+        """Sends one request. Returns the new revision, or 0 for a conflict."""
+        try:
+            return self._request(changes, compared_at, guards)
+        except AppliedError as error:
+            return 0 if error.succeeded is False else error.revision
+
+    def _request(
+        self, changes: list[Change], compared_at: int, guards: Sequence[RangeGuard]
+    ) -> int:
+        puts = {change.key: change.value for change in changes if change.value is not None}
+        deletes = [change.key for change in changes if change.value is None]
+        leases = {change.key: change.lease for change in changes if change.lease}
+        if self._can_publish:
+            has_ranges = any(guard.range_end for guard in guards)
+            try:
+                return self._client.publish(
+                    puts,
+                    deletes,
+                    compared_at=compared_at,
+                    guards=guards,
+                    leases=leases,
+                    excluded=self._exclusions.patterns if has_ranges else (),
+                    message=self._message,
+                ).last_revision
+            except RequestError as error:
+                if error.code == Code.CONFLICT:
+                    return 0
+                if error.code != Code.UNKNOWN_KIND:
+                    raise
+                self._can_publish = False
+        result = self._client.txn(
+            *(mod_revision(change.key) == change.mod_revision for change in changes),
+            then=[
+                *(put(key, value, lease=leases.get(key, 0)) for key, value in puts.items()),
+                *map(delete, deletes),
+            ],
+        )
+        return result.revision if result.succeeded else 0
+
+
+def _is_too_large(error: RequestError) -> bool:
+    return (
+        error.code in (Code.TOO_MANY_OPS, Code.REQUEST_TOO_LARGE, Code.TOO_MUCH_WORK)
+        or "larger than max" in error.text
+    )  # gRPC's own limit has no code

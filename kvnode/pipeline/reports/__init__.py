@@ -1,0 +1,1 @@
+"""Describes a store without changing it: its history, its sizes, and exports."""

@@ -1,0 +1,204 @@
+"""Writes one revision of a prefix as JSONL, YAML, JSON, env, properties or a folder of files.
+
+Names are relative to the prefix. Importing the output with the same prefix and format gives the
+same keys and values. If a format cannot promise that, the export fails before it writes anything.
+Only env and properties change names, into those that programs expect.
+"""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Callable, Iterable, Iterator
+from contextlib import ExitStack, contextmanager, nullcontext, suppress
+from dataclasses import dataclass
+from functools import partial
+from pathlib import Path
+from typing import BinaryIO
+
+from kvnode.base.files.atomic_file import atomic_file
+from kvnode.base.files.folders import names_in
+from kvnode.base.files.safe_paths import closing_fd, locate, work_folder
+from kvnode.base.text.times import When
+from kvnode.client.client import Client
+from kvnode.client.messages import Data
+from kvnode.pipeline.archives import RecordedPast
+from kvnode.pipeline.errors import OptionError, PipelineError
+from kvnode.pipeline.formats import detection
+from kvnode.pipeline.formats.assignments import encode_env, encode_properties
+from kvnode.pipeline.formats.jsonl import encode_line
+from kvnode.pipeline.formats.writing import encode_document
+from kvnode.pipeline.keys import Exclusions, as_folder, key_below, printable
+from kvnode.pipeline.progress import Progress, no_progress
+from kvnode.pipeline.source.collector import Collector, Record
+from kvnode.pipeline.source.file_search import is_bookkeeping
+from kvnode.pipeline.source.files import PathName
+from kvnode.pipeline.source.kinds import Store, read_store
+from kvnode.pipeline.spool import Spool
+
+FORMATS = ("jsonl", "yaml", "json", "env", "properties", "files")
+_DEPTH_MAX = 100
+_FAULTS_MAX = 20
+_FILE_NAME_BYTES_MAX = 255
+
+
+@dataclass(frozen=True)
+class Exported:
+    """`keys` were written as they were at `revision`. `leased` keys were left out."""
+
+    revision: int
+    keys: int
+    leased: int
+
+
+def export(
+    client: Client | RecordedPast,
+    output: PathName | BinaryIO,
+    *,
+    prefix: Data = "",
+    format: str | None = None,
+    revision: When = 0,
+    exclude: Data | Iterable[Data] = (),
+    lists: str = "json",
+    allow: Iterable[str] = (),
+    progress: Progress = no_progress,
+) -> Exported:
+    """Writes the keys under a prefix, except those with a lease.
+
+    output: a binary file or a path. A path appears only when it is complete, and only its owner can
+        read it. For the format `files` it is a folder, which must be new or empty.
+    format: one of FORMATS. The default follows the path's extension, or is jsonl.
+    revision: the revision or the time to export, or 0 for the current one.
+    lists: how the keys hold lists, as for `Files`. YAML and JSON get them back as lists.
+    allow: for env, the protected variables that keys may set, such as PATH.
+    exclude, progress: as for `plan`.
+
+    Errors: PipelineError if the format cannot hold a key; OSError; the client's errors.
+    """
+    path = os.fspath(output) if isinstance(output, str | os.PathLike) else ""
+    format = format or detection.by_name(path) or "jsonl"
+    if format not in FORMATS:
+        raise OptionError(f"cannot export as {format}; use --format {', '.join(FORMATS)}")
+    if lists not in ("json", "numbered", "padded"):
+        raise OptionError("--lists must be json, numbered or padded")
+    if format == "files" and (not path or (os.path.exists(path) and names_in(path))):
+        raise OptionError("--format files needs a new or empty folder as its --output")
+    prefix = as_folder(prefix)
+    collector = Collector(prefix, progress)
+    read_store(Store(client, revision=revision), Exclusions(prefix, exclude), collector)
+    contents = collector.finish()
+    if format in ("yaml", "json", "files"):
+        _check_tree(contents.records, prefix, _file_fault if format == "files" else _text_fault)
+    records = _with_progress(contents.records, progress)
+    if format == "files":
+        _write_folder(records, prefix, path)
+    else:
+        with (
+            private_file(output) if isinstance(output, str | os.PathLike) else nullcontext(output)
+        ) as file:
+            if format == "jsonl":
+                file.writelines(encode_line(prefix, one.key, one.value) for one in records)
+            elif format == "env":
+                file.write(encode_env(records, prefix, allow))
+            elif format == "properties":
+                file.write(encode_properties(records, prefix))
+            else:
+                file.write(encode_document(records, prefix, format, lists))
+    return Exported(contents.revision, contents.records.item_count, contents.leased)
+
+
+@contextmanager
+def private_file(path: PathName) -> Iterator[BinaryIO]:
+    """Opens a file that replaces `path` when it is complete, with mode 0600."""
+    with locate(path) as found:
+        if found.is_special():  # a device or a pipe must not be replaced
+            with open(found.open_special(), "wb") as device:
+                yield device
+        else:
+            with atomic_file(found, shared=True) as file:
+                yield file
+
+
+def _with_progress(records: Spool[Record], progress: Progress) -> Iterator[Record]:
+    done = 0
+    for page in records.pages():
+        yield from page
+        done += len(page)
+        progress("exporting", done, records.item_count)
+
+
+def _check_tree(
+    records: Iterable[Record], prefix: bytes, fault_of: Callable[[bytes, bytes], str]
+) -> None:
+    """Raises PipelineError if a tree of names cannot hold these sorted records."""
+    faults: list[str] = []
+    shorter: list[bytes] = []  # the earlier keys that the current key starts with
+    for record in records:
+        key = record.key
+        name = key.removeprefix(prefix)
+        shorter = [other for other in shorter if key.startswith(other)]
+        if parents := [other for other in shorter if key.startswith(other + b"/")]:
+            fault = f"{printable(parents[0])} has a value, so it cannot also be a folder"
+        elif not name or key_below(prefix, name) != key:
+            fault = "the name after the prefix is empty"
+        elif name.count(b"/") > _DEPTH_MAX:
+            fault = f"it is nested deeper than {_DEPTH_MAX}"
+        else:
+            fault = fault_of(name, record.value)
+        if fault and len(faults) == _FAULTS_MAX:
+            faults.append("... and more")
+            break
+        if fault:
+            faults.append(f"the key {printable(key)}: {fault}")
+        shorter.append(key)
+    if faults:
+        raise PipelineError(
+            "\n".join(
+                ["this format cannot hold these keys; export JSONL, or --exclude them", *faults]
+            )
+        )
+
+
+def _text_fault(name: bytes, value: bytes) -> str:
+    try:
+        name.decode()
+        value.decode()
+    except UnicodeDecodeError:
+        return "the key or its value is not UTF-8"
+    return ""
+
+
+def _file_fault(name: bytes, value: bytes) -> str:
+    if name.startswith(b"/"):
+        return "a path in a folder cannot start with a slash; give --prefix /"
+    for part in name.split(b"/"):
+        if (
+            part in (b"", b".")
+            or is_bookkeeping(os.fsdecode(part).lower())
+            or b"\0" in part
+            or os.path.basename(part) != part
+            or len(part) > _FILE_NAME_BYTES_MAX
+        ):
+            return f'"{printable(part)}" cannot be the name of a file'
+    return ""
+
+
+def _write_folder(records: Iterable[Record], prefix: bytes, folder: PathName) -> None:
+    """Builds the folder under a name that imports skip, and then moves it into place."""
+    with locate(folder) as target, ExitStack() as stack:
+        if target.status():  # it must stay: it may be a mount point or the current folder
+            parent = stack.enter_context(closing_fd(target.open(os.O_DIRECTORY)))
+            top = "."
+        else:
+            parent, top = target.folder, target.name
+        work = stack.enter_context(work_folder(parent, f"..{os.urandom(8).hex()}"))
+        if top != ".":
+            os.mkdir(top, 0o700, dir_fd=work)
+        for record in records:
+            path = Path(top, os.fsdecode(record.key.removeprefix(prefix)))
+            for above in reversed(path.parents):
+                with suppress(FileExistsError):
+                    os.mkdir(above, dir_fd=work)
+            with open(path, "xb", opener=partial(os.open, mode=0o600, dir_fd=work)) as file:
+                file.write(record.value)
+        for name in os.listdir(work):
+            os.rename(name, name, src_dir_fd=work, dst_dir_fd=parent)

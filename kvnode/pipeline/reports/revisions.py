@@ -1,0 +1,296 @@
+"""Reads a store's history: who changed a prefix and when, and how two revisions differ."""
+
+from __future__ import annotations
+
+from collections import deque
+from collections.abc import Iterable, Iterator
+from dataclasses import dataclass, field
+from datetime import datetime
+from itertools import groupby
+
+from kvnode.base.codes import Code
+from kvnode.base.errors import CompactedError, RequestError
+from kvnode.base.text.times import When, just_before
+from kvnode.client.client import Client
+from kvnode.client.messages import Data, as_bytes, key_range
+from kvnode.client.results import Event, KeyValue, Stamp
+from kvnode.pipeline.archives import Excerpt, Gap, Point, RecordedPast
+from kvnode.pipeline.changes import FIRST_KEYS_MAX, Action, Change, Summary, changes_between
+from kvnode.pipeline.errors import CompactedReadError, OptionError, PipelineError, check_when
+from kvnode.pipeline.keys import Exclusions, as_folder, common_length
+from kvnode.pipeline.planning.comparison import Comparison, Target
+from kvnode.pipeline.progress import Progress, no_progress
+from kvnode.pipeline.source.collector import Collector
+from kvnode.pipeline.source.kinds import Store, read_store
+from kvnode.pipeline.stamps import UNKNOWN, author_text
+from kvnode.pipeline.store_reader import StoreReader, find_revision
+
+_WINDOW_GROWTH = 8
+
+_Span = tuple[bytes, bytes]
+"""A key and a range end."""
+
+
+@dataclass(kw_only=True)
+class Revision(Summary):
+    """What one revision did to a prefix."""
+
+    revision: int
+    stamp: Stamp | None = field(default=None, repr=False)
+    """Its time, author and message. They are unknown on etcd, and for migrated data."""
+
+
+@dataclass(frozen=True)
+class History:
+    """`revisions` are sorted, the newest first. Those before `compacted` are gone, if it is set."""
+
+    revisions: list[Revision]
+    compacted: int
+    unknown: int = 0
+    """How many revisions a filter has left out because their time or author is unknown."""
+    gaps: list[Gap] = field(default_factory=list)
+    """What an archive lacks of the period, also before its beginning and after its end."""
+
+
+@dataclass
+class _Selection:
+    """Collects the revisions that pass the filters of `history`, the newest first."""
+
+    exclusions: Exclusions
+    limit: int | None
+    author: str | None
+    needs_time: bool
+    revisions: list[Revision] = field(default_factory=list)
+    unknown: int = 0
+
+    @property
+    def is_full(self) -> bool:
+        return len(self.revisions) == self.limit
+
+    def add_older(self, replay: Iterable[list[Event]]) -> None:
+        """Adds a replay that ends before the previous one began. If it fails, nothing is added."""
+        room = None if self.limit is None else self.limit - len(self.revisions)
+        newest: deque[Revision] = deque(maxlen=room)
+        unknown = 0
+        for one in _revisions(replay, self.exclusions):
+            shown = author_text(one.stamp)
+            if one.stamp is None and self.needs_time:
+                unknown += 1
+            elif self.author is None or self.author in (shown, one.stamp and one.stamp.author):
+                newest.appendleft(one)
+            elif shown == UNKNOWN:
+                unknown += 1
+        self.revisions += newest
+        self.unknown += unknown
+
+
+def history(
+    client: Client | RecordedPast,
+    *,
+    prefix: Data = "",
+    exclude: Data | Iterable[Data] = (),
+    limit: int | None = None,
+    key: Data = "",
+    since: When = 0,
+    until: When = 0,
+    author: str | None = None,
+    progress: Progress = no_progress,
+) -> History:
+    """Returns the revisions that changed a prefix. It needs read permission on the prefix.
+
+    limit: return only so many of the newest revisions. It stops reading when it has them.
+    key: list the revisions of this one key, instead of a prefix.
+    since, until: the first and the last revision or time to list. 0 sets no bound. If `compacted`
+        is set in the result, the period begins before the oldest history.
+    author: list only the revisions of this user, certificate or address, or of "lease expiry".
+    exclude, progress: as for `plan`.
+
+    Errors: PipelineError if the period is reversed or all compacted, and the client's errors.
+    """
+    span, exclusions = _select(prefix, key, exclude)
+    since, until = _check_period(since, until)
+    found = _Selection(exclusions, limit, author, needs_time=isinstance(since, datetime))
+    if isinstance(client, RecordedPast):
+        for events in client.replay(*span, since, until):
+            found.add_older([events])
+            if found.is_full:
+                break
+        return History(found.revisions, 0, found.unknown, client.gaps(since, until))
+    compacted = _read_backward(client, span, *_find_period(client, since, until), found, progress)
+    return History(found.revisions, compacted, found.unknown)
+
+
+def history_values(client: Client | RecordedPast, found: History) -> Iterator[list[Change]]:
+    """Yields a list for each revision of a history: its `first_keys` with old and new values.
+
+    At the oldest revision after a compaction, the old values are gone, and `previous` is None.
+    Errors: PipelineError after a further compaction, CallerError if the revisions span a gap of
+    an archive, and the client's errors.
+    """
+    if not found.revisions:
+        return
+    store: Client | Excerpt
+    if isinstance(client, RecordedPast):
+        numbers = [one.revision for one in found.revisions]
+        if any(gap.is_hole for gap in found.gaps):  # two timelines may share their numbers
+            raise PipelineError(
+                "values can't be read across a gap of the archive; choose a period "
+                "with --timeline, --since or --until"
+            )
+        keys = [key for one in found.revisions for _, key in one.first_keys]
+        first, last = min(keys), max(keys)
+        store = client.excerpt(first[: common_length(first, last)], min(numbers) - 1, max(numbers))
+    else:
+        store = client
+    for one in found.revisions:
+        keys = [key for _, key in one.first_keys]
+        try:
+            before = StoreReader(store, one.revision - 1).find(sorted(keys))
+        except CompactedReadError:
+            before = {}
+        yield changes_between(keys, before, StoreReader(store, one.revision).find(sorted(keys)))
+
+
+def blame(
+    client: Client,
+    *,
+    prefix: Data = "",
+    exclude: Data | Iterable[Data] = (),
+    key: Data = "",
+    revision: When = 0,
+    progress: Progress = no_progress,
+) -> Iterator[KeyValue]:
+    """Yields the keys of a prefix in order, each with the `stamp` of its last change but no value.
+
+    revision: the revision or the time to read, or 0 for the current one.
+    key, exclude, progress: as for `history`.
+
+    Errors: PipelineError if the revision is compacted or does not exist, and the client's errors.
+    """
+    span, exclusions = _select(prefix, key, exclude)
+    done = 0
+    for page in StoreReader(client, revision, keys_only=True, stamps=True).pages(*span):
+        yield from (stored for stored in page if stored.key not in exclusions)
+        done += len(page)
+        progress("reading", done, None)
+
+
+def compare_revisions(
+    client: Client, *, prefix: Data = "", old: When, new: When, progress: Progress = no_progress
+) -> Summary:
+    """Returns how the keys of a prefix differ between two revisions or times, except leased keys.
+
+    Errors: PipelineError if a revision is compacted or does not exist, and the client's errors.
+    """
+    prefix = as_folder(prefix)
+    target = Target(prefix, Exclusions(prefix, ()), prune=True, skip_existing=False)
+    collector = Collector(prefix, progress)
+    read_store(Store(client, revision=new), target.exclusions, collector)
+    records = collector.finish().records
+    return Comparison(records, target, StoreReader(client, old), progress).summary
+
+
+def _select(prefix: Data, key: Data, exclude: Data | Iterable[Data]) -> tuple[_Span, Exclusions]:
+    if key and prefix:
+        raise OptionError("give either a prefix or a key, not both")
+    prefix = as_folder(prefix)
+    return key_range(as_bytes(key) or prefix, b"", prefix=not key), Exclusions(prefix, exclude)
+
+
+def _check_period(since: When, until: When) -> tuple[Point, Point]:
+    since, until = check_when("since", since), check_when("until", until)
+    if any(isinstance(end, int) and end < 0 for end in (since, until)):
+        raise OptionError("--since and --until can't be negative: revisions start at 1")
+    if until and type(since) is type(until) and since > until:  # type: ignore[operator]
+        raise OptionError("the period ends before it begins; swap --since and --until")
+    return since, until
+
+
+def _find_period(client: Client, since: Point, until: Point) -> tuple[int, int]:
+    """Returns the first revision of a period, and the last one or 0."""
+    last = find_revision(client, "until", until)
+    if isinstance(since, int):
+        return since or 1, last
+    try:
+        return find_revision(client, "since", just_before(since)) + 1, last
+    except RequestError as error:
+        if error.code != Code.TIME_TOO_OLD:
+            raise
+        return 1, last  # the replay reports a compaction, if there was one
+
+
+def _read_backward(
+    client: Client, span: _Span, first: int, last: int, found: _Selection, progress: Progress
+) -> int:
+    """Fills `found` from a period. Returns the compact revision if it is after `first`, or 0.
+
+    A store replays only forwards. So this replays windows of revisions, each older and larger than
+    the one before. Without a limit, there is one window.
+    """
+    key, _ = span
+    end = client.range(key, count_only=True).revision
+    end = min(end, last or end)
+    size, compacted = found.limit or end, 0
+    while first <= end and not found.is_full:
+        start = max(first, end - size + 1)
+        if start > first and _is_compacted(client, key, first):
+            start = first  # that replay fails at once, and tells the compact revision
+        try:
+            found.add_older(_replay(client, span, start, end, progress))
+        except CompactedError as error:
+            first = compacted = error.revision
+            if 0 < last < compacted:
+                raise PipelineError(
+                    f"the history before revision {compacted} has been compacted, "
+                    "so nothing is left of this period"
+                ) from error
+        else:
+            end, size = start - 1, size * _WINDOW_GROWTH
+    return compacted
+
+
+def _is_compacted(client: Client, key: bytes, revision: int) -> bool:
+    try:
+        StoreReader(client, revision, keys_only=True).find([key])
+    except CompactedReadError:
+        return True
+    return False
+
+
+def _replay(
+    client: Client, span: _Span, first: int, last: int, progress: Progress
+) -> Iterator[list[Event]]:
+    """Yields the changes of the keys, in lists of whole revisions. Errors: CompactedError."""
+    done = 0
+    for events in client.past_events(*span, start_revision=first, stamps=True):
+        yield [event for event in events if event.kv.mod_revision <= last]
+        done += len(events)
+        progress("reading", done, None)
+        if events[-1].kv.mod_revision >= last:
+            return
+
+
+def _revisions(replay: Iterable[list[Event]], exclusions: Exclusions) -> Iterator[Revision]:
+    for events in replay:
+        wanted = (event for event in events if event.kv.key not in exclusions)
+        for number, group in groupby(wanted, lambda event: event.kv.mod_revision):
+            yield _summarize(number, list(group))
+
+
+def _action_of(event: Event) -> Action:
+    if event.type == "DELETE":
+        return "deleted"
+    return "added" if event.kv.version == 1 else "changed"
+
+
+def _summarize(revision: int, events: list[Event]) -> Revision:
+    actions = [_action_of(event) for event in events]
+    keys = [event.kv.key for event in events[:FIRST_KEYS_MAX]]
+    return Revision(
+        revision=revision,
+        stamp=events[0].kv.stamp,
+        added=actions.count("added"),
+        changed=actions.count("changed"),
+        deleted=actions.count("deleted"),
+        first_keys=list(zip(actions, keys, strict=False)),
+    )

@@ -1,0 +1,196 @@
+"""Finds the files of a source. Caller: files.
+
+A folder is listed in sorted order, its files before its subfolders. Whatever cannot be read is an
+error, because a prune would take its keys for deleted.
+
+A source may be a stranger's pull request. So by default, no link may lead out of the source or into
+a .git folder, which can hold the job's token.
+"""
+
+from __future__ import annotations
+
+import os
+import re
+import stat
+from collections import Counter
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager, suppress
+from pathlib import Path
+
+from kvnode.base.files.folders import LOST_AND_FOUND
+from kvnode.pipeline.errors import place
+from kvnode.pipeline.formats import detection
+from kvnode.pipeline.source.collector import Collector
+from kvnode.pipeline.source.shape import OPTIONS_FILE
+
+_OWN_STREAM = re.compile(r"/dev/stdin|/(dev|proc/self)/fd/[0-9]+")  # as from a shell's <(...)
+_VISITS_MAX = 20  # links to links could otherwise multiply a few files without bound
+
+
+def is_bookkeeping(name: str) -> bool:
+    """Returns whether a name in a folder belongs to git, the file system, Kubernetes or us."""
+    return name in (".git", LOST_AND_FOUND, OPTIONS_FILE) or name.startswith("..")
+
+
+@contextmanager
+def reporting(path: str, out: Collector) -> Iterator[None]:
+    """Reports it if `path` cannot be read."""
+    try:
+        yield
+    except OSError as error:
+        if error.filename != path:  # such as a full disk under the spool
+            raise
+        missing = "a link to nothing" if os.path.islink(path) else "no such file or folder"
+        out.unreadable(
+            path, missing if isinstance(error, FileNotFoundError) else str(error.strerror)
+        )
+
+
+class Finder:
+    """Checks the named `paths`, and lists those that are folders.
+
+    takes_all: hidden files and unknown extensions are listed too.
+    """
+
+    def __init__(self, paths: list[str], takes_all: bool, any_links: bool, out: Collector) -> None:
+        self._takes_all = takes_all
+        self._any_links = any_links
+        self._out = out
+        self._visits: Counter[str] = Counter()
+        self._roots: set[Path] = set()
+        self.paths = [path for path in paths if self.may_name(path)]
+        self._roots = {Path(os.path.realpath(path)) for path in self.paths}
+
+    def may_name(self, path: str) -> bool:
+        """Checks a path that was not found in a folder. A shell's * may have chosen it.
+
+        A link must stay in its own folder. Below the current folder, no other part may leave that.
+        """
+        written = Path(os.path.abspath(path))
+        if _OWN_STREAM.fullmatch(path):
+            return True
+        if written.is_relative_to(Path.cwd()) and not self._stays_in({Path.cwd()}, path):
+            return False
+        return not written.is_symlink() or self._stays_in(
+            {Path(os.path.realpath(written.parent)), *self._roots}, path
+        )
+
+    def files_in(self, folder: str, ignores: Callable[[str], bool]) -> list[str]:
+        """Returns the paths to read. `ignores` gets paths below the folder."""
+        left_out: list[str] = []
+        paths = []
+        try:
+            paths = list(self._walk(folder, "", (), ignores, left_out))
+        except RecursionError:
+            self._out.unreadable(folder, "its folders are nested too deeply")
+        if left_out and not paths:
+            self._out.unreadable(
+                folder,
+                f"no file ends in {', '.join(detection.EXTENSIONS)}; "
+                "--format files stores each file as one value",
+            )
+        elif left_out:
+            names = ", ".join(place(path, 0) for path in left_out[:3])
+            if len(left_out) > 3:
+                names += ", ..."
+            self._out.contents.warnings.append(
+                f"{len(left_out)} left out (hidden, or unknown extension): {names}"
+            )
+        return paths
+
+    def _walk(
+        self,
+        folder: str,
+        below: str,
+        parents: tuple[str, ...],
+        ignores: Callable[[str], bool],
+        left_out: list[str],
+    ) -> Iterator[str]:
+        """Yields the files to read, and adds the others to `left_out`."""
+        out = self._out
+        real_path = os.path.realpath(folder)
+        if real_path in parents:
+            out.unreadable(folder, "this link makes a loop; remove it")
+            return
+        names, subfolders = [], []
+        with reporting(folder, out):
+            names = sorted(os.listdir(folder))
+            if not names and _is_submodule(real_path):
+                out.unreadable(
+                    folder,
+                    "this git submodule is not checked out; run `git submodule update --init`",
+                )
+        if below and OPTIONS_FILE in names:
+            out.unreadable(
+                os.path.join(folder, OPTIONS_FILE),
+                "these options count only at the "
+                "top of a source; move them there, or import this folder by itself",
+            )
+        for name in names:
+            path = os.path.join(folder, name)
+            is_folder = os.path.isdir(path)
+            relative = f"{below}{name}/" if is_folder else below + name
+            if is_bookkeeping(name) or ignores(relative):
+                continue
+            # A folder named .env is usually a Python environment.
+            hidden = name.startswith(".") and (name != ".env" or is_folder)
+            if hidden and not self._takes_all:
+                left_out.append(path)
+                continue
+            with reporting(path, out):
+                mode = os.stat(path).st_mode
+                if not (is_folder or self._takes_all or detection.by_name(name)):
+                    left_out.append(path)
+                elif not self._may_visit(path, os.path.join(real_path, name)):
+                    continue
+                elif is_folder:
+                    subfolders.append(name)
+                elif stat.S_ISREG(mode):
+                    yield path
+                else:
+                    out.unreadable(path, "not a regular file")
+        for name in subfolders:
+            yield from self._walk(
+                os.path.join(folder, name),
+                f"{below}{name}/",
+                (*parents, real_path),
+                ignores,
+                left_out,
+            )
+
+    def _may_visit(self, path: str, real_path: str) -> bool:
+        if os.path.islink(path):
+            real_path = os.path.realpath(path)
+            if not self._stays_in(self._roots, path):
+                return False
+        self._visits[real_path] += 1
+        if self._visits[real_path] > _VISITS_MAX and not self._any_links:
+            self._out.unreadable(
+                path,
+                f"links lead here more than {_VISITS_MAX} times; "
+                "if you trust the source, add --allow-links",
+            )
+            return False
+        return True
+
+    def _stays_in(self, roots: set[Path], path: str) -> bool:
+        target = Path(os.path.realpath(path))
+        inside = next((one for one in (target, *target.parents) if one in roots), None)
+        if self._any_links or (inside and ".git" not in target.relative_to(inside).parts):
+            return True
+        self._out.unreadable(
+            path, "a link leads out of the source; if you trust it, add --allow-links"
+        )
+        return False
+
+
+def _is_submodule(folder: str) -> bool:
+    """Returns whether a .gitmodules file above a folder lists it."""
+    for parent in Path(folder).parents:
+        with suppress(OSError):
+            if (modules := parent / ".gitmodules").is_file():
+                listed = re.findall(
+                    rb'(?m)^[ \t]*path[ \t]*=[ \t]*"?([^"\r\n]*)', modules.read_bytes()
+                )
+                return os.fsencode(os.path.relpath(folder, parent)) in map(bytes.strip, listed)
+    return False

@@ -1,0 +1,259 @@
+"""Reads the files of a source: each one with the reader of its format."""
+
+from __future__ import annotations
+
+import os
+import re
+import sys
+from collections.abc import Iterable
+from itertools import chain
+from typing import BinaryIO, TypeVar
+
+from kvnode.pipeline.errors import OptionError, PipelineError, check_switches
+from kvnode.pipeline.formats import assignments, detection, documents, dumps, jsonl, stand_ins, tree
+from kvnode.pipeline.formats.flattening import flatten
+from kvnode.pipeline.source.collector import Collector
+from kvnode.pipeline.source.file_search import Finder, reporting
+from kvnode.pipeline.source.shape import OPTIONS_FILE, Shape, combine, ignoring, make_shape
+
+PathName = str | os.PathLike[str]
+T = TypeVar("T")
+
+_STDIN = "-"
+_BUFFER_BYTES = 256 << 10
+_EMPTY = re.compile(rb"(?:\s|#[^\r\n]*|---|null)*+")
+"""What a program without any data writes, perhaps below a comment."""
+_TREES = ("yaml", "json", "toml")
+_DUMPS = {"consul": dumps.read_consul, "etcdctl": dumps.read_etcdctl}
+FORMATS = ("jsonl", *_TREES, "env", "properties", "files", *_DUMPS)
+
+
+class Files:
+    """A source that consists of files and folders. The path "-" is standard input.
+
+    format: jsonl, yaml, json, toml, env, properties, files, consul or etcdctl. By
+        default, each file's extension and content decide.
+    strip_newline: for the format `files`, drop one newline at the end of each value.
+    allow_encrypted: read encrypted files and pointers, such as those of Git LFS, as they are.
+    allow_links: follow links that lead out of the source.
+
+    The other options shape the keys. A file .kvnode.yml in the source's folder may set them too.
+
+    lists: "json" makes a list one value, which is the default. "numbered" gives each item a key.
+        So does "padded", but with numbers of equal width, so that the keys sort as the items do.
+    json_depth: a map or list that is this deep in its document becomes one JSON value.
+    file_names: False leaves the names of files and folders out of the keys.
+    empty_map: the value of an empty map, instead of {}.
+    documents: which documents of a file that has several to read: their numbers from 1, or "all".
+    ignore: gitignore patterns of files and folders to leave out.
+    """
+
+    def __init__(
+        self,
+        *paths: PathName,
+        format: str | None = None,
+        strip_newline: bool = False,
+        allow_encrypted: bool = False,
+        allow_links: bool = False,
+        lists: str | None = None,
+        json_depth: int | None = None,
+        file_names: bool | None = None,
+        empty_map: str | None = None,
+        documents: str | list[int] | None = None,
+        ignore: str | Iterable[str] = (),
+    ) -> None:
+        check_switches(
+            strip_newline=strip_newline, allow_encrypted=allow_encrypted, allow_links=allow_links
+        )
+        self.paths = [os.fspath(path) for path in paths]
+        self.format = format
+        self.strip_newline = strip_newline
+        self.allow_encrypted = allow_encrypted
+        self.allow_links = allow_links
+        self.shape = make_shape(
+            {
+                "lists": lists,
+                "json-depth": json_depth,
+                "file-names": file_names,
+                "empty-map": empty_map,
+                "documents": documents,
+                "ignore": [ignore] if isinstance(ignore, str) else list(ignore),
+            }
+        )
+        if format not in (None, *FORMATS):
+            raise OptionError(f"unknown format {format}; use one of {', '.join(FORMATS)}")
+        if strip_newline and format != "files":
+            raise OptionError("--strip-newline needs --format files")
+        if self.paths.count(_STDIN) > 1:
+            raise OptionError("standard input (-) can be read only once")
+
+
+def read_files(files: Files, out: Collector) -> None:
+    """Passes all records of the files to `out`."""
+    finder = Finder(
+        files.paths, takes_all=files.format == "files", any_links=files.allow_links, out=out
+    )
+    folders = {
+        path: path if os.path.isdir(path) else os.path.dirname(path)
+        for path in finder.paths
+        if path != _STDIN
+    }
+    shape, ignored = files.shape, {}
+    for folder in dict.fromkeys(folders.values()):
+        path = os.path.join(folder, OPTIONS_FILE)
+        options = Shape()
+        try:
+            if os.path.lexists(path) and finder.may_name(path):
+                options = _read_options(path)
+            shape = combine(shape, options)
+        except (PipelineError, OSError) as error:
+            out.unreadable(path, str(error))
+        ignored[folder] = options.ignore + files.shape.ignore
+    reader = _FileReader(files, shape, out)
+    for path in finder.paths:
+        if path == _STDIN:
+            out.contents.piped = True
+            reader.read(sys.stdin.buffer, "<stdin>", "")
+            continue
+        if os.path.isdir(path):
+            for found in finder.files_in(path, ignoring(ignored[path])):
+                reader.read_file(found, os.path.relpath(found, path).replace(os.sep, "/"))
+        else:
+            if not os.path.isfile(path):
+                out.contents.piped = True
+            reader.read_file(path, os.path.basename(path) if files.format == "files" else "")
+        out.contents.paths.append(os.path.realpath(path))
+    if out.override and files.format != "files":
+        with out.parsing(b""):
+            flatten(out.layers.root, shape, out)
+
+
+def _read_options(path: str) -> Shape:
+    """Errors: PipelineError, OSError."""
+    root = documents.read_settings(path, "yaml")
+    options = tree.plain(root, tree.parse_literal)
+    if (entry := root.entries.get("empty-map")) and isinstance(entry.value, tree.Literal):
+        options["empty-map"] = entry.value.text  # `true` needs no quotes
+    return make_shape(options)
+
+
+class _FileReader:
+    def __init__(self, files: Files, shape: Shape, out: Collector) -> None:
+        self._files = files
+        self._shape = shape
+        self._out = out
+
+    def read_file(self, path: str, name: str) -> None:
+        with reporting(path, self._out), open(path, "rb", _BUFFER_BYTES) as file:
+            self.read(file, path, name)
+
+    def read(self, file: BinaryIO, path: str, name: str) -> None:
+        """Reads one file. `name` is its place below the prefix, including its extension."""
+        out, files = self._out, self._files
+        out.begin(path)
+        data = file.readline()
+        format = files.format or detection.by_name(path) or detection.by_first_line(data)
+        if format not in (None, "jsonl"):
+            data += file.read()
+        if not files.allow_encrypted and (reason := stand_ins.explain(data)):
+            out.unreadable(
+                path, f"this file is {reason}, or add --allow-encrypted to publish it as it is"
+            )
+        elif format is None:
+            out.unreadable(path, f"the format is unknown; give --format ({', '.join(FORMATS)})")
+        elif format == "files":
+            if out.checks_files:
+                self._check_whole_file(data.removeprefix(detection.BOM), path, name)
+            if files.strip_newline and data.endswith(b"\n"):
+                data = data[:-1].removesuffix(b"\r")
+            if not data:
+                out.mark_empty(os.fsencode(name))
+            out.add(os.fsencode(name), data)
+        elif data.startswith(detection.UTF16_BOMS):
+            out.reject(1, "not UTF-8 text: save the file as UTF-8")
+        elif format == "jsonl":
+            count_before = out.record_count
+            jsonl.read_jsonl(chain([data.removeprefix(detection.BOM)], file), out)
+            if out.record_count == count_before:
+                out.mark_empty(b"")
+        else:
+            data = data.removeprefix(detection.BOM)
+            with out.parsing(data):
+                self._parse(data, format, name)
+
+    def _parse(self, data: bytes, format: str, name: str) -> None:
+        out = self._out
+        if not self._files.format and format in ("yaml", "json"):
+            format = detection.by_content(data) or format
+        stem = name.rpartition(".")[0].removesuffix("/")
+        if self._shape.file_names is False:
+            stem = ""
+        folder = os.fsencode(stem + "/") if stem else b""
+        if _EMPTY.fullmatch(data):
+            out.mark_empty(os.fsencode(stem))
+        if format in _DUMPS:
+            _DUMPS[format](data, out)
+        elif format == "env":
+            assignments.read_env(data, folder, out)
+        elif format == "properties":
+            for line, part in self._chosen(assignments.split_properties(data)):
+                assignments.read_properties(part, folder, out, line)
+        else:
+            roots = documents.parse(data, format, out)
+            for _, root in self._chosen([(root.line, root) for root in roots]):
+                self._add_document(root, stem.split("/") if stem else [])
+
+    def _chosen(self, parts: list[tuple[int, T]]) -> list[tuple[int, T]]:
+        """Returns the documents to read. Each comes with its first line."""
+        numbers = self._shape.documents
+        if len(parts) < 2 or numbers == "all":
+            return parts
+        if numbers is None:
+            first_line, second_line = (line for line, _ in parts[:2])
+            raise tree.DocumentError(
+                second_line,
+                f"another document follows the one in line {first_line}; choose "
+                "with --documents, such as --documents 1, or use --format files",
+            )
+        if max(numbers) > len(parts):
+            raise tree.DocumentError(
+                1, f"--documents names {max(numbers)}, but this file has only {len(parts)}"
+            )
+        return [parts[number - 1] for number in dict.fromkeys(numbers)]
+
+    def _add_document(self, root: tree.Entry, names: list[str]) -> None:
+        out = self._out
+        if tree.is_null(root.value):
+            return
+        if not isinstance(root.value, tree.Map) or (type(root.value) is tree.List and not names):
+            out.reject(
+                root.line,
+                "expected a map of names and values; "
+                "--format files stores a whole file as one value",
+            )
+        elif self._shape.json_depth == 0 and not names:
+            out.reject(root.line, "--json-depth 0 needs a folder, whose file names are the keys")
+        else:
+            layer = tree.below(names, root)
+            out.add_layer(layer)
+            if not out.override:  # otherwise later layers may still change it
+                flatten(layer, self._shape, out)
+
+    def _check_whole_file(self, data: bytes, path: str, name: str) -> None:
+        """Parses a file by its extension, only to find its faults and to show it to a schema."""
+        format = detection.by_name(path)
+        scratch = Collector(b"")
+        scratch.begin(path)
+        scratch.file_names, scratch.file = self._out.file_names, self._out.file
+        with scratch.parsing(data):
+            if format in _TREES:
+                roots = documents.parse(data, format, scratch, any_tags=True)
+                if len(roots) == 1:
+                    self._out.add_layer(tree.below(name.split("/"), roots[0]))
+            elif format == "env":
+                assignments.read_env(data, b"", scratch)
+            elif format == "properties":
+                assignments.read_properties(data, b"", scratch)
+            elif format == "jsonl":
+                jsonl.check_syntax(data, scratch)
+        self._out.contents.problems += scratch.contents.problems

@@ -1,0 +1,156 @@
+"""The kinds of source: files, another store, and the keys and values of a Python program."""
+
+from __future__ import annotations
+
+import os
+import sys
+from collections.abc import Iterable, Mapping
+from dataclasses import dataclass
+from typing import Any
+
+from kvnode.base.limits import REQUEST_BYTES_DEFAULT
+from kvnode.base.text.times import When
+from kvnode.client.client import Client
+from kvnode.client.messages import Data, as_bytes, prefix_range
+from kvnode.pipeline.archives import RecordedPast
+from kvnode.pipeline.errors import check_switches
+from kvnode.pipeline.keys import Exclusions, as_folder
+from kvnode.pipeline.progress import Progress, no_progress
+from kvnode.pipeline.source.collector import Collector, Contents
+from kvnode.pipeline.source.files import Files, PathName, read_files
+from kvnode.pipeline.source.schema import Schema, check_schema, load_schema
+from kvnode.pipeline.store_reader import open_reader
+
+
+@dataclass(frozen=True)
+class Store:
+    """A source that is a prefix of a store or an archive. Leased and excluded keys are left out.
+
+    prefix: where the keys are in that store. By default it is the target's prefix.
+    revision: the revision or the time to read, or 0 for the current one.
+    """
+
+    client: Client | RecordedPast
+    prefix: Data | None = None
+    revision: When = 0
+
+
+Source = (
+    PathName | Iterable[PathName] | Files | Store | Mapping[Any, Data] | Iterable[tuple[Data, Data]]
+)
+
+
+def read_source(
+    source: Source,
+    exclusions: Exclusions,
+    prefix: bytes,
+    progress: Progress,
+    *,
+    override: bool,
+    max_record_bytes: int,
+    schema: Schema | None,
+    skip_invalid: bool = False,
+    checks_files: bool = False,
+) -> Contents:
+    """Reads and checks a whole source. Errors: SourceError, PipelineError, OSError."""
+    check_switches(override=override, skip_invalid=skip_invalid)
+    validator = None if schema is None else load_schema(schema)
+    out = Collector(
+        prefix,
+        progress,
+        override=override,
+        skip_invalid=skip_invalid,
+        checks_files=checks_files,
+        record_bytes_max=sys.maxsize if isinstance(source, Store) else max_record_bytes,
+        for_schema=schema is not None,
+    )
+    _read(source, exclusions, out)
+    contents = out.finish()
+    if validator is not None:
+        check_schema(validator, out)
+    return contents
+
+
+@dataclass(frozen=True)
+class Validated:
+    """A valid source has so many `keys`. `warnings` are remarks on input that was accepted."""
+
+    keys: int
+    warnings: list[str]
+
+
+def validate(
+    source: Source,
+    *,
+    prefix: Data = "",
+    schema: Schema | None = None,
+    override: bool = False,
+    max_record_bytes: int = REQUEST_BYTES_DEFAULT,
+    progress: Progress = no_progress,
+) -> Validated:
+    """Checks a source without a server. With the format `files`, it parses each file by extension.
+
+    The parameters are those of `plan`. Errors: SourceError with all faults, PipelineError, OSError.
+    """
+    prefix = as_folder(prefix)
+    contents = read_source(
+        source,
+        Exclusions(prefix, ()),
+        prefix,
+        progress,
+        override=override,
+        max_record_bytes=max_record_bytes,
+        schema=schema,
+        checks_files=True,
+    )
+    return Validated(contents.records.item_count, contents.warnings)
+
+
+def _read(source: Source, exclusions: Exclusions, out: Collector) -> None:
+    if isinstance(source, Store):
+        read_store(source, exclusions, out)
+    elif isinstance(source, Files):
+        read_files(source, out)
+    elif isinstance(source, str | os.PathLike):
+        read_files(Files(source), out)
+    elif isinstance(source, Data):  # empty bytes would pass for an empty list
+        raise TypeError("a source can't be bytes: give a path as a str, or a mapping of keys")
+    else:
+        _read_items(source.items() if isinstance(source, Mapping) else source, out)
+
+
+def read_store(store: Store, exclusions: Exclusions, out: Collector) -> None:
+    """Passes the keys of a store to `out`."""
+    prefix = out.prefix if store.prefix is None else as_folder(store.prefix)
+    reader = open_reader(store.client, prefix, store.revision)
+    out.begin("<store>")
+    for page in reader.pages(*prefix_range(prefix)):
+        for stored in page:
+            # Without a prefix to remove, the key /a goes to /new/a, and not to /new//a.
+            name = stored.key.removeprefix(prefix or out.prefix[-1:])
+            key = out.prefix + name
+            if stored.lease:
+                out.contents.leased += 1
+            elif not key or key not in exclusions:  # `add_key` reports an empty key
+                out.add_key(key, stored.value)
+    out.contents.revision = reader.revision
+
+
+def _read_items(items: Iterable[Any], out: Collector) -> None:
+    """Reads pairs and paths. In messages, the number of a pair stands for its line."""
+    paths = []
+    out.begin("<items>")
+    for number, item in enumerate(items, 1):
+        match item:
+            case str() | os.PathLike():
+                paths.append(item)
+            case (key, value) if isinstance(key, Data) and isinstance(value, Data):
+                out.add(as_bytes(key), as_bytes(value), number)
+            case (key, value):
+                raise TypeError(
+                    f"keys and values must be str or bytes, but item {number} has "
+                    f"{type(key).__name__} and {type(value).__name__}"
+                )
+            case _:
+                raise TypeError(f"item {number} is neither a path nor a pair of key and value")
+    read_files(Files(*paths), out)

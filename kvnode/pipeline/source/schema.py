@@ -1,0 +1,148 @@
+"""Checks a whole source against a JSON Schema. Caller: sources.
+
+The schema sees one tree. Documents keep their types, and are below their file's name if their keys
+are. Any other record is a string at the path of its key. Messages never show a value.
+"""
+
+from __future__ import annotations
+
+import json
+import os
+import re
+from collections.abc import Iterator, Mapping
+from typing import Any
+
+from kvnode.base.extras import need
+from kvnode.pipeline.errors import PipelineError, Problem, SourceError, place
+from kvnode.pipeline.formats import detection, documents
+from kvnode.pipeline.formats.tree import Entry, Map, below, parse_literal, plain
+from kvnode.pipeline.source.collector import Collector
+
+Schema = str | os.PathLike[str] | Mapping[str, Any]
+
+_PROBLEMS_MAX = 100
+_RULE_CHARACTERS_MAX = 200
+_ABOUT_NAMES = ("required", "dependentRequired", "additionalProperties", "unevaluatedProperties")
+"""The rules for which the library's message shows only names."""
+
+
+def load_schema(schema: Schema) -> Any:
+    """Returns a validator. Errors: PipelineError, OSError."""
+    need("import", "jsonschema", "a schema")
+    import jsonschema
+    from referencing import Registry
+
+    rules = schema if isinstance(schema, Mapping) else _read(os.fspath(schema))
+    if not isinstance(rules.get("$schema", ""), str):
+        raise PipelineError("the schema is not valid: $schema must be a string")
+    kind = jsonschema.validators.validator_for(rules, jsonschema.Draft202012Validator)
+    try:
+        kind.check_schema(rules)
+    except jsonschema.SchemaError as error:
+        raise PipelineError(f"the schema is not valid at {error.json_path!a}") from None
+    kind = jsonschema.validators.extend(kind, {"uniqueItems": _unique_items})
+    # With $schema, a reference to the top would switch back to the library's own rules.
+    rules = {name: rule for name, rule in rules.items() if name != "$schema"}
+    return kind(rules, registry=Registry())  # an empty registry retrieves nothing
+
+
+def _unique_items(_validator: Any, wanted: bool, items: Any, _schema: Any) -> Iterator[Any]:
+    """The library compares each map of a list with all others, which takes quadratic time."""
+    from jsonschema import ValidationError
+
+    if wanted and isinstance(items, list) and len({*map(_comparable, items)}) < len(items):
+        yield ValidationError("an item is repeated")
+
+
+def _comparable(value: Any) -> str:
+    """Returns the same text for values that are equal in JSON."""
+    if isinstance(value, dict):
+        return "{" + ",".join(f"{one!r}:{_comparable(value[one])}" for one in sorted(value)) + "}"
+    if isinstance(value, list):
+        return "[" + ",".join(map(_comparable, value)) + "]"
+    return repr(int(value) if isinstance(value, float) and value.is_integer() else value)
+
+
+def _read(path: str) -> Any:
+    format = "yaml" if detection.by_name(path) == "yaml" else "json"
+    try:
+        return plain(documents.read_settings(path, format), parse_literal)
+    except PipelineError as error:
+        raise PipelineError(f"the schema is not valid: {error}") from None
+
+
+def check_schema(validator: Any, out: Collector) -> None:
+    """Checks what a collector has finished. Errors: SourceError, PipelineError."""
+    from jsonschema.exceptions import best_match
+    from referencing.exceptions import Unresolvable
+
+    problems = []
+    try:
+        root = _whole_tree(out)
+        for error in validator.iter_errors(plain(root, parse_literal)):
+            problems.append(_problem(best_match([error]), root, out))
+            if len(problems) == _PROBLEMS_MAX:
+                break
+    except Unresolvable as error:
+        raise PipelineError(
+            f"the schema refers to {error.ref!a}, which it does not contain; "
+            "nothing is ever fetched, so copy that part into $defs"
+        ) from None
+    except RecursionError:
+        raise PipelineError("the source is nested too deeply, or the schema has a loop") from None
+    except OverflowError:
+        raise PipelineError("the source has a number that is too large for the schema") from None
+    if problems:
+        raise SourceError(sorted(problems, key=lambda problem: (problem.source, problem.line)))
+
+
+def _whole_tree(out: Collector) -> Map:
+    """Errors: SourceError if the tree would lack a key of the source."""
+    if out.override:  # what a later layer has replaced has no keys
+        out.layers.replaced.clear()
+    for record in out.contents.records:
+        if record.file not in out.layered_files:
+            entry = Entry("", record.file, record.line, 0, record.value.decode(errors="replace"))
+            name = os.fsdecode(record.key.removeprefix(out.prefix))
+            out.layers.add(below(name.split("/"), entry))
+    hidden = [
+        Problem(
+            out.file_names[new.file],
+            new.line,
+            f"{new.name} is also set at "
+            f"{place(out.file_names[old.file], old.line)}, and a schema cannot check both; "
+            "remove one",
+        )
+        for old, new in out.layers.replaced
+        if not out.override or isinstance(old.value, Map) or isinstance(new.value, Map)
+    ]
+    if hidden:
+        raise SourceError(hidden)
+    return out.layers.root
+
+
+def _problem(error: Any, root: Map, out: Collector) -> Problem:
+    names = [*map(str, error.absolute_path)]
+    entry = Entry("", file=0, line=0 if names else 1, column=0, value=root)
+    for name in names:
+        entry = entry.value.entries[name]
+    if error.validator == "additionalProperties" and isinstance(entry.value, Map):
+        extras = (one for one in entry.value.entries.values() if _is_unexpected(one.name, error))
+        entry = next(extras, entry)
+    if error.validator in _ABOUT_NAMES:
+        reason = error.message
+    elif error.validator is None:
+        reason = "it has a part that the schema forbids with `false`"
+    else:
+        reason = f"it breaks the rule {error.validator}: {json.dumps(error.validator_value)}"
+    key = out.prefix.decode(errors="replace") + "/".join(names) or "the top level"
+    source = out.file_names[entry.file] if out.file_names else "<source>"
+    return Problem(
+        source, entry.line, f"{key} does not match the schema: {reason[:_RULE_CHARACTERS_MAX]}"
+    )
+
+
+def _is_unexpected(name: str, error: Any) -> bool:
+    return name not in error.schema.get("properties", ()) and not any(
+        re.search(pattern, name) for pattern in error.schema.get("patternProperties", ())
+    )

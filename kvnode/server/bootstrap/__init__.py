@@ -1,0 +1,1 @@
+"""How a node gets its data directory and its identity, before its processes start."""

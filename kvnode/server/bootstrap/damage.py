@@ -1,0 +1,79 @@
+"""Checks the small files of a member, and decides whether others can replace its database.
+
+Callers: the supervisor, the applier, `kvnode verify`. docs/design/safeguards.md says what happens
+if each file is damaged.
+"""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import Iterator
+from pathlib import Path
+
+from kvnode._core.shared.counters import OTHERS, SharedCounters
+from kvnode.base.errors import REPLACE_MEMBER, CorruptionError, DiskError
+from kvnode.raft.configuration import decode_configuration
+from kvnode.server.bootstrap.identity import read_identity_file
+from kvnode.server.process import Layout
+from kvnode.storage.disk.files import read_checked, remove_durably
+from kvnode.storage.disk.real_disk import RealDisk
+from kvnode.storage.layout import CURRENT, RECEIVED, restore_current
+from kvnode.storage.log.recover import index_before_log, scan_log
+from kvnode.storage.quarantine import QUARANTINE_FILE
+
+log = logging.getLogger("supervisor")
+
+_RELEARNED = "known-starts", "format"  # the member table has their contents too
+_CHECKED = (
+    *_RELEARNED,
+    "refused-member",
+    "refused-by-record",
+    "directory-id",
+    f"state/{CURRENT}",
+    f"state/{QUARANTINE_FILE}",
+    f"state/*/{RECEIVED}",
+)
+
+
+def small_file_findings(layout: Layout) -> Iterator[str]:
+    """Yields a sentence for each small file that is damaged. Changes nothing."""
+    try:
+        read_identity_file(layout)
+    except FileNotFoundError:
+        yield f"{layout.identity} is missing: {REPLACE_MEMBER}"
+    except CorruptionError as error:
+        yield str(error)
+    for pattern in _CHECKED:
+        for path in Path(layout.member).glob(pattern):
+            try:
+                read_checked(path)
+            except CorruptionError:
+                yield f"{path} has a wrong checksum"
+
+
+def repair_small_files(layout: Layout) -> None:
+    """Repairs or removes the damaged files that need not stop a start. Errors: DiskError."""
+    restore_current(Path(layout.state))
+    for path in (Path(layout.member, name) for name in _RELEARNED):
+        try:
+            read_checked(path)
+        except CorruptionError:
+            log.error(f"{path} is damaged, and is discarded: check the disk")
+            remove_durably(path)
+
+
+def has_other_voters(layout: Layout, counters: SharedCounters, member: int) -> bool:
+    """Returns whether another member could lead, and send a snapshot.
+
+    Blocking: it may read the whole log, because consensus opens that only after the database.
+    """
+    if counters.get(OTHERS):
+        return True
+    disk = RealDisk()
+    try:
+        scan = scan_log(disk, layout.wal, index_before_log(disk, layout.wal))
+    except (DiskError, OSError):
+        return False
+    scan.close(disk)
+    # The configuration of a joining member is still empty.
+    return decode_configuration(scan.state.configuration).voters != (member,)

@@ -1,0 +1,225 @@
+"""Checks and locks a data directory before anything is written to it, and locates its log.
+
+`DATA/member/wal` is the log's directory, or a link to the directory given by --wal-dir. So every
+command finds the log from the data directory alone, even when the flag is omitted.
+
+Invariants:
+  1. Nothing is written into a directory that etcd uses.
+  2. The link changes only to a directory that has this member's log.
+  3. Two nodes never use one log, even if a data directory was copied with its link.
+  4. A given folder may be a mount point, so it is never renamed or replaced.
+  5. Nothing is written into a directory whose format is too new. The file `DATA/member/format` has
+     that number, from before the directory gets any data of that format. Without the file, the
+     format is the first.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import fcntl
+import logging
+import os
+import stat
+from glob import glob
+from pathlib import Path
+
+from kvnode.base.errors import REPLACE_MEMBER, ConfigError, DiskError
+from kvnode.base.versions import FORMAT_FIRST, require_readable
+from kvnode.server.process import Layout
+from kvnode.storage.disk.files import read_numbers, write_checked
+from kvnode.storage.disk.real_disk import RealDisk
+from kvnode.storage.log.log import Log
+from kvnode.storage.log.recover import log_owner
+
+log = logging.getLogger("supervisor")
+
+UNFINISHED = ".unfinished"
+"""The folder in which server/offline/restore builds a member, inside the data directory."""
+
+_ETCD_SEGMENT = f"{'[0-9a-f]' * 16}-{'[0-9a-f]' * 16}.wal"
+_ETCD_FILES = _ETCD_SEGMENT, f"member/wal/{_ETCD_SEGMENT}", "member/snap/db"
+
+
+def refuse_etcd_dir(path: str, flag: str = "data-dir") -> None:
+    """Raises ConfigError if `path` contains etcd's data or etcd's log."""
+    if any(glob(pattern, root_dir=path) for pattern in _ETCD_FILES):
+        source = path if flag == "data-dir" else "DIR"
+        raise ConfigError(
+            f"{path}: this is etcd's data directory; convert it with `kvnode migrate "
+            f"--source-data-dir {source} --data-dir NEW`, or choose another --{flag}"
+        )
+
+
+def lock(fd: int, if_busy: str) -> int:
+    """Locks `fd` and returns it. If it is already locked, closes it and raises ConfigError."""
+    try:
+        fcntl.flock(fd, fcntl.LOCK_EX | fcntl.LOCK_NB)
+    except BlockingIOError:
+        os.close(fd)
+        raise ConfigError(if_busy) from None
+    return fd
+
+
+def claim_folder(path: str, flag: str) -> None:
+    """Creates the folder that `flag` names, or closes an existing one to other users.
+
+    A folder of another user, such as the top of a volume, is used as it is.
+    Errors: ConfigError, OSError.
+    """
+    if os.path.lexists(path) and not os.path.isdir(path):
+        raise ConfigError(f"{path} is not a folder: choose another --{flag}")
+    os.makedirs(path, mode=0o700, exist_ok=True)
+    _check_owner(path)
+    info = os.stat(path)
+    if info.st_uid == os.getuid() and info.st_mode & 0o077:
+        log.warning(f"--{flag} was open to others, now 0700", extra={"fields": {"path": path}})
+        os.chmod(path, 0o700)
+
+
+def _check_owner(path: str) -> None:
+    """Raises ConfigError if `path` belongs to another user, unless this one may use it.
+
+    OpenShift changes a pod's user, and gives access through a group. Root always has access, but
+    the owner could not open the files that root adds. Another user's link could lead anywhere.
+    """
+    user = os.getuid()
+    needed = os.R_OK | os.W_OK | (os.X_OK if os.path.isdir(path) else 0)
+    for info in (os.stat(path), os.lstat(path)):
+        is_foreign_link = stat.S_ISLNK(info.st_mode) and info.st_uid != 0
+        if info.st_uid != user and (user == 0 or is_foreign_link or not os.access(path, needed)):
+            raise ConfigError(
+                f"{path} belongs to user id {info.st_uid}, this process runs as {user}: "
+                "run as its owner, or change the owner"
+            )
+
+
+def _check_member_owner(layout: Layout) -> None:
+    """Checks each file of another user's member, so that no refused access looks like damage."""
+    if not os.path.exists(layout.member) or os.stat(layout.member).st_uid == os.getuid():
+        return
+    _check_owner(layout.member)
+    for name in glob("**", root_dir=layout.member, recursive=True):
+        path = os.path.realpath(os.path.join(layout.member, name))
+        if "lost+found" not in name and os.path.exists(path):
+            _check_owner(path)
+
+
+def private_folder(path: str) -> None:
+    """Creates a folder in the data directory, with mode 0700 unless another user owns it."""
+    os.makedirs(path, mode=0o700, exist_ok=True)
+    info = os.lstat(path)
+    if not stat.S_ISDIR(info.st_mode):
+        raise DiskError(f"{path} is not a folder: remove it, or choose another --data-dir")
+    _check_owner(path)
+    if info.st_uid == os.getuid():
+        os.chmod(path, 0o700)
+
+
+def open_data_dir(path: str) -> int:
+    """Creates and locks the data directory. Returns the descriptor that holds the lock."""
+    layout = Layout(path, "")
+    if os.path.exists(os.path.join(path, UNFINISHED)) and not os.path.exists(layout.member):
+        raise ConfigError(f"a restore or migration into {path} has not finished: run it again")
+    try:
+        _check_member_owner(layout)
+        refuse_newer_format(layout)
+        claim_folder(path, "data-dir")
+        fd = os.open(layout.lock, os.O_RDWR | os.O_CREAT | os.O_NOFOLLOW, 0o600)
+    except OSError as error:
+        raise ConfigError(f"can't use {path} as --data-dir: {error.strerror}") from None
+    pid = os.pread(fd, 32, 0).decode(errors="replace").strip() or "unknown"
+    lock(fd, f"{path} is in use by another node (pid {pid}): stop it, or choose another --data-dir")
+    with contextlib.suppress(OSError):  # The disk may be full, and only a message needs this.
+        os.ftruncate(fd, 0)
+        os.pwrite(fd, f"{os.getpid()}\n".encode(), 0)
+    return fd
+
+
+# --- the format -----------------------------------------------------------------------------------
+
+
+def recorded_format(layout: Layout) -> int:
+    """Returns the newest format of which the directory may hold data."""
+    with contextlib.suppress(NotADirectoryError):
+        return max(read_numbers(Path(layout.member, "format")), default=FORMAT_FIRST)
+    return FORMAT_FIRST
+
+
+def record_format(layout: Layout, format: int) -> None:
+    """Sets what `recorded_format` returns. Durability: on return. Errors: DiskError, OSError."""
+    if format != recorded_format(layout):
+        write_checked(Path(layout.member, "format"), str(format))
+
+
+def refuse_newer_format(layout: Layout) -> None:
+    """Raises NewerFormatError if this kvnode is too old for the directory."""
+    require_readable(layout.data, recorded_format(layout))
+
+
+# --- the log's folder -----------------------------------------------------------------------------
+
+
+def log_folder(layout: Layout) -> str:
+    """Returns the real path of the log's directory. Errors: DiskError if the link is broken."""
+    folder = os.path.realpath(layout.wal)
+    if os.path.islink(layout.wal) and not os.path.isdir(folder):
+        raise DiskError(
+            f"the log of {layout.data} is in {folder}, which is missing: mount its disk, or put "
+            f"the log's folder where the link {layout.wal} is"
+        )
+    return folder
+
+
+def place_log(layout: Layout, wal_dir: str, owner: tuple[int, int] | None) -> None:
+    """Creates the log's directory inside the data directory, or at `wal_dir` with a link to it.
+
+    `owner` is the data directory's (cluster, member). It is None for a new data directory, which
+    must not find an existing log. Errors: ConfigError or DiskError if it is the wrong log.
+    """
+    disk = RealDisk()
+    here = os.path.realpath(layout.wal)
+    there = os.path.realpath(wal_dir) if wal_dir else here
+    if there == here:
+        log_folder(layout)
+    elif Log.exists(disk, here):
+        raise ConfigError(
+            f"the log of {layout.data} is in {here}, not in {there}: start with --wal-dir={here}, "
+            f"or move its files to {there} first"
+        )
+    if owner is None and Log.exists(disk, there):
+        raise DiskError(
+            f"{layout.identity} is missing but {there} has a log: check --data-dir and "
+            f"--wal-dir, or {REPLACE_MEMBER}"
+        )
+    if there == here:
+        claim_folder(here, "wal-dir")
+        return
+    if owner is not None and (not Log.exists(disk, there) or log_owner(disk, there) != owner):
+        raise ConfigError(
+            f"{there} does not have the log of {layout.data}: name the folder that has it with "
+            "--wal-dir"
+        )
+    claim_folder(there, "wal-dir")
+    link_log(layout.wal, there)
+
+
+def link_log(path: str, target: str) -> None:
+    """Makes `path` a link to `target`. It may be missing, another link, or an empty directory."""
+    if os.path.isdir(path) and not os.path.islink(path):
+        os.rmdir(path)
+    temporary = path + ".tmp"
+    with contextlib.suppress(FileNotFoundError):
+        os.unlink(temporary)
+    os.symlink(target, temporary)
+    os.rename(temporary, path)
+    RealDisk().fsync_dir(os.path.dirname(path))
+
+
+def lock_log(layout: Layout) -> int:
+    """Locks the log's directory. Returns the descriptor that holds the lock."""
+    folder = log_folder(layout)
+    if_busy = (
+        f"{folder} is in use by another node: is {layout.data} a copy of its data "
+        "directory? Give each node its own log"
+    )
+    return lock(os.open(folder, os.O_DIRECTORY), if_busy)

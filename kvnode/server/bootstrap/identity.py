@@ -1,0 +1,358 @@
+"""The identity of a data directory: its member ID, its cluster ID and its starts.
+
+The supervisor reads or creates `member/identity.json` before any other process runs. A founding
+member derives its identity from the flags. A joining member requests it from the cluster.
+
+Each start adds a random number to the file. Peers refuse a directory that lacks a start which they
+know, because it is an old copy (server/consensus/safeguards/old_copy_guard).
+
+Invariants:
+  1. The new start is durable before this node sends anything.
+  2. A directory with a log but without an identity is refused.
+  3. An empty directory does not get the identity of a member that is known to have started, because
+     that member's votes and acknowledgements are lost. Only members that respond can be consulted.
+     If none responds, there is no quorum to harm until another member starts.
+  4. A refusal that depends on another member is stored in the directory, so it holds for every
+     later start too.
+"""
+
+from __future__ import annotations
+
+import json
+import logging
+import secrets
+import socket
+import time
+from collections.abc import Callable, Iterable, Iterator, Sequence
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import AbstractContextManager, nullcontext, suppress
+from dataclasses import dataclass, replace
+from pathlib import Path
+from typing import Any, NamedTuple
+
+from kvnode import __version__
+from kvnode._core.bytes.crc32c import crc32c
+from kvnode.base.connections.ports import SCHEMES, has_tls, parse_url
+from kvnode.base.errors import (
+    REPLACE_MEMBER,
+    CallerError,
+    ConfigError,
+    CorruptionError,
+    DecodeError,
+    DiskError,
+)
+from kvnode.base.files.atomic_file import atomic_file, fsync_dir
+from kvnode.base.limits import MEMBERS_MAX
+from kvnode.base.versions import require_readable
+from kvnode.config.node_config import Config
+from kvnode.net.peers.peer_endpoints import PeerEndpoints, with_host
+from kvnode.net.peers.peer_frames import START_BYTES
+from kvnode.net.peers.sender_check import WAS_REMOVED
+from kvnode.server.bootstrap.data_directory import place_log, record_format
+from kvnode.server.bootstrap.discovery import hash_id, member_id, members_of
+from kvnode.server.process import Founder, Layout
+from kvnode.state.members import MemberTable
+from kvnode.storage.disk.files import read_checked, write_checked
+
+log = logging.getLogger("supervisor")
+
+FORMAT = 3
+JOIN_SECONDS = 10.0
+RETRY_SECONDS = 0.2
+CONNECT_SECONDS = 2.0  # a member that accepts no connection in this time is skipped
+RESPONSE_SECONDS = 3.0  # how long to wait for a member that did accept a connection
+SLOWNESS_FACTOR = 4  # with TLS, a request repeats the lookup and the round trip several times
+UNUSABLE = (
+    "Its data directory can't be used any more. To rejoin, remove the directory and add "
+    "the member again (`kvnode member add`)"
+)
+
+
+class RemovedError(CallerError):
+    """The directory belongs to a member that was removed from its cluster."""
+
+
+@dataclass(frozen=True)
+class Identity:
+    """The member and cluster that a data directory belongs to."""
+
+    name: str
+    member: int
+    cluster: int
+    founders: tuple[Founder, ...]
+    """The cluster's initial members or, if this member joined later, the members at that time."""
+    joined: bool = False
+    starts: bytes = b""
+    """The random number of each start, oldest first."""
+
+
+class Route(NamedTuple):
+    """A way to a member that has just accepted a connection."""
+
+    url: str
+    """Without TLS it has an address instead of a name, because libzmq would block in DNS."""
+    extra_seconds: float = 0.0
+    """The time to add to a request's limit, because DNS or the network is slow."""
+
+
+class View(NamedTuple):
+    """What the member at a peer URL knows about its cluster. It may be out of date."""
+
+    url: str
+    cluster: int
+    table: MemberTable
+    route: Route
+
+
+def found_cluster(config: Config) -> Identity:
+    """Derives a founder's identity from the peer URLs and the token. Equal flags give equal IDs."""
+    founders, own = [], 0
+    for name, urls, is_own in members_of(config):
+        member = member_id(urls, config.initial_cluster_token)
+        founders.append(Founder(member, name, urls))
+        own = member if is_own else own
+    founders.sort()
+    cluster = hash_id(*(f"{founder.id:x}" for founder in founders))
+    return Identity(config.name, own, cluster, tuple(founders))
+
+
+def relay_for(config: Config, layout: Layout, urls: list[str]) -> AbstractContextManager[None]:
+    """Returns a context in which this process can reach `urls`."""
+    if not any(map(has_tls, urls)):
+        return nullcontext()
+    from kvnode.server.relay.relay import temporary_relay  # Loads OpenSSL.
+
+    return temporary_relay(config.peer_tls, layout.run)
+
+
+def _decode_members(data: bytes) -> MemberTable:
+    try:
+        return MemberTable.decode(data)
+    except DecodeError as error:
+        raise ConfigError(f"the cluster's response can't be read: {error}") from None
+
+
+def join_cluster(config: Config, layout: Layout) -> Identity:
+    """Requests this member's identity from the others, which know it by its peer URLs.
+
+    Blocking: while no member responds or knows this one yet. No attempt starts after JOIN_SECONDS.
+    """
+    own = tuple(sorted(config.initial_advertise_peer_urls))
+    others = [member for member in members_of(config) if not member.own]
+    peers = [url for member in others for url in member.peer_urls if url not in own]
+    if not peers:
+        raise ConfigError(
+            "--initial-cluster-state existing: --initial-cluster names no other member; give it "
+            "as `kvnode member add` printed it"
+        )
+    return _ask_to_join(config, layout, own, peers)
+
+
+def _ask_to_join(
+    config: Config, layout: Layout, own: tuple[str, ...], peers: list[str]
+) -> Identity:
+    until = time.monotonic() + JOIN_SECONDS
+    while True:
+        why = f"no member responded at {', '.join(peers)}"
+        for _, cluster, table, _ in fetch_views(config, layout, peers):
+            if (found := table.holder_of(own)) is not None:
+                _refuse_if_started([table], found.id, config, layout)
+                adopt_format(layout, table)
+                founders = tuple(
+                    Founder(
+                        m.id, m.name or config.name if m.id == found.id else m.name, m.peer_urls
+                    )
+                    for m in table.members.values()
+                )
+                return Identity(config.name, found.id, cluster, founders, joined=True)
+            why = (
+                f"cluster {cluster:x} has no member at {', '.join(own)}: add it first, with "
+                f"`kvnode member add {config.name} --peer-urls={','.join(own)}`"
+            )
+        if time.monotonic() > until:
+            raise ConfigError(f"--initial-cluster-state existing: {why}")
+        time.sleep(RETRY_SECONDS)
+
+
+def adopt_format(layout: Layout, table: MemberTable) -> None:
+    """Prepares an empty directory for the data of this cluster. Errors: NewerFormatError."""
+    require_readable("the cluster", table.format)
+    if table.format:
+        record_format(layout, table.format)
+
+
+def has_started(table: MemberTable, member: int) -> bool:
+    """Returns whether the table shows that the member has run before, or was removed."""
+    row = table.members.get(member)
+    return member in table.removed or (row is not None and row.incarnation > 0)
+
+
+def _refuse_if_started(
+    tables: Iterable[MemberTable], member: int, config: Config, layout: Layout
+) -> None:
+    """Raises ConfigError if the member has run before, which was with another directory."""
+    refused = Path(layout.member, "refused-member")
+    if read_checked(refused) == str(member) or any(has_started(table, member) for table in tables):
+        write_checked(refused, str(member))
+        name, urls = config.name, ",".join(config.initial_advertise_peer_urls)
+        raise ConfigError(
+            f"member {member:x} has already been bootstrapped, but {config.data_dir} is empty, so "
+            "its votes and acknowledged writes are missing. Restore its former directory, or run "
+            f"`kvnode member remove {member:x}`, `kvnode member add {name} --peer-urls={urls}`, "
+            "and start with --initial-cluster-state existing. To found a new cluster instead, give "
+            "all members another --initial-cluster-token"
+        )
+
+
+def maybe_route(url: str) -> Route | None:
+    """Returns None unless the URL accepts connections. Blocking: on DNS, and on the connection."""
+    address, begun = parse_url(url, SCHEMES), time.monotonic()
+    try:
+        if address.is_unix:
+            with socket.socket(socket.AF_UNIX) as sock:
+                sock.connect(address.host)
+            return Route(url)
+        with socket.create_connection((address.host, address.port), CONNECT_SECONDS) as sock:
+            direct = url if has_tls(url) else with_host(url, sock.getpeername()[0])
+    except (OSError, UnicodeError) as error:  # The host name may be malformed.
+        if isinstance(error, socket.gaierror) and error.errno == socket.EAI_AGAIN:
+            log.warning(f"DNS did not answer for {address.host}: check this machine's name server")
+        return None
+    return Route(direct, SLOWNESS_FACTOR * (time.monotonic() - begun))
+
+
+def fetch_views(config: Config, layout: Layout, urls: Sequence[str]) -> Iterator[View]:
+    """Asks each of the peer URLs for its member table, and yields the responses.
+
+    Blocking: at least RESPONSE_SECONDS for each URL that accepts a connection but does not respond.
+    """
+    from kvnode.net.peers.peer_sockets import fetch_cluster  # Most commands do not need libzmq.
+
+    with ThreadPoolExecutor(MEMBERS_MAX) as threads:  # They end before this process forks.
+        routes = list(threads.map(maybe_route, urls))
+    for url, route in zip(urls, routes, strict=True):
+        if route is not None:
+            with relay_for(config, layout, [url]):
+                response = fetch_cluster(
+                    [route.url], RESPONSE_SECONDS + route.extra_seconds, PeerEndpoints(layout.run)
+                )
+            if response is not None:
+                yield View(url, response[0], _decode_members(response[1]), route)
+
+
+def create_identity(config: Config, layout: Layout) -> Identity:
+    """Returns the identity for an empty directory. Errors: ConfigError if the node is refused."""
+    if config.initial_cluster_state == "existing":
+        return join_cluster(config, layout)
+    identity = found_cluster(config)
+    urls = [url for f in identity.founders if f.id != identity.member for url in f.peer_urls]
+    tables = [v.table for v in fetch_views(config, layout, urls) if v.cluster == identity.cluster]
+    _refuse_if_started(tables, identity.member, config, layout)
+    for table in tables:
+        adopt_format(layout, table)
+    return identity
+
+
+def open_identity(
+    config: Config, layout: Layout, create: Callable[[Config, Layout], Identity] = create_identity
+) -> Identity:
+    """Reads the directory's identity, or creates it for an empty directory. Adds this start."""
+    try:
+        raw = read_identity_file(layout)
+    except FileNotFoundError:
+        place_log(layout, config.wal_dir, None)
+        identity = create(config, layout)
+        # The directories may be new, and a power cut must not lose their names.
+        fsync_dir(layout.data)
+        for parent in Path(layout.data).parents:
+            with suppress(OSError):  # It may be unreadable, or on a read-only file system.
+                fsync_dir(parent)
+    else:
+        identity = read_identity(config, raw)
+        place_log(layout, config.wal_dir, (identity.cluster, identity.member))
+    identity = replace(identity, starts=identity.starts + secrets.token_bytes(START_BYTES))
+    write_identity(layout, identity)
+    return identity
+
+
+def read_identity_file(layout: Layout) -> dict[str, Any]:
+    """Returns the fields of identity.json. Errors: OSError; DiskError, also for another format."""
+    try:
+        raw: dict[str, Any] = json.loads(Path(layout.identity).read_text())
+        version, format = raw["version"], raw["format"]
+        if (format == FORMAT or "crc32c" in raw) and raw.pop("crc32c") != _checksum(raw):
+            raise ValueError("wrong checksum")
+    except (ValueError, KeyError, TypeError) as error:
+        raise CorruptionError(f"{layout.identity} is damaged ({error}): {REPLACE_MEMBER}") from None
+    if format != FORMAT:
+        raise DiskError(
+            f"{layout.data} was written by kvnode {version} (format {format}), this is "
+            f"{__version__} (format {FORMAT}): use that version"
+        )
+    return raw
+
+
+def read_identity(config: Config, raw: dict[str, Any]) -> Identity:
+    """Returns the stored identity. Errors: ConfigError, DiskError, RemovedError."""
+    if raw.get("fenced") == WAS_REMOVED:
+        raise RemovedError(f"{WAS_REMOVED}: it does not start. {UNUSABLE}")
+    if why := raw.get("fenced"):
+        raise DiskError(f"{config.data_dir} is fenced: {why}")
+    member, cluster = int(raw["member"], 16), int(raw["cluster"], 16)
+    founders = tuple(Founder(int(id, 16), name, tuple(urls)) for id, name, urls in raw["founders"])
+    starts = bytes.fromhex(raw["starts"])
+    if raw["name"] != config.name:
+        _check_new_name(config, raw["name"], [f for f in founders if f.id != member])
+    return Identity(config.name, member, cluster, founders, raw["joined"], starts)
+
+
+def _check_new_name(config: Config, former: str, others: list[Founder]) -> None:
+    """Logs a change of the name. Raises ConfigError if the flags are those of another member."""
+    urls = set(config.initial_advertise_peer_urls)
+    if any(other.name == config.name and urls & set(other.peer_urls) for other in others):
+        raise ConfigError(
+            f'{config.data_dir} belongs to member "{former}", but the name and the peer URL are '
+            f'those of member "{config.name}": start with --name {former}, or choose another '
+            "--data-dir"
+        )
+    log.warning(f'this member was named "{former}", and is now named "{config.name}"')
+
+
+def write_identity(layout: Layout, identity: Identity) -> None:
+    """Stores the identity. Durability: the file and its directory are synced on return."""
+    write_identity_file(
+        layout,
+        {
+            "format": FORMAT,
+            "version": __version__,
+            "name": identity.name,
+            "member": f"{identity.member:x}",
+            "cluster": f"{identity.cluster:x}",
+            "founders": [[f"{f.id:x}", f.name, f.peer_urls] for f in identity.founders],
+            "joined": identity.joined,
+            "starts": identity.starts.hex(" ", START_BYTES),
+        },
+    )
+
+
+def fence(layout: Layout, why: str, old_copy: bool = False) -> None:
+    """Makes every later start of this directory fail with this reason. Durability: on return.
+
+    `recover --force` may lift the fence of an `old_copy`, by an empty reason.
+    """
+    write_identity_file(layout, read_identity_file(layout) | {"fenced": why, "old_copy": old_copy})
+
+
+def write_identity_file(layout: Layout, raw: dict[str, Any]) -> None:
+    """Stores the fields of identity.json with their checksum. Durability: on return."""
+    replace_json(layout.identity, raw | {"crc32c": _checksum(raw)})
+
+
+def _checksum(raw: dict[str, Any]) -> int:
+    return crc32c(json.dumps(raw).encode())
+
+
+def replace_json(path: str, value: object) -> None:
+    """Replaces a file atomically. Durability: the file and its directory are synced on return."""
+    with atomic_file(path) as file:
+        file.write(json.dumps(value).encode())

@@ -1,0 +1,1 @@
+"""How a member that lags catches up: from the retained log, or from a snapshot."""

@@ -1,0 +1,84 @@
+"""Decides how much of the log to keep for members that lag.
+
+The log could be cut at every flush, but any member that lags would then need a snapshot. Every
+member therefore keeps a tail, and the leader keeps more for followers that it knows to lag.
+"""
+
+from __future__ import annotations
+
+from collections import deque
+
+from kvnode.base.failpoint import hit
+from kvnode.base.limits import MIB
+from kvnode.raft.node import Node
+from kvnode.server.consensus.catch_up.snapshots import SnapshotTransfers
+from kvnode.server.consensus.member_links import MemberLinks
+from kvnode.server.consensus.safeguards.disk_monitor import DiskMonitor
+from kvnode.storage.log.log import Log
+
+TAIL_BYTES = 64 * MIB  # kept in a cluster
+TIGHT_PART = 4  # a nearly full disk keeps 1/4 of the tail, which fits two segments
+LAGGING_BYTES = 512 * MIB  # the most that a leader keeps for lagging followers
+STEP_BYTES = 4 * MIB
+
+
+class LogRetention:
+    """Maps bytes to indexes approximately, with one position every `step_bytes`."""
+
+    def __init__(
+        self,
+        node: Node,
+        wal: Log,
+        members: MemberLinks,
+        snapshots: SnapshotTransfers,
+        disk: DiskMonitor,
+    ) -> None:
+        self.node = node
+        self.wal = wal
+        self.members = members
+        self.snapshots = snapshots
+        self.disk = disk
+        self.tail_bytes = TAIL_BYTES
+        self.lagging_bytes = LAGGING_BYTES
+        self.kept_bytes = self.lagging_bytes
+        self.step_bytes = min(STEP_BYTES, self.tail_bytes // 8)
+        self.positions: deque[tuple[int, int]] = deque()  # (bytes appended before, index)
+        self.appended_bytes = 0
+        for first, size in wal.sizes(self.step_bytes):
+            self.on_appended(first, size)
+
+    def on_appended(self, first: int, size: int) -> None:
+        """Count `size` bytes of entries from index `first` on. A node without peers skips it."""
+        if not self.positions or self.appended_bytes - self.positions[-1][0] > self.step_bytes:
+            self.positions.append((self.appended_bytes, first))
+        self.appended_bytes += size
+        oldest = self.appended_bytes - self.kept_bytes - 2 * self.step_bytes
+        while len(self.positions) > 1 and self.positions[0][0] < oldest:
+            self.positions.popleft()
+
+    def cut(self, flushed: int) -> None:
+        """Remove the part of the log below `flushed` that no member needs."""
+        if flushed > self.wal.first_index and self.wal.cut(self.keep_from(flushed)):
+            hit("log-cut")  # a thread is removing the files
+
+    def keep_from(self, flushed: int) -> int:
+        """Return the first index to keep, which is at most `flushed`."""
+        node = self.node
+        if self.members.net is None or node.configuration.members() == (node.id,):
+            return flushed
+        tail_bytes = self.tail_bytes // (1 if self.disk.has_ample_space else TIGHT_PART)
+        keep = min(flushed, self._index_before(tail_bytes))
+        needs: dict[int, int] = {m: progress.keep_from() for m, progress in node.progress.items()}
+        needed = min([*needs.values(), self.snapshots.keep_from(keep)])
+        near = self._index_before(self.step_bytes)
+        fed = self.snapshots.log_bytes(needs, near) if self.disk.has_ample_space else 0
+        self.kept_bytes = max(self.lagging_bytes, fed)
+        return min(keep, max(needed, self._index_before(self.kept_bytes)))
+
+    def _index_before(self, size: int) -> int:
+        """Return an index that is followed by at most about `size` bytes."""
+        for before, index in self.positions:
+            if self.appended_bytes - before <= size:
+                # At the very first position, also keep the entries from before there were peers.
+                return index if before else self.wal.first_index
+        return self.wal.first_index

@@ -1,0 +1,1 @@
+"""The leader's clock for leases, and the requests that need it."""

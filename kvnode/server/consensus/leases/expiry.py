@@ -1,0 +1,337 @@
+"""Tracks lease expiry on the leader.
+
+The leader holds the lessor's table, answers lease requests, and proposes revocations and lease
+checkpoints. The applier reports how each batch changed the leases (server/applier/applier).
+Other members forward their requests (`lease_routing`).
+
+A new leader loads the table once its applier has sent its first report and has applied the term's
+first entry. It reads one slice per turn from a read-only database, then closes the database so that
+it pins no generation. If there are no leases, it does not open the database. It opens it again
+for a moment when several leases are due, to count their keys.
+
+Invariants:
+  1. A request is answered from a table that contains every change acknowledged before the request's
+     quorum round started. A sole voter needs no round. The table is complete when the last LEASES
+     frame has the index in the applier's shared counter, because the applier stores that counter
+     before it sends results. The frame may arrive after them, or be lost with its applier.
+  2. Keep-alives that have arrived count before any lease expires. `on_tick` renews them first, for
+     as long as they wait for their round or for a busy applier.
+  3. Lease events arrive in apply order and without gaps from the table's index on. They use one
+     link, whose first frame is at or below the index at which the table is read.
+"""
+
+from __future__ import annotations
+
+import logging
+from collections import deque
+from collections.abc import Callable
+from contextlib import closing
+from typing import TYPE_CHECKING
+
+from kvnode._core.shared import counters as slots
+from kvnode._core.shared.counters import APPLIED, GATEWAY_LIVENESS, LEASES, SharedCounters
+from kvnode.base.errors import DiskError
+from kvnode.net.frames import Frame, LeaseAnswer, LeaseChanges, LeaseQuery
+from kvnode.net.link import Endpoint, Peer
+from kvnode.raft.node import Node
+from kvnode.raft.types import Role
+from kvnode.server.consensus.leases.routing import ANSWER_FRAMES, LeaseRequest, LeaseRequests
+from kvnode.server.consensus.member_links import MemberLinks
+from kvnode.server.consensus.proposals import Proposals
+from kvnode.server.loop import Loop
+from kvnode.server.process import Start
+from kvnode.state.lessor import CHECKPOINT_SECONDS, Lessor, Work, count_fitting
+from kvnode.storage.flushed import applied_position
+
+if TYPE_CHECKING:
+    from kvnode._core.storage.layered_store import LayeredStore
+    from kvnode._core.storage.store_txn import ReadTxn
+
+log = logging.getLogger("consensus")
+
+LEASE_FRAMES = frozenset({*ANSWER_FRAMES, Frame.LEASES})
+LOAD_COUNT = 20_000  # leases per slice, which takes about 5 ms
+LIST_STEPS = 20_000  # the same for a listing
+POLL_SECONDS = 0.003  # while waiting for the applier
+
+
+class LeaseKeeper:
+    """Handles a member's lease requests. Only the leader has a lease table."""
+
+    def __init__(
+        self,
+        start: Start,
+        loop: Loop,
+        node: Node,
+        counters: SharedCounters,
+        server: Endpoint,
+        members: MemberLinks,
+        proposals: Proposals,
+        read_database: Callable[[], LayeredStore],
+    ) -> None:
+        self.read_database = read_database
+        self.loop = loop
+        self.node = node
+        self.counters = counters
+        self.proposals = proposals
+        self.lessor = Lessor(self._count_fitting, CHECKPOINT_SECONDS)
+        self.requests = LeaseRequests(node, server, members)
+        self.term = 0  # the term of the table; 0 without a table
+        self.reported: int | None = None  # the index in the current applier's last LEASES frame
+        self.empty = False  # the applier has reported that there are no leases
+        self.table_index = 0
+        self.next_round = 1
+        self.store: LayeredStore | None = None
+        self.snapshot: ReadTxn | None = None
+        self.load_at = b""
+        self.listing: LeaseRequest | None = None  # the request whose ids are being listed
+        self.proposed: dict[int, Work] = {}  # by id of the batch, until it is in the log
+        self.appended: deque[tuple[int, Work]] = deque()  # with its index, until it is applied
+        self.liveness_slots = range(GATEWAY_LIVENESS, GATEWAY_LIVENESS + start.config.gateways)
+
+    # --- frames ---------------------------------------------------------------------------------
+
+    def on_frame(self, peer: Peer, kind: int, payload: bytes) -> None:
+        """Handle the applier's LEASES frame, or queue a gateway's request."""
+        if kind != Frame.LEASES:
+            self.requests.add(peer, kind, LeaseQuery.decode(payload))
+            return
+        changes = LeaseChanges.decode(payload)
+        is_first_report = self.reported is None
+        self.reported = changes.applied_index
+        if is_first_report:
+            self.empty = changes.count == 0
+            self.table_index = changes.applied_index
+        elif self.lessor.loaded:
+            self.lessor.on_events(changes.rows, self.loop.clock_us())
+            self._publish_counts()
+            if self.lessor.is_behind:
+                self.loop.after(self.lessor.rest_us(self.loop.clock_us()) / 1e6, self.on_tick)
+        elif self.term:
+            self.lessor.loading(changes.rows)
+        else:
+            self.empty = False
+
+    def on_link(self) -> None:
+        """Drop the table. The applier or its database has changed, so reports start over."""
+        self.reported = None
+        self._drop()
+
+    def on_gone(self, peer: Peer) -> None:
+        """Drop the requests of a gateway that has exited."""
+        self.requests.keep(lambda request: request.origin is not peer)
+
+    def on_round(self, context: int, index: int) -> None:
+        """Finish a quorum round. Its requests then wait until the table has reached `index`."""
+        for request in self.requests.open:
+            if request.round == context and request.read_index is None:
+                request.read_index = index
+        self.loop.turn_within(0)
+
+    def on_role(self) -> None:
+        """Drop the table and its pending proposals if this member has lost leadership."""
+        if self.term:
+            self._table_ready()
+
+    # --- the table ------------------------------------------------------------------------------
+
+    def _table_ready(self) -> bool:
+        """Load or drop the table to match the role. Return whether it is ready for this term."""
+        node = self.node
+        leads = node.role == Role.LEADER and node.term_committed()
+        if self.term and (not leads or node.term != self.term):
+            self._drop()
+        if not leads or self.reported is None:
+            return False
+        if not self.term:
+            if self.counters.get(APPLIED) < node.term_first_index:
+                self.loop.turn_within(POLL_SECONDS)
+                return False
+            self._start_loading(node.term)
+        if not self.lessor.loaded:
+            self._load()
+        return self.lessor.loaded
+
+    def _start_loading(self, term: int) -> None:
+        self.term = term
+        self.lessor.tick(self.loop.clock_us())
+        if self.empty:
+            # There were no leases when the applier connected, and it has reported none since.
+            self.lessor.load_done(self.table_index, self.loop.clock_us())
+            return
+        self.store = self.read_database()
+        self.snapshot = self.store.begin_read()
+        self.table_index, _ = applied_position(self.snapshot)
+        self.load_at = bytes(8)
+
+    def _load(self) -> None:
+        """Load one slice of the stored leases."""
+        assert self.snapshot is not None
+        now = self.loop.clock_us()
+        after = self.lessor.load(self.snapshot, self.load_at, LOAD_COUNT, now)
+        if after is not None:
+            self.load_at = after
+            self.loop.turn_within(0)
+            return
+        self._close_database()
+        self.lessor.load_done(self.table_index, now)
+        self._publish_counts()
+        log.info(
+            "leases loaded",
+            extra={
+                "fields": {
+                    "leases": self.lessor.clock.count,
+                    "applied": self.table_index,
+                    "term": self.term,
+                }
+            },
+        )
+
+    def _count_fitting(self, leases: list[int], keys_max: int) -> int:
+        try:
+            with closing(self.read_database()) as store, store.begin_read() as txn:
+                return count_fitting(txn, leases, keys_max)
+        except (DiskError, OSError):  # the applier may be enlarging or replacing the database
+            return 0
+
+    def _close_database(self) -> None:
+        if self.snapshot is not None:
+            self.snapshot.end()
+            self.snapshot = None
+        if self.store is not None:
+            self.store.close()
+            self.store = None
+
+    def _drop(self) -> None:
+        self._close_database()
+        self.lessor.reset()
+        self.term = 0
+        self.empty = False
+        self.listing = None
+        self.appended.clear()
+        if self.proposed:
+            # Don't forward revocations to the next leader, which may keep these leases alive.
+            self.proposals.keep(lambda _, batch: id(batch) not in self.proposed)
+            self.proposed.clear()
+        for request in self.requests.open:
+            request.round = request.read_index = None
+
+    # --- turns ----------------------------------------------------------------------------------
+
+    def on_tick(self) -> None:
+        """Propose the revocations and lease checkpoints that are due."""
+        now = self.loop.clock_us()
+        lessor = self.lessor
+        heartbeats = [beat for slot in self.liveness_slots if (beat := self.counters.get(slot))]
+        lessor.tick(now, heartbeats)
+        if not self._table_ready():
+            return
+        for request in self.requests.open:
+            if request.kind == Frame.KEEP_ALIVE:
+                lessor.renew(request.query.ids, now, count=False)
+        while self.appended:
+            index, work = self.appended[0]
+            if index > self._known_index():
+                break
+            self.appended.popleft()
+            lessor.on_applied(work)
+        if lessor.clock.count:
+            for work in lessor.work(now):
+                self._propose(work)
+        self._publish_counts()
+
+    def _known_index(self) -> int:
+        """Return a log index up to which all lease events have arrived."""
+        applied = self.counters.get(APPLIED)  # read first, because it is stored after LEASES
+        reported = self.reported or 0
+        return max(applied, reported) if reported >= self.counters.get(LEASES) else reported
+
+    def turn(self) -> None:
+        """Start a quorum round for new requests, and answer those whose round is done."""
+        if not self._table_ready():
+            self.requests.forward(self.loop.now)
+            return
+        applied = self.counters.get(APPLIED)  # read first, because it is stored after LEASES
+        complete = (self.reported or 0) >= self.counters.get(LEASES)
+        sole = self.node.sole_voter
+        new_round = False
+        answered: set[LeaseRequest] = set()
+        for request in self.requests.open:
+            if not sole:
+                if request.round is None:
+                    request.round = self.next_round
+                    new_round = True
+                if request.read_index is None:
+                    continue  # a quorum has yet to confirm that this member leads
+                if request.read_index > applied:
+                    self.loop.turn_within(POLL_SECONDS)
+                    continue
+            if complete and self._answer(request):
+                answered.add(request)
+        if new_round:
+            self.node.read_index(self.next_round)
+            self.next_round += 1
+        if answered:
+            self.requests.keep(lambda request: request not in answered)
+
+    def _answer(self, request: LeaseRequest) -> bool:
+        """Answer a request. Return False if it must wait for a lease checkpoint or a listing."""
+        now = self.loop.clock_us()
+        lessor, ids = self.lessor, request.query.ids
+        if request.kind == Frame.KEEP_ALIVE:
+            is_first_attempt = not request.waits_for_checkpoint
+            values, needs_checkpoint = lessor.renew(ids, now, count=is_first_attempt)
+            if needs_checkpoint:
+                request.waits_for_checkpoint = True
+                work = lessor.clearing(ids)
+                if work is not None:
+                    self._propose(work)
+                return False
+        elif request.kind == Frame.LEASE_TIMES:
+            values = lessor.times(ids, now)
+        elif (listed := self._list_some(request)) is not None:
+            values = listed
+        else:
+            self.loop.turn_within(0)
+            return False
+        self.requests.respond(request, LeaseAnswer(request.query.token, self.node.released, values))
+        return True
+
+    def _list_some(self, request: LeaseRequest) -> bytes | None:
+        """Return all ids, or None if that takes more turns. Requests are served one by one."""
+        if self.listing not in self.requests.open:
+            self.listing = request
+            self.lessor.clock.start_listing()
+        return self.lessor.clock.list_some(LIST_STEPS) if request is self.listing else None
+
+    def _propose(self, work: Work) -> None:
+        self.proposals.add(None, work.batch)
+        self.proposed[id(work.batch)] = work
+
+    def note_appended(self) -> None:
+        """Note the batches that have just left the queue for the log's last entry."""
+        waiting = {id(batch) for _, batch in self.proposals.waiting}
+        for key in self.proposed.keys() - waiting:
+            self.appended.append((self.node.log.last_index, self.proposed.pop(key)))
+
+    def refused(self, batch: bytes) -> None:
+        """Make the work of a refused batch due again."""
+        work = self.proposed.pop(id(batch), None)
+        if work is not None:
+            self.lessor.not_proposed(work)
+
+    def _publish_counts(self) -> None:
+        counters, lessor = self.counters, self.lessor
+        counters.set(slots.LEASE_COUNT, lessor.clock.count)
+        counters.set(slots.LEASES_GRANTED, lessor.granted)
+        counters.set(slots.LEASES_REVOKED, lessor.revoked)
+        counters.set(slots.LEASES_RENEWED, lessor.clock.renewed)
+        counters.set(slots.LEASES_EXPIRED, lessor.expired)
+
+    def stop(self) -> int:
+        """Propose each lease's remaining time before shutdown. Return the number of batches."""
+        if self.term and self.lessor.loaded:
+            for work in self.lessor.final_checkpoints(self.loop.clock_us()):
+                self._propose(work)
+        self._close_database()
+        return len(self.proposed)

@@ -1,0 +1,136 @@
+"""Pending lease requests (keep-alive, time to live, list) and their route to the leader.
+
+Only the leader knows when leases expire. A follower forwards its gateways' requests, and the leader
+answers them like its own (see `leasing`). Each response names an index, and the gateway waits until
+its own database has applied it.
+
+Invariants:
+  1. A member keeps a request until it is answered. It resends the request when the leader changes,
+     and after RETRY_SECONDS. A repeated keep-alive is harmless.
+  2. A member that loses leadership drops the requests of other members.
+"""
+
+from collections.abc import Callable
+from dataclasses import dataclass
+
+from kvnode.base.errors import DecodeError
+from kvnode.base.limits import LEASE_REQUESTS_BYTES_MAX
+from kvnode.net.frames import Frame, LeaseAnswer, LeaseQuery
+from kvnode.net.link import Endpoint, Peer
+from kvnode.net.peers.peer_frames import Forwarded, PeerFrame
+from kvnode.net.peers.peer_header import Incoming
+from kvnode.raft.node import Node
+from kvnode.raft.types import Role
+from kvnode.server.consensus.member_links import MemberLinks
+
+ANSWER_FRAMES: dict[int, Frame] = {
+    Frame.KEEP_ALIVE: Frame.KEPT,
+    Frame.LEASE_TIMES: Frame.LEASE_TIMES_OK,
+    Frame.LEASE_IDS: Frame.LEASE_IDS_OK,
+}
+VALUES_PER_ID: dict[int, int] = {Frame.KEEP_ALIVE: 1, Frame.LEASE_TIMES: 2}
+REQUEST_BYTES = 256  # the memory of a request without its ids
+RETRY_SECONDS = 1.0
+URGENT_BYTES_MAX = 60_000  # a larger frame could delay heartbeats
+
+
+@dataclass(slots=True, eq=False)
+class LeaseRequest:
+    origin: Peer | int  # a gateway, or the id of the member that forwarded it
+    kind: int
+    query: LeaseQuery
+    number: int = 0  # assigned by the member that forwards it
+    round: int | None = None  # its quorum round, once that has started
+    read_index: int | None = None  # the round's result, which the lease table must reach
+    waits_for_checkpoint: bool = False
+    sent_to: int = 0  # the leader to which it was forwarded
+    sent_at: float = 0.0
+
+    @property
+    def size(self) -> int:
+        return REQUEST_BYTES + len(self.query.ids)
+
+    def check(self, answer: LeaseAnswer) -> None:
+        """Raise DecodeError unless the gateway can use `answer` for this request."""
+        per_id = VALUES_PER_ID.get(self.kind)
+        complete = not per_id or len(answer.values) == per_id * len(self.query.ids)
+        if answer.token != self.query.token or not complete:
+            raise DecodeError("LeaseAnswer does not match its request")
+
+
+class LeaseRequests:
+    """A bounded queue in order of arrival. Read `open` freely, but change it through methods."""
+
+    def __init__(self, node: Node, server: Endpoint, members: MemberLinks) -> None:
+        self.node = node
+        self.server = server
+        self.members = members
+        self.open: list[LeaseRequest] = []
+        self.bytes = 0
+        self.last_number = 0
+        members.handlers[PeerFrame.LEASE_REQUEST] = self.on_forwarded
+        members.handlers[PeerFrame.LEASE_RESPONSE] = self.on_response
+
+    def add(self, origin: Peer | int, kind: int, query: LeaseQuery, number: int = 0) -> None:
+        """Queue a request. If the queue is full, it is dropped and its sender retries."""
+        request = LeaseRequest(origin, kind, query, number)
+        if self.bytes + request.size <= LEASE_REQUESTS_BYTES_MAX:
+            self.open.append(request)
+            self.bytes += request.size
+
+    def keep(self, wanted: Callable[[LeaseRequest], bool]) -> None:
+        """Drop the requests that are not `wanted`."""
+        self.open = [request for request in self.open if wanted(request)]
+        self.bytes = sum([request.size for request in self.open])
+
+    def forward(self, now: float) -> None:
+        """On a follower, send the requests that this leader has not been sent recently."""
+        leader = self.node.leader
+        if self.members.net is None or self.node.role == Role.LEADER:
+            return
+        if any(isinstance(request.origin, int) for request in self.open):
+            self.keep(lambda request: not isinstance(request.origin, int))
+        for request in self.open:
+            if leader and (request.sent_to != leader or now - request.sent_at >= RETRY_SECONDS):
+                if not request.number:
+                    self.last_number += 1
+                    request.number = self.last_number
+                request.sent_to, request.sent_at = leader, now
+                forwarded = Forwarded(request.number, request.kind, request.query.encode())
+                self.send(leader, PeerFrame.LEASE_REQUEST, forwarded)
+
+    def send(self, member: int, kind: PeerFrame, forwarded: Forwarded) -> None:
+        """Send a frame. A small one overtakes entries, so no lease expires during a large write."""
+        urgent = len(forwarded.payload) <= URGENT_BYTES_MAX
+        self.members.send(member, kind, forwarded.encode(), urgent)
+
+    def on_forwarded(self, frame: Incoming) -> None:
+        """Queue another member's request if this member is the leader."""
+        forwarded = Forwarded.decode(frame.payload)
+        if forwarded.kind == Frame.LEASE_IDS and any(
+            (r.origin, r.number) == (frame.sender, forwarded.number) for r in self.open
+        ):
+            return  # a retry; a listing can take longer than RETRY_SECONDS
+        if forwarded.kind in ANSWER_FRAMES and self.node.role == Role.LEADER:
+            query = LeaseQuery.decode(forwarded.payload)
+            self.add(frame.sender, forwarded.kind, query, forwarded.number)
+
+    def respond(self, request: LeaseRequest, answer: LeaseAnswer) -> None:
+        """Send a response to the gateway or member that the request came from."""
+        kind = ANSWER_FRAMES[request.kind]
+        if isinstance(request.origin, int):
+            forwarded = Forwarded(request.number, kind, answer.encode())
+            self.send(request.origin, PeerFrame.LEASE_RESPONSE, forwarded)
+            self.node.send_commit()  # that member's gateway waits for the answer's index
+        else:
+            self.server.send(request.origin, kind, answer.encode())
+
+    def on_response(self, frame: Incoming) -> None:
+        """Pass the leader's response on to the gateway."""
+        forwarded = Forwarded.decode(frame.payload)
+        number = forwarded.number
+        answer = LeaseAnswer.decode(forwarded.payload)
+        if answered := next((r for r in self.open if r.sent_to and r.number == number), None):
+            answered.check(answer)
+            self.respond(answered, answer)
+            self.keep(lambda request: request is not answered)

@@ -1,0 +1,1 @@
+"""What finds a member that is stalled, full, damaged or outdated, and limits the harm."""

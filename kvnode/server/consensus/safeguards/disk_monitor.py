@@ -1,0 +1,159 @@
+"""Monitors the log's disk for stalled writes, and all members' disks for lack of space.
+
+The applier reports on the database's disk (storage/flusher). The gateways refuse new writes by the
+shared counters. docs/design/disk-space.md has the rules.
+
+Invariants:
+  1. Writes are refused on a member whose disk is full, and on all members once the voters that
+     have space are no quorum. So a quorum can always delete and compact.
+  2. A follower whose log has no room drops new entries, as a network might, and keeps running.
+  3. Such a follower gets a snapshot instead, as soon as the leader's database fits on its disk.
+"""
+
+from __future__ import annotations
+
+import logging
+
+from kvnode._core.shared.counters import LOG_SHORTAGE, QUORUM_SHORTAGE, SHORTAGE, SharedCounters
+from kvnode.base.ids import MemberID
+from kvnode.net.peers.peer_frames import DiskFull, PeerFrame
+from kvnode.raft.node import Node
+from kvnode.server.consensus.catch_up.snapshots import SnapshotTransfers
+from kvnode.server.consensus.member_links import PING_SECONDS, MemberLinks, decoding
+from kvnode.server.consensus.proposals import REMOTE, Proposal, Proposals
+from kvnode.storage.disk.disk_space import DATABASE_FULL_TEXT, DiskSpace, Shortage
+from kvnode.storage.log.log import Log
+
+log = logging.getLogger("consensus")
+
+SLOW_US = 1_000_000
+UNCHECKED_BYTES = 16384
+FULL_SECONDS = 1.0  # how long a member's DISK_FULL holds
+SEEN_SECONDS = 3 * PING_SECONDS
+DELETES_PART = 4  # 1/4 of a segment is kept for deletes and compaction
+ELECTIONS_PART = 64  # 1/64 of a segment is kept for votes and Raft's own entries
+LARGE_PART = 64  # a proposal above 1/64 of the reserve is assumed to add data
+
+
+class DiskMonitor:
+    """`has_ample_space` means that up to UNCHECKED_BYTES are accepted without a space check."""
+
+    def __init__(
+        self,
+        wal: Log,
+        space: DiskSpace,
+        counters: SharedCounters,
+        node: Node,
+        members: MemberLinks,
+        snapshots: SnapshotTransfers,
+    ) -> None:
+        self.wal = wal
+        self.space = space
+        self.counters = counters
+        self.node = node
+        self.members = members
+        self.snapshots = snapshots
+        self.shortage = Shortage.NONE  # of this member, on either disk
+        self.full_peers: dict[int, float] = {}  # until when each counts as full
+        self.needed_bytes = wal.segment_bytes // ELECTIONS_PART  # for the latest entries
+        self.slow = self.has_ample_space = False
+        members.handlers[PeerFrame.DISK_FULL] = decoding(DiskFull.decode, self.on_peer_full)
+
+    def on_tick(self) -> None:
+        """Check the disk, and tell the gateways and the other members."""
+        self.check_speed()
+        self.check_space()
+        if not self.has_ample_space:
+            self.wal.spares.trim()
+        if self.shortage:
+            is_stuck = self.counters.get(LOG_SHORTAGE) == Shortage.ALL
+            full = DiskFull(self.snapshots.folder.room_bytes() if is_stuck else 0).encode()
+            for member in self.members.last_seen.keys() - {self.node.id}:
+                self.members.send(member, PeerFrame.DISK_FULL, full, urgent=True)
+        now = self.members.loop.now
+        self.full_peers = {m: until for m, until in self.full_peers.items() if now < until}
+        self.check_quorum()
+
+    def check_speed(self) -> None:
+        """Log when writes stall or resume."""
+        slow = self.wal.writer.stalled_us() > SLOW_US
+        if slow and not self.slow:
+            log.error(
+                f"the disk under {self.space.path} has not finished a write for "
+                f"{SLOW_US // 1_000_000} s: nothing is acknowledged until it does"
+            )
+        elif self.slow and not slow:
+            log.info("the disk is responding again")
+        self.slow = slow
+
+    def check_space(self) -> None:
+        """Update `shortage` and `has_ample_space`."""
+        free = self.space.free()
+        reserve = self.space.reserve
+        segment = self.wal.segment_bytes
+        room = self.wal.room_bytes()
+        log_shortage = Shortage.NONE
+        if room < self.needed_bytes and free < segment:
+            log_shortage = Shortage.ALL
+        elif free < reserve // 2 or (room < segment // DELETES_PART and free < segment + reserve):
+            log_shortage = Shortage.SOME
+        self.counters.set(LOG_SHORTAGE, log_shortage)
+        shortage = Shortage(max(log_shortage, self.counters.get(SHORTAGE)))
+        if shortage and not self.shortage:
+            log.error(self.space.text() if log_shortage else DATABASE_FULL_TEXT)
+        elif self.shortage and not shortage:
+            log.info("the disk has free space again: writes are accepted")
+        self.shortage = shortage
+        self.has_ample_space = free >= 2 * reserve and not shortage
+
+    def on_peer_full(self, member: int, full: DiskFull) -> None:
+        if member in self.members.last_seen:
+            self.full_peers[member] = self.members.loop.now + FULL_SECONDS
+            self.check_quorum()
+        progress = self.node.progress.get(MemberID(member))
+        lags = progress is not None and progress.match < self.node.log.committed
+        if lags and 0 < self.snapshots.database_bytes <= full.room_bytes:
+            self.node.offer_snapshot(MemberID(member))
+
+    def check_quorum(self) -> None:
+        """Make the gateways refuse writes if the voters that have space are no quorum."""
+        voters, full = self.node.configuration.voters, self.full_peers
+        able = [voter for voter in voters if self.can_write(voter)]
+        is_short = len(able) <= len(voters) // 2 and any(voter in full for voter in voters)
+        self.counters.set(QUORUM_SHORTAGE, Shortage.SOME if is_short else Shortage.NONE)
+
+    def can_write(self, member: int) -> bool:
+        """Return whether a member is reachable and has disk space."""
+        if member in self.full_peers:
+            return False
+        if member == self.node.id:
+            return not self.shortage
+        return self.members.seen_within(member, SEEN_SECONDS)
+
+    def retry_spares(self) -> None:
+        """Resume preparing spare segments once a full disk has space again."""
+        if not self.space.low():
+            self.wal.spares.retry()
+
+    def has_room_for(self, size: int) -> bool:
+        """Return whether a follower's log can take entries with this much data."""
+        if not size:
+            return True
+        self.needed_bytes = size + self.wal.segment_bytes // ELECTIONS_PART
+        return self.wal.reserve_space(self.needed_bytes)
+
+    def take_refused(self, proposals: Proposals) -> list[Proposal]:
+        """Remove and return the proposals that were on their way when the disk became full.
+
+        Only large ones from this member's gateways are refused. The rest use the reserve, because
+        a refusal can't be sent to another member's gateway.
+        """
+        if self.has_ample_space and proposals.size <= UNCHECKED_BYTES:
+            return []
+        self.check_space()
+        if not self.shortage:
+            return []
+        bytes_max = self.space.reserve // LARGE_PART
+        return proposals.keep(
+            lambda peer, batch: peer is None or peer is REMOTE or len(batch) <= bytes_max
+        )

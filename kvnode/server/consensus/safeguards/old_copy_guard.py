@@ -1,0 +1,194 @@
+"""Keeps an old copy of a data directory out of Raft, because it has forgotten votes and entries.
+
+A directory lists all its starts, and each member remembers the latest start of every other. A copy
+lacks the starts that the original made afterwards, however often the copy itself is started.
+After a start, a member sends its list to the others in two rounds:
+
+    check    The other member looks for the start that it knows. If the list lacks it, the response
+             is OLD_COPY, and this member fences its directory and exits.
+    record   The other member checks again, and remembers the new start. That admits this member.
+
+Invariants:
+  1. A member exchanges Raft messages only with members that have recorded its current start.
+  2. No start is recorded, and Raft gets no ticks, until all members have passed the check or had
+     time to respond. So a copy can't form a quorum with members that know less than a reachable
+     one, and a copy that is refused does not displace its original.
+  3. An acceptance goes to the member's peer URL. So a copy that runs elsewhere is never recorded.
+  4. Safety does not depend on the fence. Each run of consensus repeats both rounds.
+
+docs/design/cluster.md lists what can't be detected.
+"""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import Callable, Mapping
+from functools import partial
+from pathlib import Path
+
+from kvnode.base.errors import DiskError
+from kvnode.net.peers.peer_frames import PeerFrame, StartAccepted, Started, later_start
+from kvnode.net.peers.peer_header import Incoming
+from kvnode.net.peers.sender_check import WAS_REMOVED, older_copy_text
+from kvnode.raft.node import Node
+from kvnode.server.bootstrap.data_directory import record_format, recorded_format
+from kvnode.server.bootstrap.identity import fence
+from kvnode.server.consensus.member_links import MemberLinks
+from kvnode.server.loop import Loop
+from kvnode.server.process import Layout, Start
+from kvnode.storage.disk.files import read_numbers, write_checked
+from kvnode.storage.disk.worker import Worker
+
+log = logging.getLogger("consensus")
+
+CONNECTED_TIMEOUTS = 3  # election timeouts to wait for a member that is connected, but silent
+
+
+class StartFiles:
+    """Stores the other members' starts, and this directory's fence and format. The simulator
+    replaces it.
+
+    A failed write is only logged. The member table has the starts too, and peers refuse again.
+    """
+
+    def __init__(self, layout: Layout) -> None:
+        self.layout = layout
+        self.path = Path(layout.member, "known-starts")
+        self.thread: Worker[None] | None = None
+
+    def load(self) -> dict[int, int]:
+        """Return the last known incarnation of each member, or nothing if the file is damaged."""
+        numbers = read_numbers(self.path)
+        return dict(zip(numbers[::2], numbers[1::2], strict=False))
+
+    def save(self, known: Mapping[int, int]) -> None:
+        """Store these incarnations in the background, so that no heartbeat waits for the disk."""
+        text = "\n".join(f"{member} {incarnation}" for member, incarnation in known.items())
+        self.thread = self.thread or Worker("starts")
+        self.thread.submit(partial(_try, write_checked, self.path, text))
+
+    def fence(self, why: str) -> None:
+        """Make all later starts of this directory fail. Blocking. Durability: on return."""
+        _try(partial(fence, old_copy=why != WAS_REMOVED), self.layout, why)
+
+    def format(self) -> int:
+        """Return the newest format of which this directory may hold data."""
+        return recorded_format(self.layout)
+
+    def set_format(self, format: int) -> None:
+        """Set what `format` returns, unless the disk fails. Blocking. Durability: on return."""
+        _try(record_format, self.layout, format)
+
+    def close(self) -> None:
+        """Wait for the writes in the background."""
+        if self.thread is not None:
+            self.thread.close()
+
+
+def _try(write: Callable[..., None], *arguments: object) -> None:
+    try:
+        write(*arguments)
+    except (DiskError, OSError) as error:
+        log.error(f"can't write to the data directory ({error}): check its disk")
+
+
+class Starts:
+    """Runs both sides of the check, and fills `members.admitted`."""
+
+    def __init__(
+        self, start: Start, loop: Loop, node: Node, members: MemberLinks, files: StartFiles
+    ) -> None:
+        self.start = start
+        self.loop = loop
+        self.node = node
+        self.members = members
+        self.files = files
+        self.known = files.load()  # see `Senders.starts`
+        self.checked: set[int] = set()  # the members that have accepted the first round
+        self.formats: dict[int, int] = {}  # the newest one that each of those can read
+        self.waiting = True  # for the first round (invariant 2)
+        self.since = loop.now  # the first response restarts the wait
+        members.handlers[PeerFrame.STARTED] = self.on_started
+        members.handlers[PeerFrame.START_ACCEPTED] = self.on_accepted
+
+    # --- this member's start --------------------------------------------------------------------
+
+    def own(self, record: bool = False) -> Started:
+        """Return the starts of this data directory."""
+        return Started(self.start.incarnation, record, self.start.starts)
+
+    def on_tick(self) -> None:
+        """Ask the members that have not responded yet. After the wait, a sole voter campaigns."""
+        net = self.members.net
+        reached = [] if net is None else net.reached()
+        if self.waiting and self.has_waited(reached):
+            self.waiting = False
+            if self.node.sole:
+                self.node.campaign()
+        for member in reached:
+            self.ask(member)
+
+    def has_waited(self, reached: list[int]) -> bool:
+        """Return whether each other member has responded, or has had its time."""
+        start = self.start
+        # A member that has just joined has no configuration yet.
+        members = set[int](self.node.configuration.members() or (row.id for row in start.founders))
+        # Until one responds, this member's own network or DNS may be what is slow.
+        waited = self.loop.now - self.since if self.checked or self.node.sole else 0
+        timeouts = waited * 1000 / start.config.election_timeout
+        return all(
+            timeouts >= (CONNECTED_TIMEOUTS if member in reached else 1)
+            for member in members - self.checked - {start.member}
+        )
+
+    def ask(self, member: int) -> None:
+        """Send the round that is due for this member, if any."""
+        record = member in self.checked
+        if member not in self.members.admitted and not (record and self.waiting):
+            self.members.send(member, PeerFrame.STARTED, self.own(record).encode(), urgent=True)
+
+    def on_accepted(self, frame: Incoming) -> None:
+        accepted = StartAccepted.decode(frame.payload)
+        member = frame.sender
+        net = self.members.net
+        if accepted.incarnation != self.start.incarnation or not net or member not in net.reached():
+            return
+        if not self.checked:
+            self.since = self.loop.now
+        self.checked.add(member)
+        self.formats[member] = frame.sender_format
+        if accepted.recorded and not self.waiting:
+            self.members.admitted.add(member)
+        elif self.waiting:
+            self.on_tick()
+        else:
+            self.ask(member)
+
+    # --- the other members' starts --------------------------------------------------------------
+
+    def on_started(self, frame: Incoming) -> None:
+        """Check another member's starts, and respond."""
+        started = Started.decode(frame.payload)
+        member = frame.sender
+        net = self.members.net
+        assert net is not None
+        known = self.known.get(member, 0)
+        if not started.includes(known):
+            why = older_copy_text(member, started.incarnation, known)
+            net.reply(frame, PeerFrame.OLD_COPY, why.encode())
+        elif member in net.reached():
+            if started.record:
+                self.learn({member: started.incarnation})
+            accepted = StartAccepted(started.incarnation, started.record)
+            self.members.send(member, PeerFrame.START_ACCEPTED, accepted.encode(), urgent=True)
+
+    def learn(self, starts: Mapping[int, int]) -> None:
+        """Remember those of these incarnations that are later than the known ones."""
+        later = {}
+        for member, incarnation in starts.items():
+            known = self.known.get(member, 0)
+            if member != self.start.member and later_start(incarnation, known) != known:
+                later[member] = incarnation
+        if later:
+            self.known.update(later)
+            self.files.save(self.known)

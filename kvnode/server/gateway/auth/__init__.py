@@ -1,0 +1,1 @@
+"""Authentication in a gateway: logins, passwords and tokens."""

@@ -1,0 +1,202 @@
+"""Signed tokens (JWT), which are verified with a key and not stored. Caller: server/gateway/auth/users.
+
+`--auth-token jwt,...` has etcd's options, signing methods and claims: `username`, `exp`, and
+`revision`, which is the auth revision at the time of signing.
+
+The key files are checked every second. A new key invalidates the tokens of the old one. If a
+changed file can't be read, the old key stays in use.
+"""
+
+from __future__ import annotations
+
+import base64
+import logging
+import math
+import re
+import time
+from collections.abc import Callable
+from contextlib import suppress
+from pathlib import Path
+from typing import Any
+
+import jwt
+from cryptography import x509
+from cryptography.exceptions import UnsupportedAlgorithm
+from cryptography.hazmat.primitives import serialization
+from jwt.algorithms import HMACAlgorithm
+
+from kvnode._core.admission.admission import Admission, Login
+from kvnode.base.codes import USER_INVALID, USER_OLD, USER_UNKNOWN, Code
+from kvnode.base.errors import ConfigError
+from kvnode.base.files.file_state import file_state
+from kvnode.base.text.durations import parse_duration
+from kvnode.server.gateway.auth.stored_users import StoredUsers
+
+log = logging.getLogger("gateway")
+
+TTL_DEFAULT = 300.0
+METHODS = frozenset(
+    [kind + bits for kind in ("HS", "RS", "PS", "ES") for bits in ("256", "384", "512")] + ["EdDSA"]
+)
+KNOWN = ("sign-method", "pub-key", "priv-key", "ttl")
+# golang-jwt checks only exp and nbf.
+CHECKS: Any = {"verify_iat": False, "verify_aud": False, "verify_sub": False, "verify_jti": False,
+               "verify_iss": False}  # fmt: skip
+_PEM = re.compile(rb"-----BEGIN [^\n]*?-----\s*+(?:[^\n:]*:[^\n]*\n)*+(.*?)-----END ", re.DOTALL)
+"""Matches a block's body, without header lines such as `Comment: x`."""
+
+
+class _AnySecret(HMACAlgorithm):
+    """Accepts any file as a shared secret, as etcd does. PyJWT refuses a file in PEM, to protect
+    programs that let the token choose its method. Here the operator has chosen it."""
+
+    def prepare_key(self, key: Any) -> bytes:
+        return key.encode() if isinstance(key, str) else bytes(key)
+
+
+for _bits in ("256", "384", "512"):
+    jwt.unregister_algorithm(f"HS{_bits}")
+    jwt.register_algorithm(f"HS{_bits}", _AnySecret(getattr(HMACAlgorithm, f"SHA{_bits}")))
+
+
+def _private_key(der: bytes) -> Any:
+    return serialization.load_der_private_key(der, None)
+
+
+def _certified_key(der: bytes) -> Any:
+    return x509.load_der_x509_certificate(der).public_key()
+
+
+def _load_key(name: str, data: bytes, *loaders: Callable[[bytes], Any]) -> Any:
+    """Return the first key in a PEM file. As in etcd, a block's label does not matter.
+    Raises ValueError."""
+    for body in _PEM.findall(data):
+        for load in loaders:
+            with suppress(ValueError, TypeError, UnsupportedAlgorithm, x509.InvalidVersion):
+                return load(base64.b64decode(body))
+    kinds = "private key without a password" if name == "priv-key" else "public key or certificate"
+    raise ValueError(f"{name} contains no {kinds} in PEM")
+
+
+def parse_options(text: str) -> dict[str, str]:
+    """Parse and validate `jwt,NAME=VALUE,...`. Raises ConfigError."""
+    kind, *pairs = text.split(",")
+    options: dict[str, str] = {}
+    for pair in pairs:
+        name, equals, value = pair.partition("=")
+        if not equals or "=" in value or name in options:
+            raise ConfigError(f"--auth-token has a malformed or repeated option: {pair}")
+        options[name] = value
+    if kind != "jwt":
+        raise ConfigError(f"--auth-token must be simple or jwt,..., not {text}")
+    if options.get("sign-method") not in METHODS:
+        raise ConfigError(f"--auth-token: sign-method must be one of {', '.join(sorted(METHODS))}")
+    for name in options.keys() - set(KNOWN):
+        log.warning("--auth-token has an unknown option: %s", name)
+    try:
+        parse_duration(options.get("ttl") or "5m")
+    except ValueError as error:
+        raise ConfigError(f"--auth-token: ttl {error}") from None
+    return options
+
+
+class JwtKeys:
+    """The signing key and the verification key. `sign` is None if tokens are only verified."""
+
+    def __init__(self, options: dict[str, str]) -> None:
+        """Read the key files. Raises ConfigError."""
+        self.method = options["sign-method"]
+        self.sign: Any = None
+        self.check: Any = None
+        try:
+            private, public = [
+                Path(path).read_bytes() if (path := options.get(name)) else b""
+                for name in ("priv-key", "pub-key")
+            ]
+            if self.method.startswith("HS"):
+                self.sign = self.check = private or None
+            else:
+                if private:
+                    self.sign = _load_key("priv-key", private, _private_key)
+                if public:
+                    self.check = _load_key(
+                        "pub-key", public, serialization.load_der_public_key, _certified_key
+                    )
+        except (OSError, ValueError, TypeError) as error:
+            raise ConfigError(f"--auth-token: a key can't be read: {error}") from None
+        if self.sign is not None and not self.method.startswith("HS"):
+            own = self.sign.public_key()
+            if self.check is not None and self.check != own:
+                raise ConfigError("--auth-token: pub-key does not match priv-key")
+            self.check = own
+        if self.check is None:
+            raise ConfigError("--auth-token names no key: set priv-key or pub-key")
+        try:
+            algorithm = jwt.get_algorithm_by_name(self.method)
+            algorithm.prepare_key(self.check)
+        except (jwt.PyJWTError, TypeError, ValueError) as error:
+            raise ConfigError(f"--auth-token: invalid key for {self.method}: {error}") from None
+
+
+class SignedTokens:
+    """Issues and verifies tokens. `options` comes from `parse_options`."""
+
+    tick_seconds = 1.0
+
+    def __init__(self, admission: Admission, stored: StoredUsers, options: dict[str, str]) -> None:
+        self.admission = admission
+        self.stored = stored
+        self.options = options
+        self.ttl = parse_duration(options.get("ttl") or "5m") or TTL_DEFAULT
+        self.seen = self.file_states()
+        self.keys = JwtKeys(options)
+
+    def file_states(self) -> list[tuple[int, ...]]:
+        return [file_state(self.options.get(name, "")) for name in ("priv-key", "pub-key")]
+
+    def auth_revision(self) -> int:
+        return self.admission.epoch >> 1  # the lowest bit says whether authentication is enabled
+
+    def login_of(self, token: bytes) -> Login:
+        """Return the token's user, or USER_INVALID if the token is forged or has expired."""
+        try:
+            claims = jwt.decode(token, self.keys.check, [self.keys.method], options=CHECKS)
+            expires = float(claims.get("exp", math.inf))
+        except (jwt.PyJWTError, ValueError, TypeError, OverflowError, RecursionError):
+            return Login(USER_INVALID)
+        name, revision = claims.get("username"), claims.get("revision")
+        if not isinstance(name, str) or not isinstance(revision, (int, float)):
+            return Login(USER_INVALID)
+        found = self.stored.user(name)
+        if found is None:
+            return Login(USER_UNKNOWN, expires)
+        old = USER_OLD if revision < self.auth_revision() else 0
+        return Login(found.number | old, expires)
+
+    def issue(self, user: int, name: str, done: Callable[[int, str], None]) -> None:
+        """Call done(code, token) for an authenticated user. The token is valid if code is OK."""
+        if self.keys.sign is None:
+            done(Code.VERIFY_ONLY, "")
+            return
+        claims = {
+            "username": name,
+            "revision": self.auth_revision(),
+            "exp": int(time.time() + self.ttl),
+        }
+        done(Code.OK, jwt.encode(claims, self.keys.sign, self.keys.method))
+
+    def tick(self, now: float) -> None:
+        """Forget expired tokens, and reload the keys if their files have changed."""
+        logins = self.admission.logins
+        for token in [token for token, login in logins.items() if login.has_expired()]:
+            del logins[token]
+        seen = self.file_states()
+        if seen != self.seen:
+            self.seen = seen
+            try:
+                self.keys = JwtKeys(self.options)
+            except ConfigError as error:
+                log.error("the new token key can't be used, so the old key stays: %s", error)
+                return
+            logins.clear()
+            log.info("the token key was reloaded; tokens signed with the old key are now invalid")

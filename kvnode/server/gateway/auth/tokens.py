@@ -1,0 +1,134 @@
+"""Simple tokens: random strings, of which only the SHA-256 is stored or replicated.
+
+A token is valid while its record exists. Gateways track which tokens are used, and report them
+through the log in batches, each token at most twice per TTL. The leader's first gateway scans the
+records and deletes those that were unused for a whole TTL. A new leader restarts that clock, so a
+token may expire late but never early. Caller: server/gateway/auth/users.
+
+Invariants:
+  1. Using a token only sets a flag. Each gateway looks a token up once per epoch.
+  2. A gateway caches only tokens that were recently used there.
+"""
+
+from __future__ import annotations
+
+import hashlib
+import secrets
+import struct
+from collections.abc import Callable, Sequence
+
+from kvnode._core.admission.admission import Admission, Login
+from kvnode._core.auth.records import TOKEN
+from kvnode.base.codes import USER_UNRESOLVED, Kind
+from kvnode.proto import kvnodepb_pb2 as kvnodepb
+from kvnode.server.gateway.auth.stored_users import StoredUsers
+from kvnode.server.gateway.cluster import Cluster
+from kvnode.server.gateway.requests.own_requests import OwnRequests
+
+TTL_DEFAULT = 300.0
+TICKS = 16  # per TTL
+TICK_SECONDS_MAX = 5.0
+ENTRY_TOKENS_MAX = 10_000
+_RECORD = struct.Struct("<IQI")
+"""A token's user, stamp and idle time in milliseconds (`_core/auth/records`)."""
+
+
+def digest(token: bytes) -> bytes:
+    return hashlib.sha256(token).digest()
+
+
+class SimpleTokens:
+    """Issues and renews tokens. With `expires`, it also expires them while this member leads."""
+
+    def __init__(
+        self,
+        admission: Admission,
+        stored: StoredUsers,
+        cluster: Cluster,
+        requests: OwnRequests,
+        ttl: float,
+        expires: bool,
+    ) -> None:
+        self.admission = admission
+        self.stored = stored
+        self.cluster = cluster
+        self.requests = requests
+        self.ttl = ttl or TTL_DEFAULT
+        self.tick_seconds = min(self.ttl / TICKS, TICK_SECONDS_MAX)
+        self.expires = expires
+        self.generate: Callable[[], str] = lambda: secrets.token_urlsafe(32)
+        self.used: dict[bytes, float] = {}
+        """The last tick at which each token had been used at this gateway."""
+        self.reported: dict[bytes, float] = {}
+        """When this gateway last reported each token's use."""
+        self.deadlines: dict[bytes, tuple[int, float]] = {}
+        """The stamp and expiry time of every token, while this member leads."""
+
+    def login_of(self, token: bytes) -> Login:
+        """Return the token's user, or USER_UNRESOLVED if this member does not know the token."""
+        found = self.stored.get(TOKEN + digest(token))
+        if not found:
+            return Login(USER_UNRESOLVED)
+        user, _, _ = _RECORD.unpack_from(found)
+        return Login(user)
+
+    def issue(self, user: int, name: str, done: Callable[[int, str], None]) -> None:
+        """Call done(code, token) for an authenticated user. The token is valid if code is OK."""
+        token = self.generate()
+        given = kvnodepb.Token(sha256=digest(token.encode()), user=user)
+        self.requests.propose(
+            Kind.TOKENS,
+            kvnodepb.TokenChanges(given=[given]).SerializeToString(),
+            lambda code, _: done(code, token),
+        )
+
+    def tick(self, now: float) -> None:
+        """Report the tokens that are in use. On the leader, expire the unused ones."""
+        if self.admission.on:
+            self.report_used(now, self.admission.logins)
+        if self.admission.on and self.expires and self.cluster.leader() == self.cluster.member:
+            self.expire_unused(now)
+        else:
+            self.deadlines.clear()
+
+    def report_used(self, now: float, logins: dict[bytes, Login]) -> None:
+        """Collect the `used` flags that calls have set, and report the tokens that are due."""
+        for token, login in list(logins.items()):
+            if login.used:
+                login.used = False
+                self.used[token] = now
+                self.reported.setdefault(token, now)
+            elif token not in self.used or now - self.used[token] > self.ttl / 2:
+                del logins[token]
+        tokens = []
+        for token, last in list(self.used.items()):
+            if now - self.reported[token] < self.ttl / 2:
+                continue
+            if last > self.reported[token]:
+                tokens.append(
+                    kvnodepb.Token(sha256=digest(token), idle_ms=int((now - last) * 1000))
+                )
+                self.reported[token] = now
+            else:
+                del self.used[token], self.reported[token]
+        self.propose(tokens, over=False)
+
+    def expire_unused(self, now: float) -> None:
+        tokens, deadlines = [], {}
+        for key, value in self.stored.scan(TOKEN):
+            _, stamp, idle_ms = _RECORD.unpack_from(value)
+            known_stamp, deadline = self.deadlines.get(key, (0, 0.0))
+            if stamp != known_stamp:
+                deadline = now + self.ttl - idle_ms / 1000
+            deadlines[key] = stamp, deadline
+            if deadline < now:
+                tokens.append(kvnodepb.Token(sha256=key[len(TOKEN) :], stamp=stamp))
+        self.deadlines = deadlines
+        self.propose(tokens, over=True)
+
+    def propose(self, tokens: Sequence[kvnodepb.Token], over: bool) -> None:
+        """Propose tokens as used or as expired. Failures are ignored, since later ticks retry."""
+        for at in range(0, len(tokens), ENTRY_TOKENS_MAX):
+            part = tokens[at : at + ENTRY_TOKENS_MAX]
+            changes = kvnodepb.TokenChanges(over=part) if over else kvnodepb.TokenChanges(used=part)
+            self.requests.propose(Kind.TOKENS, changes.SerializeToString(), lambda code, _: None)

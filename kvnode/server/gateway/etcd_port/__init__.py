@@ -1,0 +1,1 @@
+"""The ports for etcd's clients, which speak gRPC and HTTP."""

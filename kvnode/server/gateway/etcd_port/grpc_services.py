@@ -1,0 +1,104 @@
+"""Sets up a gateway's gRPC server and routes etcd's methods to their implementations.
+
+The frequent methods go to `_core/gateway/grpc_kv`, and the rest to the handlers in `api`. `watches`
+and `keepalives` add their own routes. The sockets belong to `listener`.
+"""
+
+from __future__ import annotations
+
+import math
+
+from kvnode._core.admission.admission import Admission
+from kvnode._core.admission.memory_accounts import MemoryAccounts
+from kvnode._core.gateway.grpc_kv import METHODS, GrpcResponseWriter, KvMethods
+from kvnode._core.gateway.proposer import Proposer
+from kvnode._core.http2.connection import Http2
+from kvnode.api.node import Node
+from kvnode.api.routes import ALWAYS_SERVED, attach
+from kvnode.base.codes import STATUS, Code, Kind
+from kvnode.base.limits import GRPC_OVERHEAD_BYTES, MIB, PUBLISH_MESSAGE_BYTES_MAX
+from kvnode.base.system.clock import random_u64
+from kvnode.config.node_config import Config
+from kvnode.server.gateway.cluster import Cluster
+from kvnode.server.gateway.turns import QUIET_SECONDS, Turns
+
+# This is rarely reached, because clients are no longer read above the lower PENDING_BYTES_MAX.
+HELD_BYTES_MAX = 160 * MIB
+STREAMS_SECONDS = 0.2
+
+
+def lease_ttl_min(config: Config) -> int:
+    """Return 1.5 election timeouts in seconds, so that no lease expires during an election."""
+    ticks = 3 * (config.election_timeout // config.heartbeat_interval) // 2
+    return math.ceil(ticks * config.heartbeat_interval / 1000)
+
+
+def create_http2(config: Config, accounts: MemoryAccounts, admission: Admission) -> Http2:
+    """Create the gRPC server. `accounts` tracks the memory held for clients."""
+    return Http2(
+        accounts=accounts,
+        admission=admission,
+        max_streams=config.max_concurrent_streams,
+        max_message_bytes=config.max_request_bytes + GRPC_OVERHEAD_BYTES,
+        ping_min_us=int(config.grpc_keepalive_min_time * 1e6),
+        ping_interval_us=int(config.grpc_keepalive_interval * 1e6),
+        ping_timeout_us=int(config.grpc_keepalive_timeout * 1e6),
+    )
+
+
+class Services:
+    """The gRPC services of one gateway. It also implements `api.http.site.Caller`."""
+
+    def __init__(
+        self,
+        config: Config,
+        http2: Http2,
+        writer: GrpcResponseWriter,
+        proposer: Proposer,
+        turns: Turns,
+        cluster: Cluster,
+        node: Node,
+    ) -> None:
+        self.http2 = http2
+        self.turns = turns
+        self.cluster = cluster
+        self.leaderless_seconds_max = 3 * config.stall_seconds
+        self.leaderless_since: float | None = None
+        self.open_local = http2.open_local
+        self.request_turn = turns.soon
+        self.kv = KvMethods(writer, proposer, self.wake, held_bytes_max=HELD_BYTES_MAX)
+        proposer.complete_grants(random_u64(), lease_ttl_min(config))
+        for path, number, streams in METHODS:
+            http2.route(path, self.kv, number, server_streams=streams)
+        publish_bytes_max = min(PUBLISH_MESSAGE_BYTES_MAX, config.one_client_bytes)
+        http2.allow_large(Kind.PUBLISH.request.rpc, publish_bytes_max)
+        health = attach(http2, node, self)
+        http2.keep_open(ALWAYS_SERVED)
+        turns.on_drain += [health.drain, self.drain]
+        turns.busy.append(lambda: not http2.idle)
+
+    def start(self) -> None:
+        self.turns.every(QUIET_SECONDS, self.check_leader)
+
+    def wake(self) -> None:
+        """Schedule a turn for new requests. A socket read does so itself when it finishes."""
+        if not self.http2.reading:
+            self.turns.soon()
+
+    def drain(self) -> None:
+        """Refuse new calls. As in etcd, streams that would never end are ended shortly."""
+        self.http2.drain()
+        self.turns.loop.call_later(STREAMS_SECONDS, self.http2.end_streams, *STATUS[Code.STOPPED])
+
+    def check_leader(self) -> None:
+        """Without a leader, refuse new calls that require one. As in etcd, open streams that
+        require one end after three election timeouts."""
+        now = self.turns.loop.time()
+        if self.cluster.leader():
+            self.leaderless_since = None
+            self.http2.set_leader(True)
+        elif self.leaderless_since is None:
+            self.leaderless_since = now
+            self.http2.set_leader(False, end_streams=False)
+        elif now - self.leaderless_since > self.leaderless_seconds_max:
+            self.http2.set_leader(False)

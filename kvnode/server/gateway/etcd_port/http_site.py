@@ -1,0 +1,144 @@
+"""Connects the HTTP pages to a gateway: implements `api.http.site.Site` and opens the HTTP ports.
+
+HTTP is served on the client port, unless --listen-client-http-urls gives it ports of its own.
+
+Invariants:
+  1. The HTTP application is not imported before the gateway is ready.
+  2. A scrape sends no request to another process. It reads shared memory and this gateway's
+     database. The other gateways' numbers of watchers and connections are up to PUBLISH_SECONDS
+     old.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import os
+from contextlib import suppress
+from functools import cached_property
+
+from kvnode._core.gateway.proposer import Proposer
+from kvnode._core.http2.web_calls import WebCalls
+from kvnode._core.mvcc import counts
+from kvnode._core.shared import meters, metrics
+from kvnode._core.shared.counters import LEASES_EXPIRED, LEASES_RENEWED
+from kvnode._core.watch.watch_hub import WatchHub
+from kvnode.api.calls import spawn
+from kvnode.api.http.server import HttpServer
+from kvnode.api.metrics import Readings, count_probe, render
+from kvnode.base.errors import ConfigError
+from kvnode.base.system.process_usage import read_use
+from kvnode.server.gateway.etcd_port.listener import ClientListener
+from kvnode.server.gateway.member import LocalMember
+from kvnode.server.gateway.turns import Turns
+from kvnode.server.process import Start
+
+PUBLISH_SECONDS = 5.0
+
+
+class HttpSite:
+    def __init__(
+        self,
+        start: Start,
+        turns: Turns,
+        member: LocalMember,
+        proposer: Proposer,
+        hub: WatchHub,
+        listener: ClientListener,
+    ) -> None:
+        self.start = start
+        self.turns = turns
+        self.member = member
+        self.proposer = proposer
+        self.hub = hub
+        self.listener = listener
+        self.http2 = listener.http2
+        self.events_published = 0
+        # The rest of the Site interface.
+        self.config = start.config
+        self.member_id = start.member
+        self.cluster_id = start.cluster
+        self.command = start.command
+        self.open_local = self.http2.open_local
+        self.request_turn = turns.soon
+        self.facts = member.facts
+        self.read = member.requests.read
+        self.accounts = self.http2.accounts
+        self.count_probe = count_probe
+
+        self.server = HttpServer(self)
+        self.metrics_server = HttpServer(self, metrics_only=True)
+        if not self.config.listen_client_http_urls:
+            listener.http1 = self.server.on_connection
+            WebCalls(self.http2, lambda call: spawn(self.server.serve_http2(call)))
+        turns.while_serving(self.serve)
+        turns.on_drain += [self.server.drain, self.metrics_server.drain]
+        turns.busy += [self.server.busy, self.metrics_server.busy]
+
+    async def serve(self) -> None:
+        """Open the HTTP-only ports, and load the application so that no request waits for it."""
+        start = self.start
+        if self.config.gateways > 1:
+            self.turns.every(PUBLISH_SECONDS, self.publish)
+        await self.listener.listen_all(start.http_listeners, self.server.on_connection)
+        await self.listener.listen_all(start.metrics_listeners, self.metrics_server.on_connection)
+        await asyncio.shield(self.server.app)
+
+    def auth_enabled(self) -> bool:
+        return self.member.users.state()[0]
+
+    @cached_property
+    def regions(self) -> list[meters.Region]:
+        count = meters.GATEWAY + self.config.gateways
+        return [meters.Region(self.start.layout.counters, number) for number in range(count)]
+
+    async def metrics(self) -> bytes:
+        """Return the body of /metrics. The parts that take milliseconds run in a thread."""
+        metrics.SCRAPES.add()
+        self.publish()
+        member = self.member
+        facts = self.facts()
+        keys = 0
+        if member.view.store is not None and not facts.quarantine:
+            with member.view.begin_read() as txn:
+                _, keys = counts.total(txn)
+        members = [] if facts.quarantine else [row.id for row in member.members()]
+        pending = self.proposer.own_open_count
+        ends = dict(self.listener.certificates.expiries) if self.listener.certificates else {}
+
+        def read_files_and_render() -> bytes:
+            if self.config.peer_tls.cert_file:
+                from kvnode.net.tls.certificates import (
+                    expiries_of,  # OpenSSL is loaded only if needed
+                )
+
+                with suppress(ConfigError, OSError):  # the relay logs these errors
+                    for kind, end in expiries_of(self.config.peer_tls).items():
+                        ends[f"peer-{kind}"] = end
+            pids = [os.getppid(), *(region.process_id for region in self.regions[1:])]
+            return render(
+                Readings(
+                    self.member_id,
+                    facts,
+                    self.regions,
+                    read_use(filter(None, pids)),
+                    keys,
+                    pending,
+                    members,
+                    ends,
+                    member.counters.get(LEASES_RENEWED),
+                    member.counters.get(LEASES_EXPIRED),
+                )
+            )
+
+        return await asyncio.to_thread(read_files_and_render)
+
+    def publish(self) -> None:
+        """Copy the counters of the watch hub and of HTTP/2 into this process's region."""
+        hub = self.hub
+        metrics.WATCHERS.set(hub.watchers)
+        metrics.WATCH_STREAMS.set(hub.stream_count)
+        metrics.SLOW_WATCHERS.set(hub.slow)
+        metrics.PENDING_EVENTS.set(hub.pending)
+        metrics.EVENTS.add(hub.events_sent - self.events_published)
+        self.events_published = hub.events_sent
+        metrics.GRPC_CONNECTIONS.set(self.http2.connections)

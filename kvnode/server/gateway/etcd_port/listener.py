@@ -1,0 +1,276 @@
+"""The ports for etcd clients: gRPC and HTTP, with or without TLS.
+
+The listener accepts connections on the supervisor's sockets and inspects their first bytes. HTTP/2
+goes to `_core/http2/connection` and HTTP/1.1 to `api/http/server`. As in etcd, HTTP/2 requests that
+are not gRPC calls are served only with TLS. Callers: server/gateway/gateway, http_site.
+
+Invariants:
+  1. No client is accepted before the gateway's session is open, except to be refused in quarantine.
+  2. All HTTP/2 reads share one buffer, so nothing may keep a reference to it.
+  3. The output of a turn is sent with one write per connection.
+  4. The data queued ahead of a small response is bounded: one turn's write in h2, WRITE_HIGH in the
+     transport, and UNSENT_BYTES in the kernel.
+  5. A connection is charged from the moment it is accepted. While there is no room for another,
+     new ones wait in the kernel's backlog.
+  6. New certificate files apply to new connections. Existing ones stay open.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import socket
+from collections.abc import Callable
+from contextlib import suppress
+from functools import cached_property
+from typing import TYPE_CHECKING, Any, NamedTuple
+
+from kvnode._core.admission.memory_accounts import Holder
+from kvnode._core.http2.connection import Connection, Http2
+from kvnode._core.shared.connection_errors import log
+from kvnode.api.calls import spawn
+from kvnode.base.connections.authors import author_of
+from kvnode.base.connections.peer_certificate import common_name, named_user
+from kvnode.base.connections.ports import has_tls
+from kvnode.base.limits import CONNECTION_BYTES, TLS_CONNECTION_BYTES
+from kvnode.server.gateway.turns import QUIET_SECONDS, seconds_to_next
+
+if TYPE_CHECKING:
+    from kvnode.net.tls.certificates import Certificates
+    from kvnode.net.tls.transport import HandshakeThreads
+
+PREFACE = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n"
+WRITE_HIGH = 131072
+WRITE_LOW = 32768
+UNSENT_BYTES = 131072
+FIRST_BYTES_SECONDS = 20.0
+ACCEPT_MAX = 64
+FULL_SECONDS = 0.1
+TCP_NOTSENT_LOWAT = 25
+KEEPALIVE_SECONDS = 15
+FILES_SECONDS = 1.0
+REFUSAL_LOG_SECONDS = 1.0
+EXHAUSTED_READ_BYTES = 256  # the loop reads a socket up to 32 times in a row
+
+Http1 = Callable[[asyncio.Transport, bytes], None]
+"""Takes over a connection, given its transport and the bytes already read."""
+
+
+def no_http1(transport: asyncio.Transport, first: bytes) -> None:
+    """Refuse HTTP/1.1 on a port that serves only gRPC."""
+    transport.write(
+        b"HTTP/1.1 505 HTTP Version Not Supported\r\nConnection: close\r\nContent-Length: 0\r\n\r\n"
+    )
+    transport.close()
+
+
+class Port(NamedTuple):
+    sock: socket.socket
+    certificates: Certificates | None
+    """None for a port without TLS."""
+    http1_only: Http1 | None
+    """If set, it gets all connections, and the port does not serve HTTP/2."""
+
+
+class ProtocolSniffer(asyncio.BufferedProtocol):
+    """Handles a new connection until its first bytes reveal the protocol."""
+
+    def __init__(self, listener: ClientListener, port: Port, sock: socket.socket) -> None:
+        self.listener = listener
+        self.port = port
+        self.sock = sock
+        self.first = b""
+        cost = TLS_CONNECTION_BYTES if port.certificates else CONNECTION_BYTES
+        self.holder = Holder(listener.http2.accounts, self.abort, cost)
+        self.timer = listener.loop.call_later(FIRST_BYTES_SECONDS, self.abort)
+        listener.sniffing.add(self)
+
+    async def connect(self) -> None:
+        """Create the transport, after the TLS handshake if the port has one."""
+        certificates = self.port.certificates
+        try:
+            protocol = self if certificates is None else await self._start_tls(certificates)
+            await self.listener.loop.connect_accepted_socket(lambda: protocol, self.sock)
+        except BaseException as error:
+            self.connection_lost(None)
+            self.sock.close()
+            if not isinstance(error, OSError):
+                raise
+
+    async def _start_tls(self, certificates: Certificates) -> asyncio.BaseProtocol:
+        """Run the handshake, and return the protocol for the socket. Raises OSError."""
+        from kvnode.net.tls import transport as tls  # a node without TLS does not load OpenSSL
+
+        handshake = tls.Handshake(
+            certificates.http1 if self.port.http1_only else certificates.context
+        )
+        self.sock.setblocking(False)
+        try:
+            await handshake.run(self.sock, self.listener.handshake_threads, self._check_memory)
+            certificates.check_allowed(handshake)
+        except tls.TlsError as error:
+            if isinstance(error, tls.CertificateError):
+                self.listener.log_refusal(str(error), self.sock)
+            await tls.linger(self.sock)
+            raise
+        return tls.TlsTransport(handshake, self, self.listener.tls_buffer)
+
+    def _check_memory(self) -> None:
+        self.holder.accounts.check()
+        if self.holder.accounts.exhausted:  # a handshake message can take 128 KiB
+            raise ConnectionAbortedError
+
+    def abort(self) -> None:
+        with suppress(OSError):
+            self.sock.shutdown(socket.SHUT_RDWR)
+
+    def connection_made(self, transport: Any) -> None:
+        self.transport = transport
+
+    def get_buffer(self, sizehint: int) -> memoryview:
+        return self.listener.http2.short_buffer
+
+    def buffer_updated(self, nbytes: int) -> None:
+        listener, port, transport = self.listener, self.port, self.transport
+        self.first += listener.http2.buffer[:nbytes]
+        http2 = port.http1_only is None and PREFACE.startswith(self.first[: len(PREFACE)])
+        if http2 and len(self.first) < len(PREFACE):
+            return
+        self.connection_lost(None)  # the next protocol takes over
+        if not http2:
+            (port.http1_only or listener.http1)(transport, self.first)
+            return
+        transport.set_write_buffer_limits(WRITE_HIGH, WRITE_LOW)
+        tls = port.certificates
+        certificate = transport.get_extra_info("peercert")
+        user = named_user(tls.options.cert_auth, certificate) if tls else ""
+        peer = transport.get_extra_info("peername")
+        connection = Connection(
+            listener.http2,
+            transport,
+            web=bool(tls),
+            name=user.encode(),
+            peer=peer,
+            author=author_of(peer, common_name(certificate)),
+        )
+        transport.set_protocol(connection)
+        connection.received(self.first)
+
+    def connection_lost(self, error: Exception | None) -> None:
+        self.listener.sniffing.discard(self)
+        self.timer.cancel()
+        self.holder.close()
+
+
+class ClientListener:
+    """The gRPC and HTTP ports of one process. The owner must flush `http2` on its `on_work`."""
+
+    def __init__(
+        self,
+        loop: asyncio.AbstractEventLoop,
+        http2: Http2,
+        http1: Http1 = no_http1,
+        certificates: Certificates | None = None,
+    ) -> None:
+        self.loop = loop
+        self.http2 = http2
+        self.http1 = http1
+        self.certificates = certificates
+        self.sniffing: set[ProtocolSniffer] = set()
+        self.ports: list[Port] = []
+        self.files_task: asyncio.Task[None] | None = None
+        self.refusals: dict[str, float] = {}
+        """When each reason for refusing a client was last logged."""
+
+    async def listen_all(self, urls: dict[str, list[int]], http1_only: Http1 | None = None) -> None:
+        """Accept connections on the listening descriptors of each URL."""
+        for url, descriptors in urls.items():
+            for descriptor in descriptors:
+                await self.listen(socket.socket(fileno=descriptor), has_tls(url), http1_only)
+
+    async def listen(
+        self, sock: socket.socket, tls: bool = False, http1_only: Http1 | None = None
+    ) -> None:
+        """Accept connections on a socket that is already listening."""
+        assert self.certificates is not None or not tls
+        if sock.family != socket.AF_UNIX:
+            # Accepted sockets inherit these options.
+            sock.setsockopt(socket.IPPROTO_TCP, TCP_NOTSENT_LOWAT, UNSENT_BYTES)
+            sock.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)
+            sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_KEEPIDLE, KEEPALIVE_SECONDS)
+            sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_KEEPINTVL, KEEPALIVE_SECONDS)
+        port = Port(sock, self.certificates if tls else None, http1_only)
+        sock.setblocking(False)
+        self.ports.append(port)
+        self._resume(port)
+
+    def _resume(self, port: Port) -> None:
+        if port in self.ports:
+            self.loop.add_reader(port.sock.fileno(), self._accept, port)
+
+    def _pause(self, port: Port) -> None:
+        self.loop.remove_reader(port.sock.fileno())
+        self.loop.call_later(FULL_SECONDS, self._resume, port)
+
+    def _accept(self, port: Port) -> None:
+        accounts = self.http2.accounts
+        for _ in range(ACCEPT_MAX):
+            if accounts.exhausted or not accounts.can_connect():
+                return self._pause(port)
+            try:
+                sock, _ = port.sock.accept()
+            except (BlockingIOError, ConnectionError):
+                return None
+            except OSError as error:
+                log.warning("a connection can't be accepted: %s", error.strerror)
+                return self._pause(port)
+            spawn(ProtocolSniffer(self, port, sock).connect())
+
+    @cached_property
+    def handshake_threads(self) -> HandshakeThreads:
+        from kvnode.net.tls.transport import HandshakeThreads
+
+        return HandshakeThreads()
+
+    def tls_buffer(self) -> memoryview:
+        """Return the memory for the next read of a TLS connection."""
+        buffer: memoryview = self.http2.short_buffer
+        return buffer[:EXHAUSTED_READ_BYTES] if self.http2.accounts.exhausted else buffer
+
+    def log_refusal(self, why: str, sock: socket.socket) -> None:
+        """Log a refused certificate. Clients keep retrying, so each reason has a pause."""
+        now = self.loop.time()
+        self.refusals = {k: at for k, at in self.refusals.items() if now - at < REFUSAL_LOG_SECONDS}
+        if why not in self.refusals:
+            self.refusals[why] = now
+            peer = None
+            with suppress(OSError):
+                peer = sock.getpeername()
+            log.warning("a client was refused: %s", why, extra={"fields": {"remote-addr": peer}})
+
+    async def watch_files(self, certificates: Certificates) -> None:
+        """Switch the TLS ports to new certificates whenever the files change."""
+        while True:
+            certificates.warn()
+            await asyncio.sleep(seconds_to_next(FILES_SECONDS, self.loop))
+            certificates.renew()
+
+    def start(self) -> None:
+        """Start the timers for deadlines, keep-alive pings and certificate files."""
+        self.tick()
+        if self.certificates is not None:
+            self.files_task = self.loop.create_task(self.watch_files(self.certificates))
+
+    def tick(self) -> None:
+        self.http2.tick()
+        self.loop.call_later(seconds_to_next(QUIET_SECONDS, self.loop), self.tick)
+
+    def drain(self) -> None:
+        """Stop accepting connections. `http2.drain` closes the established ones."""
+        if self.files_task is not None:
+            self.files_task.cancel()
+        for port in self.ports:
+            self.loop.remove_reader(port.sock.fileno())
+            port.sock.close()
+        self.ports.clear()
+        for sniffer in self.sniffing:
+            sniffer.abort()

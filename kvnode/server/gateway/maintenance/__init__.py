@@ -1,0 +1,1 @@
+"""A gateway's long jobs on the whole database: compaction, hashes and snapshots."""

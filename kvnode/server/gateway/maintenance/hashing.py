@@ -1,0 +1,71 @@
+"""Computes Hash and HashKV, one slice per turn. Caller: server/gateway/member.
+
+Invariant: hashes run one at a time and use at most HASH_WORK per turn. Freeing waits for a hash as
+it does for a long read. If freeing overtakes a hash anyway, the hash restarts.
+"""
+
+from __future__ import annotations
+
+from kvnode._core.mvcc.hashkv import HashKeys
+from kvnode._core.mvcc.ranges import RangeReader
+from kvnode._core.shared import metrics
+from kvnode.api.node import HashDone, HashOfKeys
+from kvnode.base.codes import Code
+from kvnode.base.system.clock import monotonic_us
+from kvnode.server.gateway.database_view import DatabaseView
+from kvnode.server.gateway.turns import Turns
+
+HASH_WORK = 5_000  # in units of 100 ns, so half of the millisecond that a slice may take
+HASHES_MAX = 64
+
+
+class Hashes:
+    """A queue of hash requests."""
+
+    def __init__(self, view: DatabaseView, turns: Turns) -> None:
+        self.view = view
+        self.turns = turns
+        self.queue: list[tuple[int, bool, HashDone, int]] = []
+        """The arguments of each `add`, and its time in microseconds."""
+        self.job: HashKeys | None = None
+        """The computation for the first request. It reads through `reader`."""
+        self.reader: RangeReader | None = None
+        view.reading.append(lambda: self.job.lowest if self.job else 0)
+
+    def add(self, revision: int, whole: bool, done: HashDone) -> None:
+        """Hash the keys at `revision` (0: the latest). `whole` includes the other trees."""
+        if len(self.queue) >= HASHES_MAX:
+            done(Code.TOO_MANY_REQUESTS, None)
+        else:
+            self.queue.append((revision, whole, done, monotonic_us()))
+            self.turns.soon()
+
+    def refuse_all(self, code: Code) -> None:
+        """Fail all requests, including the one in progress."""
+        self.job = self.reader = None
+        queue, self.queue = self.queue, []
+        for _, _, done, _ in queue:
+            done(code, None)
+
+    def turn(self) -> None:
+        """Compute one slice of the first request. The queue must not be empty."""
+        revision, whole, done, added_us = self.queue[0]
+        reader = self.view.snapshot()
+        first_slice = self.job is None
+        if self.job is None or self.reader is not reader:  # a new generation has a new reader
+            self.job = HashKeys(reader, revision, whole)
+            self.reader = reader
+        job = self.job
+        if job.step(HASH_WORK):
+            self.job = self.reader = None
+            if job.code == Code.OK:
+                histogram = metrics.HASH_TIME if whole else metrics.HASH_KV_TIME
+                histogram.observe((monotonic_us() - added_us) * 1000)
+            if first_slice or job.code != Code.COMPACTED:
+                del self.queue[0]
+                revisions = job.revision, job.compact_revision, job.current_revision
+                done(job.code, HashOfKeys(job.crc, *revisions) if job.code == Code.OK else None)
+        if first_slice or self.job is None:
+            self.view.publish_reading()
+        if self.queue:
+            self.turns.soon()

@@ -1,0 +1,1 @@
+"""The port for clients of the native ZeroMQ protocol."""

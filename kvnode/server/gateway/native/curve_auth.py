@@ -1,0 +1,72 @@
+"""CURVE authentication on the native port. Caller: server/gateway/native/port.
+
+libzmq encrypts the connection and verifies that the client owns its key. It then sends a ZAP
+request (ZeroMQ RFC 27), and this module checks the key against --zmq-allowed-keys-file. The file is
+reloaded when it changes, which does not affect connected clients.
+
+A request has seven frames: version, id, domain, address, identity, "CURVE", and the 32-byte key.
+A response has six: version, id, 200 or 400, reason, user, and metadata.
+"""
+
+from __future__ import annotations
+
+import asyncio
+
+import zmq
+from zmq.utils import z85
+
+from kvnode._core.shared.connection_errors import log
+from kvnode.base.connections.curve_keys import read_key, read_keys
+from kvnode.base.errors import ConfigError
+from kvnode.base.files.file_state import file_state
+
+ZAP_URL = "inproc://zeromq.zap.01"
+DOMAIN = b"kvnode"
+
+
+class NativeKeys:
+    """A gateway's secret key and its allowed clients. Raises ConfigError for an unusable file."""
+
+    def __init__(self, key_file: str, allowed_file: str) -> None:
+        self.secret = read_key(key_file).encode()
+        self.path = allowed_file
+        self.seen = file_state(allowed_file)
+        self.allowed = frozenset(read_keys(allowed_file))
+
+    def protect(self, sock: zmq.Socket[bytes], loop: asyncio.AbstractEventLoop) -> None:
+        """Restrict `sock` to clients with an allowed key. Call this before binding it."""
+        self.zap: zmq.Socket[bytes] = zmq.Context.instance().socket(zmq.REP)
+        self.zap.setsockopt(zmq.LINGER, 0)
+        self.zap.bind(ZAP_URL)
+        loop.add_reader(self.zap.FD, self.on_requests)
+        sock.setsockopt(zmq.CURVE_SERVER, 1)
+        sock.setsockopt(zmq.CURVE_SECRETKEY, self.secret)
+        sock.setsockopt(zmq.ZAP_DOMAIN, DOMAIN)
+        sock.setsockopt(zmq.ZAP_ENFORCE_DOMAIN, 1)
+
+    def on_requests(self) -> None:
+        """Handle all pending requests, because the descriptor is edge-triggered."""
+        while int(self.zap.EVENTS) & zmq.POLLIN:
+            version, number, _, address, _, _, *key = self.zap.recv_multipart()
+            known = len(key) == 1 and self.allows(z85.encode(key[0]).decode())
+            if not known:
+                log.warning(
+                    "a client was refused: its key is not in --zmq-allowed-keys-file",
+                    extra={"fields": {"remote-addr": address.decode()}},
+                )
+            verdict = (b"200", b"OK") if known else (b"400", b"unknown key")
+            self.zap.send_multipart([version, number, *verdict, b"", b""])
+
+    def allows(self, key: str) -> bool:
+        """Return whether the file currently lists this public key."""
+        seen = file_state(self.path)
+        if seen != self.seen:
+            self.seen = seen
+            try:
+                self.allowed = frozenset(read_keys(self.path))
+            except ConfigError as error:
+                log.warning("the allowed keys can't be reloaded, so the old ones stay: %s", error)
+        return key in self.allowed
+
+    def stop(self, loop: asyncio.AbstractEventLoop) -> None:
+        loop.remove_reader(self.zap.FD)

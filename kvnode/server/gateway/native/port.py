@@ -1,0 +1,217 @@
+"""The native port of a gateway: the ROUTER socket of --listen-zmq-urls and its connections.
+
+This module decides when the socket is read. In `_core/gateway`, `native_requests` parses the
+messages, `native_connections` sends the responses, and `native_sockets` limits what libzmq buffers.
+`native_admin` handles the handshake. Caller: server/gateway/gateway.
+
+Invariants:
+  1. No client is read before the gateway's session is open, except to be refused in quarantine.
+  2. No client is read while the proposer is overloaded, except to free memory.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator
+
+import zmq
+from zmq.utils.monitor import recv_monitor_message
+
+from kvnode._core.gateway.native_connections import NativeConnections
+from kvnode._core.gateway.native_requests import NativeRequests
+from kvnode._core.gateway.native_sockets import NativeSockets
+from kvnode._core.gateway.native_streams import NativeStreams
+from kvnode._core.gateway.proposer import Proposer
+from kvnode._core.gateway.responses import ResponseWriters
+from kvnode._core.http2.connection import Http2
+from kvnode._core.shared.work import QUEUE_SHARE, work_done
+from kvnode.base.failpoint import armed, hit
+from kvnode.base.limits import ENTRY_BYTES_MAX, PROPOSAL_BYTES_SOFT
+from kvnode.base.system.clock import monotonic_us
+from kvnode.net.router import binding
+from kvnode.net.zmq_library import functions
+from kvnode.server.gateway.native.curve_auth import NativeKeys
+from kvnode.server.gateway.requests.open_proposals import OWN_OPEN_MAX
+from kvnode.server.gateway.turns import Hook, Turns
+
+SWEEP_SECONDS = 1.0
+SILENT_SECONDS = 0.001  # a handshake costs libzmq up to 30 times its size, so look often
+DRAINS_MAX = 8
+SPARED_BYTES = 16384  # a client with no more pending is served even without free memory
+LEAVE_SECONDS = 0.1
+
+
+class NativePort:
+    def __init__(
+        self,
+        listeners: dict[str, int],
+        turns: Turns,
+        pump: Callable[[], None],
+        writers: ResponseWriters,
+        proposer: Proposer,
+        http2: Http2,
+        max_request_bytes: int,
+        keys: NativeKeys | None,
+        leader: Callable[[], int],
+        is_moving: Callable[[], bool],
+    ) -> None:
+        """`listeners` maps URLs to descriptors. `pump` runs a turn without reading this socket.
+        Native streams are local calls of `http2`. Without `keys`, any client may connect."""
+        self.turns = turns
+        self.loop = turns.loop
+        self.pump = pump
+        self.proposer = proposer
+        self.serving = False
+        self.emptied = -1
+        """`conns.sends` when the socket was last found empty, or -1 if it may have input."""
+        self.keys = keys
+        self.socket = self._bind(listeners)
+        self.accounts = http2.accounts
+        self.sockets = NativeSockets(self.accounts, self.socket_events, keys is not None)
+        self.watching_silent = False
+        self.on_connections: Hook = lambda: None
+        """Called soon after a connection has opened, and possibly more often."""
+        self.conns = NativeConnections(functions(), self.socket.underlying, self.sockets)
+        writers.add(self.conns)
+        streams = NativeStreams(http2, self.conns)
+        writers.add(streams)
+        self.messages = NativeRequests(
+            self.conns,
+            streams,
+            proposer,
+            max_request_bytes=max_request_bytes,
+            leader=leader,
+            is_moving=is_moving,
+        )
+        turns.on_serving.append(self.serve)
+        turns.on_drain.append(self.leave)
+        turns.busy.append(lambda: self.serving)
+
+    def _bind(self, listeners: dict[str, int]) -> zmq.Socket[bytes]:
+        context: zmq.Context[zmq.Socket[bytes]] = zmq.Context.instance()
+        sock = context.socket(zmq.ROUTER)
+        sock.setsockopt(zmq.LINGER, 200)
+        sock.setsockopt(zmq.SNDHWM, 256)  # the pieces of a response leave room for other messages
+        sock.setsockopt(zmq.RCVHWM, 1024)
+        sock.setsockopt(zmq.MAXMSGSIZE, ENTRY_BYTES_MAX)
+        sock.setsockopt(zmq.TCP_KEEPALIVE, 1)
+        sock.setsockopt(zmq.BACKLOG, 1024)
+        sock.setsockopt(zmq.IPV6, 1)
+        self.monitor = sock.get_monitor_socket(zmq.EVENT_ACCEPTED | zmq.EVENT_DISCONNECTED)
+        if self.keys is not None:
+            self.keys.protect(sock, self.loop)
+        with binding(sock):
+            for url, fd in listeners.items():
+                # libzmq takes over the supervisor's listening socket.
+                sock.setsockopt(zmq.USE_FD, fd)
+                sock.bind(url)
+        return sock
+
+    def run(self) -> None:
+        """Start monitoring the connections."""
+        self.loop.add_reader(self.monitor.FD, self.on_monitor)
+        self.turns.every(SWEEP_SECONDS, self.sweep)
+
+    def serve(self) -> None:
+        """Start reading requests."""
+        self.serving = True
+        self.loop.add_reader(self.socket.FD, self.on_socket)
+        self.on_socket()
+
+    @property
+    def overloaded(self) -> bool:
+        return self.proposer.overloaded or self.proposer.own_open_count > OWN_OPEN_MAX
+
+    def on_socket(self, pumped: bool = False) -> None:
+        """Read until the socket is empty or too much is pending. `pumped`: a turn has just ended.
+
+        The descriptor is edge-triggered, and a send consumes the edge of input that has arrived in
+        the meantime. The socket must therefore be read again after every send.
+        """
+        if not self.serving:
+            return
+        proposer = self.proposer
+        self.emptied = -1
+        until = work_done() + QUEUE_SHARE
+        for _ in range(DRAINS_MAX):
+            if self.overloaded:
+                self.pump()
+                if self.overloaded:  # results will start the next turn
+                    return
+            sends = self.conns.sends
+            count = self.messages.drain(monotonic_us(), 2048)
+            if armed:
+                hit("drain")
+            if count == 0:
+                if pumped:
+                    self.emptied = sends
+                    return
+                self.pump()
+                pumped = True
+            else:
+                pumped = False
+                if proposer.queued_bytes > PROPOSAL_BYTES_SOFT:
+                    self.pump()
+            self.accounts.check()
+            if work_done() >= until:
+                break
+        self.turns.soon()  # a flood must not keep the loop from its other work
+
+    def sweep(self) -> None:
+        self.sockets.recount()
+        if self.overloaded:
+            self.messages.reassure_writers()
+        self.on_monitor()
+
+    def on_monitor(self) -> None:
+        """Follow new connections, and drop those that have closed or gone silent."""
+        self.sockets.poll()
+        self.on_socket(pumped=True)
+        if self.conns.expire(monotonic_us()):
+            self.turns.soon()
+
+    def socket_events(self) -> Iterator[tuple[int, bool]]:
+        """Yield each descriptor that libzmq has accepted (True) or is closing (False)."""
+        while int(self.monitor.EVENTS) & zmq.POLLIN:
+            event = recv_monitor_message(self.monitor)
+            yield int(event["value"]), event["event"] == zmq.EVENT_ACCEPTED
+            if not self.watching_silent:
+                self.watching_silent = True
+                self.loop.call_soon(self.watch_silent)
+
+    def watch_silent(self) -> None:
+        """Check the connections that have got no message yet, for as long as there are any."""
+        self.sockets.check_silent()
+        self.on_connections()
+        count = len(self.sockets.silent)
+        self.watching_silent = count > 0
+        if count:
+            self.loop.call_later(SILENT_SECONDS * (1 + count // 200), self.watch_silent)
+
+    def discard(self) -> None:
+        """Free the messages that wait in libzmq, for as long as memory is exhausted."""
+        if self.overloaded or not self.serving:
+            # libzmq frees whole messages only when they are read, even if their client is gone.
+            most = SPARED_BYTES if self.serving else 0
+            while self.accounts.exhausted and self.messages.drain(monotonic_us(), pending_max=most):
+                self.accounts.check()
+
+    def leave(self) -> None:
+        """Announce the shutdown. Requests that are already in transit are still served."""
+        self.conns.leave()
+        self.loop.call_later(LEAVE_SECONDS if self.conns.connections else 0, self.stop_reading)
+
+    def stop_reading(self) -> None:
+        self.serving = False
+
+    def stop(self) -> None:
+        """Detach from the loop."""
+        self.loop.remove_reader(self.monitor.FD)
+        self.loop.remove_reader(self.socket.FD)
+        if self.keys is not None:
+            self.keys.stop(self.loop)
+
+    def close(self) -> None:
+        """Close the socket. Blocking: until queued responses are sent, at most the linger time."""
+        self.socket.disable_monitor()
+        self.socket.close()
+        zmq.Context.instance().destroy(0)

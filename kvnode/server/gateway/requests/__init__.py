@@ -1,0 +1,1 @@
+"""Admitted requests on their way to a response: writes, reads, watches and keep-alives."""

@@ -1,0 +1,259 @@
+"""Logs the requests that take longer than --warning-unary-request-duration, and why.
+
+`_core/gateway/slow_requests` reports reads and writes of all protocols. The gRPC server and
+`native_admin` report the other requests, which have no stages.
+
+    waiting      in this gateway: for the client to send or read, for earlier requests, for the CPU
+    committing   for consensus: a leader, the log's disk, and the responses of a majority
+    applying     for the applier, which has committed entries left
+    reading      only reads: finding and sending the keys
+
+No request carries timestamps through the other processes. Instead, `Stages` looks at the commit
+index and the applied index while requests are open. That is exact to about a third of the limit.
+
+Invariants:
+  1. A line never has a value. Keys and names are escaped and cut.
+  2. At most LINES_MAX lines a second are written. The rest are counted.
+  3. A request is not decoded again, because that can take 20 times its size.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from collections import deque
+from collections.abc import Callable
+from typing import Any, NamedTuple
+
+from kvnode._core.gateway.slow_requests import SlowRequests, outline
+from kvnode._core.http2.connection import Http2
+from kvnode._core.shared.counters import APPLIED, COMMIT, SOLE, SharedCounters
+from kvnode.base.codes import REQUESTS, USER_OLD, Code, Grpc, Kind
+from kvnode.base.connections.authors import CERTIFICATE
+from kvnode.base.system.clock import monotonic_us
+from kvnode.base.text.log_text import log_text
+from kvnode.proto import kvnodepb_pb2 as kvnodepb
+from kvnode.proto import rpc_pb2 as rpcpb
+
+log = logging.getLogger("gateway")
+
+LINES_MAX = 64
+SAMPLES = 6  # within --warning-unary-request-duration
+SAMPLE_US_MIN, SAMPLE_US_MAX = 2000, 100_000
+SPANS_MAX = 1024
+
+Client = tuple[int, bytes, bytes]
+"""The user's number, the connection's author (base/connections/authors), and its address."""
+Times = tuple[int, int, int, int]
+Fields = dict[str, object]
+
+_MESSAGES: dict[int, Any] = {
+    Kind.PUT: rpcpb.PutRequest,
+    Kind.RANGE: rpcpb.RangeRequest,
+    Kind.TXN: rpcpb.TxnRequest,
+    Kind.DELETE_RANGE: rpcpb.DeleteRangeRequest,
+    Kind.PUT_BATCH: kvnodepb.PutBatch,
+    Kind.TXN_BATCH: kvnodepb.TxnBatch,
+    Kind.PUBLISH: kvnodepb.PublishRequest,
+}
+_PARTS = ("success", "failure", "compare", "puts", "deletes", "txns")
+_OPERATIONS = ("request_range", "request_put", "request_delete_range", "request_txn")
+
+
+class Stages:
+    """Records whether open requests wait for consensus or for the applier. It sleeps without any.
+
+    Any other time is spent in the gateway itself, including the time by which its timer is late.
+    """
+
+    def __init__(
+        self,
+        loop: asyncio.AbstractEventLoop,
+        counters: SharedCounters,
+        threshold_us: int,
+        has_open: Callable[[], object],
+    ) -> None:
+        self.asleep = threshold_us > 0
+        """While this is set, the owner calls `wake` when it has an open request."""
+        self._loop = loop
+        self._counters = counters
+        self._has_open = has_open
+        self._interval_us = min(max(threshold_us // SAMPLES, SAMPLE_US_MIN), SAMPLE_US_MAX)
+        self._spans: deque[tuple[str, int, int]] = deque(maxlen=SPANS_MAX)
+
+    def wake(self) -> None:
+        self.asleep = False
+        self._schedule(monotonic_us())
+
+    def _schedule(self, now_us: int) -> None:
+        commit = self._counters.get(COMMIT) & ~SOLE
+        self._loop.call_later(self._interval_us / 1e6, self._sample, now_us, commit)
+
+    def _sample(self, start_us: int, commit: int) -> None:
+        """An applier that is merely busy has applied what was committed an interval ago."""
+        now_us = monotonic_us()
+        stage = "applying" if self._counters.get(APPLIED) < commit else "committing"
+        end_us = min(now_us, start_us + 2 * self._interval_us)
+        if self._spans and self._spans[-1][::2] == (stage, start_us):
+            start_us = self._spans.pop()[1]
+        self._spans.append((stage, start_us, end_us))
+        if self._has_open():
+            self._schedule(now_us)
+        else:
+            self.asleep = True
+
+    def split(self, start_us: int, end_us: int) -> dict[str, int]:
+        """Returns how many microseconds of this period went into committing and into applying."""
+        spent = {"committing": 0, "applying": 0}
+        for stage, first_us, last_us in reversed(self._spans):
+            if last_us <= start_us:
+                break
+            spent[stage] += max(0, min(last_us, end_us) - max(first_us, start_us))
+        return spent
+
+
+class SlowLog:
+    """`name_of` returns the name of a user's number. The owner calls `flush` once a second."""
+
+    def __init__(
+        self,
+        threshold_us: int,
+        requests: SlowRequests,
+        http2: Http2,
+        stages: Stages,
+        name_of: Callable[[int], str],
+    ) -> None:
+        self._threshold_us = threshold_us
+        self._requests = requests
+        self._http2 = http2
+        self._stages = stages
+        self._name_of = name_of
+        self._lines: list[tuple[Fields, Client, Fields, Times | None]] = []
+        requests.room = LINES_MAX
+        http2.set_slow(threshold_us)
+        if threshold_us:
+            requests.start(threshold_us, self._on_request)
+
+    def on_native_call(
+        self,
+        kind: int,
+        request_bytes: int,
+        client: Client,
+        arrived_us: int,
+        code: int,
+        response_bytes: int,
+    ) -> None:
+        """Notes the end of a native request that is no read or write, however long it took."""
+        if 0 < self._threshold_us < (took_us := monotonic_us() - arrived_us) and kind in REQUESTS:
+            self._add(
+                REQUESTS[kind].rpc,
+                took_us,
+                Code(code).name,
+                client,
+                {"request-bytes": request_bytes, "response-bytes": response_bytes},
+            )
+
+    def _on_request(
+        self, kind: int, body: bytes, code: int, response_bytes: int, client: Client, times: Times
+    ) -> None:
+        sizes = {"request-bytes": len(body), "response-bytes": response_bytes}
+        self._add(
+            REQUESTS[kind].rpc,
+            times[-1] - times[0],
+            Code(code).name,
+            client,
+            key_fields(kind, body) | sizes,
+            times,
+        )
+
+    def _add(
+        self,
+        method: str,
+        took_us: int,
+        code: str,
+        client: Client,
+        details: Fields,
+        times: Times | None = None,
+    ) -> None:
+        if self._requests.room:
+            self._requests.room -= 1
+            head: Fields = {"method": method, "time spent": _seconds(took_us), "code": code}
+            self._lines.append((head, client, details, times))
+        else:
+            self._requests.missed += 1
+
+    def flush(self) -> None:
+        """Writes the lines of the requests that have ended since the last call."""
+        calls, count = self._http2.take_slow()
+        for path, took_us, status, client in calls:
+            self._add(path, took_us, Grpc(status).name, client, {})
+        lines, missed = self._lines, self._requests.missed + count - len(calls)
+        self._lines = []
+        self._requests.missed = 0
+        self._requests.room = LINES_MAX
+        for head, client, details, times in lines:
+            stages = self._stage_fields(*times) if times else {}
+            fields = head | self._client_fields(*client) | details | stages
+            log.warning("request stats", extra={"fields": fields})
+        if missed:
+            log.warning("more slow requests", extra={"fields": {"count": missed}})
+
+    def _client_fields(self, user: int, author: bytes, address: bytes) -> Fields:
+        name = self._name_of(user & ~USER_OLD).encode() if user else b""
+        is_certificate = author.startswith(CERTIFICATE)
+        texts = {
+            "user": name,
+            "certificate": author[1:] if is_certificate else b"",
+            "remote": address or (b"" if is_certificate else author[1:]),
+        }
+        return {field: log_text(text) for field, text in texts.items() if text}
+
+    def _stage_fields(self, arrived: int, queued: int, started: int, ended: int) -> Fields:
+        spent = self._stages.split(queued, started)
+        spent = {"waiting": started - arrived - sum(spent.values()), **spent}
+        if ended > started:
+            spent["reading"] = ended - started
+        return {
+            "stage": max(spent, key=spent.__getitem__),
+            **{stage: _seconds(us) for stage, us in spent.items()},
+        }
+
+
+class _Occurrences(NamedTuple):
+    """How often a field occurs in a message, and its first and last value."""
+
+    times: int
+    first: memoryview
+    last: memoryview
+
+
+def key_fields(kind: int, body: bytes) -> Fields:
+    """Returns the key range of a request. For a request with parts, it is the first part's."""
+    fields: Fields = {}
+    if kind not in _MESSAGES:
+        return fields
+    schema = _MESSAGES[kind].DESCRIPTOR
+    data = memoryview(body)
+    while schema is not None:
+        found = {
+            schema.fields_by_number[number].name: _Occurrences(*field)
+            for number, field in outline(data).items()
+            if number in schema.fields_by_number
+        }
+        if "key" in schema.fields_by_name:
+            return {
+                name.replace("_", "-"): log_text(bytes(found[name].last))
+                for name in ("key", "range_end")
+                if name in found
+            } | fields
+        parts = [name for name in _PARTS + _OPERATIONS if name in found]
+        fields.setdefault("parts", sum(found[name].times for name in parts))
+        if not parts:
+            return fields
+        schema = schema.fields_by_name[parts[0]].message_type
+        data = found[parts[0]].first
+    return {"key": log_text(bytes(data))} | fields  # a key that a publication deletes
+
+
+def _seconds(us: int) -> str:
+    return f"{us / 1e6:.6f}s"

@@ -1,0 +1,93 @@
+"""Drives a gateway's watch hub (`_core/watch/watch_hub`), which has no clock of its own.
+
+The hub gets a turn when the database has changed, requests have arrived, it has unfinished work, or
+progress notifications are due. Caller: server/gateway/gateway.
+
+Invariants:
+  1. A turn's snapshot is taken after the requests that it serves have arrived.
+  2. Without open streams, a turn only checks a flag.
+"""
+
+from __future__ import annotations
+
+from kvnode._core.admission.admission import Admission
+from kvnode._core.gateway.watch_calls import WatchCalls
+from kvnode._core.http2.connection import Http2
+from kvnode._core.shared.counters import TERM, SharedCounters
+from kvnode._core.watch.watch_hub import WatchHub
+from kvnode.base.codes import STATUS, Code
+from kvnode.base.limits import GRPC_OVERHEAD_BYTES, WATCH_SLICE_BYTES, WATCH_SLICE_WORK
+from kvnode.base.system.clock import monotonic_us, random_u64
+from kvnode.config.node_config import Config
+from kvnode.server.gateway.database_view import DatabaseView
+from kvnode.server.gateway.turns import Turns
+
+WATCH = b"/etcdserverpb.Watch/Watch"
+PROGRESS_SECONDS_DEFAULT = 600.0
+PROGRESS_SECONDS_MIN = 0.1
+
+
+def progress_seconds(seconds: float) -> float:
+    """Return the progress interval. As in etcd, 0 means the default and 100 ms is the minimum."""
+    return max(PROGRESS_SECONDS_MIN, seconds) if seconds > 0 else PROGRESS_SECONDS_DEFAULT
+
+
+class Watching:
+    """The Watch service of one gateway."""
+
+    def __init__(
+        self,
+        config: Config,
+        http2: Http2,
+        turns: Turns,
+        view: DatabaseView,
+        counters: SharedCounters,
+        cluster_id: int,
+        member_id: int,
+        admission: Admission,
+    ) -> None:
+        self.turns = turns
+        self.view = view
+        self.counters = counters
+        self.hub = WatchHub(
+            http2,
+            seed=random_u64(),
+            slice_work=WATCH_SLICE_WORK,
+            slice_bytes=WATCH_SLICE_BYTES,
+            fragment_bytes=config.max_request_bytes + GRPC_OVERHEAD_BYTES,
+            progress_us=int(progress_seconds(config.watch_progress_notify_interval) * 1e6),
+        )
+        self.hub.identify(cluster_id, member_id)
+        self.watches = WatchCalls(self.hub, admission)
+        self.has_work = False
+        self.timer_due_us: int | None = None
+        http2.route(WATCH, self.watches, number=0, client_streams=True, server_streams=True)
+        turns.on_drain.append(self.drain)
+
+    def turn(self) -> None:
+        """Run the hub if it has work. The caller checks for streams and a database."""
+        watches = self.watches
+        if not (self.has_work or watches.wants_turn):
+            return
+        reader = self.view.snapshot(newest=watches.wants_turn)
+        self.hub.set_term(self.counters.get(TERM))
+        self.has_work = watches.turn(reader, monotonic_us())
+        if self.has_work:
+            self.turns.soon()
+        due = self.hub.next_due_us
+        if due is None or (self.timer_due_us is not None and self.timer_due_us <= due):
+            return
+        self.timer_due_us = due
+        self.turns.loop.call_later(max(0.0, (due - monotonic_us()) / 1e6), self._on_timer, due)
+
+    def _on_timer(self, due: int) -> None:
+        if due != self.timer_due_us:
+            return
+        self.timer_due_us = None
+        self.has_work = True
+        self.turns.soon()
+
+    def drain(self) -> None:
+        """End all watches, so that their clients resume them on another member."""
+        status, text = STATUS[Code.STOPPED]
+        self.watches.finish_all(int(status), text.encode())

@@ -1,0 +1,1 @@
+"""Work on the data directory of a node that is stopped."""

@@ -1,0 +1,230 @@
+"""Recovers from a permanent loss of quorum, by making one survivor the only member.
+
+Consensus uses this for --force-new-cluster. `kvnode recover` also uses it to inspect the
+directories of stopped members.
+
+The survivors cannot know which writes were lost: an entry was acknowledged once a majority had it,
+and that majority may be gone. The chosen survivor keeps its whole log, and all of it counts as
+committed, including entries that were never acknowledged.
+
+Invariants:
+  1. No entry of the log is replaced. One entry is appended and synced.
+  2. The other members are removed. If they return, they are notified and exit (net/peers/peer_sockets).
+  3. The same entry raises the revision and compacts up to it. So no revision gets a second
+     meaning, and a watch that resumes fails instead of missing events.
+"""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Iterable, Iterator
+from contextlib import ExitStack, closing, contextmanager, suppress
+from pathlib import Path
+from typing import NamedTuple
+
+from kvnode._core.storage.store_txn import TREE_META
+from kvnode.base.errors import CallerError
+from kvnode.base.ids import MemberID
+from kvnode.base.limits import MIB
+from kvnode.net.peers.peer_frames import START_BYTES, Started, incarnation_after, with_start
+from kvnode.raft.configuration import (
+    Change,
+    ChangeType,
+    Configuration,
+    ConfigurationChange,
+    apply_change,
+    decode_change,
+    decode_configuration,
+    encode_change,
+    encode_configuration,
+)
+from kvnode.raft.errors import ConfigurationRefusedError
+from kvnode.raft.types import ENTRY_CONFIGURATION
+from kvnode.server.bootstrap.data_directory import (
+    lock_log,
+    log_folder,
+    open_data_dir,
+    refuse_etcd_dir,
+)
+from kvnode.server.bootstrap.identity import fence, read_identity_file, write_identity_file
+from kvnode.server.consensus.safeguards.old_copy_guard import StartFiles
+from kvnode.server.process import Layout
+from kvnode.state.members import MemberTable
+from kvnode.storage.disk.real_disk import RealDisk
+from kvnode.storage.flushed import applied_position
+from kvnode.storage.layout import restore_current
+from kvnode.storage.log.log import Log
+from kvnode.storage.quarantine import QUARANTINE_FILE, read_quarantine
+from kvnode.storage.store import flushed_index, open_database
+
+_USE_SNAPSHOT = (
+    "if no other member survived, save its data with `kvnode snapshot save "
+    "--data-dir`, and restore that"
+)
+
+
+def is_sole_member(wal: Log, member: int) -> bool:
+    """Returns whether the member is already the only one."""
+    stored, alone = wal.state.configuration, Configuration((MemberID(member),))
+    return bool(stored) and decode_configuration(stored) == alone
+
+
+def become_sole_member(wal: Log, member: int) -> int:
+    """Appends an entry that removes all other members, and returns its index.
+
+    Durability: synced on return. Errors: those of the log.
+    """
+    alone = Configuration((MemberID(member),))
+    index, term = wal.last_index + 1, wal.state.term + 1
+    add = Change(ChangeType.ADD_VOTER, MemberID(member))
+    change = ConfigurationChange((add,), replace=True)
+    wal.append([(index, term, ENTRY_CONFIGURATION, encode_change(change))])
+    wal.save_configuration(encode_configuration(alone), index)
+    wal.save_hard_state(term, 0, index)
+    wal.submit(here=True)
+    wal.completed()
+    return index
+
+
+class Survivor(NamedTuple):
+    """The identity of a stopped member, and the state of its log."""
+
+    path: str
+    name: str
+    member: int
+    cluster: int
+    last_term: int
+    last_index: int
+    commit: int
+    voters: tuple[int, ...]
+    starts: bytes
+    known_starts: dict[int, int]
+    fenced: str
+    """Why it was fenced as an old copy, if it was."""
+
+    def is_old_copy(self, others: Iterable[Survivor]) -> bool:
+        """Returns whether it was fenced as one, or lacks a start that one of the others knows."""
+        if self.fenced:
+            return True
+        own = Started(incarnation_after(self.starts), False, self.starts)
+        return not all(own.includes(other.known_starts.get(self.member, 0)) for other in others)
+
+
+@contextmanager
+def stopped_log(path: str) -> Iterator[Log]:
+    """Locks a stopped member's data directory, and yields its log. Errors: KvnodeError, OSError."""
+    layout = Layout(os.path.abspath(path), "")
+    refuse_etcd_dir(path)
+    if not os.path.exists(layout.identity):
+        raise CallerError(f"{path} is not a member's data directory: {layout.identity} is missing")
+    read_identity_file(layout)  # Opening the log may repair it, so its format must be known.
+    with ExitStack() as stack:
+        stack.callback(os.close, open_data_dir(path))
+        stack.callback(os.close, lock_log(layout))
+        restore_current(Path(layout.state))
+        if quarantine_file := read_quarantine(layout.state):
+            raise CallerError(
+                f"{path} is in quarantine ({quarantine_file.why}): use another "
+                f"member, or delete {layout.state}/{QUARANTINE_FILE} if you "
+                "trust this one"
+            )
+        known = flushed_index(layout.state)
+        yield stack.enter_context(
+            closing(Log.open(RealDisk(), log_folder(layout), known_durable_index=known))
+        )
+
+
+def entries_after(wal: Log, index: int) -> Iterator[tuple[int, int, int, bytes]]:
+    """Yields (index, term, type, data) of each entry after `index`. Errors: CorruptionError."""
+    while index < wal.last_index:
+        entries = wal.entries(index + 1, wal.last_index + 1, MIB)
+        yield from entries
+        index += len(entries)
+
+
+def _last_configuration(wal: Log) -> Configuration:
+    """Returns the configuration that results if the whole log counts as committed."""
+    configuration = decode_configuration(wal.state.configuration)
+    after = max(wal.state.configuration_index, wal.first_index - 1)
+    for _, _, kind, data in entries_after(wal, after):
+        if kind == ENTRY_CONFIGURATION:
+            with suppress(ConfigurationRefusedError):  # A founder has the first change already.
+                configuration = apply_change(configuration, decode_change(data))
+    return configuration
+
+
+def read_survivor(path: str) -> Survivor:
+    """Reads a stopped member's directory, which may be fenced as an old copy.
+
+    Errors: KvnodeError if it can't be used.
+    """
+    try:
+        with stopped_log(path) as wal:
+            layout = Layout(path, "")
+            raw = read_identity_file(layout)
+            name, member, cluster = raw["name"], int(raw["member"], 16), int(raw["cluster"], 16)
+            fenced = raw.get("fenced", "")
+            if fenced and not raw["old_copy"]:
+                raise CallerError(f"it is fenced: {fenced}; {_USE_SNAPSHOT}")
+            if member not in _last_configuration(wal).members():
+                raise CallerError(
+                    f"member {member:x} was removed from its cluster, or had not "
+                    f"finished joining it; {_USE_SNAPSHOT}"
+                )
+            last_term = wal.term(wal.last_index) or wal.state.snapshot_term
+            voters = decode_configuration(wal.state.configuration).voters
+            return Survivor(
+                path,
+                name,
+                member,
+                cluster,
+                last_term,
+                wal.last_index,
+                wal.state.commit,
+                voters,
+                bytes.fromhex(raw["starts"]),
+                StartFiles(layout).load(),
+                fenced,
+            )
+    except (OSError, KeyError, ValueError) as error:
+        raise CallerError(f"it is not a member's data directory ({error})") from None
+
+
+def _adopt_published_starts(layout: Layout, wal: Log, survivor: Survivor) -> None:
+    """Adds the starts in the survivor's own member table to its identity, which may lack them.
+
+    Otherwise that table would fence the directory again.
+    """
+    with closing(open_database(layout.state)[0]) as database, database.begin_read() as txn:
+        tables = [MemberTable.decode(txn.get(TREE_META, b"members") or b"")]
+        applied, _ = applied_position(txn)
+    for _, _, kind, data in entries_after(wal, max(applied, wal.first_index - 1)):
+        if kind == ENTRY_CONFIGURATION:
+            tables.append(tables[-1].apply(decode_change(data)))
+    starts = survivor.starts
+    for table in tables:
+        if (row := table.members.get(survivor.member)) and row.incarnation:
+            starts = with_start(starts, row.incarnation)
+    raw = read_identity_file(layout)
+    write_identity_file(layout, raw | {"starts": starts.hex(" ", START_BYTES)})
+
+
+def recover(best: Survivor, others: Iterable[Survivor]) -> int:
+    """Fences the others, then makes `best` the only member. Returns the index of that entry.
+
+    Fencing comes first, so that an interruption can't leave two clusters that both start.
+    """
+    why = (
+        f"the cluster was recovered from member {best.member:x} ({best.name}): remove this "
+        "directory, and add the member again"
+    )
+    layout = Layout(os.path.abspath(best.path), "")
+    with stopped_log(best.path) as wal:
+        if best.fenced:
+            _adopt_published_starts(layout, wal, best)
+        for other in others:
+            fence(Layout(os.path.abspath(other.path), ""), why)
+        index = become_sole_member(wal, best.member)
+        if best.fenced:  # Only now, because its votes can no longer harm the old cluster.
+            fence(layout, "")
+        return index

@@ -1,0 +1,277 @@
+"""Builds a data directory from an etcd database, for `snapshot restore` and `migrate`.
+
+The result looks like a stopped member: it has an identity, a complete database, and a log that
+starts after the database's last entry. The node then starts as usual.
+
+Invariants:
+  1. `member` gets its name only when all of it is durable. The next run removes the leftovers of
+     an interrupted run, and a node refuses to start on them.
+  2. The whole source is checked while the database is filled. If it is damaged, nothing is kept.
+  3. Members that restore the same file with the same --initial-cluster form one cluster. They have
+     the same state, and their logs start at the same entry. Raft never compares that state, so
+     the cluster's ID is derived from it, and keeps all other members out.
+  4. Nothing is written outside the given folders, which may be mount points.
+  5. A kvnode that can't read the source refuses the result too.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import os
+import shutil
+from collections.abc import Callable, Iterable, Iterator, Mapping
+from concurrent.futures import ThreadPoolExecutor
+from dataclasses import replace
+from pathlib import Path
+
+from kvnode._core.state.machine import Machine
+from kvnode._core.storage.lmdb_store import LmdbStore
+from kvnode._core.storage.store_txn import TREE_META, WriteTxn
+from kvnode.base.errors import CallerError, DiskError
+from kvnode.base.files.atomic_file import fsync_dir
+from kvnode.base.files.folders import names_in
+from kvnode.base.files.safe_paths import locate, work_folder
+from kvnode.base.ids import MemberID
+from kvnode.base.limits import QUOTA_BYTES_DEFAULT, SEGMENT_BYTES_DEFAULT
+from kvnode.config.loader import load_config
+from kvnode.etcd_files.buckets import fill_store
+from kvnode.etcd_files.member import EtcdMember
+from kvnode.etcd_files.replay import replay
+from kvnode.etcd_files.wal import Entry
+from kvnode.etcd_files.without_history import Changes
+from kvnode.etcd_snapshot.heads import read_heads
+from kvnode.etcd_snapshot.source import Source
+from kvnode.net.members import Member
+from kvnode.raft.configuration import Configuration, encode_configuration
+from kvnode.server.bootstrap.data_directory import UNFINISHED, link_log, lock, record_format
+from kvnode.server.bootstrap.discovery import hash_id
+from kvnode.server.bootstrap.identity import Identity, found_cluster, write_identity
+from kvnode.server.process import Founder, Layout
+from kvnode.state.members import MemberTable
+from kvnode.storage.disk.disk_space import DiskSpace
+from kvnode.storage.disk.real_disk import RealDisk
+from kvnode.storage.layout import set_current
+from kvnode.storage.log.log import Log
+from kvnode.storage.log.state import LogState
+from kvnode.storage.store import create_generation
+
+
+def new_identity(flags: Mapping[str, str | None]) -> tuple[str, Identity]:
+    """Returns a founder's data directory and identity for flags of `serve`. Errors: ConfigError."""
+    given = [f"--{name.replace('_', '-')}={value}" for name, value in flags.items() if value]
+    config = load_config(given, {}).config
+    return config.data_dir, found_cluster(config)
+
+
+@contextlib.contextmanager
+def _unfinished_in(path: str, other: Path, flag: str) -> Iterator[tuple[Path, Path]]:
+    """Yields the folder at `path`, and the folder UNFINISHED in it, which is removed afterwards.
+
+    Both are paths of open descriptors, so another user can't redirect them with a link.
+    The folder must be missing or empty, except that it may contain `other`. Errors: CallerError.
+    """
+    with locate(path, make_folders=True) as found:
+        folder = found.path
+        is_new = not found.status()
+        allowed = {UNFINISHED}
+        if is_new:
+            os.mkdir(found.name, 0o700, dir_fd=found.folder)
+        if other.is_relative_to(folder):
+            allowed.update(other.relative_to(folder).parts[:1])
+        used = CallerError(f"{folder} exists and is not empty: choose another --{flag}")
+        try:
+            held = lock(found.open(os.O_DIRECTORY), f"{folder} is in use by another process")
+        except NotADirectoryError:
+            raise used from None
+        try:
+            if names_in(_path_of(held)) - allowed:
+                raise used
+            shutil.rmtree(UNFINISHED, ignore_errors=True, dir_fd=held)
+            with work_folder(held, UNFINISHED) as work, _explaining_errors(folder, _path_of(work)):
+                yield _path_of(held), _path_of(work)
+            if is_new:
+                found.sync_folder()
+        finally:
+            if is_new and not os.listdir(held):
+                os.rmdir(found.name, dir_fd=found.folder)
+            os.close(held)
+
+
+def _path_of(fd: int) -> Path:
+    return Path(f"/proc/self/fd/{fd}")
+
+
+@contextlib.contextmanager
+def _explaining_errors(folder: Path, work: Path) -> Iterator[None]:
+    try:
+        yield
+    except DiskError as error:
+        if DiskSpace(str(folder)).low():  # LMDB reports a short write as an I/O error.
+            raise DiskError(f"No space left for {folder}") from error
+        raise
+    except OSError as error:
+        if Path(str(error.filename)).is_relative_to(work):
+            error.filename = str(folder)
+        raise
+
+
+@contextlib.contextmanager
+def new_data_dir(path: str, wal_dir: str = "") -> Iterator[Layout]:
+    """Yields a temporary layout inside `path`, and moves its member into place on success.
+
+    `wal_dir` is an optional separate directory for the log. Errors: CallerError if either is used.
+    """
+    data = Path(path).resolve()
+    log = Path(wal_dir).resolve() if wal_dir else data / "member" / "wal"
+    is_separate = log != data / "member" / "wal"
+    if is_separate and (log == data or log.is_relative_to(data / "member")):
+        raise CallerError(f"{log} can't hold the log of {data}: choose another --wal-dir")
+    with contextlib.ExitStack() as stack:
+        data_folder, unfinished = stack.enter_context(
+            _unfinished_in(path, log if is_separate else data, "data-dir")
+        )
+        layout = Layout(str(unfinished), "")
+        os.mkdir(layout.member, mode=0o700)
+        if is_separate:
+            log_folder, new_log = stack.enter_context(_unfinished_in(wal_dir, data, "wal-dir"))
+            os.symlink(new_log, layout.wal)
+        yield layout
+        if is_separate:
+            for file in list(new_log.iterdir()):
+                file.rename(log_folder / file.name)
+            fsync_dir(log_folder)
+            link_log(layout.wal, os.readlink(log_folder))
+        fsync_dir(layout.member)
+        os.rename(layout.member, data_folder / "member")
+        fsync_dir(data_folder)
+
+
+def create_member(
+    layout: Layout,
+    identity: Identity,
+    table: MemberTable,
+    fill: Callable[[LmdbStore], None],
+    entries: Iterable[Entry] = (),
+) -> None:
+    """Writes a stopped member's files. `fill` fills the database, and `entries` from etcd's log
+    are applied on top. The new log starts after them."""
+    applied: list[int] = []
+
+    def complete(store: LmdbStore) -> None:
+        fill(store)
+        machine = Machine(store, identity.member, identity.cluster, work_max=0)
+        replay(machine, store, entries)
+        txn = WriteTxn(store)
+        txn.put(TREE_META, b"members", table.encode())
+        txn.commit()
+        applied.extend((machine.applied_index, machine.applied_term))
+
+    state = Path(layout.state)
+    state.mkdir(mode=0o700)
+    create_generation(state, 1, QUOTA_BYTES_DEFAULT, complete)
+    set_current(state, 1)
+    index, term = applied
+    members = table.members.values()
+    configuration = Configuration(
+        tuple(MemberID(member.id) for member in members if not member.learner),
+        learners=tuple(MemberID(member.id) for member in members if member.learner),
+    )
+    os.makedirs(layout.wal, mode=0o700, exist_ok=True)
+    Log.create(
+        RealDisk(),
+        layout.wal,
+        LogState(
+            identity.cluster,
+            identity.member,
+            term=term,
+            commit=index,
+            configuration=encode_configuration(configuration),
+            configuration_index=index,
+            snapshot_index=index,
+            snapshot_term=term,
+        ),
+        segment_bytes=DiskSpace(layout.wal).segment_bytes(SEGMENT_BYTES_DEFAULT),
+    ).close()
+    write_identity(layout, identity)
+
+
+def restore(
+    source: Source,
+    data_dir: str,
+    identity: Identity,
+    bump: int,
+    *,
+    upto: int = 0,
+    check: bool = True,
+    wal_dir: str = "",
+    changes: Iterable[Changes] = (),
+) -> Identity:
+    """Creates `data_dir` for a member of a new cluster that starts with the snapshot's state.
+
+    bump: raises the revision by this much and compacts up to it; 0 does neither.
+    upto: the revision to restore; 0 is the newest.
+    changes: the revisions after the snapshot, up to `upto`.
+    Returns the identity that was stored, which has another cluster ID than `identity`.
+    Errors: CallerError, CorruptionError, DiskError, OSError. No files are left after an error.
+    """
+    heads = read_heads(source.file)
+    content = source.checksum() if check else source.digest()
+    identity = _starting_with(identity, content.hex(), bump, upto)
+    table = founders_of(identity)
+    with new_data_dir(data_dir, wal_dir) as layout, ThreadPoolExecutor(1) as background:
+        checked = background.submit(source.check) if check else None
+
+        def fill(store: LmdbStore) -> None:
+            try:
+                fill_store(store, source.file, bump, upto, changes)
+            finally:
+                if checked is not None:
+                    checked.result()  # A checksum error is clearer than its consequences.
+
+        create_member(layout, identity, table, fill)
+        record_format(layout, heads.format)
+    return identity
+
+
+def _starting_with(identity: Identity, *state: object) -> Identity:
+    """Returns the identity with a cluster ID that also depends on the cluster's first state."""
+    return replace(identity, cluster=hash_id(f"{identity.cluster:x}", *map(str, state)))
+
+
+def founders_of(identity: Identity) -> MemberTable:
+    """Returns the member table of a new cluster."""
+    return MemberTable.of(Member(*founder) for founder in identity.founders)
+
+
+def same_identity(best: EtcdMember, name: str) -> Identity:
+    """Returns the identity of the etcd member called `name`, or of `best` itself if `name` is "".
+    Errors: CallerError."""
+    rows = best.members.members.values()
+    own = [row for row in rows if row.name == name or (not name and row.id == best.log.member)]
+    if len(own) != 1:
+        names = ", ".join(row.name or f"{row.id:x}" for row in rows)
+        raise CallerError(f'--name "{name}" must match exactly one of the members: {names}')
+    founders = tuple(Founder(row.id, row.name, row.peer_urls) for row in rows)
+    return Identity(own[0].name, own[0].id, best.log.cluster, founders)
+
+
+def migrate(
+    best: EtcdMember, data_dir: str, identity: Identity, *, keeps_members: bool, wal_dir: str = ""
+) -> Identity:
+    """Creates `data_dir` for a member that continues a stopped etcd cluster, with its revisions,
+    leases and history. The result and the errors are those of `restore`."""
+    table = best.members
+    if not keeps_members:
+        table = founders_of(identity)
+        last = max(best.log.rank, (best.heads.term, best.heads.index))
+        identity = _starting_with(identity, best.log.cluster, *last)
+    with new_data_dir(data_dir, wal_dir) as layout:
+        create_member(
+            layout,
+            identity,
+            table,
+            lambda store: fill_store(store, best.source.file),
+            best.log.entries,
+        )
+        record_format(layout, best.heads.format)
+    return identity

@@ -1,0 +1,96 @@
+"""Saves a snapshot from the files of a stopped member. Caller: cli/etcdctl/snapshot.
+
+It needs no quorum and no login, and also reads a member that was removed or fenced. The snapshot
+has what `kvnode recover` would keep: the database, and all later entries of the log.
+
+Invariant: the database does not change. The entries may be uncommitted, so they are applied to a
+private memtable that is never flushed.
+"""
+
+from __future__ import annotations
+
+import hashlib
+import logging
+from contextlib import closing
+from pathlib import Path
+
+from kvnode._core.etcd_files.exporter import Exporter
+from kvnode._core.state.machine import Machine
+from kvnode._core.storage.layered_store import LayeredStore
+from kvnode._core.storage.store_txn import TREE_META
+from kvnode.base.errors import CallerError
+from kvnode.base.files.atomic_file import atomic_file
+from kvnode.base.limits import MIB
+from kvnode.base.system.clock import random_u64
+from kvnode.etcd_files.buckets import small_buckets
+from kvnode.net.frames import ENTRY
+from kvnode.raft.configuration import decode_change
+from kvnode.raft.types import ENTRY_CONFIGURATION
+from kvnode.server.offline.quorum_recovery import entries_after, stopped_log
+from kvnode.server.process import Layout
+from kvnode.state.members import MemberTable
+from kvnode.state.migrations import MigrationError, migrations_between
+from kvnode.storage.log.log import Log
+from kvnode.storage.store import open_database
+from kvnode.storage.table_registry import TableRegistry
+
+log = logging.getLogger("snapshot")
+
+TABLE_BYTES = 8192 * MIB  # of address space; only the changes after the last flush take memory
+
+
+def save_stopped(data_dir: str, path: Path) -> int:
+    """Writes the snapshot to `path`, and returns its revision.
+
+    Blocking. Durability: on return. Errors: CallerError, DiskError, OSError; these leave no file.
+    """
+    with stopped_log(data_dir) as wal, closing(TableRegistry()) as registry:
+        database, generation = open_database(Layout(data_dir, "").state)
+        store = LayeredStore(database, registry, generation, TABLE_BYTES, random_u64())
+        with closing(store):
+            revision = apply_log(store, wal).revision
+            with store.begin_read() as txn, atomic_file(path, shared=True) as file:
+                exporter = Exporter(txn, small_buckets(txn, ()), database.release)
+                exporter.plan()
+                digest = hashlib.sha256()
+                while pages := exporter.read(MIB):
+                    digest.update(pages)
+                    file.write(pages)
+                file.write(digest.digest())
+    return revision
+
+
+def apply_log(store: LayeredStore, wal: Log) -> Machine:
+    """Applies the entries that the database lacks, and returns the machine after them.
+
+    It stops before a migration that fails. This member has applied nothing after that.
+    """
+    machine = Machine(store, wal.state.member_id, wal.state.cluster_id)
+    if machine.applied_index < wal.state.snapshot_index or not wal.last_index:
+        raise CallerError(
+            "this member was stopped while it received the cluster's data: use "
+            "another member, or let this one run until it has installed them"
+        )
+    with store.begin_read() as txn:
+        table = MemberTable.decode(txn.get(TREE_META, b"members") or b"")
+    for index, term, kind, data in entries_after(wal, machine.applied_index):
+        entry = ENTRY.pack(index, term, kind, len(data)) + data
+        if kind == ENTRY_CONFIGURATION:
+            old = table
+            table = table.apply(decode_change(data))
+            try:
+                machine.apply(
+                    entry,
+                    respond=False,
+                    members=table.encode(),
+                    migrations={index: migrations_between(old, table)},
+                )
+            except MigrationError as error:
+                log.warning(
+                    f"{error}. The snapshot ends before it, and has format "
+                    f"{old.format_in_force}: restore it with the old version"
+                )
+                return Machine(store, wal.state.member_id, wal.state.cluster_id)
+        else:
+            machine.apply(entry, respond=False)
+    return machine

@@ -1,0 +1,111 @@
+"""Finds a start that makes no progress, so that the node can exit and be started again.
+
+A node serves no health check before it is ready, and a healthy start can take any time. So the
+supervisor judges the start. A process that still opens its files sends no heartbeats. Its progress
+is that the kernel has run one of its threads. A slow disk wakes it after each block, and a hung
+disk does not. An endless loop would count as progress too.
+
+Invariants:
+  1. Time is counted in checks. So a pause of the whole machine counts as one check.
+  2. Waiting for other members is progress, because it runs timers.
+  3. A process that /proc says nothing about is taken to make progress.
+"""
+
+from __future__ import annotations
+
+import logging
+import os
+import threading
+import time
+from collections.abc import Iterator
+from contextlib import contextmanager, suppress
+from pathlib import Path
+
+from kvnode.base.limits import HUNG_SECONDS, QUORUM_WAIT_SECONDS
+from kvnode.base.system.thread_activity import read_activity
+from kvnode.server.supervisor.service_manager import ServiceManager
+
+log = logging.getLogger("supervisor")
+
+# The supervisor may fork a relay while a thread watches. That thread must hold no lock then.
+_checking = threading.Lock()
+os.register_at_fork(
+    before=_checking.acquire, after_in_parent=_checking.release, after_in_child=_checking.release
+)
+
+
+def steps_by_thread(pid: int) -> dict[int, int]:
+    """Returns the `Activity.steps` of each thread of a process, by the thread's id.
+
+    It leaves out the calling thread, and those of libzmq, which also run in a process that hangs.
+    """
+    steps = {}
+    with suppress(OSError):  # The process or a thread has just ended.
+        for folder in Path(f"/proc/{pid}/task").iterdir():
+            thread = int(folder.name)
+            name = (folder / "comm").read_bytes()
+            if not name.startswith(b"ZMQbg") and thread != threading.get_native_id():
+                steps[thread] = read_activity(thread).steps
+    return steps
+
+
+class StartWatch:
+    """The progress of each process, by its title. Check each one every `interval` seconds."""
+
+    def __init__(self, interval: float) -> None:
+        self.interval = interval
+        self.activities: dict[str, dict[int, int]] = {}
+        self.idle_checks: dict[str, int] = {}
+
+    def has_run(self, title: str, pid: int) -> bool:
+        """Returns whether the process has run since the last call. A restart does not count."""
+        before = self.activities.get(title, {})
+        now = self.activities[title] = steps_by_thread(pid)
+        return not now or (pid in before and now != before)
+
+    def excuse(self, title: str) -> None:
+        """Forgets that a process has made no progress."""
+        self.idle_checks.pop(title, None)
+
+    def gives_up(self, title: str, has_progressed: bool) -> bool:
+        """Counts one check. Returns True, and logs why, if the node must stop."""
+        self.idle_checks[title] = 0 if has_progressed else self.idle_checks.get(title, 0) + 1
+        if self.idle_checks[title] * self.interval < HUNG_SECONDS:
+            return False
+        log.critical(
+            f"the node stops: its start has made no progress for {HUNG_SECONDS:g} s. A process is "
+            "stopped, keeps dying, or waits for a disk. Check the disk and the memory limit",
+            extra={"fields": {"process": title}},
+        )
+        return True
+
+
+@contextmanager
+def watching_own_start(manager: ServiceManager, waits_for_members: bool) -> Iterator[None]:
+    """Ends this process if the block hangs.
+
+    waits_for_members: whether the block may wait for other members without a limit.
+    """
+    done = threading.Event()
+    watch = StartWatch(manager.interval)
+    begun = time.monotonic()
+
+    def check() -> None:
+        if watch.gives_up("supervisor", watch.has_run("supervisor", os.getpid())):
+            os._exit(1)
+        if waits_for_members and time.monotonic() - begun > QUORUM_WAIT_SECONDS:
+            manager.report_started("waiting for a quorum")
+        manager.report_alive()
+
+    def keep_checking() -> None:
+        while not done.wait(watch.interval):
+            with _checking:
+                check()
+
+    thread = threading.Thread(target=keep_checking)
+    thread.start()
+    try:
+        yield
+    finally:
+        done.set()
+        thread.join()

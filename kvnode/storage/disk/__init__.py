@@ -1,0 +1,1 @@
+"""Files and free space, whatever is stored in them."""

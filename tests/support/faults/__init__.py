@@ -1,0 +1,1 @@
+"""Causes faults: bad networks, full disks, damaged files and hostile input."""

@@ -1,0 +1,1 @@
+"""Writes and reads stored data: databases, logs, snapshots and archives."""

@@ -1,0 +1,1 @@
+"""Runs parts of a node inside the test's process, without sockets or a disk."""

@@ -1,0 +1,113 @@
+"""A gateway without other processes, over a database in memory."""
+
+from __future__ import annotations
+
+import asyncio
+import os
+import socket
+import struct
+from collections.abc import Iterator
+from pathlib import Path
+
+import pytest
+
+from kvnode._core.mvcc.ranges import RangeReader
+from kvnode._core.shared.counters import COMMIT, QUARANTINE, SOLE, SharedCounters
+from kvnode._core.state.machine import Machine
+from kvnode.base.system.system_calls import memfd_create
+from kvnode.config.node_config import Config
+from kvnode.server.gateway.gateway import Gateway
+from kvnode.server.process import Founder, Layout, Start
+from tests.ext.memory_store import MemStore
+
+FOUNDERS = tuple(Founder(n, f"n{n}", (f"http://127.0.0.1:{n}",)) for n in (1, 2, 3))
+
+
+class Call:
+    """A call to one of the gateway's services, with its messages and final status."""
+
+    def __init__(
+        self,
+        gateway: Gateway,
+        path: str,
+        body: bytes | None = None,
+        metadata: dict[str, str] | None = None,
+    ) -> None:
+        self.messages: list[bytes] = []
+        self.ended: tuple[int, str] | None = None
+        self.made = gateway.http2.open_local(path, self.messages.append, self.on_end, metadata)
+        if body is not None:
+            self.made.send(body)
+            self.made.half_close()
+
+    def on_end(self, status: int, text: str) -> None:
+        assert self.ended is None
+        self.ended = status, text
+
+
+class Applier:
+    """Executes the gateway's open proposals in place of consensus and the applier."""
+
+    def __init__(self, gateway: Gateway, store: MemStore) -> None:
+        self.gateway = gateway
+        self.machine = Machine(store, 1, 9)
+
+    def turn(self) -> None:
+        gateway, machine = self.gateway, self.machine
+        gateway.pump()
+        for batch in [proposal.batch for proposal in gateway.proposals.open.values()]:
+            entry = struct.pack("<QQII", machine.applied_index + 1, 1, 0, len(batch)) + batch
+            for _, answers in machine.apply(entry):
+                gateway.proposer.on_results(answers)
+        gateway.proposals.forget_finished()
+        gateway.pump()
+
+
+@pytest.fixture
+def store() -> MemStore:
+    """Returns an in-memory database."""
+    return MemStore()
+
+
+@pytest.fixture
+def applier(gateway: Gateway, store: MemStore) -> Applier:
+    """Returns an applier that has already opened the gateway's session."""
+    made = Applier(gateway, store)
+    gateway.open_session()
+    made.turn()
+    return made
+
+
+@pytest.fixture
+def gateway(tmp_path: Path, store: MemStore, request: pytest.FixtureRequest) -> Iterator[Gateway]:
+    """Creates the gateway of one of three members. An indirect parameter is its Config."""
+    config = getattr(request, "param", Config())
+    loop = asyncio.new_event_loop()
+    counters = memfd_create("counters")
+    layout = Layout(str(tmp_path), str(tmp_path), counters)
+    os.makedirs(layout.state)
+    SharedCounters(layout.counters, create=True)
+    status, told = os.pipe()
+    listener = socket.create_server(("127.0.0.1", 0))
+    url = f"tcp://127.0.0.1:{listener.getsockname()[1]}"
+    start = Start(
+        config, layout, 1, 9, FOUNDERS, False, 1, 0, told, {url: listener.detach()},
+        {}, {}, {}, ["kvnode"],
+    )  # fmt: skip
+    made = Gateway(start, loop)
+    made.view.reader = RangeReader(store)
+    made.counters.set(COMMIT, SOLE)
+    yield made
+    loop.run_until_complete(asyncio.sleep(0))
+    if tasks := asyncio.all_tasks(loop):
+        loop.run_until_complete(asyncio.wait(tasks, timeout=60))
+    made.native.close()
+    loop.close()
+    for fd in (counters, status, told):
+        os.close(fd)
+
+
+def quarantine(gateway: Gateway, on: bool = True) -> None:
+    """Sets or clears the quarantine counter, as the applier does."""
+    gateway.counters.set(QUARANTINE, int(on))
+    gateway.pump()

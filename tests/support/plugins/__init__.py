@@ -1,0 +1,1 @@
+"""The pytest plugins, which apply to a whole run."""

@@ -1,0 +1,1 @@
+"""Starts and observes real servers: nodes, clusters, etcd and S3."""

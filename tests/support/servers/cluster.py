@@ -1,0 +1,207 @@
+"""A cluster of kvnode nodes for tests: real processes on free loopback ports.
+
+tests/cluster and bench/ use it to start, kill and compare members.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import time
+from collections.abc import Iterator, Mapping, Sequence
+from concurrent.futures import ThreadPoolExecutor
+from pathlib import Path
+
+import grpc
+
+from kvnode._core.storage.store_txn import TREE_META
+from kvnode.net.members import decode_members
+from kvnode.net.peers.peer_frames import starts_of
+from kvnode.proto import rpc_pb2 as rpcpb
+from tests.support.faults.netns import default_hosts
+from tests.support.files.live_database import SHARED, applied, read_database
+from tests.support.servers.etcd import Etcd
+from tests.support.servers.node import Node
+from tests.support.servers.process import free_ports
+
+SETTLE_SECONDS = 90.0  # long enough for a busy machine
+STATUS_SECONDS = 2.0  # short, because stalled members are queried too
+
+
+class MemberNode(Node):
+    """A node of a cluster."""
+
+    peer_url = ""
+
+
+class Cluster:
+    """The initial members of a cluster, each with a data directory under `folder`.
+
+    `hosts` gives the address and command prefix of members in network namespaces. `folders`
+    overrides data directories by member number. `scheme` is the scheme of the peer URLs.
+    """
+
+    def __init__(
+        self,
+        folder: Path,
+        count: int = 3,
+        *flags: str,
+        env: Mapping[str, str] | None = None,
+        hosts: Sequence[tuple[str, Sequence[str]]] = (),
+        folders: Mapping[int, Path] | None = None,
+        scheme: str = "http",
+    ) -> None:
+        self.scheme = scheme
+        self.folder, self.flags, self.env = folder, flags, {**SHARED, **(env or {})}
+        self.hosts = list(hosts) or default_hosts() or [("127.0.0.1", ())] * count
+        self.folders = dict(folders or {})
+        urls = {
+            f"n{i}": f"{scheme}://{self.hosts[i][0]}:{port}"
+            for i, port in enumerate(free_ports(count))
+        }
+        members = ",".join(f"{name}={url}" for name, url in urls.items())
+        self.nodes: list[MemberNode] = []
+        for name, url in urls.items():
+            self.nodes.append(self._node(name, url, members))
+
+    def _node(self, name: str, url: str, members: str, state: str = "new") -> MemberNode:
+        """Creates the next member. Its position in `nodes` selects its address and folder."""
+        at = len(self.nodes)
+        host, prefix = self.hosts[at] if at < len(self.hosts) else ("127.0.0.1", ())
+        node = MemberNode(
+            self.folders.get(at, self.folder / name), "--name", name, "--listen-peer-urls", url,
+            "--initial-advertise-peer-urls", url, "--initial-cluster", members,
+            "--initial-cluster-state", state, "--log-format", "json", *self.flags, env=self.env,
+            host=host, prefix=prefix,
+        )  # fmt: skip
+        node.peer_url = url
+        return node
+
+    def new_node(self, name: str) -> MemberNode:
+        """Creates a joining member. Add its `peer_url` to the cluster before starting it."""
+        (port,) = free_ports(1)
+        at = len(self.nodes)
+        host = self.hosts[at][0] if at < len(self.hosts) else "127.0.0.1"
+        url = f"{self.scheme}://{host}:{port}"
+        members = [
+            f"{node.argv[node.argv.index('--name') + 1]}={node.peer_url}" for node in self.nodes
+        ]
+        node = self._node(name, url, ",".join([*members, f"{name}={url}"]), "existing")
+        self.nodes.append(node)
+        return node
+
+    @property
+    def endpoints(self) -> str:
+        """All native endpoints, for one client."""
+        return ",".join(node.endpoint for node in self.nodes)
+
+    def start(self, nodes: Sequence[Node] | None = None) -> None:
+        """Starts members concurrently, because none becomes ready without a quorum."""
+        wanted = list(self.nodes if nodes is None else nodes)
+        with ThreadPoolExecutor(len(wanted)) as pool:
+            list(pool.map(lambda node: node.start(), wanted))
+
+    def stop(self) -> None:
+        """Stops all members concurrently."""
+        with ThreadPoolExecutor(len(self.nodes)) as pool:
+            list(pool.map(lambda node: node.stop(), self.nodes))
+
+    def kill(self) -> None:
+        """Sends SIGKILL to all members."""
+        for node in self.nodes:
+            node.kill()
+
+    def status(self, node: Node) -> rpcpb.StatusResponse:
+        """Returns a member's Status response."""
+        with grpc.insecure_channel(node.address) as channel:
+            call = channel.unary_unary("/etcdserverpb.Maintenance/Status")
+            raw = call(rpcpb.StatusRequest().SerializeToString(), timeout=STATUS_SECONDS)
+        found = rpcpb.StatusResponse()
+        found.ParseFromString(raw)
+        return found
+
+    def leader(self) -> Node:
+        """Waits for a leader and returns it. Raises AssertionError on timeout."""
+        until = time.monotonic() + SETTLE_SECONDS
+        while time.monotonic() < until:
+            for node in self.nodes:
+                try:
+                    said = self.status(node)
+                except (grpc.RpcError, AssertionError):
+                    continue
+                if said.leader and said.leader == said.header.member_id:
+                    return node
+            time.sleep(0.02)
+        raise AssertionError("the cluster has no leader")
+
+    def followers(self) -> list[Node]:
+        """Returns all members except the leader."""
+        leader = self.leader()
+        return [node for node in self.nodes if node is not leader]
+
+    def settle(self) -> tuple[int, int]:
+        """Waits until all members reach the same applied index. Returns (index, state hash).
+
+        Raises AssertionError if they do not converge or their states differ.
+        """
+        until = time.monotonic() + SETTLE_SECONDS
+        while True:
+            seen = [applied(node) for node in self.nodes]
+            if len({index for index, _ in seen}) == 1:
+                again = [applied(node) for node in self.nodes]
+                if again == seen:
+                    assert len(set(seen)) == 1, f"state hashes differ: {seen}"
+                    return seen[0]
+            assert time.monotonic() < until, f"members did not converge: {seen}"
+            time.sleep(0.05)
+
+    def starts(self, node: Node) -> dict[str, int]:
+        """Returns the start count of each member, as recorded in the database of `node`."""
+        table = decode_members(
+            read_database(node, lambda txn: txn.get(TREE_META, b"members") or b"")
+        )
+        return {str(member.id): starts_of(member.incarnation) for member in table}
+
+    def fsck(self) -> None:
+        """Runs `kvnode verify` on every member. They must be stopped."""
+        for node in self.nodes:
+            node.fsck()
+
+
+class EtcdCluster(Cluster):
+    """A cluster of etcd members that can be started, killed and queried like a Cluster."""
+
+    def __init__(self, folder: Path, count: int = 3, *flags: str, scheme: str = "http") -> None:
+        urls = {f"n{i}": f"{scheme}://127.0.0.1:{port}" for i, port in enumerate(free_ports(count))}
+        members = ",".join(f"{name}={url}" for name, url in urls.items())
+        self.nodes = [  # type: ignore[assignment]
+            Etcd(
+                folder / name,
+                "--initial-cluster-state",
+                "new",
+                *flags,
+                member=name,
+                peer_url=url,
+                cluster=members,
+            )
+            for name, url in urls.items()
+        ]
+
+
+@contextlib.contextmanager
+def serving(made: Cluster) -> Iterator[Cluster]:
+    """Starts all members and runs the checks of `checked` on exit."""
+    with checked(made):
+        made.start()
+        yield made
+
+
+@contextlib.contextmanager
+def checked(made: Cluster) -> Iterator[Cluster]:
+    """On exit, compares the members' states, stops them and verifies their directories."""
+    try:
+        yield made
+        made.settle()
+        made.stop()
+    finally:
+        made.kill()
+    made.fsck()

@@ -1,0 +1,220 @@
+"""Finds or builds real etcd and runs it on loopback, for tests and benchmarks.
+
+Binaries are looked up in $KVNODE_PEERS, ~/.cache/kvnode-peers and tests/peers/bin, in that order. A
+missing binary is built from the Go module tests/peers into tests/peers/bin, which takes about a
+minute the first time.
+"""
+
+from __future__ import annotations
+
+import fcntl
+import json
+import os
+import shutil
+import subprocess
+import sys
+from pathlib import Path
+
+import pytest
+
+from tests.support.servers.node import Node
+from tests.support.servers.process import Server, free_ports
+
+PEERS = Path(__file__).resolve().parents[2] / "peers"
+VERSION = "3.7.1"
+BUILD_SECONDS_MAX = 900
+QUOTA_BYTES = 16 << 30
+
+_build_errors: dict[str, str] = {}
+
+
+def find(name: str, build: bool = True) -> Path | None:
+    """Returns the path of a program in tests/peers, or None if it cannot be found or built.
+
+    With KVNODE_REQUIRE_ETCD=1, a program that cannot be built raises RuntimeError.
+    """
+    found = _existing(name)
+    if found or not build:
+        return found
+    go = shutil.which("go") or shutil.which("go", path="/usr/local/go/bin")
+    if go and name not in _build_errors:
+        (PEERS / "bin").mkdir(exist_ok=True)
+        with open(PEERS / "bin" / "lock", "w") as lock:
+            fcntl.flock(lock, fcntl.LOCK_EX)  # another worker may be building it
+            found = _existing(name) or _build(name, go)
+    if found is None and os.environ.get("KVNODE_REQUIRE_ETCD") == "1":
+        raise RuntimeError(f"KVNODE_REQUIRE_ETCD is set, and {name} is missing: {why_missing()}")
+    return found
+
+
+def require(name: str) -> Path:
+    """Returns the path of a program in tests/peers, or skips the test."""
+    return find(name) or pytest.skip(why_missing())
+
+
+def build_all() -> None:
+    """Builds the programs that are missing, so that no test has to wait for Go."""
+    for source in sorted(PEERS.glob("*/main.go")):
+        find(source.parent.name)
+
+
+def etcdctl_or_kvnode() -> list[str]:
+    """Returns the command line of etcdctl, or else of kvnode, which has the same commands."""
+    program = find("etcdctl")
+    return [str(program)] if program else [sys.executable, "-m", "kvnode"]
+
+
+def server_kinds() -> list[type[Node | Etcd]]:
+    """Returns Node, followed by Etcd if this machine has it."""
+    return [Node, Etcd] if find("etcd") else [Node]
+
+
+def _existing(name: str) -> Path | None:
+    """Returns the path of an existing binary, ignoring stale builds in tests/peers/bin."""
+    cache = Path.home() / ".cache" / "kvnode-peers"
+    for place in filter(None, (os.environ.get("KVNODE_PEERS"), cache, PEERS / "bin")):
+        path = Path(place) / name
+        newest = max(p.stat().st_mtime for p in [PEERS / "go.mod", *(PEERS / name).glob("*.go")])
+        own = Path(place) == PEERS / "bin"
+        if os.access(path, os.X_OK) and not (own and path.stat().st_mtime < newest):
+            return path
+    return None
+
+
+def _build(name: str, go: str) -> Path | None:
+    """Builds the program and moves it into place atomically. Go may be too old, or offline."""
+    path, half = PEERS / "bin" / name, PEERS / "bin" / f"{name}.half"
+    # Use the installed toolchain, because a test must never download another Go.
+    done = subprocess.run(
+        [go, "build", "-buildvcs=false", "-o", str(half), f"./{name}"],
+        cwd=PEERS,
+        text=True,
+        capture_output=True,
+        timeout=BUILD_SECONDS_MAX,
+        env=os.environ | {"GOTOOLCHAIN": "local"},
+    )
+    if done.returncode != 0:
+        _build_errors[name] = done.stderr.strip().rpartition("\n")[2]
+        return None
+    return half.replace(path)
+
+
+def why_missing() -> str:
+    """Returns the message to show when `find` returns None."""
+    advice = f"needs etcd {VERSION} or a Go program: install Go 1.26, and the tests build them"
+    return "; ".join([advice, *sorted(set(_build_errors.values()))])
+
+
+def _is_ready(line: str) -> bool:
+    if "ready to serve client requests" not in line:
+        return False
+    try:
+        return json.loads(line)["msg"] == "ready to serve client requests"
+    except (ValueError, KeyError):
+        return False
+
+
+class Etcd(Server):
+    """A restartable etcd with its default fsync setting and a raised quota.
+
+    `cluster` is its --initial-cluster. If that is empty, it runs as a single member.
+    """
+
+    name = "etcd"
+
+    def __init__(
+        self,
+        data_dir: Path,
+        *flags: str,
+        member: str = "peer",
+        peer_url: str = "",
+        cluster: str = "",
+    ) -> None:
+        program = find("etcd")
+        if program is None:
+            raise RuntimeError(why_missing())
+        self.data_dir = data_dir
+        self.port, peer = free_ports(2)
+        self.endpoint = self.address = f"127.0.0.1:{self.port}"
+        client_url = f"http://{self.endpoint}"
+        self.peer_url = peer_url = peer_url or f"http://127.0.0.1:{peer}"
+        super().__init__(
+            [
+                str(program),
+                "--name",
+                member,
+                "--data-dir",
+                str(data_dir),
+                "--listen-client-urls",
+                client_url,
+                "--advertise-client-urls",
+                client_url,
+                "--listen-peer-urls",
+                peer_url,
+                "--initial-advertise-peer-urls",
+                peer_url,
+                "--initial-cluster",
+                cluster or f"{member}={peer_url}",
+                "--quota-backend-bytes",
+                str(QUOTA_BYTES),
+                "--log-level",
+                "info",
+                *flags,
+            ],
+            _is_ready,
+        )
+
+    def ctl(self, *words: str) -> str:
+        """Runs etcdctl against this server and returns its standard output."""
+        program = find("etcdctl")
+        assert program is not None
+        return subprocess.run(
+            [str(program), "--endpoints", self.endpoint, "--command-timeout", "600s", *words],
+            check=True,
+            capture_output=True,
+            text=True,
+        ).stdout
+
+
+class EtcdMember(Server):
+    """An initial member of an etcd cluster."""
+
+    name = "etcd"
+
+    def __init__(self, data_dir: Path, name: str, port: int, peer_url: str, members: str) -> None:
+        program = find("etcd")
+        if program is None:
+            raise RuntimeError(why_missing())
+        self.port, self.peer_url = port, peer_url
+        client_url = f"http://127.0.0.1:{port}"
+        super().__init__(
+            [
+                str(program),
+                "--name",
+                name,
+                "--data-dir",
+                str(data_dir),
+                "--listen-client-urls",
+                client_url,
+                "--advertise-client-urls",
+                client_url,
+                "--listen-peer-urls",
+                peer_url,
+                "--initial-advertise-peer-urls",
+                peer_url,
+                "--initial-cluster",
+                members,
+                "--log-level",
+                "info",
+                "--unsafe-no-fsync",
+            ],
+            _is_ready,
+        )
+
+
+def etcd_cluster(folder: Path, count: int) -> list[EtcdMember]:
+    """Returns the initial members n0, n1, ... of an etcd cluster without starting them."""
+    ports = free_ports(2 * count)
+    urls = [f"http://127.0.0.1:{port}" for port in ports[count:]]
+    members = ",".join(f"n{i}={url}" for i, url in enumerate(urls))
+    return [EtcdMember(folder / f"n{i}", f"n{i}", ports[i], urls[i], members) for i in range(count)]

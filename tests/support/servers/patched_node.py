@@ -1,0 +1,256 @@
+"""Runs the kvnode command with patches that environment variables select.
+
+Tests use this to prove that a check can fail, or to trigger events that would otherwise take too
+long. The node's processes are forked from this one, so they inherit the patches.
+
+| variable | what it changes |
+|---|---|
+| KVNODE_TEST_APPLY_BUG=OLD:NEW | the first entry with OLD in it is applied with NEW instead |
+| KVNODE_TEST_BUSY_FILE=PATH | the applier computes within one turn while this file exists |
+| KVNODE_TEST_CONNECTION_BUG=TEXT | HTTP/1.1 input or a login name with TEXT in it raises |
+| KVNODE_TEST_EXPORT_BYTES_PER_SECOND | the rate below which a snapshot's client gets a spool |
+| KVNODE_TEST_EXPORT_STALL_SECONDS | when a snapshot's client counts as stalled |
+| KVNODE_TEST_EARLY_CUT=1 | the log is cut below the applied index, not below the last flush |
+| KVNODE_TEST_HEARTBEAT_SPEED=N | a process counts as stalled or hung N times sooner |
+| KVNODE_TEST_LEASE_CHECKPOINT_SECONDS | how often remaining lease TTLs are written to the log |
+| KVNODE_TEST_LOG_KEPT_BYTES | how much of the log is kept for members that are behind |
+| KVNODE_TEST_MAP_BYTES | address space reserved for the database |
+| KVNODE_TEST_FORMAT=N | base/versions.FORMAT, to simulate a future version of kvnode |
+| KVNODE_TEST_MIGRATION=N | format N has a migration that fails if the role `poison` exists |
+| KVNODE_TEST_NO_REHEARSAL=1 | every rehearsal of a migration passes |
+| KVNODE_TEST_NO_WINDOW=1 | exactly-once execution is disabled |
+| KVNODE_TEST_READ_INDEX=1 | a sole voter confirms its reads with consensus too |
+| KVNODE_TEST_SCRUB_SLICE_BYTES | the size of the scrubber's slices |
+| KVNODE_TEST_SHARE_TABLES=1 | the test can read the memtables (support/files/live_database) |
+| KVNODE_TEST_START_SPEED=N | a start is checked, reported and given up N times sooner |
+"""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Callable, Mapping
+from dataclasses import replace
+from functools import partial
+from typing import TYPE_CHECKING
+
+from kvnode.cli.main import main
+from tests.support import compiled
+
+if TYPE_CHECKING:
+    from kvnode.server.process import Start
+
+
+def apply_bug(text: str) -> None:
+    """Makes the state machine diverge once. OLD and NEW must have the same length."""
+    from kvnode.server.applier.pending import Entry, Pending
+
+    old, _, new = text.encode().partition(b":")
+    assert len(old) == len(new)
+    keep = Pending.take
+    left = [1]
+
+    def take(pending: Pending, *limits: int) -> tuple[list[Entry], int]:
+        batch, size = keep(pending, *limits)
+        for at, (index, term, entry) in enumerate(batch):
+            if left and old in bytes(entry):
+                left.clear()
+                batch[at] = index, term, memoryview(bytes(entry).replace(old, new, 1))
+        return batch, size
+
+    Pending.take = take  # type: ignore[method-assign]
+
+
+def busy_file(path: str) -> None:
+    from kvnode.server.applier import applier
+    from kvnode.server.loop import Loop
+
+    def compute() -> None:
+        while os.path.exists(path):
+            pass
+
+    def busy_loop() -> Loop:
+        loop = Loop()
+        loop.at_end(compute)
+        return loop
+
+    applier.Loop = busy_loop  # type: ignore[attr-defined,assignment]
+
+
+def connection_bug(text: str) -> None:
+    from kvnode.api.http.http1 import Connection
+    from kvnode.server.gateway.auth.users import Users
+
+    def broken(method: Callable[..., None]) -> Callable[..., None]:
+        def run(self: object, *arguments: object) -> None:
+            assert text not in repr(arguments[0]), "an injected bug"
+            method(self, *arguments)
+
+        return run
+
+    Connection.data_received = broken(Connection.data_received)  # type: ignore[method-assign]
+    Users.log_in = broken(Users.log_in)  # type: ignore[method-assign]
+
+
+def export_bytes_per_second(text: str) -> None:
+    from kvnode.server.gateway.maintenance import snapshot_exports
+
+    snapshot_exports.BYTES_PER_SECOND = int(text)
+
+
+def export_stall_seconds(text: str) -> None:
+    from kvnode.server.gateway.maintenance import snapshot_exports
+
+    snapshot_exports.HTTP_STALL_SECONDS = float(text)
+
+
+def early_cut(_: str) -> None:
+    from kvnode.server.consensus.consensus import Consensus
+
+    keep = Consensus.on_applied
+    Consensus.on_applied = (  # type: ignore[method-assign]
+        lambda self, applied: keep(self, replace(applied, flushed_index=applied.index))
+    )
+
+
+def format(text: str) -> None:
+    from kvnode.base import versions
+    from kvnode.server.applier import outside
+
+    versions.FORMAT = int(text)
+    outside.Machine = partial(outside.Machine, format=int(text))  # type: ignore[misc,assignment]
+
+
+def heartbeat_speed(text: str) -> None:
+    from kvnode.server.heartbeats import Heartbeats
+    from kvnode.server.supervisor import service_manager
+
+    keep = Heartbeats.silences
+    service_manager.INTERVAL_SECONDS /= int(text)
+    Heartbeats.silences = lambda self: {  # type: ignore[method-assign]
+        title: seconds * int(text) for title, seconds in keep(self).items()
+    }
+
+
+def lease_checkpoint_seconds(text: str) -> None:
+    from kvnode.server.consensus.leases import expiry
+
+    expiry.CHECKPOINT_SECONDS = int(text)
+
+
+def log_kept_bytes(text: str) -> None:
+    from kvnode.server.consensus.catch_up import log_retention
+
+    log_retention.TAIL_BYTES = log_retention.LAGGING_BYTES = int(text)
+
+
+def map_bytes(text: str) -> None:
+    from kvnode.storage import store
+
+    store.map_bytes = lambda quota_bytes: int(text)
+
+
+def migration(text: str) -> None:
+    from kvnode._core.auth.records import ROLE
+    from kvnode._core.storage.store_txn import TREE_AUTH, TREE_META, WriteTxn
+    from kvnode.state.migrations import MIGRATIONS
+
+    def migrate(txn: WriteTxn) -> None:
+        assert txn.get(TREE_META, b"migrated") is None, "it has run before"
+        txn.put(TREE_META, b"migrated", b"1")
+        if txn.get(TREE_AUTH, ROLE + b"poison"):
+            raise ValueError("poison")
+
+    MIGRATIONS[int(text)] = migrate
+
+
+def no_rehearsal(_: str) -> None:
+    from kvnode.server.applier import open_state
+
+    open_state.rehearse = lambda store, migrations: None  # type: ignore[attr-defined]
+
+
+def no_window(_: str) -> None:
+    from tests.support.faults.repeating import forget_sessions
+
+    forget_sessions(setattr)
+
+
+def read_index(_: str) -> None:
+    from kvnode.server.gateway.requests import linearizable_reads
+
+    linearizable_reads.SOLE = 0  # type: ignore[attr-defined]
+
+
+def scrub_slice_bytes(text: str) -> None:
+    from kvnode.storage import scrub
+
+    scrub.SLICE_RANGE_BYTES = int(text)  # type: ignore[attr-defined]
+
+
+def share_tables(_: str) -> None:
+    from kvnode.server.applier import outside
+    from tests.support.files.live_database import share
+
+    keep = outside.Outside.__init__
+
+    def create(self: outside.Outside, start: Start) -> None:
+        keep(self, start)
+        share(start.layout.memtables, start.layout.run)
+
+    outside.Outside.__init__ = create  # type: ignore[method-assign]
+
+
+def start_speed(text: str) -> None:
+    from kvnode.server.gateway import gateway
+    from kvnode.server.supervisor import service_manager, start_monitor
+
+    service_manager.INTERVAL_SECONDS /= int(text)
+    start_monitor.HUNG_SECONDS /= int(text)
+    start_monitor.QUORUM_WAIT_SECONDS /= int(text)
+    gateway.QUORUM_WAIT_SECONDS /= int(text)
+    gateway.LOG_AGAIN_SECONDS /= int(text)
+
+
+CHANGES: dict[str, Callable[[str], None]] = {
+    f"KVNODE_TEST_{change.__name__.upper()}": change
+    for change in (
+        apply_bug,
+        connection_bug,
+        early_cut,
+        export_bytes_per_second,
+        export_stall_seconds,
+        format,
+        heartbeat_speed,
+        lease_checkpoint_seconds,
+        log_kept_bytes,
+        map_bytes,
+        migration,
+        no_rehearsal,
+        no_window,
+        read_index,
+        scrub_slice_bytes,
+        share_tables,
+        busy_file,
+        start_speed,
+    )
+}
+# These seeded bugs replace methods of typed modules, so their nodes run the sources.
+NEED_SOURCE = {"KVNODE_TEST_APPLY_BUG", "KVNODE_TEST_EARLY_CUT", "KVNODE_TEST_NO_WINDOW"}
+
+
+def needs_source(env: Mapping[str, str]) -> bool:
+    return any(env.get(name) for name in NEED_SOURCE)
+
+
+def run() -> None:
+    """Applies the patches that the environment selects and runs the command in sys.argv."""
+    if needs_source(os.environ):
+        compiled.use_source()
+    for name, change in CHANGES.items():
+        if value := os.environ.pop(name, ""):
+            change(value)
+    main()
+
+
+if __name__ == "__main__":
+    run()
