@@ -42,7 +42,7 @@ run:
 	@exec $(VENV)/bin/kvnode serve $(ARGS)
 
 lint: setup
-	@$(PY) tools/checks.py
+	@$(PY) -m tools.checks
 
 check: lint
 	@$(PY) -m pytest -n auto --maxprocesses $$(($$(nproc) + 1)) $(QUICK) \

@@ -1,6 +1,6 @@
 """Runs the static checks: ruff, mypy, cython-lint, import rules, file sizes and unsafe calls.
 
-    python tools/checks.py [NAME ...]
+    python -m tools.checks [NAME ...]
 
 Prints the findings and exits with status 1 if any check fails.
 """
@@ -18,6 +18,8 @@ from concurrent.futures import ThreadPoolExecutor
 from graphlib import CycleError, TopologicalSorter
 from importlib.util import resolve_name
 from pathlib import Path
+
+from tools.own_attributes import foreign_assignments
 
 ROOT = Path(__file__).resolve().parents[1]
 LINES_MAX = {".py": 650, ".pyx": 1000, ".h": 400}
@@ -324,6 +326,24 @@ def check_helpers() -> list[str]:
     return out
 
 
+def check_own_attributes() -> list[str]:
+    """Checks that a class assigns only its own attributes, and the fields of plain records.
+
+    The comment `# foreign: REASON` exempts a line, such as one that sets up a library's object.
+    """
+    texts = {
+        ".".join(path.relative_to(ROOT).with_suffix("").parts): path.read_text()
+        for path in sources()
+        if path.suffix == ".py" and path.is_relative_to(ROOT / "kvnode")
+    }
+    modules = {module: ast.parse(text) for module, text in texts.items()}
+    return [
+        f"{module}:{target.lineno}: assigns {ast.unparse(target)}; give its class a method for that"
+        for module, target in foreign_assignments(modules)
+        if "# foreign: " not in texts[module].splitlines()[target.lineno - 1]
+    ]
+
+
 def check_test_imports() -> list[str]:
     """Finds imports of test modules. What tests share belongs in tests/support."""
     return [
@@ -378,6 +398,7 @@ CHECKS: dict[str, Callable[[], list[str]]] = {
     "lock": check_lock,
     "cycles": check_cycles,
     "helpers": check_helpers,
+    "own-attributes": check_own_attributes,
     "test-imports": check_test_imports,
     "sizes": check_sizes,
     "outside": check_outside,
