@@ -85,10 +85,11 @@ class Access:
         """Makes the next call look up the permissions again, if there is a quorum for that."""
         self._is_known = False
 
-    def is_stale(self) -> bool:
-        """Returns whether the cluster lacks a quorum, so that the member's data may be stale.
+    def probe_quorum(self) -> bool:
+        """Tries a linearizable read, and returns whether the cluster has a quorum.
 
-        Otherwise the member has just served a linearizable read, and serializable ones can follow.
+        If so, the member is now up to date, and serializable reads can follow. Otherwise its data
+        may be stale.
         Errors: UnavailableError if no member responds.
         """
         has_failed = self._lacks_quorum
@@ -101,9 +102,9 @@ class Access:
                 has_failed = True
             else:
                 self._lacks_quorum = False
-                return False
+                return True
         self._lacks_quorum = True
-        return True
+        return False
 
     def spans(self, prefix: bytes, start: bytes = b"") -> list[Span]:
         """Returns the readable parts of a prefix from the key `start` on, in order."""

@@ -21,6 +21,8 @@ from kvnode.client.results import MemberInfo, StatusResult
 from kvnode.console.access import PROBE_SECONDS, Json
 from kvnode.console.traffic import Metrics, Traffic, maybe_fetch_metrics
 
+_ALARM = re.compile(r"memberID:\s*(?P<member>\d+)\s+alarm:\s*(?P<kind>\w+)\s*")
+
 
 @dataclass
 class _Probe:
@@ -55,54 +57,41 @@ class Cluster:
     def cluster(self) -> Json:
         """Returns the members, the alarms, the age of the last backup and the charts' points."""
         with self._lock:
-            probes = self._probe_all(self._urls)
-            self._members = next((one.members for one in probes if one.members), self._members)
-            answered = {one.status.header.member_id for one in probes if one.status}
-            probes += self._probe_all(
-                {
-                    url
-                    for member in self._members
-                    if member.id not in answered
-                    for url in self._advertised(member)
-                }
-                - {*self._urls}
-            )
-            found = {one.status.header.member_id: one for one in probes if one.status}
-            if not found:
-                raise probes[0].error or UnavailableError("no member responds")
+            found = self._probe_members()
             statuses = [one.status for one in found.values() if one.status]
             metrics = {id: one.metrics for id, one in found.items() if one.metrics}
             self._traffic.add(time.time(), metrics)
             # A member that is cut off may still believe in a leader of an earlier term.
             newest = max(statuses, key=lambda status: (status.raft_term, bool(status.leader)))
             index = max(status.raft_index for status in statuses)
+            members = [
+                _describe_member(member, found.get(member.id), newest.leader, index)
+                for member in sorted(self._members, key=lambda member: member.name)
+            ]
+            backup_ages = [one.backup_age_seconds for one in metrics.values()]
             return {
                 "id": f"{newest.header.cluster_id:x}",
                 "term": newest.raft_term,
                 "revision": max(status.revision for status in statuses),
-                "members": [
-                    {
-                        "id": f"{member.id:x}",
-                        "name": member.name,
-                        "learner": member.is_learner,
-                        "leader": member.id == newest.leader and member.id in found,
-                        "url": next(iter(member.client_urls), ""),
-                        **(_state(found[member.id], index) if member.id in found else {}),
-                    }
-                    for member in sorted(self._members, key=lambda member: member.name)
-                ],
+                "members": members,
                 "alarms": self._alarms(statuses),
                 "points": list(self._traffic.points),
                 "charts": self._traffic.has_figures,
-                "backup_age": min(
-                    (
-                        one.backup_age_seconds
-                        for one in metrics.values()
-                        if one.backup_age_seconds is not None
-                    ),
-                    default=None,
-                ),
+                "backup_age": min((age for age in backup_ages if age is not None), default=None),
             }
+
+    def _probe_members(self) -> dict[int, _Probe]:
+        """Updates the member list, and returns the responses by member ID. Errors: the client's."""
+        probes = self._probe_all(self._urls)
+        self._members = next((one.members for one in probes if one.members), self._members)
+        answered = {one.status.header.member_id for one in probes if one.status}
+        missing = [member for member in self._members if member.id not in answered]
+        advertised = {url for member in missing for url in self._advertised(member)}
+        probes += self._probe_all(advertised - set(self._urls))
+        found = {one.status.header.member_id: one for one in probes if one.status}
+        if not found:
+            raise probes[0].error or UnavailableError("no member responds")
+        return found
 
     def _advertised(self, member: MemberInfo) -> list[str]:
         urls = member.zmq_urls if self._scheme == "tcp" else member.client_urls
@@ -121,31 +110,39 @@ class Cluster:
             members = client.member_list(serializable=True, timeout=PROBE_SECONDS).members
         except KvnodeError as error:
             return _Probe(url, error=error)
-        own = {member.id: member.client_urls for member in members}.get(status.header.member_id, [])
-        pages = own if self._scheme == "tcp" else [url]
+        pages = [url]
+        if self._scheme == "tcp":  # the native port has no /metrics
+            client_urls = {member.id: member.client_urls for member in members}
+            pages = client_urls.get(status.header.member_id, [])
         metrics = (maybe_fetch_metrics(page, self._credentials, PROBE_SECONDS) for page in pages)
         return _Probe(url, status, members=members, metrics=next(filter(None, metrics), None))
 
     def _alarms(self, statuses: list[StatusResult]) -> list[str]:
         """Takes the alarms from the status, because the Alarm request needs a quorum."""
         names = {str(member.id): member.name for member in self._members}
-        return sorted(
-            {
-                re.sub(
-                    r"memberID:\s*(\d+)\s+alarm:\s*(\w+)\s*",
-                    lambda found: f"{found[2]} on {names.get(found[1], 'a former member')}",
-                    error,
-                )
-                for status in statuses
-                for error in status.errors
-            }
-        )
+
+        def with_name(alarm: re.Match[str]) -> str:
+            return f"{alarm['kind']} on {names.get(alarm['member'], 'a former member')}"
+
+        errors = [error for status in statuses for error in status.errors]
+        return sorted({_ALARM.sub(with_name, error) for error in errors})
 
 
-def _state(probe: _Probe, newest_index: int) -> Json:
+def _describe_member(
+    member: MemberInfo, probe: _Probe | None, leader: int, newest_index: int
+) -> Json:
+    """`probe` is None if the member has not responded."""
+    fields: Json = {
+        "id": f"{member.id:x}",
+        "name": member.name,
+        "learner": member.is_learner,
+        "leader": member.id == leader and probe is not None,
+        "url": next(iter(member.client_urls), ""),
+    }
+    if probe is None or probe.status is None:
+        return fields
     status = probe.status
-    assert status is not None
-    return {
+    return fields | {
         "url": probe.url,
         "version": status.version,
         "size": status.db_size,

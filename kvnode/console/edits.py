@@ -48,9 +48,10 @@ class Edits:
             if modified != seen:
                 return False
             puts = {} if value is None else {path: value}
+            deletes = [path] if value is None else []
             self._client.publish(
                 puts,
-                [] if puts else [path],
+                deletes,
                 compared_at=found.revision,
                 message=message,
                 guards=[RangeGuard(path, b"", found.count)],

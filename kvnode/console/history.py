@@ -42,7 +42,7 @@ class History:
         """Returns the newest revisions of a key or a folder, the newest first."""
         if not (path or folder):
             raise CallerError("a key can't be empty")
-        if self._access.is_stale():
+        if not self._access.probe_quorum():
             raise UnavailableError("The history can be read only while the cluster has a quorum.")
         if folder and not self._access.covers(path):
             return {"partial": True}
@@ -69,11 +69,10 @@ class History:
 
     def diff(self, path: Key, old: int, new: int, progress: Progress) -> Json:
         """Returns the keys of a folder that differ between two revisions."""
-        return _summary(
-            pipeline.compare_revisions(
-                self._client, prefix=path, old=old, new=new, progress=progress
-            )
+        difference = pipeline.compare_revisions(
+            self._client, prefix=path, old=old, new=new, progress=progress
         )
+        return _summary(difference)
 
     def rollback_preview(self, path: Key, to: int, progress: Progress) -> Json:
         """Returns what a rollback would change, and the revision that it was compared with."""
@@ -88,9 +87,8 @@ class History:
     def revert_preview(self, path: Key, revision: int, progress: Progress) -> Json:
         """Like `rollback_preview`. If keys have changed since, it returns only `conflicts`."""
         try:
-            return _preview(
-                pipeline.plan_revert(self._client, revision, prefix=path, progress=progress)
-            )
+            plan = pipeline.plan_revert(self._client, revision, prefix=path, progress=progress)
+            return _preview(plan)
         except pipeline.ConflictError as error:
             return {"conflicts": str(error).splitlines()[1:]}  # the first line names flags
 

@@ -43,9 +43,10 @@ class KeyBrowser:
 
     def folder(self, path: Key, start: Key = FIRST, values: bool = False, since: int = 0) -> Json:
         """Returns a page of a folder's entries from `start` on, and the number of all its keys."""
-        stale = self._access.is_stale()
+        stale = not self._access.probe_quorum()
         spans = self._access.spans(path)
-        if not stale and (unchanged := maybe_unchanged(self._client, spans, since)):
+        unchanged = None if stale else maybe_unchanged(self._client, spans, since)
+        if unchanged:
             return unchanged
         count, revision = self._count(spans)
         parts = (
@@ -63,18 +64,14 @@ class KeyBrowser:
             "stale": stale,
             "whole": self._access.covers(path),
             "next": name_of(rest[0].key) if rest else None,
-            "entries": [
-                {**_describe(one.stored), **previews.get(one.key, {})}
-                if one.stored
-                else {"path": name_of(one.key), "count": one.keys}
-                for one in page
-            ],
+            "entries": [_describe_entry(entry, previews) for entry in page],
         }
 
     def key(self, path: Key, revision: int = 0, since: int = 0) -> Json:
         """Returns a key with its value, now or at a revision. `key` is None if it is absent."""
-        stale = self._access.is_stale()
-        if not stale and (unchanged := maybe_unchanged(self._client, [Span.of_key(path)], since)):
+        stale = not self._access.probe_quorum()
+        unchanged = None if stale else maybe_unchanged(self._client, [Span.of_key(path)], since)
+        if unchanged:
             return unchanged
         found = self._client.range(path, revision=revision, serializable=True, stamps=True)
         return {"revision": found.revision, "stale": stale, "key": with_value(found)}
@@ -85,7 +82,7 @@ class KeyBrowser:
         The page continues at `next`, so it cancels a scan by asking no further. `remaining` is the
         number of keys from `start` on, and `scanned` of them were looked at.
         """
-        self._access.is_stale()  # this brings the member up to date, if there is a quorum
+        self._access.probe_quorum()  # this brings the member up to date, if there is a quorum
         spans = self._access.spans(prefix, start)
         remaining, revision = self._count(spans)
         reader = StoreReader(
@@ -96,12 +93,12 @@ class KeyBrowser:
         size = 0
         has_text = texts.matcher(text)
         next_name = None
-        for stored in (one for span in spans for page in reader.pages(*span) for one in page):
-            if (
-                len(matches) == limits.CONSOLE_PAGE_ENTRIES
-                or scanned == limits.CONSOLE_SCAN_KEYS
-                or size > limits.CONSOLE_SCAN_BYTES
-            ):
+        keys = (one for span in spans for page in reader.pages(*span) for one in page)
+        for stored in keys:
+            has_read_enough = (
+                scanned == limits.CONSOLE_SCAN_KEYS or size > limits.CONSOLE_SCAN_BYTES
+            )
+            if has_read_enough or len(matches) == limits.CONSOLE_PAGE_ENTRIES:
                 next_name = name_of(stored.key)
                 break
             scanned += 1
@@ -115,7 +112,8 @@ class KeyBrowser:
         count = revision = 0
         for span in spans:
             found = self._client.range(*span, revision=revision, count_only=True, serializable=True)
-            count, revision = count + found.count, revision or found.revision
+            count += found.count
+            revision = revision or found.revision
         return count, revision
 
     def _entries(self, folder: bytes, span: Span, revision: int) -> Iterator[_Entry]:
@@ -196,6 +194,12 @@ def _describe(stored: KeyValue) -> Json:
         "created": stored.create_revision,
         "modified": stored.mod_revision,
     }
+
+
+def _describe_entry(entry: _Entry, previews: dict[bytes, Json]) -> Json:
+    if entry.stored is None:
+        return {"path": name_of(entry.key), "count": entry.keys}
+    return _describe(entry.stored) | previews.get(entry.key, {})
 
 
 def _preview(value: bytes) -> Json:

@@ -19,7 +19,7 @@ from kvnode.base.limits import (
     CONSOLE_SCAN_KEYS,
 )
 from kvnode.client.client import Client
-from kvnode.client.results import TimeToLiveResult
+from kvnode.client.results import KeyValue, TimeToLiveResult
 from kvnode.console.access import Access, Json
 from kvnode.console.names import name_of
 from kvnode.pipeline.store_reader import StoreReader
@@ -45,16 +45,7 @@ class Leases:
         return {
             "count": len(ids),
             "next": end if end < len(ids) else None,
-            "leases": [
-                {
-                    "id": f"{lease.id:x}",
-                    "ttl": lease.ttl,
-                    "granted": lease.granted_ttl,
-                    "count": len(lease.keys),
-                    "keys": [*map(name_of, sorted(lease.keys)[:keys_max])],
-                }
-                for lease in self._read(ids[skip:end])
-            ],
+            "leases": [_describe_lease(lease, keys_max) for lease in self._read(ids[skip:end])],
         }
 
     def locks(self) -> Json:
@@ -79,21 +70,8 @@ class Leases:
                 limit=CONSOLE_PAGE_ENTRIES,
             )
             if found.kvs:
-                locks.append(
-                    {
-                        "name": name_of(folder[:-1]),
-                        "count": found.count,
-                        "queue": [
-                            {
-                                "path": name_of(one.key),
-                                "lease": f"{one.lease:x}" if one.lease else None,
-                                "created": one.create_revision,
-                                "value": name_of(one.value[:_VALUE_BYTES]),
-                            }
-                            for one in found.kvs
-                        ],
-                    }
-                )
+                queue = [*map(_describe_lock_key, found.kvs)]
+                locks.append({"name": name_of(folder[:-1]), "count": found.count, "queue": queue})
         return {"locks": locks, "unchecked": max(0, len(ids) - CONSOLE_LEASES_MAX)}
 
     def _ids(self) -> list[int]:
@@ -132,3 +110,22 @@ class Leases:
             else:
                 if lease.granted_ttl:
                     yield lease
+
+
+def _describe_lease(lease: TimeToLiveResult, keys_max: int) -> Json:
+    return {
+        "id": f"{lease.id:x}",
+        "ttl": lease.ttl,
+        "granted": lease.granted_ttl,
+        "count": len(lease.keys),
+        "keys": [*map(name_of, sorted(lease.keys)[:keys_max])],
+    }
+
+
+def _describe_lock_key(stored: KeyValue) -> Json:
+    return {
+        "path": name_of(stored.key),
+        "lease": f"{stored.lease:x}" if stored.lease else None,
+        "created": stored.create_revision,
+        "value": name_of(stored.value[:_VALUE_BYTES]),
+    }

@@ -36,13 +36,11 @@ def name_of(key: bytes) -> str:
 
 def key_of(name: str) -> Key:
     """Returns the key for a name. A backslash that starts no escape stands for itself."""
-    return Key(
-        re.sub(
-            rb"\\(?:\\|x([0-9a-fA-F]{2}))",
-            lambda found: bytes([int(found[1], 16)]) if found[1] else b"\\",
-            name.encode(),
-        )
-    )
+
+    def unescape(escape: re.Match[bytes]) -> bytes:
+        return bytes([int(escape[1], 16)]) if escape[1] else b"\\"
+
+    return Key(re.sub(rb"\\(?:\\|x([0-9a-fA-F]{2}))", unescape, name.encode()))
 
 
 def _spell_part(part: str) -> str:

@@ -31,7 +31,7 @@ from starlette.concurrency import run_in_threadpool
 from starlette.datastructures import MutableHeaders
 from starlette.requests import ClientDisconnect, Request
 from starlette.responses import FileResponse, PlainTextResponse, Response, StreamingResponse
-from starlette.routing import Mount, Route
+from starlette.routing import BaseRoute, Mount, Route
 from starlette.staticfiles import StaticFiles
 from starlette.types import Message, Receive, Scope, Send
 
@@ -61,6 +61,7 @@ HEADERS = {
     "Referrer-Policy": "strict-origin",  # with no-referrer, a POST may have the Origin null
     "X-Content-Type-Options": "nosniff",
 }
+_CLIENT_CLOSED_REQUEST = 499  # as in nginx
 _Number = Annotated[int, msgspec.Meta(ge=0, lt=(1 << 63) - 1)]
 _LOOPBACK = re.compile(r"(127\.0\.0\.1|localhost|\[::1\])(:\d+)?")  # any port, for ssh -L
 
@@ -91,10 +92,14 @@ class Console:
         self._token = secrets.token_urlsafe(32)
         self._user = user
         self._read_only = read_only
-        self._client = client = connect("")
-        self._urls = [*dict.fromkeys(endpoint.url for endpoint in client.endpoints)]
-        self._access = Access(client, user)
+        self._client = connect("")
+        self._urls = [*dict.fromkeys(endpoint.url for endpoint in self._client.endpoints)]
+        self._access = Access(self._client, user)
         self._cluster = Cluster(self._urls, connect, credentials)
+        self._app = Starlette(routes=self._routes())
+
+    def _routes(self) -> list[BaseRoute]:
+        client = self._client
         keys = KeyBrowser(client, self._access)
         history = History(client, self._access)
         leases = Leases(client, self._access)
@@ -123,17 +128,16 @@ class Console:
                 history.revert,
             ],
         }
-        self._app = Starlette(
-            routes=[
-                Route("/", lambda _: FileResponse(STATIC / "index.html")),
-                Mount("/static", StaticFiles(directory=STATIC)),
-                *(
-                    Route(f"/api/{method.__name__}", self._endpoint(method), methods=[verb])
-                    for verb in methods
-                    for method in methods[verb]
-                ),
-            ]
-        )
+        api = [
+            Route(f"/api/{method.__name__}", self._endpoint(method), methods=[verb])
+            for verb in methods
+            for method in methods[verb]
+        ]
+        return [
+            Route("/", lambda _: FileResponse(STATIC / "index.html")),
+            Mount("/static", StaticFiles(directory=STATIC)),
+            *api,
+        ]
 
     def __enter__(self) -> Self:
         return self
@@ -148,17 +152,16 @@ class Console:
 
     def serve(self, listener: socket.socket) -> None:
         """Serves until SIGINT or SIGTERM. It logs no requests, because they hold the token."""
-        uvicorn.Server(
-            uvicorn.Config(
-                self,
-                log_level="error",
-                access_log=False,
-                lifespan="off",
-                ws="none",
-                proxy_headers=False,
-                server_header=False,
-            )
-        ).run([listener])
+        config = uvicorn.Config(
+            self,
+            log_level="error",
+            access_log=False,
+            lifespan="off",
+            ws="none",
+            proxy_headers=False,
+            server_header=False,
+        )
+        uvicorn.Server(config).run([listener])
 
     def check(self) -> None:
         """Logs in, and looks up the user's permissions. Errors: the client's."""
@@ -185,10 +188,8 @@ class Console:
             return PlainTextResponse("The console answers only at 127.0.0.1 and localhost.", 403)
         if request.headers.get("origin", f"http://{host}") != f"http://{host}":
             return PlainTextResponse("The console does not answer other sites.", 403)
-        if not (
-            request.scope["path"].startswith("/static/")
-            or secrets.compare_digest(token.encode(), self._token.encode())
-        ):
+        needs_token = not request.scope["path"].startswith("/static/")
+        if needs_token and not secrets.compare_digest(token.encode(), self._token.encode()):
             return PlainTextResponse(
                 "The token is missing or old. Open the address that kvnode ui printed.", 401
             )
@@ -203,9 +204,10 @@ class Console:
 
         async def endpoint(request: Request) -> Response:
             try:
-                result = await run_in_threadpool(method, **await _arguments(request, signature))
+                arguments = await _arguments(request, signature)
+                result = await run_in_threadpool(method, **arguments)
             except ClientDisconnect:
-                return Response(status_code=499)
+                return Response(status_code=_CLIENT_CLOSED_REQUEST)
             except (KvnodeError, OSError) as error:
                 return self._failure(error)
             if isinstance(result, dict):

@@ -63,12 +63,11 @@ def parse_metrics(page: str) -> Metrics:
 def maybe_fetch_metrics(url: str, credentials: Credentials, timeout: float) -> Metrics | None:
     """Returns the metrics of the member with this client URL, or None if it does not serve them."""
     parts = urlsplit(url)
+    connection: HTTPConnection
     try:
         if parts.scheme == "https":
             context = credentials.context("http/1.1")
-            connection: HTTPConnection = HTTPSConnection(
-                parts.netloc, timeout=timeout, context=context
-            )
+            connection = HTTPSConnection(parts.netloc, timeout=timeout, context=context)
         else:
             connection = HTTPConnection(parts.netloc, timeout=timeout)
         with closing(connection):
@@ -116,16 +115,20 @@ class Traffic:
                     {bound: count - old.buckets[bound] for bound, count in new.buckets.items()}
                 )
         if known and 0 < seconds < CHART_SECONDS:
-            p50, p99 = (percentile(change.buckets, part) for part in (0.5, 0.99))
-            self.points.append(
-                {
-                    "time": now,
-                    "reads": change.requests["reads"] / seconds,
-                    "writes": change.requests["writes"] / seconds,
-                    "p50": p50 and 1000 * p50,
-                    "p99": p99 and 1000 * p99,
-                }
-            )
+            self.points.append(_chart_point(now, change, seconds))
         while self.points and self.points[0]["time"] < now - CHART_SECONDS:
             self.points.popleft()
         self._last, self._last_at = members, now
+
+
+def _chart_point(now: float, change: Metrics, seconds: float) -> Json:
+    """`change` is what the counters have gained in the last `seconds`."""
+    p50 = percentile(change.buckets, 0.5)
+    p99 = percentile(change.buckets, 0.99)
+    return {
+        "time": now,
+        "reads": change.requests["reads"] / seconds,
+        "writes": change.requests["writes"] / seconds,
+        "p50": p50 and 1000 * p50,
+        "p99": p99 and 1000 * p99,
+    }

@@ -29,12 +29,12 @@ export async function readFile(name, query) {
   return (await send(name, query)).blob();
 }
 
-export async function post(name, fields, writes) {
+export async function post(name, fields, { writes } = {}) {
   return (await send(name, {}, { method: "POST", body: JSON.stringify(fields), writes })).json();
 }
 
 export async function write(name, fields) {
-  const result = await post(name, fields, true);
+  const result = await post(name, fields, { writes: true });
   events.dispatchEvent(new CustomEvent("write", { detail: result }));
   return result;
 }
@@ -64,20 +64,23 @@ export function useData(name, query = {}, { live = true, backOff = true } = {}) 
       let data, since;
       do {
         const started = performance.now();
-        let busy = 0;
+        let backOffMs = 0;
         try {
           const response = await read(name, { ...query, since }, stop.signal);
           if (stop.signal.aborted) return;
           since = response.stale ? undefined : response.revision;
-          if (backOff) busy = Math.min(3 * (performance.now() - started), POLL_MS_MAX);
-          if (!response.unchanged) setState({ id, data: (data = response) });
+          if (backOff) backOffMs = Math.min(3 * (performance.now() - started), POLL_MS_MAX);
+          if (!response.unchanged) {
+            data = response;
+            setState({ id, data });
+          }
         } catch (error) {
           if (stop.signal.aborted) return;
           since = undefined;
           setState({ id, error, data: isOutage(error) ? data : undefined });
         }
         // A slow request is repeated less often, so that the console is no burden on the store.
-        await pause(Math.max(POLL_MS, busy));
+        await pause(Math.max(POLL_MS, backOffMs));
       } while (live && !stop.signal.aborted);
     })();
     return () => stop.abort();

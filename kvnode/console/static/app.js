@@ -7,7 +7,7 @@ import { events, isOutage, read, session, useData } from "./api.js";
 import { Cluster } from "./cluster.js";
 import { Folder } from "./folder.js";
 import { History } from "./history.js";
-import { Edit, Key, New } from "./key.js";
+import { EditKey, Key, NewKey } from "./key.js";
 import { Leases, Locks } from "./leases.js";
 import { Badge, Button, Empty, Icon } from "./parts.js";
 import { currentRoute, leaving, link } from "./routes.js";
@@ -21,10 +21,10 @@ const VIEWS = new Map(Object.entries({
   folder: { View: Folder, kind: "folder" },
   "folder-history": { View: History, kind: "folder" },
   "folder-size": { View: Usage, kind: "folder" },
-  new: { View: New, kind: "folder", writes: true },
+  new: { View: NewKey, kind: "folder", writes: true },
   key: { View: Key, kind: "key" },
   "key-history": { View: History, kind: "key" },
-  edit: { View: Edit, kind: "key", writes: true },
+  edit: { View: EditKey, kind: "key", writes: true },
   search: { View: Search, kind: "search" },
   cluster: { View: Cluster },
   leases: { View: Leases },
@@ -72,10 +72,16 @@ const Banner = ({ kind, title, children }) => html`
   <div class="alert alert-${kind} text-wrap rounded-0 border-0 m-0 py-2" role="alert">
     <strong>${title}</strong> ${children}</div>`;
 
+// Returns the text and the kind of the badge that shows whether the store responds.
+function connectionBadge({ data, error }) {
+  if (isOutage(error)) return ["Disconnected", "danger"];
+  if (data?.stale) return ["No quorum", "warning"];
+  if (data || error) return ["Live", "success"];
+  return ["Connecting", "secondary"];
+}
+
 function Header({ section, root, onSkip }) {
-  const [state, kind] = isOutage(root.error) ? ["Disconnected", "danger"]
-    : root.data?.stale ? ["No quorum", "warning"]
-    : root.data || root.error ? ["Live", "success"] : ["Connecting", "secondary"];
+  const [state, kind] = connectionBadge(root);
   const [endpoint, ...others] = session.endpoints;
   return html`
     <header>

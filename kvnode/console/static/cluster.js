@@ -4,7 +4,8 @@ import { useData } from "./api.js";
 import { Alert, Badge, Empty, Loaded, Meter, Table, duration, number, size } from "./parts.js";
 
 const CHART_SECONDS_MIN = 30, NEARLY_FULL = 0.8;
-const COLORS = ["#3b82f6", "#e8890c"], GRAY = "#7d868f";      // readable in light and dark
+// These colours are readable in the light and in the dark theme.
+const COLORS = ["#3b82f6", "#e8890c"], GRAY = "#7d868f";
 const timeRange = (first, last) => [Math.min(first, last - CHART_SECONDS_MIN), last];
 const responds = (member) => "version" in member;
 
@@ -41,11 +42,16 @@ function Overview({ members, term, revision, alarms, backup_age: backupAge }) {
     <div class="card card-body"><dt>${name}</dt><dd class="fs-5">${value}</dd></div>`)}</dl>`;
 }
 
+// Returns the text and the kind of a member's badge.
+function roleBadge(member) {
+  if (!responds(member)) return ["Unreachable", "danger"];
+  if (member.leader) return ["Leader", "success"];
+  return [member.learner ? "Learner" : "Follower", "secondary"];
+}
+
 function Member(member) {
   const { name, id, url, version, lag, used, quota } = member;
-  const [role, kind] = !responds(member) ? ["Unreachable", "danger"]
-    : member.leader ? ["Leader", "success"]
-    : [member.learner ? "Learner" : "Follower", "secondary"];
+  const [role, kind] = roleBadge(member);
   return html`
     <tr>
       <td><div class="fw-semibold">${name || "Not started"}</div>
@@ -88,10 +94,13 @@ function Chart({ title, points, series }) {
         value: legend((value) => number(+value.toPrecision(3))),
       }))],
     }, [[], ...series.map(() => [])], place.current);
-    const resizing = new ResizeObserver(([{ contentRect: { width } }]) => (
+    const observer = new ResizeObserver(([{ contentRect: { width } }]) => (
       chart.current.setSize({ width, height: chart.current.height })));
-    resizing.observe(place.current);
-    return () => (resizing.disconnect(), chart.current.destroy());
+    observer.observe(place.current);
+    return () => {
+      observer.disconnect();
+      chart.current.destroy();
+    };
   }, []);
   useLayoutEffect(() => {
     chart.current.setData(["time", ...series].map((name) => points.map((point) => point[name])));

@@ -35,7 +35,7 @@ const THEME = EditorView.theme({
 });
 const offset = (line) => ((line - 1) * HEX_LINE_BYTES).toString(16).padStart(6, "0");
 
-function extensions(format, label, editable) {
+function extensions(format, label, { editable }) {
   return [
     THEME, COLORS, highlightSpecialChars(), history(), EditorView.lineWrapping,
     keymap.of([...defaultKeymap.filter(({ key }) => key !== "Mod-Enter"), ...historyKeymap]),
@@ -62,7 +62,7 @@ function useShadowView(create, inputs) {
 export function Code({ text, format, focus, onChange }) {
   const [host, view] = useShadowView((place) => new EditorView({
     ...place, doc: text, extensions: [
-      extensions(format, "Value", Boolean(onChange)),
+      extensions(format, "Value", { editable: Boolean(onChange) }),
       EditorView.updateListener.of((update) => update.docChanged && onChange?.(update.state.doc)),
     ],
   }), [format]);
@@ -94,7 +94,7 @@ export function Diff({ path, before, after, titles }) {
   }, [...values, wantsExact]);
   const [host] = useShadowView((place) => {
     const [a, b] = texts.map((doc, side) => (
-      { doc, extensions: extensions(format, titles[side], false) }));
+      { doc, extensions: extensions(format, titles[side], { editable: false }) }));
     return new MergeView({
       ...place, a, b, collapseUnchanged: {}, diffConfig: { scanLimit: 5000, timeout: 500 },
     });

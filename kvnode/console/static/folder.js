@@ -63,9 +63,9 @@ export function EntryTable({ folder, entries, values = true }) {
 
 function Preview({ preview }) {
   if (preview === undefined) return null;
-  const text = maybeText(preview, true);
-  return isBinary(text) ? html`<em>${maybeKind(preview) ?? "binary"}</em>`
-    : text || html`<em>empty</em>`;
+  const text = maybeText(preview, { cut: true });
+  if (isBinary(text)) return html`<em>${maybeKind(preview) ?? "binary"}</em>`;
+  return text || html`<em>empty</em>`;
 }
 
 export function Export({ path, revision, onClose }) {

@@ -1,4 +1,4 @@
-// The history of a key or a folder: its revisions, the diff between two of them, and the way back.
+// The history of a key or a folder: its revisions, their diffs, rollbacks and reverts.
 import { html, useRef, useState } from "./vendor/libraries.js";
 import { session, useData, write } from "./api.js";
 import { Diff } from "./editor.js";
@@ -8,7 +8,7 @@ import { Alert, Badge, Button, Dialog, Empty, Heading, Loaded, Stamp, number } f
 import { folderOf, go, link } from "./routes.js";
 
 const ACTIONS = { added: "success", changed: "warning", deleted: "danger" };
-const PAGE = 100, OPEN_DIFFS = 3;
+const PAGE = 100, OPEN_DIFFS = 3, CURRENT_REVISION = 0;
 const total = (summary) => summary.added + summary.changed + summary.deleted;
 // As in git, a message's first line is its subject.
 const subject = (stamp) => stamp?.message.split("\n")[0];
@@ -43,23 +43,8 @@ export function History({ kind, path = "", from, to }) {
     return html`
       <div class="history">
         <div>
-          <nav class="list-group" aria-label="Revisions">${revisions.map((one) => html`
-            <a key=${one.revision} class="list-group-item list-group-item-action"
-               href=${link(view, { path, to: one.revision })}
-               aria-current=${one.revision === newer}>
-              <div class="toolbar m-0 gap-1 justify-content-end">
-                <span class="me-auto">Revision ${one.revision}</span><${Counts} summary=${one} />
-              </div>
-              ${one.stamp?.message && html`
-                <div class="text-truncate">${subject(one.stamp)}</div>`}
-              <${Stamp} stamp=${one.stamp} />
-              ${!isKey && html`<div class="small text-body-secondary text-truncate">
-                ${one.keys.slice(0, 5).map((key) => key.path.slice(path.length)).join(", ")}</div>`}
-            </a>`)}
-            ${more && html`
-              <button class="list-group-item list-group-item-action text-primary-emphasis"
-                      onClick=${() => setLimit(limit + PAGE)}>Show older revisions</button>`}
-          </nav>
+          <${RevisionList} ...${{ revisions, more, view, path, isKey }} selected=${newer}
+                           onMore=${() => setLimit(limit + PAGE)} />
           <p class="form-text">${note}</p>
         </div>
         <div>
@@ -77,21 +62,17 @@ export function History({ kind, path = "", from, to }) {
                 Roll back all after ${target}<//>`}
           </div>
           ${known && html`
-            <div class="toolbar">
-              <div class="me-auto"><div class="name fw-semibold">${subject(known.stamp)}</div>
-                <${Stamp} stamp=${known.stamp} /></div>
-              ${!session.read_only && html`
-                <${Button} icon="Undo2" onClick=${open(Revert, newer)}>
-                  Revert only this change<//>`}
-            </div>
-            ${body(known.stamp) && html`<p class="name">${body(known.stamp)}</p>`}`}
+            <${RevisionHeading} stamp=${known.stamp} onRevert=${open(Revert, newer)} />`}
           ${known && !isKey
             ? html`<${Changes} folder=${path} summary=${known} ...${{ older, newer }} />`
             : html`<${isKey ? KeyDiff : FolderDiff} ...${{ path, older, newer }} />`}
         </div>
       </div>`;
   }
-  const done = () => (onClose(), go(view, { path }));
+  function done() {
+    onClose();
+    go(view, { path });
+  }
   return html`
     <${Heading} kind=${kind} path=${path} tab=${view} />
     <${Loaded} from=${{ ...found, data: found.data ?? found.previous }}>${content}<//>
@@ -99,6 +80,32 @@ export function History({ kind, path = "", from, to }) {
       <${dialog.Open} path=${path} revision=${dialog.revision}
                       onClose=${onClose} onDone=${done} />`}`;
 }
+
+const RevisionList = ({ revisions, more, view, path, isKey, selected, onMore }) => html`
+  <nav class="list-group" aria-label="Revisions">${revisions.map((one) => html`
+    <a key=${one.revision} class="list-group-item list-group-item-action"
+       href=${link(view, { path, to: one.revision })} aria-current=${one.revision === selected}>
+      <div class="toolbar m-0 gap-1 justify-content-end">
+        <span class="me-auto">Revision ${one.revision}</span><${Counts} summary=${one} />
+      </div>
+      ${one.stamp?.message && html`<div class="text-truncate">${subject(one.stamp)}</div>`}
+      <${Stamp} stamp=${one.stamp} />
+      ${!isKey && html`<div class="small text-body-secondary text-truncate">
+        ${one.keys.slice(0, 5).map((key) => key.path.slice(path.length)).join(", ")}</div>`}
+    </a>`)}
+    ${more && html`
+      <button class="list-group-item list-group-item-action text-primary-emphasis"
+              onClick=${onMore}>Show older revisions</button>`}
+  </nav>`;
+
+const RevisionHeading = ({ stamp, onRevert }) => html`
+  <div class="toolbar">
+    <div class="me-auto"><div class="name fw-semibold">${subject(stamp)}</div>
+      <${Stamp} stamp=${stamp} /></div>
+    ${!session.read_only && html`
+      <${Button} icon="Undo2" onClick=${onRevert}>Revert only this change<//>`}
+  </div>
+  ${body(stamp) && html`<p class="name">${body(stamp)}</p>`}`;
 
 const RevisionField = ({ label, ...rest }) => html`
   <label class="toolbar m-0">${label}
@@ -109,7 +116,7 @@ const RevisionField = ({ label, ...rest }) => html`
 const Counts = ({ summary }) => Object.entries(ACTIONS).map(([action, kind]) => (
   summary[action] > 0 && html`<${Badge} kind=${kind}>${number(summary[action])} ${action}<//>`));
 
-// Returns a key at two revisions as one request. The revision 0 is the current one.
+// Returns a key at two revisions as one request.
 function useVersions(path, ...revisions) {
   const both = revisions.map((revision) => useData("key", { path, revision }, { live: false }));
   return {
@@ -154,7 +161,7 @@ function Change({ folder, path, action, opened, ...rest }) {
 }
 
 function RestoreKey({ path, revision, ...rest }) {
-  const versions = useVersions(path, 0, revision), [now, then] = versions.data || [];
+  const versions = useVersions(path, CURRENT_REVISION, revision), [now, then] = versions.data || [];
   if (then?.lease && !now) {
     return html`<${Dialog} title="This key can't be restored" ...${rest}>
       It had a lease. Without one it would stay for ever, and might block a lock.<//>`;

@@ -25,7 +25,8 @@ export function indented(text) {
   let depth = 0;
   return join(text, (before, after) => {
     if (opens(before) && closes(after)) return "";
-    depth += opens(before) - closes(after);
+    if (opens(before)) depth += 1;
+    if (closes(after)) depth -= 1;
     const breaks = opens(before) || closes(after) || before === ",";
     if (breaks && depth < DEPTH_MAX) return "\n" + "  ".repeat(depth);
     return before === ":" ? " " : "";
@@ -45,7 +46,8 @@ function respace(line, text) {
   for (const { 0: token, index } of line.matchAll(TOKEN)) {
     const place = before && placeOf(before, token);
     if (place && !gaps.has(place)) gaps.set(place, line.slice(end, index));
-    [before, end] = [token, index + token.length];
+    before = token;
+    end = index + token.length;
   }
   const usual = gaps.get("after :") ?? gaps.get("after ,") ?? "";
   const gap = (before, after) => (
@@ -55,7 +57,8 @@ function respace(line, text) {
 
 // Undoes `indented(line)` after an edit. A text that is not JSON stays as it is.
 export function spacedLike(line, text) {
-  return text === indented(line) ? line : isJson(text) ? respace(line, text) : text;
+  if (text === indented(line)) return line;
+  return isJson(text) ? respace(line, text) : text;
 }
 
 // Whether `spacedLike` keeps the spacing of the parts that were not edited.

@@ -55,14 +55,14 @@ function Value({ stored, wanted }) {
     <${Code} text=${text} format=${format} />`;
 }
 
-export function Edit({ path = "" }) {
+export function EditKey({ path = "" }) {
   const found = useData("key", { path }, { live: false });
   return html`
     <${Heading} kind="key" path=${path} />
     <${Loaded} from=${found}>${({ key }) => html`<${Form} path=${path} stored=${key} />`}<//>`;
 }
 
-export const New = ({ path = "" }) => html`
+export const NewKey = ({ path = "" }) => html`
   <h1 class="h4 mb-3">New key</h1>
   <${Form} path=${path} stored=${null} />`;
 
@@ -83,7 +83,9 @@ function Form({ path: firstPath, stored }) {
   const edited = useRef(text), name = useRef(null);
   useEffect(() => {
     name.current?.focus();
-    return () => void (leaving.unsaved = false);
+    return () => {
+      leaving.unsaved = false;
+    };
   }, []);
 
   // Calls `action` with the editor's value, and shows the error of either.
@@ -96,17 +98,20 @@ function Form({ path: firstPath, stored }) {
       setError(error);
     }
   }
-  const pick = (picked) => picked === format || withValue((value) => {
-    const shown = toEditor(value, picked);
-    edited.current = shown.text;
-    setShown(shown);
-  });
+  function pick(picked) {
+    if (picked === format) return;
+    withValue((value) => {
+      const shown = toEditor(value, picked);
+      edited.current = shown.text;
+      setShown(shown);
+    });
+  }
   function submit(event) {
     event.preventDefault();
     withValue(async (value) => {
       const expected = formatToCheck(path, format, stored?.value, value);
       const checked = await post("check", { path, value, format: expected });
-      setReview({ ...checked, value, expected, respaced: joins && respaced(line, value) });
+      setReview({ ...checked, value, expected, spacing: joins && spacingWarning(line, value) });
     });
   }
   function done() {
@@ -144,19 +149,30 @@ function Form({ path: firstPath, stored }) {
     ${review && html`
       <${Review} path=${review.path} stored=${stored} value=${review.value} onDone=${done}
                  onClose=${() => setReview(null)}>
-        ${review.problems.length > 0 && html`
-          <${Alert}><strong>The new value is not valid ${FORMATS[review.expected]}.</strong>
-            ${review.problems.map((problem) => html`<div>${problem}</div>`)}<//>`}
-        ${review.respaced && html`<${Alert}>${review.respaced}<//>`}
+        <${ValueWarnings} ...${review} />
       <//>`}`;
 }
 
+const ValueWarnings = ({ problems, expected, spacing }) => html`
+  ${problems.length > 0 && html`
+    <${Alert}><strong>The new value is not valid ${FORMATS[expected]}.</strong>
+      ${problems.map((problem) => html`<div>${problem}</div>`)}<//>`}
+  ${spacing && html`<${Alert}>${spacing}<//>`}`;
+
 // Returns a warning if a value that was one line of JSON does not keep its spacing.
-function respaced(line, value) {
+function spacingWarning(line, value) {
   const text = maybeText(value);
   if (text.trim().includes("\n")) return "It is saved on several lines, as you see it.";
   return text !== line && !isEvenlySpaced(line)
     && "The spacing was uneven, and saving makes it even. To keep it, edit the value as Text.";
+}
+
+// Returns the title of a review, and the label of its button.
+function reviewTexts({ conflict, deletes }) {
+  if (conflict) {
+    return ["Someone else has changed this key", deletes ? "Delete anyway" : "Replace with mine"];
+  }
+  return deletes ? ["Delete this key?", "Delete"] : ["Review the change", "Save"];
 }
 
 // Shows a write as a diff, and makes it only if the key is still as the diff shows it.
@@ -170,9 +186,7 @@ export function Review({ path, stored: firstStored, value, onDone, onClose, chil
     if (result.done) onDone();
     else setState({ stored: result.key, conflict: true });
   }
-  const [title, action] = conflict
-    ? ["Someone else has changed this key", deletes ? "Delete anyway" : "Replace with mine"]
-    : deletes ? ["Delete this key?", "Delete"] : ["Review the change", "Save"];
+  const [title, action] = reviewTexts({ conflict, deletes });
   // After a conflict it is a new dialog. So a second Enter can't overwrite anything.
   return html`
     <${Dialog} key=${conflict && (stored?.modified ?? 0)} wide title=${title} onConfirm=${save}

@@ -9,6 +9,7 @@ import { indented } from "./json.js";
 const MAGIC = [0x6b, 0x38, 0x73, 0];
 const DEPTH_MAX = 32;
 const VARINT = 0, BYTES = 2, FIXED_BYTES = { 1: 8, 5: 4 };
+const TAB = 9, LINE_FEED = 10, CARRIAGE_RETURN = 13, SPACE = 32;
 const UTF8 = new TextDecoder("utf-8", { fatal: true, ignoreBOM: true });
 // For each field: its name, and the names of its own fields.
 const TIME = { 1: ["seconds"], 2: ["nanos"] }, PAIR = { 1: ["key"], 2: ["value"] };
@@ -23,7 +24,7 @@ const METADATA = {
 
 // Returns the fields of a message as [number, bytes or BigInt], or null if it is not a message.
 // With `count`, it reads only the first ones.
-function maybeFields(bytes, count = Infinity) {
+function maybeFields(bytes, { count = Infinity } = {}) {
   const fields = [];
   let at = 0;
   function varint() {
@@ -37,8 +38,14 @@ function maybeFields(bytes, count = Infinity) {
     const tag = Number(varint()), number = Math.floor(tag / 8), type = tag % 8;
     const value = type === VARINT || type === BYTES ? varint() : FIXED_BYTES[type] ?? null;
     if (number < 1 || number >= 2 ** 29 || value === null) return null;
-    if (type !== VARINT && value > bytes.length - at) return null;
-    fields.push([number, type === VARINT ? value : bytes.subarray(at, at += Number(value))]);
+    if (type === VARINT) {
+      fields.push([number, value]);
+    } else {
+      const length = Number(value);
+      if (length > bytes.length - at) return null;
+      fields.push([number, bytes.subarray(at, at + length)]);
+      at += length;
+    }
   }
   return fields;
 }
@@ -47,8 +54,11 @@ function maybeFields(bytes, count = Infinity) {
 const bytesIn = (fields, number) => (
   fields?.find(([at, value]) => at === number && value.subarray)?.[1] ?? new Uint8Array());
 
+const isControl = (byte) => (
+  byte < SPACE && byte !== TAB && byte !== LINE_FEED && byte !== CARRIAGE_RETURN);
+
 function maybeText(bytes) {
-  if (bytes.some((byte) => byte < 32 && byte !== 9 && byte !== 10 && byte !== 13)) return null;
+  if (bytes.some(isControl)) return null;
   try {
     return UTF8.decode(bytes);
   } catch {
@@ -59,7 +69,8 @@ function maybeText(bytes) {
 // Returns [apiVersion, kind], or null if the bytes do not start like an object.
 function maybeType(bytes) {
   if (!MAGIC.every((byte, at) => bytes[at] === byte)) return null;
-  const fields = maybeFields(bytesIn(maybeFields(bytes.subarray(MAGIC.length), 1), 1));
+  const envelope = maybeFields(bytes.subarray(MAGIC.length), { count: 1 });
+  const fields = maybeFields(bytesIn(envelope, 1));
   const type = [1, 2].map((number) => maybeText(bytesIn(fields, number)));
   return type[1] ? type : null;
 }
@@ -101,8 +112,8 @@ function addFields(lines, fields, names, depth) {
 
 function addBytes(lines, title, bytes, names, depth) {
   const indent = "  ".repeat(depth), text = maybeText(bytes);
-  // Many a text is also a valid message. But a message starts with field 1, which is a line feed.
-  const mayBeMessage = depth < DEPTH_MAX && (text === null || bytes[0] === 10);
+  // Many texts are also valid messages. But a message starts with the tag of field 1, a line feed.
+  const mayBeMessage = depth < DEPTH_MAX && (text === null || bytes[0] === LINE_FEED);
   const fields = mayBeMessage && maybeFields(bytes);
   if (fields) {
     lines.push(`${indent}${title}:`);

@@ -34,12 +34,16 @@ function Page({ folder, start, ...rest }) {
   return html`<${Entries} folder=${folder} from=${from} ...${rest} />`;
 }
 
+function whyEmpty(data, error) {
+  if (data) return "No keys";
+  return error ? "Not available" : html`<${Spinner} />`;
+}
+
 function Entries({ folder, from, level, first, selected }) {
   const [more, setMore] = useState(false);
   const data = from.data ?? from.previous, style = { "--level": level };
   if (!data?.entries.length) {
-    return html`<div class="tree-note" style=${style}>
-      ${data ? "No keys" : from.error ? "Not available" : html`<${Spinner} />`}</div>`;
+    return html`<div class="tree-note" style=${style}>${whyEmpty(data, from.error)}</div>`;
   }
   return html`
     ${data.entries.map((entry, at) => html`
@@ -58,7 +62,9 @@ function Entry({ folder, entry, level, alone, tabStop, selected }) {
   const expands = isFolder(entry);
   const leadsToSelection = expands && selected.path.startsWith(entry.path);
   const [open, setOpen] = useState(expands && alone && level === 1);
-  useEffect(() => void (leadsToSelection && setOpen(true)), [leadsToSelection && selected.path]);
+  useEffect(() => {
+    if (leadsToSelection) setOpen(true);
+  }, [leadsToSelection && selected.path]);
   function toggle(event) {
     event.preventDefault();
     setOpen(!open);
@@ -77,7 +83,7 @@ function Entry({ folder, entry, level, alone, tabStop, selected }) {
     ${open && html`<${Page} folder=${entry.path} level=${level + 1} selected=${selected} />`}`;
 }
 
-// The keys of a tree view, as in the ARIA Authoring Practices.
+// Handles the keyboard in a tree view, as in the ARIA Authoring Practices.
 function moveFocus(event) {
   const items = [...event.currentTarget.querySelectorAll("[role=treeitem]")];
   const item = event.target, at = items.indexOf(item);
@@ -88,9 +94,14 @@ function moveFocus(event) {
     ArrowUp: () => items[at - 1]?.focus(),
     Home: () => items[0].focus(),
     End: () => items.at(-1).focus(),
-    ArrowRight: () => (expanded === "false" ? toggle.click() : expanded && items[at + 1]?.focus()),
-    ArrowLeft: () => (expanded === "true" ? toggle.click()
-      : items.slice(0, at).findLast((one) => level(one) < level(item))?.focus()),
+    ArrowRight() {
+      if (expanded === "false") toggle.click();
+      else if (expanded === "true") items[at + 1]?.focus();
+    },
+    ArrowLeft() {
+      if (expanded === "true") toggle.click();
+      else items.slice(0, at).findLast((one) => level(one) < level(item))?.focus();
+    },
   };
   if (at < 0 || event.altKey || !moves[event.key]) return;
   event.preventDefault();

@@ -6,6 +6,8 @@ import { kubernetesKind, kubernetesText } from "./kubernetes.js";
 export const FORMATS = { json: "JSON", yaml: "YAML", text: "Text", hex: "Hex" };
 // One more format, "kubernetes", can be shown but not edited.
 export const HEX_LINE_BYTES = 16;
+const ARGUMENTS_MAX = 4096;     // in one call; browsers limit their number
+const KIND_CHARACTERS = 400;    // this much base64 holds the kind of a Kubernetes object
 // It leaves out the [section] of an INI file, and the {{name}} of a template.
 const STARTS_LIKE_JSON = /^\s*({\s*(["'}]|\w+\s*:|$)|\[\s*(["'{\]]|[\d.-]+\s*,|$))/;
 
@@ -17,14 +19,14 @@ export function bytesOf(value) {
 
 function valueOf(bytes) {
   let binary = "";
-  for (let at = 0; at < bytes.length; at += 4096) {
-    binary += String.fromCharCode(...bytes.subarray(at, at + 4096));
+  for (let at = 0; at < bytes.length; at += ARGUMENTS_MAX) {
+    binary += String.fromCharCode(...bytes.subarray(at, at + ARGUMENTS_MAX));
   }
   return btoa(binary);
 }
 
 // Returns null if the value is not UTF-8. With `cut`, it may end inside a character.
-export function maybeText(value, cut = false) {
+export function maybeText(value, { cut = false } = {}) {
   try {
     return new TextDecoder("utf-8", { fatal: true, ignoreBOM: true })
       .decode(bytesOf(value), { stream: cut });
@@ -36,7 +38,7 @@ export function maybeText(value, cut = false) {
 export const isBinary = (text) => text === null || /[\0-\x08\x0e-\x1a]/.test(text);
 
 // Returns the kind of a Kubernetes object in protobuf, or null. The value may be cut short.
-export const maybeKind = (value) => kubernetesKind(bytesOf(value.slice(0, 400)));
+export const maybeKind = (value) => kubernetesKind(bytesOf(value.slice(0, KIND_CHARACTERS)));
 
 // The first value that is not empty decides, unless another one is binary.
 export function guessFormat(path, ...values) {

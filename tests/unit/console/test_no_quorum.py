@@ -55,5 +55,5 @@ def test_slow_is_not_stale(leader: int, stale: bool, timeouts: list[int]) -> Non
     client = Mock(Client)
     client.range.side_effect = [UnavailableError("too late"), None]
     client.status.return_value.leader = leader
-    assert Access(client, "").is_stale() == stale
+    assert Access(client, "").probe_quorum() == (not stale)
     assert [call.kwargs["timeout"] for call in client.range.call_args_list] == timeouts
