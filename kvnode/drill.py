@@ -14,7 +14,7 @@ from contextlib import closing
 from functools import partial
 from itertools import chain, zip_longest
 from pathlib import Path
-from typing import NamedTuple
+from typing import BinaryIO, NamedTuple
 
 from kvnode._core.mvcc.ranges import RangeReader
 from kvnode._core.storage.lmdb_store import LmdbStore
@@ -68,11 +68,9 @@ def _wait_for_archiver(archive: Archive, client: Client, timelines: list[str]) -
         time.sleep(capture.TICK_SECONDS)
         for timeline in own:
             tail = last_file(archive.storage, timeline)
-            if (
-                tail
-                and tail != before[timeline]
-                and now.revision <= tail.last <= client.range(NO_KEY).revision
-            ):
+            if tail is None or tail == before[timeline]:
+                continue
+            if now.revision <= tail.last <= client.range(NO_KEY).revision:
                 return timeline
     raise NotArchivedError(
         f"in {WAIT_SECONDS:g} s, the archive got no new file with the cluster's "
@@ -93,7 +91,8 @@ def compare(archive: Archive, timelines: list[str], client: Client) -> Compariso
         tempfile.TemporaryDirectory(dir=temporary_folder("/var/tmp", "/tmp") or None) as folder,
     ):
         try:
-            live.writelines(map(_digest, _all_keys(partial(client.range, revision=point.revision))))
+            live_keys = _all_keys(partial(client.range, revision=point.revision))
+            live.writelines(map(_digest, live_keys))
         except RequestError as error:
             if error.code not in (Code.COMPACTED, Code.FUTURE_REV):
                 raise
@@ -108,29 +107,28 @@ def compare(archive: Archive, timelines: list[str], client: Client) -> Compariso
             with closing(point.download(archive, folder)) as source:
                 source.check()
                 fill_store(store, source.file, REVISION_BUMP, point.revision, point.changes())
-            for restored, digest in zip_longest(
-                keys_of(store), iter(partial(live.read, _DIGEST_BYTES), b"")
-            ):
-                if restored is None or _digest(restored) != digest:
-                    where = f"at or before the key {restored.key!r}" if restored else "at the end"
-                    raise CorruptionError(
-                        f"the archive differs from the cluster at revision {point.revision}, "
-                        f"{where}; take a new backup, and compare the members' hashes"
-                    )
+            _compare_keys(store, live, point.revision)
 
         create_generation(Path(folder), 1, QUOTA_BYTES_DEFAULT, fill_and_compare)
     return Comparison(timeline, point.revision, keys, now.revision)
 
 
+def _compare_keys(store: LmdbStore, live: BinaryIO, revision: int) -> None:
+    """Compares the restored keys with the digests in the file `live`. Errors: CorruptionError."""
+    digests = iter(partial(live.read, _DIGEST_BYTES), b"")
+    for restored, digest in zip_longest(keys_of(store), digests):
+        if restored is None or _digest(restored) != digest:
+            where = f"at or before the key {restored.key!r}" if restored else "at the end"
+            raise CorruptionError(
+                f"the archive differs from the cluster at revision {revision}, "
+                f"{where}; take a new backup, and compare the members' hashes"
+            )
+
+
 def _digest(kv: KeyValue) -> bytes:
-    numbers = b"%d %d %d %d %d " % (
-        len(kv.key),
-        kv.create_revision,
-        kv.mod_revision,
-        kv.version,
-        kv.lease,
-    )
-    return hashlib.sha256(numbers + kv.key + kv.value).digest()[:_DIGEST_BYTES]
+    numbers = len(kv.key), kv.create_revision, kv.mod_revision, kv.version, kv.lease
+    head = b"%d %d %d %d %d " % numbers
+    return hashlib.sha256(head + kv.key + kv.value).digest()[:_DIGEST_BYTES]
 
 
 def keys_of(store: LmdbStore) -> Iterator[KeyValue]:

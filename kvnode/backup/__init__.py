@@ -1,4 +1,9 @@
-"""Backups: verified copies of a cluster's state in a folder or an object store."""
+"""Backups: verified copies of a cluster's state in a folder or an object store.
+
+The modules here take snapshots, follow the changes, and decide what expires. `pipeline_source` lets
+the pipeline read an archive. files/ has the formats, and restore/ finds what can be restored.
+docs/design/archive.md gives a reading order.
+"""
 
 from kvnode.base.extras import need
 

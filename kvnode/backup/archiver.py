@@ -86,9 +86,9 @@ class Archiver:
         # The newest probe that `_timeline` has reached.
         self._stored = Probe(cluster=0, revision=0, monotonic=0.0, own_ms=0, node_ms=0)
         self._advanced = asyncio.Event()  # set whenever `_stored` changes
-        self._snapshot: Backup | None = None  # the newest one, if changes lead on from it
-        self._checked = 0  # the revision up to which they were last seen
-        self._safe_at = time.monotonic()
+        self._snapshot: Backup | None = None  # the newest one, if the changes continue it
+        self._checked = 0  # the last check found the changes up to here
+        self._safe_at = time.monotonic()  # all writes before this moment can be restored
 
     def lag(self) -> float:
         """Returns the seconds of writes that would be lost if the cluster were lost now."""
@@ -148,20 +148,22 @@ class Archiver:
         tail = await in_thread(partial(self._resumer.find_tail, f"{now.cluster:x}", now.revision))
         self._archive.refuse_plain_text_after(tail.name)
         if tail.is_stored and not self._timeline:  # A restart must not hide the lag.
-            self._safe_at = min(self._safe_at, now.monotonic - (now.time_ms - tail.end_ms) / 1000)
-        # A slow link may need longer for one message, so each failure doubles the patience.
+            tail_age_seconds = (now.time_ms - tail.end_ms) / 1000
+            self._safe_at = min(self._safe_at, now.monotonic - tail_age_seconds)
+        # A slow link may need longer for one message, so each failure doubles the timeout.
         patience = Backoff(capture.STALL_SECONDS, 32 * capture.STALL_SECONDS)
-        current = self._capture = ChangeCapture(
+        current = ChangeCapture(
             client,
             self._archive,
             tail,
-            now,
-            self._resumer,
-            self._unknown_leases,
-            self._on_stored,
-            self._log,
-            patience.limit(failures),
+            start=now,
+            resumer=self._resumer,
+            unknown_leases=self._unknown_leases,
+            on_stored=self._on_stored,
+            log=self._log,
+            stall_seconds=patience.limit(failures),
         )
+        self._capture = current
         try:
             await current.run()
         except (CompactedError, StoreReplacedError) as error:
@@ -230,11 +232,14 @@ class Archiver:
         self._snapshot = found[-1] if is_usable else None
 
     async def _leads_on(self, snapshot: Backup, since: int) -> bool:
-        """Whether a snapshot is still there, and all stored changes after the revision `since`."""
+        """Lists the archive, and records how far its changes reach.
+
+        Returns whether the snapshot and all changes after the revision `since` are still there.
+        """
         stored = self._stored.revision
         runs = await in_thread(partial(list_runs, self._archive.storage, snapshot.timeline, since))
         if runs and self._capture and self._capture.tail.timeline == snapshot.timeline:
-            self._capture.archived = runs[-1].last
+            self._capture.on_archive_listed(runs[-1].last)
         if not any(run.continues(since) and run.last >= stored for run in runs):
             return False
         self._checked = max(since, stored - 1)  # The next check must find that file again.
@@ -242,7 +247,8 @@ class Archiver:
 
     async def _maybe_take_snapshot(self, client: Client) -> None:
         status = await in_thread(client.auth_status)
-        epoch = status.auth_revision << 1 | status.enabled
+        # The lowest bit says whether authentication is on.
+        epoch = status.auth_revision << 1 | (1 if status.enabled else 0)
         if self._snapshot and self._is_due(epoch):
             await self._find_snapshot()  # Another archiver may have taken it.
         if self._is_due(epoch):
@@ -265,11 +271,9 @@ class Archiver:
             self._capture.store_probe_after(downloaded_at)
             await self._wait_until(lambda: self._stored.monotonic > downloaded_at)
             probe = self._stored
-            if (
-                self._timeline != timeline
-                or snapshot.cluster != cluster_of(timeline)
-                or snapshot.revision > probe.revision
-            ):
+            is_same_timeline = self._timeline == timeline
+            is_same_cluster = snapshot.cluster == cluster_of(timeline)
+            if not is_same_timeline or not is_same_cluster or snapshot.revision > probe.revision:
                 raise UnavailableError(f"timeline {timeline} has ended during its snapshot")
             clocks = await in_thread(partial(self._clocks, probe))
             snapshot = replace(
@@ -277,7 +281,7 @@ class Archiver:
                 timeline=timeline,
                 auth_epoch=epoch,
                 time_ms=probe.time_ms,
-                latest_ms=max(clocks),
+                latest_ms=clocks.later_ms,
             )
             return await in_thread(partial(self._archive.add, file, snapshot))
 

@@ -3,9 +3,9 @@
 Three tasks share a buffer of events: `_read` fills it, `_store` writes it to a file every tick, and
 `_probe` checks that the watch keeps up.
 
-The watch starts *at* the archive's last revision, not after it, so that backup/timeline_choice can compare
-that revision. This also avoids a start at the compacted revision, whose deletions older versions of
-etcd leave out.
+The watch starts *at* the archive's last revision, not after it, so that backup/timeline_choice can
+compare that revision. This also avoids a start at the compacted revision, whose deletions older
+versions of etcd leave out.
 
 A watch can't tell an idle cluster from a member that is cut off. So every tick makes a *probe*, a
 linearizable read of the revision. The probe is *reached* once the watch has responded after it, and
@@ -64,6 +64,7 @@ LOOKUP_SECONDS = 1.0
 LOOKUPS_AT_ONCE = 256
 RETRY_SECONDS_MAX = 30.0
 FLUSH_SECONDS = 5.0
+_PROBES_MAX = 3600  # those of an hour
 _NOW = protos.RevisionAtRequest.encode(now=True)
 
 
@@ -134,7 +135,7 @@ class ChangeCapture:
         self.tail = tail
         self.events = ChangeBuffer(tail.last, keep_first=not tail.is_stored)
         self.continues = False  # the fingerprint has been compared
-        self.archived = tail.last  # a revision that any archiver has stored in the timeline
+        self._archived_revision = tail.last  # this archiver or another has stored it
         self._client = client
         self._archive = archive
         self._start = start
@@ -143,7 +144,7 @@ class ChangeCapture:
         self._on_stored = on_stored
         self._log = log
         self._stall_seconds = stall_seconds
-        self._probes: deque[Probe] = deque(maxlen=3600)  # those that are not reached yet
+        self._probes: deque[Probe] = deque(maxlen=_PROBES_MAX)  # not reached yet
         self._reached: Probe | None = None
         self._arrival_ms = tail.end_ms
         self._heard_at = time.monotonic()  # when the watch last made progress
@@ -152,6 +153,10 @@ class ChangeCapture:
         self._ended = False
         self._due = asyncio.Event()  # wakes `_store` early
         self._room = asyncio.Event()  # wakes `_read` after the buffer was full
+
+    def on_archive_listed(self, last_revision: int) -> None:
+        """Notes how far the timeline reaches. A cluster that is behind that has been replaced."""
+        self._archived_revision = last_revision
 
     def store_probe_after(self, moment: float) -> None:
         """Makes the next probes write a file, even if the cluster is idle."""
@@ -201,7 +206,8 @@ class ChangeCapture:
                 raise refusal(head)
             self._check_cluster(head.header.cluster_id)
             try:
-                if events.add(body, head.fragment, self._time_of_arrival()):
+                has_events = events.add(body, head.fragment, self._time_of_arrival())
+                if has_events:
                     self._heard_at = time.monotonic()
                 elif not head.created and head.revision >= events.first:
                     events.pass_first()
@@ -239,7 +245,7 @@ class ChangeCapture:
 
     async def _probe(self, stream: Stream) -> None:
         while True:
-            known = max(self.events.last, self.archived)
+            known = max(self.events.last, self._archived_revision)
             found = await self._client.probe()
             self._check_cluster(found.cluster)
             if found.revision < known:
@@ -285,13 +291,10 @@ class ChangeCapture:
         idle_seconds = max(0, probe.monotonic - self._changed_at)
         self._empty_file_at = probe.monotonic + min(idle_seconds, EMPTY_FILE_SECONDS)
         if probe.revision == self.tail.last and probe.time_ms != self.tail.end_ms:
-            await self._append(
-                self.tail._replace(
-                    first=self.tail.last + 1, start_ms=probe.time_ms, end_ms=probe.time_ms
-                ),
-                b"",
-                {},
+            file = self.tail._replace(
+                first=self.tail.last + 1, start_ms=probe.time_ms, end_ms=probe.time_ms
             )
+            await self._append(file, data=b"", leases={})
 
     async def _store_events(self) -> None:
         data, start_ms, end_ms, leases = self.events.take()

@@ -1,4 +1,4 @@
-"""Reads the two clocks that must agree before anything expires. Callers: backup/, cli/commands/backup."""
+"""Reads the two clocks that must agree before anything expires. Callers: backup/, cli/."""
 
 from __future__ import annotations
 

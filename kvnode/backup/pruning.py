@@ -1,4 +1,4 @@
-"""Decides what has expired in an archive, and removes it. Callers: backup/archiver, cli/commands/backup.
+"""Decides what has expired in an archive, and removes it. Callers: archiver, cli/commands/backup.
 
 A restore of the oldest time to keep needs the last snapshot before that time, the *base*. The
 snapshots before the base expire, and with them the changes that lead to it:
@@ -136,7 +136,8 @@ def prune(archive: Archive, keep_ms: int, now: Clocks, dry_run: bool = False) ->
     keep_ms: 0 removes only what an archiver has noted as expired.
     Errors: as for `expire`.
     """
-    expired = find_expired(load_timelines(archive, archive.backups()), "", keep_ms, now)
+    timelines = load_timelines(archive, archive.backups())
+    expired = find_expired(timelines, current="", keep_ms=keep_ms, now=now)
     if not keep_ms:
         noted = _noted_ms(archive.storage, expired, now)
         expired = [one for one in expired if one.name in noted]
@@ -192,7 +193,8 @@ def _remove(archive: Archive, expired: list[Expired]) -> Iterator[str]:
         for snapshot in old:
             archive.remove(snapshot)
             yield f"{Expired(timeline, snapshot)} is removed"
-        if count := _remove_changes(storage, timeline.name, kept_revision):
+        count = _remove_changes(storage, timeline.name, kept_revision)
+        if count:
             yield (
                 f"{count} files of timeline {timeline.name} before revision {kept_revision} "
                 "are removed"
@@ -211,15 +213,18 @@ def _check_successor(archive: Archive, snapshot: Backup) -> None:
         ) from None
 
 
+def _ends_before(name: str, revision: int) -> bool:
+    match = _LAST_REVISION.match(name)
+    return match is not None and int(match[1]) < revision
+
+
 def _remove_changes(storage: Storage, timeline: str, revision: int) -> int:
     """Removes the files that end before a revision. Returns their number."""
     count = 0
     for kind in SMALL, MERGED:
         folder = folder_of(timeline, kind)
         old = (
-            f"{folder}/{name}"
-            for name, _ in storage.scan(folder)
-            if (match := _LAST_REVISION.match(name)) and int(match[1]) < revision
+            f"{folder}/{name}" for name, _ in storage.scan(folder) if _ends_before(name, revision)
         )
         while some := list(islice(old, _REMOVED_AT_ONCE)):
             storage.remove(some)

@@ -34,7 +34,7 @@ class _Position(NamedTuple):
 
 
 class Resumer:
-    """What one archiver remembers from watch to watch. It may be lost at any moment."""
+    """Chooses the timeline for each watch of one archiver. A restart may safely lose its state."""
 
     def __init__(self, archive: Archive) -> None:
         self._archive = archive
@@ -53,8 +53,9 @@ class Resumer:
         own = [self._own.timeline] if self._own else []
         newest = [one for one in known if cluster_of(one) == cluster][-1:]
         for timeline in newest + own:
-            is_open = cluster_of(timeline) == cluster and timeline not in self._ended
-            if is_open and (tail := self._tail(timeline)):
+            if cluster_of(timeline) != cluster or timeline in self._ended:
+                continue
+            if tail := self._tail(timeline):
                 return tail
         # A name is never used again, even if only its snapshots are left.
         with_snapshot = [one.timeline for one in self._archive.backups() if one.timeline]

@@ -1,4 +1,4 @@
-"""The mirror of `kvnode render` and `kvnode exec`. Callers: rendering, cli/commands/sidecar.
+"""The mirror of `kvnode render` and `kvnode exec`. Callers: rendered_files, cli/commands/sidecar.
 
 The cache of `exec` holds the last revision that was usable. So a bad value or an emptied prefix
 can't keep a program from starting in a later outage.

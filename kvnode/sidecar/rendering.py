@@ -6,7 +6,7 @@ Invariants:
   1. No file is replaced until all have rendered from one whole revision, and passed the check.
   2. A reload is due from before a file is replaced until the command succeeds. An empty file
      beside the first file records that, so it also holds across a restart.
-  3. No reload meets files of two revisions. A crash between two renames can leave such files, so
+  3. No reload sees files of two revisions. A crash between two renames can leave such files, so
      several files are reloaded only after an update that has succeeded.
 """
 
@@ -210,7 +210,10 @@ class RenderedFiles:
             yield staged.path
 
     def _suffix(self, path: Path) -> str:
-        """A check may need the extension. But a program that reads a folder may look for it too."""
+        """Returns the extension of the hidden file.
+
+        Only a check needs one. A program that reads a whole folder might load such a file.
+        """
         return path.suffix if self.check else ""
 
 

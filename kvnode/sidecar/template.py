@@ -1,4 +1,4 @@
-"""Renders a Jinja2 template with the keys of one revision. Caller: rendering.
+"""Renders a Jinja2 template with the keys of one revision. Caller: rendered_files.
 
 A template reads keys through functions. With a mapping, Jinja2 would answer a missing key named
 "items" with the method of that name. Bytes that are not UTF-8 reach the output unchanged.
@@ -85,6 +85,10 @@ class _Environment(SandboxedEnvironment):
         self._origins[id(value)] = key, value
         return value
 
+    def note_folder(self, folder: bytes) -> None:
+        """Records that the template has listed a folder, so that an error names it."""
+        self.last_key = folder
+
     def getattr(self, obj: Any, attribute: str) -> Any:
         return self._convert(super().getattr, obj, attribute)
 
@@ -126,7 +130,7 @@ class _Keys:
             for key in takewhile(lambda key: key.startswith(start), later)
             if key != start
         }
-        self._jinja.last_key = start
+        self._jinja.note_folder(start)
         return found
 
     def folders(self, folder: str = "") -> list[str]:
@@ -166,11 +170,8 @@ class Template:
         """Returns the file's contents. Errors: CallerError, which names the line and the key."""
         keys = _Keys(prefix, kvs, self._jinja)
         try:
-            return _bytes(
-                self._jinja.get_template(self._name).render(
-                    key=keys.key, keys=keys.keys, folders=keys.folders
-                )
-            )
+            template = self._jinja.get_template(self._name)
+            return _bytes(template.render(key=keys.key, keys=keys.keys, folders=keys.folders))
         except Exception as error:  # a template can raise anything, such as ZeroDivisionError
             raise self._explain(error) from None
         finally:

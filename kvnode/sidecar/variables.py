@@ -1,4 +1,4 @@
-"""Turns keys into environment variables. Callers: cli/commands/sidecar, pipeline/formats/assignments.
+"""Turns keys into environment variables. Callers: cli/commands/sidecar, pipeline/formats/.
 
 Below the prefix /shop/, the key /shop/db/max-size becomes DB_MAX_SIZE.
 """
@@ -32,6 +32,7 @@ VARIABLE_BYTES_MAX = 128 << 10
 """Linux starts no program with a longer NAME=VALUE, including its final NUL."""
 _SPARE_BYTES = 4096
 """Room for the program's path, and for the interpreter of a script."""
+_POINTER_BYTES = 8
 _FAULTS_MAX = 20
 _SPACE_OR_PUNCTUATION = re.compile(rb"[ -/:-@\[-`{-~]")
 
@@ -72,9 +73,9 @@ def as_variables(
 
 def check_size(command: list[str], variables: Mapping[bytes, bytes]) -> None:
     """Errors: CallerError if the system would refuse to start `command` with these variables."""
-    sizes = {name: len(name) + len(value) + 2 for name, value in variables.items()}
+    sizes = {name: len(name) + len(value) + len(b"=\0") for name, value in variables.items()}
     strings = [*sizes.values(), *(len(os.fsencode(word)) + 1 for word in command)]
-    total = sum(strings) + 8 * len(strings) + _SPARE_BYTES  # each has a pointer
+    total = sum(strings) + _POINTER_BYTES * len(strings) + _SPARE_BYTES
     largest = max(sizes, key=sizes.__getitem__, default=b"")
     if sizes.get(largest, 0) > VARIABLE_BYTES_MAX or total > os.sysconf("SC_ARG_MAX"):
         raise CallerError(

@@ -27,7 +27,7 @@ import json
 import re
 import secrets
 import time
-from collections.abc import Iterator
+from collections.abc import Container, Iterator
 from contextlib import contextmanager
 from dataclasses import asdict, dataclass, fields, replace
 from typing import BinaryIO
@@ -91,6 +91,10 @@ class Backup:
     def encrypted(self) -> bool:
         return any(map(is_encrypted, self.parts))
 
+    def is_among(self, names: Container[str]) -> bool:
+        """Whether `names` has this backup or its timeline."""
+        return self.name in names or self.timeline in names
+
 
 def _decode_manifest(name: str, data: bytes) -> Backup:
     """Parses and checks a manifest.
@@ -112,19 +116,23 @@ def _decode_manifest(name: str, data: bytes) -> Backup:
         backup.time_ms,
         backup.latest_ms,
     )
-    if not (
-        len(row) == len(fields(Backup))
-        and backup.name == name
-        and all(type(number) is int and 0 <= number < 1 << 63 for number in numbers)
-        and all(str.isprintable(text) for text in (backup.cluster, backup.version))
-        and (backup.timeline == "" or TIMELINE.fullmatch(backup.timeline))
-        and all(
-            _PART.fullmatch(part) and part.startswith(f"{at:05}-")
-            for at, part in enumerate(backup.parts)
-        )
-    ):
+    is_complete = len(row) == len(fields(Backup)) and backup.name == name
+    numbers_fit = all(type(number) is int and 0 <= number < 1 << 63 for number in numbers)
+    texts_fit = all(str.isprintable(text) for text in (backup.cluster, backup.version))
+    timeline_fits = backup.timeline == "" or TIMELINE.fullmatch(backup.timeline)
+    parts_fit = all(
+        _PART.fullmatch(part) and part.startswith(f"{at:05}-")
+        for at, part in enumerate(backup.parts)
+    )
+    if not (is_complete and numbers_fit and texts_fit and timeline_fits and parts_fit):
         raise ValueError("a field of the manifest is invalid")
     return backup
+
+
+def _with_damaged_manifest(name: str) -> Backup:
+    return Backup(
+        taken=0, cluster="", revision=0, compacted=0, keys=0, bytes=-1, version="", name=name
+    )
 
 
 @contextmanager
@@ -158,18 +166,7 @@ class Archive:
                 except FileNotFoundError:
                     continue  # removed meanwhile
                 except (ValueError, TypeError, KeyError, RecursionError):
-                    found.append(
-                        Backup(
-                            taken=0,
-                            cluster="",
-                            revision=0,
-                            compacted=0,
-                            keys=0,
-                            bytes=-1,
-                            version="",
-                            name=name,
-                        )
-                    )
+                    found.append(_with_damaged_manifest(name))
         return sorted(found, key=lambda backup: backup.number)
 
     def has(self, backup: Backup) -> bool:
@@ -229,7 +226,8 @@ class Archive:
     def read(self, backup: Backup) -> Iterator[bytes]:
         """Yields the snapshot in verified parts. Errors: CorruptionError, NoKeyError."""
         for part in backup.parts:
-            with _must_exist(path := f"{backup.name}/{part}"):
+            path = f"{backup.name}/{part}"
+            with _must_exist(path):
                 data = self.files.read(path, PART_BYTES)
             yield data
 
@@ -245,7 +243,8 @@ class Archive:
             complete = sum(map(len, self.read(backup))) == backup.bytes
         else:
             for part in backup.parts:
-                with _must_exist(path := f"{backup.name}/{part}"):
+                path = f"{backup.name}/{part}"
+                with _must_exist(path):
                     check_sum(path, self.storage.read(path))
             complete = len(backup.parts) == (backup.bytes + PART_BYTES - 1) // PART_BYTES
         if not complete:

@@ -1,7 +1,7 @@
 """Names, writes and lists the change files of an archive. Callers: the rest of backup/.
 
     changes/TIMELINE/small/LAST-FIRST-START-END-FINGERPRINT-<SHA-256>.zst
-    changes/TIMELINE/merged/LAST-FIRST-START-END-FINGERPRINT-<SHA-256>.merged    see backup/files/merging
+    changes/TIMELINE/merged/LAST-FIRST-START-END-FINGERPRINT-<SHA-256>.merged    see merged_files
 
 A file holds the revisions FIRST to LAST, which were written from START to END, in milliseconds
 since 1970. FINGERPRINT identifies the events of LAST. Revisions have 19 digits, and LAST comes
@@ -105,7 +105,7 @@ def runs_of(files: Iterable[ChangeFile]) -> list[Run]:
     runs: list[Run] = []
     for file in sorted(files):
         if not runs or file.first > runs[-1].last + 1:
-            runs.append(Run(file.first, file.last, []))
+            runs.append(Run(file.first, file.last, files=[]))
         runs[-1].files.append(file)
         runs[-1].last = max(runs[-1].last, file.last)
     return runs
@@ -147,13 +147,13 @@ def maybe_parse(timeline: str, kind: str, name: str, size: int) -> ChangeFile | 
     last, first, start, end, fingerprint = match.groups()
     return ChangeFile(
         timeline,
-        int(first),
-        int(last),
-        int(start),
-        int(end),
-        int(fingerprint, 16),
-        f"{folder_of(timeline, kind)}/{name}",
-        size,
+        first=int(first),
+        last=int(last),
+        start_ms=int(start),
+        end_ms=int(end),
+        fingerprint=int(fingerprint, 16),
+        name=f"{folder_of(timeline, kind)}/{name}",
+        size=size,
     )
 
 
@@ -181,7 +181,7 @@ def list_runs(storage: Storage, timeline: str, since: int) -> list[Run]:
     spans: list[ChangeFile] = []  # Each stands for all files of a run.
     for file in _scan_both(storage, timeline, since):
         spans = [file._replace(first=run.first, last=run.last) for run in runs_of([*spans, file])]
-    return [Run(span.first, span.last, []) for span in spans]
+    return [Run(span.first, span.last, files=[]) for span in spans]
 
 
 def last_file(storage: Storage, timeline: str, reached: int = 0) -> ChangeFile | None:
@@ -201,9 +201,8 @@ def tail_of(files: Iterable[ChangeFile]) -> ChangeFile | None:
 
 def _scan_both(storage: Storage, timeline: str, since: int) -> Iterator[ChangeFile]:
     start = f"{since:019}"
-    yield from _scan_unmerged(
-        storage, timeline, start, runs_of(scan(storage, timeline, MERGED, start))
-    )
+    merged = runs_of(scan(storage, timeline, MERGED, start))
+    yield from _scan_unmerged(storage, timeline, start, merged)
     # If a merge has removed small files meanwhile, their merged file is there by now.
     yield from scan(storage, timeline, MERGED, start)
 
@@ -211,7 +210,7 @@ def _scan_both(storage: Storage, timeline: str, since: int) -> Iterator[ChangeFi
 def _scan_unmerged(
     storage: Storage, timeline: str, after: str, merged: list[Run]
 ) -> Iterator[ChangeFile]:
-    """Skips what `merged` holds. Without the right to delete, that is millions of files."""
+    """Skips the small files that `merged` holds. Millions stay if the archiver may not delete."""
     while True:
         for file in scan(storage, timeline, SMALL, after):
             run = next((run for run in merged if run.holds(file)), None)

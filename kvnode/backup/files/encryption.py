@@ -1,4 +1,4 @@
-"""Encrypts and decrypts with age (https://age-encryption.org). Callers: backup/files/packing, the CLI.
+"""Encrypts and decrypts with age (https://age-encryption.org). Callers: packed_files, cli/.
 
 A *recipient* is a public key, and an *identity* is a private key. Whoever stores backups needs
 only recipients. Any one of their identities decrypts.
@@ -88,12 +88,9 @@ def _read_identities(path: str) -> list[Any]:
         if b"PRIVATE KEY-----" in data:
             return [pyrage.ssh.Identity.from_buffer(data)]
         lines = [line.strip() for line in data.decode(errors="replace").splitlines()]
-        if found := [
-            pyrage.x25519.Identity.from_str(line)
-            for line in lines
-            if line and not line.startswith("#")
-        ]:
-            return found
+        keys = [line for line in lines if line and not line.startswith("#")]
+        if keys:
+            return [pyrage.x25519.Identity.from_str(key) for key in keys]
     except OSError as error:
         raise CallerError(f"cannot read the identity {path}: {error.strerror}") from None
     except pyrage.IdentityError:

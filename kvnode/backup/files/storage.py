@@ -114,7 +114,7 @@ class Folder:
 
         A link may lead anywhere, so its files are left out. Otherwise they could be removed.
         """
-        found = Listing({}, [])
+        found = Listing(files={}, folders=[])
         is_link = folder and (self.root / folder).is_symlink()
         with suppress(FileNotFoundError), os.scandir(self.root / folder) as entries:
             for entry in entries:
@@ -149,7 +149,7 @@ class Bucket:
         from obstore.exceptions import BaseError
 
         self.place = url
-        self.error = BaseError
+        self._error_type = BaseError
         self._warn = warn
         self._store_for = cache(partial(_connect, url))  # a store's timeout is fixed
         try:
@@ -169,7 +169,7 @@ class Bucket:
         while True:
             try:
                 return send(self._store_for(seconds))
-            except (self.error, OSError) as error:
+            except (self._error_type, OSError) as error:
                 cause = cause_of(error)
                 if isinstance(error, FileNotFoundError) and "NoSuchBucket" not in cause.text:
                     raise
@@ -199,13 +199,12 @@ class Bucket:
         found = self._request(
             f"list {folder}/", lambda store: store.list_with_delimiter(folder or None)
         )
-        return Listing(
-            {
-                item["path"].rpartition("/")[2]: item["last_modified"].timestamp()
-                for item in found["objects"]
-            },
-            [path.rpartition("/")[2] for path in found["common_prefixes"]],
-        )
+        files = {
+            item["path"].rpartition("/")[2]: item["last_modified"].timestamp()
+            for item in found["objects"]
+        }
+        folders = [path.rpartition("/")[2] for path in found["common_prefixes"]]
+        return Listing(files, folders)
 
     def scan(self, folder: str, after: str = "") -> Iterator[tuple[str, int]]:
         offset = f"{folder}/{after}" if after else None

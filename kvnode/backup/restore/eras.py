@@ -1,4 +1,4 @@
-"""Finds which times a run of change files covers, although clocks jump. Caller: backup/restore/periods.
+"""Finds which times a run of change files covers, although clocks jump. Caller: periods.
 
 An *era* is a part of a run in which the times ascend. A correct clock gives one era.
 
@@ -40,17 +40,15 @@ def eras_of(files: list[ChangeFile]) -> list[Era]:
     for file in files:
         if file.last > chain[-1].last:
             chain.append(file)
-    step_back_ms = max(
-        (
-            before.end_ms - file.start_ms
-            for before, file in pairwise(chain)
-            if file.steps_back_from(before)
-        ),
-        default=0,
-    )
+    steps_back_ms = [
+        before.end_ms - file.start_ms
+        for before, file in pairwise(chain)
+        if file.steps_back_from(before)
+    ]
+    step_back_ms = max(steps_back_ms, default=0)
 
     def is_leap_forward(step_ms: int) -> bool:
-        """Tells the counterpart of a leap back from a time in which the cluster was only idle."""
+        """Whether a step matches a leap back. Otherwise the cluster was only idle for that long."""
         return step_back_ms > CLOCK_LEAP_MS and step_ms > step_back_ms / 2
 
     eras = [Era(chain[0].start_ms, chain[0].end_ms, chain[:1])]

@@ -1,4 +1,4 @@
-"""Finds what an archive can restore. Callers: cli/commands/backup, drill, the rest of backup/.
+"""Finds what an archive can restore. Callers: cli/commands/backup, the rest of backup/.
 
 A *timeline* is a run of one cluster's revisions that the archiver has seen without a break. A
 *period* is a part of it that can be restored: it begins with a snapshot, and lasts as long as the
@@ -42,7 +42,7 @@ class Period:
     """The revisions `first` to `last` of a timeline. Times are milliseconds since 1970.
 
     snapshots: those that `run` continues, ordered by revision.
-    resumes: if files are missing after `last`, the next revision that is there. Otherwise 0.
+    resumes_at: if files are missing after `last`, the next revision that is there. Otherwise 0.
     """
 
     def __init__(self, archive: Archive, snapshots: list[Backup], run: Run, resumes: int) -> None:
@@ -172,8 +172,10 @@ def _load(archive: Archive, name: str, backups: list[Backup]) -> Timeline:
     runs = runs_of(files)
     periods = []
     for run, next_run in zip_longest(runs, runs[1:]):
-        if own := [one for one in snapshots if run.continues(one.revision)]:
-            periods.append(Period(archive, own, run, resumes=next_run.first if next_run else 0))
+        continued = [one for one in snapshots if run.continues(one.revision)]
+        if continued:
+            resumes = next_run.first if next_run else 0
+            periods.append(Period(archive, continued, run, resumes))
     return Timeline(name, snapshots, periods, tail_of(files))
 
 

@@ -1,7 +1,9 @@
 """Makes an archive a source for the pipeline: history, diff, export, rollback and revert.
 
-Caller: cli/pipeline/commands. The keys at a revision are those of a snapshot plus the changes after it. They
-are loaded into a temporary SQLite database, which has no name, and keeps the memory bounded.
+The keys at a revision are those of a snapshot plus the changes after it. They are loaded into a
+temporary SQLite database, which has no name, and keeps the memory bounded.
+
+Caller: cli/archive_flags.
 
 Invariants:
   1. An excerpt has the keys that a restore would have. It never spans a gap, or two timelines.
@@ -27,8 +29,7 @@ from kvnode.base.errors import DiskError
 from kvnode.base.text.times import from_ms, just_before, to_ms
 from kvnode.client.messages import prefix_range
 from kvnode.client.results import Event, Header, KeyValue, RangeResult
-from kvnode.pipeline import archives
-from kvnode.pipeline.archives import Gap, Point
+from kvnode.pipeline.archives import Excerpt, Gap, Point, RecordedPast
 from kvnode.pipeline.progress import Progress, no_progress
 
 _NO_END = b"\0"
@@ -38,7 +39,7 @@ _Row = tuple[bytes, int, int, int, bytes, int, int]
 """`_COLUMNS`, and the revision from which the row counts. A deletion has version 0."""
 
 
-class ArchiveSource(archives.RecordedPast):
+class ArchiveSource(RecordedPast):
     """An archive, or only its `timeline` of this name. `progress` counts the replayed revisions.
 
     `warn` is told if a damaged snapshot or another timeline is passed over.
@@ -57,16 +58,16 @@ class ArchiveSource(archives.RecordedPast):
 
     @cached_property
     def _periods(self) -> list[Period]:
-        if found := [
-            one for one in list_periods(self._archive) if self._timeline in ("", one.timeline)
-        ]:
+        periods = list_periods(self._archive)
+        found = [one for one in periods if self._timeline in ("", one.timeline)]
+        if found:
             return found
         what = f"timeline {self._timeline}" if self._timeline else "changes from `--follow`"
         raise NotArchivedError(
             f"{self._archive.storage.place} has no {what}; `kvnode backup list` shows what is there"
         )
 
-    def excerpt(self, prefix: bytes, first: Point, last: int = 0) -> archives.Excerpt:
+    def excerpt(self, prefix: bytes, first: Point, last: int = 0) -> Excerpt:
         if isinstance(first, int):
             point = choose(self._archive, self._timeline, first)
         else:
@@ -167,26 +168,28 @@ def _replay(
 
 def _snapshot_rows(archive: Archive, point: RestorePoint, prefix: bytes) -> Iterator[_Row]:
     """Yields the records of a prefix up to the point's revision, the oldest first."""
-    with closing(point.download(archive, "")) as source:
+    with closing(point.download(archive, destination="")) as source:
         source.check()
         for name, record, _ in source.file.walk(b"key"):
             if int.from_bytes(name[:8], "big") > point.revision:
                 return
-            if prefix in record and (stored := KeyValue.decode(record)).key.startswith(prefix):
-                yield _row(stored, point.revision)
+            if prefix in record:  # far cheaper than decoding
+                stored = KeyValue.decode(record)
+                if stored.key.startswith(prefix):
+                    yield _row(stored, point.revision)
 
 
 def _row(kv: KeyValue, since: int) -> _Row:
     return kv.key, kv.mod_revision, kv.create_revision, kv.version, kv.value, kv.lease, since
 
 
-class _Excerpt(archives.Excerpt):
+class _Excerpt(Excerpt):
     """Keeps one row for each key at the point, and one for each later change up to `last`."""
 
     def __init__(
         self, archive: Archive, point: RestorePoint, prefix: bytes, last: int, progress: Progress
     ) -> None:
-        self.revision = first = point.revision
+        self.revision = point.revision
         self._period = point.period
         self._last = last
         self._progress = progress
@@ -194,29 +197,29 @@ class _Excerpt(archives.Excerpt):
         self._table = sqlite3.connect("", check_same_thread=False)
         weakref.finalize(self, self._table.close)
         progress("downloading", 0, None)
-        insert = "REPLACE INTO keys VALUES (?, ?, ?, ?, ?, ?, ?)"
         try:
-            self._table.execute(f"PRAGMA cache_size = -{_CACHE_KIB}")
-            self._table.execute(
-                f"CREATE TABLE keys ({', '.join(_COLUMNS)}, since, UNIQUE (key, since))"
-            )
-            self._table.executemany(insert, _snapshot_rows(archive, point, prefix))
-            changes = self.past_events(  # The download may have chosen an older snapshot.
-                *prefix_range(prefix), start_revision=point.snapshot.revision + 1
-            )
-            self._table.executemany(
-                insert,
-                (
-                    _row(event.kv, max(first, event.kv.mod_revision))
-                    for events in changes
-                    for event in events
-                ),
-            )
+            self._load(archive, point, prefix)
         except sqlite3.OperationalError as error:
             raise DiskError(
                 f"the archived keys can't be kept in a temporary file ({error}); "
                 "set TMPDIR to a folder with enough space"
             ) from None
+
+    def _load(self, archive: Archive, point: RestorePoint, prefix: bytes) -> None:
+        insert = "REPLACE INTO keys VALUES (?, ?, ?, ?, ?, ?, ?)"
+        self._table.execute(f"PRAGMA cache_size = -{_CACHE_KIB}")
+        self._table.execute(
+            f"CREATE TABLE keys ({', '.join(_COLUMNS)}, since, UNIQUE (key, since))"
+        )
+        self._table.executemany(insert, _snapshot_rows(archive, point, prefix))
+        # Only now is the snapshot known, because the download may have chosen an older one.
+        start = point.snapshot.revision + 1
+        rows = (
+            _row(event.kv, since=max(self.revision, event.kv.mod_revision))
+            for events in self.past_events(*prefix_range(prefix), start_revision=start)
+            for event in events
+        )
+        self._table.executemany(insert, rows)
 
     def range(
         self, key: bytes, range_end: bytes, *, limit: int, revision: int, **options: bool
@@ -228,11 +231,10 @@ class _Excerpt(archives.Excerpt):
             f"SELECT {', '.join(_COLUMNS)}, MAX(since) FROM keys WHERE key >= :key {upper} "
             "AND since <= :revision GROUP BY key HAVING version ORDER BY key LIMIT :limit + 1"
         )
+        end = range_end or key + b"\0"
+        parameters = {"key": key, "end": end, "revision": revision, "limit": limit}
         with self._lock:
-            rows = self._table.execute(
-                query,
-                {"key": key, "end": range_end or key + b"\0", "revision": revision, "limit": limit},
-            ).fetchall()
+            rows = self._table.execute(query, parameters).fetchall()
         kvs = [KeyValue(**dict(zip(_COLUMNS, row, strict=False)), stamp=None) for row in rows]
         header = Header(cluster_id=0, member_id=0, revision=self._last, raft_term=0)
         return RangeResult(

@@ -1,4 +1,6 @@
-"""Chooses the snapshot and the changes for a restore. Callers: cli/commands/backup, backup/restore/pipeline_source, drill.
+"""Chooses the snapshot and the changes for a restore.
+
+Callers: cli/commands/backup, backup/pipeline_source, drill.
 
 Invariants:
   1. A restore gets exactly the time or revision that was asked for, or is refused.
@@ -44,6 +46,9 @@ class RestorePoint:
     warnings: list[str] = field(default_factory=list)
     """What the user should know about this choice. `download` may add to it."""
 
+    def warn(self, text: str) -> None:
+        self.warnings.append(text)
+
     def download(
         self,
         archive: Archive,
@@ -66,7 +71,7 @@ class RestorePoint:
                 if not self.older:
                     raise
                 self.snapshot = self.older.pop()
-                self.warnings.append(
+                self.warn(
                     f"a backup is damaged ({error}), so {self.snapshot.name} "
                     f"is used. {_OLDER_USERS}"
                 )
@@ -86,13 +91,12 @@ def highest_revision(archive: Archive, backups: list[Backup]) -> int:
 def _point_in(period: Period, revision: int, time_ms: int | None = None) -> RestorePoint:
     """Returns how to restore a revision of a period, with the users that it had at a time."""
     usable = [one for one in period.snapshots if one.revision <= revision]
-    # A change of users makes no revision. So several snapshots may have the wanted one.
-    while (
-        time_ms is not None
-        and len(usable) > 1
-        and usable[-1].revision == revision
-        and usable[-1].time_ms > time_ms
-    ):
+
+    def is_too_new(snapshot: Backup) -> bool:
+        return time_ms is not None and snapshot.revision == revision and snapshot.time_ms > time_ms
+
+    # A change of users makes no revision. So several snapshots may have the wanted revision.
+    while len(usable) > 1 and is_too_new(usable[-1]):
         usable.pop()
     *older, snapshot = usable
     return RestorePoint(snapshot, revision, period, older)
@@ -126,7 +130,7 @@ def choose(
         timelines = [one for one in load_timelines(archive, backups) if one.snapshots]
     else:
         expired = expired_names(archive.storage)
-        backups = [one for one in backups if not {one.name, one.timeline} & expired]
+        backups = [one for one in backups if not one.is_among(expired)]
         if not backups:
             raise NotArchivedError(f"there is no backup in {archive.storage.place}")
         timelines = load_timelines(archive, listed, expired)
@@ -136,15 +140,20 @@ def choose(
         point = _at_revision(timelines, backups, revision)
     else:
         point = _newest(timelines, [one for one in backups if not one.timeline])
-        taken_at, _, _ = point.snapshot.name.rpartition("-")  # Names sort by their time.
-        if not point.period and damaged and max(damaged) > taken_at:
-            raise CorruptionError(
-                f"backup {max(damaged)} seems to be the newest, but its manifest "
-                f"is damaged; for an older state, give {point.snapshot.name}"
-            )
+        _refuse_if_newest_is_damaged(point, damaged)
     effect = _OLDER_USERS if point.period else "It may have been newer"
-    point.warnings += [f"the manifest of backup {one} is damaged. {effect}" for one in damaged]
+    for damaged_name in damaged:
+        point.warn(f"the manifest of backup {damaged_name} is damaged. {effect}")
     return point
+
+
+def _refuse_if_newest_is_damaged(point: RestorePoint, damaged: list[str]) -> None:
+    taken_at, _, _ = point.snapshot.name.rpartition("-")  # Names sort by their time.
+    if not point.period and damaged and max(damaged) > taken_at:
+        raise CorruptionError(
+            f"backup {max(damaged)} seems to be the newest, but its manifest "
+            f"is damaged; for an older state, give {point.snapshot.name}"
+        )
 
 
 # --- a time ---------------------------------------------------------------------------------------
@@ -165,11 +174,9 @@ def _at_time(timelines: list[Timeline], time_ms: int) -> RestorePoint:
     if revision < period.first:
         raise NotArchivedError(f"backup {period.snapshots[0].name} is later than {when}")
     point = _point_in(period, revision, time_ms)
-    point.warnings += [
-        _passed_over(one, timeline, "also covers that time")
-        for one in covering
-        if one is not timeline
-    ]
+    for other in covering:
+        if other is not timeline:
+            point.warn(_passed_over(other, timeline, "also covers that time"))
     return point
 
 
@@ -196,9 +203,9 @@ def _at_revision(timelines: list[Timeline], backups: list[Backup], revision: int
     doubt = f"several clusters or timelines have revision {revision}"
     if any(one.first <= revision <= one.last for one in periods):
         point = _point_in(period_with(periods, revision), revision)
-        if foreign := [
-            one for one in holding if not one.timeline and one.cluster != point.snapshot.cluster
-        ]:
+        cluster = point.snapshot.cluster
+        foreign = [one for one in holding if not one.timeline and one.cluster != cluster]
+        if foreign:
             raise _ask(doubt, [point.snapshot, *foreign])
         return point
     if not holding:
@@ -233,9 +240,8 @@ def _newest(timelines: list[Timeline], plain: list[Backup]) -> RestorePoint:
         highest = max(reversed(plain), key=lambda one: one.revision)  # the last among equals
         doubt = "several backups could be the newest"
         if highest.revision > timeline.last:
-            is_related = highest.cluster == snapshot.cluster or was_bumped(
-                timeline.last, highest.revision
-            )
+            is_same_cluster = highest.cluster == snapshot.cluster
+            is_related = is_same_cluster or was_bumped(timeline.last, highest.revision)
             if highest.number < snapshot.number or not is_related:
                 raise _ask(doubt, [timeline, highest])
             return _newest_plain([one for one in plain if one.number >= snapshot.number])
@@ -244,11 +250,9 @@ def _newest(timelines: list[Timeline], plain: list[Backup]) -> RestorePoint:
             raise _ask(doubt, [timeline, latest])
     period = _last_period(timeline, timelines)
     point = _point_in(period, period.last)
-    point.warnings += [
-        _passed_over(one, timeline, "has later times")
-        for one in timelines
-        if one is not timeline and one.tail and one.tail.end_ms > period.end_ms
-    ]
+    for other in timelines:
+        if other is not timeline and other.tail and other.tail.end_ms > period.end_ms:
+            point.warn(_passed_over(other, timeline, "has later times"))
     return point
 
 
