@@ -5,20 +5,19 @@
 
 It is an ordinary client of kvnode or etcd, and keeps no state. See docs/reference/import.md.
 
-The data flows through these modules:
+The data of an import flows through the first three folders:
 
-    sources, finding, files    find and read the files of a source
-    formats/, shape, schema    parse them, turn them into keys, and check them
-    collector, spool           check and sort its records, in bounded memory
-    store_reader, comparison   read the store at one revision, and find the changes
-    archives                   or read the past from an archive
-    reversal                   or find the changes that undo some revisions
-    plan_file, review          save a plan, and check later that the store is still the same
-    deletions, empty_files     refuse a prune that looks like an accident
-    plans, writer              run these safeguards, and write the changes
-    lost_writes                find out what became of a write without a response
-    revisions, stamps          list who changed what and when, and put that into words
-    disk_usage                 `kvnode du`: find out what fills a prefix
+    source/      finds and reads what is to be published, and checks and sorts its records
+    formats/     parses each file, and turns it into keys; also encodes exports
+    planning/    compares the records with the store, runs the safeguards, and writes the changes
+    reports/     describes a store without changing it: history, sizes and exports
+
+The modules beside them are what these folders share:
+
+    store_reader, recorded_past    read one revision of a store, or of an archive
+    changes, keys, stamp_text      changes and their counts; rules for keys; times and authors
+    spool, private_file            temporary files that bound the memory; output files
+    errors, progress               what a caller is told
 """
 
 from kvnode.base.extras import need

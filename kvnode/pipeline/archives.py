@@ -1,6 +1,6 @@
 """What the pipeline needs from an archive, to read the past there instead of in a cluster.
 
-kvnode/backup/restore/pipeline_source implements it. Callers: store_reader, revisions, reversal.
+kvnode/backup/restore/pipeline_source implements it. Callers: store_reader, history, reversal.
 """
 
 from __future__ import annotations

@@ -80,7 +80,7 @@ class Result(Summary):
 def count_changes(summary: Summary, changes: list[Change]) -> None:
     """Adds changes to a summary."""
     replaced = [change for change in changes if change.previous is not None]
-    deleted = sum(change.value is None for change in replaced)
+    deleted = len([change for change in replaced if change.value is None])
     summary.added += len(changes) - len(replaced)
     summary.changed += len(replaced) - deleted
     summary.deleted += deleted
@@ -91,12 +91,12 @@ def count_changes(summary: Summary, changes: list[Change]) -> None:
 def changes_between(
     keys: list[bytes], before: dict[bytes, KeyValue], after: dict[bytes, KeyValue]
 ) -> list[Change]:
-    """Returns the old and the new value of each key. A dictionary lacks the keys without one."""
+    """Returns the old and the new value of each key. It is None where the key is absent."""
     return [
         Change(
             key,
-            after[key].value if key in after else None,
-            before[key].value if key in before else None,
+            value=after[key].value if key in after else None,
+            previous=before[key].value if key in before else None,
         )
         for key in keys
     ]

@@ -60,7 +60,7 @@ class SourceError(PipelineError):
 
 
 def check_switches(**switches: object) -> None:
-    """A template or a variable gives text, and the text "False" would count as true."""
+    """Raises TypeError unless all are booleans. The text "False" would otherwise count as true."""
     for name, value in switches.items():
         if not isinstance(value, bool):
             raise TypeError(f"{name} must be True or False, not {type(value).__name__}")
@@ -82,7 +82,7 @@ def check_when(name: str, value: When) -> int | datetime:
         raise OptionError(f"{name} {error}") from None
 
 
-def place(source: str, line: int, column: int = 0) -> str:
+def place(source: str, line: int = 0, column: int = 0) -> str:
     """Returns FILE:LINE:COLUMN, without the numbers that are 0. An odd name gets quotes."""
     if len(source) > _NAME_CHARACTERS_MAX:  # each problem of a file repeats it
         source = "..." + source[-_NAME_CHARACTERS_MAX:]

@@ -38,7 +38,9 @@ class Exclusions:
     """
 
     def __init__(self, prefix: bytes, patterns: Data | Iterable[Data]) -> None:
-        self.as_given = [*map(as_bytes, [patterns] if isinstance(patterns, Data) else patterns)]
+        if isinstance(patterns, Data):
+            patterns = [patterns]
+        self.as_given = [*map(as_bytes, patterns)]
         self.patterns: list[list[bytes]] = []
         """Patterns for whole keys, each as the literal parts between its wildcards."""
         for pattern in self.as_given:

@@ -39,14 +39,16 @@ class Spool(Generic[T]):
         """Appends items, and returns which pages hold them."""
         first = len(self._pages)
         start = 0
-        while rest := len(items) - start:
+        while start < len(items):
+            rest = len(items) - start
             # A short rest joins the last page, because each page later costs a request.
             size = rest if rest < 1.5 * self._page_items else self._page_items
             page = items[start : start + size]
             data = msgspec.msgpack.encode(page)
             self._page_items = max(1, len(page) * PIPELINE_PAGE_BYTES // len(data))
             if len(data) <= 2 * PIPELINE_PAGE_BYTES or len(page) == 1:
-                self._pages.append((self._file.seek(0, os.SEEK_END), len(data)))
+                offset = self._file.seek(0, os.SEEK_END)
+                self._pages.append((offset, len(data)))
                 self._file.write(data)
                 start += len(page)
         self.item_count += len(items)

@@ -16,14 +16,14 @@ from kvnode.client.results import KeyValue, RangeResult
 from kvnode.pipeline.archives import Excerpt, RecordedPast
 from kvnode.pipeline.errors import CompactedReadError, OptionError, PipelineError, check_when
 
-_Store = TypeVar("_Store", bound=Client | Excerpt)
+_Store = TypeVar("_Store", bound=Client | Excerpt, covariant=True)
 T = TypeVar("T")
 
 _ATTEMPTS = 10
 
 
 def find_revision(client: Client | Excerpt, name: str, when: When) -> int:
-    """Returns the revision that the argument `name` means. For a time, that is the last until then.
+    """Converts the argument `name` to a revision. A time gives the revision that was current then.
 
     Errors: TypeError, PipelineError, and those of `Client.revision_at`.
     """
@@ -34,7 +34,7 @@ def find_revision(client: Client | Excerpt, name: str, when: When) -> int:
     return client.revision_at(when)
 
 
-def open_reader(store: Client | RecordedPast, prefix: bytes, when: When) -> StoreReader:
+def open_reader(store: Client | RecordedPast, prefix: bytes, when: When) -> AnyReader:
     """Returns a reader of a prefix at a revision or time, or at the newest one if `when` is 0."""
     if isinstance(store, RecordedPast):
         excerpt = store.excerpt(prefix, check_when("revision", when))
@@ -83,6 +83,10 @@ class StoreReader(Generic[_Store]):
         self._stamps = stamps
         self._pager = Pager(self._read)
 
+    def forget_revision(self) -> None:
+        """Makes the next read see the newest revision."""
+        self.revision = 0
+
     def pages(self, start: bytes, end: bytes) -> Iterator[list[KeyValue]]:
         """Yields all keys in [start, end), in at least one page."""
         return self._pager.pages(start, end)
@@ -93,8 +97,9 @@ class StoreReader(Generic[_Store]):
         A page is a whole range, so it may also contain other keys. Only `keys` must be readable.
         """
         while keys:
+            end = keys[-1] + b"\0" if len(keys) > 1 else b""
             try:
-                page = self._pager.first_page(keys[0], keys[-1] + b"\0" if len(keys) > 1 else b"")
+                page = self._pager.first_page(keys[0], end)
             except RequestError as error:
                 if error.code != Code.PERMISSION_DENIED or len(keys) == 1:
                     raise
@@ -140,3 +145,7 @@ class StoreReader(Generic[_Store]):
         self.revision = self.revision or page.revision
         self.cluster_id = page.header.cluster_id
         return page
+
+
+AnyReader = StoreReader[Client | Excerpt]
+"""A reader of a cluster or of an archive."""

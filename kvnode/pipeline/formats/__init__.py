@@ -1,1 +1,1 @@
-"""A reader for each file format. It passes records and problems to a `Collector`."""
+"""Recognizes, reads and writes each file format. A reader passes its records to a `Collector`."""

@@ -20,13 +20,13 @@ from kvnode.pipeline.source.collector import Collector, Record
 from kvnode.sidecar.variables import as_variables
 
 _NOT_PROPERTIES = re.compile(rb"\0|^<{7} ", re.MULTILINE)
-"""The parser accepts any bytes, and would make keys of these."""
+"""Binary data, or a merge conflict. The parser would turn both into keys."""
 _SPRING_PROFILE = re.compile(rb"^[ \t]*spring\.(config\.activate\.|profiles[ \t]*[=:])", re.M)
 _SPRING_SEPARATOR = re.compile(rb"^[#!]---[ \t\r]*$", re.MULTILINE)
 _LONG_SPACE = re.compile(r"[^\S\r\n]{500}")
 """The time that the parser of .env takes grows with the square of a run of spaces."""
 _SINGLE_QUOTED = re.compile(r"[^=]*=[^\S\r\n]*'((?:\\.|[^'\\])*+)'", re.DOTALL)
-"""The parser makes one backslash of two in such a value. Shells, Compose and Node keep both."""
+"""In such a value, the parser turns two backslashes into one. Shells, Compose and Node don't."""
 
 
 def read_env(data: bytes, folder: bytes, out: Collector) -> None:
@@ -128,9 +128,10 @@ def encode_properties(records: Iterable[Record], prefix: bytes) -> bytes:
         name = key.removeprefix(prefix).lstrip(b"/").replace(b"/", b".")
         if not name:
             raise PipelineError(f"the key {printable(key)} has no name; --exclude it")
-        if keys.setdefault(name, key) != key:
+        first_key = keys.setdefault(name, key)
+        if first_key != key:
             raise PipelineError(
-                f"{printable(keys[name])} and {printable(key)} would both be the "
+                f"{printable(first_key)} and {printable(key)} would both be the "
                 f"property {printable(name)}; --exclude one of them"
             )
         try:

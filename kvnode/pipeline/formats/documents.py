@@ -14,6 +14,7 @@ import tomllib
 from bisect import bisect_left
 from collections import defaultdict
 from collections.abc import Callable, Iterable, Iterator
+from dataclasses import dataclass
 from datetime import date, time
 from pathlib import Path
 from typing import Any
@@ -74,7 +75,8 @@ def read_settings(path: str, format: str) -> Map:
 def _map(entries: Iterable[Entry], out: Collector) -> Map:
     tree = Map()
     for entry in entries:
-        if (earlier := tree.entries.get(entry.name)) and not out.override:
+        earlier = tree.entries.get(entry.name)
+        if earlier and not out.override:
             out.reject_duplicate(f"the name {entry.name}", earlier, entry)
         else:
             tree.entries[entry.name] = entry
@@ -83,12 +85,11 @@ def _map(entries: Iterable[Entry], out: Collector) -> Map:
 
 def _list(items: Iterable[tuple[int, Any]], out: Collector) -> List:
     """Makes a list from the line and the tree of each item."""
-    return List(
-        {
-            str(number): Entry(str(number), out.file, line, 0, tree)
-            for number, (line, tree) in enumerate(items)
-        }
-    )
+    entries = {
+        str(number): Entry(str(number), out.file, line, column=0, value=tree)
+        for number, (line, tree) in enumerate(items)
+    }
+    return List(entries)
 
 
 # --- JSON -----------------------------------------------------------------------------------------
@@ -116,7 +117,7 @@ def _parse_json(text: str, out: Collector) -> Any:
     except json.JSONDecodeError as error:
         raise DocumentError(error.lineno, f"not JSON: {error.msg}") from None
     places = _json_places(text)
-    return build(parsed, 1)
+    return build(parsed, line=1)
 
 
 def _json_places(text: str) -> Iterator[tuple[int, int]]:
@@ -147,11 +148,11 @@ def _parse_toml(text: str, out: Collector) -> Any:
         return unquoted(json.dumps(value)) if isinstance(value, int) else value
 
     def entry(name: str, table_line: int, item: Any) -> Entry:
-        """The parser reports no lines. A name gets the first one that has it, from its table on."""
+        """The parser reports no lines. So this searches for the name, from its table's line on."""
         lines = lines_of[name]
         index = bisect_left(lines, table_line)
         line = lines[index] if index < len(lines) else table_line
-        return Entry(name, out.file, line, 0, build(item, line))
+        return Entry(name, out.file, line, column=0, value=build(item, line))
 
     def parse_float(text: str) -> Any:
         return unquoted(text.replace("_", ""))
@@ -163,7 +164,7 @@ def _parse_toml(text: str, out: Collector) -> Any:
         for name in _TOML_NAME.findall(content):
             lines_of[name.strip("\"'")].append(number)
     try:
-        return build(tomllib.loads(text, parse_float=parse_float), 1)
+        return build(tomllib.loads(text, parse_float=parse_float), line=1)
     except ValueError as error:
         at = re.search(r"\(at line (\d+)", str(error))
         line = int(at[1]) if at else text.rstrip().count("\n") + 1
@@ -171,6 +172,14 @@ def _parse_toml(text: str, out: Collector) -> Any:
 
 
 # --- YAML -----------------------------------------------------------------------------------------
+
+
+@dataclass(slots=True)
+class _Anchor:
+    """The node that an anchor names. `tree` is None until the node has ended."""
+
+    tree: Any = None
+    expanded_bytes: int = 0
 
 
 class _YamlParser:
@@ -184,7 +193,7 @@ class _YamlParser:
         self._data = data
         self._out = out
         self._any_tags = any_tags
-        self._anchors: dict[str, tuple[Any, int]] = {}  # the tree, or None while it is open
+        self._anchors: dict[str, _Anchor] = {}
         self._bytes = 0  # of all nodes so far, with aliases expanded
 
     def documents(self) -> list[Entry]:
@@ -197,7 +206,8 @@ class _YamlParser:
                     event = self._next()
                     tree = self._build(event, depth=0)
                     if not is_null(tree):
-                        roots.append(Entry("", self._out.file, _line_of(event), 0, tree))
+                        line = _line_of(event)
+                        roots.append(Entry("", self._out.file, line, column=0, value=tree))
         except yaml.reader.ReaderError as error:
             line = self._data.count(b"\n", 0, error.position) + 1
             raise DocumentError(line, f"not YAML: {error.reason}") from None
@@ -217,7 +227,8 @@ class _YamlParser:
         if event.tag and not (event.tag.startswith(_YAML_TAG) or self._any_tags):
             raise DocumentError(line, "unknown tag; put a value that starts with ! in quotes")
         if event.anchor:
-            self._anchors[event.anchor] = opened = None, start
+            anchor = _Anchor()
+            self._anchors[event.anchor] = anchor  # a child with the same anchor replaces it
         self._bytes += _NODE_BYTES
         if isinstance(event, yaml.ScalarEvent):
             self._bytes += len(event.value)
@@ -227,8 +238,9 @@ class _YamlParser:
             tree = _list(items, self._out)
         else:
             tree = self._build_map(depth + 1)
-        if event.anchor and self._anchors[event.anchor] is opened:  # or a child has redefined it
-            self._anchors[event.anchor] = tree, self._bytes - start
+        if event.anchor:
+            anchor.tree = tree
+            anchor.expanded_bytes = self._bytes - start
         return tree
 
     def _items(self) -> Iterator[Any]:
@@ -236,14 +248,15 @@ class _YamlParser:
             yield event
 
     def _alias(self, anchor: str, line: int) -> Any:
-        if anchor not in self._anchors:  # not named: it may be a password that lacks its quotes
+        if anchor not in self._anchors:
+            # The message leaves out the name, which may be a password that lacks its quotes.
             raise DocumentError(line, "undefined alias; put a value that starts with * in quotes")
-        tree, size = self._anchors[anchor]
-        if tree is None:
+        target = self._anchors[anchor]
+        if target.tree is None:
             raise DocumentError(line, "an alias contains itself")
-        self._bytes += size
-        self._out.charge(size, line)
-        return tree
+        self._bytes += target.expanded_bytes
+        self._out.charge(target.expanded_bytes, line)
+        return target.tree
 
     def _build_map(self, depth: int) -> Map:
         own: list[Entry] = []
@@ -281,7 +294,8 @@ def _event_reader(data: bytes) -> Callable[[], Any]:
 
 
 def _line_of(event: Any) -> int:
-    return event.start_mark.line + 1  # type: ignore[no-any-return]
+    line_from_zero: int = event.start_mark.line
+    return line_from_zero + 1
 
 
 def _scalar(event: Any) -> Any:

@@ -35,7 +35,7 @@ class _EtcdEntry(msgspec.Struct):
 
 def read_consul(data: bytes, out: Collector) -> None:
     """Reads Consul's export. The empty entries that mark folders are left out."""
-    items = _decode(data, list[msgspec.Raw], "an export of Consul", 1, out)
+    items = _decode(data, list[msgspec.Raw], "an export of Consul", line=1, out=out)
     for line, entry in _entries(data, items or [], _ConsulEntry, out):
         name = entry.key.encode()
         if name.endswith(b"/") and not entry.value:
@@ -47,14 +47,14 @@ def read_consul(data: bytes, out: Collector) -> None:
 
 def read_etcdctl(data: bytes, out: Collector) -> None:
     """Reads etcdctl's response. Keys with a lease are left out."""
-    response = _decode(data, _EtcdResponse, "the output of `etcdctl get -w json`", 1, out)
+    response = _decode(data, _EtcdResponse, "the output of `etcdctl get -w json`", line=1, out=out)
     if response is None:
         return
     if response.more or response.count > len(response.kvs):
         out.reject(1, "the export lacks keys of its range; repeat it without --limit or filters")
     for line, entry in _entries(data, response.kvs, _EtcdEntry, out):
         if entry.lease:
-            out.contents.leased += 1
+            out.skip_leased()
         else:
             _add(entry.key, entry.value, line, out)
 
@@ -78,7 +78,8 @@ def _entries(
         start = data.index(text, end)
         end = start + len(text)
         line += data.count(b"\n", previous, start)
-        if (entry := _decode(text, kind, "a key and value", line, out)) is not None:
+        entry = _decode(text, kind, "a key and value", line, out)
+        if entry is not None:
             yield line, entry
 
 

@@ -17,7 +17,8 @@ from kvnode.pipeline.source.shape import Shape
 
 def flatten(tree: Map, shape: Shape, out: Collector) -> None:
     """Adds the records of a document, or of a tree of documents. Errors: DocumentError."""
-    _add_entries(tree, b"", 0 if tree.is_document else None, shape, out)
+    depth = 0 if tree.is_document else None
+    _add_entries(tree, folder=b"", depth=depth, shape=shape, out=out)
 
 
 def as_json(tree: Any) -> bytes:
@@ -28,11 +29,13 @@ def as_json(tree: Any) -> bytes:
 def _add_entries(tree: Map, folder: bytes, depth: int | None, shape: Shape, out: Collector) -> None:
     """`depth` is that of `tree` in its document. It is None for the folders above documents."""
     names = item_names(len(tree.entries), shape.lists) if isinstance(tree, List) else tree.entries
+    entry_depth = None if depth is None else depth + 1
     for text, entry in zip(names, tree.entries.values(), strict=True):
-        out.file = entry.file
+        if entry.file != out.file:
+            out.return_to_file(entry.file)
         try:
             name = text.encode(errors="surrogateescape" if depth is None else "strict")
-            _add_entry(entry, folder + name, None if depth is None else depth + 1, shape, out)
+            _add_entry(entry, folder + name, entry_depth, shape, out)
         except UnicodeEncodeError:
             out.reject(entry.line, "a \\u escape is not a valid character")
 

@@ -1,4 +1,4 @@
-"""Recognizes files that stand in for their contents: pointers and ciphertext. Caller: files.
+"""Recognizes encrypted files, and pointers such as those of Git LFS. Caller: files.
 
 Many of them are valid in some format. Any text is a valid .properties file, for example.
 """

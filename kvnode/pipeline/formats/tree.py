@@ -1,9 +1,11 @@
 """The tree of a YAML, JSON or TOML document, and how layers of trees merge.
 
-    Map, List   their items are entries, which know their place     str     a string
-    Literal     a number, true, false or null                       bytes   YAML's !!binary
+    Map, List        their items are entries, which know their place
+    UnquotedValue    a number, true, false or null
+    str              a string
+    bytes            YAML's !!binary
 
-Aliases share subtrees, so only `merge` changes a tree, and only its own copy.
+Aliases share subtrees, so only `Layers` changes a tree, and only its own copy.
 """
 
 from __future__ import annotations
@@ -19,6 +21,7 @@ _WORDS = {
     for word in ("true", "false", "null")
     for spelling in (word, word.title(), word.upper())
 } | {"": "null", "~": "null"}
+_INT_DIGITS_MAX = 399
 _DECIMAL = re.compile(r"(?:\+|(-))?(?=\.?[0-9])(0|[1-9][0-9]*|)(\.[0-9]*)?([eE][-+]?[0-9]+)?")
 _OTHER_BASE = re.compile(r"0x[0-9a-fA-F]{1,256}|0o[0-7]{1,256}")
 
@@ -70,9 +73,9 @@ def unquoted(text: str) -> Literal | str:
         return Literal(text, _WORDS[text])
     if number := _DECIMAL.fullmatch(text):
         sign, whole, fraction, exponent = number.groups("")
-        return Literal(
-            text, sign + (whole or "0") + (".0" if fraction == "." else fraction) + exponent
-        )
+        if fraction == ".":
+            fraction = ".0"
+        return Literal(text, sign + (whole or "0") + fraction + exponent)
     return Literal(text, str(int(text, 0))) if _OTHER_BASE.fullmatch(text) else text
 
 
@@ -93,7 +96,7 @@ def parse_literal(text: str) -> Any:
     """Returns the Python value of a literal's JSON. Python refuses very long integers."""
 
     def parse_int(digits: str) -> int | float:
-        return int(digits) if len(digits) < 400 else float(digits)
+        return int(digits) if len(digits) <= _INT_DIGITS_MAX else float(digits)
 
     return json.loads(text, parse_int=parse_int)
 

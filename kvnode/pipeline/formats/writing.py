@@ -32,7 +32,8 @@ class _Dumper(yaml.CSafeDumper):
 
     def represent_literal(self, literal: Raw) -> yaml.Node:
         text = bytes(literal).decode()
-        tag = self.resolve(yaml.ScalarNode, text, (True, False))  # type: ignore[no-untyped-call]
+        as_unquoted = (True, False)  # PyYAML's pair: without quotes, with quotes
+        tag = self.resolve(yaml.ScalarNode, text, as_unquoted)  # type: ignore[no-untyped-call]
         return self.represent_scalar(tag, text)
 
 
@@ -75,15 +76,18 @@ def _maybe_list(value: bytes) -> Any:
         out.begin("")
         with out.parsing(value), suppress(UnicodeEncodeError):
             tree = parse(value, "json", out)[0].value
-            if as_json(tree) == value and _depth(items := plain(tree, Raw)) <= _BRACKETS_DEEP_MAX:
-                return items
+            if as_json(tree) == value:
+                items = plain(tree, Raw)
+                if _depth(items) <= _BRACKETS_DEEP_MAX:
+                    return items
     return value.decode()
 
 
 def _depth(tree: Any) -> int:
     if not isinstance(tree, dict | list):
         return 0
-    return 1 + max(map(_depth, tree.values() if isinstance(tree, dict) else tree), default=0)
+    children = tree.values() if isinstance(tree, dict) else tree
+    return 1 + max(map(_depth, children), default=0)
 
 
 def _with_lists(tree: Any, lists: str) -> Any:

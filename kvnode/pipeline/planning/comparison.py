@@ -21,7 +21,7 @@ from kvnode.pipeline.keys import Exclusions, printable
 from kvnode.pipeline.progress import Progress
 from kvnode.pipeline.source.collector import Record
 from kvnode.pipeline.spool import Spool
-from kvnode.pipeline.store_reader import StoreReader
+from kvnode.pipeline.store_reader import AnyReader, StoreReader
 
 _GUARD_OVERHEAD_BYTES = 32
 _STAYS_LEASED = "not written, and has a lease in the store, so it is deleted when that expires"
@@ -49,7 +49,7 @@ def existence_guards(changes: list[Change]) -> list[RangeGuard]:
     ]
 
 
-def _sections(records: Spool[Record], target: Target, reader: StoreReader) -> Iterator[_Section]:
+def _sections(records: Spool[Record], target: Target, reader: AnyReader) -> Iterator[_Section]:
     """Yields at least one section. With prune, their ranges cover the whole prefix."""
     start, end = prefix_range(target.prefix)
     for page in records.pages():
@@ -85,7 +85,7 @@ class Comparison:
     """The difference between a source and its target. Creating it reads the store."""
 
     def __init__(
-        self, records: Spool[Record], target: Target, reader: StoreReader, progress: Progress
+        self, records: Spool[Record], target: Target, reader: AnyReader, progress: Progress
     ) -> None:
         self.changes = Spool(list[Change])  # sorted by key
         self.summary = Summary()
@@ -156,7 +156,8 @@ class Comparison:
                 if not protected:
                     covered.append(key)
                 if record is not None and record.key == key:
-                    if (record.value != stored.value or stored.lease) and not target.skip_existing:
+                    differs = record.value != stored.value or stored.lease
+                    if differs and not target.skip_existing:
                         changes.append(Change(key, record.value, stored.value, stored.mod_revision))
                     if protected:
                         self.guards.append(RangeGuard(key, b"", key_count=1))

@@ -32,7 +32,7 @@ def check_empty_files(source: Contents, comparison: Comparison) -> None:
         ]
         for path, count in deleted.items():
             noun = "keys" if count > 1 else "key"
-            lines.append(f"{place(path, 0)}: it is empty, but has {count:,} {noun} in the store")
+            lines.append(f"{place(path)}: it is empty, but has {count:,} {noun} in the store")
         raise PipelineError("\n".join(lines))
 
 
@@ -46,7 +46,7 @@ def empty_file_warnings(source: Contents, comparison: Comparison) -> list[str]:
     warnings = []
     for path, key in source.empty_files.items():
         if key in blanked:
-            warnings.append(f"{place(path, 0)}: it is empty, and replaces a value that is not")
+            warnings.append(f"{place(path)}: it is empty, and replaces a value that is not")
         elif not key and comparison.summary.deleted:
-            warnings.append(f"{place(path, 0)}: it is empty, which may be why keys are deleted")
+            warnings.append(f"{place(path)}: it is empty, which may be why keys are deleted")
     return warnings

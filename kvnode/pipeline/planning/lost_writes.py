@@ -25,14 +25,16 @@ def find_write(client: Client, changes: list[Change], compared_at: int) -> int:
     def read(revision: int) -> _Stored:
         return StoreReader(client, revision).find([change.key for change in changes])
 
+    def is_the_write(revision: int) -> bool:
+        if not _has_changes(read(revision), changes, revision):
+            return False
+        return _untouched(read(revision - 1), changes) == changes
+
     try:
         for events in client.past_events(changes[0].key, start_revision=compared_at + 1):
-            for revision in (event.kv.mod_revision for event in events):
-                if (
-                    _has_changes(read(revision), changes, revision)
-                    and _untouched(read(revision - 1), changes) == changes
-                ):
-                    return revision
+            for event in events:
+                if is_the_write(event.kv.mod_revision):
+                    return event.kv.mod_revision
         return 0
     except (CompactedError, PipelineError):
         stored = read(revision=0)  # the current state

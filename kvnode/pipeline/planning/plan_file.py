@@ -22,7 +22,7 @@ from kvnode.pipeline.errors import PipelineError
 from kvnode.pipeline.keys import Exclusions
 from kvnode.pipeline.planning.comparison import Target
 from kvnode.pipeline.planning.review import Review, ReviewedKey
-from kvnode.pipeline.reports.exports import private_file
+from kvnode.pipeline.private_file import private_file
 from kvnode.pipeline.source.collector import Contents, Record
 from kvnode.pipeline.source.files import PathName
 from kvnode.pipeline.spool import Spool
@@ -47,12 +47,12 @@ class _Page(msgspec.Struct, forbid_unknown_fields=True, omit_defaults=True):
 def write_plan(path: PathName, contents: Contents, target: Target, review: Review) -> None:
     """Replaces the file at once, with mode 0600. Errors: OSError."""
     head = _Head(
-        review.cluster_id,
-        review.revision,
-        target.prefix,
-        target.exclusions.as_given,
-        target.prune,
-        target.skip_existing,
+        cluster_id=review.cluster_id,
+        revision=review.revision,
+        prefix=target.prefix,
+        exclude=target.exclusions.as_given,
+        prune=target.prune,
+        skip_existing=target.skip_existing,
     )
     lines = chain(
         [head],
@@ -77,7 +77,8 @@ def read_plan(path: PathName) -> tuple[Contents, Target, Review]:
             first_line = re.fullmatch(rb"kvnode plan ([0-9]{1,9})\n", file.readline())
             if not first_line:
                 raise damaged
-            if (version := int(first_line[1])) != VERSION:
+            version = int(first_line[1])
+            if version != VERSION:
                 raise PipelineError(
                     f"the plan {path} has format {version}, but this kvnode reads "
                     f"format {VERSION}; use one version to plan and to publish"

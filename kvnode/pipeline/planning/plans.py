@@ -5,7 +5,7 @@ from __future__ import annotations
 import json
 from collections.abc import Iterable, Iterator
 from contextlib import suppress
-from dataclasses import replace
+from dataclasses import dataclass, replace
 
 from kvnode.base.errors import reason_of
 from kvnode.base.limits import REQUEST_BYTES_DEFAULT
@@ -39,8 +39,8 @@ from kvnode.pipeline.planning.plan_file import read_plan, write_plan
 from kvnode.pipeline.planning.reversal import Reversal, Revisions, read_steps
 from kvnode.pipeline.planning.review import Review, review_of
 from kvnode.pipeline.planning.writer import Writer, check_atomic_size
+from kvnode.pipeline.private_file import private_file
 from kvnode.pipeline.progress import Progress, no_progress
-from kvnode.pipeline.reports.exports import private_file
 from kvnode.pipeline.source.collector import Collector, Contents
 from kvnode.pipeline.source.files import PathName
 from kvnode.pipeline.source.kinds import Source, Store, read_source, read_store
@@ -104,16 +104,19 @@ def plan(
         max_record_bytes=max_record_bytes,
         schema=schema,
     )
-    if (
-        prefix
-        and contents.records.item_count
-        and all(record.key.startswith(2 * prefix) for record in contents.records)
-    ):
+    _warn_of_doubled_prefix(contents, prefix)
+    return Plan(client, contents, target, revision, progress)
+
+
+def _warn_of_doubled_prefix(contents: Contents, prefix: bytes) -> None:
+    if not prefix or not contents.records.item_count:
+        return
+    doubled = prefix + prefix
+    if all(record.key.startswith(doubled) for record in contents.records):
         contents.warnings.append(
-            f"all keys go to {printable(2 * prefix)}, because the names in "
+            f"all keys go to {printable(doubled)}, because the names in "
             "the source already start with the prefix"
         )
-    return Plan(client, contents, target, revision, progress)
 
 
 def load_plan(client: Client, path: PathName, *, progress: Progress = no_progress) -> Plan:
@@ -219,6 +222,16 @@ def plan_revert(
                 "check --endpoints and the context. `kvnode history` shows what happened here"
             )
     return Plan(client, steps, target, revision=0, progress=progress, comparing=Reversal)
+
+
+@dataclass(frozen=True)
+class _Safeguards:
+    """The options of `Plan.apply` that can refuse a plan."""
+
+    atomic: bool
+    max_deletes: MaxDeletes
+    allow_empty_source: bool
+    if_revision: int | None
 
 
 class Plan:
@@ -333,7 +346,7 @@ class Plan:
     ) -> None:
         """Raises the error of a safeguard that would stop `apply`. It writes nothing."""
         comparison = self._reviewed(self._comparison, atomic)
-        self._check(comparison, atomic, max_deletes, allow_empty_source, if_revision)
+        self._check(comparison, _Safeguards(atomic, max_deletes, allow_empty_source, if_revision))
 
     def apply(
         self,
@@ -372,9 +385,14 @@ class Plan:
                 "--max-rate must be more than 0. It needs --no-atomic, because an "
                 "atomic import is a single write"
             )
+        writer = Writer(self._client, self._target.exclusions, self._progress, message)
+        safeguards = _Safeguards(atomic, max_deletes, allow_empty_source, if_revision)
+        return self._write(writer, safeguards, max_rate)
+
+    def _write(self, writer: Writer, safeguards: _Safeguards, max_rate: float | None) -> Result:
+        """Checks and writes, and compares again after each conflict. Errors: as for `apply`."""
         comparison = self._comparison
         earlier = Summary()  # what the attempts before the current one have written
-        writer = Writer(self._client, self._target.exclusions, self._progress, message)
 
         def finish() -> Result:
             unchanged = self.unchanged if earlier.total else comparison.unchanged
@@ -386,17 +404,10 @@ class Plan:
                 if retry:
                     comparison = self._compare()
                     earlier = replace(writer.written)  # a copy
-                comparison = self._reviewed(comparison, atomic)
-                self._check(
-                    comparison,
-                    atomic,
-                    max_deletes,
-                    allow_empty_source,
-                    if_revision,
-                    earlier.deleted,
-                )
+                comparison = self._reviewed(comparison, safeguards.atomic)
+                self._check(comparison, safeguards, deleted_before=earlier.deleted)
                 with suppress(ConflictError):
-                    if not atomic:
+                    if not safeguards.atomic:
                         writer.write_in_batches(comparison, max_rate)
                     elif comparison.summary.total:
                         writer.write_atomically(comparison)
@@ -452,28 +463,28 @@ class Plan:
         return despite_compactions(lambda: checked(self._compare()))
 
     def _check(
-        self,
-        comparison: Comparison,
-        atomic: bool,
-        max_deletes: MaxDeletes,
-        allow_empty_source: bool,
-        if_revision: int | None,
-        deleted_before: int = 0,
+        self, comparison: Comparison, safeguards: _Safeguards, deleted_before: int = 0
     ) -> None:
-        check_switches(atomic=atomic, allow_empty_source=allow_empty_source)
-        if if_revision is not None:
-            self._check_since(comparison, atomic, if_revision)
+        check_switches(atomic=safeguards.atomic, allow_empty_source=safeguards.allow_empty_source)
+        if safeguards.if_revision is not None:
+            self._check_since(comparison, safeguards.atomic, safeguards.if_revision)
+        self._check_deletions(comparison, safeguards, deleted_before)
+        if safeguards.atomic:
+            check_atomic_size(comparison)
+
+    def _check_deletions(
+        self, comparison: Comparison, safeguards: _Safeguards, deleted_before: int
+    ) -> None:
+        limit = safeguards.max_deletes
         deleted = deleted_before + comparison.summary.deleted
         existing = self._contents.records.item_count
         if self._target.prune:
             existing = deleted_before + comparison.prunable
         if self._target.prune and not self._review:
             check_empty_files(self._contents, comparison)
-            check_prune(deleted, existing, self._contents, max_deletes, allow_empty_source)
-        if max_deletes is not None:
-            check_limit(deleted, existing, max_deletes)
-        if atomic:
-            check_atomic_size(comparison)
+            check_prune(deleted, existing, self._contents, limit, safeguards.allow_empty_source)
+        if limit is not None:
+            check_limit(deleted, existing, limit)
 
     def _check_since(self, comparison: Comparison, atomic: bool, revision: int) -> None:
         check_revision("if_revision", revision)

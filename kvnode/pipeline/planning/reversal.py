@@ -69,9 +69,11 @@ def read_steps(
     if first < 1:
         raise OptionError(f"there is no revision {first}: revisions start at 1")
     before_first = max(1, first - 1)
-    client = (
-        past.excerpt(target.prefix, before_first, last) if isinstance(past, RecordedPast) else past
-    )
+    client: Client | Excerpt
+    if isinstance(past, RecordedPast):
+        client = past.excerpt(target.prefix, before_first, last)
+    else:
+        client = past
     _check_readable(client, target.prefix, before_first, last)
     wanted = set(chain(*ranges))
     digest = Digest()
@@ -155,7 +157,11 @@ class Reversal(Comparison):
     """Compares the records of `read_steps` with the store. Errors: ConflictError."""
 
     def __init__(
-        self, records: Spool[Record], target: Target, reader: StoreReader, progress: Progress
+        self,
+        records: Spool[Record],
+        target: Target,
+        reader: StoreReader[Client],
+        progress: Progress,
     ) -> None:
         self._has_ended = cache(lambda lease: reader.client.time_to_live(lease).ttl < 0)
         self._conflicts = Conflicts()

@@ -42,6 +42,7 @@ from kvnode.pipeline.planning.comparison import Comparison, existence_guards
 from kvnode.pipeline.planning.lost_writes import find_write
 from kvnode.pipeline.progress import Progress
 
+_NOT_WRITTEN = 0  # in the place of a revision
 _RESENDS_MAX = 4
 _PACED_BATCH_SECONDS = 0.1
 _NO_ATOMIC = "Nothing was written. With --no-atomic it is written in several revisions"
@@ -170,10 +171,10 @@ class Writer:
         except UncertainError as error:
             revision = self._settle(error, changes, compared_at, guards)
         except (CallerError, UnavailableError):
-            self._record(changes, revision=0)
+            self._record(changes, _NOT_WRITTEN)
             raise
         self._record(changes, revision)
-        if not revision:
+        if revision == _NOT_WRITTEN:
             raise ConflictError("someone else has changed the compared keys")
 
     def _settle(
@@ -189,19 +190,18 @@ class Writer:
                 if revision := find_write(self._client, changes, compared_at):
                     return revision
                 with suppress(UncertainError):
+                    revision = self._send(changes, compared_at, guards)
                     # The cause of a conflict may be an earlier copy that has just arrived.
-                    return self._send(changes, compared_at, guards) or find_write(
-                        self._client, changes, compared_at
-                    )
+                    return revision or find_write(self._client, changes, compared_at)
         except KvnodeError as error:  # it says nothing about the earlier copies
             lost = UncertainError(f"{lost}. Finding out failed: {reason_of(error)}")
         self.doubt = lost
         raise lost
 
     def _record(self, changes: list[Change], revision: int) -> None:
-        """Records that changes were written at a revision. 0 means that they were not."""
+        """Records that changes were written at a revision. It may be _NOT_WRITTEN."""
         with self._lock:
-            if revision:
+            if revision != _NOT_WRITTEN:
                 self._revisions.append(revision)
                 self._digest.add(revision, changes)
                 self._outer_keys += changes[0].key, changes[-1].key
@@ -209,11 +209,11 @@ class Writer:
             self._unknown -= len(changes)
 
     def _send(self, changes: list[Change], compared_at: int, guards: Sequence[RangeGuard]) -> int:
-        """Sends one request. Returns the new revision, or 0 for a conflict."""
+        """Sends one request. Returns the new revision, or _NOT_WRITTEN for a conflict."""
         try:
             return self._request(changes, compared_at, guards)
         except AppliedError as error:
-            return 0 if error.succeeded is False else error.revision
+            return _NOT_WRITTEN if error.succeeded is False else error.revision
 
     def _request(
         self, changes: list[Change], compared_at: int, guards: Sequence[RangeGuard]
@@ -235,7 +235,7 @@ class Writer:
                 ).last_revision
             except RequestError as error:
                 if error.code == Code.CONFLICT:
-                    return 0
+                    return _NOT_WRITTEN
                 if error.code != Code.UNKNOWN_KIND:
                     raise
                 self._can_publish = False
@@ -246,11 +246,10 @@ class Writer:
                 *map(delete, deletes),
             ],
         )
-        return result.revision if result.succeeded else 0
+        return result.revision if result.succeeded else _NOT_WRITTEN
 
 
 def _is_too_large(error: RequestError) -> bool:
-    return (
-        error.code in (Code.TOO_MANY_OPS, Code.REQUEST_TOO_LARGE, Code.TOO_MUCH_WORK)
-        or "larger than max" in error.text
-    )  # gRPC's own limit has no code
+    if error.code in (Code.TOO_MANY_OPS, Code.REQUEST_TOO_LARGE, Code.TOO_MUCH_WORK):
+        return True
+    return "larger than max" in error.text  # gRPC's own limit has no code

@@ -184,11 +184,13 @@ def _live_records(
     """Yields the live keys. No compaction can interrupt it."""
     reader = StoreReader(client)
     for page in _keys(reader, prefix, progress):
-        reader.revision = 0  # the next page is read at the newest revision
+        reader.forget_revision()
         yield page
 
 
-def _keys(reader: StoreReader, prefix: bytes, progress: Progress) -> Iterator[list[KeyValue]]:
+def _keys(
+    reader: StoreReader[Client], prefix: bytes, progress: Progress
+) -> Iterator[list[KeyValue]]:
     done = 0
     total = reader.client.range(prefix, prefix=True, count_only=True).count
     for page in reader.pages(*prefix_range(prefix)):

@@ -9,13 +9,12 @@ from __future__ import annotations
 
 import os
 from collections.abc import Callable, Iterable, Iterator
-from contextlib import ExitStack, contextmanager, nullcontext, suppress
+from contextlib import AbstractContextManager, ExitStack, nullcontext, suppress
 from dataclasses import dataclass
 from functools import partial
 from pathlib import Path
 from typing import BinaryIO
 
-from kvnode.base.files.atomic_file import atomic_file
 from kvnode.base.files.folders import names_in
 from kvnode.base.files.safe_paths import closing_fd, locate, work_folder
 from kvnode.base.text.times import When
@@ -28,6 +27,7 @@ from kvnode.pipeline.formats.assignments import encode_env, encode_properties
 from kvnode.pipeline.formats.jsonl import encode_line
 from kvnode.pipeline.formats.writing import encode_document
 from kvnode.pipeline.keys import Exclusions, as_folder, key_below, printable
+from kvnode.pipeline.private_file import private_file
 from kvnode.pipeline.progress import Progress, no_progress
 from kvnode.pipeline.source.collector import Collector, Record
 from kvnode.pipeline.source.file_search import is_bookkeeping
@@ -76,12 +76,7 @@ def export(
     """
     path = os.fspath(output) if isinstance(output, str | os.PathLike) else ""
     format = format or detection.by_name(path) or "jsonl"
-    if format not in FORMATS:
-        raise OptionError(f"cannot export as {format}; use --format {', '.join(FORMATS)}")
-    if lists not in ("json", "numbered", "padded"):
-        raise OptionError("--lists must be json, numbered or padded")
-    if format == "files" and (not path or (os.path.exists(path) and names_in(path))):
-        raise OptionError("--format files needs a new or empty folder as its --output")
+    _check_options(path, format, lists)
     prefix = as_folder(prefix)
     collector = Collector(prefix, progress)
     read_store(Store(client, revision=revision), Exclusions(prefix, exclude), collector)
@@ -92,30 +87,35 @@ def export(
     if format == "files":
         _write_folder(records, prefix, path)
     else:
-        with (
-            private_file(output) if isinstance(output, str | os.PathLike) else nullcontext(output)
-        ) as file:
+        with _open_output(output) as file:
             if format == "jsonl":
                 file.writelines(encode_line(prefix, one.key, one.value) for one in records)
-            elif format == "env":
-                file.write(encode_env(records, prefix, allow))
-            elif format == "properties":
-                file.write(encode_properties(records, prefix))
             else:
-                file.write(encode_document(records, prefix, format, lists))
+                file.write(_encode(records, prefix, format, lists, allow))
     return Exported(contents.revision, contents.records.item_count, contents.leased)
 
 
-@contextmanager
-def private_file(path: PathName) -> Iterator[BinaryIO]:
-    """Opens a file that replaces `path` when it is complete, with mode 0600."""
-    with locate(path) as found:
-        if found.is_special():  # a device or a pipe must not be replaced
-            with open(found.open_special(), "wb") as device:
-                yield device
-        else:
-            with atomic_file(found, shared=True) as file:
-                yield file
+def _check_options(path: str, format: str, lists: str) -> None:
+    if format not in FORMATS:
+        raise OptionError(f"cannot export as {format}; use --format {', '.join(FORMATS)}")
+    if lists not in ("json", "numbered", "padded"):
+        raise OptionError("--lists must be json, numbered or padded")
+    if format == "files" and (not path or (os.path.exists(path) and names_in(path))):
+        raise OptionError("--format files needs a new or empty folder as its --output")
+
+
+def _open_output(output: PathName | BinaryIO) -> AbstractContextManager[BinaryIO]:
+    return private_file(output) if isinstance(output, str | os.PathLike) else nullcontext(output)
+
+
+def _encode(
+    records: Iterable[Record], prefix: bytes, format: str, lists: str, allow: Iterable[str]
+) -> bytes:
+    if format == "env":
+        return encode_env(records, prefix, allow)
+    if format == "properties":
+        return encode_properties(records, prefix)
+    return encode_document(records, prefix, format, lists)
 
 
 def _with_progress(records: Spool[Record], progress: Progress) -> Iterator[Record]:
@@ -136,7 +136,8 @@ def _check_tree(
         key = record.key
         name = key.removeprefix(prefix)
         shorter = [other for other in shorter if key.startswith(other)]
-        if parents := [other for other in shorter if key.startswith(other + b"/")]:
+        parents = [other for other in shorter if key.startswith(other + b"/")]
+        if parents:
             fault = f"{printable(parents[0])} has a value, so it cannot also be a folder"
         elif not name or key_below(prefix, name) != key:
             fault = "the name after the prefix is empty"
@@ -151,11 +152,8 @@ def _check_tree(
             faults.append(f"the key {printable(key)}: {fault}")
         shorter.append(key)
     if faults:
-        raise PipelineError(
-            "\n".join(
-                ["this format cannot hold these keys; export JSONL, or --exclude them", *faults]
-            )
-        )
+        heading = "this format cannot hold these keys; export JSONL, or --exclude them"
+        raise PipelineError("\n".join([heading, *faults]))
 
 
 def _text_fault(name: bytes, value: bytes) -> str:
@@ -171,13 +169,9 @@ def _file_fault(name: bytes, value: bytes) -> str:
     if name.startswith(b"/"):
         return "a path in a folder cannot start with a slash; give --prefix /"
     for part in name.split(b"/"):
-        if (
-            part in (b"", b".")
-            or is_bookkeeping(os.fsdecode(part).lower())
-            or b"\0" in part
-            or os.path.basename(part) != part
-            or len(part) > _FILE_NAME_BYTES_MAX
-        ):
+        is_reserved = part in (b"", b".") or is_bookkeeping(os.fsdecode(part).lower())
+        has_separator = b"\0" in part or os.path.basename(part) != part
+        if is_reserved or has_separator or len(part) > _FILE_NAME_BYTES_MAX:
             return f'"{printable(part)}" cannot be the name of a file'
     return ""
 

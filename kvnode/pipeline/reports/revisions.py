@@ -115,8 +115,10 @@ def history(
             found.add_older([events])
             if found.is_full:
                 break
-        return History(found.revisions, 0, found.unknown, client.gaps(since, until))
-    compacted = _read_backward(client, span, *_find_period(client, since, until), found, progress)
+        gaps = client.gaps(since, until)
+        return History(found.revisions, compacted=0, unknown=found.unknown, gaps=gaps)
+    first, last = _find_period(client, since, until)
+    compacted = _read_backward(client, span, first, last, found, progress)
     return History(found.revisions, compacted, found.unknown)
 
 
@@ -139,7 +141,8 @@ def history_values(client: Client | RecordedPast, found: History) -> Iterator[li
             )
         keys = [key for one in found.revisions for _, key in one.first_keys]
         first, last = min(keys), max(keys)
-        store = client.excerpt(first[: common_length(first, last)], min(numbers) - 1, max(numbers))
+        common_prefix = first[: common_length(first, last)]
+        store = client.excerpt(common_prefix, min(numbers) - 1, max(numbers))
     else:
         store = client
     for one in found.revisions:
@@ -148,7 +151,8 @@ def history_values(client: Client | RecordedPast, found: History) -> Iterator[li
             before = StoreReader(store, one.revision - 1).find(sorted(keys))
         except CompactedReadError:
             before = {}
-        yield changes_between(keys, before, StoreReader(store, one.revision).find(sorted(keys)))
+        after = StoreReader(store, one.revision).find(sorted(keys))
+        yield changes_between(keys, before, after)
 
 
 def blame(
@@ -194,7 +198,8 @@ def _select(prefix: Data, key: Data, exclude: Data | Iterable[Data]) -> tuple[_S
     if key and prefix:
         raise OptionError("give either a prefix or a key, not both")
     prefix = as_folder(prefix)
-    return key_range(as_bytes(key) or prefix, b"", prefix=not key), Exclusions(prefix, exclude)
+    span = key_range(as_bytes(key) or prefix, b"", prefix=not key)
+    return span, Exclusions(prefix, exclude)
 
 
 def _check_period(since: When, until: When) -> tuple[Point, Point]:

@@ -1,4 +1,4 @@
-"""Reads the records of a snapshot file, for `kvnode du --snapshot`. Caller: cli/pipeline/commands."""
+"""Reads the records of a snapshot file, for `kvnode du --snapshot`. Caller: cli/pipeline/."""
 
 from __future__ import annotations
 

@@ -81,7 +81,8 @@ class Collector:
     ) -> None:
         self.prefix = prefix
         self.override = override
-        self.checks_files = checks_files or for_schema  # also those that are one value
+        # Whether a file is parsed even if it is stored as one value.
+        self.checks_files = checks_files or for_schema
         self.contents = Contents()
         self.file_names: list[str] = []
         self.file = -1  # the number of the file that records and problems belong to
@@ -109,6 +110,15 @@ class Collector:
         self.file = len(self.file_names) - 1
         self._progress("reading", self.record_count, None)
 
+    def return_to_file(self, file: int) -> None:
+        """Attributes the next records and problems to an earlier file, by its number."""
+        self.file = file
+
+    def begin_same_file(self, other: Collector) -> None:
+        """Starts the file that another collector is reading, under the same number."""
+        self.file_names = other.file_names
+        self.file = other.file
+
     @contextmanager
     def parsing(self, data: bytes) -> Iterator[None]:
         """Allows `charge` for a file of this size, and reports an error that ends its reading."""
@@ -135,7 +145,8 @@ class Collector:
 
     def claim_list(self, name: bytes, entry: Entry) -> bool:
         """Reports a second list of this name, and returns False for it. Their items would mix."""
-        if not self.override and (earlier := self._lists.get(name)):
+        earlier = self._lists.get(name)
+        if earlier and not self.override:
             key = key_below(self.prefix, name)
             self.reject_duplicate(f"the list {printable(key)}", earlier, entry)
             return False
@@ -163,6 +174,22 @@ class Collector:
             if self._run_bytes > PIPELINE_RUN_BYTES:
                 self._end_run()
 
+    def skip_leased(self) -> None:
+        """Counts a key that is left out because it has a lease."""
+        self.contents.leased += 1
+
+    def mark_piped(self) -> None:
+        """Notes that a part of the source comes from a pipe."""
+        self.contents.piped = True
+
+    def mark_revision(self, revision: int) -> None:
+        """Notes the revision at which a store was read."""
+        self.contents.revision = revision
+
+    def add_problems_of(self, other: Collector) -> None:
+        """Reports what another collector has rejected."""
+        self.contents.problems += other.contents.problems
+
     def mark_empty(self, name: bytes) -> None:
         """Notes that the file is empty. `name` is where its keys would be, or b"" if anywhere."""
         key = key_below(self.prefix, name) if name else b""
@@ -181,17 +208,12 @@ class Collector:
         advice = "remove one, or let the later one win with --override"
         if isinstance(earlier.value, List) and isinstance(later.value, List):
             advice = "lists are never joined, so move all items into one of them"
-        self.contents.problems.append(
-            Problem(
-                self.file_names[later.file],
-                later.line,
-                f"{what} is given twice, at {' and '.join(places)}; {advice}",
-            )
-        )
+        reason = f"{what} is given twice, at {' and '.join(places)}; {advice}"
+        self.contents.problems.append(Problem(self.file_names[later.file], later.line, reason))
 
     def unreadable(self, path: str, reason: str) -> None:
         """Reports a file or folder that cannot be read."""
-        self.contents.problems.append(Problem(path, 0, reason, unreadable=True))
+        self.contents.problems.append(Problem(path, line=0, reason=reason, unreadable=True))
 
     def warn(self, line: int, text: str) -> None:
         """Reports something about input that is accepted."""

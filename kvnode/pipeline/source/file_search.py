@@ -24,6 +24,8 @@ from kvnode.pipeline.source.collector import Collector
 from kvnode.pipeline.source.shape import OPTIONS_FILE
 
 _OWN_STREAM = re.compile(r"/dev/stdin|/(dev|proc/self)/fd/[0-9]+")  # as from a shell's <(...)
+_NAMED_FILES_MAX = 3
+_SUBMODULE_PATH = re.compile(rb'(?m)^[ \t]*path[ \t]*=[ \t]*"?([^"\r\n]*)')
 _VISITS_MAX = 20  # links to links could otherwise multiply a few files without bound
 
 
@@ -62,25 +64,27 @@ class Finder:
         self._roots = {Path(os.path.realpath(path)) for path in self.paths}
 
     def may_name(self, path: str) -> bool:
-        """Checks a path that was not found in a folder. A shell's * may have chosen it.
+        """Returns whether a path that the user has named may be read. If not, it reports why.
 
-        A link must stay in its own folder. Below the current folder, no other part may leave that.
+        A shell's * may have chosen the path. So a link must stay in its own folder, and a path
+        below the current folder must not lead out of that folder.
         """
         written = Path(os.path.abspath(path))
         if _OWN_STREAM.fullmatch(path):
             return True
         if written.is_relative_to(Path.cwd()) and not self._stays_in({Path.cwd()}, path):
             return False
-        return not written.is_symlink() or self._stays_in(
-            {Path(os.path.realpath(written.parent)), *self._roots}, path
-        )
+        if not written.is_symlink():
+            return True
+        own_folder = Path(os.path.realpath(written.parent))
+        return self._stays_in({own_folder, *self._roots}, path)
 
     def files_in(self, folder: str, ignores: Callable[[str], bool]) -> list[str]:
         """Returns the paths to read. `ignores` gets paths below the folder."""
         left_out: list[str] = []
         paths = []
         try:
-            paths = list(self._walk(folder, "", (), ignores, left_out))
+            paths = list(self._walk(folder, ignores, left_out))
         except RecursionError:
             self._out.unreadable(folder, "its folders are nested too deeply")
         if left_out and not paths:
@@ -90,8 +94,8 @@ class Finder:
                 "--format files stores each file as one value",
             )
         elif left_out:
-            names = ", ".join(place(path, 0) for path in left_out[:3])
-            if len(left_out) > 3:
+            names = ", ".join(place(path) for path in left_out[:_NAMED_FILES_MAX])
+            if len(left_out) > _NAMED_FILES_MAX:
                 names += ", ..."
             self._out.contents.warnings.append(
                 f"{len(left_out)} left out (hidden, or unknown extension): {names}"
@@ -101,32 +105,23 @@ class Finder:
     def _walk(
         self,
         folder: str,
-        below: str,
-        parents: tuple[str, ...],
         ignores: Callable[[str], bool],
         left_out: list[str],
+        below: str = "",
+        parents: tuple[str, ...] = (),
     ) -> Iterator[str]:
-        """Yields the files to read, and adds the others to `left_out`."""
+        """Yields the files to read, and adds the others to `left_out`.
+
+        below: the folder's path within the source.
+        parents: the real paths of the folders above it.
+        """
         out = self._out
         real_path = os.path.realpath(folder)
         if real_path in parents:
             out.unreadable(folder, "this link makes a loop; remove it")
             return
-        names, subfolders = [], []
-        with reporting(folder, out):
-            names = sorted(os.listdir(folder))
-            if not names and _is_submodule(real_path):
-                out.unreadable(
-                    folder,
-                    "this git submodule is not checked out; run `git submodule update --init`",
-                )
-        if below and OPTIONS_FILE in names:
-            out.unreadable(
-                os.path.join(folder, OPTIONS_FILE),
-                "these options count only at the "
-                "top of a source; move them there, or import this folder by itself",
-            )
-        for name in names:
+        subfolders = []
+        for name in self._list_folder(folder, real_path, is_top=not below):
             path = os.path.join(folder, name)
             is_folder = os.path.isdir(path)
             relative = f"{below}{name}/" if is_folder else below + name
@@ -152,13 +147,33 @@ class Finder:
         for name in subfolders:
             yield from self._walk(
                 os.path.join(folder, name),
-                f"{below}{name}/",
-                (*parents, real_path),
                 ignores,
                 left_out,
+                below=f"{below}{name}/",
+                parents=(*parents, real_path),
             )
 
+    def _list_folder(self, folder: str, real_path: str, is_top: bool) -> list[str]:
+        """Returns the sorted names in a folder, and reports the faults of the folder itself."""
+        out = self._out
+        names = []
+        with reporting(folder, out):
+            names = sorted(os.listdir(folder))
+            if not names and _is_submodule(real_path):
+                out.unreadable(
+                    folder,
+                    "this git submodule is not checked out; run `git submodule update --init`",
+                )
+        if not is_top and OPTIONS_FILE in names:
+            out.unreadable(
+                os.path.join(folder, OPTIONS_FILE),
+                "these options count only at the "
+                "top of a source; move them there, or import this folder by itself",
+            )
+        return names
+
     def _may_visit(self, path: str, real_path: str) -> bool:
+        """Counts a visit of a path. If links forbid the visit, reports that and returns False."""
         if os.path.islink(path):
             real_path = os.path.realpath(path)
             if not self._stays_in(self._roots, path):
@@ -174,6 +189,7 @@ class Finder:
         return True
 
     def _stays_in(self, roots: set[Path], path: str) -> bool:
+        """Returns whether a path stays inside one of `roots`. If not, it reports that."""
         target = Path(os.path.realpath(path))
         inside = next((one for one in (target, *target.parents) if one in roots), None)
         if self._any_links or (inside and ".git" not in target.relative_to(inside).parts):
@@ -188,9 +204,8 @@ def _is_submodule(folder: str) -> bool:
     """Returns whether a .gitmodules file above a folder lists it."""
     for parent in Path(folder).parents:
         with suppress(OSError):
-            if (modules := parent / ".gitmodules").is_file():
-                listed = re.findall(
-                    rb'(?m)^[ \t]*path[ \t]*=[ \t]*"?([^"\r\n]*)', modules.read_bytes()
-                )
+            modules = parent / ".gitmodules"
+            if modules.is_file():
+                listed = _SUBMODULE_PATH.findall(modules.read_bytes())
                 return os.fsencode(os.path.relpath(folder, parent)) in map(bytes.strip, listed)
     return False

@@ -93,6 +93,30 @@ def read_files(files: Files, out: Collector) -> None:
     finder = Finder(
         files.paths, takes_all=files.format == "files", any_links=files.allow_links, out=out
     )
+    shape, ignored = _read_folder_options(files, finder, out)
+    reader = _FileReader(files, shape, out)
+    for path in finder.paths:
+        if path == _STDIN:
+            out.mark_piped()
+            reader.read(sys.stdin.buffer, "<stdin>", name="")
+            continue
+        if os.path.isdir(path):
+            for found in finder.files_in(path, ignoring(ignored[path])):
+                reader.read_file(found, os.path.relpath(found, path).replace(os.sep, "/"))
+        else:
+            if not os.path.isfile(path):
+                out.mark_piped()
+            reader.read_file(path, os.path.basename(path) if files.format == "files" else "")
+        out.contents.paths.append(os.path.realpath(path))
+    if out.override and files.format != "files":
+        with out.parsing(b""):
+            flatten(out.layers.root, shape, out)
+
+
+def _read_folder_options(
+    files: Files, finder: Finder, out: Collector
+) -> tuple[Shape, dict[str, tuple[str, ...]]]:
+    """Reads each OPTIONS_FILE. Returns the combined shape, and the patterns to ignore by folder."""
     folders = {
         path: path if os.path.isdir(path) else os.path.dirname(path)
         for path in finder.paths
@@ -109,30 +133,15 @@ def read_files(files: Files, out: Collector) -> None:
         except (PipelineError, OSError) as error:
             out.unreadable(path, str(error))
         ignored[folder] = options.ignore + files.shape.ignore
-    reader = _FileReader(files, shape, out)
-    for path in finder.paths:
-        if path == _STDIN:
-            out.contents.piped = True
-            reader.read(sys.stdin.buffer, "<stdin>", "")
-            continue
-        if os.path.isdir(path):
-            for found in finder.files_in(path, ignoring(ignored[path])):
-                reader.read_file(found, os.path.relpath(found, path).replace(os.sep, "/"))
-        else:
-            if not os.path.isfile(path):
-                out.contents.piped = True
-            reader.read_file(path, os.path.basename(path) if files.format == "files" else "")
-        out.contents.paths.append(os.path.realpath(path))
-    if out.override and files.format != "files":
-        with out.parsing(b""):
-            flatten(out.layers.root, shape, out)
+    return shape, ignored
 
 
 def _read_options(path: str) -> Shape:
     """Errors: PipelineError, OSError."""
     root = documents.read_settings(path, "yaml")
     options = tree.plain(root, tree.parse_literal)
-    if (entry := root.entries.get("empty-map")) and isinstance(entry.value, tree.Literal):
+    entry = root.entries.get("empty-map")
+    if entry and isinstance(entry.value, tree.Literal):
         options["empty-map"] = entry.value.text  # `true` needs no quotes
     return make_shape(options)
 
@@ -155,20 +164,15 @@ class _FileReader:
         format = files.format or detection.by_name(path) or detection.by_first_line(data)
         if format not in (None, "jsonl"):
             data += file.read()
-        if not files.allow_encrypted and (reason := stand_ins.explain(data)):
+        reason = "" if files.allow_encrypted else stand_ins.explain(data)
+        if reason:
             out.unreadable(
                 path, f"this file is {reason}, or add --allow-encrypted to publish it as it is"
             )
         elif format is None:
             out.unreadable(path, f"the format is unknown; give --format ({', '.join(FORMATS)})")
         elif format == "files":
-            if out.checks_files:
-                self._check_whole_file(data.removeprefix(detection.BOM), path, name)
-            if files.strip_newline and data.endswith(b"\n"):
-                data = data[:-1].removesuffix(b"\r")
-            if not data:
-                out.mark_empty(os.fsencode(name))
-            out.add(os.fsencode(name), data)
+            self._add_whole_file(data, path, name)
         elif data.startswith(detection.UTF16_BOMS):
             out.reject(1, "not UTF-8 text: save the file as UTF-8")
         elif format == "jsonl":
@@ -225,7 +229,8 @@ class _FileReader:
         out = self._out
         if tree.is_null(root.value):
             return
-        if not isinstance(root.value, tree.Map) or (type(root.value) is tree.List and not names):
+        is_unnamed_list = type(root.value) is tree.List and not names
+        if not isinstance(root.value, tree.Map) or is_unnamed_list:
             out.reject(
                 root.line,
                 "expected a map of names and values; "
@@ -239,12 +244,21 @@ class _FileReader:
             if not out.override:  # otherwise later layers may still change it
                 flatten(layer, self._shape, out)
 
+    def _add_whole_file(self, data: bytes, path: str, name: str) -> None:
+        out = self._out
+        if out.checks_files:
+            self._check_whole_file(data.removeprefix(detection.BOM), path, name)
+        if self._files.strip_newline and data.endswith(b"\n"):
+            data = data[:-1].removesuffix(b"\r")
+        if not data:
+            out.mark_empty(os.fsencode(name))
+        out.add(os.fsencode(name), data)
+
     def _check_whole_file(self, data: bytes, path: str, name: str) -> None:
         """Parses a file by its extension, only to find its faults and to show it to a schema."""
         format = detection.by_name(path)
         scratch = Collector(b"")
-        scratch.begin(path)
-        scratch.file_names, scratch.file = self._out.file_names, self._out.file
+        scratch.begin_same_file(self._out)
         with scratch.parsing(data):
             if format in _TREES:
                 roots = documents.parse(data, format, scratch, any_tags=True)
@@ -256,4 +270,4 @@ class _FileReader:
                 assignments.read_properties(data, b"", scratch)
             elif format == "jsonl":
                 jsonl.check_syntax(data, scratch)
-        self._out.contents.problems += scratch.contents.problems
+        self._out.add_problems_of(scratch)

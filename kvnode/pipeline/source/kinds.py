@@ -130,10 +130,10 @@ def read_store(store: Store, exclusions: Exclusions, out: Collector) -> None:
             name = stored.key.removeprefix(prefix or out.prefix[-1:])
             key = out.prefix + name
             if stored.lease:
-                out.contents.leased += 1
+                out.skip_leased()
             elif not key or key not in exclusions:  # `add_key` reports an empty key
                 out.add_key(key, stored.value)
-    out.contents.revision = reader.revision
+    out.mark_revision(reader.revision)
 
 
 def _read_items(items: Iterable[Any], out: Collector) -> None:

@@ -1,4 +1,4 @@
-"""Checks a whole source against a JSON Schema. Caller: sources.
+"""Checks a whole source against a JSON Schema. Caller: kinds.
 
 The schema sees one tree. Documents keep their types, and are below their file's name if their keys
 are. Any other record is a string at the path of its key. Messages never show a value.
@@ -102,7 +102,8 @@ def _whole_tree(out: Collector) -> Map:
         out.layers.replaced.clear()
     for record in out.contents.records:
         if record.file not in out.layered_files:
-            entry = Entry("", record.file, record.line, 0, record.value.decode(errors="replace"))
+            text = record.value.decode(errors="replace")
+            entry = Entry("", record.file, record.line, column=0, value=text)
             name = os.fsdecode(record.key.removeprefix(out.prefix))
             out.layers.add(below(name.split("/"), entry))
     hidden = [
@@ -143,6 +144,7 @@ def _problem(error: Any, root: Map, out: Collector) -> Problem:
 
 
 def _is_unexpected(name: str, error: Any) -> bool:
-    return name not in error.schema.get("properties", ()) and not any(
-        re.search(pattern, name) for pattern in error.schema.get("patternProperties", ())
-    )
+    if name in error.schema.get("properties", ()):
+        return False
+    patterns = error.schema.get("patternProperties", ())
+    return not any(re.search(pattern, name) for pattern in patterns)

@@ -19,7 +19,9 @@ from kvnode.pipeline.errors import OptionError, PipelineError
 OPTIONS_FILE = ".kvnode.yml"
 _WILDCARDS_MAX = 3  # matching takes the length of a path to this power
 _PATTERNS_MAX = 500
-_MATCHING_SECONDS, _SECONDS_PER_PATH = 2.0, 0.005  # of CPU time; far more than real patterns take
+# The CPU time that matching may take. Real patterns need far less.
+_MATCHING_SECONDS = 2.0
+_SECONDS_PER_PATH = 0.005
 
 
 class Shape(msgspec.Struct, rename="kebab", forbid_unknown_fields=True, frozen=True):
@@ -42,7 +44,7 @@ def make_shape(options: Any) -> Shape:
         raise OptionError(f"invalid option: {error} (the options are {known})") from None
     if shape.documents == ():
         raise OptionError("invalid option: documents must name at least one")
-    ignoring(shape.ignore)
+    ignoring(shape.ignore)  # checks the patterns
     return shape
 
 

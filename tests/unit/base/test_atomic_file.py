@@ -10,7 +10,7 @@ from unittest.mock import Mock
 import pytest
 
 from kvnode.base.files.atomic_file import atomic_file, remove_leftovers
-from kvnode.pipeline.reports.exports import private_file
+from kvnode.pipeline.private_file import private_file
 from kvnode.storage.disk.files import DiskFullError, write_durably
 
 

@@ -16,7 +16,8 @@ from kvnode.backup.files.storage import Folder
 from kvnode.base.files.atomic_file import atomic_file
 from kvnode.base.files.safe_paths import Location, open_file, real_path
 from kvnode.client.reads.snapshot_download import save
-from kvnode.pipeline.reports.exports import _write_folder, private_file
+from kvnode.pipeline.private_file import private_file
+from kvnode.pipeline.reports.exports import _write_folder
 from kvnode.server.offline.restore import new_data_dir
 
 

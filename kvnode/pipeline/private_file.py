@@ -1,0 +1,23 @@
+"""Writes a file that may hold secrets: an export, a saved plan, or the skipped records."""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Iterator
+from contextlib import contextmanager
+from typing import BinaryIO
+
+from kvnode.base.files.atomic_file import atomic_file
+from kvnode.base.files.safe_paths import locate
+
+
+@contextmanager
+def private_file(path: str | os.PathLike[str]) -> Iterator[BinaryIO]:
+    """Opens a file that replaces `path` when it is complete, with mode 0600."""
+    with locate(path) as found:
+        if found.is_special():  # a device or a pipe must not be replaced
+            with open(found.open_special(), "wb") as device:
+                yield device
+        else:
+            with atomic_file(found, shared=True) as file:
+                yield file
