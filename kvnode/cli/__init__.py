@@ -1,0 +1,9 @@
+"""The `kvnode` program. `main` finds a command in `catalog`, and imports only its module.
+
+    etcdctl/     the commands that etcdctl has too
+    pipeline/    `import`, `diff`, `history` and their relatives
+    commands/    kvnode's other commands
+    output/      what they use to print
+
+The modules beside these folders are what the commands share: flags, help, errors and hints.
+"""

@@ -1,4 +1,4 @@
-"""The flags of the commands that open an archive. Callers: cli/commands/backup, cli/pipeline/commands."""
+"""The flags of the commands that open an archive. Callers: commands/backup, pipeline/."""
 
 from __future__ import annotations
 
@@ -55,10 +55,10 @@ ARCHIVE_FLAGS = (
 def open_source(args: Args, progress: Progress) -> ArchiveSource | None:
     """Opens --archive for the pipeline, if it is given. Errors: Fault, CallerError, DiskError."""
     if not args.archive:
-        if args.timeline or args.identity:
-            raise Fault(
-                f"--{'timeline' if args.timeline else 'identity'} needs --archive", EXIT_ARGS
-            )
+        if args.timeline:
+            raise Fault("--timeline needs --archive", EXIT_ARGS)
+        if args.identity:
+            raise Fault("--identity needs --archive", EXIT_ARGS)
         return None
     from kvnode.backup.restore.pipeline_source import ArchiveSource
 
@@ -68,7 +68,7 @@ def open_source(args: Args, progress: Progress) -> ArchiveSource | None:
 
 
 def open_archive(args: Args) -> Archive:
-    """Opens --archive, with the keys of those flags above that the command has.
+    """Opens --archive, with the keys from --encrypt-to and --identity if the command has them.
 
     Errors: Fault, CallerError.
     """
@@ -88,7 +88,8 @@ def open_archive(args: Args) -> Archive:
         identities = args.identity or os.getenv("KVNODE_IDENTITY", "")
     try:
         keys = AgeKeys(
-            recipients.split(",") if recipients else (), identities.split(",") if identities else ()
+            recipients=recipients.split(",") if recipients else (),
+            identity_files=identities.split(",") if identities else (),
         )
     except CallerError as error:
         raise Fault(str(error), EXIT_ARGS) from None

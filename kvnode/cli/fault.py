@@ -93,31 +93,32 @@ def hint_for(error: Exception) -> str:
     if isinstance(error.__cause__, UnavailableError):
         error = error.__cause__
     if isinstance(error, UnavailableError):
-        if "without CURVE keys" in str(error):
-            return _hint_for_last_endpoint(str(error)) or (
-                "if the node has --zmq-key-file, pass --curve-key and --curve-server-key; "
-                "otherwise check that this is its native port"
-            )
-        if re.search("local issuer certificate|self.signed", str(error)):
-            return "--cacert must name the CA that has signed the node's certificate"
-        if "certificate" in str(error):
-            return "check --cacert, --cert and the node's certificate, including their expiry dates"
-        if "no leader" in str(error):
-            return (
-                "a majority of the members must be up; "
-                "`kvnode get --consistency s` reads this member's local data"
-            )
-        if re.search(r"not known|name resolution|nodename|DNS", str(error)):
-            return "check the host name in --endpoints"
-        if re.search(r"no response from \S+, ", str(error)):  # several endpoints
-            return _hint_for_last_endpoint(str(error)) or (
-                "a majority of the members must be up and reachable: see docs/guides/operations.md"
-            )
-        return (
-            _hint_for_last_endpoint(str(error))
-            or "is the node up? `kvnode serve` starts one; --endpoints selects another"
-        )
+        return _hint_for_outage(str(error))
     return ""
+
+
+def _hint_for_outage(text: str) -> str:
+    if "without CURVE keys" in text:
+        return _hint_for_last_endpoint(text) or (
+            "if the node has --zmq-key-file, pass --curve-key and --curve-server-key; "
+            "otherwise check that this is its native port"
+        )
+    if re.search("local issuer certificate|self.signed", text):
+        return "--cacert must name the CA that has signed the node's certificate"
+    if "certificate" in text:
+        return "check --cacert, --cert and the node's certificate, including their expiry dates"
+    if "no leader" in text:
+        return (
+            "a majority of the members must be up; "
+            "`kvnode get --consistency s` reads this member's local data"
+        )
+    if re.search(r"not known|name resolution|nodename|DNS", text):
+        return "check the host name in --endpoints"
+    if hint := _hint_for_last_endpoint(text):
+        return hint
+    if re.search(r"no response from \S+, ", text):  # several endpoints
+        return "a majority of the members must be up and reachable: see docs/guides/operations.md"
+    return "is the node up? `kvnode serve` starts one; --endpoints selects another"
 
 
 def _hint_for_last_endpoint(text: str) -> str:
@@ -125,5 +126,5 @@ def _hint_for_last_endpoint(text: str) -> str:
     from kvnode.client.endpoints import parse_endpoints
 
     urls = re.findall(r"(?:tcp|https?)://[^\s,@]+:\d+", text)
-    is_ours = urls and "no response from" in text  # and not from an object store
-    return hint_for_port(parse_endpoints(urls)[-1]) if is_ours else ""
+    is_from_cluster = urls and "no response from" in text  # and not from an object store
+    return hint_for_port(parse_endpoints(urls)[-1]) if is_from_cluster else ""

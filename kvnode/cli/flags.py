@@ -50,8 +50,9 @@ _ETCD_COMMANDS = frozenset(
         "user",
         "version",
         "watch",
+        # These two take the flags of etcd itself.
         "serve",
-        "config",  # both take the flags of etcd itself
+        "config",
     }
 )
 
@@ -109,15 +110,18 @@ class Flag(NamedTuple):
         return [f"--{name}" if len(name) > 1 else f"-{name}" for name in self.names.split()[::-1]]
 
 
+def parse_switch(text: str) -> bool:
+    """Parses the value of a switch, as in --prefix=false. Errors: ValueError."""
+    from kvnode.base.text.booleans import BOOLEANS  # few command lines need it
+
+    if text.lower() not in BOOLEANS:
+        raise ValueError("invalid syntax")
+    return BOOLEANS[text.lower()]
+
+
 def switch(names: str, help: str, default: bool | None = False) -> Flag:
     """Returns a flag that is either on or off."""
-
-    def parse(text: str) -> bool:
-        if text.lower() not in ("1", "t", "true", "0", "f", "false"):
-            raise ValueError("invalid syntax")
-        return text[0] in "1tT"
-
-    return Flag(names, help, default, "", parse=parse)
+    return Flag(names, help, default, "", parse=parse_switch)
 
 
 def choice(names: str, help: str, choices: Sequence[str], default: str | None = None) -> Flag:
@@ -208,14 +212,15 @@ class Command(NamedTuple):
         args = self.parse(name, argv)
         if args.help:
             raise HelpRequest(name)
+        # Some commands refuse extra arguments. The others ignore them, as etcdctl does.
+        was_refused = False
         try:
             return self.run(args) or 0
         except Fault as error:
-            if error.status == EXIT_ARGS:  # some commands refuse extra arguments
-                args.has_extra = False
+            was_refused = error.status == EXIT_ARGS
             raise
         finally:
-            if args.has_extra:  # the others ignore them, as etcdctl does
+            if args.has_extra and not was_refused:
                 report(f"Warning: `kvnode {name}` takes only flags; other arguments are ignored")
 
     def parse(self, name: str, argv: Iterable[str]) -> Args:
@@ -255,8 +260,9 @@ class Command(NamedTuple):
     ) -> tuple[Flag, Any]:
         """Returns the flag in `word` and its value, which may be the next item of `rest`."""
         start, equals, attached = word.partition("=")
-        if start not in flags and not word.startswith("--") and f"-{start}" not in flags:
-            start, equals, attached = word[:2], "=", word[2:]  # -wjson
+        is_long_flag = word.startswith("--") or f"-{start}" in flags
+        if start not in flags and not is_long_flag:  # as in -wjson
+            start, equals, attached = word[:2], "=", word[2:]
         if start not in flags:
             raise self._unknown_flag(name, word, flags)
         flag = flags[start]

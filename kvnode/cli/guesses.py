@@ -1,4 +1,4 @@
-"""Names the right form of a command line that a user has guessed. Callers: flags, cli/pipeline/commands.
+"""Suggests the right flag after a user has guessed a wrong one. Callers: flags, pipeline/undo.
 
 A guess never works as an alias, because one concept has one name. docs/reference/flags.md lists the
 names.

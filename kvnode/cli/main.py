@@ -41,7 +41,7 @@ from kvnode.cli.output.printing import discard_output, report
 from kvnode.cli.session import GLOBAL
 
 _HELP_COMMANDS = ("help", *HELP_FLAGS, "-help")
-_OTHER_WORDS = {
+_SYNONYMS = {
     "set": "put",
     "ls": "get list",
     "list": "get",
@@ -224,10 +224,10 @@ def _command_at(
     while at < len(words) and words[at].startswith("-"):
         word = words[at]
         flag = known.get(word)
+        # As in --user=ann or -wjson.
         has_attached_value = (
-            word.partition("=")[0] in known  # --user=ann
-            or word.removeprefix("-w") in known["-w"].choices
-        )  # -wjson
+            word.partition("=")[0] in known or word.removeprefix("-w") in known["-w"].choices
+        )
         if known_only and flag is None and not has_attached_value:
             return None
         takes_next_word = flag is not None and flag.metavar
@@ -244,7 +244,7 @@ def _pick(word: str, names: Collection[str], where: str) -> str:
         return found[0]
     from kvnode.base.text.suggestions import suggest
 
-    found = found or [name for name in _OTHER_WORDS.get(word, "").split() if name in names]
+    found = found or [name for name in _SYNONYMS.get(word, "").split() if name in names]
     meant = f"; did you mean {' or '.join(found)}?" if found and word else suggest(word, names)
     raise UsageFault(f'unknown command "{word}" for "{where}"{meant}', hint=f"see `{where} --help`")
 

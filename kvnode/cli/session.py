@@ -7,7 +7,7 @@ Each flag can also be set by a variable, KVNODE_NAME or etcdctl's ETCDCTL_NAME, 
 from __future__ import annotations
 
 import os
-from collections.abc import Callable
+from collections.abc import Callable, Collection
 from contextlib import suppress
 from functools import partial
 from typing import TYPE_CHECKING, Any, TypeVar
@@ -15,7 +15,7 @@ from typing import TYPE_CHECKING, Any, TypeVar
 from kvnode.base.errors import CallerError, RequestError, UnavailableError
 from kvnode.base.text.durations import parse_duration
 from kvnode.cli.fault import EXIT_ARGS, Fault, hint_for
-from kvnode.cli.flags import Args, Flag, choice, command, switch
+from kvnode.cli.flags import Args, Flag, choice, command, parse_switch, switch
 from kvnode.cli.output.printing import report
 from kvnode.cli.output.responses import FORMATS, Output, Simple
 
@@ -26,6 +26,7 @@ if TYPE_CHECKING:
 T = TypeVar("T")
 DEFAULT_ENDPOINT = "127.0.0.1:2379"
 COMMAND_SECONDS = 5.0
+_IGNORED = "Ignored; accepted for compatibility with etcdctl"
 
 GLOBAL = (
     Flag(
@@ -53,17 +54,12 @@ GLOBAL = (
     switch("insecure-discovery", "Set to false to ignore discovered endpoints without TLS", None),
     Flag("curve-key", "Your secret key, for native endpoints that require one", None, "FILE"),
     Flag("curve-server-key", "The node's public key, for use with --curve-key", None, "KEY"),
-    *(
-        Flag(name, "Ignored; accepted for compatibility with etcdctl", None)
-        for name in (
-            "dial-timeout",
-            "keepalive-time",
-            "keepalive-timeout",
-            "max-request-bytes",
-            "max-recv-bytes",
-        )
-    ),
-    switch("debug", "Ignored; accepted for compatibility with etcdctl", None),
+    Flag("dial-timeout", _IGNORED, None),
+    Flag("keepalive-time", _IGNORED, None),
+    Flag("keepalive-timeout", _IGNORED, None),
+    Flag("max-request-bytes", _IGNORED, None),
+    Flag("max-recv-bytes", _IGNORED, None),
+    switch("debug", _IGNORED, None),
 )
 
 SIMPLE_OR_JSON = choice("write-out w", "simple or json  [simple]", ("simple", "json"))
@@ -73,18 +69,27 @@ client_command = partial(command, shared=GLOBAL)
 """Turns a function into a command that connects to a cluster."""
 
 
-def flag(args: Args, name: str, default: Any = None) -> Any:
+def setting(args: Args, name: str, default: Any = None) -> Any:
     """Looks up a global flag on the command line, then in the environment, then in the context."""
     value = getattr(args, name)
     if value is None:
         value = _variable(name)
-    if value is None and (context := args.context or _variable("context") or default_context()):
-        value = read_context(context).get(name)
+    if value is None:
+        context = args.context or _variable("context") or default_context()
+        if context:
+            value = read_context(context).get(name)
     return default if value is None else value
 
 
 def _is_on(args: Args, name: str, default: bool = False) -> bool:
-    return str(flag(args, name, default)).lower() in ("true", "1", "t")
+    """A variable or a context gives text. Text that is not a boolean counts as false."""
+    value = setting(args, name, default)
+    if isinstance(value, bool):
+        return value
+    try:
+        return parse_switch(value)
+    except ValueError:
+        return False
 
 
 def _variable(name: str) -> str | None:
@@ -120,7 +125,7 @@ def read_context(name: str) -> dict[str, str]:
 
 def command_timeout(args: Args, default: float) -> float:
     """Returns --command-timeout in seconds, by etcdctl's rules. Errors: Fault."""
-    text = flag(args, "command_timeout")
+    text = setting(args, "command_timeout")
     try:
         return default if text is None else max(0.0, parse_duration(text))
     except ValueError as error:
@@ -136,38 +141,39 @@ def endpoints(args: Args) -> list[str]:
     """
     from kvnode.client.endpoints import discover, refuse_logins
 
-    if domain := flag(args, "discovery_srv"):
+    if domain := setting(args, "discovery_srv"):
         return discover(
             domain,
-            flag(args, "discovery_srv_name", ""),
-            insecure=_is_on(args, "insecure_discovery", True) and not _wants_tls(args),
+            setting(args, "discovery_srv_name", ""),
+            insecure=_is_on(args, "insecure_discovery", default=True) and not _wants_tls(args),
         )
-    text = flag(args, "endpoints", DEFAULT_ENDPOINT)
+    text = setting(args, "endpoints", DEFAULT_ENDPOINT)
     try:
         refuse_logins([text])
     except CallerError as error:
         raise Fault(str(error), EXIT_ARGS) from None
-    if found := [url.strip() for url in text.split(",") if url.strip()]:
-        return found
-    raise Fault("no endpoint given", EXIT_ARGS, f"give one such as {DEFAULT_ENDPOINT}")
+    found = [url.strip() for url in text.split(",") if url.strip()]
+    if not found:
+        raise Fault("no endpoint given", EXIT_ARGS, f"give one such as {DEFAULT_ENDPOINT}")
+    return found
 
 
-def output(args: Args, *unsupported: str) -> Output:
+def output(args: Args, unsupported: Collection[str] = ()) -> Output:
     """Returns the selected output format. Errors: Fault if it is unknown or `unsupported`."""
-    return Output(flag(args, "write_out", "simple"), _is_on(args, "hex"), *unsupported)
+    return Output(setting(args, "write_out", "simple"), _is_on(args, "hex"), unsupported)
 
 
 def login(args: Args) -> tuple[str, str]:
     """Returns the user's name and password. Prompts for a missing password, and remembers it."""
-    name, password = flag(args, "user", ""), flag(args, "password", "")
+    name, password = setting(args, "user", ""), setting(args, "password", "")
     if name and not password:
         name, colon, password = name.partition(":")
         if not colon:
             from kvnode.cli.passwords import ask_password
 
-            args.password = password = ask_password(
-                "Password: ", "set KVNODE_PASSWORD, or pass --user NAME:PASSWORD"
-            )
+            hint = "set KVNODE_PASSWORD, or pass --user NAME:PASSWORD"
+            password = ask_password("Password: ", hint)
+            args.password = password
     return name, password
 
 
@@ -175,7 +181,7 @@ def credentials(args: Args) -> Credentials:
     """Returns the TLS and CURVE settings."""
     from kvnode.client.credentials import Credentials
 
-    files = {name: flag(args, name, "") for name in Credentials._fields if name != "insecure"}
+    files = {name: setting(args, name, "") for name in Credentials._fields if name != "insecure"}
     return Credentials(**files, insecure=_is_on(args, "insecure_skip_tls_verify"))
 
 
@@ -195,7 +201,7 @@ def credentials_for(args: Args, urls: list[str]) -> Credentials:
         given = given._replace(
             **{name: given._field_defaults[name] for name in other if typed[name] is None}
         )
-    elif not _is_on(args, "insecure_transport", True):
+    elif not _is_on(args, "insecure_transport", default=True):
         raise Fault(
             "insecure-transport=false has no effect on an endpoint without encryption",
             EXIT_ARGS,
@@ -215,7 +221,7 @@ def credentials_for(args: Args, urls: list[str]) -> Credentials:
 
 
 def _wants_tls(args: Args) -> bool:
-    return credentials(args).imply_tls or not _is_on(args, "insecure_transport", True)
+    return credentials(args).imply_tls or not _is_on(args, "insecure_transport", default=True)
 
 
 def urls(args: Args, only: str = "") -> list[str]:
@@ -247,7 +253,7 @@ def connect_with(
             command_timeout(args, timeout),
             name="kvnode-cli",
             credentials=keys,
-            token=flag(args, "auth_jwt_token", ""),
+            token=setting(args, "auth_jwt_token", ""),
             user=user,
             password=password,
         )
@@ -264,7 +270,9 @@ def warn_if_unavailable(args: Args) -> None:
             report(f"Warning: {error}", hint_for(error))
 
 
-def request(args: Args, call: Callable[[Client], Any], simple: Simple, *unsupported: str) -> None:
+def request(
+    args: Args, call: Callable[[Client], Any], simple: Simple, unsupported: Collection[str] = ()
+) -> None:
     """Connects, makes one call and prints the response. -w table is never supported."""
     out = output(args, "table", *unsupported)
     with connect(args) as client:

@@ -1,4 +1,4 @@
-"""The flag -m, and a put and a delete that carry its message. Callers: cli/etcdctl/kv, cli/pipeline/commands.
+"""The flag -m, and a put and a delete that carry its message. Callers: etcdctl/kv, pipeline/.
 
 Only a Publish has a message. It names single keys and returns no old values. So these functions
 read what they need first, and the Publish is refused with CONFLICT if that has changed.
@@ -31,7 +31,7 @@ _WITHOUT = "run the command without -m"
 
 
 def _parse_message(text: str) -> str:
-    """A job passes any commit message, and must not fail because of it."""
+    """Repairs and shortens the text, because a CI job must not fail over its commit message."""
     text = os.fsencode(text).decode(errors="replace")
     if len(text.encode()) <= MESSAGE_BYTES_MAX:
         return text

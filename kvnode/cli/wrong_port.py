@@ -43,7 +43,8 @@ def _scheme_of(endpoint: Endpoint) -> str:
     with suppress(OSError), socket.create_connection(address, _SECONDS) as connection:
         connection.sendall(b"GET /version HTTP/1.0\r\nHost: localhost\r\n\r\n")
         with connection.makefile("rb") as reply:
-            if (page := reply.read(4096)).startswith(b"HTTP/"):
+            page = reply.read(4096)
+            if page.startswith(b"HTTP/"):
                 return "http" if b"etcdserver" in page else "other"
     with suppress(OSError), socket.create_connection(address, _SECONDS) as connection:
         if connection.recv(1) == b"\xff":

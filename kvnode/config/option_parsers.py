@@ -12,6 +12,7 @@ from typing import Any
 
 from kvnode.base import limits
 from kvnode.base.connections import ports
+from kvnode.base.text.booleans import BOOLEANS
 
 
 def parse_text(value: object) -> str:
@@ -47,9 +48,9 @@ def parse_natural(value: object) -> int:
 def parse_flag(value: object) -> bool:
     """Parses true or false. Like Go, it also accepts 1, t, 0 and f."""
     text = str(value).lower()
-    if text not in ("1", "t", "true", "0", "f", "false"):
+    if text not in BOOLEANS:
         raise ValueError("must be true or false")
-    return text in ("1", "t", "true")
+    return BOOLEANS[text]
 
 
 _SIZE = re.compile(r"(\S+?)\s*([KMGkmg])[iI]?[bB]?")

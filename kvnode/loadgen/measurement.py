@@ -55,6 +55,10 @@ class Observer:
     executor: Callable[[int], ThreadPoolExecutor] = ThreadPoolExecutor
     """Makes a real thread for the loop, which the standard class does not do under gevent."""
 
+    def stop(self) -> None:
+        """Ends the current measurement early, and skips the others."""
+        self.stopped = True
+
     def on_start(self, target: str, workload: Workload, preloading: bool) -> None:
         """A measurement starts."""
 

@@ -1,1 +1,1 @@
-"""kvnode's own commands, except for those of the configuration pipeline."""
+"""The commands that run and repair a node, and those of kvnode's tools except the pipeline."""

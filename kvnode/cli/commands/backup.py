@@ -16,7 +16,7 @@ from typing import TYPE_CHECKING, Any
 from kvnode.base.errors import CorruptionError, KvnodeError
 from kvnode.base.limits import REVISION_BUMP
 from kvnode.base.text.times import to_ms
-from kvnode.cli.commands.backup_flags import ENCRYPT_TO, IDENTITY, open_archive
+from kvnode.cli.archive_flags import ENCRYPT_TO, IDENTITY, open_archive
 from kvnode.cli.etcdctl.snapshot import restore_flags, restore_member
 from kvnode.cli.fault import EXIT_ARGS, EXIT_ERROR, EXIT_IO, Fault
 from kvnode.cli.flags import (
@@ -30,9 +30,9 @@ from kvnode.cli.flags import (
     switch,
     when,
 )
-from kvnode.cli.output.printing import duration, report, write_line
+from kvnode.cli.output.printing import report, write_line
 from kvnode.cli.output.progress_bar import PROGRESS_FLAGS, ProgressBar, wants_bar
-from kvnode.cli.output.tables import human_bytes
+from kvnode.cli.output.units import duration, human_bytes
 from kvnode.cli.session import (
     SIMPLE_OR_JSON,
     client_command,
@@ -138,16 +138,16 @@ def _follow(args: Args, archive: Archive) -> None:
     urls = endpoints(args)
 
     def connect_at(make: Callable[..., Any], timeout: float, attempt: int) -> Any:
-        at = attempt % len(urls)
-        return connect_with(make, args, ",".join(urls[at:] + urls[:at]), timeout)
+        first = attempt % len(urls)
+        return connect_with(make, args, ",".join(urls[first:] + urls[:first]), timeout)
 
     archiver = Archiver(
         archive,
-        partial(connect_at, WatchClient, CALL_SECONDS),
-        partial(connect_at, Client, _CALL_SECONDS),
-        _log,
-        args.every,
-        args.keep,
+        connect_watch=partial(connect_at, WatchClient, CALL_SECONDS),
+        connect=partial(connect_at, Client, _CALL_SECONDS),
+        log=_log,
+        every=args.every,
+        keep=args.keep,
     )
     if args.listen_metrics:
         host, port = args.listen_metrics
@@ -212,7 +212,7 @@ def list_backups(args: Args) -> None:
 
     archive = open_archive(args)
     expired = expired_names(archive.storage)
-    rows = [_backup_row(one, bool({one.name, one.timeline} & expired)) for one in archive.backups()]
+    rows = [_backup_row(one, one.is_among(expired)) for one in archive.backups()]
     rows += _period_rows(list_periods(archive))
     if args.write_out == "json":
         write_line(json.dumps([row for row, _ in rows]))
@@ -300,35 +300,41 @@ def verify(args: Args) -> int:
     """
     from kvnode.backup.files.expiries import expired_names
     from kvnode.backup.restore.periods import load_timelines
-    from kvnode.drill import compare
 
     if args.against == "":
         raise Fault("--against is empty", EXIT_ARGS, "give an endpoint of the cluster")
     archive = open_archive(args)
     expired = set() if args.positional else expired_names(archive.storage)
     listed = archive.backups()
-    backups = [one for one in listed if not {one.name, one.timeline} & expired]
+    backups = [one for one in listed if not one.is_among(expired)]
     timelines = load_timelines(archive, listed, expired)
     if names := args.positional:
         known = {one.name for one in backups} | {one.timeline for one in backups if one.timeline}
-        if unknown := [name for name in names if name not in known]:
+        unknown = [name for name in names if name not in known]
+        if unknown:
             raise Fault(
                 f"there is no backup {unknown[0]}", hint="`kvnode backup list` shows the names"
             )
-        backups = [one for one in backups if one.name in names or one.timeline in names]
+        backups = [one for one in backups if one.is_among(names)]
         timelines = [one for one in timelines if one.name in names]
     elif not backups:
         raise Fault(f"there is no backup in {args.archive}")
     if args.against:  # first, because the cluster will compact the archive's last revision
-        with connect(args, args.against, _CALL_SECONDS) as client:
-            same = compare(archive, [one.name for one in timelines], client)
-        write_line(
-            f"{same.timeline}: revision {same.revision} is restored, and its {same.keys} "
-            f"keys equal the cluster's, which is now at revision {same.cluster_revision}"
-        )
+        _compare_with_cluster(args, archive, timelines)
     passed = [_check(one.name, partial(archive.verify, one)) for one in backups]
     passed += map(_check_timeline, timelines)
     return 0 if all(passed) else EXIT_ERROR
+
+
+def _compare_with_cluster(args: Args, archive: Archive, timelines: list[Timeline]) -> None:
+    from kvnode.drill import compare
+
+    with connect(args, args.against, _CALL_SECONDS) as client:
+        result = compare(archive, [one.name for one in timelines], client)
+    write_line(
+        f"{result.timeline}: revision {result.revision} is restored, and its {result.keys} "
+        f"keys equal the cluster's, which is now at revision {result.cluster_revision}"
+    )
 
 
 def _check_timeline(timeline: Timeline) -> bool:
@@ -395,7 +401,9 @@ def restore(args: Args) -> None:
     """
     from kvnode.backup.restore.restore_point import choose, highest_revision
 
-    (name,) = positional(args, 1, "backup restore takes one name") if args.positional else ("",)
+    name = ""
+    if args.positional:
+        (name,) = positional(args, 1, "backup restore takes one name")
     if isinstance(args.at, int) and args.at < 1:
         raise Fault(f"there is no revision {args.at}: revisions start at 1", EXIT_ARGS)
     archive = open_archive(args)

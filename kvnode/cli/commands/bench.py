@@ -160,7 +160,8 @@ def sweep(args: Args) -> int:
     (source,) = positional(args, 1, "a sweep needs exactly one workload", example)
 
     def workload_at(load: int) -> Workload:
-        return read_workload(source, **_changes(args) | {"nodes" if given.nodes else "rate": load})
+        varied_field = "nodes" if given.nodes else "rate"
+        return read_workload(source, **_changes(args) | {varied_field: load})
 
     with _checking_arguments(args):
         given = read_workload(source, **_changes(args))
@@ -168,19 +169,13 @@ def sweep(args: Args) -> int:
         objectives = parse_objectives(args.slo, [workload_at(first)], args.compact)
     if not objectives:
         raise Fault("a sweep needs --slo", EXIT_ARGS, example)
-    return _measure(
-        args,
-        _targets(args),
-        lambda sandboxes, run: runner.sweep(
-            sandboxes,
-            workload_at,
-            objectives,
-            run,
-            first,
-            args.max or runner.SWEEP_LOAD_MAX,
-            args.rounds or 1,
-        ),
-    )
+
+    def measure(sandboxes: Sequence[Sandbox], run: Run) -> None:
+        load_max = args.max or runner.SWEEP_LOAD_MAX
+        rounds = args.rounds or 1
+        runner.sweep(sandboxes, workload_at, objectives, run, first, load_max, rounds)
+
+    return _measure(args, _targets(args), measure)
 
 
 @client_command("FILE...", *_OUTPUT)
@@ -225,7 +220,7 @@ bench = {"": run_command, "sweep": sweep, "compare": compare, "show": show}
 @contextmanager
 def _checking_arguments(args: Args) -> Iterator[None]:
     """Checks the output flags, and treats a ConfigError as a wrong argument."""
-    if session.flag(args, "write_out", "simple") not in ("simple", "table", "json"):
+    if session.setting(args, "write_out", "simple") not in ("simple", "table", "json"):
         raise Fault("kvnode bench writes only a table or json", EXIT_ARGS)
     for path in map(Path, filter(None, (args.save, args.report))):
         if path.is_dir() or not path.parent.is_dir():
@@ -260,14 +255,17 @@ def _targets(args: Args) -> list[Target]:
         if name:
             urls = named[name] = []
         urls.append(url)
-    return [_target(args, name, ",".join(urls)) for name, urls in named.items()] or [_target(args)]
+    if not named:
+        return [_target(args)]
+    return [_target(args, name, ",".join(urls)) for name, urls in named.items()]
 
 
 def _target(args: Args, name: str = "", where: str = "") -> Target:
     from kvnode.loadgen.target import TIMEOUT_SECONDS, Target
 
     if where.startswith("@"):
-        args = Args(**vars(args) | {"context": where[1:]} | session.read_context(where[1:]))
+        context = where.removeprefix("@")
+        args = Args(**vars(args) | {"context": context} | session.read_context(context))
         where = ""
     urls = session.urls(args, where)
     if not name and urls:
@@ -279,7 +277,7 @@ def _target(args: Args, name: str = "", where: str = "") -> Target:
         session.command_timeout(args, TIMEOUT_SECONDS),
         session.credentials_for(args, urls),
         *session.login(args),
-        session.flag(args, "auth_jwt_token", ""),
+        session.setting(args, "auth_jwt_token", ""),
     )
 
 
@@ -312,10 +310,7 @@ def _measure(
                 stack.enter_context(sandbox)
             run.targets = {sandbox.target.name: sandbox.about for sandbox in sandboxes}
             # From here on a signal only ends the load, so that it can't interrupt the clean-up.
-            for kind in (signal.SIGINT, signal.SIGTERM, signal.SIGHUP):
-                if kind != signal.SIGHUP or signal.getsignal(kind) != signal.SIG_IGN:  # nohup
-                    before = signal.signal(kind, lambda *_: setattr(view, "stopped", True))
-                    handlers.callback(signal.signal, kind, before)
+            _handle_stop_signals(view.stop, handlers)
             measure(sandboxes, run)
             view.say("finishing" if args.keep_keys else "removing the keys")
     finally:
@@ -328,6 +323,16 @@ def _measure(
     if view.stopped:
         raise KeyboardInterrupt
     return status
+
+
+def _handle_stop_signals(stop: Callable[[], None], handlers: ExitStack) -> None:
+    """Makes the signals call `stop`, until `handlers` is closed."""
+    kinds = [signal.SIGINT, signal.SIGTERM]
+    if signal.getsignal(signal.SIGHUP) != signal.SIG_IGN:  # nohup ignores it
+        kinds.append(signal.SIGHUP)
+    for kind in kinds:
+        before = signal.signal(kind, lambda *_: stop())
+        handlers.callback(signal.signal, kind, before)
 
 
 def _present(args: Args, run: Run) -> int:
@@ -344,7 +349,7 @@ def _present(args: Args, run: Run) -> int:
             with open(args.report, "wb", opener=open_file) as file:
                 file.write(render(run).encode())
     finally:
-        if session.flag(args, "write_out") == "json":
+        if session.setting(args, "write_out") == "json":
             write_line(run.encode())
         else:
             print_run(run)

@@ -31,7 +31,9 @@ def save(args: Args) -> None:
     for flag in GLOBAL:
         value = getattr(args, flag.name)
         if value is not None and flag.name != "context":
-            text += f"{flag.name}={os.path.abspath(value) if flag.metavar == 'FILE' else value}\n"
+            if flag.metavar == "FILE":
+                value = os.path.abspath(value)
+            text += f"{flag.name}={value}\n"
     if not text:
         raise Fault("no flags to save", EXIT_ARGS, f"kvnode context save {name} --endpoints URLS")
     _write(text, "contexts", name)

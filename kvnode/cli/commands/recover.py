@@ -66,8 +66,7 @@ def recover(args: Args) -> None:
             hint="to use it all the same, add --force",
         )
     _print_survivors(survivors, old_copies)
-    absent = [f"{member:x}" for member in voters if member not in here]
-    write_line(f"\nAbsent: {len(absent)} of {len(voters)} voters ({', '.join(absent) or 'none'}).")
+    _print_absent([member for member in voters if member not in here], len(voters))
     _print_consequences(best, is_quorum)
     if not args.yes:
         _confirm()
@@ -120,6 +119,11 @@ def _print_survivors(survivors: list[Survivor], old_copies: list[Survivor]) -> N
             f"{copy.path} {verb} an older copy: it may lack writes that member "
             f"{copy.member:x} has acknowledged, so that member counts as absent."
         )
+
+
+def _print_absent(members: list[int], voter_count: int) -> None:
+    ids = ", ".join(f"{member:x}" for member in members) or "none"
+    write_line(f"\nAbsent: {len(members)} of {voter_count} voters ({ids}).")
 
 
 def _print_consequences(best: Survivor, is_quorum: bool) -> None:

@@ -25,7 +25,9 @@ from kvnode.client.recipes.shell_command import reap_orphans
 from kvnode.sidecar.feed import Feed
 from kvnode.sidecar.variables import as_variables, check_size
 
-EXIT_CANNOT_RUN, EXIT_NOT_FOUND = 126, 127  # as in a shell
+# A shell uses the same two statuses.
+EXIT_CANNOT_RUN = 126
+EXIT_NOT_FOUND = 127
 STDOUT = "-"
 
 _FEED = (
@@ -78,15 +80,15 @@ def render(args: Args) -> None:
     templates = [Template(source) for source in sources]
     files = RenderedFiles(
         dict(zip(map(Path, paths), templates, strict=True)),
-        args.check,
-        args.reload,
-        args.timeout,
-        args.mode,
+        check=args.check,
+        reload=args.reload,
+        seconds=args.timeout,
+        mode=args.mode,
     )
 
     async def run(client: AsyncClient) -> None:
         async with client:
-            feed = Feed(client, prefix, "", args.allow_empty)
+            feed = Feed(client, prefix, cache="", allow_empty=args.allow_empty)
             if args.follow:
                 _on_hangup(feed.wake)
                 await _wait_open(feed)
@@ -102,7 +104,8 @@ def render(args: Args) -> None:
             else:
                 await files.update(feed)
 
-    if not _run(run(connect_with(AsyncClient, args))) and not args.follow:
+    has_finished = _run(run(connect_with(AsyncClient, args)))
+    if not has_finished and not args.follow:
         raise KeyboardInterrupt
 
 
@@ -214,7 +217,8 @@ def _inherited_variables() -> dict[bytes, bytes]:
 
 def _become(command: list[str], variables: dict[bytes, bytes]) -> NoReturn:
     sys.stderr.flush()
-    for ignored in (signal.SIGPIPE, signal.SIGXFSZ):  # by Python; the program would inherit that
+    # Python ignores these signals, and the program would inherit that.
+    for ignored in (signal.SIGPIPE, signal.SIGXFSZ):
         signal.signal(ignored, signal.SIG_DFL)
     try:
         os.execvpe(command[0] or " ", command, variables)
@@ -286,10 +290,14 @@ def _run(work: Coroutine[Any, Any, None]) -> bool:
 
     async def run() -> bool:
         task = asyncio.ensure_future(work)
+
+        def cancel_once() -> None:
+            if not task.cancelling():  # a second signal must not interrupt the cleanup
+                task.cancel()
+
         for stop in (signal.SIGTERM, signal.SIGINT, signal.SIGHUP):
-            if signal.getsignal(stop) != signal.SIG_IGN:  # as under nohup
-                # A second signal must not interrupt the cleanup.
-                task.get_loop().add_signal_handler(stop, lambda: task.cancelling() or task.cancel())
+            if signal.getsignal(stop) != signal.SIG_IGN:  # nohup ignores SIGHUP
+                task.get_loop().add_signal_handler(stop, cancel_once)
         if sys.platform == "linux":
             task.get_loop().add_signal_handler(signal.SIGCHLD, reap_orphans)
         with suppress(asyncio.CancelledError):

@@ -41,9 +41,10 @@ def ui(args: Args) -> None:
     signal.signal(signal.SIGTERM, signal.default_int_handler)
     with ExitStack() as stack:
         listener = stack.enter_context(server.listen(args.port))
-        user = session.login(args)[0] or access.user_name(
-            session.flag(args, "auth_jwt_token", ""), credentials.cert
-        )
+        user, _ = session.login(args)
+        if not user:
+            token = session.setting(args, "auth_jwt_token", "")
+            user = access.user_name(token, credentials.cert)
         console = stack.enter_context(server.Console(connect, credentials, user, args.read_only))
         try:
             console.check()  # a wrong password ends the command

@@ -1,72 +1,18 @@
-"""The `defrag` command, and `verify` and `wal`, which inspect the files of a stopped node."""
+"""The `verify` and `wal` commands, which inspect the files of a stopped node."""
 
 from __future__ import annotations
 
 import sys
-import time
 from contextlib import suppress
 from pathlib import Path
 
-from kvnode.base.errors import CorruptionError, DiskError, KvnodeError
-from kvnode.cli.etcdctl.endpoint import CLUSTER, all_endpoints
-from kvnode.cli.fault import EXIT_ARGS, EXIT_ERROR, Fault, hint_for
-from kvnode.cli.flags import Args, Flag, command, positional
-from kvnode.cli.output.printing import duration, report, write_line
-from kvnode.cli.output.tables import human_bytes
-from kvnode.cli.session import SIMPLE_OR_JSON, client_command, connect, output
+from kvnode.base.errors import CorruptionError, DiskError
+from kvnode.cli.fault import EXIT_ARGS, EXIT_ERROR, Fault
+from kvnode.cli.flags import Args, command, positional
+from kvnode.cli.output.printing import report, write_line
+from kvnode.cli.session import SIMPLE_OR_JSON
 
-_DEFRAG_SECONDS = 600.0
 _FINDINGS_SHOWN = 20
-
-
-@client_command(
-    "", CLUSTER, Flag("data-dir", "Defragment the files of a stopped node instead", metavar="DIR")
-)
-def defrag(args: Args) -> int:
-    """Shrinks the database files, and gives their free space back to the disk.
-
-    # Shrink the files of all members, one after the other
-    kvnode defrag --cluster
-
-    # Shrink those of a stopped node
-    kvnode defrag --data-dir /var/lib/kvnode
-
-    It helps if `kvnode status` shows a "db size" far above "in use". kvnode keeps accepting writes
-    meanwhile.
-    """
-    if args.data_dir:
-        return _defrag_stopped(args.data_dir)
-    output(args)
-    failed = False
-    for endpoint in all_endpoints(args):
-        started = time.monotonic()
-        try:
-            with connect(args, endpoint, _DEFRAG_SECONDS) as client:
-                client.defragment()
-        except KvnodeError as error:
-            failed = True
-            took = duration(time.monotonic() - started)
-            report(
-                f"Failed to defragment etcd member[{endpoint}]. took {took}. ({error})",
-                hint_for(error),
-            )
-            continue
-        took = duration(time.monotonic() - started)
-        write_line(f"Finished defragmenting etcd member[{endpoint}]. took {took}")
-    return EXIT_ERROR if failed else 0
-
-
-# --- offline --------------------------------------------------------------------------------------
-
-
-def _defrag_stopped(data_dir: str) -> int:
-    from kvnode.server.bootstrap.data_directory import refuse_etcd_dir
-    from kvnode.server.offline.defrag import defragment
-
-    refuse_etcd_dir(data_dir)
-    before, after = map(human_bytes, defragment(data_dir))
-    write_line(f"Finished defragmenting {data_dir}: from {before} to {after}")
-    return 0
 
 
 @command("DATA-DIR")
@@ -130,7 +76,8 @@ def _verify_wal(folder: Path) -> bool:
     from kvnode.storage.log import tools
 
     result = tools.verify(RealDisk(), str(folder), _flushed(folder))
-    (write_line if result.ok else report)(f"wal:   {result.text()}")
+    show = write_line if result.ok else report
+    show(f"wal:   {result.text()}")
     return result.ok
 
 
@@ -164,7 +111,8 @@ def wal_dump(args: Args) -> None:
     from kvnode.storage.log import tools
 
     folder = str(_wal_folder(_existing(args)))
-    if damaged := tools.dump(RealDisk(), folder, sys.stdout, args.write_out == "json"):
+    damaged = tools.dump(RealDisk(), folder, sys.stdout, args.write_out == "json")
+    if damaged:
         raise Fault(f"{damaged} damaged places", hint="restore the files from a copy or a backup")
 
 

@@ -252,10 +252,14 @@ def keys_of(args: Args, key: str, *end: str) -> tuple[bytes, bytes]:
         return first, os.fsencode(end[0])
     if args.prefix:
         return prefix_range(first)
-    return first or b"\0", OPEN_END if args.from_key else b""
+    range_end = OPEN_END if args.from_key else b""
+    return first or b"\0", range_end
 
 
-RANGE = switch("prefix", "All keys that start with KEY"), switch("from-key", "All keys from KEY on")
+RANGE = (
+    switch("prefix", "All keys that start with KEY"),
+    switch("from-key", "All keys from KEY on"),
+)
 
 
 @client_command("ROLE TYPE KEY [END]", *RANGE)

@@ -14,7 +14,7 @@ from statistics import pstdev
 from typing import NamedTuple
 
 from kvnode.base.errors import KvnodeError
-from kvnode.cli.fault import EXIT_ARGS, EXIT_FEATURE, EXIT_INPUT, Fault
+from kvnode.cli.fault import EXIT_ARGS, EXIT_ERROR, EXIT_FEATURE, EXIT_INPUT, Fault
 from kvnode.cli.flags import Args, Flag, switch
 from kvnode.cli.output.printing import write_line
 from kvnode.cli.session import client_command, connect_with, credentials, endpoints, urls
@@ -22,14 +22,22 @@ from kvnode.client.async_client import AsyncClient
 
 _NAMES = {"small": "s", "medium": "m", "large": "l", "xLarge": "xl"}
 _CLEANUP_SECONDS = 30.0
+_RATE_SHARE_MIN = 0.9
 _SLOWEST_SECONDS_MAX = 0.5
 _DEVIATION_SECONDS_MAX = 0.1
 
 
-class Load(NamedTuple):
-    """`limit` is writes per second (perf) or in total (datascale). `clients` is the concurrency."""
+class PerfLoad(NamedTuple):
+    """A size of `check perf`. `rate` is writes per second, and `clients` is the concurrency."""
 
-    limit: int
+    rate: int
+    clients: int
+
+
+class DatascaleLoad(NamedTuple):
+    """A size of `check datascale`. `clients` is the concurrency."""
+
+    keys: int
     clients: int
 
 
@@ -41,13 +49,18 @@ class Writes(NamedTuple):
     seconds: float
 
 
-PERF = {"s": Load(150, 50), "m": Load(1000, 200), "l": Load(8000, 500), "xl": Load(15000, 1000)}
+PERF = {
+    "s": PerfLoad(rate=150, clients=50),
+    "m": PerfLoad(rate=1000, clients=200),
+    "l": PerfLoad(rate=8000, clients=500),
+    "xl": PerfLoad(rate=15000, clients=1000),
+}
 PERF_SECONDS = 60
 DATASCALE = {
-    "s": Load(10_000, 50),
-    "m": Load(100_000, 200),
-    "l": Load(1_000_000, 500),
-    "xl": Load(3_000_000, 1000),
+    "s": DatascaleLoad(keys=10_000, clients=50),
+    "m": DatascaleLoad(keys=100_000, clients=200),
+    "l": DatascaleLoad(keys=1_000_000, clients=500),
+    "xl": DatascaleLoad(keys=3_000_000, clients=1000),
 }
 
 
@@ -69,23 +82,30 @@ def perf(args: Args) -> int:
 
     This is etcdctl's test. `kvnode bench` measures more.
     """
-    load = _load(args, PERF)
+    load = PERF[_size_name(args)]
 
     async def measure() -> Writes:
         async with connect_with(AsyncClient, args) as client:
             await _refuse_keys(args, client)
-            writes = await _write(client, load, _paced_keys(args.prefix, load.limit), 1024)
+            keys = _paced_keys(args.prefix, load.rate)
+            writes = await _write(client, load.clients, keys, value_bytes=1024)
             await _clean_up(args, client)
         return writes
 
-    took, errors, seconds = asyncio.run(measure())
+    passed = _judge_perf(asyncio.run(measure()), load)
+    write_line("PASS" if passed else "FAIL")
+    return 0 if passed else EXIT_ERROR
+
+
+def _judge_perf(writes: Writes, load: PerfLoad) -> bool:
+    """Prints a verdict for each of etcdctl's criteria. Returns whether all are met."""
+    took, errors, seconds = writes
     rate = len(took) / seconds
     deviation = pstdev(took) if took else 0.0
     slowest = max(took, default=0.0)
-    good = [_no_errors(errors)]
-    for holds, passed, failed in (
+    criteria = (
         (
-            rate / load.limit > 0.9,
+            rate / load.rate > _RATE_SHARE_MIN,
             f"Throughput is {int(rate) + 1} writes/s",
             f"FAIL: Throughput too low: {int(rate) + 1} writes/s",
         ),
@@ -99,11 +119,11 @@ def perf(args: Args) -> int:
             f"Stddev is {deviation:f}s",
             f"Stddev too high: {deviation:f}s",
         ),
-    ):
-        write_line(f"PASS: {passed}" if holds else failed)
-        good.append(holds)
-    write_line("PASS" if all(good) else "FAIL")
-    return 0 if all(good) else 1
+    )
+    _print_errors(errors)
+    for is_met, if_met, otherwise in criteria:
+        write_line(f"PASS: {if_met}" if is_met else otherwise)
+    return not errors and all(is_met for is_met, _, _ in criteria)
 
 
 @client_command("", *_flags("datascale"))
@@ -115,7 +135,7 @@ def datascale(args: Args) -> int:
 
     It measures the member at the first endpoint, and deletes its keys afterwards.
     """
-    load = _load(args, DATASCALE)
+    load = DATASCALE[_size_name(args)]
     url = endpoints(args)[0]
     if url.startswith("tcp:"):
         raise Fault(
@@ -129,18 +149,19 @@ def datascale(args: Args) -> int:
             await _refuse_keys(args, client)
             before = _memory_bytes(args, url)
             write_line(
-                f"Start data scale check for work load [{load.limit} key-value pairs, 1024 "
+                f"Start data scale check for work load [{load.keys} key-value pairs, 1024 "
                 f"bytes per key-value, {load.clients} concurrent clients]."
             )
-            keys = (args.prefix.encode() + os.urandom(256) for _ in range(load.limit))
-            writes = await _write(client, load, keys, 512)
+            keys = (args.prefix.encode() + os.urandom(256) for _ in range(load.keys))
+            writes = await _write(client, load.clients, keys, value_bytes=512)
             used_bytes = _memory_bytes(args, url) - before
             await _clean_up(args, client)
         return writes, used_bytes
 
     writes, used_bytes = asyncio.run(measure())
-    if not _no_errors(writes.errors):
-        return 1
+    if writes.errors:
+        _print_errors(writes.errors)
+        return EXIT_ERROR
     write_line(f"PASS: Approximate system memory used : {used_bytes / (1 << 20):.2f} MB.")
     return 0
 
@@ -148,11 +169,12 @@ def datascale(args: Args) -> int:
 check = {"perf": perf, "datascale": datascale}
 
 
-def _load(args: Args, loads: dict[str, Load]) -> Load:
-    found = loads.get(_NAMES.get(args.load, args.load))
-    if found is None:
+def _size_name(args: Args) -> str:
+    """Returns the short form of --load. Errors: Fault."""
+    name = _NAMES.get(args.load, str(args.load))
+    if name not in _NAMES.values():
         raise Fault(f"unknown load option {args.load}", EXIT_FEATURE, "use s, m, l or xl")
-    return found
+    return name
 
 
 async def _refuse_keys(args: Args, client: AsyncClient) -> None:
@@ -177,12 +199,12 @@ def _paced_keys(prefix: str, rate: int) -> Iterator[bytes | None]:
 
 
 async def _write(
-    client: AsyncClient, load: Load, keys: Iterator[bytes | None], value_bytes: int
+    client: AsyncClient, concurrency: int, keys: Iterator[bytes | None], value_bytes: int
 ) -> Writes:
-    """Puts all keys, with at most `load.clients` requests open."""
+    """Puts all keys, with at most `concurrency` requests open."""
     took: list[float] = []
     errors: Counter[str] = Counter()
-    idle_clients = asyncio.Semaphore(load.clients)
+    idle_clients = asyncio.Semaphore(concurrency)
 
     async def put(key: bytes) -> None:
         sent_at = time.monotonic()
@@ -204,12 +226,11 @@ async def _write(
     return Writes(took, errors, time.monotonic() - started)
 
 
-def _no_errors(errors: dict[str, int]) -> bool:
+def _print_errors(errors: dict[str, int]) -> None:
     if errors:
         write_line("FAIL: too many errors")
     for text, count in errors.items():
         write_line(f"FAIL: ERROR({text}) -> {count}")
-    return not errors
 
 
 async def _clean_up(args: Args, client: AsyncClient) -> None:
@@ -224,7 +245,9 @@ async def _clean_up(args: Args, client: AsyncClient) -> None:
     except KvnodeError as error:
         write_line(f"FAIL: Cleanup failed during key deletion: ERROR({error})")
         return
-    for url in endpoints(args) if args.auto_defrag else ():
+    if not args.auto_defrag:
+        return
+    for url in endpoints(args):
         write_line(f'Defragmenting "{url}"')
         async with connect_with(AsyncClient, args, url) as other:
             await other.defragment(timeout=_CLEANUP_SECONDS)
@@ -237,7 +260,8 @@ def _memory_bytes(args: Args, endpoint: str) -> float:
 
     (url,) = urls(args, endpoint)
     context = credentials(args).context("http/1.1") if url.startswith("https:") else None
-    direct = build_opener(ProxyHandler({}), HTTPSHandler(context=context))  # as the client is
+    # Like the client, it uses no proxy.
+    direct = build_opener(ProxyHandler({}), HTTPSHandler(context=context))
     with direct.open(f"{url}/metrics", timeout=_CLEANUP_SECONDS) as response:
         for line in response.read().decode().splitlines():
             if line.startswith("process_resident_memory_bytes "):

@@ -58,8 +58,11 @@ def _add(parser: argparse.ArgumentParser, command: Command | dict[str, Command])
             _add(child, sub)
         return
     for flag in (*command.flags, *command.shared):
-        kind: dict = {"choices": flag.choices or None} if flag.metavar else {"action": "store_true"}
-        action = parser.add_argument(*flag.spellings, help=_escape(flag.help), **kind)
+        text = _escape(flag.help)
+        if flag.metavar:
+            action = parser.add_argument(*flag.spellings, help=text, choices=flag.choices or None)
+        else:
+            action = parser.add_argument(*flag.spellings, help=text, action="store_true")
         if flag.metavar == "FILE":
             action.complete = FILE  # type: ignore[attr-defined]
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 import time
 from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
-from typing import Any
+from typing import Any, NamedTuple
 
 from kvnode.base.codes import Code
 from kvnode.base.errors import KvnodeError, RequestError
@@ -13,9 +13,10 @@ from kvnode.base.text.times import format_time, from_ms
 from kvnode.cli.fault import EXIT_ERROR, Fault, hint_for
 from kvnode.cli.flags import Args, number, switch
 from kvnode.cli.output import formats
-from kvnode.cli.output.printing import duration, report, write_line
+from kvnode.cli.output.printing import report, write_line
 from kvnode.cli.output.responses import Output
-from kvnode.cli.output.tables import human_bytes, row_lines
+from kvnode.cli.output.tables import row_lines
+from kvnode.cli.output.units import duration, human_bytes
 from kvnode.cli.session import client_command, connect, endpoints, login, output
 from kvnode.client.client import Client
 from kvnode.client.results import StatusResult
@@ -25,15 +26,31 @@ CLUSTER = switch("cluster", "Use all endpoints from the cluster's member list")
 Columns = dict[str, Callable[[Any], object]]
 """Maps each heading to a function that reads its cell from a response."""
 
+_Call = Callable[[Client], Any]
+
+
+class _HealthRow(NamedTuple):
+    """A row of `endpoint health`. The names of its fields are the headings."""
+
+    endpoint: str
+    health: bool
+    took: str
+    error: str
+
+
+def _unused_share(status: StatusResult) -> str:
+    if not status.db_size:
+        return "0%"
+    return f"{100 - status.db_size_in_use * 100 // status.db_size}%"
+
+
 _STATUS_COLUMNS: Columns = {
     "ID": lambda status: f"{status.header.member_id:x}",
     "version": lambda status: status.version,
     "storage version": lambda status: status.storage_version,
     "db size": lambda status: human_bytes(status.db_size),
     "in use": lambda status: human_bytes(status.db_size_in_use),
-    "percentage not in use": lambda status: (
-        f"{100 - status.db_size_in_use * 100 // status.db_size if status.db_size else 0}%"
-    ),
+    "percentage not in use": _unused_share,
     "quota": lambda status: human_bytes(status.db_size_quota),
     "is leader": lambda status: status.leader == status.header.member_id,
     "is learner": lambda status: status.is_learner,
@@ -84,7 +101,8 @@ def status(args: Args) -> int:
 
     Without -w table the columns have no headings, as in etcdctl. `kvnode status` is easier to read.
     """
-    return EXIT_ERROR if _show_each(args, "status", "Status", Client.status, _STATUS_COLUMNS) else 0
+    error = _show_each(args, "status", "Status", Client.status, _STATUS_COLUMNS)
+    return EXIT_ERROR if error else 0
 
 
 @client_command("", CLUSTER)
@@ -128,16 +146,13 @@ def health(args: Args) -> None:
     urls = all_endpoints(args)
     with ThreadPoolExecutor(len(urls)) as pool:
         rows, hints = zip(*pool.map(lambda url: _check_health(args, url), urls), strict=True)
-    head = "endpoint", "health", "took", "error"
     if out.name == "json":
-        formats.print_json(
-            [
-                {name: cell for name, cell in zip(head, row, strict=True) if cell != ""}
-                for row in rows
-            ]
-        )
+        objects = [
+            {name: cell for name, cell in row._asdict().items() if cell != ""} for row in rows
+        ]
+        formats.print_json(objects)
     elif out.name == "table":
-        write_line(*row_lines(out, head, rows))
+        write_line(*row_lines(out, _HealthRow._fields, rows))
     else:
         for url, ok, took, error in rows:
             if out.name == "fields":
@@ -147,12 +162,13 @@ def health(args: Args) -> None:
                 write_line(f"{url} is healthy: successfully committed proposal: took = {took}")
             else:
                 report(f"{url} is unhealthy: failed to commit proposal: {error}")
-    if any(error for *_, error in rows):
-        raise Fault("unhealthy cluster", hint="\nHint: ".join(dict.fromkeys(filter(None, hints))))
+    if any(row.error for row in rows):
+        distinct_hints = dict.fromkeys(filter(None, hints))
+        raise Fault("unhealthy cluster", hint="\nHint: ".join(distinct_hints))
 
 
-def _check_health(args: Args, url: str) -> tuple[tuple[str, bool, str, str], str]:
-    """Returns a row and a hint. A row is (endpoint, is healthy, the read's duration, error)."""
+def _check_health(args: Args, url: str) -> tuple[_HealthRow, str]:
+    """Returns a row and a hint."""
     started = time.monotonic()
     try:
         with connect(args, url) as client:
@@ -165,8 +181,10 @@ def _check_health(args: Args, url: str) -> tuple[tuple[str, bool, str, str], str
             took = duration(time.monotonic() - started)
             alarms = "".join(f"{alarm.alarm} " for alarm in client.alarms().alarms)
     except KvnodeError as error:
-        return (url, False, duration(time.monotonic() - started), str(error)), hint_for(error)
-    return (url, not alarms, took, f"Active Alarm(s): {alarms}" if alarms else ""), ""
+        took = duration(time.monotonic() - started)
+        return _HealthRow(url, health=False, took=took, error=str(error)), hint_for(error)
+    problem = f"Active Alarm(s): {alarms}" if alarms else ""
+    return _HealthRow(url, health=not alarms, took=took, error=problem), ""
 
 
 @client_command("", number("rev", "Maximum revision to hash  [the latest]"), CLUSTER)
@@ -186,7 +204,7 @@ def hashkv(args: Args) -> None:
 endpoint = {"status": status, "health": health, "hashkv": hashkv}
 
 
-def _show_each(args: Args, what: str, json_key: str, call: Callable, columns: Columns) -> str:
+def _show_each(args: Args, what: str, json_key: str, call: _Call, columns: Columns) -> str:
     """Calls each endpoint, and prints the responses and errors. Returns the last error, or ""."""
     out = output(args, "protobuf")
     responses, last_error = _ask_each(args, what, call)
@@ -194,7 +212,7 @@ def _show_each(args: Args, what: str, json_key: str, call: Callable, columns: Co
     return last_error
 
 
-def _ask_each(args: Args, what: str, call: Callable) -> tuple[list[tuple[str, Any]], str]:
+def _ask_each(args: Args, what: str, call: _Call) -> tuple[list[tuple[str, Any]], str]:
     """Returns each endpoint that responds with its response, and the last error or ""."""
     responses, last_error = [], ""
     for url in all_endpoints(args):
@@ -209,10 +227,10 @@ def _ask_each(args: Args, what: str, call: Callable) -> tuple[list[tuple[str, An
 
 def _show(out: Output, json_key: str, responses: list[tuple[str, Any]], columns: Columns) -> None:
     if out.name == "json":
-        formats.print_json(
-            [{"Endpoint": url, json_key: formats.plain(response)} for url, response in responses]
-            or None
-        )
+        objects = [
+            {"Endpoint": url, json_key: formats.plain(response)} for url, response in responses
+        ]
+        formats.print_json(objects or None)  # etcdctl prints null for an empty list
     elif out.name == "fields":
         for url, response in responses:
             formats.show_endpoint(url, response, out.hex)

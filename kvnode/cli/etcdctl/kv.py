@@ -81,10 +81,12 @@ def get(args: Args) -> None:
     out = output(args, "table")
     if args.print_value_only and out.name != "simple":
         raise Fault("print-value-only is only for `--write-out=simple`", EXIT_ARGS)
-    out.value_only = args.print_value_only
     with connect(args) as client:
         response = _stream(client, options) if args.stream else client.range(**options)
-    out.show(response, str(response.count) if args.count_only else out.range)
+    if args.count_only:
+        out.show(response, str(response.count))
+    else:
+        out.show(response, out.values if args.print_value_only else out.range)
 
 
 def get_body(args: Args) -> bytes:
@@ -200,7 +202,7 @@ def put(args: Args) -> None:
 
 def put_body(args: Args) -> bytes:
     """Encodes the PutRequest for the arguments of `put`."""
-    return messages.put_request(**_put_options(args, b""))
+    return messages.put_request(**_put_options(args, value=b""))
 
 
 def _put_options(args: Args, value: bytes) -> dict[str, Any]:
@@ -226,7 +228,7 @@ def _put_options(args: Args, value: bytes) -> dict[str, Any]:
 
 def lease_id(text: str, what: str = "bad lease ID arg") -> int:
     """Parses a hexadecimal lease ID. Errors: Fault."""
-    return parse_int64(text, Fault(f'{what} ("{text}"), expecting ID in Hex', EXIT_ARGS), 16)
+    return parse_int64(text, Fault(f'{what} ("{text}"), expecting ID in Hex', EXIT_ARGS), base=16)
 
 
 # --- del ------------------------------------------------------------------------------------------
@@ -327,4 +329,6 @@ def _range_of(args: Args) -> tuple[bytes, bytes]:
         return key, rest[0]
     if args.prefix:
         return messages.prefix_range(key)
-    return (key or b"\0", b"\0") if args.from_key else (key, b"")
+    if args.from_key:
+        return key or b"\0", b"\0"
+    return key, b""

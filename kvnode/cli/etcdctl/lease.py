@@ -18,7 +18,7 @@ from kvnode.cli.output.responses import Simple
 from kvnode.cli.session import client_command, connect, output, request
 from kvnode.client.client import Client
 
-_RENEWALS = 3  # keep-alives per TTL
+_RENEWALS_PER_TTL = 3
 
 
 @client_command("TTL")
@@ -36,8 +36,8 @@ def grant(args: Args) -> None:
     _request(
         args,
         lambda client: client.grant(ttl),
-        "failed to grant lease",
         lambda lease: [f"lease {lease.id:016x} granted with TTL({lease.ttl}s)"],
+        failure="failed to grant lease",
     )
 
 
@@ -52,8 +52,8 @@ def revoke(args: Args) -> None:
     _request(
         args,
         lambda client: client.revoke(number),
-        "failed to revoke lease",
         f"lease {number:016x} revoked",
+        failure="failed to revoke lease",
     )
 
 
@@ -75,7 +75,7 @@ def timetolive(args: Args) -> None:
             f"remaining({lease.ttl}s){keys}"
         ]
 
-    _request(args, lambda client: client.time_to_live(number, keys=args.keys), "", lines)
+    _request(args, lambda client: client.time_to_live(number, keys=args.keys), lines)
 
 
 @client_command()
@@ -88,7 +88,6 @@ def list_command(args: Args) -> None:
     _request(
         args,
         Client.leases,
-        "",
         lambda response: [
             f"found {len(response.leases)} leases",
             *(f"{lease.id:016x}" for lease in response.leases),
@@ -114,20 +113,21 @@ def keep_alive(args: Args) -> None:
             if args.once:
                 return
             sys.stdout.flush()
-            time.sleep(kept.ttl / _RENEWALS)
+            time.sleep(kept.ttl / _RENEWALS_PER_TTL)
     if args.once:
         raise Fault(str(RequestError(Code.LEASE_NOT_FOUND)), EXIT_CONNECTION)
     if out.name == "simple":
         write_line(f"lease {number:016x} expired or revoked.")
 
 
-def _request(args: Args, call: Callable[[Client], Any], what: str, simple: Simple) -> None:
-    """Like `request`, but fails with etcdctl's message (`what`) and exit status for leases."""
+def _request(args: Args, call: Callable[[Client], Any], simple: Simple, failure: str = "") -> None:
+    """Like `request`, but fails with etcdctl's message (`failure`) and exit status for leases."""
     try:
         request(args, call, simple)
     except RequestError as error:
-        text = f"{what} ({error})" if what else str(error)
-        raise Fault(text, EXIT_ERROR if what else EXIT_CONNECTION) from None
+        if failure:
+            raise Fault(f"{failure} ({error})", EXIT_ERROR) from None
+        raise Fault(str(error), EXIT_CONNECTION) from None
 
 
 lease = {

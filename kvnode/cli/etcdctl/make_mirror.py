@@ -54,19 +54,9 @@ def make_mirror(args: Args) -> None:
     """
     (destination,) = positional(args, 1, "make-mirror takes one destination argument")
     refuse_both(args, "dest-prefix", "no-dest-prefix")
-    # Each --dest-NAME flag replaces --NAME for the destination.
-    dest = {
-        name.removeprefix("dest_"): value
-        for name, value in vars(args).items()
-        if name.startswith("dest_")
-    }
-    dest.update(endpoints=destination, discovery_srv="", auth_jwt_token="")
-    if not destination.startswith("tcp://"):  # otherwise both sides use the same CURVE keys
-        dest.update(curve_key="", curve_server_key="")
-    there = Args(**vars(args) | dest)
     old = os.fsencode(args.prefix)
-    new = b"" if args.no_dest_prefix else os.fsencode(args.dest_prefix) or old
-    with connect(args) as source, connect(there) as target:
+    new = b"" if args.no_dest_prefix else os.fsencode(args.dest_prefix or args.prefix)
+    with connect(args) as source, connect(_destination_args(args, destination)) as target:
         if new.startswith(old) and _is_one_cluster(source, target):
             raise Fault(
                 "the destination is the same cluster, so each copy would be copied again",
@@ -88,6 +78,19 @@ def make_mirror(args: Args) -> None:
             raise copy.failure(reason_of(error), EXIT_PARTIAL) from None
         finally:
             ended.set()
+
+
+def _destination_args(args: Args, destination: str) -> Args:
+    """Returns the flags for connecting to the destination. Each --dest-NAME replaces --NAME."""
+    dest = {
+        name.removeprefix("dest_"): value
+        for name, value in vars(args).items()
+        if name.startswith("dest_")
+    }
+    dest.update(endpoints=destination, discovery_srv="", auth_jwt_token="")
+    if not destination.startswith("tcp://"):  # otherwise both sides use the same CURVE keys
+        dest.update(curve_key="", curve_server_key="")
+    return Args(**vars(args) | dest)
 
 
 def _is_one_cluster(source: Client, target: Client) -> bool:
@@ -116,7 +119,9 @@ class _Copy:
 
     def follow(self, source: Client, start: int) -> None:
         """Copies the changes from the revision `start` on. Without one, all keys come first."""
-        self._next_revision = start if start > 0 else self._all_keys(source) + 1
+        if start <= 0:
+            start = self._all_keys(source) + 1
+        self._next_revision = start
         with source.watch(self._old, prefix=True, start_revision=self._next_revision) as changes:
             while events := changes.take():
                 self._changes(events)
@@ -155,15 +160,12 @@ class _Copy:
     def _changes(self, events: list[Event]) -> None:
         """Copies events, with one transaction per revision."""
         for revision, group in groupby(events, lambda event: event.kv.mod_revision):
-            self._write(
-                [
-                    put(self._renamed(event.kv.key), event.kv.value)
-                    if event.type == "PUT"
-                    else delete(self._renamed(event.kv.key))
-                    for event in group
-                ]
-            )
+            self._write([self._operation_for(event) for event in group])
             self._next_revision = revision + 1
+
+    def _operation_for(self, event: Event) -> Operation:
+        key = self._renamed(event.kv.key)
+        return put(key, event.kv.value) if event.type == "PUT" else delete(key)
 
     def _renamed(self, key: bytes) -> bytes:
         return self._new + key.removeprefix(self._old)

@@ -18,7 +18,8 @@ from kvnode.cli.fault import EXIT_ARGS, EXIT_INTERRUPTED, Fault, UsageFault, hin
 from kvnode.cli.flags import Args, Flag, command, number, positional, switch, when
 from kvnode.cli.output import formats
 from kvnode.cli.output.printing import write_line
-from kvnode.cli.output.tables import human_bytes, row_lines
+from kvnode.cli.output.tables import row_lines
+from kvnode.cli.output.units import human_bytes
 from kvnode.cli.session import client_command, connect, endpoints, output
 
 if TYPE_CHECKING:
@@ -243,7 +244,7 @@ snapshot = {"save": save, "status": status, "restore": restore}
     *MEMBER_FLAGS,
     _RECORD,
 )
-def migrate(args: Args) -> None:
+def migrate_command(args: Args) -> None:
     """Converts the data of a stopped etcd: keys, history, leases, users and alarms.
 
     # Convert a single node
@@ -258,16 +259,17 @@ def migrate(args: Args) -> None:
     --initial-cluster, the members form a new cluster instead.
     """
     from kvnode.etcd_files.member import best_of
-    from kvnode.server.offline import restore as restoring
+    from kvnode.server.offline.restore import migrate, same_identity
 
     sources = [path for path in args.source_data_dir.split(",") if path]
     if not sources:
         raise Fault("--source-data-dir is missing", EXIT_ARGS, "give that of a stopped etcd")
-    with best_of(sources, [path for path in args.source_wal_dir.split(",") if path]) as best:
+    wal_dirs = [path for path in args.source_wal_dir.split(",") if path]
+    with best_of(sources, wal_dirs) as best:
         if args.initial_cluster:
             data_dir, identity = _new_identity(args)
         else:
-            identity = restoring.same_identity(best, args.name)
+            identity = same_identity(best, args.name)
             if not args.data_dir and ("/" in identity.name or not identity.name.isprintable()):
                 raise Fault(
                     f"the member's name {identity.name!r} can't name a directory",
@@ -275,7 +277,7 @@ def migrate(args: Args) -> None:
                     "choose one with --data-dir",
                 )
             data_dir = args.data_dir or f"{identity.name}.kvnode"
-        identity = restoring.migrate(
+        identity = migrate(
             best, data_dir, identity, wal_dir=args.wal_dir, keeps_members=not args.initial_cluster
         )
         entries = len(best.log.entries)

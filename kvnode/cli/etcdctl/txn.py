@@ -15,8 +15,9 @@ from __future__ import annotations
 import os
 import re
 import sys
-from collections.abc import Iterator
+from collections.abc import Callable, Iterable, Iterator
 from contextlib import suppress
+from typing import Any
 
 from kvnode.base.codes import Kind
 from kvnode.cli.etcdctl import kv
@@ -84,7 +85,11 @@ def txn(args: Args) -> None:
 
 def _lines(out: Output, response: TxnResult) -> Iterator[str | bytes]:
     yield "SUCCESS" if response.succeeded else "FAILURE"
-    lines: dict = {"PutResult": out.put, "RangeResult": out.range, "DeleteResult": out.delete}
+    lines: dict[str, Callable[[Any], Iterable[bytes]]] = {
+        "PutResult": out.put,
+        "RangeResult": out.range,
+        "DeleteResult": out.delete,
+    }
     for result in response.responses:
         yield ""
         yield from lines[type(result).__name__](result)
@@ -118,7 +123,8 @@ def parse_compare(line: str) -> bytes:
         )
     text = unquote(value, line)
     error = Fault(f"invalid txn compare request: {line}", EXIT_INPUT, f"{word} needs a number")
-    wanted = text if target == "value" else parse_int64(text, error, 16 if word == "lease" else 10)
+    base = 16 if target == "lease" else 10
+    wanted = text if target == "value" else parse_int64(text, error, base)
     return messages.compare(unquote(key, line), target, comparison, wanted)
 
 
@@ -132,11 +138,12 @@ def parse_request(line: str) -> bytes:
         "put": (kv.put, kv.put_body, messages.op_put),
         "del": (kv.delete, kv.del_body, messages.op_delete_range),
     }
-    if found[0] not in shapes:
+    name, *arguments = found
+    if name not in shapes:
         raise Fault(f"invalid txn request: {line}", EXIT_INPUT, "requests are get, put and del")
-    command, body, op = shapes[found[0]]
+    command, body, op = shapes[name]
     try:
-        args = command.parse(found[0], found[1:])
+        args = command.parse(name, arguments)
     except Fault as error:
         raise Fault(f"invalid txn request: {line}", EXIT_INPUT, str(error)) from None
     if getattr(args, "message", ""):

@@ -1,7 +1,7 @@
 """The `watch` command, compatible with etcdctl.
 
-The client's watch delivers each event once, but without the response that carried it. `_Printed`
-keeps that response's header, which -w json needs.
+The client's watch delivers each event once, but without the response that carried it.
+`_Printed` keeps that response's header, which -w json needs.
 """
 
 from __future__ import annotations
@@ -23,7 +23,7 @@ from kvnode.cli.session import client_command, connect, output
 from kvnode.client.async_client import AsyncClient
 from kvnode.client.messages import prefix_range
 from kvnode.client.reads.watch import AsyncWatch, WatchStream
-from kvnode.client.results import Header, WatchResult
+from kvnode.client.results import Event, Header, WatchResult
 
 FLAGS = (
     switch("prefix", "Watch all keys that start with KEY"),
@@ -86,7 +86,10 @@ def _parts(args: Args) -> tuple[tuple[bytes, bytes], list[str]]:
     if len(words) == 2 and args.prefix:
         raise Fault("`range_end` and `--prefix` are mutually exclusive", EXIT_ARGS)
     first, *rest = map(os.fsencode, words)
-    return prefix_range(first) if args.prefix else (first, rest[0] if rest else b""), command
+    if args.prefix:
+        return prefix_range(first), command
+    range_end = rest[0] if rest else b""
+    return (first, range_end), command
 
 
 class _Printed(AsyncWatch):
@@ -149,16 +152,9 @@ async def _print(watch: _Printed, out: Output, words: list[str]) -> None:
             )
             out.show(response, partial(_event_lines, out))
             sys.stdout.flush()
-            for event in events if words else ():
-                _execute(
-                    words,
-                    {
-                        "ETCD_WATCH_REVISION": str(watch.header.revision),
-                        "ETCD_WATCH_EVENT_TYPE": quote(event.type),
-                        "ETCD_WATCH_KEY": quote(event.kv.key),
-                        "ETCD_WATCH_VALUE": quote(event.kv.value),
-                    },
-                )
+            if words:
+                for event in events:
+                    _execute(words, _event_variables(event, watch.header.revision))
     except (RequestError, StoreReplacedError) as error:
         report(f"watch was canceled ({error})")
 
@@ -169,9 +165,19 @@ def _event_lines(out: Output, response: WatchResult) -> Iterator[str | bytes]:
         yield from out.pairs([event.prev_kv, event.kv])
 
 
+def _event_variables(event: Event, revision: int) -> dict[str, str]:
+    return {
+        "ETCD_WATCH_REVISION": str(revision),
+        "ETCD_WATCH_EVENT_TYPE": quote(event.type),
+        "ETCD_WATCH_KEY": quote(event.kv.key),
+        "ETCD_WATCH_VALUE": quote(event.kv.value),
+    }
+
+
 def _execute(words: list[str], environment: dict[str, str]) -> None:
     try:
-        if status := subprocess.call(words, env=os.environ | environment):
+        status = subprocess.call(words, env=os.environ | environment)
+        if status:
             raise Fault(f"command {words} error (exit status {status})")
     except OSError as error:
         raise Fault(f"command {words} error ({error})") from None
@@ -182,7 +188,7 @@ def _execute(words: list[str], environment: dict[str, str]) -> None:
 
 def _interactive(args: Args, out: Output) -> None:
     """Starts the watches that standard input requests. They print from the client's thread."""
-    command = Command(watch.run, "", FLAGS)
+    command = Command(watch.run, flags=FLAGS)
     with connect(args) as client:
         run = client._background.run
         watches = run(partial(_Watches.create, client._async))

@@ -109,13 +109,22 @@ def plain(value: Any, as_hex: bool = False) -> Any:
         return [plain(item, as_hex) for item in value]
     if not isinstance(value, results.Result):
         return value
+    if names := _FIXED_NAMES.get(type(value).__name__):
+        return _fixed_fields(value, names)
+    return _nonzero_fields(value, as_hex)
+
+
+def _fixed_fields(value: results.Result, names: dict[str, str]) -> dict[str, Any]:
+    out: dict[str, Any] = {} if "header" in names else plain(getattr(value, "header", {}))
+    for name, key in names.items():
+        field = plain(getattr(value, name))
+        is_null_in_go = not field and name in ("keys", "events")
+        out[key] = None if is_null_in_go else field
+    return out
+
+
+def _nonzero_fields(value: results.Result, as_hex: bool) -> dict[str, Any]:
     kind = type(value).__name__
-    if names := _FIXED_NAMES.get(kind):
-        out = {} if "header" in names else plain(getattr(value, "header", {}))
-        for name, key in names.items():
-            field = plain(getattr(value, name))
-            out[key] = None if not field and name in ("keys", "events") else field
-        return out
     out = {}
     for name in value._types:
         field = getattr(value, name)
@@ -217,7 +226,8 @@ def _show_fields(result: Any, as_hex: bool, prefix: str = "") -> None:
         _show_fields(result.header, as_hex)
     for name, label in _LABELS.get(kind, {}).items():
         value = getattr(result, name)
-        for item in value if isinstance(value, list) else [value]:
+        items = value if isinstance(value, list) else [value]
+        for item in items:
             if isinstance(item, results.Result):
                 _show_fields(item, as_hex, label)
             elif item is not None and (name != "revision" or item > 0):

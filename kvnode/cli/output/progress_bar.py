@@ -1,4 +1,4 @@
-"""The progress bar of the commands that take long. Callers: cli/pipeline/commands, cli/commands/backup."""
+"""The progress bar of the commands that take long. Callers: cli/pipeline/, cli/commands/backup."""
 
 from __future__ import annotations
 

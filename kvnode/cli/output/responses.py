@@ -6,7 +6,7 @@ imported only when it is needed.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Callable, Collection, Iterable, Iterator
 from typing import Any
 
 from kvnode.cli.fault import EXIT_FEATURE, UsageFault
@@ -21,7 +21,7 @@ Simple = str | Callable[[Any], Iterable[str | bytes]]
 class Output:
     """The values of -w and --hex. Raises Fault for a format that is unknown or `unsupported`."""
 
-    def __init__(self, name: str, as_hex: bool, *unsupported: str) -> None:
+    def __init__(self, name: str, as_hex: bool, unsupported: Collection[str] = ()) -> None:
         if name not in FORMATS:
             raise UsageFault(
                 "unsupported output format", EXIT_FEATURE, f"use -w {' or '.join(FORMATS)}"
@@ -30,12 +30,12 @@ class Output:
             raise UsageFault(f"{name} not supported as output format", EXIT_FEATURE)
         self.name = name
         self.hex = as_hex
-        self.value_only = False
 
     def show(self, response: Any, simple: Simple) -> None:
         """Prints a response. `simple` also provides -w table, if the command supports it."""
         if self.name in ("simple", "table"):
-            for line in [simple] if isinstance(simple, str) else simple(response):
+            lines = [simple] if isinstance(simple, str) else simple(response)
+            for line in lines:
                 write_line(line)
         else:
             from kvnode.cli.output import formats
@@ -45,6 +45,10 @@ class Output:
     def range(self, response: Any) -> Iterator[bytes]:
         """Returns the lines for a get."""
         return self.pairs(response.kvs)
+
+    def values(self, response: Any) -> Iterator[bytes]:
+        """Returns the lines for a get with --print-value-only."""
+        return (self._line(kv.value) for kv in response.kvs)
 
     def put(self, response: Any) -> list[bytes]:
         """Returns the lines for a put: OK, then the previous pair if it was requested."""
@@ -57,5 +61,8 @@ class Output:
     def pairs(self, kvs: Iterable[Any]) -> Iterator[bytes]:
         """Yields a line for each key and another for its value. Skips None."""
         for kv in filter(None, kvs):
-            for data in (kv.value,) if self.value_only else (kv.key, kv.value):
-                yield b"".join(b"\\x%02x" % byte for byte in data) if self.hex else data
+            yield self._line(kv.key)
+            yield self._line(kv.value)
+
+    def _line(self, data: bytes) -> bytes:
+        return b"".join(b"\\x%02x" % byte for byte in data) if self.hex else data

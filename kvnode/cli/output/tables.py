@@ -1,4 +1,4 @@
-"""Formats rows and sizes as etcdctl does, for the commands that describe a cluster."""
+"""Formats rows as etcdctl does, for the commands that describe a cluster."""
 
 from __future__ import annotations
 
@@ -31,14 +31,3 @@ def row_lines(out: Output, head: Sequence[str], rows: Iterable[Iterable[object]]
     """Formats rows as a table for -w table, and otherwise as comma-separated lines."""
     cells = [[*map(go_text, row)] for row in rows]
     return [draw(head, cells)] if out.name == "table" else [", ".join(row) for row in cells]
-
-
-def human_bytes(size: int) -> str:
-    """Formats 20480 as 20 kB. Units are powers of 1000, and numbers below 10 get one decimal."""
-    if size < 1000:
-        return f"{size} B"
-    units = ("B", "kB", "MB", "GB", "TB", "PB", "EB")
-    power = min((len(str(size)) - 1) // 3, len(units) - 1)
-    number = int(size / 1000**power * 10 + 0.5) / 10  # rounds a half up, unlike `round`
-    decimals = 1 if number < 10 else 0
-    return f"{number:.{decimals}f} {units[power]}"

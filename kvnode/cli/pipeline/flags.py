@@ -1,4 +1,4 @@
-"""The flags that `import`, `diff` and their relatives share. Caller: cli/pipeline/commands."""
+"""The flags that `import`, `diff` and their relatives share."""
 
 from __future__ import annotations
 
@@ -7,9 +7,11 @@ import re
 
 from kvnode.base.limits import REQUEST_BYTES_CEILING, REQUEST_BYTES_DEFAULT
 from kvnode.cli.fault import EXIT_ARGS, Fault
-from kvnode.cli.flags import Flag, choice, number, switch, when
+from kvnode.cli.flags import Args, Flag, choice, number, switch, when
 from kvnode.cli.output.progress_bar import PROGRESS_FLAGS
 from kvnode.cli.with_message import MESSAGE
+
+WHEN_HELP = "a revision, or a time such as 2027-01-05T12:00Z or 2h (ago)"
 
 
 def _parse_max_deletes(text: str) -> str:
@@ -26,6 +28,11 @@ def parse_documents(text: str | None) -> str | list[int] | None:
     if not re.fullmatch(r"[0-9]{1,9}(,[0-9]{1,9})*", text):
         raise Fault("--documents must be all, or numbers such as 1,3", EXIT_ARGS)
     return [*map(int, text.split(","))]
+
+
+def exclude_patterns(args: Args) -> list[bytes]:
+    """Returns the patterns of --exclude."""
+    return [] if args.exclude is None else os.fsencode(args.exclude).split(b",")
 
 
 PREFIX = Flag(

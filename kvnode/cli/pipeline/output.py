@@ -14,10 +14,21 @@ from typing import Any
 from kvnode.base.text.times import format_iso
 from kvnode.cli.output.printing import discard_output, report, write_line
 from kvnode.cli.output.progress_bar import ProgressBar
-from kvnode.cli.output.tables import human_bytes
+from kvnode.cli.output.units import human_bytes
 from kvnode.cli.with_message import MESSAGE_LOST
 from kvnode.client.results import KeyValue, Stamp
-from kvnode.pipeline import Change, Exported, History, Plan, Result, Size, Summary, Usage, stamps
+from kvnode.pipeline import (
+    Change,
+    Exported,
+    History,
+    Plan,
+    Result,
+    Revision,
+    Size,
+    Summary,
+    Usage,
+    stamps,
+)
 from kvnode.pipeline.keys import common_length, printable
 
 _SIGNS = {"added": "+", "changed": "~", "deleted": "-"}
@@ -34,7 +45,7 @@ _COMMENT_WARNINGS = 10
 
 
 class Display(ProgressBar):
-    """The output of one command. The bar is on standard error, and goes before any other text."""
+    """The output of one command. It removes the progress bar before it prints anything."""
 
     def __init__(self, format: str, with_bar: bool) -> None:
         super().__init__(with_bar)
@@ -83,20 +94,17 @@ class Display(ProgressBar):
 
     def _write_result(self, result: Result, undo_command: str | None) -> None:
         if self._as_json:
-            write_line(
-                _json(
-                    {
-                        "revision": result.revision,
-                        "previous_revision": result.previous_revision,
-                        "revisions": result.revisions,
-                        **_counts(result),
-                        "unchanged": result.unchanged,
-                        "unknown": result.unknown,
-                        "undo": undo_command,
-                        "first_keys": _first_keys(result),
-                    }
-                )
-            )
+            fields = {
+                "revision": result.revision,
+                "previous_revision": result.previous_revision,
+                "revisions": result.revisions,
+                **_counts(result),
+                "unchanged": result.unchanged,
+                "unknown": result.unknown,
+                "undo": undo_command,
+                "first_keys": _first_keys(result),
+            }
+            write_line(_json(fields))
             return
         if result.unknown and not result.total:
             return  # "0 added" could be false
@@ -122,32 +130,16 @@ class Display(ProgressBar):
         for gap in history.gaps:
             report(f"{'Warning' if gap.start and gap.end else 'Note'}: {gap.text}")
         if self._as_json:
-            gaps = [
-                {"start": start and format_iso(start), "end": end and format_iso(end), "text": text}
-                for start, end, text, _ in history.gaps
-            ]
-            head = {"compacted": history.compacted} | ({"gaps": gaps} if gaps else {})
-            write_line(
-                _json(
-                    {
-                        **head,
-                        "revisions": [
-                            {
-                                "revision": one.revision,
-                                **stamps.as_json(one.stamp),
-                                **_counts(one),
-                                "first_keys": _first_keys(one, changes),
-                            }
-                            for one, changes in revisions
-                        ],
-                    }
-                )
-            )
+            _write_json_history(history, revisions)
             return
         for one, changes in revisions:
             write_line(_heading(one.revision, one.stamp))
             self._write_keys(
-                one, len(changes) or _HISTORY_KEYS, "  ", f"; in all {_counts_text(one)}", changes
+                one,
+                count=len(changes) or _HISTORY_KEYS,
+                indent="  ",
+                end=f"; in all {_counts_text(one)}",
+                values=changes,
             )
         if history.compacted:
             report(f"Note: the history before revision {history.compacted} has been compacted")
@@ -158,18 +150,7 @@ class Display(ProgressBar):
         """Prints each key with the stamp of its last change, or else the note `if_empty`."""
         block = [*islice(keys, _ALIGNED_KEYS)]  # an error comes before any output
         if self._as_json:
-            _write_json_rows(
-                {},
-                "keys",
-                (
-                    {
-                        **_field("key", one.key),
-                        "revision": one.mod_revision,
-                        **stamps.as_json(one.stamp),
-                    }
-                    for one in chain(block, keys)
-                ),
-            )
+            _write_json_rows(head={}, name="keys", rows=map(_blame_fields, chain(block, keys)))
             return
         if not block:
             self.remove_bar()
@@ -191,20 +172,17 @@ class Display(ProgressBar):
         """Prints the largest folders and keys, and the most often written keys."""
         self.remove_bar()
         if self._as_json:
-            write_line(
-                _json(
-                    {
-                        "revision": usage.revision,
-                        "compacted": usage.compacted,
-                        "has_history": usage.has_history,
-                        "total": _size_fields("prefix", usage.total),
-                        "folder_count": usage.folder_count,
-                        "folders": [_size_fields("prefix", size) for size in usage.folders],
-                        "largest": [_size_fields("key", size) for size in usage.largest],
-                        "most_written": [_size_fields("key", size) for size in usage.most_written],
-                    }
-                )
-            )
+            fields = {
+                "revision": usage.revision,
+                "compacted": usage.compacted,
+                "has_history": usage.has_history,
+                "total": _size_fields("prefix", usage.total),
+                "folder_count": usage.folder_count,
+                "folders": [_size_fields("prefix", size) for size in usage.folders],
+                "largest": [_size_fields("key", size) for size in usage.largest],
+                "most_written": [_size_fields("key", size) for size in usage.most_written],
+            }
+            write_line(_json(fields))
         else:
             write_line("\n".join(_usage_lines(usage)))
         if not usage.has_history:
@@ -307,7 +285,9 @@ def _report_leased(count: int) -> None:
 
 
 def _usage_lines(usage: Usage) -> Iterator[str]:
-    def line(keys: str, live: str, history: str, writes: str, name: str) -> str:
+    def line(
+        keys: str = "", live: str = "", history: str = "", writes: str = "", name: str = ""
+    ) -> str:
         return f"{keys:>11} {live:>8} {history:>8} {writes:>11}  {name}"
 
     def row(size: Size, name: str = "") -> str:
@@ -325,8 +305,9 @@ def _usage_lines(usage: Usage) -> Iterator[str]:
     yield line("KEYS", "LIVE", "HISTORY", "WRITES", "FOLDER")
     yield row(usage.total, f"{printable(usage.total.key)} (total)".lstrip())
     yield from map(row, usage.folders)
-    if more := usage.folder_count - len(usage.folders):
-        yield line("", "", "", "", f"... and {more:,} more; --limit 0 lists all")
+    more = usage.folder_count - len(usage.folders)
+    if more:
+        yield line(name=f"... and {more:,} more; --limit 0 lists all")
     for title, sizes in (("LARGEST", usage.largest), ("MOST WRITTEN", usage.most_written)):
         if sizes:
             yield "\n" + line("KEYS", "LIVE", "HISTORY", "WRITES", title)
@@ -349,7 +330,9 @@ def _value_lines(change: Change) -> Iterator[tuple[str, str]]:
     """Yields (sign, text) for the lines that differ. Quotes and escapes reveal white space."""
 
     def quoted_lines(value: bytes | None) -> list[str]:
-        lines = [] if value is None else value.splitlines(keepends=True) or [b""]
+        if value is None:
+            return []
+        lines = value.splitlines(keepends=True) or [b""]
         return [f'"{printable(line)}"' for line in lines]
 
     old, new = quoted_lines(change.previous), quoted_lines(change.value)
@@ -359,7 +342,8 @@ def _value_lines(change: Change) -> Iterator[tuple[str, str]]:
         while old and new and old[-1] == new[-1]:
             del old[-1], new[-1]
         if len(old) * len(new) > _DIFF_PAIRS_MAX:
-            yield from (*(("-", line) for line in old), *(("+", line) for line in new))
+            yield from (("-", line) for line in old)
+            yield from (("+", line) for line in new)
             return
     for line in islice(unified_diff(old, new), 3, None):  # after the names and the first position
         yield (" ", "...") if line.startswith("@") else (line[0], line[1:])
@@ -376,6 +360,35 @@ def _write_json_diff(plan: Plan, show_values: bool) -> None:
     _write_json_rows(head, "changes", starmap(row, plan.stamped_changes()))
 
 
+def _write_json_history(
+    history: History, revisions: Iterable[tuple[Revision, Sequence[Change]]]
+) -> None:
+    fields: dict[str, object] = {"compacted": history.compacted}
+    if history.gaps:
+        fields["gaps"] = [
+            {"start": start and format_iso(start), "end": end and format_iso(end), "text": text}
+            for start, end, text, _ in history.gaps
+        ]
+    fields["revisions"] = [
+        {
+            "revision": one.revision,
+            **stamps.as_json(one.stamp),
+            **_counts(one),
+            "first_keys": _first_keys(one, changes),
+        }
+        for one, changes in revisions
+    ]
+    write_line(_json(fields))
+
+
+def _blame_fields(stored: KeyValue) -> dict[str, object]:
+    return {
+        **_field("key", stored.key),
+        "revision": stored.mod_revision,
+        **stamps.as_json(stored.stamp),
+    }
+
+
 def _write_json_rows(head: dict[str, Any], name: str, rows: Iterable[object]) -> None:
     """Prints one JSON object with a line for each row, so that it is never all in memory."""
     write_line(json.dumps(head | {name: []}).removesuffix("]}"))
@@ -385,7 +398,7 @@ def _write_json_rows(head: dict[str, Any], name: str, rows: Iterable[object]) ->
 
 
 def _json(value: object) -> str:
-    """Some CI runners obey ##[...] anywhere in a line."""
+    """Escapes ##, because some CI runners take ##[...] anywhere in a line for a command."""
     return json.dumps(value).replace("##", "#\\u0023")
 
 

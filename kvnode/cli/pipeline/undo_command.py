@@ -1,4 +1,4 @@
-"""Builds the command that undoes a write, as one line for a shell. Caller: cli/pipeline/commands."""
+"""Builds the command that undoes a write, as one line for a shell. Caller: apply_plan."""
 
 from __future__ import annotations
 
@@ -25,7 +25,8 @@ def undo_command(args: Args, result: Result) -> str | None:
         words.append("--no-atomic")
     words += ["--digest", result.digest]
     for flag in GLOBAL:
-        if (value := getattr(args, flag.name)) is not None and flag.name not in _LEFT_OUT:
+        value = getattr(args, flag.name)
+        if value is not None and flag.name not in _LEFT_OUT:
             shown = value.partition(":")[0] if flag.name == "user" else value
             words.append(f"{flag.spellings[-1]}={shown}")
     return " ".join(map(_quote, words))

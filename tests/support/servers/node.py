@@ -16,7 +16,7 @@ import sys
 from collections.abc import Mapping, Sequence
 from pathlib import Path
 
-from kvnode.cli.commands.maintenance import verify
+from kvnode.cli.commands.verify import verify
 from tests.support.paths import ROOT
 from tests.support.servers.patched_node import needs_source
 from tests.support.servers.process import Server, descendants, free_ports, send_signal

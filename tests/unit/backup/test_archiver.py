@@ -441,7 +441,7 @@ def test_the_archivers_clock_dates_and_expires_nothing(
 def test_the_archiver_merges_each_finished_hour(
     url: str, client: Client, archive: Archive, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    for module in "merging", "archiver":
+    for module in "files.merged_files", "archiver":
         monkeypatch.setattr(f"kvnode.backup.{module}.HOUR_MS", 400)
     with Following(archive, url) as following:
         following.wait(client)

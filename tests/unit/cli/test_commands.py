@@ -21,7 +21,7 @@ from kvnode.cli.catalog import COMMANDS
 from kvnode.cli.etcdctl.txn import parse_compare, split_words, unquote
 from kvnode.cli.fault import Fault
 from kvnode.cli.main import split
-from kvnode.cli.output import formats, printing, tables
+from kvnode.cli.output import formats, units
 from kvnode.client.client import Client
 from kvnode.client.results import RolesResult
 from kvnode.proto import rpc_pb2
@@ -400,7 +400,7 @@ def test_interrupt_and_broken_pipe(kv: Run, monkeypatch: pytest.MonkeyPatch) -> 
     [(0, "0 B"), (999, "999 B"), (1000, "1.0 kB"), (20480, "20 kB"), (2 << 30, "2.1 GB")],
 )
 def test_human_bytes(size: int, text: str) -> None:
-    assert tables.human_bytes(size) == text
+    assert units.human_bytes(size) == text
 
 
 @pytest.mark.parametrize(
@@ -411,7 +411,7 @@ def test_human_bytes(size: int, text: str) -> None:
     ],
 )  # fmt: skip
 def test_duration(seconds: float, text: str) -> None:
-    assert printing.duration(seconds) == text
+    assert units.duration(seconds) == text
 
 
 @pytest.mark.parametrize(

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import ast
 import re
 import shlex
 from pathlib import Path
@@ -10,7 +11,7 @@ import pytest
 
 from kvnode.cli.catalog import COMMANDS, load_family
 from kvnode.cli.fault import EXIT_ARGS, Fault
-from kvnode.cli.flags import Flag, by_spelling, is_own
+from kvnode.cli.flags import Args, Flag, by_spelling, is_own
 from kvnode.cli.guesses import MEANINGS
 from kvnode.cli.session import GLOBAL
 from tests.support.clients.commands import Run
@@ -32,6 +33,32 @@ def nothing_to_damage(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.chdir(tmp_path)
     monkeypatch.setenv("XDG_CONFIG_HOME", str(tmp_path))
     monkeypatch.setenv("KVNODE_ENDPOINTS", "127.0.0.1:1")
+
+
+def test_the_code_reads_only_declared_flags() -> None:
+    """mypy accepts any attribute of `Args`, so it would miss a typo such as `args.tll`.
+
+    A command's function may read only its own flags. A helper may read those of any command.
+    """
+    flags_of = {
+        (command.run.__module__, command.run.__name__): {
+            flag.name for flag in (*command.flags, *command.shared)
+        }
+        for command in ALL.values()
+    }
+    all_flags = {name for names in flags_of.values() for name in names}
+    always = {"help", "has_extra", *Args.__annotations__}
+    used = set()
+    for path in (ROOT / "kvnode/cli").rglob("*.py"):
+        module = ".".join(path.relative_to(ROOT).with_suffix("").parts)
+        for definition in ast.parse(path.read_text()).body:
+            declared = always | flags_of.get((module, getattr(definition, "name", "")), all_flags)
+            for node in ast.walk(definition):
+                match node:
+                    case ast.Attribute(value=ast.Name(id="args"), attr=name, lineno=line):
+                        assert name in declared, f"{path}:{line}: args.{name} is not declared"
+                        used.add(name)
+    assert {"ttl", "positional"} <= used
 
 
 # --- the table ------------------------------------------------------------------------------------

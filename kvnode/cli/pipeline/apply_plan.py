@@ -1,0 +1,64 @@
+"""The last step of `import`, `revert` and `rollback`: writes a plan, and reports the outcome."""
+
+from __future__ import annotations
+
+import signal
+from typing import TYPE_CHECKING, Any
+
+from kvnode.cli.fault import (
+    EXIT_INTERRUPTED,
+    EXIT_PARTIAL,
+    EXIT_UNKNOWN,
+    Fault,
+)
+from kvnode.cli.flags import (
+    Args,
+)
+
+if TYPE_CHECKING:
+    from kvnode.cli.pipeline.output import Display
+    from kvnode.pipeline import Plan
+
+
+def safeguard_options(args: Args) -> dict[str, Any]:
+    """Converts SAFEGUARD_FLAGS to the arguments of `Plan.check` and `Plan.apply`."""
+    return {
+        "atomic": not args.no_atomic,
+        "max_deletes": args.max_deletes,
+        "allow_empty_source": args.allow_empty,
+    }
+
+
+def apply_plan(args: Args, plan: Plan, display: Display) -> None:
+    """Writes a plan, and prints what was written, also after a failure. Errors: Fault."""
+    from kvnode.cli.pipeline.undo_command import undo_command
+    from kvnode.pipeline import PartialWriteError, UnknownOutcomeError
+
+    safeguards = safeguard_options(args)
+    if args.dry_run:
+        display.diff(plan, args.show_values)
+        plan.check(**safeguards)
+        return
+    again = "run the same command again to finish"
+    # A cancelled CI job gets SIGTERM, and its log should say what was written.
+    handler = signal.signal(signal.SIGTERM, signal.default_int_handler)
+    succeeded = False
+    try:
+        plan.apply(**safeguards, max_rate=args.max_rate, message=args.message)
+        succeeded = True
+    except UnknownOutcomeError as error:
+        raise Fault(
+            str(error),
+            EXIT_UNKNOWN,
+            f"`kvnode history` shows what was written after revision {plan.revision}; {again}",
+        ) from None
+    except PartialWriteError as error:
+        raise Fault(str(error), EXIT_PARTIAL, again) from None
+    except KeyboardInterrupt as error:
+        (outcome,) = getattr(error, "__notes__", ["nothing was written"])
+        raise Fault(f"interrupted; {outcome}", EXIT_INTERRUPTED, again) from None
+    finally:
+        signal.signal(signal.SIGTERM, handler)
+        result = plan.result
+        if result and (succeeded or result.total or result.unknown):
+            display.result(result, undo_command(args, result))

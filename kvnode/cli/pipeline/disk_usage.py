@@ -1,0 +1,113 @@
+"""The `du` command, which shows what fills a store or a snapshot."""
+
+from __future__ import annotations
+
+import gc
+from collections.abc import Iterator
+from contextlib import closing, contextmanager
+from functools import partial
+from typing import TYPE_CHECKING, Any
+
+from kvnode.base.codes import Code
+from kvnode.base.errors import RequestError
+from kvnode.cli.fault import (
+    Fault,
+)
+from kvnode.cli.flags import (
+    Args,
+    Flag,
+    number,
+)
+from kvnode.cli.output.progress_bar import PROGRESS_FLAGS
+from kvnode.cli.pipeline.flags import (
+    PREFIX,
+)
+from kvnode.cli.pipeline.resources import (
+    CALL_SECONDS,
+    open_display,
+)
+from kvnode.cli.session import client_command, connect
+
+if TYPE_CHECKING:
+    from kvnode.cli.pipeline.output import Display
+    from kvnode.pipeline import Usage
+
+
+@client_command(
+    "",
+    PREFIX,
+    Flag("snapshot", "Read this snapshot instead of a running store", None, "FILE"),
+    number("depth", "List folders down to so many levels below the prefix  [2]", 2, 0),
+    number("limit", "List only so many of the largest folders (0 = all)  [20]", 20, 0),
+    number("top", "List so many of the largest and the most often written keys  [10]", 10, 0),
+    *PROGRESS_FLAGS,
+)
+def du(args: Args) -> None:
+    """Shows which folders and keys fill the store, and which change most often.
+
+    # Find what takes the space
+    kvnode du
+
+    # Look into one folder
+    kvnode du --prefix /shop/ --depth 1
+
+    Sizes are those of keys and values. History is what a compaction would free. It reads all
+    values below the prefix and writes nothing, so it also works when the store is full.
+    """
+    from kvnode import pipeline
+
+    options = {
+        "prefix": args.prefix,
+        "depth": args.depth,
+        "limit": args.limit or None,
+        "top": args.top,
+    }
+    with open_display(args) as display, _without_garbage_collection():
+        if args.snapshot is not None:
+            found = _snapshot_usage(args.snapshot, display, options)
+        else:
+            with connect(args, timeout=CALL_SECONDS) as client, _prefix_hint():
+                found = pipeline.usage(client, progress=display.progress, **options)
+        display.usage(found)
+
+
+def _snapshot_usage(path: str, display: Display, options: dict[str, Any]) -> Usage:
+    from kvnode.etcd_snapshot.heads import read_heads
+    from kvnode.etcd_snapshot.source import Source
+    from kvnode.pipeline.reports.disk_usage import usage_of_records
+    from kvnode.pipeline.reports.snapshot_records import read_records
+
+    with closing(Source(path)) as source:
+        if source.has_checksum:
+            display.progress("checking", 0, None)
+            source.check()
+        return usage_of_records(
+            read_records(source, partial(display.progress, "reading")),
+            compacted=read_heads(source.file).compacted,
+            progress=display.progress,
+            **options,
+        )
+
+
+@contextmanager
+def _without_garbage_collection() -> Iterator[None]:
+    """Records form no reference cycles. The search for cycles would take a quarter of the time."""
+    gc.disable()
+    try:
+        yield
+    finally:
+        gc.enable()
+
+
+@contextmanager
+def _prefix_hint() -> Iterator[None]:
+    try:
+        yield
+    except RequestError as error:
+        if error.code != Code.PERMISSION_DENIED:
+            raise
+        raise Fault(
+            str(error),
+            hint="name a folder that you may read completely, as in "
+            "`kvnode du --prefix /shop/`; `kvnode role get ROLE` lists them",
+        ) from None

@@ -1,0 +1,72 @@
+"""The `export` command, which writes the keys under a prefix to a file."""
+
+from __future__ import annotations
+
+import sys
+from typing import TYPE_CHECKING
+
+from kvnode.cli.archive_flags import ARCHIVE_FLAGS
+from kvnode.cli.flags import (
+    Args,
+    Flag,
+    when,
+)
+from kvnode.cli.pipeline.flags import (
+    LISTS,
+    TARGET_FLAGS,
+    WHEN_HELP,
+    exclude_patterns,
+)
+from kvnode.cli.pipeline.resources import (
+    open_cluster_or_archive,
+)
+from kvnode.cli.session import client_command
+
+if TYPE_CHECKING:
+    pass
+
+
+@client_command(
+    "",
+    *TARGET_FLAGS,
+    Flag(
+        "format",
+        "jsonl, yaml, json, env, properties or files  [by extension, or jsonl]",
+        None,
+        "WORD",
+    ),
+    Flag("allow", "For env, protected variables that keys may set", "", "NAMES", repeats=True),
+    Flag("output o", "File to write, or a new folder for --format files  [-]", "-", "PATH"),
+    LISTS,
+    when("at", f"Export the keys as they were at {WHEN_HELP}"),
+    *ARCHIVE_FLAGS,
+)
+def export(args: Args) -> None:
+    """Writes the keys under a prefix to a file, or prints them.
+
+    # Print a folder of keys as YAML
+    kvnode export --prefix /shop/ --format yaml
+
+    # Save it as it was a week ago
+    kvnode export --prefix /shop/ --at 7d --output shop.jsonl
+
+    All keys are read at the same revision. Keys with a lease are left out.
+
+    Names are relative to the prefix, so give --prefix again when you import them.
+    """
+    from kvnode import pipeline
+
+    bar_would_mix_with_data = args.output == "-" and sys.stdout.isatty()
+    with open_cluster_or_archive(args, allows_bar=not bar_would_mix_with_data) as (store, display):
+        exported = pipeline.export(
+            store,
+            sys.stdout.buffer if args.output == "-" else args.output,
+            prefix=args.prefix,
+            format=args.format,
+            revision=args.at,
+            exclude=exclude_patterns(args),
+            lists=args.lists or "json",
+            allow=args.allow.split(","),
+            progress=display.progress,
+        )
+        display.exported(exported)

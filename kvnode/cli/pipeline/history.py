@@ -1,0 +1,140 @@
+"""The commands that tell who changed a key: `history` and `blame`."""
+
+from __future__ import annotations
+
+import os
+import sys
+from typing import TYPE_CHECKING
+
+from kvnode.cli.archive_flags import ARCHIVE_FLAGS
+from kvnode.cli.fault import (
+    Fault,
+)
+from kvnode.cli.flags import (
+    Args,
+    Flag,
+    number,
+    positional,
+    when,
+)
+from kvnode.cli.output.printing import report
+from kvnode.cli.pipeline.flags import (
+    SHOW_VALUES,
+    TARGET_FLAGS,
+    WHEN_HELP,
+    exclude_patterns,
+)
+from kvnode.cli.pipeline.resources import (
+    open_cluster,
+    open_cluster_or_archive,
+)
+from kvnode.cli.session import client_command, output
+
+if TYPE_CHECKING:
+    pass
+
+_HISTORY_ON_TERMINAL = 20  # revisions
+
+
+@client_command(
+    "[KEY]",
+    *TARGET_FLAGS,
+    number(
+        "limit",
+        "List only so many of the newest revisions; 0 lists all  "
+        f"[{_HISTORY_ON_TERMINAL} on a terminal; all for a pipe or -w json]",
+        None,
+        0,
+    ),
+    Flag("author", "List only the revisions of this user, certificate or address", None, "NAME"),
+    when("since", f"Begin with {WHEN_HELP}", begins=True),
+    when("until", "End with this revision or time"),
+    SHOW_VALUES,
+    *ARCHIVE_FLAGS,
+)
+def history(args: Args) -> None:
+    """Lists who changed which keys, when and why. The newest change comes first.
+
+    # See the last ten changes in a folder
+    kvnode history --prefix /shop/ --limit 10
+
+    # See the old and new values of one key
+    kvnode history /shop/db/pool --show-values
+
+    # See what alice has changed in the last week
+    kvnode history --prefix /shop/ --author alice --since 7d
+
+    The cluster forgets its history at a compaction. --archive reads older changes from a backup,
+    and needs no cluster. If a part of the period after --since is missing, the command lists the
+    rest and exits with 1.
+    """
+    from kvnode import pipeline
+
+    key = "".join(positional(args, 0, "history takes one key", "use --prefix for more", optional=1))
+    with open_cluster_or_archive(args) as (store, display):
+        limit = args.limit
+        if limit is None and sys.stdout.isatty() and output(args).name == "simple":
+            limit = _HISTORY_ON_TERMINAL
+        found = pipeline.history(
+            store,
+            prefix=args.prefix,
+            key=os.fsencode(key),
+            exclude=exclude_patterns(args),
+            limit=limit or None,
+            since=args.since,
+            until=args.until,
+            author=args.author,
+            progress=display.progress,
+        )
+        filtered = args.since or args.until or args.author is not None
+        nothing = "matches the filters" if filtered else "was found"
+        values = pipeline.history_values(store, found) if args.show_values else None
+        display.history(found, values, f"no revision {nothing}{_scope_hint(key, args.prefix)}")
+    reached_limit = bool(limit) and len(found.revisions) == limit
+    if reached_limit and args.limit is None:
+        report(f"Note: on a terminal the list stops after {limit} revisions; --limit 0 lists all")
+    if args.since and found.compacted and not reached_limit:
+        raise Fault(
+            "the list is incomplete, because the period begins before the oldest history",
+            hint=f"--since {found.compacted} lists all that is left",
+        )
+    if args.since and any(gap.is_hole for gap in found.gaps):
+        raise Fault(
+            "the list may be incomplete, because the archive has a gap in this period",
+            hint="`kvnode backup list` shows the periods without one",
+        )
+
+
+@client_command("[KEY]", *TARGET_FLAGS, when("at", f"Read at {WHEN_HELP}"))
+def blame(args: Args) -> None:
+    """Lists each key with the revision, time, author and message of its last change.
+
+    # See who last changed each key in a folder
+    kvnode blame --prefix /shop/
+
+    # See who had set the value that a key had two hours ago
+    kvnode blame /shop/db/pool --at 2h
+
+    A key keeps its time and author through compaction.
+    """
+    from kvnode import pipeline
+
+    key = "".join(positional(args, 0, "blame takes one key", "use --prefix for more", optional=1))
+    # On a terminal, a bar would mix with the list.
+    with open_cluster(args, allows_bar=not sys.stdout.isatty()) as (client, display):
+        keys = pipeline.blame(
+            client,
+            prefix=args.prefix,
+            key=os.fsencode(key),
+            exclude=exclude_patterns(args),
+            revision=args.at,
+            progress=display.progress,
+        )
+        display.blame(keys, if_empty=f"no key matches{_scope_hint(key, args.prefix)}")
+
+
+def _scope_hint(key: str, prefix: bytes) -> str:
+    """A key that was given as a folder matches nothing, and so does a folder given as a key."""
+    if key:
+        return "; for a folder, use --prefix"
+    return "" if prefix[-1:] in (b"", b"/") else "; for one key, leave out --prefix"

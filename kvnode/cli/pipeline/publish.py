@@ -1,0 +1,299 @@
+"""The commands that read a source: `validate`, `diff` and `import`."""
+
+from __future__ import annotations
+
+import os
+import sys
+from collections.abc import Iterable, Iterator
+from contextlib import ExitStack, contextmanager
+from io import BufferedReader
+from typing import TYPE_CHECKING, cast
+
+from kvnode.base.text.times import When
+from kvnode.cli.archive_flags import ARCHIVE_FLAGS, open_source
+from kvnode.cli.fault import (
+    EXIT_ARGS,
+    EXIT_INPUT,
+    EXIT_IO,
+    Fault,
+)
+from kvnode.cli.flags import (
+    Args,
+    Flag,
+    command,
+    positional,
+    refuse_both,
+    when,
+)
+from kvnode.cli.output.printing import report, write_line
+from kvnode.cli.pipeline.apply_plan import apply_plan, safeguard_options
+from kvnode.cli.pipeline.flags import (
+    EXCLUDE,
+    FILE_FLAGS,
+    PREFIX,
+    REJECTS,
+    SAFEGUARD_FLAGS,
+    SHOW_VALUES,
+    SOURCE_FLAGS,
+    TARGET_FLAGS,
+    WHEN_HELP,
+    WRITE_FLAGS,
+    exclude_patterns,
+    parse_documents,
+)
+from kvnode.cli.pipeline.resources import (
+    CALL_SECONDS,
+    open_cluster,
+)
+from kvnode.cli.session import GLOBAL, client_command, connect
+
+if TYPE_CHECKING:
+    from kvnode.cli.pipeline.output import Display
+    from kvnode.client.client import Client
+    from kvnode.pipeline import Files, Plan
+    from kvnode.pipeline.archives import RecordedPast
+
+
+@command("[PATH|-]...", PREFIX, *FILE_FLAGS)
+def validate(args: Args) -> None:
+    """Checks files as `kvnode import` would, without a server.
+
+    # Check that a folder can be imported
+    kvnode validate config/
+
+    # Also check its values against a JSON Schema
+    kvnode validate config/ --schema config.schema.json
+
+    With --format files, it also checks the syntax of each file, by its extension.
+
+    Exit status: 0 valid; 1 the schema is not usable; 3 invalid; 6 a file can't be read.
+    """
+    from kvnode import pipeline
+
+    with _source_faults(args):
+        found = pipeline.validate(
+            _files(args),
+            prefix=args.prefix,
+            schema=args.schema,
+            override=args.override,
+            max_record_bytes=args.max_record_bytes,
+        )
+    for warning in found.warnings:
+        report(f"Warning: {warning}")
+    noun = "key" if found.keys == 1 else "keys"
+    write_line(f"valid; {found.keys:,} {noun}")
+
+
+@client_command(
+    "[PATH|-]...",
+    *TARGET_FLAGS,
+    *SOURCE_FLAGS,
+    *SAFEGUARD_FLAGS,
+    SHOW_VALUES,
+    when("at", f"Compare with the prefix as it was at {WHEN_HELP}"),
+    *ARCHIVE_FLAGS,
+    Flag("save", "Save a plan for `kvnode import --plan`; it holds the values", None, "FILE"),
+)
+def diff(args: Args) -> int:
+    """Lists the keys that `kvnode import` would add (+), change (~) and delete (-).
+
+    # Compare a folder with the store
+    kvnode diff config/ --prefix /shop/ --prune --show-values
+
+    # Save the difference as a plan, to publish it after a review
+    kvnode diff config/ --prefix /shop/ --prune --save shop.plan
+
+    # See what has changed in the last two hours
+    kvnode diff --prefix /shop/ --at 2h
+
+    With --at and without a source, it lists what has changed in the store since then. With
+    --archive, the older side comes from there, and --at defaults to the archive's end.
+    It needs only read permission. -w markdown prints a comment for a pull request.
+
+    Exit status: 0 no difference; 1 different; 2 an error, records were skipped, or `import` with
+    these flags would refuse; 128 wrong flags or arguments.
+    """
+    from kvnode.pipeline import PipelineError, plan_since
+
+    refuse_both(args, "save", "at")
+    refuse_both(args, "save", "archive")
+    with open_cluster(args, allows_markdown=True) as (client, display):
+        archive = open_source(args, display.progress)
+        is_past = archive or args.at
+        if is_past and not args.positional and not _given_source_flags(args):
+            plan = plan_since(
+                client,
+                prefix=args.prefix,
+                since=args.at,
+                exclude=exclude_patterns(args),
+                archive=archive,
+                progress=display.progress,
+            )
+            display.remarks(plan)
+        else:
+            plan = _plan_import(args, archive or client, display, args.at)
+        display.diff(plan, args.show_values)
+        if plan.skipped:
+            raise Fault("the diff is incomplete, because invalid records were skipped")
+        try:
+            if not is_past:  # nothing can be imported into the past
+                plan.check(**safeguard_options(args))
+        except PipelineError as error:
+            raise Fault(f"`kvnode import` would refuse this: {error}") from None
+        if args.save is not None:
+            plan.save(args.save, **safeguard_options(args))
+    return 1 if plan.summary.total else 0
+
+
+@client_command(
+    "[PATH|-]...",
+    *TARGET_FLAGS,
+    *SOURCE_FLAGS,
+    *WRITE_FLAGS,
+    REJECTS,
+    Flag("plan", "Publish exactly this plan from `kvnode diff --save`", None, "FILE"),
+)
+def import_command(args: Args) -> int:
+    """Publishes files, folders, standard input (-) or another store under a prefix.
+
+    # See what would change
+    kvnode import config/ --prefix /shop/ --dry-run
+
+    # Make /shop/ equal to the folder, and delete its other keys
+    kvnode import config/ --prefix /shop/ --prune -m "Raise the pool size"
+
+    # Publish a plan from `kvnode diff --save`
+    kvnode import --plan shop.plan
+
+    # Copy the keys from another store
+    kvnode import --source-endpoints http://staging:2379 --prefix /shop/
+
+    If config/db.yml has the line `pool: 20`, the key /shop/db/pool gets the value 20.
+
+    It reads the whole source, and then writes the keys that differ in one revision. After any
+    failure, run the same command again. A plan is refused if a key that it compared has changed.
+
+    Exit status: 0 done; 1 not done; 3 invalid or skipped records; 5 interrupted; 6 a file can't
+    be read; 7 unknown whether it was written; 8 partly written; 128 wrong flags or arguments.
+    """
+    with open_cluster(args) as (client, display):
+        if args.plan is None:
+            plan = _plan_import(args, client, display)
+        else:
+            plan = _load_plan(args, client, display)
+        if args.rejects is not None and not args.dry_run:
+            plan.save_skipped(args.rejects)
+        apply_plan(args, plan, display)
+    return EXIT_INPUT if plan.skipped else 0
+
+
+def _plan_import(
+    args: Args, client: Client | RecordedPast, display: Display, revision: When = 0
+) -> Plan:
+    from kvnode import pipeline
+
+    source: pipeline.Files | pipeline.Store
+    with ExitStack() as stack:
+        if args.source_endpoints is not None:
+            positional(args, 0, "give either files or --source-endpoints, not both")
+            source = pipeline.Store(
+                stack.enter_context(_connect_source(args)), args.source_prefix, args.source_at
+            )
+        elif given := _given_source_flags(args):
+            raise Fault(f"{given[0]} needs --source-endpoints", EXIT_ARGS)
+        else:
+            source = _files(args)
+        with _source_faults(args):
+            plan = pipeline.plan(
+                client,
+                source,
+                prefix=args.prefix,
+                prune=args.prune,
+                exclude=exclude_patterns(args),
+                skip_existing=args.skip_existing,
+                override=args.override,
+                schema=args.schema,
+                skip_invalid=args.on_error == "skip",
+                max_record_bytes=args.max_record_bytes,
+                revision=revision,
+                progress=display.progress,
+            )
+    display.remarks(plan)
+    return plan
+
+
+def _load_plan(args: Args, client: Client, display: Display) -> Plan:
+    from kvnode.pipeline import load_plan
+
+    given = args.positional or _given_flags(args, [PREFIX, EXCLUDE, REJECTS, *SOURCE_FLAGS])
+    if given:
+        raise Fault(
+            f"{given[0]} can't be used with --plan",
+            EXIT_ARGS,
+            "a plan has its own source and prefix; give them to `kvnode diff --save FILE`",
+        )
+    plan = load_plan(client, args.plan, progress=display.progress)
+    display.remarks(plan)
+    return plan
+
+
+def _given_flags(args: Args, flags: Iterable[Flag]) -> list[str]:
+    return [flag.spellings[-1] for flag in flags if getattr(args, flag.name) != flag.default]
+
+
+def _given_source_flags(args: Args) -> list[str]:
+    return _given_flags(args, (flag for flag in SOURCE_FLAGS if flag.name.startswith("source_")))
+
+
+def _files(args: Args) -> Files:
+    from kvnode.pipeline import Files
+
+    if not args.positional and not _has_piped_input():
+        raise Fault("no source is given", EXIT_ARGS, "name a file or a folder")
+    return Files(
+        *args.positional or ["-"],
+        format=args.format,
+        strip_newline=args.strip_newline,
+        allow_encrypted=args.allow_encrypted,
+        allow_links=args.allow_links,
+        lists=args.lists,
+        json_depth=args.json_depth,
+        file_names=False if args.no_file_names else None,
+        empty_map=args.empty_map,
+        documents=parse_documents(args.documents),
+        ignore=args.ignore.split(",") if args.ignore else (),
+    )
+
+
+@contextmanager
+def _source_faults(args: Args) -> Iterator[None]:
+    from kvnode.pipeline import SourceError
+
+    try:
+        yield
+    except SourceError as error:
+        unreadable = any(problem.unreadable for problem in error.problems)
+        hint = ""
+        if not all(path == "-" or os.path.exists(path) for path in args.positional):
+            hint = "the arguments are files; name a folder of keys with --prefix PREFIX"
+        elif any(path.endswith("plan") for path in args.positional):
+            hint = "`kvnode import --plan FILE` publishes a saved plan"
+        raise Fault(str(error), EXIT_IO if unreadable else EXIT_INPUT, hint) from None
+
+
+def _has_piped_input() -> bool:
+    """In CI, `kvnode import $UNSET` has empty input. That must not count as an empty source."""
+    if sys.stdin.isatty():
+        return False
+    return cast(BufferedReader, sys.stdin.buffer).peek(1) != b""
+
+
+def _connect_source(args: Args) -> Client:
+    """The source gets none of the target's credentials, not even from a variable."""
+    flags = {flag.name: getattr(args, f"source_{flag.name}", "") for flag in GLOBAL}
+    flags.update(
+        endpoints=args.source_endpoints,
+        command_timeout=args.command_timeout,
+        insecure_transport=True,
+    )
+    return connect(Args(**flags), timeout=CALL_SECONDS)

@@ -1,0 +1,125 @@
+"""The commands that undo changes: `revert` and `rollback`."""
+
+from __future__ import annotations
+
+import re
+from typing import TYPE_CHECKING
+
+from kvnode.base.text.times import format_iso
+from kvnode.cli.archive_flags import ARCHIVE_FLAGS, open_source
+from kvnode.cli.fault import (
+    EXIT_ARGS,
+    Fault,
+)
+from kvnode.cli.flags import (
+    Args,
+    Flag,
+    when,
+)
+from kvnode.cli.guesses import REVERT_OR_ROLLBACK
+from kvnode.cli.output.printing import report
+from kvnode.cli.pipeline.apply_plan import apply_plan
+from kvnode.cli.pipeline.flags import (
+    TARGET_FLAGS,
+    WHEN_HELP,
+    WRITE_FLAGS,
+    exclude_patterns,
+)
+from kvnode.cli.pipeline.resources import (
+    open_cluster,
+)
+from kvnode.cli.session import client_command
+
+if TYPE_CHECKING:
+    pass
+
+
+@client_command(
+    "REVISION|FIRST-LAST...",
+    *TARGET_FLAGS,
+    *WRITE_FLAGS,
+    *ARCHIVE_FLAGS,
+    Flag("digest", "Refuse any other cluster or change; a printed undo has it", None, "HEX"),
+)
+def revert(args: Args) -> None:
+    """Undoes the changes of a revision, by writing a new one.
+
+    # See what undoing revision 42 would change
+    kvnode revert 42 --prefix /shop/ --dry-run
+
+    # Undo revisions 42 to 45; `kvnode history` shows the numbers
+    kvnode revert 42-45 --prefix /shop/ -m "The pool was too large"
+
+    It touches only the keys that these revisions changed, and refuses if one of them has changed
+    since. To undo that later change too, name both revisions: `kvnode revert 42 47`. A range
+    includes both ends. The exit statuses are those of `kvnode import`.
+    """
+    from kvnode import pipeline
+
+    revisions = [*map(_parse_revisions, args.positional or [""])]
+    with open_cluster(args) as (client, display):
+        plan = pipeline.plan_revert(
+            client,
+            revisions,
+            prefix=args.prefix,
+            exclude=exclude_patterns(args),
+            digest=args.digest,
+            archive=open_source(args, display.progress),
+            progress=display.progress,
+        )
+        display.remarks(plan)
+        apply_plan(args, plan, display)
+
+
+def _parse_revisions(text: str) -> range:
+    match = re.fullmatch(r"([0-9]{1,18})(?:-([0-9]{1,18}))?", text)
+    if match:
+        first, last = int(match[1]), int(match[2] or match[1])
+        if first <= last:
+            return range(first, last + 1)
+    raise Fault(
+        f'expected a revision such as 42, or a range such as 42-57, but got "{text}"',
+        EXIT_ARGS,
+        REVERT_OR_ROLLBACK,
+    )
+
+
+@client_command(
+    "", when("at", f"Return to {WHEN_HELP}"), *TARGET_FLAGS, *WRITE_FLAGS, *ARCHIVE_FLAGS
+)
+def rollback(args: Args) -> None:
+    """Returns a prefix to an earlier revision or time, by writing a new revision.
+
+    # See what going back to revision 41 would change
+    kvnode rollback --prefix /shop/ --at 41 --dry-run
+
+    # Undo all changes of the last two hours
+    kvnode rollback --prefix /shop/ --at 2h -m "The pool was too large"
+
+    # Go back further than the cluster remembers
+    kvnode rollback --prefix /shop/ --at 3d --archive s3://bucket/folder
+
+    Keys that were created since are deleted, unless they are leased or excluded. The exit
+    statuses are those of `kvnode import`.
+    """
+    from kvnode import pipeline
+
+    with open_cluster(args) as (client, display):
+        plan = pipeline.plan_rollback(
+            client,
+            prefix=args.prefix,
+            to=args.at,
+            exclude=exclude_patterns(args),
+            archive=open_source(args, display.progress),
+            progress=display.progress,
+        )
+        display.remarks(plan)
+        if plan.is_empty and not args.allow_empty:
+            raise Fault(
+                "nothing was rolled back",
+                hint="for one key, `kvnode history KEY` lists "
+                "its revisions, and `kvnode revert REVISION` undoes one",
+            )
+        if not isinstance(args.at, int):
+            report(f"Note: {format_iso(args.at)} means revision {plan.source_revision}")
+        apply_plan(args, plan, display)
