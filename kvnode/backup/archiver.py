@@ -180,7 +180,8 @@ class Archiver:
     def _on_stored(self, timeline: str, probe: Probe) -> None:
         if timeline != self._timeline:
             self._log(f"archiving timeline {timeline}, now at revision {probe.revision}")
-        self._timeline, self._stored = timeline, probe
+        self._timeline = timeline
+        self._stored = probe
         if self._snapshot and self._snapshot.timeline == timeline:
             self._safe_at = probe.monotonic
         self._advanced.set()
@@ -253,7 +254,8 @@ class Archiver:
             await self._find_snapshot()  # Another archiver may have taken it.
         if self._is_due(epoch):
             snapshot = await self._take_snapshot(client, self._timeline, epoch)
-            self._snapshot, self._checked = snapshot, snapshot.revision
+            self._snapshot = snapshot
+            self._checked = snapshot.revision
             self._log(f"backup {snapshot.name} is verified: revision {snapshot.revision}")
             with suppress(KvnodeError):
                 await in_thread(partial(job.report, client, snapshot))
@@ -304,7 +306,8 @@ class Archiver:
         return self._stored.time_ms // HOUR_MS != hour
 
     def _tidy(self, current: str, probe: Probe) -> None:
-        archive, storage = self._archive, self._archive.storage
+        archive = self._archive
+        storage = self._archive.storage
         with self._logging_failure("pruning"):
             for text in expire(archive, current, round(self._keep * 1000), self._clocks(probe)):
                 self._log(text)

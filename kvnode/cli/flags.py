@@ -21,7 +21,8 @@ from kvnode.base.text.times import format_time, parse_period, parse_when
 from kvnode.cli.fault import EXIT_ARGS, Fault, UsageFault
 from kvnode.cli.output.printing import report
 
-INT64_MIN, INT64_MAX = -(1 << 63), (1 << 63) - 1
+INT64_MIN = -(1 << 63)
+INT64_MAX = (1 << 63) - 1
 _QUOTED_MAX = 60  # characters of a wrong value that an error repeats
 HELP_FLAGS = ("-h", "--help")
 _ETCD_COMMANDS = frozenset(
@@ -121,7 +122,7 @@ def parse_switch(text: str) -> bool:
 
 def switch(names: str, help: str, default: bool | None = False) -> Flag:
     """Returns a flag that is either on or off."""
-    return Flag(names, help, default, "", parse=parse_switch)
+    return Flag(names, help, default, metavar="", parse=parse_switch)
 
 
 def choice(names: str, help: str, choices: Sequence[str], default: str | None = None) -> Flag:
@@ -132,7 +133,7 @@ def choice(names: str, help: str, choices: Sequence[str], default: str | None = 
             raise ValueError(f"must be {' or '.join(choices)}")
         return text
 
-    return Flag(names, help, default, "WORD", choices, parse)
+    return Flag(names, help, default, metavar="WORD", choices=choices, parse=parse)
 
 
 def number(
@@ -150,7 +151,7 @@ def number(
             raise ValueError(f"value out of range: give at {bound}")
         return value
 
-    return Flag(names, help, default, "INT", parse=parse)
+    return Flag(names, help, default, metavar="INT", parse=parse)
 
 
 def parse_seconds(text: str, allow_zero: bool = False) -> float:
@@ -164,7 +165,7 @@ def parse_seconds(text: str, allow_zero: bool = False) -> float:
 def seconds(names: str, help: str, default: float | None, allow_zero: bool = False) -> Flag:
     """Returns a flag that accepts a duration with a unit. Its value is in seconds."""
     return Flag(
-        names, help, default, "DURATION", parse=lambda text: parse_seconds(text, allow_zero)
+        names, help, default, metavar="DURATION", parse=lambda text: parse_seconds(text, allow_zero)
     )
 
 
@@ -184,7 +185,7 @@ def when(names: str, help: str, begins: bool = False, default: int | None = 0) -
             )
         return value
 
-    return Flag(names, help, default, "WHEN", parse=parse)
+    return Flag(names, help, default, metavar="WHEN", parse=parse)
 
 
 def parse_int64(text: str | bytes, error: Fault, base: int = 10) -> int:

@@ -33,33 +33,86 @@ GLOBAL = (
         "endpoints",
         "Comma-separated addresses of the etcd API, or of kvnode's native protocol "
         f"(tcp://)  [{DEFAULT_ENDPOINT}]",
-        None,
-        "URLS",
+        default=None,
+        metavar="URLS",
         repeats=True,
     ),
-    Flag("context", "Use the flags that `kvnode context save` saved under this name", None, "NAME"),
-    Flag("write-out w", f"Output format: {', '.join(FORMATS)}  [simple]", None, "FORMAT", FORMATS),
-    switch("hex", "Print byte strings as hex encoded strings", None),
-    Flag("command-timeout", "Timeout for short commands, with retries  [5s]", None, "DURATION"),
-    Flag("user", "User to log in as; prompts for a missing password", None, "NAME[:PASSWORD]"),
-    Flag("password", "Password to log in with; --user is then only a name", None),
-    Flag("auth-jwt-token token", "Token to use instead of a user and password", None),
-    Flag("cacert", "CA certificates for verifying https:// endpoints", None, "FILE"),
-    Flag("cert", "Client certificate for https:// endpoints", None, "FILE"),
-    Flag("key", "Private key for --cert", None, "FILE"),
-    switch("insecure-transport", "Set to false to use TLS for endpoints without a scheme", None),
-    switch("insecure-skip-tls-verify", "Do not verify server certificates (for tests only)", None),
-    Flag("discovery-srv d", "Domain whose SRV records list the endpoints", None, "DOMAIN"),
-    Flag("discovery-srv-name", "Suffix of the service name in the SRV records", None, "NAME"),
-    switch("insecure-discovery", "Set to false to ignore discovered endpoints without TLS", None),
-    Flag("curve-key", "Your secret key, for native endpoints that require one", None, "FILE"),
-    Flag("curve-server-key", "The node's public key, for use with --curve-key", None, "KEY"),
-    Flag("dial-timeout", _IGNORED, None),
-    Flag("keepalive-time", _IGNORED, None),
-    Flag("keepalive-timeout", _IGNORED, None),
-    Flag("max-request-bytes", _IGNORED, None),
-    Flag("max-recv-bytes", _IGNORED, None),
-    switch("debug", _IGNORED, None),
+    Flag(
+        "context",
+        "Use the flags that `kvnode context save` saved under this name",
+        default=None,
+        metavar="NAME",
+    ),
+    Flag(
+        "write-out w",
+        f"Output format: {', '.join(FORMATS)}  [simple]",
+        default=None,
+        metavar="FORMAT",
+        choices=FORMATS,
+    ),
+    switch("hex", "Print byte strings as hex encoded strings", default=None),
+    Flag(
+        "command-timeout",
+        "Timeout for short commands, with retries  [5s]",
+        default=None,
+        metavar="DURATION",
+    ),
+    Flag(
+        "user",
+        "User to log in as; prompts for a missing password",
+        default=None,
+        metavar="NAME[:PASSWORD]",
+    ),
+    Flag("password", "Password to log in with; --user is then only a name", default=None),
+    Flag("auth-jwt-token token", "Token to use instead of a user and password", default=None),
+    Flag(
+        "cacert", "CA certificates for verifying https:// endpoints", default=None, metavar="FILE"
+    ),
+    Flag("cert", "Client certificate for https:// endpoints", default=None, metavar="FILE"),
+    Flag("key", "Private key for --cert", default=None, metavar="FILE"),
+    switch(
+        "insecure-transport", "Set to false to use TLS for endpoints without a scheme", default=None
+    ),
+    switch(
+        "insecure-skip-tls-verify",
+        "Do not verify server certificates (for tests only)",
+        default=None,
+    ),
+    Flag(
+        "discovery-srv d",
+        "Domain whose SRV records list the endpoints",
+        default=None,
+        metavar="DOMAIN",
+    ),
+    Flag(
+        "discovery-srv-name",
+        "Suffix of the service name in the SRV records",
+        default=None,
+        metavar="NAME",
+    ),
+    switch(
+        "insecure-discovery",
+        "Set to false to ignore discovered endpoints without TLS",
+        default=None,
+    ),
+    Flag(
+        "curve-key",
+        "Your secret key, for native endpoints that require one",
+        default=None,
+        metavar="FILE",
+    ),
+    Flag(
+        "curve-server-key",
+        "The node's public key, for use with --curve-key",
+        default=None,
+        metavar="KEY",
+    ),
+    Flag("dial-timeout", _IGNORED, default=None),
+    Flag("keepalive-time", _IGNORED, default=None),
+    Flag("keepalive-timeout", _IGNORED, default=None),
+    Flag("max-request-bytes", _IGNORED, default=None),
+    Flag("max-recv-bytes", _IGNORED, default=None),
+    switch("debug", _IGNORED, default=None),
 )
 
 SIMPLE_OR_JSON = choice("write-out w", "simple or json  [simple]", ("simple", "json"))
@@ -165,7 +218,8 @@ def output(args: Args, unsupported: Collection[str] = ()) -> Output:
 
 def login(args: Args) -> tuple[str, str]:
     """Returns the user's name and password. Prompts for a missing password, and remembers it."""
-    name, password = setting(args, "user", ""), setting(args, "password", "")
+    name = setting(args, "user", "")
+    password = setting(args, "password", "")
     if name and not password:
         name, colon, password = name.partition(":")
         if not colon:
@@ -274,6 +328,6 @@ def request(
     args: Args, call: Callable[[Client], Any], simple: Simple, unsupported: Collection[str] = ()
 ) -> None:
     """Connects, makes one call and prints the response. -w table is never supported."""
-    out = output(args, "table", *unsupported)
+    out = output(args, unsupported=["table", *unsupported])
     with connect(args) as client:
         out.show(call(client), simple)

@@ -77,10 +77,13 @@ def put(
     """Does what `Client.put` does. Each of the three switches needs read permission."""
     if ignore_lease and lease:
         raise RequestError(Code.LEASE_PROVIDED)
-    stored, compared_at, guards = None, 0, []
+    stored = None
+    compared_at = 0
+    guards = []
     if prev_kv or ignore_value or ignore_lease:
         found = client.range(key)
-        compared_at, guards = found.revision, [RangeGuard(key, b"", found.count)]
+        compared_at = found.revision
+        guards = [RangeGuard(key, b"", found.count)]
         if found.kvs:
             stored = found.kvs[0]
             value = stored.value if ignore_value else value

@@ -18,7 +18,8 @@ _PEER_PORT = 2380
 
 def hint_for_port(endpoint: Endpoint) -> str:
     """Returns advice if the endpoint's scheme or port is wrong, or "". Blocking: up to 3 s."""
-    place, scheme = endpoint.authority, _scheme_of(endpoint)
+    place = endpoint.authority
+    scheme = _scheme_of(endpoint)
     if endpoint.port == _PEER_PORT and scheme:
         return f"port {_PEER_PORT} is usually for other members; clients use 2379"
     if scheme in ("", endpoint.scheme):

@@ -55,7 +55,8 @@ class KeyBrowser:
             for part in self._entries(path, span, revision)
         )
         entries = list(islice(_join(parts), limits.CONSOLE_PAGE_ENTRIES + 1))
-        page, rest = entries[: limits.CONSOLE_PAGE_ENTRIES], entries[limits.CONSOLE_PAGE_ENTRIES :]
+        page = entries[: limits.CONSOLE_PAGE_ENTRIES]
+        rest = entries[limits.CONSOLE_PAGE_ENTRIES :]
         previews = self._previews(page, revision) if values else {}
         return {
             "revision": revision,

@@ -88,7 +88,8 @@ def percentile(buckets: Counter[float], part: float) -> float | None:
         if count >= rank > 0:
             share = (rank - below) / (count - below)
             return lower if bound == inf else lower + (bound - lower) * share
-        lower, below = bound, count
+        lower = bound
+        below = count
     return None
 
 
@@ -118,7 +119,8 @@ class Traffic:
             self.points.append(_chart_point(now, change, seconds))
         while self.points and self.points[0]["time"] < now - CHART_SECONDS:
             self.points.popleft()
-        self._last, self._last_at = members, now
+        self._last = members
+        self._last_at = now
 
 
 def _chart_point(now: float, change: Metrics, seconds: float) -> Json:

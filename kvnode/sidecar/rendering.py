@@ -88,7 +88,8 @@ class RenderedFiles:
 
     async def update(self, feed: Feed) -> None:
         """Brings the files and their program up to date. Errors: CallerError."""
-        revision, failures = feed.revision, []
+        revision = feed.revision
+        failures = []
         try:
             await self._write(feed)
         except (CallerError, OSError) as error:
@@ -131,7 +132,8 @@ class RenderedFiles:
             else:
                 if failures:
                     _log.info("%s: in order again", self)
-                pause, failures = REFRESH_SECONDS, 0
+                pause = REFRESH_SECONDS
+                failures = 0
             await feed.wait_change(pause, settle)
 
     @property

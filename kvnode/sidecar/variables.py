@@ -46,7 +46,8 @@ def as_variables(
 
     Errors: CallerError, which lists the keys that can't be variables, but never a value.
     """
-    protected, allowed = _any_of(PROTECTED), _any_of(allow)
+    protected = _any_of(PROTECTED)
+    allowed = _any_of(allow)
     variables: dict[bytes, bytes] = {}
     keys: dict[bytes, bytes] = {}
     faults = []
@@ -63,7 +64,8 @@ def as_variables(
             faults.append(f"{_show(key)} would set {shown}, which needs --allow {shown}")
         elif b"\0" in value:
             faults.append(f"{_show(key)}: a variable can't hold a NUL byte")
-        keys[name], variables[name] = key, value
+        keys[name] = key
+        variables[name] = value
     if faults:
         if len(faults) > _FAULTS_MAX:
             faults[_FAULTS_MAX:] = ["... and more"]

@@ -37,7 +37,8 @@ from kvnode.base.wire import protos
 from kvnode.client.results import Event, GrantResult, Result
 
 ROOT = "changes"
-SMALL, MERGED = "small", "merged"
+SMALL = "small"
+MERGED = "merged"
 FORMAT = 2
 DATA_BYTES_MAX = (1 << 31) - 1  # the limit of a protobuf message
 

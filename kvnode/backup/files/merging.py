@@ -112,7 +112,8 @@ def merge(storage: Storage, timeline: str, now_ms: int, log: Callable[[str], Non
 def _batches(run: Run) -> Iterator[list[ChangeFile]]:
     """Divides a run where the hour changes, the clock steps back, or a merged file is full."""
     batch: list[ChangeFile] = []
-    newest, size = run.files[0], 0
+    newest = run.files[0]
+    size = 0
     for file in run.files:
         cost = file.size + len(file.name)  # The path is longer than the line in the index.
         fits = size + cost <= MERGED_BYTES_MAX
@@ -120,7 +121,8 @@ def _batches(run: Run) -> Iterator[list[ChangeFile]]:
             same_hour = file.end_ms // HOUR_MS == newest.end_ms // HOUR_MS
             if not fits or not same_hour or file.steps_back_from(newest):
                 yield batch
-                batch, size = [], 0
+                batch = []
+                size = 0
             newest = file
         elif not fits:
             continue  # The batch has these revisions from another archiver.

@@ -39,7 +39,9 @@ class ChangeReader:
     """
 
     def __init__(self, archive: Archive, timeline: str, files: list[ChangeFile]) -> None:
-        self._archive, self._timeline, self._files = archive, timeline, files
+        self._archive = archive
+        self._timeline = timeline
+        self._files = files
 
     def read(self, first: int, last: int) -> Iterator[Changes]:
         """Yields the revisions `first` to `last`, one small file at a time."""
@@ -49,7 +51,8 @@ class ChangeReader:
                 _compare(before.file, [before], changes.file, [changes])
             if changes.first <= first <= min(changes.last, last):
                 yield changes._replace(first=first, last=min(changes.last, last))
-                first, before = changes.last + 1, changes
+                first = changes.last + 1
+                before = changes
         if first <= last:
             raise _removed(first)
 
@@ -61,7 +64,8 @@ class ChangeReader:
                 _compare(after.file, [after], changes.file, [changes])
             if max(changes.first, first) <= last <= changes.last:
                 yield changes._replace(first=max(changes.first, first), last=last)
-                last, after = changes.first - 1, changes
+                last = changes.first - 1
+                after = changes
         if first <= last:
             raise _removed(last)
 
@@ -82,7 +86,8 @@ class ChangeReader:
                 if before:
                     _compare(before, pieces(before, before_data), small, pieces(small, data))
                 if before is None or small.last > before.last:
-                    before, before_data = small, data
+                    before = small
+                    before_data = data
             if file.first <= first:
                 first = max(first, file.last + 1)
         if first <= last:

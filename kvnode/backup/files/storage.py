@@ -127,7 +127,8 @@ class Folder:
 
     def scan(self, folder: str, after: str = "") -> Iterator[tuple[str, int]]:
         """Yields the name and the size of each file whose name sorts after a text, in order."""
-        path, names = self.root / folder, []
+        path = self.root / folder
+        names = []
         with suppress(FileNotFoundError), os.scandir(path) as entries:
             names = sorted(one.name for one in entries if one.name > after and one.is_file())
         for name in names:
@@ -163,7 +164,8 @@ class Bucket:
         self, what: str, send: Callable[[ObjectStore], _Result], upload_bytes: int = 0
     ) -> _Result:
         """Calls `send` until it succeeds, at most ATTEMPTS times. `what` names it in messages."""
-        seconds, attempt = STALL_SECONDS, 1
+        seconds = STALL_SECONDS
+        attempt = 1
         while seconds < upload_bytes / UPLOAD_BYTES_PER_SECOND:
             seconds *= 2
         while True:
@@ -177,7 +179,8 @@ class Bucket:
             if not cause.is_transient or attempt == ATTEMPTS:
                 raise DiskError(failure)
             self._warn(f"Warning: {failure}; trying again")
-            seconds, attempt = seconds * 2, attempt + 1
+            seconds *= 2
+            attempt += 1
 
     def write(self, name: str, data: bytes) -> None:
         self._request(

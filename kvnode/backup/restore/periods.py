@@ -46,7 +46,8 @@ class Period:
     """
 
     def __init__(self, archive: Archive, snapshots: list[Backup], run: Run, resumes: int) -> None:
-        self.snapshots, self.resumes = snapshots, resumes
+        self.snapshots = snapshots
+        self.resumes = resumes
         self.timeline = snapshots[0].timeline
         self.cluster = cluster_of(self.timeline)
         self.first, self.last = snapshots[0].revision, run.last
@@ -56,9 +57,11 @@ class Period:
         self.twice = repeated_times(self.eras)
         # The first file may begin before the snapshot. If the snapshot's time does not fit, the
         # end of that file is the first time that is certain.
-        era, taken_ms = self.eras[0], snapshots[0].time_ms
+        era = self.eras[0]
+        taken_ms = snapshots[0].time_ms
         era.start_ms = taken_ms if era.covers(taken_ms) else files[0].end_ms
-        self.start_ms, self.end_ms = era.start_ms, self.eras[-1].end_ms
+        self.start_ms = era.start_ms
+        self.end_ms = self.eras[-1].end_ms
 
     def __repr__(self) -> str:
         return f"<revisions {self.first} to {self.last} of timeline {self.timeline}>"

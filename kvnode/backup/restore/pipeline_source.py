@@ -54,7 +54,9 @@ class ArchiveSource(RecordedPast):
         warn: Callable[[str], None] = warnings.warn,
     ) -> None:
         self._warn = warn
-        self._archive, self._timeline, self._progress = archive, timeline, progress
+        self._archive = archive
+        self._timeline = timeline
+        self._progress = progress
 
     @cached_property
     def _periods(self) -> list[Period]:

@@ -72,16 +72,27 @@ def _address(text: str) -> tuple[str, int]:
     "[list|verify|restore|prune]",
     _PLACE,
     switch("follow", "Keep running and also store every change, so you can restore any second"),
-    seconds("every", "With --follow, take a new snapshot this often  [24h]", 0),
+    seconds("every", "With --follow, take a new snapshot this often  [24h]", default=0),
     Flag(
         "keep",
         "With --follow, keep this much of the past, such as 30d  [all]",
-        0,
-        "DURATION",
+        default=0,
+        metavar="DURATION",
         parse=_period_to_keep,
     ),
-    number("keep-last", "Without --follow, keep so many backups of this cluster  [all]", 0, 0),
-    Flag("listen-metrics", "With --follow, serve /metrics here", None, "HOST:PORT", parse=_address),
+    number(
+        "keep-last",
+        "Without --follow, keep so many backups of this cluster  [all]",
+        default=0,
+        least=0,
+    ),
+    Flag(
+        "listen-metrics",
+        "With --follow, serve /metrics here",
+        default=None,
+        metavar="HOST:PORT",
+        parse=_address,
+    ),
     ENCRYPT_TO,
 )
 def take(args: Args) -> None:
@@ -278,8 +289,8 @@ def _period_rows(periods: list[Period]) -> Iterator[_Row]:
     Flag(
         "against",
         "Also restore the newest revision, and compare every key with this cluster",
-        None,
-        "URLS",
+        default=None,
+        metavar="URLS",
         repeats=True,
     ),
 )
@@ -453,8 +464,8 @@ def _restore_point(args: Args, archive: Archive, point: RestorePoint) -> None:
     Flag(
         "keep",
         "Keep only this much of the past, such as 7d  [what the archiver keeps]",
-        0,
-        "DURATION",
+        default=0,
+        metavar="DURATION",
         parse=_period_to_keep,
     ),
     switch("dry-run", "Print what would be removed, but remove nothing"),

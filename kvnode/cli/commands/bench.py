@@ -44,32 +44,36 @@ SWEEP_FIRST_RATE = 1000
 
 
 def _duration(names: str, help: str) -> Flag:
-    return seconds(names, help, None, allow_zero=True)
+    return seconds(names, help, default=None, allow_zero=True)
 
 
 def _size(names: str, help: str) -> Flag:
-    return Flag(names, help, None, "BYTES", parse=parse_size)
+    return Flag(names, help, default=None, metavar="BYTES", parse=parse_size)
 
 
 _FIELDS = {
-    "clients": number("clients", "Requests in flight, at most", None, 1),
-    "conns": number("conns", "Connections, which are spread over the endpoints", None, 1),
-    "rate": number("rate", "Requests per second; 0 is as fast as possible", None, 0),
-    "total": number("total", "Send this many requests, without a warm-up", None, 1),
+    "clients": number("clients", "Requests in flight, at most", default=None, least=1),
+    "conns": number(
+        "conns", "Connections, which are spread over the endpoints", default=None, least=1
+    ),
+    "rate": number("rate", "Requests per second; 0 is as fast as possible", default=None, least=0),
+    "total": number("total", "Send this many requests, without a warm-up", default=None, least=1),
     "duration": _duration("duration", "How long each measurement lasts"),
     "warm_up": _duration("warm-up", "How long the load runs before each measurement"),
     "max_written": _size("max-written", "End a measurement when it has written this much"),
-    "nodes": number("kubernetes-nodes", "Nodes of the Kubernetes cluster", None, 1),
-    "seed": number("seed", "Seed for the choice of requests and keys", None, 0),
-    "count": number("key-space-size", "Number of keys", None, 1),
+    "nodes": number("kubernetes-nodes", "Nodes of the Kubernetes cluster", default=None, least=1),
+    "seed": number("seed", "Seed for the choice of requests and keys", default=None, least=0),
+    "count": number("key-space-size", "Number of keys", default=None, least=1),
     "key_size": _size("key-size", "Pad keys to this size; they have about 55 bytes without it"),
     "value_size": _size("val-size", "Size of the values"),
-    "txn_ops": number("txn-ops", "Puts per transaction", None, 1),
-    "limit": number("limit", "Keys per range, or per page of a list", None, 0),
-    "keys_only": switch("keys-only", "Read keys without their values", None),
-    "streams": number("streams", "Watch streams; this adds watchers to any workload", None, 1),
-    "per_stream": number("watch-per-stream", "Watches per stream", None, 1),
-    "prev_kv": switch("prev-kv", "Watch events include the previous value", None),
+    "txn_ops": number("txn-ops", "Puts per transaction", default=None, least=1),
+    "limit": number("limit", "Keys per range, or per page of a list", default=None, least=0),
+    "keys_only": switch("keys-only", "Read keys without their values", default=None),
+    "streams": number(
+        "streams", "Watch streams; this adds watchers to any workload", default=None, least=1
+    ),
+    "per_stream": number("watch-per-stream", "Watches per stream", default=None, least=1),
+    "prev_kv": switch("prev-kv", "Watch events include the previous value", default=None),
     "compact_interval": _duration("compact-interval", "With --compact, compact this often"),
 }
 """The flags that set a field of the workload."""
@@ -87,7 +91,10 @@ _LOAD = (
         repeats=True,
     ),
     number(
-        "rounds", f"Measurements of each target  [1; {ROUNDS_TO_COMPARE} in a comparison]", None, 1
+        "rounds",
+        f"Measurements of each target  [1; {ROUNDS_TO_COMPARE} in a comparison]",
+        default=None,
+        least=1,
     ),
     *_OUTPUT,
     switch("verify", "Check each response and event, and read the keys back at the end"),
@@ -139,7 +146,7 @@ def run_command(args: Args) -> int:
     return _measure(args, targets, measure)
 
 
-@client_command("WORKLOAD", number("max", "The highest load to try", None, 1), *_LOAD)
+@client_command("WORKLOAD", number("max", "The highest load to try", default=None, least=1), *_LOAD)
 def sweep(args: Args) -> int:
     """Finds the highest load that meets --slo, to within 10%.
 

@@ -12,9 +12,11 @@ from kvnode.cli.output.printing import write_line
 
 @command(
     "-- COMMAND [ARGUMENTS]",
-    Flag("case", "Run only these cases or groups, separated by commas", "", "NAMES", repeats=True),
+    Flag(
+        "case", "Run only these cases or groups, separated by commas", metavar="NAMES", repeats=True
+    ),
     switch("list", "List the cases instead of running them"),
-    seconds("timeout", "How long to wait for each step of the binding  [30s]", 30.0),
+    seconds("timeout", "How long to wait for each step of the binding  [30s]", default=30.0),
     switch("trace", "Print every frame and every line of the adapter"),
 )
 def conformance(args: Args) -> int:

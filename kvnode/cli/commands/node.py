@@ -137,15 +137,26 @@ def _load(arguments: list[str]) -> Loaded:
 
 @command(
     "[-- SERVE-FLAGS]",
-    number("nodes", "Number of members, 1 to 7  [3, or that of the existing cluster]", None, 1, 7),
-    Flag("data-dir", "Directory for the members' data  [dev.kvnode]", "dev.kvnode", "DIR"),
+    number(
+        "nodes",
+        "Number of members, 1 to 7  [3, or that of the existing cluster]",
+        default=None,
+        least=1,
+        most=7,
+    ),
+    Flag(
+        "data-dir",
+        "Directory for the members' data  [dev.kvnode]",
+        default="dev.kvnode",
+        metavar="DIR",
+    ),
     number(
         "base-port",
         "Client port of the first member; peers +1, native +3, the next member "
         "+10  [2379, raised in steps of 100 if in use]",
-        None,
-        1,
-        65535,
+        default=None,
+        least=1,
+        most=65535,
     ),
 )
 def dev(args: Args) -> int:

@@ -31,7 +31,7 @@ EXIT_NOT_FOUND = 127
 STDOUT = "-"
 
 _FEED = (
-    Flag("prefix", "The folder of keys to read", None, "PREFIX"),
+    Flag("prefix", "The folder of keys to read", default=None, metavar="PREFIX"),
     switch("allow-empty", "Accept a prefix without keys, and an empty result"),
 )
 
@@ -47,11 +47,15 @@ def _mode(text: str) -> int:
     *_FEED,
     switch("allow-stale", "If the store is down, keep the files, warn, and exit with 0"),
     switch("follow", "Keep running, and render again after each change"),
-    Flag("check", "Shell command that must accept the new contents, in {file}", "", "CHECK"),
-    Flag("reload", "Shell command to run after a file has changed", "", "CMD"),
-    seconds("timeout", "Kill a check or a reload after this long  [30s]", 30.0),
-    seconds("settle", "Wait until the changes have paused this long  [0s]", 0.0, allow_zero=True),
-    Flag("mode", "Each file's mode  [as it is, or 0600]", None, "OCTAL", parse=_mode),
+    Flag("check", "Shell command that must accept the new contents, in {file}", metavar="CHECK"),
+    Flag("reload", "Shell command to run after a file has changed", metavar="CMD"),
+    seconds("timeout", "Kill a check or a reload after this long  [30s]", default=30.0),
+    seconds(
+        "settle", "Wait until the changes have paused this long  [0s]", default=0.0, allow_zero=True
+    ),
+    Flag(
+        "mode", "Each file's mode  [as it is, or 0600]", default=None, metavar="OCTAL", parse=_mode
+    ),
 )
 def render(args: Args) -> None:
     """Writes files from Jinja2 templates and the keys under a prefix.
@@ -110,14 +114,16 @@ def render(args: Args) -> None:
 
 
 def _templates_and_files(args: Args) -> tuple[list[str], list[str]]:
-    templates, files = args.positional[::2], args.positional[1::2]
+    templates = args.positional[::2]
+    files = args.positional[1::2]
     if not files or len(templates) != len(files):
         raise Fault(
             "render takes a template and the file to write, or several such pairs",
             EXIT_ARGS,
             "the file - prints the result",
         )
-    read, written = set(map(os.path.realpath, templates)), set(map(os.path.realpath, files))
+    read = set(map(os.path.realpath, templates))
+    written = set(map(os.path.realpath, files))
     if len(written) < len(files) or read & written:
         raise Fault("the templates and their results must all be different files", EXIT_ARGS)
     for file in files:
@@ -171,8 +177,17 @@ async def _wait_open(feed: Feed) -> None:
 @client_command(
     "-- COMMAND...",
     *_FEED,
-    Flag("cache", "Keep the keys in this file, and start from it if the store is down", "", "FILE"),
-    Flag("allow", "Protected variables that keys may set, such as PATH", "", "NAMES", repeats=True),
+    Flag(
+        "cache",
+        "Keep the keys in this file, and start from it if the store is down",
+        metavar="FILE",
+    ),
+    Flag(
+        "allow",
+        "Protected variables that keys may set, such as PATH",
+        metavar="NAMES",
+        repeats=True,
+    ),
 )
 def exec_command(args: Args) -> None:
     """Runs a program with the keys under a prefix as environment variables.
@@ -188,7 +203,8 @@ def exec_command(args: Args) -> None:
     """
     if not args.positional:
         raise Fault("exec takes the command to run, after --", EXIT_ARGS)
-    prefix, variables = _prefix(args), _inherited_variables()
+    prefix = _prefix(args)
+    variables = _inherited_variables()
 
     async def read(client: AsyncClient) -> None:
         async with client, Feed(client, prefix, args.cache, args.allow_empty) as feed:
@@ -229,12 +245,24 @@ def _become(command: list[str], variables: dict[bytes, bytes]) -> NoReturn:
 
 @client_command(
     "NAME ADDRESS",
-    Flag("check", "A URL that must answer with 2xx, or a shell command", None, "CHECK"),
-    seconds("every", "Pause between checks  [2s]", 2.0),
-    seconds("timeout", "A check that takes longer has failed  [5s]", 5.0),
-    number("ttl", "Seconds for which the entry outlives a killed process  [10]", 10, 1),
-    Flag("dns", "Also write a record with this name for CoreDNS", "", "NAME"),
-    Flag("dns-path", "The path in CoreDNS's etcd plugin  [/skydns]", "/skydns", "PREFIX"),
+    Flag(
+        "check",
+        "A URL that must answer with 2xx, or a shell command",
+        default=None,
+        metavar="CHECK",
+    ),
+    seconds("every", "Pause between checks  [2s]", default=2.0),
+    seconds("timeout", "A check that takes longer has failed  [5s]", default=5.0),
+    number(
+        "ttl", "Seconds for which the entry outlives a killed process  [10]", default=10, least=1
+    ),
+    Flag("dns", "Also write a record with this name for CoreDNS", metavar="NAME"),
+    Flag(
+        "dns-path",
+        "The path in CoreDNS's etcd plugin  [/skydns]",
+        default="/skydns",
+        metavar="PREFIX",
+    ),
 )
 def register(args: Args) -> None:
     """Announces a service while its check passes, until SIGTERM or Ctrl-C.
@@ -310,7 +338,8 @@ def _run(work: Coroutine[Any, Any, None]) -> bool:
 
 @contextmanager
 def _printing_the_log() -> Iterator[None]:
-    log, handler = logging.getLogger("kvnode"), logging.StreamHandler()
+    log = logging.getLogger("kvnode")
+    handler = logging.StreamHandler()
     level = log.level
     log.addHandler(handler)
     log.setLevel(logging.INFO)

@@ -18,7 +18,7 @@ _CALL_SECONDS = 10.0
 
 @session.client_command(
     "",
-    number("port", "The port on 127.0.0.1  [any free one]", 0, 0, 65535),
+    number("port", "The port on 127.0.0.1  [any free one]", default=0, least=0, most=65535),
     switch("read-only", "Refuse every change"),
     switch("no-browser", "Print the address, but do not open it"),
 )

@@ -28,7 +28,7 @@ def status(args: Args) -> None:
 
     A member that is down is listed with the version that it last ran.
     """
-    out = output(args, "fields")
+    out = output(args, unsupported=["fields"])
     body = protos.UpgradeStatusRequest.encode(linearizable=not is_serializable(args.consistency))
     with connect(args) as client:
         response = _call(client, Kind.UPGRADE_STATUS, body)
@@ -55,7 +55,7 @@ def finish(args: Args) -> None:
     It is refused unless every member is up, runs the new version, and has rehearsed the migration
     of its data. Repeating it is harmless.
     """
-    out = output(args, "table", "fields")
+    out = output(args, unsupported=["table", "fields"])
     with connect(args, timeout=FINISH_SECONDS) as client:
         try:
             response = _call(client, Kind.UPGRADE_FINISH, b"")

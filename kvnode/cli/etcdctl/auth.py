@@ -35,7 +35,9 @@ def new_password(name: str, interactive: bool) -> str:
     return password
 
 
-INTERACTIVE = switch("interactive", "Set to false to read the password from standard input", True)
+INTERACTIVE = switch(
+    "interactive", "Set to false to read the password from standard input", default=True
+)
 
 
 # --- user -----------------------------------------------------------------------------------------
@@ -84,10 +86,10 @@ def user_get(args: Args) -> None:
             args,
             lambda client: client.user_get(name),
             lambda user: [f"User: {name}", " ".join(["Roles:", *user.roles])],
-            "fields",
+            unsupported=["fields"],
         )
         return
-    out = output(args, "table")
+    out = output(args, unsupported=["table"])
     with connect(args) as client:
         roles = client.user_get(name).roles
         write_line(f"User: {name}")
@@ -104,7 +106,7 @@ def user_list(args: Args) -> None:
     kvnode user list
     """
     positional(args, 0, "user list command requires no arguments")
-    request(args, Client.user_list, lambda response: response.users, "fields")
+    request(args, Client.user_list, lambda response: response.users, unsupported=["fields"])
 
 
 @client_command("NAME", INTERACTIVE)
@@ -380,7 +382,7 @@ def status(args: Args) -> None:
             f"Authentication Status: {str(response.enabled).lower()}",
             f"AuthRevision: {response.auth_revision}",
         ],
-        "fields",
+        unsupported=["fields"],
     )
 
 

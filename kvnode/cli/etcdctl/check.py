@@ -66,8 +66,13 @@ DATASCALE = {
 
 def _flags(name: str) -> tuple[Flag, ...]:
     return (
-        Flag("load", "s (small), m (medium), l (large) or xl (xLarge)  [s]", "s", choices=[*PERF]),
-        Flag("prefix", f"Key prefix  [/etcdctl-check-{name}/]", f"/etcdctl-check-{name}/"),
+        Flag(
+            "load",
+            "s (small), m (medium), l (large) or xl (xLarge)  [s]",
+            default="s",
+            choices=[*PERF],
+        ),
+        Flag("prefix", f"Key prefix  [/etcdctl-check-{name}/]", default=f"/etcdctl-check-{name}/"),
         switch("auto-compact", "Compact the history afterwards"),
         switch("auto-defrag", "Defragment the storage afterwards"),
     )
@@ -189,7 +194,8 @@ async def _refuse_keys(args: Args, client: AsyncClient) -> None:
 
 def _paced_keys(prefix: str, rate: int) -> Iterator[bytes | None]:
     """Yields `rate` keys per second, and None whenever the next key is not due yet."""
-    started, count = time.monotonic(), 0
+    started = time.monotonic()
+    count = 0
     while (elapsed := time.monotonic() - started) < PERF_SECONDS:
         if count < elapsed * rate:
             count += 1

@@ -14,7 +14,7 @@ def _downgrade(args: Args, action: str, version: str = "") -> None:
         lambda response: [
             f"Downgrade {action.lower()} success, cluster version {response.version}"
         ],
-        "fields",
+        unsupported=["fields"],
     )
 
 

@@ -121,7 +121,7 @@ def overview(args: Args) -> int:
 
     `kvnode endpoint status` prints etcdctl's columns instead.
     """
-    out = output(args, "protobuf")
+    out = output(args, unsupported=["protobuf"])
     responses, error = _ask_each(args, "status", lambda client: client.status(history=True))
     if out.name == "simple":
         for url, response in responses:
@@ -141,7 +141,7 @@ def health(args: Args) -> None:
     # Exit with 1 unless all members are healthy
     kvnode endpoint health --cluster
     """
-    out = output(args, "protobuf")
+    out = output(args, unsupported=["protobuf"])
     login(args)  # Prompt for the password once, before the threads start.
     urls = all_endpoints(args)
     with ThreadPoolExecutor(len(urls)) as pool:
@@ -206,7 +206,7 @@ endpoint = {"status": status, "health": health, "hashkv": hashkv}
 
 def _show_each(args: Args, what: str, json_key: str, call: _Call, columns: Columns) -> str:
     """Calls each endpoint, and prints the responses and errors. Returns the last error, or ""."""
-    out = output(args, "protobuf")
+    out = output(args, unsupported=["protobuf"])
     responses, last_error = _ask_each(args, what, call)
     _show(out, json_key, responses, columns)
     return last_error
@@ -214,7 +214,8 @@ def _show_each(args: Args, what: str, json_key: str, call: _Call, columns: Colum
 
 def _ask_each(args: Args, what: str, call: _Call) -> tuple[list[tuple[str, Any]], str]:
     """Returns each endpoint that responds with its response, and the last error or ""."""
-    responses, last_error = [], ""
+    responses = []
+    last_error = ""
     for url in all_endpoints(args):
         try:
             with connect(args, url) as client:

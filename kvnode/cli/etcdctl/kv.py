@@ -28,9 +28,9 @@ CONSISTENCY = Flag(
     "consistency",
     "l (linearizable) asks a quorum, and is never out of date; s "
     "(serializable) reads only this member's copy  [l]",
-    "l",
-    "WORD",
-    ("l", "s"),
+    default="l",
+    metavar="WORD",
+    choices=("l", "s"),
 )
 
 
@@ -78,7 +78,7 @@ def get(args: Args) -> None:
     to, but not including, RANGE_END. `--prefix ""` reads all keys.
     """
     options = _range_options(args)
-    out = output(args, "table")
+    out = output(args, unsupported=["table"])
     if args.print_value_only and out.name != "simple":
         raise Fault("print-value-only is only for `--write-out=simple`", EXIT_ARGS)
     with connect(args) as client:
@@ -117,7 +117,8 @@ def _range_options(args: Args) -> dict[str, Any]:
     refuse_both(args, "keys-only", "count-only")
     serializable = is_serializable(args.consistency)
     key, end = _range_of(args)
-    order, target = args.order.upper() or "NONE", args.sort_by.upper() or "KEY"
+    order = args.order.upper() or "NONE"
+    target = args.sort_by.upper() or "KEY"
     if order not in ("NONE", "ASCEND", "DESCEND"):
         raise Fault(f"bad sort order {args.order}", EXIT_FEATURE, "use ASCEND or DESCEND")
     if target not in messages.SORT_TARGETS:
@@ -169,7 +170,11 @@ def is_serializable(word: str) -> bool:
     "KEY [VALUE]",
     switch("ignore-lease", "Keep the lease that the key has"),
     switch("ignore-value", "Keep the value, and change only the lease"),
-    Flag("lease", "Delete the key when this lease ends; `kvnode lease grant` prints an ID", "0"),
+    Flag(
+        "lease",
+        "Delete the key when this lease ends; `kvnode lease grant` prints an ID",
+        default="0",
+    ),
     switch("prev-kv", "Also print the key with its previous value"),
     with_message.MESSAGE,
 )
@@ -190,7 +195,7 @@ def put(args: Args) -> None:
     """
     from_stdin = len(args.positional) == 1 and not args.ignore_value
     options = _put_options(args, sys.stdin.buffer.read() if from_stdin else b"")
-    out = output(args, "table")
+    out = output(args, unsupported=["table"])
     with connect(args) as client:
         response = with_message.write(
             args.message,
@@ -259,7 +264,7 @@ def delete(args: Args) -> None:
     """
     options = _del_options(args)
     body = messages.delete_range_request(**options)
-    out = output(args, "table")
+    out = output(args, unsupported=["table"])
     with connect(args) as client:
         response = with_message.write(
             args.message,

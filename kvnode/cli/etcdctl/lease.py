@@ -106,7 +106,7 @@ def keep_alive(args: Args) -> None:
     kvnode lease keep-alive 694d77aa9e38260f --once
     """
     number = lease_id(*positional(args, 1, "lease keep-alive command needs lease ID as argument"))
-    out = output(args, "table")
+    out = output(args, unsupported=["table"])
     with connect(args) as client:
         while (kept := client.keep_alive(number)).ttl > 0:
             out.show(kept, f"lease {kept.id:016x} keepalived with TTL({kept.ttl})")

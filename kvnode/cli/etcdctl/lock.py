@@ -19,7 +19,9 @@ from kvnode.client.client import Client
 _LOST = "its key was deleted, or its lease was not renewed in time; another program may hold it now"
 
 
-@client_command("NAME [-- COMMAND...]", number("ttl", "TTL of the lock in seconds  [10]", 10))
+@client_command(
+    "NAME [-- COMMAND...]", number("ttl", "TTL of the lock in seconds  [10]", default=10)
+)
 def lock(args: Args) -> None:
     """Acquires a named lock, and holds it while COMMAND runs or until Ctrl-C.
 
@@ -32,7 +34,7 @@ def lock(args: Args) -> None:
     if not args.positional:
         raise Fault("lock takes a lock name argument and an optional command to execute", EXIT_ARGS)
     name, *command = args.positional
-    out = output(args, "table")
+    out = output(args, unsupported=["table"])
     lost = threading.Event()
     _on_termination(signal.default_int_handler)  # so that the key is deleted
     with (
@@ -66,7 +68,7 @@ def elect(args: Args) -> None:
         raise Fault("proposal given but -l is set", EXIT_ARGS)
     if not proposal and not args.listen:
         raise Fault("no proposal argument but -l not set", EXIT_ARGS)
-    out = output(args, "table")
+    out = output(args, unsupported=["table"])
     lost = threading.Event()
     _on_termination(signal.default_int_handler)  # so that the key is deleted
     with connect(args) as client:

@@ -31,7 +31,9 @@ _PROBE_LEASE_SECONDS = 60
     "DESTINATION",
     Flag("prefix", "Copy only the keys with this prefix"),
     number("rev", "Skip the initial copy, and copy changes from this revision on"),
-    number("max-txn-ops", "Maximum changes per transaction  [128]", 128, 1, 1 << 31),
+    number(
+        "max-txn-ops", "Maximum changes per transaction  [128]", default=128, least=1, most=1 << 31
+    ),
     Flag("dest-prefix", "Replace --prefix with this at the destination"),
     switch("no-dest-prefix", "Remove --prefix at the destination"),
     Flag("dest-user", "NAME[:PASSWORD] for the destination"),
@@ -39,7 +41,7 @@ _PROBE_LEASE_SECONDS = 60
     Flag("dest-cacert", "CA certificates for verifying the destination"),
     Flag("dest-cert", "Client certificate for the destination"),
     Flag("dest-key", "Private key for --dest-cert"),
-    switch("dest-insecure-transport", "Set to false to use TLS for the destination", True),
+    switch("dest-insecure-transport", "Set to false to use TLS for the destination", default=True),
     switch("dest-insecure-skip-tls-verify", "Accept any certificate from the destination"),
 )
 def make_mirror(args: Args) -> None:
@@ -151,7 +153,8 @@ class _Copy:
                 operation = put(self._renamed(kv.key), kv.value)
                 if size + len(operation) > _PART_BYTES:
                     self._write(part)
-                    part, size = [], 0
+                    part = []
+                    size = 0
                 part.append(operation)
                 size += len(operation)
             self._write(part)

@@ -87,7 +87,12 @@ def add(args: Args) -> None:
         yield f"ETCD_INITIAL_ADVERTISE_PEER_URLS={quote(args.peer_urls)}"
         yield 'ETCD_INITIAL_CLUSTER_STATE="existing"'
 
-    request(args, lambda client: client.member_add(urls, learner=args.learner), lines, "fields")
+    request(
+        args,
+        lambda client: client.member_add(urls, learner=args.learner),
+        lines,
+        unsupported=["fields"],
+    )
 
 
 @client_command("MEMBER-ID")
@@ -131,7 +136,7 @@ def move_leader(args: Args) -> None:
     kvnode move-leader 8e9e05c52164694d
     """
     target = _member_id(args, "move-leader command needs 1 argument")
-    out = output(args, "table", "fields", "protobuf")
+    out = output(args, unsupported=["table", "fields", "protobuf"])
     leader, endpoint = _find_leader(args)
     with connect(args, endpoint) as client:
         response = client.move_leader(target)
@@ -173,7 +178,7 @@ def _change(args: Args, done: str, method: Callable[..., Any], member: int, *mor
         args,
         lambda client: method(client, member, *more),
         lambda response: [f"Member {member:16x} {done} cluster {response.header.cluster_id:16x}"],
-        "fields",
+        unsupported=["fields"],
     )
 
 

@@ -55,7 +55,7 @@ def restore_flags(bump: int | None, bump_text: str) -> tuple[Flag, ...]:
             "bump-revision",
             "Raise the revision by this much and drop the history, so that watchers "
             f"notice the restore (0 = do neither)  [{bump_text}]",
-            bump,
+            default=bump,
             least=0,
         ),
     )
@@ -113,7 +113,7 @@ def status(args: Args) -> None:
     from kvnode.etcd_snapshot.source import Source
 
     (path,) = positional(args, 1, "snapshot status requires exactly one argument")
-    out = output(args, "protobuf")
+    out = output(args, unsupported=["protobuf"])
     with closing(Source(path)) as source:
         if source.has_checksum:
             source.check()
@@ -133,7 +133,7 @@ def status(args: Args) -> None:
     *restore_flags(REVISION_BUMP, str(REVISION_BUMP)),
     when("at", "Restore the state at this revision  [the newest]"),
     switch("skip-hash-check", "Accept a copy of member/snap/db, which has no checksum"),
-    switch("mark-compacted", "Implied by --bump-revision; accepted as in etcdutl", None),
+    switch("mark-compacted", "Implied by --bump-revision; accepted as in etcdutl", default=None),
 )
 def restore(args: Args) -> None:
     """Creates a member's data directory from a snapshot.

@@ -72,7 +72,7 @@ def txn(args: Args) -> None:
     one), with `=`, `!=`, `<` or `>`. `version("a") = "0"` means that the key a does not exist.
     """
     positional(args, 0, "txn command does not accept argument")
-    out = output(args, "table")
+    out = output(args, unsupported=["table"])
     body = messages.txn_request(
         [*map(parse_compare, _section(args, "compares:"))],
         [*map(parse_request, _section(args, "success requests (get, put, del):"))],

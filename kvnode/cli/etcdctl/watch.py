@@ -54,7 +54,7 @@ def watch(args: Args) -> None:
     COMMAND runs once for each event, with ETCD_WATCH_REVISION, ETCD_WATCH_EVENT_TYPE,
     ETCD_WATCH_KEY and ETCD_WATCH_VALUE in its environment.
     """
-    out = output(args, "table", "protobuf")
+    out = output(args, unsupported=["table", "protobuf"])
     if args.interactive:
         _interactive(args, out)
         return

@@ -8,7 +8,7 @@ from typing import Any
 from kvnode.cli.flags import Args, refuse_both, switch
 
 PROGRESS_FLAGS = (
-    switch("progress", "Show a progress bar  [on a terminal]", None),
+    switch("progress", "Show a progress bar  [on a terminal]", default=None),
     switch("no-progress", "Do not show a progress bar"),
 )
 _UNITS = {"downloading": "bytes", "replaying": "revisions", "restoring": ""}

@@ -36,10 +36,19 @@ if TYPE_CHECKING:
 @client_command(
     "",
     PREFIX,
-    Flag("snapshot", "Read this snapshot instead of a running store", None, "FILE"),
-    number("depth", "List folders down to so many levels below the prefix  [2]", 2, 0),
-    number("limit", "List only so many of the largest folders (0 = all)  [20]", 20, 0),
-    number("top", "List so many of the largest and the most often written keys  [10]", 10, 0),
+    Flag("snapshot", "Read this snapshot instead of a running store", default=None, metavar="FILE"),
+    number(
+        "depth", "List folders down to so many levels below the prefix  [2]", default=2, least=0
+    ),
+    number(
+        "limit", "List only so many of the largest folders (0 = all)  [20]", default=20, least=0
+    ),
+    number(
+        "top",
+        "List so many of the largest and the most often written keys  [10]",
+        default=10,
+        least=0,
+    ),
     *PROGRESS_FLAGS,
 )
 def du(args: Args) -> None:

@@ -36,17 +36,22 @@ def exclude_patterns(args: Args) -> list[bytes]:
 
 
 PREFIX = Flag(
-    "prefix", "The folder of keys to work on, such as /shop/", "", "PREFIX", parse=os.fsencode
+    "prefix", "The folder of keys to work on, such as /shop/", metavar="PREFIX", parse=os.fsencode
 )
 EXCLUDE = Flag(
     "exclude",
     "Keys below the prefix to leave alone, such as 'team/**'; comma-separated or repeated",
-    None,
-    "PATTERNS",
+    default=None,
+    metavar="PATTERNS",
     repeats=True,
 )
 TARGET_FLAGS = (PREFIX, EXCLUDE, *PROGRESS_FLAGS)
-REJECTS = Flag("rejects", "List the skipped records in this file, outside the source", None, "FILE")
+REJECTS = Flag(
+    "rejects",
+    "List the skipped records in this file, outside the source",
+    default=None,
+    metavar="FILE",
+)
 LISTS = choice(
     "lists",
     "How a list is stored: json (one value), numbered (a key for each item), "
@@ -58,43 +63,43 @@ FILE_FLAGS = (
         "format",
         "jsonl, yaml, json, toml, env, properties, files, consul or etcdctl"
         "  [by extension and content]",
-        None,
-        "WORD",
+        default=None,
+        metavar="WORD",
     ),
     LISTS,
     number(
         "json-depth",
         "Split a file into keys down to this depth, and store deeper parts as JSON",
-        None,
-        0,
+        default=None,
+        least=0,
     ),
     switch("no-file-names", "Leave the names of files and folders out of the keys"),
-    Flag("empty-map", "The value of an empty map  [{}]", None),
+    Flag("empty-map", "The value of an empty map  [{}]", default=None),
     Flag(
         "documents",
         "The documents to read from a file that has several: all, or numbers such as 1,3",
-        None,
-        "LIST",
+        default=None,
+        metavar="LIST",
         repeats=True,
     ),
     Flag(
         "ignore",
         "Files to leave out, as in .gitignore; comma-separated or repeated",
-        None,
-        "PATTERNS",
+        default=None,
+        metavar="PATTERNS",
         repeats=True,
     ),
     switch("strip-newline", "With --format files, drop the newline at the end of each file"),
     switch("allow-encrypted", "Publish encrypted files and Git LFS pointers as they are"),
     switch("allow-links", "Follow links that lead out of the source"),
     switch("override", "Merge later files over earlier ones, as Helm does"),
-    Flag("schema", "A JSON Schema that the whole source must match", None, "FILE"),
+    Flag("schema", "A JSON Schema that the whole source must match", default=None, metavar="FILE"),
     number(
         "max-record-bytes",
         f"Maximum size of a key plus its value  [{REQUEST_BYTES_DEFAULT}]",
-        REQUEST_BYTES_DEFAULT,
-        1,
-        REQUEST_BYTES_CEILING,
+        default=REQUEST_BYTES_DEFAULT,
+        least=1,
+        most=REQUEST_BYTES_CEILING,
     ),
 )
 SOURCE_FLAGS = (
@@ -102,19 +107,25 @@ SOURCE_FLAGS = (
     switch("skip-existing", "Keep the value of each key that exists"),
     *FILE_FLAGS,
     choice("on-error", "What to do with an invalid record: fail or skip  [fail]", ("fail", "skip")),
-    Flag("source-endpoints", "Read from this store instead of files", None, "URLS", repeats=True),
+    Flag(
+        "source-endpoints",
+        "Read from this store instead of files",
+        default=None,
+        metavar="URLS",
+        repeats=True,
+    ),
     Flag(
         "source-prefix",
         "Where the keys are in that store  [--prefix]",
-        None,
-        "PREFIX",
+        default=None,
+        metavar="PREFIX",
         parse=os.fsencode,
     ),
     when("source-at", "The revision or time to read in that store  [now]"),
-    Flag("source-user", "User for that store", "", "NAME[:PASSWORD]"),
-    Flag("source-cacert", "CA certificates for verifying that store", "", "FILE"),
-    Flag("source-cert", "Client certificate for that store", "", "FILE"),
-    Flag("source-key", "Private key for --source-cert", "", "FILE"),
+    Flag("source-user", "User for that store", metavar="NAME[:PASSWORD]"),
+    Flag("source-cacert", "CA certificates for verifying that store", metavar="FILE"),
+    Flag("source-cert", "Client certificate for that store", metavar="FILE"),
+    Flag("source-key", "Private key for --source-cert", metavar="FILE"),
 )
 SHOW_VALUES = switch("show-values", "Show old and new values; they may be secret")
 SAFEGUARD_FLAGS = (
@@ -123,8 +134,8 @@ SAFEGUARD_FLAGS = (
         "The most keys to delete: a number, or a share such as 25%. Without it, "
         "a prune or a rollback may delete 20% of the keys: 200 of 1,000. A prefix with under 50 "
         "keys may lose half of them, but at most 10. A revert has no default limit",
-        None,
-        "LIMIT",
+        default=None,
+        metavar="LIMIT",
         parse=_parse_max_deletes,
     ),
     switch("allow-empty", "Let a source without any key prune the whole prefix"),
@@ -135,5 +146,5 @@ WRITE_FLAGS = (
     *SAFEGUARD_FLAGS,
     switch("dry-run", "Print the diff and check the safeguards, but write nothing"),
     SHOW_VALUES,
-    number("max-rate", "With --no-atomic, the maximum changes per second", None, 1),
+    number("max-rate", "With --no-atomic, the maximum changes per second", default=None, least=1),
 )

@@ -43,10 +43,15 @@ _HISTORY_ON_TERMINAL = 20  # revisions
         "limit",
         "List only so many of the newest revisions; 0 lists all  "
         f"[{_HISTORY_ON_TERMINAL} on a terminal; all for a pipe or -w json]",
-        None,
-        0,
+        default=None,
+        least=0,
     ),
-    Flag("author", "List only the revisions of this user, certificate or address", None, "NAME"),
+    Flag(
+        "author",
+        "List only the revisions of this user, certificate or address",
+        default=None,
+        metavar="NAME",
+    ),
     when("since", f"Begin with {WHEN_HELP}", begins=True),
     when("until", "End with this revision or time"),
     SHOW_VALUES,

@@ -247,7 +247,8 @@ def _comment_lines(plan: Plan, show_values: bool) -> Iterator[str]:
     lines = [f"! Warning: {_shortened(text)}" for text in warnings[-_COMMENT_WARNINGS:]]
     if len(warnings) > _COMMENT_WARNINGS:
         lines.append(f"! ... and {len(warnings) - _COMMENT_WARNINGS:,} more warnings")
-    size, unlisted = len("\n".join(lines).encode()), plan.summary.total
+    size = len("\n".join(lines).encode())
+    unlisted = plan.summary.total
     for entry in _comment_entries(plan, show_values):
         size += len(entry.encode()) + 1
         if size > _COMMENT_BYTES:

@@ -92,7 +92,12 @@ def validate(args: Args) -> None:
     SHOW_VALUES,
     when("at", f"Compare with the prefix as it was at {WHEN_HELP}"),
     *ARCHIVE_FLAGS,
-    Flag("save", "Save a plan for `kvnode import --plan`; it holds the values", None, "FILE"),
+    Flag(
+        "save",
+        "Save a plan for `kvnode import --plan`; it holds the values",
+        default=None,
+        metavar="FILE",
+    ),
 )
 def diff(args: Args) -> int:
     """Lists the keys that `kvnode import` would add (+), change (~) and delete (-).
@@ -151,7 +156,9 @@ def diff(args: Args) -> int:
     *SOURCE_FLAGS,
     *WRITE_FLAGS,
     REJECTS,
-    Flag("plan", "Publish exactly this plan from `kvnode diff --save`", None, "FILE"),
+    Flag(
+        "plan", "Publish exactly this plan from `kvnode diff --save`", default=None, metavar="FILE"
+    ),
 )
 def import_command(args: Args) -> int:
     """Publishes files, folders, standard input (-) or another store under a prefix.

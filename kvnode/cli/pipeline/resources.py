@@ -53,7 +53,7 @@ def open_display(
     if allows_markdown and setting(args, "write_out") == "markdown":
         format = "markdown"
     else:
-        format = output(args, "fields", "protobuf", "table").name
+        format = output(args, unsupported=["fields", "protobuf", "table"]).name
     display = Display(format, with_bar=allows_bar and wants_bar(args))
     try:
         yield display

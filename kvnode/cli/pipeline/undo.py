@@ -39,7 +39,12 @@ if TYPE_CHECKING:
     *TARGET_FLAGS,
     *WRITE_FLAGS,
     *ARCHIVE_FLAGS,
-    Flag("digest", "Refuse any other cluster or change; a printed undo has it", None, "HEX"),
+    Flag(
+        "digest",
+        "Refuse any other cluster or change; a printed undo has it",
+        default=None,
+        metavar="HEX",
+    ),
 )
 def revert(args: Args) -> None:
     """Undoes the changes of a revision, by writing a new one.

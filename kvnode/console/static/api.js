@@ -2,8 +2,11 @@
 import { useEffect, useState } from "./vendor/libraries.js";
 
 const TOKEN = new URLSearchParams(location.search).get("token");
-const POLL_MS = 1000, POLL_MS_MAX = 10_000;
-const SERVER_GONE = 0, OLD_TOKEN = 401, UNAVAILABLE = 503;
+const POLL_MS = 1000;
+const POLL_MS_MAX = 10_000;
+const SERVER_GONE = 0;
+const OLD_TOKEN = 401;
+const UNAVAILABLE = 503;
 
 // It gets a "write" after each write, with the response as its `detail`.
 export const events = new EventTarget();
@@ -43,7 +46,8 @@ export const isOutage = (error) => [SERVER_GONE, OLD_TOKEN, UNAVAILABLE].include
 
 // Waits, but only until the next write. A hidden tab waits until it is shown again.
 function pause(ms) {
-  const done = new AbortController(), { signal } = done;
+  const done = new AbortController();
+  const { signal } = done;
   return new Promise((resolve) => {
     const wake = () => document.hidden || resolve();
     setTimeout(wake, ms);
@@ -61,7 +65,8 @@ export function useData(name, query = {}, { live = true, backOff = true } = {}) 
   useEffect(() => {
     const stop = new AbortController();
     (async () => {
-      let data, since;
+      let data;
+      let since;
       do {
         const started = performance.now();
         let backOffMs = 0;

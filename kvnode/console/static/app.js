@@ -122,8 +122,11 @@ function LostMessage() {
 }
 
 function App() {
-  const { view, fields } = useRoute(), { path = "" } = fields, main = useRef(null);
-  const { View, kind, writes } = VIEWS.get(view) ?? { View: NotFound }, page = `${view} ${path}`;
+  const { view, fields } = useRoute();
+  const { path = "" } = fields;
+  const main = useRef(null);
+  const { View, kind, writes } = VIEWS.get(view) ?? { View: NotFound };
+  const page = `${view} ${path}`;
   const root = useData("folder", { path: "" });     // it also shows whether the store responds
   useEffect(() => {
     document.title = `${path || SECTIONS[view] || "Keys"} · kvnode`;

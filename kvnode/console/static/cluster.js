@@ -3,9 +3,11 @@ import { html, uPlot, useLayoutEffect, useRef } from "./vendor/libraries.js";
 import { useData } from "./api.js";
 import { Alert, Badge, Empty, Loaded, Meter, Table, duration, number, size } from "./parts.js";
 
-const CHART_SECONDS_MIN = 30, NEARLY_FULL = 0.8;
+const CHART_SECONDS_MIN = 30;
+const NEARLY_FULL = 0.8;
 // These colours are readable in the light and in the dark theme.
-const COLORS = ["#3b82f6", "#e8890c"], GRAY = "#7d868f";
+const COLORS = ["#3b82f6", "#e8890c"];
+const GRAY = "#7d868f";
 const timeRange = (first, last) => [Math.min(first, last - CHART_SECONDS_MIN), last];
 const responds = (member) => "version" in member;
 
@@ -70,7 +72,8 @@ function Member(member) {
 }
 
 function Chart({ title, points, series }) {
-  const place = useRef(null), chart = useRef(null);
+  const place = useRef(null);
+  const chart = useRef(null);
   useLayoutEffect(() => {
     const lines = { stroke: `${GRAY}40`, width: 1 };
     const axis = { stroke: GRAY, grid: lines, ticks: lines };

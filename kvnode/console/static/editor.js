@@ -49,7 +49,8 @@ function extensions(format, label, { editable }) {
 
 // Calls `create` with a shadow root, and again whenever `inputs` change.
 function useShadowView(create, inputs) {
-  const host = useRef(null), view = useRef(null);
+  const host = useRef(null);
+  const view = useRef(null);
   useLayoutEffect(() => {
     const root = host.current.shadowRoot ?? host.current.attachShadow({ mode: "open" });
     view.current = create({ root, parent: root });
@@ -70,7 +71,8 @@ export function Code({ text, format, focus, onChange }) {
     if (focus) view.current.focus();
   }, []);
   useLayoutEffect(() => {
-    const { doc } = view.current.state, { scrollTop } = view.current.scrollDOM;
+    const { doc } = view.current.state;
+    const { scrollTop } = view.current.scrollDOM;
     if (onChange || String(doc) === text) return;
     view.current.dispatch({ changes: { from: 0, to: doc.length, insert: text } });
     view.current.scrollDOM.scrollTop = scrollTop;
@@ -80,7 +82,8 @@ export function Code({ text, format, focus, onChange }) {
 
 // Two values side by side. A value is null if the key does not exist.
 export function Diff({ path, before, after, titles }) {
-  const [wantsExact, setWantsExact] = useState(false), values = [before ?? "", after ?? ""];
+  const [wantsExact, setWantsExact] = useState(false);
+  const values = [before ?? "", after ?? ""];
   const { format, texts, canSwitch } = useMemo(() => {
     const show = (format, convert) => (
       { format, texts: values.map((value) => convert(value, format)) });

@@ -10,7 +10,8 @@ import { isBinary, maybeKind, maybeText } from "./values.js";
 
 export function Folder({ path = "", start }) {
   const folder = useData("folder", { path, start, values: true });
-  const [Open, setOpen] = useState(null), hasKeys = folder.data?.count > 0;
+  const [Open, setOpen] = useState(null);
+  const hasKeys = folder.data?.count > 0;
   return html`
     <${Heading} kind="folder" path=${path} tab="folder">
       <${Button} icon="Search" href=${link("search", { prefix: path })}>Search<//>
@@ -90,7 +91,8 @@ export function Export({ path, revision, onClose }) {
 }
 
 function Delete({ path, onClose }) {
-  const [attempt, setAttempt] = useState(0), message = useRef("");
+  const [attempt, setAttempt] = useState(0);
+  const message = useRef("");
   const folder = useData("folder", { path, attempt }, { live: false });
   const { count, revision } = folder.data ?? {};
   async function remove() {

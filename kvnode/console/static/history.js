@@ -8,7 +8,9 @@ import { Alert, Badge, Button, Dialog, Empty, Heading, Loaded, Stamp, number } f
 import { folderOf, go, link } from "./routes.js";
 
 const ACTIONS = { added: "success", changed: "warning", deleted: "danger" };
-const PAGE = 100, OPEN_DIFFS = 3, CURRENT_REVISION = 0;
+const PAGE = 100;
+const OPEN_DIFFS = 3;
+const CURRENT_REVISION = 0;
 const total = (summary) => summary.added + summary.changed + summary.deleted;
 // As in git, a message's first line is its subject.
 const subject = (stamp) => stamp?.message.split("\n")[0];
@@ -16,9 +18,12 @@ const body = (stamp) => stamp?.message.slice(subject(stamp).length).trim();
 
 // `kind` is "key" or "folder". Without `from` and `to`, it shows the newest change.
 export function History({ kind, path = "", from, to }) {
-  const [limit, setLimit] = useState(PAGE), [dialog, setDialog] = useState(null);
-  const isKey = kind === "key", found = useData("revisions", { path, folder: !isKey, limit });
-  const view = `${kind}-history`, onClose = () => setDialog(null);
+  const [limit, setLimit] = useState(PAGE);
+  const [dialog, setDialog] = useState(null);
+  const isKey = kind === "key";
+  const found = useData("revisions", { path, folder: !isKey, limit });
+  const view = `${kind}-history`;
+  const onClose = () => setDialog(null);
   function compare(event) {
     event.preventDefault();
     go(view, { path, ...Object.fromEntries(new FormData(event.target)) });
@@ -161,7 +166,8 @@ function Change({ folder, path, action, opened, ...rest }) {
 }
 
 function RestoreKey({ path, revision, ...rest }) {
-  const versions = useVersions(path, CURRENT_REVISION, revision), [now, then] = versions.data || [];
+  const versions = useVersions(path, CURRENT_REVISION, revision);
+  const [now, then] = versions.data || [];
   if (then?.lease && !now) {
     return html`<${Dialog} title="This key can't be restored" ...${rest}>
       It had a lease. Without one it would stay for ever, and might block a lock.<//>`;
@@ -181,7 +187,9 @@ const Revert = ({ path, revision, ...rest }) => html`
 
 // Previews a rollback or a revert, and writes exactly that. Keys get their values of `restored`.
 function Undo({ request, query, restored, action, title, path, onDone, onClose }) {
-  const [attempt, setAttempt] = useState(0), message = useRef(""), fields = { ...query, path };
+  const [attempt, setAttempt] = useState(0);
+  const message = useRef("");
+  const fields = { ...query, path };
   const preview = useData(`${request}_preview`, { ...fields, attempt }, { live: false });
   async function apply() {
     const { done } = await write(

@@ -42,7 +42,8 @@ function placeOf(before, after) {
 // Puts `text` on one line. Each gap is as the first one in the same place of `line`.
 function respace(line, text) {
   const gaps = new Map();
-  let before, end;
+  let before;
+  let end;
   for (const { 0: token, index } of line.matchAll(TOKEN)) {
     const place = before && placeOf(before, token);
     if (place && !gaps.has(place)) gaps.set(place, line.slice(end, index));

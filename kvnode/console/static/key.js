@@ -11,7 +11,8 @@ import {
 } from "./values.js";
 
 export function Key({ path = "", format }) {
-  const found = useData("key", { path }), stored = found.data?.key;
+  const found = useData("key", { path });
+  const stored = found.data?.key;
   const [deleting, setDeleting] = useState(null);
   const save = () => download(new Blob([bytesOf(stored.value)]), ancestors(path).at(-1).name);
   return html`
@@ -68,7 +69,8 @@ export const NewKey = ({ path = "" }) => html`
 
 // Returns the editor's first text. `line` is the value's own text, if that is JSON on one line.
 function toEditor(value, format) {
-  const exact = toText(value, format), text = format === "json" && exact ? indented(exact) : exact;
+  const exact = toText(value, format);
+  const text = format === "json" && exact ? indented(exact) : exact;
   if (text === null) throw new Error("This value is not UTF-8, so it can be edited only as hex.");
   return { format, text, line: text === exact ? null : exact };
 }
@@ -78,9 +80,12 @@ function Form({ path: firstPath, stored }) {
   const [path, setPath] = useState(firstPath);
   const [{ format, text, line }, setShown] = useState(
     () => toEditor(stored?.value ?? "", guessFormat(path, stored?.value)));
-  const [keepsLine, setKeepsLine] = useState(true), joins = line !== null && keepsLine;
-  const [review, setReview] = useState(null), [error, setError] = useState(null);
-  const edited = useRef(text), name = useRef(null);
+  const [keepsLine, setKeepsLine] = useState(true);
+  const joins = line !== null && keepsLine;
+  const [review, setReview] = useState(null);
+  const [error, setError] = useState(null);
+  const edited = useRef(text);
+  const name = useRef(null);
   useEffect(() => {
     name.current?.focus();
     return () => {
@@ -179,7 +184,9 @@ function reviewTexts({ conflict, deletes }) {
 // `stored` is null if the key does not exist. `value` is null to delete it.
 export function Review({ path, stored: firstStored, value, onDone, onClose, children }) {
   const [{ stored, conflict }, setState] = useState({ stored: firstStored });
-  const before = stored?.value ?? null, deletes = value === null, message = useRef("");
+  const before = stored?.value ?? null;
+  const deletes = value === null;
+  const message = useRef("");
   async function save() {
     const seen = stored?.modified ?? 0;
     const result = await write("save", { path, value, seen, message: message.current });

@@ -8,11 +8,17 @@ import { indented } from "./json.js";
 
 const MAGIC = [0x6b, 0x38, 0x73, 0];
 const DEPTH_MAX = 32;
-const VARINT = 0, BYTES = 2, FIXED_BYTES = { 1: 8, 5: 4 };
-const TAB = 9, LINE_FEED = 10, CARRIAGE_RETURN = 13, SPACE = 32;
+const VARINT = 0;
+const BYTES = 2;
+const FIXED_BYTES = { 1: 8, 5: 4 };
+const TAB = 9;
+const LINE_FEED = 10;
+const CARRIAGE_RETURN = 13;
+const SPACE = 32;
 const UTF8 = new TextDecoder("utf-8", { fatal: true, ignoreBOM: true });
 // For each field: its name, and the names of its own fields.
-const TIME = { 1: ["seconds"], 2: ["nanos"] }, PAIR = { 1: ["key"], 2: ["value"] };
+const TIME = { 1: ["seconds"], 2: ["nanos"] };
+const PAIR = { 1: ["key"], 2: ["value"] };
 const MANAGED_FIELDS = 17;
 const METADATA = {
   1: ["name"], 2: ["generateName"], 3: ["namespace"], 4: ["selfLink"], 5: ["uid"],
@@ -35,7 +41,9 @@ function maybeFields(bytes, { count = Infinity } = {}) {
     return null;
   }
   while (at < bytes.length && fields.length < count) {
-    const tag = Number(varint()), number = Math.floor(tag / 8), type = tag % 8;
+    const tag = Number(varint());
+    const number = Math.floor(tag / 8);
+    const type = tag % 8;
     const value = type === VARINT || type === BYTES ? varint() : FIXED_BYTES[type] ?? null;
     if (number < 1 || number >= 2 ** 29 || value === null) return null;
     if (type === VARINT) {
@@ -79,9 +87,12 @@ export const kubernetesKind = (bytes) => maybeType(bytes)?.[1] ?? null;
 
 // The bytes must have a `kubernetesKind`.
 export function kubernetesText(bytes) {
-  const [apiVersion, kind] = maybeType(bytes), lines = [];
-  const rest = bytes.subarray(MAGIC.length), envelope = maybeFields(rest);
-  const object = maybeFields(bytesIn(envelope, 2)), metadata = maybeFields(bytesIn(object, 1));
+  const [apiVersion, kind] = maybeType(bytes);
+  const lines = [];
+  const rest = bytes.subarray(MAGIC.length);
+  const envelope = maybeFields(rest);
+  const object = maybeFields(bytesIn(envelope, 2));
+  const metadata = maybeFields(bytesIn(object, 1));
   const [name, namespace] = [1, 3].map((number) => maybeText(bytesIn(metadata, number)));
   for (const [title, text] of Object.entries({ kind, apiVersion, name, namespace })) {
     if (text) lines.push(`${title}: ${text}`);
@@ -91,7 +102,8 @@ export function kubernetesText(bytes) {
     addBytes(lines, "unreadable", envelope ? bytesIn(envelope, 2) : rest, {}, 0);
   } else if (name) {
     // The long managedFields change with every edit. At the end, they don't hide the edit itself.
-    const isManaged = ([number]) => number === MANAGED_FIELDS, own = bytesIn(object, 1);
+    const isManaged = ([number]) => number === MANAGED_FIELDS;
+    const own = bytesIn(object, 1);
     lines.push("metadata:");
     addFields(lines, metadata.filter((field) => !isManaged(field)), METADATA, 1);
     addFields(lines, object.filter(([, value]) => value !== own), {}, 0);
@@ -111,7 +123,8 @@ function addFields(lines, fields, names, depth) {
 }
 
 function addBytes(lines, title, bytes, names, depth) {
-  const indent = "  ".repeat(depth), text = maybeText(bytes);
+  const indent = "  ".repeat(depth);
+  const text = maybeText(bytes);
   // Many texts are also valid messages. But a message starts with the tag of field 1, a line feed.
   const mayBeMessage = depth < DEPTH_MAX && (text === null || bytes[0] === LINE_FEED);
   const fields = mayBeMessage && maybeFields(bytes);

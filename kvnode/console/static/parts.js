@@ -29,7 +29,8 @@ export const Icon = ({ name }) => html`
 
 // A link if it has `href`.
 export function Button({ icon, kind = "quiet", children, ...rest }) {
-  const tag = rest.href ? "a" : "button", type = rest.href ? undefined : "button";
+  const tag = rest.href ? "a" : "button";
+  const type = rest.href ? undefined : "button";
   return html`<${tag} class="btn btn-sm btn-${kind}" type=${type} ...${rest}>
     ${icon && html`<${Icon} name=${icon} />`}${children}<//>`;
 }
@@ -88,7 +89,8 @@ export const Meter = ({ label, part, kind = "primary" }) => html`
 
 // The title of a key or a folder, its buttons, and the tabs between its views.
 export function Heading({ kind, path, tab, children }) {
-  const parts = [{ name: "All keys", path: "" }, ...ancestors(path)], last = parts.pop();
+  const parts = [{ name: "All keys", path: "" }, ...ancestors(path)];
+  const last = parts.pop();
   const tabs = kind === "key" ? { key: "Value", "key-history": "History" }
     : { folder: "Contents", "folder-history": "History", "folder-size": "Size" };
   return html`

@@ -41,7 +41,8 @@ function whyEmpty(data, error) {
 
 function Entries({ folder, from, level, first, selected }) {
   const [more, setMore] = useState(false);
-  const data = from.data ?? from.previous, style = { "--level": level };
+  const data = from.data ?? from.previous;
+  const style = { "--level": level };
   if (!data?.entries.length) {
     return html`<div class="tree-note" style=${style}>${whyEmpty(data, from.error)}</div>`;
   }
@@ -86,9 +87,11 @@ function Entry({ folder, entry, level, alone, tabStop, selected }) {
 // Handles the keyboard in a tree view, as in the ARIA Authoring Practices.
 function moveFocus(event) {
   const items = [...event.currentTarget.querySelectorAll("[role=treeitem]")];
-  const item = event.target, at = items.indexOf(item);
+  const item = event.target;
+  const at = items.indexOf(item);
   const level = (one) => Number(one.getAttribute("aria-level"));
-  const expanded = item.getAttribute("aria-expanded"), toggle = item.querySelector(".toggle");
+  const expanded = item.getAttribute("aria-expanded");
+  const toggle = item.querySelector(".toggle");
   const moves = {
     ArrowDown: () => items[at + 1]?.focus(),
     ArrowUp: () => items[at - 1]?.focus(),

@@ -7,7 +7,8 @@ import { link } from "./routes.js";
 const bytes = (row) => row.live_bytes + row.history_bytes;
 
 export function Usage({ path = "" }) {
-  const [run, setRun] = useState(0), found = useData("usage", { path, run }, { live: false });
+  const [run, setRun] = useState(0);
+  const found = useData("usage", { path, run }, { live: false });
   return html`
     <${Heading} kind="folder" path=${path} tab="folder-size">
       <${Button} onClick=${() => setRun(run + 1)}>Measure again<//>

@@ -12,7 +12,8 @@ const KIND_CHARACTERS = 400;    // this much base64 holds the kind of a Kubernet
 const STARTS_LIKE_JSON = /^\s*({\s*(["'}]|\w+\s*:|$)|\[\s*(["'{\]]|[\d.-]+\s*,|$))/;
 
 export function bytesOf(value) {
-  const binary = atob(value), bytes = new Uint8Array(binary.length);
+  const binary = atob(value);
+  const bytes = new Uint8Array(binary.length);
   for (let at = 0; at < bytes.length; at++) bytes[at] = binary.charCodeAt(at);
   return bytes;
 }
@@ -42,7 +43,8 @@ export const maybeKind = (value) => kubernetesKind(bytesOf(value.slice(0, KIND_C
 
 // The first value that is not empty decides, unless another one is binary.
 export function guessFormat(path, ...values) {
-  const texts = values.map((value) => maybeText(value ?? "")), text = texts.find(Boolean) ?? "";
+  const texts = values.map((value) => maybeText(value ?? ""));
+  const text = texts.find(Boolean) ?? "";
   if (texts.some(isBinary)) return "hex";
   if (/\.json$/i.test(path) || (/^\s*[[{]/.test(text) && isJson(text))) return "json";
   if (/\.ya?ml$/i.test(path)) return "yaml";
@@ -70,10 +72,12 @@ export function toReadable(value, format) {
 
 export function toText(value, format) {
   if (format !== "hex") return maybeText(value);
-  const bytes = bytesOf(value), lines = [];
+  const bytes = bytesOf(value);
+  const lines = [];
   const digits = Array.from({ length: 256 }, (_, byte) => byte.toString(16).padStart(2, "0") + " ");
   for (let at = 0; at < bytes.length; at += HEX_LINE_BYTES) {
-    let hex = "", letters = "";
+    let hex = "";
+    let letters = "";
     for (const byte of bytes.subarray(at, at + HEX_LINE_BYTES)) {
       hex += digits[byte];
       letters += byte > 31 && byte < 127 ? String.fromCharCode(byte) : ".";

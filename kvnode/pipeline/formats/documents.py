@@ -34,7 +34,8 @@ _TOML_DEEP_NAME = re.compile(
 """The parser's time and memory grow with the square of a dotted name's length."""
 _YAML_TAG = "tag:yaml.org,2002:"
 _TAG_DIRECTIVE = re.compile(rb"%TAG[ \t]+![\w!-]*[ \t]+[!-~]*")
-_DIRECTIVES_MAX, _DIRECTIVE_BYTES_MAX = 100, 200
+_DIRECTIVES_MAX = 100
+_DIRECTIVE_BYTES_MAX = 200
 _NODE_BYTES = 64  # what an alias is charged for each node, besides its text
 _DEPTH_MAX = 150
 _TOO_DEEP = "the document is nested too deeply"

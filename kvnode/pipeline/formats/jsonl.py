@@ -28,7 +28,8 @@ _decode: Callable[[bytes], Any] = msgspec.json.Decoder(_Line).decode
 
 def read_jsonl(lines: Iterable[bytes], out: Collector) -> None:
     """Reads one record from each line that is not blank."""
-    prefix, add_key = out.prefix, out.add_key
+    prefix = out.prefix
+    add_key = out.add_key
     for number, text in enumerate(lines, 1):
         try:
             line = _decode(text)

@@ -206,7 +206,8 @@ def _all_bytes(size: Size) -> int:
 def _append(size: Size, later: Size) -> None:
     """Adds later records of the same key, which turn its live record into history."""
     size.history_bytes += size.live_bytes + later.history_bytes
-    size.keys, size.live_bytes = later.keys, later.live_bytes
+    size.keys = later.keys
+    size.live_bytes = later.live_bytes
     size.writes += later.writes
 
 
@@ -214,14 +215,17 @@ class _Sorter:
     """Sums up the records of each key, and returns the sums in the order of the keys."""
 
     def __init__(self, prefix: bytes, compacted: int) -> None:
-        self._prefix, self._compacted = prefix, compacted
+        self._prefix = prefix
+        self._compacted = compacted
         self._run: dict[bytes, Size] = {}
         self._run_bytes = 0
         self._spool = Spool(list[Size])
         self._runs: list[slice] = []
 
     def add(self, records: list[KeyValue]) -> None:
-        run, prefix, compacted = self._run, self._prefix, self._compacted
+        run = self._run
+        prefix = self._prefix
+        compacted = self._compacted
         for record in records:
             key = record.key
             if not key.startswith(prefix):
@@ -257,7 +261,8 @@ class _Sorter:
 
     def _end_run(self) -> None:
         self._runs.append(self._spool.extend(sorted(self._run.values(), key=key_of)))
-        self._run, self._run_bytes = {}, 0
+        self._run = {}
+        self._run_bytes = 0
 
 
 class _Folders:
@@ -266,11 +271,13 @@ class _Folders:
     def __init__(self, prefix: bytes, depth: int, limit: int | None) -> None:
         self.largest: list[Size] = []
         self.count = 0
-        self._depth, self._limit = depth, limit
+        self._depth = depth
+        self._limit = limit
         self._open = [Size(prefix)]  # the folders of the last key, from the prefix down
 
     def add(self, sizes: list[Size]) -> None:
-        path, depth = self._open, self._depth
+        path = self._open
+        depth = self._depth
         folder = path[-1]
         for size in sizes:
             key = size.key

@@ -183,7 +183,8 @@ def _write_folder(records: Iterable[Record], prefix: bytes, folder: PathName) ->
             parent = stack.enter_context(closing_fd(target.open(os.O_DIRECTORY)))
             top = "."
         else:
-            parent, top = target.folder, target.name
+            parent = target.folder
+            top = target.name
         work = stack.enter_context(work_folder(parent, f"..{os.urandom(8).hex()}"))
         if top != ".":
             os.mkdir(top, 0o700, dir_fd=work)

@@ -235,7 +235,8 @@ def _read_backward(
     key, _ = span
     end = client.range(key, count_only=True).revision
     end = min(end, last or end)
-    size, compacted = found.limit or end, 0
+    size = found.limit or end
+    compacted = 0
     while first <= end and not found.is_full:
         start = max(first, end - size + 1)
         if start > first and _is_compacted(client, key, first):
@@ -250,7 +251,8 @@ def _read_backward(
                     "so nothing is left of this period"
                 ) from error
         else:
-            end, size = start - 1, size * _WINDOW_GROWTH
+            end = start - 1
+            size *= _WINDOW_GROWTH
     return compacted
 
 

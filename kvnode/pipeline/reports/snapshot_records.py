@@ -33,5 +33,6 @@ def read_records(source: Source, progress: Callable[[int, int], None]) -> Iterat
             count += len(page)
             progress(count, count * max(source.bytes, size) // size)
             yield page
-            page, page_end = [], size + MIB
+            page = []
+            page_end = size + MIB
     yield page

@@ -25,7 +25,8 @@ from kvnode.pipeline.spool import Spool, key_of, merge_runs
 _RECORD_OVERHEAD_BYTES = 170  # of a record's Python objects
 _EXCERPT_BYTES = 64 << 10
 # The records of a source may be this many times its size, plus a fixed number of bytes.
-_EXPANSION_FACTOR, _EXPANSION_BYTES = 100, 8 << 20
+_EXPANSION_FACTOR = 100
+_EXPANSION_BYTES = 8 << 20
 
 
 class Record(msgspec.Struct, array_like=True, gc=False):
@@ -222,7 +223,8 @@ class Collector:
     def finish(self) -> Contents:
         """Returns all that was collected. Errors: SourceError."""
         self._end_run()
-        records, problems = self.contents.records, self.contents.problems
+        records = self.contents.records
+        problems = self.contents.problems
         for batch in merge_runs([self._spool.pages(run) for run in self._runs]):
             records.extend(self._sorted_unique(batch))
             self._progress("sorting", records.item_count, self._spool.item_count)
@@ -232,7 +234,8 @@ class Collector:
 
     def _end_run(self) -> None:
         self._runs.append(self._spool.extend(self._sorted_unique(self._run)))
-        self._run, self._run_bytes = [], 0
+        self._run = []
+        self._run_bytes = 0
         self._progress("reading", self._spool.item_count, None)
 
     def _sorted_unique(self, records: list[Record]) -> list[Record]:

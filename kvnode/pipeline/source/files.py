@@ -122,7 +122,8 @@ def _read_folder_options(
         for path in finder.paths
         if path != _STDIN
     }
-    shape, ignored = files.shape, {}
+    shape = files.shape
+    ignored = {}
     for folder in dict.fromkeys(folders.values()):
         path = os.path.join(folder, OPTIONS_FILE)
         options = Shape()
@@ -158,7 +159,8 @@ class _FileReader:
 
     def read(self, file: BinaryIO, path: str, name: str) -> None:
         """Reads one file. `name` is its place below the prefix, including its extension."""
-        out, files = self._out, self._files
+        out = self._out
+        files = self._files
         out.begin(path)
         data = file.readline()
         format = files.format or detection.by_name(path) or detection.by_first_line(data)
