@@ -20,10 +20,10 @@ from kvnode._core.mvcc.ranges import RangeReader
 from kvnode._core.storage.lmdb_store import LmdbStore
 from kvnode.backup import capture
 from kvnode.backup.files.archive import Archive
+from kvnode.backup.files.change_reader import NotArchivedError
 from kvnode.backup.files.changes import cluster_of, last_file, list_timelines
-from kvnode.backup.files.revision_reader import NotArchivedError
-from kvnode.backup.job import NO_KEY
 from kvnode.backup.restore.restore_point import choose
+from kvnode.backup.snapshot_backup import NO_KEY
 from kvnode.base.codes import Code, Kind
 from kvnode.base.errors import CorruptionError, RequestError
 from kvnode.base.files.folders import scratch, temporary_folder
@@ -40,7 +40,7 @@ _ALL = b"\0"
 _DIGEST_BYTES = 16
 
 
-class Comparison(NamedTuple):
+class DrillResult(NamedTuple):
     """The archive and the cluster have the same `keys` keys at `revision`."""
 
     timeline: str
@@ -78,7 +78,7 @@ def _wait_for_archiver(archive: Archive, client: Client, timelines: list[str]) -
     )
 
 
-def compare(archive: Archive, timelines: list[str], client: Client) -> Comparison:
+def compare(archive: Archive, timelines: list[str], client: Client) -> DrillResult:
     """Waits until one of `timelines` has the cluster's state, restores it, and compares every key.
 
     Errors: CorruptionError if they differ, NotArchivedError, those of the archive and the client.
@@ -110,7 +110,7 @@ def compare(archive: Archive, timelines: list[str], client: Client) -> Compariso
             _compare_keys(store, live, point.revision)
 
         create_generation(Path(folder), 1, QUOTA_BYTES_DEFAULT, fill_and_compare)
-    return Comparison(timeline, point.revision, keys, now.revision)
+    return DrillResult(timeline, point.revision, keys, now.revision)
 
 
 def _compare_keys(store: LmdbStore, live: BinaryIO, revision: int) -> None:

@@ -26,14 +26,14 @@ import pytest
 
 from bench.features.cleaning import Figure, print_figures
 from kvnode import Client, pipeline
-from kvnode.backup import job
+from kvnode.backup import snapshot_backup
 from kvnode.backup.files import storage
 from kvnode.backup.files.archive import Archive
 from kvnode.backup.files.changes import ChangeFile, encode_changes
-from kvnode.backup.files.merging import encode_merged
+from kvnode.backup.files.merged_files import encode_merged
 from kvnode.backup.files.storage import Folder, Listing, Storage, open_storage
+from kvnode.backup.pipeline_source import ArchiveSource
 from kvnode.backup.restore.periods import time_text
-from kvnode.backup.restore.pipeline_source import ArchiveSource
 from kvnode.cli.main import run
 from kvnode.proto import rpc_pb2
 from tests.support.clients.http_requests import ask
@@ -98,7 +98,7 @@ def write_snapshots(archive: Archive, folder: str, days: int) -> None:
     rng = random.Random(0)
     with Node(Path(folder, "first")) as node, Client(node.endpoint, 60) as client:
         client.publish({key_of(key): rng.randbytes(VALUE_BYTES) for key in range(KEYS)})
-        job.take(client, Archive(Folder(f"{folder}/plain")))
+        snapshot_backup.take(client, Archive(Folder(f"{folder}/plain")))
     command(
         "backup",
         "restore",
@@ -109,9 +109,9 @@ def write_snapshots(archive: Archive, folder: str, days: int) -> None:
     with (
         Node(Path(folder, "last")) as node,
         Client(node.endpoint, 60) as client,
-        job.scratch_for(archive) as file,
+        snapshot_backup.scratch_for(archive) as file,
     ):
-        snapshot = job.download(client, file, count_keys=False)
+        snapshot = snapshot_backup.download(client, file, count_keys=False)
         for second in range(0, days * DAY, DAY):
             file.seek(0)
             archive.add(

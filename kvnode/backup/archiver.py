@@ -29,15 +29,15 @@ from typing import NoReturn
 import prometheus_client
 from prometheus_client.core import CounterMetricFamily, GaugeMetricFamily, Metric
 
-from kvnode.backup import capture, job
-from kvnode.backup.capture import ChangeCapture, Probe, WatchClient
-from kvnode.backup.clocks import Clocks, now_ms, storage_ms
+from kvnode.backup import capture, snapshot_backup
+from kvnode.backup.capture import ChangeCapture, RevisionProbe, WatchClient
+from kvnode.backup.clocks import ClockReadings, now_ms, storage_ms
 from kvnode.backup.files.archive import Archive, Backup, PlainTextError
 from kvnode.backup.files.changes import cluster_of, list_runs, list_timelines
-from kvnode.backup.files.merging import HOUR_MS, merge, remove_merged
-from kvnode.backup.pruning import expire
+from kvnode.backup.files.merged_files import HOUR_MS, merge, remove_merged
 from kvnode.backup.restore.periods import snapshots_of
-from kvnode.backup.timeline_choice import Resumer
+from kvnode.backup.retention import expire
+from kvnode.backup.timeline_choice import TimelineChooser
 from kvnode.base.backoff import Backoff
 from kvnode.base.errors import CompactedError, KvnodeError, StoreReplacedError, UnavailableError
 from kvnode.base.system import malloc
@@ -79,15 +79,17 @@ class Archiver:
         self._log = log
         self._every = every or min(SNAPSHOT_SECONDS, keep or SNAPSHOT_SECONDS)
         self._keep = keep
-        self._resumer = Resumer(archive)
+        self._chooser = TimelineChooser(archive)
         self._unknown_leases: set[int] = set()
         self._capture: ChangeCapture | None = None
         self._timeline = ""
         # The newest probe that `_timeline` has reached.
-        self._stored = Probe(cluster=0, revision=0, monotonic=0.0, own_ms=0, node_ms=0)
-        self._advanced = asyncio.Event()  # set whenever `_stored` changes
+        self._stored_probe = RevisionProbe(
+            cluster=0, revision=0, monotonic=0.0, own_ms=0, node_ms=0
+        )
+        self._advanced = asyncio.Event()  # set whenever `_stored_probe` changes
         self._snapshot: Backup | None = None  # the newest one, if the changes continue it
-        self._checked = 0  # the last check found the changes up to here
+        self._checked_revision = 0  # the last check found the changes up to here
         self._safe_at = time.monotonic()  # all writes before this moment can be restored
 
     def lag(self) -> float:
@@ -109,14 +111,14 @@ class Archiver:
             await asyncio.gather(*loops, return_exceptions=True)
 
     async def _wait_until(self, done: Callable[[], object], seconds: float | None = None) -> None:
-        """Waits for a condition on `_timeline` or `_stored`, for at most `seconds`."""
+        """Waits for a condition on `_timeline` or `_stored_probe`, for at most `seconds`."""
         with suppress(TimeoutError):
             async with asyncio.timeout(seconds):
                 while not done():
                     self._advanced.clear()
                     await self._advanced.wait()
 
-    async def _rest(self, seconds: float) -> None:
+    async def _sleep_within_timeline(self, seconds: float) -> None:
         """Sleeps, but only until another timeline begins."""
         timeline = self._timeline
         await self._wait_until(lambda: self._timeline != timeline, seconds)
@@ -127,7 +129,7 @@ class Archiver:
         backoff = Backoff(capture.TICK_SECONDS / 4, capture.TICK_SECONDS * 2.5)
         failures = 0
         for attempt in count():
-            stored = self._stored
+            stored = self._stored_probe
             try:
                 if not self._timeline:
                     await in_thread(self._archive.refuse_plain_text)
@@ -138,30 +140,30 @@ class Archiver:
             except (KvnodeError, OSError) as error:
                 self._log(f"the watch has ended: {str(error) or 'no member responds'}")
             _free_closed_clients()
-            failures = failures + 1 if stored == self._stored else 0
+            failures = failures + 1 if stored == self._stored_probe else 0
             if failures:
                 await asyncio.sleep(backoff.pause(failures - 1, random_fraction()))
 
     async def _follow(self, client: WatchClient, failures: int) -> None:
         """Runs one capture. Errors: the client's, the storage's."""
         now = await client.probe()
-        tail = await in_thread(partial(self._resumer.find_tail, f"{now.cluster:x}", now.revision))
+        tail = await in_thread(partial(self._chooser.find_tail, f"{now.cluster:x}", now.revision))
         self._archive.refuse_plain_text_after(tail.name)
         if tail.is_stored and not self._timeline:  # A restart must not hide the lag.
             tail_age_seconds = (now.time_ms - tail.end_ms) / 1000
             self._safe_at = min(self._safe_at, now.monotonic - tail_age_seconds)
         # A slow link may need longer for one message, so each failure doubles the timeout.
-        patience = Backoff(capture.STALL_SECONDS, 32 * capture.STALL_SECONDS)
+        stall_timeout = Backoff(capture.STALL_SECONDS, 32 * capture.STALL_SECONDS)
         current = ChangeCapture(
             client,
             self._archive,
             tail,
             start=now,
-            resumer=self._resumer,
+            chooser=self._chooser,
             unknown_leases=self._unknown_leases,
             on_stored=self._on_stored,
             log=self._log,
-            stall_seconds=patience.limit(failures),
+            stall_seconds=stall_timeout.limit(failures),
         )
         self._capture = current
         try:
@@ -171,17 +173,17 @@ class Archiver:
             was_overtaken = isinstance(error, CompactedError) and current.continues
             if was_overtaken or not current.tail.is_stored:
                 raise
-            self._resumer.end(tail.timeline)
+            self._chooser.end(tail.timeline)
             self._log(
                 f"the cluster does not continue timeline {tail.timeline} after revision "
                 f"{current.tail.last}: {error}"
             )
 
-    def _on_stored(self, timeline: str, probe: Probe) -> None:
+    def _on_stored(self, timeline: str, probe: RevisionProbe) -> None:
         if timeline != self._timeline:
             self._log(f"archiving timeline {timeline}, now at revision {probe.revision}")
         self._timeline = timeline
-        self._stored = probe
+        self._stored_probe = probe
         if self._snapshot and self._snapshot.timeline == timeline:
             self._safe_at = probe.monotonic
         self._advanced.set()
@@ -202,18 +204,22 @@ class Archiver:
                         failures = 0
                         # If users keep changing, snapshots take at most half of the time.
                         took = time.monotonic() - started
-                        await self._rest(min(max(CHECK_SECONDS, took), self._every))
+                        await self._sleep_within_timeline(
+                            min(max(CHECK_SECONDS, took), self._every)
+                        )
             except (KvnodeError, OSError) as error:
                 failures += 1
                 pause = backoff.pause(failures, random_fraction())
                 self._log(f"the next try at a snapshot is in {pause:.1f}s: {error}")
-                await self._rest(pause)
+                await self._sleep_within_timeline(pause)
 
     async def _check(self, full: bool) -> None:
         """Notices if files that the newest state needs have disappeared."""
         known = self._snapshot
         if known and known.timeline == self._timeline:
-            if await self._leads_on(known, known.revision if full else self._checked):
+            if await self._check_files_since(
+                known, known.revision if full else self._checked_revision
+            ):
                 return
             await self._find_snapshot()  # Another archiver may have replaced and pruned it.
             is_lost = self._snapshot is None or self._snapshot.number < known.number
@@ -229,21 +235,21 @@ class Archiver:
 
     async def _find_snapshot(self) -> None:
         found = snapshots_of(self._timeline, await in_thread(self._archive.backups))
-        is_usable = found and await self._leads_on(found[-1], found[-1].revision)
+        is_usable = found and await self._check_files_since(found[-1], found[-1].revision)
         self._snapshot = found[-1] if is_usable else None
 
-    async def _leads_on(self, snapshot: Backup, since: int) -> bool:
+    async def _check_files_since(self, snapshot: Backup, since: int) -> bool:
         """Lists the archive, and records how far its changes reach.
 
         Returns whether the snapshot and all changes after the revision `since` are still there.
         """
-        stored = self._stored.revision
+        stored = self._stored_probe.revision
         runs = await in_thread(partial(list_runs, self._archive.storage, snapshot.timeline, since))
         if runs and self._capture and self._capture.tail.timeline == snapshot.timeline:
             self._capture.on_archive_listed(runs[-1].last)
         if not any(run.continues(since) and run.last >= stored for run in runs):
             return False
-        self._checked = max(since, stored - 1)  # The next check must find that file again.
+        self._checked_revision = max(since, stored - 1)  # The next check must find that file again.
         return await in_thread(partial(self._archive.has, snapshot))
 
     async def _maybe_take_snapshot(self, client: Client) -> None:
@@ -255,24 +261,26 @@ class Archiver:
         if self._is_due(epoch):
             snapshot = await self._take_snapshot(client, self._timeline, epoch)
             self._snapshot = snapshot
-            self._checked = snapshot.revision
+            self._checked_revision = snapshot.revision
             self._log(f"backup {snapshot.name} is verified: revision {snapshot.revision}")
             with suppress(KvnodeError):
-                await in_thread(partial(job.report, client, snapshot))
+                await in_thread(partial(snapshot_backup.report, client, snapshot))
 
     def _is_due(self, epoch: int) -> bool:
         if self._snapshot is None or self._snapshot.auth_epoch != epoch:
             return True
-        return abs(self._stored.time_ms - self._snapshot.time_ms) >= self._every * 1000
+        return abs(self._stored_probe.time_ms - self._snapshot.time_ms) >= self._every * 1000
 
     async def _take_snapshot(self, client: Client, timeline: str, epoch: int) -> Backup:
-        with job.scratch_for(self._archive) as file:
-            snapshot = await in_thread(partial(job.download, client, file, count_keys=False))
+        with snapshot_backup.scratch_for(self._archive) as file:
+            snapshot = await in_thread(
+                partial(snapshot_backup.download, client, file, count_keys=False)
+            )
             downloaded_at = time.monotonic()
             assert self._capture
             self._capture.store_probe_after(downloaded_at)
-            await self._wait_until(lambda: self._stored.monotonic > downloaded_at)
-            probe = self._stored
+            await self._wait_until(lambda: self._stored_probe.monotonic > downloaded_at)
+            probe = self._stored_probe
             is_same_timeline = self._timeline == timeline
             is_same_cluster = snapshot.cluster == cluster_of(timeline)
             if not is_same_timeline or not is_same_cluster or snapshot.revision > probe.revision:
@@ -287,15 +295,15 @@ class Archiver:
             )
             return await in_thread(partial(self._archive.add, file, snapshot))
 
-    def _clocks(self, probe: Probe) -> Clocks:
-        return Clocks(now_ms(), probe.node_ms or storage_ms(self._archive.storage))
+    def _clocks(self, probe: RevisionProbe) -> ClockReadings:
+        return ClockReadings(now_ms(), probe.node_ms or storage_ms(self._archive.storage))
 
     # --- merging and pruning ----------------------------------------------------------------------
 
     async def _keep_tidy(self) -> None:
         await self._wait_until(lambda: self._timeline)
         while True:
-            probe = self._stored
+            probe = self._stored_probe
             await in_thread(partial(self._tidy, self._timeline, probe))
             await self._wait_until(
                 partial(self._has_left_hour, probe.time_ms // HOUR_MS),
@@ -303,9 +311,9 @@ class Archiver:
             )
 
     def _has_left_hour(self, hour: int) -> bool:
-        return self._stored.time_ms // HOUR_MS != hour
+        return self._stored_probe.time_ms // HOUR_MS != hour
 
-    def _tidy(self, current: str, probe: Probe) -> None:
+    def _tidy(self, current: str, probe: RevisionProbe) -> None:
         archive = self._archive
         storage = self._archive.storage
         with self._logging_failure("pruning"):

@@ -33,8 +33,8 @@ from kvnode._core.codec.changes import ChangeBuffer
 from kvnode.backup.clocks import now_ms
 from kvnode.backup.files.archive import Archive
 from kvnode.backup.files.changes import ChangeFile, list_files, write_changes
-from kvnode.backup.job import NO_KEY
-from kvnode.backup.timeline_choice import Fingerprints, Resumer
+from kvnode.backup.snapshot_backup import NO_KEY
+from kvnode.backup.timeline_choice import Fingerprints, TimelineChooser
 from kvnode.base.backoff import Backoff
 from kvnode.base.codes import Code, Kind
 from kvnode.base.errors import (
@@ -68,7 +68,7 @@ _PROBES_MAX = 3600  # those of an hour
 _NOW = protos.RevisionAtRequest.encode(now=True)
 
 
-class Probe(NamedTuple):
+class RevisionProbe(NamedTuple):
     """At one moment, the cluster with this ID had no revision after this one."""
 
     cluster: int
@@ -89,19 +89,21 @@ class WatchClient(AsyncClient):
 
     _is_etcd = False
 
-    async def probe(self) -> Probe:
+    async def probe(self) -> RevisionProbe:
         started = time.monotonic(), now_ms()
         if not self._is_etcd:
             try:
                 body = await self._link.call(Kind.REVISION_AT, _NOW, self.timeout)
                 found = RevisionAtResult.decode(body)
-                return Probe(found.header.cluster_id, found.revision_at, *started, found.now_ms)
+                return RevisionProbe(
+                    found.header.cluster_id, found.revision_at, *started, found.now_ms
+                )
             except RequestError as error:
                 if error.code != Code.UNKNOWN_KIND:
                     raise
                 self._is_etcd = True
         header = (await self.range(NO_KEY)).header
-        return Probe(header.cluster_id, header.revision, *started, node_ms=0)
+        return RevisionProbe(header.cluster_id, header.revision, *started, node_ms=0)
 
     async def watch_stream(self) -> Stream:
         async with asyncio.timeout(self.timeout):
@@ -114,7 +116,7 @@ class WatchClient(AsyncClient):
 class ChangeCapture:
     """Continues a timeline after its last file.
 
-    tail: from `resumer.find_tail`.
+    tail: from `chooser.find_tail`.
     start: a probe of the cluster to follow.
     unknown_leases: collects the leases whose TTL the cluster has not told yet.
     on_stored: is called with the timeline and each probe whose revision is in the archive.
@@ -125,10 +127,10 @@ class ChangeCapture:
         client: WatchClient,
         archive: Archive,
         tail: ChangeFile,
-        start: Probe,
-        resumer: Resumer,
+        start: RevisionProbe,
+        chooser: TimelineChooser,
         unknown_leases: set[int],
-        on_stored: Callable[[str, Probe], None],
+        on_stored: Callable[[str, RevisionProbe], None],
         log: Callable[[str], None],
         stall_seconds: float,
     ) -> None:
@@ -139,13 +141,13 @@ class ChangeCapture:
         self._client = client
         self._archive = archive
         self._start = start
-        self._resumer = resumer
+        self._chooser = chooser
         self._unknown_leases = unknown_leases
         self._on_stored = on_stored
         self._log = log
         self._stall_seconds = stall_seconds
-        self._probes: deque[Probe] = deque(maxlen=_PROBES_MAX)  # not reached yet
-        self._reached: Probe | None = None
+        self._probes: deque[RevisionProbe] = deque(maxlen=_PROBES_MAX)  # not reached yet
+        self._reached: RevisionProbe | None = None
         self._arrival_ms = tail.end_ms
         self._heard_at = time.monotonic()  # when the watch last made progress
         self._changed_at = start.monotonic  # when events were last stored
@@ -233,8 +235,8 @@ class ChangeCapture:
 
     def _resume(self, found: Fingerprints) -> None:
         if self.tail.is_stored:
-            self._resumer.compare(self.tail, found, self.events.stamped)
-            self._resumer.remember(self.tail, found)
+            self._chooser.compare(self.tail, found, self.events.stamped)
+            self._chooser.remember(self.tail, found)
         self.continues = True
 
     def _check_cluster(self, cluster: int) -> None:
@@ -287,7 +289,7 @@ class ChangeCapture:
             if reached:
                 self._on_stored(self.tail.timeline, reached)
 
-    async def _store_empty_file(self, probe: Probe) -> None:
+    async def _store_empty_file(self, probe: RevisionProbe) -> None:
         idle_seconds = max(0, probe.monotonic - self._changed_at)
         self._empty_file_at = probe.monotonic + min(idle_seconds, EMPTY_FILE_SECONDS)
         if probe.revision == self.tail.last and probe.time_ms != self.tail.end_ms:
@@ -318,7 +320,7 @@ class ChangeCapture:
         found = await self._look_up(list(self._unknown_leases))
         await self._append(file, data, dict.fromkeys(leases, 0) | found)
         self._unknown_leases.difference_update(found)
-        self._resumer.remember(self.tail, fingerprints)
+        self._chooser.remember(self.tail, fingerprints)
 
     async def _look_up(self, leases: list[int]) -> dict[int, int]:
         """Returns the leases' TTLs, as far as the cluster answers."""

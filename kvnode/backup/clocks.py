@@ -10,22 +10,22 @@ from kvnode.backup.files.changes import last_file, list_timelines
 from kvnode.backup.files.storage import Storage
 
 
-class Clocks(NamedTuple):
+class ClockReadings(NamedTuple):
     """One moment by two clocks, in milliseconds since 1970."""
 
     own_ms: int
-    second_ms: int
+    other_ms: int
     """The node's time. On etcd, and without a cluster, it is the storage's."""
 
     @property
     def earlier_ms(self) -> int:
         """Measure an age up to this time. Then one fast clock can't make anything look old."""
-        return min(self.own_ms, self.second_ms)
+        return min(self.own_ms, self.other_ms)
 
     @property
     def later_ms(self) -> int:
         """Date new things with this time. Then one slow clock can't make them look old."""
-        return max(self.own_ms, self.second_ms)
+        return max(self.own_ms, self.other_ms)
 
 
 def now_ms() -> int:

@@ -33,7 +33,7 @@ class _Position(NamedTuple):
     fingerprints: Fingerprints
 
 
-class Resumer:
+class TimelineChooser:
     """Chooses the timeline for each watch of one archiver. A restart may safely lose its state."""
 
     def __init__(self, archive: Archive) -> None:

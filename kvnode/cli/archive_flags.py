@@ -8,11 +8,11 @@ from typing import TYPE_CHECKING
 from kvnode.base.errors import CallerError
 from kvnode.cli.fault import EXIT_ARGS, Fault
 from kvnode.cli.flags import Args, Flag
-from kvnode.cli.output.printing import report
+from kvnode.cli.output.stdio import report
 
 if TYPE_CHECKING:
     from kvnode.backup.files.archive import Archive
-    from kvnode.backup.restore.pipeline_source import ArchiveSource
+    from kvnode.backup.pipeline_source import ArchiveSource
     from kvnode.pipeline.progress import Progress
 
 
@@ -60,7 +60,7 @@ def open_source(args: Args, progress: Progress) -> ArchiveSource | None:
         if args.identity:
             raise Fault("--identity needs --archive", EXIT_ARGS)
         return None
-    from kvnode.backup.restore.pipeline_source import ArchiveSource
+    from kvnode.backup.pipeline_source import ArchiveSource
 
     return ArchiveSource(
         open_archive(args), args.timeline, progress, lambda text: report(f"Warning: {text}")

@@ -7,62 +7,62 @@ from kvnode.cli.flags import Command
 # Below each heading of the help: a command, its MODULE:ATTRIBUTE in kvnode.cli, and its summary.
 _TABLE = """
 Key-value
-  get          etcdctl.kv:get                    Reads a key, or a range of keys
-  put          etcdctl.kv:put                    Writes a key
-  del          etcdctl.kv:delete                 Deletes a key, or a range of keys
-  txn          etcdctl.txn:txn                   Compares keys, then reads or writes, in one step
-  watch        etcdctl.watch:watch               Prints changes of keys or prefixes as they happen
-  compaction   etcdctl.kv:compaction             Discards old history, to free space
-  du           pipeline.disk_usage:du            Shows which folders and keys fill the store
-  ui           commands.ui:ui                    Shows keys, their history and the cluster in a browser
-  lease        etcdctl.lease:lease               Manages leases, which make keys expire
+  get         etcdctl.kv:get          Reads a key, or a range of keys
+  put         etcdctl.kv:put          Writes a key
+  del         etcdctl.kv:delete       Deletes a key, or a range of keys
+  txn         etcdctl.txn:txn         Compares keys, then reads or writes, in one step
+  watch       etcdctl.watch:watch     Prints changes of keys or prefixes as they happen
+  compaction  etcdctl.kv:compaction   Discards old history, to free space
+  du          pipeline.disk_usage:du  Shows which folders and keys fill the store
+  ui          commands.ui:ui          Shows keys, their history and the cluster in a browser
+  lease       etcdctl.lease:lease     Manages leases, which make keys expire
 
 Pipelines
-  validate     pipeline.publish:validate         Checks files without a server
-  diff         pipeline.publish:diff             Shows what an import would change
-  import       pipeline.publish:import_command   Publishes files as keys, all in one change
-  history      pipeline.history:history          Lists who changed which keys, when and why
-  blame        pipeline.history:blame            Shows each key's last change and its author
-  revert       pipeline.undo:revert              Undoes one change from the history
-  rollback     pipeline.undo:rollback            Returns a prefix to a revision or a time
-  export       pipeline.export:export            Writes a prefix as JSONL, YAML, JSON or files
+  validate  pipeline.publish:validate        Checks files without a server
+  diff      pipeline.publish:diff            Shows what an import would change
+  import    pipeline.publish:import_command  Publishes files as keys, all in one change
+  history   pipeline.history:history         Lists who changed which keys, when and why
+  blame     pipeline.history:blame           Shows each key's last change and its author
+  revert    pipeline.undo:revert             Undoes one change from the history
+  rollback  pipeline.undo:rollback           Returns a prefix to a revision or a time
+  export    pipeline.export:export           Writes a prefix as JSONL, YAML, JSON or files
 
 Programs
-  render       commands.sidecar:render           Keeps a file current from a template and a prefix
-  exec         commands.sidecar:exec_command     Runs a program with keys as its environment
-  register     commands.sidecar:register         Announces a service while its check passes
+  render    commands.sidecar:render        Keeps a file current from a template and a prefix
+  exec      commands.sidecar:exec_command  Runs a program with keys as its environment
+  register  commands.sidecar:register      Announces a service while its check passes
 
 Concurrency
-  lock         etcdctl.lock:lock                 Acquires a named lock
-  elect        etcdctl.lock:elect                Elects a leader among your programs
+  lock   etcdctl.lock:lock   Acquires a named lock
+  elect  etcdctl.lock:elect  Elects a leader among your programs
 
 Cluster
-  member       etcdctl.member:member             Lists, adds, removes, promotes, updates members
-  endpoint     etcdctl.endpoint:endpoint         Shows each endpoint's status, health or hash
-  status       etcdctl.endpoint:overview         Prints each member's role, size and history
-  alarm        etcdctl.alarm:alarm               Lists and disarms alarms
-  defrag       etcdctl.defrag:defrag             Shrinks the database files
-  upgrade      commands.upgrade:upgrade          Shows the members' versions, finishes upgrades
-  downgrade    etcdctl.downgrade:downgrade       Makes the members report an older version of etcd
-  move-leader  etcdctl.member:move_leader        Transfers leadership to another member
-  snapshot     etcdctl.snapshot:snapshot         Saves, inspects and restores etcd snapshots
-  backup       commands.backup:backup            Takes, checks and restores backups on disk or S3
+  member       etcdctl.member:member        Lists, adds, removes, promotes, updates members
+  endpoint     etcdctl.endpoint:endpoint    Shows each endpoint's status, health or hash
+  status       etcdctl.endpoint:overview    Prints each member's role, size and history
+  alarm        etcdctl.alarm:alarm          Lists and disarms alarms
+  defrag       etcdctl.defrag:defrag        Shrinks the database files
+  upgrade      commands.upgrade:upgrade     Shows the members' versions, finishes upgrades
+  downgrade    etcdctl.downgrade:downgrade  Makes the members report an older version of etcd
+  move-leader  etcdctl.member:move_leader   Transfers leadership to another member
+  snapshot     etcdctl.snapshot:snapshot    Saves, inspects and restores etcd snapshots
+  backup       commands.backup:backup       Takes, checks and restores backups on disk or S3
 
 Authentication
-  auth         etcdctl.auth:auth                 Enables or disables authentication
-  role         etcdctl.auth:role                 Manages roles and their permissions
-  user         etcdctl.auth:user                 Manages users and their roles
-  session      etcdctl.auth:session              Ends the sessions of native clients
+  auth     etcdctl.auth:auth     Enables or disables authentication
+  role     etcdctl.auth:role     Manages roles and their permissions
+  user     etcdctl.auth:user     Manages users and their roles
+  session  etcdctl.auth:session  Ends the sessions of native clients
 
 Node
-  serve        commands.node:serve_command       Runs a node in the foreground
-  dev          commands.node:dev                 Runs a cluster on this machine, for trying things out
-  config       commands.node:config              Shows the flags that `serve` would run with
-  verify       commands.verify:verify            Checks a data directory offline
-  wal          commands.verify:wal               Reads and checks the log of a stopped node
-  recover      commands.recover:recover          Recovers a cluster that has lost its quorum
-  migrate      etcdctl.snapshot:migrate_command  Converts an etcd data directory
-  zmq-key      commands.node:zmq_key             Creates or shows a key for the native port
+  serve    commands.node:serve_command       Runs a node in the foreground
+  dev      commands.node:dev                 Runs a cluster on this machine, for trying things out
+  config   commands.node:config              Shows the flags that `serve` would run with
+  verify   commands.verify:verify            Checks a data directory offline
+  wal      commands.verify:wal               Reads and checks the log of a stopped node
+  recover  commands.recover:recover          Recovers a cluster that has lost its quorum
+  migrate  etcdctl.snapshot:migrate_command  Converts an etcd data directory
+  zmq-key  commands.node:zmq_key             Creates or shows a key for the native port
 
 Utility
   bench        commands.bench:bench              Generates load, and compares clusters
@@ -76,7 +76,7 @@ Utility
 """
 
 
-class Entry:
+class CatalogEntry:
     """A command's heading and summary in the help, and where in kvnode.cli it is defined."""
 
     def __init__(self, heading: str, module: str, attribute: str, summary: str) -> None:
@@ -86,14 +86,14 @@ class Entry:
         self.summary = summary
 
 
-def _parse_table() -> dict[str, Entry]:
+def _parse_table() -> dict[str, CatalogEntry]:
     entries = {}
     for section in _TABLE.strip().split("\n\n"):
         heading, *rows = section.splitlines()
         for row in rows:
             name, place, summary = row.split(maxsplit=2)
             module, attribute = place.split(":")
-            entries[name] = Entry(heading, module, attribute, summary)
+            entries[name] = CatalogEntry(heading, module, attribute, summary)
     return entries
 
 

@@ -19,7 +19,7 @@ from typing import Any, NamedTuple
 
 from kvnode.base.text.times import format_time, parse_period, parse_when
 from kvnode.cli.fault import EXIT_ARGS, Fault, UsageFault
-from kvnode.cli.output.printing import report
+from kvnode.cli.output.stdio import report
 
 INT64_MIN = -(1 << 63)
 INT64_MAX = (1 << 63) - 1
@@ -81,7 +81,7 @@ class Args(SimpleNamespace):
     """The number of positional arguments before `--`, or None if there is no `--`."""
 
 
-Run = Callable[[Args], int | None]
+CommandFunction = Callable[[Args], int | None]
 
 
 class Flag(NamedTuple):
@@ -199,7 +199,7 @@ def parse_int64(text: str | bytes, error: Fault, base: int = 10) -> int:
 class Command(NamedTuple):
     """A function and its flags. The function's docstring is the help text: see cli/help."""
 
-    run: Run
+    run: CommandFunction
     usage: str = ""
     flags: Sequence[Flag] = ()
     shared: Sequence[Flag] = ()
@@ -251,7 +251,7 @@ class Command(NamedTuple):
                 setattr(args, flag.name, f"{before},{value}" if flag.repeats and before else value)
         args.has_extra = bool(args.positional) and not self.usage
         if args.has_extra and is_own(name) and not args.help:
-            from kvnode.cli.guesses import flags_for_argument
+            from kvnode.cli.flag_suggestions import flags_for_argument
 
             raise Fault(f"`kvnode {name}` takes only flags", EXIT_ARGS, flags_for_argument(name))
         return args
@@ -281,7 +281,7 @@ class Command(NamedTuple):
         return flag, _parse_value(name, flag, text)
 
     def _unknown_flag(self, name: str, word: str, flags: Iterable[str]) -> Fault:
-        from kvnode.cli.guesses import other_form, suggest_flag
+        from kvnode.cli.flag_suggestions import other_form, suggest_flag
 
         typed = word.partition("=")[0]  # the rest may be a password
         if hint := other_form(name, typed.lstrip("-")):
@@ -340,7 +340,9 @@ def _parse_value(name: str, flag: Flag, text: str) -> Any:
         ) from None
 
 
-def command(usage: str = "", *flags: Flag, shared: Sequence[Flag] = ()) -> Callable[[Run], Command]:
+def command(
+    usage: str = "", *flags: Flag, shared: Sequence[Flag] = ()
+) -> Callable[[CommandFunction], Command]:
     """Turns a function into a command. `usage` describes its positional arguments."""
     return lambda run: Command(run, usage, flags, shared)
 

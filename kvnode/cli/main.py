@@ -37,8 +37,8 @@ from kvnode.cli.fault import (
     status_for,
 )
 from kvnode.cli.flags import HELP_FLAGS, Command, Flag, HelpRequest, by_spelling, is_own
-from kvnode.cli.output.printing import discard_output, report
-from kvnode.cli.session import GLOBAL
+from kvnode.cli.global_flags import GLOBAL
+from kvnode.cli.output.stdio import discard_output, report
 
 _HELP_COMMANDS = ("help", *HELP_FLAGS, "-help")
 _SYNONYMS = {

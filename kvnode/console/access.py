@@ -28,33 +28,33 @@ _PROBES_MAX = 3
 _FAR_FUTURE = (1 << 63) - 1
 
 
-class Span(NamedTuple):
+class KeySpan(NamedTuple):
     """The keys in [start, end). As in etcd's API, the end may be NO_END."""
 
     start: bytes
     end: bytes
 
     @classmethod
-    def of_key(cls, key: bytes) -> Span:
+    def of_key(cls, key: bytes) -> KeySpan:
         return cls(key, key + b"\0")
 
     def ends_after(self, key: bytes) -> bool:
         return self.end == NO_END or key < self.end
 
 
-EVERYTHING = Span(*prefix_range(b""))
+EVERYTHING = KeySpan(*prefix_range(b""))
 
 
 def _end_order(end: bytes) -> tuple[bool, bytes]:
     return end == NO_END, end
 
 
-def merge(spans: Iterable[Span]) -> list[Span]:
+def merge(spans: Iterable[KeySpan]) -> list[KeySpan]:
     """Returns sorted spans that cover the same keys, and that neither touch nor overlap."""
-    merged: list[Span] = []
+    merged: list[KeySpan] = []
     for span in sorted(spans):
         if merged and (merged[-1].ends_after(span.start) or merged[-1].end == span.start):
-            merged[-1] = Span(merged[-1].start, max(merged[-1].end, span.end, key=_end_order))
+            merged[-1] = KeySpan(merged[-1].start, max(merged[-1].end, span.end, key=_end_order))
         else:
             merged.append(span)
     return merged
@@ -71,7 +71,7 @@ def user_name(token: str, certificate_path: str) -> str:
     return ""
 
 
-class Access:
+class ReadAccess:
     """The read permissions of one user. They are cached, because etcd logs each look-up in Raft."""
 
     def __init__(self, client: Client, user: str) -> None:
@@ -106,21 +106,21 @@ class Access:
         self._lacks_quorum = True
         return False
 
-    def spans(self, prefix: bytes, start: bytes = b"") -> list[Span]:
+    def spans(self, prefix: bytes, start: bytes = b"") -> list[KeySpan]:
         """Returns the readable parts of a prefix from the key `start` on, in order."""
         if not (self._is_known or self._lacks_quorum):
             self._readable = self._look_up()
             self._is_known = True
         first, end = prefix_range(prefix)
         parts = (
-            Span(max(first, start, span.start), min(end, span.end, key=_end_order))
+            KeySpan(max(first, start, span.start), min(end, span.end, key=_end_order))
             for span in self._readable
         )
         return [part for part in parts if part.ends_after(part.start)]
 
     def covers(self, prefix: bytes) -> bool:
         """Returns whether all keys with a prefix are readable."""
-        return self.spans(prefix) == [Span(*prefix_range(prefix))]
+        return self.spans(prefix) == [KeySpan(*prefix_range(prefix))]
 
     def _sees_leader(self) -> bool:
         try:
@@ -137,7 +137,7 @@ class Access:
                 self._readable = self._look_up(timeout)
                 self._is_known = True
 
-    def _look_up(self, timeout: float | None = None) -> list[Span]:
+    def _look_up(self, timeout: float | None = None) -> list[KeySpan]:
         try:
             # A store checks the permission before the revision. So etcd need not visit every key.
             self._client.range(*EVERYTHING, revision=_FAR_FUTURE, timeout=timeout)
@@ -148,7 +148,9 @@ class Access:
                 raise
             if self._user:  # without a name, each folder just has to be tried
                 return merge(
-                    Span(grant.key, grant.range_end) if grant.range_end else Span.of_key(grant.key)
+                    KeySpan(grant.key, grant.range_end)
+                    if grant.range_end
+                    else KeySpan.of_key(grant.key)
                     for role in self._client.user_get(self._user).roles
                     for grant in self._client.role_get(role).permissions
                     if grant.type != "WRITE"
@@ -156,7 +158,7 @@ class Access:
         return [EVERYTHING]
 
 
-def maybe_unchanged(client: Client, spans: list[Span], since: int) -> Json | None:
+def maybe_unchanged(client: Client, spans: list[KeySpan], since: int) -> Json | None:
     """Returns a short response if no key of the spans has changed after the revision `since`.
 
     The page asks this every second for what it shows. A watch that stayed open would instead have

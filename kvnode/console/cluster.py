@@ -19,23 +19,23 @@ from kvnode.client.client import Client
 from kvnode.client.credentials import Credentials
 from kvnode.client.results import MemberInfo, StatusResult
 from kvnode.console.access import PROBE_SECONDS, Json
-from kvnode.console.traffic import Metrics, Traffic, maybe_fetch_metrics
+from kvnode.console.traffic import MemberMetrics, TrafficCharts, maybe_fetch_metrics
 
 _ALARM = re.compile(r"memberID:\s*(?P<member>\d+)\s+alarm:\s*(?P<kind>\w+)\s*")
 
 
 @dataclass
-class _Probe:
+class _ProbeResult:
     """What one URL has answered. It has either a status or an error."""
 
     url: str
     status: StatusResult | None = None
     error: KvnodeError | None = None
     members: list[MemberInfo] = field(default_factory=list)
-    metrics: Metrics | None = None
+    metrics: MemberMetrics | None = None
 
 
-class Cluster:
+class ClusterRoutes:
     """`connect` makes a client for one URL, with the user's login."""
 
     def __init__(
@@ -47,7 +47,7 @@ class Cluster:
         self._credentials = credentials
         self._clients: dict[str, Client] = {}
         self._members: list[MemberInfo] = []
-        self._traffic = Traffic()
+        self._traffic = TrafficCharts()
         self._lock = Lock()
 
     def close(self) -> None:
@@ -80,7 +80,7 @@ class Cluster:
                 "backup_age": min((age for age in backup_ages if age is not None), default=None),
             }
 
-    def _probe_members(self) -> dict[int, _Probe]:
+    def _probe_members(self) -> dict[int, _ProbeResult]:
         """Updates the member list, and returns the responses by member ID. Errors: the client's."""
         probes = self._probe_all(self._urls)
         self._members = next((one.members for one in probes if one.members), self._members)
@@ -97,11 +97,11 @@ class Cluster:
         urls = member.zmq_urls if self._scheme == "tcp" else member.client_urls
         return [url for url in urls if re.fullmatch(rf"{self._scheme}://[^@,/]+:\d+", url)]
 
-    def _probe_all(self, urls: Iterable[str]) -> list[_Probe]:
+    def _probe_all(self, urls: Iterable[str]) -> list[_ProbeResult]:
         with ThreadPoolExecutor() as pool:
             return list(pool.map(self._probe, urls))
 
-    def _probe(self, url: str) -> _Probe:
+    def _probe(self, url: str) -> _ProbeResult:
         if url not in self._clients:
             self._clients[url] = self._connect(url)
         client = self._clients[url]
@@ -109,13 +109,13 @@ class Cluster:
             status = client.status(timeout=PROBE_SECONDS)
             members = client.member_list(serializable=True, timeout=PROBE_SECONDS).members
         except KvnodeError as error:
-            return _Probe(url, error=error)
+            return _ProbeResult(url, error=error)
         pages = [url]
         if self._scheme == "tcp":  # the native port has no /metrics
             client_urls = {member.id: member.client_urls for member in members}
             pages = client_urls.get(status.header.member_id, [])
         metrics = (maybe_fetch_metrics(page, self._credentials, PROBE_SECONDS) for page in pages)
-        return _Probe(url, status, members=members, metrics=next(filter(None, metrics), None))
+        return _ProbeResult(url, status, members=members, metrics=next(filter(None, metrics), None))
 
     def _alarms(self, statuses: list[StatusResult]) -> list[str]:
         """Takes the alarms from the status, because the Alarm request needs a quorum."""
@@ -129,7 +129,7 @@ class Cluster:
 
 
 def _describe_member(
-    member: MemberInfo, probe: _Probe | None, leader: int, newest_index: int
+    member: MemberInfo, probe: _ProbeResult | None, leader: int, newest_index: int
 ) -> Json:
     """`probe` is None if the member has not responded."""
     fields: Json = {

@@ -17,15 +17,15 @@ from kvnode.base.limits import PUBLISH_CHANGES_MAX
 from kvnode.client.client import Client
 from kvnode.client.conditions import delete, mod_revision, put
 from kvnode.client.messages import Condition, Operation, RangeGuard
-from kvnode.console import texts
+from kvnode.console import text_checks
 from kvnode.console.access import Json
+from kvnode.console.key_names import Key, name_of
 from kvnode.console.keys import with_value
-from kvnode.console.names import Key, name_of
 
 _TOO_LARGE = "this change is too large to carry a message; make it without one"
 
 
-class Edits:
+class EditRoutes:
     """`done` in a response tells whether the change was made."""
 
     def __init__(self, client: Client) -> None:
@@ -33,7 +33,10 @@ class Edits:
 
     def check(self, path: Key, value: bytes, format: Literal["json", "yaml"] | None) -> Json:
         """Returns how a typed key is spelled, and the faults of a value that has a format."""
-        return {"path": name_of(path), "problems": texts.problems(value, format) if format else []}
+        return {
+            "path": name_of(path),
+            "problems": text_checks.problems(value, format) if format else [],
+        }
 
     def save(self, path: Key, value: bytes | None, seen: int, message: str = "") -> Json:
         """Writes a key, or deletes it if `value` is None. The key keeps its lease.

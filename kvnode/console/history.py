@@ -14,9 +14,9 @@ from kvnode.base.errors import CallerError, UnavailableError
 from kvnode.base.limits import CONSOLE_PAGE_ENTRIES
 from kvnode.client.client import Client
 from kvnode.client.messages import prefix_range
-from kvnode.console.access import Access, Json, Span, maybe_unchanged
+from kvnode.console.access import Json, KeySpan, ReadAccess, maybe_unchanged
+from kvnode.console.key_names import Key, name_of
 from kvnode.console.keys import describe_stamp
-from kvnode.console.names import Key, name_of
 from kvnode.pipeline.progress import Progress
 from kvnode.pipeline.reports.disk_usage import Size
 
@@ -24,10 +24,10 @@ _ANY_DELETIONS: Json = {"max_deletes": "100%", "allow_empty_source": True}
 """The user confirms a preview of exactly the changes that are written."""
 
 
-class History:
+class HistoryRoutes:
     """Each public method answers one request of the page."""
 
-    def __init__(self, client: Client, access: Access) -> None:
+    def __init__(self, client: Client, access: ReadAccess) -> None:
         self._client = client
         self._access = access
 
@@ -46,7 +46,7 @@ class History:
             raise UnavailableError("The history can be read only while the cluster has a quorum.")
         if folder and not self._access.covers(path):
             return {"partial": True}
-        span = Span(*prefix_range(path)) if folder else Span.of_key(path)
+        span = KeySpan(*prefix_range(path)) if folder else KeySpan.of_key(path)
         if unchanged := maybe_unchanged(self._client, [span], since):
             return unchanged
         now = self._client.range(span.start, count_only=True).revision

@@ -15,10 +15,10 @@ from kvnode.base import limits
 from kvnode.client.client import Client
 from kvnode.client.messages import prefix_end
 from kvnode.client.results import KeyValue, RangeResult, Stamp
-from kvnode.console import texts
-from kvnode.console.access import Access, Json, Span, maybe_unchanged
-from kvnode.console.names import Key, name_of
-from kvnode.pipeline import stamps
+from kvnode.console import text_checks
+from kvnode.console.access import Json, KeySpan, ReadAccess, maybe_unchanged
+from kvnode.console.key_names import Key, name_of
+from kvnode.pipeline import stamp_text
 from kvnode.pipeline.store_reader import StoreReader
 
 FIRST = Key(b"")
@@ -26,7 +26,7 @@ _PREVIEW_BYTES = 200
 _PREVIEWS_PER_READ = 10
 
 
-class _Entry(NamedTuple):
+class _FolderEntry(NamedTuple):
     """A key of a folder, or a subfolder. For a subfolder, `stored` is None."""
 
     key: bytes
@@ -37,7 +37,7 @@ class _Entry(NamedTuple):
 class KeyBrowser:
     """`since` makes a method return a short response if nothing has changed after that revision."""
 
-    def __init__(self, client: Client, access: Access) -> None:
+    def __init__(self, client: Client, access: ReadAccess) -> None:
         self._client = client
         self._access = access
 
@@ -71,7 +71,7 @@ class KeyBrowser:
     def key(self, path: Key, revision: int = 0, since: int = 0) -> Json:
         """Returns a key with its value, now or at a revision. `key` is None if it is absent."""
         stale = not self._access.probe_quorum()
-        unchanged = None if stale else maybe_unchanged(self._client, [Span.of_key(path)], since)
+        unchanged = None if stale else maybe_unchanged(self._client, [KeySpan.of_key(path)], since)
         if unchanged:
             return unchanged
         found = self._client.range(path, revision=revision, serializable=True, stamps=True)
@@ -92,7 +92,7 @@ class KeyBrowser:
         matches: list[Json] = []
         scanned = 0
         size = 0
-        has_text = texts.matcher(text)
+        has_text = text_checks.matcher(text)
         next_name = None
         keys = (one for span in spans for page in reader.pages(*span) for one in page)
         for stored in keys:
@@ -108,7 +108,7 @@ class KeyBrowser:
                 matches.append(_describe(stored) | (_preview(stored.value) if values else {}))
         return {"matches": matches, "scanned": scanned, "remaining": remaining, "next": next_name}
 
-    def _count(self, spans: list[Span]) -> tuple[int, int]:
+    def _count(self, spans: list[KeySpan]) -> tuple[int, int]:
         """Returns the number of keys in the spans, and the revision at which they were counted."""
         count = revision = 0
         for span in spans:
@@ -117,7 +117,7 @@ class KeyBrowser:
             revision = revision or found.revision
         return count, revision
 
-    def _entries(self, folder: bytes, span: Span, revision: int) -> Iterator[_Entry]:
+    def _entries(self, folder: bytes, span: KeySpan, revision: int) -> Iterator[_FolderEntry]:
         """Yields the entries of a folder within a span, in parts. It skips over large subfolders.
 
         Each response counts the keys up to the end of the span. So the difference between two
@@ -148,7 +148,7 @@ class KeyBrowser:
             page = read(start, min(2 * len(entries), limits.CONSOLE_PAGE_ENTRIES))
             yield last._replace(keys=unread - page.count)
 
-    def _previews(self, page: list[_Entry], revision: int) -> dict[bytes, Json]:
+    def _previews(self, page: list[_FolderEntry], revision: int) -> dict[bytes, Json]:
         """Returns the start of each key's value. It stops early if the values are large."""
         previews: dict[bytes, Json] = {}
         reader = StoreReader(self._client, revision, serializable=True)
@@ -162,14 +162,14 @@ class KeyBrowser:
         return previews
 
 
-def _entry_of(folder: bytes, stored: KeyValue) -> _Entry:
+def _entry_of(folder: bytes, stored: KeyValue) -> _FolderEntry:
     slash = stored.key.find(b"/", len(folder))
     if slash < 0:
-        return _Entry(stored.key, stored, keys=1)
-    return _Entry(stored.key[: slash + 1], stored=None, keys=1)
+        return _FolderEntry(stored.key, stored, keys=1)
+    return _FolderEntry(stored.key[: slash + 1], stored=None, keys=1)
 
 
-def _join(parts: Iterator[_Entry]) -> Iterator[_Entry]:
+def _join(parts: Iterator[_FolderEntry]) -> Iterator[_FolderEntry]:
     """Adds up the neighbouring parts of each subfolder."""
     for _, group in groupby(parts, lambda part: part.key):
         first, *others = group
@@ -181,9 +181,9 @@ def describe_stamp(stamp: Stamp | None) -> Json | None:
     if stamp is None:
         return None
     return {
-        "time": stamps.time_text(stamp),
-        "author": stamps.author_text(stamp),
-        "message": "\n".join(stamps.message_lines(stamp)),
+        "time": stamp_text.time_text(stamp),
+        "author": stamp_text.author_text(stamp),
+        "message": "\n".join(stamp_text.message_lines(stamp)),
     }
 
 
@@ -197,7 +197,7 @@ def _describe(stored: KeyValue) -> Json:
     }
 
 
-def _describe_entry(entry: _Entry, previews: dict[bytes, Json]) -> Json:
+def _describe_entry(entry: _FolderEntry, previews: dict[bytes, Json]) -> Json:
     if entry.stored is None:
         return {"path": name_of(entry.key), "count": entry.keys}
     return _describe(entry.stored) | previews.get(entry.key, {})

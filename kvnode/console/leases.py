@@ -20,18 +20,18 @@ from kvnode.base.limits import (
 )
 from kvnode.client.client import Client
 from kvnode.client.results import KeyValue, TimeToLiveResult
-from kvnode.console.access import Access, Json
-from kvnode.console.names import name_of
+from kvnode.console.access import Json, ReadAccess
+from kvnode.console.key_names import name_of
 from kvnode.pipeline.store_reader import StoreReader
 
 _KEYS_PER_LEASE = 5
 _VALUE_BYTES = 100
 
 
-class Leases:
+class LeaseRoutes:
     """Lease IDs travel as hex, because JavaScript's numbers have only 53 bits."""
 
-    def __init__(self, client: Client, access: Access) -> None:
+    def __init__(self, client: Client, access: ReadAccess) -> None:
         self._client = client
         self._access = access
 

@@ -14,7 +14,7 @@ from threading import Thread
 
 
 @contextmanager
-def opened(url: str) -> Iterator[None]:
+def open_through_file(url: str) -> Iterator[None]:
     """Opens a private file that redirects to the URL, as Jupyter does, and removes it at the end.
 
     Other users can read the browser's command line, so the token must not appear there.

@@ -40,13 +40,13 @@ from kvnode.base.errors import CallerError, KvnodeError, PeerError, RequestError
 from kvnode.base.limits import MIB
 from kvnode.client.client import Client
 from kvnode.client.credentials import Credentials
-from kvnode.console.access import Access, Json
-from kvnode.console.cluster import Cluster
-from kvnode.console.edits import Edits
-from kvnode.console.history import History
+from kvnode.console.access import Json, ReadAccess
+from kvnode.console.cluster import ClusterRoutes
+from kvnode.console.edits import EditRoutes
+from kvnode.console.history import HistoryRoutes
+from kvnode.console.key_names import Key, key_of
 from kvnode.console.keys import KeyBrowser
-from kvnode.console.leases import Leases
-from kvnode.console.names import Key, key_of
+from kvnode.console.leases import LeaseRoutes
 
 STATIC = Path(__file__).with_name("static")
 HEADERS = {
@@ -94,16 +94,16 @@ class Console:
         self._read_only = read_only
         self._client = connect("")
         self._urls = [*dict.fromkeys(endpoint.url for endpoint in self._client.endpoints)]
-        self._access = Access(self._client, user)
-        self._cluster = Cluster(self._urls, connect, credentials)
+        self._access = ReadAccess(self._client, user)
+        self._cluster = ClusterRoutes(self._urls, connect, credentials)
         self._app = Starlette(routes=self._routes())
 
     def _routes(self) -> list[BaseRoute]:
         client = self._client
         keys = KeyBrowser(client, self._access)
-        history = History(client, self._access)
-        leases = Leases(client, self._access)
-        edits = Edits(client)
+        history = HistoryRoutes(client, self._access)
+        leases = LeaseRoutes(client, self._access)
+        edits = EditRoutes(client)
         methods: dict[str, list[Callable[..., Json | BinaryIO]]] = {
             "GET": [
                 self.session,

@@ -31,7 +31,7 @@ _SERIES = {
 
 
 @dataclass
-class Metrics:
+class MemberMetrics:
     """What one member reports. `buckets` maps seconds to the requests that took at most so long."""
 
     requests: Counter[str] = field(default_factory=Counter)
@@ -40,9 +40,9 @@ class Metrics:
     quota_bytes: int = 0
 
 
-def parse_metrics(page: str) -> Metrics:
+def parse_metrics(page: str) -> MemberMetrics:
     """Parses a /metrics page. Errors: ValueError."""
-    metrics = Metrics()
+    metrics = MemberMetrics()
     # The parser is slow, and a page has thousands of other lines.
     wanted = _REQUESTS, _BACKUP_AGE, _QUOTA
     lines = [line for line in page.splitlines() if line.startswith(wanted)]
@@ -60,7 +60,7 @@ def parse_metrics(page: str) -> Metrics:
     return metrics
 
 
-def maybe_fetch_metrics(url: str, credentials: Credentials, timeout: float) -> Metrics | None:
+def maybe_fetch_metrics(url: str, credentials: Credentials, timeout: float) -> MemberMetrics | None:
     """Returns the metrics of the member with this client URL, or None if it does not serve them."""
     parts = urlsplit(url)
     connection: HTTPConnection
@@ -93,19 +93,19 @@ def percentile(buckets: Counter[float], part: float) -> float | None:
     return None
 
 
-class Traffic:
+class TrafficCharts:
     """The requests per second and their latency in milliseconds, for the last minutes."""
 
     def __init__(self) -> None:
         self.points: deque[Json] = deque()
         self.has_figures = False  # etcd before 3.7 lacks the metric
-        self._last: dict[int, Metrics] = {}
+        self._last: dict[int, MemberMetrics] = {}
         self._last_at = 0.0
 
-    def add(self, now: float, members: dict[int, Metrics]) -> None:
+    def add(self, now: float, members: dict[int, MemberMetrics]) -> None:
         """Adds a point from each member's counters at the Unix time `now`."""
         self.has_figures |= any(metrics.buckets for metrics in members.values())
-        change = Metrics()
+        change = MemberMetrics()
         seconds = now - self._last_at
         known = members.keys() & self._last.keys()
         for member in known:
@@ -123,7 +123,7 @@ class Traffic:
         self._last_at = now
 
 
-def _chart_point(now: float, change: Metrics, seconds: float) -> Json:
+def _chart_point(now: float, change: MemberMetrics, seconds: float) -> Json:
     """`change` is what the counters have gained in the last `seconds`."""
     p50 = percentile(change.buckets, 0.5)
     p99 = percentile(change.buckets, 0.99)

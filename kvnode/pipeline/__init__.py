@@ -38,7 +38,7 @@ from kvnode.pipeline.planning.plans import (
 )
 from kvnode.pipeline.reports.disk_usage import Size, Usage, usage
 from kvnode.pipeline.reports.exports import Exported, export
-from kvnode.pipeline.reports.revisions import (
+from kvnode.pipeline.reports.history import (
     History,
     Revision,
     blame,

@@ -13,8 +13,8 @@ from kvnode.base.text.times import When
 from kvnode.client.client import Client
 from kvnode.client.reads.pages import Pager
 from kvnode.client.results import KeyValue, RangeResult
-from kvnode.pipeline.archives import Excerpt, RecordedPast
 from kvnode.pipeline.errors import CompactedReadError, OptionError, PipelineError, check_when
+from kvnode.pipeline.recorded_past import Excerpt, RecordedPast
 
 _Store = TypeVar("_Store", bound=Client | Excerpt, covariant=True)
 T = TypeVar("T")

@@ -61,7 +61,7 @@ class _MissingError(Exception):
     """A key or a variable does not exist. The message names it."""
 
 
-class _Environment(SandboxedEnvironment):
+class _TrackingEnvironment(SandboxedEnvironment):
     """Follows values through filters and lookups, so that an error can name their key."""
 
     def __init__(self, folder: str) -> None:
@@ -102,10 +102,10 @@ class _Environment(SandboxedEnvironment):
         return self.note(self.last_key, function(value, *args, **more))
 
 
-class _Keys:
+class _KeyFunctions:
     """The functions that a template calls. Names are relative to the prefix."""
 
-    def __init__(self, prefix: bytes, kvs: Iterable[KeyValue], jinja: _Environment) -> None:
+    def __init__(self, prefix: bytes, kvs: Iterable[KeyValue], jinja: _TrackingEnvironment) -> None:
         self._jinja = jinja
         self._prefix = prefix
         self._values = {kv.key: kv.value for kv in kvs}
@@ -158,7 +158,7 @@ class Template:
     def __init__(self, path: str) -> None:
         self.path = path
         folder, self._name = os.path.split(os.path.abspath(path))
-        self._jinja = _Environment(folder)
+        self._jinja = _TrackingEnvironment(folder)
         if not os.path.isfile(path):
             raise CallerError(f"template not found: {path} is not a file")
         try:
@@ -168,7 +168,7 @@ class Template:
 
     def render(self, prefix: bytes, kvs: Iterable[KeyValue]) -> bytes:
         """Returns the file's contents. Errors: CallerError, which names the line and the key."""
-        keys = _Keys(prefix, kvs, self._jinja)
+        keys = _KeyFunctions(prefix, kvs, self._jinja)
         try:
             template = self._jinja.get_template(self._name)
             return _bytes(template.render(key=keys.key, keys=keys.keys, folders=keys.folders))

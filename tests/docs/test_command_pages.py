@@ -8,8 +8,8 @@ from collections.abc import Iterable
 
 from kvnode.cli.catalog import COMMANDS, by_heading, load_family
 from kvnode.cli.flags import Command, Flag
+from kvnode.cli.global_flags import GLOBAL
 from kvnode.cli.help import flag_form, read_help
-from kvnode.cli.session import GLOBAL
 from tests.support.checkers.tables import table
 from tests.support.paths import ROOT
 

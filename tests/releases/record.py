@@ -27,7 +27,7 @@ import kvnode
 from kvnode._core.state.machine import Machine
 from kvnode.api.service import RPCS
 from kvnode.backup.files.archive import Archive
-from kvnode.backup.files.merging import merge, remove_merged
+from kvnode.backup.files.merged_files import merge, remove_merged
 from kvnode.backup.files.storage import Folder
 from kvnode.base.codes import Code, Kind
 from kvnode.base.wire.protocol import BODIES, Body, Opcode

@@ -11,7 +11,7 @@ from pathlib import Path
 
 import pytest
 
-from kvnode.backup.files import changes, merging
+from kvnode.backup.files import changes, merged_files
 from kvnode.backup.files.archive import Archive
 from kvnode.backup.files.storage import Folder
 from kvnode.base.errors import KvnodeError
@@ -48,7 +48,7 @@ def test_a_change_file(step: int, tmp_path: Path, monkeypatch: pytest.MonkeyPatc
 def test_a_merged_file(step: int) -> None:
     title = b"kvnode merged changes %d\n\n" % (changes.FORMAT + step)
     with refused(changes.FORMAT + step, changes.FORMAT):
-        merging.decode_merged(changes.ChangeFile("h", 1, 1, 0, 0, 0), title)
+        merged_files.decode_merged(changes.ChangeFile("h", 1, 1, 0, 0, 0), title)
 
 
 def test_the_messages_of_raft(step: int) -> None:

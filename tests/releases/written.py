@@ -22,7 +22,7 @@ from kvnode._core.codec.changes import ChangeBuffer
 from kvnode._core.codec.envelope import build_batch, merge
 from kvnode._core.state.machine import Machine
 from kvnode._core.storage.store_txn import TREE_META
-from kvnode.backup.files import archive, changes, merging
+from kvnode.backup.files import archive, changes, merged_files
 from kvnode.backup.files.storage import Folder
 from kvnode.base.codes import Kind
 from kvnode.base.versions import FORMAT_FIRST
@@ -267,7 +267,9 @@ def _archive(folder: Path) -> Iterator[Sample]:
     yield Sample(
         "change file", changes.encode_changes(file, buffer.take()[0], {6: 7}), changes.FORMAT
     )
-    merged, data = merging.encode_merged([(file._replace(name=f"{file.label()}.zst"), b"small")])
+    merged, data = merged_files.encode_merged(
+        [(file._replace(name=f"{file.label()}.zst"), b"small")]
+    )
     yield Sample("merged file", data, changes.FORMAT)
     yield Sample("merged file's name", merged.name.encode(), changes.FORMAT)
 

@@ -1,9 +1,9 @@
 """Writes, verifies, reads and removes the backups in one Storage.
 
-Callers: backup/job, cli/commands/backup.
+Callers: backup/snapshot_backup, cli/commands/backup.
 
     2026-12-21T020000Z-9f3a/00000-<SHA-256>.zst    a part: PART_BYTES of the snapshot, packed
-                            00001-<SHA-256>.zst    by backup/files/packing
+                            00001-<SHA-256>.zst    by backup/files/compressed_files
     2026-12-21T020000Z-9f3a.json                   the manifest, which lists the parts in order
 
 `cat 2026-12-21T020000Z-9f3a/* | zstd -d` gives the snapshot, in etcd's format.
@@ -32,8 +32,8 @@ from contextlib import contextmanager
 from dataclasses import asdict, dataclass, fields, replace
 from typing import BinaryIO
 
+from kvnode.backup.files.compressed_files import SUFFIX, CompressedFiles, check_sum, is_encrypted
 from kvnode.backup.files.encryption import AgeKeys
-from kvnode.backup.files.packing import SUFFIX, PackedFiles, check_sum, is_encrypted
 from kvnode.backup.files.storage import Storage
 from kvnode.base.errors import CallerError, CorruptionError, require_format
 from kvnode.base.limits import MIB
@@ -149,7 +149,7 @@ class Archive:
     def __init__(self, storage: Storage, keys: AgeKeys | None = None) -> None:
         self.storage = storage
         self.keys = keys or AgeKeys()
-        self.files = PackedFiles(storage, self.keys)
+        self.files = CompressedFiles(storage, self.keys)
 
     def backups(self) -> list[Backup]:
         """Returns the complete backups, oldest first.

@@ -28,26 +28,28 @@ _NETWORK_FAULTS = {
 }
 
 
-class Cause(NamedTuple):
+class FailureCause(NamedTuple):
     """One line for the user, and whether another attempt may succeed."""
 
     text: str
     is_transient: bool
 
 
-def cause_of(error: Exception) -> Cause:
+def cause_of(error: Exception) -> FailureCause:
     summary, _, details = hide_passwords(" ".join(str(error).split())).partition(" Debug source:")
     if status := re.search(r"status code: (\d+)[\w ]*", summary):
         reasons = re.findall(r"<(?:Code|Message)>([^<]{1,300})", summary)
-        return Cause(
+        return FailureCause(
             ": ".join([f"the server answered with {status[0]}", *reasons]),
             bool(_TRANSIENT_STATUS.fullmatch(status[1])) or "RequestTimeout" in reasons,
         )
     for faults, is_transient in (_SETUP_FAULTS, False), (_NETWORK_FAULTS, True):
         for sign, text in faults.items():
             if sign in details:
-                return Cause(text, is_transient)
+                return FailureCause(text, is_transient)
     if invalid := re.search(r"InvalidCertificate\( (?:Other\w*\( )*(\w+)", details):
-        return Cause(f"the server's certificate is invalid: {invalid[1]}", is_transient=False)
+        return FailureCause(
+            f"the server's certificate is invalid: {invalid[1]}", is_transient=False
+        )
     messages = re.findall(r'(?:message|error): "([^"]+)"', details)  # from the operating system
-    return Cause(": ".join([summary, *messages[-1:]]), is_transient="HttpError" in details)
+    return FailureCause(": ".join([summary, *messages[-1:]]), is_transient="HttpError" in details)

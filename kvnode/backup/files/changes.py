@@ -29,7 +29,7 @@ from typing import NamedTuple
 
 from kvnode._core.codec.changes import whole_fields_size
 from kvnode.backup.files.archive import TIMELINE, Archive
-from kvnode.backup.files.packing import SUFFIX
+from kvnode.backup.files.compressed_files import SUFFIX
 from kvnode.backup.files.storage import Storage
 from kvnode.base.errors import CorruptionError, DecodeError, require_format
 from kvnode.base.limits import CLOCK_STEP_MS_MAX
@@ -85,7 +85,7 @@ class ChangeFile(NamedTuple):
 
 
 @dataclass
-class Run:
+class FileRun:
     """Files that hold the revisions `first` to `last` without a hole, ordered by revision."""
 
     first: int
@@ -101,12 +101,12 @@ class Run:
         return self.first - 1 <= revision <= self.last
 
 
-def runs_of(files: Iterable[ChangeFile]) -> list[Run]:
+def runs_of(files: Iterable[ChangeFile]) -> list[FileRun]:
     """Divides the files of a timeline wherever a revision is missing."""
-    runs: list[Run] = []
+    runs: list[FileRun] = []
     for file in sorted(files):
         if not runs or file.first > runs[-1].last + 1:
-            runs.append(Run(file.first, file.last, files=[]))
+            runs.append(FileRun(file.first, file.last, files=[]))
         runs[-1].files.append(file)
         runs[-1].last = max(runs[-1].last, file.last)
     return runs
@@ -177,12 +177,12 @@ def list_files(storage: Storage, timeline: str, since: int = 0) -> list[ChangeFi
     return sorted(files)
 
 
-def list_runs(storage: Storage, timeline: str, since: int) -> list[Run]:
+def list_runs(storage: Storage, timeline: str, since: int) -> list[FileRun]:
     """Returns the runs that reach the revision `since`. To save memory, they have no `files`."""
     spans: list[ChangeFile] = []  # Each stands for all files of a run.
     for file in _scan_both(storage, timeline, since):
         spans = [file._replace(first=run.first, last=run.last) for run in runs_of([*spans, file])]
-    return [Run(span.first, span.last, files=[]) for span in spans]
+    return [FileRun(span.first, span.last, files=[]) for span in spans]
 
 
 def last_file(storage: Storage, timeline: str, reached: int = 0) -> ChangeFile | None:
@@ -209,7 +209,7 @@ def _scan_both(storage: Storage, timeline: str, since: int) -> Iterator[ChangeFi
 
 
 def _scan_unmerged(
-    storage: Storage, timeline: str, after: str, merged: list[Run]
+    storage: Storage, timeline: str, after: str, merged: list[FileRun]
 ) -> Iterator[ChangeFile]:
     """Skips the small files that `merged` holds. Millions stay if the archiver may not delete."""
     while True:
@@ -226,7 +226,7 @@ def _scan_unmerged(
 # --- the data of a small file ---------------------------------------------------------------------
 
 
-class _Head(Result):
+class _ChangesHead(Result):
     format: int
     label: str
     leases: list[GrantResult]
@@ -259,7 +259,9 @@ class Changes(NamedTuple):
 def encode_changes(file: ChangeFile, events: bytes, leases: Mapping[int, int]) -> bytes:
     """Returns the data of a small file. `events` come from a ChangeBuffer."""
     grants = [protos.LeaseGrantResponse.encode(ID=id, TTL=ttl) for id, ttl in leases.items()]
-    return _Head._message_type.encode(format=FORMAT, label=file.label(), leases=grants) + events
+    return (
+        _ChangesHead._message_type.encode(format=FORMAT, label=file.label(), leases=grants) + events
+    )
 
 
 def write_changes(
@@ -296,7 +298,7 @@ def decode_pieces(archive: Archive, file: ChangeFile, stored: bytes) -> Iterator
             size = whole_fields_size(pending)
             data = bytes(memoryview(pending)[:size])
             del pending[:size]
-            head = _Head.decode(data)
+            head = _ChangesHead.decode(data)
             if is_first:
                 _check_head(file, head)
                 is_first = False
@@ -308,7 +310,7 @@ def decode_pieces(archive: Archive, file: ChangeFile, stored: bytes) -> Iterator
         raise CorruptionError(f"this file is malformed ({error})", file.name) from None
 
 
-def _check_head(file: ChangeFile, head: _Head) -> None:
+def _check_head(file: ChangeFile, head: _ChangesHead) -> None:
     if not head.format:
         raise DecodeError("it does not begin with its format")
     require_format(file.name, head.format, FORMAT)

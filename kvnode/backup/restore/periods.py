@@ -20,9 +20,10 @@ from dataclasses import dataclass
 from itertools import zip_longest
 
 from kvnode.backup.files.archive import Archive, Backup
+from kvnode.backup.files.change_reader import SEE_LIST, ChangeReader, NotArchivedError
 from kvnode.backup.files.changes import (
     ChangeFile,
-    Run,
+    FileRun,
     cluster_of,
     in_order,
     list_files,
@@ -31,9 +32,8 @@ from kvnode.backup.files.changes import (
     runs_of,
     tail_of,
 )
-from kvnode.backup.files.expiries import expired_names
-from kvnode.backup.files.revision_reader import SEE_LIST, ChangeReader, NotArchivedError
-from kvnode.backup.restore.eras import eras_of, repeated_times
+from kvnode.backup.files.expiry_markers import expired_names
+from kvnode.backup.restore.clock_eras import eras_of, repeated_times
 from kvnode.base.limits import REVISION_BUMP
 from kvnode.base.text.times import format_iso, from_ms
 
@@ -45,16 +45,18 @@ class Period:
     resumes_at: if files are missing after `last`, the next revision that is there. Otherwise 0.
     """
 
-    def __init__(self, archive: Archive, snapshots: list[Backup], run: Run, resumes: int) -> None:
+    def __init__(
+        self, archive: Archive, snapshots: list[Backup], run: FileRun, resumes_at: int
+    ) -> None:
         self.snapshots = snapshots
-        self.resumes = resumes
+        self.resumes_at = resumes_at
         self.timeline = snapshots[0].timeline
         self.cluster = cluster_of(self.timeline)
         self.first, self.last = snapshots[0].revision, run.last
         files = [file for file in run.files if file.last >= self.first]
         self.reader = ChangeReader(archive, self.timeline, files)
         self.eras = eras_of(files)
-        self.twice = repeated_times(self.eras)
+        self.repeated_times = repeated_times(self.eras)
         # The first file may begin before the snapshot. If the snapshot's time does not fit, the
         # end of that file is the first time that is certain.
         era = self.eras[0]
@@ -75,7 +77,7 @@ class Period:
         It can be below `first`, if a wrong clock has dated the first snapshot.
         Errors: NotArchivedError unless the time occurred exactly once; those of ChangeReader.
         """
-        occurred_twice = any(start <= time_ms <= end for start, end in self.twice)
+        occurred_twice = any(start <= time_ms <= end for start, end in self.repeated_times)
         if occurred_twice or not self.covers(time_ms):
             raise NotArchivedError(
                 f"{time_text(time_ms)} is ambiguous, because the clock was set "
@@ -134,7 +136,7 @@ class Timeline:
         if not self.snapshots:
             return ["its changes can't be restored, because it has no intact snapshot"]
         continued = {one.name for period in self.periods for one in period.snapshots}
-        holes = [missing_files(period) for period in self.periods if period.resumes]
+        holes = [missing_files(period) for period in self.periods if period.resumes_at]
         stranded = [
             f"the change files that continue backup {one.name} are missing"
             for one in self.snapshots
@@ -177,8 +179,8 @@ def _load(archive: Archive, name: str, backups: list[Backup]) -> Timeline:
     for run, next_run in zip_longest(runs, runs[1:]):
         continued = [one for one in snapshots if run.continues(one.revision)]
         if continued:
-            resumes = next_run.first if next_run else 0
-            periods.append(Period(archive, continued, run, resumes))
+            resumes_at = next_run.first if next_run else 0
+            periods.append(Period(archive, continued, run, resumes_at))
     return Timeline(name, snapshots, periods, tail_of(files))
 
 
@@ -210,8 +212,8 @@ def period_with(periods: list[Period], revision: int) -> Period:
 
 
 def missing_files(period: Period) -> str:
-    """Describes the damage of a period whose `resumes` is set."""
-    return f"the files for the revisions {period.last + 1} to {period.resumes - 1} are missing"
+    """Describes the damage of a period whose `resumes_at` is set."""
+    return f"the files for the revisions {period.last + 1} to {period.resumes_at - 1} are missing"
 
 
 def time_text(time_ms: int) -> str:

@@ -15,10 +15,9 @@ from dataclasses import dataclass, field
 from itertools import pairwise
 
 from kvnode.backup.files.archive import Archive, Backup
+from kvnode.backup.files.change_reader import SEE_LIST, NotArchivedError
 from kvnode.backup.files.changes import Changes, last_file, list_timelines
-from kvnode.backup.files.expiries import expired_names
-from kvnode.backup.files.revision_reader import SEE_LIST, NotArchivedError
-from kvnode.backup.job import source_of
+from kvnode.backup.files.expiry_markers import expired_names
 from kvnode.backup.restore.periods import (
     Period,
     Timeline,
@@ -27,6 +26,7 @@ from kvnode.backup.restore.periods import (
     time_text,
     was_bumped,
 )
+from kvnode.backup.snapshot_backup import source_of
 from kvnode.base.errors import CorruptionError
 from kvnode.base.files.folders import scratch
 from kvnode.etcd_snapshot.source import Source
@@ -206,7 +206,7 @@ def _at_revision(timelines: list[Timeline], backups: list[Backup], revision: int
         cluster = point.snapshot.cluster
         foreign = [one for one in holding if not one.timeline and one.cluster != cluster]
         if foreign:
-            raise _ask(doubt, [point.snapshot, *foreign])
+            raise _ambiguity_error(doubt, [point.snapshot, *foreign])
         return point
     if not holding:
         raise NotArchivedError(
@@ -220,7 +220,7 @@ def _at_revision(timelines: list[Timeline], backups: list[Backup], revision: int
         for one, later in pairwise(holding)
     )
     if len(clusters) > 1 or len(names) > 1 or was_rewound:
-        raise _ask(doubt, holding)
+        raise _ambiguity_error(doubt, holding)
     return RestorePoint(holding[0], revision)
 
 
@@ -243,11 +243,11 @@ def _newest(timelines: list[Timeline], plain: list[Backup]) -> RestorePoint:
             is_same_cluster = highest.cluster == snapshot.cluster
             is_related = is_same_cluster or was_bumped(timeline.last, highest.revision)
             if highest.number < snapshot.number or not is_related:
-                raise _ask(doubt, [timeline, highest])
+                raise _ambiguity_error(doubt, [timeline, highest])
             return _newest_plain([one for one in plain if one.number >= snapshot.number])
         fits_in = latest.cluster == snapshot.cluster and latest.revision >= snapshot.revision
         if latest.number >= snapshot.number and not fits_in:
-            raise _ask(doubt, [timeline, latest])
+            raise _ambiguity_error(doubt, [timeline, latest])
     period = _last_period(timeline, timelines)
     point = _point_in(period, period.last)
     for other in timelines:
@@ -259,18 +259,18 @@ def _newest(timelines: list[Timeline], plain: list[Backup]) -> RestorePoint:
 def _newest_timeline(timelines: list[Timeline], doubt: str) -> Timeline:
     *others, newest = timelines
     if not all(map(newest.replaces, others)):
-        raise _ask(doubt, timelines)
+        raise _ambiguity_error(doubt, timelines)
     return newest
 
 
 def _newest_plain(backups: list[Backup]) -> RestorePoint:
     newest_of_each = list({one.cluster: one for one in backups}.values())
     if len(newest_of_each) > 1:
-        raise _ask("there are backups of several clusters", newest_of_each)
+        raise _ambiguity_error("there are backups of several clusters", newest_of_each)
     newest = max(backups, key=lambda one: (one.number, one.revision))
     highest = max(backups, key=lambda one: one.revision)
     if highest.revision > newest.revision:
-        raise _ask("several backups could be the newest", [highest, newest])
+        raise _ambiguity_error("several backups could be the newest", [highest, newest])
     return RestorePoint(newest, newest.revision)
 
 
@@ -295,7 +295,7 @@ def _passed_over(other: Timeline, chosen: Timeline, reason: str) -> str:
     )
 
 
-def _ask(doubt: str, choices: Sequence[Timeline | Backup]) -> NotArchivedError:
+def _ambiguity_error(doubt: str, choices: Sequence[Timeline | Backup]) -> NotArchivedError:
     lines = [f"{doubt}; choose one by its name:"]
     for one in choices:
         if isinstance(one, Backup):

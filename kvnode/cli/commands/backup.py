@@ -30,10 +30,7 @@ from kvnode.cli.flags import (
     switch,
     when,
 )
-from kvnode.cli.output.printing import report, write_line
-from kvnode.cli.output.progress_bar import PROGRESS_FLAGS, ProgressBar, wants_bar
-from kvnode.cli.output.units import duration, human_bytes
-from kvnode.cli.session import (
+from kvnode.cli.global_flags import (
     SIMPLE_OR_JSON,
     client_command,
     connect,
@@ -41,6 +38,9 @@ from kvnode.cli.session import (
     endpoints,
     warn_if_unavailable,
 )
+from kvnode.cli.output.progress_bar import PROGRESS_FLAGS, ProgressBar, wants_bar
+from kvnode.cli.output.stdio import report, write_line
+from kvnode.cli.output.units import duration, human_bytes
 
 if TYPE_CHECKING:
     from kvnode.backup.files.archive import Archive, Backup
@@ -187,18 +187,18 @@ def _follow(args: Args, archive: Archive) -> None:
 
 def _take(args: Args, archive: Archive) -> None:
     """Takes one backup, records it in the cluster, and removes old backups."""
-    from kvnode.backup import job
+    from kvnode.backup import snapshot_backup
 
     started = time.monotonic()
     with connect(args, timeout=_CALL_SECONDS) as client:
-        backup = job.take(client, archive)
+        backup = snapshot_backup.take(client, archive)
         took = duration(round(time.monotonic() - started, 1))
         _log(
             f"backup {backup.name} is verified: revision {backup.revision}, "
             f"{human_bytes(backup.bytes)}, in {took}"
         )
         try:
-            job.report(client, backup)
+            snapshot_backup.report(client, backup)
         except KvnodeError as error:
             report(f"Warning: the cluster's metrics will not show this backup: {error}")
     if args.keep_last:
@@ -218,7 +218,7 @@ def list_backups(args: Args) -> None:
     # See what you can restore
     kvnode backup list --archive backups/
     """
-    from kvnode.backup.files.expiries import expired_names
+    from kvnode.backup.files.expiry_markers import expired_names
     from kvnode.backup.restore.periods import list_periods
 
     archive = open_archive(args)
@@ -265,7 +265,7 @@ def _period_rows(periods: list[Period]) -> Iterator[_Row]:
         covered_ms = max(covered_ms, era.end_ms)
         first = period.first if era is period.eras[0] else era.files[0].first
         last = era.files[-1].last
-        damage = f"; damaged: {missing_files(period)}" if period.resumes else ""
+        damage = f"; damaged: {missing_files(period)}" if period.resumes_at else ""
         yield span(
             "period",
             era.start_ms,
@@ -278,7 +278,7 @@ def _period_rows(periods: list[Period]) -> Iterator[_Row]:
             damaged=bool(damage),
         )
     for period in periods:
-        for start_ms, end_ms in period.twice:
+        for start_ms, end_ms in period.repeated_times:
             yield span("twice", start_ms, end_ms, "can be restored only by revision")
 
 
@@ -309,7 +309,7 @@ def verify(args: Args) -> int:
     archive differs from the cluster. --against also fails if no archiver stores the cluster's
     present state within 30 s. For it, TMPDIR needs twice the size of the database.
     """
-    from kvnode.backup.files.expiries import expired_names
+    from kvnode.backup.files.expiry_markers import expired_names
     from kvnode.backup.restore.periods import load_timelines
 
     if args.against == "":
@@ -484,16 +484,16 @@ def prune(args: Args) -> None:
     It needs no cluster and no free space. The newest state always stays, and so do backups that
     were taken without --follow. --keep counts back from the last write to the archive.
     """
-    from kvnode.backup import pruning
-    from kvnode.backup.clocks import Clocks, now_ms, storage_ms
+    from kvnode.backup import retention
+    from kvnode.backup.clocks import ClockReadings, now_ms, storage_ms
 
     positional(args, 0, "backup prune takes only flags")
     archive = open_archive(args)
     if not archive.backups():
         raise Fault(f"there is no backup in {args.archive}")
-    now = Clocks(now_ms(), storage_ms(archive.storage))
+    now = ClockReadings(now_ms(), storage_ms(archive.storage))
     has_found = False
-    for text in pruning.prune(archive, round(args.keep * 1000), now, args.dry_run):
+    for text in retention.prune(archive, round(args.keep * 1000), now, args.dry_run):
         write_line(text)
         has_found = True
     if not has_found:

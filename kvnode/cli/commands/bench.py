@@ -17,7 +17,7 @@ from typing import TYPE_CHECKING, Any
 
 from kvnode.base.errors import ConfigError
 from kvnode.base.files.safe_paths import open_file
-from kvnode.cli import session
+from kvnode.cli import global_flags
 from kvnode.cli.fault import EXIT_ARGS, EXIT_ERROR, EXIT_IO, Fault
 from kvnode.cli.flags import (
     Args,
@@ -30,8 +30,8 @@ from kvnode.cli.flags import (
     seconds,
     switch,
 )
-from kvnode.cli.output.printing import report, write_line
-from kvnode.cli.session import client_command
+from kvnode.cli.global_flags import client_command
+from kvnode.cli.output.stdio import report, write_line
 from kvnode.config.option_parsers import parse_size
 
 if TYPE_CHECKING:
@@ -134,8 +134,10 @@ def run_command(args: Args) -> int:
     targets = _targets(args)
     rounds = args.rounds or (ROUNDS_TO_COMPARE if len(targets) > 1 else 1)
     with _checking_arguments(args):
-        workloads = [read_workload(source, **_changes(args)) for source in args.positional]
-        workloads = workloads or overview(len(targets), rounds, **_changes(args))
+        workloads = [
+            read_workload(source, **_workload_overrides(args)) for source in args.positional
+        ]
+        workloads = workloads or overview(len(targets), rounds, **_workload_overrides(args))
         parse_objectives(args.slo, workloads, args.compact)
 
     def measure(sandboxes: Sequence[Sandbox], run: Run) -> None:
@@ -168,10 +170,10 @@ def sweep(args: Args) -> int:
 
     def workload_at(load: int) -> Workload:
         varied_field = "nodes" if given.nodes else "rate"
-        return read_workload(source, **_changes(args) | {varied_field: load})
+        return read_workload(source, **_workload_overrides(args) | {varied_field: load})
 
     with _checking_arguments(args):
-        given = read_workload(source, **_changes(args))
+        given = read_workload(source, **_workload_overrides(args))
         first = given.nodes or int(given.rate) or SWEEP_FIRST_RATE
         objectives = parse_objectives(args.slo, [workload_at(first)], args.compact)
     if not objectives:
@@ -227,7 +229,7 @@ bench = {"": run_command, "sweep": sweep, "compare": compare, "show": show}
 @contextmanager
 def _checking_arguments(args: Args) -> Iterator[None]:
     """Checks the output flags, and treats a ConfigError as a wrong argument."""
-    if session.setting(args, "write_out", "simple") not in ("simple", "table", "json"):
+    if global_flags.setting(args, "write_out", "simple") not in ("simple", "table", "json"):
         raise Fault("kvnode bench writes only a table or json", EXIT_ARGS)
     for path in map(Path, filter(None, (args.save, args.report))):
         if path.is_dir() or not path.parent.is_dir():
@@ -238,7 +240,7 @@ def _checking_arguments(args: Args) -> Iterator[None]:
         raise Fault(str(error), EXIT_ARGS) from None
 
 
-def _changes(args: Args) -> dict[str, Any]:
+def _workload_overrides(args: Args) -> dict[str, Any]:
     changes = {field: getattr(args, flag.name) for field, flag in _FIELDS.items()} | {
         "distribution": "sequential" if args.sequential_keys else None,
         "count_only": args.count_only or None,
@@ -272,19 +274,19 @@ def _target(args: Args, name: str = "", where: str = "") -> Target:
 
     if where.startswith("@"):
         context = where.removeprefix("@")
-        args = Args(**vars(args) | {"context": context} | session.read_context(context))
+        args = Args(**vars(args) | {"context": context} | global_flags.read_context(context))
         where = ""
-    urls = session.urls(args, where)
+    urls = global_flags.urls(args, where)
     if not name and urls:
         address = urls[0].partition("://")[2]
         name = address.rpartition("@")[2]  # without a login
     return Target(
         name,
         urls,
-        session.command_timeout(args, TIMEOUT_SECONDS),
-        session.credentials_for(args, urls),
-        *session.login(args),
-        session.setting(args, "auth_jwt_token", ""),
+        global_flags.command_timeout(args, TIMEOUT_SECONDS),
+        global_flags.credentials_for(args, urls),
+        *global_flags.login(args),
+        global_flags.setting(args, "auth_jwt_token", ""),
     )
 
 
@@ -356,7 +358,7 @@ def _present(args: Args, run: Run) -> int:
             with open(args.report, "wb", opener=open_file) as file:
                 file.write(render(run).encode())
     finally:
-        if session.setting(args, "write_out") == "json":
+        if global_flags.setting(args, "write_out") == "json":
             write_line(run.encode())
         else:
             print_run(run)

@@ -7,7 +7,7 @@ import shutil
 from kvnode.cli.fault import EXIT_ARGS, EXIT_ERROR, Fault
 from kvnode.cli.flags import Args, Flag, command, seconds, switch
 from kvnode.cli.help import columns
-from kvnode.cli.output.printing import write_line
+from kvnode.cli.output.stdio import write_line
 
 
 @command(

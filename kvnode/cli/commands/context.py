@@ -12,8 +12,8 @@ from kvnode.base.files.safe_paths import locate, remove_file
 from kvnode.base.text.log_text import hide_passwords
 from kvnode.cli.fault import EXIT_ARGS, Fault
 from kvnode.cli.flags import Args, command, positional
-from kvnode.cli.output.printing import write_line
-from kvnode.cli.session import GLOBAL, config_path, default_context, read_context
+from kvnode.cli.global_flags import GLOBAL, config_path, default_context, read_context
+from kvnode.cli.output.stdio import write_line
 
 
 @command("NAME", shared=GLOBAL)

@@ -13,8 +13,8 @@ from kvnode.base.errors import ConfigError
 from kvnode.base.versions import API_VERSION, ETCD_VERSION
 from kvnode.cli.fault import EXIT_ARGS, EXIT_FEATURE, Fault
 from kvnode.cli.flags import HELP_FLAGS, Args, Command, Flag, command, number, positional, switch
-from kvnode.cli.output.printing import report, write_line
-from kvnode.cli.session import client_command
+from kvnode.cli.global_flags import client_command
+from kvnode.cli.output.stdio import report, write_line
 
 if TYPE_CHECKING:
     from kvnode.config.loader import Loaded

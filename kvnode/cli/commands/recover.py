@@ -9,7 +9,7 @@ from kvnode.base.errors import KvnodeError
 from kvnode.base.limits import REVISION_BUMP
 from kvnode.cli.fault import EXIT_ARGS, EXIT_INTERRUPTED, Fault
 from kvnode.cli.flags import Args, Flag, command, switch
-from kvnode.cli.output.printing import report, write_line
+from kvnode.cli.output.stdio import report, write_line
 
 if TYPE_CHECKING:
     from kvnode.server.offline.quorum_recovery import Survivor
@@ -50,12 +50,12 @@ def recover(args: Args) -> None:
     best, *others = survivors
     voters = best.voters or (best.member,)
     old_copies = [survivor for survivor in survivors if survivor.is_old_copy(survivors)]
-    here = {survivor.member for survivor in survivors if survivor.member in voters}
-    here -= {copy.member for copy in old_copies}
-    is_quorum = len(here) > len(voters) // 2
+    present = {survivor.member for survivor in survivors if survivor.member in voters}
+    present -= {copy.member for copy in old_copies}
+    is_quorum = len(present) > len(voters) // 2
     if is_quorum and not args.force:
         raise Fault(
-            f"{len(here)} of {len(voters)} voters are here, a quorum: nothing is lost",
+            f"{len(present)} of {len(voters)} voters are here, a quorum: nothing is lost",
             EXIT_ARGS,
             "start them as they are. If their addresses have changed, or their data "
             "differ, use --force (see docs/guides/operations.md)",
@@ -66,7 +66,7 @@ def recover(args: Args) -> None:
             hint="to use it all the same, add --force",
         )
     _print_survivors(survivors, old_copies)
-    _print_absent([member for member in voters if member not in here], len(voters))
+    _print_absent([member for member in voters if member not in present], len(voters))
     _print_consequences(best, is_quorum)
     if not args.yes:
         _confirm()

@@ -17,12 +17,12 @@ from typing import Any, NoReturn
 from kvnode.base.errors import UnavailableError
 from kvnode.cli.fault import EXIT_ARGS, Fault, hint_for
 from kvnode.cli.flags import Args, Flag, number, positional, seconds, switch
-from kvnode.cli.output.printing import report
-from kvnode.cli.session import client_command, connect_with, warn_if_unavailable
+from kvnode.cli.global_flags import client_command, connect_with, warn_if_unavailable
+from kvnode.cli.output.stdio import report
 from kvnode.client.async_client import AsyncClient
 from kvnode.client.concurrency.threads import in_thread
 from kvnode.client.recipes.shell_command import reap_orphans
-from kvnode.sidecar.feed import Feed
+from kvnode.sidecar.key_feed import KeyFeed
 from kvnode.sidecar.variables import as_variables, check_size
 
 # A shell uses the same two statuses.
@@ -75,7 +75,7 @@ def render(args: Args) -> None:
     and share one --check and one --reload, which name them {file1}, {file2} and so on. After a
     failure, all files stay as they were.
     """
-    from kvnode.sidecar.rendering import RenderedFiles, render_text
+    from kvnode.sidecar.rendered_files import RenderedFiles, render_text
     from kvnode.sidecar.template import Template
 
     sources, paths = _templates_and_files(args)
@@ -92,7 +92,7 @@ def render(args: Args) -> None:
 
     async def run(client: AsyncClient) -> None:
         async with client:
-            feed = Feed(client, prefix, cache="", allow_empty=args.allow_empty)
+            feed = KeyFeed(client, prefix, cache="", allow_empty=args.allow_empty)
             if args.follow:
                 _on_hangup(feed.wake)
                 await _wait_open(feed)
@@ -144,7 +144,7 @@ def _templates_and_files(args: Args) -> tuple[list[str], list[str]]:
 
 
 def _check_placeholders(args: Args, file_count: int) -> None:
-    from kvnode.sidecar.rendering import PLACEHOLDER
+    from kvnode.sidecar.rendered_files import PLACEHOLDER
 
     known = [f"{{file{number}}}" for number in range(1, file_count + 1)]
     if file_count == 1:
@@ -160,17 +160,17 @@ def _check_placeholders(args: Args, file_count: int) -> None:
         )
 
 
-async def _wait_open(feed: Feed) -> None:
+async def _wait_open(feed: KeyFeed) -> None:
     """Waits for the end of an outage. A refusal, such as a wrong password, is raised."""
-    said = ""
+    last_error = ""
     while True:
         try:
             await feed.open()
             return
         except UnavailableError as error:
-            if said != str(error):
-                said = str(error)
-                report(f"waiting for the store: {said}", hint_for(error))
+            if last_error != str(error):
+                last_error = str(error)
+                report(f"waiting for the store: {last_error}", hint_for(error))
             await asyncio.sleep(1)
 
 
@@ -207,7 +207,7 @@ def exec_command(args: Args) -> None:
     variables = _inherited_variables()
 
     async def read(client: AsyncClient) -> None:
-        async with client, Feed(client, prefix, args.cache, args.allow_empty) as feed:
+        async with client, KeyFeed(client, prefix, args.cache, args.allow_empty) as feed:
             contents = feed.take()
             pairs = sorted((kv.key, kv.value) for kv in contents.kvs)
             variables.update(as_variables(prefix, pairs, args.allow.split(",")))

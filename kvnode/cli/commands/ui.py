@@ -8,15 +8,15 @@ from contextlib import ExitStack, suppress
 from functools import partial
 
 from kvnode.base.errors import UnavailableError
-from kvnode.cli import session
+from kvnode.cli import global_flags
 from kvnode.cli.fault import hint_for
 from kvnode.cli.flags import Args, number, switch
-from kvnode.cli.output.printing import report, write_line
+from kvnode.cli.output.stdio import report, write_line
 
 _CALL_SECONDS = 10.0
 
 
-@session.client_command(
+@global_flags.client_command(
     "",
     number("port", "The port on 127.0.0.1  [any free one]", default=0, least=0, most=65535),
     switch("read-only", "Refuse every change"),
@@ -36,14 +36,14 @@ def ui(args: Args) -> None:
     """
     from kvnode.console import access, open_browser, server
 
-    credentials = session.credentials(args)
-    connect = partial(session.connect, args, timeout=_CALL_SECONDS)
+    credentials = global_flags.credentials(args)
+    connect = partial(global_flags.connect, args, timeout=_CALL_SECONDS)
     signal.signal(signal.SIGTERM, signal.default_int_handler)
     with ExitStack() as stack:
         listener = stack.enter_context(server.listen(args.port))
-        user, _ = session.login(args)
+        user, _ = global_flags.login(args)
         if not user:
-            token = session.setting(args, "auth_jwt_token", "")
+            token = global_flags.setting(args, "auth_jwt_token", "")
             user = access.user_name(token, credentials.cert)
         console = stack.enter_context(server.Console(connect, credentials, user, args.read_only))
         try:
@@ -55,5 +55,5 @@ def ui(args: Args) -> None:
             write_line(f"The console is at {url}")
             sys.stdout.flush()
             if not args.no_browser:
-                stack.enter_context(open_browser.opened(url))
+                stack.enter_context(open_browser.open_through_file(url))
             console.serve(listener)

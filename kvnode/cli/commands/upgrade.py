@@ -10,8 +10,8 @@ from kvnode.base.wire import protos
 from kvnode.cli.etcdctl.kv import CONSISTENCY, is_serializable
 from kvnode.cli.fault import EXIT_FEATURE, EXIT_UNKNOWN, Fault
 from kvnode.cli.flags import Args
+from kvnode.cli.global_flags import client_command, connect, output
 from kvnode.cli.output.tables import row_lines
-from kvnode.cli.session import client_command, connect, output
 from kvnode.client import results
 from kvnode.client.client import Client
 

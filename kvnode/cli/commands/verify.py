@@ -9,8 +9,8 @@ from pathlib import Path
 from kvnode.base.errors import CorruptionError, DiskError
 from kvnode.cli.fault import EXIT_ARGS, EXIT_ERROR, Fault
 from kvnode.cli.flags import Args, command, positional
-from kvnode.cli.output.printing import report, write_line
-from kvnode.cli.session import SIMPLE_OR_JSON
+from kvnode.cli.global_flags import SIMPLE_OR_JSON
+from kvnode.cli.output.stdio import report, write_line
 
 _FINDINGS_SHOWN = 20
 
@@ -25,7 +25,7 @@ def verify(args: Args) -> int:
     After a crash, the database may be behind the log. That is no damage: the node catches up when
     it starts.
     """
-    root = _existing(args)
+    root = _given_directory(args)
     state = root / "member" / "state"
     folder = _wal_folder(root)
     if not state.is_dir():
@@ -46,12 +46,12 @@ def _verify_small_files(root: Path) -> bool:
 
 def _verify_state(state: Path) -> bool:
     from kvnode._core.state.fsck import ExitOnCrash
-    from kvnode.storage.scrub import verify as verify_state
+    from kvnode.storage import scrub
     from kvnode.storage.store import is_damage
 
     try:
         with ExitOnCrash(b"state: damaged: reading the database crashes\n"):
-            result = verify_state(state)
+            result = scrub.verify(state)
     except DiskError as error:
         if not is_damage(error):
             raise
@@ -75,13 +75,13 @@ def _verify_wal(folder: Path) -> bool:
     from kvnode.storage.disk.real_disk import RealDisk
     from kvnode.storage.log import tools
 
-    result = tools.verify(RealDisk(), str(folder), _flushed(folder))
+    result = tools.verify(RealDisk(), str(folder), _flushed_index(folder))
     show = write_line if result.ok else report
     show(f"wal:   {result.text()}")
     return result.ok
 
 
-def _flushed(folder: Path) -> int:
+def _flushed_index(folder: Path) -> int:
     """Returns the index of the database's last flush. The log needs no entries up to that index.
 
     If no intact database is next to the log, as with --wal-dir, the log's own start is trusted.
@@ -110,7 +110,7 @@ def wal_dump(args: Args) -> None:
     from kvnode.storage.disk.real_disk import RealDisk
     from kvnode.storage.log import tools
 
-    folder = str(_wal_folder(_existing(args)))
+    folder = str(_wal_folder(_given_directory(args)))
     damaged = tools.dump(RealDisk(), folder, sys.stdout, args.write_out == "json")
     if damaged:
         raise Fault(f"{damaged} damaged places", hint="restore the files from a copy or a backup")
@@ -123,13 +123,13 @@ def wal_verify(args: Args) -> int:
     # Check only the log; `kvnode verify` also checks the database
     kvnode wal verify /var/lib/kvnode
     """
-    return 0 if _verify_wal(_wal_folder(_existing(args))) else EXIT_ERROR
+    return 0 if _verify_wal(_wal_folder(_given_directory(args))) else EXIT_ERROR
 
 
 wal = {"dump": wal_dump, "verify": wal_verify}
 
 
-def _existing(args: Args) -> Path:
+def _given_directory(args: Args) -> Path:
     (directory,) = positional(args, 1, "one directory is needed", "give a node's data directory")
     path = Path(directory)
     if not path.is_dir():

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from kvnode.cli.fault import partly_done
 from kvnode.cli.flags import Args, positional
-from kvnode.cli.session import client_command, request
+from kvnode.cli.global_flags import client_command, request
 from kvnode.client.client import Client
 from kvnode.client.results import Alarm, AlarmResult, Header
 

@@ -12,9 +12,9 @@ from kvnode.base.codes import Code
 from kvnode.base.errors import RequestError
 from kvnode.cli.fault import EXIT_ARGS, Fault, partly_done
 from kvnode.cli.flags import Args, Flag, positional, switch
-from kvnode.cli.output.printing import write_line
+from kvnode.cli.global_flags import client_command, connect, output, request
+from kvnode.cli.output.stdio import write_line
 from kvnode.cli.passwords import ask_password
-from kvnode.cli.session import client_command, connect, output, request
 from kvnode.client.client import Client
 from kvnode.client.messages import prefix_end, prefix_range
 

@@ -16,8 +16,8 @@ from typing import NamedTuple
 from kvnode.base.errors import KvnodeError
 from kvnode.cli.fault import EXIT_ARGS, EXIT_ERROR, EXIT_FEATURE, EXIT_INPUT, Fault
 from kvnode.cli.flags import Args, Flag, switch
-from kvnode.cli.output.printing import write_line
-from kvnode.cli.session import client_command, connect_with, credentials, endpoints, urls
+from kvnode.cli.global_flags import client_command, connect_with, credentials, endpoints, urls
+from kvnode.cli.output.stdio import write_line
 from kvnode.client.async_client import AsyncClient
 
 _NAMES = {"small": "s", "medium": "m", "large": "l", "xLarge": "xl"}
@@ -41,7 +41,7 @@ class DatascaleLoad(NamedTuple):
     clients: int
 
 
-class Writes(NamedTuple):
+class WriteStats(NamedTuple):
     """The seconds that each put took, the count of each error, and the seconds for all puts."""
 
     took: list[float]
@@ -89,7 +89,7 @@ def perf(args: Args) -> int:
     """
     load = PERF[_size_name(args)]
 
-    async def measure() -> Writes:
+    async def measure() -> WriteStats:
         async with connect_with(AsyncClient, args) as client:
             await _refuse_keys(args, client)
             keys = _paced_keys(args.prefix, load.rate)
@@ -102,7 +102,7 @@ def perf(args: Args) -> int:
     return 0 if passed else EXIT_ERROR
 
 
-def _judge_perf(writes: Writes, load: PerfLoad) -> bool:
+def _judge_perf(writes: WriteStats, load: PerfLoad) -> bool:
     """Prints a verdict for each of etcdctl's criteria. Returns whether all are met."""
     took, errors, seconds = writes
     rate = len(took) / seconds
@@ -149,7 +149,7 @@ def datascale(args: Args) -> int:
             "use the port of etcd's API, which is usually 2379",
         )
 
-    async def measure() -> tuple[Writes, float]:
+    async def measure() -> tuple[WriteStats, float]:
         async with connect_with(AsyncClient, args) as client:
             await _refuse_keys(args, client)
             before = _memory_bytes(args, url)
@@ -206,7 +206,7 @@ def _paced_keys(prefix: str, rate: int) -> Iterator[bytes | None]:
 
 async def _write(
     client: AsyncClient, concurrency: int, keys: Iterator[bytes | None], value_bytes: int
-) -> Writes:
+) -> WriteStats:
     """Puts all keys, with at most `concurrency` requests open."""
     took: list[float] = []
     errors: Counter[str] = Counter()
@@ -229,7 +229,7 @@ async def _write(
             else:
                 await idle_clients.acquire()
                 puts.create_task(put(key))
-    return Writes(took, errors, time.monotonic() - started)
+    return WriteStats(took, errors, time.monotonic() - started)
 
 
 def _print_errors(errors: dict[str, int]) -> None:

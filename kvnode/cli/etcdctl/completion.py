@@ -11,9 +11,9 @@ import argparse
 from kvnode.cli.catalog import COMMANDS, load
 from kvnode.cli.fault import Fault
 from kvnode.cli.flags import Args, Command, positional
+from kvnode.cli.global_flags import GLOBAL, client_command
 from kvnode.cli.help import describe
-from kvnode.cli.output.printing import write_line
-from kvnode.cli.session import GLOBAL, client_command
+from kvnode.cli.output.stdio import write_line
 
 SHELLS = ("bash", "zsh", "fish")
 

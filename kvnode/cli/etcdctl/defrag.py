@@ -8,9 +8,9 @@ from kvnode.base.errors import KvnodeError
 from kvnode.cli.etcdctl.endpoint import CLUSTER, all_endpoints
 from kvnode.cli.fault import EXIT_ERROR, hint_for
 from kvnode.cli.flags import Args, Flag
-from kvnode.cli.output.printing import report, write_line
+from kvnode.cli.global_flags import client_command, connect, output
+from kvnode.cli.output.stdio import report, write_line
 from kvnode.cli.output.units import duration, human_bytes
-from kvnode.cli.session import client_command, connect, output
 
 _DEFRAG_SECONDS = 600.0
 

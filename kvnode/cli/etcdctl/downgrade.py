@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from kvnode.cli.fault import EXIT_ARGS, Fault
 from kvnode.cli.flags import Args, positional
-from kvnode.cli.session import client_command, request
+from kvnode.cli.global_flags import client_command, request
 
 
 def _downgrade(args: Args, action: str, version: str = "") -> None:

@@ -12,12 +12,12 @@ from kvnode.base.errors import KvnodeError, RequestError
 from kvnode.base.text.times import format_time, from_ms
 from kvnode.cli.fault import EXIT_ERROR, Fault, hint_for
 from kvnode.cli.flags import Args, number, switch
+from kvnode.cli.global_flags import client_command, connect, endpoints, login, output
 from kvnode.cli.output import formats
-from kvnode.cli.output.printing import report, write_line
 from kvnode.cli.output.responses import Output
+from kvnode.cli.output.stdio import report, write_line
 from kvnode.cli.output.tables import row_lines
 from kvnode.cli.output.units import duration, human_bytes
-from kvnode.cli.session import client_command, connect, endpoints, login, output
 from kvnode.client.client import Client
 from kvnode.client.results import StatusResult
 

@@ -11,11 +11,11 @@ import time
 from typing import Any
 
 from kvnode.base.codes import Kind
-from kvnode.cli import with_message
+from kvnode.cli import message_flag
 from kvnode.cli.fault import EXIT_ARGS, EXIT_FEATURE, Fault, UsageFault
 from kvnode.cli.flags import Args, Flag, number, parse_int64, positional, refuse_both, switch, when
-from kvnode.cli.output.printing import report, write_line
-from kvnode.cli.session import COMMAND_SECONDS, client_command, connect, output
+from kvnode.cli.global_flags import COMMAND_SECONDS, client_command, connect, output
+from kvnode.cli.output.stdio import report, write_line
 from kvnode.client import messages
 from kvnode.client.client import Client
 from kvnode.client.results import DeleteResult, PutResult, RangeResult
@@ -176,7 +176,7 @@ def is_serializable(word: str) -> bool:
         default="0",
     ),
     switch("prev-kv", "Also print the key with its previous value"),
-    with_message.MESSAGE,
+    message_flag.MESSAGE,
 )
 def put(args: Args) -> None:
     """Writes a key.
@@ -197,9 +197,9 @@ def put(args: Args) -> None:
     options = _put_options(args, sys.stdin.buffer.read() if from_stdin else b"")
     out = output(args, unsupported=["table"])
     with connect(args) as client:
-        response = with_message.write(
+        response = message_flag.write(
             args.message,
-            lambda: with_message.put(client, args.message, **options),
+            lambda: message_flag.put(client, args.message, **options),
             lambda: PutResult.decode(client.call(Kind.PUT, messages.put_request(**options))),
         )
         out.show(response, out.put)
@@ -245,7 +245,7 @@ def lease_id(text: str, what: str = "bad lease ID arg") -> int:
     switch("prefix", "Delete all keys that start with KEY"),
     switch("prev-kv", "Also print the deleted keys and values"),
     switch("range", "With RANGE_END, skip the warning and its wait of 2 seconds"),
-    with_message.MESSAGE,
+    message_flag.MESSAGE,
 )
 def delete(args: Args) -> None:
     """Deletes a key or a range of keys, and prints how many it deleted.
@@ -266,9 +266,9 @@ def delete(args: Args) -> None:
     body = messages.delete_range_request(**options)
     out = output(args, unsupported=["table"])
     with connect(args) as client:
-        response = with_message.write(
+        response = message_flag.write(
             args.message,
-            lambda: with_message.delete(client, args.message, **options),
+            lambda: message_flag.delete(client, args.message, **options),
             lambda: DeleteResult.decode(client.call(Kind.DELETE_RANGE, body)),
         )
         out.show(response, out.delete)

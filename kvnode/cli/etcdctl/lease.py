@@ -13,9 +13,9 @@ from kvnode.base.errors import RequestError
 from kvnode.cli.etcdctl.kv import lease_id
 from kvnode.cli.fault import EXIT_ARGS, EXIT_CONNECTION, EXIT_ERROR, Fault
 from kvnode.cli.flags import Args, parse_int64, positional, switch
-from kvnode.cli.output.printing import write_line
-from kvnode.cli.output.responses import Simple
-from kvnode.cli.session import client_command, connect, output, request
+from kvnode.cli.global_flags import client_command, connect, output, request
+from kvnode.cli.output.responses import SimpleOutput
+from kvnode.cli.output.stdio import write_line
 from kvnode.client.client import Client
 
 _RENEWALS_PER_TTL = 3
@@ -120,7 +120,9 @@ def keep_alive(args: Args) -> None:
         write_line(f"lease {number:016x} expired or revoked.")
 
 
-def _request(args: Args, call: Callable[[Client], Any], simple: Simple, failure: str = "") -> None:
+def _request(
+    args: Args, call: Callable[[Client], Any], simple: SimpleOutput, failure: str = ""
+) -> None:
     """Like `request`, but fails with etcdctl's message (`failure`) and exit status for leases."""
     try:
         request(args, call, simple)

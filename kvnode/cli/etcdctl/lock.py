@@ -12,8 +12,8 @@ from typing import Any
 
 from kvnode.cli.fault import EXIT_ARGS, Fault
 from kvnode.cli.flags import Args, number, positional, switch
+from kvnode.cli.global_flags import client_command, connect, output
 from kvnode.cli.output.responses import Output
-from kvnode.cli.session import client_command, connect, output
 from kvnode.client.client import Client
 
 _LOST = "its key was deleted, or its lease was not renewed in time; another program may hold it now"

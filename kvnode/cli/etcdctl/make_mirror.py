@@ -13,8 +13,8 @@ from itertools import groupby
 from kvnode.base.errors import AppliedError, KvnodeError, UncertainError, reason_of
 from kvnode.cli.fault import EXIT_ARGS, EXIT_INTERRUPTED, EXIT_PARTIAL, EXIT_UNKNOWN, Fault
 from kvnode.cli.flags import Args, Flag, number, positional, refuse_both, switch
-from kvnode.cli.output.printing import write_line
-from kvnode.cli.session import client_command, connect
+from kvnode.cli.global_flags import client_command, connect
+from kvnode.cli.output.stdio import write_line
 from kvnode.client.client import Client
 from kvnode.client.conditions import delete, put
 from kvnode.client.messages import Operation, prefix_range
@@ -65,19 +65,19 @@ def make_mirror(args: Args) -> None:
                 EXIT_ARGS,
                 "give a --prefix, and a --dest-prefix outside it",
             )
-        copy = _Copy(target, old, new, args.max_txn_ops)
+        copier = _KeyCopier(target, old, new, args.max_txn_ops)
         ended = threading.Event()
-        threading.Thread(target=copy.report, args=[ended], name="report", daemon=True).start()
+        threading.Thread(target=copier.report, args=[ended], name="report", daemon=True).start()
         try:
-            copy.follow(source, args.rev)
+            copier.follow(source, args.rev)
         except KeyboardInterrupt:
-            raise copy.failure("interrupted", EXIT_INTERRUPTED) from None
+            raise copier.failure("interrupted", EXIT_INTERRUPTED) from None
         except UncertainError as error:
-            raise copy.failure(str(error), EXIT_UNKNOWN) from None
+            raise copier.failure(str(error), EXIT_UNKNOWN) from None
         except KvnodeError as error:
-            if not copy.count:
+            if not copier.count:
                 raise
-            raise copy.failure(reason_of(error), EXIT_PARTIAL) from None
+            raise copier.failure(reason_of(error), EXIT_PARTIAL) from None
         finally:
             ended.set()
 
@@ -107,12 +107,12 @@ def _is_one_cluster(source: Client, target: Client) -> bool:
 
 
 @dataclass
-class _Copy:
+class _KeyCopier:
     """Writes keys to the destination, replacing the old prefix with the new one."""
 
     _target: Client
-    _old: bytes
-    _new: bytes
+    _old_prefix: bytes
+    _new_prefix: bytes
     _operations_max: int
     count: int = 0
     """The number of changes that were certainly copied."""
@@ -122,11 +122,13 @@ class _Copy:
     def follow(self, source: Client, start: int) -> None:
         """Copies the changes from the revision `start` on. Without one, all keys come first."""
         if start <= 0:
-            start = self._all_keys(source) + 1
+            start = self._copy_all_keys(source) + 1
         self._next_revision = start
-        with source.watch(self._old, prefix=True, start_revision=self._next_revision) as changes:
+        with source.watch(
+            self._old_prefix, prefix=True, start_revision=self._next_revision
+        ) as changes:
             while events := changes.take():
-                self._changes(events)
+                self._copy_events(events)
 
     def failure(self, reason: str, status: int) -> Fault:
         """Returns an error that says how far the copy has come."""
@@ -142,9 +144,9 @@ class _Copy:
         while not ended.wait(_REPORT_SECONDS):
             write_line(str(self.count))
 
-    def _all_keys(self, source: Client) -> int:
+    def _copy_all_keys(self, source: Client) -> int:
         """Copies the existing keys, and returns the revision at which they were read."""
-        key, end = prefix_range(self._old)
+        key, end = prefix_range(self._old_prefix)
         revision = source.range(key, end, limit=1, keys_only=True).revision
         for page in Pager(partial(source.range, revision=revision)).pages(key, end):
             part: list[Operation] = []
@@ -160,7 +162,7 @@ class _Copy:
             self._write(part)
         return revision
 
-    def _changes(self, events: list[Event]) -> None:
+    def _copy_events(self, events: list[Event]) -> None:
         """Copies events, with one transaction per revision."""
         for revision, group in groupby(events, lambda event: event.kv.mod_revision):
             self._write([self._operation_for(event) for event in group])
@@ -171,7 +173,7 @@ class _Copy:
         return put(key, event.kv.value) if event.type == "PUT" else delete(key)
 
     def _renamed(self, key: bytes) -> bytes:
-        return self._new + key.removeprefix(self._old)
+        return self._new_prefix + key.removeprefix(self._old_prefix)
 
     def _write(self, operations: list[Operation]) -> None:
         for at in range(0, len(operations), self._operations_max):

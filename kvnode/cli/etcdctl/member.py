@@ -10,9 +10,9 @@ from kvnode.base.errors import KvnodeError
 from kvnode.cli.etcdctl.kv import CONSISTENCY, is_serializable
 from kvnode.cli.fault import EXIT_ARGS, Fault
 from kvnode.cli.flags import Args, Flag, positional, switch
+from kvnode.cli.global_flags import client_command, connect, endpoints, output, request
 from kvnode.cli.output.formats import quote
 from kvnode.cli.output.tables import row_lines
-from kvnode.cli.session import client_command, connect, endpoints, output, request
 from kvnode.client.client import Client
 
 _HEAD = ("ID", "Status", "Name", "Peer Addrs", "Client Addrs", "Is Learner")

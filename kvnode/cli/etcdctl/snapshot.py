@@ -16,11 +16,11 @@ from kvnode.base.errors import ConfigError, KvnodeError
 from kvnode.base.limits import REVISION_BUMP
 from kvnode.cli.fault import EXIT_ARGS, EXIT_INTERRUPTED, Fault, UsageFault, hint_for
 from kvnode.cli.flags import Args, Flag, command, number, positional, switch, when
+from kvnode.cli.global_flags import client_command, connect, endpoints, output
 from kvnode.cli.output import formats
-from kvnode.cli.output.printing import write_line
+from kvnode.cli.output.stdio import write_line
 from kvnode.cli.output.tables import row_lines
 from kvnode.cli.output.units import human_bytes
-from kvnode.cli.session import client_command, connect, endpoints, output
 
 if TYPE_CHECKING:
     from kvnode.etcd_files.without_history import Changes
@@ -38,7 +38,7 @@ MEMBER_FLAGS = (
     Flag("initial-advertise-peer-urls", "Peer URLs  [http://localhost:2380]", metavar="URL,..."),
 )
 """The flags of `serve` that identify the new member."""
-_RECORD = Flag(
+_FOUNDING_CONFIGMAP = Flag(
     "founding-configmap",
     "Name the new cluster in this Kubernetes ConfigMap, so that "
     "members with older data don't serve",
@@ -50,7 +50,7 @@ def restore_flags(bump: int | None, bump_text: str) -> tuple[Flag, ...]:
     """Returns the flags of a restore, with this default for --bump-revision."""
     return (
         *MEMBER_FLAGS,
-        _RECORD,
+        _FOUNDING_CONFIGMAP,
         number(
             "bump-revision",
             "Raise the revision by this much and drop the history, so that watchers "
@@ -76,7 +76,7 @@ def save(args: Args) -> None:
     For regular backups, use `kvnode backup`. It also compresses, verifies and expires them.
     """
     from kvnode.base.files.atomic_file import remove_leftovers
-    from kvnode.client.reads.snapshot_download import save as save_file
+    from kvnode.client.reads import snapshot_download
 
     (path,) = positional(args, 1, "snapshot save expects one argument <filename>")
     remove_leftovers(path)
@@ -95,7 +95,7 @@ def save(args: Args) -> None:
         )
     try:
         with connect(args) as client:
-            version = save_file(client.snapshot(), Path(path))
+            version = snapshot_download.save(client.snapshot(), Path(path))
     except KvnodeError as error:
         raise Fault(str(error), EXIT_INTERRUPTED, hint_for(error)) from None
     write_line(f"Snapshot saved at {path}")
@@ -242,7 +242,7 @@ snapshot = {"save": save, "status": status, "restore": restore}
         repeats=True,
     ),
     *MEMBER_FLAGS,
-    _RECORD,
+    _FOUNDING_CONFIGMAP,
 )
 def migrate_command(args: Args) -> None:
     """Converts the data of a stopped etcd: keys, history, leases, users and alarms.

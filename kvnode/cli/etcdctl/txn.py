@@ -23,9 +23,9 @@ from kvnode.base.codes import Kind
 from kvnode.cli.etcdctl import kv
 from kvnode.cli.fault import EXIT_INPUT, Fault
 from kvnode.cli.flags import Args, parse_int64, positional, switch
-from kvnode.cli.output.printing import write_line
+from kvnode.cli.global_flags import client_command, connect, output
 from kvnode.cli.output.responses import Output
-from kvnode.cli.session import client_command, connect, output
+from kvnode.cli.output.stdio import write_line
 from kvnode.client import messages
 from kvnode.client.results import TxnResult
 

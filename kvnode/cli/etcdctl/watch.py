@@ -1,7 +1,7 @@
 """The `watch` command, compatible with etcdctl.
 
 The client's watch delivers each event once, but without the response that carried it.
-`_Printed` keeps that response's header, which -w json needs.
+`_PrintedWatch` keeps that response's header, which -w json needs.
 """
 
 from __future__ import annotations
@@ -16,10 +16,10 @@ from kvnode.base.errors import RequestError, StoreReplacedError
 from kvnode.cli.etcdctl.txn import split_words
 from kvnode.cli.fault import EXIT_ARGS, EXIT_INPUT, EXIT_INTERRUPTED, Fault
 from kvnode.cli.flags import Args, Command, switch, when
+from kvnode.cli.global_flags import client_command, connect, output
 from kvnode.cli.output.formats import quote
-from kvnode.cli.output.printing import report, write_line
 from kvnode.cli.output.responses import Output
-from kvnode.cli.session import client_command, connect, output
+from kvnode.cli.output.stdio import report, write_line
 from kvnode.client.async_client import AsyncClient
 from kvnode.client.messages import prefix_range
 from kvnode.client.reads.watch import AsyncWatch, WatchStream
@@ -58,15 +58,15 @@ def watch(args: Args) -> None:
     if args.interactive:
         _interactive(args, out)
         return
-    span, words = _parts(args)
+    span, words = _range_and_command(args)
     with connect(args) as client:
         client._background.run(
-            lambda: _print(_Printed(client._async._watches, args, span), out, words)
+            lambda: _print(_PrintedWatch(client._async._watches, args, span), out, words)
         )
     raise Fault("watch is canceled by the server", EXIT_INTERRUPTED)
 
 
-def _parts(args: Args) -> tuple[tuple[bytes, bytes], list[str]]:
+def _range_and_command(args: Args) -> tuple[tuple[bytes, bytes], list[str]]:
     """Returns (key, range_end) and the command to run. ETCDCTL_WATCH_* can supply the range."""
     words = args.positional if args.dash is None else args.positional[: args.dash]
     command = [] if args.dash is None else args.positional[args.dash :]
@@ -92,7 +92,7 @@ def _parts(args: Args) -> tuple[tuple[bytes, bytes], list[str]]:
     return (first, range_end), command
 
 
-class _Printed(AsyncWatch):
+class _PrintedWatch(AsyncWatch):
     """A watch that keeps the last response header and can print progress notifications."""
 
     header = Header.decode(b"")
@@ -111,13 +111,13 @@ class _Printed(AsyncWatch):
             _print_progress(revision)
 
 
-class _Watches(WatchStream):
+class _InteractiveWatches(WatchStream):
     """The watches of an interactive session. Prints a notification for each `progress` line."""
 
     progress_requests = 0
 
     @classmethod
-    async def create(cls, client: AsyncClient) -> _Watches:
+    async def create(cls, client: AsyncClient) -> _InteractiveWatches:
         return cls(client._link, client.timeout)
 
     async def print_progress(self) -> None:
@@ -136,7 +136,7 @@ def _print_progress(revision: int) -> None:
     sys.stdout.flush()
 
 
-async def _print(watch: _Printed, out: Output, words: list[str]) -> None:
+async def _print(watch: _PrintedWatch, out: Output, words: list[str]) -> None:
     """Prints events, and runs the command `words` for each, until the server cancels the watch."""
     try:
         while events := await watch.take():
@@ -191,21 +191,21 @@ def _interactive(args: Args, out: Output) -> None:
     command = Command(watch.run, flags=FLAGS)
     with connect(args) as client:
         run = client._background.run
-        watches = run(partial(_Watches.create, client._async))
+        watches = run(partial(_InteractiveWatches.create, client._async))
         for line in sys.stdin:
             words = split_words(line.rstrip("\n"))
             if words[:1] == ["progress"]:
                 run(watches.print_progress)
             elif words[:1] == ["watch"]:
                 options = command.parse("watch", words[1:])
-                span, words = _parts(options)
-                run(partial(_start, _Printed(watches, options, span), out, words))
+                span, words = _range_and_command(options)
+                run(partial(_start, _PrintedWatch(watches, options, span), out, words))
             else:
                 report(f"Invalid command {line.rstrip()} (only support watch)")
     raise Fault("error reading watch request line: EOF", EXIT_INPUT)
 
 
-async def _start(watch: _Printed, out: Output, words: list[str]) -> None:
+async def _start(watch: _PrintedWatch, out: Output, words: list[str]) -> None:
     """Opens a watch, and prints its events in the background."""
     await watch.open()
     watch._link.spawn(_print(watch, out, words))

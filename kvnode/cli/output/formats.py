@@ -12,7 +12,7 @@ import sys
 from typing import Any
 
 from kvnode.base.wire import protos
-from kvnode.cli.output.printing import write_line
+from kvnode.cli.output.stdio import write_line
 from kvnode.client import results
 
 _ENUM_FIELDS = ("type", "alarm")

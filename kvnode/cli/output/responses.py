@@ -10,11 +10,11 @@ from collections.abc import Callable, Collection, Iterable, Iterator
 from typing import Any
 
 from kvnode.cli.fault import EXIT_FEATURE, UsageFault
-from kvnode.cli.output.printing import write_line
+from kvnode.cli.output.stdio import write_line
 
 FORMATS = ("fields", "json", "protobuf", "simple", "table")
 
-Simple = str | Callable[[Any], Iterable[str | bytes]]
+SimpleOutput = str | Callable[[Any], Iterable[str | bytes]]
 """The output for -w simple: a fixed line, or a function from the response to its lines."""
 
 
@@ -31,7 +31,7 @@ class Output:
         self.name = name
         self.hex = as_hex
 
-    def show(self, response: Any, simple: Simple) -> None:
+    def show(self, response: Any, simple: SimpleOutput) -> None:
         """Prints a response. `simple` also provides -w table, if the command supports it."""
         if self.name in ("simple", "table"):
             lines = [simple] if isinstance(simple, str) else simple(response)

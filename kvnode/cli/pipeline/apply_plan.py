@@ -16,7 +16,7 @@ from kvnode.cli.flags import (
 )
 
 if TYPE_CHECKING:
-    from kvnode.cli.pipeline.output import Display
+    from kvnode.cli.pipeline.display import Display
     from kvnode.pipeline import Plan
 
 
@@ -31,7 +31,7 @@ def safeguard_options(args: Args) -> dict[str, Any]:
 
 def apply_plan(args: Args, plan: Plan, display: Display) -> None:
     """Writes a plan, and prints what was written, also after a failure. Errors: Fault."""
-    from kvnode.cli.pipeline.undo_command import undo_command
+    from kvnode.cli.pipeline.undo_hint import undo_command
     from kvnode.pipeline import PartialWriteError, UnknownOutcomeError
 
     safeguards = safeguard_options(args)

@@ -18,6 +18,7 @@ from kvnode.cli.flags import (
     Flag,
     number,
 )
+from kvnode.cli.global_flags import client_command, connect
 from kvnode.cli.output.progress_bar import PROGRESS_FLAGS
 from kvnode.cli.pipeline.flags import (
     PREFIX,
@@ -26,10 +27,9 @@ from kvnode.cli.pipeline.resources import (
     CALL_SECONDS,
     open_display,
 )
-from kvnode.cli.session import client_command, connect
 
 if TYPE_CHECKING:
-    from kvnode.cli.pipeline.output import Display
+    from kvnode.cli.pipeline.display import Display
     from kvnode.pipeline import Usage
 
 

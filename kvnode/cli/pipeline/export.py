@@ -11,6 +11,7 @@ from kvnode.cli.flags import (
     Flag,
     when,
 )
+from kvnode.cli.global_flags import client_command
 from kvnode.cli.pipeline.flags import (
     LISTS,
     TARGET_FLAGS,
@@ -20,7 +21,6 @@ from kvnode.cli.pipeline.flags import (
 from kvnode.cli.pipeline.resources import (
     open_cluster_or_archive,
 )
-from kvnode.cli.session import client_command
 
 if TYPE_CHECKING:
     pass

@@ -17,7 +17,8 @@ from kvnode.cli.flags import (
     positional,
     when,
 )
-from kvnode.cli.output.printing import report
+from kvnode.cli.global_flags import client_command, output
+from kvnode.cli.output.stdio import report
 from kvnode.cli.pipeline.flags import (
     SHOW_VALUES,
     TARGET_FLAGS,
@@ -28,7 +29,6 @@ from kvnode.cli.pipeline.resources import (
     open_cluster,
     open_cluster_or_archive,
 )
-from kvnode.cli.session import client_command, output
 
 if TYPE_CHECKING:
     pass

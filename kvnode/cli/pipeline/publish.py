@@ -25,7 +25,8 @@ from kvnode.cli.flags import (
     refuse_both,
     when,
 )
-from kvnode.cli.output.printing import report, write_line
+from kvnode.cli.global_flags import GLOBAL, client_command, connect
+from kvnode.cli.output.stdio import report, write_line
 from kvnode.cli.pipeline.apply_plan import apply_plan, safeguard_options
 from kvnode.cli.pipeline.flags import (
     EXCLUDE,
@@ -45,13 +46,12 @@ from kvnode.cli.pipeline.resources import (
     CALL_SECONDS,
     open_cluster,
 )
-from kvnode.cli.session import GLOBAL, client_command, connect
 
 if TYPE_CHECKING:
-    from kvnode.cli.pipeline.output import Display
+    from kvnode.cli.pipeline.display import Display
     from kvnode.client.client import Client
     from kvnode.pipeline import Files, Plan
-    from kvnode.pipeline.archives import RecordedPast
+    from kvnode.pipeline.recorded_past import RecordedPast
 
 
 @command("[PATH|-]...", PREFIX, *FILE_FLAGS)

@@ -10,13 +10,13 @@ from kvnode.cli.archive_flags import open_source
 from kvnode.cli.flags import (
     Args,
 )
+from kvnode.cli.global_flags import connect, output, setting
 from kvnode.cli.output.progress_bar import wants_bar
-from kvnode.cli.session import connect, output, setting
 
 if TYPE_CHECKING:
-    from kvnode.cli.pipeline.output import Display
+    from kvnode.cli.pipeline.display import Display
     from kvnode.client.client import Client
-    from kvnode.pipeline.archives import RecordedPast
+    from kvnode.pipeline.recorded_past import RecordedPast
 
 CALL_SECONDS = 30.0
 
@@ -48,7 +48,7 @@ def open_display(
     args: Args, *, allows_markdown: bool = False, allows_bar: bool = True
 ) -> Iterator[Display]:
     """Opens the output in the format of -w. Its progress bar is removed at the end."""
-    from kvnode.cli.pipeline.output import Display
+    from kvnode.cli.pipeline.display import Display
 
     if allows_markdown and setting(args, "write_out") == "markdown":
         format = "markdown"

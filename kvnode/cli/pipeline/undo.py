@@ -11,13 +11,14 @@ from kvnode.cli.fault import (
     EXIT_ARGS,
     Fault,
 )
+from kvnode.cli.flag_suggestions import REVERT_OR_ROLLBACK
 from kvnode.cli.flags import (
     Args,
     Flag,
     when,
 )
-from kvnode.cli.guesses import REVERT_OR_ROLLBACK
-from kvnode.cli.output.printing import report
+from kvnode.cli.global_flags import client_command
+from kvnode.cli.output.stdio import report
 from kvnode.cli.pipeline.apply_plan import apply_plan
 from kvnode.cli.pipeline.flags import (
     TARGET_FLAGS,
@@ -28,7 +29,6 @@ from kvnode.cli.pipeline.flags import (
 from kvnode.cli.pipeline.resources import (
     open_cluster,
 )
-from kvnode.cli.session import client_command
 
 if TYPE_CHECKING:
     pass

@@ -1,4 +1,4 @@
-"""Runs an operator's shell command with a time limit. Callers: health, sidecar/rendering.
+"""Runs an operator's shell command with a time limit. Callers: health, sidecar/rendered_files.
 
 Invariants:
   1. A command has a process group of its own. If it is too slow or is cancelled, the whole group is

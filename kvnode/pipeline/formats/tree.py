@@ -30,7 +30,7 @@ class DocumentError(Exception):
     """Ends the reading of a file. Its arguments are a line and a reason."""
 
 
-class Literal(NamedTuple):
+class UnquotedValue(NamedTuple):
     """A value without quotes: as it was written, and in JSON."""
 
     text: str
@@ -67,27 +67,27 @@ def item_names(count: int, lists: str | None) -> list[str]:
     return [str(number).zfill(width) for number in range(count)]
 
 
-def unquoted(text: str) -> Literal | str:
+def unquoted(text: str) -> UnquotedValue | str:
     """Types a value as YAML 1.2 does. But 0123 stays a string, because parsers disagree on it."""
     if text in _WORDS:
-        return Literal(text, _WORDS[text])
+        return UnquotedValue(text, _WORDS[text])
     if number := _DECIMAL.fullmatch(text):
         sign, whole, fraction, exponent = number.groups("")
         if fraction == ".":
             fraction = ".0"
-        return Literal(text, sign + (whole or "0") + fraction + exponent)
-    return Literal(text, str(int(text, 0))) if _OTHER_BASE.fullmatch(text) else text
+        return UnquotedValue(text, sign + (whole or "0") + fraction + exponent)
+    return UnquotedValue(text, str(int(text, 0))) if _OTHER_BASE.fullmatch(text) else text
 
 
 def is_null(tree: Any) -> bool:
     """Returns whether a tree is null in any spelling, or left empty."""
-    return isinstance(tree, Literal) and tree.json == "null"
+    return isinstance(tree, UnquotedValue) and tree.json == "null"
 
 
 def plain(tree: Any, of_literal: Callable[[str], Any]) -> Any:
     """Converts a tree to dicts and lists. `of_literal` converts the JSON of each literal."""
     if not isinstance(tree, Map):
-        return of_literal(tree.json) if isinstance(tree, Literal) else tree
+        return of_literal(tree.json) if isinstance(tree, UnquotedValue) else tree
     items = {name: plain(entry.value, of_literal) for name, entry in tree.entries.items()}
     return list(items.values()) if isinstance(tree, List) else items
 

@@ -65,7 +65,7 @@ def _sections(records: Spool[Record], target: Target, reader: AnyReader) -> Iter
         yield [], reader.pages_around([start])  # an empty source still gets a revision
 
 
-def _reading_ahead(sections: Iterator[_Section]) -> Iterator[_Section]:
+def _read_ahead(sections: Iterator[_Section]) -> Iterator[_Section]:
     """Starts the reads of the next sections early, so that the server works while we compare."""
 
     def start(records: list[Record], pages: Iterator[list[KeyValue]]) -> _Section:
@@ -97,7 +97,7 @@ class Comparison:
         self._guard_bytes = 0
         self._warned: dict[str, tuple[bytes, int]] = {}  # the first key, and how many more
         done = 0
-        for page, stored in _reading_ahead(_sections(records, target, reader)):
+        for page, stored in _read_ahead(_sections(records, target, reader)):
             self._compare(page, stored)
             done += len(page)
             progress("comparing", done, records.item_count)
@@ -114,7 +114,7 @@ class Comparison:
         """
         target = self._target
         reader = StoreReader(self._store, self.revision, stamps=True)
-        for records, pages in _reading_ahead(_sections(self._records, target, reader)):
+        for records, pages in _read_ahead(_sections(self._records, target, reader)):
             in_source = {record.key for record in records}
             for stored in chain.from_iterable(pages):
                 is_prunable = (

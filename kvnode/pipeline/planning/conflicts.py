@@ -1,11 +1,11 @@
-"""Names the keys that someone else has changed. Callers: reversal, review."""
+"""Names the keys that someone else has changed. Callers: reversal, reviewed_state."""
 
 from __future__ import annotations
 
 from kvnode.client.results import KeyValue
 from kvnode.pipeline.errors import ConflictError
 from kvnode.pipeline.keys import printable
-from kvnode.pipeline.stamps import by_text
+from kvnode.pipeline.stamp_text import by_text
 
 _NAMED_KEYS_MAX = 20
 

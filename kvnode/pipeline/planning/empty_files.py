@@ -9,10 +9,10 @@ from collections import Counter
 
 from kvnode.pipeline.errors import PipelineError, place
 from kvnode.pipeline.planning.comparison import Comparison
-from kvnode.pipeline.source.collector import Contents
+from kvnode.pipeline.source.collector import SourceContents
 
 
-def check_empty_files(source: Contents, comparison: Comparison) -> None:
+def check_empty_files(source: SourceContents, comparison: Comparison) -> None:
     """Raises PipelineError if a key at or below the name of an empty file would be deleted."""
     if not source.empty_files:
         return
@@ -36,7 +36,7 @@ def check_empty_files(source: Contents, comparison: Comparison) -> None:
         raise PipelineError("\n".join(lines))
 
 
-def empty_file_warnings(source: Contents, comparison: Comparison) -> list[str]:
+def empty_file_warnings(source: SourceContents, comparison: Comparison) -> list[str]:
     """Names the empty files that may cost values, but that `check_empty_files` accepts."""
     if not source.empty_files:
         return []

@@ -13,7 +13,7 @@ from kvnode.pipeline.changes import Change
 from kvnode.pipeline.errors import PipelineError
 from kvnode.pipeline.store_reader import StoreReader
 
-_Stored = dict[bytes, KeyValue]
+_StoredKeys = dict[bytes, KeyValue]
 
 
 def find_write(client: Client, changes: list[Change], compared_at: int) -> int:
@@ -22,7 +22,7 @@ def find_write(client: Client, changes: list[Change], compared_at: int) -> int:
     Errors: PipelineError if a compaction has removed the evidence, and the client's errors.
     """
 
-    def read(revision: int) -> _Stored:
+    def read(revision: int) -> _StoredKeys:
         return StoreReader(client, revision).find([change.key for change in changes])
 
     def is_the_write(revision: int) -> bool:
@@ -47,7 +47,7 @@ def find_write(client: Client, changes: list[Change], compared_at: int) -> int:
     raise PipelineError(f"the history after revision {compared_at} has been compacted")
 
 
-def _has_changes(stored: _Stored, changes: list[Change], revision: int) -> bool:
+def _has_changes(stored: _StoredKeys, changes: list[Change], revision: int) -> bool:
     """Returns whether `revision` put all the new values, and the keys to delete are gone."""
     found = {key: (one.value, one.mod_revision) for key, one in stored.items()}
     expected = {
@@ -56,7 +56,7 @@ def _has_changes(stored: _Stored, changes: list[Change], revision: int) -> bool:
     return found == expected
 
 
-def _untouched(stored: _Stored, changes: list[Change]) -> list[Change]:
+def _untouched(stored: _StoredKeys, changes: list[Change]) -> list[Change]:
     """Returns the changes whose keys are as they were compared."""
     revisions = {key: one.mod_revision for key, one in stored.items()}
     return [change for change in changes if change.mod_revision == revisions.get(change.key, 0)]

@@ -3,7 +3,7 @@
 It is text inside gzip, whose checksum finds a file that is damaged or cut short:
 
     kvnode plan 1           the version of the format
-    {"cluster_id": ...}     a `_Head` in JSON, with bytes in base64
+    {"cluster_id": ...}     a `_PlanHead` in JSON, with bytes in base64
     {"records": [...]}      a `_Page` in each further line
 
 The file is not signed. Whoever can write it decides what is published.
@@ -21,16 +21,16 @@ import msgspec
 from kvnode.pipeline.errors import PipelineError
 from kvnode.pipeline.keys import Exclusions
 from kvnode.pipeline.planning.comparison import Target
-from kvnode.pipeline.planning.review import Review, ReviewedKey
+from kvnode.pipeline.planning.reviewed_state import ReviewedKey, ReviewedState
 from kvnode.pipeline.private_file import private_file
-from kvnode.pipeline.source.collector import Contents, Record
+from kvnode.pipeline.source.collector import Record, SourceContents
 from kvnode.pipeline.source.files import PathName
 from kvnode.pipeline.spool import Spool
 
 VERSION = 1
 
 
-class _Head(msgspec.Struct, forbid_unknown_fields=True):
+class _PlanHead(msgspec.Struct, forbid_unknown_fields=True):
     cluster_id: int
     revision: int
     prefix: bytes
@@ -44,9 +44,11 @@ class _Page(msgspec.Struct, forbid_unknown_fields=True, omit_defaults=True):
     reviewed: list[ReviewedKey] = []
 
 
-def write_plan(path: PathName, contents: Contents, target: Target, review: Review) -> None:
+def write_plan(
+    path: PathName, contents: SourceContents, target: Target, review: ReviewedState
+) -> None:
     """Replaces the file at once, with mode 0600. Errors: OSError."""
-    head = _Head(
+    head = _PlanHead(
         cluster_id=review.cluster_id,
         revision=review.revision,
         prefix=target.prefix,
@@ -65,12 +67,12 @@ def write_plan(path: PathName, contents: Contents, target: Target, review: Revie
             file.write(msgspec.json.encode(line) + b"\n")
 
 
-def read_plan(path: PathName) -> tuple[Contents, Target, Review]:
+def read_plan(path: PathName) -> tuple[SourceContents, Target, ReviewedState]:
     """Returns what `write_plan` was given. Errors: PipelineError, OSError."""
     damaged = PipelineError(
         f"{path} is not a plan, or it is damaged; `kvnode diff --save FILE` makes one"
     )
-    contents = Contents()
+    contents = SourceContents()
     keys = Spool(list[ReviewedKey])
     try:
         with GzipFile(path) as file:
@@ -83,7 +85,7 @@ def read_plan(path: PathName) -> tuple[Contents, Target, Review]:
                     f"the plan {path} has format {version}, but this kvnode reads "
                     f"format {VERSION}; use one version to plan and to publish"
                 )
-            head = msgspec.json.decode(file.readline(), type=_Head)
+            head = msgspec.json.decode(file.readline(), type=_PlanHead)
             for line in file:
                 page = msgspec.json.decode(line, type=_Page)
                 contents.records.extend(page.records)
@@ -92,4 +94,4 @@ def read_plan(path: PathName) -> tuple[Contents, Target, Review]:
         raise damaged from None
     exclusions = Exclusions(head.prefix, head.exclude)
     target = Target(head.prefix, exclusions, head.prune, head.skip_existing)
-    return contents, target, Review(head.cluster_id, head.revision, keys)
+    return contents, target, ReviewedState(head.cluster_id, head.revision, keys)

@@ -13,7 +13,6 @@ from kvnode.base.text.times import When
 from kvnode.client.client import Client
 from kvnode.client.messages import Data
 from kvnode.client.results import Stamp
-from kvnode.pipeline.archives import RecordedPast
 from kvnode.pipeline.changes import (
     Action,
     Change,
@@ -33,15 +32,16 @@ from kvnode.pipeline.errors import (
 )
 from kvnode.pipeline.keys import Exclusions, as_folder, printable
 from kvnode.pipeline.planning.comparison import Comparison, Target
-from kvnode.pipeline.planning.deletions import MaxDeletes, check_limit, check_prune
+from kvnode.pipeline.planning.deletion_limits import MaxDeletes, check_limit, check_prune
 from kvnode.pipeline.planning.empty_files import check_empty_files, empty_file_warnings
 from kvnode.pipeline.planning.plan_file import read_plan, write_plan
 from kvnode.pipeline.planning.reversal import Reversal, Revisions, read_steps
-from kvnode.pipeline.planning.review import Review, review_of
-from kvnode.pipeline.planning.writer import Writer, check_atomic_size
+from kvnode.pipeline.planning.reviewed_state import ReviewedState, review_of
+from kvnode.pipeline.planning.writer import ChangeWriter, check_atomic_size
 from kvnode.pipeline.private_file import private_file
 from kvnode.pipeline.progress import Progress, no_progress
-from kvnode.pipeline.source.collector import Collector, Contents
+from kvnode.pipeline.recorded_past import RecordedPast
+from kvnode.pipeline.source.collector import Collector, SourceContents
 from kvnode.pipeline.source.files import PathName
 from kvnode.pipeline.source.kinds import Source, Store, read_source, read_store
 from kvnode.pipeline.source.schema import Schema
@@ -108,7 +108,7 @@ def plan(
     return Plan(client, contents, target, revision, progress)
 
 
-def _warn_of_doubled_prefix(contents: Contents, prefix: bytes) -> None:
+def _warn_of_doubled_prefix(contents: SourceContents, prefix: bytes) -> None:
     if not prefix or not contents.records.item_count:
         return
     doubled = prefix + prefix
@@ -221,7 +221,7 @@ def plan_revert(
                 "the digest differs, so this undo was made for another cluster or another change; "
                 "check --endpoints and the context. `kvnode history` shows what happened here"
             )
-    return Plan(client, steps, target, revision=0, progress=progress, comparing=Reversal)
+    return Plan(client, steps, target, revision=0, progress=progress, comparison_type=Reversal)
 
 
 @dataclass(frozen=True)
@@ -251,16 +251,16 @@ class Plan:
     def __init__(
         self,
         client: Client | RecordedPast,
-        contents: Contents,
+        contents: SourceContents,
         target: Target,
         revision: When,
         progress: Progress,
-        comparing: type[Comparison] = Comparison,
-        review: Review | None = None,
+        comparison_type: type[Comparison] = Comparison,
+        review: ReviewedState | None = None,
     ) -> None:
         self._review = review  # of a plan that was saved
         self._is_past = bool(revision) or isinstance(client, RecordedPast)
-        self._comparing = comparing
+        self._comparison_type = comparison_type
         self._client = client
         self._contents = contents
         self._target = target
@@ -319,7 +319,7 @@ class Plan:
         The file has all values of the source, and hashes of the stored ones. Its mode is 0600.
         Errors: PipelineError, OSError, and the client's errors. An older file then stays.
         """
-        if self._is_past or self._comparing is Reversal:
+        if self._is_past or self._comparison_type is Reversal:
             raise OptionError("a revert or a comparison with the past can't be saved as a plan")
         self._contents.check_outside(path, "--save")
         self.check(atomic=atomic, max_deletes=max_deletes, allow_empty_source=allow_empty_source)
@@ -385,11 +385,13 @@ class Plan:
                 "--max-rate must be more than 0. It needs --no-atomic, because an "
                 "atomic import is a single write"
             )
-        writer = Writer(self._client, self._target.exclusions, self._progress, message)
+        writer = ChangeWriter(self._client, self._target.exclusions, self._progress, message)
         safeguards = _Safeguards(atomic, max_deletes, allow_empty_source, if_revision)
         return self._write(writer, safeguards, max_rate)
 
-    def _write(self, writer: Writer, safeguards: _Safeguards, max_rate: float | None) -> Result:
+    def _write(
+        self, writer: ChangeWriter, safeguards: _Safeguards, max_rate: float | None
+    ) -> Result:
         """Checks and writes, and compares again after each conflict. Errors: as for `apply`."""
         comparison = self._comparison
         earlier = Summary()  # what the attempts before the current one have written
@@ -412,8 +414,8 @@ class Plan:
                     elif comparison.summary.total:
                         writer.write_atomically(comparison)
                     return finish()
-                if writer.doubt:
-                    raise writer.doubt
+                if writer.uncertain_error:
+                    raise writer.uncertain_error
             raise ConflictError(
                 f"someone else changed the compared keys during each of "
                 f"{RETRIES_MAX + 1} attempts; try again, or use --exclude"
@@ -427,7 +429,8 @@ class Plan:
                 error.add_note(outcome)
                 raise
             kind = UnknownOutcomeError if result.unknown else PartialWriteError
-            raise kind(f"{outcome}: {reason_of(writer.doubt or error)}", result) from error
+            reason = reason_of(writer.uncertain_error or error)
+            raise kind(f"{outcome}: {reason}", result) from error
 
     def _stamps(self, keys: list[bytes]) -> dict[int, Stamp | None]:
         """Returns the stamps of the sorted keys, by revision."""
@@ -446,7 +449,9 @@ class Plan:
     def _compare(self, revision: When = 0) -> Comparison:
         def read() -> Comparison:
             reader = open_reader(self._client, self._target.prefix, revision)
-            return self._comparing(self._contents.records, self._target, reader, self._progress)
+            return self._comparison_type(
+                self._contents.records, self._target, reader, self._progress
+            )
 
         return read() if revision else despite_compactions(read)
 

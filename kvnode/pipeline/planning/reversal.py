@@ -18,14 +18,14 @@ from kvnode.base.errors import CompactedError
 from kvnode.client.client import Client
 from kvnode.client.messages import prefix_range
 from kvnode.client.results import Event, KeyValue
-from kvnode.pipeline.archives import Excerpt, RecordedPast
 from kvnode.pipeline.changes import Change, Digest, changes_between
 from kvnode.pipeline.errors import CompactedReadError, OptionError, PipelineError, check_revision
 from kvnode.pipeline.keys import printable
 from kvnode.pipeline.planning.comparison import Comparison, Target, existence_guards
 from kvnode.pipeline.planning.conflicts import Conflicts
 from kvnode.pipeline.progress import Progress
-from kvnode.pipeline.source.collector import Collector, Contents, Record
+from kvnode.pipeline.recorded_past import Excerpt, RecordedPast
+from kvnode.pipeline.source.collector import Collector, Record, SourceContents
 from kvnode.pipeline.spool import Spool
 from kvnode.pipeline.store_reader import StoreReader
 
@@ -58,7 +58,7 @@ class _StepCollector(Collector):
 
 def read_steps(
     past: Client | RecordedPast, revisions: Revisions, target: Target, progress: Progress
-) -> tuple[Contents, Digest]:
+) -> tuple[SourceContents, Digest]:
     """Returns a record for each key of the target that the revisions changed, and their digest.
 
     The digest includes excluded keys, so that --exclude can be added to a printed undo.

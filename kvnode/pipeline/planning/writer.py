@@ -64,14 +64,14 @@ def check_atomic_size(comparison: Comparison) -> None:
         )
 
 
-class Writer:
+class ChangeWriter:
     """Writes changes, and keeps count of them. Its methods raise ConflictError."""
 
     def __init__(
         self, client: Client, exclusions: Exclusions, progress: Progress, message: str
     ) -> None:
         self.written = Summary()
-        self.doubt: UncertainError | None = None  # why an outcome has stayed unknown
+        self.uncertain_error: UncertainError | None = None  # why an outcome has stayed unknown
         self._unknown = 0
         self._revisions: list[int] = []
         self._digest = Digest()
@@ -169,7 +169,7 @@ class Writer:
         try:
             revision = self._send(changes, compared_at, guards)
         except UncertainError as error:
-            revision = self._settle(error, changes, compared_at, guards)
+            revision = self._resolve_lost_response(error, changes, compared_at, guards)
         except (CallerError, UnavailableError):
             self._record(changes, _NOT_WRITTEN)
             raise
@@ -177,7 +177,7 @@ class Writer:
         if revision == _NOT_WRITTEN:
             raise ConflictError("someone else has changed the compared keys")
 
-    def _settle(
+    def _resolve_lost_response(
         self,
         lost: UncertainError,
         changes: list[Change],
@@ -195,7 +195,7 @@ class Writer:
                     return revision or find_write(self._client, changes, compared_at)
         except KvnodeError as error:  # it says nothing about the earlier copies
             lost = UncertainError(f"{lost}. Finding out failed: {reason_of(error)}")
-        self.doubt = lost
+        self.uncertain_error = lost
         raise lost
 
     def _record(self, changes: list[Change], revision: int) -> None:

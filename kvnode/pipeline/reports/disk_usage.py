@@ -131,14 +131,14 @@ def usage_of_records(
     A deletion has version 0. Records outside the prefix only raise `revision`.
     """
     prefix = as_folder(prefix)
-    sorter = _Sorter(prefix, compacted)
+    key_sizes = _KeySizes(prefix, compacted)
     for page in filter(None, pages):
-        sorter.add(page)
+        key_sizes.add(page)
         revision = max(revision, page[-1].mod_revision)
-    folders = _Folders(prefix, depth, limit)
+    folders = _FolderSizes(prefix, depth, limit)
     largest: list[Size] = []
     most_written: list[Size] = []
-    for sizes in sorter.batches(progress):
+    for sizes in key_sizes.batches(progress):
         folders.add(sizes)
         largest = nlargest(top, largest + sizes, _all_bytes)
         most_written += [size for size in sizes if size.writes > 1]
@@ -211,7 +211,7 @@ def _append(size: Size, later: Size) -> None:
     size.writes += later.writes
 
 
-class _Sorter:
+class _KeySizes:
     """Sums up the records of each key, and returns the sums in the order of the keys."""
 
     def __init__(self, prefix: bytes, compacted: int) -> None:
@@ -265,7 +265,7 @@ class _Sorter:
         self._run_bytes = 0
 
 
-class _Folders:
+class _FolderSizes:
     """Adds up sorted keys by folder, and keeps the largest folders."""
 
     def __init__(self, prefix: bytes, depth: int, limit: int | None) -> None:

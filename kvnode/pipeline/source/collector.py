@@ -40,7 +40,7 @@ class Record(msgspec.Struct, array_like=True, gc=False):
 
 
 @dataclass
-class Contents:
+class SourceContents:
     """A source that was read completely. Its records are sorted, and their keys are unique."""
 
     records: Spool[Record] = field(default_factory=lambda: Spool(list[Record]))
@@ -84,7 +84,7 @@ class Collector:
         self.override = override
         # Whether a file is parsed even if it is stored as one value.
         self.checks_files = checks_files or for_schema
-        self.contents = Contents()
+        self.contents = SourceContents()
         self.file_names: list[str] = []
         self.file = -1  # the number of the file that records and problems belong to
         self.layers = Layers()  # all documents, if they are to be merged or checked
@@ -220,7 +220,7 @@ class Collector:
         """Reports something about input that is accepted."""
         self.contents.warnings.append(str(Problem(self.file_names[self.file], line, text)))
 
-    def finish(self) -> Contents:
+    def finish(self) -> SourceContents:
         """Returns all that was collected. Errors: SourceError."""
         self._end_run()
         records = self.contents.records

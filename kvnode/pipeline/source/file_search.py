@@ -35,7 +35,7 @@ def is_bookkeeping(name: str) -> bool:
 
 
 @contextmanager
-def reporting(path: str, out: Collector) -> Iterator[None]:
+def report_if_unreadable(path: str, out: Collector) -> Iterator[None]:
     """Reports it if `path` cannot be read."""
     try:
         yield
@@ -48,7 +48,7 @@ def reporting(path: str, out: Collector) -> Iterator[None]:
         )
 
 
-class Finder:
+class FileFinder:
     """Checks the named `paths`, and lists those that are folders.
 
     takes_all: hidden files and unknown extensions are listed too.
@@ -60,10 +60,10 @@ class Finder:
         self._out = out
         self._visits: Counter[str] = Counter()
         self._roots: set[Path] = set()
-        self.paths = [path for path in paths if self.may_name(path)]
+        self.paths = [path for path in paths if self.admit_named_path(path)]
         self._roots = {Path(os.path.realpath(path)) for path in self.paths}
 
-    def may_name(self, path: str) -> bool:
+    def admit_named_path(self, path: str) -> bool:
         """Returns whether a path that the user has named may be read. If not, it reports why.
 
         A shell's * may have chosen the path. So a link must stay in its own folder, and a path
@@ -72,12 +72,12 @@ class Finder:
         written = Path(os.path.abspath(path))
         if _OWN_STREAM.fullmatch(path):
             return True
-        if written.is_relative_to(Path.cwd()) and not self._stays_in({Path.cwd()}, path):
+        if written.is_relative_to(Path.cwd()) and not self._admit_link({Path.cwd()}, path):
             return False
         if not written.is_symlink():
             return True
         own_folder = Path(os.path.realpath(written.parent))
-        return self._stays_in({own_folder, *self._roots}, path)
+        return self._admit_link({own_folder, *self._roots}, path)
 
     def files_in(self, folder: str, ignores: Callable[[str], bool]) -> list[str]:
         """Returns the paths to read. `ignores` gets paths below the folder."""
@@ -132,11 +132,11 @@ class Finder:
             if hidden and not self._takes_all:
                 left_out.append(path)
                 continue
-            with reporting(path, out):
+            with report_if_unreadable(path, out):
                 mode = os.stat(path).st_mode
                 if not (is_folder or self._takes_all or detection.by_name(name)):
                     left_out.append(path)
-                elif not self._may_visit(path, os.path.join(real_path, name)):
+                elif not self._admit_visit(path, os.path.join(real_path, name)):
                     continue
                 elif is_folder:
                     subfolders.append(name)
@@ -157,7 +157,7 @@ class Finder:
         """Returns the sorted names in a folder, and reports the faults of the folder itself."""
         out = self._out
         names = []
-        with reporting(folder, out):
+        with report_if_unreadable(folder, out):
             names = sorted(os.listdir(folder))
             if not names and _is_submodule(real_path):
                 out.unreadable(
@@ -172,11 +172,11 @@ class Finder:
             )
         return names
 
-    def _may_visit(self, path: str, real_path: str) -> bool:
+    def _admit_visit(self, path: str, real_path: str) -> bool:
         """Counts a visit of a path. If links forbid the visit, reports that and returns False."""
         if os.path.islink(path):
             real_path = os.path.realpath(path)
-            if not self._stays_in(self._roots, path):
+            if not self._admit_link(self._roots, path):
                 return False
         self._visits[real_path] += 1
         if self._visits[real_path] > _VISITS_MAX and not self._any_links:
@@ -188,7 +188,7 @@ class Finder:
             return False
         return True
 
-    def _stays_in(self, roots: set[Path], path: str) -> bool:
+    def _admit_link(self, roots: set[Path], path: str) -> bool:
         """Returns whether a path stays inside one of `roots`. If not, it reports that."""
         target = Path(os.path.realpath(path))
         inside = next((one for one in (target, *target.parents) if one in roots), None)

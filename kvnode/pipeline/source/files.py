@@ -10,11 +10,19 @@ from itertools import chain
 from typing import BinaryIO, TypeVar
 
 from kvnode.pipeline.errors import OptionError, PipelineError, check_switches
-from kvnode.pipeline.formats import assignments, detection, documents, dumps, jsonl, stand_ins, tree
-from kvnode.pipeline.formats.flattening import flatten
+from kvnode.pipeline.formats import (
+    assignments,
+    detection,
+    documents,
+    dumps,
+    encrypted_or_pointer,
+    jsonl,
+    tree,
+)
+from kvnode.pipeline.formats.tree_to_records import flatten
 from kvnode.pipeline.source.collector import Collector
-from kvnode.pipeline.source.file_search import Finder, reporting
-from kvnode.pipeline.source.shape import OPTIONS_FILE, Shape, combine, ignoring, make_shape
+from kvnode.pipeline.source.file_search import FileFinder, report_if_unreadable
+from kvnode.pipeline.source.shape import OPTIONS_FILE, Shape, combine, ignore_matcher, make_shape
 
 PathName = str | os.PathLike[str]
 T = TypeVar("T")
@@ -90,7 +98,7 @@ class Files:
 
 def read_files(files: Files, out: Collector) -> None:
     """Passes all records of the files to `out`."""
-    finder = Finder(
+    finder = FileFinder(
         files.paths, takes_all=files.format == "files", any_links=files.allow_links, out=out
     )
     shape, ignored = _read_folder_options(files, finder, out)
@@ -101,7 +109,7 @@ def read_files(files: Files, out: Collector) -> None:
             reader.read(sys.stdin.buffer, "<stdin>", name="")
             continue
         if os.path.isdir(path):
-            for found in finder.files_in(path, ignoring(ignored[path])):
+            for found in finder.files_in(path, ignore_matcher(ignored[path])):
                 reader.read_file(found, os.path.relpath(found, path).replace(os.sep, "/"))
         else:
             if not os.path.isfile(path):
@@ -114,7 +122,7 @@ def read_files(files: Files, out: Collector) -> None:
 
 
 def _read_folder_options(
-    files: Files, finder: Finder, out: Collector
+    files: Files, finder: FileFinder, out: Collector
 ) -> tuple[Shape, dict[str, tuple[str, ...]]]:
     """Reads each OPTIONS_FILE. Returns the combined shape, and the patterns to ignore by folder."""
     folders = {
@@ -128,7 +136,7 @@ def _read_folder_options(
         path = os.path.join(folder, OPTIONS_FILE)
         options = Shape()
         try:
-            if os.path.lexists(path) and finder.may_name(path):
+            if os.path.lexists(path) and finder.admit_named_path(path):
                 options = _read_options(path)
             shape = combine(shape, options)
         except (PipelineError, OSError) as error:
@@ -142,7 +150,7 @@ def _read_options(path: str) -> Shape:
     root = documents.read_settings(path, "yaml")
     options = tree.plain(root, tree.parse_literal)
     entry = root.entries.get("empty-map")
-    if entry and isinstance(entry.value, tree.Literal):
+    if entry and isinstance(entry.value, tree.UnquotedValue):
         options["empty-map"] = entry.value.text  # `true` needs no quotes
     return make_shape(options)
 
@@ -154,7 +162,7 @@ class _FileReader:
         self._out = out
 
     def read_file(self, path: str, name: str) -> None:
-        with reporting(path, self._out), open(path, "rb", _BUFFER_BYTES) as file:
+        with report_if_unreadable(path, self._out), open(path, "rb", _BUFFER_BYTES) as file:
             self.read(file, path, name)
 
     def read(self, file: BinaryIO, path: str, name: str) -> None:
@@ -166,7 +174,7 @@ class _FileReader:
         format = files.format or detection.by_name(path) or detection.by_first_line(data)
         if format not in (None, "jsonl"):
             data += file.read()
-        reason = "" if files.allow_encrypted else stand_ins.explain(data)
+        reason = "" if files.allow_encrypted else encrypted_or_pointer.explain(data)
         if reason:
             out.unreadable(
                 path, f"this file is {reason}, or add --allow-encrypted to publish it as it is"

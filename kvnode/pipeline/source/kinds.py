@@ -12,11 +12,11 @@ from kvnode.base.limits import REQUEST_BYTES_DEFAULT
 from kvnode.base.text.times import When
 from kvnode.client.client import Client
 from kvnode.client.messages import Data, as_bytes, prefix_range
-from kvnode.pipeline.archives import RecordedPast
 from kvnode.pipeline.errors import check_switches
 from kvnode.pipeline.keys import Exclusions, as_folder
 from kvnode.pipeline.progress import Progress, no_progress
-from kvnode.pipeline.source.collector import Collector, Contents
+from kvnode.pipeline.recorded_past import RecordedPast
+from kvnode.pipeline.source.collector import Collector, SourceContents
 from kvnode.pipeline.source.files import Files, PathName, read_files
 from kvnode.pipeline.source.schema import Schema, check_schema, load_schema
 from kvnode.pipeline.store_reader import open_reader
@@ -51,7 +51,7 @@ def read_source(
     schema: Schema | None,
     skip_invalid: bool = False,
     checks_files: bool = False,
-) -> Contents:
+) -> SourceContents:
     """Reads and checks a whole source. Errors: SourceError, PipelineError, OSError."""
     check_switches(override=override, skip_invalid=skip_invalid)
     validator = None if schema is None else load_schema(schema)

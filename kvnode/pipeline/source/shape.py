@@ -44,7 +44,7 @@ def make_shape(options: Any) -> Shape:
         raise OptionError(f"invalid option: {error} (the options are {known})") from None
     if shape.documents == ():
         raise OptionError("invalid option: documents must name at least one")
-    ignoring(shape.ignore)  # checks the patterns
+    ignore_matcher(shape.ignore)  # checks the patterns
     return shape
 
 
@@ -63,7 +63,7 @@ def combine(first: Shape, second: Shape) -> Shape:
     return msgspec.structs.replace(first, **options)
 
 
-def ignoring(patterns: tuple[str, ...]) -> Callable[[str], bool]:
+def ignore_matcher(patterns: tuple[str, ...]) -> Callable[[str], bool]:
     """Returns a test for paths below a source folder. Errors, also of the test: PipelineError."""
     if not patterns:
         return lambda _: False

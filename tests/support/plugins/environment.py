@@ -16,7 +16,7 @@ from fnmatch import fnmatchcase
 import pytest
 
 from kvnode.base.system import open_files
-from kvnode.cli.session import config_path
+from kvnode.cli.global_flags import config_path
 
 REMOVED = (
     "KVNODE_*",

@@ -18,11 +18,11 @@ from typing import Any
 
 import pytest
 
-from kvnode.backup import capture, clocks, job
+from kvnode.backup import capture, clocks, snapshot_backup
 from kvnode.backup.files.archive import Archive
+from kvnode.backup.files.change_reader import NotArchivedError
 from kvnode.backup.files.changes import list_timelines
 from kvnode.backup.files.encryption import AgeKeys
-from kvnode.backup.files.revision_reader import NotArchivedError
 from kvnode.backup.files.storage import Folder
 from kvnode.backup.restore.periods import list_periods, time_text
 from kvnode.backup.restore.restore_point import choose
@@ -399,9 +399,11 @@ def test_a_deleted_archive_raises_the_lag_until_a_new_snapshot_is_stored(
         following.wait(client)
         client.put("key", "1")
         following.wait(client)
-        may_download, download = threading.Event(), job.download
+        may_download, download = threading.Event(), snapshot_backup.download
         monkeypatch.setattr(
-            job, "download", lambda *all, **more: may_download.wait(90) and download(*all, **more)
+            snapshot_backup,
+            "download",
+            lambda *all, **more: may_download.wait(90) and download(*all, **more),
         )
         root = tmp_path / "archive"
         (root if lost == "." else next(root.glob(lost))).rename(tmp_path / "deleted")

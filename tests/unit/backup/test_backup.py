@@ -15,8 +15,8 @@ import pytest
 from kvnode.backup.files import archive as module
 from kvnode.backup.files.archive import ABANDONED_SECONDS, Archive, Backup
 from kvnode.backup.files.storage import Folder
-from kvnode.backup.job import report
 from kvnode.backup.restore.restore_point import choose
+from kvnode.backup.snapshot_backup import report
 from kvnode.base.codes import Code
 from kvnode.base.errors import CallerError, CorruptionError, RequestError
 

@@ -8,16 +8,16 @@ from pathlib import Path
 import pytest
 
 from kvnode._core.codec.changes import ChangeBuffer
-from kvnode.backup.clocks import Clocks
+from kvnode.backup.clocks import ClockReadings
 from kvnode.backup.files.archive import Archive
+from kvnode.backup.files.change_reader import NotArchivedError
 from kvnode.backup.files.changes import ChangeFile, last_file, list_timelines
-from kvnode.backup.files.merging import encode_merged
-from kvnode.backup.files.revision_reader import NotArchivedError
+from kvnode.backup.files.merged_files import encode_merged
 from kvnode.backup.files.storage import Folder
-from kvnode.backup.pruning import expire
 from kvnode.backup.restore.periods import list_periods
 from kvnode.backup.restore.restore_point import choose
-from kvnode.backup.timeline_choice import Fingerprints, Resumer
+from kvnode.backup.retention import expire
+from kvnode.backup.timeline_choice import Fingerprints, TimelineChooser
 from kvnode.base.errors import CorruptionError, DecodeError, StoreReplacedError, UnavailableError
 from kvnode.cli.main import run
 from kvnode.client.results import WatchResult
@@ -148,7 +148,7 @@ def test_verify_finds_a_timeline_whose_only_manifest_is_gone(
     assert f"{timeline}: its changes can't be restored" in capfd.readouterr().err
     (other,) = snapshots
     assert run([*verify, other]) == 0
-    list(expire(archive, other, 1000, Clocks(60_000, 60_000)))
+    list(expire(archive, other, 1000, ClockReadings(60_000, 60_000)))
     assert run(verify) == (0 if timeline == TIMELINE else 1)  # The newest never expires.
 
 
@@ -194,10 +194,10 @@ def test_a_folder_may_be_a_link_to_another_volume(
 def test_a_reconnection_lists_only_new_files() -> None:
     archive, steps = Archive(MemoryStorage()), []
     *_, own, newest = (add_file(archive, revision, revision) for revision in range(1, 50))
-    resumer = Resumer(archive)
-    resumer.remember(own, Fingerprints(0, 0))
+    chooser = TimelineChooser(archive)
+    chooser.remember(own, Fingerprints(0, 0))
     archive.storage.before = steps.append
-    assert resumer.find_tail("c", 60).name == newest.name
+    assert chooser.find_tail("c", 60).name == newest.name
     assert steps.count("name") <= 4
     archive.storage.remove([own.name, newest.name])
-    assert resumer.find_tail("c", 60).last == own.last - 1
+    assert chooser.find_tail("c", 60).last == own.last - 1

@@ -18,7 +18,7 @@ import pytest
 from kvnode import put
 from kvnode.backup.clocks import storage_ms
 from kvnode.backup.files.archive import Archive
-from kvnode.backup.files.revision_reader import NotArchivedError
+from kvnode.backup.files.change_reader import NotArchivedError
 from kvnode.backup.files.storage import Folder, open_storage
 from kvnode.backup.restore.periods import list_periods, time_text
 from kvnode.cli.main import run

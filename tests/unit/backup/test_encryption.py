@@ -15,8 +15,8 @@ from pyrage import x25519
 
 from kvnode.backup.files import archive as module
 from kvnode.backup.files.archive import Archive, Backup
+from kvnode.backup.files.compressed_files import CompressedFiles
 from kvnode.backup.files.encryption import AgeKeys, NoKeyError
-from kvnode.backup.files.packing import PackedFiles
 from kvnode.backup.files.storage import Folder
 from kvnode.base.errors import CorruptionError
 from kvnode.cli.main import run
@@ -106,7 +106,7 @@ def test_damage_is_found_without_a_key_and_is_not_called_a_wrong_key(tmp_path: P
 
 def test_a_forged_file_is_refused(tmp_path: Path) -> None:
     """Its checksum is right, but it is not what its name says, or it is too large."""
-    files = PackedFiles(
+    files = CompressedFiles(
         Folder(str(tmp_path)), AgeKeys([new_key(tmp_path / "k")], [f"{tmp_path}/k"])
     )
     for extension in (".zst", ".zst.age"):

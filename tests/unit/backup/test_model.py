@@ -1,6 +1,6 @@
 """Writes, failovers, restores, wrong clocks, merging and expiry in any order, against a model.
 
-The model is each site's list of writes. The archive is written by the real buffer, resumer, merging
+The model is each site's list of writes. The archive is written by the real buffer, chooser, merging
 and pruning, without a network. Every restore must equal the model or refuse. It may not refuse a
 revision that is still to be kept, nor a time of a timeline whose node had a correct clock.
 """
@@ -16,16 +16,16 @@ from typing import NamedTuple
 import pytest
 
 from kvnode._core.codec.changes import ChangeBuffer
-from kvnode.backup import pruning
-from kvnode.backup.clocks import Clocks
-from kvnode.backup.files import merging
+from kvnode.backup import retention
+from kvnode.backup.clocks import ClockReadings
+from kvnode.backup.files import merged_files
 from kvnode.backup.files.archive import Archive
+from kvnode.backup.files.change_reader import NotArchivedError
 from kvnode.backup.files.changes import ChangeFile, list_timelines, write_changes
-from kvnode.backup.files.expiries import expired_names
-from kvnode.backup.files.revision_reader import NotArchivedError
+from kvnode.backup.files.expiry_markers import expired_names
 from kvnode.backup.restore.periods import snapshots_of
 from kvnode.backup.restore.restore_point import RestorePoint, choose, highest_revision
-from kvnode.backup.timeline_choice import Fingerprints, Resumer
+from kvnode.backup.timeline_choice import Fingerprints, TimelineChooser
 from kvnode.base.errors import CorruptionError, StoreReplacedError, UnavailableError
 from kvnode.base.limits import REVISION_BUMP
 from tests.unit.backup.by_hand import Killed, MemoryStorage, add_snapshot, events_at, kill
@@ -47,7 +47,7 @@ class Write(NamedTuple):
 @dataclass
 class Site:
     cluster: str
-    resumer: Resumer
+    chooser: TimelineChooser
     writes: dict[int, Write] = field(default_factory=dict)
     compacted: int = 0
     timeline: str = ""
@@ -69,18 +69,18 @@ class World:
         self.add_site("c", 1, b"start")
 
     @property
-    def clocks(self) -> Clocks:
-        return Clocks(self.true_ms + self.own_error, self.true_ms + self.node_error)
+    def clocks(self) -> ClockReadings:
+        return ClockReadings(self.true_ms + self.own_error, self.true_ms + self.node_error)
 
     def add_site(self, cluster: str, revision: int, state: bytes) -> None:
-        site = Site(cluster, Resumer(self.archive), compacted=revision)
+        site = Site(cluster, TimelineChooser(self.archive), compacted=revision)
         self.add_write(site, revision, state)
         self.sites = [*self.sites[-1:], site]  # The old site stays alive.
 
     def add_write(self, site: Site, revision: int, state: bytes) -> None:
         self.true_ms += 2 * MINUTE
         value = self.rng.randbytes(4)
-        site.writes[revision] = Write(value, state + value, self.clocks.second_ms, self.true_ms)
+        site.writes[revision] = Write(value, state + value, self.clocks.other_ms, self.true_ms)
 
     # --- what can happen --------------------------------------------------------------------------
 
@@ -102,7 +102,7 @@ class World:
         site.compacted = max(site.writes)
 
     def restart(self, site: Site) -> None:
-        site.resumer = Resumer(self.archive)
+        site.chooser = TimelineChooser(self.archive)
 
     def fail_over(self, site: Site) -> None:
         """A standby that lags takes over. kvnode raises the revision, and etcd does not."""
@@ -120,7 +120,7 @@ class World:
     def follow(self, site: Site) -> None:
         """Archives all writes. Sometimes a second archiver writes some of them again."""
         while True:
-            tail = site.resumer.find_tail(site.cluster, max(site.writes))
+            tail = site.chooser.find_tail(site.cluster, max(site.writes))
             try:
                 last = self.capture(site, tail)
                 if self.rng.random() < 0.2:
@@ -128,7 +128,7 @@ class World:
                 if last == max(site.writes):
                     break
             except StoreReplacedError:
-                site.resumer.end(tail.timeline)
+                site.chooser.end(tail.timeline)
         site.timeline = tail.timeline
         if not snapshots_of(site.timeline, self.archive.backups()):  # A pruning removed them.
             self.first_snapshot.pop(site.timeline, None)
@@ -145,9 +145,9 @@ class World:
                 write = site.writes[revision]
                 events.add(events_at(revision, [write.stamp_ms], write.value), False, 0)
         if tail.name:
-            site.resumer.compare(tail, Fingerprints(*events.opening), True)
+            site.chooser.compare(tail, Fingerprints(*events.opening), True)
         data, start_ms, end_ms, _ = events.take()
-        now_ms = self.clocks.second_ms
+        now_ms = self.clocks.other_ms
         file = ChangeFile(
             tail.timeline,
             tail.last + bool(tail.name),
@@ -157,7 +157,7 @@ class World:
             events.closing[0],
         )
         file = write_changes(self.archive, file, data, {})
-        site.resumer.remember(file, Fingerprints(*events.closing))
+        site.chooser.remember(file, Fingerprints(*events.closing))
         new = {revision: site.writes[revision] for revision in range(tail.last, events.last + 1)}
         self.archived.setdefault(tail.timeline, {}).update(new)
         if self.node_error or any(one.stamp_ms != one.true_ms for one in new.values()):
@@ -171,7 +171,7 @@ class World:
         add_snapshot(
             self.archive,
             last,
-            self.clocks.second_ms,
+            self.clocks.other_ms,
             site.timeline,
             self.clocks.own_ms,
             site.writes[last].state,
@@ -183,11 +183,11 @@ class World:
 
     def merge(self, site: Site) -> None:
         for timeline in list_timelines(self.storage):
-            merging.merge(self.storage, timeline, self.clocks.second_ms, pytest.fail)
-            merging.remove_merged(self.storage, timeline)
+            merged_files.merge(self.storage, timeline, self.clocks.other_ms, pytest.fail)
+            merged_files.remove_merged(self.storage, timeline)
 
     def expire(self, site: Site, keep_ms: int = KEEP) -> None:
-        list(pruning.expire(self.archive, site.timeline, keep_ms, self.clocks))
+        list(retention.expire(self.archive, site.timeline, keep_ms, self.clocks))
         self.revived.clear()
 
     def mistype_keep(self, site: Site) -> None:
@@ -196,7 +196,7 @@ class World:
             self.expire(site, keep_ms)
 
     def prune(self, site: Site) -> None:
-        list(pruning.prune(self.archive, self.rng.choice([0, KEEP]), self.clocks))
+        list(retention.prune(self.archive, self.rng.choice([0, KEEP]), self.clocks))
 
     def be_killed(self, site: Site) -> None:
         """Kills a merge or a pruning, just before one of its first changes."""

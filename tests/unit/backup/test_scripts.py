@@ -14,9 +14,9 @@ from pathlib import Path
 
 import pytest
 
-from kvnode.backup import pruning
-from kvnode.backup.clocks import Clocks
-from kvnode.backup.files import merging
+from kvnode.backup import retention
+from kvnode.backup.clocks import ClockReadings
+from kvnode.backup.files import merged_files
 from kvnode.backup.files.archive import Archive
 from kvnode.backup.files.changes import ChangeFile, list_files, list_timelines, write_changes
 from kvnode.backup.restore.periods import list_periods
@@ -95,22 +95,22 @@ class Script:
         self.storage.files |= {name: b"?" for name in self.storage.files if name.startswith(start)}
 
     def merge(self, now: str) -> None:
-        merging.merge(self.storage, self.current, ms(now), pytest.fail)
-        merging.remove_merged(self.storage, self.current)
+        merged_files.merge(self.storage, self.current, ms(now), pytest.fail)
+        merged_files.remove_merged(self.storage, self.current)
 
     def expire(self, keep: str, now: str, own: str = "") -> Iterator[str]:
-        return pruning.expire(
+        return retention.expire(
             self.archive,
             self.current,
             int(parse_seconds(keep) * 1000),
-            Clocks(ms(own or now), ms(now)),
+            ClockReadings(ms(own or now), ms(now)),
         )
 
     def prune(self, now: str, keep: str = "", dry_run: str = "") -> Iterator[str]:
-        return pruning.prune(
+        return retention.prune(
             self.archive,
             int(parse_seconds(keep) * 1000) if keep else 0,
-            Clocks(ms(now), ms(now)),
+            ClockReadings(ms(now), ms(now)),
             bool(dry_run),
         )
 

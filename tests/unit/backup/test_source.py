@@ -12,11 +12,11 @@ import pytest
 from pyrage import x25519
 
 from kvnode import delete, pipeline, put
-from kvnode.backup import job
+from kvnode.backup import snapshot_backup
 from kvnode.backup.files.archive import Archive
 from kvnode.backup.files.encryption import AgeKeys
 from kvnode.backup.files.storage import Folder
-from kvnode.backup.restore.pipeline_source import ArchiveSource
+from kvnode.backup.pipeline_source import ArchiveSource
 from kvnode.base.text.times import format_iso, from_ms
 from kvnode.cli.main import run
 from kvnode.client.client import Client
@@ -211,7 +211,7 @@ def test_a_revert_compares_states_so_it_works_on_a_restored_cluster(
 def test_a_plain_backup_is_a_source(client: Client, archive: Archive, kvnode: Command) -> None:
     revision = client.put("/shop/a", "1").revision
     client.txn(then=[delete("/shop/a"), put("/shop/b", "2")])
-    job.take(client, archive)
+    snapshot_backup.take(client, archive)
     client.compact(client.delete("/shop/b").revision)
     kvnode("rollback", "--prefix=/shop/", "--at", revision)
     assert stored(client) == {"/shop/a": "1"}

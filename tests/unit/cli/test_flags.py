@@ -11,9 +11,9 @@ import pytest
 
 from kvnode.cli.catalog import COMMANDS, load_family
 from kvnode.cli.fault import EXIT_ARGS, Fault
+from kvnode.cli.flag_suggestions import MEANINGS
 from kvnode.cli.flags import Args, Flag, by_spelling, is_own
-from kvnode.cli.guesses import MEANINGS
-from kvnode.cli.session import GLOBAL
+from kvnode.cli.global_flags import GLOBAL
 from tests.support.clients.commands import Run
 from tests.support.paths import ROOT
 

@@ -9,8 +9,8 @@ import jwt
 import pytest
 
 from kvnode import Client, Credentials
-from kvnode.console.access import Access, Span, merge, user_name
-from kvnode.console.leases import Leases
+from kvnode.console.access import KeySpan, ReadAccess, merge, user_name
+from kvnode.console.leases import LeaseRoutes
 from tests.support.servers.authority import Authority
 from tests.support.servers.console import WAIT_SECONDS, Console
 from tests.support.servers.node import Node
@@ -109,7 +109,7 @@ def test_the_search_for_leases_stops_after_large_values(
     root.put("/team/a/large", "v" * 2000, lease=early)
     root.put("zoo/late", lease=late)
     with Client(url, WAIT_SECONDS, user="ann", password="pw") as ann:
-        found = Leases(ann, Access(ann, "ann")).leases()["leases"]
+        found = LeaseRoutes(ann, ReadAccess(ann, "ann")).leases()["leases"]
     assert [lease["id"] for lease in found] == [f"{early:x}"]
 
 
@@ -144,11 +144,11 @@ def test_only_a_jwt_names_its_user() -> None:
 
 def test_spans_merge_when_they_touch() -> None:
     spans = [
-        Span(b"x", b"\0"),
-        Span(b"y", b"z"),
-        Span(b"b", b"c"),
-        Span(b"a", b"b"),
-        Span(b"d", b"g"),
-        Span(b"e", b"f"),
+        KeySpan(b"x", b"\0"),
+        KeySpan(b"y", b"z"),
+        KeySpan(b"b", b"c"),
+        KeySpan(b"a", b"b"),
+        KeySpan(b"d", b"g"),
+        KeySpan(b"e", b"f"),
     ]
     assert merge(spans) == [(b"a", b"c"), (b"d", b"g"), (b"x", b"\0")]

@@ -13,7 +13,7 @@ from kvnode import Client, Code, RequestError, delete, put
 from kvnode.base.codes import Kind
 from kvnode.base.limits import MIB
 from kvnode.base.wire import protos
-from kvnode.console.names import name_of
+from kvnode.console.key_names import name_of
 from tests.support.servers.console import Console
 from tests.support.waiting import wait_until
 

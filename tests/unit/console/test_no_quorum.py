@@ -9,7 +9,7 @@ import pytest
 
 from kvnode import Client
 from kvnode.base.errors import UnavailableError
-from kvnode.console.access import Access
+from kvnode.console.access import ReadAccess
 from tests.support.servers.cluster import Cluster, serving
 from tests.support.servers.console import WAIT_SECONDS, Console
 from tests.support.waiting import wait_until
@@ -55,5 +55,5 @@ def test_slow_is_not_stale(leader: int, stale: bool, timeouts: list[int]) -> Non
     client = Mock(Client)
     client.range.side_effect = [UnavailableError("too late"), None]
     client.status.return_value.leader = leader
-    assert Access(client, "").probe_quorum() == (not stale)
+    assert ReadAccess(client, "").probe_quorum() == (not stale)
     assert [call.kwargs["timeout"] for call in client.range.call_args_list] == timeouts

@@ -4,10 +4,10 @@ from __future__ import annotations
 
 import pytest
 
-from kvnode.console.traffic import CHART_SECONDS, Metrics, Traffic, parse_metrics
+from kvnode.console.traffic import CHART_SECONDS, MemberMetrics, TrafficCharts, parse_metrics
 
 
-def member(fast_reads: int, slow_writes: int) -> Metrics:
+def member(fast_reads: int, slow_writes: int) -> MemberMetrics:
     """Reads take up to 1 ms, and writes 1 to 11 ms."""
     name = "etcd_server_request_duration_seconds"
     return parse_metrics(
@@ -21,7 +21,7 @@ def member(fast_reads: int, slow_writes: int) -> Metrics:
 
 
 def test_points() -> None:
-    traffic = Traffic()
+    traffic = TrafficCharts()
     traffic.add(1000, {1: member(500, 500), 2: member(500, 500)})
     # The second member has restarted, and the third is new.
     traffic.add(1002, {1: member(580, 520), 2: member(1, 1), 3: member(900, 900)})

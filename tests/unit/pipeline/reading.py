@@ -7,7 +7,7 @@ from pathlib import Path
 from tempfile import TemporaryDirectory
 
 from kvnode.base.limits import REQUEST_BYTES_DEFAULT
-from kvnode.pipeline.source.collector import Collector, Contents
+from kvnode.pipeline.source.collector import Collector, SourceContents
 from kvnode.pipeline.source.files import Files, read_files
 from tests.support import paths
 
@@ -21,7 +21,7 @@ def write_files(folder: str | Path, files: dict[str, str | bytes]) -> None:
         path.write_bytes(text.encode() if isinstance(text, str) else text)
 
 
-def read(files: Files, prefix: bytes = b"", override: bool = False) -> Contents:
+def read(files: Files, prefix: bytes = b"", override: bool = False) -> SourceContents:
     """Returns the valid records, and the problems of the others."""
     collector = Collector(
         prefix, override=override, skip_invalid=True, record_bytes_max=REQUEST_BYTES_DEFAULT
@@ -36,11 +36,11 @@ def read_text(
     format: str | None = None,
     prefix: bytes = b"",
     override: bool = False,
-) -> Contents:
+) -> SourceContents:
     with TemporaryDirectory() as folder, chdir(folder):
         write_files(".", {name: text})
         return read(Files(name, format=format), prefix, override)
 
 
-def pairs(contents: Contents) -> dict[bytes, bytes]:
+def pairs(contents: SourceContents) -> dict[bytes, bytes]:
     return {record.key: record.value for record in contents.records}

@@ -19,9 +19,9 @@ import kvnode
 from kvnode import AppliedError, Client, RequestError, UncertainError, pipeline
 from kvnode.base.codes import Code
 from kvnode.cli.main import run
-from kvnode.console.access import Access
-from kvnode.console.history import History
-from kvnode.console.names import Key
+from kvnode.console.access import ReadAccess
+from kvnode.console.history import HistoryRoutes
+from kvnode.console.key_names import Key
 from kvnode.pipeline import spool
 from tests.support.servers.node import CLI, Node
 from tests.unit.pipeline.losses import WAIT_SECONDS, Loss, losing
@@ -260,7 +260,7 @@ def test_a_rollback_in_the_console(store: StoreUnderTest, member: bool) -> None:
         losing(store, Loss("response", member, lambda one: one.put("/p/a", "theirs"))) as url,
         kvnode.connect(url, timeout=WAIT_SECONDS) as client,
     ):
-        history = History(client, Access(client, ""))
+        history = HistoryRoutes(client, ReadAccess(client, ""))
         if member:
             with pytest.raises(UncertainError):
                 history.rollback(Key(b"/p/"), to, previewed)

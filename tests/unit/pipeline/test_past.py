@@ -19,7 +19,7 @@ from kvnode.base import limits
 from kvnode.base.text.times import format_iso, format_time, from_ms
 from kvnode.client.reads.watch import AsyncWatch
 from kvnode.client.results import WatchResult
-from kvnode.pipeline import stamps
+from kvnode.pipeline import stamp_text
 from tests.support.servers.node import Node
 from tests.unit.pipeline.reading import write_files
 from tests.unit.pipeline.store import StoreUnderTest, on_etcd, on_kvnode, on_one_store
@@ -488,7 +488,7 @@ def test_a_hostile_message_is_printed_safely(store: StoreUnderTest) -> None:
     ],
 )
 def test_no_name_passes_for_something_else(kind: Any, author: str, shown: str) -> None:
-    assert stamps.author_text(Stamp(time_ms=1, author=author, kind=kind, message="")) == shown
+    assert stamp_text.author_text(Stamp(time_ms=1, author=author, kind=kind, message="")) == shown
 
 
 @pytest.mark.quick_cases(1)

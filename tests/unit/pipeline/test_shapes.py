@@ -10,7 +10,7 @@ import pytest
 import yaml
 
 from kvnode.pipeline import Files, SourceError
-from kvnode.pipeline.formats.writing import encode_document
+from kvnode.pipeline.formats.document_writer import encode_document
 from kvnode.pipeline.source.collector import Record
 from tests.unit.pipeline.reading import pairs, read, read_text, write_files
 from tests.unit.pipeline.store import StoreUnderTest, on_one_store

@@ -21,8 +21,8 @@ from kvnode.base.backoff import Backoff
 from kvnode.client.endpoints import parse_endpoints
 from kvnode.client.recipes import mirror
 from kvnode.client.recipes.mirror_cache import MirrorCache
-from kvnode.sidecar import rendering
-from kvnode.sidecar.feed import Feed
+from kvnode.sidecar import rendered_files
+from kvnode.sidecar.key_feed import KeyFeed
 from kvnode.sidecar.template import Template
 from kvnode.sidecar.variables import VARIABLE_BYTES_MAX, as_variables
 from tests.support.clients.commands import KVNODE, in_background
@@ -64,8 +64,8 @@ def watching(url: str, check: str = "", reload: str = "", settle: float = 0) -> 
     """Runs the loop of `render --follow` on a client's thread."""
 
     async def start() -> None:
-        feed = await Feed(client._async, b"/app/", "", False)
-        file = rendering.RenderedFiles({OUT: Template("in.j2")}, check, reload, 60, None)
+        feed = await KeyFeed(client._async, b"/app/", "", False)
+        file = rendered_files.RenderedFiles({OUT: Template("in.j2")}, check, reload, 60, None)
         feed._link.spawn(file.follow(feed, settle))
 
     with Client(url, timeout=60) as client:
@@ -324,7 +324,7 @@ def test_watching_reloads_once_for_a_revision_and_recovers(
     def expect(*reloads: str) -> None:
         wait_text("reloads", "".join(reloads))
 
-    monkeypatch.setattr(rendering, "BACKOFF", Backoff(0.05, 0.2))
+    monkeypatch.setattr(rendered_files, "BACKOFF", Backoff(0.05, 0.2))
     Path("in.j2").write_text('{{ key("a") }}{{ key("b", "") }};')
     with watching(store.url, "! grep bad {file}", "test ! -e broken && cat out >> reloads"):
         expect("1;")
@@ -344,7 +344,10 @@ def test_watching_reloads_once_for_a_revision_and_recovers(
 
 def test_settling_waits_for_a_pause_but_not_forever(store: StoreUnderTest) -> None:
     async def run() -> None:
-        async with AsyncClient(store.url, 60) as client, Feed(client, b"/app/", "", False) as feed:
+        async with (
+            AsyncClient(store.url, 60) as client,
+            KeyFeed(client, b"/app/", "", False) as feed,
+        ):
             feed.take()
             waiting = asyncio.ensure_future(feed.wait_change(600, 600))
             changes = feed.changes(60)

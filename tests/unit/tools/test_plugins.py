@@ -44,7 +44,7 @@ def start(folder: Path, plugin: str, tests: str, **variables: str) -> subprocess
 def test_the_users_settings_do_not_reach_a_test(tmp_path: Path) -> None:
     tests = """
 import os, urllib.request
-from kvnode.cli.session import config_path
+from kvnode.cli.global_flags import config_path
 
 def test():
     assert "ETCDCTL_USER" not in os.environ and os.environ["KVNODE_SEED"] == "7"

@@ -14,15 +14,15 @@ from kvnode.base.text.times import When, just_before
 from kvnode.client.client import Client
 from kvnode.client.messages import Data, as_bytes, key_range
 from kvnode.client.results import Event, KeyValue, Stamp
-from kvnode.pipeline.archives import Excerpt, Gap, Point, RecordedPast
 from kvnode.pipeline.changes import FIRST_KEYS_MAX, Action, Change, Summary, changes_between
 from kvnode.pipeline.errors import CompactedReadError, OptionError, PipelineError, check_when
 from kvnode.pipeline.keys import Exclusions, as_folder, common_length
 from kvnode.pipeline.planning.comparison import Comparison, Target
 from kvnode.pipeline.progress import Progress, no_progress
+from kvnode.pipeline.recorded_past import Excerpt, Gap, RecordedPast, RevisionOrTime
 from kvnode.pipeline.source.collector import Collector
 from kvnode.pipeline.source.kinds import Store, read_store
-from kvnode.pipeline.stamps import UNKNOWN, author_text
+from kvnode.pipeline.stamp_text import UNKNOWN, author_text
 from kvnode.pipeline.store_reader import StoreReader, find_revision
 
 _WINDOW_GROWTH = 8
@@ -202,7 +202,7 @@ def _select(prefix: Data, key: Data, exclude: Data | Iterable[Data]) -> tuple[_S
     return span, Exclusions(prefix, exclude)
 
 
-def _check_period(since: When, until: When) -> tuple[Point, Point]:
+def _check_period(since: When, until: When) -> tuple[RevisionOrTime, RevisionOrTime]:
     since, until = check_when("since", since), check_when("until", until)
     if any(isinstance(end, int) and end < 0 for end in (since, until)):
         raise OptionError("--since and --until can't be negative: revisions start at 1")
@@ -211,7 +211,7 @@ def _check_period(since: When, until: When) -> tuple[Point, Point]:
     return since, until
 
 
-def _find_period(client: Client, since: Point, until: Point) -> tuple[int, int]:
+def _find_period(client: Client, since: RevisionOrTime, until: RevisionOrTime) -> tuple[int, int]:
     """Returns the first revision of a period, and the last one or 0."""
     last = find_revision(client, "until", until)
     if isinstance(since, int):

@@ -9,13 +9,13 @@ from pathlib import Path
 import pytest
 
 from kvnode import pipeline
-from kvnode.backup.files import merging
+from kvnode.backup.files import merged_files
 from kvnode.backup.files.archive import Archive
 from kvnode.backup.files.changes import MERGED, SMALL, last_file, scan
-from kvnode.backup.files.merging import HOUR_MS, decode_merged, merge, remove_merged
+from kvnode.backup.files.merged_files import HOUR_MS, decode_merged, merge, remove_merged
 from kvnode.backup.files.storage import Storage, open_storage
+from kvnode.backup.pipeline_source import ArchiveSource
 from kvnode.backup.restore.periods import list_periods
-from kvnode.backup.restore.pipeline_source import ArchiveSource
 from kvnode.backup.restore.restore_point import choose
 from kvnode.base.errors import CorruptionError, DiskError, KvnodeError
 from tests.support.servers.s3 import s3_bucket
@@ -58,7 +58,7 @@ def check_reading(archive: Archive) -> None:
 
 
 def test_a_merged_file_has_the_same_bytes_and_a_bound(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(merging, "MERGED_BYTES_MAX", 800)
+    monkeypatch.setattr(merged_files, "MERGED_BYTES_MAX", 800)
     archive = filled()
     before = dict(archive.storage.files)
     tidy(archive)

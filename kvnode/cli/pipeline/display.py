@@ -12,10 +12,10 @@ from itertools import chain, islice, pairwise, repeat, starmap, zip_longest
 from typing import Any
 
 from kvnode.base.text.times import format_iso
-from kvnode.cli.output.printing import discard_output, report, write_line
+from kvnode.cli.message_flag import MESSAGE_LOST
 from kvnode.cli.output.progress_bar import ProgressBar
+from kvnode.cli.output.stdio import discard_output, report, write_line
 from kvnode.cli.output.units import human_bytes
-from kvnode.cli.with_message import MESSAGE_LOST
 from kvnode.client.results import KeyValue, Stamp
 from kvnode.pipeline import (
     Change,
@@ -27,7 +27,7 @@ from kvnode.pipeline import (
     Size,
     Summary,
     Usage,
-    stamps,
+    stamp_text,
 )
 from kvnode.pipeline.keys import common_length, printable
 
@@ -72,7 +72,9 @@ class Display(ProgressBar):
             write_line("\n".join(_comment_lines(plan, show_values)))
         else:
             for change, stamp in plan.stamped_changes():
-                self._write_signed(_SIGNS[change.action], printable(change.key) + _blame(stamp))
+                self._write_signed(
+                    _SIGNS[change.action], printable(change.key) + _last_change_text(stamp)
+                )
                 if show_values:
                     self._write_values(change, indent="    ")
             write_line(_plan_text(plan))
@@ -220,12 +222,15 @@ class Display(ProgressBar):
 
 
 def _heading(revision: int, stamp: Stamp | None) -> str:
-    parts = (text(stamp) for text in (stamps.time_text, stamps.author_text, stamps.message_text))
+    parts = (
+        text(stamp)
+        for text in (stamp_text.time_text, stamp_text.author_text, stamp_text.message_text)
+    )
     return "  ".join([f"revision {revision}", *filter(None, parts)])
 
 
-def _blame(stamp: Stamp | None) -> str:
-    return f"  (last changed {stamps.by_text(stamp)})" if stamp else ""
+def _last_change_text(stamp: Stamp | None) -> str:
+    return f"  (last changed {stamp_text.by_text(stamp)})" if stamp else ""
 
 
 def _plan_text(plan: Plan) -> str:
@@ -265,7 +270,8 @@ def _comment_entries(plan: Plan, show_values: bool) -> Iterator[str]:
     """Yields the text of each change. New keys come last, so that they can't hide a deletion."""
     for action in ("deleted", "changed", "added"):
         for change, stamp in plan.stamped_changes(only=action):
-            lines = [f"{_SIGNS[action]} {_shortened(printable(change.key))}{_blame(stamp)}"]
+            key = _shortened(printable(change.key))
+            lines = [f"{_SIGNS[action]} {key}{_last_change_text(stamp)}"]
             values = [*_value_lines(change)] if show_values else []
             lines += [
                 f"    {sign} {_shortened(text)}" for sign, text in values[:_COMMENT_VALUE_LINES]
@@ -354,7 +360,7 @@ def _write_json_diff(plan: Plan, show_values: bool) -> None:
     def row(change: Change, stamp: Stamp | None) -> dict[str, object]:
         fields: dict[str, object] = {"action": change.action, **_field("key", change.key)}
         if stamp:
-            fields["last_change"] = {"revision": change.mod_revision, **stamps.as_json(stamp)}
+            fields["last_change"] = {"revision": change.mod_revision, **stamp_text.as_json(stamp)}
         return fields | _value_fields(change if show_values else None)
 
     head = {"revision": plan.revision, **_counts(plan.summary), "unchanged": plan.unchanged}
@@ -373,7 +379,7 @@ def _write_json_history(
     fields["revisions"] = [
         {
             "revision": one.revision,
-            **stamps.as_json(one.stamp),
+            **stamp_text.as_json(one.stamp),
             **_counts(one),
             "first_keys": _first_keys(one, changes),
         }
@@ -386,7 +392,7 @@ def _blame_fields(stored: KeyValue) -> dict[str, object]:
     return {
         **_field("key", stored.key),
         "revision": stored.mod_revision,
-        **stamps.as_json(stored.stamp),
+        **stamp_text.as_json(stored.stamp),
     }
 
 

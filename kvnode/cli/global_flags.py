@@ -16,8 +16,8 @@ from kvnode.base.errors import CallerError, RequestError, UnavailableError
 from kvnode.base.text.durations import parse_duration
 from kvnode.cli.fault import EXIT_ARGS, Fault, hint_for
 from kvnode.cli.flags import Args, Flag, choice, command, parse_switch, switch
-from kvnode.cli.output.printing import report
-from kvnode.cli.output.responses import FORMATS, Output, Simple
+from kvnode.cli.output.responses import FORMATS, Output, SimpleOutput
+from kvnode.cli.output.stdio import report
 
 if TYPE_CHECKING:
     from kvnode.client.client import Client
@@ -325,7 +325,10 @@ def warn_if_unavailable(args: Args) -> None:
 
 
 def request(
-    args: Args, call: Callable[[Client], Any], simple: Simple, unsupported: Collection[str] = ()
+    args: Args,
+    call: Callable[[Client], Any],
+    simple: SimpleOutput,
+    unsupported: Collection[str] = (),
 ) -> None:
     """Connects, makes one call and prints the response. -w table is never supported."""
     out = output(args, unsupported=["table", *unsupported])

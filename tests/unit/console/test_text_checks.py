@@ -6,7 +6,7 @@ from typing import Any
 
 import pytest
 
-from kvnode.console.texts import matcher, problems
+from kvnode.console.text_checks import matcher, problems
 
 
 @pytest.mark.parametrize(

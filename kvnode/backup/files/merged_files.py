@@ -30,13 +30,13 @@ from kvnode.backup.files.changes import (
     MERGED,
     SMALL,
     ChangeFile,
-    Run,
+    FileRun,
     list_files,
     maybe_parse,
     runs_of,
     scan,
 )
-from kvnode.backup.files.packing import check_sum
+from kvnode.backup.files.compressed_files import check_sum
 from kvnode.backup.files.parallel_fetch import fetch_ahead
 from kvnode.backup.files.storage import Storage
 from kvnode.base.errors import CorruptionError, require_format
@@ -48,11 +48,11 @@ SMALL_BYTES_MAX = 2 * MIB
 """A larger file stays as it is. To copy it would cost much, and save few requests."""
 _TITLE = "kvnode merged changes "
 
-Stored = tuple[ChangeFile, bytes]
+StoredFile = tuple[ChangeFile, bytes]
 """A file and its stored bytes."""
 
 
-def encode_merged(small: Sequence[Stored]) -> Stored:
+def encode_merged(small: Sequence[StoredFile]) -> StoredFile:
     """Joins small files, which are ordered by revision and have no hole."""
     files = [file for file, _ in small]
     index = "".join(f"{file.name.rpartition('/')[2]} {len(data)}\n" for file, data in small)
@@ -63,7 +63,7 @@ def encode_merged(small: Sequence[Stored]) -> Stored:
     return merged._replace(name=name), stored
 
 
-def decode_merged(merged: ChangeFile, stored: bytes) -> list[Stored]:
+def decode_merged(merged: ChangeFile, stored: bytes) -> list[StoredFile]:
     """Returns the small files, which the caller must check.
 
     Errors: CorruptionError, NewerFormatError.
@@ -109,7 +109,7 @@ def merge(storage: Storage, timeline: str, now_ms: int, log: Callable[[str], Non
                 _merge_batch(storage, batch, log)
 
 
-def _batches(run: Run) -> Iterator[list[ChangeFile]]:
+def _batches(run: FileRun) -> Iterator[list[ChangeFile]]:
     """Divides a run where the hour changes, the clock steps back, or a merged file is full."""
     batch: list[ChangeFile] = []
     newest = run.files[0]

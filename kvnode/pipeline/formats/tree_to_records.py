@@ -10,7 +10,7 @@ from typing import Any
 
 import msgspec
 
-from kvnode.pipeline.formats.tree import Entry, List, Literal, Map, item_names, plain
+from kvnode.pipeline.formats.tree import Entry, List, Map, UnquotedValue, item_names, plain
 from kvnode.pipeline.source.collector import Collector
 from kvnode.pipeline.source.shape import Shape
 
@@ -56,6 +56,6 @@ def _add_entry(entry: Entry, name: bytes, depth: int | None, shape: Shape, out: 
         else:
             value = "{}" if shape.empty_map is None else shape.empty_map
             out.charge(len(value), entry.line)
-    elif isinstance(value, Literal):
+    elif isinstance(value, UnquotedValue):
         value = value.text
     out.add(name, value.encode() if isinstance(value, str) else value, entry.line, entry.column)

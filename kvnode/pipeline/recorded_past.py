@@ -1,6 +1,6 @@
 """What the pipeline needs from an archive, to read the past there instead of in a cluster.
 
-kvnode/backup/restore/pipeline_source implements it. Callers: store_reader, history, reversal.
+kvnode/backup/pipeline_source implements it. Callers: store_reader, history, reversal.
 """
 
 from __future__ import annotations
@@ -12,7 +12,7 @@ from typing import NamedTuple
 
 from kvnode.client.results import Event, RangeResult
 
-Point = int | datetime
+RevisionOrTime = int | datetime
 """A revision or a time."""
 
 
@@ -50,13 +50,13 @@ class Excerpt(ABC):
 
 
 class RecordedPast(ABC):
-    """The recorded past of a cluster. `kvnode.backup.restore.pipeline_source.ArchiveSource` opens one.
+    """The recorded past of a cluster. `kvnode.backup.pipeline_source.ArchiveSource` opens one.
 
     A time or revision that it does not have raises CallerError, and damage CorruptionError.
     """
 
     @abstractmethod
-    def excerpt(self, prefix: bytes, first: Point, last: int = 0) -> Excerpt:
+    def excerpt(self, prefix: bytes, first: RevisionOrTime, last: int = 0) -> Excerpt:
         """Loads a prefix as it was at `first`, and at each later revision up to `last`.
 
         If `first` is 0, it means the newest revision.
@@ -64,7 +64,7 @@ class RecordedPast(ABC):
 
     @abstractmethod
     def replay(
-        self, key: bytes, range_end: bytes, since: Point, until: Point
+        self, key: bytes, range_end: bytes, since: RevisionOrTime, until: RevisionOrTime
     ) -> Iterator[list[Event]]:
         """Yields the changes of a key or a prefix with their stamps, in lists of whole revisions.
 
@@ -73,5 +73,5 @@ class RecordedPast(ABC):
         """
 
     @abstractmethod
-    def gaps(self, since: Point, until: Point) -> list[Gap]:
+    def gaps(self, since: RevisionOrTime, until: RevisionOrTime) -> list[Gap]:
         """Returns what `replay` can't tell within these bounds, the oldest first."""

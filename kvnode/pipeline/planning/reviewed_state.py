@@ -30,7 +30,7 @@ _Right = TypeVar("_Right")
 _ABSENT = b""
 
 
-class _Version(msgspec.Struct, array_like=True, frozen=True, gc=False):
+class _LastWrite(msgspec.Struct, array_like=True, frozen=True, gc=False):
     """The last write of a key. The defaults stand for a key that does not exist."""
 
     mod_revision: int = 0
@@ -43,12 +43,12 @@ class ReviewedKey(msgspec.Struct, array_like=True, gc=False):
     """A compared key: how it was `seen`, and which state the plan leaves it in."""
 
     key: bytes
-    seen: _Version = _Version()
+    seen: _LastWrite = _LastWrite()
     planned: bytes = _ABSENT
 
 
 @dataclass(frozen=True)
-class Review:
+class ReviewedState:
     """What a comparison saw. `keys` are sorted."""
 
     cluster_id: int
@@ -90,7 +90,7 @@ class Review:
             )
 
 
-def review_of(comparison: Comparison) -> Review:
+def review_of(comparison: Comparison) -> ReviewedState:
     """Reads the compared keys. Errors: PipelineError after a compaction, and the client's."""
 
     def reviewed_keys() -> Iterator[ReviewedKey]:
@@ -103,7 +103,7 @@ def review_of(comparison: Comparison) -> Review:
     remaining = reviewed_keys()
     while page := [*islice(remaining, PAGE_KEYS_MAX)]:
         keys.extend(page)
-    return Review(comparison.cluster_id, comparison.revision, keys)
+    return ReviewedState(comparison.cluster_id, comparison.revision, keys)
 
 
 def _other_cluster(evidence: str) -> ConflictError:
@@ -113,11 +113,11 @@ def _other_cluster(evidence: str) -> ConflictError:
     )
 
 
-def _version(stored: KeyValue | None) -> _Version:
+def _version(stored: KeyValue | None) -> _LastWrite:
     if stored is None:
-        return _Version()
+        return _LastWrite()
     time_ms = stored.stamp.time_ms if stored.stamp else 0
-    return _Version(stored.mod_revision, time_ms, _state(stored.value, stored.lease))
+    return _LastWrite(stored.mod_revision, time_ms, _state(stored.value, stored.lease))
 
 
 def _state(value: bytes | None, lease: int) -> bytes:

@@ -6,7 +6,7 @@ import re
 from fractions import Fraction
 
 from kvnode.pipeline.errors import PipelineError
-from kvnode.pipeline.source.collector import Contents
+from kvnode.pipeline.source.collector import SourceContents
 
 MaxDeletes = int | str | None
 """A number of keys, a share such as "25%", or None for the default."""
@@ -35,7 +35,7 @@ def check_limit(deleted: int, existing: int, max_deletes: int | str) -> None:
 
 
 def check_prune(
-    deleted: int, existing: int, source: Contents, max_deletes: MaxDeletes, allow_empty: bool
+    deleted: int, existing: int, source: SourceContents, max_deletes: MaxDeletes, allow_empty: bool
 ) -> None:
     """Raises PipelineError if a prune looks like an accident."""
     is_empty = not source.records.item_count

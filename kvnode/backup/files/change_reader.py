@@ -20,8 +20,8 @@ from kvnode.backup.files.changes import (
     decode_pieces,
     list_files,
 )
-from kvnode.backup.files.merging import Stored, decode_merged
-from kvnode.backup.files.packing import check_sum, is_encrypted
+from kvnode.backup.files.compressed_files import check_sum, is_encrypted
+from kvnode.backup.files.merged_files import StoredFile, decode_merged
 from kvnode.backup.files.parallel_fetch import fetch_ahead
 from kvnode.base.errors import CallerError, CorruptionError
 
@@ -104,7 +104,7 @@ class ChangeReader:
                     check_sum(file.name, stored)  # names the merged file
                     raise
 
-    def _fetch(self, first: int, last: int, backward: bool) -> Iterator[Stored]:
+    def _fetch(self, first: int, last: int, backward: bool) -> Iterator[StoredFile]:
         """Yields the files that hold any of these revisions."""
         storage = self._archive.storage
         done: set[ChangeFile] = set()
@@ -122,7 +122,7 @@ class ChangeReader:
                     raise
 
 
-def _small_files(file: ChangeFile, stored: bytes) -> list[Stored]:
+def _small_files(file: ChangeFile, stored: bytes) -> list[StoredFile]:
     return decode_merged(file, stored) if file.is_merged else [(file, stored)]
 
 

@@ -4,8 +4,8 @@
     STEM-<SHA-256>.zst.age    `age -d | zstd -d` gives the data
 
 Invariants:
-  1. Every key, value, author and message reaches the storage through `PackedFiles.pack`. Names and
-     manifests are never encrypted, so they hold only times, revisions and counts.
+  1. Every key, value, author and message reaches the storage through `CompressedFiles.pack`.
+     Names and manifests are never encrypted, so they hold only times, revisions and counts.
   2. The checksum is that of the stored bytes. So checking needs no private key, and the name of an
      encrypted file can't confirm a guess at its contents.
   3. A file is checked before it is decrypted. So damage is never reported as a wrong key.
@@ -61,7 +61,7 @@ def check_sum(name: str, stored: bytes) -> None:
         raise CorruptionError("this file does not match its checksum", name)
 
 
-class PackedFiles:
+class CompressedFiles:
     """The files with data in one storage. Every method may raise the storage's errors."""
 
     def __init__(self, storage: Storage, keys: AgeKeys) -> None:

@@ -33,14 +33,14 @@ def _folded(data: bytes) -> str:
     return text.replace("i\u0307", "i").replace("\u0131", "i")  # Turkish has two more i
 
 
-class _Checker(Collector):
+class _ProblemCollector(Collector):
     def reject_duplicate(self, what: str, earlier: Record | Entry, later: Record | Entry) -> None:
         self.reject(later.line, f"{what} is given twice, and programs may take either value")
 
 
 def problems(value: bytes, format: Literal["json", "yaml"]) -> list[str]:
     """Returns the first faults of a value. It uses the parsers of `kvnode validate`."""
-    out = _Checker(b"")
+    out = _ProblemCollector(b"")
     out.begin("value")
     with out.parsing(value):
         parse(value, format, out, any_tags=True)

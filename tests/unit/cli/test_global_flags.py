@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from kvnode.cli.flags import Args
-from kvnode.cli.session import urls
+from kvnode.cli.global_flags import urls
 
 
 @pytest.mark.parametrize(

@@ -7,7 +7,7 @@ import shlex
 from collections.abc import Iterable
 
 from kvnode.cli.flags import Args
-from kvnode.cli.session import GLOBAL
+from kvnode.cli.global_flags import GLOBAL
 from kvnode.pipeline import Result
 from kvnode.pipeline.errors import one_line
 

@@ -40,7 +40,7 @@ from kvnode.client.concurrency.threads import in_thread
 from kvnode.client.recipes.mirror import REFRESH_SECONDS
 from kvnode.client.recipes.mirror_cache import Contents
 from kvnode.client.recipes.shell_command import CommandError, run_action, run_check
-from kvnode.sidecar.feed import Feed
+from kvnode.sidecar.key_feed import KeyFeed
 from kvnode.sidecar.template import Template
 
 PLACEHOLDER = re.compile(r"\{file([0-9]*)\}")
@@ -50,7 +50,7 @@ BACKOFF = Backoff(1.0, 30.0)
 _log = logging.getLogger("kvnode")
 
 
-async def render_text(template: Template, feed: Feed, contents: Contents) -> bytes:
+async def render_text(template: Template, feed: KeyFeed, contents: Contents) -> bytes:
     """Renders what `feed.take` has returned. Errors: CallerError."""
     data = await in_thread(partial(template.render, feed.prefix, contents.kvs))
     if not data.strip() and not feed.allow_empty:
@@ -60,7 +60,7 @@ async def render_text(template: Template, feed: Feed, contents: Contents) -> byt
     return data
 
 
-class _Change(NamedTuple):
+class _FileChange(NamedTuple):
     path: Path
     place: Location
     old: bytes | None
@@ -86,7 +86,7 @@ class RenderedFiles:
     def __str__(self) -> str:
         return ", ".join(map(str, self.templates))
 
-    async def update(self, feed: Feed) -> None:
+    async def update(self, feed: KeyFeed) -> None:
         """Brings the files and their program up to date. Errors: CallerError."""
         revision = feed.revision
         failures = []
@@ -96,13 +96,13 @@ class RenderedFiles:
             failures.append(f"cannot update {self} to revision {revision}: {_cause(error)}")
         may_be_mixed = bool(failures) and len(self.templates) > 1
         try:
-            if self.reload and not may_be_mixed and os.path.lexists(self._reload_due):
+            if self.reload and not may_be_mixed and os.path.lexists(self._reload_marker):
                 await run_action(_with_paths(self.reload, list(self.templates)), self.seconds)
-                remove_file(self._reload_due)
+                remove_file(self._reload_marker)
         except CommandError as error:
             failures.append(f"updated {self}, but the reload {error}")
         except OSError as error:
-            failures.append(f"cannot remove {self._reload_due}: {error.strerror}")
+            failures.append(f"cannot remove {self._reload_marker}: {error.strerror}")
         if failures:
             raise CallerError("; ".join(failures))
 
@@ -119,7 +119,7 @@ class RenderedFiles:
                 raise UnavailableError(f"{outage}; and {path} has no earlier contents to keep")
         _log.warning("Warning: keeping %s, which may be stale: %s", self, outage)
 
-    async def follow(self, feed: Feed, settle: float) -> None:
+    async def follow(self, feed: KeyFeed, settle: float) -> None:
         """Calls `update` after each change, and again after a failure, until it is cancelled."""
         failures = 0
         while True:
@@ -137,13 +137,13 @@ class RenderedFiles:
             await feed.wait_change(pause, settle)
 
     @property
-    def _reload_due(self) -> Path:
+    def _reload_marker(self) -> Path:
         path = next(iter(self.templates))
         with suppress(OSError):  # writing the file reports that
             path = real_path(path)
         return path.with_name(f".{path.name}.reload")
 
-    async def _write(self, feed: Feed) -> None:
+    async def _write(self, feed: KeyFeed) -> None:
         contents = feed.take()
         changes = []
         with ExitStack() as opened:
@@ -153,15 +153,15 @@ class RenderedFiles:
                 place = opened.enter_context(locate(path))
                 old = _read(place)
                 if old != new or self.mode not in (None, path.stat().st_mode & 0o7777):
-                    changes.append(_Change(path, place, old, new))
+                    changes.append(_FileChange(path, place, old, new))
             if changes:
                 await self._replace(changes)
             for change in changes:
                 change.place.sync_folder()  # only now, so that the renames are close together
                 _log.info("%s has revision %d", change.path, contents.revision)
 
-    async def _replace(self, changes: list[_Change]) -> None:
-        was_due = self._reload_due.exists()
+    async def _replace(self, changes: list[_FileChange]) -> None:
+        was_due = self._reload_marker.exists()
         try:
             with ExitStack() as renames:
                 staged = {
@@ -172,17 +172,17 @@ class RenderedFiles:
                     paths = [staged.get(path, path) for path in self.templates]
                     await run_check(_with_paths(self.check, paths), self.seconds)
                 if self.reload:
-                    touch_file(self._reload_due)
+                    touch_file(self._reload_marker)
         except OSError:
             for change in changes:
                 was_replaced = change.old != change.new and _read(change.place) == change.new
                 if was_replaced:
                     self._undo(change)
             if not was_due:
-                remove_file(self._reload_due)
+                remove_file(self._reload_marker)
             raise
 
-    def _undo(self, change: _Change) -> None:
+    def _undo(self, change: _FileChange) -> None:
         if change.old is None:
             remove_file(change.place.path)
         else:
@@ -191,7 +191,7 @@ class RenderedFiles:
         change.place.sync_folder()
 
     @contextmanager
-    def _staged(self, change: _Change, data: bytes) -> Iterator[Path]:
+    def _staged(self, change: _FileChange, data: bytes) -> Iterator[Path]:
         """Yields a hidden file with `data`, which replaces the real one at the end of the block."""
         with (
             ExitStack() as opened,

@@ -15,7 +15,7 @@ from kvnode.base.errors import RequestError
 from kvnode.base.limits import MESSAGE_BYTES_MAX, MIB, PUBLISH_BYTES_MAX, PUBLISH_CHANGES_MAX
 from kvnode.cli.fault import Fault
 from kvnode.cli.flags import Flag
-from kvnode.cli.output.printing import report
+from kvnode.cli.output.stdio import report
 from kvnode.client.messages import RangeGuard
 from kvnode.client.results import DeleteResult, PutResult
 

@@ -12,8 +12,8 @@ import yaml
 from msgspec import Raw
 
 from kvnode.pipeline.formats.documents import parse
-from kvnode.pipeline.formats.flattening import as_json
 from kvnode.pipeline.formats.tree import item_names, plain, unquoted
+from kvnode.pipeline.formats.tree_to_records import as_json
 from kvnode.pipeline.source.collector import Collector, Record
 
 _BRACKETS_DEEP_MAX = 40  # with the depth of its key, a value stays within what an import reads

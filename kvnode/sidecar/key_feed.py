@@ -12,7 +12,7 @@ from kvnode.client.recipes.mirror import AsyncMirror
 from kvnode.client.recipes.mirror_cache import Contents, MirrorCache
 
 
-class Feed(AsyncMirror):
+class KeyFeed(AsyncMirror):
     """The keys under `prefix`. `cache` is a path, or "". Without `allow_empty`, it needs a key."""
 
     _saves_changes = False

@@ -22,15 +22,15 @@ from functools import cached_property
 from itertools import pairwise
 
 from kvnode.backup.files.archive import Archive
-from kvnode.backup.files.revision_reader import NotArchivedError
+from kvnode.backup.files.change_reader import NotArchivedError
 from kvnode.backup.restore.periods import Period, list_periods, period_with, time_text
 from kvnode.backup.restore.restore_point import RestorePoint, choose
 from kvnode.base.errors import DiskError
 from kvnode.base.text.times import from_ms, just_before, to_ms
 from kvnode.client.messages import prefix_range
 from kvnode.client.results import Event, Header, KeyValue, RangeResult
-from kvnode.pipeline.archives import Excerpt, Gap, Point, RecordedPast
 from kvnode.pipeline.progress import Progress, no_progress
+from kvnode.pipeline.recorded_past import Excerpt, Gap, RecordedPast, RevisionOrTime
 
 _NO_END = b"\0"
 _CACHE_KIB = 64 << 10  # with the default of 2 MiB, nearly every change reads and writes a page
@@ -69,7 +69,7 @@ class ArchiveSource(RecordedPast):
             f"{self._archive.storage.place} has no {what}; `kvnode backup list` shows what is there"
         )
 
-    def excerpt(self, prefix: bytes, first: Point, last: int = 0) -> Excerpt:
+    def excerpt(self, prefix: bytes, first: RevisionOrTime, last: int = 0) -> Excerpt:
         if isinstance(first, int):
             point = choose(self._archive, self._timeline, first)
         else:
@@ -80,18 +80,20 @@ class ArchiveSource(RecordedPast):
                 f"the archive has a gap between the revisions {point.revision} "
                 f"and {last}, so it can't tell what they changed"
             )
-        excerpt = _Excerpt(self._archive, point, prefix, last or point.revision, self._progress)
+        excerpt = _SqliteExcerpt(
+            self._archive, point, prefix, last or point.revision, self._progress
+        )
         for text in point.warnings:
             self._warn(text)
         return excerpt
 
     def replay(
-        self, key: bytes, range_end: bytes, since: Point, until: Point
+        self, key: bytes, range_end: bytes, since: RevisionOrTime, until: RevisionOrTime
     ) -> Iterator[list[Event]]:
         parts = [(one, *_bounds(one, since, until)) for one in reversed(self._periods)]
         return _replay(parts, key, range_end, self._progress, backward=True)
 
-    def gaps(self, since: Point, until: Point) -> list[Gap]:
+    def gaps(self, since: RevisionOrTime, until: RevisionOrTime) -> list[Gap]:
         found = []
         for earlier, later in pairwise([None, *self._periods, None]):
             starts_after_gap = since and later and _is_after_start(since, later)
@@ -101,11 +103,11 @@ class ArchiveSource(RecordedPast):
         return found
 
 
-def _is_after_start(point: Point, period: Period) -> bool:
+def _is_after_start(point: RevisionOrTime, period: Period) -> bool:
     return point > period.first if isinstance(point, int) else to_ms(point) >= period.start_ms
 
 
-def _is_before_end(point: Point, period: Period) -> bool:
+def _is_before_end(point: RevisionOrTime, period: Period) -> bool:
     return point <= period.last if isinstance(point, int) else to_ms(point) <= period.end_ms
 
 
@@ -127,7 +129,7 @@ def _gap_between(earlier: Period | None, later: Period | None) -> Gap:
     return Gap(start, end, text, is_hole=bool(earlier and later))
 
 
-def _bounds(period: Period, since: Point, until: Point) -> tuple[int, int]:
+def _bounds(period: Period, since: RevisionOrTime, until: RevisionOrTime) -> tuple[int, int]:
     """Returns the first and the last revision of a period's changes within the bounds."""
 
     def revision_at(time_ms: int) -> int:
@@ -185,7 +187,7 @@ def _row(kv: KeyValue, since: int) -> _Row:
     return kv.key, kv.mod_revision, kv.create_revision, kv.version, kv.value, kv.lease, since
 
 
-class _Excerpt(Excerpt):
+class _SqliteExcerpt(Excerpt):
     """Keeps one row for each key at the point, and one for each later change up to `last`."""
 
     def __init__(

@@ -25,10 +25,10 @@ from collections.abc import Iterator
 from itertools import islice, takewhile
 from typing import NamedTuple
 
-from kvnode.backup.clocks import Clocks
+from kvnode.backup.clocks import ClockReadings
 from kvnode.backup.files.archive import Archive, Backup
 from kvnode.backup.files.changes import MERGED, SMALL, folder_of
-from kvnode.backup.files.expiries import Expiry, list_expiries
+from kvnode.backup.files.expiry_markers import ExpiryMarker, list_expiries
 from kvnode.backup.files.storage import Storage
 from kvnode.backup.restore.periods import Timeline, load_timelines
 from kvnode.base.errors import CorruptionError, DiskError
@@ -38,7 +38,7 @@ _REMOVED_AT_ONCE = 1000
 _LAST_REVISION = re.compile(r"\.?([0-9]{19})-")  # also matches what a killed writer has left
 
 
-class Expired(NamedTuple):
+class ExpiredPart(NamedTuple):
     """A snapshot with the changes up to the next one. Without `snapshot`, the whole timeline."""
 
     timeline: Timeline
@@ -60,20 +60,20 @@ class Expired(NamedTuple):
 
 
 def find_expired(
-    timelines: list[Timeline], current: str, keep_ms: int, now: Clocks
-) -> list[Expired]:
+    timelines: list[Timeline], current: str, keep_ms: int, now: ClockReadings
+) -> list[ExpiredPart]:
     """Returns what the last `keep_ms` don't need. `current` is the caller's own timeline, or ""."""
     cutoff_ms = now.earlier_ms - keep_ms
     expired = []
     for timeline in timelines:
-        expired += [Expired(timeline, one) for one in _before_base(timeline, cutoff_ms, now)]
+        expired += [ExpiredPart(timeline, one) for one in _before_base(timeline, cutoff_ms, now)]
         newer = [one for one in timelines if one.periods and one.replaces(timeline)]
         if newer and timeline.name != current and _last_written_ms(timeline) <= cutoff_ms:
-            expired.append(Expired(timeline, replaced_by=newer[-1].snapshots[-1]))
+            expired.append(ExpiredPart(timeline, replaced_by=newer[-1].snapshots[-1]))
     return expired
 
 
-def _before_base(timeline: Timeline, cutoff_ms: int, now: Clocks) -> list[Backup]:
+def _before_base(timeline: Timeline, cutoff_ms: int, now: ClockReadings) -> list[Backup]:
     """Returns the snapshots before the base."""
     usable = [snapshot for period in timeline.periods for snapshot in period.snapshots]
     base = None
@@ -99,7 +99,7 @@ def _last_written_ms(timeline: Timeline) -> int:
 # --- acting ---------------------------------------------------------------------------------------
 
 
-def expire(archive: Archive, current: str, keep_ms: int, now: Clocks) -> Iterator[str]:
+def expire(archive: Archive, current: str, keep_ms: int, now: ClockReadings) -> Iterator[str]:
     """Notes what has expired, and removes what expired a day ago. Yields a sentence for each step.
 
     keep_ms: 0 keeps everything.
@@ -116,7 +116,7 @@ def expire(archive: Archive, current: str, keep_ms: int, now: Clocks) -> Iterato
     try:
         for one in expired:
             if one.name not in since_ms:
-                storage.write(Expiry(one.name, now.later_ms).path, b"")
+                storage.write(ExpiryMarker(one.name, now.later_ms).path, b"")
                 yield f"{one} has expired; for one day, a longer --keep brings it back"
     except (DiskError, OSError) as error:
         failure = error
@@ -130,7 +130,9 @@ def expire(archive: Archive, current: str, keep_ms: int, now: Clocks) -> Iterato
         raise failure
 
 
-def prune(archive: Archive, keep_ms: int, now: Clocks, dry_run: bool = False) -> Iterator[str]:
+def prune(
+    archive: Archive, keep_ms: int, now: ClockReadings, dry_run: bool = False
+) -> Iterator[str]:
     """Removes what has expired, and yields a sentence for each step. It needs no free space.
 
     keep_ms: 0 removes only what an archiver has noted as expired.
@@ -149,7 +151,7 @@ def prune(archive: Archive, keep_ms: int, now: Clocks, dry_run: bool = False) ->
     yield from _remove(archive, expired)
 
 
-def _noted_ms(storage: Storage, expired: list[Expired], now: Clocks) -> dict[str, int]:
+def _noted_ms(storage: Storage, expired: list[ExpiredPart], now: ClockReadings) -> dict[str, int]:
     """Returns when each snapshot or timeline was noted as expired, by its name.
 
     It ignores an expiry from the future, which a wrong clock has dated. It also ignores one that
@@ -165,7 +167,7 @@ def _noted_ms(storage: Storage, expired: list[Expired], now: Clocks) -> dict[str
     return noted_ms
 
 
-def _bring_back(storage: Storage, expired: list[Expired]) -> Iterator[str]:
+def _bring_back(storage: Storage, expired: list[ExpiredPart]) -> Iterator[str]:
     """Removes each noted expiry whose snapshot or timeline is not in `expired` any more."""
     names = {one.name for one in expired}
     for expiry in reversed(list_expiries(storage)):
@@ -174,7 +176,7 @@ def _bring_back(storage: Storage, expired: list[Expired]) -> Iterator[str]:
             yield f"{expiry.name} no longer counts as expired"
 
 
-def _remove(archive: Archive, expired: list[Expired]) -> Iterator[str]:
+def _remove(archive: Archive, expired: list[ExpiredPart]) -> Iterator[str]:
     """Removes snapshots before their changes, so that no listed period lacks a file."""
     storage = archive.storage
     names = {one.name for one in expired}
@@ -192,7 +194,7 @@ def _remove(archive: Archive, expired: list[Expired]) -> Iterator[str]:
         _check_successor(archive, successor)
         for snapshot in old:
             archive.remove(snapshot)
-            yield f"{Expired(timeline, snapshot)} is removed"
+            yield f"{ExpiredPart(timeline, snapshot)} is removed"
         count = _remove_changes(storage, timeline.name, kept_revision)
         if count:
             yield (

@@ -1,6 +1,8 @@
-"""Lists what has expired in an archive, but is not removed yet. backup/pruning writes these files.
+"""Lists what has expired in an archive, but is not removed yet.
 
-expired/NAME-TIME    no contents: the snapshot or timeline NAME expired at TIME, in milliseconds
+backup/retention writes a marker for each:
+
+    expired/NAME-TIME    no contents: the snapshot or timeline NAME expired at TIME, in milliseconds
 """
 
 from __future__ import annotations
@@ -14,7 +16,7 @@ _FOLDER = "expired"
 _FILE = re.compile("(.+)-([0-9]{1,19})")
 
 
-class Expiry(NamedTuple):
+class ExpiryMarker(NamedTuple):
     """The snapshot or timeline of this `name` has been expired since `time_ms`."""
 
     name: str
@@ -25,9 +27,9 @@ class Expiry(NamedTuple):
         return f"{_FOLDER}/{self.name}-{self.time_ms}"
 
 
-def list_expiries(storage: Storage) -> list[Expiry]:
+def list_expiries(storage: Storage) -> list[ExpiryMarker]:
     matches = map(_FILE.fullmatch, storage.listing(_FOLDER).files)
-    return sorted(Expiry(match[1], int(match[2])) for match in matches if match)
+    return sorted(ExpiryMarker(match[1], int(match[2])) for match in matches if match)
 
 
 def expired_names(storage: Storage) -> set[str]:

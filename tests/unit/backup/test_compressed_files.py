@@ -12,10 +12,10 @@ import pytest
 from pyrage import x25519
 
 from kvnode.backup.files.archive import Archive
+from kvnode.backup.files.change_reader import ChangeReader
 from kvnode.backup.files.changes import ChangeFile, write_changes
+from kvnode.backup.files.compressed_files import FREE_BYTES, CompressedFiles, zstd
 from kvnode.backup.files.encryption import AgeKeys
-from kvnode.backup.files.packing import FREE_BYTES, PackedFiles, zstd
-from kvnode.backup.files.revision_reader import ChangeReader
 from kvnode.backup.files.storage import Folder
 from kvnode.base.errors import CallerError, CorruptionError
 from kvnode.base.limits import MIB
@@ -49,7 +49,7 @@ def test_a_bomb_is_refused_early(tmp_path: Path, keys: AgeKeys, extension: str) 
     name = f"a-{hashlib.sha256(stored).hexdigest()}{extension}"
     (tmp_path / name).write_bytes(stored)
     with little_memory(), pytest.raises(CorruptionError, match="too large"):
-        PackedFiles(Folder(str(tmp_path)), keys).read(name, 1 << 31)
+        CompressedFiles(Folder(str(tmp_path)), keys).read(name, 1 << 31)
 
 
 @pytest.mark.parametrize(
@@ -76,7 +76,7 @@ def test_verify_holds_no_whole_file() -> None:
 
 @pytest.mark.parametrize("piece_bytes", [100, 101, 102, 103, 400])
 def test_a_piece_may_end_anywhere(piece_bytes: int, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("kvnode.backup.files.packing.PIECE_BYTES", piece_bytes)
+    monkeypatch.setattr("kvnode.backup.files.compressed_files.PIECE_BYTES", piece_bytes)
     archive, leases = Archive(MemoryStorage()), {id: id * 10 for id in range(1, 40)}
     events = events_at(1, [1] * 3, bytes(200))
     whole, cut = (write_changes(archive, FILE, data, leases) for data in (events, events[:-1]))
@@ -88,7 +88,7 @@ def test_a_piece_may_end_anywhere(piece_bytes: int, monkeypatch: pytest.MonkeyPa
 
 @pytest.mark.parametrize("size", [0, FREE_BYTES, FREE_BYTES + 5555, 16 * MIB + 1])
 def test_whatever_is_written_can_be_read(tmp_path: Path, keys: AgeKeys, size: int) -> None:
-    files, data = PackedFiles(Folder(str(tmp_path)), keys), bytes(size)
+    files, data = CompressedFiles(Folder(str(tmp_path)), keys), bytes(size)
     name = files.write("a", data)
     assert files.read(name, size) == data
     assert zstd.decompress(keys.decrypt(files.storage.read(name), name)) == data
