@@ -210,8 +210,8 @@ def _check_successor(archive: Archive, snapshot: Backup) -> None:
         archive.verify(snapshot)
     except CorruptionError as error:
         raise CorruptionError(
-            f"the backups before {snapshot.name} stay, because it is damaged "
-            f"({error}); to give it up, remove {snapshot.name}.json"
+            f"the backups before {snapshot.name} stay, because it is damaged ({error}); to give "
+            f"it up, remove {snapshot.name}.json"
         ) from None
 
 

@@ -81,8 +81,8 @@ class TimelineChooser:
         # The archive is encrypted. A stamp's time tells two clusters apart, but etcd has none.
         if not has_stamps and not self._has_written(tail, found):
             raise StoreReplacedError(
-                "that can't be ruled out, because an encrypted archive "
-                f"can't compare etcd's revision {tail.last}"
+                "that can't be ruled out, because an encrypted archive can't compare etcd's "
+                f"revision {tail.last}"
             )
 
     def _has_written(self, tail: ChangeFile, found: Fingerprints) -> bool:

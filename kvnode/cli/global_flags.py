@@ -268,8 +268,8 @@ def credentials_for(args: Args, urls: list[str]) -> Credentials:
         raise Fault(
             str(error),
             EXIT_ARGS,
-            "it comes from a flag, a KVNODE_* or ETCDCTL_* "
-            "variable, or the context. An empty flag, such as --cacert=, turns it off",
+            "it comes from a flag, a KVNODE_* or ETCDCTL_* variable, or the context. An empty "
+            "flag, such as --cacert=, turns it off",
         ) from None
     return given
 

@@ -187,8 +187,8 @@ class Archive:
         """Checks that new files are encrypted, if this one is. Errors: PlainTextError."""
         if is_encrypted(name) and not self.keys.encrypts:
             raise PlainTextError(
-                f"{self.storage.place} is encrypted, and this would add plain "
-                "text; pass --encrypt-to, or use another --archive"
+                f"{self.storage.place} is encrypted, and this would add plain text; pass "
+                "--encrypt-to, or use another --archive"
             )
 
     def add(self, file: BinaryIO, manifest: Backup) -> Backup:

@@ -205,8 +205,8 @@ def period_with(periods: list[Period], revision: int) -> Period:
         raise NotArchivedError(f"the archive does not have revision {revision}; {SEE_LIST}")
     if len(found) > 1:
         raise NotArchivedError(
-            f"revision {revision} is in several timelines; choose one by its "
-            f"name: {', '.join(one.timeline for one in found)}"
+            f"revision {revision} is in several timelines; choose one by its name: "
+            f"{', '.join(one.timeline for one in found)}"
         )
     return found[0]
 

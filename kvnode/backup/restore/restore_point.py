@@ -72,8 +72,8 @@ class RestorePoint:
                     raise
                 self.snapshot = self.older.pop()
                 self.warn(
-                    f"a backup is damaged ({error}), so {self.snapshot.name} "
-                    f"is used. {_OLDER_USERS}"
+                    f"a backup is damaged ({error}), so {self.snapshot.name} is used. "
+                    f"{_OLDER_USERS}"
                 )
 
     def changes(self) -> Iterator[Changes]:
@@ -151,8 +151,8 @@ def _refuse_if_newest_is_damaged(point: RestorePoint, damaged: list[str]) -> Non
     taken_at, _, _ = point.snapshot.name.rpartition("-")  # Names sort by their time.
     if not point.period and damaged and max(damaged) > taken_at:
         raise CorruptionError(
-            f"backup {max(damaged)} seems to be the newest, but its manifest "
-            f"is damaged; for an older state, give {point.snapshot.name}"
+            f"backup {max(damaged)} seems to be the newest, but its manifest is damaged; for an "
+            f"older state, give {point.snapshot.name}"
         )
 
 
@@ -210,8 +210,8 @@ def _at_revision(timelines: list[Timeline], backups: list[Backup], revision: int
         return point
     if not holding:
         raise NotArchivedError(
-            f"no backup holds revision {revision}; `kvnode backup list` shows "
-            "which revisions each holds"
+            f"no backup holds revision {revision}; `kvnode backup list` shows which revisions "
+            "each holds"
         )
     clusters = {one.cluster for one in holding}
     names = {one.timeline for one in holding if one.timeline}

@@ -43,6 +43,7 @@ from kvnode.cli.output.stdio import report, write_line
 from kvnode.cli.output.units import duration, human_bytes
 
 if TYPE_CHECKING:
+    from kvnode.backup.archiver import Archiver
     from kvnode.backup.files.archive import Archive, Backup
     from kvnode.backup.files.changes import Changes
     from kvnode.backup.restore.periods import Period, Timeline
@@ -139,7 +140,7 @@ def _follow(args: Args, archive: Archive) -> None:
     import asyncio
     import signal
 
-    from kvnode.backup.archiver import Archiver, serve_metrics
+    from kvnode.backup.archiver import Archiver
     from kvnode.backup.capture import CALL_SECONDS, WatchClient
     from kvnode.base.system import malloc
     from kvnode.client.client import Client
@@ -161,15 +162,7 @@ def _follow(args: Args, archive: Archive) -> None:
         keep=args.keep,
     )
     if args.listen_metrics:
-        host, port = args.listen_metrics
-        try:
-            serve_metrics(archiver, host, port)
-        except OSError as error:
-            raise Fault(
-                f"can't listen on {host}:{port}: {error.strerror}",
-                EXIT_IO,
-                "choose another --listen-metrics",
-            ) from None
+        _serve_metrics(archiver, *args.listen_metrics)
     warn_if_unavailable(args)
     if args.keep:
         _log(f"--keep is {duration(args.keep)}: anything older expires")
@@ -183,6 +176,19 @@ def _follow(args: Args, archive: Archive) -> None:
             running.result()
 
     asyncio.run(run())
+
+
+def _serve_metrics(archiver: Archiver, host: str, port: int) -> None:
+    from kvnode.backup.archiver import serve_metrics
+
+    try:
+        serve_metrics(archiver, host, port)
+    except OSError as error:
+        raise Fault(
+            f"can't listen on {host}:{port}: {error.strerror}",
+            EXIT_IO,
+            "choose another --listen-metrics",
+        ) from None
 
 
 def _take(args: Args, archive: Archive) -> None:

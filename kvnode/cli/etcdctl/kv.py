@@ -26,8 +26,8 @@ _PUT_USAGE = "put command needs 1 argument and input from stdin or 2 arguments"
 _STREAMED = frozenset({"key", "range_end", "limit", "revision", "serializable", "keys_only"})
 CONSISTENCY = Flag(
     "consistency",
-    "l (linearizable) asks a quorum, and is never out of date; s "
-    "(serializable) reads only this member's copy  [l]",
+    "l (linearizable) asks a quorum, and is never out of date; s (serializable) reads only this "
+    "member's copy  [l]",
     default="l",
     metavar="WORD",
     choices=("l", "s"),
@@ -117,24 +117,13 @@ def _range_options(args: Args) -> dict[str, Any]:
     refuse_both(args, "keys-only", "count-only")
     serializable = is_serializable(args.consistency)
     key, end = _range_of(args)
-    order = args.order.upper() or "NONE"
-    target = args.sort_by.upper() or "KEY"
-    if order not in ("NONE", "ASCEND", "DESCEND"):
-        raise Fault(f"bad sort order {args.order}", EXIT_FEATURE, "use ASCEND or DESCEND")
-    if target not in messages.SORT_TARGETS:
-        raise Fault(
-            f"bad sort target {args.sort_by}",
-            EXIT_FEATURE,
-            "use CREATE, KEY, MODIFY, VALUE or VERSION",
-        )
+    order, target = _sort_options(args)
     for what, low, high in (
         ("Create", args.min_create_rev, args.max_create_rev),
         ("Mod", args.min_mod_rev, args.max_mod_rev),
     ):
         if 0 < high < low:
             raise Fault(f"getMin{what}Rev(={low}) > getMax{what}Rev(={high})", EXIT_FEATURE)
-    if target == "KEY" and order == "ASCEND":
-        order = "NONE"
     return {
         "key": key,
         "range_end": end,
@@ -150,6 +139,23 @@ def _range_options(args: Args) -> dict[str, Any]:
         "min_create_revision": max(0, args.min_create_rev),
         "max_create_revision": max(0, args.max_create_rev),
     }
+
+
+def _sort_options(args: Args) -> tuple[str, str]:
+    """Returns the sort order and the sort target. Errors: Fault."""
+    order = args.order.upper() or "NONE"
+    target = args.sort_by.upper() or "KEY"
+    if order not in ("NONE", "ASCEND", "DESCEND"):
+        raise Fault(f"bad sort order {args.order}", EXIT_FEATURE, "use ASCEND or DESCEND")
+    if target not in messages.SORT_TARGETS:
+        raise Fault(
+            f"bad sort target {args.sort_by}",
+            EXIT_FEATURE,
+            "use CREATE, KEY, MODIFY, VALUE or VERSION",
+        )
+    if target == "KEY" and order == "ASCEND":
+        order = "NONE"
+    return order, target
 
 
 def is_serializable(word: str) -> bool:

@@ -40,8 +40,8 @@ MEMBER_FLAGS = (
 """The flags of `serve` that identify the new member."""
 _FOUNDING_CONFIGMAP = Flag(
     "founding-configmap",
-    "Name the new cluster in this Kubernetes ConfigMap, so that "
-    "members with older data don't serve",
+    "Name the new cluster in this Kubernetes ConfigMap, so that members with older data don't "
+    "serve",
     metavar="NAME",
 )
 
@@ -230,8 +230,8 @@ snapshot = {"save": save, "status": status, "restore": restore}
     "",
     Flag(
         "source-data-dir",
-        "Data directory of a stopped etcd. For a cluster, give those of a "
-        "majority, separated by commas or by repeating the flag",
+        "Data directory of a stopped etcd. For a cluster, give those of a majority, separated by "
+        "commas or by repeating the flag",
         metavar="DIR",
         repeats=True,
     ),

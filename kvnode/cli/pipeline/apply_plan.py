@@ -5,15 +5,8 @@ from __future__ import annotations
 import signal
 from typing import TYPE_CHECKING, Any
 
-from kvnode.cli.fault import (
-    EXIT_INTERRUPTED,
-    EXIT_PARTIAL,
-    EXIT_UNKNOWN,
-    Fault,
-)
-from kvnode.cli.flags import (
-    Args,
-)
+from kvnode.cli.fault import EXIT_INTERRUPTED, EXIT_PARTIAL, EXIT_UNKNOWN, Fault
+from kvnode.cli.flags import Args
 
 if TYPE_CHECKING:
     from kvnode.cli.pipeline.display import Display

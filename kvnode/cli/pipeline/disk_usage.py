@@ -10,23 +10,12 @@ from typing import TYPE_CHECKING, Any
 
 from kvnode.base.codes import Code
 from kvnode.base.errors import RequestError
-from kvnode.cli.fault import (
-    Fault,
-)
-from kvnode.cli.flags import (
-    Args,
-    Flag,
-    number,
-)
+from kvnode.cli.fault import Fault
+from kvnode.cli.flags import Args, Flag, number
 from kvnode.cli.global_flags import client_command, connect
 from kvnode.cli.output.progress_bar import PROGRESS_FLAGS
-from kvnode.cli.pipeline.flags import (
-    PREFIX,
-)
-from kvnode.cli.pipeline.resources import (
-    CALL_SECONDS,
-    open_display,
-)
+from kvnode.cli.pipeline.flags import PREFIX
+from kvnode.cli.pipeline.resources import CALL_SECONDS, open_display
 
 if TYPE_CHECKING:
     from kvnode.cli.pipeline.display import Display

@@ -7,28 +7,12 @@ import sys
 from typing import TYPE_CHECKING
 
 from kvnode.cli.archive_flags import ARCHIVE_FLAGS
-from kvnode.cli.fault import (
-    Fault,
-)
-from kvnode.cli.flags import (
-    Args,
-    Flag,
-    number,
-    positional,
-    when,
-)
+from kvnode.cli.fault import Fault
+from kvnode.cli.flags import Args, Flag, number, positional, when
 from kvnode.cli.global_flags import client_command, output
 from kvnode.cli.output.stdio import report
-from kvnode.cli.pipeline.flags import (
-    SHOW_VALUES,
-    TARGET_FLAGS,
-    WHEN_HELP,
-    exclude_patterns,
-)
-from kvnode.cli.pipeline.resources import (
-    open_cluster,
-    open_cluster_or_archive,
-)
+from kvnode.cli.pipeline.flags import SHOW_VALUES, TARGET_FLAGS, WHEN_HELP, exclude_patterns
+from kvnode.cli.pipeline.resources import open_cluster, open_cluster_or_archive
 
 if TYPE_CHECKING:
     pass

@@ -11,20 +11,8 @@ from typing import TYPE_CHECKING, cast
 
 from kvnode.base.text.times import When
 from kvnode.cli.archive_flags import ARCHIVE_FLAGS, open_source
-from kvnode.cli.fault import (
-    EXIT_ARGS,
-    EXIT_INPUT,
-    EXIT_IO,
-    Fault,
-)
-from kvnode.cli.flags import (
-    Args,
-    Flag,
-    command,
-    positional,
-    refuse_both,
-    when,
-)
+from kvnode.cli.fault import EXIT_ARGS, EXIT_INPUT, EXIT_IO, Fault
+from kvnode.cli.flags import Args, Flag, command, positional, refuse_both, when
 from kvnode.cli.global_flags import GLOBAL, client_command, connect
 from kvnode.cli.output.stdio import report, write_line
 from kvnode.cli.pipeline.apply_plan import apply_plan, safeguard_options
@@ -42,10 +30,7 @@ from kvnode.cli.pipeline.flags import (
     exclude_patterns,
     parse_documents,
 )
-from kvnode.cli.pipeline.resources import (
-    CALL_SECONDS,
-    open_cluster,
-)
+from kvnode.cli.pipeline.resources import CALL_SECONDS, open_cluster
 
 if TYPE_CHECKING:
     from kvnode.cli.pipeline.display import Display

@@ -7,9 +7,7 @@ from contextlib import ExitStack, contextmanager
 from typing import TYPE_CHECKING
 
 from kvnode.cli.archive_flags import open_source
-from kvnode.cli.flags import (
-    Args,
-)
+from kvnode.cli.flags import Args
 from kvnode.cli.global_flags import connect, output, setting
 from kvnode.cli.output.progress_bar import wants_bar
 

@@ -7,28 +7,14 @@ from typing import TYPE_CHECKING
 
 from kvnode.base.text.times import format_iso
 from kvnode.cli.archive_flags import ARCHIVE_FLAGS, open_source
-from kvnode.cli.fault import (
-    EXIT_ARGS,
-    Fault,
-)
+from kvnode.cli.fault import EXIT_ARGS, Fault
 from kvnode.cli.flag_suggestions import REVERT_OR_ROLLBACK
-from kvnode.cli.flags import (
-    Args,
-    Flag,
-    when,
-)
+from kvnode.cli.flags import Args, Flag, when
 from kvnode.cli.global_flags import client_command
 from kvnode.cli.output.stdio import report
 from kvnode.cli.pipeline.apply_plan import apply_plan
-from kvnode.cli.pipeline.flags import (
-    TARGET_FLAGS,
-    WHEN_HELP,
-    WRITE_FLAGS,
-    exclude_patterns,
-)
-from kvnode.cli.pipeline.resources import (
-    open_cluster,
-)
+from kvnode.cli.pipeline.flags import TARGET_FLAGS, WHEN_HELP, WRITE_FLAGS, exclude_patterns
+from kvnode.cli.pipeline.resources import open_cluster
 
 if TYPE_CHECKING:
     pass

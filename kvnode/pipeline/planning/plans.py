@@ -114,8 +114,8 @@ def _warn_of_doubled_prefix(contents: SourceContents, prefix: bytes) -> None:
     doubled = prefix + prefix
     if all(record.key.startswith(doubled) for record in contents.records):
         contents.warnings.append(
-            f"all keys go to {printable(doubled)}, because the names in "
-            "the source already start with the prefix"
+            f"all keys go to {printable(doubled)}, because the names in the source already start "
+            "with the prefix"
         )
 
 
@@ -417,8 +417,8 @@ class Plan:
                 if writer.uncertain_error:
                     raise writer.uncertain_error
             raise ConflictError(
-                f"someone else changed the compared keys during each of "
-                f"{RETRIES_MAX + 1} attempts; try again, or use --exclude"
+                f"someone else changed the compared keys during each of {RETRIES_MAX + 1} "
+                "attempts; try again, or use --exclude"
             )
         except BaseException as error:
             result = finish()

@@ -169,8 +169,8 @@ class Reversal(Comparison):
         self.unchanged = records.item_count - self.summary.total
         if self._conflicts.count:
             raise self._conflicts.error(
-                "these keys have changed since; name the later revisions "
-                "too, or leave the keys out with --exclude"
+                "these keys have changed since; name the later revisions too, or leave the keys "
+                "out with --exclude"
             )
 
     def _compare(self, records: list[Record], pages: Iterator[list[KeyValue]]) -> None:

@@ -85,8 +85,8 @@ class ReviewedState:
                 conflicts.add(key, stored)
         if conflicts.count and not all_as_planned:
             raise conflicts.error(
-                f"these keys have changed since the plan was made at revision "
-                f"{self.revision}; make a new plan, and review it"
+                f"these keys have changed since the plan was made at revision {self.revision}; "
+                "make a new plan, and review it"
             )
 
 

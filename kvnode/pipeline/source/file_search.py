@@ -167,8 +167,8 @@ class FileFinder:
         if not is_top and OPTIONS_FILE in names:
             out.unreadable(
                 os.path.join(folder, OPTIONS_FILE),
-                "these options count only at the "
-                "top of a source; move them there, or import this folder by itself",
+                "these options count only at the top of a source; move them there, or import "
+                "this folder by itself",
             )
         return names
 

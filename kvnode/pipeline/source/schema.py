@@ -110,9 +110,8 @@ def _whole_tree(out: Collector) -> Map:
         Problem(
             out.file_names[new.file],
             new.line,
-            f"{new.name} is also set at "
-            f"{place(out.file_names[old.file], old.line)}, and a schema cannot check both; "
-            "remove one",
+            f"{new.name} is also set at {place(out.file_names[old.file], old.line)}, and a schema "
+            "cannot check both; remove one",
         )
         for old, new in out.layers.replaced
         if not out.override or isinstance(old.value, Map) or isinstance(new.value, Map)
