@@ -187,7 +187,7 @@ def test_check(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     monkeypatch.setattr(check, "PERF_SECONDS", 1)
-    monkeypatch.setitem(check.DATASCALE, "s", check.Load(1000, 50))
+    monkeypatch.setitem(check.DATASCALE, "s", check.DatascaleLoad(1000, 50))
     endpoint = f"--endpoints=127.0.0.1:{server.port}"
     status = run([endpoint, "check", "perf", "--auto-compact", "--auto-defrag"])
     output = capsys.readouterr().out.splitlines()
