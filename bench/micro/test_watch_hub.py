@@ -8,10 +8,10 @@ from typing import Any
 import pytest
 
 from kvnode._core.gateway.watch_calls import WatchCalls
-from kvnode._core.mvcc import key_index
 from kvnode._core.mvcc.ranges import RangeReader
 from kvnode._core.watch.watch_hub import WatchHub
 from kvnode.proto import rpc_pb2
+from tests.ext import key_index_probe
 from tests.ext.local_calls import LocalCalls
 from tests.ext.memory_store import MemStore
 
@@ -33,7 +33,7 @@ class Bench:
     def put(self, keys: list[bytes], size: int = 64) -> None:
         """Puts the keys in one transaction, each at its own revision."""
         with self.store.begin_write() as txn:
-            key_index.write_all(txn, self.revision + 1, keys, b"v" * size)
+            key_index_probe.write_all(txn, self.revision + 1, keys, b"v" * size)
             self.revision += len(keys)
             txn.put(META, b"rev", struct.pack("<Q", self.revision))
             txn.commit()

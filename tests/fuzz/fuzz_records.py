@@ -11,8 +11,8 @@ import struct
 from contextlib import suppress
 
 from kvnode._core.bytes.crc32c import crc32c
-from kvnode._core.mvcc import key_index, ranges, records
 from kvnode.base.errors import CorruptionError
+from tests.ext import key_index_probe, range_probe
 from tests.ext.memory_store import MemStore
 
 REVS, KEYS, TAILS = 1, 2, 9
@@ -27,12 +27,12 @@ def fuzz(data: bytes) -> None:
     if what & 0x80 and len(body) > 4:
         body = struct.pack("<I", crc32c(body[4:])) + body[4:]
     with suppress(CorruptionError):
-        records.decode(body, 9)
+        key_index_probe.decode(body, 9)
     with MemStore().begin_write() as txn:
-        key_index.write(txn, 2, 0, b"a", b"x" * 70_000)
-        key_index.write(txn, 3, 0, LONG, b"y")
-        key_index.write(txn, 3, 1, LONG * 2, b"y")
-        key_index.write(txn, 4, 0, b"a", b"z")
+        key_index_probe.write(txn, 2, 0, b"a", b"x" * 70_000)
+        key_index_probe.write(txn, 3, 0, LONG, b"y")
+        key_index_probe.write(txn, 3, 1, LONG * 2, b"y")
+        key_index_probe.write(txn, 4, 0, b"a", b"z")
         target = what & 7
         if target < 3:
             txn.put(REVS, struct.pack(">QII", 2 + target, 0, 0), body)
@@ -45,17 +45,17 @@ def fuzz(data: bytes) -> None:
         else:
             txn.put(TAILS, list(txn.items(TAILS))[target - 6][0], body)
         for work in (
-            lambda: key_index.get(txn, LONG),
-            lambda: key_index.at(txn, b"a", 2),
-            lambda: key_index.scan(txn, b"a", b"\0"),
-            lambda: key_index.read(txn, 2),
-            lambda: ranges.execute(txn, b"\x0a\x01a\x12\x01\x00", 4),
-            lambda: ranges.execute(txn, b"\x0a\x01a\x20\x02", 4),
-            lambda: ranges.execute(txn, b"\x0a\x01a\x12\x01\x00\x20\x03\x40\x01", 4),
-            lambda: ranges.execute(txn, b"\x0a\x01a\x12\x01\x00\x28\x02\x30\x04", 4),
-            lambda: key_index.write(txn, 5, 0, LONG * 3, b"q"),
-            lambda: key_index.write(txn, 6, 0, b"a", b"q"),
-            lambda: key_index.free(txn, 4, 0, 4),
+            lambda: key_index_probe.get(txn, LONG),
+            lambda: key_index_probe.at(txn, b"a", 2),
+            lambda: key_index_probe.scan(txn, b"a", b"\0"),
+            lambda: key_index_probe.read(txn, 2),
+            lambda: range_probe.execute(txn, b"\x0a\x01a\x12\x01\x00", 4),
+            lambda: range_probe.execute(txn, b"\x0a\x01a\x20\x02", 4),
+            lambda: range_probe.execute(txn, b"\x0a\x01a\x12\x01\x00\x20\x03\x40\x01", 4),
+            lambda: range_probe.execute(txn, b"\x0a\x01a\x12\x01\x00\x28\x02\x30\x04", 4),
+            lambda: key_index_probe.write(txn, 5, 0, LONG * 3, b"q"),
+            lambda: key_index_probe.write(txn, 6, 0, b"a", b"q"),
+            lambda: key_index_probe.free(txn, 4, 0, 4),
         ):
             with suppress(CorruptionError):
                 work()
@@ -65,10 +65,10 @@ def run(seed: int, rounds: int) -> None:
     """Runs the target on seeded mutations of real records and index entries."""
     rng = random.Random(seed)
     with MemStore().begin_write() as txn:
-        key_index.write(txn, 2, 0, b"a", b"x" * 70_000)
-        key_index.write(txn, 3, 0, LONG, b"y", lease=3)
-        key_index.write(txn, 3, 1, LONG * 2, b"y")
-        key_index.write(txn, 4, 0, b"a", b"z")
+        key_index_probe.write(txn, 2, 0, b"a", b"x" * 70_000)
+        key_index_probe.write(txn, 3, 0, LONG, b"y", lease=3)
+        key_index_probe.write(txn, 3, 1, LONG * 2, b"y")
+        key_index_probe.write(txn, 4, 0, b"a", b"z")
         seeds = [value for tree in (REVS, KEYS, TAILS) for _, value in txn.items(tree)]
     for _ in range(rounds):
         data = bytearray(rng.choice(seeds))

@@ -17,14 +17,14 @@ Invariants:
 3. Refusals have etcd's order and codes. A deleted user counts as an invalid token.
 """
 
+import logging
+
 from cython.operator cimport dereference
-from libc.stdint cimport UINT64_MAX, int64_t, uint8_t, uint32_t, uint64_t
+from libc.stdint cimport UINT64_MAX, int64_t, uint32_t, uint64_t, uint8_t
 from libc.stdlib cimport free, malloc, realloc
 from libc.string cimport memcpy, memset
 from libcpp.map cimport map as ordered_map
 from libcpp.utility cimport pair
-
-import logging
 
 from kvnode._core.auth.records cimport AuthTree, auth_tree
 from kvnode._core.bytes.buf cimport (

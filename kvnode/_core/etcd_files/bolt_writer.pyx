@@ -176,16 +176,3 @@ cdef uint64_t end_tree(BoltWriter writer) except 0:
         height += 1
     writer.top = 0
     return close_page(writer, height, is_root=True)
-
-
-def build(dict buckets not None):
-    """Returns a whole file for {name: sorted [(key, value)]}. For tests."""
-    cdef BoltWriter writer = None
-    for _ in range(2):
-        writer = BoltWriter(plan=writer)
-        for name, entries in sorted(buckets.items()):
-            for key, value in entries:
-                writer.add(slice_of(key), slice_of(value))
-            writer.end_bucket(name)
-        writer.finish()
-    return writer.take()

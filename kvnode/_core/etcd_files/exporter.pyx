@@ -22,7 +22,7 @@ Invariants:
 3. Only the store's function table is used.
 """
 
-from libc.stdint cimport int64_t, uint8_t, uint32_t, uint64_t
+from libc.stdint cimport int64_t, uint32_t, uint64_t, uint8_t
 from libc.string cimport memcpy
 
 from kvnode._core.bytes.buf cimport (

@@ -13,7 +13,7 @@ Invariants:
    transactions, so the caller must only publish the store once it is complete.
 """
 
-from libc.stdint cimport int64_t, uint8_t, uint32_t, uint64_t
+from libc.stdint cimport int64_t, uint32_t, uint64_t, uint8_t
 from libc.stdlib cimport calloc, free, qsort
 from libc.string cimport memcpy, memset
 
@@ -35,13 +35,12 @@ from kvnode._core.bytes.slices cimport slice_of
 from kvnode._core.codec.changes cimport Change, next_change
 from kvnode._core.codec.kv_messages cimport KeyValue, decode_kv
 from kvnode._core.codec.stamp_messages cimport StampMessage, decode_stamp, stamp_of_kv
-from kvnode._core.etcd_files.bolt_reader cimport BoltReader, Walk
 from kvnode._core.etcd_files.bolt_format cimport fnv1a
+from kvnode._core.etcd_files.bolt_reader cimport BoltReader, Walk
 from kvnode._core.etcd_files.history_filter cimport HistoryFilter
-from kvnode._core.mvcc.eras cimport eras_add, eras_store
-from kvnode._core.mvcc.lease_keys cimport LEASE_KEY_BYTES, lease_attach, lease_detach, lease_entry
 from kvnode._core.lease.leases cimport Lease, lease_put, lease_ttl_max
 from kvnode._core.mvcc.counts cimport counter_build
+from kvnode._core.mvcc.eras cimport eras_add, eras_store
 from kvnode._core.mvcc.key_index cimport (
     HIST_STRIDE,
     META_TOMBSTONE,
@@ -52,6 +51,7 @@ from kvnode._core.mvcc.key_index cimport (
     index_write,
     size_code,
 )
+from kvnode._core.mvcc.lease_keys cimport LEASE_KEY_BYTES, lease_attach, lease_detach, lease_entry
 from kvnode._core.mvcc.records cimport (
     REC_CORRUPT,
     REC_FAILED,

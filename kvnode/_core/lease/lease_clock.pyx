@@ -23,7 +23,7 @@ The lessor handles pacing, pauses and proposals.
 
 from cpython.bytes cimport PyBytes_FromStringAndSize
 from cython.operator cimport dereference, postincrement
-from libc.stdint cimport int64_t, uint8_t, uint64_t
+from libc.stdint cimport int64_t, uint64_t, uint8_t
 from libcpp.queue cimport priority_queue
 from libcpp.unordered_map cimport unordered_map
 from libcpp.utility cimport pair

@@ -19,7 +19,7 @@ Invariants:
 state/lessor.py handles expiry. lease_messages.pyx fills in generated ids and the minimum TTL.
 """
 
-from libc.stdint cimport UINT32_MAX, UINT64_MAX, uint8_t, uint32_t
+from libc.stdint cimport UINT32_MAX, UINT64_MAX, uint32_t, uint8_t
 from libc.stdlib cimport qsort
 from libc.string cimport memset
 

@@ -35,6 +35,7 @@ This module does no I/O. storage/log/recover.py decides what damage means.
 """
 
 from cpython.buffer cimport PyBUF_SIMPLE, PyBuffer_FillInfo, PyBuffer_Release, PyObject_GetBuffer
+from libc.stdint cimport uint16_t
 from libc.stdlib cimport free, realloc
 from libc.string cimport memcpy, memmove, memset
 
@@ -46,7 +47,7 @@ from kvnode._core.bytes.buf cimport (
     kv_store_u32,
     kv_store_u64,
 )
-from kvnode._core.bytes.crc cimport kv_crc_init, kv_crc32c
+from kvnode._core.bytes.crc cimport kv_crc32c, kv_crc_init
 
 from kvnode.base.errors import REPLACE_MEMBER, CorruptionError
 from kvnode.base.limits import ENTRY_BYTES_MAX

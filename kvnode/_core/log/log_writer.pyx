@@ -19,16 +19,16 @@ This is a C thread because a Python thread must take the GIL between two groups,
 6-34 us p50 from submit to wake-up, on a disk without latency.
 """
 
+import os
+from collections import deque
+
 from cpython.buffer cimport PyBuffer_IsContiguous
 from cpython.memoryview cimport PyMemoryView_GET_BUFFER
 from libc.errno cimport EINTR, EIO, errno
-from libc.stdint cimport int64_t, uint8_t, uint64_t
+from libc.stdint cimport int64_t, uint64_t, uint8_t
 from libc.stdio cimport rename
 from posix.uio cimport iovec, pwritev
 from posix.unistd cimport fdatasync, fsync, read, write
-
-import os
-from collections import deque
 
 from kvnode._core.bytes.buf cimport kv_buf, kv_buf_clear, kv_buf_free, kv_buf_grow
 from kvnode._core.bytes.threads cimport pthread_join, pthread_t, start_thread

@@ -1,6 +1,6 @@
 """Declarations of counts.pyx. Functions return REC_* (records.pxd) unless they raise."""
 
-from libc.stdint cimport int8_t, int64_t, uint16_t, uint32_t, uint64_t
+from libc.stdint cimport int64_t, int8_t, uint16_t, uint32_t, uint64_t
 
 from kvnode._core.bytes.buf cimport kv_buf, kv_slice
 from kvnode._core.storage.store cimport Scan, kv_store

@@ -45,7 +45,6 @@ from kvnode._core.bytes.buf cimport (
     kv_store_u32,
 )
 from kvnode._core.bytes.crc cimport kv_crc32c, kv_crc_init
-from kvnode._core.bytes.slices cimport slice_of
 from kvnode._core.mvcc.key_index cimport (
     SHORT_KEY_MAX,
     IndexIter,
@@ -74,7 +73,7 @@ from kvnode._core.storage.store cimport (
     scan_open,
     scan_range,
 )
-from kvnode._core.storage.store_txn cimport ReadTxn, WriteTxn
+from kvnode._core.storage.store_txn cimport ReadTxn
 
 from kvnode.base.limits import BLOCK_ENTRIES_MAX
 
@@ -709,39 +708,3 @@ def total(ReadTxn txn not None):
         rc = blocks_next(&scan, &block)
     must(scan_close(&scan) or rc or add_unfolded(txn.ops, txn.txn, &whole, UINT64_MAX))
     return whole.tally.live, whole.tally.entries
-
-
-# --- for tests ------------------------------------------------------------------------------------
-
-cdef class Counting:
-    """A Counter for tests that write the index without a state machine."""
-
-    cdef Counter counter
-
-    def __cinit__(self, WriteTxn txn not None, int64_t block_max):
-        counter_init(&self.counter, txn.ops)
-        self.counter.block_max = block_max
-
-    def __dealloc__(self):
-        counter_free(&self.counter)
-
-    def add(
-        self,
-        WriteTxn txn not None,
-        bytes key not None,
-        uint64_t main,
-        uint32_t sub,
-        int live,
-        int entries,
-    ):
-        counter_add(
-            &self.counter, txn.txn, slice_of(key), Position(main, sub), Tally(live, entries)
-        )
-
-    def flush(self, WriteTxn txn not None):
-        counter_flush(&self.counter, txn.txn)
-
-    def trim(self, WriteTxn txn not None, list removed not None, uint64_t freed):
-        for key in removed:
-            counter_remove(&self.counter, slice_of(key))
-        counter_trim(&self.counter, txn.txn, freed)

@@ -21,9 +21,7 @@ For a span of n elements, in this order:
 The sort is a state machine, so that it can pause. One comparison may read two values of a megabyte.
 """
 
-from libc.string cimport memset
-
-from kvnode._core.bytes.buf cimport kv_buf_free, kv_put_bytes
+from kvnode._core.bytes.buf cimport kv_put_bytes
 from kvnode._core.shared.work cimport WORK_STEP, count_work, work_done
 
 cdef enum:
@@ -286,25 +284,3 @@ cdef bint go_sort(
         count_work(WORK_STEP)
         if sorter.phase == DONE or work_done() >= until:
             return sorter.phase == DONE
-
-
-# --- for the tests ------------------------------------------------------------------------------
-
-cdef bint pair_less(void *ctx, size_t i, size_t j) noexcept with gil:
-    return (<list>ctx)[i][0] < (<list>ctx)[j][0]
-
-
-cdef void pair_swap(void *ctx, size_t i, size_t j) noexcept with gil:
-    pairs = <list>ctx
-    pairs[i], pairs[j] = pairs[j], pairs[i]
-
-
-def order(list values not None, bint descending=False):
-    """Returns the positions of `values` in the order that sort.Sort would leave them in."""
-    pairs = [(-value if descending else value, i) for i, value in enumerate(values)]
-    cdef Sorter sorter
-    memset(&sorter, 0, sizeof(Sorter))
-    while not go_sort(&sorter, <void *>pairs, len(pairs), pair_less, pair_swap, 0):
-        pass
-    kv_buf_free(&sorter.later)
-    return [i for _, i in pairs]

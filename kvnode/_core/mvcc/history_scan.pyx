@@ -11,7 +11,7 @@ at that revision frees them:
 The unused parts of pages don't count. Neither does a damaged record, which the scrubber reports.
 """
 
-from libc.stdint cimport uint8_t, uint32_t, uint64_t
+from libc.stdint cimport uint32_t, uint64_t, uint8_t
 
 from kvnode._core.codec.stamp_messages cimport StampMessage
 from kvnode._core.mvcc.ranges cimport RangeReader

@@ -59,7 +59,6 @@ from kvnode._core.bytes.buf cimport (
     kv_varint_write,
 )
 from kvnode._core.bytes.crc cimport kv_crc32c, kv_crc_init
-from kvnode._core.bytes.slices cimport bytes_of, slice_of
 from kvnode._core.codec.kv_messages cimport kv_size
 from kvnode._core.mvcc.gaps cimport gap_work_min, gaps_add, gaps_make_room, gaps_skip
 from kvnode._core.mvcc.records cimport (
@@ -75,7 +74,6 @@ from kvnode._core.mvcc.records cimport (
     must,
     raise_for,
     read_head,
-    read_record,
     record_chunks,
     record_key,
     required,
@@ -93,7 +91,6 @@ from kvnode._core.storage.store cimport (
     scan_next,
     scan_range,
 )
-from kvnode._core.storage.store_txn cimport ReadTxn, WriteTxn
 
 kv_crc_init()
 
@@ -759,106 +756,3 @@ cdef int next_outside_gaps(IndexIter *it) noexcept nogil:
 
 cdef int iter_next(IndexIter *it) noexcept nogil:
     return next_entry(it) if it.gaps == NULL else next_outside_gaps(it)
-
-
-# --- for tests and benchmarks -------------------------------------------------------------------
-
-cdef tuple as_tuple(const Meta *meta):
-    return (
-        meta.mod_main,
-        meta.mod_sub,
-        meta.create,
-        meta.version,
-        meta.lease,
-        bool(meta.flags & META_TOMBSTONE),
-        meta.depth,
-    )
-
-
-def get(ReadTxn txn not None, bytes key not None):
-    """Returns the key's entry (main, sub, create, version, lease, tombstone, depth), or None."""
-    cdef Meta meta
-    return as_tuple(&meta) if exists(index_get(txn.ops, txn.txn, slice_of(key), &meta)) else None
-
-
-def at(ReadTxn txn not None, bytes key not None, uint64_t revision, uint64_t floor=0):
-    """Returns ((main, sub) or None, steps) for the key's record that is visible at `revision`."""
-    cdef Meta meta
-    cdef uint64_t main
-    cdef uint32_t sub, steps = 0
-    rc = index_get(txn.ops, txn.txn, slice_of(key), &meta) or index_at(
-        txn.ops, txn.txn, slice_of(key), &meta, revision, floor, &main, &sub, &steps
-    )
-    return ((main, sub), steps) if exists(rc) else (None, steps)
-
-
-def scan(ReadTxn txn not None, bytes start not None, bytes end not None):
-    """Returns [(key, entry)] for a range; see IndexIter."""
-    cdef IndexIter it
-    cdef list out = []
-    iter_init(&it, txn.ops, txn.txn, slice_of(start), slice_of(end))
-    while exists(iter_next(&it)):
-        out.append((bytes_of(it.key), as_tuple(&it.meta)))
-    iter_close(&it)
-    return out
-
-
-def read(ReadTxn txn not None, uint64_t main, uint32_t sub=0):
-    """Returns a record as (flags, depth, prev_main, prev_sub, KeyValue message), or None."""
-    cdef Record rec
-    cdef kv_buf buf
-    kv_buf_init(&buf)
-    try:
-        if not exists(read_record(txn.ops, txn.txn, main, sub, &rec, &buf)):
-            return None
-        return rec.flags, rec.depth, rec.prev_main, rec.prev_sub, bytes_of(rec.kv)
-    finally:
-        kv_buf_free(&buf)
-
-
-def write(
-    WriteTxn txn not None,
-    uint64_t main,
-    uint32_t sub,
-    bytes key not None,
-    bytes value,
-    uint64_t lease=0,
-):
-    """Puts `key`, or deletes it if `value` is None. Returns the new record's CRC, or None."""
-    cdef KeyValue kv = KeyValue(slice_of(key), 0, main, 0, kv_slice(NULL, 0), 0)
-    cdef uint32_t crc
-    cdef Stamp unknown = Stamp(0, 0, False)
-    cdef Meta old
-    if value is not None:
-        kv.value = slice_of(value)
-        kv.lease = lease
-    written = write_version(txn.ops, txn.txn, &kv, sub, value is None, &unknown, &old, &crc)
-    return crc if written else None
-
-
-def write_all(WriteTxn txn not None, uint64_t main, list keys not None, bytes value not None):
-    """Puts each key at its own revision, starting at `main`."""
-    cdef KeyValue kv = KeyValue(kv_slice(NULL, 0), 0, main, 0, slice_of(value), 0)
-    cdef Meta old
-    cdef uint32_t crc
-    cdef Stamp unknown = Stamp(0, 0, False)
-    for key in keys:
-        kv.key = slice_of(key)
-        write_version(txn.ops, txn.txn, &kv, 0, False, &unknown, &old, &crc)
-        kv.mod_revision += 1
-
-
-def free(WriteTxn txn not None, uint64_t main, uint32_t sub, uint64_t compacted):
-    """Frees what the record (main, sub) makes due, if it exists. True: its key is gone."""
-    cdef Record rec, prev
-    cdef kv_slice key
-    if not exists(read_head(txn.ops, txn.txn, main, sub, &rec) or key_of_kv(rec.kv, &key)):
-        return False
-    copy = bytes_of(key)
-    if rec.prev_main and exists(read_head(txn.ops, txn.txn, rec.prev_main, rec.prev_sub, &prev)):
-        free_version(txn.ops, txn.txn, slice_of(copy), &prev)
-    return (
-        rec.flags & REC_TOMBSTONE != 0
-        and main < compacted
-        and free_version(txn.ops, txn.txn, slice_of(copy), &rec)
-    )

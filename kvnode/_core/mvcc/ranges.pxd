@@ -3,14 +3,14 @@
 Functions return REC_* (records.pxd) unless their comment says CODE_* (codes.pxd).
 """
 
-from libc.stdint cimport int64_t, uint8_t, uint32_t, uint64_t
+from libc.stdint cimport int64_t, uint32_t, uint64_t, uint8_t
 
 from kvnode._core.bytes.buf cimport kv_buf
 from kvnode._core.codec.kv_messages cimport RangeReq, RespHeader
 from kvnode._core.mvcc.counts cimport Span
-from kvnode._core.mvcc.revision_set cimport Revisions
 from kvnode._core.mvcc.gaps cimport Gaps
 from kvnode._core.mvcc.go_sort cimport Sorter
+from kvnode._core.mvcc.revision_set cimport Revisions
 from kvnode._core.storage.store cimport Store, kv_store
 
 cdef enum:

@@ -1,7 +1,6 @@
 from typing import Final
 
 from kvnode._core.storage.store import Store
-from kvnode._core.storage.store_txn import ReadTxn
 
 class RangeReader:
     revision: Final[int]
@@ -22,15 +21,3 @@ class RangeReader:
         raft_term: int = 0,
     ) -> tuple[int, bytes]: ...
     def serve_all(self, kind: int, bodies: list[bytes]) -> None: ...
-
-class LongRange:
-    code: Final[int]
-    done: Final[bool]
-    revision: Final[int]
-    def __init__(self, reader: RangeReader, body: bytes, items_bytes_max: int = 0) -> None: ...
-    def step(self, work_max: int, bytes_max: int) -> bool: ...
-    def take(self) -> bytes: ...
-
-def execute(
-    txn: ReadTxn, body: bytes, current: int, compacted: int = 0, floor: int = 0
-) -> tuple[int, bytes]: ...

@@ -28,7 +28,7 @@ counts the work (shared/work), so no clock is needed.
 """
 
 from libc.stdint cimport INT64_MAX, UINT64_MAX
-from libc.stdlib cimport realloc, free as c_free
+from libc.stdlib cimport free as c_free, realloc
 from libc.string cimport memcmp, memcpy, memmove, memset, strlen
 
 from kvnode._core.bytes.buf cimport (
@@ -52,7 +52,6 @@ from kvnode._core.codec.field_numbers cimport (
     TAG_KEY_VALUE_VERSION,
     TAG_RANGE_RESPONSE_KVS,
 )
-from kvnode._core.codec.request_checks cimport check_range
 from kvnode._core.codec.kv_messages cimport (
     SORT_BY_CREATE,
     SORT_BY_KEY,
@@ -72,6 +71,7 @@ from kvnode._core.codec.kv_messages cimport (
     range_finish,
     range_finish_size,
 )
+from kvnode._core.codec.request_checks cimport check_range
 from kvnode._core.mvcc.counts cimport (
     SPAN_NONE,
     SPAN_READY,
@@ -101,7 +101,6 @@ from kvnode._core.mvcc.records cimport (
     REC_OK,
     SCRATCH_KEEP,
     Record,
-    exists,
     key_of_kv,
     must,
     read_head,
@@ -121,9 +120,6 @@ from kvnode._core.shared.codes cimport (
 )
 from kvnode._core.shared.work cimport WORK_STEP, count_work, work_done
 from kvnode._core.storage.store cimport ST_OK, TREE_META
-from kvnode._core.storage.store_txn cimport ReadTxn
-
-from kvnode.base.errors import DiskError
 
 cdef enum:
     KEYS_NO = 0
@@ -957,103 +953,3 @@ cdef class RangeReader:
         kv_buf_trim(&self.out, SCRATCH_KEEP)
         for body in bodies:
             reader_serve(self, kind, <bytes?>body, len(<bytes>body), &header, &self.out)
-
-
-# --- for tests and benchmarks -------------------------------------------------------------------
-
-cdef class LongRange:
-    """Executes a Range in slices. The reader may be refreshed between them.
-
-    If freeing passes `revision`, the Range ends with Code.COMPACTED.
-    """
-
-    cdef RangeReader reader
-    cdef bytes body
-    cdef RangeReq req
-    cdef RangeState state
-    cdef kv_buf out
-    cdef readonly int code
-    cdef readonly bint done
-
-    def __cinit__(self, RangeReader reader not None, bytes body not None, size_t items_bytes_max=0):
-        cdef RespHeader header = RespHeader(0, 0, 0, 0)
-        self.reader = reader
-        self.body = body
-        self.code = decode_range(body, len(body), &self.req) or check_range(&self.req)
-        if self.code == CODE_OK:
-            self.code = range_init(
-                &self.state,
-                &self.req,
-                <int64_t>reader.heads.revision,
-                <int64_t>reader.heads.compacted,
-                &header,
-                &self.out,
-            )
-        self.state.items_bytes_max = items_bytes_max
-        self.done = self.code != CODE_OK
-
-    def __dealloc__(self):
-        range_free(&self.state)
-        kv_buf_free(&self.out)
-
-    @property
-    def revision(self):
-        return self.state.revision
-
-    def step(self, unsigned long long work_max, size_t bytes_max):
-        """Runs one slice. Returns True when the response is complete or `code` is set.
-
-        work_max: units of about 100 ns. Errors: CorruptionError, DiskError, MemoryError.
-        """
-        cdef int rc
-        if self.done:
-            return True
-        if self.reader.txn == NULL:
-            raise DiskError("the reader is closed")
-        rc = range_step(
-            &self.state,
-            &self.reader.store.ops,
-            self.reader.txn,
-            <int64_t>self.reader.heads.freed,
-            work_max,
-            bytes_max,
-            &self.out,
-        )
-        if rc != RANGE_MORE and not exists(rc):
-            self.code = CODE_COMPACTED
-            self.out.n = 0
-        self.done = rc != RANGE_MORE
-        return self.done
-
-    def take(self):
-        """Returns the response bytes produced since the last call."""
-        cdef bytes part = self.out.p[:self.out.n]
-        kv_buf_trim(&self.out, 1 << 16)
-        return part
-
-
-def execute(
-    ReadTxn txn not None,
-    bytes body not None,
-    long long current,
-    long long compacted=0,
-    long long floor=0,
-):
-    """Calls range_execute like the state machine. Returns (code, response without header)."""
-    cdef RangeReq req
-    cdef kv_buf scratch, out
-    cdef int code = decode_range(body, len(body), &req) or check_range(&req)
-    if code != CODE_OK:
-        return code, b""
-    kv_buf_init(&scratch)
-    kv_buf_init(&out)
-    try:
-        must(
-            range_execute(
-                txn.ops, txn.txn, &req, current, compacted, floor, NULL, NULL, &scratch, &out, &code
-            )
-        )
-        return code, out.p[:out.n]
-    finally:
-        kv_buf_free(&scratch)
-        kv_buf_free(&out)

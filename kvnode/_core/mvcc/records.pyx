@@ -61,7 +61,6 @@ from kvnode._core.bytes.buf cimport (
 )
 from kvnode._core.bytes.crc cimport kv_crc32c, kv_crc_init
 from kvnode._core.bytes.protobuf_fields cimport write_int_field
-from kvnode._core.bytes.slices cimport bytes_of, slice_of
 from kvnode._core.codec.field_numbers cimport (
     TAG_KEY_VALUE_KEY,
     TAG_KEY_VALUE_LEASE,
@@ -332,16 +331,3 @@ cdef int key_of_kv(kv_slice kv, kv_slice *key) noexcept nogil:
         return REC_CORRUPT
     key[0] = kv_slice(reader.p, n)
     return REC_OK
-
-
-# --- for tests ----------------------------------------------------------------------------------
-
-def decode(bytes value not None, unsigned long long main, unsigned int sub=0):
-    """Decodes chunk 0 into (flags, depth, prev_main, prev_sub, kv_bytes, kv).
-
-    `kv` is the part of the message in this chunk. Raises only CorruptionError.
-    """
-    cdef Record rec
-    if decode_record(slice_of(value), main, sub, &rec) != REC_OK:
-        raise CorruptionError(f"record ({main}, {sub}) is damaged")
-    return rec.flags, rec.depth, rec.prev_main, rec.prev_sub, rec.kv_bytes, bytes_of(rec.kv)

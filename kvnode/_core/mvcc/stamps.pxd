@@ -1,6 +1,6 @@
 """Declarations of stamps.pyx. Functions return REC_* (records.pxd)."""
 
-from libc.stdint cimport int32_t, uint8_t, uint32_t, uint64_t
+from libc.stdint cimport int32_t, uint32_t, uint64_t, uint8_t
 
 from kvnode._core.bytes.buf cimport kv_buf, kv_slice
 from kvnode._core.codec.stamp_messages cimport StampMessage

@@ -1,6 +1,6 @@
 """Declarations of writer.pyx. Failures raise (see records.pxd)."""
 
-from libc.stdint cimport int64_t, uint8_t, uint32_t, uint64_t
+from libc.stdint cimport int64_t, uint32_t, uint64_t, uint8_t
 
 from kvnode._core.bytes.buf cimport kv_buf, kv_load_u32, kv_put_bytes, kv_put_u32, kv_slice
 from kvnode._core.codec.kv_messages cimport DeleteReq, PutReq, RangeReq, RespHeader

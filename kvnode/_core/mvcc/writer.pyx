@@ -41,9 +41,6 @@ from kvnode._core.codec.kv_messages cimport (
     put_delete_response,
     put_put_response,
 )
-from kvnode._core.mvcc.eras cimport eras_add, eras_next
-from kvnode._core.mvcc.gaps cimport gaps_clear, gaps_remove
-from kvnode._core.mvcc.lease_keys cimport lease_attach, lease_detach
 from kvnode._core.mvcc.counts cimport (
     Position,
     Tally,
@@ -52,6 +49,8 @@ from kvnode._core.mvcc.counts cimport (
     counter_free,
     counter_init,
 )
+from kvnode._core.mvcc.eras cimport eras_add, eras_next
+from kvnode._core.mvcc.gaps cimport gaps_clear, gaps_remove
 from kvnode._core.mvcc.key_index cimport (
     IndexIter,
     index_get,
@@ -62,6 +61,7 @@ from kvnode._core.mvcc.key_index cimport (
     meta_live,
     write_version,
 )
+from kvnode._core.mvcc.lease_keys cimport lease_attach, lease_detach
 from kvnode._core.mvcc.ranges cimport range_execute
 from kvnode._core.mvcc.records cimport (
     REC_CORRUPT,

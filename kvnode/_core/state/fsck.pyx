@@ -26,7 +26,7 @@ either causes a finding for the whole tree, or crashes the process, which the su
 """
 
 from libc.signal cimport SIGABRT, SIGBUS, SIGFPE, SIGSEGV
-from libc.stdint cimport int64_t, uint8_t, uint32_t, uint64_t
+from libc.stdint cimport int64_t, uint32_t, uint64_t, uint8_t
 from libc.string cimport memset
 from posix.signal cimport sigaction, sigaction_t
 from posix.unistd cimport STDERR_FILENO, _exit, write
@@ -45,7 +45,6 @@ from kvnode._core.bytes.buf cimport (
 from kvnode._core.bytes.slices cimport bytes_of, slice_of
 from kvnode._core.codec.kv_messages cimport KeyValue, decode_kv
 from kvnode._core.codec.stamp_messages cimport StampMessage
-from kvnode._core.mvcc.lease_keys cimport LEASE_KEY_BYTES, lease_entry
 from kvnode._core.lease.leases cimport Lease, decode_lease_record, lease_get
 from kvnode._core.mvcc.counts cimport (
     Block,
@@ -70,6 +69,7 @@ from kvnode._core.mvcc.key_index cimport (
     meta_kv_bytes,
     size_code,
 )
+from kvnode._core.mvcc.lease_keys cimport LEASE_KEY_BYTES, lease_entry
 from kvnode._core.mvcc.records cimport (
     REC_CORRUPT,
     REC_FAILED,

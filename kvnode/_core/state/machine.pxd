@@ -1,6 +1,6 @@
 """Declarations of machine.pyx."""
 
-from libc.stdint cimport uint8_t, uint64_t
+from libc.stdint cimport uint64_t, uint8_t
 
 from kvnode._core.bytes.buf cimport kv_buf, kv_slice
 from kvnode._core.state.freeing cimport Window

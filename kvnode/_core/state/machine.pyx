@@ -90,7 +90,6 @@ from kvnode._core.codec.envelope cimport (
 from kvnode._core.codec.kv_messages cimport RespHeader
 from kvnode._core.lease.leases cimport LeaseEvent
 from kvnode._core.mvcc.counts cimport counter_flush
-from kvnode._core.state.freeing cimport RECORD_BYTES, free_slice, freeing_pending
 from kvnode._core.mvcc.eras cimport eras_add, eras_load, eras_store
 from kvnode._core.mvcc.ranges cimport AT_LIMIT_BIT, Heads, read_heads, read_numbers
 from kvnode._core.mvcc.records cimport REC_CORRUPT, check_memory, exists, must, raise_for
@@ -121,6 +120,7 @@ from kvnode._core.shared.request_meters cimport (
     meter_freed,
     meter_request,
 )
+from kvnode._core.state.freeing cimport RECORD_BYTES, free_slice, freeing_pending
 from kvnode._core.state.outcomes cimport outcome_requests, put_results
 from kvnode._core.state.requests cimport (
     ALARM_AUTOMATIC,

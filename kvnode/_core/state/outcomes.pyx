@@ -9,7 +9,7 @@ result is computed twice.
 Invariant: outcome_requests accepts exactly the outcomes that put_results can read within bounds.
 """
 
-from libc.stdint cimport uint8_t, uint32_t
+from libc.stdint cimport uint32_t, uint8_t
 
 from kvnode._core.bytes.buf cimport kv_get_varint, kv_rd_init, kv_rd_left
 from kvnode._core.codec.envelope cimport res_close, res_open
@@ -32,9 +32,9 @@ from kvnode._core.shared.codes cimport (
     KIND_DELETE_RANGE,
     KIND_END_SESSIONS,
     KIND_LEASE_GRANT,
+    KIND_PUBLISH,
     KIND_PUT,
     KIND_PUT_BATCH,
-    KIND_PUBLISH,
     KIND_TXN,
     KIND_TXN_BATCH,
 )

@@ -63,15 +63,6 @@ from kvnode._core.bytes.protobuf_fields cimport (
     read_enum,
     read_int,
 )
-from kvnode._core.codec.request_checks cimport (
-    Shape,
-    check_delete_range,
-    check_publication,
-    check_put,
-    check_range,
-    check_txn,
-    inspect_request,
-)
 from kvnode._core.codec.kv_messages cimport (
     AlarmReq,
     BatchIter,
@@ -101,6 +92,15 @@ from kvnode._core.codec.lease_messages cimport (
     decode_lease_grant,
 )
 from kvnode._core.codec.publication cimport Publication, decode_publication
+from kvnode._core.codec.request_checks cimport (
+    Shape,
+    check_delete_range,
+    check_publication,
+    check_put,
+    check_range,
+    check_txn,
+    inspect_request,
+)
 from kvnode._core.lease.leases cimport lease_checkpoint, lease_grant, lease_revoke
 from kvnode._core.mvcc.budget cimport admit_put, charge_space, exhausted, reset_work
 from kvnode._core.mvcc.publish cimport publish

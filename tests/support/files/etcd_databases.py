@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import struct
 
-from kvnode._core.etcd_files.bolt_writer import build
 from kvnode.proto import rpc_pb2 as rpcpb
+from tests.ext.bolt_probe import build
 
 META = {b"consistent_index": b"\0" * 7 + b"\5", b"term": b"\0" * 7 + b"\2"}
 

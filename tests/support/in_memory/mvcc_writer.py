@@ -5,9 +5,9 @@ from __future__ import annotations
 import struct
 
 from kvnode._core.bytes.crc32c import crc32c
-from kvnode._core.mvcc import counts, key_index
 from kvnode._core.storage.store import Store
 from kvnode._core.storage.store_txn import WriteTxn
+from tests.ext import key_index_probe
 from tests.oracle.key_index import History
 
 META, REVS, KEYS, HIST = range(4)
@@ -21,7 +21,7 @@ class Writer:
         self.store = store
         self.history = History()
         self.txn: WriteTxn = store.begin_write()
-        self.counting = counts.Counting(self.txn, block_max)
+        self.counting = key_index_probe.CounterProbe(self.txn, block_max)
         self.attached: dict[bytes, bytes] = {}
 
     def write(self, *ops: tuple[bytes, bytes | None] | tuple[bytes, bytes | None, int]) -> int:
@@ -29,8 +29,8 @@ class Writer:
         main, sub = self.history.revision + 1, 0
         for key, value, *lease in ops:
             ttl = lease[0] if lease else 0
-            old = key_index.get(self.txn, key)
-            crc = key_index.write(self.txn, main, sub, key, value, ttl)
+            old = key_index_probe.get(self.txn, key)
+            crc = key_index_probe.write(self.txn, main, sub, key, value, ttl)
             version = self.history.write(main, sub, key, value, ttl)
             assert (crc is None) == (version is None)
             if change := (value is not None) - (old is not None and not old[5]):
@@ -65,7 +65,7 @@ class Writer:
         removed = [
             keys[main, sub]
             for main, sub, chunk in todo
-            if chunk == 0 and key_index.free(self.txn, main, sub, compacted)
+            if chunk == 0 and key_index_probe.free(self.txn, main, sub, compacted)
         ]
         self.counting.trim(self.txn, removed, compacted)
         self.history.free(compacted)

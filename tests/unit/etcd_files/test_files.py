@@ -9,7 +9,6 @@ from pathlib import Path
 
 import pytest
 
-from kvnode._core.etcd_files.bolt_writer import build
 from kvnode._core.etcd_files.exporter import Exporter
 from kvnode._core.mvcc.hashkv import HashKeys
 from kvnode._core.mvcc.ranges import RangeReader
@@ -26,6 +25,7 @@ from kvnode.etcd_snapshot.source import Source
 from kvnode.proto import rpc_pb2 as rpcpb
 from kvnode.server.offline.restore import new_identity, restore
 from kvnode.storage import scrub
+from tests.ext.bolt_probe import build
 from tests.fuzz import fuzz_bolt_reader
 from tests.fuzz.fuzz_bolt_reader import opened, with_checksum
 from tests.oracle.requests import Delete, Group

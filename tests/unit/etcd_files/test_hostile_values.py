@@ -14,7 +14,6 @@ from typing import Any
 import pytest
 
 from kvnode._core.bytes.crc32c import crc32c
-from kvnode._core.etcd_files.bolt_writer import build
 from kvnode._core.storage.store_txn import TREE_META
 from kvnode.base.errors import CallerError, CorruptionError
 from kvnode.base.limits import MEMBERS_MAX
@@ -23,6 +22,7 @@ from kvnode.cli.main import run
 from kvnode.client.client import Client
 from kvnode.etcd_files.member import EtcdMember
 from kvnode.storage.store import open_database
+from tests.ext.bolt_probe import build
 from tests.support.faults.hostile import MALFORMED_URLS, PEER_URLS
 from tests.support.faults.random_protobuf import damage
 from tests.support.files.etcd_logs import log_of

@@ -11,7 +11,6 @@ from types import SimpleNamespace
 
 import pytest
 
-from kvnode._core.etcd_files.bolt_writer import build
 from kvnode._core.etcd_files.history_filter import HistoryFilter
 from kvnode._core.storage.lmdb_store import LmdbStore
 from kvnode._core.storage.store_txn import TREE_META, TREE_REVS
@@ -20,6 +19,7 @@ from kvnode.etcd_files import without_history
 from kvnode.etcd_files.buckets import fill_store
 from kvnode.proto.kv_pb2 import Event, KeyValue, Stamp
 from kvnode.proto.rpc_pb2 import WatchResponse
+from tests.ext.bolt_probe import build
 from tests.fuzz.fuzz_bolt_reader import opened
 from tests.support.files.etcd_databases import META
 

@@ -4,9 +4,10 @@ from __future__ import annotations
 
 import random
 
-from kvnode._core.mvcc import ranges
+from kvnode._core.mvcc.ranges import RangeReader
 from kvnode.base.codes import Code
 from kvnode.proto import rpc_pb2
+from tests.ext import range_probe
 from tests.oracle.ranges import KV, Answer, Request
 from tests.support.in_memory.mvcc_writer import Writer
 
@@ -33,12 +34,12 @@ def in_txn(w: Writer, r: Request) -> Answer:
     """Runs the range in the open write transaction, as the state machine does."""
     h = w.history
     w.counting.flush(w.txn)
-    return answer_of(*ranges.execute(w.txn, body_of(r), h.revision, h.compacted, h.compacted))
+    return answer_of(*range_probe.execute(w.txn, body_of(r), h.revision, h.compacted, h.compacted))
 
 
-def in_slices(w: Writer, reader: ranges.RangeReader, r: Request, work: int) -> Answer:
+def in_slices(w: Writer, reader: RangeReader, r: Request, work: int) -> Answer:
     """Runs the range on the reader, with a write and a new snapshot after each slice."""
-    long = ranges.LongRange(reader, body_of(r))
+    long = range_probe.SlicedRange(reader, body_of(r))
     parts = []
     while not long.step(work, 64):
         parts.append(long.take())

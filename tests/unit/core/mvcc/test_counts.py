@@ -12,7 +12,8 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from kvnode._core.mvcc import counts, ranges
+from kvnode._core.mvcc import counts
+from kvnode._core.mvcc.ranges import RangeReader
 from kvnode._core.shared.work import work_done
 from kvnode._core.state.machine import Machine
 from kvnode._core.storage.store_txn import TREE_BLOCKS, TREE_KEYS
@@ -20,6 +21,7 @@ from kvnode.base.codes import Code
 from kvnode.base.errors import CorruptionError
 from kvnode.proto import rpc_pb2
 from kvnode.storage import scrub
+from tests.ext import range_probe
 from tests.ext.memory_store import MemStore
 from tests.oracle import counts as oracle
 from tests.oracle.ranges import MOD, Request, execute
@@ -73,7 +75,7 @@ def churn(w: Writer, rng: random.Random) -> None:
 
 def churn_and_count(seed: int, block_max: int) -> None:
     rng, store = random.Random(seed), MemStore()
-    w, reader = Writer(store, block_max), ranges.RangeReader(store)
+    w, reader = Writer(store, block_max), RangeReader(store)
     for _ in range(25):
         churn(w, rng)
         r = Request(
@@ -147,10 +149,10 @@ def filled() -> Iterator[Writer]:
 def work_of(w: Writer, r: Request) -> int:
     """Checks the response, and returns the work that it took."""
     w.commit(freed=w.history.compacted)
-    reader = ranges.RangeReader(w.store)
+    reader = RangeReader(w.store)
     reader.refresh()
     before = work_done()
-    long = ranges.LongRange(reader, body_of(r))
+    long = range_probe.SlicedRange(reader, body_of(r))
     while not long.step(50, 0):
         pass
     reader.close()

@@ -6,7 +6,7 @@ import json
 
 import pytest
 
-from kvnode._core.mvcc import go_sort
+from tests.ext import range_probe
 from tests.support.paths import DATA
 
 # Each row is n, shape, k, descending and the FNV-1a 64 of the permutation from Go 1.26's sort.Sort.
@@ -43,7 +43,7 @@ def values_of(n: int, shape: int, k: int) -> list[int]:
 @pytest.mark.parametrize("n", sorted({row[0] for row in GOLDEN}))
 def test_permutation_matches_go(n: int) -> None:
     for _, shape, k, descending, want in (row for row in GOLDEN if row[0] == n):
-        got = go_sort.order(values_of(n, shape, k), bool(descending))
+        got = range_probe.order(values_of(n, shape, k), bool(descending))
         h = 14695981039346656037
         for position in got:
             h = (h ^ position) * 1099511628211 & MASK

@@ -7,13 +7,13 @@ import struct
 import pytest
 
 from kvnode._core.mvcc.hashkv import HashKeys
-from kvnode._core.mvcc.key_index import read
 from kvnode._core.mvcc.ranges import RangeReader
 from kvnode._core.state.machine import Machine
 from kvnode._core.storage.store import Store
 from kvnode._core.storage.store_txn import TREE_LEASES, TREE_META, TREE_REVS
 from kvnode.base.codes import Code
 from kvnode.proto import kv_pb2
+from tests.ext.key_index_probe import read
 from tests.ext.memory_store import MemStore
 from tests.oracle.hashkv import Written, crc32c, hash_kv, living
 from tests.oracle.requests import Compact, Delete, Group, Put

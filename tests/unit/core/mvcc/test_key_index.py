@@ -10,11 +10,11 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from kvnode._core.mvcc import key_index
 from kvnode._core.storage.lmdb_store import LmdbStore
 from kvnode._core.storage.store import Store
 from kvnode._core.storage.store_txn import TREE_TAILS
 from kvnode.base.errors import CorruptionError
+from tests.ext import key_index_probe
 from tests.ext.memory_store import MemStore
 from tests.oracle import key_index as oracle
 from tests.support.in_memory.mvcc_writer import HIST, KEYS, REVS, Writer
@@ -60,15 +60,15 @@ def test_thousand_long_keys_keep_full_byte_order(store: Store) -> None:
         else:
             w.write((key, b"again"))
     same_trees(w)
-    assert [k for k, _ in key_index.scan(w.txn, b"\0", b"\0")] == keys
+    assert [k for k, _ in key_index_probe.scan(w.txn, b"\0", b"\0")] == keys
     for key in keys:
-        assert key_index.get(w.txn, key) == w.history.keys[key][-1].entry
-        assert key_index.get(w.txn, key + b"\0") is None or key + b"\0" in w.history.keys
+        assert key_index_probe.get(w.txn, key) == w.history.keys[key][-1].entry
+        assert key_index_probe.get(w.txn, key + b"\0") is None or key + b"\0" in w.history.keys
     for _ in range(300):
         start, end = rng.choice(keys), rng.choice(keys)
         start = rng.choice((start, start + b"\0", start[:-1] or b"\0", PREFIX[:510]))
         end = rng.choice((end, end + b"\0", b"\0", PREFIX + b"\x80"))
-        got = key_index.scan(w.txn, start, end)
+        got = key_index_probe.scan(w.txn, start, end)
         assert [k for k, _ in got] == w.history.scan(start, end)
     assert got == [(k, w.history.keys[k][-1].entry) for k in w.history.scan(start, end)]
     w.close()
@@ -79,14 +79,14 @@ def test_entries_are_packed(store: Store) -> None:
     w.write((b"a", b"1"))
     assert w.txn.get(KEYS, b"a") == bytes.fromhex("01 02 00 00 01 02")
     main, sub, lease = 2**63 - 1, 2**32 - 1, 2**64 - 1
-    key_index.write(w.txn, main, sub, b"a", bytes(65534), lease)
-    assert key_index.get(w.txn, b"a") == (main, sub, 2, 2, lease, False, 2)
+    key_index_probe.write(w.txn, main, sub, b"a", bytes(65534), lease)
+    assert key_index_probe.get(w.txn, b"a") == (main, sub, 2, 2, lease, False, 2)
     packed = oracle.encode(oracle.Entry(main, 2, 2, lease, sub, 0, 2, 65535))
     assert w.txn.get(KEYS, b"a") == packed
     for damaged in (packed + b"\0", *(packed[:size] for size in range(len(packed)))):
         w.txn.put(KEYS, b"a", damaged)
         with pytest.raises(CorruptionError):
-            key_index.get(w.txn, b"a")
+            key_index_probe.get(w.txn, b"a")
     w.close()
 
 
@@ -107,9 +107,9 @@ def test_a_lookup_does_not_read_a_much_longer_key(store: Store) -> None:
     huge = PREFIX + bytes(100_000)
     first_chunk = w.write((huge, b"v")).to_bytes(8, "big") + bytes(8)
     w.txn.put(REVS, first_chunk, bytes(len(w.txn.get(REVS, first_chunk) or b"")))
-    assert key_index.get(w.txn, PREFIX) is None
+    assert key_index_probe.get(w.txn, PREFIX) is None
     with pytest.raises(CorruptionError):
-        key_index.get(w.txn, huge)
+        key_index_probe.get(w.txn, huge)
     w.close()
 
 
@@ -117,7 +117,7 @@ def test_a_long_key_is_found_beside_a_value_of_any_size(store: Store) -> None:
     w = Writer(store)
     for size in (*range(64_900, 65_600, 7), 200_000):
         revision = w.write((PREFIX, bytes(size)))
-        assert key_index.at(w.txn, PREFIX, revision)[0] == (revision, 0)
+        assert key_index_probe.at(w.txn, PREFIX, revision)[0] == (revision, 0)
     w.close()
 
 
@@ -143,10 +143,10 @@ def test_keys_that_differ_around_the_ends_of_nodes(store: Store, seed: int) -> N
             w.free(old, w.history.compacted)
         same_trees(w)
         present = set(w.history.keys) - w.history.freed
-        assert {key for key in names if key_index.get(w.txn, key)} == present - {b"mark"}
+        assert {key for key in names if key_index_probe.get(w.txn, key)} == present - {b"mark"}
         for _ in range(40):
             start, end = rng.choice(names), rng.choice(names)
-            assert [key for key, _ in key_index.scan(w.txn, start, end)] == sorted(
+            assert [key for key, _ in key_index_probe.scan(w.txn, start, end)] == sorted(
                 key for key in present if start <= key < end
             )
     w.close()
@@ -157,11 +157,11 @@ def test_deleting_a_missing_key_leaves_no_trace(store: Store) -> None:
     w.write((b"a", b"1"))
     before = list(w.txn.items(KEYS))
     for key in (b"b", PREFIX, PREFIX + b"x"):
-        assert key_index.write(w.txn, 9, 0, key, None) is None
+        assert key_index_probe.write(w.txn, 9, 0, key, None) is None
     assert list(w.txn.items(KEYS)) == before
     w.write((b"a", None))
     before = list(w.txn.items(KEYS))
-    assert key_index.write(w.txn, 9, 0, b"a", None) is None
+    assert key_index_probe.write(w.txn, 9, 0, b"a", None) is None
     assert list(w.txn.items(KEYS)) == before
     w.close()
 
@@ -173,11 +173,11 @@ def test_reading_the_oldest_of_ten_thousand_versions_is_bounded(store: Store, ke
     assert len(list(w.txn.items(HIST))) == 10_000 // 64
     worst = 0
     for revision in [*revisions[:70], *revisions[5000:5070], *revisions[-70:]]:
-        found, steps = key_index.at(w.txn, key, revision)
+        found, steps = key_index_probe.at(w.txn, key, revision)
         assert found == (revision, 0)
         worst = max(worst, steps)
     assert worst <= 64 + 8 + 2
-    assert key_index.at(w.txn, key, 1)[0] is None
+    assert key_index_probe.at(w.txn, key, 1)[0] is None
     w.close()
 
 
@@ -186,7 +186,7 @@ def test_history_continues_across_deletes() -> None:
     revisions = [w.write((b"k", None if i % 3 == 2 else b"v")) for i in range(1000)]
     for i, revision in enumerate(revisions):
         want = None if i % 3 == 2 else (revision, 0)
-        assert key_index.at(w.txn, b"k", revision)[0] == want
+        assert key_index_probe.at(w.txn, b"k", revision)[0] == want
     same_trees(w)
     w.close()
 
@@ -199,9 +199,9 @@ def test_colliding_hashes_are_distinguished() -> None:
     revisions += [w.write((b"k", b"v")) for _ in range(300)]
     name = oracle.hash64(b"k").to_bytes(8, "big") + other.to_bytes(8, "big") + bytes(4)
     w.txn.put(HIST, name, b"")
-    found, steps = key_index.at(w.txn, b"k", revisions[0])
+    found, steps = key_index_probe.at(w.txn, b"k", revisions[0])
     assert found == (revisions[0], 0)
-    assert key_index.at(w.txn, b"k", 1)[0] is None
+    assert key_index_probe.at(w.txn, b"k", 1)[0] is None
     assert 64 < steps <= 64 + 8 + 3
     w.close()
 
@@ -211,12 +211,12 @@ def test_missing_record_is_corruption_only_above_the_floor() -> None:
     revisions = [w.write((b"k", v)) for v in (b"1", None, b"2", b"3")]
     tomb, alive = revisions[1], revisions[2]
     w.txn.delete(REVS, tomb.to_bytes(8, "big") + bytes(8))
-    assert key_index.at(w.txn, b"k", tomb, floor=tomb)[0] is None
+    assert key_index_probe.at(w.txn, b"k", tomb, floor=tomb)[0] is None
     with pytest.raises(CorruptionError):
-        key_index.at(w.txn, b"k", tomb, floor=tomb - 1)
+        key_index_probe.at(w.txn, b"k", tomb, floor=tomb - 1)
     w.txn.delete(REVS, alive.to_bytes(8, "big") + bytes(8))
     with pytest.raises(CorruptionError):
-        key_index.at(w.txn, b"k", alive, floor=tomb)
+        key_index_probe.at(w.txn, b"k", alive, floor=tomb)
     w.close()
 
 
@@ -230,12 +230,15 @@ def test_chain_continues_across_a_tombstone_until_it_is_freed() -> None:
         if freed:
             w.free(0, 4)
         w.write((b"k", b"2"))
-        assert key_index.read(w.txn, 5)[1:3] == (depth, prev)
-        assert key_index.get(w.txn, b"k")[2:4] == (5, 1)
+        assert key_index_probe.read(w.txn, 5)[1:3] == (depth, prev)
+        assert key_index_probe.get(w.txn, b"k")[2:4] == (5, 1)
         if not freed:
-            assert key_index.at(w.txn, b"k", 2)[0] == (2, 0)  # a read from before the compaction
+            assert key_index_probe.at(w.txn, b"k", 2)[0] == (
+                2,
+                0,
+            )  # a read from before the compaction
             w.free(0, 4)
-        assert key_index.at(w.txn, b"k", 4, floor=4)[0] is None
+        assert key_index_probe.at(w.txn, b"k", 4, floor=4)[0] is None
         same_trees(w)
         w.close()
 
@@ -246,12 +249,12 @@ def test_tombstone_exactly_at_the_compact_revision_stays() -> None:
     tomb = w.write((b"k", None))
     w.compact(tomb)
     w.free(0, tomb)
-    assert key_index.get(w.txn, b"k") == w.history.keys[b"k"][-1].entry
+    assert key_index_probe.get(w.txn, b"k") == w.history.keys[b"k"][-1].entry
     assert [int.from_bytes(k[:8], "big") for k, _ in w.txn.items(REVS)] == [tomb]
     w.write((b"k", b"2"))
     w.compact(tomb + 1)
     w.free(tomb, tomb + 1)
-    assert key_index.at(w.txn, b"k", tomb + 1, floor=tomb + 1)[0] == (tomb + 1, 0)
+    assert key_index_probe.at(w.txn, b"k", tomb + 1, floor=tomb + 1)[0] == (tomb + 1, 0)
     assert len(list(w.txn.items(REVS))) == 1
     w.close()
 
@@ -283,12 +286,12 @@ def test_histories_at_every_revision(steps: list) -> None:
     h = w.history
     for key in (*h.keys, b"absent"):
         for revision in range(max(1, h.compacted), h.revision + 1):
-            found, _ = key_index.at(w.txn, key, revision, floor=h.compacted)
+            found, _ = key_index_probe.at(w.txn, key, revision, floor=h.compacted)
             want = h.at(key, revision)
             assert found == (None if want is None else (want.main, want.sub))
     for key, versions in h.keys.items():
         last = versions[-1]
-        assert key_index.get(w.txn, key) == (None if key in h.freed else last.entry)
+        assert key_index_probe.get(w.txn, key) == (None if key in h.freed else last.entry)
     hist = {k for k, _ in w.txn.items(HIST)}
     assert len(hist) <= sum(v.depth == 0 for versions in h.keys.values() for v in versions)
     w.close()

@@ -9,11 +9,12 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from kvnode._core.mvcc import key_index, ranges
+from kvnode._core.mvcc.ranges import RangeReader
 from kvnode._core.storage.lmdb_store import LmdbStore
 from kvnode.base.codes import Code, Kind
 from kvnode.base.errors import CorruptionError
 from kvnode.proto import rpc_pb2
+from tests.ext import key_index_probe, range_probe
 from tests.ext.memory_store import MemStore
 from tests.oracle import ranges as oracle
 from tests.oracle.ranges import Request
@@ -70,7 +71,7 @@ def test_every_option_matches_the_reference(steps: list, requests: list[Request]
     for r in requests:
         assert in_txn(w, r) == oracle.execute(w.history, r), r
     w.commit(freed=w.history.compacted)
-    reader = ranges.RangeReader(store)
+    reader = RangeReader(store)
     reader.refresh()
     for r in requests:
         want = oracle.execute(w.history, r)
@@ -87,7 +88,7 @@ def test_sliced_range_matches_unsliced(steps: list, request: Request, work: int)
     w = Writer(store)
     play(w, steps)
     w.commit(freed=w.history.compacted)
-    reader = ranges.RangeReader(store)
+    reader = RangeReader(store)
     reader.refresh()
     want = oracle.execute(w.history, request)
     assert in_slices(w, reader, request, work) == want
@@ -125,7 +126,7 @@ def test_on_lmdb_with_big_values(tmp_path: Path) -> None:
             (LONG + b"%d" % (i % 20), rng.randbytes(10)),
         )
     w.commit()
-    reader = ranges.RangeReader(store)
+    reader = RangeReader(store)
     reader.refresh()
     for target in range(5):
         for revision in (0, 20):
@@ -144,7 +145,7 @@ def test_on_lmdb_with_big_values(tmp_path: Path) -> None:
 
 def test_response_header_and_reader_revisions() -> None:
     store = MemStore()
-    reader = ranges.RangeReader(store)
+    reader = RangeReader(store)
     reader.refresh()
     assert (reader.revision, reader.compact_revision, reader.applied_index) == (1, 0, 0)
     w = Writer(store)
@@ -182,7 +183,7 @@ def test_a_long_range_takes_several_slices() -> None:
     for i in range(500):
         w.write((b"k%03d" % i, b"v"))
     w.commit()
-    reader = ranges.RangeReader(store)
+    reader = RangeReader(store)
     reader.refresh()
     for r, is_long in (
         (Request(b"k000", b"k010"), False),
@@ -190,7 +191,7 @@ def test_a_long_range_takes_several_slices() -> None:
         (Request(b"k", b"l"), True),
         (Request(b"k", b"l", count_only=True), False),
     ):
-        long = ranges.LongRange(reader, body_of(r))
+        long = range_probe.SlicedRange(reader, body_of(r))
         turns = 1
         while not long.step(200, 1 << 18):
             turns += 1
@@ -206,9 +207,9 @@ def test_sliced_range_fails_once_its_revision_is_freed() -> None:
     for i in range(100):
         w.write((b"k%03d" % i, b"v"))
     w.commit()
-    reader = ranges.RangeReader(store)
+    reader = RangeReader(store)
     reader.refresh()
-    long = ranges.LongRange(reader, body_of(Request(b"k", b"l")))
+    long = range_probe.SlicedRange(reader, body_of(Request(b"k", b"l")))
     assert not long.step(50, 0)
     w.write((b"k050", None))
     w.compact(w.history.revision)
@@ -231,11 +232,11 @@ def test_sliced_range_sees_a_key_that_was_deleted_compacted_and_recreated() -> N
     for i in range(100):
         w.write((b"k%03d" % i, b"old"))
     w.commit()
-    reader = ranges.RangeReader(store)
+    reader = RangeReader(store)
     reader.refresh()
     r = Request(b"k", b"l")
     want = oracle.execute(w.history, r)
-    long = ranges.LongRange(reader, body_of(r))
+    long = range_probe.SlicedRange(reader, body_of(r))
     assert not long.step(50, 0)
     w.write((b"k090", None))
     w.write((b"k091", b"other"))
@@ -255,12 +256,12 @@ def test_sorted_range_is_bounded_in_memory() -> None:
     for i in range(2000):
         w.write((b"k%04d" % i, b"v"))
     w.commit()
-    reader = ranges.RangeReader(store)
+    reader = RangeReader(store)
     reader.refresh()
     body = body_of(Request(b"k", b"l", sort_target=oracle.MOD))
     with pytest.raises(MemoryError):
-        ranges.LongRange(reader, body, items_bytes_max=50_000).step(0, 0)
-    assert ranges.LongRange(reader, body, items_bytes_max=500_000).step(0, 0)
+        range_probe.SlicedRange(reader, body, items_bytes_max=50_000).step(0, 0)
+    assert range_probe.SlicedRange(reader, body, items_bytes_max=500_000).step(0, 0)
     reader.close()
     w.close()
 
@@ -287,7 +288,7 @@ def test_corruption_returns_an_error_code_and_no_data() -> None:
     value[-1] ^= 1
     w.txn.put(REVS, name, bytes(value))
     w.commit()
-    reader = ranges.RangeReader(store)
+    reader = RangeReader(store)
     reader.refresh()
     for r in (Request(b"k", b"l"), Request(b"k1"), Request(b"k", b"l", sort_order=2)):
         assert reader.serve(Kind.RANGE, body_of(r)) == (Code.CORRUPT, b"")
@@ -299,10 +300,10 @@ def test_corruption_returns_an_error_code_and_no_data() -> None:
 def test_reads_inside_a_transaction_see_its_writes() -> None:
     w = Writer(MemStore())
     w.write((b"a", b"old"))
-    key_index.write(w.txn, 3, 0, b"a", b"new")
-    key_index.write(w.txn, 3, 1, b"b", b"new")
-    got = answer_of(*ranges.execute(w.txn, body_of(Request(b"a", b"\0")), 3))
+    key_index_probe.write(w.txn, 3, 0, b"a", b"new")
+    key_index_probe.write(w.txn, 3, 1, b"b", b"new")
+    got = answer_of(*range_probe.execute(w.txn, body_of(Request(b"a", b"\0")), 3))
     assert [(kv.key, kv.value, kv.mod) for kv in got.kvs] == [(b"a", b"new", 3), (b"b", b"new", 3)]
-    got = answer_of(*ranges.execute(w.txn, body_of(Request(b"a", b"\0", revision=2)), 3))
+    got = answer_of(*range_probe.execute(w.txn, body_of(Request(b"a", b"\0", revision=2)), 3))
     assert [(kv.key, kv.value) for kv in got.kvs] == [(b"a", b"old")]
     w.close()

@@ -9,10 +9,10 @@ from pathlib import Path
 
 import pytest
 
-from kvnode._core.mvcc import key_index, records
 from kvnode._core.storage.lmdb_store import LmdbStore
 from kvnode._core.storage.store_txn import WriteTxn
 from kvnode.base.errors import CorruptionError
+from tests.ext import key_index_probe
 from tests.ext.memory_store import MemStore
 from tests.fuzz import fuzz_records
 from tests.oracle import records as oracle
@@ -31,7 +31,7 @@ def entries(txn: WriteTxn) -> list[tuple[bytes, bytes]]:
 
 def test_the_documented_example() -> None:
     with MemStore().begin_write() as txn:
-        key_index.write(txn, 2, 0, b"a", b"1")
+        key_index_probe.write(txn, 2, 0, b"a", b"1")
         ((key, value),) = entries(txn)
         assert key == bytes.fromhex("0000000000000002 00000000 00000000")
         assert value == bytes.fromhex(
@@ -45,14 +45,14 @@ def test_the_documented_example() -> None:
 def test_encoding_matches_the_reference(size: int, key_size: int) -> None:
     key, value = noise(key_size, 2), noise(size)
     with MemStore().begin_write() as txn:
-        crc = key_index.write(txn, 9, 0, key, value, lease=1 << 40)
+        crc = key_index_probe.write(txn, 9, 0, key, value, lease=1 << 40)
         kv = oracle.key_value(key, 9, 9, 1, value, 1 << 40)
         want, want_crc = oracle.encode(oracle.Record(9, 0, 0, 1, (0, 0), kv))
         assert entries(txn) == want
         assert crc == want_crc
         assert oracle.decode(want).kv == kv
-        assert key_index.read(txn, 9) == (0, 1, 0, 0, kv)
-        assert key_index.read(txn, 10) is None
+        assert key_index_probe.read(txn, 9) == (0, 1, 0, 0, kv)
+        assert key_index_probe.read(txn, 10) is None
 
 
 def test_every_size_around_the_ends_of_chunks() -> None:
@@ -61,11 +61,11 @@ def test_every_size_around_the_ends_of_chunks() -> None:
         for end in (1978, 2568, 4044, 4044 + 618, 4044 + 2568, 8140, 65484):
             for size in range(end - 60, end + 30):
                 key = b"%d" % size
-                key_index.write(txn, size, 0, key, data[:size])
+                key_index_probe.write(txn, size, 0, key, data[:size])
                 kv = oracle.key_value(key, size, size, 1, data[:size])
                 want, _ = oracle.encode(oracle.Record(size, 0, 0, 1, (0, 0), kv))
                 assert list(txn.items(REVS, want[0][0])) == want
-                assert key_index.read(txn, size) == (0, 1, 0, 0, kv)
+                assert key_index_probe.read(txn, size) == (0, 1, 0, 0, kv)
 
 
 @pytest.mark.parametrize("key_size", [20, 70, 170])
@@ -76,29 +76,29 @@ def test_large_values_take_little_more_than_in_etcd(
     """etcd keeps two such values in a leaf of whole pages."""
     keys = [b"%0*d" % (key_size, n) for n in range(500)]
     with closing(LmdbStore(tmp_path, 1 << 30)) as store, store.begin_write() as txn:
-        key_index.write_all(txn, 2, keys, bytes(size))
+        key_index_probe.write_all(txn, 2, keys, bytes(size))
         assert txn.used_bytes() <= 1.1 * in_etcd * len(keys)
 
 
 def test_tombstone_has_key_and_mod_revision() -> None:
     with MemStore().begin_write() as txn:
-        key_index.write(txn, 2, 0, b"k", b"v")
-        key_index.write(txn, 3, 4, b"k", None)
-        assert key_index.read(txn, 3, 4) == (1, 2, 2, 0, oracle.key_value(b"k", mod=3))
+        key_index_probe.write(txn, 2, 0, b"k", b"v")
+        key_index_probe.write(txn, 3, 4, b"k", None)
+        assert key_index_probe.read(txn, 3, 4) == (1, 2, 2, 0, oracle.key_value(b"k", mod=3))
 
 
 def test_free_removes_every_chunk() -> None:
     with MemStore().begin_write() as txn:
-        key_index.write(txn, 2, 0, b"k", noise(300_000))
-        key_index.write(txn, 3, 0, b"k", b"small")
+        key_index_probe.write(txn, 2, 0, b"k", noise(300_000))
+        key_index_probe.write(txn, 3, 0, b"k", b"small")
         assert len(entries(txn)) > 5
-        key_index.free(txn, 3, 0, 3)
+        key_index_probe.free(txn, 3, 0, 3)
         assert [struct.unpack(">QII", k)[0] for k, _ in entries(txn)] == [3]
 
 
 def test_any_changed_byte_is_detected() -> None:
     with MemStore().begin_write() as txn:
-        key_index.write(txn, 2, 0, b"key", b"some value", lease=5)
+        key_index_probe.write(txn, 2, 0, b"key", b"some value", lease=5)
         ((key, value),) = entries(txn)
         for at in range(len(value)):
             for bit in range(8):
@@ -106,17 +106,17 @@ def test_any_changed_byte_is_detected() -> None:
                 bad[at] ^= 1 << bit
                 txn.put(REVS, key, bytes(bad))
                 with pytest.raises(CorruptionError):
-                    key_index.read(txn, 2)
+                    key_index_probe.read(txn, 2)
         for n in range(len(value)):
             txn.put(REVS, key, value[:n])
             with pytest.raises(CorruptionError):
-                key_index.read(txn, 2)
+                key_index_probe.read(txn, 2)
 
 
 def test_corrupt_swapped_and_missing_chunks_are_detected() -> None:
     with MemStore().begin_write() as txn:
-        key_index.write(txn, 2, 0, b"k", noise(200_000, 3))
-        key_index.write(txn, 3, 0, b"l", noise(200_000, 4))
+        key_index_probe.write(txn, 2, 0, b"k", noise(200_000, 3))
+        key_index_probe.write(txn, 3, 0, b"l", noise(200_000, 4))
         good = dict(entries(txn))
         first, other = (struct.pack(">QII", main, 0, 1) for main in (2, 3))
         last = max(name for name in good if name < struct.pack(">Q", 3))
@@ -132,9 +132,9 @@ def test_corrupt_swapped_and_missing_chunks_are_detected() -> None:
             else:
                 txn.put(REVS, name, bad)
             with pytest.raises(CorruptionError):
-                key_index.read(txn, 2)
+                key_index_probe.read(txn, 2)
             txn.put(REVS, name, good[name])
-        assert key_index.read(txn, 2) is not None
+        assert key_index_probe.read(txn, 2) is not None
 
 
 def with_crc(body: bytes) -> bytes:
@@ -166,9 +166,9 @@ def test_invalid_header_with_a_valid_crc_is_corrupt(change: dict) -> None:
         )
         if fails:
             with pytest.raises(CorruptionError):
-                records.decode(with_crc(body + kv), 9)
+                key_index_probe.decode(with_crc(body + kv), 9)
         else:
-            assert records.decode(with_crc(body + kv), 9) == (0, 1, 0, 0, len(kv), kv)
+            assert key_index_probe.decode(with_crc(body + kv), 9) == (0, 1, 0, 0, len(kv), kv)
 
 
 def test_fuzz_target_over_seeded_mutations() -> None:

@@ -12,7 +12,6 @@ from typing import Any
 import pytest
 
 from kvnode._core.codec.envelope import build_batch, merge
-from kvnode._core.etcd_files.bolt_writer import build
 from kvnode._core.etcd_files.exporter import Exporter
 from kvnode._core.mvcc.eras import RevisionFinder
 from kvnode._core.mvcc.ranges import RangeReader
@@ -30,6 +29,7 @@ from kvnode.etcd_files.buckets import fill_store, small_buckets
 from kvnode.proto import rpc_pb2 as pb
 from kvnode.proto.kv_pb2 import KeyValue, Stamp
 from tests.ext import codec_probe
+from tests.ext.bolt_probe import build
 from tests.ext.memory_store import MemStore
 from tests.fuzz.fuzz_bolt_reader import opened
 from tests.oracle.requests import Alarm, Compact, Delete, Group, Publish, Put, Range, Request

@@ -171,10 +171,10 @@ def strip_header(body: bytes) -> bytes:
 
 def execute_at(txn: object, revision: int) -> tuple[int, bytes]:
     """Executes a Range as a gateway does when the read started before the compaction."""
-    from kvnode._core.mvcc import ranges
+    from tests.ext import range_probe
 
     request = Range(b"k", b"l", revision=revision).encode()
-    code, body = ranges.execute(txn, request, 1 << 40, 0, revision)  # type: ignore[arg-type]
+    code, body = range_probe.execute(txn, request, 1 << 40, 0, revision)  # type: ignore[arg-type]
     return code, body
 
 

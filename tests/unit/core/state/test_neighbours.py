@@ -5,13 +5,13 @@ from __future__ import annotations
 import pytest
 
 from kvnode._core.auth.records import records_end
-from kvnode._core.mvcc import key_index
 from kvnode._core.state.machine import Machine
 from kvnode._core.storage.layered_store import LayeredStore
 from kvnode._core.storage.store_txn import TREE_AUTH, TREE_HIST
 from kvnode.base.codes import Code
 from kvnode.base.limits import BLOCK_ENTRIES_MAX, MIB
 from kvnode.storage.table_registry import TableRegistry
+from tests.ext import key_index_probe
 from tests.ext.memory_store import MemStore
 from tests.oracle.requests import (
     Compact,
@@ -90,7 +90,7 @@ def test_other_scans_do_not_pass_deleted_entries_after_their_end() -> None:
     ]
     with member.store.begin_write() as txn:
         for revision in range(2, 40):
-            key_index.write(txn, revision, 0, b"k", b"")
+            key_index_probe.write(txn, revision, 0, b"k", b"")
         for tree, name in doomed:
             txn.put(tree, name, b"")
         txn.commit()
@@ -99,7 +99,7 @@ def test_other_scans_do_not_pass_deleted_entries_after_their_end() -> None:
         for tree, name in doomed:
             txn.delete(tree, name)
         before = member.base.cursor_steps
-        assert key_index.at(txn, b"k", 2)[0] == (2, 0)
+        assert key_index_probe.at(txn, b"k", 2)[0] == (2, 0)
         assert list(txn.items(TREE_AUTH, b"u", records_end(b"u"))) == []
         assert member.base.cursor_steps - before < FEW_STEPS
 
