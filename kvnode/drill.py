@@ -16,7 +16,7 @@ from itertools import chain, zip_longest
 from pathlib import Path
 from typing import NamedTuple
 
-from kvnode._core.mvcc.ranges import RangeReader
+from kvnode._core.mvcc.range_reader import RangeReader
 from kvnode._core.storage.lmdb_store import LmdbStore
 from kvnode.backup import capture
 from kvnode.backup.files.archive import Archive

@@ -8,7 +8,7 @@ from typing import Any
 import pytest
 
 from kvnode._core.gateway.watch_calls import WatchCalls
-from kvnode._core.mvcc.ranges import RangeReader
+from kvnode._core.mvcc.range_reader import RangeReader
 from kvnode._core.watch.watch_hub import WatchHub
 from kvnode.proto import rpc_pb2
 from tests.ext import key_index_probe

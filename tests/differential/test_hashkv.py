@@ -8,7 +8,7 @@ import grpc
 import pytest
 
 from kvnode._core.mvcc.hashkv import HashKeys
-from kvnode._core.mvcc.ranges import RangeReader
+from kvnode._core.mvcc.range_reader import RangeReader
 from kvnode._core.state.machine import Machine
 from kvnode.base.codes import STATUS, Code, Kind
 from kvnode.proto import rpc_pb2 as pb

@@ -7,9 +7,9 @@ from kvnode._core.bytes.buf cimport kv_buf, kv_buf_free, kv_buf_init, kv_buf_tri
 from kvnode._core.codec.kv_messages cimport RangeReq, RespHeader, decode_range
 from kvnode._core.codec.request_checks cimport check_range
 from kvnode._core.mvcc.go_sort cimport Sorter, go_sort
+from kvnode._core.mvcc.range_reader cimport RangeReader
 from kvnode._core.mvcc.ranges cimport (
     RANGE_MORE,
-    RangeReader,
     RangeState,
     range_execute,
     range_free,

@@ -9,7 +9,7 @@ from __future__ import annotations
 from functools import partial
 from typing import TYPE_CHECKING
 
-from kvnode._core.mvcc.ranges import RangeReader
+from kvnode._core.mvcc.range_reader import RangeReader
 from kvnode._core.shared.counters import APPLIED
 from kvnode._core.storage.layered_store import LayeredStore
 from kvnode._core.storage.store_txn import TREE_COUNT, ReadTxn

@@ -4,7 +4,7 @@ from libc.stdint cimport int64_t, uint32_t, uint64_t
 
 from kvnode._core.auth.grants cimport Grants
 from kvnode._core.bytes.buf cimport kv_slice
-from kvnode._core.mvcc.ranges cimport RangeReader
+from kvnode._core.mvcc.range_reader cimport RangeReader
 from kvnode._core.shared.codes cimport USER_UNRESOLVED, USER_UNKNOWN
 
 

@@ -1,7 +1,7 @@
 from collections.abc import Callable
 from typing import Final
 
-from kvnode._core.mvcc.ranges import RangeReader
+from kvnode._core.mvcc.range_reader import RangeReader
 
 class Login:
     user: Final[int]

@@ -70,7 +70,7 @@ from kvnode._core.codec.publication cimport (
 )
 from kvnode._core.codec.txn_check cimport keyset_add, new_keyset
 from kvnode._core.lease.leases cimport Attachment, visit_lease_keys
-from kvnode._core.mvcc.ranges cimport read_numbers
+from kvnode._core.mvcc.meta_values cimport read_numbers
 from kvnode._core.mvcc.records cimport REC_OK
 from kvnode._core.shared.codes cimport *
 from kvnode._core.shared.work cimport work_done

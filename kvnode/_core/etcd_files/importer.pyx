@@ -64,7 +64,8 @@ from kvnode._core.mvcc.records cimport (
     check_memory,
 )
 from kvnode._core.mvcc.stamps cimport hold_message, number_author
-from kvnode._core.mvcc.writer cimport Writer, find_lease, fold, writer_free, writer_init
+from kvnode._core.mvcc.state_hash cimport fold_crc
+from kvnode._core.mvcc.writer cimport Writer, find_lease, writer_free, writer_init
 from kvnode._core.storage.store cimport ST_NOTFOUND, ST_OK, TREE_LEASE_KEYS, TREE_SESSIONS, Store
 from kvnode._core.storage.store_txn cimport WriteTxn
 
@@ -453,7 +454,7 @@ cdef class Importer:
         if rc == REC_OK and new.lease:
             rc = lease_attach(self.writer.ops, self.writer.txn, new.lease, main, <uint32_t>sub)
         if rc == REC_OK:
-            fold(&self.writer.hash, crc)
+            fold_crc(&self.writer.hash, crc)
         return rc
 
     cdef bint add_missing_leases(self) except -1:

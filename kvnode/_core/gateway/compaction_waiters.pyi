@@ -1,5 +1,5 @@
 from kvnode._core.gateway.responses import ResponseWriter, ResponseWriters
-from kvnode._core.mvcc.ranges import RangeReader
+from kvnode._core.mvcc.range_reader import RangeReader
 
 class CompactionWaiters(ResponseWriter):
     def __init__(self, writers: ResponseWriters) -> None: ...

@@ -10,7 +10,7 @@ Invariant: each wrapped request is answered once, unless its client is gone.
 """
 
 from kvnode._core.codec.envelope cimport STATE_EXECUTED
-from kvnode._core.mvcc.ranges cimport RangeReader
+from kvnode._core.mvcc.range_reader cimport RangeReader
 from kvnode._core.shared.codes cimport CODE_OK
 
 

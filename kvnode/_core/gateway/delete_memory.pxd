@@ -3,7 +3,7 @@
 from libc.stdint cimport uint64_t
 
 from kvnode._core.bytes.buf cimport kv_arena, kv_slice
-from kvnode._core.mvcc.ranges cimport RangeReader
+from kvnode._core.mvcc.range_reader cimport RangeReader
 
 # Returns the bytes for a valid write, by the reader's snapshot. It may stop counting above
 # `bytes_max`. It resets the arena.

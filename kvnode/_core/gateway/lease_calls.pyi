@@ -3,7 +3,7 @@ from typing import Final
 
 from kvnode._core.admission.admission import Admission
 from kvnode._core.http2.calls import Calls, Methods
-from kvnode._core.mvcc.ranges import RangeReader
+from kvnode._core.mvcc.range_reader import RangeReader
 
 METHODS: tuple[tuple[bytes, int, bool], ...]
 

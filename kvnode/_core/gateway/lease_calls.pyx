@@ -48,7 +48,7 @@ from kvnode._core.codec.lease_messages cimport (
 from kvnode._core.admission.admission cimport Admission
 from kvnode._core.gateway.lease_listings cimport IdListing, KeyListing, Listing
 from kvnode._core.http2.calls cimport Call, Calls, Methods
-from kvnode._core.mvcc.ranges cimport RangeReader
+from kvnode._core.mvcc.range_reader cimport RangeReader
 from kvnode._core.mvcc.records cimport check_memory
 from kvnode._core.shared.codes cimport (
     CODE_OK,

@@ -6,7 +6,7 @@ from kvnode._core.admission.admission cimport Admission
 from kvnode._core.bytes.buf cimport kv_buf
 from kvnode._core.lease.leases cimport Attachment
 from kvnode._core.mvcc.go_sort cimport Sorter
-from kvnode._core.mvcc.ranges cimport RangeReader
+from kvnode._core.mvcc.range_reader cimport RangeReader
 
 
 cdef class Listing:

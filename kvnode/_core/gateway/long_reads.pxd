@@ -9,7 +9,8 @@ from kvnode._core.bytes.buf cimport kv_buf
 from kvnode._core.codec.kv_messages cimport RangeReq, RespHeader
 from kvnode._core.gateway.responses cimport RequestHandle, ResponseWriter, ResponseWriters
 from kvnode._core.http2.calls cimport Calls
-from kvnode._core.mvcc.ranges cimport RangePosition, RangeReader, RangeState
+from kvnode._core.mvcc.range_reader cimport RangeReader
+from kvnode._core.mvcc.ranges cimport RangePosition, RangeState
 from kvnode._core.mvcc.read_only_txn cimport ReadOnlyTxn
 
 cdef cppclass LongRead:

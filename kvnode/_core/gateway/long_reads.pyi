@@ -1,5 +1,5 @@
 from kvnode._core.gateway.responses import ResponseWriters
-from kvnode._core.mvcc.ranges import RangeReader
+from kvnode._core.mvcc.range_reader import RangeReader
 
 class LongReads:
     def __init__(

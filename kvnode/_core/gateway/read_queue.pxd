@@ -11,7 +11,7 @@ from kvnode._core.admission.admission cimport Admission
 from kvnode._core.gateway.long_reads cimport LongReads
 from kvnode._core.gateway.responses cimport RequestHandle, ResponseWriter, ResponseWriters
 from kvnode._core.mvcc.eras cimport RevisionFinder
-from kvnode._core.mvcc.ranges cimport RangeReader
+from kvnode._core.mvcc.range_reader cimport RangeReader
 
 cdef enum:
     READ_SERIALIZABLE = 1  # needs no read index

@@ -1,6 +1,6 @@
 from kvnode._core.admission.admission import Admission
 from kvnode._core.gateway.responses import ResponseWriters
-from kvnode._core.mvcc.ranges import RangeReader
+from kvnode._core.mvcc.range_reader import RangeReader
 
 class ReadQueue:
     def __init__(

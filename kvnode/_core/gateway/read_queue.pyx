@@ -22,7 +22,8 @@ from kvnode._core.codec.field_numbers cimport TAG_RANGE_REVISION
 from kvnode._core.codec.kv_messages cimport decode_range
 from kvnode._core.admission.memory_accounts cimport Account
 from kvnode._core.gateway.long_reads cimport read_code, read_slice
-from kvnode._core.mvcc.ranges cimport RANGE_MORE, RangeState, range_free, range_init, reader_serve
+from kvnode._core.mvcc.range_reader cimport reader_serve
+from kvnode._core.mvcc.ranges cimport RANGE_MORE, RangeState, range_free, range_init
 from kvnode._core.shared.codes cimport *
 from kvnode._core.shared.meters cimport meter_now_ns
 from kvnode._core.shared.request_meters cimport meter_range, meter_ranges, meter_response

@@ -2,7 +2,7 @@ from typing import Final
 
 from kvnode._core.admission.admission import Admission
 from kvnode._core.http2.calls import Methods
-from kvnode._core.mvcc.ranges import RangeReader
+from kvnode._core.mvcc.range_reader import RangeReader
 from kvnode._core.watch.watch_hub import WatchHub
 
 class WatchCalls(Methods):

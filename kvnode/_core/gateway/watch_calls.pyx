@@ -31,7 +31,7 @@ from kvnode._core.codec.watch_messages cimport (
 )
 from kvnode._core.admission.admission cimport Admission
 from kvnode._core.http2.calls cimport Call, Calls, Methods
-from kvnode._core.mvcc.ranges cimport RangeReader
+from kvnode._core.mvcc.range_reader cimport RangeReader
 from kvnode._core.shared.codes cimport CODE_MALFORMED, CODE_OK, CODE_TOO_MANY_REQUESTS
 from kvnode._core.watch.watch_group cimport DEAD, Stream, Watcher
 from kvnode._core.watch.watch_hub cimport WatchHub

@@ -53,14 +53,13 @@ from kvnode._core.mvcc.records cimport (
     read_head,
     required,
 )
-from kvnode._core.mvcc.writer cimport (
+from kvnode._core.mvcc.state_hash cimport (
     EVENT_LEASE_CHECKPOINT,
     EVENT_LEASE_GRANT,
     EVENT_LEASE_REVOKE,
-    delete_keys,
     fold_event,
-    push_key,
 )
+from kvnode._core.mvcc.writer cimport delete_keys, push_key
 from kvnode._core.shared.codes cimport (
     CODE_LEASE_EXIST,
     CODE_LEASE_NOT_FOUND,
@@ -197,7 +196,7 @@ cdef int lease_grant(
         return CODE_LEASE_EXIST
     lease = Lease(ttl, 0)
     must(lease_put(writer, id, &lease))
-    fold_event(&writer.hash, EVENT_LEASE_GRANT, id, ttl, 0, NULL, 0)
+    fold_event(&writer.hash, EVENT_LEASE_GRANT, id, ttl)
     add_event(events, LeaseEvent(index, id, ttl, 0, LEASE_GRANTED))
     return CODE_OK
 
@@ -212,7 +211,7 @@ cdef int lease_revoke(Writer *writer, uint64_t index, int64_t id, kv_buf *events
     must(lease_keys(writer.ops, writer.txn, id, &writer.keys, &writer.value, &count))
     delete_keys(writer)
     must(writer.ops.delete(writer.txn, TREE_LEASES, id_key(space, id)))
-    fold_event(&writer.hash, EVENT_LEASE_REVOKE, id, count, 0, NULL, 0)
+    fold_event(&writer.hash, EVENT_LEASE_REVOKE, id, count)
     add_event(events, LeaseEvent(index, id, lease.ttl, count, LEASE_REVOKED))
     return CODE_OK
 
@@ -229,7 +228,7 @@ cdef int lease_checkpoint(
             continue
         lease.remaining = checkpoint.remaining if 0 <= checkpoint.remaining < lease.ttl else 0
         must(lease_put(writer, checkpoint.id, &lease))
-        fold_event(&writer.hash, EVENT_LEASE_CHECKPOINT, checkpoint.id, lease.remaining, 0, NULL, 0)
+        fold_event(&writer.hash, EVENT_LEASE_CHECKPOINT, checkpoint.id, lease.remaining)
         add_event(
             events, LeaseEvent(index, checkpoint.id, lease.ttl, lease.remaining, LEASE_CHECKPOINTED)
         )

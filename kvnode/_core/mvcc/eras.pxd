@@ -2,7 +2,7 @@
 
 from libc.stdint cimport int64_t, uint64_t
 
-from kvnode._core.mvcc.ranges cimport RangeReader
+from kvnode._core.mvcc.range_reader cimport RangeReader
 from kvnode._core.storage.store cimport kv_store
 
 cdef enum:

@@ -1,6 +1,6 @@
 from typing import Final
 
-from kvnode._core.mvcc.ranges import RangeReader
+from kvnode._core.mvcc.range_reader import RangeReader
 
 def oldest_time_ms(reader: RangeReader) -> int: ...
 

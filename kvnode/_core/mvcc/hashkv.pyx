@@ -50,7 +50,8 @@ from kvnode._core.bytes.crc cimport kv_crc32c, kv_crc_init
 from kvnode._core.bytes.protobuf_fields cimport write_int_field
 from kvnode._core.codec.field_numbers cimport TAG_KEY_VALUE_KEY
 from kvnode._core.mvcc.key_index cimport Meta, index_at, index_get
-from kvnode._core.mvcc.ranges cimport RangeReader, read_numbers
+from kvnode._core.mvcc.meta_values cimport read_numbers
+from kvnode._core.mvcc.range_reader cimport RangeReader
 from kvnode._core.mvcc.records cimport (
     REC_CORRUPT,
     REC_NOMEM,

@@ -14,7 +14,7 @@ The unused parts of pages don't count. Neither does a damaged record, which the 
 from libc.stdint cimport uint32_t, uint64_t, uint8_t
 
 from kvnode._core.codec.stamp_messages cimport StampMessage
-from kvnode._core.mvcc.ranges cimport RangeReader
+from kvnode._core.mvcc.range_reader cimport RangeReader
 from kvnode._core.mvcc.records cimport (
     REC_HEAD_BYTES,
     REC_KEY_BYTES,

@@ -3,7 +3,7 @@
 Functions return REC_* (records.pxd) unless their comment says CODE_* (codes.pxd).
 """
 
-from libc.stdint cimport int64_t, uint32_t, uint64_t, uint8_t
+from libc.stdint cimport int64_t, uint32_t, uint64_t
 
 from kvnode._core.bytes.buf cimport kv_buf
 from kvnode._core.codec.kv_messages cimport RangeReq, RespHeader
@@ -11,7 +11,7 @@ from kvnode._core.mvcc.counts cimport Span
 from kvnode._core.mvcc.gaps cimport Gaps
 from kvnode._core.mvcc.go_sort cimport Sorter
 from kvnode._core.mvcc.revision_set cimport Revisions
-from kvnode._core.storage.store cimport Store, kv_store
+from kvnode._core.storage.store cimport kv_store
 
 cdef enum:
     RANGE_MORE = 16  # range_step: the budget is spent, call again
@@ -120,39 +120,4 @@ cdef int range_execute(
     kv_buf *buf,
     kv_buf *out,
     int *code,
-) noexcept nogil
-
-cdef enum:
-    AT_LIMIT_BIT = 63  # of the cursor's sub in "compact"
-
-# A snapshot's "rev", "compact" and "applied" values from TREE_META.
-ctypedef struct Heads:
-    uint64_t revision
-    uint64_t compacted
-    uint64_t freed  # reads below this revision may miss records
-    uint64_t freed_wholly  # all that a compaction at this revision discards is gone
-    uint64_t applied_index
-    uint64_t applied_term
-    uint64_t auth_epoch  # auth revision << 1 | whether authentication is on
-
-# Reads a value of n_min to n_max numbers from TREE_META. Numbers that are not stored keep their
-# previous value, so a missing key is no error.
-cdef int read_numbers(
-    const kv_store *ops, void *txn, const char *name, uint64_t *numbers, size_t n_min, size_t n_max
-) noexcept nogil
-cdef int read_heads(const kv_store *ops, void *txn, Heads *heads) noexcept nogil
-
-cdef class RangeReader:
-    cdef Store store
-    cdef void *txn
-    cdef Heads heads
-    cdef kv_buf scratch
-    cdef kv_buf out
-    cdef int refresh_c(self) noexcept nogil
-    cdef void close_c(self) noexcept nogil
-
-# Executes a KIND_RANGE on the reader's snapshot, sets header.revision, and returns CODE_*.
-# The response is appended to `out` only for CODE_OK.
-cdef int reader_serve(
-    RangeReader reader, int kind, const uint8_t *body, size_t n, RespHeader *header, kv_buf *out
 ) noexcept nogil

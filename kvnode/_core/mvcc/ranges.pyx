@@ -27,30 +27,19 @@ Callers handle permissions and read indexes, and turn a request's time into its 
 counts the work (shared/work), so no clock is needed.
 """
 
-from libc.stdint cimport INT64_MAX, UINT64_MAX
+from libc.stdint cimport INT64_MAX, UINT64_MAX, uint8_t
 from libc.stdlib cimport free as c_free, realloc
-from libc.string cimport memcmp, memcpy, memmove, memset, strlen
+from libc.string cimport memcpy, memset
 
 from kvnode._core.bytes.buf cimport (
     kv_buf_clear,
     kv_buf_free,
-    kv_buf_grow,
     kv_buf_init,
-    kv_buf_trim,
-    kv_get_varint,
     kv_load_be64,
     kv_put_bytes,
-    kv_rd,
     kv_slice,
     kv_slice_cmp,
     kv_varint_size,
-    kv_varint_write,
-)
-from kvnode._core.codec.field_numbers cimport (
-    TAG_KEY_VALUE_CREATE_REVISION,
-    TAG_KEY_VALUE_MOD_REVISION,
-    TAG_KEY_VALUE_VERSION,
-    TAG_RANGE_RESPONSE_KVS,
 )
 from kvnode._core.codec.kv_messages cimport (
     SORT_BY_CREATE,
@@ -62,16 +51,10 @@ from kvnode._core.codec.kv_messages cimport (
     SORT_NONE,
     KeyValue,
     decode_kv,
-    decode_range,
-    kv_size,
-    kv_write,
     put_header,
-    range_add,
-    range_add_keys_only,
     range_finish,
     range_finish_size,
 )
-from kvnode._core.codec.request_checks cimport check_range
 from kvnode._core.mvcc.counts cimport (
     SPAN_NONE,
     SPAN_READY,
@@ -82,50 +65,38 @@ from kvnode._core.mvcc.counts cimport (
 )
 from kvnode._core.mvcc.go_sort cimport go_sort, less_fn
 from kvnode._core.mvcc.key_index cimport (
-    META_TOMBSTONE,
     IndexIter,
     Meta,
-    index_at,
     index_get,
     iter_close,
     iter_init,
     iter_next,
     iter_use_gaps,
-    meta_kv_bytes,
+)
+from kvnode._core.mvcc.range_output cimport (
+    KEYS_BARE,
+    KEYS_NO,
+    Seen,
+    emit,
+    find_version,
+    keys_mode_of,
 )
 from kvnode._core.mvcc.records cimport (
     REC_CORRUPT,
-    REC_FAILED,
     REC_NOMEM,
     REC_NONE,
     REC_OK,
-    SCRATCH_KEEP,
     Record,
-    key_of_kv,
-    must,
     read_head,
     read_record,
     required,
 )
 from kvnode._core.mvcc.revision_set cimport revisions_add, revisions_clear
 from kvnode._core.mvcc.stamps cimport append_stamp
-from kvnode._core.shared.codes cimport (
-    CODE_COMPACTED,
-    CODE_CORRUPT,
-    CODE_FUTURE_REV,
-    CODE_OK,
-    CODE_UNAVAILABLE,
-    CODE_UNKNOWN_KIND,
-    KIND_RANGE,
-)
+from kvnode._core.shared.codes cimport CODE_COMPACTED, CODE_FUTURE_REV, CODE_OK
 from kvnode._core.shared.work cimport WORK_STEP, count_work, work_done
-from kvnode._core.storage.store cimport ST_OK, TREE_META
 
 cdef enum:
-    KEYS_NO = 0
-    KEYS_BARE = 1  # key, create, mod, version: from the index, no record is read
-    KEYS_LEASE = 2  # everything but the value
-
     PHASE_DONE = 0
     PHASE_STREAM = 1  # emits keys in key order while scanning
     PHASE_COUNT = 2
@@ -135,15 +106,6 @@ cdef enum:
 
     LEAD_BYTES = 16
     UNSEEN_MIN = 16  # this many deleted keys make a scan look for empty blocks
-
-
-# The version of a key that a Range sees.
-ctypedef struct Seen:
-    uint64_t main
-    uint32_t sub
-    int64_t create
-    int64_t version
-    size_t kv_bytes  # size of its message; 0 if the index does not have it
 
 
 # --- the request's meaning ----------------------------------------------------------------------
@@ -156,12 +118,6 @@ cdef inline bint passes_filters(const RangeReq *request, const Seen *seen) noexc
         or (request.max_create_revision != 0 and seen.create > request.max_create_revision)
         or (request.min_create_revision != 0 and seen.create < request.min_create_revision)
     )
-
-
-cdef inline int keys_mode_of(const RangeReq *request) noexcept nogil:
-    if not request.keys_only:
-        return KEYS_NO
-    return KEYS_LEASE if request.sort_target == SORT_BY_VALUE else KEYS_BARE
 
 
 cdef int start_response(
@@ -187,128 +143,6 @@ cdef int start_response(
 
 
 # --- one key ------------------------------------------------------------------------------------
-
-cdef inline int64_t optional_field(kv_rd *reader, uint8_t tag) noexcept nogil:
-    if reader.p == reader.end or reader.p[0] != tag:
-        return 0
-    reader.p += 1
-    return kv_get_varint(reader)
-
-
-cdef int read_fields(const kv_store *ops, void *txn, Seen *seen, kv_slice *key) noexcept nogil:
-    """Reads the key, create revision and version from the first chunk of the record."""
-    cdef Record rec
-    cdef int rc = read_head(ops, txn, seen.main, seen.sub, &rec) or key_of_kv(rec.kv, key)
-    if rc != REC_OK:
-        return required(rc)
-    cdef kv_rd reader = kv_rd(key.p + key.n, rec.kv.p + rec.kv.n, False)
-    seen.create = optional_field(&reader, TAG_KEY_VALUE_CREATE_REVISION)
-    optional_field(&reader, TAG_KEY_VALUE_MOD_REVISION)
-    seen.version = optional_field(&reader, TAG_KEY_VALUE_VERSION)
-    return REC_CORRUPT if reader.bad else REC_OK
-
-
-cdef int find_version(
-    const kv_store *ops,
-    void *txn,
-    kv_slice key,
-    const Meta *meta,
-    uint64_t at,
-    uint64_t floor,
-    bint fields,
-    Seen *seen,
-    uint32_t *steps,
-) noexcept nogil:
-    """Finds the key's version at `at`. Its create and version are valid only with `fields`."""
-    if meta.mod_main <= at:
-        if meta.flags & META_TOMBSTONE:
-            return REC_NONE
-        seen[0] = Seen(
-            meta.mod_main, meta.mod_sub, meta.create, meta.version, meta_kv_bytes(key.n, meta)
-        )
-        return REC_OK
-    seen.kv_bytes = 0
-    cdef int rc = index_at(ops, txn, key, meta, at, floor, &seen.main, &seen.sub, steps)
-    return read_fields(ops, txn, seen, &key) if rc == REC_OK and fields else rc
-
-
-cdef void add_bare(kv_buf *out, kv_slice key, const Seen *seen) noexcept nogil:
-    cdef KeyValue kv = KeyValue(key, seen.create, seen.main, seen.version, kv_slice(NULL, 0), 0)
-    cdef size_t n = kv_size(&kv)
-    cdef uint8_t *dst = kv_buf_grow(out, 1 + kv_varint_size(n) + n)
-    if dst != NULL:
-        dst[0] = TAG_RANGE_RESPONSE_KVS
-        kv_write(kv_varint_write(dst + 1, n), &kv)
-
-
-cdef inline bint is_key(kv_slice kv, kv_slice key) noexcept nogil:
-    """Returns whether the message has this key. Detects an entry that points to a wrong record."""
-    cdef size_t lead = kv_varint_size(key.n) + 1
-    return kv.n >= lead + key.n and memcmp(kv.p + lead, key.p, key.n) == 0
-
-
-cdef int emit_plain(
-    const kv_store *ops,
-    void *txn,
-    int keys_mode,
-    kv_slice key,
-    Seen *seen,
-    kv_buf *scratch,
-    kv_buf *out,
-) noexcept nogil:
-    cdef Record rec
-    cdef int rc
-    if keys_mode == KEYS_BARE:
-        rc = REC_OK if key.n else read_fields(ops, txn, seen, &key)
-        if rc == REC_OK:
-            add_bare(out, key, seen)
-        return rc
-    rc = read_record(ops, txn, seen.main, seen.sub, &rec, scratch)
-    if rc != REC_OK:
-        return required(rc)
-    if key.n and not is_key(rec.kv, key):
-        return REC_CORRUPT
-    if keys_mode == KEYS_NO:
-        range_add(out, rec.kv)
-    elif range_add_keys_only(out, rec.kv) != 0:
-        return REC_CORRUPT
-    return REC_OK
-
-
-cdef int add_stamp(
-    const kv_store *ops, void *txn, const Seen *seen, size_t at, kv_buf *out
-) noexcept nogil:
-    """Adds the stamp to the `kvs` field that starts at `at` and ends `out`."""
-    cdef Record rec
-    cdef int rc = read_head(ops, txn, seen.main, seen.sub, &rec)
-    if rc != REC_OK or out.err:
-        return required(rc)
-    cdef kv_rd field = kv_rd(out.p + at + 1, out.p + out.n, False)
-    cdef size_t old_width = kv_varint_size(kv_get_varint(&field))
-    rc = append_stamp(ops, txn, &rec, out)
-    cdef size_t n = out.n - at - 1 - old_width, width = kv_varint_size(n)
-    if width > old_width and kv_buf_grow(out, width - old_width) != NULL:
-        memmove(out.p + at + 1 + width, out.p + at + 1 + old_width, n)
-    if not out.err:
-        kv_varint_write(out.p + at + 1, n)
-    return rc
-
-
-cdef inline int emit(
-    const kv_store *ops,
-    void *txn,
-    const RangeReq *req,
-    kv_slice key,
-    Seen *seen,
-    bint with_stamp,
-    kv_buf *scratch,
-    kv_buf *out,
-) noexcept nogil:
-    """Appends one `kvs` field. `key` is empty for a sorted item, whose key is in the record."""
-    cdef size_t at = out.n
-    cdef int rc = emit_plain(ops, txn, keys_mode_of(req), key, seen, scratch, out)
-    return add_stamp(ops, txn, seen, at, out) if with_stamp and rc == REC_OK else rc
-
 
 cdef int emit_or_measure(
     RangeState *state, const kv_store *ops, void *txn, kv_slice key, Seen *seen, kv_buf *out
@@ -800,156 +634,3 @@ cdef int range_execute(
     kv_buf_init(&state.scratch)
     range_free(&state)
     return required(rc)  # freeing never passes the compact revision
-
-
-# --- snapshots ----------------------------------------------------------------------------------
-
-cdef int read_numbers(
-    const kv_store *ops, void *txn, const char *name, uint64_t *numbers, size_t n_min, size_t n_max
-) noexcept nogil:
-    cdef kv_slice value
-    cdef int rc = ops.get(txn, TREE_META, kv_slice(<const uint8_t *>name, strlen(name)), &value)
-    if rc != REC_OK:
-        return REC_OK if rc == REC_NONE else rc
-    if value.n % 8 or not n_min <= value.n // 8 <= n_max:
-        return REC_CORRUPT
-    memcpy(numbers, value.p, value.n)
-    return REC_OK
-
-
-cdef int read_heads(const kv_store *ops, void *txn, Heads *heads) noexcept nogil:
-    # The initial values describe an empty store. machine.pyx documents the layouts.
-    cdef uint64_t[2] rev = [1, 2]
-    cdef uint64_t[4] compact = [0, 0, 0, 0]
-    cdef uint64_t[2] applied = [0, 0]
-    cdef int rc = (
-        read_numbers(ops, txn, "rev", rev, n_min=1, n_max=2)
-        or read_numbers(ops, txn, "compact", compact, n_min=4, n_max=4)
-        or read_numbers(ops, txn, "applied", applied, n_min=2, n_max=2)
-    )
-    cdef bint pass_ended = compact[2] == <uint64_t>1 << AT_LIMIT_BIT
-    cdef uint64_t freed_wholly = compact[1]  # the revision at freeing's cursor
-    if freed_wholly and not pass_ended:
-        freed_wholly -= 1
-    heads[0] = Heads(
-        revision=rev[0],
-        compacted=compact[0],
-        freed=compact[3],
-        freed_wholly=freed_wholly,
-        applied_index=applied[0],
-        applied_term=applied[1],
-        auth_epoch=rev[1],
-    )
-    return rc
-
-
-cdef int reader_serve(
-    RangeReader reader, int kind, const uint8_t *body, size_t n, RespHeader *header, kv_buf *out
-) noexcept nogil:
-    cdef RangeReq req
-    cdef size_t base = out.n
-    cdef int code, rc
-    if kind != KIND_RANGE:
-        return CODE_UNKNOWN_KIND
-    if reader.txn == NULL:
-        return CODE_UNAVAILABLE
-    code = decode_range(body, n, &req) or check_range(&req)
-    if code != CODE_OK:
-        return code
-    header.revision = <int64_t>reader.heads.revision
-    rc = range_execute(
-        &reader.store.ops,
-        reader.txn,
-        &req,
-        <int64_t>reader.heads.revision,
-        <int64_t>reader.heads.compacted,
-        <int64_t>reader.heads.freed,
-        header,
-        NULL,
-        &reader.scratch,
-        out,
-        &code,
-    )
-    if rc != REC_OK:
-        out.n = base
-        return CODE_CORRUPT if rc == REC_CORRUPT else CODE_UNAVAILABLE
-    return code
-
-
-cdef class RangeReader:
-    """Holds the snapshot of a store that a gateway reads from. `refresh` renews it."""
-
-    def __cinit__(self, Store store not None):
-        self.store = store
-
-    def __dealloc__(self):
-        self.close_c()
-        kv_buf_free(&self.scratch)
-        kv_buf_free(&self.out)
-
-    cdef void close_c(self) noexcept nogil:
-        if self.txn != NULL:
-            self.store.ops.end_read(self.txn)
-            self.txn = NULL
-
-    cdef int refresh_c(self) noexcept nogil:
-        self.close_c()
-        kv_buf_trim(&self.scratch, 1 << 20)
-        if self.store.ops.begin_read(self.store.ops.env, &self.txn) != ST_OK:
-            self.txn = NULL
-            return REC_FAILED
-        return read_heads(&self.store.ops, self.txn, &self.heads)
-
-    def refresh(self):
-        """Takes the newest snapshot. Blocking: no. Errors: DiskError, CorruptionError."""
-        must(self.refresh_c())
-
-    def close(self):
-        """Ends the snapshot, so that its pages can be used again."""
-        self.close_c()
-
-    @property
-    def revision(self):
-        return self.heads.revision
-
-    @property
-    def compact_revision(self):
-        return self.heads.compacted
-
-    @property
-    def freed_revision(self):
-        return self.heads.freed
-
-    @property
-    def applied_index(self):
-        return self.heads.applied_index
-
-    @property
-    def applied_term(self):
-        return self.heads.applied_term
-
-    @property
-    def auth_epoch(self):
-        """Auth revision << 1 | whether authentication is on."""
-        return self.heads.auth_epoch
-
-    def serve(
-        self,
-        int kind,
-        bytes body not None,
-        uint64_t cluster_id=0,
-        uint64_t member_id=0,
-        uint64_t raft_term=0,
-    ):
-        """Executes one request on the current snapshot and returns (code, response)."""
-        cdef RespHeader header = RespHeader(cluster_id, member_id, 0, raft_term)
-        kv_buf_trim(&self.out, SCRATCH_KEEP)
-        code = reader_serve(self, kind, body, len(body), &header, &self.out)
-        return code, self.out.p[:self.out.n]
-
-    def serve_all(self, int kind, list bodies not None):
-        """Executes the requests and discards the responses. For benchmarks."""
-        cdef RespHeader header = RespHeader(0, 0, 0, 0)
-        kv_buf_trim(&self.out, SCRATCH_KEEP)
-        for body in bodies:
-            reader_serve(self, kind, <bytes?>body, len(<bytes>body), &header, &self.out)

@@ -32,7 +32,8 @@ from kvnode._core.codec.kv_messages cimport (
     txn_begin,
 )
 from kvnode._core.mvcc.compares cimport CompareView, check_range_op, compare_step
-from kvnode._core.mvcc.ranges cimport RANGE_MORE, range_free, range_init, range_step, read_numbers
+from kvnode._core.mvcc.meta_values cimport read_numbers
+from kvnode._core.mvcc.ranges cimport RANGE_MORE, range_free, range_init, range_step
 from kvnode._core.mvcc.records cimport REC_NOMEM, REC_NONE, REC_OK
 from kvnode._core.mvcc.revision_set cimport revisions_bytes
 from kvnode._core.shared.work cimport WORK_REQUEST, count_work, work_done

@@ -1,6 +1,6 @@
 """Declarations of writer.pyx. Failures raise (see records.pxd)."""
 
-from libc.stdint cimport int64_t, uint32_t, uint64_t, uint8_t
+from libc.stdint cimport int64_t, uint32_t, uint64_t
 
 from kvnode._core.bytes.buf cimport kv_buf, kv_load_u32, kv_put_bytes, kv_put_u32, kv_slice
 from kvnode._core.codec.kv_messages cimport DeleteReq, PutReq, RangeReq, RespHeader
@@ -11,25 +11,6 @@ from kvnode._core.mvcc.key_index cimport IndexIter, Meta
 from kvnode._core.mvcc.records cimport Stamp
 from kvnode._core.mvcc.stamps cimport Authors
 from kvnode._core.storage.store cimport kv_store
-
-cdef enum:
-    # Tags of the events that the state hash covers besides records.
-    EVENT_COMPACT = 1
-    EVENT_OPEN = 2
-    EVENT_CLOSE = 3
-    EVENT_EVICT = 4
-    EVENT_ALARM_SET = 5
-    EVENT_ALARM_CLEAR = 6
-    EVENT_MALFORMED = 7
-    EVENT_REPEATED = 8
-    EVENT_OUTCOME = 9
-    EVENT_LEASE_GRANT = 10
-    EVENT_LEASE_REVOKE = 11
-    EVENT_LEASE_CHECKPOINT = 12
-    EVENT_AUTH = 13
-    EVENT_STAMP = 14
-    EVENT_DOWNGRADE = 15
-    EVENT_BACKUP = 16
 
 # What the stamp of the current request is made from.
 ctypedef struct Signature:
@@ -111,14 +92,3 @@ cdef int read_value(Writer *writer, const Meta *meta, kv_slice *value) except -1
 
 # Returns REC_OK if the lease exists, REC_NONE if not, or REC_FAILED.
 cdef int find_lease(const kv_store *ops, void *txn, int64_t lease) noexcept nogil
-
-cdef void fold(uint64_t *state_hash, uint32_t crc) noexcept nogil
-cdef void fold_event(
-    uint64_t *state_hash,
-    uint64_t tag,
-    uint64_t a,
-    uint64_t b,
-    uint64_t c,
-    const uint8_t *tail,
-    size_t n,
-) noexcept nogil

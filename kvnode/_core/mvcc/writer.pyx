@@ -2,18 +2,6 @@
 
 requests.pyx and txn_executor.pyx call it inside the apply loop's write transaction.
 
-The state hash is a u64. Each record and event is folded in by its CRC:
-
-    hash = rotl64(hash ^ crc, 23) * 0x9E3779B97F4A7C15
-
-For a record, the CRC covers its content rather than its stored form: these 48 bytes, key, value.
-
-    0  u64 main revision     12 u32 1 for a tombstone    24 u64 version      40 u32 key length
-    8  u32 sub revision      16 u64 create revision      32 u64 lease        44 u32 value length
-
-Stamps, compactions, sessions, alarms and so on are events. Their CRC covers a tag and three
-numbers, all u64, followed by bytes that depend on the tag.
-
 Invariants:
 1. A record's prev points to the key's latest stored record, even to a compacted tombstone. So a
    read that started before a compaction can still follow the chain. The price is that prev and
@@ -24,16 +12,11 @@ Invariants:
 5. All records of a revision have the same stamp. A request that writes nothing stores no author.
 """
 
+from libc.stdint cimport uint8_t
 from libc.string cimport memset
 
-from kvnode._core.bytes.buf cimport (
-    kv_buf_clear,
-    kv_buf_free,
-    kv_buf_trim,
-    kv_store_u32,
-    kv_store_u64,
-)
-from kvnode._core.bytes.crc cimport kv_crc32c, kv_crc_init
+from kvnode._core.bytes.buf cimport kv_buf_clear, kv_buf_free, kv_buf_trim
+from kvnode._core.bytes.crc cimport kv_crc_init
 from kvnode._core.codec.kv_messages cimport (
     KeyValue,
     add_prev_kv,
@@ -76,6 +59,7 @@ from kvnode._core.mvcc.records cimport (
     read_record,
 )
 from kvnode._core.mvcc.stamps cimport number_author, number_user
+from kvnode._core.mvcc.state_hash cimport EVENT_STAMP, fold_event_with_data, fold_record
 from kvnode._core.shared.codes cimport CODE_KEY_NOT_FOUND, CODE_LEASE_NOT_FOUND, CODE_OK
 from kvnode._core.storage.store cimport TREE_LEASES
 
@@ -96,45 +80,6 @@ cdef void writer_free(Writer *writer) noexcept nogil:
     kv_buf_free(&writer.keys)
     kv_buf_free(&writer.value)
     kv_buf_free(&writer.prevs)
-
-
-# --- state hash -----------------------------------------------------------------------------------
-
-cdef void fold(uint64_t *state_hash, uint32_t crc) noexcept nogil:
-    cdef uint64_t mixed = state_hash[0] ^ crc
-    state_hash[0] = ((mixed << 23) | (mixed >> 41)) * <uint64_t>0x9E3779B97F4A7C15u
-
-
-cdef void fold_event(
-    uint64_t *state_hash,
-    uint64_t tag,
-    uint64_t a,
-    uint64_t b,
-    uint64_t c,
-    const uint8_t *tail,
-    size_t n,
-) noexcept nogil:
-    cdef uint64_t[4] head = [tag, a, b, c]
-    cdef uint32_t crc = kv_crc32c(0, head, sizeof(head))
-    fold(state_hash, kv_crc32c(crc, tail, n) if n else crc)
-
-
-cdef inline void fold_record(Writer *writer, const KeyValue *kv, bint tombstone) noexcept nogil:
-    cdef uint8_t head[48]
-    cdef uint32_t crc
-    kv_store_u64(head, <uint64_t>kv.mod_revision)
-    kv_store_u32(head + 8, writer.sub)
-    kv_store_u32(head + 12, tombstone)
-    kv_store_u64(head + 16, <uint64_t>kv.create_revision)
-    kv_store_u64(head + 24, <uint64_t>kv.version)
-    kv_store_u64(head + 32, <uint64_t>kv.lease)
-    kv_store_u32(head + 40, <uint32_t>kv.key.n)
-    kv_store_u32(head + 44, <uint32_t>kv.value.n)
-    crc = kv_crc32c(0, head, 48)
-    crc = kv_crc32c(crc, kv.key.p, kv.key.n)
-    if kv.value.n:
-        crc = kv_crc32c(crc, kv.value.p, kv.value.n)
-    fold(&writer.hash, crc)
 
 
 # --- reading --------------------------------------------------------------------------------------
@@ -223,14 +168,8 @@ cdef int stamp_revision(Writer *writer) except -1 nogil:
     stamp.has_message = signature.message.n != 0
     eras_add(&writer.eras, writer.revision + 1, stamp.time_ms, writer.compacted)
     if stamp.time_ms or stamp.author or stamp.has_message:
-        fold_event(
-            &writer.hash,
-            EVENT_STAMP,
-            stamp.time_ms,
-            stamp.author,
-            0,
-            signature.message.p,
-            signature.message.n,
+        fold_event_with_data(
+            &writer.hash, EVENT_STAMP, signature.message, stamp.time_ms, stamp.author
         )
 
 
@@ -261,7 +200,7 @@ cdef bint write_key(Writer *writer, KeyValue *kv, bint tombstone, Meta *old) exc
         must(lease_detach(writer.ops, writer.txn, old.lease, old.mod_main, old.mod_sub))
     if kv.lease:
         must(lease_attach(writer.ops, writer.txn, kv.lease, kv.mod_revision, writer.sub))
-    fold_record(writer, kv, tombstone)
+    fold_record(&writer.hash, kv, writer.sub, tombstone)
     writer.sub += 1
     return True
 

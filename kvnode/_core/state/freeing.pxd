@@ -3,7 +3,7 @@
 from libc.stdint cimport int64_t, uint32_t, uint64_t
 
 from kvnode._core.bytes.buf cimport kv_buf
-from kvnode._core.state.requests cimport Executor
+from kvnode._core.mvcc.writer cimport Writer
 
 cdef enum:
     RECORD_BYTES = 64  # what a record counts for in a debt, apart from its key and value
@@ -17,14 +17,20 @@ ctypedef struct Window:
     uint32_t end_sub
     bint is_complete  # collecting has ended
 
+# How far this member has got. All but the window is stored in TREE_META "compact".
+ctypedef struct FreeingProgress:
+    uint64_t cursor_main  # the next record to examine
+    uint32_t cursor_sub
+    uint64_t freed  # reads below this revision may miss records
+    uint64_t pass_limit  # the revision at which the current pass ends
+    Window window
+
 # Returns whether anything is left to free up to `limit`.
-cdef bint freeing_pending(
-    const Executor *executor, const Window *window, uint64_t limit
-) noexcept nogil
+cdef bint freeing_pending(const FreeingProgress *progress, uint64_t limit) noexcept nogil
 
 # Examines or deletes about `budget` records in the writer's transaction. The caller stores the
-# position (executor.cursor_*, executor.freed) and commits. Returns the number deleted, and adds
-# the work to *paid. A whole pass pays the bytes of the records that it examines.
+# progress and commits. Returns the number deleted, and adds the work to *paid. A whole pass pays
+# the bytes of the records that it examines.
 cdef int64_t free_slice(
-    Executor *executor, Window *window, uint64_t limit, uint64_t budget, uint64_t *paid
+    Writer *writer, FreeingProgress *progress, uint64_t limit, uint64_t budget, uint64_t *paid
 ) except -1 nogil

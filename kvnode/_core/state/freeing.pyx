@@ -17,7 +17,7 @@ only in memory, and the cursor passes it once it is empty. A new machine starts 
 so a restart repeats little.
 
 Invariants:
-1. After a slice, reads at revisions >= executor.freed find everything. It never exceeds `limit`.
+1. After a slice, reads at revisions >= progress.freed find everything. It never exceeds `limit`.
 2. Freeing changes neither the state hash nor any response at a readable revision.
 3. A pass takes time linear in the number of records, however many versions a key has.
 4. Repeating a slice, after a crash for example, is harmless: missing records are skipped. A record
@@ -61,12 +61,10 @@ ctypedef struct Due:
     uint32_t unpaid_bytes  # what its deletion pays of the debt
 
 
-cdef bint freeing_pending(
-    const Executor *executor, const Window *window, uint64_t limit
-) noexcept nogil:
-    if window.due.n or executor.freed < limit or executor.cursor_main < limit:
+cdef bint freeing_pending(const FreeingProgress *progress, uint64_t limit) noexcept nogil:
+    if progress.window.due.n or progress.freed < limit or progress.cursor_main < limit:
         return True
-    return executor.cursor_main == limit and executor.cursor_sub > 0
+    return progress.cursor_main == limit and progress.cursor_sub > 0
 
 
 # --- the window is a heap -------------------------------------------------------------------------
@@ -90,13 +88,14 @@ cdef int pop_oldest(kv_buf *heap, Due *due) except -1 nogil:
 # --- slices ---------------------------------------------------------------------------------------
 
 cdef bint collect(
-    Executor *executor, Window *window, uint64_t budget, uint64_t *paid
+    Writer *writer, FreeingProgress *progress, uint64_t budget, uint64_t *paid
 ) except -1 nogil:
     """Scans on from the window's end, and adds what is due. Returns whether the pass goes on."""
+    cdef Window *window = &progress.window
     cdef uint8_t space[REC_KEY_BYTES]
     cdef kv_slice key = record_key(space, window.end_main, window.end_sub, 0)
-    cdef Scan scan = scan_open(executor.writer.ops, executor.writer.txn, TREE_REVS, key)
-    cdef uint64_t main, spent = 0, limit = executor.pass_limit
+    cdef Scan scan = scan_open(writer.ops, writer.txn, TREE_REVS, key)
+    cdef uint64_t main, spent = 0, limit = progress.pass_limit
     cdef uint32_t sub, chunk, size, share
     cdef bint obsolete
     cdef Record rec
@@ -127,20 +126,20 @@ cdef bint collect(
                 paid[0] -= share
                 push_due(&window.due, Due(main, sub, share))
             # A freed tombstone may be the prev of a newer record, so reads must not reach it.
-            executor.freed = max(executor.freed, main + 1 if obsolete else main)
+            progress.freed = max(progress.freed, main + 1 if obsolete else main)
         spent += 1 + scan.value.n // BYTES_PER_UNIT
     window.end_main = limit
     window.end_sub = 0
-    executor.freed = max(executor.freed, limit)
+    progress.freed = max(progress.freed, limit)
     must(scan_close(&scan))
     return False
 
 
 cdef int64_t delete_oldest(
-    Executor *executor, Window *window, uint64_t budget, uint64_t *paid
+    Writer *writer, Window *window, uint64_t budget, uint64_t *paid
 ) except -1 nogil:
     """Deletes about `budget` due records. Returns how many of them still existed."""
-    cdef kv_buf *copy = &executor.writer.keys
+    cdef kv_buf *copy = &writer.keys
     cdef uint64_t spent = 0
     cdef int64_t deleted = 0
     cdef kv_slice key
@@ -151,54 +150,55 @@ cdef int64_t delete_oldest(
         paid[0] += due.unpaid_bytes
         spent += 1
         if exists(
-            read_head(executor.writer.ops, executor.writer.txn, due.main, due.sub, &rec)
-            or key_of_kv(rec.kv, &key)
+            read_head(writer.ops, writer.txn, due.main, due.sub, &rec) or key_of_kv(rec.kv, &key)
         ):
             kv_buf_clear(copy)
             kv_put_bytes(copy, key.p, key.n)
             check_memory(copy.err)
             key.p = copy.p
-            if free_version(executor.writer.ops, executor.writer.txn, key, &rec):
-                counter_remove(&executor.writer.counter, key)
+            if free_version(writer.ops, writer.txn, key, &rec):
+                counter_remove(&writer.counter, key)
             spent += rec.kv_bytes // BYTES_PER_UNIT
             deleted += 1
     return deleted
 
 
-cdef int open_window(Executor *executor, Window *window, uint64_t limit) except -1 nogil:
-    if limit != executor.pass_limit:
+cdef int open_window(FreeingProgress *progress, uint64_t limit) except -1 nogil:
+    cdef Window *window = &progress.window
+    if limit != progress.pass_limit:
         # Tombstones exactly at the previous limit were kept, so scan that revision again.
-        if executor.cursor_main == executor.pass_limit:
-            executor.cursor_sub = 0
-        executor.pass_limit = limit
-    window.end_main = executor.cursor_main
-    window.end_sub = executor.cursor_sub
+        if progress.cursor_main == progress.pass_limit:
+            progress.cursor_sub = 0
+        progress.pass_limit = limit
+    window.end_main = progress.cursor_main
+    window.end_sub = progress.cursor_sub
     window.is_complete = False
 
 
 cdef int64_t free_slice(
-    Executor *executor, Window *window, uint64_t limit, uint64_t budget, uint64_t *paid
+    Writer *writer, FreeingProgress *progress, uint64_t limit, uint64_t budget, uint64_t *paid
 ) except -1 nogil:
+    cdef Window *window = &progress.window
     cdef int64_t deleted = 0
     if not window.due.n:
-        open_window(executor, window, limit)
+        open_window(progress, limit)
     if not window.is_complete:
         window.is_complete = (
-            limit != executor.pass_limit
-            or not collect(executor, window, budget, paid)
+            limit != progress.pass_limit
+            or not collect(writer, progress, budget, paid)
             or window.due.n >= window.bytes_max
         )
     if window.is_complete:
         # Enough for all that one slice can collect: two for each record, and one more record.
-        deleted = delete_oldest(executor, window, 2 * (budget + 1), paid)
+        deleted = delete_oldest(writer, window, 2 * (budget + 1), paid)
     if not window.due.n:
-        executor.cursor_main = window.end_main
-        executor.cursor_sub = window.end_sub
+        progress.cursor_main = window.end_main
+        progress.cursor_sub = window.end_sub
         window.bytes_max = min(
             max(4 * window.bytes_max, <size_t>WINDOW_BYTES_MIN), <size_t>WINDOW_BYTES_MAX
         )
         kv_buf_trim(&window.due, WINDOW_BYTES_MIN)
-    counter_trim(&executor.writer.counter, executor.writer.txn, executor.freed)
-    if not freeing_pending(executor, window, limit):
-        gaps_clear(&executor.writer.gaps)
+    counter_trim(&writer.counter, writer.txn, progress.freed)
+    if not freeing_pending(progress, limit):
+        gaps_clear(&writer.gaps)
     return deleted

@@ -3,28 +3,16 @@
 from libc.stdint cimport uint64_t, uint8_t
 
 from kvnode._core.bytes.buf cimport kv_buf, kv_slice
-from kvnode._core.state.freeing cimport Window
+from kvnode._core.state.freeing cimport FreeingProgress
+from kvnode._core.state.hash_samples cimport HashSamples
+from kvnode._core.state.outboxes cimport Outboxes
 from kvnode._core.state.requests cimport Executor
 from kvnode._core.storage.store cimport Store
-
-# Results for one gateway incarnation.
-ctypedef struct Outbox:
-    uint64_t incarnation
-    kv_buf buf
-
-cdef enum:
-    SAMPLE_LEVELS = 4
-    SAMPLE_ROWS = 32
-    SAMPLE_SHIFT = 5  # a level keeps every 32nd index of the one below
-
-# The state hash after an entry, for comparison with other members.
-ctypedef struct HashSample:
-    uint64_t index
-    uint64_t hash
 
 # The part of a Machine that is used without the GIL.
 ctypedef struct MachineState:
     Executor executor
+    FreeingProgress freeing
     uint64_t applied_index
     uint64_t applied_term
     uint8_t format  # the newest entry format that it can apply
@@ -35,17 +23,14 @@ ctypedef struct MachineState:
     void *store  # Machine.store
     void *migrations  # the argument of the running `apply`
     kv_buf outcome  # of the current group
-    Outbox *outboxes
-    size_t outbox_count
-    size_t outbox_capacity
+    Outboxes outboxes
     uint64_t repeated  # groups answered from their stored outcome
     uint64_t started_ns  # when the current transaction started
-    HashSample samples[SAMPLE_LEVELS][SAMPLE_ROWS]
+    HashSamples samples
 
 cdef class Machine:
     cdef Store store
     cdef MachineState state
-    cdef Window window
     cdef bint dead
     cdef readonly uint64_t paid_bytes  # by the last call of free_some
     cdef readonly list audited  # see `apply`

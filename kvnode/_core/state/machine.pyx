@@ -40,17 +40,11 @@ Invariants:
 5. A client's group always has a session. Groups without one, or of USER_NODE, are internal and
    need no permission.
 
-Members batch entries differently and are rarely at the same index. To compare them, `samples` keeps
-the hash at the last 32 indexes, and at the last 32 multiples of 32, 1,024 and 32,768. Two members
-that are less than a million entries apart have an index in common.
-
 The state depends on no randomness, and on no clock but the one in the log. The caller decides when
 to free or raise an alarm.
 """
 
 from libc.stdint cimport int64_t, uint32_t
-from libc.stdlib cimport free, realloc
-from libc.string cimport memset
 
 from kvnode._core.auth.grants cimport grants_need, grants_on, grants_set_epoch
 from kvnode._core.auth.records cimport auth_tree
@@ -91,16 +85,11 @@ from kvnode._core.codec.kv_messages cimport RespHeader
 from kvnode._core.lease.leases cimport LeaseEvent
 from kvnode._core.mvcc.counts cimport counter_flush
 from kvnode._core.mvcc.eras cimport eras_add, eras_load, eras_store
-from kvnode._core.mvcc.ranges cimport AT_LIMIT_BIT, Heads, read_heads, read_numbers
+from kvnode._core.mvcc.meta_values cimport AT_LIMIT_BIT, Heads, read_heads, read_numbers
 from kvnode._core.mvcc.records cimport REC_CORRUPT, check_memory, exists, must, raise_for
+from kvnode._core.mvcc.state_hash cimport EVENT_COMPACT, EVENT_MALFORMED, EVENT_REPEATED, fold_event
 from kvnode._core.mvcc.txn_executor cimport too_large
-from kvnode._core.mvcc.writer cimport (
-    EVENT_COMPACT,
-    EVENT_MALFORMED,
-    EVENT_REPEATED,
-    Writer,
-    fold_event,
-)
+from kvnode._core.mvcc.writer cimport Writer
 from kvnode._core.shared.codes cimport (
     CODE_MALFORMED,
     CODE_OK,
@@ -121,6 +110,14 @@ from kvnode._core.shared.request_meters cimport (
     meter_request,
 )
 from kvnode._core.state.freeing cimport RECORD_BYTES, free_slice, freeing_pending
+from kvnode._core.state.hash_samples cimport samples_add, samples_by_index
+from kvnode._core.state.outboxes cimport (
+    RESULT_BYTES_KEEP,
+    Outbox,
+    open_outbox,
+    outboxes_free,
+    outboxes_reset,
+)
 from kvnode._core.state.outcomes cimport outcome_requests, put_results
 from kvnode._core.state.requests cimport (
     ALARM_AUTOMATIC,
@@ -174,8 +171,6 @@ SESSION_LIMITS = (
 cdef enum:
     ENTRY_NORMAL = 0
     ENTRY_CONFIGURATION = 1
-    OUT_KEEP = 4 << 20  # larger result buffers are released after use
-    OUTBOXES_KEEP = 64
 
 
 cdef packed struct EntryHeader:
@@ -188,36 +183,6 @@ cdef packed struct EntryHeader:
 # A flag in the stored cursor sub. The cursor is in the last revision of its pass, whose tombstones
 # are examined but kept.
 cdef uint64_t AT_LIMIT = <uint64_t>1 << AT_LIMIT_BIT
-
-
-# --- results --------------------------------------------------------------------------------------
-
-cdef kv_buf *outbox_for(MachineState *machine, uint64_t incarnation) except NULL nogil:
-    """Returns the buffer for the results of a gateway incarnation."""
-    cdef Outbox *outboxes
-    cdef size_t i, cap
-    for i in range(machine.outbox_count):
-        if machine.outboxes[i].incarnation == incarnation:
-            return &machine.outboxes[i].buf
-    if machine.outbox_count == machine.outbox_capacity:
-        cap = machine.outbox_capacity * 2 if machine.outbox_capacity else 8
-        outboxes = <Outbox *>realloc(machine.outboxes, cap * sizeof(Outbox))
-        check_memory(outboxes == NULL)
-        memset(
-            &outboxes[machine.outbox_capacity], 0, (cap - machine.outbox_capacity) * sizeof(Outbox)
-        )
-        machine.outboxes = outboxes
-        machine.outbox_capacity = cap
-    machine.outboxes[machine.outbox_count].incarnation = incarnation
-    machine.outbox_count += 1
-    return &machine.outboxes[machine.outbox_count - 1].buf
-
-
-cdef void reset_outboxes(MachineState *machine) noexcept nogil:
-    cdef size_t i
-    for i in range(machine.outbox_count):
-        kv_buf_trim(&machine.outboxes[i].buf, OUT_KEEP if i < OUTBOXES_KEEP else 0)
-    machine.outbox_count = 0
 
 
 # --- one group ------------------------------------------------------------------------------------
@@ -235,15 +200,7 @@ cdef int repeat(
         return CODE_MALFORMED
     session_touch(&executor.sessions, session, group.lowest, executor.index)
     machine.repeated += 1
-    fold_event(
-        &executor.writer.hash,
-        EVENT_REPEATED,
-        group.session,
-        group.sequence,
-        session.lowest,
-        NULL,
-        0,
-    )
+    fold_event(&executor.writer.hash, EVENT_REPEATED, group.session, group.sequence, session.lowest)
     if out != NULL:
         at = res_open_group(out, group.slot, group.incarnation, STATE_REPEATED, CODE_OK)
         put_results(executor.head, outcome, out, at)
@@ -366,7 +323,7 @@ cdef int apply_group(MachineState *machine, const Group *group) except -1 nogil:
     cdef kv_buf *out = NULL
     cdef int code = CODE_OK
     if machine.responding and group.member == machine.executor.head.member_id:
-        out = outbox_for(machine, group.incarnation)
+        out = open_outbox(&machine.outboxes, group.incarnation)
     if group.session:
         code = execute_once(machine, group, out)
     else:
@@ -383,14 +340,12 @@ cdef int refuse_entry(MachineState *machine, const uint8_t *p, size_t n, int cod
     """Refuses a malformed batch, and notifies each sender whose group header is readable."""
     cdef const GroupHeader *group
     cdef size_t at = ENV_HEAD_BYTES
-    fold_event(
-        &machine.executor.writer.hash, EVENT_MALFORMED, machine.executor.index, 0, 0, NULL, 0
-    )
+    fold_event(&machine.executor.writer.hash, EVENT_MALFORMED, machine.executor.index)
     while machine.responding and n >= at and n - at >= ENV_GROUP_BYTES:
         group = <const GroupHeader *>(p + at)
         if group.member == machine.executor.head.member_id:
             res_refuse_group(
-                outbox_for(machine, group.incarnation),
+                open_outbox(&machine.outboxes, group.incarnation),
                 group.slot,
                 group.incarnation,
                 group.count,
@@ -427,7 +382,7 @@ cdef int apply_configuration(MachineState *machine, const uint8_t *p, size_t n) 
         eras_add(&writer.eras, writer.revision, time_ms=0, compacted=writer.compacted)
         machine.executor.compact_dirty = True
         machine.executor.budget.stored = 0
-        fold_event(&writer.hash, EVENT_COMPACT, writer.revision, 0, 0, NULL, 0)
+        fold_event(&writer.hash, EVENT_COMPACT, writer.revision)
     for migration in (<object>machine.migrations or {}).get(machine.executor.index, ()):
         migrate(machine, migration)
 
@@ -460,31 +415,17 @@ cdef bint entries_fit(const MachineState *machine, const uint8_t *p, size_t n) n
     return True
 
 
-cdef inline void sample_hash(MachineState *machine) noexcept nogil:
-    """Remembers the state hash at the applied index."""
-    cdef uint64_t index = machine.applied_index, n = index
-    cdef HashSample *sample
-    cdef int level
-    for level in range(SAMPLE_LEVELS):
-        sample = &machine.samples[level][n % SAMPLE_ROWS]
-        sample.index = index
-        sample.hash = machine.executor.writer.hash
-        if n % (1 << SAMPLE_SHIFT):
-            return
-        n >>= SAMPLE_SHIFT
-
-
 # --- TREE_META ------------------------------------------------------------------------------------
 
 cdef int store_compact(MachineState *machine) except -1 nogil:
     cdef Executor *executor = &machine.executor
     cdef uint64_t[4] row = [
         executor.writer.compacted,
-        executor.cursor_main,
-        executor.cursor_sub,
-        executor.freed,
+        machine.freeing.cursor_main,
+        machine.freeing.cursor_sub,
+        machine.freeing.freed,
     ]
-    if executor.cursor_main == executor.pass_limit:
+    if machine.freeing.cursor_main == machine.freeing.pass_limit:
         row[2] |= AT_LIMIT
     executor.compact_dirty = False
     put_meta(executor, "compact", row, sizeof(row))
@@ -531,10 +472,10 @@ cdef int load_state(MachineState *machine) except -1:
     executor.budget.stored = machine.saved_stored
     must(read_numbers(writer.ops, writer.txn, "compact", compact, n_min=4, n_max=4))
     writer.compacted = <int64_t>compact[0]
-    executor.cursor_main = compact[1]
-    executor.cursor_sub = <uint32_t>compact[2]
-    executor.pass_limit = compact[1] if compact[2] & AT_LIMIT else 0
-    executor.freed = compact[3]
+    machine.freeing.cursor_main = compact[1]
+    machine.freeing.cursor_sub = <uint32_t>compact[2]
+    machine.freeing.pass_limit = compact[1] if compact[2] & AT_LIMIT else 0
+    machine.freeing.freed = compact[3]
     if exists(writer.ops.get(writer.txn, TREE_META, slice_of(b"alarms"), &alarms)):
         if alarms.n % sizeof(Alarm):
             raise_for(REC_CORRUPT)
@@ -589,8 +530,8 @@ cdef int apply_entries(MachineState *machine, const uint8_t *p, size_t n) except
     cdef Writer *writer = &executor.writer
     cdef const uint8_t *end = p + n
     cdef const EntryHeader *entry
-    reset_outboxes(machine)
-    kv_buf_trim(&executor.leases, OUT_KEEP)
+    outboxes_reset(&machine.outboxes)
+    kv_buf_trim(&executor.leases, RESULT_BYTES_KEEP)
     start(machine)
     while p < end:
         entry = <const EntryHeader *>p
@@ -603,7 +544,7 @@ cdef int apply_entries(MachineState *machine, const uint8_t *p, size_t n) except
             apply_configuration(machine, p, entry.size)
         machine.applied_index = executor.index
         machine.applied_term = executor.head.raft_term
-        sample_hash(machine)
+        samples_add(&machine.samples, machine.applied_index, writer.hash)
         p += entry.size
     store_state(machine)
     must(commit(machine))
@@ -659,12 +600,9 @@ cdef class Machine:
             abort(machine)
 
     def __dealloc__(self):
-        cdef size_t i
-        for i in range(self.state.outbox_capacity):
-            kv_buf_free(&self.state.outboxes[i].buf)
-        free(self.state.outboxes)
+        outboxes_free(&self.state.outboxes)
         kv_buf_free(&self.state.outcome)
-        kv_buf_free(&self.window.due)
+        kv_buf_free(&self.state.freeing.window.due)
         exec_free(&self.state.executor)
 
     cdef int check(self) except -1:
@@ -718,10 +656,10 @@ cdef class Machine:
             abort(machine)
             meter_forget()
             self.fail(error, f"applying entry {machine.executor.index}")
-        cdef const Outbox *outboxes = machine.outboxes
+        cdef const Outbox *outboxes = machine.outboxes.items
         return [
             (outboxes[i].incarnation, (<char *>outboxes[i].buf.p)[: outboxes[i].buf.n])
-            for i in range(machine.outbox_count)
+            for i in range(machine.outboxes.count)
             if outboxes[i].buf.n
         ]
 
@@ -741,20 +679,20 @@ cdef class Machine:
         cdef uint64_t limit = machine.executor.writer.compacted
         if lowest_reading is not None and lowest_reading < limit:
             limit = lowest_reading
-        if not freeing_pending(&machine.executor, &self.window, limit):
+        if not freeing_pending(&machine.freeing, limit):
             return False
         try:
             with nogil:
                 start(machine)
                 deleted = free_slice(
-                    &machine.executor, &self.window, limit, budget or 1, &self.paid_bytes
+                    &machine.executor.writer, &machine.freeing, limit, budget or 1, &self.paid_bytes
                 )
                 store_compact(machine)
                 must(commit(machine))
         except BaseException as error:
             abort(machine)
-            self.fail(error, f"freeing at revision {machine.executor.cursor_main}")
-        cdef bint more = freeing_pending(&machine.executor, &self.window, limit)
+            self.fail(error, f"freeing at revision {machine.freeing.cursor_main}")
+        cdef bint more = freeing_pending(&machine.freeing, limit)
         meter_freed(machine.started_ns, deleted, more)
         return more
 
@@ -766,13 +704,10 @@ cdef class Machine:
     def state_hashes(self):
         """Returns {index: state hash after that entry} for the remembered indexes."""
         cdef const MachineState *machine = &self.state
-        cdef int level, row
-        out = {machine.applied_index: machine.executor.writer.hash} if machine.applied_index else {}
-        for level in range(SAMPLE_LEVELS):
-            for row in range(SAMPLE_ROWS):
-                if machine.samples[level][row].index:
-                    out[machine.samples[level][row].index] = machine.samples[level][row].hash
-        return out
+        hashes = {}
+        if machine.applied_index:
+            hashes[machine.applied_index] = machine.executor.writer.hash
+        return hashes | samples_by_index(&machine.samples)
 
     cdef snapshot(self, str doing):
         self.check()
@@ -811,7 +746,7 @@ cdef class Machine:
     @property
     def freed_revision(self):
         """Reads below this revision may miss records."""
-        return self.state.executor.freed
+        return self.state.freeing.freed
 
     @property
     def stored_bytes(self):

@@ -46,10 +46,6 @@ ctypedef struct Executor:
     RespHeader head  # has the term of the current entry
     uint64_t index  # of the current entry
     uint64_t clock_ms  # the leader's, from the current group
-    uint64_t cursor_main  # freeing: the next record to examine
-    uint32_t cursor_sub
-    uint64_t freed  # freeing: reads below this revision may miss records
-    uint64_t pass_limit  # freeing: the revision at which the current pass ends
 
 cdef void exec_init(Executor *executor, const kv_store *ops) noexcept nogil
 cdef void exec_free(Executor *executor) noexcept nogil

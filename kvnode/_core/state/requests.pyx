@@ -106,16 +106,19 @@ from kvnode._core.mvcc.budget cimport admit_put, charge_space, exhausted, reset_
 from kvnode._core.mvcc.publish cimport publish
 from kvnode._core.mvcc.records cimport SCRATCH_KEEP, check_memory, must
 from kvnode._core.mvcc.stamps cimport replace_new_author
-from kvnode._core.mvcc.txn_executor cimport txn_has_put, txn_run
-from kvnode._core.mvcc.writer cimport (
+from kvnode._core.mvcc.state_hash cimport (
     EVENT_ALARM_CLEAR,
     EVENT_ALARM_SET,
     EVENT_AUTH,
     EVENT_BACKUP,
     EVENT_COMPACT,
     EVENT_DOWNGRADE,
-    Signature,
     fold_event,
+    fold_event_with_data,
+)
+from kvnode._core.mvcc.txn_executor cimport txn_has_put, txn_run
+from kvnode._core.mvcc.writer cimport (
+    Signature,
     read_range,
     write_delete,
     write_put,
@@ -270,7 +273,7 @@ cdef int do_compact(Executor *executor, kv_slice body) except -1 nogil:
     executor.writer.compacted = request.revision
     executor.compact_dirty = True
     executor.budget.stored = 0
-    fold_event(&executor.writer.hash, EVENT_COMPACT, request.revision, 0, 0, NULL, 0)
+    fold_event(&executor.writer.hash, EVENT_COMPACT, request.revision)
     return CODE_OK
 
 
@@ -390,23 +393,17 @@ cdef int change_alarm(
         if not active or (request.alarm == ALARM_NOSPACE and flags and not alarms[i].flags):
             return CODE_OK
         splice(&executor.alarms, i * sizeof(Alarm), sizeof(Alarm), 0)
-        fold_event(
-            &executor.writer.hash, EVENT_ALARM_CLEAR, request.member_id, request.alarm, 0, NULL, 0
-        )
+        fold_event(&executor.writer.hash, EVENT_ALARM_CLEAR, request.member_id, request.alarm)
     elif request.alarm == ALARM_NONE:
         return CODE_OK
     elif not active:
         if n >= ALARMS_MAX:
             return CODE_TOO_MANY_REQUESTS
         memcpy(splice(&executor.alarms, i * sizeof(Alarm), 0, sizeof(Alarm)), &new, sizeof(Alarm))
-        fold_event(
-            &executor.writer.hash, EVENT_ALARM_SET, request.member_id, request.alarm, flags, NULL, 0
-        )
+        fold_event(&executor.writer.hash, EVENT_ALARM_SET, request.member_id, request.alarm, flags)
     elif alarms[i].flags and not flags:  # a client takes over a member's automatic alarm
         alarms[i].flags = 0
-        fold_event(
-            &executor.writer.hash, EVENT_ALARM_SET, request.member_id, request.alarm, 0, NULL, 0
-        )
+        fold_event(&executor.writer.hash, EVENT_ALARM_SET, request.member_id, request.alarm)
     executor.alarms_dirty = True
     alarms_changed(executor)
     report_alarm(executor, request.member_id, request.alarm, out)
@@ -517,7 +514,7 @@ cdef int do_auth(Executor *executor, int kind, kv_slice body) except -1 nogil:
     )
     if code == CODE_OK:
         grants_set_epoch(&executor.grants, epoch)
-        fold_event(&executor.writer.hash, EVENT_AUTH, kind, epoch, 0, body.p, body.n)
+        fold_event_with_data(&executor.writer.hash, EVENT_AUTH, body, kind, epoch)
         if kind in (KIND_USER_DELETE, KIND_USER_CHANGE_PASSWORD, KIND_AUTH_DISABLE):
             # These retire user numbers, and nobody can resume the sessions of those.
             sessions_end(&executor.sessions, is_gone, executor, &executor.writer.hash)
@@ -544,7 +541,7 @@ cdef int do_downgrade(Executor *executor, kv_slice body) except -1 nogil:
     if decode_status(&fields) or not (enables or cancels):
         return CODE_MALFORMED
     put_meta(executor, "downgrade", version.p, version.n)
-    fold_event(&executor.writer.hash, EVENT_DOWNGRADE, 0, 0, 0, version.p, version.n)
+    fold_event_with_data(&executor.writer.hash, EVENT_DOWNGRADE, version)
     return CODE_OK
 
 
@@ -559,7 +556,7 @@ cdef int do_record_backup(Executor *executor, kv_slice body) except -1 nogil:
     if age_seconds <= executor.clock_ms // 1000:
         taken_ms = executor.clock_ms - age_seconds * 1000
     put_meta(executor, "backup", &taken_ms, sizeof(taken_ms))
-    fold_event(&executor.writer.hash, EVENT_BACKUP, taken_ms, 0, 0, NULL, 0)
+    fold_event(&executor.writer.hash, EVENT_BACKUP, taken_ms)
     return CODE_OK
 
 

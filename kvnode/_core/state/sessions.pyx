@@ -70,12 +70,13 @@ from kvnode._core.mvcc.records cimport (
     must,
     raise_for,
 )
-from kvnode._core.mvcc.writer cimport (
+from kvnode._core.mvcc.state_hash cimport (
     EVENT_CLOSE,
     EVENT_EVICT,
     EVENT_OPEN,
     EVENT_OUTCOME,
     fold_event,
+    fold_event_with_data,
 )
 from kvnode._core.shared.codes cimport (
     CODE_MALFORMED,
@@ -153,7 +154,7 @@ cdef inline void mark_dirty(Sessions *all, Session *session) noexcept nogil:
 
 cdef int release(Sessions *all, Session *session, int event, uint64_t *state_hash) except -1 nogil:
     """Ends a session. The caller removes its row."""
-    fold_event(state_hash, event, session.id, 0, 0, NULL, 0)
+    fold_event(state_hash, event, session.id)
     account(all, session, sessions=-1, size=-held(session))
     mark_dirty(all, session)
     kv_buf_free(&session.outcomes)
@@ -239,7 +240,7 @@ cdef int evict_outcomes(
     if last == UINT64_MAX:  # `lowest` can't rise above it
         return remove(all, session, EVENT_EVICT, state_hash)
     raise_lowest(all, session, last + 1)
-    fold_event(state_hash, EVENT_EVICT, session.id, session.lowest, 0, NULL, 0)
+    fold_event(state_hash, EVENT_EVICT, session.id, session.lowest)
 
 
 cdef int enforce_limits(Sessions *all, Session *session, uint64_t *state_hash) except -1 nogil:
@@ -275,7 +276,7 @@ cdef int session_open(
     session.flags = flags
     account(all, session, sessions=1, size=0)
     session_touch(all, session, lowest=1, index=index)
-    fold_event(state_hash, EVENT_OPEN, id, user, gateway, NULL, 0)
+    fold_event(state_hash, EVENT_OPEN, id, user, gateway)
     return CODE_OK
 
 
@@ -387,9 +388,7 @@ cdef int session_keep(
     cdef int64_t before = held(session)
     insert_item(session, sequence, outcome)
     account(all, session, sessions=0, size=held(session) - before)
-    fold_event(
-        state_hash, EVENT_OUTCOME, session.id, sequence, session.lowest, outcome.p, outcome.n
-    )
+    fold_event_with_data(state_hash, EVENT_OUTCOME, outcome, session.id, sequence, session.lowest)
     enforce_limits(all, session, state_hash)
 
 

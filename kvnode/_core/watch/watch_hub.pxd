@@ -9,7 +9,7 @@ from kvnode._core.bytes.buf cimport kv_buf, kv_slice
 from kvnode._core.codec.kv_messages cimport RespHeader
 from kvnode._core.codec.watch_messages cimport WatchReq
 from kvnode._core.http2.calls cimport Calls
-from kvnode._core.mvcc.ranges cimport RangeReader
+from kvnode._core.mvcc.range_reader cimport RangeReader
 from kvnode._core.watch.watch_group cimport Group, Stream, Watcher
 from kvnode._core.watch.watch_index cimport Index
 from kvnode._core.watch.watch_slice cimport Slice

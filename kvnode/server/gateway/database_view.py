@@ -9,7 +9,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 
-from kvnode._core.mvcc.ranges import RangeReader
+from kvnode._core.mvcc.range_reader import RangeReader
 from kvnode._core.shared.counters import READING, SharedCounters
 from kvnode._core.storage.layered_store import LayeredStore
 from kvnode._core.storage.store_txn import ReadTxn, StoreError

@@ -11,7 +11,7 @@ from pathlib import Path
 
 import pytest
 
-from kvnode._core.mvcc.ranges import RangeReader
+from kvnode._core.mvcc.range_reader import RangeReader
 from kvnode._core.shared.counters import COMMIT, QUARANTINE, SOLE, SharedCounters
 from kvnode._core.state.machine import Machine
 from kvnode.base.system.system_calls import memfd_create

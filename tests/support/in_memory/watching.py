@@ -5,7 +5,7 @@ from __future__ import annotations
 from dataclasses import dataclass, field
 
 from kvnode._core.gateway.watch_calls import WatchCalls
-from kvnode._core.mvcc.ranges import RangeReader
+from kvnode._core.mvcc.range_reader import RangeReader
 from kvnode._core.watch.watch_hub import WatchHub
 from kvnode.proto import rpc_pb2
 from tests.ext.local_calls import LocalCalls

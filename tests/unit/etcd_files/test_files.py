@@ -11,7 +11,7 @@ import pytest
 
 from kvnode._core.etcd_files.exporter import Exporter
 from kvnode._core.mvcc.hashkv import HashKeys
-from kvnode._core.mvcc.ranges import RangeReader
+from kvnode._core.mvcc.range_reader import RangeReader
 from kvnode._core.state.machine import Machine
 from kvnode._core.storage.lmdb_store import LmdbStore
 from kvnode._core.storage.store_txn import TREE_AUTH, TREE_LEASES

@@ -12,7 +12,7 @@ from unittest import mock
 
 import pytest
 
-from kvnode._core.mvcc.ranges import RangeReader
+from kvnode._core.mvcc.range_reader import RangeReader
 from kvnode._core.state.machine import Machine
 from kvnode._core.storage.lmdb_store import LmdbStore
 from kvnode.proto import rpc_pb2

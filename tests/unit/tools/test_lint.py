@@ -54,7 +54,7 @@ def test_core_must_not_import_upward(core: Path, suffix: str, text: str, name: s
 @pytest.mark.parametrize(
     ("place", "package", "name"),
     [
-        ("backup/a.py", "kvnode._core.mvcc.ranges", "RangeReader"),
+        ("backup/a.py", "kvnode._core.mvcc.range_reader", "RangeReader"),
         ("_core/loadgen/a.pyx", "kvnode._core.state", "machine"),
         ("_core/gateway/a.pyx", "kvnode._core.client", "forks"),
         ("server/a.py", "kvnode._core.loadgen.tally", "Tally"),

@@ -12,7 +12,7 @@ import sys
 import time
 
 from kvnode._core.mvcc.history_scan import HistoryScan, is_freeing
-from kvnode._core.mvcc.ranges import RangeReader
+from kvnode._core.mvcc.range_reader import RangeReader
 from kvnode.base.codes import Code, Kind
 from kvnode.base.limits import QUOTA_CLEAR_PART
 from kvnode.proto import rpc_pb2 as rpcpb

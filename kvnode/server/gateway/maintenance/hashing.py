@@ -7,7 +7,7 @@ it does for a long read. If freeing overtakes a hash anyway, the hash restarts.
 from __future__ import annotations
 
 from kvnode._core.mvcc.hashkv import HashKeys
-from kvnode._core.mvcc.ranges import RangeReader
+from kvnode._core.mvcc.range_reader import RangeReader
 from kvnode._core.shared import metrics
 from kvnode.api.node import HashDone, HashOfKeys
 from kvnode.base.codes import Code

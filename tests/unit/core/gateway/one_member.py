@@ -16,7 +16,7 @@ from kvnode._core.gateway.proposer import Proposer
 from kvnode._core.gateway.read_queue import ReadQueue
 from kvnode._core.gateway.responses import OwnResponses, ResponseWriters
 from kvnode._core.http2.connection import Http2
-from kvnode._core.mvcc.ranges import RangeReader
+from kvnode._core.mvcc.range_reader import RangeReader
 from kvnode._core.shared.counters import SharedCounters
 from kvnode._core.state.machine import Machine
 from kvnode._core.storage.store import Store

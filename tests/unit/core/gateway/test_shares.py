@@ -10,7 +10,7 @@ import pytest
 from kvnode._core.admission.memory_accounts import MemoryAccounts
 from kvnode._core.gateway.lease_calls import LeaseCalls
 from kvnode._core.http2.calls import Calls
-from kvnode._core.mvcc.ranges import RangeReader
+from kvnode._core.mvcc.range_reader import RangeReader
 from kvnode._core.shared.work import QUEUE_SHARE, work_done
 from kvnode._core.state.machine import Machine
 from kvnode.base.codes import Code, Kind

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import random
 
-from kvnode._core.mvcc.ranges import RangeReader
+from kvnode._core.mvcc.range_reader import RangeReader
 from kvnode.base.codes import Code
 from kvnode.proto import rpc_pb2
 from tests.ext import range_probe

@@ -13,7 +13,7 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from kvnode._core.mvcc import counts
-from kvnode._core.mvcc.ranges import RangeReader
+from kvnode._core.mvcc.range_reader import RangeReader
 from kvnode._core.shared.work import work_done
 from kvnode._core.state.machine import Machine
 from kvnode._core.storage.store_txn import TREE_BLOCKS, TREE_KEYS

@@ -7,7 +7,7 @@ import struct
 import pytest
 
 from kvnode._core.mvcc.hashkv import HashKeys
-from kvnode._core.mvcc.ranges import RangeReader
+from kvnode._core.mvcc.range_reader import RangeReader
 from kvnode._core.state.machine import Machine
 from kvnode._core.storage.store import Store
 from kvnode._core.storage.store_txn import TREE_LEASES, TREE_META, TREE_REVS

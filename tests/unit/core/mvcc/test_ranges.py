@@ -9,7 +9,7 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from kvnode._core.mvcc.ranges import RangeReader
+from kvnode._core.mvcc.range_reader import RangeReader
 from kvnode._core.storage.lmdb_store import LmdbStore
 from kvnode.base.codes import Code, Kind
 from kvnode.base.errors import CorruptionError

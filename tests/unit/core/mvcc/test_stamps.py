@@ -14,7 +14,7 @@ import pytest
 from kvnode._core.codec.envelope import build_batch, merge
 from kvnode._core.etcd_files.exporter import Exporter
 from kvnode._core.mvcc.eras import RevisionFinder
-from kvnode._core.mvcc.ranges import RangeReader
+from kvnode._core.mvcc.range_reader import RangeReader
 from kvnode._core.mvcc.revision_set import RevisionSet
 from kvnode._core.state.fsck import Checker
 from kvnode._core.state.machine import Machine

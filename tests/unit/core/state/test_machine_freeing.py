@@ -8,7 +8,7 @@ from itertools import pairwise
 
 import pytest
 
-from kvnode._core.mvcc.ranges import RangeReader
+from kvnode._core.mvcc.range_reader import RangeReader
 from kvnode._core.storage.store_txn import TREE_HIST, TREE_REVS
 from kvnode.base.codes import Code, Kind
 from kvnode.etcd_files.buckets import small_buckets

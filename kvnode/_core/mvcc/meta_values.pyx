@@ -1,0 +1,51 @@
+"""Reads the numbers in TREE_META that tell which state a snapshot has.
+
+Callers: the state machine when it starts, and a gateway for each snapshot. state/machine.pyx writes
+these values, and documents their layouts.
+"""
+
+from libc.stdint cimport uint8_t
+from libc.string cimport memcpy, strlen
+
+from kvnode._core.bytes.buf cimport kv_slice
+from kvnode._core.mvcc.records cimport REC_CORRUPT, REC_NONE, REC_OK
+from kvnode._core.storage.store cimport TREE_META
+
+
+cdef int read_numbers(
+    const kv_store *ops, void *txn, const char *name, uint64_t *numbers, size_t n_min, size_t n_max
+) noexcept nogil:
+    cdef kv_slice value
+    cdef int rc = ops.get(txn, TREE_META, kv_slice(<const uint8_t *>name, strlen(name)), &value)
+    if rc != REC_OK:
+        return REC_OK if rc == REC_NONE else rc
+    if value.n % 8 or not n_min <= value.n // 8 <= n_max:
+        return REC_CORRUPT
+    memcpy(numbers, value.p, value.n)
+    return REC_OK
+
+
+cdef int read_heads(const kv_store *ops, void *txn, Heads *heads) noexcept nogil:
+    # The initial values describe an empty store. machine.pyx documents the layouts.
+    cdef uint64_t[2] rev = [1, 2]
+    cdef uint64_t[4] compact = [0, 0, 0, 0]
+    cdef uint64_t[2] applied = [0, 0]
+    cdef int rc = (
+        read_numbers(ops, txn, "rev", rev, n_min=1, n_max=2)
+        or read_numbers(ops, txn, "compact", compact, n_min=4, n_max=4)
+        or read_numbers(ops, txn, "applied", applied, n_min=2, n_max=2)
+    )
+    cdef bint pass_ended = compact[2] == <uint64_t>1 << AT_LIMIT_BIT
+    cdef uint64_t freed_wholly = compact[1]  # the revision at freeing's cursor
+    if freed_wholly and not pass_ended:
+        freed_wholly -= 1
+    heads[0] = Heads(
+        revision=rev[0],
+        compacted=compact[0],
+        freed=compact[3],
+        freed_wholly=freed_wholly,
+        applied_index=applied[0],
+        applied_term=applied[1],
+        auth_epoch=rev[1],
+    )
+    return rc

@@ -1,0 +1,189 @@
+"""Finds the version of one key that a Range sees, and appends it to the RangeResponse.
+
+Caller: ranges.pyx. These functions run for every key, so they are inline. They return REC_*
+(records.pxd).
+"""
+
+from libc.stdint cimport int64_t, uint32_t, uint64_t, uint8_t
+from libc.string cimport memcmp, memmove
+
+from kvnode._core.bytes.buf cimport (
+    kv_buf,
+    kv_buf_grow,
+    kv_get_varint,
+    kv_rd,
+    kv_slice,
+    kv_varint_size,
+    kv_varint_write,
+)
+from kvnode._core.codec.field_numbers cimport (
+    TAG_KEY_VALUE_CREATE_REVISION,
+    TAG_KEY_VALUE_MOD_REVISION,
+    TAG_KEY_VALUE_VERSION,
+    TAG_RANGE_RESPONSE_KVS,
+)
+from kvnode._core.codec.kv_messages cimport (
+    SORT_BY_VALUE,
+    KeyValue,
+    RangeReq,
+    kv_size,
+    kv_write,
+    range_add,
+    range_add_keys_only,
+)
+from kvnode._core.mvcc.key_index cimport META_TOMBSTONE, Meta, index_at, meta_kv_bytes
+from kvnode._core.mvcc.records cimport (
+    REC_CORRUPT,
+    REC_NONE,
+    REC_OK,
+    Record,
+    key_of_kv,
+    read_head,
+    read_record,
+    required,
+)
+from kvnode._core.mvcc.stamps cimport append_stamp
+from kvnode._core.storage.store cimport kv_store
+
+cdef enum KeysMode:
+    KEYS_NO = 0  # the whole KeyValue
+    KEYS_BARE = 1  # key, create, mod, version: from the index, no record is read
+    KEYS_LEASE = 2  # everything but the value
+
+# The version of a key that a Range sees.
+ctypedef struct Seen:
+    uint64_t main
+    uint32_t sub
+    int64_t create
+    int64_t version
+    size_t kv_bytes  # size of its message; 0 if the index does not have it
+
+
+cdef inline int keys_mode_of(const RangeReq *request) noexcept nogil:
+    if not request.keys_only:
+        return KEYS_NO
+    return KEYS_LEASE if request.sort_target == SORT_BY_VALUE else KEYS_BARE
+
+
+cdef inline int64_t optional_field(kv_rd *reader, uint8_t tag) noexcept nogil:
+    if reader.p == reader.end or reader.p[0] != tag:
+        return 0
+    reader.p += 1
+    return kv_get_varint(reader)
+
+
+cdef inline int read_fields(
+    const kv_store *ops, void *txn, Seen *seen, kv_slice *key
+) noexcept nogil:
+    """Reads the key, create revision and version from the first chunk of the record."""
+    cdef Record rec
+    cdef int rc = read_head(ops, txn, seen.main, seen.sub, &rec) or key_of_kv(rec.kv, key)
+    if rc != REC_OK:
+        return required(rc)
+    cdef kv_rd reader = kv_rd(key.p + key.n, rec.kv.p + rec.kv.n, False)
+    seen.create = optional_field(&reader, TAG_KEY_VALUE_CREATE_REVISION)
+    optional_field(&reader, TAG_KEY_VALUE_MOD_REVISION)
+    seen.version = optional_field(&reader, TAG_KEY_VALUE_VERSION)
+    return REC_CORRUPT if reader.bad else REC_OK
+
+
+cdef inline int find_version(
+    const kv_store *ops,
+    void *txn,
+    kv_slice key,
+    const Meta *meta,
+    uint64_t at,
+    uint64_t floor,
+    bint fields,
+    Seen *seen,
+    uint32_t *steps,
+) noexcept nogil:
+    """Finds the key's version at `at`. Its create and version are valid only with `fields`."""
+    if meta.mod_main <= at:
+        if meta.flags & META_TOMBSTONE:
+            return REC_NONE
+        seen[0] = Seen(
+            meta.mod_main, meta.mod_sub, meta.create, meta.version, meta_kv_bytes(key.n, meta)
+        )
+        return REC_OK
+    seen.kv_bytes = 0
+    cdef int rc = index_at(ops, txn, key, meta, at, floor, &seen.main, &seen.sub, steps)
+    return read_fields(ops, txn, seen, &key) if rc == REC_OK and fields else rc
+
+
+cdef inline void add_bare(kv_buf *out, kv_slice key, const Seen *seen) noexcept nogil:
+    cdef KeyValue kv = KeyValue(key, seen.create, seen.main, seen.version, kv_slice(NULL, 0), 0)
+    cdef size_t n = kv_size(&kv)
+    cdef uint8_t *dst = kv_buf_grow(out, 1 + kv_varint_size(n) + n)
+    if dst != NULL:
+        dst[0] = TAG_RANGE_RESPONSE_KVS
+        kv_write(kv_varint_write(dst + 1, n), &kv)
+
+
+cdef inline bint is_key(kv_slice kv, kv_slice key) noexcept nogil:
+    """Returns whether the message has this key. Detects an entry that points to a wrong record."""
+    cdef size_t lead = kv_varint_size(key.n) + 1
+    return kv.n >= lead + key.n and memcmp(kv.p + lead, key.p, key.n) == 0
+
+
+cdef inline int emit_plain(
+    const kv_store *ops,
+    void *txn,
+    int keys_mode,
+    kv_slice key,
+    Seen *seen,
+    kv_buf *scratch,
+    kv_buf *out,
+) noexcept nogil:
+    cdef Record rec
+    cdef int rc
+    if keys_mode == KEYS_BARE:
+        rc = REC_OK if key.n else read_fields(ops, txn, seen, &key)
+        if rc == REC_OK:
+            add_bare(out, key, seen)
+        return rc
+    rc = read_record(ops, txn, seen.main, seen.sub, &rec, scratch)
+    if rc != REC_OK:
+        return required(rc)
+    if key.n and not is_key(rec.kv, key):
+        return REC_CORRUPT
+    if keys_mode == KEYS_NO:
+        range_add(out, rec.kv)
+    elif range_add_keys_only(out, rec.kv) != 0:
+        return REC_CORRUPT
+    return REC_OK
+
+
+cdef inline int add_stamp(
+    const kv_store *ops, void *txn, const Seen *seen, size_t at, kv_buf *out
+) noexcept nogil:
+    """Adds the stamp to the `kvs` field that starts at `at` and ends `out`."""
+    cdef Record rec
+    cdef int rc = read_head(ops, txn, seen.main, seen.sub, &rec)
+    if rc != REC_OK or out.err:
+        return required(rc)
+    cdef kv_rd field = kv_rd(out.p + at + 1, out.p + out.n, False)
+    cdef size_t old_width = kv_varint_size(kv_get_varint(&field))
+    rc = append_stamp(ops, txn, &rec, out)
+    cdef size_t n = out.n - at - 1 - old_width, width = kv_varint_size(n)
+    if width > old_width and kv_buf_grow(out, width - old_width) != NULL:
+        memmove(out.p + at + 1 + width, out.p + at + 1 + old_width, n)
+    if not out.err:
+        kv_varint_write(out.p + at + 1, n)
+    return rc
+
+
+cdef inline int emit(
+    const kv_store *ops,
+    void *txn,
+    const RangeReq *req,
+    kv_slice key,
+    Seen *seen,
+    bint with_stamp,
+    kv_buf *scratch,
+    kv_buf *out,
+) noexcept nogil:
+    """Appends one `kvs` field. `key` is empty for a sorted item, whose key is in the record."""
+    cdef size_t at = out.n
+    cdef int rc = emit_plain(ops, txn, keys_mode_of(req), key, seen, scratch, out)
+    return add_stamp(ops, txn, seen, at, out) if with_stamp and rc == REC_OK else rc

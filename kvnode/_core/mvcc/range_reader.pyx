@@ -1,0 +1,136 @@
+"""RangeReader: the snapshot of the store from which a gateway answers reads.
+
+A gateway has one reader, and renews it when it needs a newer state. Ranges, read-only transactions,
+watches and permission checks read from it. `reader_serve` answers a Range at once, without slices.
+
+Invariant: after a successful refresh, `heads` describes the snapshot in `txn`.
+"""
+
+from libc.stdint cimport int64_t, uint64_t
+
+from kvnode._core.bytes.buf cimport kv_buf_free, kv_buf_trim
+from kvnode._core.codec.kv_messages cimport RangeReq, decode_range
+from kvnode._core.codec.request_checks cimport check_range
+from kvnode._core.mvcc.meta_values cimport read_heads
+from kvnode._core.mvcc.ranges cimport range_execute
+from kvnode._core.mvcc.records cimport REC_CORRUPT, REC_FAILED, REC_OK, SCRATCH_KEEP, must
+from kvnode._core.shared.codes cimport (
+    CODE_CORRUPT,
+    CODE_OK,
+    CODE_UNAVAILABLE,
+    CODE_UNKNOWN_KIND,
+    KIND_RANGE,
+)
+from kvnode._core.storage.store cimport ST_OK
+
+
+cdef int reader_serve(
+    RangeReader reader, int kind, const uint8_t *body, size_t n, RespHeader *header, kv_buf *out
+) noexcept nogil:
+    cdef RangeReq req
+    cdef size_t base = out.n
+    cdef int code, rc
+    if kind != KIND_RANGE:
+        return CODE_UNKNOWN_KIND
+    if reader.txn == NULL:
+        return CODE_UNAVAILABLE
+    code = decode_range(body, n, &req) or check_range(&req)
+    if code != CODE_OK:
+        return code
+    header.revision = <int64_t>reader.heads.revision
+    rc = range_execute(
+        &reader.store.ops,
+        reader.txn,
+        &req,
+        <int64_t>reader.heads.revision,
+        <int64_t>reader.heads.compacted,
+        <int64_t>reader.heads.freed,
+        header,
+        NULL,
+        &reader.scratch,
+        out,
+        &code,
+    )
+    if rc != REC_OK:
+        out.n = base
+        return CODE_CORRUPT if rc == REC_CORRUPT else CODE_UNAVAILABLE
+    return code
+
+
+cdef class RangeReader:
+    """Holds the snapshot of a store that a gateway reads from. `refresh` renews it."""
+
+    def __cinit__(self, Store store not None):
+        self.store = store
+
+    def __dealloc__(self):
+        self.close_c()
+        kv_buf_free(&self.scratch)
+        kv_buf_free(&self.out)
+
+    cdef void close_c(self) noexcept nogil:
+        if self.txn != NULL:
+            self.store.ops.end_read(self.txn)
+            self.txn = NULL
+
+    cdef int refresh_c(self) noexcept nogil:
+        self.close_c()
+        kv_buf_trim(&self.scratch, SCRATCH_KEEP)
+        if self.store.ops.begin_read(self.store.ops.env, &self.txn) != ST_OK:
+            self.txn = NULL
+            return REC_FAILED
+        return read_heads(&self.store.ops, self.txn, &self.heads)
+
+    def refresh(self):
+        """Takes the newest snapshot. Blocking: no. Errors: DiskError, CorruptionError."""
+        must(self.refresh_c())
+
+    def close(self):
+        """Ends the snapshot, so that its pages can be used again."""
+        self.close_c()
+
+    @property
+    def revision(self):
+        return self.heads.revision
+
+    @property
+    def compact_revision(self):
+        return self.heads.compacted
+
+    @property
+    def freed_revision(self):
+        return self.heads.freed
+
+    @property
+    def applied_index(self):
+        return self.heads.applied_index
+
+    @property
+    def applied_term(self):
+        return self.heads.applied_term
+
+    @property
+    def auth_epoch(self):
+        """Auth revision << 1 | whether authentication is on."""
+        return self.heads.auth_epoch
+
+    def serve(
+        self,
+        int kind,
+        bytes body not None,
+        uint64_t cluster_id=0,
+        uint64_t member_id=0,
+        uint64_t raft_term=0,
+    ):
+        """Executes one request on the current snapshot and returns (code, response)."""
+        cdef RespHeader header = RespHeader(cluster_id, member_id, 0, raft_term)
+        kv_buf_trim(&self.out, SCRATCH_KEEP)
+        code = reader_serve(self, kind, body, len(body), &header, &self.out)
+        return code, self.out.p[:self.out.n]
+
+    def serve_all(self, int kind, list bodies not None):
+        """Executes the requests and discards the responses. For benchmarks."""
+        cdef RespHeader header = RespHeader(0, 0, 0, 0)
+        kv_buf_trim(&self.out, SCRATCH_KEEP)
+        for body in bodies:
+            reader_serve(self, kind, <bytes?>body, len(<bytes>body), &header, &self.out)
