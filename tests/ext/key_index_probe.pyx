@@ -17,7 +17,6 @@ from kvnode._core.mvcc.counts cimport (
     counter_trim,
 )
 from kvnode._core.mvcc.key_index cimport (
-    META_TOMBSTONE,
     IndexIter,
     Meta,
     free_version,
@@ -51,7 +50,7 @@ cdef tuple as_tuple(const Meta *meta):
         meta.create,
         meta.version,
         meta.lease,
-        bool(meta.flags & META_TOMBSTONE),
+        bool(meta.is_tombstone),
         meta.depth,
     )
 
@@ -66,8 +65,10 @@ def at(ReadTxn txn not None, bytes key not None, uint64_t revision, uint64_t flo
     """Returns ((main, sub) or None, steps) for the key's record that is visible at `revision`."""
     cdef Meta meta
     cdef uint64_t main
-    cdef uint32_t sub, steps = 0
-    rc = index_get(txn.ops, txn.txn, slice_of(key), &meta) or index_at(
+    cdef uint32_t sub
+    cdef uint32_t steps = 0
+    rc = index_get(txn.ops, txn.txn, slice_of(key), &meta)
+    rc = rc or index_at(
         txn.ops, txn.txn, slice_of(key), &meta, revision, floor, &main, &sub, &steps
     )
     return ((main, sub), steps) if exists(rc) else (None, steps)
@@ -106,9 +107,16 @@ def write(
     uint64_t lease=0,
 ):
     """Puts `key`, or deletes it if `value` is None. Returns the new record's CRC, or None."""
-    cdef KeyValue kv = KeyValue(slice_of(key), 0, main, 0, kv_slice(NULL, 0), 0)
+    cdef KeyValue kv = KeyValue(
+        key=slice_of(key),
+        create_revision=0,
+        mod_revision=main,
+        version=0,
+        value=kv_slice(NULL, 0),
+        lease=0,
+    )
     cdef uint32_t crc
-    cdef Stamp unknown = Stamp(0, 0, False)
+    cdef Stamp unknown = Stamp(time_ms=0, author=0, has_message=False)
     cdef Meta old
     if value is not None:
         kv.value = slice_of(value)
@@ -119,13 +127,22 @@ def write(
 
 def write_all(WriteTxn txn not None, uint64_t main, list keys not None, bytes value not None):
     """Puts each key at its own revision, starting at `main`."""
-    cdef KeyValue kv = KeyValue(kv_slice(NULL, 0), 0, main, 0, slice_of(value), 0)
+    cdef KeyValue kv = KeyValue(
+        key=kv_slice(NULL, 0),
+        create_revision=0,
+        mod_revision=main,
+        version=0,
+        value=slice_of(value),
+        lease=0,
+    )
     cdef Meta old
     cdef uint32_t crc
-    cdef Stamp unknown = Stamp(0, 0, False)
+    cdef Stamp unknown = Stamp(time_ms=0, author=0, has_message=False)
     for key in keys:
         kv.key = slice_of(key)
-        write_version(txn.ops, txn.txn, &kv, 0, False, &unknown, &old, &crc)
+        write_version(
+            txn.ops, txn.txn, &kv, sub=0, tombstone=False, stamp=&unknown, old=&old, crc=&crc
+        )
         kv.mod_revision += 1
 
 

@@ -38,7 +38,7 @@ cdef class SlicedRange:
     cdef readonly bint done
 
     def __cinit__(self, RangeReader reader not None, bytes body not None, size_t items_bytes_max=0):
-        cdef RespHeader header = RespHeader(0, 0, 0, 0)
+        cdef RespHeader header = RespHeader(cluster_id=0, member_id=0, revision=0, raft_term=0)
         self.reader = reader
         self.body = body
         self.code = decode_range(body, len(body), &self.req) or check_range(&self.req)
@@ -112,7 +112,17 @@ def execute(
     try:
         must(
             range_execute(
-                txn.ops, txn.txn, &req, current, compacted, floor, NULL, NULL, &scratch, &out, &code
+                txn.ops,
+                txn.txn,
+                &req,
+                current=current,
+                compacted=compacted,
+                floor=floor,
+                header=NULL,
+                gaps=NULL,
+                buf=&scratch,
+                out=&out,
+                code=&code,
             )
         )
         return code, out.p[:out.n]

@@ -126,7 +126,7 @@ cdef void grants_init(Grants *grants) noexcept nogil:
 
 
 cdef void grants_forget_leases(Grants *grants) noexcept nogil:
-    cdef KnownLeases *known = <KnownLeases *> grants.known_leases
+    cdef KnownLeases *known = <KnownLeases *>grants.known_leases
     del known
     grants.known_leases = NULL
 
@@ -155,23 +155,32 @@ cdef void grants_set_epoch(Grants *grants, uint64_t epoch) noexcept nogil:
 
 # --- a user's rights ------------------------------------------------------------------------------
 
+cdef bytes span_end(key, range_end):
+    """Returns the first key after a permission's range, or b"" if the range has no end."""
+    if range_end == b"\0":
+        return b""
+    return range_end or key + b"\0"
+
+
 cdef list merged_spans(list permissions, int access):
     """Returns the sorted, disjoint (begin, end) spans in which `access` is permitted.
 
     Each permission is (type, key, range_end). In the result, an end of b"" is unbounded.
     """
     spans = [
-        (key, b"" if end == b"\0" else end or key + b"\0")
-        for kind, key, end in permissions
-        if kind in (access, READWRITE)
+        (key, span_end(key, end)) for kind, key, end in permissions if kind in (access, READWRITE)
     ]
-    out = []
-    for begin, end in sorted(spans):
-        if not out or (out[-1][1] and begin > out[-1][1]):
-            out.append((begin, end))
-        elif out[-1][1] and (not end or end > out[-1][1]):
-            out[-1] = (out[-1][0], end)
-    return out
+    spans.sort()
+    merged = spans[:1]
+    for begin, end in spans[1:]:
+        last_begin, last_end = merged[-1]
+        if not last_end:  # it covers all later spans
+            break
+        if begin > last_end:
+            merged.append((begin, end))
+        elif not end or end > last_end:
+            merged[-1] = (last_begin, end)
+    return merged
 
 
 cdef Rights *new_rights(bint root, list permissions) except NULL:
@@ -179,13 +188,16 @@ cdef Rights *new_rights(bint root, list permissions) except NULL:
     reads = merged_spans(permissions, READ)
     writes = merged_spans(permissions, WRITE)
     cdef bytes keys = b"".join([begin + end for begin, end in reads + writes])
-    cdef size_t i, keys_at = sizeof(Rights) + (len(reads) + len(writes)) * sizeof(Span)
-    cdef Rights *rights = <Rights *> malloc(keys_at + len(keys))
+    cdef size_t i
+    cdef size_t keys_at = sizeof(Rights) + (len(reads) + len(writes)) * sizeof(Span)
+    cdef Rights *rights = <Rights *>malloc(keys_at + len(keys))
     if rights == NULL:
         raise MemoryError
-    rights[0] = Rights(True, root, <Span *> (rights + 1), len(reads), len(writes))
-    cdef uint8_t *at = <uint8_t *> rights + keys_at
-    memcpy(at, <const uint8_t *> keys, len(keys))
+    rights[0] = Rights(
+        exists=True, root=root, spans=<Span *>(rights + 1), reads=len(reads), writes=len(writes)
+    )
+    cdef uint8_t *at = <uint8_t *>rights + keys_at
+    memcpy(at, <const uint8_t *>keys, len(keys))
     for i, (begin, end) in enumerate(reads + writes):
         rights.spans[i] = Span(kv_slice(at, len(begin)), kv_slice(at + len(begin), len(end)))
         at += len(begin) + len(end)
@@ -210,14 +222,14 @@ cdef Rights *read_rights(AuthTree tree, bytes name) except NULL:
 cdef Rights *load(Check *check, uint32_t user) noexcept with gil:
     """Reads a user's rights into the cache. Returns NULL if that fails."""
     cdef Grants *grants = check.grants
-    cdef size_t n = 2 * <size_t> user + USERS_MIN
+    cdef size_t n = 2 * <size_t>user + USERS_MIN
     try:
         tree = auth_tree(check.ops, check.txn)
         record = tree.get(NUMBER + user.to_bytes(4, "big"))
         if record is None:
             return &NO_USER  # not cached, because an invented number would enlarge the cache
         if user >= grants.users_n:
-            grown = <Rights **> realloc(grants.users, n * sizeof(Rights *))
+            grown = <Rights **>realloc(grants.users, n * sizeof(Rights *))
             if grown == NULL:
                 return NULL
             memset(grown + grants.users_n, 0, (n - grants.users_n) * sizeof(Rights *))
@@ -243,11 +255,10 @@ cdef inline int identify(Check *check, uint32_t user) noexcept nogil:
         return CODE_INVALID_AUTH_TOKEN
     if user & user_old():
         return CODE_AUTH_OLD_REVISION
-    check.rights = (
-        check.grants.users[user]
-        if user < check.grants.users_n and check.grants.users[user]
-        else load(check, user)
-    )
+    if user < check.grants.users_n and check.grants.users[user] != NULL:
+        check.rights = check.grants.users[user]
+    else:
+        check.rights = load(check, user)
     if check.rights == NULL:
         return CODE_CORRUPT
     return CODE_OK if check.rights.exists else CODE_INVALID_AUTH_TOKEN
@@ -260,7 +271,9 @@ cdef int check_keys(const Rights *rights, kv_slice key, kv_slice end, bint write
     if rights.root:
         return CODE_OK
     cdef const Span *spans = rights.spans + (rights.reads if write else 0)
-    cdef size_t low = 0, high = rights.writes if write else rights.reads, middle
+    cdef size_t middle
+    cdef size_t low = 0
+    cdef size_t high = rights.writes if write else rights.reads
     cdef bint open_end = end.n == 1 and end.p[0] == 0
     while low < high:  # find the last span that starts at or before the key
         middle = (low + high) // 2
@@ -287,7 +300,7 @@ def permits(list permissions, bytes key, bytes end, bint write):
 
 
 cdef bint permits_attached(void *context, kv_slice key) noexcept nogil:
-    cdef LeaseCheck *check = <LeaseCheck *> context
+    cdef LeaseCheck *check = <LeaseCheck *>context
     check.code = check_keys(check.rights, key, NO_END, check.write)
     if check.code == CODE_OK and work_done() >= check.until:
         check.code = GRANTS_UNDECIDED
@@ -300,10 +313,10 @@ cdef int check_lease(Check *c, int64_t lease, bint write) noexcept nogil:
         return CODE_OK
     if c.grants.known_leases == NULL:
         c.grants.known_leases = new KnownLeases()
-    cdef KnownLeases *known = <KnownLeases *> c.grants.known_leases
-    cdef LeaseAccess access = LeaseAccess(<uint64_t> c.user << 1 | write, lease)
+    cdef KnownLeases *known = <KnownLeases *>c.grants.known_leases
+    cdef LeaseAccess access = LeaseAccess(<uint64_t>c.user << 1 | write, lease)
     cdef LeaseCheck check = LeaseCheck(c.rights, write, CODE_OK, c.until)
-    cdef Attachment at = Attachment(0, 0)
+    cdef Attachment at = Attachment(main=0, sub=0)
     cdef uint64_t before = work_done()
     cdef uint64_t[2] stored = [0, 0]  # the revision of the last commit, and the epoch
     if known.count(access):
@@ -312,12 +325,13 @@ cdef int check_lease(Check *c, int64_t lease, bint write) noexcept nogil:
         return CODE_CORRUPT
     c.undecided = check.code == GRANTS_UNDECIDED
     if work_done() - before >= KNOWN_WORK_MIN:
-        at.sub += c.undecided  # that key is permitted
+        if c.undecided:
+            at.sub += 1  # the check paused at a key that is permitted
         if check.code == CODE_OK:
             # A memtable may remember many detached keys after the last attached one.
-            read_numbers(c.ops, c.txn, "rev", stored, 1, 2)
+            read_numbers(c.ops, c.txn, "rev", stored, n_min=1, n_max=2)
             if stored[0] >= at.main:
-                at = Attachment(stored[0] + 1, 0)
+                at = Attachment(main=stored[0] + 1, sub=0)
         if known.size() >= KNOWN_LEASES_MAX:
             known.clear()
         dereference(known)[access] = at
@@ -325,12 +339,12 @@ cdef int check_lease(Check *c, int64_t lease, bint write) noexcept nogil:
 
 
 cdef bint is_new_lease(Grants *grants, int64_t lease) noexcept nogil:
-    """Returns whether the request names this lease for the first time, or memory has run out."""
-    cdef int64_t *id = <int64_t *> kv_arena_alloc(&grants.leases_arena, sizeof(lease))
+    """Notes that the request names a lease. Returns False if that is known to be a repetition."""
+    cdef int64_t *id = <int64_t *>kv_arena_alloc(&grants.leases_arena, sizeof(lease))
     if id == NULL:
         return True
     id[0] = lease
-    return keyset_add(&grants.leases, kv_slice(<uint8_t *> id, sizeof(lease))) != CODE_DUPLICATE_KEY
+    return keyset_add(&grants.leases, kv_slice(<uint8_t *>id, sizeof(lease))) != CODE_DUPLICATE_KEY
 
 
 cdef int check_put(Check *check, const PutReq *request) noexcept nogil:
@@ -338,20 +352,16 @@ cdef int check_put(Check *check, const PutReq *request) noexcept nogil:
     # A user who may not revoke the lease must not attach a key to it.
     if code == CODE_OK and request.lease and is_new_lease(check.grants, request.lease):
         code = check_lease(check, request.lease, WRITE)
-    return (
-        check_keys(check.rights, request.key, NO_END, READ)
-        if code == CODE_OK and request.prev_kv
-        else code
-    )
+    if code == CODE_OK and request.prev_kv:
+        code = check_keys(check.rights, request.key, NO_END, READ)
+    return code
 
 
 cdef int check_delete(Check *check, const DeleteReq *request) noexcept nogil:
     cdef int code = check_keys(check.rights, request.key, request.range_end, WRITE)
-    return (
-        check_keys(check.rights, request.key, request.range_end, READ)
-        if code == CODE_OK and request.prev_kv
-        else code
-    )
+    if code == CODE_OK and request.prev_kv:
+        code = check_keys(check.rights, request.key, request.range_end, READ)
+    return code
 
 
 cdef int check_op(Check *check, const Op *op) noexcept nogil:
@@ -393,7 +403,9 @@ cdef int check_publication(Check *check, kv_slice body) noexcept nogil:
     cdef PutReq put
     cdef Guard guard
     cdef int code = decode_publication(body, &publication)
-    cdef DeleteReq delete = DeleteReq(NO_END, NO_END, publication.revision != 0)
+    cdef DeleteReq delete = DeleteReq(
+        key=NO_END, range_end=NO_END, prev_kv=publication.revision != 0
+    )
     while code == CODE_OK and next_put(&publication.puts, &put):
         put.prev_kv |= publication.revision != 0
         code = check_put(check, &put)
@@ -410,14 +422,14 @@ cdef int check_body(Check *check, int kind, kv_slice body) noexcept nogil:
     cdef DeleteReq delete
     cdef TxnReq txn
     cdef LeaseReq lease
+    cdef int code
     if check.rights.root or kind == KIND_LEASE_GRANT:  # any user may grant a lease
         return CODE_OK
     if kind == KIND_PUT:
         return decode_put(body.p, body.n, &put) or check_put(check, &put)
     if kind == KIND_RANGE:
-        return decode_range(body.p, body.n, &read) or check_keys(
-            check.rights, read.key, read.range_end, READ
-        )
+        code = decode_range(body.p, body.n, &read)
+        return code or check_keys(check.rights, read.key, read.range_end, READ)
     if kind == KIND_TXN:
         kv_arena_reset(&check.grants.arena)
         return decode_txn(body.p, body.n, &txn, &check.grants.arena) or check_txn(check, &txn)
@@ -438,7 +450,9 @@ cdef inline Check new_check(
     Grants *grants, const kv_store *ops, void *txn, uint32_t user
 ) noexcept nogil:
     cdef uint64_t until = work_done() + grants.work_max if grants.work_max else UINT64_MAX
-    return Check(grants, ops, txn, NULL, user, until, False)
+    return Check(
+        grants=grants, ops=ops, txn=txn, rights=NULL, user=user, until=until, undecided=False
+    )
 
 
 cdef inline int decided(const Check *check) noexcept nogil:
@@ -455,7 +469,9 @@ cdef int grants_need(
     if user == USER_UNKNOWN:
         return CODE_USER_NOT_FOUND if need == NEED_ROOT else CODE_OK
     # As in etcd, an old token may manage users. Otherwise every change would need a new token.
-    cdef int code = identify(&check, user & ~user_old() if user < USER_UNRESOLVED else user)
+    if user < USER_UNRESOLVED:
+        user &= ~user_old()
+    cdef int code = identify(&check, user)
     if code == CODE_OK and need == NEED_ROOT and not check.rights.root:
         return CODE_PERMISSION_DENIED
     return code

@@ -5,6 +5,7 @@ from kvnode._core.storage.store cimport kv_store
 cdef class AuthTree:
     cdef const kv_store *ops
     cdef void *txn
+    cdef void attach(self, const kv_store *ops, void *txn) noexcept
     cpdef bytes get(self, bytes key)
     cpdef put(self, bytes key, bytes value)
     cpdef delete(self, bytes key)

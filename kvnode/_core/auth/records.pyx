@@ -40,7 +40,12 @@ from kvnode._core.storage.store cimport (
 
 from kvnode.base.errors import DiskError
 
-USER, ROLE, NUMBER, TOKEN, OLDEST, NEXT = b"u", b"r", b"n", b"t", b"o", b"next"
+USER = b"u"
+ROLE = b"r"
+NUMBER = b"n"
+TOKEN = b"t"
+OLDEST = b"o"
+NEXT = b"next"
 
 
 cdef bint found(int status, str verb) except -1:
@@ -52,6 +57,11 @@ cdef bint found(int status, str verb) except -1:
 
 cdef class AuthTree:
     """A view of TREE_AUTH in a transaction that the caller owns. Errors: DiskError."""
+
+    cdef void attach(self, const kv_store *ops, void *txn) noexcept:
+        """Takes the place of a constructor, which can't receive pointers."""
+        self.ops = ops
+        self.txn = txn
 
     cpdef bytes get(self, bytes key):
         cdef kv_slice value
@@ -71,7 +81,7 @@ cdef class AuthTree:
         cdef Scan scan = scan_range(self.ops, self.txn, TREE_AUTH, slice_of(prefix), slice_of(end))
         out = []
         try:
-            while not 0 < limit <= len(out) and scan_next(&scan):
+            while (limit <= 0 or len(out) < limit) and scan_next(&scan):
                 out.append((bytes_of(scan.key)[len(prefix):], bytes_of(scan.value)))
         finally:
             found(scan_close(&scan), "read")
@@ -85,6 +95,5 @@ def records_end(bytes prefix not None):
 
 cdef AuthTree auth_tree(const kv_store *ops, void *txn):
     cdef AuthTree tree = AuthTree.__new__(AuthTree)
-    tree.ops = ops
-    tree.txn = txn
+    tree.attach(ops, txn)
     return tree

@@ -66,6 +66,7 @@ from kvnode.base.wire.protobuf_wire import encode_fields
 
 ROOT = b"root"
 TOKEN_BYTES = 32
+STAMP_BYTES = 8
 
 log = logging.getLogger("auth")
 
@@ -82,11 +83,20 @@ def big(value, size: int = 4) -> bytes:
     return int(value).to_bytes(size, "big")
 
 
+def leading_number(record: bytes) -> int:
+    """Returns the u32 at the start of a record: a user's number, or its count of tokens."""
+    return int.from_bytes(record[:4], "little")
+
+
+def token_stamp(record: bytes) -> int:
+    return int.from_bytes(record[4:12], "little")
+
+
 def value_of(message: list, field: int, default=b""):
     """Returns a field's value. As in protobuf, the last one of the right type wins."""
-    for name, value in message:
-        if name == field and isinstance(value, type(default)):
-            default = value
+    for number, value in reversed(message):
+        if number == field and isinstance(value, type(default)):
+            return value
     return default
 
 
@@ -110,7 +120,7 @@ class User:
     def __init__(self, name: bytes, record: bytes = b"") -> None:
         message = decode_fields(record[4:], CorruptionError)
         self.name = name
-        self.number = int.from_bytes(record[:4], "little")
+        self.number = leading_number(record)
         self.password = value_of(message, FIELD_USER_PASSWORD)
         self.roles = [value for field, value in message if field == FIELD_USER_ROLES]
         self.options = value_of(message, FIELD_USER_OPTIONS)
@@ -190,7 +200,7 @@ class Change:
             own = OLDEST + big(account.number)
             for rest, _ in self.tree.scan(own):
                 self.tree.delete(own + rest)
-                self.tree.delete(TOKEN + rest[8:])
+                self.tree.delete(TOKEN + rest[STAMP_BYTES:])
             self.tree.delete(NUMBER + big(account.number))
 
     def bump_revision(self) -> None:
@@ -215,7 +225,7 @@ class Change:
 
     def hashed(self, text: bytes, options: bytes) -> bytes:
         """Decodes a base64 password hash. Returns b"" if the options have no_password set."""
-        if value_of(parse(options), FIELD_USER_ADD_OPTIONS_NO_PASSWORD, 0):
+        if value_of(parse(options), FIELD_USER_ADD_OPTIONS_NO_PASSWORD, default=0):
             return b""
         try:
             return base64.b64decode(text, validate=True)
@@ -226,9 +236,8 @@ class Change:
         account = User(value_of(message, FIELD_USER_ADD_NAME))
         self.check_new_name(USER, account.name, CODE_USER_EMPTY, CODE_USER_ALREADY_EXIST)
         account.options = value_of(message, FIELD_USER_ADD_OPTIONS)
-        account.password = self.hashed(
-            value_of(message, FIELD_USER_ADD_HASHED_PASSWORD), account.options
-        )
+        encoded = value_of(message, FIELD_USER_ADD_HASHED_PASSWORD)
+        account.password = self.hashed(encoded, account.options)
         self.store_renumbered(account)
         self.bump_revision()
 
@@ -242,9 +251,8 @@ class Change:
 
     def user_change_password(self, message: list) -> None:
         account = self.user(value_of(message, FIELD_USER_CHANGE_PASSWORD_NAME))
-        account.password = self.hashed(
-            value_of(message, FIELD_USER_CHANGE_PASSWORD_HASHED_PASSWORD), account.options
-        )
+        encoded = value_of(message, FIELD_USER_CHANGE_PASSWORD_HASHED_PASSWORD)
+        account.password = self.hashed(encoded, account.options)
         self.store_renumbered(account)
         self.bump_revision()
 
@@ -312,7 +320,7 @@ class Change:
         name = value_of(message, FIELD_ROLE_GRANT_PERMISSION_NAME)
         permissions = self.role(name)
         fields = (
-            (FIELD_PERMISSION_PERM_TYPE, value_of(parts, FIELD_PERMISSION_PERM_TYPE, 0)),
+            (FIELD_PERMISSION_PERM_TYPE, value_of(parts, FIELD_PERMISSION_PERM_TYPE, default=0)),
             (FIELD_PERMISSION_KEY, key),
             (FIELD_PERMISSION_RANGE_END, end),
         )
@@ -347,9 +355,9 @@ class Change:
         for field, change in message:
             parts = parse(change) if isinstance(change, bytes) else []
             token = value_of(parts, FIELD_TOKEN_SHA256)
-            number = value_of(parts, FIELD_TOKEN_USER, 0)
-            stamp = value_of(parts, FIELD_TOKEN_STAMP, 0)
-            idle = value_of(parts, FIELD_TOKEN_IDLE_MS, 0)
+            number = value_of(parts, FIELD_TOKEN_USER, default=0)
+            stamp = value_of(parts, FIELD_TOKEN_STAMP, default=0)
+            idle = value_of(parts, FIELD_TOKEN_IDLE_MS, default=0)
             if len(token) != TOKEN_BYTES or number >> 32 or idle >> 32:
                 raise AuthRefusal(CODE_MALFORMED)
             record = self.tree.get(TOKEN + token)
@@ -357,37 +365,42 @@ class Change:
                 self.issue_token(token, number)
             elif record is not None and field == FIELD_TOKEN_CHANGES_USED:
                 self.put_token(token, self.pop_token(token, record), idle)
-            elif record is not None and int.from_bytes(record[4:12], "little") == stamp:
+            elif record is not None and token_stamp(record) == stamp:
                 self.revoke_token(token, record)
 
     def issue_token(self, token: bytes, number: int) -> None:
         """Stores a new token, unless the user has since been deleted or changed its password."""
         record = self.tree.get(NUMBER + big(number))
-        if record is None or not self.enabled:
-            raise AuthRefusal(CODE_AUTH_FAILED if self.enabled else CODE_AUTH_NOT_ENABLED)
-        if int.from_bytes(record[:4], "little") >= TOKENS_PER_USER_MAX:
-            ((rest, _),) = self.tree.scan(OLDEST + big(number), 1)
-            self.revoke_token(rest[8:], self.tree.get(TOKEN + rest[8:]))
-        self.count_tokens(number, 1)
-        self.put_token(token, number, 0)
+        if not self.enabled:
+            raise AuthRefusal(CODE_AUTH_NOT_ENABLED)
+        if record is None:
+            raise AuthRefusal(CODE_AUTH_FAILED)
+        if leading_number(record) >= TOKENS_PER_USER_MAX:
+            stamp_and_token, _ = self.tree.scan(OLDEST + big(number), limit=1)[0]
+            oldest = stamp_and_token[STAMP_BYTES:]
+            self.revoke_token(oldest, self.tree.get(TOKEN + oldest))
+        self.count_tokens(number, more=1)
+        self.put_token(token, number, idle=0)
 
     def put_token(self, token: bytes, number: int, idle: int) -> None:
-        self.tree.put(TOKEN + token, little(number) + little(self.index, 8) + little(idle))
-        self.tree.put(OLDEST + big(number) + big(self.index, 8) + token, b"\0")
+        self.tree.put(
+            TOKEN + token, little(number) + little(self.index, STAMP_BYTES) + little(idle)
+        )
+        self.tree.put(OLDEST + big(number) + big(self.index, STAMP_BYTES) + token, b"\0")
 
     def count_tokens(self, number: int, more: int) -> None:
         key = NUMBER + big(number)
         record = self.tree.get(key)
-        self.tree.put(key, little(int.from_bytes(record[:4], "little") + more) + record[4:])
+        self.tree.put(key, little(leading_number(record) + more) + record[4:])
 
     def pop_token(self, token: bytes, record: bytes) -> int:
-        number = int.from_bytes(record[:4], "little")
-        self.tree.delete(OLDEST + big(number) + record[11:3:-1] + token)
+        number = leading_number(record)
+        self.tree.delete(OLDEST + big(number) + big(token_stamp(record), STAMP_BYTES) + token)
         self.tree.delete(TOKEN + token)
         return number
 
     def revoke_token(self, token: bytes, record: bytes) -> None:
-        self.count_tokens(self.pop_token(token, record), -1)
+        self.count_tokens(self.pop_token(token, record), more=-1)
 
 
 RULES = {

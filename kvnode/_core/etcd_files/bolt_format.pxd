@@ -18,6 +18,8 @@ Example, the entry "a" = "1" and the start of its leaf, page 3:
 
 from libc.stdint cimport uint16_t, uint32_t, uint64_t, uint8_t
 
+from kvnode._core.bytes.buf cimport kv_slice, kv_store_be64
+
 cdef enum:
     BOLT_HEAD_BYTES = 16  # size of a page header and of an entry header
     BOLT_BRANCH = 1
@@ -28,6 +30,10 @@ cdef enum:
     BOLT_BUCKET_BYTES = 16
     BOLT_MAGIC = 0xED0CDAED
     BOLT_VERSION = 2
+    BOLT_META_PAGES = 2
+
+    # etcd names a record u64 BE main, "_", u64 BE sub. A tombstone's name has a "t" after that.
+    ETCD_REVISION_BYTES = 17
 
 cdef packed struct PageHeader:
     uint64_t number
@@ -52,3 +58,20 @@ cdef inline uint64_t fnv1a(const void *p, size_t n) noexcept nogil:
     for i in range(n):
         h = (h ^ (<const uint8_t *>p)[i]) * <uint64_t>0x100000001B3u
     return h
+
+
+cdef inline uint64_t meta_checksum(const BoltMeta *meta) noexcept nogil:
+    return fnv1a(meta, sizeof(BoltMeta) - sizeof(uint64_t))
+
+
+cdef inline kv_slice etcd_record_name(
+    uint8_t *space, uint64_t main, uint64_t sub, bint tombstone
+) noexcept nogil:
+    """Builds a key of etcd's bucket "key" in `space` (ETCD_REVISION_BYTES + 1)."""
+    kv_store_be64(space, main)
+    space[8] = c"_"
+    kv_store_be64(space + 9, sub)
+    if not tombstone:
+        return kv_slice(space, ETCD_REVISION_BYTES)
+    space[ETCD_REVISION_BYTES] = c"t"
+    return kv_slice(space, ETCD_REVISION_BYTES + 1)

@@ -33,6 +33,7 @@ cdef class Walk:
     cdef int damaged(self) except -1 with gil
     cdef int read_pages(self, kv_buf *buf, uint64_t first, uint64_t count) except -1 nogil
     cdef int open_page(self, uint64_t number) except -1 nogil
+    cdef int open_inline(self, bytes page) except -1
     cdef int enter(self, Step *step) except -1 nogil
     # Returns False at the end. The slices are valid until the next call.
     cdef bint next(self, kv_slice *key, kv_slice *value) except -1 nogil

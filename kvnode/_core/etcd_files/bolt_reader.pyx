@@ -32,12 +32,13 @@ from kvnode._core.etcd_files.bolt_format cimport (
     BOLT_HEAD_BYTES,
     BOLT_LEAF,
     BOLT_MAGIC,
+    BOLT_META_PAGES,
     BOLT_VERSION,
     BoltMeta,
     BranchEntry,
     LeafEntry,
     PageHeader,
-    fnv1a,
+    meta_checksum,
 )
 
 from kvnode.base.errors import CorruptionError
@@ -56,7 +57,7 @@ cdef tuple read_meta(int fd, path):
                 and meta.magic == BOLT_MAGIC
                 and meta.version == BOLT_VERSION
                 and meta.page_bytes == page_bytes
-                and meta.checksum == fnv1a(meta, sizeof(BoltMeta) - 8)
+                and meta.checksum == meta_checksum(meta)
             ):
                 valid[meta.transaction] = (page_bytes, meta.pages, meta.root)
         if valid:
@@ -93,9 +94,7 @@ cdef class BoltReader:
         if header and kv_load_u64(header):
             walk.open_page(kv_load_u64(header))
         elif header:  # a small bucket's only page follows its header
-            page = header[BOLT_BUCKET_BYTES:]
-            append_bytes(&walk.steps[0].page, <const uint8_t *>page, len(page))
-            walk.enter(&walk.steps[0])
+            walk.open_inline(header[BOLT_BUCKET_BYTES:])
         return walk
 
     def entries(self, bytes name not None):
@@ -143,7 +142,7 @@ cdef class Walk:
         """Reads a page and descends into it."""
         cdef uint64_t pages = self.file.pages
         self.page_number = number
-        if self.depth + 1 == DEPTH_MAX or number < 2 or number >= pages:
+        if self.depth + 1 == DEPTH_MAX or number < BOLT_META_PAGES or number >= pages:
             self.damaged()
         cdef Step *step = &self.steps[self.depth + 1]
         kv_buf_clear(&step.page)
@@ -156,13 +155,18 @@ cdef class Walk:
         self.read_pages(&step.page, number, count)
         self.enter(step)
 
+    cdef int open_inline(self, bytes page) except -1:
+        """Starts at the only page of a small bucket."""
+        append_bytes(&self.steps[0].page, <const uint8_t *>page, len(page))
+        self.enter(&self.steps[0])
+
     cdef int enter(self, Step *step) except -1 nogil:
         """Checks a whole page (invariant 1) and makes it the deepest step."""
         cdef const PageHeader *page = <const PageHeader *>step.page.p
         cdef uint64_t i, end
-        if step.page.n < BOLT_HEAD_BYTES or step.page.n < BOLT_HEAD_BYTES * (
-            1 + <size_t>page.count
-        ):
+        if step.page.n < BOLT_HEAD_BYTES:
+            self.damaged()
+        if step.page.n < BOLT_HEAD_BYTES * (1 + <size_t>page.count):
             self.damaged()
         if page.kind != BOLT_LEAF and (page.kind != BOLT_BRANCH or page.count == 0):
             self.damaged()

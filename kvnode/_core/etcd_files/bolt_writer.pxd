@@ -1,6 +1,6 @@
 """Writes a bbolt file in one pass from sorted entries. See bolt_writer.pyx."""
 
-from libc.stdint cimport uint32_t, uint64_t
+from libc.stdint cimport uint32_t, uint64_t, uint8_t
 
 from kvnode._core.bytes.buf cimport kv_buf, kv_slice
 
@@ -30,3 +30,10 @@ cdef class BoltWriter:
     cdef end_bucket(self, bytes name)
     cdef finish(self)
     cdef bytes take(self)
+
+    cdef uint8_t *new_page(self, PageHeader header) except NULL nogil
+    cdef int add_entry(
+        self, int height, uint8_t *entry, kv_slice key, kv_slice value
+    ) except -1 nogil
+    cdef uint64_t close_page(self, int height, bint is_root) except 0 nogil
+    cdef uint64_t end_tree(self) except 0

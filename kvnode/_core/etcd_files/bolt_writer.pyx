@@ -26,16 +26,24 @@ from kvnode._core.etcd_files.bolt_format cimport (
     BOLT_LEAF,
     BOLT_MAGIC,
     BOLT_META,
+    BOLT_META_PAGES,
     BOLT_VERSION,
     BoltMeta,
     BranchEntry,
     LeafEntry,
     PageHeader,
-    fnv1a,
+    meta_checksum,
 )
 
 cdef enum:
     FREELIST_PAGE = 2  # follows the two meta pages
+
+
+cdef inline void shift_offset(uint8_t *entry, int height, size_t n) noexcept nogil:
+    if height:
+        (<BranchEntry *>entry).offset += n
+    else:
+        (<LeafEntry *>entry).offset += n
 
 
 cdef class BoltWriter:
@@ -50,23 +58,25 @@ cdef class BoltWriter:
         self.roots = {}
         if plan is None:
             return
-        for number in range(2):
-            meta = <BoltMeta *>new_page(self, PageHeader(number, BOLT_META, 0, 0))
+        for number in range(<int>BOLT_META_PAGES):
+            meta = <BoltMeta *>self.new_page(
+                PageHeader(number=number, kind=BOLT_META, count=0, overflow=0)
+            )
             # bbolt expects transaction t in page t % 2.
             meta[0] = BoltMeta(
-                BOLT_MAGIC,
-                BOLT_VERSION,
-                PAGE_BYTES,
-                0,
-                plan.root,
-                0,
-                FREELIST_PAGE,
-                plan.next,
-                2 - number,
-                0,
+                magic=BOLT_MAGIC,
+                version=BOLT_VERSION,
+                page_bytes=PAGE_BYTES,
+                zero=0,
+                root=plan.root,
+                sequence=0,
+                freelist=FREELIST_PAGE,
+                pages=plan.next,
+                transaction=2 - number,
+                checksum=0,
             )
-            meta.checksum = fnv1a(meta, sizeof(BoltMeta) - 8)
-        new_page(self, PageHeader(FREELIST_PAGE, BOLT_FREE, 0, 0))
+            meta.checksum = meta_checksum(meta)
+        self.new_page(PageHeader(number=FREELIST_PAGE, kind=BOLT_FREE, count=0, overflow=0))
 
     def __dealloc__(self):
         cdef int i
@@ -77,18 +87,20 @@ cdef class BoltWriter:
 
     cdef int add(self, kv_slice key, kv_slice value, uint32_t flags=0) except -1 nogil:
         """Adds the next entry in key order. A counting writer only reads the lengths."""
-        cdef LeafEntry entry = LeafEntry(flags, 0, key.n, value.n)
-        add_entry(self, 0, <uint8_t *>&entry, key, value)
+        cdef LeafEntry entry = LeafEntry(
+            flags=flags, offset=0, key_bytes=key.n, value_bytes=value.n
+        )
+        self.add_entry(0, <uint8_t *>&entry, key, value)
 
     cdef end_bucket(self, bytes name):
-        self.roots[name] = end_tree(self)
+        self.roots[name] = self.end_tree()
 
     cdef finish(self):
         """Adds the tree of buckets, which completes the file."""
         for name, root in self.roots.items():
             header = root.to_bytes(BOLT_BUCKET_BYTES, "little")
             self.add(slice_of(name), slice_of(header), BOLT_BUCKET)
-        self.root = end_tree(self)
+        self.root = self.end_tree()
 
     cdef bytes take(self):
         """Returns the bytes written since the last call."""
@@ -96,83 +108,74 @@ cdef class BoltWriter:
         kv_buf_clear(&self.out)
         return chunk
 
+    cdef uint8_t *new_page(self, PageHeader header) except NULL nogil:
+        """Appends a zeroed page with its overflow pages, and returns the end of its header."""
+        cdef size_t size = (1 + <size_t>header.overflow) * PAGE_BYTES
+        cdef uint8_t *page = kv_buf_grow(&self.out, size)
+        if page == NULL:
+            with gil:
+                raise MemoryError
+        memset(page, 0, size)
+        memcpy(page, &header, BOLT_HEAD_BYTES)
+        return page + BOLT_HEAD_BYTES
 
-cdef uint8_t *new_page(BoltWriter writer, PageHeader header) except NULL nogil:
-    """Appends a zeroed page with its overflow pages, and returns the end of its header."""
-    cdef size_t size = (1 + <size_t>header.overflow) * PAGE_BYTES
-    cdef uint8_t *page = kv_buf_grow(&writer.out, size)
-    if page == NULL:
-        with gil:
-            raise MemoryError
-    memset(page, 0, size)
-    memcpy(page, &header, BOLT_HEAD_BYTES)
-    return page + BOLT_HEAD_BYTES
+    cdef int add_entry(
+        self, int height, uint8_t *entry, kv_slice key, kv_slice value
+    ) except -1 nogil:
+        """Adds an entry to a level, after closing the level's page if it is full."""
+        if height == LEVELS_MAX:
+            with gil:
+                raise MemoryError
+        cdef Level *level = &self.levels[height]
+        cdef size_t used = BOLT_HEAD_BYTES * (2 + <size_t>level.count) + level.bytes
+        self.top = max(self.top, height)
+        if level.count >= 2 and used + key.n + value.n > PAGE_BYTES:
+            self.close_page(height, is_root=False)
+        if level.count == 0:
+            level.first_key = key.n
+        if not self.counting:
+            shift_offset(entry, height, level.bytes)
+            append_bytes(&level.heads, entry, BOLT_HEAD_BYTES)
+            append_bytes(&level.data, key.p, key.n)
+            append_bytes(&level.data, value.p, value.n)
+        level.count += 1
+        level.bytes += key.n + value.n
 
+    cdef uint64_t close_page(self, int height, bint is_root) except 0 nogil:
+        """Writes a level's open page, links it from its parent, and returns its number."""
+        cdef Level *level = &self.levels[height]
+        cdef size_t i
+        cdef size_t heads = BOLT_HEAD_BYTES * <size_t>level.count
+        cdef uint32_t overflow = (BOLT_HEAD_BYTES + heads + level.bytes - 1) // PAGE_BYTES
+        cdef BranchEntry link = BranchEntry(offset=0, key_bytes=level.first_key, child=self.next)
+        if not self.counting:
+            body = self.new_page(
+                PageHeader(self.next, BOLT_BRANCH if height else BOLT_LEAF, level.count, overflow),
+            )
+            if level.count:
+                memcpy(body, level.heads.p, heads)
+                memcpy(body + heads, level.data.p, level.data.n)
+            for i in range(level.count):
+                shift_offset(body + i * BOLT_HEAD_BYTES, height, heads - i * BOLT_HEAD_BYTES)
+        self.next += 1 + overflow
+        if not is_root:
+            self.add_entry(
+                height + 1,
+                <uint8_t *>&link,
+                kv_slice(level.data.p, level.first_key),
+                kv_slice(NULL, 0),
+            )
+        level.count = 0
+        level.bytes = 0
+        kv_buf_clear(&level.heads)
+        kv_buf_clear(&level.data)
+        return link.child
 
-cdef inline void shift_offset(uint8_t *entry, int height, size_t n) noexcept nogil:
-    if height:
-        (<BranchEntry *>entry).offset += n
-    else:
-        (<LeafEntry *>entry).offset += n
-
-
-cdef int add_entry(
-    BoltWriter writer, int height, uint8_t *entry, kv_slice key, kv_slice value
-) except -1 nogil:
-    """Adds an entry to a level, after closing the level's page if it is full."""
-    if height == LEVELS_MAX:
-        with gil:
-            raise MemoryError
-    cdef Level *level = &writer.levels[height]
-    cdef size_t used = BOLT_HEAD_BYTES * (2 + <size_t>level.count) + level.bytes
-    writer.top = max(writer.top, height)
-    if level.count >= 2 and used + key.n + value.n > PAGE_BYTES:
-        close_page(writer, height, is_root=False)
-    if level.count == 0:
-        level.first_key = key.n
-    if not writer.counting:
-        shift_offset(entry, height, level.bytes)
-        append_bytes(&level.heads, entry, BOLT_HEAD_BYTES)
-        append_bytes(&level.data, key.p, key.n)
-        append_bytes(&level.data, value.p, value.n)
-    level.count += 1
-    level.bytes += key.n + value.n
-
-
-cdef uint64_t close_page(BoltWriter writer, int height, bint is_root) except 0 nogil:
-    """Writes a level's open page, links it from its parent, and returns its number."""
-    cdef Level *level = &writer.levels[height]
-    cdef size_t i, heads = BOLT_HEAD_BYTES * <size_t>level.count
-    cdef uint32_t overflow = (BOLT_HEAD_BYTES + heads + level.bytes - 1) // PAGE_BYTES
-    cdef BranchEntry link = BranchEntry(0, level.first_key, writer.next)
-    if not writer.counting:
-        body = new_page(
-            writer,
-            PageHeader(writer.next, BOLT_BRANCH if height else BOLT_LEAF, level.count, overflow),
-        )
-        if level.count:
-            memcpy(body, level.heads.p, heads)
-            memcpy(body + heads, level.data.p, level.data.n)
-        for i in range(level.count):
-            shift_offset(body + i * BOLT_HEAD_BYTES, height, heads - i * BOLT_HEAD_BYTES)
-    writer.next += 1 + overflow
-    if not is_root:
-        add_entry(
-            writer,
-            height + 1,
-            <uint8_t *>&link,
-            kv_slice(level.data.p, level.first_key),
-            kv_slice(NULL, 0),
-        )
-    level.count = level.bytes = level.heads.n = level.data.n = 0
-    return link.child
-
-
-cdef uint64_t end_tree(BoltWriter writer) except 0:
-    """Closes all open pages and returns the number of the root page."""
-    cdef int height = 0
-    while height < writer.top:  # closing a page may add a level
-        close_page(writer, height, is_root=False)
-        height += 1
-    writer.top = 0
-    return close_page(writer, height, is_root=True)
+    cdef uint64_t end_tree(self) except 0:
+        """Closes all open pages and returns the number of the root page."""
+        cdef int height = 0
+        while height < self.top:  # closing a page may add a level
+            self.close_page(height, is_root=False)
+            height += 1
+        self.top = 0
+        return self.close_page(height, is_root=True)

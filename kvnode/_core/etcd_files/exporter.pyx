@@ -37,12 +37,15 @@ from kvnode._core.bytes.buf cimport (
 from kvnode._core.bytes.protobuf_fields cimport WIRE_VARINT, write_int_field
 from kvnode._core.bytes.slices cimport slice_of
 from kvnode._core.codec.stamp_messages cimport StampMessage, put_stamp
+from kvnode._core.etcd_files.bolt_format cimport ETCD_REVISION_BYTES, etcd_record_name
 from kvnode._core.etcd_files.bolt_writer cimport PAGE_BYTES, BoltWriter
 from kvnode._core.lease.leases cimport Lease, decode_lease_record
 from kvnode._core.mvcc.records cimport (
     REC_CORRUPT,
     REC_FAILED,
+    REC_FLAGS_AT,
     REC_HEAD_BYTES,
+    REC_KV_BYTES_AT,
     REC_NOMEM,
     REC_NONE,
     REC_OK,
@@ -62,12 +65,7 @@ from kvnode._core.storage.store_txn cimport ReadTxn
 from kvnode.base.errors import CorruptionError, DiskError
 
 cdef enum:
-    REVISION_BYTES = 17
     RELEASE_BYTES = 2 << 20  # bytes read between releases; reading one page may map 16
-
-    # Offsets in the header of a record (mvcc/records).
-    RECORD_FLAGS_AT = 5
-    RECORD_KV_BYTES_AT = 20
 
     # etcd's leasepb.Lease. It occurs only in files, so kvnode/proto has no schema for it.
     TAG_LEASE_ID = 1 << 3 | WIRE_VARINT
@@ -129,16 +127,24 @@ cdef class Exporter:
         """Returns the next chunk. Only the last chunk is shorter than `enough`."""
         while self.pending and self.needs_more(enough):
             name, entries = self.pending[0]
-            if entry := next(entries, None):
-                self.pages.add(slice_of(entry[0]), slice_of(entry[1]))
-            elif name not in TREES or not self.copy_some(TREES[name], name == STAMPS, enough):
-                if name == STAMPS:
-                    self.change_stamp(self.revision + 1, Stamp(0, 0, False))
-                self.pages.end_bucket(name)
-                del self.pending[0]
-                if not self.pending:
-                    self.pages.finish()
+            entry = next(entries, None)
+            if entry is not None:
+                key, value = entry
+                self.pages.add(slice_of(key), slice_of(value))
+                continue
+            has_more = name in TREES and self.copy_some(TREES[name], name == STAMPS, enough)
+            if not has_more:
+                self.end_bucket(name)
         return b"" if self.stopped else self.pages.take()
+
+    cdef end_bucket(self, bytes name):
+        """Completes the first pending bucket, and after the last one the file."""
+        if name == STAMPS:
+            self.change_stamp(self.revision + 1, Stamp(time_ms=0, author=0, has_message=False))
+        self.pages.end_bucket(name)
+        del self.pending[0]
+        if not self.pending:
+            self.pages.finish()
 
     cdef start(self, BoltWriter pages):
         """Starts a pass over all buckets."""
@@ -201,7 +207,7 @@ cdef class Exporter:
         return status == ST_OK
 
     cdef int add_record(self, kv_slice key, kv_slice value) except -1 nogil:
-        cdef uint8_t name[REVISION_BYTES + 1]
+        cdef uint8_t name[ETCD_REVISION_BYTES + 1]
         cdef uint32_t sub, chunk
         cdef kv_slice user_key, message
         cdef Record rec
@@ -210,9 +216,9 @@ cdef class Exporter:
             return 0
         if value.n < REC_HEAD_BYTES:
             self.fail(REC_CORRUPT)
-        cdef bint tombstone = (value.p[RECORD_FLAGS_AT] & REC_TOMBSTONE) != 0
+        cdef bint tombstone = (value.p[REC_FLAGS_AT] & REC_TOMBSTONE) != 0
         if self.pages.counting:
-            message = kv_slice(NULL, kv_load_u32(value.p + RECORD_KV_BYTES_AT))
+            message = kv_slice(NULL, kv_load_u32(value.p + REC_KV_BYTES_AT))
             if tombstone:  # etcd's tombstones have no mod_revision field
                 message.n -= 1 + kv_varint_size(self.revision)
         else:
@@ -222,14 +228,7 @@ cdef class Exporter:
             if tombstone:
                 self.check(key_of_kv(rec.kv, &user_key))
                 message.n = user_key.p + user_key.n - message.p
-        kv_store_be64(name, self.revision)
-        name[8] = c"_"
-        kv_store_be64(name + 9, sub)
-        cdef size_t name_bytes = REVISION_BYTES
-        if tombstone:
-            name[name_bytes] = c"t"
-            name_bytes += 1
-        self.pages.add(kv_slice(&name[0], name_bytes), message)
+        self.pages.add(etcd_record_name(name, self.revision, sub, tombstone), message)
 
     cdef int add_stamp(self, kv_slice key, kv_slice value) except -1 nogil:
         """add_record has already checked the record."""

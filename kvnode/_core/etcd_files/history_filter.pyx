@@ -34,12 +34,12 @@ from kvnode._core.codec.changes cimport Change, next_change
 from kvnode._core.codec.field_numbers cimport TAG_EVENT_KV, TAG_EVENT_TYPE
 from kvnode._core.codec.kv_messages cimport KeyValue, decode_kv
 from kvnode._core.codec.stamp_messages cimport stamp_of_kv
+from kvnode._core.etcd_files.bolt_format cimport ETCD_REVISION_BYTES
 from kvnode._core.etcd_files.bolt_reader cimport BoltReader, Walk
 
 from kvnode.base.errors import CorruptionError
 
 cdef enum:
-    REVISION_BYTES = 17  # a tombstone's name has one more
     EVENTS = 11
     STAMP = 1000
 
@@ -69,13 +69,13 @@ cdef class HistoryFilter:
         cdef int64_t revision
         with nogil:
             while walk.next(&name, &value):
-                if name.n < REVISION_BYTES:
+                if name.n < ETCD_REVISION_BYTES:
                     walk.damaged()
                 revision = <int64_t>kv_load_be64(name.p)
                 if first <= revision <= last:
                     if decode_kv(value.p, value.n, &kv) != 0:
                         walk.damaged()
-                    self.scan(&kv, revision, name.n > REVISION_BYTES)
+                    self.scan(&kv, revision, name.n > ETCD_REVISION_BYTES)
 
     def scan_changes(self, bytes data not None, int64_t first, int64_t last):
         """Scans those revisions of a change file. Errors: DecodeError, CorruptionError."""
@@ -127,7 +127,7 @@ cdef class HistoryFilter:
         self.newest_deletes |= deleted
         if kv.version != 1 or self.newest_deletes:
             with gil:
-                self.keep_from[bytes_of(kv.key)] = <object>revision + deleted
+                self.keep_from[bytes_of(kv.key)] = <object>revision + 1 if deleted else revision
             self.drops = True
         return 0
 

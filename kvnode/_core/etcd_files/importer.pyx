@@ -13,7 +13,7 @@ Invariants:
    transactions, so the caller must only publish the store once it is complete.
 """
 
-from libc.stdint cimport int64_t, uint32_t, uint64_t, uint8_t
+from libc.stdint cimport INT64_MAX, UINT32_MAX, UINT64_MAX, int64_t, uint32_t, uint64_t, uint8_t
 from libc.stdlib cimport calloc, free, qsort
 from libc.string cimport memcpy, memset
 
@@ -28,14 +28,13 @@ from kvnode._core.bytes.buf cimport (
     kv_put_bytes,
     kv_slice,
     kv_slice_cmp,
-    kv_store_be64,
 )
 from kvnode._core.bytes.protobuf_fields cimport Fields, fields_of, next_field, read_int
 from kvnode._core.bytes.slices cimport slice_of
 from kvnode._core.codec.changes cimport Change, next_change
 from kvnode._core.codec.kv_messages cimport KeyValue, decode_kv
 from kvnode._core.codec.stamp_messages cimport StampMessage, decode_stamp, stamp_of_kv
-from kvnode._core.etcd_files.bolt_format cimport fnv1a
+from kvnode._core.etcd_files.bolt_format cimport ETCD_REVISION_BYTES, etcd_record_name, fnv1a
 from kvnode._core.etcd_files.bolt_reader cimport BoltReader, Walk
 from kvnode._core.etcd_files.history_filter cimport HistoryFilter
 from kvnode._core.lease.leases cimport Lease, lease_put, lease_ttl_max
@@ -43,9 +42,9 @@ from kvnode._core.mvcc.counts cimport counter_build
 from kvnode._core.mvcc.eras cimport eras_add, eras_store
 from kvnode._core.mvcc.key_index cimport (
     HIST_STRIDE,
-    META_TOMBSTONE,
     SHORT_KEY_MAX,
     Meta,
+    head_of_version,
     hist_put,
     index_get,
     index_write,
@@ -58,7 +57,7 @@ from kvnode._core.mvcc.records cimport (
     REC_NOMEM,
     REC_NONE,
     REC_OK,
-    REC_TOMBSTONE,
+    RecordHead,
     Stamp,
     append_record,
     check_memory,
@@ -66,7 +65,14 @@ from kvnode._core.mvcc.records cimport (
 from kvnode._core.mvcc.stamps cimport hold_message, number_author
 from kvnode._core.mvcc.state_hash cimport fold_crc
 from kvnode._core.mvcc.writer cimport Writer, find_lease, writer_free, writer_init
-from kvnode._core.storage.store cimport ST_NOTFOUND, ST_OK, TREE_LEASE_KEYS, TREE_SESSIONS, Store
+from kvnode._core.storage.store cimport (
+    ST_NOTFOUND,
+    ST_OK,
+    TREE_LEASE_KEYS,
+    TREE_SESSIONS,
+    Store,
+    kv_store,
+)
 from kvnode._core.storage.store_txn cimport WriteTxn
 
 from kvnode.base.errors import CorruptionError, DiskError
@@ -74,7 +80,6 @@ from kvnode.base.limits import ENDED_LEASE_SECONDS
 
 cdef enum:
     SLICE_BYTES = 8 << 20
-    REVISION_BYTES = 17
     TABLE_BYTES = 96 << 20
     TABLE_SLOTS = 1 << 21  # a row takes at least 64 bytes, so at most 3/4 of them are used
     WRITE_ROWS = 50000  # rows per transaction: a few megabytes of pages
@@ -136,7 +141,8 @@ cdef class KeyTable:
 
     cdef size_t sort(self) noexcept nogil:
         """Turns `slots` into a list in key order and returns its length. This ends all lookups."""
-        cdef size_t at, count = 0
+        cdef size_t at
+        cdef size_t count = 0
         for at in range(<size_t>TABLE_SLOTS):
             if self.slots[at] != NULL:
                 self.slots[count] = self.slots[at]
@@ -181,7 +187,7 @@ cdef class ChangeWalk:
     cdef Fields message
     cdef int64_t first, last, revision
     cdef uint64_t sub
-    cdef uint8_t name[REVISION_BYTES + 1]
+    cdef uint8_t name[ETCD_REVISION_BYTES + 1]
     cdef dict leases  # the TTL by ID; 0 if it is only known that the lease has ended
 
     def __cinit__(self, files):
@@ -210,11 +216,7 @@ cdef class ChangeWalk:
                 break
         self.sub = self.sub + 1 if change.revision == self.revision else 0
         self.revision = change.revision
-        kv_store_be64(self.name, change.revision)
-        self.name[8] = c"_"
-        kv_store_be64(self.name + 9, self.sub)
-        self.name[REVISION_BYTES] = c"t"
-        name[0] = kv_slice(&self.name[0], REVISION_BYTES + change.deleted)
+        name[0] = etcd_record_name(self.name, change.revision, self.sub, change.deleted)
         value[0] = change.kv
         return True
 
@@ -232,7 +234,7 @@ cdef class Importer:
     cdef bint flushed  # an earlier KeyTable has been written to the store
     cdef Walk walk
     cdef StampBucket stamps
-    cdef uint64_t stamped  # the revision that w.stamp belongs to
+    cdef uint64_t stamped  # the revision that writer.stamp belongs to
     cdef ChangeWalk changes  # is read instead of `walk` if that is None
     cdef object release
     cdef uint64_t revision  # the newest revision read
@@ -254,7 +256,7 @@ cdef class Importer:
         Records after revision `upto` are skipped, unless it is 0. Blocking, mostly without the GIL.
         Errors: CorruptionError, DiskError.
         """
-        self.upto = upto or ~<uint64_t>0
+        self.upto = upto or UINT64_MAX
         self.stamps = StampBucket(file)
         self.add_bucket(file.walk(b"lease"), Importer.add_lease)
         self.add_bucket(file.walk(b"key"), Importer.add_record)
@@ -274,9 +276,9 @@ cdef class Importer:
     def pass_time(self, WriteTxn txn not None, uint64_t revision, int64_t raised):
         """Gives the time of `revision`, the last one imported, to the one that it is raised to."""
         if revision != self.stamped:  # it has no record, so its time is unknown
-            eras_add(&self.writer.eras, revision, 0, 0)
+            eras_add(&self.writer.eras, revision, time_ms=0, compacted=0)
         elif raised != <int64_t>revision:
-            eras_add(&self.writer.eras, raised, 0, raised)
+            eras_add(&self.writer.eras, raised, time_ms=0, compacted=raised)
         self.check(eras_store(&self.writer.eras, self.writer.ops, txn.txn))
 
     cdef WriteTxn begin(self):
@@ -313,16 +315,17 @@ cdef class Importer:
                 self.flush_keys()
             self.release()
 
+    cdef bint next_entry(self, kv_slice *key, kv_slice *value) except -1 nogil:
+        if self.walk is None:
+            return self.changes.next(key, value)
+        return self.walk.next(key, value)
+
     cdef bint add_slice(self, AddEntry add) except -1 nogil:
         """Imports the entries of one transaction. Returns False at the end of the bucket."""
         cdef size_t spent = 0
         cdef kv_slice key, value
         while spent < SLICE_BYTES and self.keys.used < TABLE_BYTES:
-            if not (
-                self.changes.next(&key, &value)
-                if self.walk is None
-                else self.walk.next(&key, &value)
-            ):
+            if not self.next_entry(&key, &value):
                 return False
             self.check(add(self, key, value))
             spent += key.n + value.n
@@ -330,7 +333,8 @@ cdef class Importer:
 
     cdef flush_keys(self):
         """Writes the collected index entries and starts a new table."""
-        cdef size_t first, count = self.keys.sort()
+        cdef size_t first
+        cdef size_t count = self.keys.sort()
         cdef KeyRow *row
         for first in range(0, count, WRITE_ROWS):
             with self.begin() as txn:
@@ -374,13 +378,12 @@ cdef class Importer:
             self.stamped = main
             self.stamps.advance(main)
             encoded = stamp_of_kv(kv)
-            if decode_stamp(
-                encoded if encoded.n else kv_slice(self.stamps.current.p, self.stamps.current.n),
-                &stamp,
-            ):
+            if encoded.n == 0:
+                encoded = kv_slice(self.stamps.current.p, self.stamps.current.n)
+            if decode_stamp(encoded, &stamp) != 0:
                 return REC_CORRUPT
-            writer.stamp = Stamp(stamp.time_ms, 0, stamp.message.n != 0)
-            eras_add(&writer.eras, main, stamp.time_ms, 0)
+            writer.stamp = Stamp(time_ms=stamp.time_ms, author=0, has_message=stamp.message.n != 0)
+            eras_add(&writer.eras, main, stamp.time_ms, compacted=0)
             rc = number_author(
                 &writer.authors,
                 writer.ops,
@@ -390,21 +393,21 @@ cdef class Importer:
                 &writer.stamp.author,
             )
         if rc == REC_OK and writer.stamp.has_message:
-            rc = hold_message(writer.ops, writer.txn, main, stamp.message, 1)
+            rc = hold_message(writer.ops, writer.txn, main, stamp.message, records=1)
         return rc
 
     cdef int add_record(self, kv_slice name, kv_slice value) except -2 nogil:
         cdef uint64_t main, sub
-        cdef bint tombstone = name.n == REVISION_BYTES + 1
+        cdef bint tombstone = name.n == ETCD_REVISION_BYTES + 1
         cdef KeyValue kv
-        cdef Meta new, old
-        cdef uint32_t crc
-        cdef int rc
-        if name.n < REVISION_BYTES or name.n > REVISION_BYTES + 1 or name.p[8] != c"_":
+        cdef Meta new
+        if name.n < ETCD_REVISION_BYTES or name.n > ETCD_REVISION_BYTES + 1 or name.p[8] != c"_":
             return REC_CORRUPT
         main = kv_load_be64(name.p)
         sub = kv_load_be64(name.p + 9)
-        if (tombstone and name.p[17] != c"t") or main == 0 or main >> 63 or sub >> 32:
+        if tombstone and name.p[ETCD_REVISION_BYTES] != c"t":
+            return REC_CORRUPT
+        if not 0 < main <= <uint64_t>INT64_MAX or sub > UINT32_MAX:
             return REC_CORRUPT
         self.revision = main
         if main > self.upto:
@@ -420,41 +423,36 @@ cdef class Importer:
         new.mod_main = main
         new.mod_sub = <uint32_t>sub
         if tombstone:
-            new.flags = META_TOMBSTONE
+            new.is_tombstone = True
             kv.value.n = 0
             kv.create_revision = kv.version = kv.lease = 0
-        elif <uint64_t>(kv.create_revision | kv.version) >> 62:
+        elif <uint64_t>(kv.create_revision | kv.version) >> 62:  # negative, or about to overflow
             return REC_CORRUPT
         else:
             new.create = <uint64_t>kv.create_revision
             new.version = <uint64_t>kv.version
             new.lease = <uint64_t>kv.lease
             new.size_code = size_code(kv.value.n)
-        rc = self.add_stamp(main, value) or self.replace_entry(kv.key, &new, &old)
-        if rc == REC_OK:
-            rc = append_record(
-                self.writer.ops,
-                self.writer.txn,
-                main,
-                <uint32_t>sub,
-                REC_TOMBSTONE if tombstone else 0,
-                new.depth,
-                old.mod_main,
-                old.mod_sub,
-                &self.writer.stamp,
-                &kv,
-                &crc,
-            )
+        return self.add_stamp(main, value) or self.store_version(&kv, &new)
+
+    cdef int store_version(self, const KeyValue *kv, Meta *new) noexcept nogil:
+        """Writes a record, and updates the index, the history, the lease's keys and the hash."""
+        cdef Writer *writer = &self.writer
+        cdef Meta old
+        cdef uint32_t crc
+        cdef int rc = self.replace_entry(kv.key, new, &old)
+        if rc != REC_OK:
+            return rc
+        cdef RecordHead head = head_of_version(new, &old, &writer.stamp)
+        rc = append_record(writer.ops, writer.txn, &head, kv, &crc)
         if rc == REC_OK and new.depth == 0:
-            rc = hist_put(self.writer.ops, self.writer.txn, kv.key, main, <uint32_t>sub)
+            rc = hist_put(writer.ops, writer.txn, kv.key, new.mod_main, new.mod_sub)
         if rc == REC_OK and old.lease:
-            rc = lease_detach(
-                self.writer.ops, self.writer.txn, old.lease, old.mod_main, old.mod_sub
-            )
+            rc = lease_detach(writer.ops, writer.txn, old.lease, old.mod_main, old.mod_sub)
         if rc == REC_OK and new.lease:
-            rc = lease_attach(self.writer.ops, self.writer.txn, new.lease, main, <uint32_t>sub)
+            rc = lease_attach(writer.ops, writer.txn, new.lease, new.mod_main, new.mod_sub)
         if rc == REC_OK:
-            fold_crc(&self.writer.hash, crc)
+            fold_crc(&writer.hash, crc)
         return rc
 
     cdef bint add_missing_leases(self) except -1:
@@ -463,33 +461,38 @@ cdef class Importer:
         etcd keeps such keys forever, so these leases get the maximum TTL, unless the changes say
         more about them.
         """
-        cdef uint8_t entry[LEASE_KEY_BYTES]
-        cdef kv_slice key, value, no_key = kv_slice(NULL, 0)
-        cdef uint64_t id = 0
-        cdef Lease lease
+        cdef const kv_store *ops = self.writer.ops
+        cdef uint8_t space[LEASE_KEY_BYTES]
+        cdef kv_slice key, value, next_lease
+        cdef kv_slice no_key = kv_slice(NULL, 0)
+        cdef uint64_t id
         cdef void *cursor
-        cdef int rc = REC_OK, st
-        lease.remaining = 0
-        st = self.writer.ops.cursor_open(self.writer.txn, TREE_LEASE_KEYS, &cursor)
-        if st == ST_OK:
-            st = self.writer.ops.cursor_seek(cursor, no_key, no_key, &key, &value)
-            while st == ST_OK and rc == REC_OK:
-                id = kv_load_be64(key.p)
-                rc = find_lease(self.writer.ops, self.writer.txn, <int64_t>id)
-                ttl = self.changes.leases.get(<int64_t>id, -1)
-                if rc == REC_NONE or (rc == REC_OK and ttl > 0):  # an ID can be granted again
-                    lease.ttl = lease_ttl_max()
-                    if 0 <= ttl < lease.ttl:
-                        lease.ttl = ttl or ENDED_LEASE_SECONDS
-                    rc = lease_put(&self.writer, <int64_t>id, &lease)
-                if id == ~<uint64_t>0:
-                    st = ST_NOTFOUND
-                else:
-                    st = self.writer.ops.cursor_seek(
-                        cursor, lease_entry(entry, id + 1, 0, 0), no_key, &key, &value
-                    )
-            self.writer.ops.cursor_close(cursor)
-        return rc == REC_OK and st == ST_NOTFOUND
+        cdef int rc = REC_OK
+        if ops.cursor_open(self.writer.txn, TREE_LEASE_KEYS, &cursor) != ST_OK:
+            return False
+        cdef int status = ops.cursor_seek(cursor, no_key, no_key, &key, &value)
+        while status == ST_OK and rc == REC_OK:
+            id = kv_load_be64(key.p)
+            rc = self.ensure_lease(<int64_t>id)
+            if id == UINT64_MAX:
+                status = ST_NOTFOUND
+            else:
+                next_lease = lease_entry(space, id + 1, main=0, sub=0)
+                status = ops.cursor_seek(cursor, next_lease, no_key, &key, &value)
+        ops.cursor_close(cursor)
+        return rc == REC_OK and status == ST_NOTFOUND
+
+    cdef int ensure_lease(self, int64_t id) except -2:
+        """Stores the lease if it is missing, or if the changes have granted its ID again."""
+        cdef Lease lease = Lease(ttl=lease_ttl_max(), remaining=0)
+        cdef int rc = find_lease(self.writer.ops, self.writer.txn, id)
+        ttl = self.changes.leases.get(id)
+        granted_again = rc == REC_OK and ttl is not None and ttl > 0
+        if rc != REC_NONE and not granted_again:
+            return rc
+        if ttl is not None and 0 <= ttl < lease.ttl:
+            lease.ttl = ttl or ENDED_LEASE_SECONDS
+        return lease_put(&self.writer, id, &lease)
 
     cdef int add_lease(self, kv_slice name, kv_slice value) except -2 nogil:
         cdef Fields fields = fields_of(value.p, value.n)
@@ -508,9 +511,7 @@ cdef class Importer:
     cdef int add_session(self, kv_slice name, kv_slice value) except -2 nogil:
         if name.n != 9 or name.p[0] != c"s":
             return REC_OK  # not a session
-        if (
-            self.writer.ops.put(self.writer.txn, TREE_SESSIONS, kv_slice(name.p + 1, 8), value)
-            != ST_OK
-        ):
+        cdef kv_slice session = kv_slice(name.p + 1, name.n - 1)
+        if self.writer.ops.put(self.writer.txn, TREE_SESSIONS, session, value) != ST_OK:
             return REC_FAILED
         return REC_OK

@@ -10,6 +10,7 @@ from kvnode._core.bytes.buf cimport kv_load_be64, kv_slice
 from kvnode._core.bytes.crc cimport kv_crc32c, kv_crc_init
 from kvnode._core.bytes.slices cimport bytes_of
 from kvnode._core.codec.kv_messages cimport KeyValue, decode_kv
+from kvnode._core.etcd_files.bolt_format cimport ETCD_REVISION_BYTES
 from kvnode._core.etcd_files.bolt_reader cimport BoltReader, Walk
 
 from kvnode.base.errors import CorruptionError
@@ -32,10 +33,10 @@ def summarize(BoltReader file not None):
         while walk.next(&key, &value):
             crc = kv_crc32c(kv_crc32c(crc, key.p, key.n), value.p, value.n)
             if name == b"key":
-                if key.n < 17 or decode_kv(value.p, value.n, &kv) != 0:
+                if key.n < ETCD_REVISION_BYTES or decode_kv(value.p, value.n, &kv) != 0:
                     raise CorruptionError("the database has a malformed record", file.path)
                 revision = kv_load_be64(key.p)
-                if key.n == 17:
+                if key.n == ETCD_REVISION_BYTES:
                     live.add(bytes_of(kv.key))
                 else:
                     live.discard(bytes_of(kv.key))
@@ -52,7 +53,7 @@ def newest_revision(BoltReader file not None):
     cdef Walk walk = file.walk(b"key")
     with nogil:
         while walk.next(&key, &value):
-            if key.n < 17:
+            if key.n < ETCD_REVISION_BYTES:
                 walk.damaged()
             revision = kv_load_be64(key.p)
     return revision

@@ -47,6 +47,7 @@ from kvnode.base.errors import CorruptionError, DiskError
 
 cdef enum:
     US = 1000000
+    NUMBER_BYTES = 8  # in an array of ids or times
 
 ctypedef struct Slot:
     int64_t id
@@ -177,7 +178,9 @@ cdef class LeaseClock:
         Returns the numbers of granted and of revoked leases.
         """
         cdef const LeaseEvent *event = <const LeaseEvent *>slice_of(rows).p
-        cdef size_t i, granted = 0, revoked = 0
+        cdef size_t i
+        cdef size_t granted = 0
+        cdef size_t revoked = 0
         cdef Slot *slot
         for i in range(len(rows) // sizeof(LeaseEvent)):
             if event[i].index <= after_index:
@@ -203,23 +206,24 @@ cdef class LeaseClock:
         Returns (TTLs, whether `clears` is needed). A lease that is missing or being revoked gets 0.
         """
         cdef const uint8_t *p = slice_of(ids).p
-        cdef size_t i, n = len(ids) // 8
-        cdef bytes out = PyBytes_FromStringAndSize(NULL, n * 8)
+        cdef size_t i
+        cdef size_t n = len(ids) // NUMBER_BYTES
+        cdef bytes out = PyBytes_FromStringAndSize(NULL, n * NUMBER_BYTES)
         cdef uint8_t *dst = out
         cdef bint needs_clearing = False
         cdef Slot *slot
         with nogil:
             for i in range(n):
-                slot = self.find(kv_load_u64(p + 8 * i))
+                slot = self.find(kv_load_u64(p + NUMBER_BYTES * i))
                 if slot == NULL or slot.revoking:
-                    kv_store_u64(dst + 8 * i, 0)
+                    kv_store_u64(dst + NUMBER_BYTES * i, 0)
                     continue
                 slot.expiry = max(slot.expiry, now + slot.ttl * US)
                 if count:
                     self.renewed += 1
                 if slot.persisted:
                     needs_clearing = True
-                kv_store_u64(dst + 8 * i, slot.ttl)
+                kv_store_u64(dst + NUMBER_BYTES * i, slot.ttl)
         return out, needs_clearing
 
     def clears(self, bytes ids not None):
@@ -227,8 +231,8 @@ cdef class LeaseClock:
         cdef size_t i
         cdef Slot *slot
         found = []
-        for i in range(len(ids) // 8):
-            slot = self.find(kv_load_u64(slice_of(ids).p + 8 * i))
+        for i in range(len(ids) // NUMBER_BYTES):
+            slot = self.find(kv_load_u64(slice_of(ids).p + NUMBER_BYTES * i))
             if slot != NULL and slot.persisted and not slot.revoking and not slot.clearing:
                 slot.clearing = True
                 found.append(slot.id)
@@ -239,15 +243,15 @@ cdef class LeaseClock:
         cdef vector[int64_t] out
         cdef size_t i
         cdef Slot *slot
-        for i in range(len(ids) // 8):
-            slot = self.find(kv_load_u64(slice_of(ids).p + 8 * i))
+        for i in range(len(ids) // NUMBER_BYTES):
+            slot = self.find(kv_load_u64(slice_of(ids).p + NUMBER_BYTES * i))
             if slot == NULL:
                 out.push_back(-1)
                 out.push_back(0)
             else:
                 out.push_back(max(slot.expiry - now, 0) // US)
                 out.push_back(slot.ttl)
-        return (<char *>out.data())[:8 * out.size()]
+        return (<char *>out.data())[:NUMBER_BYTES * out.size()]
 
     # --- listing
 
@@ -275,12 +279,13 @@ cdef class LeaseClock:
         while ids.size() < steps_max and self.by_expiry.size():
             ids.push_back(~self.by_expiry.top().second)
             self.by_expiry.pop()
-        self.listed += (<char *>ids.data())[:8 * ids.size()]
+        self.listed += (<char *>ids.data())[:NUMBER_BYTES * ids.size()]
         if ids.size() == steps_max:
             return None
         self.by_expiry = priority_queue[Pair]()  # frees its memory
-        listed, self.listed = self.listed, bytearray()
-        return bytes(listed)
+        listed = bytes(self.listed)
+        self.listed = bytearray()
+        return listed
 
     # --- expiry and checkpoints
 

@@ -35,18 +35,20 @@ cdef int lease_get(const kv_store *ops, void *txn, int64_t id, Lease *lease) noe
 cdef int lease_put(const Writer *writer, int64_t id, const Lease *lease) noexcept nogil
 cdef int decode_lease_record(kv_slice key, kv_slice value, int64_t *id, Lease *lease) noexcept nogil
 
-# Calls `visit` for each attached key, in the order of their revisions, until it returns False. It
-# starts at *at, and leaves there the last revision that it visited. The keys point into the store.
+# The record that attached a key to a lease.
 ctypedef struct Attachment:
     uint64_t main
     uint32_t sub
 
 ctypedef bint (*KeyVisitor)(void *context, kv_slice key) noexcept nogil
+
+# Calls `visit` for each attached key, in the order of their revisions, until it returns False. It
+# starts at *at, and leaves there the last revision that it visited. The keys point into the store.
 cdef int visit_lease_keys(
     const kv_store *ops, void *txn, int64_t id, Attachment *at, KeyVisitor visit, void *context
 ) noexcept nogil
 
-# Appends the attached keys to `keys` in byte order (see push_key), and sets *count. `list` is
+# Appends the attached keys to `keys` in byte order (see push_key), and sets *count. `slices` is
 # scratch space. Returns REC_CORRUPT if an entry does not point to a live record.
 cdef int lease_keys(
     const kv_store *ops, void *txn, int64_t id, kv_buf *keys, kv_buf *list, uint64_t *count

@@ -102,7 +102,8 @@ cdef int decode_lease_record(
 
 cdef int lease_get(const kv_store *ops, void *txn, int64_t id, Lease *lease) noexcept nogil:
     cdef uint8_t space[8]
-    cdef kv_slice value, key = id_key(space, id)
+    cdef kv_slice value
+    cdef kv_slice key = id_key(space, id)
     return ops.get(txn, TREE_LEASES, key, &value) or decode_lease_record(key, value, &id, lease)
 
 
@@ -126,9 +127,8 @@ cdef int compare_slices(const void *a, const void *b) noexcept nogil:
 
 cdef int key_of_entry(const kv_store *ops, void *txn, kv_slice entry, kv_slice *key) noexcept nogil:
     cdef Record rec
-    cdef int rc = read_head(
-        ops, txn, kv_load_be64(entry.p + 8), kv_load_be32(entry.p + 16), &rec
-    ) or key_of_kv(rec.kv, key)
+    cdef int rc = read_head(ops, txn, kv_load_be64(entry.p + 8), kv_load_be32(entry.p + 16), &rec)
+    rc = rc or key_of_kv(rec.kv, key)
     return REC_CORRUPT if rc == REC_OK and rec.flags & REC_TOMBSTONE else required(rc)
 
 
@@ -166,7 +166,7 @@ cdef int lease_keys(
     const kv_store *ops, void *txn, int64_t id, kv_buf *keys, kv_buf *list, uint64_t *count
 ) noexcept nogil:
     cdef size_t i
-    cdef Attachment at = Attachment(0, 0)
+    cdef Attachment at = Attachment(main=0, sub=0)
     kv_buf_clear(list)
     cdef int rc = visit_lease_keys(ops, txn, id, &at, list_key, list)
     count[0] = list.n // sizeof(kv_slice)
@@ -194,10 +194,10 @@ cdef int lease_grant(
         return CODE_LEASE_TTL_TOO_LARGE
     if exists(lease_get(writer.ops, writer.txn, id, &lease)):
         return CODE_LEASE_EXIST
-    lease = Lease(ttl, 0)
+    lease = Lease(ttl=ttl, remaining=0)
     must(lease_put(writer, id, &lease))
     fold_event(&writer.hash, EVENT_LEASE_GRANT, id, ttl)
-    add_event(events, LeaseEvent(index, id, ttl, 0, LEASE_GRANTED))
+    add_event(events, LeaseEvent(index=index, id=id, ttl=ttl, remaining=0, what=LEASE_GRANTED))
     return CODE_OK
 
 
@@ -212,7 +212,9 @@ cdef int lease_revoke(Writer *writer, uint64_t index, int64_t id, kv_buf *events
     delete_keys(writer)
     must(writer.ops.delete(writer.txn, TREE_LEASES, id_key(space, id)))
     fold_event(&writer.hash, EVENT_LEASE_REVOKE, id, count)
-    add_event(events, LeaseEvent(index, id, lease.ttl, count, LEASE_REVOKED))
+    add_event(
+        events, LeaseEvent(index=index, id=id, ttl=lease.ttl, remaining=count, what=LEASE_REVOKED)
+    )
     return CODE_OK
 
 
@@ -230,6 +232,13 @@ cdef int lease_checkpoint(
         must(lease_put(writer, checkpoint.id, &lease))
         fold_event(&writer.hash, EVENT_LEASE_CHECKPOINT, checkpoint.id, lease.remaining)
         add_event(
-            events, LeaseEvent(index, checkpoint.id, lease.ttl, lease.remaining, LEASE_CHECKPOINTED)
+            events,
+            LeaseEvent(
+                index=index,
+                id=checkpoint.id,
+                ttl=lease.ttl,
+                remaining=lease.remaining,
+                what=LEASE_CHECKPOINTED,
+            ),
         )
     return CODE_OK

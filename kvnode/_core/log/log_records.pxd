@@ -36,6 +36,7 @@ ctypedef struct row_t:
 
 cdef class Chunk:
     cdef kv_buf buf
+    cdef void adopt(self, kv_buf *buf) noexcept
 
 cdef class EntryTable:
     cdef row_t *rows
@@ -76,4 +77,5 @@ cdef class Scanner:
     cdef readonly uint32_t record_length, record_prev, records
     cdef readonly int reason
     cdef int step(self) noexcept nogil
+    cdef int add_entry(self, uint64_t index, const row_t *row) noexcept nogil
     cdef int stop(self, int reason) noexcept nogil

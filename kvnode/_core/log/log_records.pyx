@@ -85,6 +85,7 @@ cdef size_t LENGTH_MAX = ENTRY_BYTES_MAX + (1 << 20)
 
 cdef enum:
     CRC_BYTES = 4
+    ROWS_MIN = 256
     SKIPPED_BYTES_MAX = 65536  # between two entries of one read
 
 cdef packed struct Header:
@@ -132,7 +133,7 @@ def segment_seed(number, salt):
     cdef uint8_t b[12]
     kv_store_u64(b, number)
     kv_store_u32(b + 8, salt)
-    return kv_crc32c(0, b, 12)
+    return kv_crc32c(0, b, sizeof(b))
 
 
 def record_bytes(length):
@@ -145,6 +146,11 @@ cdef class Chunk:
 
     def __dealloc__(self):
         kv_buf_free(&self.buf)
+
+    cdef void adopt(self, kv_buf *buf) noexcept:
+        """Take over the bytes of `buf`, and leave it empty."""
+        self.buf = buf[0]
+        kv_buf_init(buf)
 
     def __len__(self):
         return self.buf.n
@@ -199,7 +205,7 @@ cdef class EntryTable:
                 memmove(self.rows, self.rows + self.start, self.count * sizeof(row_t))
                 self.start = 0
             else:
-                cap = self.cap * 2 if self.cap else 256
+                cap = self.cap * 2 if self.cap else ROWS_MIN
                 rows = <row_t *>realloc(self.rows, cap * sizeof(row_t))
                 if rows == NULL:
                     return END_MEMORY
@@ -232,7 +238,8 @@ cdef class EntryTable:
         """
         cdef row_t *first = self.at(lo)
         cdef row_t *row
-        cdef uint64_t total, i = lo + 1, end
+        cdef uint64_t total, end
+        cdef uint64_t i = lo + 1
         if first == NULL:
             return None
         total = first.length
@@ -277,7 +284,9 @@ cdef class EntryTable:
 
     def first_in(self, uint32_t segment):
         """Return the first live index in `segment` or a later one, or last + 1 if there is none."""
-        cdef size_t lo = 0, hi = self.count, mid
+        cdef size_t mid
+        cdef size_t lo = 0
+        cdef size_t hi = self.count
         while lo < hi:
             mid = (lo + hi) // 2
             if self.rows[self.start + mid].segment < segment:
@@ -342,13 +351,20 @@ cdef class Encoder:
 
     def record(self, int kind, uint64_t index, uint64_t term, const uint8_t[::1] data not None):
         """Encode one record that is not an entry."""
-        self.put(kind, 0, index, term, &data[0] if data.shape[0] else NULL, data.shape[0])
+        self.put(
+            kind,
+            entry_type=0,
+            index=index,
+            term=term,
+            data=&data[0] if data.shape[0] else NULL,
+            n=data.shape[0],
+        )
 
     def hard_state(self, uint64_t term, uint64_t vote, uint64_t commit):
         """Encode a HARD_STATE record, which has 8 bytes of data."""
         cdef uint8_t data[8]
         kv_store_u64(data, vote)
-        self.put(HARD_STATE, 0, commit, term, data, 8)
+        self.put(HARD_STATE, entry_type=0, index=commit, term=term, data=data, n=8)
 
     cpdef Py_ssize_t entries(
         self,
@@ -368,7 +384,8 @@ cdef class Encoder:
         cdef row_t row
         cdef uint64_t index, term, offset
         cdef int kind, reason
-        cdef Py_ssize_t i, n = len(entries)
+        cdef Py_ssize_t i
+        cdef Py_ssize_t n = len(entries)
         for i in range(at, n):
             index, term, kind, data = entries[i]
             PyObject_GetBuffer(data, &view, PyBUF_SIMPLE)
@@ -377,7 +394,13 @@ cdef class Encoder:
                 if not fresh and offset + 2 * HEADER_BYTES + padded(view.len) > limit:
                     return i
                 assert view.len <= <Py_ssize_t>LENGTH_MAX, "record above the entry limit"
-                row = row_t(term, segment, <uint32_t>(offset >> 3), <uint32_t>view.len, kind)
+                row = row_t(
+                    term=term,
+                    segment=segment,
+                    offset8=<uint32_t>(offset >> 3),
+                    length=<uint32_t>view.len,
+                    kind=kind,
+                )
                 reason = table.put(index, &row)
                 assert reason == 0, f"append of index {index}: {REASONS[reason]}"
                 self.put(ENTRY, kind, index, term, <const uint8_t *>view.buf, view.len)
@@ -390,13 +413,13 @@ cdef class Encoder:
         """Return the encoded records followed by a mark. The mark does not count in `offset`."""
         cdef Chunk chunk = Chunk.__new__(Chunk)
         cdef uint32_t crc = self.crc
-        cdef uint64_t durable = self.durable_offset, end = self.base + self.buf.n
+        cdef uint64_t durable = self.durable_offset
+        cdef uint64_t end = self.base + self.buf.n
         self.durable_offset = end
-        self.put(MARK, 0, 0, 0, NULL, 0)
+        self.put(MARK, entry_type=0, index=0, term=0, data=NULL, n=0)
         self.durable_offset = durable
         self.crc = crc
-        chunk.buf = self.buf
-        kv_buf_init(&self.buf)
+        chunk.adopt(&self.buf)
         self.base = end
         return chunk
 
@@ -444,9 +467,17 @@ cdef class Scanner:
         self.reason = reason
         return 0
 
+    cdef int add_entry(self, uint64_t index, const row_t *row) noexcept nogil:
+        """Return 0, or the END_ reason why the entry can't follow the earlier ones."""
+        cdef bint replaces = index - self.table.first < self.table.count
+        if replaces and index <= self.commit:
+            return END_COMMITTED
+        return self.table.put(index, row)
+
     cdef int step(self) noexcept nogil:
         cdef const Header *header
-        cdef size_t size, n = self.view.shape[0]
+        cdef size_t size
+        cdef size_t n = self.view.shape[0]
         cdef uint32_t length
         cdef uint64_t index, term
         cdef row_t row
@@ -468,12 +499,14 @@ cdef class Scanner:
             index = header.index
             term = header.term
             if kind == ENTRY:
-                if index <= self.commit and index - self.table.first < self.table.count:
-                    return self.stop(END_COMMITTED)
                 row = row_t(
-                    term, self.segment, <uint32_t>(self.offset >> 3), length, header.entry_type
+                    term=term,
+                    segment=self.segment,
+                    offset8=<uint32_t>(self.offset >> 3),
+                    length=length,
+                    kind=header.entry_type,
                 )
-                reason = self.table.put(index, &row)
+                reason = self.add_entry(index, &row)
                 if reason != 0:
                     return self.stop(reason)
             elif kind == HARD_STATE and length == 8:
@@ -504,7 +537,9 @@ def find_proof(const uint8_t[::1] data not None, uint64_t start, uint32_t seed):
     (`durable`) is above `start`, or -1. Such a header proves that damage at `start` is not a torn
     tail. `end` is the end of the last intact header, or `start`. A repair must zero up to there.
     """
-    cdef size_t n = data.shape[0], at = padded(start), end = start
+    cdef size_t n = data.shape[0]
+    cdef size_t at = padded(start)
+    cdef size_t end = start
     cdef Py_ssize_t proof = -1
     cdef uint64_t durable = 0
     cdef const Header *header
@@ -560,7 +595,8 @@ def read_entries(
     cdef uint64_t i, off
     cdef row_t *row
     cdef const Header *header
-    cdef size_t n = data.shape[0], size
+    cdef size_t size
+    cdef size_t n = data.shape[0]
     cdef list out = []
     for i in range(lo, hi):
         row = table.at(i)

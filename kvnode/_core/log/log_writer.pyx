@@ -121,7 +121,8 @@ cdef int write_some(state_t *state, op_t *ops, size_t n, size_t skip, size_t siz
     while skip >= ops[i].n:
         skip -= ops[i].n
         i += 1
-    cdef int64_t offset = ops[i].offset + skip, end = ops[i].offset
+    cdef int64_t offset = ops[i].offset + skip
+    cdef int64_t end = ops[i].offset
     while size and i < n and joined < IOV and ops[i].offset == end:
         iov[joined] = iovec(<void *>(ops[i].p + skip), min(size, ops[i].n - skip))
         size -= iov[joined].iov_len
@@ -138,8 +139,11 @@ cdef int write_some(state_t *state, op_t *ops, size_t n, size_t skip, size_t siz
 
 cdef int write_and_sync(state_t *state, op_t *ops, size_t n) noexcept nogil:
     """Write buffers to one file, and sync it after each part. Return 0 or -1."""
-    cdef size_t i, part_end, at = 0, total = 0
-    cdef uint64_t written, now = meter_now_ns()
+    cdef size_t i, part_end
+    cdef size_t at = 0
+    cdef size_t total = 0
+    cdef uint64_t written
+    cdef uint64_t now = meter_now_ns()
     cdef int got
     for i in range(n):
         total += ops[i].n
@@ -179,7 +183,8 @@ cdef int write_mark(state_t *state, op_t *last) noexcept nogil:
 
 cdef int run_group(state_t *state, op_t *ops, size_t n, bint notify) noexcept nogil:
     """Execute the operations in order and finish their tickets. Return 0 or -1."""
-    cdef size_t i = 0, count
+    cdef size_t count
+    cdef size_t i = 0
     while i < n:
         count = 1
         if ops[i].p == NULL:
@@ -309,7 +314,8 @@ cdef class LogWriter:
 
     def rename(self, str src, str dst, int folder):
         """Queue a rename and a sync of `folder`, after all earlier writes. Return the ticket."""
-        cdef bytes old = os.fsencode(src), new = os.fsencode(dst)
+        cdef bytes old = os.fsencode(src)
+        cdef bytes new = os.fsencode(dst)
         cdef op_t op = op_t(ticket=0, fd=folder, p=NULL, n=0, tail=0, offset=0, src=old, dst=new)
         return self._submit(&op, (old, new), here=False)
 
@@ -345,7 +351,8 @@ cdef class LogWriter:
         Each part has the time that the slowest disk would need for its bytes.
         """
         pthread_mutex_lock(&self.state.lock)
-        cdef uint64_t done = self.state.done, due_ns = self.state.due_ns
+        cdef uint64_t done = self.state.done
+        cdef uint64_t due_ns = self.state.due_ns
         pthread_mutex_unlock(&self.state.lock)
         for ticket, _, since in self.held:
             if ticket > done:

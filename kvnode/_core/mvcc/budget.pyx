@@ -13,7 +13,7 @@ Invariants:
 
 from libc.stdint cimport INT64_MAX, uint32_t
 
-from kvnode._core.codec.kv_messages cimport SORT_BY_KEY, SORT_BY_VALUE, SORT_DESCEND
+from kvnode._core.codec.kv_messages cimport SORT_BY_VALUE
 from kvnode._core.mvcc.key_index cimport (
     Meta,
     index_at,
@@ -22,7 +22,7 @@ from kvnode._core.mvcc.key_index cimport (
     iter_next,
     meta_kv_bytes,
 )
-from kvnode._core.mvcc.ranges cimport has_filters
+from kvnode._core.mvcc.ranges cimport has_filters, needs_sorting
 from kvnode._core.mvcc.records cimport Record, exists, must, read_head
 from kvnode._core.mvcc.writer cimport put_prepare, writer_scan
 from kvnode._core.shared.codes cimport CODE_NO_SPACE, CODE_OK, CODE_TOO_MUCH_WORK
@@ -58,21 +58,12 @@ cdef int64_t size_at(
 ) except -1 nogil:
     """Returns the size of the key's KeyValue message at `revision`, or 0 if it had none."""
     cdef uint64_t main
-    cdef uint32_t sub, steps = 0
+    cdef uint32_t sub
+    cdef uint32_t steps = 0
     cdef Record rec
-    if not exists(
-        index_at(
-            writer.ops,
-            writer.txn,
-            key,
-            meta,
-            revision,
-            max(writer.compacted, 0),
-            &main,
-            &sub,
-            &steps,
-        )
-    ):
+    cdef uint64_t floor = max(writer.compacted, 0)
+    cdef int rc = index_at(writer.ops, writer.txn, key, meta, revision, floor, &main, &sub, &steps)
+    if not exists(rc):
         return 0
     if meta.mod_main <= revision and meta.size_code:
         return meta_kv_bytes(key.n, meta)
@@ -123,11 +114,7 @@ cdef int64_t records_read_max(const RangeReq *request) noexcept nogil:
     """Returns how many records a Range reads at most. They are those of its first keys."""
     if request.count_only:
         return 0
-    if (
-        request.sort_target != SORT_BY_KEY
-        or request.sort_order == SORT_DESCEND
-        or has_filters(request)
-    ):
+    if needs_sorting(request) or has_filters(request):
         return INT64_MAX
     if request.keys_only and not request.stamps:
         return 0
@@ -135,7 +122,8 @@ cdef int64_t records_read_max(const RangeReq *request) noexcept nogil:
 
 
 cdef int64_t range_cost(Writer *writer, const RangeReq *request, uint64_t work_max) except -1 nogil:
-    cdef uint64_t size, work = start_cost(request.range_end)
+    cdef uint64_t size
+    cdef uint64_t work = start_cost(request.range_end)
     cdef uint64_t revision = request.revision if request.revision > 0 else writer.revision
     cdef uint64_t reads = READS_PER_SORTED_VALUE if request.sort_target == SORT_BY_VALUE else 1
     cdef int64_t records_left = records_read_max(request)
@@ -148,6 +136,8 @@ cdef int64_t range_cost(Writer *writer, const RangeReq *request, uint64_t work_m
         size = size_at(writer, it.key, &it.meta, revision) if records_left else 0
         if size:
             records_left -= 1
-            work += reads * read_cost(size) + (COST_STAMP if request.stamps else 0)
+            work += reads * read_cost(size)
+            if request.stamps:
+                work += COST_STAMP
     iter_close(&it)
     return work

@@ -30,5 +30,5 @@ cdef int compare_step(
     CompareRun *run, const CompareView *view, const Compare *compare, uint64_t work_max
 ) noexcept nogil
 
-# Checks the revision of a Range inside a Txn, and returns CODE_*. `compacted` is -1 at first.
+# Checks the revision of a Range inside a Txn, and returns CODE_*.
 cdef int check_range_op(const RangeReq *request, int64_t current, int64_t compacted) noexcept nogil

@@ -63,7 +63,8 @@ cdef inline bint satisfies(int32_t result, int sign) noexcept nogil:
 
 
 cdef inline bint holds_for(const Compare *compare, const KeyValue *kv) noexcept nogil:
-    cdef int64_t ours = 0, theirs = 0
+    cdef int64_t ours = 0
+    cdef int64_t theirs = 0
     cdef kv_slice value = kv_slice(NULL, 0)
     if compare.target == TARGET_VALUE:
         if compare.union_case == UNION_VALUE:
@@ -91,21 +92,23 @@ cdef inline int load_key(
 ) noexcept nogil:
     """Reads the iterator's key as the view sees it. Returns REC_NONE if it does not exist there."""
     cdef uint64_t main
-    cdef uint32_t sub, steps = 0
+    cdef uint32_t sub
+    cdef uint32_t steps = 0
     cdef Record rec
     if it.meta.mod_main <= view.revision and not with_value:
         kv[0] = KeyValue(
-            it.key,
-            it.meta.create,
-            it.meta.mod_main,
-            it.meta.version,
-            kv_slice(NULL, 0),
-            it.meta.lease,
+            key=it.key,
+            create_revision=it.meta.create,
+            mod_revision=it.meta.mod_main,
+            version=it.meta.version,
+            value=kv_slice(NULL, 0),
+            lease=it.meta.lease,
         )
         return REC_OK if meta_live(&it.meta) else REC_NONE
     cdef int rc = index_at(
         view.ops, view.txn, it.key, &it.meta, view.revision, view.floor, &main, &sub, &steps
-    ) or required(read_record(view.ops, view.txn, main, sub, &rec, view.scratch))
+    )
+    rc = rc or required(read_record(view.ops, view.txn, main, sub, &rec, view.scratch))
     work[0] += steps * COST_READ  # 0 in the applier, which sees the latest revision
     if rc != REC_OK:
         return rc
@@ -129,7 +132,10 @@ cdef int compare_step(
     run.work = 0
     iter_init(&it, view.ops, view.txn, start, compare.range_end)
     iter_use_gaps(&it, view.gaps)
-    while run.holds and (rc := iter_next(&it)) == REC_OK:
+    while run.holds:
+        rc = iter_next(&it)
+        if rc != REC_OK:
+            break
         if work_max and run.work >= work_max:
             rc = RANGE_MORE
             break

@@ -5,7 +5,7 @@ from libc.stdint cimport int64_t, int8_t, uint16_t, uint32_t, uint64_t
 from kvnode._core.bytes.buf cimport kv_buf, kv_slice
 from kvnode._core.storage.store cimport Scan, kv_store
 
-cdef enum:
+cdef enum SpanState:
     SPAN_NONE = 0  # no span is chosen
     SPAN_REWINDING = 1  # `live` still includes changes after the revision
     SPAN_READY = 2
@@ -65,7 +65,7 @@ cdef int counter_build(Counter *counter, void *txn, uint64_t revision) except -1
 
 # Whole blocks that a Range does not have to visit: `live` keys in [low, high). Zero it at first.
 ctypedef struct Span:
-    int state
+    SpanState state
     kv_buf low
     kv_buf high
     int64_t live
@@ -73,8 +73,8 @@ ctypedef struct Span:
     Position folded
     int64_t work_left  # after this much, visiting the keys is cheaper
 
-# Chooses the blocks after the one of `key`, up to `end` ("\0": no end). With `empty`, it chooses
-# only blocks that seem to have no live key. The state is SPAN_NONE if there is nothing to choose.
+# Chooses the blocks after the one of `key`, up to `end` ("\0": no end). `only_empty` restricts
+# them to those that seem to have no live key. The state is SPAN_NONE if there is nothing to choose.
 cdef int span_choose(
     Span *span,
     const kv_store *ops,
@@ -82,7 +82,7 @@ cdef int span_choose(
     kv_slice key,
     kv_slice end,
     uint64_t revision,
-    bint empty,
+    bint only_empty,
 ) noexcept nogil
 # Continues until the state changes or work_done() reaches `until`. Each call may use a
 # newer snapshot.

@@ -86,6 +86,8 @@ cdef enum:
     TAG_CHUNK = 3
 
     CRC_BYTES = 4
+    HEAD_BYTES = 24
+    TALLY_BYTES = 16
     CHUNK_KEY_BYTES = 13
     CHUNK_BYTES = 7600  # with one more change, a chunk still fits into two pages
     CHUNK_COST = 8  # a reader's step to the next chunk takes as long as this many changes
@@ -108,6 +110,11 @@ ctypedef struct BlockCopy:
 
 cdef inline kv_slice no_key() noexcept nogil:
     return kv_slice(<const uint8_t *>b"", 0)
+
+
+cdef inline Block empty_block(kv_slice lower) noexcept nogil:
+    """Returns a block that has no upper bound, and has counted nothing yet."""
+    return Block(lower=lower, upper=no_key(), tally=Tally(live=0, entries=0))
 
 
 cdef inline kv_slice shortened(kv_slice key) noexcept nogil:
@@ -166,7 +173,7 @@ cdef int head_get(const kv_store *ops, void *txn, Head *head) noexcept nogil:
 
 
 cdef int head_put(Counter *counter, void *txn, const Head *head) except -1 nogil:
-    cdef uint8_t value[CRC_BYTES + 24]
+    cdef uint8_t value[CRC_BYTES + HEAD_BYTES]
     memcpy(&value[CRC_BYTES], head, sizeof(Head))
     put_sealed(counter, txn, head_key(), value, sizeof(value))
 
@@ -185,7 +192,7 @@ cdef kv_slice block_key(uint8_t *space, kv_slice upper) noexcept nogil:
 
 cdef int block_put(Counter *counter, void *txn, const Block *block) except -1 nogil:
     cdef uint8_t space[ST_KEY_MAX]
-    cdef uint8_t value[CRC_BYTES + 16 + SHORT_KEY_MAX]
+    cdef uint8_t value[CRC_BYTES + TALLY_BYTES + SHORT_KEY_MAX]
     cdef size_t lower_at = CRC_BYTES + sizeof(Tally)
     if not 0 <= block.tally.live <= block.tally.entries:
         raise_for(REC_CORRUPT)
@@ -198,7 +205,7 @@ cdef int blocks_next(Scan *scan, Block *block) noexcept nogil:
     """Reads the next block. Do not call it again after the last block."""
     cdef kv_slice body
     if not scan_next(scan):
-        block[0] = Block(no_key(), no_key(), Tally(0, 0))
+        block[0] = empty_block(no_key())
         return REC_OK if scan.status == REC_NONE else scan.status
     if (
         unseal(scan.key, scan.value, &body) != REC_OK
@@ -221,7 +228,9 @@ cdef int blocks_open(
     memcpy(&space[1], key.p, key.n)
     scan[0] = scan_range(ops, txn, TREE_BLOCKS, kv_slice(&space[0], 1 + key.n), head_key())
     cdef int rc = blocks_next(scan, block)
-    return blocks_next(scan, block) if rc == REC_OK and not is_below(key, block.upper) else rc
+    if rc == REC_OK and not is_below(key, block.upper):
+        return blocks_next(scan, block)  # the key is the first block's upper bound
+    return rc
 
 
 cdef int block_find(const kv_store *ops, void *txn, kv_slice key, Block *block) noexcept nogil:
@@ -241,9 +250,9 @@ cdef void iter_block(
 ) noexcept nogil:
     # The index takes "\0" as the lowest start and as no end. No block ends at the key "\0".
     cdef kv_slice zero = kv_slice(<const uint8_t *>b"\0", 1)
-    iter_init(
-        it, ops, txn, block.lower if block.lower.n else zero, block.upper if block.upper.n else zero
-    )
+    cdef kv_slice start = block.lower if block.lower.n else zero
+    cdef kv_slice end = block.upper if block.upper.n else zero
+    iter_init(it, ops, txn, start, end)
 
 
 cdef int tally_index(
@@ -251,7 +260,7 @@ cdef int tally_index(
 ) noexcept nogil:
     cdef IndexIter it
     iter_block(&it, ops, txn, block)
-    tally[0] = Tally(0, 0)
+    tally[0] = Tally(live=0, entries=0)
     cdef int rc = iter_next(&it)
     while rc == REC_OK:
         add(tally, live=1 if meta_live(&it.meta) else 0, entries=1)
@@ -373,7 +382,7 @@ cdef kv_slice bound_after(uint8_t *start) noexcept nogil:
 cdef bint cut_front(Counter *counter, void *txn, BlockCopy *rest) except -1 nogil:
     """Stores the first block_max / 2 entries of `rest` as a new block. False: no place to cut."""
     cdef uint8_t space[SHORT_KEY_MAX]
-    cdef Block front = Block(rest.block.lower, no_key(), Tally(0, 0))
+    cdef Block front = empty_block(rest.block.lower)
     cdef kv_slice previous = no_key()
     cdef size_t shared = 0
     cdef IndexIter it
@@ -466,7 +475,8 @@ cdef int gather_changes(Counter *counter, void *txn, Fold *fold, Head *head) exc
 cdef int gather_blocks(Counter *counter, void *txn, Fold *fold) except -1 nogil:
     """Fills fold.blocks with the blocks that have changes, and with their new tallies."""
     cdef const uint8_t **order = <const uint8_t **>fold.order.p
-    cdef size_t i = 0, count = fold.order.n // sizeof(order[0])
+    cdef size_t i = 0
+    cdef size_t count = fold.order.n // sizeof(order[0])
     cdef Change change
     cdef Block block
     cdef kv_slice key = load_change(order[0], &change)
@@ -570,7 +580,7 @@ cdef int counter_flush(Counter *counter, void *txn) except -1 nogil:
 
 
 cdef void counter_remove(Counter *counter, kv_slice key) noexcept nogil:
-    push_change(&counter.removed, key, Position(0, 0), Tally(live=0, entries=-1))
+    push_change(&counter.removed, key, Position(main=0, sub=0), Tally(live=0, entries=-1))
 
 
 cdef bint drop_chunk(Counter *counter, void *txn, uint8_t *name, uint64_t freed) except -1 nogil:
@@ -596,15 +606,15 @@ cdef int counter_trim(Counter *counter, void *txn, uint64_t freed) except -1 nog
     fold(counter, txn)
     must(head_get(counter.ops, txn, &head))
     # A seek from the start would pass every deleted chunk that a memtable remembers.
-    chunk_key(name, Position(head.since, 0))
+    chunk_key(name, Position(main=head.since, sub=0))
     while drop_chunk(counter, txn, name, freed):
         head.since = freed
     head_put(counter, txn, &head)
 
 
 cdef int counter_build(Counter *counter, void *txn, uint64_t revision) except -1 nogil:
-    cdef Block block = Block(no_key(), no_key(), Tally(0, 0))
-    cdef Head head = Head(revision, revision, UINT32_MAX)
+    cdef Block block = empty_block(no_key())
+    cdef Head head = Head(since=revision, folded_main=revision, folded_sub=UINT32_MAX)
     must(tally_index(counter.ops, txn, &block, &block.tally))
     block_put(counter, txn, &block)
     rebalance(counter, txn, no_key())
@@ -618,18 +628,18 @@ cdef inline bint ends_by(const Block *block, kv_slice end) noexcept nogil:
 
 
 cdef int join_blocks(
-    const kv_store *ops, void *txn, kv_slice key, kv_slice end, bint empty, Block *whole
+    const kv_store *ops, void *txn, kv_slice key, kv_slice end, bint only_empty, Block *whole
 ) noexcept nogil:
     """Joins the blocks that span_choose describes. whole.upper is empty if there are none."""
     cdef Block block
     cdef Scan scan
     cdef int rc = blocks_open(&scan, ops, txn, key, &block)
-    whole[0] = Block(block.upper, no_key(), Tally(0, 0))
+    whole[0] = empty_block(block.upper)
     if rc == REC_OK and ends_by(&block, end):
         rc = blocks_next(&scan, &block)
-    while rc == REC_OK and ends_by(&block, end) and not (empty and block.tally.live):
+    while rc == REC_OK and ends_by(&block, end) and not (only_empty and block.tally.live):
         # The last empty block is left out, because a queue has its newest keys there.
-        whole.upper = block.lower if empty else block.upper
+        whole.upper = block.lower if only_empty else block.upper
         add(&whole.tally, block.tally.live, block.tally.entries)
         rc = blocks_next(&scan, &block)
     if rc == REC_OK and kv_slice_cmp(whole.lower, whole.upper) >= 0:
@@ -644,14 +654,14 @@ cdef int span_choose(
     kv_slice key,
     kv_slice end,
     uint64_t revision,
-    bint empty,
+    bint only_empty,
 ) noexcept nogil:
     cdef Block whole
     cdef Head head
     if end.n == 1 and end.p[0] == 0:
         end.n = 0
     span.state = SPAN_NONE
-    cdef int rc = join_blocks(ops, txn, key, end, empty, &whole)
+    cdef int rc = join_blocks(ops, txn, key, end, only_empty, &whole)
     if rc != REC_OK or whole.upper.n == 0:
         return rc
     rc = head_get(ops, txn, &head)
@@ -672,9 +682,12 @@ cdef int span_choose(
 
 cdef int span_rewind(Span *span, const kv_store *ops, void *txn, uint64_t until) noexcept nogil:
     cdef Block later = Block(
-        kv_slice(span.low.p, span.low.n), kv_slice(span.high.p, span.high.n), Tally(0, 0)
+        kv_slice(span.low.p, span.low.n),
+        kv_slice(span.high.p, span.high.n),
+        Tally(live=0, entries=0),
     )
-    cdef uint64_t before = work_done(), stop = before + span.work_left
+    cdef uint64_t before = work_done()
+    cdef uint64_t stop = before + span.work_left
     cdef Head head
     cdef int rc = head_get(ops, txn, &head)
     if rc != REC_OK or span.at.main < head.since:
@@ -698,7 +711,8 @@ cdef void span_free(Span *span) noexcept nogil:
 
 def total(ReadTxn txn not None):
     """Returns (live keys, index entries). It reads every block: about 0.1 ms per million keys."""
-    cdef Block block, whole = Block(no_key(), no_key(), Tally(0, 0))
+    cdef Block block
+    cdef Block whole = empty_block(no_key())
     cdef Scan scan
     cdef int rc = blocks_open(&scan, txn.ops, txn.txn, no_key(), &block)
     while rc == REC_OK:

@@ -44,6 +44,9 @@ kv_crc_init()
 
 cdef enum:
     CRC_BYTES = 4
+    ERA_BYTES = 24
+    MERGED = 0  # in place of an era's first revision
+    NO_ERA = ERAS_MAX  # in place of a position in the table
     # A finder remembers the time of every 64th revision that it has read, in 2 MiB.
     KNOWN_STRIDE = 64
     KNOWN_SLOTS = 1 << 17
@@ -56,7 +59,8 @@ cdef kv_slice NAME = kv_slice(<const uint8_t *>b"eras", 4)
 
 cdef uint64_t eras_next(const EraTable *table, uint64_t clock_ms) noexcept nogil:
     cdef uint64_t last = table.eras[table.count - 1].high_ms if table.count else 0
-    return last if 0 < clock_ms < last and last - clock_ms <= step_ms_max else clock_ms
+    cdef bint is_small_step_back = 0 < clock_ms < last and last - clock_ms <= step_ms_max
+    return last if is_small_step_back else clock_ms
 
 
 cdef inline bint is_compacted(const EraTable *table, size_t era, int64_t compacted) noexcept nogil:
@@ -73,7 +77,7 @@ cdef void eras_add(
 ) noexcept nogil:
     cdef uint64_t last = table.eras[table.count - 1].high_ms if table.count else 0
     if <int64_t>revision == compacted:  # a recovery or a restore
-        table.eras[0] = Era(revision, last, last)
+        table.eras[0] = Era(first=revision, low_ms=last, high_ms=last)
         table.count = 1
         table.dirty = True
         return
@@ -87,12 +91,12 @@ cdef void eras_add(
         drop_oldest(table)
     if table.count == ERAS_MAX:
         table.eras[1] = Era(
-            0,
-            min(table.eras[0].low_ms, table.eras[1].low_ms),
-            max(table.eras[0].high_ms, table.eras[1].high_ms),
+            first=MERGED,
+            low_ms=min(table.eras[0].low_ms, table.eras[1].low_ms),
+            high_ms=max(table.eras[0].high_ms, table.eras[1].high_ms),
         )
         drop_oldest(table)
-    table.eras[table.count] = Era(revision, time_ms, time_ms)
+    table.eras[table.count] = Era(first=revision, low_ms=time_ms, high_ms=time_ms)
     table.count += 1
 
 
@@ -116,7 +120,7 @@ cdef int eras_load(EraTable *table, const kv_store *ops, void *txn) noexcept nog
 
 
 cdef int eras_store(EraTable *table, const kv_store *ops, void *txn) noexcept nogil:
-    cdef uint8_t value[CRC_BYTES + ERAS_MAX * 24]
+    cdef uint8_t value[CRC_BYTES + ERAS_MAX * ERA_BYTES]
     cdef size_t n = table.count * sizeof(Era)
     if not table.dirty:
         return REC_OK
@@ -164,7 +168,7 @@ def oldest_time_ms(RangeReader reader not None):
             continue
         if table.eras[era].first >= compacted:
             return table.eras[era].low_ms
-        if read_head(&reader.store.ops, reader.txn, compacted, 0, &rec) == REC_OK:
+        if read_head(&reader.store.ops, reader.txn, compacted, sub=0, rec=&rec) == REC_OK:
             return rec.stamp.time_ms
     return 0
 
@@ -186,7 +190,8 @@ cdef class RevisionFinder:
 
     cdef int find(self, RangeReader reader, int64_t time_ms, int64_t *revision) noexcept nogil:
         cdef EraTable table
-        cdef size_t era, found = ERAS_MAX
+        cdef size_t era
+        cdef size_t found = NO_ERA
         if reader.txn == NULL:
             return CODE_UNAVAILABLE
         cdef int rc = eras_load(&table, &reader.store.ops, reader.txn)
@@ -195,13 +200,13 @@ cdef class RevisionFinder:
         if time_ms <= 0:
             return CODE_TIME_TOO_OLD
         for era in range(table.count):
-            if covers(&table, era, time_ms) and not is_compacted(
-                &table, era, reader.heads.compacted
-            ):
-                if found != ERAS_MAX or table.eras[era].first == 0:
+            if is_compacted(&table, era, reader.heads.compacted):
+                continue
+            if covers(&table, era, time_ms):
+                if found != NO_ERA or table.eras[era].first == MERGED:
                     return CODE_TIME_AMBIGUOUS
                 found = era
-        if found == ERAS_MAX:
+        if found == NO_ERA:
             return CODE_TIME_TOO_OLD
         cdef int64_t first = table.eras[found].first
         cdef uint64_t last = reader.heads.revision
@@ -221,7 +226,8 @@ cdef class RevisionFinder:
         A restore or a recovery leaves no record at `low`. If the answer can only be that revision,
         it is set in spite of REC_NONE.
         """
-        cdef uint64_t middle, middle_ms, below = low - 1
+        cdef uint64_t middle, middle_ms
+        cdef uint64_t below = low - 1
         cdef int rc
         while below < high:
             middle = roundest(below, high)
@@ -246,7 +252,7 @@ cdef class RevisionFinder:
             time_ms[0] = known.time_ms
             return REC_OK
         self.records_read += 1
-        cdef int rc = read_head(&reader.store.ops, reader.txn, revision, 0, &rec)
+        cdef int rc = read_head(&reader.store.ops, reader.txn, revision, sub=0, rec=&rec)
         if rc == REC_OK:
             time_ms[0] = rec.stamp.time_ms
             if is_round:

@@ -79,10 +79,12 @@ cdef void gaps_add(Gaps *gaps, kv_slice low, bint after, kv_slice high) noexcept
     if gaps.bounds == NULL:
         gaps.bounds = new Bounds()
     cdef Bounds *bounds = <Bounds *>gaps.bounds
-    cdef string first = copy_of(low), end = copy_of(high)
+    cdef string first = copy_of(low)
+    cdef string end = copy_of(high)
     if after:
         first.push_back(0)
-    cdef Gap gap = bounds.upper_bound(first), before = gap
+    cdef Gap gap = bounds.upper_bound(first)
+    cdef Gap before = gap
     if gap != bounds.begin() and reaches(dereference(predecrement(before)).second, first):
         gap = before
         first = dereference(gap).first

@@ -33,7 +33,15 @@ cdef enum:
     COMPARISONS_PER_STEP = 8
 
 cdef enum:
-    NEW, CHOOSE, FIND_PAIR, SINK, RISE, SPLIT_LEFT, SPLIT_RIGHT, HEAP, DONE
+    NEW
+    CHOOSE
+    FIND_PAIR
+    SINK
+    RISE
+    SPLIT_LEFT
+    SPLIT_RIGHT
+    HEAP
+    DONE
 
 
 cdef inline bint lt(Sorter *sorter, size_t i, size_t j) noexcept nogil:
@@ -80,7 +88,8 @@ cdef void sift_down(Sorter *sorter, size_t base, size_t root, size_t n) noexcept
 cdef void scatter(Sorter *sorter, size_t a, size_t n) noexcept nogil:
     cdef uint64_t x = n
     cdef size_t mask = (<size_t>1 << bit_length(n)) - 1
-    cdef size_t middle = a + (n // 4) * 2, k, other
+    cdef size_t k, other
+    cdef size_t middle = a + (n // 4) * 2
     for k in range(3):
         x ^= x << 13
         x ^= x >> 7
@@ -106,7 +115,9 @@ cdef size_t median(Sorter *sorter, size_t i, size_t j, size_t k) noexcept nogil:
 
 cdef size_t choose_pivot(Sorter *sorter, size_t a, size_t n) noexcept nogil:
     cdef size_t quarter = n // 4
-    cdef size_t i = a + quarter, j = a + quarter * 2, k = a + quarter * 3
+    cdef size_t i = a + quarter
+    cdef size_t j = a + quarter * 2
+    cdef size_t k = a + quarter * 3
     sorter.exchanges = 0
     if n >= NINTHER_MIN:
         i = median(sorter, i - 1, i, i + 1)
@@ -126,7 +137,10 @@ cdef int next_span(Sorter *sorter) noexcept nogil:
 
 
 cdef int choose(Sorter *sorter) noexcept nogil:
-    cdef size_t k, a = sorter.span.a, b = sorter.span.b, n = b - a
+    cdef size_t k
+    cdef size_t a = sorter.span.a
+    cdef size_t b = sorter.span.b
+    cdef size_t n = b - a
     if n <= INSERTION_MAX:
         insertion_sort(sorter, a, b)
         return next_span(sorter)
@@ -206,9 +220,9 @@ cdef int start_split(Sorter *sorter) noexcept nogil:
 
 
 cdef inline bint belongs_left(Sorter *sorter, size_t k) noexcept nogil:
-    return (
-        not lt(sorter, sorter.span.a, k) if sorter.splits_equals else lt(sorter, k, sorter.span.a)
-    )
+    if sorter.splits_equals:
+        return not lt(sorter, sorter.span.a, k)
+    return lt(sorter, k, sorter.span.a)
 
 
 cdef int split_left(Sorter *sorter) noexcept nogil:
@@ -226,13 +240,16 @@ cdef int split_right(Sorter *sorter) noexcept nogil:
         return SPLIT_RIGHT
     swp(sorter, sorter.i, sorter.j)
     sorter.i += 1
-    sorter.span.moved |= not sorter.splits_equals
+    if not sorter.splits_equals:
+        sorter.span.moved = True
     return SPLIT_LEFT
 
 
 cdef int end_split(Sorter *sorter) noexcept nogil:
     cdef SortSpan larger = sorter.span
-    cdef size_t a = sorter.span.a, b = sorter.span.b, middle = sorter.j - 1
+    cdef size_t a = sorter.span.a
+    cdef size_t b = sorter.span.b
+    cdef size_t middle = sorter.j - 1
     if sorter.splits_equals:
         sorter.span.a = sorter.i
         return CHOOSE
@@ -274,12 +291,12 @@ cdef bint go_sort(
     sorter.less = less
     sorter.swap = swap
     if sorter.phase == NEW:
-        sorter.span = SortSpan(0, n, bit_length(n), True, False)
+        sorter.span = SortSpan(a=0, b=n, bad_left=bit_length(n), balanced=True, moved=False)
         sorter.phase = CHOOSE
     while True:
         for _ in range(COMPARISONS_PER_STEP):
             sorter.phase = advance(sorter)
-            if sorter.phase == CHOOSE or sorter.phase == HEAP:  # these make dozens
+            if sorter.phase == CHOOSE or sorter.phase == HEAP:  # these make dozens of comparisons
                 break
         count_work(WORK_STEP)
         if sorter.phase == DONE or work_done() >= until:

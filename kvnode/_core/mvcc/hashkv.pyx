@@ -50,7 +50,7 @@ from kvnode._core.bytes.crc cimport kv_crc32c, kv_crc_init
 from kvnode._core.bytes.protobuf_fields cimport write_int_field
 from kvnode._core.codec.field_numbers cimport TAG_KEY_VALUE_KEY
 from kvnode._core.mvcc.key_index cimport Meta, index_at, index_get
-from kvnode._core.mvcc.meta_values cimport read_numbers
+from kvnode._core.mvcc.meta_values cimport NEVER_COMPACTED, StoredCompaction, read_compaction
 from kvnode._core.mvcc.range_reader cimport RangeReader
 from kvnode._core.mvcc.records cimport (
     REC_CORRUPT,
@@ -89,10 +89,11 @@ cdef enum:
     WORK_RECORD = 2
     WORK_LOOKUP = 15  # a random index entry, and a record or two
     WORK_BYTES = 512  # bytes per unit: two CRCs, and a copy if the record is chunked
-    REV_BYTES = 18
+    REV_BYTES = 18  # etcd's name of a record, with the mark of a tombstone
+    HASHED_TREES = 5
 
 # The trees that Hash covers, in order. HashKV covers only the first.
-cdef int TREES[5]
+cdef int TREES[HASHED_TREES]
 TREES[:] = [TREE_REVS, TREE_META, TREE_LEASES, TREE_SESSIONS, TREE_AUTH]
 
 
@@ -120,17 +121,19 @@ cdef class HashKeys:
         readonly long long current_revision
 
     def __cinit__(self, RangeReader reader not None, long long revision=0, bint whole=False):
-        cdef uint64_t row[4]
+        cdef StoredCompaction compaction
         assert reader.txn != NULL, "refresh the reader first"
         self.reader = reader
         self.whole = whole
         self.crc = self.fallback = kv_crc32c(0, b"key", 3)
         self.current_revision = <int64_t>reader.heads.revision
         self.revision = revision or self.current_revision
-        row[0] = <uint64_t>-1
-        if read_numbers(&reader.store.ops, reader.txn, "compact", row, 4, 4) != REC_OK:
+        cdef int rc = read_compaction(
+            &reader.store.ops, reader.txn, &compaction, if_never=NEVER_COMPACTED
+        )
+        if rc != REC_OK:
             self.refuse(CODE_UNAVAILABLE)
-        self.compact_revision = <int64_t>row[0]
+        self.compact_revision = compaction.revision
         if 0 < self.revision < self.compact_revision:
             self.refuse(CODE_COMPACTED)
         elif self.revision > self.current_revision:
@@ -171,7 +174,7 @@ cdef class HashKeys:
         if self.stage == 0 and self.split and not self.found:
             self.crc = self.fallback
         self.stage += 1
-        self.done = self.stage == 5 or not self.whole
+        self.done = self.stage == HASHED_TREES or not self.whole
         if not self.done:
             label = TREES[self.stage]
             self.crc = kv_crc32c(self.crc, &label, 1)
@@ -179,7 +182,8 @@ cdef class HashKeys:
 
     cdef int add_slice(self, uint64_t work_max) noexcept nogil:
         """Continues after `last` in the current tree. Returns REC_NONE when the tree is done."""
-        cdef int tree = TREES[self.stage], rc = REC_OK
+        cdef int tree = TREES[self.stage]
+        cdef int rc = REC_OK
         cdef kv_slice last = kv_slice(self.last.p, self.last.n)
         cdef Scan scan = scan_open(&self.reader.store.ops, self.reader.txn, tree, last)
         cdef uint64_t spent = 0
@@ -196,7 +200,9 @@ cdef class HashKeys:
                 kv_buf_clear(&self.last)
                 kv_put_bytes(&self.last, scan.key.p, scan.key.n)
                 break
-        return scan_close(&scan) or (REC_NOMEM if self.last.err else rc) or scan.status
+        if self.last.err:
+            rc = REC_NOMEM
+        return scan_close(&scan) or rc or scan.status
 
     cdef int add_chunk(self, kv_slice key, kv_slice value, uint64_t *spent) noexcept nogil:
         """Adds the record that starts with this chunk, if any. Returns REC_NONE after R."""
@@ -212,7 +218,8 @@ cdef class HashKeys:
 
     cdef int add_record(self, Record *rec, uint64_t *spent) noexcept nogil:
         """Adds a record to the CRCs that include it."""
-        cdef bint now = True, then = True
+        cdef bint now = True
+        cdef bint then = True
         cdef int rc = REC_OK
         if <int64_t>rec.main <= self.compact_revision:
             if rec.flags & REC_TOMBSTONE:
@@ -241,13 +248,15 @@ cdef class HashKeys:
     cdef int visible(
         self, const Record *rec, int64_t at, bint *yes, uint64_t *spent
     ) noexcept nogil:
-        """Sets *yes to whether the record is its key's version at revision `at`."""
+        """Sets *is_visible to whether the record is its key's version at revision `at`."""
         cdef const kv_store *ops = &self.reader.store.ops
         cdef void *txn = self.reader.txn
         cdef kv_slice key
         cdef Meta meta
-        cdef uint64_t main, floor = self.reader.heads.freed
-        cdef uint32_t sub, steps = 0
+        cdef uint64_t main
+        cdef uint64_t floor = self.reader.heads.freed
+        cdef uint32_t sub
+        cdef uint32_t steps = 0
         cdef int rc = (
             key_of_kv(rec.kv, &key)
             or index_get(ops, txn, key, &meta)
@@ -268,9 +277,9 @@ cdef uint32_t sum_record(uint32_t crc, const Record *rec) noexcept nogil:
     cdef uint8_t field[11]
     cdef kv_slice key
     kv_store_be64(head, rec.main)
-    head[8] = 95  # _
+    head[8] = c"_"
     kv_store_be64(head + 9, rec.sub)
-    head[17] = 116  # t
+    head[17] = c"t"
     if not rec.flags & REC_TOMBSTONE:
         return kv_crc32c(kv_crc32c(crc, head, REV_BYTES - 1), rec.kv.p, rec.kv.n)
     if key_of_kv(rec.kv, &key) != REC_OK:

@@ -79,9 +79,11 @@ cdef class HistoryScan:
         cdef const kv_store *ops = &reader.store.ops
         cdef uint8_t space[REC_KEY_BYTES]
         cdef Scan scan = scan_open(
-            ops, reader.txn, TREE_REVS, record_key(space, self.revision, self.next_sub, 0)
+            ops, reader.txn, TREE_REVS, record_key(space, self.revision, self.next_sub, chunk=0)
         )
-        cdef uint64_t main, found = 0, chunks = 0
+        cdef uint64_t main
+        cdef uint64_t found = 0
+        cdef uint64_t chunks = 0
         cdef uint32_t sub, chunk
         cdef bint has_moved = False
         cdef Record rec

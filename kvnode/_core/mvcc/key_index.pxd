@@ -8,11 +8,11 @@ from libc.stdint cimport uint16_t, uint32_t, uint64_t, uint8_t
 from kvnode._core.bytes.buf cimport kv_buf, kv_slice
 from kvnode._core.codec.kv_messages cimport KeyValue
 from kvnode._core.mvcc.gaps cimport Gaps
-from kvnode._core.mvcc.records cimport Record, Stamp
+from kvnode._core.mvcc.records cimport REC_TOMBSTONE, Record, RecordHead, Stamp
 from kvnode._core.storage.store cimport ST_KEY_MAX, kv_store
 
 cdef enum:
-    META_TOMBSTONE = 1
+    SIZE_CODE_MAX = 65535
     SHORT_KEY_MAX = 510  # longer keys are read from their records
     HIST_STRIDE = 64
 
@@ -23,18 +23,18 @@ ctypedef struct Meta:
     uint64_t version  # 0 in a tombstone, as are create and lease
     uint64_t lease
     uint32_t mod_sub
-    uint8_t flags
+    uint8_t is_tombstone
     uint8_t depth
     uint16_t size_code  # length of the value + 1, or 0 if only the record has it
 
 cdef inline uint16_t size_code(size_t n) noexcept nogil:
-    return <uint16_t> (n + 1) if n < 65535 else 0
+    return <uint16_t>(n + 1) if n < SIZE_CODE_MAX else 0
 
 # Returns the size of the record's KeyValue message, or 0 if the entry has no size_code.
 cdef size_t meta_kv_bytes(size_t key_n, const Meta *meta) noexcept nogil
 
 cdef inline bint meta_live(const Meta *meta) noexcept nogil:
-    return meta.mod_main != 0 and (meta.flags & META_TOMBSTONE) == 0
+    return meta.mod_main != 0 and not meta.is_tombstone
 
 # Reads the key's entry, which may be a tombstone.
 cdef int index_get(const kv_store *ops, void *txn, kv_slice key, Meta *meta) noexcept nogil
@@ -43,6 +43,20 @@ cdef int index_get(const kv_store *ops, void *txn, kv_slice key, Meta *meta) noe
 cdef int index_write(const kv_store *ops, void *txn, kv_slice key, const Meta *meta) noexcept nogil
 
 # --- versions of a key -------------------------------------------------------------------------
+
+cdef inline RecordHead head_of_version(
+    const Meta *entry, const Meta *previous, const Stamp *stamp
+) noexcept nogil:
+    """Returns the head of the record that `entry` points to."""
+    return RecordHead(
+        main=entry.mod_main,
+        sub=entry.mod_sub,
+        flags=REC_TOMBSTONE if entry.is_tombstone else 0,
+        depth=entry.depth,
+        prev_main=previous.mod_main,
+        prev_sub=previous.mod_sub,
+        stamp=stamp,
+    )
 
 # Adds a version of kv.key at (kv.mod_revision, sub) to the index, the records and the history, and
 # fills in kv.create_revision and kv.version. *old is the previous entry. *crc covers the record.
@@ -86,6 +100,12 @@ cdef int index_at(
 
 # --- ordered iteration -------------------------------------------------------------------------
 
+cdef enum IterMode:
+    ITER_DONE
+    ITER_SINGLE  # only `start` is wanted
+    ITER_SEEK  # the next key is the first from `start` on
+    ITER_RANGE  # the next key follows the current one
+
 # Yields the keys of [start, end) in byte order, including tombstones. An empty `end` selects only
 # `start`, and "\0" all keys from `start`. `start` must outlive the first iter_next, and `end` the
 # iterator. `key` and `meta` are valid until the next iter_next. Do not write to the store, or copy
@@ -98,7 +118,7 @@ ctypedef struct IndexIter:
     void *cursor  # in TREE_KEYS
     kv_slice start
     kv_slice end  # empty: none
-    int mode
+    IterMode mode
     void *tails  # a cursor in TREE_TAILS
     kv_buf path  # the links that lead to the current node
     uint8_t node_end[ST_KEY_MAX + 1]

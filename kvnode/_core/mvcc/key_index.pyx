@@ -111,11 +111,6 @@ cdef enum:
     HIST_KEY_BYTES = 20
     HIST_AFTER = 8  # steps along prev before TREE_HIST is consulted
 
-    ITER_DONE = 0
-    ITER_SINGLE = 1
-    ITER_SEEK = 2  # the next key is the first from `start` on
-    ITER_RANGE = 3
-
 # TREE_KEYS is the node at level 0.
 ctypedef struct Node:
     uint32_t level
@@ -140,7 +135,7 @@ ctypedef struct Step:
 
 
 cdef inline int meta_decode(kv_slice value, Meta *meta) noexcept nogil:
-    cdef kv_rd reader = kv_rd(value.p, value.p + value.n, False)
+    cdef kv_rd reader = kv_rd(p=value.p, end=value.p + value.n, bad=False)
     cdef uint8_t head = kv_get_u8(&reader)
     cdef uint64_t code = 0
     memset(meta, 0, sizeof(Meta))
@@ -148,7 +143,7 @@ cdef inline int meta_decode(kv_slice value, Meta *meta) noexcept nogil:
     meta.mod_main = kv_get_varint(&reader)
     cdef uint64_t sub = kv_get_varint(&reader)
     if head & ENTRY_TOMBSTONE:
-        meta.flags = META_TOMBSTONE
+        meta.is_tombstone = True
     else:
         meta.create = meta.mod_main - kv_get_varint(&reader)
         meta.version = kv_get_varint(&reader)
@@ -157,13 +152,8 @@ cdef inline int meta_decode(kv_slice value, Meta *meta) noexcept nogil:
         meta.lease = kv_get_varint(&reader)
     meta.mod_sub = <uint32_t>sub
     meta.size_code = <uint16_t>code
-    if (
-        reader.bad
-        or reader.p != reader.end
-        or meta.mod_main == 0
-        or meta.mod_sub != sub
-        or meta.size_code != code
-    ):
+    cdef bint overflows = meta.mod_sub != sub or meta.size_code != code
+    if reader.bad or reader.p != reader.end or meta.mod_main == 0 or overflows:
         return REC_CORRUPT
     return REC_OK
 
@@ -172,7 +162,7 @@ cdef kv_slice meta_encode(uint8_t *space, const Meta *meta) noexcept nogil:
     """Builds an entry in `space` (ENTRY_BYTES_MAX)."""
     cdef uint8_t *p = kv_varint_write(kv_varint_write(space + 1, meta.mod_main), meta.mod_sub)
     space[0] = meta.depth
-    if meta.flags & META_TOMBSTONE:
+    if meta.is_tombstone:
         space[0] |= ENTRY_TOMBSTONE
     else:
         p = kv_varint_write(p, meta.mod_main - meta.create)
@@ -201,7 +191,8 @@ cdef inline bint is_link(kv_slice name, kv_slice value) noexcept nogil:
 
 cdef kv_slice in_node(uint8_t *space, size_t size, const Node *node, kv_slice key) noexcept nogil:
     """Builds the node's prefix and the key's bytes from there on, up to `size` bytes in all."""
-    cdef size_t at = NODE_BYTES if node.level else 0, above = bytes_above(node.level)
+    cdef size_t at = NODE_BYTES if node.level else 0
+    cdef size_t above = bytes_above(node.level)
     if node.level:
         memcpy(space, node.revision, REVISION_BYTES)
         kv_store_be32(space + REVISION_BYTES, node.level)
@@ -258,14 +249,14 @@ cdef bint has_longer_key(
     """
     cdef uint8_t space[REC_KEY_BYTES]
     cdef kv_slice chunk
-    return (
-        ops.get(txn, TREE_REVS, record_key(space, meta.mod_main, meta.mod_sub, 0), &chunk) == REC_OK
-        and chunk.n > key_n + BESIDE_KEY_BYTES_MAX
-    )
+    cdef kv_slice name = record_key(space, meta.mod_main, meta.mod_sub, chunk=0)
+    if ops.get(txn, TREE_REVS, name, &chunk) != REC_OK:
+        return False
+    return chunk.n > key_n + BESIDE_KEY_BYTES_MAX
 
 
 cdef int follow_links(
-    const kv_store *ops, void *txn, kv_slice key, int added, Place *place, Node *node, Meta *found
+    const kv_store *ops, void *txn, kv_slice key, Place *place, Node *node, Meta *found, int added
 ) noexcept nogil:
     """Finds the last node and the place of a long key, and adds `added` keys to each link.
 
@@ -294,7 +285,7 @@ cdef int long_get(
     cdef kv_slice owner = key
     cdef Node node
     cdef Meta found
-    cdef int rc = follow_links(ops, txn, key, 0, place, &node, &found)
+    cdef int rc = follow_links(ops, txn, key, place, &node, &found, added=0)
     if rc == REC_OK and is_cut(place.name):
         if has_longer_key(ops, txn, &found, key.n):
             return REC_NONE
@@ -320,7 +311,7 @@ cdef int make_place(
     cdef Place moved
     cdef Meta other
     cdef Link link
-    cdef int rc = follow_links(ops, txn, key, 1, place, &link.node, &other)
+    cdef int rc = follow_links(ops, txn, key, place, &link.node, &other, added=1)
     if rc != REC_OK:
         return REC_OK if rc == REC_NONE else rc
     link.keys = 2
@@ -380,9 +371,8 @@ cdef int index_remove(const kv_store *ops, void *txn, kv_slice key) noexcept nog
     cdef Meta old
     if key.n <= SHORT_KEY_MAX:
         return ops.delete(txn, TREE_KEYS, key)
-    return follow_links(ops, txn, key, -1, &place, &node, &old) or ops.delete(
-        txn, place.tree, place.name
-    )
+    cdef int rc = follow_links(ops, txn, key, &place, &node, &old, added=-1)
+    return rc or ops.delete(txn, place.tree, place.name)
 
 
 cdef size_t meta_kv_bytes(size_t key_n, const Meta *meta) noexcept nogil:
@@ -404,7 +394,7 @@ cdef bint make_successor(const Meta *old, bint tombstone, Meta *new) except -1 n
         raise_for(REC_CORRUPT)  # a key's revisions only grow
     new.depth = (old.depth + 1) % HIST_STRIDE
     if tombstone:
-        new.flags = META_TOMBSTONE
+        new.is_tombstone = True
         new.create = new.version = new.lease = new.size_code = 0
     elif meta_live(old):
         new.create = old.create
@@ -429,7 +419,7 @@ cdef bint index_upsert(
         version=1,
         lease=kv.lease,
         mod_sub=sub,
-        flags=0,
+        is_tombstone=False,
         depth=1,
         size_code=size_code(kv.value.n),
     )
@@ -459,21 +449,8 @@ cdef bint write_version(
         return False
     kv.create_revision = new.create
     kv.version = new.version
-    must(
-        append_record(
-            ops,
-            txn,
-            new.mod_main,
-            sub,
-            REC_TOMBSTONE if tombstone else 0,
-            new.depth,
-            old.mod_main,
-            old.mod_sub,
-            stamp,
-            kv,
-            crc,
-        )
-    )
+    cdef RecordHead head = head_of_version(&new, old, stamp)
+    must(append_record(ops, txn, &head, kv, crc))
     if new.depth == 0:
         must(hist_put(ops, txn, kv.key, new.mod_main, sub))
     return True
@@ -543,7 +520,7 @@ cdef int hist_skip(
     cdef uint8_t space[HIST_KEY_BYTES]
     cdef uint8_t end[HIST_KEY_BYTES]
     cdef Scan scan = scan_range(
-        ops, txn, TREE_HIST, hist_key(space, key, at + 1, 0), hist_key(end, key, main[0], 0)
+        ops, txn, TREE_HIST, hist_key(space, key, at + 1, sub=0), hist_key(end, key, main[0], sub=0)
     )
     cdef kv_slice other
     cdef Record rec
@@ -553,9 +530,8 @@ cdef int hist_skip(
             rc = REC_CORRUPT
             break
         steps[0] += 1
-        rc = read_head(
-            ops, txn, kv_load_be64(scan.key.p + 8), kv_load_be32(scan.key.p + 16), &rec
-        ) or key_of_kv(rec.kv, &other)
+        rc = read_head(ops, txn, kv_load_be64(scan.key.p + 8), kv_load_be32(scan.key.p + 16), &rec)
+        rc = rc or key_of_kv(rec.kv, &other)
         if rc == REC_OK and kv_slice_cmp(other, key) == 0:
             main[0] = rec.main
             sub[0] = rec.sub
@@ -580,7 +556,7 @@ cdef int index_at(
     main[0] = meta.mod_main
     sub[0] = meta.mod_sub
     if meta.mod_main <= at:
-        return REC_NONE if meta.flags & META_TOMBSTONE else REC_OK
+        return REC_NONE if meta.is_tombstone else REC_OK
     while main[0] > at:
         rc = hist_skip(ops, txn, key, at, main, sub, steps) if hops == HIST_AFTER else REC_OK
         rc = rc or read_head(ops, txn, main[0], sub[0], &rec)
@@ -652,9 +628,8 @@ cdef int seek_in_node(IndexIter *it, kv_slice name, kv_slice *value) noexcept no
     """Moves to `name` in the current node, and lets the cursor end with the node or the range."""
     cdef const Step *step = last_step(it)
     memset(it.node_end, 0xFF, sizeof(it.node_end))
-    cdef kv_slice end = in_node(
-        it.node_end, sizeof(it.node_end), &step.node, it.end if step.has_end else kv_slice(NULL, 0)
-    )
+    cdef kv_slice end_key = it.end if step.has_end else kv_slice(NULL, 0)
+    cdef kv_slice end = in_node(it.node_end, sizeof(it.node_end), &step.node, end_key)
     if not step.has_end:
         end.n = sizeof(it.node_end)
     return it.ops.cursor_seek(it.tails, name, end, &it.key, value)
@@ -746,9 +721,8 @@ cdef int next_outside_gaps(IndexIter *it) noexcept nogil:
             break
     cdef kv_slice reached = it.key if rc == REC_OK else it.range_end
     # Long keys take work even if nothing lies between them.
-    cdef uint64_t work_min = gap_work_min(it.gaps) * (
-        1 + (previous.n + reached.n) // BYTES_PER_WORK
-    )
+    cdef uint64_t key_work = (previous.n + reached.n) // BYTES_PER_WORK
+    cdef uint64_t work_min = gap_work_min(it.gaps) * (1 + key_work)
     if rc in (REC_OK, REC_NONE) and work_done() - before >= work_min:
         gaps_add(it.gaps, previous, has_previous, reached)
     return rc

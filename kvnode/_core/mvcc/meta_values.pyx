@@ -25,24 +25,33 @@ cdef int read_numbers(
     return REC_OK
 
 
+cdef int read_compaction(
+    const kv_store *ops, void *txn, StoredCompaction *compaction, int64_t if_never
+) noexcept nogil:
+    compaction[0] = StoredCompaction(revision=if_never, cursor_main=0, cursor_sub=0, freed=0)
+    return read_numbers(ops, txn, "compact", <uint64_t *>compaction, n_min=4, n_max=4)
+
+
 cdef int read_heads(const kv_store *ops, void *txn, Heads *heads) noexcept nogil:
-    # The initial values describe an empty store. machine.pyx documents the layouts.
-    cdef uint64_t[2] rev = [1, 2]
-    cdef uint64_t[4] compact = [0, 0, 0, 0]
+    # The initial values describe an empty store.
+    cdef uint64_t[2] rev = [1, 2]  # the revision, and the auth epoch
+    cdef StoredCompaction compaction = StoredCompaction(
+        revision=0, cursor_main=0, cursor_sub=0, freed=0
+    )
     cdef uint64_t[2] applied = [0, 0]
     cdef int rc = (
         read_numbers(ops, txn, "rev", rev, n_min=1, n_max=2)
-        or read_numbers(ops, txn, "compact", compact, n_min=4, n_max=4)
+        or read_compaction(ops, txn, &compaction, if_never=0)
         or read_numbers(ops, txn, "applied", applied, n_min=2, n_max=2)
     )
-    cdef bint pass_ended = compact[2] == <uint64_t>1 << AT_LIMIT_BIT
-    cdef uint64_t freed_wholly = compact[1]  # the revision at freeing's cursor
+    cdef bint pass_ended = compaction.cursor_sub == <uint64_t>1 << AT_LIMIT_BIT
+    cdef uint64_t freed_wholly = compaction.cursor_main
     if freed_wholly and not pass_ended:
         freed_wholly -= 1
     heads[0] = Heads(
         revision=rev[0],
-        compacted=compact[0],
-        freed=compact[3],
+        compacted=compaction.revision,
+        freed=compaction.freed,
         freed_wholly=freed_wholly,
         applied_index=applied[0],
         applied_term=applied[1],

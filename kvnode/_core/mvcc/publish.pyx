@@ -90,7 +90,8 @@ cdef const uint8_t *find(
 
 cdef bint matches(const KeyPattern *pattern, kv_slice key, int64_t *ticks_left) noexcept nogil:
     """The earliest place of a part leaves most room for the rest, so there is no backtracking."""
-    cdef kv_slice first = pattern.parts[0], last = pattern.parts[pattern.parts_n - 1]
+    cdef kv_slice first = pattern.parts[0]
+    cdef kv_slice last = pattern.parts[pattern.parts_n - 1]
     cdef size_t i
     ticks_left[0] -= TICKS_PER_PATTERN + min(first.n + last.n, key.n) // BYTES_PER_TICK
     if pattern.parts_n == 1:
@@ -138,7 +139,9 @@ cdef int check_guard(
         if ticks_left[0] < 0:
             code = CODE_TOO_MUCH_WORK
     iter_close(&it)
-    return code or (CODE_OK if count == guard.count else CODE_CONFLICT)
+    if code == CODE_OK and count != guard.count:
+        return CODE_CONFLICT
+    return code
 
 
 cdef int check_guards(
@@ -180,26 +183,29 @@ cdef int check_change(
 cdef int check_changes(
     Writer *writer, Budget *budget, const Publication *publication
 ) except -1 nogil:
-    cdef Items puts = publication.puts, deletes = publication.deletes
-    cdef uint64_t size = 0, stored = publication.message.n if puts.count else 0
+    cdef Items puts = publication.puts
+    cdef Items deletes = publication.deletes
+    cdef uint64_t size = 0
+    cdef uint64_t stored = publication.message.n if puts.count else 0
     cdef PutReq put
     cdef kv_slice key
     cdef int code = CODE_OK
     while code == CODE_OK and next_put(&puts, &put):
-        code = check_change(writer, publication, put.key, &put, &size) or admit_put(
-            writer, budget, &put, &stored
-        )
+        code = check_change(writer, publication, put.key, &put, &size)
+        code = code or admit_put(writer, budget, &put, &stored)
     while code == CODE_OK and next_delete(&deletes, &key):
-        code = check_change(writer, publication, key, NULL, &size) or charge_work(
-            budget, write_cost(key.n)
-        )
+        code = check_change(writer, publication, key, put=NULL, size=&size)
+        code = code or charge_work(budget, write_cost(key.n))
     return code or charge_space(budget, stored)
 
 
 cdef bint keeps_message(
     Writer *writer, Budget *budget, const Publication *publication
 ) except -1 nogil:
-    """Charges the message of deletes if it fits. With puts, check_changes has charged it."""
+    """Returns whether to store the message.
+
+    With puts, check_changes has charged its space already. For deletes, this charges it if it fits.
+    """
     cdef Items deletes = publication.deletes
     cdef kv_slice key
     cdef Meta meta
@@ -212,27 +218,26 @@ cdef bint keeps_message(
 
 
 cdef int publish(Writer *writer, Budget *budget, const Publication *publication) except -1 nogil:
-    cdef Items puts = publication.puts, deletes = publication.deletes
-    cdef DeleteReq delete = DeleteReq(kv_slice(NULL, 0), kv_slice(NULL, 0), False)
+    cdef Items puts = publication.puts
+    cdef Items deletes = publication.deletes
+    cdef DeleteReq delete = DeleteReq(
+        key=kv_slice(NULL, 0), range_end=kv_slice(NULL, 0), prev_kv=False
+    )
     cdef PutReq put
     if publication.revision > writer.revision:
         return CODE_FUTURE_REV
     budget.writeless = puts.count + deletes.count == 0
-    cdef int code = check_guards(writer, budget, publication) or check_changes(
-        writer, budget, publication
-    )
+    cdef int code = check_guards(writer, budget, publication)
+    code = code or check_changes(writer, budget, publication)
     if code != CODE_OK:
         return code
     if publication.message.n and keeps_message(writer, budget, publication):
         writer.signature.message = publication.message
     while next_put(&puts, &put):
-        write_put(writer, &put, NULL, NULL)
+        write_put(writer, &put, header=NULL, out=NULL)
     while next_delete(&deletes, &delete.key):
-        write_delete(writer, &delete, NULL, NULL)
+        write_delete(writer, &delete, header=NULL, out=NULL)
     if writer.signature.message.n:
-        must(
-            hold_message(
-                writer.ops, writer.txn, writer.revision + 1, publication.message, writer.sub
-            )
-        )
+        revision = writer.revision + 1
+        must(hold_message(writer.ops, writer.txn, revision, publication.message, writer.sub))
     return CODE_OK

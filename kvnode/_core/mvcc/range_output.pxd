@@ -31,7 +31,7 @@ from kvnode._core.codec.kv_messages cimport (
     range_add,
     range_add_keys_only,
 )
-from kvnode._core.mvcc.key_index cimport META_TOMBSTONE, Meta, index_at, meta_kv_bytes
+from kvnode._core.mvcc.key_index cimport Meta, index_at, meta_kv_bytes
 from kvnode._core.mvcc.records cimport (
     REC_CORRUPT,
     REC_NONE,
@@ -80,7 +80,7 @@ cdef inline int read_fields(
     cdef int rc = read_head(ops, txn, seen.main, seen.sub, &rec) or key_of_kv(rec.kv, key)
     if rc != REC_OK:
         return required(rc)
-    cdef kv_rd reader = kv_rd(key.p + key.n, rec.kv.p + rec.kv.n, False)
+    cdef kv_rd reader = kv_rd(p=key.p + key.n, end=rec.kv.p + rec.kv.n, bad=False)
     seen.create = optional_field(&reader, TAG_KEY_VALUE_CREATE_REVISION)
     optional_field(&reader, TAG_KEY_VALUE_MOD_REVISION)
     seen.version = optional_field(&reader, TAG_KEY_VALUE_VERSION)
@@ -100,10 +100,14 @@ cdef inline int find_version(
 ) noexcept nogil:
     """Finds the key's version at `at`. Its create and version are valid only with `fields`."""
     if meta.mod_main <= at:
-        if meta.flags & META_TOMBSTONE:
+        if meta.is_tombstone:
             return REC_NONE
         seen[0] = Seen(
-            meta.mod_main, meta.mod_sub, meta.create, meta.version, meta_kv_bytes(key.n, meta)
+            main=meta.mod_main,
+            sub=meta.mod_sub,
+            create=meta.create,
+            version=meta.version,
+            kv_bytes=meta_kv_bytes(key.n, meta),
         )
         return REC_OK
     seen.kv_bytes = 0
@@ -112,7 +116,14 @@ cdef inline int find_version(
 
 
 cdef inline void add_bare(kv_buf *out, kv_slice key, const Seen *seen) noexcept nogil:
-    cdef KeyValue kv = KeyValue(key, seen.create, seen.main, seen.version, kv_slice(NULL, 0), 0)
+    cdef KeyValue kv = KeyValue(
+        key=key,
+        create_revision=seen.create,
+        mod_revision=seen.main,
+        version=seen.version,
+        value=kv_slice(NULL, 0),
+        lease=0,
+    )
     cdef size_t n = kv_size(&kv)
     cdef uint8_t *dst = kv_buf_grow(out, 1 + kv_varint_size(n) + n)
     if dst != NULL:
@@ -162,10 +173,11 @@ cdef inline int add_stamp(
     cdef int rc = read_head(ops, txn, seen.main, seen.sub, &rec)
     if rc != REC_OK or out.err:
         return required(rc)
-    cdef kv_rd field = kv_rd(out.p + at + 1, out.p + out.n, False)
+    cdef kv_rd field = kv_rd(p=out.p + at + 1, end=out.p + out.n, bad=False)
     cdef size_t old_width = kv_varint_size(kv_get_varint(&field))
     rc = append_stamp(ops, txn, &rec, out)
-    cdef size_t n = out.n - at - 1 - old_width, width = kv_varint_size(n)
+    cdef size_t n = out.n - at - 1 - old_width
+    cdef size_t width = kv_varint_size(n)
     if width > old_width and kv_buf_grow(out, width - old_width) != NULL:
         memmove(out.p + at + 1 + width, out.p + at + 1 + old_width, n)
     if not out.err:

@@ -42,14 +42,14 @@ cdef int reader_serve(
         &reader.store.ops,
         reader.txn,
         &req,
-        <int64_t>reader.heads.revision,
-        <int64_t>reader.heads.compacted,
-        <int64_t>reader.heads.freed,
-        header,
-        NULL,
-        &reader.scratch,
-        out,
-        &code,
+        current=<int64_t>reader.heads.revision,
+        compacted=<int64_t>reader.heads.compacted,
+        floor=<int64_t>reader.heads.freed,
+        header=header,
+        gaps=NULL,
+        buf=&reader.scratch,
+        out=out,
+        code=&code,
     )
     if rc != REC_OK:
         out.n = base
@@ -123,14 +123,16 @@ cdef class RangeReader:
         uint64_t raft_term=0,
     ):
         """Executes one request on the current snapshot and returns (code, response)."""
-        cdef RespHeader header = RespHeader(cluster_id, member_id, 0, raft_term)
+        cdef RespHeader header = RespHeader(
+            cluster_id=cluster_id, member_id=member_id, revision=0, raft_term=raft_term
+        )
         kv_buf_trim(&self.out, SCRATCH_KEEP)
         code = reader_serve(self, kind, body, len(body), &header, &self.out)
         return code, self.out.p[:self.out.n]
 
     def serve_all(self, int kind, list bodies not None):
         """Executes the requests and discards the responses. For benchmarks."""
-        cdef RespHeader header = RespHeader(0, 0, 0, 0)
+        cdef RespHeader header = RespHeader(cluster_id=0, member_id=0, revision=0, raft_term=0)
         kv_buf_trim(&self.out, SCRATCH_KEEP)
         for body in bodies:
             reader_serve(self, kind, <bytes?>body, len(<bytes>body), &header, &self.out)

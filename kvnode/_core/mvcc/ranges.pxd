@@ -6,7 +6,7 @@ Functions return REC_* (records.pxd) unless their comment says CODE_* (codes.pxd
 from libc.stdint cimport int64_t, uint32_t, uint64_t
 
 from kvnode._core.bytes.buf cimport kv_buf
-from kvnode._core.codec.kv_messages cimport RangeReq, RespHeader
+from kvnode._core.codec.kv_messages cimport SORT_BY_KEY, SORT_DESCEND, RangeReq, RespHeader
 from kvnode._core.mvcc.counts cimport Span
 from kvnode._core.mvcc.gaps cimport Gaps
 from kvnode._core.mvcc.go_sort cimport Sorter
@@ -16,22 +16,33 @@ from kvnode._core.storage.store cimport kv_store
 cdef enum:
     RANGE_MORE = 16  # range_step: the budget is spent, call again
 
+cdef enum RangePhase:
+    PHASE_DONE = 0
+    PHASE_STREAM = 1  # emits keys in key order while scanning
+    PHASE_COUNT = 2
+    PHASE_COLLECT = 3  # collects items to sort
+    PHASE_SORT = 4
+    PHASE_EMIT = 5  # emits the sorted items
+
+# The request's sort target says which member is in use.
+ctypedef union RangeItemDetail:
+    uint64_t prefix[2]  # SORT_BY_VALUE: the value's first 16 bytes, big-endian, padded with zeros
+    uint64_t kv_bytes  # other targets: the size of the KeyValue message, or 0 if it is unknown
+
 # One collected key of a sorted Range.
 ctypedef struct RangeItem:
     uint64_t main
     uint32_t sub
-    uint32_t lead_n  # SORT_BY_VALUE: the value's length up to 16, 17 = longer
+    uint32_t value_bytes  # only for SORT_BY_VALUE
     int64_t number  # what the sort compares: version, create or mod revision
-    # SORT_BY_VALUE: the first 16 bytes of the value, big-endian and padded with zeros.
-    # Other targets: lead[0] is the size of the KeyValue message, or 0 if that is unknown.
-    uint64_t lead[2]
+    RangeItemDetail detail
 
 # A Range in progress. The request's slices must remain valid until range_free.
 ctypedef struct RangeState:
     const RangeReq *req
     int64_t revision  # the revision being read
     int64_t head_revision  # for the response header: the current revision at the start
-    int phase
+    RangePhase phase
     int keys_mode
     int64_t limit  # the most keys to return; 0: all
     int64_t take  # the most keys to collect for sorting; 0: all
@@ -43,7 +54,7 @@ ctypedef struct RangeState:
     bint span_sought  # for the rest of the range, of which only the count is needed
     uint64_t unseen  # entries passed since the last skip that had no key at `revision`
     kv_buf scratch  # chunked values
-    kv_buf scratch2
+    kv_buf scratch2  # the other value of a comparison, or output that is only measured
     Revisions stamped  # those whose stamps are in the current message
     RangeItem *items
     size_t items_n
@@ -62,9 +73,12 @@ ctypedef struct RangeState:
 ctypedef struct RangePosition:
     kv_buf at
     size_t items_at
-    int phase
+    RangePhase phase
     int64_t count
     int64_t emitted
+
+cdef inline bint needs_sorting(const RangeReq *request) noexcept nogil:
+    return request.sort_target != SORT_BY_KEY or request.sort_order == SORT_DESCEND
 
 cdef inline bint has_filters(const RangeReq *request) noexcept nogil:
     return (

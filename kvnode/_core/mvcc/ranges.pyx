@@ -97,14 +97,8 @@ from kvnode._core.shared.codes cimport CODE_COMPACTED, CODE_FUTURE_REV, CODE_OK
 from kvnode._core.shared.work cimport WORK_STEP, count_work, work_done
 
 cdef enum:
-    PHASE_DONE = 0
-    PHASE_STREAM = 1  # emits keys in key order while scanning
-    PHASE_COUNT = 2
-    PHASE_COLLECT = 3  # collects items to sort
-    PHASE_SORT = 4
-    PHASE_EMIT = 5  # emits the sorted items
-
-    LEAD_BYTES = 16
+    ITEMS_MIN = 64
+    PREFIX_BYTES = 16  # of a value, which a sort compares without reading the record
     UNSEEN_MIN = 16  # this many deleted keys make a scan look for empty blocks
 
 
@@ -193,7 +187,7 @@ cdef int range_init(
     state.limit = max(req.limit, 0)
     if req.count_only:
         state.phase = PHASE_COUNT
-    elif req.sort_target != SORT_BY_KEY or req.sort_order == SORT_DESCEND:
+    elif needs_sorting(req):
         state.phase = PHASE_COLLECT
         if req.sort_order == SORT_NONE and state.limit and not has_filters(req):  # rule 4
             state.take = state.limit + 1 if state.limit < INT64_MAX else state.limit
@@ -221,7 +215,7 @@ cdef int collect(
     cdef void *grown
     cdef size_t cap
     if state.items_n == state.items_cap:
-        cap = state.items_cap * 2 if state.items_cap else 64
+        cap = state.items_cap * 2 if state.items_cap else ITEMS_MIN
         if state.items_bytes_max and cap * sizeof(RangeItem) > state.items_bytes_max:
             cap = state.items_bytes_max // sizeof(RangeItem)
             if cap <= state.items_n:
@@ -234,7 +228,7 @@ cdef int collect(
     item = &state.items[state.items_n]
     item.main = seen.main
     item.sub = seen.sub
-    item.lead[0] = seen.kv_bytes
+    item.detail.kv_bytes = seen.kv_bytes
     state.items_n += 1
     if state.req.sort_target == SORT_BY_VERSION:
         item.number = seen.version
@@ -265,16 +259,16 @@ cdef int collect_value(
     RangeState *state, const kv_store *ops, void *txn, RangeItem *item
 ) noexcept nogil:
     cdef kv_slice value
-    cdef uint8_t space[LEAD_BYTES]
+    cdef uint8_t space[PREFIX_BYTES]
     cdef int rc = value_of(ops, txn, item, &state.scratch, &value)
     if rc != REC_OK:
         return rc
-    memset(space, 0, LEAD_BYTES)
+    memset(space, 0, PREFIX_BYTES)
     if value.n:
-        memcpy(space, value.p, value.n if value.n < LEAD_BYTES else LEAD_BYTES)
-    item.lead[0] = kv_load_be64(space)
-    item.lead[1] = kv_load_be64(space + 8)
-    item.lead_n = <uint32_t>value.n if value.n <= LEAD_BYTES else LEAD_BYTES + 1
+        memcpy(space, value.p, min(value.n, <size_t>PREFIX_BYTES))
+    item.detail.prefix[0] = kv_load_be64(space)
+    item.detail.prefix[1] = kv_load_be64(space + 8)
+    item.value_bytes = <uint32_t>value.n
     return REC_OK
 
 
@@ -305,7 +299,7 @@ cdef int choose_span(RangeState *state, const IndexIter *it) noexcept nogil:
         it.key,
         state.req.range_end,
         state.revision,
-        not state.span_sought,
+        only_empty=not state.span_sought,
     )
 
 
@@ -319,12 +313,10 @@ cdef int skip_blocks(RangeState *state, IndexIter *it, uint64_t until) noexcept 
         rc = span_rewind(&state.span, it.ops, it.txn, until)
         if rc == REC_OK and state.span.state == SPAN_REWINDING:
             return RANGE_MORE
-    if (
-        rc != REC_OK
-        or state.span.state != SPAN_READY
-        or kv_slice_cmp(it.key, kv_slice(state.span.low.p, state.span.low.n)) < 0
-    ):
+    if rc != REC_OK or state.span.state != SPAN_READY:
         return rc
+    if kv_slice_cmp(it.key, kv_slice(state.span.low.p, state.span.low.n)) < 0:
+        return REC_OK  # the scan has not reached the span yet
     state.span.state = SPAN_NONE
     if state.span.live and not only_counts(state):
         return REC_OK  # the blocks only seemed to be empty
@@ -336,6 +328,36 @@ cdef int skip_blocks(RangeState *state, IndexIter *it, uint64_t until) noexcept 
     )
     iter_use_gaps(it, state.gaps)
     return iter_next(it)
+
+
+cdef inline int visit_key(
+    RangeState *state, const IndexIter *it, Seen *seen, bint filters, kv_buf *out
+) noexcept nogil:
+    """Counts a key, and collects or emits it. Returns RANGE_MORE if the Range pauses before it."""
+    state.count += 1
+    if state.phase == PHASE_COUNT or (filters and not passes_filters(state.req, seen)):
+        return REC_OK
+    if state.phase == PHASE_COLLECT:
+        if state.take and <int64_t>state.items_n >= state.take:
+            return REC_OK
+        return collect(state, it.ops, it.txn, seen)
+    if state.limit and state.emitted >= state.limit:
+        state.more = True
+        return REC_OK
+    if state.stop_at and state.emitted >= state.stop_at:
+        state.stopped = True
+        state.count -= 1  # the next slice counts it
+        return RANGE_MORE
+    return emit_or_measure(state, it.ops, it.txn, it.key, seen, out)
+
+
+cdef int pause_before(RangeState *state, kv_slice key) noexcept nogil:
+    """Makes the next slice start with `key`. Returns RANGE_MORE or REC_NOMEM."""
+    kv_buf_clear(&state.at)
+    kv_put_bytes(&state.at, key.p, key.n)
+    if state.at.err:
+        return REC_NOMEM
+    return RANGE_MORE
 
 
 cdef int scan(
@@ -354,6 +376,7 @@ cdef int scan(
     cdef size_t base = out.n
     # Each slice handles at least one key, even if finding that key uses up its budget.
     cdef bint advanced = False
+    cdef bint out_of_work
     cdef uint32_t steps = 0
     cdef bint filters = has_filters(req) and state.phase != PHASE_COUNT
     cdef bint fields = (
@@ -370,11 +393,8 @@ cdef int scan(
         if rc != REC_OK:
             break
         state.stopped = state.stop_hard and state.emitted >= state.stop_at
-        if (
-            state.stopped
-            or (advanced and work_done() >= until)
-            or (bytes_max and out.n - base >= bytes_max)
-        ):
+        out_of_work = advanced and work_done() >= until
+        if state.stopped or out_of_work or (bytes_max and out.n - base >= bytes_max):
             rc = RANGE_MORE
             break
         rc = skip_blocks(state, &it, until)
@@ -387,29 +407,10 @@ cdef int scan(
         if rc == REC_NONE:
             state.unseen += 1
             rc = REC_OK
-            continue
-        if rc != REC_OK:
-            break
-        state.count += 1
-        if state.phase == PHASE_COUNT or (filters and not passes_filters(req, &seen)):
-            continue
-        if state.phase == PHASE_COLLECT:
-            if not state.take or <int64_t>state.items_n < state.take:
-                rc = collect(state, ops, txn, &seen)
-        elif state.limit and state.emitted >= state.limit:
-            state.more = True
-        elif state.stop_at and state.emitted >= state.stop_at:
-            state.stopped = True
-            state.count -= 1
-            rc = RANGE_MORE
-        else:
-            rc = emit_or_measure(state, ops, txn, it.key, &seen, out)
+        elif rc == REC_OK:
+            rc = visit_key(state, &it, &seen, filters, out)
     if rc == RANGE_MORE:
-        # The current entry was not processed, so the next slice starts with it.
-        kv_buf_clear(&state.at)
-        kv_put_bytes(&state.at, it.key.p, it.key.n)
-        if state.at.err:
-            rc = REC_NOMEM
+        rc = pause_before(state, it.key)
     iter_close(&it)
     return REC_OK if rc == REC_NONE else rc
 
@@ -445,12 +446,12 @@ cdef bint value_less(void *ctx, size_t i, size_t j) noexcept nogil:
     cdef RangeItem *a = &sort.state.items[i]
     cdef RangeItem *b = &sort.state.items[j]
     cdef kv_slice va, vb
-    if a.lead[0] != b.lead[0]:
-        return a.lead[0] < b.lead[0]
-    if a.lead[1] != b.lead[1]:
-        return a.lead[1] < b.lead[1]
-    if a.lead_n <= LEAD_BYTES or b.lead_n <= LEAD_BYTES:
-        return a.lead_n < b.lead_n  # one is the other's prefix
+    if a.detail.prefix[0] != b.detail.prefix[0]:
+        return a.detail.prefix[0] < b.detail.prefix[0]
+    if a.detail.prefix[1] != b.detail.prefix[1]:
+        return a.detail.prefix[1] < b.detail.prefix[1]
+    if a.value_bytes <= PREFIX_BYTES or b.value_bytes <= PREFIX_BYTES:
+        return a.value_bytes < b.value_bytes  # one is the other's prefix
     if sort.rc == REC_OK:
         sort.rc = value_of(sort.ops, sort.txn, a, &sort.state.scratch, &va)
     if sort.rc == REC_OK:
@@ -501,7 +502,7 @@ cdef int emit_items(
         seen.sub = state.items[state.items_at].sub
         seen.kv_bytes = 0
         if state.req.sort_target != SORT_BY_VALUE:
-            seen.kv_bytes = <size_t>state.items[state.items_at].lead[0]
+            seen.kv_bytes = <size_t>state.items[state.items_at].detail.kv_bytes
         rc = emit_or_measure(state, ops, txn, kv_slice(NULL, 0), &seen, out)
         if rc != REC_OK:
             return rc
@@ -526,7 +527,7 @@ cdef int range_step(
         return REC_OK
     if floor > state.revision:
         return REC_NONE
-    if state.phase < PHASE_SORT:
+    if state.phase in (PHASE_STREAM, PHASE_COUNT, PHASE_COLLECT):
         rc = scan(state, ops, txn, <uint64_t>floor, until, bytes_max, out)
         if rc != REC_OK:
             return rc
@@ -592,7 +593,8 @@ cdef int range_one(
     cdef Meta meta
     cdef Seen seen
     cdef uint32_t steps = 0
-    cdef int rc = index_get(ops, txn, req.key, &meta) or find_version(
+    cdef int rc = index_get(ops, txn, req.key, &meta)
+    rc = rc or find_version(
         ops, txn, req.key, &meta, at, floor, fields=True, seen=&seen, steps=&steps
     )
     if rc == REC_OK and not req.count_only and passes_filters(req, &seen):

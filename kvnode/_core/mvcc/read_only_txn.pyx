@@ -32,7 +32,7 @@ from kvnode._core.codec.kv_messages cimport (
     txn_begin,
 )
 from kvnode._core.mvcc.compares cimport CompareView, check_range_op, compare_step
-from kvnode._core.mvcc.meta_values cimport read_numbers
+from kvnode._core.mvcc.meta_values cimport NEVER_COMPACTED, StoredCompaction, read_compaction
 from kvnode._core.mvcc.ranges cimport RANGE_MORE, range_free, range_init, range_step
 from kvnode._core.mvcc.records cimport REC_NOMEM, REC_NONE, REC_OK
 from kvnode._core.mvcc.revision_set cimport revisions_bytes
@@ -64,11 +64,13 @@ cdef int read_txn_init(
     ReadOnlyTxn *txn, RangeReader reader, kv_slice body, const RespHeader *head
 ) noexcept nogil:
     # reader.heads does not tell "never compacted" from "compacted at 0", but etcd's Txn does.
-    cdef int64_t[4] compact = [-1, 0, 0, 0]
-    cdef int rc = read_numbers(&reader.store.ops, reader.txn, "compact", <uint64_t *>compact, 4, 4)
+    cdef StoredCompaction compaction
+    cdef int rc = read_compaction(
+        &reader.store.ops, reader.txn, &compaction, if_never=NEVER_COMPACTED
+    )
     if decode_txn(body.p, body.n, &txn.request, &txn.arena):
         return REC_NOMEM
-    txn.compacted = compact[0]
+    txn.compacted = compaction.revision
     txn.head = head[0]
     txn.head.revision = txn.lowest = reader.heads.revision
     txn.whole.op.kind = OP_TXN
@@ -95,7 +97,8 @@ cdef inline uint64_t field_size(uint64_t message_bytes) noexcept nogil:
 cdef RespHeader header_of(const ReadOnlyTxn *txn, const TxnPart *part) noexcept nogil:
     if part.parent == NULL:
         return txn.head
-    return RespHeader(0, 0, txn.head.revision if part.op.kind == OP_RANGE else 0, 0)
+    cdef int64_t revision = txn.head.revision if part.op.kind == OP_RANGE else 0
+    return RespHeader(cluster_id=0, member_id=0, revision=revision, raft_term=0)
 
 
 cdef int step_range(
@@ -105,7 +108,12 @@ cdef int step_range(
     if not txn.in_range:
         range_free(&txn.range)
         range_init(
-            &txn.range, txn.part.op.body.range_req, txn.head.revision, txn.compacted, NULL, NULL
+            &txn.range,
+            txn.part.op.body.range_req,
+            txn.head.revision,
+            txn.compacted,
+            header=NULL,
+            out=NULL,
         )
         txn.range.sizing = not txn.measured
         txn.range.stop_hard = txn.measured
@@ -136,7 +144,8 @@ cdef void complete(ReadOnlyTxn *txn, TxnPart *part) noexcept nogil:
 cdef int choose_branch(ReadOnlyTxn *txn, bint succeeded) noexcept nogil:
     """Inserts the operations of a branch after the current part."""
     cdef const TxnReq *request = txn.part.op.body.txn_req
-    cdef size_t i, n = request.success_n if succeeded else request.failure_n
+    cdef size_t i
+    cdef size_t n = request.success_n if succeeded else request.failure_n
     txn.part.succeeded = succeeded
     txn.compares_done = 0
     if n == 0:
@@ -184,7 +193,7 @@ cdef int measure(
     txn.code = check_range_op(txn.part.op.body.range_req, txn.head.revision, txn.compacted)
     if txn.code:
         return REC_OK
-    cdef int rc = step_range(txn, reader, work_max, 0, out)
+    cdef int rc = step_range(txn, reader, work_max, bytes_max=0, out=out)
     if rc == REC_OK:
         txn.part.size = txn.range.size
         txn.part.keys = txn.range.emitted

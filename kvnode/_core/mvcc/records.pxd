@@ -39,6 +39,17 @@ cdef enum:
     REC_TOMBSTONE = 1  # flags
     REC_MESSAGE = 2
 
+    # Offsets in a record's head.
+    REC_VERSION_AT = 4
+    REC_FLAGS_AT = 5
+    REC_DEPTH_AT = 6
+    REC_ZERO_AT = 7
+    REC_PREV_MAIN_AT = 8
+    REC_PREV_SUB_AT = 16
+    REC_KV_BYTES_AT = 20
+    REC_TIME_AT = 24
+    REC_AUTHOR_AT = 32
+
     SCRATCH_KEEP = 1 << 20  # larger scratch buffers are released after use
 
 # Raises MemoryError, DiskError for REC_FAILED, or else CorruptionError.
@@ -68,7 +79,11 @@ ctypedef struct Stamp:
 
 cdef inline Stamp stamp_of_head(const uint8_t *head) noexcept nogil:
     """Reads the stamp from the first REC_HEAD_BYTES of a record, without checking the CRC."""
-    return Stamp(kv_load_u64(head + 24), kv_load_u32(head + 32), head[5] & REC_MESSAGE != 0)
+    return Stamp(
+        time_ms=kv_load_u64(head + REC_TIME_AT),
+        author=kv_load_u32(head + REC_AUTHOR_AT),
+        has_message=head[REC_FLAGS_AT] & REC_MESSAGE != 0,
+    )
 
 # A decoded record. `kv` is its KeyValue message and points into the store. For a chunked record,
 # read_head and decode_record yield only the first chunk, which includes the whole key; read_record
@@ -102,19 +117,19 @@ cdef inline kv_slice id_key(uint8_t *space, uint64_t id) noexcept nogil:
 # Returns the number of chunks of a record from read_head or decode_record.
 cdef uint32_t record_chunks(const Record *rec) noexcept nogil
 
-# Appends the record of `kv` at (main, sub). `flags` is REC_TOMBSTONE or 0. *crc covers all chunks.
+# What a new record holds besides its KeyValue.
+ctypedef struct RecordHead:
+    uint64_t main
+    uint32_t sub
+    uint8_t flags  # REC_TOMBSTONE or 0
+    uint8_t depth
+    uint64_t prev_main  # 0: none
+    uint32_t prev_sub
+    const Stamp *stamp
+
+# Appends a record. *crc covers all its chunks.
 cdef int append_record(
-    const kv_store *ops,
-    void *txn,
-    uint64_t main,
-    uint32_t sub,
-    uint8_t flags,
-    uint8_t depth,
-    uint64_t prev_main,
-    uint32_t prev_sub,
-    const Stamp *stamp,
-    const KeyValue *kv,
-    uint32_t *crc,
+    const kv_store *ops, void *txn, const RecordHead *head, const KeyValue *kv, uint32_t *crc
 ) noexcept nogil
 
 # Reads a whole record. `buf` is used only if the record is chunked.

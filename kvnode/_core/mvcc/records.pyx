@@ -76,6 +76,7 @@ kv_crc_init()
 # These suit LMDB with pages of 4 KiB, but they are part of the format on every machine.
 cdef enum:
     CRC_BYTES = 4
+    DEPTH_MAX = 63
     PAGE_BYTES = 4096
     PAGE_HEAD_BYTES = 16  # once for all pages of a value
     LEAF_VALUE_BYTES_MAX = 2014
@@ -114,52 +115,30 @@ cdef uint32_t record_chunks(const Record *rec) noexcept nogil:
 
 # --- append -------------------------------------------------------------------------------------
 
-cdef inline void fill_head(
-    uint8_t *dst,
-    uint8_t flags,
-    uint8_t depth,
-    uint64_t prev_main,
-    uint32_t prev_sub,
-    uint32_t kv_bytes,
-    const Stamp *stamp,
-) noexcept nogil:
-    dst[4] = REC_VERSION
-    dst[5] = flags | (REC_MESSAGE if stamp.has_message else 0)
-    dst[6] = depth
-    dst[7] = 0
-    kv_store_u64(dst + 8, prev_main)
-    kv_store_u32(dst + 16, prev_sub)
-    kv_store_u32(dst + 20, kv_bytes)
-    kv_store_u64(dst + 24, stamp.time_ms)
-    kv_store_u32(dst + 32, stamp.author)
+cdef inline void fill_head(uint8_t *dst, const RecordHead *head, uint32_t kv_bytes) noexcept nogil:
+    dst[REC_VERSION_AT] = REC_VERSION
+    dst[REC_FLAGS_AT] = head.flags | (REC_MESSAGE if head.stamp.has_message else 0)
+    dst[REC_DEPTH_AT] = head.depth
+    dst[REC_ZERO_AT] = 0
+    kv_store_u64(dst + REC_PREV_MAIN_AT, head.prev_main)
+    kv_store_u32(dst + REC_PREV_SUB_AT, head.prev_sub)
+    kv_store_u32(dst + REC_KV_BYTES_AT, kv_bytes)
+    kv_store_u64(dst + REC_TIME_AT, head.stamp.time_ms)
+    kv_store_u32(dst + REC_AUTHOR_AT, head.stamp.author)
 
 
 cdef int append_record(
-    const kv_store *ops,
-    void *txn,
-    uint64_t main,
-    uint32_t sub,
-    uint8_t flags,
-    uint8_t depth,
-    uint64_t prev_main,
-    uint32_t prev_sub,
-    const Stamp *stamp,
-    const KeyValue *kv,
-    uint32_t *crc,
+    const kv_store *ops, void *txn, const RecordHead *head, const KeyValue *kv, uint32_t *crc
 ) noexcept nogil:
     cdef size_t n = kv_size(kv)
     cdef uint8_t space[REC_KEY_BYTES]
     cdef uint8_t *dst
     if REC_HEAD_BYTES + n > LEAF_VALUE_BYTES_MAX:
-        return append_chunked(
-            ops, txn, main, sub, flags, depth, prev_main, prev_sub, stamp, kv, n, crc
-        )
-    if (
-        ops.append(txn, TREE_REVS, record_key(space, main, sub, 0), REC_HEAD_BYTES + n, &dst)
-        != ST_OK
-    ):
+        return append_chunked(ops, txn, head, kv, n, crc)
+    cdef kv_slice name = record_key(space, head.main, head.sub, chunk=0)
+    if ops.append(txn, TREE_REVS, name, REC_HEAD_BYTES + n, &dst) != ST_OK:
         return REC_FAILED
-    fill_head(dst, flags, depth, prev_main, prev_sub, <uint32_t>n, stamp)
+    fill_head(dst, head, <uint32_t>n)
     kv_write(dst + REC_HEAD_BYTES, kv)
     crc[0] = kv_crc32c(0, dst + CRC_BYTES, REC_HEAD_BYTES - CRC_BYTES + n)
     kv_store_u32(dst, crc[0])
@@ -182,13 +161,7 @@ cdef void take_bytes(uint8_t *dst, kv_slice *part, size_t n) noexcept nogil:
 cdef int append_chunked(
     const kv_store *ops,
     void *txn,
-    uint64_t main,
-    uint32_t sub,
-    uint8_t flags,
-    uint8_t depth,
-    uint64_t prev_main,
-    uint32_t prev_sub,
-    const Stamp *stamp,
+    const RecordHead *head,
     const KeyValue *kv,
     size_t n,
     uint32_t *crc,
@@ -213,21 +186,24 @@ cdef int append_chunked(
     parts[2] = kv_slice(&middle[0], write_int_field(dst, TAG_KEY_VALUE_VALUE, kv.value.n) - middle)
     parts[3] = kv.value
     parts[4] = kv_slice(&lease[0], write_int_field(lease, TAG_KEY_VALUE_LEASE, kv.lease) - lease)
-    cdef size_t head = REC_HEAD_BYTES
-    cdef size_t size = max(parts[0].n + parts[1].n + parts[2].n, chunk_bytes(n, head))
+    cdef size_t head_bytes = REC_HEAD_BYTES
+    cdef size_t before_value = parts[0].n + parts[1].n + parts[2].n
+    cdef size_t size = max(before_value, chunk_bytes(n, head_bytes))
+    cdef kv_slice name
     crc[0] = 0
     while n:
-        if ops.append(txn, TREE_REVS, record_key(space, main, sub, chunk), head + size, &dst):
+        name = record_key(space, head.main, head.sub, chunk)
+        if ops.append(txn, TREE_REVS, name, head_bytes + size, &dst) != ST_OK:
             return REC_FAILED
         if chunk == 0:
-            fill_head(dst, flags, depth, prev_main, prev_sub, <uint32_t>n, stamp)
-        take_bytes(dst + head, parts, size)
-        crc[0] = kv_crc32c(crc[0], dst + CRC_BYTES, head - CRC_BYTES + size)
+            fill_head(dst, head, <uint32_t>n)
+        take_bytes(dst + head_bytes, parts, size)
+        crc[0] = kv_crc32c(crc[0], dst + CRC_BYTES, head_bytes - CRC_BYTES + size)
         kv_store_u32(dst, crc[0])
         n -= size
         chunk += 1
-        head = CRC_BYTES
-        size = chunk_bytes(n, head)
+        head_bytes = CRC_BYTES
+        size = chunk_bytes(n, head_bytes)
     return REC_OK
 
 
@@ -246,30 +222,27 @@ cdef int decode_record_key(
 
 cdef int decode_record(kv_slice value, uint64_t main, uint32_t sub, Record *rec) noexcept nogil:
     cdef const uint8_t *p = value.p
-    if value.n < REC_HEAD_BYTES or kv_crc32c(0, p + CRC_BYTES, value.n - CRC_BYTES) != kv_load_u32(
-        p
-    ):
+    if value.n < REC_HEAD_BYTES:
+        return REC_CORRUPT
+    if kv_crc32c(0, p + CRC_BYTES, value.n - CRC_BYTES) != kv_load_u32(p):
         return REC_CORRUPT
     cdef size_t part = value.n - REC_HEAD_BYTES
     rec[0] = Record(
         main=main,
         sub=sub,
-        flags=p[5] & REC_TOMBSTONE,
-        depth=p[6],
-        prev_main=kv_load_u64(p + 8),
-        prev_sub=kv_load_u32(p + 16),
-        kv_bytes=kv_load_u32(p + 20),
+        flags=p[REC_FLAGS_AT] & REC_TOMBSTONE,
+        depth=p[REC_DEPTH_AT],
+        prev_main=kv_load_u64(p + REC_PREV_MAIN_AT),
+        prev_sub=kv_load_u32(p + REC_PREV_SUB_AT),
+        kv_bytes=kv_load_u32(p + REC_KV_BYTES_AT),
         crc=kv_load_u32(p),
         stamp=stamp_of_head(p),
         kv=kv_slice(p + REC_HEAD_BYTES, part),
     )
-    if (
-        p[4] != REC_VERSION
-        or p[5] & ~(REC_TOMBSTONE | REC_MESSAGE)
-        or p[7]
-        or p[6] >= 64
-        or part > rec.kv_bytes
-    ):
+    cdef uint8_t unknown_flags = p[REC_FLAGS_AT] & ~(REC_TOMBSTONE | REC_MESSAGE)
+    if p[REC_VERSION_AT] != REC_VERSION or unknown_flags or p[REC_ZERO_AT]:
+        return REC_CORRUPT
+    if rec.depth > DEPTH_MAX or part > rec.kv_bytes:
         return REC_CORRUPT
     # Invariant 3. Without it, following prev could loop forever.
     if rec.prev_main > main or (rec.prev_main == main and rec.prev_sub >= sub):
@@ -282,7 +255,7 @@ cdef int read_head(
 ) noexcept nogil:
     cdef uint8_t space[REC_KEY_BYTES]
     cdef kv_slice value
-    cdef int status = ops.get(txn, TREE_REVS, record_key(space, main, sub, 0), &value)
+    cdef int status = ops.get(txn, TREE_REVS, record_key(space, main, sub, chunk=0), &value)
     return status or decode_record(value, main, sub, rec)
 
 
@@ -290,7 +263,8 @@ cdef int finish_record(const kv_store *ops, void *txn, Record *rec, kv_buf *buf)
     cdef uint8_t space[REC_KEY_BYTES]
     cdef kv_slice value
     cdef size_t want
-    cdef uint32_t chunk = 1, sum = rec.crc
+    cdef uint32_t chunk = 1
+    cdef uint32_t sum = rec.crc
     cdef int status
     if rec.kv.n == rec.kv_bytes:
         return REC_OK

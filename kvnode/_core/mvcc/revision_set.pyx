@@ -24,7 +24,8 @@ cdef RevisionBlock *find_slot(const Revisions *revisions, uint64_t number) noexc
 
 
 cdef int grow(Revisions *revisions) noexcept nogil:
-    cdef size_t i, count = max(2 * revisions.slot_count, <size_t>SLOTS_MIN)
+    cdef size_t i
+    cdef size_t count = max(2 * revisions.slot_count, <size_t>SLOTS_MIN)
     cdef Revisions grown = Revisions(
         <RevisionBlock *>calloc(count, sizeof(RevisionBlock)), count, revisions.used
     )
@@ -52,7 +53,7 @@ cdef int revisions_add(Revisions *revisions, uint64_t revision, bint *is_new) no
 
 cdef void revisions_clear(Revisions *revisions) noexcept nogil:
     free(revisions.slots)
-    revisions[0] = Revisions(NULL, 0, 0)
+    revisions[0] = Revisions(slots=NULL, slot_count=0, used=0)
 
 
 cdef class RevisionSet:

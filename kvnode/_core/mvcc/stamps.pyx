@@ -66,6 +66,8 @@ kv_crc_init()
 cdef enum:
     CRC_BYTES = 4
     VALUE_BYTES_MAX = 1024
+    NUMBER_KEY_BYTES = 5
+    REVISION_KEY_BYTES = 9
     KIND_SHIFT = 24
     ORDINAL_MAX = (1 << KIND_SHIFT) - 1
     BY_USER_NUMBER = 255  # the kind of a recent author whose name is a user's number
@@ -88,13 +90,13 @@ cdef kv_slice OTHER_ADDRESS = kv_slice(<const uint8_t *>b"\3other", 6)
 cdef kv_slice number_key(uint8_t *space, uint8_t prefix, uint32_t number) noexcept nogil:
     space[0] = prefix
     kv_store_be32(space + 1, number)
-    return kv_slice(space, 5)
+    return kv_slice(space, NUMBER_KEY_BYTES)
 
 
 cdef kv_slice revision_key(uint8_t *space, uint8_t prefix, uint64_t revision) noexcept nogil:
     space[0] = prefix
     kv_store_be64(space + 1, revision)
-    return kv_slice(space, 9)
+    return kv_slice(space, REVISION_KEY_BYTES)
 
 
 cdef kv_slice name_key(uint8_t *space, uint8_t prefix, uint8_t kind, kv_slice name) noexcept nogil:
@@ -152,7 +154,7 @@ cdef int store_author(
 ) noexcept nogil:
     """Like number_author, but does not use the cache of recent authors."""
     cdef uint8_t space[ST_KEY_MAX]
-    cdef uint8_t other[5]
+    cdef uint8_t other[NUMBER_KEY_BYTES]
     cdef uint32_t last
     number[0] = 0
     if not is_author(kind, name):
@@ -167,16 +169,16 @@ cdef int store_author(
         return rc
     number[0] = kind << KIND_SHIFT
     rc = get_number(ops, txn, count_key, &last)
-    if rc != REC_OK or last >= (ORDINAL_MAX if kind == AUTHOR_USER else authors_max):
+    cdef uint32_t ordinal_max = ORDINAL_MAX if kind == AUTHOR_USER else authors_max
+    if rc != REC_OK or last >= ordinal_max:
         return rc
     number[0] |= last + 1
     # `name` may point into the store, so its copy in the key is used from here on.
+    name = kv_slice(key.p + 2, name.n)
     return (
         put_number(ops, txn, count_key, last + 1)
         or put_number(ops, txn, key, number[0])
-        or put_entry(
-            ops, txn, number_key(other, NAME_OF_NUMBER, number[0]), kv_slice(key.p + 2, name.n)
-        )
+        or put_entry(ops, txn, number_key(other, NAME_OF_NUMBER, number[0]), name)
     )
 
 
@@ -216,7 +218,7 @@ cdef int number_author(
 cdef int number_user(
     Authors *authors, const kv_store *ops, void *txn, uint32_t user, uint32_t *number
 ) noexcept nogil:
-    cdef uint8_t space[5]
+    cdef uint8_t space[NUMBER_KEY_BYTES]
     cdef kv_slice record, key = number_key(space, c"n", user)  # NUMBER of auth/records
     cdef RecentAuthor *slot = recent_slot(authors, key)
     if recall(slot, BY_USER_NUMBER, key, number):  # a user's number is never reused
@@ -250,7 +252,7 @@ cdef int replace_new_author(const kv_store *ops, void *txn, kv_slice *author) no
 cdef int hold_message(
     const kv_store *ops, void *txn, uint64_t revision, kv_slice message, uint32_t records
 ) noexcept nogil:
-    cdef uint8_t space[9]
+    cdef uint8_t space[REVISION_KEY_BYTES]
     cdef uint32_t held
     cdef int rc = get_number(ops, txn, revision_key(space, RECORD_COUNT, revision), &held)
     if rc == REC_OK and held == 0:
@@ -259,7 +261,7 @@ cdef int hold_message(
 
 
 cdef int release_message(const kv_store *ops, void *txn, uint64_t revision) noexcept nogil:
-    cdef uint8_t space[9]
+    cdef uint8_t space[REVISION_KEY_BYTES]
     cdef uint32_t held
     cdef kv_slice key = revision_key(space, RECORD_COUNT, revision)
     cdef int rc = get_number(ops, txn, key, &held)
@@ -276,10 +278,13 @@ cdef int release_message(const kv_store *ops, void *txn, uint64_t revision) noex
 cdef int read_stamp(
     const kv_store *ops, void *txn, uint64_t revision, const Stamp *stamp, StampMessage *out
 ) noexcept nogil:
-    cdef uint8_t space[9]
+    cdef uint8_t space[REVISION_KEY_BYTES]
     cdef int rc = REC_OK
     out[0] = StampMessage(
-        stamp.time_ms, kv_slice(NULL, 0), stamp.author >> KIND_SHIFT, kv_slice(NULL, 0)
+        time_ms=stamp.time_ms,
+        author=kv_slice(NULL, 0),
+        kind=stamp.author >> KIND_SHIFT,
+        message=kv_slice(NULL, 0),
     )
     if stamp.author & ORDINAL_MAX:
         rc = get_entry(ops, txn, number_key(space, NAME_OF_NUMBER, stamp.author), &out.author)
@@ -306,19 +311,22 @@ cdef int check_stamp_entry(
     const kv_store *ops, void *txn, kv_slice key, kv_slice value
 ) noexcept nogil:
     """Checks the CRC, and that a message has a count and a record (invariant 2)."""
-    cdef uint8_t space[9]
+    cdef uint8_t space[REVISION_KEY_BYTES]
     cdef uint8_t start[REC_KEY_BYTES]
     cdef uint8_t end[REC_KEY_BYTES]
     cdef uint32_t held
     cdef int rc = open_entry(key, value, &value)
-    if rc != REC_OK or key.n != 9 or key.p[0] != MESSAGE:
+    if rc != REC_OK or key.n != REVISION_KEY_BYTES or key.p[0] != MESSAGE:
         return rc
     cdef uint64_t revision = kv_load_be64(key.p + 1)
     cdef Scan scan = scan_range(
-        ops, txn, TREE_REVS, record_key(start, revision, 0, 0), record_key(end, revision + 1, 0, 0)
+        ops,
+        txn,
+        TREE_REVS,
+        record_key(start, revision, sub=0, chunk=0),
+        record_key(end, revision + 1, sub=0, chunk=0),
     )
     cdef bint has_record = scan_next(&scan)
-    rc = scan_close(&scan) or get_number(
-        ops, txn, revision_key(space, RECORD_COUNT, revision), &held
-    )
+    rc = scan_close(&scan)
+    rc = rc or get_number(ops, txn, revision_key(space, RECORD_COUNT, revision), &held)
     return rc or (REC_OK if has_record and held else REC_CORRUPT)

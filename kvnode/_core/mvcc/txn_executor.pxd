@@ -31,8 +31,8 @@ ctypedef struct TxnRun:
 
 cdef enum:
     # Once one call of apply has produced RESULTS_BYTES_MAX, large responses are dropped.
-    RESULTS_BYTES_MAX = 268435456
-    LARGE_RESPONSE_BYTES = 1048576
+    RESULTS_BYTES_MAX = 256 << 20
+    LARGE_RESPONSE_BYTES = 1 << 20
 
 # Returns whether to drop the response that starts at `at`. Its request is still executed.
 cdef inline bint too_large(const kv_buf *out, size_t at) noexcept nogil:

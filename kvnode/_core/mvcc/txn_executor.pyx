@@ -59,7 +59,7 @@ from kvnode._core.mvcc.budget cimport (
 from kvnode._core.mvcc.compares cimport CompareRun, CompareView, check_range_op, compare_step
 from kvnode._core.mvcc.ranges cimport RANGE_MORE
 from kvnode._core.mvcc.records cimport check_memory, must
-from kvnode._core.mvcc.writer cimport put_prepare, read_range, write_delete, write_put, writer_gaps
+from kvnode._core.mvcc.writer cimport put_prepare, read_range, write_delete, write_put
 from kvnode._core.shared.codes cimport (
     CODE_KEY_NOT_FOUND,
     CODE_OK,
@@ -79,9 +79,9 @@ cdef bint ops_have_put(const Op *ops, size_t n) noexcept nogil:
 
 
 cdef bint txn_has_put(const TxnReq *request) noexcept nogil:
-    return ops_have_put(request.success, request.success_n) or ops_have_put(
-        request.failure, request.failure_n
-    )
+    if ops_have_put(request.success, request.success_n):
+        return True
+    return ops_have_put(request.failure, request.failure_n)
 
 
 # --- checks ---------------------------------------------------------------------------------------
@@ -94,7 +94,9 @@ cdef int charge(TxnRun *run, uint64_t work) except -1 nogil:
     """
     cdef int code = charge_work(run.budget, work)
     if run.deferred != NULL and 0 < run.budget.work_max < run.budget.work:
-        code = charge_work(run.budget, range_cost(run.writer, run.deferred, 0) + run.deferred_work)
+        code = charge_work(
+            run.budget, range_cost(run.writer, run.deferred, work_max=0) + run.deferred_work
+        )
         run.deferred = NULL
     return code
 
@@ -102,7 +104,8 @@ cdef int charge(TxnRun *run, uint64_t work) except -1 nogil:
 cdef bint deleted_before(const TxnRun *run, kv_slice key) noexcept nogil:
     """Returns whether an earlier delete in the transaction covers `key`."""
     cdef const DeleteReq *request
-    cdef size_t i, n = run.deletes.n // sizeof(void *)
+    cdef size_t i
+    cdef size_t n = run.deletes.n // sizeof(void *)
     for i in range(n):
         request = (<const DeleteReq **>run.deletes.p)[i]
         if request.range_end.n == 0:
@@ -134,34 +137,28 @@ cdef int prepare_put(TxnRun *run, const PutReq *request) except -1 nogil:
 
 
 cdef int prepare_range(TxnRun *run, const RangeReq *request) except -1 nogil:
+    cdef uint64_t work_max
     cdef uint64_t unwritten = run.puts.read_all if request.range_end.n else run.puts.read_one
     cdef int code = check_range_op(request, run.writer.revision, run.writer.compacted)
     if code != CODE_OK:
         return code
     if request.sort_target == SORT_BY_VALUE or 0 < request.revision < run.writer.revision:
-        charge_fully(
-            run.budget,
-            range_cost(run.writer, request, scan_limit(run.budget) or run.budget.work_max)
-            + unwritten,
-        )
-        return charge(run, 0)
+        work_max = scan_limit(run.budget) or run.budget.work_max
+        charge_fully(run.budget, range_cost(run.writer, request, work_max) + unwritten)
+        return charge(run, work=0)
+    cdef bint may_skip_keys = request.range_end.n != 0 and (request.count_only or request.limit > 0)
     # A batch can't defer, because its next item would measure the Range after this one's writes.
-    if (
-        request.range_end.n
-        and (request.count_only or request.limit > 0)
-        and not (run.deferred or run.budget.shared)
-    ):
+    if may_skip_keys and run.deferred == NULL and not run.budget.shared:
         run.deferred = request
         run.deferred_work = unwritten
-        return charge(run, 0)
+        return charge(run, work=0)
     return charge(run, range_cost(run.writer, request, scan_limit(run.budget)) + unwritten)
 
 
 cdef int prepare_delete(TxnRun *run, const DeleteReq *request) except -1 nogil:
     kv_put_bytes(&run.deletes, &request, sizeof(void *))
-    return charge(
-        run, delete_cost(run.writer, request) + (run.puts.count if request.range_end.n else 0)
-    )
+    cdef uint64_t unwritten = run.puts.count if request.range_end.n else 0
+    return charge(run, delete_cost(run.writer, request) + unwritten)
 
 
 cdef int decide(TxnRun *run, const TxnReq *request, bint *taken) except -1 nogil:
@@ -174,11 +171,12 @@ cdef int decide(TxnRun *run, const TxnReq *request, bint *taken) except -1 nogil
         floor=0,
         uncounted=writer.compacted,
         scratch=&writer.value,
-        gaps=writer_gaps(writer),
+        gaps=&writer.gaps,
     )
     cdef CompareRun compare
     cdef size_t i = 0
-    cdef int rc, code = charge(run, COST_LOOKUP)
+    cdef int rc
+    cdef int code = charge(run, COST_LOOKUP)
     memset(&compare, 0, sizeof(CompareRun))
     taken[0] = True
     while code == CODE_OK and taken[0] and i < request.compare_n:
@@ -198,7 +196,8 @@ cdef int prepare(TxnRun *run, const TxnReq *request) except -1 nogil:
     cdef bint taken
     cdef int code = decide(run, request, &taken)
     cdef const Op *ops = request.success if taken else request.failure
-    cdef size_t i, n = request.success_n if taken else request.failure_n
+    cdef size_t i
+    cdef size_t n = request.success_n if taken else request.failure_n
     kv_put_u8(&run.path, taken)
     for i in range(n):
         if code != CODE_OK:
@@ -217,7 +216,7 @@ cdef int prepare(TxnRun *run, const TxnReq *request) except -1 nogil:
 # --- execution ------------------------------------------------------------------------------------
 
 cdef int run_op(TxnRun *run, const Op *op) except -1 nogil:
-    cdef RespHeader header = RespHeader(0, 0, 0, 0)
+    cdef RespHeader header = RespHeader(cluster_id=0, member_id=0, revision=0, raft_term=0)
     cdef int64_t deleted
     if op.kind == OP_PUT:
         kv_put_varint(run.tail, KIND_PUT)
@@ -240,7 +239,8 @@ cdef int run_op(TxnRun *run, const Op *op) except -1 nogil:
 cdef int run_branch(TxnRun *run, const TxnReq *request, const RespHeader *header) except -1 nogil:
     cdef bint taken = run.path.p[run.at]
     cdef const Op *ops = request.success if taken else request.failure
-    cdef size_t i, n = request.success_n if taken else request.failure_n
+    cdef size_t i
+    cdef size_t n = request.success_n if taken else request.failure_n
     cdef size_t open_at = 0
     run.at += 1
     if run.out != NULL:
@@ -266,9 +266,9 @@ cdef int txn_run(TxnRun *run, const TxnReq *request, kv_buf *out, kv_buf *tail) 
     run.tail = tail
     run.partial = False
     run.deferred = NULL
-    run.puts = PlannedPuts(0, 0, 0, 0)
+    run.puts = PlannedPuts(count=0, stored=0, read_all=0, read_one=0)
     cdef int code = prepare(run, request) or charge_space(run.budget, run.puts.stored)
     check_memory(run.path.err or run.deletes.err)
     if code == CODE_OK:
-        run_branch(run, request, NULL)
+        run_branch(run, request, header=NULL)
     return code

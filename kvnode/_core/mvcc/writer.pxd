@@ -25,33 +25,35 @@ ctypedef struct Writer:
     int64_t revision  # of the last completed request that wrote
     uint32_t sub  # records written by the current request
     uint64_t hash  # state hash
-    int64_t compacted  # compact revision, -1: never compacted
+    int64_t compacted  # the compact revision, or NEVER_COMPACTED
     uint64_t puts  # for metrics, counted per transaction of the store
     uint64_t put_bytes  # keys and values of those puts
     uint64_t deletes
-    Signature signature  # set it before each request
+    Signature signature  # of the current request
     Stamp stamp  # of the current revision
     Authors authors
-    EraTable eras  # store it before each commit
-    Counter counter  # flush it before each commit
-    Gaps gaps  # use it through writer_gaps
+    EraTable eras
+    Counter counter
+    Gaps gaps
     kv_buf keys  # scratch: keys to delete
     kv_buf value  # scratch: the value kept by ignore_value, chunked records
     kv_buf prevs  # scratch: the prev_kv fields of a delete
 
 cdef void writer_init(Writer *writer, const kv_store *ops) noexcept nogil
 cdef void writer_free(Writer *writer) noexcept nogil
+# Stores the eras and the key counts, which are gathered in memory. Call it before a commit.
+cdef int writer_flush(Writer *writer) except -1 nogil
 
-cdef inline Gaps *writer_gaps(Writer *writer) noexcept nogil:
-    writer.gaps.compacted = writer.compacted
-    return &writer.gaps
+cdef inline void writer_set_compacted(Writer *writer, int64_t revision) noexcept nogil:
+    writer.compacted = revision
+    writer.gaps.compacted = revision
 
 # Starts to iterate over the keys of a range that the budget counts.
 cdef void writer_scan(Writer *writer, IndexIter *it, kv_slice start, kv_slice end) noexcept nogil
 
 # Returns the revision that the current request reads at and reports.
 cdef inline int64_t writer_seen(const Writer *writer) noexcept nogil:
-    return writer.revision + (1 if writer.sub else 0)
+    return writer.revision + 1 if writer.sub else writer.revision
 
 # Ends the current request. It uses up a revision only if it wrote.
 cdef inline void writer_end(Writer *writer) noexcept nogil:

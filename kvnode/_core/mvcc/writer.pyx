@@ -32,7 +32,7 @@ from kvnode._core.mvcc.counts cimport (
     counter_free,
     counter_init,
 )
-from kvnode._core.mvcc.eras cimport eras_add, eras_next
+from kvnode._core.mvcc.eras cimport eras_add, eras_next, eras_store
 from kvnode._core.mvcc.gaps cimport gaps_clear, gaps_remove
 from kvnode._core.mvcc.key_index cimport (
     IndexIter,
@@ -45,6 +45,7 @@ from kvnode._core.mvcc.key_index cimport (
     write_version,
 )
 from kvnode._core.mvcc.lease_keys cimport lease_attach, lease_detach
+from kvnode._core.mvcc.meta_values cimport NEVER_COMPACTED
 from kvnode._core.mvcc.ranges cimport range_execute
 from kvnode._core.mvcc.records cimport (
     REC_CORRUPT,
@@ -70,7 +71,7 @@ cdef void writer_init(Writer *writer, const kv_store *ops) noexcept nogil:
     memset(writer, 0, sizeof(Writer))
     writer.ops = ops
     writer.revision = 1
-    writer.compacted = -1
+    writer_set_compacted(writer, NEVER_COMPACTED)
     counter_init(&writer.counter, ops)
 
 
@@ -82,11 +83,16 @@ cdef void writer_free(Writer *writer) noexcept nogil:
     kv_buf_free(&writer.prevs)
 
 
+cdef int writer_flush(Writer *writer) except -1 nogil:
+    must(eras_store(&writer.eras, writer.ops, writer.txn))
+    counter_flush(&writer.counter, writer.txn)
+
+
 # --- reading --------------------------------------------------------------------------------------
 
 cdef void writer_scan(Writer *writer, IndexIter *it, kv_slice start, kv_slice end) noexcept nogil:
     iter_init(it, writer.ops, writer.txn, start, end)
-    iter_use_gaps(it, writer_gaps(writer))
+    iter_use_gaps(it, &writer.gaps)
 
 
 cdef int read_entry(Writer *writer, const Meta *meta, kv_slice *message) except -1 nogil:
@@ -111,27 +117,27 @@ cdef int read_range(
     Writer *writer, const RangeReq *request, RespHeader *header, kv_buf *out
 ) except -1 nogil:
     cdef int code
-    if out != NULL:
-        if request.range_end.n:
-            counter_flush(&writer.counter, writer.txn)
-        header.revision = writer_seen(writer)
-        must(
-            range_execute(
-                writer.ops,
-                writer.txn,
-                request,
-                header.revision,
-                writer.compacted,
-                max(writer.compacted, 0),
-                header,
-                writer_gaps(writer),
-                &writer.value,
-                out,
-                &code,
-            )
-        )
-        if code != CODE_OK:
-            raise_for(REC_CORRUPT)  # the caller has checked the revision
+    if out == NULL:
+        return 0
+    if request.range_end.n:
+        counter_flush(&writer.counter, writer.txn)
+    header.revision = writer_seen(writer)
+    cdef int rc = range_execute(
+        writer.ops,
+        writer.txn,
+        request,
+        current=header.revision,
+        compacted=writer.compacted,
+        floor=max(writer.compacted, 0),
+        header=header,
+        gaps=&writer.gaps,
+        buf=&writer.value,
+        out=out,
+        code=&code,
+    )
+    must(rc)
+    if code != CODE_OK:
+        raise_for(REC_CORRUPT)  # the caller has checked the revision
 
 
 cdef int find_lease(const kv_store *ops, void *txn, int64_t lease) noexcept nogil:
@@ -142,28 +148,29 @@ cdef int find_lease(const kv_store *ops, void *txn, int64_t lease) noexcept nogi
 
 # --- writing --------------------------------------------------------------------------------------
 
+cdef inline bint find_live(Writer *writer, kv_slice key, Meta *meta) except -1 nogil:
+    """Reads the key's entry, if it has one. Returns whether the key is live."""
+    return exists(index_get(writer.ops, writer.txn, key, meta)) and meta_live(meta)
+
+
+cdef inline int choose_author(Writer *writer, uint32_t *number) except -1 nogil:
+    """Sets *number to the request's user if that exists, or else to its connection's author."""
+    cdef uint32_t user = writer.signature.user
+    cdef kv_slice author = writer.signature.author  # its kind, and then its name
+    if user and exists(number_user(&writer.authors, writer.ops, writer.txn, user, number)):
+        return 0
+    if author.n == 0:
+        number[0] = 0
+        return 0
+    cdef kv_slice name = kv_slice(author.p + 1, author.n - 1)
+    must(number_author(&writer.authors, writer.ops, writer.txn, author.p[0], name, number))
+
+
 cdef int stamp_revision(Writer *writer) except -1 nogil:
-    """Makes the stamp of a new revision from the signature."""
+    """Makes the stamp of a new revision."""
     cdef const Signature *signature = &writer.signature
     cdef Stamp *stamp = &writer.stamp
-    if not (
-        signature.user
-        and exists(
-            number_user(&writer.authors, writer.ops, writer.txn, signature.user, &stamp.author)
-        )
-    ):
-        stamp.author = 0
-        if signature.author.n:
-            must(
-                number_author(
-                    &writer.authors,
-                    writer.ops,
-                    writer.txn,
-                    signature.author.p[0],
-                    kv_slice(signature.author.p + 1, signature.author.n - 1),
-                    &stamp.author,
-                )
-            )
+    choose_author(writer, &stamp.author)
     stamp.time_ms = eras_next(&writer.eras, signature.clock_ms)
     stamp.has_message = signature.message.n != 0
     eras_add(&writer.eras, writer.revision + 1, stamp.time_ms, writer.compacted)
@@ -176,10 +183,9 @@ cdef int stamp_revision(Writer *writer) except -1 nogil:
 cdef bint write_key(Writer *writer, KeyValue *kv, bint tombstone, Meta *old) except -1 nogil:
     """Calls write_version, then updates the counts, the lease's keys and the state hash."""
     cdef uint32_t crc
+    cdef Tally change
     if writer.sub == 0:
-        if tombstone and not (
-            exists(index_get(writer.ops, writer.txn, kv.key, old)) and meta_live(old)
-        ):
+        if tombstone and not find_live(writer, kv.key, old):
             return False
         stamp_revision(writer)
     if not write_version(
@@ -189,12 +195,10 @@ cdef bint write_key(Writer *writer, KeyValue *kv, bint tombstone, Meta *old) exc
     if not meta_live(old):
         gaps_remove(&writer.gaps, kv.key)
     if tombstone or not meta_live(old):
+        change.live = -1 if tombstone else 1
+        change.entries = 1 if old.mod_main == 0 else 0
         counter_add(
-            &writer.counter,
-            writer.txn,
-            kv.key,
-            Position(kv.mod_revision, writer.sub),
-            Tally(-1 if tombstone else 1, 1 if old.mod_main == 0 else 0),
+            &writer.counter, writer.txn, kv.key, Position(kv.mod_revision, writer.sub), change
         )
     if old.lease:
         must(lease_detach(writer.ops, writer.txn, old.lease, old.mod_main, old.mod_sub))
@@ -210,9 +214,7 @@ cdef int put_prepare(Writer *writer, const PutReq *request) except -1 nogil:
     if request.lease and not exists(find_lease(writer.ops, writer.txn, request.lease)):
         return CODE_LEASE_NOT_FOUND
     if request.ignore_value or request.ignore_lease:
-        if not exists(index_get(writer.ops, writer.txn, request.key, &meta)) or not meta_live(
-            &meta
-        ):
+        if not find_live(writer, request.key, &meta):
             return CODE_KEY_NOT_FOUND
     return CODE_OK
 

@@ -53,6 +53,7 @@ cdef enum:
     BYTES_PER_UNIT = 16384  # a large record counts as several
     WINDOW_BYTES_MIN = 16 << 10
     WINDOW_BYTES_MAX = 8 << 20
+    WINDOW_GROWTH = 4  # each window may be this many times as large as the last
     SCAN_PART = 4  # finding a due record is about a quarter of the work
 
 ctypedef struct Due:
@@ -87,17 +88,40 @@ cdef int pop_oldest(kv_buf *heap, Due *due) except -1 nogil:
 
 # --- slices ---------------------------------------------------------------------------------------
 
+cdef int examine(FreeingProgress *progress, const Record *rec, uint64_t *paid) except -1 nogil:
+    """Adds what this record makes due to the window."""
+    cdef bint is_tombstone = rec.flags & REC_TOMBSTONE != 0
+    cdef bint obsolete = is_tombstone and rec.main < progress.pass_limit
+    cdef uint32_t size = RECORD_BYTES + (0 if is_tombstone else rec.kv_bytes)
+    # Every step pays a share, so that writes never wait for many slices in a row.
+    # The scan pays its part now, and the deletions divide the rest between them.
+    cdef uint32_t share = size - size // SCAN_PART
+    if obsolete:
+        share //= 2
+    paid[0] += size
+    if rec.prev_main:
+        paid[0] -= share
+        push_due(&progress.window.due, Due(rec.prev_main, rec.prev_sub, share))
+    if obsolete:
+        paid[0] -= share
+        push_due(&progress.window.due, Due(rec.main, rec.sub, share))
+    # A freed tombstone may be the prev of a newer record, so reads must not reach it.
+    cdef uint64_t lowest_readable = rec.main + 1 if obsolete else rec.main
+    progress.freed = max(progress.freed, lowest_readable)
+
+
 cdef bint collect(
     Writer *writer, FreeingProgress *progress, uint64_t budget, uint64_t *paid
 ) except -1 nogil:
     """Scans on from the window's end, and adds what is due. Returns whether the pass goes on."""
     cdef Window *window = &progress.window
     cdef uint8_t space[REC_KEY_BYTES]
-    cdef kv_slice key = record_key(space, window.end_main, window.end_sub, 0)
+    cdef kv_slice key = record_key(space, window.end_main, window.end_sub, chunk=0)
     cdef Scan scan = scan_open(writer.ops, writer.txn, TREE_REVS, key)
-    cdef uint64_t main, spent = 0, limit = progress.pass_limit
-    cdef uint32_t sub, chunk, size, share
-    cdef bint obsolete
+    cdef uint64_t main
+    cdef uint64_t spent = 0
+    cdef uint64_t limit = progress.pass_limit
+    cdef uint32_t sub, chunk
     cdef Record rec
     while scan_next(&scan):
         must(decode_record_key(scan.key, &main, &sub, &chunk))
@@ -111,22 +135,7 @@ cdef bint collect(
                 must(scan_close(&scan))
                 return True
             must(decode_record(scan.value, main, sub, &rec))
-            size = RECORD_BYTES + (0 if rec.flags & REC_TOMBSTONE else rec.kv_bytes)
-            obsolete = rec.flags & REC_TOMBSTONE != 0 and main < limit
-            # Every step pays a share, so that writes never wait for many slices in a row.
-            # The scan pays its part now, and the deletions divide the rest between them.
-            share = size - size // SCAN_PART
-            if obsolete:
-                share //= 2
-            paid[0] += size
-            if rec.prev_main:
-                paid[0] -= share
-                push_due(&window.due, Due(rec.prev_main, rec.prev_sub, share))
-            if obsolete:
-                paid[0] -= share
-                push_due(&window.due, Due(main, sub, share))
-            # A freed tombstone may be the prev of a newer record, so reads must not reach it.
-            progress.freed = max(progress.freed, main + 1 if obsolete else main)
+            examine(progress, &rec, paid)
         spent += 1 + scan.value.n // BYTES_PER_UNIT
     window.end_main = limit
     window.end_sub = 0
@@ -145,13 +154,13 @@ cdef int64_t delete_oldest(
     cdef kv_slice key
     cdef Record rec
     cdef Due due
+    cdef int rc
     while window.due.n and spent < budget:
         pop_oldest(&window.due, &due)
         paid[0] += due.unpaid_bytes
         spent += 1
-        if exists(
-            read_head(writer.ops, writer.txn, due.main, due.sub, &rec) or key_of_kv(rec.kv, &key)
-        ):
+        rc = read_head(writer.ops, writer.txn, due.main, due.sub, &rec)
+        if exists(rc or key_of_kv(rec.kv, &key)):
             kv_buf_clear(copy)
             kv_put_bytes(copy, key.p, key.n)
             check_memory(copy.err)
@@ -182,21 +191,19 @@ cdef int64_t free_slice(
     cdef int64_t deleted = 0
     if not window.due.n:
         open_window(progress, limit)
-    if not window.is_complete:
-        window.is_complete = (
-            limit != progress.pass_limit
-            or not collect(writer, progress, budget, paid)
-            or window.due.n >= window.bytes_max
-        )
+    if limit != progress.pass_limit:
+        window.is_complete = True
+    elif not window.is_complete:
+        pass_goes_on = collect(writer, progress, budget, paid)
+        window.is_complete = not pass_goes_on or window.due.n >= window.bytes_max
     if window.is_complete:
         # Enough for all that one slice can collect: two for each record, and one more record.
         deleted = delete_oldest(writer, window, 2 * (budget + 1), paid)
     if not window.due.n:
         progress.cursor_main = window.end_main
         progress.cursor_sub = window.end_sub
-        window.bytes_max = min(
-            max(4 * window.bytes_max, <size_t>WINDOW_BYTES_MIN), <size_t>WINDOW_BYTES_MAX
-        )
+        window.bytes_max = max(WINDOW_GROWTH * window.bytes_max, <size_t>WINDOW_BYTES_MIN)
+        window.bytes_max = min(window.bytes_max, <size_t>WINDOW_BYTES_MAX)
         kv_buf_trim(&window.due, WINDOW_BYTES_MIN)
     counter_trim(&writer.counter, writer.txn, progress.freed)
     if not freeing_pending(progress, limit):

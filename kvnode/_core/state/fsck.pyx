@@ -58,7 +58,7 @@ from kvnode._core.mvcc.counts cimport (
     changes_open,
 )
 from kvnode._core.mvcc.key_index cimport (
-    META_TOMBSTONE,
+    HIST_STRIDE,
     SHORT_KEY_MAX,
     IndexIter,
     Meta,
@@ -117,10 +117,18 @@ CRASH_SIGNALS = (SIGSEGV, SIGBUS, SIGABRT, SIGFPE)
 
 
 cdef class Slice:
-    """The result of one call: counts, `findings` as (tree, key, text), and the key to continue at
-    in `after`, which is None at the end of the tree."""
+    """A plain record with the result of one call.
 
-    cdef readonly uint64_t records, heads, tombstones, sparse, leased, size
+    It has counts, and `findings` as (tree, key, text). `after` is the key to continue at, or None
+    at the end of the tree.
+    """
+
+    cdef readonly uint64_t records  # or entries, in a tree without records
+    cdef readonly uint64_t heads  # records that are the latest of their key
+    cdef readonly uint64_t tombstones
+    cdef readonly uint64_t sparse  # records that belong into TREE_HIST
+    cdef readonly uint64_t leased  # keys with a lease
+    cdef readonly uint64_t size  # bytes read
     cdef readonly list findings
     cdef readonly bytes after
 
@@ -131,6 +139,16 @@ cdef class Slice:
     cdef int tree
     cdef bint full  # FINDINGS_MAX is reached
     cdef kv_buf buf
+
+    cdef start(self, ReadTxn txn, int tree):
+        cdef kv_slice value
+        self.findings = []
+        self.ops = txn.ops
+        self.txn = txn.txn
+        self.tree = tree
+        cdef int status = self.ops.get(self.txn, TREE_META, slice_of(b"compact"), &value)
+        if status == ST_OK and value.n >= sizeof(self.compact):
+            self.compact = kv_load_u64(value.p)
 
 
 cdef int note(Slice slice, kv_slice key, const char *text) except -1 with gil:
@@ -159,7 +177,7 @@ cdef const char *compare_head(
 ) noexcept nogil:
     """Returns how an index entry differs from its record, or NULL if they agree."""
     cdef bint dead = (rec.flags & REC_TOMBSTONE) != 0
-    if dead != ((meta.flags & META_TOMBSTONE) != 0):
+    if dead != meta.is_tombstone:
         return b"key tree and record disagree whether the key is deleted"
     if rec.depth != meta.depth:
         return b"key tree and record disagree in depth"
@@ -169,12 +187,9 @@ cdef const char *compare_head(
         or <uint64_t>kv.lease != meta.lease
     ):
         return b"key tree and record disagree in create revision, version or lease"
-    if (
-        not dead
-        and meta.size_code != size_code(kv.value.n)
-        or meta.size_code
-        and meta_kv_bytes(kv.key.n, meta) != rec.kv_bytes
-    ):
+    cdef bint wrong_code = not dead and meta.size_code != size_code(kv.value.n)
+    cdef bint wrong_size = meta.size_code != 0 and meta_kv_bytes(kv.key.n, meta) != rec.kv_bytes
+    if wrong_code or wrong_size:
         return b"key tree and record disagree in the value's length"
     return NULL
 
@@ -190,7 +205,7 @@ cdef int check_prev(Slice slice, kv_slice at, const Record *rec, kv_slice key) e
     elif rc == REC_OK:
         if key_of_kv(prev.kv, &other) != REC_OK or kv_slice_cmp(other, key) != 0:
             note(slice, at, b"previous record belongs to another key")
-        elif (prev.depth + 1) % 64 != rec.depth:
+        elif (prev.depth + 1) % HIST_STRIDE != rec.depth:
             note(slice, at, b"depth does not follow the previous record's")
 
 
@@ -240,8 +255,10 @@ cdef bint scan_records(Slice slice, kv_slice start, uint64_t bytes_max) except -
     cdef Scan scan = scan_open(slice.ops, slice.txn, TREE_REVS, start)
     cdef Record rec
     cdef uint64_t main
-    cdef uint32_t sub, chunk, chunks = 1
-    cdef bint known = False
+    cdef uint32_t sub, chunk
+    cdef uint32_t chunks = 1
+    cdef bint known = False  # the last first chunk could be decoded
+    cdef bint is_foreign
     while scan_next(&scan):
         if decode_record_key(scan.key, &main, &sub, &chunk) != REC_OK:
             note(slice, scan.key, b"key is not a revision")
@@ -258,9 +275,9 @@ cdef bint scan_records(Slice slice, kv_slice start, uint64_t bytes_max) except -
                 check_record(slice, scan.key, &rec)
             else:
                 note(slice, scan.key, b"record is damaged (CRC or header)")
-        elif slice.records == 0 or (
-            known and (main != rec.main or sub != rec.sub or chunk >= chunks)
-        ):
+            continue
+        is_foreign = known and (main != rec.main or sub != rec.sub or chunk >= chunks)
+        if slice.records == 0 or is_foreign:
             note(slice, scan.key, b"chunk belongs to no record")
     return scan_close(&scan) == ST_OK
 
@@ -269,9 +286,10 @@ cdef bint scan_records(Slice slice, kv_slice start, uint64_t bytes_max) except -
 
 cdef int check_leased(Slice slice, kv_slice key, const Meta *meta) except -1 nogil:
     cdef uint8_t space[LEASE_KEY_BYTES]
-    cdef kv_slice v, entry = lease_entry(space, meta.lease, meta.mod_main, meta.mod_sub)
+    cdef kv_slice v
+    cdef kv_slice attachment = lease_entry(space, meta.lease, meta.mod_main, meta.mod_sub)
     slice.leased += 1
-    if slice.ops.get(slice.txn, TREE_LEASE_KEYS, entry, &v) != ST_OK:
+    if slice.ops.get(slice.txn, TREE_LEASE_KEYS, attachment, &v) != ST_OK:
         note(slice, key, b"the key is missing among its lease's keys")
 
 
@@ -282,7 +300,7 @@ cdef int check_entry(Slice slice, kv_slice key, const Meta *meta) except -1 nogi
     cdef int rc = read_head(slice.ops, slice.txn, meta.mod_main, meta.mod_sub, &rec)
     slice.records += 1
     slice.size += key.n + sizeof(Meta)
-    if meta.flags & META_TOMBSTONE:
+    if meta.is_tombstone:
         slice.tombstones += 1
     elif meta.lease:
         check_leased(slice, key, meta)
@@ -348,21 +366,19 @@ cdef bint scan_blocks(Slice slice, kv_slice start, uint64_t count_max) except -1
 cdef bint matches_record(Slice slice, const ChangeIter *it) noexcept nogil:
     cdef Record rec
     cdef kv_slice key
-    if read_head(slice.ops, slice.txn, it.change.main, it.change.sub, &rec) or key_of_kv(
-        rec.kv, &key
-    ):
+    cdef int rc = read_head(slice.ops, slice.txn, it.change.main, it.change.sub, &rec)
+    if rc != REC_OK or key_of_kv(rec.kv, &key) != REC_OK:
         return False
     slice.size += rec.kv.n
     key.n = min(key.n, <size_t>SHORT_KEY_MAX)
-    return kv_slice_cmp(key, it.key) == 0 and it.change.live == (
-        -1 if rec.flags & REC_TOMBSTONE else 1
-    )
+    cdef int live_change = -1 if rec.flags & REC_TOMBSTONE else 1
+    return kv_slice_cmp(key, it.key) == 0 and it.change.live == live_change
 
 
 cdef bint scan_changes(Slice slice, kv_slice start, uint64_t bytes_max) except -1 nogil:
     """Checks the changes after `start`, which is empty or the key of a record."""
     cdef uint8_t space[REC_KEY_BYTES]
-    cdef Position after = Position(0, 0)
+    cdef Position after = Position(main=0, sub=0)
     cdef ChangeIter it
     if start.n == REC_KEY_BYTES:
         after = Position(kv_load_be64(start.p), kv_load_be32(start.p + 8))
@@ -374,7 +390,7 @@ cdef bint scan_changes(Slice slice, kv_slice start, uint64_t bytes_max) except -
         if it.change.main > slice.compact and not matches_record(slice, &it):
             note(slice, it.key, b"a counted creation or deletion differs from its record")
         if slice.size >= bytes_max or slice.full:
-            pause_at(slice, record_key(space, it.change.main, it.change.sub, 0))
+            pause_at(slice, record_key(space, it.change.main, it.change.sub, chunk=0))
             break
         rc = changes_next(&it)
     if rc == REC_CORRUPT:
@@ -391,11 +407,10 @@ cdef int check_hist(Slice slice, kv_slice k) except -1 nogil:
     cdef kv_slice key
     cdef Record rec
     if k.n != HIST_KEY_BYTES:
-        note(slice, k, b"key is not (hash, revision)")
-    elif (
-        read_head(slice.ops, slice.txn, kv_load_be64(k.p + 8), kv_load_be32(k.p + 16), &rec)
-        != REC_OK
-    ):
+        return note(slice, k, b"key is not (hash, revision)")
+    cdef uint64_t main = kv_load_be64(k.p + 8)
+    cdef uint32_t sub = kv_load_be32(k.p + 16)
+    if read_head(slice.ops, slice.txn, main, sub, &rec) != REC_OK:
         note(slice, k, b"points to a record that is missing or damaged")
     elif key_of_kv(rec.kv, &key) != REC_OK or hist_hash(key) != kv_load_be64(k.p):
         note(slice, k, b"points to a record of another key")
@@ -419,7 +434,8 @@ cdef int check_attached(Slice slice, kv_slice k) except -1 nogil:
     cdef kv_slice key
     if k.n != LEASE_KEY_BYTES:
         return note(slice, k, b"key is not (lease, revision)")
-    cdef uint64_t id = kv_load_be64(k.p), main = kv_load_be64(k.p + 8)
+    cdef uint64_t id = kv_load_be64(k.p)
+    cdef uint64_t main = kv_load_be64(k.p + 8)
     cdef uint32_t sub = kv_load_be32(k.p + 16)
     if lease_get(slice.ops, slice.txn, <int64_t>id, &lease) == REC_NONE:
         note(slice, k, b"points to a lease that does not exist")
@@ -432,7 +448,7 @@ cdef int check_attached(Slice slice, kv_slice k) except -1 nogil:
         index_get(slice.ops, slice.txn, key, &meta) != REC_OK
         or meta.mod_main != main
         or meta.mod_sub != sub
-        or meta.flags & META_TOMBSTONE
+        or meta.is_tombstone
     ):
         note(slice, k, b"points to a record that is not its key's latest")
     elif meta.lease != id:
@@ -464,7 +480,8 @@ cdef bint scan_entries(Slice slice, kv_slice start, uint64_t count_max) except -
 
 cdef bint scan_structure(Slice slice, kv_slice start, uint64_t bytes_max) except -1 nogil:
     cdef Scan scan = scan_open(slice.ops, slice.txn, slice.tree, start)
-    cdef kv_slice value, previous = kv_slice(NULL, 0)
+    cdef kv_slice value
+    cdef kv_slice previous = kv_slice(NULL, 0)
     cdef bint whole = start.n == 0
     while scan_next(&scan):
         if previous.n and kv_slice_cmp(previous, scan.key) >= 0:
@@ -487,7 +504,7 @@ cdef bint scan_structure(Slice slice, kv_slice start, uint64_t bytes_max) except
 
 # ---- for Python --------------------------------------------------------------------------------
 
-ctypedef bint (*scan_fn)(Slice c, kv_slice start, uint64_t limit) except -1 nogil
+ctypedef bint (*scan_fn)(Slice slice, kv_slice start, uint64_t limit) except -1 nogil
 
 
 cdef kv_slice crash_message
@@ -532,17 +549,8 @@ cdef class Checker:
     cdef Slice run(self, scan_fn scan, int tree, kv_slice start, uint64_t limit):
         cdef ReadTxn txn = ReadTxn(self.store)
         cdef Slice slice = Slice()
-        cdef kv_slice value
         cdef bint readable
-        slice.findings = []
-        slice.ops = txn.ops
-        slice.txn = txn.txn
-        slice.tree = tree
-        if (
-            slice.ops.get(slice.txn, TREE_META, slice_of(b"compact"), &value) == ST_OK
-            and value.n >= 8
-        ):
-            slice.compact = kv_load_u64(value.p)
+        slice.start(txn, tree)
         try:
             with nogil:
                 readable = scan(slice, start, limit)

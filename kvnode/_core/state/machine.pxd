@@ -34,6 +34,6 @@ cdef class Machine:
     cdef bint dead
     cdef readonly uint64_t paid_bytes  # by the last call of free_some
     cdef readonly list audited  # see `apply`
-    cdef int check(self) except -1
+    cdef int require_alive(self) except -1
     cdef int fail(self, error, str doing) except -1
     cdef snapshot(self, str doing)

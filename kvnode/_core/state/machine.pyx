@@ -83,13 +83,20 @@ from kvnode._core.codec.envelope cimport (
 )
 from kvnode._core.codec.kv_messages cimport RespHeader
 from kvnode._core.lease.leases cimport LeaseEvent
-from kvnode._core.mvcc.counts cimport counter_flush
-from kvnode._core.mvcc.eras cimport eras_add, eras_load, eras_store
-from kvnode._core.mvcc.meta_values cimport AT_LIMIT_BIT, Heads, read_heads, read_numbers
+from kvnode._core.mvcc.eras cimport eras_add, eras_load
+from kvnode._core.mvcc.meta_values cimport (
+    AT_LIMIT_BIT,
+    NEVER_COMPACTED,
+    Heads,
+    StoredCompaction,
+    read_compaction,
+    read_heads,
+    read_numbers,
+)
 from kvnode._core.mvcc.records cimport REC_CORRUPT, check_memory, exists, must, raise_for
-from kvnode._core.mvcc.state_hash cimport EVENT_COMPACT, EVENT_MALFORMED, EVENT_REPEATED, fold_event
+from kvnode._core.mvcc.state_hash cimport EVENT_MALFORMED, EVENT_REPEATED, fold_event
 from kvnode._core.mvcc.txn_executor cimport too_large
-from kvnode._core.mvcc.writer cimport Writer
+from kvnode._core.mvcc.writer cimport Writer, writer_flush, writer_set_compacted
 from kvnode._core.shared.codes cimport (
     CODE_MALFORMED,
     CODE_OK,
@@ -124,6 +131,7 @@ from kvnode._core.state.requests cimport (
     ALARM_CORRUPT,
     Alarm,
     alarms_changed,
+    compact_to,
     exec_free,
     exec_init,
     exec_request,
@@ -139,6 +147,7 @@ from kvnode._core.state.sessions cimport (
     session_keep,
     session_outcome,
     session_touch,
+    sessions_check,
     sessions_count,
     sessions_flush,
     sessions_load,
@@ -249,8 +258,11 @@ cdef int execute(MachineState *machine, const Group *group, kv_buf *out) except 
     """Executes the group's requests in order and leaves its outcome in machine.outcome."""
     cdef Executor *executor = &machine.executor
     cdef bint internal = group.session == 0 or group.user == USER_NODE
-    cdef size_t at = 0, open_at = 0, outcome_at
-    cdef uint32_t left, user = 0 if group.user == USER_NODE else group.user
+    cdef size_t outcome_at
+    cdef size_t at = 0
+    cdef size_t open_at = 0
+    cdef uint32_t left
+    cdef uint32_t user = 0 if group.user == USER_NODE else group.user
     cdef kv_slice outcome
     cdef Request request
     cdef kv_rd reader
@@ -378,11 +390,8 @@ cdef int apply_configuration(MachineState *machine, const uint8_t *p, size_t n) 
     cdef Writer *writer = &machine.executor.writer
     if n > 1 and p[1] & codes.CHANGE_REPLACES:
         writer.revision += <int64_t>limits.REVISION_BUMP
-        writer.compacted = writer.revision
+        compact_to(&machine.executor, writer.revision)
         eras_add(&writer.eras, writer.revision, time_ms=0, compacted=writer.compacted)
-        machine.executor.compact_dirty = True
-        machine.executor.budget.stored = 0
-        fold_event(&writer.hash, EVENT_COMPACT, writer.revision)
     for migration in (<object>machine.migrations or {}).get(machine.executor.index, ()):
         migrate(machine, migration)
 
@@ -391,16 +400,13 @@ cdef int migrate(MachineState *machine, migration) except -1:
     """Lends the open transaction to a migration, which sees all earlier entries in it."""
     cdef WriteTxn txn = WriteTxn.__new__(WriteTxn, <Store>machine.store)
     store_state(machine)
-    txn.txn = machine.executor.writer.txn
-    try:
-        migration(txn)
-    finally:
-        txn.txn = NULL
+    txn.lend(machine.executor.writer.txn, migration)
 
 
 cdef bint entries_fit(const MachineState *machine, const uint8_t *p, size_t n) noexcept nogil:
     """Checks invariant 1 before anything is changed."""
-    cdef uint64_t index = machine.applied_index, term = machine.applied_term
+    cdef uint64_t index = machine.applied_index
+    cdef uint64_t term = machine.applied_term
     cdef const EntryHeader *entry
     cdef kv_rd reader
     kv_rd_init(&reader, p, n)
@@ -419,16 +425,16 @@ cdef bint entries_fit(const MachineState *machine, const uint8_t *p, size_t n) n
 
 cdef int store_compact(MachineState *machine) except -1 nogil:
     cdef Executor *executor = &machine.executor
-    cdef uint64_t[4] row = [
-        executor.writer.compacted,
-        machine.freeing.cursor_main,
-        machine.freeing.cursor_sub,
-        machine.freeing.freed,
-    ]
+    cdef StoredCompaction compaction = StoredCompaction(
+        revision=executor.writer.compacted,
+        cursor_main=machine.freeing.cursor_main,
+        cursor_sub=machine.freeing.cursor_sub,
+        freed=machine.freeing.freed,
+    )
     if machine.freeing.cursor_main == machine.freeing.pass_limit:
-        row[2] |= AT_LIMIT
+        compaction.cursor_sub |= AT_LIMIT
     executor.compact_dirty = False
-    put_meta(executor, "compact", row, sizeof(row))
+    put_meta(executor, "compact", &compaction, sizeof(compaction))
 
 
 cdef int store_state(MachineState *machine) except -1 nogil:
@@ -437,12 +443,16 @@ cdef int store_state(MachineState *machine) except -1 nogil:
     cdef Writer *writer = &executor.writer
     cdef uint64_t[2] applied = [machine.applied_index, machine.applied_term]
     cdef uint64_t[2] rev = [writer.revision, executor.grants.epoch]
-    put_meta(executor, "applied", applied, 16)
-    put_meta(executor, "rev", rev, 8 if executor.grants.epoch == EPOCH_FIRST else 16)
-    put_meta(executor, "hash", &writer.hash, 8)
+    put_meta(executor, "applied", applied, sizeof(applied))
+    # The auth epoch is left out until it first changes.
+    cdef size_t rev_bytes = (
+        sizeof(uint64_t) if executor.grants.epoch == EPOCH_FIRST else sizeof(rev)
+    )
+    put_meta(executor, "rev", rev, rev_bytes)
+    put_meta(executor, "hash", &writer.hash, sizeof(writer.hash))
     if machine.saved_stored != executor.budget.stored:
         machine.saved_stored = executor.budget.stored
-        put_meta(executor, "stored", &machine.saved_stored, 8)
+        put_meta(executor, "stored", &machine.saved_stored, sizeof(machine.saved_stored))
     if executor.compact_dirty:
         store_compact(machine)
     if machine.members.n:
@@ -451,15 +461,14 @@ cdef int store_state(MachineState *machine) except -1 nogil:
     if executor.alarms_dirty:
         executor.alarms_dirty = False
         put_meta(executor, "alarms", executor.alarms.p, executor.alarms.n)
-    must(eras_store(&writer.eras, writer.ops, writer.txn))
-    counter_flush(&writer.counter, writer.txn)
+    writer_flush(writer)
     sessions_flush(&executor.sessions, writer.ops, writer.txn)
 
 
 cdef int load_state(MachineState *machine) except -1:
     cdef Executor *executor = &machine.executor
     cdef Writer *writer = &executor.writer
-    cdef uint64_t[4] compact = [writer.compacted, 0, 0, 0]
+    cdef StoredCompaction compaction
     cdef kv_slice alarms
     cdef Heads heads
     must(read_heads(writer.ops, writer.txn, &heads))
@@ -470,12 +479,13 @@ cdef int load_state(MachineState *machine) except -1:
     must(read_numbers(writer.ops, writer.txn, "hash", &writer.hash, n_min=1, n_max=1))
     must(read_numbers(writer.ops, writer.txn, "stored", &machine.saved_stored, n_min=1, n_max=1))
     executor.budget.stored = machine.saved_stored
-    must(read_numbers(writer.ops, writer.txn, "compact", compact, n_min=4, n_max=4))
-    writer.compacted = <int64_t>compact[0]
-    machine.freeing.cursor_main = compact[1]
-    machine.freeing.cursor_sub = <uint32_t>compact[2]
-    machine.freeing.pass_limit = compact[1] if compact[2] & AT_LIMIT else 0
-    machine.freeing.freed = compact[3]
+    must(read_compaction(writer.ops, writer.txn, &compaction, if_never=NEVER_COMPACTED))
+    writer_set_compacted(writer, compaction.revision)
+    machine.freeing.cursor_main = compaction.cursor_main
+    machine.freeing.cursor_sub = <uint32_t>compaction.cursor_sub
+    if compaction.cursor_sub & AT_LIMIT:
+        machine.freeing.pass_limit = compaction.cursor_main
+    machine.freeing.freed = compaction.freed
     if exists(writer.ops.get(writer.txn, TREE_META, slice_of(b"alarms"), &alarms)):
         if alarms.n % sizeof(Alarm):
             raise_for(REC_CORRUPT)
@@ -491,9 +501,9 @@ cdef int check_cluster(MachineState *machine, uint64_t cluster_id) except -1:
     cdef Writer *writer = &machine.executor.writer
     cdef kv_slice value
     if not exists(writer.ops.get(writer.txn, TREE_META, slice_of(b"cluster"), &value)):
-        put_meta(&machine.executor, "cluster", &cluster_id, 8)
+        put_meta(&machine.executor, "cluster", &cluster_id, sizeof(cluster_id))
         return must(commit(machine))
-    if value.n != 8:
+    if value.n != sizeof(cluster_id):
         raise_for(REC_CORRUPT)
     cdef uint64_t stored = kv_load_u64(value.p)
     if stored != cluster_id:
@@ -578,11 +588,11 @@ cdef class Machine:
         machine.store = <void *>store
         exec_init(&machine.executor, &store.ops)
         machine.executor.sessions.limits = SessionLimits(
-            session_limits[0],
-            session_limits[1],
-            session_limits[2],
-            session_limits[3],
-            session_limits[4],
+            sessions_per_user=session_limits[0],
+            sessions=session_limits[1],
+            bytes_per_session=session_limits[2],
+            bytes_per_user=session_limits[3],
+            bytes=session_limits[4],
         )
         machine.executor.head = RespHeader(
             cluster_id=cluster_id, member_id=member_id, revision=0, raft_term=0
@@ -605,7 +615,7 @@ cdef class Machine:
         kv_buf_free(&self.state.freeing.window.due)
         exec_free(&self.state.executor)
 
-    cdef int check(self) except -1:
+    cdef int require_alive(self) except -1:
         if self.dead:
             raise DiskError("the state machine stopped after an error; open the store again")
 
@@ -638,8 +648,9 @@ cdef class Machine:
         MemoryError or NewerFormatError the machine is dead.
         """
         cdef MachineState *machine = &self.state
-        cdef size_t i, n = entries.shape[0]
-        self.check()
+        cdef size_t i
+        cdef size_t n = entries.shape[0]
+        self.require_alive()
         del self.audited[:]
         if n == 0:
             return []
@@ -672,7 +683,7 @@ cdef class Machine:
         """
         cdef MachineState *machine = &self.state
         cdef int64_t deleted = 0
-        self.check()
+        self.require_alive()
         self.paid_bytes = 0
         if machine.executor.writer.compacted <= 0:
             return False
@@ -701,6 +712,10 @@ cdef class Machine:
         """The LeaseEvents (leases.pxd) of the last call of `apply`."""
         return self.state.executor.leases.p[:self.state.executor.leases.n]
 
+    def check(self):
+        """Asserts that the counters of the sessions are right. For tests and the simulator."""
+        sessions_check(&self.state.executor.sessions)
+
     def state_hashes(self):
         """Returns {index: state hash after that entry} for the remembered indexes."""
         cdef const MachineState *machine = &self.state
@@ -710,7 +725,7 @@ cdef class Machine:
         return hashes | samples_by_index(&machine.samples)
 
     cdef snapshot(self, str doing):
-        self.check()
+        self.require_alive()
         try:
             return ReadTxn(self.store)
         except DiskError as error:

@@ -49,7 +49,7 @@ cdef inline bint is_batch(uint64_t kind) noexcept nogil:
 
 # --- validation -----------------------------------------------------------------------------------
 
-cdef bint skip_txn(kv_rd *reader, int depth, bint *changed) noexcept nogil:
+cdef bint skip_txn(kv_rd *reader, bint *changed, int depth) noexcept nogil:
     """Skips a transaction and sets *changed if it wrote. Returns False if it is malformed."""
     cdef uint64_t _i, n, kind
     if depth > TXN_DEPTH_BOUND:
@@ -65,7 +65,7 @@ cdef bint skip_txn(kv_rd *reader, int depth, bint *changed) noexcept nogil:
         elif kind == KIND_DELETE_RANGE:
             if kv_get_varint(reader):
                 changed[0] = True
-        elif kind != KIND_TXN or not skip_txn(reader, depth + 1, changed):
+        elif kind != KIND_TXN or not skip_txn(reader, changed, depth + 1):
             return False
     return not reader.bad
 
@@ -90,7 +90,7 @@ cdef bint skip_request(kv_rd *reader) noexcept nogil:
         kv_get_varint(reader)  # id
         kv_get_varint(reader)  # TTL
     elif kind == KIND_TXN:
-        return skip_txn(reader, 0, &changed)
+        return skip_txn(reader, &changed, depth=0)
     elif is_batch(kind):
         kv_get_varint(reader)  # first revision
         kv_get_varint(reader)  # applied
@@ -124,7 +124,8 @@ cdef void put_txn(
     cdef size_t open_at
     cdef int op
     txn_begin(out, header, kv_get_varint(reader) != 0)
-    cdef uint64_t _i, kind, deleted, n = kv_get_varint(reader)
+    cdef uint64_t _i, kind, deleted
+    cdef uint64_t n = kv_get_varint(reader)
     for _i in range(n):
         kind = kv_get_varint(reader)
         if kind == KIND_PUT:
@@ -133,7 +134,7 @@ cdef void put_txn(
             op = OP_TXN
         else:
             op = OP_DELETE_RANGE
-        inner = RespHeader(0, 0, 0, 0)
+        inner = RespHeader(cluster_id=0, member_id=0, revision=0, raft_term=0)
         open_at = op_open(out, op)
         if op == OP_TXN:
             put_txn(reader, &inner, seen, last, out)
@@ -149,7 +150,8 @@ cdef void put_txn(
 cdef void put_batch(kv_rd *reader, const RespHeader *header, kv_buf *out) noexcept nogil:
     cdef int64_t first = <int64_t>kv_get_varint(reader)
     cdef uint64_t applied = kv_get_varint(reader)
-    cdef uint64_t _i, index, n = kv_get_varint(reader)
+    cdef uint64_t _i, index
+    cdef uint64_t n = kv_get_varint(reader)
     put_header(out, header)
     for _i in range(n):
         index = kv_get_varint(reader)
@@ -164,7 +166,7 @@ cdef void put_response(
     cdef bint changed = False
     cdef kv_rd ahead = reader[0]
     if kind == KIND_TXN:
-        skip_txn(&ahead, 0, &changed)
+        skip_txn(&ahead, &changed, depth=0)
         seen = header.revision - 1 if changed else header.revision
         put_txn(reader, header, &seen, header.revision, out)
     elif kind in (KIND_DELETE_RANGE, KIND_END_SESSIONS):  # their responses have the same fields

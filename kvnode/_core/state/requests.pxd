@@ -1,6 +1,6 @@
 """Declarations of requests.pyx. Failures raise (see records.pxd)."""
 
-from libc.stdint cimport int32_t, uint32_t, uint64_t
+from libc.stdint cimport int32_t, int64_t, uint32_t, uint64_t
 
 from kvnode._core.auth.grants cimport Grants
 from kvnode._core.bytes.buf cimport kv_arena, kv_buf
@@ -51,6 +51,8 @@ cdef void exec_init(Executor *executor, const kv_store *ops) noexcept nogil
 cdef void exec_free(Executor *executor) noexcept nogil
 # Stores `n` bytes under a name in TREE_META. machine.pyx lists the names.
 cdef int put_meta(Executor *executor, const char *name, const void *p, size_t n) except -1 nogil
+# Makes `revision` the compact revision. The caller has checked it.
+cdef void compact_to(Executor *executor, int64_t revision) noexcept nogil
 # Sets no_space and corrupt from executor.alarms.
 cdef void alarms_changed(Executor *executor) noexcept nogil
 

@@ -31,6 +31,8 @@ Such a CORRUPT blocks nothing here, because that member applies nothing and the 
 If a client raises the same alarm, it applies to the whole cluster.
 """
 
+import re
+
 from libc.stdint cimport int64_t, uint8_t
 from libc.string cimport memcpy, memset, strlen
 
@@ -126,6 +128,7 @@ from kvnode._core.mvcc.writer cimport (
     writer_free,
     writer_init,
     writer_seen,
+    writer_set_compacted,
 )
 from kvnode._core.shared.codes cimport *
 from kvnode._core.state.outcomes cimport put_response
@@ -137,8 +140,6 @@ from kvnode._core.state.sessions cimport (
     splice,
 )
 from kvnode._core.storage.store cimport TREE_META
-
-import re
 
 cdef enum:
     # AlarmRequest.action
@@ -249,9 +250,8 @@ cdef int do_range(Executor *executor, kv_slice body, kv_buf *out) except -1 nogi
 
 cdef int do_txn(Executor *executor, kv_slice body, kv_buf *out) except -1 nogil:
     cdef TxnReq request
-    cdef int code = decode_txn(body.p, body.n, &request, &executor.arena) or check_txn(
-        &request, TXN_OPS_UNBOUNDED, &executor.arena
-    )
+    cdef int code = decode_txn(body.p, body.n, &request, &executor.arena)
+    code = code or check_txn(&request, TXN_OPS_UNBOUNDED, &executor.arena)
     check_memory(executor.arena.err)
     code = code or alarm_code(executor, writes=executor.no_space and txn_has_put(&request))
     code = code or txn_run(&executor.txn, &request, out, &executor.tail)
@@ -259,6 +259,13 @@ cdef int do_txn(Executor *executor, kv_slice body, kv_buf *out) except -1 nogil:
         insert_header(out, executor.txn.out_at, header(executor))
     executor.partial = executor.txn.partial
     return code
+
+
+cdef void compact_to(Executor *executor, int64_t revision) noexcept nogil:
+    writer_set_compacted(&executor.writer, revision)
+    executor.compact_dirty = True
+    executor.budget.stored = 0
+    fold_event(&executor.writer.hash, EVENT_COMPACT, revision)
 
 
 cdef int do_compact(Executor *executor, kv_slice body) except -1 nogil:
@@ -270,10 +277,7 @@ cdef int do_compact(Executor *executor, kv_slice body) except -1 nogil:
         return CODE_COMPACTED
     if request.revision > executor.writer.revision:
         return CODE_FUTURE_REV
-    executor.writer.compacted = request.revision
-    executor.compact_dirty = True
-    executor.budget.stored = 0
-    fold_event(&executor.writer.hash, EVENT_COMPACT, request.revision)
+    compact_to(executor, request.revision)
     return CODE_OK
 
 
@@ -290,9 +294,8 @@ cdef void put_batch_outcome(
 
 cdef int do_publish(Executor *executor, kv_slice body) except -1 nogil:
     cdef Publication publication
-    cdef int code = decode_publication(body, &publication) or check_publication(
-        &publication, &executor.arena
-    )
+    cdef int code = decode_publication(body, &publication)
+    code = code or check_publication(&publication, &executor.arena)
     check_memory(executor.arena.err)
     if executor.no_space:
         publication.message.n = 0  # deletes still work, but their message is not stored
@@ -313,9 +316,11 @@ cdef int do_publish(Executor *executor, kv_slice body) except -1 nogil:
 
 cdef int do_item(Executor *executor, int kind, kv_slice item) except -1 nogil:
     """Executes one item of a batch. Only its code is reported."""
-    cdef int code = (
-        do_put(executor, item, NULL) if kind == KIND_PUT_BATCH else do_txn(executor, item, NULL)
-    )
+    cdef int code
+    if kind == KIND_PUT_BATCH:
+        code = do_put(executor, item, out=NULL)
+    else:
+        code = do_txn(executor, item, out=NULL)
     writer_end(&executor.writer)
     reset_request(executor)
     return code
@@ -325,10 +330,11 @@ cdef int do_batch(Executor *executor, int kind, kv_slice body) except -1 nogil:
     """The items are independent, but share one budget."""
     executor.budget.shared = True
     cdef int64_t before = executor.writer.revision
-    cdef uint64_t count = 0, refused = 0
+    cdef uint64_t count = 0
+    cdef uint64_t refused = 0
     cdef kv_slice item
     cdef BatchIter it
-    cdef Shape shape = Shape(0, 0, 0, 0)
+    cdef Shape shape = Shape(writes=0, scans=0, serializable=0, linearizable=0)
     cdef int code = inspect_request(
         kind, body.p, body.n, TXN_OPS_UNBOUNDED, body.n, &executor.arena, &shape
     )
@@ -374,16 +380,20 @@ cdef void report_alarm(
         alarm_add(out, member, alarm)
 
 
+cdef inline bint sorts_before(const Alarm *stored, const AlarmReq *request) noexcept nogil:
+    if stored.alarm != request.alarm:
+        return stored.alarm < request.alarm
+    return stored.member < request.member_id
+
+
 cdef int change_alarm(
     Executor *executor, const AlarmReq *request, uint32_t flags, kv_buf *out
 ) except -1 nogil:
     cdef Alarm *alarms = <Alarm *>executor.alarms.p
     cdef Alarm new = Alarm(request.member_id, request.alarm, flags)
-    cdef size_t i = 0, n = executor.alarms.n // sizeof(Alarm)
-    while i < n and (
-        alarms[i].alarm < request.alarm
-        or (alarms[i].alarm == request.alarm and alarms[i].member < request.member_id)
-    ):
+    cdef size_t i = 0
+    cdef size_t n = executor.alarms.n // sizeof(Alarm)
+    while i < n and sorts_before(&alarms[i], request):
         i += 1
     cdef bint active = (
         i < n and alarms[i].alarm == request.alarm and alarms[i].member == request.member_id
@@ -392,14 +402,18 @@ cdef int change_alarm(
         # A client may have raised NOSPACE since the quota decided to clear its own.
         if not active or (request.alarm == ALARM_NOSPACE and flags and not alarms[i].flags):
             return CODE_OK
-        splice(&executor.alarms, i * sizeof(Alarm), sizeof(Alarm), 0)
+        splice(&executor.alarms, at=i * sizeof(Alarm), old=sizeof(Alarm), new=0)
         fold_event(&executor.writer.hash, EVENT_ALARM_CLEAR, request.member_id, request.alarm)
     elif request.alarm == ALARM_NONE:
         return CODE_OK
     elif not active:
         if n >= ALARMS_MAX:
             return CODE_TOO_MANY_REQUESTS
-        memcpy(splice(&executor.alarms, i * sizeof(Alarm), 0, sizeof(Alarm)), &new, sizeof(Alarm))
+        memcpy(
+            splice(&executor.alarms, at=i * sizeof(Alarm), old=0, new=sizeof(Alarm)),
+            &new,
+            sizeof(Alarm),
+        )
         fold_event(&executor.writer.hash, EVENT_ALARM_SET, request.member_id, request.alarm, flags)
     elif alarms[i].flags and not flags:  # a client takes over a member's automatic alarm
         alarms[i].flags = 0
@@ -435,8 +449,10 @@ cdef int do_alarm(Executor *executor, kv_slice body, uint32_t flags, kv_buf *out
 cdef int do_session(Executor *executor, int kind, uint32_t user, kv_slice body) except -1 nogil:
     cdef SessionReq request
     cdef int code = decode_session(body.p, body.n, &request)
+    if code != CODE_OK:
+        return code
     if kind == KIND_SESSION_OPEN:
-        return code or session_open(
+        return session_open(
             &executor.sessions,
             request.session,
             user,
@@ -444,7 +460,7 @@ cdef int do_session(Executor *executor, int kind, uint32_t user, kv_slice body) 
             executor.index,
             &executor.writer.hash,
         )
-    return code or session_close(&executor.sessions, request.session, user, &executor.writer.hash)
+    return session_close(&executor.sessions, request.session, user, &executor.writer.hash)
 
 
 cdef bint is_chosen(void *chosen, uint32_t user) except -1 nogil:
@@ -469,20 +485,16 @@ cdef int do_end_sessions(Executor *executor, kv_slice body) except -1 nogil:
     cdef uint32_t user = user_number(executor.writer.ops, executor.writer.txn, name)
     if user == USER_NOBODY and not everyone:
         return CODE_USER_NOT_FOUND
-    kv_put_varint(
-        &executor.tail,
-        sessions_end(
-            &executor.sessions, is_chosen, NULL if everyone else &user, &executor.writer.hash
-        ),
-    )
+    cdef uint32_t *chosen = NULL if everyone else &user
+    cdef int64_t ended = sessions_end(&executor.sessions, is_chosen, chosen, &executor.writer.hash)
+    kv_put_varint(&executor.tail, ended)
     return CODE_OK
 
 
 cdef int do_lease_grant(Executor *executor, kv_slice body) except -1 nogil:
     cdef LeaseReq request
-    cdef int code = decode_lease_grant(body.p, body.n, &request) or alarm_code(
-        executor, writes=True
-    )
+    cdef int code = decode_lease_grant(body.p, body.n, &request)
+    code = code or alarm_code(executor, writes=True)
     if code != CODE_OK:
         return code
     request.ttl = max(request.ttl, 1)
@@ -507,11 +519,8 @@ cdef int do_auth(Executor *executor, int kind, kv_slice body) except -1 nogil:
     """Alarms do not block these requests, because an administrator may need them then."""
     cdef uint64_t epoch = executor.grants.epoch
     cdef int code = CODE_OK
-    must(
-        auth_execute(
-            executor.writer.ops, executor.writer.txn, kind, body, executor.index, &epoch, &code
-        )
-    )
+    cdef Writer *writer = &executor.writer
+    must(auth_execute(writer.ops, writer.txn, kind, body, executor.index, &epoch, &code))
     if code == CODE_OK:
         grants_set_epoch(&executor.grants, epoch)
         fold_event_with_data(&executor.writer.hash, EVENT_AUTH, body, kind, epoch)
@@ -548,7 +557,8 @@ cdef int do_downgrade(Executor *executor, kv_slice body) except -1 nogil:
 cdef int do_record_backup(Executor *executor, kv_slice body) except -1 nogil:
     """Stores when a backup was taken: the leader's time, less the age in the request."""
     cdef Fields fields = fields_of(body.p, body.n)
-    cdef uint64_t age_seconds = 0, taken_ms = 0
+    cdef uint64_t age_seconds = 0
+    cdef uint64_t taken_ms = 0
     while next_field(&fields):
         read_int(&fields, 1, <int64_t *>&age_seconds)
     if decode_status(&fields):
@@ -565,8 +575,6 @@ cdef int do_record_backup(Executor *executor, kv_slice body) except -1 nogil:
 cdef int dispatch(
     Executor *executor, int kind, kv_slice body, uint32_t user, kv_buf *out
 ) except -1 nogil:
-    cdef int code = CODE_UNKNOWN_KIND
-    cdef kv_rd tail
     if kind == KIND_PUT:
         return do_put(executor, body, out)
     if kind == KIND_TXN:
@@ -576,11 +584,18 @@ cdef int dispatch(
     if kind == KIND_RANGE:
         return do_range(executor, body, out)
     if kind == KIND_ALARM:
-        return do_alarm(executor, body, 0, out)
+        return do_alarm(executor, body, flags=0, out=out)
     if kind == KIND_AUTOMATIC_ALARM:
         return do_alarm(executor, body, ALARM_AUTOMATIC, out)
+    return dispatch_other(executor, kind, body, user, out)
 
-    # For the other kinds, the response is built from the outcome.
+
+cdef int dispatch_other(
+    Executor *executor, int kind, kv_slice body, uint32_t user, kv_buf *out
+) except -1 nogil:
+    """Executes the kinds whose response is built from their outcome."""
+    cdef int code = CODE_UNKNOWN_KIND
+    cdef kv_rd tail
     if kind in (KIND_PUT_BATCH, KIND_TXN_BATCH):
         code = do_batch(executor, kind, body)
     elif kind == KIND_PUBLISH:
@@ -617,6 +632,20 @@ cdef inline void reset_request(Executor *executor) noexcept nogil:
     kv_buf_trim(&executor.writer.value, SCRATCH_KEEP)
 
 
+cdef inline void put_outcome(
+    const Executor *executor, int kind, int code, kv_buf *outcome
+) noexcept nogil:
+    cdef bint is_too_long = executor.tail.n > OUTCOME_BYTES_MAX
+    cdef bint partial = code == CODE_OK and (executor.partial or is_too_long)
+    kv_put_varint(outcome, code)
+    kv_put_varint(outcome, (<uint64_t>kind << 1) | partial)
+    kv_put_varint(outcome, executor.writer.revision)
+    if code == CODE_OK and not partial:
+        kv_put_bytes(outcome, executor.tail.p, executor.tail.n)
+    elif partial and kind == KIND_TXN:
+        kv_put_bytes(outcome, executor.tail.p, 1)  # only `succeeded`
+
+
 cdef int exec_request(
     Executor *executor,
     const Request *request,
@@ -627,41 +656,24 @@ cdef int exec_request(
 ) except -1 nogil:
     cdef size_t at = out.n if out != NULL else 0
     cdef int code = CODE_OK
+    cdef Writer *writer = &executor.writer
     reset_work(&executor.budget)
-    executor.writer.signature = Signature(
-        executor.clock_ms,
-        user if grants_on(&executor.grants) else 0,
-        request.author,
-        kv_slice(NULL, 0),
+    writer.signature = Signature(
+        clock_ms=executor.clock_ms,
+        user=user if grants_on(&executor.grants) else 0,
+        author=request.author,
+        message=kv_slice(NULL, 0),
     )
     if executor.no_space:
-        must(
-            replace_new_author(
-                executor.writer.ops, executor.writer.txn, &executor.writer.signature.author
-            )
-        )
+        must(replace_new_author(writer.ops, writer.txn, &writer.signature.author))
     if grants_on(&executor.grants) and not internal:
         code = grants_request(
-            &executor.grants,
-            executor.writer.ops,
-            executor.writer.txn,
-            user,
-            request.kind,
-            request.body,
+            &executor.grants, writer.ops, writer.txn, user, request.kind, request.body
         )
     code = code or dispatch(executor, request.kind, request.body, user, out)
-    writer_end(&executor.writer)
+    writer_end(writer)
     check_memory(executor.tail.err)
-    cdef bint partial = code == CODE_OK and (
-        executor.partial or executor.tail.n > OUTCOME_BYTES_MAX
-    )
-    kv_put_varint(outcome, code)
-    kv_put_varint(outcome, (<uint64_t>request.kind << 1) | partial)
-    kv_put_varint(outcome, executor.writer.revision)
-    if code == CODE_OK and not partial:
-        kv_put_bytes(outcome, executor.tail.p, executor.tail.n)
-    elif partial and request.kind == KIND_TXN:
-        kv_put_bytes(outcome, executor.tail.p, 1)  # only `succeeded`
+    put_outcome(executor, request.kind, code, outcome)
     if code != CODE_OK and out != NULL:
         out.n = at
     check_memory(outcome.err or (out != NULL and out.err != 0))

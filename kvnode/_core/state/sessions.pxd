@@ -53,6 +53,8 @@ cdef inline size_t sessions_count(const Sessions *all) noexcept nogil:
 cdef uint8_t *splice(kv_buf *buf, size_t at, size_t old, size_t new) except NULL nogil
 
 cdef void sessions_free(Sessions *all) noexcept nogil
+# Asserts invariant 1, and that the counters agree with the sessions. For tests.
+cdef int sessions_check(const Sessions *all) except -1
 cdef int sessions_load(Sessions *all, const kv_store *ops, void *txn) except -1 nogil
 # Writes the changed sessions to the store and deletes the removed ones.
 cdef int sessions_flush(Sessions *all, const kv_store *ops, void *txn) except -1 nogil

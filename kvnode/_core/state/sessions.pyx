@@ -120,7 +120,9 @@ cdef void sessions_free(Sessions *all) noexcept nogil:
 
 cdef size_t offset_of(const kv_buf *rows, size_t row_bytes, uint64_t id) noexcept nogil:
     """Returns the offset of the first row whose id is >= `id`. Each row starts with its id."""
-    cdef size_t low = 0, high = rows.n // row_bytes, mid
+    cdef size_t mid
+    cdef size_t low = 0
+    cdef size_t high = rows.n // row_bytes
     while low < high:
         mid = (low + high) // 2
         if kv_load_u64(rows.p + mid * row_bytes) < id:
@@ -136,7 +138,7 @@ cdef inline void *find_row(const kv_buf *rows, size_t row_bytes, uint64_t id) no
 
 
 cdef void *add_row(kv_buf *rows, size_t row_bytes, uint64_t id) except NULL nogil:
-    cdef uint8_t *row = splice(rows, offset_of(rows, row_bytes, id), 0, row_bytes)
+    cdef uint8_t *row = splice(rows, at=offset_of(rows, row_bytes, id), old=0, new=row_bytes)
     memset(row, 0, row_bytes)
     kv_store_u64(row, id)
     return row
@@ -162,7 +164,7 @@ cdef int release(Sessions *all, Session *session, int event, uint64_t *state_has
 
 cdef int remove(Sessions *all, Session *session, int event, uint64_t *state_hash) except -1 nogil:
     release(all, session, event, state_hash)
-    splice(&all.table, <uint8_t *>session - all.table.p, sizeof(Session), 0)
+    splice(&all.table, at=<uint8_t *>session - all.table.p, old=sizeof(Session), new=0)
 
 
 # --- usage and limits -----------------------------------------------------------------------------
@@ -177,7 +179,7 @@ cdef inline int64_t held(const Session *session) noexcept nogil:
 
 cdef inline Usage usage_of(const Sessions *all, uint64_t owner) noexcept nogil:
     cdef Usage *found = <Usage *>find_row(&all.owners, sizeof(Usage), owner)
-    return found[0] if found != NULL else Usage(owner, 0, 0)
+    return found[0] if found != NULL else Usage(owner=owner, sessions=0, size=0)
 
 
 cdef int account(Sessions *all, const Session *session, int sessions, int64_t size) except -1 nogil:
@@ -189,7 +191,7 @@ cdef int account(Sessions *all, const Session *session, int sessions, int64_t si
     usage.sessions += sessions
     usage.size += size
     if usage.sessions == 0:
-        splice(&all.owners, <uint8_t *>usage - all.owners.p, sizeof(Usage), 0)
+        splice(&all.owners, at=<uint8_t *>usage - all.owners.p, old=sizeof(Usage), new=0)
     if owner != GATEWAYS:
         all.clients.sessions += sessions
         all.clients.size += size
@@ -198,7 +200,8 @@ cdef int account(Sessions *all, const Session *session, int sessions, int64_t si
 cdef uint64_t largest_user(const Sessions *all, bint by_size) noexcept nogil:
     """Returns the user with most sessions or bytes. Among equals, the lowest number wins."""
     cdef const Usage *rows = <const Usage *>all.owners.p
-    cdef int64_t amount, most = 0
+    cdef int64_t amount
+    cdef int64_t most = 0
     cdef uint64_t user = 0
     cdef size_t i
     for i in range(all.owners.n // sizeof(Usage)):
@@ -215,11 +218,11 @@ cdef Session *least_recent(const Sessions *all, uint64_t owner, bint with_outcom
     cdef size_t i
     for i in range(sessions_count(all)):
         session = nth(all, i)
-        if (
-            owner_of(session.user, session.flags) == owner
-            and (session.count or not with_outcomes)
-            and (oldest == NULL or session.last_index < oldest.last_index)
-        ):
+        if owner_of(session.user, session.flags) != owner:
+            continue
+        if with_outcomes and session.count == 0:
+            continue
+        if oldest == NULL or session.last_index < oldest.last_index:
             oldest = session
     return oldest
 
@@ -245,9 +248,10 @@ cdef int evict_outcomes(
 
 cdef int enforce_limits(Sessions *all, Session *session, uint64_t *state_hash) except -1 nogil:
     """Evicts outcomes after `session` has grown."""
-    cdef uint64_t id = session.id, owner = owner_of(session.user, session.flags)
+    cdef uint64_t id = session.id
+    cdef uint64_t owner = owner_of(session.user, session.flags)
     while session != NULL and owner != GATEWAYS and held(session) > all.limits.bytes_per_session:
-        evict_outcomes(all, session, kv_load_u64(session.outcomes.p + session.start), state_hash)
+        evict_outcomes(all, session, sequence_at(session, session.start), state_hash)
         session = session_find(all, id)
     while usage_of(all, owner).size > all.limits.bytes_per_user:
         session = least_recent(all, owner, with_outcomes=True)
@@ -267,9 +271,9 @@ cdef int session_open(
     if id == 0:
         return CODE_MALFORMED
     if session != NULL:
-        return (
-            CODE_OK if session.user == user and session.flags == flags else CODE_PERMISSION_DENIED
-        )
+        if session.user != user or session.flags != flags:
+            return CODE_PERMISSION_DENIED
+        return CODE_OK
     make_room(all, owner_of(user, flags), state_hash)
     session = <Session *>add_row(&all.table, sizeof(Session), id)
     session.user = user
@@ -294,7 +298,9 @@ cdef int session_close(
 cdef int64_t sessions_end(
     Sessions *all, UserFilter selects, void *context, uint64_t *state_hash
 ) except -1 nogil:
-    cdef size_t i, kept = 0, before = sessions_count(all)
+    cdef size_t i
+    cdef size_t kept = 0
+    cdef size_t before = sessions_count(all)
     cdef Session *session
     for i in range(before):
         session = nth(all, i)
@@ -319,6 +325,10 @@ cdef int session_admits(const Session *session, uint64_t sequence, uint64_t lowe
     return CODE_OK if sequence - lowest < SESSION_WINDOW else CODE_WINDOW_EXCEEDED
 
 
+cdef inline uint64_t sequence_at(const Session *session, size_t at) noexcept nogil:
+    return kv_load_u64(&session.outcomes.p[at])
+
+
 cdef inline size_t item_size(const Session *session, size_t at) noexcept nogil:
     return ITEM_HEAD_BYTES + <size_t>kv_load_u32(session.outcomes.p + at + 8)
 
@@ -329,15 +339,13 @@ cdef bint find_item(Session *session, uint64_t sequence, size_t *at) noexcept no
         at[0] = session.outcomes.n
         return False
     at[0] = session.start
-    if (
-        session.start < session.hint < session.outcomes.n
-        and kv_load_u64(session.outcomes.p + session.hint) <= sequence
-    ):
+    cdef bint has_hint = session.start < session.hint < session.outcomes.n
+    if has_hint and sequence_at(session, session.hint) <= sequence:
         at[0] = session.hint
-    while at[0] < session.outcomes.n and kv_load_u64(session.outcomes.p + at[0]) < sequence:
+    while at[0] < session.outcomes.n and sequence_at(session, at[0]) < sequence:
         at[0] += item_size(session, at[0])
     session.hint = at[0]
-    return at[0] < session.outcomes.n and kv_load_u64(session.outcomes.p + at[0]) == sequence
+    return at[0] < session.outcomes.n and sequence_at(session, at[0]) == sequence
 
 
 cdef bint session_outcome(Session *session, uint64_t sequence, kv_slice *outcome) noexcept nogil:
@@ -353,7 +361,7 @@ cdef bint session_outcome(Session *session, uint64_t sequence, kv_slice *outcome
 cdef int raise_lowest(Sessions *all, Session *session, uint64_t lowest) except -1 nogil:
     cdef int64_t before = held(session)
     session.lowest = max(session.lowest, lowest)
-    while session.count and kv_load_u64(session.outcomes.p + session.start) < session.lowest:
+    while session.count and sequence_at(session, session.start) < session.lowest:
         session.start += item_size(session, session.start)
         session.count -= 1
     if held(session) != before:
@@ -369,12 +377,13 @@ cdef int session_touch(
 
 
 cdef int insert_item(Session *session, uint64_t sequence, kv_slice outcome) except -1 nogil:
-    cdef size_t at, old = 0
+    cdef size_t at
+    cdef size_t old = 0
     if find_item(session, sequence, &at):  # only when a test has switched the window off
         old = item_size(session, at)
     else:
         session.count += 1
-    cdef uint8_t *dst = splice(&session.outcomes, at, old, ITEM_HEAD_BYTES + outcome.n)
+    cdef uint8_t *dst = splice(&session.outcomes, at=at, old=old, new=ITEM_HEAD_BYTES + outcome.n)
     kv_store_u64(dst, sequence)
     kv_store_u32(dst + 8, <uint32_t>outcome.n)
     if outcome.n:
@@ -449,7 +458,8 @@ cdef bint decode(Session *session, kv_slice record) except -1 nogil:
     session.lowest = kv_get_u64(&reader)
     cdef uint64_t highest = kv_get_u64(&reader)
     session.last_index = kv_get_u64(&reader)
-    cdef uint32_t _i, n = kv_get_u32(&reader)
+    cdef uint32_t _i
+    cdef uint32_t n = kv_get_u32(&reader)
     if reader.bad or n > SESSION_WINDOW or session.flags & ~SESSION_CLIENT:
         return False
     for _i in range(n):
@@ -478,3 +488,34 @@ cdef int sessions_load(Sessions *all, const kv_store *ops, void *txn) except -1 
             raise_for(REC_CORRUPT)
         account(all, session, sessions=1, size=held(session))
     must(scan_close(&scan))
+
+
+# --- checking -------------------------------------------------------------------------------------
+
+cdef int check_window(const Session *session) except -1:
+    cdef size_t at = session.start
+    cdef uint32_t count = 0
+    while at < session.outcomes.n:
+        assert session_admits(session, sequence_at(session, at), lowest=0) == CODE_OK
+        at += item_size(session, at)
+        count += 1
+    assert at == session.outcomes.n and count == session.count
+
+
+cdef int sessions_check(const Sessions *all) except -1:
+    cdef const Session *session
+    cdef size_t i
+    sizes_by_owner = {}
+    for i in range(sessions_count(all)):
+        session = nth(all, i)
+        check_window(session)
+        sizes_by_owner.setdefault(owner_of(session.user, session.flags), []).append(held(session))
+    assert <size_t>len(sizes_by_owner) == all.owners.n // sizeof(Usage)
+    client_sizes = []
+    for owner, sizes in sizes_by_owner.items():
+        assert usage_of(all, owner).sessions == len(sizes)
+        assert usage_of(all, owner).size == sum(sizes)
+        if owner != GATEWAYS:
+            client_sizes += sizes
+    assert all.clients.sessions == len(client_sizes)
+    assert all.clients.size == sum(client_sizes)

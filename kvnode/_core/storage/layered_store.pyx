@@ -79,6 +79,8 @@ cdef extern from * nogil:
 cdef enum:
     LAYERS_MAX = 3  # the active table, and the two that a dead writer can leave
     ABSENT = -1  # in place of a value's size
+    NO_TREE = -1
+    BASE_BIT = 1 << LAYERS_MAX  # in a cursor's `current`
     VALUE_BYTES_MAX = 0x7FFFFFFF
     # For the estimate of used_bytes. A value above half a page gets pages of its own.
     PAGE_BYTES = 4096
@@ -114,7 +116,7 @@ ctypedef struct WritingTxn:
     bint wrote
     bint failed
     # The latest lookup. A write usually follows one, and needs the size of the value it replaces.
-    int known_tree  # -1: none
+    int known_tree  # or NO_TREE
     int64_t known_size
     size_t known_key_bytes
     uint8_t known_key[ST_KEY_MAX]
@@ -129,7 +131,7 @@ ctypedef struct Cursor:
     kv_slice base_key
     kv_slice base_value
     const Node *nodes[LAYERS_MAX]
-    unsigned int current  # a bit for each layer, and one after them for the base, at this key
+    unsigned int current  # a bit for each layer that is at this key, and BASE_BIT
 
 
 # --- transactions ---------------------------------------------------------------------------------
@@ -237,7 +239,7 @@ cdef int begin_write(void *env, void **txn) noexcept nogil:
         write_txn.commit.entries[tree] = entries(layered, tree)
     write_txn.commit.used_bytes = used_bytes(layered)
     write_txn.commit.growth_bytes = layered.totals.growth_bytes if layered.layers[0].snapshot else 0
-    write_txn.known_tree = -1
+    write_txn.known_tree = NO_TREE
     layered.totals = &write_txn.commit
     layered.layers[0].snapshot = UNCOMMITTED
     layered.env.full = False
@@ -251,12 +253,9 @@ cdef int fail_full(Txn *txn) noexcept nogil:
 
 cdef int commit(void *txn) noexcept nogil:
     cdef WritingTxn *write_txn = <WritingTxn *>txn
-    if (
-        write_txn.wrote
-        and not write_txn.failed
-        and not table_commit(write_txn.txn.layers[0].table, &write_txn.commit)
-    ):
-        fail_full(&write_txn.txn)
+    if write_txn.wrote and not write_txn.failed:
+        if not table_commit(write_txn.txn.layers[0].table, &write_txn.commit):
+            fail_full(&write_txn.txn)
     if write_txn.failed:
         abort(txn)
         return ST_FAILED
@@ -276,11 +275,9 @@ cdef void abort(void *txn) noexcept nogil:
 
 cdef uint64_t entries(void *txn, int tree) noexcept nogil:
     cdef Txn *layered = <Txn *>txn
-    return (
-        layered.totals.entries[tree]
-        if layered.totals != NULL
-        else layered.env.base.entries(layered.base, tree)
-    )
+    if layered.totals == NULL:
+        return layered.env.base.entries(layered.base, tree)
+    return layered.totals.entries[tree]
 
 
 cdef uint64_t used_bytes(void *txn) noexcept nogil:
@@ -354,7 +351,7 @@ cdef int replace(
     """Adds a version, whose value the caller writes to *space, and updates the totals."""
     cdef int64_t growth = stored_bytes(key.n, size) - stored_bytes(key.n, old_size)
     write_txn.wrote = True
-    write_txn.known_tree = -1
+    write_txn.known_tree = NO_TREE
     cdef Version *version = table_write(write_txn.txn.layers[0].table, tree, key, <int>size)
     if version == NULL:
         return fail_full(&write_txn.txn)
@@ -413,7 +410,7 @@ cdef int append(void *txn, int tree, kv_slice key, size_t size, uint8_t **space)
 cdef int delete(void *txn, int tree, kv_slice key) noexcept nogil:
     cdef WritingTxn *write_txn = <WritingTxn *>txn
     cdef uint8_t *space
-    if check_write(&write_txn.txn, key, 0) or learn_size(write_txn, tree, key):
+    if check_write(&write_txn.txn, key, value_bytes=0) or learn_size(write_txn, tree, key):
         return ST_FAILED
     if write_txn.known_size == ABSENT:
         return ST_NOTFOUND
@@ -454,7 +451,7 @@ cdef inline void advance(Cursor *cursor) noexcept nogil:
     for i in range(cursor.txn.layer_count):
         if cursor.current & (1 << i):
             cursor.nodes[i] = table_next(cursor.txn.layers[i].table, cursor.nodes[i])
-    if cursor.current & (1 << LAYERS_MAX):
+    if cursor.current & BASE_BIT:
         cursor.base_status = cursor.txn.env.base.cursor_next(
             cursor.base, &cursor.base_key, &cursor.base_value
         )
@@ -470,7 +467,7 @@ cdef int settle(Cursor *cursor, kv_slice *key, kv_slice *value) noexcept nogil:
         cursor.current = 0
         version = NULL
         if cursor.base_status == ST_OK:
-            cursor.current = 1 << LAYERS_MAX
+            cursor.current = BASE_BIT
             key[0] = cursor.base_key
         for i in range(cursor.txn.layer_count - 1, -1, -1):
             if cursor.nodes[i] == NULL:
@@ -489,11 +486,12 @@ cdef int settle(Cursor *cursor, kv_slice *key, kv_slice *value) noexcept nogil:
                     version = older
         if cursor.current == 0 or not is_below(key[0], cursor.end):
             return ST_NOTFOUND
-        if version == NULL and cursor.current & (1 << LAYERS_MAX):
+        if version == NULL and cursor.current & BASE_BIT:
             value[0] = cursor.base_value
             return ST_OK
-        count_work(WORK_STEP + (max(version.size, 0) // BYTES_PER_WORK if version != NULL else 0))
+        count_work(WORK_STEP)
         if version != NULL and version.size >= 0:
+            count_work(version.size // BYTES_PER_WORK)
             value[0] = value_of(version)
             return ST_OK
         advance(cursor)
@@ -667,7 +665,7 @@ cdef class LayeredStore(Store):
         self.tables = tables
         kv_raise_epoch(self.env.epoch)
         frozen_bytes = sum([table.used_bytes for table in tables[1:]])
-        (<Memtable>tables[0]).table.limit_bytes = max(0, self.memory_bytes - frozen_bytes)
+        (<Memtable>tables[0]).limit_to(max(0, self.memory_bytes - frozen_bytes))
 
     cdef correct_used_bytes(self):
         """Replaces the estimate for a flushed table by what the base really uses."""

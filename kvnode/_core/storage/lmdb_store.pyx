@@ -156,9 +156,8 @@ cdef int open_more(
     cdef int rc
     cdef unsigned int stored_flags = 0  # no tree has any; they would change the order of keys
     while trees[0] < wanted:
-        rc = mdb_dbi_open(txn, tree_names[trees[0]], flags, &e.dbi[trees[0]]) or mdb_dbi_flags(
-            txn, e.dbi[trees[0]], &stored_flags
-        )
+        rc = mdb_dbi_open(txn, tree_names[trees[0]], flags, &e.dbi[trees[0]])
+        rc = rc or mdb_dbi_flags(txn, e.dbi[trees[0]], &stored_flags)
         if rc or stored_flags:
             return rc or MDB_INCOMPATIBLE
         trees[0] += 1
@@ -172,7 +171,7 @@ cdef int open_existing(lm_env *e) noexcept nogil:
     cdef int trees = e.trees
     cdef int rc = mdb_txn_begin(e.env, NULL, MDB_RDONLY, &txn)
     if rc == 0:
-        rc = open_more(e, txn, &trees, TREE_COUNT, 0)
+        rc = open_more(e, txn, &trees, TREE_COUNT, flags=0)
         if rc in (0, MDB_NOTFOUND):
             rc = mdb_txn_commit(txn)
         else:
@@ -364,20 +363,24 @@ cdef int lm_begin_read(void *env, void **txn) noexcept nogil:
     return ST_OK
 
 
+cdef inline int idle_count(const lm_env *e) noexcept nogil:
+    """Returns how many read transactions wait to be reused. The caller holds the lock."""
+    cdef const lm_txn *idle = e.idle
+    cdef int count = 0
+    while idle != NULL:
+        count += 1
+        idle = idle.next
+    return count
+
+
 cdef void lm_end_read(void *txn) noexcept nogil:
     cdef lm_txn *t = <lm_txn *>txn
     cdef lm_env *e = t.env
-    cdef lm_txn *idle
-    cdef int n = 0
     close_cursors(t)
     mdb_txn_reset(t.txn)
     pthread_mutex_lock(&e.lock)
     e.active_reads -= 1
-    idle = e.idle
-    while idle != NULL and n < IDLE_READS_MAX:
-        n += 1
-        idle = idle.next
-    if n < IDLE_READS_MAX:
+    if idle_count(e) < IDLE_READS_MAX:
         t.next = e.idle
         e.idle = t
         t = NULL
@@ -416,9 +419,8 @@ cdef int prepare_write(lm_txn *t, int tree, size_t key_bytes) noexcept nogil:
     if key_bytes == 0 or key_bytes > ST_KEY_MAX:
         return misuse(t, b"key is empty or longer than 511 bytes")
     if t.write_cursor[tree] == NULL:
-        rc = open_more(t.env, t.txn, &t.trees, tree + 1, MDB_CREATE) or mdb_cursor_open(
-            t.txn, t.env.dbi[tree], &t.write_cursor[tree]
-        )
+        rc = open_more(t.env, t.txn, &t.trees, tree + 1, MDB_CREATE)
+        rc = rc or mdb_cursor_open(t.txn, t.env.dbi[tree], &t.write_cursor[tree])
         if rc:
             return fail_txn(t, rc, b"open cursor")
     return ST_OK
@@ -505,15 +507,16 @@ cdef void lm_cursor_close(void *cur) noexcept nogil:
 cdef int step(lm_cur *c, MDB_val key, MDB_cursor_op op, kv_slice *k, kv_slice *v) noexcept nogil:
     cdef MDB_val val
     cdef int rc = mdb_cursor_get(c.cursor, &key, &val, op) if c.cursor != NULL else MDB_NOTFOUND
-    count_work(
-        (WORK_STEP if op == MDB_NEXT else WORK_LOOKUP)
-        + (0 if rc else val.mv_size // BYTES_PER_WORK)
-    )
+    count_work(WORK_STEP if op == MDB_NEXT else WORK_LOOKUP)
+    if rc == 0:
+        count_work(val.mv_size // BYTES_PER_WORK)
     if rc == 0 and has_checksums(c.tree) and strip_checksum(c.txn, c.tree, key, &val) != ST_OK:
         return ST_FAILED
     c.ended = rc == MDB_NOTFOUND or (rc == 0 and not is_below(to_slice(key), c.end))
-    if rc or c.ended:
-        return ST_NOTFOUND if c.ended else fail_txn(c.txn, rc, b"cursor")
+    if c.ended:
+        return ST_NOTFOUND
+    if rc:
+        return fail_txn(c.txn, rc, b"cursor")
     k[0] = to_slice(key)
     v[0] = to_slice(val)
     return ST_OK
@@ -619,7 +622,8 @@ cdef class LmdbStore(Store):
         """Opens the trees. Writes only to create them in an empty environment."""
         cdef MDB_txn *txn
         cdef MDB_stat stat
-        cdef int rc, trees = 0
+        cdef int rc
+        cdef int trees = 0
         self.check(mdb_env_stat(self.lm.env, &stat), "stat")
         self.lm.page_bytes = stat.ms_psize
         if create and stat.ms_entries == 0:

@@ -122,3 +122,4 @@ cdef class Memtable:
     cdef Table table
     cdef size_t mapped_bytes
     cdef readonly object inode
+    cdef void limit_to(self, uint64_t limit_bytes) noexcept

@@ -77,7 +77,8 @@ cdef inline uint64_t used_bytes(const Table *table) noexcept nogil:
 
 cdef uint32_t hash_of(const Table *table, int tree, kv_slice key) noexcept nogil:
     """The seed keeps clients from choosing keys that collide."""
-    cdef uint64_t state = kv_mix(table.seed + (key.n << 8 | tree)), last = 0
+    cdef uint64_t state = kv_mix(table.seed + (key.n << 8 | tree))
+    cdef uint64_t last = 0
     cdef size_t at = 0
     while at + 8 < key.n:
         state = kv_mix(state ^ kv_load_u64(key.p + at))
@@ -91,12 +92,10 @@ cdef uint32_t hash_of(const Table *table, int tree, kv_slice key) noexcept nogil
 
 cdef Node *find_hashed(const Table *table, int tree, kv_slice key, uint32_t hash) noexcept nogil:
     cdef Node *node = node_at(table, kv_acquire(&table.buckets[hash & table.bucket_mask]))
-    while node != NULL and not (
-        node.hash == hash
-        and node.tree == tree
-        and node.key_bytes == key.n
-        and memcmp(key_of(node).p, key.p, key.n) == 0
-    ):
+    while node != NULL:
+        if node.hash == hash and node.tree == tree and node.key_bytes == key.n:
+            if memcmp(key_of(node).p, key.p, key.n) == 0:
+                break
         node = node_at(table, node.next_in_bucket)
     return node
 
@@ -168,7 +167,9 @@ cdef Ref new_node(Table *table, int tree, kv_slice key, int height) noexcept nog
     )
     cdef Node *node = node_at(table, ref)
     if ref:
-        node[0] = Node(0, 0, 0, <uint16_t>key.n, tree, height)
+        node[0] = Node(
+            hash=0, next_in_bucket=0, newest=0, key_bytes=<uint16_t>key.n, tree=tree, height=height
+        )
         if key.n:
             memcpy(<void *>key_of(node).p, key.p, key.n)
     return ref
@@ -333,12 +334,9 @@ cdef class Memtable:
         assert capacity_bytes <= CAPACITY_BYTES_MAX
         if capacity_bytes:
             protection |= PROT_WRITE
-            os.ftruncate(
-                fd,
-                HEADER_BYTES
-                + bucket_count(capacity_bytes) * sizeof(Ref)
-                + 2 * rounded(capacity_bytes),
-            )
+            bucket_bytes = bucket_count(capacity_bytes) * sizeof(Ref)
+            # The nodes and the versions each get room for the whole capacity.
+            os.ftruncate(fd, HEADER_BYTES + bucket_bytes + 2 * rounded(capacity_bytes))
         file = os.fstat(fd)
         self.inode = file.st_ino
         cdef void *address = mmap(NULL, file.st_size, protection, MAP_SHARED, fd, 0)
@@ -362,6 +360,10 @@ cdef class Memtable:
             with nogil:  # the last process to unmap a table frees it, which takes milliseconds
                 munmap(self.table.header, self.mapped_bytes)
 
+    cdef void limit_to(self, uint64_t limit_bytes) noexcept:
+        """Makes the table count as full at this size."""
+        self.table.limit_bytes = limit_bytes
+
     @property
     def used_bytes(self):
         """The memory that the table takes at most."""
@@ -377,7 +379,8 @@ cdef class Memtable:
 
         Blocking, without the GIL. Errors: StoreError.
         """
-        cdef int tree, status = ST_OK
+        cdef int tree
+        cdef int status = ST_OK
         txn.need()
         with nogil:
             for tree in range(TREE_COUNT):

@@ -57,8 +57,9 @@ ctypedef struct kv_store:
     void (*cursor_close)(void *cur) noexcept nogil
     # Moves to the first key >= `start`. Until the next seek, the cursor stops before `end`, unless
     # that is empty. `end` is not copied. Both may be longer than ST_KEY_MAX.
-    int (*cursor_seek)(void *cur, kv_slice start, kv_slice end, kv_slice *k,
-                       kv_slice *v) noexcept nogil
+    int (*cursor_seek)(
+        void *cur, kv_slice start, kv_slice end, kv_slice *k, kv_slice *v
+    ) noexcept nogil
     int (*cursor_next)(void *cur, kv_slice *k, kv_slice *v) noexcept nogil
     # bytes of live pages (all trees), and the number of entries of a tree
     uint64_t (*used_bytes)(void *txn) noexcept nogil
@@ -91,7 +92,9 @@ cdef inline Scan scan_range(
     const kv_store *ops, void *txn, int tree, kv_slice start, kv_slice end
 ) noexcept nogil:
     """Yields the keys of [start, end). `end` must outlive the scan. scan_close reports failures."""
-    cdef Scan scan = Scan(ops, NULL, start, start, ST_FAILED, False)
+    cdef Scan scan = Scan(
+        ops=ops, cursor=NULL, key=start, value=start, status=ST_FAILED, started=False
+    )
     if ops.cursor_open(txn, tree, &scan.cursor) == ST_OK:
         scan.status = ops.cursor_seek(scan.cursor, start, end, &scan.key, &scan.value)
     return scan

@@ -2,4 +2,4 @@
 
 
 cdef class Store:
-    """Owns a filled `kv_store` table. Subclasses: lmdb_store.LmdbStore, memory_store.MemStore."""
+    """Owns a filled `kv_store` table. Subclasses: LmdbStore, LayeredStore and the tests' own."""

@@ -10,7 +10,8 @@ cdef class ReadTxn:
     cdef bint writes
     cdef int need(self) except -1
     cdef int check(self, int rc) except -1
+    cdef void release(self) noexcept
 
 
 cdef class WriteTxn(ReadTxn):
-    pass
+    cdef lend(self, void *txn, action)

@@ -95,7 +95,7 @@ cdef class ReadTxn:
 
     def end(self):
         """Ends the snapshot; a second call does nothing."""
-        end_txn(self)
+        self.release()
 
     def __enter__(self):
         return self
@@ -104,16 +104,16 @@ cdef class ReadTxn:
         self.end()
 
     def __dealloc__(self):
-        end_txn(self)
+        self.release()
 
-
-cdef void end_txn(ReadTxn txn) noexcept:
-    if txn.txn != NULL:
-        if txn.writes:
-            txn.ops.abort(txn.txn)
+    cdef void release(self) noexcept:
+        if self.txn == NULL:
+            return
+        if self.writes:
+            self.ops.abort(self.txn)
         else:
-            txn.ops.end_read(txn.txn)
-        txn.txn = NULL
+            self.ops.end_read(self.txn)
+        self.txn = NULL
 
 
 cdef class WriteTxn(ReadTxn):
@@ -122,6 +122,17 @@ cdef class WriteTxn(ReadTxn):
     def __init__(self, Store store not None):
         self.writes = True
         self.check(self.ops.begin_write(self.ops.env, &self.txn))
+
+    cdef lend(self, void *txn, action):
+        """Calls action(self) on the caller's open transaction, which stays open.
+
+        Create this object with __new__, so that it has no transaction of its own.
+        """
+        self.txn = txn
+        try:
+            action(self)
+        finally:
+            self.txn = NULL
 
     def put(self, int tree, bytes key not None, bytes val not None):
         self.need()
