@@ -237,7 +237,7 @@ def fill_store(
         else:
             txn.put(TREE_META, b"rev", _REVISION.pack(revision, epoch))
         txn.put(TREE_META, b"hash", state_hash.to_bytes(8, "little"))
-        importer.pass_time(txn, revision - bump, revision)
+        importer.carry_time_over(txn, revision - bump, revision)
         if compacted:
             txn.put(TREE_META, b"compact", _COMPACTION.pack(*rows))
         txn.put(TREE_META, b"alarms", _alarms(file))

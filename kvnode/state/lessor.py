@@ -205,7 +205,7 @@ class Lessor:
 
     def clearing(self, ids: bytes) -> Work | None:
         """Returns the checkpoint to propose before these keep-alives are answered, if any."""
-        found = self.clock.clears(ids)
+        found = self.clock.take_clears(ids)
         return self._points([(lease, 0) for lease in found]) if found else None
 
     # --- proposals
@@ -233,7 +233,7 @@ class Lessor:
             requests = [(int(Kind.LEASE_REVOKE), encode_lease(lease)) for lease in ended]
             batch = build_batch([{"requests": requests, "author": EXPIRY}])
             out.append(Work(batch, ended, expires=True))
-        points = self.clock.checkpoints(time, CHECKPOINTS_MAX)
+        points = self.clock.take_checkpoints(time, CHECKPOINTS_MAX)
         if points:
             out.append(self._points(points))
         return out
@@ -248,7 +248,7 @@ class Lessor:
         self._debt.clear()
         self.expired -= self.clock.not_proposed(self._applied)  # those that are still there
         self._applied.clear()
-        due = self.clock.due(time, count_max)
+        due = self.clock.take_expired(time, count_max)
         count = max(1, self._fitting(due, keys_max)) if len(due) > 1 else len(due)
         self.clock.not_proposed(due[count:])
         is_full = count < len(due) or count == count_max

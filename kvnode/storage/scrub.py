@@ -24,7 +24,7 @@ from functools import partial
 from pathlib import Path
 from typing import NamedTuple
 
-from kvnode._core.state.fsck import Checker, Slice
+from kvnode._core.state.fsck import CheckedSlice, StoreChecker
 from kvnode._core.storage.lmdb_store import TREE_NAMES, LmdbStore
 from kvnode._core.storage.store import Store
 from kvnode._core.storage.store_txn import (
@@ -83,8 +83,8 @@ class Totals:
 
 
 def _slices(
-    store: Store, check: Callable[[bytes, int], Slice], at: bytes | None, limit: int
-) -> Iterator[Slice]:
+    store: Store, check: Callable[[bytes, int], CheckedSlice], at: bytes | None, limit: int
+) -> Iterator[CheckedSlice]:
     with ReadTxn(store) as txn:
         # Invariant 4: stop after twice as many records as all trees have now.
         left = 2 * sum(map(txn.entries, range(TREE_COUNT)))
@@ -95,7 +95,7 @@ def _slices(
         left -= part.records
 
 
-def _findings(part: Slice) -> list[Finding]:
+def _findings(part: CheckedSlice) -> list[Finding]:
     return [Finding(TREE_NAMES[tree].decode(), key, text) for tree, key, text in part.findings]
 
 
@@ -106,7 +106,7 @@ def scan(
 
     whole_trees: check the structure of each tree in one slice, which also counts its entries.
     """
-    checker = Checker(store)
+    checker = StoreChecker(store)
     with ReadTxn(store) as txn:
         smallest_first = sorted(range(TREE_COUNT), key=txn.entries)
     bytes_max = sys.maxsize if whole_trees else SLICE_RANGE_BYTES

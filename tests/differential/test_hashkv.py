@@ -7,7 +7,7 @@ import random
 import grpc
 import pytest
 
-from kvnode._core.mvcc.hashkv import HashKeys
+from kvnode._core.mvcc.hashkv import HistoryHash
 from kvnode._core.mvcc.range_reader import RangeReader
 from kvnode._core.state.machine import Machine
 from kvnode.base.codes import STATUS, Code, Kind
@@ -54,7 +54,7 @@ class Both:
         """Compares the hashes at a revision, for which etcd must have no cached compaction hash."""
         reader = RangeReader(self.store)
         reader.refresh()
-        made = HashKeys(reader, revision)
+        made = HistoryHash(reader, revision)
         while not made.done:
             made.step(50)
         try:

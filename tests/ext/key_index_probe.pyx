@@ -6,9 +6,9 @@ from kvnode._core.bytes.buf cimport kv_buf, kv_buf_free, kv_buf_init, kv_slice
 from kvnode._core.bytes.slices cimport bytes_of, slice_of
 from kvnode._core.codec.kv_messages cimport KeyValue
 from kvnode._core.mvcc.counts cimport (
-    Counter,
-    Position,
-    Tally,
+    KeyCounter,
+    KeyTally,
+    RecordPosition,
     counter_add,
     counter_flush,
     counter_free,
@@ -17,8 +17,8 @@ from kvnode._core.mvcc.counts cimport (
     counter_trim,
 )
 from kvnode._core.mvcc.key_index cimport (
+    IndexEntry,
     IndexIter,
-    Meta,
     free_version,
     index_at,
     index_get,
@@ -43,33 +43,33 @@ from kvnode._core.storage.store_txn cimport ReadTxn, WriteTxn
 from kvnode.base.errors import CorruptionError
 
 
-cdef tuple as_tuple(const Meta *meta):
+cdef tuple as_tuple(const IndexEntry *entry):
     return (
-        meta.mod_main,
-        meta.mod_sub,
-        meta.create,
-        meta.version,
-        meta.lease,
-        bool(meta.is_tombstone),
-        meta.depth,
+        entry.mod_main,
+        entry.mod_sub,
+        entry.create,
+        entry.version,
+        entry.lease,
+        bool(entry.is_tombstone),
+        entry.depth,
     )
 
 
 def get(ReadTxn txn not None, bytes key not None):
     """Returns the key's entry (main, sub, create, version, lease, tombstone, depth), or None."""
-    cdef Meta meta
-    return as_tuple(&meta) if exists(index_get(txn.ops, txn.txn, slice_of(key), &meta)) else None
+    cdef IndexEntry entry
+    return as_tuple(&entry) if exists(index_get(txn.ops, txn.txn, slice_of(key), &entry)) else None
 
 
 def at(ReadTxn txn not None, bytes key not None, uint64_t revision, uint64_t floor=0):
     """Returns ((main, sub) or None, steps) for the key's record that is visible at `revision`."""
-    cdef Meta meta
+    cdef IndexEntry entry
     cdef uint64_t main
     cdef uint32_t sub
     cdef uint32_t steps = 0
-    rc = index_get(txn.ops, txn.txn, slice_of(key), &meta)
+    rc = index_get(txn.ops, txn.txn, slice_of(key), &entry)
     rc = rc or index_at(
-        txn.ops, txn.txn, slice_of(key), &meta, revision, floor, &main, &sub, &steps
+        txn.ops, txn.txn, slice_of(key), &entry, revision, floor, &main, &sub, &steps
     )
     return ((main, sub), steps) if exists(rc) else (None, steps)
 
@@ -80,20 +80,20 @@ def scan(ReadTxn txn not None, bytes start not None, bytes end not None):
     cdef list out = []
     iter_init(&it, txn.ops, txn.txn, slice_of(start), slice_of(end))
     while exists(iter_next(&it)):
-        out.append((bytes_of(it.key), as_tuple(&it.meta)))
+        out.append((bytes_of(it.key), as_tuple(&it.entry)))
     iter_close(&it)
     return out
 
 
 def read(ReadTxn txn not None, uint64_t main, uint32_t sub=0):
     """Returns a record as (flags, depth, prev_main, prev_sub, KeyValue message), or None."""
-    cdef Record rec
+    cdef Record record
     cdef kv_buf buf
     kv_buf_init(&buf)
     try:
-        if not exists(read_record(txn.ops, txn.txn, main, sub, &rec, &buf)):
+        if not exists(read_record(txn.ops, txn.txn, main, sub, &record, &buf)):
             return None
-        return rec.flags, rec.depth, rec.prev_main, rec.prev_sub, bytes_of(rec.kv)
+        return record.flags, record.depth, record.prev_main, record.prev_sub, bytes_of(record.kv)
     finally:
         kv_buf_free(&buf)
 
@@ -117,7 +117,7 @@ def write(
     )
     cdef uint32_t crc
     cdef Stamp unknown = Stamp(time_ms=0, author=0, has_message=False)
-    cdef Meta old
+    cdef IndexEntry old
     if value is not None:
         kv.value = slice_of(value)
         kv.lease = lease
@@ -135,7 +135,7 @@ def write_all(WriteTxn txn not None, uint64_t main, list keys not None, bytes va
         value=slice_of(value),
         lease=0,
     )
-    cdef Meta old
+    cdef IndexEntry old
     cdef uint32_t crc
     cdef Stamp unknown = Stamp(time_ms=0, author=0, has_message=False)
     for key in keys:
@@ -148,17 +148,19 @@ def write_all(WriteTxn txn not None, uint64_t main, list keys not None, bytes va
 
 def free(WriteTxn txn not None, uint64_t main, uint32_t sub, uint64_t compacted):
     """Frees what the record (main, sub) makes due, if it exists. True: its key is gone."""
-    cdef Record rec, prev
+    cdef Record record, prev
     cdef kv_slice key
-    if not exists(read_head(txn.ops, txn.txn, main, sub, &rec) or key_of_kv(rec.kv, &key)):
+    if not exists(read_head(txn.ops, txn.txn, main, sub, &record) or key_of_kv(record.kv, &key)):
         return False
     copy = bytes_of(key)
-    if rec.prev_main and exists(read_head(txn.ops, txn.txn, rec.prev_main, rec.prev_sub, &prev)):
+    if record.prev_main and exists(
+        read_head(txn.ops, txn.txn, record.prev_main, record.prev_sub, &prev)
+    ):
         free_version(txn.ops, txn.txn, slice_of(copy), &prev)
     return (
-        rec.flags & REC_TOMBSTONE != 0
+        record.flags & REC_TOMBSTONE != 0
         and main < compacted
-        and free_version(txn.ops, txn.txn, slice_of(copy), &rec)
+        and free_version(txn.ops, txn.txn, slice_of(copy), &record)
     )
 
 
@@ -167,16 +169,23 @@ def decode(bytes value not None, unsigned long long main, unsigned int sub=0):
 
     `kv` is the part of the message in this chunk. Raises only CorruptionError.
     """
-    cdef Record rec
-    if decode_record(slice_of(value), main, sub, &rec) != REC_OK:
+    cdef Record record
+    if decode_record(slice_of(value), main, sub, &record) != REC_OK:
         raise CorruptionError(f"record ({main}, {sub}) is damaged")
-    return rec.flags, rec.depth, rec.prev_main, rec.prev_sub, rec.kv_bytes, bytes_of(rec.kv)
+    return (
+        record.flags,
+        record.depth,
+        record.prev_main,
+        record.prev_sub,
+        record.kv_bytes,
+        bytes_of(record.kv),
+    )
 
 
 cdef class CounterProbe:
-    """A Counter for tests that write the index without a state machine."""
+    """A KeyCounter for tests that write the index without a state machine."""
 
-    cdef Counter counter
+    cdef KeyCounter counter
 
     def __cinit__(self, WriteTxn txn not None, int64_t block_max):
         counter_init(&self.counter, txn.ops)
@@ -195,7 +204,11 @@ cdef class CounterProbe:
         int entries,
     ):
         counter_add(
-            &self.counter, txn.txn, slice_of(key), Position(main, sub), Tally(live, entries)
+            &self.counter,
+            txn.txn,
+            slice_of(key),
+            RecordPosition(main, sub),
+            KeyTally(live, entries),
         )
 
     def flush(self, WriteTxn txn not None):

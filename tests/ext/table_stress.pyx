@@ -11,10 +11,10 @@ from kvnode._core.bytes.buf cimport kv_slice, kv_slice_cmp, kv_store_be64
 from kvnode._core.storage.memtable cimport (
     Commit,
     Memtable,
-    Node,
+    SkipListNode,
     Ref,
-    Table,
-    Version,
+    MappedTable,
+    ValueVersion,
     commit_at,
     key_of,
     kv_acquire,
@@ -37,16 +37,16 @@ cdef inline uint64_t draw(uint64_t *state, uint64_t below) noexcept nogil:
     return (state[0] >> 33) % below
 
 
-cdef bint change(Table *t, uint64_t *random, uint64_t keys, uint64_t *total) noexcept nogil:
+cdef bint change(MappedTable *t, uint64_t *random, uint64_t keys, uint64_t *total) noexcept nogil:
     cdef uint8_t space[8]
     cdef kv_slice key = kv_slice(&space[0], 8)
     kv_store_be64(space, draw(random, 4 if draw(random, 2) else keys))
-    cdef const Version *old = visible(t, table_find(t, TREE_KEYS, key), UNCOMMITTED)
+    cdef const ValueVersion *old = visible(t, table_find(t, TREE_KEYS, key), UNCOMMITTED)
     if old != NULL and old.size > 0:
         total[0] -= value_of(old).p[0]
     cdef int size = <int>draw(random, 4) * 20 - 1
     cdef uint8_t number = draw(random, 256)
-    cdef Version *version = table_write(t, TREE_KEYS, key, size)
+    cdef ValueVersion *version = table_write(t, TREE_KEYS, key, size)
     if version != NULL and size > 0:
         memset(<void *>value_of(version).p, number, size)
         total[0] += number
@@ -55,7 +55,7 @@ cdef bint change(Table *t, uint64_t *random, uint64_t keys, uint64_t *total) noe
 
 def write(Memtable table not None, uint64_t keys):
     """Commits and aborts random transactions until the table is full. Returns the commits."""
-    cdef Table *t = &table.table
+    cdef MappedTable *t = &table.table
     cdef uint64_t random = keys, total, commits = 0
     cdef Commit commit
     cdef bint fits = True
@@ -74,11 +74,11 @@ def write(Memtable table not None, uint64_t keys):
     return commits
 
 
-cdef bint is_consistent(const Table *t) noexcept nogil:
+cdef bint is_consistent(const MappedTable *t) noexcept nogil:
     cdef Ref snapshot = kv_acquire(&t.header.committed)
     cdef kv_slice last = kv_slice(<const uint8_t *>b"", 0)
-    cdef const Node *node = table_seek(t, TREE_KEYS, last)
-    cdef const Version *version
+    cdef const SkipListNode *node = table_seek(t, TREE_KEYS, last)
+    cdef const ValueVersion *version
     cdef uint64_t total = 0
     while node != NULL:
         if kv_slice_cmp(last, key_of(node)) >= 0:

@@ -464,9 +464,9 @@ def revoked_role_stays(patch: Patch) -> None:
 
 def login_survives_a_new_password(patch: Patch) -> None:
     """A password change keeps the user's number, so existing logins stay valid."""
-    original = auth.Change.store_renumbered
+    original = auth.AuthChange.store_renumbered
     patch.setattr(
-        auth.Change,
+        auth.AuthChange,
         "store_renumbered",
         lambda change, account: (
             change.store(account) if account.number else original(change, account)

@@ -14,7 +14,7 @@ cdef inline uint32_t user_old() noexcept nogil:
     return 0x80000000u
 
 # The keys in [begin, end). An empty end means all following keys.
-cdef struct Span:
+cdef struct PermittedSpan:
     kv_slice begin
     kv_slice end
 
@@ -22,7 +22,7 @@ cdef struct Span:
 cdef struct Rights:
     bint exists  # a user has this number
     bint root
-    Span *spans  # those for reading, then those for writing
+    PermittedSpan *spans  # those for reading, then those for writing
     size_t reads
     size_t writes
 

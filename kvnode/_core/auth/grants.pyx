@@ -94,7 +94,7 @@ ctypedef pair[uint64_t, int64_t] LeaseAccess  # user << 1 | write, and the lease
 ctypedef ordered_map[LeaseAccess, Attachment] KnownLeases
 
 # The context of one permission check.
-cdef struct Check:
+cdef struct PermissionCheck:
     Grants *grants
     const kv_store *ops
     void *txn
@@ -189,17 +189,23 @@ cdef Rights *new_rights(bint root, list permissions) except NULL:
     writes = merged_spans(permissions, WRITE)
     cdef bytes keys = b"".join([begin + end for begin, end in reads + writes])
     cdef size_t i
-    cdef size_t keys_at = sizeof(Rights) + (len(reads) + len(writes)) * sizeof(Span)
+    cdef size_t keys_at = sizeof(Rights) + (len(reads) + len(writes)) * sizeof(PermittedSpan)
     cdef Rights *rights = <Rights *>malloc(keys_at + len(keys))
     if rights == NULL:
         raise MemoryError
     rights[0] = Rights(
-        exists=True, root=root, spans=<Span *>(rights + 1), reads=len(reads), writes=len(writes)
+        exists=True,
+        root=root,
+        spans=<PermittedSpan *>(rights + 1),
+        reads=len(reads),
+        writes=len(writes),
     )
     cdef uint8_t *at = <uint8_t *>rights + keys_at
     memcpy(at, <const uint8_t *>keys, len(keys))
     for i, (begin, end) in enumerate(reads + writes):
-        rights.spans[i] = Span(kv_slice(at, len(begin)), kv_slice(at + len(begin), len(end)))
+        rights.spans[i] = PermittedSpan(
+            kv_slice(at, len(begin)), kv_slice(at + len(begin), len(end))
+        )
         at += len(begin) + len(end)
     return rights
 
@@ -219,7 +225,7 @@ cdef Rights *read_rights(AuthTree tree, bytes name) except NULL:
     return new_rights(b"root" in roles, permissions)
 
 
-cdef Rights *load(Check *check, uint32_t user) noexcept with gil:
+cdef Rights *load(PermissionCheck *check, uint32_t user) noexcept with gil:
     """Reads a user's rights into the cache. Returns NULL if that fails."""
     cdef Grants *grants = check.grants
     cdef size_t n = 2 * <size_t>user + USERS_MIN
@@ -242,7 +248,7 @@ cdef Rights *load(Check *check, uint32_t user) noexcept with gil:
     return grants.users[user]
 
 
-cdef inline int identify(Check *check, uint32_t user) noexcept nogil:
+cdef inline int identify(PermissionCheck *check, uint32_t user) noexcept nogil:
     """Sets check.rights to the user's rights, or returns the reason why the user has none."""
     if user == USER_NODE or not grants_on(check.grants):
         check.rights = &UNRESTRICTED
@@ -270,7 +276,7 @@ cdef int check_keys(const Rights *rights, kv_slice key, kv_slice end, bint write
     """Checks [key, end). An empty end means one key, and a zero byte means all following keys."""
     if rights.root:
         return CODE_OK
-    cdef const Span *spans = rights.spans + (rights.reads if write else 0)
+    cdef const PermittedSpan *spans = rights.spans + (rights.reads if write else 0)
     cdef size_t middle
     cdef size_t low = 0
     cdef size_t high = rights.writes if write else rights.reads
@@ -307,38 +313,38 @@ cdef bint permits_attached(void *context, kv_slice key) noexcept nogil:
     return check.code == CODE_OK
 
 
-cdef int check_lease(Check *c, int64_t lease, bint write) noexcept nogil:
+cdef int check_lease(PermissionCheck *check, int64_t lease, bint write) noexcept nogil:
     """Checks the keys that were attached since the last check, up to the first forbidden one."""
-    if c.rights.root or lease == 0 or c.undecided:
+    if check.rights.root or lease == 0 or check.undecided:
         return CODE_OK
-    if c.grants.known_leases == NULL:
-        c.grants.known_leases = new KnownLeases()
-    cdef KnownLeases *known = <KnownLeases *>c.grants.known_leases
-    cdef LeaseAccess access = LeaseAccess(<uint64_t>c.user << 1 | write, lease)
-    cdef LeaseCheck check = LeaseCheck(c.rights, write, CODE_OK, c.until)
+    if check.grants.known_leases == NULL:
+        check.grants.known_leases = new KnownLeases()
+    cdef KnownLeases *known = <KnownLeases *>check.grants.known_leases
+    cdef LeaseAccess access = LeaseAccess(<uint64_t>check.user << 1 | write, lease)
+    cdef LeaseCheck lease_check = LeaseCheck(check.rights, write, CODE_OK, check.until)
     cdef Attachment at = Attachment(main=0, sub=0)
     cdef uint64_t before = work_done()
     cdef uint64_t[2] stored = [0, 0]  # the revision of the last commit, and the epoch
     if known.count(access):
         at = dereference(known)[access]
-    if visit_lease_keys(c.ops, c.txn, lease, &at, permits_attached, &check) != REC_OK:
+    if visit_lease_keys(check.ops, check.txn, lease, &at, permits_attached, &lease_check) != REC_OK:
         return CODE_CORRUPT
-    c.undecided = check.code == GRANTS_UNDECIDED
+    check.undecided = lease_check.code == GRANTS_UNDECIDED
     if work_done() - before >= KNOWN_WORK_MIN:
-        if c.undecided:
+        if check.undecided:
             at.sub += 1  # the check paused at a key that is permitted
-        if check.code == CODE_OK:
+        if lease_check.code == CODE_OK:
             # A memtable may remember many detached keys after the last attached one.
-            read_numbers(c.ops, c.txn, "rev", stored, n_min=1, n_max=2)
+            read_numbers(check.ops, check.txn, "rev", stored, n_min=1, n_max=2)
             if stored[0] >= at.main:
                 at = Attachment(main=stored[0] + 1, sub=0)
         if known.size() >= KNOWN_LEASES_MAX:
             known.clear()
         dereference(known)[access] = at
-    return CODE_OK if c.undecided else check.code
+    return CODE_OK if check.undecided else lease_check.code
 
 
-cdef bint is_new_lease(Grants *grants, int64_t lease) noexcept nogil:
+cdef bint note_lease(Grants *grants, int64_t lease) noexcept nogil:
     """Notes that the request names a lease. Returns False if that is known to be a repetition."""
     cdef int64_t *id = <int64_t *>kv_arena_alloc(&grants.leases_arena, sizeof(lease))
     if id == NULL:
@@ -347,24 +353,24 @@ cdef bint is_new_lease(Grants *grants, int64_t lease) noexcept nogil:
     return keyset_add(&grants.leases, kv_slice(<uint8_t *>id, sizeof(lease))) != CODE_DUPLICATE_KEY
 
 
-cdef int check_put(Check *check, const PutReq *request) noexcept nogil:
+cdef int check_put(PermissionCheck *check, const PutReq *request) noexcept nogil:
     cdef int code = check_keys(check.rights, request.key, NO_END, WRITE)
     # A user who may not revoke the lease must not attach a key to it.
-    if code == CODE_OK and request.lease and is_new_lease(check.grants, request.lease):
+    if code == CODE_OK and request.lease and note_lease(check.grants, request.lease):
         code = check_lease(check, request.lease, WRITE)
     if code == CODE_OK and request.prev_kv:
         code = check_keys(check.rights, request.key, NO_END, READ)
     return code
 
 
-cdef int check_delete(Check *check, const DeleteReq *request) noexcept nogil:
+cdef int check_delete(PermissionCheck *check, const DeleteReq *request) noexcept nogil:
     cdef int code = check_keys(check.rights, request.key, request.range_end, WRITE)
     if code == CODE_OK and request.prev_kv:
         code = check_keys(check.rights, request.key, request.range_end, READ)
     return code
 
 
-cdef int check_op(Check *check, const Op *op) noexcept nogil:
+cdef int check_op(PermissionCheck *check, const Op *op) noexcept nogil:
     if op.kind == OP_RANGE:
         return check_keys(check.rights, op.body.range_req.key, op.body.range_req.range_end, READ)
     if op.kind == OP_PUT:
@@ -374,7 +380,7 @@ cdef int check_op(Check *check, const Op *op) noexcept nogil:
     return check_txn(check, op.body.txn_req) if op.kind == OP_TXN else CODE_OK
 
 
-cdef int check_txn(Check *check, const TxnReq *request) noexcept nogil:
+cdef int check_txn(PermissionCheck *check, const TxnReq *request) noexcept nogil:
     """Checks both branches, because the stored values decide which one runs."""
     cdef int code = CODE_OK
     cdef size_t i
@@ -389,7 +395,7 @@ cdef int check_txn(Check *check, const TxnReq *request) noexcept nogil:
     return code
 
 
-cdef int check_batch(Check *check, int item_kind, kv_slice body) noexcept nogil:
+cdef int check_batch(PermissionCheck *check, int item_kind, kv_slice body) noexcept nogil:
     cdef Fields fields = fields_of(body.p, body.n)
     cdef int code = CODE_OK
     while code == CODE_OK and next_repeated(&fields, FIELD_TXN_BATCH_TXNS):  # or PutBatch.puts
@@ -397,7 +403,7 @@ cdef int check_batch(Check *check, int item_kind, kv_slice body) noexcept nogil:
     return code or decode_status(&fields)
 
 
-cdef int check_publication(Check *check, kv_slice body) noexcept nogil:
+cdef int check_publication(PermissionCheck *check, kv_slice body) noexcept nogil:
     """A conflict tells something about a key, so a conditional change also needs read access."""
     cdef Publication publication
     cdef PutReq put
@@ -416,7 +422,7 @@ cdef int check_publication(Check *check, kv_slice body) noexcept nogil:
     return code
 
 
-cdef int check_body(Check *check, int kind, kv_slice body) noexcept nogil:
+cdef int check_body(PermissionCheck *check, int kind, kv_slice body) noexcept nogil:
     cdef RangeReq read
     cdef PutReq put
     cdef DeleteReq delete
@@ -446,23 +452,23 @@ cdef int check_body(Check *check, int kind, kv_slice body) noexcept nogil:
 
 # --- entry points ---------------------------------------------------------------------------------
 
-cdef inline Check new_check(
+cdef inline PermissionCheck new_check(
     Grants *grants, const kv_store *ops, void *txn, uint32_t user
 ) noexcept nogil:
     cdef uint64_t until = work_done() + grants.work_max if grants.work_max else UINT64_MAX
-    return Check(
+    return PermissionCheck(
         grants=grants, ops=ops, txn=txn, rights=NULL, user=user, until=until, undecided=False
     )
 
 
-cdef inline int decided(const Check *check) noexcept nogil:
+cdef inline int decided(const PermissionCheck *check) noexcept nogil:
     return GRANTS_UNDECIDED if check.undecided else CODE_OK
 
 
 cdef int grants_need(
     Grants *grants, const kv_store *ops, void *txn, uint32_t user, int need
 ) noexcept nogil:
-    cdef Check check = new_check(grants, ops, txn, user)
+    cdef PermissionCheck check = new_check(grants, ops, txn, user)
     if need == NEED_NOTHING or not grants_on(grants):
         return CODE_OK
     # A certificate may name an unknown user. etcd lets it do whatever every user may do.
@@ -486,21 +492,21 @@ cdef int grants_keys(
     kv_slice end,
     bint write,
 ) noexcept nogil:
-    cdef Check check = new_check(grants, ops, txn, user)
+    cdef PermissionCheck check = new_check(grants, ops, txn, user)
     return identify(&check, user) or check_keys(check.rights, key, end, write)
 
 
 cdef int grants_lease(
     Grants *grants, const kv_store *ops, void *txn, uint32_t user, int64_t lease, bint write
 ) noexcept nogil:
-    cdef Check check = new_check(grants, ops, txn, user)
+    cdef PermissionCheck check = new_check(grants, ops, txn, user)
     return identify(&check, user) or check_lease(&check, lease, write) or decided(&check)
 
 
 cdef int grants_request(
     Grants *grants, const kv_store *ops, void *txn, uint32_t user, int kind, kv_slice body
 ) noexcept nogil:
-    cdef Check check = new_check(grants, ops, txn, user)
+    cdef PermissionCheck check = new_check(grants, ops, txn, user)
     cdef int need = need_of[kind & 255]
     if need != NEED_KEYS:
         return grants_need(grants, ops, txn, user, NEED_ROOT if kind == KIND_ALARM else need)

@@ -32,7 +32,7 @@ from kvnode._core.storage.store cimport (
     ST_NOTFOUND,
     ST_OK,
     TREE_AUTH,
-    Scan,
+    TreeScan,
     scan_close,
     scan_next,
     scan_range,
@@ -78,7 +78,9 @@ cdef class AuthTree:
     cpdef list scan(self, bytes prefix, int limit=0):
         """Returns [(key without `prefix`, value)] in key order. A limit of 0 means all."""
         cdef bytes end = records_end(prefix)
-        cdef Scan scan = scan_range(self.ops, self.txn, TREE_AUTH, slice_of(prefix), slice_of(end))
+        cdef TreeScan scan = scan_range(
+            self.ops, self.txn, TREE_AUTH, slice_of(prefix), slice_of(end)
+        )
         out = []
         try:
             while (limit <= 0 or len(out) < limit) and scan_next(&scan):

@@ -114,8 +114,8 @@ def key_range(permission: bytes) -> tuple:
     return value_of(message, FIELD_PERMISSION_KEY), value_of(message, FIELD_PERMISSION_RANGE_END)
 
 
-class User:
-    """A user's record."""
+class StoredUser:
+    """A plain record of a user, decoded from TREE_AUTH."""
 
     def __init__(self, name: bytes, record: bytes = b"") -> None:
         message = decode_fields(record[4:], CorruptionError)
@@ -138,7 +138,7 @@ class User:
         return little(self.number) + encode_fields(items)
 
 
-class Change:
+class AuthChange:
     """Applies one request to the stored users."""
 
     def __init__(self, tree: AuthTree, epoch: int, index: int) -> None:
@@ -164,13 +164,13 @@ class Change:
         if self.tree.get(prefix + name) is not None:
             raise AuthRefusal(if_taken)
 
-    def user(self, name: bytes, if_missing=CODE_USER_NOT_FOUND) -> User:
-        return User(name, self.load(USER, name, if_missing))
+    def load_user(self, name: bytes, if_missing=CODE_USER_NOT_FOUND) -> StoredUser:
+        return StoredUser(name, self.load(USER, name, if_missing))
 
-    def store(self, account: User) -> None:
+    def store(self, account: StoredUser) -> None:
         self.tree.put(USER + account.name, account.encode())
 
-    def role(self, name: bytes) -> list:
+    def load_role(self, name: bytes) -> list:
         """Returns the role's permissions, each an encoded message."""
         record = self.load(ROLE, name, CODE_ROLE_NOT_FOUND)
         return [
@@ -186,7 +186,7 @@ class Change:
         ]
         self.tree.put(ROLE + name, encode_fields(items))
 
-    def store_renumbered(self, account: User) -> None:
+    def store_renumbered(self, account: StoredUser) -> None:
         """Stores a user under a new number, which invalidates all its logins."""
         self.log_out(account)
         account.number = int.from_bytes(self.tree.get(NEXT) or little(1), "little")
@@ -194,7 +194,7 @@ class Change:
         self.tree.put(NUMBER + big(account.number), little(0) + account.name)
         self.store(account)
 
-    def log_out(self, account: User) -> None:
+    def log_out(self, account: StoredUser) -> None:
         """Deletes a user's number and tokens."""
         if account.number:
             own = OLDEST + big(account.number)
@@ -209,7 +209,7 @@ class Change:
     # --- authentication on and off
 
     def enable(self, message: list) -> None:
-        if not self.enabled and ROOT not in self.user(ROOT, CODE_ROOT_USER_NOT_EXIST).roles:
+        if not self.enabled and ROOT not in self.load_user(ROOT, CODE_ROOT_USER_NOT_EXIST).roles:
             raise AuthRefusal(CODE_ROOT_ROLE_NOT_EXIST)
         self.enabled = True
 
@@ -219,11 +219,11 @@ class Change:
         self.enabled = False
         self.bump_revision()
         for name, record in self.tree.scan(USER):
-            self.store_renumbered(User(name, record))
+            self.store_renumbered(StoredUser(name, record))
 
     # --- users
 
-    def hashed(self, text: bytes, options: bytes) -> bytes:
+    def decode_password_hash(self, text: bytes, options: bytes) -> bytes:
         """Decodes a base64 password hash. Returns b"" if the options have no_password set."""
         if value_of(parse(options), FIELD_USER_ADD_OPTIONS_NO_PASSWORD, default=0):
             return b""
@@ -233,11 +233,11 @@ class Change:
             raise AuthRefusal(CODE_NO_PASSWORD_USER) from None
 
     def user_add(self, message: list) -> None:
-        account = User(value_of(message, FIELD_USER_ADD_NAME))
+        account = StoredUser(value_of(message, FIELD_USER_ADD_NAME))
         self.check_new_name(USER, account.name, CODE_USER_EMPTY, CODE_USER_ALREADY_EXIST)
         account.options = value_of(message, FIELD_USER_ADD_OPTIONS)
         encoded = value_of(message, FIELD_USER_ADD_HASHED_PASSWORD)
-        account.password = self.hashed(encoded, account.options)
+        account.password = self.decode_password_hash(encoded, account.options)
         self.store_renumbered(account)
         self.bump_revision()
 
@@ -245,22 +245,22 @@ class Change:
         name = value_of(message, FIELD_USER_DELETE_NAME)
         if self.enabled and name == ROOT:
             raise AuthRefusal(CODE_INVALID_AUTH_MGMT)
-        self.log_out(self.user(name))
+        self.log_out(self.load_user(name))
         self.tree.delete(USER + name)
         self.bump_revision()
 
     def user_change_password(self, message: list) -> None:
-        account = self.user(value_of(message, FIELD_USER_CHANGE_PASSWORD_NAME))
+        account = self.load_user(value_of(message, FIELD_USER_CHANGE_PASSWORD_NAME))
         encoded = value_of(message, FIELD_USER_CHANGE_PASSWORD_HASHED_PASSWORD)
-        account.password = self.hashed(encoded, account.options)
+        account.password = self.decode_password_hash(encoded, account.options)
         self.store_renumbered(account)
         self.bump_revision()
 
     def user_grant_role(self, message: list) -> None:
-        account = self.user(value_of(message, FIELD_USER_GRANT_ROLE_USER))
+        account = self.load_user(value_of(message, FIELD_USER_GRANT_ROLE_USER))
         role = value_of(message, FIELD_USER_GRANT_ROLE_ROLE)
         if role != ROOT:
-            self.role(role)
+            self.load_role(role)  # refuses an unknown role
         if role in account.roles:
             return
         account.roles = sorted([*account.roles, role])
@@ -272,7 +272,7 @@ class Change:
         role = value_of(message, FIELD_USER_REVOKE_ROLE_ROLE)
         if self.enabled and name == role == ROOT:
             raise AuthRefusal(CODE_INVALID_AUTH_MGMT)
-        account = self.user(name)
+        account = self.load_user(name)
         if role not in account.roles:
             raise AuthRefusal(CODE_ROLE_NOT_GRANTED)
         account.roles.remove(role)
@@ -291,10 +291,10 @@ class Change:
         role = value_of(message, FIELD_ROLE_DELETE_ROLE)
         if self.enabled and role == ROOT:
             raise AuthRefusal(CODE_INVALID_AUTH_MGMT)
-        self.role(role)
+        self.load_role(role)  # refuses an unknown role
         self.tree.delete(ROLE + role)
         for name, record in self.tree.scan(USER):
-            account = User(name, record)
+            account = StoredUser(name, record)
             if role in account.roles:
                 account.roles.remove(role)
                 self.store(account)
@@ -318,7 +318,7 @@ class Change:
         if not key or (end and end != b"\0" and key >= end):
             raise AuthRefusal(CODE_INVALID_AUTH_MGMT)
         name = value_of(message, FIELD_ROLE_GRANT_PERMISSION_NAME)
-        permissions = self.role(name)
+        permissions = self.load_role(name)
         fields = (
             (FIELD_PERMISSION_PERM_TYPE, value_of(parts, FIELD_PERMISSION_PERM_TYPE, default=0)),
             (FIELD_PERMISSION_KEY, key),
@@ -341,7 +341,7 @@ class Change:
             value_of(message, FIELD_ROLE_REVOKE_PERMISSION_KEY),
             value_of(message, FIELD_ROLE_REVOKE_PERMISSION_RANGE_END),
         )
-        permissions = self.role(name)
+        permissions = self.load_role(name)
         left = [permission for permission in permissions if key_range(permission) != wanted]
         if len(left) == len(permissions):
             raise AuthRefusal(CODE_PERMISSION_NOT_GRANTED)
@@ -404,18 +404,18 @@ class Change:
 
 
 RULES = {
-    KIND_TOKENS: Change.tokens,
-    KIND_AUTH_ENABLE: Change.enable,
-    KIND_AUTH_DISABLE: Change.disable,
-    KIND_USER_ADD: Change.user_add,
-    KIND_USER_DELETE: Change.user_delete,
-    KIND_USER_CHANGE_PASSWORD: Change.user_change_password,
-    KIND_USER_GRANT_ROLE: Change.user_grant_role,
-    KIND_USER_REVOKE_ROLE: Change.user_revoke_role,
-    KIND_ROLE_ADD: Change.role_add,
-    KIND_ROLE_DELETE: Change.role_delete,
-    KIND_ROLE_GRANT_PERMISSION: Change.role_grant_permission,
-    KIND_ROLE_REVOKE_PERMISSION: Change.role_revoke_permission,
+    KIND_TOKENS: AuthChange.tokens,
+    KIND_AUTH_ENABLE: AuthChange.enable,
+    KIND_AUTH_DISABLE: AuthChange.disable,
+    KIND_USER_ADD: AuthChange.user_add,
+    KIND_USER_DELETE: AuthChange.user_delete,
+    KIND_USER_CHANGE_PASSWORD: AuthChange.user_change_password,
+    KIND_USER_GRANT_ROLE: AuthChange.user_grant_role,
+    KIND_USER_REVOKE_ROLE: AuthChange.user_revoke_role,
+    KIND_ROLE_ADD: AuthChange.role_add,
+    KIND_ROLE_DELETE: AuthChange.role_delete,
+    KIND_ROLE_GRANT_PERMISSION: AuthChange.role_grant_permission,
+    KIND_ROLE_REVOKE_PERMISSION: AuthChange.role_revoke_permission,
 }
 
 
@@ -430,7 +430,7 @@ cdef int auth_execute(
 ) noexcept nogil:
     with gil:
         try:
-            change = Change(auth_tree(ops, txn), epoch[0], index)
+            change = AuthChange(auth_tree(ops, txn), epoch[0], index)
             RULES[kind](change, parse(body.p[:body.n] if body.n else b""))
             epoch[0] = change.revision << 1 | change.enabled
         except AuthRefusal as refusal:
@@ -447,7 +447,7 @@ cdef int64_t user_number(const kv_store *ops, void *txn, kv_slice name) except -
     with gil:
         if not 0 < name.n <= NAME_BYTES_MAX:
             return USER_NOBODY
-        return User(b"", auth_tree(ops, txn).get(USER + name.p[:name.n]) or b"").number
+        return StoredUser(b"", auth_tree(ops, txn).get(USER + name.p[:name.n]) or b"").number
 
 
 cdef bint user_exists(const kv_store *ops, void *txn, uint32_t number) except -1 nogil:

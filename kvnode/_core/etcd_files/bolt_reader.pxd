@@ -8,7 +8,7 @@ cdef enum:
     DEPTH_MAX = 32
 
 # A page on the path from the root to the current leaf.
-ctypedef struct Step:
+ctypedef struct PathPage:
     kv_buf page
     uint32_t at  # the next entry to visit
 
@@ -21,19 +21,19 @@ cdef class BoltReader:
     cdef readonly dict buckets  # name -> bucket header, in order
 
 
-cdef class Walk:
+cdef class BucketWalk:
     cdef BoltReader file
     cdef uint64_t pages_read  # bounds the walk through a damaged file
     cdef uint64_t page_number  # the page read last, for error messages
     cdef int depth
-    cdef Step steps[DEPTH_MAX]
+    cdef PathPage steps[DEPTH_MAX]
     cdef kv_buf previous_key
     cdef uint32_t flags  # of the current entry
 
-    cdef int damaged(self) except -1 with gil
+    cdef int raise_damaged(self) except -1 with gil
     cdef int read_pages(self, kv_buf *buf, uint64_t first, uint64_t count) except -1 nogil
     cdef int open_page(self, uint64_t number) except -1 nogil
     cdef int open_inline(self, bytes page) except -1
-    cdef int enter(self, Step *step) except -1 nogil
+    cdef int enter(self, PathPage *step) except -1 nogil
     # Returns False at the end. The slices are valid until the next call.
     cdef bint next(self, kv_slice *key, kv_slice *value) except -1 nogil

@@ -80,7 +80,7 @@ cdef class BoltReader:
                 length,
             )
         self.buckets = {}
-        cdef Walk walk = Walk(self)
+        cdef BucketWalk walk = BucketWalk(self)
         walk.open_page(root)
         for name, value, flags in walk:
             if flags != BOLT_BUCKET or len(value) < BOLT_BUCKET_BYTES:
@@ -89,7 +89,7 @@ cdef class BoltReader:
 
     def walk(self, bytes name not None):
         """Iterates over a bucket's (key, value, flags) in order. A missing bucket is empty."""
-        cdef Walk walk = Walk(self)
+        cdef BucketWalk walk = BucketWalk(self)
         cdef bytes header = self.buckets.get(name)
         if header and kv_load_u64(header):
             walk.open_page(kv_load_u64(header))
@@ -102,7 +102,7 @@ cdef class BoltReader:
         return {key: value for key, value, _ in self.walk(name)}
 
 
-cdef class Walk:
+cdef class BucketWalk:
     """An iterator over one bucket."""
 
     def __cinit__(self, BoltReader file not None):
@@ -115,7 +115,7 @@ cdef class Walk:
             kv_buf_free(&self.steps[i].page)
         kv_buf_free(&self.previous_key)
 
-    cdef int damaged(self) except -1 with gil:
+    cdef int raise_damaged(self) except -1 with gil:
         raise CorruptionError(
             "this page of the database is damaged",
             self.file.path,
@@ -136,22 +136,22 @@ cdef class Walk:
             if done > 0:
                 buf.n += done
             elif done == 0 or errno != EINTR:
-                self.damaged()
+                self.raise_damaged()
 
     cdef int open_page(self, uint64_t number) except -1 nogil:
         """Reads a page and descends into it."""
         cdef uint64_t pages = self.file.pages
         self.page_number = number
         if self.depth + 1 == DEPTH_MAX or number < BOLT_META_PAGES or number >= pages:
-            self.damaged()
-        cdef Step *step = &self.steps[self.depth + 1]
+            self.raise_damaged()
+        cdef PathPage *step = &self.steps[self.depth + 1]
         kv_buf_clear(&step.page)
         self.read_pages(&step.page, number, 1)
         cdef const PageHeader *page = <const PageHeader *>step.page.p
         cdef uint64_t count = 1 + <uint64_t>page.overflow
         self.pages_read += count
         if page.number != number or count > pages - number or self.pages_read > pages:
-            self.damaged()
+            self.raise_damaged()
         self.read_pages(&step.page, number, count)
         self.enter(step)
 
@@ -160,16 +160,16 @@ cdef class Walk:
         append_bytes(&self.steps[0].page, <const uint8_t *>page, len(page))
         self.enter(&self.steps[0])
 
-    cdef int enter(self, Step *step) except -1 nogil:
+    cdef int enter(self, PathPage *step) except -1 nogil:
         """Checks a whole page (invariant 1) and makes it the deepest step."""
         cdef const PageHeader *page = <const PageHeader *>step.page.p
         cdef uint64_t i, end
         if step.page.n < BOLT_HEAD_BYTES:
-            self.damaged()
+            self.raise_damaged()
         if step.page.n < BOLT_HEAD_BYTES * (1 + <size_t>page.count):
-            self.damaged()
+            self.raise_damaged()
         if page.kind != BOLT_LEAF and (page.kind != BOLT_BRANCH or page.count == 0):
-            self.damaged()
+            self.raise_damaged()
         cdef const LeafEntry *leaf = <const LeafEntry *>(page + 1)
         cdef const BranchEntry *branch = <const BranchEntry *>(page + 1)
         for i in range(page.count):
@@ -178,7 +178,7 @@ cdef class Walk:
             else:
                 end = <uint64_t>branch[i].offset + branch[i].key_bytes
             if BOLT_HEAD_BYTES * (1 + i) + end > step.page.n:
-                self.damaged()
+                self.raise_damaged()
         step.at = 0
         self.depth += 1
 
@@ -199,7 +199,7 @@ cdef class Walk:
             key[0] = kv_slice(<const uint8_t *>entry + entry.offset, entry.key_bytes)
             value[0] = kv_slice(key.p + key.n, entry.value_bytes)
             if previous.n and kv_slice_cmp(kv_slice(previous.p, previous.n), key[0]) >= 0:
-                self.damaged()
+                self.raise_damaged()
             kv_buf_clear(previous)
             append_bytes(previous, key.p, key.n)
             return True

@@ -8,8 +8,8 @@ cdef enum:
     PAGE_BYTES = 4096
     LEVELS_MAX = 16
 
-# The open page of one level of a tree. Level 0 holds the leaves.
-ctypedef struct Level:
+# The open page of one level of a tree. OpenPage 0 holds the leaves.
+ctypedef struct OpenPage:
     uint32_t count
     size_t bytes  # total size of the keys and values
     uint32_t first_key  # length of the first key
@@ -23,7 +23,7 @@ cdef class BoltWriter:
     cdef uint64_t root  # the root page of the tree of buckets, set by `finish`
     cdef dict roots  # name -> root page of each finished bucket
     cdef int top
-    cdef Level levels[LEVELS_MAX]
+    cdef OpenPage levels[LEVELS_MAX]
     cdef kv_buf out
 
     cdef int add(self, kv_slice key, kv_slice value, uint32_t flags=*) except -1 nogil

@@ -126,7 +126,7 @@ cdef class BoltWriter:
         if height == LEVELS_MAX:
             with gil:
                 raise MemoryError
-        cdef Level *level = &self.levels[height]
+        cdef OpenPage *level = &self.levels[height]
         cdef size_t used = BOLT_HEAD_BYTES * (2 + <size_t>level.count) + level.bytes
         self.top = max(self.top, height)
         if level.count >= 2 and used + key.n + value.n > PAGE_BYTES:
@@ -143,7 +143,7 @@ cdef class BoltWriter:
 
     cdef uint64_t close_page(self, int height, bint is_root) except 0 nogil:
         """Writes a level's open page, links it from its parent, and returns its number."""
-        cdef Level *level = &self.levels[height]
+        cdef OpenPage *level = &self.levels[height]
         cdef size_t i
         cdef size_t heads = BOLT_HEAD_BYTES * <size_t>level.count
         cdef uint32_t overflow = (BOLT_HEAD_BYTES + heads + level.bytes - 1) // PAGE_BYTES

@@ -97,7 +97,7 @@ cdef class Exporter:
     cdef bint stopped
 
     def __cinit__(self, ReadTxn txn not None, dict small not None, release):
-        txn.need()
+        txn.require_open()
         self.txn = txn
         self.small = small
         self.release = release
@@ -158,7 +158,7 @@ cdef class Exporter:
     cdef bint needs_more(self, size_t enough) noexcept nogil:
         return self.pages.out.n < enough and not self.stopped
 
-    cdef int check(self, int rc) except -1 nogil:
+    cdef int raise_if_failed(self, int rc) except -1 nogil:
         return 0 if rc == REC_OK else self.fail(rc)
 
     cdef int fail(self, int rc) except -1 with gil:
@@ -210,8 +210,8 @@ cdef class Exporter:
         cdef uint8_t name[ETCD_REVISION_BYTES + 1]
         cdef uint32_t sub, chunk
         cdef kv_slice user_key, message
-        cdef Record rec
-        self.check(decode_record_key(key, &self.revision, &sub, &chunk))
+        cdef Record record
+        self.raise_if_failed(decode_record_key(key, &self.revision, &sub, &chunk))
         if chunk:
             return 0
         if value.n < REC_HEAD_BYTES:
@@ -222,18 +222,18 @@ cdef class Exporter:
             if tombstone:  # etcd's tombstones have no mod_revision field
                 message.n -= 1 + kv_varint_size(self.revision)
         else:
-            self.check(decode_record(value, self.revision, sub, &rec))
-            self.check(finish_record(self.txn.ops, self.txn.txn, &rec, &self.scratch))
-            message = rec.kv
+            self.raise_if_failed(decode_record(value, self.revision, sub, &record))
+            self.raise_if_failed(finish_record(self.txn.ops, self.txn.txn, &record, &self.scratch))
+            message = record.kv
             if tombstone:
-                self.check(key_of_kv(rec.kv, &user_key))
+                self.raise_if_failed(key_of_kv(record.kv, &user_key))
                 message.n = user_key.p + user_key.n - message.p
         self.pages.add(etcd_record_name(name, self.revision, sub, tombstone), message)
 
     cdef int add_stamp(self, kv_slice key, kv_slice value) except -1 nogil:
         """add_record has already checked the record."""
         cdef uint32_t sub, chunk
-        self.check(decode_record_key(key, &self.revision, &sub, &chunk))
+        self.raise_if_failed(decode_record_key(key, &self.revision, &sub, &chunk))
         if chunk == 0 and self.revision != self.stamped:
             self.stamped = self.revision
             self.change_stamp(self.revision, stamp_of_head(value.p))
@@ -249,10 +249,10 @@ cdef class Exporter:
         ):
             return 0
         self.stamp = stamp
-        self.check(read_stamp(self.txn.ops, self.txn.txn, revision, &stamp, &texts))
+        self.raise_if_failed(read_stamp(self.txn.ops, self.txn.txn, revision, &stamp, &texts))
         kv_buf_clear(&self.scratch)
         put_stamp(&self.scratch, &texts)
-        self.check(REC_NOMEM if self.scratch.err else REC_OK)
+        self.raise_if_failed(REC_NOMEM if self.scratch.err else REC_OK)
         kv_store_be64(name, revision)
         self.pages.add(kv_slice(&name[0], 8), kv_slice(self.scratch.p, self.scratch.n))
 
@@ -260,7 +260,7 @@ cdef class Exporter:
         cdef uint8_t message[3 * 11]  # three tags and varints
         cdef int64_t id
         cdef Lease lease
-        self.check(decode_lease_record(key, value, &id, &lease))
+        self.raise_if_failed(decode_lease_record(key, value, &id, &lease))
         cdef uint8_t *end = write_int_field(message, TAG_LEASE_ID, id)
         end = write_int_field(end, TAG_LEASE_TTL, lease.ttl)
         end = write_int_field(end, TAG_LEASE_REMAINING_TTL, lease.remaining)

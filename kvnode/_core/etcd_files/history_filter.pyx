@@ -35,7 +35,7 @@ from kvnode._core.codec.field_numbers cimport TAG_EVENT_KV, TAG_EVENT_TYPE
 from kvnode._core.codec.kv_messages cimport KeyValue, decode_kv
 from kvnode._core.codec.stamp_messages cimport stamp_of_kv
 from kvnode._core.etcd_files.bolt_format cimport ETCD_REVISION_BYTES
-from kvnode._core.etcd_files.bolt_reader cimport BoltReader, Walk
+from kvnode._core.etcd_files.bolt_reader cimport BoltReader, BucketWalk
 
 from kvnode.base.errors import CorruptionError
 
@@ -63,18 +63,18 @@ cdef class HistoryFilter:
 
     def scan_file(self, BoltReader file not None, int64_t first, int64_t last):
         """Scans the revisions `first` to `last` of a database. Errors: CorruptionError."""
-        cdef Walk walk = file.walk(b"key")
+        cdef BucketWalk walk = file.walk(b"key")
         cdef kv_slice name, value
         cdef KeyValue kv
         cdef int64_t revision
         with nogil:
             while walk.next(&name, &value):
                 if name.n < ETCD_REVISION_BYTES:
-                    walk.damaged()
+                    walk.raise_damaged()
                 revision = <int64_t>kv_load_be64(name.p)
                 if first <= revision <= last:
                     if decode_kv(value.p, value.n, &kv) != 0:
-                        walk.damaged()
+                        walk.raise_damaged()
                     self.scan(&kv, revision, name.n > ETCD_REVISION_BYTES)
 
     def scan_changes(self, bytes data not None, int64_t first, int64_t last):

@@ -35,7 +35,7 @@ from kvnode._core.codec.changes cimport Change, next_change
 from kvnode._core.codec.kv_messages cimport KeyValue, decode_kv
 from kvnode._core.codec.stamp_messages cimport StampMessage, decode_stamp, stamp_of_kv
 from kvnode._core.etcd_files.bolt_format cimport ETCD_REVISION_BYTES, etcd_record_name, fnv1a
-from kvnode._core.etcd_files.bolt_reader cimport BoltReader, Walk
+from kvnode._core.etcd_files.bolt_reader cimport BoltReader, BucketWalk
 from kvnode._core.etcd_files.history_filter cimport HistoryFilter
 from kvnode._core.lease.leases cimport Lease, lease_put, lease_ttl_max
 from kvnode._core.mvcc.counts cimport counter_build
@@ -43,7 +43,7 @@ from kvnode._core.mvcc.eras cimport eras_add, eras_store
 from kvnode._core.mvcc.key_index cimport (
     HIST_STRIDE,
     SHORT_KEY_MAX,
-    Meta,
+    IndexEntry,
     head_of_version,
     hist_put,
     index_get,
@@ -64,7 +64,7 @@ from kvnode._core.mvcc.records cimport (
 )
 from kvnode._core.mvcc.stamps cimport hold_message, number_author
 from kvnode._core.mvcc.state_hash cimport fold_crc
-from kvnode._core.mvcc.writer cimport Writer, find_lease, writer_free, writer_init
+from kvnode._core.mvcc.writer cimport KeyWriter, find_lease, writer_free, writer_init
 from kvnode._core.storage.store cimport (
     ST_NOTFOUND,
     ST_OK,
@@ -85,7 +85,7 @@ cdef enum:
     WRITE_ROWS = 50000  # rows per transaction: a few megabytes of pages
 
 ctypedef struct KeyRow:
-    Meta meta
+    IndexEntry entry
     size_t key_bytes  # the key follows the row
 
 # Imports one entry of a bucket and returns a REC_*.
@@ -154,7 +154,7 @@ cdef class KeyTable:
 cdef class StampBucket:
     """Reads a file's stamps in step with its records. See exporter.pyx."""
 
-    cdef Walk walk
+    cdef BucketWalk walk
     cdef kv_buf current  # an encoded Stamp
     cdef kv_slice name, value  # of the next entry
     cdef bint more
@@ -170,7 +170,7 @@ cdef class StampBucket:
         """Makes `current` the stamp of a revision. Revisions must ascend."""
         while self.more:
             if self.name.n != 8:
-                self.walk.damaged()
+                self.walk.raise_damaged()
             if kv_load_be64(self.name.p) > revision:
                 break
             kv_buf_clear(&self.current)
@@ -229,10 +229,10 @@ cdef class Importer:
 
     cdef Store store
     cdef HistoryFilter history
-    cdef Writer writer
+    cdef KeyWriter writer
     cdef KeyTable keys  # index entries that are not in the store yet
     cdef bint flushed  # an earlier KeyTable has been written to the store
-    cdef Walk walk
+    cdef BucketWalk walk
     cdef StampBucket stamps
     cdef uint64_t stamped  # the revision that writer.stamp belongs to
     cdef ChangeWalk changes  # is read instead of `walk` if that is None
@@ -266,27 +266,27 @@ cdef class Importer:
         with self.begin() as txn:
             if not self.add_missing_leases():
                 raise DiskError("cannot store the leases")
-            self.check(eras_store(&self.writer.eras, self.writer.ops, self.writer.txn))
+            self.raise_if_failed(eras_store(&self.writer.eras, self.writer.ops, self.writer.txn))
             with nogil:
                 counter_build(&self.writer.counter, self.writer.txn, min(self.revision, self.upto))
             txn.commit()
         self.add_bucket(file.walk(b"kvnode"), Importer.add_session)
         return self.revision, self.writer.hash
 
-    def pass_time(self, WriteTxn txn not None, uint64_t revision, int64_t raised):
+    def carry_time_over(self, WriteTxn txn not None, uint64_t revision, int64_t raised):
         """Gives the time of `revision`, the last one imported, to the one that it is raised to."""
         if revision != self.stamped:  # it has no record, so its time is unknown
             eras_add(&self.writer.eras, revision, time_ms=0, compacted=0)
         elif raised != <int64_t>revision:
             eras_add(&self.writer.eras, raised, time_ms=0, compacted=raised)
-        self.check(eras_store(&self.writer.eras, self.writer.ops, txn.txn))
+        self.raise_if_failed(eras_store(&self.writer.eras, self.writer.ops, txn.txn))
 
     cdef WriteTxn begin(self):
         cdef WriteTxn txn = WriteTxn(self.store)
         self.writer.txn = txn.txn
         return txn
 
-    cdef int check(self, int rc) except -1 nogil:
+    cdef int raise_if_failed(self, int rc) except -1 nogil:
         return 0 if rc == REC_OK else self.fail(rc)
 
     cdef int fail(self, int rc) except -1 with gil:
@@ -303,7 +303,7 @@ cdef class Importer:
             self.walk.page_number * self.walk.file.page_bytes,
         )
 
-    cdef add_bucket(self, Walk walk, AddEntry add):
+    cdef add_bucket(self, BucketWalk walk, AddEntry add):
         cdef bint more = True
         self.walk = walk
         while more:
@@ -327,7 +327,7 @@ cdef class Importer:
         while spent < SLICE_BYTES and self.keys.used < TABLE_BYTES:
             if not self.next_entry(&key, &value):
                 return False
-            self.check(add(self, key, value))
+            self.raise_if_failed(add(self, key, value))
             spent += key.n + value.n
         return True
 
@@ -339,24 +339,24 @@ cdef class Importer:
         for first in range(0, count, WRITE_ROWS):
             with self.begin() as txn:
                 for row in self.keys.slots[first:min(first + WRITE_ROWS, count)]:
-                    self.check(
-                        index_write(self.writer.ops, self.writer.txn, key_of(row), &row.meta)
+                    self.raise_if_failed(
+                        index_write(self.writer.ops, self.writer.txn, key_of(row), &row.entry)
                     )
                 txn.commit()
         self.keys = KeyTable()
         self.flushed = True
 
-    cdef int replace_entry(self, kv_slice key, Meta *new, Meta *old) noexcept nogil:
+    cdef int replace_entry(self, kv_slice key, IndexEntry *new, IndexEntry *old) noexcept nogil:
         """Makes *new the key's index entry, and stores the previous entry in *old."""
         cdef size_t used = self.keys.used
         cdef KeyRow *row = NULL
         cdef int rc
-        memset(old, 0, sizeof(Meta))
+        memset(old, 0, sizeof(IndexEntry))
         if key.n <= SHORT_KEY_MAX:  # long keys bypass the table: they are found by their records
             row = self.keys.row(key)
             if row == NULL:
                 return REC_NOMEM
-            old[0] = row.meta
+            old[0] = row.entry
         if row == NULL or (self.flushed and self.keys.used != used):  # not seen in this table
             rc = index_get(self.writer.ops, self.writer.txn, key, old)
             if rc != REC_OK and rc != REC_NONE:
@@ -364,12 +364,12 @@ cdef class Importer:
         new.depth = (old.depth + 1) % HIST_STRIDE
         if row == NULL:
             return index_write(self.writer.ops, self.writer.txn, key, new)
-        row.meta = new[0]
+        row.entry = new[0]
         return REC_OK
 
     cdef int add_stamp(self, uint64_t main, kv_slice kv) except -2 nogil:
         """Sets writer.stamp for one more record. The first record of a revision decides it."""
-        cdef Writer *writer = &self.writer
+        cdef KeyWriter *writer = &self.writer
         cdef StampMessage stamp
         cdef kv_slice encoded
         cdef int rc = REC_OK
@@ -400,7 +400,7 @@ cdef class Importer:
         cdef uint64_t main, sub
         cdef bint tombstone = name.n == ETCD_REVISION_BYTES + 1
         cdef KeyValue kv
-        cdef Meta new
+        cdef IndexEntry new
         if name.n < ETCD_REVISION_BYTES or name.n > ETCD_REVISION_BYTES + 1 or name.p[8] != c"_":
             return REC_CORRUPT
         main = kv_load_be64(name.p)
@@ -419,7 +419,7 @@ cdef class Importer:
         if not self.history.keeps(kv.key, main):
             return REC_OK
         kv.mod_revision = <int64_t>main
-        memset(&new, 0, sizeof(Meta))
+        memset(&new, 0, sizeof(IndexEntry))
         new.mod_main = main
         new.mod_sub = <uint32_t>sub
         if tombstone:
@@ -435,10 +435,10 @@ cdef class Importer:
             new.size_code = size_code(kv.value.n)
         return self.add_stamp(main, value) or self.store_version(&kv, &new)
 
-    cdef int store_version(self, const KeyValue *kv, Meta *new) noexcept nogil:
+    cdef int store_version(self, const KeyValue *kv, IndexEntry *new) noexcept nogil:
         """Writes a record, and updates the index, the history, the lease's keys and the hash."""
-        cdef Writer *writer = &self.writer
-        cdef Meta old
+        cdef KeyWriter *writer = &self.writer
+        cdef IndexEntry old
         cdef uint32_t crc
         cdef int rc = self.replace_entry(kv.key, new, &old)
         if rc != REC_OK:

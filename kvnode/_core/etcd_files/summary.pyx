@@ -11,7 +11,7 @@ from kvnode._core.bytes.crc cimport kv_crc32c, kv_crc_init
 from kvnode._core.bytes.slices cimport bytes_of
 from kvnode._core.codec.kv_messages cimport KeyValue, decode_kv
 from kvnode._core.etcd_files.bolt_format cimport ETCD_REVISION_BYTES
-from kvnode._core.etcd_files.bolt_reader cimport BoltReader, Walk
+from kvnode._core.etcd_files.bolt_reader cimport BoltReader, BucketWalk
 
 from kvnode.base.errors import CorruptionError
 
@@ -24,7 +24,7 @@ def summarize(BoltReader file not None):
     cdef unsigned long long revision = 0
     cdef kv_slice key, value
     cdef KeyValue kv
-    cdef Walk walk
+    cdef BucketWalk walk
     cdef bytes name
     live = set()
     for name in file.buckets:
@@ -50,10 +50,10 @@ def newest_revision(BoltReader file not None):
     """
     cdef unsigned long long revision = 0
     cdef kv_slice key, value
-    cdef Walk walk = file.walk(b"key")
+    cdef BucketWalk walk = file.walk(b"key")
     with nogil:
         while walk.next(&key, &value):
             if key.n < ETCD_REVISION_BYTES:
-                walk.damaged()
+                walk.raise_damaged()
             revision = kv_load_be64(key.p)
     return revision

@@ -40,7 +40,7 @@ from kvnode._core.shared.codes cimport (
 from kvnode._core.shared.work cimport work_done
 from kvnode._core.storage.store cimport (
     TREE_LEASE_KEYS,
-    Scan,
+    TreeScan,
     kv_store,
     scan_close,
     scan_next,
@@ -144,7 +144,7 @@ cdef uint64_t of_lease(Estimate *estimate, int64_t lease) noexcept nogil:
     cdef uint8_t start[LEASE_KEY_BYTES]
     cdef uint8_t end[LEASE_KEY_BYTES]
     cdef uint64_t keys = 0
-    cdef Scan scan = scan_range(
+    cdef TreeScan scan = scan_range(
         estimate.ops,
         estimate.txn,
         TREE_LEASE_KEYS,

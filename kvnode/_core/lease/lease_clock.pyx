@@ -14,7 +14,7 @@ Invariants:
 1. Unless a lease is being revoked, it has exactly one entry in `expiries`, no later than its
    expiry.
 2. A lease that is being revoked is not renewed. Its keep-alives get a TTL of 0.
-3. A persisted remaining time is cleared through the log (`clears`) before a keep-alive is answered.
+3. A persisted remaining time is cleared through the log (`take_clears`) before a keep-alive is answered.
    Otherwise a crash would shorten the lease.
 4. A listing has exactly the leases that existed at its start, however many slices it takes.
 
@@ -40,16 +40,23 @@ from kvnode._core.lease.leases cimport (
     decode_lease_record,
 )
 from kvnode._core.mvcc.records cimport REC_OK
-from kvnode._core.storage.store cimport ST_OK, TREE_LEASES, Scan, scan_close, scan_next, scan_open
+from kvnode._core.storage.store cimport (
+    ST_OK,
+    TREE_LEASES,
+    TreeScan,
+    scan_close,
+    scan_next,
+    scan_open,
+)
 from kvnode._core.storage.store_txn cimport ReadTxn
 
 from kvnode.base.errors import CorruptionError, DiskError
 
 cdef enum:
-    US = 1000000
+    SECOND_US = 1000000
     NUMBER_BYTES = 8  # in an array of ids or times
 
-ctypedef struct Slot:
+ctypedef struct LeaseSlot:
     int64_t id
     uint64_t serial
     int64_t expiry
@@ -61,12 +68,12 @@ ctypedef struct Slot:
 
 ctypedef pair[int64_t, uint64_t] Pair
 # (-time, (id, serial)). The time is negated because priority_queue yields the largest entry first.
-ctypedef pair[int64_t, Pair] Timer
-ctypedef priority_queue[Timer] Heap
+ctypedef pair[int64_t, Pair] HeapEntry
+ctypedef priority_queue[HeapEntry] Heap
 
 
-cdef int schedule(Heap *heap, int64_t at, const Slot *slot) except -1:
-    heap.push(Timer(-at, Pair(slot.id, slot.serial)))
+cdef int schedule(Heap *heap, int64_t at, const LeaseSlot *slot) except -1:
+    heap.push(HeapEntry(-at, Pair(slot.id, slot.serial)))
 
 
 cdef inline bint has_due(Heap *heap, int64_t now) noexcept:
@@ -80,25 +87,25 @@ cdef inline uint64_t mix(uint64_t id) noexcept nogil:
 
 
 cdef inline int64_t seconds_up(int64_t us) noexcept:
-    return (us + US - 1) // US if us > 0 else 0
+    return (us + SECOND_US - 1) // SECOND_US if us > 0 else 0
 
 
 cdef class LeaseClock:
     """Leases by id. A lease with more than `checkpoint_seconds` left is checkpointed that often."""
 
-    cdef unordered_map[uint64_t, Slot] slots  # by mix(id)
+    cdef unordered_map[uint64_t, LeaseSlot] slots  # by mix(id)
     cdef Heap expiries, checkpoint_times
     cdef uint64_t serial
     cdef int64_t checkpoint_us
     cdef readonly uint64_t renewed
     # A listing first moves all leases into a heap, and then takes them out in order.
     cdef uint64_t listing  # its number
-    cdef unordered_map[uint64_t, Slot].iterator unvisited
+    cdef unordered_map[uint64_t, LeaseSlot].iterator unvisited
     cdef priority_queue[Pair] by_expiry  # (-expiry, ~id)
     cdef bytearray listed
 
     def __cinit__(self, long long checkpoint_seconds=300):
-        self.checkpoint_us = checkpoint_seconds * US
+        self.checkpoint_us = checkpoint_seconds * SECOND_US
         self.start_listing()
 
     # --- the table
@@ -107,8 +114,8 @@ cdef class LeaseClock:
     def count(self):
         return self.slots.size()
 
-    cdef Slot *find(self, int64_t id) noexcept nogil:
-        cdef unordered_map[uint64_t, Slot].iterator it = self.slots.find(mix(id))
+    cdef LeaseSlot *find(self, int64_t id) noexcept nogil:
+        cdef unordered_map[uint64_t, LeaseSlot].iterator it = self.slots.find(mix(id))
         return &dereference(it).second if it != self.slots.end() else NULL
 
     cdef int add(
@@ -116,10 +123,10 @@ cdef class LeaseClock:
     ) except -1:
         """Adds a lease with `left` seconds to live, replacing any with the same id."""
         self.serial += 1
-        cdef Slot slot = Slot(
+        cdef LeaseSlot slot = LeaseSlot(
             id=id,
             serial=self.serial,
-            expiry=now + left * US,
+            expiry=now + left * SECOND_US,
             ttl=ttl,
             persisted=persisted,
             listing=self.listing,
@@ -133,11 +140,11 @@ cdef class LeaseClock:
         if self.slots.bucket_count() != buckets:  # the table has a new order
             self.unvisited = self.slots.begin() if is_visiting else self.slots.end()
         schedule(&self.expiries, slot.expiry, &slot)
-        if left * US > self.checkpoint_us:
+        if left * SECOND_US > self.checkpoint_us:
             schedule(&self.checkpoint_times, now + self.checkpoint_us, &slot)
 
     cdef int remove(self, int64_t id) except -1:
-        cdef unordered_map[uint64_t, Slot].iterator it = self.slots.find(mix(id))
+        cdef unordered_map[uint64_t, LeaseSlot].iterator it = self.slots.find(mix(id))
         if it != self.slots.end():
             self.add_to_listing(&dereference(it).second)
             if it == self.unvisited:
@@ -158,8 +165,8 @@ cdef class LeaseClock:
         """
         cdef Lease lease
         cdef int64_t id
-        txn.need()
-        cdef Scan scan = scan_open(txn.ops, txn.txn, TREE_LEASES, slice_of(start))
+        txn.require_open()
+        cdef TreeScan scan = scan_open(txn.ops, txn.txn, TREE_LEASES, slice_of(start))
         try:
             while scan_next(&scan):
                 if count_max == 0:
@@ -181,7 +188,7 @@ cdef class LeaseClock:
         cdef size_t i
         cdef size_t granted = 0
         cdef size_t revoked = 0
-        cdef Slot *slot
+        cdef LeaseSlot *slot
         for i in range(len(rows) // sizeof(LeaseEvent)):
             if event[i].index <= after_index:
                 continue
@@ -203,7 +210,7 @@ cdef class LeaseClock:
     def renew(self, bytes ids not None, int64_t now, bint count=True):
         """Gives each lease its whole TTL from `now`. With `count`, adds them to `renewed`.
 
-        Returns (TTLs, whether `clears` is needed). A lease that is missing or being revoked gets 0.
+        Returns (TTLs, whether `take_clears` is needed). A lease that is missing or being revoked gets 0.
         """
         cdef const uint8_t *p = slice_of(ids).p
         cdef size_t i
@@ -211,14 +218,14 @@ cdef class LeaseClock:
         cdef bytes out = PyBytes_FromStringAndSize(NULL, n * NUMBER_BYTES)
         cdef uint8_t *dst = out
         cdef bint needs_clearing = False
-        cdef Slot *slot
+        cdef LeaseSlot *slot
         with nogil:
             for i in range(n):
                 slot = self.find(kv_load_u64(p + NUMBER_BYTES * i))
                 if slot == NULL or slot.revoking:
                     kv_store_u64(dst + NUMBER_BYTES * i, 0)
                     continue
-                slot.expiry = max(slot.expiry, now + slot.ttl * US)
+                slot.expiry = max(slot.expiry, now + slot.ttl * SECOND_US)
                 if count:
                     self.renewed += 1
                 if slot.persisted:
@@ -226,10 +233,10 @@ cdef class LeaseClock:
                 kv_store_u64(dst + NUMBER_BYTES * i, slot.ttl)
         return out, needs_clearing
 
-    def clears(self, bytes ids not None):
+    def take_clears(self, bytes ids not None):
         """Returns the leases that need a clearing checkpoint, and marks it as proposed."""
         cdef size_t i
-        cdef Slot *slot
+        cdef LeaseSlot *slot
         found = []
         for i in range(len(ids) // NUMBER_BYTES):
             slot = self.find(kv_load_u64(slice_of(ids).p + NUMBER_BYTES * i))
@@ -242,14 +249,14 @@ cdef class LeaseClock:
         """Returns (remaining, granted) seconds for each lease, or (-1, 0) if it is missing."""
         cdef vector[int64_t] out
         cdef size_t i
-        cdef Slot *slot
+        cdef LeaseSlot *slot
         for i in range(len(ids) // NUMBER_BYTES):
             slot = self.find(kv_load_u64(slice_of(ids).p + NUMBER_BYTES * i))
             if slot == NULL:
                 out.push_back(-1)
                 out.push_back(0)
             else:
-                out.push_back(max(slot.expiry - now, 0) // US)
+                out.push_back(max(slot.expiry - now, 0) // SECOND_US)
                 out.push_back(slot.ttl)
         return (<char *>out.data())[:NUMBER_BYTES * out.size()]
 
@@ -262,7 +269,7 @@ cdef class LeaseClock:
         self.by_expiry = priority_queue[Pair]()
         self.listed = bytearray()
 
-    cdef int add_to_listing(self, Slot *slot) except -1:
+    cdef int add_to_listing(self, LeaseSlot *slot) except -1:
         if slot.listing != self.listing:
             slot.listing = self.listing
             self.by_expiry.push(Pair(-slot.expiry, ~slot.id))
@@ -289,16 +296,16 @@ cdef class LeaseClock:
 
     # --- expiry and checkpoints
 
-    cdef Slot *pop(self, Heap *heap) noexcept:
+    cdef LeaseSlot *pop(self, Heap *heap) noexcept:
         """Removes the earliest entry. Returns its lease, or NULL if that no longer exists."""
         cdef Pair entry = heap.top().second
-        cdef Slot *slot = self.find(entry.first)
+        cdef LeaseSlot *slot = self.find(entry.first)
         heap.pop()
         return slot if slot != NULL and slot.serial == entry.second else NULL
 
-    def due(self, int64_t now, Py_ssize_t count_max):
+    def take_expired(self, int64_t now, Py_ssize_t count_max):
         """Returns the expired leases, and marks their revokes as proposed."""
-        cdef Slot *slot
+        cdef LeaseSlot *slot
         found = []
         while has_due(&self.expiries, now) and len(found) < count_max:
             slot = self.pop(&self.expiries)
@@ -314,7 +321,7 @@ cdef class LeaseClock:
 
         Returns the number of those revokes.
         """
-        cdef Slot *slot
+        cdef LeaseSlot *slot
         cdef size_t revokes = 0
         for id in ids:
             slot = self.find(id)
@@ -325,10 +332,10 @@ cdef class LeaseClock:
                 slot.revoking = slot.clearing = False
         return revokes
 
-    def checkpoints(self, int64_t now, Py_ssize_t count_max):
+    def take_checkpoints(self, int64_t now, Py_ssize_t count_max):
         """Returns (id, remaining seconds) for the long leases whose checkpoint is due."""
         cdef int64_t left
-        cdef Slot *slot
+        cdef LeaseSlot *slot
         found = []
         while has_due(&self.checkpoint_times, now) and len(found) < count_max:
             slot = self.pop(&self.checkpoint_times)
@@ -339,7 +346,7 @@ cdef class LeaseClock:
                 # Set before the checkpoint is applied, so that a keep-alive in between clears it.
                 slot.persisted = left
                 found.append((slot.id, left))
-            if slot.ttl * US > self.checkpoint_us:
+            if slot.ttl * SECOND_US > self.checkpoint_us:
                 schedule(&self.checkpoint_times, now + self.checkpoint_us, slot)
         return found
 
@@ -356,7 +363,7 @@ cdef class LeaseClock:
     def check(self):
         """Asserts invariant 1. For tests."""
         cdef Heap heap = self.expiries
-        cdef Slot *slot
+        cdef LeaseSlot *slot
         seen = {}
         while heap.size():
             at = -heap.top().first

@@ -3,7 +3,7 @@
 from libc.stdint cimport int64_t, uint32_t, uint64_t
 
 from kvnode._core.bytes.buf cimport kv_buf, kv_slice
-from kvnode._core.mvcc.writer cimport Writer
+from kvnode._core.mvcc.writer cimport KeyWriter
 from kvnode._core.storage.store cimport kv_store
 
 cdef enum:
@@ -32,7 +32,7 @@ ctypedef struct LeaseEvent:
 
 # REC_NONE: no such lease.
 cdef int lease_get(const kv_store *ops, void *txn, int64_t id, Lease *lease) noexcept nogil
-cdef int lease_put(const Writer *writer, int64_t id, const Lease *lease) noexcept nogil
+cdef int lease_put(const KeyWriter *writer, int64_t id, const Lease *lease) noexcept nogil
 cdef int decode_lease_record(kv_slice key, kv_slice value, int64_t *id, Lease *lease) noexcept nogil
 
 # The record that attached a key to a lease.
@@ -51,17 +51,17 @@ cdef int visit_lease_keys(
 # Appends the attached keys to `keys` in byte order (see push_key), and sets *count. `slices` is
 # scratch space. Returns REC_CORRUPT if an entry does not point to a live record.
 cdef int lease_keys(
-    const kv_store *ops, void *txn, int64_t id, kv_buf *keys, kv_buf *list, uint64_t *count
+    const kv_store *ops, void *txn, int64_t id, kv_buf *keys, kv_buf *slices, uint64_t *count
 ) noexcept nogil
 
 # These execute a request and append a LeaseEvent to `events` for each lease that changed. They
 # return CODE_*; a refused request writes nothing.
 cdef int lease_grant(
-    Writer *writer, uint64_t index, int64_t id, int64_t ttl, kv_buf *events
+    KeyWriter *writer, uint64_t index, int64_t id, int64_t ttl, kv_buf *events
 ) except -1 nogil
 # Deletes all attached keys in one revision, which the caller ends (writer_end).
-cdef int lease_revoke(Writer *writer, uint64_t index, int64_t id, kv_buf *events) except -1 nogil
+cdef int lease_revoke(KeyWriter *writer, uint64_t index, int64_t id, kv_buf *events) except -1 nogil
 # `body` is a checked LeaseCheckpointRequest. Unknown leases are skipped.
 cdef int lease_checkpoint(
-    Writer *writer, uint64_t index, kv_slice body, kv_buf *events
+    KeyWriter *writer, uint64_t index, kv_slice body, kv_buf *events
 ) except -1 nogil

@@ -69,7 +69,7 @@ from kvnode._core.shared.codes cimport (
 from kvnode._core.storage.store cimport (
     TREE_LEASES,
     TREE_LEASE_KEYS,
-    Scan,
+    TreeScan,
     scan_close,
     scan_next,
     scan_range,
@@ -107,7 +107,7 @@ cdef int lease_get(const kv_store *ops, void *txn, int64_t id, Lease *lease) noe
     return ops.get(txn, TREE_LEASES, key, &value) or decode_lease_record(key, value, &id, lease)
 
 
-cdef int lease_put(const Writer *writer, int64_t id, const Lease *lease) noexcept nogil:
+cdef int lease_put(const KeyWriter *writer, int64_t id, const Lease *lease) noexcept nogil:
     cdef uint8_t value[LEASE_BYTES]
     cdef uint8_t space[8]
     cdef kv_slice key = id_key(space, id)
@@ -126,10 +126,12 @@ cdef int compare_slices(const void *a, const void *b) noexcept nogil:
 
 
 cdef int key_of_entry(const kv_store *ops, void *txn, kv_slice entry, kv_slice *key) noexcept nogil:
-    cdef Record rec
-    cdef int rc = read_head(ops, txn, kv_load_be64(entry.p + 8), kv_load_be32(entry.p + 16), &rec)
-    rc = rc or key_of_kv(rec.kv, key)
-    return REC_CORRUPT if rc == REC_OK and rec.flags & REC_TOMBSTONE else required(rc)
+    cdef Record record
+    cdef int rc = read_head(
+        ops, txn, kv_load_be64(entry.p + 8), kv_load_be32(entry.p + 16), &record
+    )
+    rc = rc or key_of_kv(record.kv, key)
+    return REC_CORRUPT if rc == REC_OK and record.flags & REC_TOMBSTONE else required(rc)
 
 
 cdef int visit_lease_keys(
@@ -137,7 +139,7 @@ cdef int visit_lease_keys(
 ) noexcept nogil:
     cdef uint8_t space[LEASE_KEY_BYTES]
     cdef uint8_t end[LEASE_KEY_BYTES]
-    cdef Scan scan = scan_range(
+    cdef TreeScan scan = scan_range(
         ops,
         txn,
         TREE_LEASE_KEYS,
@@ -157,24 +159,24 @@ cdef int visit_lease_keys(
     return scan_close(&scan) or rc
 
 
-cdef bint list_key(void *list, kv_slice key) noexcept nogil:
-    kv_put_bytes(<kv_buf *>list, &key, sizeof(key))
+cdef bint list_key(void *slices, kv_slice key) noexcept nogil:
+    kv_put_bytes(<kv_buf *>slices, &key, sizeof(key))
     return True
 
 
 cdef int lease_keys(
-    const kv_store *ops, void *txn, int64_t id, kv_buf *keys, kv_buf *list, uint64_t *count
+    const kv_store *ops, void *txn, int64_t id, kv_buf *keys, kv_buf *slices, uint64_t *count
 ) noexcept nogil:
     cdef size_t i
     cdef Attachment at = Attachment(main=0, sub=0)
-    kv_buf_clear(list)
-    cdef int rc = visit_lease_keys(ops, txn, id, &at, list_key, list)
-    count[0] = list.n // sizeof(kv_slice)
+    kv_buf_clear(slices)
+    cdef int rc = visit_lease_keys(ops, txn, id, &at, list_key, slices)
+    count[0] = slices.n // sizeof(kv_slice)
     if count[0] > 1:
-        qsort(list.p, count[0], sizeof(kv_slice), compare_slices)
+        qsort(slices.p, count[0], sizeof(kv_slice), compare_slices)
     for i in range(count[0]):
-        push_key(keys, (<const kv_slice *>list.p)[i])
-    return REC_NOMEM if list.err or keys.err else rc
+        push_key(keys, (<const kv_slice *>slices.p)[i])
+    return REC_NOMEM if slices.err or keys.err else rc
 
 
 # --- requests -------------------------------------------------------------------------------------
@@ -185,7 +187,7 @@ cdef int add_event(kv_buf *events, LeaseEvent event) except -1 nogil:
 
 
 cdef int lease_grant(
-    Writer *writer, uint64_t index, int64_t id, int64_t ttl, kv_buf *events
+    KeyWriter *writer, uint64_t index, int64_t id, int64_t ttl, kv_buf *events
 ) except -1 nogil:
     cdef Lease lease
     if id == 0:
@@ -201,7 +203,9 @@ cdef int lease_grant(
     return CODE_OK
 
 
-cdef int lease_revoke(Writer *writer, uint64_t index, int64_t id, kv_buf *events) except -1 nogil:
+cdef int lease_revoke(
+    KeyWriter *writer, uint64_t index, int64_t id, kv_buf *events
+) except -1 nogil:
     cdef uint8_t space[8]
     cdef uint64_t count
     cdef Lease lease
@@ -219,7 +223,7 @@ cdef int lease_revoke(Writer *writer, uint64_t index, int64_t id, kv_buf *events
 
 
 cdef int lease_checkpoint(
-    Writer *writer, uint64_t index, kv_slice body, kv_buf *events
+    KeyWriter *writer, uint64_t index, kv_slice body, kv_buf *events
 ) except -1 nogil:
     cdef LeaseCheckpoint checkpoint
     cdef Lease lease

@@ -27,23 +27,23 @@ cdef enum:
     END_MEMORY = 7
     END_COMMITTED = 8
 
-ctypedef struct row_t:
+ctypedef struct EntryRow:
     uint64_t term
     uint32_t segment
     uint32_t offset8  # the file offset divided by 8
     uint32_t length
     uint32_t kind
 
-cdef class Chunk:
+cdef class EncodedRecords:
     cdef kv_buf buf
     cdef void adopt(self, kv_buf *buf) noexcept
 
 cdef class EntryTable:
-    cdef row_t *rows
+    cdef EntryRow *rows
     cdef size_t start, count, cap
     cdef readonly uint64_t first, floor, before_term
-    cdef int put(self, uint64_t index, const row_t *row) noexcept nogil
-    cdef row_t *at(self, uint64_t index) noexcept nogil
+    cdef int put(self, uint64_t index, const EntryRow *row) noexcept nogil
+    cdef EntryRow *at(self, uint64_t index) noexcept nogil
 
 cdef class Encoder:
     cdef kv_buf buf
@@ -63,7 +63,7 @@ cdef class Encoder:
         uint64_t limit,
         bint fresh,
     ) except -1
-    cpdef Chunk take(self)
+    cpdef EncodedRecords take(self)
 
 cdef class Scanner:
     cdef const uint8_t[::1] view
@@ -77,5 +77,5 @@ cdef class Scanner:
     cdef readonly uint32_t record_length, record_prev, records
     cdef readonly int reason
     cdef int step(self) noexcept nogil
-    cdef int add_entry(self, uint64_t index, const row_t *row) noexcept nogil
+    cdef int add_entry(self, uint64_t index, const EntryRow *row) noexcept nogil
     cdef int stop(self, int reason) noexcept nogil

@@ -88,52 +88,52 @@ cdef enum:
     ROWS_MIN = 256
     SKIPPED_BYTES_MAX = 65536  # between two entries of one read
 
-cdef packed struct Header:
+cdef packed struct LogRecordHeader:
     uint32_t header_crc, prev_crc, data_crc, length
     uint16_t magic
     uint8_t kind, entry_type
     uint32_t zero
     uint64_t index, term, durable_offset
 
-assert sizeof(Header) == HEADER_BYTES
+assert sizeof(LogRecordHeader) == HEADER_BYTES
 
 
 cdef inline size_t padded(size_t n) noexcept nogil:
     return (n + 7) & ~<size_t>7
 
 
-cdef inline uint64_t start_of(const row_t *row) noexcept nogil:
+cdef inline uint64_t start_of(const EntryRow *row) noexcept nogil:
     """Return the file offset of an entry's record."""
     return <uint64_t>row.offset8 << 3
 
 
-cdef inline uint64_t end_of(const row_t *row) noexcept nogil:
+cdef inline uint64_t end_of(const EntryRow *row) noexcept nogil:
     return start_of(row) + HEADER_BYTES + padded(row.length)
 
 
-cdef inline uint8_t *data_of(const Header *header) noexcept nogil:
+cdef inline uint8_t *data_of(const LogRecordHeader *header) noexcept nogil:
     return <uint8_t *>header + HEADER_BYTES
 
 
-cdef inline uint32_t crc_of_header(const Header *header, uint32_t seed) noexcept nogil:
+cdef inline uint32_t crc_of_header(const LogRecordHeader *header, uint32_t seed) noexcept nogil:
     return kv_crc32c(seed, <const uint8_t *>header + CRC_BYTES, HEADER_BYTES - CRC_BYTES)
 
 
-cdef inline bint header_intact(const Header *header, uint32_t seed) noexcept nogil:
+cdef inline bint header_intact(const LogRecordHeader *header, uint32_t seed) noexcept nogil:
     """Return whether the header is valid for the segment with this seed."""
     return header.magic == MAGIC and crc_of_header(header, seed) == header.header_crc
 
 
-cdef inline bint data_intact(const Header *header, size_t record_size) noexcept nogil:
+cdef inline bint data_intact(const LogRecordHeader *header, size_t record_size) noexcept nogil:
     return kv_crc32c(0, data_of(header), record_size - HEADER_BYTES) == header.data_crc
 
 
 def segment_seed(number, salt):
     """Return the initial value for the header CRCs of a segment (invariant 1)."""
-    cdef uint8_t b[12]
-    kv_store_u64(b, number)
-    kv_store_u32(b + 8, salt)
-    return kv_crc32c(0, b, sizeof(b))
+    cdef uint8_t packed_seed[12]
+    kv_store_u64(packed_seed, number)
+    kv_store_u32(packed_seed + 8, salt)
+    return kv_crc32c(0, packed_seed, sizeof(packed_seed))
 
 
 def record_bytes(length):
@@ -141,7 +141,7 @@ def record_bytes(length):
     return HEADER_BYTES + padded(length)
 
 
-cdef class Chunk:
+cdef class EncodedRecords:
     """A read-only buffer that owns encoded records until they are written."""
 
     def __dealloc__(self):
@@ -183,15 +183,15 @@ cdef class EntryTable:
         """The index of the last entry, or `first` - 1 if the table is empty."""
         return self.first + self.count - 1
 
-    cdef row_t *at(self, uint64_t index) noexcept nogil:
+    cdef EntryRow *at(self, uint64_t index) noexcept nogil:
         if index < self.first or index - self.first >= self.count:
             return NULL
         return self.rows + self.start + (index - self.first)
 
-    cdef int put(self, uint64_t index, const row_t *row) noexcept nogil:
+    cdef int put(self, uint64_t index, const EntryRow *row) noexcept nogil:
         """Add a row, replacing all rows from `index` on. Return 0 or an END_ reason."""
         cdef size_t cap
-        cdef row_t *rows
+        cdef EntryRow *rows
         if index <= self.floor:
             return END_FLOOR
         if index > self.first + self.count:
@@ -202,11 +202,11 @@ cdef class EntryTable:
         self.count = index - self.first
         if self.start + self.count == self.cap:
             if self.start > self.cap // 2:
-                memmove(self.rows, self.rows + self.start, self.count * sizeof(row_t))
+                memmove(self.rows, self.rows + self.start, self.count * sizeof(EntryRow))
                 self.start = 0
             else:
                 cap = self.cap * 2 if self.cap else ROWS_MIN
-                rows = <row_t *>realloc(self.rows, cap * sizeof(row_t))
+                rows = <EntryRow *>realloc(self.rows, cap * sizeof(EntryRow))
                 if rows == NULL:
                     return END_MEMORY
                 self.rows = rows
@@ -217,7 +217,7 @@ cdef class EntryTable:
 
     def term(self, uint64_t index):
         """Return the term of a live entry or of entry `first` - 1, or None if it is unknown."""
-        cdef row_t *row = self.at(index)
+        cdef EntryRow *row = self.at(index)
         if row != NULL:
             return row.term
         if index + 1 == self.first and (self.before_term or index == 0):
@@ -226,7 +226,7 @@ cdef class EntryTable:
 
     def locate(self, uint64_t index):
         """Return (segment, offset, length, entry type) of a live entry, or None."""
-        cdef row_t *row = self.at(index)
+        cdef EntryRow *row = self.at(index)
         if row == NULL:
             return None
         return row.segment, start_of(row), row.length, row.kind
@@ -236,8 +236,8 @@ cdef class EntryTable:
 
         The entries are in one segment, and end <= hi. Only a single entry may exceed `bytes_max`.
         """
-        cdef row_t *first = self.at(lo)
-        cdef row_t *row
+        cdef EntryRow *first = self.at(lo)
+        cdef EntryRow *row
         cdef uint64_t total, end
         cdef uint64_t i = lo + 1
         if first == NULL:
@@ -260,7 +260,7 @@ cdef class EntryTable:
         """Remove the entries below `first`, but remember the term of the last one removed."""
         if first <= self.first:
             return
-        cdef row_t *row = self.at(first - 1)
+        cdef EntryRow *row = self.at(first - 1)
         self.before_term = row.term if row != NULL else 0
         if first - self.first >= self.count:
             self.count = 0
@@ -325,10 +325,10 @@ cdef class Encoder:
     ) except -1:
         cdef size_t size = HEADER_BYTES + padded(n)
         assert n <= LENGTH_MAX, "record above the entry limit: the proposer must refuse it"
-        cdef Header *header = <Header *>kv_buf_grow(&self.buf, size)
+        cdef LogRecordHeader *header = <LogRecordHeader *>kv_buf_grow(&self.buf, size)
         if header == NULL:
             raise MemoryError
-        header[0] = Header(
+        header[0] = LogRecordHeader(
             header_crc=0,
             prev_crc=self.crc,
             data_crc=0,
@@ -381,7 +381,7 @@ cdef class Encoder:
         its position. A `fresh` segment accepts its first entry at any size, and grows if needed.
         """
         cdef Py_buffer view
-        cdef row_t row
+        cdef EntryRow row
         cdef uint64_t index, term, offset
         cdef int kind, reason
         cdef Py_ssize_t i
@@ -394,7 +394,7 @@ cdef class Encoder:
                 if not fresh and offset + 2 * HEADER_BYTES + padded(view.len) > limit:
                     return i
                 assert view.len <= <Py_ssize_t>LENGTH_MAX, "record above the entry limit"
-                row = row_t(
+                row = EntryRow(
                     term=term,
                     segment=segment,
                     offset8=<uint32_t>(offset >> 3),
@@ -409,9 +409,9 @@ cdef class Encoder:
                 PyBuffer_Release(&view)
         return n
 
-    cpdef Chunk take(self):
+    cpdef EncodedRecords take(self):
         """Return the encoded records followed by a mark. The mark does not count in `offset`."""
-        cdef Chunk chunk = Chunk.__new__(Chunk)
+        cdef EncodedRecords chunk = EncodedRecords.__new__(EncodedRecords)
         cdef uint32_t crc = self.crc
         cdef uint64_t durable = self.durable_offset
         cdef uint64_t end = self.base + self.buf.n
@@ -453,10 +453,10 @@ cdef class Scanner:
         The `record_*` attributes describe it. Return 0 at the end, where `offset` is the end of the
         last good record and `reason` explains why the scan stopped.
         """
-        cdef int got
+        cdef int kind
         with nogil:
-            got = self.step()
-        return got
+            kind = self.step()
+        return kind
 
     def record_data(self):
         """Return the data of the record at which `next` stopped."""
@@ -467,7 +467,7 @@ cdef class Scanner:
         self.reason = reason
         return 0
 
-    cdef int add_entry(self, uint64_t index, const row_t *row) noexcept nogil:
+    cdef int add_entry(self, uint64_t index, const EntryRow *row) noexcept nogil:
         """Return 0, or the END_ reason why the entry can't follow the earlier ones."""
         cdef bint replaces = index - self.table.first < self.table.count
         if replaces and index <= self.commit:
@@ -475,15 +475,15 @@ cdef class Scanner:
         return self.table.put(index, row)
 
     cdef int step(self) noexcept nogil:
-        cdef const Header *header
+        cdef const LogRecordHeader *header
         cdef size_t size
         cdef size_t n = self.view.shape[0]
         cdef uint32_t length
         cdef uint64_t index, term
-        cdef row_t row
+        cdef EntryRow row
         cdef int kind, reason
         while self.offset + HEADER_BYTES <= n:
-            header = <const Header *>&self.view[self.offset]
+            header = <const LogRecordHeader *>&self.view[self.offset]
             if not header_intact(header, self.seed):
                 break
             kind = header.kind
@@ -499,7 +499,7 @@ cdef class Scanner:
             index = header.index
             term = header.term
             if kind == ENTRY:
-                row = row_t(
+                row = EntryRow(
                     term=term,
                     segment=self.segment,
                     offset8=<uint32_t>(self.offset >> 3),
@@ -542,10 +542,10 @@ def find_proof(const uint8_t[::1] data not None, uint64_t start, uint32_t seed):
     cdef size_t end = start
     cdef Py_ssize_t proof = -1
     cdef uint64_t durable = 0
-    cdef const Header *header
+    cdef const LogRecordHeader *header
     with nogil:
         while at + HEADER_BYTES <= n:
-            header = <const Header *>&data[at]
+            header = <const LogRecordHeader *>&data[at]
             if header_intact(header, seed):
                 if proof < 0 and header.durable_offset > start:
                     proof = <Py_ssize_t>at
@@ -563,7 +563,7 @@ def decode_header(const uint8_t[::1] data not None, uint64_t offset, uint32_t se
     """
     if <uint64_t>data.shape[0] < HEADER_BYTES or offset > <uint64_t>data.shape[0] - HEADER_BYTES:
         return None
-    cdef const Header *header = <const Header *>&data[offset]
+    cdef const LogRecordHeader *header = <const LogRecordHeader *>&data[offset]
     if not header_intact(header, seed):
         return None
     return (
@@ -592,22 +592,22 @@ def read_entries(
 
     Raises CorruptionError if the bytes are not the records that the table describes.
     """
-    cdef uint64_t i, off
-    cdef row_t *row
-    cdef const Header *header
+    cdef uint64_t i, at
+    cdef EntryRow *row
+    cdef const LogRecordHeader *header
     cdef size_t size
     cdef size_t n = data.shape[0]
     cdef list out = []
     for i in range(lo, hi):
         row = table.at(i)
         assert row != NULL, f"entry {i} is not in the log"
-        off = start_of(row) - base
+        at = start_of(row) - base
         size = HEADER_BYTES + padded(row.length)
-        if off > n or size > n - off:
-            raise CorruptionError(f"entry {i} is truncated; {ADVICE}", path, base + off)
-        header = <const Header *>&data[off]
+        if at > n or size > n - at:
+            raise CorruptionError(f"entry {i} is truncated; {ADVICE}", path, base + at)
+        header = <const LogRecordHeader *>&data[at]
         matches_row = header.index == i and header.term == row.term and header.length == row.length
         if not (header_intact(header, seed) and matches_row and data_intact(header, size)):
-            raise CorruptionError(f"entry {i} is damaged; {ADVICE}", path, base + off)
+            raise CorruptionError(f"entry {i} is damaged; {ADVICE}", path, base + at)
         out.append((i, row.term, header.entry_type, data_of(header)[:row.length]))
     return out

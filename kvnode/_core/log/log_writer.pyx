@@ -57,11 +57,11 @@ cdef extern from "threads.h" nogil:
     int pthread_cond_wait(pthread_cond_t *c, pthread_mutex_t *m)
 
 cdef enum:
-    IOV = 256  # buffers joined in one pwritev
+    JOINED_BUFFERS_MAX = 256  # buffers joined in one pwritev
     PART_BYTES = 8 << 20
     NS_PER_BYTE = 500  # the slowest disk that never counts as stalled writes 2 MB/s
 
-cdef struct op_t:
+cdef struct LogOperation:
     uint64_t ticket
     int fd  # the file to write, or the folder to sync after a rename
     const uint8_t *p  # NULL for a rename
@@ -72,13 +72,13 @@ cdef struct op_t:
     const char *dst
 
 # Shared by both threads. `lock` guards all but `event_fd` and `group`.
-cdef struct state_t:
+cdef struct LogWriterState:
     pthread_mutex_t lock
     pthread_cond_t wake
     int event_fd
     bint stop
-    kv_buf inbox  # an array of op_t that waits for the thread
-    kv_buf group  # the array of op_t that the thread is working on
+    kv_buf inbox  # an array of LogOperation that waits for the thread
+    kv_buf group  # the array of LogOperation that the thread is working on
     uint64_t done  # the highest finished ticket
     uint64_t wakeups  # each is counted before it is written to the eventfd
     uint64_t due_ns  # when the current part should be synced, or when the last one was
@@ -86,7 +86,7 @@ cdef struct state_t:
     const char *failed_in
 
 
-cdef int fail(state_t *state, const char *call) noexcept nogil:
+cdef int fail(LogWriterState *state, const char *call) noexcept nogil:
     """Record errno as the writer's failure, and return -1."""
     cdef int code = errno
     pthread_mutex_lock(&state.lock)
@@ -96,7 +96,7 @@ cdef int fail(state_t *state, const char *call) noexcept nogil:
     return -1
 
 
-cdef void wake_caller(state_t *state) noexcept nogil:
+cdef void wake_caller(LogWriterState *state) noexcept nogil:
     cdef uint64_t one = 1
     pthread_mutex_lock(&state.lock)
     state.wakeups += 1
@@ -104,18 +104,20 @@ cdef void wake_caller(state_t *state) noexcept nogil:
     write(state.event_fd, &one, 8)
 
 
-cdef void set_due(state_t *state, uint64_t due_ns) noexcept nogil:
+cdef void set_due(LogWriterState *state, uint64_t due_ns) noexcept nogil:
     pthread_mutex_lock(&state.lock)
     state.due_ns = due_ns
     pthread_mutex_unlock(&state.lock)
 
 
-cdef int write_some(state_t *state, op_t *ops, size_t n, size_t skip, size_t size) noexcept nogil:
+cdef int write_some(
+    LogWriterState *state, LogOperation *ops, size_t n, size_t skip, size_t size
+) noexcept nogil:
     """Write up to `size` bytes of the buffers, after the first `skip`, joining adjacent ones.
 
     Return the number of bytes written, or -1.
     """
-    cdef iovec iov[IOV]
+    cdef iovec iov[JOINED_BUFFERS_MAX]
     cdef size_t i = 0
     cdef int joined = 0
     while skip >= ops[i].n:
@@ -123,7 +125,7 @@ cdef int write_some(state_t *state, op_t *ops, size_t n, size_t skip, size_t siz
         i += 1
     cdef int64_t offset = ops[i].offset + skip
     cdef int64_t end = ops[i].offset
-    while size and i < n and joined < IOV and ops[i].offset == end:
+    while size and i < n and joined < JOINED_BUFFERS_MAX and ops[i].offset == end:
         iov[joined] = iovec(<void *>(ops[i].p + skip), min(size, ops[i].n - skip))
         size -= iov[joined].iov_len
         end += ops[i].n
@@ -137,7 +139,7 @@ cdef int write_some(state_t *state, op_t *ops, size_t n, size_t skip, size_t siz
     return <int>got
 
 
-cdef int write_and_sync(state_t *state, op_t *ops, size_t n) noexcept nogil:
+cdef int write_and_sync(LogWriterState *state, LogOperation *ops, size_t n) noexcept nogil:
     """Write buffers to one file, and sync it after each part. Return 0 or -1."""
     cdef size_t i, part_end
     cdef size_t at = 0
@@ -166,7 +168,7 @@ cdef int write_and_sync(state_t *state, op_t *ops, size_t n) noexcept nogil:
     return 0
 
 
-cdef int write_mark(state_t *state, op_t *last) noexcept nogil:
+cdef int write_mark(LogWriterState *state, LogOperation *last) noexcept nogil:
     """Write the durable mark unless newer writes are queued (invariant 4). Return 0 or -1."""
     pthread_mutex_lock(&state.lock)
     cdef bint newer = state.inbox.n != 0
@@ -181,7 +183,7 @@ cdef int write_mark(state_t *state, op_t *last) noexcept nogil:
     return 0
 
 
-cdef int run_group(state_t *state, op_t *ops, size_t n, bint notify) noexcept nogil:
+cdef int run_group(LogWriterState *state, LogOperation *ops, size_t n, bint notify) noexcept nogil:
     """Execute the operations in order and finish their tickets. Return 0 or -1."""
     cdef size_t count
     cdef size_t i = 0
@@ -209,7 +211,7 @@ cdef int run_group(state_t *state, op_t *ops, size_t n, bint notify) noexcept no
 
 
 cdef void *run(void *arg) noexcept nogil:
-    cdef state_t *state = <state_t *>arg
+    cdef LogWriterState *state = <LogWriterState *>arg
     while True:
         pthread_mutex_lock(&state.lock)
         while state.inbox.n == 0 and not state.stop:
@@ -219,7 +221,15 @@ cdef void *run(void *arg) noexcept nogil:
         pthread_mutex_unlock(&state.lock)
         if state.group.n == 0:
             return NULL
-        if run_group(state, <op_t *>state.group.p, state.group.n // sizeof(op_t), notify=True) != 0:
+        if (
+            run_group(
+                state,
+                <LogOperation *>state.group.p,
+                state.group.n // sizeof(LogOperation),
+                notify=True,
+            )
+            != 0
+        ):
             wake_caller(state)
             return NULL
 
@@ -227,7 +237,7 @@ cdef void *run(void *arg) noexcept nogil:
 cdef class LogWriter:
     """Owns one writer thread. Only one Python thread may use it."""
 
-    cdef state_t state
+    cdef LogWriterState state
     cdef pthread_t thread
     cdef bint running
     cdef uint64_t ticket  # the last one submitted
@@ -266,9 +276,9 @@ cdef class LogWriter:
         pthread_mutex_unlock(&self.state.lock)
         return done
 
-    cdef uint64_t _submit(self, op_t *op, owner, bint here) except 0:
+    cdef uint64_t _submit(self, LogOperation *op, owner, bint here) except 0:
         """Execute or queue `op`, whose pointers stay valid as long as `owner` lives."""
-        cdef op_t *slot
+        cdef LogOperation *slot
         if not self.running:
             raise DiskError("the log's writer is closed")
         op.ticket = self.ticket + 1
@@ -279,7 +289,7 @@ cdef class LogWriter:
             self.held.append((op.ticket, owner, meter_now_ns()))
             with nogil:
                 pthread_mutex_lock(&self.state.lock)
-                slot = <op_t *>kv_buf_grow(&self.state.inbox, sizeof(op_t))
+                slot = <LogOperation *>kv_buf_grow(&self.state.inbox, sizeof(LogOperation))
                 if slot != NULL:
                     slot[0] = op[0]
                     pthread_cond_signal(&self.state.wake)
@@ -300,7 +310,7 @@ cdef class LogWriter:
         owner = memoryview(data)
         cdef Py_buffer *view = PyMemoryView_GET_BUFFER(owner)
         assert PyBuffer_IsContiguous(view, b"C") and <size_t>view.len > tail, "nothing to write"
-        cdef op_t op = op_t(
+        cdef LogOperation op = LogOperation(
             ticket=0,
             fd=handle,
             p=<uint8_t *>view.buf,
@@ -316,7 +326,9 @@ cdef class LogWriter:
         """Queue a rename and a sync of `folder`, after all earlier writes. Return the ticket."""
         cdef bytes old = os.fsencode(src)
         cdef bytes new = os.fsencode(dst)
-        cdef op_t op = op_t(ticket=0, fd=folder, p=NULL, n=0, tail=0, offset=0, src=old, dst=new)
+        cdef LogOperation op = LogOperation(
+            ticket=0, fd=folder, p=NULL, n=0, tail=0, offset=0, src=old, dst=new
+        )
         return self._submit(&op, (old, new), here=False)
 
     def fileno(self):

@@ -7,8 +7,8 @@ from libc.stdint cimport int64_t, uint64_t
 
 from kvnode._core.bytes.buf cimport kv_slice
 from kvnode._core.codec.kv_messages cimport DeleteReq, PutReq, RangeReq
-from kvnode._core.mvcc.key_index cimport SHORT_KEY_MAX, IndexIter, meta_live
-from kvnode._core.mvcc.writer cimport Writer
+from kvnode._core.mvcc.key_index cimport SHORT_KEY_MAX, IndexIter, entry_is_live
+from kvnode._core.mvcc.writer cimport KeyWriter
 
 # One unit of work is one step through the index.
 cdef enum:
@@ -49,7 +49,7 @@ cdef inline uint64_t write_cost(uint64_t size) noexcept nogil:
 
 cdef inline uint64_t step_cost(const IndexIter *it, int64_t compacted) noexcept nogil:
     """A compacted tombstone is free, because another member may have removed it already."""
-    if not meta_live(&it.meta) and <int64_t>it.meta.mod_main <= compacted:
+    if not entry_is_live(&it.entry) and <int64_t>it.entry.mod_main <= compacted:
         return 0
     return read_cost(it.key.n) if it.key.n > SHORT_KEY_MAX else COST_VISIT
 
@@ -78,11 +78,13 @@ cdef int charge_fully(Budget *budget, uint64_t work) noexcept nogil
 cdef int charge_space(Budget *budget, uint64_t size) noexcept nogil
 # Checks a put against the state, charges its work, and adds its logical bytes to *stored.
 cdef int admit_put(
-    Writer *writer, Budget *budget, const PutReq *request, uint64_t *stored
+    KeyWriter *writer, Budget *budget, const PutReq *request, uint64_t *stored
 ) except -1 nogil
 
 # These measure a checked operation against the current state, without executing it.
-cdef int measure_put(Writer *writer, const PutReq *request, PutCost *cost) except -1 nogil
-cdef int64_t delete_cost(Writer *writer, const DeleteReq *request) except -1 nogil
+cdef int measure_put(KeyWriter *writer, const PutReq *request, PutCost *cost) except -1 nogil
+cdef int64_t delete_cost(KeyWriter *writer, const DeleteReq *request) except -1 nogil
 # It stops early above work_max, unless that is 0.
-cdef int64_t range_cost(Writer *writer, const RangeReq *request, uint64_t work_max) except -1 nogil
+cdef int64_t range_cost(
+    KeyWriter *writer, const RangeReq *request, uint64_t work_max
+) except -1 nogil

@@ -15,12 +15,12 @@ from libc.stdint cimport INT64_MAX, uint32_t
 
 from kvnode._core.codec.kv_messages cimport SORT_BY_VALUE
 from kvnode._core.mvcc.key_index cimport (
-    Meta,
+    IndexEntry,
+    entry_kv_bytes,
     index_at,
     index_get,
     iter_close,
     iter_next,
-    meta_kv_bytes,
 )
 from kvnode._core.mvcc.ranges cimport has_filters, needs_sorting
 from kvnode._core.mvcc.records cimport Record, exists, must, read_head
@@ -54,30 +54,30 @@ cdef int charge_space(Budget *budget, uint64_t size) noexcept nogil:
 
 
 cdef int64_t size_at(
-    Writer *writer, kv_slice key, const Meta *meta, uint64_t revision
+    KeyWriter *writer, kv_slice key, const IndexEntry *entry, uint64_t revision
 ) except -1 nogil:
     """Returns the size of the key's KeyValue message at `revision`, or 0 if it had none."""
     cdef uint64_t main
     cdef uint32_t sub
     cdef uint32_t steps = 0
-    cdef Record rec
+    cdef Record record
     cdef uint64_t floor = max(writer.compacted, 0)
-    cdef int rc = index_at(writer.ops, writer.txn, key, meta, revision, floor, &main, &sub, &steps)
+    cdef int rc = index_at(writer.ops, writer.txn, key, entry, revision, floor, &main, &sub, &steps)
     if not exists(rc):
         return 0
-    if meta.mod_main <= revision and meta.size_code:
-        return meta_kv_bytes(key.n, meta)
-    must(read_head(writer.ops, writer.txn, main, sub, &rec))
-    return rec.kv_bytes
+    if entry.mod_main <= revision and entry.size_code:
+        return entry_kv_bytes(key.n, entry)
+    must(read_head(writer.ops, writer.txn, main, sub, &record))
+    return record.kv_bytes
 
 
-cdef int measure_put(Writer *writer, const PutReq *request, PutCost *cost) except -1 nogil:
+cdef int measure_put(KeyWriter *writer, const PutReq *request, PutCost *cost) except -1 nogil:
     cdef uint64_t old = 0
-    cdef Meta meta
+    cdef IndexEntry entry
     cost.work = 0
     if request.ignore_value or request.ignore_lease or request.prev_kv:
-        if exists(index_get(writer.ops, writer.txn, request.key, &meta)):
-            old = size_at(writer, request.key, &meta, writer.revision)
+        if exists(index_get(writer.ops, writer.txn, request.key, &entry)):
+            old = size_at(writer, request.key, &entry, writer.revision)
         cost.work = read_cost(old)
     cdef uint64_t size = old if request.ignore_value else request.key.n + request.value.n
     cost.work += write_cost(size)
@@ -85,7 +85,7 @@ cdef int measure_put(Writer *writer, const PutReq *request, PutCost *cost) excep
 
 
 cdef int admit_put(
-    Writer *writer, Budget *budget, const PutReq *request, uint64_t *stored
+    KeyWriter *writer, Budget *budget, const PutReq *request, uint64_t *stored
 ) except -1 nogil:
     cdef PutCost cost
     cdef int code = put_prepare(writer, request)
@@ -96,16 +96,16 @@ cdef int admit_put(
     return charge_work(budget, cost.work)
 
 
-cdef int64_t delete_cost(Writer *writer, const DeleteReq *request) except -1 nogil:
+cdef int64_t delete_cost(KeyWriter *writer, const DeleteReq *request) except -1 nogil:
     cdef uint64_t work = start_cost(request.range_end)
     cdef IndexIter it
     writer_scan(writer, &it, request.key, request.range_end)
     while exists(iter_next(&it)):
         work += step_cost(&it, writer.compacted)
-        if meta_live(&it.meta):
+        if entry_is_live(&it.entry):
             work += write_cost(it.key.n)
             if request.prev_kv:
-                work += read_cost(size_at(writer, it.key, &it.meta, writer.revision))
+                work += read_cost(size_at(writer, it.key, &it.entry, writer.revision))
     iter_close(&it)
     return work
 
@@ -121,7 +121,9 @@ cdef int64_t records_read_max(const RangeReq *request) noexcept nogil:
     return request.limit if request.limit > 0 else INT64_MAX
 
 
-cdef int64_t range_cost(Writer *writer, const RangeReq *request, uint64_t work_max) except -1 nogil:
+cdef int64_t range_cost(
+    KeyWriter *writer, const RangeReq *request, uint64_t work_max
+) except -1 nogil:
     cdef uint64_t size
     cdef uint64_t work = start_cost(request.range_end)
     cdef uint64_t revision = request.revision if request.revision > 0 else writer.revision
@@ -131,9 +133,9 @@ cdef int64_t range_cost(Writer *writer, const RangeReq *request, uint64_t work_m
     writer_scan(writer, &it, request.key, request.range_end)
     while (work_max == 0 or work <= work_max) and exists(iter_next(&it)):
         work += step_cost(&it, writer.compacted)
-        if it.meta.mod_main > revision:
+        if it.entry.mod_main > revision:
             work += COST_HISTORY
-        size = size_at(writer, it.key, &it.meta, revision) if records_left else 0
+        size = size_at(writer, it.key, &it.entry, revision) if records_left else 0
         if size:
             records_left -= 1
             work += reads * read_cost(size)

@@ -29,12 +29,12 @@ from kvnode._core.codec.kv_messages cimport (
 from kvnode._core.mvcc.budget cimport COST_READ, read_cost, step_cost
 from kvnode._core.mvcc.key_index cimport (
     IndexIter,
+    entry_is_live,
     index_at,
     iter_close,
     iter_init,
     iter_next,
     iter_use_gaps,
-    meta_live,
 )
 from kvnode._core.mvcc.ranges cimport RANGE_MORE
 from kvnode._core.mvcc.records cimport (
@@ -94,26 +94,26 @@ cdef inline int load_key(
     cdef uint64_t main
     cdef uint32_t sub
     cdef uint32_t steps = 0
-    cdef Record rec
-    if it.meta.mod_main <= view.revision and not with_value:
+    cdef Record record
+    if it.entry.mod_main <= view.revision and not with_value:
         kv[0] = KeyValue(
             key=it.key,
-            create_revision=it.meta.create,
-            mod_revision=it.meta.mod_main,
-            version=it.meta.version,
+            create_revision=it.entry.create,
+            mod_revision=it.entry.mod_main,
+            version=it.entry.version,
             value=kv_slice(NULL, 0),
-            lease=it.meta.lease,
+            lease=it.entry.lease,
         )
-        return REC_OK if meta_live(&it.meta) else REC_NONE
+        return REC_OK if entry_is_live(&it.entry) else REC_NONE
     cdef int rc = index_at(
-        view.ops, view.txn, it.key, &it.meta, view.revision, view.floor, &main, &sub, &steps
+        view.ops, view.txn, it.key, &it.entry, view.revision, view.floor, &main, &sub, &steps
     )
-    rc = rc or required(read_record(view.ops, view.txn, main, sub, &rec, view.scratch))
+    rc = rc or required(read_record(view.ops, view.txn, main, sub, &record, view.scratch))
     work[0] += steps * COST_READ  # 0 in the applier, which sees the latest revision
     if rc != REC_OK:
         return rc
-    work[0] += read_cost(rec.kv.n)
-    if rec.flags & REC_TOMBSTONE or decode_kv(rec.kv.p, rec.kv.n, kv) != CODE_OK:
+    work[0] += read_cost(record.kv.n)
+    if record.flags & REC_TOMBSTONE or decode_kv(record.kv.p, record.kv.n, kv) != CODE_OK:
         return REC_CORRUPT
     return REC_OK
 

@@ -11,11 +11,11 @@ cdef enum SpanState:
     SPAN_READY = 2
 
 # The position of a record.
-ctypedef struct Position:
+ctypedef struct RecordPosition:
     uint64_t main
     uint32_t sub
 
-ctypedef struct Tally:
+ctypedef struct KeyTally:
     int64_t live  # keys that are not deleted
     int64_t entries  # index entries, including tombstones
 
@@ -23,10 +23,10 @@ ctypedef struct Tally:
 ctypedef struct Block:
     kv_slice lower
     kv_slice upper
-    Tally tally
+    KeyTally tally
 
 # The head of a change, exactly as stored. Its key follows.
-ctypedef struct Change:
+ctypedef struct CountChange:
     uint64_t main
     uint32_t sub
     uint16_t key_bytes
@@ -36,47 +36,47 @@ ctypedef struct Change:
 # --- writing -----------------------------------------------------------------------------------
 
 # Gathers the changes of a write transaction. It can't be used again after an abort.
-ctypedef struct Counter:
+ctypedef struct KeyCounter:
     const kv_store *ops
     kv_buf changes  # not stored yet
     kv_buf removed  # entries that freeing has removed, as changes
-    Position last  # of the last change in `changes`
+    RecordPosition last  # of the last change in `changes`
     int64_t unfolded  # what the changes since the last fold cost a reader
     int64_t block_max  # a block with more entries is split
 
-cdef void counter_init(Counter *counter, const kv_store *ops) noexcept nogil
-cdef void counter_free(Counter *counter) noexcept nogil
+cdef void counter_init(KeyCounter *counter, const kv_store *ops) noexcept nogil
+cdef void counter_free(KeyCounter *counter) noexcept nogil
 
 # Notes that the record at `at` has created or deleted `key`. The index must already show it.
 cdef int counter_add(
-    Counter *counter, void *txn, kv_slice key, Position at, Tally by
+    KeyCounter *counter, void *txn, kv_slice key, RecordPosition at, KeyTally by
 ) except -1 nogil
 # Stores the gathered changes. Call it before a commit, and before a Range in the transaction.
-cdef int counter_flush(Counter *counter, void *txn) except -1 nogil
+cdef int counter_flush(KeyCounter *counter, void *txn) except -1 nogil
 
 # Freeing notes each tombstone that it removes from the index, and ends with counter_trim.
-cdef void counter_remove(Counter *counter, kv_slice key) noexcept nogil
-cdef int counter_trim(Counter *counter, void *txn, uint64_t freed) except -1 nogil
+cdef void counter_remove(KeyCounter *counter, kv_slice key) noexcept nogil
+cdef int counter_trim(KeyCounter *counter, void *txn, uint64_t freed) except -1 nogil
 
-# Counts an index that was written without a Counter, and whose newest record is at `revision`.
-cdef int counter_build(Counter *counter, void *txn, uint64_t revision) except -1 nogil
+# Counts an index that was written without a KeyCounter, and whose newest record is at `revision`.
+cdef int counter_build(KeyCounter *counter, void *txn, uint64_t revision) except -1 nogil
 
 # --- reading -----------------------------------------------------------------------------------
 
 # Whole blocks that a Range does not have to visit: `live` keys in [low, high). Zero it at first.
-ctypedef struct Span:
+ctypedef struct BlockSpan:
     SpanState state
     kv_buf low
     kv_buf high
     int64_t live
-    Position at  # the changes in (at, folded] are still to be taken back
-    Position folded
+    RecordPosition at  # the changes in (at, folded] are still to be taken back
+    RecordPosition folded
     int64_t work_left  # after this much, visiting the keys is cheaper
 
 # Chooses the blocks after the one of `key`, up to `end` ("\0": no end). `only_empty` restricts
 # them to those that seem to have no live key. The state is SPAN_NONE if there is nothing to choose.
 cdef int span_choose(
-    Span *span,
+    BlockSpan *span,
     const kv_store *ops,
     void *txn,
     kv_slice key,
@@ -86,8 +86,8 @@ cdef int span_choose(
 ) noexcept nogil
 # Continues until the state changes or work_done() reaches `until`. Each call may use a
 # newer snapshot.
-cdef int span_rewind(Span *span, const kv_store *ops, void *txn, uint64_t until) noexcept nogil
-cdef void span_free(Span *span) noexcept nogil
+cdef int span_rewind(BlockSpan *span, const kv_store *ops, void *txn, uint64_t until) noexcept nogil
+cdef void span_free(BlockSpan *span) noexcept nogil
 
 # --- checking ----------------------------------------------------------------------------------
 
@@ -95,19 +95,19 @@ cdef void span_free(Span *span) noexcept nogil
 cdef int block_find(const kv_store *ops, void *txn, kv_slice key, Block *block) noexcept nogil
 # Counts a block twice: *stored from its tally and the unfolded changes, *actual from the index.
 cdef int block_recount(
-    const kv_store *ops, void *txn, const Block *block, Tally *stored, Tally *actual
+    const kv_store *ops, void *txn, const Block *block, KeyTally *stored, KeyTally *actual
 ) noexcept nogil
 
 # Yields the stored changes after a position, in order. Do not write before changes_close.
 ctypedef struct ChangeIter:
-    Change change  # current
+    CountChange change  # current
     kv_slice key
-    Position after
+    RecordPosition after
     Scan scan
     kv_slice rest  # of the current chunk
 
 cdef void changes_open(
-    ChangeIter *it, const kv_store *ops, void *txn, Position after
+    ChangeIter *it, const kv_store *ops, void *txn, RecordPosition after
 ) noexcept nogil
 # Returns REC_NONE at the end.
 cdef int changes_next(ChangeIter *it) noexcept nogil

@@ -48,10 +48,10 @@ from kvnode._core.bytes.crc cimport kv_crc32c, kv_crc_init
 from kvnode._core.mvcc.key_index cimport (
     SHORT_KEY_MAX,
     IndexIter,
+    entry_is_live,
     iter_close,
     iter_init,
     iter_next,
-    meta_live,
 )
 from kvnode._core.mvcc.records cimport (
     REC_CORRUPT,
@@ -96,7 +96,7 @@ cdef enum:
 
 cdef int64_t block_entries_max = BLOCK_ENTRIES_MAX
 
-ctypedef struct Head:
+ctypedef struct CountsHead:
     uint64_t since
     uint64_t folded_main
     uint64_t folded_sub
@@ -114,7 +114,7 @@ cdef inline kv_slice no_key() noexcept nogil:
 
 cdef inline Block empty_block(kv_slice lower) noexcept nogil:
     """Returns a block that has no upper bound, and has counted nothing yet."""
-    return Block(lower=lower, upper=no_key(), tally=Tally(live=0, entries=0))
+    return Block(lower=lower, upper=no_key(), tally=KeyTally(live=0, entries=0))
 
 
 cdef inline kv_slice shortened(kv_slice key) noexcept nogil:
@@ -126,11 +126,11 @@ cdef inline kv_slice copy_to(uint8_t *space, kv_slice key) noexcept nogil:
     return kv_slice(space, key.n)
 
 
-cdef inline bint is_after(const Change *change, Position at) noexcept nogil:
+cdef inline bint is_after(const CountChange *change, RecordPosition at) noexcept nogil:
     return change.main > at.main or (change.main == at.main and change.sub > at.sub)
 
 
-cdef inline void add(Tally *tally, int64_t live, int64_t entries) noexcept nogil:
+cdef inline void tally_add(KeyTally *tally, int64_t live, int64_t entries) noexcept nogil:
     tally.live += live
     tally.entries += entries
 
@@ -141,15 +141,15 @@ cdef inline uint32_t crc_of(kv_slice key, const uint8_t *value, size_t n) noexce
     return kv_crc32c(kv_crc32c(0, key.p, key.n), value + CRC_BYTES, n - CRC_BYTES)
 
 
-cdef int unseal(kv_slice key, kv_slice value, kv_slice *body) noexcept nogil:
+cdef int strip_crc(kv_slice key, kv_slice value, kv_slice *body) noexcept nogil:
     if value.n < CRC_BYTES or kv_load_u32(value.p) != crc_of(key, value.p, value.n):
         return REC_CORRUPT
     body[0] = kv_slice(value.p + CRC_BYTES, value.n - CRC_BYTES)
     return REC_OK
 
 
-cdef int put_sealed(
-    Counter *counter, void *txn, kv_slice key, uint8_t *value, size_t n
+cdef int put_with_crc(
+    KeyCounter *counter, void *txn, kv_slice key, uint8_t *value, size_t n
 ) except -1 nogil:
     """Stores a value, after filling in the CRC at its start."""
     kv_store_u32(value, crc_of(key, value, n))
@@ -160,26 +160,28 @@ cdef inline kv_slice head_key() noexcept nogil:
     return kv_slice(<const uint8_t *>b"\x02", 1)
 
 
-cdef int head_get(const kv_store *ops, void *txn, Head *head) noexcept nogil:
+cdef int head_get(const kv_store *ops, void *txn, CountsHead *head) noexcept nogil:
     cdef kv_slice value
-    cdef int rc = ops.get(txn, TREE_BLOCKS, head_key(), &value) or unseal(head_key(), value, &value)
-    memset(head, 0, sizeof(Head))
+    cdef int rc = ops.get(txn, TREE_BLOCKS, head_key(), &value) or strip_crc(
+        head_key(), value, &value
+    )
+    memset(head, 0, sizeof(CountsHead))
     if rc != REC_OK:
         return REC_OK if rc == REC_NONE else rc
-    if value.n != sizeof(Head):
+    if value.n != sizeof(CountsHead):
         return REC_CORRUPT
-    memcpy(head, value.p, sizeof(Head))
+    memcpy(head, value.p, sizeof(CountsHead))
     return REC_OK
 
 
-cdef int head_put(Counter *counter, void *txn, const Head *head) except -1 nogil:
+cdef int head_put(KeyCounter *counter, void *txn, const CountsHead *head) except -1 nogil:
     cdef uint8_t value[CRC_BYTES + HEAD_BYTES]
-    memcpy(&value[CRC_BYTES], head, sizeof(Head))
-    put_sealed(counter, txn, head_key(), value, sizeof(value))
+    memcpy(&value[CRC_BYTES], head, sizeof(CountsHead))
+    put_with_crc(counter, txn, head_key(), value, sizeof(value))
 
 
-cdef inline Position folded_of(const Head *head) noexcept nogil:
-    return Position(head.folded_main, <uint32_t>head.folded_sub)
+cdef inline RecordPosition folded_of(const CountsHead *head) noexcept nogil:
+    return RecordPosition(head.folded_main, <uint32_t>head.folded_sub)
 
 
 # --- blocks ---------------------------------------------------------------------------------------
@@ -190,36 +192,36 @@ cdef kv_slice block_key(uint8_t *space, kv_slice upper) noexcept nogil:
     return kv_slice(space, 1 + upper.n)
 
 
-cdef int block_put(Counter *counter, void *txn, const Block *block) except -1 nogil:
+cdef int block_put(KeyCounter *counter, void *txn, const Block *block) except -1 nogil:
     cdef uint8_t space[ST_KEY_MAX]
     cdef uint8_t value[CRC_BYTES + TALLY_BYTES + SHORT_KEY_MAX]
-    cdef size_t lower_at = CRC_BYTES + sizeof(Tally)
+    cdef size_t lower_at = CRC_BYTES + sizeof(KeyTally)
     if not 0 <= block.tally.live <= block.tally.entries:
         raise_for(REC_CORRUPT)
-    memcpy(&value[CRC_BYTES], &block.tally, sizeof(Tally))
+    memcpy(&value[CRC_BYTES], &block.tally, sizeof(KeyTally))
     memcpy(&value[lower_at], block.lower.p, block.lower.n)
-    put_sealed(counter, txn, block_key(space, block.upper), value, lower_at + block.lower.n)
+    put_with_crc(counter, txn, block_key(space, block.upper), value, lower_at + block.lower.n)
 
 
-cdef int blocks_next(Scan *scan, Block *block) noexcept nogil:
+cdef int blocks_next(TreeScan *scan, Block *block) noexcept nogil:
     """Reads the next block. Do not call it again after the last block."""
     cdef kv_slice body
     if not scan_next(scan):
         block[0] = empty_block(no_key())
         return REC_OK if scan.status == REC_NONE else scan.status
     if (
-        unseal(scan.key, scan.value, &body) != REC_OK
-        or not sizeof(Tally) <= body.n <= sizeof(Tally) + SHORT_KEY_MAX
+        strip_crc(scan.key, scan.value, &body) != REC_OK
+        or not sizeof(KeyTally) <= body.n <= sizeof(KeyTally) + SHORT_KEY_MAX
     ):
         return REC_CORRUPT
-    memcpy(&block.tally, body.p, sizeof(Tally))
-    block.lower = kv_slice(body.p + sizeof(Tally), body.n - sizeof(Tally))
+    memcpy(&block.tally, body.p, sizeof(KeyTally))
+    block.lower = kv_slice(body.p + sizeof(KeyTally), body.n - sizeof(KeyTally))
     block.upper = kv_slice(scan.key.p + 1, scan.key.n - 1)
     return REC_OK
 
 
 cdef int blocks_open(
-    Scan *scan, const kv_store *ops, void *txn, kv_slice key, Block *block
+    TreeScan *scan, const kv_store *ops, void *txn, kv_slice key, Block *block
 ) noexcept nogil:
     """Starts a scan at the block of `key`. The caller closes it, even after a failure."""
     cdef uint8_t space[ST_KEY_MAX]
@@ -234,12 +236,12 @@ cdef int blocks_open(
 
 
 cdef int block_find(const kv_store *ops, void *txn, kv_slice key, Block *block) noexcept nogil:
-    cdef Scan scan
+    cdef TreeScan scan
     cdef int rc = blocks_open(&scan, ops, txn, key, block)
     return scan_close(&scan) or rc
 
 
-cdef int block_copy(Counter *counter, void *txn, kv_slice key, BlockCopy *copy) except -1 nogil:
+cdef int block_copy(KeyCounter *counter, void *txn, kv_slice key, BlockCopy *copy) except -1 nogil:
     must(block_find(counter.ops, txn, key, &copy.block))
     copy.block.lower = copy_to(copy.lower, copy.block.lower)
     copy.block.upper = copy_to(copy.upper, copy.block.upper)
@@ -256,14 +258,14 @@ cdef void iter_block(
 
 
 cdef int tally_index(
-    const kv_store *ops, void *txn, const Block *block, Tally *tally
+    const kv_store *ops, void *txn, const Block *block, KeyTally *tally
 ) noexcept nogil:
     cdef IndexIter it
     iter_block(&it, ops, txn, block)
-    tally[0] = Tally(live=0, entries=0)
+    tally[0] = KeyTally(live=0, entries=0)
     cdef int rc = iter_next(&it)
     while rc == REC_OK:
-        add(tally, live=1 if meta_live(&it.meta) else 0, entries=1)
+        tally_add(tally, live=1 if entry_is_live(&it.entry) else 0, entries=1)
         rc = iter_next(&it)
     iter_close(&it)
     return REC_OK if rc == REC_NONE else rc
@@ -271,28 +273,28 @@ cdef int tally_index(
 
 # --- changes --------------------------------------------------------------------------------------
 
-cdef kv_slice chunk_key(uint8_t *space, Position last) noexcept nogil:
+cdef kv_slice chunk_key(uint8_t *space, RecordPosition last) noexcept nogil:
     space[0] = TAG_CHUNK
     kv_store_be64(space + 1, last.main)
     kv_store_be32(space + 9, last.sub)
     return kv_slice(space, CHUNK_KEY_BYTES)
 
 
-cdef void push_change(kv_buf *changes, kv_slice key, Position at, Tally by) noexcept nogil:
+cdef void push_change(kv_buf *changes, kv_slice key, RecordPosition at, KeyTally by) noexcept nogil:
     key = shortened(key)
-    cdef Change change = Change(at.main, at.sub, key.n, by.live, by.entries)
-    kv_put_bytes(changes, &change, sizeof(Change))
+    cdef CountChange change = CountChange(at.main, at.sub, key.n, by.live, by.entries)
+    kv_put_bytes(changes, &change, sizeof(CountChange))
     kv_put_bytes(changes, key.p, key.n)
 
 
-cdef inline kv_slice load_change(const uint8_t *p, Change *change) noexcept nogil:
+cdef inline kv_slice load_change(const uint8_t *p, CountChange *change) noexcept nogil:
     """Loads the change at `p` and returns its key."""
-    memcpy(change, p, sizeof(Change))
-    return kv_slice(p + sizeof(Change), change.key_bytes)
+    memcpy(change, p, sizeof(CountChange))
+    return kv_slice(p + sizeof(CountChange), change.key_bytes)
 
 
 cdef void changes_open(
-    ChangeIter *it, const kv_store *ops, void *txn, Position after
+    ChangeIter *it, const kv_store *ops, void *txn, RecordPosition after
 ) noexcept nogil:
     cdef uint8_t space[CHUNK_KEY_BYTES]
     it.scan = scan_open(ops, txn, TREE_BLOCKS, chunk_key(space, after))
@@ -305,15 +307,15 @@ cdef int changes_next(ChangeIter *it) noexcept nogil:
         if it.rest.n == 0:
             if not scan_next(&it.scan):
                 return it.scan.status
-            if unseal(it.scan.key, it.scan.value, &it.rest) != REC_OK:
+            if strip_crc(it.scan.key, it.scan.value, &it.rest) != REC_OK:
                 return REC_CORRUPT
             count_work(it.rest.n // CHANGE_BYTES_PER_WORK)
-        if it.rest.n < sizeof(Change):
+        if it.rest.n < sizeof(CountChange):
             return REC_CORRUPT
         it.key = load_change(it.rest.p, &it.change)
-        if it.key.n > min(it.rest.n - sizeof(Change), <size_t>SHORT_KEY_MAX):
+        if it.key.n > min(it.rest.n - sizeof(CountChange), <size_t>SHORT_KEY_MAX):
             return REC_CORRUPT
-        it.rest = kv_slice(it.key.p + it.key.n, it.rest.n - sizeof(Change) - it.key.n)
+        it.rest = kv_slice(it.key.p + it.key.n, it.rest.n - sizeof(CountChange) - it.key.n)
         if is_after(&it.change, it.after):
             return REC_OK
 
@@ -323,7 +325,12 @@ cdef void changes_close(ChangeIter *it) noexcept nogil:
 
 
 cdef int add_changes(
-    const kv_store *ops, void *txn, Block *block, Position *at, Position upto, uint64_t until
+    const kv_store *ops,
+    void *txn,
+    Block *block,
+    RecordPosition *at,
+    RecordPosition upto,
+    uint64_t until,
 ) noexcept nogil:
     """Adds the block's changes in (*at, upto] to its tally, and advances *at.
 
@@ -337,8 +344,8 @@ cdef int add_changes(
             rc = REC_NONE
             break
         if kv_slice_cmp(it.key, block.lower) >= 0 and is_below(it.key, block.upper):
-            add(&block.tally, it.change.live, it.change.entries)
-        at[0] = Position(it.change.main, it.change.sub)
+            tally_add(&block.tally, it.change.live, it.change.entries)
+        at[0] = RecordPosition(it.change.main, it.change.sub)
         # Stopping inside a chunk would make the next call read it again.
         if it.rest.n == 0 and work_done() >= until:
             break
@@ -351,15 +358,15 @@ cdef int add_unfolded(
     const kv_store *ops, void *txn, Block *block, uint64_t revision
 ) noexcept nogil:
     """Brings a tally from the last fold up to `revision`."""
-    cdef Head head
+    cdef CountsHead head
     cdef int rc = head_get(ops, txn, &head)
-    cdef Position at = folded_of(&head)
-    rc = rc or add_changes(ops, txn, block, &at, Position(revision, UINT32_MAX), UINT64_MAX)
+    cdef RecordPosition at = folded_of(&head)
+    rc = rc or add_changes(ops, txn, block, &at, RecordPosition(revision, UINT32_MAX), UINT64_MAX)
     return REC_OK if rc == REC_NONE else rc
 
 
 cdef int block_recount(
-    const kv_store *ops, void *txn, const Block *block, Tally *stored, Tally *actual
+    const kv_store *ops, void *txn, const Block *block, KeyTally *stored, KeyTally *actual
 ) noexcept nogil:
     cdef Block now = block[0]
     cdef int rc = add_unfolded(ops, txn, &now, UINT64_MAX)
@@ -379,7 +386,7 @@ cdef kv_slice bound_after(uint8_t *start) noexcept nogil:
     return kv_slice(start, n)
 
 
-cdef bint cut_front(Counter *counter, void *txn, BlockCopy *rest) except -1 nogil:
+cdef bint cut_front(KeyCounter *counter, void *txn, BlockCopy *rest) except -1 nogil:
     """Stores the first block_max / 2 entries of `rest` as a new block. False: no place to cut."""
     cdef uint8_t space[SHORT_KEY_MAX]
     cdef Block front = empty_block(rest.block.lower)
@@ -393,7 +400,7 @@ cdef bint cut_front(Counter *counter, void *txn, BlockCopy *rest) except -1 nogi
                 shared += 1
             front.upper = copy_to(space, kv_slice(it.key.p, shared + 1))
             break
-        add(&front.tally, live=1 if meta_live(&it.meta) else 0, entries=1)
+        tally_add(&front.tally, live=1 if entry_is_live(&it.entry) else 0, entries=1)
         if front.tally.entries >= counter.block_max // 2:
             previous = copy_to(space, shortened(it.key))
             if previous.n == SHORT_KEY_MAX:
@@ -408,15 +415,15 @@ cdef bint cut_front(Counter *counter, void *txn, BlockCopy *rest) except -1 nogi
         must(tally_index(counter.ops, txn, &front, &front.tally))
     block_put(counter, txn, &front)
     rest.block.lower = copy_to(rest.lower, front.upper)
-    add(&rest.block.tally, -front.tally.live, -front.tally.entries)
+    tally_add(&rest.block.tally, -front.tally.live, -front.tally.entries)
     return True
 
 
-cdef inline bint too_small(const Counter *counter, const Block *block) noexcept nogil:
+cdef inline bint too_small(const KeyCounter *counter, const Block *block) noexcept nogil:
     return block.upper.n != 0 and block.tally.entries <= counter.block_max // 8
 
 
-cdef int rebalance(Counter *counter, void *txn, kv_slice key) except -1 nogil:
+cdef int rebalance(KeyCounter *counter, void *txn, kv_slice key) except -1 nogil:
     """Restores invariant 4 for the block of `key`."""
     cdef uint8_t space[ST_KEY_MAX]
     cdef BlockCopy copy
@@ -428,7 +435,7 @@ cdef int rebalance(Counter *counter, void *txn, kv_slice key) except -1 nogil:
             must(counter.ops.delete(txn, TREE_BLOCKS, block_key(space, block.upper)))
             must(block_find(counter.ops, txn, block.upper, &following))
             block.upper = copy_to(copy.upper, following.upper)
-            add(&block.tally, following.tally.live, following.tally.entries)
+            tally_add(&block.tally, following.tally.live, following.tally.entries)
         elif block.tally.entries <= counter.block_max or not cut_front(counter, txn, &copy):
             break
     block_put(counter, txn, block)
@@ -444,19 +451,21 @@ ctypedef struct Fold:
 
 
 cdef int compare_changes(const void *a, const void *b) noexcept nogil:
-    cdef Change change
+    cdef CountChange change
     cdef kv_slice first = load_change((<const uint8_t **>a)[0], &change)
     return kv_slice_cmp(first, load_change((<const uint8_t **>b)[0], &change))
 
 
-cdef int gather_changes(Counter *counter, void *txn, Fold *fold, Head *head) except -1 nogil:
+cdef int gather_changes(
+    KeyCounter *counter, void *txn, Fold *fold, CountsHead *head
+) except -1 nogil:
     """Fills fold.changes and fold.order, and moves `folded` to the last change."""
     cdef const uint8_t *p
     cdef size_t at = 0
     cdef ChangeIter it
     changes_open(&it, counter.ops, txn, folded_of(head))
     while exists(changes_next(&it)):
-        kv_put_bytes(&fold.changes, it.key.p - sizeof(Change), sizeof(Change) + it.key.n)
+        kv_put_bytes(&fold.changes, it.key.p - sizeof(CountChange), sizeof(CountChange) + it.key.n)
         head.folded_main = it.change.main
         head.folded_sub = it.change.sub
     changes_close(&it)
@@ -466,25 +475,25 @@ cdef int gather_changes(Counter *counter, void *txn, Fold *fold, Head *head) exc
     while at < fold.changes.n:
         p = fold.changes.p + at
         kv_put_bytes(&fold.order, &p, sizeof(p))
-        at += sizeof(Change) + load_change(p, &it.change).n
+        at += sizeof(CountChange) + load_change(p, &it.change).n
     check_memory(fold.order.err)
     if fold.order.n:
         qsort(fold.order.p, fold.order.n // sizeof(p), sizeof(p), compare_changes)
 
 
-cdef int gather_blocks(Counter *counter, void *txn, Fold *fold) except -1 nogil:
+cdef int gather_blocks(KeyCounter *counter, void *txn, Fold *fold) except -1 nogil:
     """Fills fold.blocks with the blocks that have changes, and with their new tallies."""
     cdef const uint8_t **order = <const uint8_t **>fold.order.p
     cdef size_t i = 0
     cdef size_t count = fold.order.n // sizeof(order[0])
-    cdef Change change
+    cdef CountChange change
     cdef Block block
     cdef kv_slice key = load_change(order[0], &change)
-    cdef Scan scan
+    cdef TreeScan scan
     must(blocks_open(&scan, counter.ops, txn, key, &block))
     while i < count:
         while i < count and is_below(load_change(order[i], &change), block.upper):
-            add(&block.tally, change.live, change.entries)
+            tally_add(&block.tally, change.live, change.entries)
             i += 1
         kv_put_bytes(&fold.blocks, &block, sizeof(Block))
         kv_put_bytes(&fold.blocks, block.lower.p, block.lower.n)
@@ -509,10 +518,10 @@ cdef bint next_gathered(const Fold *fold, size_t *at, Block *block) noexcept nog
     return True
 
 
-cdef int run_fold(Counter *counter, void *txn, Fold *fold) except -1 nogil:
+cdef int run_fold(KeyCounter *counter, void *txn, Fold *fold) except -1 nogil:
     cdef size_t at = 0
     cdef Block block
-    cdef Head head
+    cdef CountsHead head
     must(head_get(counter.ops, txn, &head))
     gather_changes(counter, txn, fold, &head)
     if fold.order.n == 0:
@@ -527,7 +536,7 @@ cdef int run_fold(Counter *counter, void *txn, Fold *fold) except -1 nogil:
             rebalance(counter, txn, block.lower)
 
 
-cdef int fold(Counter *counter, void *txn) except -1 nogil:
+cdef int fold(KeyCounter *counter, void *txn) except -1 nogil:
     """Adds the stored changes after `folded`, and counter.removed, to the tallies."""
     cdef Fold fold
     memset(&fold, 0, sizeof(Fold))
@@ -542,20 +551,20 @@ cdef int fold(Counter *counter, void *txn) except -1 nogil:
 
 # --- the writer's side ----------------------------------------------------------------------------
 
-cdef void counter_init(Counter *counter, const kv_store *ops) noexcept nogil:
-    memset(counter, 0, sizeof(Counter))
+cdef void counter_init(KeyCounter *counter, const kv_store *ops) noexcept nogil:
+    memset(counter, 0, sizeof(KeyCounter))
     counter.ops = ops
     counter.block_max = block_entries_max
     counter.unfolded = INT64_MAX // 2  # unknown after a restart, so the first change folds
 
 
-cdef void counter_free(Counter *counter) noexcept nogil:
+cdef void counter_free(KeyCounter *counter) noexcept nogil:
     kv_buf_free(&counter.changes)
     kv_buf_free(&counter.removed)
 
 
 cdef int counter_add(
-    Counter *counter, void *txn, kv_slice key, Position at, Tally by
+    KeyCounter *counter, void *txn, kv_slice key, RecordPosition at, KeyTally by
 ) except -1 nogil:
     cdef uint32_t crc = 0
     if counter.changes.n == 0:
@@ -568,25 +577,25 @@ cdef int counter_add(
         counter_flush(counter, txn)
 
 
-cdef int counter_flush(Counter *counter, void *txn) except -1 nogil:
+cdef int counter_flush(KeyCounter *counter, void *txn) except -1 nogil:
     cdef uint8_t space[CHUNK_KEY_BYTES]
     if counter.changes.n == 0:
         return 0
-    put_sealed(counter, txn, chunk_key(space, counter.last), counter.changes.p, counter.changes.n)
+    put_with_crc(counter, txn, chunk_key(space, counter.last), counter.changes.p, counter.changes.n)
     kv_buf_clear(&counter.changes)
     counter.unfolded += CHUNK_COST
     if counter.unfolded >= FOLD_BLOCKS * counter.block_max:
         fold(counter, txn)
 
 
-cdef void counter_remove(Counter *counter, kv_slice key) noexcept nogil:
-    push_change(&counter.removed, key, Position(main=0, sub=0), Tally(live=0, entries=-1))
+cdef void counter_remove(KeyCounter *counter, kv_slice key) noexcept nogil:
+    push_change(&counter.removed, key, RecordPosition(main=0, sub=0), KeyTally(live=0, entries=-1))
 
 
-cdef bint drop_chunk(Counter *counter, void *txn, uint8_t *name, uint64_t freed) except -1 nogil:
+cdef bint drop_chunk(KeyCounter *counter, void *txn, uint8_t *name, uint64_t freed) except -1 nogil:
     """Deletes the first chunk from `name` on, and stores its key there. False: it is needed."""
     cdef kv_slice key = kv_slice(name, CHUNK_KEY_BYTES)
-    cdef Scan scan = scan_open(counter.ops, txn, TREE_BLOCKS, key)
+    cdef TreeScan scan = scan_open(counter.ops, txn, TREE_BLOCKS, key)
     cdef bint found = scan_next(&scan)
     if found:
         if scan.key.n != CHUNK_KEY_BYTES:
@@ -599,22 +608,22 @@ cdef bint drop_chunk(Counter *counter, void *txn, uint8_t *name, uint64_t freed)
     return True
 
 
-cdef int counter_trim(Counter *counter, void *txn, uint64_t freed) except -1 nogil:
+cdef int counter_trim(KeyCounter *counter, void *txn, uint64_t freed) except -1 nogil:
     cdef uint8_t name[CHUNK_KEY_BYTES]
-    cdef Head head
+    cdef CountsHead head
     counter_flush(counter, txn)
     fold(counter, txn)
     must(head_get(counter.ops, txn, &head))
     # A seek from the start would pass every deleted chunk that a memtable remembers.
-    chunk_key(name, Position(main=head.since, sub=0))
+    chunk_key(name, RecordPosition(main=head.since, sub=0))
     while drop_chunk(counter, txn, name, freed):
         head.since = freed
     head_put(counter, txn, &head)
 
 
-cdef int counter_build(Counter *counter, void *txn, uint64_t revision) except -1 nogil:
+cdef int counter_build(KeyCounter *counter, void *txn, uint64_t revision) except -1 nogil:
     cdef Block block = empty_block(no_key())
-    cdef Head head = Head(since=revision, folded_main=revision, folded_sub=UINT32_MAX)
+    cdef CountsHead head = CountsHead(since=revision, folded_main=revision, folded_sub=UINT32_MAX)
     must(tally_index(counter.ops, txn, &block, &block.tally))
     block_put(counter, txn, &block)
     rebalance(counter, txn, no_key())
@@ -632,7 +641,7 @@ cdef int join_blocks(
 ) noexcept nogil:
     """Joins the blocks that span_choose describes. whole.upper is empty if there are none."""
     cdef Block block
-    cdef Scan scan
+    cdef TreeScan scan
     cdef int rc = blocks_open(&scan, ops, txn, key, &block)
     whole[0] = empty_block(block.upper)
     if rc == REC_OK and ends_by(&block, end):
@@ -640,7 +649,7 @@ cdef int join_blocks(
     while rc == REC_OK and ends_by(&block, end) and not (only_empty and block.tally.live):
         # The last empty block is left out, because a queue has its newest keys there.
         whole.upper = block.lower if only_empty else block.upper
-        add(&whole.tally, block.tally.live, block.tally.entries)
+        tally_add(&whole.tally, block.tally.live, block.tally.entries)
         rc = blocks_next(&scan, &block)
     if rc == REC_OK and kv_slice_cmp(whole.lower, whole.upper) >= 0:
         whole.upper.n = 0
@@ -648,7 +657,7 @@ cdef int join_blocks(
 
 
 cdef int span_choose(
-    Span *span,
+    BlockSpan *span,
     const kv_store *ops,
     void *txn,
     kv_slice key,
@@ -657,7 +666,7 @@ cdef int span_choose(
     bint only_empty,
 ) noexcept nogil:
     cdef Block whole
-    cdef Head head
+    cdef CountsHead head
     if end.n == 1 and end.p[0] == 0:
         end.n = 0
     span.state = SPAN_NONE
@@ -674,21 +683,23 @@ cdef int span_choose(
     kv_put_bytes(&span.high, whole.upper.p, whole.upper.n)
     span.state = SPAN_READY if revision >= head.folded_main else SPAN_REWINDING
     span.live = whole.tally.live
-    span.at = Position(revision, UINT32_MAX)
+    span.at = RecordPosition(revision, UINT32_MAX)
     span.folded = folded_of(&head)
     span.work_left = whole.tally.entries + CHUNK_COST
     return REC_NOMEM if span.low.err or span.high.err else rc
 
 
-cdef int span_rewind(Span *span, const kv_store *ops, void *txn, uint64_t until) noexcept nogil:
+cdef int span_rewind(
+    BlockSpan *span, const kv_store *ops, void *txn, uint64_t until
+) noexcept nogil:
     cdef Block later = Block(
         kv_slice(span.low.p, span.low.n),
         kv_slice(span.high.p, span.high.n),
-        Tally(live=0, entries=0),
+        KeyTally(live=0, entries=0),
     )
     cdef uint64_t before = work_done()
     cdef uint64_t stop = before + span.work_left
-    cdef Head head
+    cdef CountsHead head
     cdef int rc = head_get(ops, txn, &head)
     if rc != REC_OK or span.at.main < head.since:
         span.state = SPAN_NONE
@@ -704,7 +715,7 @@ cdef int span_rewind(Span *span, const kv_store *ops, void *txn, uint64_t until)
     return rc
 
 
-cdef void span_free(Span *span) noexcept nogil:
+cdef void span_free(BlockSpan *span) noexcept nogil:
     kv_buf_free(&span.low)
     kv_buf_free(&span.high)
 
@@ -713,10 +724,10 @@ def total(ReadTxn txn not None):
     """Returns (live keys, index entries). It reads every block: about 0.1 ms per million keys."""
     cdef Block block
     cdef Block whole = empty_block(no_key())
-    cdef Scan scan
+    cdef TreeScan scan
     cdef int rc = blocks_open(&scan, txn.ops, txn.txn, no_key(), &block)
     while rc == REC_OK:
-        add(&whole.tally, block.tally.live, block.tally.entries)
+        tally_add(&whole.tally, block.tally.live, block.tally.entries)
         if block.upper.n == 0:
             break
         rc = blocks_next(&scan, &block)

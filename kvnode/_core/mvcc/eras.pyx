@@ -159,7 +159,7 @@ cdef int code_of(int rc) noexcept nogil:
 def oldest_time_ms(RangeReader reader not None):
     """Returns the Unix time of the oldest revision that is readable and has a time, or 0."""
     cdef EraTable table
-    cdef Record rec
+    cdef Record record
     cdef uint64_t compacted = reader.heads.compacted
     assert reader.txn != NULL, "refresh the reader first"
     eras_load(&table, &reader.store.ops, reader.txn)  # a failure leaves no eras
@@ -168,8 +168,8 @@ def oldest_time_ms(RangeReader reader not None):
             continue
         if table.eras[era].first >= compacted:
             return table.eras[era].low_ms
-        if read_head(&reader.store.ops, reader.txn, compacted, sub=0, rec=&rec) == REC_OK:
-            return rec.stamp.time_ms
+        if read_head(&reader.store.ops, reader.txn, compacted, sub=0, record=&record) == REC_OK:
+            return record.stamp.time_ms
     return 0
 
 
@@ -247,16 +247,16 @@ cdef class RevisionFinder:
     cdef int time_of(self, RangeReader reader, uint64_t revision, uint64_t *time_ms) noexcept nogil:
         cdef KnownTime *known = &self.known[revision // KNOWN_STRIDE % KNOWN_SLOTS]
         cdef bint is_round = revision % KNOWN_STRIDE == 0
-        cdef Record rec
+        cdef Record record
         if is_round and known.revision == revision:
             time_ms[0] = known.time_ms
             return REC_OK
         self.records_read += 1
-        cdef int rc = read_head(&reader.store.ops, reader.txn, revision, sub=0, rec=&rec)
+        cdef int rc = read_head(&reader.store.ops, reader.txn, revision, sub=0, record=&record)
         if rc == REC_OK:
-            time_ms[0] = rec.stamp.time_ms
+            time_ms[0] = record.stamp.time_ms
             if is_round:
-                known[0] = KnownTime(revision, rec.stamp.time_ms)
+                known[0] = KnownTime(revision, record.stamp.time_ms)
         return rc
 
     def revision_at(self, RangeReader reader not None, int64_t time_ms):

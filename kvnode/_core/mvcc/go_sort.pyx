@@ -44,11 +44,11 @@ cdef enum:
     DONE
 
 
-cdef inline bint lt(Sorter *sorter, size_t i, size_t j) noexcept nogil:
+cdef inline bint is_less(Sorter *sorter, size_t i, size_t j) noexcept nogil:
     return sorter.less(sorter.ctx, i, j)
 
 
-cdef inline void swp(Sorter *sorter, size_t i, size_t j) noexcept nogil:
+cdef inline void exchange(Sorter *sorter, size_t i, size_t j) noexcept nogil:
     sorter.swap(sorter.ctx, i, j)
 
 
@@ -62,8 +62,8 @@ cdef inline size_t bit_length(size_t n) noexcept nogil:
 
 cdef void sink_left(Sorter *sorter, size_t first, size_t i) noexcept nogil:
     """Moves element i left past all greater ones, not beyond `first`."""
-    while i > first and lt(sorter, i, i - 1):
-        swp(sorter, i, i - 1)
+    while i > first and is_less(sorter, i, i - 1):
+        exchange(sorter, i, i - 1)
         i -= 1
 
 
@@ -76,11 +76,11 @@ cdef void insertion_sort(Sorter *sorter, size_t a, size_t b) noexcept nogil:
 cdef void sift_down(Sorter *sorter, size_t base, size_t root, size_t n) noexcept nogil:
     cdef size_t child = 2 * root + 1
     while child < n:
-        if child + 1 < n and lt(sorter, base + child, base + child + 1):
+        if child + 1 < n and is_less(sorter, base + child, base + child + 1):
             child += 1
-        if not lt(sorter, base + root, base + child):
+        if not is_less(sorter, base + root, base + child):
             return
-        swp(sorter, base + root, base + child)
+        exchange(sorter, base + root, base + child)
         root = child
         child = 2 * root + 1
 
@@ -97,17 +97,17 @@ cdef void scatter(Sorter *sorter, size_t a, size_t n) noexcept nogil:
         other = <size_t>x & mask
         if other >= n:
             other -= n
-        swp(sorter, middle - 1 + k, a + other)
+        exchange(sorter, middle - 1 + k, a + other)
 
 
 cdef size_t median(Sorter *sorter, size_t i, size_t j, size_t k) noexcept nogil:
-    if lt(sorter, j, i):
+    if is_less(sorter, j, i):
         sorter.exchanges += 1
         i, j = j, i
-    if lt(sorter, k, j):
+    if is_less(sorter, k, j):
         sorter.exchanges += 1
         j = k  # the greatest is no longer needed
-    if lt(sorter, j, i):
+    if is_less(sorter, j, i):
         sorter.exchanges += 1
         j = i
     return j
@@ -154,7 +154,7 @@ cdef int choose(Sorter *sorter) noexcept nogil:
     sorter.pivot = choose_pivot(sorter, a, n)
     if sorter.exchanges == EXCHANGES_MAX:
         for k in range(n // 2):
-            swp(sorter, a + k, b - 1 - k)
+            exchange(sorter, a + k, b - 1 - k)
         sorter.pivot = b - 1 - (sorter.pivot - a)
     if sorter.span.balanced and not sorter.span.moved and sorter.exchanges in (0, EXCHANGES_MAX):
         sorter.i = a + 1
@@ -169,7 +169,7 @@ cdef int heap(Sorter *sorter) noexcept nogil:
         sorter.i -= 1
     else:
         sorter.j -= 1
-        swp(sorter, sorter.span.a, sorter.span.a + sorter.j)
+        exchange(sorter, sorter.span.a, sorter.span.a + sorter.j)
     sift_down(sorter, sorter.span.a, sorter.i, sorter.j)
     return HEAP if sorter.j else next_span(sorter)
 
@@ -178,20 +178,20 @@ cdef int find_pair(Sorter *sorter) noexcept nogil:
     """Looks for a pair to repair. The elements before i are in order."""
     if sorter.i == sorter.span.b:
         return next_span(sorter)
-    if not lt(sorter, sorter.i, sorter.i - 1):
+    if not is_less(sorter, sorter.i, sorter.i - 1):
         sorter.i += 1
         return FIND_PAIR
     if sorter.span.b - sorter.span.a < REPAIR_MIN:
         return start_split(sorter)
-    swp(sorter, sorter.i, sorter.i - 1)
+    exchange(sorter, sorter.i, sorter.i - 1)
     sorter.j = sorter.i - 1
     return SINK
 
 
 cdef int sink(Sorter *sorter) noexcept nogil:
     """Moves the pair's smaller element, at j, left. Nothing left of the span is greater."""
-    if sorter.j > sorter.span.a and lt(sorter, sorter.j, sorter.j - 1):
-        swp(sorter, sorter.j, sorter.j - 1)
+    if sorter.j > sorter.span.a and is_less(sorter, sorter.j, sorter.j - 1):
+        exchange(sorter, sorter.j, sorter.j - 1)
         sorter.j -= 1
         return SINK
     sorter.j = sorter.i + 1
@@ -200,8 +200,8 @@ cdef int sink(Sorter *sorter) noexcept nogil:
 
 cdef int rise(Sorter *sorter) noexcept nogil:
     """Moves the pair's greater element, at j - 1, right."""
-    if sorter.j < sorter.span.b and lt(sorter, sorter.j, sorter.j - 1):
-        swp(sorter, sorter.j, sorter.j - 1)
+    if sorter.j < sorter.span.b and is_less(sorter, sorter.j, sorter.j - 1):
+        exchange(sorter, sorter.j, sorter.j - 1)
         sorter.j += 1
         return RISE
     sorter.repairs += 1
@@ -210,8 +210,10 @@ cdef int rise(Sorter *sorter) noexcept nogil:
 
 cdef int start_split(Sorter *sorter) noexcept nogil:
     """Moves the pivot to the front. During the split, [i, j) is undecided."""
-    sorter.splits_equals = sorter.span.a > 0 and not lt(sorter, sorter.span.a - 1, sorter.pivot)
-    swp(sorter, sorter.span.a, sorter.pivot)
+    sorter.splits_equals = sorter.span.a > 0 and not is_less(
+        sorter, sorter.span.a - 1, sorter.pivot
+    )
+    exchange(sorter, sorter.span.a, sorter.pivot)
     sorter.i = sorter.span.a + 1
     sorter.j = sorter.span.b
     if not sorter.splits_equals:
@@ -221,8 +223,8 @@ cdef int start_split(Sorter *sorter) noexcept nogil:
 
 cdef inline bint belongs_left(Sorter *sorter, size_t k) noexcept nogil:
     if sorter.splits_equals:
-        return not lt(sorter, sorter.span.a, k)
-    return lt(sorter, k, sorter.span.a)
+        return not is_less(sorter, sorter.span.a, k)
+    return is_less(sorter, k, sorter.span.a)
 
 
 cdef int split_left(Sorter *sorter) noexcept nogil:
@@ -238,7 +240,7 @@ cdef int split_right(Sorter *sorter) noexcept nogil:
     sorter.j -= 1
     if not belongs_left(sorter, sorter.j):
         return SPLIT_RIGHT
-    swp(sorter, sorter.i, sorter.j)
+    exchange(sorter, sorter.i, sorter.j)
     sorter.i += 1
     if not sorter.splits_equals:
         sorter.span.moved = True
@@ -253,7 +255,7 @@ cdef int end_split(Sorter *sorter) noexcept nogil:
     if sorter.splits_equals:
         sorter.span.a = sorter.i
         return CHOOSE
-    swp(sorter, middle, a)
+    exchange(sorter, middle, a)
     larger.balanced = min(middle - a, b - middle) >= (b - a) // 8
     if middle - a < b - middle:
         sorter.span.b = middle

@@ -2,7 +2,7 @@ from typing import Final
 
 from kvnode._core.mvcc.range_reader import RangeReader
 
-class HashKeys:
+class HistoryHash:
     code: Final[int]
     done: Final[bool]
     crc: Final[int]

@@ -49,7 +49,7 @@ from kvnode._core.bytes.buf cimport (
 from kvnode._core.bytes.crc cimport kv_crc32c, kv_crc_init
 from kvnode._core.bytes.protobuf_fields cimport write_int_field
 from kvnode._core.codec.field_numbers cimport TAG_KEY_VALUE_KEY
-from kvnode._core.mvcc.key_index cimport Meta, index_at, index_get
+from kvnode._core.mvcc.key_index cimport IndexEntry, index_at, index_get
 from kvnode._core.mvcc.meta_values cimport NEVER_COMPACTED, StoredCompaction, read_compaction
 from kvnode._core.mvcc.range_reader cimport RangeReader
 from kvnode._core.mvcc.records cimport (
@@ -76,7 +76,7 @@ from kvnode._core.storage.store cimport (
     TREE_META,
     TREE_REVS,
     TREE_SESSIONS,
-    Scan,
+    TreeScan,
     kv_store,
     scan_close,
     scan_next,
@@ -97,7 +97,7 @@ cdef int TREES[HASHED_TREES]
 TREES[:] = [TREE_REVS, TREE_META, TREE_LEASES, TREE_SESSIONS, TREE_AUTH]
 
 
-cdef class HashKeys:
+cdef class HistoryHash:
     """One HashKV in progress, or one Hash if `whole` is set.
 
     Revision 0 means the current one. A negative revision covers no records, as in etcd. Call `step`
@@ -107,8 +107,8 @@ cdef class HashKeys:
     cdef:
         RangeReader reader
         bint whole
-        bint found  # a key is live at R
-        bint split  # `crc` and `fallback` cover different records
+        bint has_live_key  # a key is live at R
+        bint crcs_differ  # `crc` and `fallback` cover different records
         readonly uint32_t crc  # with the versions at R
         uint32_t fallback  # with the versions at C; the result if no key is live at R
         int stage  # position in TREES
@@ -171,7 +171,7 @@ cdef class HashKeys:
 
     cdef void next_tree(self) noexcept:
         cdef uint8_t label
-        if self.stage == 0 and self.split and not self.found:
+        if self.stage == 0 and self.crcs_differ and not self.has_live_key:
             self.crc = self.fallback
         self.stage += 1
         self.done = self.stage == HASHED_TREES or not self.whole
@@ -185,7 +185,7 @@ cdef class HashKeys:
         cdef int tree = TREES[self.stage]
         cdef int rc = REC_OK
         cdef kv_slice last = kv_slice(self.last.p, self.last.n)
-        cdef Scan scan = scan_open(&self.reader.store.ops, self.reader.txn, tree, last)
+        cdef TreeScan scan = scan_open(&self.reader.store.ops, self.reader.txn, tree, last)
         cdef uint64_t spent = 0
         while rc == REC_OK and scan_next(&scan):
             if spent == 0 and kv_slice_cmp(scan.key, last) == 0:
@@ -208,62 +208,62 @@ cdef class HashKeys:
         """Adds the record that starts with this chunk, if any. Returns REC_NONE after R."""
         cdef uint64_t main
         cdef uint32_t sub, chunk
-        cdef Record rec
+        cdef Record record
         cdef int rc = decode_record_key(key, &main, &sub, &chunk)
         if rc != REC_OK or chunk:
             return rc
         if self.revision < 0 or main > <uint64_t>self.revision:
             return REC_NONE
-        return decode_record(value, main, sub, &rec) or self.add_record(&rec, spent)
+        return decode_record(value, main, sub, &record) or self.add_record(&record, spent)
 
-    cdef int add_record(self, Record *rec, uint64_t *spent) noexcept nogil:
+    cdef int add_record(self, Record *record, uint64_t *spent) noexcept nogil:
         """Adds a record to the CRCs that include it."""
-        cdef bint now = True
-        cdef bint then = True
+        cdef bint in_crc = True
+        cdef bint in_fallback = True
         cdef int rc = REC_OK
-        if <int64_t>rec.main <= self.compact_revision:
-            if rec.flags & REC_TOMBSTONE:
+        if <int64_t>record.main <= self.compact_revision:
+            if record.flags & REC_TOMBSTONE:
                 return REC_OK
-            rc = self.visible(rec, self.revision, &now, spent)
-            self.found |= now
-            then = False
-            if rc == REC_OK and not self.found:
-                rc = self.visible(rec, self.compact_revision, &then, spent)
-                self.split |= then
-        elif self.split and not self.found and not rec.flags & REC_TOMBSTONE:
+            rc = self.find_visibility(record, self.revision, &in_crc, spent)
+            self.has_live_key |= in_crc
+            in_fallback = False
+            if rc == REC_OK and not self.has_live_key:
+                rc = self.find_visibility(record, self.compact_revision, &in_fallback, spent)
+                self.crcs_differ |= in_fallback
+        elif self.crcs_differ and not self.has_live_key and not record.flags & REC_TOMBSTONE:
             # Both CRCs include this record, but it may show that a key is live at R.
-            rc = self.visible(rec, self.revision, &self.found, spent)
-        if rc != REC_OK or not (now or then):
+            rc = self.find_visibility(record, self.revision, &self.has_live_key, spent)
+        if rc != REC_OK or not (in_crc or in_fallback):
             return rc
-        rc = finish_record(&self.reader.store.ops, self.reader.txn, rec, &self.scratch)
+        rc = finish_record(&self.reader.store.ops, self.reader.txn, record, &self.scratch)
         if rc != REC_OK:
             return rc
-        spent[0] += rec.kv_bytes // WORK_BYTES
-        if now:
-            self.crc = sum_record(self.crc, rec)
-        if then and not self.found:
-            self.fallback = sum_record(self.fallback, rec)
+        spent[0] += record.kv_bytes // WORK_BYTES
+        if in_crc:
+            self.crc = sum_record(self.crc, record)
+        if in_fallback and not self.has_live_key:
+            self.fallback = sum_record(self.fallback, record)
         return REC_OK
 
-    cdef int visible(
-        self, const Record *rec, int64_t at, bint *yes, uint64_t *spent
+    cdef int find_visibility(
+        self, const Record *record, int64_t at, bint *is_visible, uint64_t *spent
     ) noexcept nogil:
         """Sets *is_visible to whether the record is its key's version at revision `at`."""
         cdef const kv_store *ops = &self.reader.store.ops
         cdef void *txn = self.reader.txn
         cdef kv_slice key
-        cdef Meta meta
+        cdef IndexEntry entry
         cdef uint64_t main
         cdef uint64_t floor = self.reader.heads.freed
         cdef uint32_t sub
         cdef uint32_t steps = 0
         cdef int rc = (
-            key_of_kv(rec.kv, &key)
-            or index_get(ops, txn, key, &meta)
-            or index_at(ops, txn, key, &meta, at, floor, &main, &sub, &steps)
+            key_of_kv(record.kv, &key)
+            or index_get(ops, txn, key, &entry)
+            or index_at(ops, txn, key, &entry, at, floor, &main, &sub, &steps)
         )
         spent[0] += WORK_LOOKUP
-        yes[0] = rc == REC_OK and main == rec.main and sub == rec.sub
+        is_visible[0] = rc == REC_OK and main == record.main and sub == record.sub
         return REC_OK if rc == REC_NONE else rc
 
 
@@ -272,17 +272,17 @@ cdef bint is_local(kv_slice key) noexcept nogil:
     return key.n == 7 and (memcmp(key.p, b"applied", 7) == 0 or memcmp(key.p, b"compact", 7) == 0)
 
 
-cdef uint32_t sum_record(uint32_t crc, const Record *rec) noexcept nogil:
+cdef uint32_t sum_record(uint32_t crc, const Record *record) noexcept nogil:
     cdef uint8_t head[REV_BYTES]
     cdef uint8_t field[11]
     cdef kv_slice key
-    kv_store_be64(head, rec.main)
+    kv_store_be64(head, record.main)
     head[8] = c"_"
-    kv_store_be64(head + 9, rec.sub)
+    kv_store_be64(head + 9, record.sub)
     head[17] = c"t"
-    if not rec.flags & REC_TOMBSTONE:
-        return kv_crc32c(kv_crc32c(crc, head, REV_BYTES - 1), rec.kv.p, rec.kv.n)
-    if key_of_kv(rec.kv, &key) != REC_OK:
+    if not record.flags & REC_TOMBSTONE:
+        return kv_crc32c(kv_crc32c(crc, head, REV_BYTES - 1), record.kv.p, record.kv.n)
+    if key_of_kv(record.kv, &key) != REC_OK:
         return crc  # cannot happen in a record that append_record wrote
     cdef uint8_t *end = write_int_field(field, TAG_KEY_VALUE_KEY, key.n)
     crc = kv_crc32c(kv_crc32c(crc, head, REV_BYTES), field, <size_t>(end - field))

@@ -28,30 +28,40 @@ from kvnode._core.mvcc.records cimport (
     record_key,
 )
 from kvnode._core.mvcc.stamps cimport read_stamp
-from kvnode._core.storage.store cimport TREE_REVS, Scan, kv_store, scan_close, scan_next, scan_open
+from kvnode._core.storage.store cimport (
+    TREE_REVS,
+    TreeScan,
+    kv_store,
+    scan_close,
+    scan_next,
+    scan_open,
+)
 
 cdef enum:
     LMDB_ENTRY_BYTES = 10
     SLICE_CHUNKS_MAX = 200  # each may need a page from the disk
 
 
-cdef uint64_t record_bytes(const kv_store *ops, void *txn, const Record *rec) noexcept:
+cdef uint64_t record_bytes(const kv_store *ops, void *txn, const Record *record) noexcept:
     """Returns a record's space. The first record of a revision also stands for its message."""
-    cdef uint64_t size = LMDB_ENTRY_BYTES + REC_KEY_BYTES + REC_HEAD_BYTES + rec.kv_bytes
+    cdef uint64_t size = LMDB_ENTRY_BYTES + REC_KEY_BYTES + REC_HEAD_BYTES + record.kv_bytes
     cdef StampMessage stamp
-    if rec.flags & REC_TOMBSTONE:
-        size += LMDB_ENTRY_BYTES + rec.kv_bytes  # about the size of its key in the index
-    if rec.sub == 0 and rec.stamp.has_message:
-        if read_stamp(ops, txn, rec.main, &rec.stamp, &stamp) == REC_OK:
+    if record.flags & REC_TOMBSTONE:
+        size += LMDB_ENTRY_BYTES + record.kv_bytes  # about the size of its key in the index
+    if record.sub == 0 and record.stamp.has_message:
+        if read_stamp(ops, txn, record.main, &record.stamp, &stamp) == REC_OK:
             size += stamp.message.n
     return size
 
 
-cdef uint64_t history_bytes(const kv_store *ops, void *txn, const Record *rec) noexcept:
+cdef uint64_t history_bytes(const kv_store *ops, void *txn, const Record *record) noexcept:
     """Returns the bytes that became history when this record was written."""
-    cdef uint64_t size = record_bytes(ops, txn, rec) if rec.flags & REC_TOMBSTONE else 0
+    cdef uint64_t size = record_bytes(ops, txn, record) if record.flags & REC_TOMBSTONE else 0
     cdef Record previous
-    if rec.prev_main and read_head(ops, txn, rec.prev_main, rec.prev_sub, &previous) == REC_OK:
+    if (
+        record.prev_main
+        and read_head(ops, txn, record.prev_main, record.prev_sub, &previous) == REC_OK
+    ):
         if not previous.flags & REC_TOMBSTONE:  # a tombstone has counted itself
             size += record_bytes(ops, txn, &previous)
     return size
@@ -78,7 +88,7 @@ cdef class HistoryScan:
             self.next_sub = 0
         cdef const kv_store *ops = &reader.store.ops
         cdef uint8_t space[REC_KEY_BYTES]
-        cdef Scan scan = scan_open(
+        cdef TreeScan scan = scan_open(
             ops, reader.txn, TREE_REVS, record_key(space, self.revision, self.next_sub, chunk=0)
         )
         cdef uint64_t main
@@ -86,7 +96,7 @@ cdef class HistoryScan:
         cdef uint64_t chunks = 0
         cdef uint32_t sub, chunk
         cdef bint has_moved = False
-        cdef Record rec
+        cdef Record record
         while scan_next(&scan):
             chunks += 1
             if decode_record_key(scan.key, &main, &sub, &chunk) != REC_OK or chunk != 0:
@@ -96,8 +106,8 @@ cdef class HistoryScan:
             self.revision = main
             self.next_sub = sub + 1
             has_moved = True
-            if decode_record(scan.value, main, sub, &rec) == REC_OK:
-                found += history_bytes(ops, reader.txn, &rec)
+            if decode_record(scan.value, main, sub, &record) == REC_OK:
+                found += history_bytes(ops, reader.txn, &record)
             if found >= bytes_max or chunks >= SLICE_CHUNKS_MAX:
                 break
         must(scan_close(&scan))

@@ -17,7 +17,7 @@ cdef enum:
     HIST_STRIDE = 64
 
 # An index entry. mod_main = 0 means that there is no entry.
-ctypedef struct Meta:
+ctypedef struct IndexEntry:
     uint64_t mod_main
     uint64_t create
     uint64_t version  # 0 in a tombstone, as are create and lease
@@ -31,21 +31,23 @@ cdef inline uint16_t size_code(size_t n) noexcept nogil:
     return <uint16_t>(n + 1) if n < SIZE_CODE_MAX else 0
 
 # Returns the size of the record's KeyValue message, or 0 if the entry has no size_code.
-cdef size_t meta_kv_bytes(size_t key_n, const Meta *meta) noexcept nogil
+cdef size_t entry_kv_bytes(size_t key_n, const IndexEntry *entry) noexcept nogil
 
-cdef inline bint meta_live(const Meta *meta) noexcept nogil:
-    return meta.mod_main != 0 and not meta.is_tombstone
+cdef inline bint entry_is_live(const IndexEntry *entry) noexcept nogil:
+    return entry.mod_main != 0 and not entry.is_tombstone
 
 # Reads the key's entry, which may be a tombstone.
-cdef int index_get(const kv_store *ops, void *txn, kv_slice key, Meta *meta) noexcept nogil
+cdef int index_get(const kv_store *ops, void *txn, kv_slice key, IndexEntry *entry) noexcept nogil
 
 # Writes the key's entry as given, for imported records.
-cdef int index_write(const kv_store *ops, void *txn, kv_slice key, const Meta *meta) noexcept nogil
+cdef int index_write(
+    const kv_store *ops, void *txn, kv_slice key, const IndexEntry *entry
+) noexcept nogil
 
 # --- versions of a key -------------------------------------------------------------------------
 
 cdef inline RecordHead head_of_version(
-    const Meta *entry, const Meta *previous, const Stamp *stamp
+    const IndexEntry *entry, const IndexEntry *previous, const Stamp *stamp
 ) noexcept nogil:
     """Returns the head of the record that `entry` points to."""
     return RecordHead(
@@ -68,14 +70,14 @@ cdef bint write_version(
     uint32_t sub,
     bint tombstone,
     const Stamp *stamp,
-    Meta *old,
+    IndexEntry *old,
     uint32_t *crc,
 ) except -1 nogil
 
 # Deletes a record with its chunks and what refers to it. The key's last tombstone takes the entry
 # with it: then it returns True. `key` must not point into the store.
 cdef bint free_version(
-    const kv_store *ops, void *txn, kv_slice key, const Record *rec
+    const kv_store *ops, void *txn, kv_slice key, const Record *record
 ) except -1 nogil
 
 # Adds a record of depth 0 to TREE_HIST.
@@ -90,7 +92,7 @@ cdef int index_at(
     const kv_store *ops,
     void *txn,
     kv_slice key,
-    const Meta *meta,
+    const IndexEntry *entry,
     uint64_t at,
     uint64_t floor,
     uint64_t *main,
@@ -108,11 +110,11 @@ cdef enum IterMode:
 
 # Yields the keys of [start, end) in byte order, including tombstones. An empty `end` selects only
 # `start`, and "\0" all keys from `start`. `start` must outlive the first iter_next, and `end` the
-# iterator. `key` and `meta` are valid until the next iter_next. Do not write to the store, or copy
+# iterator. `key` and `entry` are valid until the next iter_next. Do not write to the store, or copy
 # the iterator, before iter_close.
 ctypedef struct IndexIter:
     kv_slice key  # current
-    Meta meta
+    IndexEntry entry
     const kv_store *ops
     void *txn
     void *cursor  # in TREE_KEYS

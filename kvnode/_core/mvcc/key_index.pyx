@@ -3,7 +3,7 @@
 The state machine and freeing change it. Range, Txn compares and the scrubber read it. The index is
 stored in three trees, and nothing is cached.
 
-TREE_KEYS: key -> entry. An entry is a packed Meta (key_index.pxd) of about 11 bytes, because every
+TREE_KEYS: key -> entry. An entry is a packed IndexEntry (key_index.pxd) of about 11 bytes, because every
 flush rewrites most pages of this tree:
 
     u8 depth of the latest record | 0x40 for a tombstone | 0x80 with a lease
@@ -85,7 +85,7 @@ from kvnode._core.storage.store cimport (
     TREE_KEYS,
     TREE_REVS,
     TREE_TAILS,
-    Scan,
+    TreeScan,
     is_below,
     scan_close,
     scan_next,
@@ -112,65 +112,65 @@ cdef enum:
     HIST_AFTER = 8  # steps along prev before TREE_HIST is consulted
 
 # TREE_KEYS is the node at level 0.
-ctypedef struct Node:
+ctypedef struct TrieNode:
     uint32_t level
     uint8_t revision[REVISION_BYTES]
 
-ctypedef struct Link:
-    Node node
+ctypedef struct TrieLink:
+    TrieNode node
     uint64_t keys
 
 # A key's name in one node.
-ctypedef struct Place:
+ctypedef struct EntryPlace:
     int tree
     kv_slice name
     uint8_t space[ST_KEY_MAX]
 
 # A link that an iterator has followed.
-ctypedef struct Step:
+ctypedef struct TrieStep:
     kv_slice name
-    Node node
+    TrieNode node
     bint has_start  # the range starts inside the node
     bint has_end
 
 
-cdef inline int meta_decode(kv_slice value, Meta *meta) noexcept nogil:
+cdef inline int entry_decode(kv_slice value, IndexEntry *entry) noexcept nogil:
     cdef kv_rd reader = kv_rd(p=value.p, end=value.p + value.n, bad=False)
     cdef uint8_t head = kv_get_u8(&reader)
     cdef uint64_t code = 0
-    memset(meta, 0, sizeof(Meta))
-    meta.depth = head % HIST_STRIDE
-    meta.mod_main = kv_get_varint(&reader)
+    memset(entry, 0, sizeof(IndexEntry))
+    entry.depth = head % HIST_STRIDE
+    entry.mod_main = kv_get_varint(&reader)
     cdef uint64_t sub = kv_get_varint(&reader)
     if head & ENTRY_TOMBSTONE:
-        meta.is_tombstone = True
+        entry.is_tombstone = True
     else:
-        meta.create = meta.mod_main - kv_get_varint(&reader)
-        meta.version = kv_get_varint(&reader)
+        entry.create = entry.mod_main - kv_get_varint(&reader)
+        entry.version = kv_get_varint(&reader)
         code = kv_get_varint(&reader)
     if head & ENTRY_LEASE:
-        meta.lease = kv_get_varint(&reader)
-    meta.mod_sub = <uint32_t>sub
-    meta.size_code = <uint16_t>code
-    cdef bint overflows = meta.mod_sub != sub or meta.size_code != code
-    if reader.bad or reader.p != reader.end or meta.mod_main == 0 or overflows:
+        entry.lease = kv_get_varint(&reader)
+    entry.mod_sub = <uint32_t>sub
+    entry.size_code = <uint16_t>code
+    cdef bint overflows = entry.mod_sub != sub or entry.size_code != code
+    if reader.bad or reader.p != reader.end or entry.mod_main == 0 or overflows:
         return REC_CORRUPT
     return REC_OK
 
 
-cdef kv_slice meta_encode(uint8_t *space, const Meta *meta) noexcept nogil:
+cdef kv_slice entry_encode(uint8_t *space, const IndexEntry *entry) noexcept nogil:
     """Builds an entry in `space` (ENTRY_BYTES_MAX)."""
-    cdef uint8_t *p = kv_varint_write(kv_varint_write(space + 1, meta.mod_main), meta.mod_sub)
-    space[0] = meta.depth
-    if meta.is_tombstone:
+    cdef uint8_t *p = kv_varint_write(kv_varint_write(space + 1, entry.mod_main), entry.mod_sub)
+    space[0] = entry.depth
+    if entry.is_tombstone:
         space[0] |= ENTRY_TOMBSTONE
     else:
-        p = kv_varint_write(p, meta.mod_main - meta.create)
-        p = kv_varint_write(p, meta.version)
-        p = kv_varint_write(p, meta.size_code)
-    if meta.lease:
+        p = kv_varint_write(p, entry.mod_main - entry.create)
+        p = kv_varint_write(p, entry.version)
+        p = kv_varint_write(p, entry.size_code)
+    if entry.lease:
         space[0] |= ENTRY_LEASE
-        p = kv_varint_write(p, meta.lease)
+        p = kv_varint_write(p, entry.lease)
     return kv_slice(space, p - space)
 
 
@@ -189,7 +189,9 @@ cdef inline bint is_link(kv_slice name, kv_slice value) noexcept nogil:
     return is_cut(name) and value.n == LINK_BYTES and value.p[0] == LINK_TAG
 
 
-cdef kv_slice in_node(uint8_t *space, size_t size, const Node *node, kv_slice key) noexcept nogil:
+cdef kv_slice name_in_node(
+    uint8_t *space, size_t size, const TrieNode *node, kv_slice key
+) noexcept nogil:
     """Builds the node's prefix and the key's bytes from there on, up to `size` bytes in all."""
     cdef size_t at = NODE_BYTES if node.level else 0
     cdef size_t above = bytes_above(node.level)
@@ -202,13 +204,13 @@ cdef kv_slice in_node(uint8_t *space, size_t size, const Node *node, kv_slice ke
     return kv_slice(space, at + size)
 
 
-cdef void locate(Place *place, const Node *node, kv_slice key) noexcept nogil:
+cdef void locate(EntryPlace *place, const TrieNode *node, kv_slice key) noexcept nogil:
     place.tree = TREE_TAILS if node.level else TREE_KEYS
-    place.name = in_node(place.space, ST_KEY_MAX, node, key)
+    place.name = name_in_node(place.space, ST_KEY_MAX, node, key)
     place.space[SHORT_KEY_MAX] = 0
 
 
-cdef int link_decode(kv_slice value, uint32_t level, Link *link) noexcept nogil:
+cdef int link_decode(kv_slice value, uint32_t level, TrieLink *link) noexcept nogil:
     """Decodes a link that is stored at `level`."""
     link.node.level = level + 1
     memcpy(link.node.revision, value.p + 1, REVISION_BYTES)
@@ -219,7 +221,7 @@ cdef int link_decode(kv_slice value, uint32_t level, Link *link) noexcept nogil:
 
 
 cdef int link_write(
-    const kv_store *ops, void *txn, const Place *place, const Link *link
+    const kv_store *ops, void *txn, const EntryPlace *place, const TrieLink *link
 ) noexcept nogil:
     """Stores the link, or deletes it if it has no keys."""
     cdef uint8_t value[LINK_BYTES]
@@ -233,15 +235,17 @@ cdef int link_write(
 
 
 cdef int read_long_key(
-    const kv_store *ops, void *txn, const Meta *meta, kv_slice *key
+    const kv_store *ops, void *txn, const IndexEntry *entry, kv_slice *key
 ) noexcept nogil:
-    cdef Record rec
-    cdef int rc = read_head(ops, txn, meta.mod_main, meta.mod_sub, &rec) or key_of_kv(rec.kv, key)
+    cdef Record record
+    cdef int rc = read_head(ops, txn, entry.mod_main, entry.mod_sub, &record) or key_of_kv(
+        record.kv, key
+    )
     return REC_CORRUPT if rc == REC_OK and key.n <= SHORT_KEY_MAX else required(rc)
 
 
 cdef bint has_longer_key(
-    const kv_store *ops, void *txn, const Meta *meta, size_t key_n
+    const kv_store *ops, void *txn, const IndexEntry *entry, size_t key_n
 ) noexcept nogil:
     """Returns whether the size of the record's first chunk shows that its key is longer.
 
@@ -249,28 +253,34 @@ cdef bint has_longer_key(
     """
     cdef uint8_t space[REC_KEY_BYTES]
     cdef kv_slice chunk
-    cdef kv_slice name = record_key(space, meta.mod_main, meta.mod_sub, chunk=0)
+    cdef kv_slice name = record_key(space, entry.mod_main, entry.mod_sub, chunk=0)
     if ops.get(txn, TREE_REVS, name, &chunk) != REC_OK:
         return False
     return chunk.n > key_n + BESIDE_KEY_BYTES_MAX
 
 
 cdef int follow_links(
-    const kv_store *ops, void *txn, kv_slice key, Place *place, Node *node, Meta *found, int added
+    const kv_store *ops,
+    void *txn,
+    kv_slice key,
+    EntryPlace *place,
+    TrieNode *node,
+    IndexEntry *found,
+    int added,
 ) noexcept nogil:
     """Finds the last node and the place of a long key, and adds `added` keys to each link.
 
     *found is the entry there, which may belong to another key. Returns REC_NONE if there is none.
     """
     cdef kv_slice value
-    cdef Link link
+    cdef TrieLink link
     cdef int rc = REC_OK
     node.level = 0
     while rc == REC_OK:
         locate(place, node, key)
         rc = ops.get(txn, place.tree, place.name, &value)
         if rc != REC_OK or not is_link(place.name, value):
-            return rc or meta_decode(value, found)
+            return rc or entry_decode(value, found)
         rc = link_decode(value, node.level, &link)
         node[0] = link.node
         if rc == REC_OK and added:
@@ -280,11 +290,11 @@ cdef int follow_links(
 
 
 cdef int long_get(
-    const kv_store *ops, void *txn, kv_slice key, Place *place, Meta *meta
+    const kv_store *ops, void *txn, kv_slice key, EntryPlace *place, IndexEntry *entry
 ) noexcept nogil:
     cdef kv_slice owner = key
-    cdef Node node
-    cdef Meta found
+    cdef TrieNode node
+    cdef IndexEntry found
     cdef int rc = follow_links(ops, txn, key, place, &node, &found, added=0)
     if rc == REC_OK and is_cut(place.name):
         if has_longer_key(ops, txn, &found, key.n):
@@ -292,36 +302,36 @@ cdef int long_get(
         rc = read_long_key(ops, txn, &found, &owner)
     if rc != REC_OK or kv_slice_cmp(owner, key) != 0:
         return rc or REC_NONE
-    meta[0] = found
+    entry[0] = found
     return REC_OK
 
 
 cdef int entry_put(
-    const kv_store *ops, void *txn, int tree, kv_slice name, const Meta *meta
+    const kv_store *ops, void *txn, int tree, kv_slice name, const IndexEntry *entry
 ) noexcept nogil:
     cdef uint8_t space[ENTRY_BYTES_MAX]
-    return ops.put(txn, tree, name, meta_encode(space, meta))
+    return ops.put(txn, tree, name, entry_encode(space, entry))
 
 
 cdef int make_place(
-    const kv_store *ops, void *txn, kv_slice key, const Meta *meta, Place *place
+    const kv_store *ops, void *txn, kv_slice key, const IndexEntry *entry, EntryPlace *place
 ) noexcept nogil:
     """Finds a place for a new long key. If another key has it, both move into a new node."""
     cdef kv_slice owner
-    cdef Place moved
-    cdef Meta other
-    cdef Link link
+    cdef EntryPlace moved
+    cdef IndexEntry other
+    cdef TrieLink link
     cdef int rc = follow_links(ops, txn, key, place, &link.node, &other, added=1)
     if rc != REC_OK:
         return REC_OK if rc == REC_NONE else rc
     link.keys = 2
-    kv_store_be64(link.node.revision, meta.mod_main)
-    kv_store_be32(&link.node.revision[8], meta.mod_sub)
+    kv_store_be64(link.node.revision, entry.mod_main)
+    kv_store_be32(&link.node.revision[8], entry.mod_sub)
     rc = read_long_key(ops, txn, &other, &owner)
     if rc != REC_OK:
         return rc
     # A write invalidates `owner`, so first find the node in which the two keys differ.
-    cdef Node last = link.node
+    cdef TrieNode last = link.node
     while True:
         last.level += 1
         locate(&moved, &last, owner)
@@ -345,50 +355,52 @@ cdef bint leads_to(kv_slice name, uint32_t level, kv_slice key) noexcept nogil:
 
 # --- entries ------------------------------------------------------------------------------------
 
-cdef int index_get(const kv_store *ops, void *txn, kv_slice key, Meta *meta) noexcept nogil:
+cdef int index_get(const kv_store *ops, void *txn, kv_slice key, IndexEntry *entry) noexcept nogil:
     cdef kv_slice value
-    cdef Place place
+    cdef EntryPlace place
     if key.n > SHORT_KEY_MAX:
-        return long_get(ops, txn, key, &place, meta)
-    return ops.get(txn, TREE_KEYS, key, &value) or meta_decode(value, meta)
+        return long_get(ops, txn, key, &place, entry)
+    return ops.get(txn, TREE_KEYS, key, &value) or entry_decode(value, entry)
 
 
-cdef int index_write(const kv_store *ops, void *txn, kv_slice key, const Meta *meta) noexcept nogil:
-    cdef Place place
-    cdef Meta old
+cdef int index_write(
+    const kv_store *ops, void *txn, kv_slice key, const IndexEntry *entry
+) noexcept nogil:
+    cdef EntryPlace place
+    cdef IndexEntry old
     if key.n <= SHORT_KEY_MAX:
-        return entry_put(ops, txn, TREE_KEYS, key, meta)
+        return entry_put(ops, txn, TREE_KEYS, key, entry)
     cdef int rc = long_get(ops, txn, key, &place, &old)
     if rc == REC_NONE:
-        rc = make_place(ops, txn, key, meta, &place)
-    return rc or entry_put(ops, txn, place.tree, place.name, meta)
+        rc = make_place(ops, txn, key, entry, &place)
+    return rc or entry_put(ops, txn, place.tree, place.name, entry)
 
 
 cdef int index_remove(const kv_store *ops, void *txn, kv_slice key) noexcept nogil:
     """Removes the entry of a key that has one."""
-    cdef Place place
-    cdef Node node
-    cdef Meta old
+    cdef EntryPlace place
+    cdef TrieNode node
+    cdef IndexEntry old
     if key.n <= SHORT_KEY_MAX:
         return ops.delete(txn, TREE_KEYS, key)
     cdef int rc = follow_links(ops, txn, key, &place, &node, &old, added=-1)
     return rc or ops.delete(txn, place.tree, place.name)
 
 
-cdef size_t meta_kv_bytes(size_t key_n, const Meta *meta) noexcept nogil:
+cdef size_t entry_kv_bytes(size_t key_n, const IndexEntry *entry) noexcept nogil:
     cdef KeyValue kv
-    if meta.size_code == 0:
+    if entry.size_code == 0:
         return 0
     kv.key.n = key_n
-    kv.create_revision = <int64_t>meta.create
-    kv.mod_revision = <int64_t>meta.mod_main
-    kv.version = <int64_t>meta.version
-    kv.value.n = meta.size_code - 1
-    kv.lease = <int64_t>meta.lease
+    kv.create_revision = <int64_t>entry.create
+    kv.mod_revision = <int64_t>entry.mod_main
+    kv.version = <int64_t>entry.version
+    kv.value.n = entry.size_code - 1
+    kv.lease = <int64_t>entry.lease
     return kv_size(&kv)
 
 
-cdef bint make_successor(const Meta *old, bint tombstone, Meta *new) except -1 nogil:
+cdef bint make_successor(const IndexEntry *old, bint tombstone, IndexEntry *new) except -1 nogil:
     """Turns *new from a first version into the successor of *old. False: nothing to delete."""
     if old.mod_main > new.mod_main or (old.mod_main == new.mod_main and old.mod_sub >= new.mod_sub):
         raise_for(REC_CORRUPT)  # a key's revisions only grow
@@ -396,10 +408,10 @@ cdef bint make_successor(const Meta *old, bint tombstone, Meta *new) except -1 n
     if tombstone:
         new.is_tombstone = True
         new.create = new.version = new.lease = new.size_code = 0
-    elif meta_live(old):
+    elif entry_is_live(old):
         new.create = old.create
         new.version = old.version + 1
-    return meta_live(old) or not tombstone
+    return entry_is_live(old) or not tombstone
 
 
 cdef bint index_upsert(
@@ -408,12 +420,12 @@ cdef bint index_upsert(
     const KeyValue *kv,
     uint32_t sub,
     bint tombstone,
-    Meta *old,
-    Meta *new,
+    IndexEntry *old,
+    IndexEntry *new,
 ) except -1 nogil:
     """Updates the index for write_version."""
-    memset(old, 0, sizeof(Meta))
-    new[0] = Meta(
+    memset(old, 0, sizeof(IndexEntry))
+    new[0] = IndexEntry(
         mod_main=kv.mod_revision,
         create=kv.mod_revision,
         version=1,
@@ -441,10 +453,10 @@ cdef bint write_version(
     uint32_t sub,
     bint tombstone,
     const Stamp *stamp,
-    Meta *old,
+    IndexEntry *old,
     uint32_t *crc,
 ) except -1 nogil:
-    cdef Meta new
+    cdef IndexEntry new
     if not index_upsert(ops, txn, kv, sub, tombstone, old, &new):
         return False
     kv.create_revision = new.create
@@ -457,25 +469,25 @@ cdef bint write_version(
 
 
 cdef bint free_version(
-    const kv_store *ops, void *txn, kv_slice key, const Record *rec
+    const kv_store *ops, void *txn, kv_slice key, const Record *record
 ) except -1 nogil:
     cdef uint8_t space[HIST_KEY_BYTES]
     cdef uint32_t chunk
-    cdef Meta meta
+    cdef IndexEntry entry
     cdef bint is_last = (
-        rec.flags & REC_TOMBSTONE != 0
-        and exists(index_get(ops, txn, key, &meta))
-        and meta.mod_main == rec.main
-        and meta.mod_sub == rec.sub
+        record.flags & REC_TOMBSTONE != 0
+        and exists(index_get(ops, txn, key, &entry))
+        and entry.mod_main == record.main
+        and entry.mod_sub == record.sub
     )
     if is_last:
         must(index_remove(ops, txn, key))  # before its record (invariant 2)
-    for chunk in range(record_chunks(rec)):
-        must(ops.delete(txn, TREE_REVS, record_key(space, rec.main, rec.sub, chunk)))
-    if rec.depth == 0:
-        exists(ops.delete(txn, TREE_HIST, hist_key(space, key, rec.main, rec.sub)))
-    if rec.stamp.has_message:
-        must(release_message(ops, txn, rec.main))
+    for chunk in range(record_chunks(record)):
+        must(ops.delete(txn, TREE_REVS, record_key(space, record.main, record.sub, chunk)))
+    if record.depth == 0:
+        exists(ops.delete(txn, TREE_HIST, hist_key(space, key, record.main, record.sub)))
+    if record.stamp.has_message:
+        must(release_message(ops, txn, record.main))
     return is_last
 
 
@@ -484,13 +496,13 @@ cdef bint free_version(
 cdef uint64_t hash64(kv_slice key) noexcept nogil:
     # FNV-1a with murmur3's finalizer. It is part of the disk format and must never change. A
     # collision only costs an extra step when reading an old revision.
-    cdef uint64_t h = 0xCBF29CE484222325u
+    cdef uint64_t state = 0xCBF29CE484222325u
     cdef size_t i
     for i in range(key.n):
-        h = (h ^ key.p[i]) * <uint64_t>0x100000001B3u
-    h = (h ^ (h >> 33)) * <uint64_t>0xFF51AFD7ED558CCDu
-    h = (h ^ (h >> 33)) * <uint64_t>0xC4CEB9FE1A85EC53u
-    return h ^ (h >> 33)
+        state = (state ^ key.p[i]) * <uint64_t>0x100000001B3u
+    state = (state ^ (state >> 33)) * <uint64_t>0xFF51AFD7ED558CCDu
+    state = (state ^ (state >> 33)) * <uint64_t>0xC4CEB9FE1A85EC53u
+    return state ^ (state >> 33)
 
 
 cdef kv_slice hist_key(uint8_t *space, kv_slice key, uint64_t main, uint32_t sub) noexcept nogil:
@@ -519,22 +531,24 @@ cdef int hist_skip(
     """Moves (*main, *sub) back to the key's first version after `at` in TREE_HIST, if any."""
     cdef uint8_t space[HIST_KEY_BYTES]
     cdef uint8_t end[HIST_KEY_BYTES]
-    cdef Scan scan = scan_range(
+    cdef TreeScan scan = scan_range(
         ops, txn, TREE_HIST, hist_key(space, key, at + 1, sub=0), hist_key(end, key, main[0], sub=0)
     )
     cdef kv_slice other
-    cdef Record rec
+    cdef Record record
     cdef int rc = REC_OK
     while rc == REC_OK and scan_next(&scan):
         if scan.key.n != HIST_KEY_BYTES:
             rc = REC_CORRUPT
             break
         steps[0] += 1
-        rc = read_head(ops, txn, kv_load_be64(scan.key.p + 8), kv_load_be32(scan.key.p + 16), &rec)
-        rc = rc or key_of_kv(rec.kv, &other)
+        rc = read_head(
+            ops, txn, kv_load_be64(scan.key.p + 8), kv_load_be32(scan.key.p + 16), &record
+        )
+        rc = rc or key_of_kv(record.kv, &other)
         if rc == REC_OK and kv_slice_cmp(other, key) == 0:
-            main[0] = rec.main
-            sub[0] = rec.sub
+            main[0] = record.main
+            sub[0] = record.sub
             break
     return scan_close(&scan) or required(rc)
 
@@ -543,34 +557,34 @@ cdef int index_at(
     const kv_store *ops,
     void *txn,
     kv_slice key,
-    const Meta *meta,
+    const IndexEntry *entry,
     uint64_t at,
     uint64_t floor,
     uint64_t *main,
     uint32_t *sub,
     uint32_t *steps,
 ) noexcept nogil:
-    cdef Record rec
+    cdef Record record
     cdef uint32_t hops = 0
     cdef int rc
-    main[0] = meta.mod_main
-    sub[0] = meta.mod_sub
-    if meta.mod_main <= at:
-        return REC_NONE if meta.is_tombstone else REC_OK
+    main[0] = entry.mod_main
+    sub[0] = entry.mod_sub
+    if entry.mod_main <= at:
+        return REC_NONE if entry.is_tombstone else REC_OK
     while main[0] > at:
         rc = hist_skip(ops, txn, key, at, main, sub, steps) if hops == HIST_AFTER else REC_OK
-        rc = rc or read_head(ops, txn, main[0], sub[0], &rec)
+        rc = rc or read_head(ops, txn, main[0], sub[0], &record)
         if rc != REC_OK:
             return required(rc)
-        main[0] = rec.prev_main
-        sub[0] = rec.prev_sub
+        main[0] = record.prev_main
+        sub[0] = record.prev_sub
         hops += 1
         steps[0] += 1
     if main[0] == 0:
         return REC_NONE
     steps[0] += 1
-    rc = read_head(ops, txn, main[0], sub[0], &rec)
-    if rc == REC_OK and rec.flags & REC_TOMBSTONE:
+    rc = read_head(ops, txn, main[0], sub[0], &record)
+    if rc == REC_OK and record.flags & REC_TOMBSTONE:
         return REC_NONE
     # Only a tombstone at or below the floor may have been freed.
     return required(rc) if main[0] > floor else rc
@@ -604,9 +618,9 @@ cdef void iter_close(IndexIter *it) noexcept nogil:
     kv_buf_free(&it.path)
 
 
-cdef inline Step *last_step(const IndexIter *it) noexcept nogil:
+cdef inline TrieStep *last_step(const IndexIter *it) noexcept nogil:
     """Returns NULL while the iterator is in TREE_KEYS."""
-    return <Step *>(it.path.p + it.path.n) - 1 if it.path.n else NULL
+    return <TrieStep *>(it.path.p + it.path.n) - 1 if it.path.n else NULL
 
 
 cdef inline int next_name(IndexIter *it, kv_slice *value) noexcept nogil:
@@ -614,8 +628,8 @@ cdef inline int next_name(IndexIter *it, kv_slice *value) noexcept nogil:
 
 
 cdef int first_name(IndexIter *it, kv_slice *value) noexcept nogil:
-    cdef Node root
-    cdef Place first
+    cdef TrieNode root
+    cdef EntryPlace first
     root.level = 0
     locate(&first, &root, it.start)
     it.mode = ITER_RANGE
@@ -626,10 +640,10 @@ cdef int first_name(IndexIter *it, kv_slice *value) noexcept nogil:
 
 cdef int seek_in_node(IndexIter *it, kv_slice name, kv_slice *value) noexcept nogil:
     """Moves to `name` in the current node, and lets the cursor end with the node or the range."""
-    cdef const Step *step = last_step(it)
+    cdef const TrieStep *step = last_step(it)
     memset(it.node_end, 0xFF, sizeof(it.node_end))
     cdef kv_slice end_key = it.end if step.has_end else kv_slice(NULL, 0)
-    cdef kv_slice end = in_node(it.node_end, sizeof(it.node_end), &step.node, end_key)
+    cdef kv_slice end = name_in_node(it.node_end, sizeof(it.node_end), &step.node, end_key)
     if not step.has_end:
         end.n = sizeof(it.node_end)
     return it.ops.cursor_seek(it.tails, name, end, &it.key, value)
@@ -637,17 +651,17 @@ cdef int seek_in_node(IndexIter *it, kv_slice name, kv_slice *value) noexcept no
 
 cdef int enter_node(IndexIter *it, kv_slice *value) noexcept nogil:
     """Follows the link at the current name, and moves to the node's first name in the range."""
-    cdef const Step *above = last_step(it)
+    cdef const TrieStep *above = last_step(it)
     cdef uint32_t level = above.node.level if above else 0
-    cdef Place first
-    cdef Link link
-    cdef Step step
+    cdef EntryPlace first
+    cdef TrieLink link
+    cdef TrieStep step
     cdef int rc = link_decode(value[0], level, &link)
     step.name = it.key
     step.node = link.node
     step.has_start = (above == NULL or above.has_start) and leads_to(it.key, level, it.start)
     step.has_end = (above == NULL or above.has_end) and leads_to(it.key, level, it.end)
-    kv_put_bytes(&it.path, &step, sizeof(Step))
+    kv_put_bytes(&it.path, &step, sizeof(TrieStep))
     if it.path.err:
         return REC_NOMEM
     if rc == REC_OK and it.tails == NULL:
@@ -659,7 +673,7 @@ cdef int enter_node(IndexIter *it, kv_slice *value) noexcept nogil:
 cdef int leave_node(IndexIter *it, kv_slice *value) noexcept nogil:
     """Moves to the name after the link to the current node."""
     cdef kv_slice name = last_step(it).name
-    it.path.n -= sizeof(Step)
+    it.path.n -= sizeof(TrieStep)
     cdef int rc = required(seek_in_node(it, name, value)) if it.path.n else REC_OK
     return rc or next_name(it, value)
 
@@ -668,7 +682,7 @@ cdef int next_entry(IndexIter *it) noexcept nogil:
     cdef kv_slice value
     if it.mode == ITER_SINGLE:
         it.mode = ITER_DONE
-        return index_get(it.ops, it.txn, it.start, &it.meta)
+        return index_get(it.ops, it.txn, it.start, &it.entry)
     if it.mode == ITER_DONE:
         return REC_NONE
     cdef int rc = next_name(it, &value) if it.mode == ITER_RANGE else first_name(it, &value)
@@ -678,11 +692,11 @@ cdef int next_entry(IndexIter *it) noexcept nogil:
         elif is_link(it.key, value):
             rc = enter_node(it, &value)
         elif it.path.n == 0 and not is_cut(it.key):
-            rc = meta_decode(value, &it.meta)
+            rc = entry_decode(value, &it.entry)
             break
         else:
             # The key of a cut name may be outside the range, at either end.
-            rc = meta_decode(value, &it.meta) or read_long_key(it.ops, it.txn, &it.meta, &it.key)
+            rc = entry_decode(value, &it.entry) or read_long_key(it.ops, it.txn, &it.entry, &it.key)
             if rc == REC_OK and kv_slice_cmp(it.key, it.start) >= 0:
                 rc = REC_OK if is_below(it.key, it.end) else REC_NONE
                 break
@@ -717,7 +731,11 @@ cdef int next_outside_gaps(IndexIter *it) noexcept nogil:
         rc = next_entry(it)
         if rc == REC_NONE and it.mode != ITER_DONE and kv_slice_cmp(it.end, it.range_end) != 0:
             jump_to(it, it.end)
-        elif rc != REC_OK or meta_live(&it.meta) or <int64_t>it.meta.mod_main > it.gaps.compacted:
+        elif (
+            rc != REC_OK
+            or entry_is_live(&it.entry)
+            or <int64_t>it.entry.mod_main > it.gaps.compacted
+        ):
             break
     cdef kv_slice reached = it.key if rc == REC_OK else it.range_end
     # Long keys take work even if nothing lies between them.

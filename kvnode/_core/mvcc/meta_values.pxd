@@ -16,7 +16,7 @@ ctypedef struct StoredCompaction:
     uint64_t freed
 
 # A snapshot's "rev", "compact" and "applied" values from TREE_META.
-ctypedef struct Heads:
+ctypedef struct StoreHeads:
     uint64_t revision
     uint64_t compacted
     uint64_t freed  # reads below this revision may miss records
@@ -34,4 +34,4 @@ cdef int read_numbers(
 cdef int read_compaction(
     const kv_store *ops, void *txn, StoredCompaction *compaction, int64_t if_never
 ) noexcept nogil
-cdef int read_heads(const kv_store *ops, void *txn, Heads *heads) noexcept nogil
+cdef int read_heads(const kv_store *ops, void *txn, StoreHeads *heads) noexcept nogil

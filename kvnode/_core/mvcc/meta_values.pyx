@@ -32,7 +32,7 @@ cdef int read_compaction(
     return read_numbers(ops, txn, "compact", <uint64_t *>compaction, n_min=4, n_max=4)
 
 
-cdef int read_heads(const kv_store *ops, void *txn, Heads *heads) noexcept nogil:
+cdef int read_heads(const kv_store *ops, void *txn, StoreHeads *heads) noexcept nogil:
     # The initial values describe an empty store.
     cdef uint64_t[2] rev = [1, 2]  # the revision, and the auth epoch
     cdef StoredCompaction compaction = StoredCompaction(
@@ -48,7 +48,7 @@ cdef int read_heads(const kv_store *ops, void *txn, Heads *heads) noexcept nogil
     cdef uint64_t freed_wholly = compaction.cursor_main
     if freed_wholly and not pass_ended:
         freed_wholly -= 1
-    heads[0] = Heads(
+    heads[0] = StoreHeads(
         revision=rev[0],
         compacted=compaction.revision,
         freed=compaction.freed,

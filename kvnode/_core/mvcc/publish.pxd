@@ -2,8 +2,8 @@
 
 from kvnode._core.codec.publication cimport Publication
 from kvnode._core.mvcc.budget cimport Budget
-from kvnode._core.mvcc.writer cimport Writer
+from kvnode._core.mvcc.writer cimport KeyWriter
 
 # Executes a publication and returns CODE_OK, or refuses it without writing. The caller ends the
 # request (writer_end).
-cdef int publish(Writer *writer, Budget *budget, const Publication *publication) except -1 nogil
+cdef int publish(KeyWriter *writer, Budget *budget, const Publication *publication) except -1 nogil

@@ -35,12 +35,12 @@ from kvnode._core.mvcc.budget cimport (
     write_cost,
 )
 from kvnode._core.mvcc.key_index cimport (
+    IndexEntry,
     IndexIter,
-    Meta,
+    entry_is_live,
     index_get,
     iter_close,
     iter_next,
-    meta_live,
 )
 from kvnode._core.mvcc.records cimport exists, must
 from kvnode._core.mvcc.stamps cimport hold_message
@@ -116,7 +116,7 @@ cdef bint covers(
     cdef size_t i
     if guard.range_end.n == 0:
         return True
-    if it.meta.lease or (guard.allow_new and <int64_t>it.meta.create > publication.revision):
+    if it.entry.lease or (guard.allow_new and <int64_t>it.entry.create > publication.revision):
         return False
     for i in range(publication.excluded_n):
         if matches(&publication.excluded[i], it.key, ticks_left):
@@ -125,16 +125,16 @@ cdef bint covers(
 
 
 cdef int check_guard(
-    Writer *writer, const Publication *publication, const Guard *guard, int64_t *ticks_left
+    KeyWriter *writer, const Publication *publication, const Guard *guard, int64_t *ticks_left
 ) except -1 nogil:
     cdef int64_t count = 0
     cdef int code = CODE_OK
     cdef IndexIter it
     writer_scan(writer, &it, guard.key, guard.range_end)
     while code == CODE_OK and exists(iter_next(&it)):
-        if meta_live(&it.meta) and covers(publication, guard, &it, ticks_left):
+        if entry_is_live(&it.entry) and covers(publication, guard, &it, ticks_left):
             count += 1
-            if <int64_t>it.meta.mod_main > publication.revision:
+            if <int64_t>it.entry.mod_main > publication.revision:
                 code = CODE_CONFLICT
         if ticks_left[0] < 0:
             code = CODE_TOO_MUCH_WORK
@@ -145,7 +145,7 @@ cdef int check_guard(
 
 
 cdef int check_guards(
-    Writer *writer, Budget *budget, const Publication *publication
+    KeyWriter *writer, Budget *budget, const Publication *publication
 ) except -1 nogil:
     cdef int64_t ticks = work_limit(budget) * TICKS_PER_UNIT if budget.work_max else INT64_MAX
     cdef int64_t ticks_left = ticks
@@ -160,18 +160,22 @@ cdef int check_guards(
 # --- changes --------------------------------------------------------------------------------------
 
 cdef int check_change(
-    Writer *writer, const Publication *publication, kv_slice key, const PutReq *put, uint64_t *size
+    KeyWriter *writer,
+    const Publication *publication,
+    kv_slice key,
+    const PutReq *put,
+    uint64_t *size,
 ) except -1 nogil:
     """Checks a put or, if `put` is NULL, a delete. Adds its key and both values to *size."""
     cdef kv_slice old = kv_slice(NULL, 0)
-    cdef Meta meta
-    if exists(index_get(writer.ops, writer.txn, key, &meta)) and meta_live(&meta):
-        if 0 < publication.revision < <int64_t>meta.mod_main:
+    cdef IndexEntry entry
+    if exists(index_get(writer.ops, writer.txn, key, &entry)) and entry_is_live(&entry):
+        if 0 < publication.revision < <int64_t>entry.mod_main:
             return CODE_CONFLICT
-        if meta.size_code:
-            old.n = meta.size_code - 1
+        if entry.size_code:
+            old.n = entry.size_code - 1
         else:
-            read_value(writer, &meta, &old)
+            read_value(writer, &entry, &old)
     elif put == NULL and publication.revision:
         return CODE_CONFLICT
     size[0] += key.n + old.n
@@ -181,7 +185,7 @@ cdef int check_change(
 
 
 cdef int check_changes(
-    Writer *writer, Budget *budget, const Publication *publication
+    KeyWriter *writer, Budget *budget, const Publication *publication
 ) except -1 nogil:
     cdef Items puts = publication.puts
     cdef Items deletes = publication.deletes
@@ -199,8 +203,8 @@ cdef int check_changes(
     return code or charge_space(budget, stored)
 
 
-cdef bint keeps_message(
-    Writer *writer, Budget *budget, const Publication *publication
+cdef bint admit_message(
+    KeyWriter *writer, Budget *budget, const Publication *publication
 ) except -1 nogil:
     """Returns whether to store the message.
 
@@ -208,16 +212,16 @@ cdef bint keeps_message(
     """
     cdef Items deletes = publication.deletes
     cdef kv_slice key
-    cdef Meta meta
+    cdef IndexEntry entry
     if publication.puts.count:
         return True
     while next_delete(&deletes, &key):
-        if exists(index_get(writer.ops, writer.txn, key, &meta)) and meta_live(&meta):
+        if exists(index_get(writer.ops, writer.txn, key, &entry)) and entry_is_live(&entry):
             return charge_space(budget, publication.message.n) == CODE_OK
     return False
 
 
-cdef int publish(Writer *writer, Budget *budget, const Publication *publication) except -1 nogil:
+cdef int publish(KeyWriter *writer, Budget *budget, const Publication *publication) except -1 nogil:
     cdef Items puts = publication.puts
     cdef Items deletes = publication.deletes
     cdef DeleteReq delete = DeleteReq(
@@ -231,13 +235,13 @@ cdef int publish(Writer *writer, Budget *budget, const Publication *publication)
     code = code or check_changes(writer, budget, publication)
     if code != CODE_OK:
         return code
-    if publication.message.n and keeps_message(writer, budget, publication):
-        writer.signature.message = publication.message
+    if publication.message.n and admit_message(writer, budget, publication):
+        writer.stamp_source.message = publication.message
     while next_put(&puts, &put):
         write_put(writer, &put, header=NULL, out=NULL)
     while next_delete(&deletes, &delete.key):
         write_delete(writer, &delete, header=NULL, out=NULL)
-    if writer.signature.message.n:
+    if writer.stamp_source.message.n:
         revision = writer.revision + 1
         must(hold_message(writer.ops, writer.txn, revision, publication.message, writer.sub))
     return CODE_OK

@@ -31,7 +31,7 @@ from kvnode._core.codec.kv_messages cimport (
     range_add,
     range_add_keys_only,
 )
-from kvnode._core.mvcc.key_index cimport Meta, index_at, meta_kv_bytes
+from kvnode._core.mvcc.key_index cimport IndexEntry, entry_kv_bytes, index_at
 from kvnode._core.mvcc.records cimport (
     REC_CORRUPT,
     REC_NONE,
@@ -46,12 +46,12 @@ from kvnode._core.mvcc.stamps cimport append_stamp
 from kvnode._core.storage.store cimport kv_store
 
 cdef enum KeysMode:
-    KEYS_NO = 0  # the whole KeyValue
+    KEYS_WITH_VALUE = 0  # the whole KeyValue
     KEYS_BARE = 1  # key, create, mod, version: from the index, no record is read
-    KEYS_LEASE = 2  # everything but the value
+    KEYS_WITH_LEASE = 2  # everything but the value
 
 # The version of a key that a Range sees.
-ctypedef struct Seen:
+ctypedef struct VisibleVersion:
     uint64_t main
     uint32_t sub
     int64_t create
@@ -61,8 +61,8 @@ ctypedef struct Seen:
 
 cdef inline int keys_mode_of(const RangeReq *request) noexcept nogil:
     if not request.keys_only:
-        return KEYS_NO
-    return KEYS_LEASE if request.sort_target == SORT_BY_VALUE else KEYS_BARE
+        return KEYS_WITH_VALUE
+    return KEYS_WITH_LEASE if request.sort_target == SORT_BY_VALUE else KEYS_BARE
 
 
 cdef inline int64_t optional_field(kv_rd *reader, uint8_t tag) noexcept nogil:
@@ -73,17 +73,19 @@ cdef inline int64_t optional_field(kv_rd *reader, uint8_t tag) noexcept nogil:
 
 
 cdef inline int read_fields(
-    const kv_store *ops, void *txn, Seen *seen, kv_slice *key
+    const kv_store *ops, void *txn, VisibleVersion *visible, kv_slice *key
 ) noexcept nogil:
     """Reads the key, create revision and version from the first chunk of the record."""
-    cdef Record rec
-    cdef int rc = read_head(ops, txn, seen.main, seen.sub, &rec) or key_of_kv(rec.kv, key)
+    cdef Record record
+    cdef int rc = read_head(ops, txn, visible.main, visible.sub, &record) or key_of_kv(
+        record.kv, key
+    )
     if rc != REC_OK:
         return required(rc)
-    cdef kv_rd reader = kv_rd(p=key.p + key.n, end=rec.kv.p + rec.kv.n, bad=False)
-    seen.create = optional_field(&reader, TAG_KEY_VALUE_CREATE_REVISION)
+    cdef kv_rd reader = kv_rd(p=key.p + key.n, end=record.kv.p + record.kv.n, bad=False)
+    visible.create = optional_field(&reader, TAG_KEY_VALUE_CREATE_REVISION)
     optional_field(&reader, TAG_KEY_VALUE_MOD_REVISION)
-    seen.version = optional_field(&reader, TAG_KEY_VALUE_VERSION)
+    visible.version = optional_field(&reader, TAG_KEY_VALUE_VERSION)
     return REC_CORRUPT if reader.bad else REC_OK
 
 
@@ -91,36 +93,36 @@ cdef inline int find_version(
     const kv_store *ops,
     void *txn,
     kv_slice key,
-    const Meta *meta,
+    const IndexEntry *entry,
     uint64_t at,
     uint64_t floor,
     bint fields,
-    Seen *seen,
+    VisibleVersion *visible,
     uint32_t *steps,
 ) noexcept nogil:
     """Finds the key's version at `at`. Its create and version are valid only with `fields`."""
-    if meta.mod_main <= at:
-        if meta.is_tombstone:
+    if entry.mod_main <= at:
+        if entry.is_tombstone:
             return REC_NONE
-        seen[0] = Seen(
-            main=meta.mod_main,
-            sub=meta.mod_sub,
-            create=meta.create,
-            version=meta.version,
-            kv_bytes=meta_kv_bytes(key.n, meta),
+        visible[0] = VisibleVersion(
+            main=entry.mod_main,
+            sub=entry.mod_sub,
+            create=entry.create,
+            version=entry.version,
+            kv_bytes=entry_kv_bytes(key.n, entry),
         )
         return REC_OK
-    seen.kv_bytes = 0
-    cdef int rc = index_at(ops, txn, key, meta, at, floor, &seen.main, &seen.sub, steps)
-    return read_fields(ops, txn, seen, &key) if rc == REC_OK and fields else rc
+    visible.kv_bytes = 0
+    cdef int rc = index_at(ops, txn, key, entry, at, floor, &visible.main, &visible.sub, steps)
+    return read_fields(ops, txn, visible, &key) if rc == REC_OK and fields else rc
 
 
-cdef inline void add_bare(kv_buf *out, kv_slice key, const Seen *seen) noexcept nogil:
+cdef inline void add_bare(kv_buf *out, kv_slice key, const VisibleVersion *visible) noexcept nogil:
     cdef KeyValue kv = KeyValue(
         key=key,
-        create_revision=seen.create,
-        mod_revision=seen.main,
-        version=seen.version,
+        create_revision=visible.create,
+        mod_revision=visible.main,
+        version=visible.version,
         value=kv_slice(NULL, 0),
         lease=0,
     )
@@ -142,40 +144,40 @@ cdef inline int emit_plain(
     void *txn,
     int keys_mode,
     kv_slice key,
-    Seen *seen,
+    VisibleVersion *visible,
     kv_buf *scratch,
     kv_buf *out,
 ) noexcept nogil:
-    cdef Record rec
+    cdef Record record
     cdef int rc
     if keys_mode == KEYS_BARE:
-        rc = REC_OK if key.n else read_fields(ops, txn, seen, &key)
+        rc = REC_OK if key.n else read_fields(ops, txn, visible, &key)
         if rc == REC_OK:
-            add_bare(out, key, seen)
+            add_bare(out, key, visible)
         return rc
-    rc = read_record(ops, txn, seen.main, seen.sub, &rec, scratch)
+    rc = read_record(ops, txn, visible.main, visible.sub, &record, scratch)
     if rc != REC_OK:
         return required(rc)
-    if key.n and not is_key(rec.kv, key):
+    if key.n and not is_key(record.kv, key):
         return REC_CORRUPT
-    if keys_mode == KEYS_NO:
-        range_add(out, rec.kv)
-    elif range_add_keys_only(out, rec.kv) != 0:
+    if keys_mode == KEYS_WITH_VALUE:
+        range_add(out, record.kv)
+    elif range_add_keys_only(out, record.kv) != 0:
         return REC_CORRUPT
     return REC_OK
 
 
 cdef inline int add_stamp(
-    const kv_store *ops, void *txn, const Seen *seen, size_t at, kv_buf *out
+    const kv_store *ops, void *txn, const VisibleVersion *visible, size_t at, kv_buf *out
 ) noexcept nogil:
     """Adds the stamp to the `kvs` field that starts at `at` and ends `out`."""
-    cdef Record rec
-    cdef int rc = read_head(ops, txn, seen.main, seen.sub, &rec)
+    cdef Record record
+    cdef int rc = read_head(ops, txn, visible.main, visible.sub, &record)
     if rc != REC_OK or out.err:
         return required(rc)
     cdef kv_rd field = kv_rd(p=out.p + at + 1, end=out.p + out.n, bad=False)
     cdef size_t old_width = kv_varint_size(kv_get_varint(&field))
-    rc = append_stamp(ops, txn, &rec, out)
+    rc = append_stamp(ops, txn, &record, out)
     cdef size_t n = out.n - at - 1 - old_width
     cdef size_t width = kv_varint_size(n)
     if width > old_width and kv_buf_grow(out, width - old_width) != NULL:
@@ -190,12 +192,12 @@ cdef inline int emit(
     void *txn,
     const RangeReq *req,
     kv_slice key,
-    Seen *seen,
+    VisibleVersion *visible,
     bint with_stamp,
     kv_buf *scratch,
     kv_buf *out,
 ) noexcept nogil:
     """Appends one `kvs` field. `key` is empty for a sorted item, whose key is in the record."""
     cdef size_t at = out.n
-    cdef int rc = emit_plain(ops, txn, keys_mode_of(req), key, seen, scratch, out)
-    return add_stamp(ops, txn, seen, at, out) if with_stamp and rc == REC_OK else rc
+    cdef int rc = emit_plain(ops, txn, keys_mode_of(req), key, visible, scratch, out)
+    return add_stamp(ops, txn, visible, at, out) if with_stamp and rc == REC_OK else rc

@@ -4,17 +4,17 @@ from libc.stdint cimport uint8_t
 
 from kvnode._core.bytes.buf cimport kv_buf
 from kvnode._core.codec.kv_messages cimport RespHeader
-from kvnode._core.mvcc.meta_values cimport Heads
+from kvnode._core.mvcc.meta_values cimport StoreHeads
 from kvnode._core.storage.store cimport Store
 
 cdef class RangeReader:
     cdef Store store
     cdef void *txn
-    cdef Heads heads
+    cdef StoreHeads heads
     cdef kv_buf scratch
     cdef kv_buf out
-    cdef int refresh_c(self) noexcept nogil
-    cdef void close_c(self) noexcept nogil
+    cdef int renew_snapshot(self) noexcept nogil
+    cdef void end_snapshot(self) noexcept nogil
 
 # Executes a KIND_RANGE on the reader's snapshot, sets header.revision, and returns CODE_*.
 # The response is appended to `out` only for CODE_OK.

@@ -64,17 +64,17 @@ cdef class RangeReader:
         self.store = store
 
     def __dealloc__(self):
-        self.close_c()
+        self.end_snapshot()
         kv_buf_free(&self.scratch)
         kv_buf_free(&self.out)
 
-    cdef void close_c(self) noexcept nogil:
+    cdef void end_snapshot(self) noexcept nogil:
         if self.txn != NULL:
             self.store.ops.end_read(self.txn)
             self.txn = NULL
 
-    cdef int refresh_c(self) noexcept nogil:
-        self.close_c()
+    cdef int renew_snapshot(self) noexcept nogil:
+        self.end_snapshot()
         kv_buf_trim(&self.scratch, SCRATCH_KEEP)
         if self.store.ops.begin_read(self.store.ops.env, &self.txn) != ST_OK:
             self.txn = NULL
@@ -83,11 +83,11 @@ cdef class RangeReader:
 
     def refresh(self):
         """Takes the newest snapshot. Blocking: no. Errors: DiskError, CorruptionError."""
-        must(self.refresh_c())
+        must(self.renew_snapshot())
 
     def close(self):
         """Ends the snapshot, so that its pages can be used again."""
-        self.close_c()
+        self.end_snapshot()
 
     @property
     def revision(self):

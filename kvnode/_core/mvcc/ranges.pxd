@@ -7,7 +7,7 @@ from libc.stdint cimport int64_t, uint32_t, uint64_t
 
 from kvnode._core.bytes.buf cimport kv_buf
 from kvnode._core.codec.kv_messages cimport SORT_BY_KEY, SORT_DESCEND, RangeReq, RespHeader
-from kvnode._core.mvcc.counts cimport Span
+from kvnode._core.mvcc.counts cimport BlockSpan
 from kvnode._core.mvcc.gaps cimport Gaps
 from kvnode._core.mvcc.go_sort cimport Sorter
 from kvnode._core.mvcc.revision_set cimport Revisions
@@ -45,16 +45,16 @@ ctypedef struct RangeState:
     RangePhase phase
     int keys_mode
     int64_t limit  # the most keys to return; 0: all
-    int64_t take  # the most keys to collect for sorting; 0: all
+    int64_t collect_max  # the most keys to collect for sorting; 0: all
     int64_t count
     int64_t emitted
     bint more
     kv_buf at  # the key at which the next slice starts
-    Span span  # the next blocks to skip
+    BlockSpan span  # the next blocks to skip
     bint span_sought  # for the rest of the range, of which only the count is needed
     uint64_t unseen  # entries passed since the last skip that had no key at `revision`
     kv_buf scratch  # chunked values
-    kv_buf scratch2  # the other value of a comparison, or output that is only measured
+    kv_buf second_scratch  # the other value of a comparison, or output that is only measured
     Revisions stamped  # those whose stamps are in the current message
     RangeItem *items
     size_t items_n

@@ -65,8 +65,8 @@ from kvnode._core.mvcc.counts cimport (
 )
 from kvnode._core.mvcc.go_sort cimport go_sort, less_fn
 from kvnode._core.mvcc.key_index cimport (
+    IndexEntry,
     IndexIter,
-    Meta,
     index_get,
     iter_close,
     iter_init,
@@ -75,8 +75,8 @@ from kvnode._core.mvcc.key_index cimport (
 )
 from kvnode._core.mvcc.range_output cimport (
     KEYS_BARE,
-    KEYS_NO,
-    Seen,
+    KEYS_WITH_VALUE,
+    VisibleVersion,
     emit,
     find_version,
     keys_mode_of,
@@ -104,13 +104,15 @@ cdef enum:
 
 # --- the request's meaning ----------------------------------------------------------------------
 
-cdef inline bint passes_filters(const RangeReq *request, const Seen *seen) noexcept nogil:
-    cdef int64_t mod = <int64_t>seen.main
+cdef inline bint passes_filters(
+    const RangeReq *request, const VisibleVersion *visible
+) noexcept nogil:
+    cdef int64_t mod = <int64_t>visible.main
     return not (
         (request.max_mod_revision != 0 and mod > request.max_mod_revision)
         or (request.min_mod_revision != 0 and mod < request.min_mod_revision)
-        or (request.max_create_revision != 0 and seen.create > request.max_create_revision)
-        or (request.min_create_revision != 0 and seen.create < request.min_create_revision)
+        or (request.max_create_revision != 0 and visible.create > request.max_create_revision)
+        or (request.min_create_revision != 0 and visible.create < request.min_create_revision)
     )
 
 
@@ -139,32 +141,39 @@ cdef int start_response(
 # --- one key ------------------------------------------------------------------------------------
 
 cdef int emit_or_measure(
-    RangeState *state, const kv_store *ops, void *txn, kv_slice key, Seen *seen, kv_buf *out
+    RangeState *state,
+    const kv_store *ops,
+    void *txn,
+    kv_slice key,
+    VisibleVersion *visible,
+    kv_buf *out,
 ) noexcept nogil:
     """Emits a key or, while sizing, adds the size of its field to state.size."""
-    cdef Record rec
+    cdef Record record
     cdef int rc
     cdef bint with_stamp = False
-    if state.req.stamps and revisions_add(&state.stamped, seen.main, &with_stamp) != REC_OK:
+    if state.req.stamps and revisions_add(&state.stamped, visible.main, &with_stamp) != REC_OK:
         return REC_NOMEM
     state.emitted += 1
     if not state.sizing:
-        return emit(ops, txn, state.req, key, seen, with_stamp, &state.scratch, out)
-    kv_buf_clear(&state.scratch2)
-    if state.keys_mode != KEYS_NO:
-        rc = emit(ops, txn, state.req, key, seen, with_stamp, &state.scratch, &state.scratch2)
-        state.size += state.scratch2.n
-        return REC_NOMEM if state.scratch2.err else rc
-    if seen.kv_bytes == 0 or with_stamp:
-        rc = read_head(ops, txn, seen.main, seen.sub, &rec)
+        return emit(ops, txn, state.req, key, visible, with_stamp, &state.scratch, out)
+    kv_buf_clear(&state.second_scratch)
+    if state.keys_mode != KEYS_WITH_VALUE:
+        rc = emit(
+            ops, txn, state.req, key, visible, with_stamp, &state.scratch, &state.second_scratch
+        )
+        state.size += state.second_scratch.n
+        return REC_NOMEM if state.second_scratch.err else rc
+    if visible.kv_bytes == 0 or with_stamp:
+        rc = read_head(ops, txn, visible.main, visible.sub, &record)
         if rc == REC_OK and with_stamp:
-            rc = append_stamp(ops, txn, &rec, &state.scratch2)
+            rc = append_stamp(ops, txn, &record, &state.second_scratch)
         if rc != REC_OK:
             return required(rc)
-        seen.kv_bytes = rec.kv_bytes
-    cdef size_t n = seen.kv_bytes + state.scratch2.n
+        visible.kv_bytes = record.kv_bytes
+    cdef size_t n = visible.kv_bytes + state.second_scratch.n
     state.size += 1 + kv_varint_size(n) + n
-    return REC_NOMEM if state.scratch2.err else REC_OK
+    return REC_NOMEM if state.second_scratch.err else REC_OK
 
 
 # --- slices -------------------------------------------------------------------------------------
@@ -190,7 +199,7 @@ cdef int range_init(
     elif needs_sorting(req):
         state.phase = PHASE_COLLECT
         if req.sort_order == SORT_NONE and state.limit and not has_filters(req):  # rule 4
-            state.take = state.limit + 1 if state.limit < INT64_MAX else state.limit
+            state.collect_max = state.limit + 1 if state.limit < INT64_MAX else state.limit
     else:
         state.phase = PHASE_STREAM
     return CODE_OK
@@ -201,7 +210,7 @@ cdef void range_free(RangeState *state) noexcept nogil:
     kv_buf_free(&state.sorter.later)
     kv_buf_free(&state.at)
     kv_buf_free(&state.scratch)
-    kv_buf_free(&state.scratch2)
+    kv_buf_free(&state.second_scratch)
     revisions_clear(&state.stamped)
     c_free(state.items)
     state.items = NULL
@@ -209,7 +218,7 @@ cdef void range_free(RangeState *state) noexcept nogil:
 
 
 cdef int collect(
-    RangeState *state, const kv_store *ops, void *txn, const Seen *seen
+    RangeState *state, const kv_store *ops, void *txn, const VisibleVersion *visible
 ) noexcept nogil:
     cdef RangeItem *item
     cdef void *grown
@@ -226,16 +235,16 @@ cdef int collect(
         state.items = <RangeItem *>grown
         state.items_cap = cap
     item = &state.items[state.items_n]
-    item.main = seen.main
-    item.sub = seen.sub
-    item.detail.kv_bytes = seen.kv_bytes
+    item.main = visible.main
+    item.sub = visible.sub
+    item.detail.kv_bytes = visible.kv_bytes
     state.items_n += 1
     if state.req.sort_target == SORT_BY_VERSION:
-        item.number = seen.version
+        item.number = visible.version
     elif state.req.sort_target == SORT_BY_CREATE:
-        item.number = seen.create
+        item.number = visible.create
     elif state.req.sort_target == SORT_BY_MOD:
-        item.number = <int64_t>seen.main
+        item.number = <int64_t>visible.main
     elif state.req.sort_target == SORT_BY_VALUE:
         return collect_value(state, ops, txn, item)
     return REC_OK
@@ -244,12 +253,12 @@ cdef int collect(
 cdef int value_of(
     const kv_store *ops, void *txn, const RangeItem *item, kv_buf *scratch, kv_slice *value
 ) noexcept nogil:
-    cdef Record rec
+    cdef Record record
     cdef KeyValue kv
-    cdef int rc = read_record(ops, txn, item.main, item.sub, &rec, scratch)
+    cdef int rc = read_record(ops, txn, item.main, item.sub, &record, scratch)
     if rc != REC_OK:
         return required(rc)
-    if decode_kv(rec.kv.p, rec.kv.n, &kv) != CODE_OK:
+    if decode_kv(record.kv.p, record.kv.n, &kv) != CODE_OK:
         return REC_CORRUPT
     value[0] = kv.value
     return REC_OK
@@ -277,7 +286,7 @@ cdef inline bint only_counts(const RangeState *state) noexcept nogil:
     return (
         state.phase == PHASE_COUNT
         or state.more
-        or (state.take != 0 and <int64_t>state.items_n >= state.take)
+        or (state.collect_max != 0 and <int64_t>state.items_n >= state.collect_max)
     )
 
 
@@ -331,16 +340,16 @@ cdef int skip_blocks(RangeState *state, IndexIter *it, uint64_t until) noexcept 
 
 
 cdef inline int visit_key(
-    RangeState *state, const IndexIter *it, Seen *seen, bint filters, kv_buf *out
+    RangeState *state, const IndexIter *it, VisibleVersion *visible, bint filters, kv_buf *out
 ) noexcept nogil:
     """Counts a key, and collects or emits it. Returns RANGE_MORE if the Range pauses before it."""
     state.count += 1
-    if state.phase == PHASE_COUNT or (filters and not passes_filters(state.req, seen)):
+    if state.phase == PHASE_COUNT or (filters and not passes_filters(state.req, visible)):
         return REC_OK
     if state.phase == PHASE_COLLECT:
-        if state.take and <int64_t>state.items_n >= state.take:
+        if state.collect_max and <int64_t>state.items_n >= state.collect_max:
             return REC_OK
-        return collect(state, it.ops, it.txn, seen)
+        return collect(state, it.ops, it.txn, visible)
     if state.limit and state.emitted >= state.limit:
         state.more = True
         return REC_OK
@@ -348,7 +357,7 @@ cdef inline int visit_key(
         state.stopped = True
         state.count -= 1  # the next slice counts it
         return RANGE_MORE
-    return emit_or_measure(state, it.ops, it.txn, it.key, seen, out)
+    return emit_or_measure(state, it.ops, it.txn, it.key, visible, out)
 
 
 cdef int pause_before(RangeState *state, kv_slice key) noexcept nogil:
@@ -372,7 +381,7 @@ cdef int scan(
     """Scans the index to the end of the range (REC_OK) or of the budget (RANGE_MORE)."""
     cdef const RangeReq *req = state.req
     cdef IndexIter it
-    cdef Seen seen
+    cdef VisibleVersion visible
     cdef size_t base = out.n
     # Each slice handles at least one key, even if finding that key uses up its budget.
     cdef bint advanced = False
@@ -402,13 +411,13 @@ cdef int scan(
             break
         advanced = True
         rc = find_version(
-            ops, txn, it.key, &it.meta, <uint64_t>state.revision, floor, fields, &seen, &steps
+            ops, txn, it.key, &it.entry, <uint64_t>state.revision, floor, fields, &visible, &steps
         )
         if rc == REC_NONE:
             state.unseen += 1
             rc = REC_OK
         elif rc == REC_OK:
-            rc = visit_key(state, &it, &seen, filters, out)
+            rc = visit_key(state, &it, &visible, filters, out)
     if rc == RANGE_MORE:
         rc = pause_before(state, it.key)
     iter_close(&it)
@@ -417,7 +426,7 @@ cdef int scan(
 
 # --- sorting ------------------------------------------------------------------------------------
 
-ctypedef struct SortCtx:
+ctypedef struct SortContext:
     RangeState *state
     const kv_store *ops
     void *txn
@@ -425,27 +434,27 @@ ctypedef struct SortCtx:
 
 
 cdef inline void swap_items(void *ctx, size_t i, size_t j) noexcept nogil:
-    cdef RangeItem *items = (<SortCtx *>ctx).state.items
+    cdef RangeItem *items = (<SortContext *>ctx).state.items
     cdef RangeItem first = items[i]
     items[i] = items[j]
     items[j] = first
 
 
 cdef bint number_less(void *ctx, size_t i, size_t j) noexcept nogil:
-    cdef RangeItem *items = (<SortCtx *>ctx).state.items
+    cdef RangeItem *items = (<SortContext *>ctx).state.items
     return items[i].number < items[j].number
 
 
 cdef bint number_greater(void *ctx, size_t i, size_t j) noexcept nogil:
-    cdef RangeItem *items = (<SortCtx *>ctx).state.items
+    cdef RangeItem *items = (<SortContext *>ctx).state.items
     return items[j].number < items[i].number
 
 
 cdef bint value_less(void *ctx, size_t i, size_t j) noexcept nogil:
-    cdef SortCtx *sort = <SortCtx *>ctx
+    cdef SortContext *sort = <SortContext *>ctx
     cdef RangeItem *a = &sort.state.items[i]
     cdef RangeItem *b = &sort.state.items[j]
-    cdef kv_slice va, vb
+    cdef kv_slice a_value, b_value
     if a.detail.prefix[0] != b.detail.prefix[0]:
         return a.detail.prefix[0] < b.detail.prefix[0]
     if a.detail.prefix[1] != b.detail.prefix[1]:
@@ -453,10 +462,10 @@ cdef bint value_less(void *ctx, size_t i, size_t j) noexcept nogil:
     if a.value_bytes <= PREFIX_BYTES or b.value_bytes <= PREFIX_BYTES:
         return a.value_bytes < b.value_bytes  # one is the other's prefix
     if sort.rc == REC_OK:
-        sort.rc = value_of(sort.ops, sort.txn, a, &sort.state.scratch, &va)
+        sort.rc = value_of(sort.ops, sort.txn, a, &sort.state.scratch, &a_value)
     if sort.rc == REC_OK:
-        sort.rc = value_of(sort.ops, sort.txn, b, &sort.state.scratch2, &vb)
-    return sort.rc == REC_OK and kv_slice_cmp(va, vb) < 0
+        sort.rc = value_of(sort.ops, sort.txn, b, &sort.state.second_scratch, &b_value)
+    return sort.rc == REC_OK and kv_slice_cmp(a_value, b_value) < 0
 
 
 cdef bint value_greater(void *ctx, size_t i, size_t j) noexcept nogil:
@@ -466,9 +475,9 @@ cdef bint value_greater(void *ctx, size_t i, size_t j) noexcept nogil:
 cdef int sort_items(
     RangeState *state, const kv_store *ops, void *txn, uint64_t until
 ) noexcept nogil:
-    cdef SortCtx sort = SortCtx(state, ops, txn, REC_OK)
-    cdef bint down = state.req.sort_order == SORT_DESCEND
-    cdef less_fn less = number_greater if down else number_less
+    cdef SortContext sort = SortContext(state, ops, txn, REC_OK)
+    cdef bint descending = state.req.sort_order == SORT_DESCEND
+    cdef less_fn less = number_greater if descending else number_less
     cdef size_t i
     if state.req.sort_target == SORT_BY_KEY:
         # The items are distinct and in key order, so reversing them is enough.
@@ -476,7 +485,7 @@ cdef int sort_items(
             swap_items(&sort, i, state.items_n - 1 - i)
         return REC_OK
     if state.req.sort_target == SORT_BY_VALUE:
-        less = value_greater if down else value_less
+        less = value_greater if descending else value_less
     cdef bint done = go_sort(&state.sorter, &sort, state.items_n, less, swap_items, until)
     if state.sorter.later.err:
         return REC_NOMEM
@@ -487,7 +496,7 @@ cdef int emit_items(
     RangeState *state, const kv_store *ops, void *txn, uint64_t until, size_t bytes_max, kv_buf *out
 ) noexcept nogil:
     cdef size_t base = out.n
-    cdef Seen seen
+    cdef VisibleVersion visible
     cdef int rc
     while True:
         state.stopped = state.stop_hard and state.emitted >= state.stop_at
@@ -498,12 +507,12 @@ cdef int emit_items(
         state.stopped = state.stop_at and state.emitted >= state.stop_at
         if state.stopped or work_done() >= until or (bytes_max and out.n - base >= bytes_max):
             return RANGE_MORE
-        seen.main = state.items[state.items_at].main
-        seen.sub = state.items[state.items_at].sub
-        seen.kv_bytes = 0
+        visible.main = state.items[state.items_at].main
+        visible.sub = state.items[state.items_at].sub
+        visible.kv_bytes = 0
         if state.req.sort_target != SORT_BY_VALUE:
-            seen.kv_bytes = <size_t>state.items[state.items_at].detail.kv_bytes
-        rc = emit_or_measure(state, ops, txn, kv_slice(NULL, 0), &seen, out)
+            visible.kv_bytes = <size_t>state.items[state.items_at].detail.kv_bytes
+        rc = emit_or_measure(state, ops, txn, kv_slice(NULL, 0), &visible, out)
         if rc != REC_OK:
             return rc
         state.items_at += 1
@@ -590,15 +599,15 @@ cdef int range_one(
     kv_buf *out,
 ) noexcept nogil:
     """The fast path for a single key, where limit and order have no effect."""
-    cdef Meta meta
-    cdef Seen seen
+    cdef IndexEntry entry
+    cdef VisibleVersion visible
     cdef uint32_t steps = 0
-    cdef int rc = index_get(ops, txn, req.key, &meta)
+    cdef int rc = index_get(ops, txn, req.key, &entry)
     rc = rc or find_version(
-        ops, txn, req.key, &meta, at, floor, fields=True, seen=&seen, steps=&steps
+        ops, txn, req.key, &entry, at, floor, fields=True, visible=&visible, steps=&steps
     )
-    if rc == REC_OK and not req.count_only and passes_filters(req, &seen):
-        rc = emit(ops, txn, req, req.key, &seen, req.stamps, scratch, out)
+    if rc == REC_OK and not req.count_only and passes_filters(req, &visible):
+        rc = emit(ops, txn, req, req.key, &visible, req.stamps, scratch, out)
     if rc != REC_OK and rc != REC_NONE:
         return rc
     range_finish(out, req, more=False, count=1 if rc == REC_OK else 0)

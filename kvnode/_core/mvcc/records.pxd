@@ -115,7 +115,7 @@ cdef inline kv_slice id_key(uint8_t *space, uint64_t id) noexcept nogil:
     return kv_slice(space, 8)
 
 # Returns the number of chunks of a record from read_head or decode_record.
-cdef uint32_t record_chunks(const Record *rec) noexcept nogil
+cdef uint32_t record_chunks(const Record *record) noexcept nogil
 
 # What a new record holds besides its KeyValue.
 ctypedef struct RecordHead:
@@ -134,20 +134,20 @@ cdef int append_record(
 
 # Reads a whole record. `buf` is used only if the record is chunked.
 cdef int read_record(
-    const kv_store *ops, void *txn, uint64_t main, uint32_t sub, Record *rec, kv_buf *buf
+    const kv_store *ops, void *txn, uint64_t main, uint32_t sub, Record *record, kv_buf *buf
 ) noexcept nogil
 # Reads only chunk 0, which holds everything that precedes the value.
 cdef int read_head(
-    const kv_store *ops, void *txn, uint64_t main, uint32_t sub, Record *rec
+    const kv_store *ops, void *txn, uint64_t main, uint32_t sub, Record *record
 ) noexcept nogil
 
 # For scans of TREE_REVS, which skip keys whose chunk is not 0.
 cdef int decode_record_key(
     kv_slice key, uint64_t *main, uint32_t *sub, uint32_t *chunk
 ) noexcept nogil
-cdef int decode_record(kv_slice value, uint64_t main, uint32_t sub, Record *rec) noexcept nogil
+cdef int decode_record(kv_slice value, uint64_t main, uint32_t sub, Record *record) noexcept nogil
 # Reads the remaining chunks, if any, after decode_record or read_head.
-cdef int finish_record(const kv_store *ops, void *txn, Record *rec, kv_buf *buf) noexcept nogil
+cdef int finish_record(const kv_store *ops, void *txn, Record *record, kv_buf *buf) noexcept nogil
 
 # Finds the key of a KeyValue message without decoding the rest.
 cdef int key_of_kv(kv_slice kv, kv_slice *key) noexcept nogil

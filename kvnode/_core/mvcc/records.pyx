@@ -104,8 +104,8 @@ cdef inline size_t chunk_bytes(size_t left, size_t head) noexcept nogil:
     return min(left, LARGE_CHUNK_BYTES - head)
 
 
-cdef uint32_t record_chunks(const Record *rec) noexcept nogil:
-    cdef size_t left = rec.kv_bytes - rec.kv.n
+cdef uint32_t record_chunks(const Record *record) noexcept nogil:
+    cdef size_t left = record.kv_bytes - record.kv.n
     cdef uint32_t count = 1
     while left:
         left -= chunk_bytes(left, CRC_BYTES)
@@ -220,14 +220,14 @@ cdef int decode_record_key(
     return REC_OK
 
 
-cdef int decode_record(kv_slice value, uint64_t main, uint32_t sub, Record *rec) noexcept nogil:
+cdef int decode_record(kv_slice value, uint64_t main, uint32_t sub, Record *record) noexcept nogil:
     cdef const uint8_t *p = value.p
     if value.n < REC_HEAD_BYTES:
         return REC_CORRUPT
     if kv_crc32c(0, p + CRC_BYTES, value.n - CRC_BYTES) != kv_load_u32(p):
         return REC_CORRUPT
     cdef size_t part = value.n - REC_HEAD_BYTES
-    rec[0] = Record(
+    record[0] = Record(
         main=main,
         sub=sub,
         flags=p[REC_FLAGS_AT] & REC_TOMBSTONE,
@@ -242,37 +242,37 @@ cdef int decode_record(kv_slice value, uint64_t main, uint32_t sub, Record *rec)
     cdef uint8_t unknown_flags = p[REC_FLAGS_AT] & ~(REC_TOMBSTONE | REC_MESSAGE)
     if p[REC_VERSION_AT] != REC_VERSION or unknown_flags or p[REC_ZERO_AT]:
         return REC_CORRUPT
-    if rec.depth > DEPTH_MAX or part > rec.kv_bytes:
+    if record.depth > DEPTH_MAX or part > record.kv_bytes:
         return REC_CORRUPT
     # Invariant 3. Without it, following prev could loop forever.
-    if rec.prev_main > main or (rec.prev_main == main and rec.prev_sub >= sub):
+    if record.prev_main > main or (record.prev_main == main and record.prev_sub >= sub):
         return REC_CORRUPT
     return REC_OK
 
 
 cdef int read_head(
-    const kv_store *ops, void *txn, uint64_t main, uint32_t sub, Record *rec
+    const kv_store *ops, void *txn, uint64_t main, uint32_t sub, Record *record
 ) noexcept nogil:
     cdef uint8_t space[REC_KEY_BYTES]
     cdef kv_slice value
     cdef int status = ops.get(txn, TREE_REVS, record_key(space, main, sub, chunk=0), &value)
-    return status or decode_record(value, main, sub, rec)
+    return status or decode_record(value, main, sub, record)
 
 
-cdef int finish_record(const kv_store *ops, void *txn, Record *rec, kv_buf *buf) noexcept nogil:
+cdef int finish_record(const kv_store *ops, void *txn, Record *record, kv_buf *buf) noexcept nogil:
     cdef uint8_t space[REC_KEY_BYTES]
     cdef kv_slice value
     cdef size_t want
     cdef uint32_t chunk = 1
-    cdef uint32_t sum = rec.crc
+    cdef uint32_t sum = record.crc
     cdef int status
-    if rec.kv.n == rec.kv_bytes:
+    if record.kv.n == record.kv_bytes:
         return REC_OK
     kv_buf_clear(buf)
-    kv_put_bytes(buf, rec.kv.p, rec.kv.n)
-    while buf.n < rec.kv_bytes and not buf.err:
-        want = chunk_bytes(rec.kv_bytes - buf.n, CRC_BYTES)
-        status = ops.get(txn, TREE_REVS, record_key(space, rec.main, rec.sub, chunk), &value)
+    kv_put_bytes(buf, record.kv.p, record.kv.n)
+    while buf.n < record.kv_bytes and not buf.err:
+        want = chunk_bytes(record.kv_bytes - buf.n, CRC_BYTES)
+        status = ops.get(txn, TREE_REVS, record_key(space, record.main, record.sub, chunk), &value)
         if status != ST_OK:
             return required(status)
         if value.n != want + CRC_BYTES:
@@ -284,14 +284,14 @@ cdef int finish_record(const kv_store *ops, void *txn, Record *rec, kv_buf *buf)
         chunk += 1
     if buf.err:
         return REC_NOMEM
-    rec.kv = kv_slice(buf.p, buf.n)
+    record.kv = kv_slice(buf.p, buf.n)
     return REC_OK
 
 
 cdef int read_record(
-    const kv_store *ops, void *txn, uint64_t main, uint32_t sub, Record *rec, kv_buf *buf
+    const kv_store *ops, void *txn, uint64_t main, uint32_t sub, Record *record, kv_buf *buf
 ) noexcept nogil:
-    return read_head(ops, txn, main, sub, rec) or finish_record(ops, txn, rec, buf)
+    return read_head(ops, txn, main, sub, record) or finish_record(ops, txn, record, buf)
 
 
 cdef int key_of_kv(kv_slice kv, kv_slice *key) noexcept nogil:

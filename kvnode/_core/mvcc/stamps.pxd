@@ -45,7 +45,9 @@ cdef int read_stamp(
     const kv_store *ops, void *txn, uint64_t revision, const Stamp *stamp, StampMessage *out
 ) noexcept nogil
 # Appends the record's stamp as a field of KeyValue, unless it is unknown.
-cdef int append_stamp(const kv_store *ops, void *txn, const Record *rec, kv_buf *out) noexcept nogil
+cdef int append_stamp(
+    const kv_store *ops, void *txn, const Record *record, kv_buf *out
+) noexcept nogil
 
 # Checks one entry of TREE_STAMPS.
 cdef int check_stamp_entry(

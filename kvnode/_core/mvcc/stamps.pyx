@@ -53,7 +53,7 @@ from kvnode._core.storage.store cimport (
     TREE_AUTH,
     TREE_REVS,
     TREE_STAMPS,
-    Scan,
+    TreeScan,
     scan_close,
     scan_next,
     scan_range,
@@ -296,10 +296,10 @@ cdef int read_stamp(
 
 
 cdef int append_stamp(
-    const kv_store *ops, void *txn, const Record *rec, kv_buf *out
+    const kv_store *ops, void *txn, const Record *record, kv_buf *out
 ) noexcept nogil:
     cdef StampMessage stamp
-    cdef int rc = read_stamp(ops, txn, rec.main, &rec.stamp, &stamp)
+    cdef int rc = read_stamp(ops, txn, record.main, &record.stamp, &stamp)
     if rc == REC_OK:
         put_stamp_field(out, &stamp)
     return rc
@@ -319,7 +319,7 @@ cdef int check_stamp_entry(
     if rc != REC_OK or key.n != REVISION_KEY_BYTES or key.p[0] != MESSAGE:
         return rc
     cdef uint64_t revision = kv_load_be64(key.p + 1)
-    cdef Scan scan = scan_range(
+    cdef TreeScan scan = scan_range(
         ops,
         txn,
         TREE_REVS,

@@ -5,7 +5,7 @@ from libc.stdint cimport uint64_t
 from kvnode._core.bytes.buf cimport kv_buf
 from kvnode._core.codec.kv_messages cimport RangeReq, TxnReq
 from kvnode._core.mvcc.budget cimport Budget
-from kvnode._core.mvcc.writer cimport Writer
+from kvnode._core.mvcc.writer cimport KeyWriter
 
 # The puts checked so far. They are not in the store yet, but later operations may visit them.
 ctypedef struct PlannedPuts:
@@ -16,7 +16,7 @@ ctypedef struct PlannedPuts:
 
 # The machine has one TxnRun and reuses its buffers.
 ctypedef struct TxnRun:
-    Writer *writer
+    KeyWriter *writer
     Budget *budget
     PlannedPuts puts
     const RangeReq *deferred  # a Range that is not charged yet, or NULL

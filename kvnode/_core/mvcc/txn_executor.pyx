@@ -163,7 +163,7 @@ cdef int prepare_delete(TxnRun *run, const DeleteReq *request) except -1 nogil:
 
 cdef int decide(TxnRun *run, const TxnReq *request, bint *taken) except -1 nogil:
     """Sets *taken to whether all compares hold. Returns CODE_*."""
-    cdef Writer *writer = run.writer
+    cdef KeyWriter *writer = run.writer
     cdef CompareView view = CompareView(
         ops=writer.ops,
         txn=writer.txn,

@@ -4,22 +4,22 @@ from libc.stdint cimport int64_t, uint32_t, uint64_t
 
 from kvnode._core.bytes.buf cimport kv_buf, kv_load_u32, kv_put_bytes, kv_put_u32, kv_slice
 from kvnode._core.codec.kv_messages cimport DeleteReq, PutReq, RangeReq, RespHeader
-from kvnode._core.mvcc.counts cimport Counter
+from kvnode._core.mvcc.counts cimport KeyCounter
 from kvnode._core.mvcc.eras cimport EraTable
 from kvnode._core.mvcc.gaps cimport Gaps
-from kvnode._core.mvcc.key_index cimport IndexIter, Meta
+from kvnode._core.mvcc.key_index cimport IndexEntry, IndexIter
 from kvnode._core.mvcc.records cimport Stamp
 from kvnode._core.mvcc.stamps cimport Authors
 from kvnode._core.storage.store cimport kv_store
 
 # What the stamp of the current request is made from.
-ctypedef struct Signature:
+ctypedef struct StampSource:
     uint64_t clock_ms  # the leader's; 0: unknown
     uint32_t user  # 0: none, so the author counts
     kv_slice author  # base/connections/authors; empty: unknown
     kv_slice message
 
-ctypedef struct Writer:
+ctypedef struct KeyWriter:
     const kv_store *ops
     void *txn
     int64_t revision  # of the last completed request that wrote
@@ -29,34 +29,34 @@ ctypedef struct Writer:
     uint64_t puts  # for metrics, counted per transaction of the store
     uint64_t put_bytes  # keys and values of those puts
     uint64_t deletes
-    Signature signature  # of the current request
+    StampSource stamp_source  # of the current request
     Stamp stamp  # of the current revision
     Authors authors
     EraTable eras
-    Counter counter
+    KeyCounter counter
     Gaps gaps
     kv_buf keys  # scratch: keys to delete
     kv_buf value  # scratch: the value kept by ignore_value, chunked records
     kv_buf prevs  # scratch: the prev_kv fields of a delete
 
-cdef void writer_init(Writer *writer, const kv_store *ops) noexcept nogil
-cdef void writer_free(Writer *writer) noexcept nogil
+cdef void writer_init(KeyWriter *writer, const kv_store *ops) noexcept nogil
+cdef void writer_free(KeyWriter *writer) noexcept nogil
 # Stores the eras and the key counts, which are gathered in memory. Call it before a commit.
-cdef int writer_flush(Writer *writer) except -1 nogil
+cdef int writer_flush(KeyWriter *writer) except -1 nogil
 
-cdef inline void writer_set_compacted(Writer *writer, int64_t revision) noexcept nogil:
+cdef inline void writer_set_compacted(KeyWriter *writer, int64_t revision) noexcept nogil:
     writer.compacted = revision
     writer.gaps.compacted = revision
 
 # Starts to iterate over the keys of a range that the budget counts.
-cdef void writer_scan(Writer *writer, IndexIter *it, kv_slice start, kv_slice end) noexcept nogil
+cdef void writer_scan(KeyWriter *writer, IndexIter *it, kv_slice start, kv_slice end) noexcept nogil
 
 # Returns the revision that the current request reads at and reports.
-cdef inline int64_t writer_seen(const Writer *writer) noexcept nogil:
+cdef inline int64_t visible_revision(const KeyWriter *writer) noexcept nogil:
     return writer.revision + 1 if writer.sub else writer.revision
 
 # Ends the current request. It uses up a revision only if it wrote.
-cdef inline void writer_end(Writer *writer) noexcept nogil:
+cdef inline void writer_end(KeyWriter *writer) noexcept nogil:
     if writer.sub:
         writer.revision += 1
         writer.sub = 0
@@ -72,25 +72,25 @@ cdef inline kv_slice next_key(const kv_buf *keys, size_t *at) noexcept nogil:
     return key
 
 # Checks a put's lease, ignore_value and ignore_lease against the state. Returns CODE_*.
-cdef int put_prepare(Writer *writer, const PutReq *request) except -1 nogil
+cdef int put_prepare(KeyWriter *writer, const PutReq *request) except -1 nogil
 
 # These execute a checked operation. Unless `out` is NULL, they set header.revision and append the
 # response. write_delete returns the number of keys deleted.
 cdef int write_put(
-    Writer *writer, const PutReq *request, RespHeader *header, kv_buf *out
+    KeyWriter *writer, const PutReq *request, RespHeader *header, kv_buf *out
 ) except -1 nogil
 cdef int64_t write_delete(
-    Writer *writer, const DeleteReq *request, RespHeader *header, kv_buf *out
+    KeyWriter *writer, const DeleteReq *request, RespHeader *header, kv_buf *out
 ) except -1 nogil
 cdef int read_range(
-    Writer *writer, const RangeReq *request, RespHeader *header, kv_buf *out
+    KeyWriter *writer, const RangeReq *request, RespHeader *header, kv_buf *out
 ) except -1 nogil
 
 # Deletes the keys listed in writer.keys, which must be live. Returns their number.
-cdef int64_t delete_keys(Writer *writer) except -1 nogil
+cdef int64_t delete_keys(KeyWriter *writer) except -1 nogil
 
 # Reads the value of a live key. It is valid until the writer is used again.
-cdef int read_value(Writer *writer, const Meta *meta, kv_slice *value) except -1 nogil
+cdef int read_value(KeyWriter *writer, const IndexEntry *entry, kv_slice *value) except -1 nogil
 
 # Returns REC_OK if the lease exists, REC_NONE if not, or REC_FAILED.
 cdef int find_lease(const kv_store *ops, void *txn, int64_t lease) noexcept nogil

@@ -25,8 +25,8 @@ from kvnode._core.codec.kv_messages cimport (
     put_put_response,
 )
 from kvnode._core.mvcc.counts cimport (
-    Position,
-    Tally,
+    KeyTally,
+    RecordPosition,
     counter_add,
     counter_flush,
     counter_free,
@@ -36,12 +36,12 @@ from kvnode._core.mvcc.eras cimport eras_add, eras_next, eras_store
 from kvnode._core.mvcc.gaps cimport gaps_clear, gaps_remove
 from kvnode._core.mvcc.key_index cimport (
     IndexIter,
+    entry_is_live,
     index_get,
     iter_close,
     iter_init,
     iter_next,
     iter_use_gaps,
-    meta_live,
     write_version,
 )
 from kvnode._core.mvcc.lease_keys cimport lease_attach, lease_detach
@@ -67,15 +67,15 @@ from kvnode._core.storage.store cimport TREE_LEASES
 kv_crc_init()
 
 
-cdef void writer_init(Writer *writer, const kv_store *ops) noexcept nogil:
-    memset(writer, 0, sizeof(Writer))
+cdef void writer_init(KeyWriter *writer, const kv_store *ops) noexcept nogil:
+    memset(writer, 0, sizeof(KeyWriter))
     writer.ops = ops
     writer.revision = 1
     writer_set_compacted(writer, NEVER_COMPACTED)
     counter_init(&writer.counter, ops)
 
 
-cdef void writer_free(Writer *writer) noexcept nogil:
+cdef void writer_free(KeyWriter *writer) noexcept nogil:
     counter_free(&writer.counter)
     gaps_clear(&writer.gaps)
     kv_buf_free(&writer.keys)
@@ -83,45 +83,47 @@ cdef void writer_free(Writer *writer) noexcept nogil:
     kv_buf_free(&writer.prevs)
 
 
-cdef int writer_flush(Writer *writer) except -1 nogil:
+cdef int writer_flush(KeyWriter *writer) except -1 nogil:
     must(eras_store(&writer.eras, writer.ops, writer.txn))
     counter_flush(&writer.counter, writer.txn)
 
 
 # --- reading --------------------------------------------------------------------------------------
 
-cdef void writer_scan(Writer *writer, IndexIter *it, kv_slice start, kv_slice end) noexcept nogil:
+cdef void writer_scan(
+    KeyWriter *writer, IndexIter *it, kv_slice start, kv_slice end
+) noexcept nogil:
     iter_init(it, writer.ops, writer.txn, start, end)
     iter_use_gaps(it, &writer.gaps)
 
 
-cdef int read_entry(Writer *writer, const Meta *meta, kv_slice *message) except -1 nogil:
+cdef int read_entry(KeyWriter *writer, const IndexEntry *entry, kv_slice *message) except -1 nogil:
     """Reads a live key's KeyValue. It points into the store, or into writer.value if chunked."""
-    cdef Record rec
-    must(read_record(writer.ops, writer.txn, meta.mod_main, meta.mod_sub, &rec, &writer.value))
-    if rec.flags & REC_TOMBSTONE or not meta_live(meta):
+    cdef Record record
+    must(read_record(writer.ops, writer.txn, entry.mod_main, entry.mod_sub, &record, &writer.value))
+    if record.flags & REC_TOMBSTONE or not entry_is_live(entry):
         raise_for(REC_CORRUPT)
-    message[0] = rec.kv
+    message[0] = record.kv
 
 
-cdef int read_value(Writer *writer, const Meta *meta, kv_slice *value) except -1 nogil:
+cdef int read_value(KeyWriter *writer, const IndexEntry *entry, kv_slice *value) except -1 nogil:
     cdef kv_slice message
     cdef KeyValue kv
-    read_entry(writer, meta, &message)
+    read_entry(writer, entry, &message)
     if decode_kv(message.p, message.n, &kv) != CODE_OK:
         raise_for(REC_CORRUPT)
     value[0] = kv.value
 
 
 cdef int read_range(
-    Writer *writer, const RangeReq *request, RespHeader *header, kv_buf *out
+    KeyWriter *writer, const RangeReq *request, RespHeader *header, kv_buf *out
 ) except -1 nogil:
     cdef int code
     if out == NULL:
         return 0
     if request.range_end.n:
         counter_flush(&writer.counter, writer.txn)
-    header.revision = writer_seen(writer)
+    header.revision = visible_revision(writer)
     cdef int rc = range_execute(
         writer.ops,
         writer.txn,
@@ -148,15 +150,15 @@ cdef int find_lease(const kv_store *ops, void *txn, int64_t lease) noexcept nogi
 
 # --- writing --------------------------------------------------------------------------------------
 
-cdef inline bint find_live(Writer *writer, kv_slice key, Meta *meta) except -1 nogil:
+cdef inline bint find_live(KeyWriter *writer, kv_slice key, IndexEntry *entry) except -1 nogil:
     """Reads the key's entry, if it has one. Returns whether the key is live."""
-    return exists(index_get(writer.ops, writer.txn, key, meta)) and meta_live(meta)
+    return exists(index_get(writer.ops, writer.txn, key, entry)) and entry_is_live(entry)
 
 
-cdef inline int choose_author(Writer *writer, uint32_t *number) except -1 nogil:
+cdef inline int choose_author(KeyWriter *writer, uint32_t *number) except -1 nogil:
     """Sets *number to the request's user if that exists, or else to its connection's author."""
-    cdef uint32_t user = writer.signature.user
-    cdef kv_slice author = writer.signature.author  # its kind, and then its name
+    cdef uint32_t user = writer.stamp_source.user
+    cdef kv_slice author = writer.stamp_source.author  # its kind, and then its name
     if user and exists(number_user(&writer.authors, writer.ops, writer.txn, user, number)):
         return 0
     if author.n == 0:
@@ -166,24 +168,26 @@ cdef inline int choose_author(Writer *writer, uint32_t *number) except -1 nogil:
     must(number_author(&writer.authors, writer.ops, writer.txn, author.p[0], name, number))
 
 
-cdef int stamp_revision(Writer *writer) except -1 nogil:
+cdef int stamp_revision(KeyWriter *writer) except -1 nogil:
     """Makes the stamp of a new revision."""
-    cdef const Signature *signature = &writer.signature
+    cdef const StampSource *stamp_source = &writer.stamp_source
     cdef Stamp *stamp = &writer.stamp
     choose_author(writer, &stamp.author)
-    stamp.time_ms = eras_next(&writer.eras, signature.clock_ms)
-    stamp.has_message = signature.message.n != 0
+    stamp.time_ms = eras_next(&writer.eras, stamp_source.clock_ms)
+    stamp.has_message = stamp_source.message.n != 0
     eras_add(&writer.eras, writer.revision + 1, stamp.time_ms, writer.compacted)
     if stamp.time_ms or stamp.author or stamp.has_message:
         fold_event_with_data(
-            &writer.hash, EVENT_STAMP, signature.message, stamp.time_ms, stamp.author
+            &writer.hash, EVENT_STAMP, stamp_source.message, stamp.time_ms, stamp.author
         )
 
 
-cdef bint write_key(Writer *writer, KeyValue *kv, bint tombstone, Meta *old) except -1 nogil:
+cdef bint write_key(
+    KeyWriter *writer, KeyValue *kv, bint tombstone, IndexEntry *old
+) except -1 nogil:
     """Calls write_version, then updates the counts, the lease's keys and the state hash."""
     cdef uint32_t crc
-    cdef Tally change
+    cdef KeyTally change
     if writer.sub == 0:
         if tombstone and not find_live(writer, kv.key, old):
             return False
@@ -192,13 +196,13 @@ cdef bint write_key(Writer *writer, KeyValue *kv, bint tombstone, Meta *old) exc
         writer.ops, writer.txn, kv, writer.sub, tombstone, &writer.stamp, old, &crc
     ):
         return False
-    if not meta_live(old):
+    if not entry_is_live(old):
         gaps_remove(&writer.gaps, kv.key)
-    if tombstone or not meta_live(old):
+    if tombstone or not entry_is_live(old):
         change.live = -1 if tombstone else 1
         change.entries = 1 if old.mod_main == 0 else 0
         counter_add(
-            &writer.counter, writer.txn, kv.key, Position(kv.mod_revision, writer.sub), change
+            &writer.counter, writer.txn, kv.key, RecordPosition(kv.mod_revision, writer.sub), change
         )
     if old.lease:
         must(lease_detach(writer.ops, writer.txn, old.lease, old.mod_main, old.mod_sub))
@@ -209,25 +213,25 @@ cdef bint write_key(Writer *writer, KeyValue *kv, bint tombstone, Meta *old) exc
     return True
 
 
-cdef int put_prepare(Writer *writer, const PutReq *request) except -1 nogil:
-    cdef Meta meta
+cdef int put_prepare(KeyWriter *writer, const PutReq *request) except -1 nogil:
+    cdef IndexEntry entry
     if request.lease and not exists(find_lease(writer.ops, writer.txn, request.lease)):
         return CODE_LEASE_NOT_FOUND
     if request.ignore_value or request.ignore_lease:
-        if not find_live(writer, request.key, &meta):
+        if not find_live(writer, request.key, &entry):
             return CODE_KEY_NOT_FOUND
     return CODE_OK
 
 
-cdef int keep_old(Writer *writer, const PutReq *request, KeyValue *kv) except -1 nogil:
+cdef int keep_old(KeyWriter *writer, const PutReq *request, KeyValue *kv) except -1 nogil:
     """Fills in the key's current value or lease, for ignore_value and ignore_lease."""
     cdef kv_slice value
-    cdef Meta meta
-    must(index_get(writer.ops, writer.txn, request.key, &meta))
+    cdef IndexEntry entry
+    must(index_get(writer.ops, writer.txn, request.key, &entry))
     kv_buf_clear(&writer.value)
-    read_value(writer, &meta, &value)
+    read_value(writer, &entry, &value)
     if request.ignore_lease:
-        kv.lease = meta.lease
+        kv.lease = entry.lease
     if request.ignore_value:
         if writer.value.n == 0:  # the value is in the store, which is about to change
             kv_put_bytes(&writer.value, value.p, value.n)
@@ -237,7 +241,7 @@ cdef int keep_old(Writer *writer, const PutReq *request, KeyValue *kv) except -1
 
 
 cdef int write_put(
-    Writer *writer, const PutReq *request, RespHeader *header, kv_buf *out
+    KeyWriter *writer, const PutReq *request, RespHeader *header, kv_buf *out
 ) except -1 nogil:
     cdef KeyValue kv = KeyValue(
         key=request.key,
@@ -248,20 +252,20 @@ cdef int write_put(
         lease=request.lease,
     )
     cdef kv_slice prev = kv_slice(NULL, 0)
-    cdef Meta old
+    cdef IndexEntry old
     if request.ignore_value or request.ignore_lease:
         keep_old(writer, request, &kv)
     write_key(writer, &kv, tombstone=False, old=&old)
     writer.puts += 1
     writer.put_bytes += kv.key.n + kv.value.n
     if out != NULL:
-        if request.prev_kv and meta_live(&old):
+        if request.prev_kv and entry_is_live(&old):
             read_entry(writer, &old, &prev)
-        header.revision = writer_seen(writer)
+        header.revision = visible_revision(writer)
         put_put_response(out, header, prev)
 
 
-cdef bint delete_key(Writer *writer, kv_slice key, Meta *old) except -1 nogil:
+cdef bint delete_key(KeyWriter *writer, kv_slice key, IndexEntry *old) except -1 nogil:
     """Writes a tombstone if the key is live, and returns whether it was."""
     cdef KeyValue kv = KeyValue(
         key=key,
@@ -277,10 +281,10 @@ cdef bint delete_key(Writer *writer, kv_slice key, Meta *old) except -1 nogil:
     return deleted
 
 
-cdef int64_t delete_keys(Writer *writer) except -1 nogil:
+cdef int64_t delete_keys(KeyWriter *writer) except -1 nogil:
     cdef uint32_t before = writer.sub
     cdef size_t at = 0
-    cdef Meta old
+    cdef IndexEntry old
     check_memory(writer.keys.err)
     while at < writer.keys.n:
         if not delete_key(writer, next_key(&writer.keys, &at), &old):
@@ -289,20 +293,20 @@ cdef int64_t delete_keys(Writer *writer) except -1 nogil:
     return writer.sub - before
 
 
-cdef int add_prev(Writer *writer, const Meta *meta) except -1 nogil:
+cdef int add_prev(KeyWriter *writer, const IndexEntry *entry) except -1 nogil:
     cdef kv_slice message
-    read_entry(writer, meta, &message)
+    read_entry(writer, entry, &message)
     add_prev_kv(&writer.prevs, message)
     check_memory(writer.prevs.err)
 
 
 cdef int64_t write_delete(
-    Writer *writer, const DeleteReq *request, RespHeader *header, kv_buf *out
+    KeyWriter *writer, const DeleteReq *request, RespHeader *header, kv_buf *out
 ) except -1 nogil:
     cdef bint with_prev = request.prev_kv and out != NULL
     cdef int64_t deleted
     cdef IndexIter it
-    cdef Meta old
+    cdef IndexEntry old
     if request.range_end.n == 0:
         deleted = 1 if delete_key(writer, request.key, &old) else 0
         if deleted and with_prev:
@@ -311,14 +315,14 @@ cdef int64_t write_delete(
         kv_buf_clear(&writer.keys)
         writer_scan(writer, &it, request.key, request.range_end)
         while exists(iter_next(&it)):
-            if meta_live(&it.meta):
+            if entry_is_live(&it.entry):
                 push_key(&writer.keys, it.key)
                 if with_prev:
-                    add_prev(writer, &it.meta)
+                    add_prev(writer, &it.entry)
         iter_close(&it)
         deleted = delete_keys(writer)
     if out != NULL:
-        header.revision = writer_seen(writer)
+        header.revision = visible_revision(writer)
         put_delete_response(out, header, deleted, writer.prevs.p, writer.prevs.n)
     kv_buf_trim(&writer.prevs, SCRATCH_KEEP)
     return deleted

@@ -3,14 +3,14 @@
 from libc.stdint cimport int64_t, uint32_t, uint64_t
 
 from kvnode._core.bytes.buf cimport kv_buf
-from kvnode._core.mvcc.writer cimport Writer
+from kvnode._core.mvcc.writer cimport KeyWriter
 
 cdef enum:
     RECORD_BYTES = 64  # what a record counts for in a debt, apart from its key and value
 
 # The records that were found due after the cursor, and are not deleted yet. It starts as zeros, and
 # its owner frees `due`.
-ctypedef struct Window:
+ctypedef struct DueWindow:
     kv_buf due
     size_t bytes_max
     uint64_t end_main  # the next record to examine
@@ -23,7 +23,7 @@ ctypedef struct FreeingProgress:
     uint32_t cursor_sub
     uint64_t freed  # reads below this revision may miss records
     uint64_t pass_limit  # the revision at which the current pass ends
-    Window window
+    DueWindow window
 
 # Returns whether anything is left to free up to `limit`.
 cdef bint freeing_pending(const FreeingProgress *progress, uint64_t limit) noexcept nogil
@@ -32,5 +32,5 @@ cdef bint freeing_pending(const FreeingProgress *progress, uint64_t limit) noexc
 # progress and commits. Returns the number deleted, and adds the work to *paid. A whole pass pays
 # the bytes of the records that it examines.
 cdef int64_t free_slice(
-    Writer *writer, FreeingProgress *progress, uint64_t limit, uint64_t budget, uint64_t *paid
+    KeyWriter *writer, FreeingProgress *progress, uint64_t limit, uint64_t budget, uint64_t *paid
 ) except -1 nogil

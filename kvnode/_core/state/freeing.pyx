@@ -47,7 +47,7 @@ from kvnode._core.mvcc.records cimport (
     read_head,
     record_key,
 )
-from kvnode._core.storage.store cimport TREE_REVS, Scan, scan_close, scan_next, scan_open
+from kvnode._core.storage.store cimport TREE_REVS, TreeScan, scan_close, scan_next, scan_open
 
 cdef enum:
     BYTES_PER_UNIT = 16384  # a large record counts as several
@@ -56,7 +56,7 @@ cdef enum:
     WINDOW_GROWTH = 4  # each window may be this many times as large as the last
     SCAN_PART = 4  # finding a due record is about a quarter of the work
 
-ctypedef struct Due:
+ctypedef struct DueRecord:
     uint64_t main
     uint32_t sub
     uint32_t unpaid_bytes  # what its deletion pays of the debt
@@ -70,59 +70,59 @@ cdef bint freeing_pending(const FreeingProgress *progress, uint64_t limit) noexc
 
 # --- the window is a heap -------------------------------------------------------------------------
 
-cdef bool is_later(Due a, Due b) noexcept nogil:
+cdef bool is_later(DueRecord a, DueRecord b) noexcept nogil:
     return a.main > b.main or (a.main == b.main and a.sub > b.sub)
 
 
-cdef int push_due(kv_buf *heap, Due due) except -1 nogil:
-    kv_put_bytes(heap, &due, sizeof(Due))
+cdef int push_due(kv_buf *heap, DueRecord due) except -1 nogil:
+    kv_put_bytes(heap, &due, sizeof(DueRecord))
     check_memory(heap.err)
-    push_heap(<Due *>heap.p, <Due *>(heap.p + heap.n), &is_later)
+    push_heap(<DueRecord *>heap.p, <DueRecord *>(heap.p + heap.n), &is_later)
 
 
-cdef int pop_oldest(kv_buf *heap, Due *due) except -1 nogil:
-    due[0] = (<Due *>heap.p)[0]
-    pop_heap(<Due *>heap.p, <Due *>(heap.p + heap.n), &is_later)
-    heap.n -= sizeof(Due)
+cdef int pop_oldest(kv_buf *heap, DueRecord *due) except -1 nogil:
+    due[0] = (<DueRecord *>heap.p)[0]
+    pop_heap(<DueRecord *>heap.p, <DueRecord *>(heap.p + heap.n), &is_later)
+    heap.n -= sizeof(DueRecord)
 
 
 # --- slices ---------------------------------------------------------------------------------------
 
-cdef int examine(FreeingProgress *progress, const Record *rec, uint64_t *paid) except -1 nogil:
+cdef int examine(FreeingProgress *progress, const Record *record, uint64_t *paid) except -1 nogil:
     """Adds what this record makes due to the window."""
-    cdef bint is_tombstone = rec.flags & REC_TOMBSTONE != 0
-    cdef bint obsolete = is_tombstone and rec.main < progress.pass_limit
-    cdef uint32_t size = RECORD_BYTES + (0 if is_tombstone else rec.kv_bytes)
+    cdef bint is_tombstone = record.flags & REC_TOMBSTONE != 0
+    cdef bint obsolete = is_tombstone and record.main < progress.pass_limit
+    cdef uint32_t size = RECORD_BYTES + (0 if is_tombstone else record.kv_bytes)
     # Every step pays a share, so that writes never wait for many slices in a row.
     # The scan pays its part now, and the deletions divide the rest between them.
     cdef uint32_t share = size - size // SCAN_PART
     if obsolete:
         share //= 2
     paid[0] += size
-    if rec.prev_main:
+    if record.prev_main:
         paid[0] -= share
-        push_due(&progress.window.due, Due(rec.prev_main, rec.prev_sub, share))
+        push_due(&progress.window.due, DueRecord(record.prev_main, record.prev_sub, share))
     if obsolete:
         paid[0] -= share
-        push_due(&progress.window.due, Due(rec.main, rec.sub, share))
+        push_due(&progress.window.due, DueRecord(record.main, record.sub, share))
     # A freed tombstone may be the prev of a newer record, so reads must not reach it.
-    cdef uint64_t lowest_readable = rec.main + 1 if obsolete else rec.main
+    cdef uint64_t lowest_readable = record.main + 1 if obsolete else record.main
     progress.freed = max(progress.freed, lowest_readable)
 
 
 cdef bint collect(
-    Writer *writer, FreeingProgress *progress, uint64_t budget, uint64_t *paid
+    KeyWriter *writer, FreeingProgress *progress, uint64_t budget, uint64_t *paid
 ) except -1 nogil:
     """Scans on from the window's end, and adds what is due. Returns whether the pass goes on."""
-    cdef Window *window = &progress.window
+    cdef DueWindow *window = &progress.window
     cdef uint8_t space[REC_KEY_BYTES]
     cdef kv_slice key = record_key(space, window.end_main, window.end_sub, chunk=0)
-    cdef Scan scan = scan_open(writer.ops, writer.txn, TREE_REVS, key)
+    cdef TreeScan scan = scan_open(writer.ops, writer.txn, TREE_REVS, key)
     cdef uint64_t main
     cdef uint64_t spent = 0
     cdef uint64_t limit = progress.pass_limit
     cdef uint32_t sub, chunk
-    cdef Record rec
+    cdef Record record
     while scan_next(&scan):
         must(decode_record_key(scan.key, &main, &sub, &chunk))
         if main > limit:
@@ -134,8 +134,8 @@ cdef bint collect(
             if spent >= budget and (main < limit or sub > 0):
                 must(scan_close(&scan))
                 return True
-            must(decode_record(scan.value, main, sub, &rec))
-            examine(progress, &rec, paid)
+            must(decode_record(scan.value, main, sub, &record))
+            examine(progress, &record, paid)
         spent += 1 + scan.value.n // BYTES_PER_UNIT
     window.end_main = limit
     window.end_sub = 0
@@ -145,35 +145,35 @@ cdef bint collect(
 
 
 cdef int64_t delete_oldest(
-    Writer *writer, Window *window, uint64_t budget, uint64_t *paid
+    KeyWriter *writer, DueWindow *window, uint64_t budget, uint64_t *paid
 ) except -1 nogil:
     """Deletes about `budget` due records. Returns how many of them still existed."""
     cdef kv_buf *copy = &writer.keys
     cdef uint64_t spent = 0
     cdef int64_t deleted = 0
     cdef kv_slice key
-    cdef Record rec
-    cdef Due due
+    cdef Record record
+    cdef DueRecord due
     cdef int rc
     while window.due.n and spent < budget:
         pop_oldest(&window.due, &due)
         paid[0] += due.unpaid_bytes
         spent += 1
-        rc = read_head(writer.ops, writer.txn, due.main, due.sub, &rec)
-        if exists(rc or key_of_kv(rec.kv, &key)):
+        rc = read_head(writer.ops, writer.txn, due.main, due.sub, &record)
+        if exists(rc or key_of_kv(record.kv, &key)):
             kv_buf_clear(copy)
             kv_put_bytes(copy, key.p, key.n)
             check_memory(copy.err)
             key.p = copy.p
-            if free_version(writer.ops, writer.txn, key, &rec):
+            if free_version(writer.ops, writer.txn, key, &record):
                 counter_remove(&writer.counter, key)
-            spent += rec.kv_bytes // BYTES_PER_UNIT
+            spent += record.kv_bytes // BYTES_PER_UNIT
             deleted += 1
     return deleted
 
 
 cdef int open_window(FreeingProgress *progress, uint64_t limit) except -1 nogil:
-    cdef Window *window = &progress.window
+    cdef DueWindow *window = &progress.window
     if limit != progress.pass_limit:
         # Tombstones exactly at the previous limit were kept, so scan that revision again.
         if progress.cursor_main == progress.pass_limit:
@@ -185,9 +185,9 @@ cdef int open_window(FreeingProgress *progress, uint64_t limit) except -1 nogil:
 
 
 cdef int64_t free_slice(
-    Writer *writer, FreeingProgress *progress, uint64_t limit, uint64_t budget, uint64_t *paid
+    KeyWriter *writer, FreeingProgress *progress, uint64_t limit, uint64_t budget, uint64_t *paid
 ) except -1 nogil:
-    cdef Window *window = &progress.window
+    cdef DueWindow *window = &progress.window
     cdef int64_t deleted = 0
     if not window.due.n:
         open_window(progress, limit)

@@ -49,8 +49,8 @@ from kvnode._core.lease.leases cimport Lease, decode_lease_record, lease_get
 from kvnode._core.mvcc.counts cimport (
     Block,
     ChangeIter,
-    Position,
-    Tally,
+    KeyTally,
+    RecordPosition,
     block_find,
     block_recount,
     changes_close,
@@ -60,13 +60,13 @@ from kvnode._core.mvcc.counts cimport (
 from kvnode._core.mvcc.key_index cimport (
     HIST_STRIDE,
     SHORT_KEY_MAX,
+    IndexEntry,
     IndexIter,
-    Meta,
+    entry_kv_bytes,
     index_get,
     iter_close,
     iter_init,
     iter_next,
-    meta_kv_bytes,
     size_code,
 )
 from kvnode._core.mvcc.lease_keys cimport LEASE_KEY_BYTES, lease_entry
@@ -97,8 +97,8 @@ from kvnode._core.storage.store cimport (
     TREE_META,
     TREE_REVS,
     TREE_STAMPS,
-    Scan,
     Store,
+    TreeScan,
     kv_store,
     scan_close,
     scan_next,
@@ -116,7 +116,7 @@ cdef enum:
 CRASH_SIGNALS = (SIGSEGV, SIGBUS, SIGABRT, SIGFPE)
 
 
-cdef class Slice:
+cdef class CheckedSlice:
     """A plain record with the result of one call.
 
     It has counts, and `findings` as (tree, key, text). `after` is the key to continue at, or None
@@ -151,44 +151,46 @@ cdef class Slice:
             self.compact = kv_load_u64(value.p)
 
 
-cdef int note(Slice slice, kv_slice key, const char *text) except -1 with gil:
+cdef int report(CheckedSlice slice, kv_slice key, const char *text) except -1 with gil:
     if not slice.full:
         slice.findings.append((slice.tree, bytes_of(key)[:KEY_SHOWN_BYTES], text.decode()))
     slice.full = len(slice.findings) == FINDINGS_MAX
 
 
-cdef int pause_at(Slice slice, kv_slice key) except -1 with gil:
+cdef int pause_at(CheckedSlice slice, kv_slice key) except -1 with gil:
     slice.after = bytes_of(key)
 
 
 # A deliberate copy of key_index.pyx's hash64. A shared function could change without being noticed.
 cdef uint64_t hist_hash(kv_slice key) noexcept nogil:
-    cdef uint64_t h = 0xCBF29CE484222325u
+    cdef uint64_t state = 0xCBF29CE484222325u
     cdef size_t i
     for i in range(key.n):
-        h = (h ^ key.p[i]) * <uint64_t>0x100000001B3u
-    h = (h ^ (h >> 33)) * <uint64_t>0xFF51AFD7ED558CCDu
-    h = (h ^ (h >> 33)) * <uint64_t>0xC4CEB9FE1A85EC53u
-    return h ^ (h >> 33)
+        state = (state ^ key.p[i]) * <uint64_t>0x100000001B3u
+    state = (state ^ (state >> 33)) * <uint64_t>0xFF51AFD7ED558CCDu
+    state = (state ^ (state >> 33)) * <uint64_t>0xC4CEB9FE1A85EC53u
+    return state ^ (state >> 33)
 
 
 cdef const char *compare_head(
-    const Record *rec, const KeyValue *kv, const Meta *meta
+    const Record *record, const KeyValue *kv, const IndexEntry *entry
 ) noexcept nogil:
     """Returns how an index entry differs from its record, or NULL if they agree."""
-    cdef bint dead = (rec.flags & REC_TOMBSTONE) != 0
-    if dead != meta.is_tombstone:
+    cdef bint is_tombstone = (record.flags & REC_TOMBSTONE) != 0
+    if is_tombstone != entry.is_tombstone:
         return b"key tree and record disagree whether the key is deleted"
-    if rec.depth != meta.depth:
+    if record.depth != entry.depth:
         return b"key tree and record disagree in depth"
     if (
-        <uint64_t>kv.create_revision != meta.create
-        or <uint64_t>kv.version != meta.version
-        or <uint64_t>kv.lease != meta.lease
+        <uint64_t>kv.create_revision != entry.create
+        or <uint64_t>kv.version != entry.version
+        or <uint64_t>kv.lease != entry.lease
     ):
         return b"key tree and record disagree in create revision, version or lease"
-    cdef bint wrong_code = not dead and meta.size_code != size_code(kv.value.n)
-    cdef bint wrong_size = meta.size_code != 0 and meta_kv_bytes(kv.key.n, meta) != rec.kv_bytes
+    cdef bint wrong_code = not is_tombstone and entry.size_code != size_code(kv.value.n)
+    cdef bint wrong_size = (
+        entry.size_code != 0 and entry_kv_bytes(kv.key.n, entry) != record.kv_bytes
+    )
     if wrong_code or wrong_size:
         return b"key tree and record disagree in the value's length"
     return NULL
@@ -196,64 +198,70 @@ cdef const char *compare_head(
 
 # ---- records -----------------------------------------------------------------------------------
 
-cdef int check_prev(Slice slice, kv_slice at, const Record *rec, kv_slice key) except -1 nogil:
+cdef int check_prev(
+    CheckedSlice slice, kv_slice at, const Record *record, kv_slice key
+) except -1 nogil:
     cdef Record prev
     cdef kv_slice other
-    cdef int rc = read_head(slice.ops, slice.txn, rec.prev_main, rec.prev_sub, &prev)
+    cdef int rc = read_head(slice.ops, slice.txn, record.prev_main, record.prev_sub, &prev)
     if rc == REC_NONE:
-        note(slice, at, b"previous record of the key is missing")
+        report(slice, at, b"previous record of the key is missing")
     elif rc == REC_OK:
         if key_of_kv(prev.kv, &other) != REC_OK or kv_slice_cmp(other, key) != 0:
-            note(slice, at, b"previous record belongs to another key")
-        elif (prev.depth + 1) % HIST_STRIDE != rec.depth:
-            note(slice, at, b"depth does not follow the previous record's")
+            report(slice, at, b"previous record belongs to another key")
+        elif (prev.depth + 1) % HIST_STRIDE != record.depth:
+            report(slice, at, b"depth does not follow the previous record's")
 
 
-cdef int check_in_hist(Slice slice, kv_slice at, const Record *rec, kv_slice key) except -1 nogil:
+cdef int check_in_hist(
+    CheckedSlice slice, kv_slice at, const Record *record, kv_slice key
+) except -1 nogil:
     cdef uint8_t space[HIST_KEY_BYTES]
-    cdef kv_slice v
+    cdef kv_slice value
     kv_store_be64(space, hist_hash(key))
-    kv_store_be64(space + 8, rec.main)
-    kv_store_be32(space + 16, rec.sub)
+    kv_store_be64(space + 8, record.main)
+    kv_store_be32(space + 16, record.sub)
     slice.sparse += 1
-    if slice.ops.get(slice.txn, TREE_HIST, kv_slice(&space[0], HIST_KEY_BYTES), &v) != ST_OK:
-        note(slice, at, b"version is missing in the history tree")
+    if slice.ops.get(slice.txn, TREE_HIST, kv_slice(&space[0], HIST_KEY_BYTES), &value) != ST_OK:
+        report(slice, at, b"version is missing in the history tree")
 
 
-cdef int check_record(Slice slice, kv_slice at, Record *rec) except -1 nogil:
+cdef int check_record(CheckedSlice slice, kv_slice at, Record *record) except -1 nogil:
     cdef KeyValue kv
-    cdef Meta meta
+    cdef IndexEntry entry
     cdef StampMessage stamp
-    if finish_record(slice.ops, slice.txn, rec, &slice.buf) != REC_OK:
-        return note(slice, at, b"a chunk of the record is missing or damaged (CRC)")
-    if decode_kv(rec.kv.p, rec.kv.n, &kv) != 0 or kv.key.n == 0:
-        return note(slice, at, b"record holds no KeyValue message")
-    if <uint64_t>kv.mod_revision != rec.main:
-        return note(slice, at, b"record's message has another revision")
-    if rec.flags & REC_TOMBSTONE:
+    if finish_record(slice.ops, slice.txn, record, &slice.buf) != REC_OK:
+        return report(slice, at, b"a chunk of the record is missing or damaged (CRC)")
+    if decode_kv(record.kv.p, record.kv.n, &kv) != 0 or kv.key.n == 0:
+        return report(slice, at, b"record holds no KeyValue message")
+    if <uint64_t>kv.mod_revision != record.main:
+        return report(slice, at, b"record's message has another revision")
+    if record.flags & REC_TOMBSTONE:
         slice.tombstones += 1
         if kv.value.n or kv.create_revision or kv.version or kv.lease:
-            note(slice, at, b"tombstone holds more than its key")
-    if index_get(slice.ops, slice.txn, kv.key, &meta) != REC_OK:
-        note(slice, at, b"record's key is not in the key tree")
-    elif meta.mod_main < rec.main or (meta.mod_main == rec.main and meta.mod_sub < rec.sub):
-        note(slice, at, b"record is newer than its key's entry in the key tree")
-    elif meta.mod_main == rec.main and meta.mod_sub == rec.sub:
+            report(slice, at, b"tombstone holds more than its key")
+    if index_get(slice.ops, slice.txn, kv.key, &entry) != REC_OK:
+        report(slice, at, b"record's key is not in the key tree")
+    elif entry.mod_main < record.main or (
+        entry.mod_main == record.main and entry.mod_sub < record.sub
+    ):
+        report(slice, at, b"record is newer than its key's entry in the key tree")
+    elif entry.mod_main == record.main and entry.mod_sub == record.sub:
         slice.heads += 1
-        if compare_head(rec, &kv, &meta) != NULL:
-            note(slice, at, compare_head(rec, &kv, &meta))
-    if read_stamp(slice.ops, slice.txn, rec.main, &rec.stamp, &stamp) != REC_OK:
-        note(slice, at, b"record's author or message is missing or damaged (CRC)")
-    if rec.prev_main > slice.compact:
-        check_prev(slice, at, rec, kv.key)
-    if rec.depth == 0:
-        check_in_hist(slice, at, rec, kv.key)
+        if compare_head(record, &kv, &entry) != NULL:
+            report(slice, at, compare_head(record, &kv, &entry))
+    if read_stamp(slice.ops, slice.txn, record.main, &record.stamp, &stamp) != REC_OK:
+        report(slice, at, b"record's author or message is missing or damaged (CRC)")
+    if record.prev_main > slice.compact:
+        check_prev(slice, at, record, kv.key)
+    if record.depth == 0:
+        check_in_hist(slice, at, record, kv.key)
 
 
 # Each scan_* function returns False if the store could not be read.
-cdef bint scan_records(Slice slice, kv_slice start, uint64_t bytes_max) except -1 nogil:
-    cdef Scan scan = scan_open(slice.ops, slice.txn, TREE_REVS, start)
-    cdef Record rec
+cdef bint scan_records(CheckedSlice slice, kv_slice start, uint64_t bytes_max) except -1 nogil:
+    cdef TreeScan scan = scan_open(slice.ops, slice.txn, TREE_REVS, start)
+    cdef Record record
     cdef uint64_t main
     cdef uint32_t sub, chunk
     cdef uint32_t chunks = 1
@@ -261,7 +269,7 @@ cdef bint scan_records(Slice slice, kv_slice start, uint64_t bytes_max) except -
     cdef bint is_foreign
     while scan_next(&scan):
         if decode_record_key(scan.key, &main, &sub, &chunk) != REC_OK:
-            note(slice, scan.key, b"key is not a revision")
+            report(slice, scan.key, b"key is not a revision")
             continue
         if chunk == 0 and (slice.size >= bytes_max or slice.full):
             pause_at(slice, scan.key)
@@ -269,132 +277,134 @@ cdef bint scan_records(Slice slice, kv_slice start, uint64_t bytes_max) except -
         slice.size += scan.key.n + scan.value.n
         if chunk == 0:
             slice.records += 1
-            known = decode_record(scan.value, main, sub, &rec) == REC_OK
+            known = decode_record(scan.value, main, sub, &record) == REC_OK
             if known:
-                chunks = record_chunks(&rec)
-                check_record(slice, scan.key, &rec)
+                chunks = record_chunks(&record)
+                check_record(slice, scan.key, &record)
             else:
-                note(slice, scan.key, b"record is damaged (CRC or header)")
+                report(slice, scan.key, b"record is damaged (CRC or header)")
             continue
-        is_foreign = known and (main != rec.main or sub != rec.sub or chunk >= chunks)
+        is_foreign = known and (main != record.main or sub != record.sub or chunk >= chunks)
         if slice.records == 0 or is_foreign:
-            note(slice, scan.key, b"chunk belongs to no record")
+            report(slice, scan.key, b"chunk belongs to no record")
     return scan_close(&scan) == ST_OK
 
 
 # ---- keys --------------------------------------------------------------------------------------
 
-cdef int check_leased(Slice slice, kv_slice key, const Meta *meta) except -1 nogil:
+cdef int check_leased(CheckedSlice slice, kv_slice key, const IndexEntry *entry) except -1 nogil:
     cdef uint8_t space[LEASE_KEY_BYTES]
-    cdef kv_slice v
-    cdef kv_slice attachment = lease_entry(space, meta.lease, meta.mod_main, meta.mod_sub)
+    cdef kv_slice value
+    cdef kv_slice attachment = lease_entry(space, entry.lease, entry.mod_main, entry.mod_sub)
     slice.leased += 1
-    if slice.ops.get(slice.txn, TREE_LEASE_KEYS, attachment, &v) != ST_OK:
-        note(slice, key, b"the key is missing among its lease's keys")
+    if slice.ops.get(slice.txn, TREE_LEASE_KEYS, attachment, &value) != ST_OK:
+        report(slice, key, b"the key is missing among its lease's keys")
 
 
-cdef int check_entry(Slice slice, kv_slice key, const Meta *meta) except -1 nogil:
-    cdef Record rec
+cdef int check_entry(CheckedSlice slice, kv_slice key, const IndexEntry *entry) except -1 nogil:
+    cdef Record record
     cdef KeyValue kv
     cdef kv_slice other
-    cdef int rc = read_head(slice.ops, slice.txn, meta.mod_main, meta.mod_sub, &rec)
+    cdef int rc = read_head(slice.ops, slice.txn, entry.mod_main, entry.mod_sub, &record)
     slice.records += 1
-    slice.size += key.n + sizeof(Meta)
-    if meta.is_tombstone:
+    slice.size += key.n + sizeof(IndexEntry)
+    if entry.is_tombstone:
         slice.tombstones += 1
-    elif meta.lease:
-        check_leased(slice, key, meta)
+    elif entry.lease:
+        check_leased(slice, key, entry)
     if rc == REC_NONE:
-        note(slice, key, b"the key's latest record is missing")
+        report(slice, key, b"the key's latest record is missing")
     elif rc != REC_OK:
-        note(slice, key, b"the key's latest record is damaged (CRC or header)")
-    elif key_of_kv(rec.kv, &other) != REC_OK or kv_slice_cmp(other, key) != 0:
-        note(slice, key, b"the key's entry points to a record of another key")
-    elif rec.kv_bytes == rec.kv.n:
-        if decode_kv(rec.kv.p, rec.kv.n, &kv) != 0:
-            note(slice, key, b"the key's latest record holds no KeyValue message")
-        elif compare_head(&rec, &kv, meta) != NULL:
-            note(slice, key, compare_head(&rec, &kv, meta))
+        report(slice, key, b"the key's latest record is damaged (CRC or header)")
+    elif key_of_kv(record.kv, &other) != REC_OK or kv_slice_cmp(other, key) != 0:
+        report(slice, key, b"the key's entry points to a record of another key")
+    elif record.kv_bytes == record.kv.n:
+        if decode_kv(record.kv.p, record.kv.n, &kv) != 0:
+            report(slice, key, b"the key's latest record holds no KeyValue message")
+        elif compare_head(&record, &kv, entry) != NULL:
+            report(slice, key, compare_head(&record, &kv, entry))
 
 
-cdef bint scan_keys(Slice slice, kv_slice start, uint64_t count_max) except -1 nogil:
+cdef bint scan_keys(CheckedSlice slice, kv_slice start, uint64_t count_max) except -1 nogil:
     cdef IndexIter it
     iter_init(&it, slice.ops, slice.txn, start, kv_slice(<const uint8_t *>b"\0", 1))
     cdef int rc = iter_next(&it)
     while rc == REC_OK and slice.records < count_max and not slice.full:
-        check_entry(slice, it.key, &it.meta)
+        check_entry(slice, it.key, &it.entry)
         rc = iter_next(&it)
     if rc == REC_OK:
         pause_at(slice, it.key)
     elif rc == REC_CORRUPT:
         # Long keys are read from their records, so the scan cannot pass a damaged one.
-        note(slice, it.key, b"an entry is damaged, so the rest of the key tree was not checked")
+        report(slice, it.key, b"an entry is damaged, so the rest of the key tree was not checked")
     iter_close(&it)
     return rc != REC_FAILED
 
 
 # ---- counts ------------------------------------------------------------------------------------
 
-cdef bint scan_blocks(Slice slice, kv_slice start, uint64_t count_max) except -1 nogil:
+cdef bint scan_blocks(CheckedSlice slice, kv_slice start, uint64_t count_max) except -1 nogil:
     """Checks whole blocks from the one of the key `start`, until count_max entries are counted."""
     cdef Block block
-    cdef Tally stored, actual
+    cdef KeyTally stored, actual
     cdef int rc = block_find(slice.ops, slice.txn, start, &block)
     if rc == REC_OK and kv_slice_cmp(block.lower, start) > 0:
-        note(slice, start, b"the key is in no block")
+        report(slice, start, b"the key is in no block")
     while rc == REC_OK:
         rc = block_recount(slice.ops, slice.txn, &block, &stored, &actual)
         if rc != REC_OK:
             break
         if stored.live != actual.live or stored.entries != actual.entries:
-            note(slice, block.lower, b"the block's counts differ from the key tree")
+            report(slice, block.lower, b"the block's counts differ from the key tree")
         slice.records += actual.entries
         start = block.upper
         if start.n == 0:
             break
         rc = block_find(slice.ops, slice.txn, start, &block)
         if rc == REC_OK and kv_slice_cmp(block.lower, start) != 0:
-            note(slice, start, b"no block starts where this one ends")
+            report(slice, start, b"no block starts where this one ends")
         if rc == REC_OK and (slice.records >= count_max or slice.full):
             pause_at(slice, start)
             break
     if rc == REC_CORRUPT:
-        note(slice, start, b"a block or its keys are damaged, so the later blocks were not checked")
+        report(
+            slice, start, b"a block or its keys are damaged, so the later blocks were not checked"
+        )
     return rc != REC_FAILED
 
 
-cdef bint matches_record(Slice slice, const ChangeIter *it) noexcept nogil:
-    cdef Record rec
+cdef bint matches_record(CheckedSlice slice, const ChangeIter *it) noexcept nogil:
+    cdef Record record
     cdef kv_slice key
-    cdef int rc = read_head(slice.ops, slice.txn, it.change.main, it.change.sub, &rec)
-    if rc != REC_OK or key_of_kv(rec.kv, &key) != REC_OK:
+    cdef int rc = read_head(slice.ops, slice.txn, it.change.main, it.change.sub, &record)
+    if rc != REC_OK or key_of_kv(record.kv, &key) != REC_OK:
         return False
-    slice.size += rec.kv.n
+    slice.size += record.kv.n
     key.n = min(key.n, <size_t>SHORT_KEY_MAX)
-    cdef int live_change = -1 if rec.flags & REC_TOMBSTONE else 1
+    cdef int live_change = -1 if record.flags & REC_TOMBSTONE else 1
     return kv_slice_cmp(key, it.key) == 0 and it.change.live == live_change
 
 
-cdef bint scan_changes(Slice slice, kv_slice start, uint64_t bytes_max) except -1 nogil:
+cdef bint scan_changes(CheckedSlice slice, kv_slice start, uint64_t bytes_max) except -1 nogil:
     """Checks the changes after `start`, which is empty or the key of a record."""
     cdef uint8_t space[REC_KEY_BYTES]
-    cdef Position after = Position(main=0, sub=0)
+    cdef RecordPosition after = RecordPosition(main=0, sub=0)
     cdef ChangeIter it
     if start.n == REC_KEY_BYTES:
-        after = Position(kv_load_be64(start.p), kv_load_be32(start.p + 8))
+        after = RecordPosition(kv_load_be64(start.p), kv_load_be32(start.p + 8))
     changes_open(&it, slice.ops, slice.txn, after)
     cdef int rc = changes_next(&it)
     while rc == REC_OK:
         slice.records += 1
         slice.size += sizeof(it.change) + it.key.n
         if it.change.main > slice.compact and not matches_record(slice, &it):
-            note(slice, it.key, b"a counted creation or deletion differs from its record")
+            report(slice, it.key, b"a counted creation or deletion differs from its record")
         if slice.size >= bytes_max or slice.full:
             pause_at(slice, record_key(space, it.change.main, it.change.sub, chunk=0))
             break
         rc = changes_next(&it)
     if rc == REC_CORRUPT:
-        note(
+        report(
             slice, it.scan.key, b"a chunk of changes is damaged, so the later ones were not checked"
         )
     changes_close(&it)
@@ -403,73 +413,73 @@ cdef bint scan_changes(Slice slice, kv_slice start, uint64_t bytes_max) except -
 
 # ---- history, leases, stamps -------------------------------------------------------------------
 
-cdef int check_hist(Slice slice, kv_slice k) except -1 nogil:
+cdef int check_hist(CheckedSlice slice, kv_slice name) except -1 nogil:
     cdef kv_slice key
-    cdef Record rec
-    if k.n != HIST_KEY_BYTES:
-        return note(slice, k, b"key is not (hash, revision)")
-    cdef uint64_t main = kv_load_be64(k.p + 8)
-    cdef uint32_t sub = kv_load_be32(k.p + 16)
-    if read_head(slice.ops, slice.txn, main, sub, &rec) != REC_OK:
-        note(slice, k, b"points to a record that is missing or damaged")
-    elif key_of_kv(rec.kv, &key) != REC_OK or hist_hash(key) != kv_load_be64(k.p):
-        note(slice, k, b"points to a record of another key")
-    elif rec.depth != 0:
-        note(slice, k, b"points to a record that is not a 64th version")
+    cdef Record record
+    if name.n != HIST_KEY_BYTES:
+        return report(slice, name, b"key is not (hash, revision)")
+    cdef uint64_t main = kv_load_be64(name.p + 8)
+    cdef uint32_t sub = kv_load_be32(name.p + 16)
+    if read_head(slice.ops, slice.txn, main, sub, &record) != REC_OK:
+        report(slice, name, b"points to a record that is missing or damaged")
+    elif key_of_kv(record.kv, &key) != REC_OK or hist_hash(key) != kv_load_be64(name.p):
+        report(slice, name, b"points to a record of another key")
+    elif record.depth != 0:
+        report(slice, name, b"points to a record that is not a 64th version")
 
 
-cdef int check_lease(Slice slice, kv_slice k, kv_slice v) except -1 nogil:
+cdef int check_lease(CheckedSlice slice, kv_slice name, kv_slice value) except -1 nogil:
     cdef int64_t id
     cdef Lease lease
-    if decode_lease_record(k, v, &id, &lease) != REC_OK:
-        note(slice, k, b"lease is damaged (CRC or header)")
+    if decode_lease_record(name, value, &id, &lease) != REC_OK:
+        report(slice, name, b"lease is damaged (CRC or header)")
     elif id == 0 or lease.ttl < 1 or lease.remaining < 0 or lease.remaining > lease.ttl:
-        note(slice, k, b"lease has an invalid id, TTL or remaining time")
+        report(slice, name, b"lease has an invalid id, TTL or remaining time")
 
 
-cdef int check_attached(Slice slice, kv_slice k) except -1 nogil:
-    cdef Record rec
+cdef int check_attached(CheckedSlice slice, kv_slice name) except -1 nogil:
+    cdef Record record
     cdef Lease lease
-    cdef Meta meta
+    cdef IndexEntry entry
     cdef kv_slice key
-    if k.n != LEASE_KEY_BYTES:
-        return note(slice, k, b"key is not (lease, revision)")
-    cdef uint64_t id = kv_load_be64(k.p)
-    cdef uint64_t main = kv_load_be64(k.p + 8)
-    cdef uint32_t sub = kv_load_be32(k.p + 16)
+    if name.n != LEASE_KEY_BYTES:
+        return report(slice, name, b"key is not (lease, revision)")
+    cdef uint64_t id = kv_load_be64(name.p)
+    cdef uint64_t main = kv_load_be64(name.p + 8)
+    cdef uint32_t sub = kv_load_be32(name.p + 16)
     if lease_get(slice.ops, slice.txn, <int64_t>id, &lease) == REC_NONE:
-        note(slice, k, b"points to a lease that does not exist")
+        report(slice, name, b"points to a lease that does not exist")
     if (
-        read_head(slice.ops, slice.txn, main, sub, &rec) != REC_OK
-        or key_of_kv(rec.kv, &key) != REC_OK
+        read_head(slice.ops, slice.txn, main, sub, &record) != REC_OK
+        or key_of_kv(record.kv, &key) != REC_OK
     ):
-        note(slice, k, b"points to a record that is missing or damaged")
+        report(slice, name, b"points to a record that is missing or damaged")
     elif (
-        index_get(slice.ops, slice.txn, key, &meta) != REC_OK
-        or meta.mod_main != main
-        or meta.mod_sub != sub
-        or meta.is_tombstone
+        index_get(slice.ops, slice.txn, key, &entry) != REC_OK
+        or entry.mod_main != main
+        or entry.mod_sub != sub
+        or entry.is_tombstone
     ):
-        note(slice, k, b"points to a record that is not its key's latest")
-    elif meta.lease != id:
-        note(slice, k, b"points to a record with another lease")
+        report(slice, name, b"points to a record that is not its key's latest")
+    elif entry.lease != id:
+        report(slice, name, b"points to a record with another lease")
 
 
-cdef bint scan_entries(Slice slice, kv_slice start, uint64_t count_max) except -1 nogil:
-    cdef Scan scan = scan_open(slice.ops, slice.txn, slice.tree, start)
+cdef bint scan_entries(CheckedSlice slice, kv_slice start, uint64_t count_max) except -1 nogil:
+    cdef TreeScan scan = scan_open(slice.ops, slice.txn, slice.tree, start)
     while scan_next(&scan):
         if slice.records >= count_max or slice.full:
             pause_at(slice, scan.key)
             break
         if slice.tree in (TREE_HIST, TREE_LEASE_KEYS) and scan.value.n:
-            note(slice, scan.key, b"the entry has a value")
+            report(slice, scan.key, b"the entry has a value")
         elif slice.tree == TREE_HIST:
             check_hist(slice, scan.key)
         elif slice.tree == TREE_LEASES:
             check_lease(slice, scan.key, scan.value)
         elif slice.tree == TREE_STAMPS:
             if check_stamp_entry(slice.ops, slice.txn, scan.key, scan.value) != REC_OK:
-                note(slice, scan.key, b"entry is damaged (CRC), or is a message without a record")
+                report(slice, scan.key, b"entry is damaged (CRC), or is a message without a record")
         else:
             check_attached(slice, scan.key)
         slice.records += 1
@@ -478,16 +488,16 @@ cdef bint scan_entries(Slice slice, kv_slice start, uint64_t count_max) except -
 
 # ---- any tree ----------------------------------------------------------------------------------
 
-cdef bint scan_structure(Slice slice, kv_slice start, uint64_t bytes_max) except -1 nogil:
-    cdef Scan scan = scan_open(slice.ops, slice.txn, slice.tree, start)
+cdef bint scan_structure(CheckedSlice slice, kv_slice start, uint64_t bytes_max) except -1 nogil:
+    cdef TreeScan scan = scan_open(slice.ops, slice.txn, slice.tree, start)
     cdef kv_slice value
     cdef kv_slice previous = kv_slice(NULL, 0)
     cdef bint whole = start.n == 0
     while scan_next(&scan):
         if previous.n and kv_slice_cmp(previous, scan.key) >= 0:
-            note(slice, scan.key, b"the key is out of order")
+            report(slice, scan.key, b"the key is out of order")
         elif slice.ops.get(slice.txn, slice.tree, scan.key, &value) != ST_OK:
-            note(slice, scan.key, b"a search does not find the key")
+            report(slice, scan.key, b"a search does not find the key")
         if slice.size >= bytes_max or slice.full:
             pause_at(slice, scan.key)
             whole = False
@@ -498,13 +508,13 @@ cdef bint scan_structure(Slice slice, kv_slice start, uint64_t bytes_max) except
     if scan_close(&scan) != ST_OK:
         return False
     if whole and slice.records != slice.ops.entries(slice.txn, slice.tree):
-        note(slice, start, b"the tree does not have as many entries as it counts")
+        report(slice, start, b"the tree does not have as many entries as it counts")
     return True
 
 
 # ---- for Python --------------------------------------------------------------------------------
 
-ctypedef bint (*scan_fn)(Slice slice, kv_slice start, uint64_t limit) except -1 nogil
+ctypedef bint (*scan_fn)(CheckedSlice slice, kv_slice start, uint64_t limit) except -1 nogil
 
 
 cdef kv_slice crash_message
@@ -538,7 +548,7 @@ cdef class ExitOnCrash:
             sigaction(number, &self.former[i], NULL)
 
 
-cdef class Checker:
+cdef class StoreChecker:
     """Checks one store, one slice per call. Each call starts at the first key >= `start`."""
 
     cdef Store store
@@ -546,9 +556,9 @@ cdef class Checker:
     def __cinit__(self, Store store not None):
         self.store = store
 
-    cdef Slice run(self, scan_fn scan, int tree, kv_slice start, uint64_t limit):
+    cdef CheckedSlice run(self, scan_fn scan, int tree, kv_slice start, uint64_t limit):
         cdef ReadTxn txn = ReadTxn(self.store)
-        cdef Slice slice = Slice()
+        cdef CheckedSlice slice = CheckedSlice()
         cdef bint readable
         slice.start(txn, tree)
         try:

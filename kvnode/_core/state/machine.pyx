@@ -87,7 +87,7 @@ from kvnode._core.mvcc.eras cimport eras_add, eras_load
 from kvnode._core.mvcc.meta_values cimport (
     AT_LIMIT_BIT,
     NEVER_COMPACTED,
-    Heads,
+    StoreHeads,
     StoredCompaction,
     read_compaction,
     read_heads,
@@ -96,7 +96,7 @@ from kvnode._core.mvcc.meta_values cimport (
 from kvnode._core.mvcc.records cimport REC_CORRUPT, check_memory, exists, must, raise_for
 from kvnode._core.mvcc.state_hash cimport EVENT_MALFORMED, EVENT_REPEATED, fold_event
 from kvnode._core.mvcc.txn_executor cimport too_large
-from kvnode._core.mvcc.writer cimport Writer, writer_flush, writer_set_compacted
+from kvnode._core.mvcc.writer cimport KeyWriter, writer_flush, writer_set_compacted
 from kvnode._core.shared.codes cimport (
     CODE_MALFORMED,
     CODE_OK,
@@ -129,7 +129,7 @@ from kvnode._core.state.outcomes cimport outcome_requests, put_results
 from kvnode._core.state.requests cimport (
     ALARM_AUTOMATIC,
     ALARM_CORRUPT,
-    Alarm,
+    StoredAlarm,
     alarms_changed,
     compact_to,
     exec_free,
@@ -234,7 +234,7 @@ cdef int execute_audited(
     kv_buf *out,
 ) except -1 with gil:
     """Like `exec_request`. It first looks up the user, whom the request may delete."""
-    cdef Writer *writer = &machine.executor.writer
+    cdef KeyWriter *writer = &machine.executor.writer
     found = None
     if grants_on(&machine.executor.grants):
         found = auth_tree(writer.ops, writer.txn).get(NUMBER + (<object>user).to_bytes(4, "big"))
@@ -296,7 +296,7 @@ cdef int execute(MachineState *machine, const Group *group, kv_buf *out) except 
 cdef int execute_once(MachineState *machine, const Group *group, kv_buf *out) except -1 nogil:
     """Executes a group unless its session has done so before. Returns CODE_* for the group."""
     cdef Executor *executor = &machine.executor
-    cdef Writer *writer = &executor.writer
+    cdef KeyWriter *writer = &executor.writer
     cdef Session *session = session_find(&executor.sessions, group.session)
     cdef kv_slice outcome
     if session == NULL and group.flags & FLAG_CLIENT_SESSION:
@@ -387,7 +387,7 @@ cdef int apply_batch(MachineState *machine, const uint8_t *p, size_t n) except -
 
 cdef int apply_configuration(MachineState *machine, const uint8_t *p, size_t n) except -1 with gil:
     """After a recovery, skips the revisions that clients may have seen in writes that are lost."""
-    cdef Writer *writer = &machine.executor.writer
+    cdef KeyWriter *writer = &machine.executor.writer
     if n > 1 and p[1] & codes.CHANGE_REPLACES:
         writer.revision += <int64_t>limits.REVISION_BUMP
         compact_to(&machine.executor, writer.revision)
@@ -403,7 +403,9 @@ cdef int migrate(MachineState *machine, migration) except -1:
     txn.lend(machine.executor.writer.txn, migration)
 
 
-cdef bint entries_fit(const MachineState *machine, const uint8_t *p, size_t n) noexcept nogil:
+cdef bint entries_continue_log(
+    const MachineState *machine, const uint8_t *p, size_t n
+) noexcept nogil:
     """Checks invariant 1 before anything is changed."""
     cdef uint64_t index = machine.applied_index
     cdef uint64_t term = machine.applied_term
@@ -440,7 +442,7 @@ cdef int store_compact(MachineState *machine) except -1 nogil:
 cdef int store_state(MachineState *machine) except -1 nogil:
     """Writes the state that is held in memory. Every transaction of `apply` ends with this."""
     cdef Executor *executor = &machine.executor
-    cdef Writer *writer = &executor.writer
+    cdef KeyWriter *writer = &executor.writer
     cdef uint64_t[2] applied = [machine.applied_index, machine.applied_term]
     cdef uint64_t[2] rev = [writer.revision, executor.grants.epoch]
     put_meta(executor, "applied", applied, sizeof(applied))
@@ -467,10 +469,10 @@ cdef int store_state(MachineState *machine) except -1 nogil:
 
 cdef int load_state(MachineState *machine) except -1:
     cdef Executor *executor = &machine.executor
-    cdef Writer *writer = &executor.writer
+    cdef KeyWriter *writer = &executor.writer
     cdef StoredCompaction compaction
     cdef kv_slice alarms
-    cdef Heads heads
+    cdef StoreHeads heads
     must(read_heads(writer.ops, writer.txn, &heads))
     machine.applied_index = heads.applied_index
     machine.applied_term = heads.applied_term
@@ -487,7 +489,7 @@ cdef int load_state(MachineState *machine) except -1:
         machine.freeing.pass_limit = compaction.cursor_main
     machine.freeing.freed = compaction.freed
     if exists(writer.ops.get(writer.txn, TREE_META, slice_of(b"alarms"), &alarms)):
-        if alarms.n % sizeof(Alarm):
+        if alarms.n % sizeof(StoredAlarm):
             raise_for(REC_CORRUPT)
         kv_put_bytes(&executor.alarms, alarms.p, alarms.n)
         check_memory(executor.alarms.err)
@@ -496,9 +498,9 @@ cdef int load_state(MachineState *machine) except -1:
     sessions_load(&executor.sessions, writer.ops, writer.txn)
 
 
-cdef int check_cluster(MachineState *machine, uint64_t cluster_id) except -1:
+cdef int bind_to_cluster(MachineState *machine, uint64_t cluster_id) except -1:
     """Checks the stored cluster id, or commits it if the store is new."""
-    cdef Writer *writer = &machine.executor.writer
+    cdef KeyWriter *writer = &machine.executor.writer
     cdef kv_slice value
     if not exists(writer.ops.get(writer.txn, TREE_META, slice_of(b"cluster"), &value)):
         put_meta(&machine.executor, "cluster", &cluster_id, sizeof(cluster_id))
@@ -513,14 +515,14 @@ cdef int check_cluster(MachineState *machine, uint64_t cluster_id) except -1:
 # --- transactions of the store --------------------------------------------------------------------
 
 cdef int start(MachineState *machine) except -1 nogil:
-    cdef Writer *writer = &machine.executor.writer
+    cdef KeyWriter *writer = &machine.executor.writer
     machine.started_ns = meter_now_ns()
     writer.puts = writer.put_bytes = writer.deletes = 0
     must(writer.ops.begin_write(writer.ops.env, &writer.txn))
 
 
 cdef int commit(MachineState *machine) noexcept nogil:
-    cdef Writer *writer = &machine.executor.writer
+    cdef KeyWriter *writer = &machine.executor.writer
     cdef int rc = writer.ops.commit(writer.txn)
     writer.txn = NULL
     return rc
@@ -528,7 +530,7 @@ cdef int commit(MachineState *machine) noexcept nogil:
 
 cdef void abort(MachineState *machine) noexcept nogil:
     """Aborts the transaction if it is still open. This also closes its cursors."""
-    cdef Writer *writer = &machine.executor.writer
+    cdef KeyWriter *writer = &machine.executor.writer
     if writer.txn != NULL:
         writer.ops.abort(writer.txn)
         writer.txn = NULL
@@ -537,7 +539,7 @@ cdef void abort(MachineState *machine) noexcept nogil:
 cdef int apply_entries(MachineState *machine, const uint8_t *p, size_t n) except -1 nogil:
     """Applies entries in one transaction, and updates the metrics."""
     cdef Executor *executor = &machine.executor
-    cdef Writer *writer = &executor.writer
+    cdef KeyWriter *writer = &executor.writer
     cdef const uint8_t *end = p + n
     cdef const EntryHeader *entry
     outboxes_reset(&machine.outboxes)
@@ -603,7 +605,7 @@ cdef class Machine:
         try:
             start(machine)
             load_state(machine)
-            check_cluster(machine, cluster_id)
+            bind_to_cluster(machine, cluster_id)
         except DiskError as error:
             self.fail(error, "opening the state")
         finally:
@@ -654,7 +656,7 @@ cdef class Machine:
         del self.audited[:]
         if n == 0:
             return []
-        if not entries_fit(machine, &entries[0], n):
+        if not entries_continue_log(machine, &entries[0], n):
             raise AssertionError(f"entries don't continue applied index {machine.applied_index}")
         machine.responding = respond
         machine.migrations = <void *>migrations
@@ -771,7 +773,7 @@ cdef class Machine:
     @property
     def written_bytes(self):
         """The size of the records that the last transaction wrote, counted like paid_bytes."""
-        cdef const Writer *writer = &self.state.executor.writer
+        cdef const KeyWriter *writer = &self.state.executor.writer
         return RECORD_BYTES * (writer.puts + writer.deletes) + writer.put_bytes
 
     @property
@@ -795,19 +797,19 @@ cdef class Machine:
     @property
     def alarms(self):
         """(alarm, member) pairs, sorted."""
-        cdef const Alarm *alarms = <const Alarm *>self.state.executor.alarms.p
+        cdef const StoredAlarm *alarms = <const StoredAlarm *>self.state.executor.alarms.p
         return [
             (alarms[i].alarm, alarms[i].member)
-            for i in range(self.state.executor.alarms.n // sizeof(Alarm))
+            for i in range(self.state.executor.alarms.n // sizeof(StoredAlarm))
         ]
 
     @property
     def quarantined(self):
         """The members with a CORRUPT alarm that affects only them."""
-        cdef const Alarm *alarms = <const Alarm *>self.state.executor.alarms.p
+        cdef const StoredAlarm *alarms = <const StoredAlarm *>self.state.executor.alarms.p
         return [
             alarms[i].member
-            for i in range(self.state.executor.alarms.n // sizeof(Alarm))
+            for i in range(self.state.executor.alarms.n // sizeof(StoredAlarm))
             if alarms[i].alarm == ALARM_CORRUPT and alarms[i].flags & ALARM_AUTOMATIC
         ]
 

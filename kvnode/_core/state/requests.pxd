@@ -8,8 +8,8 @@ from kvnode._core.codec.envelope cimport Request
 from kvnode._core.codec.kv_messages cimport RespHeader
 from kvnode._core.mvcc.budget cimport Budget
 from kvnode._core.mvcc.txn_executor cimport TxnRun
-from kvnode._core.mvcc.writer cimport Writer
-from kvnode._core.state.sessions cimport Sessions
+from kvnode._core.mvcc.writer cimport KeyWriter
+from kvnode._core.state.sessions cimport SessionTable
 from kvnode._core.storage.store cimport kv_store
 
 cdef enum:
@@ -21,24 +21,24 @@ cdef enum:
     ALARM_CORRUPT = 2
     ALARM_AUTOMATIC = 1  # flag: a node raised it, and clears it again
 
-ctypedef struct Alarm:  # as stored, TREE_META "alarms"
+ctypedef struct StoredAlarm:  # as stored, TREE_META "alarms"
     uint64_t member
     int32_t alarm
     uint32_t flags
 
 # The state that requests act on. It points into itself, so it must not be copied.
 ctypedef struct Executor:
-    Writer writer
+    KeyWriter writer
     Budget budget
     TxnRun txn
-    Sessions sessions
+    SessionTable sessions
     Grants grants  # also holds the state's auth epoch
     kv_arena arena  # the decoded request
     kv_buf tail  # the part of the outcome after the revision
     bint partial  # the response cannot be rebuilt from the outcome
     kv_buf refused  # varints: index and code of each refused item of a batch
     kv_buf leases  # the LeaseEvents of the current call of apply
-    kv_buf alarms  # Alarm, sorted by (alarm, member)
+    kv_buf alarms  # StoredAlarm, sorted by (alarm, member)
     bint alarms_dirty
     bint compact_dirty
     bint no_space

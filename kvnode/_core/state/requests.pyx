@@ -120,14 +120,14 @@ from kvnode._core.mvcc.state_hash cimport (
 )
 from kvnode._core.mvcc.txn_executor cimport txn_has_put, txn_run
 from kvnode._core.mvcc.writer cimport (
-    Signature,
+    StampSource,
     read_range,
+    visible_revision,
     write_delete,
     write_put,
     writer_end,
     writer_free,
     writer_init,
-    writer_seen,
     writer_set_compacted,
 )
 from kvnode._core.shared.codes cimport *
@@ -178,13 +178,13 @@ cdef void exec_free(Executor *executor) noexcept nogil:
 
 
 cdef int put_meta(Executor *executor, const char *name, const void *p, size_t n) except -1 nogil:
-    cdef Writer *writer = &executor.writer
+    cdef KeyWriter *writer = &executor.writer
     cdef kv_slice key = kv_slice(<const uint8_t *>name, strlen(name))
     must(writer.ops.put(writer.txn, TREE_META, key, kv_slice(<const uint8_t *>p, n)))
 
 
-cdef inline const RespHeader *header(Executor *executor) noexcept nogil:
-    executor.head.revision = writer_seen(&executor.writer)
+cdef inline const RespHeader *update_header(Executor *executor) noexcept nogil:
+    executor.head.revision = visible_revision(&executor.writer)
     return &executor.head
 
 
@@ -256,7 +256,7 @@ cdef int do_txn(Executor *executor, kv_slice body, kv_buf *out) except -1 nogil:
     code = code or alarm_code(executor, writes=executor.no_space and txn_has_put(&request))
     code = code or txn_run(&executor.txn, &request, out, &executor.tail)
     if code == CODE_OK and out != NULL:
-        insert_header(out, executor.txn.out_at, header(executor))
+        insert_header(out, executor.txn.out_at, update_header(executor))
     executor.partial = executor.txn.partial
     return code
 
@@ -286,7 +286,7 @@ cdef int do_compact(Executor *executor, kv_slice body) except -1 nogil:
 cdef void put_batch_outcome(
     Executor *executor, int64_t before, uint64_t applied, uint64_t refused
 ) noexcept nogil:
-    cdef int64_t first_revision = before + 1 if writer_seen(&executor.writer) > before else 0
+    cdef int64_t first_revision = before + 1 if visible_revision(&executor.writer) > before else 0
     kv_put_varint(&executor.tail, first_revision)
     kv_put_varint(&executor.tail, applied)
     kv_put_varint(&executor.tail, refused)
@@ -361,11 +361,11 @@ cdef int do_batch(Executor *executor, int kind, kv_slice body) except -1 nogil:
 # --- alarms ---------------------------------------------------------------------------------------
 
 cdef void alarms_changed(Executor *executor) noexcept nogil:
-    cdef const Alarm *alarms = <const Alarm *>executor.alarms.p
+    cdef const StoredAlarm *alarms = <const StoredAlarm *>executor.alarms.p
     cdef size_t i
     executor.no_space = False
     executor.corrupt = False
-    for i in range(executor.alarms.n // sizeof(Alarm)):
+    for i in range(executor.alarms.n // sizeof(StoredAlarm)):
         if alarms[i].alarm == ALARM_NOSPACE:
             executor.no_space = True
         elif alarms[i].alarm == ALARM_CORRUPT and not alarms[i].flags & ALARM_AUTOMATIC:
@@ -380,7 +380,7 @@ cdef void report_alarm(
         alarm_add(out, member, alarm)
 
 
-cdef inline bint sorts_before(const Alarm *stored, const AlarmReq *request) noexcept nogil:
+cdef inline bint sorts_before(const StoredAlarm *stored, const AlarmReq *request) noexcept nogil:
     if stored.alarm != request.alarm:
         return stored.alarm < request.alarm
     return stored.member < request.member_id
@@ -389,10 +389,10 @@ cdef inline bint sorts_before(const Alarm *stored, const AlarmReq *request) noex
 cdef int change_alarm(
     Executor *executor, const AlarmReq *request, uint32_t flags, kv_buf *out
 ) except -1 nogil:
-    cdef Alarm *alarms = <Alarm *>executor.alarms.p
-    cdef Alarm new = Alarm(request.member_id, request.alarm, flags)
+    cdef StoredAlarm *alarms = <StoredAlarm *>executor.alarms.p
+    cdef StoredAlarm new = StoredAlarm(request.member_id, request.alarm, flags)
     cdef size_t i = 0
-    cdef size_t n = executor.alarms.n // sizeof(Alarm)
+    cdef size_t n = executor.alarms.n // sizeof(StoredAlarm)
     while i < n and sorts_before(&alarms[i], request):
         i += 1
     cdef bint active = (
@@ -402,7 +402,7 @@ cdef int change_alarm(
         # A client may have raised NOSPACE since the quota decided to clear its own.
         if not active or (request.alarm == ALARM_NOSPACE and flags and not alarms[i].flags):
             return CODE_OK
-        splice(&executor.alarms, at=i * sizeof(Alarm), old=sizeof(Alarm), new=0)
+        splice(&executor.alarms, at=i * sizeof(StoredAlarm), old=sizeof(StoredAlarm), new=0)
         fold_event(&executor.writer.hash, EVENT_ALARM_CLEAR, request.member_id, request.alarm)
     elif request.alarm == ALARM_NONE:
         return CODE_OK
@@ -410,9 +410,9 @@ cdef int change_alarm(
         if n >= ALARMS_MAX:
             return CODE_TOO_MANY_REQUESTS
         memcpy(
-            splice(&executor.alarms, at=i * sizeof(Alarm), old=0, new=sizeof(Alarm)),
+            splice(&executor.alarms, at=i * sizeof(StoredAlarm), old=0, new=sizeof(StoredAlarm)),
             &new,
-            sizeof(Alarm),
+            sizeof(StoredAlarm),
         )
         fold_event(&executor.writer.hash, EVENT_ALARM_SET, request.member_id, request.alarm, flags)
     elif alarms[i].flags and not flags:  # a client takes over a member's automatic alarm
@@ -426,7 +426,7 @@ cdef int change_alarm(
 
 cdef int do_alarm(Executor *executor, kv_slice body, uint32_t flags, kv_buf *out) except -1 nogil:
     """Lists, raises or clears alarms. A raised alarm gets `flags`."""
-    cdef const Alarm *alarms = <const Alarm *>executor.alarms.p
+    cdef const StoredAlarm *alarms = <const StoredAlarm *>executor.alarms.p
     cdef size_t i
     cdef AlarmReq request
     cdef int code = decode_alarm(body.p, body.n, &request)
@@ -435,10 +435,10 @@ cdef int do_alarm(Executor *executor, kv_slice body, uint32_t flags, kv_buf *out
     if request.action not in (ACTION_GET, ACTION_ACTIVATE, ACTION_DEACTIVATE):
         return CODE_MALFORMED
     if out != NULL:
-        put_header(out, header(executor))
+        put_header(out, update_header(executor))
     if request.action != ACTION_GET:
         return change_alarm(executor, &request, flags, out)
-    for i in range(executor.alarms.n // sizeof(Alarm)):
+    for i in range(executor.alarms.n // sizeof(StoredAlarm)):
         if request.alarm == ALARM_NONE or request.alarm == alarms[i].alarm:
             report_alarm(executor, alarms[i].member, alarms[i].alarm, out)
     return CODE_OK
@@ -468,7 +468,7 @@ cdef bint is_chosen(void *chosen, uint32_t user) except -1 nogil:
 
 
 cdef bint is_gone(void *executor, uint32_t user) except -1 nogil:
-    cdef Writer *writer = &(<Executor *>executor).writer
+    cdef KeyWriter *writer = &(<Executor *>executor).writer
     return user != USER_NOBODY and not user_exists(writer.ops, writer.txn, user)
 
 
@@ -519,7 +519,7 @@ cdef int do_auth(Executor *executor, int kind, kv_slice body) except -1 nogil:
     """Alarms do not block these requests, because an administrator may need them then."""
     cdef uint64_t epoch = executor.grants.epoch
     cdef int code = CODE_OK
-    cdef Writer *writer = &executor.writer
+    cdef KeyWriter *writer = &executor.writer
     must(auth_execute(writer.ops, writer.txn, kind, body, executor.index, &epoch, &code))
     if code == CODE_OK:
         grants_set_epoch(&executor.grants, epoch)
@@ -620,7 +620,7 @@ cdef int dispatch_other(
         code = do_auth(executor, kind, body)
     if code == CODE_OK and out != NULL and not executor.tail.err:
         kv_rd_init(&tail, executor.tail.p, executor.tail.n)
-        put_response(&tail, kind, header(executor), out)
+        put_response(&tail, kind, update_header(executor), out)
     return code
 
 
@@ -656,16 +656,16 @@ cdef int exec_request(
 ) except -1 nogil:
     cdef size_t at = out.n if out != NULL else 0
     cdef int code = CODE_OK
-    cdef Writer *writer = &executor.writer
+    cdef KeyWriter *writer = &executor.writer
     reset_work(&executor.budget)
-    writer.signature = Signature(
+    writer.stamp_source = StampSource(
         clock_ms=executor.clock_ms,
         user=user if grants_on(&executor.grants) else 0,
         author=request.author,
         message=kv_slice(NULL, 0),
     )
     if executor.no_space:
-        must(replace_new_author(writer.ops, writer.txn, &writer.signature.author))
+        must(replace_new_author(writer.ops, writer.txn, &writer.stamp_source.author))
     if grants_on(&executor.grants) and not internal:
         code = grants_request(
             &executor.grants, writer.ops, writer.txn, user, request.kind, request.body

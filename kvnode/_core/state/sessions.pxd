@@ -23,7 +23,7 @@ ctypedef struct Session:
     uint32_t count  # outcomes from `start` on
 
 # What the sessions of one owner hold. An owner is a user, or all gateways together.
-ctypedef struct Usage:
+ctypedef struct SessionUsage:
     uint64_t owner
     int64_t sessions
     int64_t size  # bytes of outcomes
@@ -36,41 +36,46 @@ ctypedef struct SessionLimits:  # as in limits.py
     int64_t bytes
 
 # All zeros except the limits is a valid empty table.
-ctypedef struct Sessions:
-    kv_buf table  # Sessions, sorted by id
-    kv_buf owners  # a Usage for each owner of a session, sorted by owner
-    Usage clients  # the sum over all users
+ctypedef struct SessionTable:
+    kv_buf rows  # Sessions, sorted by id
+    kv_buf owners  # a SessionUsage for each owner of a session, sorted by owner
+    SessionUsage clients  # the sum over all users
     kv_buf dirty  # u64 ids of the sessions changed or removed since the last flush
     kv_buf record  # scratch space for sessions_flush
     SessionLimits limits
 
 ctypedef bint (*UserFilter)(void *context, uint32_t user) except -1 nogil
 
-cdef inline size_t sessions_count(const Sessions *all) noexcept nogil:
-    return all.table.n // sizeof(Session)
+cdef inline size_t sessions_count(const SessionTable *table) noexcept nogil:
+    return table.rows.n // sizeof(Session)
 
 # Replaces `old` bytes at offset `at` by `new` bytes, and returns where the caller must write them.
 cdef uint8_t *splice(kv_buf *buf, size_t at, size_t old, size_t new) except NULL nogil
 
-cdef void sessions_free(Sessions *all) noexcept nogil
+cdef void sessions_free(SessionTable *table) noexcept nogil
 # Asserts invariant 1, and that the counters agree with the sessions. For tests.
-cdef int sessions_check(const Sessions *all) except -1
-cdef int sessions_load(Sessions *all, const kv_store *ops, void *txn) except -1 nogil
+cdef int sessions_check(const SessionTable *table) except -1
+cdef int sessions_load(SessionTable *table, const kv_store *ops, void *txn) except -1 nogil
 # Writes the changed sessions to the store and deletes the removed ones.
-cdef int sessions_flush(Sessions *all, const kv_store *ops, void *txn) except -1 nogil
+cdef int sessions_flush(SessionTable *table, const kv_store *ops, void *txn) except -1 nogil
 
 # Returns NULL for an unknown id. The pointer is valid until any session is opened or ends.
-cdef Session *session_find(const Sessions *all, uint64_t id) noexcept nogil
+cdef Session *session_find(const SessionTable *table, uint64_t id) noexcept nogil
 # These execute KIND_SESSION_OPEN and KIND_SESSION_CLOSE, and return CODE_*.
 cdef int session_open(
-    Sessions *all, uint64_t id, uint32_t user, bint gateway, uint64_t index, uint64_t *state_hash
+    SessionTable *table,
+    uint64_t id,
+    uint32_t user,
+    bint gateway,
+    uint64_t index,
+    uint64_t *state_hash,
 ) except -1 nogil
 cdef int session_close(
-    Sessions *all, uint64_t id, uint32_t user, uint64_t *state_hash
+    SessionTable *table, uint64_t id, uint32_t user, uint64_t *state_hash
 ) except -1 nogil
 # Ends the client sessions of the users that `selects` accepts, and returns their number.
 cdef int64_t sessions_end(
-    Sessions *all, UserFilter selects, void *context, uint64_t *state_hash
+    SessionTable *table, UserFilter selects, void *context, uint64_t *state_hash
 ) except -1 nogil
 
 # Returns CODE_OK inside the window, CODE_OUTCOME_UNKNOWN below it, CODE_WINDOW_EXCEEDED above it.
@@ -79,10 +84,10 @@ cdef int session_admits(const Session *session, uint64_t sequence, uint64_t lowe
 cdef bint session_outcome(Session *session, uint64_t sequence, kv_slice *outcome) noexcept nogil
 # Records a use of the session and drops the outcomes below `lowest`.
 cdef int session_touch(
-    Sessions *all, Session *session, uint64_t lowest, uint64_t index
+    SessionTable *table, Session *session, uint64_t lowest, uint64_t index
 ) except -1 nogil
 # Stores a copy of the outcome, and evicts what exceeds the limits, which may end any session. Call
 # session_touch first.
 cdef int session_keep(
-    Sessions *all, Session *session, uint64_t sequence, kv_slice outcome, uint64_t *state_hash
+    SessionTable *table, Session *session, uint64_t sequence, kv_slice outcome, uint64_t *state_hash
 ) except -1 nogil

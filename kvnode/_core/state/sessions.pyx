@@ -86,7 +86,7 @@ from kvnode._core.shared.codes cimport (
     CODE_WINDOW_EXCEEDED,
 )
 from kvnode._core.state.outcomes cimport outcome_requests
-from kvnode._core.storage.store cimport TREE_SESSIONS, Scan, scan_close, scan_next, scan_open
+from kvnode._core.storage.store cimport TREE_SESSIONS, TreeScan, scan_close, scan_next, scan_open
 
 cdef enum:
     RECORD_VERSION = 1
@@ -104,18 +104,18 @@ cdef uint8_t *splice(kv_buf *buf, size_t at, size_t old, size_t new) except NULL
 
 # --- the table ------------------------------------------------------------------------------------
 
-cdef inline Session *nth(const Sessions *all, size_t i) noexcept nogil:
-    return <Session *>all.table.p + i
+cdef inline Session *session_at(const SessionTable *table, size_t i) noexcept nogil:
+    return <Session *>table.rows.p + i
 
 
-cdef void sessions_free(Sessions *all) noexcept nogil:
+cdef void sessions_free(SessionTable *table) noexcept nogil:
     cdef size_t i
-    for i in range(sessions_count(all)):
-        kv_buf_free(&nth(all, i).outcomes)
-    kv_buf_free(&all.table)
-    kv_buf_free(&all.owners)
-    kv_buf_free(&all.dirty)
-    kv_buf_free(&all.record)
+    for i in range(sessions_count(table)):
+        kv_buf_free(&session_at(table, i).outcomes)
+    kv_buf_free(&table.rows)
+    kv_buf_free(&table.owners)
+    kv_buf_free(&table.dirty)
+    kv_buf_free(&table.record)
 
 
 cdef size_t offset_of(const kv_buf *rows, size_t row_bytes, uint64_t id) noexcept nogil:
@@ -144,27 +144,31 @@ cdef void *add_row(kv_buf *rows, size_t row_bytes, uint64_t id) except NULL nogi
     return row
 
 
-cdef Session *session_find(const Sessions *all, uint64_t id) noexcept nogil:
-    return <Session *>find_row(&all.table, sizeof(Session), id)
+cdef Session *session_find(const SessionTable *table, uint64_t id) noexcept nogil:
+    return <Session *>find_row(&table.rows, sizeof(Session), id)
 
 
-cdef inline void mark_dirty(Sessions *all, Session *session) noexcept nogil:
+cdef inline void mark_dirty(SessionTable *table, Session *session) noexcept nogil:
     if not session.dirty:
         session.dirty = True
-        kv_put_u64(&all.dirty, session.id)
+        kv_put_u64(&table.dirty, session.id)
 
 
-cdef int release(Sessions *all, Session *session, int event, uint64_t *state_hash) except -1 nogil:
+cdef int release(
+    SessionTable *table, Session *session, int event, uint64_t *state_hash
+) except -1 nogil:
     """Ends a session. The caller removes its row."""
     fold_event(state_hash, event, session.id)
-    account(all, session, sessions=-1, size=-held(session))
-    mark_dirty(all, session)
+    account(table, session, sessions=-1, size=-held_bytes(session))
+    mark_dirty(table, session)
     kv_buf_free(&session.outcomes)
 
 
-cdef int remove(Sessions *all, Session *session, int event, uint64_t *state_hash) except -1 nogil:
-    release(all, session, event, state_hash)
-    splice(&all.table, at=<uint8_t *>session - all.table.p, old=sizeof(Session), new=0)
+cdef int remove(
+    SessionTable *table, Session *session, int event, uint64_t *state_hash
+) except -1 nogil:
+    release(table, session, event, state_hash)
+    splice(&table.rows, at=<uint8_t *>session - table.rows.p, old=sizeof(Session), new=0)
 
 
 # --- usage and limits -----------------------------------------------------------------------------
@@ -173,38 +177,40 @@ cdef inline uint64_t owner_of(uint32_t user, uint8_t flags) noexcept nogil:
     return user if flags & SESSION_CLIENT else GATEWAYS
 
 
-cdef inline int64_t held(const Session *session) noexcept nogil:
+cdef inline int64_t held_bytes(const Session *session) noexcept nogil:
     return session.outcomes.n - session.start
 
 
-cdef inline Usage usage_of(const Sessions *all, uint64_t owner) noexcept nogil:
-    cdef Usage *found = <Usage *>find_row(&all.owners, sizeof(Usage), owner)
-    return found[0] if found != NULL else Usage(owner=owner, sessions=0, size=0)
+cdef inline SessionUsage usage_of(const SessionTable *table, uint64_t owner) noexcept nogil:
+    cdef SessionUsage *found = <SessionUsage *>find_row(&table.owners, sizeof(SessionUsage), owner)
+    return found[0] if found != NULL else SessionUsage(owner=owner, sessions=0, size=0)
 
 
-cdef int account(Sessions *all, const Session *session, int sessions, int64_t size) except -1 nogil:
+cdef int account(
+    SessionTable *table, const Session *session, int sessions, int64_t size
+) except -1 nogil:
     """Adds to the usage of the session's owner."""
     cdef uint64_t owner = owner_of(session.user, session.flags)
-    cdef Usage *usage = <Usage *>find_row(&all.owners, sizeof(Usage), owner)
+    cdef SessionUsage *usage = <SessionUsage *>find_row(&table.owners, sizeof(SessionUsage), owner)
     if usage == NULL:
-        usage = <Usage *>add_row(&all.owners, sizeof(Usage), owner)
+        usage = <SessionUsage *>add_row(&table.owners, sizeof(SessionUsage), owner)
     usage.sessions += sessions
     usage.size += size
     if usage.sessions == 0:
-        splice(&all.owners, at=<uint8_t *>usage - all.owners.p, old=sizeof(Usage), new=0)
+        splice(&table.owners, at=<uint8_t *>usage - table.owners.p, old=sizeof(SessionUsage), new=0)
     if owner != GATEWAYS:
-        all.clients.sessions += sessions
-        all.clients.size += size
+        table.clients.sessions += sessions
+        table.clients.size += size
 
 
-cdef uint64_t largest_user(const Sessions *all, bint by_size) noexcept nogil:
+cdef uint64_t largest_user(const SessionTable *table, bint by_size) noexcept nogil:
     """Returns the user with most sessions or bytes. Among equals, the lowest number wins."""
-    cdef const Usage *rows = <const Usage *>all.owners.p
+    cdef const SessionUsage *rows = <const SessionUsage *>table.owners.p
     cdef int64_t amount
     cdef int64_t most = 0
     cdef uint64_t user = 0
     cdef size_t i
-    for i in range(all.owners.n // sizeof(Usage)):
+    for i in range(table.owners.n // sizeof(SessionUsage)):
         amount = rows[i].size if by_size else rows[i].sessions
         if amount > most and rows[i].owner != GATEWAYS:
             most = amount
@@ -212,12 +218,14 @@ cdef uint64_t largest_user(const Sessions *all, bint by_size) noexcept nogil:
     return user
 
 
-cdef Session *least_recent(const Sessions *all, uint64_t owner, bint with_outcomes) noexcept nogil:
+cdef Session *least_recent(
+    const SessionTable *table, uint64_t owner, bint with_outcomes
+) noexcept nogil:
     cdef Session *oldest = NULL
     cdef Session *session
     cdef size_t i
-    for i in range(sessions_count(all)):
-        session = nth(all, i)
+    for i in range(sessions_count(table)):
+        session = session_at(table, i)
         if owner_of(session.user, session.flags) != owner:
             continue
         if with_outcomes and session.count == 0:
@@ -227,92 +235,103 @@ cdef Session *least_recent(const Sessions *all, uint64_t owner, bint with_outcom
     return oldest
 
 
-cdef int make_room(Sessions *all, uint64_t owner, uint64_t *state_hash) except -1 nogil:
+cdef int make_room(SessionTable *table, uint64_t owner, uint64_t *state_hash) except -1 nogil:
     """Evicts a session, if another one of `owner` would exceed a limit."""
-    if usage_of(all, owner).sessions < all.limits.sessions_per_user:
-        if owner == GATEWAYS or all.clients.sessions < all.limits.sessions:
+    if usage_of(table, owner).sessions < table.limits.sessions_per_user:
+        if owner == GATEWAYS or table.clients.sessions < table.limits.sessions:
             return 0
-        owner = largest_user(all, by_size=False)
-    remove(all, least_recent(all, owner, with_outcomes=False), EVENT_EVICT, state_hash)
+        owner = largest_user(table, by_size=False)
+    remove(table, least_recent(table, owner, with_outcomes=False), EVENT_EVICT, state_hash)
 
 
 cdef int evict_outcomes(
-    Sessions *all, Session *session, uint64_t last, uint64_t *state_hash
+    SessionTable *table, Session *session, uint64_t last, uint64_t *state_hash
 ) except -1 nogil:
     """Drops the outcomes up to the sequence `last`."""
     if last == UINT64_MAX:  # `lowest` can't rise above it
-        return remove(all, session, EVENT_EVICT, state_hash)
-    raise_lowest(all, session, last + 1)
+        return remove(table, session, EVENT_EVICT, state_hash)
+    raise_lowest(table, session, last + 1)
     fold_event(state_hash, EVENT_EVICT, session.id, session.lowest)
 
 
-cdef int enforce_limits(Sessions *all, Session *session, uint64_t *state_hash) except -1 nogil:
+cdef int enforce_limits(
+    SessionTable *table, Session *session, uint64_t *state_hash
+) except -1 nogil:
     """Evicts outcomes after `session` has grown."""
     cdef uint64_t id = session.id
     cdef uint64_t owner = owner_of(session.user, session.flags)
-    while session != NULL and owner != GATEWAYS and held(session) > all.limits.bytes_per_session:
-        evict_outcomes(all, session, sequence_at(session, session.start), state_hash)
-        session = session_find(all, id)
-    while usage_of(all, owner).size > all.limits.bytes_per_user:
-        session = least_recent(all, owner, with_outcomes=True)
-        evict_outcomes(all, session, session.highest, state_hash)
-    while all.clients.size > all.limits.bytes:
-        session = least_recent(all, largest_user(all, by_size=True), with_outcomes=True)
-        evict_outcomes(all, session, session.highest, state_hash)
+    while (
+        session != NULL
+        and owner != GATEWAYS
+        and held_bytes(session) > table.limits.bytes_per_session
+    ):
+        evict_outcomes(table, session, sequence_at(session, session.start), state_hash)
+        session = session_find(table, id)
+    while usage_of(table, owner).size > table.limits.bytes_per_user:
+        session = least_recent(table, owner, with_outcomes=True)
+        evict_outcomes(table, session, session.highest, state_hash)
+    while table.clients.size > table.limits.bytes:
+        session = least_recent(table, largest_user(table, by_size=True), with_outcomes=True)
+        evict_outcomes(table, session, session.highest, state_hash)
 
 
 # --- open and close -------------------------------------------------------------------------------
 
 cdef int session_open(
-    Sessions *all, uint64_t id, uint32_t user, bint gateway, uint64_t index, uint64_t *state_hash
+    SessionTable *table,
+    uint64_t id,
+    uint32_t user,
+    bint gateway,
+    uint64_t index,
+    uint64_t *state_hash,
 ) except -1 nogil:
     cdef uint8_t flags = 0 if gateway else SESSION_CLIENT
-    cdef Session *session = session_find(all, id)
+    cdef Session *session = session_find(table, id)
     if id == 0:
         return CODE_MALFORMED
     if session != NULL:
         if session.user != user or session.flags != flags:
             return CODE_PERMISSION_DENIED
         return CODE_OK
-    make_room(all, owner_of(user, flags), state_hash)
-    session = <Session *>add_row(&all.table, sizeof(Session), id)
+    make_room(table, owner_of(user, flags), state_hash)
+    session = <Session *>add_row(&table.rows, sizeof(Session), id)
     session.user = user
     session.flags = flags
-    account(all, session, sessions=1, size=0)
-    session_touch(all, session, lowest=1, index=index)
+    account(table, session, sessions=1, size=0)
+    session_touch(table, session, lowest=1, index=index)
     fold_event(state_hash, EVENT_OPEN, id, user, gateway)
     return CODE_OK
 
 
 cdef int session_close(
-    Sessions *all, uint64_t id, uint32_t user, uint64_t *state_hash
+    SessionTable *table, uint64_t id, uint32_t user, uint64_t *state_hash
 ) except -1 nogil:
-    cdef Session *session = session_find(all, id)
+    cdef Session *session = session_find(table, id)
     if session != NULL:
         if session.user != user:
             return CODE_PERMISSION_DENIED
-        remove(all, session, EVENT_CLOSE, state_hash)
+        remove(table, session, EVENT_CLOSE, state_hash)
     return CODE_OK
 
 
 cdef int64_t sessions_end(
-    Sessions *all, UserFilter selects, void *context, uint64_t *state_hash
+    SessionTable *table, UserFilter selects, void *context, uint64_t *state_hash
 ) except -1 nogil:
     cdef size_t i
     cdef size_t kept = 0
-    cdef size_t before = sessions_count(all)
+    cdef size_t before = sessions_count(table)
     cdef Session *session
     for i in range(before):
-        session = nth(all, i)
+        session = session_at(table, i)
         if session.flags & SESSION_CLIENT and selects(context, session.user):
-            release(all, session, EVENT_CLOSE, state_hash)
+            release(table, session, EVENT_CLOSE, state_hash)
             continue
         if kept < i:
-            nth(all, kept)[0] = session[0]
+            session_at(table, kept)[0] = session[0]
             # After an error, its outcomes must be freed only once.
             memset(session, 0, sizeof(Session))
         kept += 1
-    all.table.n = kept * sizeof(Session)
+    table.rows.n = kept * sizeof(Session)
     return before - kept
 
 
@@ -358,22 +377,22 @@ cdef bint session_outcome(Session *session, uint64_t sequence, kv_slice *outcome
     return True
 
 
-cdef int raise_lowest(Sessions *all, Session *session, uint64_t lowest) except -1 nogil:
-    cdef int64_t before = held(session)
+cdef int raise_lowest(SessionTable *table, Session *session, uint64_t lowest) except -1 nogil:
+    cdef int64_t before = held_bytes(session)
     session.lowest = max(session.lowest, lowest)
     while session.count and sequence_at(session, session.start) < session.lowest:
         session.start += item_size(session, session.start)
         session.count -= 1
-    if held(session) != before:
-        account(all, session, sessions=0, size=held(session) - before)
-    mark_dirty(all, session)
+    if held_bytes(session) != before:
+        account(table, session, sessions=0, size=held_bytes(session) - before)
+    mark_dirty(table, session)
 
 
 cdef int session_touch(
-    Sessions *all, Session *session, uint64_t lowest, uint64_t index
+    SessionTable *table, Session *session, uint64_t lowest, uint64_t index
 ) except -1 nogil:
     session.last_index = index
-    raise_lowest(all, session, lowest)
+    raise_lowest(table, session, lowest)
 
 
 cdef int insert_item(Session *session, uint64_t sequence, kv_slice outcome) except -1 nogil:
@@ -392,13 +411,13 @@ cdef int insert_item(Session *session, uint64_t sequence, kv_slice outcome) exce
 
 
 cdef int session_keep(
-    Sessions *all, Session *session, uint64_t sequence, kv_slice outcome, uint64_t *state_hash
+    SessionTable *table, Session *session, uint64_t sequence, kv_slice outcome, uint64_t *state_hash
 ) except -1 nogil:
-    cdef int64_t before = held(session)
+    cdef int64_t before = held_bytes(session)
     insert_item(session, sequence, outcome)
-    account(all, session, sessions=0, size=held(session) - before)
+    account(table, session, sessions=0, size=held_bytes(session) - before)
     fold_event_with_data(state_hash, EVENT_OUTCOME, outcome, session.id, sequence, session.lowest)
-    enforce_limits(all, session, state_hash)
+    enforce_limits(table, session, state_hash)
 
 
 # --- the tree -------------------------------------------------------------------------------------
@@ -424,23 +443,23 @@ cdef int encode(kv_buf *buf, Session *session) except -1 nogil:
         check_memory(session.outcomes.err)
 
 
-cdef int sessions_flush(Sessions *all, const kv_store *ops, void *txn) except -1 nogil:
+cdef int sessions_flush(SessionTable *table, const kv_store *ops, void *txn) except -1 nogil:
     cdef uint8_t space[8]
-    cdef kv_buf *record = &all.record
+    cdef kv_buf *record = &table.record
     cdef uint64_t id
     cdef Session *session
     cdef size_t at
-    check_memory(all.dirty.err)
-    for at in range(0, all.dirty.n, 8):
-        id = kv_load_u64(all.dirty.p + at)
-        session = session_find(all, id)
+    check_memory(table.dirty.err)
+    for at in range(0, table.dirty.n, 8):
+        id = kv_load_u64(table.dirty.p + at)
+        session = session_find(table, id)
         if session == NULL:
             exists(ops.delete(txn, TREE_SESSIONS, id_key(space, id)))
         elif session.dirty:
             session.dirty = False
             encode(record, session)
             must(ops.put(txn, TREE_SESSIONS, id_key(space, id), kv_slice(record.p, record.n)))
-    kv_buf_clear(&all.dirty)
+    kv_buf_clear(&table.dirty)
     kv_buf_trim(record, SCRATCH_KEEP)
 
 
@@ -477,16 +496,16 @@ cdef bint decode(Session *session, kv_slice record) except -1 nogil:
     return kv_rd_left(&reader) == 0 and session.count == n
 
 
-cdef int sessions_load(Sessions *all, const kv_store *ops, void *txn) except -1 nogil:
-    cdef Scan scan = scan_open(ops, txn, TREE_SESSIONS, kv_slice(NULL, 0))
+cdef int sessions_load(SessionTable *table, const kv_store *ops, void *txn) except -1 nogil:
+    cdef TreeScan scan = scan_open(ops, txn, TREE_SESSIONS, kv_slice(NULL, 0))
     cdef Session *session
     while scan_next(&scan):
         if scan.key.n != 8:
             raise_for(REC_CORRUPT)
-        session = <Session *>add_row(&all.table, sizeof(Session), kv_load_be64(scan.key.p))
+        session = <Session *>add_row(&table.rows, sizeof(Session), kv_load_be64(scan.key.p))
         if not decode(session, scan.value):
             raise_for(REC_CORRUPT)
-        account(all, session, sessions=1, size=held(session))
+        account(table, session, sessions=1, size=held_bytes(session))
     must(scan_close(&scan))
 
 
@@ -502,20 +521,22 @@ cdef int check_window(const Session *session) except -1:
     assert at == session.outcomes.n and count == session.count
 
 
-cdef int sessions_check(const Sessions *all) except -1:
+cdef int sessions_check(const SessionTable *table) except -1:
     cdef const Session *session
     cdef size_t i
     sizes_by_owner = {}
-    for i in range(sessions_count(all)):
-        session = nth(all, i)
+    for i in range(sessions_count(table)):
+        session = session_at(table, i)
         check_window(session)
-        sizes_by_owner.setdefault(owner_of(session.user, session.flags), []).append(held(session))
-    assert <size_t>len(sizes_by_owner) == all.owners.n // sizeof(Usage)
+        sizes_by_owner.setdefault(owner_of(session.user, session.flags), []).append(
+            held_bytes(session)
+        )
+    assert <size_t>len(sizes_by_owner) == table.owners.n // sizeof(SessionUsage)
     client_sizes = []
     for owner, sizes in sizes_by_owner.items():
-        assert usage_of(all, owner).sessions == len(sizes)
-        assert usage_of(all, owner).size == sum(sizes)
+        assert usage_of(table, owner).sessions == len(sizes)
+        assert usage_of(table, owner).size == sum(sizes)
         if owner != GATEWAYS:
             client_sizes += sizes
-    assert all.clients.sessions == len(client_sizes)
-    assert all.clients.size == sum(client_sizes)
+    assert table.clients.sessions == len(client_sizes)
+    assert table.clients.size == sum(client_sizes)

@@ -34,11 +34,11 @@ from kvnode._core.bytes.buf cimport kv_slice, kv_slice_cmp
 from kvnode._core.shared.work cimport BYTES_PER_WORK, WORK_LOOKUP, WORK_STEP, count_work
 from kvnode._core.storage.memtable cimport (
     Commit,
+    MappedTable,
     Memtable,
-    Node,
     Ref,
-    Table,
-    Version,
+    SkipListNode,
+    ValueVersion,
     commit_at,
     key_of,
     kv_acquire,
@@ -88,30 +88,30 @@ cdef enum:
 
 cdef Ref UNCOMMITTED = <Ref>-1  # as a snapshot, shows the writer its own changes
 
-ctypedef struct Env:
+ctypedef struct LayeredEnv:
     PyObject *store
     const kv_store *base
     uint64_t *epoch
-    const Node *appended  # no layer has a key after this node of the active table
+    const SkipListNode *appended  # no layer has a key after this node of the active table
     uint64_t commits
     bint full
     char error[240]
 
 ctypedef struct Layer:
-    Table *table
+    MappedTable *table
     Ref snapshot
 
-ctypedef struct Txn:
-    Env *env
+ctypedef struct LayeredTxn:
+    LayeredEnv *env
     void *base
     PyObject *tables  # keeps them mapped
     Layer layers[LAYERS_MAX]
     int layer_count
-    Cursor *cursors
+    LayeredCursor *cursors
     const Commit *totals  # NULL if the base has them
 
-ctypedef struct WritingTxn:
-    Txn txn
+ctypedef struct LayeredWriteTxn:
+    LayeredTxn txn
     Commit commit
     bint wrote
     bint failed
@@ -121,44 +121,48 @@ ctypedef struct WritingTxn:
     size_t known_key_bytes
     uint8_t known_key[ST_KEY_MAX]
 
-ctypedef struct Cursor:
-    Txn *txn
-    Cursor *next
+ctypedef struct LayeredCursor:
+    LayeredTxn *txn
+    LayeredCursor *next
     int tree
     kv_slice end
     void *base
     int base_status
     kv_slice base_key
     kv_slice base_value
-    const Node *nodes[LAYERS_MAX]
+    const SkipListNode *nodes[LAYERS_MAX]
     unsigned int current  # a bit for each layer that is at this key, and BASE_BIT
 
 
 # --- transactions ---------------------------------------------------------------------------------
 
-cdef inline WritingTxn *writing(Txn *txn) noexcept nogil:
+cdef inline LayeredWriteTxn *as_write_txn(LayeredTxn *txn) noexcept nogil:
     """Returns NULL for a read transaction."""
-    return <WritingTxn *>txn if txn.layer_count and txn.layers[0].snapshot == UNCOMMITTED else NULL
+    return (
+        <LayeredWriteTxn *>txn
+        if txn.layer_count and txn.layers[0].snapshot == UNCOMMITTED
+        else NULL
+    )
 
 
-cdef int fail(Txn *txn, const char *why) noexcept nogil:
-    if writing(txn) != NULL:
-        writing(txn).failed = True
+cdef int fail(LayeredTxn *txn, const char *why) noexcept nogil:
+    if as_write_txn(txn) != NULL:
+        as_write_txn(txn).failed = True
     snprintf(txn.env.error, sizeof(txn.env.error), b"%s", why)
     return ST_FAILED
 
 
-cdef inline int checked(Txn *txn, int base_status) noexcept nogil:
+cdef inline int pass_on_failure(LayeredTxn *txn, int base_status) noexcept nogil:
     if base_status == ST_FAILED:
         return fail(txn, txn.env.base.last_error(txn.env.base.env))
     return base_status
 
 
 cdef const char *last_error(void *env) noexcept nogil:
-    return (<Env *>env).error
+    return (<LayeredEnv *>env).error
 
 
-cdef int hold_tables(Txn *txn, uint64_t epoch) noexcept with gil:
+cdef int hold_tables(LayeredTxn *txn, uint64_t epoch) noexcept with gil:
     try:
         tables = (<LayeredStore>txn.env.store).tables_at(epoch)
     except Exception as error:
@@ -172,7 +176,7 @@ cdef int hold_tables(Txn *txn, uint64_t epoch) noexcept with gil:
     return ST_OK
 
 
-cdef void release(Txn *txn) noexcept with gil:
+cdef void release(LayeredTxn *txn) noexcept with gil:
     while txn.cursors != NULL:
         cursor_close(txn.cursors)
     if txn.base != NULL:
@@ -182,14 +186,14 @@ cdef void release(Txn *txn) noexcept with gil:
     txn.base = txn.tables = NULL
 
 
-cdef int take_snapshot(Txn *txn) noexcept nogil:
+cdef int take_snapshot(LayeredTxn *txn) noexcept nogil:
     cdef const kv_store *base = txn.env.base
     cdef uint64_t epoch
     cdef Layer *layer
     cdef int i
     while True:
         epoch = kv_epoch(txn.env.epoch)
-        if hold_tables(txn, epoch) or checked(txn, base.begin_read(base.env, &txn.base)):
+        if hold_tables(txn, epoch) or pass_on_failure(txn, base.begin_read(base.env, &txn.base)):
             return ST_FAILED
         txn.totals = NULL
         for i in range(txn.layer_count):
@@ -202,8 +206,8 @@ cdef int take_snapshot(Txn *txn) noexcept nogil:
         release(txn)
 
 
-cdef int begin(Env *env, size_t size, void **txn) noexcept nogil:
-    cdef Txn *layered = <Txn *>calloc(1, size)
+cdef int begin(LayeredEnv *env, size_t size, void **txn) noexcept nogil:
+    cdef LayeredTxn *layered = <LayeredTxn *>calloc(1, size)
     if layered == NULL:
         snprintf(env.error, sizeof(env.error), b"out of memory")
         return ST_FAILED
@@ -216,24 +220,26 @@ cdef int begin(Env *env, size_t size, void **txn) noexcept nogil:
 
 
 cdef int begin_read(void *env, void **txn) noexcept nogil:
-    return begin(<Env *>env, sizeof(Txn), txn)
+    return begin(<LayeredEnv *>env, sizeof(LayeredTxn), txn)
 
 
 cdef void end(void *txn) noexcept nogil:
-    release(<Txn *>txn)
+    release(<LayeredTxn *>txn)
     free(txn)
 
 
 cdef int refuse_write(void *env, void **txn) noexcept nogil:
-    snprintf((<Env *>env).error, sizeof((<Env *>env).error), b"the store is read-only")
+    snprintf(
+        (<LayeredEnv *>env).error, sizeof((<LayeredEnv *>env).error), b"the store is read-only"
+    )
     return ST_FAILED
 
 
 cdef int begin_write(void *env, void **txn) noexcept nogil:
-    if begin(<Env *>env, sizeof(WritingTxn), txn) != ST_OK:
+    if begin(<LayeredEnv *>env, sizeof(LayeredWriteTxn), txn) != ST_OK:
         return ST_FAILED
-    cdef WritingTxn *write_txn = <WritingTxn *>txn[0]
-    cdef Txn *layered = &write_txn.txn
+    cdef LayeredWriteTxn *write_txn = <LayeredWriteTxn *>txn[0]
+    cdef LayeredTxn *layered = &write_txn.txn
     cdef int tree
     for tree in range(TREE_COUNT):
         write_txn.commit.entries[tree] = entries(layered, tree)
@@ -246,13 +252,13 @@ cdef int begin_write(void *env, void **txn) noexcept nogil:
     return ST_OK
 
 
-cdef int fail_full(Txn *txn) noexcept nogil:
+cdef int fail_full(LayeredTxn *txn) noexcept nogil:
     txn.env.full = True
     return fail(txn, b"the transaction does not fit into the memtable")
 
 
 cdef int commit(void *txn) noexcept nogil:
-    cdef WritingTxn *write_txn = <WritingTxn *>txn
+    cdef LayeredWriteTxn *write_txn = <LayeredWriteTxn *>txn
     if write_txn.wrote and not write_txn.failed:
         if not table_commit(write_txn.txn.layers[0].table, &write_txn.commit):
             fail_full(&write_txn.txn)
@@ -266,7 +272,7 @@ cdef int commit(void *txn) noexcept nogil:
 
 
 cdef void abort(void *txn) noexcept nogil:
-    cdef WritingTxn *write_txn = <WritingTxn *>txn
+    cdef LayeredWriteTxn *write_txn = <LayeredWriteTxn *>txn
     if write_txn.wrote:
         table_abort(write_txn.txn.layers[0].table)
         write_txn.txn.env.appended = NULL
@@ -274,14 +280,14 @@ cdef void abort(void *txn) noexcept nogil:
 
 
 cdef uint64_t entries(void *txn, int tree) noexcept nogil:
-    cdef Txn *layered = <Txn *>txn
+    cdef LayeredTxn *layered = <LayeredTxn *>txn
     if layered.totals == NULL:
         return layered.env.base.entries(layered.base, tree)
     return layered.totals.entries[tree]
 
 
 cdef uint64_t used_bytes(void *txn) noexcept nogil:
-    cdef Txn *layered = <Txn *>txn
+    cdef LayeredTxn *layered = <LayeredTxn *>txn
     if layered.totals == NULL:
         return layered.env.base.used_bytes(layered.base)
     return max(<int64_t>layered.totals.used_bytes, 0)
@@ -289,8 +295,8 @@ cdef uint64_t used_bytes(void *txn) noexcept nogil:
 
 # --- single operations ----------------------------------------------------------------------------
 
-cdef int look_up(Txn *txn, int tree, kv_slice key, kv_slice *value) noexcept nogil:
-    cdef const Version *version
+cdef int look_up(LayeredTxn *txn, int tree, kv_slice key, kv_slice *value) noexcept nogil:
+    cdef const ValueVersion *version
     cdef Layer *layer
     cdef int i
     for i in range(txn.layer_count):
@@ -303,12 +309,12 @@ cdef int look_up(Txn *txn, int tree, kv_slice key, kv_slice *value) noexcept nog
                     return ST_NOTFOUND
                 value[0] = value_of(version)
                 return ST_OK
-    return checked(txn, txn.env.base.get(txn.base, tree, key, value))
+    return pass_on_failure(txn, txn.env.base.get(txn.base, tree, key, value))
 
 
 cdef int get(void *txn, int tree, kv_slice key, kv_slice *value) noexcept nogil:
-    cdef WritingTxn *write_txn = writing(<Txn *>txn)
-    cdef int status = look_up(<Txn *>txn, tree, key, value)
+    cdef LayeredWriteTxn *write_txn = as_write_txn(<LayeredTxn *>txn)
+    cdef int status = look_up(<LayeredTxn *>txn, tree, key, value)
     if write_txn != NULL and status != ST_FAILED and 0 < key.n <= ST_KEY_MAX:
         write_txn.known_tree = tree
         write_txn.known_size = <int64_t>value.n if status == ST_OK else ABSENT
@@ -317,15 +323,15 @@ cdef int get(void *txn, int tree, kv_slice key, kv_slice *value) noexcept nogil:
     return status
 
 
-cdef int check_write(Txn *txn, kv_slice key, size_t value_bytes) noexcept nogil:
-    if writing(txn) == NULL:
+cdef int check_write(LayeredTxn *txn, kv_slice key, size_t value_bytes) noexcept nogil:
+    if as_write_txn(txn) == NULL:
         return fail(txn, b"write in a read transaction")
     if key.n == 0 or key.n > ST_KEY_MAX:
         return fail(txn, b"key is empty or longer than 511 bytes")
     return fail(txn, b"value is too large") if value_bytes > VALUE_BYTES_MAX else ST_OK
 
 
-cdef int learn_size(WritingTxn *write_txn, int tree, kv_slice key) noexcept nogil:
+cdef int learn_size(LayeredWriteTxn *write_txn, int tree, kv_slice key) noexcept nogil:
     """Sets write_txn.known_size to the size of the key's value."""
     cdef kv_slice value
     if (
@@ -346,13 +352,18 @@ cdef inline int64_t stored_bytes(size_t key_bytes, int64_t size) noexcept nogil:
 
 
 cdef int replace(
-    WritingTxn *write_txn, int tree, kv_slice key, int64_t old_size, int64_t size, uint8_t **space
+    LayeredWriteTxn *write_txn,
+    int tree,
+    kv_slice key,
+    int64_t old_size,
+    int64_t size,
+    uint8_t **space,
 ) noexcept nogil:
     """Adds a version, whose value the caller writes to *space, and updates the totals."""
     cdef int64_t growth = stored_bytes(key.n, size) - stored_bytes(key.n, old_size)
     write_txn.wrote = True
     write_txn.known_tree = NO_TREE
-    cdef Version *version = table_write(write_txn.txn.layers[0].table, tree, key, <int>size)
+    cdef ValueVersion *version = table_write(write_txn.txn.layers[0].table, tree, key, <int>size)
     if version == NULL:
         return fail_full(&write_txn.txn)
     space[0] = <uint8_t *>(version + 1)
@@ -366,7 +377,7 @@ cdef int replace(
 
 
 cdef int put(void *txn, int tree, kv_slice key, kv_slice value) noexcept nogil:
-    cdef WritingTxn *write_txn = <WritingTxn *>txn
+    cdef LayeredWriteTxn *write_txn = <LayeredWriteTxn *>txn
     cdef uint8_t *space
     if (
         check_write(&write_txn.txn, key, value.n)
@@ -379,9 +390,9 @@ cdef int put(void *txn, int tree, kv_slice key, kv_slice value) noexcept nogil:
     return ST_OK
 
 
-cdef int check_last(Txn *txn, int tree, kv_slice key) noexcept nogil:
-    cdef const Table *table = txn.layers[0].table
-    cdef const Node *tail = table.tails[tree][0]
+cdef int check_last(LayeredTxn *txn, int tree, kv_slice key) noexcept nogil:
+    cdef const MappedTable *table = txn.layers[0].table
+    cdef const SkipListNode *tail = table.tails[tree][0]
     cdef kv_slice found, value
     cdef void *cursor
     if tail == txn.env.appended and kv_slice_cmp(key_of(tail), key) < 0:
@@ -396,7 +407,7 @@ cdef int check_last(Txn *txn, int tree, kv_slice key) noexcept nogil:
 
 
 cdef int append(void *txn, int tree, kv_slice key, size_t size, uint8_t **space) noexcept nogil:
-    cdef WritingTxn *write_txn = <WritingTxn *>txn
+    cdef LayeredWriteTxn *write_txn = <LayeredWriteTxn *>txn
     if (
         check_write(&write_txn.txn, key, size)
         or check_last(&write_txn.txn, tree, key)
@@ -408,7 +419,7 @@ cdef int append(void *txn, int tree, kv_slice key, size_t size, uint8_t **space)
 
 
 cdef int delete(void *txn, int tree, kv_slice key) noexcept nogil:
-    cdef WritingTxn *write_txn = <WritingTxn *>txn
+    cdef LayeredWriteTxn *write_txn = <LayeredWriteTxn *>txn
     cdef uint8_t *space
     if check_write(&write_txn.txn, key, value_bytes=0) or learn_size(write_txn, tree, key):
         return ST_FAILED
@@ -420,11 +431,14 @@ cdef int delete(void *txn, int tree, kv_slice key) noexcept nogil:
 # --- cursors: a merge of all layers, in which the newest one wins ---------------------------------
 
 cdef int cursor_open(void *txn, int tree, void **out) noexcept nogil:
-    cdef Txn *layered = <Txn *>txn
-    cdef Cursor *cursor = <Cursor *>calloc(1, sizeof(Cursor))
+    cdef LayeredTxn *layered = <LayeredTxn *>txn
+    cdef LayeredCursor *cursor = <LayeredCursor *>calloc(1, sizeof(LayeredCursor))
     if cursor == NULL:
         return fail(layered, b"out of memory")
-    if checked(layered, layered.env.base.cursor_open(layered.base, tree, &cursor.base)) != ST_OK:
+    if (
+        pass_on_failure(layered, layered.env.base.cursor_open(layered.base, tree, &cursor.base))
+        != ST_OK
+    ):
         free(cursor)
         return ST_FAILED
     cursor.txn = layered
@@ -436,8 +450,8 @@ cdef int cursor_open(void *txn, int tree, void **out) noexcept nogil:
 
 
 cdef void cursor_close(void *cursor) noexcept nogil:
-    cdef Cursor *layered = <Cursor *>cursor
-    cdef Cursor **link = &layered.txn.cursors
+    cdef LayeredCursor *layered = <LayeredCursor *>cursor
+    cdef LayeredCursor **link = &layered.txn.cursors
     while link[0] != layered:
         link = &link[0].next
     link[0] = layered.next
@@ -445,7 +459,7 @@ cdef void cursor_close(void *cursor) noexcept nogil:
     free(layered)
 
 
-cdef inline void advance(Cursor *cursor) noexcept nogil:
+cdef inline void advance(LayeredCursor *cursor) noexcept nogil:
     """Moves each layer that is at the current key to its next one."""
     cdef int i
     for i in range(cursor.txn.layer_count):
@@ -457,13 +471,13 @@ cdef inline void advance(Cursor *cursor) noexcept nogil:
         )
 
 
-cdef int settle(Cursor *cursor, kv_slice *key, kv_slice *value) noexcept nogil:
+cdef int find_visible_key(LayeredCursor *cursor, kv_slice *key, kv_slice *value) noexcept nogil:
     """Finds the lowest key that exists in the snapshot, from the positions of the layers."""
-    cdef const Version *version
-    cdef const Version *older
+    cdef const ValueVersion *version
+    cdef const ValueVersion *older
     cdef Layer *layer
     cdef int i, order
-    while checked(cursor.txn, cursor.base_status) != ST_FAILED:
+    while pass_on_failure(cursor.txn, cursor.base_status) != ST_FAILED:
         cursor.current = 0
         version = NULL
         if cursor.base_status == ST_OK:
@@ -501,10 +515,10 @@ cdef int settle(Cursor *cursor, kv_slice *key, kv_slice *value) noexcept nogil:
 cdef int cursor_seek(
     void *cursor, kv_slice start, kv_slice end, kv_slice *key, kv_slice *value
 ) noexcept nogil:
-    cdef Cursor *layered = <Cursor *>cursor
+    cdef LayeredCursor *layered = <LayeredCursor *>cursor
     cdef Layer *layer
     cdef int i
-    if writing(layered.txn) != NULL:
+    if as_write_txn(layered.txn) != NULL:
         table_sort(layered.txn.layers[0].table)
     for i in range(layered.txn.layer_count):
         layer = &layered.txn.layers[i]
@@ -513,12 +527,12 @@ cdef int cursor_seek(
     layered.base_status = layered.txn.env.base.cursor_seek(
         layered.base, start, kv_slice(NULL, 0), &layered.base_key, &layered.base_value
     )
-    return settle(layered, key, value)
+    return find_visible_key(layered, key, value)
 
 
 cdef int cursor_next(void *cursor, kv_slice *key, kv_slice *value) noexcept nogil:
-    advance(<Cursor *>cursor)
-    return settle(<Cursor *>cursor, key, value)
+    advance(<LayeredCursor *>cursor)
+    return find_visible_key(<LayeredCursor *>cursor, key, value)
 
 
 # --- the object -----------------------------------------------------------------------------------
@@ -531,7 +545,7 @@ cdef class LayeredStore(Store):
     Use the writer's methods in one thread, between its transactions. Errors: OSError.
     """
 
-    cdef Env env
+    cdef LayeredEnv env
     cdef kv_store layered_ops
     cdef readonly Store base
     cdef readonly tuple tables
@@ -637,14 +651,14 @@ cdef class LayeredStore(Store):
         finally:
             os.close(fd)
         self.env.appended = NULL
-        self.use((active, *self.tables[dropped:]))
+        self.switch_tables((active, *self.tables[dropped:]))
 
     def drop_flushed(self):
         """Drops the oldest table, which the base must now hold, and returns it."""
         assert len(self.tables) > 1, "no table is frozen"
         flushed = self.tables[len(self.tables) - 1]
         self.registry.change(self.generation, lambda files: files[:len(files) - 1])
-        self.use(self.tables[:len(self.tables) - 1])
+        self.switch_tables(self.tables[:len(self.tables) - 1])
         self.correct_used_bytes()
         return flushed
 
@@ -661,7 +675,7 @@ cdef class LayeredStore(Store):
             self.env.commits += 1
             self.freeze()  # L2: no reader may combine the old base with later changes
 
-    cdef use(self, tuple tables):
+    cdef switch_tables(self, tuple tables):
         self.tables = tables
         kv_raise_epoch(self.env.epoch)
         frozen_bytes = sum([table.used_bytes for table in tables[1:]])
@@ -669,13 +683,15 @@ cdef class LayeredStore(Store):
 
     cdef correct_used_bytes(self):
         """Replaces the estimate for a flushed table by what the base really uses."""
-        cdef Table *active = &(<Memtable>self.tables[0]).table
-        cdef Memtable each
+        cdef MappedTable *active = &(<Memtable>self.tables[0]).table
+        cdef Memtable memtable
         if not active.header.committed:
             return
         cdef Commit corrected = commit_at(active, active.header.committed)[0]
         with ReadTxn(self.base) as txn:
             corrected.used_bytes = txn.used_bytes()
-        for each in self.tables:
-            corrected.used_bytes += commit_at(&each.table, each.table.header.committed).growth_bytes
+        for memtable in self.tables:
+            corrected.used_bytes += commit_at(
+                &memtable.table, memtable.table.header.committed
+            ).growth_bytes
         table_commit(active, &corrected)

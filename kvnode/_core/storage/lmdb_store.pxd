@@ -91,32 +91,32 @@ cdef extern from "<pthread.h>" nogil:
     int pthread_mutex_unlock(pthread_mutex_t *m) noexcept
     int pthread_mutex_destroy(pthread_mutex_t *m) noexcept
 
-ctypedef struct lm_cur:
-    lm_txn *txn
-    lm_cur *next  # in the transaction's list of open cursors
-    lm_cur *prev
-    MDB_cursor *cursor
+ctypedef struct LmdbCursor:
+    LmdbTxn *txn
+    LmdbCursor *next  # in the transaction's list of open cursors
+    LmdbCursor *prev
+    MDB_cursor *mdb
     int tree
     kv_slice end
     bint ended
 
-ctypedef struct lm_txn:
-    lm_env *env
-    MDB_txn *txn
-    lm_txn *next
-    lm_cur *cursors
+ctypedef struct LmdbTxn:
+    LmdbEnv *env
+    MDB_txn *mdb
+    LmdbTxn *next
+    LmdbCursor *cursors
     bint writes
     bint failed  # an operation failed: commit aborts
     int trees  # how many of the trees it can use
     MDB_cursor *write_cursor[TREE_COUNT]
 
-ctypedef struct lm_env:
-    MDB_env *env
+ctypedef struct LmdbEnv:
+    MDB_env *mdb
     MDB_dbi dbi[TREE_COUNT]
     int trees  # how many of them are open
     unsigned int page_bytes
     pthread_mutex_t lock
-    lm_txn *idle
+    LmdbTxn *idle
     int active_reads
     bint writing
     bint map_full
@@ -127,10 +127,10 @@ ctypedef struct lm_env:
 
 
 cdef class LmdbStore(Store):
-    cdef lm_env lm
+    cdef LmdbEnv env
     cdef readonly object path
     cdef readonly bint readonly
     cdef str real_path
-    cdef int need(self) except -1
-    cdef int check(self, int rc, str what) except -1
+    cdef int require_open(self) except -1
+    cdef int raise_if_failed(self, int rc, str what) except -1
     cdef int dispose(self) except -1

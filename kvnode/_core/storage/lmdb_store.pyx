@@ -102,44 +102,44 @@ cdef inline bint means_damage(int rc) noexcept nogil:
     )
 
 
-cdef int fail(lm_env *e, int rc, const char *what) noexcept nogil:
+cdef int fail(LmdbEnv *env, int rc, const char *what) noexcept nogil:
     if rc == MDB_MAP_FULL:
-        e.map_full = True
+        env.map_full = True
     if means_damage(rc):
         what = damaged
-    snprintf(e.error, sizeof(e.error), b"lmdb: %s: %s", what, mdb_strerror(rc))
+    snprintf(env.error, sizeof(env.error), b"lmdb: %s: %s", what, mdb_strerror(rc))
     return ST_FAILED
 
 
-cdef int fail_txn(lm_txn *t, int rc, const char *what) noexcept nogil:
+cdef int fail_txn(LmdbTxn *txn, int rc, const char *what) noexcept nogil:
     if rc == MDB_BAD_TXN:
-        if t.failed:
+        if txn.failed:
             return ST_FAILED  # the earlier error is the cause
         rc = MDB_PAGE_NOTFOUND  # LMDB does not report that when it opens a cursor
-    t.failed = True
-    return fail(t.env, rc, what)
+    txn.failed = True
+    return fail(txn.env, rc, what)
 
 
-cdef inline int status_of(lm_txn *t, int rc, const char *what) noexcept nogil:
-    return fail_txn(t, rc, what) if rc else ST_OK
+cdef inline int status_of(LmdbTxn *txn, int rc, const char *what) noexcept nogil:
+    return fail_txn(txn, rc, what) if rc else ST_OK
 
 
-cdef int misuse(lm_txn *t, const char *what) noexcept nogil:
-    t.failed = True
-    snprintf(t.env.error, sizeof(t.env.error), b"lmdb: %s", what)
+cdef int misuse(LmdbTxn *txn, const char *what) noexcept nogil:
+    txn.failed = True
+    snprintf(txn.env.error, sizeof(txn.env.error), b"lmdb: %s", what)
     return ST_FAILED
 
 
-cdef const char *lm_last_error(void *env) noexcept nogil:
-    return (<lm_env *>env).error
+cdef const char *lm_last_error(void *env_handle) noexcept nogil:
+    return (<LmdbEnv *>env_handle).error
 
 
 cdef inline MDB_val to_val(kv_slice s) noexcept nogil:
     return MDB_val(s.n, <void *>s.p)
 
 
-cdef inline kv_slice to_slice(MDB_val v) noexcept nogil:
-    return kv_slice(<const uint8_t *>v.mv_data, v.mv_size)
+cdef inline kv_slice to_slice(MDB_val found_value) noexcept nogil:
+    return kv_slice(<const uint8_t *>found_value.mv_data, found_value.mv_size)
 
 
 # ---- trees -------------------------------------------------------------------------------------
@@ -150,45 +150,45 @@ for number, name in enumerate(TREE_NAMES):
 
 
 cdef int open_more(
-    lm_env *e, MDB_txn *txn, int *trees, int wanted, unsigned int flags
+    LmdbEnv *env, MDB_txn *txn, int *trees, int wanted, unsigned int flags
 ) noexcept nogil:
     """Opens trees until *trees is `wanted`. Other transactions can use them once `txn` commits."""
     cdef int rc
     cdef unsigned int stored_flags = 0  # no tree has any; they would change the order of keys
     while trees[0] < wanted:
-        rc = mdb_dbi_open(txn, tree_names[trees[0]], flags, &e.dbi[trees[0]])
-        rc = rc or mdb_dbi_flags(txn, e.dbi[trees[0]], &stored_flags)
+        rc = mdb_dbi_open(txn, tree_names[trees[0]], flags, &env.dbi[trees[0]])
+        rc = rc or mdb_dbi_flags(txn, env.dbi[trees[0]], &stored_flags)
         if rc or stored_flags:
             return rc or MDB_INCOMPATIBLE
         trees[0] += 1
     return 0
 
 
-cdef int open_existing(lm_env *e) noexcept nogil:
+cdef int open_existing(LmdbEnv *env) noexcept nogil:
     """Opens the trees that the database has now, for the transactions that begin later."""
     cdef MDB_txn *txn
-    pthread_mutex_lock(&e.lock)
-    cdef int trees = e.trees
-    cdef int rc = mdb_txn_begin(e.env, NULL, MDB_RDONLY, &txn)
+    pthread_mutex_lock(&env.lock)
+    cdef int trees = env.trees
+    cdef int rc = mdb_txn_begin(env.mdb, NULL, MDB_RDONLY, &txn)
     if rc == 0:
-        rc = open_more(e, txn, &trees, TREE_COUNT, flags=0)
+        rc = open_more(env, txn, &trees, TREE_COUNT, flags=0)
         if rc in (0, MDB_NOTFOUND):
             rc = mdb_txn_commit(txn)
         else:
             mdb_txn_abort(txn)
     if rc == 0:
-        e.trees = trees
-    pthread_mutex_unlock(&e.lock)
+        env.trees = trees
+    pthread_mutex_unlock(&env.lock)
     return rc
 
 
-cdef inline bint misses_a_tree(lm_txn *t) noexcept nogil:
+cdef inline bint misses_a_tree(LmdbTxn *txn) noexcept nogil:
     """Returns whether a writer has added a tree that this transaction can't use."""
-    cdef MDB_stat st
+    cdef MDB_stat stat
     return (
-        t.trees < TREE_COUNT
-        and mdb_stat(t.txn, MAIN_DBI, &st) == 0
-        and st.ms_entries > <size_t>t.trees
+        txn.trees < TREE_COUNT
+        and mdb_stat(txn.mdb, MAIN_DBI, &stat) == 0
+        and stat.ms_entries > <size_t>txn.trees
     )
 
 
@@ -203,17 +203,17 @@ cdef inline uint32_t checksum(MDB_val key, const void *value, size_t n) noexcept
     return kv_crc32c(kv_crc32c(0, key.mv_data, key.mv_size), value, n)
 
 
-cdef int strip_checksum(lm_txn *t, int tree, MDB_val key, MDB_val *value) noexcept nogil:
+cdef int strip_checksum(LmdbTxn *txn, int tree, MDB_val key, MDB_val *value) noexcept nogil:
     """Shortens a stored value by its checksum. Fails if that is wrong."""
     cdef const uint8_t *p = <const uint8_t *>value.mv_data
     if value.mv_size >= CRC_BYTES:
         value.mv_size -= CRC_BYTES
         if kv_load_u32(p + value.mv_size) == checksum(key, p, value.mv_size):
             return ST_OK
-    t.failed = True
+    txn.failed = True
     snprintf(
-        t.env.error,
-        sizeof(t.env.error),
+        txn.env.error,
+        sizeof(txn.env.error),
         b"%s: an entry of the tree %s has a wrong CRC",
         damaged,
         tree_names[tree],
@@ -221,28 +221,34 @@ cdef int strip_checksum(lm_txn *t, int tree, MDB_val key, MDB_val *value) noexce
     return ST_FAILED
 
 
-cdef int confirm_missing(lm_txn *t, int tree, MDB_val key) noexcept nogil:
+cdef int confirm_missing(LmdbTxn *txn, int tree, MDB_val key) noexcept nogil:
     """Returns ST_NOTFOUND if the entries on both sides of a missing key are intact.
 
     A binary search that a damaged key has misled ends next to that key.
     """
     cdef void *cursor
-    cdef kv_slice k, v
-    if lm_cursor_open(t, tree, &cursor) != ST_OK:
+    cdef kv_slice found_key, found_value
+    if lm_cursor_open(txn, tree, &cursor) != ST_OK:
         return ST_FAILED
-    cdef int status = step(<lm_cur *>cursor, key, MDB_SET_RANGE, &k, &v)
+    cdef int status = step(<LmdbCursor *>cursor, key, MDB_SET_RANGE, &found_key, &found_value)
     if status != ST_FAILED:
-        status = step(<lm_cur *>cursor, key, MDB_PREV if status == ST_OK else MDB_LAST, &k, &v)
+        status = step(
+            <LmdbCursor *>cursor,
+            key,
+            MDB_PREV if status == ST_OK else MDB_LAST,
+            &found_key,
+            &found_value,
+        )
     lm_cursor_close(cursor)
     return ST_FAILED if status == ST_FAILED else ST_NOTFOUND
 
 
-cdef int put_with_checksum(lm_txn *t, int tree, MDB_val key, kv_slice value) noexcept nogil:
+cdef int put_with_checksum(LmdbTxn *txn, int tree, MDB_val key, kv_slice value) noexcept nogil:
     cdef MDB_val space = MDB_val(value.n + CRC_BYTES, NULL)
     cdef uint32_t crc = checksum(key, value.p, value.n)
-    cdef int rc = mdb_cursor_put(t.write_cursor[tree], &key, &space, MDB_RESERVE)
+    cdef int rc = mdb_cursor_put(txn.write_cursor[tree], &key, &space, MDB_RESERVE)
     if rc:
-        return fail_txn(t, rc, b"put")
+        return fail_txn(txn, rc, b"put")
     if value.n:
         memcpy(space.mv_data, value.p, value.n)
     kv_store_u32(<uint8_t *>space.mv_data + value.n, crc)
@@ -251,121 +257,121 @@ cdef int put_with_checksum(lm_txn *t, int tree, MDB_val key, kv_slice value) noe
 
 # ---- transactions ------------------------------------------------------------------------------
 
-cdef int lm_begin_write(void *env, void **txn) noexcept nogil:
-    cdef lm_env *e = <lm_env *>env
-    if e.env == NULL:
+cdef int lm_begin_write(void *env_handle, void **txn_handle) noexcept nogil:
+    cdef LmdbEnv *env = <LmdbEnv *>env_handle
+    if env.mdb == NULL:
         return ST_FAILED
-    cdef lm_txn *t = <lm_txn *>calloc(1, sizeof(lm_txn))
-    cdef int rc = mdb_txn_begin(e.env, NULL, 0, &t.txn) if t != NULL else ENOMEM
+    cdef LmdbTxn *txn = <LmdbTxn *>calloc(1, sizeof(LmdbTxn))
+    cdef int rc = mdb_txn_begin(env.mdb, NULL, 0, &txn.mdb) if txn != NULL else ENOMEM
     if rc:
-        free(t)
-        return fail(e, rc, b"begin write")
-    t.env = e
-    t.trees = e.trees
-    t.writes = True
-    e.writing = True
-    txn[0] = t
+        free(txn)
+        return fail(env, rc, b"begin write")
+    txn.env = env
+    txn.trees = env.trees
+    txn.writes = True
+    env.writing = True
+    txn_handle[0] = txn
     return ST_OK
 
 
-cdef void close_cursors(lm_txn *t) noexcept nogil:
-    while t.cursors != NULL:
-        lm_cursor_close(t.cursors)
+cdef void close_cursors(LmdbTxn *txn) noexcept nogil:
+    while txn.cursors != NULL:
+        lm_cursor_close(txn.cursors)
 
 
-cdef int commit_new_trees(lm_txn *t) noexcept nogil:
+cdef int commit_new_trees(LmdbTxn *txn) noexcept nogil:
     """LMDB lets only one transaction of a process open trees, so new readers wait meanwhile."""
-    pthread_mutex_lock(&t.env.lock)
-    cdef int rc = mdb_txn_commit(t.txn)
+    pthread_mutex_lock(&txn.env.lock)
+    cdef int rc = mdb_txn_commit(txn.mdb)
     if rc == 0:
-        t.env.trees = t.trees
-    pthread_mutex_unlock(&t.env.lock)
+        txn.env.trees = txn.trees
+    pthread_mutex_unlock(&txn.env.lock)
     return rc
 
 
-cdef int lm_commit(void *txn) noexcept nogil:
-    cdef lm_txn *t = <lm_txn *>txn
-    cdef lm_env *e = t.env
-    if t.failed:
-        lm_abort(txn)
+cdef int lm_commit(void *txn_handle) noexcept nogil:
+    cdef LmdbTxn *txn = <LmdbTxn *>txn_handle
+    cdef LmdbEnv *env = txn.env
+    if txn.failed:
+        lm_abort(txn_handle)
         return ST_FAILED
-    close_cursors(t)
+    close_cursors(txn)
     cdef uint64_t started = meter_now_ns()
-    cdef int rc = mdb_txn_commit(t.txn) if t.trees == e.trees else commit_new_trees(t)
+    cdef int rc = mdb_txn_commit(txn.mdb) if txn.trees == env.trees else commit_new_trees(txn)
     COMMIT_TIME.observe(meter_now_ns() - started)
-    free(t)
-    e.writing = False
-    return fail(e, rc, b"commit") if rc else ST_OK
+    free(txn)
+    env.writing = False
+    return fail(env, rc, b"commit") if rc else ST_OK
 
 
-cdef void lm_abort(void *txn) noexcept nogil:
-    cdef lm_txn *t = <lm_txn *>txn
-    close_cursors(t)
-    mdb_txn_abort(t.txn)
-    t.env.writing = False
-    free(t)
+cdef void lm_abort(void *txn_handle) noexcept nogil:
+    cdef LmdbTxn *txn = <LmdbTxn *>txn_handle
+    close_cursors(txn)
+    mdb_txn_abort(txn.mdb)
+    txn.env.writing = False
+    free(txn)
 
 
-cdef int renew(lm_env *e, lm_txn *t, int trees) noexcept nogil:
+cdef int renew(LmdbEnv *env, LmdbTxn *txn, int trees) noexcept nogil:
     """Takes a snapshot. `trees` were open before this call."""
     cdef int rc
-    t.trees = trees
-    if t.txn != NULL:
-        rc = mdb_txn_renew(t.txn)
+    txn.trees = trees
+    if txn.mdb != NULL:
+        rc = mdb_txn_renew(txn.mdb)
     else:
-        rc = mdb_txn_begin(e.env, NULL, MDB_RDONLY, &t.txn)
-    if rc or not misses_a_tree(t):
+        rc = mdb_txn_begin(env.mdb, NULL, MDB_RDONLY, &txn.mdb)
+    if rc or not misses_a_tree(txn):
         return rc
-    mdb_txn_reset(t.txn)
-    rc = open_existing(e)
-    if rc == 0 and e.trees == trees:
-        return mdb_txn_renew(t.txn)  # the other trees are not kvnode's
-    return rc or renew(e, t, e.trees)
+    mdb_txn_reset(txn.mdb)
+    rc = open_existing(env)
+    if rc == 0 and env.trees == trees:
+        return mdb_txn_renew(txn.mdb)  # the other trees are not kvnode's
+    return rc or renew(env, txn, env.trees)
 
 
-cdef int adopt_map(lm_env *e) noexcept nogil:
+cdef int adopt_map(LmdbEnv *env) noexcept nogil:
     """Remaps after another process grew the database, unless the old mapping is still in use."""
     cdef int rc = MDB_MAP_RESIZED
-    pthread_mutex_lock(&e.lock)
-    if e.active_reads == 1 and not e.writing:
-        rc = mdb_env_set_mapsize(e.env, 0)
-        e.address = NULL
-    pthread_mutex_unlock(&e.lock)
+    pthread_mutex_lock(&env.lock)
+    if env.active_reads == 1 and not env.writing:
+        rc = mdb_env_set_mapsize(env.mdb, 0)
+        env.address = NULL
+    pthread_mutex_unlock(&env.lock)
     return rc
 
 
-cdef int lm_begin_read(void *env, void **txn) noexcept nogil:
-    cdef lm_env *e = <lm_env *>env
-    if e.env == NULL:
+cdef int lm_begin_read(void *env_handle, void **txn_handle) noexcept nogil:
+    cdef LmdbEnv *env = <LmdbEnv *>env_handle
+    if env.mdb == NULL:
         return ST_FAILED
-    pthread_mutex_lock(&e.lock)
-    e.active_reads += 1
-    cdef int trees = e.trees
-    cdef lm_txn *t = e.idle
-    if t != NULL:
-        e.idle = t.next
-    pthread_mutex_unlock(&e.lock)
-    if t == NULL:
-        t = <lm_txn *>calloc(1, sizeof(lm_txn))
-    cdef int rc = renew(e, t, trees) if t != NULL else ENOMEM
+    pthread_mutex_lock(&env.lock)
+    env.active_reads += 1
+    cdef int trees = env.trees
+    cdef LmdbTxn *txn = env.idle
+    if txn != NULL:
+        env.idle = txn.next
+    pthread_mutex_unlock(&env.lock)
+    if txn == NULL:
+        txn = <LmdbTxn *>calloc(1, sizeof(LmdbTxn))
+    cdef int rc = renew(env, txn, trees) if txn != NULL else ENOMEM
     if rc == MDB_MAP_RESIZED:
-        rc = adopt_map(e) or renew(e, t, trees)
+        rc = adopt_map(env) or renew(env, txn, trees)
     if rc:
-        if t != NULL and t.txn != NULL:
-            mdb_txn_abort(t.txn)
-        free(t)
-        pthread_mutex_lock(&e.lock)
-        e.active_reads -= 1
-        pthread_mutex_unlock(&e.lock)
-        return fail(e, rc, b"begin read")
-    t.env = e
-    txn[0] = t
+        if txn != NULL and txn.mdb != NULL:
+            mdb_txn_abort(txn.mdb)
+        free(txn)
+        pthread_mutex_lock(&env.lock)
+        env.active_reads -= 1
+        pthread_mutex_unlock(&env.lock)
+        return fail(env, rc, b"begin read")
+    txn.env = env
+    txn_handle[0] = txn
     return ST_OK
 
 
-cdef inline int idle_count(const lm_env *e) noexcept nogil:
+cdef inline int idle_count(const LmdbEnv *env) noexcept nogil:
     """Returns how many read transactions wait to be reused. The caller holds the lock."""
-    cdef const lm_txn *idle = e.idle
+    cdef const LmdbTxn *idle = env.idle
     cdef int count = 0
     while idle != NULL:
         count += 1
@@ -373,187 +379,205 @@ cdef inline int idle_count(const lm_env *e) noexcept nogil:
     return count
 
 
-cdef void lm_end_read(void *txn) noexcept nogil:
-    cdef lm_txn *t = <lm_txn *>txn
-    cdef lm_env *e = t.env
-    close_cursors(t)
-    mdb_txn_reset(t.txn)
-    pthread_mutex_lock(&e.lock)
-    e.active_reads -= 1
-    if idle_count(e) < IDLE_READS_MAX:
-        t.next = e.idle
-        e.idle = t
-        t = NULL
-    pthread_mutex_unlock(&e.lock)
-    if t != NULL:
-        mdb_txn_abort(t.txn)
-        free(t)
+cdef void lm_end_read(void *txn_handle) noexcept nogil:
+    cdef LmdbTxn *txn = <LmdbTxn *>txn_handle
+    cdef LmdbEnv *env = txn.env
+    close_cursors(txn)
+    mdb_txn_reset(txn.mdb)
+    pthread_mutex_lock(&env.lock)
+    env.active_reads -= 1
+    if idle_count(env) < IDLE_READS_MAX:
+        txn.next = env.idle
+        env.idle = txn
+        txn = NULL
+    pthread_mutex_unlock(&env.lock)
+    if txn != NULL:
+        mdb_txn_abort(txn.mdb)
+        free(txn)
 
 
 # ---- single operations -------------------------------------------------------------------------
 
-cdef int lm_get(void *txn, int tree, kv_slice key, kv_slice *value) noexcept nogil:
-    cdef lm_txn *t = <lm_txn *>txn
-    cdef MDB_val k = to_val(key)
-    cdef MDB_val v
+cdef int lm_get(void *txn_handle, int tree, kv_slice key, kv_slice *value) noexcept nogil:
+    cdef LmdbTxn *txn = <LmdbTxn *>txn_handle
+    cdef MDB_val mdb_key = to_val(key)
+    cdef MDB_val mdb_value
     cdef int rc
-    if key.n == 0 or key.n > ST_KEY_MAX or tree >= t.trees:
+    if key.n == 0 or key.n > ST_KEY_MAX or tree >= txn.trees:
         return ST_NOTFOUND
-    rc = mdb_get(t.txn, t.env.dbi[tree], &k, &v)
-    count_work(WORK_LOOKUP + (0 if rc else v.mv_size // BYTES_PER_WORK))
+    rc = mdb_get(txn.mdb, txn.env.dbi[tree], &mdb_key, &mdb_value)
+    count_work(WORK_LOOKUP + (0 if rc else mdb_value.mv_size // BYTES_PER_WORK))
     if rc == MDB_NOTFOUND:
-        return confirm_missing(t, tree, k) if has_checksums(tree) else ST_NOTFOUND
+        return confirm_missing(txn, tree, mdb_key) if has_checksums(tree) else ST_NOTFOUND
     if rc:
-        return fail_txn(t, rc, b"get")
-    if has_checksums(tree) and strip_checksum(t, tree, k, &v) != ST_OK:
+        return fail_txn(txn, rc, b"get")
+    if has_checksums(tree) and strip_checksum(txn, tree, mdb_key, &mdb_value) != ST_OK:
         return ST_FAILED
-    value[0] = to_slice(v)
+    value[0] = to_slice(mdb_value)
     return ST_OK
 
 
-cdef int prepare_write(lm_txn *t, int tree, size_t key_bytes) noexcept nogil:
+cdef int prepare_write(LmdbTxn *txn, int tree, size_t key_bytes) noexcept nogil:
     """Opens the tree's write cursor, which saves the descent when keys arrive in order."""
     cdef int rc
-    if not t.writes:
-        return misuse(t, b"write in a read transaction")
+    if not txn.writes:
+        return misuse(txn, b"write in a read transaction")
     if key_bytes == 0 or key_bytes > ST_KEY_MAX:
-        return misuse(t, b"key is empty or longer than 511 bytes")
-    if t.write_cursor[tree] == NULL:
-        rc = open_more(t.env, t.txn, &t.trees, tree + 1, MDB_CREATE)
-        rc = rc or mdb_cursor_open(t.txn, t.env.dbi[tree], &t.write_cursor[tree])
+        return misuse(txn, b"key is empty or longer than 511 bytes")
+    if txn.write_cursor[tree] == NULL:
+        rc = open_more(txn.env, txn.mdb, &txn.trees, tree + 1, MDB_CREATE)
+        rc = rc or mdb_cursor_open(txn.mdb, txn.env.dbi[tree], &txn.write_cursor[tree])
         if rc:
-            return fail_txn(t, rc, b"open cursor")
+            return fail_txn(txn, rc, b"open cursor")
     return ST_OK
 
 
-cdef int lm_put(void *txn, int tree, kv_slice key, kv_slice value) noexcept nogil:
-    cdef lm_txn *t = <lm_txn *>txn
-    cdef MDB_val k = to_val(key)
-    cdef MDB_val v = to_val(value)
-    if prepare_write(t, tree, key.n) != ST_OK:
+cdef int lm_put(void *txn_handle, int tree, kv_slice key, kv_slice value) noexcept nogil:
+    cdef LmdbTxn *txn = <LmdbTxn *>txn_handle
+    cdef MDB_val mdb_key = to_val(key)
+    cdef MDB_val mdb_value = to_val(value)
+    if prepare_write(txn, tree, key.n) != ST_OK:
         return ST_FAILED
     if has_checksums(tree):
-        return put_with_checksum(t, tree, k, value)
-    return status_of(t, mdb_cursor_put(t.write_cursor[tree], &k, &v, 0), b"put")
+        return put_with_checksum(txn, tree, mdb_key, value)
+    return status_of(txn, mdb_cursor_put(txn.write_cursor[tree], &mdb_key, &mdb_value, 0), b"put")
 
 
-cdef int lm_append(void *txn, int tree, kv_slice key, size_t n, uint8_t **dst) noexcept nogil:
-    cdef lm_txn *t = <lm_txn *>txn
-    cdef MDB_val k = to_val(key)
-    cdef MDB_val v = MDB_val(n, NULL)
+cdef int lm_append(
+    void *txn_handle, int tree, kv_slice key, size_t n, uint8_t **dst
+) noexcept nogil:
+    cdef LmdbTxn *txn = <LmdbTxn *>txn_handle
+    cdef MDB_val mdb_key = to_val(key)
+    cdef MDB_val mdb_value = MDB_val(n, NULL)
     if has_checksums(tree):
-        return misuse(t, b"append to a tree with checksums")
-    if prepare_write(t, tree, key.n) != ST_OK:
+        return misuse(txn, b"append to a tree with checksums")
+    if prepare_write(txn, tree, key.n) != ST_OK:
         return ST_FAILED
-    cdef int rc = mdb_cursor_put(t.write_cursor[tree], &k, &v, MDB_APPEND | MDB_RESERVE)
+    cdef int rc = mdb_cursor_put(
+        txn.write_cursor[tree], &mdb_key, &mdb_value, MDB_APPEND | MDB_RESERVE
+    )
     if rc == MDB_KEYEXIST:
-        return misuse(t, b"append of a key that does not sort last")
+        return misuse(txn, b"append of a key that does not sort last")
     if rc:
-        return fail_txn(t, rc, b"append")
-    dst[0] = <uint8_t *>v.mv_data
+        return fail_txn(txn, rc, b"append")
+    dst[0] = <uint8_t *>mdb_value.mv_data
     return ST_OK
 
 
-cdef int lm_delete(void *txn, int tree, kv_slice key) noexcept nogil:
-    cdef lm_txn *t = <lm_txn *>txn
-    cdef MDB_val k = to_val(key)
-    cdef MDB_val v
-    if tree >= t.trees:
+cdef int lm_delete(void *txn_handle, int tree, kv_slice key) noexcept nogil:
+    cdef LmdbTxn *txn = <LmdbTxn *>txn_handle
+    cdef MDB_val mdb_key = to_val(key)
+    cdef MDB_val mdb_value
+    if tree >= txn.trees:
         return ST_NOTFOUND
-    if prepare_write(t, tree, key.n) != ST_OK:
+    if prepare_write(txn, tree, key.n) != ST_OK:
         return ST_FAILED
-    cdef int rc = mdb_cursor_get(t.write_cursor[tree], &k, &v, MDB_SET)
+    cdef int rc = mdb_cursor_get(txn.write_cursor[tree], &mdb_key, &mdb_value, MDB_SET)
     if rc == MDB_NOTFOUND:
         return ST_NOTFOUND
     if rc == 0:
-        rc = mdb_cursor_del(t.write_cursor[tree], 0)
-    return status_of(t, rc, b"delete")
+        rc = mdb_cursor_del(txn.write_cursor[tree], 0)
+    return status_of(txn, rc, b"delete")
 
 
 # ---- cursors -----------------------------------------------------------------------------------
 
-cdef int lm_cursor_open(void *txn, int tree, void **cur) noexcept nogil:
-    cdef lm_txn *t = <lm_txn *>txn
-    cdef lm_cur *c = <lm_cur *>calloc(1, sizeof(lm_cur))
-    cdef int rc = 0 if c != NULL else ENOMEM
-    if rc == 0 and tree < t.trees:
-        rc = mdb_cursor_open(t.txn, t.env.dbi[tree], &c.cursor)
+cdef int lm_cursor_open(void *txn_handle, int tree, void **handle) noexcept nogil:
+    cdef LmdbTxn *txn = <LmdbTxn *>txn_handle
+    cdef LmdbCursor *cursor = <LmdbCursor *>calloc(1, sizeof(LmdbCursor))
+    cdef int rc = 0 if cursor != NULL else ENOMEM
+    if rc == 0 and tree < txn.trees:
+        rc = mdb_cursor_open(txn.mdb, txn.env.dbi[tree], &cursor.mdb)
     if rc:
-        free(c)
-        return fail_txn(t, rc, b"open cursor")
-    c.txn = t
-    c.tree = tree
-    c.next = t.cursors
-    if c.next != NULL:
-        c.next.prev = c
-    t.cursors = c
-    cur[0] = c
+        free(cursor)
+        return fail_txn(txn, rc, b"open cursor")
+    cursor.txn = txn
+    cursor.tree = tree
+    cursor.next = txn.cursors
+    if cursor.next != NULL:
+        cursor.next.prev = cursor
+    txn.cursors = cursor
+    handle[0] = cursor
     return ST_OK
 
 
-cdef void lm_cursor_close(void *cur) noexcept nogil:
-    cdef lm_cur *c = <lm_cur *>cur
-    if c.prev != NULL:
-        c.prev.next = c.next
+cdef void lm_cursor_close(void *handle) noexcept nogil:
+    cdef LmdbCursor *cursor = <LmdbCursor *>handle
+    if cursor.prev != NULL:
+        cursor.prev.next = cursor.next
     else:
-        c.txn.cursors = c.next
-    if c.next != NULL:
-        c.next.prev = c.prev
-    if c.cursor != NULL:
-        mdb_cursor_close(c.cursor)
-    free(c)
+        cursor.txn.cursors = cursor.next
+    if cursor.next != NULL:
+        cursor.next.prev = cursor.prev
+    if cursor.mdb != NULL:
+        mdb_cursor_close(cursor.mdb)
+    free(cursor)
 
 
-cdef int step(lm_cur *c, MDB_val key, MDB_cursor_op op, kv_slice *k, kv_slice *v) noexcept nogil:
-    cdef MDB_val val
-    cdef int rc = mdb_cursor_get(c.cursor, &key, &val, op) if c.cursor != NULL else MDB_NOTFOUND
+cdef int step(
+    LmdbCursor *cursor, MDB_val key, MDB_cursor_op op, kv_slice *found_key, kv_slice *found_value
+) noexcept nogil:
+    cdef MDB_val value
+    cdef int rc = (
+        mdb_cursor_get(cursor.mdb, &key, &value, op) if cursor.mdb != NULL else MDB_NOTFOUND
+    )
     count_work(WORK_STEP if op == MDB_NEXT else WORK_LOOKUP)
     if rc == 0:
-        count_work(val.mv_size // BYTES_PER_WORK)
-    if rc == 0 and has_checksums(c.tree) and strip_checksum(c.txn, c.tree, key, &val) != ST_OK:
+        count_work(value.mv_size // BYTES_PER_WORK)
+    if (
+        rc == 0
+        and has_checksums(cursor.tree)
+        and strip_checksum(cursor.txn, cursor.tree, key, &value) != ST_OK
+    ):
         return ST_FAILED
-    c.ended = rc == MDB_NOTFOUND or (rc == 0 and not is_below(to_slice(key), c.end))
-    if c.ended:
+    cursor.ended = rc == MDB_NOTFOUND or (rc == 0 and not is_below(to_slice(key), cursor.end))
+    if cursor.ended:
         return ST_NOTFOUND
     if rc:
-        return fail_txn(c.txn, rc, b"cursor")
-    k[0] = to_slice(key)
-    v[0] = to_slice(val)
+        return fail_txn(cursor.txn, rc, b"cursor")
+    found_key[0] = to_slice(key)
+    found_value[0] = to_slice(value)
     return ST_OK
 
 
 cdef int lm_cursor_seek(
-    void *cur, kv_slice start, kv_slice end, kv_slice *k, kv_slice *v
+    void *handle, kv_slice start, kv_slice end, kv_slice *found_key, kv_slice *found_value
 ) noexcept nogil:
-    (<lm_cur *>cur).end = end
-    return step(<lm_cur *>cur, to_val(start), MDB_SET_RANGE if start.n else MDB_FIRST, k, v)
+    (<LmdbCursor *>handle).end = end
+    return step(
+        <LmdbCursor *>handle,
+        to_val(start),
+        MDB_SET_RANGE if start.n else MDB_FIRST,
+        found_key,
+        found_value,
+    )
 
 
-cdef int lm_cursor_next(void *cur, kv_slice *k, kv_slice *v) noexcept nogil:
-    if (<lm_cur *>cur).ended:
+cdef int lm_cursor_next(void *handle, kv_slice *found_key, kv_slice *found_value) noexcept nogil:
+    if (<LmdbCursor *>handle).ended:
         return ST_NOTFOUND
-    return step(<lm_cur *>cur, MDB_val(0, NULL), MDB_NEXT, k, v)
+    return step(<LmdbCursor *>handle, MDB_val(0, NULL), MDB_NEXT, found_key, found_value)
 
 
 # ---- sizes -------------------------------------------------------------------------------------
 
-cdef uint64_t lm_used_bytes(void *txn) noexcept nogil:
-    cdef lm_txn *t = <lm_txn *>txn
-    cdef MDB_stat st
+cdef uint64_t lm_used_bytes(void *txn_handle) noexcept nogil:
+    cdef LmdbTxn *txn = <LmdbTxn *>txn_handle
+    cdef MDB_stat stat
     cdef uint64_t pages = 0
     cdef int i
-    for i in range(t.trees):
-        if mdb_stat(t.txn, t.env.dbi[i], &st) == 0:
-            pages += st.ms_branch_pages + st.ms_leaf_pages + st.ms_overflow_pages
-    return pages * t.env.page_bytes
+    for i in range(txn.trees):
+        if mdb_stat(txn.mdb, txn.env.dbi[i], &stat) == 0:
+            pages += stat.ms_branch_pages + stat.ms_leaf_pages + stat.ms_overflow_pages
+    return pages * txn.env.page_bytes
 
 
-cdef uint64_t lm_entries(void *txn, int tree) noexcept nogil:
-    cdef lm_txn *t = <lm_txn *>txn
-    cdef MDB_stat st
-    if tree >= t.trees or mdb_stat(t.txn, t.env.dbi[tree], &st):
+cdef uint64_t lm_entries(void *txn_handle, int tree) noexcept nogil:
+    cdef LmdbTxn *txn = <LmdbTxn *>txn_handle
+    cdef MDB_stat stat
+    if tree >= txn.trees or mdb_stat(txn.mdb, txn.env.dbi[tree], &stat):
         return 0
-    return st.ms_entries
+    return stat.ms_entries
 
 
 # ---- the objects -------------------------------------------------------------------------------
@@ -584,21 +608,21 @@ cdef class LmdbStore(Store):
             raise StoreError(f"{self.path}: this process has the database open already")
         _open_databases.add(real_path)
         self.real_path = real_path
-        pthread_mutex_init(&self.lm.lock, NULL)
-        self.check(mdb_env_create(&self.lm.env), "create environment")
-        self.check(mdb_env_set_maxdbs(self.lm.env, TREE_COUNT), "set trees")
-        self.check(mdb_env_set_maxreaders(self.lm.env, max_readers), "set readers")
-        self.check(mdb_env_set_mapsize(self.lm.env, map_bytes), "set map size")
+        pthread_mutex_init(&self.env.lock, NULL)
+        self.raise_if_failed(mdb_env_create(&self.env.mdb), "create environment")
+        self.raise_if_failed(mdb_env_set_maxdbs(self.env.mdb, TREE_COUNT), "set trees")
+        self.raise_if_failed(mdb_env_set_maxreaders(self.env.mdb, max_readers), "set readers")
+        self.raise_if_failed(mdb_env_set_mapsize(self.env.mdb, map_bytes), "set map size")
         if readonly:
             flags |= MDB_RDONLY
         if via is not None:
             flags |= MDB_NOSUBDIR
         name = os.fsencode(self.path if via is None else via)
-        self.check(mdb_env_open(self.lm.env, name, flags, 0o600), "open")
-        self.check(mdb_env_get_fd(self.lm.env, &self.lm.fd), "fd")
+        self.raise_if_failed(mdb_env_open(self.env.mdb, name, flags, 0o600), "open")
+        self.raise_if_failed(mdb_env_get_fd(self.env.mdb, &self.env.fd), "fd")
         self.open_trees(create and not readonly)
         self.ops = kv_store(
-            env=&self.lm,
+            env=&self.env,
             begin_write=lm_begin_write,
             commit=lm_commit,
             abort=lm_abort,
@@ -616,7 +640,7 @@ cdef class LmdbStore(Store):
             entries=lm_entries,
             last_error=lm_last_error,
         )
-        self.find_database()
+        self.find_mapping()
 
     def open_trees(self, bint create):
         """Opens the trees. Writes only to create them in an empty environment."""
@@ -624,24 +648,24 @@ cdef class LmdbStore(Store):
         cdef MDB_stat stat
         cdef int rc
         cdef int trees = 0
-        self.check(mdb_env_stat(self.lm.env, &stat), "stat")
-        self.lm.page_bytes = stat.ms_psize
+        self.raise_if_failed(mdb_env_stat(self.env.mdb, &stat), "stat")
+        self.env.page_bytes = stat.ms_psize
         if create and stat.ms_entries == 0:
-            self.check(mdb_txn_begin(self.lm.env, NULL, 0, &txn), "begin")
-            rc = open_more(&self.lm, txn, &trees, FIRST_TREES, MDB_CREATE)
+            self.raise_if_failed(mdb_txn_begin(self.env.mdb, NULL, 0, &txn), "begin")
+            rc = open_more(&self.env, txn, &trees, FIRST_TREES, MDB_CREATE)
             if rc:
                 mdb_txn_abort(txn)
-            self.check(rc or mdb_txn_commit(txn), "create trees")
-        self.check(open_existing(&self.lm), "open trees")
-        if self.lm.trees < FIRST_TREES:
-            text = f"the database has no tree {TREE_NAMES[self.lm.trees]!r}"
+            self.raise_if_failed(rc or mdb_txn_commit(txn), "create trees")
+        self.raise_if_failed(open_existing(&self.env), "open trees")
+        if self.env.trees < FIRST_TREES:
+            text = f"the database has no tree {TREE_NAMES[self.env.trees]!r}"
             raise CorruptionError(text, self.path)
 
-    cdef int need(self) except -1:
-        if self.lm.env == NULL:
+    cdef int require_open(self) except -1:
+        if self.env.mdb == NULL:
             raise StoreError(f"{self.path}: the store is closed")
 
-    cdef int check(self, int rc, str what) except -1:
+    cdef int raise_if_failed(self, int rc, str what) except -1:
         if rc == 0:
             return 0
         text = mdb_strerror(rc).decode("utf-8", "replace")
@@ -653,38 +677,38 @@ cdef class LmdbStore(Store):
 
     def begin_write(self):
         """Returns a WriteTxn. Blocking: waits while another process has a write transaction."""
-        self.need()
+        self.require_open()
         if self.readonly:
             raise StoreError(f"{self.path}: opened read-only")
         return WriteTxn(self)
 
     def begin_read(self):
         """Returns a ReadTxn on the last committed state."""
-        self.need()
+        self.require_open()
         return ReadTxn(self)
 
     # -- state
 
     @property
     def page_bytes(self):
-        return self.lm.page_bytes
+        return self.env.page_bytes
 
     @property
     def map_full(self):
         """Whether a transaction failed because the map is full. grow() resets it."""
-        return self.lm.map_full
+        return self.env.map_full
 
     def info(self):
         """Returns LMDB's MDB_envinfo, and this process's active read transactions as "reads"."""
         cdef MDB_envinfo info
-        self.need()
-        self.check(mdb_env_info(self.lm.env, &info), "info")
+        self.require_open()
+        self.raise_if_failed(mdb_env_info(self.env.mdb, &info), "info")
         return {
             "map_bytes": info.me_mapsize,
             "last_page": info.me_last_pgno,
             "last_txn": info.me_last_txnid,
             "readers": info.me_numreaders,
-            "reads": self.lm.active_reads,
+            "reads": self.env.active_reads,
         }
 
     def tree_bytes(self, int tree):
@@ -692,40 +716,40 @@ cdef class LmdbStore(Store):
         cdef MDB_stat stat
         cdef void *txn
         assert 0 <= tree < TREE_COUNT
-        self.need()
-        if lm_begin_read(&self.lm, &txn) != ST_OK:
-            raise StoreError(f"{self.path}: {self.lm.error.decode()}")
+        self.require_open()
+        if lm_begin_read(&self.env, &txn) != ST_OK:
+            raise StoreError(f"{self.path}: {self.env.error.decode()}")
         cdef int rc = 0
         stat.ms_branch_pages = stat.ms_leaf_pages = 0
-        if tree < (<lm_txn *>txn).trees:
-            rc = mdb_stat((<lm_txn *>txn).txn, self.lm.dbi[tree], &stat)
+        if tree < (<LmdbTxn *>txn).trees:
+            rc = mdb_stat((<LmdbTxn *>txn).mdb, self.env.dbi[tree], &stat)
         lm_end_read(txn)
-        self.check(rc, "stat")
-        return (stat.ms_branch_pages + stat.ms_leaf_pages) * self.lm.page_bytes
+        self.raise_if_failed(rc, "stat")
+        return (stat.ms_branch_pages + stat.ms_leaf_pages) * self.env.page_bytes
 
     # -- disk
 
     def sync(self):
         """Makes the file durable, whoever wrote it. Blocking, without the GIL."""
         cdef int rc = 0
-        self.need()
+        self.require_open()
         with nogil:
-            if fdatasync(self.lm.fd) != 0:
+            if fdatasync(self.env.fd) != 0:
                 rc = errno
-        self.check(rc, "sync")
+        self.raise_if_failed(rc, "sync")
 
-    def find_database(self):
+    def find_mapping(self):
         """Looks up the address of the mapping, which LMDB reports only for fixed maps."""
         cdef size_t begin
         path = os.path.join(self.real_path, "data.mdb")
-        self.lm.address = NULL
+        self.env.address = NULL
         with open("/proc/self/maps") as lines:
             for line in lines:
                 fields = line.rstrip("\n").split(maxsplit=5)
                 if len(fields) == 6 and fields[5] == path:
                     begin, end = (int(address, 16) for address in fields[0].split("-"))
-                    self.lm.address = <char *>begin
-                    self.lm.address_bytes = end - begin
+                    self.env.address = <char *>begin
+                    self.env.address_bytes = end - begin
                     return
 
     def release(self):
@@ -737,75 +761,75 @@ cdef class LmdbStore(Store):
         """
         cdef size_t at = 0
         cdef size_t end
-        self.need()
-        if self.readonly and self.lm.address == NULL:
-            self.find_database()
-        end = <size_t>(self.info()["last_page"] + 1) * self.lm.page_bytes
+        self.require_open()
+        if self.readonly and self.env.address == NULL:
+            self.find_mapping()
+        end = <size_t>(self.info()["last_page"] + 1) * self.env.page_bytes
         with nogil:
             while at < end:
-                pthread_mutex_lock(&self.lm.lock)
-                if self.lm.address == NULL or at >= self.lm.address_bytes:
+                pthread_mutex_lock(&self.env.lock)
+                if self.env.address == NULL or at >= self.env.address_bytes:
                     end = 0
                 else:
                     madvise(
-                        self.lm.address + at,
+                        self.env.address + at,
                         min(end - at, <size_t>RELEASE_CHUNK_BYTES),
                         MADV_DONTNEED,
                     )
-                pthread_mutex_unlock(&self.lm.lock)
+                pthread_mutex_unlock(&self.env.lock)
                 at += RELEASE_CHUNK_BYTES
 
     def reader_check(self):
         """Frees the reader slots of dead processes; returns how many there were."""
         cdef int dead = 0
-        self.need()
-        self.check(mdb_reader_check(self.lm.env, &dead), "reader check")
+        self.require_open()
+        self.raise_if_failed(mdb_reader_check(self.env.mdb, &dead), "reader check")
         return dead
 
     def grow(self, size_t map_bytes):
         """Enlarges the database; fails while a transaction of this process is active."""
         cdef int rc = 0
         cdef bint busy
-        self.need()
-        pthread_mutex_lock(&self.lm.lock)
-        busy = self.lm.active_reads > 0 or self.lm.writing
+        self.require_open()
+        pthread_mutex_lock(&self.env.lock)
+        busy = self.env.active_reads > 0 or self.env.writing
         if not busy:
-            rc = mdb_env_set_mapsize(self.lm.env, map_bytes)
-            self.lm.address = NULL
+            rc = mdb_env_set_mapsize(self.env.mdb, map_bytes)
+            self.env.address = NULL
             if rc == 0:
-                self.lm.map_full = False
-                self.find_database()
-        pthread_mutex_unlock(&self.lm.lock)
+                self.env.map_full = False
+                self.find_mapping()
+        pthread_mutex_unlock(&self.env.lock)
         if busy:
             raise StoreError(f"{self.path}: cannot grow the map while transactions are active")
-        self.check(rc, "grow")
+        self.raise_if_failed(rc, "grow")
 
     def close(self):
         """Closes the environment; every transaction must have ended."""
-        if self.lm.env == NULL:
+        if self.env.mdb == NULL:
             return
-        if self.lm.active_reads or self.lm.writing:
+        if self.env.active_reads or self.env.writing:
             raise StoreError(f"{self.path}: cannot close while transactions are active")
         self.dispose()
 
     cdef int dispose(self) except -1:
-        cdef lm_txn *t
-        while self.lm.idle != NULL:
-            t = self.lm.idle
-            self.lm.idle = t.next
-            mdb_txn_abort(t.txn)
-            free(t)
-        if self.lm.env != NULL:
+        cdef LmdbTxn *txn
+        while self.env.idle != NULL:
+            txn = self.env.idle
+            self.env.idle = txn.next
+            mdb_txn_abort(txn.mdb)
+            free(txn)
+        if self.env.mdb != NULL:
             with nogil:  # unmaps: tens of milliseconds for a large database
-                mdb_env_close(self.lm.env)
-            self.lm.env = NULL
+                mdb_env_close(self.env.mdb)
+            self.env.mdb = NULL
         _open_databases.discard(self.real_path)
         self.real_path = None  # another store may open the database before __dealloc__ runs
-        snprintf(self.lm.error, sizeof(self.lm.error), b"lmdb: the store is closed")
+        snprintf(self.env.error, sizeof(self.env.error), b"lmdb: the store is closed")
 
     def __dealloc__(self):
         self.dispose()
-        pthread_mutex_destroy(&self.lm.lock)
+        pthread_mutex_destroy(&self.env.lock)
 
 
 def engine_version():

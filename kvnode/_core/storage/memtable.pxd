@@ -24,7 +24,7 @@ cdef enum:
 ctypedef uint32_t Ref
 
 # One key. `height` links and then the key's bytes follow it.
-ctypedef struct Node:
+ctypedef struct SkipListNode:
     uint32_t hash
     Ref next_in_bucket
     Ref newest  # a version
@@ -33,7 +33,7 @@ ctypedef struct Node:
     uint8_t height
 
 # One value of a key, or its deletion. The value's bytes follow it.
-ctypedef struct Version:
+ctypedef struct ValueVersion:
     Ref older
     int size  # negative for a deletion
 
@@ -43,7 +43,7 @@ ctypedef struct Commit:
     uint64_t used_bytes
     int64_t growth_bytes  # the part of used_bytes that this table has added
 
-ctypedef struct Header:
+ctypedef struct MemtableHeader:
     uint64_t capacity_bytes
     uint64_t seed
     Ref committed  # the latest Commit
@@ -52,8 +52,8 @@ ctypedef struct Header:
     uint64_t version_bytes
 
 # One process's view of a table.
-ctypedef struct Table:
-    Header *header
+ctypedef struct MappedTable:
+    MemtableHeader *header
     Ref *buckets
     uint32_t bucket_mask
     uint64_t seed
@@ -62,41 +62,45 @@ ctypedef struct Table:
     # only in the writer
     uint64_t limit_bytes
     uint64_t random
-    Node *tails[TREE_COUNT][HEIGHT_MAX]
-    Node *unsorted[UNSORTED_MAX]  # new nodes that are not in their skip lists yet
+    SkipListNode *tails[TREE_COUNT][HEIGHT_MAX]
+    SkipListNode *unsorted[UNSORTED_MAX]  # new nodes that are not in their skip lists yet
     int unsorted_count
 
-cdef inline Node *node_at(const Table *table, Ref ref) noexcept nogil:
-    return <Node *>(table.nodes + <size_t>ref * UNIT_BYTES) if ref else NULL
+cdef inline SkipListNode *node_at(const MappedTable *table, Ref ref) noexcept nogil:
+    return <SkipListNode *>(table.nodes + <size_t>ref * UNIT_BYTES) if ref else NULL
 
-cdef inline Ref *links_of(const Node *node) noexcept nogil:
+cdef inline Ref *links_of(const SkipListNode *node) noexcept nogil:
     return <Ref *>(node + 1)
 
-cdef inline kv_slice key_of(const Node *node) noexcept nogil:
+cdef inline kv_slice key_of(const SkipListNode *node) noexcept nogil:
     return kv_slice(<const uint8_t *>(links_of(node) + node.height), node.key_bytes)
 
-cdef inline kv_slice value_of(const Version *version) noexcept nogil:
+cdef inline kv_slice value_of(const ValueVersion *version) noexcept nogil:
     return kv_slice(<const uint8_t *>(version + 1), version.size)
 
-cdef inline Version *version_at(const Table *table, Ref ref) noexcept nogil:
-    return <Version *>(table.versions + <size_t>ref * UNIT_BYTES)
+cdef inline ValueVersion *version_at(const MappedTable *table, Ref ref) noexcept nogil:
+    return <ValueVersion *>(table.versions + <size_t>ref * UNIT_BYTES)
 
-cdef inline void prefetch_node(const Node *node) noexcept nogil:
+cdef inline void prefetch_node(const SkipListNode *node) noexcept nogil:
     prefetch(node)
     prefetch(<const void *>(<size_t>node + CACHE_LINE_BYTES))
 
-cdef inline Node *table_next(const Table *table, const Node *node) noexcept nogil:
+cdef inline SkipListNode *table_next(
+    const MappedTable *table, const SkipListNode *node
+) noexcept nogil:
     """Returns the node with the next key of the tree, or NULL."""
-    cdef Node *following = node_at(table, kv_acquire(links_of(node)))
+    cdef SkipListNode *following = node_at(table, kv_acquire(links_of(node)))
     if following != NULL:  # neighbours in key order are far apart in memory
         prefetch_node(node_at(table, kv_acquire(links_of(following))))
         prefetch(version_at(table, kv_acquire(&following.newest)))
     return following
 
-cdef inline const Commit *commit_at(const Table *table, Ref ref) noexcept nogil:
+cdef inline const Commit *commit_at(const MappedTable *table, Ref ref) noexcept nogil:
     return <const Commit *>version_at(table, ref)
 
-cdef inline const Version *visible(const Table *table, const Node *node, Ref commit) noexcept nogil:
+cdef inline const ValueVersion *visible(
+    const MappedTable *table, const SkipListNode *node, Ref commit
+) noexcept nogil:
     """Returns the key's version as of `commit`, or NULL if it has none. `node` may be NULL."""
     cdef Ref ref = kv_acquire(&node.newest) if node != NULL else 0
     while ref > commit:
@@ -104,22 +108,22 @@ cdef inline const Version *visible(const Table *table, const Node *node, Ref com
     return version_at(table, ref) if ref else NULL
 
 # Return the node of `key`, or the first node whose key is not below `key`. NULL if there is none.
-cdef Node *table_find(const Table *table, int tree, kv_slice key) noexcept nogil
-cdef Node *table_seek(const Table *table, int tree, kv_slice key) noexcept nogil
+cdef SkipListNode *table_find(const MappedTable *table, int tree, kv_slice key) noexcept nogil
+cdef SkipListNode *table_seek(const MappedTable *table, int tree, kv_slice key) noexcept nogil
 
 # Adds a version of `size` bytes, or a deletion if `size` is negative. The caller fills in the
 # value. Returns NULL if the table is full.
-cdef Version *table_write(Table *table, int tree, kv_slice key, int size) noexcept nogil
+cdef ValueVersion *table_write(MappedTable *table, int tree, kv_slice key, int size) noexcept nogil
 # Adds new nodes to the skip lists. The writer calls it before it scans a tree that it has changed.
-cdef void table_sort(Table *table) noexcept nogil
+cdef void table_sort(MappedTable *table) noexcept nogil
 # Shows the versions since the last commit to readers. Returns False if the table is full.
-cdef bint table_commit(Table *table, const Commit *commit) noexcept nogil
+cdef bint table_commit(MappedTable *table, const Commit *commit) noexcept nogil
 # Discards the versions since the last commit. Takes time linear in the number of keys.
-cdef void table_abort(Table *table) noexcept nogil
+cdef void table_abort(MappedTable *table) noexcept nogil
 
 
 cdef class Memtable:
-    cdef Table table
+    cdef MappedTable table
     cdef size_t mapped_bytes
     cdef readonly object inode
     cdef void limit_to(self, uint64_t limit_bytes) noexcept

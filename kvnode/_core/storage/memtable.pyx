@@ -5,9 +5,9 @@ explains how they are frozen and flushed.
 
 A table is a sparse memory file, so only the bytes in use take memory. It has four parts:
 
-    header     one page: Header in memtable.pxd
+    header     one page: MemtableHeader in memtable.pxd
     buckets    a hash index over (tree, key), for point reads
-    nodes      one Node per key. The nodes of a tree form a skip list, for scans and for the flush
+    nodes      one SkipListNode per key. The nodes of a tree form a skip list, for scans and for the flush
     versions   the values of each key, newest first, and a Commit after each transaction
 
 Nodes are apart from values, so that a search touches few pages. Both parts only grow. A version's
@@ -49,13 +49,13 @@ cdef enum:
     BYTES_PER_BUCKET = 512  # of the capacity; a table is frozen when it is less than half full
 
 # A descent through a skip list.
-ctypedef struct Search:
+ctypedef struct SkipListSearch:
     kv_slice key
     int level  # negative when the search has ended
-    Node *node  # is below `key`
-    Node *candidate  # follows `node` on this level
-    Node *after  # is not below `key`
-    Node *before[HEIGHT_MAX]  # the last node below `key` on each finished level
+    SkipListNode *node  # is below `key`
+    SkipListNode *candidate  # follows `node` on this level
+    SkipListNode *after  # is not below `key`
+    SkipListNode *before[HEIGHT_MAX]  # the last node below `key` on each finished level
 
 CAPACITY_BYTES_MAX = 16 << 30  # half of what a Ref can address
 
@@ -64,7 +64,7 @@ cdef inline uint64_t rounded(uint64_t size) noexcept nogil:
     return (size + UNIT_BYTES - 1) // UNIT_BYTES * UNIT_BYTES
 
 
-cdef inline uint64_t used_bytes(const Table *table) noexcept nogil:
+cdef inline uint64_t used_bytes(const MappedTable *table) noexcept nogil:
     return (
         HEADER_BYTES
         + (<uint64_t>table.bucket_mask + 1) * sizeof(Ref)
@@ -75,7 +75,7 @@ cdef inline uint64_t used_bytes(const Table *table) noexcept nogil:
 
 # --- reading --------------------------------------------------------------------------------------
 
-cdef uint32_t hash_of(const Table *table, int tree, kv_slice key) noexcept nogil:
+cdef uint32_t hash_of(const MappedTable *table, int tree, kv_slice key) noexcept nogil:
     """The seed keeps clients from choosing keys that collide."""
     cdef uint64_t state = kv_mix(table.seed + (key.n << 8 | tree))
     cdef uint64_t last = 0
@@ -90,8 +90,10 @@ cdef uint32_t hash_of(const Table *table, int tree, kv_slice key) noexcept nogil
     return <uint32_t>kv_mix(kv_mix(state ^ last))
 
 
-cdef Node *find_hashed(const Table *table, int tree, kv_slice key, uint32_t hash) noexcept nogil:
-    cdef Node *node = node_at(table, kv_acquire(&table.buckets[hash & table.bucket_mask]))
+cdef SkipListNode *find_hashed(
+    const MappedTable *table, int tree, kv_slice key, uint32_t hash
+) noexcept nogil:
+    cdef SkipListNode *node = node_at(table, kv_acquire(&table.buckets[hash & table.bucket_mask]))
     while node != NULL:
         if node.hash == hash and node.tree == tree and node.key_bytes == key.n:
             if memcmp(key_of(node).p, key.p, key.n) == 0:
@@ -100,17 +102,17 @@ cdef Node *find_hashed(const Table *table, int tree, kv_slice key, uint32_t hash
     return node
 
 
-cdef Node *table_find(const Table *table, int tree, kv_slice key) noexcept nogil:
+cdef SkipListNode *table_find(const MappedTable *table, int tree, kv_slice key) noexcept nogil:
     return find_hashed(table, tree, key, hash_of(table, tree, key))
 
 
-cdef inline void fetch_candidate(const Table *table, Search *search) noexcept nogil:
+cdef inline void fetch_candidate(const MappedTable *table, SkipListSearch *search) noexcept nogil:
     search.candidate = node_at(table, kv_acquire(&links_of(search.node)[search.level]))
     prefetch_node(search.candidate)
 
 
 cdef inline void start_search(
-    const Table *table, Search *search, int tree, kv_slice key
+    const MappedTable *table, SkipListSearch *search, int tree, kv_slice key
 ) noexcept nogil:
     search.key = key
     search.level = HEIGHT_MAX - 1
@@ -119,7 +121,7 @@ cdef inline void start_search(
     fetch_candidate(table, search)
 
 
-cdef inline bint step_search(const Table *table, Search *search) noexcept nogil:
+cdef inline bint step_search(const MappedTable *table, SkipListSearch *search) noexcept nogil:
     """Moves right or down. Returns whether the search goes on."""
     if search.level < 0:
         return False
@@ -138,21 +140,21 @@ cdef inline bint step_search(const Table *table, Search *search) noexcept nogil:
     return search.level >= 0
 
 
-cdef Node *table_seek(const Table *table, int tree, kv_slice key) noexcept nogil:
-    cdef Search search
+cdef SkipListNode *table_seek(const MappedTable *table, int tree, kv_slice key) noexcept nogil:
+    cdef SkipListSearch search
     start_search(table, &search, tree, key)
     while step_search(table, &search):
         pass
     return search.after
 
 
-cdef inline Node *first_node(const Table *table, int tree) noexcept nogil:
+cdef inline SkipListNode *first_node(const MappedTable *table, int tree) noexcept nogil:
     return table_next(table, node_at(table, table.header.heads[tree]))
 
 
 # --- writing --------------------------------------------------------------------------------------
 
-cdef Ref allocate(Table *table, uint64_t *part_bytes, uint64_t size) noexcept nogil:
+cdef Ref allocate(MappedTable *table, uint64_t *part_bytes, uint64_t size) noexcept nogil:
     """Returns the offset of `size` zero bytes in a part, or 0 if the table is full."""
     cdef uint64_t at = part_bytes[0]
     if used_bytes(table) + rounded(size) > table.limit_bytes:
@@ -161,13 +163,13 @@ cdef Ref allocate(Table *table, uint64_t *part_bytes, uint64_t size) noexcept no
     return <Ref>(at // UNIT_BYTES)
 
 
-cdef Ref new_node(Table *table, int tree, kv_slice key, int height) noexcept nogil:
+cdef Ref new_node(MappedTable *table, int tree, kv_slice key, int height) noexcept nogil:
     cdef Ref ref = allocate(
-        table, &table.header.node_bytes, sizeof(Node) + height * sizeof(Ref) + key.n
+        table, &table.header.node_bytes, sizeof(SkipListNode) + height * sizeof(Ref) + key.n
     )
-    cdef Node *node = node_at(table, ref)
+    cdef SkipListNode *node = node_at(table, ref)
     if ref:
-        node[0] = Node(
+        node[0] = SkipListNode(
             hash=0, next_in_bucket=0, newest=0, key_bytes=<uint16_t>key.n, tree=tree, height=height
         )
         if key.n:
@@ -175,7 +177,7 @@ cdef Ref new_node(Table *table, int tree, kv_slice key, int height) noexcept nog
     return ref
 
 
-cdef int random_height(Table *table) noexcept nogil:
+cdef int random_height(MappedTable *table) noexcept nogil:
     cdef int height = 1
     table.random += 1
     cdef uint64_t bits = kv_mix(kv_mix(table.random))
@@ -185,7 +187,7 @@ cdef int random_height(Table *table) noexcept nogil:
     return height
 
 
-cdef void link(Table *table, Node *node, Node **before) noexcept nogil:
+cdef void link(MappedTable *table, SkipListNode *node, SkipListNode **before) noexcept nogil:
     """Adds the node to its skip list. On each level its place is at or after `before`."""
     cdef Ref ref = <Ref>((<uint8_t *>node - table.nodes) // UNIT_BYTES)
     cdef Ref *place
@@ -200,9 +202,9 @@ cdef void link(Table *table, Node *node, Node **before) noexcept nogil:
         kv_release(place, ref)
 
 
-cdef void table_sort(Table *table) noexcept nogil:
+cdef void table_sort(MappedTable *table) noexcept nogil:
     # A search mostly waits for memory. These are interleaved, so that their waits overlap.
-    cdef Search searches[UNSORTED_MAX]
+    cdef SkipListSearch searches[UNSORTED_MAX]
     cdef bint searching = True
     cdef int i
     for i in range(table.unsorted_count):
@@ -216,11 +218,11 @@ cdef void table_sort(Table *table) noexcept nogil:
     table.unsorted_count = 0
 
 
-cdef Node *find_or_add(Table *table, int tree, kv_slice key) noexcept nogil:
+cdef SkipListNode *find_or_add(MappedTable *table, int tree, kv_slice key) noexcept nogil:
     """Returns the key's node, which has no versions if it is new. NULL if the table is full."""
     cdef uint32_t hash = hash_of(table, tree, key)
     cdef bint is_last = kv_slice_cmp(key_of(table.tails[tree][0]), key) < 0  # as each new record is
-    cdef Node *node = NULL if is_last else find_hashed(table, tree, key, hash)
+    cdef SkipListNode *node = NULL if is_last else find_hashed(table, tree, key, hash)
     if node != NULL:
         return node
     cdef Ref ref = new_node(table, tree, key, random_height(table))
@@ -241,21 +243,21 @@ cdef Node *find_or_add(Table *table, int tree, kv_slice key) noexcept nogil:
     return node
 
 
-cdef Version *table_write(Table *table, int tree, kv_slice key, int size) noexcept nogil:
-    cdef Node *node = find_or_add(table, tree, key)
+cdef ValueVersion *table_write(MappedTable *table, int tree, kv_slice key, int size) noexcept nogil:
+    cdef SkipListNode *node = find_or_add(table, tree, key)
     if node == NULL:
         return NULL
     if node.newest > table.header.committed and version_at(table, node.newest).size == size:
         return version_at(table, node.newest)  # no reader looks at this value yet
-    cdef Ref ref = allocate(table, &table.header.version_bytes, sizeof(Version) + max(size, 0))
+    cdef Ref ref = allocate(table, &table.header.version_bytes, sizeof(ValueVersion) + max(size, 0))
     if ref == 0:
         return NULL
-    version_at(table, ref)[0] = Version(node.newest, size)
+    version_at(table, ref)[0] = ValueVersion(node.newest, size)
     kv_release(&node.newest, ref)
     return version_at(table, ref)
 
 
-cdef bint table_commit(Table *table, const Commit *commit) noexcept nogil:
+cdef bint table_commit(MappedTable *table, const Commit *commit) noexcept nogil:
     cdef Ref ref = allocate(table, &table.header.version_bytes, sizeof(Commit))
     if ref:
         table_sort(table)
@@ -264,8 +266,8 @@ cdef bint table_commit(Table *table, const Commit *commit) noexcept nogil:
     return ref != 0
 
 
-cdef void table_abort(Table *table) noexcept nogil:
-    cdef Node *node
+cdef void table_abort(MappedTable *table) noexcept nogil:
+    cdef SkipListNode *node
     cdef int tree
     table_sort(table)
     for tree in range(TREE_COUNT):
@@ -289,11 +291,13 @@ cdef int find_from(const kv_store *ops, void *txn, int tree, kv_slice key) noexc
     return status
 
 
-cdef int write_tree(const Table *table, int tree, const kv_store *ops, void *txn) noexcept nogil:
+cdef int write_tree(
+    const MappedTable *table, int tree, const kv_store *ops, void *txn
+) noexcept nogil:
     """Writes the newest committed version of each key, in key order."""
     cdef Ref commit = kv_acquire(&table.header.committed)
-    cdef const Node *node = first_node(table, tree)
-    cdef const Version *version
+    cdef const SkipListNode *node = first_node(table, tree)
+    cdef const ValueVersion *version
     cdef bint appending = False  # an append needs no search, and fills the pages completely
     cdef int status = ST_OK
     cdef uint8_t *space
@@ -329,7 +333,7 @@ cdef class Memtable:
     """
 
     def __cinit__(self, int fd, uint64_t capacity_bytes=0, uint64_t seed=0):
-        cdef Table *table = &self.table
+        cdef MappedTable *table = &self.table
         cdef int protection = PROT_READ
         assert capacity_bytes <= CAPACITY_BYTES_MAX
         if capacity_bytes:
@@ -343,7 +347,7 @@ cdef class Memtable:
         if address == MAP_FAILED:
             raise OSError(errno, f"can't map a memtable: {os.strerror(errno)}")
         self.mapped_bytes = file.st_size
-        table.header = <Header *>address
+        table.header = <MemtableHeader *>address
         if capacity_bytes:
             table.header.capacity_bytes = capacity_bytes
             table.header.seed = seed
@@ -381,15 +385,15 @@ cdef class Memtable:
         """
         cdef int tree
         cdef int status = ST_OK
-        txn.need()
+        txn.require_open()
         with nogil:
             for tree in range(TREE_COUNT):
                 if status != ST_FAILED:
                     status = write_tree(&self.table, tree, txn.ops, txn.txn)
-        txn.check(status)
+        txn.raise_if_failed(status)
 
 
-cdef int add_heads(Table *table) except -1:
+cdef int add_heads(MappedTable *table) except -1:
     """Starts each tree's skip list with a node whose empty key is below all others."""
     cdef int tree, level
     table.limit_bytes = table.header.capacity_bytes

@@ -47,20 +47,20 @@ ctypedef struct kv_store:
     int (*begin_read)(void *env, void **txn) noexcept nogil
     void (*end_read)(void *txn) noexcept nogil
     # single operations
-    int (*get)(void *txn, int tree, kv_slice key, kv_slice *val) noexcept nogil
-    int (*put)(void *txn, int tree, kv_slice key, kv_slice val) noexcept nogil
+    int (*get)(void *txn, int tree, kv_slice key, kv_slice *value) noexcept nogil
+    int (*put)(void *txn, int tree, kv_slice key, kv_slice value) noexcept nogil
     # The key must sort last in the tree. The caller fills the n bytes at *dst immediately.
     int (*append)(void *txn, int tree, kv_slice key, size_t n, uint8_t **dst) noexcept nogil
     int (*delete)(void *txn, int tree, kv_slice key) noexcept nogil
     # cursors
-    int (*cursor_open)(void *txn, int tree, void **cur) noexcept nogil
-    void (*cursor_close)(void *cur) noexcept nogil
+    int (*cursor_open)(void *txn, int tree, void **cursor) noexcept nogil
+    void (*cursor_close)(void *cursor) noexcept nogil
     # Moves to the first key >= `start`. Until the next seek, the cursor stops before `end`, unless
     # that is empty. `end` is not copied. Both may be longer than ST_KEY_MAX.
     int (*cursor_seek)(
-        void *cur, kv_slice start, kv_slice end, kv_slice *k, kv_slice *v
+        void *cursor, kv_slice start, kv_slice end, kv_slice *key, kv_slice *value
     ) noexcept nogil
-    int (*cursor_next)(void *cur, kv_slice *k, kv_slice *v) noexcept nogil
+    int (*cursor_next)(void *cursor, kv_slice *key, kv_slice *value) noexcept nogil
     # bytes of live pages (all trees), and the number of entries of a tree
     uint64_t (*used_bytes)(void *txn) noexcept nogil
     uint64_t (*entries)(void *txn, int tree) noexcept nogil
@@ -80,7 +80,7 @@ cdef inline bint is_below(kv_slice key, kv_slice end) noexcept nogil:
 #     while scan_next(&scan):
 #         use scan.key and scan.value
 #     status = scan_close(&scan)
-ctypedef struct Scan:
+ctypedef struct TreeScan:
     const kv_store *ops
     void *cursor
     kv_slice key
@@ -88,28 +88,30 @@ ctypedef struct Scan:
     int status
     bint started
 
-cdef inline Scan scan_range(
+cdef inline TreeScan scan_range(
     const kv_store *ops, void *txn, int tree, kv_slice start, kv_slice end
 ) noexcept nogil:
     """Yields the keys of [start, end). `end` must outlive the scan. scan_close reports failures."""
-    cdef Scan scan = Scan(
+    cdef TreeScan scan = TreeScan(
         ops=ops, cursor=NULL, key=start, value=start, status=ST_FAILED, started=False
     )
     if ops.cursor_open(txn, tree, &scan.cursor) == ST_OK:
         scan.status = ops.cursor_seek(scan.cursor, start, end, &scan.key, &scan.value)
     return scan
 
-cdef inline Scan scan_open(const kv_store *ops, void *txn, int tree, kv_slice start) noexcept nogil:
+cdef inline TreeScan scan_open(
+    const kv_store *ops, void *txn, int tree, kv_slice start
+) noexcept nogil:
     """Yields all keys from `start` on."""
     return scan_range(ops, txn, tree, start, kv_slice(NULL, 0))
 
-cdef inline bint scan_next(Scan *scan) noexcept nogil:
+cdef inline bint scan_next(TreeScan *scan) noexcept nogil:
     if scan.started and scan.status == ST_OK:
         scan.status = scan.ops.cursor_next(scan.cursor, &scan.key, &scan.value)
     scan.started = True
     return scan.status == ST_OK
 
-cdef inline int scan_close(Scan *scan) noexcept nogil:
+cdef inline int scan_close(TreeScan *scan) noexcept nogil:
     """Returns ST_FAILED if any step failed, otherwise ST_OK."""
     if scan.cursor != NULL:
         scan.ops.cursor_close(scan.cursor)

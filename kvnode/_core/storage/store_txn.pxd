@@ -8,8 +8,8 @@ cdef class ReadTxn:
     cdef kv_store *ops
     cdef void *txn
     cdef bint writes
-    cdef int need(self) except -1
-    cdef int check(self, int rc) except -1
+    cdef int require_open(self) except -1
+    cdef int raise_if_failed(self, int rc) except -1
     cdef void release(self) noexcept
 
 

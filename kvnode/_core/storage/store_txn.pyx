@@ -18,7 +18,7 @@ from kvnode._core.storage cimport store as st
 from kvnode._core.storage.store cimport (
     ST_FAILED,
     ST_NOTFOUND,
-    Scan,
+    TreeScan,
     scan_close,
     scan_next,
     scan_range,
@@ -52,13 +52,13 @@ cdef class ReadTxn:
         self.ops = &store.ops
 
     def __init__(self, Store store not None):
-        self.check(self.ops.begin_read(self.ops.env, &self.txn))
+        self.raise_if_failed(self.ops.begin_read(self.ops.env, &self.txn))
 
-    cdef int need(self) except -1:
+    cdef int require_open(self) except -1:
         if self.txn == NULL:
             raise StoreError("transaction has ended")
 
-    cdef int check(self, int rc) except -1:
+    cdef int raise_if_failed(self, int rc) except -1:
         if rc == ST_FAILED:
             text = self.ops.last_error(self.ops.env)
             raise StoreError(text.decode("utf-8", "replace"))
@@ -67,31 +67,31 @@ cdef class ReadTxn:
     def get(self, int tree, bytes key not None):
         """Returns the value, or None."""
         cdef kv_slice value
-        self.need()
-        rc = self.check(self.ops.get(self.txn, tree, slice_of(key), &value))
+        self.require_open()
+        rc = self.raise_if_failed(self.ops.get(self.txn, tree, slice_of(key), &value))
         return None if rc == ST_NOTFOUND else bytes_of(value)
 
     def entries(self, int tree):
         """Returns the number of entries in a tree."""
-        self.need()
+        self.require_open()
         return self.ops.entries(self.txn, tree)
 
     def used_bytes(self):
         """Returns the size of the live pages of all trees."""
-        self.need()
+        self.require_open()
         return self.ops.used_bytes(self.txn)
 
     def items(self, int tree, bytes start not None=b"", bytes end not None=b""):
         """Yields the (key, value) pairs of [start, end). An empty `end` is above all keys."""
-        self.need()
-        cdef Scan scan = scan_range(self.ops, self.txn, tree, slice_of(start), slice_of(end))
+        self.require_open()
+        cdef TreeScan scan = scan_range(self.ops, self.txn, tree, slice_of(start), slice_of(end))
         try:
             while scan_next(&scan):
                 yield bytes_of(scan.key), bytes_of(scan.value)
-                self.need()
+                self.require_open()
         finally:
             if self.txn != NULL:  # otherwise the store has closed the cursor
-                self.check(scan_close(&scan))
+                self.raise_if_failed(scan_close(&scan))
 
     def end(self):
         """Ends the snapshot; a second call does nothing."""
@@ -121,7 +121,7 @@ cdef class WriteTxn(ReadTxn):
 
     def __init__(self, Store store not None):
         self.writes = True
-        self.check(self.ops.begin_write(self.ops.env, &self.txn))
+        self.raise_if_failed(self.ops.begin_write(self.ops.env, &self.txn))
 
     cdef lend(self, void *txn, action):
         """Calls action(self) on the caller's open transaction, which stays open.
@@ -134,31 +134,31 @@ cdef class WriteTxn(ReadTxn):
         finally:
             self.txn = NULL
 
-    def put(self, int tree, bytes key not None, bytes val not None):
-        self.need()
-        self.check(self.ops.put(self.txn, tree, slice_of(key), slice_of(val)))
+    def put(self, int tree, bytes key not None, bytes value not None):
+        self.require_open()
+        self.raise_if_failed(self.ops.put(self.txn, tree, slice_of(key), slice_of(value)))
 
-    def append(self, int tree, bytes key not None, bytes val not None):
+    def append(self, int tree, bytes key not None, bytes value not None):
         """Adds an entry whose key sorts after every other."""
         cdef uint8_t *dst
-        self.need()
-        self.check(self.ops.append(self.txn, tree, slice_of(key), len(val), &dst))
-        memcpy(dst, <const char *>val, len(val))
+        self.require_open()
+        self.raise_if_failed(self.ops.append(self.txn, tree, slice_of(key), len(value), &dst))
+        memcpy(dst, <const char *>value, len(value))
 
     def delete(self, int tree, bytes key not None):
         """Deletes the key and returns whether it existed."""
-        self.need()
-        return self.check(self.ops.delete(self.txn, tree, slice_of(key))) != ST_NOTFOUND
+        self.require_open()
+        return self.raise_if_failed(self.ops.delete(self.txn, tree, slice_of(key))) != ST_NOTFOUND
 
     def commit(self):
         """Commits atomically. The transaction ends even if this fails."""
         cdef void *txn = self.txn
-        self.need()
+        self.require_open()
         self.txn = NULL
         cdef int rc
         with nogil:
             rc = self.ops.commit(txn)
-        self.check(rc)
+        self.raise_if_failed(rc)
 
     def abort(self):
         """Drops everything written."""

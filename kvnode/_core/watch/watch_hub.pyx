@@ -188,7 +188,7 @@ cdef class WatchHub:
 
     cdef int use(self, RangeReader reader, uint64_t now_us) except -1:
         """Uses the reader's snapshot for this turn, opening one if necessary."""
-        cdef int rc = REC_OK if reader.txn != NULL else reader.refresh_c()
+        cdef int rc = REC_OK if reader.txn != NULL else reader.renew_snapshot()
         if rc == REC_CORRUPT:
             raise CorruptionError("the store's revision metadata is damaged")
         if rc != REC_OK:

@@ -34,7 +34,7 @@ from typing import TYPE_CHECKING
 from kvnode._core.log import log_records
 from kvnode._core.log.log_records import (
     HEADER_BYTES,
-    Chunk,
+    EncodedRecords,
     Encoder,
     EntryTable,
     read_entries,
@@ -70,7 +70,7 @@ class _Written:
     ticket: int
     segment: Segment
     offset: int
-    chunk: Chunk
+    chunk: EncodedRecords
     last: int
 
 

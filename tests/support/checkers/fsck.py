@@ -9,7 +9,7 @@ from __future__ import annotations
 
 import struct
 
-from kvnode._core.state.fsck import Checker
+from kvnode._core.state.fsck import StoreChecker
 from kvnode._core.storage.store import Store
 from kvnode._core.storage.store_txn import (
     TREE_BLOCKS,
@@ -65,7 +65,7 @@ def check_state(store: Store, model: Mvcc, *, freed: bool = False) -> None:
     check_index(store, records)
     check_leases(store, model)
     check_counts(store, model, {record_key(record.kv) for record in records.values()})
-    checker = Checker(store)
+    checker = StoreChecker(store)
     for slice_ in (
         checker.records(b"", 1 << 40),
         checker.keys(b"", 1 << 40),

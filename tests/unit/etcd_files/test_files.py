@@ -10,7 +10,7 @@ from pathlib import Path
 import pytest
 
 from kvnode._core.etcd_files.exporter import Exporter
-from kvnode._core.mvcc.hashkv import HashKeys
+from kvnode._core.mvcc.hashkv import HistoryHash
 from kvnode._core.mvcc.range_reader import RangeReader
 from kvnode._core.state.machine import Machine
 from kvnode._core.storage.lmdb_store import LmdbStore
@@ -131,7 +131,7 @@ def test_snapshots_of_older_etcd_are_read(tmp_path: Path, version: str, crc: int
     source.close()
     reader = RangeReader(store)
     reader.refresh()
-    hashing = HashKeys(reader)
+    hashing = HistoryHash(reader)
     while not hashing.step(1 << 30):
         pass
     assert (hashing.crc, hashing.revision, hashing.compact_revision) == (crc, 46, 20)

@@ -131,7 +131,7 @@ def test_a_keep_alive_renews_a_lease_unless_it_is_too_late() -> None:
         assert world.tick() == []
         if world.now % SECOND == 0:
             assert world.keep(7, 9) == [2, 0]
-    due = world.lessor.clock.due(world.now + 5 * SECOND, 10)
+    due = world.lessor.clock.take_expired(world.now + 5 * SECOND, 10)
     assert due == [7]
     assert world.keep(7) == [0], "the revoke has already been proposed"
     world.lessor.clock.not_proposed(due)

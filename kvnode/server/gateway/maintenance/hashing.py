@@ -6,7 +6,7 @@ it does for a long read. If freeing overtakes a hash anyway, the hash restarts.
 
 from __future__ import annotations
 
-from kvnode._core.mvcc.hashkv import HashKeys
+from kvnode._core.mvcc.hashkv import HistoryHash
 from kvnode._core.mvcc.range_reader import RangeReader
 from kvnode._core.shared import metrics
 from kvnode.api.node import HashDone, HashOfKeys
@@ -27,7 +27,7 @@ class Hashes:
         self.turns = turns
         self.queue: list[tuple[int, bool, HashDone, int]] = []
         """The arguments of each `add`, and its time in microseconds."""
-        self.job: HashKeys | None = None
+        self.job: HistoryHash | None = None
         """The computation for the first request. It reads through `reader`."""
         self.reader: RangeReader | None = None
         view.reading.append(lambda: self.job.lowest if self.job else 0)
@@ -53,7 +53,7 @@ class Hashes:
         reader = self.view.snapshot()
         first_slice = self.job is None
         if self.job is None or self.reader is not reader:  # a new generation has a new reader
-            self.job = HashKeys(reader, revision, whole)
+            self.job = HistoryHash(reader, revision, whole)
             self.reader = reader
         job = self.job
         if job.step(HASH_WORK):

@@ -7,7 +7,7 @@ import struct
 
 import pytest
 
-from kvnode._core.state.fsck import Checker
+from kvnode._core.state.fsck import StoreChecker
 from kvnode._core.state.machine import Machine
 from kvnode._core.storage.store_txn import TREE_LEASE_KEYS, TREE_LEASES
 from kvnode.base.codes import Code, Kind
@@ -158,7 +158,7 @@ def test_damage_is_found(how: str) -> None:
         else:
             txn.put(TREE_LEASE_KEYS, b"short", b"")
         txn.commit()
-    checker = Checker(pair.store)
+    checker = StoreChecker(pair.store)
     found = [
         text
         for chunk in (checker.keys(b"\0", 99), checker.leases(b"", 99), checker.attached(b"", 99))

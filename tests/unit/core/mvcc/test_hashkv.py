@@ -6,7 +6,7 @@ import struct
 
 import pytest
 
-from kvnode._core.mvcc.hashkv import HashKeys
+from kvnode._core.mvcc.hashkv import HistoryHash
 from kvnode._core.mvcc.range_reader import RangeReader
 from kvnode._core.state.machine import Machine
 from kvnode._core.storage.store import Store
@@ -51,10 +51,12 @@ class History:
         self.records += written(self.store, (last.main, last.sub) if last else (0, 0))
 
 
-def run(store: Store, revision: int = 0, *, work: int = 1 << 40, whole: bool = False) -> HashKeys:
+def run(
+    store: Store, revision: int = 0, *, work: int = 1 << 40, whole: bool = False
+) -> HistoryHash:
     reader = RangeReader(store)
     reader.refresh()
-    hashing = HashKeys(reader, revision, whole)
+    hashing = HistoryHash(reader, revision, whole)
     while not hashing.done:
         reader.refresh()
         hashing.step(work)
@@ -146,7 +148,7 @@ def test_compaction_between_slices_changes_nothing_as_long_as_freeing_waits():
     expected = run(store).crc
     reader = RangeReader(store)
     reader.refresh()
-    hashing = HashKeys(reader)
+    hashing = HistoryHash(reader)
     assert hashing.lowest == 20
     hashing.step(30)
     apply(machine, Compact(61), Put(b"k1"))
@@ -163,7 +165,7 @@ def test_freeing_that_does_not_wait_aborts_the_hash():
     apply(machine, *[Put(b"k%d" % (i % 7)) for i in range(60)])
     reader = RangeReader(store)
     reader.refresh()
-    hashing = HashKeys(reader)
+    hashing = HistoryHash(reader)
     assert hashing.lowest == 1
     hashing.step(30)
     assert not hashing.done

@@ -16,7 +16,7 @@ from kvnode._core.etcd_files.exporter import Exporter
 from kvnode._core.mvcc.eras import RevisionFinder
 from kvnode._core.mvcc.range_reader import RangeReader
 from kvnode._core.mvcc.revision_set import RevisionSet
-from kvnode._core.state.fsck import Checker
+from kvnode._core.state.fsck import StoreChecker
 from kvnode._core.state.machine import Machine
 from kvnode._core.storage.lmdb_store import LmdbStore
 from kvnode._core.storage.store import Store
@@ -288,7 +288,7 @@ def test_fsck_finds_every_damaged_or_missing_text_and_a_leaked_message() -> None
         with pair.store.begin_write() as txn:
             txn.delete(tree, key) if value is None else txn.put(tree, key, value)
             txn.commit()
-        checker = Checker(pair.store)
+        checker = StoreChecker(pair.store)
         return checker.records(b"", 1 << 30).findings + checker.stamps(b"", 1 << 30).findings
 
     for key, good in entries(pair.store).items():
