@@ -59,6 +59,7 @@ CORE_ORDER = (
     ("admission", "state"),
     ("auth", "etcd_files"),
     ("lease",),
+    ("txn",),
     ("mvcc",),
     ("storage", "log", "net", "codec"),
     ("bytes",),

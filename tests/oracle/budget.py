@@ -1,4 +1,4 @@
-"""Reference implementation of kvnode/_core/mvcc/budget.
+"""Reference implementation of kvnode/_core/txn/work_budget.
 
 The costs are written out as numbers, so that a change to the log format fails a test.
 """

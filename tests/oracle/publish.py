@@ -1,4 +1,4 @@
-"""Reference implementation of kvnode/_core/mvcc/publish, for valid guards and deletes.
+"""Reference implementation of kvnode/_core/txn/publication_executor, for valid guards and deletes.
 
 It does not count keys. It compares the covered keys with their history, which is what a guard's
 count stands for.

@@ -1,7 +1,5 @@
 """CRC32C for Python callers. The reference implementation is in tests/oracle/log_records.py."""
 
-from kvnode._core.bytes.crc cimport kv_crc_init, kv_crc32c
-
 kv_crc_init()
 
 

@@ -26,7 +26,7 @@ from kvnode._core.bytes.buf cimport (
     kv_slice,
     kv_store_be64,
 )
-from kvnode._core.bytes.crc cimport kv_crc32c, kv_crc_init
+from kvnode._core.bytes.crc32c cimport kv_crc32c, kv_crc_init
 from kvnode._core.bytes.protobuf_fields cimport (
     WIRE_DELIMITED,
     Fields,

@@ -63,8 +63,6 @@ from kvnode._core.mvcc.records cimport (
     check_memory,
 )
 from kvnode._core.mvcc.stamps cimport hold_message, number_author
-from kvnode._core.mvcc.state_hash cimport fold_crc
-from kvnode._core.mvcc.writer cimport KeyWriter, find_lease, writer_free, writer_init
 from kvnode._core.storage.store cimport (
     ST_NOTFOUND,
     ST_OK,
@@ -74,6 +72,8 @@ from kvnode._core.storage.store cimport (
     kv_store,
 )
 from kvnode._core.storage.store_txn cimport WriteTxn
+from kvnode._core.txn.state_hash cimport fold_crc
+from kvnode._core.txn.writer cimport KeyWriter, find_lease, writer_free, writer_init
 
 from kvnode.base.errors import CorruptionError, DiskError
 from kvnode.base.limits import ENDED_LEASE_SECONDS

@@ -7,7 +7,7 @@ followed by its keys and values. All live keys are held in memory.
 from libc.stdint cimport uint32_t
 
 from kvnode._core.bytes.buf cimport kv_load_be64, kv_slice
-from kvnode._core.bytes.crc cimport kv_crc32c, kv_crc_init
+from kvnode._core.bytes.crc32c cimport kv_crc32c, kv_crc_init
 from kvnode._core.bytes.slices cimport bytes_of
 from kvnode._core.codec.kv_messages cimport KeyValue, decode_kv
 from kvnode._core.etcd_files.bolt_format cimport ETCD_REVISION_BYTES

@@ -14,7 +14,7 @@ from kvnode._core.codec.lease_messages cimport put_lease_key, put_lease_status, 
 from kvnode._core.lease.leases cimport visit_lease_keys
 from kvnode._core.mvcc.go_sort cimport go_sort
 from kvnode._core.mvcc.records cimport check_memory, must
-from kvnode._core.mvcc.writer cimport next_key, push_key
+from kvnode._core.txn.writer cimport next_key, push_key
 from kvnode._core.shared.codes cimport CODE_REQUEST_TOO_LARGE
 from kvnode._core.shared.work cimport BYTES_PER_WORK, SLICE_WORK, WORK_STEP, count_work, work_done
 

@@ -11,7 +11,7 @@ from kvnode._core.gateway.responses cimport RequestHandle, ResponseWriter, Respo
 from kvnode._core.http2.calls cimport Calls
 from kvnode._core.mvcc.range_reader cimport RangeReader
 from kvnode._core.mvcc.ranges cimport RangePosition, RangeState
-from kvnode._core.mvcc.read_only_txn cimport ReadOnlyTxn
+from kvnode._core.txn.read_only_txn cimport ReadOnlyTxn
 
 cdef cppclass LongRead:
     RequestHandle ref

@@ -11,7 +11,7 @@ Each slice uses a new snapshot, so that no pages stay pinned. There are three mo
                   has 10 keys. The number doubles after a message below half of stream_bytes, and
                   halves after one above twice that. The last carries the header, more and count.
 
-Every read-only Txn runs here too (mvcc/read_only_txn). It is chunked for gRPC, and otherwise whole.
+Every read-only Txn runs here too (txn/read_only_txn). It is chunked for gRPC, and otherwise whole.
 
 Invariants:
   1. A chunked read holds one slice, plus its items if it is sorted, but never the whole response.
@@ -49,7 +49,7 @@ from kvnode._core.mvcc.ranges cimport (
     range_save,
     range_step,
 )
-from kvnode._core.mvcc.read_only_txn cimport (
+from kvnode._core.txn.read_only_txn cimport (
     read_txn_bytes,
     read_txn_free,
     read_txn_init,

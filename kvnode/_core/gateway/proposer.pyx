@@ -87,7 +87,7 @@ from kvnode._core.codec.lease_messages cimport lease_grant_complete
 from kvnode._core.gateway.delete_memory cimport delete_memory
 from kvnode._core.gateway.read_queue cimport READ_SERIALIZABLE, READ_TXN
 from kvnode._core.mvcc.range_reader cimport RangeReader
-from kvnode._core.mvcc.txn_executor cimport txn_has_put
+from kvnode._core.txn.txn_executor cimport txn_has_put
 from kvnode._core.shared.codes cimport *
 from kvnode._core.shared.counters cimport (
     COUNTER_LOG_SHORTAGE,

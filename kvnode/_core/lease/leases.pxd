@@ -3,8 +3,8 @@
 from libc.stdint cimport int64_t, uint32_t, uint64_t
 
 from kvnode._core.bytes.buf cimport kv_buf, kv_slice
-from kvnode._core.mvcc.writer cimport KeyWriter
 from kvnode._core.storage.store cimport kv_store
+from kvnode._core.txn.writer cimport KeyWriter
 
 cdef enum:
     LEASE_BYTES = 24  # a stored lease

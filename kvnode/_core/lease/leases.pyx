@@ -36,7 +36,7 @@ from kvnode._core.bytes.buf cimport (
     kv_store_u32,
     kv_store_u64,
 )
-from kvnode._core.bytes.crc cimport kv_crc32c, kv_crc_init
+from kvnode._core.bytes.crc32c cimport kv_crc32c, kv_crc_init
 from kvnode._core.codec.lease_messages cimport LeaseCheckpoint, next_checkpoint
 from kvnode._core.mvcc.lease_keys cimport LEASE_KEY_BYTES, lease_entry
 from kvnode._core.mvcc.records cimport (
@@ -53,13 +53,6 @@ from kvnode._core.mvcc.records cimport (
     read_head,
     required,
 )
-from kvnode._core.mvcc.state_hash cimport (
-    EVENT_LEASE_CHECKPOINT,
-    EVENT_LEASE_GRANT,
-    EVENT_LEASE_REVOKE,
-    fold_event,
-)
-from kvnode._core.mvcc.writer cimport delete_keys, push_key
 from kvnode._core.shared.codes cimport (
     CODE_LEASE_EXIST,
     CODE_LEASE_NOT_FOUND,
@@ -74,6 +67,13 @@ from kvnode._core.storage.store cimport (
     scan_next,
     scan_range,
 )
+from kvnode._core.txn.state_hash cimport (
+    EVENT_LEASE_CHECKPOINT,
+    EVENT_LEASE_GRANT,
+    EVENT_LEASE_REVOKE,
+    fold_event,
+)
+from kvnode._core.txn.writer cimport delete_keys, push_key
 
 kv_crc_init()
 

@@ -47,7 +47,7 @@ from kvnode._core.bytes.buf cimport (
     kv_store_u32,
     kv_store_u64,
 )
-from kvnode._core.bytes.crc cimport kv_crc32c, kv_crc_init
+from kvnode._core.bytes.crc32c cimport kv_crc32c, kv_crc_init
 
 from kvnode.base.errors import REPLACE_MEMBER, CorruptionError
 from kvnode.base.limits import ENTRY_BYTES_MAX

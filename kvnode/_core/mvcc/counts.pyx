@@ -44,7 +44,7 @@ from kvnode._core.bytes.buf cimport (
     kv_store_be64,
     kv_store_u32,
 )
-from kvnode._core.bytes.crc cimport kv_crc32c, kv_crc_init
+from kvnode._core.bytes.crc32c cimport kv_crc32c, kv_crc_init
 from kvnode._core.mvcc.key_index cimport (
     SHORT_KEY_MAX,
     IndexIter,

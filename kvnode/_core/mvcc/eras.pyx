@@ -27,7 +27,7 @@ from libc.stdlib cimport calloc, free
 from libc.string cimport memcpy, memmove
 
 from kvnode._core.bytes.buf cimport kv_load_u32, kv_slice, kv_store_u32
-from kvnode._core.bytes.crc cimport kv_crc32c, kv_crc_init
+from kvnode._core.bytes.crc32c cimport kv_crc32c, kv_crc_init
 from kvnode._core.mvcc.records cimport REC_CORRUPT, REC_NONE, REC_OK, Record, read_head
 from kvnode._core.shared.codes cimport (
     CODE_CORRUPT,

@@ -46,7 +46,7 @@ from kvnode._core.bytes.buf cimport (
     kv_slice_cmp,
     kv_store_be64,
 )
-from kvnode._core.bytes.crc cimport kv_crc32c, kv_crc_init
+from kvnode._core.bytes.crc32c cimport kv_crc32c, kv_crc_init
 from kvnode._core.bytes.protobuf_fields cimport write_int_field
 from kvnode._core.codec.field_numbers cimport TAG_KEY_VALUE_KEY
 from kvnode._core.mvcc.key_index cimport IndexEntry, index_at, index_get

@@ -7,8 +7,8 @@ from libc.stdint cimport uint16_t, uint32_t, uint64_t, uint8_t
 
 from kvnode._core.bytes.buf cimport kv_buf, kv_slice
 from kvnode._core.codec.kv_messages cimport KeyValue
-from kvnode._core.mvcc.gaps cimport Gaps
 from kvnode._core.mvcc.records cimport REC_TOMBSTONE, Record, RecordHead, Stamp
+from kvnode._core.mvcc.tombstone_gaps cimport Gaps
 from kvnode._core.storage.store cimport ST_KEY_MAX, kv_store
 
 cdef enum:

@@ -58,9 +58,8 @@ from kvnode._core.bytes.buf cimport (
     kv_store_u64,
     kv_varint_write,
 )
-from kvnode._core.bytes.crc cimport kv_crc32c, kv_crc_init
+from kvnode._core.bytes.crc32c cimport kv_crc32c, kv_crc_init
 from kvnode._core.codec.kv_messages cimport kv_size
-from kvnode._core.mvcc.gaps cimport gap_work_min, gaps_add, gaps_make_room, gaps_skip
 from kvnode._core.mvcc.records cimport (
     REC_CORRUPT,
     REC_KEY_BYTES,
@@ -79,6 +78,7 @@ from kvnode._core.mvcc.records cimport (
     required,
 )
 from kvnode._core.mvcc.stamps cimport release_message
+from kvnode._core.mvcc.tombstone_gaps cimport gap_work_min, gaps_add, gaps_make_room, gaps_skip
 from kvnode._core.shared.work cimport BYTES_PER_WORK, work_done
 from kvnode._core.storage.store cimport (
     TREE_HIST,

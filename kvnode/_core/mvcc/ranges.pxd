@@ -8,9 +8,9 @@ from libc.stdint cimport int64_t, uint32_t, uint64_t
 from kvnode._core.bytes.buf cimport kv_buf
 from kvnode._core.codec.kv_messages cimport SORT_BY_KEY, SORT_DESCEND, RangeReq, RespHeader
 from kvnode._core.mvcc.counts cimport BlockSpan
-from kvnode._core.mvcc.gaps cimport Gaps
 from kvnode._core.mvcc.go_sort cimport Sorter
 from kvnode._core.mvcc.revision_set cimport Revisions
+from kvnode._core.mvcc.tombstone_gaps cimport Gaps
 from kvnode._core.storage.store cimport kv_store
 
 cdef enum:

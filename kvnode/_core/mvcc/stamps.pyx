@@ -30,7 +30,7 @@ from kvnode._core.bytes.buf cimport (
     kv_store_be64,
     kv_store_u32,
 )
-from kvnode._core.bytes.crc cimport kv_crc32c, kv_crc_init
+from kvnode._core.bytes.crc32c cimport kv_crc32c, kv_crc_init
 from kvnode._core.codec.stamp_messages cimport (
     AUTHOR_ADDRESS,
     AUTHOR_CERTIFICATE,

@@ -8,7 +8,7 @@ count the bytes of responses. So a handler counts nothing itself. Whoever runs h
         serve(queue.popleft())
 
 Invariant: the count decides only when work is done, never its result. It differs between members.
-The verdicts on requests in the log come from mvcc/budget.
+The verdicts on requests in the log come from txn/work_budget.
 """
 
 cdef extern from * nogil:

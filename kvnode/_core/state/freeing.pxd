@@ -3,7 +3,7 @@
 from libc.stdint cimport int64_t, uint32_t, uint64_t
 
 from kvnode._core.bytes.buf cimport kv_buf
-from kvnode._core.mvcc.writer cimport KeyWriter
+from kvnode._core.txn.writer cimport KeyWriter
 
 cdef enum:
     RECORD_BYTES = 64  # what a record counts for in a debt, apart from its key and value

@@ -32,7 +32,6 @@ from libcpp.algorithm cimport pop_heap, push_heap
 
 from kvnode._core.bytes.buf cimport kv_buf_clear, kv_buf_trim, kv_put_bytes, kv_slice
 from kvnode._core.mvcc.counts cimport counter_remove, counter_trim
-from kvnode._core.mvcc.gaps cimport gaps_clear
 from kvnode._core.mvcc.key_index cimport free_version
 from kvnode._core.mvcc.records cimport (
     REC_KEY_BYTES,
@@ -47,6 +46,7 @@ from kvnode._core.mvcc.records cimport (
     read_head,
     record_key,
 )
+from kvnode._core.mvcc.tombstone_gaps cimport gaps_clear
 from kvnode._core.storage.store cimport TREE_REVS, TreeScan, scan_close, scan_next, scan_open
 
 cdef enum:

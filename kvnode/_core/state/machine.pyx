@@ -17,7 +17,7 @@ The state machine keeps these values in TREE_META. Numbers are little-endian u64
     "hash"     state hash
     "compact"  compact revision, cursor main, cursor sub (bit 63: AT_LIMIT), freed. Missing before
                the first compaction. The last three are this member's progress of freeing
-    "stored"   logical bytes put since the last compaction (mvcc/budget); 0 if missing
+    "stored"   logical bytes put since the last compaction (txn/work_budget); 0 if missing
     "alarms"   16 bytes each: u64 member, i32 alarm, u32 flags (bit 0: automatic);
                sorted by alarm, member
     "members"  the member table that the caller passes with an entry (net/members)
@@ -94,9 +94,6 @@ from kvnode._core.mvcc.meta_values cimport (
     read_numbers,
 )
 from kvnode._core.mvcc.records cimport REC_CORRUPT, check_memory, exists, must, raise_for
-from kvnode._core.mvcc.state_hash cimport EVENT_MALFORMED, EVENT_REPEATED, fold_event
-from kvnode._core.mvcc.txn_executor cimport too_large
-from kvnode._core.mvcc.writer cimport KeyWriter, writer_flush, writer_set_compacted
 from kvnode._core.shared.codes cimport (
     CODE_MALFORMED,
     CODE_OK,
@@ -154,6 +151,9 @@ from kvnode._core.state.sessions cimport (
 )
 from kvnode._core.storage.store cimport TREE_LEASES, TREE_META
 from kvnode._core.storage.store_txn cimport ReadTxn, WriteTxn
+from kvnode._core.txn.state_hash cimport EVENT_MALFORMED, EVENT_REPEATED, fold_event
+from kvnode._core.txn.txn_executor cimport too_large
+from kvnode._core.txn.writer cimport KeyWriter, writer_flush, writer_set_compacted
 
 from kvnode._core.auth.records import NUMBER
 from kvnode._core.shared import metrics
@@ -778,7 +778,7 @@ cdef class Machine:
 
     @property
     def last_work(self):
-        """The units that the last request was charged (mvcc/budget)."""
+        """The units that the last request was charged (txn/work_budget)."""
         return self.state.executor.budget.work
 
     @property

@@ -6,11 +6,11 @@ from kvnode._core.auth.grants cimport Grants
 from kvnode._core.bytes.buf cimport kv_arena, kv_buf
 from kvnode._core.codec.envelope cimport Request
 from kvnode._core.codec.kv_messages cimport RespHeader
-from kvnode._core.mvcc.budget cimport Budget
-from kvnode._core.mvcc.txn_executor cimport TxnRun
-from kvnode._core.mvcc.writer cimport KeyWriter
 from kvnode._core.state.sessions cimport SessionTable
 from kvnode._core.storage.store cimport kv_store
+from kvnode._core.txn.txn_executor cimport TxnRun
+from kvnode._core.txn.work_budget cimport Budget
+from kvnode._core.txn.writer cimport KeyWriter
 
 cdef enum:
     OUTCOME_BYTES_MAX = 4096  # an outcome with a longer tail is stored as partial

@@ -5,7 +5,7 @@ that received the request encodes the response. Every member stores the same out
 
 Checks run in etcd's order: permissions (_core/auth/grants), the message itself, the CORRUPT alarm,
 the NOSPACE alarm (for puts, transactions with puts, and lease grants), then leases, previous keys
-and revisions, and the budget (mvcc/budget). A refused request writes nothing and uses no revision.
+and revisions, and the budget (txn/work_budget). A refused request writes nothing and uses no revision.
 Each step returns CODE_*, and CODE_OK is 0, so `first() or second()` stops at the first refusal.
 
 Outcome of one request, all varints:
@@ -104,32 +104,8 @@ from kvnode._core.codec.request_checks cimport (
     inspect_request,
 )
 from kvnode._core.lease.leases cimport lease_checkpoint, lease_grant, lease_revoke
-from kvnode._core.mvcc.budget cimport admit_put, charge_space, exhausted, reset_work
-from kvnode._core.mvcc.publish cimport publish
 from kvnode._core.mvcc.records cimport SCRATCH_KEEP, check_memory, must
 from kvnode._core.mvcc.stamps cimport replace_new_author
-from kvnode._core.mvcc.state_hash cimport (
-    EVENT_ALARM_CLEAR,
-    EVENT_ALARM_SET,
-    EVENT_AUTH,
-    EVENT_BACKUP,
-    EVENT_COMPACT,
-    EVENT_DOWNGRADE,
-    fold_event,
-    fold_event_with_data,
-)
-from kvnode._core.mvcc.txn_executor cimport txn_has_put, txn_run
-from kvnode._core.mvcc.writer cimport (
-    StampSource,
-    read_range,
-    visible_revision,
-    write_delete,
-    write_put,
-    writer_end,
-    writer_free,
-    writer_init,
-    writer_set_compacted,
-)
 from kvnode._core.shared.codes cimport *
 from kvnode._core.state.outcomes cimport put_response
 from kvnode._core.state.sessions cimport (
@@ -140,6 +116,30 @@ from kvnode._core.state.sessions cimport (
     splice,
 )
 from kvnode._core.storage.store cimport TREE_META
+from kvnode._core.txn.publication_executor cimport publish
+from kvnode._core.txn.state_hash cimport (
+    EVENT_ALARM_CLEAR,
+    EVENT_ALARM_SET,
+    EVENT_AUTH,
+    EVENT_BACKUP,
+    EVENT_COMPACT,
+    EVENT_DOWNGRADE,
+    fold_event,
+    fold_event_with_data,
+)
+from kvnode._core.txn.txn_executor cimport txn_has_put, txn_run
+from kvnode._core.txn.work_budget cimport admit_put, charge_space, exhausted, reset_work
+from kvnode._core.txn.writer cimport (
+    StampSource,
+    read_range,
+    visible_revision,
+    write_delete,
+    write_put,
+    writer_end,
+    writer_free,
+    writer_init,
+    writer_set_compacted,
+)
 
 cdef enum:
     # AlarmRequest.action

@@ -70,14 +70,6 @@ from kvnode._core.mvcc.records cimport (
     must,
     raise_for,
 )
-from kvnode._core.mvcc.state_hash cimport (
-    EVENT_CLOSE,
-    EVENT_EVICT,
-    EVENT_OPEN,
-    EVENT_OUTCOME,
-    fold_event,
-    fold_event_with_data,
-)
 from kvnode._core.shared.codes cimport (
     CODE_MALFORMED,
     CODE_OK,
@@ -87,6 +79,14 @@ from kvnode._core.shared.codes cimport (
 )
 from kvnode._core.state.outcomes cimport outcome_requests
 from kvnode._core.storage.store cimport TREE_SESSIONS, TreeScan, scan_close, scan_next, scan_open
+from kvnode._core.txn.state_hash cimport (
+    EVENT_CLOSE,
+    EVENT_EVICT,
+    EVENT_OPEN,
+    EVENT_OUTCOME,
+    fold_event,
+    fold_event_with_data,
+)
 
 cdef enum:
     RECORD_VERSION = 1

@@ -34,7 +34,7 @@ from posix.mman cimport MADV_DONTNEED, madvise
 from posix.unistd cimport fdatasync
 
 from kvnode._core.bytes.buf cimport kv_load_u32, kv_slice, kv_store_u32
-from kvnode._core.bytes.crc cimport kv_crc32c, kv_crc_init
+from kvnode._core.bytes.crc32c cimport kv_crc32c, kv_crc_init
 from kvnode._core.shared.meters cimport Histogram, meter_now_ns
 from kvnode._core.shared.work cimport BYTES_PER_WORK, WORK_LOOKUP, WORK_STEP, count_work
 from kvnode._core.storage.store cimport (

@@ -1,7 +1,7 @@
 """Names the client of a connection, for the stamps of its writes and for the node's log.
 
 An author is one byte, the kind of a Stamp in kv.proto, followed by a name in UTF-8. It goes into
-the log with each write. The state machine prefers the request's user (`_core/mvcc/writer`).
+the log with each write. The state machine prefers the request's user (`_core/txn/writer`).
 """
 
 from __future__ import annotations

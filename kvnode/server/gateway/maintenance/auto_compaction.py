@@ -11,7 +11,7 @@ import logging
 import sys
 import time
 
-from kvnode._core.mvcc.history_scan import HistoryScan, is_freeing
+from kvnode._core.mvcc.history_size import HistoryScan, is_freeing
 from kvnode._core.mvcc.range_reader import RangeReader
 from kvnode.base.codes import Code, Kind
 from kvnode.base.limits import QUOTA_CLEAR_PART

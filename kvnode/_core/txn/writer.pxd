@@ -6,10 +6,10 @@ from kvnode._core.bytes.buf cimport kv_buf, kv_load_u32, kv_put_bytes, kv_put_u3
 from kvnode._core.codec.kv_messages cimport DeleteReq, PutReq, RangeReq, RespHeader
 from kvnode._core.mvcc.counts cimport KeyCounter
 from kvnode._core.mvcc.eras cimport EraTable
-from kvnode._core.mvcc.gaps cimport Gaps
 from kvnode._core.mvcc.key_index cimport IndexEntry, IndexIter
 from kvnode._core.mvcc.records cimport Stamp
 from kvnode._core.mvcc.stamps cimport Authors
+from kvnode._core.mvcc.tombstone_gaps cimport Gaps
 from kvnode._core.storage.store cimport kv_store
 
 # What the stamp of the current request is made from.

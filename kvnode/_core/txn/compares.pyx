@@ -26,7 +26,6 @@ from kvnode._core.codec.kv_messages cimport (
     KeyValue,
     decode_kv,
 )
-from kvnode._core.mvcc.budget cimport COST_READ, read_cost, step_cost
 from kvnode._core.mvcc.key_index cimport (
     IndexIter,
     entry_is_live,
@@ -48,6 +47,7 @@ from kvnode._core.mvcc.records cimport (
     required,
 )
 from kvnode._core.shared.codes cimport CODE_COMPACTED, CODE_FUTURE_REV, CODE_OK
+from kvnode._core.txn.work_budget cimport COST_READ, read_cost, step_cost
 
 
 cdef inline bint satisfies(int32_t result, int sign) noexcept nogil:

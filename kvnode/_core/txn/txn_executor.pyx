@@ -43,7 +43,18 @@ from kvnode._core.codec.kv_messages cimport (
     op_open,
     txn_begin,
 )
-from kvnode._core.mvcc.budget cimport (
+from kvnode._core.mvcc.ranges cimport RANGE_MORE
+from kvnode._core.mvcc.records cimport check_memory, must
+from kvnode._core.shared.codes cimport (
+    CODE_KEY_NOT_FOUND,
+    CODE_OK,
+    KIND_DELETE_RANGE,
+    KIND_PUT,
+    KIND_RANGE,
+    KIND_TXN,
+)
+from kvnode._core.txn.compares cimport CompareRun, CompareView, check_range_op, compare_step
+from kvnode._core.txn.work_budget cimport (
     COST_LOOKUP,
     PutCost,
     charge_fully,
@@ -56,18 +67,7 @@ from kvnode._core.mvcc.budget cimport (
     scan_limit,
     start_cost,
 )
-from kvnode._core.mvcc.compares cimport CompareRun, CompareView, check_range_op, compare_step
-from kvnode._core.mvcc.ranges cimport RANGE_MORE
-from kvnode._core.mvcc.records cimport check_memory, must
-from kvnode._core.mvcc.writer cimport put_prepare, read_range, write_delete, write_put
-from kvnode._core.shared.codes cimport (
-    CODE_KEY_NOT_FOUND,
-    CODE_OK,
-    KIND_DELETE_RANGE,
-    KIND_PUT,
-    KIND_RANGE,
-    KIND_TXN,
-)
+from kvnode._core.txn.writer cimport put_prepare, read_range, write_delete, write_put
 
 
 cdef bint ops_have_put(const Op *ops, size_t n) noexcept nogil:

@@ -1,4 +1,4 @@
-"""Declarations of budget.pyx. Failures raise (see records.pxd).
+"""Declarations of work_budget.pyx. Failures raise (see records.pxd).
 
 The costs are part of the log format. Changing one needs a new FORMAT (base/versions).
 """
@@ -8,7 +8,7 @@ from libc.stdint cimport int64_t, uint64_t
 from kvnode._core.bytes.buf cimport kv_slice
 from kvnode._core.codec.kv_messages cimport DeleteReq, PutReq, RangeReq
 from kvnode._core.mvcc.key_index cimport SHORT_KEY_MAX, IndexIter, entry_is_live
-from kvnode._core.mvcc.writer cimport KeyWriter
+from kvnode._core.txn.writer cimport KeyWriter
 
 # One unit of work is one step through the index.
 cdef enum:

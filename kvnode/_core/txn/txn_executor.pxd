@@ -4,8 +4,8 @@ from libc.stdint cimport uint64_t
 
 from kvnode._core.bytes.buf cimport kv_buf
 from kvnode._core.codec.kv_messages cimport RangeReq, TxnReq
-from kvnode._core.mvcc.budget cimport Budget
-from kvnode._core.mvcc.writer cimport KeyWriter
+from kvnode._core.txn.work_budget cimport Budget
+from kvnode._core.txn.writer cimport KeyWriter
 
 # The puts checked so far. They are not in the store yet, but later operations may visit them.
 ctypedef struct PlannedPuts:

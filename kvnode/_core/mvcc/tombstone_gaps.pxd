@@ -1,4 +1,4 @@
-"""Declarations of gaps.pyx."""
+"""Declarations of tombstone_gaps.pyx."""
 
 from libc.stdint cimport int64_t, uint64_t
 

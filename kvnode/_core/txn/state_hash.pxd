@@ -3,7 +3,7 @@
 from libc.stdint cimport uint32_t, uint64_t, uint8_t
 
 from kvnode._core.bytes.buf cimport kv_slice, kv_store_u32, kv_store_u64
-from kvnode._core.bytes.crc cimport kv_crc32c
+from kvnode._core.bytes.crc32c cimport kv_crc32c
 from kvnode._core.codec.kv_messages cimport KeyValue
 
 cdef enum:

@@ -16,7 +16,7 @@ from libc.stdint cimport uint8_t
 from libc.string cimport memset
 
 from kvnode._core.bytes.buf cimport kv_buf_clear, kv_buf_free, kv_buf_trim
-from kvnode._core.bytes.crc cimport kv_crc_init
+from kvnode._core.bytes.crc32c cimport kv_crc_init
 from kvnode._core.codec.kv_messages cimport (
     KeyValue,
     add_prev_kv,
@@ -33,7 +33,6 @@ from kvnode._core.mvcc.counts cimport (
     counter_init,
 )
 from kvnode._core.mvcc.eras cimport eras_add, eras_next, eras_store
-from kvnode._core.mvcc.gaps cimport gaps_clear, gaps_remove
 from kvnode._core.mvcc.key_index cimport (
     IndexIter,
     entry_is_live,
@@ -60,9 +59,10 @@ from kvnode._core.mvcc.records cimport (
     read_record,
 )
 from kvnode._core.mvcc.stamps cimport number_author, number_user
-from kvnode._core.mvcc.state_hash cimport EVENT_STAMP, fold_event_with_data, fold_record
+from kvnode._core.mvcc.tombstone_gaps cimport gaps_clear, gaps_remove
 from kvnode._core.shared.codes cimport CODE_KEY_NOT_FOUND, CODE_LEASE_NOT_FOUND, CODE_OK
 from kvnode._core.storage.store cimport TREE_LEASES
+from kvnode._core.txn.state_hash cimport EVENT_STAMP, fold_event_with_data, fold_record
 
 kv_crc_init()
 

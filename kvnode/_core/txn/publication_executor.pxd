@@ -1,8 +1,8 @@
-"""Declarations of publish.pyx. Failures raise (see records.pxd)."""
+"""Declarations of publication_executor.pyx. Failures raise (see records.pxd)."""
 
 from kvnode._core.codec.publication cimport Publication
-from kvnode._core.mvcc.budget cimport Budget
-from kvnode._core.mvcc.writer cimport KeyWriter
+from kvnode._core.txn.work_budget cimport Budget
+from kvnode._core.txn.writer cimport KeyWriter
 
 # Executes a publication and returns CODE_OK, or refuses it without writing. The caller ends the
 # request (writer_end).

@@ -24,8 +24,8 @@ from kvnode._core.mvcc.key_index cimport (
 )
 from kvnode._core.mvcc.ranges cimport has_filters, needs_sorting
 from kvnode._core.mvcc.records cimport Record, exists, must, read_head
-from kvnode._core.mvcc.writer cimport put_prepare, writer_scan
 from kvnode._core.shared.codes cimport CODE_NO_SPACE, CODE_OK, CODE_TOO_MUCH_WORK
+from kvnode._core.txn.writer cimport put_prepare, writer_scan
 
 
 cdef void reset_work(Budget *budget) noexcept nogil:

@@ -25,15 +25,6 @@ from kvnode._core.codec.publication cimport (
     next_guard,
     next_put,
 )
-from kvnode._core.mvcc.budget cimport (
-    COST_LOOKUP,
-    admit_put,
-    charge_fully,
-    charge_space,
-    charge_work,
-    work_limit,
-    write_cost,
-)
 from kvnode._core.mvcc.key_index cimport (
     IndexEntry,
     IndexIter,
@@ -44,7 +35,6 @@ from kvnode._core.mvcc.key_index cimport (
 )
 from kvnode._core.mvcc.records cimport exists, must
 from kvnode._core.mvcc.stamps cimport hold_message
-from kvnode._core.mvcc.writer cimport read_value, write_delete, write_put, writer_scan
 from kvnode._core.shared.codes cimport (
     CODE_CONFLICT,
     CODE_FUTURE_REV,
@@ -52,6 +42,16 @@ from kvnode._core.shared.codes cimport (
     CODE_REQUEST_TOO_LARGE,
     CODE_TOO_MUCH_WORK,
 )
+from kvnode._core.txn.work_budget cimport (
+    COST_LOOKUP,
+    admit_put,
+    charge_fully,
+    charge_space,
+    charge_work,
+    work_limit,
+    write_cost,
+)
+from kvnode._core.txn.writer cimport read_value, write_delete, write_put, writer_scan
 
 from kvnode.base.limits import PUBLISH_BYTES_MAX
 

@@ -4,7 +4,7 @@ from libc.stdint cimport int64_t, uint64_t
 
 from kvnode._core.bytes.buf cimport kv_buf
 from kvnode._core.codec.kv_messages cimport Compare, RangeReq
-from kvnode._core.mvcc.gaps cimport Gaps
+from kvnode._core.mvcc.tombstone_gaps cimport Gaps
 from kvnode._core.storage.store cimport kv_store
 
 # The state that a compare sees.
@@ -22,7 +22,7 @@ ctypedef struct CompareRun:
     kv_buf at  # the key at which the next slice starts; its owner frees it
     bint any_key
     bint holds  # the result
-    uint64_t work  # of the last slice (budget.pxd)
+    uint64_t work  # of the last slice (work_budget.pxd)
 
 # Compares until about `work_max` is spent; 0 = unbounded. Returns REC_OK when run.holds is known,
 # RANGE_MORE if it must be called again, or a failure (records.pxd).

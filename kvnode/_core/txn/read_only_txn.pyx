@@ -31,12 +31,12 @@ from kvnode._core.codec.kv_messages cimport (
     range_finish,
     txn_begin,
 )
-from kvnode._core.mvcc.compares cimport CompareView, check_range_op, compare_step
 from kvnode._core.mvcc.meta_values cimport NEVER_COMPACTED, StoredCompaction, read_compaction
 from kvnode._core.mvcc.ranges cimport RANGE_MORE, range_free, range_init, range_step
 from kvnode._core.mvcc.records cimport REC_NOMEM, REC_NONE, REC_OK
 from kvnode._core.mvcc.revision_set cimport revisions_bytes
 from kvnode._core.shared.work cimport WORK_REQUEST, count_work, work_done
+from kvnode._core.txn.compares cimport CompareView, check_range_op, compare_step
 
 cdef extern from *:
     """

@@ -13,7 +13,7 @@ Stamps, compactions, sessions, alarms and so on are events. Their CRC covers a t
 numbers, all u64, followed by bytes that depend on the tag.
 """
 
-from kvnode._core.bytes.crc cimport kv_crc_init
+from kvnode._core.bytes.crc32c cimport kv_crc_init
 
 kv_crc_init()
 

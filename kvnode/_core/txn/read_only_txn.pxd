@@ -4,9 +4,9 @@ from libc.stdint cimport int64_t, uint64_t
 
 from kvnode._core.bytes.buf cimport kv_arena, kv_buf, kv_slice
 from kvnode._core.codec.kv_messages cimport Op, RespHeader, TxnReq
-from kvnode._core.mvcc.compares cimport CompareRun
 from kvnode._core.mvcc.range_reader cimport RangeReader
 from kvnode._core.mvcc.ranges cimport RangeState
+from kvnode._core.txn.compares cimport CompareRun
 
 # An operation of a chosen branch, or the whole Txn. The parts form a list in response order.
 cdef struct TxnPart:
