@@ -100,7 +100,7 @@ class History:
 
 
 class Entry(NamedTuple):
-    """A Meta, with its fields in the order in which a bucket stores them."""
+    """An IndexEntry, with its fields in the order in which a bucket stores them."""
 
     main: int
     create: int

@@ -269,6 +269,7 @@ class Checks:
 
     def on_state(self, member: Member, machine: Machine) -> None:
         self.sim.revision = max(self.sim.revision, machine.revision)
+        machine.check()
         known = self.hashes.setdefault(machine.applied_index, machine.state_hash)
         if known != machine.state_hash:
             self.fail(f"{member.id} has a different state at {machine.applied_index} than others")

@@ -20,7 +20,7 @@ Invariants:
 import logging
 
 from cython.operator cimport dereference
-from libc.stdint cimport UINT64_MAX, int64_t, uint32_t, uint64_t, uint8_t
+from libc.stdint cimport UINT64_MAX, int64_t, uint8_t, uint32_t, uint64_t
 from libc.stdlib cimport free, malloc, realloc
 from libc.string cimport memcpy, memset
 from libcpp.map cimport map as ordered_map

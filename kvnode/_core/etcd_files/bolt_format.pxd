@@ -16,7 +16,7 @@ Example, the entry "a" = "1" and the start of its leaf, page 3:
     0300000000000000 0200 0100 00000000 | 00000000 10000000 01000000 01000000 | 61 31
 """
 
-from libc.stdint cimport uint16_t, uint32_t, uint64_t, uint8_t
+from libc.stdint cimport uint8_t, uint16_t, uint32_t, uint64_t
 
 from kvnode._core.bytes.buf cimport kv_slice, kv_store_be64
 

@@ -1,8 +1,9 @@
 """Writes a bbolt file in one pass from sorted entries. See bolt_writer.pyx."""
 
-from libc.stdint cimport uint32_t, uint64_t, uint8_t
+from libc.stdint cimport uint8_t, uint32_t, uint64_t
 
 from kvnode._core.bytes.buf cimport kv_buf, kv_slice
+from kvnode._core.etcd_files.bolt_format cimport PageHeader
 
 cdef enum:
     PAGE_BYTES = 4096

@@ -90,7 +90,7 @@ cdef class BoltWriter:
         cdef LeafEntry entry = LeafEntry(
             flags=flags, offset=0, key_bytes=key.n, value_bytes=value.n
         )
-        self.add_entry(0, <uint8_t *>&entry, key, value)
+        self.add_entry(height=0, entry=<uint8_t *>&entry, key=key, value=value)
 
     cdef end_bucket(self, bytes name):
         self.roots[name] = self.end_tree()

@@ -1,7 +1,7 @@
 """Streams one snapshot of the database as an etcd database file.
 
-Caller: server/gateway/maintenance/snapshot_exports, in a separate thread. The input is a read transaction and
-the small buckets, which kvnode/etcd_files/buckets builds.
+Caller: server/gateway/maintenance/snapshot_exports, in a separate thread. The input is a read
+transaction and the small buckets, which kvnode/etcd_files/buckets builds.
 
 Four buckets come from the store's trees:
 
@@ -22,7 +22,7 @@ Invariants:
 3. Only the store's function table is used.
 """
 
-from libc.stdint cimport int64_t, uint32_t, uint64_t, uint8_t
+from libc.stdint cimport int64_t, uint8_t, uint32_t, uint64_t
 from libc.string cimport memcpy
 
 from kvnode._core.bytes.buf cimport (

@@ -13,7 +13,7 @@ Invariants:
    transactions, so the caller must only publish the store once it is complete.
 """
 
-from libc.stdint cimport INT64_MAX, UINT32_MAX, UINT64_MAX, int64_t, uint32_t, uint64_t, uint8_t
+from libc.stdint cimport INT64_MAX, UINT32_MAX, UINT64_MAX, int64_t, uint8_t, uint32_t, uint64_t
 from libc.stdlib cimport calloc, free, qsort
 from libc.string cimport memcpy, memset
 
@@ -401,7 +401,7 @@ cdef class Importer:
         cdef bint tombstone = name.n == ETCD_REVISION_BYTES + 1
         cdef KeyValue kv
         cdef IndexEntry new
-        if name.n < ETCD_REVISION_BYTES or name.n > ETCD_REVISION_BYTES + 1 or name.p[8] != c"_":
+        if (name.n != ETCD_REVISION_BYTES and not tombstone) or name.p[8] != c"_":
             return REC_CORRUPT
         main = kv_load_be64(name.p)
         sub = kv_load_be64(name.p + 9)

@@ -14,8 +14,8 @@ Invariants:
 1. Unless a lease is being revoked, it has exactly one entry in `expiries`, no later than its
    expiry.
 2. A lease that is being revoked is not renewed. Its keep-alives get a TTL of 0.
-3. A persisted remaining time is cleared through the log (`take_clears`) before a keep-alive is answered.
-   Otherwise a crash would shorten the lease.
+3. A persisted remaining time is cleared through the log (`take_clears`) before a keep-alive is
+   answered. Otherwise a crash would shorten the lease.
 4. A listing has exactly the leases that existed at its start, however many slices it takes.
 
 The lessor handles pacing, pauses and proposals.
@@ -23,7 +23,7 @@ The lessor handles pacing, pauses and proposals.
 
 from cpython.bytes cimport PyBytes_FromStringAndSize
 from cython.operator cimport dereference, postincrement
-from libc.stdint cimport int64_t, uint64_t, uint8_t
+from libc.stdint cimport int64_t, uint8_t, uint64_t
 from libcpp.queue cimport priority_queue
 from libcpp.unordered_map cimport unordered_map
 from libcpp.utility cimport pair
@@ -193,7 +193,7 @@ cdef class LeaseClock:
             if event[i].index <= after_index:
                 continue
             if event[i].what == LEASE_GRANTED:
-                self.add(event[i].id, event[i].ttl, event[i].remaining, event[i].ttl, now)
+                self.add(event[i].id, event[i].ttl, event[i].detail.remaining, event[i].ttl, now)
                 granted += 1
             elif event[i].what == LEASE_REVOKED:
                 self.remove(event[i].id)
@@ -201,7 +201,7 @@ cdef class LeaseClock:
             elif event[i].what == LEASE_CHECKPOINTED:
                 slot = self.find(event[i].id)
                 if slot != NULL:
-                    slot.persisted = event[i].remaining
+                    slot.persisted = event[i].detail.remaining
                     slot.clearing = False
         return granted, revoked
 
@@ -210,7 +210,8 @@ cdef class LeaseClock:
     def renew(self, bytes ids not None, int64_t now, bint count=True):
         """Gives each lease its whole TTL from `now`. With `count`, adds them to `renewed`.
 
-        Returns (TTLs, whether `take_clears` is needed). A lease that is missing or being revoked gets 0.
+        Returns (TTLs, whether `take_clears` is needed). A lease that is missing or being revoked
+        gets 0.
         """
         cdef const uint8_t *p = slice_of(ids).p
         cdef size_t i

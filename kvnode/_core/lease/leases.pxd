@@ -22,12 +22,16 @@ ctypedef struct Lease:
     int64_t ttl  # granted, seconds
     int64_t remaining  # persisted, seconds; 0: the whole ttl
 
+ctypedef union LeaseEventDetail:
+    int64_t remaining  # for a grant or a checkpoint: as in Lease
+    uint64_t deleted_keys  # for a revoke
+
 # The applier sends these 40 bytes to consensus for each change of a lease, in apply order.
 ctypedef struct LeaseEvent:
     uint64_t index  # log index
     uint64_t id
     int64_t ttl  # granted
-    int64_t remaining  # persisted, 0: the whole ttl. For a revoke, the keys it deleted
+    LeaseEventDetail detail
     uint64_t what  # LEASE_GRANTED...
 
 # REC_NONE: no such lease.

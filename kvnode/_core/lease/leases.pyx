@@ -19,12 +19,13 @@ Invariants:
 state/lessor.py handles expiry. lease_messages.pyx fills in generated ids and the minimum TTL.
 """
 
-from libc.stdint cimport UINT32_MAX, UINT64_MAX, uint32_t, uint8_t
+from libc.stdint cimport UINT32_MAX, UINT64_MAX, uint8_t, uint32_t
 from libc.stdlib cimport qsort
 from libc.string cimport memset
 
 from kvnode._core.bytes.buf cimport (
     kv_buf_clear,
+    kv_buf_grow,
     kv_load_be32,
     kv_load_be64,
     kv_load_u32,
@@ -181,9 +182,18 @@ cdef int lease_keys(
 
 # --- requests -------------------------------------------------------------------------------------
 
-cdef int add_event(kv_buf *events, LeaseEvent event) except -1 nogil:
-    kv_put_bytes(events, &event, sizeof(event))
+cdef LeaseEvent *add_event(
+    kv_buf *events, uint64_t what, uint64_t index, int64_t id, const Lease *lease
+) except NULL nogil:
+    """Appends an event, and returns it."""
+    cdef LeaseEvent *event = <LeaseEvent *>kv_buf_grow(events, sizeof(LeaseEvent))
     check_memory(events.err)
+    event.index = index
+    event.id = id
+    event.ttl = lease.ttl
+    event.detail.remaining = lease.remaining
+    event.what = what
+    return event
 
 
 cdef int lease_grant(
@@ -199,7 +209,7 @@ cdef int lease_grant(
     lease = Lease(ttl=ttl, remaining=0)
     must(lease_put(writer, id, &lease))
     fold_event(&writer.hash, EVENT_LEASE_GRANT, id, ttl)
-    add_event(events, LeaseEvent(index=index, id=id, ttl=ttl, remaining=0, what=LEASE_GRANTED))
+    add_event(events, LEASE_GRANTED, index, id, &lease)
     return CODE_OK
 
 
@@ -216,9 +226,8 @@ cdef int lease_revoke(
     delete_keys(writer)
     must(writer.ops.delete(writer.txn, TREE_LEASES, id_key(space, id)))
     fold_event(&writer.hash, EVENT_LEASE_REVOKE, id, count)
-    add_event(
-        events, LeaseEvent(index=index, id=id, ttl=lease.ttl, remaining=count, what=LEASE_REVOKED)
-    )
+    cdef LeaseEvent *event = add_event(events, LEASE_REVOKED, index, id, &lease)
+    event.detail.deleted_keys = count
     return CODE_OK
 
 
@@ -235,14 +244,5 @@ cdef int lease_checkpoint(
         lease.remaining = checkpoint.remaining if 0 <= checkpoint.remaining < lease.ttl else 0
         must(lease_put(writer, checkpoint.id, &lease))
         fold_event(&writer.hash, EVENT_LEASE_CHECKPOINT, checkpoint.id, lease.remaining)
-        add_event(
-            events,
-            LeaseEvent(
-                index=index,
-                id=checkpoint.id,
-                ttl=lease.ttl,
-                remaining=lease.remaining,
-                what=LEASE_CHECKPOINTED,
-            ),
-        )
+        add_event(events, LEASE_CHECKPOINTED, index, checkpoint.id, &lease)
     return CODE_OK

@@ -1,6 +1,6 @@
 """Log records, the entry table, the encoder and the scanner. The format is in log_records.pyx."""
 
-from libc.stdint cimport uint32_t, uint64_t, uint8_t
+from libc.stdint cimport uint8_t, uint32_t, uint64_t
 
 from kvnode._core.bytes.buf cimport kv_buf
 

@@ -351,14 +351,8 @@ cdef class Encoder:
 
     def record(self, int kind, uint64_t index, uint64_t term, const uint8_t[::1] data not None):
         """Encode one record that is not an entry."""
-        self.put(
-            kind,
-            entry_type=0,
-            index=index,
-            term=term,
-            data=&data[0] if data.shape[0] else NULL,
-            n=data.shape[0],
-        )
+        cdef const uint8_t *start = &data[0] if data.shape[0] else NULL
+        self.put(kind, entry_type=0, index=index, term=term, data=start, n=data.shape[0])
 
     def hard_state(self, uint64_t term, uint64_t vote, uint64_t commit):
         """Encode a HARD_STATE record, which has 8 bytes of data."""

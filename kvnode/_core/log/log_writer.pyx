@@ -25,7 +25,7 @@ from collections import deque
 from cpython.buffer cimport PyBuffer_IsContiguous
 from cpython.memoryview cimport PyMemoryView_GET_BUFFER
 from libc.errno cimport EINTR, EIO, errno
-from libc.stdint cimport int64_t, uint64_t, uint8_t
+from libc.stdint cimport int64_t, uint8_t, uint64_t
 from libc.stdio cimport rename
 from posix.uio cimport iovec, pwritev
 from posix.unistd cimport fdatasync, fsync, read, write

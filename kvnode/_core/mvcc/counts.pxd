@@ -1,9 +1,9 @@
 """Declarations of counts.pyx. Functions return REC_* (records.pxd) unless they raise."""
 
-from libc.stdint cimport int64_t, int8_t, uint16_t, uint32_t, uint64_t
+from libc.stdint cimport int8_t, int64_t, uint16_t, uint32_t, uint64_t
 
 from kvnode._core.bytes.buf cimport kv_buf, kv_slice
-from kvnode._core.storage.store cimport Scan, kv_store
+from kvnode._core.storage.store cimport TreeScan, kv_store
 
 cdef enum SpanState:
     SPAN_NONE = 0  # no span is chosen
@@ -103,7 +103,7 @@ ctypedef struct ChangeIter:
     CountChange change  # current
     kv_slice key
     RecordPosition after
-    Scan scan
+    TreeScan scan
     kv_slice rest  # of the current chunk
 
 cdef void changes_open(

@@ -34,7 +34,7 @@ Invariants:
 etcd also caches the hash of each compaction in memory. This module responds like a restarted etcd.
 """
 
-from libc.stdint cimport int64_t, uint32_t, uint64_t, uint8_t
+from libc.stdint cimport int64_t, uint8_t, uint32_t, uint64_t
 from libc.string cimport memcmp
 
 from kvnode._core.bytes.buf cimport (

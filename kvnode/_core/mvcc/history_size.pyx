@@ -1,8 +1,8 @@
 """Measures history: the stored bytes that a compaction would free.
 
-Caller: server/gateway/maintenance/auto_compaction. A put makes its key's previous version history, and a delete also
-its own tombstone. Those bytes count for the revision of the put or the delete, because a compaction
-at that revision frees them:
+Caller: server/gateway/maintenance/auto_compaction. A put makes its key's previous version history,
+and a delete also its own tombstone. Those bytes count for the revision of the put or the delete,
+because a compaction at that revision frees them:
 
     revision 2   put a = 500 bytes     0
     revision 3   put a = 10 bytes      the record of revision 2
@@ -11,7 +11,7 @@ at that revision frees them:
 The unused parts of pages don't count. Neither does a damaged record, which the scrubber reports.
 """
 
-from libc.stdint cimport uint32_t, uint64_t, uint8_t
+from libc.stdint cimport uint8_t, uint32_t, uint64_t
 
 from kvnode._core.codec.stamp_messages cimport StampMessage
 from kvnode._core.mvcc.range_reader cimport RangeReader

@@ -3,8 +3,8 @@
 The state machine and freeing change it. Range, Txn compares and the scrubber read it. The index is
 stored in three trees, and nothing is cached.
 
-TREE_KEYS: key -> entry. An entry is a packed IndexEntry (key_index.pxd) of about 11 bytes, because every
-flush rewrites most pages of this tree:
+TREE_KEYS: key -> entry. An entry is a packed IndexEntry (key_index.pxd) of about 11 bytes, because
+every flush rewrites most pages of this tree:
 
     u8 depth of the latest record | 0x40 for a tombstone | 0x80 with a lease
     varints: mod_main, mod_sub. A tombstone ends here.

@@ -6,7 +6,7 @@ record per key. A put of an attached key moves its entry, and a delete removes i
 Example: lease 7, revision (5, 0): `0000000000000007 0000000000000005 00000000`.
 """
 
-from libc.stdint cimport uint32_t, uint64_t, uint8_t
+from libc.stdint cimport uint8_t, uint32_t, uint64_t
 
 from kvnode._core.bytes.buf cimport kv_slice, kv_store_be32, kv_store_be64
 from kvnode._core.mvcc.records cimport REC_FAILED, REC_OK

@@ -4,7 +4,7 @@ Caller: ranges.pyx. These functions run for every key, so they are inline. They 
 (records.pxd).
 """
 
-from libc.stdint cimport int64_t, uint32_t, uint64_t, uint8_t
+from libc.stdint cimport int64_t, uint8_t, uint32_t, uint64_t
 from libc.string cimport memcmp, memmove
 
 from kvnode._core.bytes.buf cimport (
@@ -96,11 +96,11 @@ cdef inline int find_version(
     const IndexEntry *entry,
     uint64_t at,
     uint64_t floor,
-    bint fields,
+    bint with_fields,
     VisibleVersion *visible,
     uint32_t *steps,
 ) noexcept nogil:
-    """Finds the key's version at `at`. Its create and version are valid only with `fields`."""
+    """Finds the key's version at `at`. Its create and version need `with_fields`."""
     if entry.mod_main <= at:
         if entry.is_tombstone:
             return REC_NONE
@@ -114,7 +114,7 @@ cdef inline int find_version(
         return REC_OK
     visible.kv_bytes = 0
     cdef int rc = index_at(ops, txn, key, entry, at, floor, &visible.main, &visible.sub, steps)
-    return read_fields(ops, txn, visible, &key) if rc == REC_OK and fields else rc
+    return read_fields(ops, txn, visible, &key) if rc == REC_OK and with_fields else rc
 
 
 cdef inline void add_bare(kv_buf *out, kv_slice key, const VisibleVersion *visible) noexcept nogil:

@@ -388,7 +388,7 @@ cdef int scan(
     cdef bint out_of_work
     cdef uint32_t steps = 0
     cdef bint filters = has_filters(req) and state.phase != PHASE_COUNT
-    cdef bint fields = (
+    cdef bint with_fields = (
         filters
         or state.keys_mode == KEYS_BARE
         or (state.phase == PHASE_COLLECT and req.sort_target != SORT_BY_VALUE)
@@ -411,7 +411,15 @@ cdef int scan(
             break
         advanced = True
         rc = find_version(
-            ops, txn, it.key, &it.entry, <uint64_t>state.revision, floor, fields, &visible, &steps
+            ops,
+            txn,
+            it.key,
+            &it.entry,
+            <uint64_t>state.revision,
+            floor,
+            with_fields,
+            &visible,
+            &steps,
         )
         if rc == REC_NONE:
             state.unseen += 1
@@ -580,7 +588,7 @@ cdef int range_back(RangeState *state, const RangePosition *saved) noexcept nogi
         return REC_OK
     kv_buf_clear(&state.at)
     kv_put_bytes(&state.at, saved.at.p, saved.at.n)
-    state.phase = saved.phase
+    state.phase = <RangePhase>saved.phase
     state.count = saved.count
     state.more = state.span_sought = False
     state.span.state = SPAN_NONE
@@ -604,7 +612,7 @@ cdef int range_one(
     cdef uint32_t steps = 0
     cdef int rc = index_get(ops, txn, req.key, &entry)
     rc = rc or find_version(
-        ops, txn, req.key, &entry, at, floor, fields=True, visible=&visible, steps=&steps
+        ops, txn, req.key, &entry, at, floor, with_fields=True, visible=&visible, steps=&steps
     )
     if rc == REC_OK and not req.count_only and passes_filters(req, &visible):
         rc = emit(ops, txn, req, req.key, &visible, req.stamps, scratch, out)

@@ -13,7 +13,7 @@ Gateways turn these codes into error responses. The state machine cannot continu
 so it raises instead, through `must` and `exists`. They take the GIL only to raise.
 """
 
-from libc.stdint cimport uint32_t, uint64_t, uint8_t
+from libc.stdint cimport uint8_t, uint32_t, uint64_t
 
 from kvnode._core.bytes.buf cimport (
     kv_buf,

@@ -145,7 +145,7 @@ cdef int append_record(
     return REC_OK
 
 
-cdef void take_bytes(uint8_t *dst, kv_slice *part, size_t n) noexcept nogil:
+cdef void move_bytes(uint8_t *dst, kv_slice *part, size_t n) noexcept nogil:
     """Moves the next n bytes from an array of slices to `dst`."""
     cdef size_t size
     while n:
@@ -197,7 +197,7 @@ cdef int append_chunked(
             return REC_FAILED
         if chunk == 0:
             fill_head(dst, head, <uint32_t>n)
-        take_bytes(dst + head_bytes, parts, size)
+        move_bytes(dst + head_bytes, parts, size)
         crc[0] = kv_crc32c(crc[0], dst + CRC_BYTES, head_bytes - CRC_BYTES + size)
         kv_store_u32(dst, crc[0])
         n -= size
@@ -264,7 +264,7 @@ cdef int finish_record(const kv_store *ops, void *txn, Record *record, kv_buf *b
     cdef kv_slice value
     cdef size_t want
     cdef uint32_t chunk = 1
-    cdef uint32_t sum = record.crc
+    cdef uint32_t crc = record.crc
     cdef int status
     if record.kv.n == record.kv_bytes:
         return REC_OK
@@ -277,8 +277,8 @@ cdef int finish_record(const kv_store *ops, void *txn, Record *record, kv_buf *b
             return required(status)
         if value.n != want + CRC_BYTES:
             return REC_CORRUPT
-        sum = kv_crc32c(sum, value.p + CRC_BYTES, want)
-        if sum != kv_load_u32(value.p):
+        crc = kv_crc32c(crc, value.p + CRC_BYTES, want)
+        if crc != kv_load_u32(value.p):
             return REC_CORRUPT
         kv_put_bytes(buf, value.p + CRC_BYTES, want)
         chunk += 1

@@ -1,6 +1,6 @@
 """Declarations of stamps.pyx. Functions return REC_* (records.pxd)."""
 
-from libc.stdint cimport int32_t, uint32_t, uint64_t, uint8_t
+from libc.stdint cimport int32_t, uint8_t, uint32_t, uint64_t
 
 from kvnode._core.bytes.buf cimport kv_buf, kv_slice
 from kvnode._core.codec.stamp_messages cimport StampMessage
@@ -30,7 +30,8 @@ cdef int number_author(
 cdef int number_user(
     Authors *authors, const kv_store *ops, void *txn, uint32_t user, uint32_t *number
 ) noexcept nogil
-# Renames an address or a certificate (base/connections/authors) to "other", unless its name is stored already.
+# Renames an address or a certificate (base/connections/authors) to "other", unless its name is
+# stored already.
 cdef int replace_new_author(const kv_store *ops, void *txn, kv_slice *author) noexcept nogil
 
 # Notes that `records` more records of the revision have this message.

@@ -219,7 +219,8 @@ cdef int number_user(
     Authors *authors, const kv_store *ops, void *txn, uint32_t user, uint32_t *number
 ) noexcept nogil:
     cdef uint8_t space[NUMBER_KEY_BYTES]
-    cdef kv_slice record, key = number_key(space, c"n", user)  # NUMBER of auth/records
+    cdef kv_slice record
+    cdef kv_slice key = number_key(space, c"n", user)  # NUMBER of auth/records
     cdef RecentAuthor *slot = recent_slot(authors, key)
     if recall(slot, BY_USER_NUMBER, key, number):  # a user's number is never reused
         return REC_OK

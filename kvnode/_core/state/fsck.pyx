@@ -26,7 +26,7 @@ either causes a finding for the whole tree, or crashes the process, which the su
 """
 
 from libc.signal cimport SIGABRT, SIGBUS, SIGFPE, SIGSEGV
-from libc.stdint cimport int64_t, uint32_t, uint64_t, uint8_t
+from libc.stdint cimport int64_t, uint8_t, uint32_t, uint64_t
 from libc.string cimport memset
 from posix.signal cimport sigaction, sigaction_t
 from posix.unistd cimport STDERR_FILENO, _exit, write
@@ -147,7 +147,7 @@ cdef class CheckedSlice:
         self.txn = txn.txn
         self.tree = tree
         cdef int status = self.ops.get(self.txn, TREE_META, slice_of(b"compact"), &value)
-        if status == ST_OK and value.n >= sizeof(self.compact):
+        if status == ST_OK and value.n >= sizeof(uint64_t):
             self.compact = kv_load_u64(value.p)
 
 
@@ -265,7 +265,7 @@ cdef bint scan_records(CheckedSlice slice, kv_slice start, uint64_t bytes_max) e
     cdef uint64_t main
     cdef uint32_t sub, chunk
     cdef uint32_t chunks = 1
-    cdef bint known = False  # the last first chunk could be decoded
+    cdef bint known = False  # the current record's first chunk could be decoded
     cdef bint is_foreign
     while scan_next(&scan):
         if decode_record_key(scan.key, &main, &sub, &chunk) != REC_OK:

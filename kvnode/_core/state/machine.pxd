@@ -1,17 +1,17 @@
 """Declarations of machine.pyx."""
 
-from libc.stdint cimport uint64_t, uint8_t
+from libc.stdint cimport uint8_t, uint64_t
 
 from kvnode._core.bytes.buf cimport kv_buf, kv_slice
 from kvnode._core.state.freeing cimport FreeingProgress
 from kvnode._core.state.hash_samples cimport HashSamples
 from kvnode._core.state.outboxes cimport Outboxes
-from kvnode._core.state.requests cimport Executor
+from kvnode._core.state.requests cimport RequestExecutor
 from kvnode._core.storage.store cimport Store
 
 # The part of a Machine that is used without the GIL.
 ctypedef struct MachineState:
-    Executor executor
+    RequestExecutor executor
     FreeingProgress freeing
     uint64_t applied_index
     uint64_t applied_term

@@ -200,7 +200,7 @@ cdef int repeat(
     MachineState *machine, const Group *group, Session *session, kv_slice outcome, kv_buf *out
 ) except -1 nogil:
     """Answers a group that was executed before from its outcome. Returns CODE_*."""
-    cdef Executor *executor = &machine.executor
+    cdef RequestExecutor *executor = &machine.executor
     cdef int64_t n = outcome_requests(outcome)
     cdef size_t at
     if n < 0:
@@ -256,7 +256,7 @@ cdef int execute_audited(
 
 cdef int execute(MachineState *machine, const Group *group, kv_buf *out) except -1 nogil:
     """Executes the group's requests in order and leaves its outcome in machine.outcome."""
-    cdef Executor *executor = &machine.executor
+    cdef RequestExecutor *executor = &machine.executor
     cdef bint internal = group.session == 0 or group.user == USER_NODE
     cdef size_t outcome_at
     cdef size_t at = 0
@@ -295,7 +295,7 @@ cdef int execute(MachineState *machine, const Group *group, kv_buf *out) except 
 
 cdef int execute_once(MachineState *machine, const Group *group, kv_buf *out) except -1 nogil:
     """Executes a group unless its session has done so before. Returns CODE_* for the group."""
-    cdef Executor *executor = &machine.executor
+    cdef RequestExecutor *executor = &machine.executor
     cdef KeyWriter *writer = &executor.writer
     cdef Session *session = session_find(&executor.sessions, group.session)
     cdef kv_slice outcome
@@ -426,7 +426,7 @@ cdef bint entries_continue_log(
 # --- TREE_META ------------------------------------------------------------------------------------
 
 cdef int store_compact(MachineState *machine) except -1 nogil:
-    cdef Executor *executor = &machine.executor
+    cdef RequestExecutor *executor = &machine.executor
     cdef StoredCompaction compaction = StoredCompaction(
         revision=executor.writer.compacted,
         cursor_main=machine.freeing.cursor_main,
@@ -441,16 +441,15 @@ cdef int store_compact(MachineState *machine) except -1 nogil:
 
 cdef int store_state(MachineState *machine) except -1 nogil:
     """Writes the state that is held in memory. Every transaction of `apply` ends with this."""
-    cdef Executor *executor = &machine.executor
+    cdef RequestExecutor *executor = &machine.executor
     cdef KeyWriter *writer = &executor.writer
     cdef uint64_t[2] applied = [machine.applied_index, machine.applied_term]
     cdef uint64_t[2] rev = [writer.revision, executor.grants.epoch]
     put_meta(executor, "applied", applied, sizeof(applied))
-    # The auth epoch is left out until it first changes.
-    cdef size_t rev_bytes = (
-        sizeof(uint64_t) if executor.grants.epoch == EPOCH_FIRST else sizeof(rev)
-    )
-    put_meta(executor, "rev", rev, rev_bytes)
+    if executor.grants.epoch == EPOCH_FIRST:
+        put_meta(executor, "rev", &writer.revision, sizeof(writer.revision))
+    else:
+        put_meta(executor, "rev", rev, sizeof(rev))
     put_meta(executor, "hash", &writer.hash, sizeof(writer.hash))
     if machine.saved_stored != executor.budget.stored:
         machine.saved_stored = executor.budget.stored
@@ -468,7 +467,7 @@ cdef int store_state(MachineState *machine) except -1 nogil:
 
 
 cdef int load_state(MachineState *machine) except -1:
-    cdef Executor *executor = &machine.executor
+    cdef RequestExecutor *executor = &machine.executor
     cdef KeyWriter *writer = &executor.writer
     cdef StoredCompaction compaction
     cdef kv_slice alarms
@@ -538,7 +537,7 @@ cdef void abort(MachineState *machine) noexcept nogil:
 
 cdef int apply_entries(MachineState *machine, const uint8_t *p, size_t n) except -1 nogil:
     """Applies entries in one transaction, and updates the metrics."""
-    cdef Executor *executor = &machine.executor
+    cdef RequestExecutor *executor = &machine.executor
     cdef KeyWriter *writer = &executor.writer
     cdef const uint8_t *end = p + n
     cdef const EntryHeader *entry

@@ -9,7 +9,7 @@ result is computed twice.
 Invariant: outcome_requests accepts exactly the outcomes that put_results can read within bounds.
 """
 
-from libc.stdint cimport uint32_t, uint8_t
+from libc.stdint cimport uint8_t, uint32_t
 
 from kvnode._core.bytes.buf cimport kv_get_varint, kv_rd_init, kv_rd_left
 from kvnode._core.codec.envelope cimport res_close, res_open

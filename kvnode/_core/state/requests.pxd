@@ -27,7 +27,7 @@ ctypedef struct StoredAlarm:  # as stored, TREE_META "alarms"
     uint32_t flags
 
 # The state that requests act on. It points into itself, so it must not be copied.
-ctypedef struct Executor:
+ctypedef struct RequestExecutor:
     KeyWriter writer
     Budget budget
     TxnRun txn
@@ -47,19 +47,21 @@ ctypedef struct Executor:
     uint64_t index  # of the current entry
     uint64_t clock_ms  # the leader's, from the current group
 
-cdef void exec_init(Executor *executor, const kv_store *ops) noexcept nogil
-cdef void exec_free(Executor *executor) noexcept nogil
+cdef void exec_init(RequestExecutor *executor, const kv_store *ops) noexcept nogil
+cdef void exec_free(RequestExecutor *executor) noexcept nogil
 # Stores `n` bytes under a name in TREE_META. machine.pyx lists the names.
-cdef int put_meta(Executor *executor, const char *name, const void *p, size_t n) except -1 nogil
+cdef int put_meta(
+    RequestExecutor *executor, const char *name, const void *p, size_t n
+) except -1 nogil
 # Makes `revision` the compact revision. The caller has checked it.
-cdef void compact_to(Executor *executor, int64_t revision) noexcept nogil
+cdef void compact_to(RequestExecutor *executor, int64_t revision) noexcept nogil
 # Sets no_space and corrupt from executor.alarms.
-cdef void alarms_changed(Executor *executor) noexcept nogil
+cdef void alarms_changed(RequestExecutor *executor) noexcept nogil
 
 # Executes one request, appends its outcome to `outcome`, and returns CODE_*. For CODE_OK it appends
 # the response to `out`, unless that is NULL. An `internal` request needs no permission.
 cdef int exec_request(
-    Executor *executor,
+    RequestExecutor *executor,
     const Request *request,
     uint32_t user,
     bint internal,

@@ -5,8 +5,9 @@ that received the request encodes the response. Every member stores the same out
 
 Checks run in etcd's order: permissions (_core/auth/grants), the message itself, the CORRUPT alarm,
 the NOSPACE alarm (for puts, transactions with puts, and lease grants), then leases, previous keys
-and revisions, and the budget (txn/work_budget). A refused request writes nothing and uses no revision.
-Each step returns CODE_*, and CODE_OK is 0, so `first() or second()` stops at the first refusal.
+and revisions, and the budget (txn/work_budget). A refused request writes nothing and uses no
+revision. Each step returns CODE_*, and CODE_OK is 0, so `first() or second()` stops at the first
+refusal.
 
 Outcome of one request, all varints:
 
@@ -155,8 +156,8 @@ cdef enum:
 cdef int64_t TXN_OPS_UNBOUNDED = <int64_t>1 << 40
 
 
-cdef void exec_init(Executor *executor, const kv_store *ops) noexcept nogil:
-    memset(executor, 0, sizeof(Executor))
+cdef void exec_init(RequestExecutor *executor, const kv_store *ops) noexcept nogil:
+    memset(executor, 0, sizeof(RequestExecutor))
     writer_init(&executor.writer, ops)
     grants_init(&executor.grants)
     grants_set_epoch(&executor.grants, EPOCH_FIRST)
@@ -164,7 +165,7 @@ cdef void exec_init(Executor *executor, const kv_store *ops) noexcept nogil:
     executor.txn.budget = &executor.budget
 
 
-cdef void exec_free(Executor *executor) noexcept nogil:
+cdef void exec_free(RequestExecutor *executor) noexcept nogil:
     writer_free(&executor.writer)
     grants_free(&executor.grants)
     sessions_free(&executor.sessions)
@@ -177,18 +178,20 @@ cdef void exec_free(Executor *executor) noexcept nogil:
     kv_buf_free(&executor.alarms)
 
 
-cdef int put_meta(Executor *executor, const char *name, const void *p, size_t n) except -1 nogil:
+cdef int put_meta(
+    RequestExecutor *executor, const char *name, const void *p, size_t n
+) except -1 nogil:
     cdef KeyWriter *writer = &executor.writer
     cdef kv_slice key = kv_slice(<const uint8_t *>name, strlen(name))
     must(writer.ops.put(writer.txn, TREE_META, key, kv_slice(<const uint8_t *>p, n)))
 
 
-cdef inline const RespHeader *update_header(Executor *executor) noexcept nogil:
+cdef inline const RespHeader *update_header(RequestExecutor *executor) noexcept nogil:
     executor.head.revision = visible_revision(&executor.writer)
     return &executor.head
 
 
-cdef inline int alarm_code(const Executor *executor, bint writes) noexcept nogil:
+cdef inline int alarm_code(const RequestExecutor *executor, bint writes) noexcept nogil:
     if executor.corrupt:
         return CODE_CORRUPT
     return CODE_NO_SPACE if writes and executor.no_space else CODE_OK
@@ -196,7 +199,7 @@ cdef inline int alarm_code(const Executor *executor, bint writes) noexcept nogil
 
 # --- keys -----------------------------------------------------------------------------------------
 
-cdef int do_put(Executor *executor, kv_slice body, kv_buf *out) except -1 nogil:
+cdef int do_put(RequestExecutor *executor, kv_slice body, kv_buf *out) except -1 nogil:
     cdef PutReq request
     cdef uint64_t stored = 0
     cdef int code = (
@@ -212,7 +215,7 @@ cdef int do_put(Executor *executor, kv_slice body, kv_buf *out) except -1 nogil:
     return code
 
 
-cdef int do_delete(Executor *executor, kv_slice body, kv_buf *out) except -1 nogil:
+cdef int do_delete(RequestExecutor *executor, kv_slice body, kv_buf *out) except -1 nogil:
     cdef int64_t deleted
     cdef DeleteReq request
     cdef int code = (
@@ -227,7 +230,7 @@ cdef int do_delete(Executor *executor, kv_slice body, kv_buf *out) except -1 nog
     return code
 
 
-cdef int do_range(Executor *executor, kv_slice body, kv_buf *out) except -1 nogil:
+cdef int do_range(RequestExecutor *executor, kv_slice body, kv_buf *out) except -1 nogil:
     """A Range in the log reads the state at its own position in the log."""
     cdef RangeReq request
     cdef int code = (
@@ -248,7 +251,7 @@ cdef int do_range(Executor *executor, kv_slice body, kv_buf *out) except -1 nogi
     return CODE_OK
 
 
-cdef int do_txn(Executor *executor, kv_slice body, kv_buf *out) except -1 nogil:
+cdef int do_txn(RequestExecutor *executor, kv_slice body, kv_buf *out) except -1 nogil:
     cdef TxnReq request
     cdef int code = decode_txn(body.p, body.n, &request, &executor.arena)
     code = code or check_txn(&request, TXN_OPS_UNBOUNDED, &executor.arena)
@@ -261,14 +264,14 @@ cdef int do_txn(Executor *executor, kv_slice body, kv_buf *out) except -1 nogil:
     return code
 
 
-cdef void compact_to(Executor *executor, int64_t revision) noexcept nogil:
+cdef void compact_to(RequestExecutor *executor, int64_t revision) noexcept nogil:
     writer_set_compacted(&executor.writer, revision)
     executor.compact_dirty = True
     executor.budget.stored = 0
     fold_event(&executor.writer.hash, EVENT_COMPACT, revision)
 
 
-cdef int do_compact(Executor *executor, kv_slice body) except -1 nogil:
+cdef int do_compact(RequestExecutor *executor, kv_slice body) except -1 nogil:
     cdef CompactReq request
     cdef int code = decode_compact(body.p, body.n, &request) or alarm_code(executor, writes=False)
     if code != CODE_OK:
@@ -284,7 +287,7 @@ cdef int do_compact(Executor *executor, kv_slice body) except -1 nogil:
 # --- batches --------------------------------------------------------------------------------------
 
 cdef void put_batch_outcome(
-    Executor *executor, int64_t before, uint64_t applied, uint64_t refused
+    RequestExecutor *executor, int64_t before, uint64_t applied, uint64_t refused
 ) noexcept nogil:
     cdef int64_t first_revision = before + 1 if visible_revision(&executor.writer) > before else 0
     kv_put_varint(&executor.tail, first_revision)
@@ -292,7 +295,7 @@ cdef void put_batch_outcome(
     kv_put_varint(&executor.tail, refused)
 
 
-cdef int do_publish(Executor *executor, kv_slice body) except -1 nogil:
+cdef int do_publish(RequestExecutor *executor, kv_slice body) except -1 nogil:
     cdef Publication publication
     cdef int code = decode_publication(body, &publication)
     code = code or check_publication(&publication, &executor.arena)
@@ -314,7 +317,7 @@ cdef int do_publish(Executor *executor, kv_slice body) except -1 nogil:
     return code
 
 
-cdef int do_item(Executor *executor, int kind, kv_slice item) except -1 nogil:
+cdef int do_item(RequestExecutor *executor, int kind, kv_slice item) except -1 nogil:
     """Executes one item of a batch. Only its code is reported."""
     cdef int code
     if kind == KIND_PUT_BATCH:
@@ -326,7 +329,7 @@ cdef int do_item(Executor *executor, int kind, kv_slice item) except -1 nogil:
     return code
 
 
-cdef int do_batch(Executor *executor, int kind, kv_slice body) except -1 nogil:
+cdef int do_batch(RequestExecutor *executor, int kind, kv_slice body) except -1 nogil:
     """The items are independent, but share one budget."""
     executor.budget.shared = True
     cdef int64_t before = executor.writer.revision
@@ -360,7 +363,7 @@ cdef int do_batch(Executor *executor, int kind, kv_slice body) except -1 nogil:
 
 # --- alarms ---------------------------------------------------------------------------------------
 
-cdef void alarms_changed(Executor *executor) noexcept nogil:
+cdef void alarms_changed(RequestExecutor *executor) noexcept nogil:
     cdef const StoredAlarm *alarms = <const StoredAlarm *>executor.alarms.p
     cdef size_t i
     executor.no_space = False
@@ -373,7 +376,7 @@ cdef void alarms_changed(Executor *executor) noexcept nogil:
 
 
 cdef void report_alarm(
-    Executor *executor, uint64_t member, int32_t alarm, kv_buf *out
+    RequestExecutor *executor, uint64_t member, int32_t alarm, kv_buf *out
 ) noexcept nogil:
     executor.partial = True
     if out != NULL:
@@ -387,7 +390,7 @@ cdef inline bint sorts_before(const StoredAlarm *stored, const AlarmReq *request
 
 
 cdef int change_alarm(
-    Executor *executor, const AlarmReq *request, uint32_t flags, kv_buf *out
+    RequestExecutor *executor, const AlarmReq *request, uint32_t flags, kv_buf *out
 ) except -1 nogil:
     cdef StoredAlarm *alarms = <StoredAlarm *>executor.alarms.p
     cdef StoredAlarm new = StoredAlarm(request.member_id, request.alarm, flags)
@@ -409,11 +412,8 @@ cdef int change_alarm(
     elif not active:
         if n >= ALARMS_MAX:
             return CODE_TOO_MANY_REQUESTS
-        memcpy(
-            splice(&executor.alarms, at=i * sizeof(StoredAlarm), old=0, new=sizeof(StoredAlarm)),
-            &new,
-            sizeof(StoredAlarm),
-        )
+        space = splice(&executor.alarms, at=i * sizeof(StoredAlarm), old=0, new=sizeof(StoredAlarm))
+        memcpy(space, &new, sizeof(StoredAlarm))
         fold_event(&executor.writer.hash, EVENT_ALARM_SET, request.member_id, request.alarm, flags)
     elif alarms[i].flags and not flags:  # a client takes over a member's automatic alarm
         alarms[i].flags = 0
@@ -424,7 +424,9 @@ cdef int change_alarm(
     return CODE_OK
 
 
-cdef int do_alarm(Executor *executor, kv_slice body, uint32_t flags, kv_buf *out) except -1 nogil:
+cdef int do_alarm(
+    RequestExecutor *executor, kv_slice body, uint32_t flags, kv_buf *out
+) except -1 nogil:
     """Lists, raises or clears alarms. A raised alarm gets `flags`."""
     cdef const StoredAlarm *alarms = <const StoredAlarm *>executor.alarms.p
     cdef size_t i
@@ -446,7 +448,9 @@ cdef int do_alarm(Executor *executor, kv_slice body, uint32_t flags, kv_buf *out
 
 # --- sessions, leases, users ----------------------------------------------------------------------
 
-cdef int do_session(Executor *executor, int kind, uint32_t user, kv_slice body) except -1 nogil:
+cdef int do_session(
+    RequestExecutor *executor, int kind, uint32_t user, kv_slice body
+) except -1 nogil:
     cdef SessionReq request
     cdef int code = decode_session(body.p, body.n, &request)
     if code != CODE_OK:
@@ -468,11 +472,11 @@ cdef bint is_chosen(void *chosen, uint32_t user) except -1 nogil:
 
 
 cdef bint is_gone(void *executor, uint32_t user) except -1 nogil:
-    cdef KeyWriter *writer = &(<Executor *>executor).writer
+    cdef KeyWriter *writer = &(<RequestExecutor *>executor).writer
     return user != USER_NOBODY and not user_exists(writer.ops, writer.txn, user)
 
 
-cdef int do_end_sessions(Executor *executor, kv_slice body) except -1 nogil:
+cdef int do_end_sessions(RequestExecutor *executor, kv_slice body) except -1 nogil:
     """Alarms do not block this request, because it frees space."""
     cdef Fields fields = fields_of(body.p, body.n)
     cdef kv_slice name = kv_slice(NULL, 0)
@@ -491,7 +495,7 @@ cdef int do_end_sessions(Executor *executor, kv_slice body) except -1 nogil:
     return CODE_OK
 
 
-cdef int do_lease_grant(Executor *executor, kv_slice body) except -1 nogil:
+cdef int do_lease_grant(RequestExecutor *executor, kv_slice body) except -1 nogil:
     cdef LeaseReq request
     cdef int code = decode_lease_grant(body.p, body.n, &request)
     code = code or alarm_code(executor, writes=True)
@@ -503,19 +507,19 @@ cdef int do_lease_grant(Executor *executor, kv_slice body) except -1 nogil:
     return lease_grant(&executor.writer, executor.index, request.id, request.ttl, &executor.leases)
 
 
-cdef int do_lease_revoke(Executor *executor, kv_slice body) except -1 nogil:
+cdef int do_lease_revoke(RequestExecutor *executor, kv_slice body) except -1 nogil:
     cdef LeaseReq request
     cdef int code = decode_lease(body.p, body.n, &request) or alarm_code(executor, writes=False)
     return code or lease_revoke(&executor.writer, executor.index, request.id, &executor.leases)
 
 
-cdef int do_lease_checkpoint(Executor *executor, kv_slice body) except -1 nogil:
+cdef int do_lease_checkpoint(RequestExecutor *executor, kv_slice body) except -1 nogil:
     """Alarms do not block a checkpoint, because it only overwrites existing records."""
     cdef int code = check_lease_request(KIND_LEASE_CHECKPOINT, body.p, body.n)
     return code or lease_checkpoint(&executor.writer, executor.index, body, &executor.leases)
 
 
-cdef int do_auth(Executor *executor, int kind, kv_slice body) except -1 nogil:
+cdef int do_auth(RequestExecutor *executor, int kind, kv_slice body) except -1 nogil:
     """Alarms do not block these requests, because an administrator may need them then."""
     cdef uint64_t epoch = executor.grants.epoch
     cdef int code = CODE_OK
@@ -537,7 +541,7 @@ cdef bint is_version(kv_slice text) except -1 with gil:
     return text.n != 0 and re.fullmatch(rb"\d{1,9}\.\d{1,9}\.0", text.p[:text.n]) is not None
 
 
-cdef int do_downgrade(Executor *executor, kv_slice body) except -1 nogil:
+cdef int do_downgrade(RequestExecutor *executor, kv_slice body) except -1 nogil:
     """Sets or clears the target version. api/maintenance decides which version is allowed."""
     cdef Fields fields = fields_of(body.p, body.n)
     cdef int32_t action = 0
@@ -554,7 +558,7 @@ cdef int do_downgrade(Executor *executor, kv_slice body) except -1 nogil:
     return CODE_OK
 
 
-cdef int do_record_backup(Executor *executor, kv_slice body) except -1 nogil:
+cdef int do_record_backup(RequestExecutor *executor, kv_slice body) except -1 nogil:
     """Stores when a backup was taken: the leader's time, less the age in the request."""
     cdef Fields fields = fields_of(body.p, body.n)
     cdef uint64_t age_seconds = 0
@@ -573,7 +577,7 @@ cdef int do_record_backup(Executor *executor, kv_slice body) except -1 nogil:
 # --- one request ----------------------------------------------------------------------------------
 
 cdef int dispatch(
-    Executor *executor, int kind, kv_slice body, uint32_t user, kv_buf *out
+    RequestExecutor *executor, int kind, kv_slice body, uint32_t user, kv_buf *out
 ) except -1 nogil:
     if kind == KIND_PUT:
         return do_put(executor, body, out)
@@ -591,7 +595,7 @@ cdef int dispatch(
 
 
 cdef int dispatch_other(
-    Executor *executor, int kind, kv_slice body, uint32_t user, kv_buf *out
+    RequestExecutor *executor, int kind, kv_slice body, uint32_t user, kv_buf *out
 ) except -1 nogil:
     """Executes the kinds whose response is built from their outcome."""
     cdef int code = CODE_UNKNOWN_KIND
@@ -624,7 +628,7 @@ cdef int dispatch_other(
     return code
 
 
-cdef inline void reset_request(Executor *executor) noexcept nogil:
+cdef inline void reset_request(RequestExecutor *executor) noexcept nogil:
     """Clears the scratch state for the next request."""
     executor.partial = False
     kv_arena_reset(&executor.arena)
@@ -633,7 +637,7 @@ cdef inline void reset_request(Executor *executor) noexcept nogil:
 
 
 cdef inline void put_outcome(
-    const Executor *executor, int kind, int code, kv_buf *outcome
+    const RequestExecutor *executor, int kind, int code, kv_buf *outcome
 ) noexcept nogil:
     cdef bint is_too_long = executor.tail.n > OUTCOME_BYTES_MAX
     cdef bint partial = code == CODE_OK and (executor.partial or is_too_long)
@@ -647,7 +651,7 @@ cdef inline void put_outcome(
 
 
 cdef int exec_request(
-    Executor *executor,
+    RequestExecutor *executor,
     const Request *request,
     uint32_t user,
     bint internal,

@@ -26,7 +26,7 @@ Invariants
 import os
 
 from libc.errno cimport ENOMEM, errno
-from libc.stdint cimport uint32_t, uint64_t, uint8_t
+from libc.stdint cimport uint8_t, uint32_t, uint64_t
 from libc.stdio cimport snprintf
 from libc.stdlib cimport calloc, free
 from libc.string cimport memcpy

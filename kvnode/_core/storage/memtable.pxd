@@ -1,6 +1,6 @@
 """Declarations of memtable.pyx, which describes the layout and the rules."""
 
-from libc.stdint cimport int64_t, uint16_t, uint32_t, uint64_t, uint8_t
+from libc.stdint cimport int64_t, uint8_t, uint16_t, uint32_t, uint64_t
 
 from kvnode._core.bytes.buf cimport kv_slice
 from kvnode._core.storage.store cimport TREE_COUNT

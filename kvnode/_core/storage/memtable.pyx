@@ -7,7 +7,7 @@ A table is a sparse memory file, so only the bytes in use take memory. It has fo
 
     header     one page: MemtableHeader in memtable.pxd
     buckets    a hash index over (tree, key), for point reads
-    nodes      one SkipListNode per key. The nodes of a tree form a skip list, for scans and for the flush
+    nodes      one per key. The nodes of a tree form a skip list, for scans and for the flush
     versions   the values of each key, newest first, and a Commit after each transaction
 
 Nodes are apart from values, so that a search touches few pages. Both parts only grow. A version's

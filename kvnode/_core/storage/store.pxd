@@ -14,7 +14,7 @@ A cursor must step over the deleted entries that a memtable remembers. So give i
 than stop at the first key that is too high. That key may follow a million deleted ones.
 """
 
-from libc.stdint cimport uint64_t, uint8_t
+from libc.stdint cimport uint8_t, uint64_t
 
 from kvnode._core.bytes.buf cimport kv_slice, kv_slice_cmp
 

@@ -12,7 +12,7 @@ Invariants:
 4. Deletes alone are never refused for lack of space. They lose their message instead.
 """
 
-from libc.stdint cimport INT64_MAX, int64_t, uint64_t, uint8_t
+from libc.stdint cimport INT64_MAX, int64_t, uint8_t, uint64_t
 from libc.string cimport memchr, memcmp
 
 from kvnode._core.bytes.buf cimport kv_slice

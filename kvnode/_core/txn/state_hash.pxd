@@ -1,6 +1,6 @@
 """Declarations of state_hash.pyx. What runs for every record is inline."""
 
-from libc.stdint cimport uint32_t, uint64_t, uint8_t
+from libc.stdint cimport uint8_t, uint32_t, uint64_t
 
 from kvnode._core.bytes.buf cimport kv_slice, kv_store_u32, kv_store_u64
 from kvnode._core.bytes.crc32c cimport kv_crc32c

@@ -94,9 +94,8 @@ cdef int charge(TxnRun *run, uint64_t work) except -1 nogil:
     """
     cdef int code = charge_work(run.budget, work)
     if run.deferred != NULL and 0 < run.budget.work_max < run.budget.work:
-        code = charge_work(
-            run.budget, range_cost(run.writer, run.deferred, work_max=0) + run.deferred_work
-        )
+        work = range_cost(run.writer, run.deferred, work_max=0) + run.deferred_work
+        code = charge_work(run.budget, work)
         run.deferred = NULL
     return code
 

@@ -127,6 +127,7 @@ class Pair:
         assert hashes[machine.applied_index] == machine.state_hash
         assert machine.session_count == len(self.model.sessions)
         assert machine.state_hash == mvcc.hash
+        machine.check()
 
     def free_all(self, budget: int = 7) -> None:
         while self.machine.free_some(budget):

@@ -1,4 +1,4 @@
-"""Checks HashKV against its reference implementation, with compaction and freeing between slices."""
+"""Checks HashKV against its reference, with compaction and freeing between slices."""
 
 from __future__ import annotations
 
