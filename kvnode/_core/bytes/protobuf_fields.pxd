@@ -32,6 +32,7 @@ from kvnode._core.shared.codes cimport CODE_MALFORMED, CODE_OK
 
 cdef enum:
     PB_GROUP_DEPTH_MAX = 100
+    FIELD_HEAD_BYTES_MAX = 11  # a one-byte tag and a varint
 
     # A tag is a field's number << 3 | its wire type.
     WIRE_VARINT = 0
@@ -68,7 +69,9 @@ cdef inline uint32_t short_varint(kv_rd *reader) noexcept nogil:
         reader.p = p + 2
         return p[0] & 0x7F | p[1] << 7
     cdef uint64_t value = kv_get_varint(reader)
-    return mark_malformed(reader) if value >> 32 or reader.p - p > 5 else <uint32_t>value
+    if value >> 32 or reader.p - p > 5:
+        return mark_malformed(reader)
+    return <uint32_t>value
 
 
 cdef inline uint32_t next_tag(kv_rd *reader) noexcept nogil:
@@ -127,7 +130,7 @@ cdef inline void skip_field(kv_rd *reader, uint32_t tag) noexcept nogil:
 
 
 cdef inline Fields fields_of(const uint8_t *p, size_t n) noexcept nogil:
-    return Fields(kv_rd(p, p + n, 0), 0, 0, kv_slice(NULL, 0))
+    return Fields(reader=kv_rd(p=p, end=p + n, bad=False), tag=0, value=0, data=kv_slice(NULL, 0))
 
 
 # The compiler would not inline next_field by itself, which costs 10 ns per transaction operation.
@@ -237,7 +240,7 @@ cdef inline void put_message_field(
 ) noexcept nogil:
     """Appends a nested message, even if it is empty."""
     cdef uint8_t *dst
-    if not kv_buf_need(buf, n + 11):
+    if not kv_buf_need(buf, n + FIELD_HEAD_BYTES_MAX):
         return
     dst = buf.p + buf.n
     dst[0] = tag

@@ -16,7 +16,7 @@ cdef inline bytes bytes_of(kv_slice s):
 
 
 cdef inline kv_buf empty_buf() noexcept nogil:
-    return kv_buf(NULL, 0, 0, 0)
+    return kv_buf(p=NULL, n=0, cap=0, err=False)
 
 
 cdef inline bytes take_bytes(kv_buf *buf):
