@@ -66,6 +66,7 @@ from kvnode.base.wire.protobuf_wire import encode_fields
 
 ROOT = b"root"
 TOKEN_BYTES = 32
+STAMP_BYTES = 8
 
 log = logging.getLogger("auth")
 
@@ -82,11 +83,20 @@ def big(value, size: int = 4) -> bytes:
     return int(value).to_bytes(size, "big")
 
 
+def leading_number(record: bytes) -> int:
+    """Returns the u32 at the start of a record: a user's number, or its count of tokens."""
+    return int.from_bytes(record[:4], "little")
+
+
+def token_stamp(record: bytes) -> int:
+    return int.from_bytes(record[4:12], "little")
+
+
 def value_of(message: list, field: int, default=b""):
     """Returns a field's value. As in protobuf, the last one of the right type wins."""
-    for name, value in message:
-        if name == field and isinstance(value, type(default)):
-            default = value
+    for number, value in reversed(message):
+        if number == field and isinstance(value, type(default)):
+            return value
     return default
 
 
@@ -104,13 +114,13 @@ def key_range(permission: bytes) -> tuple:
     return value_of(message, FIELD_PERMISSION_KEY), value_of(message, FIELD_PERMISSION_RANGE_END)
 
 
-class User:
-    """A user's record."""
+class StoredUser:
+    """A plain record of a user, decoded from TREE_AUTH."""
 
     def __init__(self, name: bytes, record: bytes = b"") -> None:
         message = decode_fields(record[4:], CorruptionError)
         self.name = name
-        self.number = int.from_bytes(record[:4], "little")
+        self.number = leading_number(record)
         self.password = value_of(message, FIELD_USER_PASSWORD)
         self.roles = [value for field, value in message if field == FIELD_USER_ROLES]
         self.options = value_of(message, FIELD_USER_OPTIONS)
@@ -128,7 +138,7 @@ class User:
         return little(self.number) + encode_fields(items)
 
 
-class Change:
+class AuthChange:
     """Applies one request to the stored users."""
 
     def __init__(self, tree: AuthTree, epoch: int, index: int) -> None:
@@ -154,13 +164,13 @@ class Change:
         if self.tree.get(prefix + name) is not None:
             raise AuthRefusal(if_taken)
 
-    def user(self, name: bytes, if_missing=CODE_USER_NOT_FOUND) -> User:
-        return User(name, self.load(USER, name, if_missing))
+    def load_user(self, name: bytes, if_missing=CODE_USER_NOT_FOUND) -> StoredUser:
+        return StoredUser(name, self.load(USER, name, if_missing))
 
-    def store(self, account: User) -> None:
+    def store(self, account: StoredUser) -> None:
         self.tree.put(USER + account.name, account.encode())
 
-    def role(self, name: bytes) -> list:
+    def load_role(self, name: bytes) -> list:
         """Returns the role's permissions, each an encoded message."""
         record = self.load(ROLE, name, CODE_ROLE_NOT_FOUND)
         return [
@@ -176,7 +186,7 @@ class Change:
         ]
         self.tree.put(ROLE + name, encode_fields(items))
 
-    def store_renumbered(self, account: User) -> None:
+    def store_renumbered(self, account: StoredUser) -> None:
         """Stores a user under a new number, which invalidates all its logins."""
         self.log_out(account)
         account.number = int.from_bytes(self.tree.get(NEXT) or little(1), "little")
@@ -184,13 +194,13 @@ class Change:
         self.tree.put(NUMBER + big(account.number), little(0) + account.name)
         self.store(account)
 
-    def log_out(self, account: User) -> None:
+    def log_out(self, account: StoredUser) -> None:
         """Deletes a user's number and tokens."""
         if account.number:
             own = OLDEST + big(account.number)
             for rest, _ in self.tree.scan(own):
                 self.tree.delete(own + rest)
-                self.tree.delete(TOKEN + rest[8:])
+                self.tree.delete(TOKEN + rest[STAMP_BYTES:])
             self.tree.delete(NUMBER + big(account.number))
 
     def bump_revision(self) -> None:
@@ -199,7 +209,7 @@ class Change:
     # --- authentication on and off
 
     def enable(self, message: list) -> None:
-        if not self.enabled and ROOT not in self.user(ROOT, CODE_ROOT_USER_NOT_EXIST).roles:
+        if not self.enabled and ROOT not in self.load_user(ROOT, CODE_ROOT_USER_NOT_EXIST).roles:
             raise AuthRefusal(CODE_ROOT_ROLE_NOT_EXIST)
         self.enabled = True
 
@@ -209,13 +219,13 @@ class Change:
         self.enabled = False
         self.bump_revision()
         for name, record in self.tree.scan(USER):
-            self.store_renumbered(User(name, record))
+            self.store_renumbered(StoredUser(name, record))
 
     # --- users
 
-    def hashed(self, text: bytes, options: bytes) -> bytes:
+    def decode_password_hash(self, text: bytes, options: bytes) -> bytes:
         """Decodes a base64 password hash. Returns b"" if the options have no_password set."""
-        if value_of(parse(options), FIELD_USER_ADD_OPTIONS_NO_PASSWORD, 0):
+        if value_of(parse(options), FIELD_USER_ADD_OPTIONS_NO_PASSWORD, default=0):
             return b""
         try:
             return base64.b64decode(text, validate=True)
@@ -223,12 +233,11 @@ class Change:
             raise AuthRefusal(CODE_NO_PASSWORD_USER) from None
 
     def user_add(self, message: list) -> None:
-        account = User(value_of(message, FIELD_USER_ADD_NAME))
+        account = StoredUser(value_of(message, FIELD_USER_ADD_NAME))
         self.check_new_name(USER, account.name, CODE_USER_EMPTY, CODE_USER_ALREADY_EXIST)
         account.options = value_of(message, FIELD_USER_ADD_OPTIONS)
-        account.password = self.hashed(
-            value_of(message, FIELD_USER_ADD_HASHED_PASSWORD), account.options
-        )
+        encoded = value_of(message, FIELD_USER_ADD_HASHED_PASSWORD)
+        account.password = self.decode_password_hash(encoded, account.options)
         self.store_renumbered(account)
         self.bump_revision()
 
@@ -236,23 +245,22 @@ class Change:
         name = value_of(message, FIELD_USER_DELETE_NAME)
         if self.enabled and name == ROOT:
             raise AuthRefusal(CODE_INVALID_AUTH_MGMT)
-        self.log_out(self.user(name))
+        self.log_out(self.load_user(name))
         self.tree.delete(USER + name)
         self.bump_revision()
 
     def user_change_password(self, message: list) -> None:
-        account = self.user(value_of(message, FIELD_USER_CHANGE_PASSWORD_NAME))
-        account.password = self.hashed(
-            value_of(message, FIELD_USER_CHANGE_PASSWORD_HASHED_PASSWORD), account.options
-        )
+        account = self.load_user(value_of(message, FIELD_USER_CHANGE_PASSWORD_NAME))
+        encoded = value_of(message, FIELD_USER_CHANGE_PASSWORD_HASHED_PASSWORD)
+        account.password = self.decode_password_hash(encoded, account.options)
         self.store_renumbered(account)
         self.bump_revision()
 
     def user_grant_role(self, message: list) -> None:
-        account = self.user(value_of(message, FIELD_USER_GRANT_ROLE_USER))
+        account = self.load_user(value_of(message, FIELD_USER_GRANT_ROLE_USER))
         role = value_of(message, FIELD_USER_GRANT_ROLE_ROLE)
         if role != ROOT:
-            self.role(role)
+            self.load_role(role)  # refuses an unknown role
         if role in account.roles:
             return
         account.roles = sorted([*account.roles, role])
@@ -264,7 +272,7 @@ class Change:
         role = value_of(message, FIELD_USER_REVOKE_ROLE_ROLE)
         if self.enabled and name == role == ROOT:
             raise AuthRefusal(CODE_INVALID_AUTH_MGMT)
-        account = self.user(name)
+        account = self.load_user(name)
         if role not in account.roles:
             raise AuthRefusal(CODE_ROLE_NOT_GRANTED)
         account.roles.remove(role)
@@ -283,10 +291,10 @@ class Change:
         role = value_of(message, FIELD_ROLE_DELETE_ROLE)
         if self.enabled and role == ROOT:
             raise AuthRefusal(CODE_INVALID_AUTH_MGMT)
-        self.role(role)
+        self.load_role(role)  # refuses an unknown role
         self.tree.delete(ROLE + role)
         for name, record in self.tree.scan(USER):
-            account = User(name, record)
+            account = StoredUser(name, record)
             if role in account.roles:
                 account.roles.remove(role)
                 self.store(account)
@@ -310,9 +318,9 @@ class Change:
         if not key or (end and end != b"\0" and key >= end):
             raise AuthRefusal(CODE_INVALID_AUTH_MGMT)
         name = value_of(message, FIELD_ROLE_GRANT_PERMISSION_NAME)
-        permissions = self.role(name)
+        permissions = self.load_role(name)
         fields = (
-            (FIELD_PERMISSION_PERM_TYPE, value_of(parts, FIELD_PERMISSION_PERM_TYPE, 0)),
+            (FIELD_PERMISSION_PERM_TYPE, value_of(parts, FIELD_PERMISSION_PERM_TYPE, default=0)),
             (FIELD_PERMISSION_KEY, key),
             (FIELD_PERMISSION_RANGE_END, end),
         )
@@ -333,7 +341,7 @@ class Change:
             value_of(message, FIELD_ROLE_REVOKE_PERMISSION_KEY),
             value_of(message, FIELD_ROLE_REVOKE_PERMISSION_RANGE_END),
         )
-        permissions = self.role(name)
+        permissions = self.load_role(name)
         left = [permission for permission in permissions if key_range(permission) != wanted]
         if len(left) == len(permissions):
             raise AuthRefusal(CODE_PERMISSION_NOT_GRANTED)
@@ -347,9 +355,9 @@ class Change:
         for field, change in message:
             parts = parse(change) if isinstance(change, bytes) else []
             token = value_of(parts, FIELD_TOKEN_SHA256)
-            number = value_of(parts, FIELD_TOKEN_USER, 0)
-            stamp = value_of(parts, FIELD_TOKEN_STAMP, 0)
-            idle = value_of(parts, FIELD_TOKEN_IDLE_MS, 0)
+            number = value_of(parts, FIELD_TOKEN_USER, default=0)
+            stamp = value_of(parts, FIELD_TOKEN_STAMP, default=0)
+            idle = value_of(parts, FIELD_TOKEN_IDLE_MS, default=0)
             if len(token) != TOKEN_BYTES or number >> 32 or idle >> 32:
                 raise AuthRefusal(CODE_MALFORMED)
             record = self.tree.get(TOKEN + token)
@@ -357,52 +365,57 @@ class Change:
                 self.issue_token(token, number)
             elif record is not None and field == FIELD_TOKEN_CHANGES_USED:
                 self.put_token(token, self.pop_token(token, record), idle)
-            elif record is not None and int.from_bytes(record[4:12], "little") == stamp:
+            elif record is not None and token_stamp(record) == stamp:
                 self.revoke_token(token, record)
 
     def issue_token(self, token: bytes, number: int) -> None:
         """Stores a new token, unless the user has since been deleted or changed its password."""
         record = self.tree.get(NUMBER + big(number))
-        if record is None or not self.enabled:
-            raise AuthRefusal(CODE_AUTH_FAILED if self.enabled else CODE_AUTH_NOT_ENABLED)
-        if int.from_bytes(record[:4], "little") >= TOKENS_PER_USER_MAX:
-            ((rest, _),) = self.tree.scan(OLDEST + big(number), 1)
-            self.revoke_token(rest[8:], self.tree.get(TOKEN + rest[8:]))
-        self.count_tokens(number, 1)
-        self.put_token(token, number, 0)
+        if not self.enabled:
+            raise AuthRefusal(CODE_AUTH_NOT_ENABLED)
+        if record is None:
+            raise AuthRefusal(CODE_AUTH_FAILED)
+        if leading_number(record) >= TOKENS_PER_USER_MAX:
+            stamp_and_token, _ = self.tree.scan(OLDEST + big(number), limit=1)[0]
+            oldest = stamp_and_token[STAMP_BYTES:]
+            self.revoke_token(oldest, self.tree.get(TOKEN + oldest))
+        self.count_tokens(number, more=1)
+        self.put_token(token, number, idle=0)
 
     def put_token(self, token: bytes, number: int, idle: int) -> None:
-        self.tree.put(TOKEN + token, little(number) + little(self.index, 8) + little(idle))
-        self.tree.put(OLDEST + big(number) + big(self.index, 8) + token, b"\0")
+        self.tree.put(
+            TOKEN + token, little(number) + little(self.index, STAMP_BYTES) + little(idle)
+        )
+        self.tree.put(OLDEST + big(number) + big(self.index, STAMP_BYTES) + token, b"\0")
 
     def count_tokens(self, number: int, more: int) -> None:
         key = NUMBER + big(number)
         record = self.tree.get(key)
-        self.tree.put(key, little(int.from_bytes(record[:4], "little") + more) + record[4:])
+        self.tree.put(key, little(leading_number(record) + more) + record[4:])
 
     def pop_token(self, token: bytes, record: bytes) -> int:
-        number = int.from_bytes(record[:4], "little")
-        self.tree.delete(OLDEST + big(number) + record[11:3:-1] + token)
+        number = leading_number(record)
+        self.tree.delete(OLDEST + big(number) + big(token_stamp(record), STAMP_BYTES) + token)
         self.tree.delete(TOKEN + token)
         return number
 
     def revoke_token(self, token: bytes, record: bytes) -> None:
-        self.count_tokens(self.pop_token(token, record), -1)
+        self.count_tokens(self.pop_token(token, record), more=-1)
 
 
 RULES = {
-    KIND_TOKENS: Change.tokens,
-    KIND_AUTH_ENABLE: Change.enable,
-    KIND_AUTH_DISABLE: Change.disable,
-    KIND_USER_ADD: Change.user_add,
-    KIND_USER_DELETE: Change.user_delete,
-    KIND_USER_CHANGE_PASSWORD: Change.user_change_password,
-    KIND_USER_GRANT_ROLE: Change.user_grant_role,
-    KIND_USER_REVOKE_ROLE: Change.user_revoke_role,
-    KIND_ROLE_ADD: Change.role_add,
-    KIND_ROLE_DELETE: Change.role_delete,
-    KIND_ROLE_GRANT_PERMISSION: Change.role_grant_permission,
-    KIND_ROLE_REVOKE_PERMISSION: Change.role_revoke_permission,
+    KIND_TOKENS: AuthChange.tokens,
+    KIND_AUTH_ENABLE: AuthChange.enable,
+    KIND_AUTH_DISABLE: AuthChange.disable,
+    KIND_USER_ADD: AuthChange.user_add,
+    KIND_USER_DELETE: AuthChange.user_delete,
+    KIND_USER_CHANGE_PASSWORD: AuthChange.user_change_password,
+    KIND_USER_GRANT_ROLE: AuthChange.user_grant_role,
+    KIND_USER_REVOKE_ROLE: AuthChange.user_revoke_role,
+    KIND_ROLE_ADD: AuthChange.role_add,
+    KIND_ROLE_DELETE: AuthChange.role_delete,
+    KIND_ROLE_GRANT_PERMISSION: AuthChange.role_grant_permission,
+    KIND_ROLE_REVOKE_PERMISSION: AuthChange.role_revoke_permission,
 }
 
 
@@ -417,7 +430,7 @@ cdef int auth_execute(
 ) noexcept nogil:
     with gil:
         try:
-            change = Change(auth_tree(ops, txn), epoch[0], index)
+            change = AuthChange(auth_tree(ops, txn), epoch[0], index)
             RULES[kind](change, parse(body.p[:body.n] if body.n else b""))
             epoch[0] = change.revision << 1 | change.enabled
         except AuthRefusal as refusal:
@@ -434,7 +447,7 @@ cdef int64_t user_number(const kv_store *ops, void *txn, kv_slice name) except -
     with gil:
         if not 0 < name.n <= NAME_BYTES_MAX:
             return USER_NOBODY
-        return User(b"", auth_tree(ops, txn).get(USER + name.p[:name.n]) or b"").number
+        return StoredUser(b"", auth_tree(ops, txn).get(USER + name.p[:name.n]) or b"").number
 
 
 cdef bint user_exists(const kv_store *ops, void *txn, uint32_t number) except -1 nogil:

@@ -1,15 +1,16 @@
 """Writes a bbolt file in one pass from sorted entries. See bolt_writer.pyx."""
 
-from libc.stdint cimport uint32_t, uint64_t
+from libc.stdint cimport uint8_t, uint32_t, uint64_t
 
 from kvnode._core.bytes.buf cimport kv_buf, kv_slice
+from kvnode._core.etcd_files.bolt_format cimport PageHeader
 
 cdef enum:
     PAGE_BYTES = 4096
     LEVELS_MAX = 16
 
-# The open page of one level of a tree. Level 0 holds the leaves.
-ctypedef struct Level:
+# The open page of one level of a tree. OpenPage 0 holds the leaves.
+ctypedef struct OpenPage:
     uint32_t count
     size_t bytes  # total size of the keys and values
     uint32_t first_key  # length of the first key
@@ -23,10 +24,17 @@ cdef class BoltWriter:
     cdef uint64_t root  # the root page of the tree of buckets, set by `finish`
     cdef dict roots  # name -> root page of each finished bucket
     cdef int top
-    cdef Level levels[LEVELS_MAX]
+    cdef OpenPage levels[LEVELS_MAX]
     cdef kv_buf out
 
     cdef int add(self, kv_slice key, kv_slice value, uint32_t flags=*) except -1 nogil
     cdef end_bucket(self, bytes name)
     cdef finish(self)
     cdef bytes take(self)
+
+    cdef uint8_t *new_page(self, PageHeader header) except NULL nogil
+    cdef int add_entry(
+        self, int height, uint8_t *entry, kv_slice key, kv_slice value
+    ) except -1 nogil
+    cdef uint64_t close_page(self, int height, bint is_root) except 0 nogil
+    cdef uint64_t end_tree(self) except 0

@@ -25,6 +25,7 @@ from libc.string cimport memset
 
 from kvnode._core.bytes.buf cimport (
     kv_buf_clear,
+    kv_buf_grow,
     kv_load_be32,
     kv_load_be64,
     kv_load_u32,
@@ -36,7 +37,7 @@ from kvnode._core.bytes.buf cimport (
     kv_store_u32,
     kv_store_u64,
 )
-from kvnode._core.bytes.crc cimport kv_crc32c, kv_crc_init
+from kvnode._core.bytes.crc32c cimport kv_crc32c, kv_crc_init
 from kvnode._core.codec.lease_messages cimport LeaseCheckpoint, next_checkpoint
 from kvnode._core.mvcc.lease_keys cimport LEASE_KEY_BYTES, lease_entry
 from kvnode._core.mvcc.records cimport (
@@ -53,14 +54,6 @@ from kvnode._core.mvcc.records cimport (
     read_head,
     required,
 )
-from kvnode._core.mvcc.writer cimport (
-    EVENT_LEASE_CHECKPOINT,
-    EVENT_LEASE_GRANT,
-    EVENT_LEASE_REVOKE,
-    delete_keys,
-    fold_event,
-    push_key,
-)
 from kvnode._core.shared.codes cimport (
     CODE_LEASE_EXIST,
     CODE_LEASE_NOT_FOUND,
@@ -70,11 +63,18 @@ from kvnode._core.shared.codes cimport (
 from kvnode._core.storage.store cimport (
     TREE_LEASES,
     TREE_LEASE_KEYS,
-    Scan,
+    TreeScan,
     scan_close,
     scan_next,
     scan_range,
 )
+from kvnode._core.txn.state_hash cimport (
+    EVENT_LEASE_CHECKPOINT,
+    EVENT_LEASE_GRANT,
+    EVENT_LEASE_REVOKE,
+    fold_event,
+)
+from kvnode._core.txn.writer cimport delete_keys, push_key
 
 kv_crc_init()
 
@@ -103,11 +103,12 @@ cdef int decode_lease_record(
 
 cdef int lease_get(const kv_store *ops, void *txn, int64_t id, Lease *lease) noexcept nogil:
     cdef uint8_t space[8]
-    cdef kv_slice value, key = id_key(space, id)
+    cdef kv_slice value
+    cdef kv_slice key = id_key(space, id)
     return ops.get(txn, TREE_LEASES, key, &value) or decode_lease_record(key, value, &id, lease)
 
 
-cdef int lease_put(const Writer *writer, int64_t id, const Lease *lease) noexcept nogil:
+cdef int lease_put(const KeyWriter *writer, int64_t id, const Lease *lease) noexcept nogil:
     cdef uint8_t value[LEASE_BYTES]
     cdef uint8_t space[8]
     cdef kv_slice key = id_key(space, id)
@@ -126,11 +127,12 @@ cdef int compare_slices(const void *a, const void *b) noexcept nogil:
 
 
 cdef int key_of_entry(const kv_store *ops, void *txn, kv_slice entry, kv_slice *key) noexcept nogil:
-    cdef Record rec
+    cdef Record record
     cdef int rc = read_head(
-        ops, txn, kv_load_be64(entry.p + 8), kv_load_be32(entry.p + 16), &rec
-    ) or key_of_kv(rec.kv, key)
-    return REC_CORRUPT if rc == REC_OK and rec.flags & REC_TOMBSTONE else required(rc)
+        ops, txn, kv_load_be64(entry.p + 8), kv_load_be32(entry.p + 16), &record
+    )
+    rc = rc or key_of_kv(record.kv, key)
+    return REC_CORRUPT if rc == REC_OK and record.flags & REC_TOMBSTONE else required(rc)
 
 
 cdef int visit_lease_keys(
@@ -138,7 +140,7 @@ cdef int visit_lease_keys(
 ) noexcept nogil:
     cdef uint8_t space[LEASE_KEY_BYTES]
     cdef uint8_t end[LEASE_KEY_BYTES]
-    cdef Scan scan = scan_range(
+    cdef TreeScan scan = scan_range(
         ops,
         txn,
         TREE_LEASE_KEYS,
@@ -158,35 +160,44 @@ cdef int visit_lease_keys(
     return scan_close(&scan) or rc
 
 
-cdef bint list_key(void *list, kv_slice key) noexcept nogil:
-    kv_put_bytes(<kv_buf *>list, &key, sizeof(key))
+cdef bint list_key(void *slices, kv_slice key) noexcept nogil:
+    kv_put_bytes(<kv_buf *>slices, &key, sizeof(key))
     return True
 
 
 cdef int lease_keys(
-    const kv_store *ops, void *txn, int64_t id, kv_buf *keys, kv_buf *list, uint64_t *count
+    const kv_store *ops, void *txn, int64_t id, kv_buf *keys, kv_buf *slices, uint64_t *count
 ) noexcept nogil:
     cdef size_t i
-    cdef Attachment at = Attachment(0, 0)
-    kv_buf_clear(list)
-    cdef int rc = visit_lease_keys(ops, txn, id, &at, list_key, list)
-    count[0] = list.n // sizeof(kv_slice)
+    cdef Attachment at = Attachment(main=0, sub=0)
+    kv_buf_clear(slices)
+    cdef int rc = visit_lease_keys(ops, txn, id, &at, list_key, slices)
+    count[0] = slices.n // sizeof(kv_slice)
     if count[0] > 1:
-        qsort(list.p, count[0], sizeof(kv_slice), compare_slices)
+        qsort(slices.p, count[0], sizeof(kv_slice), compare_slices)
     for i in range(count[0]):
-        push_key(keys, (<const kv_slice *>list.p)[i])
-    return REC_NOMEM if list.err or keys.err else rc
+        push_key(keys, (<const kv_slice *>slices.p)[i])
+    return REC_NOMEM if slices.err or keys.err else rc
 
 
 # --- requests -------------------------------------------------------------------------------------
 
-cdef int add_event(kv_buf *events, LeaseEvent event) except -1 nogil:
-    kv_put_bytes(events, &event, sizeof(event))
+cdef LeaseEvent *add_event(
+    kv_buf *events, uint64_t what, uint64_t index, int64_t id, const Lease *lease
+) except NULL nogil:
+    """Appends an event, and returns it."""
+    cdef LeaseEvent *event = <LeaseEvent *>kv_buf_grow(events, sizeof(LeaseEvent))
     check_memory(events.err)
+    event.index = index
+    event.id = id
+    event.ttl = lease.ttl
+    event.detail.remaining = lease.remaining
+    event.what = what
+    return event
 
 
 cdef int lease_grant(
-    Writer *writer, uint64_t index, int64_t id, int64_t ttl, kv_buf *events
+    KeyWriter *writer, uint64_t index, int64_t id, int64_t ttl, kv_buf *events
 ) except -1 nogil:
     cdef Lease lease
     if id == 0:
@@ -195,14 +206,16 @@ cdef int lease_grant(
         return CODE_LEASE_TTL_TOO_LARGE
     if exists(lease_get(writer.ops, writer.txn, id, &lease)):
         return CODE_LEASE_EXIST
-    lease = Lease(ttl, 0)
+    lease = Lease(ttl=ttl, remaining=0)
     must(lease_put(writer, id, &lease))
-    fold_event(&writer.hash, EVENT_LEASE_GRANT, id, ttl, 0, NULL, 0)
-    add_event(events, LeaseEvent(index, id, ttl, 0, LEASE_GRANTED))
+    fold_event(&writer.hash, EVENT_LEASE_GRANT, id, ttl)
+    add_event(events, LEASE_GRANTED, index, id, &lease)
     return CODE_OK
 
 
-cdef int lease_revoke(Writer *writer, uint64_t index, int64_t id, kv_buf *events) except -1 nogil:
+cdef int lease_revoke(
+    KeyWriter *writer, uint64_t index, int64_t id, kv_buf *events
+) except -1 nogil:
     cdef uint8_t space[8]
     cdef uint64_t count
     cdef Lease lease
@@ -212,13 +225,14 @@ cdef int lease_revoke(Writer *writer, uint64_t index, int64_t id, kv_buf *events
     must(lease_keys(writer.ops, writer.txn, id, &writer.keys, &writer.value, &count))
     delete_keys(writer)
     must(writer.ops.delete(writer.txn, TREE_LEASES, id_key(space, id)))
-    fold_event(&writer.hash, EVENT_LEASE_REVOKE, id, count, 0, NULL, 0)
-    add_event(events, LeaseEvent(index, id, lease.ttl, count, LEASE_REVOKED))
+    fold_event(&writer.hash, EVENT_LEASE_REVOKE, id, count)
+    cdef LeaseEvent *event = add_event(events, LEASE_REVOKED, index, id, &lease)
+    event.detail.deleted_keys = count
     return CODE_OK
 
 
 cdef int lease_checkpoint(
-    Writer *writer, uint64_t index, kv_slice body, kv_buf *events
+    KeyWriter *writer, uint64_t index, kv_slice body, kv_buf *events
 ) except -1 nogil:
     cdef LeaseCheckpoint checkpoint
     cdef Lease lease
@@ -229,8 +243,6 @@ cdef int lease_checkpoint(
             continue
         lease.remaining = checkpoint.remaining if 0 <= checkpoint.remaining < lease.ttl else 0
         must(lease_put(writer, checkpoint.id, &lease))
-        fold_event(&writer.hash, EVENT_LEASE_CHECKPOINT, checkpoint.id, lease.remaining, 0, NULL, 0)
-        add_event(
-            events, LeaseEvent(index, checkpoint.id, lease.ttl, lease.remaining, LEASE_CHECKPOINTED)
-        )
+        fold_event(&writer.hash, EVENT_LEASE_CHECKPOINT, checkpoint.id, lease.remaining)
+        add_event(events, LEASE_CHECKPOINTED, index, checkpoint.id, &lease)
     return CODE_OK

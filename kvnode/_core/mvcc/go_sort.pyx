@@ -21,9 +21,7 @@ For a span of n elements, in this order:
 The sort is a state machine, so that it can pause. One comparison may read two values of a megabyte.
 """
 
-from libc.string cimport memset
-
-from kvnode._core.bytes.buf cimport kv_buf_free, kv_put_bytes
+from kvnode._core.bytes.buf cimport kv_put_bytes
 from kvnode._core.shared.work cimport WORK_STEP, count_work, work_done
 
 cdef enum:
@@ -35,14 +33,22 @@ cdef enum:
     COMPARISONS_PER_STEP = 8
 
 cdef enum:
-    NEW, CHOOSE, FIND_PAIR, SINK, RISE, SPLIT_LEFT, SPLIT_RIGHT, HEAP, DONE
+    NEW
+    CHOOSE
+    FIND_PAIR
+    SINK
+    RISE
+    SPLIT_LEFT
+    SPLIT_RIGHT
+    HEAP
+    DONE
 
 
-cdef inline bint lt(Sorter *sorter, size_t i, size_t j) noexcept nogil:
+cdef inline bint is_less(Sorter *sorter, size_t i, size_t j) noexcept nogil:
     return sorter.less(sorter.ctx, i, j)
 
 
-cdef inline void swp(Sorter *sorter, size_t i, size_t j) noexcept nogil:
+cdef inline void exchange(Sorter *sorter, size_t i, size_t j) noexcept nogil:
     sorter.swap(sorter.ctx, i, j)
 
 
@@ -56,8 +62,8 @@ cdef inline size_t bit_length(size_t n) noexcept nogil:
 
 cdef void sink_left(Sorter *sorter, size_t first, size_t i) noexcept nogil:
     """Moves element i left past all greater ones, not beyond `first`."""
-    while i > first and lt(sorter, i, i - 1):
-        swp(sorter, i, i - 1)
+    while i > first and is_less(sorter, i, i - 1):
+        exchange(sorter, i, i - 1)
         i -= 1
 
 
@@ -70,11 +76,11 @@ cdef void insertion_sort(Sorter *sorter, size_t a, size_t b) noexcept nogil:
 cdef void sift_down(Sorter *sorter, size_t base, size_t root, size_t n) noexcept nogil:
     cdef size_t child = 2 * root + 1
     while child < n:
-        if child + 1 < n and lt(sorter, base + child, base + child + 1):
+        if child + 1 < n and is_less(sorter, base + child, base + child + 1):
             child += 1
-        if not lt(sorter, base + root, base + child):
+        if not is_less(sorter, base + root, base + child):
             return
-        swp(sorter, base + root, base + child)
+        exchange(sorter, base + root, base + child)
         root = child
         child = 2 * root + 1
 
@@ -82,7 +88,8 @@ cdef void sift_down(Sorter *sorter, size_t base, size_t root, size_t n) noexcept
 cdef void scatter(Sorter *sorter, size_t a, size_t n) noexcept nogil:
     cdef uint64_t x = n
     cdef size_t mask = (<size_t>1 << bit_length(n)) - 1
-    cdef size_t middle = a + (n // 4) * 2, k, other
+    cdef size_t k, other
+    cdef size_t middle = a + (n // 4) * 2
     for k in range(3):
         x ^= x << 13
         x ^= x >> 7
@@ -90,17 +97,17 @@ cdef void scatter(Sorter *sorter, size_t a, size_t n) noexcept nogil:
         other = <size_t>x & mask
         if other >= n:
             other -= n
-        swp(sorter, middle - 1 + k, a + other)
+        exchange(sorter, middle - 1 + k, a + other)
 
 
 cdef size_t median(Sorter *sorter, size_t i, size_t j, size_t k) noexcept nogil:
-    if lt(sorter, j, i):
+    if is_less(sorter, j, i):
         sorter.exchanges += 1
         i, j = j, i
-    if lt(sorter, k, j):
+    if is_less(sorter, k, j):
         sorter.exchanges += 1
         j = k  # the greatest is no longer needed
-    if lt(sorter, j, i):
+    if is_less(sorter, j, i):
         sorter.exchanges += 1
         j = i
     return j
@@ -108,7 +115,9 @@ cdef size_t median(Sorter *sorter, size_t i, size_t j, size_t k) noexcept nogil:
 
 cdef size_t choose_pivot(Sorter *sorter, size_t a, size_t n) noexcept nogil:
     cdef size_t quarter = n // 4
-    cdef size_t i = a + quarter, j = a + quarter * 2, k = a + quarter * 3
+    cdef size_t i = a + quarter
+    cdef size_t j = a + quarter * 2
+    cdef size_t k = a + quarter * 3
     sorter.exchanges = 0
     if n >= NINTHER_MIN:
         i = median(sorter, i - 1, i, i + 1)
@@ -128,7 +137,10 @@ cdef int next_span(Sorter *sorter) noexcept nogil:
 
 
 cdef int choose(Sorter *sorter) noexcept nogil:
-    cdef size_t k, a = sorter.span.a, b = sorter.span.b, n = b - a
+    cdef size_t k
+    cdef size_t a = sorter.span.a
+    cdef size_t b = sorter.span.b
+    cdef size_t n = b - a
     if n <= INSERTION_MAX:
         insertion_sort(sorter, a, b)
         return next_span(sorter)
@@ -142,7 +154,7 @@ cdef int choose(Sorter *sorter) noexcept nogil:
     sorter.pivot = choose_pivot(sorter, a, n)
     if sorter.exchanges == EXCHANGES_MAX:
         for k in range(n // 2):
-            swp(sorter, a + k, b - 1 - k)
+            exchange(sorter, a + k, b - 1 - k)
         sorter.pivot = b - 1 - (sorter.pivot - a)
     if sorter.span.balanced and not sorter.span.moved and sorter.exchanges in (0, EXCHANGES_MAX):
         sorter.i = a + 1
@@ -157,7 +169,7 @@ cdef int heap(Sorter *sorter) noexcept nogil:
         sorter.i -= 1
     else:
         sorter.j -= 1
-        swp(sorter, sorter.span.a, sorter.span.a + sorter.j)
+        exchange(sorter, sorter.span.a, sorter.span.a + sorter.j)
     sift_down(sorter, sorter.span.a, sorter.i, sorter.j)
     return HEAP if sorter.j else next_span(sorter)
 
@@ -166,20 +178,20 @@ cdef int find_pair(Sorter *sorter) noexcept nogil:
     """Looks for a pair to repair. The elements before i are in order."""
     if sorter.i == sorter.span.b:
         return next_span(sorter)
-    if not lt(sorter, sorter.i, sorter.i - 1):
+    if not is_less(sorter, sorter.i, sorter.i - 1):
         sorter.i += 1
         return FIND_PAIR
     if sorter.span.b - sorter.span.a < REPAIR_MIN:
         return start_split(sorter)
-    swp(sorter, sorter.i, sorter.i - 1)
+    exchange(sorter, sorter.i, sorter.i - 1)
     sorter.j = sorter.i - 1
     return SINK
 
 
 cdef int sink(Sorter *sorter) noexcept nogil:
     """Moves the pair's smaller element, at j, left. Nothing left of the span is greater."""
-    if sorter.j > sorter.span.a and lt(sorter, sorter.j, sorter.j - 1):
-        swp(sorter, sorter.j, sorter.j - 1)
+    if sorter.j > sorter.span.a and is_less(sorter, sorter.j, sorter.j - 1):
+        exchange(sorter, sorter.j, sorter.j - 1)
         sorter.j -= 1
         return SINK
     sorter.j = sorter.i + 1
@@ -188,8 +200,8 @@ cdef int sink(Sorter *sorter) noexcept nogil:
 
 cdef int rise(Sorter *sorter) noexcept nogil:
     """Moves the pair's greater element, at j - 1, right."""
-    if sorter.j < sorter.span.b and lt(sorter, sorter.j, sorter.j - 1):
-        swp(sorter, sorter.j, sorter.j - 1)
+    if sorter.j < sorter.span.b and is_less(sorter, sorter.j, sorter.j - 1):
+        exchange(sorter, sorter.j, sorter.j - 1)
         sorter.j += 1
         return RISE
     sorter.repairs += 1
@@ -198,8 +210,10 @@ cdef int rise(Sorter *sorter) noexcept nogil:
 
 cdef int start_split(Sorter *sorter) noexcept nogil:
     """Moves the pivot to the front. During the split, [i, j) is undecided."""
-    sorter.splits_equals = sorter.span.a > 0 and not lt(sorter, sorter.span.a - 1, sorter.pivot)
-    swp(sorter, sorter.span.a, sorter.pivot)
+    sorter.splits_equals = sorter.span.a > 0 and not is_less(
+        sorter, sorter.span.a - 1, sorter.pivot
+    )
+    exchange(sorter, sorter.span.a, sorter.pivot)
     sorter.i = sorter.span.a + 1
     sorter.j = sorter.span.b
     if not sorter.splits_equals:
@@ -208,9 +222,9 @@ cdef int start_split(Sorter *sorter) noexcept nogil:
 
 
 cdef inline bint belongs_left(Sorter *sorter, size_t k) noexcept nogil:
-    return (
-        not lt(sorter, sorter.span.a, k) if sorter.splits_equals else lt(sorter, k, sorter.span.a)
-    )
+    if sorter.splits_equals:
+        return not is_less(sorter, sorter.span.a, k)
+    return is_less(sorter, k, sorter.span.a)
 
 
 cdef int split_left(Sorter *sorter) noexcept nogil:
@@ -226,19 +240,22 @@ cdef int split_right(Sorter *sorter) noexcept nogil:
     sorter.j -= 1
     if not belongs_left(sorter, sorter.j):
         return SPLIT_RIGHT
-    swp(sorter, sorter.i, sorter.j)
+    exchange(sorter, sorter.i, sorter.j)
     sorter.i += 1
-    sorter.span.moved |= not sorter.splits_equals
+    if not sorter.splits_equals:
+        sorter.span.moved = True
     return SPLIT_LEFT
 
 
 cdef int end_split(Sorter *sorter) noexcept nogil:
     cdef SortSpan larger = sorter.span
-    cdef size_t a = sorter.span.a, b = sorter.span.b, middle = sorter.j - 1
+    cdef size_t a = sorter.span.a
+    cdef size_t b = sorter.span.b
+    cdef size_t middle = sorter.j - 1
     if sorter.splits_equals:
         sorter.span.a = sorter.i
         return CHOOSE
-    swp(sorter, middle, a)
+    exchange(sorter, middle, a)
     larger.balanced = min(middle - a, b - middle) >= (b - a) // 8
     if middle - a < b - middle:
         sorter.span.b = middle
@@ -276,35 +293,13 @@ cdef bint go_sort(
     sorter.less = less
     sorter.swap = swap
     if sorter.phase == NEW:
-        sorter.span = SortSpan(0, n, bit_length(n), True, False)
+        sorter.span = SortSpan(a=0, b=n, bad_left=bit_length(n), balanced=True, moved=False)
         sorter.phase = CHOOSE
     while True:
         for _ in range(COMPARISONS_PER_STEP):
             sorter.phase = advance(sorter)
-            if sorter.phase == CHOOSE or sorter.phase == HEAP:  # these make dozens
+            if sorter.phase == CHOOSE or sorter.phase == HEAP:  # these make dozens of comparisons
                 break
         count_work(WORK_STEP)
         if sorter.phase == DONE or work_done() >= until:
             return sorter.phase == DONE
-
-
-# --- for the tests ------------------------------------------------------------------------------
-
-cdef bint pair_less(void *ctx, size_t i, size_t j) noexcept with gil:
-    return (<list>ctx)[i][0] < (<list>ctx)[j][0]
-
-
-cdef void pair_swap(void *ctx, size_t i, size_t j) noexcept with gil:
-    pairs = <list>ctx
-    pairs[i], pairs[j] = pairs[j], pairs[i]
-
-
-def order(list values not None, bint descending=False):
-    """Returns the positions of `values` in the order that sort.Sort would leave them in."""
-    pairs = [(-value if descending else value, i) for i, value in enumerate(values)]
-    cdef Sorter sorter
-    memset(&sorter, 0, sizeof(Sorter))
-    while not go_sort(&sorter, <void *>pairs, len(pairs), pair_less, pair_swap, 0):
-        pass
-    kv_buf_free(&sorter.later)
-    return [i for _, i in pairs]

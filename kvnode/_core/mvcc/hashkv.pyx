@@ -46,11 +46,12 @@ from kvnode._core.bytes.buf cimport (
     kv_slice_cmp,
     kv_store_be64,
 )
-from kvnode._core.bytes.crc cimport kv_crc32c, kv_crc_init
+from kvnode._core.bytes.crc32c cimport kv_crc32c, kv_crc_init
 from kvnode._core.bytes.protobuf_fields cimport write_int_field
 from kvnode._core.codec.field_numbers cimport TAG_KEY_VALUE_KEY
-from kvnode._core.mvcc.key_index cimport Meta, index_at, index_get
-from kvnode._core.mvcc.ranges cimport RangeReader, read_numbers
+from kvnode._core.mvcc.key_index cimport IndexEntry, index_at, index_get
+from kvnode._core.mvcc.meta_values cimport NEVER_COMPACTED, StoredCompaction, read_compaction
+from kvnode._core.mvcc.range_reader cimport RangeReader
 from kvnode._core.mvcc.records cimport (
     REC_CORRUPT,
     REC_NOMEM,
@@ -75,7 +76,7 @@ from kvnode._core.storage.store cimport (
     TREE_META,
     TREE_REVS,
     TREE_SESSIONS,
-    Scan,
+    TreeScan,
     kv_store,
     scan_close,
     scan_next,
@@ -88,14 +89,15 @@ cdef enum:
     WORK_RECORD = 2
     WORK_LOOKUP = 15  # a random index entry, and a record or two
     WORK_BYTES = 512  # bytes per unit: two CRCs, and a copy if the record is chunked
-    REV_BYTES = 18
+    REV_BYTES = 18  # etcd's name of a record, with the mark of a tombstone
+    HASHED_TREES = 5
 
 # The trees that Hash covers, in order. HashKV covers only the first.
-cdef int TREES[5]
+cdef int TREES[HASHED_TREES]
 TREES[:] = [TREE_REVS, TREE_META, TREE_LEASES, TREE_SESSIONS, TREE_AUTH]
 
 
-cdef class HashKeys:
+cdef class HistoryHash:
     """One HashKV in progress, or one Hash if `whole` is set.
 
     Revision 0 means the current one. A negative revision covers no records, as in etcd. Call `step`
@@ -105,8 +107,8 @@ cdef class HashKeys:
     cdef:
         RangeReader reader
         bint whole
-        bint found  # a key is live at R
-        bint split  # `crc` and `fallback` cover different records
+        bint has_live_key  # a key is live at R
+        bint crcs_differ  # `crc` and `fallback` cover different records
         readonly uint32_t crc  # with the versions at R
         uint32_t fallback  # with the versions at C; the result if no key is live at R
         int stage  # position in TREES
@@ -119,17 +121,19 @@ cdef class HashKeys:
         readonly long long current_revision
 
     def __cinit__(self, RangeReader reader not None, long long revision=0, bint whole=False):
-        cdef uint64_t row[4]
+        cdef StoredCompaction compaction
         assert reader.txn != NULL, "refresh the reader first"
         self.reader = reader
         self.whole = whole
         self.crc = self.fallback = kv_crc32c(0, b"key", 3)
         self.current_revision = <int64_t>reader.heads.revision
         self.revision = revision or self.current_revision
-        row[0] = <uint64_t>-1
-        if read_numbers(&reader.store.ops, reader.txn, "compact", row, 4, 4) != REC_OK:
+        cdef int rc = read_compaction(
+            &reader.store.ops, reader.txn, &compaction, if_never=NEVER_COMPACTED
+        )
+        if rc != REC_OK:
             self.refuse(CODE_UNAVAILABLE)
-        self.compact_revision = <int64_t>row[0]
+        self.compact_revision = compaction.revision
         if 0 < self.revision < self.compact_revision:
             self.refuse(CODE_COMPACTED)
         elif self.revision > self.current_revision:
@@ -167,10 +171,10 @@ cdef class HashKeys:
 
     cdef void next_tree(self) noexcept:
         cdef uint8_t label
-        if self.stage == 0 and self.split and not self.found:
+        if self.stage == 0 and self.crcs_differ and not self.has_live_key:
             self.crc = self.fallback
         self.stage += 1
-        self.done = self.stage == 5 or not self.whole
+        self.done = self.stage == HASHED_TREES or not self.whole
         if not self.done:
             label = TREES[self.stage]
             self.crc = kv_crc32c(self.crc, &label, 1)
@@ -178,9 +182,10 @@ cdef class HashKeys:
 
     cdef int add_slice(self, uint64_t work_max) noexcept nogil:
         """Continues after `last` in the current tree. Returns REC_NONE when the tree is done."""
-        cdef int tree = TREES[self.stage], rc = REC_OK
+        cdef int tree = TREES[self.stage]
+        cdef int rc = REC_OK
         cdef kv_slice last = kv_slice(self.last.p, self.last.n)
-        cdef Scan scan = scan_open(&self.reader.store.ops, self.reader.txn, tree, last)
+        cdef TreeScan scan = scan_open(&self.reader.store.ops, self.reader.txn, tree, last)
         cdef uint64_t spent = 0
         while rc == REC_OK and scan_next(&scan):
             if spent == 0 and kv_slice_cmp(scan.key, last) == 0:
@@ -195,65 +200,70 @@ cdef class HashKeys:
                 kv_buf_clear(&self.last)
                 kv_put_bytes(&self.last, scan.key.p, scan.key.n)
                 break
-        return scan_close(&scan) or (REC_NOMEM if self.last.err else rc) or scan.status
+        if self.last.err:
+            rc = REC_NOMEM
+        return scan_close(&scan) or rc or scan.status
 
     cdef int add_chunk(self, kv_slice key, kv_slice value, uint64_t *spent) noexcept nogil:
         """Adds the record that starts with this chunk, if any. Returns REC_NONE after R."""
         cdef uint64_t main
         cdef uint32_t sub, chunk
-        cdef Record rec
+        cdef Record record
         cdef int rc = decode_record_key(key, &main, &sub, &chunk)
         if rc != REC_OK or chunk:
             return rc
         if self.revision < 0 or main > <uint64_t>self.revision:
             return REC_NONE
-        return decode_record(value, main, sub, &rec) or self.add_record(&rec, spent)
+        return decode_record(value, main, sub, &record) or self.add_record(&record, spent)
 
-    cdef int add_record(self, Record *rec, uint64_t *spent) noexcept nogil:
+    cdef int add_record(self, Record *record, uint64_t *spent) noexcept nogil:
         """Adds a record to the CRCs that include it."""
-        cdef bint now = True, then = True
+        cdef bint in_crc = True
+        cdef bint in_fallback = True
         cdef int rc = REC_OK
-        if <int64_t>rec.main <= self.compact_revision:
-            if rec.flags & REC_TOMBSTONE:
+        if <int64_t>record.main <= self.compact_revision:
+            if record.flags & REC_TOMBSTONE:
                 return REC_OK
-            rc = self.visible(rec, self.revision, &now, spent)
-            self.found |= now
-            then = False
-            if rc == REC_OK and not self.found:
-                rc = self.visible(rec, self.compact_revision, &then, spent)
-                self.split |= then
-        elif self.split and not self.found and not rec.flags & REC_TOMBSTONE:
+            rc = self.find_visibility(record, self.revision, &in_crc, spent)
+            self.has_live_key |= in_crc
+            in_fallback = False
+            if rc == REC_OK and not self.has_live_key:
+                rc = self.find_visibility(record, self.compact_revision, &in_fallback, spent)
+                self.crcs_differ |= in_fallback
+        elif self.crcs_differ and not self.has_live_key and not record.flags & REC_TOMBSTONE:
             # Both CRCs include this record, but it may show that a key is live at R.
-            rc = self.visible(rec, self.revision, &self.found, spent)
-        if rc != REC_OK or not (now or then):
+            rc = self.find_visibility(record, self.revision, &self.has_live_key, spent)
+        if rc != REC_OK or not (in_crc or in_fallback):
             return rc
-        rc = finish_record(&self.reader.store.ops, self.reader.txn, rec, &self.scratch)
+        rc = finish_record(&self.reader.store.ops, self.reader.txn, record, &self.scratch)
         if rc != REC_OK:
             return rc
-        spent[0] += rec.kv_bytes // WORK_BYTES
-        if now:
-            self.crc = sum_record(self.crc, rec)
-        if then and not self.found:
-            self.fallback = sum_record(self.fallback, rec)
+        spent[0] += record.kv_bytes // WORK_BYTES
+        if in_crc:
+            self.crc = sum_record(self.crc, record)
+        if in_fallback and not self.has_live_key:
+            self.fallback = sum_record(self.fallback, record)
         return REC_OK
 
-    cdef int visible(
-        self, const Record *rec, int64_t at, bint *yes, uint64_t *spent
+    cdef int find_visibility(
+        self, const Record *record, int64_t at, bint *is_visible, uint64_t *spent
     ) noexcept nogil:
-        """Sets *yes to whether the record is its key's version at revision `at`."""
+        """Sets *is_visible to whether the record is its key's version at revision `at`."""
         cdef const kv_store *ops = &self.reader.store.ops
         cdef void *txn = self.reader.txn
         cdef kv_slice key
-        cdef Meta meta
-        cdef uint64_t main, floor = self.reader.heads.freed
-        cdef uint32_t sub, steps = 0
+        cdef IndexEntry entry
+        cdef uint64_t main
+        cdef uint64_t floor = self.reader.heads.freed
+        cdef uint32_t sub
+        cdef uint32_t steps = 0
         cdef int rc = (
-            key_of_kv(rec.kv, &key)
-            or index_get(ops, txn, key, &meta)
-            or index_at(ops, txn, key, &meta, at, floor, &main, &sub, &steps)
+            key_of_kv(record.kv, &key)
+            or index_get(ops, txn, key, &entry)
+            or index_at(ops, txn, key, &entry, at, floor, &main, &sub, &steps)
         )
         spent[0] += WORK_LOOKUP
-        yes[0] = rc == REC_OK and main == rec.main and sub == rec.sub
+        is_visible[0] = rc == REC_OK and main == record.main and sub == record.sub
         return REC_OK if rc == REC_NONE else rc
 
 
@@ -262,17 +272,17 @@ cdef bint is_local(kv_slice key) noexcept nogil:
     return key.n == 7 and (memcmp(key.p, b"applied", 7) == 0 or memcmp(key.p, b"compact", 7) == 0)
 
 
-cdef uint32_t sum_record(uint32_t crc, const Record *rec) noexcept nogil:
+cdef uint32_t sum_record(uint32_t crc, const Record *record) noexcept nogil:
     cdef uint8_t head[REV_BYTES]
     cdef uint8_t field[11]
     cdef kv_slice key
-    kv_store_be64(head, rec.main)
-    head[8] = 95  # _
-    kv_store_be64(head + 9, rec.sub)
-    head[17] = 116  # t
-    if not rec.flags & REC_TOMBSTONE:
-        return kv_crc32c(kv_crc32c(crc, head, REV_BYTES - 1), rec.kv.p, rec.kv.n)
-    if key_of_kv(rec.kv, &key) != REC_OK:
+    kv_store_be64(head, record.main)
+    head[8] = c"_"
+    kv_store_be64(head + 9, record.sub)
+    head[17] = c"t"
+    if not record.flags & REC_TOMBSTONE:
+        return kv_crc32c(kv_crc32c(crc, head, REV_BYTES - 1), record.kv.p, record.kv.n)
+    if key_of_kv(record.kv, &key) != REC_OK:
         return crc  # cannot happen in a record that append_record wrote
     cdef uint8_t *end = write_int_field(field, TAG_KEY_VALUE_KEY, key.n)
     crc = kv_crc32c(kv_crc32c(crc, head, REV_BYTES), field, <size_t>(end - field))

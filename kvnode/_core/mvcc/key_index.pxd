@@ -7,42 +7,58 @@ from libc.stdint cimport uint8_t, uint16_t, uint32_t, uint64_t
 
 from kvnode._core.bytes.buf cimport kv_buf, kv_slice
 from kvnode._core.codec.kv_messages cimport KeyValue
-from kvnode._core.mvcc.gaps cimport Gaps
-from kvnode._core.mvcc.records cimport Record, Stamp
+from kvnode._core.mvcc.records cimport REC_TOMBSTONE, Record, RecordHead, Stamp
+from kvnode._core.mvcc.tombstone_gaps cimport Gaps
 from kvnode._core.storage.store cimport ST_KEY_MAX, kv_store
 
 cdef enum:
-    META_TOMBSTONE = 1
+    SIZE_CODE_MAX = 65535
     SHORT_KEY_MAX = 510  # longer keys are read from their records
     HIST_STRIDE = 64
 
 # An index entry. mod_main = 0 means that there is no entry.
-ctypedef struct Meta:
+ctypedef struct IndexEntry:
     uint64_t mod_main
     uint64_t create
     uint64_t version  # 0 in a tombstone, as are create and lease
     uint64_t lease
     uint32_t mod_sub
-    uint8_t flags
+    uint8_t is_tombstone
     uint8_t depth
     uint16_t size_code  # length of the value + 1, or 0 if only the record has it
 
 cdef inline uint16_t size_code(size_t n) noexcept nogil:
-    return <uint16_t> (n + 1) if n < 65535 else 0
+    return <uint16_t>(n + 1) if n < SIZE_CODE_MAX else 0
 
 # Returns the size of the record's KeyValue message, or 0 if the entry has no size_code.
-cdef size_t meta_kv_bytes(size_t key_n, const Meta *meta) noexcept nogil
+cdef size_t entry_kv_bytes(size_t key_n, const IndexEntry *entry) noexcept nogil
 
-cdef inline bint meta_live(const Meta *meta) noexcept nogil:
-    return meta.mod_main != 0 and (meta.flags & META_TOMBSTONE) == 0
+cdef inline bint entry_is_live(const IndexEntry *entry) noexcept nogil:
+    return entry.mod_main != 0 and not entry.is_tombstone
 
 # Reads the key's entry, which may be a tombstone.
-cdef int index_get(const kv_store *ops, void *txn, kv_slice key, Meta *meta) noexcept nogil
+cdef int index_get(const kv_store *ops, void *txn, kv_slice key, IndexEntry *entry) noexcept nogil
 
 # Writes the key's entry as given, for imported records.
-cdef int index_write(const kv_store *ops, void *txn, kv_slice key, const Meta *meta) noexcept nogil
+cdef int index_write(
+    const kv_store *ops, void *txn, kv_slice key, const IndexEntry *entry
+) noexcept nogil
 
 # --- versions of a key -------------------------------------------------------------------------
+
+cdef inline RecordHead head_of_version(
+    const IndexEntry *entry, const IndexEntry *previous, const Stamp *stamp
+) noexcept nogil:
+    """Returns the head of the record that `entry` points to."""
+    return RecordHead(
+        main=entry.mod_main,
+        sub=entry.mod_sub,
+        flags=REC_TOMBSTONE if entry.is_tombstone else 0,
+        depth=entry.depth,
+        prev_main=previous.mod_main,
+        prev_sub=previous.mod_sub,
+        stamp=stamp,
+    )
 
 # Adds a version of kv.key at (kv.mod_revision, sub) to the index, the records and the history, and
 # fills in kv.create_revision and kv.version. *old is the previous entry. *crc covers the record.
@@ -54,14 +70,14 @@ cdef bint write_version(
     uint32_t sub,
     bint tombstone,
     const Stamp *stamp,
-    Meta *old,
+    IndexEntry *old,
     uint32_t *crc,
 ) except -1 nogil
 
 # Deletes a record with its chunks and what refers to it. The key's last tombstone takes the entry
 # with it: then it returns True. `key` must not point into the store.
 cdef bint free_version(
-    const kv_store *ops, void *txn, kv_slice key, const Record *rec
+    const kv_store *ops, void *txn, kv_slice key, const Record *record
 ) except -1 nogil
 
 # Adds a record of depth 0 to TREE_HIST.
@@ -76,7 +92,7 @@ cdef int index_at(
     const kv_store *ops,
     void *txn,
     kv_slice key,
-    const Meta *meta,
+    const IndexEntry *entry,
     uint64_t at,
     uint64_t floor,
     uint64_t *main,
@@ -86,19 +102,25 @@ cdef int index_at(
 
 # --- ordered iteration -------------------------------------------------------------------------
 
+cdef enum IterMode:
+    ITER_DONE
+    ITER_SINGLE  # only `start` is wanted
+    ITER_SEEK  # the next key is the first from `start` on
+    ITER_RANGE  # the next key follows the current one
+
 # Yields the keys of [start, end) in byte order, including tombstones. An empty `end` selects only
 # `start`, and "\0" all keys from `start`. `start` must outlive the first iter_next, and `end` the
-# iterator. `key` and `meta` are valid until the next iter_next. Do not write to the store, or copy
+# iterator. `key` and `entry` are valid until the next iter_next. Do not write to the store, or copy
 # the iterator, before iter_close.
 ctypedef struct IndexIter:
     kv_slice key  # current
-    Meta meta
+    IndexEntry entry
     const kv_store *ops
     void *txn
     void *cursor  # in TREE_KEYS
     kv_slice start
     kv_slice end  # empty: none
-    int mode
+    IterMode mode
     void *tails  # a cursor in TREE_TAILS
     kv_buf path  # the links that lead to the current node
     uint8_t node_end[ST_KEY_MAX + 1]

@@ -3,47 +3,58 @@
 Functions return REC_* (records.pxd) unless their comment says CODE_* (codes.pxd).
 """
 
-from libc.stdint cimport int64_t, uint8_t, uint32_t, uint64_t
+from libc.stdint cimport int64_t, uint32_t, uint64_t
 
 from kvnode._core.bytes.buf cimport kv_buf
-from kvnode._core.codec.kv_messages cimport RangeReq, RespHeader
-from kvnode._core.mvcc.counts cimport Span
-from kvnode._core.mvcc.revision_set cimport Revisions
-from kvnode._core.mvcc.gaps cimport Gaps
+from kvnode._core.codec.kv_messages cimport SORT_BY_KEY, SORT_DESCEND, RangeReq, RespHeader
+from kvnode._core.mvcc.counts cimport BlockSpan
 from kvnode._core.mvcc.go_sort cimport Sorter
-from kvnode._core.storage.store cimport Store, kv_store
+from kvnode._core.mvcc.revision_set cimport Revisions
+from kvnode._core.mvcc.tombstone_gaps cimport Gaps
+from kvnode._core.storage.store cimport kv_store
 
 cdef enum:
     RANGE_MORE = 16  # range_step: the budget is spent, call again
+
+cdef enum RangePhase:
+    PHASE_DONE = 0
+    PHASE_STREAM = 1  # emits keys in key order while scanning
+    PHASE_COUNT = 2
+    PHASE_COLLECT = 3  # collects items to sort
+    PHASE_SORT = 4
+    PHASE_EMIT = 5  # emits the sorted items
+
+# The request's sort target says which member is in use.
+ctypedef union RangeItemDetail:
+    uint64_t prefix[2]  # SORT_BY_VALUE: the value's first 16 bytes, big-endian, padded with zeros
+    uint64_t kv_bytes  # other targets: the size of the KeyValue message, or 0 if it is unknown
 
 # One collected key of a sorted Range.
 ctypedef struct RangeItem:
     uint64_t main
     uint32_t sub
-    uint32_t lead_n  # SORT_BY_VALUE: the value's length up to 16, 17 = longer
+    uint32_t value_bytes  # only for SORT_BY_VALUE
     int64_t number  # what the sort compares: version, create or mod revision
-    # SORT_BY_VALUE: the first 16 bytes of the value, big-endian and padded with zeros.
-    # Other targets: lead[0] is the size of the KeyValue message, or 0 if that is unknown.
-    uint64_t lead[2]
+    RangeItemDetail detail
 
 # A Range in progress. The request's slices must remain valid until range_free.
 ctypedef struct RangeState:
     const RangeReq *req
     int64_t revision  # the revision being read
     int64_t head_revision  # for the response header: the current revision at the start
-    int phase
-    int keys_mode
+    RangePhase phase
+    int keys_mode  # a KeysMode (range_output.pxd)
     int64_t limit  # the most keys to return; 0: all
-    int64_t take  # the most keys to collect for sorting; 0: all
+    int64_t collect_max  # the most keys to collect for sorting; 0: all
     int64_t count
     int64_t emitted
     bint more
     kv_buf at  # the key at which the next slice starts
-    Span span  # the next blocks to skip
+    BlockSpan span  # the next blocks to skip
     bint span_sought  # for the rest of the range, of which only the count is needed
     uint64_t unseen  # entries passed since the last skip that had no key at `revision`
     kv_buf scratch  # chunked values
-    kv_buf scratch2
+    kv_buf second_scratch  # the other value of a comparison, or output that is only measured
     Revisions stamped  # those whose stamps are in the current message
     RangeItem *items
     size_t items_n
@@ -62,9 +73,12 @@ ctypedef struct RangeState:
 ctypedef struct RangePosition:
     kv_buf at
     size_t items_at
-    int phase
+    int phase  # a RangePhase
     int64_t count
     int64_t emitted
+
+cdef inline bint needs_sorting(const RangeReq *request) noexcept nogil:
+    return request.sort_target != SORT_BY_KEY or request.sort_order == SORT_DESCEND
 
 cdef inline bint has_filters(const RangeReq *request) noexcept nogil:
     return (
@@ -120,39 +134,4 @@ cdef int range_execute(
     kv_buf *buf,
     kv_buf *out,
     int *code,
-) noexcept nogil
-
-cdef enum:
-    AT_LIMIT_BIT = 63  # of the cursor's sub in "compact"
-
-# A snapshot's "rev", "compact" and "applied" values from TREE_META.
-ctypedef struct Heads:
-    uint64_t revision
-    uint64_t compacted
-    uint64_t freed  # reads below this revision may miss records
-    uint64_t freed_wholly  # all that a compaction at this revision discards is gone
-    uint64_t applied_index
-    uint64_t applied_term
-    uint64_t auth_epoch  # auth revision << 1 | whether authentication is on
-
-# Reads a value of n_min to n_max numbers from TREE_META. Numbers that are not stored keep their
-# previous value, so a missing key is no error.
-cdef int read_numbers(
-    const kv_store *ops, void *txn, const char *name, uint64_t *numbers, size_t n_min, size_t n_max
-) noexcept nogil
-cdef int read_heads(const kv_store *ops, void *txn, Heads *heads) noexcept nogil
-
-cdef class RangeReader:
-    cdef Store store
-    cdef void *txn
-    cdef Heads heads
-    cdef kv_buf scratch
-    cdef kv_buf out
-    cdef int refresh_c(self) noexcept nogil
-    cdef void close_c(self) noexcept nogil
-
-# Executes a KIND_RANGE on the reader's snapshot, sets header.revision, and returns CODE_*.
-# The response is appended to `out` only for CODE_OK.
-cdef int reader_serve(
-    RangeReader reader, int kind, const uint8_t *body, size_t n, RespHeader *header, kv_buf *out
 ) noexcept nogil

@@ -27,32 +27,20 @@ Callers handle permissions and read indexes, and turn a request's time into its 
 counts the work (shared/work), so no clock is needed.
 """
 
-from libc.stdint cimport INT64_MAX, UINT64_MAX
-from libc.stdlib cimport realloc, free as c_free
-from libc.string cimport memcmp, memcpy, memmove, memset, strlen
+from libc.stdint cimport INT64_MAX, UINT64_MAX, uint8_t
+from libc.stdlib cimport free as c_free, realloc
+from libc.string cimport memcpy, memset
 
 from kvnode._core.bytes.buf cimport (
     kv_buf_clear,
     kv_buf_free,
-    kv_buf_grow,
     kv_buf_init,
-    kv_buf_trim,
-    kv_get_varint,
     kv_load_be64,
     kv_put_bytes,
-    kv_rd,
     kv_slice,
     kv_slice_cmp,
     kv_varint_size,
-    kv_varint_write,
 )
-from kvnode._core.codec.field_numbers cimport (
-    TAG_KEY_VALUE_CREATE_REVISION,
-    TAG_KEY_VALUE_MOD_REVISION,
-    TAG_KEY_VALUE_VERSION,
-    TAG_RANGE_RESPONSE_KVS,
-)
-from kvnode._core.codec.request_checks cimport check_range
 from kvnode._core.codec.kv_messages cimport (
     SORT_BY_CREATE,
     SORT_BY_KEY,
@@ -63,12 +51,7 @@ from kvnode._core.codec.kv_messages cimport (
     SORT_NONE,
     KeyValue,
     decode_kv,
-    decode_range,
-    kv_size,
-    kv_write,
     put_header,
-    range_add,
-    range_add_keys_only,
     range_finish,
     range_finish_size,
 )
@@ -82,90 +65,55 @@ from kvnode._core.mvcc.counts cimport (
 )
 from kvnode._core.mvcc.go_sort cimport go_sort, less_fn
 from kvnode._core.mvcc.key_index cimport (
-    META_TOMBSTONE,
+    IndexEntry,
     IndexIter,
-    Meta,
-    index_at,
     index_get,
     iter_close,
     iter_init,
     iter_next,
     iter_use_gaps,
-    meta_kv_bytes,
+)
+from kvnode._core.mvcc.range_output cimport (
+    KEYS_BARE,
+    KEYS_WITH_VALUE,
+    VisibleVersion,
+    emit,
+    find_version,
+    keys_mode_of,
 )
 from kvnode._core.mvcc.records cimport (
     REC_CORRUPT,
-    REC_FAILED,
     REC_NOMEM,
     REC_NONE,
     REC_OK,
-    SCRATCH_KEEP,
     Record,
-    exists,
-    key_of_kv,
-    must,
     read_head,
     read_record,
     required,
 )
 from kvnode._core.mvcc.revision_set cimport revisions_add, revisions_clear
 from kvnode._core.mvcc.stamps cimport append_stamp
-from kvnode._core.shared.codes cimport (
-    CODE_COMPACTED,
-    CODE_CORRUPT,
-    CODE_FUTURE_REV,
-    CODE_OK,
-    CODE_UNAVAILABLE,
-    CODE_UNKNOWN_KIND,
-    KIND_RANGE,
-)
+from kvnode._core.shared.codes cimport CODE_COMPACTED, CODE_FUTURE_REV, CODE_OK
 from kvnode._core.shared.work cimport WORK_STEP, count_work, work_done
-from kvnode._core.storage.store cimport ST_OK, TREE_META
-from kvnode._core.storage.store_txn cimport ReadTxn
-
-from kvnode.base.errors import DiskError
 
 cdef enum:
-    KEYS_NO = 0
-    KEYS_BARE = 1  # key, create, mod, version: from the index, no record is read
-    KEYS_LEASE = 2  # everything but the value
-
-    PHASE_DONE = 0
-    PHASE_STREAM = 1  # emits keys in key order while scanning
-    PHASE_COUNT = 2
-    PHASE_COLLECT = 3  # collects items to sort
-    PHASE_SORT = 4
-    PHASE_EMIT = 5  # emits the sorted items
-
-    LEAD_BYTES = 16
+    ITEMS_MIN = 64
+    PREFIX_BYTES = 16  # of a value, which a sort compares without reading the record
     UNSEEN_MIN = 16  # this many deleted keys make a scan look for empty blocks
-
-
-# The version of a key that a Range sees.
-ctypedef struct Seen:
-    uint64_t main
-    uint32_t sub
-    int64_t create
-    int64_t version
-    size_t kv_bytes  # size of its message; 0 if the index does not have it
 
 
 # --- the request's meaning ----------------------------------------------------------------------
 
-cdef inline bint passes_filters(const RangeReq *request, const Seen *seen) noexcept nogil:
-    cdef int64_t mod = <int64_t>seen.main
+cdef inline bint passes_filters(
+    const RangeReq *request, const VisibleVersion *visible
+) noexcept nogil:
+    cdef int64_t mod = <int64_t>visible.main
     return not (
         (request.max_mod_revision != 0 and mod > request.max_mod_revision)
         or (request.min_mod_revision != 0 and mod < request.min_mod_revision)
-        or (request.max_create_revision != 0 and seen.create > request.max_create_revision)
-        or (request.min_create_revision != 0 and seen.create < request.min_create_revision)
+        or (request.max_create_revision != 0 and visible.create > request.max_create_revision)
+        or (request.min_create_revision != 0 and visible.create < request.min_create_revision)
     )
-
-
-cdef inline int keys_mode_of(const RangeReq *request) noexcept nogil:
-    if not request.keys_only:
-        return KEYS_NO
-    return KEYS_LEASE if request.sort_target == SORT_BY_VALUE else KEYS_BARE
 
 
 cdef int start_response(
@@ -192,155 +140,40 @@ cdef int start_response(
 
 # --- one key ------------------------------------------------------------------------------------
 
-cdef inline int64_t optional_field(kv_rd *reader, uint8_t tag) noexcept nogil:
-    if reader.p == reader.end or reader.p[0] != tag:
-        return 0
-    reader.p += 1
-    return kv_get_varint(reader)
-
-
-cdef int read_fields(const kv_store *ops, void *txn, Seen *seen, kv_slice *key) noexcept nogil:
-    """Reads the key, create revision and version from the first chunk of the record."""
-    cdef Record rec
-    cdef int rc = read_head(ops, txn, seen.main, seen.sub, &rec) or key_of_kv(rec.kv, key)
-    if rc != REC_OK:
-        return required(rc)
-    cdef kv_rd reader = kv_rd(key.p + key.n, rec.kv.p + rec.kv.n, False)
-    seen.create = optional_field(&reader, TAG_KEY_VALUE_CREATE_REVISION)
-    optional_field(&reader, TAG_KEY_VALUE_MOD_REVISION)
-    seen.version = optional_field(&reader, TAG_KEY_VALUE_VERSION)
-    return REC_CORRUPT if reader.bad else REC_OK
-
-
-cdef int find_version(
-    const kv_store *ops,
-    void *txn,
-    kv_slice key,
-    const Meta *meta,
-    uint64_t at,
-    uint64_t floor,
-    bint fields,
-    Seen *seen,
-    uint32_t *steps,
-) noexcept nogil:
-    """Finds the key's version at `at`. Its create and version are valid only with `fields`."""
-    if meta.mod_main <= at:
-        if meta.flags & META_TOMBSTONE:
-            return REC_NONE
-        seen[0] = Seen(
-            meta.mod_main, meta.mod_sub, meta.create, meta.version, meta_kv_bytes(key.n, meta)
-        )
-        return REC_OK
-    seen.kv_bytes = 0
-    cdef int rc = index_at(ops, txn, key, meta, at, floor, &seen.main, &seen.sub, steps)
-    return read_fields(ops, txn, seen, &key) if rc == REC_OK and fields else rc
-
-
-cdef void add_bare(kv_buf *out, kv_slice key, const Seen *seen) noexcept nogil:
-    cdef KeyValue kv = KeyValue(key, seen.create, seen.main, seen.version, kv_slice(NULL, 0), 0)
-    cdef size_t n = kv_size(&kv)
-    cdef uint8_t *dst = kv_buf_grow(out, 1 + kv_varint_size(n) + n)
-    if dst != NULL:
-        dst[0] = TAG_RANGE_RESPONSE_KVS
-        kv_write(kv_varint_write(dst + 1, n), &kv)
-
-
-cdef inline bint is_key(kv_slice kv, kv_slice key) noexcept nogil:
-    """Returns whether the message has this key. Detects an entry that points to a wrong record."""
-    cdef size_t lead = kv_varint_size(key.n) + 1
-    return kv.n >= lead + key.n and memcmp(kv.p + lead, key.p, key.n) == 0
-
-
-cdef int emit_plain(
-    const kv_store *ops,
-    void *txn,
-    int keys_mode,
-    kv_slice key,
-    Seen *seen,
-    kv_buf *scratch,
-    kv_buf *out,
-) noexcept nogil:
-    cdef Record rec
-    cdef int rc
-    if keys_mode == KEYS_BARE:
-        rc = REC_OK if key.n else read_fields(ops, txn, seen, &key)
-        if rc == REC_OK:
-            add_bare(out, key, seen)
-        return rc
-    rc = read_record(ops, txn, seen.main, seen.sub, &rec, scratch)
-    if rc != REC_OK:
-        return required(rc)
-    if key.n and not is_key(rec.kv, key):
-        return REC_CORRUPT
-    if keys_mode == KEYS_NO:
-        range_add(out, rec.kv)
-    elif range_add_keys_only(out, rec.kv) != 0:
-        return REC_CORRUPT
-    return REC_OK
-
-
-cdef int add_stamp(
-    const kv_store *ops, void *txn, const Seen *seen, size_t at, kv_buf *out
-) noexcept nogil:
-    """Adds the stamp to the `kvs` field that starts at `at` and ends `out`."""
-    cdef Record rec
-    cdef int rc = read_head(ops, txn, seen.main, seen.sub, &rec)
-    if rc != REC_OK or out.err:
-        return required(rc)
-    cdef kv_rd field = kv_rd(out.p + at + 1, out.p + out.n, False)
-    cdef size_t old_width = kv_varint_size(kv_get_varint(&field))
-    rc = append_stamp(ops, txn, &rec, out)
-    cdef size_t n = out.n - at - 1 - old_width, width = kv_varint_size(n)
-    if width > old_width and kv_buf_grow(out, width - old_width) != NULL:
-        memmove(out.p + at + 1 + width, out.p + at + 1 + old_width, n)
-    if not out.err:
-        kv_varint_write(out.p + at + 1, n)
-    return rc
-
-
-cdef inline int emit(
-    const kv_store *ops,
-    void *txn,
-    const RangeReq *req,
-    kv_slice key,
-    Seen *seen,
-    bint with_stamp,
-    kv_buf *scratch,
-    kv_buf *out,
-) noexcept nogil:
-    """Appends one `kvs` field. `key` is empty for a sorted item, whose key is in the record."""
-    cdef size_t at = out.n
-    cdef int rc = emit_plain(ops, txn, keys_mode_of(req), key, seen, scratch, out)
-    return add_stamp(ops, txn, seen, at, out) if with_stamp and rc == REC_OK else rc
-
-
 cdef int emit_or_measure(
-    RangeState *state, const kv_store *ops, void *txn, kv_slice key, Seen *seen, kv_buf *out
+    RangeState *state,
+    const kv_store *ops,
+    void *txn,
+    kv_slice key,
+    VisibleVersion *visible,
+    kv_buf *out,
 ) noexcept nogil:
     """Emits a key or, while sizing, adds the size of its field to state.size."""
-    cdef Record rec
+    cdef Record record
     cdef int rc
     cdef bint with_stamp = False
-    if state.req.stamps and revisions_add(&state.stamped, seen.main, &with_stamp) != REC_OK:
+    if state.req.stamps and revisions_add(&state.stamped, visible.main, &with_stamp) != REC_OK:
         return REC_NOMEM
     state.emitted += 1
     if not state.sizing:
-        return emit(ops, txn, state.req, key, seen, with_stamp, &state.scratch, out)
-    kv_buf_clear(&state.scratch2)
-    if state.keys_mode != KEYS_NO:
-        rc = emit(ops, txn, state.req, key, seen, with_stamp, &state.scratch, &state.scratch2)
-        state.size += state.scratch2.n
-        return REC_NOMEM if state.scratch2.err else rc
-    if seen.kv_bytes == 0 or with_stamp:
-        rc = read_head(ops, txn, seen.main, seen.sub, &rec)
+        return emit(ops, txn, state.req, key, visible, with_stamp, &state.scratch, out)
+    kv_buf_clear(&state.second_scratch)
+    if state.keys_mode != KEYS_WITH_VALUE:
+        rc = emit(
+            ops, txn, state.req, key, visible, with_stamp, &state.scratch, &state.second_scratch
+        )
+        state.size += state.second_scratch.n
+        return REC_NOMEM if state.second_scratch.err else rc
+    if visible.kv_bytes == 0 or with_stamp:
+        rc = read_head(ops, txn, visible.main, visible.sub, &record)
         if rc == REC_OK and with_stamp:
-            rc = append_stamp(ops, txn, &rec, &state.scratch2)
+            rc = append_stamp(ops, txn, &record, &state.second_scratch)
         if rc != REC_OK:
             return required(rc)
-        seen.kv_bytes = rec.kv_bytes
-    cdef size_t n = seen.kv_bytes + state.scratch2.n
+        visible.kv_bytes = record.kv_bytes
+    cdef size_t n = visible.kv_bytes + state.second_scratch.n
     state.size += 1 + kv_varint_size(n) + n
-    return REC_NOMEM if state.scratch2.err else REC_OK
+    return REC_NOMEM if state.second_scratch.err else REC_OK
 
 
 # --- slices -------------------------------------------------------------------------------------
@@ -363,10 +196,10 @@ cdef int range_init(
     state.limit = max(req.limit, 0)
     if req.count_only:
         state.phase = PHASE_COUNT
-    elif req.sort_target != SORT_BY_KEY or req.sort_order == SORT_DESCEND:
+    elif needs_sorting(req):
         state.phase = PHASE_COLLECT
         if req.sort_order == SORT_NONE and state.limit and not has_filters(req):  # rule 4
-            state.take = state.limit + 1 if state.limit < INT64_MAX else state.limit
+            state.collect_max = state.limit + 1 if state.limit < INT64_MAX else state.limit
     else:
         state.phase = PHASE_STREAM
     return CODE_OK
@@ -377,7 +210,7 @@ cdef void range_free(RangeState *state) noexcept nogil:
     kv_buf_free(&state.sorter.later)
     kv_buf_free(&state.at)
     kv_buf_free(&state.scratch)
-    kv_buf_free(&state.scratch2)
+    kv_buf_free(&state.second_scratch)
     revisions_clear(&state.stamped)
     c_free(state.items)
     state.items = NULL
@@ -385,13 +218,13 @@ cdef void range_free(RangeState *state) noexcept nogil:
 
 
 cdef int collect(
-    RangeState *state, const kv_store *ops, void *txn, const Seen *seen
+    RangeState *state, const kv_store *ops, void *txn, const VisibleVersion *visible
 ) noexcept nogil:
     cdef RangeItem *item
     cdef void *grown
     cdef size_t cap
     if state.items_n == state.items_cap:
-        cap = state.items_cap * 2 if state.items_cap else 64
+        cap = state.items_cap * 2 if state.items_cap else ITEMS_MIN
         if state.items_bytes_max and cap * sizeof(RangeItem) > state.items_bytes_max:
             cap = state.items_bytes_max // sizeof(RangeItem)
             if cap <= state.items_n:
@@ -402,16 +235,16 @@ cdef int collect(
         state.items = <RangeItem *>grown
         state.items_cap = cap
     item = &state.items[state.items_n]
-    item.main = seen.main
-    item.sub = seen.sub
-    item.lead[0] = seen.kv_bytes
+    item.main = visible.main
+    item.sub = visible.sub
+    item.detail.kv_bytes = visible.kv_bytes
     state.items_n += 1
     if state.req.sort_target == SORT_BY_VERSION:
-        item.number = seen.version
+        item.number = visible.version
     elif state.req.sort_target == SORT_BY_CREATE:
-        item.number = seen.create
+        item.number = visible.create
     elif state.req.sort_target == SORT_BY_MOD:
-        item.number = <int64_t>seen.main
+        item.number = <int64_t>visible.main
     elif state.req.sort_target == SORT_BY_VALUE:
         return collect_value(state, ops, txn, item)
     return REC_OK
@@ -420,12 +253,12 @@ cdef int collect(
 cdef int value_of(
     const kv_store *ops, void *txn, const RangeItem *item, kv_buf *scratch, kv_slice *value
 ) noexcept nogil:
-    cdef Record rec
+    cdef Record record
     cdef KeyValue kv
-    cdef int rc = read_record(ops, txn, item.main, item.sub, &rec, scratch)
+    cdef int rc = read_record(ops, txn, item.main, item.sub, &record, scratch)
     if rc != REC_OK:
         return required(rc)
-    if decode_kv(rec.kv.p, rec.kv.n, &kv) != CODE_OK:
+    if decode_kv(record.kv.p, record.kv.n, &kv) != CODE_OK:
         return REC_CORRUPT
     value[0] = kv.value
     return REC_OK
@@ -435,16 +268,16 @@ cdef int collect_value(
     RangeState *state, const kv_store *ops, void *txn, RangeItem *item
 ) noexcept nogil:
     cdef kv_slice value
-    cdef uint8_t space[LEAD_BYTES]
+    cdef uint8_t space[PREFIX_BYTES]
     cdef int rc = value_of(ops, txn, item, &state.scratch, &value)
     if rc != REC_OK:
         return rc
-    memset(space, 0, LEAD_BYTES)
+    memset(space, 0, PREFIX_BYTES)
     if value.n:
-        memcpy(space, value.p, value.n if value.n < LEAD_BYTES else LEAD_BYTES)
-    item.lead[0] = kv_load_be64(space)
-    item.lead[1] = kv_load_be64(space + 8)
-    item.lead_n = <uint32_t>value.n if value.n <= LEAD_BYTES else LEAD_BYTES + 1
+        memcpy(space, value.p, min(value.n, <size_t>PREFIX_BYTES))
+    item.detail.prefix[0] = kv_load_be64(space)
+    item.detail.prefix[1] = kv_load_be64(space + 8)
+    item.value_bytes = <uint32_t>value.n
     return REC_OK
 
 
@@ -453,7 +286,7 @@ cdef inline bint only_counts(const RangeState *state) noexcept nogil:
     return (
         state.phase == PHASE_COUNT
         or state.more
-        or (state.take != 0 and <int64_t>state.items_n >= state.take)
+        or (state.collect_max != 0 and <int64_t>state.items_n >= state.collect_max)
     )
 
 
@@ -475,7 +308,7 @@ cdef int choose_span(RangeState *state, const IndexIter *it) noexcept nogil:
         it.key,
         state.req.range_end,
         state.revision,
-        not state.span_sought,
+        only_empty=not state.span_sought,
     )
 
 
@@ -489,12 +322,10 @@ cdef int skip_blocks(RangeState *state, IndexIter *it, uint64_t until) noexcept 
         rc = span_rewind(&state.span, it.ops, it.txn, until)
         if rc == REC_OK and state.span.state == SPAN_REWINDING:
             return RANGE_MORE
-    if (
-        rc != REC_OK
-        or state.span.state != SPAN_READY
-        or kv_slice_cmp(it.key, kv_slice(state.span.low.p, state.span.low.n)) < 0
-    ):
+    if rc != REC_OK or state.span.state != SPAN_READY:
         return rc
+    if kv_slice_cmp(it.key, kv_slice(state.span.low.p, state.span.low.n)) < 0:
+        return REC_OK  # the scan has not reached the span yet
     state.span.state = SPAN_NONE
     if state.span.live and not only_counts(state):
         return REC_OK  # the blocks only seemed to be empty
@@ -506,6 +337,36 @@ cdef int skip_blocks(RangeState *state, IndexIter *it, uint64_t until) noexcept 
     )
     iter_use_gaps(it, state.gaps)
     return iter_next(it)
+
+
+cdef inline int visit_key(
+    RangeState *state, const IndexIter *it, VisibleVersion *visible, bint filters, kv_buf *out
+) noexcept nogil:
+    """Counts a key, and collects or emits it. Returns RANGE_MORE if the Range pauses before it."""
+    state.count += 1
+    if state.phase == PHASE_COUNT or (filters and not passes_filters(state.req, visible)):
+        return REC_OK
+    if state.phase == PHASE_COLLECT:
+        if state.collect_max and <int64_t>state.items_n >= state.collect_max:
+            return REC_OK
+        return collect(state, it.ops, it.txn, visible)
+    if state.limit and state.emitted >= state.limit:
+        state.more = True
+        return REC_OK
+    if state.stop_at and state.emitted >= state.stop_at:
+        state.stopped = True
+        state.count -= 1  # the next slice counts it
+        return RANGE_MORE
+    return emit_or_measure(state, it.ops, it.txn, it.key, visible, out)
+
+
+cdef int pause_before(RangeState *state, kv_slice key) noexcept nogil:
+    """Makes the next slice start with `key`. Returns RANGE_MORE or REC_NOMEM."""
+    kv_buf_clear(&state.at)
+    kv_put_bytes(&state.at, key.p, key.n)
+    if state.at.err:
+        return REC_NOMEM
+    return RANGE_MORE
 
 
 cdef int scan(
@@ -520,13 +381,14 @@ cdef int scan(
     """Scans the index to the end of the range (REC_OK) or of the budget (RANGE_MORE)."""
     cdef const RangeReq *req = state.req
     cdef IndexIter it
-    cdef Seen seen
+    cdef VisibleVersion visible
     cdef size_t base = out.n
     # Each slice handles at least one key, even if finding that key uses up its budget.
     cdef bint advanced = False
+    cdef bint out_of_work
     cdef uint32_t steps = 0
     cdef bint filters = has_filters(req) and state.phase != PHASE_COUNT
-    cdef bint fields = (
+    cdef bint with_fields = (
         filters
         or state.keys_mode == KEYS_BARE
         or (state.phase == PHASE_COLLECT and req.sort_target != SORT_BY_VALUE)
@@ -540,11 +402,8 @@ cdef int scan(
         if rc != REC_OK:
             break
         state.stopped = state.stop_hard and state.emitted >= state.stop_at
-        if (
-            state.stopped
-            or (advanced and work_done() >= until)
-            or (bytes_max and out.n - base >= bytes_max)
-        ):
+        out_of_work = advanced and work_done() >= until
+        if state.stopped or out_of_work or (bytes_max and out.n - base >= bytes_max):
             rc = RANGE_MORE
             break
         rc = skip_blocks(state, &it, until)
@@ -552,41 +411,30 @@ cdef int scan(
             break
         advanced = True
         rc = find_version(
-            ops, txn, it.key, &it.meta, <uint64_t>state.revision, floor, fields, &seen, &steps
+            ops,
+            txn,
+            it.key,
+            &it.entry,
+            <uint64_t>state.revision,
+            floor,
+            with_fields,
+            &visible,
+            &steps,
         )
         if rc == REC_NONE:
             state.unseen += 1
             rc = REC_OK
-            continue
-        if rc != REC_OK:
-            break
-        state.count += 1
-        if state.phase == PHASE_COUNT or (filters and not passes_filters(req, &seen)):
-            continue
-        if state.phase == PHASE_COLLECT:
-            if not state.take or <int64_t>state.items_n < state.take:
-                rc = collect(state, ops, txn, &seen)
-        elif state.limit and state.emitted >= state.limit:
-            state.more = True
-        elif state.stop_at and state.emitted >= state.stop_at:
-            state.stopped = True
-            state.count -= 1
-            rc = RANGE_MORE
-        else:
-            rc = emit_or_measure(state, ops, txn, it.key, &seen, out)
+        elif rc == REC_OK:
+            rc = visit_key(state, &it, &visible, filters, out)
     if rc == RANGE_MORE:
-        # The current entry was not processed, so the next slice starts with it.
-        kv_buf_clear(&state.at)
-        kv_put_bytes(&state.at, it.key.p, it.key.n)
-        if state.at.err:
-            rc = REC_NOMEM
+        rc = pause_before(state, it.key)
     iter_close(&it)
     return REC_OK if rc == REC_NONE else rc
 
 
 # --- sorting ------------------------------------------------------------------------------------
 
-ctypedef struct SortCtx:
+ctypedef struct SortContext:
     RangeState *state
     const kv_store *ops
     void *txn
@@ -594,38 +442,38 @@ ctypedef struct SortCtx:
 
 
 cdef inline void swap_items(void *ctx, size_t i, size_t j) noexcept nogil:
-    cdef RangeItem *items = (<SortCtx *>ctx).state.items
+    cdef RangeItem *items = (<SortContext *>ctx).state.items
     cdef RangeItem first = items[i]
     items[i] = items[j]
     items[j] = first
 
 
 cdef bint number_less(void *ctx, size_t i, size_t j) noexcept nogil:
-    cdef RangeItem *items = (<SortCtx *>ctx).state.items
+    cdef RangeItem *items = (<SortContext *>ctx).state.items
     return items[i].number < items[j].number
 
 
 cdef bint number_greater(void *ctx, size_t i, size_t j) noexcept nogil:
-    cdef RangeItem *items = (<SortCtx *>ctx).state.items
+    cdef RangeItem *items = (<SortContext *>ctx).state.items
     return items[j].number < items[i].number
 
 
 cdef bint value_less(void *ctx, size_t i, size_t j) noexcept nogil:
-    cdef SortCtx *sort = <SortCtx *>ctx
+    cdef SortContext *sort = <SortContext *>ctx
     cdef RangeItem *a = &sort.state.items[i]
     cdef RangeItem *b = &sort.state.items[j]
-    cdef kv_slice va, vb
-    if a.lead[0] != b.lead[0]:
-        return a.lead[0] < b.lead[0]
-    if a.lead[1] != b.lead[1]:
-        return a.lead[1] < b.lead[1]
-    if a.lead_n <= LEAD_BYTES or b.lead_n <= LEAD_BYTES:
-        return a.lead_n < b.lead_n  # one is the other's prefix
+    cdef kv_slice a_value, b_value
+    if a.detail.prefix[0] != b.detail.prefix[0]:
+        return a.detail.prefix[0] < b.detail.prefix[0]
+    if a.detail.prefix[1] != b.detail.prefix[1]:
+        return a.detail.prefix[1] < b.detail.prefix[1]
+    if a.value_bytes <= PREFIX_BYTES or b.value_bytes <= PREFIX_BYTES:
+        return a.value_bytes < b.value_bytes  # one is the other's prefix
     if sort.rc == REC_OK:
-        sort.rc = value_of(sort.ops, sort.txn, a, &sort.state.scratch, &va)
+        sort.rc = value_of(sort.ops, sort.txn, a, &sort.state.scratch, &a_value)
     if sort.rc == REC_OK:
-        sort.rc = value_of(sort.ops, sort.txn, b, &sort.state.scratch2, &vb)
-    return sort.rc == REC_OK and kv_slice_cmp(va, vb) < 0
+        sort.rc = value_of(sort.ops, sort.txn, b, &sort.state.second_scratch, &b_value)
+    return sort.rc == REC_OK and kv_slice_cmp(a_value, b_value) < 0
 
 
 cdef bint value_greater(void *ctx, size_t i, size_t j) noexcept nogil:
@@ -635,9 +483,9 @@ cdef bint value_greater(void *ctx, size_t i, size_t j) noexcept nogil:
 cdef int sort_items(
     RangeState *state, const kv_store *ops, void *txn, uint64_t until
 ) noexcept nogil:
-    cdef SortCtx sort = SortCtx(state, ops, txn, REC_OK)
-    cdef bint down = state.req.sort_order == SORT_DESCEND
-    cdef less_fn less = number_greater if down else number_less
+    cdef SortContext sort = SortContext(state, ops, txn, REC_OK)
+    cdef bint descending = state.req.sort_order == SORT_DESCEND
+    cdef less_fn less = number_greater if descending else number_less
     cdef size_t i
     if state.req.sort_target == SORT_BY_KEY:
         # The items are distinct and in key order, so reversing them is enough.
@@ -645,7 +493,7 @@ cdef int sort_items(
             swap_items(&sort, i, state.items_n - 1 - i)
         return REC_OK
     if state.req.sort_target == SORT_BY_VALUE:
-        less = value_greater if down else value_less
+        less = value_greater if descending else value_less
     cdef bint done = go_sort(&state.sorter, &sort, state.items_n, less, swap_items, until)
     if state.sorter.later.err:
         return REC_NOMEM
@@ -656,7 +504,7 @@ cdef int emit_items(
     RangeState *state, const kv_store *ops, void *txn, uint64_t until, size_t bytes_max, kv_buf *out
 ) noexcept nogil:
     cdef size_t base = out.n
-    cdef Seen seen
+    cdef VisibleVersion visible
     cdef int rc
     while True:
         state.stopped = state.stop_hard and state.emitted >= state.stop_at
@@ -667,12 +515,12 @@ cdef int emit_items(
         state.stopped = state.stop_at and state.emitted >= state.stop_at
         if state.stopped or work_done() >= until or (bytes_max and out.n - base >= bytes_max):
             return RANGE_MORE
-        seen.main = state.items[state.items_at].main
-        seen.sub = state.items[state.items_at].sub
-        seen.kv_bytes = 0
+        visible.main = state.items[state.items_at].main
+        visible.sub = state.items[state.items_at].sub
+        visible.kv_bytes = 0
         if state.req.sort_target != SORT_BY_VALUE:
-            seen.kv_bytes = <size_t>state.items[state.items_at].lead[0]
-        rc = emit_or_measure(state, ops, txn, kv_slice(NULL, 0), &seen, out)
+            visible.kv_bytes = <size_t>state.items[state.items_at].detail.kv_bytes
+        rc = emit_or_measure(state, ops, txn, kv_slice(NULL, 0), &visible, out)
         if rc != REC_OK:
             return rc
         state.items_at += 1
@@ -696,7 +544,7 @@ cdef int range_step(
         return REC_OK
     if floor > state.revision:
         return REC_NONE
-    if state.phase < PHASE_SORT:
+    if state.phase in (PHASE_STREAM, PHASE_COUNT, PHASE_COLLECT):
         rc = scan(state, ops, txn, <uint64_t>floor, until, bytes_max, out)
         if rc != REC_OK:
             return rc
@@ -740,7 +588,7 @@ cdef int range_back(RangeState *state, const RangePosition *saved) noexcept nogi
         return REC_OK
     kv_buf_clear(&state.at)
     kv_put_bytes(&state.at, saved.at.p, saved.at.n)
-    state.phase = saved.phase
+    state.phase = <RangePhase>saved.phase
     state.count = saved.count
     state.more = state.span_sought = False
     state.span.state = SPAN_NONE
@@ -759,14 +607,15 @@ cdef int range_one(
     kv_buf *out,
 ) noexcept nogil:
     """The fast path for a single key, where limit and order have no effect."""
-    cdef Meta meta
-    cdef Seen seen
+    cdef IndexEntry entry
+    cdef VisibleVersion visible
     cdef uint32_t steps = 0
-    cdef int rc = index_get(ops, txn, req.key, &meta) or find_version(
-        ops, txn, req.key, &meta, at, floor, fields=True, seen=&seen, steps=&steps
+    cdef int rc = index_get(ops, txn, req.key, &entry)
+    rc = rc or find_version(
+        ops, txn, req.key, &entry, at, floor, with_fields=True, visible=&visible, steps=&steps
     )
-    if rc == REC_OK and not req.count_only and passes_filters(req, &seen):
-        rc = emit(ops, txn, req, req.key, &seen, req.stamps, scratch, out)
+    if rc == REC_OK and not req.count_only and passes_filters(req, &visible):
+        rc = emit(ops, txn, req, req.key, &visible, req.stamps, scratch, out)
     if rc != REC_OK and rc != REC_NONE:
         return rc
     range_finish(out, req, more=False, count=1 if rc == REC_OK else 0)
@@ -804,256 +653,3 @@ cdef int range_execute(
     kv_buf_init(&state.scratch)
     range_free(&state)
     return required(rc)  # freeing never passes the compact revision
-
-
-# --- snapshots ----------------------------------------------------------------------------------
-
-cdef int read_numbers(
-    const kv_store *ops, void *txn, const char *name, uint64_t *numbers, size_t n_min, size_t n_max
-) noexcept nogil:
-    cdef kv_slice value
-    cdef int rc = ops.get(txn, TREE_META, kv_slice(<const uint8_t *>name, strlen(name)), &value)
-    if rc != REC_OK:
-        return REC_OK if rc == REC_NONE else rc
-    if value.n % 8 or not n_min <= value.n // 8 <= n_max:
-        return REC_CORRUPT
-    memcpy(numbers, value.p, value.n)
-    return REC_OK
-
-
-cdef int read_heads(const kv_store *ops, void *txn, Heads *heads) noexcept nogil:
-    # The initial values describe an empty store. machine.pyx documents the layouts.
-    cdef uint64_t[2] rev = [1, 2]
-    cdef uint64_t[4] compact = [0, 0, 0, 0]
-    cdef uint64_t[2] applied = [0, 0]
-    cdef int rc = (
-        read_numbers(ops, txn, "rev", rev, n_min=1, n_max=2)
-        or read_numbers(ops, txn, "compact", compact, n_min=4, n_max=4)
-        or read_numbers(ops, txn, "applied", applied, n_min=2, n_max=2)
-    )
-    cdef bint pass_ended = compact[2] == <uint64_t>1 << AT_LIMIT_BIT
-    cdef uint64_t freed_wholly = compact[1]  # the revision at freeing's cursor
-    if freed_wholly and not pass_ended:
-        freed_wholly -= 1
-    heads[0] = Heads(
-        revision=rev[0],
-        compacted=compact[0],
-        freed=compact[3],
-        freed_wholly=freed_wholly,
-        applied_index=applied[0],
-        applied_term=applied[1],
-        auth_epoch=rev[1],
-    )
-    return rc
-
-
-cdef int reader_serve(
-    RangeReader reader, int kind, const uint8_t *body, size_t n, RespHeader *header, kv_buf *out
-) noexcept nogil:
-    cdef RangeReq req
-    cdef size_t base = out.n
-    cdef int code, rc
-    if kind != KIND_RANGE:
-        return CODE_UNKNOWN_KIND
-    if reader.txn == NULL:
-        return CODE_UNAVAILABLE
-    code = decode_range(body, n, &req) or check_range(&req)
-    if code != CODE_OK:
-        return code
-    header.revision = <int64_t>reader.heads.revision
-    rc = range_execute(
-        &reader.store.ops,
-        reader.txn,
-        &req,
-        <int64_t>reader.heads.revision,
-        <int64_t>reader.heads.compacted,
-        <int64_t>reader.heads.freed,
-        header,
-        NULL,
-        &reader.scratch,
-        out,
-        &code,
-    )
-    if rc != REC_OK:
-        out.n = base
-        return CODE_CORRUPT if rc == REC_CORRUPT else CODE_UNAVAILABLE
-    return code
-
-
-cdef class RangeReader:
-    """Holds the snapshot of a store that a gateway reads from. `refresh` renews it."""
-
-    def __cinit__(self, Store store not None):
-        self.store = store
-
-    def __dealloc__(self):
-        self.close_c()
-        kv_buf_free(&self.scratch)
-        kv_buf_free(&self.out)
-
-    cdef void close_c(self) noexcept nogil:
-        if self.txn != NULL:
-            self.store.ops.end_read(self.txn)
-            self.txn = NULL
-
-    cdef int refresh_c(self) noexcept nogil:
-        self.close_c()
-        kv_buf_trim(&self.scratch, 1 << 20)
-        if self.store.ops.begin_read(self.store.ops.env, &self.txn) != ST_OK:
-            self.txn = NULL
-            return REC_FAILED
-        return read_heads(&self.store.ops, self.txn, &self.heads)
-
-    def refresh(self):
-        """Takes the newest snapshot. Blocking: no. Errors: DiskError, CorruptionError."""
-        must(self.refresh_c())
-
-    def close(self):
-        """Ends the snapshot, so that its pages can be used again."""
-        self.close_c()
-
-    @property
-    def revision(self):
-        return self.heads.revision
-
-    @property
-    def compact_revision(self):
-        return self.heads.compacted
-
-    @property
-    def freed_revision(self):
-        return self.heads.freed
-
-    @property
-    def applied_index(self):
-        return self.heads.applied_index
-
-    @property
-    def applied_term(self):
-        return self.heads.applied_term
-
-    @property
-    def auth_epoch(self):
-        """Auth revision << 1 | whether authentication is on."""
-        return self.heads.auth_epoch
-
-    def serve(
-        self,
-        int kind,
-        bytes body not None,
-        uint64_t cluster_id=0,
-        uint64_t member_id=0,
-        uint64_t raft_term=0,
-    ):
-        """Executes one request on the current snapshot and returns (code, response)."""
-        cdef RespHeader header = RespHeader(cluster_id, member_id, 0, raft_term)
-        kv_buf_trim(&self.out, SCRATCH_KEEP)
-        code = reader_serve(self, kind, body, len(body), &header, &self.out)
-        return code, self.out.p[:self.out.n]
-
-    def serve_all(self, int kind, list bodies not None):
-        """Executes the requests and discards the responses. For benchmarks."""
-        cdef RespHeader header = RespHeader(0, 0, 0, 0)
-        kv_buf_trim(&self.out, SCRATCH_KEEP)
-        for body in bodies:
-            reader_serve(self, kind, <bytes?>body, len(<bytes>body), &header, &self.out)
-
-
-# --- for tests and benchmarks -------------------------------------------------------------------
-
-cdef class LongRange:
-    """Executes a Range in slices. The reader may be refreshed between them.
-
-    If freeing passes `revision`, the Range ends with Code.COMPACTED.
-    """
-
-    cdef RangeReader reader
-    cdef bytes body
-    cdef RangeReq req
-    cdef RangeState state
-    cdef kv_buf out
-    cdef readonly int code
-    cdef readonly bint done
-
-    def __cinit__(self, RangeReader reader not None, bytes body not None, size_t items_bytes_max=0):
-        cdef RespHeader header = RespHeader(0, 0, 0, 0)
-        self.reader = reader
-        self.body = body
-        self.code = decode_range(body, len(body), &self.req) or check_range(&self.req)
-        if self.code == CODE_OK:
-            self.code = range_init(
-                &self.state,
-                &self.req,
-                <int64_t>reader.heads.revision,
-                <int64_t>reader.heads.compacted,
-                &header,
-                &self.out,
-            )
-        self.state.items_bytes_max = items_bytes_max
-        self.done = self.code != CODE_OK
-
-    def __dealloc__(self):
-        range_free(&self.state)
-        kv_buf_free(&self.out)
-
-    @property
-    def revision(self):
-        return self.state.revision
-
-    def step(self, unsigned long long work_max, size_t bytes_max):
-        """Runs one slice. Returns True when the response is complete or `code` is set.
-
-        work_max: units of about 100 ns. Errors: CorruptionError, DiskError, MemoryError.
-        """
-        cdef int rc
-        if self.done:
-            return True
-        if self.reader.txn == NULL:
-            raise DiskError("the reader is closed")
-        rc = range_step(
-            &self.state,
-            &self.reader.store.ops,
-            self.reader.txn,
-            <int64_t>self.reader.heads.freed,
-            work_max,
-            bytes_max,
-            &self.out,
-        )
-        if rc != RANGE_MORE and not exists(rc):
-            self.code = CODE_COMPACTED
-            self.out.n = 0
-        self.done = rc != RANGE_MORE
-        return self.done
-
-    def take(self):
-        """Returns the response bytes produced since the last call."""
-        cdef bytes part = self.out.p[:self.out.n]
-        kv_buf_trim(&self.out, 1 << 16)
-        return part
-
-
-def execute(
-    ReadTxn txn not None,
-    bytes body not None,
-    long long current,
-    long long compacted=0,
-    long long floor=0,
-):
-    """Calls range_execute like the state machine. Returns (code, response without header)."""
-    cdef RangeReq req
-    cdef kv_buf scratch, out
-    cdef int code = decode_range(body, len(body), &req) or check_range(&req)
-    if code != CODE_OK:
-        return code, b""
-    kv_buf_init(&scratch)
-    kv_buf_init(&out)
-    try:
-        must(
-            range_execute(
-                txn.ops, txn.txn, &req, current, compacted, floor, NULL, NULL, &scratch, &out, &code
-            )
-        )
-        return code, out.p[:out.n]
-    finally:
-        kv_buf_free(&scratch)
-        kv_buf_free(&out)

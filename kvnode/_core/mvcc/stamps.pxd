@@ -30,7 +30,8 @@ cdef int number_author(
 cdef int number_user(
     Authors *authors, const kv_store *ops, void *txn, uint32_t user, uint32_t *number
 ) noexcept nogil
-# Renames an address or a certificate (base/connections/authors) to "other", unless its name is stored already.
+# Renames an address or a certificate (base/connections/authors) to "other", unless its name is
+# stored already.
 cdef int replace_new_author(const kv_store *ops, void *txn, kv_slice *author) noexcept nogil
 
 # Notes that `records` more records of the revision have this message.
@@ -45,7 +46,9 @@ cdef int read_stamp(
     const kv_store *ops, void *txn, uint64_t revision, const Stamp *stamp, StampMessage *out
 ) noexcept nogil
 # Appends the record's stamp as a field of KeyValue, unless it is unknown.
-cdef int append_stamp(const kv_store *ops, void *txn, const Record *rec, kv_buf *out) noexcept nogil
+cdef int append_stamp(
+    const kv_store *ops, void *txn, const Record *record, kv_buf *out
+) noexcept nogil
 
 # Checks one entry of TREE_STAMPS.
 cdef int check_stamp_entry(

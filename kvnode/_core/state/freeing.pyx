@@ -17,7 +17,7 @@ only in memory, and the cursor passes it once it is empty. A new machine starts 
 so a restart repeats little.
 
 Invariants:
-1. After a slice, reads at revisions >= executor.freed find everything. It never exceeds `limit`.
+1. After a slice, reads at revisions >= progress.freed find everything. It never exceeds `limit`.
 2. Freeing changes neither the state hash nor any response at a readable revision.
 3. A pass takes time linear in the number of records, however many versions a key has.
 4. Repeating a slice, after a crash for example, is harmless: missing records are skipped. A record
@@ -32,7 +32,6 @@ from libcpp.algorithm cimport pop_heap, push_heap
 
 from kvnode._core.bytes.buf cimport kv_buf_clear, kv_buf_trim, kv_put_bytes, kv_slice
 from kvnode._core.mvcc.counts cimport counter_remove, counter_trim
-from kvnode._core.mvcc.gaps cimport gaps_clear
 from kvnode._core.mvcc.key_index cimport free_version
 from kvnode._core.mvcc.records cimport (
     REC_KEY_BYTES,
@@ -47,59 +46,83 @@ from kvnode._core.mvcc.records cimport (
     read_head,
     record_key,
 )
-from kvnode._core.storage.store cimport TREE_REVS, Scan, scan_close, scan_next, scan_open
+from kvnode._core.mvcc.tombstone_gaps cimport gaps_clear
+from kvnode._core.storage.store cimport TREE_REVS, TreeScan, scan_close, scan_next, scan_open
 
 cdef enum:
     BYTES_PER_UNIT = 16384  # a large record counts as several
     WINDOW_BYTES_MIN = 16 << 10
     WINDOW_BYTES_MAX = 8 << 20
+    WINDOW_GROWTH = 4  # each window may be this many times as large as the last
     SCAN_PART = 4  # finding a due record is about a quarter of the work
 
-ctypedef struct Due:
+ctypedef struct DueRecord:
     uint64_t main
     uint32_t sub
     uint32_t unpaid_bytes  # what its deletion pays of the debt
 
 
-cdef bint freeing_pending(
-    const Executor *executor, const Window *window, uint64_t limit
-) noexcept nogil:
-    if window.due.n or executor.freed < limit or executor.cursor_main < limit:
+cdef bint freeing_pending(const FreeingProgress *progress, uint64_t limit) noexcept nogil:
+    if progress.window.due.n or progress.freed < limit or progress.cursor_main < limit:
         return True
-    return executor.cursor_main == limit and executor.cursor_sub > 0
+    return progress.cursor_main == limit and progress.cursor_sub > 0
 
 
 # --- the window is a heap -------------------------------------------------------------------------
 
-cdef bool is_later(Due a, Due b) noexcept nogil:
+cdef bool is_later(DueRecord a, DueRecord b) noexcept nogil:
     return a.main > b.main or (a.main == b.main and a.sub > b.sub)
 
 
-cdef int push_due(kv_buf *heap, Due due) except -1 nogil:
-    kv_put_bytes(heap, &due, sizeof(Due))
+cdef int push_due(kv_buf *heap, DueRecord due) except -1 nogil:
+    kv_put_bytes(heap, &due, sizeof(DueRecord))
     check_memory(heap.err)
-    push_heap(<Due *>heap.p, <Due *>(heap.p + heap.n), &is_later)
+    push_heap(<DueRecord *>heap.p, <DueRecord *>(heap.p + heap.n), &is_later)
 
 
-cdef int pop_oldest(kv_buf *heap, Due *due) except -1 nogil:
-    due[0] = (<Due *>heap.p)[0]
-    pop_heap(<Due *>heap.p, <Due *>(heap.p + heap.n), &is_later)
-    heap.n -= sizeof(Due)
+cdef int pop_oldest(kv_buf *heap, DueRecord *due) except -1 nogil:
+    due[0] = (<DueRecord *>heap.p)[0]
+    pop_heap(<DueRecord *>heap.p, <DueRecord *>(heap.p + heap.n), &is_later)
+    heap.n -= sizeof(DueRecord)
 
 
 # --- slices ---------------------------------------------------------------------------------------
 
+cdef int examine(FreeingProgress *progress, const Record *record, uint64_t *paid) except -1 nogil:
+    """Adds what this record makes due to the window."""
+    cdef bint is_tombstone = record.flags & REC_TOMBSTONE != 0
+    cdef bint obsolete = is_tombstone and record.main < progress.pass_limit
+    cdef uint32_t size = RECORD_BYTES + (0 if is_tombstone else record.kv_bytes)
+    # Every step pays a share, so that writes never wait for many slices in a row.
+    # The scan pays its part now, and the deletions divide the rest between them.
+    cdef uint32_t share = size - size // SCAN_PART
+    if obsolete:
+        share //= 2
+    paid[0] += size
+    if record.prev_main:
+        paid[0] -= share
+        push_due(&progress.window.due, DueRecord(record.prev_main, record.prev_sub, share))
+    if obsolete:
+        paid[0] -= share
+        push_due(&progress.window.due, DueRecord(record.main, record.sub, share))
+    # A freed tombstone may be the prev of a newer record, so reads must not reach it.
+    cdef uint64_t lowest_readable = record.main + 1 if obsolete else record.main
+    progress.freed = max(progress.freed, lowest_readable)
+
+
 cdef bint collect(
-    Executor *executor, Window *window, uint64_t budget, uint64_t *paid
+    KeyWriter *writer, FreeingProgress *progress, uint64_t budget, uint64_t *paid
 ) except -1 nogil:
     """Scans on from the window's end, and adds what is due. Returns whether the pass goes on."""
+    cdef DueWindow *window = &progress.window
     cdef uint8_t space[REC_KEY_BYTES]
-    cdef kv_slice key = record_key(space, window.end_main, window.end_sub, 0)
-    cdef Scan scan = scan_open(executor.writer.ops, executor.writer.txn, TREE_REVS, key)
-    cdef uint64_t main, spent = 0, limit = executor.pass_limit
-    cdef uint32_t sub, chunk, size, share
-    cdef bint obsolete
-    cdef Record rec
+    cdef kv_slice key = record_key(space, window.end_main, window.end_sub, chunk=0)
+    cdef TreeScan scan = scan_open(writer.ops, writer.txn, TREE_REVS, key)
+    cdef uint64_t main
+    cdef uint64_t spent = 0
+    cdef uint64_t limit = progress.pass_limit
+    cdef uint32_t sub, chunk
+    cdef Record record
     while scan_next(&scan):
         must(decode_record_key(scan.key, &main, &sub, &chunk))
         if main > limit:
@@ -111,94 +134,78 @@ cdef bint collect(
             if spent >= budget and (main < limit or sub > 0):
                 must(scan_close(&scan))
                 return True
-            must(decode_record(scan.value, main, sub, &rec))
-            size = RECORD_BYTES + (0 if rec.flags & REC_TOMBSTONE else rec.kv_bytes)
-            obsolete = rec.flags & REC_TOMBSTONE != 0 and main < limit
-            # Every step pays a share, so that writes never wait for many slices in a row.
-            # The scan pays its part now, and the deletions divide the rest between them.
-            share = size - size // SCAN_PART
-            if obsolete:
-                share //= 2
-            paid[0] += size
-            if rec.prev_main:
-                paid[0] -= share
-                push_due(&window.due, Due(rec.prev_main, rec.prev_sub, share))
-            if obsolete:
-                paid[0] -= share
-                push_due(&window.due, Due(main, sub, share))
-            # A freed tombstone may be the prev of a newer record, so reads must not reach it.
-            executor.freed = max(executor.freed, main + 1 if obsolete else main)
+            must(decode_record(scan.value, main, sub, &record))
+            examine(progress, &record, paid)
         spent += 1 + scan.value.n // BYTES_PER_UNIT
     window.end_main = limit
     window.end_sub = 0
-    executor.freed = max(executor.freed, limit)
+    progress.freed = max(progress.freed, limit)
     must(scan_close(&scan))
     return False
 
 
 cdef int64_t delete_oldest(
-    Executor *executor, Window *window, uint64_t budget, uint64_t *paid
+    KeyWriter *writer, DueWindow *window, uint64_t budget, uint64_t *paid
 ) except -1 nogil:
     """Deletes about `budget` due records. Returns how many of them still existed."""
-    cdef kv_buf *copy = &executor.writer.keys
+    cdef kv_buf *copy = &writer.keys
     cdef uint64_t spent = 0
     cdef int64_t deleted = 0
     cdef kv_slice key
-    cdef Record rec
-    cdef Due due
+    cdef Record record
+    cdef DueRecord due
+    cdef int rc
     while window.due.n and spent < budget:
         pop_oldest(&window.due, &due)
         paid[0] += due.unpaid_bytes
         spent += 1
-        if exists(
-            read_head(executor.writer.ops, executor.writer.txn, due.main, due.sub, &rec)
-            or key_of_kv(rec.kv, &key)
-        ):
+        rc = read_head(writer.ops, writer.txn, due.main, due.sub, &record)
+        if exists(rc or key_of_kv(record.kv, &key)):
             kv_buf_clear(copy)
             kv_put_bytes(copy, key.p, key.n)
             check_memory(copy.err)
             key.p = copy.p
-            if free_version(executor.writer.ops, executor.writer.txn, key, &rec):
-                counter_remove(&executor.writer.counter, key)
-            spent += rec.kv_bytes // BYTES_PER_UNIT
+            if free_version(writer.ops, writer.txn, key, &record):
+                counter_remove(&writer.counter, key)
+            spent += record.kv_bytes // BYTES_PER_UNIT
             deleted += 1
     return deleted
 
 
-cdef int open_window(Executor *executor, Window *window, uint64_t limit) except -1 nogil:
-    if limit != executor.pass_limit:
+cdef int open_window(FreeingProgress *progress, uint64_t limit) except -1 nogil:
+    cdef DueWindow *window = &progress.window
+    if limit != progress.pass_limit:
         # Tombstones exactly at the previous limit were kept, so scan that revision again.
-        if executor.cursor_main == executor.pass_limit:
-            executor.cursor_sub = 0
-        executor.pass_limit = limit
-    window.end_main = executor.cursor_main
-    window.end_sub = executor.cursor_sub
+        if progress.cursor_main == progress.pass_limit:
+            progress.cursor_sub = 0
+        progress.pass_limit = limit
+    window.end_main = progress.cursor_main
+    window.end_sub = progress.cursor_sub
     window.is_complete = False
 
 
 cdef int64_t free_slice(
-    Executor *executor, Window *window, uint64_t limit, uint64_t budget, uint64_t *paid
+    KeyWriter *writer, FreeingProgress *progress, uint64_t limit, uint64_t budget, uint64_t *paid
 ) except -1 nogil:
+    cdef DueWindow *window = &progress.window
     cdef int64_t deleted = 0
     if not window.due.n:
-        open_window(executor, window, limit)
-    if not window.is_complete:
-        window.is_complete = (
-            limit != executor.pass_limit
-            or not collect(executor, window, budget, paid)
-            or window.due.n >= window.bytes_max
-        )
+        open_window(progress, limit)
+    if limit != progress.pass_limit:
+        window.is_complete = True
+    elif not window.is_complete:
+        pass_goes_on = collect(writer, progress, budget, paid)
+        window.is_complete = not pass_goes_on or window.due.n >= window.bytes_max
     if window.is_complete:
         # Enough for all that one slice can collect: two for each record, and one more record.
-        deleted = delete_oldest(executor, window, 2 * (budget + 1), paid)
+        deleted = delete_oldest(writer, window, 2 * (budget + 1), paid)
     if not window.due.n:
-        executor.cursor_main = window.end_main
-        executor.cursor_sub = window.end_sub
-        window.bytes_max = min(
-            max(4 * window.bytes_max, <size_t>WINDOW_BYTES_MIN), <size_t>WINDOW_BYTES_MAX
-        )
+        progress.cursor_main = window.end_main
+        progress.cursor_sub = window.end_sub
+        window.bytes_max = max(WINDOW_GROWTH * window.bytes_max, <size_t>WINDOW_BYTES_MIN)
+        window.bytes_max = min(window.bytes_max, <size_t>WINDOW_BYTES_MAX)
         kv_buf_trim(&window.due, WINDOW_BYTES_MIN)
-    counter_trim(&executor.writer.counter, executor.writer.txn, executor.freed)
-    if not freeing_pending(executor, window, limit):
-        gaps_clear(&executor.writer.gaps)
+    counter_trim(&writer.counter, writer.txn, progress.freed)
+    if not freeing_pending(progress, limit):
+        gaps_clear(&writer.gaps)
     return deleted

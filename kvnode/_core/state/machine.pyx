@@ -17,7 +17,7 @@ The state machine keeps these values in TREE_META. Numbers are little-endian u64
     "hash"     state hash
     "compact"  compact revision, cursor main, cursor sub (bit 63: AT_LIMIT), freed. Missing before
                the first compaction. The last three are this member's progress of freeing
-    "stored"   logical bytes put since the last compaction (mvcc/budget); 0 if missing
+    "stored"   logical bytes put since the last compaction (txn/work_budget); 0 if missing
     "alarms"   16 bytes each: u64 member, i32 alarm, u32 flags (bit 0: automatic);
                sorted by alarm, member
     "members"  the member table that the caller passes with an entry (net/members)
@@ -40,17 +40,11 @@ Invariants:
 5. A client's group always has a session. Groups without one, or of USER_NODE, are internal and
    need no permission.
 
-Members batch entries differently and are rarely at the same index. To compare them, `samples` keeps
-the hash at the last 32 indexes, and at the last 32 multiples of 32, 1,024 and 32,768. Two members
-that are less than a million entries apart have an index in common.
-
 The state depends on no randomness, and on no clock but the one in the log. The caller decides when
 to free or raise an alarm.
 """
 
 from libc.stdint cimport int64_t, uint32_t
-from libc.stdlib cimport free, realloc
-from libc.string cimport memset
 
 from kvnode._core.auth.grants cimport grants_need, grants_on, grants_set_epoch
 from kvnode._core.auth.records cimport auth_tree
@@ -89,19 +83,17 @@ from kvnode._core.codec.envelope cimport (
 )
 from kvnode._core.codec.kv_messages cimport RespHeader
 from kvnode._core.lease.leases cimport LeaseEvent
-from kvnode._core.mvcc.counts cimport counter_flush
-from kvnode._core.state.freeing cimport RECORD_BYTES, free_slice, freeing_pending
-from kvnode._core.mvcc.eras cimport eras_add, eras_load, eras_store
-from kvnode._core.mvcc.ranges cimport AT_LIMIT_BIT, Heads, read_heads, read_numbers
-from kvnode._core.mvcc.records cimport REC_CORRUPT, check_memory, exists, must, raise_for
-from kvnode._core.mvcc.txn_executor cimport too_large
-from kvnode._core.mvcc.writer cimport (
-    EVENT_COMPACT,
-    EVENT_MALFORMED,
-    EVENT_REPEATED,
-    Writer,
-    fold_event,
+from kvnode._core.mvcc.eras cimport eras_add, eras_load
+from kvnode._core.mvcc.meta_values cimport (
+    AT_LIMIT_BIT,
+    NEVER_COMPACTED,
+    StoreHeads,
+    StoredCompaction,
+    read_compaction,
+    read_heads,
+    read_numbers,
 )
+from kvnode._core.mvcc.records cimport REC_CORRUPT, check_memory, exists, must, raise_for
 from kvnode._core.shared.codes cimport (
     CODE_MALFORMED,
     CODE_OK,
@@ -121,12 +113,22 @@ from kvnode._core.shared.request_meters cimport (
     meter_freed,
     meter_request,
 )
+from kvnode._core.state.freeing cimport RECORD_BYTES, free_slice, freeing_pending
+from kvnode._core.state.hash_samples cimport samples_add, samples_by_index
+from kvnode._core.state.outboxes cimport (
+    RESULT_BYTES_KEEP,
+    Outbox,
+    open_outbox,
+    outboxes_free,
+    outboxes_reset,
+)
 from kvnode._core.state.outcomes cimport outcome_requests, put_results
 from kvnode._core.state.requests cimport (
     ALARM_AUTOMATIC,
     ALARM_CORRUPT,
-    Alarm,
+    StoredAlarm,
     alarms_changed,
+    compact_to,
     exec_free,
     exec_init,
     exec_request,
@@ -142,12 +144,16 @@ from kvnode._core.state.sessions cimport (
     session_keep,
     session_outcome,
     session_touch,
+    sessions_check,
     sessions_count,
     sessions_flush,
     sessions_load,
 )
 from kvnode._core.storage.store cimport TREE_LEASES, TREE_META
 from kvnode._core.storage.store_txn cimport ReadTxn, WriteTxn
+from kvnode._core.txn.state_hash cimport EVENT_MALFORMED, EVENT_REPEATED, fold_event
+from kvnode._core.txn.txn_executor cimport too_large
+from kvnode._core.txn.writer cimport KeyWriter, writer_flush, writer_set_compacted
 
 from kvnode._core.auth.records import NUMBER
 from kvnode._core.shared import metrics
@@ -174,8 +180,6 @@ SESSION_LIMITS = (
 cdef enum:
     ENTRY_NORMAL = 0
     ENTRY_CONFIGURATION = 1
-    OUT_KEEP = 4 << 20  # larger result buffers are released after use
-    OUTBOXES_KEEP = 64
 
 
 cdef packed struct EntryHeader:
@@ -190,43 +194,13 @@ cdef packed struct EntryHeader:
 cdef uint64_t AT_LIMIT = <uint64_t>1 << AT_LIMIT_BIT
 
 
-# --- results --------------------------------------------------------------------------------------
-
-cdef kv_buf *outbox_for(MachineState *machine, uint64_t incarnation) except NULL nogil:
-    """Returns the buffer for the results of a gateway incarnation."""
-    cdef Outbox *outboxes
-    cdef size_t i, cap
-    for i in range(machine.outbox_count):
-        if machine.outboxes[i].incarnation == incarnation:
-            return &machine.outboxes[i].buf
-    if machine.outbox_count == machine.outbox_capacity:
-        cap = machine.outbox_capacity * 2 if machine.outbox_capacity else 8
-        outboxes = <Outbox *>realloc(machine.outboxes, cap * sizeof(Outbox))
-        check_memory(outboxes == NULL)
-        memset(
-            &outboxes[machine.outbox_capacity], 0, (cap - machine.outbox_capacity) * sizeof(Outbox)
-        )
-        machine.outboxes = outboxes
-        machine.outbox_capacity = cap
-    machine.outboxes[machine.outbox_count].incarnation = incarnation
-    machine.outbox_count += 1
-    return &machine.outboxes[machine.outbox_count - 1].buf
-
-
-cdef void reset_outboxes(MachineState *machine) noexcept nogil:
-    cdef size_t i
-    for i in range(machine.outbox_count):
-        kv_buf_trim(&machine.outboxes[i].buf, OUT_KEEP if i < OUTBOXES_KEEP else 0)
-    machine.outbox_count = 0
-
-
 # --- one group ------------------------------------------------------------------------------------
 
 cdef int repeat(
     MachineState *machine, const Group *group, Session *session, kv_slice outcome, kv_buf *out
 ) except -1 nogil:
     """Answers a group that was executed before from its outcome. Returns CODE_*."""
-    cdef Executor *executor = &machine.executor
+    cdef RequestExecutor *executor = &machine.executor
     cdef int64_t n = outcome_requests(outcome)
     cdef size_t at
     if n < 0:
@@ -235,15 +209,7 @@ cdef int repeat(
         return CODE_MALFORMED
     session_touch(&executor.sessions, session, group.lowest, executor.index)
     machine.repeated += 1
-    fold_event(
-        &executor.writer.hash,
-        EVENT_REPEATED,
-        group.session,
-        group.sequence,
-        session.lowest,
-        NULL,
-        0,
-    )
+    fold_event(&executor.writer.hash, EVENT_REPEATED, group.session, group.sequence, session.lowest)
     if out != NULL:
         at = res_open_group(out, group.slot, group.incarnation, STATE_REPEATED, CODE_OK)
         put_results(executor.head, outcome, out, at)
@@ -268,7 +234,7 @@ cdef int execute_audited(
     kv_buf *out,
 ) except -1 with gil:
     """Like `exec_request`. It first looks up the user, whom the request may delete."""
-    cdef Writer *writer = &machine.executor.writer
+    cdef KeyWriter *writer = &machine.executor.writer
     found = None
     if grants_on(&machine.executor.grants):
         found = auth_tree(writer.ops, writer.txn).get(NUMBER + (<object>user).to_bytes(4, "big"))
@@ -290,10 +256,13 @@ cdef int execute_audited(
 
 cdef int execute(MachineState *machine, const Group *group, kv_buf *out) except -1 nogil:
     """Executes the group's requests in order and leaves its outcome in machine.outcome."""
-    cdef Executor *executor = &machine.executor
+    cdef RequestExecutor *executor = &machine.executor
     cdef bint internal = group.session == 0 or group.user == USER_NODE
-    cdef size_t at = 0, open_at = 0, outcome_at
-    cdef uint32_t left, user = 0 if group.user == USER_NODE else group.user
+    cdef size_t outcome_at
+    cdef size_t at = 0
+    cdef size_t open_at = 0
+    cdef uint32_t left
+    cdef uint32_t user = 0 if group.user == USER_NODE else group.user
     cdef kv_slice outcome
     cdef Request request
     cdef kv_rd reader
@@ -326,8 +295,8 @@ cdef int execute(MachineState *machine, const Group *group, kv_buf *out) except 
 
 cdef int execute_once(MachineState *machine, const Group *group, kv_buf *out) except -1 nogil:
     """Executes a group unless its session has done so before. Returns CODE_* for the group."""
-    cdef Executor *executor = &machine.executor
-    cdef Writer *writer = &executor.writer
+    cdef RequestExecutor *executor = &machine.executor
+    cdef KeyWriter *writer = &executor.writer
     cdef Session *session = session_find(&executor.sessions, group.session)
     cdef kv_slice outcome
     if session == NULL and group.flags & FLAG_CLIENT_SESSION:
@@ -366,7 +335,7 @@ cdef int apply_group(MachineState *machine, const Group *group) except -1 nogil:
     cdef kv_buf *out = NULL
     cdef int code = CODE_OK
     if machine.responding and group.member == machine.executor.head.member_id:
-        out = outbox_for(machine, group.incarnation)
+        out = open_outbox(&machine.outboxes, group.incarnation)
     if group.session:
         code = execute_once(machine, group, out)
     else:
@@ -383,14 +352,12 @@ cdef int refuse_entry(MachineState *machine, const uint8_t *p, size_t n, int cod
     """Refuses a malformed batch, and notifies each sender whose group header is readable."""
     cdef const GroupHeader *group
     cdef size_t at = ENV_HEAD_BYTES
-    fold_event(
-        &machine.executor.writer.hash, EVENT_MALFORMED, machine.executor.index, 0, 0, NULL, 0
-    )
+    fold_event(&machine.executor.writer.hash, EVENT_MALFORMED, machine.executor.index)
     while machine.responding and n >= at and n - at >= ENV_GROUP_BYTES:
         group = <const GroupHeader *>(p + at)
         if group.member == machine.executor.head.member_id:
             res_refuse_group(
-                outbox_for(machine, group.incarnation),
+                open_outbox(&machine.outboxes, group.incarnation),
                 group.slot,
                 group.incarnation,
                 group.count,
@@ -420,14 +387,11 @@ cdef int apply_batch(MachineState *machine, const uint8_t *p, size_t n) except -
 
 cdef int apply_configuration(MachineState *machine, const uint8_t *p, size_t n) except -1 with gil:
     """After a recovery, skips the revisions that clients may have seen in writes that are lost."""
-    cdef Writer *writer = &machine.executor.writer
+    cdef KeyWriter *writer = &machine.executor.writer
     if n > 1 and p[1] & codes.CHANGE_REPLACES:
         writer.revision += <int64_t>limits.REVISION_BUMP
-        writer.compacted = writer.revision
+        compact_to(&machine.executor, writer.revision)
         eras_add(&writer.eras, writer.revision, time_ms=0, compacted=writer.compacted)
-        machine.executor.compact_dirty = True
-        machine.executor.budget.stored = 0
-        fold_event(&writer.hash, EVENT_COMPACT, writer.revision, 0, 0, NULL, 0)
     for migration in (<object>machine.migrations or {}).get(machine.executor.index, ()):
         migrate(machine, migration)
 
@@ -436,16 +400,15 @@ cdef int migrate(MachineState *machine, migration) except -1:
     """Lends the open transaction to a migration, which sees all earlier entries in it."""
     cdef WriteTxn txn = WriteTxn.__new__(WriteTxn, <Store>machine.store)
     store_state(machine)
-    txn.txn = machine.executor.writer.txn
-    try:
-        migration(txn)
-    finally:
-        txn.txn = NULL
+    txn.lend(machine.executor.writer.txn, migration)
 
 
-cdef bint entries_fit(const MachineState *machine, const uint8_t *p, size_t n) noexcept nogil:
+cdef bint entries_continue_log(
+    const MachineState *machine, const uint8_t *p, size_t n
+) noexcept nogil:
     """Checks invariant 1 before anything is changed."""
-    cdef uint64_t index = machine.applied_index, term = machine.applied_term
+    cdef uint64_t index = machine.applied_index
+    cdef uint64_t term = machine.applied_term
     cdef const EntryHeader *entry
     cdef kv_rd reader
     kv_rd_init(&reader, p, n)
@@ -460,48 +423,37 @@ cdef bint entries_fit(const MachineState *machine, const uint8_t *p, size_t n) n
     return True
 
 
-cdef inline void sample_hash(MachineState *machine) noexcept nogil:
-    """Remembers the state hash at the applied index."""
-    cdef uint64_t index = machine.applied_index, n = index
-    cdef HashSample *sample
-    cdef int level
-    for level in range(SAMPLE_LEVELS):
-        sample = &machine.samples[level][n % SAMPLE_ROWS]
-        sample.index = index
-        sample.hash = machine.executor.writer.hash
-        if n % (1 << SAMPLE_SHIFT):
-            return
-        n >>= SAMPLE_SHIFT
-
-
 # --- TREE_META ------------------------------------------------------------------------------------
 
 cdef int store_compact(MachineState *machine) except -1 nogil:
-    cdef Executor *executor = &machine.executor
-    cdef uint64_t[4] row = [
-        executor.writer.compacted,
-        executor.cursor_main,
-        executor.cursor_sub,
-        executor.freed,
-    ]
-    if executor.cursor_main == executor.pass_limit:
-        row[2] |= AT_LIMIT
+    cdef RequestExecutor *executor = &machine.executor
+    cdef StoredCompaction compaction = StoredCompaction(
+        revision=executor.writer.compacted,
+        cursor_main=machine.freeing.cursor_main,
+        cursor_sub=machine.freeing.cursor_sub,
+        freed=machine.freeing.freed,
+    )
+    if machine.freeing.cursor_main == machine.freeing.pass_limit:
+        compaction.cursor_sub |= AT_LIMIT
     executor.compact_dirty = False
-    put_meta(executor, "compact", row, sizeof(row))
+    put_meta(executor, "compact", &compaction, sizeof(compaction))
 
 
 cdef int store_state(MachineState *machine) except -1 nogil:
     """Writes the state that is held in memory. Every transaction of `apply` ends with this."""
-    cdef Executor *executor = &machine.executor
-    cdef Writer *writer = &executor.writer
+    cdef RequestExecutor *executor = &machine.executor
+    cdef KeyWriter *writer = &executor.writer
     cdef uint64_t[2] applied = [machine.applied_index, machine.applied_term]
     cdef uint64_t[2] rev = [writer.revision, executor.grants.epoch]
-    put_meta(executor, "applied", applied, 16)
-    put_meta(executor, "rev", rev, 8 if executor.grants.epoch == EPOCH_FIRST else 16)
-    put_meta(executor, "hash", &writer.hash, 8)
+    put_meta(executor, "applied", applied, sizeof(applied))
+    if executor.grants.epoch == EPOCH_FIRST:
+        put_meta(executor, "rev", &writer.revision, sizeof(writer.revision))
+    else:
+        put_meta(executor, "rev", rev, sizeof(rev))
+    put_meta(executor, "hash", &writer.hash, sizeof(writer.hash))
     if machine.saved_stored != executor.budget.stored:
         machine.saved_stored = executor.budget.stored
-        put_meta(executor, "stored", &machine.saved_stored, 8)
+        put_meta(executor, "stored", &machine.saved_stored, sizeof(machine.saved_stored))
     if executor.compact_dirty:
         store_compact(machine)
     if machine.members.n:
@@ -510,17 +462,16 @@ cdef int store_state(MachineState *machine) except -1 nogil:
     if executor.alarms_dirty:
         executor.alarms_dirty = False
         put_meta(executor, "alarms", executor.alarms.p, executor.alarms.n)
-    must(eras_store(&writer.eras, writer.ops, writer.txn))
-    counter_flush(&writer.counter, writer.txn)
+    writer_flush(writer)
     sessions_flush(&executor.sessions, writer.ops, writer.txn)
 
 
 cdef int load_state(MachineState *machine) except -1:
-    cdef Executor *executor = &machine.executor
-    cdef Writer *writer = &executor.writer
-    cdef uint64_t[4] compact = [writer.compacted, 0, 0, 0]
+    cdef RequestExecutor *executor = &machine.executor
+    cdef KeyWriter *writer = &executor.writer
+    cdef StoredCompaction compaction
     cdef kv_slice alarms
-    cdef Heads heads
+    cdef StoreHeads heads
     must(read_heads(writer.ops, writer.txn, &heads))
     machine.applied_index = heads.applied_index
     machine.applied_term = heads.applied_term
@@ -529,14 +480,15 @@ cdef int load_state(MachineState *machine) except -1:
     must(read_numbers(writer.ops, writer.txn, "hash", &writer.hash, n_min=1, n_max=1))
     must(read_numbers(writer.ops, writer.txn, "stored", &machine.saved_stored, n_min=1, n_max=1))
     executor.budget.stored = machine.saved_stored
-    must(read_numbers(writer.ops, writer.txn, "compact", compact, n_min=4, n_max=4))
-    writer.compacted = <int64_t>compact[0]
-    executor.cursor_main = compact[1]
-    executor.cursor_sub = <uint32_t>compact[2]
-    executor.pass_limit = compact[1] if compact[2] & AT_LIMIT else 0
-    executor.freed = compact[3]
+    must(read_compaction(writer.ops, writer.txn, &compaction, if_never=NEVER_COMPACTED))
+    writer_set_compacted(writer, compaction.revision)
+    machine.freeing.cursor_main = compaction.cursor_main
+    machine.freeing.cursor_sub = <uint32_t>compaction.cursor_sub
+    if compaction.cursor_sub & AT_LIMIT:
+        machine.freeing.pass_limit = compaction.cursor_main
+    machine.freeing.freed = compaction.freed
     if exists(writer.ops.get(writer.txn, TREE_META, slice_of(b"alarms"), &alarms)):
-        if alarms.n % sizeof(Alarm):
+        if alarms.n % sizeof(StoredAlarm):
             raise_for(REC_CORRUPT)
         kv_put_bytes(&executor.alarms, alarms.p, alarms.n)
         check_memory(executor.alarms.err)
@@ -545,14 +497,14 @@ cdef int load_state(MachineState *machine) except -1:
     sessions_load(&executor.sessions, writer.ops, writer.txn)
 
 
-cdef int check_cluster(MachineState *machine, uint64_t cluster_id) except -1:
+cdef int bind_to_cluster(MachineState *machine, uint64_t cluster_id) except -1:
     """Checks the stored cluster id, or commits it if the store is new."""
-    cdef Writer *writer = &machine.executor.writer
+    cdef KeyWriter *writer = &machine.executor.writer
     cdef kv_slice value
     if not exists(writer.ops.get(writer.txn, TREE_META, slice_of(b"cluster"), &value)):
-        put_meta(&machine.executor, "cluster", &cluster_id, 8)
+        put_meta(&machine.executor, "cluster", &cluster_id, sizeof(cluster_id))
         return must(commit(machine))
-    if value.n != 8:
+    if value.n != sizeof(cluster_id):
         raise_for(REC_CORRUPT)
     cdef uint64_t stored = kv_load_u64(value.p)
     if stored != cluster_id:
@@ -562,14 +514,14 @@ cdef int check_cluster(MachineState *machine, uint64_t cluster_id) except -1:
 # --- transactions of the store --------------------------------------------------------------------
 
 cdef int start(MachineState *machine) except -1 nogil:
-    cdef Writer *writer = &machine.executor.writer
+    cdef KeyWriter *writer = &machine.executor.writer
     machine.started_ns = meter_now_ns()
     writer.puts = writer.put_bytes = writer.deletes = 0
     must(writer.ops.begin_write(writer.ops.env, &writer.txn))
 
 
 cdef int commit(MachineState *machine) noexcept nogil:
-    cdef Writer *writer = &machine.executor.writer
+    cdef KeyWriter *writer = &machine.executor.writer
     cdef int rc = writer.ops.commit(writer.txn)
     writer.txn = NULL
     return rc
@@ -577,7 +529,7 @@ cdef int commit(MachineState *machine) noexcept nogil:
 
 cdef void abort(MachineState *machine) noexcept nogil:
     """Aborts the transaction if it is still open. This also closes its cursors."""
-    cdef Writer *writer = &machine.executor.writer
+    cdef KeyWriter *writer = &machine.executor.writer
     if writer.txn != NULL:
         writer.ops.abort(writer.txn)
         writer.txn = NULL
@@ -585,12 +537,12 @@ cdef void abort(MachineState *machine) noexcept nogil:
 
 cdef int apply_entries(MachineState *machine, const uint8_t *p, size_t n) except -1 nogil:
     """Applies entries in one transaction, and updates the metrics."""
-    cdef Executor *executor = &machine.executor
-    cdef Writer *writer = &executor.writer
+    cdef RequestExecutor *executor = &machine.executor
+    cdef KeyWriter *writer = &executor.writer
     cdef const uint8_t *end = p + n
     cdef const EntryHeader *entry
-    reset_outboxes(machine)
-    kv_buf_trim(&executor.leases, OUT_KEEP)
+    outboxes_reset(&machine.outboxes)
+    kv_buf_trim(&executor.leases, RESULT_BYTES_KEEP)
     start(machine)
     while p < end:
         entry = <const EntryHeader *>p
@@ -603,7 +555,7 @@ cdef int apply_entries(MachineState *machine, const uint8_t *p, size_t n) except
             apply_configuration(machine, p, entry.size)
         machine.applied_index = executor.index
         machine.applied_term = executor.head.raft_term
-        sample_hash(machine)
+        samples_add(&machine.samples, machine.applied_index, writer.hash)
         p += entry.size
     store_state(machine)
     must(commit(machine))
@@ -637,11 +589,11 @@ cdef class Machine:
         machine.store = <void *>store
         exec_init(&machine.executor, &store.ops)
         machine.executor.sessions.limits = SessionLimits(
-            session_limits[0],
-            session_limits[1],
-            session_limits[2],
-            session_limits[3],
-            session_limits[4],
+            sessions_per_user=session_limits[0],
+            sessions=session_limits[1],
+            bytes_per_session=session_limits[2],
+            bytes_per_user=session_limits[3],
+            bytes=session_limits[4],
         )
         machine.executor.head = RespHeader(
             cluster_id=cluster_id, member_id=member_id, revision=0, raft_term=0
@@ -652,22 +604,19 @@ cdef class Machine:
         try:
             start(machine)
             load_state(machine)
-            check_cluster(machine, cluster_id)
+            bind_to_cluster(machine, cluster_id)
         except DiskError as error:
             self.fail(error, "opening the state")
         finally:
             abort(machine)
 
     def __dealloc__(self):
-        cdef size_t i
-        for i in range(self.state.outbox_capacity):
-            kv_buf_free(&self.state.outboxes[i].buf)
-        free(self.state.outboxes)
+        outboxes_free(&self.state.outboxes)
         kv_buf_free(&self.state.outcome)
-        kv_buf_free(&self.window.due)
+        kv_buf_free(&self.state.freeing.window.due)
         exec_free(&self.state.executor)
 
-    cdef int check(self) except -1:
+    cdef int require_alive(self) except -1:
         if self.dead:
             raise DiskError("the state machine stopped after an error; open the store again")
 
@@ -700,12 +649,13 @@ cdef class Machine:
         MemoryError or NewerFormatError the machine is dead.
         """
         cdef MachineState *machine = &self.state
-        cdef size_t i, n = entries.shape[0]
-        self.check()
+        cdef size_t i
+        cdef size_t n = entries.shape[0]
+        self.require_alive()
         del self.audited[:]
         if n == 0:
             return []
-        if not entries_fit(machine, &entries[0], n):
+        if not entries_continue_log(machine, &entries[0], n):
             raise AssertionError(f"entries don't continue applied index {machine.applied_index}")
         machine.responding = respond
         machine.migrations = <void *>migrations
@@ -718,10 +668,10 @@ cdef class Machine:
             abort(machine)
             meter_forget()
             self.fail(error, f"applying entry {machine.executor.index}")
-        cdef const Outbox *outboxes = machine.outboxes
+        cdef const Outbox *outboxes = machine.outboxes.items
         return [
             (outboxes[i].incarnation, (<char *>outboxes[i].buf.p)[: outboxes[i].buf.n])
-            for i in range(machine.outbox_count)
+            for i in range(machine.outboxes.count)
             if outboxes[i].buf.n
         ]
 
@@ -734,27 +684,27 @@ cdef class Machine:
         """
         cdef MachineState *machine = &self.state
         cdef int64_t deleted = 0
-        self.check()
+        self.require_alive()
         self.paid_bytes = 0
         if machine.executor.writer.compacted <= 0:
             return False
         cdef uint64_t limit = machine.executor.writer.compacted
         if lowest_reading is not None and lowest_reading < limit:
             limit = lowest_reading
-        if not freeing_pending(&machine.executor, &self.window, limit):
+        if not freeing_pending(&machine.freeing, limit):
             return False
         try:
             with nogil:
                 start(machine)
                 deleted = free_slice(
-                    &machine.executor, &self.window, limit, budget or 1, &self.paid_bytes
+                    &machine.executor.writer, &machine.freeing, limit, budget or 1, &self.paid_bytes
                 )
                 store_compact(machine)
                 must(commit(machine))
         except BaseException as error:
             abort(machine)
-            self.fail(error, f"freeing at revision {machine.executor.cursor_main}")
-        cdef bint more = freeing_pending(&machine.executor, &self.window, limit)
+            self.fail(error, f"freeing at revision {machine.freeing.cursor_main}")
+        cdef bint more = freeing_pending(&machine.freeing, limit)
         meter_freed(machine.started_ns, deleted, more)
         return more
 
@@ -763,19 +713,20 @@ cdef class Machine:
         """The LeaseEvents (leases.pxd) of the last call of `apply`."""
         return self.state.executor.leases.p[:self.state.executor.leases.n]
 
+    def check(self):
+        """Asserts that the counters of the sessions are right. For tests and the simulator."""
+        sessions_check(&self.state.executor.sessions)
+
     def state_hashes(self):
         """Returns {index: state hash after that entry} for the remembered indexes."""
         cdef const MachineState *machine = &self.state
-        cdef int level, row
-        out = {machine.applied_index: machine.executor.writer.hash} if machine.applied_index else {}
-        for level in range(SAMPLE_LEVELS):
-            for row in range(SAMPLE_ROWS):
-                if machine.samples[level][row].index:
-                    out[machine.samples[level][row].index] = machine.samples[level][row].hash
-        return out
+        hashes = {}
+        if machine.applied_index:
+            hashes[machine.applied_index] = machine.executor.writer.hash
+        return hashes | samples_by_index(&machine.samples)
 
     cdef snapshot(self, str doing):
-        self.check()
+        self.require_alive()
         try:
             return ReadTxn(self.store)
         except DiskError as error:
@@ -811,7 +762,7 @@ cdef class Machine:
     @property
     def freed_revision(self):
         """Reads below this revision may miss records."""
-        return self.state.executor.freed
+        return self.state.freeing.freed
 
     @property
     def stored_bytes(self):
@@ -821,12 +772,12 @@ cdef class Machine:
     @property
     def written_bytes(self):
         """The size of the records that the last transaction wrote, counted like paid_bytes."""
-        cdef const Writer *writer = &self.state.executor.writer
+        cdef const KeyWriter *writer = &self.state.executor.writer
         return RECORD_BYTES * (writer.puts + writer.deletes) + writer.put_bytes
 
     @property
     def last_work(self):
-        """The units that the last request was charged (mvcc/budget)."""
+        """The units that the last request was charged (txn/work_budget)."""
         return self.state.executor.budget.work
 
     @property
@@ -845,19 +796,19 @@ cdef class Machine:
     @property
     def alarms(self):
         """(alarm, member) pairs, sorted."""
-        cdef const Alarm *alarms = <const Alarm *>self.state.executor.alarms.p
+        cdef const StoredAlarm *alarms = <const StoredAlarm *>self.state.executor.alarms.p
         return [
             (alarms[i].alarm, alarms[i].member)
-            for i in range(self.state.executor.alarms.n // sizeof(Alarm))
+            for i in range(self.state.executor.alarms.n // sizeof(StoredAlarm))
         ]
 
     @property
     def quarantined(self):
         """The members with a CORRUPT alarm that affects only them."""
-        cdef const Alarm *alarms = <const Alarm *>self.state.executor.alarms.p
+        cdef const StoredAlarm *alarms = <const StoredAlarm *>self.state.executor.alarms.p
         return [
             alarms[i].member
-            for i in range(self.state.executor.alarms.n // sizeof(Alarm))
+            for i in range(self.state.executor.alarms.n // sizeof(StoredAlarm))
             if alarms[i].alarm == ALARM_CORRUPT and alarms[i].flags & ALARM_AUTOMATIC
         ]
 

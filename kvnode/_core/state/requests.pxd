@@ -1,16 +1,16 @@
 """Declarations of requests.pyx. Failures raise (see records.pxd)."""
 
-from libc.stdint cimport int32_t, uint32_t, uint64_t
+from libc.stdint cimport int32_t, int64_t, uint32_t, uint64_t
 
 from kvnode._core.auth.grants cimport Grants
 from kvnode._core.bytes.buf cimport kv_arena, kv_buf
 from kvnode._core.codec.envelope cimport Request
 from kvnode._core.codec.kv_messages cimport RespHeader
-from kvnode._core.mvcc.budget cimport Budget
-from kvnode._core.mvcc.txn_executor cimport TxnRun
-from kvnode._core.mvcc.writer cimport Writer
-from kvnode._core.state.sessions cimport Sessions
+from kvnode._core.state.sessions cimport SessionTable
 from kvnode._core.storage.store cimport kv_store
+from kvnode._core.txn.txn_executor cimport TxnRun
+from kvnode._core.txn.work_budget cimport Budget
+from kvnode._core.txn.writer cimport KeyWriter
 
 cdef enum:
     OUTCOME_BYTES_MAX = 4096  # an outcome with a longer tail is stored as partial
@@ -21,24 +21,24 @@ cdef enum:
     ALARM_CORRUPT = 2
     ALARM_AUTOMATIC = 1  # flag: a node raised it, and clears it again
 
-ctypedef struct Alarm:  # as stored, TREE_META "alarms"
+ctypedef struct StoredAlarm:  # as stored, TREE_META "alarms"
     uint64_t member
     int32_t alarm
     uint32_t flags
 
 # The state that requests act on. It points into itself, so it must not be copied.
-ctypedef struct Executor:
-    Writer writer
+ctypedef struct RequestExecutor:
+    KeyWriter writer
     Budget budget
     TxnRun txn
-    Sessions sessions
+    SessionTable sessions
     Grants grants  # also holds the state's auth epoch
     kv_arena arena  # the decoded request
     kv_buf tail  # the part of the outcome after the revision
     bint partial  # the response cannot be rebuilt from the outcome
     kv_buf refused  # varints: index and code of each refused item of a batch
     kv_buf leases  # the LeaseEvents of the current call of apply
-    kv_buf alarms  # Alarm, sorted by (alarm, member)
+    kv_buf alarms  # StoredAlarm, sorted by (alarm, member)
     bint alarms_dirty
     bint compact_dirty
     bint no_space
@@ -46,22 +46,22 @@ ctypedef struct Executor:
     RespHeader head  # has the term of the current entry
     uint64_t index  # of the current entry
     uint64_t clock_ms  # the leader's, from the current group
-    uint64_t cursor_main  # freeing: the next record to examine
-    uint32_t cursor_sub
-    uint64_t freed  # freeing: reads below this revision may miss records
-    uint64_t pass_limit  # freeing: the revision at which the current pass ends
 
-cdef void exec_init(Executor *executor, const kv_store *ops) noexcept nogil
-cdef void exec_free(Executor *executor) noexcept nogil
+cdef void exec_init(RequestExecutor *executor, const kv_store *ops) noexcept nogil
+cdef void exec_free(RequestExecutor *executor) noexcept nogil
 # Stores `n` bytes under a name in TREE_META. machine.pyx lists the names.
-cdef int put_meta(Executor *executor, const char *name, const void *p, size_t n) except -1 nogil
+cdef int put_meta(
+    RequestExecutor *executor, const char *name, const void *p, size_t n
+) except -1 nogil
+# Makes `revision` the compact revision. The caller has checked it.
+cdef void compact_to(RequestExecutor *executor, int64_t revision) noexcept nogil
 # Sets no_space and corrupt from executor.alarms.
-cdef void alarms_changed(Executor *executor) noexcept nogil
+cdef void alarms_changed(RequestExecutor *executor) noexcept nogil
 
 # Executes one request, appends its outcome to `outcome`, and returns CODE_*. For CODE_OK it appends
 # the response to `out`, unless that is NULL. An `internal` request needs no permission.
 cdef int exec_request(
-    Executor *executor,
+    RequestExecutor *executor,
     const Request *request,
     uint32_t user,
     bint internal,

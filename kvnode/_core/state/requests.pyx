@@ -5,8 +5,9 @@ that received the request encodes the response. Every member stores the same out
 
 Checks run in etcd's order: permissions (_core/auth/grants), the message itself, the CORRUPT alarm,
 the NOSPACE alarm (for puts, transactions with puts, and lease grants), then leases, previous keys
-and revisions, and the budget (mvcc/budget). A refused request writes nothing and uses no revision.
-Each step returns CODE_*, and CODE_OK is 0, so `first() or second()` stops at the first refusal.
+and revisions, and the budget (txn/work_budget). A refused request writes nothing and uses no
+revision. Each step returns CODE_*, and CODE_OK is 0, so `first() or second()` stops at the first
+refusal.
 
 Outcome of one request, all varints:
 
@@ -30,6 +31,8 @@ Consensus uses AUTOMATIC_ALARM for the quota's NOSPACE, and for CORRUPT on a qua
 Such a CORRUPT blocks nothing here, because that member applies nothing and the others are intact.
 If a client raises the same alarm, it applies to the whole cluster.
 """
+
+import re
 
 from libc.stdint cimport int64_t, uint8_t
 from libc.string cimport memcpy, memset, strlen
@@ -63,15 +66,6 @@ from kvnode._core.bytes.protobuf_fields cimport (
     read_enum,
     read_int,
 )
-from kvnode._core.codec.request_checks cimport (
-    Shape,
-    check_delete_range,
-    check_publication,
-    check_put,
-    check_range,
-    check_txn,
-    inspect_request,
-)
 from kvnode._core.codec.kv_messages cimport (
     AlarmReq,
     BatchIter,
@@ -101,29 +95,18 @@ from kvnode._core.codec.lease_messages cimport (
     decode_lease_grant,
 )
 from kvnode._core.codec.publication cimport Publication, decode_publication
+from kvnode._core.codec.request_checks cimport (
+    Shape,
+    check_delete_range,
+    check_publication,
+    check_put,
+    check_range,
+    check_txn,
+    inspect_request,
+)
 from kvnode._core.lease.leases cimport lease_checkpoint, lease_grant, lease_revoke
-from kvnode._core.mvcc.budget cimport admit_put, charge_space, exhausted, reset_work
-from kvnode._core.mvcc.publish cimport publish
 from kvnode._core.mvcc.records cimport SCRATCH_KEEP, check_memory, must
 from kvnode._core.mvcc.stamps cimport replace_new_author
-from kvnode._core.mvcc.txn_executor cimport txn_has_put, txn_run
-from kvnode._core.mvcc.writer cimport (
-    EVENT_ALARM_CLEAR,
-    EVENT_ALARM_SET,
-    EVENT_AUTH,
-    EVENT_BACKUP,
-    EVENT_COMPACT,
-    EVENT_DOWNGRADE,
-    Signature,
-    fold_event,
-    read_range,
-    write_delete,
-    write_put,
-    writer_end,
-    writer_free,
-    writer_init,
-    writer_seen,
-)
 from kvnode._core.shared.codes cimport *
 from kvnode._core.state.outcomes cimport put_response
 from kvnode._core.state.sessions cimport (
@@ -134,8 +117,30 @@ from kvnode._core.state.sessions cimport (
     splice,
 )
 from kvnode._core.storage.store cimport TREE_META
-
-import re
+from kvnode._core.txn.publication_executor cimport publish
+from kvnode._core.txn.state_hash cimport (
+    EVENT_ALARM_CLEAR,
+    EVENT_ALARM_SET,
+    EVENT_AUTH,
+    EVENT_BACKUP,
+    EVENT_COMPACT,
+    EVENT_DOWNGRADE,
+    fold_event,
+    fold_event_with_data,
+)
+from kvnode._core.txn.txn_executor cimport txn_has_put, txn_run
+from kvnode._core.txn.work_budget cimport admit_put, charge_space, exhausted, reset_work
+from kvnode._core.txn.writer cimport (
+    StampSource,
+    read_range,
+    visible_revision,
+    write_delete,
+    write_put,
+    writer_end,
+    writer_free,
+    writer_init,
+    writer_set_compacted,
+)
 
 cdef enum:
     # AlarmRequest.action
@@ -151,8 +156,8 @@ cdef enum:
 cdef int64_t TXN_OPS_UNBOUNDED = <int64_t>1 << 40
 
 
-cdef void exec_init(Executor *executor, const kv_store *ops) noexcept nogil:
-    memset(executor, 0, sizeof(Executor))
+cdef void exec_init(RequestExecutor *executor, const kv_store *ops) noexcept nogil:
+    memset(executor, 0, sizeof(RequestExecutor))
     writer_init(&executor.writer, ops)
     grants_init(&executor.grants)
     grants_set_epoch(&executor.grants, EPOCH_FIRST)
@@ -160,7 +165,7 @@ cdef void exec_init(Executor *executor, const kv_store *ops) noexcept nogil:
     executor.txn.budget = &executor.budget
 
 
-cdef void exec_free(Executor *executor) noexcept nogil:
+cdef void exec_free(RequestExecutor *executor) noexcept nogil:
     writer_free(&executor.writer)
     grants_free(&executor.grants)
     sessions_free(&executor.sessions)
@@ -173,18 +178,20 @@ cdef void exec_free(Executor *executor) noexcept nogil:
     kv_buf_free(&executor.alarms)
 
 
-cdef int put_meta(Executor *executor, const char *name, const void *p, size_t n) except -1 nogil:
-    cdef Writer *writer = &executor.writer
+cdef int put_meta(
+    RequestExecutor *executor, const char *name, const void *p, size_t n
+) except -1 nogil:
+    cdef KeyWriter *writer = &executor.writer
     cdef kv_slice key = kv_slice(<const uint8_t *>name, strlen(name))
     must(writer.ops.put(writer.txn, TREE_META, key, kv_slice(<const uint8_t *>p, n)))
 
 
-cdef inline const RespHeader *header(Executor *executor) noexcept nogil:
-    executor.head.revision = writer_seen(&executor.writer)
+cdef inline const RespHeader *update_header(RequestExecutor *executor) noexcept nogil:
+    executor.head.revision = visible_revision(&executor.writer)
     return &executor.head
 
 
-cdef inline int alarm_code(const Executor *executor, bint writes) noexcept nogil:
+cdef inline int alarm_code(const RequestExecutor *executor, bint writes) noexcept nogil:
     if executor.corrupt:
         return CODE_CORRUPT
     return CODE_NO_SPACE if writes and executor.no_space else CODE_OK
@@ -192,7 +199,7 @@ cdef inline int alarm_code(const Executor *executor, bint writes) noexcept nogil
 
 # --- keys -----------------------------------------------------------------------------------------
 
-cdef int do_put(Executor *executor, kv_slice body, kv_buf *out) except -1 nogil:
+cdef int do_put(RequestExecutor *executor, kv_slice body, kv_buf *out) except -1 nogil:
     cdef PutReq request
     cdef uint64_t stored = 0
     cdef int code = (
@@ -208,7 +215,7 @@ cdef int do_put(Executor *executor, kv_slice body, kv_buf *out) except -1 nogil:
     return code
 
 
-cdef int do_delete(Executor *executor, kv_slice body, kv_buf *out) except -1 nogil:
+cdef int do_delete(RequestExecutor *executor, kv_slice body, kv_buf *out) except -1 nogil:
     cdef int64_t deleted
     cdef DeleteReq request
     cdef int code = (
@@ -223,7 +230,7 @@ cdef int do_delete(Executor *executor, kv_slice body, kv_buf *out) except -1 nog
     return code
 
 
-cdef int do_range(Executor *executor, kv_slice body, kv_buf *out) except -1 nogil:
+cdef int do_range(RequestExecutor *executor, kv_slice body, kv_buf *out) except -1 nogil:
     """A Range in the log reads the state at its own position in the log."""
     cdef RangeReq request
     cdef int code = (
@@ -244,21 +251,27 @@ cdef int do_range(Executor *executor, kv_slice body, kv_buf *out) except -1 nogi
     return CODE_OK
 
 
-cdef int do_txn(Executor *executor, kv_slice body, kv_buf *out) except -1 nogil:
+cdef int do_txn(RequestExecutor *executor, kv_slice body, kv_buf *out) except -1 nogil:
     cdef TxnReq request
-    cdef int code = decode_txn(body.p, body.n, &request, &executor.arena) or check_txn(
-        &request, TXN_OPS_UNBOUNDED, &executor.arena
-    )
+    cdef int code = decode_txn(body.p, body.n, &request, &executor.arena)
+    code = code or check_txn(&request, TXN_OPS_UNBOUNDED, &executor.arena)
     check_memory(executor.arena.err)
     code = code or alarm_code(executor, writes=executor.no_space and txn_has_put(&request))
     code = code or txn_run(&executor.txn, &request, out, &executor.tail)
     if code == CODE_OK and out != NULL:
-        insert_header(out, executor.txn.out_at, header(executor))
+        insert_header(out, executor.txn.out_at, update_header(executor))
     executor.partial = executor.txn.partial
     return code
 
 
-cdef int do_compact(Executor *executor, kv_slice body) except -1 nogil:
+cdef void compact_to(RequestExecutor *executor, int64_t revision) noexcept nogil:
+    writer_set_compacted(&executor.writer, revision)
+    executor.compact_dirty = True
+    executor.budget.stored = 0
+    fold_event(&executor.writer.hash, EVENT_COMPACT, revision)
+
+
+cdef int do_compact(RequestExecutor *executor, kv_slice body) except -1 nogil:
     cdef CompactReq request
     cdef int code = decode_compact(body.p, body.n, &request) or alarm_code(executor, writes=False)
     if code != CODE_OK:
@@ -267,29 +280,25 @@ cdef int do_compact(Executor *executor, kv_slice body) except -1 nogil:
         return CODE_COMPACTED
     if request.revision > executor.writer.revision:
         return CODE_FUTURE_REV
-    executor.writer.compacted = request.revision
-    executor.compact_dirty = True
-    executor.budget.stored = 0
-    fold_event(&executor.writer.hash, EVENT_COMPACT, request.revision, 0, 0, NULL, 0)
+    compact_to(executor, request.revision)
     return CODE_OK
 
 
 # --- batches --------------------------------------------------------------------------------------
 
 cdef void put_batch_outcome(
-    Executor *executor, int64_t before, uint64_t applied, uint64_t refused
+    RequestExecutor *executor, int64_t before, uint64_t applied, uint64_t refused
 ) noexcept nogil:
-    cdef int64_t first_revision = before + 1 if writer_seen(&executor.writer) > before else 0
+    cdef int64_t first_revision = before + 1 if visible_revision(&executor.writer) > before else 0
     kv_put_varint(&executor.tail, first_revision)
     kv_put_varint(&executor.tail, applied)
     kv_put_varint(&executor.tail, refused)
 
 
-cdef int do_publish(Executor *executor, kv_slice body) except -1 nogil:
+cdef int do_publish(RequestExecutor *executor, kv_slice body) except -1 nogil:
     cdef Publication publication
-    cdef int code = decode_publication(body, &publication) or check_publication(
-        &publication, &executor.arena
-    )
+    cdef int code = decode_publication(body, &publication)
+    code = code or check_publication(&publication, &executor.arena)
     check_memory(executor.arena.err)
     if executor.no_space:
         publication.message.n = 0  # deletes still work, but their message is not stored
@@ -308,24 +317,27 @@ cdef int do_publish(Executor *executor, kv_slice body) except -1 nogil:
     return code
 
 
-cdef int do_item(Executor *executor, int kind, kv_slice item) except -1 nogil:
+cdef int do_item(RequestExecutor *executor, int kind, kv_slice item) except -1 nogil:
     """Executes one item of a batch. Only its code is reported."""
-    cdef int code = (
-        do_put(executor, item, NULL) if kind == KIND_PUT_BATCH else do_txn(executor, item, NULL)
-    )
+    cdef int code
+    if kind == KIND_PUT_BATCH:
+        code = do_put(executor, item, out=NULL)
+    else:
+        code = do_txn(executor, item, out=NULL)
     writer_end(&executor.writer)
     reset_request(executor)
     return code
 
 
-cdef int do_batch(Executor *executor, int kind, kv_slice body) except -1 nogil:
+cdef int do_batch(RequestExecutor *executor, int kind, kv_slice body) except -1 nogil:
     """The items are independent, but share one budget."""
     executor.budget.shared = True
     cdef int64_t before = executor.writer.revision
-    cdef uint64_t count = 0, refused = 0
+    cdef uint64_t count = 0
+    cdef uint64_t refused = 0
     cdef kv_slice item
     cdef BatchIter it
-    cdef Shape shape = Shape(0, 0, 0, 0)
+    cdef Shape shape = Shape(writes=0, scans=0, serializable=0, linearizable=0)
     cdef int code = inspect_request(
         kind, body.p, body.n, TXN_OPS_UNBOUNDED, body.n, &executor.arena, &shape
     )
@@ -351,12 +363,12 @@ cdef int do_batch(Executor *executor, int kind, kv_slice body) except -1 nogil:
 
 # --- alarms ---------------------------------------------------------------------------------------
 
-cdef void alarms_changed(Executor *executor) noexcept nogil:
-    cdef const Alarm *alarms = <const Alarm *>executor.alarms.p
+cdef void alarms_changed(RequestExecutor *executor) noexcept nogil:
+    cdef const StoredAlarm *alarms = <const StoredAlarm *>executor.alarms.p
     cdef size_t i
     executor.no_space = False
     executor.corrupt = False
-    for i in range(executor.alarms.n // sizeof(Alarm)):
+    for i in range(executor.alarms.n // sizeof(StoredAlarm)):
         if alarms[i].alarm == ALARM_NOSPACE:
             executor.no_space = True
         elif alarms[i].alarm == ALARM_CORRUPT and not alarms[i].flags & ALARM_AUTOMATIC:
@@ -364,23 +376,27 @@ cdef void alarms_changed(Executor *executor) noexcept nogil:
 
 
 cdef void report_alarm(
-    Executor *executor, uint64_t member, int32_t alarm, kv_buf *out
+    RequestExecutor *executor, uint64_t member, int32_t alarm, kv_buf *out
 ) noexcept nogil:
     executor.partial = True
     if out != NULL:
         alarm_add(out, member, alarm)
 
 
+cdef inline bint sorts_before(const StoredAlarm *stored, const AlarmReq *request) noexcept nogil:
+    if stored.alarm != request.alarm:
+        return stored.alarm < request.alarm
+    return stored.member < request.member_id
+
+
 cdef int change_alarm(
-    Executor *executor, const AlarmReq *request, uint32_t flags, kv_buf *out
+    RequestExecutor *executor, const AlarmReq *request, uint32_t flags, kv_buf *out
 ) except -1 nogil:
-    cdef Alarm *alarms = <Alarm *>executor.alarms.p
-    cdef Alarm new = Alarm(request.member_id, request.alarm, flags)
-    cdef size_t i = 0, n = executor.alarms.n // sizeof(Alarm)
-    while i < n and (
-        alarms[i].alarm < request.alarm
-        or (alarms[i].alarm == request.alarm and alarms[i].member < request.member_id)
-    ):
+    cdef StoredAlarm *alarms = <StoredAlarm *>executor.alarms.p
+    cdef StoredAlarm new = StoredAlarm(request.member_id, request.alarm, flags)
+    cdef size_t i = 0
+    cdef size_t n = executor.alarms.n // sizeof(StoredAlarm)
+    while i < n and sorts_before(&alarms[i], request):
         i += 1
     cdef bint active = (
         i < n and alarms[i].alarm == request.alarm and alarms[i].member == request.member_id
@@ -389,33 +405,30 @@ cdef int change_alarm(
         # A client may have raised NOSPACE since the quota decided to clear its own.
         if not active or (request.alarm == ALARM_NOSPACE and flags and not alarms[i].flags):
             return CODE_OK
-        splice(&executor.alarms, i * sizeof(Alarm), sizeof(Alarm), 0)
-        fold_event(
-            &executor.writer.hash, EVENT_ALARM_CLEAR, request.member_id, request.alarm, 0, NULL, 0
-        )
+        splice(&executor.alarms, at=i * sizeof(StoredAlarm), old=sizeof(StoredAlarm), new=0)
+        fold_event(&executor.writer.hash, EVENT_ALARM_CLEAR, request.member_id, request.alarm)
     elif request.alarm == ALARM_NONE:
         return CODE_OK
     elif not active:
         if n >= ALARMS_MAX:
             return CODE_TOO_MANY_REQUESTS
-        memcpy(splice(&executor.alarms, i * sizeof(Alarm), 0, sizeof(Alarm)), &new, sizeof(Alarm))
-        fold_event(
-            &executor.writer.hash, EVENT_ALARM_SET, request.member_id, request.alarm, flags, NULL, 0
-        )
+        space = splice(&executor.alarms, at=i * sizeof(StoredAlarm), old=0, new=sizeof(StoredAlarm))
+        memcpy(space, &new, sizeof(StoredAlarm))
+        fold_event(&executor.writer.hash, EVENT_ALARM_SET, request.member_id, request.alarm, flags)
     elif alarms[i].flags and not flags:  # a client takes over a member's automatic alarm
         alarms[i].flags = 0
-        fold_event(
-            &executor.writer.hash, EVENT_ALARM_SET, request.member_id, request.alarm, 0, NULL, 0
-        )
+        fold_event(&executor.writer.hash, EVENT_ALARM_SET, request.member_id, request.alarm)
     executor.alarms_dirty = True
     alarms_changed(executor)
     report_alarm(executor, request.member_id, request.alarm, out)
     return CODE_OK
 
 
-cdef int do_alarm(Executor *executor, kv_slice body, uint32_t flags, kv_buf *out) except -1 nogil:
+cdef int do_alarm(
+    RequestExecutor *executor, kv_slice body, uint32_t flags, kv_buf *out
+) except -1 nogil:
     """Lists, raises or clears alarms. A raised alarm gets `flags`."""
-    cdef const Alarm *alarms = <const Alarm *>executor.alarms.p
+    cdef const StoredAlarm *alarms = <const StoredAlarm *>executor.alarms.p
     cdef size_t i
     cdef AlarmReq request
     cdef int code = decode_alarm(body.p, body.n, &request)
@@ -424,10 +437,10 @@ cdef int do_alarm(Executor *executor, kv_slice body, uint32_t flags, kv_buf *out
     if request.action not in (ACTION_GET, ACTION_ACTIVATE, ACTION_DEACTIVATE):
         return CODE_MALFORMED
     if out != NULL:
-        put_header(out, header(executor))
+        put_header(out, update_header(executor))
     if request.action != ACTION_GET:
         return change_alarm(executor, &request, flags, out)
-    for i in range(executor.alarms.n // sizeof(Alarm)):
+    for i in range(executor.alarms.n // sizeof(StoredAlarm)):
         if request.alarm == ALARM_NONE or request.alarm == alarms[i].alarm:
             report_alarm(executor, alarms[i].member, alarms[i].alarm, out)
     return CODE_OK
@@ -435,11 +448,15 @@ cdef int do_alarm(Executor *executor, kv_slice body, uint32_t flags, kv_buf *out
 
 # --- sessions, leases, users ----------------------------------------------------------------------
 
-cdef int do_session(Executor *executor, int kind, uint32_t user, kv_slice body) except -1 nogil:
+cdef int do_session(
+    RequestExecutor *executor, int kind, uint32_t user, kv_slice body
+) except -1 nogil:
     cdef SessionReq request
     cdef int code = decode_session(body.p, body.n, &request)
+    if code != CODE_OK:
+        return code
     if kind == KIND_SESSION_OPEN:
-        return code or session_open(
+        return session_open(
             &executor.sessions,
             request.session,
             user,
@@ -447,7 +464,7 @@ cdef int do_session(Executor *executor, int kind, uint32_t user, kv_slice body) 
             executor.index,
             &executor.writer.hash,
         )
-    return code or session_close(&executor.sessions, request.session, user, &executor.writer.hash)
+    return session_close(&executor.sessions, request.session, user, &executor.writer.hash)
 
 
 cdef bint is_chosen(void *chosen, uint32_t user) except -1 nogil:
@@ -455,11 +472,11 @@ cdef bint is_chosen(void *chosen, uint32_t user) except -1 nogil:
 
 
 cdef bint is_gone(void *executor, uint32_t user) except -1 nogil:
-    cdef Writer *writer = &(<Executor *>executor).writer
+    cdef KeyWriter *writer = &(<RequestExecutor *>executor).writer
     return user != USER_NOBODY and not user_exists(writer.ops, writer.txn, user)
 
 
-cdef int do_end_sessions(Executor *executor, kv_slice body) except -1 nogil:
+cdef int do_end_sessions(RequestExecutor *executor, kv_slice body) except -1 nogil:
     """Alarms do not block this request, because it frees space."""
     cdef Fields fields = fields_of(body.p, body.n)
     cdef kv_slice name = kv_slice(NULL, 0)
@@ -472,20 +489,16 @@ cdef int do_end_sessions(Executor *executor, kv_slice body) except -1 nogil:
     cdef uint32_t user = user_number(executor.writer.ops, executor.writer.txn, name)
     if user == USER_NOBODY and not everyone:
         return CODE_USER_NOT_FOUND
-    kv_put_varint(
-        &executor.tail,
-        sessions_end(
-            &executor.sessions, is_chosen, NULL if everyone else &user, &executor.writer.hash
-        ),
-    )
+    cdef uint32_t *chosen = NULL if everyone else &user
+    cdef int64_t ended = sessions_end(&executor.sessions, is_chosen, chosen, &executor.writer.hash)
+    kv_put_varint(&executor.tail, ended)
     return CODE_OK
 
 
-cdef int do_lease_grant(Executor *executor, kv_slice body) except -1 nogil:
+cdef int do_lease_grant(RequestExecutor *executor, kv_slice body) except -1 nogil:
     cdef LeaseReq request
-    cdef int code = decode_lease_grant(body.p, body.n, &request) or alarm_code(
-        executor, writes=True
-    )
+    cdef int code = decode_lease_grant(body.p, body.n, &request)
+    code = code or alarm_code(executor, writes=True)
     if code != CODE_OK:
         return code
     request.ttl = max(request.ttl, 1)
@@ -494,30 +507,27 @@ cdef int do_lease_grant(Executor *executor, kv_slice body) except -1 nogil:
     return lease_grant(&executor.writer, executor.index, request.id, request.ttl, &executor.leases)
 
 
-cdef int do_lease_revoke(Executor *executor, kv_slice body) except -1 nogil:
+cdef int do_lease_revoke(RequestExecutor *executor, kv_slice body) except -1 nogil:
     cdef LeaseReq request
     cdef int code = decode_lease(body.p, body.n, &request) or alarm_code(executor, writes=False)
     return code or lease_revoke(&executor.writer, executor.index, request.id, &executor.leases)
 
 
-cdef int do_lease_checkpoint(Executor *executor, kv_slice body) except -1 nogil:
+cdef int do_lease_checkpoint(RequestExecutor *executor, kv_slice body) except -1 nogil:
     """Alarms do not block a checkpoint, because it only overwrites existing records."""
     cdef int code = check_lease_request(KIND_LEASE_CHECKPOINT, body.p, body.n)
     return code or lease_checkpoint(&executor.writer, executor.index, body, &executor.leases)
 
 
-cdef int do_auth(Executor *executor, int kind, kv_slice body) except -1 nogil:
+cdef int do_auth(RequestExecutor *executor, int kind, kv_slice body) except -1 nogil:
     """Alarms do not block these requests, because an administrator may need them then."""
     cdef uint64_t epoch = executor.grants.epoch
     cdef int code = CODE_OK
-    must(
-        auth_execute(
-            executor.writer.ops, executor.writer.txn, kind, body, executor.index, &epoch, &code
-        )
-    )
+    cdef KeyWriter *writer = &executor.writer
+    must(auth_execute(writer.ops, writer.txn, kind, body, executor.index, &epoch, &code))
     if code == CODE_OK:
         grants_set_epoch(&executor.grants, epoch)
-        fold_event(&executor.writer.hash, EVENT_AUTH, kind, epoch, 0, body.p, body.n)
+        fold_event_with_data(&executor.writer.hash, EVENT_AUTH, body, kind, epoch)
         if kind in (KIND_USER_DELETE, KIND_USER_CHANGE_PASSWORD, KIND_AUTH_DISABLE):
             # These retire user numbers, and nobody can resume the sessions of those.
             sessions_end(&executor.sessions, is_gone, executor, &executor.writer.hash)
@@ -531,7 +541,7 @@ cdef bint is_version(kv_slice text) except -1 with gil:
     return text.n != 0 and re.fullmatch(rb"\d{1,9}\.\d{1,9}\.0", text.p[:text.n]) is not None
 
 
-cdef int do_downgrade(Executor *executor, kv_slice body) except -1 nogil:
+cdef int do_downgrade(RequestExecutor *executor, kv_slice body) except -1 nogil:
     """Sets or clears the target version. api/maintenance decides which version is allowed."""
     cdef Fields fields = fields_of(body.p, body.n)
     cdef int32_t action = 0
@@ -544,14 +554,15 @@ cdef int do_downgrade(Executor *executor, kv_slice body) except -1 nogil:
     if decode_status(&fields) or not (enables or cancels):
         return CODE_MALFORMED
     put_meta(executor, "downgrade", version.p, version.n)
-    fold_event(&executor.writer.hash, EVENT_DOWNGRADE, 0, 0, 0, version.p, version.n)
+    fold_event_with_data(&executor.writer.hash, EVENT_DOWNGRADE, version)
     return CODE_OK
 
 
-cdef int do_record_backup(Executor *executor, kv_slice body) except -1 nogil:
+cdef int do_record_backup(RequestExecutor *executor, kv_slice body) except -1 nogil:
     """Stores when a backup was taken: the leader's time, less the age in the request."""
     cdef Fields fields = fields_of(body.p, body.n)
-    cdef uint64_t age_seconds = 0, taken_ms = 0
+    cdef uint64_t age_seconds = 0
+    cdef uint64_t taken_ms = 0
     while next_field(&fields):
         read_int(&fields, 1, <int64_t *>&age_seconds)
     if decode_status(&fields):
@@ -559,17 +570,15 @@ cdef int do_record_backup(Executor *executor, kv_slice body) except -1 nogil:
     if age_seconds <= executor.clock_ms // 1000:
         taken_ms = executor.clock_ms - age_seconds * 1000
     put_meta(executor, "backup", &taken_ms, sizeof(taken_ms))
-    fold_event(&executor.writer.hash, EVENT_BACKUP, taken_ms, 0, 0, NULL, 0)
+    fold_event(&executor.writer.hash, EVENT_BACKUP, taken_ms)
     return CODE_OK
 
 
 # --- one request ----------------------------------------------------------------------------------
 
 cdef int dispatch(
-    Executor *executor, int kind, kv_slice body, uint32_t user, kv_buf *out
+    RequestExecutor *executor, int kind, kv_slice body, uint32_t user, kv_buf *out
 ) except -1 nogil:
-    cdef int code = CODE_UNKNOWN_KIND
-    cdef kv_rd tail
     if kind == KIND_PUT:
         return do_put(executor, body, out)
     if kind == KIND_TXN:
@@ -579,11 +588,18 @@ cdef int dispatch(
     if kind == KIND_RANGE:
         return do_range(executor, body, out)
     if kind == KIND_ALARM:
-        return do_alarm(executor, body, 0, out)
+        return do_alarm(executor, body, flags=0, out=out)
     if kind == KIND_AUTOMATIC_ALARM:
         return do_alarm(executor, body, ALARM_AUTOMATIC, out)
+    return dispatch_other(executor, kind, body, user, out)
 
-    # For the other kinds, the response is built from the outcome.
+
+cdef int dispatch_other(
+    RequestExecutor *executor, int kind, kv_slice body, uint32_t user, kv_buf *out
+) except -1 nogil:
+    """Executes the kinds whose response is built from their outcome."""
+    cdef int code = CODE_UNKNOWN_KIND
+    cdef kv_rd tail
     if kind in (KIND_PUT_BATCH, KIND_TXN_BATCH):
         code = do_batch(executor, kind, body)
     elif kind == KIND_PUBLISH:
@@ -608,11 +624,11 @@ cdef int dispatch(
         code = do_auth(executor, kind, body)
     if code == CODE_OK and out != NULL and not executor.tail.err:
         kv_rd_init(&tail, executor.tail.p, executor.tail.n)
-        put_response(&tail, kind, header(executor), out)
+        put_response(&tail, kind, update_header(executor), out)
     return code
 
 
-cdef inline void reset_request(Executor *executor) noexcept nogil:
+cdef inline void reset_request(RequestExecutor *executor) noexcept nogil:
     """Clears the scratch state for the next request."""
     executor.partial = False
     kv_arena_reset(&executor.arena)
@@ -620,8 +636,22 @@ cdef inline void reset_request(Executor *executor) noexcept nogil:
     kv_buf_trim(&executor.writer.value, SCRATCH_KEEP)
 
 
+cdef inline void put_outcome(
+    const RequestExecutor *executor, int kind, int code, kv_buf *outcome
+) noexcept nogil:
+    cdef bint is_too_long = executor.tail.n > OUTCOME_BYTES_MAX
+    cdef bint partial = code == CODE_OK and (executor.partial or is_too_long)
+    kv_put_varint(outcome, code)
+    kv_put_varint(outcome, (<uint64_t>kind << 1) | partial)
+    kv_put_varint(outcome, executor.writer.revision)
+    if code == CODE_OK and not partial:
+        kv_put_bytes(outcome, executor.tail.p, executor.tail.n)
+    elif partial and kind == KIND_TXN:
+        kv_put_bytes(outcome, executor.tail.p, 1)  # only `succeeded`
+
+
 cdef int exec_request(
-    Executor *executor,
+    RequestExecutor *executor,
     const Request *request,
     uint32_t user,
     bint internal,
@@ -630,41 +660,24 @@ cdef int exec_request(
 ) except -1 nogil:
     cdef size_t at = out.n if out != NULL else 0
     cdef int code = CODE_OK
+    cdef KeyWriter *writer = &executor.writer
     reset_work(&executor.budget)
-    executor.writer.signature = Signature(
-        executor.clock_ms,
-        user if grants_on(&executor.grants) else 0,
-        request.author,
-        kv_slice(NULL, 0),
+    writer.stamp_source = StampSource(
+        clock_ms=executor.clock_ms,
+        user=user if grants_on(&executor.grants) else 0,
+        author=request.author,
+        message=kv_slice(NULL, 0),
     )
     if executor.no_space:
-        must(
-            replace_new_author(
-                executor.writer.ops, executor.writer.txn, &executor.writer.signature.author
-            )
-        )
+        must(replace_new_author(writer.ops, writer.txn, &writer.stamp_source.author))
     if grants_on(&executor.grants) and not internal:
         code = grants_request(
-            &executor.grants,
-            executor.writer.ops,
-            executor.writer.txn,
-            user,
-            request.kind,
-            request.body,
+            &executor.grants, writer.ops, writer.txn, user, request.kind, request.body
         )
     code = code or dispatch(executor, request.kind, request.body, user, out)
-    writer_end(&executor.writer)
+    writer_end(writer)
     check_memory(executor.tail.err)
-    cdef bint partial = code == CODE_OK and (
-        executor.partial or executor.tail.n > OUTCOME_BYTES_MAX
-    )
-    kv_put_varint(outcome, code)
-    kv_put_varint(outcome, (<uint64_t>request.kind << 1) | partial)
-    kv_put_varint(outcome, executor.writer.revision)
-    if code == CODE_OK and not partial:
-        kv_put_bytes(outcome, executor.tail.p, executor.tail.n)
-    elif partial and request.kind == KIND_TXN:
-        kv_put_bytes(outcome, executor.tail.p, 1)  # only `succeeded`
+    put_outcome(executor, request.kind, code, outcome)
     if code != CODE_OK and out != NULL:
         out.n = at
     check_memory(outcome.err or (out != NULL and out.err != 0))

@@ -9,10 +9,9 @@ from pathlib import Path
 
 import pytest
 
-from kvnode._core.etcd_files.bolt_writer import build
 from kvnode._core.etcd_files.exporter import Exporter
-from kvnode._core.mvcc.hashkv import HashKeys
-from kvnode._core.mvcc.ranges import RangeReader
+from kvnode._core.mvcc.hashkv import HistoryHash
+from kvnode._core.mvcc.range_reader import RangeReader
 from kvnode._core.state.machine import Machine
 from kvnode._core.storage.lmdb_store import LmdbStore
 from kvnode._core.storage.store_txn import TREE_AUTH, TREE_LEASES
@@ -26,6 +25,7 @@ from kvnode.etcd_snapshot.source import Source
 from kvnode.proto import rpc_pb2 as rpcpb
 from kvnode.server.offline.restore import new_identity, restore
 from kvnode.storage import scrub
+from tests.ext.bolt_probe import build
 from tests.fuzz import fuzz_bolt_reader
 from tests.fuzz.fuzz_bolt_reader import opened, with_checksum
 from tests.oracle.requests import Delete, Group
@@ -131,7 +131,7 @@ def test_snapshots_of_older_etcd_are_read(tmp_path: Path, version: str, crc: int
     source.close()
     reader = RangeReader(store)
     reader.refresh()
-    hashing = HashKeys(reader)
+    hashing = HistoryHash(reader)
     while not hashing.step(1 << 30):
         pass
     assert (hashing.crc, hashing.revision, hashing.compact_revision) == (crc, 46, 20)

@@ -1,4 +1,4 @@
-"""Checks HashKV against its reference implementation, with compaction and freeing between slices."""
+"""Checks HashKV against its reference, with compaction and freeing between slices."""
 
 from __future__ import annotations
 
@@ -6,14 +6,14 @@ import struct
 
 import pytest
 
-from kvnode._core.mvcc.hashkv import HashKeys
-from kvnode._core.mvcc.key_index import read
-from kvnode._core.mvcc.ranges import RangeReader
+from kvnode._core.mvcc.hashkv import HistoryHash
+from kvnode._core.mvcc.range_reader import RangeReader
 from kvnode._core.state.machine import Machine
 from kvnode._core.storage.store import Store
 from kvnode._core.storage.store_txn import TREE_LEASES, TREE_META, TREE_REVS
 from kvnode.base.codes import Code
 from kvnode.proto import kv_pb2
+from tests.ext.key_index_probe import read
 from tests.ext.memory_store import MemStore
 from tests.oracle.hashkv import Written, crc32c, hash_kv, living
 from tests.oracle.requests import Compact, Delete, Group, Put
@@ -51,10 +51,12 @@ class History:
         self.records += written(self.store, (last.main, last.sub) if last else (0, 0))
 
 
-def run(store: Store, revision: int = 0, *, work: int = 1 << 40, whole: bool = False) -> HashKeys:
+def run(
+    store: Store, revision: int = 0, *, work: int = 1 << 40, whole: bool = False
+) -> HistoryHash:
     reader = RangeReader(store)
     reader.refresh()
-    hashing = HashKeys(reader, revision, whole)
+    hashing = HistoryHash(reader, revision, whole)
     while not hashing.done:
         reader.refresh()
         hashing.step(work)
@@ -146,7 +148,7 @@ def test_compaction_between_slices_changes_nothing_as_long_as_freeing_waits():
     expected = run(store).crc
     reader = RangeReader(store)
     reader.refresh()
-    hashing = HashKeys(reader)
+    hashing = HistoryHash(reader)
     assert hashing.lowest == 20
     hashing.step(30)
     apply(machine, Compact(61), Put(b"k1"))
@@ -163,7 +165,7 @@ def test_freeing_that_does_not_wait_aborts_the_hash():
     apply(machine, *[Put(b"k%d" % (i % 7)) for i in range(60)])
     reader = RangeReader(store)
     reader.refresh()
-    hashing = HashKeys(reader)
+    hashing = HistoryHash(reader)
     assert hashing.lowest == 1
     hashing.step(30)
     assert not hashing.done

@@ -8,7 +8,7 @@ from itertools import pairwise
 
 import pytest
 
-from kvnode._core.mvcc.ranges import RangeReader
+from kvnode._core.mvcc.range_reader import RangeReader
 from kvnode._core.storage.store_txn import TREE_HIST, TREE_REVS
 from kvnode.base.codes import Code, Kind
 from kvnode.etcd_files.buckets import small_buckets
@@ -171,10 +171,10 @@ def strip_header(body: bytes) -> bytes:
 
 def execute_at(txn: object, revision: int) -> tuple[int, bytes]:
     """Executes a Range as a gateway does when the read started before the compaction."""
-    from kvnode._core.mvcc import ranges
+    from tests.ext import range_probe
 
     request = Range(b"k", b"l", revision=revision).encode()
-    code, body = ranges.execute(txn, request, 1 << 40, 0, revision)  # type: ignore[arg-type]
+    code, body = range_probe.execute(txn, request, 1 << 40, 0, revision)  # type: ignore[arg-type]
     return code, body
 
 

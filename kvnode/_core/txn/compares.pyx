@@ -26,15 +26,14 @@ from kvnode._core.codec.kv_messages cimport (
     KeyValue,
     decode_kv,
 )
-from kvnode._core.mvcc.budget cimport COST_READ, read_cost, step_cost
 from kvnode._core.mvcc.key_index cimport (
     IndexIter,
+    entry_is_live,
     index_at,
     iter_close,
     iter_init,
     iter_next,
     iter_use_gaps,
-    meta_live,
 )
 from kvnode._core.mvcc.ranges cimport RANGE_MORE
 from kvnode._core.mvcc.records cimport (
@@ -48,6 +47,7 @@ from kvnode._core.mvcc.records cimport (
     required,
 )
 from kvnode._core.shared.codes cimport CODE_COMPACTED, CODE_FUTURE_REV, CODE_OK
+from kvnode._core.txn.work_budget cimport COST_READ, read_cost, step_cost
 
 
 cdef inline bint satisfies(int32_t result, int sign) noexcept nogil:
@@ -63,7 +63,8 @@ cdef inline bint satisfies(int32_t result, int sign) noexcept nogil:
 
 
 cdef inline bint holds_for(const Compare *compare, const KeyValue *kv) noexcept nogil:
-    cdef int64_t ours = 0, theirs = 0
+    cdef int64_t ours = 0
+    cdef int64_t theirs = 0
     cdef kv_slice value = kv_slice(NULL, 0)
     if compare.target == TARGET_VALUE:
         if compare.union_case == UNION_VALUE:
@@ -91,26 +92,28 @@ cdef inline int load_key(
 ) noexcept nogil:
     """Reads the iterator's key as the view sees it. Returns REC_NONE if it does not exist there."""
     cdef uint64_t main
-    cdef uint32_t sub, steps = 0
-    cdef Record rec
-    if it.meta.mod_main <= view.revision and not with_value:
+    cdef uint32_t sub
+    cdef uint32_t steps = 0
+    cdef Record record
+    if it.entry.mod_main <= view.revision and not with_value:
         kv[0] = KeyValue(
-            it.key,
-            it.meta.create,
-            it.meta.mod_main,
-            it.meta.version,
-            kv_slice(NULL, 0),
-            it.meta.lease,
+            key=it.key,
+            create_revision=it.entry.create,
+            mod_revision=it.entry.mod_main,
+            version=it.entry.version,
+            value=kv_slice(NULL, 0),
+            lease=it.entry.lease,
         )
-        return REC_OK if meta_live(&it.meta) else REC_NONE
+        return REC_OK if entry_is_live(&it.entry) else REC_NONE
     cdef int rc = index_at(
-        view.ops, view.txn, it.key, &it.meta, view.revision, view.floor, &main, &sub, &steps
-    ) or required(read_record(view.ops, view.txn, main, sub, &rec, view.scratch))
+        view.ops, view.txn, it.key, &it.entry, view.revision, view.floor, &main, &sub, &steps
+    )
+    rc = rc or required(read_record(view.ops, view.txn, main, sub, &record, view.scratch))
     work[0] += steps * COST_READ  # 0 in the applier, which sees the latest revision
     if rc != REC_OK:
         return rc
-    work[0] += read_cost(rec.kv.n)
-    if rec.flags & REC_TOMBSTONE or decode_kv(rec.kv.p, rec.kv.n, kv) != CODE_OK:
+    work[0] += read_cost(record.kv.n)
+    if record.flags & REC_TOMBSTONE or decode_kv(record.kv.p, record.kv.n, kv) != CODE_OK:
         return REC_CORRUPT
     return REC_OK
 
@@ -129,7 +132,10 @@ cdef int compare_step(
     run.work = 0
     iter_init(&it, view.ops, view.txn, start, compare.range_end)
     iter_use_gaps(&it, view.gaps)
-    while run.holds and (rc := iter_next(&it)) == REC_OK:
+    while run.holds:
+        rc = iter_next(&it)
+        if rc != REC_OK:
+            break
         if work_max and run.work >= work_max:
             rc = RANGE_MORE
             break

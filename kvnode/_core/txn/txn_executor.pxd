@@ -4,8 +4,8 @@ from libc.stdint cimport uint64_t
 
 from kvnode._core.bytes.buf cimport kv_buf
 from kvnode._core.codec.kv_messages cimport RangeReq, TxnReq
-from kvnode._core.mvcc.budget cimport Budget
-from kvnode._core.mvcc.writer cimport Writer
+from kvnode._core.txn.work_budget cimport Budget
+from kvnode._core.txn.writer cimport KeyWriter
 
 # The puts checked so far. They are not in the store yet, but later operations may visit them.
 ctypedef struct PlannedPuts:
@@ -16,7 +16,7 @@ ctypedef struct PlannedPuts:
 
 # The machine has one TxnRun and reuses its buffers.
 ctypedef struct TxnRun:
-    Writer *writer
+    KeyWriter *writer
     Budget *budget
     PlannedPuts puts
     const RangeReq *deferred  # a Range that is not charged yet, or NULL
@@ -31,8 +31,8 @@ ctypedef struct TxnRun:
 
 cdef enum:
     # Once one call of apply has produced RESULTS_BYTES_MAX, large responses are dropped.
-    RESULTS_BYTES_MAX = 268435456
-    LARGE_RESPONSE_BYTES = 1048576
+    RESULTS_BYTES_MAX = 256 << 20
+    LARGE_RESPONSE_BYTES = 1 << 20
 
 # Returns whether to drop the response that starts at `at`. Its request is still executed.
 cdef inline bint too_large(const kv_buf *out, size_t at) noexcept nogil:

@@ -25,7 +25,24 @@ from kvnode._core.codec.publication cimport (
     next_guard,
     next_put,
 )
-from kvnode._core.mvcc.budget cimport (
+from kvnode._core.mvcc.key_index cimport (
+    IndexEntry,
+    IndexIter,
+    entry_is_live,
+    index_get,
+    iter_close,
+    iter_next,
+)
+from kvnode._core.mvcc.records cimport exists, must
+from kvnode._core.mvcc.stamps cimport hold_message
+from kvnode._core.shared.codes cimport (
+    CODE_CONFLICT,
+    CODE_FUTURE_REV,
+    CODE_OK,
+    CODE_REQUEST_TOO_LARGE,
+    CODE_TOO_MUCH_WORK,
+)
+from kvnode._core.txn.work_budget cimport (
     COST_LOOKUP,
     admit_put,
     charge_fully,
@@ -34,24 +51,7 @@ from kvnode._core.mvcc.budget cimport (
     work_limit,
     write_cost,
 )
-from kvnode._core.mvcc.key_index cimport (
-    IndexIter,
-    Meta,
-    index_get,
-    iter_close,
-    iter_next,
-    meta_live,
-)
-from kvnode._core.mvcc.records cimport exists, must
-from kvnode._core.mvcc.stamps cimport hold_message
-from kvnode._core.mvcc.writer cimport read_value, write_delete, write_put, writer_scan
-from kvnode._core.shared.codes cimport (
-    CODE_CONFLICT,
-    CODE_FUTURE_REV,
-    CODE_OK,
-    CODE_REQUEST_TOO_LARGE,
-    CODE_TOO_MUCH_WORK,
-)
+from kvnode._core.txn.writer cimport read_value, write_delete, write_put, writer_scan
 
 from kvnode.base.limits import PUBLISH_BYTES_MAX
 
@@ -90,7 +90,8 @@ cdef const uint8_t *find(
 
 cdef bint matches(const KeyPattern *pattern, kv_slice key, int64_t *ticks_left) noexcept nogil:
     """The earliest place of a part leaves most room for the rest, so there is no backtracking."""
-    cdef kv_slice first = pattern.parts[0], last = pattern.parts[pattern.parts_n - 1]
+    cdef kv_slice first = pattern.parts[0]
+    cdef kv_slice last = pattern.parts[pattern.parts_n - 1]
     cdef size_t i
     ticks_left[0] -= TICKS_PER_PATTERN + min(first.n + last.n, key.n) // BYTES_PER_TICK
     if pattern.parts_n == 1:
@@ -115,7 +116,7 @@ cdef bint covers(
     cdef size_t i
     if guard.range_end.n == 0:
         return True
-    if it.meta.lease or (guard.allow_new and <int64_t>it.meta.create > publication.revision):
+    if it.entry.lease or (guard.allow_new and <int64_t>it.entry.create > publication.revision):
         return False
     for i in range(publication.excluded_n):
         if matches(&publication.excluded[i], it.key, ticks_left):
@@ -124,25 +125,27 @@ cdef bint covers(
 
 
 cdef int check_guard(
-    Writer *writer, const Publication *publication, const Guard *guard, int64_t *ticks_left
+    KeyWriter *writer, const Publication *publication, const Guard *guard, int64_t *ticks_left
 ) except -1 nogil:
     cdef int64_t count = 0
     cdef int code = CODE_OK
     cdef IndexIter it
     writer_scan(writer, &it, guard.key, guard.range_end)
     while code == CODE_OK and exists(iter_next(&it)):
-        if meta_live(&it.meta) and covers(publication, guard, &it, ticks_left):
+        if entry_is_live(&it.entry) and covers(publication, guard, &it, ticks_left):
             count += 1
-            if <int64_t>it.meta.mod_main > publication.revision:
+            if <int64_t>it.entry.mod_main > publication.revision:
                 code = CODE_CONFLICT
         if ticks_left[0] < 0:
             code = CODE_TOO_MUCH_WORK
     iter_close(&it)
-    return code or (CODE_OK if count == guard.count else CODE_CONFLICT)
+    if code == CODE_OK and count != guard.count:
+        return CODE_CONFLICT
+    return code
 
 
 cdef int check_guards(
-    Writer *writer, Budget *budget, const Publication *publication
+    KeyWriter *writer, Budget *budget, const Publication *publication
 ) except -1 nogil:
     cdef int64_t ticks = work_limit(budget) * TICKS_PER_UNIT if budget.work_max else INT64_MAX
     cdef int64_t ticks_left = ticks
@@ -157,18 +160,22 @@ cdef int check_guards(
 # --- changes --------------------------------------------------------------------------------------
 
 cdef int check_change(
-    Writer *writer, const Publication *publication, kv_slice key, const PutReq *put, uint64_t *size
+    KeyWriter *writer,
+    const Publication *publication,
+    kv_slice key,
+    const PutReq *put,
+    uint64_t *size,
 ) except -1 nogil:
     """Checks a put or, if `put` is NULL, a delete. Adds its key and both values to *size."""
     cdef kv_slice old = kv_slice(NULL, 0)
-    cdef Meta meta
-    if exists(index_get(writer.ops, writer.txn, key, &meta)) and meta_live(&meta):
-        if 0 < publication.revision < <int64_t>meta.mod_main:
+    cdef IndexEntry entry
+    if exists(index_get(writer.ops, writer.txn, key, &entry)) and entry_is_live(&entry):
+        if 0 < publication.revision < <int64_t>entry.mod_main:
             return CODE_CONFLICT
-        if meta.size_code:
-            old.n = meta.size_code - 1
+        if entry.size_code:
+            old.n = entry.size_code - 1
         else:
-            read_value(writer, &meta, &old)
+            read_value(writer, &entry, &old)
     elif put == NULL and publication.revision:
         return CODE_CONFLICT
     size[0] += key.n + old.n
@@ -178,61 +185,63 @@ cdef int check_change(
 
 
 cdef int check_changes(
-    Writer *writer, Budget *budget, const Publication *publication
+    KeyWriter *writer, Budget *budget, const Publication *publication
 ) except -1 nogil:
-    cdef Items puts = publication.puts, deletes = publication.deletes
-    cdef uint64_t size = 0, stored = publication.message.n if puts.count else 0
+    cdef Items puts = publication.puts
+    cdef Items deletes = publication.deletes
+    cdef uint64_t size = 0
+    cdef uint64_t stored = publication.message.n if puts.count else 0
     cdef PutReq put
     cdef kv_slice key
     cdef int code = CODE_OK
     while code == CODE_OK and next_put(&puts, &put):
-        code = check_change(writer, publication, put.key, &put, &size) or admit_put(
-            writer, budget, &put, &stored
-        )
+        code = check_change(writer, publication, put.key, &put, &size)
+        code = code or admit_put(writer, budget, &put, &stored)
     while code == CODE_OK and next_delete(&deletes, &key):
-        code = check_change(writer, publication, key, NULL, &size) or charge_work(
-            budget, write_cost(key.n)
-        )
+        code = check_change(writer, publication, key, put=NULL, size=&size)
+        code = code or charge_work(budget, write_cost(key.n))
     return code or charge_space(budget, stored)
 
 
-cdef bint keeps_message(
-    Writer *writer, Budget *budget, const Publication *publication
+cdef bint admit_message(
+    KeyWriter *writer, Budget *budget, const Publication *publication
 ) except -1 nogil:
-    """Charges the message of deletes if it fits. With puts, check_changes has charged it."""
+    """Returns whether to store the message.
+
+    With puts, check_changes has charged its space already. For deletes, this charges it if it fits.
+    """
     cdef Items deletes = publication.deletes
     cdef kv_slice key
-    cdef Meta meta
+    cdef IndexEntry entry
     if publication.puts.count:
         return True
     while next_delete(&deletes, &key):
-        if exists(index_get(writer.ops, writer.txn, key, &meta)) and meta_live(&meta):
+        if exists(index_get(writer.ops, writer.txn, key, &entry)) and entry_is_live(&entry):
             return charge_space(budget, publication.message.n) == CODE_OK
     return False
 
 
-cdef int publish(Writer *writer, Budget *budget, const Publication *publication) except -1 nogil:
-    cdef Items puts = publication.puts, deletes = publication.deletes
-    cdef DeleteReq delete = DeleteReq(kv_slice(NULL, 0), kv_slice(NULL, 0), False)
+cdef int publish(KeyWriter *writer, Budget *budget, const Publication *publication) except -1 nogil:
+    cdef Items puts = publication.puts
+    cdef Items deletes = publication.deletes
+    cdef DeleteReq delete = DeleteReq(
+        key=kv_slice(NULL, 0), range_end=kv_slice(NULL, 0), prev_kv=False
+    )
     cdef PutReq put
     if publication.revision > writer.revision:
         return CODE_FUTURE_REV
     budget.writeless = puts.count + deletes.count == 0
-    cdef int code = check_guards(writer, budget, publication) or check_changes(
-        writer, budget, publication
-    )
+    cdef int code = check_guards(writer, budget, publication)
+    code = code or check_changes(writer, budget, publication)
     if code != CODE_OK:
         return code
-    if publication.message.n and keeps_message(writer, budget, publication):
-        writer.signature.message = publication.message
+    if publication.message.n and admit_message(writer, budget, publication):
+        writer.stamp_source.message = publication.message
     while next_put(&puts, &put):
-        write_put(writer, &put, NULL, NULL)
+        write_put(writer, &put, header=NULL, out=NULL)
     while next_delete(&deletes, &delete.key):
-        write_delete(writer, &delete, NULL, NULL)
-    if writer.signature.message.n:
-        must(
-            hold_message(
-                writer.ops, writer.txn, writer.revision + 1, publication.message, writer.sub
-            )
-        )
+        write_delete(writer, &delete, header=NULL, out=NULL)
+    if writer.stamp_source.message.n:
+        revision = writer.revision + 1
+        must(hold_message(writer.ops, writer.txn, revision, publication.message, writer.sub))
     return CODE_OK

@@ -1,0 +1,203 @@
+"""Finds the version of one key that a Range sees, and appends it to the RangeResponse.
+
+Caller: ranges.pyx. These functions run for every key, so they are inline. They return REC_*
+(records.pxd).
+"""
+
+from libc.stdint cimport int64_t, uint8_t, uint32_t, uint64_t
+from libc.string cimport memcmp, memmove
+
+from kvnode._core.bytes.buf cimport (
+    kv_buf,
+    kv_buf_grow,
+    kv_get_varint,
+    kv_rd,
+    kv_slice,
+    kv_varint_size,
+    kv_varint_write,
+)
+from kvnode._core.codec.field_numbers cimport (
+    TAG_KEY_VALUE_CREATE_REVISION,
+    TAG_KEY_VALUE_MOD_REVISION,
+    TAG_KEY_VALUE_VERSION,
+    TAG_RANGE_RESPONSE_KVS,
+)
+from kvnode._core.codec.kv_messages cimport (
+    SORT_BY_VALUE,
+    KeyValue,
+    RangeReq,
+    kv_size,
+    kv_write,
+    range_add,
+    range_add_keys_only,
+)
+from kvnode._core.mvcc.key_index cimport IndexEntry, entry_kv_bytes, index_at
+from kvnode._core.mvcc.records cimport (
+    REC_CORRUPT,
+    REC_NONE,
+    REC_OK,
+    Record,
+    key_of_kv,
+    read_head,
+    read_record,
+    required,
+)
+from kvnode._core.mvcc.stamps cimport append_stamp
+from kvnode._core.storage.store cimport kv_store
+
+cdef enum KeysMode:
+    KEYS_WITH_VALUE = 0  # the whole KeyValue
+    KEYS_BARE = 1  # key, create, mod, version: from the index, no record is read
+    KEYS_WITH_LEASE = 2  # everything but the value
+
+# The version of a key that a Range sees.
+ctypedef struct VisibleVersion:
+    uint64_t main
+    uint32_t sub
+    int64_t create
+    int64_t version
+    size_t kv_bytes  # size of its message; 0 if the index does not have it
+
+
+cdef inline int keys_mode_of(const RangeReq *request) noexcept nogil:
+    if not request.keys_only:
+        return KEYS_WITH_VALUE
+    return KEYS_WITH_LEASE if request.sort_target == SORT_BY_VALUE else KEYS_BARE
+
+
+cdef inline int64_t optional_field(kv_rd *reader, uint8_t tag) noexcept nogil:
+    if reader.p == reader.end or reader.p[0] != tag:
+        return 0
+    reader.p += 1
+    return kv_get_varint(reader)
+
+
+cdef inline int read_fields(
+    const kv_store *ops, void *txn, VisibleVersion *visible, kv_slice *key
+) noexcept nogil:
+    """Reads the key, create revision and version from the first chunk of the record."""
+    cdef Record record
+    cdef int rc = read_head(ops, txn, visible.main, visible.sub, &record) or key_of_kv(
+        record.kv, key
+    )
+    if rc != REC_OK:
+        return required(rc)
+    cdef kv_rd reader = kv_rd(p=key.p + key.n, end=record.kv.p + record.kv.n, bad=False)
+    visible.create = optional_field(&reader, TAG_KEY_VALUE_CREATE_REVISION)
+    optional_field(&reader, TAG_KEY_VALUE_MOD_REVISION)
+    visible.version = optional_field(&reader, TAG_KEY_VALUE_VERSION)
+    return REC_CORRUPT if reader.bad else REC_OK
+
+
+cdef inline int find_version(
+    const kv_store *ops,
+    void *txn,
+    kv_slice key,
+    const IndexEntry *entry,
+    uint64_t at,
+    uint64_t floor,
+    bint with_fields,
+    VisibleVersion *visible,
+    uint32_t *steps,
+) noexcept nogil:
+    """Finds the key's version at `at`. Its create and version need `with_fields`."""
+    if entry.mod_main <= at:
+        if entry.is_tombstone:
+            return REC_NONE
+        visible[0] = VisibleVersion(
+            main=entry.mod_main,
+            sub=entry.mod_sub,
+            create=entry.create,
+            version=entry.version,
+            kv_bytes=entry_kv_bytes(key.n, entry),
+        )
+        return REC_OK
+    visible.kv_bytes = 0
+    cdef int rc = index_at(ops, txn, key, entry, at, floor, &visible.main, &visible.sub, steps)
+    return read_fields(ops, txn, visible, &key) if rc == REC_OK and with_fields else rc
+
+
+cdef inline void add_bare(kv_buf *out, kv_slice key, const VisibleVersion *visible) noexcept nogil:
+    cdef KeyValue kv = KeyValue(
+        key=key,
+        create_revision=visible.create,
+        mod_revision=visible.main,
+        version=visible.version,
+        value=kv_slice(NULL, 0),
+        lease=0,
+    )
+    cdef size_t n = kv_size(&kv)
+    cdef uint8_t *dst = kv_buf_grow(out, 1 + kv_varint_size(n) + n)
+    if dst != NULL:
+        dst[0] = TAG_RANGE_RESPONSE_KVS
+        kv_write(kv_varint_write(dst + 1, n), &kv)
+
+
+cdef inline bint is_key(kv_slice kv, kv_slice key) noexcept nogil:
+    """Returns whether the message has this key. Detects an entry that points to a wrong record."""
+    cdef size_t lead = kv_varint_size(key.n) + 1
+    return kv.n >= lead + key.n and memcmp(kv.p + lead, key.p, key.n) == 0
+
+
+cdef inline int emit_plain(
+    const kv_store *ops,
+    void *txn,
+    int keys_mode,
+    kv_slice key,
+    VisibleVersion *visible,
+    kv_buf *scratch,
+    kv_buf *out,
+) noexcept nogil:
+    cdef Record record
+    cdef int rc
+    if keys_mode == KEYS_BARE:
+        rc = REC_OK if key.n else read_fields(ops, txn, visible, &key)
+        if rc == REC_OK:
+            add_bare(out, key, visible)
+        return rc
+    rc = read_record(ops, txn, visible.main, visible.sub, &record, scratch)
+    if rc != REC_OK:
+        return required(rc)
+    if key.n and not is_key(record.kv, key):
+        return REC_CORRUPT
+    if keys_mode == KEYS_WITH_VALUE:
+        range_add(out, record.kv)
+    elif range_add_keys_only(out, record.kv) != 0:
+        return REC_CORRUPT
+    return REC_OK
+
+
+cdef inline int add_stamp(
+    const kv_store *ops, void *txn, const VisibleVersion *visible, size_t at, kv_buf *out
+) noexcept nogil:
+    """Adds the stamp to the `kvs` field that starts at `at` and ends `out`."""
+    cdef Record record
+    cdef int rc = read_head(ops, txn, visible.main, visible.sub, &record)
+    if rc != REC_OK or out.err:
+        return required(rc)
+    cdef kv_rd field = kv_rd(p=out.p + at + 1, end=out.p + out.n, bad=False)
+    cdef size_t old_width = kv_varint_size(kv_get_varint(&field))
+    rc = append_stamp(ops, txn, &record, out)
+    cdef size_t n = out.n - at - 1 - old_width
+    cdef size_t width = kv_varint_size(n)
+    if width > old_width and kv_buf_grow(out, width - old_width) != NULL:
+        memmove(out.p + at + 1 + width, out.p + at + 1 + old_width, n)
+    if not out.err:
+        kv_varint_write(out.p + at + 1, n)
+    return rc
+
+
+cdef inline int emit(
+    const kv_store *ops,
+    void *txn,
+    const RangeReq *req,
+    kv_slice key,
+    VisibleVersion *visible,
+    bint with_stamp,
+    kv_buf *scratch,
+    kv_buf *out,
+) noexcept nogil:
+    """Appends one `kvs` field. `key` is empty for a sorted item, whose key is in the record."""
+    cdef size_t at = out.n
+    cdef int rc = emit_plain(ops, txn, keys_mode_of(req), key, visible, scratch, out)
+    return add_stamp(ops, txn, visible, at, out) if with_stamp and rc == REC_OK else rc

@@ -1,0 +1,328 @@
+"""Executes single operations (Put, DeleteRange, Range) and maintains the state hash.
+
+requests.pyx and txn_executor.pyx call it inside the apply loop's write transaction.
+
+Invariants:
+1. A record's prev points to the key's latest stored record, even to a compacted tombstone. So a
+   read that started before a compaction can still follow the chain. The price is that prev and
+   depth may differ between members, so the hash does not cover them.
+2. The sub-revisions of a revision are 0, 1, 2... in the order of writing.
+3. A write is never refused. Callers check first, so only the store can fail.
+4. Every write keeps TREE_LEASE_KEYS consistent with the record's lease (leases.pyx).
+5. All records of a revision have the same stamp. A request that writes nothing stores no author.
+"""
+
+from libc.stdint cimport uint8_t
+from libc.string cimport memset
+
+from kvnode._core.bytes.buf cimport kv_buf_clear, kv_buf_free, kv_buf_trim
+from kvnode._core.bytes.crc32c cimport kv_crc_init
+from kvnode._core.codec.kv_messages cimport (
+    KeyValue,
+    add_prev_kv,
+    decode_kv,
+    put_delete_response,
+    put_put_response,
+)
+from kvnode._core.mvcc.counts cimport (
+    KeyTally,
+    RecordPosition,
+    counter_add,
+    counter_flush,
+    counter_free,
+    counter_init,
+)
+from kvnode._core.mvcc.eras cimport eras_add, eras_next, eras_store
+from kvnode._core.mvcc.key_index cimport (
+    IndexIter,
+    entry_is_live,
+    index_get,
+    iter_close,
+    iter_init,
+    iter_next,
+    iter_use_gaps,
+    write_version,
+)
+from kvnode._core.mvcc.lease_keys cimport lease_attach, lease_detach
+from kvnode._core.mvcc.meta_values cimport NEVER_COMPACTED
+from kvnode._core.mvcc.ranges cimport range_execute
+from kvnode._core.mvcc.records cimport (
+    REC_CORRUPT,
+    REC_TOMBSTONE,
+    SCRATCH_KEEP,
+    Record,
+    check_memory,
+    exists,
+    id_key,
+    must,
+    raise_for,
+    read_record,
+)
+from kvnode._core.mvcc.stamps cimport number_author, number_user
+from kvnode._core.mvcc.tombstone_gaps cimport gaps_clear, gaps_remove
+from kvnode._core.shared.codes cimport CODE_KEY_NOT_FOUND, CODE_LEASE_NOT_FOUND, CODE_OK
+from kvnode._core.storage.store cimport TREE_LEASES
+from kvnode._core.txn.state_hash cimport EVENT_STAMP, fold_event_with_data, fold_record
+
+kv_crc_init()
+
+
+cdef void writer_init(KeyWriter *writer, const kv_store *ops) noexcept nogil:
+    memset(writer, 0, sizeof(KeyWriter))
+    writer.ops = ops
+    writer.revision = 1
+    writer_set_compacted(writer, NEVER_COMPACTED)
+    counter_init(&writer.counter, ops)
+
+
+cdef void writer_free(KeyWriter *writer) noexcept nogil:
+    counter_free(&writer.counter)
+    gaps_clear(&writer.gaps)
+    kv_buf_free(&writer.keys)
+    kv_buf_free(&writer.value)
+    kv_buf_free(&writer.prevs)
+
+
+cdef int writer_flush(KeyWriter *writer) except -1 nogil:
+    must(eras_store(&writer.eras, writer.ops, writer.txn))
+    counter_flush(&writer.counter, writer.txn)
+
+
+# --- reading --------------------------------------------------------------------------------------
+
+cdef void writer_scan(
+    KeyWriter *writer, IndexIter *it, kv_slice start, kv_slice end
+) noexcept nogil:
+    iter_init(it, writer.ops, writer.txn, start, end)
+    iter_use_gaps(it, &writer.gaps)
+
+
+cdef int read_entry(KeyWriter *writer, const IndexEntry *entry, kv_slice *message) except -1 nogil:
+    """Reads a live key's KeyValue. It points into the store, or into writer.value if chunked."""
+    cdef Record record
+    must(read_record(writer.ops, writer.txn, entry.mod_main, entry.mod_sub, &record, &writer.value))
+    if record.flags & REC_TOMBSTONE or not entry_is_live(entry):
+        raise_for(REC_CORRUPT)
+    message[0] = record.kv
+
+
+cdef int read_value(KeyWriter *writer, const IndexEntry *entry, kv_slice *value) except -1 nogil:
+    cdef kv_slice message
+    cdef KeyValue kv
+    read_entry(writer, entry, &message)
+    if decode_kv(message.p, message.n, &kv) != CODE_OK:
+        raise_for(REC_CORRUPT)
+    value[0] = kv.value
+
+
+cdef int read_range(
+    KeyWriter *writer, const RangeReq *request, RespHeader *header, kv_buf *out
+) except -1 nogil:
+    cdef int code
+    if out == NULL:
+        return 0
+    if request.range_end.n:
+        counter_flush(&writer.counter, writer.txn)
+    header.revision = visible_revision(writer)
+    cdef int rc = range_execute(
+        writer.ops,
+        writer.txn,
+        request,
+        current=header.revision,
+        compacted=writer.compacted,
+        floor=max(writer.compacted, 0),
+        header=header,
+        gaps=&writer.gaps,
+        buf=&writer.value,
+        out=out,
+        code=&code,
+    )
+    must(rc)
+    if code != CODE_OK:
+        raise_for(REC_CORRUPT)  # the caller has checked the revision
+
+
+cdef int find_lease(const kv_store *ops, void *txn, int64_t lease) noexcept nogil:
+    cdef uint8_t space[8]
+    cdef kv_slice value
+    return ops.get(txn, TREE_LEASES, id_key(space, lease), &value)
+
+
+# --- writing --------------------------------------------------------------------------------------
+
+cdef inline bint find_live(KeyWriter *writer, kv_slice key, IndexEntry *entry) except -1 nogil:
+    """Reads the key's entry, if it has one. Returns whether the key is live."""
+    return exists(index_get(writer.ops, writer.txn, key, entry)) and entry_is_live(entry)
+
+
+cdef inline int choose_author(KeyWriter *writer, uint32_t *number) except -1 nogil:
+    """Sets *number to the request's user if that exists, or else to its connection's author."""
+    cdef uint32_t user = writer.stamp_source.user
+    cdef kv_slice author = writer.stamp_source.author  # its kind, and then its name
+    if user and exists(number_user(&writer.authors, writer.ops, writer.txn, user, number)):
+        return 0
+    if author.n == 0:
+        number[0] = 0
+        return 0
+    cdef kv_slice name = kv_slice(author.p + 1, author.n - 1)
+    must(number_author(&writer.authors, writer.ops, writer.txn, author.p[0], name, number))
+
+
+cdef int stamp_revision(KeyWriter *writer) except -1 nogil:
+    """Makes the stamp of a new revision."""
+    cdef const StampSource *stamp_source = &writer.stamp_source
+    cdef Stamp *stamp = &writer.stamp
+    choose_author(writer, &stamp.author)
+    stamp.time_ms = eras_next(&writer.eras, stamp_source.clock_ms)
+    stamp.has_message = stamp_source.message.n != 0
+    eras_add(&writer.eras, writer.revision + 1, stamp.time_ms, writer.compacted)
+    if stamp.time_ms or stamp.author or stamp.has_message:
+        fold_event_with_data(
+            &writer.hash, EVENT_STAMP, stamp_source.message, stamp.time_ms, stamp.author
+        )
+
+
+cdef bint write_key(
+    KeyWriter *writer, KeyValue *kv, bint tombstone, IndexEntry *old
+) except -1 nogil:
+    """Calls write_version, then updates the counts, the lease's keys and the state hash."""
+    cdef uint32_t crc
+    cdef KeyTally change
+    if writer.sub == 0:
+        if tombstone and not find_live(writer, kv.key, old):
+            return False
+        stamp_revision(writer)
+    if not write_version(
+        writer.ops, writer.txn, kv, writer.sub, tombstone, &writer.stamp, old, &crc
+    ):
+        return False
+    if not entry_is_live(old):
+        gaps_remove(&writer.gaps, kv.key)
+    if tombstone or not entry_is_live(old):
+        change.live = -1 if tombstone else 1
+        change.entries = 1 if old.mod_main == 0 else 0
+        counter_add(
+            &writer.counter, writer.txn, kv.key, RecordPosition(kv.mod_revision, writer.sub), change
+        )
+    if old.lease:
+        must(lease_detach(writer.ops, writer.txn, old.lease, old.mod_main, old.mod_sub))
+    if kv.lease:
+        must(lease_attach(writer.ops, writer.txn, kv.lease, kv.mod_revision, writer.sub))
+    fold_record(&writer.hash, kv, writer.sub, tombstone)
+    writer.sub += 1
+    return True
+
+
+cdef int put_prepare(KeyWriter *writer, const PutReq *request) except -1 nogil:
+    cdef IndexEntry entry
+    if request.lease and not exists(find_lease(writer.ops, writer.txn, request.lease)):
+        return CODE_LEASE_NOT_FOUND
+    if request.ignore_value or request.ignore_lease:
+        if not find_live(writer, request.key, &entry):
+            return CODE_KEY_NOT_FOUND
+    return CODE_OK
+
+
+cdef int keep_old(KeyWriter *writer, const PutReq *request, KeyValue *kv) except -1 nogil:
+    """Fills in the key's current value or lease, for ignore_value and ignore_lease."""
+    cdef kv_slice value
+    cdef IndexEntry entry
+    must(index_get(writer.ops, writer.txn, request.key, &entry))
+    kv_buf_clear(&writer.value)
+    read_value(writer, &entry, &value)
+    if request.ignore_lease:
+        kv.lease = entry.lease
+    if request.ignore_value:
+        if writer.value.n == 0:  # the value is in the store, which is about to change
+            kv_put_bytes(&writer.value, value.p, value.n)
+            check_memory(writer.value.err)
+            value.p = writer.value.p
+        kv.value = value
+
+
+cdef int write_put(
+    KeyWriter *writer, const PutReq *request, RespHeader *header, kv_buf *out
+) except -1 nogil:
+    cdef KeyValue kv = KeyValue(
+        key=request.key,
+        create_revision=0,
+        mod_revision=writer.revision + 1,
+        version=0,
+        value=request.value,
+        lease=request.lease,
+    )
+    cdef kv_slice prev = kv_slice(NULL, 0)
+    cdef IndexEntry old
+    if request.ignore_value or request.ignore_lease:
+        keep_old(writer, request, &kv)
+    write_key(writer, &kv, tombstone=False, old=&old)
+    writer.puts += 1
+    writer.put_bytes += kv.key.n + kv.value.n
+    if out != NULL:
+        if request.prev_kv and entry_is_live(&old):
+            read_entry(writer, &old, &prev)
+        header.revision = visible_revision(writer)
+        put_put_response(out, header, prev)
+
+
+cdef bint delete_key(KeyWriter *writer, kv_slice key, IndexEntry *old) except -1 nogil:
+    """Writes a tombstone if the key is live, and returns whether it was."""
+    cdef KeyValue kv = KeyValue(
+        key=key,
+        create_revision=0,
+        mod_revision=writer.revision + 1,
+        version=0,
+        value=kv_slice(NULL, 0),
+        lease=0,
+    )
+    cdef bint deleted = write_key(writer, &kv, tombstone=True, old=old)
+    if deleted:
+        writer.deletes += 1
+    return deleted
+
+
+cdef int64_t delete_keys(KeyWriter *writer) except -1 nogil:
+    cdef uint32_t before = writer.sub
+    cdef size_t at = 0
+    cdef IndexEntry old
+    check_memory(writer.keys.err)
+    while at < writer.keys.n:
+        if not delete_key(writer, next_key(&writer.keys, &at), &old):
+            raise_for(REC_CORRUPT)
+    kv_buf_trim(&writer.keys, SCRATCH_KEEP)
+    return writer.sub - before
+
+
+cdef int add_prev(KeyWriter *writer, const IndexEntry *entry) except -1 nogil:
+    cdef kv_slice message
+    read_entry(writer, entry, &message)
+    add_prev_kv(&writer.prevs, message)
+    check_memory(writer.prevs.err)
+
+
+cdef int64_t write_delete(
+    KeyWriter *writer, const DeleteReq *request, RespHeader *header, kv_buf *out
+) except -1 nogil:
+    cdef bint with_prev = request.prev_kv and out != NULL
+    cdef int64_t deleted
+    cdef IndexIter it
+    cdef IndexEntry old
+    if request.range_end.n == 0:
+        deleted = 1 if delete_key(writer, request.key, &old) else 0
+        if deleted and with_prev:
+            add_prev(writer, &old)
+    else:
+        kv_buf_clear(&writer.keys)
+        writer_scan(writer, &it, request.key, request.range_end)
+        while exists(iter_next(&it)):
+            if entry_is_live(&it.entry):
+                push_key(&writer.keys, it.key)
+                if with_prev:
+                    add_prev(writer, &it.entry)
+        iter_close(&it)
+        deleted = delete_keys(writer)
+    if out != NULL:
+        header.revision = visible_revision(writer)
+        put_delete_response(out, header, deleted, writer.prevs.p, writer.prevs.n)
+    kv_buf_trim(&writer.prevs, SCRATCH_KEEP)
+    return deleted
