@@ -3,8 +3,8 @@
 `node.Node` accepts messages, ticks and proposals, and returns one `Ready` at a time.
 
 Reading order: the values (types, configuration, config), the parts of the state (log, progress,
-open_reads, state), the rules (quorum, reads, replication, election, heartbeats, membership), and
-the interface (ready, node). Only `codec` is compiled.
+state), the rules (quorum, transitions, reads, replication, election, heartbeats, membership), and
+the interface (ready, node). `codec` has the wire format.
 
 The caller's contract
 ---------------------
@@ -35,7 +35,7 @@ out earlier (such as a configuration) is durable first.
 Messages may be lost, repeated or reordered. Call `tick()` at a steady rate. A configuration change
 takes effect on each member when it is committed there.
 
-A leader saves messages that are rarely needed. If `commit_delayed` stays set for a few
+A leader leaves out messages that are rarely needed. If `commit_delayed` stays set for a few
 milliseconds, call `send_commit()`. If `reads.narrow` does, call `send_heartbeats()`. Both only
 shorten a wait, which the next tick would end too. So does `report_waiting(member)`: call it after
 you have proposed something for that follower.

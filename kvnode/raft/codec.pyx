@@ -32,11 +32,11 @@ from kvnode.raft.types import ENTRY_CONFIGURATION, MESSAGE_TYPES, Entry, Snapsho
 
 cdef enum:
     VERSION = 1
-    REJECT = 1
-    SNAPSHOT = 2
-    HEAD = 80
-    ENTRY = 24
-    SNAPSHOT_HEAD = 32
+    FLAG_REJECT = 1
+    FLAG_SNAPSHOT = 2
+    HEAD_BYTES = 80
+    ENTRY_HEAD_BYTES = 24
+    SNAPSHOT_HEAD_BYTES = 32
 
 cdef uint32_t ENTRY_TYPE_MAX = ENTRY_CONFIGURATION
 
@@ -44,7 +44,7 @@ cdef uint32_t ENTRY_TYPE_MAX = ENTRY_CONFIGURATION
 cdef size_t entries_size(entries) except? 0:
     cdef size_t size = 0
     for entry in entries:
-        size += ENTRY + <size_t> len((<tuple> entry)[3])
+        size += ENTRY_HEAD_BYTES + <size_t> len((<tuple> entry)[3])
     return size
 
 
@@ -57,7 +57,7 @@ cdef uint8_t *put_entries(uint8_t *p, entries) except NULL:
         kv_store_u64(p + 8, (<tuple> entry)[1])
         kv_store_u32(p + 16, (<tuple> entry)[2])
         kv_store_u32(p + 20, <uint32_t> len(data))
-        p += ENTRY
+        p += ENTRY_HEAD_BYTES
         if len(data):
             memcpy(p, <const char *> data, <size_t> len(data))
             p += len(data)
@@ -73,17 +73,23 @@ def encode_entries(entries):
 
 def encode_message(Message message not None):
     """Encode a `Message`."""
-    cdef bytes configuration = b"", out
+    cdef bytes configuration = b""
+    cdef bytes out
     cdef uint8_t *p
-    entries, snapshot = message.entries, message.snapshot
-    cdef size_t size = HEAD + entries_size(entries)
+    entries = message.entries
+    snapshot = message.snapshot
+    cdef size_t size = HEAD_BYTES + entries_size(entries)
     if snapshot is not None:
         configuration = encode_configuration(snapshot.configuration)
-        size += SNAPSHOT_HEAD + <size_t> len(configuration)
+        size += SNAPSHOT_HEAD_BYTES + <size_t> len(configuration)
     out = PyBytes_FromStringAndSize(NULL, <Py_ssize_t> size)
     p = <uint8_t *> PyBytes_AS_STRING(out)
-    p[0], p[1], p[3] = VERSION, <uint8_t> message.type, 0
-    p[2] = (REJECT if message.reject else 0) | (SNAPSHOT if snapshot is not None else 0)
+    p[0] = VERSION
+    p[1] = <uint8_t> message.type
+    p[2] = FLAG_REJECT if message.reject else 0
+    if snapshot is not None:
+        p[2] |= FLAG_SNAPSHOT
+    p[3] = 0
     kv_store_u32(p + 4, <uint32_t> len(entries))
     kv_store_u64(p + 8, message.to)
     kv_store_u64(p + 16, message.sender)
@@ -94,13 +100,15 @@ def encode_message(Message message not None):
     kv_store_u64(p + 56, message.hint)
     kv_store_u64(p + 64, message.context)
     kv_store_u64(p + 72, message.commit_term)
-    p = put_entries(p + HEAD, entries)
+    p = put_entries(p + HEAD_BYTES, entries)
     if snapshot is not None:
         kv_store_u64(p, snapshot.index)
         kv_store_u64(p + 8, snapshot.term)
         kv_store_u64(p + 16, snapshot.configuration_index)
         kv_store_u64(p + 24, <uint64_t> len(configuration))
-        memcpy(p + SNAPSHOT_HEAD, PyBytes_AS_STRING(configuration), <size_t> len(configuration))
+        memcpy(
+            p + SNAPSHOT_HEAD_BYTES, PyBytes_AS_STRING(configuration), <size_t> len(configuration)
+        )
     return out
 
 
@@ -114,56 +122,21 @@ def decode_message(data):
         PyBuffer_Release(&view)
 
 
-cdef object decode(const uint8_t *p, size_t n):
-    cdef const uint8_t *end = p + n
-    cdef const uint8_t *head = p
-    cdef uint32_t _, length, kind
-    cdef list entries = []
-    if n < HEAD:
+cdef Message decode_head(const uint8_t *head, size_t size):
+    """Return a message that still lacks its entries and its snapshot."""
+    if size < HEAD_BYTES:
         raise DecodeError("message: shorter than its header")
-    if p[0] != VERSION:
-        raise DecodeError(f"message: it has version {p[0]}, but this kvnode reads {<int>VERSION}")
-    if p[3] or p[2] & ~(REJECT | SNAPSHOT):
-        raise DecodeError(f"message: unknown flags {p[2]}")
-    if p[1] not in MESSAGE_TYPES:
-        raise DecodeError(f"message: unknown type {p[1]}")
-    if kv_load_u64(p + 8) == 0 or kv_load_u64(p + 16) == 0:
+    if head[0] != VERSION:
+        raise DecodeError(f"message: it has version {head[0]}, but this kvnode reads {<int>VERSION}")
+    if head[3] or head[2] & ~(FLAG_REJECT | FLAG_SNAPSHOT):
+        raise DecodeError(f"message: unknown flags {head[2]}")
+    if head[1] not in MESSAGE_TYPES:
+        raise DecodeError(f"message: unknown type {head[1]}")
+    if kv_load_u64(head + 8) == 0 or kv_load_u64(head + 16) == 0:
         raise DecodeError("message: the sender or recipient is 0")
-    p += HEAD
-    for _ in range(kv_load_u32(head + 4)):
-        if end - p < ENTRY:
-            raise DecodeError("message: an entry is truncated")
-        kind, length = kv_load_u32(p + 16), kv_load_u32(p + 20)
-        if length > <size_t> (end - p) - ENTRY or kind > ENTRY_TYPE_MAX:
-            raise DecodeError("message: an entry is truncated or of an unknown type")
-        entries.append(
-            new_tuple(
-                Entry,
-                (
-                    kv_load_u64(p),
-                    kv_load_u64(p + 8),
-                    kind,
-                    (<const char *> p)[ENTRY : ENTRY + length],
-                ),
-            )
-        )
-        p += ENTRY + length
-    snapshot = None
-    if head[2] & SNAPSHOT:
-        if end - p < SNAPSHOT_HEAD or kv_load_u64(p + 24) > <size_t> (end - p) - SNAPSHOT_HEAD:
-            raise DecodeError("message: the snapshot is truncated")
-        length = <uint32_t> kv_load_u64(p + 24)
-        snapshot = Snapshot(
-            kv_load_u64(p),
-            kv_load_u64(p + 8),
-            decode_configuration((<const char *> p)[SNAPSHOT_HEAD : SNAPSHOT_HEAD + length]),
-            kv_load_u64(p + 16),
-        )
-        p += SNAPSHOT_HEAD + length
-    if p != end:
-        raise DecodeError("message: bytes after its end")
     cdef Message message = Message.__new__(Message)
-    message.type, message.reject = head[1], (head[2] & REJECT) != 0
+    message.type = head[1]
+    message.reject = (head[2] & FLAG_REJECT) != 0
     message.to = kv_load_u64(head + 8)
     message.sender = kv_load_u64(head + 16)
     message.term = kv_load_u64(head + 24)
@@ -173,5 +146,45 @@ cdef object decode(const uint8_t *p, size_t n):
     message.hint = kv_load_u64(head + 56)
     message.context = kv_load_u64(head + 64)
     message.commit_term = kv_load_u64(head + 72)
-    message.entries, message.snapshot = tuple(entries), snapshot
+    return message
+
+
+cdef object decode(const uint8_t *p, size_t size):
+    cdef const uint8_t *end = p + size
+    cdef const uint8_t *head = p
+    cdef uint32_t _, length, kind
+    cdef bytes data
+    cdef list entries = []
+    cdef Message message = decode_head(head, size)
+    p += HEAD_BYTES
+    for _ in range(kv_load_u32(head + 4)):
+        if end - p < ENTRY_HEAD_BYTES:
+            raise DecodeError("message: an entry is truncated")
+        kind = kv_load_u32(p + 16)
+        length = kv_load_u32(p + 20)
+        if length > <size_t> (end - p) - ENTRY_HEAD_BYTES or kind > ENTRY_TYPE_MAX:
+            raise DecodeError("message: an entry is truncated or of an unknown type")
+        data = (<const char *> p)[ENTRY_HEAD_BYTES : ENTRY_HEAD_BYTES + length]
+        entries.append(new_tuple(Entry, (kv_load_u64(p), kv_load_u64(p + 8), kind, data)))
+        p += ENTRY_HEAD_BYTES + length
+    snapshot = None
+    if head[2] & FLAG_SNAPSHOT:
+        if (
+            end - p < SNAPSHOT_HEAD_BYTES
+            or kv_load_u64(p + 24) > <size_t> (end - p) - SNAPSHOT_HEAD_BYTES
+        ):
+            raise DecodeError("message: the snapshot is truncated")
+        length = <uint32_t> kv_load_u64(p + 24)
+        data = (<const char *> p)[SNAPSHOT_HEAD_BYTES : SNAPSHOT_HEAD_BYTES + length]
+        snapshot = Snapshot(
+            index=kv_load_u64(p),
+            term=kv_load_u64(p + 8),
+            configuration=decode_configuration(data),
+            configuration_index=kv_load_u64(p + 16),
+        )
+        p += SNAPSHOT_HEAD_BYTES + length
+    if p != end:
+        raise DecodeError("message: bytes after its end")
+    message.entries = tuple(entries)
+    message.snapshot = snapshot
     return message

@@ -109,9 +109,10 @@ def apply_change(configuration: Configuration, change: ConfigurationChange) -> C
     old = EMPTY if change.replace else configuration
     if old != EMPTY and len(change.changes) != 1:
         raise ConfigurationRefusedError("C3: a change must affect exactly one member")
-    voters, learners = set(old.voters), set(old.learners)
+    voters = set(old.voters)
+    learners = set(old.learners)
     for kind, member in change.changes:
-        _check_change(kind, member, member in voters, member in learners)
+        _check_change(kind, member, is_voter=member in voters, is_learner=member in learners)
         if kind != ChangeType.UPDATE:
             voters.discard(member)
             learners.discard(member)
@@ -196,6 +197,6 @@ def decode_change(data: bytes) -> ConfigurationChange:
             Change(ChangeType(kind), MemberID(member))
             for kind, member in _CHANGE.iter_unpack(data[_CHANGE_HEAD.size : context_at])
         )
-        return ConfigurationChange(changes, bytes(data[context_at:]), bool(flags))
+        return ConfigurationChange(changes, bytes(data[context_at:]), replace=bool(flags))
     except ValueError as error:
         raise DecodeError(f"configuration change: {error}") from error

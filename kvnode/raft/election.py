@@ -16,15 +16,14 @@ from collections.abc import Collection, Sequence
 from dataclasses import replace
 
 from kvnode.base.ids import MemberID, Term
-from kvnode.raft import replication, types
-from kvnode.raft.progress import REPLICATE, SNAPSHOT
+from kvnode.raft import replication, transitions, types
+from kvnode.raft.progress import SNAPSHOT
 from kvnode.raft.quorum import VoteResult, majority_value, tally
 from kvnode.raft.state import Raft
 from kvnode.raft.types import CANDIDATE, FOLLOWER, LEADER, NO_MEMBER, PRE_CANDIDATE, Message
 
 STAGGER_TICKS = 2  # between the early campaigns of two voters
 RECONNECT_TICKS = 6  # a leader tries to reconnect within half a second
-SILENT_CHECKS_MAX = 5  # a congested link loses heartbeats for a while, but still delivers entries
 
 
 def maybe_campaign(r: Raft) -> bool:
@@ -39,14 +38,14 @@ def maybe_campaign(r: Raft) -> bool:
 
 
 def _pre_campaign(r: Raft) -> None:
-    r.become_pre_candidate()
+    transitions.become_pre_candidate(r)
     r.messages += _vote_requests(r, types.PRE_VOTE, Term(r.term + 1), context=0)
     _count(r, r.id, granted=True)
 
 
 def campaign(r: Raft, transfer: bool) -> None:
     """Request votes in a new term, as soon as the term and this member's vote are durable (R5)."""
-    r.become_candidate()
+    transitions.become_candidate(r)
     context = types.CONTEXT_TRANSFER if transfer else 0
     r.messages_after_persist += _vote_requests(r, types.VOTE, r.term, context)
 
@@ -54,12 +53,12 @@ def campaign(r: Raft, transfer: bool) -> None:
 def _vote_requests(r: Raft, kind: int, term: Term, context: int) -> list[Message]:
     request = Message(
         kind,
-        NO_MEMBER,
-        r.id,
-        term,
-        r.log.last_index,
-        r.log.last_term,
-        r.log.committed,
+        to=NO_MEMBER,
+        sender=r.id,
+        term=term,
+        index=r.log.last_index,
+        log_term=r.log.last_term,
+        commit=r.log.committed,
         context=context,
         commit_term=r.log.term(r.log.committed),
     )
@@ -81,7 +80,7 @@ def learn_commit(r: Raft, message: Message) -> None:
 
 def on_vote_durable(r: Raft) -> None:
     """Count a candidate's own vote once it is on disk."""
-    if r.role == CANDIDATE and r.durable_term == r.term and r.durable_vote == r.id:
+    if r.role == CANDIDATE and r.own_vote_is_durable():
         _count(r, r.id, granted=True)
 
 
@@ -92,24 +91,19 @@ def on_vote_request(r: Raft, message: Message) -> None:
     electable without its vote.
     """
     learn_commit(r, message)
-    pre = message.type == types.PRE_VOTE
+    is_pre_vote = message.type == types.PRE_VOTE
     may_vote = (
         r.vote == message.sender
         or (r.vote == NO_MEMBER and r.leader == NO_MEMBER)
-        or (pre and message.term > r.term)
+        or (is_pre_vote and message.term > r.term)
     )
     up_to_date = r.log.is_up_to_date(message.index, message.log_term)
-    if r.withheld or not may_vote or not up_to_date:
+    if r.in_quarantine or not may_vote or not up_to_date:
         refuse_vote(r, message)
-        if (
-            pre
-            and not up_to_date
-            and r.leader_exited
-            and r.role == FOLLOWER
-            and r.leader == NO_MEMBER
-        ):
+        lost_its_leader = r.leader_exited and r.role == FOLLOWER and r.leader == NO_MEMBER
+        if is_pre_vote and not up_to_date and lost_its_leader:
             maybe_campaign(r)  # this member has the better log, so it doesn't wait for others
-    elif pre:
+    elif is_pre_vote:
         # Echo the request's term, because the candidate ignores responses to other campaigns.
         r.send(Message(types.PRE_VOTE_RESPONSE, message.sender, r.id, message.term))
         if r.leader_exited:
@@ -130,7 +124,9 @@ def _defer_to(r: Raft, request: Message) -> None:
     if r.leader or (r.role == PRE_CANDIDATE and same_log and r.id < request.sender):
         return
     timer = r.election_elapsed, r.random_election_ticks
-    r.become_follower(r.term, NO_MEMBER)  # clears `leader_exited`, so this happens only once
+    transitions.become_follower(
+        r, r.term, NO_MEMBER
+    )  # clears `leader_exited`, so this happens only once
     r.election_elapsed, r.random_election_ticks = timer
 
 
@@ -150,11 +146,11 @@ def _count(r: Raft, member: MemberID, granted: bool) -> None:
     r.votes.setdefault(member, granted)
     result = tally(r.configuration.voters, r.votes)
     if result == VoteResult.LOST:
-        r.become_follower(r.term, NO_MEMBER)
+        transitions.become_follower(r, r.term, NO_MEMBER)
     elif result == VoteResult.WON and r.role == PRE_CANDIDATE:
         campaign(r, transfer=False)
-    elif result == VoteResult.WON and r.durable_term == r.term and r.durable_vote == r.id:
-        r.become_leader()
+    elif result == VoteResult.WON and r.own_vote_is_durable():
+        transitions.become_leader(r)
 
 
 def report_gone(r: Raft, member: MemberID) -> None:
@@ -165,9 +161,9 @@ def report_gone(r: Raft, member: MemberID) -> None:
     if r.role != FOLLOWER or r.leader != member:
         return
     request = r.ignored_pre_vote  # from a member that noticed the exit first
-    r.become_follower(r.term, NO_MEMBER)
+    transitions.become_follower(r, r.term, NO_MEMBER)
     r.leader_exited = True
-    _campaign_staggered(r, member)
+    _campaign_staggered(r, without=member)
     if request is not None and r.role == FOLLOWER:
         on_vote_request(r, request)
 
@@ -184,44 +180,46 @@ def report_reached(r: Raft, members: Sequence[MemberID]) -> bool:
         return True
     if tally(r.configuration.voters, dict.fromkeys([r.id, *members], True)) != VoteResult.WON:
         return False
-    _campaign_staggered(r, NO_MEMBER, RECONNECT_TICKS if r.term > 1 else 0)
+    _campaign_staggered(r, without=NO_MEMBER, after_ticks=RECONNECT_TICKS if r.term > 1 else 0)
     return True
 
 
-def _campaign_staggered(r: Raft, without: MemberID, after: int = 0) -> None:
+def _campaign_staggered(r: Raft, without: MemberID, after_ticks: int = 0) -> None:
     """Schedule an early campaign. Voters campaign in the order of their ids, a few ticks apart."""
     others = [voter for voter in r.configuration.voters if voter != without]
     if r.id not in others or not r.promotable():
         return
-    due = after + STAGGER_TICKS * others.index(r.id)
+    due = after_ticks + STAGGER_TICKS * others.index(r.id)
     r.election_elapsed = 0
-    r.random_election_ticks = min(due or STAGGER_TICKS * len(others), r.config.election_ticks)
+    # The voter that campaigns now tries again after all others have had their chance.
+    timeout = due or STAGGER_TICKS * len(others)
+    r.random_election_ticks = min(timeout, r.config.election_ticks)
     if due == 0:
         maybe_campaign(r)
 
 
-def maybe_successor(r: Raft, but: Collection[int] = ()) -> MemberID | None:
+def maybe_successor(r: Raft, excluded: Collection[int] = ()) -> MemberID | None:
     """Return the voter with the longest log among those that could take over from this leader.
 
-    A voter can't if it is silent, in quarantine, waiting for a snapshot, or in `but`.
+    A voter can't if it is silent, in quarantine, waiting for a snapshot, or in `excluded`.
     """
-    able = [
+    eligible = [
         member
         for member, progress in sorted(r.progress.items())
         if member in r.configuration.voters
-        and member not in r.quarantined
-        and member not in but
+        and member not in r.quarantined_peers
+        and member not in excluded
         and progress.recent_active
         and progress.state != SNAPSHOT
     ]
-    return max(able, key=lambda member: r.progress[member].match, default=None)
+    return max(eligible, key=lambda member: r.progress[member].match, default=None)
 
 
 def give_up_leadership(r: Raft) -> None:
     """Step down now, and ask the successor to take over."""
     if successor := maybe_successor(r):
         r.send_to(successor, types.TIMEOUT_NOW)
-    r.become_follower(r.term, NO_MEMBER)
+    transitions.become_follower(r, r.term, NO_MEMBER)
 
 
 def maybe_step_down(r: Raft) -> None:
@@ -235,10 +233,7 @@ def check_quorum(r: Raft) -> None:
     """Step down unless a majority has responded. Runs once per election timeout."""
     active = {member: progress.recent_active for member, progress in r.progress.items()}
     if tally(r.configuration.voters, active | {r.id: True}) != VoteResult.WON:
-        r.become_follower(r.term, NO_MEMBER)
+        transitions.become_follower(r, r.term, NO_MEMBER)
         return
     for progress in r.progress.values():
-        progress.silent_checks = 0 if progress.recent_active else progress.silent_checks + 1
-        if progress.silent_checks >= SILENT_CHECKS_MAX and progress.state == REPLICATE:
-            progress.become_probe()  # stop pipelining, and stop keeping entries in memory for it
-        progress.recent_active = False
+        progress.on_quorum_check()

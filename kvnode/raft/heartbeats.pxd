@@ -7,7 +7,7 @@ from kvnode.raft.progress cimport Progress
 from kvnode.raft.state cimport Raft
 from kvnode.raft.types cimport Message
 
-cdef str PROBE, REPLICATE, SNAPSHOT
+cdef str REPLICATE, SNAPSHOT
 
 @cython.locals(progress=Progress)
 cpdef on_heartbeat_response(Raft r, Message message)

@@ -9,9 +9,9 @@ Invariants, asserted:
 """
 
 from kvnode.base.ids import Index
-from kvnode.raft import replication
+from kvnode.raft import replication, transitions
 from kvnode.raft.errors import LogLostError, MessageError
-from kvnode.raft.progress import PROBE, REPLICATE, SNAPSHOT, Progress
+from kvnode.raft.progress import REPLICATE, SNAPSHOT, Progress
 from kvnode.raft.state import Raft
 from kvnode.raft.types import APPEND_RESPONSE, HEARTBEAT_RESPONSE, NUMBER_MAX, Message
 
@@ -21,19 +21,12 @@ from kvnode.raft.types import APPEND_RESPONSE, HEARTBEAT_RESPONSE, NUMBER_MAX, M
 def on_heartbeat_response(r: Raft, message: Message) -> None:
     """Mark the follower as active, and resend entries that may have been lost."""
     progress = r.progress[message.sender]
-    progress.recent_active = True
-    progress.known_commit = max(progress.known_commit, message.commit)
+    progress.on_response(message.commit)
     if message.index > progress.match:
         _raise_match(r, message, progress)
-    # Each read causes a heartbeat. An APPEND for each would fill the queue of a slow link.
-    if progress.state == SNAPSHOT or (progress.state == REPLICATE and r.now < progress.check_after):
-        return
-    progress.paused = False
-    unacknowledged = progress.match < r.log.last_index and progress.next > progress.match + 1
-    if progress.state == PROBE or unacknowledged:
+    if progress.start_loss_check(r.now, r.log.last_index):
         # If the window is full, this APPEND is empty. Its rejection reveals the lost entries.
         replication.send_append(r, message.sender, progress)
-        progress.check_after = r.now + 1
 
 
 def _raise_match(r: Raft, message: Message, progress: Progress) -> None:
@@ -46,7 +39,7 @@ def _raise_match(r: Raft, message: Message, progress: Progress) -> None:
         raise MessageError(f"P3: {message.sender} has {message.index}, never sent")
     progress.maybe_update(message.index)
     if progress.state == REPLICATE:
-        progress.acknowledged(message.index)
+        progress.free_window(message.index)
     elif progress.state == SNAPSHOT and progress.match + 1 >= r.log.storage.first_index:
         progress.become_probe()
         progress.become_replicate()
@@ -65,7 +58,7 @@ def on_heartbeat(r: Raft, message: Message) -> None:
                 " the data directory is old; remove the member and add it again"
             )
         replication.commit_to(r, message.commit)
-    index = Index(0) if r.withheld else min(r.log.committed, r.log.persisted)
+    index = Index(0) if r.in_quarantine else min(r.log.committed, r.log.persisted)
     r.send(
         Message(
             HEARTBEAT_RESPONSE,
@@ -91,5 +84,5 @@ def on_snapshot(r: Raft, message: Message) -> None:
         replication.acknowledge(r, message.sender, snapshot.index)
     else:
         r.log.restore(snapshot)
-        r.set_configuration(snapshot.configuration, snapshot.configuration_index)
+        transitions.set_configuration(r, snapshot.configuration, snapshot.configuration_index)
         r.send_after_persist(Message(APPEND_RESPONSE, message.sender, r.id, r.term, snapshot.index))

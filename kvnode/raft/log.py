@@ -32,7 +32,7 @@ from kvnode.base.ids import Index, MemberID, Term
 from kvnode.base.limits import MIB
 from kvnode.base.tuples import new_tuple
 from kvnode.raft.config import LogStorage
-from kvnode.raft.configuration import ConfigurationChange, decode_change
+from kvnode.raft.configuration import ConfigurationChange, decode_change, encode_change
 from kvnode.raft.errors import CompactedError, LogLostError
 from kvnode.raft.types import ENTRY_CONFIGURATION, Entry, Snapshot, Span, data_bytes
 
@@ -70,15 +70,18 @@ class RaftLog:
                 " data directory is old or damaged; remove the member and add it again"
             )
         self.storage = storage
-        self.last_index = self.persisted = self.handed = last
+        self.last_index = last
+        self.handed = last  # the entries up to here were handed out to be written
+        self.persisted = last
         self.last_term = snapshot_term if last == snapshot_index else storage.term(last)
-        self._run_starts = [last]
+        self._run_starts = [last]  # a run is a series of entries of one term
         self._run_terms = [self.last_term]
         self.tail: list[Entry] = []
         self.tail_first = last + 1
         self.tail_bytes = 0
         self.committed = committed
-        self.handed_applying = self.applied = applied
+        self.handed_applying = applied  # the entries up to here were handed out to be applied
+        self.applied = applied
         self.in_flight: list[PendingWrite] = []
         self.snapshot: Snapshot | None = None  # accepted, but its record is not durable yet
         self.changes: deque[tuple[Index, ConfigurationChange]] = deque()  # above `committed`
@@ -151,6 +154,12 @@ class RaftLog:
         self._push(new_tuple(Entry, (self.last_index + 1, term, kind, data)))
         return self.last_index
 
+    def append_change(self, term: Term, change: ConfigurationChange) -> Index:
+        """Append a configuration change on the leader and return its index."""
+        index = self.append_own(term, ENTRY_CONFIGURATION, encode_change(change))
+        self.changes.append((index, change))
+        return index
+
     def _push(self, entry: Entry) -> None:
         index, term, _, data = entry
         assert index == self.last_index + 1, "L1: gap"
@@ -214,9 +223,12 @@ class RaftLog:
         assert index > self.committed, "L4: snapshot at or below the commit index"
         self.lower_pending_writes(self.committed)
         self.snapshot = snapshot
-        self.tail, self.tail_first, self.tail_bytes = [], index + 1, 0
+        self.tail = []
+        self.tail_first = index + 1
+        self.tail_bytes = 0
         self.last_term = snapshot.term
-        self._run_starts, self._run_terms = [index], [snapshot.term]
+        self._run_starts = [index]
+        self._run_terms = [snapshot.term]
         self.last_index = self.handed = self.committed = self.handed_applying = index
         self.changes.clear()
 
@@ -237,7 +249,7 @@ class RaftLog:
     def take_appliable(self) -> Span | None:
         """Hand out the entries that have become ready to apply, if there are any."""
         first = self.handed_applying + 1
-        last = self.committed if self.committed < self.persisted else self.persisted
+        last = min(self.committed, self.persisted)
         if last < first:
             return None
         self.handed_applying = last
@@ -255,11 +267,17 @@ class RaftLog:
                 self.snapshot = None
         return write
 
+    def applied_to(self, index: Index) -> None:
+        """Record that the state machine has applied all entries up to `index`."""
+        assert index <= self.handed_applying, "L5: applied an entry that was not handed out"
+        self.applied = max(self.applied, index)
+
     def trim(self, keep_after: int, tail_bytes_max: int) -> None:
         """Drop durable entries from the tail up to `keep_after`, and further if it is too large."""
         count = 0
         for index, _, _, data in self.tail:
-            if index > self.persisted or (index > keep_after and self.tail_bytes <= tail_bytes_max):
+            is_kept = index > keep_after and self.tail_bytes <= tail_bytes_max
+            if is_kept or index > self.persisted:
                 break
             self.tail_bytes -= len(data)
             count += 1
@@ -268,3 +286,8 @@ class RaftLog:
             self.tail_first += count
         if self.snapshot is None:
             assert self.tail_first <= self.persisted + 1, "L3: dropped an entry that is not durable"
+
+    def check(self) -> None:
+        """Assert that the tail matches its counters. For tests."""
+        assert self.tail_first + len(self.tail) == self.last_index + 1
+        assert self.tail_bytes == data_bytes(self.tail)

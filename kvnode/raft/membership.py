@@ -16,12 +16,10 @@ from kvnode.raft.configuration import (
     ChangeType,
     ConfigurationChange,
     apply_change,
-    encode_change,
 )
 from kvnode.raft.errors import ConfigurationRefusedError, LearnerNotReadyError
 from kvnode.raft.progress import SNAPSHOT
 from kvnode.raft.state import Raft
-from kvnode.raft.types import ENTRY_CONFIGURATION
 
 
 def propose(r: Raft, change: Change, context: bytes) -> tuple[Index, Term]:
@@ -34,12 +32,11 @@ def propose(r: Raft, change: Change, context: bytes) -> tuple[Index, Term]:
     if not r.term_committed():
         raise ConfigurationRefusedError("the leader has not committed an entry of its term yet")
     content = ConfigurationChange((change,), context)
-    apply_change(r.configuration, content)
+    apply_change(r.configuration, content)  # raises if the change is not possible
     if change.type == ChangeType.PROMOTE:
         _check_caught_up(r, change.member)
     assert not r.log.changes, "R6: two changes in flight"
-    index = r.log.append_own(r.term, ENTRY_CONFIGURATION, encode_change(content))
-    r.log.changes.append((index, content))
+    index = r.log.append_change(r.term, content)
     r.pending_configuration_index = index
     return index, r.term
 

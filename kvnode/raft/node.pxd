@@ -20,5 +20,6 @@ cdef class Node(Raft):
     cdef bint _step_term(self, Message message)
     cdef _step_leader(self, Message message)
     cdef _step_follower(self, Message message)
+    cdef _on_leader_contact(self, uint64_t leader)
     cpdef Ready ready(self)
     cpdef on_persisted(self, uint64_t number)

@@ -5,11 +5,12 @@ randomness of its own, and its only I/O is reading the log storage. Messages ent
 which checks their term and passes them on by role.
 """
 
+from collections.abc import Iterable
 from contextlib import suppress
 
 from kvnode.base.ids import Index, MemberID, Term
 from kvnode.base.tuples import new_tuple
-from kvnode.raft import election, heartbeats, membership, reads, replication, types
+from kvnode.raft import election, heartbeats, membership, reads, replication, transitions, types
 from kvnode.raft.config import NodeConfig
 from kvnode.raft.configuration import Change, encode_change, first_change
 from kvnode.raft.errors import (
@@ -47,7 +48,7 @@ class Node(Raft):
 
     def __init__(self, config: NodeConfig) -> None:
         super().__init__(config)
-        self.become_follower(self.term, NO_MEMBER)
+        transitions.become_follower(self, self.term, NO_MEMBER)
         if self.log.last_index == 0 and self.term == 0 and config.configuration.voters:
             self._bootstrap()
         # Applied entries are committed, even if the last durable hard state is older.
@@ -57,10 +58,10 @@ class Node(Raft):
     def _bootstrap(self) -> None:
         """Append the entry that all founders share, so that later members find it in the log."""
         change = first_change(self.configuration, self.config.bootstrap_context)
-        self.become_follower(Term(1), NO_MEMBER)
+        transitions.become_follower(self, Term(1), NO_MEMBER)
         index = self.log.append_own(Term(1), types.ENTRY_CONFIGURATION, encode_change(change))
         self.log.commit_to(index)
-        self.set_configuration(self.configuration, index)
+        transitions.set_configuration(self, self.configuration, index)
 
     # Time.
 
@@ -100,26 +101,32 @@ class Node(Raft):
         """Tell all followers the commit index. Call it if `commit_delayed` stays set too long."""
         replication.send_commit(self)
 
+    # What the caller knows about the members.
+
     def report_waiting(self, member: MemberID) -> None:
         """Report that a follower waits for the last entry, so its commit must not be delayed."""
         if member in self.progress:
-            self.progress[member].awaited = self.log.last_index
+            self.progress[member].on_proposal_appended(self.log.last_index)
+
+    def report_quarantined(self, members: Iterable[int]) -> None:
+        """Report which other members are in quarantine. None of them is chosen as a successor."""
+        self.quarantined_peers = set(members)
 
     def mute(self, muted: bool) -> None:
         """Stop or resume a leader's heartbeats and APPENDs. The others replace a muted leader."""
         self.muted = muted
 
-    def withhold(self, withheld: bool) -> None:
+    def set_quarantine(self, in_quarantine: bool) -> None:
         """Start or end a quarantine.
 
-        A withheld member does not lead, vote or acknowledge entries, but it accepts a snapshot.
+        A member in quarantine does not lead, vote or acknowledge entries, but it accepts a snapshot.
         Its earlier votes and acknowledgements remain valid.
         """
-        self.withheld = withheld
-        if withheld and self.role == LEADER:
+        self.in_quarantine = in_quarantine
+        if in_quarantine and self.role == LEADER:
             election.give_up_leadership(self)
-        elif withheld and self.role != FOLLOWER:
-            self.become_follower(self.term, NO_MEMBER)
+        elif in_quarantine and self.role != FOLLOWER:
+            transitions.become_follower(self, self.term, NO_MEMBER)
 
     # Proposals.
 
@@ -147,7 +154,7 @@ class Node(Raft):
     def _send_forwarded(self) -> None:
         """Send the queued proposals to the leader, or append them if this member leads by now."""
         for data in self.forwarding:  # one message each, to stay within the peer's size limit
-            entry = new_tuple(Entry, (0, 0, types.ENTRY_NORMAL, data))
+            entry = new_tuple(Entry, (0, 0, types.ENTRY_NORMAL, data))  # no index or term yet
             if self.role == LEADER:
                 self._propose_forwarded(entry)
             elif self.leader != NO_MEMBER:
@@ -230,7 +237,7 @@ class Node(Raft):
         if self.role != LEADER or progress is None or progress.state != SNAPSHOT:
             return False
         assert snapshot.index <= self.log.committed, "L5: snapshot above the commit index"
-        progress.pending_snapshot = snapshot.index
+        progress.on_snapshot_sent(snapshot.index)
         self.send_to(member, types.SNAPSHOT, snapshot=snapshot)
         return True
 
@@ -242,10 +249,7 @@ class Node(Raft):
         """
         progress = self.progress.get(member)
         if progress is not None and progress.state == SNAPSHOT:
-            if not delivered:
-                progress.pending_snapshot = 0
-            progress.become_probe()
-            progress.paused = True
+            progress.on_snapshot_ended(delivered)
 
     def report_unreachable(self, member: MemberID) -> None:
         """Report that messages to a member were lost, so that the leader stops pipelining."""
@@ -273,7 +277,7 @@ class Node(Raft):
         elif self.role == FOLLOWER:
             self._step_follower(message)
         elif kind in _FROM_LEADER:  # another candidate has won
-            self.become_follower(message.term, message.sender)
+            transitions.become_follower(self, message.term, message.sender)
             self._step_follower(message)
         elif kind in (types.PRE_VOTE_RESPONSE, types.VOTE_RESPONSE):
             election.on_vote_response(self, message)
@@ -295,7 +299,7 @@ class Node(Raft):
             if kind == types.PRE_VOTE or (kind == types.PRE_VOTE_RESPONSE and not message.reject):
                 return True
             leader = message.sender if kind in _FROM_LEADER else NO_MEMBER
-            self.become_follower(message.term, leader)
+            transitions.become_follower(self, message.term, leader)
             return True
         if kind in (types.APPEND, types.HEARTBEAT):
             # Make the stale leader step down. With pre-vote and check-quorum it ignores vote
@@ -329,7 +333,7 @@ class Node(Raft):
         # forwarded, they could loop between two members that take each other for the leader.
         kind = message.type
         if kind in _FROM_LEADER:
-            self.on_leader_contact(message.sender)
+            self._on_leader_contact(message.sender)
         if kind == types.APPEND:
             replication.on_append(self, message)
         elif kind == types.HEARTBEAT:
@@ -342,6 +346,16 @@ class Node(Raft):
         elif kind == types.TIMEOUT_NOW and self.promotable():
             election.campaign(self, transfer=True)
 
+    def _on_leader_contact(self, leader: MemberID) -> None:
+        """Record a message from the leader of this term, and reset the election timer."""
+        if self.leader != leader:
+            assert not self.leader, f"R2: {self.leader} leads this term"
+            self.leader = leader
+            transitions.draw_election_ticks(
+                self
+            )  # an early campaign may have shortened the timeout
+        self.election_elapsed = 0
+
     # The work for the caller, and its completion.
 
     def ready(self) -> Ready | None:
@@ -351,8 +365,8 @@ class Node(Raft):
         if self.reads.waiting or self.reads.remote or self.reads.forwarded:
             reads.advance(self)
         if self.progress and not self.muted:
-            steady = replication.replicate(self)
-            if not steady:
+            all_replicate = replication.replicate(self)
+            if not all_replicate:
                 replication.trim_tail(self)  # the tail is kept only for those that replicate
         return maybe_take(self)
 
@@ -364,15 +378,15 @@ class Node(Raft):
             return
         self.durable_commit = write.commit
         if write.term != self.durable_term or write.vote != self.durable_vote:
-            self.durable_term, self.durable_vote = write.term, write.vote
+            self.durable_term = write.term
+            self.durable_vote = write.vote
             election.on_vote_durable(self)
         replication.maybe_commit(self)
         replication.trim_tail(self)
 
     def on_applied(self, index: Index) -> None:
         """Report that the state machine has applied all entries up to `index`."""
-        assert index <= self.log.handed_applying, "L5: applied an entry that was not handed out"
-        self.log.applied = max(self.log.applied, index)
+        self.log.applied_to(index)
 
     @property
     def released(self) -> Index:
@@ -392,3 +406,11 @@ class Node(Raft):
             and committed >= self.term_first_index
             and self.pending_configuration_index <= committed
         )
+
+    def check(self) -> None:
+        """Assert that the counters match their queues. For tests."""
+        assert self.uncommitted_bytes == sum(size for _, size in self.uncommitted)
+        assert self.forwarding_bytes == sum(len(data) for data in self.forwarding)
+        self.log.check()
+        for progress in self.progress.values():
+            progress.check()

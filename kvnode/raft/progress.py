@@ -21,6 +21,8 @@ PROBE: Final = "probe"
 REPLICATE: Final = "replicate"
 SNAPSHOT: Final = "snapshot"
 
+SILENT_CHECKS_MAX = 5  # a congested link loses heartbeats for a while, but still delivers entries
+
 
 class Progress:
     """One follower as the leader sees it during one term."""
@@ -83,7 +85,54 @@ class Progress:
     def become_snapshot(self) -> None:
         self._enter(SNAPSHOT)
 
-    def sent(self, count: int, size: int) -> None:
+    def on_snapshot_sent(self, index: int) -> None:
+        self.pending_snapshot = index
+
+    def on_snapshot_ended(self, delivered: bool) -> None:
+        """Leave the state SNAPSHOT. The first probe waits for the response to a heartbeat."""
+        if not delivered:
+            self.pending_snapshot = 0
+        self.become_probe()
+        self.paused = True
+
+    def on_response(self, commit: int) -> None:
+        """Record that the follower is alive, and has reported this commit index."""
+        self.recent_active = True
+        self.known_commit = max(self.known_commit, commit)
+
+    def on_round_response(self, number: int) -> None:
+        self.acked_round = number
+
+    def on_append_accepted(self, clients_wait: bool) -> None:
+        self.clients_wait = clients_wait
+
+    def on_proposal_appended(self, index: int) -> None:
+        """Record that the entry at `index` has a proposal of this follower."""
+        self.awaited = index
+
+    def on_quorum_check(self) -> None:
+        """Start the next period in which the follower has to respond."""
+        self.silent_checks = 0 if self.recent_active else self.silent_checks + 1
+        if self.silent_checks >= SILENT_CHECKS_MAX and self.state == REPLICATE:
+            self.become_probe()  # stop pipelining, and stop keeping entries in memory for it
+        self.recent_active = False
+
+    def start_loss_check(self, now: int, last_index: int) -> bool:
+        """Resume after a heartbeat response. Return whether to send an APPEND to find losses."""
+        # Each read causes a heartbeat. An APPEND for each would fill the queue of a slow link.
+        if self.state == SNAPSHOT or (self.state == REPLICATE and now < self.check_after):
+            return False
+        self.paused = False
+        has_unacknowledged = self.match < last_index and self.next > self.match + 1
+        if self.state == PROBE or has_unacknowledged:
+            self.check_after = now + 1
+            return True
+        return False
+
+    def on_commit_sent(self, commit: int) -> None:
+        self.sent_commit = max(self.sent_commit, commit)
+
+    def on_append_sent(self, count: int, size: int) -> None:
         """Record an APPEND of `count` entries and `size` bytes that starts at `next`."""
         if self.state == REPLICATE and count:
             self.next += count
@@ -115,7 +164,7 @@ class Progress:
         self.paused = False
         return True
 
-    def acknowledged(self, index: int) -> None:
+    def free_window(self, index: int) -> None:
         """Remove the APPENDs up to `index` from the window."""
         while self.window and self.window[0][0] <= index:
             self.window_bytes -= self.window.popleft()[1]
@@ -124,6 +173,12 @@ class Progress:
     def keep_from(self) -> Index:
         """Return the oldest index that this follower still needs from the leader's log."""
         return Index((self.pending_snapshot or self.match) + 1)
+
+    def check(self) -> None:
+        """Assert the invariants. For tests."""
+        assert self.match < self.next, "P1"
+        assert self.state == REPLICATE or not self.window, "P2"
+        assert self.window_bytes == sum(size for _, size in self.window)
 
     def __str__(self) -> str:
         text = f"{self.state} match={self.match} next={self.next}"

@@ -25,4 +25,5 @@ def tally(voters: Sequence[MemberID], votes: Mapping[MemberID, bool]) -> VoteRes
     majority = len(voters) // 2 + 1
     if ballots.count(True) >= majority:
         return VoteResult.WON
-    return VoteResult.LOST if len(voters) - ballots.count(False) < majority else VoteResult.PENDING
+    votes_possible = len(voters) - ballots.count(False)
+    return VoteResult.LOST if votes_possible < majority else VoteResult.PENDING

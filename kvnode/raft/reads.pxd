@@ -2,9 +2,8 @@
 
 cimport cython
 
-from kvnode.raft.open_reads cimport Round
 from kvnode.raft.progress cimport Progress
-from kvnode.raft.state cimport Raft
+from kvnode.raft.state cimport Raft, Round
 from kvnode.raft.types cimport Message
 
 cdef object LEADER
@@ -19,6 +18,7 @@ cpdef on_round_response(Raft r, Message message)
 cpdef finish_rounds(Raft r)
 cdef _answer(Raft r, index, list contexts, list remote)
 cdef _forward(Raft r)
+cdef _send_batch(Raft r, number, list contexts)
 cpdef on_read_index(Raft r, Message message)
 cpdef bint request_is_quorum(Raft r, Message request)
 cpdef on_read_index_response(Raft r, Message message)

@@ -22,9 +22,8 @@ from kvnode.base.ids import Index, MemberID, Term
 from kvnode.base.tuples import new_tuple
 from kvnode.raft import types
 from kvnode.raft.errors import CompactedError, MessageError
-from kvnode.raft.open_reads import Round
 from kvnode.raft.quorum import majority_value
-from kvnode.raft.state import Raft
+from kvnode.raft.state import Raft, Round
 from kvnode.raft.types import LEADER, NO_MEMBER, Message, ReadState
 
 
@@ -78,17 +77,18 @@ def start_round(r: Raft, narrow: bool) -> None:
                 commit_term=commit_term,
             )
         )
-        progress.sent_commit = max(progress.sent_commit, commit)
+        progress.on_commit_sent(commit)
 
 
 def on_round_response(r: Raft, message: Message) -> None:
     """Count a heartbeat response."""
-    reads, progress = r.reads, r.progress[message.sender]
+    reads = r.reads
+    progress = r.progress[message.sender]
     if message.context <= progress.acked_round:
         return
     if message.context > reads.number:
         raise MessageError(f"D1: {message.sender} responded to future round {message.context}")
-    progress.acked_round = message.context
+    progress.on_round_response(message.context)
     finish_rounds(r)
 
 
@@ -138,22 +138,27 @@ def _answer(
 
 
 def _forward(r: Raft) -> None:
+    """Repeat the batches that the leader has not answered, and send it the new reads."""
     reads = r.reads
+    for number, (sent_at, contexts) in reads.forwarded.items():
+        if r.now - sent_at >= r.config.election_ticks:
+            _send_batch(r, number, contexts)
     if reads.waiting:
-        reads.forwarded[reads.next_batch] = (-1, reads.waiting)
+        _send_batch(r, reads.next_batch, reads.waiting)
         reads.next_batch += 1
         reads.waiting = []
-    for number, (sent, contexts) in reads.forwarded.items():
-        if sent < 0 or r.now - sent >= r.config.election_ticks:
-            reads.forwarded[number] = (r.now, contexts)
-            r.send_to_leader(types.READ_INDEX, log_term=r.term, context=number)
+
+
+def _send_batch(r: Raft, number: int, contexts: list[object]) -> None:
+    r.reads.forwarded[number] = (r.now, contexts)
+    r.send_to_leader(types.READ_INDEX, log_term=r.term, context=number)
 
 
 def on_read_index(r: Raft, message: Message) -> None:
     """On the leader, answer a follower's batch of reads, or queue it for the next round."""
     batch = (message.sender, message.context)
     if request_is_quorum(r, message) and may_answer(r):
-        _answer(r, r.log.committed, [], [batch])
+        _answer(r, r.log.committed, contexts=[], remote=[batch])
     elif batch not in r.reads.remote and len(r.reads.remote) < r.config.reads_waiting_max:
         r.reads.remote.append(batch)
 
@@ -172,4 +177,5 @@ def request_is_quorum(r: Raft, request: Message) -> bool:
 def on_read_index_response(r: Raft, message: Message) -> None:
     """Answer a forwarded batch. An unknown batch has already been answered or requeued."""
     if batch := r.reads.forwarded.pop(message.context, None):
-        _answer(r, message.index, batch[1], [])
+        _, contexts = batch
+        _answer(r, message.index, contexts, remote=[])

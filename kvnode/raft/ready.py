@@ -46,7 +46,8 @@ def maybe_take(r: Raft) -> Ready | None:
     """Hand out what has changed since the last Ready, or return None if nothing has."""
     if not _may_have_work(r):
         return None
-    log, reads = r.log, r.reads
+    log = r.log
+    reads = r.reads
     entries = log.take_unhanded()
     ready = Ready(
         entries,
@@ -58,12 +59,16 @@ def maybe_take(r: Raft) -> Ready | None:
         r.snapshot_requests,
     )
     # The Ready takes over even the empty lists, so that it never changes afterwards.
-    r.messages, r.messages_after_persist, reads.answered, r.snapshot_requests = [], [], [], []
+    r.messages = []
+    r.messages_after_persist = []
+    reads.answered = []
+    r.snapshot_requests = []
     _add_changed_state(r, ready)
     awaits_earlier_write = bool(ready.messages_after_persist and log.in_flight)
     if entries or ready.hard_state is not None or awaits_earlier_write:
         r.ready_number += 1
-        ready.needs_persist, ready.number = True, r.ready_number
+        ready.needs_persist = True
+        ready.number = r.ready_number
         log.in_flight.append(
             PendingWrite(ready.number, log.handed, r.term, r.vote, r.commit_handed)
         )
@@ -71,15 +76,14 @@ def maybe_take(r: Raft) -> Ready | None:
     if ready.messages_after_persist:  # everything is already durable
         ready.messages += ready.messages_after_persist
         ready.messages_after_persist = []
-    if (
+    has_work = (
         ready.committed
         or ready.messages
         or ready.soft_state
         or ready.read_states
         or ready.snapshot_requests
-    ):
-        return ready
-    return None
+    )
+    return ready if has_work else None
 
 
 def _may_have_work(r: Raft) -> object:
@@ -112,8 +116,11 @@ def _add_changed_state(r: Raft, ready: Ready) -> None:
     must_save = r.term != r.term_handed or r.vote != r.vote_handed
     commit_joins_write = bool(ready.entries) and log.committed != r.commit_handed
     if must_save or commit_joins_write or ready.configuration is not None:
-        r.term_handed, r.vote_handed, r.commit_handed = r.term, r.vote, log.committed
+        r.term_handed = r.term
+        r.vote_handed = r.vote
+        r.commit_handed = log.committed
         ready.hard_state = new_tuple(HardState, (r.term, r.vote, log.committed))
     if r.leader != r.leader_handed or r.role != r.role_handed:
-        r.leader_handed, r.role_handed = r.leader, r.role
+        r.leader_handed = r.leader
+        r.role_handed = r.role
         ready.soft_state = SoftState(r.leader, r.role)

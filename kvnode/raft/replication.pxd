@@ -12,7 +12,7 @@ cdef str PROBE, REPLICATE, SNAPSHOT
 cdef uint64_t CONTEXT_CLIENTS_WAIT, CONTEXT_COMMIT
 
 cpdef append(Raft r, data)
-@cython.locals(progress=Progress, steady=bint)
+@cython.locals(progress=Progress, all_replicate=bint)
 cpdef bint replicate(Raft r)
 @cython.locals(progress=Progress)
 cpdef send_commit(Raft r)

@@ -14,7 +14,7 @@ Invariants, asserted:
 from collections.abc import Sequence
 
 from kvnode.base.ids import Index, MemberID, Term
-from kvnode.raft import reads
+from kvnode.raft import reads, transitions
 from kvnode.raft.configuration import apply_change
 from kvnode.raft.errors import CompactedError, MessageError, OverloadedError, TransferringError
 from kvnode.raft.progress import PROBE, REPLICATE, SNAPSHOT, Progress
@@ -58,11 +58,13 @@ def replicate(r: Raft) -> bool:
     to follow. In the other cases it is delayed until the next entry or `send_commit`.
     Return whether all followers are in the state REPLICATE.
     """
-    last, committed, steady = r.log.last_index, r.log.committed, True
+    last = r.log.last_index
+    committed = r.log.committed
+    all_replicate = True
     r.commit_delayed = False
     for member, progress in r.progress.items():
         if progress.state != REPLICATE:
-            steady = False
+            all_replicate = False
         if progress.state == SNAPSHOT:
             continue
         while not progress.paused and (progress.next <= last or progress.state == PROBE):
@@ -72,7 +74,7 @@ def replicate(r: Raft) -> bool:
             send_append(r, member, progress, CONTEXT_COMMIT)
         elif progress.lacks_commit(committed):
             r.commit_delayed = True
-    return steady
+    return all_replicate
 
 
 def send_commit(r: Raft) -> None:
@@ -90,7 +92,8 @@ def send_append(r: Raft, member: MemberID, progress: Progress, context: int = 0)
     compacted, a snapshot is requested instead. A probe is repeated until it is answered, which
     takes long on a slow link. So it carries no entry but the empty one that starts the term.
     """
-    log, previous = r.log, Index(progress.next - 1)
+    log = r.log
+    previous = Index(progress.next - 1)
     entries: Sequence[Entry] = ()
     try:
         log_term = log.term(previous)
@@ -98,7 +101,7 @@ def send_append(r: Raft, member: MemberID, progress: Progress, context: int = 0)
             if progress.next <= log.last_index and not progress.window_full():
                 entries = log.entries(progress.next, r.config.message_bytes_max)
         elif progress.next == r.term_first_index:
-            entries = log.entries(progress.next, 0)[:1]
+            entries = log.entries(progress.next, max_bytes=0)[:1]
         elif progress.next < min(log.tail_first, log.storage.first_index):
             raise CompactedError(f"entry {progress.next} is no longer in the log")
     except CompactedError:
@@ -120,9 +123,8 @@ def send_append(r: Raft, member: MemberID, progress: Progress, context: int = 0)
             context=0 if entries else context,
         )
     )
-    progress.sent(len(entries), data_bytes(entries))
-    if progress.sent_commit < log.committed:
-        progress.sent_commit = log.committed
+    progress.on_append_sent(len(entries), data_bytes(entries))
+    progress.on_commit_sent(log.committed)
     return bool(entries)
 
 
@@ -146,9 +148,10 @@ def on_append(r: Raft, message: Message) -> None:
     A CONTEXT_COMMIT message gets a response only if it does not match the log. With single writes
     there can be one such message per entry, so responses would double the leader's work.
     """
-    if r.withheld:
+    if r.in_quarantine:
         return
-    log, last = r.log, message.index
+    log = r.log
+    last = message.index
     if last < log.committed:
         acknowledge(r, message.sender, log.committed)
     elif log.matches(last, message.log_term):
@@ -175,7 +178,7 @@ def acknowledge(r: Raft, leader: MemberID, index: Index) -> None:
         r.term,
         index,
         commit=r.durable_commit,
-        context=CONTEXT_CLIENTS_WAIT if r.clients_wait else 0,
+        context=CONTEXT_CLIENTS_WAIT if r.config.clients_wait() else 0,
     )
     if index <= r.log.persisted:
         r.send(response)
@@ -188,22 +191,23 @@ def acknowledge(r: Raft, leader: MemberID, index: Index) -> None:
 
 def on_append_response(r: Raft, message: Message) -> None:
     """Handle a follower's acknowledgement or rejection of an APPEND or a snapshot."""
-    log, member, index = r.log, message.sender, message.index
+    log = r.log
+    member = message.sender
+    index = message.index
     progress = r.progress[member]
-    progress.recent_active = True
-    if progress.known_commit < message.commit:
-        progress.known_commit = message.commit
+    progress.on_response(message.commit)
     if message.reject:
         _on_rejection(r, message, progress)
         return
     if index > log.last_index:
         raise MessageError(f"P3: {member} acknowledged {index}, never sent")
-    progress.clients_wait = message.context == CONTEXT_CLIENTS_WAIT
+    progress.on_append_accepted(clients_wait=message.context == CONTEXT_CLIENTS_WAIT)
     advanced = progress.maybe_update(index)
-    if not advanced and not (progress.state == PROBE and progress.match == index):
+    answers_probe = progress.state == PROBE and progress.match == index
+    if not advanced and not answers_probe:
         return
     if progress.state == REPLICATE:
-        progress.acknowledged(index)
+        progress.free_window(index)
     elif progress.state == PROBE:
         progress.become_replicate()
     elif progress.match + 1 >= log.storage.first_index:
@@ -230,11 +234,9 @@ def durable_on_quorum(r: Raft) -> Index:
     own = r.log.persisted
     if r.sole:
         return own
-    return Index(
-        majority_value(
-            [own if voter == r.id else r.progress[voter].match for voter in r.configuration.voters]
-        )
-    )
+    voters = r.configuration.voters
+    durable = [own if voter == r.id else r.progress[voter].match for voter in voters]
+    return Index(majority_value(durable))
 
 
 def maybe_commit(r: Raft) -> None:
@@ -266,12 +268,12 @@ def _enact_next_change(r: Raft) -> None:
     index, change = r.log.changes.popleft()
     if index <= r.configuration_index:  # a snapshot has brought a newer configuration
         return
-    r.set_configuration(apply_change(r.configuration, change), index)
+    transitions.set_configuration(r, apply_change(r.configuration, change), index)
     if r.role == LEADER:
         for member, progress in r.progress.items():  # a removed member is still among these
             if progress.state != SNAPSHOT:
                 send_append(r, member, progress)
-        r.track_members()
+        transitions.track_members(r)
         reads.finish_rounds(r)  # a leader that is now alone gets no more responses
         if r.transferee not in r.configuration.voters:
             r.transferee = NO_MEMBER

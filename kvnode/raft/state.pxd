@@ -3,16 +3,28 @@
 from libc.stdint cimport uint64_t
 
 from kvnode.raft.log cimport RaftLog
-from kvnode.raft.open_reads cimport Reads
 from kvnode.raft.types cimport Message
+
+cdef class Round:  # in the order of the dataclass
+    cdef public uint64_t number, index
+    cdef public list contexts, remote
+
+cdef class Reads:
+    cdef public list waiting, remote, answered, quickest
+    cdef public object rounds
+    cdef public uint64_t number, confirmed, next_batch
+    cdef public bint narrow
+    cdef public dict forwarded
+
+    cpdef Py_ssize_t open_count(self)
 
 cdef class Raft:
     cdef public RaftLog log
     cdef public Reads reads
     cdef public uint64_t id, term, vote, leader, transferee, pending_configuration_index
     cdef public Py_ssize_t election_elapsed, heartbeat_elapsed, random_election_ticks
-    cdef public bint sole, removed, withheld, leader_exited, muted, clients_wait, commit_delayed
-    cdef public object config, configuration, role, quarantined, ignored_pre_vote
+    cdef public bint sole, removed, in_quarantine, leader_exited, muted, commit_delayed
+    cdef public object config, configuration, role, quarantined_peers, ignored_pre_vote
     cdef public uint64_t durable_term, durable_vote, durable_commit
     cdef public uint64_t configuration_index, term_first_index, now, ready_number
     cdef public Py_ssize_t uncommitted_bytes, forwarding_bytes
@@ -24,6 +36,5 @@ cdef class Raft:
 
     cpdef send(self, Message message)
     cpdef send_after_persist(self, Message message)
-    cpdef on_leader_contact(self, uint64_t leader)
     cpdef bint is_voter(self)
     cpdef bint term_committed(self)

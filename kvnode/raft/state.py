@@ -1,9 +1,9 @@
-"""A member's Raft state and its four roles.
+"""A member's Raft state, as plain records.
 
-The other modules of this package are functions over a `Raft`. Callers use its subclass `Node`.
-Roles change only in the `become_*` methods.
+The rules of Raft are functions that read and assign these fields, in the other modules of this
+package. Code outside the package uses the subclass `Node`, and assigns no field.
 
-Invariants, asserted here or in the module named:
+Invariants, asserted in `transitions` or in the module named:
  R1 The term never decreases, and a member votes at most once per term.
  R2 A term has at most one leader (`node`).
  R3 A member becomes leader only after its vote for itself is durable.
@@ -16,24 +16,53 @@ Invariants, asserted here or in the module named:
 """
 
 from collections import deque
+from dataclasses import dataclass
 from typing import Any
 
 from kvnode.base.ids import Index, MemberID, Term
 from kvnode.raft.config import NodeConfig
-from kvnode.raft.configuration import Configuration
 from kvnode.raft.log import RaftLog
-from kvnode.raft.open_reads import Reads
 from kvnode.raft.progress import Progress
 from kvnode.raft.types import (
-    CANDIDATE,
-    ENTRY_NORMAL,
     FOLLOWER,
-    LEADER,
     NO_MEMBER,
-    PRE_CANDIDATE,
     Message,
+    ReadState,
     Snapshot,
 )
+
+
+@dataclass(eq=False, repr=False)
+class Round:
+    """A heartbeat round in progress."""
+
+    number: int
+    index: Index  # the commit index when the round started
+    contexts: list[object]  # this member's reads
+    remote: list[tuple[MemberID, int]]  # (follower, number of its batch)
+
+
+class Reads:
+    """Reads that are waiting, in flight or answered. The rules are in `reads`."""
+
+    def __init__(self, first_batch: int) -> None:
+        self.waiting: list[object] = []  # this member's reads that have no round yet
+        self.remote: list[tuple[MemberID, int]] = []  # followers' batches that have no round yet
+        self.rounds: deque[Round] = deque()
+        self.number = 0  # of the latest round
+        self.confirmed = 0  # the latest round that has had a quorum
+        self.quickest: list[MemberID] = []  # the followers in that quorum, if still valid
+        self.narrow = False  # the latest round waits for only these
+        self.next_batch = first_batch  # the number of the next batch to forward
+        self.forwarded: dict[int, tuple[int, list[object]]] = {}  # batch: (tick sent, reads)
+        self.answered: list[ReadState] = []
+
+    def open_count(self) -> int:
+        """Count the reads that wait here or were forwarded to the leader."""
+        count = len(self.waiting)
+        for _, contexts in self.forwarded.values():
+            count += len(contexts)
+        return count
 
 
 class Raft:
@@ -56,19 +85,20 @@ class Raft:
         self.reads = Reads(config.random.getrandbits(62))
         self.role = FOLLOWER
         self.leader = NO_MEMBER
-        self.clients_wait = True  # for commits; the caller keeps it current
 
         # Members.
         self.configuration = config.configuration
         self.configuration_index = config.configuration_index
         self.sole = self.configuration.voters == (self.id,)  # no other member votes
         self.removed = False  # a configuration change removed this member
-        self.withheld = False  # this member is in quarantine
-        self.quarantined: set[int] = set()  # other members; the caller keeps it current
+        self.in_quarantine = False  # see `Node.set_quarantine`
+        self.quarantined_peers: set[int] = set()  # see `Node.report_quarantined`
 
         # Time and elections.
         self.now = 0  # ticks since the start
-        self.election_elapsed = self.heartbeat_elapsed = self.random_election_ticks = 0
+        self.election_elapsed = 0
+        self.heartbeat_elapsed = 0
+        self.random_election_ticks = 0  # the current election timeout
         self.votes: dict[MemberID, bool] = {}
         self.leader_exited = False  # the process of this term's leader is gone
         self.ignored_pre_vote: Message | None = None  # the last one; see `hears_leader`
@@ -93,7 +123,8 @@ class Raft:
         # As of the last Ready.
         self.ready_number = 0
         self.term_handed, self.vote_handed, self.commit_handed = config.hard_state
-        self.leader_handed, self.role_handed = self.leader, self.role
+        self.leader_handed = self.leader
+        self.role_handed = self.role
         self.configuration_handed = self.configuration_index
         self.snapshot_handed: Snapshot | None = None
 
@@ -118,94 +149,18 @@ class Raft:
         """Queue a request for the leader. It carries no term, so it never waits for the disk."""
         self.messages.append(Message(kind, self.leader, self.id, Term(0), **fields))
 
-    # Roles.
-
-    def _reset(self, term: Term) -> None:
-        if term != self.term:
-            assert term > self.term, f"R1: term {self.term} -> {term}"
-            self.term = term
-            self.vote = NO_MEMBER
-        self.leader = NO_MEMBER
-        self.leader_exited = False
-        self.ignored_pre_vote = None
-        self.election_elapsed = 0
-        self.heartbeat_elapsed = 0
-        self.draw_election_ticks()
-        self.votes = {}
-        self.progress = {}
-        self.commit_delayed = False
-        self.transferee = NO_MEMBER
-        self.pending_configuration_index = Index(0)
-        self.uncommitted.clear()
-        self.uncommitted_bytes = 0
-        self.reads.role_changed()
-
-    def draw_election_ticks(self) -> None:
-        """Choose a new random election timeout."""
-        ticks = self.config.election_ticks
-        self.random_election_ticks = ticks + self.config.random.randrange(ticks)
-
-    def on_leader_contact(self, leader: MemberID) -> None:
-        """Record a message from the leader of this term, and reset the election timer."""
-        if self.leader != leader:
-            assert not self.leader, f"R2: {self.leader} leads this term"
-            self.leader = leader
-            self.draw_election_ticks()  # an early campaign may have shortened the timeout
-        self.election_elapsed = 0
-
-    def become_follower(self, term: Term, leader: MemberID) -> None:
-        self._reset(term)
-        self.role = FOLLOWER
-        self.leader = leader
-
-    def become_pre_candidate(self) -> None:
-        """Start a pre-vote, which changes neither the term nor the vote."""
-        assert self.role != LEADER, "R2: a leader does not campaign"
-        self.role = PRE_CANDIDATE
-        self.leader = NO_MEMBER
-        self.votes = {}
-
-    def become_candidate(self) -> None:
-        assert self.role != LEADER, "R2: a leader does not campaign"
-        self._reset(Term(self.term + 1))
-        self.role = CANDIDATE
-        self.vote = self.id
-
-    def become_leader(self) -> None:
-        assert self.role == CANDIDATE, "R3: only a candidate wins"
-        assert self.durable_term == self.term and self.durable_vote == self.id, "R3"
-        self._reset(self.term)
-        self.role = LEADER
-        self.leader = self.id
-        self.track_members()
-        # The uncommitted entries may include a configuration change, so wait for all of them.
-        self.pending_configuration_index = self.log.last_index
-        self.term_first_index = self.log.append_own(self.term, ENTRY_NORMAL, b"")
-
-    def track_members(self) -> None:
-        """Give the leader exactly one `Progress` for each other member of the configuration."""
-        members = self.configuration.members()
-        for member in self.progress.keys() - members:
-            del self.progress[member]
-        window = self.config.window_messages_max, self.config.window_bytes_max
-        for member in members:
-            if member != self.id and member not in self.progress:
-                self.progress[member] = Progress(self.log.last_index + 1, *window)
-
-    def set_configuration(self, configuration: Configuration, index: Index) -> None:
-        if self.id in self.configuration.members():
-            self.removed = self.id not in configuration.members()
-        self.configuration = configuration
-        self.configuration_index = index
-        self.sole = configuration.voters == (self.id,)
-        self.reads.quickest = []
+    # Questions.
 
     def is_voter(self) -> bool:
         return self.id in self.configuration.voters
 
+    def own_vote_is_durable(self) -> bool:
+        """Return whether the disk has this member's vote for itself in this term."""
+        return self.durable_term == self.term and self.durable_vote == self.id
+
     def promotable(self) -> bool:
         """Return whether this member may campaign."""
-        return self.is_voter() and self.log.snapshot is None and not self.withheld
+        return self.is_voter() and self.log.snapshot is None and not self.in_quarantine
 
     def hears_leader(self) -> bool:
         """Return whether this member has a live leader, and therefore ignores vote requests."""

@@ -63,7 +63,8 @@ class FaultRun:
             for _ in range(random.randrange(1, 6)):
                 self.deliver()
         elif dice < 0.47:
-            member.node.clients_wait = not member.node.clients_wait
+            waited = member.node.config.clients_wait()
+            member.node.config.clients_wait = lambda: not waited
             cluster.end_delays(member)
         elif dice < 0.80:
             cluster.take_ready(member)

@@ -29,7 +29,7 @@ image 1, old 1                 save an image of the disk, or restore it before a
 unused 2                       no client of this member waits for commits any more
 pause 1                        let the few milliseconds pass for which a leader delays messages
 mute 1, unmute 1               stop or resume heartbeats
-withhold 3, trust 3            enter or leave quarantine
+quarantine 3, trust 3          enter or leave quarantine
 offer 1 3                      make member 1 offer a snapshot to 3
 gone 1 2                       notify member 1 that the process of 2 has exited
 reached 1 2 3                  notify member 1, after its start, that it can reach 2 and 3
@@ -338,7 +338,7 @@ class Script(Cluster):
         one.storage, one.checkpoint = self.images[one.id]
 
     def do_unused(self, member: str) -> None:
-        self.of(member).node.clients_wait = False
+        self.of(member).node.config.clients_wait = lambda: False
 
     def do_pause(self, member: str) -> None:
         self.end_delays(self.of(member))
@@ -367,11 +367,11 @@ class Script(Cluster):
     def do_unmute(self, member: str) -> None:
         self.of(member).node.mute(False)
 
-    def do_withhold(self, member: str) -> None:
-        self.of(member).node.withhold(True)
+    def do_quarantine(self, member: str) -> None:
+        self.of(member).node.set_quarantine(True)
 
     def do_trust(self, member: str) -> None:
-        self.of(member).node.withhold(False)
+        self.of(member).node.set_quarantine(False)
 
     def do_offer(self, member: str, to: str) -> None:
         if not self.of(member).node.offer_snapshot(MemberID(int(to))):

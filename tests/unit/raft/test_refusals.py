@@ -151,7 +151,7 @@ def test_a_candidate_that_enters_quarantine_cannot_win(cluster: Cluster) -> None
     node = cluster.members[TWO].node
     node.step(Message(types.TIMEOUT_NOW, TWO, ONE, TERM))
     assert node.role == Role.CANDIDATE
-    node.withhold(True)
+    node.set_quarantine(True)
     cluster.stabilize()
     assert TWO not in cluster.leaders.values()
 

@@ -8,15 +8,17 @@ import pytest
 
 from kvnode.base.ids import MemberID
 from kvnode.raft.node import Node
+from kvnode.raft.transitions import set_configuration
 from kvnode.raft.types import TIMEOUT_NOW
 from tests.unit.raft.cluster import Cluster
 
 LAGGING, AHEAD = MemberID(2), MemberID(3)
 FLAWS: dict[str, Callable[[Node, MemberID], object]] = {
     "silent": lambda node, member: setattr(node.progress[member], "recent_active", False),
-    "quarantined": lambda node, member: node.quarantined.add(member),
+    "quarantined": lambda node, member: node.report_quarantined({*node.quarantined_peers, member}),
     "waiting for a snapshot": lambda node, member: node.offer_snapshot(member),
-    "learner": lambda node, member: node.set_configuration(
+    "learner": lambda node, member: set_configuration(
+        node,
         node.configuration._replace(
             voters=tuple(voter for voter in node.configuration.voters if voter != member),
             learners=(*node.configuration.learners, member),
@@ -37,13 +39,13 @@ def leader() -> Node:
 
 
 def asked_to_take_over(leader: Node) -> list[MemberID]:
-    leader.withhold(True)
+    leader.set_quarantine(True)
     return [message.to for message in leader.messages if message.type == TIMEOUT_NOW]
 
 
 def test_the_longest_log_wins(leader: Node) -> None:
     assert leader.maybe_successor() == AHEAD
-    assert leader.maybe_successor(but=[AHEAD]) == LAGGING
+    assert leader.maybe_successor(excluded=[AHEAD]) == LAGGING
     assert asked_to_take_over(leader) == [AHEAD]
     assert leader.maybe_successor() is None, "a follower has no successor"
 
@@ -56,6 +58,6 @@ def test_a_member_that_cannot_lead_is_passed_over(leader: Node, flaw: str) -> No
 
 
 def test_there_may_be_no_successor(leader: Node) -> None:
-    leader.quarantined = {LAGGING, AHEAD}
+    leader.report_quarantined({LAGGING, AHEAD})
     assert leader.maybe_successor() is None
     assert asked_to_take_over(leader) == []
