@@ -10,7 +10,8 @@ cdef bint _changes_members(list entries)
 
 cdef class ApplierLink:
     cdef public object peer, pid, floor
-    cdef public bint quarantined, installing
+    cdef public bint quarantined
+    cdef bint _paused
     cdef public Py_ssize_t backlog_max
     cdef public uint64_t sent_index, sent_commit
     cdef public list deferred
@@ -26,6 +27,8 @@ cdef class ApplierLink:
     cpdef offer(self, list entries, bint small)
     cpdef bint lacks_only_deferred(self)
     cdef _send_uncommitted(self, list entries)
-    @cython.locals(end=uint64_t, term=object)
+    @cython.locals(end=uint64_t)
     cpdef feed(self, log, uint64_t committed)
-    cdef _send_feed(self, commit, term, entries)
+    @cython.locals(term=object)
+    cdef _send_up_to(self, log, uint64_t end, uint64_t committed, entries)
+    cdef _send_feed(self, entries, commit=*, term=*)

@@ -24,7 +24,7 @@ from collections.abc import Sequence
 
 from kvnode.base.failpoint import armed, hit
 from kvnode.base.limits import MIB, QUEUE_BYTES
-from kvnode.net.frames import Frame
+from kvnode.net.frames import QUARANTINED, Frame, Hello
 from kvnode.net.link import Endpoint, Peer
 from kvnode.raft.codec import encode_entries
 from kvnode.raft.types import ENTRY_CONFIGURATION, Entry
@@ -49,7 +49,7 @@ class ApplierLink:
         self.pid = 0  # of the connected applier
         self.quarantined = False  # this member's state can't be trusted
         self.floor = 0  # the applied index when the quarantine started
-        self.installing = False  # a snapshot is being logged; INSTALL must be sent first
+        self._paused = False  # while a snapshot's record is being synced
         self.deferred: list[Entry] = []  # the newest entries, which wait for their commit
         self.deferred_at = 0.0  # the loop's time when the first of them was appended
         self.sent_index = self.sent_commit = 0
@@ -58,6 +58,25 @@ class ApplierLink:
         self._unapplied_bytes = 0
         self._unapplied_max = unapplied_max
         self.backlog_max = unapplied_max // 2
+
+    def on_connected(self, peer: Peer, hello: Hello) -> None:
+        """Register a new applier, which may be the stand-in for a quarantine."""
+        self.peer = peer
+        self.pid = hello.pid
+        self.quarantined = bool(hello.flags & QUARANTINED)
+        if self.quarantined:
+            self.floor = hello.applied_index
+
+    def on_gone(self) -> None:
+        """Record that the applier has exited. A quarantine lasts until the next one connects."""
+        self.peer = None
+
+    def pause(self) -> None:
+        """Send no entries until `unpause`, because INSTALL has to arrive before them."""
+        self._paused = True
+
+    def unpause(self) -> None:
+        self._paused = False
 
     def send(self, kind: int, *parts: bytes) -> bool:
         """Send one frame. Return False if no applier is connected."""
@@ -79,7 +98,7 @@ class ApplierLink:
             self._unapplied_bytes -= self._unapplied.popleft()[1]
 
     def can_feed(self) -> bool:
-        return self.peer is not None and not (self.installing or self.quarantined)
+        return self.peer is not None and not (self._paused or self.quarantined)
 
     def _has_space(self) -> bool:
         assert self.peer is not None
@@ -90,7 +109,8 @@ class ApplierLink:
         if self.deferred and first <= self.deferred[-1].index:
             self.deferred = [entry for entry in self.deferred if entry.index < first]
         if first <= self.sent_index:
-            self.sent_index, self._sent_term = first - 1, 0
+            self.sent_index = first - 1
+            self._sent_term = 0
             while self._unapplied and first <= self._unapplied[-1][0]:
                 self._unapplied_bytes -= self._unapplied.pop()[1]
 
@@ -112,7 +132,7 @@ class ApplierLink:
         """Send the entries if possible. Otherwise `feed` reads them from the log later."""
         if self.can_feed() and self._has_space() and entries[0].index == self.sent_index + 1:
             self.sent_index, self._sent_term, _, _ = entries[-1]
-            self._send_feed(0, 0, entries)
+            self._send_feed(entries)
 
     def feed(self, log: Log, committed: int) -> None:
         """Send the entries that the applier lacks, and the index up to which it may apply."""
@@ -123,7 +143,8 @@ class ApplierLink:
             self.deferred = []  # they will be read from the log
             return
         entries: Entries = ()
-        if deferred := self.deferred:
+        deferred = self.deferred
+        if deferred:
             is_tail = deferred[0].index == self.sent_index + 1 and deferred[-1].index == end
             if is_tail and committed <= self.sent_index:
                 end = self.sent_index  # they stay deferred
@@ -131,6 +152,10 @@ class ApplierLink:
                 self.deferred = []
                 if is_tail and self._has_space():
                     entries = deferred
+        self._send_up_to(log, end, committed, entries)
+
+    def _send_up_to(self, log: Log, end: int, committed: int, entries: Entries) -> None:
+        """Send `entries`, and then the log up to the index `end`, as far as there is space."""
         while True:
             if not entries and self.sent_index < end and self._has_space():
                 entries = log.entries(self.sent_index + 1, end + 1, SEND_BYTES)
@@ -142,16 +167,17 @@ class ApplierLink:
                 knows_term = commit == self.sent_index and self._sent_term != 0
                 term = self._sent_term if knows_term else log.term(commit)
                 assert term is not None
-                self._send_feed(commit, term, entries)
+                self._send_feed(entries, commit, term)
             elif entries:
-                self._send_feed(0, 0, entries)
+                self._send_feed(entries)
             else:
                 break
             entries = ()
         if self.sent_index < end:
             self._loop.turn_within(RETRY_SECONDS)
 
-    def _send_feed(self, commit: int, term: int, entries: Entries) -> None:
+    def _send_feed(self, entries: Entries, commit: int = 0, term: int = 0) -> None:
+        """Send a FEED frame. Without `commit` and its `term`, the commit index stays as it is."""
         assert self.peer is not None
         if armed and term:
             hit("commit-sending")
@@ -162,6 +188,11 @@ class ApplierLink:
         self._server.send(self.peer, _FEED, _FEED_HEAD.pack(commit, term), encoded)
         if armed and term:
             hit("commit-sent")
+
+    def check(self) -> None:
+        """Assert that the counters match their queues. For tests."""
+        assert self._unapplied_bytes == sum(size for _, size in self._unapplied)
+        assert len(self.deferred) <= DEFERRED_MAX
 
 
 def _changes_members(entries: list[Entry]) -> bool:

@@ -11,23 +11,25 @@ from kvnode.server.consensus.member_links cimport MemberLinks
 from kvnode.server.consensus.proposals cimport Proposals
 
 cdef int APPEND, PROPOSE, SNAPSHOT, _PROPOSE_FRAME, _READ_INDEX
-cdef object LEADER, WAITING, _READ_INDEX_OK, _decode_request, _encode_reply, decode_message
+cdef object LEADER, _READ_INDEX_OK, _decode_read_index, _encode_read_index_ok, decode_message
 
 cdef class Consensus:
     cdef public Node node
     cdef public Proposals proposals
     cdef public EntryPath entries
     cdef public MemberLinks members
-    cdef public Delay commit_delay, round_delay
-    cdef public object member, loop, server, wal, counters, gateways, leader, had_leader, space
-    cdef public object applier, handover, snapshots, disk, liveness, retention, leases, starts
+    cdef public Delay commit_timer, round_timer
+    cdef public object member, loop, server, wal, counters, gateways, leader, had_leader, quota
+    cdef public object applier, handover, disk, stall_monitor, retention, leases, old_copy_guard
+    cdef public object incoming_snapshots, outgoing_snapshots
     cdef public object upgrade, membership, integrity, ticks, ticks_per_heartbeat
 
     @cython.locals(kind=int)
     cpdef on_message(self, message)
     @cython.locals(message=RaftMessage)
     cpdef on_raft_message(self, frame)
+    cpdef bint parts_wait(self)
     cpdef propose(self)
     @cython.locals(ready=Ready)
-    cpdef take_readies(self)
+    cpdef take_readies(self, bint parts_wait)
     cpdef answer_reads(self, list states)

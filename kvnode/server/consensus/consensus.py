@@ -1,6 +1,6 @@
 """The consensus process, which runs Raft and owns the log (`member/wal`).
 
-This module connects the helpers of this folder and dispatches frames to them. `end_turn` drives
+This module connects the parts in this folder and dispatches frames to them. `end_turn` drives
 Raft, with the steps of `entry_path`. A single voter runs the same code as a cluster.
 
 Invariants:
@@ -22,7 +22,7 @@ import sys
 from math import ceil
 
 from kvnode._core.shared import metrics
-from kvnode._core.shared.counters import COMMIT, TERM, WAITING, SharedCounters
+from kvnode._core.shared.counters import COMMIT, TERM
 from kvnode.base.codes import Code
 from kvnode.base.errors import REPLACE_MEMBER, CallerError, DecodeError, DiskError
 from kvnode.base.ids import Index
@@ -47,8 +47,9 @@ from kvnode.raft.errors import LogLostError
 from kvnode.raft.node import Node
 from kvnode.raft.types import APPEND, LEADER, PROPOSE, SNAPSHOT, ReadState, SoftState, data_bytes
 from kvnode.server.consensus.applier_link import ApplierLink
+from kvnode.server.consensus.catch_up.incoming_snapshots import IncomingSnapshots
 from kvnode.server.consensus.catch_up.log_retention import LogRetention
-from kvnode.server.consensus.catch_up.snapshots import SnapshotTransfers
+from kvnode.server.consensus.catch_up.outgoing_snapshots import OutgoingSnapshots
 from kvnode.server.consensus.delay import Delay
 from kvnode.server.consensus.entry_path import LAG_SECONDS, EntryPath
 from kvnode.server.consensus.leases.expiry import LEASE_FRAMES, LeaseKeeper
@@ -72,13 +73,16 @@ from kvnode.storage.store import is_damage
 log = logging.getLogger("consensus")
 
 FETCH_BYTES = MIB // 8
-TICK_MS_MAX = 100  # the helpers' constants of time rely on this, whatever the flags say
+TICK_MS_MAX = 100  # the parts' timeouts rely on this, whatever the flags say
 SPARES_SECONDS = 1.0
 ABSENT_SECONDS = 5.0
 NARROW_ROUND_SECONDS = 0.003  # longer than a follower's blocking sync (`entry_path.QUICK_US`)
 # Looking these up for each request would be slow.
-_PROPOSE_FRAME, _READ_INDEX, _READ_INDEX_OK = Frame.PROPOSE, Frame.READ_INDEX, Frame.READ_INDEX_OK
-_decode_request, _encode_reply = ReadIndex.numbers.unpack, ReadIndexOk.numbers.pack
+_PROPOSE_FRAME = Frame.PROPOSE
+_READ_INDEX = Frame.READ_INDEX
+_READ_INDEX_OK = Frame.READ_INDEX_OK
+_decode_read_index = ReadIndex.numbers.unpack
+_encode_read_index_ok = ReadIndexOk.numbers.pack
 
 
 class Consensus:
@@ -94,35 +98,46 @@ class Consensus:
         self.server = server
         self.wal = wal
         self.node = node
-        self.counters = counters = SharedCounters(start.layout.counters)
+        self.counters = counters = outside.counters
         self.gateways: list[Peer] = []
         self.proposals = Proposals()
         self.leader = 0
         self.had_leader = False
-        self.space = SpaceWatch(config.quota_backend_bytes, start.member, self.is_absent)
+        self.quota = SpaceWatch(config.quota_backend_bytes, start.member, self.is_absent)
         self.applier = applier = ApplierLink(server, loop, config.buffers.queue)
         self.members = members = MemberLinks(loop, outside.peers, node.report_gone)
         self.handover = Handover(node, loop)
-        self.snapshots = SnapshotTransfers(
-            start, loop, node, wal, members, applier, counters, outside.snapshots()
+        folder = outside.snapshots()
+        self.incoming_snapshots = IncomingSnapshots(
+            loop, node, wal, members, applier, counters, folder
         )
-        self.disk = DiskMonitor(wal, outside.space(), counters, node, members, self.snapshots)
-        self.liveness = LivenessWatch(
+        self.outgoing_snapshots = outgoing = OutgoingSnapshots(
+            config.snapshot_send_rate_bytes, loop, node, wal, members, applier, folder
+        )
+        self.disk = DiskMonitor(wal, outside.space(), counters, node, members, outgoing)
+        self.stall_monitor = LivenessWatch(
             config, loop, node, members, counters, applier, wal.writer, outside.activity
         )
-        self.retention = LogRetention(node, wal, members, self.snapshots, self.disk)
+        self.retention = LogRetention(node, wal, members, outgoing, self.disk)
         self.leases = LeaseKeeper(
             start, loop, node, counters, server, members, self.proposals, outside.read_database
         )
-        self.starts = Starts(start, loop, node, members, outside.start_files())
-        self.upgrade = Upgrade(loop, node, members, self.starts.files, applier)
+        self.old_copy_guard = Starts(start, loop, node, members, outside.start_files())
+        self.upgrade = Upgrade(loop, node, members, self.old_copy_guard.files, applier)
         self.membership = Membership(
-            start, loop, node, server, self.gateways, members, self.starts, self.upgrade, self.exit
+            start,
+            loop,
+            node,
+            server,
+            self.send_to_gateways,
+            members,
+            self.old_copy_guard,
+            self.upgrade,
+            self.exit,
         )
         self.entries = EntryPath(
             node, wal, applier, counters, loop, members.send_message, outside.wall_us
         )
-        members.handlers[PeerFrame.MESSAGE] = self.on_raft_message
         self.integrity = Integrity(
             start.member,
             loop,
@@ -131,18 +146,30 @@ class Consensus:
             applier,
             self.proposals,
             self.handover,
-            self.snapshots,
+            outgoing,
             counters,
         )
-        loop.add_source(server, self.receive)
-        loop.add(wal.fileno(), self.entries.on_log)
-        self.commit_delay = Delay(loop, LAG_SECONDS)
-        self.round_delay = Delay(loop, NARROW_ROUND_SECONDS)
+        self.commit_timer = Delay(loop, LAG_SECONDS)
+        self.round_timer = Delay(loop, NARROW_ROUND_SECONDS)
         self.ticks = 0
         self.ticks_per_heartbeat = ceil(config.heartbeat_interval / TICK_MS_MAX)
-        loop.every(config.heartbeat_interval / self.ticks_per_heartbeat / 1000, self.on_tick)
+        self.register_callbacks(config.heartbeat_interval / self.ticks_per_heartbeat / 1000)
+
+    def register_callbacks(self, tick_seconds: float) -> None:
+        self.members.handlers[PeerFrame.MESSAGE] = self.on_raft_message
+        loop = self.loop
+        loop.add_source(self.server, self.receive)
+        loop.add(self.wal.fileno(), self.entries.on_log)
+        loop.every(tick_seconds, self.on_tick)
         loop.every(SPARES_SECONDS, self.disk.retry_spares)
         loop.at_end(self.end_turn)
+
+    def check(self) -> None:
+        """Assert that the counters of all parts match their queues. For tests."""
+        self.node.check()
+        self.proposals.check()
+        self.applier.check()
+        self.leases.requests.check()
 
     # --- this node's other processes ------------------------------------------------------------
 
@@ -152,11 +179,12 @@ class Consensus:
 
     def on_message(self, message: Message) -> None:
         """Dispatch a frame from a gateway or the applier."""
-        kind, peer = message.kind, message.peer
+        kind = message.kind
+        peer = message.peer
         if kind == _PROPOSE_FRAME:
             self.proposals.add(peer, message.payload)
         elif kind == _READ_INDEX:
-            (number,) = _decode_request(message.payload)
+            (number,) = _decode_read_index(message.payload)
             self.node.read_index((peer, number))
         elif kind == Frame.APPLIED:
             self.on_applied(Applied.decode(message.payload))
@@ -164,18 +192,17 @@ class Consensus:
             self.on_fetch(peer, Fetch.decode(message.payload))
         elif kind == Frame.MEMBERS:
             self.membership.on_table(message.payload)
-            self.entries.format = self.membership.table.format_in_force
         elif kind == Frame.CHANGE_MEMBER:
             self.membership.on_change(peer, message.payload)
         elif kind == Frame.SNAPSHOT_MADE:
-            self.snapshots.on_made(message.payload)
+            self.outgoing_snapshots.on_made(message.payload)
         elif kind == Frame.INSTALLED:
-            self.snapshots.on_installed(message.payload)
-            self.leases.on_link()  # lease reports restart with the new database
+            self.incoming_snapshots.on_installed(message.payload)
+            self.leases.on_applier_changed()  # lease reports restart with the new database
         elif kind == Frame.STATE_HASHES:
             self.integrity.on_state_hashes(message.payload)
         elif kind == Frame.DAMAGED:
-            self.integrity.damaged(message.payload.decode(errors="replace"))
+            self.integrity.on_damage(message.payload.decode(errors="replace"))
         elif kind == Frame.REHEARSED:
             self.upgrade.on_rehearsed(message.payload)
         elif kind in LEASE_FRAMES:
@@ -187,23 +214,25 @@ class Consensus:
 
     def on_hello(self, peer: Peer, hello: Hello) -> None:
         """Register a gateway, or an applier, which is sent all entries after its applied index."""
-        self.server.send(peer, Frame.HELLO, Hello(Role.CONSENSUS, os.getpid(), 1).encode())
+        own_hello = Hello(Role.CONSENSUS, os.getpid(), incarnation=1)
+        self.server.send(peer, Frame.HELLO, own_hello.encode())
         if hello.role != Role.APPLIER:
             self.gateways.append(peer)
             self.send_leader(peer)
-            self.membership.send_table(peer)
+            self.server.send(peer, Frame.MEMBERS, self.membership.encode_table())
             return
-        self.applier.peer, self.applier.pid = peer, hello.pid
-        self.leases.on_link()
-        self.integrity.on_applier(hello)
-        self.applier.resume_after(self.snapshots.resume_applier(hello.applied_index))
+        was_quarantined = self.applier.quarantined
+        self.applier.on_connected(peer, hello)
+        self.leases.on_applier_changed()
+        self.integrity.on_applier(hello, was_quarantined)
+        self.applier.resume_after(self.incoming_snapshots.resume_applier(hello.applied_index))
 
     def on_gone(self, peer: Peer) -> None:
         """Clean up after a process that has exited. The supervisor restarts it."""
         if peer is self.applier.peer:
-            self.applier.peer = None
-            self.leases.on_link()
-            self.snapshots.on_applier_gone()
+            self.applier.on_gone()
+            self.leases.on_applier_changed()
+            self.outgoing_snapshots.on_applier_gone()
         self.leases.on_gone(peer)
         self.proposals.on_gone(peer)
         if peer in self.gateways:
@@ -212,15 +241,15 @@ class Consensus:
     def on_applied(self, applied: Applied) -> None:
         """Record the applier's progress, cut the log below its last flush, and check the quota."""
         self.node.on_applied(Index(applied.index))
-        self.snapshots.database_bytes = applied.used_bytes
+        self.outgoing_snapshots.on_database_size(applied.used_bytes)
         self.retention.cut(applied.flushed_index)
-        self.space.on_report(applied.used_bytes, decode_alarms(applied.alarms))
+        self.quota.on_report(applied.used_bytes, decode_alarms(applied.alarms))
         self.check_quota()
 
     def check_quota(self) -> None:
         """Raise or clear the quota's alarms."""
-        for batch in self.space.take_batches(self.node.term):
-            self.proposals.add(None, batch)
+        for batch in self.quota.take_batches(self.node.term):
+            self.proposals.add_own(batch)
 
     def is_absent(self, member: int) -> bool:
         """Return whether this member leads, and has not heard from the other for a while."""
@@ -248,6 +277,10 @@ class Consensus:
         else:
             log.info("this member has no leader")
 
+    def send_to_gateways(self, kind: int, payload: bytes) -> None:
+        for peer in self.gateways:
+            self.server.send(peer, kind, payload)
+
     def send_leader(self, peer: Peer) -> None:
         self.server.send(peer, Frame.LEADER, Leader(self.leader, self.node.term).encode())
 
@@ -256,11 +289,12 @@ class Consensus:
     def on_tick(self) -> None:
         """Run the periodic work. Raft's clock advances once per heartbeat interval."""
         self.ticks += 1
-        self.starts.on_tick()
-        self.liveness.on_tick()  # before Raft's tick, which may forget who could take over
-        if not self.starts.waiting and self.ticks % self.ticks_per_heartbeat == 0:
+        self.old_copy_guard.on_tick()
+        self.stall_monitor.on_tick()  # before Raft's tick, which may forget who could take over
+        if not self.old_copy_guard.waiting and self.ticks % self.ticks_per_heartbeat == 0:
             self.node.tick()
-        self.snapshots.on_tick()
+        self.incoming_snapshots.on_tick()
+        self.outgoing_snapshots.on_tick()
         self.membership.on_tick()
         self.integrity.on_tick()
         self.leases.on_tick()
@@ -278,75 +312,74 @@ class Consensus:
         message = decode_message(frame.payload)
         if message.sender != frame.sender:
             raise DecodeError(f"it sent a message as member {message.sender:x}")
-        self.node.clients_wait = self.counters.get(WAITING) != 0
         if message.type == PROPOSE and self.node.role == LEADER:
-            for entry in message.entries:
-                self.proposals.add_forwarded(entry.data)
-            self.entries.forwarders.add(message.sender)
+            self.entries.on_forwarded(message, self.proposals)
         elif message.type == APPEND and not self.disk.has_ample_space:
-            if self.disk.has_room_for(data_bytes(message.entries)):
+            if self.disk.try_reserve(data_bytes(message.entries)):
                 self.node.step(message)
-                self.take_readies()  # so that the next message sees the room that is left
-        elif message.type != SNAPSHOT or self.snapshots.may_step(message):
+                # Write the entries now, so that the next message sees the room that is left.
+                self.take_readies(self.parts_wait())
+        elif message.type != SNAPSHOT or self.incoming_snapshots.try_claim(message):
             try:
                 self.node.step(message)
             except LogLostError as error:
-                self.starts.files.fence(str(error))  # the next leader may not notice it
+                self.old_copy_guard.files.fence(str(error))  # the next leader may not notice it
                 raise
 
     def end_turn(self) -> None:
         """Give Raft the requests of this turn, and then do the work that it returns.
 
-        Every put runs this, so it calls a helper only if that has work to do.
+        Every put runs this, so it calls a part only if that `wants_turn`.
         """
-        node, entries, proposals = self.node, self.entries, self.proposals
-        entries.helpers_wait = bool(self.leases.appended)
-        if self.leases.requests.open:
-            entries.helpers_wait = True
-            self.leases.turn()
-        if self.membership.requests:
-            entries.helpers_wait = True
-            self.membership.turn()
-        if proposals.waiting and node.leader:
+        node = self.node
+        parts_wait = self.parts_wait()
+        if self.leases.wants_turn:
+            self.leases.end_turn()
+        if self.membership.wants_turn:
+            self.membership.end_turn()
+        if self.proposals.waiting and node.leader:
             if node.role != LEADER:
                 self.leases.on_role()  # a leader deposed in this turn drops its revocations first
-                entries.forward(proposals)
-            elif not entries.in_flight or proposals.size >= GROUP_COMMIT_BYTES:
+                self.entries.forward(self.proposals)
+            elif not self.entries.in_flight or self.proposals.size >= GROUP_COMMIT_BYTES:
                 self.propose()
-        self.take_readies()
-        if self.commit_delay.is_over(node.commit_delayed):
+        self.take_readies(parts_wait)
+        if self.commit_timer.poll(node.commit_delayed):
             node.send_commit()
-            self.take_readies()
-        if self.round_delay.is_over(node.reads.narrow):
+            self.take_readies(parts_wait)
+        if self.round_timer.poll(node.reads.narrow):
             node.send_heartbeats()
-            self.take_readies()
-        if self.snapshots.unsynced_record is not None:
-            self.snapshots.on_durable(entries.durable_number)
-        if self.snapshots.claimed is not None:
-            self.snapshots.turn_ended()
-        entries.feed_applier()
+            self.take_readies(parts_wait)
+        if self.incoming_snapshots.wants_turn:
+            self.incoming_snapshots.end_turn(self.entries.durable_number)
+        self.entries.feed_applier(parts_wait)
+
+    def parts_wait(self) -> bool:
+        """Return whether the work on leases or members may be waiting for the applier."""
+        leases = self.leases
+        return bool(leases.awaits_applier or leases.wants_turn or self.membership.wants_turn)
 
     def propose(self) -> None:
         """On a leader, append one entry. Refuse the proposals that the disk has no space for."""
         refused = self.disk.take_refused(self.proposals)
-        refused += self.entries.propose(self.proposals)
+        refused += self.entries.propose(self.proposals, self.membership.format_in_force)
         if refused:
             self.refuse(refused)
-        if self.leases.proposed:
-            self.leases.note_appended()
+        if self.leases.has_proposals:
+            self.leases.on_appended()
 
-    def take_readies(self) -> None:
+    def take_readies(self, parts_wait: bool) -> None:
         """Handle Raft's Readies until it has no more. raft/__init__.py has the rules."""
         while (ready := self.node.ready()) is not None:
             if ready.soft_state is not None:
                 self.on_role(ready.soft_state)
             if ready.snapshot is not None:
-                self.snapshots.save(ready.number, ready.snapshot)
-            self.entries.handle(ready)
+                self.incoming_snapshots.save(ready.number, ready.snapshot)
+            self.entries.handle(ready, parts_wait)
             if ready.entry_bytes and self.members.net is not None:
                 self.retention.on_appended(ready.entries[0].index, ready.entry_bytes)
             if ready.snapshot_requests:
-                self.snapshots.want(ready.snapshot_requests)
+                self.outgoing_snapshots.want(ready.snapshot_requests)
             if ready.read_states:
                 self.answer_reads(ready.read_states)
 
@@ -354,12 +387,11 @@ class Consensus:
         """Refuse proposals for lack of disk space. No member has executed them."""
         for peer, batch in proposals:
             if peer is None:
-                self.space.forget()
-                self.leases.refused(batch)
+                self.quota.forget()
+                self.leases.on_refused(batch)
             elif peer is not REMOTE:  # the gateway of another member retries by itself
-                self.server.send(
-                    peer, Frame.REFUSED, ProposalRefusal(Code.NO_SPACE, batch).encode()
-                )
+                refusal = ProposalRefusal(Code.NO_SPACE, batch)
+                self.server.send(peer, Frame.REFUSED, refusal.encode())
 
     def on_role(self, state: SoftState) -> None:
         """Handle a change of this member's role or of the leader."""
@@ -377,15 +409,16 @@ class Consensus:
             else:
                 assert isinstance(context, tuple)
                 peer, number = context
-                self.server.send(peer, _READ_INDEX_OK, _encode_reply(number, index))
+                self.server.send(peer, _READ_INDEX_OK, _encode_read_index_ok(number, index))
 
     # --- shutdown -------------------------------------------------------------------------------
 
     def stop(self) -> None:
         """Checkpoint the leases, transfer leadership, and then close."""
-        for _ in range(self.leases.stop()):
+        batch_count = self.leases.stop()
+        for _ in range(batch_count):
             self.propose()
-            self.take_readies()
+            self.take_readies(self.parts_wait())
         self.handover.before_stop(self.close)
 
     def exit(self, status: int) -> None:
@@ -395,10 +428,10 @@ class Consensus:
 
     def close(self) -> None:
         """Close the log and all sockets, and stop the loop."""
-        self.snapshots.close()
+        self.incoming_snapshots.close()
         self.counters.set(COMMIT, 0)
         self.wal.close()
-        self.starts.files.close()
+        self.old_copy_guard.files.close()
         self.members.close()
         self.server.close()
         self.loop.stop()
@@ -409,22 +442,18 @@ def create_consensus(
 ) -> Consensus:
     """Open the log and start Raft, given the applier's `hello`. A sole member leads at once."""
     wal = open_log(start, hello, outside)
-    node = make_node(start, wal, hello, outside.random)
+    node = make_node(start, wal, hello, outside)
     consensus = Consensus(start, loop, server, wal, node, outside)
-    consensus.snapshots.open(hello.applied_index)
+    consensus.incoming_snapshots.open(hello.applied_index)
     consensus.membership.connect()
-    consensus.starts.on_tick()
-    log.info(
-        "log opened",
-        extra={
-            "fields": {
-                "first": wal.first_index,
-                "last": wal.last_index,
-                "term": wal.state.term,
-                "applied": hello.applied_index,
-            }
-        },
-    )
+    consensus.old_copy_guard.on_tick()
+    fields = {
+        "first": wal.first_index,
+        "last": wal.last_index,
+        "term": wal.state.term,
+        "applied": hello.applied_index,
+    }
+    log.info("log opened", extra={"fields": fields})
     return consensus
 
 
@@ -434,14 +463,19 @@ def main(start: Start) -> None:
     loop = Loop()
     server = Router(start.layout.consensus_socket)
 
+    running: Consensus | None = None
+
     def stop() -> None:
-        server.close()
-        loop.stop()
+        if running is not None:
+            running.stop()
+        else:
+            server.close()
+            loop.stop()
 
     def on_connected(hello: Hello, messages: list[Message]) -> None:
-        nonlocal stop
+        nonlocal running
         consensus = create_consensus(start, loop, server, hello, Outside(start))
-        stop = consensus.stop  # type: ignore[assignment]
+        running = consensus
         start.heartbeats.keep_beating(
             "consensus", loop.after, lambda: consensus.wal.writer.stalled_us() / 1e6
         )
@@ -450,7 +484,7 @@ def main(start: Start) -> None:
             consensus.on_message(message)
 
     wait_for_applier(loop, server, on_connected)
-    loop.on_signal(lambda: stop(), signal.SIGTERM)
+    loop.on_signal(stop, signal.SIGTERM)
     try:
         loop.run()
     except (CallerError, DiskError) as error:

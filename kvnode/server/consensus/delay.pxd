@@ -2,9 +2,11 @@
 
 cimport cython
 
+cdef double inf
+
 cdef class Delay:
     cdef object _loop
     cdef double _seconds, _due
 
     @cython.locals(now=double)
-    cpdef bint is_over(self, bint condition)
+    cpdef bint poll(self, bint condition)

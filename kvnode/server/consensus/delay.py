@@ -4,6 +4,8 @@ It only limits how long the loop sleeps. So unlike `Loop.after`, it wakes nobody
 cancelled. Caller: server/consensus/consensus.
 """
 
+from math import inf
+
 from kvnode.server.loop import Loop
 
 
@@ -13,18 +15,18 @@ class Delay:
     def __init__(self, loop: Loop, seconds: float) -> None:
         self._loop = loop
         self._seconds = seconds
-        self._due = 0.0  # on the loop's clock; 0 while the condition is false
+        self._due = inf  # on the loop's clock; infinite while the condition is false
 
-    def is_over(self, condition: bool) -> bool:
-        """Return True once the time has passed, and then start anew. Call it in every turn."""
+    def poll(self, condition: bool) -> bool:
+        """Start, advance or cancel the timer. Return whether it fires. Call it in every turn."""
         if not condition:
-            self._due = 0.0
+            self._due = inf
             return False
         now = self._loop.now
-        if not self._due:
+        if self._due == inf:
             self._due = now + self._seconds
         if now < self._due:
             self._loop.turn_within(self._due - now)
             return False
-        self._due = 0.0
+        self._due = inf
         return True

@@ -9,6 +9,11 @@
 
 The caller handles the rare parts of a Ready: roles, reads and snapshots.
 
+If nobody on this member waits for a commit, step 4 holds it back for up to LAG_SECONDS. Several
+entries then share one wake-up of the applier. For example, a follower without clients applies five
+quick puts in one transaction. `_is_awaited` says who may wait, and `_seconds_to_hold` for how long
+a commit is held. The argument `parts_wait` says that the work on leases or members waits.
+
 Each member has an urgent and a bulk connection. All APPENDs use the bulk one. Otherwise an empty
 APPEND could overtake the entries before it, and the follower would refuse it.
 
@@ -25,7 +30,6 @@ from kvnode._core.shared.counters import APPLIED, COMMIT, SOLE, WAITING, WRITING
 from kvnode.base.failpoint import armed, hit
 from kvnode.base.ids import MemberID
 from kvnode.base.limits import KIB
-from kvnode.base.versions import FORMAT_FIRST
 from kvnode.raft.codec import encode_message
 from kvnode.raft.configuration import encode_configuration
 from kvnode.raft.errors import ProposalRefusedError
@@ -38,7 +42,8 @@ from kvnode.server.loop import Loop
 from kvnode.storage.log.log import Log
 
 QUICK_US = 2000  # after a slower sync, the log's thread does the next one
-LAG_SECONDS = 0.008  # of a member where nobody waits; below 10 ms even if the loop rounds it up
+# How far a member may lag if nobody waits there. It is below 10 ms even if the loop rounds it up.
+LAG_SECONDS = 0.008
 SMALL_BYTES = 16 * KIB
 ENTRY_BYTES = SEND_BYTES
 BULK = frozenset({APPEND, PROPOSE, SNAPSHOT})
@@ -72,18 +77,24 @@ class EntryPath:
         self.in_flight: list[tuple[Ready, int, int]] = []
         self.durable_number = 0  # of the last Ready that has been synced
         self.small_bytes = SMALL_BYTES
-        self.format = FORMAT_FIRST  # in force; the caller keeps it up to date
-        self.forwarders: set[MemberID] = set()  # of the waiting proposals; the caller adds them
-        self.helpers_wait = False  # for the applier; the caller keeps it current
-        self._before_writes = 0  # no entry up to here has an open local write
-        self._held_commit = 0  # the last one that the applier was not sent
-        self._quick = True  # the last sync took less than QUICK_US
+        self._forwarders: set[MemberID] = set()  # the followers that sent the waiting proposals
+        # The end of the log when the gateways last had no open write. A write that is open now
+        # can only be in a later entry.
+        self._last_index_without_writes = 0
+        self._held_commit = 0  # the last commit index that was held back from the applier
+        self._syncs_quickly = True  # the last sync took less than QUICK_US
         self._unreachable: set[MemberID] = set()  # their bulk connection has dropped entries
 
     # --- proposals ------------------------------------------------------------------------------
 
-    def propose(self, proposals: Proposals) -> list[Proposal]:
-        """On a leader, move the first proposals into one entry.
+    def on_forwarded(self, message: Message, proposals: Proposals) -> None:
+        """On a leader, queue the proposals in a follower's PROPOSE. Errors: DecodeError."""
+        for entry in message.entries:
+            proposals.add_forwarded(entry.data)
+        self._forwarders.add(message.sender)
+
+    def propose(self, proposals: Proposals, format: int) -> list[Proposal]:
+        """On a leader, move the first proposals into one entry of the `format` in force.
 
         Return them instead if the log has no space. They keep waiting if Raft is overloaded, or is
         transferring leadership.
@@ -94,18 +105,18 @@ class EntryPath:
         if not self._wal.reserve_space(size):
             return proposals.take(len(batches))
         try:
-            self._node.propose(merge(batches, self._wall_us() // 1000, self.format))
+            self._node.propose(merge(batches, self._wall_us() // 1000, format))
         except ProposalRefusedError:
             return []
         if armed:
             hit("proposed")
         proposals.take(len(batches))
-        for member in self.forwarders:
+        for member in self._forwarders:
             self._node.report_waiting(member)
         if proposals.waiting:
             self._loop.turn_within(0)
         else:
-            self.forwarders.clear()
+            self._forwarders.clear()
         return []
 
     def forward(self, proposals: Proposals) -> None:
@@ -121,15 +132,18 @@ class EntryPath:
 
     # --- Ready ----------------------------------------------------------------------------------
 
-    def handle(self, ready: Ready) -> None:
+    def handle(self, ready: Ready, parts_wait: bool) -> None:
         """Publish a Ready's commit index, send its messages, and write it to the log."""
         node = self._node
         small = ready.entry_bytes <= self.small_bytes
-        self._counters.set(COMMIT, node.log.handed_applying | (SOLE if node.sole_voter else 0))
+        sole_flag = SOLE if node.sole_voter else 0
+        self._counters.set(COMMIT, node.log.handed_applying | sole_flag)
         if ready.entries:  # they may have replaced others
-            self._before_writes = min(self._before_writes, ready.entries[0].index - 1)
+            self._last_index_without_writes = min(
+                self._last_index_without_writes, ready.entries[0].index - 1
+            )
         if ready.committed is not None:
-            self.feed_applier()  # first, because clients are waiting for these entries
+            self.feed_applier(parts_wait)  # first, because clients are waiting for these entries
         if ready.messages:
             self.send(ready.messages)
         if ready.needs_persist:
@@ -139,13 +153,15 @@ class EntryPath:
         while self._unreachable:
             node.report_unreachable(self._unreachable.pop())
 
-    def feed_applier(self) -> None:
+    def feed_applier(self, parts_wait: bool) -> None:
         """Send the applier the entries and the commit index, unless they can wait."""
         committed = self._node.log.handed_applying
         is_writing = self._counters.get(WRITING) != 0
         if not is_writing:
-            self._before_writes = self._node.log.last_index
-        seconds = self._seconds_to_hold(committed, is_writing)
+            self._last_index_without_writes = self._node.log.last_index
+        seconds = 0.0
+        if committed > self._applier.sent_commit and not self._is_awaited(committed, parts_wait):
+            seconds = self._seconds_to_hold(committed, is_writing)
         if seconds > 0:
             self._held_commit = committed
             self._loop.turn_within(seconds)
@@ -159,24 +175,25 @@ class EntryPath:
         The time counts from their arrival, so it doesn't add to a leader's delay of the commit.
         """
         applier = self._applier
-        if committed <= applier.sent_commit or self._is_awaited(committed):
-            return 0
         if not applier.lacks_only_deferred():
             return 0
         seconds = applier.deferred_at + LAG_SECONDS - self._loop.now
-        if committed > self._held_commit and seconds < LAG_SECONDS / 2 and not is_writing:
-            return 0  # the next commit may come too late, and a timer would cost a wake-up
+        is_new_commit = committed > self._held_commit
+        if is_new_commit and seconds < LAG_SECONDS / 2 and not is_writing:
+            # Another commit is unlikely in the time that is left. Sending this one now saves
+            # consensus from waking up for a timer.
+            return 0
         return seconds
 
-    def _is_awaited(self, committed: int) -> bool:
+    def _is_awaited(self, committed: int, parts_wait: bool) -> bool:
         """Return whether anybody on this member may wait for the entries up to `committed`.
 
         A later read starts a turn, which asks again. Only a sole voter's reads bypass consensus.
         """
         return (
-            committed > self._before_writes
+            committed > self._last_index_without_writes
             or self._node.sole
-            or self.helpers_wait
+            or parts_wait
             or self._counters.get(WAITING) != 0
         )
 
@@ -188,7 +205,8 @@ class EntryPath:
         """
         for message in messages:
             urgent = message.type not in BULK
-            if not self._send_to(message.to, encode_message(message), urgent) and message.entries:
+            was_sent = self._send_to(message.to, encode_message(message), urgent)
+            if not was_sent and message.entries:
                 self._unreachable.add(message.to)
 
     def write(self, ready: Ready, small: bool) -> None:
@@ -197,8 +215,9 @@ class EntryPath:
         Blocking: on a fast and idle disk, this thread syncs a small Ready itself. That saves a
         single put two wake-ups.
         """
-        wal, started_us = self._wal, self._loop.clock_us()
-        blocking = small and not self.in_flight and self._quick
+        wal = self._wal
+        started_us = self._loop.clock_us()
+        blocking = small and not self.in_flight and self._syncs_quickly
         if ready.configuration is not None and ready.snapshot is None:
             index, configuration = ready.configuration
             wal.save_configuration(encode_configuration(configuration), index)
@@ -214,14 +233,15 @@ class EntryPath:
 
     def on_log(self) -> None:
         """Complete the Readies that the log has synced."""
-        done, ready = self._wal.completed(), None
-        while self.in_flight and self.in_flight[0][1] <= done:
+        synced_ticket = self._wal.completed()
+        ready = None
+        while self.in_flight and self.in_flight[0][1] <= synced_ticket:
             ready, _, started_us = self.in_flight.pop(0)
             if ready.messages_after_persist:
                 self.send(ready.messages_after_persist)
         if ready is None:
             return
-        self._quick = self._node.sole or self._loop.clock_us() - started_us < QUICK_US
+        self._syncs_quickly = self._node.sole or self._loop.clock_us() - started_us < QUICK_US
         self.durable_number = ready.number
         self._node.on_persisted(ready.number)
         if armed:

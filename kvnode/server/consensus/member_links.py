@@ -34,6 +34,8 @@ def decoding(decode: Callable[[bytes], T], handle: Callable[[int, T], None]) -> 
 
 
 class MemberLinks:
+    """Each part of consensus registers the frames that it receives in `handlers`."""
+
     def __init__(
         self, loop: Loop, create_net: Callable[[], PeerSockets], on_gone: Callable[[MemberID], None]
     ) -> None:
@@ -43,9 +45,7 @@ class MemberLinks:
         self.net: PeerSockets | None = None
         self.handlers: dict[int, Handler] = {}  # by PeerFrame
         self.last_seen: dict[int, float] = {}  # the loop's time of each member's latest frame
-        self.admitted: set[int] = (
-            set()
-        )  # whom Raft may talk to (server/consensus/safeguards/old_copy_guard)
+        self.admitted: set[int] = set()  # the members that Raft may talk to
         self.listening_since = 0.0
 
     def set_members(self, urls: Mapping[int, Sequence[str]], listen: bool = False) -> None:
@@ -61,6 +61,10 @@ class MemberLinks:
             self.loop.every(PING_SECONDS, self.ping)
         self.net.set_members(urls)
         self.last_seen = {member: self.last_seen.get(member, 0.0) for member in urls}
+
+    def admit(self, member: int) -> None:
+        """Let Raft talk to a member that has recorded this start (safeguards/old_copy_guard)."""
+        self.admitted.add(member)
 
     def ping(self) -> None:
         """Measure the round-trip time to each member, and look for those that are not connected."""
@@ -81,7 +85,8 @@ class MemberLinks:
         for frame in self.net.receive():
             if frame.sender in self.last_seen:  # anyone can invent senders
                 self.last_seen[frame.sender] = self.loop.now
-            if (handler := self.handlers.get(frame.kind)) is not None:
+            handler = self.handlers.get(frame.kind)
+            if handler is not None:
                 try:
                     handler(frame)
                 except PeerError as error:

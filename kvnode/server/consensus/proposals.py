@@ -28,6 +28,10 @@ class Proposals:
         self.waiting.append((peer, batch))
         self.size += len(batch)
 
+    def add_own(self, batch: bytes) -> None:
+        """Append a proposal of consensus itself."""
+        self.add(None, batch)
+
     def add_forwarded(self, batch: bytes) -> None:
         """Append another member's proposal.
 
@@ -35,7 +39,8 @@ class Proposals:
         """
         if not is_batch(batch):
             raise DecodeError("its proposal is malformed")
-        if batch[0] > versions.FORMAT or len(batch) > ENTRY_BYTES_MAX:
+        format = batch[0]
+        if format > versions.FORMAT or len(batch) > ENTRY_BYTES_MAX:
             raise DecodeError("its proposal has a newer format or is too large")
         self.add(REMOTE, batch)
 
@@ -69,3 +74,7 @@ class Proposals:
     def on_gone(self, peer: Peer) -> None:
         """Remove the proposals of a peer that has disconnected."""
         self.keep(lambda other, _: other is not peer)
+
+    def check(self) -> None:
+        """Assert that `size` matches the queue. For tests."""
+        assert self.size == sum(len(batch) for _, batch in self.waiting)

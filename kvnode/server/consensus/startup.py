@@ -9,8 +9,10 @@ from __future__ import annotations
 import logging
 import random
 from collections.abc import Callable
+from functools import partial
 from pathlib import Path
 
+from kvnode._core.shared.counters import WAITING, SharedCounters
 from kvnode._core.storage.layered_store import LayeredStore
 from kvnode.base.errors import REPLACE_MEMBER, CorruptionError
 from kvnode.base.ids import Index, MemberID, Term
@@ -30,7 +32,7 @@ from kvnode.raft.configuration import (
 from kvnode.raft.errors import CompactedError
 from kvnode.raft.node import Node
 from kvnode.raft.types import Entry, HardState
-from kvnode.server.consensus.membership import first_table
+from kvnode.server.consensus.founders import first_table
 from kvnode.server.consensus.safeguards.old_copy_guard import StartFiles
 from kvnode.server.loop import Loop
 from kvnode.server.offline.quorum_recovery import become_sole_member, is_sole_member
@@ -78,6 +80,7 @@ class Outside:
 
     def __init__(self, start: Start) -> None:
         self.start = start
+        self.counters = SharedCounters(start.layout.counters)
         self.disk: Disk = RealDisk()  # of the log
         self.random = random.Random(random_u64())
         self.wall_us = wall_us
@@ -96,8 +99,9 @@ class Outside:
         return StartFiles(self.start.layout)
 
     def read_database(self) -> LayeredStore:
-        """Opens the current database read-only."""
-        layout, quota_bytes = self.start.layout, self.start.config.quota_backend_bytes
+        """Open the current database read-only."""
+        layout = self.start.layout
+        quota_bytes = self.start.config.quota_backend_bytes
         return open_for_read(layout.state, layout.memtables, quota_bytes, layout.run)[0]
 
     def peers(self) -> PeerSockets:
@@ -133,7 +137,9 @@ def wait_for_applier(
 
 def open_log(start: Start, hello: Hello, outside: Outside) -> Log:
     """Open or create the log. Raises CorruptionError if it does not reach the applied index."""
-    path, applied, disk = start.layout.wal, hello.applied_index, outside.disk
+    path = start.layout.wal
+    applied = hello.applied_index
+    disk = outside.disk
     segment_bytes = outside.space().segment_bytes(start.config.wal_segment_bytes)
     if Log.exists(disk, path):
         if hello.flags & QUARANTINED:  # The damage may hide how far the database had come.
@@ -153,40 +159,42 @@ def open_log(start: Start, hello: Hello, outside: Outside) -> Log:
         )
     else:
         # A joining member gets its first configuration from the leader.
-        voters = () if start.joined else tuple(MemberID(f.id) for f in start.founders)
+        voters = () if start.joined else tuple(MemberID(row.id) for row in start.founders)
         configuration = encode_configuration(Configuration(voters))
         state = LogState(start.cluster, start.member, configuration=configuration)
         wal = Log.create(disk, path, state, segment_bytes=segment_bytes)
     if start.config.force_new_cluster and not is_sole_member(wal, start.member):
+        index = become_sole_member(wal, start.member)
         log.warning(
             "--force-new-cluster: this member is now the only one",
-            extra={"fields": {"index": become_sole_member(wal, start.member)}},
+            extra={"fields": {"index": index}},
         )
     return wal
 
 
-def make_node(start: Start, wal: Log, hello: Hello, rng: random.Random) -> Node:
+def make_node(start: Start, wal: Log, hello: Hello, outside: Outside) -> Node:
     """Create the Raft node from the log and the applier's `hello`."""
-    config, state = start.config, wal.state
+    config = start.config
+    state = wal.state
     # A snapshot's record may be durable although the applier has not installed it yet.
     applied = max(hello.applied_index, state.snapshot_index)
     if hello.flags & QUARANTINED:
         applied = max(applied, wal.first_index - 1)
-    return Node(
-        NodeConfig(
-            id=MemberID(start.member),
-            random=rng,
-            storage=LogReader(wal),
-            configuration=decode_configuration(state.configuration),
-            bootstrap_context=first_table(start),
-            configuration_index=Index(state.configuration_index),
-            hard_state=HardState(Term(state.term), MemberID(state.vote), Index(state.commit)),
-            snapshot_index=Index(state.snapshot_index),
-            snapshot_term=Term(state.snapshot_term),
-            applied=Index(applied),
-            election_ticks=config.election_timeout // config.heartbeat_interval,
-            pre_vote=config.pre_vote,
-            tail_bytes_max=config.buffers.queue,
-            window_bytes_max=max(MIB, config.buffers.queue // 4),
-        )
+    raft_config = NodeConfig(
+        id=MemberID(start.member),
+        random=outside.random,
+        storage=LogReader(wal),
+        configuration=decode_configuration(state.configuration),
+        bootstrap_context=first_table(start),
+        configuration_index=Index(state.configuration_index),
+        hard_state=HardState(Term(state.term), MemberID(state.vote), Index(state.commit)),
+        snapshot_index=Index(state.snapshot_index),
+        snapshot_term=Term(state.snapshot_term),
+        applied=Index(applied),
+        clients_wait=partial(outside.counters.get, WAITING),
+        election_ticks=config.election_timeout // config.heartbeat_interval,
+        pre_vote=config.pre_vote,
+        tail_bytes_max=config.buffers.queue,
+        window_bytes_max=max(MIB, config.buffers.queue // 4),
     )
+    return Node(raft_config)

@@ -9,9 +9,9 @@ reported. So the leader asks all members, in three rounds:
     record    Each member writes the new format into its data directory, and responds. From then on
               the old version refuses that directory (server/bootstrap/data_directory).
 
-server/consensus/membership then proposes a configuration change with the format. No other change
-comes between the rounds and this one. If a round fails, the members record the format in force
-again. One that misses this does so in the next check. So do all, if the leader fails meanwhile.
+server/consensus/member_changes then proposes a configuration change with the format. No other
+change comes between the rounds and it. If a round fails, the members record the format in force
+again. If a member misses that request, or the leader fails, the next check repeats it.
 
 Invariants:
   1. A format is proposed only after every member has recorded it. So a member either goes back
@@ -84,10 +84,10 @@ class Upgrade:
         self.applier = applier
         self.rehearsing: Rehearsal | None = None  # the last one that was sent to the applier
         self.rehearsed: Rehearsal | None = None  # the applier's last response
-        self.counts_until = 0.0  # until then, it answers later rounds too
+        self.result_valid_until = 0.0  # until then, that response answers later rounds too
         self.in_force = versions.FORMAT_FIRST
         self.round: _Round | None = None
-        self.rounds = 0
+        self.round_count = 0
         members.handlers[PeerFrame.RECORD_FORMAT] = self.on_question
         members.handlers[PeerFrame.FORMAT_RECORDED] = self.on_response
         members.handlers[PeerFrame.REHEARSE] = self.on_rehearse
@@ -119,17 +119,20 @@ class Upgrade:
     def on_rehearse(self, frame: Incoming) -> None:
         """Respond if the result is known. The leader asks again until then."""
         question = Rehearsal.decode(frame.payload)
-        if self.is_leader(frame.sender, question.term) and (result := self.maybe_result(question)):
+        if not self.is_leader(frame.sender, question.term):
+            return
+        if result := self.poll_rehearsal(question):
             self.members.send(frame.sender, PeerFrame.REHEARSED, result.encode(), urgent=True)
 
-    def maybe_result(self, question: Rehearsal) -> Rehearsal | None:
+    def poll_rehearsal(self, question: Rehearsal) -> Rehearsal | None:
         """Return the result of a rehearsal, or have the applier run it once."""
         if question.format > versions.FORMAT:
             return replace(question, failure=b"it runs the old version")
-        last, is_recent = self.rehearsed, self.loop.now < self.counts_until
+        last = self.rehearsed
+        is_recent = self.loop.now < self.result_valid_until
         if last and last.format == question.format and (is_recent or _answers(last, question)):
             if last.failure:  # Only this round gets it, because the data may be corrected.
-                self.counts_until = 0.0
+                self.result_valid_until = 0.0
             self.rehearsed = replace(question, failure=last.failure[:FAILURE_BYTES_MAX])
             return self.rehearsed
         if self.rehearsing != question and self.applier.send(Frame.REHEARSE, question.encode()):
@@ -139,16 +142,17 @@ class Upgrade:
     def on_rehearsed(self, payload: bytes) -> None:
         """Handle the applier's REHEARSED frame."""
         self.rehearsed = Rehearsal.decode(payload)
-        self.counts_until = self.loop.now + RESULT_SECONDS
+        self.result_valid_until = self.loop.now + RESULT_SECONDS
 
     # --- on the leader --------------------------------------------------------------------------
 
-    def check(self, request: object, table: MemberTable) -> Verdict | None:
+    def advance(self, request: object, table: MemberTable) -> Verdict | None:
         """Advance the rounds for a request. Call it again for as long as it returns None.
 
         `table` must contain all configuration changes of the log.
         """
-        round, in_force = self.round, table.format_in_force
+        round = self.round
+        in_force = table.format_in_force
         if round is None or round.request is not request or round.question.term != self.node.term:
             round = self.start_round(_Step.CHECK, request, table, in_force)
         silent = table.members.keys() - round.formats.keys()
@@ -162,9 +166,11 @@ class Upgrade:
         newest = max(round.question.format, *readable)
         if newest == in_force:
             return Verdict(newest)
-        if reasons := [why for row in rows if (why := _obstacle(row, round, newest))]:
+        obstacles = [_obstacle(row, round, newest) for row in rows]
+        reasons = [obstacle for obstacle in obstacles if obstacle]
+        if reasons:
             if round.step != _Step.CHECK:  # A check makes them record the format in force again.
-                self.start_round(_Step.CHECK, None, table, in_force)
+                self.start_round(_Step.CHECK, request=None, table=table, format=in_force)
             return Verdict(newest, "; ".join(reasons))
 
         asked_for_newest = round.question.format == newest
@@ -174,13 +180,13 @@ class Upgrade:
             self.start_round(_Step.REHEARSE, request, table, newest)
         else:
             self.start_round(_Step.RECORD, request, table, newest)
-        return self.check(request, table)
+        return self.advance(request, table)
 
     def start_round(self, step: _Step, request: object, table: MemberTable, format: int) -> _Round:
         """Ask all members about a format. A check asks them to record the format in force."""
-        self.rounds += 1
+        self.round_count += 1
         kind = Rehearsal if step == _Step.REHEARSE else RecordFormat
-        question = kind(self.node.term, self.rounds, format)
+        question = kind(self.node.term, self.round_count, format)
         self.round = round = _Round(step, request, question, self.loop.now + RESPONSE_SECONDS)
         if step != _Step.REHEARSE and self.record(format):
             round.formats[self.node.id] = versions.FORMAT
@@ -192,10 +198,11 @@ class Upgrade:
         if self.loop.now < round.send_at:
             return
         round.send_at = self.loop.now + RESEND_SECONDS
-        question, kind = round.question, PeerFrame.RECORD_FORMAT
+        question = round.question
+        kind = PeerFrame.RECORD_FORMAT
         if isinstance(question, Rehearsal):
             kind = PeerFrame.REHEARSE
-            if result := self.maybe_result(question):
+            if result := self.poll_rehearsal(question):
                 round.formats[self.node.id] = versions.FORMAT
                 round.failures[self.node.id] = result.failure
         for member in table.members.keys() - round.formats.keys() - {self.node.id}:
@@ -203,14 +210,16 @@ class Upgrade:
 
     def on_result(self, frame: Incoming) -> None:
         """Note the result of another member's rehearsal, if it belongs to this round."""
-        round, result = self.round, Rehearsal.decode(frame.payload)
+        round = self.round
+        result = Rehearsal.decode(frame.payload)
         if round and _answers(result, round.question) and frame.sender in self.members.last_seen:
             round.formats[frame.sender] = frame.sender_format
             round.failures[frame.sender] = result.failure[:FAILURE_BYTES_MAX]
 
     def on_response(self, frame: Incoming) -> None:
         """Note that another member has recorded the format of this round."""
-        round, question = self.round, RecordFormat.decode(frame.payload)
+        round = self.round
+        question = RecordFormat.decode(frame.payload)
         if round and question == round.question and frame.sender in self.members.last_seen:
             round.formats[frame.sender] = frame.sender_format
 
@@ -228,8 +237,9 @@ def _obstacle(member: Member, round: _Round, wanted: int) -> str:
     if member.id not in formats and round.step == _Step.REHEARSE:
         return f"member {who} has not ended its rehearsal of the migration yet"
     if member.id not in formats:
-        silent = "does not respond, or can't write to its disk"
-        return f"member {who} {silent if member.version else 'has never started'}"
+        if not member.version:
+            return f"member {who} has never started"
+        return f"member {who} does not respond, or can't write to its disk"
     if formats[member.id] < wanted:
         return f"member {who} reads formats up to {formats[member.id]}, not {wanted}"
     return ""

@@ -11,7 +11,7 @@ from collections import deque
 from kvnode.base.failpoint import hit
 from kvnode.base.limits import MIB
 from kvnode.raft.node import Node
-from kvnode.server.consensus.catch_up.snapshots import SnapshotTransfers
+from kvnode.server.consensus.catch_up.outgoing_snapshots import OutgoingSnapshots
 from kvnode.server.consensus.member_links import MemberLinks
 from kvnode.server.consensus.safeguards.disk_monitor import DiskMonitor
 from kvnode.storage.log.log import Log
@@ -30,7 +30,7 @@ class LogRetention:
         node: Node,
         wal: Log,
         members: MemberLinks,
-        snapshots: SnapshotTransfers,
+        snapshots: OutgoingSnapshots,
         disk: DiskMonitor,
     ) -> None:
         self.node = node
@@ -58,22 +58,36 @@ class LogRetention:
 
     def cut(self, flushed: int) -> None:
         """Remove the part of the log below `flushed` that no member needs."""
-        if flushed > self.wal.first_index and self.wal.cut(self.keep_from(flushed)):
+        if flushed <= self.wal.first_index:
+            return
+        self.update_limit()
+        if self.wal.cut(self.keep_from(flushed)):
             hit("log-cut")  # a thread is removing the files
+
+    def update_limit(self) -> None:
+        """Set `kept_bytes`, the most to keep. It is higher while members are sent snapshots."""
+        if self._is_alone():
+            return
+        self.kept_bytes = self.lagging_bytes
+        if self.disk.has_ample_space:
+            self.snapshots.forget_caught_up(self._needs(), near=self._index_before(self.step_bytes))
+            self.kept_bytes = max(self.lagging_bytes, self.snapshots.log_bytes())
 
     def keep_from(self, flushed: int) -> int:
         """Return the first index to keep, which is at most `flushed`."""
-        node = self.node
-        if self.members.net is None or node.configuration.members() == (node.id,):
+        if self._is_alone():
             return flushed
-        tail_bytes = self.tail_bytes // (1 if self.disk.has_ample_space else TIGHT_PART)
+        tail_bytes = self.tail_bytes if self.disk.has_ample_space else self.tail_bytes // TIGHT_PART
         keep = min(flushed, self._index_before(tail_bytes))
-        needs: dict[int, int] = {m: progress.keep_from() for m, progress in node.progress.items()}
-        needed = min([*needs.values(), self.snapshots.keep_from(keep)])
-        near = self._index_before(self.step_bytes)
-        fed = self.snapshots.log_bytes(needs, near) if self.disk.has_ample_space else 0
-        self.kept_bytes = max(self.lagging_bytes, fed)
+        needed = min([*self._needs().values(), self.snapshots.keep_from(keep)])
         return min(keep, max(needed, self._index_before(self.kept_bytes)))
+
+    def _is_alone(self) -> bool:
+        return self.members.net is None or self.node.configuration.members() == (self.node.id,)
+
+    def _needs(self) -> dict[int, int]:
+        """Return the first index that each follower needs."""
+        return {member: progress.keep_from() for member, progress in self.node.progress.items()}
 
     def _index_before(self, size: int) -> int:
         """Return an index that is followed by at most about `size` bytes."""

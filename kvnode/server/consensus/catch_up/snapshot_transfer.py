@@ -5,9 +5,9 @@ receiver already has. The same probe resumes a transfer after a loss or a restar
 the earlier chunks, and starts a new round. Only a response of that round shows what was lost, so a
 slow link causes no chunk to be sent twice.
 
-Sender:   probes -> sends, with at most `chunks_max` chunks unacknowledged -> COMPLETE. The outcome
-          is FAILED if the receiver is silent, makes no progress, or declines the file.
-Receiver: idle -> opening (finds out what is on disk) -> receiving -> checking -> complete.
+The sender probes, and then sends with at most `chunks_max` chunks unacknowledged, until the outcome
+is COMPLETE. It is FAILED if the receiver is silent, makes no progress, or declines the file.
+The receiver finds out what is on disk, receives the rest, and checks the file.
 
 Invariants
  1. A chunk is written only if it continues the file and its CRC is right.
@@ -60,10 +60,10 @@ class Sender:
         self.received = 0  # the bytes that the receiver has acknowledged
         self.sent_bytes = 0  # including repeated chunks
         self.setbacks = 0
-        self._window = self.chunk_bytes * self.chunks_max
+        self._window_bytes = self.chunk_bytes * self.chunks_max
         self._probing = True
         self._round = 1
-        self._at = 0  # the offset of the next chunk
+        self._offset = 0  # the offset of the next chunk
         self._contact_at = self._progress_at = self.started
         self._sent_at = self.started - RETRY_SECONDS
 
@@ -86,10 +86,10 @@ class Sender:
                 self.outcome = Outcome.FAILED
             self._probing = False
             self.received = min(ack.received, self.name.size)
-            self._at = min(max(ack.arrived, ack.received), self.name.size)
+            self._offset = min(max(ack.arrived, ack.received), self.name.size)
         elif ack.received > self.received:
             self.received = min(ack.received, self.name.size)
-            self._at = max(self._at, self.received)
+            self._offset = max(self._offset, self.received)
             self._progress_at = now
             if not self._probing:
                 self._sent_at = now
@@ -98,7 +98,7 @@ class Sender:
         """Check the timeouts, and either fail or probe again."""
         if self.outcome != Outcome.RUNNING:
             return
-        awaits_ack = self._at > self.received or self.received == self.name.size
+        awaits_ack = self._offset > self.received or self.received == self.name.size
         if now - self._contact_at > SILENCE_SECONDS or now - self._progress_at > STUCK_SECONDS:
             self.outcome = Outcome.FAILED
         elif awaits_ack and not self._probing and now - self._sent_at > RETRY_SECONDS:
@@ -114,12 +114,13 @@ class Sender:
             if now - self._sent_at < RETRY_SECONDS:
                 return None
             self._sent_at = now
-            return Chunk(index, term, file, size, 0, self._round, 0, b"")
-        if self._at >= size or self._at - self.received >= self._window or self.due_in(now) > 0:
+            return Chunk(index, term, file, size, offset=0, round=self._round, crc=0, data=b"")
+        is_window_full = self._offset - self.received >= self._window_bytes
+        if self._offset >= size or is_window_full or self.due_in(now) > 0:
             return None
-        data = self.read(self._at, min(self.chunk_bytes, size - self._at))
-        chunk = Chunk(index, term, file, size, self._at, self._round, crc32c(data), data)
-        self._at += len(data)
+        data = self.read(self._offset, min(self.chunk_bytes, size - self._offset))
+        chunk = Chunk(index, term, file, size, self._offset, self._round, crc32c(data), data)
+        self._offset += len(data)
         self.sent_bytes += len(data)
         self._sent_at = now
         return chunk
@@ -128,7 +129,7 @@ class Sender:
         """Take back a chunk that the network did not accept."""
         if chunk.data:
             self.sent_bytes -= len(chunk.data)
-            self._at = chunk.offset
+            self._offset = chunk.offset
 
     def due_in(self, now: float) -> float:
         """Return the seconds until the rate limit allows the next chunk."""
@@ -148,7 +149,7 @@ class IncomingFiles(Protocol):
         """Verify and sync the file. The result goes to `on_finished`."""
 
 
-class _Phase(Enum):
+class _ReceivePhase(Enum):
     OPENING = 0
     RECEIVING = 1
     CHECKING = 2
@@ -170,22 +171,22 @@ class Receiver:
         self.sender = 0  # the member that sent the last chunk
         self._disk = disk
         self._wanted = wanted
-        self._phase = _Phase.OPENING
-        self._queued = 0
-        self._written = 0
+        self._phase = _ReceivePhase.OPENING
+        self._queued = 0  # the bytes that were passed to the disk
+        self._written = 0  # the bytes that the disk has written
         self._round = 0
         self._contact_at = 0.0
         self._claimed = False
 
     def holds(self, index: int, term: int) -> bool:
         """Return whether this snapshot is complete, verified and durable."""
-        if self.name is None or self._phase != _Phase.COMPLETE:
+        if self.name is None or self._phase != _ReceivePhase.COMPLETE:
             return False
         return (self.name.index, self.name.term) == (index, term)
 
     def claim(self) -> None:
         """Protect the complete file from being replaced while Raft handles it."""
-        assert self._phase == _Phase.COMPLETE
+        assert self._phase == _ReceivePhase.COMPLETE
         self._claimed = True
 
     def unclaim(self) -> None:
@@ -212,13 +213,16 @@ class Receiver:
                     state=ChunkState.UNWANTED,
                 )
                 return [(sender, ack)]
-            self.name, self._phase = name, _Phase.OPENING
+            self.name = name
+            self._phase = _ReceivePhase.OPENING
             self._queued = self._written = 0
             self._disk.begin(name)
-        self.sender, self._contact_at, self._round = sender, now, chunk.round
-        if self._phase == _Phase.OPENING:
+        self.sender = sender
+        self._contact_at = now
+        self._round = chunk.round
+        if self._phase == _ReceivePhase.OPENING:
             return []
-        if self._phase == _Phase.RECEIVING and chunk.data and chunk.offset == self._queued:
+        if self._phase == _ReceivePhase.RECEIVING and chunk.data and chunk.offset == self._queued:
             if crc32c(chunk.data) == chunk.crc:
                 self._disk.write(chunk.offset, chunk.data)
                 self._queued += len(chunk.data)
@@ -233,16 +237,16 @@ class Receiver:
         if self.name is None or now - self._contact_at > STALE_SECONDS:
             return True
         is_newer = (name.index, name.term) > (self.name.index, self.name.term)
-        return is_newer and self._phase != _Phase.CHECKING
+        return is_newer and self._phase != _ReceivePhase.CHECKING
 
     def _finish_if_whole(self) -> None:
         if self.name is not None and self._queued == self.name.size:
-            self._phase = _Phase.CHECKING
+            self._phase = _ReceivePhase.CHECKING
             self._disk.finish()
 
     def _ack(self) -> list[Response]:
         assert self.name is not None
-        state = ChunkState.COMPLETE if self._phase == _Phase.COMPLETE else ChunkState.WANTED
+        state = ChunkState.COMPLETE if self._phase == _ReceivePhase.COMPLETE else ChunkState.WANTED
         ack = ChunkAck(
             self.name.index,
             self.name.term,
@@ -258,10 +262,10 @@ class Receiver:
 
     def on_opened(self, name: FileName, received: int, complete: bool) -> list[Response]:
         """Resume after the `received` bytes that were already on disk."""
-        if name != self.name or self._phase != _Phase.OPENING:
+        if name != self.name or self._phase != _ReceivePhase.OPENING:
             return []
         self._queued = self._written = received
-        self._phase = _Phase.COMPLETE if complete else _Phase.RECEIVING
+        self._phase = _ReceivePhase.COMPLETE if complete else _ReceivePhase.RECEIVING
         if not complete:
             self._finish_if_whole()
         return self._ack()
@@ -277,7 +281,7 @@ class Receiver:
         """Acknowledge that the file is complete, verified and durable."""
         if name != self.name:
             return []
-        self._phase = _Phase.COMPLETE
+        self._phase = _ReceivePhase.COMPLETE
         return self._ack()
 
     def on_broken(self, name: FileName) -> list[Response]:

@@ -2,7 +2,7 @@
 
 The leader holds the lessor's table, answers lease requests, and proposes revocations and lease
 checkpoints. The applier reports how each batch changed the leases (server/applier/applier).
-Other members forward their requests (`lease_routing`).
+Other members forward their requests (`routing`).
 
 A new leader loads the table once its applier has sent its first report and has applied the term's
 first entry. It reads one slice per turn from a read-only database, then closes the database so that
@@ -26,10 +26,17 @@ import logging
 from collections import deque
 from collections.abc import Callable
 from contextlib import closing
+from operator import attrgetter
 from typing import TYPE_CHECKING
 
-from kvnode._core.shared import counters as slots
-from kvnode._core.shared.counters import APPLIED, GATEWAY_LIVENESS, LEASES, SharedCounters
+from kvnode._core.shared.counters import (
+    APPLIED,
+    GATEWAY_LIVENESS,
+    LEASES,
+    LEASES_EXPIRED,
+    LEASES_RENEWED,
+    SharedCounters,
+)
 from kvnode.base.errors import DiskError
 from kvnode.net.frames import Frame, LeaseAnswer, LeaseChanges, LeaseQuery
 from kvnode.net.link import Endpoint, Peer
@@ -58,6 +65,11 @@ POLL_SECONDS = 0.003  # while waiting for the applier
 class LeaseKeeper:
     """Handles a member's lease requests. Only the leader has a lease table."""
 
+    # Each is true while its queue has items. Every put asks, and attrgetter needs no Python call.
+    wants_turn = property(attrgetter("requests.open"))
+    has_proposals = property(attrgetter("proposed"))
+    awaits_applier = property(attrgetter("appended"))
+
     def __init__(
         self,
         start: Start,
@@ -77,13 +89,13 @@ class LeaseKeeper:
         self.lessor = Lessor(self._count_fitting, CHECKPOINT_SECONDS)
         self.requests = LeaseRequests(node, server, members)
         self.term = 0  # the term of the table; 0 without a table
-        self.reported: int | None = None  # the index in the current applier's last LEASES frame
-        self.empty = False  # the applier has reported that there are no leases
-        self.table_index = 0
+        self.reported_index: int | None = None  # of the current applier's last LEASES frame
+        self.has_no_leases = False  # the applier has reported that there are no leases
+        self.table_index = 0  # the applied index at which the table is read
         self.next_round = 1
         self.store: LayeredStore | None = None
         self.snapshot: ReadTxn | None = None
-        self.load_at = b""
+        self.load_at = b""  # the key at which the next slice starts
         self.listing: LeaseRequest | None = None  # the request whose ids are being listed
         self.proposed: dict[int, Work] = {}  # by id of the batch, until it is in the log
         self.appended: deque[tuple[int, Work]] = deque()  # with its index, until it is applied
@@ -97,10 +109,10 @@ class LeaseKeeper:
             self.requests.add(peer, kind, LeaseQuery.decode(payload))
             return
         changes = LeaseChanges.decode(payload)
-        is_first_report = self.reported is None
-        self.reported = changes.applied_index
+        is_first_report = self.reported_index is None
+        self.reported_index = changes.applied_index
         if is_first_report:
-            self.empty = changes.count == 0
+            self.has_no_leases = changes.count == 0
             self.table_index = changes.applied_index
         elif self.lessor.loaded:
             self.lessor.on_events(changes.rows, self.loop.clock_us())
@@ -108,14 +120,14 @@ class LeaseKeeper:
             if self.lessor.is_behind:
                 self.loop.after(self.lessor.rest_us(self.loop.clock_us()) / 1e6, self.on_tick)
         elif self.term:
-            self.lessor.loading(changes.rows)
+            self.lessor.queue_events(changes.rows)
         else:
-            self.empty = False
+            self.has_no_leases = False
 
-    def on_link(self) -> None:
+    def on_applier_changed(self) -> None:
         """Drop the table. The applier or its database has changed, so reports start over."""
-        self.reported = None
-        self._drop()
+        self.reported_index = None
+        self._drop_table()
 
     def on_gone(self, peer: Peer) -> None:
         """Drop the requests of a gateway that has exited."""
@@ -131,31 +143,30 @@ class LeaseKeeper:
     def on_role(self) -> None:
         """Drop the table and its pending proposals if this member has lost leadership."""
         if self.term:
-            self._table_ready()
+            self._update_table()
 
     # --- the table ------------------------------------------------------------------------------
 
-    def _table_ready(self) -> bool:
-        """Load or drop the table to match the role. Return whether it is ready for this term."""
+    def _update_table(self) -> None:
+        """Drop the table, or load a slice of it. If it is loaded afterwards, it is of this term."""
         node = self.node
         leads = node.role == Role.LEADER and node.term_committed()
         if self.term and (not leads or node.term != self.term):
-            self._drop()
-        if not leads or self.reported is None:
-            return False
+            self._drop_table()
+        if not leads or self.reported_index is None:
+            return
         if not self.term:
             if self.counters.get(APPLIED) < node.term_first_index:
                 self.loop.turn_within(POLL_SECONDS)
-                return False
+                return
             self._start_loading(node.term)
         if not self.lessor.loaded:
-            self._load()
-        return self.lessor.loaded
+            self._load_slice()
 
     def _start_loading(self, term: int) -> None:
         self.term = term
         self.lessor.tick(self.loop.clock_us())
-        if self.empty:
+        if self.has_no_leases:
             # There were no leases when the applier connected, and it has reported none since.
             self.lessor.load_done(self.table_index, self.loop.clock_us())
             return
@@ -164,7 +175,7 @@ class LeaseKeeper:
         self.table_index, _ = applied_position(self.snapshot)
         self.load_at = bytes(8)
 
-    def _load(self) -> None:
+    def _load_slice(self) -> None:
         """Load one slice of the stored leases."""
         assert self.snapshot is not None
         now = self.loop.clock_us()
@@ -176,16 +187,8 @@ class LeaseKeeper:
         self._close_database()
         self.lessor.load_done(self.table_index, now)
         self._publish_counts()
-        log.info(
-            "leases loaded",
-            extra={
-                "fields": {
-                    "leases": self.lessor.clock.count,
-                    "applied": self.table_index,
-                    "term": self.term,
-                }
-            },
-        )
+        fields = {"leases": self.lessor.clock.count, "applied": self.table_index, "term": self.term}
+        log.info("leases loaded", extra={"fields": fields})
 
     def _count_fitting(self, leases: list[int], keys_max: int) -> int:
         try:
@@ -202,11 +205,11 @@ class LeaseKeeper:
             self.store.close()
             self.store = None
 
-    def _drop(self) -> None:
+    def _drop_table(self) -> None:
         self._close_database()
         self.lessor.reset()
         self.term = 0
-        self.empty = False
+        self.has_no_leases = False
         self.listing = None
         self.appended.clear()
         if self.proposed:
@@ -222,9 +225,10 @@ class LeaseKeeper:
         """Propose the revocations and lease checkpoints that are due."""
         now = self.loop.clock_us()
         lessor = self.lessor
-        heartbeats = [beat for slot in self.liveness_slots if (beat := self.counters.get(slot))]
-        lessor.tick(now, heartbeats)
-        if not self._table_ready():
+        heartbeats = [self.counters.get(slot) for slot in self.liveness_slots]
+        lessor.tick(now, [beat for beat in heartbeats if beat])
+        self._update_table()
+        if not self.lessor.loaded:
             return
         for request in self.requests.open:
             if request.kind == Frame.KEEP_ALIVE:
@@ -236,23 +240,24 @@ class LeaseKeeper:
             self.appended.popleft()
             lessor.on_applied(work)
         if lessor.clock.count:
-            for work in lessor.work(now):
+            for work in lessor.take_work(now):
                 self._propose(work)
         self._publish_counts()
 
     def _known_index(self) -> int:
         """Return a log index up to which all lease events have arrived."""
         applied = self.counters.get(APPLIED)  # read first, because it is stored after LEASES
-        reported = self.reported or 0
+        reported = self.reported_index or 0
         return max(applied, reported) if reported >= self.counters.get(LEASES) else reported
 
-    def turn(self) -> None:
+    def end_turn(self) -> None:
         """Start a quorum round for new requests, and answer those whose round is done."""
-        if not self._table_ready():
+        self._update_table()
+        if not self.lessor.loaded:
             self.requests.forward(self.loop.now)
             return
         applied = self.counters.get(APPLIED)  # read first, because it is stored after LEASES
-        complete = (self.reported or 0) >= self.counters.get(LEASES)
+        complete = (self.reported_index or 0) >= self.counters.get(LEASES)
         sole = self.node.sole_voter
         new_round = False
         answered: set[LeaseRequest] = set()
@@ -266,7 +271,7 @@ class LeaseKeeper:
                 if request.read_index > applied:
                     self.loop.turn_within(POLL_SECONDS)
                     continue
-            if complete and self._answer(request):
+            if complete and self._try_answer(request):
                 answered.add(request)
         if new_round:
             self.node.read_index(self.next_round)
@@ -274,26 +279,28 @@ class LeaseKeeper:
         if answered:
             self.requests.keep(lambda request: request not in answered)
 
-    def _answer(self, request: LeaseRequest) -> bool:
+    def _try_answer(self, request: LeaseRequest) -> bool:
         """Answer a request. Return False if it must wait for a lease checkpoint or a listing."""
         now = self.loop.clock_us()
-        lessor, ids = self.lessor, request.query.ids
+        lessor = self.lessor
+        ids = request.query.ids
         if request.kind == Frame.KEEP_ALIVE:
             is_first_attempt = not request.waits_for_checkpoint
             values, needs_checkpoint = lessor.renew(ids, now, count=is_first_attempt)
             if needs_checkpoint:
                 request.waits_for_checkpoint = True
-                work = lessor.clearing(ids)
+                work = lessor.take_clearing_checkpoint(ids)
                 if work is not None:
                     self._propose(work)
                 return False
         elif request.kind == Frame.LEASE_TIMES:
             values = lessor.times(ids, now)
-        elif (listed := self._list_some(request)) is not None:
-            values = listed
         else:
-            self.loop.turn_within(0)
-            return False
+            listed = self._list_some(request)
+            if listed is None:
+                self.loop.turn_within(0)
+                return False
+            values = listed
         self.requests.respond(request, LeaseAnswer(request.query.token, self.node.released, values))
         return True
 
@@ -305,28 +312,24 @@ class LeaseKeeper:
         return self.lessor.clock.list_some(LIST_STEPS) if request is self.listing else None
 
     def _propose(self, work: Work) -> None:
-        self.proposals.add(None, work.batch)
+        self.proposals.add_own(work.batch)
         self.proposed[id(work.batch)] = work
 
-    def note_appended(self) -> None:
+    def on_appended(self) -> None:
         """Note the batches that have just left the queue for the log's last entry."""
         waiting = {id(batch) for _, batch in self.proposals.waiting}
         for key in self.proposed.keys() - waiting:
             self.appended.append((self.node.log.last_index, self.proposed.pop(key)))
 
-    def refused(self, batch: bytes) -> None:
+    def on_refused(self, batch: bytes) -> None:
         """Make the work of a refused batch due again."""
         work = self.proposed.pop(id(batch), None)
         if work is not None:
             self.lessor.not_proposed(work)
 
     def _publish_counts(self) -> None:
-        counters, lessor = self.counters, self.lessor
-        counters.set(slots.LEASE_COUNT, lessor.clock.count)
-        counters.set(slots.LEASES_GRANTED, lessor.granted)
-        counters.set(slots.LEASES_REVOKED, lessor.revoked)
-        counters.set(slots.LEASES_RENEWED, lessor.clock.renewed)
-        counters.set(slots.LEASES_EXPIRED, lessor.expired)
+        self.counters.set(LEASES_RENEWED, self.lessor.clock.renewed)
+        self.counters.set(LEASES_EXPIRED, self.lessor.expired)
 
     def stop(self) -> int:
         """Propose each lease's remaining time before shutdown. Return the number of batches."""

@@ -1,7 +1,7 @@
 """Pending lease requests (keep-alive, time to live, list) and their route to the leader.
 
 Only the leader knows when leases expire. A follower forwards its gateways' requests, and the leader
-answers them like its own (see `leasing`). Each response names an index, and the gateway waits until
+answers them like its own (see `expiry`). Each response names an index, and the gateway waits until
 its own database has applied it.
 
 Invariants:
@@ -50,7 +50,11 @@ class LeaseRequest:
     def size(self) -> int:
         return REQUEST_BYTES + len(self.query.ids)
 
-    def check(self, answer: LeaseAnswer) -> None:
+    @property
+    def is_from_member(self) -> bool:
+        return isinstance(self.origin, int)
+
+    def check_answer(self, answer: LeaseAnswer) -> None:
         """Raise DecodeError unless the gateway can use `answer` for this request."""
         per_id = VALUES_PER_ID.get(self.kind)
         complete = not per_id or len(answer.values) == per_id * len(self.query.ids)
@@ -66,7 +70,7 @@ class LeaseRequests:
         self.server = server
         self.members = members
         self.open: list[LeaseRequest] = []
-        self.bytes = 0
+        self.size = 0  # of the open requests, in bytes
         self.last_number = 0
         members.handlers[PeerFrame.LEASE_REQUEST] = self.on_forwarded
         members.handlers[PeerFrame.LEASE_RESPONSE] = self.on_response
@@ -74,28 +78,30 @@ class LeaseRequests:
     def add(self, origin: Peer | int, kind: int, query: LeaseQuery, number: int = 0) -> None:
         """Queue a request. If the queue is full, it is dropped and its sender retries."""
         request = LeaseRequest(origin, kind, query, number)
-        if self.bytes + request.size <= LEASE_REQUESTS_BYTES_MAX:
+        if self.size + request.size <= LEASE_REQUESTS_BYTES_MAX:
             self.open.append(request)
-            self.bytes += request.size
+            self.size += request.size
 
     def keep(self, wanted: Callable[[LeaseRequest], bool]) -> None:
         """Drop the requests that are not `wanted`."""
         self.open = [request for request in self.open if wanted(request)]
-        self.bytes = sum([request.size for request in self.open])
+        self.size = sum([request.size for request in self.open])
 
     def forward(self, now: float) -> None:
         """On a follower, send the requests that this leader has not been sent recently."""
         leader = self.node.leader
         if self.members.net is None or self.node.role == Role.LEADER:
             return
-        if any(isinstance(request.origin, int) for request in self.open):
-            self.keep(lambda request: not isinstance(request.origin, int))
+        if any(request.is_from_member for request in self.open):
+            self.keep(lambda request: not request.is_from_member)
         for request in self.open:
-            if leader and (request.sent_to != leader or now - request.sent_at >= RETRY_SECONDS):
+            is_due = request.sent_to != leader or now - request.sent_at >= RETRY_SECONDS
+            if leader and is_due:
                 if not request.number:
                     self.last_number += 1
                     request.number = self.last_number
-                request.sent_to, request.sent_at = leader, now
+                request.sent_to = leader
+                request.sent_at = now
                 forwarded = Forwarded(request.number, request.kind, request.query.encode())
                 self.send(leader, PeerFrame.LEASE_REQUEST, forwarded)
 
@@ -107,13 +113,15 @@ class LeaseRequests:
     def on_forwarded(self, frame: Incoming) -> None:
         """Queue another member's request if this member is the leader."""
         forwarded = Forwarded.decode(frame.payload)
-        if forwarded.kind == Frame.LEASE_IDS and any(
-            (r.origin, r.number) == (frame.sender, forwarded.number) for r in self.open
-        ):
+        if forwarded.kind == Frame.LEASE_IDS and self.is_open(frame.sender, forwarded.number):
             return  # a retry; a listing can take longer than RETRY_SECONDS
         if forwarded.kind in ANSWER_FRAMES and self.node.role == Role.LEADER:
             query = LeaseQuery.decode(forwarded.payload)
             self.add(frame.sender, forwarded.kind, query, forwarded.number)
+
+    def is_open(self, member: int, number: int) -> bool:
+        """Return whether the queue has this request of another member."""
+        return any(request.origin == member and request.number == number for request in self.open)
 
     def respond(self, request: LeaseRequest, answer: LeaseAnswer) -> None:
         """Send a response to the gateway or member that the request came from."""
@@ -128,9 +136,14 @@ class LeaseRequests:
     def on_response(self, frame: Incoming) -> None:
         """Pass the leader's response on to the gateway."""
         forwarded = Forwarded.decode(frame.payload)
-        number = forwarded.number
         answer = LeaseAnswer.decode(forwarded.payload)
-        if answered := next((r for r in self.open if r.sent_to and r.number == number), None):
-            answered.check(answer)
+        sent = (request for request in self.open if request.sent_to)
+        answered = next((request for request in sent if request.number == forwarded.number), None)
+        if answered is not None:
+            answered.check_answer(answer)
             self.respond(answered, answer)
             self.keep(lambda request: request is not answered)
+
+    def check(self) -> None:
+        """Assert that `size` matches the queue, and is within its limit. For tests."""
+        assert self.size == sum(request.size for request in self.open) <= LEASE_REQUESTS_BYTES_MAX

@@ -1,1 +1,1 @@
-"""What finds a member that is stalled, full, damaged or outdated, and limits the harm."""
+"""The checks that find a stalled, full, damaged or outdated member, and limit the harm."""

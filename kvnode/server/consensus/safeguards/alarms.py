@@ -7,10 +7,11 @@ Only an alarm that the quota raised clears itself. A client's alarm stays until 
 import logging
 from collections.abc import Callable
 from dataclasses import dataclass, field
+from typing import NamedTuple
 
 from kvnode._core.codec.envelope import build_batch
 from kvnode.base.codes import Kind
-from kvnode.state.quota import ALARM_NOSPACE, Alarm, wanted_alarm
+from kvnode.state.quota import ALARM_NOSPACE, Alarm, is_well_below_quota, reaches_quota
 
 log = logging.getLogger("consensus")
 
@@ -23,6 +24,12 @@ def alarm_batch(kind: Kind, alarm: str, member: int, on: bool) -> bytes:
     return build_batch([{"requests": [(int(kind), body.SerializeToString())]}])
 
 
+class _AlarmChange(NamedTuple):
+    member: int
+    on: bool
+    term: int
+
+
 @dataclass
 class SpaceWatch:
     """Proposes each change of NOSPACE once per term, because a new leader may have lost it."""
@@ -33,11 +40,13 @@ class SpaceWatch:
     """Whether another member is removed or down, so that this one must clear its alarm."""
     used_bytes: int = 0
     raised: dict[int, bool] = field(default_factory=dict)  # by member: whether the quota did it
-    proposed: set[tuple[int, bool, int]] = field(default_factory=set)  # (member, on, term)
+    proposed: set[_AlarmChange] = field(default_factory=set)
 
     def on_report(self, used_bytes: int, alarms: list[Alarm]) -> None:
         """Record the applier's live bytes and the active alarms."""
-        raised = {one.member: bool(one.automatic) for one in alarms if one.kind == ALARM_NOSPACE}
+        raised = {
+            alarm.member: bool(alarm.automatic) for alarm in alarms if alarm.kind == ALARM_NOSPACE
+        }
         if raised.get(self.member) and not self.raised.get(self.member):
             log.warning(
                 "alarm NOSPACE is active, so writes are refused: compact, or raise "
@@ -46,20 +55,22 @@ class SpaceWatch:
             )
         elif self.raised and not raised:
             log.info("alarm NOSPACE is cleared")
-        self.used_bytes, self.raised = used_bytes, raised
+        self.used_bytes = used_bytes
+        self.raised = raised
 
     def take_batches(self, term: int) -> list[bytes]:
         """Return the batches to propose now."""
-        used, quota, wanted = self.used_bytes, self.quota_bytes, set()
-        if self.member not in self.raised and wanted_alarm(used, quota, raised=False):
-            wanted = {(self.member, True, term)}
-        elif wanted_alarm(used, quota, raised=True) is False:
+        wanted = set()
+        if self.member not in self.raised and reaches_quota(self.used_bytes, self.quota_bytes):
+            wanted = {_AlarmChange(self.member, on=True, term=term)}
+        elif is_well_below_quota(self.used_bytes, self.quota_bytes):
             wanted = {
-                (member, False, term)
+                _AlarmChange(member, on=False, term=term)
                 for member, automatic in self.raised.items()
                 if automatic and (member == self.member or self.is_absent(member))
             }
-        new, self.proposed = sorted(wanted - self.proposed), wanted
+        new = sorted(wanted - self.proposed)
+        self.proposed = wanted
         return [alarm_batch(Kind.AUTOMATIC_ALARM, "NOSPACE", member, on) for member, on, _ in new]
 
     def forget(self) -> None:

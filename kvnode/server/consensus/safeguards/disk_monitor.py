@@ -18,7 +18,7 @@ from kvnode._core.shared.counters import LOG_SHORTAGE, QUORUM_SHORTAGE, SHORTAGE
 from kvnode.base.ids import MemberID
 from kvnode.net.peers.peer_frames import DiskFull, PeerFrame
 from kvnode.raft.node import Node
-from kvnode.server.consensus.catch_up.snapshots import SnapshotTransfers
+from kvnode.server.consensus.catch_up.outgoing_snapshots import OutgoingSnapshots
 from kvnode.server.consensus.member_links import PING_SECONDS, MemberLinks, decoding
 from kvnode.server.consensus.proposals import REMOTE, Proposal, Proposals
 from kvnode.storage.disk.disk_space import DATABASE_FULL_TEXT, DiskSpace, Shortage
@@ -45,7 +45,7 @@ class DiskMonitor:
         counters: SharedCounters,
         node: Node,
         members: MemberLinks,
-        snapshots: SnapshotTransfers,
+        snapshots: OutgoingSnapshots,
     ) -> None:
         self.wal = wal
         self.space = space
@@ -56,7 +56,8 @@ class DiskMonitor:
         self.shortage = Shortage.NONE  # of this member, on either disk
         self.full_peers: dict[int, float] = {}  # until when each counts as full
         self.needed_bytes = wal.segment_bytes // ELECTIONS_PART  # for the latest entries
-        self.slow = self.has_ample_space = False
+        self.is_slow = False
+        self.has_ample_space = False
         members.handlers[PeerFrame.DISK_FULL] = decoding(DiskFull.decode, self.on_peer_full)
 
     def on_tick(self) -> None:
@@ -67,7 +68,8 @@ class DiskMonitor:
             self.wal.spares.trim()
         if self.shortage:
             is_stuck = self.counters.get(LOG_SHORTAGE) == Shortage.ALL
-            full = DiskFull(self.snapshots.folder.room_bytes() if is_stuck else 0).encode()
+            snapshot_room = self.snapshots.folder.room_bytes() if is_stuck else 0
+            full = DiskFull(snapshot_room).encode()
             for member in self.members.last_seen.keys() - {self.node.id}:
                 self.members.send(member, PeerFrame.DISK_FULL, full, urgent=True)
         now = self.members.loop.now
@@ -76,15 +78,15 @@ class DiskMonitor:
 
     def check_speed(self) -> None:
         """Log when writes stall or resume."""
-        slow = self.wal.writer.stalled_us() > SLOW_US
-        if slow and not self.slow:
+        is_slow = self.wal.writer.stalled_us() > SLOW_US
+        if is_slow and not self.is_slow:
             log.error(
                 f"the disk under {self.space.path} has not finished a write for "
                 f"{SLOW_US // 1_000_000} s: nothing is acknowledged until it does"
             )
-        elif self.slow and not slow:
+        elif self.is_slow and not is_slow:
             log.info("the disk is responding again")
-        self.slow = slow
+        self.is_slow = is_slow
 
     def check_space(self) -> None:
         """Update `shortage` and `has_ample_space`."""
@@ -92,10 +94,11 @@ class DiskMonitor:
         reserve = self.space.reserve
         segment = self.wal.segment_bytes
         room = self.wal.room_bytes()
+        log_is_nearly_full = room < segment // DELETES_PART and free < segment + reserve
         log_shortage = Shortage.NONE
         if room < self.needed_bytes and free < segment:
             log_shortage = Shortage.ALL
-        elif free < reserve // 2 or (room < segment // DELETES_PART and free < segment + reserve):
+        elif free < reserve // 2 or log_is_nearly_full:
             log_shortage = Shortage.SOME
         self.counters.set(LOG_SHORTAGE, log_shortage)
         shortage = Shortage(max(log_shortage, self.counters.get(SHORTAGE)))
@@ -117,9 +120,10 @@ class DiskMonitor:
 
     def check_quorum(self) -> None:
         """Make the gateways refuse writes if the voters that have space are no quorum."""
-        voters, full = self.node.configuration.voters, self.full_peers
-        able = [voter for voter in voters if self.can_write(voter)]
-        is_short = len(able) <= len(voters) // 2 and any(voter in full for voter in voters)
+        voters = self.node.configuration.voters
+        full = self.full_peers
+        writable = [voter for voter in voters if self.can_write(voter)]
+        is_short = len(writable) <= len(voters) // 2 and any(voter in full for voter in voters)
         self.counters.set(QUORUM_SHORTAGE, Shortage.SOME if is_short else Shortage.NONE)
 
     def can_write(self, member: int) -> bool:
@@ -135,8 +139,8 @@ class DiskMonitor:
         if not self.space.low():
             self.wal.spares.retry()
 
-    def has_room_for(self, size: int) -> bool:
-        """Return whether a follower's log can take entries with this much data."""
+    def try_reserve(self, size: int) -> bool:
+        """Reserve room in a follower's log for this much data. Return False if there is none."""
         if not size:
             return True
         self.needed_bytes = size + self.wal.segment_bytes // ELECTIONS_PART

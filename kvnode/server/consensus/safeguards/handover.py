@@ -20,17 +20,20 @@ class Handover:
     def __init__(self, node: Node, loop: Loop) -> None:
         self.node = node
         self.loop = loop
-        self.full_disk_at = -FULL_DISK_SECONDS
+        self.full_disk_at = -FULL_DISK_SECONDS  # when a full disk last caused a transfer
 
-    def start(self, but: Collection[int] = ()) -> bool:
+    def start(self, excluded: Collection[int] = ()) -> bool:
         """Start a transfer. Return False if this member does not lead, or has no successor."""
-        if successor := self.node.maybe_successor(but):
+        successor = self.node.maybe_successor(excluded)
+        if successor is not None:
             self.node.transfer_leadership(successor)
         return successor is not None
 
     def before_stop(self, done: Callable[[], None]) -> None:
         """Transfer leadership if possible. Call `done` after that, or after STOP_SECONDS."""
-        until = self.loop.now + (STOP_SECONDS if self.start() else 0)
+        until = self.loop.now
+        if self.start():
+            until += STOP_SECONDS
 
         def poll() -> None:
             if self.node.role == Role.LEADER and self.loop.now < until:
@@ -43,6 +46,6 @@ class Handover:
     def on_full_disk(self, also_full: Collection[int]) -> None:
         """Try to transfer leadership to a member that has space, once in FULL_DISK_SECONDS."""
         is_due = self.loop.now >= self.full_disk_at + FULL_DISK_SECONDS
-        if is_due and not self.node.transferee and self.start(but=also_full):
+        if is_due and not self.node.transferee and self.start(excluded=also_full):
             self.full_disk_at = self.loop.now
             log.warning("transferring leadership to another member, whose disk has free space")

@@ -43,5 +43,5 @@ def compare(reports: Mapping[int, Mapping[int, int]], voters: Collection[int]) -
         # A verdict at another index may have settled this one too.
         rest = hashes.keys() - wrong.keys()
         if len({hashes[member] for member in rest}) > 1:
-            return HashCheck(wrong, tuple(sorted(rest)), len(shared))
-    return HashCheck(wrong, (), len(shared))
+            return HashCheck(wrong, split=tuple(sorted(rest)), compared=len(shared))
+    return HashCheck(wrong, split=(), compared=len(shared))

@@ -3,11 +3,11 @@
 About once a second, each member gets its state hashes, by index, from its applier and reports
 them to the leader, which compares them (`hash_check`). A member is quarantined if it differs from
 the majority or if its applier finds damaged data. A stand-in then replaces its applier
-(server/applier/quarantine), and its Raft node is withheld. The leader raises CORRUPT for it through
+(server/applier/quarantine), and it takes no part in Raft. The leader raises CORRUPT for it through
 the log, sends it a snapshot, and clears the alarm when it reports hashes again. None of this is on
 the path of a request, and a single member collects no hashes.
 
-    DAMAGED from the applier, or VERDICT from the leader -> `damaged` -> (leadership transfer) ->
+    DAMAGED from the applier, or VERDICT from the leader -> `on_damage` -> (leadership transfer) ->
     QUARANTINE to the applier -> HELLO from the stand-in -> REPORT -> alarm and snapshot ->
     INSTALL -> HELLO from a normal applier -> REPORT -> alarm cleared
 
@@ -16,7 +16,7 @@ then raised for the whole cluster, as in etcd, and requests are refused until an
 it. No member is quarantined, because any of them may hold the best copy.
 
 Invariants:
-  1. A quarantined member does not lead, vote, acknowledge (`Node.withhold`) or apply entries.
+  1. A quarantined member does not lead, vote, acknowledge (`Node.set_quarantine`) or apply entries.
   2. A leader is quarantined only after it has transferred leadership to an intact member.
   3. A verdict counts only if it matches the member's current hashes, not those from before a
      repair.
@@ -25,17 +25,17 @@ Invariants:
 
 import logging
 from dataclasses import astuple
+from typing import NamedTuple
 
 from kvnode._core.shared import metrics
 from kvnode._core.shared.counters import OTHERS, SharedCounters
 from kvnode.base.codes import Kind
-from kvnode.base.ids import MemberID
-from kvnode.net.frames import QUARANTINED, Frame, Hello, StateHashes
+from kvnode.net.frames import Frame, Hello, StateHashes
 from kvnode.net.peers.peer_frames import PeerFrame, Report, Verdict
 from kvnode.raft.node import Node
-from kvnode.raft.types import Role
+from kvnode.raft.types import NO_MEMBER, Role
 from kvnode.server.consensus.applier_link import ApplierLink
-from kvnode.server.consensus.catch_up.snapshots import SnapshotTransfers
+from kvnode.server.consensus.catch_up.outgoing_snapshots import OutgoingSnapshots
 from kvnode.server.consensus.member_links import MemberLinks, decoding
 from kvnode.server.consensus.proposals import Proposals
 from kvnode.server.consensus.safeguards.alarms import alarm_batch
@@ -53,6 +53,12 @@ UNALARMED_SECONDS = 3.0  # how long a repair waits for its alarm, which needs a 
 WARN_SECONDS = 10.0
 
 
+class _ProposedAlarm(NamedTuple):
+    on: bool
+    term: int
+    proposed_at: float
+
+
 class Integrity:
     """Reports this member's state. On the leader it also checks the state of all members."""
 
@@ -65,7 +71,7 @@ class Integrity:
         applier: ApplierLink,
         proposals: Proposals,
         handover: Handover,
-        snapshots: SnapshotTransfers,
+        snapshots: OutgoingSnapshots,
         counters: SharedCounters,
     ) -> None:
         self.member = member
@@ -77,15 +83,15 @@ class Integrity:
         self.handover = handover
         self.snapshots = snapshots
         self.counters = counters
-        self.why = ""  # the reason for a pending or current quarantine
+        self.quarantine_reason = ""  # empty unless a quarantine is pending or has started
         self.hashes: dict[int, int] = {}
         self.alarms: set[int] = set()  # members with an active CORRUPT alarm, as applied here
         self.reports: dict[int, tuple[float, Report]] = {}  # with their arrival times
-        self.since: dict[int, float] = {}  # when the leader learned of each quarantine
-        self.proposed: dict[int, tuple[bool, int, float]] = {}  # (alarm on, term, time)
-        self.split_since = 0.0
+        self.quarantined_since: dict[int, float] = {}  # when the leader learned of each
+        self.proposed: dict[int, _ProposedAlarm] = {}  # by member
+        self.split_since: float | None = None  # since when voters differ without a majority
         self.alarmed = False  # this process has raised the cluster-wide alarm
-        self.next_at = 0.0
+        self.report_at = 0.0
         self.warn_at = 0.0
         members.handlers[PeerFrame.REPORT] = decoding(Report.decode, self.on_report)
         members.handlers[PeerFrame.VERDICT] = decoding(Verdict.decode, self.on_verdict)
@@ -96,80 +102,78 @@ class Integrity:
 
     # --- this member ----------------------------------------------------------------------------
 
-    def on_applier(self, hello: Hello) -> None:
-        """Withhold or release the Raft node, depending on whether the new applier is a stand-in."""
+    def on_applier(self, hello: Hello, was_quarantined: bool) -> None:
+        """Start or end Raft's quarantine, depending on whether the new applier is a stand-in."""
         applier = self.applier
-        was, applier.quarantined = applier.quarantined, bool(hello.flags & QUARANTINED)
         self.hashes = {}
-        self.next_at = 0.0
+        self.report_at = 0.0
         if applier.quarantined:
-            applier.floor = hello.applied_index
-            self.why = self.why or "found by this member's own applier"
-            if not was:
+            self.quarantine_reason = self.quarantine_reason or "found by this member's own applier"
+            if not was_quarantined:
                 metrics.QUARANTINES.add()
-        elif was:
-            self.why = ""
+        elif was_quarantined:
+            self.quarantine_reason = ""
             log.info(
                 "this member's state is repaired: it serves requests again",
                 extra={"fields": {"applied": hello.applied_index, "instead-of": applier.floor}},
             )
-        if applier.quarantined or not self.why:
-            self.node.withhold(applier.quarantined)
+        if applier.quarantined or not self.quarantine_reason:
+            self.node.set_quarantine(applier.quarantined)
 
     def on_state_hashes(self, payload: bytes) -> None:
         """Handle the applier's STATE_HASHES frame."""
         alarms, self.hashes = StateHashes.decode(payload)
         self.alarms = set(alarms)
-        self.report()
+        self.send_report()
 
-    def damaged(self, why: str) -> None:
+    def on_damage(self, why: str) -> None:
         """React to damage in this member's state."""
         if self.applier.quarantined:
             return
         if self.node.configuration.voters == (self.member,):
             self.raise_for_all(self.member, why)
             return
-        if not self.why:
+        if not self.quarantine_reason:
             log.error(
                 "this member's state is damaged: it goes into quarantine",
                 extra={"fields": {"why": why}},
             )
-            self.why = why
+            self.quarantine_reason = why
         self.enter_quarantine()
 
     def enter_quarantine(self) -> None:
         """Take the next step: first transfer leadership, then stop the applier."""
         if self.node.role != Role.LEADER:
-            self.node.withhold(True)
-            self.applier.send(Frame.QUARANTINE, self.why.encode())
+            self.node.set_quarantine(True)
+            self.applier.send(Frame.QUARANTINE, self.quarantine_reason.encode())
         elif not self.handover.start() and self.now >= self.warn_at:
             self.warn_at = self.now + WARN_SECONDS
             log.error(
                 "THIS LEADER'S STATE IS DAMAGED and no intact member can take over: start "
                 "the other members",
-                extra={"fields": {"why": self.why}},
+                extra={"fields": {"why": self.quarantine_reason}},
             )
 
     def on_verdict(self, sender: int, verdict: Verdict) -> None:
         """Handle the leader's finding that this member differs from the majority."""
         index, right, own = astuple(verdict)
-        if self.hashes.get(index) == own != right:
-            self.damaged(f"state hash {own:016x} at index {index}, a majority has {right:016x}")
+        if self.hashes.get(index) == own and own != right:
+            self.on_damage(f"state hash {own:016x} at index {index}, a majority has {right:016x}")
 
     def on_tick(self) -> None:
         """Request the applier's hashes once a second."""
-        if self.now < self.next_at:
+        if self.now < self.report_at:
             return
-        self.next_at = self.now + REPORT_SECONDS
+        self.report_at = self.now + REPORT_SECONDS
         self.counters.set(OTHERS, len(set(self.node.configuration.voters) - {self.member}))
         if self.members.net is None:
             return
-        if self.why and not self.applier.quarantined:
+        if self.quarantine_reason and not self.applier.quarantined:
             self.enter_quarantine()
         if self.applier.quarantined or not self.applier.send(Frame.STATE_HASHES, b""):
-            self.report()
+            self.send_report()
 
-    def report(self) -> None:
+    def send_report(self) -> None:
         """Send this member's report to the leader. The leader compares all reports instead."""
         if self.members.net is None:
             return
@@ -189,78 +193,94 @@ class Integrity:
 
     def set_reports(self, reports: dict[int, tuple[float, Report]]) -> None:
         self.reports = reports
-        self.node.quarantined = {m for m, (_, report) in reports.items() if report.quarantined}
+        self.node.report_quarantined(self.quarantined_peers())
+
+    def quarantined_peers(self) -> set[int]:
+        return {member for member, (_, report) in self.reports.items() if report.quarantined}
 
     def compare_reports(self) -> None:
         """Compare the recent reports, and send a verdict to each member that is wrong."""
-        now, members = self.now, self.node.configuration.members()
-        self.set_reports(
-            {
-                m: (at, report)
-                for m, (at, report) in self.reports.items()
-                if m in members and now - at < FRESH_SECONDS
-            }
-        )
+        now = self.now
+        members = self.node.configuration.members()
+        fresh = {
+            member: (arrived_at, report)
+            for member, (arrived_at, report) in self.reports.items()
+            if member in members and now - arrived_at < FRESH_SECONDS
+        }
+        self.set_reports(fresh)
         hashes = {
-            m: report.hashes for m, (_, report) in self.reports.items() if not report.quarantined
+            member: report.hashes for member, (_, report) in fresh.items() if not report.quarantined
         }
         found = compare(hashes | {self.member: self.hashes}, self.node.configuration.voters)
         metrics.HASH_COMPARISONS.add(found.compared)
         for member, verdict in found.wrong.items():
-            index, right, wrong = astuple(verdict)
-            metrics.HASH_MISMATCHES.add()
-            log.error(
-                "a member's state differs from the majority's",
-                extra={
-                    "fields": {
-                        "member": f"{member:x}",
-                        "index": index,
-                        "hash": f"{wrong:016x}",
-                        "majority": f"{right:016x}",
-                    }
-                },
-            )
-            if member == self.member:
-                self.on_verdict(member, verdict)
-            else:
-                self.members.send(member, PeerFrame.VERDICT, verdict.encode(), urgent=True)
-        self.split_since = (self.split_since or now) if found.split else 0.0
-        if found.split and now - self.split_since > SPLIT_SECONDS:
+            self.send_verdict(member, verdict)
+        if not found.split:
+            self.split_since = None
+        elif self.split_since is None:
+            self.split_since = now
+        elif now - self.split_since > SPLIT_SECONDS:
             named = ", ".join(f"{member:x}" for member in found.split)
-            self.raise_for_all(0, f"members {named} differ and no majority has either state")
+            self.raise_for_all(
+                NO_MEMBER, f"members {named} differ and no majority has either state"
+            )
         self.repair_members()
+
+    def send_verdict(self, member: int, verdict: Verdict) -> None:
+        """Tell a member, which may be this one, that its state differs from the majority's."""
+        index, right, wrong = astuple(verdict)
+        metrics.HASH_MISMATCHES.add()
+        fields = {
+            "member": f"{member:x}",
+            "index": index,
+            "hash": f"{wrong:016x}",
+            "majority": f"{right:016x}",
+        }
+        log.error("a member's state differs from the majority's", extra={"fields": fields})
+        if member == self.member:
+            self.on_verdict(member, verdict)
+        else:
+            self.members.send(member, PeerFrame.VERDICT, verdict.encode(), urgent=True)
 
     def repair_members(self) -> None:
         """Make the alarms match the quarantined members, and offer those members a snapshot."""
-        node, now, quarantined = self.node, self.now, self.node.quarantined
-        for member in quarantined - self.since.keys():
-            self.since[member] = now
+        node = self.node
+        now = self.now
+        quarantined = self.quarantined_peers()
+        for member in quarantined - self.quarantined_since.keys():
+            self.quarantined_since[member] = now
             log.error(
                 "a member is in quarantine: it will be sent a snapshot",
                 extra={"fields": {"member": f"{member:x}"}},
             )
         intact = (self.reports.keys() - quarantined) | {self.member}
-        for member in intact & self.since.keys():
-            del self.since[member]
-            self.snapshots.floors.pop(member, None)
+        for member in intact & self.quarantined_since.keys():
+            del self.quarantined_since[member]
+            self.snapshots.on_repaired(member)
             log.info("a member's state is repaired", extra={"fields": {"member": f"{member:x}"}})
         for member in quarantined - self.alarms:
-            self.propose(member, True)
+            self.propose_alarm(member, on=True)
         for member in self.alarms - quarantined:
-            if member not in node.configuration.members() or (member in intact and not self.why):
-                self.propose(member, False)
+            if member not in node.configuration.members() or (
+                member in intact and not self.quarantine_reason
+            ):
+                self.propose_alarm(member, on=False)
         for member in quarantined:
-            if member in self.alarms or now - self.since[member] > UNALARMED_SECONDS:
-                self.snapshots.floors[member] = self.reports[member][1].applied
-                node.offer_snapshot(MemberID(member))
+            has_waited = now - self.quarantined_since[member] > UNALARMED_SECONDS
+            if member in self.alarms or has_waited:
+                _, report = self.reports[member]
+                self.snapshots.offer_repair(member, report.applied)
 
-    def propose(self, member: int, on: bool) -> None:
+    def propose_alarm(self, member: int, on: bool) -> None:
         """Propose raising or clearing one member's CORRUPT alarm (invariant 4)."""
-        was_on, term, at = self.proposed.get(member, (not on, 0, 0.0))
-        if was_on != on or term != self.node.term or self.now - at >= RETRY_SECONDS:
-            self.proposed[member] = on, self.node.term, self.now
-            self.proposals.add(None, alarm_batch(Kind.AUTOMATIC_ALARM, "CORRUPT", member, on))
-            self.loop.turn_within(0)
+        last = self.proposed.get(member)
+        if last is not None:
+            is_same = last.on == on and last.term == self.node.term
+            if is_same and self.now - last.proposed_at < RETRY_SECONDS:
+                return
+        self.proposed[member] = _ProposedAlarm(on, self.node.term, self.now)
+        self.proposals.add_own(alarm_batch(Kind.AUTOMATIC_ALARM, "CORRUPT", member, on))
+        self.loop.turn_within(0)
 
     def raise_for_all(self, member: int, why: str) -> None:
         """Raise etcd's cluster-wide CORRUPT alarm, because no state is known to be right."""
@@ -273,4 +293,4 @@ class Integrity:
             "disarm the alarm",
             extra={"fields": {"why": why}},
         )
-        self.proposals.add(None, alarm_batch(Kind.ALARM, "CORRUPT", member, True))
+        self.proposals.add_own(alarm_batch(Kind.ALARM, "CORRUPT", member, on=True))

@@ -22,7 +22,7 @@ docs/design/cluster.md lists what can't be detected.
 from __future__ import annotations
 
 import logging
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Iterable, Mapping
 from functools import partial
 from pathlib import Path
 
@@ -45,10 +45,10 @@ CONNECTED_TIMEOUTS = 3  # election timeouts to wait for a member that is connect
 
 
 class StartFiles:
-    """Stores the other members' starts, and this directory's fence and format. The simulator
-    replaces it.
+    """Stores the other members' starts, and this directory's fence and format.
 
     A failed write is only logged. The member table has the starts too, and peers refuse again.
+    The simulator replaces this class.
     """
 
     def __init__(self, layout: Layout) -> None:
@@ -65,11 +65,11 @@ class StartFiles:
         """Store these incarnations in the background, so that no heartbeat waits for the disk."""
         text = "\n".join(f"{member} {incarnation}" for member, incarnation in known.items())
         self.thread = self.thread or Worker("starts")
-        self.thread.submit(partial(_try, write_checked, self.path, text))
+        self.thread.submit(partial(_try_write, write_checked, self.path, text))
 
     def fence(self, why: str) -> None:
         """Make all later starts of this directory fail. Blocking. Durability: on return."""
-        _try(partial(fence, old_copy=why != WAS_REMOVED), self.layout, why)
+        _try_write(partial(fence, old_copy=why != WAS_REMOVED), self.layout, why)
 
     def format(self) -> int:
         """Return the newest format of which this directory may hold data."""
@@ -77,7 +77,7 @@ class StartFiles:
 
     def set_format(self, format: int) -> None:
         """Set what `format` returns, unless the disk fails. Blocking. Durability: on return."""
-        _try(record_format, self.layout, format)
+        _try_write(record_format, self.layout, format)
 
     def close(self) -> None:
         """Wait for the writes in the background."""
@@ -85,7 +85,7 @@ class StartFiles:
             self.thread.close()
 
 
-def _try(write: Callable[..., None], *arguments: object) -> None:
+def _try_write(write: Callable[..., None], *arguments: object) -> None:
     try:
         write(*arguments)
     except (DiskError, OSError) as error:
@@ -93,7 +93,7 @@ def _try(write: Callable[..., None], *arguments: object) -> None:
 
 
 class Starts:
-    """Runs both sides of the check, and fills `members.admitted`."""
+    """Runs both sides of the check, and admits the members that have recorded this start."""
 
     def __init__(
         self, start: Start, loop: Loop, node: Node, members: MemberLinks, files: StartFiles
@@ -103,17 +103,17 @@ class Starts:
         self.node = node
         self.members = members
         self.files = files
-        self.known = files.load()  # see `Senders.starts`
+        self.known = files.load()  # the latest incarnation of each other member
         self.checked: set[int] = set()  # the members that have accepted the first round
         self.formats: dict[int, int] = {}  # the newest one that each of those can read
         self.waiting = True  # for the first round (invariant 2)
-        self.since = loop.now  # the first response restarts the wait
+        self.waiting_since = loop.now  # the first response restarts the wait
         members.handlers[PeerFrame.STARTED] = self.on_started
         members.handlers[PeerFrame.START_ACCEPTED] = self.on_accepted
 
     # --- this member's start --------------------------------------------------------------------
 
-    def own(self, record: bool = False) -> Started:
+    def own_starts(self, record: bool = False) -> Started:
         """Return the starts of this data directory."""
         return Started(self.start.incarnation, record, self.start.starts)
 
@@ -132,20 +132,23 @@ class Starts:
         """Return whether each other member has responded, or has had its time."""
         start = self.start
         # A member that has just joined has no configuration yet.
-        members = set[int](self.node.configuration.members() or (row.id for row in start.founders))
+        members = set[int](self.node.configuration.members()) or {row.id for row in start.founders}
         # Until one responds, this member's own network or DNS may be what is slow.
-        waited = self.loop.now - self.since if self.checked or self.node.sole else 0
+        waited = self.loop.now - self.waiting_since if self.checked or self.node.sole else 0
         timeouts = waited * 1000 / start.config.election_timeout
-        return all(
-            timeouts >= (CONNECTED_TIMEOUTS if member in reached else 1)
-            for member in members - self.checked - {start.member}
-        )
+        for member in members - self.checked - {start.member}:
+            timeouts_needed = CONNECTED_TIMEOUTS if member in reached else 1
+            if timeouts < timeouts_needed:
+                return False
+        return True
 
     def ask(self, member: int) -> None:
         """Send the round that is due for this member, if any."""
         record = member in self.checked
         if member not in self.members.admitted and not (record and self.waiting):
-            self.members.send(member, PeerFrame.STARTED, self.own(record).encode(), urgent=True)
+            self.members.send(
+                member, PeerFrame.STARTED, self.own_starts(record).encode(), urgent=True
+            )
 
     def on_accepted(self, frame: Incoming) -> None:
         accepted = StartAccepted.decode(frame.payload)
@@ -154,11 +157,11 @@ class Starts:
         if accepted.incarnation != self.start.incarnation or not net or member not in net.reached():
             return
         if not self.checked:
-            self.since = self.loop.now
+            self.waiting_since = self.loop.now
         self.checked.add(member)
         self.formats[member] = frame.sender_format
         if accepted.recorded and not self.waiting:
-            self.members.admitted.add(member)
+            self.members.admit(member)
         elif self.waiting:
             self.on_tick()
         else:
@@ -192,3 +195,8 @@ class Starts:
         if later:
             self.known.update(later)
             self.files.save(self.known)
+
+    def forget(self, removed: Iterable[int]) -> None:
+        """Forget the starts of members that were removed."""
+        for member in removed:
+            self.known.pop(member, None)

@@ -1,8 +1,8 @@
 """Makes a stalled applier or disk visible to the cluster and to clients. Busy is not stalled.
 
 While the applier has work but makes no progress, a leader sends no heartbeats, so that the others
-elect a new one. Consensus also stops updating CONSENSUS_LIVENESS. The gateway's `Cluster.leader`
-then reports no leader, so that clients move to another member. A leader whose log is stalled steps
+elect a new one. Consensus also stops updating CONSENSUS_LIVENESS. The gateways then report that
+there is no leader, so that clients move to another member. A leader whose log is stalled steps
 down. docs/design/safeguards.md has the times.
 
 This module also triggers the early election after startup, and counts late heartbeats.
@@ -55,17 +55,19 @@ class LivenessWatch:
         self.applier = applier
         self.writer = writer
         self.activity = activity
-        self.starting = config.initial_election_tick_advance
+        self.may_campaign_early = config.initial_election_tick_advance
         self.stall_seconds = config.stall_seconds
         self.late_seconds = 2 * config.heartbeat_interval / 1000
-        self.ticked_at = now = loop.clock_us() / 1e6
+        now = loop.clock_us() / 1e6
+        self.ticked_at = now
         self.report = (0, 0)  # the applier's APPLIED and APPLIER_LIVENESS
         self.reported_at = now
         self.kept_up_at = now  # when all committed entries were last durable here
         counters.set(CONSENSUS_LIVENESS, loop.clock_us())
 
     def on_tick(self) -> None:
-        node, net = self.node, self.members.net
+        node = self.node
+        net = self.members.net
         now_us = self.loop.clock_us()
         now = now_us / 1e6
         is_late = now - self.ticked_at > self.late_seconds
@@ -76,29 +78,43 @@ class LivenessWatch:
             return
         if is_late and node.role == Role.LEADER:
             metrics.HEARTBEAT_FAILURES.add()
-        if self.starting:
+        if self.may_campaign_early:
             reached = [MemberID(m) for m in net.reached() if m in self.members.admitted]
             if reached and node.report_reached(reached):
-                self.starting = False
-        stalled = self.applier_stall(now) > self.stall_seconds / 2
+                self.may_campaign_early = False
+        self.check_applier(now_us)
+        self.check_log(now)
+
+    def check_applier(self, now_us: int) -> None:
+        """Stop the heartbeats to the members and the gateways while the applier is stalled."""
+        node = self.node
+        stalled = self.sample_applier(now_us / 1e6) > self.stall_seconds / 2
         if not stalled:
             self.counters.set(CONSENSUS_LIVENESS, now_us)
         elif not node.muted and node.role == Role.LEADER:
             log.warning("the applier is stalled: no heartbeats are sent until it continues")
         node.mute(stalled)
-        if self.log_stall(now) >= self.stall_seconds and node.role == Role.LEADER and not node.sole:
+
+    def check_log(self, now: float) -> None:
+        """Make a leader step down if its log is stalled."""
+        node = self.node
+        if node.log.committed <= node.log.persisted:
+            self.kept_up_at = now
+        stalled = self.log_stall(now) >= self.stall_seconds
+        if stalled and node.role == Role.LEADER and not node.sole:
             log.warning("the log's disk is stalled: this member gives up its leadership")
             node.give_up_leadership()
 
-    def applier_stall(self, now: float) -> float:
-        """Return the seconds for which the applier has had work, but has made no progress."""
+    def sample_applier(self, now: float) -> float:
+        """Sample the applier. Return for how many seconds it has had work, but made no progress."""
         applier = self.applier
         applied = self.counters.get(APPLIED)
         turned_at = self.counters.get(APPLIER_LIVENESS)
         report = (applied, turned_at)
         is_idle = applier.peer is not None and applier.sent_commit <= applied
         if is_idle or report != self.report:
-            self.report, self.reported_at = report, now
+            self.report = report
+            self.reported_at = now
             return 0.0
         if applier.peer is None or not turned_at:  # it is dead, or polls a hung flush
             return now - self.reported_at
@@ -111,7 +127,5 @@ class LivenessWatch:
         They count in full only once the others have committed without this member. Until then
         their disks may be just as slow, and another leader would be no better.
         """
-        if self.node.log.committed <= self.node.log.persisted:
-            self.kept_up_at = now
         overdue = self.writer.stalled_us() / 1e6
         return max(min(overdue, now - self.kept_up_at), overdue - SLOW_DISK_SECONDS)

@@ -66,6 +66,8 @@ class Harness:
         self.link.feed(self, self.committed)  # type: ignore[arg-type]
 
     def check(self) -> None:
+        self.link.check()
+        self.pending.check()
         assert self.applied == [entry.data for entry in self.log[: len(self.applied)]]
         assert len(self.applied) <= self.committed
 

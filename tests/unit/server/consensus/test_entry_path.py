@@ -147,7 +147,7 @@ class Member:
             for io in (peer.urgent, peer.bulk):
                 writable.append(io.socket.poll(0, zmq.POLLOUT))
                 io.used = True  # the poll may have consumed an edge-triggered event
-        self.consensus.starts.on_tick()
+        self.consensus.old_copy_guard.on_tick()
         if len(writable) == 4 and all(writable) and len(self.consensus.members.admitted) == 2:
             connected.set()
 

@@ -11,7 +11,7 @@ from kvnode.base.ids import MemberID
 from kvnode.raft.configuration import Configuration
 from kvnode.server.consensus.catch_up import log_retention
 from kvnode.server.consensus.catch_up.log_retention import LogRetention
-from kvnode.server.consensus.catch_up.snapshots import SILENT_SECONDS, SnapshotTransfers
+from kvnode.server.consensus.catch_up.outgoing_snapshots import SILENT_SECONDS, OutgoingSnapshots
 from kvnode.server.consensus.member_links import MemberLinks
 from tests.support.in_memory.logs import entries, make, reopen, save
 from tests.support.in_memory.memory_disk import MemDisk
@@ -33,16 +33,13 @@ class Retention:
         )
         self.now = 100.0
         wal: Any = SimpleNamespace(first_index=1, sizes=lambda _: ())
-        start: Any = SimpleNamespace(config=SimpleNamespace(snapshot_send_rate_bytes=0))
         loop: Any = self
         members = MemberLinks(loop, lambda: None, lambda _: None)  # type: ignore[arg-type,return-value]
         self.clock_us = lambda: int(self.now * 1e6)
         members.net = object()  # type: ignore[assignment]
         members.last_seen[2] = self.now
         unused: Any = None
-        self.snapshots = SnapshotTransfers(
-            start, loop, self.node, wal, members, unused, unused, unused
-        )
+        self.snapshots = OutgoingSnapshots(0, loop, self.node, wal, members, unused, unused)
         monkeypatch.setattr(
             self.snapshots,
             "keep_from",
@@ -63,6 +60,7 @@ class Retention:
 
     def kept(self) -> int:
         """Returns how many entries are kept before the last one if all are flushed."""
+        self.log.update_limit()
         return self.last - self.log.keep_from(self.last)
 
 
@@ -105,7 +103,7 @@ def test_the_limit_grows_with_the_size_of_a_snapshot(
     retention = Retention(monkeypatch)
     retention.append(1000)
     retention.need(1)
-    retention.snapshots.fed[2] = 10 * KEPT
+    retention.snapshots.catching_up[2] = 10 * KEPT
     retention.snapshots.transfers[2] = None  # type: ignore[assignment]
     for _ in range(15_000):
         retention.append(1000)
@@ -117,19 +115,19 @@ def test_the_limit_grows_with_the_size_of_a_snapshot(
     retention.snapshots.transfers.clear()
     assert retention.kept() == retention.last - 1  # the member now catches up from the log
     retention.now += SILENT_SECONDS + 1
-    assert retention.kept() <= KEPT // 1000 + 300 and not retention.snapshots.fed
+    assert retention.kept() <= KEPT // 1000 + 300 and not retention.snapshots.catching_up
 
 
 def test_the_limit_grows_while_a_snapshot_is_created(monkeypatch: pytest.MonkeyPatch) -> None:
     """Otherwise the copy of a large database would be too old for the log when it is complete."""
     retention = Retention(monkeypatch)
     retention.need(1)
-    retention.snapshots.making, retention.snapshots.database_bytes = 7, 10 * KEPT
+    retention.snapshots.requested_file, retention.snapshots.database_bytes = 7, 10 * KEPT
     for _ in range(1500):
         retention.append(10_000)
         retention.kept()
     assert retention.kept() == retention.last - 1
-    retention.snapshots.making = 0
+    retention.snapshots.requested_file = None
     assert retention.kept() <= KEPT // 10_000 + 30
 
 

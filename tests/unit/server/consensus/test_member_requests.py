@@ -35,12 +35,12 @@ class Leader:
         self.cluster = Cluster(voters, 1)
         self.node = self.cluster.elect(ONE)
         self.codes: list[int] = []
-        self.loop, self.starts, self.end = Mock(now=1.0), Mock(known={}, formats={}), Mock()
+        self.loop, self.guard, self.end = Mock(now=1.0), Mock(known={}, formats={}), Mock()
         self.links = Mock(handlers={}, last_seen={TWO: 2.0, THREE: 2.0}, send=self.on_response)
         self.links.net.reply = self.on_response
         start = Mock(config=config or Config(), member=ONE, founders=())
         self.membership = Membership(
-            start, self.loop, self.node, Mock(), [], self.links, self.starts, Mock(), self.end
+            start, self.loop, self.node, Mock(), Mock(), self.links, self.guard, Mock(), self.end
         )
         rows = [Member(id, f"m{id}", (f"http://m{id}:1",)) for id in self.cluster.members]
         self.membership.table = MemberTable.of(rows)._replace(removed=frozenset({REMOVED}))
@@ -55,7 +55,7 @@ class Leader:
 
     def ask(self, request: ChangeMember, kind: PeerFrame = PeerFrame.MEMBER_REQUEST) -> None:
         self.links.handlers[kind](Incoming(TWO, kind, request.encode(), b""))
-        self.membership.turn()
+        self.membership.end_turn()
 
     def depose(self) -> None:
         """Makes member 2 the leader. Member 1 receives its messages in a single turn."""
@@ -123,7 +123,7 @@ def test_a_request_that_has_timed_out_is_not_executed_later() -> None:
     leader = Leader()
     leader.membership.enqueue(change(MemberOp.REMOVE, THREE), Mock())
     leader.loop.now += Config().request_seconds + DROP_SECONDS + 1
-    leader.membership.turn()
+    leader.membership.end_turn()
     assert not leader.membership.requests and leader.node.ready() is None
 
 
@@ -156,16 +156,16 @@ def test_a_member_that_is_too_old_stops_but_keeps_its_directory_usable() -> None
     leader = Leader()
     leader.links.handlers[PeerFrame.OLD_VERSION](Incoming(TWO, PeerFrame.OLD_VERSION, b"", b""))
     leader.end.assert_called_once_with(EXIT_FATAL)
-    leader.starts.files.fence.assert_not_called()
+    leader.guard.files.fence.assert_not_called()
 
 
 def test_a_member_that_finds_an_unknown_start_of_itself_is_fenced() -> None:
     leader = Leader()
     leader.membership.start.incarnation = 1  # type: ignore[misc]
-    leader.starts.own().includes.return_value = False
+    leader.guard.own_starts().includes.return_value = False
     leader.report_applied()
     leader.end.assert_called_once_with(EXIT_FATAL)
-    leader.starts.files.fence.assert_called_once()
+    leader.guard.files.fence.assert_called_once()
 
 
 def test_a_follower_refuses_a_transfer_and_keeps_a_change_that_it_cannot_send() -> None:
@@ -174,7 +174,7 @@ def test_a_follower_refuses_a_transfer_and_keeps_a_change_that_it_cannot_send() 
     leader.links.send = Mock(return_value=False)
     for op in (MemberOp.MOVE_LEADER, MemberOp.REMOVE):
         leader.membership.enqueue(change(op, THREE), respond)
-    leader.membership.turn()
+    leader.membership.end_turn()
     respond.assert_called_once_with(MemberChanged(1, Code.NOT_LEADER).encode())
     assert [request.op for request in leader.membership.requests] == [MemberOp.REMOVE]
 

@@ -31,8 +31,8 @@ def test_start_count_of_a_member_is_kept_until_it_is_removed() -> None:
     links: Any = SimpleNamespace(handlers={}, net=net, set_members=lambda urls, listen: None)
     node: Any = SimpleNamespace(configuration=Configuration(IDS))
     start: Any = SimpleNamespace(config=Config(), member=9, founders=())
-    starts = Starts(start, Mock(), node, links, Mock(load=dict))
-    membership = Membership(start, Mock(), node, Mock(), [], links, starts, Mock(), Mock())
+    guard = Starts(start, Mock(), node, links, Mock(load=dict))
+    membership = Membership(start, Mock(), node, Mock(), Mock(), links, guard, Mock(), Mock())
 
     def learn(*members: int) -> None:
         rows = [Member(member, "", (), incarnation=member << 32) for member in members]
@@ -56,7 +56,7 @@ def restarted(*configuration: int) -> Any:
         configuration=Configuration(tuple(map(MemberID, configuration))), configuration_index=7
     )
     start = Mock(config=Config(), member=3, founders=[Founder(id, "", ()) for id in IDS])
-    return Membership(start, Mock(), node, Mock(), [], links, Mock(known={}), Mock(), Mock())
+    return Membership(start, Mock(), node, Mock(), Mock(), links, Mock(known={}), Mock(), Mock())
 
 
 def refuse(membership: Any, sender: int, kind: PeerFrame) -> None:
@@ -77,9 +77,9 @@ def test_a_recovered_member_connects_only_when_it_knows_whom_it_has_removed() ->
 def test_a_former_member_cannot_fence_a_member_that_replays_its_log(kind: PeerFrame) -> None:
     membership = restarted(3, 4)
     refuse(membership, 1, kind)
-    assert not membership.ending
+    assert not membership.exit_reason
     refuse(membership, 4, kind)
-    assert membership.ending
+    assert membership.exit_reason
 
 
 def test_a_member_that_has_recorded_this_start_cannot_call_it_a_copy() -> None:
@@ -87,6 +87,6 @@ def test_a_member_that_has_recorded_this_start_cannot_call_it_a_copy() -> None:
     membership.members.admitted.add(1)
     with pytest.raises(PeerError, match="has recorded this start"):
         refuse(membership, 1, PeerFrame.OLD_COPY)
-    assert not membership.ending
+    assert not membership.exit_reason
     refuse(membership, 1, PeerFrame.REMOVED)
-    assert membership.ending
+    assert membership.exit_reason

@@ -43,10 +43,10 @@ def test_a_proposal_waits_for_a_busy_leader_but_not_for_a_full_disk() -> None:
     path = EntryPath(node, wal, Mock(), Mock(), Mock(), Mock(), int)
     index, _ = node.propose(bytes(10))
     proposals.add(None, BATCH)
-    assert path.propose(proposals) == [] and proposals.waiting
+    assert path.propose(proposals, versions.FORMAT_FIRST) == [] and proposals.waiting
     cluster.stabilize()
     wal.reserve_space.return_value = False
-    assert path.propose(proposals) == [(None, BATCH)]
+    assert path.propose(proposals, versions.FORMAT_FIRST) == [(None, BATCH)]
     assert not proposals.waiting and node.log.last_index == index
 
 
@@ -73,7 +73,7 @@ def test_only_the_leader_itself_can_fence_a_member_for_lost_entries(
     frame = Incoming(sender, PeerFrame.MESSAGE, encode_message(message), b"")
     with pytest.raises(error):
         Consensus.on_raft_message(consensus, frame)
-    assert consensus.starts.files.fence.called == (sender == ONE)
+    assert consensus.old_copy_guard.files.fence.called == (sender == ONE)
 
 
 def test_raft_learns_that_entries_were_cut() -> None:

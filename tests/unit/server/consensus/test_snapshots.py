@@ -14,7 +14,8 @@ from kvnode.net.frames import Frame, Install, SnapshotMade
 from kvnode.net.peers.peer_frames import Chunk, ChunkAck, ChunkState
 from kvnode.raft.errors import CompactedError
 from kvnode.raft.types import Role
-from kvnode.server.consensus.catch_up.snapshots import SnapshotTransfers
+from kvnode.server.consensus.catch_up.incoming_snapshots import IncomingSnapshots
+from kvnode.server.consensus.catch_up.outgoing_snapshots import OutgoingSnapshots
 from kvnode.storage.log.state import LogState
 from kvnode.storage.snapshot.file_format import FileName
 from kvnode.storage.snapshot.folder import SnapshotFolder
@@ -34,7 +35,7 @@ def test_a_newer_snapshot_waits_for_an_installation_from_before_a_restart(tmp_pa
         incoming.finish()
     file.remove()
 
-    def survives_an_offer(transfers: SnapshotTransfers) -> bool:
+    def survives_an_offer(transfers: IncomingSnapshots) -> bool:
         transfers.on_chunk(2, Chunk(index + 100, term, 1, file.name.size, 0, 0, 0, b""))
         assert transfers.thread is not None
         transfers.thread.submit(lambda: ("done",))
@@ -46,7 +47,7 @@ def test_a_newer_snapshot_waits_for_an_installation_from_before_a_restart(tmp_pa
     wal = Mock(state=LogState(CLUSTER, 1, snapshot_index=index, snapshot_term=term))
     node, members, applier = Mock(released=index), Mock(handlers={}), Mock(quarantined=False)
     with closing(
-        SnapshotTransfers(unused, unused, node, wal, members, applier, unused, folder)
+        IncomingSnapshots(unused, node, wal, members, applier, unused, folder)
     ) as transfers:
         transfers.open(applied=10)
         transfers.resume_applier(applied=10)
@@ -65,26 +66,19 @@ def transfers() -> Any:
     node, folder = Mock(role=Role.LEADER, released=10), Mock()
     node.snapshot_at.return_value = OFFER.snapshot
     folder.outgoing.return_value.name = NAME
-    return SnapshotTransfers(
-        Mock(config=Config()),
+    return OutgoingSnapshots(
+        Config().snapshot_send_rate_bytes,
         Mock(clock_us=int),
         node,
         Mock(first_index=1),
         Mock(handlers={}),
         Mock(quarantined=False),
-        Mock(),
         folder,
     )
 
 
 def report_made(transfers: Any) -> None:
-    transfers.on_made(SnapshotMade(transfers.making, 60, 1, NAME.size).encode())
-
-
-def report_received(transfers: Any, outcome: Event) -> None:
-    transfers.on_chunk(2, Chunk(*NAME, 0, 0, 0, b""))
-    transfers.thread.poll.return_value = [Begun(NAME, NAME.size, False), outcome]
-    transfers.on_disk_events()
+    transfers.on_made(SnapshotMade(transfers.requested_file, 60, 1, NAME.size).encode())
 
 
 def assert_failed_once(transfers: Any) -> None:
@@ -99,7 +93,7 @@ def assert_failed_once(transfers: Any) -> None:
 @pytest.mark.parametrize("fault", ["copy", "applier", "compacted", "open"])
 def test_a_file_that_cannot_be_created_is_deleted_and_reported(transfers: Any, fault: str) -> None:
     transfers.want([2])
-    file = transfers.making
+    file = transfers.requested_file
     if fault == "copy":
         transfers.on_made(SnapshotMade(file, failure=b"full").encode())
     elif fault == "applier":
@@ -128,10 +122,10 @@ def test_an_unreadable_or_unwanted_file_is_reported(transfers: Any, state: Chunk
 
 def test_a_file_of_an_earlier_process_is_not_sent(transfers: Any) -> None:
     transfers.want([2])
-    other = transfers.making ^ 1
+    other = transfers.requested_file ^ 1
     transfers.on_made(SnapshotMade(other, 60, 1, NAME.size).encode())
     transfers.folder.remove_outgoing.assert_called_once_with(other)
-    assert transfers.making and not transfers.members.send.called
+    assert transfers.requested_file and not transfers.members.send.called
 
 
 def test_a_deposed_leader_keeps_no_log_for_its_transfers(transfers: Any) -> None:
@@ -143,21 +137,42 @@ def test_a_deposed_leader_keeps_no_log_for_its_transfers(transfers: Any) -> None
     assert transfers.keep_from(100) == 100
 
 
-def test_raft_sees_a_snapshot_only_while_its_file_is_whole(transfers: Any) -> None:
-    assert not transfers.may_step(OFFER)
-    report_received(transfers, Broken(NAME, "damaged"))
-    assert not transfers.may_step(OFFER)
-    report_received(transfers, Finished(NAME._replace(file=6)))
-    assert not transfers.may_step(OFFER)
-    report_received(transfers, Finished(NAME))
-    assert not transfers.may_step(Mock(snapshot=Mock(index=60, term=2)))
-    assert transfers.may_step(OFFER)
-    transfers.counters.get.return_value = 60  # the applied index
-    transfers.on_tick()
-    transfers.thread.discard.assert_not_called()
-    transfers.turn_ended()  # Raft has declined it
-    transfers.on_tick()
-    assert transfers.thread.discard.called and not transfers.may_step(OFFER)
+@pytest.fixture
+def incoming() -> Any:
+    """The receiving side, with a mocked disk, network and Raft."""
+    return IncomingSnapshots(
+        loop=Mock(clock_us=int),
+        node=Mock(released=10),
+        wal=Mock(),
+        members=Mock(handlers={}),
+        applier=Mock(quarantined=False),
+        counters=Mock(),
+        folder=Mock(),
+    )
+
+
+def report_received(incoming: Any, outcome: Event) -> None:
+    incoming.on_chunk(2, Chunk(*NAME, 0, 0, 0, b""))
+    incoming.thread.poll.return_value = [Begun(NAME, NAME.size, False), outcome]
+    incoming.on_disk_events()
+
+
+def test_raft_sees_a_snapshot_only_while_its_file_is_whole(incoming: Any) -> None:
+    assert not incoming.try_claim(OFFER)
+    report_received(incoming, Broken(NAME, "damaged"))
+    assert not incoming.try_claim(OFFER)
+    report_received(incoming, Finished(NAME._replace(file=6)))
+    assert not incoming.try_claim(OFFER)
+    report_received(incoming, Finished(NAME))
+    assert not incoming.try_claim(Mock(snapshot=Mock(index=60, term=2)))
+    assert incoming.try_claim(OFFER)
+    incoming.counters.get.return_value = 60  # the applied index
+    incoming.on_tick()
+    incoming.thread.discard.assert_not_called()
+    assert incoming.wants_turn
+    incoming.end_turn(durable_number=0)  # Raft has declined it
+    incoming.on_tick()
+    assert incoming.thread.discard.called and not incoming.try_claim(OFFER)
 
 
 @pytest.mark.parametrize(
@@ -165,13 +180,14 @@ def test_raft_sees_a_snapshot_only_while_its_file_is_whole(transfers: Any) -> No
     [(60, 60, True, True), (61, 70, True, False), (50, 59, True, False), (50, 70, False, False)],
 )
 def test_a_repair_installs_only_a_snapshot_of_the_committed_log(
-    transfers: Any, floor: int, committed: int, matches: bool, installs: bool
+    incoming: Any, floor: int, committed: int, matches: bool, installs: bool
 ) -> None:
-    report_received(transfers, Finished(NAME))
-    transfers.applier.configure_mock(quarantined=True, floor=floor)
-    transfers.node.log = Mock(committed=committed, matches=lambda *_: matches)
-    assert transfers.may_step(OFFER)
-    transfers.turn_ended()
-    sent = [call.args for call in transfers.applier.send.mock_calls]
+    report_received(incoming, Finished(NAME))
+    incoming.applier.configure_mock(quarantined=True, floor=floor)
+    incoming.node.log = Mock(committed=committed, matches=lambda *_: matches)
+    assert incoming.try_claim(OFFER)
+    assert incoming.wants_turn
+    incoming.end_turn(durable_number=0)
+    sent = [call.args for call in incoming.applier.send.mock_calls]
     assert sent == ([(Frame.INSTALL, Install(60, 1).encode())] if installs else [])
-    assert transfers.wanted(100) != installs
+    assert incoming.is_wanted(100) != installs

@@ -68,8 +68,8 @@ class Network:
 
     def tick(self, seconds: float = 0.1) -> None:
         self.loop.now += seconds
-        for starts in self.up.values():
-            starts.on_tick()
+        for guard in self.up.values():
+            guard.on_tick()
         while due := [item for item in self.frames if item[1].sender != self.silent]:
             self.frames.remove(due[0])
             to, frame = due[0]

@@ -71,7 +71,7 @@ class Three:
     def step(self, request: str = "first") -> Verdict | None:
         """Lets the leader take a turn, and delivers all frames."""
         self.patch.setattr(versions, "FORMAT", self.reads[1])
-        verdict: Verdict | None = self.members[1].check(request, TABLE._replace(format=OLD))
+        verdict: Verdict | None = self.members[1].advance(request, TABLE._replace(format=OLD))
         while self.frames:
             to, frame = self.frames.popleft()
             if self.reads[to]:

@@ -1,0 +1,37 @@
+"""The member table that a member starts with, before its applier has sent the stored one."""
+
+from __future__ import annotations
+
+from kvnode import __version__
+from kvnode.base import versions
+from kvnode.base.connections.ports import reachable_zmq_urls
+from kvnode.net.members import Member, encode_members
+from kvnode.server.process import Start
+from kvnode.state.members import MemberTable
+
+
+def founders_table(start: Start) -> MemberTable:
+    """Return the cluster's initial members, or the members that this one found when it joined."""
+    return MemberTable.of(Member(*founder) for founder in start.founders)
+
+
+def first_table(start: Start) -> bytes:
+    """Encode the members for entry 1, which must be identical on all founders.
+
+    Only a single founder can therefore include its own attributes, and choose the format.
+    """
+    members = list(founders_table(start).members.values())
+    if len(members) != 1:
+        return encode_members(members)
+    own = members[0]._replace(
+        client_urls=start.config.advertise_client_urls,
+        zmq_urls=zmq_urls(start, members[0]),
+        format=versions.FORMAT,
+        version=__version__,
+    )
+    return encode_members([own], format=versions.FORMAT)
+
+
+def zmq_urls(start: Start, own: Member) -> tuple[str, ...]:
+    """Return the URLs at which other machines reach this member's native listeners."""
+    return reachable_zmq_urls(start.listeners, own.peer_urls, start.config.advertise_client_urls)

@@ -1,0 +1,278 @@
+"""The leader's side of a membership change: checks it, proposes it, and responds once it applies.
+
+Caller: server/consensus/membership, which passes one request at a time.
+
+Invariants:
+  1. A new member starts as a learner and so can't endanger the quorum, unless --auto-promote is
+     off. A member that was explicitly added as a learner is promoted only on request.
+  2. A change that could lose the quorum is refused with etcd's error (--strict-reconfig-check).
+"""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import Callable
+from dataclasses import dataclass
+
+from kvnode._core.shared import metrics
+from kvnode.base import versions
+from kvnode.base.codes import Code
+from kvnode.base.errors import ConfigError
+from kvnode.base.ids import MemberID, Term
+from kvnode.base.limits import LEARNERS_JOINING_MAX, MEMBERS_MAX
+from kvnode.config.node_config import Config
+from kvnode.net.frames import MemberChanged
+from kvnode.net.members import Member, MemberOp, encode_members
+from kvnode.net.peers.peer_frames import later_start
+from kvnode.raft.configuration import Change, ChangeType, ConfigurationChange, apply_change
+from kvnode.raft.errors import (
+    ConfigurationRefusedError,
+    LearnerNotReadyError,
+    ProposalRefusedError,
+)
+from kvnode.raft.node import Node
+from kvnode.raft.types import Role
+from kvnode.server.consensus.member_links import MemberLinks
+from kvnode.server.consensus.safeguards.old_copy_guard import Starts
+from kvnode.server.consensus.upgrade import Upgrade
+from kvnode.server.loop import Loop
+from kvnode.state.members import MemberTable
+
+log = logging.getLogger("consensus")
+
+
+@dataclass(slots=True)
+class MemberRequest:
+    """A request from its arrival until its response."""
+
+    op: int  # MemberOp
+    member: int  # the id of the member that it concerns
+    since: float  # when it arrived
+    row: Member | None = None  # for ADD, UPDATE and PUBLISH
+    send: Callable[[bytes], object] | None = None  # None for this member's own requests
+    token: int = 0  # identifies the request to its sender
+    author: bytes = b""
+    term: int = 0  # of its entry, once it is in the log
+    sent_to: int = 0  # the leader to which it was forwarded
+    leader_lost_at: float | None = None  # when `sent_to` stopped being the leader
+    detail: bytes = b""  # of its refusal
+
+    def reply(self, code: int, index: int = 0, member: int = 0) -> None:
+        if self.send is not None:
+            self.send(MemberChanged(self.token, code, index, member, self.detail).encode())
+
+
+def count_started(members: list[Member]) -> int:
+    """Count the members that have started. As in etcd, an added member has no name until then."""
+    return len([member for member in members if member.name])
+
+
+class MemberChangeProposer:
+    """Turns requests into configuration changes, and keeps them until they are applied."""
+
+    def __init__(
+        self,
+        config: Config,
+        loop: Loop,
+        node: Node,
+        members: MemberLinks,
+        old_copy_guard: Starts,
+        upgrade: Upgrade,
+        timeout: float,
+    ) -> None:
+        self.config = config
+        self.loop = loop
+        self.node = node
+        self.members = members
+        self.old_copy_guard = old_copy_guard
+        self.upgrade = upgrade
+        self.timeout = timeout  # the seconds after which a silent member counts as down
+        self.in_log: dict[int, MemberRequest] = {}  # proposed in this term, by index
+        self.term = 0  # the term in which this member leads, or 0
+
+    def on_applied(self, applied: int) -> None:
+        """Answer the requests whose entries are at or below the index `applied`."""
+        for index in [index for index in self.in_log if index <= applied]:
+            request = self.in_log.pop(index)
+            if request.op == MemberOp.PROMOTE:
+                metrics.PROMOTIONS.add()
+            request.reply(Code.OK, index, request.member)
+
+    def on_role(self) -> None:
+        """Fail the requests that a change of leader or term has put in doubt."""
+        node = self.node
+        leads = node.role == Role.LEADER
+        if not leads or node.term != self.term:
+            self.term = node.term if leads else 0
+            # Committed changes, even this leader's own removal, are answered once they are applied.
+            # The next leader may already have committed another entry at the same index.
+            for index, request in list(self.in_log.items()):
+                if index > node.log.committed or not node.log.matches(index, Term(request.term)):
+                    self.in_log.pop(index).reply(Code.LEADER_CHANGED)
+
+    def try_change(
+        self, table: MemberTable, table_index: int, request: MemberRequest
+    ) -> Code | None:
+        """Check and propose a change. Return OK once appended, None to retry, or an error code.
+
+        `table` is the member table at the applied index `table_index`.
+        """
+        op = request.op
+        row = request.row
+        known = table.members.get(request.member)
+        if op == MemberOp.ADD:
+            assert row is not None  # ChangeMember.decode has checked that
+            return self.try_add(table, request, row)
+        if op == MemberOp.FINISH_UPGRADE:
+            return self.try_finish(table, table_index, request)
+        if known is None:
+            return Code.MEMBER_NOT_FOUND
+        if op == MemberOp.REMOVE:
+            code = self.check_removal(table, known, request.since)
+            if code != Code.OK:
+                return code
+            return self.propose(table, request, ChangeType.REMOVE)
+        if op == MemberOp.PROMOTE:
+            if not known.learner:
+                return Code.MEMBER_NOT_LEARNER
+            return self.propose(table, request, ChangeType.PROMOTE)
+        assert row is not None  # ChangeMember.decode has checked that
+        if op == MemberOp.UPDATE:
+            if table.holder_of(row.peer_urls, excluded=known.id) is not None:
+                return Code.PEER_URL_EXIST
+            moved = known._replace(peer_urls=row.peer_urls)
+            return self.propose(table, request, ChangeType.UPDATE, moved)
+        assert op == MemberOp.PUBLISH
+        published = known._replace(
+            name=row.name,
+            client_urls=row.client_urls,
+            zmq_urls=row.zmq_urls,
+            format=row.format,
+            version=row.version,
+            incarnation=later_start(row.incarnation, known.incarnation),
+        )
+        return self.propose(table, request, ChangeType.UPDATE, published)
+
+    def try_finish(
+        self, table: MemberTable, table_index: int, request: MemberRequest
+    ) -> Code | None:
+        """Check and propose a newer format, if there is one. The result is as for `try_change`."""
+        verdict = self.upgrade.advance(request, table)
+        if verdict is None:
+            return None
+        if verdict.refusal:
+            request.detail = verdict.refusal.encode()
+            return Code.NOT_UPGRADED
+        if verdict.format == table.format:
+            request.reply(Code.OK, table_index)
+            return Code.OK
+        # The format goes into a configuration change, so that no member can be added between the
+        # check and the entry. Each change names a member, which stays the same without a row.
+        request.member = self.node.id
+        return self.propose(table, request, ChangeType.UPDATE, format=verdict.format)
+
+    def try_add(self, table: MemberTable, request: MemberRequest, row: Member) -> Code | None:
+        """Check and propose the addition of a member. The result is as for `try_change`."""
+        config = self.config
+        auto_promote = not row.learner and config.auto_promote
+        starts_as_learner = row.learner or auto_promote
+        code = self.check_addition(table, votes=not starts_as_learner, since=request.since)
+        if code != Code.OK:
+            return code
+        if request.member in table.members or request.member in table.removed:
+            return Code.MEMBER_EXIST
+        if table.holder_of(row.peer_urls) is not None:
+            return Code.PEER_URL_EXIST
+        if len(table.members) >= MEMBERS_MAX:
+            return Code.TOO_MANY_LEARNERS
+        # Learners that will be promoted, and those that stay learners, have separate limits.
+        learners = [m for m in table.members.values() if m.learner and m.promote == auto_promote]
+        limit = LEARNERS_JOINING_MAX if auto_promote else config.max_learners
+        if starts_as_learner and len(learners) >= limit:
+            return Code.TOO_MANY_LEARNERS
+        if self.members.net is None:  # A single member opens its peer port only now.
+            urls = {m.id: m.peer_urls for m in table.members.values()}
+            try:
+                self.members.set_members({**urls, request.member: row.peer_urls})
+            except ConfigError as error:
+                log.error(f"no member can be added: {error}")
+                return Code.UNHEALTHY
+        kind = ChangeType.ADD_LEARNER if starts_as_learner else ChangeType.ADD_VOTER
+        added = row._replace(id=request.member, promote=auto_promote)
+        return self.propose(table, request, kind, added)
+
+    def check_addition(self, table: MemberTable, votes: bool, since: float) -> Code | None:
+        """Check that enough voters respond to form a quorum of the larger cluster.
+
+        `votes` is False for a learner. As in etcd, a single voter may always add a member. Return
+        None if it is too early to tell.
+        """
+        voters = table.voters()
+        if len(voters) == 1 or not self.config.strict_reconfig_check:
+            return Code.OK
+        quorum = (len(voters) + 1) // 2 + 1
+        if votes and count_started(voters) < quorum:
+            return Code.NOT_ENOUGH_STARTED
+        return self.check_responding(voters, quorum, since)
+
+    def check_removal(self, table: MemberTable, member: Member, since: float) -> Code | None:
+        """Check that the remaining voters keep a quorum. Return None if it is too early to tell."""
+        if member.learner or not self.config.strict_reconfig_check:
+            return Code.OK
+        rest = [m for m in table.voters() if m is not member]
+        quorum = len(rest) // 2 + 1
+        if count_started(rest) < quorum:
+            return Code.NOT_ENOUGH_STARTED
+        if not self.is_active(member.id):
+            return Code.OK
+        return self.check_responding(rest, quorum, since)
+
+    def check_responding(self, voters: list[Member], quorum: int, since: float) -> Code | None:
+        """Return OK if `quorum` of `voters` have responded after `since`, or None to wait."""
+        seen = self.members.last_seen
+        alive = [m for m in voters if m.id == self.node.id or seen.get(m.id, 0.0) > since]
+        if len(alive) >= quorum:
+            return Code.OK
+        return Code.UNHEALTHY if self.loop.now - since > self.timeout else None
+
+    def is_active(self, member: int) -> bool:
+        """Return whether a member has responded within two election timeouts."""
+        return member == self.node.id or self.members.seen_within(member, self.timeout)
+
+    def propose(
+        self,
+        table: MemberTable,
+        request: MemberRequest,
+        kind: ChangeType,
+        row: Member | None = None,
+        format: int = 0,
+    ) -> Code | None:
+        """Propose one change. Return None if Raft can't accept it yet.
+
+        The first change of a new cluster also chooses its format: the newest one that every
+        responding member can read. So a founder that never starts holds nothing back.
+        """
+        node = self.node
+        if not (format or table.format):
+            format = min([versions.FORMAT, *self.old_copy_guard.formats.values()])
+        context = encode_members([row] if row else [], format=format, author=request.author)
+        change = Change(kind, MemberID(request.member))
+        try:
+            apply_change(node.configuration, ConfigurationChange((change,)))
+        except ConfigurationRefusedError as error:
+            log.warning(f"a membership change was refused: {error}")
+            return Code.NOT_ENOUGH_STARTED
+        try:
+            index, request.term = node.propose_configuration(change, context)
+        except LearnerNotReadyError:
+            # Raft clears `recent_active` at every election timeout, so the refusal may be brief.
+            matched = node.progress[change.member].match
+            caught_up = matched > 0 and node.log.last_index - matched <= node.config.learner_lag_max
+            if caught_up and self.is_active(request.member):
+                return None
+            return Code.LEARNER_NOT_READY
+        except ProposalRefusedError as error:
+            log.debug(f"a membership change has to wait: {error}")
+            return None
+        self.in_log[index] = request
+        return Code.OK
