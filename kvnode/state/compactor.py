@@ -38,37 +38,37 @@ class Periodic:
 
     def __init__(self, period: float, now: float, revision: int, every: float = HOUR) -> None:
         assert period > 0
-        self.every = min(period, every)
-        self.pause = self.every / SAMPLES
+        self.compact_interval = min(period, every)
+        self.sample_interval = self.compact_interval / SAMPLES
         # Rounded, because 0.3 / 0.03 is less than 10 in floating point.
-        self.samples = deque([revision], maxlen=int(round(period / self.pause, 6)) + 1)
-        self.wait = period
-        self.last_good = now
+        self.samples = deque([revision], maxlen=int(round(period / self.sample_interval, 6)) + 1)
+        self.wait_seconds = period  # between the last compaction and the next
+        self.compacted_at = now
         self.last_revision = 0
-        self.due = now + self.pause
+        self.due = now + self.sample_interval
 
     def wake(self, now: float, revision: int, leading: bool) -> int | None:
         """Returns a revision to compact to, or None."""
         oldest = self.samples[0]
-        # Timers may fire a little early, so allow 1% of a pause.
-        early = now - self.last_good < self.wait - self.pause / 100
+        # Timers may fire a little early, so allow 1% of the time between samples.
+        early = now - self.compacted_at < self.wait_seconds - self.sample_interval / 100
         if not leading or early or oldest == self.last_revision:
             self._sample(now, revision)
             return None
-        self.wait = self.every
+        self.wait_seconds = self.compact_interval
         self.due = NEVER
         return oldest
 
     def done(self, now: float, revision: int, good: bool) -> None:
         """Reports whether the store is now compacted to the revision that `wake` returned."""
         if good:
-            self.last_good = now
+            self.compacted_at = now
             self.last_revision = self.samples[0]
         self._sample(now, revision)
 
     def _sample(self, now: float, revision: int) -> None:
         self.samples.append(revision)
-        self.due = now + self.pause
+        self.due = now + self.sample_interval
 
 
 class ByRevision:
@@ -107,4 +107,6 @@ def compactor(mode: str, kept: float, now: float, revision: int) -> Compactor | 
         return None
     if mode == "size":
         return Periodic(SIZE_KEPT_SECONDS, now, revision, SIZE_EVERY_SECONDS)
-    return Periodic(kept, now, revision) if mode == "periodic" else ByRevision(int(kept), now)
+    if mode == "periodic":
+        return Periodic(kept, now, revision)
+    return ByRevision(int(kept), now)

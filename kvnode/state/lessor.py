@@ -51,6 +51,7 @@ BATCH_KEYS = 1000
 BATCH_KEYS_OWED = 20_000  # while grants owe a debt: 8 MB, which fits the lowest memory limit
 BATCH_US_MAX = 1_000_000  # the longest wait for a batch, which the CORRUPT alarm may refuse
 CHECKPOINTS_MAX = 1000  # in one proposal, as etcd
+FINAL_CHECKPOINTS_MAX = 100_000  # in one proposal at shutdown
 STALL_US = 500_000  # a longer gap between ticks is a pause
 STALLS_MAX = 10
 CALM_US = 2_000_000  # this long without a stall ends a row of them
@@ -69,7 +70,7 @@ class Work(NamedTuple):
 
 
 @dataclass
-class _Batch:
+class _RevokeBatch:
     """The latest batch of revokes, and what has been revoked since it was proposed."""
 
     count: int = 0
@@ -103,57 +104,60 @@ class Lessor:
     def __init__(
         self, fitting: Callable[[list[int], int], int], checkpoint_seconds: int = CHECKPOINT_SECONDS
     ) -> None:
-        self._fitting = fitting
+        self._count_fitting = fitting
         self.clock = LeaseClock(checkpoint_seconds)
         self.index = 0  # the table includes the events up to this log index
         self.loaded = False
-        self.granted = self.revoked = self.expired = 0
-        self._paused = 0  # microseconds
-        self._ticked: int | None = None
+        self.expired = 0  # counts the revokes that were proposed
+        self._paused_us = 0  # the sum of all pauses
+        self._ticked_at: int | None = None
         self._grace_until = 0
         self._stalls = 0  # in a row
         self._resumed_at = 0  # after the last of them
         self._stalled_since: int | None = None
-        self._batch = _Batch()
+        self._batch = _RevokeBatch()
         self._debt = Debt()
-        self._rows: list[bytes] = []
+        self._queued_events: list[bytes] = []
         self._applied: list[int] = []  # leases whose revoke was applied since the last batch
 
     # --- time
 
     def time(self, now: int) -> int:
         """Converts monotonic time to lease time."""
-        return now - self._paused
+        return now - self._paused_us
 
     def tick(self, now: int, heartbeats: Iterable[int] = ()) -> None:
-        """Detects pauses. Call it before `work`, with the last heartbeat of each gateway that
+        """Detects pauses. Call it before `take_work`, with the last heartbeat of each gateway that
         carries keep-alives."""
-        before = now if self._ticked is None else self._ticked
-        self._ticked = now
+        before = now if self._ticked_at is None else self._ticked_at
+        self._ticked_at = now
         passed = now - before
         if passed > STALL_US:
-            self._stalls = self._stalls + 1 if before < self._resumed_at + CALM_US else 1
+            if before >= self._resumed_at + CALM_US:
+                self._stalls = 0
+            self._stalls += 1
             self._resumed_at = now
             if self._stalls <= STALLS_MAX:
-                self._pause(now, passed, passed)
+                self._pause(now, passed, length=passed)
                 return
-            self._paused += passed - STALL_US
-            before, passed = now - STALL_US, STALL_US
+            self._paused_us += passed - STALL_US
+            before = now - STALL_US
+            passed = STALL_US
         silent = max((now - at for at in heartbeats if now - at < SILENT_US_MAX), default=0)
         if silent > SILENT_US:
             if self._stalled_since is None:
                 # The pause started with the silence, because no keep-alive has arrived since.
                 self._stalled_since = now - silent
                 passed = silent
-            self._pause(now, passed, now - self._stalled_since)
+            self._pause(now, passed, length=now - self._stalled_since)
             return
         self._stalled_since = None
         if before < self._grace_until:
-            self._paused += min(now, self._grace_until) - before
+            self._paused_us += min(now, self._grace_until) - before
 
     def _pause(self, now: int, passed: int, length: int) -> None:
         """Takes `passed` microseconds out of lease time. `length` is the whole pause so far."""
-        self._paused += passed
+        self._paused_us += passed
         self._grace_until = max(self._grace_until, now + min(length, GRACE_US))
 
     # --- the table
@@ -163,9 +167,9 @@ class Lessor:
         self.clock.clear()
         self.loaded = False
         self.index = 0
-        self._batch = _Batch()
+        self._batch = _RevokeBatch()
         self._debt.clear()
-        self._rows.clear()
+        self._queued_events.clear()
         self._applied.clear()
 
     def load(self, txn: ReadTxn, start: bytes, count_max: int, now: int) -> bytes | None:
@@ -176,19 +180,18 @@ class Lessor:
         """Marks the table as loaded at applied index `index`, and applies the queued events."""
         self.index = index
         self.loaded = True
-        rows, self._rows = self._rows, []
+        rows = self._queued_events
+        self._queued_events = []
         for part in rows:
             self.on_events(part, now)
 
-    def loading(self, rows: bytes) -> None:
+    def queue_events(self, rows: bytes) -> None:
         """Queues events that arrive while the table is being loaded."""
-        self._rows.append(rows)
+        self._queued_events.append(rows)
 
     def on_events(self, rows: bytes, now: int) -> None:
         """Applies the lease events in `rows`."""
         granted, revoked = self.clock.on_events(rows, self.index, self.time(now))
-        self.granted += granted
-        self.revoked += revoked
         self._batch.revoked += revoked
         if self._batch.is_full:
             self._debt.charge(granted)
@@ -203,40 +206,40 @@ class Lessor:
         """See LeaseClock.times."""
         return self.clock.times(ids, self.time(now))
 
-    def clearing(self, ids: bytes) -> Work | None:
+    def take_clearing_checkpoint(self, ids: bytes) -> Work | None:
         """Returns the checkpoint to propose before these keep-alives are answered, if any."""
         found = self.clock.clears(ids)
-        return self._points([(lease, 0) for lease in found]) if found else None
+        return self._checkpoint_work([(lease, 0) for lease in found]) if found else None
 
     # --- proposals
 
     @property
     def is_behind(self) -> bool:
-        """Whether `work` should be called without waiting for the next tick."""
+        """Whether `take_work` should be called without waiting for the next tick."""
         return self._batch.is_full and self._batch.is_applied
 
     def rest_us(self, now: int) -> int:
-        """Returns how long to wait before `work`, once the lessor `is_behind`.
+        """Returns how long to wait before `take_work`, once the lessor `is_behind`.
 
         It is as long as the batch took, so that slower members keep up. Grants cancel it.
         """
         return 0 if self._debt.is_due else self.time(now) - self._batch.proposed_at
 
-    def work(self, now: int) -> list[Work]:
+    def take_work(self, now: int) -> list[Work]:
         """Returns the revokes and checkpoints that are due."""
-        out: list[Work] = []
+        due_work: list[Work] = []
         if not self.loaded or now < self._grace_until or self._stalled_since is not None:
-            return out
+            return due_work
         time = self.time(now)
         if ended := self._take_due(time):
             self.expired += len(ended)
             requests = [(int(Kind.LEASE_REVOKE), encode_lease(lease)) for lease in ended]
             batch = build_batch([{"requests": requests, "author": EXPIRY}])
-            out.append(Work(batch, ended, expires=True))
+            due_work.append(Work(batch, ended, expires=True))
         points = self.clock.checkpoints(time, CHECKPOINTS_MAX)
         if points:
-            out.append(self._points(points))
-        return out
+            due_work.append(self._checkpoint_work(points))
+        return due_work
 
     def _take_due(self, time: int) -> list[int]:
         """Returns the leases of the next batch of revokes, if it may be proposed now."""
@@ -249,19 +252,23 @@ class Lessor:
         self.expired -= self.clock.not_proposed(self._applied)  # those that are still there
         self._applied.clear()
         due = self.clock.due(time, count_max)
-        count = max(1, self._fitting(due, keys_max)) if len(due) > 1 else len(due)
+        count = len(due)
+        if count > 1:
+            count = max(1, self._count_fitting(due, keys_max))
         self.clock.not_proposed(due[count:])
         is_full = count < len(due) or count == count_max
-        self._batch = _Batch(count, is_full, proposed_at=time)
+        self._batch = _RevokeBatch(count, is_full, proposed_at=time)
         return due[:count]
 
     def final_checkpoints(self, now: int) -> list[Work]:
         """Returns checkpoints for all leases that have used some time. Called at shutdown."""
         points = self.clock.all_checkpoints(self.time(now)) if self.loaded else []
-        step = 100 * CHECKPOINTS_MAX
-        return [self._points(points[i : i + step]) for i in range(0, len(points), step)]
+        return [
+            self._checkpoint_work(points[first : first + FINAL_CHECKPOINTS_MAX])
+            for first in range(0, len(points), FINAL_CHECKPOINTS_MAX)
+        ]
 
-    def _points(self, points: list[tuple[int, int]]) -> Work:
+    def _checkpoint_work(self, points: list[tuple[int, int]]) -> Work:
         body = encode_checkpoints(points)
         batch = build_batch([{"requests": [(int(Kind.LEASE_CHECKPOINT), body)]}])
         return Work(batch, [lease for lease, _ in points], expires=False)
@@ -276,4 +283,4 @@ class Lessor:
         self.clock.not_proposed(work.ids)
         if work.expires:
             self.expired -= len(work.ids)
-            self._batch = _Batch()
+            self._batch = _RevokeBatch()

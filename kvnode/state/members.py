@@ -52,7 +52,8 @@ class MemberTable(NamedTuple):
         """Returns the table after a committed change, whose context describes its members."""
         context = decode_table(change.context)
         given = {row.id: row for row in context.members}
-        members, removed = dict(self.members), set(self.removed)
+        members = dict(self.members)
+        removed = set(self.removed)
         if change.replace:
             removed |= members.keys() - {member for _, member in change.changes}
             members.clear()
@@ -76,11 +77,11 @@ class MemberTable(NamedTuple):
             dict(sorted(members.items())), frozenset(removed), max(self.format, context.format)
         )
 
-    def holder_of(self, peer_urls: Iterable[str], but: int = 0) -> Member | None:
-        """Returns a member other than `but` that has one of these peer URLs."""
+    def holder_of(self, peer_urls: Iterable[str], excluded: int = 0) -> Member | None:
+        """Returns a member other than `excluded` that has one of these peer URLs."""
         wanted = set(peer_urls)
         for member in self.members.values():
-            if member.id != but and wanted & set(member.peer_urls):
+            if member.id != excluded and wanted & set(member.peer_urls):
                 return member
         return None
 

@@ -1,6 +1,6 @@
 """Decides when to raise and clear the NOSPACE alarm, and what may be stored until it is raised.
 
-server/consensus/safeguards/alarms watches the store's live bytes, calls `wanted_alarm`, and proposes the
+server/consensus/safeguards/alarms watches the store's live bytes and proposes the
 change, so that the alarm enters the state through the log.
 
 The alarm is cleared only once deletes and compaction have brought the live bytes below
@@ -33,18 +33,14 @@ def decode_alarms(stored: bytes | None) -> list[Alarm]:
     return [Alarm(*row) for row in ALARM.iter_unpack(stored or b"")]
 
 
-def wanted_alarm(used_bytes: int, quota_bytes: int, raised: bool) -> bool | None:
-    """Returns True to raise NOSPACE, False to clear it, or None to leave it unchanged.
+def reaches_quota(used_bytes: int, quota_bytes: int) -> bool:
+    """Returns whether NOSPACE has to be raised. A quota of 0 means no limit."""
+    return 0 < quota_bytes <= used_bytes
 
-    `raised` is whether this member's alarm is active. A quota of 0 means no limit.
-    """
-    if quota_bytes <= 0:
-        return False if raised else None
-    if not raised and used_bytes >= quota_bytes:
-        return True
-    if raised and used_bytes < quota_bytes * QUOTA_CLEAR_PART:
-        return False
-    return None
+
+def is_well_below_quota(used_bytes: int, quota_bytes: int) -> bool:
+    """Returns whether NOSPACE may be cleared. A quota of 0 means no limit."""
+    return quota_bytes <= 0 or used_bytes < quota_bytes * QUOTA_CLEAR_PART
 
 
 def stored_max(stored_bytes: int, used_bytes: int, quota_bytes: int, request_bytes: int) -> int:

@@ -240,6 +240,14 @@ class Flusher:
         self._fitting_bytes = self.table_bytes
         self._room = Room(database.space.reserve, database.page_bytes())
 
+    def on_retiring(self, size: int) -> None:
+        """Counts the `size` bytes of the previous generation as space that will soon be free."""
+        self.retiring_bytes = size
+
+    def on_retired(self) -> None:
+        """Records that the previous generation has been deleted."""
+        self.retiring_bytes = 0
+
     def fileno(self) -> int:
         """Returns the descriptor that becomes readable when a flush ends."""
         return self.thread.fileno()

@@ -54,6 +54,7 @@ class CheckedMachine(Machine):
         sim.checks.on_state(member, self)
         real, size = self.process.real, BATCH_BYTES[sim.world.between(0, len(BATCH_BYTES))]
         real.batch_bytes_max = real.state.freeing_debt.allowance = real.defrag.debt.allowance = size
+        real.pending.check()
         return results
 
 
@@ -178,7 +179,7 @@ class ApplierProcess:
     def start(self) -> None:
         """Does what `server/applier/applier.main` does."""
         outside: Any = Outside(self)
-        if quarantine_file := quarantine.check(outside):
+        if quarantine_file := quarantine.resume_or_end(outside):
             self.empty_machine = outside.machine(MemStore())
             self.real = quarantine.Quarantined(self.loop, outside, quarantine_file)
         else:
@@ -248,7 +249,7 @@ class ApplierProcess:
         if point == "bypassed":
             self.sim.bypasses += 1
         elif point == "flush-written":
-            self.sim.stalls += self.real.stalled_us > 0
+            self.sim.stalls += self.real.stall_counted_at_us is not None
         readers.observe(self.member)
         return False
 

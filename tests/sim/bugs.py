@@ -41,8 +41,8 @@ from kvnode.server.applier.applier import Applier
 from kvnode.server.applier.open_state import OpenState
 from kvnode.server.applier.pending import Entry
 from kvnode.server.consensus.applier_link import ApplierLink
+from kvnode.server.consensus.catch_up.incoming_snapshots import IncomingSnapshots, _InstallPhase
 from kvnode.server.consensus.catch_up.snapshot_transfer import Outcome, Receiver, Response, Sender
-from kvnode.server.consensus.catch_up.snapshots import SnapshotTransfers, _Phase
 from kvnode.server.consensus.consensus import Consensus
 from kvnode.server.consensus.entry_path import EntryPath
 from kvnode.server.consensus.safeguards import old_copy_guard
@@ -168,9 +168,9 @@ def ignore_quarantine_in(title: str, name: str, module: object) -> Callable[[Pat
         original = getattr(module, name)
 
         def trusting(r: Raft, *rest: object) -> object:
-            withheld, r.withheld = r.withheld, False
+            in_quarantine, r.in_quarantine = r.in_quarantine, False
             result = original(r, *rest)
-            r.withheld = withheld
+            r.in_quarantine = in_quarantine
             return result
 
         patch.setattr(module, name, trusting)
@@ -188,9 +188,11 @@ quarantined_leads = ignore_quarantine_in("quarantined_leads", "promotable", Raft
 
 def quarantine_lost_on_restart(patch: Patch) -> None:
     """At startup, the HELLO of a quarantined applier is treated as that of a healthy one."""
-    original = Node.withhold
+    original = Node.set_quarantine
     patch.setattr(
-        Node, "withhold", lambda node, withheld: original(node, withheld and node.now > 0)
+        Node,
+        "set_quarantine",
+        lambda node, in_quarantine: original(node, in_quarantine and node.now > 0),
     )
 
 
@@ -322,14 +324,14 @@ def incomplete_snapshot_accepted(patch: Patch) -> None:
             sender.outcome = Outcome.COMPLETE
         return chunk
 
-    def may_step(transfers: SnapshotTransfers, message: Message) -> bool:
+    def try_claim(transfers: IncomingSnapshots, message: Message) -> bool:
         transfers.claimed = message.snapshot
-        if message.snapshot is not None and transfers.phase is _Phase.IDLE:
-            transfers.phase = _Phase.OFFERED
+        if message.snapshot is not None and transfers.phase is _InstallPhase.IDLE:
+            transfers._enter(_InstallPhase.OFFERED)
         return message.snapshot is not None
 
     patch.setattr(Sender, "take", take)
-    patch.setattr(SnapshotTransfers, "may_step", may_step)
+    patch.setattr(IncomingSnapshots, "try_claim", try_claim)
 
 
 def chunks_written_in_arrival_order(patch: Patch) -> None:
@@ -445,13 +447,13 @@ def read_index_without_a_round(patch: Patch) -> None:
 
 def installed_before_the_record_is_durable(patch: Patch) -> None:
     """A snapshot replaces the database while a crash could still lose its log record."""
-    original = SnapshotTransfers.save
+    original = IncomingSnapshots.save
 
-    def save(transfers: SnapshotTransfers, number: int, snapshot: Snapshot) -> None:
+    def save(transfers: IncomingSnapshots, number: int, snapshot: Snapshot) -> None:
         original(transfers, number, snapshot)
         transfers.on_durable(number)
 
-    patch.setattr(SnapshotTransfers, "save", save)
+    patch.setattr(IncomingSnapshots, "save", save)
     # The gap between the two steps is short, so aim all failpoint crashes at it.
     patch.setattr(faults, "POINTS", [])
     patch.setattr(faults, "SNAPSHOT_POINTS", ["installed"])

@@ -127,7 +127,7 @@ class Checks:
         if node.role != Role.LEADER:
             return
         self.sim.elections += 1
-        if node.withheld:
+        if node.in_quarantine:
             self.fail(f"{member.id} is leader of term {node.term} while quarantined")
         known = self.leaders.setdefault(node.term, member.id)
         if known != member.id:
@@ -158,7 +158,7 @@ class Checks:
             if message.type == VOTE:
                 self.check_campaign(member, message)
 
-    def on_withheld(self, member: Member) -> None:
+    def on_quarantine(self, member: Member) -> None:
         """Records the messages and entries from before a quarantine, which remain valid."""
         node = member.node
         queued = [*node.messages, *node.messages_after_persist]
@@ -171,8 +171,10 @@ class Checks:
         """Checks that an outgoing message promises nothing that is not yet durable."""
         if member.older:
             return  # `on_frame` checks that other members refuse an older copy
-        if (member.in_quarantine or member.node.withheld) and raw not in self.may_send[member.id]:
-            self.check_withheld(member, message)
+        if (member.in_quarantine or member.node.in_quarantine) and raw not in self.may_send[
+            member.id
+        ]:
+            self.check_quarantined_sender(member, message)
         self.check_promise(member, message)
 
     def check_promise(self, member: Member, message: Message) -> None:
@@ -199,7 +201,7 @@ class Checks:
             if given != message.to:
                 self.fail(f"{member.id} votes for {given} and {message.to} in term {term}")
 
-    def check_withheld(self, member: Member, message: Message) -> None:
+    def check_quarantined_sender(self, member: Member, message: Message) -> None:
         """Checks that a quarantined member does not campaign, vote or acknowledge new entries."""
         kind = message.type
         if kind in (VOTE, PRE_VOTE):

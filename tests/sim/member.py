@@ -72,16 +72,20 @@ class CheckedNode(Node):
         assert isinstance(random, MemberRandom)
         return random.member
 
+    def tick(self) -> None:
+        self.member.consensus.check()
+        super().tick()
+
     def ready(self) -> Ready | None:
         ready = super().ready()
         if ready is not None:
             self.member.sim.checks.on_ready(self.member, ready)
         return ready
 
-    def withhold(self, withheld: bool) -> None:
-        if withheld and not self.withheld:
-            self.member.sim.checks.on_withheld(self.member)
-        super().withhold(withheld)
+    def set_quarantine(self, in_quarantine: bool) -> None:
+        if in_quarantine and not self.in_quarantine:
+            self.member.sim.checks.on_quarantine(self.member)
+        super().set_quarantine(in_quarantine)
 
 
 class Space:
@@ -107,7 +111,7 @@ class Space:
 
 
 class StartFiles:
-    """Replaces `server/consensus/safeguards/old_copy_guard.StartFiles`. It loses fences: safety must not need them."""
+    """Replaces `old_copy_guard.StartFiles`. It loses fences: safety must not need them."""
 
     def __init__(self, member: Member) -> None:
         self.member = member
@@ -136,6 +140,7 @@ class Outside:
 
     def __init__(self, member: Member) -> None:
         self.member = member
+        self.counters = member.counters
         self.disk = member.disk
         self.random = MemberRandom(f"{member.sim.world.seed}/{member.id}/{member.starts}")
         self.random.member = member
@@ -291,7 +296,7 @@ class Member:
         node.config = dataclasses.replace(node.config, **self.sim.options)  # type: ignore[arg-type]
         consensus.entries.small_bytes = self.sim.small_bytes
         consensus.applier.backlog_max = BACKLOG_BYTES
-        consensus.snapshots.chunk_bytes = CHUNK_BYTES
+        consensus.outgoing_snapshots.chunk_bytes = CHUNK_BYTES
         kept = consensus.retention
         kept.tail_bytes = self.sim.world.random.choice([0, LOG_KEPT_BYTES])
         kept.lagging_bytes = kept.kept_bytes = 2 * LOG_KEPT_BYTES

@@ -15,7 +15,7 @@ from kvnode.base.system.thread_activity import Activity
 from kvnode.net.frames import Frame, LeaseQuery, MemberChanged
 from kvnode.net.members import MemberOp
 from kvnode.net.peers.peer_frames import DiskFull
-from kvnode.server.consensus.membership import MemberRequest
+from kvnode.server.consensus.member_changes import MemberRequest
 from kvnode.server.consensus.safeguards.stall_monitor import SLOW_DISK_SECONDS
 from kvnode.server.gateway.etcd_port.grpc_services import lease_ttl_min
 from tests.oracle.requests import LeaseGrant, Put
@@ -33,7 +33,7 @@ def block_applier(member: Member, is_busy: bool, waits_for_disk: bool = False) -
     """Stops the applier's turns, and decides what the kernel says about it."""
     steps = count(0, is_busy)
     member.applier.frozen = True
-    member.consensus.liveness.activity.read = lambda _: Activity(next(steps), waits_for_disk)
+    member.consensus.stall_monitor.activity.read = lambda _: Activity(next(steps), waits_for_disk)
 
 
 def serves_clients(member: Member) -> bool:

@@ -17,15 +17,16 @@ cdef class Applier:
     cdef public Freeing freeing
     cdef public dict gateways, gateway_bits
     cdef public Py_ssize_t batch_bytes_max, unreported_bytes
-    cdef public long long stalled_us
+    cdef public object stall_counted_at_us
     cdef public bint report_scheduled
     cdef public object config, loop, outside, incarnation, counters, opened, compact_revision
     cdef public object rehearsal, server, consensus, defrag, copier, flush_fd
 
     cpdef send_lease_changes(self)
     @cython.locals(flusher=Flusher)
-    cpdef bint waits_for_flush(self)
+    cpdef try_apply(self)
     cpdef apply(self)
+    cpdef send_results(self, results)
     cpdef after_commit(self, Py_ssize_t size)
     @cython.locals(flusher=Flusher)
     cpdef poll_flush(self)

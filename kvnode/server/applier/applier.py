@@ -82,12 +82,14 @@ IDLE_SECONDS = 1.0
 BATCH_BYTES_MAX = 8 * MIB
 BATCH_PART = 16  # of the memory for tables, so that a batch normally fits
 SPACE_POLL_SECONDS = 0.2
+WAIT_POLL_SECONDS = 0.002  # while writes wait for a flush or a defragmentation
+FIRST_SCRUB_SECONDS = 1.0
 ALL_GATEWAYS = (1 << 64) - 1
 _FEED, _RESULTS = Frame.FEED, Frame.RESULTS  # looking them up is slow
 
 
 class Applier:
-    """Opens the database and connects the helpers in this folder to the event loop."""
+    """Opens the database and connects the parts in this folder to the event loop."""
 
     def __init__(self, start: Start, loop: Loop, outside: Outside) -> None:
         self.config = config = start.config
@@ -99,7 +101,7 @@ class Applier:
         self.state = state = OpenState(self.opened, outside.machine)
         self.pending = Pending()
         self.batch_bytes_max = min(BATCH_BYTES_MAX, config.memtable_bytes // BATCH_PART)
-        self.stalled_us = 0  # since when writes wait for a flush
+        self.stall_counted_at_us: int | None = None  # set while writes wait for a flush
         self.compact_revision = state.machine.compact_revision
         self.rehearsal: Rehearsal | None = None  # requested, and not run yet
         self.report_scheduled = False
@@ -117,15 +119,15 @@ class Applier:
             self.consensus,
             outside.builder,
             self.on_switched,
-            lambda: self.freeing.slices > 0,
+            self.freeing.is_in_progress,
         )
         self.copier = SnapshotCopier(self.opened, loop, self.consensus, outside.copier)
         if config.scrub_period > 0:
-            scrubbing = Scrubbing(state, loop, self.consensus, outside, config.scrub_period)
-            loop.after(1.0, scrubbing.slice)
+            scrub_job = Scrubbing(state, loop, self.consensus, outside, config.scrub_period)
+            loop.after(FIRST_SCRUB_SECONDS, scrub_job.run_slice)
         self.use_generation()
         loop.every(min(config.flush_interval, IDLE_SECONDS), self.on_timer)
-        loop.at_end(self.turn)
+        loop.at_end(self.end_turn)
         loop.on_idle(self.freeing.on_idle)
 
     def stop(self) -> None:
@@ -177,14 +179,15 @@ class Applier:
 
     def send_lease_count(self) -> None:
         """Starts a new series of LEASES frames with the number of leases in the database."""
-        self._send_leases(self.state.machine.lease_count(), b"")
+        self._send_leases(count=self.state.machine.lease_count())
 
     def send_lease_changes(self) -> None:
         """Sends the lease changes of the last batch."""
-        if (changes := self.state.machine.lease_events) and self.consensus.connection:
-            self._send_leases(0, changes)
+        changes = self.state.machine.lease_events
+        if changes and self.consensus.connection:
+            self._send_leases(changes)
 
-    def _send_leases(self, count: int, changes: bytes) -> None:
+    def _send_leases(self, changes: bytes = b"", count: int = 0) -> None:
         index = self.state.machine.applied_index
         self.consensus.send(Frame.LEASES, frames.LeaseChanges(index, count, changes).encode())
         self.counters.set(LEASES, index)  # lets consensus see if it has them all
@@ -195,28 +198,28 @@ class Applier:
         self.unreported_bytes = 0
         self.publish_quota()
         self.publish_tables()
-        machine, keep_from = self.state.machine, self.opened.flusher.index
+        machine = self.state.machine
         metrics.SESSIONS.set(machine.session_count)
         metrics.OUTCOME_BYTES.set(machine.outcome_bytes)
-        if self.defrag.builder is not None:
-            keep_from = min(keep_from, self.defrag.builder.keep_from)
+        keep_from = self.defrag.keep_from(self.opened.flusher.index)
         with self.opened.store.begin_read() as txn:
             alarms = txn.get(TREE_META, b"alarms") or b""
-        report = machine.applied_index, machine.used_bytes(), keep_from, machine.state_hash, alarms
-        self.consensus.send(Frame.APPLIED, frames.Applied(*report).encode())
+        report = frames.Applied(
+            machine.applied_index, machine.used_bytes(), keep_from, machine.state_hash, alarms
+        )
+        self.consensus.send(Frame.APPLIED, report.encode())
 
     def publish_quota(self) -> None:
         """Tells the gateways how much their proposals may store."""
-        machine, config = self.state.machine, self.config
-        self.counters.set(
-            STORED_MAX,
-            stored_max(
-                machine.stored_bytes,
-                machine.used_bytes(),
-                config.quota_backend_bytes,
-                config.max_request_bytes,
-            ),
+        machine = self.state.machine
+        config = self.config
+        limit = stored_max(
+            machine.stored_bytes,
+            machine.used_bytes(),
+            config.quota_backend_bytes,
+            config.max_request_bytes,
         )
+        self.counters.set(STORED_MAX, limit)
 
     def room_bytes(self) -> int:
         """Returns how much of the quota is left, or 0 if there is no quota."""
@@ -230,31 +233,43 @@ class Applier:
 
     # --- applying -------------------------------------------------------------------------------
 
-    def turn(self) -> None:
+    def end_turn(self) -> None:
         """Ends a turn: applies one batch unless writes owe other work, and starts a due flush."""
-        is_hung = self.stalled_us and self.opened.flusher.hangs()
+        is_hung = self.stall_counted_at_us is not None and self.opened.flusher.hangs()
         self.counters.set(APPLIER_LIVENESS, 0 if is_hung else self.loop.clock_us())
         if self.rehearsal:
             self.rehearse(self.rehearsal)
         if self.pending.due:
-            if self.waits_for_flush() or (self.defrag.builder and self.defrag.goes_first()):
-                self.loop.turn_within(0.002)
-            elif not self.freeing.goes_first():
-                self.apply()
+            self.try_apply()
         self.poll_flush()
 
-    def waits_for_flush(self) -> bool:
-        """Returns whether the memtables are full, and counts how long they stay so."""
+    def try_apply(self) -> None:
+        """Applies one batch, unless a flush, a defragmentation or freeing has to go first."""
         flusher = self.opened.flusher
-        waits = flusher.must_wait()
-        if waits or self.stalled_us:
-            now_us = self.loop.clock_us()
-            if self.stalled_us:
-                metrics.WRITE_STALL_US.add(now_us - self.stalled_us)
-            else:
-                metrics.WRITE_STALLS.add()
-            self.stalled_us = now_us if waits else 0
-        return waits
+        must_wait = flusher.must_wait()
+        if must_wait or self.stall_counted_at_us is not None:
+            self.count_stall(continues=must_wait)
+        if not must_wait and self.defrag.wants_turn:
+            self.defrag.update_debt()
+            must_wait = self.defrag.blocks_writes()
+        if must_wait:
+            self.loop.turn_within(WAIT_POLL_SECONDS)
+            return
+        if self.freeing.wants_turn:
+            has_more = self.freeing.run_slice()
+            if has_more:
+                self.loop.turn_within(0)
+                return
+        self.apply()
+
+    def count_stall(self, continues: bool) -> None:
+        """Counts how often, and for how long, writes wait because the memtables are full."""
+        now_us = self.loop.clock_us()
+        if self.stall_counted_at_us is None:
+            metrics.WRITE_STALLS.add()
+        else:
+            metrics.WRITE_STALL_US.add(now_us - self.stall_counted_at_us)
+        self.stall_counted_at_us = now_us if continues else None
 
     def apply(self) -> None:
         """Applies one batch of committed entries and sends the results."""
@@ -276,19 +291,23 @@ class Applier:
         self.counters.set(APPLIED, self.state.machine.applied_index)
         if members_changed:
             self.send_members()
-        notified = 0
-        for incarnation, payload in results:
-            if peer := self.gateways.get(incarnation):
-                notified |= self.gateway_bits[peer]
-                if not (armed and hit("result")):
-                    self.server.send(peer, _RESULTS, payload)
-        if armed:
-            hit("results")
-        self.wake_gateways(self.counters.get(WAITING) & ~notified)
+        self.send_results(results)
         self.freeing.charge_time(busy_us)
         self.after_commit(size)
         if self.pending.due:
             self.loop.turn_within(0)
+
+    def send_results(self, results: list[tuple[int, bytes]]) -> None:
+        """Sends each gateway its results, and wakes the other gateways that wait for a commit."""
+        notified_bits = 0
+        for incarnation, payload in results:
+            if peer := self.gateways.get(incarnation):
+                notified_bits |= self.gateway_bits[peer]
+                if not (armed and hit("result")):
+                    self.server.send(peer, _RESULTS, payload)
+        if armed:
+            hit("results")
+        self.wake_gateways(self.counters.get(WAITING) & ~notified_bits)
 
     def rehearse(self, request: Rehearsal) -> None:
         """Rehearses migrations and reports the result, unless that has to wait for a flush."""
@@ -305,8 +324,8 @@ class Applier:
             self.compact_revision = self.state.machine.compact_revision
             self.loop.want_idle()
         if size < SMALL_BYTES:
-            self.freeing.small_write_at = self.loop.now
-        if self.defrag.builder:
+            self.freeing.on_small_write()
+        if self.defrag.wants_turn:
             self.defrag.charge(size)
         self.unreported_bytes += size
         if self.unreported_bytes > REPORT_BYTES:
@@ -323,7 +342,7 @@ class Applier:
         if flusher.poll():
             hit("flushed")
             self.announce()  # consensus cuts the log, and the gateways let go of the table
-        shortage = flusher.shortage(self.pending.bytes)
+        shortage = flusher.shortage(self.pending.size)
         self.counters.set(SHORTAGE, shortage)
         if shortage:
             self.loop.turn_within(SPACE_POLL_SECONDS)
@@ -346,7 +365,11 @@ class Applier:
         """Handles frames from gateways."""
         for peer, kind, payload in self.server.receive():
             if kind == GONE:
-                self.gateways = {i: p for i, p in self.gateways.items() if p is not peer}
+                self.gateways = {
+                    incarnation: other
+                    for incarnation, other in self.gateways.items()
+                    if other is not peer
+                }
                 self.gateway_bits.pop(peer, None)
             elif kind == Frame.HELLO:
                 hello = Hello.decode(payload)
@@ -404,7 +427,7 @@ class Applier:
         log.info("installed a snapshot", extra={"fields": fields})
 
     def on_switched(self) -> None:
-        """Moves the helpers and the other processes to the new generation."""
+        """Moves the parts and the other processes to the new generation."""
         self.copier.stop()
         self.send_members()
         self.loop.remove(self.flush_fd)
@@ -415,7 +438,8 @@ class Applier:
     def use_generation(self) -> None:
         """Watches the current generation's flushes and publishes its position."""
         self.flush_fd: int = self.opened.flusher.fileno()
-        self.loop.add(self.flush_fd, lambda: self.poll_flush())  # it is cpdef
+        # A cpdef method can't be passed as a callback.
+        self.loop.add(self.flush_fd, lambda: self.poll_flush())
         self.counters.set(APPLIED, self.state.machine.applied_index)
         self.counters.set(GENERATION, self.opened.generation)
         self.publish_quota()
@@ -433,9 +457,10 @@ def serve(start: Start, loop: Loop, applier: Applier | quarantine.Quarantined) -
 def main(start: Start) -> None:
     """Runs the applier process."""
     set_up_child("applier", start)
-    loop, outside = Loop(), Outside(start)
+    loop = Loop()
+    outside = Outside(start)
     space = DiskSpace(start.layout.state)
-    if quarantine_file := quarantine.check(outside):
+    if quarantine_file := quarantine.resume_or_end(outside):
         serve(start, loop, quarantine.Quarantined(loop, outside, quarantine_file))
         return
     applier = None

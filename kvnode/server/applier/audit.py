@@ -29,40 +29,44 @@ _AUTOMATIC = {"author": "kvnode", "author-kind": "automatic"}
 _ACCESS = {0: "READ", 1: "WRITE", 2: "READWRITE"}
 
 
-class _Line(NamedTuple):
+class _LineFormat(NamedTuple):
     message: str
     request: MessageType
     labels: dict[str, str]  # for each field of the request that is logged, its name in the log
 
 
 _KEY_RANGE = {"key": "key", "range_end": "range-end"}
-_LINES: dict[int, _Line] = {
-    Kind.COMPACT: _Line("compacted the history", protos.CompactionRequest, {}),
-    Kind.AUTH_ENABLE: _Line("enabled authentication", protos.AuthEnableRequest, {}),
-    Kind.AUTH_DISABLE: _Line("disabled authentication", protos.AuthDisableRequest, {}),
-    Kind.USER_ADD: _Line("added a user", protos.AuthUserAddRequest, {"name": "user-name"}),
-    Kind.USER_DELETE: _Line("deleted a user", protos.AuthUserDeleteRequest, {"name": "user-name"}),
-    Kind.USER_CHANGE_PASSWORD: _Line(
+_LINES: dict[int, _LineFormat] = {
+    Kind.COMPACT: _LineFormat("compacted the history", protos.CompactionRequest, {}),
+    Kind.AUTH_ENABLE: _LineFormat("enabled authentication", protos.AuthEnableRequest, {}),
+    Kind.AUTH_DISABLE: _LineFormat("disabled authentication", protos.AuthDisableRequest, {}),
+    Kind.USER_ADD: _LineFormat("added a user", protos.AuthUserAddRequest, {"name": "user-name"}),
+    Kind.USER_DELETE: _LineFormat(
+        "deleted a user", protos.AuthUserDeleteRequest, {"name": "user-name"}
+    ),
+    Kind.USER_CHANGE_PASSWORD: _LineFormat(
         "changed a password of a user", protos.AuthUserChangePasswordRequest, {"name": "user-name"}
     ),
-    Kind.USER_GRANT_ROLE: _Line(
+    Kind.USER_GRANT_ROLE: _LineFormat(
         "granted a role to a user",
         protos.AuthUserGrantRoleRequest,
         {"user": "user-name", "role": "role-name"},
     ),
-    Kind.USER_REVOKE_ROLE: _Line(
+    Kind.USER_REVOKE_ROLE: _LineFormat(
         "revoked a role from a user",
         protos.AuthUserRevokeRoleRequest,
         {"name": "user-name", "role": "role-name"},
     ),
-    Kind.ROLE_ADD: _Line("created a role", protos.AuthRoleAddRequest, {"name": "role-name"}),
-    Kind.ROLE_DELETE: _Line("deleted a role", protos.AuthRoleDeleteRequest, {"role": "role-name"}),
-    Kind.ROLE_GRANT_PERMISSION: _Line(
+    Kind.ROLE_ADD: _LineFormat("created a role", protos.AuthRoleAddRequest, {"name": "role-name"}),
+    Kind.ROLE_DELETE: _LineFormat(
+        "deleted a role", protos.AuthRoleDeleteRequest, {"role": "role-name"}
+    ),
+    Kind.ROLE_GRANT_PERMISSION: _LineFormat(
         "granted a permission to a role",
         protos.AuthRoleGrantPermissionRequest,
         {"name": "role-name"},
     ),
-    Kind.ROLE_REVOKE_PERMISSION: _Line(
+    Kind.ROLE_REVOKE_PERMISSION: _LineFormat(
         "revoked a permission from a role",
         protos.AuthRoleRevokePermissionRequest,
         {"role": "role-name", **_KEY_RANGE},
@@ -83,7 +87,10 @@ def log_request(index: int, kind: int, body: bytes, user: int, name: bytes, orig
             fields["revision"] = request.integer("revision")
         elif kind == Kind.ROLE_GRANT_PERMISSION:
             fields |= _permission_fields(request)
-    fields |= _AUTOMATIC if user == USER_NODE else _author_fields(USER + name if name else origin)
+    if user == USER_NODE:
+        fields |= _AUTOMATIC
+    else:
+        fields |= _author_fields(USER + name if name else origin)
     if name and origin:
         fields["via"] = log_text(origin[1:])
     log.info(line.message, extra={"fields": fields | {"index": index}})
@@ -92,9 +99,10 @@ def log_request(index: int, kind: int, body: bytes, user: int, name: bytes, orig
 def log_members(index: int, old: MemberTable, new: MemberTable, context: bytes) -> None:
     """Logs what a configuration change did. The founders are not logged."""
     author = decode_author(context)
-    by = {**(_author_fields(author) if author else _AUTOMATIC), "index": index}
+    author_fields = _author_fields(author) if author else _AUTOMATIC
+    common = {**author_fields, "index": index}
     if old.format and new.format != old.format:
-        log.info("finished the upgrade", extra={"fields": {"format": new.format, **by}})
+        log.info("finished the upgrade", extra={"fields": {"format": new.format, **common}})
     if not old.members:
         return
     for member in sorted(old.members.keys() | new.members.keys()):
@@ -107,7 +115,7 @@ def log_members(index: int, old: MemberTable, new: MemberTable, context: bytes) 
                 "name": log_text(row.name.encode()),
                 "peer-urls": log_text(",".join(row.peer_urls).encode()),
                 "learner": row.learner,
-                **by,
+                **common,
             }
             log.info(message, extra={"fields": fields})
 

@@ -23,6 +23,7 @@ from collections.abc import Callable
 from dataclasses import dataclass, field
 from enum import Enum, auto
 from functools import partial
+from operator import attrgetter
 
 from kvnode._core.shared import metrics
 from kvnode.base.codes import Code
@@ -88,7 +89,7 @@ class Defragmenter:
     phase: Phase = Phase.IDLE
     attempt: int = 0  # counts the flushes that were requested
     builder: GenerationBuilder | None = None  # from COPYING to FINISHING
-    new: OpenState | None = None  # the copy, in CATCHING_UP and FINISHING
+    copy: OpenState | None = None  # in CATCHING_UP and FINISHING
     started_us: int = 0
     debt: Debt = field(default_factory=partial(Debt, ALLOWANCE_BYTES))
     copied_bytes: int = 0  # the part of the copy that has paid the debt
@@ -96,22 +97,32 @@ class Defragmenter:
     fetching_to: int = 0  # the last index of the latest FETCH
     reclaim_at: float = 0.0
 
+    # True during a build. Every put asks, and attrgetter needs no Python call.
+    wants_turn = property(attrgetter("builder"))
+
+    def keep_from(self, flushed: int) -> int:
+        """Returns the index from which the log is needed, given the database's last flush."""
+        return flushed if self.builder is None else min(flushed, self.builder.keep_from)
+
     def charge(self, log_bytes: int) -> None:
         """Records that entries were applied, which the running build has to apply too."""
         self.debt.charge(log_bytes)
 
-    def goes_first(self) -> bool:
-        """Returns whether writes must wait for the running build."""
+    def update_debt(self) -> None:
+        """Credits the progress of the copier, or cancels the debt if the copy's flush hangs."""
         assert self.builder is not None
-        if self.new is None:
+        if self.copy is None:
             least = int((self.loop.now - self.copied_at) * COPY_BYTES_PER_SECOND_MIN)
             paid = max(self.builder.copied_bytes() - self.copied_bytes, least)
             self.copied_bytes += paid
             self.copied_at = self.loop.now
             self.debt.pay(paid)
-        elif self.new.opened.flusher.hangs():
+        elif self.copy.opened.flusher.hangs():
             self.debt.clear()
             self.phase = Phase.CATCHING_UP
+
+    def blocks_writes(self) -> bool:
+        """Returns whether writes must wait for the running build."""
         return self.phase is Phase.FINISHING or self.debt.is_due
 
     def request(self, done: Callable[[Code, bytes], None]) -> None:
@@ -137,7 +148,7 @@ class Defragmenter:
     def _start_next(self) -> None:
         self.phase = Phase.IDLE
         flusher = self.state.opened.flusher
-        flusher.retiring_bytes = 0
+        flusher.on_retired()
         if not self.waiting:
             return
         if flusher.is_blocked():
@@ -180,25 +191,26 @@ class Defragmenter:
             self._finish(Code.UNAVAILABLE, str(error))
             return
         hit("defrag-copied")
-        self.new = OpenState(opened, self.state.load_machine)
+        self.copy = OpenState(opened, self.state.load_machine)
         self.phase = Phase.CATCHING_UP
-        self.debt.clear()  # what the copier did ahead does not help the copy to catch up
+        self.debt.clear()  # the copier's credit does not help the copy to catch up
         self.catch_up()
 
     def catch_up(self) -> None:
         """Requests the entries that the copy lacks, or switches to it if it has them all."""
-        if self.new is None:
+        if self.copy is None:
             return
-        applied, target = self.new.machine.applied_index, self.state.machine.applied_index
-        self.new.opened.flusher.poll()
-        if self.new.opened.flusher.disk_full:
-            self.abandon(str(self.new.opened.flusher.disk_full), Code.NO_SPACE)
+        applied = self.copy.machine.applied_index
+        target = self.state.machine.applied_index
+        self.copy.opened.flusher.poll()
+        if self.copy.opened.flusher.disk_full:
+            self.abandon(str(self.copy.opened.flusher.disk_full), Code.NO_SPACE)
         elif applied == target:
-            self._switch(self.new)
-        elif self.new.opened.flusher.must_wait():
+            self._switch(self.copy)
+        elif self.copy.opened.flusher.must_wait():
             self.loop.after(FLUSH_POLL_SECONDS, self.catch_up)
-        elif self.new.freeing_debt.is_due:
-            self._write(partial(self.new.free, RECORDS, self.state.machine.freed_revision))
+        elif self.copy.freeing_debt.is_due:
+            self._try_write(partial(self.copy.free, RECORDS, self.state.machine.freed_revision))
             self.loop.after(0, self.catch_up)
         else:
             self.fetching_to = target
@@ -206,18 +218,20 @@ class Defragmenter:
 
     def on_fetched(self, payload: bytes) -> None:
         """Applies a chunk of log entries to the copy."""
-        if self.new is None:
+        if self.copy is None:
             return
         if not payload:
             self.abandon("the log no longer has the entries that the copy needs: try again")
             return
         entries = split_entries(payload)
         first_index, _, _ = entries[0]
-        if first_index != self.new.machine.applied_index + 1:
+        if first_index != self.copy.machine.applied_index + 1:
             return
         target = self.state.machine.applied_index
-        if batch := [entry for entry in entries[: self.new.entries_max] if entry[0] <= target]:
-            if self._write(partial(self.new.apply, batch, respond=False)):
+        entries = entries[: self.copy.entries_max]
+        batch = [(index, term, data) for index, term, data in entries if index <= target]
+        if batch:
+            if self._try_write(partial(self.copy.apply, batch, respond=False)):
                 self.debt.pay(sum(len(data) for _, _, data in batch))
                 last_index, _, _ = batch[-1]
                 if last_index >= self.fetching_to:
@@ -225,7 +239,7 @@ class Defragmenter:
             hit("defrag-caught")
         self.catch_up()
 
-    def _write(self, change: Callable[[], object]) -> bool:
+    def _try_write(self, change: Callable[[], object]) -> bool:
         """Changes the copy. Returns False if the build has ended, or must repeat the change."""
         try:
             change()
@@ -236,9 +250,9 @@ class Defragmenter:
             return False
         return True
 
-    def _switch(self, new: OpenState) -> None:
+    def _switch(self, copy: OpenState) -> None:
         assert self.builder is not None
-        assert new.machine.state_hash == self.state.machine.state_hash, "the copy has diverged"
+        assert copy.machine.state_hash == self.state.machine.state_hash, "the copy has diverged"
         fields = {"generation": self.builder.number, "live-bytes": self.state.machine.used_bytes()}
         old_bytes = self.state.machine.used_bytes()
         old_bytes += self.state.opened.flusher.database.reusable_bytes()
@@ -249,8 +263,8 @@ class Defragmenter:
             self.abandon(str(error), Code.NO_SPACE)
             return
         hit("defrag-switched")
-        self.state.opened.flusher.retiring_bytes = old_bytes
-        self.state.machine = new.machine
+        self.state.opened.flusher.on_retiring(old_bytes)
+        self.state.on_switched(copy.machine)
         self.on_switched()
         log.info("defragmented", extra={"fields": fields})
         metrics.DEFRAG_TIME.observe((self.loop.clock_us() - self.started_us) * 1000)
@@ -263,13 +277,13 @@ class Defragmenter:
         if self.builder is not None:
             if self.phase is Phase.COPYING:
                 self.loop.remove(self.builder.fileno())
-            self.new = None
+            self.copy = None
             self.builder.abandon()
         self._finish(code, why)
 
     def _finish(self, code: Code, text: str, next_phase: Phase = Phase.IDLE) -> None:
         self.phase = next_phase
-        self.builder = self.new = None
+        self.builder = self.copy = None
         self.debt.clear()
         metrics.DEFRAG_RUNNING.set(0)
         while self.waiting:

@@ -9,4 +9,4 @@ cdef class Freeing:  # in the order of the dataclass
     cdef public object loop, reads, records_max, on_done, small_write_at, slices
 
     cpdef charge_time(self, long long busy_us)
-    cpdef bint goes_first(self)
+    cpdef on_small_write(self)

@@ -22,6 +22,7 @@ UNFLUSHED_SLICES_MAX = 20
 BUSY_SECONDS = 0.05
 THROTTLED_RECORDS = 200
 THROTTLED_PAUSE_SECONDS = 0.004
+FLUSH_POLL_SECONDS = 0.002
 BYTES_PER_BUSY_US = 8  # gives freeing about a sixth of a busy applier's time
 
 
@@ -31,20 +32,20 @@ class LongReads:
 
     counters: SharedCounters
     loop: Loop
-    gateways: int
+    gateway_count: int
     room_bytes: Callable[[], int]
     """Returns how much of the quota is left."""
-    revision: int = 0
-    until: float = 0.0
+    revision: int = 0  # the lowest one at the last poll, or 0 without a read
+    until: float = 0.0  # when freeing stops waiting for that read
     room_bytes_min: int = 0
 
-    def lowest(self) -> int:
-        """Returns the lowest revision being read, or 0 if freeing need not wait.
+    def poll(self) -> int | None:
+        """Samples the reads. Returns the lowest revision that freeing must keep for them, if any.
 
         A read is ignored after READING_SECONDS_MAX, or once writes have taken half of the room that
         the quota had left. It then fails as compacted, so that writes don't fail with NOSPACE.
         """
-        revisions = map(self.counters.get, range(READING, READING + self.gateways))
+        revisions = map(self.counters.get, range(READING, READING + self.gateway_count))
         lowest = min(filter(None, revisions), default=0)
         if lowest != self.revision:
             self.revision = lowest
@@ -52,7 +53,7 @@ class LongReads:
             self.room_bytes_min = self.room_bytes() // 2
         elif lowest and self.room_bytes() < self.room_bytes_min:
             self.until = -math.inf
-        return 0 if self.loop.now > self.until else lowest
+        return lowest if lowest and self.loop.now <= self.until else None
 
 
 @dataclass(eq=False, repr=False)
@@ -71,30 +72,36 @@ class Freeing:
         """Charges a batch for its time. Even one that stores nothing prevents idle turns."""
         self.state.freeing_debt.charge(BYTES_PER_BUSY_US * busy_us)
 
-    def goes_first(self) -> bool:
-        """Runs a slice if writes owe one. Returns whether they have to wait for another turn."""
-        goes_on = self.state.freeing_debt.is_due and self._slice(RECORDS)
-        if goes_on:
-            self.loop.turn_within(0)
-        return goes_on
+    def on_small_write(self) -> None:
+        """Makes the slices of idle turns shorter for BUSY_SECONDS."""
+        self.small_write_at = self.loop.now
+
+    @property
+    def wants_turn(self) -> bool:
+        """Whether writes owe a slice, which has to run before the next batch."""
+        return self.state.freeing_debt.is_due
+
+    def is_in_progress(self) -> bool:
+        """Returns whether a pass has freed some records, and has more to free."""
+        return self.slices > 0
 
     def on_idle(self) -> bool:
         """Runs a slice. Returns whether the next one should follow immediately."""
         if self.state.opened.flusher.must_wait():
-            self.loop.after(0.002, self.loop.want_idle)
+            self.loop.after(FLUSH_POLL_SECONDS, self.loop.want_idle)
             return False
         throttled = self.loop.now < self.small_write_at + BUSY_SECONDS
-        more = self._slice(THROTTLED_RECORDS if throttled else RECORDS)
+        more = self.run_slice(THROTTLED_RECORDS if throttled else RECORDS)
         if more and throttled:
             self.loop.after(THROTTLED_PAUSE_SECONDS, self.loop.want_idle)
         return more and not throttled
 
-    def _slice(self, records: int) -> bool:
+    def run_slice(self, records: int = RECORDS) -> bool:
         """Frees about `records` records. Returns whether more are left."""
         opened = self.state.opened
         commits = opened.store.commits
         try:
-            more = self.state.free(min(records, self.records_max), self.reads.lowest() or None)
+            more = self.state.free(min(records, self.records_max), self.reads.poll())
         except (MustWaitError, DiskFullError):
             return True  # the next slice waits for the flusher
         self.slices += opened.store.commits - commits

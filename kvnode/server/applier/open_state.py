@@ -1,4 +1,4 @@
-"""An open database with its state machine and its member table.
+"""Runs the state machine on a database, and keeps the member table.
 
 Role: applies entries, also those that don't fit into a memtable, and counts how much freeing they
 owe. The machine is replaced after a transaction has failed, and when the database is defragmented
@@ -63,21 +63,29 @@ class OpenState:
         require_readable("the database", MemberTable.decode(self.members).format)
         self.machine = self.load_machine(self.opened.store)
 
+    def on_switched(self, machine: Machine) -> None:
+        """Takes over the machine of a defragmented copy that has become the database."""
+        self.machine = machine
+
     def apply(self, batch: list[Entry], respond: bool) -> tuple[list[tuple[int, bytes]], bool]:
         """Applies entries in one transaction.
 
         Returns the results per gateway incarnation (if `respond`), and whether the batch contained
         a membership change. With `respond`, it also logs who changed users, members and history.
         """
-        members, changes, migrations = None, [], {}
+        members = None
+        changes = []
+        migrations = {}
         for index, _, entry in batch:
             if entry[_TYPE_OFFSET] == ENTRY_CONFIGURATION:
                 change = decode_change(bytes(entry[ENTRY.size :]))
                 old = MemberTable.decode(members or self.members)
-                members = (new := old.apply(change)).encode()
+                new = old.apply(change)
+                members = new.encode()
                 changes.append((index, old, new, change.context))
                 migrations[index] = migrations_between(old, new)
-        data = batch[0][2] if len(batch) == 1 else b"".join([entry for _, _, entry in batch])
+        encoded = [entry for _, _, entry in batch]
+        data = encoded[0] if len(encoded) == 1 else b"".join(encoded)
         results = self.write(
             lambda machine: machine.apply(data, respond, members, migrations), len(data), batch
         )
@@ -88,8 +96,8 @@ class OpenState:
         if respond:
             for request in self.machine.audited:
                 audit.log_request(*request)
-            for one in changes:
-                audit.log_members(*one)
+            for index, old, new, context in changes:
+                audit.log_members(index, old, new, context)
         return results, members is not None
 
     def rehearse(self, format: int) -> str:
@@ -129,7 +137,8 @@ class OpenState:
         memory, a batch of several entries is divided instead.
         Errors: MustWaitError; DiskFullError, which may be retried too; other DiskErrors are fatal.
         """
-        store, flusher = self.opened.store, self.opened.flusher
+        store = self.opened.store
+        flusher = self.opened.flusher
         commits = store.commits
         try:
             result = transaction(self.machine)
@@ -145,7 +154,8 @@ class OpenState:
                 flusher.drain()
                 raise MustWaitError from None
             if len(batch) > 1 and flusher.policy.has_little_memory:
-                self.entries_max, self._divided_until = len(batch) // 2, batch[-1][0]
+                self.entries_max = len(batch) // 2
+                self._divided_until = batch[-1][0]
                 self.load()
                 raise MustWaitError from None
             result = self._bypass(transaction)
@@ -154,7 +164,8 @@ class OpenState:
         return result
 
     def _bypass(self, transaction: Callable[[Machine], Result]) -> Result:
-        store, flusher = self.opened.store, self.opened.flusher
+        store = self.opened.store
+        flusher = self.opened.flusher
         if flusher.policy.has_little_memory:
             log.warning(
                 "a write is too large for the memtables, and may need 400 bytes of memory "

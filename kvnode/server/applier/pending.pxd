@@ -7,7 +7,7 @@ cdef object ENTRY, _FEED_HEAD
 
 cdef class Pending:
     cdef public list entries
-    cdef public Py_ssize_t bytes
+    cdef public Py_ssize_t size
     cdef public uint64_t commit_index, commit_term
 
     @cython.locals(first=uint64_t, last=uint64_t, size=Py_ssize_t)

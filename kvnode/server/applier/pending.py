@@ -20,7 +20,7 @@ _FEED_HEAD = Feed.numbers
 
 
 class Pending:
-    """The queue of one applier. `bytes` is the size of its entries."""
+    """The queue of one applier. `size` counts the bytes of its entries."""
 
     def __init__(self) -> None:
         self.clear()
@@ -28,7 +28,9 @@ class Pending:
     def clear(self) -> None:
         """Forgets all entries and the commit index."""
         self.entries: list[Entry] = []
-        self.bytes = self.commit_index = self.commit_term = 0
+        self.size = 0
+        self.commit_index = 0
+        self.commit_term = 0
 
     def feed(self, payload: bytes, applied: int) -> None:
         """Accepts a FEED frame. `applied` is the database's applied index."""
@@ -40,12 +42,14 @@ class Pending:
             last = self.entries[-1][0] if self.entries else applied
             assert first > applied, f"H2: entry {first} replaces applied {applied}"
             assert first <= last + 1, f"H1: entry {first} leaves a gap after {last}"
-            self.bytes += size
+            self.size += size
+            position = first - applied - 1
             if first <= last:
-                self.bytes -= _size(self.entries[first - applied - 1 :])
-            self.entries[first - applied - 1 :] = entries
+                self.size -= _size(self.entries[position:])
+            self.entries[position:] = entries
         if commit_index:
-            self.commit_index, self.commit_term = commit_index, commit_term
+            self.commit_index = commit_index
+            self.commit_term = commit_term
 
     @property
     def due(self) -> bool:
@@ -58,27 +62,33 @@ class Pending:
         for index, term, data in self.entries:
             if count == count_max:
                 break
-            if index > self.commit_index or (count and size + len(data) > bytes_max):
+            is_full = count > 0 and size + len(data) > bytes_max
+            if is_full or index > self.commit_index:
                 break
             assert index < self.commit_index or term == self.commit_term, "H3: wrong commit term"
             count += 1
             size += len(data)
         batch = self.entries[:count]
         del self.entries[:count]
-        self.bytes -= size
+        self.size -= size
         return batch, size
 
     def put_back(self, batch: list[Entry]) -> None:
         """Undoes the last `take`."""
         self.entries[:0] = batch
-        self.bytes += _size(batch)
+        self.size += _size(batch)
+
+    def check(self) -> None:
+        """Asserts that `size` matches the queue. For tests."""
+        assert self.size == _size(self.entries)
 
 
 def split_entries(payload: bytes, start: int = 0) -> list[Entry]:
     """Returns the entries from the offset `start` on, with their headers. Errors: DecodeError."""
-    out = []
+    entries = []
     view = memoryview(payload)
-    at, end = start, len(payload)
+    at = start
+    end = len(payload)
     while at < end:
         if end - at < ENTRY.size:
             raise DecodeError("a frame ends inside an entry's header")
@@ -86,9 +96,9 @@ def split_entries(payload: bytes, start: int = 0) -> list[Entry]:
         stop = at + ENTRY.size + size
         if stop > end:
             raise DecodeError("a frame ends inside an entry's data")
-        out.append((index, term, view[at:stop]))
+        entries.append((index, term, view[at:stop]))
         at = stop
-    return out
+    return entries
 
 
 def _size(entries: list[Entry]) -> int:

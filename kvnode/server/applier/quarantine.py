@@ -73,7 +73,7 @@ def enter(outside: Outside, why: str, members: bytes = b"") -> NoReturn:
     sys.exit(EXIT_AGAIN)
 
 
-def check(outside: Outside) -> QuarantineFile | None:
+def resume_or_end(outside: Outside) -> QuarantineFile | None:
     """Returns the quarantine file if this applier must start in quarantine.
 
     After a repair, clears the shared counters so that the gateways open the new database.
@@ -109,7 +109,7 @@ class Quarantined:
     def on_connect(self) -> None:
         """Reports the quarantine and the last known member table to consensus."""
         hello = Hello(
-            Role.APPLIER, os.getpid(), random_u64(), self.quarantine_file.applied, 0, QUARANTINED
+            Role.APPLIER, os.getpid(), random_u64(), self.quarantine_file.applied, flags=QUARANTINED
         )
         self.consensus.send(Frame.HELLO, hello.encode())
         if self.quarantine_file.members:

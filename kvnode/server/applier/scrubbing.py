@@ -22,6 +22,7 @@ log = logging.getLogger("applier")
 BYTES_PER_SECOND_MIN = MIB // 4
 RELEASE_SECONDS = 2.0
 REPORT_SECONDS = 0.5
+PAUSE_SECONDS_MIN = 0.005
 
 
 @dataclass
@@ -35,26 +36,24 @@ class Scrubbing:
     period: float
     scrubber: Scrubber | None = None
     next_pass_at: float = 0.0
-    findings: int = 0
+    finding_count: int = 0
     last_finding: str = ""
     report_at: float = 0.0
     release_at: float = 0.0
 
-    def slice(self) -> None:
+    def run_slice(self) -> None:
         """Checks one slice and schedules the next. A new generation starts a new pass."""
-        opened, now, scrubber = self.state.opened, self.loop.now, self.scrubber
-        if (
-            scrubber is None
-            or scrubber.store is not opened.store
-            or (scrubber.passes and now >= self.next_pass_at)
-        ):
+        opened = self.state.opened
+        now = self.loop.now
+        scrubber = self.scrubber
+        if scrubber is None or self._needs_new_pass(scrubber):
             rate = max(BYTES_PER_SECOND_MIN, int(self.state.machine.used_bytes() / self.period) + 1)
             scrubber = self.scrubber = self.outside.scrubber(opened.store, rate, now)
             self.next_pass_at = now + self.period
         is_between_passes = scrubber.passes > 0
         findings = () if is_between_passes else scrubber.slice(now)
         for finding in findings:
-            self.findings += 1
+            self.finding_count += 1
             self.last_finding = str(finding)
             log.error(
                 "stored data is damaged: a cluster member repairs itself; restore a single node",
@@ -65,10 +64,15 @@ class Scrubbing:
         if now >= self.release_at:
             self.release_at = now + RELEASE_SECONDS
             opened.flusher.release_pages()
-        if self.findings and now >= self.report_at:
+        if self.finding_count and now >= self.report_at:
             self.report_at = now + REPORT_SECONDS
-            self.outside.counters.set(DAMAGE, self.findings)
+            self.outside.counters.set(DAMAGE, self.finding_count)
             self.consensus.send(Frame.DAMAGED, self.last_finding.encode(errors="replace"))
         due_at = self.next_pass_at if scrubber.passes else scrubber.due_at
-        pause_max = REPORT_SECONDS if self.findings else RELEASE_SECONDS
-        self.loop.after(min(max(0.005, due_at - now), pause_max), self.slice)
+        pause_max = REPORT_SECONDS if self.finding_count else RELEASE_SECONDS
+        pause = max(PAUSE_SECONDS_MIN, due_at - now)
+        self.loop.after(min(pause, pause_max), self.run_slice)
+
+    def _needs_new_pass(self, scrubber: Scrubber) -> bool:
+        is_due = scrubber.passes > 0 and self.loop.now >= self.next_pass_at
+        return is_due or scrubber.store is not self.state.opened.store

@@ -33,7 +33,7 @@ class SnapshotCopier:
     consensus: ConsensusLink
     new_copy: Callable[[Opened, int, int], SnapshotCopy]
     copy: SnapshotCopy | None = None
-    file: int = 0  # the file that consensus is waiting for, or 0
+    file: int | None = None  # the id of the file that consensus is waiting for
 
     def start(self, file: int, send_rate: int) -> None:
         """Starts a copy that will be sent at `send_rate` bytes per second (0: unlimited)."""
@@ -46,7 +46,7 @@ class SnapshotCopier:
         if self.copy is not None:
             self.loop.remove(self.copy.fileno())
             self.copy.abandon()
-        if self.file:
+        if self.file is not None:
             self._report(SnapshotMade(self.file, failure=why.encode()))
 
     def _on_flushed(self, file: int, send_rate: int) -> None:
@@ -57,10 +57,10 @@ class SnapshotCopier:
         except (OSError, DiskError) as error:
             self.stop(str(error))
             return
-        self.loop.add(copy.fileno(), partial(self._on_copied, copy, self.loop.clock_us()))
+        self.loop.add(copy.fileno(), partial(self._on_copied, file, copy, self.loop.clock_us()))
         hit("snapshot-copy")
 
-    def _on_copied(self, copy: SnapshotCopy, started_us: int) -> None:
+    def _on_copied(self, file: int, copy: SnapshotCopy, started_us: int) -> None:
         outcome = copy.collect()
         if isinstance(outcome, Exception):
             self.stop(f"could not copy the database: {outcome}")
@@ -71,8 +71,9 @@ class SnapshotCopier:
             hit("snapshot-copied")
             fields = {"index": outcome.index, "bytes": outcome.size}
             log.info("created a snapshot for lagging members", extra={"fields": fields})
-            self._report(SnapshotMade(self.file, outcome.index, outcome.term, outcome.size))
+            self._report(SnapshotMade(file, outcome.index, outcome.term, outcome.size))
 
     def _report(self, made: SnapshotMade) -> None:
-        self.copy, self.file = None, 0
+        self.copy = None
+        self.file = None
         self.consensus.send(Frame.SNAPSHOT_MADE, made.encode())

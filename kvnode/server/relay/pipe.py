@@ -19,10 +19,10 @@ LINGER_SECONDS = 5.0
 STALL_SECONDS = 30.0
 
 
-class _End(asyncio.Protocol):
+class _PipeEnd(asyncio.Protocol):
     """Writes what it reads to the other end. The first end waits until the second is connected."""
 
-    def __init__(self, other: _End | None = None) -> None:
+    def __init__(self, other: _PipeEnd | None = None) -> None:
         self.other = other or self  # the first end points to itself until the second connects
         self.loop = asyncio.get_running_loop()
         self.closed: asyncio.Event = asyncio.Event()
@@ -35,8 +35,16 @@ class _End(asyncio.Protocol):
         elif self.other.transport.is_closing():
             transport.close()
         else:
-            self.other.other = self
-            self.other.transport.resume_reading()
+            self.other.attach(self)
+
+    def attach(self, other: _PipeEnd) -> None:
+        """Starts reading from the first end, because the second one is connected."""
+        self.other = other
+        self.transport.resume_reading()
+
+    def detach(self) -> None:
+        """Breaks the cycle of two closed ends, so the TLS session needs no garbage collection."""
+        del self.other
 
     def data_received(self, data: bytes) -> None:
         if not self.other.transport.is_closing():
@@ -82,8 +90,8 @@ async def pipe(
     `remote` is read into `buffer`, which all pipes of one thread may share.
     """
     loop = asyncio.get_running_loop()
-    member = _End()
-    libzmq = _End(member)
+    member = _PipeEnd()
+    libzmq = _PipeEnd(member)
     await loop.connect_accepted_socket(
         lambda: TlsTransport(handshake, member, lambda: buffer), remote
     )
@@ -95,4 +103,4 @@ async def pipe(
         member.transport.abort()
         member.other.transport.abort()
         raise
-    del member.other  # without this cycle, the TLS session needs no garbage collection
+    member.detach()

@@ -86,8 +86,9 @@ class Relay:
         self.names = Resolver(names_of)
         self.failures: dict[Address, str] = {}
         """The last logged reason why a connection to each member failed."""
-        self.refused, self.refused_at = ("", ""), -LOG_SAME_REFUSAL_SECONDS
-        """The last logged refusal as (host, reason), and its time."""
+        self.last_refusal = ("", "")
+        """The host and the reason of the last refusal that was logged."""
+        self.last_refusal_at = -LOG_SAME_REFUSAL_SECONDS
 
     async def run(
         self,
@@ -115,7 +116,8 @@ class Relay:
 
     def _on_done(self, task: asyncio.Task[None]) -> None:
         self.tasks.remove(task)
-        if not task.cancelled() and (error := task.exception()):
+        error = None if task.cancelled() else task.exception()
+        if error is not None:
             connection_errors.report(error)
 
     # --- connections from members ---------------------------------------------------------------
@@ -139,7 +141,7 @@ class Relay:
         """Passes an incoming connection to libzmq if its certificate is accepted."""
         with sock, suppress(OSError):  # libzmq may not be listening
             handshake = Handshake(self.certificates.context)
-            with self._handshaking(source_of(host)):
+            with self._handshake_slot(source_of(host)):
                 try:
                     await handshake.run(sock, self.threads)
                     await self._check_client(handshake, host)
@@ -153,10 +155,10 @@ class Relay:
                 await pipe(local, sock, handshake, self.buffer)
 
     @contextmanager
-    def _handshaking(self, source: str) -> Iterator[None]:
+    def _handshake_slot(self, source: str) -> Iterator[None]:
         if len(self.handshakes) >= HANDSHAKES_MAX:
             ((busiest, _),) = Counter(self.handshakes.values()).most_common(1)
-            oldest = next(task for task, its in self.handshakes.items() if its == busiest)
+            oldest = next(task for task, origin in self.handshakes.items() if origin == busiest)
             del self.handshakes[oldest]
             oldest.cancel()
         task = asyncio.current_task()
@@ -169,9 +171,10 @@ class Relay:
 
     def _log_refusal(self, host: str, why: str) -> None:
         """Logs a refusal, unless one was just logged. Peers keep retrying."""
-        pause = LOG_SAME_REFUSAL_SECONDS if (host, why) == self.refused else LOG_SECONDS
-        if self.loop.time() >= self.refused_at + pause:
-            self.refused, self.refused_at = (host, why), self.loop.time()
+        pause = LOG_SAME_REFUSAL_SECONDS if (host, why) == self.last_refusal else LOG_SECONDS
+        if self.loop.time() >= self.last_refusal_at + pause:
+            self.last_refusal = (host, why)
+            self.last_refusal_at = self.loop.time()
             connection_errors.log.warning(
                 "a peer was refused: %s", why, extra={"fields": {"remote-addr": host}}
             )
@@ -203,7 +206,7 @@ class Relay:
                 failure = failure or answer.failure
                 if host in answer.found:  # one of the certificate's names has this address
                     return
-                if any(is_for(certificate, one) for one in answer.found if not is_address(one)):
+                if any(is_for(certificate, name) for name in answer.found if not is_address(name)):
                     return  # this address has one of the certificate's names
         finally:
             for running in tasks:
@@ -256,8 +259,8 @@ class Relay:
         targets: list[tuple[int, Any]] = [(socket.AF_UNIX, address.host)]
         if not address.is_unix:
             targets = [
-                (socket.AF_INET6 if ":" in one else socket.AF_INET, (one, address.port))
-                for one in await self._addresses_of(address.host)
+                (socket.AF_INET6 if ":" in ip else socket.AF_INET, (ip, address.port))
+                for ip in await self._addresses_of(address.host)
             ]
         failed = OSError(f"DNS has no address for {address.host}")
         for family, target in targets:
@@ -276,7 +279,7 @@ class Relay:
         raise failed
 
     async def _addresses_of(self, host: str) -> Sequence[str]:
-        """Errors: OSError if DNS does not answer."""
+        """Returns the IP addresses of `host`. Errors: OSError if DNS does not answer."""
         if is_address(host):
             return [host]
         answer = await _look_up(self.addresses, host)

@@ -85,7 +85,7 @@ class World:
         self.now += passed
         self.lessor.tick(self.now, signs)
         gone: list[int] = []
-        for work in self.lessor.work(self.now):
+        for work in self.lessor.take_work(self.now):
             for kind, body in requests(work.batch):
                 self.index += 1
                 if kind == Kind.LEASE_REVOKE:
@@ -225,8 +225,10 @@ def overdue(count: int) -> World:
 
 def next_batch(world: World) -> int:
     """Applies a batch of revokes without a tick. Returns its size."""
-    (work,) = world.lessor.work(world.now)
-    assert not world.lessor.is_behind and not world.lessor.work(world.now), "one batch at a time"
+    (work,) = world.lessor.take_work(world.now)
+    assert not world.lessor.is_behind and not world.lessor.take_work(world.now), (
+        "one batch at a time"
+    )
     events = [(world.index + 1, lease, 0, world.keys, REVOKED) for lease in work.ids]
     world.lessor.on_events(rows(*events), world.now)
     return len(work.ids)
@@ -277,13 +279,13 @@ def test_expiry_rests_between_batches_but_grants_do_not_outrun_it() -> None:
 
 def test_a_batch_without_effect_delays_the_next_one_only_for_a_while() -> None:
     world = overdue(BATCH_LEASES + 1)
-    assert world.lessor.work(world.now)
+    assert world.lessor.take_work(world.now)
     assert [len(world.tick()) for _ in range(BATCH_US_MAX // TICK)][-2:] == [0, 1]
 
 
 def test_a_revoke_is_repeated_only_after_it_was_applied_without_effect() -> None:
     world = overdue(1)
-    (work,) = world.lessor.work(world.now)
+    (work,) = world.lessor.take_work(world.now)
     assert not any(world.tick() for _ in range(2 * BATCH_US_MAX // TICK))
     world.lessor.on_applied(work)
     assert world.keep(*work.ids) == [0]
@@ -296,9 +298,9 @@ def test_a_rejected_batch_is_due_again() -> None:
     world.now += SECOND
     world.lessor.tick(world.now - SECOND // 2)
     world.lessor.tick(world.now)
-    (work,) = world.lessor.work(world.now)
+    (work,) = world.lessor.take_work(world.now)
     assert work.expires and world.lessor.expired == 1
-    assert world.lessor.work(world.now) == []
+    assert world.lessor.take_work(world.now) == []
     world.lessor.not_proposed(work)
     assert world.lessor.expired == 0
     assert world.tick() == [7]
@@ -313,10 +315,12 @@ def test_long_leases_are_checkpointed_and_keep_alives_clear_the_checkpoint() -> 
     assert world.left(7)[0] in (3298, 3299)
     _, clear = world.lessor.renew(ids(7), world.now)
     assert clear, "the checkpoint must be cleared before the response"
-    work = world.lessor.clearing(ids(7))
+    work = world.lessor.take_clearing_checkpoint(ids(7))
     assert work is not None
     assert parse_lease(Kind.LEASE_CHECKPOINT, requests(work.batch)[0][1]) == [(7, 0)]
-    assert world.lessor.clearing(ids(7)) is None, "the proposal is already in flight"
+    assert world.lessor.take_clearing_checkpoint(ids(7)) is None, (
+        "the proposal is already in flight"
+    )
     world.index += 1
     world.lessor.on_events(rows((world.index, 7, 3600, 0, CHECKPOINTED)), world.now)
     assert world.lessor.renew(ids(7), world.now)[1] is False
@@ -327,7 +331,7 @@ def test_a_checkpoint_in_flight_is_cleared_too() -> None:
     world = World(checkpoint_seconds=1)
     world.grant(7, 60)
     world.now += SECOND * 2
-    (work,) = world.lessor.work(world.now)
+    (work,) = world.lessor.take_work(world.now)
     assert not work.expires
     assert world.lessor.renew(ids(7), world.now)[1] is True
 
@@ -356,7 +360,7 @@ def test_loading_gives_each_lease_its_persisted_time_from_now() -> None:
         while start is not None:
             start = lessor.load(txn, start, 4, now)
     meanwhile = ((2, 7, 100, 0, REVOKED), (3, 8, 100, 0, REVOKED), (3, 99, 5, 0, GRANTED))
-    lessor.loading(rows(*meanwhile))
+    lessor.queue_events(rows(*meanwhile))
     lessor.load_done(2, now)
     assert lessor.loaded and lessor.clock.count == 29
     assert struct.unpack("<qq", lessor.times(ids(7), now)) == (33, 100), "old event ignored"

@@ -47,7 +47,7 @@ def test_each_change_updates_the_table() -> None:
     assert table.removed == {2} and set(table.members) == {1, 3}
     assert MemberTable.decode(table.encode()) == table
     assert table.holder_of(["http://c:1", "x"]) == table.members[3]
-    assert table.holder_of(["http://c:1"], but=3) is None
+    assert table.holder_of(["http://c:1"], excluded=3) is None
 
 
 def test_only_a_change_that_names_a_format_raises_it() -> None:

@@ -5,26 +5,26 @@ from __future__ import annotations
 import pytest
 
 from kvnode.base.limits import MIB, QUOTA_CLEAR_PART
-from kvnode.state.quota import wanted_alarm
+from kvnode.state.quota import is_well_below_quota, reaches_quota
 
 
 @pytest.mark.parametrize(
-    ("used", "raised", "wanted"),
+    ("used", "raises", "clears"),
     [
-        (99 * MIB, False, None),
-        (100 * MIB, False, True),
-        (100 * MIB, True, None),
-        (int(100 * MIB * QUOTA_CLEAR_PART), True, None),
-        (int(100 * MIB * QUOTA_CLEAR_PART) - 1, True, False),
-        (0, False, None),
+        (99 * MIB, False, False),
+        (100 * MIB, True, False),
+        (int(100 * MIB * QUOTA_CLEAR_PART), False, False),
+        (int(100 * MIB * QUOTA_CLEAR_PART) - 1, False, True),
+        (0, False, True),
     ],
 )
 def test_quota_raises_at_the_limit_and_clears_well_below(
-    used: int, raised: bool, wanted: bool | None
+    used: int, raises: bool, clears: bool
 ) -> None:
-    assert wanted_alarm(used, 100 * MIB, raised) is wanted
+    assert reaches_quota(used, 100 * MIB) is raises
+    assert is_well_below_quota(used, 100 * MIB) is clears
 
 
 def test_no_alarm_without_a_quota() -> None:
-    assert wanted_alarm(1 << 60, 0, False) is None
-    assert wanted_alarm(0, 0, True) is False
+    assert not reaches_quota(1 << 60, 0)
+    assert is_well_below_quota(0, 0)

@@ -23,7 +23,7 @@ from kvnode.config.node_config import Config
 from kvnode.net import frames
 from kvnode.net.peers import peer_frames
 from kvnode.server.applier.outside import Outside
-from kvnode.server.applier.quarantine import check
+from kvnode.server.applier.quarantine import resume_or_end
 from kvnode.server.bootstrap.identity import Identity
 from kvnode.server.process import EXIT_AGAIN, Layout, Start
 from kvnode.server.supervisor.supervisor import Child, Supervisor
@@ -185,15 +185,15 @@ def test_applier_waits_until_its_quarantine_file_is_durable(tmp_path: Path, writ
 def test_quarantine_continues_without_a_quarantine_file(root: Path, start: Start) -> None:
     """The applier died before writing the file, so the corrupt database is still current."""
     counters = SharedCounters(start.layout.counters)
-    check(Outside(start))
+    resume_or_end(Outside(start))
     counters.set(QUARANTINE, 1)
     with pytest.raises(SystemExit):
-        check(Outside(start))
+        resume_or_end(Outside(start))
     quarantine_file = read_quarantine(root)
     assert quarantine_file is not None and counters.get(QUARANTINE)
     receive(root, 9, 2)
     repair(root, 9, 2)
-    check(Outside(start))
+    resume_or_end(Outside(start))
     assert not counters.get(QUARANTINE)
 
 

@@ -16,24 +16,24 @@ def long_reads(readings: dict[int, int], room_bytes: Callable[[], int] = int) ->
 
 
 def test_lowest_revision_across_gateways_is_used() -> None:
-    assert long_reads({}).lowest() == 0
-    assert long_reads({0: 70, 2: 50}).lowest() == 50
+    assert long_reads({}).poll() is None
+    assert long_reads({0: 70, 2: 50}).poll() == 50
 
 
 def test_read_that_blocks_freeing_too_long_is_ignored() -> None:
     readings = {1: 50}
     reads = long_reads(readings)
-    assert reads.lowest() == 50
+    assert reads.poll() == 50
     reads.loop.now += READING_SECONDS_MAX
-    assert reads.lowest() == 50
+    assert reads.poll() == 50
     reads.loop.now += 0.1
-    assert reads.lowest() == 0
+    assert reads.poll() is None
     readings[1] = 60
-    assert reads.lowest() == 60, "a new read must restart the timeout"
+    assert reads.poll() == 60, "a new read must restart the timeout"
 
 
 def test_read_is_ignored_before_it_lets_writes_exceed_the_quota() -> None:
     room = [1000]
     reads = long_reads({1: 50}, lambda: room[0])
     for room[0], lowest in [(1000, 50), (500, 50), (499, 0), (1000, 0)]:
-        assert reads.lowest() == lowest
+        assert reads.poll() == (lowest or None)

@@ -60,6 +60,10 @@ class Busy:
         self.applier.consensus.send = self.on_frame  # type: ignore[method-assign,assignment]
         self.applier.defrag.debt.allowance = ALLOWANCE_BYTES
 
+    def waits_for_defrag(self) -> bool:
+        self.applier.defrag.update_debt()
+        return self.applier.defrag.blocks_writes()
+
     @property
     def machine(self) -> Machine:
         return self.applier.state.machine
@@ -79,7 +83,7 @@ class Busy:
         soon, self.soon = self.soon, []
         for call in soon:
             call()
-        self.applier.turn()
+        self.applier.end_turn()
 
     def write(self, requests: list[Request]) -> int:
         """Applies one entry. Returns the number of turns that it had to wait."""
@@ -192,7 +196,7 @@ def test_writes_wait_for_the_copier_but_not_for_ever(
     monkeypatch.setattr(GenerationBuilder, "copied_bytes", copied)
     busy.start_copy()
     for cause in ("copying", "time"):
-        while not busy.applier.defrag.goes_first():
+        while not busy.waits_for_defrag():
             busy.write(puts())
             assert len(busy.log) < 10
         if cause == "copying":

@@ -86,11 +86,11 @@ def test_a_defragmentation_does_not_wait_for_a_flush_that_has_no_space(opened: O
 
 
 def test_catching_up_waits_while_the_copys_memtables_are_full() -> None:
-    loop, consensus, state, new = Mock(), Mock(), Mock(), Mock()
-    state.machine.applied_index, new.machine.applied_index = 9, 5
-    new.opened.flusher.disk_full, new.freeing_debt.is_due = None, False
-    new.opened.flusher.must_wait.side_effect = [True, False]
-    Defragmenter(state, loop, consensus, Mock(), Mock(), bool, new=new).catch_up()
+    loop, consensus, state, copy = Mock(), Mock(), Mock(), Mock()
+    state.machine.applied_index, copy.machine.applied_index = 9, 5
+    copy.opened.flusher.disk_full, copy.freeing_debt.is_due = None, False
+    copy.opened.flusher.must_wait.side_effect = [True, False]
+    Defragmenter(state, loop, consensus, Mock(), Mock(), bool, copy=copy).catch_up()
     consensus.send.assert_not_called()
     loop.after.call_args.args[1]()
     consensus.send.assert_called_once()
@@ -98,12 +98,12 @@ def test_catching_up_waits_while_the_copys_memtables_are_full() -> None:
 
 @pytest.mark.parametrize("step", ["flush", "large entry", "switch"])
 def test_a_full_disk_ends_the_build_but_not_the_applier(step: str) -> None:
-    state, new, builder, done, full = Mock(), Mock(), Mock(), Mock(), DiskFullError("full")
+    state, copy, builder, done, full = Mock(), Mock(), Mock(), Mock(), DiskFullError("full")
     state.machine.applied_index = 6
     state.machine.used_bytes = state.opened.flusher.database.reusable_bytes = int
-    new.machine = state.machine if step == "switch" else Mock(applied_index=5)
-    new.opened.flusher.disk_full = full if step == "flush" else None
-    new.apply.side_effect = builder.switch.side_effect = full
+    copy.machine = state.machine if step == "switch" else Mock(applied_index=5)
+    copy.opened.flusher.disk_full = full if step == "flush" else None
+    copy.apply.side_effect = builder.switch.side_effect = full
     defrag = Defragmenter(
         state,
         Mock(now=0.0),
@@ -114,10 +114,10 @@ def test_a_full_disk_ends_the_build_but_not_the_applier(step: str) -> None:
         [done],
         Phase.CATCHING_UP,
         builder=builder,
-        new=new,
+        copy=copy,
     )
     if step == "large entry":
-        defrag.new.entries_max = None
+        defrag.copy.entries_max = None
         defrag.on_fetched(encode_entries([(6, 1, 0, b"")]))
     else:
         defrag.catch_up()
@@ -142,9 +142,9 @@ def test_a_snapshot_includes_the_memtable_and_replaces_an_earlier_request(opened
 
 
 def test_the_copy_takes_only_the_entries_that_follow_it() -> None:
-    state, new, builder, done = Mock(), Mock(entries_max=None), Mock(), Mock()
-    state.machine.applied_index, new.machine.applied_index = 7, 5
-    new.opened.flusher.disk_full, new.apply.side_effect = None, MustWaitError
+    state, copy, builder, done = Mock(), Mock(entries_max=None), Mock(), Mock()
+    state.machine.applied_index, copy.machine.applied_index = 7, 5
+    copy.opened.flusher.disk_full, copy.apply.side_effect = None, MustWaitError
     defrag = Defragmenter(
         state,
         Mock(now=0.0),
@@ -155,17 +155,17 @@ def test_the_copy_takes_only_the_entries_that_follow_it() -> None:
         [done],
         Phase.CATCHING_UP,
         builder=builder,
-        new=new,
+        copy=copy,
     )
     for index in (5, 7):
         defrag.on_fetched(encode_entries([(index, 1, 0, b"")]))
-    new.apply.assert_not_called()
+    copy.apply.assert_not_called()
     defrag.on_fetched(encode_entries([(6, 1, 0, b"")]))
     assert defrag.phase is Phase.CATCHING_UP and not done.called, "the entry has to be repeated"
     defrag.on_fetched(b"")  # the log was cut
     defrag.on_fetched(encode_entries([(6, 1, 0, b"")]))
     assert done.call_args.args[0] == Code.UNAVAILABLE
-    assert new.apply.call_count == 1 and builder.abandon.called and not builder.switch.called
+    assert copy.apply.call_count == 1 and builder.abandon.called and not builder.switch.called
 
 
 @pytest.mark.parametrize("listens", [False, True])
