@@ -37,7 +37,7 @@ SANS_IO = (
     "net/members",
     "net/native",
     "net/peers/peer_frames.",
-    "server/applier/pending",
+    "server/applier/pending_entries",
     "server/consensus/safeguards/hash_check",
     "server/consensus/catch_up/snapshot_transfer",
 )

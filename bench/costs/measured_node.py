@@ -15,7 +15,7 @@ from pathlib import Path
 from typing import Any
 
 from kvnode.cli.main import main
-from kvnode.server.applier.freeing import LongReads
+from kvnode.server.applier.freeing_job import LongReadTracker
 from kvnode.server.heartbeats import Heartbeats, Later
 from tests.support.servers.node import Node
 
@@ -82,7 +82,7 @@ def serve(path: Path) -> None:
         keep_beating(self, title, later, *more)
 
     Heartbeats.keep_beating = beat_and_measure  # type: ignore[method-assign,assignment]
-    LongReads.poll = lambda self: 1  # type: ignore[method-assign]
+    LongReadTracker.poll = lambda self: 1  # type: ignore[method-assign]
     main()
 
 

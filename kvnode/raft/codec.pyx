@@ -127,7 +127,9 @@ cdef Message decode_head(const uint8_t *head, size_t size):
     if size < HEAD_BYTES:
         raise DecodeError("message: shorter than its header")
     if head[0] != VERSION:
-        raise DecodeError(f"message: it has version {head[0]}, but this kvnode reads {<int>VERSION}")
+        raise DecodeError(
+            f"message: it has version {head[0]}, but this kvnode reads {<int>VERSION}"
+        )
     if head[3] or head[2] & ~(FLAG_REJECT | FLAG_SNAPSHOT):
         raise DecodeError(f"message: unknown flags {head[2]}")
     if head[1] not in MESSAGE_TYPES:

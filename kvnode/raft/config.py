@@ -1,4 +1,4 @@
-"""The inputs of a `Node`: limits, options, and the state recovered from the log.
+"""The inputs of a `RaftNode`: limits, options, and the state recovered from the log.
 
 Times are in ticks. The caller decides how long a tick is.
 """
@@ -30,12 +30,12 @@ class LogStorage(Protocol):
         """The index of the newest durable entry, or of the snapshot if no entry follows it."""
 
     def term(self, index: Index) -> Term:
-        """Return the term at `index`. Raises CompactedError below first_index - 1."""
+        """Return the term at `index`. Raises LogCompactedError below first_index - 1."""
 
     def entries(self, lo: Index, hi: Index, max_bytes: int) -> Sequence[Entry]:
         """Return entries lo .. hi - 1, up to `max_bytes` of data but at least one.
 
-        The entries own their data. Raises CompactedError if `lo` is below first_index.
+        The entries own their data. Raises LogCompactedError if `lo` is below first_index.
         """
 
 
@@ -48,7 +48,7 @@ class Randomness(Protocol):
 
 
 @dataclass(slots=True)
-class NodeConfig:
+class RaftConfig:
     """The settings and initial state of a node.
 
     The hard state, configuration and snapshot fields come from the log, and `applied` comes from

@@ -19,14 +19,14 @@ from kvnode.base.ids import MemberID, Term
 from kvnode.raft import replication, transitions, types
 from kvnode.raft.progress import SNAPSHOT
 from kvnode.raft.quorum import VoteResult, majority_value, tally
-from kvnode.raft.state import Raft
+from kvnode.raft.state import RaftState
 from kvnode.raft.types import CANDIDATE, FOLLOWER, LEADER, NO_MEMBER, PRE_CANDIDATE, Message
 
 STAGGER_TICKS = 2  # between the early campaigns of two voters
 RECONNECT_TICKS = 6  # a leader tries to reconnect within half a second
 
 
-def maybe_campaign(r: Raft) -> bool:
+def maybe_campaign(r: RaftState) -> bool:
     """Start an election. Return False if this member is the leader or may not become it."""
     if r.role == LEADER or not r.promotable():
         return False
@@ -37,20 +37,20 @@ def maybe_campaign(r: Raft) -> bool:
     return True
 
 
-def _pre_campaign(r: Raft) -> None:
+def _pre_campaign(r: RaftState) -> None:
     transitions.become_pre_candidate(r)
     r.messages += _vote_requests(r, types.PRE_VOTE, Term(r.term + 1), context=0)
     _count(r, r.id, granted=True)
 
 
-def campaign(r: Raft, transfer: bool) -> None:
+def campaign(r: RaftState, transfer: bool) -> None:
     """Request votes in a new term, as soon as the term and this member's vote are durable (R5)."""
     transitions.become_candidate(r)
     context = types.CONTEXT_TRANSFER if transfer else 0
     r.messages_after_persist += _vote_requests(r, types.VOTE, r.term, context)
 
 
-def _vote_requests(r: Raft, kind: int, term: Term, context: int) -> list[Message]:
+def _vote_requests(r: RaftState, kind: int, term: Term, context: int) -> list[Message]:
     request = Message(
         kind,
         to=NO_MEMBER,
@@ -65,26 +65,26 @@ def _vote_requests(r: Raft, kind: int, term: Term, context: int) -> list[Message
     return [replace(request, to=voter) for voter in r.configuration.voters if voter != r.id]
 
 
-def refuse_vote(r: Raft, message: Message) -> None:
+def refuse_vote(r: RaftState, message: Message) -> None:
     """Reject a vote request, reporting this member's term and commit index."""
     kind = types.PRE_VOTE_RESPONSE if message.type == types.PRE_VOTE else types.VOTE_RESPONSE
     commit = r.log.committed
     r.send_to(message.sender, kind, reject=True, commit=commit, commit_term=r.log.term(commit))
 
 
-def learn_commit(r: Raft, message: Message) -> None:
+def learn_commit(r: RaftState, message: Message) -> None:
     """Adopt the sender's commit index if this log contains the same entry."""
     if message.commit > r.log.committed and r.log.matches(message.commit, message.commit_term):
         replication.commit_to(r, message.commit)
 
 
-def on_vote_durable(r: Raft) -> None:
+def on_vote_durable(r: RaftState) -> None:
     """Count a candidate's own vote once it is on disk."""
     if r.role == CANDIDATE and r.own_vote_is_durable():
         _count(r, r.id, granted=True)
 
 
-def on_vote_request(r: Raft, message: Message) -> None:
+def on_vote_request(r: RaftState, message: Message) -> None:
     """Handle a VOTE for this term, or a PRE_VOTE for this term or a later one.
 
     Learners vote too. A learner may not know yet that it was promoted, and no leader may be
@@ -115,7 +115,7 @@ def on_vote_request(r: Raft, message: Message) -> None:
         r.send_after_persist(Message(types.VOTE_RESPONSE, message.sender, r.id, message.term))
 
 
-def _defer_to(r: Raft, request: Message) -> None:
+def _defer_to(r: RaftState, request: Message) -> None:
     """Leave the early election to the sender of a granted pre-vote, so that votes don't split.
 
     Of two pre-candidates with equal logs, the lower id continues. The election timer keeps running.
@@ -124,13 +124,12 @@ def _defer_to(r: Raft, request: Message) -> None:
     if r.leader or (r.role == PRE_CANDIDATE and same_log and r.id < request.sender):
         return
     timer = r.election_elapsed, r.random_election_ticks
-    transitions.become_follower(
-        r, r.term, NO_MEMBER
-    )  # clears `leader_exited`, so this happens only once
+    # This clears `leader_exited`, so a member defers only once.
+    transitions.become_follower(r, r.term, NO_MEMBER)
     r.election_elapsed, r.random_election_ticks = timer
 
 
-def on_vote_response(r: Raft, message: Message) -> None:
+def on_vote_response(r: RaftState, message: Message) -> None:
     """Count a vote if it belongs to the current campaign."""
     learn_commit(r, message)
     if r.role == PRE_CANDIDATE:
@@ -142,7 +141,7 @@ def on_vote_response(r: Raft, message: Message) -> None:
         _count(r, message.sender, granted=not message.reject)
 
 
-def _count(r: Raft, member: MemberID, granted: bool) -> None:
+def _count(r: RaftState, member: MemberID, granted: bool) -> None:
     r.votes.setdefault(member, granted)
     result = tally(r.configuration.voters, r.votes)
     if result == VoteResult.LOST:
@@ -153,7 +152,7 @@ def _count(r: Raft, member: MemberID, granted: bool) -> None:
         transitions.become_leader(r)
 
 
-def report_gone(r: Raft, member: MemberID) -> None:
+def report_gone(r: RaftState, member: MemberID) -> None:
     """Report that a member has exited. If it was the leader, skip the election timeout.
 
     A false report costs at most one election.
@@ -168,7 +167,7 @@ def report_gone(r: Raft, member: MemberID) -> None:
         on_vote_request(r, request)
 
 
-def report_reached(r: Raft, members: Sequence[MemberID]) -> bool:
+def report_reached(r: RaftState, members: Sequence[MemberID]) -> bool:
     """Report the members that are reachable after startup. Call again until it returns True.
 
     A member without a leader campaigns early once it reaches a quorum. Members that have a leader
@@ -184,7 +183,7 @@ def report_reached(r: Raft, members: Sequence[MemberID]) -> bool:
     return True
 
 
-def _campaign_staggered(r: Raft, without: MemberID, after_ticks: int = 0) -> None:
+def _campaign_staggered(r: RaftState, without: MemberID, after_ticks: int = 0) -> None:
     """Schedule an early campaign. Voters campaign in the order of their ids, a few ticks apart."""
     others = [voter for voter in r.configuration.voters if voter != without]
     if r.id not in others or not r.promotable():
@@ -198,7 +197,7 @@ def _campaign_staggered(r: Raft, without: MemberID, after_ticks: int = 0) -> Non
         maybe_campaign(r)
 
 
-def maybe_successor(r: Raft, excluded: Collection[int] = ()) -> MemberID | None:
+def maybe_successor(r: RaftState, excluded: Collection[int] = ()) -> MemberID | None:
     """Return the voter with the longest log among those that could take over from this leader.
 
     A voter can't if it is silent, in quarantine, waiting for a snapshot, or in `excluded`.
@@ -215,21 +214,21 @@ def maybe_successor(r: Raft, excluded: Collection[int] = ()) -> MemberID | None:
     return max(eligible, key=lambda member: r.progress[member].match, default=None)
 
 
-def give_up_leadership(r: Raft) -> None:
+def give_up_leadership(r: RaftState) -> None:
     """Step down now, and ask the successor to take over."""
     if successor := maybe_successor(r):
         r.send_to(successor, types.TIMEOUT_NOW)
     transitions.become_follower(r, r.term, NO_MEMBER)
 
 
-def maybe_step_down(r: Raft) -> None:
+def maybe_step_down(r: RaftState) -> None:
     """Make a removed or demoted leader step down once a quorum knows of that change's commit."""
     known = majority_value([r.progress[voter].known_commit for voter in r.configuration.voters])
     if known >= r.configuration_index:
         give_up_leadership(r)
 
 
-def check_quorum(r: Raft) -> None:
+def check_quorum(r: RaftState) -> None:
     """Step down unless a majority has responded. Runs once per election timeout."""
     active = {member: progress.recent_active for member, progress in r.progress.items()}
     if tally(r.configuration.voters, active | {r.id: True}) != VoteResult.WON:

@@ -45,5 +45,5 @@ class LogLostError(DiskError):
     """The log lacks entries that this member acknowledged. Its directory is old or damaged."""
 
 
-class CompactedError(CallerError):
+class LogCompactedError(CallerError):
     """The requested entries have been removed from the log."""

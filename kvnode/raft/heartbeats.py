@@ -12,13 +12,13 @@ from kvnode.base.ids import Index
 from kvnode.raft import replication, transitions
 from kvnode.raft.errors import LogLostError, MessageError
 from kvnode.raft.progress import REPLICATE, SNAPSHOT, Progress
-from kvnode.raft.state import Raft
+from kvnode.raft.state import RaftState
 from kvnode.raft.types import APPEND_RESPONSE, HEARTBEAT_RESPONSE, NUMBER_MAX, Message
 
 # The leader's side.
 
 
-def on_heartbeat_response(r: Raft, message: Message) -> None:
+def on_heartbeat_response(r: RaftState, message: Message) -> None:
     """Mark the follower as active, and resend entries that may have been lost."""
     progress = r.progress[message.sender]
     progress.on_response(message.commit)
@@ -29,7 +29,7 @@ def on_heartbeat_response(r: Raft, message: Message) -> None:
         replication.send_append(r, message.sender, progress)
 
 
-def _raise_match(r: Raft, message: Message, progress: Progress) -> None:
+def _raise_match(r: RaftState, message: Message, progress: Progress) -> None:
     """Record entries that a follower has, but whose acknowledgements were lost or are delayed.
 
     The leader may have compacted these entries, and the follower would refuse a snapshot of them.
@@ -48,7 +48,7 @@ def _raise_match(r: Raft, message: Message, progress: Progress) -> None:
 # The follower's side.
 
 
-def on_heartbeat(r: Raft, message: Message) -> None:
+def on_heartbeat(r: RaftState, message: Message) -> None:
     """Respond at once, without waiting for the disk."""
     if message.commit > r.log.committed:
         if not r.log.matches(message.commit, message.commit_term):
@@ -72,7 +72,7 @@ def on_heartbeat(r: Raft, message: Message) -> None:
     )
 
 
-def on_snapshot(r: Raft, message: Message) -> None:
+def on_snapshot(r: RaftState, message: Message) -> None:
     """Install a snapshot, unless the log already covers it."""
     snapshot = message.snapshot
     if snapshot is None or snapshot.term > message.term or snapshot.index > NUMBER_MAX:

@@ -20,7 +20,7 @@ Invariants, asserted where they could break:
  L6 A persisted Ready counts only for entries that were not replaced after it was handed out (the
     ABA race of overlapping writes). Truncation therefore lowers the pending writes.
 
-The storage decides when to compact. Reading below its `first_index` raises CompactedError.
+The storage decides when to compact. Reading below its `first_index` raises LogCompactedError.
 """
 
 from bisect import bisect_right
@@ -33,8 +33,8 @@ from kvnode.base.limits import MIB
 from kvnode.base.tuples import new_tuple
 from kvnode.raft.config import LogStorage
 from kvnode.raft.configuration import ConfigurationChange, decode_change, encode_change
-from kvnode.raft.errors import CompactedError, LogLostError
-from kvnode.raft.types import ENTRY_CONFIGURATION, Entry, Snapshot, Span, data_bytes
+from kvnode.raft.errors import LogCompactedError, LogLostError
+from kvnode.raft.types import ENTRY_CONFIGURATION, CommittedSpan, Entry, Snapshot, data_bytes
 
 
 @dataclass(eq=False, repr=False)
@@ -94,7 +94,7 @@ class RaftLog:
     # Reading.
 
     def term(self, index: int) -> Term:
-        """Return the term of the entry at `index` <= last, or raise CompactedError."""
+        """Return the term of the entry at `index` <= last, or raise LogCompactedError."""
         if index >= self._run_starts[-1]:
             assert index <= self.last_index, f"L1: no entry {index} yet"
             return self.last_term
@@ -106,7 +106,7 @@ class RaftLog:
         """Return whether the log has an entry with this index and term."""
         try:
             return index <= self.last_index and self.term(index) == term
-        except CompactedError:
+        except LogCompactedError:
             return False
 
     def is_up_to_date(self, index: Index, term: Term) -> bool:
@@ -143,7 +143,7 @@ class RaftLog:
                 if index >= self._run_starts[0]:
                     index = self._run_starts[bisect_right(self._run_starts, index) - 1]
                 index = Index(index - 1)
-        except CompactedError:
+        except LogCompactedError:
             return index, Term(0)
         return Index(0), Term(0)
 
@@ -246,14 +246,14 @@ class RaftLog:
         self.handed = self.last_index
         return entries
 
-    def take_appliable(self) -> Span | None:
+    def take_appliable(self) -> CommittedSpan | None:
         """Hand out the entries that have become ready to apply, if there are any."""
         first = self.handed_applying + 1
         last = min(self.committed, self.persisted)
         if last < first:
             return None
         self.handed_applying = last
-        return new_tuple(Span, (first, last, self.term(last)))
+        return new_tuple(CommittedSpan, (first, last, self.term(last)))
 
     def persisted_to(self, number: int) -> PendingWrite | None:
         """Record that all Readies up to `number` are durable. Return the last of them."""

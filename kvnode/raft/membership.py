@@ -19,10 +19,10 @@ from kvnode.raft.configuration import (
 )
 from kvnode.raft.errors import ConfigurationRefusedError, LearnerNotReadyError
 from kvnode.raft.progress import SNAPSHOT
-from kvnode.raft.state import Raft
+from kvnode.raft.state import RaftState
 
 
-def propose(r: Raft, change: Change, context: bytes) -> tuple[Index, Term]:
+def propose(r: RaftState, change: Change, context: bytes) -> tuple[Index, Term]:
     """Check a change and append it to the leader's log, or raise ConfigurationRefusedError."""
     if r.pending_configuration_index > r.log.committed:
         raise ConfigurationRefusedError(
@@ -41,7 +41,7 @@ def propose(r: Raft, change: Change, context: bytes) -> tuple[Index, Term]:
     return index, r.term
 
 
-def _check_caught_up(r: Raft, member: MemberID) -> None:
+def _check_caught_up(r: RaftState, member: MemberID) -> None:
     progress = r.progress.get(member)
     if progress is None:
         raise LearnerNotReadyError(f"member {member} is not a learner yet")

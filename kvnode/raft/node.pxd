@@ -4,14 +4,14 @@ from libc.stdint cimport uint64_t
 
 from kvnode.raft cimport heartbeats, reads, replication
 from kvnode.raft.ready cimport Ready
-from kvnode.raft.state cimport Raft
+from kvnode.raft.state cimport RaftState
 from kvnode.raft.types cimport Message
 
 cdef object FOLLOWER, LEADER, maybe_take
 cdef uint64_t NUMBER_MAX
 cdef frozenset _FROM_LEADER, _FROM_FOLLOWER, _VOTE_REQUESTS
 
-cdef class Node(Raft):
+cdef class RaftNode(RaftState):
     cpdef propose(self, data)
     cdef _forward(self, data)
     cdef _send_forwarded(self)

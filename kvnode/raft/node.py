@@ -11,7 +11,7 @@ from contextlib import suppress
 from kvnode.base.ids import Index, MemberID, Term
 from kvnode.base.tuples import new_tuple
 from kvnode.raft import election, heartbeats, membership, reads, replication, transitions, types
-from kvnode.raft.config import NodeConfig
+from kvnode.raft.config import RaftConfig
 from kvnode.raft.configuration import Change, encode_change, first_change
 from kvnode.raft.errors import (
     MessageError,
@@ -21,7 +21,7 @@ from kvnode.raft.errors import (
 )
 from kvnode.raft.progress import REPLICATE, SNAPSHOT
 from kvnode.raft.ready import Ready, maybe_take
-from kvnode.raft.state import Raft
+from kvnode.raft.state import RaftState
 from kvnode.raft.types import (
     FOLLOWER,
     LEADER,
@@ -37,7 +37,7 @@ _FROM_FOLLOWER = frozenset((types.APPEND_RESPONSE, types.HEARTBEAT_RESPONSE))
 _VOTE_REQUESTS = frozenset((types.VOTE, types.PRE_VOTE))
 
 
-class Node(Raft):
+class RaftNode(RaftState):
     """The interface to Raft. Its methods only change state, and `ready` returns the work to do."""
 
     campaign = election.maybe_campaign
@@ -46,7 +46,7 @@ class Node(Raft):
     report_gone = election.report_gone
     report_reached = election.report_reached
 
-    def __init__(self, config: NodeConfig) -> None:
+    def __init__(self, config: RaftConfig) -> None:
         super().__init__(config)
         transitions.become_follower(self, self.term, NO_MEMBER)
         if self.log.last_index == 0 and self.term == 0 and config.configuration.voters:
@@ -119,7 +119,7 @@ class Node(Raft):
     def set_quarantine(self, in_quarantine: bool) -> None:
         """Start or end a quarantine.
 
-        A member in quarantine does not lead, vote or acknowledge entries, but it accepts a snapshot.
+        A member in quarantine does not lead, vote or acknowledge entries, but accepts a snapshot.
         Its earlier votes and acknowledgements remain valid.
         """
         self.in_quarantine = in_quarantine

@@ -3,22 +3,22 @@
 cimport cython
 
 from kvnode.raft.progress cimport Progress
-from kvnode.raft.state cimport Raft, Round
+from kvnode.raft.state cimport RaftState, ReadRound
 from kvnode.raft.types cimport Message
 
 cdef object LEADER
 
-cpdef advance(Raft r)
-cpdef bint may_answer(Raft r)
+cpdef advance(RaftState r)
+cpdef bint may_answer(RaftState r)
 @cython.locals(progress=Progress)
-cpdef start_round(Raft r, bint narrow)
+cpdef start_round(RaftState r, bint narrow)
 @cython.locals(progress=Progress)
-cpdef on_round_response(Raft r, Message message)
-@cython.locals(round_=Round)
-cpdef finish_rounds(Raft r)
-cdef _answer(Raft r, index, list contexts, list remote)
-cdef _forward(Raft r)
-cdef _send_batch(Raft r, number, list contexts)
-cpdef on_read_index(Raft r, Message message)
-cpdef bint request_is_quorum(Raft r, Message request)
-cpdef on_read_index_response(Raft r, Message message)
+cpdef on_round_response(RaftState r, Message message)
+@cython.locals(round_=ReadRound)
+cpdef finish_rounds(RaftState r)
+cdef _answer(RaftState r, index, list contexts, list remote)
+cdef _forward(RaftState r)
+cdef _send_batch(RaftState r, number, list contexts)
+cpdef on_read_index(RaftState r, Message message)
+cpdef bint request_is_quorum(RaftState r, Message request)
+cpdef on_read_index_response(RaftState r, Message message)

@@ -7,8 +7,8 @@ by then. A follower sends the leader one number for a whole batch of reads, and 
 index comes back.
 
 A round for reads is *narrow*: it asks only the followers that made up the last quorum. If one of
-them is silent, the caller soon starts a round that asks all members (`Node.send_heartbeats`), as
-every tick does. A quorum for that round also confirms the earlier ones.
+them is silent, the caller soon starts a round that asks all members (`RaftNode.send_heartbeats`),
+as every tick does. A quorum for that round also confirms the earlier ones.
 
 Invariants:
  D1 A round covers only reads that arrived before it started.
@@ -21,13 +21,13 @@ Invariants:
 from kvnode.base.ids import Index, MemberID, Term
 from kvnode.base.tuples import new_tuple
 from kvnode.raft import types
-from kvnode.raft.errors import CompactedError, MessageError
+from kvnode.raft.errors import LogCompactedError, MessageError
 from kvnode.raft.quorum import majority_value
-from kvnode.raft.state import Raft, Round
+from kvnode.raft.state import RaftState, ReadRound
 from kvnode.raft.types import LEADER, NO_MEMBER, Message, ReadState
 
 
-def advance(r: Raft) -> None:
+def advance(r: RaftState) -> None:
     """Answer the waiting reads, start a round for them, or forward them. Runs for each Ready."""
     reads = r.reads
     if r.role == LEADER:
@@ -42,12 +42,12 @@ def advance(r: Raft) -> None:
         _forward(r)
 
 
-def may_answer(r: Raft) -> bool:
+def may_answer(r: RaftState) -> bool:
     """Return whether this leader may take its commit index as a read index (R7)."""
     return r.term_committed() and not r.muted
 
 
-def start_round(r: Raft, narrow: bool) -> None:
+def start_round(r: RaftState, narrow: bool) -> None:
     """Send heartbeats with a new number and bind the waiting reads to it."""
     reads = r.reads
     reads.number += 1
@@ -55,7 +55,7 @@ def start_round(r: Raft, narrow: bool) -> None:
     if r.term_committed() and (reads.waiting or reads.remote):
         commit = r.log.committed
         assert r.log.term(commit) == r.term, "R7: no entry of this term is committed"
-        reads.rounds.append(Round(reads.number, commit, reads.waiting, reads.remote))
+        reads.rounds.append(ReadRound(reads.number, commit, reads.waiting, reads.remote))
         reads.waiting = []
         reads.remote = []
     for member, progress in r.progress.items():
@@ -64,7 +64,7 @@ def start_round(r: Raft, narrow: bool) -> None:
         commit = Index(min(progress.match, r.log.committed))
         try:
             commit_term = r.log.term(commit)
-        except CompactedError:
+        except LogCompactedError:
             commit, commit_term = Index(0), Term(0)  # this member will get a snapshot
         r.send(
             Message(
@@ -80,7 +80,7 @@ def start_round(r: Raft, narrow: bool) -> None:
         progress.on_commit_sent(commit)
 
 
-def on_round_response(r: Raft, message: Message) -> None:
+def on_round_response(r: RaftState, message: Message) -> None:
     """Count a heartbeat response."""
     reads = r.reads
     progress = r.progress[message.sender]
@@ -92,7 +92,7 @@ def on_round_response(r: Raft, message: Message) -> None:
     finish_rounds(r)
 
 
-def finish_rounds(r: Raft) -> None:
+def finish_rounds(r: RaftState) -> None:
     """Answer the reads of every round that has a quorum of the current voters."""
     reads = r.reads
     if reads.confirmed == reads.number:
@@ -119,7 +119,7 @@ def finish_rounds(r: Raft) -> None:
 
 
 def _answer(
-    r: Raft, index: Index, contexts: list[object], remote: list[tuple[MemberID, int]]
+    r: RaftState, index: Index, contexts: list[object], remote: list[tuple[MemberID, int]]
 ) -> None:
     r.reads.answered += [new_tuple(ReadState, (context, index)) for context in contexts]
     for member, number in remote:
@@ -137,7 +137,7 @@ def _answer(
         )
 
 
-def _forward(r: Raft) -> None:
+def _forward(r: RaftState) -> None:
     """Repeat the batches that the leader has not answered, and send it the new reads."""
     reads = r.reads
     for number, (sent_at, contexts) in reads.forwarded.items():
@@ -149,12 +149,12 @@ def _forward(r: Raft) -> None:
         reads.waiting = []
 
 
-def _send_batch(r: Raft, number: int, contexts: list[object]) -> None:
+def _send_batch(r: RaftState, number: int, contexts: list[object]) -> None:
     r.reads.forwarded[number] = (r.now, contexts)
     r.send_to_leader(types.READ_INDEX, log_term=r.term, context=number)
 
 
-def on_read_index(r: Raft, message: Message) -> None:
+def on_read_index(r: RaftState, message: Message) -> None:
     """On the leader, answer a follower's batch of reads, or queue it for the next round."""
     batch = (message.sender, message.context)
     if request_is_quorum(r, message) and may_answer(r):
@@ -163,7 +163,7 @@ def on_read_index(r: Raft, message: Message) -> None:
         r.reads.remote.append(batch)
 
 
-def request_is_quorum(r: Raft, request: Message) -> bool:
+def request_is_quorum(r: RaftState, request: Message) -> bool:
     """Return whether a READ_INDEX proves as much as a round would, for its own batch only.
 
     The follower sent it after the reads had arrived, and the leader receives it later still. If
@@ -174,7 +174,7 @@ def request_is_quorum(r: Raft, request: Message) -> bool:
     return are_majority and request.log_term == r.term
 
 
-def on_read_index_response(r: Raft, message: Message) -> None:
+def on_read_index_response(r: RaftState, message: Message) -> None:
     """Answer a forwarded batch. An unknown batch has already been answered or requeued."""
     if batch := r.reads.forwarded.pop(message.context, None):
         _, contexts = batch

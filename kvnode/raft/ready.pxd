@@ -3,7 +3,7 @@
 from libc.stdint cimport uint64_t
 
 from kvnode.raft.log cimport PendingWrite
-from kvnode.raft.state cimport Raft
+from kvnode.raft.state cimport RaftState
 
 cdef class Ready:  # in the order of the dataclass
     cdef public list entries
@@ -14,6 +14,6 @@ cdef class Ready:  # in the order of the dataclass
     cdef public bint needs_persist
     cdef public uint64_t number
 
-cpdef Ready maybe_take(Raft r)
-cdef bint _may_have_work(Raft r)
-cdef _add_changed_state(Raft r, Ready ready)
+cpdef Ready maybe_take(RaftState r)
+cdef bint _may_have_work(RaftState r)
+cdef _add_changed_state(RaftState r, Ready ready)

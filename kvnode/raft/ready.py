@@ -6,15 +6,15 @@ from kvnode.base.ids import Index, MemberID
 from kvnode.base.tuples import new_tuple
 from kvnode.raft.configuration import Configuration
 from kvnode.raft.log import PendingWrite
-from kvnode.raft.state import Raft
+from kvnode.raft.state import RaftState
 from kvnode.raft.types import (
+    CommittedSpan,
     Entry,
     HardState,
     Message,
     ReadState,
     Snapshot,
     SoftState,
-    Span,
     data_bytes,
 )
 
@@ -29,7 +29,7 @@ class Ready:
 
     entries: list[Entry]
     entry_bytes: int  # of their data
-    committed: Span | None  # may be applied
+    committed: CommittedSpan | None  # may be applied
     messages: list[Message]
     messages_after_persist: list[Message]
     read_states: list[ReadState]
@@ -42,7 +42,7 @@ class Ready:
     number: int = 0  # counts the Readies with needs_persist; else 0
 
 
-def maybe_take(r: Raft) -> Ready | None:
+def maybe_take(r: RaftState) -> Ready | None:
     """Hand out what has changed since the last Ready, or return None if nothing has."""
     if not _may_have_work(r):
         return None
@@ -86,7 +86,7 @@ def maybe_take(r: Raft) -> Ready | None:
     return ready if has_work else None
 
 
-def _may_have_work(r: Raft) -> object:
+def _may_have_work(r: RaftState) -> object:
     """Check cheaply whether a Ready may have content. The last one of each turn has none."""
     log = r.log
     return (
@@ -105,7 +105,7 @@ def _may_have_work(r: Raft) -> object:
     )
 
 
-def _add_changed_state(r: Raft, ready: Ready) -> None:
+def _add_changed_state(r: RaftState, ready: Ready) -> None:
     """Add the state that has changed. A new commit index alone is not worth a write."""
     log = r.log
     if log.snapshot is not r.snapshot_handed:

@@ -16,10 +16,10 @@ from collections.abc import Sequence
 from kvnode.base.ids import Index, MemberID, Term
 from kvnode.raft import reads, transitions
 from kvnode.raft.configuration import apply_change
-from kvnode.raft.errors import CompactedError, MessageError, OverloadedError, TransferringError
+from kvnode.raft.errors import LogCompactedError, MessageError, OverloadedError, TransferringError
 from kvnode.raft.progress import PROBE, REPLICATE, SNAPSHOT, Progress
 from kvnode.raft.quorum import majority_value
-from kvnode.raft.state import Raft
+from kvnode.raft.state import RaftState
 from kvnode.raft.types import (
     APPEND,
     APPEND_RESPONSE,
@@ -37,7 +37,7 @@ from kvnode.raft.types import (
 # The leader appends and sends.
 
 
-def append(r: Raft, data: bytes) -> tuple[Index, Term]:
+def append(r: RaftState, data: bytes) -> tuple[Index, Term]:
     """Append a proposal to the leader's log, or raise ProposalRefusedError."""
     if r.transferee or not r.is_voter():
         raise TransferringError(f"leadership is going to member {r.transferee}")
@@ -50,7 +50,7 @@ def append(r: Raft, data: bytes) -> tuple[Index, Term]:
     return index, r.term
 
 
-def replicate(r: Raft) -> bool:
+def replicate(r: RaftState) -> bool:
     """Send every follower the entries it lacks, as far as its window allows.
 
     A new commit index travels with those entries. It gets an APPEND of its own only if the
@@ -77,7 +77,7 @@ def replicate(r: Raft) -> bool:
     return all_replicate
 
 
-def send_commit(r: Raft) -> None:
+def send_commit(r: RaftState) -> None:
     """Send the commit index to the followers that lack it."""
     r.commit_delayed = False
     for member, progress in r.progress.items():
@@ -85,7 +85,7 @@ def send_commit(r: Raft) -> None:
             send_append(r, member, progress, CONTEXT_COMMIT)
 
 
-def send_append(r: Raft, member: MemberID, progress: Progress, context: int = 0) -> bool:
+def send_append(r: RaftState, member: MemberID, progress: Progress, context: int = 0) -> bool:
     """Send one APPEND, and return whether it carried entries.
 
     It is empty if the window is full or there are no new entries. If the entries have been
@@ -103,8 +103,8 @@ def send_append(r: Raft, member: MemberID, progress: Progress, context: int = 0)
         elif progress.next == r.term_first_index:
             entries = log.entries(progress.next, max_bytes=0)[:1]
         elif progress.next < min(log.tail_first, log.storage.first_index):
-            raise CompactedError(f"entry {progress.next} is no longer in the log")
-    except CompactedError:
+            raise LogCompactedError(f"entry {progress.next} is no longer in the log")
+    except LogCompactedError:
         # An unresponsive member would not receive the snapshot either.
         if progress.recent_active:
             progress.become_snapshot()
@@ -142,7 +142,7 @@ def check_append(message: Message) -> None:
         raise MessageError(f"APPEND from {message.sender}: entry newer than its term")
 
 
-def on_append(r: Raft, message: Message) -> None:
+def on_append(r: RaftState, message: Message) -> None:
     """Append the entries, and acknowledge them once they are durable (R5).
 
     A CONTEXT_COMMIT message gets a response only if it does not match the log. With single writes
@@ -169,7 +169,7 @@ def on_append(r: Raft, message: Message) -> None:
         )
 
 
-def acknowledge(r: Raft, leader: MemberID, index: Index) -> None:
+def acknowledge(r: RaftState, leader: MemberID, index: Index) -> None:
     """Acknowledge the entries up to `index` as soon as they are durable."""
     response = Message(
         APPEND_RESPONSE,
@@ -189,7 +189,7 @@ def acknowledge(r: Raft, leader: MemberID, index: Index) -> None:
 # The leader counts the responses.
 
 
-def on_append_response(r: Raft, message: Message) -> None:
+def on_append_response(r: RaftState, message: Message) -> None:
     """Handle a follower's acknowledgement or rejection of an APPEND or a snapshot."""
     log = r.log
     member = message.sender
@@ -220,7 +220,7 @@ def on_append_response(r: Raft, message: Message) -> None:
         r.send_to(member, TIMEOUT_NOW)
 
 
-def _on_rejection(r: Raft, message: Message, progress: Progress) -> None:
+def _on_rejection(r: RaftState, message: Message, progress: Progress) -> None:
     """Probe again at the last position where the two logs can match."""
     probe_at = message.hint
     if message.log_term:
@@ -229,7 +229,7 @@ def _on_rejection(r: Raft, message: Message, progress: Progress) -> None:
         send_append(r, message.sender, progress)
 
 
-def durable_on_quorum(r: Raft) -> Index:
+def durable_on_quorum(r: RaftState) -> Index:
     """Return the highest index that is durable on a majority of the voters."""
     own = r.log.persisted
     if r.sole:
@@ -239,7 +239,7 @@ def durable_on_quorum(r: Raft) -> Index:
     return Index(majority_value(durable))
 
 
-def maybe_commit(r: Raft) -> None:
+def maybe_commit(r: RaftState) -> None:
     """Commit the entries that are durable on a quorum. Repeat if that changes the quorum."""
     log = r.log
     while r.role == LEADER and log.committed < log.last_index:
@@ -253,7 +253,7 @@ def maybe_commit(r: Raft) -> None:
 # Every member commits.
 
 
-def commit_to(r: Raft, index: Index) -> None:
+def commit_to(r: RaftState, index: Index) -> None:
     """Raise the commit index, and enact the configuration changes that it covers."""
     log = r.log
     log.commit_to(index)
@@ -263,7 +263,7 @@ def commit_to(r: Raft, index: Index) -> None:
         r.uncommitted_bytes -= r.uncommitted.popleft()[1]
 
 
-def _enact_next_change(r: Raft) -> None:
+def _enact_next_change(r: RaftState) -> None:
     """Put a committed change into effect. `membership` has the rules."""
     index, change = r.log.changes.popleft()
     if index <= r.configuration_index:  # a snapshot has brought a newer configuration
@@ -279,7 +279,7 @@ def _enact_next_change(r: Raft) -> None:
             r.transferee = NO_MEMBER
 
 
-def trim_tail(r: Raft) -> None:
+def trim_tail(r: RaftState) -> None:
     """Drop the durable entries from memory that no follower is about to need."""
     keep_after: int = r.log.persisted
     for progress in r.progress.values():

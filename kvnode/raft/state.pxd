@@ -5,11 +5,11 @@ from libc.stdint cimport uint64_t
 from kvnode.raft.log cimport RaftLog
 from kvnode.raft.types cimport Message
 
-cdef class Round:  # in the order of the dataclass
+cdef class ReadRound:  # in the order of the dataclass
     cdef public uint64_t number, index
     cdef public list contexts, remote
 
-cdef class Reads:
+cdef class OpenReads:
     cdef public list waiting, remote, answered, quickest
     cdef public object rounds
     cdef public uint64_t number, confirmed, next_batch
@@ -18,9 +18,9 @@ cdef class Reads:
 
     cpdef Py_ssize_t open_count(self)
 
-cdef class Raft:
+cdef class RaftState:
     cdef public RaftLog log
-    cdef public Reads reads
+    cdef public OpenReads reads
     cdef public uint64_t id, term, vote, leader, transferee, pending_configuration_index
     cdef public Py_ssize_t election_elapsed, heartbeat_elapsed, random_election_ticks
     cdef public bint sole, removed, in_quarantine, leader_exited, muted, commit_delayed

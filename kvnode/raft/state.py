@@ -1,7 +1,7 @@
 """A member's Raft state, as plain records.
 
 The rules of Raft are functions that read and assign these fields, in the other modules of this
-package. Code outside the package uses the subclass `Node`, and assigns no field.
+package. Code outside the package uses the subclass `RaftNode`, and assigns no field.
 
 Invariants, asserted in `transitions` or in the module named:
  R1 The term never decreases, and a member votes at most once per term.
@@ -20,7 +20,7 @@ from dataclasses import dataclass
 from typing import Any
 
 from kvnode.base.ids import Index, MemberID, Term
-from kvnode.raft.config import NodeConfig
+from kvnode.raft.config import RaftConfig
 from kvnode.raft.log import RaftLog
 from kvnode.raft.progress import Progress
 from kvnode.raft.types import (
@@ -33,7 +33,7 @@ from kvnode.raft.types import (
 
 
 @dataclass(eq=False, repr=False)
-class Round:
+class ReadRound:
     """A heartbeat round in progress."""
 
     number: int
@@ -42,13 +42,13 @@ class Round:
     remote: list[tuple[MemberID, int]]  # (follower, number of its batch)
 
 
-class Reads:
+class OpenReads:
     """Reads that are waiting, in flight or answered. The rules are in `reads`."""
 
     def __init__(self, first_batch: int) -> None:
         self.waiting: list[object] = []  # this member's reads that have no round yet
         self.remote: list[tuple[MemberID, int]] = []  # followers' batches that have no round yet
-        self.rounds: deque[Round] = deque()
+        self.rounds: deque[ReadRound] = deque()
         self.number = 0  # of the latest round
         self.confirmed = 0  # the latest round that has had a quorum
         self.quickest: list[MemberID] = []  # the followers in that quorum, if still valid
@@ -65,10 +65,10 @@ class Reads:
         return count
 
 
-class Raft:
+class RaftState:
     """The whole state of one member."""
 
-    def __init__(self, config: NodeConfig) -> None:
+    def __init__(self, config: RaftConfig) -> None:
         config.validate()
         self.config = config
         self.id = config.id
@@ -82,7 +82,7 @@ class Raft:
             max(commit, config.snapshot_index, Index(config.storage.first_index - 1)),
             max(config.applied, config.snapshot_index),
         )
-        self.reads = Reads(config.random.getrandbits(62))
+        self.reads = OpenReads(config.random.getrandbits(62))
         self.role = FOLLOWER
         self.leader = NO_MEMBER
 
@@ -91,8 +91,8 @@ class Raft:
         self.configuration_index = config.configuration_index
         self.sole = self.configuration.voters == (self.id,)  # no other member votes
         self.removed = False  # a configuration change removed this member
-        self.in_quarantine = False  # see `Node.set_quarantine`
-        self.quarantined_peers: set[int] = set()  # see `Node.report_quarantined`
+        self.in_quarantine = False  # see `RaftNode.set_quarantine`
+        self.quarantined_peers: set[int] = set()  # see `RaftNode.report_quarantined`
 
         # Time and elections.
         self.now = 0  # ticks since the start
@@ -110,8 +110,8 @@ class Raft:
         self.uncommitted: deque[tuple[Index, int]] = deque()  # proposals and their bytes
         self.uncommitted_bytes = 0
         self.transferee = NO_MEMBER
-        self.muted = False  # see `Node.mute`
-        self.commit_delayed = False  # see `Node.send_commit`
+        self.muted = False  # see `RaftNode.mute`
+        self.commit_delayed = False  # see `RaftNode.send_commit`
 
         # For the next Ready.
         self.forwarding: list[bytes] = []  # proposals for the leader

@@ -6,11 +6,11 @@ The invariants R1 to R3 are listed in `state`.
 from kvnode.base.ids import Index, MemberID, Term
 from kvnode.raft.configuration import Configuration
 from kvnode.raft.progress import Progress
-from kvnode.raft.state import Raft, Reads
+from kvnode.raft.state import OpenReads, RaftState
 from kvnode.raft.types import CANDIDATE, ENTRY_NORMAL, FOLLOWER, LEADER, NO_MEMBER, PRE_CANDIDATE
 
 
-def _reset(r: Raft, term: Term) -> None:
+def _reset(r: RaftState, term: Term) -> None:
     """Enter `term`, and forget everything that belongs to the previous role."""
     if term != r.term:
         assert term > r.term, f"R1: term {r.term} -> {term}"
@@ -32,7 +32,7 @@ def _reset(r: Raft, term: Term) -> None:
     _requeue_reads(r.reads)
 
 
-def _requeue_reads(reads: Reads) -> None:
+def _requeue_reads(reads: OpenReads) -> None:
     """Requeue this member's reads for the next leader. Followers resend their own."""
     for round_ in reads.rounds:
         reads.waiting.extend(round_.contexts)
@@ -45,19 +45,19 @@ def _requeue_reads(reads: Reads) -> None:
     reads.forwarded.clear()
 
 
-def draw_election_ticks(r: Raft) -> None:
+def draw_election_ticks(r: RaftState) -> None:
     """Choose a new random election timeout."""
     ticks = r.config.election_ticks
     r.random_election_ticks = ticks + r.config.random.randrange(ticks)
 
 
-def become_follower(r: Raft, term: Term, leader: MemberID) -> None:
+def become_follower(r: RaftState, term: Term, leader: MemberID) -> None:
     _reset(r, term)
     r.role = FOLLOWER
     r.leader = leader
 
 
-def become_pre_candidate(r: Raft) -> None:
+def become_pre_candidate(r: RaftState) -> None:
     """Start a pre-vote, which changes neither the term nor the vote."""
     assert r.role != LEADER, "R2: a leader does not campaign"
     r.role = PRE_CANDIDATE
@@ -65,14 +65,14 @@ def become_pre_candidate(r: Raft) -> None:
     r.votes = {}
 
 
-def become_candidate(r: Raft) -> None:
+def become_candidate(r: RaftState) -> None:
     assert r.role != LEADER, "R2: a leader does not campaign"
     _reset(r, Term(r.term + 1))
     r.role = CANDIDATE
     r.vote = r.id
 
 
-def become_leader(r: Raft) -> None:
+def become_leader(r: RaftState) -> None:
     assert r.role == CANDIDATE, "R3: only a candidate wins"
     assert r.own_vote_is_durable(), "R3"
     _reset(r, r.term)
@@ -84,7 +84,7 @@ def become_leader(r: Raft) -> None:
     r.term_first_index = r.log.append_own(r.term, ENTRY_NORMAL, b"")
 
 
-def track_members(r: Raft) -> None:
+def track_members(r: RaftState) -> None:
     """Give the leader exactly one `Progress` for each other member of the configuration."""
     members = r.configuration.members()
     for member in r.progress.keys() - members:
@@ -96,7 +96,7 @@ def track_members(r: Raft) -> None:
             )
 
 
-def set_configuration(r: Raft, configuration: Configuration, index: Index) -> None:
+def set_configuration(r: RaftState, configuration: Configuration, index: Index) -> None:
     """Put the configuration of the entry at `index` into effect."""
     if r.id in r.configuration.members():
         r.removed = r.id not in configuration.members()

@@ -1,4 +1,4 @@
-"""The immutable values that go into and come out of a `Node`.
+"""The immutable values that go into and come out of a `RaftNode`.
 
 The numbers of message and entry types appear in the log and on the wire. Never change them, and
 add new ones at the end.
@@ -106,7 +106,7 @@ class Snapshot(NamedTuple):
     configuration_index: Index
 
 
-class Span(NamedTuple):
+class CommittedSpan(NamedTuple):
     """Entries `first..last` may be applied. `term` is the term of the last one."""
 
     first: Index

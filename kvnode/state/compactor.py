@@ -1,7 +1,7 @@
 """Automatic compaction: decides when to compact and up to which revision.
 
-This module does no I/O. server/gateway/maintenance/auto_compaction passes in the time (seconds of a monotonic clock)
-and the current revision, and proposes the compaction.
+This module does no I/O. server/gateway/maintenance/auto_compaction passes in the time (seconds of a
+monotonic clock) and the current revision, and proposes the compaction.
 
 Periodic mode keeps a period P. It samples the revision every min(P, 1 h) / 10 and compacts to the
 oldest sample, which is between P and 1.1 P old. The first compaction is after P, and later ones
@@ -33,7 +33,7 @@ SIZE_EVERY_SECONDS = 60.0
 NEVER = float("inf")
 
 
-class Periodic:
+class PeriodicCompactor:
     """Keeps the history of a period. Call `wake` at the time `due`."""
 
     def __init__(self, period: float, now: float, revision: int, every: float = HOUR) -> None:
@@ -71,7 +71,7 @@ class Periodic:
         self.due = now + self.sample_interval
 
 
-class ByRevision:
+class RevisionCompactor:
     """Keeps a number of revisions."""
 
     def __init__(self, kept: int, now: float) -> None:
@@ -82,7 +82,7 @@ class ByRevision:
         self.due = now + REVISION_SECONDS
 
     def wake(self, now: float, revision: int, leading: bool) -> int | None:
-        """See Periodic.wake."""
+        """See PeriodicCompactor.wake."""
         wanted = revision - self.kept
         if not leading or wanted <= 0 or wanted == self.last_revision:
             self.due = now + REVISION_SECONDS
@@ -92,13 +92,13 @@ class ByRevision:
         return wanted
 
     def done(self, now: float, revision: int, good: bool) -> None:
-        """See Periodic.done."""
+        """See PeriodicCompactor.done."""
         if good:
             self.last_revision = self.requested
         self.due = now + REVISION_SECONDS
 
 
-Compactor = Periodic | ByRevision
+Compactor = PeriodicCompactor | RevisionCompactor
 
 
 def compactor(mode: str, kept: float, now: float, revision: int) -> Compactor | None:
@@ -106,7 +106,7 @@ def compactor(mode: str, kept: float, now: float, revision: int) -> Compactor | 
     if not kept:
         return None
     if mode == "size":
-        return Periodic(SIZE_KEPT_SECONDS, now, revision, SIZE_EVERY_SECONDS)
+        return PeriodicCompactor(SIZE_KEPT_SECONDS, now, revision, SIZE_EVERY_SECONDS)
     if mode == "periodic":
-        return Periodic(kept, now, revision)
-    return ByRevision(int(kept), now)
+        return PeriodicCompactor(kept, now, revision)
+    return RevisionCompactor(int(kept), now)

@@ -1,6 +1,6 @@
 """C types for debt.py."""
 
-cdef class Debt:  # in the order of the dataclass
+cdef class WorkDebt:  # in the order of the dataclass
     cdef public object allowance, owed
 
     cpdef charge(self, work)

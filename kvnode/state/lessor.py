@@ -1,9 +1,10 @@
 """The lessor decides when leases expire and when their remaining time is checkpointed.
 
-It runs in the leader's consensus process, called by server/consensus/leases/expiry. Only a revoke in the
-log ends a lease, so the lessor just returns batches to propose. Its inputs are stored leases, lease
-events in apply order (`_core/lease/leases`), keep-alives and gateway heartbeats. Callers pass in
-the monotonic time in microseconds. The table of leases is `_core/lease/lease_clock`.
+It runs in the leader's consensus process, called by server/consensus/leases/expiry. Only a revoke
+in the log ends a lease, so the lessor just returns batches to propose. Its inputs are stored
+leases, lease events in apply order (`_core/lease/leases`), keep-alives and gateway heartbeats.
+Callers pass in the monotonic time in microseconds. The table of leases is
+`_core/lease/lease_clock`.
 
 Lease time is monotonic time minus pauses. A pause is a period in which keep-alives could not have
 arrived: this process was stalled (SIGSTOP, a frozen machine), or a gateway that carries keep-alives
@@ -43,7 +44,7 @@ from kvnode._core.lease.lease_clock import LeaseClock
 from kvnode._core.storage.store_txn import TREE_LEASE_KEYS, ReadTxn
 from kvnode.base.codes import Kind
 from kvnode.base.connections.authors import EXPIRY
-from kvnode.state.debt import Debt
+from kvnode.state.debt import WorkDebt
 
 CHECKPOINT_SECONDS = 300  # etcd's interval: longer leases are checkpointed this often
 BATCH_LEASES = 500  # with one key each, they take 7 ms to apply
@@ -60,7 +61,7 @@ SILENT_US_MAX = 60_000_000
 GRACE_US = 1_000_000
 
 
-class Work(NamedTuple):
+class LeaseProposal(NamedTuple):
     """A batch to propose. Pass it to `not_proposed` if the proposal is refused, and to
     `on_applied` once its events have arrived."""
 
@@ -116,7 +117,7 @@ class Lessor:
         self._resumed_at = 0  # after the last of them
         self._stalled_since: int | None = None
         self._batch = _RevokeBatch()
-        self._debt = Debt()
+        self._debt = WorkDebt()
         self._queued_events: list[bytes] = []
         self._applied: list[int] = []  # leases whose revoke was applied since the last batch
 
@@ -206,7 +207,7 @@ class Lessor:
         """See LeaseClock.times."""
         return self.clock.times(ids, self.time(now))
 
-    def take_clearing_checkpoint(self, ids: bytes) -> Work | None:
+    def take_clearing_checkpoint(self, ids: bytes) -> LeaseProposal | None:
         """Returns the checkpoint to propose before these keep-alives are answered, if any."""
         found = self.clock.clears(ids)
         return self._checkpoint_work([(lease, 0) for lease in found]) if found else None
@@ -225,9 +226,9 @@ class Lessor:
         """
         return 0 if self._debt.is_due else self.time(now) - self._batch.proposed_at
 
-    def take_work(self, now: int) -> list[Work]:
+    def take_work(self, now: int) -> list[LeaseProposal]:
         """Returns the revokes and checkpoints that are due."""
-        due_work: list[Work] = []
+        due_work: list[LeaseProposal] = []
         if not self.loaded or now < self._grace_until or self._stalled_since is not None:
             return due_work
         time = self.time(now)
@@ -235,7 +236,7 @@ class Lessor:
             self.expired += len(ended)
             requests = [(int(Kind.LEASE_REVOKE), encode_lease(lease)) for lease in ended]
             batch = build_batch([{"requests": requests, "author": EXPIRY}])
-            due_work.append(Work(batch, ended, expires=True))
+            due_work.append(LeaseProposal(batch, ended, expires=True))
         points = self.clock.checkpoints(time, CHECKPOINTS_MAX)
         if points:
             due_work.append(self._checkpoint_work(points))
@@ -260,7 +261,7 @@ class Lessor:
         self._batch = _RevokeBatch(count, is_full, proposed_at=time)
         return due[:count]
 
-    def final_checkpoints(self, now: int) -> list[Work]:
+    def final_checkpoints(self, now: int) -> list[LeaseProposal]:
         """Returns checkpoints for all leases that have used some time. Called at shutdown."""
         points = self.clock.all_checkpoints(self.time(now)) if self.loaded else []
         return [
@@ -268,17 +269,17 @@ class Lessor:
             for first in range(0, len(points), FINAL_CHECKPOINTS_MAX)
         ]
 
-    def _checkpoint_work(self, points: list[tuple[int, int]]) -> Work:
+    def _checkpoint_work(self, points: list[tuple[int, int]]) -> LeaseProposal:
         body = encode_checkpoints(points)
         batch = build_batch([{"requests": [(int(Kind.LEASE_CHECKPOINT), body)]}])
-        return Work(batch, [lease for lease, _ in points], expires=False)
+        return LeaseProposal(batch, [lease for lease, _ in points], expires=False)
 
-    def on_applied(self, work: Work) -> None:
+    def on_applied(self, work: LeaseProposal) -> None:
         """Makes those revokes due again that had no effect."""
         if work.expires:
             self._applied += work.ids
 
-    def not_proposed(self, work: Work) -> None:
+    def not_proposed(self, work: LeaseProposal) -> None:
         """Makes the work due again after its proposal was refused."""
         self.clock.not_proposed(work.ids)
         if work.expires:

@@ -4,7 +4,7 @@ A migration runs inside the transaction of the entry that puts its format in for
 on every member at the same index, and after a crash it happens whole or not at all. A new cluster
 runs all migrations when it chooses its format. Before an upgrade is finished, each member
 rehearses them on its own data (server/consensus/upgrade).
-Callers: server/applier/open_state, server/offline/snapshot.
+Callers: server/applier/state_writer, server/offline/snapshot.
 
 Invariants:
   1. A migration depends only on the replicated data, so not on the member table or on freeing.

@@ -1,7 +1,7 @@
 """Runs the real applier (`server/applier`) as a simulated process.
 
 The process can be slow, stopped or killed, with or without its consensus. The next applier finds
-its memtables, unless the whole node has stopped. `Outside` gives it simulated links and storage
+its memtables, unless the whole node has stopped. `ApplierIO` gives it simulated links and storage
 (`databases`).
 """
 
@@ -21,7 +21,7 @@ from kvnode.net.link import GONE, Message, Peer
 from kvnode.raft.types import Entry
 from kvnode.server.applier import quarantine
 from kvnode.server.applier.applier import Applier
-from kvnode.server.applier.pending import split_entries
+from kvnode.server.applier.pending_entries import split_entries
 from kvnode.server.process import EXIT_AGAIN
 from kvnode.storage.disk.files import DiskFullError
 from kvnode.storage.quarantine import QuarantineFile
@@ -87,8 +87,8 @@ class Connection(Party):
         pass
 
 
-class Outside:
-    """Replaces `server/applier/outside.Outside`."""
+class ApplierIO:
+    """Replaces `server/applier/applier_io.ApplierIO`."""
 
     def __init__(self, process: ApplierProcess) -> None:
         self.process = process
@@ -163,7 +163,7 @@ class Outside:
 class ApplierProcess:
     """One run of a member's applier."""
 
-    real: Any  # an Applier, or a Quarantined
+    real: Any  # an Applier, or a QuarantinedApplier
     connection: Connection
 
     def __init__(self, member: Member) -> None:
@@ -178,12 +178,12 @@ class ApplierProcess:
 
     def start(self) -> None:
         """Does what `server/applier/applier.main` does."""
-        outside: Any = Outside(self)
-        if quarantine_file := quarantine.resume_or_end(outside):
-            self.empty_machine = outside.machine(MemStore())
-            self.real = quarantine.Quarantined(self.loop, outside, quarantine_file)
+        io: Any = ApplierIO(self)
+        if quarantine_file := quarantine.resume_or_end(io):
+            self.empty_machine = io.machine(MemStore())
+            self.real = quarantine.QuarantinedApplier(self.loop, io, quarantine_file)
         else:
-            self.real = Applier(self.member.start_parameters(), self.loop, outside)
+            self.real = Applier(self.member.start_parameters(), self.loop, io)
         self.member.applier = self
         self.real.consensus.connect()
 

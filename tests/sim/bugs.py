@@ -33,16 +33,21 @@ from kvnode.net.peers.sender_check import Senders
 from kvnode.raft import election, reads, replication
 from kvnode.raft.configuration import ConfigurationChange
 from kvnode.raft.log import RaftLog
-from kvnode.raft.node import Node
+from kvnode.raft.node import RaftNode
 from kvnode.raft.ready import Ready
-from kvnode.raft.state import Raft
+from kvnode.raft.state import RaftState
 from kvnode.raft.types import Message, Role, Snapshot
 from kvnode.server.applier.applier import Applier
-from kvnode.server.applier.open_state import OpenState
-from kvnode.server.applier.pending import Entry
+from kvnode.server.applier.pending_entries import EncodedEntry
+from kvnode.server.applier.state_writer import StateWriter
 from kvnode.server.consensus.applier_link import ApplierLink
 from kvnode.server.consensus.catch_up.incoming_snapshots import IncomingSnapshots, _InstallPhase
-from kvnode.server.consensus.catch_up.snapshot_transfer import Outcome, Receiver, Response, Sender
+from kvnode.server.consensus.catch_up.snapshot_transfer import (
+    AddressedAck,
+    ChunkReceiver,
+    ChunkSender,
+    TransferOutcome,
+)
 from kvnode.server.consensus.consensus import Consensus
 from kvnode.server.consensus.entry_path import EntryPath
 from kvnode.server.consensus.safeguards import old_copy_guard
@@ -167,7 +172,7 @@ def ignore_quarantine_in(title: str, name: str, module: object) -> Callable[[Pat
     def bug(patch: Patch) -> None:
         original = getattr(module, name)
 
-        def trusting(r: Raft, *rest: object) -> object:
+        def trusting(r: RaftState, *rest: object) -> object:
             in_quarantine, r.in_quarantine = r.in_quarantine, False
             result = original(r, *rest)
             r.in_quarantine = in_quarantine
@@ -183,14 +188,14 @@ quarantined_votes = ignore_quarantine_in("quarantined_votes", "on_vote_request",
 quarantined_acknowledges = ignore_quarantine_in(
     "quarantined_acknowledges", "on_append", replication
 )
-quarantined_leads = ignore_quarantine_in("quarantined_leads", "promotable", Raft)
+quarantined_leads = ignore_quarantine_in("quarantined_leads", "promotable", RaftState)
 
 
 def quarantine_lost_on_restart(patch: Patch) -> None:
     """At startup, the HELLO of a quarantined applier is treated as that of a healthy one."""
-    original = Node.set_quarantine
+    original = RaftNode.set_quarantine
     patch.setattr(
-        Node,
+        RaftNode,
         "set_quarantine",
         lambda node, in_quarantine: original(node, in_quarantine and node.now > 0),
     )
@@ -241,7 +246,7 @@ def no_pre_vote_check(patch: Patch) -> None:
 def read_joins_an_older_round(patch: Patch) -> None:
     original = reads.start_round
 
-    def start_round(r: Raft, narrow: bool) -> None:
+    def start_round(r: RaftState, narrow: bool) -> None:
         waiting = r.reads
         if waiting.rounds and (waiting.waiting or waiting.remote):
             waiting.rounds[-1].contexts += waiting.waiting
@@ -305,23 +310,23 @@ def resent_write_reported_as_failed(patch: Patch) -> None:
 def sole_voter_flag_cleared_late(patch: Patch) -> None:
     """The sole-voter flag is cleared when a membership change commits, not when it is appended."""
 
-    def sole_voter(node: Node) -> bool:
+    def sole_voter(node: RaftNode) -> bool:
         return (
             node.sole and node.role == Role.LEADER and node.log.committed >= node.term_first_index
         )
 
-    patch.setattr(Node, "sole_voter", property(sole_voter))
+    patch.setattr(RaftNode, "sole_voter", property(sole_voter))
 
 
 def incomplete_snapshot_accepted(patch: Patch) -> None:
     """The SNAPSHOT message follows the last chunk at once, and is accepted before the file is
     complete."""
-    original = Sender.take
+    original = ChunkSender.take
 
-    def take(sender: Sender, now: float) -> Chunk | None:
+    def take(sender: ChunkSender, now: float) -> Chunk | None:
         chunk = original(sender, now)
         if chunk is not None and chunk.offset + len(chunk.data) == sender.name.size:
-            sender.outcome = Outcome.COMPLETE
+            sender.outcome = TransferOutcome.COMPLETE
         return chunk
 
     def try_claim(transfers: IncomingSnapshots, message: Message) -> bool:
@@ -330,18 +335,20 @@ def incomplete_snapshot_accepted(patch: Patch) -> None:
             transfers._enter(_InstallPhase.OFFERED)
         return message.snapshot is not None
 
-    patch.setattr(Sender, "take", take)
+    patch.setattr(ChunkSender, "take", take)
     patch.setattr(IncomingSnapshots, "try_claim", try_claim)
 
 
 def chunks_written_in_arrival_order(patch: Patch) -> None:
     """A receiver writes chunks as they arrive and ignores their offsets."""
-    original = Receiver.on_chunk
+    original = ChunkReceiver.on_chunk
 
-    def on_chunk(receiver: Receiver, sender: int, chunk: Chunk, now: float) -> list[Response]:
+    def on_chunk(
+        receiver: ChunkReceiver, sender: int, chunk: Chunk, now: float
+    ) -> list[AddressedAck]:
         return original(receiver, sender, replace(chunk, offset=receiver._queued), now)
 
-    patch.setattr(Receiver, "on_chunk", on_chunk)
+    patch.setattr(ChunkReceiver, "on_chunk", on_chunk)
 
 
 def log_cut_above_the_flush(patch: Patch) -> None:
@@ -357,16 +364,16 @@ def log_cut_above_the_flush(patch: Patch) -> None:
 
 def index_published_before_its_changes(patch: Patch) -> None:
     """Readers can see a batch's applied index before they can see its changes."""
-    original = OpenState.apply
+    original = StateWriter.apply
 
-    def apply(state: OpenState, batch: list[Entry], respond: bool) -> object:
+    def apply(state: StateWriter, batch: list[EncodedEntry], respond: bool) -> object:
         with suppress(StoreError), state.opened.store.begin_write() as txn:
             txn.put(TREE_META, b"applied", APPLIED.pack(*batch[-1][:2]))
             txn.commit()
             readers.observe(state.machine.process.member)  # type: ignore[attr-defined]
         return original(state, batch, respond)
 
-    patch.setattr(OpenState, "apply", apply)
+    patch.setattr(StateWriter, "apply", apply)
 
 
 def table_reused_under_a_reader(patch: Patch) -> None:

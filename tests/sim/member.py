@@ -29,7 +29,7 @@ from kvnode.config.node_config import Config
 from kvnode.net.frames import Hello
 from kvnode.net.peers.peer_frames import START_BYTES, incarnation_after
 from kvnode.raft.errors import LogLostError
-from kvnode.raft.node import Node
+from kvnode.raft.node import RaftNode
 from kvnode.raft.ready import Ready
 from kvnode.server.consensus import startup
 from kvnode.server.consensus.consensus import Consensus, create_consensus
@@ -63,7 +63,7 @@ class MemberRandom(Random):
     member: Member
 
 
-class CheckedNode(Node):
+class CheckedNode(RaftNode):
     """A Raft node that passes every Ready to the simulator's checks."""
 
     @property
@@ -89,7 +89,7 @@ class CheckedNode(Node):
 
 
 class Space:
-    """Replaces `storage/disk/disk_space` for the log's disk, which is either empty or nearly full."""
+    """Replaces `DiskSpace` for the log's disk, which is either empty or nearly full."""
 
     path = "a disk in memory"
     reserve = 6 << 10  # while it is short, consensus refuses proposals above 96 bytes
@@ -135,8 +135,8 @@ class StartFiles:
         pass
 
 
-class Outside:
-    """Replaces `server/consensus/startup.Outside`."""
+class ConsensusIO:
+    """Replaces `server/consensus/startup.ConsensusIO`."""
 
     def __init__(self, member: Member) -> None:
         self.member = member
@@ -210,7 +210,7 @@ class Member:
     # --- properties -----------------------------------------------------------------------------
 
     @property
-    def node(self) -> Node:
+    def node(self) -> RaftNode:
         return self.consensus.node
 
     @property
@@ -283,13 +283,13 @@ class Member:
         """Creates the gateway, and starts consensus from the contents of the disk."""
         start = self.start_parameters()
         self.gateway = Gateway(self, start)
-        with mock.patch.object(startup, "Node", CheckedNode):
+        with mock.patch.object(startup, "RaftNode", CheckedNode):
             self.consensus = consensus = create_consensus(
                 start,
                 self.loop,
                 self.server,
                 hello,
-                Outside(self),  # type: ignore[arg-type]
+                ConsensusIO(self),  # type: ignore[arg-type]
             )
         node = consensus.node
         assert isinstance(node, CheckedNode)

@@ -21,7 +21,7 @@ import pytest
 
 from kvnode._core.shared.counters import WRITING
 from kvnode.base.codes import Code
-from kvnode.raft.node import Node
+from kvnode.raft.node import RaftNode
 from kvnode.server.consensus import consensus, entry_path
 from kvnode.server.consensus.entry_path import EntryPath
 from tests.oracle.requests import Put, Range
@@ -188,7 +188,9 @@ def test_a_write_waits_for_no_timer_after_the_log_was_shortened(
 
 
 @pytest.mark.slow(seconds=3)
-@pytest.mark.parametrize(("owner", "name"), [(EntryPath, "_is_awaited"), (Node, "report_waiting")])
+@pytest.mark.parametrize(
+    ("owner", "name"), [(EntryPath, "_is_awaited"), (RaftNode, "report_waiting")]
+)
 @pytest.mark.from_source
 def test_a_forgotten_client_is_caught(owner: type, name: str) -> None:
     with pytest.MonkeyPatch.context() as patch:

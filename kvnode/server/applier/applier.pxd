@@ -2,9 +2,9 @@
 
 cimport cython
 
-from kvnode.server.applier.freeing cimport Freeing
-from kvnode.server.applier.open_state cimport OpenState
-from kvnode.server.applier.pending cimport Pending
+from kvnode.server.applier.freeing_job cimport FreeingJob
+from kvnode.server.applier.state_writer cimport StateWriter
+from kvnode.server.applier.pending_entries cimport PendingEntries
 from kvnode.storage.flusher cimport Flusher
 
 cdef dict armed
@@ -12,14 +12,14 @@ cdef object APPLIED, APPLIER_LIVENESS, SHORTAGE, WAITING, _RESULTS, count_applie
 cdef int _FEED, SMALL_BYTES, REPORT_BYTES
 
 cdef class Applier:
-    cdef public OpenState state
-    cdef public Pending pending
-    cdef public Freeing freeing
+    cdef public StateWriter state
+    cdef public PendingEntries pending
+    cdef public FreeingJob freeing
     cdef public dict gateways, gateway_bits
     cdef public Py_ssize_t batch_bytes_max, unreported_bytes
     cdef public object stall_counted_at_us
     cdef public bint report_scheduled
-    cdef public object config, loop, outside, incarnation, counters, opened, compact_revision
+    cdef public object config, loop, io, incarnation, counters, opened, compact_revision
     cdef public object rehearsal, server, consensus, defrag, copier, flush_fd
 
     cpdef send_lease_changes(self)

@@ -7,8 +7,8 @@ that they owe (docs/design/cleaning.md).
 Started by: the supervisor. Owns: the write side of `member/state`.
 
 Invariants:
-  1. Pending entries have no gap (server/applier/pending).
-  2. Nothing above the commit index is applied (server/applier/pending).
+  1. Pending entries have no gap (server/applier/pending_entries).
+  2. Nothing above the commit index is applied (server/applier/pending_entries).
   3. A new connection to consensus discards all pending entries. Consensus resends from applied + 1.
   4. Nothing is applied after a store error. The process exits, the supervisor restarts it, and
      consensus resends the entries that are not in the database. A full disk only makes entries
@@ -54,14 +54,14 @@ from kvnode.net.frames import Frame, Hello, Role
 from kvnode.net.link import GONE, Peer
 from kvnode.net.peers.peer_frames import Rehearsal
 from kvnode.server.applier import quarantine
+from kvnode.server.applier.applier_io import ApplierIO
 from kvnode.server.applier.consensus_link import ConsensusLink
 from kvnode.server.applier.defrag import Defragmenter, retire
-from kvnode.server.applier.freeing import Freeing, LongReads
-from kvnode.server.applier.open_state import MustWaitError, OpenState
-from kvnode.server.applier.outside import Outside
-from kvnode.server.applier.pending import Pending
-from kvnode.server.applier.scrubbing import Scrubbing
+from kvnode.server.applier.freeing_job import FreeingJob, LongReadTracker
+from kvnode.server.applier.pending_entries import PendingEntries
+from kvnode.server.applier.scrub_job import ScrubJob
 from kvnode.server.applier.snapshots import SnapshotCopier
+from kvnode.server.applier.state_writer import FlushNeededError, StateWriter
 from kvnode.server.bootstrap.damage import has_other_voters
 from kvnode.server.loop import Loop
 from kvnode.server.process import EXIT_FATAL, EXIT_NO_SPACE, Start, set_up_child
@@ -91,15 +91,15 @@ _FEED, _RESULTS = Frame.FEED, Frame.RESULTS  # looking them up is slow
 class Applier:
     """Opens the database and connects the parts in this folder to the event loop."""
 
-    def __init__(self, start: Start, loop: Loop, outside: Outside) -> None:
+    def __init__(self, start: Start, loop: Loop, io: ApplierIO) -> None:
         self.config = config = start.config
         self.loop = loop
-        self.outside = outside
+        self.io = io
         self.incarnation = random_u64()
-        self.counters = outside.counters
-        self.opened = outside.open_database()
-        self.state = state = OpenState(self.opened, outside.machine)
-        self.pending = Pending()
+        self.counters = io.counters
+        self.opened = io.open_database()
+        self.state = state = StateWriter(self.opened, io.machine)
+        self.pending = PendingEntries()
         self.batch_bytes_max = min(BATCH_BYTES_MAX, config.memtable_bytes // BATCH_PART)
         self.stall_counted_at_us: int | None = None  # set while writes wait for a flush
         self.compact_revision = state.machine.compact_revision
@@ -108,22 +108,22 @@ class Applier:
         self.unreported_bytes = 0
         self.gateways: dict[int, Peer] = {}  # by incarnation
         self.gateway_bits: dict[Peer, int] = {}  # in WAITING
-        self.server = outside.listen()
+        self.server = io.listen()
         loop.add_source(self.server, self.on_gateways)
-        self.consensus = ConsensusLink(loop, outside.connect, self.on_connect, self.on_consensus)
-        reads = LongReads(self.counters, loop, config.gateways, self.room_bytes)
-        self.freeing = Freeing(state, loop, reads, config.compaction_batch_limit, self.announce)
+        self.consensus = ConsensusLink(loop, io.connect, self.on_connect, self.on_consensus)
+        reads = LongReadTracker(self.counters, loop, config.gateways, self.room_bytes)
+        self.freeing = FreeingJob(state, loop, reads, config.compaction_batch_limit, self.announce)
         self.defrag = Defragmenter(
             state,
             loop,
             self.consensus,
-            outside.builder,
+            io.builder,
             self.on_switched,
             self.freeing.is_in_progress,
         )
-        self.copier = SnapshotCopier(self.opened, loop, self.consensus, outside.copier)
+        self.copier = SnapshotCopier(self.opened, loop, self.consensus, io.copier)
         if config.scrub_period > 0:
-            scrub_job = Scrubbing(state, loop, self.consensus, outside, config.scrub_period)
+            scrub_job = ScrubJob(state, loop, self.consensus, io, config.scrub_period)
             loop.after(FIRST_SCRUB_SECONDS, scrub_job.run_slice)
         self.use_generation()
         loop.every(min(config.flush_interval, IDLE_SECONDS), self.on_timer)
@@ -164,7 +164,7 @@ class Applier:
             hashes = frames.StateHashes(machine.quarantined, machine.state_hashes())
             self.consensus.send(Frame.STATE_HASHES, hashes.encode())
         elif kind == Frame.QUARANTINE:
-            quarantine.enter(self.outside, payload.decode(errors="replace"), self.state.members)
+            quarantine.enter(self.io, payload.decode(errors="replace"), self.state.members)
         elif kind == Frame.REHEARSE:
             self.rehearsal = Rehearsal.decode(payload)
         elif kind == Frame.FETCHED:
@@ -279,7 +279,7 @@ class Applier:
         started_us = self.loop.clock_us()
         try:
             results, members_changed = self.state.apply(batch, respond=True)
-        except (MustWaitError, DiskFullError):
+        except (FlushNeededError, DiskFullError):
             self.pending.put_back(batch)
             self.loop.turn_within(0)
             return
@@ -312,7 +312,7 @@ class Applier:
     def rehearse(self, request: Rehearsal) -> None:
         """Rehearses migrations and reports the result, unless that has to wait for a flush."""
         if not self.opened.flusher.must_wait():
-            with suppress(MustWaitError):
+            with suppress(FlushNeededError):
                 failure = self.state.rehearse(request.format).encode(errors="replace")
                 self.consensus.send(Frame.REHEARSED, replace(request, failure=failure).encode())
                 self.rehearsal = None
@@ -414,7 +414,7 @@ class Applier:
         self.copier.stop()
         self.pending.clear()
         metrics.INSTALLING.set(1)
-        retire(self.loop, self.outside.install(self.opened, index, term))
+        retire(self.loop, self.io.install(self.opened, index, term))
         self.state.load()
         self.consensus.send(Frame.INSTALLED, position)
         self.on_switched()
@@ -445,7 +445,7 @@ class Applier:
         self.publish_quota()
 
 
-def serve(start: Start, loop: Loop, applier: Applier | quarantine.Quarantined) -> None:
+def serve(start: Start, loop: Loop, applier: Applier | quarantine.QuarantinedApplier) -> None:
     """Runs the event loop until SIGTERM."""
     loop.on_signal(applier.stop, signal.SIGTERM)
     applier.consensus.connect()
@@ -458,14 +458,14 @@ def main(start: Start) -> None:
     """Runs the applier process."""
     set_up_child("applier", start)
     loop = Loop()
-    outside = Outside(start)
+    io = ApplierIO(start)
     space = DiskSpace(start.layout.state)
-    if quarantine_file := quarantine.resume_or_end(outside):
-        serve(start, loop, quarantine.Quarantined(loop, outside, quarantine_file))
+    if quarantine_file := quarantine.resume_or_end(io):
+        serve(start, loop, quarantine.QuarantinedApplier(loop, io, quarantine_file))
         return
     applier = None
     try:
-        applier = Applier(start, loop, outside)
+        applier = Applier(start, loop, io)
         serve(start, loop, applier)
     except MigrationError as error:
         log.exception(
@@ -474,8 +474,8 @@ def main(start: Start) -> None:
         sys.exit(EXIT_FATAL)
     except (DiskError, ConfigError, NewerFormatError) as error:
         if is_damage(error):
-            if has_other_voters(start.layout, outside.counters, start.member):
-                quarantine.enter(outside, str(error), applier.state.members if applier else b"")
+            if has_other_voters(start.layout, io.counters, start.member):
+                quarantine.enter(io, str(error), applier.state.members if applier else b"")
             log.error(f"{error}: {REPLACE_MEMBER}")
             sys.exit(EXIT_FATAL)
         log.error(str(error))

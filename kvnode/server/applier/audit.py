@@ -1,7 +1,8 @@
-"""Logs who changed users, roles and members, and who compacted. Caller: server/applier/open_state.
+"""Logs who changed users, roles and members, and who compacted.
 
 The authors are in the Raft log, so every member writes these lines when it applies the change. A
 member that replays its log after a crash writes some again, with the same `index`.
+Caller: server/applier/state_writer.
 
 Invariant: only the fields in _LINES are logged, so a line never has a password or its hash.
 """

@@ -32,11 +32,11 @@ from kvnode.base.failpoint import hit
 from kvnode.base.limits import MIB
 from kvnode.net.frames import Fetch, Frame
 from kvnode.server.applier.consensus_link import ConsensusLink
-from kvnode.server.applier.freeing import RECORDS
-from kvnode.server.applier.open_state import MustWaitError, OpenState
-from kvnode.server.applier.pending import split_entries
+from kvnode.server.applier.freeing_job import RECORDS
+from kvnode.server.applier.pending_entries import split_entries
+from kvnode.server.applier.state_writer import FlushNeededError, StateWriter
 from kvnode.server.loop import Loop
-from kvnode.state.debt import Debt
+from kvnode.state.debt import WorkDebt
 from kvnode.storage.disk.files import DiskFullError
 from kvnode.storage.generation import GenerationBuilder, Retired
 from kvnode.storage.store import Opened
@@ -63,7 +63,7 @@ def retire(loop: Loop, retired: Retired, then: Callable[[], None] = lambda: None
     loop.after(POLL_SECONDS, poll)
 
 
-class Phase(Enum):
+class DefragPhase(Enum):
     """The steps of a defragmentation, in their order. A failure leads back to IDLE."""
 
     IDLE = auto()
@@ -79,19 +79,19 @@ class Phase(Enum):
 class Defragmenter:
     """Runs one defragmentation at a time. Requests that arrive during it share its result."""
 
-    state: OpenState
+    state: StateWriter
     loop: Loop
     consensus: ConsensusLink
     new_builder: Callable[[Opened, int], GenerationBuilder]
     on_switched: Callable[[], None]
     is_freeing: Callable[[], bool]
     waiting: list[Callable[[Code, bytes], None]] = field(default_factory=list)
-    phase: Phase = Phase.IDLE
+    phase: DefragPhase = DefragPhase.IDLE
     attempt: int = 0  # counts the flushes that were requested
     builder: GenerationBuilder | None = None  # from COPYING to FINISHING
-    copy: OpenState | None = None  # in CATCHING_UP and FINISHING
+    copy: StateWriter | None = None  # in CATCHING_UP and FINISHING
     started_us: int = 0
-    debt: Debt = field(default_factory=partial(Debt, ALLOWANCE_BYTES))
+    debt: WorkDebt = field(default_factory=partial(WorkDebt, ALLOWANCE_BYTES))
     copied_bytes: int = 0  # the part of the copy that has paid the debt
     copied_at: float = 0.0
     fetching_to: int = 0  # the last index of the latest FETCH
@@ -119,21 +119,25 @@ class Defragmenter:
             self.debt.pay(paid)
         elif self.copy.opened.flusher.hangs():
             self.debt.clear()
-            self.phase = Phase.CATCHING_UP
+            self.phase = DefragPhase.CATCHING_UP
 
     def blocks_writes(self) -> bool:
         """Returns whether writes must wait for the running build."""
-        return self.phase is Phase.FINISHING or self.debt.is_due
+        return self.phase is DefragPhase.FINISHING or self.debt.is_due
 
     def request(self, done: Callable[[Code, bytes], None]) -> None:
         """Calls `done(code, text)` when a compact copy is in use or the attempt has failed."""
         self.waiting.append(done)
-        if self.phase is Phase.IDLE:
+        if self.phase is DefragPhase.IDLE:
             self._start_next()
 
     def reclaim_space(self) -> None:
         """Starts a defragmentation if invariant 7 allows it and the copy fits."""
-        if self.phase is not Phase.IDLE or self.is_freeing() or self.loop.now < self.reclaim_at:
+        if (
+            self.phase is not DefragPhase.IDLE
+            or self.is_freeing()
+            or self.loop.now < self.reclaim_at
+        ):
             return
         database = self.state.opened.flusher.database
         space = database.space
@@ -146,7 +150,7 @@ class Defragmenter:
             self.request(lambda code, text: None)
 
     def _start_next(self) -> None:
-        self.phase = Phase.IDLE
+        self.phase = DefragPhase.IDLE
         flusher = self.state.opened.flusher
         flusher.on_retired()
         if not self.waiting:
@@ -155,17 +159,17 @@ class Defragmenter:
             self._finish(Code.NO_SPACE, str(flusher.disk_full or "the disk is full"))
             return
         if self.is_freeing() and not flusher.database.space.fits(self.state.machine.used_bytes()):
-            self.phase = Phase.FREEING
+            self.phase = DefragPhase.FREEING
             self.loop.after(POLL_SECONDS, self._start_next)
             return
         self.started_us = self.loop.clock_us()
         metrics.DEFRAG_RUNNING.set(1)
-        self.phase = Phase.FLUSHING
+        self.phase = DefragPhase.FLUSHING
         self.attempt += 1
         flusher.request(partial(self._on_flushed, self.attempt))
 
     def _on_flushed(self, attempt: int) -> None:
-        if self.phase is not Phase.FLUSHING or attempt != self.attempt:
+        if self.phase is not DefragPhase.FLUSHING or attempt != self.attempt:
             return  # that attempt was abandoned
         try:
             self.builder = self.new_builder(self.state.opened, COPY_BYTES_PER_SECOND)
@@ -173,7 +177,7 @@ class Defragmenter:
             code = Code.NO_SPACE if isinstance(error, DiskError) else Code.UNAVAILABLE
             self._finish(code, str(error))
             return
-        self.phase = Phase.COPYING
+        self.phase = DefragPhase.COPYING
         self.copied_bytes = 0
         self.copied_at = self.loop.now
         self.loop.add(self.builder.fileno(), self._on_copied)
@@ -191,8 +195,8 @@ class Defragmenter:
             self._finish(Code.UNAVAILABLE, str(error))
             return
         hit("defrag-copied")
-        self.copy = OpenState(opened, self.state.load_machine)
-        self.phase = Phase.CATCHING_UP
+        self.copy = StateWriter(opened, self.state.load_machine)
+        self.phase = DefragPhase.CATCHING_UP
         self.debt.clear()  # the copier's credit does not help the copy to catch up
         self.catch_up()
 
@@ -235,7 +239,7 @@ class Defragmenter:
                 self.debt.pay(sum(len(data) for _, _, data in batch))
                 last_index, _, _ = batch[-1]
                 if last_index >= self.fetching_to:
-                    self.phase = Phase.FINISHING
+                    self.phase = DefragPhase.FINISHING
             hit("defrag-caught")
         self.catch_up()
 
@@ -243,14 +247,14 @@ class Defragmenter:
         """Changes the copy. Returns False if the build has ended, or must repeat the change."""
         try:
             change()
-        except MustWaitError:
+        except FlushNeededError:
             return False
         except DiskFullError as error:
             self.abandon(str(error), Code.NO_SPACE)
             return False
         return True
 
-    def _switch(self, copy: OpenState) -> None:
+    def _switch(self, copy: StateWriter) -> None:
         assert self.builder is not None
         assert copy.machine.state_hash == self.state.machine.state_hash, "the copy has diverged"
         fields = {"generation": self.builder.number, "live-bytes": self.state.machine.used_bytes()}
@@ -268,20 +272,20 @@ class Defragmenter:
         self.on_switched()
         log.info("defragmented", extra={"fields": fields})
         metrics.DEFRAG_TIME.observe((self.loop.clock_us() - self.started_us) * 1000)
-        self._finish(Code.OK, "", next_phase=Phase.RETIRING)
+        self._finish(Code.OK, "", next_phase=DefragPhase.RETIRING)
 
     def abandon(self, why: str, code: Code = Code.UNAVAILABLE) -> None:
         """Cancels a running build. Requests that wait for a build to start keep waiting."""
-        if self.phase in (Phase.IDLE, Phase.FREEING, Phase.RETIRING):
+        if self.phase in (DefragPhase.IDLE, DefragPhase.FREEING, DefragPhase.RETIRING):
             return
         if self.builder is not None:
-            if self.phase is Phase.COPYING:
+            if self.phase is DefragPhase.COPYING:
                 self.loop.remove(self.builder.fileno())
             self.copy = None
             self.builder.abandon()
         self._finish(code, why)
 
-    def _finish(self, code: Code, text: str, next_phase: Phase = Phase.IDLE) -> None:
+    def _finish(self, code: Code, text: str, next_phase: DefragPhase = DefragPhase.IDLE) -> None:
         self.phase = next_phase
         self.builder = self.copy = None
         self.debt.clear()

@@ -2,8 +2,9 @@
 
 Role: runs instead of `Applier` while the quarantine file exists (storage/quarantine). It opens no
 database and applies nothing. Its HELLO reports the quarantine, so consensus requests a snapshot
-from the leader (server/consensus/safeguards/integrity) and sends INSTALL once it has arrived. The snapshot
-replaces the corrupt database, this process exits, and the supervisor starts a normal applier.
+from the leader (server/consensus/safeguards/integrity) and sends INSTALL once it has arrived.
+The snapshot replaces the corrupt database, this process exits, and the supervisor starts a normal
+applier.
 Started by: server/applier/applier. Owns: `member/state`.
 
 Invariants:
@@ -38,8 +39,8 @@ from kvnode.net.frames import (
     Members,
     Role,
 )
+from kvnode.server.applier.applier_io import ApplierIO
 from kvnode.server.applier.consensus_link import ConsensusLink
-from kvnode.server.applier.outside import Outside
 from kvnode.server.loop import Loop
 from kvnode.server.process import EXIT_AGAIN
 from kvnode.storage.quarantine import QuarantineFile
@@ -51,17 +52,17 @@ RETRY_SECONDS = 0.2
 _CONSEQUENCE = "it serves no requests until another member's snapshot has replaced its database"
 
 
-def enter(outside: Outside, why: str, members: bytes = b"") -> NoReturn:
+def enter(io: ApplierIO, why: str, members: bytes = b"") -> NoReturn:
     """Writes the quarantine file and exits, so that the next applier starts in quarantine.
 
     Blocking: until the quarantine file is durable or a signal arrives. Without the quarantine file,
     the next applier would serve the corrupt database.
     """
-    outside.counters.set(QUARANTINE, 1)
-    applied = outside.counters.get(APPLIED)
+    io.counters.set(QUARANTINE, 1)
+    applied = io.counters.get(APPLIED)
     for attempt in itertools.count():
         try:
-            outside.write_quarantine(applied, why, members)
+            io.write_quarantine(applied, why, members)
             break
         except (DiskError, OSError) as error:
             if attempt == 0:
@@ -73,37 +74,37 @@ def enter(outside: Outside, why: str, members: bytes = b"") -> NoReturn:
     sys.exit(EXIT_AGAIN)
 
 
-def resume_or_end(outside: Outside) -> QuarantineFile | None:
+def resume_or_end(io: ApplierIO) -> QuarantineFile | None:
     """Returns the quarantine file if this applier must start in quarantine.
 
     After a repair, clears the shared counters so that the gateways open the new database.
     """
-    quarantine_file = outside.read_quarantine()
-    counters = outside.counters
+    quarantine_file = io.read_quarantine()
+    counters = io.counters
     if quarantine_file is None and counters.get(QUARANTINE):
-        if counters.get(GENERATION) == outside.current_generation():
-            enter(outside, "a process found damage but could not write the quarantine file")
+        if counters.get(GENERATION) == io.current_generation():
+            enter(io, "a process found damage but could not write the quarantine file")
         counters.set(DAMAGE, 0)
         counters.set(QUARANTINE, 0)
     return quarantine_file
 
 
-class Quarantined:
+class QuarantinedApplier:
     """An applier that applies nothing."""
 
-    def __init__(self, loop: Loop, outside: Outside, quarantine_file: QuarantineFile) -> None:
+    def __init__(self, loop: Loop, io: ApplierIO, quarantine_file: QuarantineFile) -> None:
         fields = {"why": quarantine_file.why, "applied": quarantine_file.applied}
         log.error(f"this member is in quarantine: {_CONSEQUENCE}", extra={"fields": fields})
-        self.outside = outside
+        self.io = io
         self.quarantine_file = quarantine_file
         self.stop = loop.stop
-        self.writer_lock = outside.prepare_repair(quarantine_file)
-        counters = outside.counters
+        self.writer_lock = io.prepare_repair(quarantine_file)
+        counters = io.counters
         counters.set(QUARANTINE, 1)
         counters.set(APPLIED, max(counters.get(APPLIED), quarantine_file.applied))
-        self.server = outside.listen()
+        self.server = io.listen()
         loop.add_source(self.server, self.on_gateways)
-        self.consensus = ConsensusLink(loop, outside.connect, self.on_connect, self.on_consensus)
+        self.consensus = ConsensusLink(loop, io.connect, self.on_connect, self.on_consensus)
         loop.every(LIVENESS_SECONDS, lambda: counters.set(APPLIER_LIVENESS, loop.clock_us()))
 
     def on_connect(self) -> None:
@@ -124,7 +125,7 @@ class Quarantined:
         assert index >= self.quarantine_file.applied, "the snapshot is older than the served state"
         try:
             fields = {"index": index, "term": term, "instead-of": self.quarantine_file.applied}
-            fields["generation"] = self.outside.repair(index, term)
+            fields["generation"] = self.io.repair(index, term)
             log.info("replaced the damaged database with a snapshot", extra={"fields": fields})
         except CorruptionError as error:
             log.error(str(error))

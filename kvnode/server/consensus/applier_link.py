@@ -1,4 +1,4 @@
-"""Sends log entries and the commit index to the applier, where server/applier/pending queues them.
+"""Sends log entries and the commit index to the applier, whose `PendingEntries` queues them.
 
     a Ready's entries are being synced           -> `offer` may send them before they commit
     entries commit, or a turn ends               -> `feed` sends the rest and the commit index

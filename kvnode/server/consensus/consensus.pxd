@@ -2,10 +2,10 @@
 
 cimport cython
 
-from kvnode.raft.node cimport Node
+from kvnode.raft.node cimport RaftNode
 from kvnode.raft.ready cimport Ready
 from kvnode.raft.types cimport Message as RaftMessage
-from kvnode.server.consensus.delay cimport Delay
+from kvnode.server.consensus.condition_timer cimport ConditionTimer
 from kvnode.server.consensus.entry_path cimport EntryPath
 from kvnode.server.consensus.member_links cimport MemberLinks
 from kvnode.server.consensus.proposals cimport Proposals
@@ -14,11 +14,11 @@ cdef int APPEND, PROPOSE, SNAPSHOT, _PROPOSE_FRAME, _READ_INDEX
 cdef object LEADER, _READ_INDEX_OK, _decode_read_index, _encode_read_index_ok, decode_message
 
 cdef class Consensus:
-    cdef public Node node
+    cdef public RaftNode node
     cdef public Proposals proposals
     cdef public EntryPath entries
     cdef public MemberLinks members
-    cdef public Delay commit_timer, round_timer
+    cdef public ConditionTimer commit_timer, round_timer
     cdef public object member, loop, server, wal, counters, gateways, leader, had_leader, quota
     cdef public object applier, handover, disk, stall_monitor, retention, leases, old_copy_guard
     cdef public object incoming_snapshots, outgoing_snapshots

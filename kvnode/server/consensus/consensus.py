@@ -44,26 +44,26 @@ from kvnode.net.peers.peer_header import Incoming
 from kvnode.net.process_sockets import Router
 from kvnode.raft.codec import decode_message, encode_entries
 from kvnode.raft.errors import LogLostError
-from kvnode.raft.node import Node
+from kvnode.raft.node import RaftNode
 from kvnode.raft.types import APPEND, LEADER, PROPOSE, SNAPSHOT, ReadState, SoftState, data_bytes
 from kvnode.server.consensus.applier_link import ApplierLink
 from kvnode.server.consensus.catch_up.incoming_snapshots import IncomingSnapshots
 from kvnode.server.consensus.catch_up.log_retention import LogRetention
 from kvnode.server.consensus.catch_up.outgoing_snapshots import OutgoingSnapshots
-from kvnode.server.consensus.delay import Delay
+from kvnode.server.consensus.condition_timer import ConditionTimer
 from kvnode.server.consensus.entry_path import LAG_SECONDS, EntryPath
 from kvnode.server.consensus.leases.expiry import LEASE_FRAMES, LeaseKeeper
 from kvnode.server.consensus.member_links import MemberLinks
 from kvnode.server.consensus.membership import Membership
 from kvnode.server.consensus.proposals import REMOTE, Proposal, Proposals
-from kvnode.server.consensus.safeguards.alarms import SpaceWatch
+from kvnode.server.consensus.safeguards.alarms import QuotaMonitor
 from kvnode.server.consensus.safeguards.disk_monitor import DiskMonitor
 from kvnode.server.consensus.safeguards.handover import Handover
-from kvnode.server.consensus.safeguards.integrity import Integrity
-from kvnode.server.consensus.safeguards.old_copy_guard import Starts
-from kvnode.server.consensus.safeguards.stall_monitor import LivenessWatch
-from kvnode.server.consensus.startup import Outside, make_node, open_log, wait_for_applier
-from kvnode.server.consensus.upgrade import Upgrade
+from kvnode.server.consensus.safeguards.integrity import IntegrityMonitor
+from kvnode.server.consensus.safeguards.old_copy_guard import OldCopyGuard
+from kvnode.server.consensus.safeguards.stall_monitor import StallMonitor
+from kvnode.server.consensus.startup import ConsensusIO, make_node, open_log, wait_for_applier
+from kvnode.server.consensus.upgrade import UpgradeRounds
 from kvnode.server.loop import Loop
 from kvnode.server.process import EXIT_FATAL, Start, set_up_child
 from kvnode.state.quota import decode_alarms
@@ -89,7 +89,7 @@ class Consensus:
     """One member's consensus process, created once its applier has connected."""
 
     def __init__(
-        self, start: Start, loop: Loop, server: Endpoint, wal: Log, node: Node, outside: Outside
+        self, start: Start, loop: Loop, server: Endpoint, wal: Log, node: RaftNode, io: ConsensusIO
     ) -> None:
         """`server` is the endpoint that the gateways and the applier connect to."""
         config = start.config
@@ -98,32 +98,32 @@ class Consensus:
         self.server = server
         self.wal = wal
         self.node = node
-        self.counters = counters = outside.counters
+        self.counters = counters = io.counters
         self.gateways: list[Peer] = []
         self.proposals = Proposals()
         self.leader = 0
         self.had_leader = False
-        self.quota = SpaceWatch(config.quota_backend_bytes, start.member, self.is_absent)
+        self.quota = QuotaMonitor(config.quota_backend_bytes, start.member, self.is_absent)
         self.applier = applier = ApplierLink(server, loop, config.buffers.queue)
-        self.members = members = MemberLinks(loop, outside.peers, node.report_gone)
+        self.members = members = MemberLinks(loop, io.peers, node.report_gone)
         self.handover = Handover(node, loop)
-        folder = outside.snapshots()
+        folder = io.snapshots()
         self.incoming_snapshots = IncomingSnapshots(
             loop, node, wal, members, applier, counters, folder
         )
         self.outgoing_snapshots = outgoing = OutgoingSnapshots(
             config.snapshot_send_rate_bytes, loop, node, wal, members, applier, folder
         )
-        self.disk = DiskMonitor(wal, outside.space(), counters, node, members, outgoing)
-        self.stall_monitor = LivenessWatch(
-            config, loop, node, members, counters, applier, wal.writer, outside.activity
+        self.disk = DiskMonitor(wal, io.space(), counters, node, members, outgoing)
+        self.stall_monitor = StallMonitor(
+            config, loop, node, members, counters, applier, wal.writer, io.activity
         )
         self.retention = LogRetention(node, wal, members, outgoing, self.disk)
         self.leases = LeaseKeeper(
-            start, loop, node, counters, server, members, self.proposals, outside.read_database
+            start, loop, node, counters, server, members, self.proposals, io.read_database
         )
-        self.old_copy_guard = Starts(start, loop, node, members, outside.start_files())
-        self.upgrade = Upgrade(loop, node, members, self.old_copy_guard.files, applier)
+        self.old_copy_guard = OldCopyGuard(start, loop, node, members, io.start_files())
+        self.upgrade = UpgradeRounds(loop, node, members, self.old_copy_guard.files, applier)
         self.membership = Membership(
             start,
             loop,
@@ -136,9 +136,9 @@ class Consensus:
             self.exit,
         )
         self.entries = EntryPath(
-            node, wal, applier, counters, loop, members.send_message, outside.wall_us
+            node, wal, applier, counters, loop, members.send_message, io.wall_us
         )
-        self.integrity = Integrity(
+        self.integrity = IntegrityMonitor(
             start.member,
             loop,
             node,
@@ -149,8 +149,8 @@ class Consensus:
             outgoing,
             counters,
         )
-        self.commit_timer = Delay(loop, LAG_SECONDS)
-        self.round_timer = Delay(loop, NARROW_ROUND_SECONDS)
+        self.commit_timer = ConditionTimer(loop, LAG_SECONDS)
+        self.round_timer = ConditionTimer(loop, NARROW_ROUND_SECONDS)
         self.ticks = 0
         self.ticks_per_heartbeat = ceil(config.heartbeat_interval / TICK_MS_MAX)
         self.register_callbacks(config.heartbeat_interval / self.ticks_per_heartbeat / 1000)
@@ -438,12 +438,12 @@ class Consensus:
 
 
 def create_consensus(
-    start: Start, loop: Loop, server: Endpoint, hello: Hello, outside: Outside
+    start: Start, loop: Loop, server: Endpoint, hello: Hello, io: ConsensusIO
 ) -> Consensus:
     """Open the log and start Raft, given the applier's `hello`. A sole member leads at once."""
-    wal = open_log(start, hello, outside)
-    node = make_node(start, wal, hello, outside)
-    consensus = Consensus(start, loop, server, wal, node, outside)
+    wal = open_log(start, hello, io)
+    node = make_node(start, wal, hello, io)
+    consensus = Consensus(start, loop, server, wal, node, io)
     consensus.incoming_snapshots.open(hello.applied_index)
     consensus.membership.connect()
     consensus.old_copy_guard.on_tick()
@@ -474,7 +474,7 @@ def main(start: Start) -> None:
 
     def on_connected(hello: Hello, messages: list[Message]) -> None:
         nonlocal running
-        consensus = create_consensus(start, loop, server, hello, Outside(start))
+        consensus = create_consensus(start, loop, server, hello, ConsensusIO(start))
         running = consensus
         start.heartbeats.keep_beating(
             "consensus", loop.after, lambda: consensus.wal.writer.stalled_us() / 1e6

@@ -3,7 +3,7 @@
 cimport cython
 from libc.stdint cimport uint64_t
 
-from kvnode.raft.node cimport Node
+from kvnode.raft.node cimport RaftNode
 from kvnode.raft.ready cimport Ready
 from kvnode.raft.types cimport Message
 from kvnode.server.consensus.applier_link cimport ApplierLink
@@ -19,7 +19,7 @@ cdef class EntryPath:
     cdef public uint64_t durable_number
     cdef public Py_ssize_t small_bytes
     cdef uint64_t _last_index_without_writes, _held_commit
-    cdef Node _node
+    cdef RaftNode _node
     cdef Log _wal
     cdef ApplierLink _applier
     cdef set _forwarders, _unreachable

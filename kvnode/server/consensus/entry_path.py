@@ -33,7 +33,7 @@ from kvnode.base.limits import KIB
 from kvnode.raft.codec import encode_message
 from kvnode.raft.configuration import encode_configuration
 from kvnode.raft.errors import ProposalRefusedError
-from kvnode.raft.node import Node
+from kvnode.raft.node import RaftNode
 from kvnode.raft.ready import Ready
 from kvnode.raft.types import APPEND, PROPOSE, SNAPSHOT, Message
 from kvnode.server.consensus.applier_link import SEND_BYTES, ApplierLink
@@ -58,7 +58,7 @@ class EntryPath:
 
     def __init__(
         self,
-        node: Node,
+        node: RaftNode,
         wal: Log,
         applier: ApplierLink,
         counters: SharedCounters,

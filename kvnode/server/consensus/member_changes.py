@@ -30,11 +30,11 @@ from kvnode.raft.errors import (
     LearnerNotReadyError,
     ProposalRefusedError,
 )
-from kvnode.raft.node import Node
+from kvnode.raft.node import RaftNode
 from kvnode.raft.types import Role
 from kvnode.server.consensus.member_links import MemberLinks
-from kvnode.server.consensus.safeguards.old_copy_guard import Starts
-from kvnode.server.consensus.upgrade import Upgrade
+from kvnode.server.consensus.safeguards.old_copy_guard import OldCopyGuard
+from kvnode.server.consensus.upgrade import UpgradeRounds
 from kvnode.server.loop import Loop
 from kvnode.state.members import MemberTable
 
@@ -74,10 +74,10 @@ class MemberChangeProposer:
         self,
         config: Config,
         loop: Loop,
-        node: Node,
+        node: RaftNode,
         members: MemberLinks,
-        old_copy_guard: Starts,
-        upgrade: Upgrade,
+        old_copy_guard: OldCopyGuard,
+        upgrade: UpgradeRounds,
         timeout: float,
     ) -> None:
         self.config = config
@@ -157,19 +157,19 @@ class MemberChangeProposer:
         self, table: MemberTable, table_index: int, request: MemberRequest
     ) -> Code | None:
         """Check and propose a newer format, if there is one. The result is as for `try_change`."""
-        verdict = self.upgrade.advance(request, table)
-        if verdict is None:
+        decision = self.upgrade.advance(request, table)
+        if decision is None:
             return None
-        if verdict.refusal:
-            request.detail = verdict.refusal.encode()
+        if decision.refusal:
+            request.detail = decision.refusal.encode()
             return Code.NOT_UPGRADED
-        if verdict.format == table.format:
+        if decision.format == table.format:
             request.reply(Code.OK, table_index)
             return Code.OK
         # The format goes into a configuration change, so that no member can be added between the
         # check and the entry. Each change names a member, which stays the same without a row.
         request.member = self.node.id
-        return self.propose(table, request, ChangeType.UPDATE, format=verdict.format)
+        return self.propose(table, request, ChangeType.UPDATE, format=decision.format)
 
     def try_add(self, table: MemberTable, request: MemberRequest, row: Member) -> Code | None:
         """Check and propose the addition of a member. The result is as for `try_change`."""

@@ -37,14 +37,14 @@ from kvnode.net.members import MemberOp, decode_author
 from kvnode.net.peers.peer_frames import PeerFrame
 from kvnode.net.peers.peer_header import Incoming
 from kvnode.net.peers.sender_check import WAS_REMOVED, older_copy_text
-from kvnode.raft.node import Node
+from kvnode.raft.node import RaftNode
 from kvnode.raft.types import Role
 from kvnode.server.bootstrap.identity import UNUSABLE
 from kvnode.server.consensus.founders import founders_table, zmq_urls
 from kvnode.server.consensus.member_changes import MemberChangeProposer, MemberRequest
 from kvnode.server.consensus.member_links import MemberLinks
-from kvnode.server.consensus.safeguards.old_copy_guard import Starts
-from kvnode.server.consensus.upgrade import Upgrade
+from kvnode.server.consensus.safeguards.old_copy_guard import OldCopyGuard
+from kvnode.server.consensus.upgrade import UpgradeRounds
 from kvnode.server.loop import Loop
 from kvnode.server.process import EXIT_FATAL, EXIT_REMOVED, Start
 from kvnode.state.members import MemberTable
@@ -84,12 +84,12 @@ class Membership:
         self,
         start: Start,
         loop: Loop,
-        node: Node,
+        node: RaftNode,
         server: Endpoint,
         send_to_gateways: Callable[[int, bytes], None],
         members: MemberLinks,
-        old_copy_guard: Starts,
-        upgrade: Upgrade,
+        old_copy_guard: OldCopyGuard,
+        upgrade: UpgradeRounds,
         exit_process: Callable[[int], None],
     ) -> None:
         """`send_to_gateways` takes a frame's kind and payload, and `exit_process` a status."""

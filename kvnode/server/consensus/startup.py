@@ -23,14 +23,14 @@ from kvnode.net.frames import QUARANTINED, Frame, Hello, Role
 from kvnode.net.link import Endpoint, Message
 from kvnode.net.peers.peer_endpoints import PeerEndpoints
 from kvnode.net.peers.peer_sockets import PeerSockets
-from kvnode.raft.config import NodeConfig
+from kvnode.raft.config import RaftConfig
 from kvnode.raft.configuration import (
     Configuration,
     decode_configuration,
     encode_configuration,
 )
-from kvnode.raft.errors import CompactedError
-from kvnode.raft.node import Node
+from kvnode.raft.errors import LogCompactedError
+from kvnode.raft.node import RaftNode
 from kvnode.raft.types import Entry, HardState
 from kvnode.server.consensus.founders import first_table
 from kvnode.server.consensus.safeguards.old_copy_guard import StartFiles
@@ -49,7 +49,7 @@ from kvnode.storage.store import open_for_read
 log = logging.getLogger("consensus")
 
 
-class LogReader:
+class RaftLogStorage:
     """Adapts `Log` to Raft's `LogStorage`."""
 
     def __init__(self, wal: Log) -> None:
@@ -66,16 +66,16 @@ class LogReader:
     def term(self, index: Index) -> Term:
         term = self._wal.term(index)
         if term is None:
-            raise CompactedError(f"entry {index} is no longer in the log")
+            raise LogCompactedError(f"entry {index} is no longer in the log")
         return Term(term)
 
     def entries(self, lo: Index, hi: Index, max_bytes: int) -> list[Entry]:
         if lo < self._wal.first_index:
-            raise CompactedError(f"entry {lo} is no longer in the log")
+            raise LogCompactedError(f"entry {lo} is no longer in the log")
         return [Entry._make(entry) for entry in self._wal.entries(lo, hi, max_bytes)]
 
 
-class Outside:
+class ConsensusIO:
     """The disks, sockets, clock and randomness that consensus uses. The simulator replaces them."""
 
     def __init__(self, start: Start) -> None:
@@ -135,12 +135,12 @@ def wait_for_applier(
     loop.add_source(server, receive)
 
 
-def open_log(start: Start, hello: Hello, outside: Outside) -> Log:
+def open_log(start: Start, hello: Hello, io: ConsensusIO) -> Log:
     """Open or create the log. Raises CorruptionError if it does not reach the applied index."""
     path = start.layout.wal
     applied = hello.applied_index
-    disk = outside.disk
-    segment_bytes = outside.space().segment_bytes(start.config.wal_segment_bytes)
+    disk = io.disk
+    segment_bytes = io.space().segment_bytes(start.config.wal_segment_bytes)
     if Log.exists(disk, path):
         if hello.flags & QUARANTINED:  # The damage may hide how far the database had come.
             applied = max(applied, index_before_log(disk, path))
@@ -152,7 +152,7 @@ def open_log(start: Start, hello: Hello, outside: Outside) -> Log:
             member_id=start.member,
             segment_bytes=segment_bytes,
         )
-    elif applied or outside.start_files().load():
+    elif applied or io.start_files().load():
         raise CorruptionError(
             f"this member has run before, but there is no log: mount its disk, or {REPLACE_MEMBER}",
             path,
@@ -172,7 +172,7 @@ def open_log(start: Start, hello: Hello, outside: Outside) -> Log:
     return wal
 
 
-def make_node(start: Start, wal: Log, hello: Hello, outside: Outside) -> Node:
+def make_node(start: Start, wal: Log, hello: Hello, io: ConsensusIO) -> RaftNode:
     """Create the Raft node from the log and the applier's `hello`."""
     config = start.config
     state = wal.state
@@ -180,10 +180,10 @@ def make_node(start: Start, wal: Log, hello: Hello, outside: Outside) -> Node:
     applied = max(hello.applied_index, state.snapshot_index)
     if hello.flags & QUARANTINED:
         applied = max(applied, wal.first_index - 1)
-    raft_config = NodeConfig(
+    raft_config = RaftConfig(
         id=MemberID(start.member),
-        random=outside.random,
-        storage=LogReader(wal),
+        random=io.random,
+        storage=RaftLogStorage(wal),
         configuration=decode_configuration(state.configuration),
         bootstrap_context=first_table(start),
         configuration_index=Index(state.configuration_index),
@@ -191,10 +191,10 @@ def make_node(start: Start, wal: Log, hello: Hello, outside: Outside) -> Node:
         snapshot_index=Index(state.snapshot_index),
         snapshot_term=Term(state.snapshot_term),
         applied=Index(applied),
-        clients_wait=partial(outside.counters.get, WAITING),
+        clients_wait=partial(io.counters.get, WAITING),
         election_ticks=config.election_timeout // config.heartbeat_interval,
         pre_vote=config.pre_vote,
         tail_bytes_max=config.buffers.queue,
         window_bytes_max=max(MIB, config.buffers.queue // 4),
     )
-    return Node(raft_config)
+    return RaftNode(raft_config)

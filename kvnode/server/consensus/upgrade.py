@@ -33,7 +33,7 @@ from kvnode.net.frames import Frame
 from kvnode.net.members import Member
 from kvnode.net.peers.peer_frames import PeerFrame, RecordFormat, Rehearsal
 from kvnode.net.peers.peer_header import Incoming
-from kvnode.raft.node import Node
+from kvnode.raft.node import RaftNode
 from kvnode.server.consensus.applier_link import ApplierLink
 from kvnode.server.consensus.member_links import MemberLinks
 from kvnode.server.consensus.safeguards.old_copy_guard import StartFiles
@@ -47,7 +47,7 @@ RESULT_SECONDS = 60.0  # a rehearsal counts this long, because it may outlast it
 FAILURE_BYTES_MAX = 300
 
 
-class Verdict(NamedTuple):
+class UpgradeDecision(NamedTuple):
     """The newest format of any member, and why it can't be put in force, if so."""
 
     format: int
@@ -71,11 +71,16 @@ class _Round:
     failures: dict[int, bytes] = field(default_factory=dict)  # of their rehearsals
 
 
-class Upgrade:
+class UpgradeRounds:
     """Runs both sides of the rounds."""
 
     def __init__(
-        self, loop: Loop, node: Node, members: MemberLinks, files: StartFiles, applier: ApplierLink
+        self,
+        loop: Loop,
+        node: RaftNode,
+        members: MemberLinks,
+        files: StartFiles,
+        applier: ApplierLink,
     ) -> None:
         self.loop = loop
         self.node = node
@@ -146,7 +151,7 @@ class Upgrade:
 
     # --- on the leader --------------------------------------------------------------------------
 
-    def advance(self, request: object, table: MemberTable) -> Verdict | None:
+    def advance(self, request: object, table: MemberTable) -> UpgradeDecision | None:
         """Advance the rounds for a request. Call it again for as long as it returns None.
 
         `table` must contain all configuration changes of the log.
@@ -165,17 +170,17 @@ class Upgrade:
         readable = [round.formats.get(row.id, row.format) for row in rows]
         newest = max(round.question.format, *readable)
         if newest == in_force:
-            return Verdict(newest)
+            return UpgradeDecision(newest)
         obstacles = [_obstacle(row, round, newest) for row in rows]
         reasons = [obstacle for obstacle in obstacles if obstacle]
         if reasons:
             if round.step != _Step.CHECK:  # A check makes them record the format in force again.
                 self.start_round(_Step.CHECK, request=None, table=table, format=in_force)
-            return Verdict(newest, "; ".join(reasons))
+            return UpgradeDecision(newest, "; ".join(reasons))
 
         asked_for_newest = round.question.format == newest
         if asked_for_newest and round.step == _Step.RECORD:
-            return Verdict(newest)
+            return UpgradeDecision(newest)
         if not asked_for_newest and migrations_between(table, table._replace(format=newest)):
             self.start_round(_Step.REHEARSE, request, table, newest)
         else:

@@ -5,13 +5,15 @@ from __future__ import annotations
 from collections.abc import Callable
 
 from kvnode.net.frames import ENTRY
-from kvnode.server.applier.pending import Entry, Pending
+from kvnode.server.applier.pending_entries import EncodedEntry, PendingEntries
 from tests.oracle.envelope import build_batch, parse_batch
 
 NORMAL = 0
 
 
-def without_repeats(entry: Entry, seen: dict[tuple[int, int], tuple[int, int]]) -> Entry:
+def without_repeats(
+    entry: EncodedEntry, seen: dict[tuple[int, int], tuple[int, int]]
+) -> EncodedEntry:
     """Takes each repeated group out of its session. `seen` has the place of each first attempt."""
     index, term, data = entry
     header, batch = bytes(data[: ENTRY.size]), bytes(data[ENTRY.size :])
@@ -26,11 +28,11 @@ def without_repeats(entry: Entry, seen: dict[tuple[int, int], tuple[int, int]]) 
 
 def forget_sessions(patch: Callable[[type, str, object], None]) -> None:
     """Makes the appliers of this process execute repeated groups. `patch` works like `setattr`."""
-    keep = Pending.take
+    keep = PendingEntries.take
     seen: dict[tuple[int, int], tuple[int, int]] = {}
 
-    def take(pending: Pending, *limits: int) -> tuple[list[Entry], int]:
+    def take(pending: PendingEntries, *limits: int) -> tuple[list[EncodedEntry], int]:
         batch, size = keep(pending, *limits)
         return [without_repeats(entry, seen) for entry in batch], size
 
-    patch(Pending, "take", take)
+    patch(PendingEntries, "take", take)

@@ -42,14 +42,14 @@ if TYPE_CHECKING:
 
 def apply_bug(text: str) -> None:
     """Makes the state machine diverge once. OLD and NEW must have the same length."""
-    from kvnode.server.applier.pending import Entry, Pending
+    from kvnode.server.applier.pending_entries import EncodedEntry, PendingEntries
 
     old, _, new = text.encode().partition(b":")
     assert len(old) == len(new)
-    keep = Pending.take
+    keep = PendingEntries.take
     left = [1]
 
-    def take(pending: Pending, *limits: int) -> tuple[list[Entry], int]:
+    def take(pending: PendingEntries, *limits: int) -> tuple[list[EncodedEntry], int]:
         batch, size = keep(pending, *limits)
         for at, (index, term, entry) in enumerate(batch):
             if left and old in bytes(entry):
@@ -57,7 +57,7 @@ def apply_bug(text: str) -> None:
                 batch[at] = index, term, memoryview(bytes(entry).replace(old, new, 1))
         return batch, size
 
-    Pending.take = take  # type: ignore[method-assign]
+    PendingEntries.take = take  # type: ignore[method-assign]
 
 
 def busy_file(path: str) -> None:
@@ -114,10 +114,10 @@ def early_cut(_: str) -> None:
 
 def format(text: str) -> None:
     from kvnode.base import versions
-    from kvnode.server.applier import outside
+    from kvnode.server.applier import applier_io
 
     versions.FORMAT = int(text)
-    outside.Machine = partial(outside.Machine, format=int(text))  # type: ignore[misc,assignment]
+    applier_io.Machine = partial(applier_io.Machine, format=int(text))  # type: ignore[misc,assignment]
 
 
 def heartbeat_speed(text: str) -> None:
@@ -164,9 +164,9 @@ def migration(text: str) -> None:
 
 
 def no_rehearsal(_: str) -> None:
-    from kvnode.server.applier import open_state
+    from kvnode.server.applier import state_writer
 
-    open_state.rehearse = lambda store, migrations: None  # type: ignore[attr-defined]
+    state_writer.rehearse = lambda store, migrations: None  # type: ignore[attr-defined]
 
 
 def no_window(_: str) -> None:
@@ -188,16 +188,16 @@ def scrub_slice_bytes(text: str) -> None:
 
 
 def share_tables(_: str) -> None:
-    from kvnode.server.applier import outside
+    from kvnode.server.applier import applier_io
     from tests.support.files.live_database import share
 
-    keep = outside.Outside.__init__
+    keep = applier_io.ApplierIO.__init__
 
-    def create(self: outside.Outside, start: Start) -> None:
+    def create(self: applier_io.ApplierIO, start: Start) -> None:
         keep(self, start)
         share(start.layout.memtables, start.layout.run)
 
-    outside.Outside.__init__ = create  # type: ignore[method-assign]
+    applier_io.ApplierIO.__init__ = create  # type: ignore[method-assign]
 
 
 def start_speed(text: str) -> None:

@@ -18,12 +18,20 @@ from collections import deque
 from random import Random
 
 from kvnode.base.ids import Index, MemberID, Term
-from kvnode.raft.config import NodeConfig
+from kvnode.raft.config import RaftConfig
 from kvnode.raft.configuration import Configuration
-from kvnode.raft.errors import CompactedError, ProposalRefusedError
-from kvnode.raft.node import Node
+from kvnode.raft.errors import LogCompactedError, ProposalRefusedError
+from kvnode.raft.node import RaftNode
 from kvnode.raft.ready import Ready
-from kvnode.raft.types import APPEND_RESPONSE, SNAPSHOT, Entry, Message, Role, Snapshot, Span
+from kvnode.raft.types import (
+    APPEND_RESPONSE,
+    SNAPSHOT,
+    CommittedSpan,
+    Entry,
+    Message,
+    Role,
+    Snapshot,
+)
 from tests.unit.raft.memory import MemoryStorage
 
 
@@ -44,14 +52,14 @@ class Member:
         self.to_apply: deque[object] = deque()
         self.up = False
         self.starts = 0
-        self.node: Node
+        self.node: RaftNode
 
     def start(self, seed: int) -> None:
         storage = self.storage
         self.applied = self.checkpoint = max(self.checkpoint, storage.snapshot_index)
         self.starts += 1
-        self.node = Node(
-            NodeConfig(
+        self.node = RaftNode(
+            RaftConfig(
                 id=self.id,
                 random=Random(f"{seed}/{self.id}/{self.starts}"),
                 storage=storage,
@@ -137,7 +145,7 @@ class Cluster:
         ready = member.writing.popleft()
         member.storage.persist(ready)
         if ready.snapshot is not None:
-            while isinstance(member.to_apply[0], Span):
+            while isinstance(member.to_apply[0], CommittedSpan):
                 member.to_apply.popleft()  # the snapshot has replaced these entries
         for message in ready.messages_after_persist:
             self.check_acknowledged(member, message)
@@ -267,7 +275,7 @@ class Cluster:
             busy = True
         return busy
 
-    def elect(self, member: MemberID) -> Node:
+    def elect(self, member: MemberID) -> RaftNode:
         """Lets a member win the first election, and returns its node."""
         self.stabilize()
         node = self.members[member].node
@@ -319,5 +327,5 @@ class Cluster:
     def propose(self, member: Member, data: bytes) -> tuple[Index, Term] | None:
         try:
             return member.node.propose(data)
-        except (ProposalRefusedError, CompactedError):
+        except (ProposalRefusedError, LogCompactedError):
             return None

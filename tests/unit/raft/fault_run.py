@@ -7,14 +7,14 @@ from collections import Counter
 from kvnode.base.ids import MemberID
 from kvnode.raft.configuration import EMPTY, Change, ChangeType
 from kvnode.raft.errors import ProposalRefusedError
-from kvnode.raft.node import Node
+from kvnode.raft.node import RaftNode
 from tests.unit.raft.cluster import Cluster, Member
 
 STEPS = 700
 coverage: Counter[str] = Counter()
 
 
-def describe(node: Node) -> str:
+def describe(node: RaftNode) -> str:
     followers = {member: str(progress) for member, progress in node.progress.items()}
     return (
         f"{node.id}: {node.role.name} term {node.term} commit {node.log.committed} "

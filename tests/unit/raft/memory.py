@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from kvnode.base.ids import Index, MemberID, Term
 from kvnode.raft.configuration import Configuration
-from kvnode.raft.errors import CompactedError
+from kvnode.raft.errors import LogCompactedError
 from kvnode.raft.ready import Ready
 from kvnode.raft.types import Entry, HardState, Snapshot
 
@@ -31,14 +31,14 @@ class MemoryStorage:
 
     def term(self, index: Index) -> Term:
         if index < self.before[0]:
-            raise CompactedError(f"entry {index} is compacted")
+            raise LogCompactedError(f"entry {index} is compacted")
         if index == self.before[0]:
             return Term(self.before[1])
         return self.list[index - self.first_index].term
 
     def entries(self, lo: Index, hi: Index, max_bytes: int) -> list[Entry]:
         if lo < self.first_index:
-            raise CompactedError(f"entry {lo} is compacted")
+            raise LogCompactedError(f"entry {lo} is compacted")
         assert lo < hi <= self.last_index + 1
         found: list[Entry] = []
         size = 0

@@ -12,7 +12,7 @@ from kvnode.raft.configuration import Change
 from kvnode.raft.log import RaftLog
 from kvnode.raft.progress import Progress
 from kvnode.raft.ready import Ready
-from kvnode.raft.state import Raft
+from kvnode.raft.state import RaftState
 from kvnode.raft.types import HardState, Message, Role
 from tests.unit.raft.memory import MemoryStorage
 
@@ -20,7 +20,7 @@ Patch = pytest.MonkeyPatch
 
 
 def responses_sent_before_the_sync(patch: Patch) -> None:
-    patch.setattr(Raft, "send_after_persist", lambda r, message: r.messages.append(message))
+    patch.setattr(RaftState, "send_after_persist", lambda r, message: r.messages.append(message))
 
 
 def applied_before_durable(patch: Patch) -> None:
@@ -37,7 +37,7 @@ def applied_before_durable(patch: Patch) -> None:
 
 
 def old_term_committed(patch: Patch) -> None:
-    def maybe_commit(r: Raft) -> None:
+    def maybe_commit(r: RaftState) -> None:
         r.term_first_index = Index(0)
         while r.role == Role.LEADER:
             index = replication.durable_on_quorum(r)
@@ -55,7 +55,7 @@ def vote_for_an_older_log(patch: Patch) -> None:
 def two_votes_per_term(patch: Patch) -> None:
     original = election.on_vote_request
 
-    def on_vote_request(r: Raft, message: object) -> None:
+    def on_vote_request(r: RaftState, message: object) -> None:
         r.vote = MemberID(0)
         r.leader = MemberID(0) if r.role != Role.LEADER else r.leader
         original(r, message)  # type: ignore[arg-type]
@@ -66,7 +66,7 @@ def two_votes_per_term(patch: Patch) -> None:
 def one_vote_short(patch: Patch) -> None:
     original = election._count
 
-    def count(r: Raft, member: MemberID, granted: bool) -> None:
+    def count(r: RaftState, member: MemberID, granted: bool) -> None:
         for other in r.configuration.voters:
             if other != r.id and len(r.configuration.voters) > 2:
                 r.votes[other] = True
@@ -77,7 +77,7 @@ def one_vote_short(patch: Patch) -> None:
 
 
 def read_before_the_term_commits(patch: Patch) -> None:
-    patch.setattr(Raft, "term_committed", lambda r: True)
+    patch.setattr(RaftState, "term_committed", lambda r: True)
 
 
 def conflict_not_truncated(patch: Patch) -> None:
@@ -94,7 +94,7 @@ def conflict_not_truncated(patch: Patch) -> None:
 def two_changes_in_flight(patch: Patch) -> None:
     original = membership.propose
 
-    def propose(r: Raft, change: Change, context: bytes) -> object:
+    def propose(r: RaftState, change: Change, context: bytes) -> object:
         r.pending_configuration_index = Index(0)
         return original(r, change, context)
 
@@ -128,7 +128,7 @@ def term_not_persisted(patch: Patch) -> None:
 def votes_requested_before_the_sync(patch: Patch) -> None:
     original = election.campaign
 
-    def campaign(r: Raft, transfer: bool) -> None:
+    def campaign(r: RaftState, transfer: bool) -> None:
         original(r, transfer)
         r.messages += r.messages_after_persist
         r.messages_after_persist = []
@@ -139,7 +139,7 @@ def votes_requested_before_the_sync(patch: Patch) -> None:
 def own_write_counted_before_the_sync(patch: Patch) -> None:
     original = replication.maybe_commit
 
-    def maybe_commit(r: Raft) -> None:
+    def maybe_commit(r: RaftState) -> None:
         durable = r.log.persisted
         r.log.persisted = r.log.handed
         original(r)
@@ -151,7 +151,7 @@ def own_write_counted_before_the_sync(patch: Patch) -> None:
 def read_uses_an_older_round(patch: Patch) -> None:
     original = reads.start_round
 
-    def start_round(r: Raft, narrow: bool) -> None:
+    def start_round(r: RaftState, narrow: bool) -> None:
         r.reads.number -= 1 if r.reads.number > 1 and r.reads.waiting else 0
         original(r, narrow)
 
@@ -184,7 +184,7 @@ def lost_append_never_sent_again(patch: Patch) -> None:
 def heartbeat_commits_by_index_alone(patch: Patch) -> None:
     original = heartbeats.on_heartbeat
 
-    def on_heartbeat(r: Raft, message: Message) -> None:
+    def on_heartbeat(r: RaftState, message: Message) -> None:
         if r.log.committed < message.commit <= r.log.last_index:
             replication.commit_to(r, message.commit)
         original(r, message)
@@ -199,7 +199,7 @@ def delayed_commit_never_sent(patch: Patch) -> None:
 def narrow_round_never_widened(patch: Patch) -> None:
     original = reads.start_round
 
-    def start_round(r: Raft, narrow: bool) -> None:
+    def start_round(r: RaftState, narrow: bool) -> None:
         original(r, narrow)
         r.reads.narrow = False
 
@@ -209,7 +209,7 @@ def narrow_round_never_widened(patch: Patch) -> None:
 def round_counts_a_former_voter(patch: Patch) -> None:
     original = reads.finish_rounds
 
-    def finish_rounds(r: Raft) -> None:
+    def finish_rounds(r: RaftState) -> None:
         current = r.configuration
         r.configuration = current._replace(voters=current.members()[: len(current.voters)])
         original(r)
@@ -231,7 +231,7 @@ def request_confirms_among_five_voters(patch: Patch) -> None:
 def request_confirms_other_reads(patch: Patch) -> None:
     original = reads.on_read_index
 
-    def on_read_index(r: Raft, message: Message) -> None:
+    def on_read_index(r: RaftState, message: Message) -> None:
         original(r, message)
         if reads.request_is_quorum(r, message) and reads.may_answer(r):
             reads._answer(r, r.log.committed, r.reads.waiting, [])

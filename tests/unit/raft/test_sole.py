@@ -7,28 +7,28 @@ from random import Random
 import pytest
 
 from kvnode.base.ids import Index, MemberID, Term
-from kvnode.raft.config import NodeConfig
+from kvnode.raft.config import RaftConfig
 from kvnode.raft.configuration import Change, ChangeType, Configuration
 from kvnode.raft.errors import LogLostError, NotLeaderError, OverloadedError
-from kvnode.raft.node import Node
+from kvnode.raft.node import RaftNode
 from kvnode.raft.ready import Ready
 from kvnode.raft.types import (
     ENTRY_CONFIGURATION,
     NO_MEMBER,
+    CommittedSpan,
     Entry,
     HardState,
     ReadState,
     Role,
-    Span,
 )
 from tests.unit.raft.memory import MemoryStorage
 
 ONE = MemberID(1)
 
 
-def start(storage: MemoryStorage, applied: int = 0, **options: object) -> Node:
-    return Node(
-        NodeConfig(
+def start(storage: MemoryStorage, applied: int = 0, **options: object) -> RaftNode:
+    return RaftNode(
+        RaftConfig(
             id=ONE,
             random=Random(7),
             storage=storage,
@@ -43,7 +43,7 @@ def start(storage: MemoryStorage, applied: int = 0, **options: object) -> Node:
     )
 
 
-def drive(node: Node, storage: MemoryStorage) -> list[Ready]:
+def drive(node: RaftNode, storage: MemoryStorage) -> list[Ready]:
     """Persists and applies Readies until there are no more, and returns them."""
     taken = []
     while (ready := node.ready()) is not None:
@@ -56,7 +56,7 @@ def drive(node: Node, storage: MemoryStorage) -> list[Ready]:
     return taken
 
 
-def leader(**options: object) -> tuple[Node, MemoryStorage]:
+def leader(**options: object) -> tuple[RaftNode, MemoryStorage]:
     storage = MemoryStorage(Configuration((ONE,)))
     node = start(storage, **options)
     assert node.campaign()
@@ -77,7 +77,7 @@ def test_a_candidate_becomes_leader_once_its_vote_is_durable() -> None:
     node.on_persisted(ready.number)
     assert node.role == Role.CANDIDATE
     ready = node.ready()
-    assert ready is not None and ready.committed == Span(Index(1), Index(1), Term(1))
+    assert ready is not None and ready.committed == CommittedSpan(Index(1), Index(1), Term(1))
     assert ready.hard_state == HardState(Term(2), ONE, Index(1))
     assert node.role == Role.CANDIDATE
     assert node.ready() is None
@@ -90,7 +90,7 @@ def test_a_candidate_becomes_leader_once_its_vote_is_durable() -> None:
     node.on_persisted(ready.number)
     assert node.sole_voter
     ready = node.ready()
-    assert ready is not None and ready.committed == Span(Index(2), Index(2), Term(2))
+    assert ready is not None and ready.committed == CommittedSpan(Index(2), Index(2), Term(2))
     assert not ready.needs_persist
 
 
@@ -106,7 +106,7 @@ def test_entries_apply_only_when_durable_and_can_share_a_sync() -> None:
     assert first.committed is None and second.committed is None and node.ready() is None
     node.on_persisted(first.number)
     ready = node.ready()
-    assert ready is not None and ready.committed == Span(Index(3), Index(3), Term(2))
+    assert ready is not None and ready.committed == CommittedSpan(Index(3), Index(3), Term(2))
     node.propose(b"d")
     third = node.ready()
     assert third is not None
@@ -114,7 +114,7 @@ def test_entries_apply_only_when_durable_and_can_share_a_sync() -> None:
     assert third.hard_state == HardState(Term(2), ONE, Index(3))
     node.on_persisted(third.number)
     ready = node.ready()
-    assert ready is not None and ready.committed == Span(Index(4), Index(6), Term(2))
+    assert ready is not None and ready.committed == CommittedSpan(Index(4), Index(6), Term(2))
     assert not node.log.tail and node.log.tail_bytes == 0
 
 
@@ -128,7 +128,10 @@ def test_restart_continues_in_a_new_term() -> None:
     node.campaign()
     readies = drive(node, storage)
     spans = [ready.committed for ready in readies if ready.committed is not None]
-    assert spans == [Span(Index(2), Index(2), Term(2)), Span(Index(3), Index(4), Term(3))]
+    assert spans == [
+        CommittedSpan(Index(2), Index(2), Term(2)),
+        CommittedSpan(Index(3), Index(4), Term(3)),
+    ]
     assert node.propose(b"b") == (5, 3)
 
 

@@ -7,13 +7,13 @@ from collections.abc import Callable
 import pytest
 
 from kvnode.base.ids import MemberID
-from kvnode.raft.node import Node
+from kvnode.raft.node import RaftNode
 from kvnode.raft.transitions import set_configuration
 from kvnode.raft.types import TIMEOUT_NOW
 from tests.unit.raft.cluster import Cluster
 
 LAGGING, AHEAD = MemberID(2), MemberID(3)
-FLAWS: dict[str, Callable[[Node, MemberID], object]] = {
+FLAWS: dict[str, Callable[[RaftNode, MemberID], object]] = {
     "silent": lambda node, member: setattr(node.progress[member], "recent_active", False),
     "quarantined": lambda node, member: node.report_quarantined({*node.quarantined_peers, member}),
     "waiting for a snapshot": lambda node, member: node.offer_snapshot(member),
@@ -29,7 +29,7 @@ FLAWS: dict[str, Callable[[Node, MemberID], object]] = {
 
 
 @pytest.fixture
-def leader() -> Node:
+def leader() -> RaftNode:
     cluster = Cluster(3, 1)
     node = cluster.elect(MemberID(1))
     cluster.cut.add((node.id, LAGGING))
@@ -38,12 +38,12 @@ def leader() -> Node:
     return node
 
 
-def asked_to_take_over(leader: Node) -> list[MemberID]:
+def asked_to_take_over(leader: RaftNode) -> list[MemberID]:
     leader.set_quarantine(True)
     return [message.to for message in leader.messages if message.type == TIMEOUT_NOW]
 
 
-def test_the_longest_log_wins(leader: Node) -> None:
+def test_the_longest_log_wins(leader: RaftNode) -> None:
     assert leader.maybe_successor() == AHEAD
     assert leader.maybe_successor(excluded=[AHEAD]) == LAGGING
     assert asked_to_take_over(leader) == [AHEAD]
@@ -51,13 +51,13 @@ def test_the_longest_log_wins(leader: Node) -> None:
 
 
 @pytest.mark.parametrize("flaw", FLAWS)
-def test_a_member_that_cannot_lead_is_passed_over(leader: Node, flaw: str) -> None:
+def test_a_member_that_cannot_lead_is_passed_over(leader: RaftNode, flaw: str) -> None:
     FLAWS[flaw](leader, AHEAD)
     assert leader.maybe_successor() == LAGGING
     assert asked_to_take_over(leader) == [LAGGING]
 
 
-def test_there_may_be_no_successor(leader: Node) -> None:
+def test_there_may_be_no_successor(leader: RaftNode) -> None:
     leader.report_quarantined({LAGGING, AHEAD})
     assert leader.maybe_successor() is None
     assert asked_to_take_over(leader) == []

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from kvnode.state.compactor import NEVER, ByRevision, Compactor, Periodic, compactor
+from kvnode.state.compactor import NEVER, Compactor, PeriodicCompactor, RevisionCompactor, compactor
 
 MINUTE = 60.0
 HOUR = 3600.0
@@ -30,8 +30,8 @@ def run(
     return compactions
 
 
-def periodic(period: float) -> Periodic:
-    return Periodic(period, 0.0, 1)
+def periodic(period: float) -> PeriodicCompactor:
+    return PeriodicCompactor(period, 0.0, 1)
 
 
 def test_a_period_below_an_hour_compacts_once_per_period():
@@ -83,20 +83,20 @@ def test_an_early_timer_does_not_delay_compaction():
 
 
 def test_revision_mode_compacts_every_five_minutes():
-    policy = ByRevision(1000, 0.0)
+    policy = RevisionCompactor(1000, 0.0)
     assert run(policy, 31 * MINUTE) == [
         (20, 201), (25, 501), (30, 801),
     ]  # fmt: skip
 
 
 def test_revision_mode_compacts_each_revision_once():
-    policy = ByRevision(100, 0.0)
+    policy = RevisionCompactor(100, 0.0)
     assert run(policy, HOUR, revision=lambda now: 150) == [(5, 50)]
-    refused = ByRevision(100, 0.0)
+    refused = RevisionCompactor(100, 0.0)
     assert run(refused, 16 * MINUTE, revision=lambda now: 150, succeeds=lambda now: False) == [
         (5, 50), (10, 50), (15, 50),
     ]  # fmt: skip
-    assert run(ByRevision(100, 0.0), HOUR, leads=lambda now: False) == []
+    assert run(RevisionCompactor(100, 0.0), HOUR, leads=lambda now: False) == []
 
 
 @pytest.mark.parametrize("mode", ["periodic", "revision"])

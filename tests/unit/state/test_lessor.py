@@ -1,4 +1,4 @@
-"""Tests the lessor with a virtual clock: every lease expires, but never early, even after stalls."""
+"""Tests the lessor with a virtual clock: every lease expires, never early, even after stalls."""
 
 from __future__ import annotations
 

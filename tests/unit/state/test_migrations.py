@@ -13,7 +13,7 @@ from kvnode.base import versions
 from kvnode.base.errors import NewerFormatError
 from kvnode.net.frames import ENTRY
 from kvnode.raft.types import ENTRY_CONFIGURATION
-from kvnode.server.applier.open_state import MustWaitError, OpenState
+from kvnode.server.applier.state_writer import FlushNeededError, StateWriter
 from kvnode.state.members import MemberTable
 from kvnode.state.migrations import MIGRATIONS, Migration, MigrationError, migrations_between
 from kvnode.storage.flusher import Policy
@@ -85,8 +85,8 @@ def test_a_rehearsal_leaves_nothing(
     monkeypatch.setattr(versions, "FORMAT", 91)
     monkeypatch.setitem(MIGRATIONS, 91, migrate)
     with closing(open_for_write(tmp_path, policy=Policy(memory_bytes=1 << 20))) as opened:
-        state = OpenState(opened, lambda store: Machine(store, 1, 1))
-        with suppress(MustWaitError):
+        state = StateWriter(opened, lambda store: Machine(store, 1, 1))
+        with suppress(FlushNeededError):
             state.rehearse(91)
         opened.flusher.flush_now()
         failure = state.rehearse(91)

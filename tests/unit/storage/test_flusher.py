@@ -18,8 +18,8 @@ from kvnode.base import failpoint
 from kvnode.base.errors import DiskError
 from kvnode.base.limits import MIB
 from kvnode.base.system.thread_activity import Activity
-from kvnode.server.applier.open_state import MustWaitError, OpenState
-from kvnode.server.applier.pending import Entry
+from kvnode.server.applier.pending_entries import EncodedEntry
+from kvnode.server.applier.state_writer import FlushNeededError, StateWriter
 from kvnode.storage import flushed, store
 from kvnode.storage.disk.files import DiskFullError
 from kvnode.storage.flushed import applied_position, read_flushed
@@ -120,11 +120,11 @@ def test_a_slow_flush_does_not_hang(opened: Opened, disk_responds: Event) -> Non
 
 def test_with_little_memory_entries_never_bypass_the_tables_together(opened: Opened) -> None:
     opened.flusher.policy = Policy(30.0, MIB, pages_bytes=MIB)
-    state = OpenState(opened, lambda store: Machine(store, 1, 1))
+    state = StateWriter(opened, lambda store: Machine(store, 1, 1))
     opened.flusher.flush_now()
     group = Group([Put(b"k", bytes(60_000))] * 5)
     entries = [(n, 1, memoryview(encode_entry(n, 1, [group]))) for n in range(1, 5)]
-    with pytest.raises(MustWaitError):
+    with pytest.raises(FlushNeededError):
         state.apply(entries, respond=False)
     state.apply(entries[: state.entries_max], respond=False)
     assert (in_database(opened), applied(opened)) == (0, 2)
@@ -152,13 +152,13 @@ def test_a_request_waits_for_all_earlier_commits(opened: Opened, disk_responds: 
 def test_an_entry_without_room_waits_for_the_flush(opened: Opened, disk_responds: Event) -> None:
     """An applier that blocked here would cost a leader its leadership."""
 
-    def batch(index: int, puts: int) -> list[Entry]:
+    def batch(index: int, puts: int) -> list[EncodedEntry]:
         group = Group([Put(b"%d" % n, bytes(60_000)) for n in range(puts)])
         return [(index, 1, memoryview(encode_entry(index, 1, [group])))]
 
-    state, flusher = OpenState(opened, lambda store: Machine(store, 1, 1)), opened.flusher
+    state, flusher = StateWriter(opened, lambda store: Machine(store, 1, 1)), opened.flusher
     state.apply(batch(1, 5), respond=False)
-    with pytest.raises(MustWaitError):
+    with pytest.raises(FlushNeededError):
         state.apply(batch(2, 14), respond=False)
     flusher.poll()
     assert flusher.must_wait() and state.machine.applied_index == 1
@@ -179,12 +179,12 @@ def test_a_repeated_entry_does_not_pass_the_keys_of_its_first_attempt(
         entry = encode_entry(index, 1, [Group([request])])
         state.apply([(index, 1, memoryview(entry))], respond=False)
 
-    state, keys = OpenState(opened, lambda store: Machine(store, 1, 1)), 2000
+    state, keys = StateWriter(opened, lambda store: Machine(store, 1, 1)), 2000
     opened.flusher.flush_now()
     write(PutBatch(tuple(Put(b"k%d" % n, bytes(250)) for n in range(keys))))
     if is_flushing:
         opened.flusher.poll()
-    with pytest.raises(MustWaitError):
+    with pytest.raises(FlushNeededError):
         write(Delete(b"k", b"l"))
     opened.flusher.flush_now()
     before = work_done()

@@ -22,7 +22,7 @@ from kvnode.base.system.system_calls import memfd_create
 from kvnode.config.node_config import Config
 from kvnode.net import frames
 from kvnode.net.peers import peer_frames
-from kvnode.server.applier.outside import Outside
+from kvnode.server.applier.applier_io import ApplierIO
 from kvnode.server.applier.quarantine import resume_or_end
 from kvnode.server.bootstrap.identity import Identity
 from kvnode.server.process import EXIT_AGAIN, Layout, Start
@@ -147,12 +147,12 @@ import signal, sys
 from kvnode.config.node_config import Config
 from kvnode.server.loop import Loop
 from kvnode.server.process import Layout, Start
-from kvnode.server.applier.outside import Outside
+from kvnode.server.applier.applier_io import ApplierIO
 from kvnode.server.applier.quarantine import enter
 Loop().on_signal(lambda: None, signal.SIGTERM)
 layout = Layout(sys.argv[1], sys.argv[1], int(sys.argv[2]))
 start = Start(Config(), layout, 1, 9, (), False, 1, True, 0, -1, {}, {}, {}, {}, [])
-enter(Outside(start), "why", b"table")
+enter(ApplierIO(start), "why", b"table")
 """
 
 
@@ -185,15 +185,15 @@ def test_applier_waits_until_its_quarantine_file_is_durable(tmp_path: Path, writ
 def test_quarantine_continues_without_a_quarantine_file(root: Path, start: Start) -> None:
     """The applier died before writing the file, so the corrupt database is still current."""
     counters = SharedCounters(start.layout.counters)
-    resume_or_end(Outside(start))
+    resume_or_end(ApplierIO(start))
     counters.set(QUARANTINE, 1)
     with pytest.raises(SystemExit):
-        resume_or_end(Outside(start))
+        resume_or_end(ApplierIO(start))
     quarantine_file = read_quarantine(root)
     assert quarantine_file is not None and counters.get(QUARANTINE)
     receive(root, 9, 2)
     repair(root, 9, 2)
-    resume_or_end(Outside(start))
+    resume_or_end(ApplierIO(start))
     assert not counters.get(QUARANTINE)
 
 

@@ -31,7 +31,7 @@ def test_cython_outside_core_must_not_import_upward(core: Path) -> None:
 @pytest.mark.parametrize(
     ("text", "name"),
     [
-        ("from kvnode.raft.node import Node", "kvnode.raft.node.Node"),
+        ("from kvnode.raft.node import RaftNode", "kvnode.raft.node.RaftNode"),
         ("from kvnode.net.link cimport (\n    Peer as P,  # a, b\n)", "kvnode.net.link.Peer"),
         ("from kvnode import base, \\\n    server", "kvnode.server"),
         ("from ...net import frames", "kvnode.net.frames"),

@@ -25,12 +25,12 @@ from kvnode.base.ids import Index
 from kvnode.net.frames import Frame, Install
 from kvnode.net.peers.peer_frames import Chunk, PeerFrame
 from kvnode.raft.configuration import encode_configuration
-from kvnode.raft.node import Node
+from kvnode.raft.node import RaftNode
 from kvnode.raft.types import Message, Snapshot
 from kvnode.server.consensus.applier_link import ApplierLink
 from kvnode.server.consensus.catch_up.snapshot_transfer import (
-    Receiver,
-    Response,
+    AddressedAck,
+    ChunkReceiver,
 )
 from kvnode.server.consensus.catch_up.transfer_meters import TransferMeters
 from kvnode.server.consensus.member_links import MemberLinks, decoding
@@ -72,7 +72,7 @@ class IncomingSnapshots:
     def __init__(
         self,
         loop: Loop,
-        node: Node,
+        node: RaftNode,
         wal: Log,
         members: MemberLinks,
         applier: ApplierLink,
@@ -88,7 +88,7 @@ class IncomingSnapshots:
         self.folder = folder
 
         self.thread: IncomingThread | None = None
-        self.receiver: Receiver | None = None
+        self.receiver: ChunkReceiver | None = None
         self.incoming_index = 0  # of the partial or complete file on disk, or 0
         self.phase = _InstallPhase.IDLE
         self.wants_turn = False
@@ -128,11 +128,11 @@ class IncomingSnapshots:
         if receiver.name is not None:
             self.incoming_index = receiver.name.index
 
-    def start_receiver(self) -> Receiver:
+    def start_receiver(self) -> ChunkReceiver:
         """Return the receiver, creating it and its disk thread on first use."""
         if self.receiver is None:
             self.thread = self.folder.incoming()
-            self.receiver = Receiver(self.thread, self.is_wanted)
+            self.receiver = ChunkReceiver(self.thread, self.is_wanted)
             self.loop.add(self.thread.fileno(), self.on_disk_events)
         return self.receiver
 
@@ -188,7 +188,7 @@ class IncomingSnapshots:
                     connection_errors.log.error("a snapshot could not be received: %s", why)
             self.send_acks(acks)
 
-    def send_acks(self, acks: list[Response]) -> None:
+    def send_acks(self, acks: list[AddressedAck]) -> None:
         """Send CHUNK_ACK frames. If one is lost, the sender probes again."""
         for member, ack in acks:
             self.members.send(member, PeerFrame.CHUNK_ACK, ack.encode(), urgent=True)

@@ -10,7 +10,7 @@ from collections import deque
 
 from kvnode.base.failpoint import hit
 from kvnode.base.limits import MIB
-from kvnode.raft.node import Node
+from kvnode.raft.node import RaftNode
 from kvnode.server.consensus.catch_up.outgoing_snapshots import OutgoingSnapshots
 from kvnode.server.consensus.member_links import MemberLinks
 from kvnode.server.consensus.safeguards.disk_monitor import DiskMonitor
@@ -27,7 +27,7 @@ class LogRetention:
 
     def __init__(
         self,
-        node: Node,
+        node: RaftNode,
         wal: Log,
         members: MemberLinks,
         snapshots: OutgoingSnapshots,

@@ -3,7 +3,7 @@
 The applier creates the files. The transfer protocol is in `snapshot_transfer`.
 
     `want` -> SNAPSHOT_MAKE to the applier, unless a recent file exists -> chunks -> COMPLETE ->
-    Raft's SNAPSHOT message -> `Node.report_snapshot`
+    Raft's SNAPSHOT message -> `RaftNode.report_snapshot`
 
 Invariants:
   1. Each request to `want` is reported to Raft once, unless this member loses leadership.
@@ -26,14 +26,14 @@ from kvnode.base.limits import SNAPSHOT_CHUNK_BYTES, SNAPSHOT_FILES_MAX
 from kvnode.base.system.clock import random_u64
 from kvnode.net.frames import Frame, SnapshotMade, SnapshotMake
 from kvnode.net.peers.peer_frames import ChunkAck, PeerFrame
-from kvnode.raft.errors import CompactedError
-from kvnode.raft.node import Node
+from kvnode.raft.errors import LogCompactedError
+from kvnode.raft.node import RaftNode
 from kvnode.raft.types import Role, Snapshot
 from kvnode.server.consensus.applier_link import ApplierLink
 from kvnode.server.consensus.catch_up.snapshot_transfer import (
     SETBACKS_MAX,
-    Outcome,
-    Sender,
+    ChunkSender,
+    TransferOutcome,
 )
 from kvnode.server.consensus.catch_up.transfer_meters import TransferMeters
 from kvnode.server.consensus.member_links import MemberLinks, decoding
@@ -66,7 +66,7 @@ class OutgoingSnapshots:
         self,
         rate: int,
         loop: Loop,
-        node: Node,
+        node: RaftNode,
         wal: Log,
         members: MemberLinks,
         applier: ApplierLink,
@@ -80,7 +80,7 @@ class OutgoingSnapshots:
         self.folder = folder
 
         self.waiting: set[int] = set()  # members that need a file
-        self.transfers: dict[int, tuple[Sender, _SnapshotFile]] = {}
+        self.transfers: dict[int, tuple[ChunkSender, _SnapshotFile]] = {}
         self.files: list[_SnapshotFile] = []
         self.requested_file: int | None = None  # the id of the file that the applier is creating
         self.database_bytes = 0  # about the size that this file will have
@@ -146,7 +146,7 @@ class OutgoingSnapshots:
 
     def start_transfer(self, member: int, file: _SnapshotFile, now: float) -> None:
         name = file.outgoing.name
-        sender = Sender(name, file.outgoing.read, now, self.rate, self.chunk_bytes)
+        sender = ChunkSender(name, file.outgoing.read, now, self.rate, self.chunk_bytes)
         self.transfers[member] = sender, file
         self.meters.start(member)
         self.catching_up[member] = name.size
@@ -176,7 +176,7 @@ class OutgoingSnapshots:
             try:
                 snapshot = self.node.snapshot_at(Index(index))
                 outgoing = self.folder.outgoing(FileName(index, made.term, file, made.size))
-            except (CompactedError, OSError) as error:
+            except (LogCompactedError, OSError) as error:
                 why = str(error)
             else:
                 self.files.append(_SnapshotFile(outgoing, snapshot, self.now))
@@ -214,7 +214,7 @@ class OutgoingSnapshots:
         sender, file = self.transfers[member]
         now = self.now
         file.used_at = now
-        if sender.outcome != Outcome.RUNNING:
+        if sender.outcome != TransferOutcome.RUNNING:
             self.finish(member, sender, file)
             return
         try:
@@ -235,10 +235,10 @@ class OutgoingSnapshots:
             self.scheduled.add(member)
             self.loop.after(due, lambda: self.send_chunk(member))
 
-    def finish(self, member: int, sender: Sender, file: _SnapshotFile) -> None:
+    def finish(self, member: int, sender: ChunkSender, file: _SnapshotFile) -> None:
         """Report the outcome of a transfer to Raft, which sends SNAPSHOT if it succeeded."""
         del self.transfers[member]
-        delivered = sender.outcome == Outcome.COMPLETE
+        delivered = sender.outcome == TransferOutcome.COMPLETE
         if delivered:
             # Send the current configuration, which includes members that joined after the copy.
             snapshot = file.snapshot._replace(

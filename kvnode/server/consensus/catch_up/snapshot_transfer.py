@@ -38,14 +38,14 @@ STALE_SECONDS = 10.0
 SETBACKS_MAX = 5  # how often the receiver may lose data, by a restart or a damaged file
 
 
-class Outcome(Enum):
+class TransferOutcome(Enum):
     RUNNING = 0
     COMPLETE = 1
     FAILED = 2
 
 
 @dataclass
-class Sender:
+class ChunkSender:
     """Sends one file to one member. Call `take` after each ack and after `due_in` seconds."""
 
     name: FileName
@@ -56,7 +56,7 @@ class Sender:
     chunks_max: int = SNAPSHOT_CHUNKS_MAX
 
     def __post_init__(self) -> None:
-        self.outcome = Outcome.RUNNING
+        self.outcome = TransferOutcome.RUNNING
         self.received = 0  # the bytes that the receiver has acknowledged
         self.sent_bytes = 0  # including repeated chunks
         self.setbacks = 0
@@ -70,20 +70,20 @@ class Sender:
     def on_ack(self, ack: ChunkAck, now: float) -> None:
         name = self.name
         is_for_this_file = (ack.index, ack.term, ack.file) == (name.index, name.term, name.file)
-        if not is_for_this_file or self.outcome != Outcome.RUNNING:
+        if not is_for_this_file or self.outcome != TransferOutcome.RUNNING:
             return
         self._contact_at = now
         if ack.state == ChunkState.COMPLETE:
-            self.outcome = Outcome.COMPLETE
+            self.outcome = TransferOutcome.COMPLETE
         elif ack.state == ChunkState.UNWANTED:
-            self.outcome = Outcome.FAILED
+            self.outcome = TransferOutcome.FAILED
         elif self._probing and ack.round == self._round:
             if ack.received != self.received:
                 self._progress_at = now
             if ack.received < self.received:
                 self.setbacks += 1
             if self.setbacks > SETBACKS_MAX:
-                self.outcome = Outcome.FAILED
+                self.outcome = TransferOutcome.FAILED
             self._probing = False
             self.received = min(ack.received, self.name.size)
             self._offset = min(max(ack.arrived, ack.received), self.name.size)
@@ -96,18 +96,18 @@ class Sender:
 
     def tick(self, now: float) -> None:
         """Check the timeouts, and either fail or probe again."""
-        if self.outcome != Outcome.RUNNING:
+        if self.outcome != TransferOutcome.RUNNING:
             return
         awaits_ack = self._offset > self.received or self.received == self.name.size
         if now - self._contact_at > SILENCE_SECONDS or now - self._progress_at > STUCK_SECONDS:
-            self.outcome = Outcome.FAILED
+            self.outcome = TransferOutcome.FAILED
         elif awaits_ack and not self._probing and now - self._sent_at > RETRY_SECONDS:
             self._probing = True
             self._round += 1
 
     def take(self, now: float) -> Chunk | None:
         """Return the next chunk or probe to send, or None if there is none now."""
-        if self.outcome != Outcome.RUNNING:
+        if self.outcome != TransferOutcome.RUNNING:
             return None
         index, term, file, size = self.name
         if self._probing:
@@ -156,10 +156,10 @@ class _ReceivePhase(Enum):
     COMPLETE = 3
 
 
-Response = tuple[int, ChunkAck]
+AddressedAck = tuple[int, ChunkAck]
 
 
-class Receiver:
+class ChunkReceiver:
     """Receives one file at a time. Its handlers return the (member, CHUNK_ACK) pairs to send.
 
     `wanted(index)` returns whether a snapshot at that index would be useful.
@@ -198,7 +198,7 @@ class Receiver:
         self._claimed = False
         self.name = None
 
-    def on_chunk(self, sender: int, chunk: Chunk, now: float) -> list[Response]:
+    def on_chunk(self, sender: int, chunk: Chunk, now: float) -> list[AddressedAck]:
         """Handle a chunk or a probe."""
         name = FileName(chunk.index, chunk.term, chunk.file, chunk.size)
         if name != self.name:
@@ -244,7 +244,7 @@ class Receiver:
             self._phase = _ReceivePhase.CHECKING
             self._disk.finish()
 
-    def _ack(self) -> list[Response]:
+    def _ack(self) -> list[AddressedAck]:
         assert self.name is not None
         state = ChunkState.COMPLETE if self._phase == _ReceivePhase.COMPLETE else ChunkState.WANTED
         ack = ChunkAck(
@@ -260,7 +260,7 @@ class Receiver:
 
     # --- results from the disk; those for a file that has been replaced are ignored --------------
 
-    def on_opened(self, name: FileName, received: int, complete: bool) -> list[Response]:
+    def on_opened(self, name: FileName, received: int, complete: bool) -> list[AddressedAck]:
         """Resume after the `received` bytes that were already on disk."""
         if name != self.name or self._phase != _ReceivePhase.OPENING:
             return []
@@ -270,21 +270,21 @@ class Receiver:
             self._finish_if_whole()
         return self._ack()
 
-    def on_written(self, name: FileName, received: int) -> list[Response]:
+    def on_written(self, name: FileName, received: int) -> list[AddressedAck]:
         """Acknowledge that the first `received` bytes are written."""
         if name != self.name:
             return []
         self._written = received
         return self._ack()
 
-    def on_finished(self, name: FileName) -> list[Response]:
+    def on_finished(self, name: FileName) -> list[AddressedAck]:
         """Acknowledge that the file is complete, verified and durable."""
         if name != self.name:
             return []
         self._phase = _ReceivePhase.COMPLETE
         return self._ack()
 
-    def on_broken(self, name: FileName) -> list[Response]:
+    def on_broken(self, name: FileName) -> list[AddressedAck]:
         """Forget a file that was damaged or could not be written. The sender will probe again."""
         if name == self.name:
             self.release()

@@ -40,14 +40,14 @@ from kvnode._core.shared.counters import (
 from kvnode.base.errors import DiskError
 from kvnode.net.frames import Frame, LeaseAnswer, LeaseChanges, LeaseQuery
 from kvnode.net.link import Endpoint, Peer
-from kvnode.raft.node import Node
+from kvnode.raft.node import RaftNode
 from kvnode.raft.types import Role
 from kvnode.server.consensus.leases.routing import ANSWER_FRAMES, LeaseRequest, LeaseRequests
 from kvnode.server.consensus.member_links import MemberLinks
 from kvnode.server.consensus.proposals import Proposals
 from kvnode.server.loop import Loop
 from kvnode.server.process import Start
-from kvnode.state.lessor import CHECKPOINT_SECONDS, Lessor, Work, count_fitting
+from kvnode.state.lessor import CHECKPOINT_SECONDS, LeaseProposal, Lessor, count_fitting
 from kvnode.storage.flushed import applied_position
 
 if TYPE_CHECKING:
@@ -74,7 +74,7 @@ class LeaseKeeper:
         self,
         start: Start,
         loop: Loop,
-        node: Node,
+        node: RaftNode,
         counters: SharedCounters,
         server: Endpoint,
         members: MemberLinks,
@@ -97,8 +97,10 @@ class LeaseKeeper:
         self.snapshot: ReadTxn | None = None
         self.load_at = b""  # the key at which the next slice starts
         self.listing: LeaseRequest | None = None  # the request whose ids are being listed
-        self.proposed: dict[int, Work] = {}  # by id of the batch, until it is in the log
-        self.appended: deque[tuple[int, Work]] = deque()  # with its index, until it is applied
+        self.proposed: dict[int, LeaseProposal] = {}  # by id of the batch, until it is in the log
+        self.appended: deque[tuple[int, LeaseProposal]] = (
+            deque()
+        )  # with its index, until it is applied
         self.liveness_slots = range(GATEWAY_LIVENESS, GATEWAY_LIVENESS + start.config.gateways)
 
     # --- frames ---------------------------------------------------------------------------------
@@ -311,7 +313,7 @@ class LeaseKeeper:
             self.lessor.clock.start_listing()
         return self.lessor.clock.list_some(LIST_STEPS) if request is self.listing else None
 
-    def _propose(self, work: Work) -> None:
+    def _propose(self, work: LeaseProposal) -> None:
         self.proposals.add_own(work.batch)
         self.proposed[id(work.batch)] = work
 

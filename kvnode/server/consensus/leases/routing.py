@@ -19,7 +19,7 @@ from kvnode.net.frames import Frame, LeaseAnswer, LeaseQuery
 from kvnode.net.link import Endpoint, Peer
 from kvnode.net.peers.peer_frames import Forwarded, PeerFrame
 from kvnode.net.peers.peer_header import Incoming
-from kvnode.raft.node import Node
+from kvnode.raft.node import RaftNode
 from kvnode.raft.types import Role
 from kvnode.server.consensus.member_links import MemberLinks
 
@@ -65,7 +65,7 @@ class LeaseRequest:
 class LeaseRequests:
     """A bounded queue in order of arrival. Read `open` freely, but change it through methods."""
 
-    def __init__(self, node: Node, server: Endpoint, members: MemberLinks) -> None:
+    def __init__(self, node: RaftNode, server: Endpoint, members: MemberLinks) -> None:
         self.node = node
         self.server = server
         self.members = members

@@ -31,7 +31,7 @@ class _AlarmChange(NamedTuple):
 
 
 @dataclass
-class SpaceWatch:
+class QuotaMonitor:
     """Proposes each change of NOSPACE once per term, because a new leader may have lost it."""
 
     quota_bytes: int

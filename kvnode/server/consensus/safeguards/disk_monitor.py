@@ -17,7 +17,7 @@ import logging
 from kvnode._core.shared.counters import LOG_SHORTAGE, QUORUM_SHORTAGE, SHORTAGE, SharedCounters
 from kvnode.base.ids import MemberID
 from kvnode.net.peers.peer_frames import DiskFull, PeerFrame
-from kvnode.raft.node import Node
+from kvnode.raft.node import RaftNode
 from kvnode.server.consensus.catch_up.outgoing_snapshots import OutgoingSnapshots
 from kvnode.server.consensus.member_links import PING_SECONDS, MemberLinks, decoding
 from kvnode.server.consensus.proposals import REMOTE, Proposal, Proposals
@@ -43,7 +43,7 @@ class DiskMonitor:
         wal: Log,
         space: DiskSpace,
         counters: SharedCounters,
-        node: Node,
+        node: RaftNode,
         members: MemberLinks,
         snapshots: OutgoingSnapshots,
     ) -> None:

@@ -5,7 +5,7 @@ from __future__ import annotations
 import logging
 from collections.abc import Callable, Collection
 
-from kvnode.raft.node import Node
+from kvnode.raft.node import RaftNode
 from kvnode.raft.types import Role
 from kvnode.server.loop import Loop
 
@@ -17,7 +17,7 @@ POLL_SECONDS = 0.005
 
 
 class Handover:
-    def __init__(self, node: Node, loop: Loop) -> None:
+    def __init__(self, node: RaftNode, loop: Loop) -> None:
         self.node = node
         self.loop = loop
         self.full_disk_at = -FULL_DISK_SECONDS  # when a full disk last caused a transfer

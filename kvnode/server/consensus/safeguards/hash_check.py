@@ -18,13 +18,13 @@ from typing import NamedTuple
 from kvnode.net.peers.peer_frames import Verdict
 
 
-class HashCheck(NamedTuple):
+class HashComparison(NamedTuple):
     wrong: dict[int, Verdict]
     split: tuple[int, ...]  # members that differ at an index where no hash has a majority
     compared: int  # the number of indexes that several members reported
 
 
-def compare(reports: Mapping[int, Mapping[int, int]], voters: Collection[int]) -> HashCheck:
+def compare(reports: Mapping[int, Mapping[int, int]], voters: Collection[int]) -> HashComparison:
     """Compare the state hashes of all members, newest index first."""
     by_index: dict[int, dict[int, int]] = {}
     for member, rows in reports.items():
@@ -43,5 +43,5 @@ def compare(reports: Mapping[int, Mapping[int, int]], voters: Collection[int]) -
         # A verdict at another index may have settled this one too.
         rest = hashes.keys() - wrong.keys()
         if len({hashes[member] for member in rest}) > 1:
-            return HashCheck(wrong, split=tuple(sorted(rest)), compared=len(shared))
-    return HashCheck(wrong, split=(), compared=len(shared))
+            return HashComparison(wrong, split=tuple(sorted(rest)), compared=len(shared))
+    return HashComparison(wrong, split=(), compared=len(shared))

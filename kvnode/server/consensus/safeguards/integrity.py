@@ -16,7 +16,7 @@ then raised for the whole cluster, as in etcd, and requests are refused until an
 it. No member is quarantined, because any of them may hold the best copy.
 
 Invariants:
-  1. A quarantined member does not lead, vote, acknowledge (`Node.set_quarantine`) or apply entries.
+  1. A quarantined member does not lead, vote, acknowledge or apply entries.
   2. A leader is quarantined only after it has transferred leadership to an intact member.
   3. A verdict counts only if it matches the member's current hashes, not those from before a
      repair.
@@ -32,7 +32,7 @@ from kvnode._core.shared.counters import OTHERS, SharedCounters
 from kvnode.base.codes import Kind
 from kvnode.net.frames import Frame, Hello, StateHashes
 from kvnode.net.peers.peer_frames import PeerFrame, Report, Verdict
-from kvnode.raft.node import Node
+from kvnode.raft.node import RaftNode
 from kvnode.raft.types import NO_MEMBER, Role
 from kvnode.server.consensus.applier_link import ApplierLink
 from kvnode.server.consensus.catch_up.outgoing_snapshots import OutgoingSnapshots
@@ -59,14 +59,14 @@ class _ProposedAlarm(NamedTuple):
     proposed_at: float
 
 
-class Integrity:
+class IntegrityMonitor:
     """Reports this member's state. On the leader it also checks the state of all members."""
 
     def __init__(
         self,
         member: int,
         loop: Loop,
-        node: Node,
+        node: RaftNode,
         members: MemberLinks,
         applier: ApplierLink,
         proposals: Proposals,

@@ -30,7 +30,7 @@ from kvnode.base.errors import DiskError
 from kvnode.net.peers.peer_frames import PeerFrame, StartAccepted, Started, later_start
 from kvnode.net.peers.peer_header import Incoming
 from kvnode.net.peers.sender_check import WAS_REMOVED, older_copy_text
-from kvnode.raft.node import Node
+from kvnode.raft.node import RaftNode
 from kvnode.server.bootstrap.data_directory import record_format, recorded_format
 from kvnode.server.bootstrap.identity import fence
 from kvnode.server.consensus.member_links import MemberLinks
@@ -92,11 +92,11 @@ def _try_write(write: Callable[..., None], *arguments: object) -> None:
         log.error(f"can't write to the data directory ({error}): check its disk")
 
 
-class Starts:
+class OldCopyGuard:
     """Runs both sides of the check, and admits the members that have recorded this start."""
 
     def __init__(
-        self, start: Start, loop: Loop, node: Node, members: MemberLinks, files: StartFiles
+        self, start: Start, loop: Loop, node: RaftNode, members: MemberLinks, files: StartFiles
     ) -> None:
         self.start = start
         self.loop = loop

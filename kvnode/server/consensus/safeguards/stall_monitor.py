@@ -22,7 +22,7 @@ from kvnode._core.shared.counters import (
 from kvnode.base.ids import MemberID
 from kvnode.base.system.thread_activity import ActivityWatch
 from kvnode.config.node_config import Config
-from kvnode.raft.node import Node
+from kvnode.raft.node import RaftNode
 from kvnode.raft.types import Role
 from kvnode.server.consensus.applier_link import ApplierLink
 from kvnode.server.consensus.member_links import MemberLinks
@@ -34,14 +34,14 @@ log = logging.getLogger("consensus")
 SLOW_DISK_SECONDS = 5.0  # a working disk may take this long for one read or sync
 
 
-class LivenessWatch:
+class StallMonitor:
     """Checks the applier and the log's disk at each tick, unless the member has no peers."""
 
     def __init__(
         self,
         config: Config,
         loop: Loop,
-        node: Node,
+        node: RaftNode,
         members: MemberLinks,
         counters: SharedCounters,
         applier: ApplierLink,

@@ -7,12 +7,12 @@ from types import SimpleNamespace
 
 from kvnode._core.shared.counters import READING
 from kvnode.base.limits import READING_SECONDS_MAX
-from kvnode.server.applier.freeing import LongReads
+from kvnode.server.applier.freeing_job import LongReadTracker
 
 
-def long_reads(readings: dict[int, int], room_bytes: Callable[[], int] = int) -> LongReads:
+def long_reads(readings: dict[int, int], room_bytes: Callable[[], int] = int) -> LongReadTracker:
     counters = SimpleNamespace(get=lambda slot: readings.get(slot - READING, 0))
-    return LongReads(counters, SimpleNamespace(now=100.0), 3, room_bytes)  # type: ignore[arg-type]
+    return LongReadTracker(counters, SimpleNamespace(now=100.0), 3, room_bytes)  # type: ignore[arg-type]
 
 
 def test_lowest_revision_across_gateways_is_used() -> None:

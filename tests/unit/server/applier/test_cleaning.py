@@ -50,13 +50,13 @@ class Busy:
         self.soon: list[Callable[[], None]] = []
         self.fetches: list[Fetch] = []
         self.loop = Mock(now=0.0, clock_us=int, after=lambda _, call: self.soon.append(call))
-        outside = Mock(
+        io = Mock(
             counters=Mock(get=lambda _: 0),
             open_database=partial(open_for_write, self.folder),
             machine=lambda store: Machine(store, 1, 1),
             builder=partial(GenerationBuilder, copiers()),
         )
-        self.applier = Applier(Mock(config=Config(scrub_period=0)), self.loop, outside)
+        self.applier = Applier(Mock(config=Config(scrub_period=0)), self.loop, io)
         self.applier.consensus.send = self.on_frame  # type: ignore[method-assign,assignment]
         self.applier.defrag.debt.allowance = ALLOWANCE_BYTES
 

@@ -15,9 +15,9 @@ import pytest
 from kvnode.base.codes import Code
 from kvnode.net.frames import SnapshotMade
 from kvnode.raft.codec import encode_entries
-from kvnode.server.applier.defrag import Defragmenter, Phase
-from kvnode.server.applier.open_state import MustWaitError, OpenState
+from kvnode.server.applier.defrag import Defragmenter, DefragPhase
 from kvnode.server.applier.snapshots import SnapshotCopier
+from kvnode.server.applier.state_writer import FlushNeededError, StateWriter
 from kvnode.server.loop import Loop
 from kvnode.storage import generation
 from kvnode.storage.disk.files import DiskFullError
@@ -51,7 +51,7 @@ def test_a_failed_copy_is_reported_and_the_applier_continues(
     loop = Loop()
     done = Mock(side_effect=lambda *_: loop.stop())
     builder = partial(generation.GenerationBuilder, copiers())
-    Defragmenter(OpenState(opened, Mock()), loop, Mock(), builder, Mock(), bool).request(done)
+    Defragmenter(StateWriter(opened, Mock()), loop, Mock(), builder, Mock(), bool).request(done)
     run(loop, opened)
     code, text = done.call_args.args
     assert code == Code.UNAVAILABLE and b"I/O error" in text
@@ -65,7 +65,7 @@ def test_a_defragmentation_starts_after_its_own_flush(opened: Opened) -> None:
         flushed.append(opened.flusher.index)
         raise DiskFullError("no space")
 
-    defrag = Defragmenter(OpenState(opened, Mock()), Loop(), Mock(), builder, Mock(), bool)
+    defrag = Defragmenter(StateWriter(opened, Mock()), Loop(), Mock(), builder, Mock(), bool)
     defrag.request(done)
     opened.flusher.flush_now()
     defrag.abandon("abandoned")
@@ -81,7 +81,7 @@ def test_a_defragmentation_starts_after_its_own_flush(opened: Opened) -> None:
 
 def test_a_defragmentation_does_not_wait_for_a_flush_that_has_no_space(opened: Opened) -> None:
     opened.flusher.disk_full, done = DiskFullError("full"), Mock()
-    Defragmenter(OpenState(opened, Mock()), Loop(), Mock(), Mock(), Mock(), bool).request(done)
+    Defragmenter(StateWriter(opened, Mock()), Loop(), Mock(), Mock(), Mock(), bool).request(done)
     done.assert_called_once_with(Code.NO_SPACE, b"full")
 
 
@@ -112,7 +112,7 @@ def test_a_full_disk_ends_the_build_but_not_the_applier(step: str) -> None:
         Mock(),
         bool,
         [done],
-        Phase.CATCHING_UP,
+        DefragPhase.CATCHING_UP,
         builder=builder,
         copy=copy,
     )
@@ -144,7 +144,7 @@ def test_a_snapshot_includes_the_memtable_and_replaces_an_earlier_request(opened
 def test_the_copy_takes_only_the_entries_that_follow_it() -> None:
     state, copy, builder, done = Mock(), Mock(entries_max=None), Mock(), Mock()
     state.machine.applied_index, copy.machine.applied_index = 7, 5
-    copy.opened.flusher.disk_full, copy.apply.side_effect = None, MustWaitError
+    copy.opened.flusher.disk_full, copy.apply.side_effect = None, FlushNeededError
     defrag = Defragmenter(
         state,
         Mock(now=0.0),
@@ -153,7 +153,7 @@ def test_the_copy_takes_only_the_entries_that_follow_it() -> None:
         Mock(),
         bool,
         [done],
-        Phase.CATCHING_UP,
+        DefragPhase.CATCHING_UP,
         builder=builder,
         copy=copy,
     )
@@ -161,7 +161,9 @@ def test_the_copy_takes_only_the_entries_that_follow_it() -> None:
         defrag.on_fetched(encode_entries([(index, 1, 0, b"")]))
     copy.apply.assert_not_called()
     defrag.on_fetched(encode_entries([(6, 1, 0, b"")]))
-    assert defrag.phase is Phase.CATCHING_UP and not done.called, "the entry has to be repeated"
+    assert defrag.phase is DefragPhase.CATCHING_UP and not done.called, (
+        "the entry has to be repeated"
+    )
     defrag.on_fetched(b"")  # the log was cut
     defrag.on_fetched(encode_entries([(6, 1, 0, b"")]))
     assert done.call_args.args[0] == Code.UNAVAILABLE

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from kvnode.base.limits import MIB, QUOTA_CLEAR_PART
 from kvnode.proto import rpc_pb2 as rpcpb
-from kvnode.server.consensus.safeguards.alarms import SpaceWatch
+from kvnode.server.consensus.safeguards.alarms import QuotaMonitor
 from kvnode.state.quota import ALARM_CORRUPT, ALARM_NOSPACE, Alarm
 from tests.oracle.envelope import parse_batch
 
@@ -14,11 +14,11 @@ OWN, PRESENT, ABSENT = 7, 8, 9
 RAISED = Alarm(OWN, ALARM_NOSPACE, True)
 
 
-def new_monitor() -> SpaceWatch:
-    return SpaceWatch(QUOTA, OWN, lambda member: member == ABSENT)
+def new_monitor() -> QuotaMonitor:
+    return QuotaMonitor(QUOTA, OWN, lambda member: member == ABSENT)
 
 
-def actions(monitor: SpaceWatch, used_bytes: int, *alarms: Alarm, term: int = 1) -> list[str]:
+def actions(monitor: QuotaMonitor, used_bytes: int, *alarms: Alarm, term: int = 1) -> list[str]:
     monitor.on_report(used_bytes, list(alarms))
     found = []
     for batch in monitor.take_batches(term):

@@ -14,7 +14,7 @@ import pytest
 from kvnode.base.limits import QUEUE_BYTES
 from kvnode.net.frames import Feed, Frame
 from kvnode.raft.types import Entry
-from kvnode.server.applier.pending import Pending, split_entries
+from kvnode.server.applier.pending_entries import PendingEntries, split_entries
 from kvnode.server.consensus.applier_link import DEFERRED_MAX, ApplierLink
 
 
@@ -23,7 +23,7 @@ class Harness:
 
     def __init__(self) -> None:
         self.log: list[Entry] = []
-        self.pending = Pending()
+        self.pending = PendingEntries()
         self.applied: list[bytes] = []
         self.frames: list[tuple[int, int]] = []  # commit index and entry count of each frame
         self.retries: list[object] = []

@@ -49,13 +49,13 @@ from kvnode.net.frames import (
 from kvnode.net.peers.peer_frames import incarnation_of
 from kvnode.net.process_sockets import Dealer, Router
 from kvnode.raft.types import Role as RaftRole
-from kvnode.server.applier.pending import Pending
+from kvnode.server.applier.pending_entries import PendingEntries
 from kvnode.server.consensus import consensus
 from kvnode.server.consensus.consensus import create_consensus
-from kvnode.server.consensus.startup import Outside
+from kvnode.server.consensus.startup import ConsensusIO
 from kvnode.server.loop import Loop
 from kvnode.server.process import Founder, Layout, Start
-from kvnode.state.lessor import Work
+from kvnode.state.lessor import LeaseProposal
 from kvnode.storage.disk.real_disk import RealDisk
 from kvnode.storage.log.log import Log
 from tests.support.servers.process import free_ports
@@ -107,7 +107,7 @@ class Member:
         self.loop = Loop()
         server = Router(layout.consensus_socket)
         hello = Hello(Role.APPLIER, 1, 1)
-        self.consensus = create_consensus(start, self.loop, server, hello, Outside(start))
+        self.consensus = create_consensus(start, self.loop, server, hello, ConsensusIO(start))
         self.calls: SimpleQueue[Callable[[], object]] = SimpleQueue()
         self.called, self.caller = os.pipe()
         self.loop.add(self.called, self.on_call)
@@ -116,7 +116,7 @@ class Member:
         self.thread = Thread(target=self.loop.run)
         self.applier, self.to_consensus = Dealer.connect(layout.consensus_socket)
         self.applier.send(self.to_consensus, Frame.HELLO, hello.encode())
-        self.pending = Pending()
+        self.pending = PendingEntries()
         self.applied = 0
         self.tags: list[int] = []
         self.lags = False  # the applier leaves committed entries waiting
@@ -221,8 +221,8 @@ class Members:
             started = Event()
             member.call(lambda: (node.campaign(), started.set()))  # noqa: B023
             self.until(
-                lambda: started.is_set() and node.role in (RaftRole.LEADER, RaftRole.FOLLOWER)
-            )  # noqa: B023
+                lambda: started.is_set() and node.role in (RaftRole.LEADER, RaftRole.FOLLOWER)  # noqa: B023
+            )
 
     def leader(self) -> Member:
         self.until(lambda: any(member.leads() for member in self.all))
@@ -320,7 +320,7 @@ def test_a_deposed_leader_does_not_forward_its_revocations(members: Members) -> 
     def stall_and_revoke() -> None:
         node, new = old.consensus.node, successor.get(timeout=SECONDS_MAX).consensus.node
         old.consensus.leases.term = node.term
-        old.consensus.leases._propose(Work(tagged(7), [7], True))
+        old.consensus.leases._propose(LeaseProposal(tagged(7), [7], True))
         node.become_follower(new.term, new.id)
 
     old.call(stall_and_revoke)

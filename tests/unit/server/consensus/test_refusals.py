@@ -14,12 +14,12 @@ from kvnode.base.ids import Index, MemberID, Term
 from kvnode.net.peers.peer_frames import PeerFrame
 from kvnode.net.peers.peer_header import Incoming
 from kvnode.raft.codec import encode_message
-from kvnode.raft.errors import CompactedError, LogLostError
+from kvnode.raft.errors import LogCompactedError, LogLostError
 from kvnode.raft.types import HEARTBEAT, Message
 from kvnode.server.consensus.consensus import Consensus
 from kvnode.server.consensus.entry_path import EntryPath
 from kvnode.server.consensus.proposals import Proposals
-from kvnode.server.consensus.startup import LogReader
+from kvnode.server.consensus.startup import RaftLogStorage
 from tests.support.in_memory.logs import entries, make, save
 from tests.support.in_memory.memory_disk import MemDisk
 from tests.unit.raft.cluster import Cluster
@@ -81,5 +81,5 @@ def test_raft_learns_that_entries_were_cut() -> None:
     wal = make(MemDisk())
     save(wal, entries(1, 40))
     wal.cut(30)
-    with pytest.raises(CompactedError):
-        LogReader(wal).entries(Index(1), Index(41), 1000)
+    with pytest.raises(LogCompactedError):
+        RaftLogStorage(wal).entries(Index(1), Index(41), 1000)

@@ -12,7 +12,12 @@ from kvnode._core.bytes.crc32c import crc32c
 from kvnode.base.errors import DecodeError
 from kvnode.net.peers.peer_frames import Chunk, ChunkAck, ChunkState
 from kvnode.server.consensus.catch_up import snapshot_transfer
-from kvnode.server.consensus.catch_up.snapshot_transfer import Outcome, Receiver, Response, Sender
+from kvnode.server.consensus.catch_up.snapshot_transfer import (
+    AddressedAck,
+    ChunkReceiver,
+    ChunkSender,
+    TransferOutcome,
+)
 from kvnode.storage.snapshot.file_format import FileName, Tail, decode_tail
 
 CHUNK = 100
@@ -39,7 +44,7 @@ class Disk:
     def finish(self) -> None:
         self.jobs.append(("finish", None))
 
-    def step(self, receiver: Receiver) -> list[Response]:
+    def step(self, receiver: ChunkReceiver) -> list[AddressedAck]:
         """Runs the next queued job."""
         if not self.jobs:
             return []
@@ -78,20 +83,22 @@ class Net:
         self.loss = loss
         self.now = 0.0
         self.disk = Disk(self.random)
-        self.receiver = Receiver(self.disk, lambda index: True)
+        self.receiver = ChunkReceiver(self.disk, lambda index: True)
         self.in_flight: list[tuple[str, bytes]] = []
-        self.sender: Sender | None = None
+        self.sender: ChunkSender | None = None
         self.content = b""
 
     def offer(self, name: FileName, content: bytes, rate: int = 0) -> None:
         self.disk.expected[name] = content
         self.content = content
-        self.sender = Sender(name, lambda at, n: content[at : at + n], self.now, rate, CHUNK, 4)
+        self.sender = ChunkSender(
+            name, lambda at, n: content[at : at + n], self.now, rate, CHUNK, 4
+        )
 
     def restart_receiver(self) -> None:
         self.disk.jobs.clear()
         self.disk.name = None
-        self.receiver = Receiver(self.disk, lambda index: True)
+        self.receiver = ChunkReceiver(self.disk, lambda index: True)
 
     def put(self, kind: str, raw: bytes) -> None:
         roll = self.random.random()
@@ -101,7 +108,7 @@ class Net:
         if roll < self.loss * 1.5:
             self.in_flight.append((kind, raw))
 
-    def answer(self, answers: list[Response]) -> None:
+    def answer(self, answers: list[AddressedAck]) -> None:
         for _, ack in answers:
             self.put("ack", ack.encode())
 
@@ -132,11 +139,11 @@ class Net:
         if self.random.random() < 0.7:
             self.answer(self.disk.step(self.receiver))
 
-    def run(self, steps: int = 30_000) -> Outcome:
+    def run(self, steps: int = 30_000) -> TransferOutcome:
         assert self.sender is not None
         for _ in range(steps):
             self.step()
-            if self.sender.outcome != Outcome.RUNNING:
+            if self.sender.outcome != TransferOutcome.RUNNING:
                 break
         return self.sender.outcome
 
@@ -152,7 +159,7 @@ def test_file_arrives_intact_over_a_faulty_network(seed: int) -> None:
     net = Net(seed, loss=(seed % 4) * 0.1)
     name, content = file(seed, 1 + seed * 137)
     net.offer(name, content)
-    assert net.run() == Outcome.COMPLETE
+    assert net.run() == TransferOutcome.COMPLETE
     assert net.disk.durable[name] == (content, True)
     assert net.receiver.holds(50, 2) and not net.receiver.holds(50, 3)
 
@@ -170,7 +177,7 @@ def test_transfer_resumes_after_either_side_restarts(seed: int) -> None:
         if net.random.random() < 0.5 and net.sender is not None:
             sent += net.sender.sent_bytes
             net.offer(name, content)
-    assert net.run() == Outcome.COMPLETE and net.disk.durable[name] == (content, True)
+    assert net.run() == TransferOutcome.COMPLETE and net.disk.durable[name] == (content, True)
 
 
 def test_a_resumed_file_is_not_sent_again() -> None:
@@ -178,11 +185,11 @@ def test_a_resumed_file_is_not_sent_again() -> None:
     name, content = file(1, 10_000)
     net.disk.durable[name] = (content[:9_000], False)
     net.offer(name, content)
-    assert net.run() == Outcome.COMPLETE
+    assert net.run() == TransferOutcome.COMPLETE
     assert net.sender is not None and net.sender.sent_bytes == 1_000
     net.restart_receiver()
     net.offer(name, content)
-    assert net.run() == Outcome.COMPLETE and net.sender.sent_bytes == 0
+    assert net.run() == TransferOutcome.COMPLETE and net.sender.sent_bytes == 0
 
 
 def test_corrupt_file_is_sent_again() -> None:
@@ -190,7 +197,7 @@ def test_corrupt_file_is_sent_again() -> None:
     net.disk.flip = True
     name, content = file(3, 9_000)
     net.offer(name, content)
-    assert net.run() == Outcome.COMPLETE
+    assert net.run() == TransferOutcome.COMPLETE
     assert not net.disk.flip and net.disk.durable[name] == (content, True)
     assert net.sender is not None and net.sender.sent_bytes > 9_000 and net.sender.setbacks == 1
 
@@ -200,7 +207,7 @@ def test_transfer_fails_if_the_file_is_always_corrupt() -> None:
     name, content = file(4, 3_000)
     net.offer(name, content)
     net.disk.expected[name] = b"something else"
-    assert net.run() == Outcome.FAILED
+    assert net.run() == TransferOutcome.FAILED
     assert net.sender is not None and net.sender.setbacks > snapshot_transfer.SETBACKS_MAX
 
 
@@ -208,7 +215,7 @@ def test_rate_limit_is_respected() -> None:
     net = Net(5, loss=0.0)
     name, content = file(5, 20_000)
     net.offer(name, content, rate=5_000)
-    assert net.run() == Outcome.COMPLETE and 3.5 < net.now < 5.0
+    assert net.run() == TransferOutcome.COMPLETE and 3.5 < net.now < 5.0
 
 
 @pytest.mark.parametrize("chunk_seconds", [0.3, 1.5, 15])
@@ -218,7 +225,7 @@ def test_a_slow_link_carries_each_chunk_once(chunk_seconds: float) -> None:
     net.offer(name, content)
     sender, link, free_at = net.sender, deque[tuple[float, Chunk]](), 0.0
     assert sender is not None
-    while sender.outcome == Outcome.RUNNING:
+    while sender.outcome == TransferOutcome.RUNNING:
         now = net.now = net.now + 0.1
         sender.tick(now)
         while chunk := sender.take(now):
@@ -229,15 +236,15 @@ def test_a_slow_link_carries_each_chunk_once(chunk_seconds: float) -> None:
             responses += net.receiver.on_chunk(1, link.popleft()[1], now)
         for _, ack in responses:
             sender.on_ack(ack, now)
-    assert (sender.outcome, sender.sent_bytes) == (Outcome.COMPLETE, len(content))
+    assert (sender.outcome, sender.sent_bytes) == (TransferOutcome.COMPLETE, len(content))
     assert net.now < 1.2 * 20 * chunk_seconds + 1
 
 
 def test_transfer_times_out_without_a_receiver() -> None:
-    sender = Sender(FileName(1, 1, 1, 500), lambda at, n: b"x" * n, 0.0, chunk_bytes=CHUNK)
+    sender = ChunkSender(FileName(1, 1, 1, 500), lambda at, n: b"x" * n, 0.0, chunk_bytes=CHUNK)
     asked = 0
     now = 0.0
-    while sender.outcome == Outcome.RUNNING:
+    while sender.outcome == TransferOutcome.RUNNING:
         now += 0.1
         sender.tick(now)
         asked += sender.take(now) is not None
@@ -251,14 +258,14 @@ def chunk_of(name: FileName, data: bytes = b"", offset: int = 0) -> Chunk:
     return Chunk(*name, offset, 1, crc32c(data), data)
 
 
-def state_of(answers: list[Response]) -> ChunkState:
+def state_of(answers: list[AddressedAck]) -> ChunkState:
     ((_, ack),) = answers
     return ack.state
 
 
 def test_newer_file_replaces_an_older_one() -> None:
     disk = Disk(random.Random(1))
-    receiver = Receiver(disk, lambda index: index > 10)
+    receiver = ChunkReceiver(disk, lambda index: index > 10)
     old, new = FileName(50, 2, 1, 500), FileName(60, 2, 2, 500)
     assert receiver.on_chunk(1, chunk_of(old), 0.0) == []
     disk.step(receiver)
@@ -277,7 +284,7 @@ def test_newer_file_replaces_an_older_one() -> None:
 
 def test_second_file_with_the_same_index_must_wait() -> None:
     disk = Disk(random.Random(1))
-    receiver = Receiver(disk, lambda index: True)
+    receiver = ChunkReceiver(disk, lambda index: True)
     one, two = FileName(50, 2, 1, 500), FileName(50, 2, 2, 500)
     receiver.on_chunk(1, chunk_of(one), 0.0)
     disk.step(receiver)
@@ -288,7 +295,7 @@ def test_claimed_file_is_not_replaced() -> None:
     net = Net(6, loss=0.0)
     name, content = file(6, 1_000)
     net.offer(name, content)
-    assert net.run() == Outcome.COMPLETE
+    assert net.run() == TransferOutcome.COMPLETE
     receiver = net.receiver
     receiver.claim()
     newer = chunk_of(FileName(70, 3, 9, 500))
@@ -303,7 +310,7 @@ def test_claimed_file_is_not_replaced() -> None:
 
 def test_out_of_order_and_corrupt_chunks_are_not_written() -> None:
     disk = Disk(random.Random(1))
-    receiver = Receiver(disk, lambda index: True)
+    receiver = ChunkReceiver(disk, lambda index: True)
     name = FileName(50, 2, 1, 300)
     receiver.on_chunk(1, chunk_of(name), 0.0)
     disk.step(receiver)

@@ -12,7 +12,7 @@ import pytest
 from kvnode.config.node_config import Config
 from kvnode.net.frames import Frame, Install, SnapshotMade
 from kvnode.net.peers.peer_frames import Chunk, ChunkAck, ChunkState
-from kvnode.raft.errors import CompactedError
+from kvnode.raft.errors import LogCompactedError
 from kvnode.raft.types import Role
 from kvnode.server.consensus.catch_up.incoming_snapshots import IncomingSnapshots
 from kvnode.server.consensus.catch_up.outgoing_snapshots import OutgoingSnapshots
@@ -99,7 +99,7 @@ def test_a_file_that_cannot_be_created_is_deleted_and_reported(transfers: Any, f
     elif fault == "applier":
         transfers.on_applier_gone()
     elif fault == "compacted":
-        transfers.node.snapshot_at.side_effect = CompactedError("gone")
+        transfers.node.snapshot_at.side_effect = LogCompactedError("gone")
         report_made(transfers)
     else:
         transfers.folder.outgoing.side_effect = OSError("gone")

@@ -14,7 +14,7 @@ from kvnode.base import versions
 from kvnode.net.members import Member
 from kvnode.net.peers.peer_frames import Rehearsal
 from kvnode.net.peers.peer_header import Incoming
-from kvnode.server.consensus.upgrade import Upgrade, Verdict
+from kvnode.server.consensus.upgrade import UpgradeDecision, UpgradeRounds
 from kvnode.state.members import MemberTable
 from kvnode.state.migrations import MIGRATIONS
 
@@ -53,7 +53,7 @@ class Three:
                 handlers={}, last_seen=self.reads, send=partial(self.send, n)
             )
             applier: Any = SimpleNamespace(send=partial(self.send_to_applier, n))
-            self.members[n] = Upgrade(self.loop, node, links, self.files[n], applier)
+            self.members[n] = UpgradeRounds(self.loop, node, links, self.files[n], applier)
 
     def send_to_applier(self, member: int, kind: int, payload: bytes) -> bool:
         assert member not in self.rehearsals, "a resent question starts no second rehearsal"
@@ -68,10 +68,12 @@ class Three:
     def send(self, sender: int, to: int, kind: int, payload: bytes, urgent: bool) -> None:
         self.frames.append((to, Incoming(sender, kind, payload, b"", self.reads[sender])))
 
-    def step(self, request: str = "first") -> Verdict | None:
+    def step(self, request: str = "first") -> UpgradeDecision | None:
         """Lets the leader take a turn, and delivers all frames."""
         self.patch.setattr(versions, "FORMAT", self.reads[1])
-        verdict: Verdict | None = self.members[1].advance(request, TABLE._replace(format=OLD))
+        verdict: UpgradeDecision | None = self.members[1].advance(
+            request, TABLE._replace(format=OLD)
+        )
         while self.frames:
             to, frame = self.frames.popleft()
             if self.reads[to]:
@@ -81,7 +83,7 @@ class Three:
         self.loop.now += 0.25
         return verdict
 
-    def finish(self, request: str = "first") -> Verdict:
+    def finish(self, request: str = "first") -> UpgradeDecision:
         return next(filter(None, (self.step(request) for _ in range(40))))
 
     def recorded(self) -> list[int]:
@@ -94,7 +96,7 @@ def three(monkeypatch: pytest.MonkeyPatch) -> Three:
 
 
 def test_every_member_records_the_format_before_it_is_proposed(three: Three) -> None:
-    assert three.finish() == Verdict(NEW) and three.recorded() == [NEW] * 3
+    assert three.finish() == UpgradeDecision(NEW) and three.recorded() == [NEW] * 3
 
 
 @pytest.mark.parametrize("steps", [0, 1])
@@ -116,11 +118,13 @@ def test_a_member_that_cannot_record_stops_it(three: Three) -> None:
 
 def test_an_old_leader_names_itself(three: Three) -> None:
     three.reads[1] = OLD
-    assert three.finish() == Verdict(NEW, f"member n1 (1) reads formats up to {OLD}, not {NEW}")
+    assert three.finish() == UpgradeDecision(
+        NEW, f"member n1 (1) reads formats up to {OLD}, not {NEW}"
+    )
 
 
 def test_responses_of_an_earlier_term_do_not_count(three: Three) -> None:
-    assert three.finish() == Verdict(NEW)
+    assert three.finish() == UpgradeDecision(NEW)
     for member in three.members.values():
         member.node.term += 2  # another leader may have taken the records back
     three.reads[2] = OLD
@@ -143,7 +147,7 @@ def test_a_failed_rehearsal_stops_it_before_any_record(three: Three, member: int
         assert three.recorded() == [OLD] * 3
     assert verdict.refusal == f"member n{member} ({member}) failed its rehearsal: why"
     three.failures.clear()
-    assert three.finish("second") == Verdict(NEW) and three.recorded() == [NEW] * 3
+    assert three.finish("second") == UpgradeDecision(NEW) and three.recorded() == [NEW] * 3
 
 
 @pytest.mark.parametrize(("pause", "counts"), [(10, True), (100, False)])
@@ -157,7 +161,7 @@ def test_a_slow_rehearsal_counts_for_a_prompt_repetition(
     three.end_rehearsals()
     three.busy = {2}
     three.loop.now += pause
-    assert (three.finish("second") == Verdict(NEW)) == counts
+    assert (three.finish("second") == UpgradeDecision(NEW)) == counts
 
 
 @pytest.mark.parametrize("member", [1, 2])
@@ -170,4 +174,4 @@ def test_a_slow_rehearsal_that_fails_is_reported_once(three: Three, member: int)
     three.busy = {member}
     assert "failed its rehearsal: why" in three.finish("second").refusal
     three.failures, three.busy = {}, set()
-    assert three.finish("third") == Verdict(NEW)
+    assert three.finish("third") == UpgradeDecision(NEW)

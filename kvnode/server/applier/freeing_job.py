@@ -11,7 +11,7 @@ from dataclasses import dataclass
 
 from kvnode._core.shared.counters import READING, SharedCounters
 from kvnode.base.limits import READING_SECONDS_MAX
-from kvnode.server.applier.open_state import MustWaitError, OpenState
+from kvnode.server.applier.state_writer import FlushNeededError, StateWriter
 from kvnode.server.loop import Loop
 from kvnode.storage.disk.files import DiskFullError
 
@@ -27,7 +27,7 @@ BYTES_PER_BUSY_US = 8  # gives freeing about a sixth of a busy applier's time
 
 
 @dataclass
-class LongReads:
+class LongReadTracker:
     """Tracks the long reads on this node that freeing has to wait for."""
 
     counters: SharedCounters
@@ -57,12 +57,12 @@ class LongReads:
 
 
 @dataclass(eq=False, repr=False)
-class Freeing:
+class FreeingJob:
     """Calls `on_done` after the last slice, so that a physical compaction gets its response."""
 
-    state: OpenState
+    state: StateWriter
     loop: Loop
-    reads: LongReads
+    reads: LongReadTracker
     records_max: int
     on_done: Callable[[], None]
     small_write_at: float = -BUSY_SECONDS
@@ -102,7 +102,7 @@ class Freeing:
         commits = opened.store.commits
         try:
             more = self.state.free(min(records, self.records_max), self.reads.poll())
-        except (MustWaitError, DiskFullError):
+        except (FlushNeededError, DiskFullError):
             return True  # the next slice waits for the flusher
         self.slices += opened.store.commits - commits
         if self.slices and not more:

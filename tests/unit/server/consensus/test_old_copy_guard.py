@@ -17,7 +17,7 @@ from kvnode.net.peers.sender_check import WAS_REMOVED
 from kvnode.raft.configuration import Configuration
 from kvnode.server.bootstrap.identity import Identity, read_identity_file, write_identity
 from kvnode.server.consensus.member_links import MemberLinks
-from kvnode.server.consensus.safeguards.old_copy_guard import StartFiles, Starts
+from kvnode.server.consensus.safeguards.old_copy_guard import OldCopyGuard, StartFiles
 from kvnode.server.process import Layout
 from tests.support.faults.flipped_bits import flip
 
@@ -30,12 +30,12 @@ class Network:
     def __init__(self, folder: Path) -> None:
         self.folder = folder
         self.loop: Any = SimpleNamespace(now=0.0)
-        self.up: dict[int, Starts] = {}
+        self.up: dict[int, OldCopyGuard] = {}
         self.frames: list[tuple[int, Incoming]] = []
         self.silent = 0
         self.refused: set[int] = set()
 
-    def start(self, member: int, starts: bytes = b"1111") -> Starts:
+    def start(self, member: int, starts: bytes = b"1111") -> OldCopyGuard:
         def send(to: int, kind: int, payload: bytes, urgent: bool = False) -> bool:
             self.frames.append((to, Incoming(member, kind, payload, b"")))
             return True
@@ -55,7 +55,7 @@ class Network:
             member=member, incarnation=incarnation_after(starts), starts=starts, config=Config()
         )
         node = Mock(configuration=Configuration(tuple(map(MemberID, (1, 2, 3)))), sole=False)
-        self.up[member] = Starts(start, self.loop, node, links, StartFiles(layout))
+        self.up[member] = OldCopyGuard(start, self.loop, node, links, StartFiles(layout))
         return self.up[member]
 
     def stop(self, *members: int) -> None:

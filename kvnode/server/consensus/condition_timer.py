@@ -9,7 +9,7 @@ from math import inf
 from kvnode.server.loop import Loop
 
 
-class Delay:
+class ConditionTimer:
     """Measures whether a condition has held for `seconds`."""
 
     def __init__(self, loop: Loop, seconds: float) -> None:

@@ -15,11 +15,11 @@ from __future__ import annotations
 from kvnode.base.errors import DecodeError
 from kvnode.net.frames import ENTRY, Feed
 
-Entry = tuple[int, int, memoryview]
+EncodedEntry = tuple[int, int, memoryview]
 _FEED_HEAD = Feed.numbers
 
 
-class Pending:
+class PendingEntries:
     """The queue of one applier. `size` counts the bytes of its entries."""
 
     def __init__(self) -> None:
@@ -27,7 +27,7 @@ class Pending:
 
     def clear(self) -> None:
         """Forgets all entries and the commit index."""
-        self.entries: list[Entry] = []
+        self.entries: list[EncodedEntry] = []
         self.size = 0
         self.commit_index = 0
         self.commit_term = 0
@@ -56,7 +56,7 @@ class Pending:
         """Whether a committed entry is waiting."""
         return bool(self.entries) and self.entries[0][0] <= self.commit_index
 
-    def take(self, bytes_max: int, count_max: int | None = None) -> tuple[list[Entry], int]:
+    def take(self, bytes_max: int, count_max: int | None = None) -> tuple[list[EncodedEntry], int]:
         """Removes and returns committed entries and their size. The first may exceed the limit."""
         count = size = 0
         for index, term, data in self.entries:
@@ -73,7 +73,7 @@ class Pending:
         self.size -= size
         return batch, size
 
-    def put_back(self, batch: list[Entry]) -> None:
+    def put_back(self, batch: list[EncodedEntry]) -> None:
         """Undoes the last `take`."""
         self.entries[:0] = batch
         self.size += _size(batch)
@@ -83,7 +83,7 @@ class Pending:
         assert self.size == _size(self.entries)
 
 
-def split_entries(payload: bytes, start: int = 0) -> list[Entry]:
+def split_entries(payload: bytes, start: int = 0) -> list[EncodedEntry]:
     """Returns the entries from the offset `start` on, with their headers. Errors: DecodeError."""
     entries = []
     view = memoryview(payload)
@@ -101,5 +101,5 @@ def split_entries(payload: bytes, start: int = 0) -> list[Entry]:
     return entries
 
 
-def _size(entries: list[Entry]) -> int:
+def _size(entries: list[EncodedEntry]) -> int:
     return sum(len(data) for _, _, data in entries)

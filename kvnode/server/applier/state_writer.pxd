@@ -1,14 +1,14 @@
-"""C types for open_state.py."""
+"""C types for state_writer.py."""
 
 cimport cython
 
-from kvnode.state.debt cimport Debt
+from kvnode.state.debt cimport WorkDebt
 from kvnode.storage.flusher cimport Flusher
 
 cdef object ENTRY_CONFIGURATION, _TYPE_OFFSET
 
-cdef class OpenState:
-    cdef public Debt freeing_debt
+cdef class StateWriter:
+    cdef public WorkDebt freeing_debt
     cdef public object opened, load_machine, entries_max, members, machine
     cdef object _divided_until
 

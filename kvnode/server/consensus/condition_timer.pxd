@@ -1,10 +1,10 @@
-"""C types for delay.py."""
+"""C types for condition_timer.py."""
 
 cimport cython
 
 cdef double inf
 
-cdef class Delay:
+cdef class ConditionTimer:
     cdef object _loop
     cdef double _seconds, _due
 

@@ -5,6 +5,7 @@ The simulator replaces this class and runs the rest of the folder unchanged (tes
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from functools import partial
 from pathlib import Path
 
@@ -18,10 +19,10 @@ from kvnode.storage.layout import current_generation
 from kvnode.storage.reader_tables import ReaderTables
 from kvnode.storage.scrub import Scrubber
 from kvnode.storage.snapshot.send import SnapshotCopy
-from kvnode.storage.store import open_for_write
+from kvnode.storage.store import Opened, open_for_write
 
 
-class Outside:
+class ApplierIO:
     """The link and storage functions, bound to this node's paths and settings."""
 
     def __init__(self, start: Start) -> None:
@@ -29,10 +30,10 @@ class Outside:
         layout = start.layout
         root = Path(start.layout.state)
         self.counters = SharedCounters(layout.counters)
-        self.listen = lambda: Router(layout.applier_socket)
-        self.connect = lambda: Dealer.connect(layout.consensus_socket)
+        self.listen = partial(Router, layout.applier_socket)
+        self.connect = partial(Dealer.connect, layout.consensus_socket)
 
-        self.open_database = lambda: open_for_write(
+        self.open_database: Callable[[], Opened] = lambda: open_for_write(
             root,
             config.quota_backend_bytes,
             Policy(config.flush_interval, config.memtable_bytes, config.buffers.flush_pages),

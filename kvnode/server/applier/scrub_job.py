@@ -11,9 +11,9 @@ from dataclasses import dataclass
 from kvnode._core.shared.counters import DAMAGE
 from kvnode.base.limits import MIB
 from kvnode.net.frames import Frame
+from kvnode.server.applier.applier_io import ApplierIO
 from kvnode.server.applier.consensus_link import ConsensusLink
-from kvnode.server.applier.open_state import OpenState
-from kvnode.server.applier.outside import Outside
+from kvnode.server.applier.state_writer import StateWriter
 from kvnode.server.loop import Loop
 from kvnode.storage.scrub import Scrubber
 
@@ -26,13 +26,13 @@ PAUSE_SECONDS_MIN = 0.005
 
 
 @dataclass
-class Scrubbing:
+class ScrubJob:
     """Checks all stored data about once every `period` seconds. A small store is done sooner."""
 
-    state: OpenState
+    state: StateWriter
     loop: Loop
     consensus: ConsensusLink
-    outside: Outside
+    io: ApplierIO
     period: float
     scrubber: Scrubber | None = None
     next_pass_at: float = 0.0
@@ -48,7 +48,7 @@ class Scrubbing:
         scrubber = self.scrubber
         if scrubber is None or self._needs_new_pass(scrubber):
             rate = max(BYTES_PER_SECOND_MIN, int(self.state.machine.used_bytes() / self.period) + 1)
-            scrubber = self.scrubber = self.outside.scrubber(opened.store, rate, now)
+            scrubber = self.scrubber = self.io.scrubber(opened.store, rate, now)
             self.next_pass_at = now + self.period
         is_between_passes = scrubber.passes > 0
         findings = () if is_between_passes else scrubber.slice(now)
@@ -66,7 +66,7 @@ class Scrubbing:
             opened.flusher.release_pages()
         if self.finding_count and now >= self.report_at:
             self.report_at = now + REPORT_SECONDS
-            self.outside.counters.set(DAMAGE, self.finding_count)
+            self.io.counters.set(DAMAGE, self.finding_count)
             self.consensus.send(Frame.DAMAGED, self.last_finding.encode(errors="replace"))
         due_at = self.next_pass_at if scrubber.passes else scrubber.due_at
         pause_max = REPORT_SECONDS if self.finding_count else RELEASE_SECONDS

@@ -1,11 +1,11 @@
-"""C types for pending.py."""
+"""C types for pending_entries.py."""
 
 cimport cython
 from libc.stdint cimport uint64_t
 
 cdef object ENTRY, _FEED_HEAD
 
-cdef class Pending:
+cdef class PendingEntries:
     cdef public list entries
     cdef public Py_ssize_t size
     cdef public uint64_t commit_index, commit_term

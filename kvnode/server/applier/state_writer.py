@@ -24,8 +24,8 @@ from kvnode.net.frames import ENTRY
 from kvnode.raft.configuration import decode_change
 from kvnode.raft.types import ENTRY_CONFIGURATION
 from kvnode.server.applier import audit
-from kvnode.server.applier.pending import Entry
-from kvnode.state.debt import Debt
+from kvnode.server.applier.pending_entries import EncodedEntry
+from kvnode.state.debt import WorkDebt
 from kvnode.state.members import MemberTable
 from kvnode.state.migrations import MigrationError, migrations_between, rehearse
 from kvnode.storage.disk.files import DiskFullError
@@ -40,17 +40,17 @@ FREEING_ALLOWANCE_BYTES = 64 * KIB  # about one slice
 Result = TypeVar("Result")
 
 
-class MustWaitError(Exception):
+class FlushNeededError(Exception):
     """A transaction has changed nothing. Repeat it once the flusher lets writes go on."""
 
 
-class OpenState:
+class StateWriter:
     """All writes to the database go through `write`."""
 
     def __init__(self, opened: Opened, load_machine: Callable[[Store], Machine]) -> None:
         self.opened = opened
         self.load_machine = load_machine
-        self.freeing_debt = Debt(FREEING_ALLOWANCE_BYTES)
+        self.freeing_debt = WorkDebt(FREEING_ALLOWANCE_BYTES)
         self.entries_max: int | None = None
         """How many entries the next batch may have, after a larger one did not fit."""
         self._divided_until = 0  # the last index of that batch
@@ -67,7 +67,9 @@ class OpenState:
         """Takes over the machine of a defragmented copy that has become the database."""
         self.machine = machine
 
-    def apply(self, batch: list[Entry], respond: bool) -> tuple[list[tuple[int, bytes]], bool]:
+    def apply(
+        self, batch: list[EncodedEntry], respond: bool
+    ) -> tuple[list[tuple[int, bytes]], bool]:
         """Applies entries in one transaction.
 
         Returns the results per gateway incarnation (if `respond`), and whether the batch contained
@@ -103,7 +105,7 @@ class OpenState:
     def rehearse(self, format: int) -> str:
         """Tries the migrations up to `format`, and changes nothing. Returns why they fail, or "".
 
-        Errors: MustWaitError.
+        Errors: FlushNeededError.
         """
         table = MemberTable.decode(self.members)
         migrations = migrations_between(table, table._replace(format=format))
@@ -127,7 +129,7 @@ class OpenState:
         self,
         transaction: Callable[[Machine], Result],
         log_bytes: int = 0,
-        batch: Sequence[Entry] = (),
+        batch: Sequence[EncodedEntry] = (),
     ) -> Result:
         """Runs one transaction, which applies the `log_bytes` of `batch`.
 
@@ -135,7 +137,7 @@ class OpenState:
         keys. If it outgrows the memtable, the tables are flushed first. If it outgrows an empty
         one too, it runs directly on the database. That takes memory for each key, so with little
         memory, a batch of several entries is divided instead.
-        Errors: MustWaitError; DiskFullError, which may be retried too; other DiskErrors are fatal.
+        Errors: FlushNeededError and DiskFullError may be retried. Other DiskErrors are fatal.
         """
         store = self.opened.store
         flusher = self.opened.flusher
@@ -152,12 +154,12 @@ class OpenState:
             if flusher.unflushed_tables():
                 self.load()
                 flusher.drain()
-                raise MustWaitError from None
+                raise FlushNeededError from None
             if len(batch) > 1 and flusher.policy.has_little_memory:
                 self.entries_max = len(batch) // 2
                 self._divided_until = batch[-1][0]
                 self.load()
-                raise MustWaitError from None
+                raise FlushNeededError from None
             result = self._bypass(transaction)
         if store.commits != commits:
             flusher.committed(log_bytes)
