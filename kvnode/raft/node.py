@@ -351,9 +351,8 @@ class RaftNode(RaftState):
         if self.leader != leader:
             assert not self.leader, f"R2: {self.leader} leads this term"
             self.leader = leader
-            transitions.draw_election_ticks(
-                self
-            )  # an early campaign may have shortened the timeout
+            # An early campaign may have shortened the timeout.
+            transitions.draw_election_ticks(self)
         self.election_elapsed = 0
 
     # The work for the caller, and its completion.

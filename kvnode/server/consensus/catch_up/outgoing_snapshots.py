@@ -169,9 +169,8 @@ class OutgoingSnapshots:
             self.folder.remove_outgoing(file)  # an earlier consensus process asked for it
             return
         self.requested_file = None
-        self.next_request_at = (
-            self.now + MAKE_SECONDS
-        )  # even a good file may be too old for a member
+        # Even a good file may be too old for a member.
+        self.next_request_at = self.now + MAKE_SECONDS
         if index:
             try:
                 snapshot = self.node.snapshot_at(Index(index))

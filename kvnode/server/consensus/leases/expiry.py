@@ -98,9 +98,8 @@ class LeaseKeeper:
         self.load_at = b""  # the key at which the next slice starts
         self.listing: LeaseRequest | None = None  # the request whose ids are being listed
         self.proposed: dict[int, LeaseProposal] = {}  # by id of the batch, until it is in the log
-        self.appended: deque[tuple[int, LeaseProposal]] = (
-            deque()
-        )  # with its index, until it is applied
+        # The proposals that are in the log but not applied yet, with their indexes.
+        self.appended: deque[tuple[int, LeaseProposal]] = deque()
         self.liveness_slots = range(GATEWAY_LIVENESS, GATEWAY_LIVENESS + start.config.gateways)
 
     # --- frames ---------------------------------------------------------------------------------
