@@ -29,10 +29,10 @@ def _reset(r: RaftState, term: Term) -> None:
     r.pending_configuration_index = Index(0)
     r.uncommitted.clear()
     r.uncommitted_bytes = 0
-    _requeue_reads(r.reads)
+    requeue_reads(r.reads)
 
 
-def _requeue_reads(reads: OpenReads) -> None:
+def requeue_reads(reads: OpenReads) -> None:
     """Requeue this member's reads for the next leader. Followers resend their own."""
     for round_ in reads.rounds:
         reads.waiting.extend(round_.contexts)

@@ -23,6 +23,7 @@ from kvnode.raft.configuration import Configuration
 from kvnode.raft.errors import LogCompactedError, ProposalRefusedError
 from kvnode.raft.node import RaftNode
 from kvnode.raft.ready import Ready
+from kvnode.raft.transitions import requeue_reads
 from kvnode.raft.types import (
     APPEND_RESPONSE,
     SNAPSHOT,
@@ -199,7 +200,7 @@ class Cluster:
 
     def crash(self, member: Member, durable: int) -> None:
         self.crashes += 1
-        member.node.reads.role_changed()  # moves all unanswered reads to `waiting`
+        requeue_reads(member.node.reads)  # moves all unanswered reads to `waiting`
         for context in member.node.reads.waiting:
             self.reads.pop(context, None)
         for state in member.node.reads.answered:

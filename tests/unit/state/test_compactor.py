@@ -48,14 +48,14 @@ def test_a_period_of_one_hour():
 
 def test_a_period_above_an_hour_compacts_hourly():
     policy = periodic(24 * HOUR)
-    assert (policy.pause, policy.samples.maxlen) == (360, 241)
+    assert (policy.sample_interval, policy.samples.maxlen) == (360, 241)
     assert run(policy, 26 * HOUR + 1) == [
         (24 * 60, 1), (25 * 60, 54 * 60 + 1), (26 * 60, 114 * 60 + 1),
     ]  # fmt: skip
 
 
 def test_ten_samples_are_taken_per_period():
-    assert (periodic(5).pause, periodic(5).samples.maxlen) == (0.5, 11)
+    assert (periodic(5).sample_interval, periodic(5).samples.maxlen) == (0.5, 11)
     assert periodic(0.3).samples.maxlen == 11
 
 

@@ -48,6 +48,7 @@ from kvnode.net.frames import (
 )
 from kvnode.net.peers.peer_frames import incarnation_of
 from kvnode.net.process_sockets import Dealer, Router
+from kvnode.raft.transitions import become_follower
 from kvnode.raft.types import Role as RaftRole
 from kvnode.server.applier.pending_entries import PendingEntries
 from kvnode.server.consensus import consensus
@@ -321,7 +322,7 @@ def test_a_deposed_leader_does_not_forward_its_revocations(members: Members) -> 
         node, new = old.consensus.node, successor.get(timeout=SECONDS_MAX).consensus.node
         old.consensus.leases.term = node.term
         old.consensus.leases._propose(LeaseProposal(tagged(7), [7], True))
-        node.become_follower(new.term, new.id)
+        become_follower(node, new.term, new.id)
 
     old.call(stall_and_revoke)
     members.until(lambda: any(member.leads() for member in others))
