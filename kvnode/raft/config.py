@@ -1,9 +1,9 @@
-"""The inputs of a `Node`: limits, options, and the state recovered from the log.
+"""The inputs of a `RaftNode`: limits, options, and the state recovered from the log.
 
 Times are in ticks. The caller decides how long a tick is.
 """
 
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 from typing import Final, Protocol
 
@@ -30,12 +30,12 @@ class LogStorage(Protocol):
         """The index of the newest durable entry, or of the snapshot if no entry follows it."""
 
     def term(self, index: Index) -> Term:
-        """Return the term at `index`. Raises CompactedError below first_index - 1."""
+        """Return the term at `index`. Raises LogCompactedError below first_index - 1."""
 
     def entries(self, lo: Index, hi: Index, max_bytes: int) -> Sequence[Entry]:
         """Return entries lo .. hi - 1, up to `max_bytes` of data but at least one.
 
-        The entries own their data. Raises CompactedError if `lo` is below first_index.
+        The entries own their data. Raises LogCompactedError if `lo` is below first_index.
         """
 
 
@@ -48,7 +48,7 @@ class Randomness(Protocol):
 
 
 @dataclass(slots=True)
-class NodeConfig:
+class RaftConfig:
     """The settings and initial state of a node.
 
     The hard state, configuration and snapshot fields come from the log, and `applied` comes from
@@ -67,6 +67,8 @@ class NodeConfig:
     snapshot_index: Index = _NO_INDEX
     snapshot_term: Term = _NO_TERM
     applied: Index = _NO_INDEX
+    # Returns a true value while a client of this member waits for every commit.
+    clients_wait: Callable[[], object] = lambda: True
     election_ticks: int = 10
     heartbeat_ticks: int = 1
     pre_vote: bool = True

@@ -14,12 +14,12 @@ Invariants, asserted:
 from collections.abc import Sequence
 
 from kvnode.base.ids import Index, MemberID, Term
-from kvnode.raft import reads
+from kvnode.raft import reads, transitions
 from kvnode.raft.configuration import apply_change
-from kvnode.raft.errors import CompactedError, MessageError, OverloadedError, TransferringError
+from kvnode.raft.errors import LogCompactedError, MessageError, OverloadedError, TransferringError
 from kvnode.raft.progress import PROBE, REPLICATE, SNAPSHOT, Progress
 from kvnode.raft.quorum import majority_value
-from kvnode.raft.state import Raft
+from kvnode.raft.state import RaftState
 from kvnode.raft.types import (
     APPEND,
     APPEND_RESPONSE,
@@ -37,7 +37,7 @@ from kvnode.raft.types import (
 # The leader appends and sends.
 
 
-def append(r: Raft, data: bytes) -> tuple[Index, Term]:
+def append(r: RaftState, data: bytes) -> tuple[Index, Term]:
     """Append a proposal to the leader's log, or raise ProposalRefusedError."""
     if r.transferee or not r.is_voter():
         raise TransferringError(f"leadership is going to member {r.transferee}")
@@ -50,7 +50,7 @@ def append(r: Raft, data: bytes) -> tuple[Index, Term]:
     return index, r.term
 
 
-def replicate(r: Raft) -> bool:
+def replicate(r: RaftState) -> bool:
     """Send every follower the entries it lacks, as far as its window allows.
 
     A new commit index travels with those entries. It gets an APPEND of its own only if the
@@ -58,11 +58,13 @@ def replicate(r: Raft) -> bool:
     to follow. In the other cases it is delayed until the next entry or `send_commit`.
     Return whether all followers are in the state REPLICATE.
     """
-    last, committed, steady = r.log.last_index, r.log.committed, True
+    last = r.log.last_index
+    committed = r.log.committed
+    all_replicate = True
     r.commit_delayed = False
     for member, progress in r.progress.items():
         if progress.state != REPLICATE:
-            steady = False
+            all_replicate = False
         if progress.state == SNAPSHOT:
             continue
         while not progress.paused and (progress.next <= last or progress.state == PROBE):
@@ -72,10 +74,10 @@ def replicate(r: Raft) -> bool:
             send_append(r, member, progress, CONTEXT_COMMIT)
         elif progress.lacks_commit(committed):
             r.commit_delayed = True
-    return steady
+    return all_replicate
 
 
-def send_commit(r: Raft) -> None:
+def send_commit(r: RaftState) -> None:
     """Send the commit index to the followers that lack it."""
     r.commit_delayed = False
     for member, progress in r.progress.items():
@@ -83,14 +85,15 @@ def send_commit(r: Raft) -> None:
             send_append(r, member, progress, CONTEXT_COMMIT)
 
 
-def send_append(r: Raft, member: MemberID, progress: Progress, context: int = 0) -> bool:
+def send_append(r: RaftState, member: MemberID, progress: Progress, context: int = 0) -> bool:
     """Send one APPEND, and return whether it carried entries.
 
     It is empty if the window is full or there are no new entries. If the entries have been
     compacted, a snapshot is requested instead. A probe is repeated until it is answered, which
     takes long on a slow link. So it carries no entry but the empty one that starts the term.
     """
-    log, previous = r.log, Index(progress.next - 1)
+    log = r.log
+    previous = Index(progress.next - 1)
     entries: Sequence[Entry] = ()
     try:
         log_term = log.term(previous)
@@ -98,10 +101,10 @@ def send_append(r: Raft, member: MemberID, progress: Progress, context: int = 0)
             if progress.next <= log.last_index and not progress.window_full():
                 entries = log.entries(progress.next, r.config.message_bytes_max)
         elif progress.next == r.term_first_index:
-            entries = log.entries(progress.next, 0)[:1]
+            entries = log.entries(progress.next, max_bytes=0)[:1]
         elif progress.next < min(log.tail_first, log.storage.first_index):
-            raise CompactedError(f"entry {progress.next} is no longer in the log")
-    except CompactedError:
+            raise LogCompactedError(f"entry {progress.next} is no longer in the log")
+    except LogCompactedError:
         # An unresponsive member would not receive the snapshot either.
         if progress.recent_active:
             progress.become_snapshot()
@@ -120,9 +123,8 @@ def send_append(r: Raft, member: MemberID, progress: Progress, context: int = 0)
             context=0 if entries else context,
         )
     )
-    progress.sent(len(entries), data_bytes(entries))
-    if progress.sent_commit < log.committed:
-        progress.sent_commit = log.committed
+    progress.on_append_sent(len(entries), data_bytes(entries))
+    progress.on_commit_sent(log.committed)
     return bool(entries)
 
 
@@ -140,15 +142,16 @@ def check_append(message: Message) -> None:
         raise MessageError(f"APPEND from {message.sender}: entry newer than its term")
 
 
-def on_append(r: Raft, message: Message) -> None:
+def on_append(r: RaftState, message: Message) -> None:
     """Append the entries, and acknowledge them once they are durable (R5).
 
     A CONTEXT_COMMIT message gets a response only if it does not match the log. With single writes
     there can be one such message per entry, so responses would double the leader's work.
     """
-    if r.withheld:
+    if r.in_quarantine:
         return
-    log, last = r.log, message.index
+    log = r.log
+    last = message.index
     if last < log.committed:
         acknowledge(r, message.sender, log.committed)
     elif log.matches(last, message.log_term):
@@ -166,7 +169,7 @@ def on_append(r: Raft, message: Message) -> None:
         )
 
 
-def acknowledge(r: Raft, leader: MemberID, index: Index) -> None:
+def acknowledge(r: RaftState, leader: MemberID, index: Index) -> None:
     """Acknowledge the entries up to `index` as soon as they are durable."""
     response = Message(
         APPEND_RESPONSE,
@@ -175,7 +178,7 @@ def acknowledge(r: Raft, leader: MemberID, index: Index) -> None:
         r.term,
         index,
         commit=r.durable_commit,
-        context=CONTEXT_CLIENTS_WAIT if r.clients_wait else 0,
+        context=CONTEXT_CLIENTS_WAIT if r.config.clients_wait() else 0,
     )
     if index <= r.log.persisted:
         r.send(response)
@@ -186,24 +189,25 @@ def acknowledge(r: Raft, leader: MemberID, index: Index) -> None:
 # The leader counts the responses.
 
 
-def on_append_response(r: Raft, message: Message) -> None:
+def on_append_response(r: RaftState, message: Message) -> None:
     """Handle a follower's acknowledgement or rejection of an APPEND or a snapshot."""
-    log, member, index = r.log, message.sender, message.index
+    log = r.log
+    member = message.sender
+    index = message.index
     progress = r.progress[member]
-    progress.recent_active = True
-    if progress.known_commit < message.commit:
-        progress.known_commit = message.commit
+    progress.on_response(message.commit)
     if message.reject:
         _on_rejection(r, message, progress)
         return
     if index > log.last_index:
         raise MessageError(f"P3: {member} acknowledged {index}, never sent")
-    progress.clients_wait = message.context == CONTEXT_CLIENTS_WAIT
+    progress.on_append_accepted(clients_wait=message.context == CONTEXT_CLIENTS_WAIT)
     advanced = progress.maybe_update(index)
-    if not advanced and not (progress.state == PROBE and progress.match == index):
+    answers_probe = progress.state == PROBE and progress.match == index
+    if not advanced and not answers_probe:
         return
     if progress.state == REPLICATE:
-        progress.acknowledged(index)
+        progress.free_window(index)
     elif progress.state == PROBE:
         progress.become_replicate()
     elif progress.match + 1 >= log.storage.first_index:
@@ -216,7 +220,7 @@ def on_append_response(r: Raft, message: Message) -> None:
         r.send_to(member, TIMEOUT_NOW)
 
 
-def _on_rejection(r: Raft, message: Message, progress: Progress) -> None:
+def _on_rejection(r: RaftState, message: Message, progress: Progress) -> None:
     """Probe again at the last position where the two logs can match."""
     probe_at = message.hint
     if message.log_term:
@@ -225,19 +229,17 @@ def _on_rejection(r: Raft, message: Message, progress: Progress) -> None:
         send_append(r, message.sender, progress)
 
 
-def durable_on_quorum(r: Raft) -> Index:
+def durable_on_quorum(r: RaftState) -> Index:
     """Return the highest index that is durable on a majority of the voters."""
     own = r.log.persisted
     if r.sole:
         return own
-    return Index(
-        majority_value(
-            [own if voter == r.id else r.progress[voter].match for voter in r.configuration.voters]
-        )
-    )
+    voters = r.configuration.voters
+    durable = [own if voter == r.id else r.progress[voter].match for voter in voters]
+    return Index(majority_value(durable))
 
 
-def maybe_commit(r: Raft) -> None:
+def maybe_commit(r: RaftState) -> None:
     """Commit the entries that are durable on a quorum. Repeat if that changes the quorum."""
     log = r.log
     while r.role == LEADER and log.committed < log.last_index:
@@ -251,7 +253,7 @@ def maybe_commit(r: Raft) -> None:
 # Every member commits.
 
 
-def commit_to(r: Raft, index: Index) -> None:
+def commit_to(r: RaftState, index: Index) -> None:
     """Raise the commit index, and enact the configuration changes that it covers."""
     log = r.log
     log.commit_to(index)
@@ -261,23 +263,23 @@ def commit_to(r: Raft, index: Index) -> None:
         r.uncommitted_bytes -= r.uncommitted.popleft()[1]
 
 
-def _enact_next_change(r: Raft) -> None:
+def _enact_next_change(r: RaftState) -> None:
     """Put a committed change into effect. `membership` has the rules."""
     index, change = r.log.changes.popleft()
     if index <= r.configuration_index:  # a snapshot has brought a newer configuration
         return
-    r.set_configuration(apply_change(r.configuration, change), index)
+    transitions.set_configuration(r, apply_change(r.configuration, change), index)
     if r.role == LEADER:
         for member, progress in r.progress.items():  # a removed member is still among these
             if progress.state != SNAPSHOT:
                 send_append(r, member, progress)
-        r.track_members()
+        transitions.track_members(r)
         reads.finish_rounds(r)  # a leader that is now alone gets no more responses
         if r.transferee not in r.configuration.voters:
             r.transferee = NO_MEMBER
 
 
-def trim_tail(r: Raft) -> None:
+def trim_tail(r: RaftState) -> None:
     """Drop the durable entries from memory that no follower is about to need."""
     keep_after: int = r.log.persisted
     for progress in r.progress.values():

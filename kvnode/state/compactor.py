@@ -1,7 +1,7 @@
 """Automatic compaction: decides when to compact and up to which revision.
 
-This module does no I/O. server/gateway/maintenance/auto_compaction passes in the time (seconds of a monotonic clock)
-and the current revision, and proposes the compaction.
+This module does no I/O. server/gateway/maintenance/auto_compaction passes in the time (seconds of a
+monotonic clock) and the current revision, and proposes the compaction.
 
 Periodic mode keeps a period P. It samples the revision every min(P, 1 h) / 10 and compacts to the
 oldest sample, which is between P and 1.1 P old. The first compaction is after P, and later ones
@@ -33,45 +33,45 @@ SIZE_EVERY_SECONDS = 60.0
 NEVER = float("inf")
 
 
-class Periodic:
+class PeriodicCompactor:
     """Keeps the history of a period. Call `wake` at the time `due`."""
 
     def __init__(self, period: float, now: float, revision: int, every: float = HOUR) -> None:
         assert period > 0
-        self.every = min(period, every)
-        self.pause = self.every / SAMPLES
+        self.compact_interval = min(period, every)
+        self.sample_interval = self.compact_interval / SAMPLES
         # Rounded, because 0.3 / 0.03 is less than 10 in floating point.
-        self.samples = deque([revision], maxlen=int(round(period / self.pause, 6)) + 1)
-        self.wait = period
-        self.last_good = now
+        self.samples = deque([revision], maxlen=int(round(period / self.sample_interval, 6)) + 1)
+        self.wait_seconds = period  # between the last compaction and the next
+        self.compacted_at = now
         self.last_revision = 0
-        self.due = now + self.pause
+        self.due = now + self.sample_interval
 
     def wake(self, now: float, revision: int, leading: bool) -> int | None:
         """Returns a revision to compact to, or None."""
         oldest = self.samples[0]
-        # Timers may fire a little early, so allow 1% of a pause.
-        early = now - self.last_good < self.wait - self.pause / 100
+        # Timers may fire a little early, so allow 1% of the time between samples.
+        early = now - self.compacted_at < self.wait_seconds - self.sample_interval / 100
         if not leading or early or oldest == self.last_revision:
             self._sample(now, revision)
             return None
-        self.wait = self.every
+        self.wait_seconds = self.compact_interval
         self.due = NEVER
         return oldest
 
     def done(self, now: float, revision: int, good: bool) -> None:
         """Reports whether the store is now compacted to the revision that `wake` returned."""
         if good:
-            self.last_good = now
+            self.compacted_at = now
             self.last_revision = self.samples[0]
         self._sample(now, revision)
 
     def _sample(self, now: float, revision: int) -> None:
         self.samples.append(revision)
-        self.due = now + self.pause
+        self.due = now + self.sample_interval
 
 
-class ByRevision:
+class RevisionCompactor:
     """Keeps a number of revisions."""
 
     def __init__(self, kept: int, now: float) -> None:
@@ -82,7 +82,7 @@ class ByRevision:
         self.due = now + REVISION_SECONDS
 
     def wake(self, now: float, revision: int, leading: bool) -> int | None:
-        """See Periodic.wake."""
+        """See PeriodicCompactor.wake."""
         wanted = revision - self.kept
         if not leading or wanted <= 0 or wanted == self.last_revision:
             self.due = now + REVISION_SECONDS
@@ -92,13 +92,13 @@ class ByRevision:
         return wanted
 
     def done(self, now: float, revision: int, good: bool) -> None:
-        """See Periodic.done."""
+        """See PeriodicCompactor.done."""
         if good:
             self.last_revision = self.requested
         self.due = now + REVISION_SECONDS
 
 
-Compactor = Periodic | ByRevision
+Compactor = PeriodicCompactor | RevisionCompactor
 
 
 def compactor(mode: str, kept: float, now: float, revision: int) -> Compactor | None:
@@ -106,5 +106,7 @@ def compactor(mode: str, kept: float, now: float, revision: int) -> Compactor | 
     if not kept:
         return None
     if mode == "size":
-        return Periodic(SIZE_KEPT_SECONDS, now, revision, SIZE_EVERY_SECONDS)
-    return Periodic(kept, now, revision) if mode == "periodic" else ByRevision(int(kept), now)
+        return PeriodicCompactor(SIZE_KEPT_SECONDS, now, revision, SIZE_EVERY_SECONDS)
+    if mode == "periodic":
+        return PeriodicCompactor(kept, now, revision)
+    return RevisionCompactor(int(kept), now)

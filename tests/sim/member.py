@@ -29,7 +29,7 @@ from kvnode.config.node_config import Config
 from kvnode.net.frames import Hello
 from kvnode.net.peers.peer_frames import START_BYTES, incarnation_after
 from kvnode.raft.errors import LogLostError
-from kvnode.raft.node import Node
+from kvnode.raft.node import RaftNode
 from kvnode.raft.ready import Ready
 from kvnode.server.consensus import startup
 from kvnode.server.consensus.consensus import Consensus, create_consensus
@@ -63,7 +63,7 @@ class MemberRandom(Random):
     member: Member
 
 
-class CheckedNode(Node):
+class CheckedNode(RaftNode):
     """A Raft node that passes every Ready to the simulator's checks."""
 
     @property
@@ -72,20 +72,24 @@ class CheckedNode(Node):
         assert isinstance(random, MemberRandom)
         return random.member
 
+    def tick(self) -> None:
+        self.member.consensus.check()
+        super().tick()
+
     def ready(self) -> Ready | None:
         ready = super().ready()
         if ready is not None:
             self.member.sim.checks.on_ready(self.member, ready)
         return ready
 
-    def withhold(self, withheld: bool) -> None:
-        if withheld and not self.withheld:
-            self.member.sim.checks.on_withheld(self.member)
-        super().withhold(withheld)
+    def set_quarantine(self, in_quarantine: bool) -> None:
+        if in_quarantine and not self.in_quarantine:
+            self.member.sim.checks.on_quarantine(self.member)
+        super().set_quarantine(in_quarantine)
 
 
 class Space:
-    """Replaces `storage/disk/disk_space` for the log's disk, which is either empty or nearly full."""
+    """Replaces `DiskSpace` for the log's disk, which is either empty or nearly full."""
 
     path = "a disk in memory"
     reserve = 6 << 10  # while it is short, consensus refuses proposals above 96 bytes
@@ -107,7 +111,7 @@ class Space:
 
 
 class StartFiles:
-    """Replaces `server/consensus/safeguards/old_copy_guard.StartFiles`. It loses fences: safety must not need them."""
+    """Replaces `old_copy_guard.StartFiles`. It loses fences: safety must not need them."""
 
     def __init__(self, member: Member) -> None:
         self.member = member
@@ -131,11 +135,12 @@ class StartFiles:
         pass
 
 
-class Outside:
-    """Replaces `server/consensus/startup.Outside`."""
+class ConsensusIO:
+    """Replaces `server/consensus/startup.ConsensusIO`."""
 
     def __init__(self, member: Member) -> None:
         self.member = member
+        self.counters = member.counters
         self.disk = member.disk
         self.random = MemberRandom(f"{member.sim.world.seed}/{member.id}/{member.starts}")
         self.random.member = member
@@ -205,7 +210,7 @@ class Member:
     # --- properties -----------------------------------------------------------------------------
 
     @property
-    def node(self) -> Node:
+    def node(self) -> RaftNode:
         return self.consensus.node
 
     @property
@@ -278,20 +283,20 @@ class Member:
         """Creates the gateway, and starts consensus from the contents of the disk."""
         start = self.start_parameters()
         self.gateway = Gateway(self, start)
-        with mock.patch.object(startup, "Node", CheckedNode):
+        with mock.patch.object(startup, "RaftNode", CheckedNode):
             self.consensus = consensus = create_consensus(
                 start,
                 self.loop,
                 self.server,
                 hello,
-                Outside(self),  # type: ignore[arg-type]
+                ConsensusIO(self),  # type: ignore[arg-type]
             )
         node = consensus.node
         assert isinstance(node, CheckedNode)
         node.config = dataclasses.replace(node.config, **self.sim.options)  # type: ignore[arg-type]
         consensus.entries.small_bytes = self.sim.small_bytes
         consensus.applier.backlog_max = BACKLOG_BYTES
-        consensus.snapshots.chunk_bytes = CHUNK_BYTES
+        consensus.outgoing_snapshots.chunk_bytes = CHUNK_BYTES
         kept = consensus.retention
         kept.tail_bytes = self.sim.world.random.choice([0, LOG_KEPT_BYTES])
         kept.lagging_bytes = kept.kept_bytes = 2 * LOG_KEPT_BYTES

@@ -23,6 +23,7 @@ from collections.abc import Callable
 from dataclasses import dataclass, field
 from enum import Enum, auto
 from functools import partial
+from operator import attrgetter
 
 from kvnode._core.shared import metrics
 from kvnode.base.codes import Code
@@ -31,11 +32,11 @@ from kvnode.base.failpoint import hit
 from kvnode.base.limits import MIB
 from kvnode.net.frames import Fetch, Frame
 from kvnode.server.applier.consensus_link import ConsensusLink
-from kvnode.server.applier.freeing import RECORDS
-from kvnode.server.applier.open_state import MustWaitError, OpenState
-from kvnode.server.applier.pending import split_entries
+from kvnode.server.applier.freeing_job import RECORDS
+from kvnode.server.applier.pending_entries import split_entries
+from kvnode.server.applier.state_writer import FlushNeededError, StateWriter
 from kvnode.server.loop import Loop
-from kvnode.state.debt import Debt
+from kvnode.state.debt import WorkDebt
 from kvnode.storage.disk.files import DiskFullError
 from kvnode.storage.generation import GenerationBuilder, Retired
 from kvnode.storage.store import Opened
@@ -62,7 +63,7 @@ def retire(loop: Loop, retired: Retired, then: Callable[[], None] = lambda: None
     loop.after(POLL_SECONDS, poll)
 
 
-class Phase(Enum):
+class DefragPhase(Enum):
     """The steps of a defragmentation, in their order. A failure leads back to IDLE."""
 
     IDLE = auto()
@@ -78,51 +79,65 @@ class Phase(Enum):
 class Defragmenter:
     """Runs one defragmentation at a time. Requests that arrive during it share its result."""
 
-    state: OpenState
+    state: StateWriter
     loop: Loop
     consensus: ConsensusLink
     new_builder: Callable[[Opened, int], GenerationBuilder]
     on_switched: Callable[[], None]
     is_freeing: Callable[[], bool]
     waiting: list[Callable[[Code, bytes], None]] = field(default_factory=list)
-    phase: Phase = Phase.IDLE
+    phase: DefragPhase = DefragPhase.IDLE
     attempt: int = 0  # counts the flushes that were requested
     builder: GenerationBuilder | None = None  # from COPYING to FINISHING
-    new: OpenState | None = None  # the copy, in CATCHING_UP and FINISHING
+    copy: StateWriter | None = None  # in CATCHING_UP and FINISHING
     started_us: int = 0
-    debt: Debt = field(default_factory=partial(Debt, ALLOWANCE_BYTES))
+    debt: WorkDebt = field(default_factory=partial(WorkDebt, ALLOWANCE_BYTES))
     copied_bytes: int = 0  # the part of the copy that has paid the debt
     copied_at: float = 0.0
     fetching_to: int = 0  # the last index of the latest FETCH
     reclaim_at: float = 0.0
 
+    # True during a build. Every put asks, and attrgetter needs no Python call.
+    wants_turn = property(attrgetter("builder"))
+
+    def keep_from(self, flushed: int) -> int:
+        """Returns the index from which the log is needed, given the database's last flush."""
+        return flushed if self.builder is None else min(flushed, self.builder.keep_from)
+
     def charge(self, log_bytes: int) -> None:
         """Records that entries were applied, which the running build has to apply too."""
         self.debt.charge(log_bytes)
 
-    def goes_first(self) -> bool:
-        """Returns whether writes must wait for the running build."""
+    def update_debt(self) -> None:
+        """Credits the progress of the copier, or cancels the debt if the copy's flush hangs."""
         assert self.builder is not None
-        if self.new is None:
+        if self.copy is None:
             least = int((self.loop.now - self.copied_at) * COPY_BYTES_PER_SECOND_MIN)
             paid = max(self.builder.copied_bytes() - self.copied_bytes, least)
             self.copied_bytes += paid
             self.copied_at = self.loop.now
             self.debt.pay(paid)
-        elif self.new.opened.flusher.hangs():
+        elif self.copy.opened.flusher.hangs():
             self.debt.clear()
-            self.phase = Phase.CATCHING_UP
-        return self.phase is Phase.FINISHING or self.debt.is_due
+            self.phase = DefragPhase.CATCHING_UP
+
+    def blocks_writes(self) -> bool:
+        """Returns whether writes must wait for the running build."""
+        return self.phase is DefragPhase.FINISHING or self.debt.is_due
 
     def request(self, done: Callable[[Code, bytes], None]) -> None:
         """Calls `done(code, text)` when a compact copy is in use or the attempt has failed."""
         self.waiting.append(done)
-        if self.phase is Phase.IDLE:
+        if self.phase is DefragPhase.IDLE:
             self._start_next()
 
     def reclaim_space(self) -> None:
         """Starts a defragmentation if invariant 7 allows it and the copy fits."""
-        if self.phase is not Phase.IDLE or self.is_freeing() or self.loop.now < self.reclaim_at:
+        if (
+            self.phase is not DefragPhase.IDLE
+            or self.is_freeing()
+            or self.loop.now < self.reclaim_at
+        ):
             return
         database = self.state.opened.flusher.database
         space = database.space
@@ -135,26 +150,26 @@ class Defragmenter:
             self.request(lambda code, text: None)
 
     def _start_next(self) -> None:
-        self.phase = Phase.IDLE
+        self.phase = DefragPhase.IDLE
         flusher = self.state.opened.flusher
-        flusher.retiring_bytes = 0
+        flusher.on_retired()
         if not self.waiting:
             return
         if flusher.is_blocked():
             self._finish(Code.NO_SPACE, str(flusher.disk_full or "the disk is full"))
             return
         if self.is_freeing() and not flusher.database.space.fits(self.state.machine.used_bytes()):
-            self.phase = Phase.FREEING
+            self.phase = DefragPhase.FREEING
             self.loop.after(POLL_SECONDS, self._start_next)
             return
         self.started_us = self.loop.clock_us()
         metrics.DEFRAG_RUNNING.set(1)
-        self.phase = Phase.FLUSHING
+        self.phase = DefragPhase.FLUSHING
         self.attempt += 1
         flusher.request(partial(self._on_flushed, self.attempt))
 
     def _on_flushed(self, attempt: int) -> None:
-        if self.phase is not Phase.FLUSHING or attempt != self.attempt:
+        if self.phase is not DefragPhase.FLUSHING or attempt != self.attempt:
             return  # that attempt was abandoned
         try:
             self.builder = self.new_builder(self.state.opened, COPY_BYTES_PER_SECOND)
@@ -162,7 +177,7 @@ class Defragmenter:
             code = Code.NO_SPACE if isinstance(error, DiskError) else Code.UNAVAILABLE
             self._finish(code, str(error))
             return
-        self.phase = Phase.COPYING
+        self.phase = DefragPhase.COPYING
         self.copied_bytes = 0
         self.copied_at = self.loop.now
         self.loop.add(self.builder.fileno(), self._on_copied)
@@ -180,25 +195,26 @@ class Defragmenter:
             self._finish(Code.UNAVAILABLE, str(error))
             return
         hit("defrag-copied")
-        self.new = OpenState(opened, self.state.load_machine)
-        self.phase = Phase.CATCHING_UP
-        self.debt.clear()  # what the copier did ahead does not help the copy to catch up
+        self.copy = StateWriter(opened, self.state.load_machine)
+        self.phase = DefragPhase.CATCHING_UP
+        self.debt.clear()  # the copier's credit does not help the copy to catch up
         self.catch_up()
 
     def catch_up(self) -> None:
         """Requests the entries that the copy lacks, or switches to it if it has them all."""
-        if self.new is None:
+        if self.copy is None:
             return
-        applied, target = self.new.machine.applied_index, self.state.machine.applied_index
-        self.new.opened.flusher.poll()
-        if self.new.opened.flusher.disk_full:
-            self.abandon(str(self.new.opened.flusher.disk_full), Code.NO_SPACE)
+        applied = self.copy.machine.applied_index
+        target = self.state.machine.applied_index
+        self.copy.opened.flusher.poll()
+        if self.copy.opened.flusher.disk_full:
+            self.abandon(str(self.copy.opened.flusher.disk_full), Code.NO_SPACE)
         elif applied == target:
-            self._switch(self.new)
-        elif self.new.opened.flusher.must_wait():
+            self._switch(self.copy)
+        elif self.copy.opened.flusher.must_wait():
             self.loop.after(FLUSH_POLL_SECONDS, self.catch_up)
-        elif self.new.freeing_debt.is_due:
-            self._write(partial(self.new.free, RECORDS, self.state.machine.freed_revision))
+        elif self.copy.freeing_debt.is_due:
+            self._try_write(partial(self.copy.free, RECORDS, self.state.machine.freed_revision))
             self.loop.after(0, self.catch_up)
         else:
             self.fetching_to = target
@@ -206,39 +222,41 @@ class Defragmenter:
 
     def on_fetched(self, payload: bytes) -> None:
         """Applies a chunk of log entries to the copy."""
-        if self.new is None:
+        if self.copy is None:
             return
         if not payload:
             self.abandon("the log no longer has the entries that the copy needs: try again")
             return
         entries = split_entries(payload)
         first_index, _, _ = entries[0]
-        if first_index != self.new.machine.applied_index + 1:
+        if first_index != self.copy.machine.applied_index + 1:
             return
         target = self.state.machine.applied_index
-        if batch := [entry for entry in entries[: self.new.entries_max] if entry[0] <= target]:
-            if self._write(partial(self.new.apply, batch, respond=False)):
+        entries = entries[: self.copy.entries_max]
+        batch = [(index, term, data) for index, term, data in entries if index <= target]
+        if batch:
+            if self._try_write(partial(self.copy.apply, batch, respond=False)):
                 self.debt.pay(sum(len(data) for _, _, data in batch))
                 last_index, _, _ = batch[-1]
                 if last_index >= self.fetching_to:
-                    self.phase = Phase.FINISHING
+                    self.phase = DefragPhase.FINISHING
             hit("defrag-caught")
         self.catch_up()
 
-    def _write(self, change: Callable[[], object]) -> bool:
+    def _try_write(self, change: Callable[[], object]) -> bool:
         """Changes the copy. Returns False if the build has ended, or must repeat the change."""
         try:
             change()
-        except MustWaitError:
+        except FlushNeededError:
             return False
         except DiskFullError as error:
             self.abandon(str(error), Code.NO_SPACE)
             return False
         return True
 
-    def _switch(self, new: OpenState) -> None:
+    def _switch(self, copy: StateWriter) -> None:
         assert self.builder is not None
-        assert new.machine.state_hash == self.state.machine.state_hash, "the copy has diverged"
+        assert copy.machine.state_hash == self.state.machine.state_hash, "the copy has diverged"
         fields = {"generation": self.builder.number, "live-bytes": self.state.machine.used_bytes()}
         old_bytes = self.state.machine.used_bytes()
         old_bytes += self.state.opened.flusher.database.reusable_bytes()
@@ -249,27 +267,27 @@ class Defragmenter:
             self.abandon(str(error), Code.NO_SPACE)
             return
         hit("defrag-switched")
-        self.state.opened.flusher.retiring_bytes = old_bytes
-        self.state.machine = new.machine
+        self.state.opened.flusher.on_retiring(old_bytes)
+        self.state.on_switched(copy.machine)
         self.on_switched()
         log.info("defragmented", extra={"fields": fields})
         metrics.DEFRAG_TIME.observe((self.loop.clock_us() - self.started_us) * 1000)
-        self._finish(Code.OK, "", next_phase=Phase.RETIRING)
+        self._finish(Code.OK, "", next_phase=DefragPhase.RETIRING)
 
     def abandon(self, why: str, code: Code = Code.UNAVAILABLE) -> None:
         """Cancels a running build. Requests that wait for a build to start keep waiting."""
-        if self.phase in (Phase.IDLE, Phase.FREEING, Phase.RETIRING):
+        if self.phase in (DefragPhase.IDLE, DefragPhase.FREEING, DefragPhase.RETIRING):
             return
         if self.builder is not None:
-            if self.phase is Phase.COPYING:
+            if self.phase is DefragPhase.COPYING:
                 self.loop.remove(self.builder.fileno())
-            self.new = None
+            self.copy = None
             self.builder.abandon()
         self._finish(code, why)
 
-    def _finish(self, code: Code, text: str, next_phase: Phase = Phase.IDLE) -> None:
+    def _finish(self, code: Code, text: str, next_phase: DefragPhase = DefragPhase.IDLE) -> None:
         self.phase = next_phase
-        self.builder = self.new = None
+        self.builder = self.copy = None
         self.debt.clear()
         metrics.DEFRAG_RUNNING.set(0)
         while self.waiting:

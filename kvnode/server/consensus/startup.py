@@ -9,8 +9,10 @@ from __future__ import annotations
 import logging
 import random
 from collections.abc import Callable
+from functools import partial
 from pathlib import Path
 
+from kvnode._core.shared.counters import WAITING, SharedCounters
 from kvnode._core.storage.layered_store import LayeredStore
 from kvnode.base.errors import REPLACE_MEMBER, CorruptionError
 from kvnode.base.ids import Index, MemberID, Term
@@ -21,16 +23,16 @@ from kvnode.net.frames import QUARANTINED, Frame, Hello, Role
 from kvnode.net.link import Endpoint, Message
 from kvnode.net.peers.peer_endpoints import PeerEndpoints
 from kvnode.net.peers.peer_sockets import PeerSockets
-from kvnode.raft.config import NodeConfig
+from kvnode.raft.config import RaftConfig
 from kvnode.raft.configuration import (
     Configuration,
     decode_configuration,
     encode_configuration,
 )
-from kvnode.raft.errors import CompactedError
-from kvnode.raft.node import Node
+from kvnode.raft.errors import LogCompactedError
+from kvnode.raft.node import RaftNode
 from kvnode.raft.types import Entry, HardState
-from kvnode.server.consensus.membership import first_table
+from kvnode.server.consensus.founders import first_table
 from kvnode.server.consensus.safeguards.old_copy_guard import StartFiles
 from kvnode.server.loop import Loop
 from kvnode.server.offline.quorum_recovery import become_sole_member, is_sole_member
@@ -47,7 +49,7 @@ from kvnode.storage.store import open_for_read
 log = logging.getLogger("consensus")
 
 
-class LogReader:
+class RaftLogStorage:
     """Adapts `Log` to Raft's `LogStorage`."""
 
     def __init__(self, wal: Log) -> None:
@@ -64,20 +66,21 @@ class LogReader:
     def term(self, index: Index) -> Term:
         term = self._wal.term(index)
         if term is None:
-            raise CompactedError(f"entry {index} is no longer in the log")
+            raise LogCompactedError(f"entry {index} is no longer in the log")
         return Term(term)
 
     def entries(self, lo: Index, hi: Index, max_bytes: int) -> list[Entry]:
         if lo < self._wal.first_index:
-            raise CompactedError(f"entry {lo} is no longer in the log")
+            raise LogCompactedError(f"entry {lo} is no longer in the log")
         return [Entry._make(entry) for entry in self._wal.entries(lo, hi, max_bytes)]
 
 
-class Outside:
+class ConsensusIO:
     """The disks, sockets, clock and randomness that consensus uses. The simulator replaces them."""
 
     def __init__(self, start: Start) -> None:
         self.start = start
+        self.counters = SharedCounters(start.layout.counters)
         self.disk: Disk = RealDisk()  # of the log
         self.random = random.Random(random_u64())
         self.wall_us = wall_us
@@ -96,8 +99,9 @@ class Outside:
         return StartFiles(self.start.layout)
 
     def read_database(self) -> LayeredStore:
-        """Opens the current database read-only."""
-        layout, quota_bytes = self.start.layout, self.start.config.quota_backend_bytes
+        """Open the current database read-only."""
+        layout = self.start.layout
+        quota_bytes = self.start.config.quota_backend_bytes
         return open_for_read(layout.state, layout.memtables, quota_bytes, layout.run)[0]
 
     def peers(self) -> PeerSockets:
@@ -131,10 +135,12 @@ def wait_for_applier(
     loop.add_source(server, receive)
 
 
-def open_log(start: Start, hello: Hello, outside: Outside) -> Log:
+def open_log(start: Start, hello: Hello, io: ConsensusIO) -> Log:
     """Open or create the log. Raises CorruptionError if it does not reach the applied index."""
-    path, applied, disk = start.layout.wal, hello.applied_index, outside.disk
-    segment_bytes = outside.space().segment_bytes(start.config.wal_segment_bytes)
+    path = start.layout.wal
+    applied = hello.applied_index
+    disk = io.disk
+    segment_bytes = io.space().segment_bytes(start.config.wal_segment_bytes)
     if Log.exists(disk, path):
         if hello.flags & QUARANTINED:  # The damage may hide how far the database had come.
             applied = max(applied, index_before_log(disk, path))
@@ -146,47 +152,49 @@ def open_log(start: Start, hello: Hello, outside: Outside) -> Log:
             member_id=start.member,
             segment_bytes=segment_bytes,
         )
-    elif applied or outside.start_files().load():
+    elif applied or io.start_files().load():
         raise CorruptionError(
             f"this member has run before, but there is no log: mount its disk, or {REPLACE_MEMBER}",
             path,
         )
     else:
         # A joining member gets its first configuration from the leader.
-        voters = () if start.joined else tuple(MemberID(f.id) for f in start.founders)
+        voters = () if start.joined else tuple(MemberID(row.id) for row in start.founders)
         configuration = encode_configuration(Configuration(voters))
         state = LogState(start.cluster, start.member, configuration=configuration)
         wal = Log.create(disk, path, state, segment_bytes=segment_bytes)
     if start.config.force_new_cluster and not is_sole_member(wal, start.member):
+        index = become_sole_member(wal, start.member)
         log.warning(
             "--force-new-cluster: this member is now the only one",
-            extra={"fields": {"index": become_sole_member(wal, start.member)}},
+            extra={"fields": {"index": index}},
         )
     return wal
 
 
-def make_node(start: Start, wal: Log, hello: Hello, rng: random.Random) -> Node:
+def make_node(start: Start, wal: Log, hello: Hello, io: ConsensusIO) -> RaftNode:
     """Create the Raft node from the log and the applier's `hello`."""
-    config, state = start.config, wal.state
+    config = start.config
+    state = wal.state
     # A snapshot's record may be durable although the applier has not installed it yet.
     applied = max(hello.applied_index, state.snapshot_index)
     if hello.flags & QUARANTINED:
         applied = max(applied, wal.first_index - 1)
-    return Node(
-        NodeConfig(
-            id=MemberID(start.member),
-            random=rng,
-            storage=LogReader(wal),
-            configuration=decode_configuration(state.configuration),
-            bootstrap_context=first_table(start),
-            configuration_index=Index(state.configuration_index),
-            hard_state=HardState(Term(state.term), MemberID(state.vote), Index(state.commit)),
-            snapshot_index=Index(state.snapshot_index),
-            snapshot_term=Term(state.snapshot_term),
-            applied=Index(applied),
-            election_ticks=config.election_timeout // config.heartbeat_interval,
-            pre_vote=config.pre_vote,
-            tail_bytes_max=config.buffers.queue,
-            window_bytes_max=max(MIB, config.buffers.queue // 4),
-        )
+    raft_config = RaftConfig(
+        id=MemberID(start.member),
+        random=io.random,
+        storage=RaftLogStorage(wal),
+        configuration=decode_configuration(state.configuration),
+        bootstrap_context=first_table(start),
+        configuration_index=Index(state.configuration_index),
+        hard_state=HardState(Term(state.term), MemberID(state.vote), Index(state.commit)),
+        snapshot_index=Index(state.snapshot_index),
+        snapshot_term=Term(state.snapshot_term),
+        applied=Index(applied),
+        clients_wait=partial(io.counters.get, WAITING),
+        election_ticks=config.election_timeout // config.heartbeat_interval,
+        pre_vote=config.pre_vote,
+        tail_bytes_max=config.buffers.queue,
+        window_bytes_max=max(MIB, config.buffers.queue // 4),
     )
+    return RaftNode(raft_config)

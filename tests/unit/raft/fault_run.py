@@ -7,14 +7,14 @@ from collections import Counter
 from kvnode.base.ids import MemberID
 from kvnode.raft.configuration import EMPTY, Change, ChangeType
 from kvnode.raft.errors import ProposalRefusedError
-from kvnode.raft.node import Node
+from kvnode.raft.node import RaftNode
 from tests.unit.raft.cluster import Cluster, Member
 
 STEPS = 700
 coverage: Counter[str] = Counter()
 
 
-def describe(node: Node) -> str:
+def describe(node: RaftNode) -> str:
     followers = {member: str(progress) for member, progress in node.progress.items()}
     return (
         f"{node.id}: {node.role.name} term {node.term} commit {node.log.committed} "
@@ -63,7 +63,8 @@ class FaultRun:
             for _ in range(random.randrange(1, 6)):
                 self.deliver()
         elif dice < 0.47:
-            member.node.clients_wait = not member.node.clients_wait
+            waited = member.node.config.clients_wait()
+            member.node.config.clients_wait = lambda: not waited
             cluster.end_delays(member)
         elif dice < 0.80:
             cluster.take_ready(member)

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from kvnode.state.compactor import NEVER, ByRevision, Compactor, Periodic, compactor
+from kvnode.state.compactor import NEVER, Compactor, PeriodicCompactor, RevisionCompactor, compactor
 
 MINUTE = 60.0
 HOUR = 3600.0
@@ -30,8 +30,8 @@ def run(
     return compactions
 
 
-def periodic(period: float) -> Periodic:
-    return Periodic(period, 0.0, 1)
+def periodic(period: float) -> PeriodicCompactor:
+    return PeriodicCompactor(period, 0.0, 1)
 
 
 def test_a_period_below_an_hour_compacts_once_per_period():
@@ -48,14 +48,14 @@ def test_a_period_of_one_hour():
 
 def test_a_period_above_an_hour_compacts_hourly():
     policy = periodic(24 * HOUR)
-    assert (policy.pause, policy.samples.maxlen) == (360, 241)
+    assert (policy.sample_interval, policy.samples.maxlen) == (360, 241)
     assert run(policy, 26 * HOUR + 1) == [
         (24 * 60, 1), (25 * 60, 54 * 60 + 1), (26 * 60, 114 * 60 + 1),
     ]  # fmt: skip
 
 
 def test_ten_samples_are_taken_per_period():
-    assert (periodic(5).pause, periodic(5).samples.maxlen) == (0.5, 11)
+    assert (periodic(5).sample_interval, periodic(5).samples.maxlen) == (0.5, 11)
     assert periodic(0.3).samples.maxlen == 11
 
 
@@ -83,20 +83,20 @@ def test_an_early_timer_does_not_delay_compaction():
 
 
 def test_revision_mode_compacts_every_five_minutes():
-    policy = ByRevision(1000, 0.0)
+    policy = RevisionCompactor(1000, 0.0)
     assert run(policy, 31 * MINUTE) == [
         (20, 201), (25, 501), (30, 801),
     ]  # fmt: skip
 
 
 def test_revision_mode_compacts_each_revision_once():
-    policy = ByRevision(100, 0.0)
+    policy = RevisionCompactor(100, 0.0)
     assert run(policy, HOUR, revision=lambda now: 150) == [(5, 50)]
-    refused = ByRevision(100, 0.0)
+    refused = RevisionCompactor(100, 0.0)
     assert run(refused, 16 * MINUTE, revision=lambda now: 150, succeeds=lambda now: False) == [
         (5, 50), (10, 50), (15, 50),
     ]  # fmt: skip
-    assert run(ByRevision(100, 0.0), HOUR, leads=lambda now: False) == []
+    assert run(RevisionCompactor(100, 0.0), HOUR, leads=lambda now: False) == []
 
 
 @pytest.mark.parametrize("mode", ["periodic", "revision"])

@@ -5,9 +5,9 @@ receiver already has. The same probe resumes a transfer after a loss or a restar
 the earlier chunks, and starts a new round. Only a response of that round shows what was lost, so a
 slow link causes no chunk to be sent twice.
 
-Sender:   probes -> sends, with at most `chunks_max` chunks unacknowledged -> COMPLETE. The outcome
-          is FAILED if the receiver is silent, makes no progress, or declines the file.
-Receiver: idle -> opening (finds out what is on disk) -> receiving -> checking -> complete.
+The sender probes, and then sends with at most `chunks_max` chunks unacknowledged, until the outcome
+is COMPLETE. It is FAILED if the receiver is silent, makes no progress, or declines the file.
+The receiver finds out what is on disk, receives the rest, and checks the file.
 
 Invariants
  1. A chunk is written only if it continues the file and its CRC is right.
@@ -38,14 +38,14 @@ STALE_SECONDS = 10.0
 SETBACKS_MAX = 5  # how often the receiver may lose data, by a restart or a damaged file
 
 
-class Outcome(Enum):
+class TransferOutcome(Enum):
     RUNNING = 0
     COMPLETE = 1
     FAILED = 2
 
 
 @dataclass
-class Sender:
+class ChunkSender:
     """Sends one file to one member. Call `take` after each ack and after `due_in` seconds."""
 
     name: FileName
@@ -56,70 +56,71 @@ class Sender:
     chunks_max: int = SNAPSHOT_CHUNKS_MAX
 
     def __post_init__(self) -> None:
-        self.outcome = Outcome.RUNNING
+        self.outcome = TransferOutcome.RUNNING
         self.received = 0  # the bytes that the receiver has acknowledged
         self.sent_bytes = 0  # including repeated chunks
         self.setbacks = 0
-        self._window = self.chunk_bytes * self.chunks_max
+        self._window_bytes = self.chunk_bytes * self.chunks_max
         self._probing = True
         self._round = 1
-        self._at = 0  # the offset of the next chunk
+        self._offset = 0  # the offset of the next chunk
         self._contact_at = self._progress_at = self.started
         self._sent_at = self.started - RETRY_SECONDS
 
     def on_ack(self, ack: ChunkAck, now: float) -> None:
         name = self.name
         is_for_this_file = (ack.index, ack.term, ack.file) == (name.index, name.term, name.file)
-        if not is_for_this_file or self.outcome != Outcome.RUNNING:
+        if not is_for_this_file or self.outcome != TransferOutcome.RUNNING:
             return
         self._contact_at = now
         if ack.state == ChunkState.COMPLETE:
-            self.outcome = Outcome.COMPLETE
+            self.outcome = TransferOutcome.COMPLETE
         elif ack.state == ChunkState.UNWANTED:
-            self.outcome = Outcome.FAILED
+            self.outcome = TransferOutcome.FAILED
         elif self._probing and ack.round == self._round:
             if ack.received != self.received:
                 self._progress_at = now
             if ack.received < self.received:
                 self.setbacks += 1
             if self.setbacks > SETBACKS_MAX:
-                self.outcome = Outcome.FAILED
+                self.outcome = TransferOutcome.FAILED
             self._probing = False
             self.received = min(ack.received, self.name.size)
-            self._at = min(max(ack.arrived, ack.received), self.name.size)
+            self._offset = min(max(ack.arrived, ack.received), self.name.size)
         elif ack.received > self.received:
             self.received = min(ack.received, self.name.size)
-            self._at = max(self._at, self.received)
+            self._offset = max(self._offset, self.received)
             self._progress_at = now
             if not self._probing:
                 self._sent_at = now
 
     def tick(self, now: float) -> None:
         """Check the timeouts, and either fail or probe again."""
-        if self.outcome != Outcome.RUNNING:
+        if self.outcome != TransferOutcome.RUNNING:
             return
-        awaits_ack = self._at > self.received or self.received == self.name.size
+        awaits_ack = self._offset > self.received or self.received == self.name.size
         if now - self._contact_at > SILENCE_SECONDS or now - self._progress_at > STUCK_SECONDS:
-            self.outcome = Outcome.FAILED
+            self.outcome = TransferOutcome.FAILED
         elif awaits_ack and not self._probing and now - self._sent_at > RETRY_SECONDS:
             self._probing = True
             self._round += 1
 
     def take(self, now: float) -> Chunk | None:
         """Return the next chunk or probe to send, or None if there is none now."""
-        if self.outcome != Outcome.RUNNING:
+        if self.outcome != TransferOutcome.RUNNING:
             return None
         index, term, file, size = self.name
         if self._probing:
             if now - self._sent_at < RETRY_SECONDS:
                 return None
             self._sent_at = now
-            return Chunk(index, term, file, size, 0, self._round, 0, b"")
-        if self._at >= size or self._at - self.received >= self._window or self.due_in(now) > 0:
+            return Chunk(index, term, file, size, offset=0, round=self._round, crc=0, data=b"")
+        is_window_full = self._offset - self.received >= self._window_bytes
+        if self._offset >= size or is_window_full or self.due_in(now) > 0:
             return None
-        data = self.read(self._at, min(self.chunk_bytes, size - self._at))
-        chunk = Chunk(index, term, file, size, self._at, self._round, crc32c(data), data)
-        self._at += len(data)
+        data = self.read(self._offset, min(self.chunk_bytes, size - self._offset))
+        chunk = Chunk(index, term, file, size, self._offset, self._round, crc32c(data), data)
+        self._offset += len(data)
         self.sent_bytes += len(data)
         self._sent_at = now
         return chunk
@@ -128,7 +129,7 @@ class Sender:
         """Take back a chunk that the network did not accept."""
         if chunk.data:
             self.sent_bytes -= len(chunk.data)
-            self._at = chunk.offset
+            self._offset = chunk.offset
 
     def due_in(self, now: float) -> float:
         """Return the seconds until the rate limit allows the next chunk."""
@@ -148,17 +149,17 @@ class IncomingFiles(Protocol):
         """Verify and sync the file. The result goes to `on_finished`."""
 
 
-class _Phase(Enum):
+class _ReceivePhase(Enum):
     OPENING = 0
     RECEIVING = 1
     CHECKING = 2
     COMPLETE = 3
 
 
-Response = tuple[int, ChunkAck]
+AddressedAck = tuple[int, ChunkAck]
 
 
-class Receiver:
+class ChunkReceiver:
     """Receives one file at a time. Its handlers return the (member, CHUNK_ACK) pairs to send.
 
     `wanted(index)` returns whether a snapshot at that index would be useful.
@@ -170,22 +171,22 @@ class Receiver:
         self.sender = 0  # the member that sent the last chunk
         self._disk = disk
         self._wanted = wanted
-        self._phase = _Phase.OPENING
-        self._queued = 0
-        self._written = 0
+        self._phase = _ReceivePhase.OPENING
+        self._queued = 0  # the bytes that were passed to the disk
+        self._written = 0  # the bytes that the disk has written
         self._round = 0
         self._contact_at = 0.0
         self._claimed = False
 
     def holds(self, index: int, term: int) -> bool:
         """Return whether this snapshot is complete, verified and durable."""
-        if self.name is None or self._phase != _Phase.COMPLETE:
+        if self.name is None or self._phase != _ReceivePhase.COMPLETE:
             return False
         return (self.name.index, self.name.term) == (index, term)
 
     def claim(self) -> None:
         """Protect the complete file from being replaced while Raft handles it."""
-        assert self._phase == _Phase.COMPLETE
+        assert self._phase == _ReceivePhase.COMPLETE
         self._claimed = True
 
     def unclaim(self) -> None:
@@ -197,7 +198,7 @@ class Receiver:
         self._claimed = False
         self.name = None
 
-    def on_chunk(self, sender: int, chunk: Chunk, now: float) -> list[Response]:
+    def on_chunk(self, sender: int, chunk: Chunk, now: float) -> list[AddressedAck]:
         """Handle a chunk or a probe."""
         name = FileName(chunk.index, chunk.term, chunk.file, chunk.size)
         if name != self.name:
@@ -212,13 +213,16 @@ class Receiver:
                     state=ChunkState.UNWANTED,
                 )
                 return [(sender, ack)]
-            self.name, self._phase = name, _Phase.OPENING
+            self.name = name
+            self._phase = _ReceivePhase.OPENING
             self._queued = self._written = 0
             self._disk.begin(name)
-        self.sender, self._contact_at, self._round = sender, now, chunk.round
-        if self._phase == _Phase.OPENING:
+        self.sender = sender
+        self._contact_at = now
+        self._round = chunk.round
+        if self._phase == _ReceivePhase.OPENING:
             return []
-        if self._phase == _Phase.RECEIVING and chunk.data and chunk.offset == self._queued:
+        if self._phase == _ReceivePhase.RECEIVING and chunk.data and chunk.offset == self._queued:
             if crc32c(chunk.data) == chunk.crc:
                 self._disk.write(chunk.offset, chunk.data)
                 self._queued += len(chunk.data)
@@ -233,16 +237,16 @@ class Receiver:
         if self.name is None or now - self._contact_at > STALE_SECONDS:
             return True
         is_newer = (name.index, name.term) > (self.name.index, self.name.term)
-        return is_newer and self._phase != _Phase.CHECKING
+        return is_newer and self._phase != _ReceivePhase.CHECKING
 
     def _finish_if_whole(self) -> None:
         if self.name is not None and self._queued == self.name.size:
-            self._phase = _Phase.CHECKING
+            self._phase = _ReceivePhase.CHECKING
             self._disk.finish()
 
-    def _ack(self) -> list[Response]:
+    def _ack(self) -> list[AddressedAck]:
         assert self.name is not None
-        state = ChunkState.COMPLETE if self._phase == _Phase.COMPLETE else ChunkState.WANTED
+        state = ChunkState.COMPLETE if self._phase == _ReceivePhase.COMPLETE else ChunkState.WANTED
         ack = ChunkAck(
             self.name.index,
             self.name.term,
@@ -256,31 +260,31 @@ class Receiver:
 
     # --- results from the disk; those for a file that has been replaced are ignored --------------
 
-    def on_opened(self, name: FileName, received: int, complete: bool) -> list[Response]:
+    def on_opened(self, name: FileName, received: int, complete: bool) -> list[AddressedAck]:
         """Resume after the `received` bytes that were already on disk."""
-        if name != self.name or self._phase != _Phase.OPENING:
+        if name != self.name or self._phase != _ReceivePhase.OPENING:
             return []
         self._queued = self._written = received
-        self._phase = _Phase.COMPLETE if complete else _Phase.RECEIVING
+        self._phase = _ReceivePhase.COMPLETE if complete else _ReceivePhase.RECEIVING
         if not complete:
             self._finish_if_whole()
         return self._ack()
 
-    def on_written(self, name: FileName, received: int) -> list[Response]:
+    def on_written(self, name: FileName, received: int) -> list[AddressedAck]:
         """Acknowledge that the first `received` bytes are written."""
         if name != self.name:
             return []
         self._written = received
         return self._ack()
 
-    def on_finished(self, name: FileName) -> list[Response]:
+    def on_finished(self, name: FileName) -> list[AddressedAck]:
         """Acknowledge that the file is complete, verified and durable."""
         if name != self.name:
             return []
-        self._phase = _Phase.COMPLETE
+        self._phase = _ReceivePhase.COMPLETE
         return self._ack()
 
-    def on_broken(self, name: FileName) -> list[Response]:
+    def on_broken(self, name: FileName) -> list[AddressedAck]:
         """Forget a file that was damaged or could not be written. The sender will probe again."""
         if name == self.name:
             self.release()

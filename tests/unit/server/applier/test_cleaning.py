@@ -50,15 +50,19 @@ class Busy:
         self.soon: list[Callable[[], None]] = []
         self.fetches: list[Fetch] = []
         self.loop = Mock(now=0.0, clock_us=int, after=lambda _, call: self.soon.append(call))
-        outside = Mock(
+        io = Mock(
             counters=Mock(get=lambda _: 0),
             open_database=partial(open_for_write, self.folder),
             machine=lambda store: Machine(store, 1, 1),
             builder=partial(GenerationBuilder, copiers()),
         )
-        self.applier = Applier(Mock(config=Config(scrub_period=0)), self.loop, outside)
+        self.applier = Applier(Mock(config=Config(scrub_period=0)), self.loop, io)
         self.applier.consensus.send = self.on_frame  # type: ignore[method-assign,assignment]
         self.applier.defrag.debt.allowance = ALLOWANCE_BYTES
+
+    def waits_for_defrag(self) -> bool:
+        self.applier.defrag.update_debt()
+        return self.applier.defrag.blocks_writes()
 
     @property
     def machine(self) -> Machine:
@@ -79,7 +83,7 @@ class Busy:
         soon, self.soon = self.soon, []
         for call in soon:
             call()
-        self.applier.turn()
+        self.applier.end_turn()
 
     def write(self, requests: list[Request]) -> int:
         """Applies one entry. Returns the number of turns that it had to wait."""
@@ -192,7 +196,7 @@ def test_writes_wait_for_the_copier_but_not_for_ever(
     monkeypatch.setattr(GenerationBuilder, "copied_bytes", copied)
     busy.start_copy()
     for cause in ("copying", "time"):
-        while not busy.applier.defrag.goes_first():
+        while not busy.waits_for_defrag():
             busy.write(puts())
             assert len(busy.log) < 10
         if cause == "copying":

@@ -1,4 +1,4 @@
-"""An open database with its state machine and its member table.
+"""Runs the state machine on a database, and keeps the member table.
 
 Role: applies entries, also those that don't fit into a memtable, and counts how much freeing they
 owe. The machine is replaced after a transaction has failed, and when the database is defragmented
@@ -24,8 +24,8 @@ from kvnode.net.frames import ENTRY
 from kvnode.raft.configuration import decode_change
 from kvnode.raft.types import ENTRY_CONFIGURATION
 from kvnode.server.applier import audit
-from kvnode.server.applier.pending import Entry
-from kvnode.state.debt import Debt
+from kvnode.server.applier.pending_entries import EncodedEntry
+from kvnode.state.debt import WorkDebt
 from kvnode.state.members import MemberTable
 from kvnode.state.migrations import MigrationError, migrations_between, rehearse
 from kvnode.storage.disk.files import DiskFullError
@@ -40,17 +40,17 @@ FREEING_ALLOWANCE_BYTES = 64 * KIB  # about one slice
 Result = TypeVar("Result")
 
 
-class MustWaitError(Exception):
+class FlushNeededError(Exception):
     """A transaction has changed nothing. Repeat it once the flusher lets writes go on."""
 
 
-class OpenState:
+class StateWriter:
     """All writes to the database go through `write`."""
 
     def __init__(self, opened: Opened, load_machine: Callable[[Store], Machine]) -> None:
         self.opened = opened
         self.load_machine = load_machine
-        self.freeing_debt = Debt(FREEING_ALLOWANCE_BYTES)
+        self.freeing_debt = WorkDebt(FREEING_ALLOWANCE_BYTES)
         self.entries_max: int | None = None
         """How many entries the next batch may have, after a larger one did not fit."""
         self._divided_until = 0  # the last index of that batch
@@ -63,21 +63,31 @@ class OpenState:
         require_readable("the database", MemberTable.decode(self.members).format)
         self.machine = self.load_machine(self.opened.store)
 
-    def apply(self, batch: list[Entry], respond: bool) -> tuple[list[tuple[int, bytes]], bool]:
+    def on_switched(self, machine: Machine) -> None:
+        """Takes over the machine of a defragmented copy that has become the database."""
+        self.machine = machine
+
+    def apply(
+        self, batch: list[EncodedEntry], respond: bool
+    ) -> tuple[list[tuple[int, bytes]], bool]:
         """Applies entries in one transaction.
 
         Returns the results per gateway incarnation (if `respond`), and whether the batch contained
         a membership change. With `respond`, it also logs who changed users, members and history.
         """
-        members, changes, migrations = None, [], {}
+        members = None
+        changes = []
+        migrations = {}
         for index, _, entry in batch:
             if entry[_TYPE_OFFSET] == ENTRY_CONFIGURATION:
                 change = decode_change(bytes(entry[ENTRY.size :]))
                 old = MemberTable.decode(members or self.members)
-                members = (new := old.apply(change)).encode()
+                new = old.apply(change)
+                members = new.encode()
                 changes.append((index, old, new, change.context))
                 migrations[index] = migrations_between(old, new)
-        data = batch[0][2] if len(batch) == 1 else b"".join([entry for _, _, entry in batch])
+        encoded = [entry for _, _, entry in batch]
+        data = encoded[0] if len(encoded) == 1 else b"".join(encoded)
         results = self.write(
             lambda machine: machine.apply(data, respond, members, migrations), len(data), batch
         )
@@ -88,14 +98,14 @@ class OpenState:
         if respond:
             for request in self.machine.audited:
                 audit.log_request(*request)
-            for one in changes:
-                audit.log_members(*one)
+            for index, old, new, context in changes:
+                audit.log_members(index, old, new, context)
         return results, members is not None
 
     def rehearse(self, format: int) -> str:
         """Tries the migrations up to `format`, and changes nothing. Returns why they fail, or "".
 
-        Errors: MustWaitError.
+        Errors: FlushNeededError.
         """
         table = MemberTable.decode(self.members)
         migrations = migrations_between(table, table._replace(format=format))
@@ -119,7 +129,7 @@ class OpenState:
         self,
         transaction: Callable[[Machine], Result],
         log_bytes: int = 0,
-        batch: Sequence[Entry] = (),
+        batch: Sequence[EncodedEntry] = (),
     ) -> Result:
         """Runs one transaction, which applies the `log_bytes` of `batch`.
 
@@ -127,9 +137,10 @@ class OpenState:
         keys. If it outgrows the memtable, the tables are flushed first. If it outgrows an empty
         one too, it runs directly on the database. That takes memory for each key, so with little
         memory, a batch of several entries is divided instead.
-        Errors: MustWaitError; DiskFullError, which may be retried too; other DiskErrors are fatal.
+        Errors: FlushNeededError and DiskFullError may be retried. Other DiskErrors are fatal.
         """
-        store, flusher = self.opened.store, self.opened.flusher
+        store = self.opened.store
+        flusher = self.opened.flusher
         commits = store.commits
         try:
             result = transaction(self.machine)
@@ -143,18 +154,20 @@ class OpenState:
             if flusher.unflushed_tables():
                 self.load()
                 flusher.drain()
-                raise MustWaitError from None
+                raise FlushNeededError from None
             if len(batch) > 1 and flusher.policy.has_little_memory:
-                self.entries_max, self._divided_until = len(batch) // 2, batch[-1][0]
+                self.entries_max = len(batch) // 2
+                self._divided_until = batch[-1][0]
                 self.load()
-                raise MustWaitError from None
+                raise FlushNeededError from None
             result = self._bypass(transaction)
         if store.commits != commits:
             flusher.committed(log_bytes)
         return result
 
     def _bypass(self, transaction: Callable[[Machine], Result]) -> Result:
-        store, flusher = self.opened.store, self.opened.flusher
+        store = self.opened.store
+        flusher = self.opened.flusher
         if flusher.policy.has_little_memory:
             log.warning(
                 "a write is too large for the memtables, and may need 400 bytes of memory "
