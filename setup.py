@@ -7,8 +7,9 @@ KVNODE_SANITIZE=1          AddressSanitizer and UndefinedBehaviorSanitizer
 KVNODE_SANITIZE=thread     ThreadSanitizer
 CFLAGS=-O0                 overrides the flags below, for C and C++
 
-All kinds of builds share build/cython and build/extensions, and compile only the files that have
-changed. Remove build/ after you change the flags or the directives.
+All kinds of builds share build/cython and build/extensions, and compile only the extensions whose
+inputs have changed (tools/build_inputs.py). Remove build/ after you change the flags or the
+directives.
 """
 
 import glob
@@ -17,20 +18,20 @@ import os
 import runpy
 import shlex
 import shutil
+import subprocess
 import sys
-from functools import partial
+from importlib.machinery import EXTENSION_SUFFIXES
 from pathlib import Path
 from types import SimpleNamespace
 
-from Cython.Build import cythonize
 from setuptools import Extension, setup
 from setuptools.command.build_ext import build_ext
-from setuptools.modified import newer_group
 
 SANITIZE = {"1": "address,undefined", "thread": "thread"}.get(os.environ.get("KVNODE_SANITIZE", ""))
 ONLY = set(filter(None, os.environ.get("KVNODE_EXT", "").split(",")))
 CLIENT_ONLY = sys.platform != "linux" or os.environ.get("KVNODE_CLIENT_ONLY") == "1"
 IN_PLACE = "--inplace" in sys.argv or "editable_wheel" in sys.argv
+FORCE = "--force" in sys.argv or "-f" in sys.argv
 JOBS = os.cpu_count() or 1
 # Cython puts its support code, such as memoryviews, into this module instead of into each one.
 CYTHON_RUNTIME = "kvnode._core._cython_runtime"
@@ -42,7 +43,6 @@ CLIENT_SOURCES = [
     "kvnode/_core/codec/results.pyx",
     *glob.glob("kvnode/_core/loadgen/*.pyx"),
 ]
-HEADERS = glob.glob("kvnode/_core/**/*.h", recursive=True)  # Cython tracks only .pxd files
 LIBRARIES = {
     "grpc_calls": ["nghttp2"],
     "connection": ["nghttp2"],
@@ -72,6 +72,9 @@ TYPED_DIRECTIVES = DIRECTIVES | {
     "overflowcheck": True,
 }
 typed_modules = SimpleNamespace(**runpy.run_path("kvnode/base/typed_modules.py"))
+build_inputs = SimpleNamespace(**runpy.run_path("tools/build_inputs.py"))
+inputs = build_inputs.BuildInputs(Path())
+include_dirs = sorted({str(header.parent) for header in inputs.headers.values()})
 
 flags = ["-O2", "-g1", "-fno-plt", "-fno-strict-aliasing", "-Wno-unused-function"]
 links: list[str] = []
@@ -105,12 +108,11 @@ for path in sorted(sources):
         Extension(
             path[:-4].replace("/", "."),
             [path],
-            include_dirs=["kvnode/_core/bytes"],
+            include_dirs=include_dirs,
             libraries=LIBRARIES.get(name, []),
             define_macros=macros,
             extra_compile_args=flags,
             extra_link_args=links,
-            depends=HEADERS,
         )
     )
 
@@ -118,15 +120,20 @@ typed_extensions = [
     Extension(
         ".".join(path.with_suffix("").parts),
         [str(path)],
-        include_dirs=["kvnode/_core/bytes"],
+        include_dirs=include_dirs,
         define_macros=macros,
         extra_compile_args=typed_flags,
         extra_link_args=[*links, f"-Wl,--defsym={typed_modules.checksum_symbol(path)}=0"],
-        depends=HEADERS,
     )
     for path in typed_modules.sources()
     if not CLIENT_ONLY and (not ONLY or path.stem in ONLY)
 ]
+
+symbols = {}
+for extension in extensions + typed_extensions:
+    symbol = symbols[extension.name] = inputs.symbol(*map(Path, extension.sources))
+    if sys.platform == "linux":  # other linkers lack the option, so every build compiles all there
+        extension.extra_link_args = [*extension.extra_link_args, f"-Wl,--defsym={symbol}=0"]
 
 
 class BuildExtensions(build_ext):
@@ -138,11 +145,7 @@ class BuildExtensions(build_ext):
     def build_extensions(self) -> None:
         destination, self.build_lib = self.build_lib, "build/extensions"
         built = {one.name: self.get_ext_fullpath(one.name) for one in self.extensions}
-        self.outdated = {
-            one.name
-            for one in self.extensions
-            if self.force or newer_group(one.sources + one.depends, built[one.name], "newer")
-        }
+        self.outdated = {name for name, path in built.items() if not os.path.exists(path)}
         self.numbers = itertools.count(1)
         super().build_extensions()
         self.build_lib = destination
@@ -150,6 +153,9 @@ class BuildExtensions(build_ext):
             copy = self.get_ext_fullpath(name)
             os.makedirs(os.path.dirname(copy), exist_ok=True)
             shutil.copy2(path, copy)
+            if not IN_PLACE and not SANITIZE and sys.platform == "linux":
+                # The names of functions stay, because a node logs them after a crash.
+                subprocess.run(["strip", "--strip-debug", copy], check=True)
 
     def build_extension(self, ext: Extension) -> None:
         if ext.name in self.outdated:
@@ -157,23 +163,31 @@ class BuildExtensions(build_ext):
             super().build_extension(ext)
 
 
-def translate() -> list[Extension]:
-    """Generates the protobuf modules and the C sources. Returns the extensions made of those."""
-    runpy.run_path("tools/gen_proto.py")["main"]()
-    for extension in typed_extensions:
-        # Cython goes by the times of files, and would miss an edit made during the last build.
-        path = Path(extension.sources[0])
-        if not typed_modules.is_built(path, "build/extensions" / path.parent):
-            for suffix in (".c", ".cpp"):
-                ("build/cython" / path.with_suffix(suffix)).unlink(missing_ok=True)
-    run = partial(
-        cythonize,
+def remove_outdated(extension: Extension) -> bool:
+    """Removes what was built from other inputs. Returns whether the extension must be built."""
+    stem = extension.name.replace(".", "/")
+    binary = Path("build/extensions", stem + EXTENSION_SUFFIXES[0])
+    # The C source has the symbol too, because Cython copies the linker's arguments into a comment.
+    for path in (binary, Path(f"build/cython/{stem}.c"), Path(f"build/cython/{stem}.cpp")):
+        if FORCE or not build_inputs.has_symbol(path, symbols[extension.name]):
+            path.unlink(missing_ok=True)
+    return not binary.exists()
+
+
+def translate(group: list[Extension], directives: dict[str, object]) -> list[Extension]:
+    """Returns the extensions, with generated C sources for those that must be built."""
+    outdated = [extension for extension in group if remove_outdated(extension)]
+    current = [extension for extension in group if extension not in outdated]
+    if not outdated:
+        return current
+    from Cython.Build import cythonize
+
+    return current + cythonize(
+        outdated,
         build_dir="build/cython",
-        nthreads=JOBS,
+        nthreads=JOBS if len(outdated) > 1 else 0,
         shared_utility_qualified_name=CYTHON_RUNTIME,
-    )
-    return run(extensions, compiler_directives=PYX_DIRECTIVES) + run(
-        typed_extensions, compiler_directives=TYPED_DIRECTIVES
+        compiler_directives=directives,
     )
 
 
@@ -194,8 +208,12 @@ if __name__ == "__main__":
     if IN_PLACE:
         remove_former_binaries()
     only_metadata = {"dist_info", "egg_info", "sdist"}.intersection(sys.argv)
+    if not only_metadata:
+        runpy.run_path("tools/gen_proto.py")["main"]()
+        extensions = translate(extensions, PYX_DIRECTIVES)
+        typed_extensions = translate(typed_extensions, TYPED_DIRECTIVES)
     setup(
-        ext_modules=extensions + typed_extensions if only_metadata else translate(),
+        ext_modules=extensions + typed_extensions,
         cmdclass={"build_ext": BuildExtensions},
         options={"build_ext": {"parallel": JOBS}},
     )

@@ -44,7 +44,7 @@ check_python_version() {
 packages_sum() { { pwd; uname -sm; cat pyproject.toml uv.lock tools/setup.sh; } | cksum; }
 sources_sum() {
   { packages_sum
-    cat setup.py tools/gen_proto.py kvnode/base/typed_modules.py
+    cat setup.py tools/build_inputs.py tools/gen_proto.py kvnode/base/typed_modules.py
     find kvnode -name '*.pxd' | LC_ALL=C sort | while read -r types; do     # the typed modules
       [ ! -e "${types%.pxd}.py" ] || cat "${types%.pxd}.py"
     done

@@ -1,4 +1,4 @@
-"""A pytest plugin that refuses old binaries of typed modules, and applies the mark `from_source`.
+"""A pytest plugin that refuses old binaries, and applies the mark `from_source`.
 
 A process can't hold both forms of a module. So the marked tests run in a second process, which they
 share. Their arguments are pickled: use `pytest.MonkeyPatch.context()` instead of the fixture.
@@ -17,13 +17,22 @@ from multiprocessing.pool import Pool
 
 import pytest
 
-from kvnode.base.typed_modules import build_problem
+from kvnode.base import typed_modules
 from tests.support import compiled
+from tests.support.paths import ROOT
+from tools.build_inputs import BuildInputs
 
 
 def pytest_sessionstart() -> None:
-    if problem := build_problem():
+    if problem := typed_modules.build_problem():
         raise pytest.UsageError(problem)
+    sources = [*ROOT.glob("kvnode/**/*.pyx"), *ROOT.glob("tests/ext/*.pyx")]
+    if outdated := BuildInputs(ROOT).outdated(sources + typed_modules.sources()):
+        names = ", ".join(sorted(source.name for source in outdated))
+        raise pytest.UsageError(
+            "these modules are not compiled, or they or their .pxd and .h files have changed "
+            f"since: {names}; run `make setup`"
+        )
 
 
 @cache

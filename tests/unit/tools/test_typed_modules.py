@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 import shutil
 from importlib import import_module
 from pathlib import Path
@@ -59,6 +60,23 @@ def test_an_old_or_missing_binary_stops_the_node_and_the_tests(
     assert "progress.py; run `make setup`" in capsys.readouterr().err
     with pytest.raises(pytest.UsageError):
         from_source.pytest_sessionstart()
+
+
+@pytest.mark.parametrize("edited", ["log/log_writer.pyx", "bytes/threads.pxd", "bytes/threads.h"])
+def test_an_edit_of_an_extensions_input_stops_the_tests(
+    tmp_path: Path, edited: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    core = tmp_path / "kvnode/_core"
+    shutil.copytree(ROOT / "kvnode/_core", core, copy_function=os.symlink)
+    monkeypatch.setattr(from_source, "ROOT", tmp_path)
+    monkeypatch.setattr(typed_modules, "PACKAGE", core)
+    from_source.pytest_sessionstart()
+    text = (core / edited).read_text()
+    (core / edited).unlink()
+    (core / edited).write_text(text + "\n")
+    with pytest.raises(pytest.UsageError, match=r"log_writer\.pyx") as refusal:
+        from_source.pytest_sessionstart()
+    assert "crc32c" not in str(refusal.value)
 
 
 @needs_binaries
