@@ -22,6 +22,7 @@ docs/reference/protocol.md specifies the messages.
 from functools import partial
 
 from libc.errno cimport EAGAIN
+from libc.errno cimport EINTR
 from libc.stdint cimport uintptr_t
 from libc.stdlib cimport free, malloc
 from libc.string cimport memcpy
@@ -283,9 +284,10 @@ cdef class NativeConnections(ResponseWriter):
         return retry
 
     cdef bint send_frame(self, zmq_msg *message, int flags) noexcept:
-        if self.z.send(message, self.sock, ZMQ_DONTWAIT_ | flags) < 0:
-            self.z.close(message)
-            return False
+        while self.z.send(message, self.sock, ZMQ_DONTWAIT_ | flags) < 0:
+            if self.z.err() != EINTR:
+                self.z.close(message)
+                return False
         return True
 
     cdef bint send_ident(self, Conn *conn) noexcept:

@@ -161,6 +161,8 @@ cdef class NativeRequests:
         connections.z.init(&extra)
         while count < most and total < DRAIN_BYTES and work_done() < until:
             if connections.z.recv(&ident, connections.sock, ZMQ_DONTWAIT_) < 0:
+                if connections.z.err() == EINTR:
+                    continue
                 connections.sockets.emptied = True
                 break
             size = self.next_frame(&body)
