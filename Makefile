@@ -111,7 +111,7 @@ coverage: setup
 wheel: setup
 	@plain=$$(mktemp -d) && trap 'rm -r "$$plain"' EXIT \
 	  && $(PY) -m build --quiet --no-isolation --sdist --wheel -o "$$plain" \
-	  && PATH="$(abspath $(VENV))/bin:$$PATH" auditwheel repair --strip \
+	  && PATH="$(abspath $(VENV))/bin:$$PATH" auditwheel repair \
 	    --plat manylinux_2_24_$$(uname -m) -w $(DIST) "$$plain"/*.whl \
 	  && mv "$$plain"/*.tar.gz $(DIST)
 

@@ -4,14 +4,21 @@ A typed module is a .py file with a .pxd file beside it, which gives it C types.
 binary if there is one, and else the source. So without this check, an old binary would hide an
 edit, and a missing one would go unnoticed.
 
+With KVNODE_FROM_SOURCE=1, a node runs the sources instead, for a debugger or a profiler.
+
 The build runs this file before it compiles anything, so it imports only the standard library.
 """
 
+import os
 import zlib
-from importlib.machinery import EXTENSION_SUFFIXES
+from collections.abc import Sequence
+from importlib.machinery import EXTENSION_SUFFIXES, ModuleSpec
+from importlib.util import spec_from_file_location
 from pathlib import Path
 
 PACKAGE = Path(__file__).parents[1]
+SOURCE_VARIABLE = "KVNODE_FROM_SOURCE"
+ALWAYS_COMPILED = {"kvnode.raft.types"}  # because a .pyx file cimports it
 
 
 def sources() -> list[Path]:
@@ -32,9 +39,35 @@ def is_built(source: Path, folder: Path) -> bool:
     return binary.exists() and checksum_symbol(source).encode() in binary.read_bytes()
 
 
+def runs_from_source() -> bool:
+    """Returns whether the user has asked for the sources."""
+    return os.environ.get(SOURCE_VARIABLE) == "1"
+
+
+def _module_name(source: Path) -> str:
+    return ".".join(source.relative_to(PACKAGE.parent).with_suffix("").parts)
+
+
+class SourceFinder:
+    """An entry for `sys.meta_path` that imports typed modules from their sources."""
+
+    def __init__(self) -> None:
+        self.sources = {_module_name(source): source for source in sources()}
+
+    def find_spec(
+        self, name: str, path: Sequence[str] | None, target: object = None
+    ) -> ModuleSpec | None:
+        if name in self.sources and name not in ALWAYS_COMPILED:
+            return spec_from_file_location(name, self.sources[name])
+        return None
+
+
 def build_problem() -> str:
     """Returns a message for the user if a binary is missing or out of date, and else ""."""
-    names = [str(one.relative_to(PACKAGE)) for one in sources() if not is_built(one, one.parent)]
+    needed = sources()
+    if runs_from_source():
+        needed = [source for source in needed if _module_name(source) in ALWAYS_COMPILED]
+    names = [str(one.relative_to(PACKAGE)) for one in needed if not is_built(one, one.parent)]
     if not names:
         return ""
     return (

@@ -35,7 +35,7 @@ HIDDEN = "(hidden)"
 _OTHER_VARIABLES = (
     "KVNODE_ENDPOINTS", "KVNODE_TOKEN", "KVNODE_CURVE", "KVNODE_EXT", "KVNODE_SANITIZE",
     "KVNODE_FAILPOINT", "KVNODE_SEED", "KVNODE_PEERS", "KVNODE_IDENTITY",
-    "KVNODE_REQUIRE_ETCD", "ETCD_UNSUPPORTED_ARCH",
+    "KVNODE_REQUIRE_ETCD", "KVNODE_FROM_SOURCE", "ETCD_UNSUPPORTED_ARCH",
 )  # fmt: skip
 _TYPES = {name: type(option.default) for name, option in OPTIONS.items()} | {CONFIG_FILE: str}
 """The type of every known flag. A flag of type bool needs no value."""

@@ -13,7 +13,6 @@ from __future__ import annotations
 
 import logging
 import math
-import signal
 import socket
 import threading
 import time
@@ -21,6 +20,8 @@ from collections.abc import Callable, Sequence
 from concurrent.futures import Future
 from ipaddress import ip_address
 from typing import NamedTuple
+
+from kvnode.base.system.thread_signals import leave_signals_to_main_thread
 
 log = logging.getLogger("peers")
 
@@ -102,7 +103,7 @@ class Resolver:
         return answer if time.monotonic() - since <= age_seconds_max else None
 
     def _run(self, key: str) -> None:
-        signal.pthread_sigmask(signal.SIG_SETMASK, signal.valid_signals())
+        leave_signals_to_main_thread()
         begun = time.monotonic()
         answer = self._look_up(key)
         self._report(key, answer, time.monotonic() - begun)

@@ -9,8 +9,8 @@ Invariants:
      take long.
   2. A process sends its first heartbeat only after one interval. So one that is killed right after
      each start counts as making no progress.
-  3. The applier needs no heartbeat while it works on a long entry (base/system/thread_activity). A restart would
-     only begin that entry again.
+  3. The applier needs no heartbeat while it works on a long entry (base/system/thread_activity).
+     A restart would only begin that entry again.
 """
 
 from __future__ import annotations
@@ -26,6 +26,7 @@ from kvnode.base.system.thread_activity import ActivityWatch
 log = logging.getLogger("supervisor")
 
 INTERVAL_SECONDS = 2.0
+_NOT_JUDGED = 0.0  # in place of a time; new shared memory is filled with it
 
 Later = Callable[[float, Callable[[], None]], object]
 
@@ -59,37 +60,41 @@ class Heartbeats:
 
         later(self.interval, on_timer)
 
-    def watch_applier(self, pid: int) -> None:
+    def check_applier(self, pid: int) -> None:
         """Counts the applier's activity as a heartbeat, if its own is late. Call it regularly."""
         slot = self.slots["applier"]
         now = time.monotonic()
-        beat_at = self.times[slot]  # 0 while the applier is not being judged
-        if 0 < beat_at < now - self.interval:
+        beat_at = self.times[slot]
+        if beat_at != _NOT_JUDGED and beat_at < now - self.interval:
             self.busy_times[slot] = self.activity.last_progress(pid, beat_at, now)
 
     def expect(self, title: str) -> None:
         """Starts to judge a process, unless that has started already."""
-        if not self.times[self.slots[title]]:
+        if self.times[self.slots[title]] == _NOT_JUDGED:
             self.beat(title)
 
     def excuse(self, title: str) -> None:
         """Stops judging a process until its next heartbeat."""
-        self.times[self.slots[title]] = 0.0
+        self.times[self.slots[title]] = _NOT_JUDGED
 
     def silences(self) -> dict[str, float]:
         """Returns the seconds since the last heartbeat of each process that is being judged."""
         times = {
             title: max(self.times[slot], self.busy_times[slot])
             for title, slot in self.slots.items()
-            if self.times[slot]
+            if self.times[slot] != _NOT_JUDGED
         }
         now = time.monotonic()
         return {title: now - last for title, last in times.items()}
 
-    def report(self) -> None:
-        """Logs each process that has stalled, or has continued, since the last call."""
+    def report(self) -> set[str]:
+        """Logs each process that has stalled, or has continued, since the last call.
+
+        Returns the titles of those that have stalled since then.
+        """
         stalled = {title for title, seconds in self.silences().items() if seconds > STALLED_SECONDS}
-        for title in sorted(stalled - self.reported):
+        newly_stalled = stalled - self.reported
+        for title in sorted(newly_stalled):
             log.error(
                 f"a process has made no progress for {STALLED_SECONDS:g} s: it is stopped, keeps "
                 f"dying, or waits for a disk. After {HUNG_SECONDS:g} s, /livez fails",
@@ -98,3 +103,4 @@ class Heartbeats:
         for title in sorted(self.reported - stalled):
             log.info("a process makes progress again", extra={"fields": {"process": title}})
         self.reported = stalled
+        return newly_stalled

@@ -1,7 +1,9 @@
-"""The logging handler for a file in --log-outputs, which all processes of a node append to.
+"""Formats a node's log records, and writes them to the places in --log-outputs.
 
-Each record is a single append, so lines never interleave. If another process or logrotate renames
-the file, the next record starts a new one.
+A record's `extra` may have `fields`, a dictionary, and `stacktrace`, a text of several lines.
+
+All processes of a node append to the same files. Each record is a single append, so lines never
+interleave. If another process or logrotate renames a file, the next record starts a new one.
 
 With --enable-log-rotation, a full file is renamed as in etcd: kvnode.log becomes
 kvnode-2026-01-31T23-59-59.000000.log. Expired files are then deleted. Files are never compressed.
@@ -12,15 +14,19 @@ from __future__ import annotations
 import contextlib
 import fcntl
 import glob
+import json
 import logging
 import os
+import sys
 import time
 from datetime import UTC, datetime
 from logging.handlers import WatchedFileHandler
 
-from kvnode.config.node_config import Rotation
+from kvnode.config.node_config import Config, Rotation
 
 DAY_SECONDS = 86400
+
+logging.addLevelName(logging.CRITICAL, "FATAL")  # as etcd's log calls it
 
 
 class LogFile(WatchedFileHandler):
@@ -55,3 +61,60 @@ class LogFile(WatchedFileHandler):
                     os.unlink(path)
         finally:
             fcntl.lockf(fd, fcntl.LOCK_UN)
+
+
+class JsonFormatter(logging.Formatter):
+    """Formats a record as a line of JSON with etcd's keys: level, ts, caller, msg, then the fields.
+    It adds no spaces, because scripts search the log for texts such as "level":"fatal"."""
+
+    def format(self, record: logging.LogRecord) -> str:
+        second = time.strftime("%Y-%m-%dT%H:%M:%S", time.gmtime(record.created))
+        line = {
+            "level": record.levelname.lower().replace("warning", "warn"),
+            "ts": f"{second}.{int(record.msecs):03d}Z",
+            "caller": record.name,  # for compiled code, `logging` finds the wrong file and line
+            "msg": record.getMessage(),
+        }
+        line.update(getattr(record, "fields", {}))
+        if record.exc_info:
+            line["stacktrace"] = self.formatException(record.exc_info)
+        elif hasattr(record, "stacktrace"):
+            line["stacktrace"] = record.stacktrace
+        return json.dumps(line, separators=(",", ":"))
+
+
+class TextFormatter(logging.Formatter):
+    """Formats a record for a terminal."""
+
+    def formatMessage(self, record: logging.LogRecord) -> str:
+        fields = ""
+        for name, value in getattr(record, "fields", {}).items():
+            # Quotes keep a client's key or name from looking like further fields.
+            needs_quotes = isinstance(value, str) and "=" in value
+            fields += f" {name}={json.dumps(value) if needs_quotes else value}"
+        clock = self.formatTime(record, "%H:%M:%S")
+        line = f"{clock} {record.levelname.lower():7} {record.message}{fields}"
+        return f"{line}\n{record.stacktrace}" if hasattr(record, "stacktrace") else line
+
+
+def log_handler(output: str, rotation: Rotation | None = None) -> logging.Handler:
+    """Returns the handler for one of --log-outputs. Errors: OSError if a file can't be opened.
+
+    Under systemd, standard error goes to the journal.
+    """
+    if output == "stdout":
+        return logging.StreamHandler(sys.stdout)
+    if output in ("default", "stderr", "systemd/journal"):
+        return logging.StreamHandler(sys.stderr)
+    return LogFile(output, rotation)
+
+
+def set_up_log(config: Config) -> None:
+    """Configures logging from the --log-* options."""
+    formatter = JsonFormatter() if config.log_json else TextFormatter()
+    handlers = [log_handler(output, config.rotation()) for output in config.log_outputs]
+    for handler in handlers:
+        handler.setFormatter(formatter)
+    root = logging.getLogger()
+    root.handlers[:] = handlers
+    root.setLevel("FATAL" if config.log_level == "panic" else config.log_level.upper())

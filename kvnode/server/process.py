@@ -1,23 +1,18 @@
-"""Code that all processes of a node share: paths, start parameters, exit statuses and logging."""
+"""What all processes of a node share: paths, their context, exit statuses, and the first steps."""
 
 from __future__ import annotations
 
-import json
-import logging
 import os
 import signal
-import sys
-import time
 from dataclasses import dataclass, field
 from typing import NamedTuple
 
 import setproctitle
 
-from kvnode._core.shared import meters
+from kvnode._core.shared import meters, stack_dumps
 from kvnode.base import failpoint
-from kvnode.config.node_config import Config, Rotation
+from kvnode.config.node_config import Config
 from kvnode.server.heartbeats import Heartbeats
-from kvnode.server.log_outputs import LogFile
 from kvnode.storage.table_registry import TableRegistry
 
 EXIT_FATAL = 78
@@ -32,23 +27,32 @@ EXIT_AGAIN = 80
 EXIT_REMOVED = 81
 """This member was removed from the cluster, so the whole node exits."""
 
-logging.addLevelName(logging.CRITICAL, "FATAL")  # as etcd's log calls it
-
 
 class Layout:
-    """The paths in a node's data directory and run directory, and its shared memory."""
+    """The paths in a node's data directory and run directory, and its shared memory.
 
-    def __init__(self, data: str, run: str, counters_fd: int = -1, tables: tuple[str, ...] = ()):
+    A stopped node has only `data`.
+    """
+
+    def __init__(
+        self,
+        data: str,
+        run: str = "",
+        counters_fd: int | None = None,
+        reader_tables: tuple[str, ...] = (),
+    ) -> None:
         self.data = data
         self.run = run
-        self.tables = tables
+        self.tables = reader_tables
         self.memtables = TableRegistry()
         self.member = os.path.join(data, "member")
         self.wal = os.path.join(self.member, "wal")
         self.state = os.path.join(self.member, "state")
         self.identity = os.path.join(self.member, "identity.json")
         self.lock = os.path.join(data, "lock")
-        self.counters = f"fd:{counters_fd}" if counters_fd >= 0 else os.path.join(run, "counters")
+        self.counters = (
+            os.path.join(run, "counters") if counters_fd is None else f"fd:{counters_fd}"
+        )
         """The shared counters: memory that the children inherit from the supervisor."""
         self.consensus_socket = os.path.join(run, "consensus")
         self.applier_socket = os.path.join(run, "applier")
@@ -89,8 +93,10 @@ class Start:
     incarnation: int
     """Identifies this start of the data directory. See net/peers/peer_frames."""
     number: int
+    """Which gateway this is, counted from 0."""
     status_fd: int
     listeners: dict[str, int]
+    """The descriptor for each URL of the native protocol."""
     client_listeners: dict[str, list[int]]
     http_listeners: dict[str, list[int]]
     metrics_listeners: dict[str, list[int]]
@@ -99,7 +105,7 @@ class Start:
     relay_fds: tuple[int, ...] = ()
     """The relay's socket for outgoing connections, and then its listeners."""
     starts: bytes = b""
-    """The random numbers of all starts of the data directory. See server/consensus/safeguards/old_copy_guard."""
+    """The random number of each start of the data directory. See server/bootstrap/identity."""
 
     def ready(self, users: bool = False) -> None:
         """Notifies the supervisor that this process is ready.
@@ -113,63 +119,10 @@ class Start:
         os.write(self.status_fd, b"no leader\n")
 
 
-class JsonFormatter(logging.Formatter):
-    """Formats a record as a line of JSON with etcd's keys: level, ts, caller, msg, then the fields.
-    It adds no spaces, because scripts search the log for texts such as "level":"fatal"."""
-
-    def format(self, record: logging.LogRecord) -> str:
-        line = {
-            "level": record.levelname.lower().replace("warning", "warn"),
-            "ts": time.strftime("%Y-%m-%dT%H:%M:%S", time.gmtime(record.created))
-            + f".{int(record.msecs):03d}Z",
-            "caller": record.name,  # for compiled code, `logging` finds the wrong file and line
-            "msg": record.getMessage(),
-        }
-        line.update(getattr(record, "fields", {}))
-        if record.exc_info:
-            line["stacktrace"] = self.formatException(record.exc_info)
-        return json.dumps(line, separators=(",", ":"))
-
-
-class TextFormatter(logging.Formatter):
-    """Formats a record for a terminal."""
-
-    def formatMessage(self, record: logging.LogRecord) -> str:
-        fields = ""
-        for name, value in getattr(record, "fields", {}).items():
-            # Quotes keep a client's key or name from looking like further fields.
-            needs_quotes = isinstance(value, str) and "=" in value
-            fields += f" {name}={json.dumps(value) if needs_quotes else value}"
-        clock = self.formatTime(record, "%H:%M:%S")
-        return f"{clock} {record.levelname.lower():7} {record.message}{fields}"
-
-
-def log_handler(output: str, rotation: Rotation | None = None) -> logging.Handler:
-    """Returns the handler for one of --log-outputs. Errors: OSError if a file can't be opened.
-
-    Under systemd, standard error goes to the journal.
-    """
-    if output == "stdout":
-        return logging.StreamHandler(sys.stdout)
-    if output in ("default", "stderr", "systemd/journal"):
-        return logging.StreamHandler(sys.stderr)
-    return LogFile(output, rotation)
-
-
-def set_up_log(config: Config) -> None:
-    """Configures logging from the --log-* options."""
-    formatter = JsonFormatter() if config.log_json else TextFormatter()
-    handlers = [log_handler(output, config.rotation()) for output in config.log_outputs]
-    for handler in handlers:
-        handler.setFormatter(formatter)
-    root = logging.getLogger()
-    root.handlers[:] = handlers
-    root.setLevel("FATAL" if config.log_level == "panic" else config.log_level.upper())
-
-
 def set_up_process(title: str, config: Config, layout: Layout) -> None:
     """Sets up a child's title, signals and failpoints. Logging is inherited from the supervisor."""
     signal.signal(signal.SIGINT, signal.SIG_IGN)
+    stack_dumps.set_title(title)
     setproctitle.setproctitle(f"kvnode: {title} [{config.name}] {layout.data}")
     failpoint.arm(title.partition("-")[0])
 

@@ -82,6 +82,27 @@ def test_a_node_with_a_read_only_root_serves_backs_up_and_restarts(host: Host) -
     assert host.eventually(*inside, "etcdctl", "get", "a") == "a\n1\n"
 
 
+def test_sigquit_logs_stacks_with_the_names_of_functions(host: Host) -> None:
+    host.podman(
+        "run",
+        "--detach",
+        "--name=node",
+        "--network=none",
+        *READ_ONLY,
+        *NO_PRIVILEGES,
+        IMAGE,
+        "kvnode",
+        "serve",
+        "--log-outputs=stdout",
+    )
+    host.eventually("podman", "exec", "node", "etcdctl", "put", "a", "1")
+    host.podman("kill", "--signal=QUIT", "node")
+    assert host.podman("wait", "node") == "131\n"
+    log = host.podman("logs", "node")
+    assert '"signal":"SIGQUIT"' in log and "in _run_child" in log
+    assert "_10event_loop_" in log  # a static function of an extension
+
+
 def test_the_image_runs_in_kubeadms_static_pod(host: Host, tmp_path: Path) -> None:
     """kubeadm writes the certificates and the manifest. The test stands in for the kubelet."""
     address, pki = "10.99.0.1", tmp_path / "pki"

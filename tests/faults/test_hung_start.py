@@ -16,7 +16,7 @@ import pytest
 from kvnode.base.limits import HUNG_SECONDS
 from kvnode.client.client import Client
 from kvnode.server.heartbeats import INTERVAL_SECONDS
-from kvnode.server.supervisor.start_monitor import StartWatch
+from kvnode.server.supervisor.start_monitor import StartMonitor
 from kvnode.storage.quarantine import QUARANTINE_FILE, write_quarantine
 from tests.support.servers.cluster import Cluster
 from tests.support.servers.node import Node
@@ -74,16 +74,18 @@ def check_given_up(node: Node, title: str) -> None:
 
 
 def test_only_checks_in_a_row_count() -> None:
-    watch = StartWatch(INTERVAL_SECONDS)
+    monitor = StartMonitor(INTERVAL_SECONDS)
     almost = [False] * (CHECKS - 1)
-    assert not any(watch.gives_up("applier", progress) for progress in [*almost, True, *almost])
-    assert watch.gives_up("applier", False)
+    assert not any(
+        monitor.count_check("applier", progress) for progress in [*almost, True, *almost]
+    )
+    assert monitor.count_check("applier", False)
 
 
 def test_a_new_process_is_no_progress_and_missing_evidence_is() -> None:
-    watch, no_pid = StartWatch(INTERVAL_SECONDS), 2**30
-    assert watch.has_run("applier", no_pid) and watch.has_run("applier", no_pid)
-    assert not watch.has_run("applier", os.getppid())
+    monitor, no_pid = StartMonitor(INTERVAL_SECONDS), 2**30
+    assert monitor.poll_progress("applier", no_pid) and monitor.poll_progress("applier", no_pid)
+    assert not monitor.poll_progress("applier", os.getppid())
 
 
 @pytest.mark.slow(seconds=10)

@@ -12,13 +12,8 @@ import pytest
 
 from kvnode.client.client import Client
 from kvnode.server.process import EXIT_NO_SPACE
-from kvnode.server.supervisor.supervisor import (
-    FAULTS_MAX,
-    RESTARTS_MAX,
-    RESTARTS_SECONDS,
-    Child,
-    Supervisor,
-)
+from kvnode.server.supervisor.child import RESTARTS_SECONDS, Child
+from kvnode.server.supervisor.supervisor import FAULTS_MAX, RESTARTS_MAX, Supervisor
 from tests.support.servers.cluster import Cluster, serving
 from tests.support.servers.node import Node
 from tests.support.servers.process import descendants
@@ -111,7 +106,7 @@ def test_rare_crashes_are_not_taken_for_damage(
     child = Child("applier")
     for crash in range(FAULTS_MAX):
         clock.monotonic.return_value = crash * days_apart * day
-        assert not Supervisor._reason_to_stop(supervisor, child, -signal.SIGSEGV)
+        assert not Supervisor._handle_failure(supervisor, child, -signal.SIGSEGV)
     assert supervisor._quarantine.called == quarantines
 
 
@@ -120,7 +115,7 @@ def test_only_frequent_crashes_stop_the_node() -> None:
         child = Child("applier")
         for _ in range(RESTARTS_MAX):
             child.deaths = [at - seconds_apart for at in child.deaths]
-            why = Supervisor._reason_to_stop(Mock(), child, status)
+            why = Supervisor._handle_failure(Mock(), child, status)
         return bool(why)
 
     assert stops(1, 0) and not stops(1, RESTARTS_SECONDS)

@@ -18,7 +18,7 @@ import pytest
 import kvnode
 from kvnode.base.errors import RequestError, UnavailableError
 from kvnode.client.credentials import Credentials
-from kvnode.server.process import TextFormatter
+from kvnode.server.log_outputs import TextFormatter
 from tests.faults.disk_faults import why_not
 from tests.support.clients.http_requests import ask
 from tests.support.servers.authority import Authority

@@ -15,8 +15,9 @@ from importlib.util import spec_from_file_location
 from pathlib import Path
 from types import ModuleType
 
+from kvnode.base.typed_modules import ALWAYS_COMPILED
+
 SOURCE_VARIABLE = "KVNODE_TEST_SOURCE"
-ALWAYS_COMPILED = {"kvnode.raft.types"}  # because a .pyx file cimports it
 
 
 class GuardedModule(ModuleType):

@@ -1,6 +1,7 @@
 """Starts threads that never run Python."""
 
-from posix.signal cimport SIG_SETMASK, sigfillset, sigset_t
+from libc.signal cimport SIGBUS, SIGFPE, SIGILL, SIGSEGV, SIGTRAP, SIGUSR2
+from posix.signal cimport SIG_SETMASK, sigdelset, sigfillset, sigset_t
 
 ctypedef void *(*thread_main)(void *) noexcept nogil
 
@@ -13,10 +14,17 @@ cdef extern from "threads.h" nogil:
 
 
 cdef inline int start_thread(pthread_t *thread, thread_main run, void *arg) noexcept nogil:
-    """Starts a thread with all signals blocked, so that they reach Python. Returns 0 or errno."""
-    cdef sigset_t all_signals, before
-    sigfillset(&all_signals)
-    pthread_sigmask(SIG_SETMASK, &all_signals, &before)
+    """Starts a thread with signals blocked, so that they reach Python. Returns 0 or errno."""
+    cdef sigset_t blocked, before
+    sigfillset(&blocked)
+    # These make the thread send its stack (_core/shared/stack_dumps).
+    sigdelset(&blocked, SIGSEGV)
+    sigdelset(&blocked, SIGBUS)
+    sigdelset(&blocked, SIGILL)
+    sigdelset(&blocked, SIGFPE)
+    sigdelset(&blocked, SIGTRAP)
+    sigdelset(&blocked, SIGUSR2)
+    pthread_sigmask(SIG_SETMASK, &blocked, &before)
     cdef int error = pthread_create(thread, NULL, run, arg)
     pthread_sigmask(SIG_SETMASK, &before, NULL)
     return error

@@ -1,1 +1,4 @@
-"""Codes, and the counters and metrics that processes share. Python: base, api/metrics.py."""
+"""What all processes share: codes, counters, metrics, and the dumps of their stacks.
+
+Python: base, api/metrics.py, server/supervisor/stack_log.py.
+"""

@@ -16,7 +16,6 @@ from __future__ import annotations
 
 import os
 import re
-import signal
 import socket
 import threading
 import time
@@ -25,6 +24,7 @@ from contextlib import suppress
 
 from kvnode.base.connections.ports import SCHEMES, has_tls, parse_url, valid_addresses, zmq_endpoint
 from kvnode.base.errors import ConfigError
+from kvnode.base.system.thread_signals import leave_signals_to_main_thread
 
 BACKLOG = 64
 URL_BYTES_MAX = 65536
@@ -90,7 +90,7 @@ class _Tunnel:
         self.thread.start()
 
     def _run(self, url: str, relay_path: str) -> None:
-        signal.pthread_sigmask(signal.SIG_SETMASK, signal.valid_signals())
+        leave_signals_to_main_thread()
         while not self.closed:
             try:
                 local, _ = self.listener.accept()

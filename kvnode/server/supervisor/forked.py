@@ -5,7 +5,7 @@ The supervisor imports their code first, so each module is loaded once and its m
 Invariants:
   1. A child never returns into the supervisor's code and never frees its objects. They own
      descriptors whose numbers the child may have reused.
-  2. Until a child installs its own handlers, signals have their default effect.
+  2. Until a child installs its own handlers, SIGTERM and SIGINT have their default effect.
   3. The kernel sends a child SIGKILL when the supervisor exits, for whatever reason.
 """
 
@@ -25,6 +25,8 @@ from typing import NoReturn
 from kvnode.base.system.system_calls import pidfd_open, pidfd_send_signal
 
 HANDLED = (signal.SIGTERM, signal.SIGINT)
+# A new child must not dump its stacks while it still takes itself for the supervisor.
+_BLOCKED_IN_FORK = (*HANDLED, signal.SIGUSR1, signal.SIGQUIT)
 _PR_SET_PDEATHSIG = 1
 
 
@@ -38,13 +40,13 @@ class Process:
         # Otherwise garbage collection in the child would write to the shared pages.
         gc.freeze()
         parent = os.getpid()
-        held = signal.pthread_sigmask(signal.SIG_BLOCK, HANDLED)
+        former_mask = signal.pthread_sigmask(signal.SIG_BLOCK, _BLOCKED_IN_FORK)
         try:
             self.pid = os.fork()
             if self.pid == 0:
                 _run_child(parent, main, release)
         finally:
-            signal.pthread_sigmask(signal.SIG_SETMASK, held)
+            signal.pthread_sigmask(signal.SIG_SETMASK, former_mask)
         self.pidfd = pidfd_open(self.pid)
 
     def send(self, number: signal.Signals) -> None:
@@ -80,7 +82,7 @@ def _run_child(parent: int, main: Callable[[], None], release: Callable[[], None
         signal.set_wakeup_fd(-1)
         for number in HANDLED:
             signal.signal(number, signal.SIG_DFL)
-        signal.pthread_sigmask(signal.SIG_UNBLOCK, HANDLED)
+        signal.pthread_sigmask(signal.SIG_UNBLOCK, _BLOCKED_IN_FORK)
         release()
         with open(os.devnull, "rb") as null:
             os.dup2(null.fileno(), 0)

@@ -15,6 +15,7 @@ from __future__ import annotations
 
 import logging
 import os
+import signal
 import threading
 import time
 from collections.abc import Iterator
@@ -24,10 +25,11 @@ from pathlib import Path
 from kvnode.base.limits import HUNG_SECONDS, QUORUM_WAIT_SECONDS
 from kvnode.base.system.thread_activity import read_activity
 from kvnode.server.supervisor.service_manager import ServiceManager
+from kvnode.server.supervisor.stack_log import REQUEST_SIGNAL
 
 log = logging.getLogger("supervisor")
 
-# The supervisor may fork a relay while a thread watches. That thread must hold no lock then.
+# The supervisor may fork a relay while a thread monitors it. That thread must hold no lock then.
 _checking = threading.Lock()
 os.register_at_fork(
     before=_checking.acquire, after_in_parent=_checking.release, after_in_child=_checking.release
@@ -49,7 +51,7 @@ def steps_by_thread(pid: int) -> dict[int, int]:
     return steps
 
 
-class StartWatch:
+class StartMonitor:
     """The progress of each process, by its title. Check each one every `interval` seconds."""
 
     def __init__(self, interval: float) -> None:
@@ -57,7 +59,7 @@ class StartWatch:
         self.activities: dict[str, dict[int, int]] = {}
         self.idle_checks: dict[str, int] = {}
 
-    def has_run(self, title: str, pid: int) -> bool:
+    def poll_progress(self, title: str, pid: int) -> bool:
         """Returns whether the process has run since the last call. A restart does not count."""
         before = self.activities.get(title, {})
         now = self.activities[title] = steps_by_thread(pid)
@@ -67,7 +69,7 @@ class StartWatch:
         """Forgets that a process has made no progress."""
         self.idle_checks.pop(title, None)
 
-    def gives_up(self, title: str, has_progressed: bool) -> bool:
+    def count_check(self, title: str, has_progressed: bool) -> bool:
         """Counts one check. Returns True, and logs why, if the node must stop."""
         self.idle_checks[title] = 0 if has_progressed else self.idle_checks.get(title, 0) + 1
         if self.idle_checks[title] * self.interval < HUNG_SECONDS:
@@ -81,24 +83,27 @@ class StartWatch:
 
 
 @contextmanager
-def watching_own_start(manager: ServiceManager, waits_for_members: bool) -> Iterator[None]:
+def monitor_own_start(manager: ServiceManager, waits_for_members: bool) -> Iterator[None]:
     """Ends this process if the block hangs.
 
     waits_for_members: whether the block may wait for other members without a limit.
     """
     done = threading.Event()
-    watch = StartWatch(manager.interval)
+    monitor = StartMonitor(manager.interval)
     begun = time.monotonic()
 
     def check() -> None:
-        if watch.gives_up("supervisor", watch.has_run("supervisor", os.getpid())):
+        has_progressed = monitor.poll_progress("supervisor", os.getpid())
+        must_stop = monitor.count_check("supervisor", has_progressed)
+        if must_stop:
+            signal.raise_signal(REQUEST_SIGNAL)
             os._exit(1)
         if waits_for_members and time.monotonic() - begun > QUORUM_WAIT_SECONDS:
             manager.report_started("waiting for a quorum")
         manager.report_alive()
 
     def keep_checking() -> None:
-        while not done.wait(watch.interval):
+        while not done.wait(monitor.interval):
             with _checking:
                 check()
 

@@ -24,7 +24,7 @@ from kvnode.loadgen.connections import connections
 from kvnode.loadgen.target import Target
 from kvnode.net.tls.certificates import Certificates, PeerCertificates, check
 from kvnode.net.tls.transport import CertificateError, Handshake, TlsError, new_context
-from kvnode.server.supervisor.supervisor import check_certificates
+from kvnode.server.supervisor.credential_checks import check_certificates
 from tests.support.config import load
 from tests.support.servers.authority import SERVER, Authority, Certificate
 from tests.support.servers.etcd import Etcd, find, require

@@ -16,8 +16,7 @@ import pytest
 from kvnode.base.errors import ConfigError
 from kvnode.config.loader import load_config
 from kvnode.config.node_config import Config, Rotation
-from kvnode.server.log_outputs import LogFile
-from kvnode.server.process import log_handler, set_up_log
+from kvnode.server.log_outputs import LogFile, log_handler, set_up_log
 
 
 @pytest.fixture(autouse=True)

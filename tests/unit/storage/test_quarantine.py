@@ -26,7 +26,8 @@ from kvnode.server.applier.outside import Outside
 from kvnode.server.applier.quarantine import check
 from kvnode.server.bootstrap.identity import Identity
 from kvnode.server.process import EXIT_AGAIN, Layout, Start
-from kvnode.server.supervisor.supervisor import Child, Supervisor
+from kvnode.server.supervisor.child import Child
+from kvnode.server.supervisor.supervisor import Supervisor
 from kvnode.storage.disk.files import DiskFullError
 from kvnode.storage.flushed import APPLIED, read_flushed, seal
 from kvnode.storage.layout import INCOMING, RECEIVED, current_generation, folder_of, generations

@@ -8,6 +8,7 @@ from __future__ import annotations
 import os
 import re
 import shutil
+import signal
 import subprocess
 import sys
 import tarfile
@@ -205,6 +206,9 @@ def test_the_examples_of_the_readme_run(dist: Path, tmp_path: Path) -> None:
         assert {
             Path(path).parent.name for path in re.findall(r"/\S*/lib(?:lmdb|nghttp2)\S*", maps)
         } == {"kvnode.libs"}
+        os.kill(node.pid, signal.SIGQUIT)
+        node.wait_line("_10event_loop_")  # The stacks name the static functions of an extension.
+        assert node.wait_end() == -signal.SIGQUIT
     base = free_base_port(34)
     with installed.start(
         "ready: ", "dev", "--nodes=3", f"--base-port={base}", f"--data-dir={tmp_path / 'dev'}"

@@ -1,0 +1,6 @@
+from collections.abc import Sequence
+
+DUMP_BYTES_MAX: int
+
+def install(sender: int, receiver: int, reporter: Sequence[str]) -> None: ...
+def set_title(title: str) -> None: ...
