@@ -167,11 +167,15 @@ def remove_outdated(extension: Extension) -> bool:
     """Removes what was built from other inputs. Returns whether the extension must be built."""
     stem = extension.name.replace(".", "/")
     binary = Path("build/extensions", stem + EXTENSION_SUFFIXES[0])
+    symbol = symbols[extension.name]
+    if build_inputs.has_symbol(binary, symbol) and not FORCE:
+        return False
+    binary.unlink(missing_ok=True)
     # The C source has the symbol too, because Cython copies the linker's arguments into a comment.
-    for path in (binary, Path(f"build/cython/{stem}.c"), Path(f"build/cython/{stem}.cpp")):
-        if FORCE or not build_inputs.has_symbol(path, symbols[extension.name]):
-            path.unlink(missing_ok=True)
-    return not binary.exists()
+    for source in (Path(f"build/cython/{stem}.c"), Path(f"build/cython/{stem}.cpp")):
+        if not build_inputs.has_symbol(source, symbol):
+            source.unlink(missing_ok=True)
+    return True
 
 
 def translate(group: list[Extension], directives: dict[str, object]) -> list[Extension]:

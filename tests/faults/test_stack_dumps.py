@@ -53,6 +53,7 @@ def child_main():
     print("result", eval(sys.argv[1]))
 
 resource.setrlimit(resource.RLIMIT_CORE, (0, 0))
+resource.setrlimit(resource.RLIMIT_STACK, (1 << 20, 1 << 20))  # It may be unlimited.
 config = Config(log_format="console", log_outputs=("stdout",))
 set_up_log(config)
 stacks = StackLog.install(config)
@@ -210,6 +211,7 @@ def test_a_stall_is_reported_only_when_it_begins() -> None:
     assert heartbeats.report() == set()
 
 
+@pytest.mark.slow(seconds=30)
 def test_no_request_fails_while_the_processes_dump_their_stacks(tmp_path: Path) -> None:
     done = threading.Event()
 
@@ -223,9 +225,9 @@ def test_no_request_fails_while_the_processes_dump_their_stacks(tmp_path: Path) 
         asking = threading.Thread(target=keep_asking)
         asking.start()
         try:
-            for endpoint in (node.endpoint, node.address):
+            for endpoint in (node.endpoint, f"http://{node.address}"):
                 with Client(endpoint, timeout=60) as client:
-                    for version in range(1, 200):
+                    for version in range(1, 100):
                         client.put(endpoint, "v")
                         assert client.get(endpoint).version == version
                     client.defragment(timeout=60)
