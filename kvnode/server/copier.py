@@ -86,13 +86,14 @@ def serve(link: socket.socket) -> None:
     """Makes the copy that the applier requests on this connection."""
     with contextlib.suppress(ConnectionError):  # the applier no longer wants it
         # The second descriptor is the generation's lock. It stays open until this process exits.
-        packet, descriptors, _, _ = socket.recv_fds(link, PACKET_BYTES_MAX, 2)
+        packet, descriptors, _, _ = socket.recv_fds(link, PACKET_BYTES_MAX, maxfds=2)
         if not packet:
             return
+        file = descriptors[0]
         request = Request.decode(packet)
         os.nice(request.nice)
         try:
-            outcome = Outcome(copy_database(request, descriptors[0], link))
+            outcome = Outcome(copy_database(request, file, link))
         except (lmdb.Error, DiskError, OSError) as error:
             outcome = Outcome(failure=str(error).encode(errors="replace"))
         link.send(outcome.encode())
@@ -154,7 +155,9 @@ def _compact(source: Path, output: int) -> None:
     """Writes a compacting copy to a pipe or a file, and closes it."""
     try:
         # A size of 0 adopts the writer's size.
-        with lmdb.open(str(source), 0, subdir=source.is_dir(), readonly=True, create=False) as env:
+        with lmdb.open(
+            str(source), map_size=0, subdir=source.is_dir(), readonly=True, create=False
+        ) as env:
             while True:
                 try:
                     return env.copyfd(output, compact=True)
@@ -167,8 +170,11 @@ def _compact(source: Path, output: int) -> None:
 def _write_back(file: int, offset: int, size: int) -> None:
     """Starts writing a chunk to the disk, and waits for the chunks before the window."""
     _sync_file_range(file, offset, size, _WRITE)
-    if (old := offset + size - WINDOW_BYTES) > 0:
-        _sync_file_range(file, max(0, old - size), size, _WAIT_BEFORE | _WRITE | _WAIT_AFTER)
+    window_start = offset + size - WINDOW_BYTES
+    if window_start > 0:
+        _sync_file_range(
+            file, max(0, window_start - size), size, _WAIT_BEFORE | _WRITE | _WAIT_AFTER
+        )
 
 
 def _sync_file_range(file: int, offset: int, size: int, flags: int) -> None:

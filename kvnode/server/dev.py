@@ -27,6 +27,7 @@ from collections.abc import Callable, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field
 from pathlib import Path
+from typing import NamedTuple
 
 from kvnode.base.connections.ports import CLIENT_PORT, PEER_PORT, ZMQ_PORT
 from kvnode.base.errors import ArgumentError, CallerError, ConfigError, require_format
@@ -43,7 +44,13 @@ BASES_MAX = 20
 STOP_SECONDS = 10.0
 LINE_BYTES_MAX = 64 << 10
 HOST = "127.0.0.1"
-OFFSETS = CLIENT, NATIVE, PEER = 0, ZMQ_PORT - CLIENT_PORT, PEER_PORT - CLIENT_PORT
+PORT_MAX = 65535
+STDOUT, STDERR = 1, 2
+
+CLIENT = 0
+NATIVE = ZMQ_PORT - CLIENT_PORT
+PEER = PEER_PORT - CLIENT_PORT
+OFFSETS = (CLIENT, NATIVE, PEER)
 """The offsets of a member's ports from its first port."""
 
 OWN_FLAGS = (
@@ -92,7 +99,11 @@ class Plan:
 
     def ports(self) -> list[int]:
         """Returns the ports of all members."""
-        return [self.base_port + n * PORT_STEP + o for n in range(self.nodes) for o in OFFSETS]
+        return [
+            self.base_port + number * PORT_STEP + offset
+            for number in range(self.nodes)
+            for offset in OFFSETS
+        ]
 
 
 def open_plan(folder: Path, nodes: int | None, base_port: int | None) -> tuple[Plan, int]:
@@ -109,7 +120,9 @@ def open_plan(folder: Path, nodes: int | None, base_port: int | None) -> tuple[P
     lock(fd, f"{folder} is in use by another `kvnode dev`: stop it, or choose another --data-dir")
     path = folder / "dev.json"
     try:
-        return (_read_plan if path.exists() else _create_plan)(path, nodes, base_port), fd
+        if path.exists():
+            return _read_plan(path, nodes, base_port), fd
+        return _create_plan(path, nodes, base_port), fd
     except BaseException:
         os.close(fd)
         raise
@@ -148,7 +161,7 @@ def _create_plan(path: Path, nodes: int | None, port: int | None) -> Plan:
 def _free_base_port(nodes: int) -> int:
     for base in range(CLIENT_PORT, CLIENT_PORT + BASES_MAX * BASE_STEP, BASE_STEP):
         with suppress(CallerError):
-            _check_ports(Plan(Path(), nodes, base, ""))
+            _check_ports(Plan(Path(), nodes, base, token=""))
             if base != CLIENT_PORT:
                 print(
                     f"kvnode: the default ports are in use, so this cluster's ports start at "
@@ -162,7 +175,7 @@ def _free_base_port(nodes: int) -> int:
 def _check_ports(plan: Plan) -> None:
     """Raises CallerError unless all ports of the plan are valid and free."""
     first, last = plan.base_port, max(plan.ports())
-    if last > 65535:
+    if last > PORT_MAX:
         raise ArgumentError(f"--base-port {first}: {plan.nodes} members need ports up to {last}")
     for port in plan.ports():
         try:
@@ -199,19 +212,30 @@ class Stream:
             self.rest = bytearray()
 
 
+class MemberReady:
+    """One more member serves clients."""
+
+
+class MemberExited(NamedTuple):
+    """A member's process has ended. A negative status is a signal."""
+
+    member: MemberProcess
+    status: int
+
+
+Events = asyncio.Queue[MemberReady | MemberExited | signal.Signals]
+"""What has happened to the members, and the signals that this process has received."""
+
+
 class MemberProcess(asyncio.SubprocessProtocol):
-    """A member's process.
+    """A member's process, which reports to `events`."""
 
-    It puts (self, None) into `events` when it is ready, and (self, exit status) when it has exited.
-    A signal to this process puts None into the same queue.
-    """
-
-    def __init__(self, plan: Plan, number: int, extra: Sequence[str], events: asyncio.Queue):
+    def __init__(self, plan: Plan, number: int, extra: Sequence[str], events: Events):
         self.name = plan.name(number)
         self.flags = [*plan.flags(number), *extra]
         self.events = events
         self.exited = asyncio.Event()
-        self.streams = {1: Stream(self.on_banner), 2: Stream(self.log)}
+        self.streams = {STDOUT: Stream(self.on_banner), STDERR: Stream(self.log)}
         self.prefix = f"{self.name} | "
         if sys.stderr.isatty() and "NO_COLOR" not in os.environ:
             self.prefix = f"\x1b[{_COLOURS[number % len(_COLOURS)]}m{self.prefix}\x1b[0m"
@@ -237,45 +261,50 @@ class MemberProcess(asyncio.SubprocessProtocol):
 
     def connection_lost(self, error: Exception | None) -> None:
         """Reports the exit. asyncio calls this after all of the member's output has been read."""
-        self.streams[2].end()
+        self.streams[STDERR].end()
         self.process.close()
         self.exited.set()
-        self.events.put_nowait((self, self.process.get_returncode()))
+        status = self.process.get_returncode()
+        assert status is not None
+        self.events.put_nowait(MemberExited(self, status))
 
     def on_banner(self, line: str) -> None:
         if line == "ready":
-            self.events.put_nowait((self, None))
+            self.events.put_nowait(MemberReady())
 
     def log(self, line: str) -> None:
         print(self.prefix + line, file=sys.stderr, flush=True)
 
 
 async def _run(plan: Plan, flags: Sequence[str]) -> int:
-    events: asyncio.Queue = asyncio.Queue()
+    events: Events = asyncio.Queue()
     for signum in (signal.SIGTERM, signal.SIGINT, signal.SIGHUP):
-        asyncio.get_running_loop().add_signal_handler(signum, events.put_nowait, None)
+        asyncio.get_running_loop().add_signal_handler(signum, events.put_nowait, signum)
     members = [MemberProcess(plan, number, flags, events) for number in range(plan.nodes)]
     for member in members:
         await member.start(plan.founding_flags())
     try:
         _print_overview(plan, members)
-        return await _watch(plan.nodes, events)
+        return await _report_events(plan.nodes, events)
     finally:
         await _stop(members, events)
 
 
-async def _watch(nodes: int, events: asyncio.Queue) -> int:
+async def _report_events(nodes: int, events: Events) -> int:
     """Reports events until a signal arrives (returns 0) or the cluster has failed (returns 1)."""
     ready = 0
     left = nodes
     quorum = nodes // 2 + 1
-    while event := await events.get():
-        member, status = event
-        if status is None:
+    while True:
+        event = await events.get()
+        if isinstance(event, signal.Signals):
+            return 0
+        if isinstance(event, MemberReady):
             ready += 1
             if ready == nodes:
                 print("\nready: Ctrl-C stops all members", flush=True)
             continue
+        member, status = event
         left -= 1
         how = f"was killed by signal {-status}" if status < 0 else f"exited with status {status}"
         if ready < nodes:
@@ -287,10 +316,9 @@ async def _watch(nodes: int, events: asyncio.Queue) -> int:
         state = "" if left >= quorum else f", too few for a quorum of {quorum}"
         member.log(f"{how}; {left} of {nodes} members are left{state}. To start it again, run:")
         member.log(f"  {command()} serve {shlex.join(member.flags)}")
-    return 0
 
 
-async def _stop(members: list[MemberProcess], events: asyncio.Queue) -> None:
+async def _stop(members: list[MemberProcess], events: Events) -> None:
     """Sends SIGTERM to all members, and SIGKILL after STOP_SECONDS or on another signal."""
 
     def running() -> list[MemberProcess]:
@@ -300,8 +328,9 @@ async def _stop(members: list[MemberProcess], events: asyncio.Queue) -> None:
         member.process.terminate()
     with suppress(TimeoutError):
         async with asyncio.timeout(STOP_SECONDS):
-            while running() and await events.get():
-                pass
+            while running():
+                if isinstance(await events.get(), signal.Signals):
+                    break
     for member in running():
         member.log("did not stop in time: killed")
         member.process.close()

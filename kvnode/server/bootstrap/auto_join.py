@@ -113,7 +113,8 @@ def wait_for_identity(config: Config, layout: Layout) -> Identity:
 
 def _retry(attempt: Callable[[], T], what: str) -> T:
     """Repeats `attempt` while it raises NotYetError, and logs `what` with the reason."""
-    logged, log_again_at = "", 0.0
+    logged = ""
+    log_again_at = 0.0
     while True:
         try:
             return attempt()
@@ -137,7 +138,8 @@ def check_may_serve(config: Config, layout: Layout, identity: Identity) -> None:
     cluster = identity.cluster
     refused = Path(layout.member, "refused-by-record")
     try:
-        if not (why := _refusal_by_record(config.founding_configmap, identity)):
+        why = _claim_in_record(config.founding_configmap, identity)
+        if not why:
             remove_durably(refused)
         elif not refused.exists():
             write_checked(refused, why)
@@ -149,7 +151,7 @@ def check_may_serve(config: Config, layout: Layout, identity: Identity) -> None:
         with relay_for(config, layout, [view.url]):
             request(
                 [view.route.url],
-                Header(PeerFrame.CLUSTER_REQUEST, cluster, 0, 0, 0),
+                Header(PeerFrame.CLUSTER_REQUEST, cluster, sender=0, target=0, incarnation=0),
                 b"",
                 PeerFrame.CLUSTER,
                 PAUSE_SECONDS,
@@ -167,8 +169,8 @@ def check_may_serve(config: Config, layout: Layout, identity: Identity) -> None:
         )
 
 
-def _refusal_by_record(configmap: str, identity: Identity) -> str:
-    """Returns why the record excludes this member, or "". Writes a record that was deleted."""
+def _claim_in_record(configmap: str, identity: Identity) -> str:
+    """Adds the cluster and the member to the record. Returns why it refuses them, or ""."""
     if not founding_record.claim_cluster(configmap, identity.cluster):
         return (
             f"cluster ID mismatch: the ConfigMap {configmap} names another cluster, as it does "
@@ -189,7 +191,7 @@ def found(config: Config, layout: Layout, views: Iterable[View]) -> Identity:
     """
     configmap = config.founding_configmap
     refusal = NotYetError(f"the cluster was founded before (see the ConfigMap {configmap})")
-    uid = founding_record.claim(configmap, f"founder.{config.name}", _directory_id(layout))
+    uid = founding_record.claim(configmap, f"founder.{config.name}", _ensure_directory_id(layout))
     if uid is None:
         raise refusal
     identity = found_cluster(replace(config, initial_cluster_token=uid))
@@ -210,10 +212,11 @@ def _directory_id_path(layout: Layout) -> Path:
     return Path(layout.member, "directory-id")
 
 
-def _directory_id(layout: Layout) -> str:
+def _ensure_directory_id(layout: Layout) -> str:
     """Returns the random ID that a directory has until it gets an identity. It is durable."""
     path = _directory_id_path(layout)
-    if (directory_id := read_checked(path)) is None:
+    directory_id = read_checked(path)
+    if directory_id is None:
         directory_id = secrets.token_hex(16)
         write_checked(path, directory_id)
     return directory_id
@@ -237,13 +240,16 @@ def join(config: Config, layout: Layout, views: Iterable[View]) -> Identity:
 
 def _join_through(config: Config, layout: Layout, view: View) -> Identity:
     adopt_format(layout, view.table)
-    own = Member(random_u64() >> 1 or 1, "", tuple(sorted(config.initial_advertise_peer_urls)))
+    own_id = random_u64() >> 1 or 1  # An ID has 63 bits, and is never 0.
+    own = Member(own_id, "", tuple(sorted(config.initial_advertise_peer_urls)))
     former = view.table.holder_of(own.peer_urls)
     if former is not None:
-        _change(config, layout, view, ChangeMember(0, MemberOp.REMOVE, former.id, b""))
+        removal = ChangeMember(token=0, op=MemberOp.REMOVE, member=former.id, table=b"")
+        _change(config, layout, view, removal)
         log.info(f"member {former.id:x} had this member's peer URL, and was removed")
         failpoint.hit("removed")
-    _change(config, layout, view, ChangeMember(0, MemberOp.ADD, own.id, encode_members([own])))
+    addition = ChangeMember(token=0, op=MemberOp.ADD, member=own.id, table=encode_members([own]))
+    _change(config, layout, view, addition)
     log.info(f"this member joins cluster {view.cluster:x} as the learner {own.id:x}")
     failpoint.hit("added")
     rows = [row for row in view.table.members.values() if row != former]
@@ -254,7 +260,7 @@ def _join_through(config: Config, layout: Layout, view: View) -> Identity:
 
 def _change(config: Config, layout: Layout, view: View, change: ChangeMember) -> None:
     """Returns once the change is committed. Errors: NotYetError."""
-    header = Header(PeerFrame.JOIN_REQUEST, view.cluster, 0, 0, 0)
+    header = Header(PeerFrame.JOIN_REQUEST, view.cluster, sender=0, target=0, incarnation=0)
     with relay_for(config, layout, [view.url]):
         response = request(
             [view.route.url],

@@ -36,6 +36,7 @@ log = logging.getLogger("supervisor")
 UNFINISHED = ".unfinished"
 """The folder in which server/offline/restore builds a member, inside the data directory."""
 
+_ROOT = 0  # the user
 _ETCD_SEGMENT = f"{'[0-9a-f]' * 16}-{'[0-9a-f]' * 16}.wal"
 _ETCD_FILES = _ETCD_SEGMENT, f"member/wal/{_ETCD_SEGMENT}", "member/snap/db"
 
@@ -85,8 +86,10 @@ def _check_owner(path: str) -> None:
     user = os.getuid()
     needed = os.R_OK | os.W_OK | (os.X_OK if os.path.isdir(path) else 0)
     for info in (os.stat(path), os.lstat(path)):
-        is_foreign_link = stat.S_ISLNK(info.st_mode) and info.st_uid != 0
-        if info.st_uid != user and (user == 0 or is_foreign_link or not os.access(path, needed)):
+        if info.st_uid == user:
+            continue
+        is_foreign_link = stat.S_ISLNK(info.st_mode) and info.st_uid != _ROOT
+        if user == _ROOT or is_foreign_link or not os.access(path, needed):
             raise ConfigError(
                 f"{path} belongs to user id {info.st_uid}, this process runs as {user}: "
                 "run as its owner, or change the owner"
@@ -117,7 +120,7 @@ def private_folder(path: str) -> None:
 
 def open_data_dir(path: str) -> int:
     """Creates and locks the data directory. Returns the descriptor that holds the lock."""
-    layout = Layout(path, "")
+    layout = Layout(path)
     if os.path.exists(os.path.join(path, UNFINISHED)) and not os.path.exists(layout.member):
         raise ConfigError(f"a restore or migration into {path} has not finished: run it again")
     try:
@@ -177,30 +180,30 @@ def place_log(layout: Layout, wal_dir: str, owner: tuple[int, int] | None) -> No
     must not find an existing log. Errors: ConfigError or DiskError if it is the wrong log.
     """
     disk = RealDisk()
-    here = os.path.realpath(layout.wal)
-    there = os.path.realpath(wal_dir) if wal_dir else here
-    if there == here:
-        log_folder(layout)
-    elif Log.exists(disk, here):
+    current = os.path.realpath(layout.wal)
+    wanted = os.path.realpath(wal_dir) if wal_dir else current
+    if wanted == current:
+        log_folder(layout)  # Raises if the link is broken.
+    elif Log.exists(disk, current):
         raise ConfigError(
-            f"the log of {layout.data} is in {here}, not in {there}: start with --wal-dir={here}, "
-            f"or move its files to {there} first"
+            f"the log of {layout.data} is in {current}, not in {wanted}: start with "
+            f"--wal-dir={current}, or move its files to {wanted} first"
         )
-    if owner is None and Log.exists(disk, there):
+    if owner is None and Log.exists(disk, wanted):
         raise DiskError(
-            f"{layout.identity} is missing but {there} has a log: check --data-dir and "
+            f"{layout.identity} is missing but {wanted} has a log: check --data-dir and "
             f"--wal-dir, or {REPLACE_MEMBER}"
         )
-    if there == here:
-        claim_folder(here, "wal-dir")
+    if wanted == current:
+        claim_folder(current, "wal-dir")
         return
-    if owner is not None and (not Log.exists(disk, there) or log_owner(disk, there) != owner):
+    if owner is not None and (not Log.exists(disk, wanted) or log_owner(disk, wanted) != owner):
         raise ConfigError(
-            f"{there} does not have the log of {layout.data}: name the folder that has it with "
+            f"{wanted} does not have the log of {layout.data}: name the folder that has it with "
             "--wal-dir"
         )
-    claim_folder(there, "wal-dir")
-    link_log(layout.wal, there)
+    claim_folder(wanted, "wal-dir")
+    link_log(layout.wal, wanted)
 
 
 def link_log(path: str, target: str) -> None:

@@ -57,7 +57,7 @@ def members_of(config: Config) -> list[Found]:
     if config.discovery_endpoints:
         return by_service(config)
     return [
-        Found(name, tuple(sorted(urls)), name == config.name)
+        Found(name, tuple(sorted(urls)), own=name == config.name)
         for name, urls in config.cluster_members().items()
     ]
 
@@ -72,7 +72,9 @@ def by_dns(config: Config) -> list[Found]:
         for host, port in srv.lookup(f"{service}{suffix}", domain)
     ]
     own = resolve(config.initial_advertise_peer_urls)
-    found = [Found("", (url,), not own.isdisjoint(resolve([url]))) for url in urls]
+    found = [
+        Found(name="", peer_urls=(url,), own=not own.isdisjoint(resolve([url]))) for url in urls
+    ]
     if sum(member.own for member in found) != 1:
         raise ConfigError(
             f"--discovery-srv {domain}: one record of _etcd-server-ssl{suffix} or "
@@ -84,7 +86,8 @@ def by_dns(config: Config) -> list[Found]:
 
 def hash_id(*parts: str) -> int:
     """Derives an ID that is never 0 and fits 63 bits."""
-    return int.from_bytes(hashlib.sha256("|".join(parts).encode()).digest()[:8], "big") >> 1 or 1
+    digest = hashlib.sha256("|".join(parts).encode()).digest()
+    return int.from_bytes(digest[:8], "big") >> 1 or 1
 
 
 def member_id(urls: Iterable[str], token: str) -> int:
@@ -108,7 +111,8 @@ def service_of(config: Config) -> tuple[list[str], Credentials]:
     tls = credentials.imply_tls or not config.discovery_insecure_transport
     scheme = "https://" if tls else "http://"
     urls = [url if "://" in url else scheme + url for url in config.discovery_endpoints]
-    if tls and (plain := [url for url in urls if not has_tls(url)]):
+    plain = [url for url in urls if not has_tls(url)]
+    if tls and plain:
         raise ConfigError(
             f"--discovery-endpoints {plain[0]} would not be encrypted: use https://, "
             "or leave out the --discovery-* flags for TLS"
@@ -121,7 +125,8 @@ def by_service(config: Config) -> list[Found]:
     from kvnode.client.client import Client  # Most nodes never need the client.
 
     endpoints, credentials = service_of(config)
-    failures, log_at = 0, time.monotonic() + QUORUM_WAIT_SECONDS
+    failures = 0
+    log_at = time.monotonic() + QUORUM_WAIT_SECONDS
     user, _, password = config.discovery_user.partition(":")
     password = config.discovery_password or password
     with Client(endpoints, user=user, password=password, credentials=credentials) as client:
@@ -173,7 +178,9 @@ def register(client: Client, config: Config) -> list[Found]:
     found = []
     for row in first:
         parts = [part.partition("=") for part in row.value.decode().split(",")]
-        found.append(Found(parts[0][0], tuple(sorted(url for _, _, url in parts)), row.key == own))
+        name, _, _ = parts[0]
+        peer_urls = tuple(sorted(url for _, _, url in parts))
+        found.append(Found(name, peer_urls, own=row.key == own))
     return found
 
 

@@ -22,6 +22,7 @@ import os
 import ssl
 from contextlib import closing
 from pathlib import Path
+from typing import Any
 from urllib.parse import quote, urlencode
 
 from kvnode.base.errors import UnavailableError
@@ -71,7 +72,7 @@ def remove_member(configmap: str, member: int) -> None:
     claim(configmap, f"member.{member:x}", f"removed-{member:x}", force=True)
 
 
-def _patch(resource: str, body: object) -> tuple[int, dict]:
+def _patch(resource: str, body: object) -> tuple[int, dict[str, Any]]:
     """Applies an object in this pod's namespace. Returns the HTTP status and the response."""
     namespace = (SERVICE_ACCOUNT / "namespace").read_text().strip()
     token = (SERVICE_ACCOUNT / "token").read_text().strip()  # The kubelet renews it.

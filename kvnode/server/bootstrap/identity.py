@@ -106,11 +106,13 @@ class View(NamedTuple):
 
 def found_cluster(config: Config) -> Identity:
     """Derives a founder's identity from the peer URLs and the token. Equal flags give equal IDs."""
-    founders, own = [], 0
+    founders = []
+    own = 0
     for name, urls, is_own in members_of(config):
         member = member_id(urls, config.initial_cluster_token)
         founders.append(Founder(member, name, urls))
-        own = member if is_own else own
+        if is_own:
+            own = member
     founders.sort()
     cluster = hash_id(*(f"{founder.id:x}" for founder in founders))
     return Identity(config.name, own, cluster, tuple(founders))
@@ -155,14 +157,14 @@ def _ask_to_join(
     while True:
         why = f"no member responded at {', '.join(peers)}"
         for _, cluster, table, _ in fetch_views(config, layout, peers):
-            if (found := table.holder_of(own)) is not None:
+            found = table.holder_of(own)
+            if found is not None:
                 _refuse_if_started([table], found.id, config, layout)
                 adopt_format(layout, table)
+                own_name = found.name or config.name
                 founders = tuple(
-                    Founder(
-                        m.id, m.name or config.name if m.id == found.id else m.name, m.peer_urls
-                    )
-                    for m in table.members.values()
+                    Founder(row.id, own_name if row.id == found.id else row.name, row.peer_urls)
+                    for row in table.members.values()
                 )
                 return Identity(config.name, found.id, cluster, founders, joined=True)
             why = (
@@ -194,7 +196,8 @@ def _refuse_if_started(
     refused = Path(layout.member, "refused-member")
     if read_checked(refused) == str(member) or any(has_started(table, member) for table in tables):
         write_checked(refused, str(member))
-        name, urls = config.name, ",".join(config.initial_advertise_peer_urls)
+        name = config.name
+        urls = ",".join(config.initial_advertise_peer_urls)
         raise ConfigError(
             f"member {member:x} has already been bootstrapped, but {config.data_dir} is empty, so "
             "its votes and acknowledged writes are missing. Restore its former directory, or run "
@@ -206,7 +209,8 @@ def _refuse_if_started(
 
 def maybe_route(url: str) -> Route | None:
     """Returns None unless the URL accepts connections. Blocking: on DNS, and on the connection."""
-    address, begun = parse_url(url, SCHEMES), time.monotonic()
+    address = parse_url(url, SCHEMES)
+    begun = time.monotonic()
     try:
         if address.is_unix:
             with socket.socket(socket.AF_UNIX) as sock:
@@ -237,7 +241,8 @@ def fetch_views(config: Config, layout: Layout, urls: Sequence[str]) -> Iterator
                     [route.url], RESPONSE_SECONDS + route.extra_seconds, PeerEndpoints(layout.run)
                 )
             if response is not None:
-                yield View(url, response[0], _decode_members(response[1]), route)
+                cluster, members = response
+                yield View(url, cluster, _decode_members(members), route)
 
 
 def create_identity(config: Config, layout: Layout) -> Identity:
@@ -245,8 +250,9 @@ def create_identity(config: Config, layout: Layout) -> Identity:
     if config.initial_cluster_state == "existing":
         return join_cluster(config, layout)
     identity = found_cluster(config)
-    urls = [url for f in identity.founders if f.id != identity.member for url in f.peer_urls]
-    tables = [v.table for v in fetch_views(config, layout, urls) if v.cluster == identity.cluster]
+    others = [founder for founder in identity.founders if founder.id != identity.member]
+    views = fetch_views(config, layout, [url for other in others for url in other.peer_urls])
+    tables = [view.table for view in views if view.cluster == identity.cluster]
     _refuse_if_started(tables, identity.member, config, layout)
     for table in tables:
         adopt_format(layout, table)
@@ -260,7 +266,7 @@ def open_identity(
     try:
         raw = read_identity_file(layout)
     except FileNotFoundError:
-        place_log(layout, config.wal_dir, None)
+        place_log(layout, config.wal_dir, owner=None)
         identity = create(config, layout)
         # The directories may be new, and a power cut must not lose their names.
         fsync_dir(layout.data)
@@ -269,7 +275,7 @@ def open_identity(
                 fsync_dir(parent)
     else:
         identity = read_identity(config, raw)
-        place_log(layout, config.wal_dir, (identity.cluster, identity.member))
+        place_log(layout, config.wal_dir, owner=(identity.cluster, identity.member))
     identity = replace(identity, starts=identity.starts + secrets.token_bytes(START_BYTES))
     write_identity(layout, identity)
     return identity
@@ -280,7 +286,8 @@ def read_identity_file(layout: Layout) -> dict[str, Any]:
     try:
         raw: dict[str, Any] = json.loads(Path(layout.identity).read_text())
         version, format = raw["version"], raw["format"]
-        if (format == FORMAT or "crc32c" in raw) and raw.pop("crc32c") != _checksum(raw):
+        has_checksum = format == FORMAT or "crc32c" in raw
+        if has_checksum and raw.pop("crc32c") != _checksum(raw):
             raise ValueError("wrong checksum")
     except (ValueError, KeyError, TypeError) as error:
         raise CorruptionError(f"{layout.identity} is damaged ({error}): {REPLACE_MEMBER}") from None
@@ -298,7 +305,8 @@ def read_identity(config: Config, raw: dict[str, Any]) -> Identity:
         raise RemovedError(f"{WAS_REMOVED}: it does not start. {UNUSABLE}")
     if why := raw.get("fenced"):
         raise DiskError(f"{config.data_dir} is fenced: {why}")
-    member, cluster = int(raw["member"], 16), int(raw["cluster"], 16)
+    member = int(raw["member"], 16)
+    cluster = int(raw["cluster"], 16)
     founders = tuple(Founder(int(id, 16), name, tuple(urls)) for id, name, urls in raw["founders"])
     starts = bytes.fromhex(raw["starts"])
     if raw["name"] != config.name:
@@ -338,7 +346,7 @@ def write_identity(layout: Layout, identity: Identity) -> None:
 def fence(layout: Layout, why: str, old_copy: bool = False) -> None:
     """Makes every later start of this directory fail with this reason. Durability: on return.
 
-    `recover --force` may lift the fence of an `old_copy`, by an empty reason.
+    An empty reason lifts the fence. `recover --force` does that, but only for an `old_copy`.
     """
     write_identity_file(layout, read_identity_file(layout) | {"fenced": why, "old_copy": old_copy})
 

@@ -27,7 +27,7 @@ from kvnode.storage.disk.reserve_file import ReserveFile
 from kvnode.storage.flushed import seal
 from kvnode.storage.log import spares
 from kvnode.storage.quarantine import read_quarantine
-from kvnode.storage.store import lock_writer, open_for_write
+from kvnode.storage.store import MAP_ONLY_THE_FILE, lock_writer, open_for_write
 
 
 def defragment(data_dir: str) -> tuple[int, int]:
@@ -35,7 +35,7 @@ def defragment(data_dir: str) -> tuple[int, int]:
 
     Blocking. Durability: on return. Errors: CallerError, DiskError, OSError.
     """
-    paths = Layout(data_dir, "")
+    paths = Layout(data_dir)
     root = Path(paths.state)
     if layout.current_generation(root) is None:
         raise CallerError(f"{root} has no database: is {data_dir} a kvnode data directory?")
@@ -45,7 +45,8 @@ def defragment(data_dir: str) -> tuple[int, int]:
         if read_quarantine(root) is not None:
             raise CallerError(f"{data_dir} is in quarantine: start it, so that it is repaired")
         with closing(open_for_write(root)) as opened, opened.store.base.begin_read() as txn:
-            old, used = opened.folder, txn.used_bytes()
+            old = opened.folder
+            used = txn.used_bytes()
         stack.enter_context(lock_writer(root))
         _make_room(paths, used)
         before = (old / layout.DATA).stat().st_size
@@ -74,7 +75,7 @@ def _copy(root: Path, old: Path) -> Path:
     new.mkdir(mode=0o700)
     try:
         copier.copy_stopped(old, new / layout.DATA)
-        with closing(LmdbStore(new, 1, create=False)) as store:
+        with closing(LmdbStore(new, MAP_ONLY_THE_FILE, create=False)) as store:
             seal(store, new)
     except BaseException:
         layout.remove_folder(new)

@@ -9,7 +9,8 @@ committed, including entries that were never acknowledged.
 
 Invariants:
   1. No entry of the log is replaced. One entry is appended and synced.
-  2. The other members are removed. If they return, they are notified and exit (net/peers/peer_sockets).
+  2. The other members are removed. If they return, they are notified and exit
+     (net/peers/peer_sockets).
   3. The same entry raises the revision and compacts up to it. So no revision gets a second
      meaning, and a watch that resumes fails instead of missing events.
 """
@@ -65,7 +66,8 @@ _USE_SNAPSHOT = (
 
 def is_sole_member(wal: Log, member: int) -> bool:
     """Returns whether the member is already the only one."""
-    stored, alone = wal.state.configuration, Configuration((MemberID(member),))
+    stored = wal.state.configuration
+    alone = Configuration((MemberID(member),))
     return bool(stored) and decode_configuration(stored) == alone
 
 
@@ -75,12 +77,13 @@ def become_sole_member(wal: Log, member: int) -> int:
     Durability: synced on return. Errors: those of the log.
     """
     alone = Configuration((MemberID(member),))
-    index, term = wal.last_index + 1, wal.state.term + 1
+    index = wal.last_index + 1
+    term = wal.state.term + 1
     add = Change(ChangeType.ADD_VOTER, MemberID(member))
     change = ConfigurationChange((add,), replace=True)
     wal.append([(index, term, ENTRY_CONFIGURATION, encode_change(change))])
     wal.save_configuration(encode_configuration(alone), index)
-    wal.save_hard_state(term, 0, index)
+    wal.save_hard_state(term, vote=0, commit=index)
     wal.submit(here=True)
     wal.completed()
     return index
@@ -106,14 +109,14 @@ class Survivor(NamedTuple):
         """Returns whether it was fenced as one, or lacks a start that one of the others knows."""
         if self.fenced:
             return True
-        own = Started(incarnation_after(self.starts), False, self.starts)
+        own = Started(incarnation_after(self.starts), record=False, starts=self.starts)
         return not all(own.includes(other.known_starts.get(self.member, 0)) for other in others)
 
 
 @contextmanager
 def stopped_log(path: str) -> Iterator[Log]:
     """Locks a stopped member's data directory, and yields its log. Errors: KvnodeError, OSError."""
-    layout = Layout(os.path.abspath(path), "")
+    layout = Layout(os.path.abspath(path))
     refuse_etcd_dir(path)
     if not os.path.exists(layout.identity):
         raise CallerError(f"{path} is not a member's data directory: {layout.identity} is missing")
@@ -160,9 +163,9 @@ def read_survivor(path: str) -> Survivor:
     """
     try:
         with stopped_log(path) as wal:
-            layout = Layout(path, "")
+            layout = Layout(path)
             raw = read_identity_file(layout)
-            name, member, cluster = raw["name"], int(raw["member"], 16), int(raw["cluster"], 16)
+            member = int(raw["member"], 16)
             fenced = raw.get("fenced", "")
             if fenced and not raw["old_copy"]:
                 raise CallerError(f"it is fenced: {fenced}; {_USE_SNAPSHOT}")
@@ -171,20 +174,18 @@ def read_survivor(path: str) -> Survivor:
                     f"member {member:x} was removed from its cluster, or had not "
                     f"finished joining it; {_USE_SNAPSHOT}"
                 )
-            last_term = wal.term(wal.last_index) or wal.state.snapshot_term
-            voters = decode_configuration(wal.state.configuration).voters
             return Survivor(
-                path,
-                name,
-                member,
-                cluster,
-                last_term,
-                wal.last_index,
-                wal.state.commit,
-                voters,
-                bytes.fromhex(raw["starts"]),
-                StartFiles(layout).load(),
-                fenced,
+                path=path,
+                name=raw["name"],
+                member=member,
+                cluster=int(raw["cluster"], 16),
+                last_term=wal.term(wal.last_index) or wal.state.snapshot_term,
+                last_index=wal.last_index,
+                commit=wal.state.commit,
+                voters=decode_configuration(wal.state.configuration).voters,
+                starts=bytes.fromhex(raw["starts"]),
+                known_starts=StartFiles(layout).load(),
+                fenced=fenced,
             )
     except (OSError, KeyError, ValueError) as error:
         raise CallerError(f"it is not a member's data directory ({error})") from None
@@ -195,7 +196,8 @@ def _adopt_published_starts(layout: Layout, wal: Log, survivor: Survivor) -> Non
 
     Otherwise that table would fence the directory again.
     """
-    with closing(open_database(layout.state)[0]) as database, database.begin_read() as txn:
+    database, _ = open_database(layout.state)
+    with closing(database), database.begin_read() as txn:
         tables = [MemberTable.decode(txn.get(TREE_META, b"members") or b"")]
         applied, _ = applied_position(txn)
     for _, _, kind, data in entries_after(wal, max(applied, wal.first_index - 1)):
@@ -203,7 +205,8 @@ def _adopt_published_starts(layout: Layout, wal: Log, survivor: Survivor) -> Non
             tables.append(tables[-1].apply(decode_change(data)))
     starts = survivor.starts
     for table in tables:
-        if (row := table.members.get(survivor.member)) and row.incarnation:
+        row = table.members.get(survivor.member)
+        if row and row.incarnation:
             starts = with_start(starts, row.incarnation)
     raw = read_identity_file(layout)
     write_identity_file(layout, raw | {"starts": starts.hex(" ", START_BYTES)})
@@ -218,13 +221,13 @@ def recover(best: Survivor, others: Iterable[Survivor]) -> int:
         f"the cluster was recovered from member {best.member:x} ({best.name}): remove this "
         "directory, and add the member again"
     )
-    layout = Layout(os.path.abspath(best.path), "")
+    layout = Layout(os.path.abspath(best.path))
     with stopped_log(best.path) as wal:
         if best.fenced:
             _adopt_published_starts(layout, wal, best)
         for other in others:
-            fence(Layout(os.path.abspath(other.path), ""), why)
+            fence(Layout(os.path.abspath(other.path)), why)
         index = become_sole_member(wal, best.member)
         if best.fenced:  # Only now, because its votes can no longer harm the old cluster.
-            fence(layout, "")
+            fence(layout, why="")
         return index

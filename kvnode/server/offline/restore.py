@@ -50,7 +50,7 @@ from kvnode.server.process import Founder, Layout
 from kvnode.state.members import MemberTable
 from kvnode.storage.disk.disk_space import DiskSpace
 from kvnode.storage.disk.real_disk import RealDisk
-from kvnode.storage.layout import set_current
+from kvnode.storage.layout import FIRST_GENERATION, set_current
 from kvnode.storage.log.log import Log
 from kvnode.storage.log.state import LogState
 from kvnode.storage.store import create_generation
@@ -130,7 +130,7 @@ def new_data_dir(path: str, wal_dir: str = "") -> Iterator[Layout]:
         data_folder, unfinished = stack.enter_context(
             _unfinished_in(path, log if is_separate else data, "data-dir")
         )
-        layout = Layout(str(unfinished), "")
+        layout = Layout(str(unfinished))
         os.mkdir(layout.member, mode=0o700)
         if is_separate:
             log_folder, new_log = stack.enter_context(_unfinished_in(wal_dir, data, "wal-dir"))
@@ -168,9 +168,17 @@ def create_member(
 
     state = Path(layout.state)
     state.mkdir(mode=0o700)
-    create_generation(state, 1, QUOTA_BYTES_DEFAULT, complete)
-    set_current(state, 1)
+    create_generation(state, FIRST_GENERATION, QUOTA_BYTES_DEFAULT, complete)
+    set_current(state, FIRST_GENERATION)
     index, term = applied
+    _create_log(layout, identity, table, index, term)
+    write_identity(layout, identity)
+
+
+def _create_log(
+    layout: Layout, identity: Identity, table: MemberTable, index: int, term: int
+) -> None:
+    """Creates an empty log that starts after the entry with this index and term."""
     members = table.members.values()
     configuration = Configuration(
         tuple(MemberID(member.id) for member in members if not member.learner),
@@ -192,7 +200,6 @@ def create_member(
         ),
         segment_bytes=DiskSpace(layout.wal).segment_bytes(SEGMENT_BYTES_DEFAULT),
     ).close()
-    write_identity(layout, identity)
 
 
 def restore(

@@ -45,7 +45,7 @@ def save_stopped(data_dir: str, path: Path) -> int:
     Blocking. Durability: on return. Errors: CallerError, DiskError, OSError; these leave no file.
     """
     with stopped_log(data_dir) as wal, closing(TableRegistry()) as registry:
-        database, generation = open_database(Layout(data_dir, "").state)
+        database, generation = open_database(Layout(data_dir).state)
         store = LayeredStore(database, registry, generation, TABLE_BYTES, random_u64())
         with closing(store):
             revision = apply_log(store, wal).revision

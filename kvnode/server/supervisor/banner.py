@@ -61,15 +61,15 @@ def native_port_warning(config: Config, listeners: list[str], users: bool) -> st
 def peer_port_warning(config: Config) -> str:
     """Returns a warning if other machines can act as members without a certificate, or ""."""
     peers = config.peer_tls
-    free = [
+    unprotected = [
         url
         for url in peers.urls
         if not is_local(url) and not (has_tls(url) and peers.requires_certificates)
     ]
-    if not free:
+    if not unprotected:
         return ""
     return (
-        f"whoever reaches {' '.join(free)} can act as a member, which needs no login: use "
+        f"whoever reaches {' '.join(unprotected)} can act as a member, which needs no login: use "
         "https:// peer URLs with --peer-trusted-ca-file, or a firewall"
     )
 
@@ -86,17 +86,16 @@ def security(config: Config, listeners: list[str], users: bool) -> str:
         if all(map(is_local, plain)):
             return "clients log in as users"
         return f"clients log in as users, but NO TLS on {' '.join(plain)}"
+    requires_certificates = config.client_tls.requires_certificates
     # These URLs accept clients without any credentials.
-    free = [
-        u for u in keyless + urls if not (config.client_tls.requires_certificates and has_tls(u))
-    ]
-    if not free:
+    unprotected = [url for url in keyless + urls if not (requires_certificates and has_tls(url))]
+    if not unprotected:
         return "clients need a certificate or a key"
-    if all(map(is_local, [*listeners, *urls])) and not config.client_tls.requires_certificates:
+    if all(map(is_local, [*listeners, *urls])) and not requires_certificates:
         return "no authentication: reachable from this machine only"
-    if all(map(is_local, free)):
-        return f"no authentication on {' '.join(free)}, which only this machine reaches"
-    if all(is_local(url) for url in free if not has_tls(url)):
+    if all(map(is_local, unprotected)):
+        return f"no authentication on {' '.join(unprotected)}, which only this machine reaches"
+    if all(is_local(url) for url in unprotected if not has_tls(url)):
         return "TLS, but NO AUTHENTICATION, and reachable from other machines"
     return "NO TLS, NO AUTHENTICATION, and reachable from other machines"
 

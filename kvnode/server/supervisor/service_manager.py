@@ -30,10 +30,13 @@ class ServiceManager:
             self.address = "\0" + self.address[1:]
         usec = environ.get("WATCHDOG_USEC", "")
         ours = environ.get("WATCHDOG_PID", str(os.getpid())) == str(os.getpid())
-        self.watchdog_seconds = int(usec) / 1e6 if self.address and ours and usec.isdigit() else 0
+        has_watchdog = self.address and ours and usec.isdigit()
+        self.watchdog_seconds = int(usec) / 1e6 if has_watchdog else 0
         """The maximum time between heartbeats, or 0 if none are expected."""
-        self.interval = min(INTERVAL_SECONDS, self.watchdog_seconds / 4 or INTERVAL_SECONDS)
+        self.interval = INTERVAL_SECONDS
         """The seconds between two calls of `report_alive`."""
+        if self.watchdog_seconds:
+            self.interval = min(self.interval, self.watchdog_seconds / 4)
         self.has_started = False
         self.extend_at = time.monotonic() + INTERVAL_SECONDS
 
