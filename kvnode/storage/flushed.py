@@ -39,6 +39,8 @@ FLUSHED = "flushed"
 MAGIC = b"KVNFLUSH"
 VERSION = 5
 BODY = struct.Struct("<8sIQQQ")
+VERSION_END = 12  # every version has the magic and its number before this offset
+CRC_BYTES = 4
 APPLIED = struct.Struct("<QQ")
 
 
@@ -51,16 +53,16 @@ class Flushed(NamedTuple):
 
     def encode(self) -> bytes:
         body = BODY.pack(MAGIC, VERSION, *self)
-        return body + crc32c(body).to_bytes(4, "little")
+        return body + crc32c(body).to_bytes(CRC_BYTES, "little")
 
     @staticmethod
     def decode(data: bytes, path: str = "") -> Flushed:
         """Errors: CorruptionError; ConfigError or NewerFormatError for another version."""
-        body = data[:-4]
-        crc = int.from_bytes(data[-4:], "little")
-        if len(body) < 12 or not body.startswith(MAGIC) or crc32c(body) != crc:
+        body = data[:-CRC_BYTES]
+        crc = int.from_bytes(data[-CRC_BYTES:], "little")
+        if len(body) < VERSION_END or not body.startswith(MAGIC) or crc32c(body) != crc:
             raise CorruptionError("the position of the last flush is damaged", path)
-        require_format(path, int.from_bytes(body[8:12], "little"), VERSION)
+        require_format(path, int.from_bytes(body[len(MAGIC) : VERSION_END], "little"), VERSION)
         if len(body) != BODY.size:
             raise CorruptionError("the position of the last flush has a wrong header", path)
         _magic, _version, index, term, file_bytes = BODY.unpack(body)

@@ -111,7 +111,7 @@ class Database(Protocol):
         """Returns an estimate of the space for deleting all keys, and defragmenting after that."""
 
     def grow(self) -> bool:
-        """Enlarges the database if the last write failed for that reason. Returns whether so."""
+        """Enlarges the database and returns True, if it was too small for the last write."""
 
     def check_space(self, error: DiskError) -> None:
         """Raises DiskFullError if that is why the last write failed with `error`."""
@@ -232,7 +232,10 @@ class Flusher:
         self._log_bytes = 0  # of the entries in the active table
         self._unseen_bytes = 0  # of the entries since the last look at the space
         self._due_at: float | None = None  # None while the active table is empty
-        self._committed_at = self._started_at = self._retry_at = self._space_at = 0.0
+        self._committed_at = 0.0
+        self._retry_at = 0.0  # after a flush has found the disk full
+        self._space_at = 0.0  # when the next look at the space is due
+        self._started_at = 0.0  # of the running flush
         self._progress_at = 0.0  # of the running flush
         self._postponed_until = _NEVER
         self._free_at_failure = 0
@@ -248,7 +251,6 @@ class Flusher:
         """Records a transaction that has applied `log_bytes` of entries."""
         self._log_bytes += log_bytes
         self._unseen_bytes += log_bytes
-        self._room.bytes -= log_bytes
         self._committed_at = self.clock()
         if self._due_at is None:
             self._due_at = self._committed_at + self.policy.seconds
@@ -288,14 +290,17 @@ class Flusher:
         return self.disk_full is not None or self._is_postponed()
 
     def shortage(self, waiting_bytes: int = 0) -> Shortage:
-        """Returns which new writes must be refused. `waiting_bytes` are still to be applied."""
-        self._room.check(waiting_bytes)
+        """Decides which new writes must be refused. `waiting_bytes` are still to be applied.
+
+        A shortage is remembered, and ends only when there is clearly more room.
+        """
+        self._room.update_shortage(self._unseen_bytes + waiting_bytes)
         if self.is_blocked():
             return Shortage.ALL if self.must_wait() else Shortage.SOME
         return Shortage.SOME if self._room.is_short else _NO_SHORTAGE
 
     def poll(self) -> bool:
-        """Starts a flush that is due. Returns whether one has ended well.
+        """Starts a flush that is due. Returns whether an earlier one has just succeeded.
 
         Errors: DiskError if a flush has failed. Nothing may be applied after that.
         """
@@ -306,8 +311,12 @@ class Flusher:
                 self._progress_at = self.activity.last_progress(
                     self.thread.id, self._started_at, self.clock()
                 )
-        while self._requests and self._requests[0][0] <= self._flushes:
-            self._requests.pop(0)[1]()
+        while self._requests:
+            awaited_flush, then = self._requests[0]
+            if awaited_flush > self._flushes:
+                break
+            del self._requests[0]
+            then()
         if not self.running and self._is_due():
             self._start()
         return done
@@ -342,11 +351,17 @@ class Flusher:
         return max(self.store.tables[0].used_bytes, self._log_bytes) >= limit
 
     def _look_at_space(self) -> None:
-        now, free = self.clock(), self.database.space.free()
-        self._space_at, self._unseen_bytes = now + SPACE_SECONDS, 0
+        now = self.clock()
+        free = self.database.space.free()
+        self._space_at = now + SPACE_SECONDS
+        self._room.subtract(self._unseen_bytes)
+        self._unseen_bytes = 0
         if free > self._free_at_failure + MORE_SPACE_BYTES:
-            self._retry_at, self._postponed_until = 0.0, min(self._postponed_until, now)
-        database, policy, room = self.database, self.policy, self._room
+            self._retry_at = 0.0
+            self._postponed_until = min(self._postponed_until, now)
+        database = self.database
+        policy = self.policy
+        room = self._room
         used, unflushed, new_keys = disk_space.sizes(self.store)
         # A running flush has taken space for changes that still count as unflushed.
         if not self.running or free < room.reserve // 2:
@@ -373,7 +388,8 @@ class Flusher:
         if len(self.store.tables) == 1:
             hit("freezing")
             self.store.freeze()
-            self._log_bytes, self._due_at = 0, None
+            self._log_bytes = 0
+            self._due_at = None
             hit("frozen")
         self.running = True
         self._started_at = self._progress_at = self.clock()
@@ -389,9 +405,10 @@ class Flusher:
             return False
         if self.disk_full:
             log.info("the disk has space again: the memtable was flushed")
-        self.index, self.disk_full = outcome, None
+        self.index = outcome
+        self.disk_full = None
         self._flushes += 1
-        # Unmapping a table takes milliseconds, so the thread lets go of it.
+        # Unmapping a table takes milliseconds, so the thread drops the last reference to it.
         self.thread.submit([self.store.drop_flushed()].clear)
         hit("table-dropped")
         return True

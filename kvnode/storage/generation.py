@@ -28,7 +28,6 @@ from __future__ import annotations
 import os
 import time
 from contextlib import closing, suppress
-from copy import copy
 from pathlib import Path
 from threading import Thread
 
@@ -43,7 +42,7 @@ from kvnode.storage.disk.disk_space import require_space
 from kvnode.storage.disk.files import InUseError, lock_file, remove_durably
 from kvnode.storage.disk.worker import Worker
 from kvnode.storage.flushed import FLUSHED, seal
-from kvnode.storage.store import Opened
+from kvnode.storage.store import MAP_ONLY_THE_FILE, Opened
 
 NICE = 10
 FREE_BYTES = 16 * MIB
@@ -87,16 +86,17 @@ class GenerationBuilder(Worker[bool]):
     def open(self) -> Opened:
         """Opens the new database. Blocking: until the copy is durable. Errors: DiskError."""
         self.wait_outcome()
-        if isinstance(error := self.collect(), Exception):
-            raise DiskError(f"could not build generation {self.number}: {error}")
+        outcome = self.collect()
+        if isinstance(outcome, Exception):
+            raise DiskError(f"could not build generation {self.number}: {outcome}")
         self.close()
-        self.new = _open(self.opened, self.number)
+        self.new = self.opened.open_generation(self.number)
         return self.new
 
     def switch(self) -> Retired:
         """Makes the new database current. Call it between batches. Durability: on return."""
         assert self.new is not None, "the new database is not open yet"
-        return _switch(self.opened, self.new)
+        return Retired(self.opened.switch_to(self.new))
 
     def abandon(self) -> None:
         """Stops the build and removes its folder."""
@@ -115,28 +115,10 @@ class GenerationBuilder(Worker[bool]):
     def _build(self) -> bool:
         self._copy.wait()
         os.fsync(self._copy.file)
-        with closing(LmdbStore(self.folder, 1, create=False)) as store:
+        with closing(LmdbStore(self.folder, MAP_ONLY_THE_FILE, create=False)) as store:
             seal(store, self.folder)
         fsync_dir(self.opened.root)
         return True
-
-
-def _open(opened: Opened, number: int) -> Opened:
-    """Opens a finished generation with the same settings as the current one."""
-    new = copy(opened)
-    new.generation = number
-    new.open(fresh=True)
-    return new
-
-
-def _switch(opened: Opened, new: Opened) -> Retired:
-    layout.set_current(opened.root, new.generation)
-    opened.registry.keep_only(new.generation)
-    retired = Retired(copy(opened))
-    opened.generation = new.generation
-    opened.store = new.store
-    opened.flusher = new.flusher
-    return retired
 
 
 def adopt(root: Path, index: int, term: int, advice: str) -> int:
@@ -163,7 +145,7 @@ def install(opened: Opened, index: int, term: int) -> Retired:
     hit("install")
     number = adopt(opened.root, index, term, "the log starts after it")
     hit("install-renamed")
-    retired = _switch(opened, _open(opened, number))
+    retired = Retired(opened.switch_to(opened.open_generation(number)))
     hit("installed")
     # Until CURRENT named the folder, this file kept a start from deleting it as a leftover.
     (opened.folder / layout.RECEIVED).unlink(missing_ok=True)

@@ -38,6 +38,8 @@ DATA = "data.mdb"
 LOCK = "lock.mdb"
 INCOMING = ".incoming"
 RECEIVED = "snapshot"
+NO_GENERATION = 0  # no folder has this number
+FIRST_GENERATION = 1
 
 
 def folder_of(root: Path, generation: int) -> Path:
@@ -91,7 +93,7 @@ def restore_current(root: Path) -> None:
 
 def next_generation(root: Path) -> int:
     """Returns a number above those of all generations."""
-    return max([current_generation(root) or 0, *generations(root)]) + 1
+    return max([current_generation(root) or NO_GENERATION, *generations(root)]) + 1
 
 
 def require_flushed(folder: Path) -> Flushed:
@@ -105,7 +107,7 @@ def require_flushed(folder: Path) -> Flushed:
 def refuse_other_format(root: str) -> None:
     """Errors: ConfigError or NewerFormatError. Damage is left for the applier to handle."""
     with suppress(CorruptionError, OSError):
-        read_flushed(folder_of(Path(root), current_generation(root) or 0))
+        read_flushed(folder_of(Path(root), current_generation(root) or NO_GENERATION))
 
 
 def set_current(root: Path, generation: int) -> None:
@@ -134,7 +136,8 @@ def undo_install(folder: Path, current: int) -> None:
     """
     root = folder.parent
     if (folder / RECEIVED).exists():
-        saved, used = read_flushed(folder), read_flushed(folder_of(root, current))
+        saved = read_flushed(folder)
+        used = read_flushed(folder_of(root, current))
         if saved is not None and used is not None and saved.index > used.index:
             remove_durably(folder / LOCK)
             os.rename(folder, incoming_folder(root, saved.index, saved.term))

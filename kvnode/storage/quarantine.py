@@ -54,7 +54,7 @@ def write_quarantine(root: str | Path, index: int, why: str, members: bytes = b"
     layout.restore_current(Path(root))
     with suppress(OSError, DiskError):
         index = max(index, flushed_index(root))
-    generation = layout.current_generation(root) or 0
+    generation = layout.current_generation(root) or layout.NO_GENERATION
     text = f"{generation} {index}\n{' '.join(why.split())}\n{members.hex()}"
     write_checked(Path(root, QUARANTINE_FILE), text)
     hit("quarantine-written")
@@ -65,13 +65,13 @@ def read_quarantine(root: str | Path) -> QuarantineFile | None:
     try:
         text = read_checked(Path(root, QUARANTINE_FILE))
     except CorruptionError:
-        current = layout.current_generation(root) or 0
-        return QuarantineFile(current, 0, "the quarantine file itself is damaged")
+        current = layout.current_generation(root) or layout.NO_GENERATION
+        return QuarantineFile(current, applied=0, why="the quarantine file itself is damaged")
     if text is None:
         return None
     numbers, why, members = text.split("\n")
     generation, applied = map(int, numbers.split())
-    if generation != (layout.current_generation(root) or 0):
+    if generation != (layout.current_generation(root) or layout.NO_GENERATION):
         remove_durably(Path(root, QUARANTINE_FILE))
         return None
     return QuarantineFile(generation, applied, why, bytes.fromhex(members))

@@ -4,7 +4,7 @@ Role: every read transaction writes to the reader table, which LMDB normally map
 A write to a page that was written back waits for the disk, so a hanging disk would stop all reads,
 even of cached data. A node's processes therefore open databases through links in the run folder.
 The tables are anonymous memory files of the supervisor, which no other program can remove.
-Callers: server/supervisor/supervisor creates the files; storage/store and storage/generation create the links.
+Callers: the supervisor creates the files, and storage/store creates the links.
 
     RUN/data-00000001        -> DATA/member/state/00000001/data.mdb
     RUN/data-00000001-lock   -> /proc/SUPERVISOR/fd/N, or lock.mdb next to the database if all files
@@ -71,7 +71,7 @@ class ReaderTables:
             self.unlink(Path(link.name.removeprefix(_PREFIX)))
         link = database_link(self.run, folder)
         with contextlib.suppress(FileExistsError):
-            Path(f"{link}{_SUFFIX}").symlink_to(self._free() or folder.absolute() / LOCK)
+            Path(f"{link}{_SUFFIX}").symlink_to(self._unused_table() or folder.absolute() / LOCK)
         with contextlib.suppress(FileExistsError):
             link.symlink_to(folder.absolute() / DATA)
         return link
@@ -82,7 +82,7 @@ class ReaderTables:
         link.unlink(missing_ok=True)
         Path(f"{link}{_SUFFIX}").unlink(missing_ok=True)
 
-    def _free(self) -> str:
+    def _unused_table(self) -> str:
         """Returns a table that no generation uses, or "" if there is none."""
         taken = set()
         for table in self.run.glob(f"{_PREFIX}*{_SUFFIX}"):

@@ -47,6 +47,8 @@ SLICE_KEYS = 250
 ENTRY_BYTES = 100  # the assumed cost of an entry in the small trees, with page overhead
 COUNTED_BYTES = 10  # the same for an entry that is only counted
 BURST_SECONDS = 1.0
+PASS_PAUSE_SECONDS = 0.1  # without a pause, an empty store would be scanned nonstop
+SHOWN_KEY_BYTES = 80
 
 
 class Finding(NamedTuple):
@@ -61,7 +63,9 @@ class Finding(NamedTuple):
             parts = (self.key[:8], self.key[8:12], self.key[12:])
             main, sub, chunk = (int.from_bytes(part, "big") for part in parts)
             return f"tree revs, revision {main}.{sub}, chunk {chunk}: {self.text}"
-        shown = self.key if len(self.key) <= 80 else self.key[:80] + b"..."
+        shown = self.key
+        if len(shown) > SHOWN_KEY_BYTES:
+            shown = shown[:SHOWN_KEY_BYTES] + b"..."
         return f"tree {self.tree}, key {shown!r}: {self.text}"
 
 
@@ -158,7 +162,7 @@ class Scrubber:
             return findings
         self.passes += 1
         self._scan = scan(self.store, Totals())
-        self.due_at = now + 0.1  # without a pause, an empty store would be scanned nonstop
+        self.due_at = now + PASS_PAUSE_SECONDS
         return []
 
 
@@ -212,7 +216,8 @@ def verify(root: Path) -> Report:
     report = Report(generation)
     with lock_file(root / layout.WRITER_LOCK, exclusive=True):
         use = lock_file(folder / layout.USE_LOCK, exclusive=True)
-        with closing(open_lmdb(folder, use, QUOTA_BYTES_DEFAULT, None, readonly=True)) as store:
+        store = open_lmdb(folder, use, QUOTA_BYTES_DEFAULT, via=None, readonly=True)
+        with closing(store):
             try:
                 _check_store(store, report)
             except StoreError as error:

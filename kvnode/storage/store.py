@@ -17,7 +17,8 @@ import fcntl
 import shutil
 from collections.abc import Callable
 from contextlib import ExitStack, closing
-from dataclasses import dataclass, field
+from copy import copy
+from dataclasses import dataclass, field, replace
 from io import FileIO
 from pathlib import Path
 
@@ -39,6 +40,8 @@ from kvnode.storage.reader_tables import ReaderTables, database_link
 from kvnode.storage.table_registry import TableRegistry
 
 LOCK_WAIT_SECONDS = 2.0
+OPEN_ATTEMPTS = 8  # each further one needs another switch of the generation
+MAP_ONLY_THE_FILE = 1  # as the size of a map; LMDB raises it to that of the stored data
 FLUSH_NICE = 5  # requests go first, but a flush still ends on a busy host
 
 
@@ -52,19 +55,21 @@ def map_bytes(quota_bytes: int) -> int:
     return min(max(MAP_BYTES_MIN, MAP_QUOTA_FACTOR * quota_bytes), MAP_BYTES_MAX)
 
 
-class SharedDatabase(LmdbStore):
+class LockedDatabase(LmdbStore):
     """An LmdbStore that holds its folder's use.lock until it is closed."""
 
-    use: FileIO
+    def hold(self, use_lock: FileIO) -> None:
+        """Takes over the lock. Call it right after opening."""
+        self._use_lock = use_lock
 
     def close(self) -> None:
         super().close()
-        self.use.close()
+        self._use_lock.close()
 
 
 def open_lmdb(
     folder: Path, use: FileIO, quota_bytes: int, via: Path | None, readonly: bool = False
-) -> SharedDatabase:
+) -> LockedDatabase:
     """Opens a folder's database and takes ownership of the lock `use`, even if opening fails.
 
     `via` is the link of a running node (storage/reader_tables).
@@ -77,8 +82,8 @@ def open_lmdb(
         size = map_bytes(quota_bytes)
         if readonly:  # LMDB can't remap while an export reads, so map all that the disk can hold
             size = max(size, min(shutil.disk_usage(folder).total, MAP_BYTES_MAX))
-        store = SharedDatabase(folder, size, readonly, create=False, via=via)
-        store.use = use
+        store = LockedDatabase(folder, size, readonly, create=False, via=via)
+        store.hold(use)
         on_error.callback(store.close)
         with store.begin_read() as txn:
             index, _ = applied_position(txn)
@@ -94,7 +99,8 @@ def _check_length(path: Path, flushed: Flushed) -> None:
     """Reading a page after the end of the file would kill the process."""
     if not path.exists():
         raise CorruptionError("the database is missing", str(path))
-    if (size := path.stat().st_size) < flushed.file_bytes:
+    size = path.stat().st_size
+    if size < flushed.file_bytes:
         text = f"the database is shorter than at its last flush ({flushed.file_bytes} bytes)"
         raise CorruptionError(text, str(path), size)
 
@@ -121,7 +127,7 @@ def flushed_index(root: str | Path) -> int:
 
     Errors: CorruptionError, OSError.
     """
-    saved = read_flushed(folder_of(Path(root), current_generation(root) or 0))
+    saved = read_flushed(folder_of(Path(root), current_generation(root) or layout.NO_GENERATION))
     return 0 if saved is None else saved.index
 
 
@@ -140,7 +146,7 @@ def create_generation(
 
 @dataclass
 class Opened:
-    """A generation that is open for writing. storage/generation switches it to another one."""
+    """A generation that is open for writing. `switch_to` replaces it by another one."""
 
     root: Path
     generation: int
@@ -157,8 +163,10 @@ class Opened:
         return folder_of(self.root, self.generation)
 
     def open(self, fresh: bool) -> None:
-        """Sets `store` and `flusher`. `fresh` means that this run of the node has not used the
-        generation yet, so any other user of it is a stranger. Errors: InUseError, DiskError."""
+        """Sets `store` and `flusher`. Errors: InUseError, DiskError.
+
+        fresh: this run of the node has not used the generation yet, so no process may have it open.
+        """
         use = files.lock_file(
             self.folder / layout.USE_LOCK, exclusive=fresh, wait_seconds=LOCK_WAIT_SECONDS
         )
@@ -182,6 +190,25 @@ class Opened:
             )
             on_error.pop_all()
         fcntl.flock(use, fcntl.LOCK_SH)
+
+    def open_generation(self, number: int) -> Opened:
+        """Opens another, finished generation with the same settings."""
+        new = replace(self, generation=number)
+        new.open(fresh=True)
+        return new
+
+    def switch_to(self, new: Opened) -> Opened:
+        """Makes `new` current, and takes over its store. Returns the former generation, still open.
+
+        Durability: on return.
+        """
+        layout.set_current(self.root, new.generation)
+        self.registry.keep_only(new.generation)
+        former = copy(self)
+        self.generation = new.generation
+        self.store = new.store
+        self.flusher = new.flusher
+        return former
 
     def remove(self, folder: Path) -> None:
         """Removes a generation that no process has open, and frees its reader table."""
@@ -242,9 +269,9 @@ def _prepare(root: Path, quota_bytes: int) -> int:
     if current is None:
         for folder in folders.values():
             layout.remove_folder(folder)
-        create_generation(root, 1, quota_bytes)
-        layout.set_current(root, 1)
-        return 1
+        create_generation(root, layout.FIRST_GENERATION, quota_bytes)
+        layout.set_current(root, layout.FIRST_GENERATION)
+        return layout.FIRST_GENERATION
     if folders.pop(current, None) is None:
         text = f"CURRENT names generation {current}, which is missing"
         raise CorruptionError(text, str(root / CURRENT))
@@ -275,7 +302,7 @@ def open_database(
     If a node is running, `run` must be its run folder (storage/reader_tables).
     Errors: InUseError while a node takes it into use, DiskError if there is no database yet.
     """
-    for _ in range(8):
+    for _ in range(OPEN_ATTEMPTS):
         generation = current_generation(root)
         if generation is None:
             raise DiskError(f"{root}: no generation yet: the applier has not created the database")

@@ -25,6 +25,7 @@ from contextlib import contextmanager, suppress
 from kvnode.base.failpoint import hit
 
 TABLES_MAX = 8  # of all generations
+_U64_BYTES = 8
 _TAG_BYTES = 8  # random, so that the writer recognizes its own datagram
 
 Listing = list[tuple[int, int]]
@@ -36,8 +37,8 @@ class TableRegistry:
 
     def __init__(self) -> None:
         self._sender, self._receiver = socket.socketpair(socket.AF_UNIX, socket.SOCK_DGRAM)
-        self._spare: list[int] = []
-        self.epoch = mmap.mmap(-1, 8)
+        self._spare_fds: list[int] = []
+        self.epoch = mmap.mmap(-1, _U64_BYTES)
         self._sender.send(bytes(_TAG_BYTES))
 
     def __del__(self) -> None:
@@ -47,7 +48,7 @@ class TableRegistry:
         """Closes this process's descriptors. The tables go when the last process has done so."""
         self._sender.close()
         self._receiver.close()
-        _close_all(self._spare)
+        _close_all(self._spare_fds)
 
     @contextmanager
     def files(self, generation: int) -> Iterator[list[int]]:
@@ -70,11 +71,11 @@ class TableRegistry:
     @contextmanager
     def _listing(self) -> Iterator[Listing]:
         # Clients can use up a gateway's descriptors, so it holds on to a few for this moment.
-        _close_all(self._spare)
+        _close_all(self._spare_fds)
         fds = array("i")
         try:
             data, control, flags, _ = self._receiver.recvmsg(
-                _TAG_BYTES + 8 * TABLES_MAX,
+                _TAG_BYTES + _U64_BYTES * TABLES_MAX,
                 socket.CMSG_SPACE(fds.itemsize * TABLES_MAX),
                 socket.MSG_PEEK | socket.MSG_CMSG_CLOEXEC,
             )
@@ -86,8 +87,8 @@ class TableRegistry:
         finally:
             _close_all(fds.tolist())
             with suppress(OSError):
-                while len(self._spare) < TABLES_MAX:
-                    self._spare.append(os.open(os.devnull, os.O_RDONLY))
+                while len(self._spare_fds) < TABLES_MAX:
+                    self._spare_fds.append(os.open(os.devnull, os.O_RDONLY))
 
     def _replace(self, listing: Listing) -> None:
         assert len(listing) <= TABLES_MAX

@@ -16,28 +16,30 @@ from kvnode.base.errors import DecodeError
 from kvnode.base.wire import protos
 
 ROOT = b"root"
+U32_BYTES = 4  # a user's number or a count of tokens, at the start of a record
+LAST_USED = slice(4, 12)  # in a token's record
 TOKEN_BYTES = 16  # the size of a token's record
 
 
 def _number_key(record: bytes) -> bytes:
     """Returns the user's number that a record starts with, in the big-endian form of the keys."""
-    return bytes(reversed(record[:4]))
+    return bytes(reversed(record[:U32_BYTES]))
 
 
 class UserRecords:
     """All records of TREE_AUTH, grouped by kind."""
 
     def __init__(self, records: Iterable[tuple[bytes, bytes]]) -> None:
-        self.of: dict[bytes, dict[bytes, bytes]] = {
+        self.by_kind: dict[bytes, dict[bytes, bytes]] = {
             kind: {} for kind in (USER, ROLE, NUMBER, TOKEN, OLDEST)
         }
-        self.next = 1
+        self.next_number = 1
         self.unknown: list[bytes] = []
         for key, value in records:
             if key == NEXT:
-                self.next = int.from_bytes(value, "little")
-            elif key[:1] in self.of:
-                self.of[key[:1]][key[1:]] = value
+                self.next_number = int.from_bytes(value, "little")
+            elif key[:1] in self.by_kind:
+                self.by_kind[key[:1]][key[1:]] = value
             else:
                 self.unknown.append(key)
 
@@ -46,7 +48,7 @@ class UserRecords:
         for key in self.unknown:
             yield key, "not a record of a user, role or token"
         for kind, check in ((USER, self._user), (ROLE, self._role)):
-            for name, value in self.of[kind].items():
+            for name, value in self.by_kind[kind].items():
                 try:
                     yield from ((kind + name, text) for text in check(name, value))
                 except DecodeError as error:
@@ -55,13 +57,13 @@ class UserRecords:
         yield from self._tokens()
 
     def _user(self, name: bytes, value: bytes) -> Iterator[str]:
-        user = protos.User.read(decode_fields(value[4:]))
+        user = protos.User.read(decode_fields(value[U32_BYTES:]))
         if name not in user.strings("name"):
             yield "the record belongs to another user"
-        if self.of[NUMBER].get(_number_key(value), b"")[4:] != name:
+        if self.by_kind[NUMBER].get(_number_key(value), b"")[U32_BYTES:] != name:
             yield "the user's number does not refer back to this user"
         for role in user.strings("roles"):
-            if role != ROOT and role not in self.of[ROLE]:
+            if role != ROOT and role not in self.by_kind[ROLE]:
                 yield f"the user has the role {role!r}, which is missing"
 
     def _role(self, name: bytes, value: bytes) -> Iterator[str]:
@@ -73,27 +75,27 @@ class UserRecords:
                 yield "a permission has no key"
 
     def _numbers(self) -> Iterator[tuple[bytes, str]]:
-        tokens = Counter(key[:4] for key in self.of[OLDEST])
-        for number, value in self.of[NUMBER].items():
-            token_count = int.from_bytes(value[:4], "little")
-            name = value[4:]
-            if _number_key(self.of[USER].get(name, b"")) != number:
+        tokens = Counter(key[:U32_BYTES] for key in self.by_kind[OLDEST])
+        for number, value in self.by_kind[NUMBER].items():
+            token_count = int.from_bytes(value[:U32_BYTES], "little")
+            name = value[U32_BYTES:]
+            if _number_key(self.by_kind[USER].get(name, b"")) != number:
                 yield NUMBER + number, "a number without its user"
             if token_count != tokens[number]:
                 yield NUMBER + number, f"the token count is wrong: {tokens[number]} tokens exist"
-            if int.from_bytes(number, "big") >= self.next:
+            if int.from_bytes(number, "big") >= self.next_number:
                 yield NUMBER + number, "a number that was not assigned yet"
 
     def _tokens(self) -> Iterator[tuple[bytes, str]]:
         placed = set()
-        for token, value in self.of[TOKEN].items():
+        for token, value in self.by_kind[TOKEN].items():
             number = _number_key(value)
-            last_used = bytes(reversed(value[4:12]))
+            last_used = bytes(reversed(value[LAST_USED]))
             place = number + last_used + token
             placed.add(place)
-            if len(value) != TOKEN_BYTES or place not in self.of[OLDEST]:
+            if len(value) != TOKEN_BYTES or place not in self.by_kind[OLDEST]:
                 yield TOKEN + token, "the token is not in its user's token list"
-            if number not in self.of[NUMBER]:
+            if number not in self.by_kind[NUMBER]:
                 yield TOKEN + token, "the token belongs to no user"
-        for place in self.of[OLDEST].keys() - placed:
+        for place in self.by_kind[OLDEST].keys() - placed:
             yield OLDEST + place, "a token in a user's list is missing"

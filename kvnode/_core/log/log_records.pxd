@@ -48,7 +48,7 @@ cdef class Encoder:
     cdef uint32_t seed
     cdef readonly uint32_t crc
     cdef uint64_t base
-    cdef public uint64_t durable_offset
+    cdef readonly uint64_t durable_offset
     cdef int put(
         self, int kind, int entry_type, uint64_t index, uint64_t term, const uint8_t *data, size_t n
     ) except -1
@@ -62,6 +62,7 @@ cdef class Encoder:
         bint fresh,
     ) except -1
     cpdef Chunk take(self)
+    cpdef void on_synced(self, uint64_t offset) noexcept
 
 cdef class Scanner:
     cdef const uint8_t[::1] view
@@ -70,7 +71,7 @@ cdef class Scanner:
     cdef bint chained
     cdef readonly uint32_t crc
     cdef readonly uint64_t offset, durable_offset
-    cdef public uint64_t term, vote, commit
+    cdef readonly uint64_t term, vote, commit
     cdef readonly uint64_t record_offset, record_index, record_term
     cdef readonly uint32_t record_length, record_prev, records
     cdef readonly int reason

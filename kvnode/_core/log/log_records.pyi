@@ -45,10 +45,11 @@ class EntryTable:
 
 class Encoder:
     crc: Final[int]
-    durable_offset: int
+    durable_offset: Final[int]
     offset: Final[int]
     pending: Final[int]
     def begin(self, seed: int, crc: int, offset: int, durable_offset: int) -> None: ...
+    def on_synced(self, offset: int) -> None: ...
     def record(self, kind: int, index: int, term: int, data: Buffer) -> None: ...
     def hard_state(self, term: int, vote: int, commit: int) -> None: ...
     def entries(
@@ -66,9 +67,9 @@ class Scanner:
     crc: Final[int]
     offset: Final[int]
     durable_offset: Final[int]
-    term: int
-    vote: int
-    commit: int
+    term: Final[int]
+    vote: Final[int]
+    commit: Final[int]
     record_offset: Final[int]
     record_index: Final[int]
     record_term: Final[int]
@@ -77,7 +78,16 @@ class Scanner:
     records: Final[int]
     reason: Final[int]
     def __init__(
-        self, data: Buffer, seed: int, prev_crc: int | None, table: EntryTable, segment: int
+        self,
+        data: Buffer,
+        seed: int,
+        prev_crc: int | None,
+        table: EntryTable,
+        segment: int,
+        term: int = 0,
+        vote: int = 0,
+        commit: int = 0,
     ) -> None: ...
+    def on_snapshot(self, index: int) -> None: ...
     def next(self) -> int: ...
     def record_data(self) -> bytes: ...

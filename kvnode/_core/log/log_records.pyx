@@ -300,6 +300,10 @@ cdef class Encoder:
         self.base = offset
         self.durable_offset = durable_offset
 
+    cpdef void on_synced(self, uint64_t offset) noexcept:
+        """Make later records say that the segment is durable up to `offset`."""
+        self.durable_offset = offset
+
     @property
     def offset(self):
         """The file offset of the next record."""
@@ -403,9 +407,8 @@ cdef class Encoder:
 cdef class Scanner:
     """Reads a segment's records in order.
 
-    Entries go into the table, and hard states into `term`, `vote` and `commit`. The caller sets
-    those three to their initial values. If `prev_crc` is None, any first record is accepted, which
-    is needed for the oldest remaining segment.
+    Entries go into the table, and hard states into `term`, `vote` and `commit`. If `prev_crc` is
+    None, any first record is accepted, which is needed for the oldest remaining segment.
     """
 
     def __init__(
@@ -415,6 +418,9 @@ cdef class Scanner:
         prev_crc,
         EntryTable table not None,
         uint32_t segment,
+        uint64_t term=0,
+        uint64_t vote=0,
+        uint64_t commit=0,
     ):
         self.view = data
         self.seed = seed
@@ -422,6 +428,13 @@ cdef class Scanner:
         self.crc = prev_crc if prev_crc is not None else 0
         self.table = table
         self.segment = segment
+        self.term = term
+        self.vote = vote
+        self.commit = commit
+
+    def on_snapshot(self, uint64_t index):
+        """Count the entries up to a snapshot's index as committed."""
+        self.commit = max(self.commit, index)
 
     def next(self):
         """Advance to the next head, configuration or snapshot record, and return its kind.

@@ -1,1 +1,1 @@
-"""Files and free space, whatever is stored in them."""
+"""What the log and the database both need: durable files, free space, and threads for I/O."""

@@ -79,13 +79,13 @@ class DiskSpace:
 
     def text(self) -> str:
         """Returns the message for a disk that is almost full."""
-        free = self.free() >> 20
+        free = self.free() // MIB
         return f"the disk under {self.path} is almost full ({free} MiB free): {_REMEDY}"
 
     def margin(self, copy_bytes: int) -> int:
         """Returns the bytes that a copy of the database must leave free.
 
-        A small copy may use the reserve, because a defragmentation is how space comes back.
+        A small copy may use the reserve, because only a defragmentation gives space back.
         """
         return min(self.reserve, max(copy_bytes, self.reserve // _COPY_PART))
 
@@ -116,15 +116,19 @@ class Room:
         self.reserve = reserve
         self.copied_factor = page_bytes // CHANGE_BYTES
         self.bytes = math.inf
-        """The room for new data, beyond all reserves. The caller subtracts what it writes."""
+        """The room for new data, beyond all reserves."""
         self.is_short = False
 
     def estimate(self, free: int, reusable: int, needed: int) -> None:
-        """Sets `bytes`. `reusable` is free inside the database, and `needed` is spoken for."""
+        """Sets `bytes`. `reusable` is free inside the database, and `needed` must stay free."""
         # Free pages may be too scattered for large values, and the log can't use them.
         self.bytes = min(free + reusable - needed, 2 * free) - self.reserve
 
-    def check(self, waiting: int) -> None:
+    def subtract(self, written: int) -> None:
+        """Lowers `bytes` by what has been written, until the next estimate."""
+        self.bytes -= written
+
+    def update_shortage(self, waiting: int) -> None:
         """Sets `is_short` if the entries that wait to be applied don't fit."""
         spare = self.reserve // RECOVERY_PART if self.is_short else 0
         self.is_short = self.bytes - waiting < spare

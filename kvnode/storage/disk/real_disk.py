@@ -46,7 +46,9 @@ class RealDisk:
 
     def open(self, path: str, create: bool = False, write: bool = True) -> int:
         flags = os.O_RDWR if write else os.O_RDONLY
-        return private(path, flags | (os.O_CREAT | os.O_EXCL if create else 0))
+        if create:
+            flags |= os.O_CREAT | os.O_EXCL
+        return private(path, flags)
 
     def open_dir(self, path: str) -> int:
         return os.open(path, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)
@@ -59,7 +61,10 @@ class RealDisk:
 
     def read(self, handle: int, offset: int, size: int) -> Buffer:
         data = os.pread(handle, size, offset)
-        while len(data) < size and (more := os.pread(handle, size - len(data), offset + len(data))):
+        while len(data) < size:
+            more = os.pread(handle, size - len(data), offset + len(data))
+            if not more:
+                break
             data += more
         return data
 
@@ -72,8 +77,8 @@ class RealDisk:
     def allocate(self, handle: int, size: int) -> None:
         try:
             os.posix_fallocate(handle, 0, size)
-        except OSError as e:
-            if e.errno not in (errno.EOPNOTSUPP, errno.EINVAL):
+        except OSError as error:
+            if error.errno not in (errno.EOPNOTSUPP, errno.EINVAL):
                 raise
             if self.size(handle) < size:  # Recovery takes a short segment for a truncated one.
                 os.ftruncate(handle, size)

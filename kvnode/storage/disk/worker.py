@@ -26,7 +26,7 @@ class Worker(Generic[Result]):
         self._outcomes: deque[Result | Exception] = deque()
         self._thread = threading.Thread(target=self._run, args=(nice,), name=name, daemon=True)
         self._thread.start()
-        self.id = self._thread.native_id or 0  # the kernel's
+        self.id = self._thread.native_id or 0  # the kernel's ID of the thread
 
     def fileno(self) -> int:
         """Returns the descriptor for the event loop to watch."""

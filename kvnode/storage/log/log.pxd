@@ -5,9 +5,9 @@ from libc.stdint cimport uint64_t
 
 from kvnode._core.log.log_records cimport Encoder, EntryTable
 
-cdef uint64_t HEADER_BYTES, _OVERHEAD_BYTES
+cdef uint64_t HEADER_BYTES, _OVERHEAD_BYTES, _VOTE_BYTES
 
-cdef class _Written:  # in the order of the dataclass
+cdef class _SubmittedWrite:  # in the order of the dataclass
     cdef public uint64_t ticket
     cdef public object segment
     cdef public uint64_t offset
@@ -28,9 +28,9 @@ cdef class Log:
     cpdef append(self, entries)
     cpdef uint64_t submit(self, bint here=*)
     cpdef uint64_t completed(self)
-    @cython.locals(written=_Written)
+    @cython.locals(written=_SubmittedWrite)
     cdef _collect(self)
-    cdef _check(self)
+    cdef _require_usable(self)
     cpdef bint reserve_space(self, size)
     cdef bint _fits(self, size)
     cdef bint _reserve(self, list lengths)

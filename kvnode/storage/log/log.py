@@ -60,11 +60,12 @@ if TYPE_CHECKING:
 SEGMENT_BYTES_MIN = 4096
 SMALL_WRITE_BYTES = 16384  # up to this average, zero-filled segments are worth their cost
 STATE_BYTES = 1024  # kept free after an entry for a few records of state
+_VOTE_BYTES = 8  # the data of a hard state; its term and commit index are in the header
 _OVERHEAD_BYTES = HEADER_BYTES + 7  # of a record, at most: its header and its padding
 
 
 @dataclass(eq=False, repr=False)
-class _Written:
+class _SubmittedWrite:
     """A submitted buffer, its position, and the last index that it makes durable."""
 
     ticket: int
@@ -88,9 +89,10 @@ class Log:
         self.segment_bytes = segment_bytes
         self._head_end = scan.head_end  # the offset after the head record of the open segment
         self.encoder = Encoder()
-        self.encoder.begin(scan.segments[-1].seed, scan.crc, scan.end, scan.end)
-        self._in_flight: list[_Written] = []
-        self._ticket = self._done = 0  # the last ticket that was submitted, and finished
+        self.encoder.begin(scan.segments[-1].seed, scan.crc, scan.end, durable_offset=scan.end)
+        self._in_flight: list[_SubmittedWrite] = []
+        self._ticket = 0  # the last one that was submitted
+        self._done = 0  # the last ticket that was finished
         self.durable_index = scan.table.last
         state = self._state = scan.state  # `_term`, `_vote` and `_commit` are newer than this
         self._term, self._vote, self._commit = state.term, state.vote, state.commit
@@ -123,14 +125,16 @@ class Log:
         _check_size(segment_bytes)
         disk.mkdir(path)
         assert not cls.exists(disk, path), "a log already exists here"
-        segment = Segment.in_folder(path, 1, state.snapshot_index + 1, disk.random_u32())
+        segment = Segment.in_folder(
+            path, number=1, first=state.snapshot_index + 1, salt=disk.random_u32()
+        )
         temporary = f"{path}/spare-0.fresh"
         disk.unlink(temporary)
         segment.handle = disk.open(temporary, create=True)
         disk.fill_zeros(segment.handle, segment_bytes)
         encoder = Encoder()
-        encoder.begin(segment.seed, 0, 0, 0)
-        head = encode_head(segment, state, 0, segment_bytes)
+        encoder.begin(segment.seed, crc=0, offset=0, durable_offset=0)
+        head = encode_head(segment, state, previous_end=0, segment_bytes=segment_bytes)
         encoder.record(log_records.SEGMENT_HEAD, segment.first, state.snapshot_term, head)
         end = encoder.offset
         disk.pwrite(segment.handle, 0, memoryview(encoder.take())[:end])
@@ -207,15 +211,17 @@ class Log:
         The first index must be above the commit index and at most last_index + 1. Existing entries
         from that index on are replaced. After NoSpaceError, no entry has been appended.
         """
-        self._check()
+        self._require_usable()
         if not entries:
             return
-        first, listed = entries[0][0], list(entries)
+        first = entries[0][0]
+        listed = list(entries)
         if first <= self.table.last:
             assert first > self._commit, f"entry {first} would replace a committed one"
             self._lower_durable(first - 1)
         self._reserve([len(entry[3]) for entry in listed])
-        encoder, at = self.encoder, 0
+        encoder = self.encoder
+        at = 0
         while True:
             fresh = encoder.offset == self._head_end
             number = self.segments[-1].number
@@ -226,8 +232,8 @@ class Log:
 
     def save_hard_state(self, term: int, vote: int, commit: int) -> None:
         """Encode the term, vote and commit index. A vote counts once its ticket is completed."""
-        self._check()
-        if not self._fits(HEADER_BYTES + 8) and self._reserve([8]):
+        self._require_usable()
+        if not self._fits(HEADER_BYTES + _VOTE_BYTES) and self._reserve([_VOTE_BYTES]):
             self._rotate()
         self.encoder.hard_state(term, vote, commit)
         self._term, self._vote, self._commit = term, vote, commit
@@ -270,14 +276,17 @@ class Log:
 
         Blocking: with `here`, the calling thread writes and syncs if nothing else is in flight.
         """
-        self._check()
+        self._require_usable()
         if self.encoder.pending:
-            segment, offset = self.segments[-1], self.encoder.offset - self.encoder.pending
+            segment = self.segments[-1]
+            offset = self.encoder.offset - self.encoder.pending
             chunk = self.encoder.take()
             self._ticket = self.writer.submit(segment.handle, offset, chunk, HEADER_BYTES, here)
             if segment.head_ticket is None:
                 segment.head_ticket = self._ticket
-            self._in_flight.append(_Written(self._ticket, segment, offset, chunk, self.table.last))
+            self._in_flight.append(
+                _SubmittedWrite(self._ticket, segment, offset, chunk, self.table.last)
+            )
         return self._ticket
 
     def completed(self) -> int:
@@ -285,7 +294,7 @@ class Log:
 
         Blocking: never.
         """
-        self._check()
+        self._require_usable()
         self._collect()
         if self.spares.jobs:
             self.spares.maintain()
@@ -303,15 +312,17 @@ class Log:
             if written.last > self.durable_index:
                 self.durable_index = written.last
             if written.segment is self.segments[-1]:
-                self.encoder.durable_offset = written.offset + len(written.chunk) - HEADER_BYTES
-        if (error := self.writer.error) is not None:
+                self.encoder.on_synced(written.offset + len(written.chunk) - HEADER_BYTES)
+        error = self.writer.error
+        if error is not None:
+            _, reason = error
             self._failed = LogFailedError(
-                f"the log in {self._path} can't be written ({error[1]}); nothing after index "
+                f"the log in {self._path} can't be written ({reason}); nothing after index "
                 f"{self.durable_index} is durable. The node must stop: check the disk and restart"
             )
             raise self._failed
 
-    def _check(self) -> None:
+    def _require_usable(self) -> None:
         if self._failed is not None:
             raise self._failed
         assert not self.closed, "the log is closed"
@@ -324,7 +335,7 @@ class Log:
         The range must be within the log. Raises CorruptionError.
         Blocking: reads from the page cache, or from the disk for old entries.
         """
-        self._check()
+        self._require_usable()
         assert self.table.first <= lo < hi <= self.table.last + 1, (lo, hi)
         self.submit()
         out: list[tuple[int, int, int, bytes]] = []
@@ -336,12 +347,13 @@ class Log:
             data = self._read(segment, offset, size)
             got = read_entries(data, offset, segment.seed, self.table, lo, end, segment.path)
             out += got
-            bytes_max -= sum(len(e[3]) for e in got)
+            bytes_max -= sum(len(entry[3]) for entry in got)
             lo = end
             if lo < hi:
                 located = self.table.locate(lo)
                 assert located is not None
-                if located[2] > bytes_max:
+                _, _, next_bytes = located
+                if next_bytes > bytes_max:
                     break
         return out
 
@@ -355,16 +367,16 @@ class Log:
 
     def _read(self, segment: Segment, offset: int, size: int) -> Buffer:
         """Read from a segment. Bytes that are not written yet come from the buffers in flight."""
-        waiting = [f for f in self._in_flight if f.segment is segment]
+        waiting = [write for write in self._in_flight if write.segment is segment]
         written = waiting[0].offset if waiting else offset + size
         parts: list[Buffer] = []
         if offset < written:
             parts.append(self._disk.read(segment.handle, offset, min(size, written - offset)))
-        for f in waiting:
-            lo = max(offset, f.offset)
-            hi = min(offset + size, f.offset + len(f.chunk) - HEADER_BYTES)
+        for write in waiting:
+            lo = max(offset, write.offset)
+            hi = min(offset + size, write.offset + len(write.chunk) - HEADER_BYTES)
             if lo < hi:
-                parts.append(memoryview(f.chunk)[lo - f.offset : hi - f.offset])
+                parts.append(memoryview(write.chunk)[lo - write.offset : hi - write.offset])
         return parts[0] if len(parts) == 1 else b"".join(parts)
 
     def cut(self, index: int) -> int:
@@ -373,7 +385,7 @@ class Log:
         The entry at `index` stays, so that its term is known after a restart. `index` must not be
         above the last flush. Blocking: never, because files are removed in the background.
         """
-        self._check()
+        self._require_usable()
         assert index <= self.durable_index, "only durable entries may be cut"
         located = self.table.locate(max(index, self.table.first))
         keep = located[0] if located else self.segments[-1].number
@@ -395,7 +407,7 @@ class Log:
 
     def reserve_space(self, size: int) -> bool:
         """Reserve space for a record of `size` bytes and some state. Return whether it worked."""
-        self._check()
+        self._require_usable()
         if self._fits(size + STATE_BYTES + 2 * _OVERHEAD_BYTES):
             return True
         try:
@@ -428,7 +440,7 @@ class Log:
     # Segments
 
     def _record(self, kind: int, index: int, term: int, body: bytes) -> None:
-        self._check()
+        self._require_usable()
         if self._reserve([len(body)]):
             self._rotate()
         self.encoder.record(kind, index, term, body)
@@ -441,17 +453,19 @@ class Log:
         """Reserve the new segments that these records need (invariant 7). Return False if none."""
         if self._fits(sum(lengths) + len(lengths) * _OVERHEAD_BYTES):
             return False
-        offset, fresh = self.encoder.offset, self.encoder.offset == self._head_end
-        head = record_bytes(len(encode_head(self.segments[-1], self.state, 0, 0)))
+        offset = self.encoder.offset
+        fresh = self.encoder.offset == self._head_end
+        head = encode_head(self.segments[-1], self.state, previous_end=0, segment_bytes=0)
+        head_bytes = record_bytes(len(head))
         sizes: list[int] = []
         first_end = offset + record_bytes(lengths[0]) + HEADER_BYTES  # with the mark after it
         if fresh and first_end > self.segment_bytes:
             self.spares.extend(self.segments[-1].handle, first_end)
-        for n in lengths:
-            if not fresh and offset + record_bytes(n) + HEADER_BYTES > self.segment_bytes:
-                sizes.append(head)
-                offset = head
-            offset += record_bytes(n)
+        for length in lengths:
+            if not fresh and offset + record_bytes(length) + HEADER_BYTES > self.segment_bytes:
+                sizes.append(head_bytes)
+                offset = head_bytes
+            offset += record_bytes(length)
             fresh = False
             if sizes:
                 sizes[-1] = offset + HEADER_BYTES
@@ -464,14 +478,15 @@ class Log:
         self.submit()
         encoder = self.encoder
         writes = self._ticket - (self.segments[-1].head_ticket or 0) + 1
-        self.spares.fills_zeros = encoder.offset <= writes * SMALL_WRITE_BYTES
-        number, first = self.segments[-1].number + 1, self.table.last + 1
+        self.spares.on_segment_finished(small_writes=encoder.offset <= writes * SMALL_WRITE_BYTES)
+        number = self.segments[-1].number + 1
+        first = self.table.last + 1
         segment = Segment.in_folder(self._path, number, first, self._disk.random_u32())
-        spare, segment.handle = self.spares.ready.popleft()
+        spare, segment.handle = self.spares.take()
         segment.head_ticket = None
         self._ticket = self.writer.rename(spare, segment.path, self._folder)
         head = encode_head(segment, self.state, encoder.offset, self.segment_bytes)
-        encoder.begin(segment.seed, encoder.crc, 0, 0)
+        encoder.begin(segment.seed, encoder.crc, offset=0, durable_offset=0)
         encoder.record(log_records.SEGMENT_HEAD, first, self.table.term(first - 1) or 0, head)
         self._head_end = encoder.offset
         self.segments.append(segment)

@@ -32,6 +32,7 @@ from kvnode._core.log.log_records import CLOSED, HEADER_BYTES, EntryTable, Scann
 from kvnode.base.errors import CorruptionError, DecodeError, DiskError
 from kvnode.storage.log.disk import Disk
 from kvnode.storage.log.state import (
+    NOT_OPEN,
     SUFFIX,
     Head,
     LogState,
@@ -132,20 +133,20 @@ def scan_log(disk: Disk, folder: str, known_durable_index: int = 0, write: bool 
 
 def close_segments(disk: Disk, segments: list[Segment]) -> None:
     for segment in segments:
-        if segment.handle >= 0:
+        if segment.handle != NOT_OPEN:
             disk.close(segment.handle)
-            segment.handle = -1
+            segment.handle = NOT_OPEN
 
 
 def read_segment(disk: Disk, segment: Segment) -> memoryview:
     """Return the whole content of an open segment. Raises DiskError."""
     try:
         return memoryview(disk.read(segment.handle, 0, disk.size(segment.handle)))
-    except OSError as e:
+    except OSError as error:
         raise DiskError(
-            f"{segment.path} can't be read ({e.strerror}): check the disk. If a write has failed "
-            "before, mount the file system again or reboot"
-        ) from e
+            f"{segment.path} can't be read ({error.strerror}): check the disk. If a write has "
+            "failed before, mount the file system again or reboot"
+        ) from error
 
 
 def _scan_open(disk: Disk, segments: list[Segment], known: int) -> Scan:
@@ -178,15 +179,15 @@ def _read_head(disk: Disk, segment: Segment) -> Head | None:
     if kind != log_records.SEGMENT_HEAD or length > disk.size(segment.handle):
         return None
     data = disk.read(segment.handle, 0, log_records.record_bytes(length))
-    scanner = Scanner(data, segment.seed, None, EntryTable(), segment.number)
+    scanner = Scanner(data, segment.seed, prev_crc=None, table=EntryTable(), segment=segment.number)
     if scanner.next() != log_records.SEGMENT_HEAD:
         return None
     try:
         return decode_head(
             scanner.record_data(), scanner.record_index, scanner.record_term, scanner.record_prev
         )
-    except DecodeError as e:
-        raise CorruptionError(str(e), segment.path) from e
+    except DecodeError as error:
+        raise CorruptionError(str(error), segment.path) from error
 
 
 def _check_never_synced(segment: Segment, data: memoryview, offset: int, problem: str) -> int:
@@ -207,7 +208,7 @@ def _replay(disk: Disk, segments: list[Segment], heads: list[Head]) -> Scan:
         if head.state != scan.state or head.next_index != table.last + 1:
             raise _corrupt("the segment's head differs from the log before it", segment.path)
         crc = None if head is first else scan.crc
-        _replay_segment(scan, segment, Scanner(data, segment.seed, crc, table, segment.number))
+        _replay_segment(scan, segment, data, crc)
         problem = log_records.REASONS[scan.reason]
         if following is None:
             if scan.reason != CLOSED and scan.reason not in log_records.TORN_REASONS:
@@ -222,32 +223,45 @@ def _replay(disk: Disk, segments: list[Segment], heads: list[Head]) -> Scan:
     return scan
 
 
-def _replay_segment(scan: Scan, segment: Segment, scanner: Scanner) -> None:
+def _replay_segment(
+    scan: Scan, segment: Segment, data: memoryview, previous_crc: int | None
+) -> None:
     """Apply the records of one segment to `scan`."""
     state = scan.state
-    scanner.term, scanner.vote, scanner.commit = state.term, state.vote, state.commit
+    scanner = Scanner(
+        data,
+        segment.seed,
+        previous_crc,
+        scan.table,
+        segment.number,
+        term=state.term,
+        vote=state.vote,
+        commit=state.commit,
+    )
     while kind := scanner.next():
-        data = scanner.record_data()
+        body = scanner.record_data()
         index = scanner.record_index
         term = scanner.record_term
         try:
             if kind == log_records.CONFIGURATION:
-                state = state._replace(configuration=data, configuration_index=index)
+                state = state._replace(configuration=body, configuration_index=index)
             elif kind == log_records.SNAPSHOT:
-                state, last = decode_snapshot(data, index, term, state)
+                state, last = decode_snapshot(body, index, term, state)
                 scan.table.restart(index, term, last)
-                scanner.commit = max(scanner.commit, index)
+                scanner.on_snapshot(index)
             elif scanner.record_offset == 0:
                 scan.head_end = scanner.offset
             else:
                 raise DecodeError("a second segment head")
-        except DecodeError as e:
-            raise CorruptionError(str(e), segment.path, scanner.record_offset) from e
+        except DecodeError as error:
+            raise CorruptionError(str(error), segment.path, scanner.record_offset) from error
     scan.state = state._replace(term=scanner.term, vote=scanner.vote, commit=scanner.commit)
     scan.records += scanner.records
     scan.bytes += scanner.offset
-    scan.end, scan.crc = scanner.offset, scanner.crc
-    scan.durable_offset, scan.reason = scanner.durable_offset, scanner.reason
+    scan.end = scanner.offset
+    scan.crc = scanner.crc
+    scan.durable_offset = scanner.durable_offset
+    scan.reason = scanner.reason
 
 
 def _check_known(scan: Scan, known: int) -> None:
@@ -288,5 +302,5 @@ def repair(disk: Disk, folder: str, scan: Scan) -> None:
 def write_mark(disk: Disk, segment: Segment, crc: int, end: int) -> None:
     """Write the durable mark at `end`. The caller must have synced the segment up to there."""
     encoder = log_records.Encoder()
-    encoder.begin(segment.seed, crc, end, end)
+    encoder.begin(segment.seed, crc, end, durable_offset=end)
     disk.pwrite(segment.handle, end, encoder.take())

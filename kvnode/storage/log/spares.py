@@ -18,6 +18,7 @@ Invariants
 import re
 from collections import deque
 from collections.abc import Callable
+from typing import NamedTuple
 
 from kvnode.base.failpoint import hit
 from kvnode.storage.log.disk import Disk, Job, NoSpaceError
@@ -30,6 +31,13 @@ NAME = re.compile(rf"{PREFIX}[0-9a-f]{{1,15}}({FRESH})?")
 Spare = tuple[str, int]  # path, handle
 
 
+class _SpareJob(NamedTuple):
+    """Background work on one file."""
+
+    job: Job
+    yields_spare: bool
+
+
 class Spares:
     """Keeps `keep` spare segments of `segment_bytes` ready."""
 
@@ -37,21 +45,22 @@ class Spares:
         """Adopt the usable spares of an earlier process, and delete the rest."""
         self._disk = disk
         self._folder = folder
-        self._bytes = segment_bytes
+        self._segment_bytes = segment_bytes
         self._keep = keep
-        self._next = 0
+        self._next_number = 0
         self.fills_zeros = True
         self.ready: deque[Spare] = deque()
-        self.jobs: deque[tuple[bool, Job]] = deque()  # (whether it should yield a spare, job)
+        self.jobs: deque[_SpareJob] = deque()
         self.error: OSError | None = None  # why no spare could be created
         for name in filter(NAME.fullmatch, disk.listdir(folder)):
             path = f"{folder}/{name}"
             handle = disk.open(path)
-            if name.endswith(FRESH) or disk.size(handle) != self._bytes or len(self.ready) >= keep:
+            is_complete = not name.endswith(FRESH) and disk.size(handle) == segment_bytes
+            if not is_complete or len(self.ready) >= keep:
                 self._delete(path, handle)
             else:
                 self.ready.append((path, handle))
-                self._next = max(self._next, int(name[len(PREFIX) :], 16) + 1)
+                self._next_number = max(self._next_number, int(name[len(PREFIX) :], 16) + 1)
 
     def maintain(self) -> None:
         """Collect finished jobs and prepare missing spares. After an error, wait for `retry`."""
@@ -59,10 +68,19 @@ class Spares:
         while (
             self.error is None
             and self.expected() < self._keep
-            and self._disk.can_spare(self._folder, self._bytes)
+            and self._disk.can_spare(self._folder, self._segment_bytes)
         ):
             fill = self._disk.fill_zeros if self.fills_zeros else self._disk.allocate
-            self.jobs.append((True, self._disk.background(self._prepare, self._new_path(), fill)))
+            job = self._disk.background(self._prepare, self._new_path(), fill)
+            self.jobs.append(_SpareJob(job, yields_spare=True))
+
+    def on_segment_finished(self, small_writes: bool) -> None:
+        """Decide from the last segment's writes whether new spares are filled with zeros."""
+        self.fills_zeros = small_writes
+
+    def take(self) -> Spare:
+        """Hand over the next spare. Call `reserve` first."""
+        return self.ready.popleft()
 
     def retry(self) -> None:
         """Try again after an error, such as a full disk."""
@@ -73,13 +91,15 @@ class Spares:
         """Delete the recycled spares beyond `keep`, to give their space back."""
         self._collect(wait=False)
         while len(self.ready) > self._keep:
-            self.jobs.append((False, self._disk.background(self._delete, *self.ready.pop())))
+            job = self._disk.background(self._delete, *self.ready.pop())
+            self.jobs.append(_SpareJob(job, yields_spare=False))
 
     def retire(self, segments: list[Segment]) -> None:
         """Recycle or delete cut segments, taking over their handles (invariant 1)."""
         for segment in segments:
             path = self._new_path() if self.expected() <= self._keep else ""
-            self.jobs.append((bool(path), self._disk.background(self._recycle, segment, path)))
+            job = self._disk.background(self._recycle, segment, path)
+            self.jobs.append(_SpareJob(job, yields_spare=bool(path)))
 
     def reserve(self, sizes: list[int]) -> None:
         """Ensure that a spare of each size is ready, or raise NoSpaceError.
@@ -91,18 +111,18 @@ class Spares:
         try:
             while len(self.ready) < len(sizes):
                 self.ready.append(self._allocate(self._new_path()))
-        except OSError as e:
-            raise self._no_space(e) from e
+        except OSError as error:
+            raise self._no_space(error) from error
         for (_, handle), size in zip(self.ready, sizes, strict=False):
-            if size > self._bytes:
+            if size > self._segment_bytes:
                 self.extend(handle, size)
 
     def extend(self, handle: int, size: int) -> None:
         """Reserve blocks for a record that is larger than its segment, or raise NoSpaceError."""
         try:
             self._disk.allocate(handle, size)
-        except OSError as e:
-            raise self._no_space(e) from e
+        except OSError as error:
+            raise self._no_space(error) from error
 
     def close(self) -> None:
         """Wait for all jobs and close the spares."""
@@ -113,32 +133,32 @@ class Spares:
 
     def _collect(self, wait: bool) -> None:
         while self.jobs:
-            _, job = self.jobs[0]
+            job = self.jobs[0].job
             if not wait and not job.done():
                 break
             self.jobs.popleft()
             try:
                 if spare := job.result():
                     self.ready.append(spare)
-            except OSError as e:
-                self.error = e
+            except OSError as error:
+                self.error = error
 
     def expected(self) -> int:
         """Return the number of spares that are ready or on their way."""
-        return len(self.ready) + len([job for yields_spare, job in self.jobs if yields_spare])
+        return len(self.ready) + len([job for job in self.jobs if job.yields_spare])
 
-    def _no_space(self, e: OSError) -> NoSpaceError:
-        self.error = e
-        return NoSpaceError(f"no space for another log segment in {self._folder}: {e.strerror}")
+    def _no_space(self, error: OSError) -> NoSpaceError:
+        self.error = error
+        return NoSpaceError(f"no space for another log segment in {self._folder}: {error.strerror}")
 
     def _new_path(self) -> str:
-        self._next += 1
-        return f"{self._folder}/{PREFIX}{self._next - 1:x}"
+        self._next_number += 1
+        return f"{self._folder}/{PREFIX}{self._next_number - 1:x}"
 
     def _allocate(self, path: str) -> Spare:
         handle = self._disk.open(path, create=True)
         try:
-            self._disk.allocate(handle, self._bytes)
+            self._disk.allocate(handle, self._segment_bytes)
         except OSError:
             self._delete(path, handle)
             raise
@@ -153,7 +173,7 @@ class Spares:
     def _prepare(self, path: str, fill: Callable[[int, int], None]) -> Spare:
         handle = self._disk.open(path + FRESH, create=True)
         try:
-            fill(handle, self._bytes)
+            fill(handle, self._segment_bytes)
             self._disk.rename(path + FRESH, path)
             self._disk.fsync_dir(self._folder)
         except OSError:
@@ -162,7 +182,7 @@ class Spares:
         return path, handle
 
     def _recycle(self, segment: Segment, path: str) -> Spare | None:
-        reuse = path and self._disk.size(segment.handle) == self._bytes
+        reuse = path and self._disk.size(segment.handle) == self._segment_bytes
         if reuse:
             self._disk.rename(segment.path, path)
         else:

@@ -45,6 +45,7 @@ HEAD = struct.Struct("<11Q4I")
 SNAPSHOT = struct.Struct("<2Q2I")
 NAME = re.compile(r"([0-9a-f]{16})-([0-9a-f]{16})-([0-9a-f]{8})\.wal")
 SUFFIX = ".wal"
+NOT_OPEN = -1  # in place of a handle
 
 
 class LogState(NamedTuple):
@@ -73,12 +74,13 @@ class Segment:
     handle: int
     seed: int
     head_ticket: int | None = 0
+    """None until the head is submitted. A head from an earlier run precedes all tickets."""
 
     @classmethod
     def in_folder(cls, folder: str, number: int, first: int, salt: int) -> Segment:
         """Return a segment that is not open yet, with its path and seed."""
         path = f"{folder}/{number:016x}-{first:016x}-{salt:08x}{SUFFIX}"
-        return cls(number, first, salt, path, handle=-1, seed=segment_seed(number, salt))
+        return cls(number, first, salt, path, handle=NOT_OPEN, seed=segment_seed(number, salt))
 
 
 class Head(NamedTuple):
@@ -187,5 +189,5 @@ def _split_fields(data: bytes, first_bytes: int, second_bytes: int) -> tuple[byt
         raise DecodeError("the record's length does not match its fields")
     try:
         return data[:first_bytes], data[first_bytes:].decode()
-    except UnicodeDecodeError as e:
-        raise DecodeError("generation is not UTF-8") from e
+    except UnicodeDecodeError as error:
+        raise DecodeError("generation is not UTF-8") from error

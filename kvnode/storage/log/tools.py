@@ -46,8 +46,8 @@ def verify(disk: Disk, path: str, known_durable_index: int = 0) -> Report:
     """Check every record and every rule of recover.py. Damage is reported, not raised."""
     try:
         scan = scan_log(disk, path, known_durable_index)
-    except CorruptionError as e:
-        return Report(e)
+    except CorruptionError as error:
+        return Report(error)
     scan.close(disk)
     return Report(scan)
 
@@ -127,13 +127,13 @@ def _detail(
             state = decode_head(body, index, term, previous_crc).state
             return {"state": {**state._asdict(), "configuration": state.configuration.hex()}}
         if kind == log_records.SNAPSHOT:
-            state, last = decode_snapshot(body, index, term, LogState(0, 0))
+            state, last = decode_snapshot(body, index, term, LogState(cluster_id=0, member_id=0))
             return {"last": last, "generation": state.generation}
-    except DecodeError as e:
-        return {"damage": str(e)}
+    except DecodeError as error:
+        return {"damage": str(error)}
     return {}
 
 
 def _line(record: dict[str, Any]) -> str:
     head = f"{record.pop('segment'):>4} {record.pop('offset'):>10} {record.pop('kind'):<13}"
-    return head + "".join(f" {k}={v}" for k, v in record.items() if k != "state")
+    return head + "".join(f" {name}={value}" for name, value in record.items() if name != "state")

@@ -30,7 +30,8 @@ from kvnode.base.errors import DecodeError
 MAGIC = b"KVNSNAP1"
 VERSION = 4
 _TAIL = struct.Struct("<8sIIQQQQQI")
-TAIL_BYTES = _TAIL.size + 4
+_CRC_BYTES = 4
+TAIL_BYTES = _TAIL.size + _CRC_BYTES
 
 
 class FileName(NamedTuple):
@@ -50,12 +51,12 @@ class Tail(NamedTuple):
     term: int
     cluster: int
     file: int
-    map_bytes: int
+    database_bytes: int
 
     def encode(self) -> bytes:
         """Returns the tail's bytes."""
         body = _TAIL.pack(MAGIC, VERSION, *self, 0)
-        return body + crc32c(body).to_bytes(4, "little")
+        return body + crc32c(body).to_bytes(_CRC_BYTES, "little")
 
 
 def generation_name(index: int, term: int) -> str:
@@ -65,9 +66,9 @@ def generation_name(index: int, term: int) -> str:
 
 def decode_tail(data: bytes) -> Tail:
     """Decodes a tail. Errors: DecodeError if it is damaged or not a tail."""
-    if len(data) != TAIL_BYTES or data[:8] != MAGIC:
+    if len(data) != TAIL_BYTES or data[: len(MAGIC)] != MAGIC:
         raise DecodeError("not the tail of a snapshot file")
-    if crc32c(data[:-4]) != int.from_bytes(data[-4:], "little"):
+    if crc32c(data[:-_CRC_BYTES]) != int.from_bytes(data[-_CRC_BYTES:], "little"):
         raise DecodeError("the tail of a snapshot file is damaged (CRC)")
     _, version, *fields, zero = _TAIL.unpack_from(data)
     if version != VERSION or zero:

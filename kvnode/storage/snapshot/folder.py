@@ -1,6 +1,7 @@
 """The snapshot files that a member sends and receives.
 
-Role: all disk access of server/consensus/catch_up/snapshots. The simulator has an in-memory replacement.
+Role: all disk access of server/consensus/catch_up/snapshots. The simulator has an in-memory
+replacement.
 """
 
 from __future__ import annotations

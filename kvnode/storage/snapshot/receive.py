@@ -2,8 +2,8 @@
 
 Role: writes the chunks, records how much is durable so that a transfer can resume after a restart,
 verifies the complete file, and turns it into a complete generation.
-Caller: server/consensus/catch_up/snapshots. One thread does the disk work, so heartbeats never wait for it.
-A second thread syncs, so chunks don't wait for syncs.
+Caller: server/consensus/catch_up/snapshots. One thread does the disk work, so heartbeats never wait
+for it. A second thread syncs, so chunks don't wait for syncs.
 
     state/<index>-<term>.incoming/
       snapshot       "file size received": the file's id and size, and the bytes that are durable
@@ -108,8 +108,9 @@ class IncomingFolder:
 
     def open(self) -> None:
         """Resumes this file or starts it from the beginning. Removes the folders of other files."""
-        *file_and_size, durable = files.read_numbers(self.path / RECEIVED) or [0]
-        resume = file_and_size == [self.name.file, self.name.size]
+        progress = files.read_numbers(self.path / RECEIVED)
+        resume = progress[:-1] == [self.name.file, self.name.size]
+        durable = progress[-1] if resume else 0
         for folder in folders(self.root):
             if folder != self.path or not resume:
                 remove_folder(folder)
@@ -120,10 +121,11 @@ class IncomingFolder:
             self._save_progress(0)
             fsync_dir(self.root)
         elif has_snapshot(self.root, self.name.index, self.name.term):
-            self.received, self.complete = self.name.size, True
+            self.received = self.name.size
+            self.complete = True
             return
         self._fd = private(self.path / DATA, os.O_RDWR | os.O_CREAT)
-        self._durable = min(durable if resume else 0, os.fstat(self._fd).st_size)
+        self._durable = min(durable, os.fstat(self._fd).st_size)
         self.received = self._durable
         os.ftruncate(self._fd, self.received)
         if DiskSpace(str(self.root)).low():  # A flush that waits for space would take it.
@@ -165,10 +167,10 @@ class IncomingFolder:
         self.start_sync().result()
         hit("snapshot-received")
         tail = self._check()
-        os.ftruncate(self._fd, tail.map_bytes)
+        os.ftruncate(self._fd, tail.database_bytes)
         os.fsync(self._fd)
         hit("snapshot-checked")
-        with closing(LmdbStore(self.path, map_bytes(0), create=False)) as store:
+        with closing(LmdbStore(self.path, map_bytes(quota_bytes=0), create=False)) as store:
             saved = seal(store, self.path)
         if (saved.index, saved.term) != (self.name.index, self.name.term):
             files.remove_durably(self.path / FLUSHED)
@@ -184,13 +186,14 @@ class IncomingFolder:
         """Reads the file back and compares it with its tail."""
         tail = decode_tail(os.pread(self._fd, TAIL_BYTES, self.received - TAIL_BYTES))
         name = self.name
-        found = (tail.index, tail.term, tail.cluster, tail.file, tail.map_bytes)
+        found = (tail.index, tail.term, tail.cluster, tail.file, tail.database_bytes)
         expected = (name.index, name.term, self.cluster, name.file, self.received - TAIL_BYTES)
         if found != expected:
             raise CorruptionError(f"snapshot of {found}, not {expected}", str(self.path))
-        crc = at = 0
-        while at < tail.map_bytes:
-            data = os.pread(self._fd, min(READ_BYTES, tail.map_bytes - at), at)
+        crc = 0
+        at = 0
+        while at < tail.database_bytes:
+            data = os.pread(self._fd, min(READ_BYTES, tail.database_bytes - at), at)
             if not data:
                 raise CorruptionError("the snapshot file is truncated", str(self.path), at)
             crc = crc32c(data, crc)
@@ -225,7 +228,7 @@ def remove_obsolete(root: Path, applied: int) -> int:
 
 
 class IncomingThread(Worker[Event]):
-    """Runs an IncomingFolder in a thread, for the receiver in server/consensus/catch_up/snapshot_transfer.
+    """Runs an IncomingFolder in a thread, for server/consensus/catch_up/snapshot_transfer.
 
     `fileno` is readable when `poll` has events.
     """

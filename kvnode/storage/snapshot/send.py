@@ -1,7 +1,8 @@
 """Snapshots for other members: a compact copy of the current database, followed by a tail.
 
 Role: `SnapshotCopy` creates the file while writes continue. `OutgoingFile` reads it.
-Callers: server/applier/snapshots creates files; server/consensus/catch_up/snapshots sends and removes them.
+Callers: server/applier/snapshots creates files; server/consensus/catch_up/snapshots sends and
+removes them.
 
     state/outgoing/<file>/data.mdb         see storage/snapshot/file_format; `file` is hexadecimal
 
@@ -29,7 +30,7 @@ from kvnode.storage.disk.worker import Worker
 from kvnode.storage.flushed import applied_position
 from kvnode.storage.layout import DATA
 from kvnode.storage.snapshot.file_format import TAIL_BYTES, FileName, Tail
-from kvnode.storage.store import Opened
+from kvnode.storage.store import MAP_ONLY_THE_FILE, Opened
 
 FOLDER = "outgoing"
 NICE = 4  # a member is waiting; at 10 the copy ran 20 times slower on a busy host
@@ -101,7 +102,7 @@ class SnapshotCopy(Worker[FileName]):
 
     def _finish(self) -> FileName:
         crc = self._copy.wait()
-        store = LmdbStore(self.folder, 1, readonly=True, create=False)
+        store = LmdbStore(self.folder, MAP_ONLY_THE_FILE, readonly=True, create=False)
         with closing(store), store.begin_read() as txn:
             index, term = applied_position(txn)
         size = os.fstat(self._copy.file.fileno()).st_size
