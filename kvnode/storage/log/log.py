@@ -352,7 +352,7 @@ class Log:
             if lo < hi:
                 located = self.table.locate(lo)
                 assert located is not None
-                _, _, next_bytes = located
+                _, _, next_bytes, _ = located
                 if next_bytes > bytes_max:
                     break
         return out
