@@ -80,7 +80,7 @@ def child_running(expression: str) -> Iterator[subprocess.Popen[str]]:
     ("expression", "name", "frames"),
     [
         ("crashes.null_pointer()", "SIGSEGV", ["first:\n  write_to_null", "in child_main"]),
-        ("crashes.null_function()", "SIGSEGV", ["in child_main"]),
+        ("crashes.null_function()", "SIGSEGV", ["null_function", "in child_main"]),
         ("crashes.stack_overflow()", "SIGSEGV", ["  recurse", "in child_main"]),
         ("in_thread(crashes.stack_overflow)", "SIGSEGV", ["  recurse", "threading.py"]),
         ("in_thread(crashes.double_free)", "SIGABRT", ["  free_twice", "threading.py"]),

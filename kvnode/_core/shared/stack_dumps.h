@@ -19,6 +19,7 @@
 #include <sys/socket.h>
 #include <sys/syscall.h>
 #include <sys/wait.h>
+#include <ucontext.h>
 #include <unistd.h>
 #include <unwind.h>
 
@@ -155,12 +156,17 @@ static void kv_run_reporter(void) {
 
 /* --- handlers --- */
 
-static void kv_set_handler(int number, void (*handler)(int)) {
+static struct sigaction kv_action(void (*handler)(int)) {
   struct sigaction action = {.sa_handler = handler,
                              .sa_flags = SA_ONSTACK | SA_RESTART | SA_NODEFER};
   sigfillset(&action.sa_mask);
   sigdelset(&action.sa_mask, SIGSEGV); /* for kv_print_guarded */
   sigdelset(&action.sa_mask, SIGBUS);
+  return action;
+}
+
+static void kv_set_handler(int number, void (*handler)(int)) {
+  struct sigaction action = kv_action(handler);
   sigaction(number, &action, NULL);
 }
 
@@ -206,6 +212,20 @@ static void kv_on_fatal_signal(int number) {
   kv_die(number);
 }
 
+/* No unwinder gets past a call through a bad pointer. So pretend that the call has failed. */
+static void kv_on_segv(int number, siginfo_t *info, void *context) {
+  mcontext_t *saved = &((ucontext_t *)context)->uc_mcontext;
+#if defined(__x86_64__)
+  if (saved->gregs[REG_RIP] == (greg_t)info->si_addr) {
+    saved->gregs[REG_RIP] = *(greg_t *)saved->gregs[REG_RSP] - 1;
+    saved->gregs[REG_RSP] += sizeof(greg_t);
+  }
+#elif defined(__aarch64__)
+  if (saved->pc == (uintptr_t)info->si_addr) saved->pc = saved->regs[30] - 4; /* link register */
+#endif
+  kv_on_fatal_signal(number);
+}
+
 static void kv_on_process_request(int number) {
   int saved = errno;
   kv_dump_this_thread(number);
@@ -224,7 +244,7 @@ static void kv_on_thread_request(int unused) {
 /* faulthandler must be registered for SIGUSR2. Its handler is the only public way to print a Python
  * stack without the GIL, so it is taken over from there. */
 static void kv_install_handlers(void) {
-  static const int fatal[] = {SIGSEGV, SIGBUS, SIGABRT, SIGILL, SIGFPE, SIGTRAP, SIGQUIT};
+  static const int fatal[] = {SIGBUS, SIGABRT, SIGILL, SIGFPE, SIGTRAP, SIGQUIT};
   struct sigaction registered;
   sigaction(SIGUSR2, NULL, &registered);
   kv_faulthandler = registered.sa_handler;
@@ -232,6 +252,10 @@ static void kv_install_handlers(void) {
   kv_set_handler(SIGUSR1, kv_on_process_request);
   for (size_t i = 0; i < sizeof fatal / sizeof *fatal; i++)
     kv_set_handler(fatal[i], kv_on_fatal_signal);
+  struct sigaction on_segv = kv_action(NULL);
+  on_segv.sa_sigaction = kv_on_segv;
+  on_segv.sa_flags |= SA_SIGINFO;
+  sigaction(SIGSEGV, &on_segv, NULL);
 }
 
 #endif
