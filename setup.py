@@ -46,6 +46,8 @@ HEADERS = glob.glob("kvnode/_core/**/*.h", recursive=True)  # Cython tracks only
 LIBRARIES = {
     "grpc_calls": ["nghttp2"],
     "connection": ["nghttp2"],
+    "request_windows": ["nghttp2"],
+    "response_frames": ["nghttp2"],
     "lmdb_store": ["lmdb"],
     "log_writer": ["pthread"],
 }

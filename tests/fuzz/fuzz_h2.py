@@ -77,6 +77,8 @@ def fuzz(data: bytes, chunk: int = 0) -> None:
         connection.received(data[at : at + step])
         server.flush()
         transport.written.clear()
+        server.check()
+        accounts.check()
         assert accounts.in_bytes + accounts.out_bytes < BYTES_MAX
         if transport.closed:
             break
@@ -85,6 +87,8 @@ def fuzz(data: bytes, chunk: int = 0) -> None:
             server.flush()
     connection.connection_lost(None)
     server.flush()
+    server.check()
+    accounts.check()
     assert server.open_streams == accounts.in_bytes == accounts.out_bytes == 0
 
 

@@ -16,7 +16,7 @@ cdef inline bint is_unresolved(uint32_t user) noexcept:
 cdef class Admission:
     cdef Grants grants
     cdef uint64_t revision  # of the last snapshot
-    cdef readonly bint on  # whether authentication is enabled in the last snapshot
+    cdef readonly bint auth_enabled  # in the last snapshot
     cdef public dict logins
     cdef dict names  # users by the common name of their certificate
     cdef public object user_of
@@ -27,12 +27,19 @@ cdef class Admission:
     cpdef int use_snapshot(self, RangeReader reader) except -1
     # Returns CODE_OK, or the code that refuses a request which requires `need` (codes.pxd).
     cpdef int admit(self, uint32_t user, int need) except -1
-    # The same for reading keys, and for access to a lease's keys, in the current snapshot.
-    # `lease` does one slice of work, and may return GRANTS_UNDECIDED.
-    cdef int read(self, RangeReader reader, uint32_t user, kv_slice key, kv_slice end) noexcept
-    cdef int read_txn(self, RangeReader reader, uint32_t user, kv_slice body) noexcept
-    cdef int lease(self, RangeReader reader, uint32_t user, int64_t lease, bint write) noexcept
+    cdef int admit_credentials(self, uint32_t user, int need) except -1
+    # The same for reading keys, for a request's keys and for a lease's keys, in the current snapshot.
+    # `admit_lease` does one slice of work, and may return GRANTS_UNDECIDED.
+    cdef int admit_read(
+        self, RangeReader reader, uint32_t user, kv_slice key, kv_slice end
+    ) noexcept
+    cdef int admit_request(
+        self, RangeReader reader, uint32_t user, int kind, kv_slice body
+    ) noexcept
+    cdef int admit_lease(
+        self, RangeReader reader, uint32_t user, int64_t lease, bint write
+    ) noexcept
     # Returns the user of a token or, if that is empty, of a certificate's common name.
     cdef uint32_t identify(self, bytes token, bytes name) noexcept
-    cdef uint32_t named(self, bytes name) noexcept
+    cdef uint32_t user_of_name(self, bytes name) noexcept
     cdef uint32_t resolve(self, bytes token, bytes name) noexcept

@@ -10,7 +10,7 @@ class Login:
     def has_expired(self) -> bool: ...
 
 class Admission:
-    on: Final[bool]
+    auth_enabled: Final[bool]
     epoch: Final[int]
     logins: dict[bytes, Login]
     user_of: Callable[[bytes, bytes], int] | None

@@ -39,7 +39,6 @@ from kvnode._core.shared.codes cimport (
     CODE_QUARANTINED,
     CODE_UNAVAILABLE,
     CODE_USER_EMPTY,
-    KIND_TXN,
     NEED_KEYS,
     NEED_TOKEN,
     NEED_USER,
@@ -51,7 +50,7 @@ from kvnode._core.shared.codes cimport (
 from kvnode._core.shared.work cimport SLICE_WORK, WORK_PYTHON, count_work
 
 cdef enum:
-    NAMES_MAX = 10000
+    CACHED_MAX = 10000  # in `names`, and in `logins`
     TOKEN_BYTES_MAX = 1024  # of an invalid token that is cached
 
 
@@ -101,7 +100,7 @@ cdef class Admission:
         self.revision = reader.heads.revision
         if reader.heads.auth_epoch != self.grants.epoch:
             grants_set_epoch(&self.grants, reader.heads.auth_epoch)
-            self.on = grants_on(&self.grants)
+            self.auth_enabled = grants_on(&self.grants)
             self.logins = {}
             self.names = {}
             if self.on_change is not None:
@@ -110,67 +109,72 @@ cdef class Admission:
 
     cpdef int admit(self, uint32_t user, int need) except -1:
         cdef RangeReader reader
-        if need == NEED_KEYS or need == NEED_WATCH or need == NEED_TOKEN:
-            if is_unresolved(user):
-                return CODE_INVALID_AUTH_TOKEN
-            if (
-                not self.on
-                or USER_NOBODY < user < USER_UNRESOLVED
-                or user == USER_UNKNOWN
-                or user == USER_NODE
-            ):
-                return CODE_OK
-            if (
-                need != NEED_KEYS
-                and user == USER_NOBODY
-                or need == NEED_WATCH
-                and user == USER_INVALID
-            ):
-                return CODE_OK  # each watch is refused, but the stream stays open
-            # Authentication may have been turned off since the last read.
-            count_work(WORK_PYTHON // 4)
-            if self.newest is not None and isinstance(found := self.newest(), RangeReader):
-                self.use_snapshot(found)
-                if not self.on:
-                    return CODE_OK
-            return CODE_USER_EMPTY if user == USER_NOBODY else CODE_INVALID_AUTH_TOKEN
+        if need in (NEED_KEYS, NEED_WATCH, NEED_TOKEN):
+            return self.admit_credentials(user, need)
         found = self.newest() if self.newest is not None else CODE_UNAVAILABLE
         if found == CODE_QUARANTINED:
             return CODE_OK if need == NEED_USER else CODE_QUARANTINED
         if not isinstance(found, RangeReader):
-            return CODE_UNAVAILABLE if self.on else CODE_OK
+            return CODE_UNAVAILABLE if self.auth_enabled else CODE_OK
         reader = found
         self.use_snapshot(reader)
         return grants_need(&self.grants, &reader.store.ops, reader.txn, user, need)
 
-    cdef int read(self, RangeReader reader, uint32_t user, kv_slice key, kv_slice end) noexcept:
+    cdef int admit_credentials(self, uint32_t user, int need) except -1:
+        """Admits a request whose permissions are checked later, where it is executed."""
+        if is_unresolved(user):
+            return CODE_INVALID_AUTH_TOKEN
+        if not self.auth_enabled:
+            return CODE_OK
+        if USER_NOBODY < user < USER_UNRESOLVED or user == USER_UNKNOWN or user == USER_NODE:
+            return CODE_OK
+        if user == USER_NOBODY and need != NEED_KEYS:
+            return CODE_OK
+        if user == USER_INVALID and need == NEED_WATCH:
+            return CODE_OK  # each watch is refused, but the stream stays open
+        # Authentication may have been turned off since the last read.
+        count_work(WORK_PYTHON // 4)
+        found = self.newest() if self.newest is not None else CODE_UNAVAILABLE
+        if isinstance(found, RangeReader):
+            self.use_snapshot(found)
+            if not self.auth_enabled:
+                return CODE_OK
+        return CODE_USER_EMPTY if user == USER_NOBODY else CODE_INVALID_AUTH_TOKEN
+
+    cdef int admit_read(
+        self, RangeReader reader, uint32_t user, kv_slice key, kv_slice end
+    ) noexcept:
         return grants_keys(&self.grants, &reader.store.ops, reader.txn, user, key, end, write=False)
 
-    cdef int read_txn(self, RangeReader reader, uint32_t user, kv_slice body) noexcept:
-        return grants_request(&self.grants, &reader.store.ops, reader.txn, user, KIND_TXN, body)
+    cdef int admit_request(
+        self, RangeReader reader, uint32_t user, int kind, kv_slice body
+    ) noexcept:
+        return grants_request(&self.grants, &reader.store.ops, reader.txn, user, kind, body)
 
-    cdef int lease(self, RangeReader reader, uint32_t user, int64_t lease, bint write) noexcept:
+    cdef int admit_lease(
+        self, RangeReader reader, uint32_t user, int64_t lease, bint write
+    ) noexcept:
         return grants_lease(&self.grants, &reader.store.ops, reader.txn, user, lease, write)
 
     cdef uint32_t identify(self, bytes token, bytes name) noexcept:
         if self.user_of is None or not (token or name):
             return USER_NOBODY
         if not token:
-            return self.named(name)
+            return self.user_of_name(name)
         cdef Login login = self.logins.get(token)
         if login is None or login.has_expired():
             # If authentication seems to be off, a read index must confirm that.
-            return <uint32_t> self.user_of(token, b"") if self.on else USER_UNRESOLVED
+            return <uint32_t> self.user_of(token, b"") if self.auth_enabled else USER_UNRESOLVED
         login.used = True
         return login.user
 
-    cdef uint32_t named(self, bytes name) noexcept:
+    cdef uint32_t user_of_name(self, bytes name) noexcept:
         """Returns the user of a certificate, or USER_UNRESOLVED if none is known here yet."""
         cdef uint32_t user
         found = self.names.get(name)
         if found is not None:
             return found
-        if len(self.names) >= NAMES_MAX:
+        if len(self.names) >= CACHED_MAX:
             self.names = {}
         user = self.user_of(b"", name)
         if user == USER_UNKNOWN:
@@ -185,9 +189,9 @@ cdef class Admission:
             if not token:
                 self.names[name] = <uint32_t> USER_UNKNOWN
                 return USER_UNKNOWN
-            if not self.on and len(token) <= TOKEN_BYTES_MAX:
-                # Spare later calls the wait. Anyone can invent tokens, so the cache is bounded.
-                if len(self.logins) >= NAMES_MAX:
+            if not self.auth_enabled and len(token) <= TOKEN_BYTES_MAX:
+                # Later calls need not wait. Anyone can invent tokens, so the cache is bounded.
+                if len(self.logins) >= CACHED_MAX:
                     self.logins = {}
                 self.logins[token] = Login(<uint32_t> USER_INVALID)
             return USER_INVALID

@@ -2,10 +2,14 @@
 """The memory that a gateway holds for each client. See memory_accounts.pyx."""
 
 from libc.stdint cimport int64_t, uint8_t, uint32_t, uint64_t
+from libcpp cimport bool as cpp_bool
 from libcpp.list cimport list as linked_list
 from libcpp.vector cimport vector
 
 from kvnode._core.shared.work cimport BYTES_PER_WORK, count_work
+
+cdef enum:
+    NODE_ACCOUNT = 0  # the number of the node's own account, which has no limit
 
 # Identifies a request. It stays safe to use after the client has gone.
 cdef struct RequestHandle:
@@ -29,8 +33,10 @@ cdef struct Origin:
 cdef struct Waiting:
     RequestHandle ref
     Origin origin
-    int kind
-    int flags  # of a read: READ_*; of a write: its number of scans
+    uint8_t kind  # KIND_RANGE for all reads
+    uint8_t read_flags  # READ_* of read_queue.pxd
+    cpp_bool needs_estimate  # the memory for the write's deletes has not been estimated yet
+    int scans  # of a write
     vector[uint8_t] body
 
 # One client: a connection, or a call made inside the process.
@@ -45,11 +51,16 @@ cdef cppclass Account:
     uint64_t turn
     uint64_t work  # done for it during `served_turn`
     uint64_t served_turn
-    uint32_t longs  # long reads in progress
+    uint32_t long_reads  # in progress
     bint starved  # one of its streams was limited because of its other streams
     linked_list[Waiting] waiting
     vector[uint8_t] author  # of its writes (base/connections/authors)
     vector[uint8_t] address  # of its connection, for the log
+
+
+cdef inline bytes author_of_account(Account *account):
+    return account.author.data()[:account.author.size()]
+
 
 # Returns (user, author, address), which name a request's client in the log.
 cdef tuple client_of(Account *account, uint32_t user)
@@ -69,7 +80,7 @@ cdef class MemoryAccounts:
     cdef uint64_t turn
     cdef readonly int64_t fixed_bytes  # the cost of the open connections themselves
     cdef readonly int64_t pending_max  # for requests that are being executed
-    cdef public bint overloaded  # they exceed pending_max, so no client is read
+    cdef readonly bint overloaded  # they exceed pending_max, so no client is read
     cdef public bint exhausted  # the measured memory is at its limit
     cdef public object measure  # updates `exhausted`
     cdef uint64_t measured_ns
@@ -78,13 +89,19 @@ cdef class MemoryAccounts:
     cdef bint progressed  # a Holder has finished a message since the last tick
 
     # Calls `measure` unless it has just run. Call it after reading from a client.
-    cpdef int check(self) except -1
+    cpdef int maybe_measure(self) except -1
     # Whether large messages are received one after the other.
     cdef bint congested(self) noexcept nogil
     cdef int admit_next(self) except -1
+    cdef void set_overloaded(self, bint overloaded) noexcept
+    # Called by Holder.
+    cdef Account *add_holder(self, Holder holder) except NULL
+    cdef int remove_holder(self, Holder holder) except -1
+    cdef int pause(self, Holder holder, resume) except -1
+    cdef object unpause(self, Holder holder)
+    cdef int on_message_done(self) except -1
+
     cdef Account *new_account(self) except NULL
-    # Drops the waiting requests and the reference of a connection that has closed.
-    cdef void close(self, Account *account) noexcept nogil
     cdef void unref(self, Account *account) noexcept nogil
     cdef inline Account *of(self, const RequestHandle *ref) noexcept nogil:
         return self.table[ref.account]
@@ -102,7 +119,7 @@ cdef class MemoryAccounts:
             account.turn_bytes = 0
         account.turn_bytes += n
         count_work(n // BYTES_PER_WORK)
-    # Adds to the client's work in this turn. In the next, it comes after those that had to wait.
+    # Adds to the client's work in this turn. In the next turn, clients that had to wait go first.
     cdef inline void charge_work(self, Account *account, uint64_t work) noexcept nogil:
         if account.served_turn != self.turn:
             account.served_turn = self.turn
@@ -117,26 +134,26 @@ cdef class MemoryAccounts:
     cdef bint above_share(self, int64_t n) noexcept nogil
     # Whether the client's new requests must be refused.
     cdef bint over_limit(self, const Account *account) noexcept nogil
+    cdef bint over_limit_without(self, const Account *account, int64_t excused_bytes) noexcept nogil
     # Whether the client's requests must wait until it reads responses.
     cdef bint full(self, const Account *account) noexcept nogil
     # Whether the client has had its share of this turn, so that its reads wait for the next.
     cdef bint used_allowance(self, const Account *account) noexcept nogil
 
-    cdef int wait(
-        self,
-        const RequestHandle *ref,
-        int kind,
-        int flags,
-        const Origin *origin,
-        const uint8_t *p,
-        size_t n,
-    ) except -1
+    # Queues a request in its account. The caller fills in the other fields of the result.
+    cdef Waiting *add_waiting(
+        self, const RequestHandle *ref, int kind, const uint8_t *p, size_t n
+    ) except NULL
     cdef void pop_waiting(self, Account *account) noexcept nogil
+    # Starts a turn, and moves the backlogged accounts to `taken`. Pass each of them to `put_back`.
+    cdef void start_turn(self, vector[Account *] &taken) noexcept nogil
+    cdef int put_back(self, Account *account) except -1
 
     # Counts a write, or returns False if it must wait. `reads`: its response can be large.
     cdef bint start_write(self, RequestHandle *ref, bint reads) noexcept nogil
     cdef void end_write(self, const RequestHandle *ref, size_t response) noexcept nogil
-    cdef void count_long(self, const RequestHandle *ref, int change) noexcept nogil
+    cdef void start_long_read(self, const RequestHandle *ref) noexcept nogil
+    cdef void end_long_read(self, const RequestHandle *ref) noexcept nogil
 
 
 cdef class Holder:
@@ -148,6 +165,7 @@ cdef class Holder:
     cdef int64_t buffered
     cdef bint admitted  # it may finish its message despite congestion
 
+    cdef void on_admitted(self) noexcept
     cpdef void add(self, int64_t n) noexcept
     cpdef void set_buffered(self, int64_t n) noexcept
     cpdef bint must_wait(self, resume) except -1

@@ -17,7 +17,7 @@ be counted here, so `server/gateway/memory` also measures the process, and evict
 Invariants:
   1. `in_bytes` and `out_bytes` are 0 once a client is gone and its requests have ended.
   2. A number is reused only when no RequestHandle can be charged to it any more (`refs`).
-  3. Account 0 belongs to the node itself and has no limit.
+  3. NODE_ACCOUNT belongs to the node itself and has no limit.
 
 The size of a transaction's response is unknown until it is applied, and by then it uses memory in
 the applier too. It is therefore estimated from earlier responses. The first estimate is high, so a
@@ -39,8 +39,8 @@ cdef enum:
     ESTIMATE_FIRST = 16 << 20  # of a transaction's response, in bytes
     ESTIMATE_MAX = 1 << 30
     ESTIMATE_MIN = 256
-    LONGS_MAX = 100  # long reads per client; a turn reads only two slices
-    LONG_BYTES = 16384  # the cost of a long read besides its response
+    LONG_READS_MAX = 100  # per client; a turn reads only two slices
+    LONG_READ_BYTES = 16384  # the cost of a long read besides its response
     ALLOWANCE_BYTES = 2097152  # response bytes per client and turn
     MODEST_BYTES = 65536  # a client that holds no more is served even without free memory
     MEASURE_NS = 2000000
@@ -51,9 +51,8 @@ cdef Waiting EMPTY
 
 
 cdef tuple client_of(Account *account, uint32_t user):
-    author = account.author.data()[:account.author.size()]
     address = account.address.data()[:account.address.size()]
-    return user, author, address
+    return user, author_of_account(account), address
 
 
 cdef class MemoryAccounts:
@@ -68,8 +67,7 @@ cdef class MemoryAccounts:
         self.pending_max = min(all_max // 5, PENDING_BYTES_MAX)
         self.holders = set()
         self.paused = OrderedDict()
-        self.new_account()
-        self.clients = 0
+        self.new_account()  # NODE_ACCOUNT
 
     def __dealloc__(self):
         cdef Account *account
@@ -87,19 +85,54 @@ cdef class MemoryAccounts:
         account.refs = 1
         account.served_turn = self.turn  # so that it does not overtake the clients that wait
         account.estimate = ESTIMATE_FIRST
-        self.clients += 1
         return account
 
-    cdef void close(self, Account *account) noexcept nogil:
+    cdef Account *add_holder(self, Holder holder) except NULL:
+        cdef Account *account = self.new_account()
+        self.clients += 1
+        self.fixed_bytes += holder.fixed
+        self.holders.add(holder)
+        return account
+
+    cdef int remove_holder(self, Holder holder) except -1:
+        """Drops the waiting requests and the reference of a connection that has closed."""
         self.clients -= 1
-        while not account.waiting.empty():
-            self.pop_waiting(account)
-        self.unref(account)
+        self.fixed_bytes -= holder.fixed
+        while not holder.account.waiting.empty():
+            self.pop_waiting(holder.account)
+        self.unref(holder.account)
+        self.holders.remove(holder)
+        return 0
 
     cdef void unref(self, Account *account) noexcept nogil:
         account.refs -= 1
         if account.refs == 0:
             self.free_numbers.push_back(account.number)
+
+    def check(self) -> None:
+        """Asserts the totals, and invariants 1 and 2. For tests, between turns."""
+        cdef Account *account
+        cdef Holder holder
+        cdef int64_t in_bytes = 0, out_bytes = 0
+        unused = {number for number in self.free_numbers}
+        backlogged = {account.number for account in self.backlogged}
+        held = {holder.account.number for holder in self.holders}
+        assert <size_t> len(unused) == self.free_numbers.size(), "an account was freed twice"
+        assert unused.isdisjoint(held | backlogged), "a free account is in use"
+        for account in self.table:
+            in_bytes += account.in_bytes
+            out_bytes += account.out_bytes
+            assert min(account.in_bytes, account.out_bytes, account.expected) >= 0
+            assert account.waiting.empty() or account.number in backlogged, "requests are forgotten"
+            assert (account.refs == 0) == (account.number in unused)
+            if account.refs == 0:
+                assert account.in_bytes == account.out_bytes == 0, "a free account holds bytes"
+                assert account.expected == account.long_reads == 0, "a free account has requests"
+        assert in_bytes == self.in_bytes
+        assert out_bytes == self.out_bytes + self.shared_bytes
+        assert self.clients == len(held) == len(self.holders)
+        assert self.fixed_bytes == sum([holder.fixed for holder in self.holders])
+        assert self.holders.issuperset(self.paused), "a closed connection is paused"
 
     # --- limits ---------------------------------------------------------------------------------
 
@@ -107,10 +140,13 @@ cdef class MemoryAccounts:
         cdef int64_t held = self.in_bytes + self.out_bytes + self.shared_bytes // SHARED_PART
         return self.exhausted or held > (self.all_max - self.fixed_bytes) // parts
 
-    cdef bint congested(self) noexcept nogil:
-        return self.overloaded or self.crowded(3)
+    cdef void set_overloaded(self, bint overloaded) noexcept:
+        self.overloaded = overloaded
 
-    cpdef int check(self) except -1:
+    cdef bint congested(self) noexcept nogil:
+        return self.overloaded or self.crowded(parts=3)
+
+    cpdef int maybe_measure(self) except -1:
         cdef uint64_t pause_ns = MEASURE_NS
         if not (self.overloaded or self.crowded(QUIET_PART)):
             # Clients can fill about one byte per nanosecond.
@@ -121,11 +157,16 @@ cdef class MemoryAccounts:
         return 0
 
     cdef bint above_share(self, int64_t n) noexcept nogil:
-        return self.crowded(1) and n > self.all_max // (self.clients + 1)
+        return self.crowded(parts=1) and n > self.all_max // (self.clients + 1)
 
     cdef bint over_limit(self, const Account *account) noexcept nogil:
-        cdef int64_t held = account.in_bytes + account.out_bytes
-        if account.number == 0:
+        return self.over_limit_without(account, excused_bytes=0)
+
+    cdef bint over_limit_without(
+        self, const Account *account, int64_t excused_bytes
+    ) noexcept nogil:
+        cdef int64_t held = account.in_bytes + account.out_bytes - excused_bytes
+        if account.number == NODE_ACCOUNT:
             return False
         if held > self.one_max or (self.exhausted and held > MODEST_BYTES):
             return True
@@ -133,16 +174,16 @@ cdef class MemoryAccounts:
         return held > self.one_max // 4 and self.above_share(held)
 
     cdef bint full(self, const Account *account) noexcept nogil:
-        if account.number == 0:
+        if account.number == NODE_ACCOUNT:
             return False
         return (
             account.out_bytes > self.responses_max
-            or account.longs >= LONGS_MAX
+            or account.long_reads >= LONG_READS_MAX
             or self.above_share(account.out_bytes)
         )
 
     cdef bint used_allowance(self, const Account *account) noexcept nogil:
-        if account.number == 0:
+        if account.number == NODE_ACCOUNT:
             return False
         if account.turn == self.turn and account.turn_bytes > ALLOWANCE_BYTES:
             return True
@@ -157,10 +198,25 @@ cdef class MemoryAccounts:
         log.warning("there are too many connections: raise --max-all-clients-bytes to accept more")
         return False
 
+    cdef int pause(self, Holder holder, resume) except -1:
+        """Queues a connection. One that was admitted already goes to the front."""
+        self.paused[holder] = resume
+        if holder.admitted:
+            self.paused.move_to_end(holder, last=False)
+        return 0
+
+    cdef object unpause(self, Holder holder):
+        """Takes a connection out of the queue. Returns how to resume it, or None."""
+        return self.paused.pop(holder, None)
+
+    cdef int on_message_done(self) except -1:
+        self.progressed = True
+        return self.admit_next()
+
     cdef int admit_next(self) except -1:
         if self.paused and not self.overloaded:
             holder, resume = self.paused.popitem(last=False)
-            (<Holder> holder).admitted = True
+            (<Holder> holder).on_admitted()
             resume()
         return 0
 
@@ -179,15 +235,9 @@ cdef class MemoryAccounts:
 
     # --- requests that wait ---------------------------------------------------------------------
 
-    cdef int wait(
-        self,
-        const RequestHandle *ref,
-        int kind,
-        int flags,
-        const Origin *origin,
-        const uint8_t *p,
-        size_t n,
-    ) except -1:
+    cdef Waiting *add_waiting(
+        self, const RequestHandle *ref, int kind, const uint8_t *p, size_t n
+    ) except NULL:
         cdef Account *account = self.of(ref)
         if account.waiting.empty():
             self.backlogged.push_back(account)
@@ -195,30 +245,37 @@ cdef class MemoryAccounts:
         account.waiting.push_back(EMPTY)
         cdef Waiting *waiting = &account.waiting.back()
         waiting.ref = ref[0]
-        if origin != NULL:
-            waiting.origin = origin[0]
         waiting.kind = kind
-        waiting.flags = flags
         waiting.body.assign(p, p + n)
         self.count_in(account, <int64_t> (sizeof(Waiting) + n))
-        return 0
+        return waiting
 
     cdef void pop_waiting(self, Account *account) noexcept nogil:
         self.count_in(account, -<int64_t> (sizeof(Waiting) + account.waiting.front().body.size()))
         account.waiting.pop_front()
 
+    cdef void start_turn(self, vector[Account *] &taken) noexcept nogil:
+        self.turn += 1
+        taken.swap(self.backlogged)
+
+    cdef int put_back(self, Account *account) except -1:
+        if account.waiting.empty():
+            self.unref(account)
+        else:
+            self.backlogged.push_back(account)
+        return 0
+
     # --- requests in progress -------------------------------------------------------------------
 
     cdef bint start_write(self, RequestHandle *ref, bint reads) noexcept nogil:
+        cdef int64_t response_bytes
         cdef Account *account = self.of(ref)
         ref.expected = 0
         if self.full(account):
             return False
-        if reads and account.number:
-            if (
-                account.expected
-                and account.out_bytes + account.expected + account.estimate > self.responses_max
-            ):
+        if reads and account.number != NODE_ACCOUNT:
+            response_bytes = account.out_bytes + account.expected + account.estimate
+            if account.expected and response_bytes > self.responses_max:
                 return False
             ref.expected = <uint32_t> account.estimate
             account.expected += ref.expected
@@ -234,15 +291,17 @@ cdef class MemoryAccounts:
             account.estimate = max(size, account.estimate - (account.estimate - size) // 4)
         self.unref(account)
 
-    cdef void count_long(self, const RequestHandle *ref, int change) noexcept nogil:
-        """Counts the start (+1) or the end (-1) of a long read."""
+    cdef void start_long_read(self, const RequestHandle *ref) noexcept nogil:
         cdef Account *account = self.of(ref)
-        account.longs += change
-        self.count_in(account, change * LONG_BYTES)
-        if change > 0:
-            account.refs += 1
-        else:
-            self.unref(account)
+        account.long_reads += 1
+        self.count_in(account, LONG_READ_BYTES)
+        account.refs += 1
+
+    cdef void end_long_read(self, const RequestHandle *ref) noexcept nogil:
+        cdef Account *account = self.of(ref)
+        account.long_reads -= 1
+        self.count_in(account, -LONG_READ_BYTES)
+        self.unref(account)
 
 
 cdef class Holder:
@@ -256,9 +315,7 @@ cdef class Holder:
         self.accounts = accounts
         self.evict = evict
         self.fixed = fixed
-        self.account = accounts.new_account()
-        accounts.fixed_bytes += fixed
-        accounts.holders.add(self)
+        self.account = accounts.add_holder(self)
 
     @property
     def size(self) -> int:
@@ -273,10 +330,9 @@ cdef class Holder:
     @property
     def author(self) -> bytes:
         """The author of its writes (base/connections/authors). It is empty if unknown."""
-        return self.account.author.data()[:self.account.author.size()] if self.account else b""
+        return author_of_account(self.account) if self.account else b""
 
-    @author.setter
-    def author(self, bytes author not None) -> None:
+    def set_author(self, bytes author not None) -> None:
         cdef const uint8_t *p = author
         if self.account != NULL:
             self.account.author.assign(p, p + len(author))
@@ -287,6 +343,9 @@ cdef class Holder:
         cdef const uint8_t *p = address
         if self.account != NULL:
             self.account.address.assign(p, p + len(address))
+
+    cdef void on_admitted(self) noexcept:
+        self.admitted = True
 
     cpdef void add(self, int64_t n) noexcept:
         """Charges n more bytes, or refunds them if n is negative."""
@@ -305,19 +364,16 @@ cdef class Holder:
         # A connection that has its turn goes on during congestion, and stops only for an overload.
         cdef bint blocked = accounts.overloaded if self.admitted else accounts.congested()
         if self.account == NULL or not blocked:
-            accounts.paused.pop(self, None)
+            accounts.unpause(self)
             return False
-        accounts.paused[self] = resume
-        if self.admitted:
-            accounts.paused.move_to_end(self, last=False)
+        accounts.pause(self, resume)
         return True
 
     cpdef int message_done(self) except -1:
         """Passes its turn on to the next connection that waits."""
         if self.admitted:
             self.admitted = False
-            self.accounts.progressed = True
-            self.accounts.admit_next()
+            self.accounts.on_message_done()
         return 0
 
     cpdef int close(self) except -1:
@@ -325,11 +381,10 @@ cdef class Holder:
         if self.account == NULL:
             return 0
         self.add(-self.added)
-        self.accounts.fixed_bytes -= self.fixed
-        self.accounts.close(self.account)
-        self.accounts.holders.remove(self)
+        self.accounts.remove_holder(self)
         self.account = NULL
         self.evict = None
-        if resume := self.accounts.paused.pop(self, None):
+        resume = self.accounts.unpause(self)
+        if resume is not None:
             resume()
         return self.message_done()

@@ -46,7 +46,7 @@ cdef class Calls:
     cdef uint64_t take_start(self, Call call) noexcept
     # Charges the client for n bytes that the method holds for this call. A negative n refunds.
     cdef void charge(self, Call call, int64_t n) noexcept
-    # Bytes that the stream accepts before it is full. If <= 0, wait for on_space.
+    # Returns the bytes that the stream accepts before it is full. If <= 0, on_space will follow.
     cdef int64_t space(self, Call call) noexcept
     # Returns a buffer to append one message to. Then call end_message or undo_message.
     cdef kv_buf *begin_message(self, Call call) except NULL

@@ -87,11 +87,10 @@ cdef class Calls:
         status, text = status_of(code)
         if code == CODE_MALFORMED:  # grpc-go's texts
             status = GRPC_INTERNAL
-            text = (
-                b"grpc: failed to unmarshal the received message"
-                if streaming
-                else b"grpc: error unmarshalling request"
-            )
+            if streaming:
+                text = b"grpc: failed to unmarshal the received message"
+            else:
+                text = b"grpc: error unmarshalling request"
             text += b": proto: cannot parse invalid wire-format data"
         return self.finish(call, status, text)
 

@@ -121,7 +121,6 @@ cdef extern from "<nghttp2/nghttp2.h>":
     int nghttp2_session_consume_connection(nghttp2_session *, size_t)
     int nghttp2_submit_window_update(nghttp2_session *, uint8_t, int32_t, int32_t)
     int nghttp2_session_set_local_window_size(nghttp2_session *, uint8_t, int32_t, int32_t)
-    int nghttp2_session_consume_connection(nghttp2_session *, size_t)
     int nghttp2_session_consume_stream(nghttp2_session *, int32_t, size_t)
     int nghttp2_session_set_stream_user_data(nghttp2_session *, int32_t, void *)
     int nghttp2_session_get_stream_local_close(nghttp2_session *, int32_t)

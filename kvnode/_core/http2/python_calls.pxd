@@ -5,7 +5,8 @@ from libc.stdint cimport uint8_t, uint32_t
 
 from kvnode._core.admission.memory_accounts cimport Account
 from kvnode._core.http2.calls cimport Call
-from kvnode._core.http2.streams cimport Stream, Streams
+from kvnode._core.http2.stream_state cimport Stream
+from kvnode._core.http2.streams cimport Streams
 
 
 cdef class LocalClient:
@@ -16,7 +17,7 @@ cdef class LocalClient:
     cdef Stream *start(self, PythonStreams streams, bytes path, Account *account) except? NULL
     cdef int feed(self, Stream *stream, const uint8_t *p, size_t n) except -1
     cdef int drain(self, Stream *stream) except -1
-    cdef size_t next_chunk(self, Stream *stream, size_t most) noexcept
+    cdef size_t next_chunk(self, Stream *stream, size_t bytes_max) noexcept
     cdef int wake(self) except -1
     cdef int release(self) except -1
 
@@ -24,4 +25,6 @@ cdef class LocalClient:
 cdef class PythonStreams(Streams):
     cdef dict local_clients  # by stream number
 
+    cdef Stream *new_local_stream(self, LocalClient client, Account *account) except NULL
+    cdef int release_local(self, Stream *stream) except -1
     cdef int drain_local(self, Stream *stream) except -1

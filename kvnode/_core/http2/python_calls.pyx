@@ -16,9 +16,9 @@ from cpython.bytes cimport PyBytes_FromStringAndSize
 
 from kvnode._core.bytes.buf cimport kv_load_be32, kv_put_bytes
 from kvnode._core.bytes.slices cimport slice_of
-from kvnode._core.admission.memory_accounts cimport Holder
+from kvnode._core.admission.memory_accounts cimport Holder, author_of_account
 from kvnode._core.http2.calls cimport GRPC_INTERNAL, GRPC_RESOURCE_EXHAUSTED, PREFIX_BYTES, Methods
-from kvnode._core.http2.streams cimport metadata_of, write_prefix
+from kvnode._core.http2.stream_state cimport metadata_of, write_prefix
 from kvnode._core.shared.work cimport WORK_PYTHON, count_work
 
 from kvnode._core.shared import connection_errors
@@ -59,6 +59,11 @@ cdef class PythonCall:
     cdef public object on_gone
     cdef public object on_writable
 
+    cdef void attach(self, PythonMethod method, Call call) noexcept:
+        self.method = method
+        self.call = call
+        self.path = method.path
+
     @property
     def metadata(self) -> dict:
         """The client's metadata (see `decode_metadata`). It is empty once the call has ended."""
@@ -72,11 +77,9 @@ cdef class PythonCall:
 
     @property
     def author(self) -> bytes:
-        """The author of the client's writes (base/connections/authors), or b"" once the call has ended."""
+        """The author of the client's writes, or b"" once the call has ended."""
         cdef Stream *stream = self.method.streams.find(self.call)
-        return (
-            stream.account.author.data()[: stream.account.author.size()] if stream != NULL else b""
-        )
+        return author_of_account(stream.account) if stream != NULL else b""
 
     @property
     def peer(self):
@@ -128,7 +131,7 @@ cdef class PythonMethod(Methods):
     cdef Streams streams
     cdef str path
     cdef object handler
-    cdef dict calls  # the open PyCalls by stream number
+    cdef dict calls  # the open PythonCalls by stream number
 
     def __cinit__(self, Streams streams, str path, handler):
         self.streams = streams
@@ -138,9 +141,7 @@ cdef class PythonMethod(Methods):
 
     cdef int on_open(self, Call call, int method) except -1:
         cdef PythonCall python_call = PythonCall()
-        python_call.method = self
-        python_call.call = call
-        python_call.path = self.path
+        python_call.attach(self, call)
         self.calls[call.number] = python_call
         self.streams.charge(call, HANDLER_BYTES)
         return python_call.run(self.handler, (python_call,))
@@ -177,11 +178,9 @@ cdef class LocalClient:
 
     cdef Stream *start(self, PythonStreams streams, bytes path, Account *account) except? NULL:
         """Returns a new stream to pass to `open_call`, or NULL if the path was refused."""
-        cdef Stream *stream = streams.new_stream(account)
-        account.refs += 1
+        cdef Stream *stream = streams.new_local_stream(self, account)
         self.streams = streams
         self.call = stream.call
-        streams.local_clients[stream.call.number] = self
         stream.route = streams.find_route(path)
         if stream.route == NULL:
             streams.refuse_unknown(stream, path)
@@ -201,7 +200,7 @@ cdef class LocalClient:
         """Is called by a flush when the stream has new output or has finished."""
         raise NotImplementedError
 
-    cdef size_t next_chunk(self, Stream *stream, size_t most) noexcept:
+    cdef size_t next_chunk(self, Stream *stream, size_t bytes_max) noexcept:
         """Returns how many bytes of the current message the caller must now `take_output`.
 
         The stream must have output. Afterwards `left` is 0 if the chunk completes its message.
@@ -210,28 +209,20 @@ cdef class LocalClient:
         if self.left == 0:
             self.streams.take_output(stream, prefix, PREFIX_BYTES)
             self.left = kv_load_be32(prefix + 1)
-        cdef size_t n = min(self.left, stream.queued, most)
+        cdef size_t n = min(self.left, stream.queued, bytes_max)
         self.left -= n
         return n
 
     cdef int wake(self) except -1:
         """Makes the next flush call `drain`, unless the stream has been released."""
         cdef Stream *stream = self.streams.streams[self.call.number]
-        return (
+        if stream.used and stream.call.generation == self.call.generation:
             self.streams.touch(stream)
-            if stream.used and stream.call.generation == self.call.generation
-            else 0
-        )
+        return 0
 
     cdef int release(self) except -1:
         """Cancels the call if it is still open, and frees its stream."""
-        cdef Stream *stream = self.streams.streams[self.call.number]
-        cdef Account *account = stream.account
-        self.streams.abandon(stream)
-        del self.streams.local_clients[self.call.number]
-        self.streams.release(stream)
-        self.streams.accounts.unref(account)
-        return 0
+        return self.streams.release_local(self.streams.streams[self.call.number])
 
 
 cdef class LocalCall(LocalClient):
@@ -245,6 +236,15 @@ cdef class LocalCall(LocalClient):
     cdef bint draining
     cdef readonly bint done
     cdef readonly object peer
+
+    def __init__(self, accounts, on_message, on_end, peer, bytes author not None):
+        self.on_message = on_message
+        self.on_end = on_end
+        self.chunks = []
+        self.peer = peer
+        self.holder = Holder(accounts, self.evict)
+        self.holder.set_author(author)
+        self.holder.set_peer(peer)
 
     def send(self, bytes message not None) -> None:
         """Sends one request message."""
@@ -294,10 +294,8 @@ cdef class LocalCall(LocalClient):
             self.streams.take_output(stream, chunk, len(chunk))
             self.chunks.append(chunk)
             self.holder.add(len(chunk))
-            if (
-                not stream.route.server_streams
-                and self.left > <size_t> self.streams.accounts.one_max
-            ):
+            too_large = self.left > <size_t> self.streams.accounts.one_max
+            if too_large and not stream.route.server_streams:
                 # Python would decode it in one turn, into several times its size.
                 self.cancel()
                 self.run(
@@ -307,7 +305,8 @@ cdef class LocalCall(LocalClient):
                     "--max-client-bytes: read fewer keys at a time, or use gRPC",
                 )
             elif self.left == 0:
-                message, self.chunks = b"".join(self.chunks), []
+                message = b"".join(self.chunks)
+                self.chunks = []
                 self.holder.add(-len(message))
                 self.run(self.on_message, message)
         if stream.finished and not self.done and not self.paused:
@@ -341,9 +340,9 @@ cdef class PythonStreams(Streams):
         self.route(
             path.encode(),
             PythonMethod(self, path, handler),
-            0,
-            client_streams,
-            server_streams,
+            number=0,
+            client_streams=client_streams,
+            server_streams=server_streams,
             metadata=True,
         )
 
@@ -362,27 +361,33 @@ cdef class PythonStreams(Streams):
         `peer` and `author` are those of the client for which the call is made.
         Flushes call `on_message(bytes)` for each response and finally `on_end(status, text)`.
         """
-        cdef LocalCall call = LocalCall()
-        call.on_message = on_message
-        call.on_end = on_end
-        call.chunks = []
-        call.peer = peer
-        call.holder = Holder(self.accounts, call.evict)
-        call.holder.author = author
-        call.holder.set_peer(peer)
+        cdef LocalCall call = LocalCall(self.accounts, on_message, on_end, peer, author)
         cdef Stream *stream = call.start(self, path.encode(), call.holder.account)
         if stream != NULL:
             stream.user = user
             for name, value in (metadata or {}).items():
                 key = name.lower().encode()
-                encoded = (
-                    binascii.b2a_base64(value, newline=False)
-                    if isinstance(value, bytes)
-                    else str(value).encode("latin-1", "replace")
-                )
+                if isinstance(value, bytes):
+                    encoded = binascii.b2a_base64(value, newline=False)
+                else:
+                    encoded = str(value).encode("latin-1", "replace")
                 self.on_metadata(stream, slice_of(key), slice_of(encoded))
             self.open_call(stream)
         return call
+
+    cdef Stream *new_local_stream(self, LocalClient client, Account *account) except NULL:
+        cdef Stream *stream = self.new_stream(account)
+        account.refs += 1
+        self.local_clients[stream.call.number] = client
+        return stream
+
+    cdef int release_local(self, Stream *stream) except -1:
+        cdef Account *account = stream.account
+        self.abandon(stream)
+        del self.local_clients[stream.call.number]
+        self.release(stream)
+        self.accounts.unref(account)
+        return 0
 
     cdef int drain_local(self, Stream *stream) except -1:
         return (<LocalClient> self.local_clients[stream.call.number]).drain(stream)

@@ -20,22 +20,13 @@ Invariants:
 """
 
 import zlib
+from collections import defaultdict
 
 from libc.stdint cimport UINT64_MAX
-from libc.string cimport memcpy, memmove, memset
+from libc.string cimport memcpy, memset
 
-from kvnode._core.admission.memory_accounts cimport client_of
-from kvnode._core.bytes.buf cimport (
-    kv_buf_free,
-    kv_buf_grow,
-    kv_buf_trim,
-    kv_load_be32,
-    kv_load_u32,
-    kv_put_bytes,
-    kv_put_u8,
-    kv_put_u32,
-    kv_store_be32,
-)
+from kvnode._core.admission.memory_accounts cimport NODE_ACCOUNT, client_of
+from kvnode._core.bytes.buf cimport kv_buf_free, kv_buf_trim, kv_put_bytes, kv_put_u8
 from kvnode._core.bytes.slices cimport bytes_of, slice_of
 from kvnode._core.admission.admission cimport is_unresolved
 from kvnode._core.http2.calls cimport (
@@ -43,6 +34,7 @@ from kvnode._core.http2.calls cimport (
     GRPC_CODES,
     GRPC_DEADLINE_EXCEEDED,
     GRPC_INTERNAL,
+    GRPC_OK,
     GRPC_RESOURCE_EXHAUSTED,
     GRPC_UNAVAILABLE,
     GRPC_UNIMPLEMENTED,
@@ -51,7 +43,18 @@ from kvnode._core.http2.calls cimport (
     shared_drop,
     status_of,
 )
-from kvnode._core.shared.codes cimport NEED_NOTHING
+from kvnode._core.http2.stream_state cimport (
+    CallState,
+    Segment,
+    add_metadata,
+    equals,
+    framed_size,
+    metadata_of,
+    reserve_output,
+    starts_with,
+    write_prefix,
+)
+from kvnode._core.shared.codes cimport CODE_OK, NEED_NOTHING
 from kvnode._core.shared.meters cimport Counter, Histogram, meter_now_ns
 from kvnode._core.shared.work cimport DECODED_PER_WORK, WORK_PYTHON, WORK_REQUEST, count_work
 
@@ -62,10 +65,13 @@ cdef enum:
     HIGH_BYTES = 524288
     LOW_BYTES = 131072
     KEEP_BYTES = 4096  # an empty buffer up to this size is kept for reuse
+    KEEP_OUTPUT_BYTES = 65536  # the same for the output of a call that is still open
     KEEP_STREAMS = 2048  # at most this many unused streams keep their buffers
     STREAM_BYTES = 2048  # the fixed cost of a call here, in nghttp2 and in its method
     PARKED_BYTES = 64  # the cost of a parked message besides its bytes
     SLOW_MAX = 64
+    GZIP_WBITS = 31  # makes zlib expect gzip's header
+    BEARER_BYTES = 7  # of "Bearer "
 
 cdef Counter RPCS_STARTED = metrics.RPCS_STARTED
 cdef Counter RPCS_HANDLED = metrics.RPCS_HANDLED
@@ -76,47 +82,11 @@ cdef Counter GRPC_SENT_BYTES = metrics.GRPC_SENT_BYTES
 cdef Histogram RPC_TIME = metrics.RPC_TIME
 
 
-cdef inline uint64_t framed_size(const uint8_t *p, size_t n) noexcept:
-    """Returns a message's size with its prefix, or the prefix's size while that is incomplete."""
-    return PREFIX_BYTES + (<uint64_t> kv_load_be32(p + 1) if n >= PREFIX_BYTES else 0)
-
-
-cdef int64_t missing_input(const Stream *stream) noexcept:
-    """Returns the bytes that the current message or body still lacks, or 0 if that is unknown."""
-    if stream.route.raw:
-        return max(stream.body_end - stream.received, 0)
-    return (
-        framed_size(stream.input.p, stream.input.n) - stream.input.n
-        if stream.input.n >= PREFIX_BYTES
-        else 0
-    )
-
-
-cdef int write_prefix(uint8_t *dst, uint64_t n) except -1:
-    if n >> 32:
-        raise OverflowError("a gRPC message must be smaller than 4 GiB")
-    dst[0] = 0
-    kv_store_be32(dst + 1, <uint32_t> n)
-    return 0
-
-
 cdef inline int frame_response(Stream *stream, uint8_t *dst, uint64_t n) except -1:
     """Writes the prefix of a response message of n bytes, and counts the message."""
     MESSAGES_SENT.add(1, stream.route.series)
     GRPC_SENT_BYTES.add(n)
     return write_prefix(dst, n)
-
-
-cdef uint8_t *reserve_output(Stream *stream, size_t n) except NULL:
-    """Appends n > 0 bytes to `out` for the caller to fill, reusing the space of sent bytes."""
-    if stream.out_at and stream.out_at >= stream.out.n // 2:
-        stream.out.n -= stream.out_at
-        memmove(stream.out.p, stream.out.p + stream.out_at, stream.out.n)
-        stream.out_at = 0
-    cdef uint8_t *dst = kv_buf_grow(&stream.out, n)
-    if dst == NULL:
-        raise MemoryError
-    return dst
 
 
 cdef void clear_buffers(Stream *stream, size_t keep) noexcept:
@@ -133,30 +103,26 @@ cdef void clear_buffers(Stream *stream, size_t keep) noexcept:
     kv_buf_trim(&stream.text, keep)
 
 
+cdef inline bint is_unary(const Route *route) noexcept:
+    return not route.client_streams and not route.server_streams
+
+
 cdef inline bint is_token(kv_slice name) noexcept:
     return equals(name, b"token") or equals(name, b"authorization")
 
 
-cdef void add_metadata(Stream *stream, kv_slice name, kv_slice value) noexcept:
-    kv_put_u32(&stream.metadata, <uint32_t> name.n)
-    kv_put_u32(&stream.metadata, <uint32_t> value.n)
-    kv_put_bytes(&stream.metadata, name.p, name.n)
-    kv_put_bytes(&stream.metadata, value.p, value.n)
-
-
-cdef list metadata_of(Stream *stream):
-    """Returns the stored metadata as (name, value) pairs of bytes."""
-    cdef const uint8_t *p = stream.metadata.p
-    cdef uint32_t n, m
-    if stream.metadata.err:
-        raise MemoryError
-    pairs = []
-    while p < stream.metadata.p + stream.metadata.n:
-        n = kv_load_u32(p)
-        m = kv_load_u32(p + 4)
-        pairs.append((p[8:8 + n], p[8 + n:8 + n + m]))
-        p += 8 + n + m
-    return pairs
+cdef int check_output(Stream *stream) except -1:
+    """Asserts invariant 1."""
+    cdef size_t own = 0, shared = 0
+    for segment in stream.segments:
+        if segment.shared == NULL:
+            own += segment.n
+        else:
+            shared += segment.n
+    assert not stream.in_message, "a message was never ended"
+    assert stream.queued == own + shared
+    assert stream.out.n - stream.out_at == own
+    return 0
 
 
 cdef class Streams(Calls):
@@ -173,7 +139,7 @@ cdef class Streams(Calls):
         self.accounts = MemoryAccounts() if accounts is None else accounts
         self.admission = Admission() if admission is None else admission
         self.max_message_bytes = max_message_bytes
-        self.leader = True
+        self.has_leader = True
         self.route_indexes = {}
         self.referenced = []
         self.parked = {}
@@ -182,7 +148,7 @@ cdef class Streams(Calls):
     def __dealloc__(self):
         cdef Stream *stream
         for stream in self.streams:
-            clear_buffers(stream, 0)
+            clear_buffers(stream, keep=0)
             del stream
         kv_buf_free(&self.discarded)
 
@@ -205,8 +171,11 @@ cdef class Streams(Calls):
         bint metadata=False,
     ) -> None:
         """Routes the calls of `path` ("/package.Service/Method") to `methods`."""
-        cdef Route *route = self.add_route(self.find_route(path), path.decode(), methods)
-        self.route_indexes.setdefault(path, self.routes.size() - 1)
+        cdef Route *route = self.find_route(path)
+        if route == NULL:
+            self.route_indexes[path] = self.routes.size()
+            route = self.new_route()
+        self.bind_route(route, path.decode(), methods)
         route.method = number
         route.client_streams = client_streams
         route.server_streams = server_streams
@@ -214,16 +183,24 @@ cdef class Streams(Calls):
         route.always_open = False
         route.need = NEEDS.get(path.decode(), Need.ROOT)
 
-    cdef Route *add_route(self, Route *route, str path, Methods methods) except NULL:
-        """Points `route`, or a new zeroed route if it is NULL, at `methods`."""
-        if route == NULL:
-            self.routes.resize(self.routes.size() + 1)
-            route = &self.routes.back()
+    cdef int route_web(self, Methods methods) except -1:
+        """Routes the requests that are not gRPC calls to `methods`."""
+        self.web_route = self.new_route()
+        self.web_route.raw = True
+        self.web_route.client_streams = True
+        self.web_route.always_open = True
+        return self.bind_route(self.web_route, "", methods)
+
+    cdef Route *new_route(self) except NULL:
+        self.routes.resize(self.routes.size() + 1)
+        return &self.routes.back()
+
+    cdef int bind_route(self, Route *route, str path, Methods methods) except -1:
         self.referenced += [path, methods]
         route.path = <void *> path
         route.methods = <void *> methods
         route.series = metrics.RPC_SERIES.get(path, metrics.NO_RPC)
-        return route
+        return 0
 
     cdef Route *find_route(self, bytes path) except? NULL:
         index = self.route_indexes.get(path)
@@ -236,15 +213,11 @@ cdef class Streams(Calls):
         open streaming calls that require one.
         """
         cdef Stream *stream
-        self.leader = has
+        self.has_leader = has
         if not has and end_streams:
             for i in range(self.streams.size()):  # an upcall may add streams
                 stream = self.streams[i]
-                if (
-                    stream.opened
-                    and stream.needs_leader
-                    and (stream.route.client_streams or stream.route.server_streams)
-                ):
+                if stream.opened and stream.needs_leader and not is_unary(stream.route):
                     self.refuse(stream, GRPC_UNAVAILABLE, b"etcdserver: no leader")
 
     def keep_open(self, paths) -> None:
@@ -257,11 +230,14 @@ cdef class Streams(Calls):
         self.routes[<size_t> self.route_indexes[path.encode()]].large_bytes = message_bytes
 
     def close_calls(self, int status, str text="") -> None:
-        """Refuses new calls and ends open streams with this status. 0 accepts calls again."""
+        """Refuses new calls and ends open streams with this status, until `accept_calls`."""
         self.closed_status = status
         self.closed_text = text.encode()
-        if status:
-            self.end_streams(status, text)
+        self.end_streams(status, text)
+
+    def accept_calls(self) -> None:
+        """Undoes `close_calls`."""
+        self.closed_status = GRPC_OK
 
     def end_streams(self, int status, str text not None) -> None:
         """Ends the client-streaming calls, such as watches, which never end by themselves."""
@@ -277,6 +253,31 @@ cdef class Streams(Calls):
     def open_streams(self) -> int:
         """The number of streams in use."""
         return self.streams.size() - self.unused.size()
+
+    def check(self) -> None:
+        """Asserts invariants 1 and 3, and that the lists match the streams' flags. For tests."""
+        cdef Stream *stream
+        unused = {stream.call.number for stream in self.unused}
+        touched = {stream.call.number for stream in self.touched}
+        unblocked = {stream.call.number for stream in self.unblocked}
+        parked = set()
+        in_bytes = defaultdict(int)  # by account
+        out_bytes = defaultdict(int)
+        assert <size_t> len(unused) == self.unused.size(), "a stream was released twice"
+        for stream in self.streams:
+            assert stream.used == (stream.call.number not in unused)
+            assert stream.touched == (stream.call.number in touched)
+            assert stream.unblocked == (stream.call.number in unblocked)
+            check_output(stream)
+            if stream.parked:
+                parked.add((stream.call.number, stream.call.generation))
+            if stream.used:
+                number = stream.account.number
+                in_bytes[number] += stream.charged + stream.input.n
+                out_bytes[number] += stream.queued
+                assert in_bytes[number] <= stream.account.in_bytes, "input is not charged"
+                assert out_bytes[number] <= stream.account.out_bytes, "output is not charged"
+        assert parked == set(self.parked)
 
     cdef Stream *new_stream(self, Account *account) except NULL:
         cdef Stream *stream
@@ -335,10 +336,10 @@ cdef class Streams(Calls):
         if equals(name, b"hasleader"):
             stream.needs_leader = equals(value, b"true")
         if is_token(name):
-            if value.n >= 7 and equals(kv_slice(value.p, 7), b"Bearer "):
-                value = kv_slice(value.p + 7, value.n - 7)  # all later code sees the bare token
+            if starts_with(value, b"Bearer "):  # all later code sees the bare token
+                value = kv_slice(value.p + BEARER_BYTES, value.n - BEARER_BYTES)
             stream.has_token = True
-            stream.user = self.admission.identify(bytes_of(value), b"")
+            stream.user = self.admission.identify(token=bytes_of(value), name=b"")
         if stream.route.wants_metadata or is_unresolved(stream.user):
             add_metadata(stream, name, value)
 
@@ -347,12 +348,15 @@ cdef class Streams(Calls):
         RPCS_STARTED.add(1, stream.route.series)
         stream.opened = True
         if stream.name != NULL and not stream.has_token and len(<bytes> stream.name):
-            stream.user = self.admission.identify(b"", <bytes> stream.name)
-        if stream.needs_leader and not self.leader:
+            stream.user = self.admission.identify(token=b"", name=<bytes> stream.name)
+        if stream.needs_leader and not self.has_leader:
             return self.refuse(stream, GRPC_UNAVAILABLE, b"etcdserver: no leader")
         if self.closed_status and not stream.route.always_open:
             return self.refuse(stream, self.closed_status, self.closed_text)
         return (<Methods> stream.route.methods).on_open(stream.call, stream.route.method)
+
+    cdef void set_timeout(self, Stream *stream, uint64_t timeout_us) noexcept:
+        self.deadlines_us[stream.call.number] = stream.started_us + timeout_us
 
     cdef int feed(self, Stream *stream, const uint8_t *p, size_t n) except -1:
         """Accepts request bytes. A streaming client's messages are delivered as they complete."""
@@ -361,7 +365,9 @@ cdef class Streams(Calls):
             return 0
         if stream.route.raw:
             self.buffer_input(stream, p, n)
-            return (<Methods> stream.route.methods).on_message(stream.call, 0, p, n)
+            return (<Methods> stream.route.methods).on_message(
+                stream.call, stream.route.method, p, n
+            )
         if not stream.route.client_streams:
             self.buffer_input(stream, p, n)
             size = framed_size(stream.input.p, stream.input.n)
@@ -397,13 +403,14 @@ cdef class Streams(Calls):
 
     cdef bint check_size(self, Stream *stream, uint64_t size) except -1:
         """Returns whether a message of this framed size is allowed. If not, refuses the call."""
-        cdef uint64_t most = max(self.max_message_bytes, stream.route.large_bytes)
-        if size - PREFIX_BYTES <= most:
+        cdef uint64_t bytes_max = max(self.max_message_bytes, stream.route.large_bytes)
+        if size - PREFIX_BYTES <= bytes_max:
             return True
         self.refuse(
             stream,
             GRPC_RESOURCE_EXHAUSTED,
-            b"grpc: received message larger than max (%d vs. %d)" % (size - PREFIX_BYTES, most),
+            b"grpc: received message larger than max (%d vs. %d)"
+            % (size - PREFIX_BYTES, bytes_max),
         )
         return False
 
@@ -414,9 +421,8 @@ cdef class Streams(Calls):
         stream.half_closed = True
         if not is_open(stream) or not stream.opened:
             return 0
-        if not stream.route.raw and 0 < stream.input.n < framed_size(
-            stream.input.p, stream.input.n
-        ):
+        cdef uint64_t size = framed_size(stream.input.p, stream.input.n)
+        if not stream.route.raw and 0 < stream.input.n < size:
             return self.refuse(stream, GRPC_INTERNAL, b"unexpected EOF")
         if stream.route.client_streams:
             if stream.parked:
@@ -444,7 +450,6 @@ cdef class Streams(Calls):
 
     cdef int deliver(self, Stream *stream, const uint8_t *p, size_t n) except -1:
         """Strips the prefix of a complete message, decompresses it and hands it over."""
-        cdef bytes message
         MESSAGES_RECEIVED.add(1, stream.route.series)
         GRPC_RECEIVED_BYTES.add(n - PREFIX_BYTES)
         if p[0] == 0:
@@ -457,13 +462,17 @@ cdef class Streams(Calls):
             return self.refuse(
                 stream, GRPC_INTERNAL, b"grpc: compressed flag set with identity or empty encoding"
             )
+        return self.deliver_gzip(stream, p + PREFIX_BYTES, n - PREFIX_BYTES)
+
+    cdef int deliver_gzip(self, Stream *stream, const uint8_t *p, size_t n) except -1:
+        cdef bytes message
         # One read can hold hundreds of messages that each grow a thousandfold.
-        self.accounts.check()
+        self.accounts.maybe_measure()
         if self.accounts.exhausted or self.accounts.over_limit(stream.account):
             return self.refuse_for_memory(stream)
-        inflate = zlib.decompressobj(wbits=31)
+        inflate = zlib.decompressobj(wbits=GZIP_WBITS)
         try:
-            message = inflate.decompress(p[PREFIX_BYTES:n], self.max_message_bytes + 1)
+            message = inflate.decompress(p[:n], self.max_message_bytes + 1)
             count_work(len(message) // DECODED_PER_WORK)
         except zlib.error as error:
             count_work(self.max_message_bytes // DECODED_PER_WORK)
@@ -491,10 +500,9 @@ cdef class Streams(Calls):
         """Passes a message to its method if it is admitted, and parks it otherwise."""
         cdef Route *route = stream.route
         count_work(WORK_REQUEST + n // DECODED_PER_WORK)
-        if route.need != NEED_NOTHING and (
-            stream.parked or self.admission.admit(stream.user, route.need)
-        ):
-            return self.park(stream, p[:n])
+        if route.need != NEED_NOTHING:
+            if stream.parked or self.admission.admit(stream.user, route.need) != CODE_OK:
+                return self.park(stream, p[:n])
         return (<Methods> route.methods).on_message(stream.call, route.method, p, n)
 
     cdef int park(self, Stream *stream, bytes message) except -1:
@@ -522,10 +530,10 @@ cdef class Streams(Calls):
         stream.parked = False
         if not code and is_unresolved(stream.user):
             if not stream.has_token:
-                stream.user = self.admission.resolve(b"", <bytes> stream.name)
+                stream.user = self.admission.resolve(token=b"", name=<bytes> stream.name)
             for name, value in metadata_of(stream):
                 if is_token(slice_of(name)):
-                    stream.user = self.admission.resolve(value, b"")
+                    stream.user = self.admission.resolve(token=value, name=b"")
         code = code or self.admission.admit(stream.user, stream.route.need)
         if code:
             status, text = status_of(code)
@@ -554,21 +562,20 @@ cdef class Streams(Calls):
         if stream.account.out_bytes > self.accounts.one_max // 8:
             stream.account.starved = True
             limit = RESERVE_BYTES if stream.account.out_bytes <= self.accounts.one_max // 2 else 0
-        if self.accounts.crowded(2):
+        if self.accounts.crowded(parts=2):
             self.starved = True
             # Clients that use a lot of memory must not keep the others from getting a little.
-            limit = (
-                0
-                if self.accounts.above_share(stream.account.out_bytes)
-                else min(limit, <int64_t> RESERVE_BYTES)
-            )
+            if self.accounts.above_share(stream.account.out_bytes):
+                limit = 0
+            else:
+                limit = min(limit, <int64_t> RESERVE_BYTES)
         if limit <= <int64_t> stream.queued:
             stream.blocked = True
         return limit - <int64_t> stream.queued
 
     cdef uint32_t account(self, Call call) noexcept:
         cdef Stream *stream = self.find(call)
-        return stream.account.number if stream != NULL else 0
+        return stream.account.number if stream != NULL else NODE_ACCOUNT
 
     cdef uint32_t user(self, Call call) noexcept:
         cdef Stream *stream = self.find(call)
@@ -662,7 +669,7 @@ cdef class Streams(Calls):
     cdef int queue_own(self, Stream *stream, size_t n) except -1:
         """Queues the last n bytes of `out`."""
         if stream.segments.empty() or stream.segments.back().shared != NULL:
-            stream.segments.push_back(Segment(NULL, 0))
+            stream.segments.push_back(Segment(shared=NULL, n=0))
         stream.segments[stream.segments.size() - 1].n += n
         stream.queued += n
         self.accounts.count_out(stream.account, <int64_t> n)
@@ -697,9 +704,11 @@ cdef class Streams(Calls):
             stream.segments_at = 0
         if stream.queued == 0 and not stream.in_message:
             stream.out_at = 0
-            kv_buf_trim(&stream.out, HIGH_BYTES if stream.long_left else 65536)
+            kv_buf_trim(&stream.out, HIGH_BYTES if stream.long_left else KEEP_OUTPUT_BYTES)
         if stream.blocked:
-            self.unblock(stream, RESERVE_BYTES // 2 if self.accounts.crowded(2) else LOW_BYTES)
+            self.unblock(
+                stream, RESERVE_BYTES // 2 if self.accounts.crowded(parts=2) else LOW_BYTES
+            )
 
     cdef void unblock(self, Stream *stream, size_t queued_max) noexcept:
         """Schedules on_space for a blocked stream that has drained to `queued_max` bytes."""
@@ -710,16 +719,16 @@ cdef class Streams(Calls):
     cdef bint notify_space(self) except -1:
         """Makes the on_space upcalls that are due. Returns whether any were."""
         cdef vector[Stream *] due
-        if self.starved and not self.accounts.crowded(2):
+        if self.starved and not self.accounts.crowded(parts=2):
             self.starved = False
-            for s in self.streams:
-                self.unblock(s, LOW_BYTES)
+            for stream in self.streams:
+                self.unblock(stream, LOW_BYTES)
         due.swap(self.unblocked)
-        for s in due:
-            s.unblocked = False
-            if is_open(s) and s.blocked:
-                s.blocked = False
-                (<Methods> s.route.methods).on_space(s.call, s.route.method)
+        for stream in due:
+            stream.unblocked = False
+            if is_open(stream) and stream.blocked:
+                stream.blocked = False
+                (<Methods> stream.route.methods).on_space(stream.call, stream.route.method)
         return not due.empty()
 
     # --- the end of a call ----------------------------------------------------------------------
@@ -772,7 +781,7 @@ cdef class Streams(Calls):
         stream.finished = True
         stream.status = status
         for c in text:
-            if stream.conn == NULL or c' ' <= c <= c'~' and c != c'%':
+            if stream.conn == NULL or (c' ' <= c <= c'~' and c != c'%'):
                 kv_put_u8(&stream.text, c)
             else:
                 kv_put_u8(&stream.text, c'%')
@@ -798,19 +807,17 @@ cdef class Streams(Calls):
         cdef Route *route = stream.route
         cdef uint64_t us = self.now() - stream.started_us
         # A method can't report when, or from where, a client has given up.
-        cdef bint reported = stream.timed_by_method and status not in (
-            GRPC_CANCELLED,
-            GRPC_DEADLINE_EXCEEDED,
-        )
-        if 0 < self.slow_us < us and not (route.client_streams or route.server_streams or reported):
+        cdef bint given_up = status in (GRPC_CANCELLED, GRPC_DEADLINE_EXCEEDED)
+        cdef bint reported = stream.timed_by_method and not given_up
+        if 0 < self.slow_us < us and is_unary(route) and not reported:
             if self.slow_count < SLOW_MAX:
                 self.slow_calls.append(
                     (<str> route.path, us, status, client_of(stream.account, stream.user))
                 )
             self.slow_count += 1
-        RPCS_HANDLED.add(
-            1, route.series * GRPC_CODES + (status if 0 <= status < GRPC_CODES else GRPC_UNKNOWN)
-        )
+        if not 0 <= status < GRPC_CODES:
+            status = GRPC_UNKNOWN
+        RPCS_HANDLED.add(1, route.series * GRPC_CODES + status)
         RPC_TIME.observe(us, 1, route.series)
         return 0
 

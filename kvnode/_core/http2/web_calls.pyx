@@ -13,8 +13,10 @@ Invariants:
 
 from libc.stdint cimport UINT64_MAX, uint8_t
 
+from kvnode._core.admission.memory_accounts cimport author_of_account
 from kvnode._core.http2.calls cimport GRPC_OK, Call, Methods
-from kvnode._core.http2.streams cimport Route, Stream, Streams, metadata_of
+from kvnode._core.http2.stream_state cimport Stream, metadata_of
+from kvnode._core.http2.streams cimport Streams
 
 from kvnode._core.shared import connection_errors
 
@@ -39,7 +41,24 @@ cdef class WebCall:
     cdef readonly bint gone  # the stream was reset
     cdef public object on_change
 
-    cdef int changed(self) except -1:
+    cdef int attach(self, WebCalls calls, Stream *stream) except -1:
+        fields = metadata_of(stream)
+        self.calls = calls
+        self.http2 = calls.http2
+        self.call = stream.call
+        self.method = dict(fields).get(b":method", b"POST").decode("latin-1")
+        self.target = dict(fields).get(b":path", b"")
+        self.name = <bytes> stream.name
+        self.peer = (<object> stream.conn).peer
+        self.author = author_of_account(stream.account)
+        self.headers = [(name, value) for name, value in fields if not name.startswith(b":")]
+        return 0
+
+    cdef int on_body_end(self) except -1:
+        self.whole = True
+        return self.report_change()
+
+    cdef int report_change(self) except -1:
         if self.on_change is not None:
             self.on_change()
         return 0
@@ -57,7 +76,9 @@ cdef class WebCall:
         """Sends the response's status and its [(name, value)] headers."""
         cdef Stream *stream = self.http2.find(self.call)
         if stream != NULL:
-            fields = [(key.lower(), v) for key, v in headers if key.lower() not in HOP_BY_HOP]
+            fields = [
+                (key.lower(), value) for key, value in headers if key.lower() not in HOP_BY_HOP
+            ]
             (<object> stream.conn).send_headers(stream.id, [(b":status", b"%d" % status), *fields])
 
     def send_window(self) -> int:
@@ -96,9 +117,7 @@ cdef class WebCalls(Methods):
     cdef dict open  # by stream number
 
     def __init__(self, Streams http2 not None, handler):
-        cdef Route *route = http2.add_route(NULL, "", self)
-        route.raw = route.client_streams = route.always_open = True
-        http2.web_route = route
+        http2.route_web(self)
         self.http2 = http2
         self.handler = handler
         self.open = {}
@@ -106,17 +125,8 @@ cdef class WebCalls(Methods):
     cdef int on_open(self, Call call, int method) except -1:
         cdef Stream *stream = self.http2.find(call)
         cdef WebCall web_call = WebCall()
-        fields = metadata_of(stream)
-        web_call.calls = self
-        web_call.http2 = self.http2
-        web_call.call = call
-        web_call.method = dict(fields).get(b":method", b"POST").decode("latin-1")
-        web_call.target = dict(fields).get(b":path", b"")
-        web_call.name = <bytes> stream.name
-        web_call.peer = (<object> stream.conn).peer
-        web_call.author = stream.account.author.data()[:stream.account.author.size()]
-        web_call.headers = [(name, value) for name, value in fields if not name.startswith(b":")]
-        stream.long_left = UINT64_MAX
+        web_call.attach(self, stream)
+        stream.long_left = UINT64_MAX  # invariant 2
         self.open[call.number] = web_call
         try:
             self.handler(web_call)
@@ -127,18 +137,16 @@ cdef class WebCalls(Methods):
 
     cdef int on_message(self, Call call, int method, const uint8_t *p, size_t n) except -1:
         """Reports that the stream has buffered another chunk of the body."""
-        return (<WebCall> self.open[call.number]).changed()
+        return (<WebCall> self.open[call.number]).report_change()
 
     cdef int on_half_close(self, Call call, int method) except -1:
-        cdef WebCall web_call = self.open[call.number]
-        web_call.whole = True
-        return web_call.changed()
+        return (<WebCall> self.open[call.number]).on_body_end()
 
     cdef int on_gone(self, Call call, int method) except -1:
         """Handles a client that went away or exceeded its memory limit."""
         cdef WebCall web_call = self.open[call.number]
         web_call.reset()
-        return web_call.changed()
+        return web_call.report_change()
 
     cdef int on_space(self, Call call, int method) except -1:
-        return (<WebCall> self.open[call.number]).changed()
+        return (<WebCall> self.open[call.number]).report_change()

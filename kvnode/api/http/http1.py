@@ -69,7 +69,7 @@ class Connection(asyncio.Protocol):
         self.peer = transport.get_extra_info("peername")
         cost = limits.CONNECTION_BYTES if self.scheme == "http" else limits.TLS_CONNECTION_BYTES
         self.holder = Holder(site.accounts, transport.abort, cost)
-        self.holder.author = author_of(self.peer, common_name(certificate))
+        self.holder.set_author(author_of(self.peer, common_name(certificate)))
         self.buffered = 0
         """The bytes that have arrived since the application last took any."""
         self.reader = h11.Connection(h11.SERVER, limits.HTTP_HEADER_BYTES_MAX)
@@ -116,7 +116,7 @@ class Connection(asyncio.Protocol):
         if self.ended:
             return
         self.charge(self.buffered + len(data))
-        self.holder.accounts.check()
+        self.holder.accounts.maybe_measure()
         if self.holder.over_limit:
             metrics.CLIENTS_ENDED.add()
             self.transport.abort()

@@ -87,7 +87,7 @@ async def serve(call: WebCall, app: App, accounts: MemoryAccounts) -> None:
     scope = http_scope("https", call.method, call.target, call.headers, call.name.decode())
     scope["client"] = call.peer
     scope["holder"] = holder = exchange.holder
-    holder.author = call.author
+    holder.set_author(call.author)
     holder.add(request_cost(call.target, call.headers))
     try:
         await app(scope, exchange.receive, exchange.send)

@@ -109,7 +109,7 @@ class WebSocket(asyncio.Protocol):
         self.unparsed += data
         self.transport.pause_reading()
         self._charge()
-        self.holder.accounts.check()
+        self.holder.accounts.maybe_measure()
         if self.holder.over_limit:
             metrics.CLIENTS_ENDED.add()
             self.transport.abort()

@@ -149,6 +149,8 @@ class Pair:
             if data:
                 self.give(data)
             self.server.flush()
+            self.server.check()
+            self.server.accounts.check()
             came = self.take()
             if came:
                 self.on_bytes(came)

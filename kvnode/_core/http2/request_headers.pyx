@@ -1,0 +1,163 @@
+# distutils: language = c++
+"""Reads and validates the headers of HTTP/2 requests, with grpc-go's checks, codes and texts.
+
+A connection receives one header block at a time, so it has one RequestHeaders. `connection` passes
+in each header that nghttp2 has decoded. The route and the metadata go into the request's stream.
+"""
+
+from libc.stdint cimport uint8_t
+from libc.string cimport strlen
+
+from kvnode._core.bytes.buf cimport kv_slice_cmp
+from kvnode._core.bytes.slices cimport bytes_of, slice_of
+from kvnode._core.http2.calls cimport (
+    GRPC_DEADLINE_EXCEEDED,
+    GRPC_INTERNAL,
+    GRPC_INVALID_ARGUMENT,
+    GRPC_UNIMPLEMENTED,
+)
+from kvnode._core.http2.stream_state cimport add_metadata, equals, metadata_of, starts_with
+
+cdef enum:
+    FIELD_OVERHEAD_BYTES = 32  # HTTP/2 adds this to the size of each header
+    LENGTH_DIGITS_MAX = 18  # this many fit into an int64
+    QUOTED_BYTES_MAX = 1024  # of a value in the text of a fault
+    BAD_TIMEOUT = -1
+
+
+cdef inline int64_t parse_timeout(kv_slice text) noexcept:
+    """Returns a grpc-timeout in microseconds, or BAD_TIMEOUT if it is malformed."""
+    cdef const char *units = b"HMSmu"
+    cdef int64_t[5] unit_us = [3_600_000_000LL, 60_000_000, 1_000_000, 1000, 1]
+    cdef int64_t count = 0
+    cdef size_t i
+    if text.n < 2 or text.n > 9:
+        return BAD_TIMEOUT
+    for i in range(text.n - 1):
+        if not c'0' <= text.p[i] <= c'9':
+            return BAD_TIMEOUT
+        count = count * 10 + text.p[i] - c'0'
+    for i in range(5):
+        if text.p[text.n - 1] == units[i]:
+            return count * unit_us[i]
+    return (count + 999) // 1000 if text.p[text.n - 1] == c'n' else BAD_TIMEOUT
+
+
+cdef inline bint is_base64(kv_slice text) noexcept:
+    cdef uint8_t c
+    for c in text.p[:text.n]:
+        if not (c'A' <= c <= c'Z' or c'a' <= c <= c'z' or c'0' <= c <= c'9' or c in b"+/=,"):
+            return False
+    return True
+
+
+cdef inline bint is_grpc_type(kv_slice content_type) noexcept:
+    cdef const char *prefix = b"application/grpc"
+    if not starts_with(content_type, prefix):
+        return False
+    return content_type.n == strlen(prefix) or content_type.p[strlen(prefix)] in b"+;"
+
+
+cdef inline bint is_binary(kv_slice name) noexcept:
+    return name.n > 4 and equals(kv_slice(name.p + name.n - 4, 4), b"-bin")
+
+
+cdef inline bint is_reserved(kv_slice name) noexcept:
+    """Whether a header belongs to gRPC itself, and so is not metadata."""
+    return (name.n > 5 and starts_with(name, b"grpc-")) or equals(name, b"te")
+
+
+cdef class RequestHeaders:
+    """The headers of one connection's newest request. `size_max` limits them, in bytes."""
+
+    def __cinit__(self, Streams streams not None, size_t size_max):
+        self.streams = streams
+        self.size_max = size_max
+
+    cdef void begin(self, Stream *stream) noexcept:
+        self.stream = stream
+        self.size = 0
+        self.is_post = self.is_grpc = self.malformed = self.has_timeout = False
+        self.fault = self.bad_content_type = self.bad_encoding = b""
+
+    cdef bint add(self, kv_slice name, kv_slice value) except -1:
+        self.size += name.n + value.n + FIELD_OVERHEAD_BYTES
+        if self.size > self.size_max:
+            return False
+        if name.p[0] == c':':
+            self.on_pseudo_header(self.stream, name, value)
+        else:
+            self.on_header(self.stream, name, value)
+        return True
+
+    cdef int on_pseudo_header(self, Stream *stream, kv_slice name, kv_slice value) except -1:
+        if equals(name, b":path"):
+            if self.last_route == NULL or kv_slice_cmp(value, slice_of(self.last_path)):
+                self.last_path = bytes_of(value)
+                self.last_route = self.streams.find_route(self.last_path)
+            stream.route = self.last_route
+            if stream.route == NULL:
+                add_metadata(stream, name, value)
+        elif equals(name, b":method"):
+            self.is_post = equals(value, b"POST")
+            if not self.is_post:
+                add_metadata(stream, name, value)
+                self.note_fault(
+                    b'Received a HEADERS frame with :method "%s" which should be POST', value
+                )
+        return 0
+
+    cdef int on_header(self, Stream *stream, kv_slice name, kv_slice value) except -1:
+        if stream.route == NULL:
+            add_metadata(stream, name, value)  # a web request needs all of its headers
+            if equals(name, b"content-length"):  # nghttp2 has checked that it is a number
+                length = int(bytes_of(value)[-LENGTH_DIGITS_MAX:])
+                stream.body_end = min(length, 2 * self.streams.max_message_bytes)
+        if equals(name, b"content-type"):
+            self.is_grpc = is_grpc_type(value)
+            if not self.is_grpc:
+                self.bad_content_type = bytes_of(value)
+        elif equals(name, b"grpc-timeout"):
+            self.has_timeout = True
+            self.timeout_us = parse_timeout(value)
+            if self.timeout_us == BAD_TIMEOUT:
+                self.malformed = True
+                self.note_fault(b'malformed grpc-timeout: transport: not a timeout: "%s"', value)
+        elif equals(name, b"grpc-encoding"):
+            stream.gzip = equals(value, b"gzip")
+            is_known = stream.gzip or equals(value, b"identity")
+            self.bad_encoding = b"" if is_known else bytes_of(value)
+        elif is_binary(name) and not is_base64(value):
+            self.malformed = True
+            self.note_fault(b'malformed binary metadata "%s"', value)
+        elif not is_reserved(name):
+            self.streams.on_metadata(stream, name, value)
+        return 0
+
+    cdef int note_fault(self, bytes template, kv_slice value) except -1:
+        """Records a fault in the headers. Only the first is reported."""
+        if not self.fault:
+            self.fault = template % bytes_of(value)[:QUOTED_BYTES_MAX]
+        return 0
+
+    cdef bint refuse_invalid(self, Stream *stream) except -1:
+        if not self.is_grpc:
+            stream.http_status = b"415"
+            text = b'invalid gRPC request content-type "%s"' % self.bad_content_type
+            self.streams.refuse(stream, GRPC_INVALID_ARGUMENT, text)
+        elif self.malformed:
+            stream.http_status = b"400"
+            self.streams.refuse(stream, GRPC_INTERNAL, self.fault)
+        elif not self.is_post:
+            stream.http_status = b"405"
+            self.streams.refuse(stream, GRPC_INTERNAL, self.fault)
+        elif self.has_timeout and self.timeout_us == 0:
+            self.streams.refuse(stream, GRPC_DEADLINE_EXCEEDED, b"context deadline exceeded")
+        elif stream.route == NULL:
+            self.streams.refuse_unknown(stream, dict(metadata_of(stream)).get(b":path", b""))
+        elif self.bad_encoding:
+            text = b'grpc: Decompressor is not installed for grpc-encoding "%s"' % self.bad_encoding
+            self.streams.refuse(stream, GRPC_UNIMPLEMENTED, text)
+        else:
+            return False
+        return True

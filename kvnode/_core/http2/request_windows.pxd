@@ -1,0 +1,24 @@
+# distutils: language = c++
+"""Flow control for the requests of one HTTP/2 connection. See request_windows.pyx."""
+
+from libc.stdint cimport int32_t, int64_t
+from libcpp.set cimport set as ordered_set
+
+from kvnode._core.admission.memory_accounts cimport Holder
+from kvnode._core.http2.nghttp2 cimport nghttp2_session
+from kvnode._core.http2.stream_state cimport Stream
+
+cdef enum:
+    STREAM_WINDOW = 1048576
+
+
+cdef class RequestWindows:
+    cdef Holder holder
+    cdef int64_t reserved  # the sum over the connection's streams
+    cdef ordered_set[int32_t] waiting  # the ids of the streams that wait for a reservation
+    cdef bint narrow
+
+    cdef int extend(self, nghttp2_session *session, Stream *stream) except -1
+    cdef void end_reservation(self, Stream *stream) noexcept
+    cdef void reserve(self, nghttp2_session *session) noexcept
+    cdef int check(self, Stream *first) except -1

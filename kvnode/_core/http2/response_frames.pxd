@@ -1,0 +1,31 @@
+# distutils: language = c++
+"""Hands a stream's response to nghttp2. See response_frames.pyx."""
+
+from libc.stdint cimport int32_t
+
+from kvnode._core.http2.nghttp2 cimport (
+    NGHTTP2_DATA,
+    NGHTTP2_FLAG_END_STREAM,
+    NGHTTP2_HEADERS,
+    nghttp2_frame,
+    nghttp2_session,
+    nghttp2_session_get_stream_user_data,
+)
+from kvnode._core.http2.stream_state cimport Stream
+
+
+cdef inline Stream *stream_of(nghttp2_session *session, int32_t stream_id) noexcept:
+    return <Stream *> nghttp2_session_get_stream_user_data(session, stream_id)
+
+
+cdef inline bint ends_stream(const nghttp2_frame *frame) noexcept:
+    if frame.hd.type != NGHTTP2_DATA and frame.hd.type != NGHTTP2_HEADERS:
+        return False
+    return (frame.hd.flags & NGHTTP2_FLAG_END_STREAM) != 0
+
+
+# Notifies nghttp2 of a stream's new output. Returns False if the response has not begun.
+cdef bint submit_output(nghttp2_session *session, Stream *stream) noexcept
+# Starts the response to a web request with these (name, value) pairs.
+cdef int submit_web_headers(nghttp2_session *session, Stream *stream, list headers) except -1
+cdef int cb_sent(nghttp2_session *session, const nghttp2_frame *frame, void *user) noexcept

@@ -1,0 +1,1 @@
+# This module only has C functions. See response_frames.pxd.
