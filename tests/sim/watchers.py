@@ -88,6 +88,7 @@ class Hub:
         while more:
             more = watches.turn(member.gateway.view.snapshot(), member.sim.world.now)
             more |= self.take()
+            watches.check()
 
     def take(self) -> bool:
         """Sends the buffered responses, and returns whether that freed any space."""

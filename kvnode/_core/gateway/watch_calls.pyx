@@ -40,6 +40,8 @@ from kvnode.base.codes import STATUS
 
 cdef enum:
     TURN_REQUESTS = 2048  # per turn, over all streams: about 1.5 ms
+    LENGTH_BYTES = 4  # before each request in an inbox
+    INBOX_KEEP_BYTES = 1 << 14
 
 
 cdef bytes reason_of(int code):
@@ -90,7 +92,7 @@ cdef class WatchCalls(Methods):
         cdef Stream *stream
         cdef int budget = TURN_REQUESTS
         cdef uint32_t number
-        self.hub.use(reader, now_us)
+        self.hub.use_snapshot(reader, now_us)
         self.admission.use_snapshot(reader)
         if self.epoch != self.admission.grants.epoch:
             self.epoch = self.admission.grants.epoch
@@ -107,6 +109,20 @@ cdef class WatchCalls(Methods):
                 if self.hub.answer_progress(self.hub.streams[number]):
                     self.progress_requests.remove(number)
         return more or not self.ready.empty()
+
+    def check(self) -> None:
+        """Asserts that the queues match the streams, and checks the hub. For tests."""
+        cdef Stream *stream
+        ready = {stream.call.number for stream in self.ready}
+        numbers = set()
+        for entry in self.hub.streams:
+            stream = entry.second
+            numbers.add(entry.first)
+            assert stream.ready == (entry.first in ready)
+            assert stream.inbox_at <= stream.inbox.n <= stream.inbox_at + self.inbox_max
+        assert <size_t> len(ready) == self.ready.size()
+        assert numbers >= ready | self.progress_requests, "a closed stream is queued"
+        self.hub.check()
 
     def finish_all(self, int status, bytes text not None):
         """Ends every stream with this gRPC status."""
@@ -137,10 +153,7 @@ cdef class WatchCalls(Methods):
     # --- upcalls --------------------------------------------------------------------------------
 
     cdef int on_open(self, Call call, int method) except -1:
-        cdef Stream *stream = new Stream()
-        stream.call = call
-        self.hub.streams[call.number] = stream
-        return 0
+        return self.hub.open(call)
 
     cdef int on_message(self, Call call, int method, const uint8_t *p, size_t n) except -1:
         cdef Stream *stream = self.find(call)
@@ -150,7 +163,7 @@ cdef class WatchCalls(Methods):
         if decode_watch(p, n, &request) != CODE_OK:
             self.close(stream)
             return self.calls.finish_code(call, CODE_MALFORMED, streaming=True)
-        if stream.inbox.n - stream.inbox_at + n + 4 > self.inbox_max:
+        if stream.inbox.n - stream.inbox_at + n + LENGTH_BYTES > self.inbox_max:
             self.close(stream)
             return self.calls.finish_code(call, CODE_TOO_MANY_REQUESTS)
         if stream.inbox_at > stream.inbox.n // 2:
@@ -161,7 +174,7 @@ cdef class WatchCalls(Methods):
         kv_put_bytes(&stream.inbox, p, n)
         if stream.inbox.err:
             raise MemoryError
-        self.calls.charge(call, n + 4)
+        self.calls.charge(call, n + LENGTH_BYTES)
         return self.mark_ready(stream)
 
     cdef int on_gone(self, Call call, int method) except -1:
@@ -185,14 +198,14 @@ cdef class WatchCalls(Methods):
             if self.calls.space(stream.call) <= 0:
                 return budget  # on_space marks it ready again
             n = kv_load_u32(stream.inbox.p + stream.inbox_at)
-            decode_watch(stream.inbox.p + stream.inbox_at + 4, n, &request)
+            decode_watch(stream.inbox.p + stream.inbox_at + LENGTH_BYTES, n, &request)
             self.respond(stream, &request)
-            stream.inbox_at += 4 + n
-            self.calls.charge(stream.call, -<int64_t> (n + 4))
+            stream.inbox_at += LENGTH_BYTES + n
+            self.calls.charge(stream.call, -<int64_t> (n + LENGTH_BYTES))
             budget -= 1
         if stream.inbox_at == stream.inbox.n:
             stream.inbox_at = 0
-            kv_buf_trim(&stream.inbox, 1 << 14)
+            kv_buf_trim(&stream.inbox, INBOX_KEEP_BYTES)
         else:
             self.mark_ready(stream)
         return budget
@@ -203,15 +216,7 @@ cdef class WatchCalls(Methods):
             return self.on_create(stream, request)
         if request.kind == WATCH_CANCEL:
             if hub.cancel(stream, request.watch_id):
-                hub.control(
-                    stream,
-                    hub.revision,
-                    request.watch_id,
-                    created=False,
-                    canceled=True,
-                    compact_revision=0,
-                    reason=b"",
-                )
+                hub.send_canceled(stream, request.watch_id, reason=b"")
         elif request.kind == WATCH_PROGRESS:
             self.progress_requests.add(stream.call.number)
         return 0
@@ -234,15 +239,7 @@ cdef class WatchCalls(Methods):
                 )
                 if code:
                     hub.kill(watcher)
-                    hub.control(
-                        watcher.stream,
-                        hub.revision,
-                        watcher.id,
-                        created=False,
-                        canceled=True,
-                        compact_revision=0,
-                        reason=reason_of(code),
-                    )
+                    hub.send_canceled(watcher.stream, watcher.id, reason_of(code))
         return 0
 
     cdef int on_create(self, Stream *stream, WatchReq *request) except -1:
@@ -258,21 +255,5 @@ cdef class WatchCalls(Methods):
             )
             error = reason_of(code) if code else hub.create(stream, request)
         if error is not None:
-            return hub.control(
-                stream,
-                hub.revision,
-                id=-1,
-                created=True,
-                canceled=True,
-                compact_revision=0,
-                reason=error,
-            )
-        return hub.control(
-            stream,
-            hub.revision,
-            request.watch_id,
-            created=True,
-            canceled=False,
-            compact_revision=0,
-            reason=b"",
-        )
+            return hub.send_refusal(stream, error)
+        return hub.send_created(stream, request.watch_id)

@@ -1,6 +1,8 @@
 # distutils: language = c++
 """The watch hub's data structures: watchers, and the nodes, groups and streams that hold them.
 
+An *interest* is a watched key or interval.
+
 A stream owns its watchers. An active watcher is also in two linked lists, its node's and its
 group's. A parked watcher is only in its stream's `parked` list, and a dead one is in no list.
 """
@@ -62,21 +64,22 @@ cdef struct Node:
     WatcherList watchers[2]
     # Used by watch_slice.
     bint touched  # the current slice has events for it
+    bint must_search  # it has stopped collecting hits
     uint32_t hit_first
     uint32_t hit_last
     # Used by watch_index.
     uint64_t hash
-    Node *chain  # the next node in its hash bucket
+    Node *chain  # the next one in its hash bucket
     Node *left
     Node *right
-    Node *far  # the node in its subtree that ends last
+    Node *ends_last  # in its subtree
     uint64_t priority
 
 # Watchers with the same cursor.
 cdef cppclass Group:
     WatcherList watchers
     int64_t cursor  # the next main revision to send to them
-    uint64_t stamp  # the number of slices started before it was created
+    uint64_t created_in_slice  # the number of the last slice that had started by then
     bint served  # by the current slice
 
 # One Watch call.

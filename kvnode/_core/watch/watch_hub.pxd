@@ -7,12 +7,18 @@ from libcpp.vector cimport vector
 
 from kvnode._core.bytes.buf cimport kv_buf, kv_slice
 from kvnode._core.codec.kv_messages cimport RespHeader
-from kvnode._core.codec.watch_messages cimport WatchReq
-from kvnode._core.http2.calls cimport Calls
+from kvnode._core.codec.watch_messages cimport WatchHead, WatchReq
+from kvnode._core.http2.calls cimport Call, Calls
 from kvnode._core.mvcc.ranges cimport RangeReader
 from kvnode._core.watch.watch_group cimport Group, Stream, Watcher
 from kvnode._core.watch.watch_index cimport Index
 from kvnode._core.watch.watch_slice cimport Slice
+
+
+cdef enum SlicePhase:
+    IDLE = 0
+    SCAN = 1
+    SEND = 2
 
 
 cdef class WatchHub:
@@ -39,7 +45,7 @@ cdef class WatchHub:
     cdef size_t interest_bytes
     cdef size_t interest_bytes_max
     # The current slice.
-    cdef int phase
+    cdef SlicePhase phase
     cdef int side  # AT_HEAD or AT_LAG
     cdef bint lag_first
     cdef int64_t start
@@ -49,7 +55,7 @@ cdef class WatchHub:
     cdef uint64_t slice_work
     cdef size_t slice_bytes
     cdef uint64_t slice_spent
-    cdef uint64_t stamp
+    cdef uint64_t slice_number
     cdef vector[Group *] served
     cdef Slice slice
     cdef size_t next_node  # an index into slice.touched
@@ -62,22 +68,16 @@ cdef class WatchHub:
     cdef readonly uint64_t damaged
 
     # Called by watch_calls.
-    cdef int use(self, RangeReader reader, uint64_t now_us) except -1
+    cdef int use_snapshot(self, RangeReader reader, uint64_t now_us) except -1
+    cdef int open(self, Call call) except -1
     cdef void close(self, Stream *stream) noexcept
     cdef bytes create(self, Stream *stream, WatchReq *request)
     cdef bint cancel(self, Stream *stream, int64_t id) except -1
     cdef void kill(self, Watcher *watcher) noexcept
     cdef int resume(self, Stream *stream) except -1
-    cdef int control(
-        self,
-        Stream *stream,
-        int64_t revision,
-        int64_t id,
-        bint created,
-        bint canceled,
-        int64_t compact_revision,
-        bytes reason,
-    ) except -1
+    cdef int send_created(self, Stream *stream, int64_t id) except -1
+    cdef int send_refusal(self, Stream *stream, bytes reason) except -1
+    cdef int send_canceled(self, Stream *stream, int64_t id, bytes reason) except -1
     cdef bint answer_progress(self, Stream *stream) except -1
     cdef bint run(self) except -1
 
@@ -85,11 +85,14 @@ cdef class WatchHub:
     cdef void join(self, Watcher *watcher, Group *group) noexcept
     cdef void leave(self, Watcher *watcher) noexcept
     cdef int place(self, Watcher *watcher) except -1
+    cdef Group *lagging_group(self, int64_t cursor) except NULL
     cdef void park(self, Watcher *watcher, int64_t cursor) noexcept
     cdef void merge(self, Group *group, Group *into) noexcept
     cdef int end_group(self, Group *group, int64_t compact_revision, bytes reason) except -1
     # Slices.
     cdef bint head_busy(self) noexcept
+    cdef bint start_slice(self) except -1
+    cdef bint is_slice_compacted(self) noexcept
     cdef bint start_head(self) except -1
     cdef bint start_lag(self) except -1
     cdef void start_scan(self, int side, int64_t start, int64_t end) noexcept
@@ -103,7 +106,9 @@ cdef class WatchHub:
     cdef int end_slice(self) except -1
     cdef bint deliver(self, uint64_t budget, uint64_t *spent) except -1
     cdef int serve(self, Watcher *watcher, uint64_t *spent) except -1
-    # Progress.
+    # Control responses and progress.
+    cdef int send_control(self, Stream *stream, int64_t revision, WatchHead head) except -1
+    cdef int notify_quiet(self, Stream *stream) except -1
     cdef bint synced(self) noexcept
     cdef int tick(self) except -1
     cdef void schedule(self, Stream *stream) noexcept

@@ -22,7 +22,7 @@ Invariants:
 1. A watcher gets each matching event with revision >= its start once, in (main, sub) order. A slice
    contains whole main revisions, and so does a response unless the watcher set `fragment`.
 2. The watchers that a slice serves are fixed when it starts reading. Groups created later wait
-   (Group.stamp), and watchers that join the head meanwhile start after it (Watcher.first).
+   (Group.created_in_slice), and watchers that join the head meanwhile start after it (Watcher.first).
 3. The compact revision comes from the slice's snapshot. Lagging watchers end if their cursor is
    strictly below it. Watchers at the head end only if freeing has passed their cursor too. A paused
    slice is abandoned under the same conditions.
@@ -38,6 +38,7 @@ The hub deliberately knows nothing of clocks, permissions or the scheduling of t
 
 from cython.operator cimport dereference, predecrement, preincrement
 from libc.stdint cimport UINT64_MAX, uint8_t
+from libc.string cimport memset
 from libcpp.utility cimport pair
 
 from kvnode._core.bytes.buf cimport kv_buf_clear, kv_buf_free, kv_slice_cmp
@@ -48,12 +49,7 @@ from kvnode._core.codec.field_numbers cimport (
     TAG_WATCH_RESPONSE_WATCH_ID,
 )
 from kvnode._core.codec.kv_messages cimport put_header
-from kvnode._core.codec.watch_messages cimport (
-    FILTER_NODELETE,
-    FILTER_NOPUT,
-    WatchHead,
-    put_watch_head,
-)
+from kvnode._core.codec.watch_messages cimport FILTER_NODELETE, FILTER_NOPUT, put_watch_head
 from kvnode._core.mvcc.records cimport (
     REC_CORRUPT,
     REC_FAILED,
@@ -68,6 +64,7 @@ from kvnode._core.mvcc.records cimport (
 )
 from kvnode._core.shared.work cimport work_done
 from kvnode._core.storage.store cimport ST_NOTFOUND, ST_OK, TREE_REVS, kv_store
+from kvnode._core.watch.watch_checks cimport WatcherCensus
 from kvnode._core.watch.watch_group cimport (
     AT_HEAD,
     AT_LAG,
@@ -92,12 +89,16 @@ from kvnode._core.watch.watch_group cimport (
 from kvnode._core.watch.watch_slice cimport NO_HIT, WORK_BYTES, Response
 
 from kvnode.base.errors import CorruptionError, DiskError
+from kvnode.base.limits import (
+    WATCH_SLICE_BYTES,
+    WATCH_SLICE_WORK,
+    WATCHED_KEYS_BYTES_MAX,
+    WATCHERS_MAX,
+)
 
 cdef enum:
-    IDLE = 0  # the phases of a slice
-    SCAN = 1
-    SEND = 2
-
+    FIRST_WRITE = 2  # an empty store is at revision 1
+    NO_WATCH_ID = -1  # in a response that is not about one watcher
     SCAN_MORE = 64  # distinct from all REC_*: reading paused inside a main revision
     WORK_RECORD = 2  # besides what the store counts (shared/work)
     WORK_SEND = 3
@@ -111,6 +112,32 @@ cdef void free_stream(Stream *stream) noexcept:
         del entry.second
     kv_buf_free(&stream.inbox)
     del stream
+
+
+cdef uint8_t flags_of(const WatchReq *request) noexcept:
+    return (
+        (W_PREV if request.prev_kv else 0)
+        | (W_FRAGMENT if request.fragment else 0)
+        | (W_STAMPS if request.stamps else 0)
+        | (W_NOPUT if request.filters & FILTER_NOPUT else 0)
+        | (W_NODELETE if request.filters & FILTER_NODELETE else 0)
+        | (W_PROGRESS | W_QUIET if request.progress_notify else 0)
+    )
+
+
+cdef WatchHead plain_head(int64_t id) noexcept:
+    """Returns the fields of a response that has only a watch id. That reports progress."""
+    cdef WatchHead head
+    memset(&head, 0, sizeof(head))
+    head.watch_id = id
+    return head
+
+
+cdef WatchHead canceled_head(int64_t id, bytes reason) noexcept:
+    cdef WatchHead head = plain_head(id)
+    head.canceled = True
+    head.reason = slice_of(reason)
+    return head
 
 
 cdef class WatchHub:
@@ -128,13 +155,13 @@ cdef class WatchHub:
         self,
         Calls calls not None,
         *,
-        unsigned long long seed=0,
-        unsigned long long slice_work=10_000,
-        size_t slice_bytes=1 << 18,
+        uint64_t seed=0,
+        uint64_t slice_work=WATCH_SLICE_WORK,
+        size_t slice_bytes=WATCH_SLICE_BYTES,
         size_t fragment_bytes=1 << 21,
-        unsigned long long progress_us=600_000_000,
-        size_t watchers_max=1_000_000,
-        size_t interest_bytes_max=1 << 28,
+        uint64_t progress_us=600_000_000,
+        size_t watchers_max=WATCHERS_MAX,
+        size_t interest_bytes_max=WATCHED_KEYS_BYTES_MAX,
     ):
         self.calls = calls
         self.index = Index(seed)
@@ -146,7 +173,7 @@ cdef class WatchHub:
         self.watchers_max = watchers_max
         self.interest_bytes_max = interest_bytes_max
         self.next_due = UINT64_MAX
-        self.head.cursor = 2
+        self.head.cursor = FIRST_WRITE
         self.head.served = True
 
     def __dealloc__(self):
@@ -159,12 +186,12 @@ cdef class WatchHub:
             del group
         kv_buf_free(&self.header)
 
-    def identify(self, unsigned long long cluster, unsigned long long member):
+    def identify(self, uint64_t cluster, uint64_t member):
         """Sets the ids in response headers."""
         self.identity.cluster_id = cluster
         self.identity.member_id = member
 
-    def set_term(self, unsigned long long term):
+    def set_term(self, uint64_t term):
         self.identity.raft_term = term
 
     @property
@@ -186,7 +213,30 @@ cdef class WatchHub:
         """When progress notifications next need a turn, or None if no stream wants them."""
         return None if self.next_due == UINT64_MAX else self.next_due
 
-    cdef int use(self, RangeReader reader, uint64_t now_us) except -1:
+    def check(self) -> None:
+        """Asserts that all counters and lists match the watchers. For tests, between turns."""
+        cdef WatcherCensus census = WatcherCensus()
+        for numbered in self.streams:
+            census.add_stream(numbered.second)
+            if numbered.second.progress_n:
+                assert self.next_due <= numbered.second.due_us, "a progress tick will be late"
+        census.add_group(&self.head, AT_HEAD)
+        for entry in self.lagging:
+            assert entry.first == entry.second.cursor and not entry.second.served
+            census.add_group(entry.second, AT_LAG)
+        for group in self.served:
+            assert self.phase == SEND and group.served
+            assert group.created_in_slice < self.slice_number  # invariant 2
+            census.add_group(group, AT_LAG)
+        census.check_nodes()
+        assert self.watchers == census.alive == census.listed
+        assert self.ids == census.ids <= self.watchers_max
+        assert self.interest_bytes == census.interest_bytes <= self.interest_bytes_max
+        if self.phase == IDLE:
+            assert self.slice.touched.empty() and self.next_watcher == NULL
+            assert self.index.check() == census.nodes.size(), "the index has unwatched keys"
+
+    cdef int use_snapshot(self, RangeReader reader, uint64_t now_us) except -1:
         """Uses the reader's snapshot for this turn, opening one if necessary."""
         cdef int rc = REC_OK if reader.txn != NULL else reader.refresh_c()
         if rc == REC_CORRUPT:
@@ -204,6 +254,12 @@ cdef class WatchHub:
 
     # --- creating and ending watchers -----------------------------------------------------------
 
+    cdef int open(self, Call call) except -1:
+        cdef Stream *stream = new Stream()
+        stream.call = call
+        self.streams[call.number] = stream
+        return 0
+
     cdef bytes create(self, Stream *stream, WatchReq *request):
         """Creates a watcher as etcd does and sets request.watch_id. Returns an error or None."""
         cdef kv_slice end = request.range_end
@@ -214,10 +270,8 @@ cdef class WatchHub:
             return b"mvcc: watcher range is empty"
         if request.watch_id and stream.watchers.count(request.watch_id):
             return b"mvcc: duplicate watch ID provided on the WatchStream"
-        if (
-            self.ids >= self.watchers_max
-            or self.interest_bytes + request.key.n + end.n > self.interest_bytes_max
-        ):
+        cdef size_t interest_bytes = self.interest_bytes + request.key.n + end.n
+        if self.ids >= self.watchers_max or interest_bytes > self.interest_bytes_max:
             return b"etcdserver: too many requests"
         if request.watch_id == 0:
             while stream.watchers.count(stream.next_id):
@@ -232,14 +286,7 @@ cdef class WatchHub:
         self.ids += 1
         watcher.start = request.start_revision
         watcher.first = watcher.start or self.revision + 1
-        watcher.flags = (
-            (W_PREV if request.prev_kv else 0)
-            | (W_FRAGMENT if request.fragment else 0)
-            | (W_STAMPS if request.stamps else 0)
-            | (W_NOPUT if request.filters & FILTER_NOPUT else 0)
-            | (W_NODELETE if request.filters & FILTER_NODELETE else 0)
-            | (W_PROGRESS | W_QUIET if request.progress_notify else 0)
-        )
+        watcher.flags = flags_of(request)
         watcher.node = self.index.acquire(request.key, end, kind)
         self.interest_bytes += watcher.node.key.n + watcher.node.end.n
         self.calls.charge(stream.call, WATCHER_BYTES + watcher.node.key.n + watcher.node.end.n)
@@ -332,24 +379,27 @@ cdef class WatchHub:
 
     cdef int place(self, Watcher *watcher) except -1:
         """Moves a watcher to the head, or to a lagging group if the head is past its `first`."""
-        cdef Group *group = &self.head
-        if watcher.first < (self.end if self.head_busy() else self.head.cursor):
-            # Reuse the newest group with this cursor, unless that would break invariant 2.
-            after = self.lagging.upper_bound(watcher.first)
-            group = (
-                dereference(predecrement(after)).second if after != self.lagging.begin() else NULL
-            )
-            if (
-                group == NULL
-                or group.cursor != watcher.first
-                or (self.phase != IDLE and group.stamp != self.stamp)
-            ):
-                group = new Group()
-                group.cursor = watcher.first
-                group.stamp = self.stamp
-                self.lagging.insert(GroupByCursor(group.cursor, group))
-        self.join(watcher, group)
+        cdef int64_t head_cursor = self.end if self.head_busy() else self.head.cursor
+        if watcher.first < head_cursor:
+            self.join(watcher, self.lagging_group(watcher.first))
+        else:
+            self.join(watcher, &self.head)
         return 0
+
+    cdef Group *lagging_group(self, int64_t cursor) except NULL:
+        """Returns the newest group with this cursor, or a new one if invariant 2 requires it."""
+        cdef Group *group
+        after = self.lagging.upper_bound(cursor)
+        if after != self.lagging.begin():
+            group = dereference(predecrement(after)).second
+            may_be_served = self.phase != IDLE and group.created_in_slice != self.slice_number
+            if group.cursor == cursor and not may_be_served:
+                return group
+        group = new Group()
+        group.cursor = cursor
+        group.created_in_slice = self.slice_number
+        self.lagging.insert(GroupByCursor(cursor, group))
+        return group
 
     cdef void merge(self, Group *group, Group *into) noexcept:
         """Moves all watchers of `group` into another group, and frees `group`."""
@@ -362,23 +412,19 @@ cdef class WatchHub:
 
     cdef int end_group(self, Group *group, int64_t compact_revision, bytes reason) except -1:
         """Cancels the watchers of a group whose history is compacted or corrupt."""
+        cdef WatchHead head
         cdef Watcher *watcher
         cdef Watcher *rest = group.watchers.first
         while rest != NULL:
-            watcher, rest = rest, rest.next[IN_GROUP]
+            watcher = rest
+            rest = rest.next[IN_GROUP]
             # A watcher at the head may be waiting for a revision that the compaction has spared.
             if not compact_revision or watcher.first < compact_revision:
                 self.kill(watcher)
+                head = canceled_head(watcher.id, reason)
+                head.compact_revision = compact_revision
                 # Like etcd, send no revision in the header.
-                self.control(
-                    watcher.stream,
-                    revision=0,
-                    id=watcher.id,
-                    created=False,
-                    canceled=True,
-                    compact_revision=compact_revision,
-                    reason=reason,
-                )
+                self.send_control(watcher.stream, revision=0, head=head)
         return 0
 
     # --- a slice: reading -----------------------------------------------------------------------
@@ -394,14 +440,25 @@ cdef class WatchHub:
         self.scan_main = start
         self.scan_sub = 0
         self.slice_spent = 0
-        self.stamp += 1
+        self.slice_number += 1
+
+    cdef bint is_slice_compacted(self) noexcept:
+        return self.freed > self.start or (self.side == AT_LAG and self.compacted > self.start)
+
+    cdef bint start_slice(self) except -1:
+        """Starts the next slice. Returns False if there is nothing to read."""
+        # The head and the lagging groups alternate, so that neither starves.
+        self.lag_first = not self.lag_first
+        if self.lag_first and self.start_lag():
+            return True
+        return self.start_head() or self.start_lag()
 
     cdef bint start_head(self) except -1:
         """Starts a slice for the head. Returns False if there is nothing to read."""
         if self.head.watchers.n == 0 or self.head.cursor > self.revision:
             return False
         if self.head.cursor < self.compacted and self.freed > self.head.cursor:
-            self.end_group(&self.head, self.compacted, b"")
+            self.end_group(&self.head, self.compacted, reason=b"")
             self.head.cursor = self.compacted
             return self.start_head()
         self.start_scan(AT_HEAD, self.head.cursor, self.revision + 1)
@@ -416,10 +473,11 @@ cdef class WatchHub:
             group = dereference(self.lagging.begin()).second
             if group.cursor < self.head.cursor:
                 if group.cursor < self.compacted:
-                    self.end_group(group, self.compacted, b"")
+                    self.end_group(group, self.compacted, reason=b"")
                 rest = group.watchers.first
                 while rest != NULL:
-                    watcher, rest = rest, rest.next[IN_GROUP]
+                    watcher = rest
+                    rest = rest.next[IN_GROUP]
                     if self.calls.space(watcher.stream.call) <= 0:
                         self.park(watcher, group.cursor)
                 if group.watchers.n:
@@ -445,7 +503,7 @@ cdef class WatchHub:
             return REC_FAILED
         status = ops.cursor_seek(
             cursor,
-            record_key(seek, self.scan_main, self.scan_sub, 0),
+            record_key(seek, self.scan_main, self.scan_sub, chunk=0),
             kv_slice(NULL, 0),
             &key,
             &value,
@@ -517,7 +575,7 @@ cdef class WatchHub:
         at = self.lagging.begin()
         while self.side == AT_LAG and at != self.lagging.end() and dereference(at).first < self.end:
             group = dereference(at).second
-            if group.stamp < self.stamp:
+            if group.created_in_slice < self.slice_number:
                 group.served = True
                 self.served.push_back(group)
                 at = self.lagging.erase(at)
@@ -535,15 +593,12 @@ cdef class WatchHub:
     cdef int fail_slice(self) except -1:
         """Cancels the watchers of a slice that ran into a corrupt record."""
         self.damaged += 1
+        cdef Group *group = &self.head
         if self.side == AT_HEAD:
-            self.end_group(&self.head, 0, b"etcdserver: corrupt cluster")
             self.head.cursor = self.revision + 1
         else:
-            self.end_group(
-                dereference(self.lagging.lower_bound(self.start)).second,
-                0,
-                b"etcdserver: corrupt cluster",
-            )
+            group = dereference(self.lagging.lower_bound(self.start)).second
+        self.end_group(group, compact_revision=0, reason=b"etcdserver: corrupt cluster")
         self.clear_slice()
         return 0
 
@@ -633,15 +688,9 @@ cdef class WatchHub:
         while spent < self.slice_work:
             part = 0
             if self.phase == IDLE:
-                # The head and the lagging groups alternate, so that neither starves.
-                self.lag_first = not self.lag_first
-                if not (
-                    (self.lag_first and self.start_lag()) or self.start_head() or self.start_lag()
-                ):
+                if not self.start_slice():
                     break
-            elif self.phase == SCAN and (
-                self.freed > self.start or (self.side == AT_LAG and self.compacted > self.start)
-            ):
+            elif self.phase == SCAN and self.is_slice_compacted():
                 self.clear_slice()  # its revisions were compacted while it was paused
                 continue
             if self.phase == SCAN:
@@ -661,28 +710,27 @@ cdef class WatchHub:
                     self.end_slice()
                 spent += part + 1
         self.tick()
-        return (
-            self.phase != IDLE
-            or not self.lagging.empty()
-            or (self.head.watchers.n != 0 and self.head.cursor <= self.revision)
-        )
+        cdef bint head_has_more = self.head.watchers.n != 0 and self.head.cursor <= self.revision
+        return head_has_more or self.phase != IDLE or not self.lagging.empty()
 
     # --- control responses and progress ---------------------------------------------------------
 
-    cdef int control(
-        self,
-        Stream *stream,
-        int64_t revision,
-        int64_t id,
-        bint created,
-        bint canceled,
-        int64_t compact_revision,
-        bytes reason,
-    ) except -1:
+    cdef int send_created(self, Stream *stream, int64_t id) except -1:
+        cdef WatchHead head = plain_head(id)
+        head.created = True
+        return self.send_control(stream, self.revision, head)
+
+    cdef int send_refusal(self, Stream *stream, bytes reason) except -1:
+        """Answers a refused creation. As in etcd, the response is both created and canceled."""
+        cdef WatchHead head = canceled_head(NO_WATCH_ID, reason)
+        head.created = True
+        return self.send_control(stream, self.revision, head)
+
+    cdef int send_canceled(self, Stream *stream, int64_t id, bytes reason) except -1:
+        return self.send_control(stream, self.revision, canceled_head(id, reason))
+
+    cdef int send_control(self, Stream *stream, int64_t revision, WatchHead head) except -1:
         """Sends a response without events."""
-        cdef WatchHead head = WatchHead(
-            id, created, canceled, compact_revision, slice_of(reason), False
-        )
         self.identity.revision = revision
         put_watch_head(self.calls.begin_message(stream.call), &self.identity, &head)
         return self.calls.end_message(stream.call)
@@ -699,37 +747,28 @@ cdef class WatchHub:
         """
         if stream.alive == 0:
             return True
-        if not self.synced() or stream.at_head < stream.alive or self.calls.space(stream.call) <= 0:
+        if not self.synced() or stream.at_head < stream.alive:
+            return False
+        if self.calls.space(stream.call) <= 0:
             return False
         if stream.start_max > self.revision:
             for entry in stream.watchers:
                 if entry.second.state == AT_HEAD and entry.second.start > self.revision:
                     return True
-        self.control(
-            stream,
-            self.revision,
-            id=-1,
-            created=False,
-            canceled=False,
-            compact_revision=0,
-            reason=b"",
-        )
+        self.send_control(stream, self.revision, plain_head(NO_WATCH_ID))
         return True
 
     cdef void schedule(self, Stream *stream) noexcept:
         """Makes sure that the stream has a progress tick. Up to 10% jitter spreads the ticks."""
+        cdef uint64_t jitter_us
         if stream.due_us == 0:
-            stream.due_us = (
-                self.now_us
-                + self.progress_us
-                + xorshift(&self.random) % (self.progress_us // 10 + 1)
-            )
+            jitter_us = xorshift(&self.random) % (self.progress_us // 10 + 1)
+            stream.due_us = self.now_us + self.progress_us + jitter_us
         self.next_due = min(self.next_due, stream.due_us)
 
     cdef int tick(self) except -1:
-        """Sends progress to the progress_notify watchers that had no event since the last tick."""
+        """Runs the progress ticks that are due."""
         cdef Stream *stream
-        cdef Watcher *watcher
         if self.now_us < self.next_due or not self.synced():
             return 0
         self.next_due = UINT64_MAX
@@ -740,23 +779,19 @@ cdef class WatchHub:
                 continue
             if stream.due_us <= self.now_us:
                 stream.due_us = 0
-                for entry in stream.watchers:
-                    watcher = entry.second
-                    if watcher.flags & W_PROGRESS and watcher.state == AT_HEAD:
-                        if (
-                            watcher.flags & W_QUIET
-                            and watcher.start <= self.revision
-                            and self.calls.space(stream.call) > 0
-                        ):
-                            self.control(
-                                stream,
-                                self.revision,
-                                watcher.id,
-                                created=False,
-                                canceled=False,
-                                compact_revision=0,
-                                reason=b"",
-                            )
-                        watcher.flags |= W_QUIET
+                self.notify_quiet(stream)
             self.schedule(stream)
+        return 0
+
+    cdef int notify_quiet(self, Stream *stream) except -1:
+        """Sends progress to the progress_notify watchers that had no event since the last tick."""
+        cdef Watcher *watcher
+        for entry in stream.watchers:
+            watcher = entry.second
+            if not watcher.flags & W_PROGRESS or watcher.state != AT_HEAD:
+                continue
+            if watcher.flags & W_QUIET and watcher.start <= self.revision:
+                if self.calls.space(stream.call) > 0:
+                    self.send_control(stream, self.revision, plain_head(watcher.id))
+            watcher.flags |= W_QUIET
         return 0

@@ -22,6 +22,8 @@ cdef class Index:
     cdef void release(self, Node *node) noexcept
     # Sets `found` to the nodes that contain `key`.
     cdef int find(self, kv_slice key) except -1 nogil
+    # Asserts that the table and the tree are intact. Returns the number of nodes. For tests.
+    cdef size_t check(self) except? 0
     cdef Node **link_to(self, kv_slice key, uint64_t hash) noexcept nogil
     cdef int grow(self) except -1
     cdef uint64_t hash_of(self, kv_slice key) noexcept nogil

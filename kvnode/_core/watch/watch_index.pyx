@@ -1,7 +1,7 @@
 # distutils: language = c++
 """The watch hub's index of watched keys and intervals: a hash table and an interval tree.
 
-Watchers of the same key or interval share one node. An event therefore costs one lookup plus one
+Watchers of the same key or interval share one node, a Node. An event therefore costs one lookup plus one
 visit for each distinct interval that contains its key, regardless of the number of watchers.
 
 Single keys are in a chained hash table. Intervals are in a treap ordered by (key, end). Each tree
@@ -10,7 +10,7 @@ key: O(log n + found).
 
 Invariants:
 1. No two nodes have the same kind, key and end.
-2. t.far ends last among t and its descendants. NODE_FROM ends after every key.
+2. A node's `ends_last` is the node of its subtree that ends last. NODE_FROM has no end.
 3. A node's priority is random and never changes, so the tree's depth does not depend on the order
    in which clients add intervals.
 """
@@ -19,8 +19,7 @@ from libc.stdlib cimport calloc, free
 from libc.string cimport memcpy
 
 from kvnode._core.bytes.buf cimport kv_load_u64, kv_slice_cmp
-from kvnode._core.bytes.slices cimport bytes_of, slice_of
-from kvnode._core.watch.watch_group cimport NODE_FROM, NODE_KEY, NODE_RANGE, xorshift
+from kvnode._core.watch.watch_group cimport NODE_FROM, NODE_KEY, xorshift
 
 
 cdef Node *new_node(kv_slice key, kv_slice end, int kind) except NULL:
@@ -48,24 +47,24 @@ cdef inline int end_cmp(const Node *a, const Node *b) noexcept nogil:
 
 
 cdef inline int node_cmp(const Node *a, const Node *b) noexcept nogil:
-    cdef int c = kv_slice_cmp(a.key, b.key)
-    return c if c else end_cmp(a, b)
+    cdef int order = kv_slice_cmp(a.key, b.key)
+    return order if order else end_cmp(a, b)
 
 
 cdef inline bint ends_after(const Node *node, kv_slice key) noexcept nogil:
     return node.kind == NODE_FROM or kv_slice_cmp(key, node.end) < 0
 
 
-cdef inline void set_far(Node *node) noexcept nogil:
-    node.far = node
-    if node.left != NULL and end_cmp(node.left.far, node.far) > 0:
-        node.far = node.left.far
-    if node.right != NULL and end_cmp(node.right.far, node.far) > 0:
-        node.far = node.right.far
+cdef inline void set_ends_last(Node *node) noexcept nogil:
+    node.ends_last = node
+    if node.left != NULL and end_cmp(node.left.ends_last, node.ends_last) > 0:
+        node.ends_last = node.left.ends_last
+    if node.right != NULL and end_cmp(node.right.ends_last, node.ends_last) > 0:
+        node.ends_last = node.right.ends_last
 
 
 cdef void split(Node *node, const Node *at, Node **low, Node **high) noexcept nogil:
-    """Splits t, which does not contain `at`, into the nodes before and after `at`."""
+    """Splits a tree, which does not contain `at`, into the nodes before and after `at`."""
     if node == NULL:
         low[0] = NULL
         high[0] = NULL
@@ -76,7 +75,7 @@ cdef void split(Node *node, const Node *at, Node **low, Node **high) noexcept no
     else:
         split(node.left, at, low, &node.left)
         high[0] = node
-    set_far(node)
+    set_ends_last(node)
 
 
 cdef Node *merge(Node *low, Node *high) noexcept nogil:
@@ -86,23 +85,23 @@ cdef Node *merge(Node *low, Node *high) noexcept nogil:
         return low
     if low.priority > high.priority:
         low.right = merge(low.right, high)
-        set_far(low)
+        set_ends_last(low)
         return low
     high.left = merge(low, high.left)
-    set_far(high)
+    set_ends_last(high)
     return high
 
 
 cdef Node *insert(Node *tree, Node *node) noexcept nogil:
     if tree == NULL or node.priority > tree.priority:
         split(tree, node, &node.left, &node.right)
-        set_far(node)
+        set_ends_last(node)
         return node
     if node_cmp(node, tree) < 0:
         tree.left = insert(tree.left, node)
     else:
         tree.right = insert(tree.right, node)
-    set_far(tree)
+    set_ends_last(tree)
     return tree
 
 
@@ -115,20 +114,32 @@ cdef Node *remove(Node *tree, Node *node) noexcept nogil:
         tree.left = remove(tree.left, node)
     else:
         tree.right = remove(tree.right, node)
-    set_far(tree)
+    set_ends_last(tree)
     return tree
 
 
-cdef int stab(Node *node, kv_slice key, vector[Node *] &found) except -1 nogil:
-    """Appends the intervals in t that contain `key`."""
-    while node != NULL and ends_after(node.far, key):
-        stab(node.left, key, found)
+cdef int find_intervals(Node *node, kv_slice key, vector[Node *] &found) except -1 nogil:
+    """Appends the intervals in a tree that contain `key`."""
+    while node != NULL and ends_after(node.ends_last, key):
+        find_intervals(node.left, key, found)
         if kv_slice_cmp(node.key, key) > 0:
             break
         if ends_after(node, key):
             found.push_back(node)
         node = node.right
     return 0
+
+
+cdef size_t check_tree(Node *node, Node *low, Node *high) except? 0:
+    """Asserts invariants 1 and 2 for the tree between `low` and `high`. Returns its size."""
+    if node == NULL:
+        return 0
+    assert low == NULL or node_cmp(low, node) < 0
+    assert high == NULL or node_cmp(node, high) < 0
+    cdef Node expected = node[0]
+    set_ends_last(&expected)
+    assert end_cmp(node.ends_last, expected.ends_last) == 0
+    return 1 + check_tree(node.left, low, node) + check_tree(node.right, node, high)
 
 
 cdef void free_nodes(Node *node) noexcept:
@@ -185,7 +196,8 @@ cdef class Index:
         buckets.resize(mask + 1)
         for rest in self.buckets:
             while rest != NULL:
-                node, rest = rest, rest.chain
+                node = rest
+                rest = rest.chain
                 node.chain = buckets[node.hash & mask]
                 buckets[node.hash & mask] = node
         self.buckets.swap(buckets)
@@ -234,37 +246,14 @@ cdef class Index:
         self.found.clear()
         if node != NULL:
             self.found.push_back(node)
-        return stab(self.root, key, self.found)
+        return find_intervals(self.root, key, self.found)
 
-
-cdef class Interests:
-    """An index as a Python set of (key, end), for tests. `end` is None for a single key, and empty
-    for all keys from `key` on."""
-
-    cdef Index index
-
-    def __cinit__(self, unsigned long long seed=0):
-        self.index = Index(seed)
-
-    cdef Node *node(self, bytes key, bytes end) except NULL:
-        cdef int kind = NODE_KEY
-        if end is not None:
-            kind = NODE_RANGE if end else NODE_FROM
-        cdef Node *node = self.index.acquire(slice_of(key), slice_of(end or b""), kind)
-        node.refs = 1
-        return node
-
-    def add(self, bytes key not None, bytes end=None):
-        self.node(key, end)
-
-    def drop(self, bytes key not None, bytes end=None):
-        self.index.release(self.node(key, end))
-
-    def find(self, bytes key not None):
-        """Returns the set of (key, end) that contain `key`."""
-        self.index.find(slice_of(key))
-        names = set()
-        for node in self.index.found:
-            names.add((bytes_of(node.key), None if node.kind == NODE_KEY else bytes_of(node.end)))
-        assert <size_t> len(names) == self.index.found.size()
-        return names
+    cdef size_t check(self) except? 0:
+        cdef size_t keys = 0
+        for node in self.buckets:
+            while node != NULL:
+                assert self.link_to(node.key, self.hash_of(node.key))[0] == node
+                keys += 1
+                node = node.chain
+        assert keys == self.keys
+        return keys + check_tree(self.root, low=NULL, high=NULL)

@@ -37,9 +37,10 @@ cdef struct Event:
     Version kv
     Version prev
 
+# An event that matches a node.
 cdef struct Hit:
-    uint32_t event
-    uint32_t next
+    uint32_t event  # an index into Slice.events
+    uint32_t next  # the node's next hit, or NO_HIT
 
 # The events for some watchers of one node.
 cdef struct Response:

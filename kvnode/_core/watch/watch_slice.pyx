@@ -14,7 +14,7 @@ Invariants:
    whole message, including its fragment field, below fragment_bytes.
 4. A slice holds each stamp once. So does each message, in the first key of that revision.
 5. The hits grow with the events, not with events times nodes. If too many intervals overlap, their
-   nodes collect no more hits (hit_last is NO_HIT). Each searches the events when it is served.
+   nodes collect no more hits (`must_search`). Each searches the events when it is served.
 """
 
 from libc.string cimport memcpy
@@ -54,6 +54,14 @@ cdef enum:
     ITEMS_KEPT = 16384
     HITS_PER_EVENT = 8  # a slice collects this many, and SPARE_HITS more
     SPARE_HITS = 1 << 20
+    HITS_PER_WORK = 16  # skipping this many is one unit of work
+    FRAGMENT_FIELD_BYTES = 2
+
+
+cdef inline bint interval_contains(const Node *node, kv_slice key) noexcept:
+    if kv_slice_cmp(key, node.key) < 0:
+        return False
+    return node.kind == NODE_FROM or kv_slice_cmp(key, node.end) < 0
 
 
 cdef void clear_response(Response *response) noexcept:
@@ -113,6 +121,7 @@ cdef class Slice:
             clear_response(&self.responses[i])
         for node in self.touched:
             node.touched = False
+            node.must_search = False
             index.release(node)
         self.touched.clear()
         self.events.clear()
@@ -153,11 +162,11 @@ cdef class Slice:
         event.main = rec.main
         event.deleted = (rec.flags & REC_TOMBSTONE) != 0
         cdef Span encoded = encode_event(&self.bytes, event.deleted, rec.kv, kv_slice(NULL, 0))
-        event.kv = Version(encoded, rec.kv.n, NULL)
-        event.prev = Version(encoded, 0, NULL)
+        event.kv = Version(event=encoded, kv_bytes=rec.kv.n, stamp=NULL)
+        event.prev = Version(event=encoded, kv_bytes=0, stamp=NULL)
         if has_prev:
             encoded = encode_event(&self.bytes, event.deleted, rec.kv, before.kv)
-            event.prev = Version(encoded, before.kv.n, NULL)
+            event.prev = Version(event=encoded, kv_bytes=before.kv.n, stamp=NULL)
         if stamps:
             rc = self.add_stamp(ops, txn, rec, &event.kv)
             if rc == REC_OK and has_prev:
@@ -184,14 +193,11 @@ cdef class Slice:
         cdef uint32_t hit = <uint32_t> self.hits.size()
         if hit == NO_HIT:
             raise MemoryError
-        if node.touched and node.hit_last == NO_HIT:
+        if node.must_search:
             return 0
-        if (
-            node.touched
-            and node.kind != NODE_KEY
-            and (hit > SPARE_HITS + HITS_PER_EVENT * self.events.size())
-        ):
-            node.hit_last = NO_HIT
+        cdef bint too_many = hit > SPARE_HITS + HITS_PER_EVENT * self.events.size()
+        if too_many and node.touched and node.kind != NODE_KEY:
+            node.must_search = True
             return 0
         self.hits.push_back(Hit(<uint32_t> self.events.size(), NO_HIT))
         if node.touched:
@@ -216,9 +222,7 @@ cdef class Slice:
         node.hit_first = self.read_hits
         for i in range(self.events.size()):
             must(key_of_kv(message_of(&self.bytes, &self.events[i].kv), &key))
-            if kv_slice_cmp(key, node.key) >= 0 and (
-                node.kind == NODE_FROM or kv_slice_cmp(key, node.end) < 0
-            ):
+            if interval_contains(node, key):
                 self.hits.push_back(Hit(i, self.hits.size() + 1))
             spent[0] += 1 + key.n // WORK_BYTES
         self.hits[self.hits.size() - 1].next = NO_HIT
@@ -226,13 +230,13 @@ cdef class Slice:
 
     cdef uint32_t first_hit(self, Node *node, int64_t since, uint64_t *spent) except? 0:
         """Returns the node's first hit at revision `since` or later, or NO_HIT."""
-        if node.hit_last == NO_HIT and node != self.searched:
+        if node.must_search and node != self.searched:
             self.search_hits(node, spent)
         cdef uint32_t hit = node.hit_first, steps = 0
         while hit != NO_HIT and self.events[self.hits[hit].event].main < since:
             hit = self.hits[hit].next
             steps += 1
-        spent[0] += steps // 16
+        spent[0] += steps // HITS_PER_WORK
         return hit
 
     cdef Response *response(
@@ -244,11 +248,8 @@ cdef class Slice:
         call.
         """
         cdef Response *response = &self.responses[flags % W_VARIANTS]
-        if (
-            response.cached
-            and response.start == hit
-            and (response.head_n == head_n or not flags & W_FRAGMENT)
-        ):
+        cdef bint same_fragments = response.head_n == head_n or not flags & W_FRAGMENT
+        if response.cached and response.start == hit and same_fragments:
             return response
         clear_response(response)
         response.start = hit
@@ -257,7 +258,7 @@ cdef class Slice:
         cdef size_t size = self.select(&hit, flags, head_n, spent)
         if hit != NO_HIT:  # it needs fragments, which have one more field
             hit = response.start
-            head_n += 2
+            head_n += FRAGMENT_FIELD_BYTES
             size = self.select(&hit, flags, head_n, spent)
         while size:
             response.parts.push_back(self.join(size))

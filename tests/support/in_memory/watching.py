@@ -34,6 +34,7 @@ class Site:
     def turn(self) -> bool:
         more = self.watches.turn(self.reader, self.now)
         self.reader.close()
+        self.watches.check()
         return more
 
     def settle(self) -> int:

@@ -7,7 +7,7 @@ from typing import Any
 
 import pytest
 
-from kvnode._core.watch.watch_index import Interests
+from tests.ext.interest_set import Interests
 from kvnode.base.codes import Code
 from kvnode.proto import kv_pb2, rpc_pb2
 from tests.ext import codec_probe

@@ -1,0 +1,28 @@
+# distutils: language = c++
+"""Recounts the watchers for `WatchHub.check`. See watch_checks.pyx."""
+
+from libcpp.map cimport map
+
+from kvnode._core.watch.watch_group cimport Group, Node, Stream
+
+# The live watchers of one node.
+cdef struct InterestCounts:
+    size_t watchers
+    size_t parked
+    size_t prevs
+    size_t stamps
+
+ctypedef Node *InterestPointer
+
+
+cdef class WatcherCensus:
+    cdef size_t ids  # all watchers of the streams
+    cdef size_t alive
+    cdef size_t listed  # in a group, or as parked
+    cdef size_t interest_bytes
+    cdef map[InterestPointer, InterestCounts] nodes
+
+    cdef int add_stream(self, Stream *stream) except -1
+    cdef int add_group(self, Group *group, int state) except -1
+    # Call it after all streams have been added.
+    cdef int check_nodes(self) except -1

@@ -1,0 +1,93 @@
+# distutils: language = c++
+"""Recounts the watchers, and asserts that the counters and lists of `watch_group` agree.
+
+Only `WatchHub.check` uses it, which tests and the simulator call. It visits every watcher.
+"""
+
+from kvnode._core.watch.watch_group cimport (
+    AT_HEAD,
+    AT_LAG,
+    DEAD,
+    IN_GROUP,
+    IN_NODE,
+    PARKED,
+    W_PREV,
+    W_PROGRESS,
+    W_STAMPS,
+    Watcher,
+    WatcherList,
+)
+
+
+cdef size_t check_list(WatcherList *watchers, int link, int state) except? 0:
+    """Asserts that a list is intact, and that its watchers have `state`. Returns its length."""
+    cdef Watcher *previous = NULL
+    cdef Watcher *watcher = watchers.first
+    cdef size_t count = 0
+    while watcher != NULL:
+        assert watcher.prev[link] == previous
+        assert watcher.state == state, "a watcher is in the wrong list"
+        count += 1
+        previous = watcher
+        watcher = watcher.next[link]
+    assert watchers.last == previous and watchers.n == count
+    return count
+
+
+cdef class WatcherCensus:
+    """The totals of the streams and groups that have been added."""
+
+    cdef int add_stream(self, Stream *stream) except -1:
+        cdef size_t alive = 0, at_head = 0, with_progress = 0
+        cdef Watcher *watcher
+        cdef InterestCounts *counts
+        for entry in stream.watchers:
+            watcher = entry.second
+            assert watcher.id == entry.first and watcher.stream == stream
+            if watcher.state == DEAD:
+                continue
+            assert watcher.start <= min(watcher.first, stream.start_max)
+            alive += 1
+            self.interest_bytes += watcher.node.key.n + watcher.node.end.n
+            counts = &self.nodes[watcher.node]
+            counts.watchers += 1
+            if watcher.state == AT_HEAD:
+                at_head += 1
+            if watcher.state == PARKED:
+                counts.parked += 1
+            if watcher.flags & W_PROGRESS:
+                with_progress += 1
+            if watcher.flags & W_PREV:
+                counts.prevs += 1
+            if watcher.flags & W_STAMPS:
+                counts.stamps += 1
+        assert stream.alive == alive
+        assert stream.at_head == at_head
+        assert stream.progress_n == with_progress
+        self.ids += stream.watchers.size()
+        self.alive += alive
+        self.listed += check_list(&stream.parked, IN_GROUP, PARKED)
+        return 0
+
+    cdef int add_group(self, Group *group, int state) except -1:
+        self.listed += check_list(&group.watchers, IN_GROUP, state)
+        cdef Watcher *watcher = group.watchers.first
+        while watcher != NULL:
+            assert watcher.group == group
+            watcher = watcher.next[IN_GROUP]
+        return 0
+
+    cdef int check_nodes(self) except -1:
+        cdef Node *node
+        cdef InterestCounts counts
+        cdef size_t at_head, lagging
+        for entry in self.nodes:
+            node = entry.first
+            counts = entry.second
+            at_head = check_list(&node.watchers[<int> AT_HEAD], IN_NODE, AT_HEAD)
+            lagging = check_list(&node.watchers[<int> AT_LAG], IN_NODE, AT_LAG)
+            assert counts.watchers == at_head + lagging + counts.parked
+            assert node.refs == counts.watchers + (1 if node.touched else 0)
+            assert node.prevs == counts.prevs
+            assert node.stamps == counts.stamps
+        return 0
