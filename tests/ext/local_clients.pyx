@@ -41,10 +41,10 @@ cdef class LocalClients(ResponseWriter):
         cdef Origin origin = Origin(session, sequence, sequence)
         self.last_id += 1
         self.pending[self.last_id] = done
-        cdef RequestHandle ref = self.handle(0, 0, self.last_id, len(body), 0, user)
+        cdef RequestHandle ref = self.local_handle(self.last_id, user)
         cdef int code = proposer.take(&ref, kind, &origin, body, len(body))
         if code == CODE_UNKNOWN_KIND:
-            assert proposer.add_write(ref, kind, &origin, body, len(body), 0)
+            assert proposer.add_write(ref, kind, &origin, body, len(body), scans=0)
         elif code:
             self.refuse(&ref, code)
 

@@ -57,7 +57,7 @@ cdef enum:
     SAMPLE_WORK = 10_000
     WORK_PER_RANGE = 50
 
-cdef struct Estimate:
+cdef struct DeleteEstimator:
     const kv_store *ops
     void *txn
     int64_t revision
@@ -68,23 +68,24 @@ cdef struct Estimate:
 
 
 cdef uint64_t measure(
-    Estimate *estimate, const RangeReq *request, int64_t *work_left
+    DeleteEstimator *estimator, const RangeReq *request, int64_t *work_left
 ) noexcept nogil:
     """Returns the count of a Range with `count_only`, and otherwise the average size of a key."""
     cdef RangeState state
     cdef uint64_t before = work_done()
     if work_left[0] <= 0:
         return 0
-    range_init(&state, request, estimate.revision, 0, NULL, estimate.out)
+    range_init(&state, request, estimator.revision, compacted=0, header=NULL, out=estimator.out)
     state.sizing = True
+    cdef uint64_t work_max = work_left[0] if request.count_only else SAMPLE_WORK
     range_step(
         &state,
-        estimate.ops,
-        estimate.txn,
-        0,
-        work_left[0] if request.count_only else SAMPLE_WORK,
-        0,
-        estimate.out,
+        estimator.ops,
+        estimator.txn,
+        floor=0,
+        work_max=work_max,
+        bytes_max=0,
+        out=estimator.out,
     )
     work_left[0] -= WORK_PER_RANGE + work_done() - before
     cdef uint64_t found = state.count
@@ -94,7 +95,7 @@ cdef uint64_t measure(
     return found
 
 
-cdef uint64_t of_delete(Estimate *estimate, const DeleteReq *delete) noexcept nogil:
+cdef uint64_t bytes_for_delete(DeleteEstimator *estimator, const DeleteReq *delete) noexcept nogil:
     cdef RangeReq request
     if delete.key.n == 0 or delete.range_end.n == 0:
         return 0
@@ -102,54 +103,59 @@ cdef uint64_t of_delete(Estimate *estimate, const DeleteReq *delete) noexcept no
     request.key = delete.key
     request.range_end = delete.range_end
     request.count_only = True
-    cdef uint64_t keys = measure(estimate, &request, &estimate.count_work_left)
-    if keys == 0 or keys * BYTES_PER_KEY > estimate.bytes_max:
+    cdef uint64_t keys = measure(estimator, &request, &estimator.count_work_left)
+    if keys == 0 or keys * BYTES_PER_KEY > estimator.bytes_max:
         return keys * BYTES_PER_KEY
     request.count_only = False
     request.keys_only = True
-    cdef uint64_t each = BYTES_PER_KEY + KEY_COPIES * measure(
-        estimate, &request, &estimate.scan_work_left
-    )
+    cdef uint64_t key_bytes = measure(estimator, &request, &estimator.scan_work_left)
+    cdef uint64_t each = BYTES_PER_KEY + KEY_COPIES * key_bytes
     if delete.prev_kv:
         request.keys_only = False
-        each += RESPONSE_COPIES * measure(estimate, &request, &estimate.scan_work_left)
+        each += RESPONSE_COPIES * measure(estimator, &request, &estimator.scan_work_left)
     return keys * each
 
 
-cdef uint64_t of_branch(Estimate *estimate, const Op *ops, size_t count) noexcept nogil:
+cdef uint64_t bytes_for_branch(
+    DeleteEstimator *estimator, const Op *ops, size_t count
+) noexcept nogil:
     cdef uint64_t size = 0
     cdef size_t i
     for i in range(count):
         if ops[i].kind == OP_DELETE_RANGE:
-            size += of_delete(estimate, ops[i].body.delete_req)
+            size += bytes_for_delete(estimator, ops[i].body.delete_req)
         elif ops[i].kind == OP_TXN:
-            size += of_txn(estimate, ops[i].body.txn_req)
+            size += bytes_for_txn(estimator, ops[i].body.txn_req)
     return size
 
 
-cdef uint64_t of_txn(Estimate *estimate, const TxnReq *txn) noexcept nogil:
+cdef uint64_t bytes_for_txn(DeleteEstimator *estimator, const TxnReq *txn) noexcept nogil:
     return max(
-        of_branch(estimate, txn.success, txn.success_n),
-        of_branch(estimate, txn.failure, txn.failure_n),
+        bytes_for_branch(estimator, txn.success, txn.success_n),
+        bytes_for_branch(estimator, txn.failure, txn.failure_n),
     )
 
 
-cdef uint64_t of_encoded_txn(Estimate *estimate, kv_slice body, kv_arena *arena) noexcept nogil:
+cdef uint64_t bytes_for_encoded_txn(
+    DeleteEstimator *estimator, kv_slice body, kv_arena *arena
+) noexcept nogil:
     cdef TxnReq txn
     kv_arena_reset(arena)
-    return of_txn(estimate, &txn) if decode_txn(body.p, body.n, &txn, arena) == CODE_OK else 0
+    if decode_txn(body.p, body.n, &txn, arena) != CODE_OK:
+        return 0
+    return bytes_for_txn(estimator, &txn)
 
 
-cdef uint64_t of_lease(Estimate *estimate, int64_t lease) noexcept nogil:
+cdef uint64_t bytes_for_lease(DeleteEstimator *estimator, int64_t lease) noexcept nogil:
     cdef uint8_t start[LEASE_KEY_BYTES]
     cdef uint8_t end[LEASE_KEY_BYTES]
     cdef uint64_t keys = 0
     cdef Scan scan = scan_range(
-        estimate.ops,
-        estimate.txn,
+        estimator.ops,
+        estimator.txn,
         TREE_LEASE_KEYS,
-        lease_entry(start, lease, 0, 0),
-        lease_entry(end, lease, UINT64_MAX, UINT32_MAX),
+        lease_entry(start, lease, main=0, sub=0),
+        lease_entry(end, lease, main=UINT64_MAX, sub=UINT32_MAX),
     )
     while keys < WORK_MAX and scan_next(&scan):
         keys += 1
@@ -160,14 +166,14 @@ cdef uint64_t of_lease(Estimate *estimate, int64_t lease) noexcept nogil:
 cdef uint64_t delete_memory(
     RangeReader reader, int kind, kv_slice body, uint64_t bytes_max, kv_arena *arena
 ) noexcept:
-    cdef Estimate estimate = Estimate(
-        &reader.store.ops,
-        reader.txn,
-        reader.heads.revision,
-        &reader.out,
-        bytes_max,
-        WORK_MAX,
-        WORK_MAX,
+    cdef DeleteEstimator estimator = DeleteEstimator(
+        ops=&reader.store.ops,
+        txn=reader.txn,
+        revision=reader.heads.revision,
+        out=&reader.out,
+        bytes_max=bytes_max,
+        count_work_left=WORK_MAX,
+        scan_work_left=WORK_MAX,
     )
     cdef Fields items = fields_of(body.p, body.n)
     cdef DeleteReq delete
@@ -175,13 +181,13 @@ cdef uint64_t delete_memory(
     cdef uint64_t size = 0
     if kind == KIND_DELETE_RANGE:
         decode_delete_range(body.p, body.n, &delete)
-        size = of_delete(&estimate, &delete)
+        size = bytes_for_delete(&estimator, &delete)
     elif kind == KIND_LEASE_REVOKE:
         decode_lease(body.p, body.n, &lease)
-        size = of_lease(&estimate, lease.id)
+        size = bytes_for_lease(&estimator, lease.id)
     elif kind == KIND_TXN:
-        size = of_encoded_txn(&estimate, body, arena)
+        size = bytes_for_encoded_txn(&estimator, body, arena)
     elif kind == KIND_TXN_BATCH:
         while next_repeated(&items, FIELD_TXN_BATCH_TXNS):
-            size += of_encoded_txn(&estimate, items.data, arena)
+            size += bytes_for_encoded_txn(&estimator, items.data, arena)
     return size

@@ -32,12 +32,9 @@ from kvnode._core.shared.codes cimport *
 from kvnode.base.codes import Code
 from kvnode.base.errors import AppliedError
 
-cdef enum:
-    RANGE_STREAM = 64  # the other methods are numbered by their KIND_*
-
 METHODS = (
     (b"/etcdserverpb.KV/Range", KIND_RANGE, False),
-    (b"/etcdserverpb.KV/RangeStream", RANGE_STREAM, True),
+    (b"/etcdserverpb.KV/RangeStream", KIND_RANGE_STREAM, True),
     (b"/etcdserverpb.KV/Put", KIND_PUT, False),
     (b"/etcdserverpb.KV/DeleteRange", KIND_DELETE_RANGE, False),
     (b"/etcdserverpb.KV/Txn", KIND_TXN, False),
@@ -46,7 +43,7 @@ METHODS = (
     (b"/etcdserverpb.Lease/LeaseRevoke", KIND_LEASE_REVOKE, False),
     (b"/kvnodepb.Publisher/Publish", KIND_PUBLISH, False),
 )
-"""(path, number, whether the server streams)."""
+"""(path, KIND_*, whether the server streams)."""
 
 cdef int applied_status = Code.APPLIED.status[0]
 
@@ -59,17 +56,26 @@ cdef bytes applied_text(int kind, const uint8_t *p, size_t n):
     while kv_rd_left(&reader) and not reader.bad:
         tag = kv_get_varint(&reader)
         fields[tag] = kv_get_varint(&reader)  # the header's length is followed by its own varints
-    succeeded = n > 2 + <size_t> p[1] if kind == KIND_TXN and n > 1 else None
+    succeeded = None
+    if kind == KIND_TXN and n > 1:
+        succeeded = n > 2 + <size_t> p[1]  # the field follows the header only if it is true
     return str(AppliedError(fields.get(TAG_RESPONSE_HEADER_REVISION, 0), succeeded)).encode()
 
 
 cdef class GrpcResponseWriter(ResponseWriter):
-    """Writes responses to gRPC streams. A RequestHandle's id is the method's number."""
+    """Writes responses to gRPC streams. A RequestHandle's id is the method's KIND_*."""
 
     cdef bint awake  # a turn has been requested
 
     def __cinit__(self, Calls calls not None):
         self.calls = calls
+
+    cdef int request_turn(self, wake) except -1:
+        """Calls `wake()`, unless that has been done since the last flush."""
+        if not self.awake:
+            self.awake = True
+            wake()
+        return 0
 
     cdef bint alive(self, const RequestHandle *ref) noexcept:
         return self.calls.alive(call_of(ref))
@@ -82,7 +88,7 @@ cdef class GrpcResponseWriter(ResponseWriter):
         if code == CODE_OK and self.alive(ref):
             kv_put_bytes(self.calls.begin_message(call_of(ref)), p, n)
             self.calls.end_message(call_of(ref))
-        return self.calls.finish_code(call_of(ref), code, ref.id == RANGE_STREAM)
+        return self.calls.finish_code(call_of(ref), code, streaming=ref.id == KIND_RANGE_STREAM)
 
     cdef kv_buf *open_response(self, const RequestHandle *ref) except NULL:
         return self.calls.begin_message(call_of(ref))
@@ -130,16 +136,19 @@ cdef class KvMethods(Methods):
 
     cdef int on_message(self, Call call, int method, const uint8_t *p, size_t n) except -1:
         cdef RequestHandle ref = self.writer.handle(
-            call.number, call.generation, method, n, self.calls.account(call), self.calls.user(call)
+            conn=call.number,
+            generation=call.generation,
+            id=method,
+            size=n,
+            account=self.calls.account(call),
+            user=self.calls.user(call),
         )
         cdef RangeReq req
         cdef int code
-        if not self.writer.awake:
-            self.writer.awake = True
-            self.wake()
+        self.writer.request_turn(self.wake)
         if self.proposer.held_bytes() + n > self.held_bytes_max:
             code = CODE_TOO_MANY_REQUESTS
-        elif method == RANGE_STREAM:
+        elif method == KIND_RANGE_STREAM:
             code = decode_range(p, n, &req) or check_range(&req)
             if code == CODE_OK:
                 self.proposer.queue.add_read(
@@ -149,7 +158,7 @@ cdef class KvMethods(Methods):
             ref.arrived_us = self.calls.take_start(call)
             code = self.proposer.take(&ref, method, NULL, p, n)
         if self.proposer.held_bytes() > <uint64_t> self.proposer.accounts.pending_max:
-            self.proposer.accounts.overloaded = True  # stop reading now, not after this turn
+            self.proposer.accounts.set_overloaded(True)  # stop reading now, not after this turn
         return self.writer.refuse(&ref, code) if code else 0
 
     cdef int on_gone(self, Call call, int method) except -1:

@@ -14,7 +14,7 @@ Invariants:
 2. A half-closed stream ends with OK after its last response.
 3. A batch is kept until it is answered or given up, and is resent if consensus restarts. That is
    safe because it changes nothing but the expiry times of leases.
-4. At most `most` requests are held. A client that does not read its responses loses its stream.
+4. At most `open_max` requests are held. A client that does not read its responses loses its stream.
 5. Renewing a lease requires write access to its keys, listing its keys requires read access, and
    listing all leases requires read access to all their keys. This member's database decides.
 6. Users take turns. A user's keep-alives wait, in order, once it has had its share of a turn. Its
@@ -23,9 +23,10 @@ Invariants:
 This module deliberately knows nothing of time and quorums. Grants and revokes are in grpc_kv.
 """
 
-from collections import OrderedDict, deque
+from collections import Counter, OrderedDict, deque
 
 from libc.stdint cimport int64_t, uint8_t, uint32_t, uint64_t
+from libc.string cimport memset
 from libcpp.unordered_map cimport unordered_map
 from libcpp.vector cimport vector
 
@@ -69,6 +70,8 @@ cdef enum:
     TIME_TO_LIVE = 1
     LEASES = 2
     HEAD_BYTES = 16  # a reply starts with u64 token, u64 index
+    KEPT_BYTES = 8  # for each lease in KEPT: u64 TTL
+    TIMES_BYTES = 16  # in LEASE_TIMES_OK: u64 time left, u64 granted TTL
     SCRATCH_KEEP = 1 << 20
     LARGE_BYTES = 1 << 20
 
@@ -82,7 +85,7 @@ METHODS = (
 cdef tuple KINDS = (KIND_LEASE_KEEP_ALIVE, KIND_LEASE_TIME_TO_LIVE, KIND_LEASE_LEASES)  # by method
 
 cdef struct Request:
-    Call call  # (0, 0), which no stream has, for a request from Python
+    Call call  # unused for a request from Python
     uint64_t callback  # its key in `callbacks` if it is from Python, otherwise 0
     uint32_t user
     int64_t lease
@@ -93,6 +96,13 @@ cdef struct Stream:
     Call call
     uint32_t pending  # unanswered requests
     bint half_closed
+
+
+cdef inline Request new_request(uint32_t user) noexcept:
+    cdef Request request
+    memset(&request, 0, sizeof(request))
+    request.user = user
+    return request
 
 
 cdef inline uint64_t key_of(Call call) noexcept nogil:
@@ -117,35 +127,42 @@ cdef class Job:
 
 
 cdef class LeaseCalls(Methods):
-    """`wake()` requests a turn. At most `most` requests are held."""
+    """`wake()` requests a turn. At most `open_max` requests are held."""
 
     cdef:
         Calls calls
         Admission admission
         object wake
-        bint awake
+        bint awake  # a turn has been requested
         vector[vector[Request]] queued  # by method
         unordered_map[uint64_t, Stream] streams
         dict sent  # by token: batches that wait for their reply
         dict replied  # by token: batches that wait for this member's database
         object jobs  # a deque for each user; the first user is next
-        Job large
+        Job large  # the one listing that may exceed LARGE_BYTES
         dict callbacks  # (done, is_wanted)
         uint64_t last_callback
         readonly uint64_t next_token
         readonly uint64_t open_count  # unanswered requests
         readonly uint64_t keep_alives  # received so far
-        uint64_t most
+        uint64_t open_max
         RespHeader head
         kv_buf scratch
 
     def __cinit__(
-        self, Calls calls not None, wake, Admission admission=None, *, cluster, member, most=1 << 20
+        self,
+        Calls calls not None,
+        wake,
+        Admission admission=None,
+        *,
+        cluster,
+        member,
+        open_max=1 << 20,
     ):
         self.calls = calls
         self.admission = Admission() if admission is None else admission
         self.wake = wake
-        self.most = most
+        self.open_max = open_max
         self.head.cluster_id = cluster
         self.head.member_id = member
         self.queued.resize(len(KINDS))
@@ -158,6 +175,32 @@ cdef class LeaseCalls(Methods):
     def __dealloc__(self):
         kv_buf_free(&self.scratch)
 
+    def check(self) -> None:
+        """Asserts invariants 1, 2 and 4 by counting the requests in all queues. For tests."""
+        cdef vector[Request] held
+        cdef Batch batch
+        cdef Job job
+        for queue in self.queued:
+            held.insert(held.end(), queue.begin(), queue.end())
+        for batch in [*self.sent.values(), *self.replied.values()]:
+            held.insert(held.end(), batch.requests.begin(), batch.requests.end())
+        jobs = [job for of_user in self.jobs.values() for job in of_user]
+        for job in jobs:
+            held.push_back(job.request)
+        assert held.size() == self.open_count <= self.open_max
+        assert self.large is None or self.large in jobs, "the large listing has ended"
+        callbacks = []
+        pending = Counter()  # by stream
+        for request in held:
+            if request.callback:
+                callbacks.append(request.callback)
+            else:
+                pending[key_of(request.call)] += 1
+        assert sorted(callbacks) == sorted(self.callbacks)
+        for entry in self.streams:
+            assert entry.second.pending == pending[entry.first]
+            assert entry.second.pending or not entry.second.half_closed, "a stream was not ended"
+
     # --- requests -------------------------------------------------------------------------------
 
     cdef int on_open(self, Call call, int method) except -1:
@@ -168,7 +211,9 @@ cdef class LeaseCalls(Methods):
     cdef int on_message(self, Call call, int method, const uint8_t *p, size_t n) except -1:
         if method == KEEP_ALIVE:
             self.streams[key_of(call)].pending += 1
-        return self.enqueue(Request(call, 0, self.calls.user(call), 0, False), method, p, n)
+        cdef Request request = new_request(self.calls.user(call))
+        request.call = call
+        return self.enqueue(request, method, p, n)
 
     def submit(
         self, int kind, bytes body not None, done, uint32_t user=USER_NODE, is_wanted=None
@@ -182,19 +227,18 @@ cdef class LeaseCalls(Methods):
             return
         self.last_callback += 1
         self.callbacks[self.last_callback] = done, is_wanted
-        self.enqueue(
-            Request(Call(0, 0), self.last_callback, user, 0, False),
-            KINDS.index(kind),
-            body,
-            len(body),
-        )
+        cdef Request request = new_request(user)
+        request.callback = self.last_callback
+        self.enqueue(request, KINDS.index(kind), body, len(body))
 
     cdef int enqueue(self, Request request, int method, const uint8_t *p, size_t n) except -1:
         cdef LeaseReq decoded
         cdef bint is_stream = method == KEEP_ALIVE and not request.callback
         cdef int code = decode_lease(p, n, &decoded)
-        if code or self.open_count >= self.most or is_stream and self.is_full(request):
-            return self.refuse(request, code or CODE_TOO_MANY_REQUESTS)
+        if code:
+            return self.refuse(request, code)
+        if self.open_count >= self.open_max or (is_stream and self.cannot_respond(request)):
+            return self.refuse(request, CODE_TOO_MANY_REQUESTS)
         request.lease = decoded.id
         request.keys = decoded.keys
         self.queued[method].push_back(request)
@@ -247,7 +291,7 @@ cdef class LeaseCalls(Methods):
                 batch.revision = reader.heads.revision
                 self.admission.use_snapshot(reader)
                 if method == KEEP_ALIVE and self.admission.on:
-                    self.check_keep_alives(batch, reader)
+                    self.admit_keep_alives(batch, reader)
                 elif method == LEASES:
                     self.hold_back_lists(batch)
             if batch.requests.empty():
@@ -255,8 +299,8 @@ cdef class LeaseCalls(Methods):
             self.scratch.n = 0
             kv_put_u64(&self.scratch, self.next_token)
             if method != LEASES:
-                for r in batch.requests:
-                    kv_put_u64(&self.scratch, r.lease)
+                for request in batch.requests:
+                    kv_put_u64(&self.scratch, request.lease)
             batch.payload = self.take_scratch()
             self.sent[self.next_token] = batch
             self.next_token += 1
@@ -270,45 +314,54 @@ cdef class LeaseCalls(Methods):
         kv_buf_trim(&self.scratch, SCRATCH_KEEP)
         return data
 
-    cdef int check_keep_alives(self, Batch batch, RangeReader reader) except -1:
+    cdef int admit_keep_alives(self, Batch batch, RangeReader reader) except -1:
         """Leaves the permitted keep-alives in the batch. The others are refused or queued again."""
         cdef vector[Request] requests, served_users
         cdef unordered_map[uint32_t, uint64_t] work  # by user
         cdef uint64_t before, until = work_done() + QUEUE_WORK
         cdef int code
         requests.swap(batch.requests)
-        for r in requests:
+        for request in requests:
             code = GRANTS_UNDECIDED
-            while code == GRANTS_UNDECIDED and work[r.user] < CLIENT_WORK and work_done() < until:
+            while (
+                code == GRANTS_UNDECIDED
+                and work[request.user] < CLIENT_WORK
+                and work_done() < until
+            ):
                 before = work_done()
-                code = self.admission.lease(reader, r.user, r.lease, True)
-                work[r.user] += work_done() - before
+                code = self.admission.lease(reader, request.user, request.lease, write=True)
+                work[request.user] += work_done() - before
             if code == CODE_OK:
-                batch.requests.push_back(r)
+                batch.requests.push_back(request)
             elif code != GRANTS_UNDECIDED:
                 self.open_count -= 1
-                self.refuse(r, code)
-            elif work[r.user]:
-                served_users.push_back(r)
+                self.refuse(request, code)
+            elif work[request.user]:
+                served_users.push_back(request)  # these go last in the next turn
             else:
-                self.queued[KEEP_ALIVE].push_back(r)
-        for r in served_users:
-            self.queued[KEEP_ALIVE].push_back(r)
+                self.queued[KEEP_ALIVE].push_back(request)
+        for request in served_users:
+            self.queued[KEEP_ALIVE].push_back(request)
         return 0 if self.queued[KEEP_ALIVE].empty() else self.request_turn()
 
     cdef int hold_back_lists(self, Batch batch) except -1:
-        """A reply has all ids, so only one is on its way, and each user holds at most one."""
+        """Queues LeaseLeases requests again if they must wait.
+
+        A reply is large, because it has all ids. So only one is requested at a time, and none for
+        a user who has a listing in progress.
+        """
         cdef vector[Request] requests
         cdef Batch other
-        cdef bint is_on_way = False
+        cdef bint is_requested = False
         for other in [*self.sent.values(), *self.replied.values()]:
-            is_on_way |= other.method == LEASES
+            if other.method == LEASES:
+                is_requested = True
         requests.swap(batch.requests)
-        for r in requests:
-            if is_on_way or r.user in self.jobs:
-                self.queued[LEASES].push_back(r)
+        for request in requests:
+            if is_requested or request.user in self.jobs:
+                self.queued[LEASES].push_back(request)
             else:
-                batch.requests.push_back(r)
+                batch.requests.push_back(request)
         return 0
 
     def requests_to_resend(self):
@@ -323,13 +376,13 @@ cdef class LeaseCalls(Methods):
         for batches in (self.sent, self.replied):
             for batch in [batches.pop(token) for token in list(batches) if token < below]:
                 self.open_count -= batch.requests.size()
-                for r in batch.requests:
-                    self.refuse(r, code)
+                for request in batch.requests:
+                    self.refuse(request, code)
 
     def refuse_all(self, int code) -> None:
         """Refuses all requests, including those that have been listed in part."""
         cdef Job job
-        self.take_requests(None, 0)  # this assigns tokens to the queued requests
+        self.take_requests(reader=None, term=0)  # this assigns tokens to the queued requests
         self.give_up(self.next_token, code)
         while self.jobs:
             for job in self.jobs.popitem()[1]:
@@ -343,13 +396,13 @@ cdef class LeaseCalls(Methods):
         cdef Batch batch = self.sent.pop(kv_load_u64(payload), None)
         if batch is None:
             return  # the batch was given up, or sent and answered twice
-        if batch.method == KEEP_ALIVE and n != HEAD_BYTES + 8 * batch.requests.size():
+        if batch.method == KEEP_ALIVE and n != HEAD_BYTES + KEPT_BYTES * batch.requests.size():
             raise DecodeError("the length of KEPT does not match its request")
-        if batch.method == TIME_TO_LIVE and n != HEAD_BYTES + 16 * batch.requests.size():
+        if batch.method == TIME_TO_LIVE and n != HEAD_BYTES + TIMES_BYTES * batch.requests.size():
             raise DecodeError("the length of LEASE_TIMES_OK does not match its request")
         batch.reply = payload
         if batch.method == KEEP_ALIVE:
-            self.answer_batch(batch, None)
+            self.answer_batch(batch, reader=None)
         else:
             self.replied[kv_load_u64(payload)] = batch
 
@@ -392,7 +445,7 @@ cdef class LeaseCalls(Methods):
 
     cdef bint step_job(self, Job job, RangeReader reader) except -1:
         """Runs a slice unless it has to wait. Returns whether the request has been answered."""
-        if self.is_full(job.request):
+        if self.cannot_respond(job.request):
             self.end_job(job, CODE_TOO_MANY_REQUESTS)
             return True
         if job.listing.held_bytes > LARGE_BYTES:
@@ -418,7 +471,7 @@ cdef class LeaseCalls(Methods):
 
     # --- responses ------------------------------------------------------------------------------
 
-    cdef bint is_full(self, Request request) noexcept:
+    cdef bint cannot_respond(self, Request request) noexcept:
         """Whether the client is gone or is not reading its responses."""
         if not request.callback:
             return self.calls.space(request.call) <= 0
@@ -459,6 +512,7 @@ cdef class LeaseCalls(Methods):
 
     cdef int answer_batch(self, Batch batch, RangeReader reader) except -1:
         cdef const uint8_t *p = <const uint8_t *>batch.reply + HEAD_BYTES
+        cdef const uint8_t *times
         cdef size_t i
         cdef Request request
         self.open_count -= batch.requests.size()
@@ -468,18 +522,19 @@ cdef class LeaseCalls(Methods):
                 put_lease_response(
                     self.open_response(request, batch.revision),
                     request.lease,
-                    kv_load_u64(p + 8 * i),
+                    kv_load_u64(p + KEPT_BYTES * i),
                 )
                 self.close_response(request)
             elif batch.method == LEASES:
                 self.add_job(
                     request, IdListing(memoryview(batch.reply)[HEAD_BYTES:], batch.revision)
                 )
-            elif self.is_full(request):
+            elif self.cannot_respond(request):
                 self.refuse(request, CODE_TOO_MANY_REQUESTS)
             else:
+                times = p + TIMES_BYTES * i
                 self.answer_time(
-                    request, reader, kv_load_u64(p + 16 * i), kv_load_u64(p + 16 * i + 8)
+                    request, reader, left=kv_load_u64(times), granted=kv_load_u64(times + 8)
                 )
         return 0
 

@@ -1,9 +1,9 @@
-"""Declarations of lease_listings.pyx."""
+"""Lists the keys of a lease, or all leases. See lease_listings.pyx."""
 
 from libc.stdint cimport int64_t, uint32_t, uint64_t
 
 from kvnode._core.admission.admission cimport Admission
-from kvnode._core.bytes.buf cimport kv_buf
+from kvnode._core.bytes.buf cimport kv_buf, kv_slice
 from kvnode._core.lease.leases cimport Attachment
 from kvnode._core.mvcc.go_sort cimport Sorter
 from kvnode._core.mvcc.ranges cimport RangeReader
@@ -25,12 +25,13 @@ cdef class KeyListing(Listing):
     cdef int64_t lease
     cdef bint is_alive
     cdef Attachment at
-    cdef bint gathered
+    cdef bint gathered  # it has all keys
     cdef kv_buf keys  # see push_key
     cdef kv_buf order  # a u32 offset into `keys` for each
     cdef Sorter sorter
 
     cdef int gather(self, RangeReader reader) except -1
+    cdef bint add_key(self, kv_slice key) noexcept nogil
 
 
 cdef class IdListing(Listing):

@@ -15,13 +15,15 @@ from kvnode._core.lease.leases cimport visit_lease_keys
 from kvnode._core.mvcc.go_sort cimport go_sort
 from kvnode._core.mvcc.records cimport check_memory, must
 from kvnode._core.mvcc.writer cimport next_key, push_key
-from kvnode._core.shared.codes cimport CODE_REQUEST_TOO_LARGE
+from kvnode._core.shared.codes cimport CODE_OK, CODE_REQUEST_TOO_LARGE
 from kvnode._core.shared.work cimport BYTES_PER_WORK, SLICE_WORK, WORK_STEP, count_work, work_done
 
 from kvnode.base.limits import LEASE_KEYS_BYTES_MAX
 
 
 cdef class Listing:
+    """The abstract base class of responses that are built in slices."""
+
     def __dealloc__(self):
         kv_buf_free(&self.out)
 
@@ -30,10 +32,7 @@ cdef class Listing:
 
 
 cdef bint gather_key(void *listing, kv_slice key) noexcept nogil:
-    kv_put_u32(&(<KeyListing> listing).order, (<KeyListing> listing).keys.n)
-    push_key(&(<KeyListing> listing).keys, key)
-    (<KeyListing> listing).gathered = work_done() < (<KeyListing> listing).until
-    return (<KeyListing> listing).gathered
+    return (<KeyListing> listing).add_key(key)
 
 
 cdef inline kv_slice key_at(void *listing, size_t i) noexcept nogil:
@@ -65,10 +64,19 @@ cdef class KeyListing(Listing):
         kv_buf_free(&self.order)
         kv_buf_free(&self.sorter.later)
 
+    cdef bint add_key(self, kv_slice key) noexcept nogil:
+        """Returns False if the slice has ended."""
+        kv_put_u32(&self.order, self.keys.n)
+        push_key(&self.keys, key)
+        if work_done() >= self.until:
+            self.gathered = False
+            return False
+        return True
+
     cdef int gather(self, RangeReader reader) except -1:
         """Gathers the next keys. Returns CODE_*."""
         self.revision = reader.heads.revision
-        self.gathered = True
+        self.gathered = True  # unless add_key ends the slice first
         if self.is_alive:
             must(
                 visit_lease_keys(
@@ -78,20 +86,22 @@ cdef class KeyListing(Listing):
         check_memory(self.keys.err or self.order.err)
         self.at.sub += 1
         self.held_bytes = self.keys.n
-        return CODE_REQUEST_TOO_LARGE if self.held_bytes > LEASE_KEYS_BYTES_MAX else 0
+        return CODE_REQUEST_TOO_LARGE if self.held_bytes > LEASE_KEYS_BYTES_MAX else CODE_OK
 
     cdef bint step(self, Admission admission, RangeReader reader, uint32_t user) except -1:
         cdef void *listing = <void *> self
         cdef kv_slice key
         self.until = work_done() + SLICE_WORK
         if not self.gathered:
-            self.code = admission.lease(reader, user, self.lease, False) or self.gather(reader)
+            self.code = admission.lease(reader, user, self.lease, write=False)
+            if self.code == CODE_OK:
+                self.code = self.gather(reader)
             if self.code:
                 return self.code != GRANTS_UNDECIDED
         cdef size_t count = self.order.n // sizeof(uint32_t)
-        if not (
-            self.gathered and go_sort(&self.sorter, listing, count, key_less, swap_keys, self.until)
-        ):
+        if not self.gathered:
+            return False
+        if not go_sort(&self.sorter, listing, count, key_less, swap_keys, self.until):
             return False
         while self.listed < count:
             if work_done() >= self.until:
@@ -121,7 +131,7 @@ cdef class IdListing(Listing):
             if work_done() >= self.until:
                 return False
             lease = kv_load_u64(&self.ids[8 * self.listed])
-            self.code = admission.lease(reader, user, lease, False)
+            self.code = admission.lease(reader, user, lease, write=False)
             if self.code:
                 return self.code != GRANTS_UNDECIDED
             put_lease_status(&self.out, lease)

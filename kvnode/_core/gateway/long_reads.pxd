@@ -5,16 +5,28 @@ from libc.stdint cimport int64_t, uint8_t, uint32_t, uint64_t
 from libcpp.deque cimport deque
 from libcpp.vector cimport vector
 
-from kvnode._core.bytes.buf cimport kv_buf
+from kvnode._core.bytes.buf cimport kv_buf, kv_slice
 from kvnode._core.codec.kv_messages cimport RangeReq, RespHeader
 from kvnode._core.gateway.responses cimport RequestHandle, ResponseWriter, ResponseWriters
 from kvnode._core.http2.calls cimport Calls
 from kvnode._core.mvcc.ranges cimport RangePosition, RangeReader, RangeState
 from kvnode._core.mvcc.read_only_txn cimport ReadOnlyTxn
 
+cdef enum LongReadMode:
+    LONG_WHOLE = 0
+    LONG_CHUNKED = 1
+    LONG_STREAM = 2
+
+# A read as `read_queue` hands it over. LongReads copies what it points to.
+cdef struct ReadStart:
+    RequestHandle *ref
+    kv_slice body
+    RespHeader *head
+    uint64_t queued_ns
+
 cdef cppclass LongRead:
     RequestHandle ref
-    int mode
+    LongReadMode mode
     bint is_txn  # it uses `txn` instead of `req`, `state` and `saved`
     ReadOnlyTxn txn
     RangeReq req
@@ -43,47 +55,20 @@ cdef class LongReads:
         int64_t stream_bytes
         uint64_t message_bytes_max
         uint64_t whole_bytes_max
-        uint64_t queued_ns  # when the reads that are being handed over were queued
 
     cdef size_t sort_space(self) noexcept nogil
     # Takes over a Range, and its state, after its first slice. `done` is the output of that slice,
     # including the header, and `phase` is the phase that the slice started in.
-    cdef int take(
-        self,
-        const RequestHandle *ref,
-        const uint8_t *body,
-        size_t body_n,
-        RangeState *state,
-        int phase,
-        const RespHeader *head,
-        const uint8_t *done,
-        size_t done_n,
-    ) except -1
-    cdef int start_stream(
-        self,
-        const RequestHandle *ref,
-        const uint8_t *body,
-        size_t body_n,
-        const RespHeader *head,
-        RangeReader reader,
-    ) except -1
-    cdef int start_txn(
-        self,
-        const RequestHandle *ref,
-        const uint8_t *body,
-        size_t body_n,
-        const RespHeader *head,
-        RangeReader reader,
-    ) except -1
+    cdef int take(self, ReadStart start, RangeState *state, int phase, kv_slice done) except -1
+    cdef int start_stream(self, ReadStart start, RangeReader reader) except -1
+    cdef int start_txn(self, ReadStart start, RangeReader reader) except -1
     # Ends a read at its client's request.
     cdef int cancel(
         self, uint32_t writer, uint32_t conn, uint32_t generation, uint32_t id
     ) except -1
 
-    cdef LongRead *new_read(
-        self, const RequestHandle *ref, const uint8_t *body, size_t n, const RespHeader *head
-    ) except NULL
-    cdef bint may_continue(self, ResponseWriter writer, LongRead *read) noexcept
+    cdef LongRead *new_read(self, ReadStart start) except NULL
+    cdef bint claim_space(self, ResponseWriter writer, LongRead *read) noexcept
     cdef void charge(self, LongRead *read) noexcept
     cdef bint step_one(self, RangeReader reader, LongRead *read) except -1
     cdef bint step_whole(self, RangeReader reader, LongRead *read) except -1
@@ -93,7 +78,7 @@ cdef class LongReads:
     cdef bint refuse_large(self, LongRead *read, uint64_t size) except -1
     cdef bint start_message(self, Calls calls, LongRead *read) except -1
     cdef int end(self, LongRead *read, int code) except -1
-    cdef int note(self, LongRead *read, int code, uint64_t now_ns) except -1
+    cdef int note_slow(self, LongRead *read, int code, uint64_t now_ns) except -1
     cdef int drop(self, LongRead *read) except -1
 
 cdef int read_slice(RangeReader reader, RangeState *state, kv_buf *out) noexcept nogil

@@ -23,6 +23,8 @@ Invariants:
      one continues at a time.
 """
 
+from collections import Counter
+
 from libc.string cimport memset
 from libcpp.algorithm cimport rotate
 
@@ -65,14 +67,13 @@ from kvnode._core.shared.work cimport SLICE_WORK, count_work
 from kvnode.base.limits import RESPONSE_BYTES_MAX
 
 cdef enum:
-    LONG_WHOLE = 0
-    LONG_CHUNKED = 1
-    LONG_STREAM = 2
-
     SLICE_BYTES = 262144
     SORT_BYTES_MAX = 268435456  # the memory for the items of all sorted reads together
     TURN_SLICES = 2
     FIRST_KEYS = 10
+    STEP_MESSAGES = 2  # per step, because both passes of a small message take less than a slice
+    READS_PER_WORK = 8  # looking at this many reads is one unit of work
+    RAISED = -100  # distinct from all REC_*: the function has raised an exception
     LARGE_HELD_BYTES = 65536  # a read that holds less is never refused for its memory
 
 
@@ -120,7 +121,7 @@ cdef int size_slice(RangeReader reader, LongRead *read) noexcept:
     return REC_OK if rc == RANGE_MORE and read.state.stopped else rc
 
 
-cdef int send_slice(Calls calls, RangeReader reader, LongRead *read) except -100:
+cdef int send_slice(Calls calls, RangeReader reader, LongRead *read) except RAISED:
     """Runs a slice of the second pass. Returns REC_OK when the message is complete."""
     cdef int rc = read_slice(reader, &read.state, &read.out)
     if rc == RANGE_MORE and read.state.stopped:
@@ -130,7 +131,7 @@ cdef int send_slice(Calls calls, RangeReader reader, LongRead *read) except -100
     return send_chunk(calls, read, rc)
 
 
-cdef int send_chunk(Calls calls, LongRead *read, int rc) except -100:
+cdef int send_chunk(Calls calls, LongRead *read, int rc) except RAISED:
     """Sends the output of a slice that ended with `rc`. Returns `rc`, or a failure."""
     if rc != REC_OK and rc != RANGE_MORE:
         return rc
@@ -148,23 +149,22 @@ cdef int send_chunk(Calls calls, LongRead *read, int rc) except -100:
 cdef int64_t next_keys_max(LongRead *read, int64_t stream_bytes) noexcept:
     """Returns the number of keys for a RangeStream's next message, given the one just sent."""
     # etcd includes the header's revision, more and count in the size.
-    cdef int64_t size = (
-        read.state.size
-        + 5
-        + kv_varint_size(<uint64_t> read.head.revision)
-        + 1
-        + kv_varint_size(<uint64_t> read.keys_max + 1)
-    )
+    cdef int64_t header_bytes = 3 + kv_varint_size(<uint64_t> read.head.revision)
+    cdef int64_t more_bytes = 2
+    cdef int64_t count_bytes = 1 + kv_varint_size(<uint64_t> read.keys_max + 1)
+    cdef int64_t size = read.state.size + header_bytes + more_bytes + count_bytes
     if size < stream_bytes // 2:
         return read.keys_max * 2
-    return max(read.keys_max // 2, 1) if size > stream_bytes * 2 else read.keys_max
+    if size > stream_bytes * 2:
+        return max(read.keys_max // 2, 1)
+    return read.keys_max
 
 
 cdef void start_sizing(LongRead *read, int64_t keys_max) noexcept:
     """Starts the first pass of a RangeStream's next message."""
-    read.keys_max = (
-        min(keys_max, read.state.limit - read.state.emitted) if read.state.limit else keys_max
-    )
+    read.keys_max = keys_max
+    if read.state.limit:
+        read.keys_max = min(keys_max, read.state.limit - read.state.emitted)
     range_save(&read.state, &read.saved)
     read.state.size = 0
     read.state.sizing = True
@@ -190,6 +190,26 @@ cdef class LongReads:
         for read in self.reads:
             long_free(read)
 
+    def check(self) -> None:
+        """Asserts invariant 5, and that the accounts count the same reads. For tests."""
+        cdef bint is_large_listed = False
+        counts = Counter()  # by account
+        in_bytes = Counter()
+        out_bytes = Counter()
+        for read in self.reads:
+            counts[read.ref.account] += 1
+            in_bytes[read.ref.account] += read.held
+            out_bytes[read.ref.account] += read.charged
+            if read.mode == LONG_WHOLE:
+                assert read.charged == <int64_t> read.out.n, "buffered output is not charged"
+            if read == self.large:
+                is_large_listed = True
+        assert is_large_listed or self.large == NULL, "the large read has ended"
+        for account in self.writers.accounts.table:
+            assert account.long_reads == counts[account.number]
+            assert account.in_bytes >= in_bytes[account.number]
+            assert account.out_bytes >= out_bytes[account.number]
+
     def lowest(self) -> int:
         """Returns the lowest revision being read, or 0 if there is none."""
         cdef int64_t revision, lowest = 0
@@ -201,7 +221,7 @@ cdef class LongReads:
     cdef size_t sort_space(self) noexcept nogil:
         """Returns the bytes left for a sorted read: at least 1, because 0 means unlimited."""
         cdef size_t used = 0
-        count_work(self.reads.size() // 8)
+        count_work(self.reads.size() // READS_PER_WORK)
         for read in self.reads:
             used += (read.state.items_cap + read.txn.range.items_cap) * sizeof(read.state.items[0])
         cdef size_t allowed = min(<int64_t> SORT_BYTES_MAX, self.writers.accounts.all_max)
@@ -209,56 +229,38 @@ cdef class LongReads:
 
     # --- starting -------------------------------------------------------------------------------
 
-    cdef LongRead *new_read(
-        self, const RequestHandle *ref, const uint8_t *body, size_t n, const RespHeader *head
-    ) except NULL:
+    cdef LongRead *new_read(self, ReadStart start) except NULL:
         cdef LongRead *read = new LongRead()
-        read.body.assign(body, body + n)
-        read.ref = ref[0]
-        read.head = head[0]
-        read.queued_ns = self.queued_ns
+        read.body.assign(start.body.p, start.body.p + start.body.n)
+        read.ref = start.ref[0]
+        read.head = start.head[0]
+        read.queued_ns = start.queued_ns
         read.started_ns = meter_now_ns()
-        self.writers.accounts.count_long(ref, 1)
+        self.writers.accounts.start_long_read(start.ref)
         return read
 
-    cdef int take(
-        self,
-        const RequestHandle *ref,
-        const uint8_t *body,
-        size_t body_n,
-        RangeState *state,
-        int phase,
-        const RespHeader *head,
-        const uint8_t *done,
-        size_t done_n,
-    ) except -1:
-        cdef LongRead *read = self.new_read(ref, body, body_n, head)
-        decode_range(read.body.data(), body_n, &read.req)
+    cdef int take(self, ReadStart start, RangeState *state, int phase, kv_slice done) except -1:
+        cdef LongRead *read = self.new_read(start)
+        decode_range(read.body.data(), read.body.size(), &read.req)
         read.state = state[0]
         read.state.req = &read.req
         memset(state, 0, sizeof(RangeState))
         read.head.revision = read.state.head_revision
-        if self.writers.of(ref).calls is not None and not read.req.count_only:
+        if self.writers.of(start.ref).calls is not None and not read.req.count_only:
             read.mode = LONG_CHUNKED
             read.saved.phase = phase
             read.state.sizing = True
-            read.state.size = done_n
+            read.state.size = done.n
         else:
-            kv_put_bytes(&read.out, done, done_n)
+            read.mode = LONG_WHOLE
+            kv_put_bytes(&read.out, done.p, done.n)
         self.charge(read)
         self.reads.push_back(read)
         return 0
 
-    cdef int start_stream(
-        self,
-        const RequestHandle *ref,
-        const uint8_t *body,
-        size_t body_n,
-        const RespHeader *head,
-        RangeReader reader,
-    ) except -1:
-        cdef LongRead *read = self.new_read(ref, body, body_n, head)
-        decode_range(read.body.data(), body_n, &read.req)
+    cdef int start_stream(self, ReadStart start, RangeReader reader) except -1:
+        cdef LongRead *read = self.new_read(start)
+        decode_range(read.body.data(), read.body.size(), &read.req)
         cdef int code = range_init(
             &read.state,
             &read.req,
@@ -276,18 +278,13 @@ cdef class LongReads:
             self.reads.push_back(read)
         return 0
 
-    cdef int start_txn(
-        self,
-        const RequestHandle *ref,
-        const uint8_t *body,
-        size_t body_n,
-        const RespHeader *head,
-        RangeReader reader,
-    ) except -1:
-        cdef LongRead *read = self.new_read(ref, body, body_n, head)
+    cdef int start_txn(self, ReadStart start, RangeReader reader) except -1:
+        cdef LongRead *read = self.new_read(start)
         read.is_txn = True
-        read.mode = LONG_WHOLE if self.writers.of(ref).calls is None else LONG_CHUNKED
-        cdef int rc = read_txn_init(&read.txn, reader, kv_slice(read.body.data(), body_n), head)
+        read.mode = LONG_WHOLE if self.writers.of(start.ref).calls is None else LONG_CHUNKED
+        cdef int rc = read_txn_init(
+            &read.txn, reader, kv_slice(read.body.data(), read.body.size()), start.head
+        )
         if rc != REC_OK:
             return self.end(read, read_code(rc))
         if not self.step_one(reader, read):
@@ -311,23 +308,24 @@ cdef class LongReads:
             self.reads.pop_front()
             writer = self.writers.of(&read.ref)
             if not writer.alive(&read.ref):
-                self.note(read, CODE_CANCELLED, meter_now_ns())
+                self.note_slow(read, CODE_CANCELLED, meter_now_ns())
                 self.drop(read)
                 continue
-            if slices < TURN_SLICES and self.may_continue(writer, read):
+            if slices < TURN_SLICES and self.claim_space(writer, read):
                 slices += 1
                 if self.step_one(reader, read):
                     continue
                 served = kept + 1
-            ready = self.may_continue(writer, read) or ready
+            if self.claim_space(writer, read):
+                ready = True
             self.reads.push_back(read)
             kept += 1
         # The reads that got a slice come last in the next turn.
         rotate(self.reads.begin(), self.reads.begin() + served, self.reads.end())
         return ready
 
-    cdef bint may_continue(self, ResponseWriter writer, LongRead *read) noexcept:
-        """Whether there is space for the output of another slice."""
+    cdef bint claim_space(self, ResponseWriter writer, LongRead *read) noexcept:
+        """Returns whether there is space for another slice. The read may become the `large` one."""
         cdef MemoryAccounts accounts = self.writers.accounts
         if read.is_txn and not read.txn.measured:
             return True
@@ -335,7 +333,7 @@ cdef class LongReads:
             return read.state.sizing or writer.calls.space(call_of(&read.ref)) > 0
         if not accounts.full(accounts.of(&read.ref)):
             return True
-        if self.large == NULL and not accounts.crowded(1):
+        if self.large == NULL and not accounts.crowded(parts=1):
             self.large = read
         return self.large == read
 
@@ -358,8 +356,7 @@ cdef class LongReads:
         read.state.items_bytes_max = self.sort_space()
         if read.mode == LONG_WHOLE:
             return self.step_whole(reader, read)
-        # Both passes of a small message take less than a slice.
-        for _ in range(2):
+        for _ in range(<int> STEP_MESSAGES):
             if read.state.sizing:
                 rc = size_slice(reader, read)
                 self.charge(read)  # the second pass needs no more memory than this
@@ -415,8 +412,7 @@ cdef class LongReads:
 
     cdef int txn_slice(self, RangeReader reader, LongRead *read) noexcept:
         read.txn.sort_bytes_max = self.sort_space()
-        cdef int rc = read_txn_step(&read.txn, reader, SLICE_WORK, SLICE_BYTES, &read.out)
-        return rc
+        return read_txn_step(&read.txn, reader, SLICE_WORK, SLICE_BYTES, &read.out)
 
     cdef bint end_slice(self, LongRead *read, int rc) except -1:
         """Ends the read unless `rc` is RANGE_MORE. Returns whether it has ended."""
@@ -443,7 +439,7 @@ cdef class LongReads:
             )
         else:
             return False
-        self.note(read, CODE_REQUEST_TOO_LARGE, meter_now_ns())
+        self.note_slow(read, CODE_REQUEST_TOO_LARGE, meter_now_ns())
         self.drop(read)
         return True
 
@@ -453,7 +449,7 @@ cdef class LongReads:
         kv_buf_clear(&read.out)
         if read.mode == LONG_STREAM:
             if read.last:
-                inner += 2 + header_size(&read.head)
+                inner += 2 + header_size(&read.head)  # with its tag and length
             kv_put_varint(&read.out, TAG_RANGE_STREAM_RESPONSE_RANGE_RESPONSE)
             kv_put_varint(&read.out, inner)
         read.left = read.out.n + inner
@@ -483,7 +479,7 @@ cdef class LongReads:
     ) except -1:
         cdef size_t i
         cdef LongRead *read
-        count_work(self.reads.size() // 8)
+        count_work(self.reads.size() // READS_PER_WORK)
         for i in range(self.reads.size()):
             read = self.reads[i]
             if (
@@ -499,7 +495,7 @@ cdef class LongReads:
     cdef int end(self, LongRead *read, int code) except -1:
         cdef ResponseWriter writer = self.writers.of(&read.ref)
         cdef uint64_t now = meter_now_ns()
-        self.note(read, code, now)
+        self.note_slow(read, code, now)
         if read.mode != LONG_WHOLE:
             writer.calls.finish_code(call_of(&read.ref), code)
         elif code == CODE_OK:
@@ -507,12 +503,12 @@ cdef class LongReads:
         else:
             writer.refuse(&read.ref, code)
         if read.is_txn:
-            meter_response(KIND_TXN, code != CODE_OK, now - read.queued_ns, 1)
+            meter_response(KIND_TXN, failed=code != CODE_OK, ns=now - read.queued_ns, times=1)
         elif read.mode != LONG_WHOLE:
             meter_long_range(code, now - read.started_ns)
         return self.drop(read)
 
-    cdef int note(self, LongRead *read, int code, uint64_t now_ns) except -1:
+    cdef int note_slow(self, LongRead *read, int code, uint64_t now_ns) except -1:
         """Reports a read that has ended, if it was slow."""
         if self.writers.slow.wants(&read.ref, now_ns):
             self.writers.slow.note(
@@ -532,6 +528,6 @@ cdef class LongReads:
         self.writers.accounts.count_in(self.writers.accounts.of(&read.ref), -read.held)
         if self.large == read:
             self.large = NULL
-        self.writers.accounts.count_long(&read.ref, -1)
+        self.writers.accounts.end_long_read(&read.ref)
         long_free(read)
         return 0

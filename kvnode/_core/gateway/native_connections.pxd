@@ -14,7 +14,7 @@ from kvnode._core.net.zmq_functions cimport Zmq, zmq_msg
 cdef cppclass Conn:
     uint32_t number
     uint32_t generation
-    uint32_t rid  # its ZeroMQ routing id
+    uint32_t routing_id  # ZeroMQ's
     bint used
     bint accepted  # its HELLO was accepted
     bint blocked  # the socket did not accept its responses; each turn retries
@@ -50,11 +50,11 @@ cdef inline int64_t event_cost(uint32_t size) noexcept:
 
 cdef class NativeConnections(ResponseWriter):
     cdef:
-        Zmq z
+        Zmq zmq
         void *sock
         vector[Conn *] conns
         vector[Conn *] unused
-        unordered_map[uint32_t, Conn *] by_rid
+        unordered_map[uint32_t, Conn *] by_routing_id
         vector[Conn *] active  # connections with responses in `out` or in libzmq
         NativeSockets sockets
         list socket_of  # the NativeSocket of each connection, by number
@@ -66,6 +66,9 @@ cdef class NativeConnections(ResponseWriter):
         vector[uint64_t] ended  # keys of connections that closed with open streams
         size_t open_at  # where the open response starts in `out`
 
+    # Starts a pass over the socket's input. Its time applies until the next one.
+    cdef inline void start_reading(self, uint64_t now_us) noexcept:
+        self.now_us = now_us
     cdef Conn *conn_of(self, zmq_msg *ident, zmq_msg *body) except? NULL
     cdef Conn *find(self, uint32_t number, uint32_t generation) noexcept
     cdef bint charge(self, Conn *conn) noexcept
@@ -73,7 +76,7 @@ cdef class NativeConnections(ResponseWriter):
         self, Conn *conn, uint32_t id, int code, int state, size_t n
     ) except NULL
     cdef int64_t stream_space(self, Conn *conn) noexcept
-    cdef bint send_frame(self, zmq_msg *m, int flags) noexcept
+    cdef bint send_frame(self, zmq_msg *message, int flags) noexcept
     cdef bint send_ident(self, Conn *conn) noexcept
     cdef bint send_counted(
         self, Conn *conn, int op, uint32_t count, const uint8_t *p, size_t n

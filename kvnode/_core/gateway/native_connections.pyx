@@ -26,6 +26,7 @@ from libc.stdint cimport uintptr_t
 from libc.stdlib cimport free, malloc
 from libc.string cimport memcpy
 
+from kvnode._core.admission.memory_accounts cimport NODE_ACCOUNT
 from kvnode._core.bytes.buf cimport (
     kv_buf_free,
     kv_buf_grow,
@@ -53,7 +54,7 @@ from kvnode._core.codec.native cimport (
     write_header,
 )
 from kvnode._core.net.zmq_functions cimport ZMQ_DONTWAIT_, ZMQ_SNDMORE_, ZMQ_SRCFD_, zmq_load
-from kvnode._core.shared.codes cimport CODE_APPLIED, CODE_OK, CODE_TIMEOUT
+from kvnode._core.shared.codes cimport CODE_APPLIED, CODE_OK, CODE_TIMEOUT, USER_NOBODY
 
 from kvnode._core.shared import metrics
 from kvnode.base.connections.authors import author_of
@@ -75,10 +76,16 @@ cdef enum:
     QUEUED_MAX = 1572864  # bytes in libzmq per connection; less than the high-water mark
     FAULTS_MAX = 100  # a client is disconnected after this many errors
     OUT_LIMITS = 4  # one long read may exceed the client's limit by this factor
+    IDENT_BYTES = 5  # a zero byte and the routing id
 
+# Precedes the data of a message that libzmq holds, and says where it is counted.
 cdef struct Sent:
     int64_t *queued
     int64_t n
+
+
+cdef inline int64_t queued_bytes(Conn *conn) noexcept:
+    return kv_count(&conn.queued, 0)
 
 
 cdef void free_data(void *data, void *hint) noexcept nogil:
@@ -92,12 +99,12 @@ cdef bint allocate_counted(
 ) noexcept:
     """Creates a message for a header and n bytes. Returns False if there is no memory."""
     if n < COUNTED_BYTES:
-        return connections.z.init_size(message, HEADER_BYTES + n) == 0
+        return connections.zmq.init_size(message, HEADER_BYTES + n) == 0
     cdef Sent *sent = <Sent *> malloc(sizeof(Sent) + HEADER_BYTES + n)
     if sent == NULL:
         return False
     sent[0] = Sent(&conn.queued, HEADER_BYTES + n)
-    if connections.z.init_data(message, sent + 1, sent.n, free_data, sent) < 0:
+    if connections.zmq.init_data(message, sent + 1, sent.n, free_data, sent) < 0:
         free(sent)
         return False
     kv_count(&conn.queued, sent.n)
@@ -116,7 +123,7 @@ cdef class NativeConnections(ResponseWriter):
     of a bound ROUTER socket (pyzmq's `underlying`)."""
 
     def __cinit__(self, functions, uintptr_t socket, NativeSockets sockets not None):
-        zmq_load(&self.z, functions)
+        zmq_load(&self.zmq, functions)
         self.sock = <void *> socket
         self.sockets = sockets
         self.socket_of = []
@@ -130,18 +137,38 @@ cdef class NativeConnections(ResponseWriter):
             free_buffers(conn)
             del conn
 
+    def check(self) -> None:
+        """Asserts invariants 1 and 3, and that the lists match the connections. For tests."""
+        cdef Conn *conn
+        unused = {conn.number for conn in self.unused}
+        active = {conn.number for conn in self.active}
+        assert self.by_routing_id.size() + self.unused.size() == self.conns.size()
+        for conn in self.conns:
+            assert conn.used == (conn.number not in unused)
+            assert conn.active == (conn.number in active)
+            if not conn.used:
+                assert conn.streams == conn.long_in.n == conn.long_out.n == 0
+                continue
+            assert self.by_routing_id.at(conn.routing_id) == conn
+            assert (<Holder> self.holder_of[conn.number]).account == conn.account
+            assert conn.inflight <= conn.credit
+            assert 0 <= conn.charged <= conn.account.out_bytes
+            assert conn.long_sent <= conn.long_out.n
+            if conn.responses or conn.long_out.n:
+                assert conn.active, "no flush will send these responses"
+
     cdef Conn *conn_of(self, zmq_msg *ident, zmq_msg *body) except? NULL:
         """Returns the connection of a message, creating it if necessary.
 
         Returns NULL instead of creating one for a client that is gone.
         """
         cdef Conn *conn
-        assert self.z.size(ident) == 5
-        cdef uint32_t rid = kv_load_u32(<const uint8_t *> self.z.data(ident) + 1)
-        if self.by_rid.count(rid):
-            return self.by_rid[rid]
+        assert self.zmq.size(ident) == IDENT_BYTES  # invariant 4
+        cdef uint32_t routing_id = kv_load_u32(<const uint8_t *> self.zmq.data(ident) + 1)
+        if self.by_routing_id.count(routing_id):
+            return self.by_routing_id[routing_id]
         self.sockets.poll()
-        cdef NativeSocket socket = self.sockets.open.get(self.z.get(body, ZMQ_SRCFD_))
+        cdef NativeSocket socket = self.sockets.open.get(self.zmq.get(body, ZMQ_SRCFD_))
         if socket is None or socket.ended:
             return NULL
         if self.unused.empty():
@@ -162,11 +189,11 @@ cdef class NativeConnections(ResponseWriter):
         self.socket_of[conn.number] = socket
         conn.account = holder.account
         conn.charged = 0
-        conn.rid = rid
+        conn.routing_id = routing_id
         conn.generation += 1
         conn.inflight = 0
         conn.responses = 0
-        self.by_rid[rid] = conn
+        self.by_routing_id[routing_id] = conn
         return conn
 
     cdef Conn *find(self, uint32_t number, uint32_t generation) noexcept:
@@ -180,7 +207,7 @@ cdef class NativeConnections(ResponseWriter):
 
     cdef bint charge(self, Conn *conn) noexcept:
         """Charges the unsent responses to the account. Returns whether libzmq holds any."""
-        cdef int64_t queued = kv_count(&conn.queued, 0)
+        cdef int64_t queued = queued_bytes(conn)
         cdef int64_t unsent = <int64_t> (conn.out.n + conn.long_out.n) + queued
         self.accounts.count_out(conn.account, unsent - conn.charged)
         conn.charged = unsent
@@ -226,26 +253,33 @@ cdef class NativeConnections(ResponseWriter):
     cdef int64_t stream_space(self, Conn *conn) noexcept:
         """Returns the bytes that the connection's streams may send now. If <= 0, they must wait."""
         cdef int64_t unsent = conn.out.n + conn.long_out.n - conn.long_sent
-        return STREAMS_BYTES - unsent - kv_count(&conn.queued, 0)
+        return STREAMS_BYTES - unsent - queued_bytes(conn)
 
     def respond_to_request(
         self,
         uint32_t number,
         uint32_t generation,
-        uint32_t rid,
+        uint32_t request_id,
         uint32_t size,
         int code,
         bytes body=b"",
     ) -> None:
         """Answers a request that `take_events` returned."""
-        cdef RequestHandle ref = self.handle(number, generation, rid, size, 0, 0)
+        cdef RequestHandle ref = self.handle(
+            conn=number,
+            generation=generation,
+            id=request_id,
+            size=size,
+            account=NODE_ACCOUNT,
+            user=USER_NOBODY,
+        )
         if self.alive(&ref):
             self.holder_of[number].add(-event_cost(size))
         self.respond(&ref, code, STATE_REFUSED if code else STATE_EXECUTED, body, len(body))
 
     cdef kv_buf *open_response(self, const RequestHandle *ref) except NULL:
         cdef Conn *conn = self.conns[ref.conn]
-        self.add_response(conn, ref.id, 0, 0, 0)
+        self.add_response(conn, ref.id, CODE_OK, RESPONSE_EXECUTED, n=0)
         self.open_at = conn.out.n - RESPONSE_BYTES
         return &conn.out
 
@@ -254,7 +288,9 @@ cdef class NativeConnections(ResponseWriter):
         cdef size_t body_at = self.open_at + RESPONSE_BYTES
         if code:
             conn.out.n = body_at
-        write_response(conn.out.p + self.open_at, ref.id, code, 0, conn.out.n - body_at)
+        write_response(
+            conn.out.p + self.open_at, ref.id, code, RESPONSE_EXECUTED, conn.out.n - body_at
+        )
         conn.inflight -= ref.size
         if conn.out.n >= CHARGE_BYTES:
             self.charge(conn)
@@ -270,31 +306,37 @@ cdef class NativeConnections(ResponseWriter):
         for libzmq to send earlier responses, which it does not report."""
         cdef vector[Conn *] todo
         cdef bint retry = False
+        cdef bint is_queued
         todo.swap(self.active)
         for conn in todo:
             if conn.used and (conn.responses or conn.long_out.n):
                 if not conn.blocked:
                     conn.blocked_us = self.now_us
                 conn.blocked = not self.send_responses(conn)
-            conn.active = conn.used and (self.charge(conn) or conn.blocked)
+            if not conn.used:
+                conn.active = False
+                continue
+            is_queued = self.charge(conn)
+            conn.active = is_queued or conn.blocked
             if conn.active:
                 self.active.push_back(conn)
-                retry = retry or conn.blocked or not conn.account.waiting.empty()
+                if conn.blocked or not conn.account.waiting.empty():
+                    retry = True
         return retry
 
     cdef bint send_frame(self, zmq_msg *message, int flags) noexcept:
-        if self.z.send(message, self.sock, ZMQ_DONTWAIT_ | flags) < 0:
-            self.z.close(message)
+        if self.zmq.send(message, self.sock, ZMQ_DONTWAIT_ | flags) < 0:
+            self.zmq.close(message)
             return False
         return True
 
     cdef bint send_ident(self, Conn *conn) noexcept:
         cdef zmq_msg message
         self.sends += 1
-        self.z.init_size(&message, 5)  # so short a message allocates nothing
-        cdef uint8_t *dst = <uint8_t *> self.z.data(&message)
+        self.zmq.init_size(&message, IDENT_BYTES)  # so short a message allocates nothing
+        cdef uint8_t *dst = <uint8_t *> self.zmq.data(&message)
         dst[0] = 0
-        kv_store_u32(dst + 1, conn.rid)
+        kv_store_u32(dst + 1, conn.routing_id)
         return self.send_frame(&message, ZMQ_SNDMORE_)
 
     cdef bint send_counted(
@@ -303,17 +345,17 @@ cdef class NativeConnections(ResponseWriter):
         """Sends a header and a copy of n bytes, which count in `queued` while libzmq holds them.
         Returns False if the socket is full, there is no memory, or the client is gone."""
         cdef zmq_msg message
-        if kv_count(&conn.queued, 0) > QUEUED_MAX or not allocate_counted(self, conn, &message, n):
+        if queued_bytes(conn) > QUEUED_MAX or not allocate_counted(self, conn, &message, n):
             return False
         if not self.send_ident(conn):
-            is_gone = self.z.err() != EAGAIN
-            self.z.close(&message)
+            is_gone = self.zmq.err() != EAGAIN
+            self.zmq.close(&message)
             if is_gone:
                 self.drop(conn)
             return False
-        memcpy(write_header(<uint8_t *> self.z.data(&message), op, count), p, n)
+        memcpy(write_header(<uint8_t *> self.zmq.data(&message), op, count), p, n)
         conn.blocked_us = self.now_us
-        if not self.send_frame(&message, 0):
+        if not self.send_frame(&message, flags=0):
             self.drop(conn)
         return conn.used
 
@@ -322,9 +364,8 @@ cdef class NativeConnections(ResponseWriter):
         cdef size_t n
         while conn.long_sent < conn.long_out.n:
             n = min(conn.long_out.n - conn.long_sent, <size_t> PIECE_BYTES)
-            if not self.send_counted(
-                conn, OP_PIECE, conn.long_out.n, conn.long_out.p + conn.long_sent, n
-            ):
+            piece = conn.long_out.p + conn.long_sent
+            if not self.send_counted(conn, OP_PIECE, conn.long_out.n, piece, n):
                 return False
             conn.long_sent += n
         kv_buf_free(&conn.long_out)
@@ -361,14 +402,14 @@ cdef class NativeConnections(ResponseWriter):
         """Sends a message without items at once. It is lost if the socket is full or there is no
         memory. Returns False if the client is gone."""
         cdef zmq_msg message
-        if self.z.init_size(&message, HEADER_BYTES + len(body)) < 0:
+        if self.zmq.init_size(&message, HEADER_BYTES + len(body)) < 0:
             return True
         if not self.send_ident(conn):
-            is_full = self.z.err() == EAGAIN
-            self.z.close(&message)
+            is_full = self.zmq.err() == EAGAIN
+            self.zmq.close(&message)
             return is_full
-        memcpy(write_header(<uint8_t *> self.z.data(&message), op, 0), <char *> body, len(body))
-        return self.send_frame(&message, 0)
+        memcpy(write_header(<uint8_t *> self.zmq.data(&message), op, 0), <char *> body, len(body))
+        return self.send_frame(&message, flags=0)
 
     # --- connections ----------------------------------------------------------------------------
 
@@ -391,7 +432,7 @@ cdef class NativeConnections(ResponseWriter):
             conn.session = session
             conn.user = user
             self.login_of[number] = login
-            self.holder_of[number].author = author_of(peer)
+            self.holder_of[number].set_author(author_of(peer))
             self.holder_of[number].set_peer(peer)
             conn.credit = credit
             self.send_plain(conn, OP_HELLO_OK, body)
@@ -407,7 +448,7 @@ cdef class NativeConnections(ResponseWriter):
         # A closed connection's last messages carry a descriptor that may have a new owner. So a
         # fault counts only if the ROUTER still knows the sender.
         if self.drop_with_error(conn, code, text):
-            socket.faults += 1
+            socket.count_fault()
         if socket.faults > FAULTS_MAX and not socket.ended:
             metrics.CLIENTS_ENDED.add()
             socket.end()
@@ -426,7 +467,7 @@ cdef class NativeConnections(ResponseWriter):
         if not conn.used:
             return
         conn.used = False
-        self.by_rid.erase(conn.rid)
+        self.by_routing_id.erase(conn.routing_id)
         self.unused.push_back(conn)
         free_buffers(conn)
         if conn.streams:
@@ -435,7 +476,7 @@ cdef class NativeConnections(ResponseWriter):
         self.accounts.count_out(conn.account, -conn.charged)
         self.holder_of[conn.number].close()
         cdef NativeSocket socket = self.socket_of[conn.number]
-        if kv_count(&conn.queued, 0) > STREAMS_BYTES and not socket.ended:
+        if queued_bytes(conn) > STREAMS_BYTES and not socket.ended:
             socket.end()  # no account is left to charge for these bytes
             if socket.fd >= 0:
                 metrics.CLIENTS_ENDED.add()
@@ -463,7 +504,7 @@ cdef class NativeConnections(ResponseWriter):
     def expire(self, uint64_t now_us) -> int:
         """Closes connections that have lost their socket, have no HELLO after HELLO_MS, or have
         been silent or blocked for SILENT_MS. Returns how many."""
-        cdef size_t before = self.by_rid.size()
+        cdef size_t before = self.by_routing_id.size()
         cdef uint64_t timeout_us
         for conn in self.conns:
             timeout_us = 1000 * (SILENT_MS if conn.accepted else HELLO_MS)
@@ -474,14 +515,11 @@ cdef class NativeConnections(ResponseWriter):
                 self.disconnect(conn)
             elif conn.used and not conn.inflight and now_us > conn.seen_us + timeout_us:
                 # Without the error, a client that only reads a stream would never notice.
-                self.drop_with_error(
-                    conn,
-                    CODE_TIMEOUT,
-                    b"silent for too long"
-                    if conn.accepted
-                    else b"no HELLO could be accepted in time",
-                )
-        return before - self.by_rid.size()
+                if conn.accepted:
+                    self.drop_with_error(conn, CODE_TIMEOUT, b"silent for too long")
+                else:
+                    self.drop_with_error(conn, CODE_TIMEOUT, b"no HELLO could be accepted in time")
+        return before - self.by_routing_id.size()
 
     def leave(self) -> None:
         """Notifies all clients that this gateway is about to exit."""
@@ -492,7 +530,7 @@ cdef class NativeConnections(ResponseWriter):
     @property
     def connections(self) -> int:
         """The number of open connections."""
-        return self.by_rid.size()
+        return self.by_routing_id.size()
 
     def take_events(self) -> list:
         """Returns and clears the events that Python handles: hello and request."""

@@ -64,6 +64,18 @@ cdef enum:
     CHEAP_BYTES = 1024  # a client with less may resend it, whatever the others have open
 
 
+cdef inline bint is_too_large(int opcode, size_t body_bytes) noexcept:
+    if opcode == OP_HELLO:
+        return body_bytes > PIECE_BYTES
+    return opcode == OP_PING and body_bytes > PING_BYTES
+
+
+cdef inline bint is_truncated(int opcode, size_t body_bytes) noexcept:
+    if opcode == OP_CANCEL:
+        return body_bytes < 4  # u32 id
+    return opcode == OP_TAKEN and body_bytes < 8  # u32 id, u32 bytes
+
+
 cdef class Backlog:
     """The rest of a REQUESTS message, and the messages that have arrived after it.
 
@@ -72,10 +84,39 @@ cdef class Backlog:
     """
 
     cdef Header header  # its `count` is the number of items left
-    cdef bytes items
-    cdef size_t at
-    cdef object later
+    cdef bytes items  # None once all have been taken
+    cdef size_t at  # of the next item
+    cdef object later  # a deque of whole messages
     cdef Holder holder
+
+    cdef int start(self, Holder holder, Header header, bytes items) except -1:
+        self.holder = holder
+        self.header = header
+        self.items = items
+        self.later = deque()
+        holder.add(len(items))
+        return 0
+
+    cdef int drop_items(self) except -1:
+        self.holder.add(-len(self.items))
+        self.items = None
+        return 0
+
+    cdef int push_message(self, bytes message) except -1:
+        self.later.append(message)
+        self.holder.add(MESSAGE_BYTES + len(message))
+        return 0
+
+    cdef bytes pop_message(self):
+        message = self.later.popleft()
+        self.holder.add(-MESSAGE_BYTES - len(message))
+        return message
+
+    cdef int take_over(self, Backlog earlier) except -1:
+        """Takes the messages of the backlog that this one replaces."""
+        self.later = earlier.later
+        self.holder.add(earlier.holder.size)
+        return 0
 
 
 cdef class NativeRequests:
@@ -89,7 +130,7 @@ cdef class NativeRequests:
         NativeConnections conns
         Proposer proposer
         NativeStreams streams
-        uint64_t max_request
+        uint64_t max_request_bytes
         object leader, is_moving
         dict backlogs  # by key_of; the first is next
 
@@ -106,7 +147,7 @@ cdef class NativeRequests:
         self.conns = conns
         self.streams = streams
         self.proposer = proposer
-        self.max_request = max_request_bytes
+        self.max_request_bytes = max_request_bytes
         self.leader = leader
         self.is_moving = is_moving
         self.backlogs = {}
@@ -118,14 +159,14 @@ cdef class NativeRequests:
         """
         if size < CHEAP_BYTES or not self.leader():
             return False
-        return size >= COSTLY_BYTES or (
-            self.proposer.held_bytes() >= COSTLY_BYTES and self.is_moving()
-        )
+        if size >= COSTLY_BYTES:
+            return True
+        return self.proposer.held_bytes() >= COSTLY_BYTES and self.is_moving()
 
     def reassure_writers(self) -> None:
         """Sends RECEIVING to the clients that should wait, whether their requests are read or not.
 
-        Call it while no PING is read. They would take the silence for a dead member, and resend.
+        Call it while no PING is read. Otherwise the clients would assume a dead member, and resend.
         """
         cdef NativeConnections connections = self.conns
         cdef NativeSocket sock
@@ -139,8 +180,8 @@ cdef class NativeRequests:
                 if self.should_wait(<int64_t> (conn.inflight + conn.long_in.n) + unread):
                     connections.send_plain(conn, OP_RECEIVING, b"")
 
-    def drain(self, uint64_t now_us, int most=4096, int64_t pending_max=INT64_MAX) -> int:
-        """Processes up to `most` messages, or a share of the work, and returns their number.
+    def drain(self, uint64_t now_us, int count_max=4096, int64_t pending_max=INT64_MAX) -> int:
+        """Processes up to `count_max` messages, or a share of the work, and returns their number.
 
         Afterwards the requests are in the proposer, the read queue or `conns.take_events()`. A
         client that would have more than `pending_max` unanswered bytes is disconnected instead.
@@ -151,23 +192,23 @@ cdef class NativeRequests:
         cdef int64_t size, total = 0
         cdef bint more
         cdef Conn *conn
-        connections.now_us = now_us
+        connections.start_reading(now_us)
         if self.backlogs:
             count += 1
             self.serve_backlog(next(iter(self.backlogs)), pending_max)
         cdef uint64_t until = work_done() + QUEUE_WORK
-        connections.z.init(&ident)
-        connections.z.init(&body)
-        connections.z.init(&extra)
-        while count < most and total < DRAIN_BYTES and work_done() < until:
-            if connections.z.recv(&ident, connections.sock, ZMQ_DONTWAIT_) < 0:
-                connections.sockets.emptied = True
+        connections.zmq.init(&ident)
+        connections.zmq.init(&body)
+        connections.zmq.init(&extra)
+        while count < count_max and total < DRAIN_BYTES and work_done() < until:
+            if connections.zmq.recv(&ident, connections.sock, ZMQ_DONTWAIT_) < 0:
+                connections.sockets.on_router_empty()
                 break
             size = self.next_frame(&body)
-            more = connections.z.more(&body)
+            more = connections.zmq.more(&body)
             while more:  # the protocol allows only one frame
                 size += self.next_frame(&extra)
-                more = connections.z.more(&extra)
+                more = connections.zmq.more(&extra)
             count += 1
             total += size
             conn = connections.conn_of(&ident, &body)
@@ -180,9 +221,9 @@ cdef class NativeRequests:
                 except Exception as error:
                     connection_errors.report(error)
                     connections.disconnect(conn)
-        connections.z.close(&ident)
-        connections.z.close(&body)
-        connections.z.close(&extra)
+        connections.zmq.close(&ident)
+        connections.zmq.close(&body)
+        connections.zmq.close(&extra)
         return count
 
     cdef int serve_backlog(self, uint64_t key, int64_t pending_max) except -1:
@@ -211,24 +252,16 @@ cdef class NativeRequests:
         """Handles part of a backlog that was taken from `backlogs`, and puts the rest back."""
         cdef uint64_t until = work_done() + QUEUE_WORK
         cdef bytes message
-        cdef Backlog successor
-        cdef Holder holder = backlog.holder
-        if backlog.items is not None:
-            if not self.take_items(
-                conn, &backlog.header, backlog.items, len(backlog.items), &backlog.at
-            ):
-                holder.add(-len(backlog.items))
-                backlog.items = None
+        cdef bytes items = backlog.items
+        if items is not None:
+            if not self.take_items(conn, &backlog.header, items, len(items), &backlog.at):
+                backlog.drop_items()
         while conn.used and backlog.items is None and backlog.later and work_done() < until:
-            message = backlog.later.popleft()
-            holder.add(-MESSAGE_BYTES - len(message))
+            message = backlog.pop_message()
             count_work(WORK_REQUEST)
             self.on_message(conn, message, len(message))
             if key_of(conn) in self.backlogs:  # this message has a rest too
-                successor = self.backlogs[key_of(conn)]
-                successor.later = backlog.later
-                successor.holder.add(holder.size)
-                return 0
+                return (<Backlog> self.backlogs[key_of(conn)]).take_over(backlog)
         if conn.used and (backlog.items is not None or backlog.later):
             self.backlogs[key_of(conn)] = backlog
         return 0
@@ -236,17 +269,16 @@ cdef class NativeRequests:
     cdef int postpone(self, Conn *conn, bytes message) except -1:
         """Adds a message to the connection's backlog."""
         cdef Backlog backlog = self.backlogs[key_of(conn)]
-        backlog.later.append(message)
-        backlog.holder.add(MESSAGE_BYTES + len(message))
+        backlog.push_message(message)
         if backlog.holder.size > 3 * self.conns.accounts.one_max:  # far beyond its credit
             self.conns.fail(conn, CODE_TOO_MANY_REQUESTS, b"credit exceeded")
         return 0
 
     cdef int64_t next_frame(self, zmq_msg *frame) except -1:
         """Receives a further frame of a message. Returns its size with the shortest ZMTP header."""
-        while self.conns.z.recv(frame, self.conns.sock, ZMQ_DONTWAIT_) < 0:
-            assert self.conns.z.err() == EINTR  # libzmq delivers only whole messages
-        return 2 + self.conns.z.size(frame)
+        while self.conns.zmq.recv(frame, self.conns.sock, ZMQ_DONTWAIT_) < 0:
+            assert self.conns.zmq.err() == EINTR  # libzmq delivers only whole messages
+        return 2 + self.conns.zmq.size(frame)
 
     cdef int on_frames(self, Conn *conn, zmq_msg *first, int64_t size) except -1:
         """Handles a message whose frames have `size` bytes together."""
@@ -256,11 +288,11 @@ cdef class NativeRequests:
         socket.on_message(size)
         if socket.ended:
             connections.drop(conn)
-        elif not connections.z.more(first):
+        elif not connections.zmq.more(first):
             self.on_message(
-                conn, <const uint8_t *> connections.z.data(first), connections.z.size(first)
+                conn, <const uint8_t *> connections.zmq.data(first), connections.zmq.size(first)
             )
-        elif connections.z.size(first) == 0:
+        elif connections.zmq.size(first) == 0:
             # A REQ socket discards the ERROR, because the ROUTER can't send an empty frame first.
             connection_errors.log.warning("a native client must use a DEALER socket, not REQ")
             connections.fail(
@@ -286,9 +318,7 @@ cdef class NativeRequests:
             )
         p += HEADER_BYTES
         n -= HEADER_BYTES
-        if (header.opcode == OP_HELLO and n > PIECE_BYTES) or (
-            header.opcode == OP_PING and n > PING_BYTES
-        ):
+        if is_too_large(header.opcode, n):
             connections.fail(conn, CODE_MALFORMED, b"a HELLO or PING is too large")
         elif header.opcode == OP_HELLO and connections.accounts.exhausted:
             connections.fail(conn, CODE_TOO_MANY_REQUESTS, b"the gateway is out of memory")
@@ -307,7 +337,7 @@ cdef class NativeRequests:
                 connections.send_plain(conn, OP_PONG, p[:n])
         elif header.opcode == OP_GOODBYE:
             connections.drop(conn)
-        elif (header.opcode == OP_CANCEL and n < 4) or (header.opcode == OP_TAKEN and n < 8):
+        elif is_truncated(header.opcode, n):
             connections.fail(conn, CODE_MALFORMED, b"message is truncated")
         elif header.opcode == OP_TAKEN:
             self.streams.widen(conn, kv_load_u32(p), kv_load_u32(p + 4))
@@ -325,18 +355,15 @@ cdef class NativeRequests:
         cdef NativeConnections connections = self.conns
         if conn.long_in.n == 0:
             conn.long_in_size = size
-        if (
-            size != conn.long_in_size
-            or conn.long_in.n + n > size
-            or size > conn.credit + HEADER_BYTES
-        ):
+        cdef bint fits_message = size == conn.long_in_size and conn.long_in.n + n <= size
+        if not fits_message or size > conn.credit + HEADER_BYTES:
             return connections.fail(
                 conn,
                 CODE_MALFORMED,
                 b"the count of a PIECE must be the length of the "
                 b"whole message, which must fit into the credit",
             )
-        connections.accounts.check()  # a small piece can make the whole buffer move
+        connections.accounts.maybe_measure()  # a small piece can make the whole buffer move
         if connections.accounts.exhausted and conn.long_in.n > SPARED_BYTES:
             return connections.fail(conn, CODE_TOO_MANY_REQUESTS, b"the gateway is out of memory")
         kv_put_bytes(&conn.long_in, p, n)
@@ -374,11 +401,8 @@ cdef class NativeRequests:
         if not self.take_items(conn, &rest, p, n, &at):
             return 0
         cdef Backlog backlog = Backlog()
-        backlog.header = rest
-        backlog.items = p[at:n]
-        backlog.later = deque()
-        backlog.holder = Holder(connections.accounts, connections.socket_of[conn.number].end)
-        backlog.holder.add(n - at)
+        holder = Holder(connections.accounts, connections.socket_of[conn.number].end)
+        backlog.start(holder, rest, p[at:n])
         self.backlogs[key_of(conn)] = backlog
         return 0
 
@@ -391,7 +415,8 @@ cdef class NativeRequests:
         cdef size_t at = position[0]
         cdef uint32_t i
         cdef const Item *item
-        if (login := connections.login_of[conn.number]) is not None and login.has_expired():
+        login = connections.login_of[conn.number]
+        if login is not None and login.has_expired():
             conn.user = USER_INVALID
         for i in range(header.count):
             if work_done() >= until:
@@ -399,7 +424,7 @@ cdef class NativeRequests:
                 position[0] = at
                 return True
             if i % CHECK_ITEMS == CHECK_ITEMS - 1:
-                connections.accounts.check()
+                connections.accounts.maybe_measure()
                 if connections.accounts.exhausted:
                     return connections.fail(
                         conn, CODE_TOO_MANY_REQUESTS, b"the gateway is out of memory"
@@ -418,9 +443,8 @@ cdef class NativeRequests:
             if not conn.used:
                 return False  # it was disconnected at its memory limit
             at += item.size
-        if conn.account.in_bytes > connections.accounts.one_max // 2 and connections.accounts.full(
-            conn.account
-        ):
+        cdef bint uses_half = conn.account.in_bytes > connections.accounts.one_max // 2
+        if uses_half and connections.accounts.full(conn.account):
             # Too many of its requests are waiting for it to read responses.
             metrics.CLIENTS_ENDED.add()
             connections.disconnect(conn)
@@ -430,12 +454,12 @@ cdef class NativeRequests:
 
     cdef int on_item(self, Conn *conn, const Item *item, Origin origin, const uint8_t *p) except -1:
         cdef RequestHandle ref = self.conns.handle(
-            conn.number,
-            conn.generation,
-            item.id,
-            item.size + ITEM_BYTES,
-            conn.account.number,
-            conn.user,
+            conn=conn.number,
+            generation=conn.generation,
+            id=item.id,
+            size=item.size + ITEM_BYTES,
+            account=conn.account.number,
+            user=conn.user,
         )
         ref.arrived_us = self.conns.now_us
         # native_admin makes stricter checks for administration.
@@ -457,7 +481,12 @@ cdef class NativeRequests:
         if item.kind in self.streams.paths:
             conn.inflight -= ref.size  # streams have their own limits and use no credit
             return self.streams.take(conn, item, p)
-        if item.size > self.max_request:
+        return self.pass_to_python(conn, ref, item, p)
+
+    cdef int pass_to_python(
+        self, Conn *conn, RequestHandle ref, const Item *item, const uint8_t *p
+    ) except -1:
+        if item.size > self.max_request_bytes:
             return self.conns.refuse(&ref, CODE_REQUEST_TOO_LARGE)
         if self.conns.accounts.over_limit(conn.account):
             metrics.CLIENTS_ENDED.add()

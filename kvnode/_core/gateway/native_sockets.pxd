@@ -19,14 +19,19 @@ cdef class NativeSocket:
     cdef int on_message(self, int64_t size) except -1
     cdef int recount(self) except -1
     cpdef int end(self) except -1
+    cdef void reset(self) noexcept
+    cdef void count_fault(self) noexcept
+    cdef int on_closed(self) except -1
 
 
 cdef class NativeSockets:
     cdef MemoryAccounts accounts
     cdef object events
-    cdef bint encrypted
+    cdef int64_t handshake_bytes  # if libzmq has written more, it has sent a message
     cdef dict open  # by descriptor
     cdef readonly set silent  # those to which libzmq has sent no message so far
     cdef bint emptied  # the ROUTER was found empty after the last `recount` or close
 
     cpdef int poll(self) except -1
+    cdef inline void on_router_empty(self) noexcept:
+        self.emptied = True

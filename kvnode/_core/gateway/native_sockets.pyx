@@ -1,5 +1,5 @@
 # distutils: language = c++
-"""Watches the TCP connections of the native port, and ends those that hoard memory.
+"""Monitors the TCP connections of the native port, and ends those that take too much memory.
 
 libzmq accepts connections and buffers their messages in its own thread, without a limit in bytes.
 Its monitor names each connection's descriptor, and the kernel knows how much libzmq has read from
@@ -81,7 +81,7 @@ cdef class NativeSocket:
         self.delivered += size
         if self.table.emptied:
             # This message was incomplete at the last count, so nothing counted then is left.
-            # Otherwise heartbeats and encryption would add up to a debt.
+            # Otherwise heartbeats and encryption would count as undelivered bytes for ever.
             self.delivered = max(self.delivered, self.read)
         self.holder.set_buffered(max(self.read - self.delivered, 0))
         return 0
@@ -94,31 +94,37 @@ cdef class NativeSocket:
         cdef int64_t held = self.read - self.delivered
         self.holder.set_buffered(held)
         silent = self.table.silent
-        if (
-            self.delivered
-            and self in silent
-            and kv_tcp_written(self.fd)
-            > (CURVE_HANDSHAKE_BYTES if self.table.encrypted else PLAIN_HANDSHAKE_BYTES)
-        ):
-            silent.remove(self)
-        if held > UNDELIVERED_MAX or self.read > PIECE_BYTES and self in silent:
+        if self.delivered and self in silent:
+            if kv_tcp_written(self.fd) > self.table.handshake_bytes:
+                silent.remove(self)
+        if held > UNDELIVERED_MAX or (self.read > PIECE_BYTES and self in silent):
             metrics.CLIENTS_ENDED.add()
-            log.warning(
-                "a native client was disconnected: it sent %s",
-                "more than its credit"
-                if self not in silent
-                else "too much before its HELLO was accepted",
-            )
+            if self in silent:
+                what = "too much before its HELLO was accepted"
+            else:
+                what = "more than its credit"
+            log.warning("a native client was disconnected: it sent %s", what)
             self.end()
         return 0
 
     cpdef int end(self) except -1:
         """Disconnects the client. Its undelivered messages must be ignored."""
         self.table.poll()
+        self.reset()
+        return 0
+
+    cdef void reset(self) noexcept:
+        """The same, for a caller that has just polled (invariant 1)."""
         if self.fd >= 0 and not self.ended:
             kv_tcp_reset(self.fd)
         self.ended = True
-        return 0
+
+    cdef void count_fault(self) noexcept:
+        self.faults += 1
+
+    cdef int on_closed(self) except -1:
+        self.fd = -1
+        return self.holder.close()
 
 
 cdef class NativeSockets:
@@ -127,7 +133,7 @@ cdef class NativeSockets:
     def __cinit__(self, MemoryAccounts accounts not None, events, bint encrypted):
         self.accounts = accounts
         self.events = events
-        self.encrypted = encrypted
+        self.handshake_bytes = CURVE_HANDSHAKE_BYTES if encrypted else PLAIN_HANDSHAKE_BYTES
         self.open = {}
         self.silent = set()
 
@@ -146,15 +152,14 @@ cdef class NativeSockets:
                 self.silent.add(sock)
                 if not self.accounts.can_connect():
                     surplus.append(sock)
-            elif (sock := self.open.pop(fd, None)) is not None:
-                sock.fd = -1
+            elif fd in self.open:
+                sock = self.open.pop(fd)
                 self.emptied = False  # its last messages may be unread
-                sock.holder.close()
+                sock.on_closed()
                 self.silent.discard(sock)
         for sock in surplus:
             if sock.fd >= 0:
-                sock.ended = True
-                kv_tcp_reset(sock.fd)
+                sock.reset()
         return 0
 
     def recount(self) -> None:

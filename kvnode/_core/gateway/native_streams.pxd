@@ -23,3 +23,5 @@ cdef class NativeStreams(ResponseWriter):
     # Returns False if there is no such stream.
     cdef bint cancel(self, Conn *conn, uint32_t id) except -1
     cdef object find(self, Conn *conn, uint32_t id)
+    cdef int add(self, Conn *conn, uint32_t id, LocalClient stream) except -1
+    cdef int remove(self, Conn *conn, uint32_t id) except -1

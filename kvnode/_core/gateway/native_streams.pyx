@@ -19,8 +19,8 @@ from libc.string cimport memcpy
 
 from kvnode._core.codec.native cimport RESPONSE_EXECUTED, RESPONSE_MORE, RESPONSE_PART, PART_BYTES
 from kvnode._core.gateway.native_connections cimport key_of
-from kvnode._core.http2.streams cimport Stream
-from kvnode._core.shared.codes cimport CODE_CANCELLED, KIND_WATCH
+from kvnode._core.http2.stream_state cimport Stream
+from kvnode._core.shared.codes cimport CODE_CANCELLED, CODE_OK, KIND_WATCH
 
 from kvnode.base.codes import REQUESTS, code_of
 
@@ -48,8 +48,7 @@ cdef class NativeStream(LocalClient):
         self.is_watch = item.kind == KIND_WATCH
         self.bounded = item.window != 0
         self.window = item.window
-        table.open.setdefault(self.key, {})[self.id] = self
-        conn.streams += 1
+        table.add(conn, self.id, self)
         cdef Stream *stream = self.start(table.streams, table.paths[item.kind], conn.account)
         if stream != NULL:
             stream.user = conn.user
@@ -58,6 +57,32 @@ cdef class NativeStream(LocalClient):
             stream.needs_leader = self.is_watch
             self.streams.open_call(stream)
         return 0
+
+    cdef int send(self, const uint8_t *p, size_t n) except -1:
+        """Passes a request message to the method."""
+        cdef Stream *stream = self.streams.find(self.call)
+        if stream == NULL:
+            return 0  # its last response is about to be sent
+        self.feed(stream, p, n)
+        if not stream.finished and not stream.route.client_streams:
+            self.streams.half_close(stream)
+        return 0
+
+    cdef int ask_progress(self) except -1:
+        """The same for a watch's request for progress (invariant 4)."""
+        cdef Stream *stream = self.streams.find(self.call)
+        if stream == NULL or (self.asked and self.streams.accounts.over_limit(stream.account)):
+            return 0
+        self.asked = True
+        return self.streams.feed(stream, PROGRESS_MESSAGE, len(PROGRESS_MESSAGE))
+
+    cdef int widen(self, uint32_t n) except -1:
+        self.window += n
+        return self.wake() if self.window > 0 else 0
+
+    cdef int on_space(self) except -1:
+        self.waiting = False
+        return self.wake()
 
     cdef int drain(self, Stream *stream) except -1:
         cdef NativeConnections conns = self.table.conns
@@ -77,7 +102,7 @@ cdef class NativeStream(LocalClient):
             if n == 0 and self.left:
                 break
             dst = conns.add_response(
-                self.conn, self.id, 0, RESPONSE_MORE | (RESPONSE_PART if self.left else 0), n
+                self.conn, self.id, CODE_OK, RESPONSE_MORE | (RESPONSE_PART if self.left else 0), n
             )
             self.streams.take_output(stream, dst, n)
             self.window -= n
@@ -95,11 +120,7 @@ cdef class NativeStream(LocalClient):
             self.conn, self.id, code, RESPONSE_EXECUTED, len(detail)
         )
         memcpy(dst, <char *> detail, len(detail))
-        del self.table.open[self.key][self.id]
-        self.conn.streams -= 1
-        if self.conn.streams == 0:
-            del self.table.open[self.key]
-            self.table.waiting.pop(self.key, None)
+        self.table.remove(self.conn, self.id)
         return self.release()
 
 
@@ -109,43 +130,40 @@ cdef class NativeStreams(ResponseWriter):
     def __cinit__(self, PythonStreams streams not None, NativeConnections conns not None):
         self.streams = streams
         self.conns = conns
-        self.paths = {int(k): row.rpc.encode() for k, row in REQUESTS.items() if row.streams}
+        self.paths = {int(kind): row.rpc.encode() for kind, row in REQUESTS.items() if row.streams}
         self.open = {}
         self.waiting = {}
 
     cdef object find(self, Conn *conn, uint32_t id):
         return self.open[key_of(conn)].get(id) if conn.streams else None
 
+    cdef int add(self, Conn *conn, uint32_t id, LocalClient stream) except -1:
+        self.open.setdefault(key_of(conn), {})[id] = stream
+        conn.streams += 1
+        return 0
+
+    cdef int remove(self, Conn *conn, uint32_t id) except -1:
+        key = key_of(conn)
+        del self.open[key][id]
+        conn.streams -= 1
+        if conn.streams == 0:
+            del self.open[key]
+            self.waiting.pop(key, None)
+        return 0
+
     cdef int take(self, Conn *conn, const Item *item, const uint8_t *p) except -1:
         cdef NativeStream stream = self.find(conn, item.id)
-        cdef bint asks_progress = (
-            stream is not None
-            and stream.is_watch
-            and item.size == 2
-            and p[:2] == PROGRESS_MESSAGE[-2:]
-        )
         if stream is None:
             stream = NativeStream()
             stream.open(self, conn, item)
-        cdef Stream *s = self.streams.find(stream.call)
-        if s == NULL:
-            return 0  # its last response is about to be sent
-        if asks_progress:  # invariant 4
-            if stream.asked and self.streams.accounts.over_limit(s.account):
-                return 0
-            stream.asked = True
-            return self.streams.feed(s, PROGRESS_MESSAGE, len(PROGRESS_MESSAGE))
-        stream.feed(s, p, item.size)
-        if not s.finished and not s.route.client_streams:
-            self.streams.half_close(s)
-        return 0
+        elif stream.is_watch and item.size == 2 and p[:2] == PROGRESS_MESSAGE[-2:]:
+            return stream.ask_progress()
+        return stream.send(p, item.size)
 
     cdef int widen(self, Conn *conn, uint32_t id, uint32_t n) except -1:
         cdef NativeStream stream = self.find(conn, id)
         if stream is not None:
-            stream.window += n
-            if stream.window > 0:
-                stream.wake()
+            stream.widen(n)
         return 0
 
     cdef bint cancel(self, Conn *conn, uint32_t id) except -1:
@@ -171,6 +189,5 @@ cdef class NativeStreams(ResponseWriter):
         for key in list(self.waiting):
             if self.conns.stream_space(self.conns.conns[<uint32_t> key]) > 0:
                 for stream in self.waiting.pop(key):
-                    stream.waiting = False
-                    stream.wake()
+                    stream.on_space()
         return True

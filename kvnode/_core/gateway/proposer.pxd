@@ -6,11 +6,12 @@ from libcpp.set cimport set as ordered_set
 from libcpp.unordered_map cimport unordered_map
 from libcpp.vector cimport vector
 
-from kvnode._core.bytes.buf cimport kv_arena, kv_buf
+from kvnode._core.bytes.buf cimport kv_arena, kv_buf, kv_slice
 from kvnode._core.admission.memory_accounts cimport MemoryAccounts, Account, Origin, Waiting
 from kvnode._core.admission.admission cimport Admission
-from kvnode._core.codec.envelope cimport Request
+from kvnode._core.codec.envelope cimport Request, ResultGroup
 from kvnode._core.gateway.compaction_waiters cimport CompactionWaiters
+from kvnode._core.gateway.group_slots cimport Slot, GroupSlots
 from kvnode._core.gateway.read_queue cimport ReadQueue
 from kvnode._core.gateway.responses cimport RequestHandle, ResponseWriter, ResponseWriters
 from kvnode._core.shared.counters cimport SharedCounters
@@ -18,16 +19,7 @@ from kvnode._core.shared.counters cimport SharedCounters
 # Whether requests of this kind go into the log unchanged, with an outcome that a session stores.
 cdef bint is_write(int kind) noexcept nogil
 
-# The clients that wait for the results of one group.
-cdef struct Slot:
-    uint32_t number
-    uint32_t count  # of requests; 0 if the slot is free
-    uint64_t proposal
-    uint64_t sequence  # in the gateway's own session; 0 for a client's session
-    uint64_t since_ns  # when its proposal was started; 0 once it was counted as failed
-    RequestHandle one  # if count is 1
-    RequestHandle *many  # otherwise
-
+# What is left of a sealed proposal.
 cdef struct Proposal:
     uint32_t left  # unanswered groups
     uint64_t size
@@ -41,12 +33,9 @@ cdef class Proposer:
         ReadQueue queue
         Admission admission
         ResponseWriter own
-        CompactionWaiters freed
+        CompactionWaiters compactions
         SharedCounters counters
-        Slot *slots
-        uint32_t slot_mask
-        uint32_t slot_next
-        uint32_t slots_used
+        GroupSlots slots
         unordered_map[uint64_t, Proposal] proposals
         dict batches  # their bytes, by number
         list finished
@@ -67,8 +56,8 @@ cdef class Proposer:
         uint64_t own_sequence
         uint64_t proposal_next
         uint64_t since_ns  # when the current proposal was started
-        uint64_t max_request
-        uint64_t max_batch
+        uint64_t max_request_bytes
+        uint64_t max_batch_bytes
         uint64_t soft_bytes
         int64_t max_txn_ops
         int64_t response_max
@@ -76,7 +65,7 @@ cdef class Proposer:
         int open_scans  # in all unanswered writes
         int batch_scans  # those in the current proposal
         bint scans_wait  # a write is waiting for open_scans to fall, and none may overtake it
-        int closed  # requests are refused with this code, unless it is 0
+        int closed_code  # requests are refused with this code, unless it is CODE_OK
         bint closed_to_all  # including serializable reads and Python's own
         readonly bint session_ended  # the own session has expired, so nothing is executed
         readonly uint64_t open_bytes
@@ -89,6 +78,14 @@ cdef class Proposer:
     ) except -1
     # Returns the size of all unanswered requests: proposed writes, queued writes and reads.
     cdef uint64_t held_bytes(self) noexcept nogil
+    cdef int take_range(self, const RequestHandle *ref, const uint8_t *p, size_t n) except -1
+    cdef size_t bytes_max_of(self, int kind) noexcept
+    cdef bint release_client(
+        self, Account *account, uint64_t until, vector[RequestHandle] &too_large
+    ) except -1
+    cdef bint release_request(self, Waiting *waiting, vector[RequestHandle] &too_large) except -1
+    cdef uint64_t memory_for(self, uint32_t user, int kind, kv_slice body) except? 0
+    cdef bint charge_deletes(self, Waiting *waiting) except -1
     cdef bint add_write(
         self,
         RequestHandle ref,
@@ -104,13 +101,14 @@ cdef class Proposer:
     cdef int add_own(self, const RequestHandle *ref, const Request *request) except -1
     cdef int complete_grant(self, const uint8_t **p, size_t *n) except -1
     cdef int64_t new_lease(self) noexcept nogil
-    cdef Slot *new_slot(self) except NULL
-    cdef Slot *find_slot(self, uint32_t number) noexcept
     cdef size_t open_group(
         self, const RequestHandle *refs, uint32_t count, Origin origin, uint8_t flags
     ) except 0
     cdef int close_own(self) except -1
     cdef int seal(self) except -1
+    cdef int answer_group(
+        self, Slot *slot, ResultGroup *group, uint64_t last_resent, uint64_t now_ns
+    ) except -1
     cdef int note_slow(self, Slot *slot, uint32_t item, int code, size_t size) except -1
     cdef int end_slot(self, Slot *slot) except -1
     cdef int fail(self, const unsigned char[::1] batch, int code, ResponseWriter writer) except -1

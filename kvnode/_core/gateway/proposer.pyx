@@ -6,7 +6,7 @@ results to their requests. Reads are passed on to `read_queue`. `native_requests
 supply the requests; server/gateway owns the sessions, the links and the clock.
 
 Invariants:
-  1. Slot numbers count up, so a late or repeated result finds no slot and is dropped.
+  1. A late or repeated result finds no slot (`group_slots`) and is dropped.
   2. Every proposed request gets exactly one response, unless its client is gone.
   3. Requests without a session use the gateway's own. Consecutive ones from the same user form one
      group with one sequence number.
@@ -26,13 +26,15 @@ Invariants:
 envelope.pyx describes the layout of groups and results.
 """
 
+from collections import Counter
+
 from cython.operator cimport dereference
-from libc.stdlib cimport calloc, free, malloc
-from libc.string cimport memcpy, memset
+from libc.string cimport memset
 from libcpp cimport bool as cpp_bool
 from libcpp.algorithm cimport stable_sort
 
-from kvnode._core.auth.grants cimport GRANTS_UNDECIDED, grants_request
+from kvnode._core.admission.memory_accounts cimport NODE_ACCOUNT
+from kvnode._core.auth.grants cimport GRANTS_UNDECIDED
 from kvnode._core.bytes.buf cimport (
     kv_arena,
     kv_arena_free,
@@ -85,7 +87,9 @@ from kvnode._core.codec.kv_messages cimport (
 )
 from kvnode._core.codec.lease_messages cimport lease_grant_complete
 from kvnode._core.gateway.delete_memory cimport delete_memory
+from kvnode._core.gateway.group_slots cimport requests_of
 from kvnode._core.gateway.read_queue cimport READ_SERIALIZABLE, READ_TXN
+from kvnode._core.gateway.slow_requests cimport NO_START
 from kvnode._core.mvcc.ranges cimport RangeReader
 from kvnode._core.mvcc.txn_executor cimport txn_has_put
 from kvnode._core.shared.codes cimport *
@@ -121,7 +125,9 @@ cdef enum:
     RELEASE_MAX = 100  # waiting requests released per client and turn
     ARENA_KEEP_REQUEST_BYTES = 65536  # a decoded Txn is up to 36 times its size
     DELETES_PART = 4  # of the memory: other gateways add to the same entry
-    NEEDS_ESTIMATE = 1 << 30  # in the flags of a waiting write
+    KEEP_BYTES = 1 << 20  # a buffer up to this size is kept for reuse
+    QUOTA_WITHOUT_ROOM = 1  # the smallest stored_max, because the log's format takes 0 for no quota
+    NO_TOKEN = 0  # no request from Python has it
     SHORTAGE_ALL = 2  # storage/disk/disk_space.Shortage
 
 cdef size_t overhead_bytes = GRPC_OVERHEAD_BYTES
@@ -159,36 +165,6 @@ cdef bint may_add_data(int kind, const uint8_t *p, size_t n, kv_arena *arena) no
     return decode_txn(p, n, &txn, arena) != CODE_OK or txn_has_put(&txn)
 
 
-cdef uint64_t memory_for(Proposer proposer, uint32_t user, int kind, kv_slice body) except? 0:
-    """Estimates a valid write's deletes. A user without permission learns nothing from it."""
-    cdef Admission admission = proposer.admission
-    found = admission.newest()
-    if not isinstance(found, RangeReader):
-        return 0
-    cdef RangeReader reader = found
-    count_work(body.n // DECODED_PER_WORK)
-    admission.use_snapshot(reader)
-    cdef int code = grants_request(
-        &admission.grants, &reader.store.ops, reader.txn, user, kind, body
-    )
-    if code != CODE_OK and code != GRANTS_UNDECIDED:
-        return 0
-    size = delete_memory(reader, kind, body, proposer.delete_bytes_max, &proposer.arena)
-    if body.n > ARENA_KEEP_REQUEST_BYTES:
-        kv_arena_free(&proposer.arena)
-    return size
-
-
-cdef bint charge_deletes(Proposer proposer, Waiting *waiting) except -1:
-    """Adds a write's share of the memory to its scans. Returns False if it must be refused."""
-    cdef kv_slice body = kv_slice(waiting.body.data(), waiting.body.size())
-    cdef uint64_t memory = memory_for(proposer, waiting.ref.user, waiting.kind, body)
-    cdef uint64_t memory_max = proposer.delete_bytes_max, scans_max = proposer.scans_max
-    cdef uint64_t scans = waiting.flags - NEEDS_ESTIMATE
-    waiting.flags = min(scans + memory * DELETES_PART * scans_max // memory_max, scans_max)
-    return memory <= memory_max or waiting.kind == KIND_LEASE_REVOKE  # a lease would expire anyway
-
-
 cdef cpp_bool has_waited_longer(Account *a, Account *b) noexcept nogil:
     return a.served_turn < b.served_turn
 
@@ -207,23 +183,26 @@ cdef void count_failed(Slot *slot, const Group *group) noexcept nogil:
     cdef uint32_t left
     cdef Request request
     cdef kv_rd reader
-    if slot.since_ns == 0:
+    if slot.counted_as_failed:
         return
     env_requests(group, &reader, &left)
     while env_next_request(&reader, &left, &request) == ENV_ITEM:
         meter_response(request.kind, failed=True, ns=took, times=1)
-    slot.since_ns = 0
+    slot.counted_as_failed = True
 
 
 cdef class Proposer:
-    """Sends responses to `writers` and reads to `queue`. Among the writers, `own` receives Python's
-    responses and `freed` delays those of physical compactions. `counters` supplies the quota."""
+    """Sends responses to `writers` and reads to `queue`. `counters` supplies the quota.
+
+    Two of the writers are special: `own` receives Python's responses, and `compactions` delays
+    those of physical compactions.
+    """
 
     def __cinit__(
         self,
         ResponseWriters writers not None,
         ResponseWriter own not None,
-        CompactionWaiters freed not None,
+        CompactionWaiters compactions not None,
         ReadQueue queue not None,
         Admission admission not None,
         *,
@@ -241,22 +220,18 @@ cdef class Proposer:
         self.writers = writers
         self.accounts = writers.accounts
         self.own = own
-        self.freed = freed
+        self.compactions = compactions
         self.queue = queue
         self.admission = admission
         self.member = member
         self.incarnation = incarnation
-        self.max_request = max_request_bytes
-        self.max_batch = max_batch_bytes
+        self.max_request_bytes = max_request_bytes
+        self.max_batch_bytes = max_batch_bytes
         self.max_txn_ops = max_txn_ops
         self.soft_bytes = PROPOSAL_BYTES_SOFT
         self.response_max = RESPONSE_BYTES_MAX
-        self.slot_mask = (1 << 16) - 1
-        self.slots = <Slot *> calloc(self.slot_mask + 1, sizeof(Slot))
-        if self.slots == NULL:
-            raise MemoryError
+        self.slots = GroupSlots()
         self.format = ENV_FORMAT_FIRST
-        self.slot_next = 1
         self.proposal_next = 1
         self.own_sequence = 1
         self.sealed = []
@@ -265,44 +240,56 @@ cdef class Proposer:
         kv_arena_init(&self.arena)
 
     def __dealloc__(self):
-        cdef size_t i
-        if self.slots != NULL:
-            for i in range(<size_t> self.slot_mask + 1):
-                free(self.slots[i].many)
-            free(self.slots)
         kv_buf_free(&self.batch)
         kv_buf_free(&self.own_body)
         kv_buf_free(&self.grant)
         kv_arena_free(&self.arena)
+
+    def check(self) -> None:
+        """Asserts invariant 6, and that the totals match the slots and proposals. For tests."""
+        cdef vector[Slot *] slots
+        cdef uint64_t size = 0
+        cdef int scans = self.batch_scans
+        groups = Counter()  # by proposal
+        sequences = set()
+        self.slots.list_used(slots)
+        for slot in slots:
+            groups[slot.proposal] += 1
+            if slot.sequence:
+                sequences.add(slot.sequence)
+            for i in range(slot.count):
+                assert self.accounts.of(requests_of(slot) + i).refs, "a write has lost its account"
+        assert sequences == {sequence for sequence in self.own_open}
+        assert groups.pop(self.proposal_next, 0) == self.batch_groups
+        assert groups.keys() == self.batches.keys()
+        assert <size_t> len(groups) == self.proposals.size()
+        for entry in self.proposals:
+            assert entry.second.left == groups[entry.first]
+            size += len(self.batches[entry.first])
+            scans += entry.second.scans
+        assert self.open_bytes == size
+        assert self.open_scans == scans <= self.scans_max
+        assert self.own_refs.empty() == (self.own_body.n == 0)
 
     # --- requests -------------------------------------------------------------------------------
 
     cdef int take(
         self, const RequestHandle *ref, int kind, const Origin *origin, const uint8_t *p, size_t n
     ) except -1:
-        cdef RangeReq request
         cdef int code
-        cdef bint batch = kind in (KIND_PUT_BATCH, KIND_TXN_BATCH)
-        cdef size_t bytes_max = self.max_batch if batch else self.max_request
-        cdef Shape shape = Shape(0, 0, 0, 0)
-        cdef bint own = ref.writer == self.own.number
+        cdef Shape shape = Shape(writes=0, scans=0, serializable=0, linearizable=0)
         if kind == KIND_RANGE:
-            code = decode_range(p, n, &request) or check_range(&request)
-            if code:
-                return code
-            if self.closed and (self.closed_to_all or not (own or request.serializable)):
-                return self.closed
-            self.queue.add_read(ref, READ_SERIALIZABLE if request.serializable else 0, p, n)
-            return CODE_OK
+            return self.take_range(ref, p, n)
         if not is_write(kind):
             return CODE_UNKNOWN_KIND
-        if kind == KIND_PUBLISH:
-            bytes_max = PUBLISH_MESSAGE_BYTES_MAX
+        cdef size_t bytes_max = self.bytes_max_of(kind)
         # Like etcd, report an invalid request as invalid even if it is also a little too large.
         if n > bytes_max + overhead_bytes:
             return CODE_REQUEST_TOO_LARGE
         kv_arena_reset(&self.arena)
-        code = inspect_request(kind, p, n, self.max_txn_ops, self.max_request, &self.arena, &shape)
+        code = inspect_request(
+            kind, p, n, self.max_txn_ops, self.max_request_bytes, &self.arena, &shape
+        )
         if self.arena.err:
             raise MemoryError
         if n > ARENA_KEEP_REQUEST_BYTES:
@@ -310,8 +297,8 @@ cdef class Proposer:
         cdef bint read_only = kind == KIND_TXN and shape.writes == 0
         if code == CODE_OK and n > bytes_max and not read_only:
             code = CODE_REQUEST_TOO_LARGE
-        if code or self.closed:
-            return code or self.closed
+        if code or self.closed_code:
+            return code or self.closed_code
         if read_only:
             stale = shape.serializable != 0 and shape.linearizable == 0
             self.queue.add_read(ref, READ_TXN | (READ_SERIALIZABLE if stale else 0), p, n)
@@ -322,14 +309,37 @@ cdef class Proposer:
         cdef int scans = min(shape.scans, <size_t> self.scans_max)
         if kind in (KIND_TXN_BATCH, KIND_PUBLISH) and shape.writes == 0:
             scans = self.scans_max  # it needs no write permission, so it always runs alone
-        may_delete = kind == KIND_LEASE_REVOKE or (shape.scans != 0 and kind != KIND_PUBLISH)
-        if self.delete_bytes_max and may_delete:
-            self.accounts.wait(ref, kind, scans | NEEDS_ESTIMATE, origin, p, n)
-        elif self.accounts.of(ref).waiting.size() or not self.add_write(
-            ref[0], kind, origin, p, n, scans
-        ):
-            self.accounts.wait(ref, kind, scans, origin, p, n)
+        cdef bint may_delete = kind == KIND_LEASE_REVOKE or (
+            shape.scans != 0 and kind != KIND_PUBLISH
+        )
+        cdef bint needs_estimate = self.delete_bytes_max != 0 and may_delete
+        cdef bint may_start = not needs_estimate and self.accounts.of(ref).waiting.empty()
+        if may_start and self.add_write(ref[0], kind, origin, p, n, scans):
+            return CODE_OK
+        cdef Waiting *waiting = self.accounts.add_waiting(ref, kind, p, n)
+        waiting.scans = scans
+        waiting.needs_estimate = needs_estimate
+        if origin != NULL:
+            waiting.origin = origin[0]
         return CODE_OK
+
+    cdef int take_range(self, const RequestHandle *ref, const uint8_t *p, size_t n) except -1:
+        cdef RangeReq request
+        cdef int code = decode_range(p, n, &request) or check_range(&request)
+        if code:
+            return code
+        cdef bint is_exempt = request.serializable or ref.writer == self.own.number
+        if self.closed_code and (self.closed_to_all or not is_exempt):
+            return self.closed_code
+        self.queue.add_read(ref, READ_SERIALIZABLE if request.serializable else 0, p, n)
+        return CODE_OK
+
+    cdef size_t bytes_max_of(self, int kind) noexcept:
+        if kind == KIND_PUBLISH:
+            return PUBLISH_MESSAGE_BYTES_MAX
+        if kind in (KIND_PUT_BATCH, KIND_TXN_BATCH):
+            return self.max_batch_bytes
+        return self.max_request_bytes
 
     cdef bint add_write(
         self,
@@ -361,12 +371,11 @@ cdef class Proposer:
         if kind == KIND_COMPACT:
             decode_compact(p, n, &compact)
             if compact.physical:
-                self.freed.wrap(&ref, compact.revision)
-        cdef Request request = Request(
-            kind, 0, kv_slice(client.author.data(), client.author.size()), kv_slice(p, n)
-        )
+                self.compactions.wrap(&ref, compact.revision)
+        cdef kv_slice author = kv_slice(client.author.data(), client.author.size())
+        cdef Request request = Request(kind=kind, flags=0, author=author, body=kv_slice(p, n))
         if origin != NULL and origin.sequence != 0:
-            at = self.open_group(&ref, 1, origin[0], FLAG_CLIENT_SESSION)
+            at = self.open_group(&ref, count=1, origin=origin[0], flags=FLAG_CLIENT_SESSION)
             env_add_request(&self.batch, at, &request)
             if self.batch.n > self.soft_bytes:
                 self.seal()
@@ -379,60 +388,96 @@ cdef class Proposer:
 
         The clients that have waited longest go first. Returns whether another turn is needed.
         """
-        cdef MemoryAccounts accounts = self.accounts
         cdef vector[Account *] todo
         cdef vector[RequestHandle] too_large
-        cdef Waiting *waiting
-        cdef int _
         cdef bint progressed = False
-        cdef uint64_t before, until = work_done() + QUEUE_WORK
-        accounts.turn += 1
+        cdef uint64_t until = work_done() + QUEUE_WORK
         self.scans_wait = False
-        todo.swap(accounts.backlogged)
+        self.accounts.start_turn(todo)
         stable_sort(todo.begin(), todo.end(), &has_waited_longer)
         for account in todo:
-            for _ in range(<int> RELEASE_MAX):
-                if account.waiting.empty() or accounts.full(account):
-                    break
-                before = work_done()
-                if before >= until or accounts.used_allowance(account):
-                    progressed = True
-                    break
-                waiting = &account.waiting.front()
-                if self.writers.of(&waiting.ref).alive(&waiting.ref):
-                    if waiting.kind == KIND_RANGE:
-                        self.queue.enqueue(
-                            &waiting.ref, waiting.flags, waiting.body.data(), waiting.body.size()
-                        )
-                    else:
-                        if waiting.flags & NEEDS_ESTIMATE and not charge_deletes(self, waiting):
-                            too_large.push_back(waiting.ref)
-                        elif not self.add_write(
-                            waiting.ref,
-                            waiting.kind,
-                            &waiting.origin,
-                            waiting.body.data(),
-                            waiting.body.size(),
-                            waiting.flags,
-                        ):
-                            break
-                        accounts.charge_work(account, work_done() - before)
-                    progressed = True
-                count_work(WORK_REQUEST + waiting.body.size() // BYTES_PER_WORK)
-                accounts.pop_waiting(account)
-            if account.waiting.empty():
-                accounts.unref(account)
-            else:
-                accounts.backlogged.push_back(account)
+            if self.release_client(account, until, too_large):
+                progressed = True
+            self.accounts.put_back(account)
         for ref in too_large:  # last, because a response may close its client's account
             self.writers.of(&ref).refuse(&ref, CODE_DELETE_TOO_LARGE)
         return progressed
 
+    cdef bint release_client(
+        self, Account *account, uint64_t until, vector[RequestHandle] &too_large
+    ) except -1:
+        """Starts some of one client's requests. Returns whether another turn is needed."""
+        cdef Waiting *waiting
+        cdef int _
+        cdef bint progressed = False
+        for _ in range(<int> RELEASE_MAX):
+            if account.waiting.empty() or self.accounts.full(account):
+                break
+            if work_done() >= until or self.accounts.used_allowance(account):
+                return True
+            waiting = &account.waiting.front()
+            if self.writers.of(&waiting.ref).alive(&waiting.ref):
+                if not self.release_request(waiting, too_large):
+                    break
+                progressed = True
+            count_work(WORK_REQUEST + waiting.body.size() // BYTES_PER_WORK)
+            self.accounts.pop_waiting(account)
+        return progressed
+
+    cdef bint release_request(self, Waiting *waiting, vector[RequestHandle] &too_large) except -1:
+        """Starts a request, or adds it to `too_large`. Returns False if it must go on waiting."""
+        cdef const uint8_t *p = waiting.body.data()
+        cdef size_t n = waiting.body.size()
+        cdef uint64_t before = work_done()
+        if waiting.kind == KIND_RANGE:
+            self.queue.enqueue(&waiting.ref, waiting.read_flags, p, n)
+            return True
+        if waiting.needs_estimate and not self.charge_deletes(waiting):
+            too_large.push_back(waiting.ref)
+        elif not self.add_write(waiting.ref, waiting.kind, &waiting.origin, p, n, waiting.scans):
+            return False
+        self.accounts.charge_work(self.accounts.of(&waiting.ref), work_done() - before)
+        return True
+
+    cdef bint charge_deletes(self, Waiting *waiting) except -1:
+        """Adds a write's share of the memory to its scans. Returns False if it must be refused."""
+        cdef kv_slice body = kv_slice(waiting.body.data(), waiting.body.size())
+        cdef uint64_t memory = self.memory_for(waiting.ref.user, waiting.kind, body)
+        cdef uint64_t scans_max = self.scans_max
+        # A delete that needs a quarter of the memory counts as all scans, so it runs alone.
+        cdef uint64_t scans_for_memory = memory * DELETES_PART * scans_max // self.delete_bytes_max
+        waiting.scans = min(waiting.scans + scans_for_memory, scans_max)
+        waiting.needs_estimate = False
+        # A revoke is never refused, because its lease would expire anyway.
+        return memory <= self.delete_bytes_max or waiting.kind == KIND_LEASE_REVOKE
+
+    cdef uint64_t memory_for(self, uint32_t user, int kind, kv_slice body) except? 0:
+        """Estimates a valid write's deletes. A user without permission learns nothing from it."""
+        found = self.admission.newest()
+        if not isinstance(found, RangeReader):
+            return 0
+        cdef RangeReader reader = found
+        count_work(body.n // DECODED_PER_WORK)
+        self.admission.use_snapshot(reader)
+        cdef int code = self.admission.admit_request(reader, user, kind, body)
+        if code != CODE_OK and code != GRANTS_UNDECIDED:
+            return 0
+        size = delete_memory(reader, kind, body, self.delete_bytes_max, &self.arena)
+        if body.n > ARENA_KEEP_REQUEST_BYTES:
+            kv_arena_free(&self.arena)
+        return size
+
     def close(self, int code, bint serializable=True) -> None:
-        """Refuses new requests with `code`; 0 accepts them again. With `serializable`, serializable
-        reads and Python's own reads are still served."""
-        self.closed = code
+        """Refuses new requests with `code`, until `accept_requests`.
+
+        With `serializable`, serializable reads and Python's own reads are still served.
+        """
+        self.closed_code = code
         self.closed_to_all = not serializable
+
+    def accept_requests(self) -> None:
+        """Undoes `close`."""
+        self.closed_code = CODE_OK
 
     def complete_grants(self, uint64_t seed, int64_t ttl_min) -> None:
         """Gives each future grant an id, if it has none, and a TTL of at least `ttl_min` seconds.
@@ -468,59 +513,30 @@ cdef class Proposer:
             + self.own_body.n
             + self.own_refs.size() * sizeof(RequestHandle)
             + (self.batch.n if self.batch_groups else 0)
-            + self.queue.bytes()
+            + self.queue.held_bytes()
         )
 
     # --- proposals ------------------------------------------------------------------------------
-
-    cdef Slot *new_slot(self) except NULL:
-        cdef Slot *grown
-        cdef uint32_t i, mask
-        if self.slots_used * 2 > self.slot_mask:
-            mask = self.slot_mask * 2 + 1
-            grown = <Slot *> calloc(<size_t> mask + 1, sizeof(Slot))
-            if grown == NULL:
-                raise MemoryError
-            for i in range(self.slot_mask + 1):
-                if self.slots[i].count:
-                    grown[self.slots[i].number & mask] = self.slots[i]
-            free(self.slots)
-            self.slots = grown
-            self.slot_mask = mask
-        while self.slots[self.slot_next & self.slot_mask].count:
-            self.slot_next += 1
-        cdef Slot *slot = &self.slots[self.slot_next & self.slot_mask]
-        slot.number = self.slot_next
-        self.slot_next += 1
-        self.slots_used += 1
-        return slot
-
-    cdef Slot *find_slot(self, uint32_t number) noexcept:
-        cdef Slot *slot = &self.slots[number & self.slot_mask]
-        return slot if slot.count and slot.number == number else NULL
 
     cdef size_t open_group(
         self, const RequestHandle *refs, uint32_t count, Origin origin, uint8_t flags
     ) except 0:
         """Assigns a slot to these requests, writes their group's header and returns its offset."""
-        cdef Slot *slot = self.new_slot()
+        cdef Slot *slot
         cdef Group group
         if self.batch_groups == 0:
             self.since_ns = meter_now_ns()
-            kv_buf_trim(&self.batch, 1 << 20)
-            env_begin_batch(&self.batch, 0, self.format)
+            kv_buf_trim(&self.batch, KEEP_BYTES)
+            env_begin_batch(&self.batch, groups=0, format=self.format)
         self.batch_groups += 1
-        slot.count = count
+        try:
+            slot = self.slots.add(refs, count)
+        except MemoryError:
+            self.batch.err = True  # the group is counted, but has no header
+            raise
         slot.proposal = self.proposal_next
         slot.sequence = 0 if flags & FLAG_CLIENT_SESSION else origin.sequence
         slot.since_ns = self.since_ns
-        slot.one = refs[0]
-        if count > 1:
-            slot.many = <RequestHandle *> malloc(count * sizeof(RequestHandle))
-            if slot.many == NULL:
-                self.batch.err = True  # the group is counted, but has no header
-                raise MemoryError
-            memcpy(slot.many, refs, count * sizeof(RequestHandle))
         memset(&group, 0, sizeof(Group))
         group.flags = flags
         group.session = origin.session
@@ -531,7 +547,7 @@ cdef class Proposer:
         group.slot = slot.number
         group.user = refs[0].user
         if shortage_of(self.counters):
-            group.stored_max = 1  # no room, so deletes store no message; 0 is no limit
+            group.stored_max = QUOTA_WITHOUT_ROOM  # so deletes store no message
         elif self.counters is not None:
             group.stored_max = self.counters.load(COUNTER_STORED_MAX)
         cdef size_t at = env_open_group(&self.batch, &group)
@@ -553,7 +569,7 @@ cdef class Proposer:
 
     cdef int close_own(self) except -1:
         """Writes the queued requests of the gateway's own session to the proposal as one group."""
-        cdef Origin origin = Origin(self.own_session, 0, 0)
+        cdef Origin origin = Origin(session=self.own_session, sequence=0, lowest=0)
         if self.own_body.err:
             raise MemoryError
         if self.own_refs.empty():
@@ -563,14 +579,16 @@ cdef class Proposer:
             self.own_open.insert(self.own_sequence)
             self.own_sequence += 1
             origin.lowest = dereference(self.own_open.begin())
-        cdef size_t at = self.open_group(self.own_refs.data(), self.own_refs.size(), origin, 0)
+        cdef size_t at = self.open_group(
+            self.own_refs.data(), self.own_refs.size(), origin, flags=0
+        )
         cdef GroupHeader *header = <GroupHeader *> (self.batch.p + at)
         header.count = self.own_refs.size()
         header.size = self.own_body.n
         # The requests are already in the envelope's format.
         kv_put_bytes(&self.batch, self.own_body.p, self.own_body.n)
         self.own_refs.clear()
-        kv_buf_trim(&self.own_body, 1 << 20)
+        kv_buf_trim(&self.own_body, KEEP_BYTES)
         return 0
 
     cdef int seal(self) except -1:
@@ -580,7 +598,7 @@ cdef class Proposer:
             return 0
         if self.batch.err:
             raise MemoryError
-        env_set_groups(&self.batch, 0, self.batch_groups)
+        env_set_groups(&self.batch, at=0, groups=self.batch_groups)
         batch = self.batches[self.proposal_next] = self.batch.p[:self.batch.n]
         self.sealed.append((self.proposal_next, batch))
         self.proposals[self.proposal_next] = Proposal(
@@ -604,10 +622,10 @@ cdef class Proposer:
     def take_empty(self) -> tuple:
         """Returns (number, batch) of a proposal without requests, which finishes like any other.
         It needs no session, so it is available even if the session's window is full."""
-        cdef RequestHandle ref = self.own.handle(0, 0, 0, 0, 0, USER_NODE)
+        cdef RequestHandle ref = self.own.local_handle(NO_TOKEN, USER_NODE)
         self.seal()
         self.accounts.start_write(&ref, reads=False)
-        self.open_group(&ref, 1, Origin(0, 0, 0), 0)
+        self.open_group(&ref, count=1, origin=Origin(session=0, sequence=0, lowest=0), flags=0)
         self.seal()
         return self.sealed.pop()
 
@@ -635,19 +653,21 @@ cdef class Proposer:
         bytes author not None=b"",
     ) -> None:
         """Proposes a request from Python. `own` receives the response under `token`."""
-        cdef RequestHandle ref = self.own.handle(0, 0, token, 0, 0, user)
+        cdef RequestHandle ref = self.own.local_handle(token, user)
         if shortage_of(self.counters) == SHORTAGE_ALL:
             self.own.refuse(&ref, CODE_NO_SPACE)
             return
         cdef const uint8_t *p = &body[0] if body.shape[0] else NULL
         cdef size_t n = body.shape[0]
-        cdef Request request = Request(kind, 0, slice_of(author), kv_slice(p, n))
+        cdef Request request = Request(
+            kind=kind, flags=0, author=slice_of(author), body=kv_slice(p, n)
+        )
         self.accounts.start_write(&ref, reads=False)
         self.add_own(&ref, &request)
 
     def read(self, uint32_t token, const unsigned char[::1] body not None) -> None:
         """Queues a valid RangeRequest from Python. `own` receives the response under `token`."""
-        cdef RequestHandle ref = self.own.handle(0, 0, token, 0, 0, USER_NODE)
+        cdef RequestHandle ref = self.own.local_handle(token, USER_NODE)
         cdef int code = self.take(&ref, KIND_RANGE, NULL, &body[0], body.shape[0])
         if code:
             self.own.refuse(&ref, code)
@@ -670,13 +690,10 @@ cdef class Proposer:
 
         Proposals up to the number `last_resent` may be in the log more than once.
         """
-        cdef kv_rd reader, results
+        cdef kv_rd reader
         cdef ResultGroup group
-        cdef Result result
-        cdef uint32_t left, i
-        cdef int verdict, code
+        cdef int verdict
         cdef Slot *slot
-        cdef RequestHandle *refs
         cdef uint64_t now = meter_now_ns()
         if data.shape[0] == 0:
             return
@@ -685,52 +702,53 @@ cdef class Proposer:
             verdict = res_next_group(&reader, &group)
             if verdict != ENV_ITEM:
                 break
-            slot = self.find_slot(group.slot)
-            if slot == NULL or group.incarnation != self.incarnation:
-                continue
-            refs = slot.many if slot.many != NULL else &slot.one
-            i = 0
-            code = group.code
-            if slot.sequence and code == CODE_OUTCOME_UNKNOWN:
-                self.session_ended = True
-                code = CODE_UNAVAILABLE
-            elif group.state == STATE_REFUSED and slot.proposal <= last_resent:
-                # A refusal tells the client that its attempt executed nothing. But an earlier copy
-                # may have been executed before its outcome was evicted.
-                code = CODE_UNAVAILABLE
-            res_results(&group, &results, &left)
-            while res_next(&results, &left, &result) == ENV_ITEM and i < slot.count:
-                if slot.since_ns and self.writers.slow.wants(&refs[i], now):
-                    self.note_slow(slot, i, result.code, result.body.n)
-                self.settle(
-                    &refs[i],
-                    code if group.state == STATE_REFUSED else result.code,
-                    group.state,
-                    result.body.p,
-                    result.body.n,
-                )
-                i += 1
-                if slot.since_ns:
-                    meter_response(result.kind, failed=False, ns=now - slot.since_ns, times=1)
-            while i < slot.count:
-                self.settle(
-                    &refs[i],
-                    code if group.state == STATE_REFUSED else CODE_UNAVAILABLE,
-                    group.state,
-                    NULL,
-                    0,
-                )
-                i += 1
-            self.end_slot(slot)
+            slot = self.slots.find(group.slot)
+            if slot != NULL and group.incarnation == self.incarnation:
+                self.answer_group(slot, &group, last_resent, now)
+                self.end_slot(slot)
         if verdict < 0:
             raise DecodeError("results are not well-formed")
+
+    cdef int answer_group(
+        self, Slot *slot, ResultGroup *group, uint64_t last_resent, uint64_t now_ns
+    ) except -1:
+        cdef kv_rd results
+        cdef Result result
+        cdef uint32_t left, i = 0
+        cdef RequestHandle *refs = requests_of(slot)
+        cdef bint refused = group.state == STATE_REFUSED
+        cdef int code
+        cdef int refusal = group.code
+        if slot.sequence and group.code == CODE_OUTCOME_UNKNOWN:
+            self.session_ended = True
+            refusal = CODE_UNAVAILABLE
+        elif refused and slot.proposal <= last_resent:
+            # A refusal tells the client that its attempt executed nothing. But an earlier copy
+            # may have been executed before its outcome was evicted.
+            refusal = CODE_UNAVAILABLE
+        res_results(group, &results, &left)
+        while res_next(&results, &left, &result) == ENV_ITEM and i < slot.count:
+            if not slot.counted_as_failed and self.writers.slow.wants(&refs[i], now_ns):
+                self.note_slow(slot, i, result.code, result.body.n)
+            code = refusal if refused else result.code
+            self.settle(&refs[i], code, group.state, result.body.p, result.body.n)
+            i += 1
+            if not slot.counted_as_failed:
+                meter_response(result.kind, failed=False, ns=now_ns - slot.since_ns, times=1)
+        # The remaining requests have no result.
+        code = refusal if refused else CODE_UNAVAILABLE
+        while i < slot.count:
+            self.settle(&refs[i], code, group.state, NULL, 0)
+            i += 1
+        return 0
 
     cdef int settle(
         self, RequestHandle *ref, int code, int state, const uint8_t *p, size_t n
     ) except -1:
         """Ends a write and sends its response."""
         self.accounts.end_write(ref, n)
-        if ref.account and (<int64_t> n > self.response_max or self.accounts.above_share(n)):
+        cdef bint too_large = <int64_t> n > self.response_max or self.accounts.above_share(n)
+        if too_large and ref.account != NODE_ACCOUNT:
             # The write was executed, but its response is too large to hold.
             return self.writers.of(ref).respond(ref, CODE_APPLIED, state, p, summary_bytes(p, n))
         return self.writers.of(ref).respond(ref, code, state, p, n)
@@ -751,13 +769,13 @@ cdef class Proposer:
                 for _ in range(item + 1):
                     env_next_request(&requests, &left, &request)
                 return self.writers.slow.note(
-                    &slot.many[item] if slot.many != NULL else &slot.one,
+                    requests_of(slot) + item,
                     request.kind,
                     request.body,
                     code,
                     size,
-                    slot.since_ns,
-                    0,
+                    queued_ns=slot.since_ns,
+                    started_ns=NO_START,
                 )
         return 0
 
@@ -774,10 +792,7 @@ cdef class Proposer:
                 self.finished.append(slot.proposal)
                 self.proposals.erase(slot.proposal)
                 del self.batches[slot.proposal]
-        free(slot.many)
-        slot.many = NULL
-        slot.count = 0
-        self.slots_used -= 1
+        self.slots.remove(slot)
         return 0
 
     def take_finished(self) -> list:
@@ -794,9 +809,10 @@ cdef class Proposer:
 
     def refuse(self, const unsigned char[::1] batch not None, int code) -> None:
         """Ends a proposal that consensus did not accept, and answers its clients with `code`."""
-        self.fail(batch, code, None)
+        self.fail(batch, code, writer=None)
 
     cdef int fail(self, const unsigned char[::1] batch, int code, ResponseWriter writer) except -1:
+        """Does the work of `give_up`, or that of `refuse` if `writer` is None."""
         cdef kv_rd reader
         cdef uint32_t left, i
         cdef Group group
@@ -807,19 +823,18 @@ cdef class Proposer:
         if env_read_head(&reader, &left) != ENV_ITEM:
             raise DecodeError("not a batch")
         while env_next_group(&reader, &left, &group) == ENV_ITEM:
-            slot = self.find_slot(group.slot)
+            slot = self.slots.find(group.slot)
             if slot == NULL:
                 continue
-            refs = slot.many if slot.many != NULL else &slot.one
+            refs = requests_of(slot)
             failed = False
             for i in range(slot.count):
-                if writer is not None and (
-                    self.freed.original_writer(&refs[i]) != <int> writer.number
-                ):
-                    continue
+                if writer is not None:
+                    if self.compactions.original_writer(&refs[i]) != <int> writer.number:
+                        continue
                 failed = True
-                if slot.since_ns and self.writers.slow.wants(&refs[i], now):
-                    self.note_slow(slot, i, code, 0)
+                if not slot.counted_as_failed and self.writers.slow.wants(&refs[i], now):
+                    self.note_slow(slot, i, code, size=0)
                 if writer is None:
                     self.settle(&refs[i], code, STATE_REFUSED, NULL, 0)
                 else:

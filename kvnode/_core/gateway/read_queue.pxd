@@ -8,7 +8,7 @@ from kvnode._core.bytes.buf cimport kv_buf, kv_slice
 from kvnode._core.codec.kv_messages cimport RangeReq, RespHeader
 from kvnode._core.admission.memory_accounts cimport MemoryAccounts
 from kvnode._core.admission.admission cimport Admission
-from kvnode._core.gateway.long_reads cimport LongReads
+from kvnode._core.gateway.long_reads cimport LongReads, ReadStart
 from kvnode._core.gateway.responses cimport RequestHandle, ResponseWriter, ResponseWriters
 from kvnode._core.mvcc.eras cimport RevisionFinder
 from kvnode._core.mvcc.ranges cimport RangeReader
@@ -20,8 +20,8 @@ cdef enum:
 
 cdef struct ReadItem:
     RequestHandle ref
-    int flags
-    size_t at
+    int flags  # READ_*
+    size_t at  # of its body in ReadSet.bodies
     size_t n
 
 cdef cppclass ReadSet:
@@ -37,10 +37,11 @@ cdef class ReadQueue:
         Admission admission
         ReadSet waiting
         ReadSet arriving
-        ReadSet serial
+        ReadSet serializable
         LongReads longs
         RespHeader head
-        uint64_t started_ns  # when the current set began to be served
+        uint64_t queued_ns  # when the first read of the current set arrived
+        uint64_t started_ns  # when that set began to be served
         RevisionFinder finder
         kv_buf resolved  # a RangeRequest whose time was turned into a revision
 
@@ -52,8 +53,12 @@ cdef class ReadQueue:
         self, const RequestHandle *ref, int flags, const uint8_t *p, size_t n
     ) except -1
     # Returns the memory held by queued reads.
-    cdef size_t bytes(self) noexcept nogil
-    cdef int note(self, const ReadItem *item, kv_slice body, int code, size_t size) except -1
+    cdef size_t held_bytes(self) noexcept nogil
+    cdef int postpone(
+        self, const RequestHandle *ref, int flags, const uint8_t *p, size_t n
+    ) except -1
+    cdef ReadStart start_of(self, ReadItem *item, kv_slice body) noexcept
+    cdef int note_slow(self, const ReadItem *item, kv_slice body, int code, size_t size) except -1
     cdef int refuse_set(self, ReadSet *reads, int code) except -1
     cdef int serve(self, RangeReader reader, ReadSet *reads) except -1
     cdef int serve_range(

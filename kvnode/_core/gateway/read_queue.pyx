@@ -20,13 +20,17 @@ from kvnode._core.bytes.buf cimport kv_buf_free, kv_buf_trim, kv_put_bytes
 from kvnode._core.bytes.protobuf_fields cimport put_int_field
 from kvnode._core.codec.field_numbers cimport TAG_RANGE_REVISION
 from kvnode._core.codec.kv_messages cimport decode_range
-from kvnode._core.admission.memory_accounts cimport Account
+from kvnode._core.admission.memory_accounts cimport NODE_ACCOUNT, Account, Waiting
 from kvnode._core.gateway.long_reads cimport read_code, read_slice
 from kvnode._core.mvcc.ranges cimport RANGE_MORE, RangeState, range_free, range_init, reader_serve
 from kvnode._core.shared.codes cimport *
 from kvnode._core.shared.meters cimport meter_now_ns
 from kvnode._core.shared.request_meters cimport meter_range, meter_ranges, meter_response
 from kvnode._core.shared.work cimport DECODED_PER_WORK, QUEUE_WORK, count_work, work_done
+
+cdef enum:
+    KEEP_BYTES = 1 << 20  # a buffer up to this size is kept for reuse
+    RESOLVED_KEEP_BYTES = 1 << 16
 
 
 cdef inline size_t set_bytes(ReadSet *reads) noexcept nogil:
@@ -35,9 +39,19 @@ cdef inline size_t set_bytes(ReadSet *reads) noexcept nogil:
 
 cdef void clear_set(ReadSet *reads) noexcept nogil:
     reads.items.clear()
-    if reads.items.capacity() * sizeof(ReadItem) > 1 << 20:
+    if reads.items.capacity() * sizeof(ReadItem) > KEEP_BYTES:
         reads.items.shrink_to_fit()
-    kv_buf_trim(&reads.bodies, 1 << 20)
+    kv_buf_trim(&reads.bodies, KEEP_BYTES)
+
+
+cdef int check_set(ReadSet *reads, bint serializable) except -1:
+    cdef size_t at = 0
+    for item in reads.items:
+        assert item.at == at
+        assert ((item.flags & READ_SERIALIZABLE) != 0) == serializable, "a read is in the wrong set"
+        at += item.n
+    assert at == reads.bodies.n
+    return 0
 
 
 cdef class ReadQueue:
@@ -68,8 +82,15 @@ cdef class ReadQueue:
     def __dealloc__(self):
         kv_buf_free(&self.waiting.bodies)
         kv_buf_free(&self.arriving.bodies)
-        kv_buf_free(&self.serial.bodies)
+        kv_buf_free(&self.serializable.bodies)
         kv_buf_free(&self.resolved)
+
+    def check(self) -> None:
+        """Asserts that each read is in its set with its body, and checks the long reads."""
+        check_set(&self.waiting, serializable=False)
+        check_set(&self.arriving, serializable=False)
+        check_set(&self.serializable, serializable=True)
+        self.longs.check()
 
     def set_term(self, unsigned long long term) -> None:
         """Sets the Raft term in response headers."""
@@ -80,23 +101,31 @@ cdef class ReadQueue:
     ) except -1:
         cdef Account *account = self.accounts.of(ref)
         if not account.waiting.empty() or self.accounts.full(account):
-            return self.accounts.wait(ref, KIND_RANGE, flags, NULL, p, n)
+            return self.postpone(ref, flags, p, n)
         return self.enqueue(ref, flags, p, n)
+
+    cdef int postpone(
+        self, const RequestHandle *ref, int flags, const uint8_t *p, size_t n
+    ) except -1:
+        """Makes a read wait in its client's account."""
+        cdef Waiting *waiting = self.accounts.add_waiting(ref, KIND_RANGE, p, n)
+        waiting.read_flags = flags
+        return 0
 
     cdef int enqueue(
         self, const RequestHandle *ref, int flags, const uint8_t *p, size_t n
     ) except -1:
-        cdef ReadSet *reads = &self.serial if flags & READ_SERIALIZABLE else &self.arriving
+        cdef ReadSet *reads = &self.serializable if flags & READ_SERIALIZABLE else &self.arriving
         if reads.items.empty():
             reads.since_ns = meter_now_ns()
-        reads.items.push_back(ReadItem(ref[0], flags, reads.bodies.n, n))
+        reads.items.push_back(ReadItem(ref=ref[0], flags=flags, at=reads.bodies.n, n=n))
         kv_put_bytes(&reads.bodies, p, n)
         if reads.bodies.err:
             raise MemoryError
         return 0
 
-    cdef size_t bytes(self) noexcept nogil:
-        return set_bytes(&self.waiting) + set_bytes(&self.arriving) + set_bytes(&self.serial)
+    cdef size_t held_bytes(self) noexcept nogil:
+        return set_bytes(&self.waiting) + set_bytes(&self.arriving) + set_bytes(&self.serializable)
 
     # --- reads ----------------------------------------------------------------------------------
 
@@ -113,7 +142,7 @@ cdef class ReadQueue:
     @property
     def reads_serializable(self) -> int:
         """The number of reads that need no read index."""
-        return self.serial.items.size()
+        return self.serializable.items.size()
 
     def start_read_index(self) -> None:
         """Assigns the new reads to the next read index. Request it after this call."""
@@ -126,7 +155,7 @@ cdef class ReadQueue:
 
     def serve_serializable(self, RangeReader reader) -> None:
         """Answers the serializable reads from the reader's snapshot."""
-        self.serve(reader, &self.serial)
+        self.serve(reader, &self.serializable)
 
     def refuse_waiting(self, int code) -> None:
         """Refuses the waiting reads, for example when there is no leader."""
@@ -136,31 +165,31 @@ cdef class ReadQueue:
         """Refuses all reads except those that wait in their clients' accounts."""
         self.refuse_set(&self.waiting, code)
         self.refuse_set(&self.arriving, code)
-        self.refuse_set(&self.serial, code)
+        self.refuse_set(&self.serializable, code)
         self.longs.refuse_all(code)
 
-    cdef int note(self, const ReadItem *item, kv_slice body, int code, size_t size) except -1:
+    cdef int note_slow(self, const ReadItem *item, kv_slice body, int code, size_t size) except -1:
         """Reports a read of the current set if it was slow. Its response has `size` bytes."""
         if not self.writers.slow.wants(&item.ref, self.started_ns):
             return 0
         cdef RequestHandle ref = item.ref
         if not self.writers.of(&ref).alive(&ref):
-            ref.account = 0  # its own may belong to another client by now
+            ref.account = NODE_ACCOUNT  # its own account may belong to another client by now
         return self.writers.slow.note(
             &ref,
             KIND_TXN if item.flags & READ_TXN else KIND_RANGE,
             body,
             code,
             size,
-            self.longs.queued_ns,
+            self.queued_ns,
             self.started_ns,
         )
 
     cdef int refuse_set(self, ReadSet *reads, int code) except -1:
-        self.longs.queued_ns = reads.since_ns
+        self.queued_ns = reads.since_ns
         self.started_ns = meter_now_ns()
         for item in reads.items:
-            self.note(&item, kv_slice(reads.bodies.p + item.at, item.n), code, 0)
+            self.note_slow(&item, kv_slice(reads.bodies.p + item.at, item.n), code, size=0)
             self.writers.of(&item.ref).refuse(&item.ref, code)
             meter_response(
                 KIND_TXN if item.flags & READ_TXN else KIND_RANGE,
@@ -175,26 +204,24 @@ cdef class ReadQueue:
         cdef Account *account
         cdef ResponseWriter writer
         cdef const uint8_t *p
+        cdef bint had_share
         cdef uint64_t before, until = work_done() + QUEUE_WORK
         if reads.items.empty():
             return 0
-        self.longs.queued_ns = reads.since_ns
+        self.queued_ns = reads.since_ns
         self.started_ns = meter_now_ns()
         self.admission.use_snapshot(reader)
         for item in reads.items:
             writer = self.writers.of(&item.ref)
             p = reads.bodies.p + item.at
             if not writer.alive(&item.ref):
-                self.note(&item, kv_slice(p, item.n), CODE_CANCELLED, 0)
+                self.note_slow(&item, kv_slice(p, item.n), CODE_CANCELLED, size=0)
                 continue
             account = self.accounts.of(&item.ref)
             before = work_done()
-            if (
-                self.accounts.full(account)
-                or self.accounts.used_allowance(account)
-                or before >= until
-            ):
-                self.accounts.wait(&item.ref, KIND_RANGE, item.flags, NULL, p, item.n)
+            had_share = self.accounts.used_allowance(account) or before >= until
+            if had_share or self.accounts.full(account):
+                self.postpone(&item.ref, item.flags, p, item.n)
                 continue
             count_work(item.n // DECODED_PER_WORK)
             if item.flags & READ_TXN:
@@ -220,18 +247,18 @@ cdef class ReadQueue:
         if code == CODE_OK and req.time_ms:
             code = self.resolve_time(reader, &req, &body)
         if code:
-            self.note(item, body, code, 0)
+            self.note_slow(item, body, code, size=0)
             writer.refuse(&item.ref, code)
             meter_range(code)
         elif item.flags & READ_STREAM:
-            self.longs.start_stream(&item.ref, body.p, body.n, &self.head, reader)
+            self.longs.start_stream(self.start_of(item, body), reader)
         elif req.range_end.n:
             self.serve_short(reader, writer, item, &req, body)
         else:
             out = writer.open_response(&item.ref)
             base = out.n
             code = reader_serve(reader, KIND_RANGE, body.p, body.n, &self.head, out)
-            self.note(item, body, code, 0 if code else out.n - base)
+            self.note_slow(item, body, code, 0 if code else out.n - base)
             writer.close_response(&item.ref, code)
             meter_range(code)
         return 0
@@ -242,7 +269,7 @@ cdef class ReadQueue:
             return CODE_TIME_NOT_ALLOWED
         cdef int code = self.finder.find(reader, req.time_ms, &req.revision)
         if code == CODE_OK:
-            kv_buf_trim(&self.resolved, 1 << 16)
+            kv_buf_trim(&self.resolved, RESOLVED_KEEP_BYTES)
             kv_put_bytes(&self.resolved, body.p, body.n)
             put_int_field(&self.resolved, TAG_RANGE_REVISION, req.revision)
             if self.resolved.err:
@@ -251,11 +278,12 @@ cdef class ReadQueue:
         return code
 
     cdef int serve_txn(self, RangeReader reader, ReadItem *item, const uint8_t *p) except -1:
-        cdef int code = self.admission.read_txn(reader, item.ref.user, kv_slice(p, item.n))
+        cdef kv_slice body = kv_slice(p, item.n)
+        cdef int code = self.admission.admit_request(reader, item.ref.user, KIND_TXN, body)
         if code == CODE_OK:
-            return self.longs.start_txn(&item.ref, p, item.n, &self.head, reader)
-        self.note(item, kv_slice(p, item.n), code, 0)
-        meter_response(KIND_TXN, failed=True, ns=meter_now_ns() - self.longs.queued_ns, times=1)
+            return self.longs.start_txn(self.start_of(item, body), reader)
+        self.note_slow(item, body, code, size=0)
+        meter_response(KIND_TXN, failed=True, ns=meter_now_ns() - self.queued_ns, times=1)
         return self.writers.of(&item.ref).refuse(&item.ref, code)
 
     cdef int serve_short(
@@ -268,6 +296,7 @@ cdef class ReadQueue:
     ) except -1:
         """Answers a Range over several keys, or hands it to `longs` after its first slice."""
         cdef RangeState state
+        cdef kv_slice done
         cdef kv_buf *out = writer.open_response(&item.ref)
         cdef size_t base = out.n
         cdef int phase, rc, code
@@ -285,18 +314,20 @@ cdef class ReadQueue:
             state.items_bytes_max = self.longs.sort_space()
             rc = read_slice(reader, &state, out)
             if rc == RANGE_MORE:
-                self.longs.take(
-                    &item.ref, body.p, body.n, &state, phase, &self.head, out.p + base, out.n - base
-                )
+                done = kv_slice(out.p + base, out.n - base)
+                self.longs.take(self.start_of(item, body), &state, phase, done)
                 return writer.undo_response(&item.ref)
             range_free(&state)
             code = read_code(rc)
-        self.note(item, body, code, 0 if code else out.n - base)
+        self.note_slow(item, body, code, 0 if code else out.n - base)
         writer.close_response(&item.ref, code)
         meter_range(code)
         return 0
 
     # --- long reads -----------------------------------------------------------------------------
+
+    cdef ReadStart start_of(self, ReadItem *item, kv_slice body) noexcept:
+        return ReadStart(ref=&item.ref, body=body, head=&self.head, queued_ns=self.queued_ns)
 
     def step_long(self, RangeReader reader not None) -> bool:
         """Advances some long reads by one slice. Returns True if more work is ready."""

@@ -3,7 +3,7 @@
 from libc.stdint cimport uint8_t, uint32_t
 
 from kvnode._core.bytes.buf cimport kv_buf
-from kvnode._core.admission.memory_accounts cimport MemoryAccounts, RequestHandle
+from kvnode._core.admission.memory_accounts cimport NODE_ACCOUNT, MemoryAccounts, RequestHandle
 from kvnode._core.gateway.slow_requests cimport SlowRequests
 from kvnode._core.http2.calls cimport Call, Calls
 
@@ -27,8 +27,23 @@ cdef class ResponseWriter:
         uint32_t account,
         uint32_t user,
     ) noexcept:
-        return RequestHandle(self.number, account, conn, generation, id, size, 0, user, 0)
+        return RequestHandle(
+            writer=self.number,
+            account=account,
+            conn=conn,
+            generation=generation,
+            id=id,
+            size=size,
+            expected=0,
+            user=user,
+            arrived_us=0,
+        )
 
+    # Returns the handle of a request that has no connection, and that no client is charged for.
+    cdef inline RequestHandle local_handle(self, uint32_t id, uint32_t user) noexcept:
+        return self.handle(conn=0, generation=0, id=id, size=0, account=NODE_ACCOUNT, user=user)
+
+    cdef void on_added(self, uint32_t number, MemoryAccounts accounts) noexcept
     # Whether the client is still waiting for the response.
     cdef bint alive(self, const RequestHandle *ref) noexcept
     # Queues the response. Each request gets exactly one, unless its client is gone.

@@ -10,11 +10,18 @@ Invariants:
 """
 
 from kvnode._core.bytes.buf cimport kv_buf_free, kv_buf_trim
-from kvnode._core.codec.envelope cimport STATE_REFUSED
+from kvnode._core.codec.envelope cimport STATE_EXECUTED, STATE_REFUSED
+
+cdef enum:
+    KEEP_BYTES = 1 << 20  # a buffer up to this size is kept for reuse
 
 
 cdef class ResponseWriter:
     """The abstract base class of response writers."""
+
+    cdef void on_added(self, uint32_t number, MemoryAccounts accounts) noexcept:
+        self.number = number
+        self.accounts = accounts
 
     cdef bint alive(self, const RequestHandle *ref) noexcept:
         return False
@@ -50,15 +57,15 @@ cdef class ResponseWriters:
 
     def add(self, ResponseWriter writer not None) -> None:
         """Registers a writer. This must happen before it creates any RequestHandle."""
-        writer.number = len(self.writers)
-        writer.accounts = self.accounts
+        writer.on_added(len(self.writers), self.accounts)
         self.writers.append(writer)
 
     def flush(self) -> bool:
         """Flushes all writers. Returns True if it must be called again soon."""
         cdef bint retry = False
         for writer in self.writers:
-            retry = (<ResponseWriter> writer).flush() or retry
+            if (<ResponseWriter> writer).flush():
+                retry = True
         return retry
 
 
@@ -78,14 +85,14 @@ cdef class OwnResponses(ResponseWriter):
         return True
 
     cdef kv_buf *open_response(self, const RequestHandle *ref) except NULL:
-        kv_buf_trim(&self.body, 1 << 20)
+        kv_buf_trim(&self.body, KEEP_BYTES)
         return &self.body
 
     cdef int close_response(self, const RequestHandle *ref, int code) except -1:
-        return self.respond(ref, code, 0, self.body.p, 0 if code else self.body.n)
+        return self.respond(ref, code, STATE_EXECUTED, self.body.p, 0 if code else self.body.n)
 
     cdef int undo_response(self, const RequestHandle *ref) except -1:
-        kv_buf_trim(&self.body, 1 << 20)
+        kv_buf_trim(&self.body, KEEP_BYTES)
         return 0
 
     cdef int respond(

@@ -6,6 +6,10 @@ from libc.stdint cimport uint64_t
 from kvnode._core.admission.memory_accounts cimport MemoryAccounts, RequestHandle
 from kvnode._core.bytes.buf cimport kv_slice
 
+cdef enum:
+    NO_START = 0
+
+
 cdef class SlowRequests:
     cdef MemoryAccounts accounts
     cdef uint64_t threshold_ns
@@ -13,15 +17,16 @@ cdef class SlowRequests:
     cdef public uint64_t room  # how many more are reported
     cdef public uint64_t missed  # those that found no room
 
-    # Whether to call `note` for a request that is answered at `now_ns`.
-    cdef inline bint wants(self, const RequestHandle *ref, uint64_t now_ns) noexcept:
+    # Returns whether to call `note` for a request that is answered at `now_ns`. A slow request
+    # that finds no room is counted as missed.
+    cdef inline bint claim_report(self, const RequestHandle *ref, uint64_t now_ns) noexcept:
         if ref.arrived_us == 0 or now_ns <= ref.arrived_us * 1000 + self.threshold_ns:
             return False
         if self.room == 0:
             self.missed += 1
         return self.room != 0
 
-    # It was proposed or queued at `queued_ns`. A read began at `started_ns`; a write passes 0.
+    # It was proposed or queued at `queued_ns`. A read began at `started_ns`; a write passes NO_START.
     cdef int note(
         self,
         const RequestHandle *ref,

@@ -30,28 +30,29 @@ def outline(message):
     cdef size_t counts[NUMBERS]
     cdef kv_slice first[NUMBERS]
     cdef kv_slice last[NUMBERS]
-    cdef size_t n, seen = 0
+    cdef size_t number, seen = 0
     memset(counts, 0, sizeof(counts))
     while seen < FIELDS_MAX and next_field(&fields):
         seen += 1
-        n = delimited_number(&fields)
-        if n < NUMBERS:
-            first[n] = first[n] if counts[n] else fields.data
-            last[n] = fields.data
-            counts[n] += 1
+        number = delimited_number(&fields)
+        if number < NUMBERS:
+            if counts[number] == 0:
+                first[number] = fields.data
+            last[number] = fields.data
+            counts[number] += 1
     return {
-        n: (
-            counts[n],
-            message[first[n].p - start :][: first[n].n],
-            message[last[n].p - start :][: last[n].n],
+        number: (
+            counts[number],
+            message[first[number].p - start :][: first[number].n],
+            message[last[number].p - start :][: last[number].n],
         )
-        for n in range(1, NUMBERS)
-        if counts[n]
+        for number in range(1, NUMBERS)
+        if counts[number]
     }
 
 
 cdef class SlowRequests:
-    """It reports nothing until `start` is called."""
+    """Selects the slow requests of a gateway. It reports nothing until `start` is called."""
 
     def __cinit__(self, MemoryAccounts accounts not None):
         self.accounts = accounts
@@ -81,7 +82,7 @@ cdef class SlowRequests:
         times = (
             ref.arrived_us,
             max(ref.arrived_us, queued_ns // 1000),
-            started_ns // 1000 or ended_us,
+            ended_us if started_ns == NO_START else started_ns // 1000,
             ended_us,
         )
         self.report(kind, bytes_of(body), code, response_bytes, client_of(account, ref.user), times)

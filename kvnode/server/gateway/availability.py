@@ -34,5 +34,9 @@ class Availability:
             code = Code.QUARANTINED
         else:
             code = Code.NOT_FOR_LEARNER if self.cluster.is_learner else Code.OK
-        self.proposer.close(code, code == Code.NOT_FOR_LEARNER)
-        self.http2.close_calls(*STATUS[code])
+        if code == Code.OK:
+            self.proposer.accept_requests()
+            self.http2.accept_calls()
+        else:
+            self.proposer.close(code, serializable=code == Code.NOT_FOR_LEARNER)
+            self.http2.close_calls(*STATUS[code])

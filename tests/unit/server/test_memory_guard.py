@@ -93,7 +93,7 @@ def test_a_native_hoarder_is_ended_in_the_middle_of_a_turn() -> None:
         client.sendall(bytes(20 * KIB))
         own.recv(20 * KIB, socket.MSG_WAITALL)
         process.costs["handshake"] = 10 * MIB
-        process.accounts.check()
+        process.accounts.maybe_measure()
         with pytest.raises(ConnectionResetError):
             client.recv(1)
 

@@ -115,7 +115,7 @@ class ProtocolSniffer(asyncio.BufferedProtocol):
         return tls.TlsTransport(handshake, self, self.listener.tls_buffer)
 
     def _check_memory(self) -> None:
-        self.holder.accounts.check()
+        self.holder.accounts.maybe_measure()
         if self.holder.accounts.exhausted:  # a handshake message can take 128 KiB
             raise ConnectionAbortedError
 

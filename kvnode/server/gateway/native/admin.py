@@ -225,7 +225,7 @@ class NativeAdmin:
             if name == "hello":
                 hello = Handshake(self.conns, conn, generation, self.member, self.batch_bytes_max)
                 hello.guarded(hello.start)(*arguments)
-                self.accounts.check()
+                self.accounts.maybe_measure()
             elif name == "request":
                 self.waiting.setdefault((conn, generation), deque()).append(arguments)
 
@@ -240,7 +240,7 @@ class NativeAdmin:
             for _ in range(min(len(requests), TURN_REQUESTS)):
                 if work_done() < until:
                     on_request(*client, *requests.popleft())
-                    self.accounts.check()
+                    self.accounts.maybe_measure()
             if requests and self.conns.is_open(*client):
                 self.waiting[client] = requests
         return bool(self.waiting)

@@ -151,7 +151,7 @@ class NativePort:
                 pumped = False
                 if proposer.queued_bytes > PROPOSAL_BYTES_SOFT:
                     self.pump()
-            self.accounts.check()
+            self.accounts.maybe_measure()
             if work_done() >= until:
                 break
         self.turns.soon()  # a flood must not keep the loop from its other work
@@ -193,7 +193,7 @@ class NativePort:
             # libzmq frees whole messages only when they are read, even if their client is gone.
             most = SPARED_BYTES if self.serving else 0
             while self.accounts.exhausted and self.messages.drain(monotonic_us(), pending_max=most):
-                self.accounts.check()
+                self.accounts.maybe_measure()
 
     def leave(self) -> None:
         """Announce the shutdown. Requests that are already in transit are still served."""

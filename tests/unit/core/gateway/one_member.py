@@ -114,6 +114,7 @@ class OneMember:
     def write(self) -> None:
         """Applies the queued proposals."""
         for _, batch in self.front.take_proposals():
+            self.front.check()
             self.proposals += 1
             self.index += 1
             entry = struct.pack("<QQII", self.index, TERM, 0, len(batch)) + batch
@@ -140,10 +141,20 @@ class OneMember:
     def turn(self) -> bool:
         """Runs one turn of the gateway and the applier. Returns whether another is needed."""
         self.asked = 0
+        self.check()
         self.write()
         more = self.read()
         self.sinks.flush()
-        return self.front.release_waiting() or more or bool(self.asked)
+        released = self.front.release_waiting()
+        self.check()
+        return released or more or bool(self.asked)
+
+    def check(self) -> None:
+        """Asserts the invariants of all counters and queues."""
+        self.front.check()
+        self.reads.check()
+        self.http2.check()
+        self.sinks.accounts.check()
 
     def run(self, turns_max: int = 10_000) -> None:
         """Runs turns until the member is idle."""

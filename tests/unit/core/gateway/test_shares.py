@@ -120,8 +120,10 @@ class Leases:
                 Kind.LEASE_TIME_TO_LIVE: payload[8:] * 2,
                 Kind.LEASE_LEASES: struct.pack("<3Q", LARGE, EMPTY, FORBIDDEN),
             }
+            self.calls.check()
             self.calls.on_response(payload[:8] + bytes(8) + values[Kind(kind)])
         self.calls.serve_late(self.reader)
+        self.calls.check()
         self.reader.close()
 
     def finish(self) -> list[tuple[int, int, int]]:
