@@ -16,7 +16,7 @@ from typing import Any
 
 from google.protobuf.message import DecodeError, Message
 
-from kvnode._core.http2.python_calls import PythonCall, PythonStreams
+from kvnode._core.http2.python_calls import InProcessStreams, PythonCall
 from kvnode._core.shared import connection_errors
 from kvnode._core.shared.work import count_python_task
 from kvnode.api.errors import Refused, refusal
@@ -151,7 +151,7 @@ def linearizable(handler: Handler) -> Handler:
     return after_read_index
 
 
-def serve(router: PythonStreams, path: str, handler: Handler) -> None:
+def serve(router: InProcessStreams, path: str, handler: Handler) -> None:
     """Register `handler(request, reply)`, which is called for each message of a client."""
     rpc = RPCS[path]
 

@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from functools import partial
 
-from kvnode._core.http2.python_calls import PythonStreams
+from kvnode._core.http2.python_calls import InProcessStreams
 from kvnode.api import auth, cluster, history, locks, maintenance, reflection, upgrade
 from kvnode.api.calls import Handler, Reply, serve
 from kvnode.api.errors import Refused
@@ -67,7 +67,7 @@ ALWAYS_SERVED: tuple[str, ...] = (
 serializable reads."""
 
 
-def attach(router: PythonStreams, node: Node, caller: Caller) -> Health:
+def attach(router: InProcessStreams, node: Node, caller: Caller) -> Health:
     """Register all gRPC handlers. Return the health service, which is drained at shutdown."""
     for kind, handler in HANDLERS.items():
         serve(router, REQUESTS[kind].rpc, partial(handler, node))

@@ -1,4 +1,4 @@
-from kvnode._core.http2.calls import Calls, Methods
+from kvnode._core.http2.calls import CallTransport, MethodHandler
 
 ECHO: int
 CHAT: int
@@ -6,6 +6,8 @@ LONG: int
 FLOOD: int
 SHARED: int
 
-class EchoMethods(Methods):
+class EchoMethods(MethodHandler):
     log: list[tuple[str, int, int]] | None
-    def __init__(self, calls: Calls, log: list[tuple[str, int, int]] | None = None) -> None: ...
+    def __init__(
+        self, calls: CallTransport, log: list[tuple[str, int, int]] | None = None
+    ) -> None: ...

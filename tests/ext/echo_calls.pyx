@@ -1,4 +1,4 @@
-"""Echo methods for testing and benchmarking Calls in isolation.
+"""Echo methods for testing and benchmarking CallTransport in isolation.
 
 | method | what it does |
 |---|---|
@@ -13,7 +13,14 @@ from libc.stdint cimport int64_t, uint8_t
 from libc.string cimport memcpy, memset
 
 from kvnode._core.bytes.buf cimport kv_put_bytes
-from kvnode._core.http2.calls cimport Call, Calls, Methods, Shared, shared_drop, shared_new
+from kvnode._core.http2.calls cimport (
+    CallHandle,
+    CallTransport,
+    MethodHandler,
+    SharedBytes,
+    shared_drop,
+    shared_new,
+)
 
 ECHO, CHAT, LONG, FLOOD, SHARED = range(5)
 
@@ -22,35 +29,35 @@ cdef enum:
     FLOOD_BYTES = 1024
 
 
-cdef class EchoMethods(Methods):
+cdef class EchoMethods(MethodHandler):
     """If `log` is a list, each upcall appends (upcall, method, call number) to it."""
 
-    cdef Calls calls
+    cdef CallTransport calls
     cdef dict left  # call number -> bytes or messages that are still to be sent
     cdef dict members  # open SHARED calls: number -> generation
     cdef uint8_t chunk[CHUNK_BYTES]
     cdef public object log
 
-    def __cinit__(self, Calls calls not None, log=None):
+    def __cinit__(self, CallTransport calls not None, log=None):
         self.calls = calls
         self.left = {}
         self.members = {}
         self.log = log
         memset(self.chunk, 0x78, CHUNK_BYTES)
 
-    cdef int note(self, str what, Call call, int method) except -1:
+    cdef int note(self, str what, CallHandle call, int method) except -1:
         if self.log is not None:
             self.log.append((what, method, call.number))
         return 0
 
-    cdef int on_open(self, Call call, int method) except -1:
+    cdef int on_open(self, CallHandle call, int method) except -1:
         self.note("open", call, method)
         if method == 4:
             self.members[call.number] = call.generation
         return 0
 
-    cdef int on_message(self, Call call, int method, const uint8_t *p, size_t n) except -1:
-        cdef Shared *m
+    cdef int on_message(self, CallHandle call, int method, const uint8_t *p, size_t n) except -1:
+        cdef SharedBytes *m
         self.note("message", call, method)
         if method == 0 or method == 1:
             kv_put_bytes(self.calls.begin_message(call), p, n)
@@ -61,7 +68,7 @@ cdef class EchoMethods(Methods):
             m = shared_new(n)
             memcpy(m.data, p, n)
             for number, generation in self.members.items():
-                self.calls.send_tail(Call(number, generation), p, 0, m)
+                self.calls.send_tail(CallHandle(number, generation), p, 0, m)
             shared_drop(m)
         else:
             self.left[call.number] = int(p[:n])
@@ -70,9 +77,9 @@ cdef class EchoMethods(Methods):
             self.advance(call, method)
         return 0
 
-    cdef int advance(self, Call call, int method) except -1:
+    cdef int advance(self, CallHandle call, int method) except -1:
         cdef int64_t left = self.left[call.number], n
-        while left and self.calls.space(call) > 0:
+        while left and self.calls.request_space(call) > 0:
             if method == 2:
                 n = min(left, <int64_t> CHUNK_BYTES)
                 self.calls.add_long(call, self.chunk, n)
@@ -87,17 +94,17 @@ cdef class EchoMethods(Methods):
             self.calls.finish(call, 0, b"")
         return 0
 
-    cdef int on_half_close(self, Call call, int method) except -1:
+    cdef int on_half_close(self, CallHandle call, int method) except -1:
         self.note("half_close", call, method)
         self.members.pop(call.number, None)
         return self.calls.finish(call, 0, b"")
 
-    cdef int on_gone(self, Call call, int method) except -1:
+    cdef int on_gone(self, CallHandle call, int method) except -1:
         self.note("gone", call, method)
         self.left.pop(call.number, None)
         self.members.pop(call.number, None)
         return 0
 
-    cdef int on_space(self, Call call, int method) except -1:
+    cdef int on_space(self, CallHandle call, int method) except -1:
         self.note("space", call, method)
         return self.advance(call, method)

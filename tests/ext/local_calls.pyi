@@ -1,18 +1,18 @@
 from typing import Final
 
-from kvnode._core.http2.calls import Calls, Methods
+from kvnode._core.http2.calls import CallTransport, MethodHandler
 
 class Stream:
     status: Final[tuple[int, str] | None]
     pending: Final[int]
 
-class LocalCalls(Calls):
+class LocalCalls(CallTransport):
     limit: int
     caller: int
     sent: Final[int]
     sent_bytes: Final[int]
     def __init__(self, limit: int = ..., discard: bool = False) -> None: ...
-    def open(self, methods: Methods, number: int = 0) -> int: ...
+    def open(self, methods: MethodHandler, number: int = 0) -> int: ...
     def message(self, handle: int, body: bytes) -> None: ...
     def half_close(self, handle: int) -> None: ...
     def reset(self, handle: int) -> None: ...

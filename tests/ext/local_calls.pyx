@@ -1,4 +1,4 @@
-"""In-process calls that collect responses in Python lists, for testing and benchmarking Methods.
+"""In-process calls that collect responses in Python lists, to test and measure a MethodHandler.
 
 LocalCalls replaces a gateway's h2.Http2. A stream is full once it holds `limit` unread bytes.
 Reading them triggers on_space, as a draining transport would.
@@ -9,14 +9,14 @@ Invariants: upcalls happen inside the methods below, never inside a downcall.
 from libc.stdint cimport int64_t, uint8_t, uint32_t, uint64_t
 
 from kvnode._core.bytes.buf cimport kv_buf, kv_buf_free, kv_buf_init, kv_buf_clear
-from kvnode._core.http2.calls cimport Call, Calls, Methods, Shared
+from kvnode._core.http2.calls cimport CallHandle, CallTransport, MethodHandler, SharedBytes
 
 
 cdef class Stream:
     """One open call."""
 
-    cdef Call call
-    cdef Methods methods
+    cdef CallHandle call
+    cdef MethodHandler methods
     cdef int number
     cdef bint full
     cdef list messages
@@ -24,7 +24,7 @@ cdef class Stream:
     cdef readonly unsigned long long pending
 
 
-cdef class LocalCalls(Calls):
+cdef class LocalCalls(CallTransport):
     """`limit` is the capacity of each stream in bytes. `caller` is the user making the calls, or 0
     for none."""
 
@@ -46,12 +46,12 @@ cdef class LocalCalls(Calls):
     def __dealloc__(self):
         kv_buf_free(&self.buf)
 
-    cdef uint32_t user(self, Call call) noexcept:
+    cdef uint32_t user(self, CallHandle call) noexcept:
         return self.caller
 
     # --- the client's side
 
-    def open(self, Methods methods not None, int number=0):
+    def open(self, MethodHandler methods not None, int number=0):
         """Opens a call to method `number` and returns its handle."""
         cdef Stream s = Stream()
         s.call.number = self.next_number
@@ -102,16 +102,16 @@ cdef class LocalCalls(Calls):
 
     # --- downcalls
 
-    cdef Stream find(self, Call call):
+    cdef Stream find(self, CallHandle call):
         cdef Stream s = self.streams.get(call.number)
         if s is None or s.call.generation != call.generation or s.status is not None:
             return None
         return s
 
-    cdef bint alive(self, Call call) noexcept:
+    cdef bint alive(self, CallHandle call) noexcept:
         return self.find(call) is not None
 
-    cdef int64_t space(self, Call call) noexcept:
+    cdef int64_t request_space(self, CallHandle call) noexcept:
         cdef int64_t left
         s = self.find(call)
         if s is None:
@@ -121,7 +121,7 @@ cdef class LocalCalls(Calls):
             (<Stream> s).full = True
         return left
 
-    cdef int put(self, Call call, bytes message) except -1:
+    cdef int put(self, CallHandle call, bytes message) except -1:
         s = self.find(call)
         if s is not None:
             self.sent += 1
@@ -130,17 +130,19 @@ cdef class LocalCalls(Calls):
             (<Stream> s).pending += len(message)
         return 0
 
-    cdef kv_buf *begin_message(self, Call call) except NULL:
+    cdef kv_buf *begin_message(self, CallHandle call) except NULL:
         kv_buf_clear(&self.buf)
         return &self.buf
 
-    cdef int end_message(self, Call call) except -1:
+    cdef int end_message(self, CallHandle call) except -1:
         return self.put(call, (<const char *> self.buf.p)[:self.buf.n] if self.buf.n else b"")
 
-    cdef int undo_message(self, Call call) except -1:
+    cdef int undo_message(self, CallHandle call) except -1:
         return 0
 
-    cdef int send_tail(self, Call call, const uint8_t *head, size_t n, Shared *tail) except -1:
+    cdef int send_tail(
+        self, CallHandle call, const uint8_t *head, size_t n, SharedBytes *tail
+    ) except -1:
         cdef bytes message
         if self.discard:
             self.sent += 1
@@ -149,11 +151,11 @@ cdef class LocalCalls(Calls):
         message = (<const char *> head)[:n] + (<const char *> tail.data)[:tail.n]
         return self.put(call, message)
 
-    cdef int begin_long(self, Call call, uint64_t n) except -1:
+    cdef int begin_long(self, CallHandle call, uint64_t n) except -1:
         kv_buf_clear(&self.buf)
         raise NotImplementedError
 
-    cdef int finish(self, Call call, int grpc_status, bytes text) except -1:
+    cdef int finish(self, CallHandle call, int grpc_status, bytes text) except -1:
         s = self.find(call)
         if s is not None:
             (<Stream> s).status = (grpc_status, text.decode())

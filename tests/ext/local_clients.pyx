@@ -5,7 +5,7 @@ from libc.stdint cimport uint8_t, uint32_t, uint64_t
 
 from kvnode._core.bytes.buf cimport kv_buf, kv_buf_clear, kv_buf_free
 from kvnode._core.codec.envelope cimport STATE_REFUSED
-from kvnode._core.gateway.proposer cimport Origin, Proposer
+from kvnode._core.gateway.proposer cimport SessionPlace, Proposer
 from kvnode._core.gateway.responses cimport RequestHandle, ResponseWriter
 from kvnode._core.shared.codes cimport CODE_UNKNOWN_KIND
 
@@ -38,13 +38,13 @@ cdef class LocalClients(ResponseWriter):
         A read has the sequence 0. A write is the only open one of its session. A change of users
         is proposed in the client's session too, so that it can be retried.
         """
-        cdef Origin origin = Origin(session, sequence, sequence)
+        cdef SessionPlace place = SessionPlace(session, sequence, sequence)
         self.last_id += 1
         self.pending[self.last_id] = done
         cdef RequestHandle ref = self.local_handle(self.last_id, user)
-        cdef int code = proposer.take(&ref, kind, &origin, body, len(body))
+        cdef int code = proposer.take(&ref, kind, &place, body, len(body))
         if code == CODE_UNKNOWN_KIND:
-            assert proposer.add_write(ref, kind, &origin, body, len(body), scans=0)
+            assert proposer.add_write(ref, kind, &place, body, len(body), scans=0)
         elif code:
             self.refuse(&ref, code)
 

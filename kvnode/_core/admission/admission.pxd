@@ -28,7 +28,7 @@ cdef class Admission:
     # Returns CODE_OK, or the code that refuses a request which requires `need` (codes.pxd).
     cpdef int admit(self, uint32_t user, int need) except -1
     cdef int admit_credentials(self, uint32_t user, int need) except -1
-    # The same for reading keys, for a request's keys and for a lease's keys, in the current snapshot.
+    # The same for the keys of a read, a request or a lease, in the current snapshot.
     # `admit_lease` does one slice of work, and may return GRANTS_UNDECIDED.
     cdef int admit_read(
         self, RangeReader reader, uint32_t user, kv_slice key, kv_slice end

@@ -24,15 +24,15 @@ cdef struct RequestHandle:
     uint64_t arrived_us  # monotonic; 0 if it is never logged as slow
 
 # A write's place in its client's session. Sequence 0 means that it has no session.
-cdef struct Origin:
+cdef struct SessionPlace:
     uint64_t session
     uint64_t sequence
     uint64_t lowest
 
 # A request that is waiting for its client to read earlier responses.
-cdef struct Waiting:
+cdef struct WaitingRequest:
     RequestHandle ref
-    Origin origin
+    SessionPlace place
     uint8_t kind  # KIND_RANGE for all reads
     uint8_t read_flags  # READ_* of read_queue.pxd
     cpp_bool needs_estimate  # the memory for the write's deletes has not been estimated yet
@@ -53,7 +53,7 @@ cdef cppclass Account:
     uint64_t served_turn
     uint32_t long_reads  # in progress
     bint starved  # one of its streams was limited because of its other streams
-    linked_list[Waiting] waiting
+    linked_list[WaitingRequest] waiting
     vector[uint8_t] author  # of its writes (base/connections/authors)
     vector[uint8_t] address  # of its connection, for the log
 
@@ -85,8 +85,8 @@ cdef class MemoryAccounts:
     cdef public object measure  # updates `exhausted`
     cdef uint64_t measured_ns
     cdef readonly set holders
-    cdef object paused  # how to resume each waiting Holder, oldest first
-    cdef bint progressed  # a Holder has finished a message since the last tick
+    cdef object paused  # how to resume each waiting AccountHolder, oldest first
+    cdef bint progressed  # an AccountHolder has finished a message since the last tick
 
     # Calls `measure` unless it has just run. Call it after reading from a client.
     cpdef int maybe_measure(self) except -1
@@ -94,11 +94,11 @@ cdef class MemoryAccounts:
     cdef bint congested(self) noexcept nogil
     cdef int admit_next(self) except -1
     cdef void set_overloaded(self, bint overloaded) noexcept
-    # Called by Holder.
-    cdef Account *add_holder(self, Holder holder) except NULL
-    cdef int remove_holder(self, Holder holder) except -1
-    cdef int pause(self, Holder holder, resume) except -1
-    cdef object unpause(self, Holder holder)
+    # Called by AccountHolder.
+    cdef Account *add_holder(self, AccountHolder holder) except NULL
+    cdef int remove_holder(self, AccountHolder holder) except -1
+    cdef int pause(self, AccountHolder holder, resume) except -1
+    cdef object unpause(self, AccountHolder holder)
     cdef int on_message_done(self) except -1
 
     cdef Account *new_account(self) except NULL
@@ -141,7 +141,7 @@ cdef class MemoryAccounts:
     cdef bint used_allowance(self, const Account *account) noexcept nogil
 
     # Queues a request in its account. The caller fills in the other fields of the result.
-    cdef Waiting *add_waiting(
+    cdef WaitingRequest *add_waiting(
         self, const RequestHandle *ref, int kind, const uint8_t *p, size_t n
     ) except NULL
     cdef void pop_waiting(self, Account *account) noexcept nogil
@@ -156,7 +156,7 @@ cdef class MemoryAccounts:
     cdef void end_long_read(self, const RequestHandle *ref) noexcept nogil
 
 
-cdef class Holder:
+cdef class AccountHolder:
     cdef readonly MemoryAccounts accounts
     cdef Account *account  # NULL once it is closed
     cdef readonly object evict
@@ -168,6 +168,6 @@ cdef class Holder:
     cdef void on_admitted(self) noexcept
     cpdef void add(self, int64_t n) noexcept
     cpdef void set_buffered(self, int64_t n) noexcept
-    cpdef bint must_wait(self, resume) except -1
+    cpdef bint wait_if_congested(self, resume) except -1
     cpdef int message_done(self) except -1
     cpdef int close(self) except -1

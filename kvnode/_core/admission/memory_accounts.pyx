@@ -11,8 +11,9 @@ requests wait (`full`). When requests and responses together exceed the limit (`
 server refuses further requests, and disconnects a client that keeps sending them.
 
 Large requests wait too. While the gateway is `congested`, connections with an incomplete message
-are paused, and finish their messages in turn (`Holder.must_wait`). Libraries allocate more than can
-be counted here, so `server/gateway/memory` also measures the process, and evicts Holders.
+are paused, and finish their messages in turn (`AccountHolder.wait_if_congested`). Libraries
+allocate more than can be counted here, so `server/gateway/memory` also measures the process, and
+evicts holders.
 
 Invariants:
   1. `in_bytes` and `out_bytes` are 0 once a client is gone and its requests have ended.
@@ -47,7 +48,7 @@ cdef enum:
     QUIET_PART = 32  # of the memory; while clients hold less, it is measured rarely
     ADMIT_MAX = 16  # paused connections that a tick resumes after congestion
 
-cdef Waiting EMPTY
+cdef WaitingRequest EMPTY
 
 
 cdef tuple client_of(Account *account, uint32_t user):
@@ -87,14 +88,14 @@ cdef class MemoryAccounts:
         account.estimate = ESTIMATE_FIRST
         return account
 
-    cdef Account *add_holder(self, Holder holder) except NULL:
+    cdef Account *add_holder(self, AccountHolder holder) except NULL:
         cdef Account *account = self.new_account()
         self.clients += 1
         self.fixed_bytes += holder.fixed
         self.holders.add(holder)
         return account
 
-    cdef int remove_holder(self, Holder holder) except -1:
+    cdef int remove_holder(self, AccountHolder holder) except -1:
         """Drops the waiting requests and the reference of a connection that has closed."""
         self.clients -= 1
         self.fixed_bytes -= holder.fixed
@@ -112,7 +113,7 @@ cdef class MemoryAccounts:
     def check(self) -> None:
         """Asserts the totals, and invariants 1 and 2. For tests, between turns."""
         cdef Account *account
-        cdef Holder holder
+        cdef AccountHolder holder
         cdef int64_t in_bytes = 0, out_bytes = 0
         unused = {number for number in self.free_numbers}
         backlogged = {account.number for account in self.backlogged}
@@ -198,14 +199,14 @@ cdef class MemoryAccounts:
         log.warning("there are too many connections: raise --max-all-clients-bytes to accept more")
         return False
 
-    cdef int pause(self, Holder holder, resume) except -1:
+    cdef int pause(self, AccountHolder holder, resume) except -1:
         """Queues a connection. One that was admitted already goes to the front."""
         self.paused[holder] = resume
         if holder.admitted:
             self.paused.move_to_end(holder, last=False)
         return 0
 
-    cdef object unpause(self, Holder holder):
+    cdef object unpause(self, AccountHolder holder):
         """Takes a connection out of the queue. Returns how to resume it, or None."""
         return self.paused.pop(holder, None)
 
@@ -216,7 +217,7 @@ cdef class MemoryAccounts:
     cdef int admit_next(self) except -1:
         if self.paused and not self.overloaded:
             holder, resume = self.paused.popitem(last=False)
-            (<Holder> holder).on_admitted()
+            (<AccountHolder> holder).on_admitted()
             resume()
         return 0
 
@@ -235,7 +236,7 @@ cdef class MemoryAccounts:
 
     # --- requests that wait ---------------------------------------------------------------------
 
-    cdef Waiting *add_waiting(
+    cdef WaitingRequest *add_waiting(
         self, const RequestHandle *ref, int kind, const uint8_t *p, size_t n
     ) except NULL:
         cdef Account *account = self.of(ref)
@@ -243,15 +244,17 @@ cdef class MemoryAccounts:
             self.backlogged.push_back(account)
             account.refs += 1
         account.waiting.push_back(EMPTY)
-        cdef Waiting *waiting = &account.waiting.back()
+        cdef WaitingRequest *waiting = &account.waiting.back()
         waiting.ref = ref[0]
         waiting.kind = kind
         waiting.body.assign(p, p + n)
-        self.count_in(account, <int64_t> (sizeof(Waiting) + n))
+        self.count_in(account, <int64_t> (sizeof(WaitingRequest) + n))
         return waiting
 
     cdef void pop_waiting(self, Account *account) noexcept nogil:
-        self.count_in(account, -<int64_t> (sizeof(Waiting) + account.waiting.front().body.size()))
+        self.count_in(
+            account, -<int64_t> (sizeof(WaitingRequest) + account.waiting.front().body.size())
+        )
         account.waiting.pop_front()
 
     cdef void start_turn(self, vector[Account *] &taken) noexcept nogil:
@@ -304,7 +307,7 @@ cdef class MemoryAccounts:
         self.unref(account)
 
 
-cdef class Holder:
+cdef class AccountHolder:
     """A connection or call that owns an account. Its owner must close it.
 
     `evict()` must end the owner soon, and may be called more than once. `fixed` is what a
@@ -358,7 +361,7 @@ cdef class Holder:
         self.add(n - self.buffered)
         self.buffered = n
 
-    cpdef bint must_wait(self, resume) except -1:
+    cpdef bint wait_if_congested(self, resume) except -1:
         """Returns whether the rest of a large message must wait. If so, `resume()` follows."""
         cdef MemoryAccounts accounts = self.accounts
         # A connection that has its turn goes on during congestion, and stops only for an overload.

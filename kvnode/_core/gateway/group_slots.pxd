@@ -7,7 +7,7 @@ from libcpp.vector cimport vector
 from kvnode._core.admission.memory_accounts cimport RequestHandle
 
 # The clients that wait for the results of one group.
-cdef struct Slot:
+cdef struct GroupSlot:
     uint32_t number
     uint32_t count  # of requests; 0 if the slot is free
     uint64_t proposal
@@ -18,21 +18,21 @@ cdef struct Slot:
     RequestHandle *many  # otherwise
 
 
-cdef inline RequestHandle *requests_of(Slot *slot) noexcept:
+cdef inline RequestHandle *requests_of(GroupSlot *slot) noexcept:
     return slot.many if slot.many != NULL else &slot.one
 
 
 cdef class GroupSlots:
-    cdef Slot *table
+    cdef GroupSlot *table
     cdef uint32_t mask  # the size of the table, minus 1
     cdef uint32_t next_number
     cdef uint32_t used
 
     # Returns a new slot with a copy of the handles. Pointers to other slots become invalid.
-    cdef Slot *add(self, const RequestHandle *refs, uint32_t count) except NULL
-    cdef inline Slot *find(self, uint32_t number) noexcept:
-        cdef Slot *slot = &self.table[number & self.mask]
+    cdef GroupSlot *add(self, const RequestHandle *refs, uint32_t count) except NULL
+    cdef inline GroupSlot *find(self, uint32_t number) noexcept:
+        cdef GroupSlot *slot = &self.table[number & self.mask]
         return slot if slot.count and slot.number == number else NULL
-    cdef void remove(self, Slot *slot) noexcept
+    cdef void remove(self, GroupSlot *slot) noexcept
     cdef int grow(self) except -1
-    cdef int list_used(self, vector[Slot *] &found) except -1
+    cdef int list_used(self, vector[GroupSlot *] &found) except -1

@@ -16,8 +16,8 @@ cdef enum:
     FIRST_SLOTS = 1 << 16
 
 
-cdef Slot *new_table(size_t size) except NULL:
-    cdef Slot *table = <Slot *> calloc(size, sizeof(Slot))
+cdef GroupSlot *new_table(size_t size) except NULL:
+    cdef GroupSlot *table = <GroupSlot *> calloc(size, sizeof(GroupSlot))
     if table == NULL:
         raise MemoryError
     return table
@@ -38,12 +38,12 @@ cdef class GroupSlots:
                 free(self.table[i].many)
             free(self.table)
 
-    cdef Slot *add(self, const RequestHandle *refs, uint32_t count) except NULL:
+    cdef GroupSlot *add(self, const RequestHandle *refs, uint32_t count) except NULL:
         if self.used * 2 > self.mask:
             self.grow()
         while self.table[self.next_number & self.mask].count:
             self.next_number += 1
-        cdef Slot *slot = &self.table[self.next_number & self.mask]
+        cdef GroupSlot *slot = &self.table[self.next_number & self.mask]
         if count == 1:
             slot.one = refs[0]
         else:
@@ -58,7 +58,7 @@ cdef class GroupSlots:
         self.used += 1
         return slot
 
-    cdef void remove(self, Slot *slot) noexcept:
+    cdef void remove(self, GroupSlot *slot) noexcept:
         free(slot.many)
         slot.many = NULL
         slot.count = 0
@@ -67,7 +67,7 @@ cdef class GroupSlots:
     cdef int grow(self) except -1:
         cdef uint32_t i
         cdef uint32_t mask = self.mask * 2 + 1
-        cdef Slot *grown = new_table(<size_t> mask + 1)
+        cdef GroupSlot *grown = new_table(<size_t> mask + 1)
         for i in range(self.mask + 1):
             if self.table[i].count:
                 grown[self.table[i].number & mask] = self.table[i]
@@ -76,10 +76,10 @@ cdef class GroupSlots:
         self.mask = mask
         return 0
 
-    cdef int list_used(self, vector[Slot *] &found) except -1:
+    cdef int list_used(self, vector[GroupSlot *] &found) except -1:
         """Finds the slots in use, newest first, and asserts invariants 2 and 3. For tests."""
         cdef uint32_t age = 0
-        cdef Slot *slot
+        cdef GroupSlot *slot
         assert self.used * 2 <= self.mask + 1
         while found.size() < self.used:
             assert age <= self.mask, "fewer slots are in use than are counted"

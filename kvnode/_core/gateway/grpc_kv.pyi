@@ -2,14 +2,14 @@ from collections.abc import Callable
 
 from kvnode._core.gateway.proposer import Proposer
 from kvnode._core.gateway.responses import ResponseWriter
-from kvnode._core.http2.calls import Calls, Methods
+from kvnode._core.http2.calls import CallTransport, MethodHandler
 
 METHODS: tuple[tuple[bytes, int, bool], ...]
 
 class GrpcResponseWriter(ResponseWriter):
-    def __init__(self, calls: Calls) -> None: ...
+    def __init__(self, calls: CallTransport) -> None: ...
 
-class KvMethods(Methods):
+class KvMethods(MethodHandler):
     def __init__(
         self,
         writer: GrpcResponseWriter,

@@ -2,8 +2,9 @@
 """etcd's KV service, LeaseGrant and LeaseRevoke, and kvnode's Publish, over gRPC.
 
 Each message becomes a request to the proposer or the read queue, and its response is written
-directly into the stream. No Python object is created per request. `server/gateway/etcd_port/grpc_services` routes
-METHODS here. Only RangeStream requests are validated in this module; the proposer checks the rest.
+directly into the stream. No Python object is created per request.
+`server/gateway/etcd_port/grpc_services` routes METHODS here. Only RangeStream requests are
+validated in this module; the proposer checks the rest.
 
 Invariants:
   1. Each call is finished exactly once, unless its client goes away first.
@@ -26,7 +27,7 @@ from kvnode._core.codec.kv_messages cimport RangeReq, decode_range
 from kvnode._core.gateway.proposer cimport Proposer
 from kvnode._core.gateway.read_queue cimport READ_SERIALIZABLE, READ_STREAM
 from kvnode._core.gateway.responses cimport RequestHandle, ResponseWriter, call_of
-from kvnode._core.http2.calls cimport Call, Calls, Methods
+from kvnode._core.http2.calls cimport CallHandle, CallTransport, MethodHandler
 from kvnode._core.shared.codes cimport *
 
 from kvnode.base.codes import Code
@@ -67,7 +68,7 @@ cdef class GrpcResponseWriter(ResponseWriter):
 
     cdef bint awake  # a turn has been requested
 
-    def __cinit__(self, Calls calls not None):
+    def __cinit__(self, CallTransport calls not None):
         self.calls = calls
 
     cdef int request_turn(self, wake) except -1:
@@ -110,12 +111,12 @@ cdef class GrpcResponseWriter(ResponseWriter):
         return False
 
 
-cdef class KvMethods(Methods):
+cdef class KvMethods(MethodHandler):
     """Passes calls to `proposer`. `wake()` requests a turn."""
 
     cdef:
         GrpcResponseWriter writer
-        Calls calls
+        CallTransport calls
         Proposer proposer
         object wake
         uint64_t held_bytes_max
@@ -134,7 +135,7 @@ cdef class KvMethods(Methods):
         self.wake = wake
         self.held_bytes_max = held_bytes_max
 
-    cdef int on_message(self, Call call, int method, const uint8_t *p, size_t n) except -1:
+    cdef int on_message(self, CallHandle call, int method, const uint8_t *p, size_t n) except -1:
         cdef RequestHandle ref = self.writer.handle(
             conn=call.number,
             generation=call.generation,
@@ -161,11 +162,11 @@ cdef class KvMethods(Methods):
             self.proposer.accounts.set_overloaded(True)  # stop reading now, not after this turn
         return self.writer.refuse(&ref, code) if code else 0
 
-    cdef int on_gone(self, Call call, int method) except -1:
+    cdef int on_gone(self, CallHandle call, int method) except -1:
         if self.proposer.queue.longs.reads.size() or self.proposer.accounts.backlogged.size():
             self.wake()
         return 0
 
-    cdef int on_space(self, Call call, int method) except -1:
+    cdef int on_space(self, CallHandle call, int method) except -1:
         self.wake()
         return 0

@@ -2,7 +2,8 @@
 """LeaseKeepAlive, LeaseTimeToLive and LeaseLeases, for gRPC streams and for Python.
 
 The requests of one turn are batched into one frame per method and sent to consensus, whose reply is
-split into the clients' responses. server/gateway/requests/keepalives carries the frames (net/frames:
+split into the clients' responses. server/gateway/requests/keepalives carries the frames
+(net/frames:
 KEEP_ALIVE and KEPT, LEASE_TIMES, LEASE_IDS).
 
 A keep-alive's header carries the revision from before the request was sent. So if the lease expires
@@ -48,7 +49,7 @@ from kvnode._core.codec.lease_messages cimport (
 )
 from kvnode._core.admission.admission cimport Admission
 from kvnode._core.gateway.lease_listings cimport IdListing, KeyListing, Listing
-from kvnode._core.http2.calls cimport Call, Calls, Methods
+from kvnode._core.http2.calls cimport CallHandle, CallTransport, MethodHandler
 from kvnode._core.mvcc.ranges cimport RangeReader
 from kvnode._core.mvcc.records cimport check_memory
 from kvnode._core.shared.codes cimport (
@@ -84,62 +85,62 @@ METHODS = (
 
 cdef tuple KINDS = (KIND_LEASE_KEEP_ALIVE, KIND_LEASE_TIME_TO_LIVE, KIND_LEASE_LEASES)  # by method
 
-cdef struct Request:
-    Call call  # unused for a request from Python
+cdef struct LeaseRequest:
+    CallHandle call  # unused for a request from Python
     uint64_t callback  # its key in `callbacks` if it is from Python, otherwise 0
     uint32_t user
     int64_t lease
     bint keys
 
 # An open keep-alive stream.
-cdef struct Stream:
-    Call call
+cdef struct KeepAliveStream:
+    CallHandle call
     uint32_t pending  # unanswered requests
     bint half_closed
 
 
-cdef inline Request new_request(uint32_t user) noexcept:
-    cdef Request request
+cdef inline LeaseRequest new_request(uint32_t user) noexcept:
+    cdef LeaseRequest request
     memset(&request, 0, sizeof(request))
     request.user = user
     return request
 
 
-cdef inline uint64_t key_of(Call call) noexcept nogil:
+cdef inline uint64_t key_of(CallHandle call) noexcept nogil:
     return <uint64_t>call.number << 32 | call.generation
 
 
-cdef class Batch:
+cdef class LeaseBatch:
     """The requests in one frame to consensus."""
 
     cdef int method
-    cdef vector[Request] requests
+    cdef vector[LeaseRequest] requests
     cdef bytes payload
     cdef int64_t revision
     cdef bytes reply
 
 
-cdef class Job:
+cdef class ListingJob:
     """A request that is being answered by a listing."""
 
-    cdef Request request
+    cdef LeaseRequest request
     cdef Listing listing
 
 
-cdef class LeaseCalls(Methods):
+cdef class LeaseCalls(MethodHandler):
     """`wake()` requests a turn. At most `open_max` requests are held."""
 
     cdef:
-        Calls calls
+        CallTransport calls
         Admission admission
         object wake
         bint awake  # a turn has been requested
-        vector[vector[Request]] queued  # by method
-        unordered_map[uint64_t, Stream] streams
+        vector[vector[LeaseRequest]] queued  # by method
+        unordered_map[uint64_t, KeepAliveStream] streams
         dict sent  # by token: batches that wait for their reply
         dict replied  # by token: batches that wait for this member's database
         object jobs  # a deque for each user; the first user is next
-        Job large  # the one listing that may exceed LARGE_BYTES
+        ListingJob large  # the one listing that may exceed LARGE_BYTES
         dict callbacks  # (done, is_wanted)
         uint64_t last_callback
         readonly uint64_t next_token
@@ -151,7 +152,7 @@ cdef class LeaseCalls(Methods):
 
     def __cinit__(
         self,
-        Calls calls not None,
+        CallTransport calls not None,
         wake,
         Admission admission=None,
         *,
@@ -177,9 +178,9 @@ cdef class LeaseCalls(Methods):
 
     def check(self) -> None:
         """Asserts invariants 1, 2 and 4 by counting the requests in all queues. For tests."""
-        cdef vector[Request] held
-        cdef Batch batch
-        cdef Job job
+        cdef vector[LeaseRequest] held
+        cdef LeaseBatch batch
+        cdef ListingJob job
         for queue in self.queued:
             held.insert(held.end(), queue.begin(), queue.end())
         for batch in [*self.sent.values(), *self.replied.values()]:
@@ -203,15 +204,15 @@ cdef class LeaseCalls(Methods):
 
     # --- requests -------------------------------------------------------------------------------
 
-    cdef int on_open(self, Call call, int method) except -1:
+    cdef int on_open(self, CallHandle call, int method) except -1:
         if method == KEEP_ALIVE:
-            self.streams[key_of(call)] = Stream(call=call, pending=0, half_closed=False)
+            self.streams[key_of(call)] = KeepAliveStream(call=call, pending=0, half_closed=False)
         return 0
 
-    cdef int on_message(self, Call call, int method, const uint8_t *p, size_t n) except -1:
+    cdef int on_message(self, CallHandle call, int method, const uint8_t *p, size_t n) except -1:
         if method == KEEP_ALIVE:
             self.streams[key_of(call)].pending += 1
-        cdef Request request = new_request(self.calls.user(call))
+        cdef LeaseRequest request = new_request(self.calls.user(call))
         request.call = call
         return self.enqueue(request, method, p, n)
 
@@ -227,11 +228,11 @@ cdef class LeaseCalls(Methods):
             return
         self.last_callback += 1
         self.callbacks[self.last_callback] = done, is_wanted
-        cdef Request request = new_request(user)
+        cdef LeaseRequest request = new_request(user)
         request.callback = self.last_callback
         self.enqueue(request, KINDS.index(kind), body, len(body))
 
-    cdef int enqueue(self, Request request, int method, const uint8_t *p, size_t n) except -1:
+    cdef int enqueue(self, LeaseRequest request, int method, const uint8_t *p, size_t n) except -1:
         cdef LeaseReq decoded
         cdef bint is_stream = method == KEEP_ALIVE and not request.callback
         cdef int code = decode_lease(p, n, &decoded)
@@ -253,14 +254,14 @@ cdef class LeaseCalls(Methods):
             self.wake()
         return 0
 
-    cdef int on_half_close(self, Call call, int method) except -1:
+    cdef int on_half_close(self, CallHandle call, int method) except -1:
         if self.streams.count(key_of(call)):
             self.streams[key_of(call)].half_closed = True
             if self.streams[key_of(call)].pending == 0:
                 self.finish(call, CODE_OK)
         return 0
 
-    cdef int on_gone(self, Call call, int method) except -1:
+    cdef int on_gone(self, CallHandle call, int method) except -1:
         self.streams.erase(key_of(call))
         return 0
 
@@ -276,7 +277,7 @@ cdef class LeaseCalls(Methods):
 
         `reader` reads this member's database. It is None while there is no database.
         """
-        cdef Batch batch
+        cdef LeaseBatch batch
         cdef int method
         self.awake = False
         self.head.raft_term = term
@@ -284,13 +285,13 @@ cdef class LeaseCalls(Methods):
         for method in range(len(KINDS)):
             if self.queued[method].empty():
                 continue
-            batch = Batch()
+            batch = LeaseBatch()
             batch.method = method
             batch.requests.swap(self.queued[method])
             if reader is not None:
                 batch.revision = reader.heads.revision
                 self.admission.use_snapshot(reader)
-                if method == KEEP_ALIVE and self.admission.on:
+                if method == KEEP_ALIVE and self.admission.auth_enabled:
                     self.admit_keep_alives(batch, reader)
                 elif method == LEASES:
                     self.hold_back_lists(batch)
@@ -314,9 +315,9 @@ cdef class LeaseCalls(Methods):
         kv_buf_trim(&self.scratch, SCRATCH_KEEP)
         return data
 
-    cdef int admit_keep_alives(self, Batch batch, RangeReader reader) except -1:
+    cdef int admit_keep_alives(self, LeaseBatch batch, RangeReader reader) except -1:
         """Leaves the permitted keep-alives in the batch. The others are refused or queued again."""
-        cdef vector[Request] requests, served_users
+        cdef vector[LeaseRequest] requests, served_users
         cdef unordered_map[uint32_t, uint64_t] work  # by user
         cdef uint64_t before, until = work_done() + QUEUE_WORK
         cdef int code
@@ -329,7 +330,7 @@ cdef class LeaseCalls(Methods):
                 and work_done() < until
             ):
                 before = work_done()
-                code = self.admission.lease(reader, request.user, request.lease, write=True)
+                code = self.admission.admit_lease(reader, request.user, request.lease, write=True)
                 work[request.user] += work_done() - before
             if code == CODE_OK:
                 batch.requests.push_back(request)
@@ -344,14 +345,14 @@ cdef class LeaseCalls(Methods):
             self.queued[KEEP_ALIVE].push_back(request)
         return 0 if self.queued[KEEP_ALIVE].empty() else self.request_turn()
 
-    cdef int hold_back_lists(self, Batch batch) except -1:
+    cdef int hold_back_lists(self, LeaseBatch batch) except -1:
         """Queues LeaseLeases requests again if they must wait.
 
         A reply is large, because it has all ids. So only one is requested at a time, and none for
         a user who has a listing in progress.
         """
-        cdef vector[Request] requests
-        cdef Batch other
+        cdef vector[LeaseRequest] requests
+        cdef LeaseBatch other
         cdef bint is_requested = False
         for other in [*self.sent.values(), *self.replied.values()]:
             if other.method == LEASES:
@@ -366,13 +367,13 @@ cdef class LeaseCalls(Methods):
 
     def requests_to_resend(self):
         """Returns all unanswered frames, to be resent after consensus has restarted."""
-        cdef Batch batch
+        cdef LeaseBatch batch
         return [(KINDS[batch.method], batch.payload) for batch in self.sent.values()]
 
     def give_up(self, uint64_t below, int code) -> None:
         """Refuses the unanswered batches with a token below `below`. As in etcd, a refused
         keep-alive ends its whole stream."""
-        cdef Batch batch
+        cdef LeaseBatch batch
         for batches in (self.sent, self.replied):
             for batch in [batches.pop(token) for token in list(batches) if token < below]:
                 self.open_count -= batch.requests.size()
@@ -381,7 +382,7 @@ cdef class LeaseCalls(Methods):
 
     def refuse_all(self, int code) -> None:
         """Refuses all requests, including those that have been listed in part."""
-        cdef Job job
+        cdef ListingJob job
         self.take_requests(reader=None, term=0)  # this assigns tokens to the queued requests
         self.give_up(self.next_token, code)
         while self.jobs:
@@ -393,7 +394,7 @@ cdef class LeaseCalls(Methods):
         cdef size_t n = len(payload)
         if n < HEAD_BYTES:
             raise DecodeError("a lease reply is shorter than its header")
-        cdef Batch batch = self.sent.pop(kv_load_u64(payload), None)
+        cdef LeaseBatch batch = self.sent.pop(kv_load_u64(payload), None)
         if batch is None:
             return  # the batch was given up, or sent and answered twice
         if batch.method == KEEP_ALIVE and n != HEAD_BYTES + KEPT_BYTES * batch.requests.size():
@@ -406,12 +407,12 @@ cdef class LeaseCalls(Methods):
         else:
             self.replied[kv_load_u64(payload)] = batch
 
-    def serve_late(self, RangeReader reader not None):
+    def serve_replies(self, RangeReader reader not None):
         """Answers the batches whose index the snapshot includes, and continues the listings.
 
         Raises CorruptionError if an attached key cannot be read.
         """
-        cdef Batch batch
+        cdef LeaseBatch batch
         self.admission.use_snapshot(reader)
         for token, batch in list(self.replied.items()):
             if kv_load_u64(<const uint8_t *>batch.reply + 8) <= reader.heads.applied_index:
@@ -423,8 +424,8 @@ cdef class LeaseCalls(Methods):
 
     # --- listings -------------------------------------------------------------------------------
 
-    cdef int add_job(self, Request request, Listing listing) except -1:
-        cdef Job job = Job()
+    cdef int add_job(self, LeaseRequest request, Listing listing) except -1:
+        cdef ListingJob job = ListingJob()
         job.request = request
         job.listing = listing
         self.jobs.setdefault(request.user, deque()).append(job)
@@ -443,7 +444,7 @@ cdef class LeaseCalls(Methods):
                 del self.jobs[user]
         return 0
 
-    cdef bint step_job(self, Job job, RangeReader reader) except -1:
+    cdef bint step_job(self, ListingJob job, RangeReader reader) except -1:
         """Runs a slice unless it has to wait. Returns whether the request has been answered."""
         if self.cannot_respond(job.request):
             self.end_job(job, CODE_TOO_MANY_REQUESTS)
@@ -457,7 +458,7 @@ cdef class LeaseCalls(Methods):
         self.end_job(job, job.listing.code)
         return True
 
-    cdef int end_job(self, Job job, int code) except -1:
+    cdef int end_job(self, ListingJob job, int code) except -1:
         cdef kv_buf *fields = &job.listing.out
         self.open_count -= 1
         if self.large is job:
@@ -471,24 +472,24 @@ cdef class LeaseCalls(Methods):
 
     # --- responses ------------------------------------------------------------------------------
 
-    cdef bint cannot_respond(self, Request request) noexcept:
+    cdef bint cannot_respond(self, LeaseRequest request) noexcept:
         """Whether the client is gone or is not reading its responses."""
         if not request.callback:
-            return self.calls.space(request.call) <= 0
+            return self.calls.request_space(request.call) <= 0
         is_wanted = self.callbacks[request.callback][1]
         return is_wanted is not None and not is_wanted()
 
-    cdef int finish(self, Call call, int code) except -1:
+    cdef int finish(self, CallHandle call, int code) except -1:
         cdef bint streaming = self.streams.erase(key_of(call))
         return self.calls.finish_code(call, code, streaming)
 
-    cdef int refuse(self, Request request, int code) except -1:
+    cdef int refuse(self, LeaseRequest request, int code) except -1:
         if not request.callback:
             return self.finish(request.call, code)
         self.callbacks.pop(request.callback)[0](code, b"")
         return 0
 
-    cdef kv_buf *open_response(self, Request request, int64_t revision) except NULL:
+    cdef kv_buf *open_response(self, LeaseRequest request, int64_t revision) except NULL:
         self.scratch.n = 0
         cdef kv_buf *out = (
             &self.scratch if request.callback else self.calls.begin_message(request.call)
@@ -497,8 +498,8 @@ cdef class LeaseCalls(Methods):
         put_header(out, &self.head)
         return out
 
-    cdef int close_response(self, Request request) except -1:
-        cdef Stream *stream
+    cdef int close_response(self, LeaseRequest request) except -1:
+        cdef KeepAliveStream *stream
         if request.callback:
             self.callbacks.pop(request.callback)[0](CODE_OK, self.take_scratch())
             return 0
@@ -510,11 +511,11 @@ cdef class LeaseCalls(Methods):
                 return 0
         return self.finish(request.call, CODE_OK)
 
-    cdef int answer_batch(self, Batch batch, RangeReader reader) except -1:
+    cdef int answer_batch(self, LeaseBatch batch, RangeReader reader) except -1:
         cdef const uint8_t *p = <const uint8_t *>batch.reply + HEAD_BYTES
         cdef const uint8_t *times
         cdef size_t i
-        cdef Request request
+        cdef LeaseRequest request
         self.open_count -= batch.requests.size()
         for i in range(batch.requests.size()):
             request = batch.requests[i]
@@ -539,7 +540,7 @@ cdef class LeaseCalls(Methods):
         return 0
 
     cdef int answer_time(
-        self, Request request, RangeReader reader, int64_t left, int64_t granted
+        self, LeaseRequest request, RangeReader reader, int64_t left, int64_t granted
     ) except -1:
         if request.keys:
             return self.add_job(request, KeyListing(request.lease, left, granted))
@@ -550,7 +551,7 @@ cdef class LeaseCalls(Methods):
 
     def finish_streams(self) -> None:
         """Ends all keep-alive streams at shutdown, so that their clients move to other members."""
-        cdef unordered_map[uint64_t, Stream] streams
+        cdef unordered_map[uint64_t, KeepAliveStream] streams
         streams.swap(self.streams)
         for entry in streams:
             self.calls.finish_code(entry.second.call, CODE_STOPPED)

@@ -93,7 +93,7 @@ cdef class KeyListing(Listing):
         cdef kv_slice key
         self.until = work_done() + SLICE_WORK
         if not self.gathered:
-            self.code = admission.lease(reader, user, self.lease, write=False)
+            self.code = admission.admit_lease(reader, user, self.lease, write=False)
             if self.code == CODE_OK:
                 self.code = self.gather(reader)
             if self.code:
@@ -131,7 +131,7 @@ cdef class IdListing(Listing):
             if work_done() >= self.until:
                 return False
             lease = kv_load_u64(&self.ids[8 * self.listed])
-            self.code = admission.lease(reader, user, lease, write=False)
+            self.code = admission.admit_lease(reader, user, lease, write=False)
             if self.code:
                 return self.code != GRANTS_UNDECIDED
             put_lease_status(&self.out, lease)

@@ -8,7 +8,7 @@ from libcpp.vector cimport vector
 from kvnode._core.bytes.buf cimport kv_buf, kv_slice
 from kvnode._core.codec.kv_messages cimport RangeReq, RespHeader
 from kvnode._core.gateway.responses cimport RequestHandle, ResponseWriter, ResponseWriters
-from kvnode._core.http2.calls cimport Calls
+from kvnode._core.http2.calls cimport CallTransport
 from kvnode._core.mvcc.ranges cimport RangePosition, RangeReader, RangeState
 from kvnode._core.mvcc.read_only_txn cimport ReadOnlyTxn
 
@@ -76,7 +76,7 @@ cdef class LongReads:
     cdef int txn_slice(self, RangeReader reader, LongRead *read) noexcept
     cdef bint end_slice(self, LongRead *read, int rc) except -1
     cdef bint refuse_large(self, LongRead *read, uint64_t size) except -1
-    cdef bint start_message(self, Calls calls, LongRead *read) except -1
+    cdef bint start_message(self, CallTransport calls, LongRead *read) except -1
     cdef int end(self, LongRead *read, int code) except -1
     cdef int note_slow(self, LongRead *read, int code, uint64_t now_ns) except -1
     cdef int drop(self, LongRead *read) except -1

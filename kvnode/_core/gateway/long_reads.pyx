@@ -121,7 +121,7 @@ cdef int size_slice(RangeReader reader, LongRead *read) noexcept:
     return REC_OK if rc == RANGE_MORE and read.state.stopped else rc
 
 
-cdef int send_slice(Calls calls, RangeReader reader, LongRead *read) except RAISED:
+cdef int send_slice(CallTransport calls, RangeReader reader, LongRead *read) except RAISED:
     """Runs a slice of the second pass. Returns REC_OK when the message is complete."""
     cdef int rc = read_slice(reader, &read.state, &read.out)
     if rc == RANGE_MORE and read.state.stopped:
@@ -131,7 +131,7 @@ cdef int send_slice(Calls calls, RangeReader reader, LongRead *read) except RAIS
     return send_chunk(calls, read, rc)
 
 
-cdef int send_chunk(Calls calls, LongRead *read, int rc) except RAISED:
+cdef int send_chunk(CallTransport calls, LongRead *read, int rc) except RAISED:
     """Sends the output of a slice that ended with `rc`. Returns `rc`, or a failure."""
     if rc != REC_OK and rc != RANGE_MORE:
         return rc
@@ -330,7 +330,7 @@ cdef class LongReads:
         if read.is_txn and not read.txn.measured:
             return True
         if read.mode != LONG_WHOLE:
-            return read.state.sizing or writer.calls.space(call_of(&read.ref)) > 0
+            return read.state.sizing or writer.calls.request_space(call_of(&read.ref)) > 0
         if not accounts.full(accounts.of(&read.ref)):
             return True
         if self.large == NULL and not accounts.crowded(parts=1):
@@ -369,7 +369,7 @@ cdef class LongReads:
                     return True
                 if self.start_message(writer.calls, read):
                     return True
-            if writer.calls.space(call_of(&read.ref)) <= 0:
+            if writer.calls.request_space(call_of(&read.ref)) <= 0:
                 break
             rc = send_slice(writer.calls, reader, read)
             if rc == RANGE_MORE:
@@ -378,7 +378,7 @@ cdef class LongReads:
                 self.end(read, read_code(rc))
                 return True
             start_sizing(read, next_keys_max(read, self.stream_bytes))
-        if read.out.n == 0 and writer.calls.space(call_of(&read.ref)) <= 0:
+        if read.out.n == 0 and writer.calls.request_space(call_of(&read.ref)) <= 0:
             kv_buf_trim(&read.out, 0)
         return False
 
@@ -443,7 +443,7 @@ cdef class LongReads:
         self.drop(read)
         return True
 
-    cdef bint start_message(self, Calls calls, LongRead *read) except -1:
+    cdef bint start_message(self, CallTransport calls, LongRead *read) except -1:
         """Starts the second pass. Returns True if the message is too large and the read ended."""
         cdef uint64_t inner = read.state.size
         kv_buf_clear(&read.out)
@@ -510,7 +510,7 @@ cdef class LongReads:
 
     cdef int note_slow(self, LongRead *read, int code, uint64_t now_ns) except -1:
         """Reports a read that has ended, if it was slow."""
-        if self.writers.slow.wants(&read.ref, now_ns):
+        if self.writers.slow.claim_report(&read.ref, now_ns):
             self.writers.slow.note(
                 &read.ref,
                 KIND_TXN if read.is_txn else KIND_RANGE,

@@ -6,12 +6,12 @@ from libcpp.unordered_map cimport unordered_map
 from libcpp.vector cimport vector
 
 from kvnode._core.bytes.buf cimport kv_buf
-from kvnode._core.admission.memory_accounts cimport Account, Holder, RequestHandle
-from kvnode._core.gateway.native_sockets cimport NativeSocket, NativeSockets
+from kvnode._core.admission.memory_accounts cimport Account, AccountHolder, RequestHandle
+from kvnode._core.gateway.accepted_sockets cimport AcceptedSocket, AcceptedSockets
 from kvnode._core.gateway.responses cimport ResponseWriter
 from kvnode._core.net.zmq_functions cimport Zmq, zmq_msg
 
-cdef cppclass Conn:
+cdef cppclass ClientConnection:
     uint32_t number
     uint32_t generation
     uint32_t routing_id  # ZeroMQ's
@@ -38,7 +38,7 @@ cdef cppclass Conn:
     uint32_t long_in_size  # the length of that message
 
 
-cdef inline uint64_t key_of(const Conn *conn) noexcept:
+cdef inline uint64_t key_of(const ClientConnection *conn) noexcept:
     """Returns a key that stays unique when the connection's number is reused."""
     return <uint64_t> conn.generation << 32 | conn.number
 
@@ -52,14 +52,14 @@ cdef class NativeConnections(ResponseWriter):
     cdef:
         Zmq zmq
         void *sock
-        vector[Conn *] conns
-        vector[Conn *] unused
-        unordered_map[uint32_t, Conn *] by_routing_id
-        vector[Conn *] active  # connections with responses in `out` or in libzmq
-        NativeSockets sockets
-        list socket_of  # the NativeSocket of each connection, by number
+        vector[ClientConnection *] conns
+        vector[ClientConnection *] unused
+        unordered_map[uint32_t, ClientConnection *] by_routing_id
+        vector[ClientConnection *] active  # connections with responses in `out` or in libzmq
+        AcceptedSockets sockets
+        list socket_of  # the AcceptedSocket of each connection, by number
         list login_of  # likewise the Login of its token, or None
-        list holder_of  # likewise its Holder
+        list holder_of  # likewise its AccountHolder
         uint64_t now_us
         readonly uint64_t sends  # send attempts on the socket
         list events
@@ -69,22 +69,22 @@ cdef class NativeConnections(ResponseWriter):
     # Starts a pass over the socket's input. Its time applies until the next one.
     cdef inline void start_reading(self, uint64_t now_us) noexcept:
         self.now_us = now_us
-    cdef Conn *conn_of(self, zmq_msg *ident, zmq_msg *body) except? NULL
-    cdef Conn *find(self, uint32_t number, uint32_t generation) noexcept
-    cdef bint charge(self, Conn *conn) noexcept
+    cdef ClientConnection *conn_of(self, zmq_msg *ident, zmq_msg *body) except? NULL
+    cdef ClientConnection *find(self, uint32_t number, uint32_t generation) noexcept
+    cdef bint charge(self, ClientConnection *conn) noexcept
     cdef uint8_t *add_response(
-        self, Conn *conn, uint32_t id, int code, int state, size_t n
+        self, ClientConnection *conn, uint32_t id, int code, int state, size_t n
     ) except NULL
-    cdef int64_t stream_space(self, Conn *conn) noexcept
+    cdef int64_t stream_space(self, ClientConnection *conn) noexcept
     cdef bint send_frame(self, zmq_msg *message, int flags) noexcept
-    cdef bint send_ident(self, Conn *conn) noexcept
+    cdef bint send_ident(self, ClientConnection *conn) noexcept
     cdef bint send_counted(
-        self, Conn *conn, int op, uint32_t count, const uint8_t *p, size_t n
+        self, ClientConnection *conn, int op, uint32_t count, const uint8_t *p, size_t n
     ) noexcept
-    cdef bint send_pieces(self, Conn *conn) noexcept
-    cdef bint send_responses(self, Conn *conn) noexcept
-    cdef bint send_plain(self, Conn *conn, int op, bytes body) noexcept
-    cdef int fail(self, Conn *conn, int code, bytes text) except -1
-    cdef int drop_with_error(self, Conn *conn, int code, bytes text) except -1
-    cdef void drop(self, Conn *conn) noexcept
-    cdef void disconnect(self, Conn *conn) noexcept
+    cdef bint send_pieces(self, ClientConnection *conn) noexcept
+    cdef bint send_responses(self, ClientConnection *conn) noexcept
+    cdef bint send_plain(self, ClientConnection *conn, int op, bytes body) noexcept
+    cdef int fail(self, ClientConnection *conn, int code, bytes text) except -1
+    cdef int drop_with_error(self, ClientConnection *conn, int code, bytes text) except -1
+    cdef void drop(self, ClientConnection *conn) noexcept
+    cdef void disconnect(self, ClientConnection *conn) noexcept

@@ -2,14 +2,14 @@ from collections.abc import Callable
 from typing import Any, Final
 
 from kvnode._core.admission.admission import Login
-from kvnode._core.gateway.native_sockets import NativeSockets
+from kvnode._core.gateway.accepted_sockets import AcceptedSockets
 from kvnode._core.gateway.responses import ResponseWriter
 from kvnode.base.connections.source_address import Peer
 
 class NativeConnections(ResponseWriter):
     sends: Final[int]
     def __init__(
-        self, functions: Callable[[str], int | None], socket: int, sockets: NativeSockets
+        self, functions: Callable[[str], int | None], socket: int, sockets: AcceptedSockets
     ) -> None: ...
     def respond_to_request(
         self, number: int, generation: int, request_id: int, size: int, code: int, body: bytes = b""

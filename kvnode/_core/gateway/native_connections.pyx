@@ -61,7 +61,7 @@ from kvnode.base.connections.authors import author_of
 
 cdef extern from *:
     """
-    /* Updates Conn.queued, which libzmq's I/O thread decrements. */
+    /* Updates ClientConnection.queued, which libzmq's I/O thread decrements. */
     static inline int64_t kv_count(int64_t *p, int64_t n) {
       return __atomic_add_fetch(p, n, __ATOMIC_RELAXED);
     }
@@ -79,31 +79,31 @@ cdef enum:
     IDENT_BYTES = 5  # a zero byte and the routing id
 
 # Precedes the data of a message that libzmq holds, and says where it is counted.
-cdef struct Sent:
+cdef struct QueuedMessage:
     int64_t *queued
     int64_t n
 
 
-cdef inline int64_t queued_bytes(Conn *conn) noexcept:
+cdef inline int64_t queued_bytes(ClientConnection *conn) noexcept:
     return kv_count(&conn.queued, 0)
 
 
 cdef void free_data(void *data, void *hint) noexcept nogil:
-    cdef Sent *sent = <Sent *> hint
+    cdef QueuedMessage *sent = <QueuedMessage *> hint
     kv_count(sent.queued, -sent.n)
     free(sent)  # the data follows it in the same block
 
 
 cdef bint allocate_counted(
-    NativeConnections connections, Conn *conn, zmq_msg *message, size_t n
+    NativeConnections connections, ClientConnection *conn, zmq_msg *message, size_t n
 ) noexcept:
     """Creates a message for a header and n bytes. Returns False if there is no memory."""
     if n < COUNTED_BYTES:
         return connections.zmq.init_size(message, HEADER_BYTES + n) == 0
-    cdef Sent *sent = <Sent *> malloc(sizeof(Sent) + HEADER_BYTES + n)
+    cdef QueuedMessage *sent = <QueuedMessage *> malloc(sizeof(QueuedMessage) + HEADER_BYTES + n)
     if sent == NULL:
         return False
-    sent[0] = Sent(&conn.queued, HEADER_BYTES + n)
+    sent[0] = QueuedMessage(&conn.queued, HEADER_BYTES + n)
     if connections.zmq.init_data(message, sent + 1, sent.n, free_data, sent) < 0:
         free(sent)
         return False
@@ -111,7 +111,7 @@ cdef bint allocate_counted(
     return True
 
 
-cdef void free_buffers(Conn *conn) noexcept:
+cdef void free_buffers(ClientConnection *conn) noexcept:
     kv_buf_free(&conn.out)
     kv_buf_free(&conn.long_out)
     kv_buf_free(&conn.long_in)
@@ -122,7 +122,7 @@ cdef class NativeConnections(ResponseWriter):
     """`functions` maps the names of libzmq's functions to their addresses. `socket` is the address
     of a bound ROUTER socket (pyzmq's `underlying`)."""
 
-    def __cinit__(self, functions, uintptr_t socket, NativeSockets sockets not None):
+    def __cinit__(self, functions, uintptr_t socket, AcceptedSockets sockets not None):
         zmq_load(&self.zmq, functions)
         self.sock = <void *> socket
         self.sockets = sockets
@@ -132,14 +132,14 @@ cdef class NativeConnections(ResponseWriter):
         self.events = []
 
     def __dealloc__(self):
-        cdef Conn *conn
+        cdef ClientConnection *conn
         for conn in self.conns:
             free_buffers(conn)
             del conn
 
     def check(self) -> None:
         """Asserts invariants 1 and 3, and that the lists match the connections. For tests."""
-        cdef Conn *conn
+        cdef ClientConnection *conn
         unused = {conn.number for conn in self.unused}
         active = {conn.number for conn in self.active}
         assert self.by_routing_id.size() + self.unused.size() == self.conns.size()
@@ -150,29 +150,29 @@ cdef class NativeConnections(ResponseWriter):
                 assert conn.streams == conn.long_in.n == conn.long_out.n == 0
                 continue
             assert self.by_routing_id.at(conn.routing_id) == conn
-            assert (<Holder> self.holder_of[conn.number]).account == conn.account
+            assert (<AccountHolder> self.holder_of[conn.number]).account == conn.account
             assert conn.inflight <= conn.credit
             assert 0 <= conn.charged <= conn.account.out_bytes
             assert conn.long_sent <= conn.long_out.n
             if conn.responses or conn.long_out.n:
                 assert conn.active, "no flush will send these responses"
 
-    cdef Conn *conn_of(self, zmq_msg *ident, zmq_msg *body) except? NULL:
+    cdef ClientConnection *conn_of(self, zmq_msg *ident, zmq_msg *body) except? NULL:
         """Returns the connection of a message, creating it if necessary.
 
         Returns NULL instead of creating one for a client that is gone.
         """
-        cdef Conn *conn
+        cdef ClientConnection *conn
         assert self.zmq.size(ident) == IDENT_BYTES  # invariant 4
         cdef uint32_t routing_id = kv_load_u32(<const uint8_t *> self.zmq.data(ident) + 1)
         if self.by_routing_id.count(routing_id):
             return self.by_routing_id[routing_id]
         self.sockets.poll()
-        cdef NativeSocket socket = self.sockets.open.get(self.zmq.get(body, ZMQ_SRCFD_))
+        cdef AcceptedSocket socket = self.sockets.open.get(self.zmq.get(body, ZMQ_SRCFD_))
         if socket is None or socket.ended:
             return NULL
         if self.unused.empty():
-            conn = new Conn()
+            conn = new ClientConnection()
             conn.number = <uint32_t> self.conns.size()
             self.conns.push_back(conn)
             self.socket_of.append(None)
@@ -184,7 +184,7 @@ cdef class NativeConnections(ResponseWriter):
         conn.used = True
         conn.accepted = False
         conn.blocked = False
-        holder = Holder(self.accounts, partial(self.evict, conn.number))
+        holder = AccountHolder(self.accounts, partial(self.evict, conn.number))
         self.holder_of[conn.number] = holder
         self.socket_of[conn.number] = socket
         conn.account = holder.account
@@ -196,8 +196,8 @@ cdef class NativeConnections(ResponseWriter):
         self.by_routing_id[routing_id] = conn
         return conn
 
-    cdef Conn *find(self, uint32_t number, uint32_t generation) noexcept:
-        cdef Conn *conn = self.conns[number]
+    cdef ClientConnection *find(self, uint32_t number, uint32_t generation) noexcept:
+        cdef ClientConnection *conn = self.conns[number]
         return conn if conn.used and conn.generation == generation else NULL
 
     # --- responses ------------------------------------------------------------------------------
@@ -205,7 +205,7 @@ cdef class NativeConnections(ResponseWriter):
     cdef bint alive(self, const RequestHandle *ref) noexcept:
         return self.find(ref.conn, ref.generation) != NULL
 
-    cdef bint charge(self, Conn *conn) noexcept:
+    cdef bint charge(self, ClientConnection *conn) noexcept:
         """Charges the unsent responses to the account. Returns whether libzmq holds any."""
         cdef int64_t queued = queued_bytes(conn)
         cdef int64_t unsent = <int64_t> (conn.out.n + conn.long_out.n) + queued
@@ -214,7 +214,7 @@ cdef class NativeConnections(ResponseWriter):
         return queued > 0
 
     cdef uint8_t *add_response(
-        self, Conn *conn, uint32_t id, int code, int state, size_t n
+        self, ClientConnection *conn, uint32_t id, int code, int state, size_t n
     ) except NULL:
         """Appends a response to the batch and returns where to write its n bytes."""
         if conn.responses == 0:
@@ -233,7 +233,7 @@ cdef class NativeConnections(ResponseWriter):
     cdef int respond(
         self, const RequestHandle *ref, int code, int state, const uint8_t *p, size_t n
     ) except -1:
-        cdef Conn *conn = self.find(ref.conn, ref.generation)
+        cdef ClientConnection *conn = self.find(ref.conn, ref.generation)
         if conn == NULL:
             return 0
         cdef int bits = RESPONSE_REPEATED if state == STATE_REPEATED else RESPONSE_EXECUTED
@@ -250,7 +250,7 @@ cdef class NativeConnections(ResponseWriter):
                 self.disconnect(conn)
         return 0
 
-    cdef int64_t stream_space(self, Conn *conn) noexcept:
+    cdef int64_t stream_space(self, ClientConnection *conn) noexcept:
         """Returns the bytes that the connection's streams may send now. If <= 0, they must wait."""
         cdef int64_t unsent = conn.out.n + conn.long_out.n - conn.long_sent
         return STREAMS_BYTES - unsent - queued_bytes(conn)
@@ -278,13 +278,13 @@ cdef class NativeConnections(ResponseWriter):
         self.respond(&ref, code, STATE_REFUSED if code else STATE_EXECUTED, body, len(body))
 
     cdef kv_buf *open_response(self, const RequestHandle *ref) except NULL:
-        cdef Conn *conn = self.conns[ref.conn]
+        cdef ClientConnection *conn = self.conns[ref.conn]
         self.add_response(conn, ref.id, CODE_OK, RESPONSE_EXECUTED, n=0)
         self.open_at = conn.out.n - RESPONSE_BYTES
         return &conn.out
 
     cdef int close_response(self, const RequestHandle *ref, int code) except -1:
-        cdef Conn *conn = self.conns[ref.conn]
+        cdef ClientConnection *conn = self.conns[ref.conn]
         cdef size_t body_at = self.open_at + RESPONSE_BYTES
         if code:
             conn.out.n = body_at
@@ -304,7 +304,7 @@ cdef class NativeConnections(ResponseWriter):
     cdef bint flush(self) except? True:
         """Sends the batches. Returns True if the socket refused one, or if requests are waiting
         for libzmq to send earlier responses, which it does not report."""
-        cdef vector[Conn *] todo
+        cdef vector[ClientConnection *] todo
         cdef bint retry = False
         cdef bint is_queued
         todo.swap(self.active)
@@ -330,7 +330,7 @@ cdef class NativeConnections(ResponseWriter):
             return False
         return True
 
-    cdef bint send_ident(self, Conn *conn) noexcept:
+    cdef bint send_ident(self, ClientConnection *conn) noexcept:
         cdef zmq_msg message
         self.sends += 1
         self.zmq.init_size(&message, IDENT_BYTES)  # so short a message allocates nothing
@@ -340,7 +340,7 @@ cdef class NativeConnections(ResponseWriter):
         return self.send_frame(&message, ZMQ_SNDMORE_)
 
     cdef bint send_counted(
-        self, Conn *conn, int op, uint32_t count, const uint8_t *p, size_t n
+        self, ClientConnection *conn, int op, uint32_t count, const uint8_t *p, size_t n
     ) noexcept:
         """Sends a header and a copy of n bytes, which count in `queued` while libzmq holds them.
         Returns False if the socket is full, there is no memory, or the client is gone."""
@@ -359,9 +359,10 @@ cdef class NativeConnections(ResponseWriter):
             self.drop(conn)
         return conn.used
 
-    cdef bint send_pieces(self, Conn *conn) noexcept:
+    cdef bint send_pieces(self, ClientConnection *conn) noexcept:
         """Sends the rest of `long_out`. Returns False if the socket is full or the client gone."""
         cdef size_t n
+        cdef const uint8_t *piece
         while conn.long_sent < conn.long_out.n:
             n = min(conn.long_out.n - conn.long_sent, <size_t> PIECE_BYTES)
             piece = conn.long_out.p + conn.long_sent
@@ -372,7 +373,7 @@ cdef class NativeConnections(ResponseWriter):
         conn.long_sent = 0
         return True
 
-    cdef bint send_responses(self, Conn *conn) noexcept:
+    cdef bint send_responses(self, ClientConnection *conn) noexcept:
         """Sends the batch. Returns False if the socket is full or the client is gone."""
         if conn.out.err:
             self.drop(conn)
@@ -398,7 +399,7 @@ cdef class NativeConnections(ResponseWriter):
         conn.responses = 0
         return True
 
-    cdef bint send_plain(self, Conn *conn, int op, bytes body) noexcept:
+    cdef bint send_plain(self, ClientConnection *conn, int op, bytes body) noexcept:
         """Sends a message without items at once. It is lost if the socket is full or there is no
         memory. Returns False if the client is gone."""
         cdef zmq_msg message
@@ -426,7 +427,7 @@ cdef class NativeConnections(ResponseWriter):
     ) -> None:
         """Accepts a HELLO and sends HELLO_OK with `body`. `credit` limits the connection's
         unanswered requests, in bytes. It acts as `user` until `login`, if it has one, expires."""
-        cdef Conn *conn = self.find(number, generation)
+        cdef ClientConnection *conn = self.find(number, generation)
         if conn != NULL:
             conn.accepted = True
             conn.session = session
@@ -439,12 +440,12 @@ cdef class NativeConnections(ResponseWriter):
 
     def reject(self, uint32_t number, uint32_t generation, int code, bytes text) -> None:
         """Closes a connection with an ERROR message."""
-        cdef Conn *conn = self.find(number, generation)
+        cdef ClientConnection *conn = self.find(number, generation)
         if conn != NULL:
             self.fail(conn, code, text)
 
-    cdef int fail(self, Conn *conn, int code, bytes text) except -1:
-        cdef NativeSocket socket = self.socket_of[conn.number]
+    cdef int fail(self, ClientConnection *conn, int code, bytes text) except -1:
+        cdef AcceptedSocket socket = self.socket_of[conn.number]
         # A closed connection's last messages carry a descriptor that may have a new owner. So a
         # fault counts only if the ROUTER still knows the sender.
         if self.drop_with_error(conn, code, text):
@@ -454,7 +455,7 @@ cdef class NativeConnections(ResponseWriter):
             socket.end()
         return 0
 
-    cdef int drop_with_error(self, Conn *conn, int code, bytes text) except -1:
+    cdef int drop_with_error(self, ClientConnection *conn, int code, bytes text) except -1:
         """Returns whether the client was still connected."""
         cdef bint connected = self.send_plain(
             conn, OP_ERROR, int(code).to_bytes(4, "little") + text
@@ -462,7 +463,7 @@ cdef class NativeConnections(ResponseWriter):
         self.drop(conn)
         return connected
 
-    cdef void drop(self, Conn *conn) noexcept:
+    cdef void drop(self, ClientConnection *conn) noexcept:
         """Forgets a connection. The client can send a new HELLO over the same TCP connection."""
         if not conn.used:
             return
@@ -475,13 +476,13 @@ cdef class NativeConnections(ResponseWriter):
             self.ended.push_back(key_of(conn))
         self.accounts.count_out(conn.account, -conn.charged)
         self.holder_of[conn.number].close()
-        cdef NativeSocket socket = self.socket_of[conn.number]
+        cdef AcceptedSocket socket = self.socket_of[conn.number]
         if queued_bytes(conn) > STREAMS_BYTES and not socket.ended:
             socket.end()  # no account is left to charge for these bytes
             if socket.fd >= 0:
                 metrics.CLIENTS_ENDED.add()
 
-    cdef void disconnect(self, Conn *conn) noexcept:
+    cdef void disconnect(self, ClientConnection *conn) noexcept:
         """Drops a connection and shuts down its TCP socket, so that libzmq frees its buffers."""
         if conn.used:
             self.socket_of[conn.number].end()
@@ -493,7 +494,7 @@ cdef class NativeConnections(ResponseWriter):
 
     def descriptor(self, uint32_t number, uint32_t generation) -> int:
         """Returns the client's TCP socket, or -1 if it is gone. Use it at once."""
-        cdef NativeSocket client = self.socket_of[number]
+        cdef AcceptedSocket client = self.socket_of[number]
         self.sockets.poll()
         return client.fd if self.conns[number].generation == generation else -1
 
@@ -508,7 +509,7 @@ cdef class NativeConnections(ResponseWriter):
         cdef uint64_t timeout_us
         for conn in self.conns:
             timeout_us = 1000 * (SILENT_MS if conn.accepted else HELLO_MS)
-            if self.sockets.emptied and (<NativeSocket> self.socket_of[conn.number]).fd < 0:
+            if self.sockets.emptied and (<AcceptedSocket> self.socket_of[conn.number]).fd < 0:
                 self.drop(conn)
             elif conn.used and conn.blocked and now_us > conn.blocked_us + 1000 * SILENT_MS:
                 metrics.CLIENTS_ENDED.add()
@@ -535,4 +536,4 @@ cdef class NativeConnections(ResponseWriter):
     def take_events(self) -> list:
         """Returns and clears the events that Python handles: hello and request."""
         events, self.events = self.events, []
-        return [event for event in events if not (<NativeSocket> self.socket_of[event[1]]).ended]
+        return [event for event in events if not (<AcceptedSocket> self.socket_of[event[1]]).ended]

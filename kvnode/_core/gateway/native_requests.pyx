@@ -16,7 +16,7 @@ from collections import deque
 from libc.errno cimport EINTR
 from libc.stdint cimport INT64_MAX, int64_t, uint8_t, uint32_t, uint64_t
 
-from kvnode._core.admission.memory_accounts cimport Holder, client_of
+from kvnode._core.admission.memory_accounts cimport AccountHolder, client_of
 from kvnode._core.bytes.buf cimport kv_buf, kv_buf_free, kv_buf_init, kv_load_u32, kv_put_bytes
 from kvnode._core.codec.native cimport (
     HEADER_BYTES,
@@ -37,10 +37,15 @@ from kvnode._core.codec.native cimport (
     Item,
     read_header,
 )
-from kvnode._core.gateway.native_connections cimport Conn, NativeConnections, event_cost, key_of
-from kvnode._core.gateway.native_sockets cimport NativeSocket
+from kvnode._core.gateway.native_connections cimport (
+    ClientConnection,
+    NativeConnections,
+    event_cost,
+    key_of,
+)
+from kvnode._core.gateway.accepted_sockets cimport AcceptedSocket
 from kvnode._core.gateway.native_streams cimport NativeStreams
-from kvnode._core.gateway.proposer cimport Proposer, Origin, is_write
+from kvnode._core.gateway.proposer cimport Proposer, SessionPlace, is_write
 from kvnode._core.gateway.responses cimport RequestHandle
 from kvnode._core.net.zmq_functions cimport ZMQ_DONTWAIT_, zmq_msg
 from kvnode._core.shared.codes cimport *
@@ -87,9 +92,9 @@ cdef class Backlog:
     cdef bytes items  # None once all have been taken
     cdef size_t at  # of the next item
     cdef object later  # a deque of whole messages
-    cdef Holder holder
+    cdef AccountHolder holder
 
-    cdef int start(self, Holder holder, Header header, bytes items) except -1:
+    cdef int start(self, AccountHolder holder, Header header, bytes items) except -1:
         self.holder = holder
         self.header = header
         self.items = items
@@ -169,7 +174,7 @@ cdef class NativeRequests:
         Call it while no PING is read. Otherwise the clients would assume a dead member, and resend.
         """
         cdef NativeConnections connections = self.conns
-        cdef NativeSocket sock
+        cdef AcceptedSocket sock
         cdef int64_t unread
         for conn in connections.conns:
             if conn.used and conn.accepted:
@@ -191,7 +196,7 @@ cdef class NativeRequests:
         cdef int count = 0
         cdef int64_t size, total = 0
         cdef bint more
-        cdef Conn *conn
+        cdef ClientConnection *conn
         connections.start_reading(now_us)
         if self.backlogs:
             count += 1
@@ -229,11 +234,11 @@ cdef class NativeRequests:
     cdef int serve_backlog(self, uint64_t key, int64_t pending_max) except -1:
         cdef NativeConnections connections = self.conns
         cdef Backlog backlog = self.backlogs.pop(key)
-        cdef Conn *conn = connections.find(<uint32_t> key, key >> 32)
+        cdef ClientConnection *conn = connections.find(<uint32_t> key, key >> 32)
         if conn == NULL:
             return backlog.holder.close()
         conn.seen_us = connections.now_us
-        if (<NativeSocket> connections.socket_of[conn.number]).ended:
+        if (<AcceptedSocket> connections.socket_of[conn.number]).ended:
             connections.drop(conn)
         elif backlog.holder.size > pending_max:
             metrics.CLIENTS_ENDED.add()
@@ -248,7 +253,7 @@ cdef class NativeRequests:
             backlog.holder.close()
         return 0
 
-    cdef int resume(self, Conn *conn, Backlog backlog) except -1:
+    cdef int resume(self, ClientConnection *conn, Backlog backlog) except -1:
         """Handles part of a backlog that was taken from `backlogs`, and puts the rest back."""
         cdef uint64_t until = work_done() + QUEUE_WORK
         cdef bytes message
@@ -266,7 +271,7 @@ cdef class NativeRequests:
             self.backlogs[key_of(conn)] = backlog
         return 0
 
-    cdef int postpone(self, Conn *conn, bytes message) except -1:
+    cdef int postpone(self, ClientConnection *conn, bytes message) except -1:
         """Adds a message to the connection's backlog."""
         cdef Backlog backlog = self.backlogs[key_of(conn)]
         backlog.push_message(message)
@@ -280,10 +285,10 @@ cdef class NativeRequests:
             assert self.conns.zmq.err() == EINTR  # libzmq delivers only whole messages
         return 2 + self.conns.zmq.size(frame)
 
-    cdef int on_frames(self, Conn *conn, zmq_msg *first, int64_t size) except -1:
+    cdef int on_frames(self, ClientConnection *conn, zmq_msg *first, int64_t size) except -1:
         """Handles a message whose frames have `size` bytes together."""
         cdef NativeConnections connections = self.conns
-        cdef NativeSocket socket = connections.socket_of[conn.number]
+        cdef AcceptedSocket socket = connections.socket_of[conn.number]
         conn.seen_us = connections.now_us
         socket.on_message(size)
         if socket.ended:
@@ -305,7 +310,7 @@ cdef class NativeRequests:
             connections.fail(conn, CODE_MALFORMED, b"a message must be exactly one frame")
         return 0
 
-    cdef int on_message(self, Conn *conn, const uint8_t *p, size_t n) except -1:
+    cdef int on_message(self, ClientConnection *conn, const uint8_t *p, size_t n) except -1:
         cdef NativeConnections connections = self.conns
         cdef const Header *header = read_header(p, n)
         if self.backlogs and key_of(conn) in self.backlogs:
@@ -350,7 +355,9 @@ cdef class NativeRequests:
             connections.send_plain(conn, OP_UNKNOWN, int(header.opcode).to_bytes(4, "little"))
         return 0
 
-    cdef int on_piece(self, Conn *conn, uint32_t size, const uint8_t *p, size_t n) except -1:
+    cdef int on_piece(
+        self, ClientConnection *conn, uint32_t size, const uint8_t *p, size_t n
+    ) except -1:
         """Collects n more bytes of a message of `size` bytes, and handles it when it is whole."""
         cdef NativeConnections connections = self.conns
         if conn.long_in.n == 0:
@@ -389,7 +396,7 @@ cdef class NativeRequests:
             kv_buf_free(&whole)
 
     cdef int on_requests(
-        self, Conn *conn, const Header *header, const uint8_t *p, size_t n
+        self, ClientConnection *conn, const Header *header, const uint8_t *p, size_t n
     ) except -1:
         cdef NativeConnections connections = self.conns
         cdef size_t at = 0
@@ -401,13 +408,13 @@ cdef class NativeRequests:
         if not self.take_items(conn, &rest, p, n, &at):
             return 0
         cdef Backlog backlog = Backlog()
-        holder = Holder(connections.accounts, connections.socket_of[conn.number].end)
+        holder = AccountHolder(connections.accounts, connections.socket_of[conn.number].end)
         backlog.start(holder, rest, p[at:n])
         self.backlogs[key_of(conn)] = backlog
         return 0
 
     cdef bint take_items(
-        self, Conn *conn, Header *header, const uint8_t *p, size_t n, size_t *position
+        self, ClientConnection *conn, Header *header, const uint8_t *p, size_t n, size_t *position
     ) except -1:
         """Takes items from *position on. Returns True if header.count more must wait for a turn."""
         cdef NativeConnections connections = self.conns
@@ -439,7 +446,9 @@ cdef class NativeRequests:
             if conn.inflight > conn.credit:
                 return connections.fail(conn, CODE_TOO_MANY_REQUESTS, b"credit exceeded")
             count_work(WORK_REQUEST + item.size // DECODED_PER_WORK)
-            self.on_item(conn, item, Origin(header.session, item.sequence, header.lowest), p + at)
+            self.on_item(
+                conn, item, SessionPlace(header.session, item.sequence, header.lowest), p + at
+            )
             if not conn.used:
                 return False  # it was disconnected at its memory limit
             at += item.size
@@ -452,7 +461,9 @@ cdef class NativeRequests:
             connections.fail(conn, CODE_MALFORMED, b"bytes after the last item")
         return False
 
-    cdef int on_item(self, Conn *conn, const Item *item, Origin origin, const uint8_t *p) except -1:
+    cdef int on_item(
+        self, ClientConnection *conn, const Item *item, SessionPlace place, const uint8_t *p
+    ) except -1:
         cdef RequestHandle ref = self.conns.handle(
             conn=conn.number,
             generation=conn.generation,
@@ -468,14 +479,14 @@ cdef class NativeRequests:
         )
         if code:
             return self.conns.refuse(&ref, code)
-        if origin.sequence != 0 and (origin.session == 0 or not is_write(item.kind)):
+        if place.sequence != 0 and (place.session == 0 or not is_write(item.kind)):
             # The sender expects exactly-once execution, which this request would not get.
             return self.conns.refuse(
                 &ref,
                 CODE_MALFORMED,
                 b"only a write in a session may have a sequence number: nothing was executed",
             )
-        code = self.proposer.take(&ref, item.kind, &origin, p, item.size)
+        code = self.proposer.take(&ref, item.kind, &place, p, item.size)
         if code != CODE_UNKNOWN_KIND:
             return self.conns.refuse(&ref, code) if code else 0
         if item.kind in self.streams.paths:
@@ -484,7 +495,7 @@ cdef class NativeRequests:
         return self.pass_to_python(conn, ref, item, p)
 
     cdef int pass_to_python(
-        self, Conn *conn, RequestHandle ref, const Item *item, const uint8_t *p
+        self, ClientConnection *conn, RequestHandle ref, const Item *item, const uint8_t *p
     ) except -1:
         if item.size > self.max_request_bytes:
             return self.conns.refuse(&ref, CODE_REQUEST_TOO_LARGE)

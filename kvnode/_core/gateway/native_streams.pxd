@@ -4,24 +4,24 @@
 from libc.stdint cimport int64_t, uint8_t, uint32_t, uint64_t
 
 from kvnode._core.codec.native cimport Item
-from kvnode._core.gateway.native_connections cimport Conn, NativeConnections
+from kvnode._core.gateway.native_connections cimport ClientConnection, NativeConnections
 from kvnode._core.gateway.responses cimport ResponseWriter
-from kvnode._core.http2.python_calls cimport LocalClient, PythonStreams
+from kvnode._core.http2.python_calls cimport LocalClient, InProcessStreams
 
 
 cdef class NativeStreams(ResponseWriter):
-    cdef PythonStreams streams
+    cdef InProcessStreams streams
     cdef NativeConnections conns
     cdef dict paths  # the gRPC path of each streaming kind
     cdef dict open  # {connection key: {id: NativeStream}}
     cdef dict waiting  # {connection key: [NativeStream that found the connection full]}
 
     # Handles a request that opens or continues a stream.
-    cdef int take(self, Conn *conn, const Item *item, const uint8_t *p) except -1
+    cdef int take(self, ClientConnection *conn, const Item *item, const uint8_t *p) except -1
     # Adds n bytes, which the client has consumed, to a stream's window.
-    cdef int widen(self, Conn *conn, uint32_t id, uint32_t n) except -1
+    cdef int widen(self, ClientConnection *conn, uint32_t id, uint32_t n) except -1
     # Returns False if there is no such stream.
-    cdef bint cancel(self, Conn *conn, uint32_t id) except -1
-    cdef object find(self, Conn *conn, uint32_t id)
-    cdef int add(self, Conn *conn, uint32_t id, LocalClient stream) except -1
-    cdef int remove(self, Conn *conn, uint32_t id) except -1
+    cdef bint cancel(self, ClientConnection *conn, uint32_t id) except -1
+    cdef object find(self, ClientConnection *conn, uint32_t id)
+    cdef int add(self, ClientConnection *conn, uint32_t id, LocalClient stream) except -1
+    cdef int remove(self, ClientConnection *conn, uint32_t id) except -1

@@ -31,7 +31,7 @@ cdef class NativeStream(LocalClient):
     """One stream of a native connection."""
 
     cdef NativeStreams table
-    cdef Conn *conn
+    cdef ClientConnection *conn
     cdef uint64_t key  # of the connection
     cdef uint32_t id
     cdef bint is_watch
@@ -40,7 +40,7 @@ cdef class NativeStream(LocalClient):
     cdef int64_t window  # bytes that may still be sent
     cdef bint waiting  # in table.waiting
 
-    cdef int open(self, NativeStreams table, Conn *conn, const Item *item) except -1:
+    cdef int open(self, NativeStreams table, ClientConnection *conn, const Item *item) except -1:
         self.table = table
         self.conn = conn
         self.key = key_of(conn)
@@ -127,22 +127,22 @@ cdef class NativeStream(LocalClient):
 cdef class NativeStreams(ResponseWriter):
     """The streams of all connections. It is a ResponseWriter only so that it gets flushed."""
 
-    def __cinit__(self, PythonStreams streams not None, NativeConnections conns not None):
+    def __cinit__(self, InProcessStreams streams not None, NativeConnections conns not None):
         self.streams = streams
         self.conns = conns
         self.paths = {int(kind): row.rpc.encode() for kind, row in REQUESTS.items() if row.streams}
         self.open = {}
         self.waiting = {}
 
-    cdef object find(self, Conn *conn, uint32_t id):
+    cdef object find(self, ClientConnection *conn, uint32_t id):
         return self.open[key_of(conn)].get(id) if conn.streams else None
 
-    cdef int add(self, Conn *conn, uint32_t id, LocalClient stream) except -1:
+    cdef int add(self, ClientConnection *conn, uint32_t id, LocalClient stream) except -1:
         self.open.setdefault(key_of(conn), {})[id] = stream
         conn.streams += 1
         return 0
 
-    cdef int remove(self, Conn *conn, uint32_t id) except -1:
+    cdef int remove(self, ClientConnection *conn, uint32_t id) except -1:
         key = key_of(conn)
         del self.open[key][id]
         conn.streams -= 1
@@ -151,7 +151,7 @@ cdef class NativeStreams(ResponseWriter):
             self.waiting.pop(key, None)
         return 0
 
-    cdef int take(self, Conn *conn, const Item *item, const uint8_t *p) except -1:
+    cdef int take(self, ClientConnection *conn, const Item *item, const uint8_t *p) except -1:
         cdef NativeStream stream = self.find(conn, item.id)
         if stream is None:
             stream = NativeStream()
@@ -160,13 +160,13 @@ cdef class NativeStreams(ResponseWriter):
             return stream.ask_progress()
         return stream.send(p, item.size)
 
-    cdef int widen(self, Conn *conn, uint32_t id, uint32_t n) except -1:
+    cdef int widen(self, ClientConnection *conn, uint32_t id, uint32_t n) except -1:
         cdef NativeStream stream = self.find(conn, id)
         if stream is not None:
             stream.widen(n)
         return 0
 
-    cdef bint cancel(self, Conn *conn, uint32_t id) except -1:
+    cdef bint cancel(self, ClientConnection *conn, uint32_t id) except -1:
         cdef NativeStream stream = self.find(conn, id)
         if stream is not None:
             stream.finish(CODE_CANCELLED, b"")

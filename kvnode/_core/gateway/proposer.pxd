@@ -7,11 +7,16 @@ from libcpp.unordered_map cimport unordered_map
 from libcpp.vector cimport vector
 
 from kvnode._core.bytes.buf cimport kv_arena, kv_buf, kv_slice
-from kvnode._core.admission.memory_accounts cimport MemoryAccounts, Account, Origin, Waiting
+from kvnode._core.admission.memory_accounts cimport (
+    MemoryAccounts,
+    Account,
+    SessionPlace,
+    WaitingRequest,
+)
 from kvnode._core.admission.admission cimport Admission
 from kvnode._core.codec.envelope cimport Request, ResultGroup
 from kvnode._core.gateway.compaction_waiters cimport CompactionWaiters
-from kvnode._core.gateway.group_slots cimport Slot, GroupSlots
+from kvnode._core.gateway.group_slots cimport GroupSlot, GroupSlots
 from kvnode._core.gateway.read_queue cimport ReadQueue
 from kvnode._core.gateway.responses cimport RequestHandle, ResponseWriter, ResponseWriters
 from kvnode._core.shared.counters cimport SharedCounters
@@ -20,7 +25,7 @@ from kvnode._core.shared.counters cimport SharedCounters
 cdef bint is_write(int kind) noexcept nogil
 
 # What is left of a sealed proposal.
-cdef struct Proposal:
+cdef struct ProposalTotals:
     uint32_t left  # unanswered groups
     uint64_t size
     int scans
@@ -36,7 +41,7 @@ cdef class Proposer:
         CompactionWaiters compactions
         SharedCounters counters
         GroupSlots slots
-        unordered_map[uint64_t, Proposal] proposals
+        unordered_map[uint64_t, ProposalTotals] proposals
         dict batches  # their bytes, by number
         list finished
         ordered_set[uint64_t] own_open  # unanswered sequences of the gateway's own session
@@ -74,7 +79,12 @@ cdef class Proposer:
     # Queues a key-value request, or returns the CODE_* that the caller must refuse it with.
     # Returns CODE_UNKNOWN_KIND for all other kinds.
     cdef int take(
-        self, const RequestHandle *ref, int kind, const Origin *origin, const uint8_t *p, size_t n
+        self,
+        const RequestHandle *ref,
+        int kind,
+        const SessionPlace *place,
+        const uint8_t *p,
+        size_t n,
     ) except -1
     # Returns the size of all unanswered requests: proposed writes, queued writes and reads.
     cdef uint64_t held_bytes(self) noexcept nogil
@@ -83,14 +93,16 @@ cdef class Proposer:
     cdef bint release_client(
         self, Account *account, uint64_t until, vector[RequestHandle] &too_large
     ) except -1
-    cdef bint release_request(self, Waiting *waiting, vector[RequestHandle] &too_large) except -1
+    cdef bint release_request(
+        self, WaitingRequest *waiting, vector[RequestHandle] &too_large
+    ) except -1
     cdef uint64_t memory_for(self, uint32_t user, int kind, kv_slice body) except? 0
-    cdef bint charge_deletes(self, Waiting *waiting) except -1
+    cdef bint charge_deletes(self, WaitingRequest *waiting) except -1
     cdef bint add_write(
         self,
         RequestHandle ref,
         int kind,
-        const Origin *origin,
+        const SessionPlace *place,
         const uint8_t *p,
         size_t n,
         int scans,
@@ -102,13 +114,13 @@ cdef class Proposer:
     cdef int complete_grant(self, const uint8_t **p, size_t *n) except -1
     cdef int64_t new_lease(self) noexcept nogil
     cdef size_t open_group(
-        self, const RequestHandle *refs, uint32_t count, Origin origin, uint8_t flags
+        self, const RequestHandle *refs, uint32_t count, SessionPlace place, uint8_t flags
     ) except 0
     cdef int close_own(self) except -1
     cdef int seal(self) except -1
     cdef int answer_group(
-        self, Slot *slot, ResultGroup *group, uint64_t last_resent, uint64_t now_ns
+        self, GroupSlot *slot, ResultGroup *group, uint64_t last_resent, uint64_t now_ns
     ) except -1
-    cdef int note_slow(self, Slot *slot, uint32_t item, int code, size_t size) except -1
-    cdef int end_slot(self, Slot *slot) except -1
+    cdef int note_slow(self, GroupSlot *slot, uint32_t item, int code, size_t size) except -1
+    cdef int end_slot(self, GroupSlot *slot) except -1
     cdef int fail(self, const unsigned char[::1] batch, int code, ResponseWriter writer) except -1

@@ -177,7 +177,7 @@ cdef size_t summary_bytes(const uint8_t *p, size_t n) noexcept nogil:
     return size
 
 
-cdef void count_failed(Slot *slot, const Group *group) noexcept nogil:
+cdef void count_failed(GroupSlot *slot, const Group *group) noexcept nogil:
     """Counts the requests of a group as failed, unless that has been done already."""
     cdef uint64_t took = meter_now_ns() - slot.since_ns
     cdef uint32_t left
@@ -247,7 +247,8 @@ cdef class Proposer:
 
     def check(self) -> None:
         """Asserts invariant 6, and that the totals match the slots and proposals. For tests."""
-        cdef vector[Slot *] slots
+        cdef vector[GroupSlot *] slots
+        cdef uint32_t i
         cdef uint64_t size = 0
         cdef int scans = self.batch_scans
         groups = Counter()  # by proposal
@@ -274,7 +275,12 @@ cdef class Proposer:
     # --- requests -------------------------------------------------------------------------------
 
     cdef int take(
-        self, const RequestHandle *ref, int kind, const Origin *origin, const uint8_t *p, size_t n
+        self,
+        const RequestHandle *ref,
+        int kind,
+        const SessionPlace *place,
+        const uint8_t *p,
+        size_t n,
     ) except -1:
         cdef int code
         cdef Shape shape = Shape(writes=0, scans=0, serializable=0, linearizable=0)
@@ -314,13 +320,13 @@ cdef class Proposer:
         )
         cdef bint needs_estimate = self.delete_bytes_max != 0 and may_delete
         cdef bint may_start = not needs_estimate and self.accounts.of(ref).waiting.empty()
-        if may_start and self.add_write(ref[0], kind, origin, p, n, scans):
+        if may_start and self.add_write(ref[0], kind, place, p, n, scans):
             return CODE_OK
-        cdef Waiting *waiting = self.accounts.add_waiting(ref, kind, p, n)
+        cdef WaitingRequest *waiting = self.accounts.add_waiting(ref, kind, p, n)
         waiting.scans = scans
         waiting.needs_estimate = needs_estimate
-        if origin != NULL:
-            waiting.origin = origin[0]
+        if place != NULL:
+            waiting.place = place[0]
         return CODE_OK
 
     cdef int take_range(self, const RequestHandle *ref, const uint8_t *p, size_t n) except -1:
@@ -345,7 +351,7 @@ cdef class Proposer:
         self,
         RequestHandle ref,
         int kind,
-        const Origin *origin,
+        const SessionPlace *place,
         const uint8_t *p,
         size_t n,
         int scans,
@@ -374,8 +380,8 @@ cdef class Proposer:
                 self.compactions.wrap(&ref, compact.revision)
         cdef kv_slice author = kv_slice(client.author.data(), client.author.size())
         cdef Request request = Request(kind=kind, flags=0, author=author, body=kv_slice(p, n))
-        if origin != NULL and origin.sequence != 0:
-            at = self.open_group(&ref, count=1, origin=origin[0], flags=FLAG_CLIENT_SESSION)
+        if place != NULL and place.sequence != 0:
+            at = self.open_group(&ref, count=1, place=place[0], flags=FLAG_CLIENT_SESSION)
             env_add_request(&self.batch, at, &request)
             if self.batch.n > self.soft_bytes:
                 self.seal()
@@ -407,7 +413,7 @@ cdef class Proposer:
         self, Account *account, uint64_t until, vector[RequestHandle] &too_large
     ) except -1:
         """Starts some of one client's requests. Returns whether another turn is needed."""
-        cdef Waiting *waiting
+        cdef WaitingRequest *waiting
         cdef int _
         cdef bint progressed = False
         for _ in range(<int> RELEASE_MAX):
@@ -424,7 +430,9 @@ cdef class Proposer:
             self.accounts.pop_waiting(account)
         return progressed
 
-    cdef bint release_request(self, Waiting *waiting, vector[RequestHandle] &too_large) except -1:
+    cdef bint release_request(
+        self, WaitingRequest *waiting, vector[RequestHandle] &too_large
+    ) except -1:
         """Starts a request, or adds it to `too_large`. Returns False if it must go on waiting."""
         cdef const uint8_t *p = waiting.body.data()
         cdef size_t n = waiting.body.size()
@@ -434,12 +442,12 @@ cdef class Proposer:
             return True
         if waiting.needs_estimate and not self.charge_deletes(waiting):
             too_large.push_back(waiting.ref)
-        elif not self.add_write(waiting.ref, waiting.kind, &waiting.origin, p, n, waiting.scans):
+        elif not self.add_write(waiting.ref, waiting.kind, &waiting.place, p, n, waiting.scans):
             return False
         self.accounts.charge_work(self.accounts.of(&waiting.ref), work_done() - before)
         return True
 
-    cdef bint charge_deletes(self, Waiting *waiting) except -1:
+    cdef bint charge_deletes(self, WaitingRequest *waiting) except -1:
         """Adds a write's share of the memory to its scans. Returns False if it must be refused."""
         cdef kv_slice body = kv_slice(waiting.body.data(), waiting.body.size())
         cdef uint64_t memory = self.memory_for(waiting.ref.user, waiting.kind, body)
@@ -519,10 +527,10 @@ cdef class Proposer:
     # --- proposals ------------------------------------------------------------------------------
 
     cdef size_t open_group(
-        self, const RequestHandle *refs, uint32_t count, Origin origin, uint8_t flags
+        self, const RequestHandle *refs, uint32_t count, SessionPlace place, uint8_t flags
     ) except 0:
         """Assigns a slot to these requests, writes their group's header and returns its offset."""
-        cdef Slot *slot
+        cdef GroupSlot *slot
         cdef Group group
         if self.batch_groups == 0:
             self.since_ns = meter_now_ns()
@@ -535,13 +543,13 @@ cdef class Proposer:
             self.batch.err = True  # the group is counted, but has no header
             raise
         slot.proposal = self.proposal_next
-        slot.sequence = 0 if flags & FLAG_CLIENT_SESSION else origin.sequence
+        slot.sequence = 0 if flags & FLAG_CLIENT_SESSION else place.sequence
         slot.since_ns = self.since_ns
         memset(&group, 0, sizeof(Group))
         group.flags = flags
-        group.session = origin.session
-        group.sequence = origin.sequence
-        group.lowest = origin.lowest
+        group.session = place.session
+        group.sequence = place.sequence
+        group.lowest = place.lowest
         group.member = self.member
         group.incarnation = self.incarnation
         group.slot = slot.number
@@ -569,19 +577,17 @@ cdef class Proposer:
 
     cdef int close_own(self) except -1:
         """Writes the queued requests of the gateway's own session to the proposal as one group."""
-        cdef Origin origin = Origin(session=self.own_session, sequence=0, lowest=0)
+        cdef SessionPlace place = SessionPlace(session=self.own_session, sequence=0, lowest=0)
         if self.own_body.err:
             raise MemoryError
         if self.own_refs.empty():
             return 0
         if self.own_session:
-            origin.sequence = self.own_sequence
+            place.sequence = self.own_sequence
             self.own_open.insert(self.own_sequence)
             self.own_sequence += 1
-            origin.lowest = dereference(self.own_open.begin())
-        cdef size_t at = self.open_group(
-            self.own_refs.data(), self.own_refs.size(), origin, flags=0
-        )
+            place.lowest = dereference(self.own_open.begin())
+        cdef size_t at = self.open_group(self.own_refs.data(), self.own_refs.size(), place, flags=0)
         cdef GroupHeader *header = <GroupHeader *> (self.batch.p + at)
         header.count = self.own_refs.size()
         header.size = self.own_body.n
@@ -601,7 +607,7 @@ cdef class Proposer:
         env_set_groups(&self.batch, at=0, groups=self.batch_groups)
         batch = self.batches[self.proposal_next] = self.batch.p[:self.batch.n]
         self.sealed.append((self.proposal_next, batch))
-        self.proposals[self.proposal_next] = Proposal(
+        self.proposals[self.proposal_next] = ProposalTotals(
             left=self.batch_groups, size=self.batch.n, scans=self.batch_scans
         )
         self.open_bytes += self.batch.n
@@ -625,7 +631,7 @@ cdef class Proposer:
         cdef RequestHandle ref = self.own.local_handle(NO_TOKEN, USER_NODE)
         self.seal()
         self.accounts.start_write(&ref, reads=False)
-        self.open_group(&ref, count=1, origin=Origin(session=0, sequence=0, lowest=0), flags=0)
+        self.open_group(&ref, count=1, place=SessionPlace(session=0, sequence=0, lowest=0), flags=0)
         self.seal()
         return self.sealed.pop()
 
@@ -693,7 +699,7 @@ cdef class Proposer:
         cdef kv_rd reader
         cdef ResultGroup group
         cdef int verdict
-        cdef Slot *slot
+        cdef GroupSlot *slot
         cdef uint64_t now = meter_now_ns()
         if data.shape[0] == 0:
             return
@@ -710,7 +716,7 @@ cdef class Proposer:
             raise DecodeError("results are not well-formed")
 
     cdef int answer_group(
-        self, Slot *slot, ResultGroup *group, uint64_t last_resent, uint64_t now_ns
+        self, GroupSlot *slot, ResultGroup *group, uint64_t last_resent, uint64_t now_ns
     ) except -1:
         cdef kv_rd results
         cdef Result result
@@ -728,7 +734,7 @@ cdef class Proposer:
             refusal = CODE_UNAVAILABLE
         res_results(group, &results, &left)
         while res_next(&results, &left, &result) == ENV_ITEM and i < slot.count:
-            if not slot.counted_as_failed and self.writers.slow.wants(&refs[i], now_ns):
+            if not slot.counted_as_failed and self.writers.slow.claim_report(&refs[i], now_ns):
                 self.note_slow(slot, i, result.code, result.body.n)
             code = refusal if refused else result.code
             self.settle(&refs[i], code, group.state, result.body.p, result.body.n)
@@ -753,7 +759,7 @@ cdef class Proposer:
             return self.writers.of(ref).respond(ref, CODE_APPLIED, state, p, summary_bytes(p, n))
         return self.writers.of(ref).respond(ref, code, state, p, n)
 
-    cdef int note_slow(self, Slot *slot, uint32_t item, int code, size_t size) except -1:
+    cdef int note_slow(self, GroupSlot *slot, uint32_t item, int code, size_t size) except -1:
         """Finds a slow write in its proposal, and reports it. Its response has `size` bytes."""
         cdef bytes batch = self.batches.get(slot.proposal, b"")
         cdef kv_rd reader, requests
@@ -779,8 +785,8 @@ cdef class Proposer:
                 )
         return 0
 
-    cdef int end_slot(self, Slot *slot) except -1:
-        cdef Proposal *proposal
+    cdef int end_slot(self, GroupSlot *slot) except -1:
+        cdef ProposalTotals *proposal
         if slot.sequence:
             self.own_open.erase(slot.sequence)
         if self.proposals.count(slot.proposal):
@@ -816,7 +822,7 @@ cdef class Proposer:
         cdef kv_rd reader
         cdef uint32_t left, i
         cdef Group group
-        cdef Slot *slot
+        cdef GroupSlot *slot
         cdef RequestHandle *refs
         cdef uint64_t now = meter_now_ns()
         kv_rd_init(&reader, &batch[0], batch.shape[0])
@@ -833,7 +839,7 @@ cdef class Proposer:
                     if self.compactions.original_writer(&refs[i]) != <int> writer.number:
                         continue
                 failed = True
-                if not slot.counted_as_failed and self.writers.slow.wants(&refs[i], now):
+                if not slot.counted_as_failed and self.writers.slow.claim_report(&refs[i], now):
                     self.note_slow(slot, i, code, size=0)
                 if writer is None:
                     self.settle(&refs[i], code, STATE_REFUSED, NULL, 0)

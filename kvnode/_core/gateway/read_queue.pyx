@@ -1,9 +1,9 @@
 # distutils: language = c++
 """Queues a gateway's reads for read indexes and answers them from snapshots.
 
-Every valid Range and read-only Txn comes here, whatever its protocol. server/gateway/requests/linearizable_reads
-requests the read indexes and supplies the snapshots. This module decides which read is answered
-when.
+Every valid Range and read-only Txn comes here, whatever its protocol.
+server/gateway/requests/linearizable_reads requests the read indexes and supplies the snapshots.
+This module decides which read is answered when.
 
 Invariants:
   1. A read is never answered using a read index that was requested before the read arrived. Reads
@@ -20,7 +20,7 @@ from kvnode._core.bytes.buf cimport kv_buf_free, kv_buf_trim, kv_put_bytes
 from kvnode._core.bytes.protobuf_fields cimport put_int_field
 from kvnode._core.codec.field_numbers cimport TAG_RANGE_REVISION
 from kvnode._core.codec.kv_messages cimport decode_range
-from kvnode._core.admission.memory_accounts cimport NODE_ACCOUNT, Account, Waiting
+from kvnode._core.admission.memory_accounts cimport NODE_ACCOUNT, Account, WaitingRequest
 from kvnode._core.gateway.long_reads cimport read_code, read_slice
 from kvnode._core.mvcc.ranges cimport RANGE_MORE, RangeState, range_free, range_init, reader_serve
 from kvnode._core.shared.codes cimport *
@@ -108,7 +108,7 @@ cdef class ReadQueue:
         self, const RequestHandle *ref, int flags, const uint8_t *p, size_t n
     ) except -1:
         """Makes a read wait in its client's account."""
-        cdef Waiting *waiting = self.accounts.add_waiting(ref, KIND_RANGE, p, n)
+        cdef WaitingRequest *waiting = self.accounts.add_waiting(ref, KIND_RANGE, p, n)
         waiting.read_flags = flags
         return 0
 
@@ -170,7 +170,7 @@ cdef class ReadQueue:
 
     cdef int note_slow(self, const ReadItem *item, kv_slice body, int code, size_t size) except -1:
         """Reports a read of the current set if it was slow. Its response has `size` bytes."""
-        if not self.writers.slow.wants(&item.ref, self.started_ns):
+        if not self.writers.slow.claim_report(&item.ref, self.started_ns):
             return 0
         cdef RequestHandle ref = item.ref
         if not self.writers.of(&ref).alive(&ref):
@@ -241,8 +241,8 @@ cdef class ReadQueue:
         cdef size_t base
         cdef RangeReq req
         cdef int code = decode_range(p, item.n, &req)
-        if code == CODE_OK and self.admission.on and item.ref.user != USER_NODE:
-            code = self.admission.read(reader, item.ref.user, req.key, req.range_end)
+        if code == CODE_OK and self.admission.auth_enabled and item.ref.user != USER_NODE:
+            code = self.admission.admit_read(reader, item.ref.user, req.key, req.range_end)
         cdef kv_slice body = kv_slice(p, item.n)
         if code == CODE_OK and req.time_ms:
             code = self.resolve_time(reader, &req, &body)

@@ -5,18 +5,18 @@ from libc.stdint cimport uint8_t, uint32_t
 from kvnode._core.bytes.buf cimport kv_buf
 from kvnode._core.admission.memory_accounts cimport NODE_ACCOUNT, MemoryAccounts, RequestHandle
 from kvnode._core.gateway.slow_requests cimport SlowRequests
-from kvnode._core.http2.calls cimport Call, Calls
+from kvnode._core.http2.calls cimport CallHandle, CallTransport
 
 
-cdef inline Call call_of(const RequestHandle *ref) noexcept:
+cdef inline CallHandle call_of(const RequestHandle *ref) noexcept:
     """Returns the stream of a gRPC request."""
-    return Call(ref.conn, ref.generation)
+    return CallHandle(ref.conn, ref.generation)
 
 
 cdef class ResponseWriter:
     cdef uint32_t number
     cdef MemoryAccounts accounts
-    cdef Calls calls  # set if the requests are gRPC calls, which can be answered in chunks
+    cdef CallTransport calls  # set if the requests are gRPC calls, which can be answered in chunks
 
     cdef inline RequestHandle handle(
         self,

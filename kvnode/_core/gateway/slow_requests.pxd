@@ -26,7 +26,8 @@ cdef class SlowRequests:
             self.missed += 1
         return self.room != 0
 
-    # It was proposed or queued at `queued_ns`. A read began at `started_ns`; a write passes NO_START.
+    # It was proposed or queued at `queued_ns`. A read began at `started_ns`.
+    # A write passes NO_START.
     cdef int note(
         self,
         const RequestHandle *ref,

@@ -1,5 +1,5 @@
 # distutils: language = c++
-"""Reports the reads and writes that took too long to server/gateway/requests/slow_log, which logs them.
+"""Reports slow reads and writes to server/gateway/requests/slow_log, which logs them.
 
 Callers: `proposer`, `read_queue` and `long_reads`, when they answer a request.
 

@@ -1,11 +1,11 @@
 from typing import Final
 
 from kvnode._core.admission.admission import Admission
-from kvnode._core.http2.calls import Methods
+from kvnode._core.http2.calls import MethodHandler
 from kvnode._core.mvcc.ranges import RangeReader
 from kvnode._core.watch.watch_hub import WatchHub
 
-class WatchCalls(Methods):
+class WatchCalls(MethodHandler):
     hub: Final[WatchHub]
     def __init__(
         self, hub: WatchHub, admission: Admission | None = None, *, inbox_max: int = ...

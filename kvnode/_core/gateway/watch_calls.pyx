@@ -30,10 +30,10 @@ from kvnode._core.codec.watch_messages cimport (
     decode_watch,
 )
 from kvnode._core.admission.admission cimport Admission
-from kvnode._core.http2.calls cimport Call, Calls, Methods
+from kvnode._core.http2.calls cimport CallHandle, CallTransport, MethodHandler
 from kvnode._core.mvcc.ranges cimport RangeReader
 from kvnode._core.shared.codes cimport CODE_MALFORMED, CODE_OK, CODE_TOO_MANY_REQUESTS
-from kvnode._core.watch.watch_group cimport DEAD, Stream, Watcher
+from kvnode._core.watch.watch_structs cimport DEAD, WatchStream, Watcher
 from kvnode._core.watch.watch_hub cimport WatchHub
 
 from kvnode.base.codes import STATUS
@@ -51,14 +51,14 @@ cdef bytes reason_of(int code):
     return f"rpc error: code = {name} desc = {text}".encode()
 
 
-cdef class WatchCalls(Methods):
+cdef class WatchCalls(MethodHandler):
     """The Watch streams of one gateway."""
 
     cdef readonly WatchHub hub
-    cdef Calls calls
+    cdef CallTransport calls
     cdef Admission admission
     cdef uint64_t epoch  # the auth epoch in which permissions were last checked
-    cdef linked_list[Stream *] ready  # streams that need the next turn
+    cdef linked_list[WatchStream *] ready  # streams that need the next turn
     cdef set progress_requests  # the call numbers of streams with an unanswered one
     cdef size_t inbox_max
 
@@ -89,14 +89,14 @@ cdef class WatchCalls(Methods):
         Errors: DiskError, and CorruptionError for the store's metadata. A corrupt record only ends
         the watchers that need it.
         """
-        cdef Stream *stream
+        cdef WatchStream *stream
         cdef int budget = TURN_REQUESTS
         cdef uint32_t number
         self.hub.use_snapshot(reader, now_us)
         self.admission.use_snapshot(reader)
         if self.epoch != self.admission.grants.epoch:
             self.epoch = self.admission.grants.epoch
-            if self.admission.on:
+            if self.admission.auth_enabled:
                 self.end_forbidden()
         while not self.ready.empty() and budget > 0:
             stream = self.ready.front()
@@ -112,7 +112,7 @@ cdef class WatchCalls(Methods):
 
     def check(self) -> None:
         """Asserts that the queues match the streams, and checks the hub. For tests."""
-        cdef Stream *stream
+        cdef WatchStream *stream
         ready = {stream.call.number for stream in self.ready}
         numbers = set()
         for entry in self.hub.streams:
@@ -131,19 +131,19 @@ cdef class WatchCalls(Methods):
             self.calls.finish(entry.second.call, status, text)
             self.close(entry.second)
 
-    cdef Stream *find(self, Call call) noexcept:
+    cdef WatchStream *find(self, CallHandle call) noexcept:
         if not self.hub.streams.count(call.number):
             return NULL
-        cdef Stream *stream = self.hub.streams[call.number]
+        cdef WatchStream *stream = self.hub.streams[call.number]
         return stream if stream.call.generation == call.generation else NULL
 
-    cdef int mark_ready(self, Stream *stream) except -1:
+    cdef int mark_ready(self, WatchStream *stream) except -1:
         if not stream.ready:
             stream.ready = True
             stream.ready_at = self.ready.insert(self.ready.end(), stream)
         return 0
 
-    cdef int close(self, Stream *stream) except -1:
+    cdef int close(self, WatchStream *stream) except -1:
         if stream.ready:
             self.ready.erase(stream.ready_at)
         self.progress_requests.discard(stream.call.number)
@@ -152,11 +152,11 @@ cdef class WatchCalls(Methods):
 
     # --- upcalls --------------------------------------------------------------------------------
 
-    cdef int on_open(self, Call call, int method) except -1:
+    cdef int on_open(self, CallHandle call, int method) except -1:
         return self.hub.open(call)
 
-    cdef int on_message(self, Call call, int method, const uint8_t *p, size_t n) except -1:
-        cdef Stream *stream = self.find(call)
+    cdef int on_message(self, CallHandle call, int method, const uint8_t *p, size_t n) except -1:
+        cdef WatchStream *stream = self.find(call)
         cdef WatchReq request
         if stream == NULL:
             return 0
@@ -177,12 +177,12 @@ cdef class WatchCalls(Methods):
         self.calls.charge(call, n + LENGTH_BYTES)
         return self.mark_ready(stream)
 
-    cdef int on_gone(self, Call call, int method) except -1:
-        cdef Stream *stream = self.find(call)
+    cdef int on_gone(self, CallHandle call, int method) except -1:
+        cdef WatchStream *stream = self.find(call)
         return self.close(stream) if stream != NULL else 0
 
-    cdef int on_space(self, Call call, int method) except -1:
-        cdef Stream *stream = self.find(call)
+    cdef int on_space(self, CallHandle call, int method) except -1:
+        cdef WatchStream *stream = self.find(call)
         if stream != NULL:
             self.hub.resume(stream)
             self.mark_ready(stream)  # even without requests, its watchers need a turn
@@ -190,12 +190,12 @@ cdef class WatchCalls(Methods):
 
     # --- requests -------------------------------------------------------------------------------
 
-    cdef int serve_inbox(self, Stream *stream, int budget) except -1:
+    cdef int serve_inbox(self, WatchStream *stream, int budget) except -1:
         """Answers up to `budget` requests while the stream has space. Returns the budget left."""
         cdef WatchReq request
         cdef uint32_t n
         while stream.inbox_at < stream.inbox.n and budget > 0:
-            if self.calls.space(stream.call) <= 0:
+            if self.calls.request_space(stream.call) <= 0:
                 return budget  # on_space marks it ready again
             n = kv_load_u32(stream.inbox.p + stream.inbox_at)
             decode_watch(stream.inbox.p + stream.inbox_at + LENGTH_BYTES, n, &request)
@@ -210,7 +210,7 @@ cdef class WatchCalls(Methods):
             self.mark_ready(stream)
         return budget
 
-    cdef int respond(self, Stream *stream, WatchReq *request) except -1:
+    cdef int respond(self, WatchStream *stream, WatchReq *request) except -1:
         cdef WatchHub hub = self.hub
         if request.kind == WATCH_CREATE:
             return self.on_create(stream, request)
@@ -231,18 +231,18 @@ cdef class WatchCalls(Methods):
                 watcher = entry.second
                 if watcher.state == DEAD:
                     continue
-                code = self.admission.read(
+                code = self.admission.admit_read(
                     hub.reader,
                     self.calls.user(watcher.stream.call),
-                    watcher.node.key,
-                    watcher.node.end,
+                    watcher.interest.key,
+                    watcher.interest.end,
                 )
                 if code:
                     hub.kill(watcher)
                     hub.send_canceled(watcher.stream, watcher.id, reason_of(code))
         return 0
 
-    cdef int on_create(self, Stream *stream, WatchReq *request) except -1:
+    cdef int on_create(self, WatchStream *stream, WatchReq *request) except -1:
         cdef WatchHub hub = self.hub
         cdef int code
         if request.key.n == 0:
@@ -250,7 +250,7 @@ cdef class WatchCalls(Methods):
         if request.start_revision < 0:
             error = b"etcdserver: mvcc: required revision has been compacted"
         else:
-            code = self.admission.read(
+            code = self.admission.admit_read(
                 hub.reader, self.calls.user(stream.call), request.key, request.range_end
             )
             error = reason_of(code) if code else hub.create(stream, request)

@@ -1,11 +1,12 @@
 """The two abstract classes that connect gRPC streams with the code that serves them.
 
-`connection.Http2` implements Calls. The KV, watch and lease services implement Methods, and so does
-the adapter for Python handlers. Everything runs on the gateway's event loop.
+`connection.Http2` implements CallTransport. The KV, watch and lease services implement
+MethodHandler, and so does the adapter for Python handlers. Everything runs on the gateway's event
+loop.
 
 Invariants:
   1. After on_gone or finish, no upcall names that call again.
-  2. Shared bytes never change once they have been passed to `send_tail`.
+  2. SharedBytes never change once they have been passed to `send_tail`.
 """
 
 from libc.stdlib cimport free, malloc
@@ -23,9 +24,9 @@ cpdef tuple status_of(int code):
     return statuses[code] if 0 <= code < CODE_COUNT else (GRPC_INTERNAL, b"kvnode: unknown refusal")
 
 
-cdef Shared *shared_new(size_t n) except NULL:
+cdef SharedBytes *shared_new(size_t n) except NULL:
     """Allocates n bytes for the caller to fill. The caller holds the first reference."""
-    cdef Shared *shared = <Shared *> malloc(sizeof(Shared) + n)
+    cdef SharedBytes *shared = <SharedBytes *> malloc(sizeof(SharedBytes) + n)
     if shared == NULL:
         raise MemoryError
     shared.refs = 1
@@ -33,55 +34,57 @@ cdef Shared *shared_new(size_t n) except NULL:
     return shared
 
 
-cdef void shared_drop(Shared *shared) noexcept:
+cdef void shared_drop(SharedBytes *shared) noexcept:
     shared.refs -= 1
     if shared.refs == 0:
         free(shared)
 
 
-cdef class Calls:
+cdef class CallTransport:
     """The streams of a gateway, as their methods see them."""
 
-    cdef bint alive(self, Call call) noexcept:
+    cdef bint alive(self, CallHandle call) noexcept:
         return False
 
-    cdef uint32_t account(self, Call call) noexcept:
+    cdef uint32_t account(self, CallHandle call) noexcept:
         return 0
 
-    cdef uint32_t user(self, Call call) noexcept:
+    cdef uint32_t user(self, CallHandle call) noexcept:
         return 0
 
-    cdef uint64_t take_start(self, Call call) noexcept:
+    cdef uint64_t take_start(self, CallHandle call) noexcept:
         return 0
 
-    cdef void charge(self, Call call, int64_t n) noexcept:
+    cdef void charge(self, CallHandle call, int64_t n) noexcept:
         pass
 
-    cdef int64_t space(self, Call call) noexcept:
+    cdef int64_t request_space(self, CallHandle call) noexcept:
         return 0
 
-    cdef kv_buf *begin_message(self, Call call) except NULL:
+    cdef kv_buf *begin_message(self, CallHandle call) except NULL:
         raise NotImplementedError
 
-    cdef int end_message(self, Call call) except -1:
+    cdef int end_message(self, CallHandle call) except -1:
         raise NotImplementedError
 
-    cdef int undo_message(self, Call call) except -1:
+    cdef int undo_message(self, CallHandle call) except -1:
         raise NotImplementedError
 
-    cdef int send_tail(self, Call call, const uint8_t *head, size_t n, Shared *tail) except -1:
+    cdef int send_tail(
+        self, CallHandle call, const uint8_t *head, size_t n, SharedBytes *tail
+    ) except -1:
         raise NotImplementedError
 
-    cdef int begin_long(self, Call call, uint64_t n) except -1:
+    cdef int begin_long(self, CallHandle call, uint64_t n) except -1:
         raise NotImplementedError
 
-    cdef int add_long(self, Call call, const uint8_t *p, size_t n) except -1:
+    cdef int add_long(self, CallHandle call, const uint8_t *p, size_t n) except -1:
         raise NotImplementedError
 
-    cdef int finish(self, Call call, int grpc_status, bytes text) except -1:
+    cdef int finish(self, CallHandle call, int grpc_status, bytes text) except -1:
         raise NotImplementedError
 
-    cdef int finish_code(self, Call call, int code, bint streaming=False) except -1:
+    cdef int finish_code(self, CallHandle call, int code, bint streaming=False) except -1:
         if code == CODE_OK:
             return self.finish(call, GRPC_OK, b"")
         status, text = status_of(code)
@@ -98,20 +101,20 @@ cdef class Calls:
         raise NotImplementedError
 
 
-cdef class Methods:
+cdef class MethodHandler:
     """Serves the calls of one or more gRPC methods."""
 
-    cdef int on_open(self, Call call, int method) except -1:
+    cdef int on_open(self, CallHandle call, int method) except -1:
         return 0
 
-    cdef int on_message(self, Call call, int method, const uint8_t *p, size_t n) except -1:
+    cdef int on_message(self, CallHandle call, int method, const uint8_t *p, size_t n) except -1:
         raise NotImplementedError
 
-    cdef int on_half_close(self, Call call, int method) except -1:
+    cdef int on_half_close(self, CallHandle call, int method) except -1:
         return 0
 
-    cdef int on_gone(self, Call call, int method) except -1:
+    cdef int on_gone(self, CallHandle call, int method) except -1:
         return 0
 
-    cdef int on_space(self, Call call, int method) except -1:
+    cdef int on_space(self, CallHandle call, int method) except -1:
         return 0

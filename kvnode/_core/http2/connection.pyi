@@ -4,10 +4,10 @@ from typing import Final
 
 from kvnode._core.admission.admission import Admission
 from kvnode._core.admission.memory_accounts import MemoryAccounts
-from kvnode._core.http2.python_calls import PythonStreams
+from kvnode._core.http2.python_calls import InProcessStreams
 from kvnode.base.connections.source_address import Peer
 
-class Http2(PythonStreams):
+class Http2(InProcessStreams):
     buffer: Final[bytearray]
     short_buffer: Final[memoryview]
     connections: Final[int]

@@ -2,8 +2,9 @@
 """gRPC over HTTP/2: connections, and the scheduling of their reads and writes.
 
 This is the top layer of the gRPC server, built on nghttp2. It does no I/O itself:
-`server/gateway/etcd_port/listener` owns the sockets and passes their bytes to a `Connection`, and each turn
-of the gateway calls `Http2.flush`, which writes to the asyncio transports. It is not thread-safe.
+`server/gateway/etcd_port/listener` owns the sockets and passes their bytes to a `Connection`, and
+each turn of the gateway calls `Http2.flush`, which writes to the asyncio transports. It is not
+thread-safe.
 
 nghttp2 reports a call's headers (`request_headers`), its data (`feed`) and its end (`half_close`).
 Responses queue up in the stream. The next flush submits the stream to nghttp2, which sizes each
@@ -37,10 +38,10 @@ from kvnode._core.bytes.buf cimport (
     kv_put_bytes,
     kv_slice,
 )
-from kvnode._core.admission.memory_accounts cimport Account, Holder
+from kvnode._core.admission.memory_accounts cimport Account, AccountHolder
 from kvnode._core.http2.flood_guard cimport FloodGuard
 from kvnode._core.http2.nghttp2 cimport *
-from kvnode._core.http2.python_calls cimport PythonStreams
+from kvnode._core.http2.python_calls cimport InProcessStreams
 from kvnode._core.http2.request_headers cimport RequestHeaders
 from kvnode._core.http2.request_windows cimport STREAM_WINDOW, RequestWindows
 from kvnode._core.http2.response_frames cimport (
@@ -224,7 +225,7 @@ nghttp2_option_set_no_auto_window_update(option, 1)
 kv_own_reset_limit(option)
 
 
-cdef class Http2(PythonStreams):
+cdef class Http2(InProcessStreams):
     """All HTTP/2 connections of a gateway."""
 
     cdef dict conns  # the open Connections, as keys
@@ -414,7 +415,7 @@ cdef class Connection:
     cdef bytes name
     cdef readonly object peer
     cdef bint web
-    cdef Holder holder
+    cdef AccountHolder holder
     cdef Account *account
     cdef Stream *streams  # the first of a linked list
     cdef object error  # raised in a callback
@@ -458,7 +459,7 @@ cdef class Connection:
         self.flood_guard = FloodGuard(http2.ping_min_us, self.read_us)
         if nghttp2_session_server_new2(&self.session, callbacks, <void *> self, option):
             raise MemoryError
-        self.holder = Holder(
+        self.holder = AccountHolder(
             http2.accounts, transport.abort, TLS_CONNECTION_BYTES if web else CONNECTION_BYTES
         )
         self.holder.set_author(author)
@@ -586,7 +587,7 @@ cdef class Connection:
             or (self.write_paused and self.uses_half_of_limit())
         )
         if self.windows.reserved > SHORT_READ_BYTES:
-            pause = pause or self.holder.must_wait((<object> self).throttle)
+            pause = pause or self.holder.wait_if_congested((<object> self).throttle)
         elif self.windows.waiting.empty():
             self.holder.message_done()
         if pause and not self.read_paused:

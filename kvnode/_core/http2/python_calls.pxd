@@ -4,17 +4,17 @@
 from libc.stdint cimport uint8_t, uint32_t
 
 from kvnode._core.admission.memory_accounts cimport Account
-from kvnode._core.http2.calls cimport Call
+from kvnode._core.http2.calls cimport CallHandle
 from kvnode._core.http2.stream_state cimport Stream
 from kvnode._core.http2.streams cimport Streams
 
 
 cdef class LocalClient:
-    cdef PythonStreams streams
-    cdef Call call
+    cdef InProcessStreams streams
+    cdef CallHandle call
     cdef size_t left  # unread bytes of the current response message
 
-    cdef Stream *start(self, PythonStreams streams, bytes path, Account *account) except? NULL
+    cdef Stream *start(self, InProcessStreams streams, bytes path, Account *account) except? NULL
     cdef int feed(self, Stream *stream, const uint8_t *p, size_t n) except -1
     cdef int drain(self, Stream *stream) except -1
     cdef size_t next_chunk(self, Stream *stream, size_t bytes_max) noexcept
@@ -22,7 +22,7 @@ cdef class LocalClient:
     cdef int release(self) except -1
 
 
-cdef class PythonStreams(Streams):
+cdef class InProcessStreams(Streams):
     cdef dict local_clients  # by stream number
 
     cdef Stream *new_local_stream(self, LocalClient client, Account *account) except NULL

@@ -2,7 +2,7 @@ from collections.abc import Callable
 from typing import Final
 
 from kvnode._core.admission.memory_accounts import MemoryAccounts
-from kvnode._core.http2.calls import Methods
+from kvnode._core.http2.calls import MethodHandler
 from kvnode._core.http2.streams import Streams
 from kvnode.base.connections.source_address import Peer
 
@@ -24,7 +24,7 @@ class PythonCall:
     def send(self, message: bytes) -> None: ...
     def finish(self, status: int = 0, text: str = "") -> None: ...
 
-class PythonMethod(Methods):
+class PythonMethod(MethodHandler):
     def __init__(
         self, streams: Streams, path: str, handler: Callable[[PythonCall], object]
     ) -> None: ...
@@ -34,7 +34,14 @@ class LocalClient: ...
 class LocalCall(LocalClient):
     done: Final[bool]
     peer: Final[Peer]
-    def __init__(self, accounts: MemoryAccounts, on_message: Callable[[bytes], object], on_end: Callable[[int, str], object], peer: Peer, author: bytes) -> None: ...
+    def __init__(
+        self,
+        accounts: MemoryAccounts,
+        on_message: Callable[[bytes], object],
+        on_end: Callable[[int, str], object],
+        peer: Peer,
+        author: bytes,
+    ) -> None: ...
     def send(self, message: bytes) -> None: ...
     def half_close(self) -> None: ...
     def cancel(self) -> None: ...
@@ -43,7 +50,7 @@ class LocalCall(LocalClient):
     def resume(self) -> None: ...
     def run(self, callback: Callable[..., object], *arguments: object) -> None: ...
 
-class PythonStreams(Streams):
+class InProcessStreams(Streams):
     def route_python(
         self,
         path: str,

@@ -16,8 +16,13 @@ from cpython.bytes cimport PyBytes_FromStringAndSize
 
 from kvnode._core.bytes.buf cimport kv_load_be32, kv_put_bytes
 from kvnode._core.bytes.slices cimport slice_of
-from kvnode._core.admission.memory_accounts cimport Holder, author_of_account
-from kvnode._core.http2.calls cimport GRPC_INTERNAL, GRPC_RESOURCE_EXHAUSTED, PREFIX_BYTES, Methods
+from kvnode._core.admission.memory_accounts cimport AccountHolder, author_of_account
+from kvnode._core.http2.calls cimport (
+    GRPC_INTERNAL,
+    GRPC_RESOURCE_EXHAUSTED,
+    PREFIX_BYTES,
+    MethodHandler,
+)
 from kvnode._core.http2.stream_state cimport metadata_of, write_prefix
 from kvnode._core.shared.work cimport WORK_PYTHON, count_work
 
@@ -51,7 +56,7 @@ cdef class PythonCall:
     """One call of a method that Python serves. The handler sets the `on_*` callbacks."""
 
     cdef PythonMethod method
-    cdef Call call
+    cdef CallHandle call
     cdef readonly str path
     cdef readonly bint done
     cdef public object on_message
@@ -59,7 +64,7 @@ cdef class PythonCall:
     cdef public object on_gone
     cdef public object on_writable
 
-    cdef void attach(self, PythonMethod method, Call call) noexcept:
+    cdef void attach(self, PythonMethod method, CallHandle call) noexcept:
         self.method = method
         self.call = call
         self.path = method.path
@@ -89,12 +94,12 @@ cdef class PythonCall:
             return None
         if stream.conn != NULL:
             return (<object> stream.conn).peer
-        client = (<PythonStreams> self.method.streams).local_clients[stream.call.number]
+        client = (<InProcessStreams> self.method.streams).local_clients[stream.call.number]
         return getattr(client, "peer", None)
 
     def send_window(self) -> int:
         """Returns the bytes that the call can still accept. If <= 0, wait for on_writable."""
-        return self.method.streams.space(self.call)
+        return self.method.streams.request_space(self.call)
 
     def send(self, bytes message not None) -> None:
         """Sends one message, unless the call has ended."""
@@ -125,7 +130,7 @@ cdef class PythonCall:
         return 0
 
 
-cdef class PythonMethod(Methods):
+cdef class PythonMethod(MethodHandler):
     """Adapts the upcalls of one method to its Python handler."""
 
     cdef Streams streams
@@ -139,14 +144,14 @@ cdef class PythonMethod(Methods):
         self.handler = handler
         self.calls = {}
 
-    cdef int on_open(self, Call call, int method) except -1:
+    cdef int on_open(self, CallHandle call, int method) except -1:
         cdef PythonCall python_call = PythonCall()
         python_call.attach(self, call)
         self.calls[call.number] = python_call
         self.streams.charge(call, HANDLER_BYTES)
         return python_call.run(self.handler, (python_call,))
 
-    cdef int on_message(self, Call call, int method, const uint8_t *p, size_t n) except -1:
+    cdef int on_message(self, CallHandle call, int method, const uint8_t *p, size_t n) except -1:
         cdef PythonCall python_call = self.calls.get(call.number)
         cdef Stream *stream = self.streams.find(call)
         if python_call is None or stream == NULL:
@@ -157,18 +162,18 @@ cdef class PythonMethod(Methods):
             return self.streams.refuse_for_memory(stream)
         return python_call.run(python_call.on_message, (p[:n],))
 
-    cdef int on_half_close(self, Call call, int method) except -1:
+    cdef int on_half_close(self, CallHandle call, int method) except -1:
         cdef PythonCall python_call = self.calls.get(call.number)
         return 0 if python_call is None else python_call.run(python_call.on_half_close)
 
-    cdef int on_gone(self, Call call, int method) except -1:
+    cdef int on_gone(self, CallHandle call, int method) except -1:
         cdef PythonCall python_call = self.calls.pop(call.number, None)
         if python_call is not None:
             python_call.run(python_call.on_gone)
             python_call.end()
         return 0
 
-    cdef int on_space(self, Call call, int method) except -1:
+    cdef int on_space(self, CallHandle call, int method) except -1:
         cdef PythonCall python_call = self.calls.get(call.number)
         return 0 if python_call is None else python_call.run(python_call.on_writable)
 
@@ -176,7 +181,7 @@ cdef class PythonMethod(Methods):
 cdef class LocalClient:
     """The abstract client side of a call made inside the process."""
 
-    cdef Stream *start(self, PythonStreams streams, bytes path, Account *account) except? NULL:
+    cdef Stream *start(self, InProcessStreams streams, bytes path, Account *account) except? NULL:
         """Returns a new stream to pass to `open_call`, or NULL if the path was refused."""
         cdef Stream *stream = streams.new_local_stream(self, account)
         self.streams = streams
@@ -230,7 +235,7 @@ cdef class LocalCall(LocalClient):
 
     cdef object on_message
     cdef object on_end
-    cdef Holder holder
+    cdef AccountHolder holder
     cdef list chunks  # of the current response message
     cdef bint paused
     cdef bint draining
@@ -242,7 +247,7 @@ cdef class LocalCall(LocalClient):
         self.on_end = on_end
         self.chunks = []
         self.peer = peer
-        self.holder = Holder(accounts, self.evict)
+        self.holder = AccountHolder(accounts, self.evict)
         self.holder.set_author(author)
         self.holder.set_peer(peer)
 
@@ -327,7 +332,7 @@ cdef class LocalCall(LocalClient):
             self.cancel()
 
 
-cdef class PythonStreams(Streams):
+cdef class InProcessStreams(Streams):
     """Streams that also support Python handlers and local calls."""
 
     def __cinit__(self, **_):

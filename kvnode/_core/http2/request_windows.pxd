@@ -4,7 +4,7 @@
 from libc.stdint cimport int32_t, int64_t
 from libcpp.set cimport set as ordered_set
 
-from kvnode._core.admission.memory_accounts cimport Holder
+from kvnode._core.admission.memory_accounts cimport AccountHolder
 from kvnode._core.http2.nghttp2 cimport nghttp2_session
 from kvnode._core.http2.stream_state cimport Stream
 
@@ -13,7 +13,7 @@ cdef enum:
 
 
 cdef class RequestWindows:
-    cdef Holder holder
+    cdef AccountHolder holder
     cdef int64_t reserved  # the sum over the connection's streams
     cdef ordered_set[int32_t] waiting  # the ids of the streams that wait for a reservation
     cdef bint narrow

@@ -1,4 +1,4 @@
-from kvnode._core.admission.memory_accounts import Holder
+from kvnode._core.admission.memory_accounts import AccountHolder
 
 class RequestWindows:
-    def __init__(self, holder: Holder) -> None: ...
+    def __init__(self, holder: AccountHolder) -> None: ...

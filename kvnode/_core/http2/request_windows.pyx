@@ -29,7 +29,7 @@ cdef void grant(nghttp2_session *session, Stream *stream, int64_t position) noex
 cdef class RequestWindows:
     """The windows of the connection that owns `holder`."""
 
-    def __cinit__(self, Holder holder not None):
+    def __cinit__(self, AccountHolder holder not None):
         self.holder = holder
 
     cdef int extend(self, nghttp2_session *session, Stream *stream) except -1:

@@ -21,7 +21,7 @@ from kvnode._core.bytes.buf cimport (
     kv_store_be32,
 )
 from kvnode._core.bytes.slices cimport bytes_of
-from kvnode._core.http2.calls cimport PREFIX_BYTES, Call, Shared
+from kvnode._core.http2.calls cimport PREFIX_BYTES, CallHandle, SharedBytes
 
 # What nghttp2 knows of a stream's response.
 cdef enum ResponsePhase:
@@ -31,11 +31,11 @@ cdef enum ResponsePhase:
 
 # A run of a stream's output.
 cdef struct Segment:
-    Shared *shared  # NULL: the bytes are the next ones in Stream.out
+    SharedBytes *shared  # NULL: the bytes are the next ones in Stream.out
     size_t n  # bytes left to send
 
 cdef struct Route:
-    void *methods  # a Methods; Streams.referenced keeps it alive
+    void *methods  # a MethodHandler; Streams.referenced keeps it alive
     void *path  # a str; likewise
     int method
     bint client_streams
@@ -87,7 +87,7 @@ cdef cppclass CallState:
     bint wants_window  # in RequestWindows.waiting
 
 cdef cppclass Stream(CallState):
-    Call call
+    CallHandle call
     bint touched  # in Streams.touched
     bint unblocked  # in Streams.unblocked
     kv_buf input  # an incomplete request message

@@ -8,14 +8,14 @@ from libcpp.vector cimport vector
 from kvnode._core.bytes.buf cimport kv_buf, kv_slice
 from kvnode._core.admission.memory_accounts cimport Account, MemoryAccounts
 from kvnode._core.admission.admission cimport Admission
-from kvnode._core.http2.calls cimport Call, Calls, Methods, Shared
+from kvnode._core.http2.calls cimport CallHandle, CallTransport, MethodHandler, SharedBytes
 from kvnode._core.http2.stream_state cimport Route, Stream, is_open
 
 cdef enum:
     RESERVE_BYTES = 32768
 
 
-cdef class Streams(Calls):
+cdef class Streams(CallTransport):
     cdef vector[Stream *] streams  # by number
     cdef vector[uint64_t] deadlines_us  # by number; dense, so that scanning it is cheap
     cdef vector[Stream *] unused
@@ -43,7 +43,7 @@ cdef class Streams(Calls):
     cdef list slow_calls
     cdef uint64_t slow_count
 
-    cdef inline Stream *find(self, Call call) noexcept:
+    cdef inline Stream *find(self, CallHandle call) noexcept:
         if call.number >= self.streams.size():
             return NULL
         cdef Stream *stream = self.streams[call.number]
@@ -51,8 +51,8 @@ cdef class Streams(Calls):
 
     cdef uint64_t now(self) noexcept
     cdef Route *new_route(self) except NULL
-    cdef int bind_route(self, Route *route, str path, Methods methods) except -1
-    cdef int route_web(self, Methods methods) except -1
+    cdef int bind_route(self, Route *route, str path, MethodHandler methods) except -1
+    cdef int route_web(self, MethodHandler methods) except -1
     cdef Route *find_route(self, bytes path) except? NULL
     cdef Stream *new_stream(self, Account *account) except NULL
     cdef void release(self, Stream *stream) noexcept
@@ -64,7 +64,7 @@ cdef class Streams(Calls):
     cdef void set_timeout(self, Stream *stream, uint64_t timeout_us) noexcept
     cdef int feed(self, Stream *stream, const uint8_t *p, size_t n) except -1
     cdef int buffer_input(self, Stream *stream, const uint8_t *p, size_t n) except -1
-    cdef bint check_size(self, Stream *stream, uint64_t size) except -1
+    cdef bint enforce_size(self, Stream *stream, uint64_t size) except -1
     cdef int half_close(self, Stream *stream) except -1
     cdef int deliver_input(self, Stream *stream) except -1
     cdef void drop_input(self, Stream *stream) noexcept

@@ -3,9 +3,9 @@ from typing import Final
 
 from kvnode._core.admission.admission import Admission
 from kvnode._core.admission.memory_accounts import MemoryAccounts
-from kvnode._core.http2.calls import Calls, Methods
+from kvnode._core.http2.calls import CallTransport, MethodHandler
 
-class Streams(Calls):
+class Streams(CallTransport):
     accounts: Final[MemoryAccounts]
     admission: Final[Admission]
     max_message_bytes: Final[int]
@@ -24,7 +24,7 @@ class Streams(Calls):
     def route(
         self,
         path: bytes,
-        methods: Methods,
+        methods: MethodHandler,
         number: int,
         client_streams: bool = False,
         server_streams: bool = False,

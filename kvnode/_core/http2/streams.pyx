@@ -125,7 +125,7 @@ cdef int check_output(Stream *stream) except -1:
     return 0
 
 
-cdef class Streams(Calls):
+cdef class Streams(CallTransport):
     """The streams of a gateway. `on_work` is called when a flush is needed."""
 
     def __cinit__(
@@ -164,7 +164,7 @@ cdef class Streams(Calls):
     def route(
         self,
         bytes path not None,
-        Methods methods not None,
+        MethodHandler methods not None,
         int number,
         bint client_streams=False,
         bint server_streams=False,
@@ -183,7 +183,7 @@ cdef class Streams(Calls):
         route.always_open = False
         route.need = NEEDS.get(path.decode(), Need.ROOT)
 
-    cdef int route_web(self, Methods methods) except -1:
+    cdef int route_web(self, MethodHandler methods) except -1:
         """Routes the requests that are not gRPC calls to `methods`."""
         self.web_route = self.new_route()
         self.web_route.raw = True
@@ -195,7 +195,7 @@ cdef class Streams(Calls):
         self.routes.resize(self.routes.size() + 1)
         return &self.routes.back()
 
-    cdef int bind_route(self, Route *route, str path, Methods methods) except -1:
+    cdef int bind_route(self, Route *route, str path, MethodHandler methods) except -1:
         self.referenced += [path, methods]
         route.path = <void *> path
         route.methods = <void *> methods
@@ -353,7 +353,7 @@ cdef class Streams(Calls):
             return self.refuse(stream, GRPC_UNAVAILABLE, b"etcdserver: no leader")
         if self.closed_status and not stream.route.always_open:
             return self.refuse(stream, self.closed_status, self.closed_text)
-        return (<Methods> stream.route.methods).on_open(stream.call, stream.route.method)
+        return (<MethodHandler> stream.route.methods).on_open(stream.call, stream.route.method)
 
     cdef void set_timeout(self, Stream *stream, uint64_t timeout_us) noexcept:
         self.deadlines_us[stream.call.number] = stream.started_us + timeout_us
@@ -365,13 +365,13 @@ cdef class Streams(Calls):
             return 0
         if stream.route.raw:
             self.buffer_input(stream, p, n)
-            return (<Methods> stream.route.methods).on_message(
+            return (<MethodHandler> stream.route.methods).on_message(
                 stream.call, stream.route.method, p, n
             )
         if not stream.route.client_streams:
             self.buffer_input(stream, p, n)
             size = framed_size(stream.input.p, stream.input.n)
-            if self.check_size(stream, size) and stream.input.n > size:
+            if self.enforce_size(stream, size) and stream.input.n > size:
                 self.refuse(
                     stream,
                     GRPC_INTERNAL,
@@ -382,13 +382,13 @@ cdef class Streams(Calls):
         while n and is_open(stream):
             part = framed_size(p, n)
             if stream.input.n == 0 and part <= n:
-                if self.check_size(stream, part):
+                if self.enforce_size(stream, part):
                     self.deliver(stream, p, part)
             else:
                 part = min(n, framed_size(stream.input.p, stream.input.n) - stream.input.n)
                 self.buffer_input(stream, p, part)
                 size = framed_size(stream.input.p, stream.input.n)
-                if self.check_size(stream, size) and stream.input.n == size:
+                if self.enforce_size(stream, size) and stream.input.n == size:
                     self.deliver_input(stream)
             p += part
             n -= part
@@ -401,7 +401,7 @@ cdef class Streams(Calls):
         self.accounts.count_in(stream.account, <int64_t> n)
         return 0
 
-    cdef bint check_size(self, Stream *stream, uint64_t size) except -1:
+    cdef bint enforce_size(self, Stream *stream, uint64_t size) except -1:
         """Returns whether a message of this framed size is allowed. If not, refuses the call."""
         cdef uint64_t bytes_max = max(self.max_message_bytes, stream.route.large_bytes)
         if size - PREFIX_BYTES <= bytes_max:
@@ -427,7 +427,9 @@ cdef class Streams(Calls):
         if stream.route.client_streams:
             if stream.parked:
                 return self.park(stream, None)
-            return (<Methods> stream.route.methods).on_half_close(stream.call, stream.route.method)
+            return (<MethodHandler> stream.route.methods).on_half_close(
+                stream.call, stream.route.method
+            )
         if stream.input.n == 0:
             return self.refuse(
                 stream,
@@ -503,7 +505,7 @@ cdef class Streams(Calls):
         if route.need != NEED_NOTHING:
             if stream.parked or self.admission.admit(stream.user, route.need) != CODE_OK:
                 return self.park(stream, p[:n])
-        return (<Methods> route.methods).on_message(stream.call, route.method, p, n)
+        return (<MethodHandler> route.methods).on_message(stream.call, route.method, p, n)
 
     cdef int park(self, Stream *stream, bytes message) except -1:
         """Holds back a message. `on_parked` requests a read index and then calls `unpark`."""
@@ -521,7 +523,7 @@ cdef class Streams(Calls):
 
     def unpark(self, uint32_t number, uint32_t generation, int code) -> None:
         """Retries parked messages after their read index. `code` is that request's error, or 0."""
-        cdef Call call = Call(number, generation)
+        cdef CallHandle call = CallHandle(number, generation)
         cdef Stream *stream = self.find(call)
         cdef bytes message
         if stream == NULL:
@@ -542,19 +544,19 @@ cdef class Streams(Calls):
             if not self.alive(call):
                 break
             if message is None:
-                (<Methods> stream.route.methods).on_half_close(call, stream.route.method)
+                (<MethodHandler> stream.route.methods).on_half_close(call, stream.route.method)
                 break
             self.charge(call, -PARKED_BYTES - len(message))
-            (<Methods> stream.route.methods).on_message(
+            (<MethodHandler> stream.route.methods).on_message(
                 call, stream.route.method, message, len(message)
             )
 
     # --- output ---------------------------------------------------------------------------------
 
-    cdef bint alive(self, Call call) noexcept:
+    cdef bint alive(self, CallHandle call) noexcept:
         return self.find(call) != NULL
 
-    cdef int64_t space(self, Call call) noexcept:
+    cdef int64_t request_space(self, CallHandle call) noexcept:
         cdef Stream *stream = self.find(call)
         cdef int64_t limit = HIGH_BYTES
         if stream == NULL:
@@ -573,28 +575,28 @@ cdef class Streams(Calls):
             stream.blocked = True
         return limit - <int64_t> stream.queued
 
-    cdef uint32_t account(self, Call call) noexcept:
+    cdef uint32_t account(self, CallHandle call) noexcept:
         cdef Stream *stream = self.find(call)
         return stream.account.number if stream != NULL else NODE_ACCOUNT
 
-    cdef uint32_t user(self, Call call) noexcept:
+    cdef uint32_t user(self, CallHandle call) noexcept:
         cdef Stream *stream = self.find(call)
         return stream.user if stream != NULL else 0
 
-    cdef uint64_t take_start(self, Call call) noexcept:
+    cdef uint64_t take_start(self, CallHandle call) noexcept:
         cdef Stream *stream = self.find(call)
         if stream == NULL:
             return 0
         stream.timed_by_method = True
         return stream.started_us
 
-    cdef void charge(self, Call call, int64_t n) noexcept:
+    cdef void charge(self, CallHandle call, int64_t n) noexcept:
         cdef Stream *stream = self.find(call)
         if stream != NULL:
             stream.charged += n
             self.accounts.count_in(stream.account, n)
 
-    cdef kv_buf *begin_message(self, Call call) except NULL:
+    cdef kv_buf *begin_message(self, CallHandle call) except NULL:
         cdef Stream *stream = self.find(call)
         if stream == NULL:
             kv_buf_trim(&self.discarded, KEEP_BYTES)
@@ -605,7 +607,7 @@ cdef class Streams(Calls):
         stream.message_at = stream.out.n - PREFIX_BYTES
         return &stream.out
 
-    cdef int end_message(self, Call call) except -1:
+    cdef int end_message(self, CallHandle call) except -1:
         cdef Stream *stream = self.find(call)
         if stream == NULL:
             return 0
@@ -620,7 +622,7 @@ cdef class Streams(Calls):
         )
         return self.queue_own(stream, stream.out.n - stream.message_at)
 
-    cdef int undo_message(self, Call call) except -1:
+    cdef int undo_message(self, CallHandle call) except -1:
         cdef Stream *stream = self.find(call)
         if stream == NULL:
             return 0
@@ -633,7 +635,9 @@ cdef class Streams(Calls):
             kv_buf_trim(&stream.out, KEEP_BYTES)
         return 0
 
-    cdef int send_tail(self, Call call, const uint8_t *head, size_t n, Shared *tail) except -1:
+    cdef int send_tail(
+        self, CallHandle call, const uint8_t *head, size_t n, SharedBytes *tail
+    ) except -1:
         cdef Stream *stream = self.find(call)
         if stream == NULL:
             return 0
@@ -648,7 +652,7 @@ cdef class Streams(Calls):
             self.accounts.count_shared(stream.account, tail.n)
         return self.touch(stream)
 
-    cdef int begin_long(self, Call call, uint64_t n) except -1:
+    cdef int begin_long(self, CallHandle call, uint64_t n) except -1:
         cdef Stream *stream = self.find(call)
         if stream == NULL:
             return 0
@@ -657,7 +661,7 @@ cdef class Streams(Calls):
         stream.long_left = n
         return self.queue_own(stream, PREFIX_BYTES)
 
-    cdef int add_long(self, Call call, const uint8_t *p, size_t n) except -1:
+    cdef int add_long(self, CallHandle call, const uint8_t *p, size_t n) except -1:
         cdef Stream *stream = self.find(call)
         if stream == NULL or n == 0:
             return 0
@@ -728,12 +732,12 @@ cdef class Streams(Calls):
             stream.unblocked = False
             if is_open(stream) and stream.blocked:
                 stream.blocked = False
-                (<Methods> stream.route.methods).on_space(stream.call, stream.route.method)
+                (<MethodHandler> stream.route.methods).on_space(stream.call, stream.route.method)
         return not due.empty()
 
     # --- the end of a call ----------------------------------------------------------------------
 
-    cdef int finish(self, Call call, int grpc_status, bytes text) except -1:
+    cdef int finish(self, CallHandle call, int grpc_status, bytes text) except -1:
         cdef Stream *stream = self.find(call)
         if stream == NULL:
             return 0
@@ -749,7 +753,7 @@ cdef class Streams(Calls):
         stream.reset = True
         if stream.opened:
             self.count_end(stream, GRPC_CANCELLED)
-            (<Methods> stream.route.methods).on_gone(stream.call, stream.route.method)
+            (<MethodHandler> stream.route.methods).on_gone(stream.call, stream.route.method)
         return 0
 
     cdef int refuse(self, Stream *stream, int status, bytes text) except -1:
@@ -757,7 +761,7 @@ cdef class Streams(Calls):
         if is_open(stream):
             self.end_call(stream, status, text)
             if stream.opened:
-                (<Methods> stream.route.methods).on_gone(stream.call, stream.route.method)
+                (<MethodHandler> stream.route.methods).on_gone(stream.call, stream.route.method)
         return 0
 
     cdef int refuse_for_memory(self, Stream *stream) except -1:

@@ -1,7 +1,7 @@
 from collections.abc import Callable
 from typing import Final
 
-from kvnode._core.http2.calls import Methods
+from kvnode._core.http2.calls import MethodHandler
 from kvnode._core.http2.connection import Http2
 from kvnode.base.connections.source_address import Peer
 
@@ -22,5 +22,5 @@ class WebCall:
     def end(self) -> None: ...
     def abort(self) -> None: ...
 
-class WebCalls(Methods):
+class WebCalls(MethodHandler):
     def __init__(self, http2: Http2, handler: Callable[[WebCall], object]) -> None: ...

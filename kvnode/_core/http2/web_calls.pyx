@@ -14,7 +14,7 @@ Invariants:
 from libc.stdint cimport UINT64_MAX, uint8_t
 
 from kvnode._core.admission.memory_accounts cimport author_of_account
-from kvnode._core.http2.calls cimport GRPC_OK, Call, Methods
+from kvnode._core.http2.calls cimport GRPC_OK, CallHandle, MethodHandler
 from kvnode._core.http2.stream_state cimport Stream, metadata_of
 from kvnode._core.http2.streams cimport Streams
 
@@ -30,7 +30,7 @@ cdef class WebCall:
 
     cdef WebCalls calls
     cdef Streams http2
-    cdef Call call
+    cdef CallHandle call
     cdef readonly str method
     cdef readonly bytes target  # path and query
     cdef readonly bytes name  # the user that the client's certificate names
@@ -83,7 +83,7 @@ cdef class WebCall:
 
     def send_window(self) -> int:
         """Returns how many more bytes the response accepts. If <= 0, wait for on_change."""
-        return self.http2.space(self.call)
+        return self.http2.request_space(self.call)
 
     def write(self, bytes data not None) -> None:
         """Appends to the response body."""
@@ -109,7 +109,7 @@ cdef class WebCall:
         return 0 if stream.reset else (<object> stream.conn).reset_stream(stream.id)
 
 
-cdef class WebCalls(Methods):
+cdef class WebCalls(MethodHandler):
     """Calls `handler(WebCall)` whenever the headers of a request have arrived."""
 
     cdef Streams http2
@@ -122,7 +122,7 @@ cdef class WebCalls(Methods):
         self.handler = handler
         self.open = {}
 
-    cdef int on_open(self, Call call, int method) except -1:
+    cdef int on_open(self, CallHandle call, int method) except -1:
         cdef Stream *stream = self.http2.find(call)
         cdef WebCall web_call = WebCall()
         web_call.attach(self, stream)
@@ -135,18 +135,18 @@ cdef class WebCalls(Methods):
             web_call.abort()
         return 0
 
-    cdef int on_message(self, Call call, int method, const uint8_t *p, size_t n) except -1:
+    cdef int on_message(self, CallHandle call, int method, const uint8_t *p, size_t n) except -1:
         """Reports that the stream has buffered another chunk of the body."""
         return (<WebCall> self.open[call.number]).report_change()
 
-    cdef int on_half_close(self, Call call, int method) except -1:
+    cdef int on_half_close(self, CallHandle call, int method) except -1:
         return (<WebCall> self.open[call.number]).on_body_end()
 
-    cdef int on_gone(self, Call call, int method) except -1:
+    cdef int on_gone(self, CallHandle call, int method) except -1:
         """Handles a client that went away or exceeded its memory limit."""
         cdef WebCall web_call = self.open[call.number]
         web_call.reset()
         return web_call.report_change()
 
-    cdef int on_space(self, Call call, int method) except -1:
+    cdef int on_space(self, CallHandle call, int method) except -1:
         return (<WebCall> self.open[call.number]).report_change()

@@ -3,16 +3,16 @@
 
 from libcpp.map cimport map
 
-from kvnode._core.watch.watch_group cimport Group, Node, Stream
+from kvnode._core.watch.watch_structs cimport WatcherGroup, Interest, WatchStream
 
-# The live watchers of one node.
+# The live watchers of one interest.
 cdef struct InterestCounts:
     size_t watchers
     size_t parked
     size_t prevs
     size_t stamps
 
-ctypedef Node *InterestPointer
+ctypedef Interest *InterestPointer
 
 
 cdef class WatcherCensus:
@@ -20,9 +20,9 @@ cdef class WatcherCensus:
     cdef size_t alive
     cdef size_t listed  # in a group, or as parked
     cdef size_t interest_bytes
-    cdef map[InterestPointer, InterestCounts] nodes
+    cdef map[InterestPointer, InterestCounts] interests
 
-    cdef int add_stream(self, Stream *stream) except -1
-    cdef int add_group(self, Group *group, int state) except -1
+    cdef int add_stream(self, WatchStream *stream) except -1
+    cdef int add_group(self, WatcherGroup *group, int state) except -1
     # Call it after all streams have been added.
-    cdef int check_nodes(self) except -1
+    cdef int check_interests(self) except -1

@@ -1,15 +1,15 @@
 # distutils: language = c++
-"""Recounts the watchers, and asserts that the counters and lists of `watch_group` agree.
+"""Recounts the watchers, and asserts that the counters and lists of `watch_structs` agree.
 
 Only `WatchHub.check` uses it, which tests and the simulator call. It visits every watcher.
 """
 
-from kvnode._core.watch.watch_group cimport (
+from kvnode._core.watch.watch_structs cimport (
     AT_HEAD,
     AT_LAG,
     DEAD,
     IN_GROUP,
-    IN_NODE,
+    IN_INTEREST,
     PARKED,
     W_PREV,
     W_PROGRESS,
@@ -37,7 +37,7 @@ cdef size_t check_list(WatcherList *watchers, int link, int state) except? 0:
 cdef class WatcherCensus:
     """The totals of the streams and groups that have been added."""
 
-    cdef int add_stream(self, Stream *stream) except -1:
+    cdef int add_stream(self, WatchStream *stream) except -1:
         cdef size_t alive = 0, at_head = 0, with_progress = 0
         cdef Watcher *watcher
         cdef InterestCounts *counts
@@ -48,8 +48,8 @@ cdef class WatcherCensus:
                 continue
             assert watcher.start <= min(watcher.first, stream.start_max)
             alive += 1
-            self.interest_bytes += watcher.node.key.n + watcher.node.end.n
-            counts = &self.nodes[watcher.node]
+            self.interest_bytes += watcher.interest.key.n + watcher.interest.end.n
+            counts = &self.interests[watcher.interest]
             counts.watchers += 1
             if watcher.state == AT_HEAD:
                 at_head += 1
@@ -63,13 +63,13 @@ cdef class WatcherCensus:
                 counts.stamps += 1
         assert stream.alive == alive
         assert stream.at_head == at_head
-        assert stream.progress_n == with_progress
+        assert stream.with_progress == with_progress
         self.ids += stream.watchers.size()
         self.alive += alive
         self.listed += check_list(&stream.parked, IN_GROUP, PARKED)
         return 0
 
-    cdef int add_group(self, Group *group, int state) except -1:
+    cdef int add_group(self, WatcherGroup *group, int state) except -1:
         self.listed += check_list(&group.watchers, IN_GROUP, state)
         cdef Watcher *watcher = group.watchers.first
         while watcher != NULL:
@@ -77,17 +77,17 @@ cdef class WatcherCensus:
             watcher = watcher.next[IN_GROUP]
         return 0
 
-    cdef int check_nodes(self) except -1:
-        cdef Node *node
+    cdef int check_interests(self) except -1:
+        cdef Interest *interest
         cdef InterestCounts counts
         cdef size_t at_head, lagging
-        for entry in self.nodes:
-            node = entry.first
+        for entry in self.interests:
+            interest = entry.first
             counts = entry.second
-            at_head = check_list(&node.watchers[<int> AT_HEAD], IN_NODE, AT_HEAD)
-            lagging = check_list(&node.watchers[<int> AT_LAG], IN_NODE, AT_LAG)
+            at_head = check_list(&interest.watchers[<int> AT_HEAD], IN_INTEREST, AT_HEAD)
+            lagging = check_list(&interest.watchers[<int> AT_LAG], IN_INTEREST, AT_LAG)
             assert counts.watchers == at_head + lagging + counts.parked
-            assert node.refs == counts.watchers + (1 if node.touched else 0)
-            assert node.prevs == counts.prevs
-            assert node.stamps == counts.stamps
+            assert interest.refs == counts.watchers + (1 if interest.touched else 0)
+            assert interest.prevs == counts.prevs
+            assert interest.stamps == counts.stamps
         return 0

@@ -8,11 +8,11 @@ from libcpp.vector cimport vector
 from kvnode._core.bytes.buf cimport kv_buf, kv_slice
 from kvnode._core.codec.kv_messages cimport RespHeader
 from kvnode._core.codec.watch_messages cimport WatchHead, WatchReq
-from kvnode._core.http2.calls cimport Call, Calls
+from kvnode._core.http2.calls cimport CallHandle, CallTransport
 from kvnode._core.mvcc.ranges cimport RangeReader
-from kvnode._core.watch.watch_group cimport Group, Stream, Watcher
-from kvnode._core.watch.watch_index cimport Index
-from kvnode._core.watch.watch_slice cimport Slice
+from kvnode._core.watch.watch_structs cimport WatcherGroup, WatchStream, Watcher
+from kvnode._core.watch.watch_index cimport InterestIndex
+from kvnode._core.watch.watch_slice cimport WatchSlice
 
 
 cdef enum SlicePhase:
@@ -22,8 +22,8 @@ cdef enum SlicePhase:
 
 
 cdef class WatchHub:
-    cdef Calls calls
-    cdef Index index
+    cdef CallTransport calls
+    cdef InterestIndex index
     cdef RespHeader identity
     # This turn's snapshot and time.
     cdef RangeReader reader
@@ -36,9 +36,9 @@ cdef class WatchHub:
     cdef uint64_t next_due
     cdef uint64_t random
     # Watchers.
-    cdef Group head
-    cdef multimap[int64_t, Group *] lagging  # by cursor
-    cdef map[uint32_t, Stream *] streams  # by call number
+    cdef WatcherGroup head
+    cdef multimap[int64_t, WatcherGroup *] lagging  # by cursor
+    cdef map[uint32_t, WatchStream *] streams  # by call number
     cdef readonly size_t watchers  # not counting dead ones
     cdef size_t ids  # watchers including dead ones
     cdef size_t watchers_max
@@ -56,12 +56,12 @@ cdef class WatchHub:
     cdef size_t slice_bytes
     cdef uint64_t slice_spent
     cdef uint64_t slice_number
-    cdef vector[Group *] served
-    cdef Slice slice
-    cdef size_t next_node  # an index into slice.touched
+    cdef vector[WatcherGroup *] served
+    cdef WatchSlice slice
+    cdef size_t next_interest  # an index into slice.touched
     cdef Watcher *next_watcher
     cdef kv_buf header  # the response header, then one watcher's fields
-    cdef size_t header_n
+    cdef size_t header_bytes
     # Statistics.
     cdef readonly uint64_t events_sent
     cdef readonly uint64_t events_read
@@ -69,26 +69,26 @@ cdef class WatchHub:
 
     # Called by watch_calls.
     cdef int use_snapshot(self, RangeReader reader, uint64_t now_us) except -1
-    cdef int open(self, Call call) except -1
-    cdef void close(self, Stream *stream) noexcept
-    cdef bytes create(self, Stream *stream, WatchReq *request)
-    cdef bint cancel(self, Stream *stream, int64_t id) except -1
+    cdef int open(self, CallHandle call) except -1
+    cdef void close(self, WatchStream *stream) noexcept
+    cdef bytes create(self, WatchStream *stream, WatchReq *request)
+    cdef bint cancel(self, WatchStream *stream, int64_t id) except -1
     cdef void kill(self, Watcher *watcher) noexcept
-    cdef int resume(self, Stream *stream) except -1
-    cdef int send_created(self, Stream *stream, int64_t id) except -1
-    cdef int send_refusal(self, Stream *stream, bytes reason) except -1
-    cdef int send_canceled(self, Stream *stream, int64_t id, bytes reason) except -1
-    cdef bint answer_progress(self, Stream *stream) except -1
+    cdef int resume(self, WatchStream *stream) except -1
+    cdef int send_created(self, WatchStream *stream, int64_t id) except -1
+    cdef int send_refusal(self, WatchStream *stream, bytes reason) except -1
+    cdef int send_canceled(self, WatchStream *stream, int64_t id, bytes reason) except -1
+    cdef bint answer_progress(self, WatchStream *stream) except -1
     cdef bint run(self) except -1
 
     # Groups.
-    cdef void join(self, Watcher *watcher, Group *group) noexcept
+    cdef void join(self, Watcher *watcher, WatcherGroup *group) noexcept
     cdef void leave(self, Watcher *watcher) noexcept
     cdef int place(self, Watcher *watcher) except -1
-    cdef Group *lagging_group(self, int64_t cursor) except NULL
+    cdef WatcherGroup *lagging_group(self, int64_t cursor) except NULL
     cdef void park(self, Watcher *watcher, int64_t cursor) noexcept
-    cdef void merge(self, Group *group, Group *into) noexcept
-    cdef int end_group(self, Group *group, int64_t compact_revision, bytes reason) except -1
+    cdef void merge(self, WatcherGroup *group, WatcherGroup *into) noexcept
+    cdef int end_group(self, WatcherGroup *group, int64_t compact_revision, bytes reason) except -1
     # Slices.
     cdef bint head_busy(self) noexcept
     cdef bint start_slice(self) except -1
@@ -107,8 +107,8 @@ cdef class WatchHub:
     cdef bint deliver(self, uint64_t budget, uint64_t *spent) except -1
     cdef int serve(self, Watcher *watcher, uint64_t *spent) except -1
     # Control responses and progress.
-    cdef int send_control(self, Stream *stream, int64_t revision, WatchHead head) except -1
-    cdef int notify_quiet(self, Stream *stream) except -1
+    cdef int send_control(self, WatchStream *stream, int64_t revision, WatchHead head) except -1
+    cdef int notify_quiet(self, WatchStream *stream) except -1
     cdef bint synced(self) noexcept
     cdef int tick(self) except -1
-    cdef void schedule(self, Stream *stream) noexcept
+    cdef void schedule(self, WatchStream *stream) noexcept

@@ -1,11 +1,11 @@
 from typing import Final
 
-from kvnode._core.http2.calls import Calls
+from kvnode._core.http2.calls import CallTransport
 
 class WatchHub:
     def __init__(
         self,
-        calls: Calls,
+        calls: CallTransport,
         *,
         seed: int = 0,
         slice_work: int = ...,

@@ -2,27 +2,28 @@
 """The watch hub reads events from TREE_REVS and sends them to all watchers of a gateway.
 
 watch_calls handles the clients' requests and drives the hub once per turn. The hub reads snapshots
-(RangeReader) and writes WatchResponses to the streams of a Calls.
+(RangeReader) and writes WatchResponses to the streams of a CallTransport.
 
 A *cursor* is the next main revision that a watcher must be sent. Watchers with the same cursor form
 a group. The head group reads new revisions, and all other groups lag. One loop serves both, a
-*slice* at a time: it reads records from the lowest cursor on, finds the nodes that watch each key
-(watch_index), encodes each event once, and then sends. A lag slice serves every group whose cursor
-lies in the range that it read, and merges them. So 10,000 watchers that resume at as many revisions
-cost one pass. A group that reaches the head's cursor joins the head.
+*slice* at a time: it reads records from the lowest cursor on, finds the interests that watch each
+key (watch_index), encodes each event once, and then sends. A lag slice serves every group whose
+cursor lies in the range that it read, and merges them. So 10,000 watchers that resume at as many
+revisions cost one pass. A group that reaches the head's cursor joins the head.
 
     watcher:  AT_LAG --slices--> AT_HEAD       PARKED --stream drains--> AT_LAG or AT_HEAD
               AT_HEAD, AT_LAG --its stream is full--> PARKED
               any --compacted or corrupt--> DEAD --client cancels--> freed
 
-Watchers with the same node and options share the bytes of their events. Only the header and the
+Watchers with the same interest and options share the bytes of their events. Only the header and the
 watch id are written for each of them.
 
 Invariants:
 1. A watcher gets each matching event with revision >= its start once, in (main, sub) order. A slice
    contains whole main revisions, and so does a response unless the watcher set `fragment`.
 2. The watchers that a slice serves are fixed when it starts reading. Groups created later wait
-   (Group.created_in_slice), and watchers that join the head meanwhile start after it (Watcher.first).
+   (WatcherGroup.created_in_slice), and watchers that join the head meanwhile start after it
+   (Watcher.first).
 3. The compact revision comes from the slice's snapshot. Lagging watchers end if their cursor is
    strictly below it. Watchers at the head end only if freeing has passed their cursor too. A paused
    slice is abandoned under the same conditions.
@@ -31,7 +32,7 @@ Invariants:
    exceeds its limit by at most one watcher's events of one slice, plus control responses.
 6. Progress R is sent only when the head's cursor is R + 1, no head slice is in progress, and the
    watchers that it covers are at the head.
-7. Downcalls into Calls make no upcalls.
+7. Downcalls into CallTransport make no upcalls.
 
 The hub deliberately knows nothing of clocks, permissions or the scheduling of turns.
 """
@@ -65,15 +66,15 @@ from kvnode._core.mvcc.records cimport (
 from kvnode._core.shared.work cimport work_done
 from kvnode._core.storage.store cimport ST_NOTFOUND, ST_OK, TREE_REVS, kv_store
 from kvnode._core.watch.watch_checks cimport WatcherCensus
-from kvnode._core.watch.watch_group cimport (
+from kvnode._core.watch.watch_structs cimport (
     AT_HEAD,
     AT_LAG,
     DEAD,
     IN_GROUP,
-    IN_NODE,
-    NODE_FROM,
-    NODE_KEY,
-    NODE_RANGE,
+    IN_INTEREST,
+    FROM_KEY,
+    SINGLE_KEY,
+    KEY_RANGE,
     PARKED,
     W_FRAGMENT,
     W_NODELETE,
@@ -86,7 +87,7 @@ from kvnode._core.watch.watch_group cimport (
     list_remove,
     xorshift,
 )
-from kvnode._core.watch.watch_slice cimport NO_HIT, WORK_BYTES, Response
+from kvnode._core.watch.watch_slice cimport NO_HIT, WORK_BYTES, SharedResponse
 
 from kvnode.base.errors import CorruptionError, DiskError
 from kvnode.base.limits import (
@@ -102,12 +103,12 @@ cdef enum:
     SCAN_MORE = 64  # distinct from all REC_*: reading paused inside a main revision
     WORK_RECORD = 2  # besides what the store counts (shared/work)
     WORK_SEND = 3
-    WATCHER_BYTES = 136  # a Watcher and its entry in Stream.watchers
+    WATCHER_BYTES = 136  # a Watcher and its entry in WatchStream.watchers
 
-ctypedef pair[int64_t, Group *] GroupByCursor
+ctypedef pair[int64_t, WatcherGroup *] GroupByCursor
 
 
-cdef void free_stream(Stream *stream) noexcept:
+cdef void free_stream(WatchStream *stream) noexcept:
     for entry in stream.watchers:
         del entry.second
     kv_buf_free(&stream.inbox)
@@ -153,7 +154,7 @@ cdef class WatchHub:
 
     def __cinit__(
         self,
-        Calls calls not None,
+        CallTransport calls not None,
         *,
         uint64_t seed=0,
         uint64_t slice_work=WATCH_SLICE_WORK,
@@ -164,11 +165,11 @@ cdef class WatchHub:
         size_t interest_bytes_max=WATCHED_KEYS_BYTES_MAX,
     ):
         self.calls = calls
-        self.index = Index(seed)
+        self.index = InterestIndex(seed)
         self.random = seed ^ 0x2545F4914F6CDD1D
         self.slice_work = slice_work
         self.slice_bytes = slice_bytes
-        self.slice = Slice(fragment_bytes)
+        self.slice = WatchSlice(fragment_bytes)
         self.progress_us = progress_us
         self.watchers_max = watchers_max
         self.interest_bytes_max = interest_bytes_max
@@ -177,7 +178,7 @@ cdef class WatchHub:
         self.head.served = True
 
     def __dealloc__(self):
-        cdef Group *group
+        cdef WatcherGroup *group
         for stream in self.streams:
             free_stream(stream.second)
         for entry in self.lagging:
@@ -218,7 +219,7 @@ cdef class WatchHub:
         cdef WatcherCensus census = WatcherCensus()
         for numbered in self.streams:
             census.add_stream(numbered.second)
-            if numbered.second.progress_n:
+            if numbered.second.with_progress:
                 assert self.next_due <= numbered.second.due_us, "a progress tick will be late"
         census.add_group(&self.head, AT_HEAD)
         for entry in self.lagging:
@@ -228,13 +229,13 @@ cdef class WatchHub:
             assert self.phase == SEND and group.served
             assert group.created_in_slice < self.slice_number  # invariant 2
             census.add_group(group, AT_LAG)
-        census.check_nodes()
+        census.check_interests()
         assert self.watchers == census.alive == census.listed
         assert self.ids == census.ids <= self.watchers_max
         assert self.interest_bytes == census.interest_bytes <= self.interest_bytes_max
         if self.phase == IDLE:
             assert self.slice.touched.empty() and self.next_watcher == NULL
-            assert self.index.check() == census.nodes.size(), "the index has unwatched keys"
+            assert self.index.check() == census.interests.size(), "the index has unwatched keys"
 
     cdef int use_snapshot(self, RangeReader reader, uint64_t now_us) except -1:
         """Uses the reader's snapshot for this turn, opening one if necessary."""
@@ -254,19 +255,19 @@ cdef class WatchHub:
 
     # --- creating and ending watchers -----------------------------------------------------------
 
-    cdef int open(self, Call call) except -1:
-        cdef Stream *stream = new Stream()
+    cdef int open(self, CallHandle call) except -1:
+        cdef WatchStream *stream = new WatchStream()
         stream.call = call
         self.streams[call.number] = stream
         return 0
 
-    cdef bytes create(self, Stream *stream, WatchReq *request):
+    cdef bytes create(self, WatchStream *stream, WatchReq *request):
         """Creates a watcher as etcd does and sets request.watch_id. Returns an error or None."""
         cdef kv_slice end = request.range_end
-        cdef int kind = NODE_RANGE if end.n else NODE_KEY
+        cdef int kind = KEY_RANGE if end.n else SINGLE_KEY
         if end.n == 1 and end.p[0] == 0:
-            kind = NODE_FROM
-        if kind == NODE_RANGE and kv_slice_cmp(request.key, end) >= 0:
+            kind = FROM_KEY
+        if kind == KEY_RANGE and kv_slice_cmp(request.key, end) >= 0:
             return b"mvcc: watcher range is empty"
         if request.watch_id and stream.watchers.count(request.watch_id):
             return b"mvcc: duplicate watch ID provided on the WatchStream"
@@ -287,18 +288,20 @@ cdef class WatchHub:
         watcher.start = request.start_revision
         watcher.first = watcher.start or self.revision + 1
         watcher.flags = flags_of(request)
-        watcher.node = self.index.acquire(request.key, end, kind)
-        self.interest_bytes += watcher.node.key.n + watcher.node.end.n
-        self.calls.charge(stream.call, WATCHER_BYTES + watcher.node.key.n + watcher.node.end.n)
+        watcher.interest = self.index.acquire(request.key, end, kind)
+        self.interest_bytes += watcher.interest.key.n + watcher.interest.end.n
+        self.calls.charge(
+            stream.call, WATCHER_BYTES + watcher.interest.key.n + watcher.interest.end.n
+        )
         if request.prev_kv:
-            watcher.node.prevs += 1
+            watcher.interest.prevs += 1
         if request.stamps:
-            watcher.node.stamps += 1
+            watcher.interest.stamps += 1
         stream.alive += 1
         self.watchers += 1
         stream.start_max = max(stream.start_max, watcher.start)
         if request.progress_notify:
-            stream.progress_n += 1
+            stream.with_progress += 1
             self.schedule(stream)
         self.place(watcher)
         return None
@@ -308,20 +311,20 @@ cdef class WatchHub:
         if watcher.state == DEAD:
             return
         self.leave(watcher)
-        cdef int64_t interest_bytes = watcher.node.key.n + watcher.node.end.n
+        cdef int64_t interest_bytes = watcher.interest.key.n + watcher.interest.end.n
         self.interest_bytes -= interest_bytes
         self.calls.charge(watcher.stream.call, -(WATCHER_BYTES + interest_bytes))
         if watcher.flags & W_PREV:
-            watcher.node.prevs -= 1
+            watcher.interest.prevs -= 1
         if watcher.flags & W_STAMPS:
-            watcher.node.stamps -= 1
-        self.index.release(watcher.node)
+            watcher.interest.stamps -= 1
+        self.index.release(watcher.interest)
         watcher.stream.alive -= 1
         self.watchers -= 1
         if watcher.flags & W_PROGRESS:
-            watcher.stream.progress_n -= 1
+            watcher.stream.with_progress -= 1
 
-    cdef bint cancel(self, Stream *stream, int64_t id) except -1:
+    cdef bint cancel(self, WatchStream *stream, int64_t id) except -1:
         """Frees a watcher at its client's request. Returns False if it does not exist."""
         if not stream.watchers.count(id):
             return False
@@ -332,7 +335,7 @@ cdef class WatchHub:
         del watcher
         return True
 
-    cdef void close(self, Stream *stream) noexcept:
+    cdef void close(self, WatchStream *stream) noexcept:
         """Frees a stream and its watchers."""
         for entry in stream.watchers:
             self.kill(entry.second)
@@ -342,25 +345,25 @@ cdef class WatchHub:
 
     # --- groups ---------------------------------------------------------------------------------
 
-    cdef void join(self, Watcher *watcher, Group *group) noexcept:
+    cdef void join(self, Watcher *watcher, WatcherGroup *group) noexcept:
         """Moves a watcher into a group."""
         self.leave(watcher)
         watcher.group = group
         watcher.state = AT_HEAD if group == &self.head else AT_LAG
         list_append(&group.watchers, watcher, IN_GROUP)
-        list_append(&watcher.node.watchers[watcher.state], watcher, IN_NODE)
+        list_append(&watcher.interest.watchers[watcher.state], watcher, IN_INTEREST)
         if watcher.state == AT_HEAD:
             watcher.stream.at_head += 1
 
     cdef void leave(self, Watcher *watcher) noexcept:
         """Removes a watcher from all lists, which leaves it DEAD."""
         if self.next_watcher == watcher:
-            self.next_watcher = watcher.next[IN_NODE]
+            self.next_watcher = watcher.next[IN_INTEREST]
         if watcher.state == PARKED:
             list_remove(&watcher.stream.parked, watcher, IN_GROUP)
         elif watcher.state != DEAD:
             list_remove(&watcher.group.watchers, watcher, IN_GROUP)
-            list_remove(&watcher.node.watchers[watcher.state], watcher, IN_NODE)
+            list_remove(&watcher.interest.watchers[watcher.state], watcher, IN_INTEREST)
         if watcher.state == AT_HEAD:
             watcher.stream.at_head -= 1
         watcher.state = DEAD
@@ -371,7 +374,7 @@ cdef class WatchHub:
         watcher.first = cursor
         list_append(&watcher.stream.parked, watcher, IN_GROUP)
 
-    cdef int resume(self, Stream *stream) except -1:
+    cdef int resume(self, WatchStream *stream) except -1:
         """Resumes the parked watchers of a stream."""
         while stream.parked.n:
             self.place(stream.parked.first)
@@ -386,22 +389,22 @@ cdef class WatchHub:
             self.join(watcher, &self.head)
         return 0
 
-    cdef Group *lagging_group(self, int64_t cursor) except NULL:
+    cdef WatcherGroup *lagging_group(self, int64_t cursor) except NULL:
         """Returns the newest group with this cursor, or a new one if invariant 2 requires it."""
-        cdef Group *group
+        cdef WatcherGroup *group
         after = self.lagging.upper_bound(cursor)
         if after != self.lagging.begin():
             group = dereference(predecrement(after)).second
             may_be_served = self.phase != IDLE and group.created_in_slice != self.slice_number
             if group.cursor == cursor and not may_be_served:
                 return group
-        group = new Group()
+        group = new WatcherGroup()
         group.cursor = cursor
         group.created_in_slice = self.slice_number
         self.lagging.insert(GroupByCursor(cursor, group))
         return group
 
-    cdef void merge(self, Group *group, Group *into) noexcept:
+    cdef void merge(self, WatcherGroup *group, WatcherGroup *into) noexcept:
         """Moves all watchers of `group` into another group, and frees `group`."""
         cdef Watcher *watcher
         while group.watchers.n:
@@ -410,7 +413,7 @@ cdef class WatchHub:
             self.join(watcher, into)
         del group
 
-    cdef int end_group(self, Group *group, int64_t compact_revision, bytes reason) except -1:
+    cdef int end_group(self, WatcherGroup *group, int64_t compact_revision, bytes reason) except -1:
         """Cancels the watchers of a group whose history is compacted or corrupt."""
         cdef WatchHead head
         cdef Watcher *watcher
@@ -466,7 +469,7 @@ cdef class WatchHub:
 
     cdef bint start_lag(self) except -1:
         """Starts a slice at the lowest lagging cursor. Returns False if no watcher needs one."""
-        cdef Group *group
+        cdef WatcherGroup *group
         cdef Watcher *watcher
         cdef Watcher *rest
         while not self.lagging.empty():
@@ -478,7 +481,7 @@ cdef class WatchHub:
                 while rest != NULL:
                     watcher = rest
                     rest = rest.next[IN_GROUP]
-                    if self.calls.space(watcher.stream.call) <= 0:
+                    if self.calls.request_space(watcher.stream.call) <= 0:
                         self.park(watcher, group.cursor)
                 if group.watchers.n:
                     self.start_scan(AT_LAG, group.cursor, self.head.cursor)
@@ -556,12 +559,12 @@ cdef class WatchHub:
             return rc
         self.events_read += 1
         self.index.find(key)
-        for node in self.index.found:
-            if node.watchers[self.side].n:
+        for interest in self.index.found:
+            if interest.watchers[self.side].n:
                 wanted = True
-                prevs = prevs or node.prevs != 0
-                stamps = stamps or node.stamps != 0
-                self.slice.touch(node)
+                prevs = prevs or interest.prevs != 0
+                stamps = stamps or interest.stamps != 0
+                self.slice.touch(interest)
         if wanted:
             rc = self.slice.add(
                 &self.reader.store.ops, self.reader.txn, &rec, prevs, stamps, self.compacted
@@ -571,7 +574,7 @@ cdef class WatchHub:
 
     cdef int end_scan(self) except -1:
         """Selects the groups that the slice serves, and switches from reading to sending."""
-        cdef Group *group
+        cdef WatcherGroup *group
         at = self.lagging.begin()
         while self.side == AT_LAG and at != self.lagging.end() and dereference(at).first < self.end:
             group = dereference(at).second
@@ -585,15 +588,15 @@ cdef class WatchHub:
         self.identity.revision = self.end - 1
         kv_buf_clear(&self.header)
         put_header(&self.header, &self.identity)
-        self.header_n = self.header.n
+        self.header_bytes = self.header.n
         self.phase = SEND
-        self.next_node = 0
+        self.next_interest = 0
         return 0
 
     cdef int fail_slice(self) except -1:
         """Cancels the watchers of a slice that ran into a corrupt record."""
         self.damaged += 1
-        cdef Group *group = &self.head
+        cdef WatcherGroup *group = &self.head
         if self.side == AT_HEAD:
             self.head.cursor = self.revision + 1
         else:
@@ -608,7 +611,7 @@ cdef class WatchHub:
 
     cdef int end_slice(self) except -1:
         """Advances the served groups to the slice's end and merges them into the largest."""
-        cdef Group *largest
+        cdef WatcherGroup *largest
         if self.side == AT_HEAD:
             self.head.cursor = self.end
         elif not self.served.empty():
@@ -632,17 +635,17 @@ cdef class WatchHub:
     # --- a slice: sending -----------------------------------------------------------------------
 
     cdef bint deliver(self, uint64_t budget, uint64_t *spent) except -1:
-        """Serves the watchers of the touched nodes. Returns False if the budget ran out first."""
+        """Serves the watchers of the touched interests. Returns False if the budget ran out."""
         cdef Watcher *watcher
-        while self.next_watcher != NULL or self.next_node < self.slice.touched.size():
+        while self.next_watcher != NULL or self.next_interest < self.slice.touched.size():
             watcher = self.next_watcher
             if watcher == NULL:
-                self.next_watcher = self.slice.touched[self.next_node].watchers[self.side].first
-                self.next_node += 1
+                self.next_watcher = self.slice.touched[self.next_interest].watchers[self.side].first
+                self.next_interest += 1
             elif spent[0] >= budget:
                 return False
             else:
-                self.next_watcher = watcher.next[IN_NODE]
+                self.next_watcher = watcher.next[IN_INTEREST]
                 spent[0] += 1
                 if watcher.group.served:
                     self.serve(watcher, spent)
@@ -651,16 +654,16 @@ cdef class WatchHub:
     cdef int serve(self, Watcher *watcher, uint64_t *spent) except -1:
         """Sends a watcher all of its events in the slice, or parks it and sends none."""
         cdef int64_t since = max(watcher.group.cursor, watcher.first)
-        cdef uint32_t hit = self.slice.first_hit(watcher.node, since, spent)
+        cdef uint32_t hit = self.slice.first_hit(watcher.interest, since, spent)
         if hit == NO_HIT:
             return 0
-        self.header.n = self.header_n
+        self.header.n = self.header_bytes
         put_int_field(&self.header, TAG_WATCH_RESPONSE_WATCH_ID, <uint64_t> watcher.id)
-        cdef size_t head_n = self.header.n
-        cdef Response *response = self.slice.response(hit, watcher.flags, head_n, spent)
+        cdef size_t head_bytes = self.header.n
+        cdef SharedResponse *response = self.slice.response(hit, watcher.flags, head_bytes, spent)
         if response.parts.empty():
             return 0
-        if self.calls.space(watcher.stream.call) <= 0:
+        if self.calls.request_space(watcher.stream.call) <= 0:
             self.park(watcher, since)
             return 0
         # All parts but the last are fragments.
@@ -671,7 +674,7 @@ cdef class WatchHub:
             self.calls.send_tail(
                 watcher.stream.call,
                 self.header.p,
-                head_n if part == response.parts.back() else self.header.n,
+                head_bytes if part == response.parts.back() else self.header.n,
                 part,
             )
         watcher.flags &= <uint8_t> ~W_QUIET
@@ -715,21 +718,21 @@ cdef class WatchHub:
 
     # --- control responses and progress ---------------------------------------------------------
 
-    cdef int send_created(self, Stream *stream, int64_t id) except -1:
+    cdef int send_created(self, WatchStream *stream, int64_t id) except -1:
         cdef WatchHead head = plain_head(id)
         head.created = True
         return self.send_control(stream, self.revision, head)
 
-    cdef int send_refusal(self, Stream *stream, bytes reason) except -1:
+    cdef int send_refusal(self, WatchStream *stream, bytes reason) except -1:
         """Answers a refused creation. As in etcd, the response is both created and canceled."""
         cdef WatchHead head = canceled_head(NO_WATCH_ID, reason)
         head.created = True
         return self.send_control(stream, self.revision, head)
 
-    cdef int send_canceled(self, Stream *stream, int64_t id, bytes reason) except -1:
+    cdef int send_canceled(self, WatchStream *stream, int64_t id, bytes reason) except -1:
         return self.send_control(stream, self.revision, canceled_head(id, reason))
 
-    cdef int send_control(self, Stream *stream, int64_t revision, WatchHead head) except -1:
+    cdef int send_control(self, WatchStream *stream, int64_t revision, WatchHead head) except -1:
         """Sends a response without events."""
         self.identity.revision = revision
         put_watch_head(self.calls.begin_message(stream.call), &self.identity, &head)
@@ -739,7 +742,7 @@ cdef class WatchHub:
         """Whether the watchers at the head have been sent everything in this turn's snapshot."""
         return self.head.cursor == self.revision + 1 and not self.head_busy()
 
-    cdef bint answer_progress(self, Stream *stream) except -1:
+    cdef bint answer_progress(self, WatchStream *stream) except -1:
         """Handles a WatchProgressRequest. Returns False if it has to wait.
 
         Like etcd, this drops the request if the stream has no watcher or one that starts at a
@@ -749,7 +752,7 @@ cdef class WatchHub:
             return True
         if not self.synced() or stream.at_head < stream.alive:
             return False
-        if self.calls.space(stream.call) <= 0:
+        if self.calls.request_space(stream.call) <= 0:
             return False
         if stream.start_max > self.revision:
             for entry in stream.watchers:
@@ -758,7 +761,7 @@ cdef class WatchHub:
         self.send_control(stream, self.revision, plain_head(NO_WATCH_ID))
         return True
 
-    cdef void schedule(self, Stream *stream) noexcept:
+    cdef void schedule(self, WatchStream *stream) noexcept:
         """Makes sure that the stream has a progress tick. Up to 10% jitter spreads the ticks."""
         cdef uint64_t jitter_us
         if stream.due_us == 0:
@@ -768,13 +771,13 @@ cdef class WatchHub:
 
     cdef int tick(self) except -1:
         """Runs the progress ticks that are due."""
-        cdef Stream *stream
+        cdef WatchStream *stream
         if self.now_us < self.next_due or not self.synced():
             return 0
         self.next_due = UINT64_MAX
         for numbered in self.streams:
             stream = numbered.second
-            if stream.progress_n == 0:
+            if stream.with_progress == 0:
                 stream.due_us = 0
                 continue
             if stream.due_us <= self.now_us:
@@ -783,7 +786,7 @@ cdef class WatchHub:
             self.schedule(stream)
         return 0
 
-    cdef int notify_quiet(self, Stream *stream) except -1:
+    cdef int notify_quiet(self, WatchStream *stream) except -1:
         """Sends progress to the progress_notify watchers that had no event since the last tick."""
         cdef Watcher *watcher
         for entry in stream.watchers:
@@ -791,7 +794,7 @@ cdef class WatchHub:
             if not watcher.flags & W_PROGRESS or watcher.state != AT_HEAD:
                 continue
             if watcher.flags & W_QUIET and watcher.start <= self.revision:
-                if self.calls.space(stream.call) > 0:
+                if self.calls.request_space(stream.call) > 0:
                     self.send_control(stream, self.revision, plain_head(watcher.id))
             watcher.flags |= W_QUIET
         return 0

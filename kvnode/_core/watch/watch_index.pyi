@@ -1,3 +1,2 @@
-class Index:
+class InterestIndex:
     def __init__(self, seed: int = 0) -> None: ...
-

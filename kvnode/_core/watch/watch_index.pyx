@@ -1,8 +1,9 @@
 # distutils: language = c++
 """The watch hub's index of watched keys and intervals: a hash table and an interval tree.
 
-Watchers of the same key or interval share one node, a Node. An event therefore costs one lookup plus one
-visit for each distinct interval that contains its key, regardless of the number of watchers.
+Watchers of the same key or interval share one node, an Interest. An event therefore costs one
+lookup plus one visit for each distinct interval that contains its key, regardless of the number of
+watchers.
 
 Single keys are in a chained hash table. Intervals are in a treap ordered by (key, end). Each tree
 node knows which node in its subtree ends last, so a search skips the subtrees that end before the
@@ -10,7 +11,7 @@ key: O(log n + found).
 
 Invariants:
 1. No two nodes have the same kind, key and end.
-2. A node's `ends_last` is the node of its subtree that ends last. NODE_FROM has no end.
+2. A node's `ends_last` is the node of its subtree that ends last. FROM_KEY has no end.
 3. A node's priority is random and never changes, so the tree's depth does not depend on the order
    in which clients add intervals.
 """
@@ -19,11 +20,11 @@ from libc.stdlib cimport calloc, free
 from libc.string cimport memcpy
 
 from kvnode._core.bytes.buf cimport kv_load_u64, kv_slice_cmp
-from kvnode._core.watch.watch_group cimport NODE_FROM, NODE_KEY, xorshift
+from kvnode._core.watch.watch_structs cimport FROM_KEY, SINGLE_KEY, xorshift
 
 
-cdef Node *new_node(kv_slice key, kv_slice end, int kind) except NULL:
-    cdef Node *node = <Node *> calloc(1, sizeof(Node) + key.n + end.n)
+cdef Interest *new_node(kv_slice key, kv_slice end, int kind) except NULL:
+    cdef Interest *node = <Interest *> calloc(1, sizeof(Interest) + key.n + end.n)
     if node == NULL:
         raise MemoryError
     cdef uint8_t *copy = <uint8_t *> (node + 1)
@@ -38,24 +39,24 @@ cdef Node *new_node(kv_slice key, kv_slice end, int kind) except NULL:
 
 # --- the tree -----------------------------------------------------------------------------------
 
-cdef inline int end_cmp(const Node *a, const Node *b) noexcept nogil:
-    if a.kind == NODE_FROM:  # it has no end, so it sorts last
-        return 0 if b.kind == NODE_FROM else 1
-    if b.kind == NODE_FROM:
+cdef inline int end_cmp(const Interest *a, const Interest *b) noexcept nogil:
+    if a.kind == FROM_KEY:  # it has no end, so it sorts last
+        return 0 if b.kind == FROM_KEY else 1
+    if b.kind == FROM_KEY:
         return -1
     return kv_slice_cmp(a.end, b.end)
 
 
-cdef inline int node_cmp(const Node *a, const Node *b) noexcept nogil:
+cdef inline int node_cmp(const Interest *a, const Interest *b) noexcept nogil:
     cdef int order = kv_slice_cmp(a.key, b.key)
     return order if order else end_cmp(a, b)
 
 
-cdef inline bint ends_after(const Node *node, kv_slice key) noexcept nogil:
-    return node.kind == NODE_FROM or kv_slice_cmp(key, node.end) < 0
+cdef inline bint ends_after(const Interest *node, kv_slice key) noexcept nogil:
+    return node.kind == FROM_KEY or kv_slice_cmp(key, node.end) < 0
 
 
-cdef inline void set_ends_last(Node *node) noexcept nogil:
+cdef inline void set_ends_last(Interest *node) noexcept nogil:
     node.ends_last = node
     if node.left != NULL and end_cmp(node.left.ends_last, node.ends_last) > 0:
         node.ends_last = node.left.ends_last
@@ -63,7 +64,7 @@ cdef inline void set_ends_last(Node *node) noexcept nogil:
         node.ends_last = node.right.ends_last
 
 
-cdef void split(Node *node, const Node *at, Node **low, Node **high) noexcept nogil:
+cdef void split(Interest *node, const Interest *at, Interest **low, Interest **high) noexcept nogil:
     """Splits a tree, which does not contain `at`, into the nodes before and after `at`."""
     if node == NULL:
         low[0] = NULL
@@ -78,7 +79,7 @@ cdef void split(Node *node, const Node *at, Node **low, Node **high) noexcept no
     set_ends_last(node)
 
 
-cdef Node *merge(Node *low, Node *high) noexcept nogil:
+cdef Interest *merge(Interest *low, Interest *high) noexcept nogil:
     if low == NULL:
         return high
     if high == NULL:
@@ -92,7 +93,7 @@ cdef Node *merge(Node *low, Node *high) noexcept nogil:
     return high
 
 
-cdef Node *insert(Node *tree, Node *node) noexcept nogil:
+cdef Interest *insert(Interest *tree, Interest *node) noexcept nogil:
     if tree == NULL or node.priority > tree.priority:
         split(tree, node, &node.left, &node.right)
         set_ends_last(node)
@@ -105,7 +106,7 @@ cdef Node *insert(Node *tree, Node *node) noexcept nogil:
     return tree
 
 
-cdef Node *remove(Node *tree, Node *node) noexcept nogil:
+cdef Interest *remove(Interest *tree, Interest *node) noexcept nogil:
     if tree == NULL:
         return NULL
     if tree == node:
@@ -118,7 +119,7 @@ cdef Node *remove(Node *tree, Node *node) noexcept nogil:
     return tree
 
 
-cdef int find_intervals(Node *node, kv_slice key, vector[Node *] &found) except -1 nogil:
+cdef int find_intervals(Interest *node, kv_slice key, vector[Interest *] &found) except -1 nogil:
     """Appends the intervals in a tree that contain `key`."""
     while node != NULL and ends_after(node.ends_last, key):
         find_intervals(node.left, key, found)
@@ -130,19 +131,19 @@ cdef int find_intervals(Node *node, kv_slice key, vector[Node *] &found) except 
     return 0
 
 
-cdef size_t check_tree(Node *node, Node *low, Node *high) except? 0:
+cdef size_t check_tree(Interest *node, Interest *low, Interest *high) except? 0:
     """Asserts invariants 1 and 2 for the tree between `low` and `high`. Returns its size."""
     if node == NULL:
         return 0
     assert low == NULL or node_cmp(low, node) < 0
     assert high == NULL or node_cmp(node, high) < 0
-    cdef Node expected = node[0]
+    cdef Interest expected = node[0]
     set_ends_last(&expected)
     assert end_cmp(node.ends_last, expected.ends_last) == 0
     return 1 + check_tree(node.left, low, node) + check_tree(node.right, node, high)
 
 
-cdef void free_nodes(Node *node) noexcept:
+cdef void free_nodes(Interest *node) noexcept:
     """Frees a tree or a hash chain."""
     if node != NULL:
         free_nodes(node.left)
@@ -153,7 +154,7 @@ cdef void free_nodes(Node *node) noexcept:
 
 # --- the index ----------------------------------------------------------------------------------
 
-cdef class Index:
+cdef class InterestIndex:
     """Owns the nodes. The seed makes it hard for clients to choose keys that share a bucket."""
 
     def __cinit__(self, unsigned long long seed=0):
@@ -182,17 +183,17 @@ cdef class Index:
         h *= <uint64_t>0xD6E8FEB86659FD93
         return h ^ (h >> 29)
 
-    cdef Node **link_to(self, kv_slice key, uint64_t hash) noexcept nogil:
+    cdef Interest **link_to(self, kv_slice key, uint64_t hash) noexcept nogil:
         """Returns the pointer to a key's node, or the NULL pointer at the end of its chain."""
-        cdef Node **link = &self.buckets[hash & (self.buckets.size() - 1)]
+        cdef Interest **link = &self.buckets[hash & (self.buckets.size() - 1)]
         while link[0] != NULL and (link[0].hash != hash or kv_slice_cmp(link[0].key, key)):
             link = &link[0].chain
         return link
 
     cdef int grow(self) except -1:
-        cdef vector[Node *] buckets
+        cdef vector[Interest *] buckets
         cdef size_t mask = 2 * self.buckets.size() - 1
-        cdef Node *node
+        cdef Interest *node
         buckets.resize(mask + 1)
         for rest in self.buckets:
             while rest != NULL:
@@ -203,11 +204,11 @@ cdef class Index:
         self.buckets.swap(buckets)
         return 0
 
-    cdef Node *acquire(self, kv_slice key, kv_slice end, int kind) except NULL:
-        cdef Node *node = self.root
-        cdef Node **link
-        cdef Node probe
-        if kind == NODE_KEY:
+    cdef Interest *acquire(self, kv_slice key, kv_slice end, int kind) except NULL:
+        cdef Interest *node = self.root
+        cdef Interest **link
+        cdef Interest probe
+        if kind == SINGLE_KEY:
             if self.keys >= self.buckets.size():
                 self.grow()
             probe.hash = self.hash_of(key)
@@ -230,11 +231,11 @@ cdef class Index:
         node.refs += 1
         return node
 
-    cdef void release(self, Node *node) noexcept:
+    cdef void release(self, Interest *node) noexcept:
         node.refs -= 1
         if node.refs:
             return
-        if node.kind == NODE_KEY:
+        if node.kind == SINGLE_KEY:
             self.link_to(node.key, node.hash)[0] = node.chain
             self.keys -= 1
         else:
@@ -242,7 +243,7 @@ cdef class Index:
         free(node)
 
     cdef int find(self, kv_slice key) except -1 nogil:
-        cdef Node *node = self.link_to(key, self.hash_of(key))[0] if self.keys else NULL
+        cdef Interest *node = self.link_to(key, self.hash_of(key))[0] if self.keys else NULL
         self.found.clear()
         if node != NULL:
             self.found.push_back(node)

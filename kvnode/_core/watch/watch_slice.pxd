@@ -6,58 +6,58 @@ from libcpp.map cimport map
 from libcpp.vector cimport vector
 
 from kvnode._core.bytes.buf cimport kv_buf, kv_slice
-from kvnode._core.http2.calls cimport Shared
+from kvnode._core.http2.calls cimport SharedBytes
 from kvnode._core.mvcc.records cimport Record
 from kvnode._core.storage.store cimport kv_store
-from kvnode._core.watch.watch_group cimport Node
-from kvnode._core.watch.watch_index cimport Index
+from kvnode._core.watch.watch_structs cimport Interest
+from kvnode._core.watch.watch_index cimport InterestIndex
 
 cdef enum:
     NO_HIT = 0xFFFFFFFF
     WORK_BYTES = 512  # copying this many bytes is one unit of work
 
-# A range of Slice.bytes.
-cdef struct Span:
+# A range of WatchSlice.bytes.
+cdef struct SliceSpan:
     size_t at
     size_t n
 
 cdef struct EncodedStamp:
-    Span field  # KeyValue.stamp
+    SliceSpan field  # KeyValue.stamp
     uint64_t message  # the number of the last message that carried it
 
 # The kv or the prev_kv of an event.
-cdef struct Version:
-    Span event  # the encoded event that ends with it
+cdef struct EventVersion:
+    SliceSpan event  # the encoded event that ends with it
     size_t kv_bytes  # 0 if the event has no prev_kv
     EncodedStamp *stamp  # NULL unless a watcher wants it
 
-cdef struct Event:
+cdef struct SliceEvent:
     int64_t main
     bint deleted
-    Version kv
-    Version prev
+    EventVersion kv
+    EventVersion prev
 
-# An event that matches a node.
+# An event that matches an interest.
 cdef struct Hit:
-    uint32_t event  # an index into Slice.events
-    uint32_t next  # the node's next hit, or NO_HIT
+    uint32_t event  # an index into WatchSlice.events
+    uint32_t next  # the interest's next hit, or NO_HIT
 
-# The events for some watchers of one node.
-cdef struct Response:
+# The events for some watchers of one interest.
+cdef struct SharedResponse:
     bint cached
     uint32_t start  # the first hit
-    size_t head_n
+    size_t head_bytes
     size_t events
-    vector[Shared *] parts  # several if fragmented, none if all events were filtered out
+    vector[SharedBytes *] parts  # several if fragmented, none if all events were filtered out
 
-cdef class Slice:
-    cdef vector[Event] events
+cdef class WatchSlice:
+    cdef vector[SliceEvent] events
     cdef vector[Hit] hits
-    cdef const Node *searched  # the last node whose hits were found while sending
-    cdef size_t read_hits  # the hits after these belong to that node
-    cdef vector[Node *] touched  # nodes with hits, in the order of their first hit
-    cdef vector[Response] responses  # the latest for each combination of flags
-    cdef vector[Span] selected  # the events of the message being built
+    cdef const Interest *searched  # the last interest whose hits were found while sending
+    cdef size_t read_hits  # the hits after these belong to that interest
+    cdef vector[Interest *] touched  # interests with hits, in the order of their first hit
+    cdef vector[SharedResponse] responses  # the latest for each combination of flags
+    cdef vector[SliceSpan] selected  # the events of the message being built
     cdef uint64_t message  # its number
     cdef map[uint64_t, EncodedStamp] stamps  # by revision
     cdef kv_buf bytes
@@ -67,7 +67,7 @@ cdef class Slice:
     cdef kv_buf stamped
     cdef size_t fragment_bytes
 
-    cdef int touch(self, Node *node) except -1 nogil
+    cdef int touch(self, Interest *interest) except -1 nogil
     cdef int add(
         self,
         const kv_store *ops,
@@ -78,16 +78,18 @@ cdef class Slice:
         int64_t compacted,
     ) except? -1 nogil
     cdef int add_stamp(
-        self, const kv_store *ops, void *txn, const Record *rec, Version *version
+        self, const kv_store *ops, void *txn, const Record *rec, EventVersion *version
     ) except? -1 nogil
-    cdef int search_hits(self, Node *node, uint64_t *spent) except -1
-    cdef uint32_t first_hit(self, Node *node, int64_t since, uint64_t *spent) except? 0
-    cdef Response *response(
-        self, uint32_t hit, uint8_t flags, size_t head_n, uint64_t *spent
+    cdef int search_hits(self, Interest *interest, uint64_t *spent) except -1
+    cdef uint32_t first_hit(self, Interest *interest, int64_t since, uint64_t *spent) except? 0
+    cdef SharedResponse *response(
+        self, uint32_t hit, uint8_t flags, size_t head_bytes, uint64_t *spent
     ) except NULL
-    cdef size_t select(self, uint32_t *hit, uint8_t flags, size_t head_n, uint64_t *spent) except? 0
-    cdef Span encoding(self, const Event *event, uint8_t flags) noexcept
-    cdef bint lacks_stamp(self, const Version *version) noexcept
-    cdef void copy_version(self, const Version *version) noexcept
-    cdef Shared *join(self, size_t n) except NULL
-    cdef void clear(self, Index index) noexcept
+    cdef size_t select(
+        self, uint32_t *hit, uint8_t flags, size_t head_bytes, uint64_t *spent
+    ) except? 0
+    cdef SliceSpan encoding(self, const SliceEvent *event, uint8_t flags) noexcept
+    cdef bint lacks_stamp(self, const EventVersion *version) noexcept
+    cdef void copy_version(self, const EventVersion *version) noexcept
+    cdef SharedBytes *join(self, size_t n) except NULL
+    cdef void clear(self, InterestIndex index) noexcept

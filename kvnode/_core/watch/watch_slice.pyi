@@ -1,2 +1,2 @@
-class Slice:
+class WatchSlice:
     def __init__(self, fragment_bytes: int) -> None: ...

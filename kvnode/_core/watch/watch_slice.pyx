@@ -1,20 +1,20 @@
 # distutils: language = c++
-"""One slice of the watch hub: the events read in one pass, their nodes, and the responses.
+"""One slice of the watch hub: the events read in one pass, their interests, and the responses.
 
-While the hub reads, each event is encoded once into a single buffer, and each node collects a
-linked list of its events, called *hits*. While the hub sends, a node's events are copied into
-Shared bytes, which are reused for the next watcher with the same options. So 1,000 watchers of a
+While the hub reads, each event is encoded once into a single buffer, and each interest collects a
+linked list of its events, called *hits*. While the hub sends, an interest's events are copied into
+SharedBytes, which are reused for the next watcher with the same options. So 1,000 watchers of a
 prefix cost one copy of the events.
 
 Invariants:
-1. Events are in (main, sub) order, and so are a node's hits.
+1. Events are in (main, sub) order, and so are an interest's hits.
 2. prev_kv is what a read at mod_revision - 1 would return. It is omitted if that revision is below
    the compact revision.
 3. Fragments are cut where etcd cuts them. A part has at least one event, and as many as keep the
    whole message, including its fragment field, below fragment_bytes.
 4. A slice holds each stamp once. So does each message, in the first key of that revision.
-5. The hits grow with the events, not with events times nodes. If too many intervals overlap, their
-   nodes collect no more hits (`must_search`). Each searches the events when it is served.
+5. The hits grow with the events, not with events times interests. If too many intervals overlap,
+   their interests collect no more hits (`must_search`). Each searches the events when it is served.
 """
 
 from libc.string cimport memcpy
@@ -38,9 +38,9 @@ from kvnode._core.mvcc.records cimport (
     read_head,
 )
 from kvnode._core.mvcc.stamps cimport append_stamp
-from kvnode._core.watch.watch_group cimport (
-    NODE_FROM,
-    NODE_KEY,
+from kvnode._core.watch.watch_structs cimport (
+    FROM_KEY,
+    SINGLE_KEY,
     W_FRAGMENT,
     W_NODELETE,
     W_NOPUT,
@@ -58,27 +58,27 @@ cdef enum:
     FRAGMENT_FIELD_BYTES = 2
 
 
-cdef inline bint interval_contains(const Node *node, kv_slice key) noexcept:
-    if kv_slice_cmp(key, node.key) < 0:
+cdef inline bint interval_contains(const Interest *interest, kv_slice key) noexcept:
+    if kv_slice_cmp(key, interest.key) < 0:
         return False
-    return node.kind == NODE_FROM or kv_slice_cmp(key, node.end) < 0
+    return interest.kind == FROM_KEY or kv_slice_cmp(key, interest.end) < 0
 
 
-cdef void clear_response(Response *response) noexcept:
+cdef void clear_response(SharedResponse *response) noexcept:
     for part in response.parts:
         shared_drop(part)
     response.parts.clear()
     response.cached = False
 
 
-cdef Span encode_event(kv_buf *out, bint deleted, kv_slice kv, kv_slice prev) noexcept nogil:
+cdef SliceSpan encode_event(kv_buf *out, bint deleted, kv_slice kv, kv_slice prev) noexcept nogil:
     """Appends an event. It has no prev_kv if `prev` is empty."""
     cdef size_t at = out.n
     put_watch_event(out, deleted, kv, prev if prev.n else kv_slice(NULL, 0))
-    return Span(at, out.n - at)
+    return SliceSpan(at, out.n - at)
 
 
-cdef kv_slice message_of(const kv_buf *encoded, const Version *version) noexcept nogil:
+cdef kv_slice message_of(const kv_buf *encoded, const EventVersion *version) noexcept nogil:
     """Returns the version's KeyValue message."""
     cdef const uint8_t *end = encoded.p + version.event.at + version.event.n
     return kv_slice(end - version.kv_bytes, version.kv_bytes)
@@ -100,7 +100,7 @@ cdef int read_before(
     return finish_record(ops, txn, before, scratch) if found[0] else REC_OK
 
 
-cdef class Slice:
+cdef class WatchSlice:
     """Responses of `fragment_bytes` or more are split for `fragment` watchers."""
 
     def __cinit__(self, size_t fragment_bytes):
@@ -115,14 +115,14 @@ cdef class Slice:
         kv_buf_free(&self.scratch_prev)
         kv_buf_free(&self.stamped)
 
-    cdef void clear(self, Index index) noexcept:
-        """Empties the slice and releases its nodes."""
+    cdef void clear(self, InterestIndex index) noexcept:
+        """Empties the slice and releases its interests."""
         for i in range(self.responses.size()):
             clear_response(&self.responses[i])
-        for node in self.touched:
-            node.touched = False
-            node.must_search = False
-            index.release(node)
+        for interest in self.touched:
+            interest.touched = False
+            interest.must_search = False
+            index.release(interest)
         self.touched.clear()
         self.events.clear()
         self.hits.clear()
@@ -152,7 +152,7 @@ cdef class Slice:
     ) except? -1 nogil:
         """Adds a record as an event, also with prev_kv or stamps if wanted. Returns REC_*."""
         cdef Record before
-        cdef Event event
+        cdef SliceEvent event
         cdef bint has_prev = False
         cdef int rc = finish_record(ops, txn, rec, &self.scratch)
         if rc == REC_OK and prevs and <int64_t> rec.main - 1 >= compacted:
@@ -161,12 +161,12 @@ cdef class Slice:
             return rc
         event.main = rec.main
         event.deleted = (rec.flags & REC_TOMBSTONE) != 0
-        cdef Span encoded = encode_event(&self.bytes, event.deleted, rec.kv, kv_slice(NULL, 0))
-        event.kv = Version(event=encoded, kv_bytes=rec.kv.n, stamp=NULL)
-        event.prev = Version(event=encoded, kv_bytes=0, stamp=NULL)
+        cdef SliceSpan encoded = encode_event(&self.bytes, event.deleted, rec.kv, kv_slice(NULL, 0))
+        event.kv = EventVersion(event=encoded, kv_bytes=rec.kv.n, stamp=NULL)
+        event.prev = EventVersion(event=encoded, kv_bytes=0, stamp=NULL)
         if has_prev:
             encoded = encode_event(&self.bytes, event.deleted, rec.kv, before.kv)
-            event.prev = Version(event=encoded, kv_bytes=before.kv.n, stamp=NULL)
+            event.prev = EventVersion(event=encoded, kv_bytes=before.kv.n, stamp=NULL)
         if stamps:
             rc = self.add_stamp(ops, txn, rec, &event.kv)
             if rc == REC_OK and has_prev:
@@ -177,7 +177,7 @@ cdef class Slice:
         return rc
 
     cdef int add_stamp(
-        self, const kv_store *ops, void *txn, const Record *rec, Version *version
+        self, const kv_store *ops, void *txn, const Record *rec, EventVersion *version
     ) except? -1 nogil:
         """Points `version` to the record's stamp, and encodes that if it is new. Returns REC_*."""
         version.stamp = &self.stamps[rec.main]
@@ -185,96 +185,96 @@ cdef class Slice:
             return REC_OK
         cdef size_t at = self.bytes.n
         cdef int rc = append_stamp(ops, txn, rec, &self.bytes)
-        version.stamp.field = Span(at, self.bytes.n - at)
+        version.stamp.field = SliceSpan(at, self.bytes.n - at)
         return rc
 
-    cdef int touch(self, Node *node) except -1 nogil:
-        """Records that the next event to be added matches this node."""
+    cdef int touch(self, Interest *interest) except -1 nogil:
+        """Records that the next event to be added matches this interest."""
         cdef uint32_t hit = <uint32_t> self.hits.size()
         if hit == NO_HIT:
             raise MemoryError
-        if node.must_search:
+        if interest.must_search:
             return 0
         cdef bint too_many = hit > SPARE_HITS + HITS_PER_EVENT * self.events.size()
-        if too_many and node.touched and node.kind != NODE_KEY:
-            node.must_search = True
+        if too_many and interest.touched and interest.kind != SINGLE_KEY:
+            interest.must_search = True
             return 0
         self.hits.push_back(Hit(<uint32_t> self.events.size(), NO_HIT))
-        if node.touched:
-            self.hits[node.hit_last].next = hit
+        if interest.touched:
+            self.hits[interest.hit_last].next = hit
         else:
-            self.touched.push_back(node)
-            node.touched = True
-            node.refs += 1
-            node.hit_first = hit
-        node.hit_last = hit
+            self.touched.push_back(interest)
+            interest.touched = True
+            interest.refs += 1
+            interest.hit_first = hit
+        interest.hit_last = hit
         return 0
 
     # --- sending --------------------------------------------------------------------------------
 
-    cdef int search_hits(self, Node *node, uint64_t *spent) except -1:
+    cdef int search_hits(self, Interest *interest, uint64_t *spent) except -1:
         """Finds the hits of a touched interval. They replace those of the last search."""
         cdef kv_slice key
         for i in range(self.responses.size()):
             clear_response(&self.responses[i])
-        self.searched = node
+        self.searched = interest
         self.hits.resize(self.read_hits)
-        node.hit_first = self.read_hits
+        interest.hit_first = self.read_hits
         for i in range(self.events.size()):
             must(key_of_kv(message_of(&self.bytes, &self.events[i].kv), &key))
-            if interval_contains(node, key):
+            if interval_contains(interest, key):
                 self.hits.push_back(Hit(i, self.hits.size() + 1))
             spent[0] += 1 + key.n // WORK_BYTES
         self.hits[self.hits.size() - 1].next = NO_HIT
         return 0
 
-    cdef uint32_t first_hit(self, Node *node, int64_t since, uint64_t *spent) except? 0:
-        """Returns the node's first hit at revision `since` or later, or NO_HIT."""
-        if node.must_search and node != self.searched:
-            self.search_hits(node, spent)
-        cdef uint32_t hit = node.hit_first, steps = 0
+    cdef uint32_t first_hit(self, Interest *interest, int64_t since, uint64_t *spent) except? 0:
+        """Returns the interest's first hit at revision `since` or later, or NO_HIT."""
+        if interest.must_search and interest != self.searched:
+            self.search_hits(interest, spent)
+        cdef uint32_t hit = interest.hit_first, steps = 0
         while hit != NO_HIT and self.events[self.hits[hit].event].main < since:
             hit = self.hits[hit].next
             steps += 1
         spent[0] += steps // HITS_PER_WORK
         return hit
 
-    cdef Response *response(
-        self, uint32_t hit, uint8_t flags, size_t head_n, uint64_t *spent
+    cdef SharedResponse *response(
+        self, uint32_t hit, uint8_t flags, size_t head_bytes, uint64_t *spent
     ) except NULL:
         """Returns the events from `hit` on for a watcher with these flags.
 
-        `head_n` is the size of the fields before the events. The result is valid until the next
+        `head_bytes` is the size of the fields before the events. The result is valid until the next
         call.
         """
-        cdef Response *response = &self.responses[flags % W_VARIANTS]
-        cdef bint same_fragments = response.head_n == head_n or not flags & W_FRAGMENT
+        cdef SharedResponse *response = &self.responses[flags % W_VARIANTS]
+        cdef bint same_fragments = response.head_bytes == head_bytes or not flags & W_FRAGMENT
         if response.cached and response.start == hit and same_fragments:
             return response
         clear_response(response)
         response.start = hit
-        response.head_n = head_n
+        response.head_bytes = head_bytes
         response.events = 0
-        cdef size_t size = self.select(&hit, flags, head_n, spent)
+        cdef size_t size = self.select(&hit, flags, head_bytes, spent)
         if hit != NO_HIT:  # it needs fragments, which have one more field
             hit = response.start
-            head_n += FRAGMENT_FIELD_BYTES
-            size = self.select(&hit, flags, head_n, spent)
+            head_bytes += FRAGMENT_FIELD_BYTES
+            size = self.select(&hit, flags, head_bytes, spent)
         while size:
             response.parts.push_back(self.join(size))
             response.events += self.selected.size()
             spent[0] += size // WORK_BYTES
-            size = self.select(&hit, flags, head_n, spent)
+            size = self.select(&hit, flags, head_bytes, spent)
         response.cached = True
         return response
 
     cdef size_t select(
-        self, uint32_t *hit, uint8_t flags, size_t head_n, uint64_t *spent
+        self, uint32_t *hit, uint8_t flags, size_t head_bytes, uint64_t *spent
     ) except? 0:
         """Selects the events of one message, and moves *hit past them. Returns their bytes."""
         cdef size_t size = 0
-        cdef Event *event
-        cdef Span span
+        cdef SliceEvent *event
+        cdef SliceSpan span
         self.message += 1
         self.selected.clear()
         self.bytes.n = self.read_bytes
@@ -284,7 +284,11 @@ cdef class Slice:
                 span = self.encoding(event, flags)
                 if self.bytes.err or self.stamped.err:
                     raise MemoryError
-                if flags & W_FRAGMENT and size and head_n + size + span.n >= self.fragment_bytes:
+                if (
+                    flags & W_FRAGMENT
+                    and size
+                    and head_bytes + size + span.n >= self.fragment_bytes
+                ):
                     break
                 self.selected.push_back(span)
                 size += span.n
@@ -293,9 +297,9 @@ cdef class Slice:
             hit[0] = self.hits[hit[0]].next
         return size
 
-    cdef Span encoding(self, const Event *event, uint8_t flags) noexcept:
+    cdef SliceSpan encoding(self, const SliceEvent *event, uint8_t flags) noexcept:
         """Returns an event for the current message. If it adds a stamp, it is encoded again."""
-        cdef const Version *last = &event.prev if flags & W_PREV else &event.kv
+        cdef const EventVersion *last = &event.prev if flags & W_PREV else &event.kv
         if not (flags & W_STAMPS and (self.lacks_stamp(&event.kv) or self.lacks_stamp(last))):
             return last.event
         cdef kv_buf *both = &self.stamped
@@ -308,11 +312,11 @@ cdef class Slice:
             &self.bytes, event.deleted, kv_slice(both.p, n), kv_slice(both.p + n, both.n - n)
         )
 
-    cdef bint lacks_stamp(self, const Version *version) noexcept:
+    cdef bint lacks_stamp(self, const EventVersion *version) noexcept:
         """Returns whether the current message still lacks the version's stamp."""
         return version.stamp != NULL and version.stamp.message != self.message
 
-    cdef void copy_version(self, const Version *version) noexcept:
+    cdef void copy_version(self, const EventVersion *version) noexcept:
         """Appends a KeyValue to `stamped`, with its stamp if the current message lacks that."""
         cdef kv_slice kv = message_of(&self.bytes, version)
         cdef EncodedStamp *stamp = version.stamp
@@ -321,9 +325,9 @@ cdef class Slice:
             kv_put_bytes(&self.stamped, self.bytes.p + stamp.field.at, stamp.field.n)
             stamp.message = self.message
 
-    cdef Shared *join(self, size_t n) except NULL:
+    cdef SharedBytes *join(self, size_t n) except NULL:
         """Concatenates the selected events, which are n bytes long."""
-        cdef Shared *part = shared_new(n)
+        cdef SharedBytes *part = shared_new(n)
         cdef uint8_t *dst = part.data
         for span in self.selected:
             memcpy(dst, self.bytes.p + span.at, span.n)

@@ -1,6 +1,6 @@
 """ASGI types, and the request and response helpers that all HTTP endpoints share.
 
-Each scope has a "holder": the `Holder` that is charged for the memory of the request. Its
+Each scope has a "holder": the `AccountHolder` that is charged for the memory of the request. Its
 "client" is the address of the connection.
 """
 

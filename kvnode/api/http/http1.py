@@ -25,7 +25,7 @@ from typing import Any
 
 import h11
 
-from kvnode._core.admission.memory_accounts import Holder
+from kvnode._core.admission.memory_accounts import AccountHolder
 from kvnode._core.shared import connection_errors, metrics
 from kvnode.api.calls import spawn
 from kvnode.api.http.asgi import (
@@ -68,7 +68,7 @@ class Connection(asyncio.Protocol):
         self.user = named_user(site.config.client_cert_auth, certificate)
         self.peer = transport.get_extra_info("peername")
         cost = limits.CONNECTION_BYTES if self.scheme == "http" else limits.TLS_CONNECTION_BYTES
-        self.holder = Holder(site.accounts, transport.abort, cost)
+        self.holder = AccountHolder(site.accounts, transport.abort, cost)
         self.holder.set_author(author_of(self.peer, common_name(certificate)))
         self.buffered = 0
         """The bytes that have arrived since the application last took any."""

@@ -11,7 +11,7 @@ from __future__ import annotations
 
 import asyncio
 
-from kvnode._core.admission.memory_accounts import Holder, MemoryAccounts
+from kvnode._core.admission.memory_accounts import AccountHolder, MemoryAccounts
 from kvnode._core.http2.web_calls import WebCall
 from kvnode._core.shared import connection_errors, metrics
 from kvnode.api.http.asgi import App, Message, http_scope, request_cost, text_response
@@ -23,7 +23,7 @@ class Exchange:
 
     def __init__(self, call: WebCall, accounts: MemoryAccounts) -> None:
         self.call = call
-        self.holder = Holder(accounts, self.abort)
+        self.holder = AccountHolder(accounts, self.abort)
         self.changed = asyncio.Event()
         call.on_change = self.on_change
         self.body_delivered = False

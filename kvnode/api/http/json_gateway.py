@@ -36,7 +36,7 @@ from typing import Any
 
 from google.protobuf.message import Message
 
-from kvnode._core.admission.memory_accounts import Holder
+from kvnode._core.admission.memory_accounts import AccountHolder
 from kvnode._core.mvcc.revision_set import RevisionSet
 from kvnode._core.shared.connection_errors import log
 from kvnode.api.errors import Refused
@@ -172,7 +172,7 @@ def metadata_of(scope: Scope) -> tuple[dict[str, str], float | None]:
     return metadata, timeout
 
 
-async def parse(kind: type[Message], body: bytes | bytearray, holder: Holder) -> bytes:
+async def parse(kind: type[Message], body: bytes | bytearray, holder: AccountHolder) -> bytes:
     """Convert a JSON body to an encoded message. Raises Refused or DisconnectedError."""
 
     def count_values() -> int:
@@ -192,7 +192,7 @@ async def parse(kind: type[Message], body: bytes | bytearray, holder: Holder) ->
 
 
 @contextmanager
-def holding(holder: Holder, size: int) -> Iterator[None]:
+def holding(holder: AccountHolder, size: int) -> Iterator[None]:
     """Charge `size` bytes while the context is open."""
     holder.add(size)
     try:
@@ -201,10 +201,10 @@ def holding(holder: Holder, size: int) -> Iterator[None]:
         holder.add(-size)
 
 
-async def wait_for_memory(holder: Holder) -> None:
+async def wait_for_memory(holder: AccountHolder) -> None:
     """Wait until the client may go on with a large request."""
     resumed = asyncio.Event()
-    if holder.must_wait(resumed.set):
+    if holder.wait_if_congested(resumed.set):
         await resumed.wait()
 
 
@@ -331,7 +331,7 @@ class JsonCall:
         self.site = site
         self.rpc = rpc
         self.scope = scope
-        self.holder: Holder = scope["holder"]
+        self.holder: AccountHolder = scope["holder"]
         self.receive = receive
         self.send = send
         self.metadata, self.timeout = metadata_of(scope)

@@ -26,7 +26,7 @@ from websockets.http11 import Request, Response
 from websockets.protocol import SEND_EOF, State
 from websockets.server import ServerProtocol
 
-from kvnode._core.admission.memory_accounts import Holder
+from kvnode._core.admission.memory_accounts import AccountHolder
 from kvnode._core.shared import connection_errors, metrics
 from kvnode.api.calls import spawn
 from kvnode.api.http.asgi import App, DisconnectedError, Message, Scope
@@ -57,7 +57,7 @@ class WebSocket(asyncio.Protocol):
         self.loop = asyncio.get_running_loop()
         self.transport = transport
         self.connections = connections
-        self.holder: Holder = scope["holder"]
+        self.holder: AccountHolder = scope["holder"]
         self.protocol = ServerProtocol(logger=_silent)
         """It is CONNECTING until the application accepts. One that parses frames replaces it."""
         self.response = self._check_handshake(scope)
@@ -195,7 +195,7 @@ class WebSocket(asyncio.Protocol):
         """Read on, unless the parser or the application lags, or memory is short."""
         if self.unparsed or self.queued > limits.HTTP_AHEAD_BYTES_MAX:
             return
-        if self._input_bytes <= limits.HTTP_AHEAD_BYTES_MAX or not self.holder.must_wait(
+        if self._input_bytes <= limits.HTTP_AHEAD_BYTES_MAX or not self.holder.wait_if_congested(
             self._resume_reading
         ):
             self._resume_reading()

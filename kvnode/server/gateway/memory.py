@@ -17,7 +17,7 @@ import time
 from collections.abc import Callable
 
 from kvnode._core.admission.memory_accounts import MemoryAccounts
-from kvnode._core.gateway.native_sockets import NativeSockets
+from kvnode._core.gateway.accepted_sockets import AcceptedSockets
 from kvnode._core.shared import metrics
 from kvnode._core.shared.connection_errors import log
 from kvnode.base.limits import GIB, KIB, MIB
@@ -73,7 +73,7 @@ class MemoryGuard:
         self,
         accounts: MemoryAccounts,
         limit: int,
-        sockets: NativeSockets,
+        sockets: AcceptedSockets,
         discard: Callable[[], None],
         on_evicted: Callable[[], None],
         memory: ProcessMemory,

@@ -8,8 +8,8 @@ from contextlib import closing
 
 import pytest
 
-from kvnode._core.admission.memory_accounts import Holder, MemoryAccounts
-from kvnode._core.gateway.native_sockets import NativeSockets
+from kvnode._core.admission.memory_accounts import AccountHolder, MemoryAccounts
+from kvnode._core.gateway.accepted_sockets import AcceptedSockets
 from kvnode.base.limits import KIB, MIB
 from kvnode.server.gateway.memory import FILL_BYTES_PER_SECOND, MemoryGuard, ProcessMemory
 from kvnode.server.gateway.turns import QUIET_SECONDS
@@ -25,7 +25,7 @@ class Process(ProcessMemory):
         self.seconds = 1.0
         self.accounts = MemoryAccounts()
         self.events: list[tuple[int, bool]] = []
-        sockets = NativeSockets(
+        sockets = AcceptedSockets(
             self.accounts, lambda: [self.events.pop()] if self.events else [], False
         )
         self.guard = MemoryGuard(
@@ -40,7 +40,9 @@ class Process(ProcessMemory):
         self.costs.pop("garbage", None)
 
     def connect(self, name: str, charged: int, cost: int) -> None:
-        holder: Holder = Holder(self.accounts, lambda: (self.costs.pop(name), holder.close()))
+        holder: AccountHolder = AccountHolder(
+            self.accounts, lambda: (self.costs.pop(name), holder.close())
+        )
         holder.add(charged)
         self.costs[name] = cost
 
@@ -101,7 +103,7 @@ def test_a_native_hoarder_is_ended_in_the_middle_of_a_turn() -> None:
 def test_idle_connections_make_nobody_wait() -> None:
     accounts = MemoryAccounts(all_max=LIMIT)
     while accounts.can_connect():
-        last = Holder(accounts, lambda: None, 64 * KIB)
+        last = AccountHolder(accounts, lambda: None, 64 * KIB)
     last.add(MIB)
     assert not last.must_wait(lambda: None)
 

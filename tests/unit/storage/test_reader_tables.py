@@ -10,7 +10,7 @@ from pathlib import Path
 import pytest
 
 from kvnode._core.gateway.lease_calls import LeaseCalls
-from kvnode._core.http2.calls import Calls
+from kvnode._core.http2.calls import CallTransport
 from kvnode._core.storage.store_txn import TREE_REVS
 from kvnode.base.codes import Code, Kind
 from kvnode.base.errors import DiskError
@@ -140,7 +140,7 @@ def test_reader_that_cannot_share_the_table_is_rejected(
 
 
 def test_lease_requests_time_out_oldest_first() -> None:
-    calls = LeaseCalls(Calls(), lambda: None, cluster=1, member=2)
+    calls = LeaseCalls(CallTransport(), lambda: None, cluster=1, member=2)
     results: list[tuple[str, int]] = []
 
     def submit(name: str, kind: Kind) -> None:

@@ -84,9 +84,13 @@ class SimpleTokens:
 
     def tick(self, now: float) -> None:
         """Report the tokens that are in use. On the leader, expire the unused ones."""
-        if self.admission.on:
+        if self.admission.auth_enabled:
             self.report_used(now, self.admission.logins)
-        if self.admission.on and self.expires and self.cluster.leader() == self.cluster.member:
+        if (
+            self.admission.auth_enabled
+            and self.expires
+            and self.cluster.leader() == self.cluster.member
+        ):
             self.expire_unused(now)
         else:
             self.deadlines.clear()

@@ -84,7 +84,7 @@ class Users(StoredUsers):
         reader = self.newest()
         if isinstance(reader, RangeReader):
             self.admission.use_snapshot(reader)
-        return self.admission.on, self.admission.epoch >> 1
+        return self.admission.auth_enabled, self.admission.epoch >> 1
 
     def user_of(self, token: bytes, name: bytes) -> int:
         """Return the user of a call's token or, without one, of its certificate's common name."""

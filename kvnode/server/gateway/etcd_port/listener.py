@@ -24,7 +24,7 @@ from contextlib import suppress
 from functools import cached_property
 from typing import TYPE_CHECKING, Any, NamedTuple
 
-from kvnode._core.admission.memory_accounts import Holder
+from kvnode._core.admission.memory_accounts import AccountHolder
 from kvnode._core.http2.connection import Connection, Http2
 from kvnode._core.shared.connection_errors import log
 from kvnode.api.calls import spawn
@@ -80,7 +80,7 @@ class ProtocolSniffer(asyncio.BufferedProtocol):
         self.sock = sock
         self.first = b""
         cost = TLS_CONNECTION_BYTES if port.certificates else CONNECTION_BYTES
-        self.holder = Holder(listener.http2.accounts, self.abort, cost)
+        self.holder = AccountHolder(listener.http2.accounts, self.abort, cost)
         self.timer = listener.loop.call_later(FIRST_BYTES_SECONDS, self.abort)
         listener.sniffing.add(self)
 

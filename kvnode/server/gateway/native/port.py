@@ -1,7 +1,7 @@
 """The native port of a gateway: the ROUTER socket of --listen-zmq-urls and its connections.
 
 This module decides when the socket is read. In `_core/gateway`, `native_requests` parses the
-messages, `native_connections` sends the responses, and `native_sockets` limits what libzmq buffers.
+messages, `native_connections` sends the responses, and `accepted_sockets` limits what libzmq buffers.
 `native_admin` handles the handshake. Caller: server/gateway/gateway.
 
 Invariants:
@@ -16,9 +16,9 @@ from collections.abc import Callable, Iterator
 import zmq
 from zmq.utils.monitor import recv_monitor_message
 
+from kvnode._core.gateway.accepted_sockets import AcceptedSockets
 from kvnode._core.gateway.native_connections import NativeConnections
 from kvnode._core.gateway.native_requests import NativeRequests
-from kvnode._core.gateway.native_sockets import NativeSockets
 from kvnode._core.gateway.native_streams import NativeStreams
 from kvnode._core.gateway.proposer import Proposer
 from kvnode._core.gateway.responses import ResponseWriters
@@ -66,7 +66,7 @@ class NativePort:
         self.keys = keys
         self.socket = self._bind(listeners)
         self.accounts = http2.accounts
-        self.sockets = NativeSockets(self.accounts, self.socket_events, keys is not None)
+        self.sockets = AcceptedSockets(self.accounts, self.socket_events, keys is not None)
         self.watching_silent = False
         self.on_connections: Hook = lambda: None
         """Called soon after a connection has opened, and possibly more often."""

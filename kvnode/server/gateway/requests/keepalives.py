@@ -70,7 +70,7 @@ class KeepAlives:
         for kind, payload in calls.take_requests(reader, self.counters.get(TERM)):
             self.consensus.send(FRAME_OF[Kind(kind)], payload)
         if calls.wants_turn:
-            calls.serve_late(view.snapshot(newest=True))
+            calls.serve_replies(view.snapshot(newest=True))
 
     def send_again(self) -> None:
         for kind, payload in self.calls.requests_to_resend():

@@ -13,7 +13,7 @@ from typing import Any
 import pytest
 import websockets
 
-from kvnode._core.admission.memory_accounts import Holder, MemoryAccounts
+from kvnode._core.admission.memory_accounts import AccountHolder, MemoryAccounts
 from kvnode.api.errors import Refused
 from kvnode.api.http.asgi import DisconnectedError
 from kvnode.api.http.http1 import Connection
@@ -246,7 +246,7 @@ def test_a_chunked_body_is_refused_at_the_cap() -> None:
 def test_a_large_body_waits_while_memory_is_short() -> None:
     async def case(site: FakeSite, served: Served) -> None:
         site.handlers[PUT] = lambda request: rpcpb.PutResponse()
-        other = Holder(site.accounts, lambda: None)
+        other = AccountHolder(site.accounts, lambda: None)
         other.add(site.accounts.all_max // 2)
         large = asyncio.create_task(
             served.ask("POST", "/v3/kv/put", b'{"key":"%s"}' % (b"A" * 1_000_000))
@@ -623,7 +623,7 @@ def test_draining_closes_idle_connections_and_finishes_responses() -> None:
 
 
 def test_the_large_body_of_a_closed_connection_is_not_parsed() -> None:
-    holder = Holder(MemoryAccounts(), lambda: None)
+    holder = AccountHolder(MemoryAccounts(), lambda: None)
     holder.close()
     with pytest.raises(DisconnectedError):
         asyncio.run(parse(rpcpb.PutRequest, b"{}".ljust(100_000), holder))

@@ -66,7 +66,7 @@ def users(gateway: Gateway, applier: Applier, store: MemStore) -> Callable[[Kind
     assert gateway.users.state() == (True, 8)
     Call(gateway, RANGE, pb.RangeRequest(key=b"k").SerializeToString())
     applier.turn()
-    assert gateway.admission.on
+    assert gateway.admission.auth_enabled
     return more
 
 

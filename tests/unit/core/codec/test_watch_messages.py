@@ -7,10 +7,10 @@ from typing import Any
 
 import pytest
 
-from tests.ext.interest_set import Interests
 from kvnode.base.codes import Code
 from kvnode.proto import kv_pb2, rpc_pb2
 from tests.ext import codec_probe
+from tests.ext.interest_set import InterestSet
 from tests.fuzz import fuzz_watch
 
 FILTERS: list[Any] = [0, 1, 2]
@@ -126,7 +126,7 @@ def test_fuzz() -> None:
 @pytest.mark.parametrize("seed", range(4))
 def test_index_finds_all_interests_that_contain_a_key(seed: int) -> None:
     rng = random.Random(seed)
-    index, held = Interests(seed), set()
+    index, held = InterestSet(seed), set()
 
     def key() -> bytes:
         return bytes(rng.choice(b"abc") for _ in range(rng.randint(1, 5)))

@@ -9,7 +9,7 @@ import pytest
 
 from kvnode._core.admission.memory_accounts import MemoryAccounts
 from kvnode._core.gateway.lease_calls import LeaseCalls
-from kvnode._core.http2.calls import Calls
+from kvnode._core.http2.calls import CallTransport
 from kvnode._core.mvcc.ranges import RangeReader
 from kvnode._core.shared.work import QUEUE_SHARE, work_done
 from kvnode._core.state.machine import Machine
@@ -86,7 +86,7 @@ class Leases:
 
     def __init__(self, store: MemStore) -> None:
         self.machine, self.reader = Machine(store, 1, CLUSTER), RangeReader(store)
-        self.calls = LeaseCalls(Calls(), lambda: None, cluster=1, member=2)
+        self.calls = LeaseCalls(CallTransport(), lambda: None, cluster=1, member=2)
         self.responses: list[tuple[int, int, int, bytes]] = []
         right = {"permType": "READWRITE", "key": b"a/", "range_end": b"a0"}
         for name in ("al", "bo", "root"):
@@ -122,7 +122,7 @@ class Leases:
             }
             self.calls.check()
             self.calls.on_response(payload[:8] + bytes(8) + values[Kind(kind)])
-        self.calls.serve_late(self.reader)
+        self.calls.serve_replies(self.reader)
         self.calls.check()
         self.reader.close()
 

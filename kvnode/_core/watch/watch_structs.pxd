@@ -1,9 +1,9 @@
 # distutils: language = c++
-"""The watch hub's data structures: watchers, and the nodes, groups and streams that hold them.
+"""The watch hub's data structures: watchers, and the interests, groups and streams that hold them.
 
 An *interest* is a watched key or interval.
 
-A stream owns its watchers. An active watcher is also in two linked lists, its node's and its
+A stream owns its watchers. An active watcher is also in two linked lists, its interest's and its
 group's. A parked watcher is only in its stream's `parked` list, and a dead one is in no list.
 """
 
@@ -12,7 +12,7 @@ from libcpp.list cimport list as linked_list
 from libcpp.map cimport map
 
 from kvnode._core.bytes.buf cimport kv_buf, kv_slice
-from kvnode._core.http2.calls cimport Call
+from kvnode._core.http2.calls cimport CallHandle
 
 cdef enum:
     W_PREV = 1  # Watcher.flags; the first five change the content of a response
@@ -24,22 +24,22 @@ cdef enum:
     W_PROGRESS = 32
     W_QUIET = 64  # no event since the last tick, so the next tick sends progress
 
-    AT_HEAD = 0  # Watcher.state; the first two also index Node.watchers
+    AT_HEAD = 0  # Watcher.state; the first two also index Interest.watchers
     AT_LAG = 1
     PARKED = 2  # its stream is full
     DEAD = 3  # the server ended it; its id stays in use until the client cancels
 
-    IN_NODE = 0  # indexes of Watcher.prev and Watcher.next
-    IN_GROUP = 1  # also used for Stream.parked
+    IN_INTEREST = 0  # indexes of Watcher.prev and Watcher.next
+    IN_GROUP = 1  # also used for WatchStream.parked
 
-    NODE_KEY = 0  # Node.kind: a single key
-    NODE_RANGE = 1  # [key, end)
-    NODE_FROM = 2  # all keys from `key` on
+    SINGLE_KEY = 0  # Interest.kind: a single key
+    KEY_RANGE = 1  # [key, end)
+    FROM_KEY = 2  # all keys from `key` on
 
 cdef cppclass Watcher:
-    Stream *stream
-    Node *node
-    Group *group  # valid while AT_HEAD or AT_LAG
+    WatchStream *stream
+    Interest *interest
+    WatcherGroup *group  # valid while AT_HEAD or AT_LAG
     Watcher *prev[2]
     Watcher *next[2]
     int64_t id
@@ -54,7 +54,7 @@ cdef struct WatcherList:
     size_t n
 
 # A key or interval, shared by all watchers of exactly that key or interval.
-cdef struct Node:
+cdef struct Interest:
     kv_slice key  # the bytes of key and end follow the struct
     kv_slice end
     int kind
@@ -69,27 +69,27 @@ cdef struct Node:
     uint32_t hit_last
     # Used by watch_index.
     uint64_t hash
-    Node *chain  # the next one in its hash bucket
-    Node *left
-    Node *right
-    Node *ends_last  # in its subtree
+    Interest *chain  # the next one in its hash bucket
+    Interest *left
+    Interest *right
+    Interest *ends_last  # in its subtree
     uint64_t priority
 
 # Watchers with the same cursor.
-cdef cppclass Group:
+cdef cppclass WatcherGroup:
     WatcherList watchers
     int64_t cursor  # the next main revision to send to them
     uint64_t created_in_slice  # the number of the last slice that had started by then
     bint served  # by the current slice
 
 # One Watch call.
-cdef cppclass Stream:
-    Call call
+cdef cppclass WatchStream:
+    CallHandle call
     map[int64_t, Watcher *] watchers  # by id
     WatcherList parked
     uint32_t alive  # watchers that are not DEAD
     uint32_t at_head
-    uint32_t progress_n  # live watchers with progress_notify
+    uint32_t with_progress  # live watchers with progress_notify
     int64_t next_id
     int64_t start_max  # the highest requested start revision
     uint64_t due_us  # its next progress tick, or 0
@@ -97,7 +97,7 @@ cdef cppclass Stream:
     kv_buf inbox  # queued requests, each a u32 length and its bytes
     size_t inbox_at
     bint ready  # in WatchCalls.ready
-    linked_list[Stream *].iterator ready_at
+    linked_list[WatchStream *].iterator ready_at
 
 
 cdef inline void list_append(WatcherList *watchers, Watcher *watcher, int link) noexcept:

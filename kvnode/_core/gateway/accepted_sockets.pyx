@@ -64,13 +64,13 @@ cdef enum:
     UNDELIVERED_MAX = 2 * CREDIT_BYTES  # the credit leaves out the headers
 
 
-cdef class NativeSocket:
+cdef class AcceptedSocket:
     """One TCP connection."""
 
-    def __cinit__(self, NativeSockets table, int fd):
+    def __cinit__(self, AcceptedSockets table, int fd):
         self.table = table
         self.fd = fd
-        self.holder = Holder(table.accounts, (<object> self).end, NATIVE_CONNECTION_BYTES)
+        self.holder = AccountHolder(table.accounts, (<object> self).end, NATIVE_CONNECTION_BYTES)
         self.accepted_ns = meter_now_ns()
 
     cdef int on_message(self, int64_t size) except -1:
@@ -127,7 +127,7 @@ cdef class NativeSocket:
         return self.holder.close()
 
 
-cdef class NativeSockets:
+cdef class AcceptedSockets:
     """`events()` yields the new events of the ROUTER's monitor: (descriptor, whether it opened)."""
 
     def __cinit__(self, MemoryAccounts accounts not None, events, bint encrypted):
@@ -144,11 +144,11 @@ cdef class NativeSockets:
 
     cpdef int poll(self) except -1:
         """Handles the monitor's events, and ends the connections for which there is no room."""
-        cdef NativeSocket sock
+        cdef AcceptedSocket sock
         surplus = []
         for fd, opened in self.events():
             if opened:
-                sock = self.open[fd] = NativeSocket(self, fd)
+                sock = self.open[fd] = AcceptedSocket(self, fd)
                 self.silent.add(sock)
                 if not self.accounts.can_connect():
                     surplus.append(sock)
@@ -164,7 +164,7 @@ cdef class NativeSockets:
 
     def recount(self) -> None:
         """Charges each client for what libzmq holds. It takes about 1 µs per connection."""
-        cdef NativeSocket sock
+        cdef AcceptedSocket sock
         self.poll()
         self.emptied = False
         for sock in list(self.open.values()):
@@ -172,7 +172,7 @@ cdef class NativeSockets:
 
     def end_above(self, int64_t size) -> None:
         """Ends the connections for which libzmq held more than `size` bytes at the last count."""
-        cdef NativeSocket sock
+        cdef AcceptedSocket sock
         for sock in list(self.open.values()):
             if sock.read - sock.delivered > size and not sock.ended:
                 metrics.CLIENTS_ENDED.add()
@@ -184,7 +184,7 @@ cdef class NativeSockets:
 
     def check_silent(self) -> None:
         """Enforces the limits of size and time on connections that have got no message yet."""
-        cdef NativeSocket sock
+        cdef AcceptedSocket sock
         self.poll()
         for sock in list(self.silent):
             sock.recount()

@@ -3,12 +3,12 @@ from typing import Final
 
 from kvnode._core.admission.memory_accounts import MemoryAccounts
 
-class NativeSocket:
-    def __init__(self, table: NativeSockets, fd: int) -> None: ...
+class AcceptedSocket:
+    def __init__(self, table: AcceptedSockets, fd: int) -> None: ...
     def end(self) -> int: ...
 
-class NativeSockets:
-    silent: Final[set[NativeSocket]]
+class AcceptedSockets:
+    silent: Final[set[AcceptedSocket]]
     def __init__(
         self,
         accounts: MemoryAccounts,

@@ -1,15 +1,15 @@
 # distutils: language = c++
-"""The TCP connections of the native port. See native_sockets.pyx."""
+"""The TCP connections of the native port. See accepted_sockets.pyx."""
 
 from libc.stdint cimport int64_t, uint64_t
 
-from kvnode._core.admission.memory_accounts cimport MemoryAccounts, Holder
+from kvnode._core.admission.memory_accounts cimport MemoryAccounts, AccountHolder
 
 
-cdef class NativeSocket:
-    cdef NativeSockets table
+cdef class AcceptedSocket:
+    cdef AcceptedSockets table
     cdef int fd  # -1 once libzmq has closed it
-    cdef Holder holder
+    cdef AccountHolder holder
     cdef uint64_t accepted_ns
     cdef int64_t read  # bytes that libzmq had read at the last `recount`
     cdef int64_t delivered  # bytes of the messages that it has delivered
@@ -24,7 +24,7 @@ cdef class NativeSocket:
     cdef int on_closed(self) except -1
 
 
-cdef class NativeSockets:
+cdef class AcceptedSockets:
     cdef MemoryAccounts accounts
     cdef object events
     cdef int64_t handshake_bytes  # if libzmq has written more, it has sent a message

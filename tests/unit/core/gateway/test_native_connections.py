@@ -1,0 +1,108 @@
+"""The table of native connections keeps its invariants while clients come, fail and go."""
+
+from __future__ import annotations
+
+import random
+from collections.abc import Iterator
+
+import zmq
+from zmq.utils.monitor import recv_monitor_message
+
+from kvnode._core.gateway.accepted_sockets import AcceptedSockets
+from kvnode._core.gateway.native_connections import NativeConnections
+from kvnode._core.gateway.native_requests import NativeRequests
+from kvnode._core.gateway.native_streams import NativeStreams
+from kvnode.base.codes import Kind
+from kvnode.net.native import Opcode, encode_message, encode_requests, encode_stream
+from kvnode.net.router import binding
+from kvnode.net.zmq_library import functions
+from kvnode.proto import rpc_pb2 as pb
+from tests.unit.core.gateway.one_member import OneMember
+
+CREDIT_BYTES = 30_000
+PUT = pb.PutRequest(key=b"a", value=bytes(20_000)).SerializeToString()
+RANGE = pb.RangeRequest(key=b"a").SerializeToString()
+HELLO = encode_message(Opcode.HELLO)
+GOODBYE = encode_message(Opcode.GOODBYE)
+
+
+def requests(kind: Kind, body: bytes, count: int) -> bytes:
+    return encode_requests(0, 0, [(number, kind, 0, body) for number in range(count)])
+
+
+MESSAGES = [
+    *[HELLO] * 4,
+    requests(Kind.PUT, PUT, count=1),
+    requests(Kind.PUT, PUT, count=2),  # more than the credit
+    requests(Kind.RANGE, RANGE, count=1),
+    requests(Kind.RANGE, RANGE, count=5),
+    encode_stream(99, Kind.RANGE_STREAM, window=0, body=RANGE),
+    encode_message(Opcode.PIECE, bytes(100), count=1000),
+    b"no header",
+    GOODBYE,
+]
+
+
+class NativeMember(OneMember):
+    """Serves the native protocol on a loopback port, and accepts every HELLO."""
+
+    def __init__(self, context: zmq.Context[zmq.Socket[bytes]]) -> None:
+        super().__init__()
+        self.router = context.socket(zmq.ROUTER)
+        self.monitor = self.router.get_monitor_socket(zmq.EVENT_ACCEPTED)
+        with binding(self.router):
+            self.port = self.router.bind_to_random_port("tcp://127.0.0.1")
+        sockets = AcceptedSockets(self.sinks.accounts, self.socket_events, encrypted=False)
+        self.conns = NativeConnections(functions(), self.router.underlying, sockets)
+        streams = NativeStreams(self.http2, self.conns)
+        self.sinks.add(self.conns)
+        self.sinks.add(streams)
+        self.requests = NativeRequests(
+            self.conns,
+            streams,
+            self.front,
+            max_request_bytes=CREDIT_BYTES,
+            leader=lambda: 1,
+            is_moving=lambda: True,
+        )
+
+    def socket_events(self) -> Iterator[tuple[int, bool]]:
+        while self.monitor.poll(0):
+            yield int(recv_monitor_message(self.monitor)["value"]), True
+
+    def check(self) -> None:
+        super().check()
+        self.conns.check()
+
+    def receive(self) -> None:
+        assert self.router.poll(60_000)
+        self.requests.drain(now_us=1)
+        for _, number, generation, _ in self.conns.take_events():
+            self.conns.accept_hello(
+                number, generation, session=0, user=0, login=None, credit=CREDIT_BYTES, body=b""
+            )
+        self.check()
+
+
+def test_random_messages_keep_the_invariants() -> None:
+    source = random.Random(1)
+    context = zmq.Context()
+    member = NativeMember(context)
+    clients = [context.socket(zmq.DEALER) for _ in range(3)]
+    try:
+        for client in clients:
+            client.connect(f"tcp://127.0.0.1:{member.port}")
+        for _ in range(300):
+            source.choice(clients).send(source.choice(MESSAGES))
+            member.receive()
+            if source.random() < 0.5:
+                member.turn()
+        for client in clients:
+            client.send(GOODBYE)
+            member.receive()
+        member.run()
+        assert member.proposals > 5
+        assert member.conns.connections == member.http2.open_streams == 0
+        assert member.sinks.accounts.out_bytes == 0
+    finally:
+        context.destroy(linger=0)
