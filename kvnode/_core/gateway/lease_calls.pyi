@@ -2,28 +2,28 @@ from collections.abc import Callable
 from typing import Final
 
 from kvnode._core.admission.admission import Admission
-from kvnode._core.http2.calls import Calls, Methods
+from kvnode._core.http2.calls import CallTransport, MethodHandler
 from kvnode._core.mvcc.range_reader import RangeReader
 
 METHODS: tuple[tuple[bytes, int, bool], ...]
 
-class Batch: ...
-class Job: ...
+class LeaseBatch: ...
+class ListingJob: ...
 
-class LeaseCalls(Methods):
+class LeaseCalls(MethodHandler):
     keep_alives: Final[int]
     wants_turn: Final[bool]
     open_count: Final[int]
     next_token: Final[int]
     def __init__(
         self,
-        calls: Calls,
+        calls: CallTransport,
         wake: Callable[[], None],
         admission: Admission | None = None,
         *,
         cluster: int,
         member: int,
-        most: int = ...,
+        open_max: int = ...,
     ) -> None: ...
     def submit(
         self,
@@ -37,6 +37,7 @@ class LeaseCalls(Methods):
     def requests_to_resend(self) -> list[tuple[int, bytes]]: ...
     def give_up(self, below: int, code: int) -> None: ...
     def on_response(self, payload: bytes) -> None: ...
-    def serve_late(self, reader: RangeReader) -> None: ...
+    def serve_replies(self, reader: RangeReader) -> None: ...
     def refuse_all(self, code: int) -> None: ...
     def finish_streams(self) -> None: ...
+    def check(self) -> None: ...

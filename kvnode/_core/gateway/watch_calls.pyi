@@ -1,11 +1,11 @@
 from typing import Final
 
 from kvnode._core.admission.admission import Admission
-from kvnode._core.http2.calls import Methods
+from kvnode._core.http2.calls import MethodHandler
 from kvnode._core.mvcc.range_reader import RangeReader
 from kvnode._core.watch.watch_hub import WatchHub
 
-class WatchCalls(Methods):
+class WatchCalls(MethodHandler):
     hub: Final[WatchHub]
     def __init__(
         self, hub: WatchHub, admission: Admission | None = None, *, inbox_max: int = ...
@@ -16,3 +16,4 @@ class WatchCalls(Methods):
     def idle(self) -> bool: ...
     def turn(self, reader: RangeReader, now_us: int) -> bool: ...
     def finish_all(self, status: int, text: bytes) -> None: ...
+    def check(self) -> None: ...

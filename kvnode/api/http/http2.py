@@ -11,7 +11,7 @@ from __future__ import annotations
 
 import asyncio
 
-from kvnode._core.admission.memory_accounts import Holder, MemoryAccounts
+from kvnode._core.admission.memory_accounts import AccountHolder, MemoryAccounts
 from kvnode._core.http2.web_calls import WebCall
 from kvnode._core.shared import connection_errors, metrics
 from kvnode.api.http.asgi import App, Message, http_scope, request_cost, text_response
@@ -23,7 +23,7 @@ class Exchange:
 
     def __init__(self, call: WebCall, accounts: MemoryAccounts) -> None:
         self.call = call
-        self.holder = Holder(accounts, self.abort)
+        self.holder = AccountHolder(accounts, self.abort)
         self.changed = asyncio.Event()
         call.on_change = self.on_change
         self.body_delivered = False
@@ -87,7 +87,7 @@ async def serve(call: WebCall, app: App, accounts: MemoryAccounts) -> None:
     scope = http_scope("https", call.method, call.target, call.headers, call.name.decode())
     scope["client"] = call.peer
     scope["holder"] = holder = exchange.holder
-    holder.author = call.author
+    holder.set_author(call.author)
     holder.add(request_cost(call.target, call.headers))
     try:
         await app(scope, exchange.receive, exchange.send)
