@@ -46,6 +46,8 @@ CLIENT_SOURCES = [
 LIBRARIES = {
     "grpc_calls": ["nghttp2"],
     "connection": ["nghttp2"],
+    "request_windows": ["nghttp2"],
+    "response_frames": ["nghttp2"],
     "lmdb_store": ["lmdb"],
     "log_writer": ["pthread"],
 }

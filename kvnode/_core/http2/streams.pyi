@@ -3,13 +3,13 @@ from typing import Final
 
 from kvnode._core.admission.admission import Admission
 from kvnode._core.admission.memory_accounts import MemoryAccounts
-from kvnode._core.http2.calls import Calls, Methods
+from kvnode._core.http2.calls import CallTransport, MethodHandler
 
-class Streams(Calls):
+class Streams(CallTransport):
     accounts: Final[MemoryAccounts]
     admission: Final[Admission]
     max_message_bytes: Final[int]
-    leader: Final[bool]
+    has_leader: Final[bool]
     on_work: Callable[[], object] | None
     on_parked: Callable[[int, int], object] | None
     def __init__(
@@ -24,7 +24,7 @@ class Streams(Calls):
     def route(
         self,
         path: bytes,
-        methods: Methods,
+        methods: MethodHandler,
         number: int,
         client_streams: bool = False,
         server_streams: bool = False,
@@ -36,6 +36,8 @@ class Streams(Calls):
     def unpark(self, number: int, generation: int, code: int) -> None: ...
     def allow_large(self, path: str, message_bytes: int) -> None: ...
     def close_calls(self, status: int, text: str = "") -> None: ...
+    def accept_calls(self) -> None: ...
+    def check(self) -> None: ...
     def set_clock(self, us: int) -> None: ...
     def set_slow(self, us: int) -> None: ...
     def take_slow(self) -> tuple[list[tuple[str, int, int, tuple[int, bytes, bytes]]], int]: ...

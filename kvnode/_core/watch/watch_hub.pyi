@@ -1,11 +1,11 @@
 from typing import Final
 
-from kvnode._core.http2.calls import Calls
+from kvnode._core.http2.calls import CallTransport
 
 class WatchHub:
     def __init__(
         self,
-        calls: Calls,
+        calls: CallTransport,
         *,
         seed: int = 0,
         slice_work: int = ...,
@@ -17,6 +17,7 @@ class WatchHub:
     ) -> None: ...
     def identify(self, cluster: int, member: int) -> None: ...
     def set_term(self, term: int) -> None: ...
+    def check(self) -> None: ...
     @property
     def stream_count(self) -> int: ...
     @property

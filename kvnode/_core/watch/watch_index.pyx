@@ -1,8 +1,9 @@
 # distutils: language = c++
 """The watch hub's index of watched keys and intervals: a hash table and an interval tree.
 
-Watchers of the same key or interval share one node. An event therefore costs one lookup plus one
-visit for each distinct interval that contains its key, regardless of the number of watchers.
+Watchers of the same key or interval share one node, an Interest. An event therefore costs one
+lookup plus one visit for each distinct interval that contains its key, regardless of the number of
+watchers.
 
 Single keys are in a chained hash table. Intervals are in a treap ordered by (key, end). Each tree
 node knows which node in its subtree ends last, so a search skips the subtrees that end before the
@@ -10,7 +11,7 @@ key: O(log n + found).
 
 Invariants:
 1. No two nodes have the same kind, key and end.
-2. t.far ends last among t and its descendants. NODE_FROM ends after every key.
+2. A node's `ends_last` is the node of its subtree that ends last. FROM_KEY has no end.
 3. A node's priority is random and never changes, so the tree's depth does not depend on the order
    in which clients add intervals.
 """
@@ -19,12 +20,11 @@ from libc.stdlib cimport calloc, free
 from libc.string cimport memcpy
 
 from kvnode._core.bytes.buf cimport kv_load_u64, kv_slice_cmp
-from kvnode._core.bytes.slices cimport bytes_of, slice_of
-from kvnode._core.watch.watch_group cimport NODE_FROM, NODE_KEY, NODE_RANGE, xorshift
+from kvnode._core.watch.watch_structs cimport FROM_KEY, SINGLE_KEY, xorshift
 
 
-cdef Node *new_node(kv_slice key, kv_slice end, int kind) except NULL:
-    cdef Node *node = <Node *> calloc(1, sizeof(Node) + key.n + end.n)
+cdef Interest *new_node(kv_slice key, kv_slice end, int kind) except NULL:
+    cdef Interest *node = <Interest *> calloc(1, sizeof(Interest) + key.n + end.n)
     if node == NULL:
         raise MemoryError
     cdef uint8_t *copy = <uint8_t *> (node + 1)
@@ -39,33 +39,33 @@ cdef Node *new_node(kv_slice key, kv_slice end, int kind) except NULL:
 
 # --- the tree -----------------------------------------------------------------------------------
 
-cdef inline int end_cmp(const Node *a, const Node *b) noexcept nogil:
-    if a.kind == NODE_FROM:  # it has no end, so it sorts last
-        return 0 if b.kind == NODE_FROM else 1
-    if b.kind == NODE_FROM:
+cdef inline int end_cmp(const Interest *a, const Interest *b) noexcept nogil:
+    if a.kind == FROM_KEY:  # it has no end, so it sorts last
+        return 0 if b.kind == FROM_KEY else 1
+    if b.kind == FROM_KEY:
         return -1
     return kv_slice_cmp(a.end, b.end)
 
 
-cdef inline int node_cmp(const Node *a, const Node *b) noexcept nogil:
-    cdef int c = kv_slice_cmp(a.key, b.key)
-    return c if c else end_cmp(a, b)
+cdef inline int node_cmp(const Interest *a, const Interest *b) noexcept nogil:
+    cdef int order = kv_slice_cmp(a.key, b.key)
+    return order if order else end_cmp(a, b)
 
 
-cdef inline bint ends_after(const Node *node, kv_slice key) noexcept nogil:
-    return node.kind == NODE_FROM or kv_slice_cmp(key, node.end) < 0
+cdef inline bint ends_after(const Interest *node, kv_slice key) noexcept nogil:
+    return node.kind == FROM_KEY or kv_slice_cmp(key, node.end) < 0
 
 
-cdef inline void set_far(Node *node) noexcept nogil:
-    node.far = node
-    if node.left != NULL and end_cmp(node.left.far, node.far) > 0:
-        node.far = node.left.far
-    if node.right != NULL and end_cmp(node.right.far, node.far) > 0:
-        node.far = node.right.far
+cdef inline void set_ends_last(Interest *node) noexcept nogil:
+    node.ends_last = node
+    if node.left != NULL and end_cmp(node.left.ends_last, node.ends_last) > 0:
+        node.ends_last = node.left.ends_last
+    if node.right != NULL and end_cmp(node.right.ends_last, node.ends_last) > 0:
+        node.ends_last = node.right.ends_last
 
 
-cdef void split(Node *node, const Node *at, Node **low, Node **high) noexcept nogil:
-    """Splits t, which does not contain `at`, into the nodes before and after `at`."""
+cdef void split(Interest *node, const Interest *at, Interest **low, Interest **high) noexcept nogil:
+    """Splits a tree, which does not contain `at`, into the nodes before and after `at`."""
     if node == NULL:
         low[0] = NULL
         high[0] = NULL
@@ -76,37 +76,37 @@ cdef void split(Node *node, const Node *at, Node **low, Node **high) noexcept no
     else:
         split(node.left, at, low, &node.left)
         high[0] = node
-    set_far(node)
+    set_ends_last(node)
 
 
-cdef Node *merge(Node *low, Node *high) noexcept nogil:
+cdef Interest *merge(Interest *low, Interest *high) noexcept nogil:
     if low == NULL:
         return high
     if high == NULL:
         return low
     if low.priority > high.priority:
         low.right = merge(low.right, high)
-        set_far(low)
+        set_ends_last(low)
         return low
     high.left = merge(low, high.left)
-    set_far(high)
+    set_ends_last(high)
     return high
 
 
-cdef Node *insert(Node *tree, Node *node) noexcept nogil:
+cdef Interest *insert(Interest *tree, Interest *node) noexcept nogil:
     if tree == NULL or node.priority > tree.priority:
         split(tree, node, &node.left, &node.right)
-        set_far(node)
+        set_ends_last(node)
         return node
     if node_cmp(node, tree) < 0:
         tree.left = insert(tree.left, node)
     else:
         tree.right = insert(tree.right, node)
-    set_far(tree)
+    set_ends_last(tree)
     return tree
 
 
-cdef Node *remove(Node *tree, Node *node) noexcept nogil:
+cdef Interest *remove(Interest *tree, Interest *node) noexcept nogil:
     if tree == NULL:
         return NULL
     if tree == node:
@@ -115,14 +115,14 @@ cdef Node *remove(Node *tree, Node *node) noexcept nogil:
         tree.left = remove(tree.left, node)
     else:
         tree.right = remove(tree.right, node)
-    set_far(tree)
+    set_ends_last(tree)
     return tree
 
 
-cdef int stab(Node *node, kv_slice key, vector[Node *] &found) except -1 nogil:
-    """Appends the intervals in t that contain `key`."""
-    while node != NULL and ends_after(node.far, key):
-        stab(node.left, key, found)
+cdef int find_intervals(Interest *node, kv_slice key, vector[Interest *] &found) except -1 nogil:
+    """Appends the intervals in a tree that contain `key`."""
+    while node != NULL and ends_after(node.ends_last, key):
+        find_intervals(node.left, key, found)
         if kv_slice_cmp(node.key, key) > 0:
             break
         if ends_after(node, key):
@@ -131,7 +131,19 @@ cdef int stab(Node *node, kv_slice key, vector[Node *] &found) except -1 nogil:
     return 0
 
 
-cdef void free_nodes(Node *node) noexcept:
+cdef size_t check_tree(Interest *node, Interest *low, Interest *high) except? 0:
+    """Asserts invariants 1 and 2 for the tree between `low` and `high`. Returns its size."""
+    if node == NULL:
+        return 0
+    assert low == NULL or node_cmp(low, node) < 0
+    assert high == NULL or node_cmp(node, high) < 0
+    cdef Interest expected = node[0]
+    set_ends_last(&expected)
+    assert end_cmp(node.ends_last, expected.ends_last) == 0
+    return 1 + check_tree(node.left, low, node) + check_tree(node.right, node, high)
+
+
+cdef void free_nodes(Interest *node) noexcept:
     """Frees a tree or a hash chain."""
     if node != NULL:
         free_nodes(node.left)
@@ -142,7 +154,7 @@ cdef void free_nodes(Node *node) noexcept:
 
 # --- the index ----------------------------------------------------------------------------------
 
-cdef class Index:
+cdef class InterestIndex:
     """Owns the nodes. The seed makes it hard for clients to choose keys that share a bucket."""
 
     def __cinit__(self, unsigned long long seed=0):
@@ -171,31 +183,32 @@ cdef class Index:
         h *= <uint64_t>0xD6E8FEB86659FD93
         return h ^ (h >> 29)
 
-    cdef Node **link_to(self, kv_slice key, uint64_t hash) noexcept nogil:
+    cdef Interest **link_to(self, kv_slice key, uint64_t hash) noexcept nogil:
         """Returns the pointer to a key's node, or the NULL pointer at the end of its chain."""
-        cdef Node **link = &self.buckets[hash & (self.buckets.size() - 1)]
+        cdef Interest **link = &self.buckets[hash & (self.buckets.size() - 1)]
         while link[0] != NULL and (link[0].hash != hash or kv_slice_cmp(link[0].key, key)):
             link = &link[0].chain
         return link
 
     cdef int grow(self) except -1:
-        cdef vector[Node *] buckets
+        cdef vector[Interest *] buckets
         cdef size_t mask = 2 * self.buckets.size() - 1
-        cdef Node *node
+        cdef Interest *node
         buckets.resize(mask + 1)
         for rest in self.buckets:
             while rest != NULL:
-                node, rest = rest, rest.chain
+                node = rest
+                rest = rest.chain
                 node.chain = buckets[node.hash & mask]
                 buckets[node.hash & mask] = node
         self.buckets.swap(buckets)
         return 0
 
-    cdef Node *acquire(self, kv_slice key, kv_slice end, int kind) except NULL:
-        cdef Node *node = self.root
-        cdef Node **link
-        cdef Node probe
-        if kind == NODE_KEY:
+    cdef Interest *acquire(self, kv_slice key, kv_slice end, int kind) except NULL:
+        cdef Interest *node = self.root
+        cdef Interest **link
+        cdef Interest probe
+        if kind == SINGLE_KEY:
             if self.keys >= self.buckets.size():
                 self.grow()
             probe.hash = self.hash_of(key)
@@ -218,11 +231,11 @@ cdef class Index:
         node.refs += 1
         return node
 
-    cdef void release(self, Node *node) noexcept:
+    cdef void release(self, Interest *node) noexcept:
         node.refs -= 1
         if node.refs:
             return
-        if node.kind == NODE_KEY:
+        if node.kind == SINGLE_KEY:
             self.link_to(node.key, node.hash)[0] = node.chain
             self.keys -= 1
         else:
@@ -230,41 +243,18 @@ cdef class Index:
         free(node)
 
     cdef int find(self, kv_slice key) except -1 nogil:
-        cdef Node *node = self.link_to(key, self.hash_of(key))[0] if self.keys else NULL
+        cdef Interest *node = self.link_to(key, self.hash_of(key))[0] if self.keys else NULL
         self.found.clear()
         if node != NULL:
             self.found.push_back(node)
-        return stab(self.root, key, self.found)
+        return find_intervals(self.root, key, self.found)
 
-
-cdef class Interests:
-    """An index as a Python set of (key, end), for tests. `end` is None for a single key, and empty
-    for all keys from `key` on."""
-
-    cdef Index index
-
-    def __cinit__(self, unsigned long long seed=0):
-        self.index = Index(seed)
-
-    cdef Node *node(self, bytes key, bytes end) except NULL:
-        cdef int kind = NODE_KEY
-        if end is not None:
-            kind = NODE_RANGE if end else NODE_FROM
-        cdef Node *node = self.index.acquire(slice_of(key), slice_of(end or b""), kind)
-        node.refs = 1
-        return node
-
-    def add(self, bytes key not None, bytes end=None):
-        self.node(key, end)
-
-    def drop(self, bytes key not None, bytes end=None):
-        self.index.release(self.node(key, end))
-
-    def find(self, bytes key not None):
-        """Returns the set of (key, end) that contain `key`."""
-        self.index.find(slice_of(key))
-        names = set()
-        for node in self.index.found:
-            names.add((bytes_of(node.key), None if node.kind == NODE_KEY else bytes_of(node.end)))
-        assert <size_t> len(names) == self.index.found.size()
-        return names
+    cdef size_t check(self) except? 0:
+        cdef size_t keys = 0
+        for node in self.buckets:
+            while node != NULL:
+                assert self.link_to(node.key, self.hash_of(node.key))[0] == node
+                keys += 1
+                node = node.chain
+        assert keys == self.keys
+        return keys + check_tree(self.root, low=NULL, high=NULL)

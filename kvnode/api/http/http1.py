@@ -25,7 +25,7 @@ from typing import Any
 
 import h11
 
-from kvnode._core.admission.memory_accounts import Holder
+from kvnode._core.admission.memory_accounts import AccountHolder
 from kvnode._core.shared import connection_errors, metrics
 from kvnode.api.calls import spawn
 from kvnode.api.http.asgi import (
@@ -68,8 +68,8 @@ class Connection(asyncio.Protocol):
         self.user = named_user(site.config.client_cert_auth, certificate)
         self.peer = transport.get_extra_info("peername")
         cost = limits.CONNECTION_BYTES if self.scheme == "http" else limits.TLS_CONNECTION_BYTES
-        self.holder = Holder(site.accounts, transport.abort, cost)
-        self.holder.author = author_of(self.peer, common_name(certificate))
+        self.holder = AccountHolder(site.accounts, transport.abort, cost)
+        self.holder.set_author(author_of(self.peer, common_name(certificate)))
         self.buffered = 0
         """The bytes that have arrived since the application last took any."""
         self.reader = h11.Connection(h11.SERVER, limits.HTTP_HEADER_BYTES_MAX)
@@ -116,7 +116,7 @@ class Connection(asyncio.Protocol):
         if self.ended:
             return
         self.charge(self.buffered + len(data))
-        self.holder.accounts.check()
+        self.holder.accounts.maybe_measure()
         if self.holder.over_limit:
             metrics.CLIENTS_ENDED.add()
             self.transport.abort()

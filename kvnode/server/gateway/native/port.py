@@ -1,7 +1,7 @@
 """The native port of a gateway: the ROUTER socket of --listen-zmq-urls and its connections.
 
 This module decides when the socket is read. In `_core/gateway`, `native_requests` parses the
-messages, `native_connections` sends the responses, and `native_sockets` limits what libzmq buffers.
+messages, `native_connections` sends the responses, and `accepted_sockets` limits what libzmq buffers.
 `native_admin` handles the handshake. Caller: server/gateway/gateway.
 
 Invariants:
@@ -16,9 +16,9 @@ from collections.abc import Callable, Iterator
 import zmq
 from zmq.utils.monitor import recv_monitor_message
 
+from kvnode._core.gateway.accepted_sockets import AcceptedSockets
 from kvnode._core.gateway.native_connections import NativeConnections
 from kvnode._core.gateway.native_requests import NativeRequests
-from kvnode._core.gateway.native_sockets import NativeSockets
 from kvnode._core.gateway.native_streams import NativeStreams
 from kvnode._core.gateway.proposer import Proposer
 from kvnode._core.gateway.responses import ResponseWriters
@@ -66,7 +66,7 @@ class NativePort:
         self.keys = keys
         self.socket = self._bind(listeners)
         self.accounts = http2.accounts
-        self.sockets = NativeSockets(self.accounts, self.socket_events, keys is not None)
+        self.sockets = AcceptedSockets(self.accounts, self.socket_events, keys is not None)
         self.watching_silent = False
         self.on_connections: Hook = lambda: None
         """Called soon after a connection has opened, and possibly more often."""
@@ -151,7 +151,7 @@ class NativePort:
                 pumped = False
                 if proposer.queued_bytes > PROPOSAL_BYTES_SOFT:
                     self.pump()
-            self.accounts.check()
+            self.accounts.maybe_measure()
             if work_done() >= until:
                 break
         self.turns.soon()  # a flood must not keep the loop from its other work
@@ -193,7 +193,7 @@ class NativePort:
             # libzmq frees whole messages only when they are read, even if their client is gone.
             most = SPARED_BYTES if self.serving else 0
             while self.accounts.exhausted and self.messages.drain(monotonic_us(), pending_max=most):
-                self.accounts.check()
+                self.accounts.maybe_measure()
 
     def leave(self) -> None:
         """Announce the shutdown. Requests that are already in transit are still served."""

@@ -1,5 +1,5 @@
 # distutils: language = c++
-"""Watches the TCP connections of the native port, and ends those that hoard memory.
+"""Monitors the TCP connections of the native port, and ends those that take too much memory.
 
 libzmq accepts connections and buffers their messages in its own thread, without a limit in bytes.
 Its monitor names each connection's descriptor, and the kernel knows how much libzmq has read from
@@ -64,13 +64,13 @@ cdef enum:
     UNDELIVERED_MAX = 2 * CREDIT_BYTES  # the credit leaves out the headers
 
 
-cdef class NativeSocket:
+cdef class AcceptedSocket:
     """One TCP connection."""
 
-    def __cinit__(self, NativeSockets table, int fd):
+    def __cinit__(self, AcceptedSockets table, int fd):
         self.table = table
         self.fd = fd
-        self.holder = Holder(table.accounts, (<object> self).end, NATIVE_CONNECTION_BYTES)
+        self.holder = AccountHolder(table.accounts, (<object> self).end, NATIVE_CONNECTION_BYTES)
         self.accepted_ns = meter_now_ns()
 
     cdef int on_message(self, int64_t size) except -1:
@@ -81,7 +81,7 @@ cdef class NativeSocket:
         self.delivered += size
         if self.table.emptied:
             # This message was incomplete at the last count, so nothing counted then is left.
-            # Otherwise heartbeats and encryption would add up to a debt.
+            # Otherwise heartbeats and encryption would count as undelivered bytes for ever.
             self.delivered = max(self.delivered, self.read)
         self.holder.set_buffered(max(self.read - self.delivered, 0))
         return 0
@@ -94,40 +94,46 @@ cdef class NativeSocket:
         cdef int64_t held = self.read - self.delivered
         self.holder.set_buffered(held)
         silent = self.table.silent
-        if (
-            self.delivered
-            and self in silent
-            and kv_tcp_written(self.fd)
-            > (CURVE_HANDSHAKE_BYTES if self.table.encrypted else PLAIN_HANDSHAKE_BYTES)
-        ):
-            silent.remove(self)
-        if held > UNDELIVERED_MAX or self.read > PIECE_BYTES and self in silent:
+        if self.delivered and self in silent:
+            if kv_tcp_written(self.fd) > self.table.handshake_bytes:
+                silent.remove(self)
+        if held > UNDELIVERED_MAX or (self.read > PIECE_BYTES and self in silent):
             metrics.CLIENTS_ENDED.add()
-            log.warning(
-                "a native client was disconnected: it sent %s",
-                "more than its credit"
-                if self not in silent
-                else "too much before its HELLO was accepted",
-            )
+            if self in silent:
+                what = "too much before its HELLO was accepted"
+            else:
+                what = "more than its credit"
+            log.warning("a native client was disconnected: it sent %s", what)
             self.end()
         return 0
 
     cpdef int end(self) except -1:
         """Disconnects the client. Its undelivered messages must be ignored."""
         self.table.poll()
+        self.reset()
+        return 0
+
+    cdef void reset(self) noexcept:
+        """The same, for a caller that has just polled (invariant 1)."""
         if self.fd >= 0 and not self.ended:
             kv_tcp_reset(self.fd)
         self.ended = True
-        return 0
+
+    cdef void count_fault(self) noexcept:
+        self.faults += 1
+
+    cdef int on_closed(self) except -1:
+        self.fd = -1
+        return self.holder.close()
 
 
-cdef class NativeSockets:
+cdef class AcceptedSockets:
     """`events()` yields the new events of the ROUTER's monitor: (descriptor, whether it opened)."""
 
     def __cinit__(self, MemoryAccounts accounts not None, events, bint encrypted):
         self.accounts = accounts
         self.events = events
-        self.encrypted = encrypted
+        self.handshake_bytes = CURVE_HANDSHAKE_BYTES if encrypted else PLAIN_HANDSHAKE_BYTES
         self.open = {}
         self.silent = set()
 
@@ -138,28 +144,27 @@ cdef class NativeSockets:
 
     cpdef int poll(self) except -1:
         """Handles the monitor's events, and ends the connections for which there is no room."""
-        cdef NativeSocket sock
+        cdef AcceptedSocket sock
         surplus = []
         for fd, opened in self.events():
             if opened:
-                sock = self.open[fd] = NativeSocket(self, fd)
+                sock = self.open[fd] = AcceptedSocket(self, fd)
                 self.silent.add(sock)
                 if not self.accounts.can_connect():
                     surplus.append(sock)
-            elif (sock := self.open.pop(fd, None)) is not None:
-                sock.fd = -1
+            elif fd in self.open:
+                sock = self.open.pop(fd)
                 self.emptied = False  # its last messages may be unread
-                sock.holder.close()
+                sock.on_closed()
                 self.silent.discard(sock)
         for sock in surplus:
             if sock.fd >= 0:
-                sock.ended = True
-                kv_tcp_reset(sock.fd)
+                sock.reset()
         return 0
 
     def recount(self) -> None:
         """Charges each client for what libzmq holds. It takes about 1 µs per connection."""
-        cdef NativeSocket sock
+        cdef AcceptedSocket sock
         self.poll()
         self.emptied = False
         for sock in list(self.open.values()):
@@ -167,7 +172,7 @@ cdef class NativeSockets:
 
     def end_above(self, int64_t size) -> None:
         """Ends the connections for which libzmq held more than `size` bytes at the last count."""
-        cdef NativeSocket sock
+        cdef AcceptedSocket sock
         for sock in list(self.open.values()):
             if sock.read - sock.delivered > size and not sock.ended:
                 metrics.CLIENTS_ENDED.add()
@@ -179,7 +184,7 @@ cdef class NativeSockets:
 
     def check_silent(self) -> None:
         """Enforces the limits of size and time on connections that have got no message yet."""
-        cdef NativeSocket sock
+        cdef AcceptedSocket sock
         self.poll()
         for sock in list(self.silent):
             sock.recount()
