@@ -106,6 +106,7 @@ def sources() -> list[Path]:
                 path.suffix in (".py", ".pyx", ".pxd", ".pyi", ".h")
                 and "node_modules" not in path.parts
                 and not path.stem.endswith("_pb2")
+                and path.name not in ("field_numbers.pxd", "protos.py")
             ):
                 found.append(path)
     return found

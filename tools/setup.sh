@@ -49,7 +49,7 @@ sources_sum() {
       [ ! -e "${types%.pxd}.py" ] || cat "${types%.pxd}.py"
     done
     find kvnode tests/ext \( -name '*.pyx' -o -name '*.pxd' -o -name '*.h' -o -name '*.proto' \) \
-      -print0 | LC_ALL=C sort -z | xargs -0 cat; } | cksum
+      ! -name field_numbers.pxd -print0 | LC_ALL=C sort -z | xargs -0 cat; } | cksum
 }
 # Both take the name of a stamp and a checksum.
 is_done() { grep -qsx "$level $2" ".venv/$1-stamp"; }

@@ -16,6 +16,7 @@ from typing import Any, ClassVar, Literal, Self, dataclass_transform
 from kvnode._core.codec.results import KINDS, Shape
 from kvnode.base.codes import Kind
 from kvnode.base.text.times import from_ms
+from kvnode.base.wire import protos
 from kvnode.base.wire.protobuf_wire import MessageType
 
 Unsigned = int
@@ -124,7 +125,7 @@ class Stamp(Result):
         return from_ms(self.time_ms)
 
 
-class KeyValue(Result, numbers={"stamp": 1000}):
+class KeyValue(Result, numbers={"stamp": protos.KeyValue.numbers["stamp"]}):
     """A key at one revision. `lease` is 0 if it has no lease.
 
     `stamp` is None unless it was requested, and also on etcd and for migrated data.
@@ -139,7 +140,7 @@ class KeyValue(Result, numbers={"stamp": 1000}):
     stamp: Stamp | None
 
 
-class RangeResult(Response, numbers={"revision_at": 1000}):
+class RangeResult(Response, numbers={"revision_at": protos.RangeResponse.numbers["revision"]}):
     """`count` is the number of keys in the range. `more` is set if the limit cut `kvs` short.
 
     After a read at a time, `revision_at` is the revision that was read. Otherwise it is 0.
@@ -232,7 +233,7 @@ class WatchHead(Response):
     fragment: bool
 
 
-class WatchResult(WatchHead, numbers={"events": 11}):
+class WatchResult(WatchHead, numbers={"events": protos.WatchResponse.numbers["events"]}):
     """One message of a watch stream."""
 
     events: list[Event]
@@ -284,7 +285,7 @@ class LeasesResult(Response):
 # --- members --------------------------------------------------------------------------------------
 
 
-class MemberInfo(Result, numbers={"zmq_urls": 1000}):
+class MemberInfo(Result, numbers={"zmq_urls": protos.Member.numbers["zmqURLs"]}):
     """A member. `name` is empty until it has started. `zmq_urls` are its native endpoints."""
 
     id: Unsigned
@@ -328,7 +329,13 @@ class DowngradeInfo(Result):
     target_version: str
 
 
-class StatusResult(Response, numbers={"oldest_revision": 1000, "oldest_time_ms": 1001}):
+class StatusResult(
+    Response,
+    numbers={
+        "oldest_revision": protos.StatusResponse.numbers["oldest_revision"],
+        "oldest_time_ms": protos.StatusResponse.numbers["oldest_time_ms"],
+    },
+):
     """The status of the member that responded. Sizes are in bytes.
 
     `oldest_revision` and the Unix time `oldest_time_ms` say where the history begins. They are 0

@@ -26,20 +26,12 @@ from typing import NamedTuple
 from kvnode._core.codec.messages import decode_fields
 from kvnode.base.errors import DecodeError
 from kvnode.base.limits import NAME_BYTES_MAX
+from kvnode.base.wire import protos
 from kvnode.base.wire.protobuf_wire import MessageType
 
 _TABLE = MessageType(members=1, removed=2, format=3, author=4)
 _MEMBER = MessageType(
-    id=1,
-    name=2,
-    peer_urls=3,
-    client_urls=4,
-    learner=5,
-    zmq_urls=1000,
-    promote=1001,
-    incarnation=1002,
-    format=1003,
-    version=1004,
+    **protos.Member.numbers, promote=1001, incarnation=1002, format=1003, version=1004
 )
 
 
@@ -108,12 +100,12 @@ def decode_author(data: bytes) -> bytes:
 
 def _encode_member(member: Member) -> bytes:
     return _MEMBER.encode(
-        id=member.id,
+        ID=member.id,
         name=member.name,
-        peer_urls=sorted(member.peer_urls),
-        client_urls=sorted(member.client_urls),
-        learner=member.learner,
-        zmq_urls=sorted(member.zmq_urls),
+        peerURLs=sorted(member.peer_urls),
+        clientURLs=sorted(member.client_urls),
+        isLearner=member.learner,
+        zmqURLs=sorted(member.zmq_urls),
         promote=member.promote,
         incarnation=member.incarnation,
         format=member.format,
@@ -125,12 +117,12 @@ def _decode_member(data: bytes) -> Member:
     fields = _MEMBER.read(decode_fields(data))
     try:
         member = Member(
-            id=fields.integer("id"),
+            id=fields.integer("ID"),
             name=fields.string("name").decode(),
-            peer_urls=tuple(url.decode() for url in fields.strings("peer_urls")),
-            client_urls=tuple(url.decode() for url in fields.strings("client_urls")),
-            learner=bool(fields.integer("learner")),
-            zmq_urls=tuple(url.decode() for url in fields.strings("zmq_urls")),
+            peer_urls=tuple(url.decode() for url in fields.strings("peerURLs")),
+            client_urls=tuple(url.decode() for url in fields.strings("clientURLs")),
+            learner=bool(fields.integer("isLearner")),
+            zmq_urls=tuple(url.decode() for url in fields.strings("zmqURLs")),
             promote=bool(fields.integer("promote")),
             incarnation=fields.integer("incarnation"),
             format=fields.integer("format"),

@@ -42,7 +42,24 @@ from kvnode._core.bytes.protobuf_fields cimport (
     read_int,
 )
 from kvnode._core.bytes.slices cimport bytes_of, slice_of
-from kvnode._core.codec.field_numbers cimport TAG_EVENT_KV, TAG_EVENT_TYPE, TAG_STAMP_TIME_MS
+from kvnode._core.codec.field_numbers cimport (
+    FIELD_EVENT_KV,
+    FIELD_EVENT_TYPE,
+    FIELD_KEY_VALUE_CREATE_REVISION,
+    FIELD_KEY_VALUE_KEY,
+    FIELD_KEY_VALUE_LEASE,
+    FIELD_KEY_VALUE_MOD_REVISION,
+    FIELD_KEY_VALUE_STAMP,
+    FIELD_KEY_VALUE_VALUE,
+    FIELD_KEY_VALUE_VERSION,
+    FIELD_STAMP_TIME_MS,
+    FIELD_WATCH_RESPONSE_EVENTS,
+    LONG_TAG_KEY_VALUE_STAMP,
+    TAG_EVENT_KV,
+    TAG_EVENT_TYPE,
+    TAG_STAMP_TIME_MS,
+    TAG_WATCH_RESPONSE_EVENTS,
+)
 
 from kvnode.base.errors import DecodeError, StoreReplacedError, UnavailableError
 from kvnode.base.limits import CLOCK_LEAP_MS, RESPONSE_BYTES_MAX
@@ -52,11 +69,11 @@ kv_crc_init()
 cdef int64_t leap_ms = CLOCK_LEAP_MS
 
 cdef enum:
+    # The other fields of a change file (backup/files/changes).
     FORMAT = 1
     LABEL = 2
     LEASES = 3
-    EVENTS = 11
-    STAMP = 1000
+
     FIELD_HEAD_BYTES_MAX = 11  # a tag of one byte, and a varint
     SPARE_BYTES = 16 << 20  # of a buffer that one large revision has grown
 
@@ -68,14 +85,14 @@ cdef struct Parts:
 cdef bint next_change(Fields *message, Change *out) except -1 nogil:
     cdef Fields event, kv
     memset(out, 0, sizeof(Change))
-    if next_repeated(message, EVENTS):
+    if next_repeated(message, FIELD_WATCH_RESPONSE_EVENTS):
         event = fields_of(message.data.p, message.data.n)
         while next_field(&event):
-            read_bool(&event, 1, &out.deleted)
-            read_bytes(&event, 2, &out.kv)
+            read_bool(&event, FIELD_EVENT_TYPE, &out.deleted)
+            read_bytes(&event, FIELD_EVENT_KV, &out.kv)
         kv = fields_of(out.kv.p, out.kv.n)
         while next_field(&kv):
-            read_int(&kv, 3, &out.revision)
+            read_int(&kv, FIELD_KEY_VALUE_MOD_REVISION, &out.revision)
         if out.revision > 0 and not event.reader.bad and not kv.reader.bad:
             return True
     elif not message.reader.bad:
@@ -90,15 +107,15 @@ cdef Parts parts_of(const Change *change) noexcept nogil:
     cdef Fields fields = fields_of(change.kv.p, change.kv.n)
     memset(&parts, 0, sizeof(Parts))
     while next_field(&fields):
-        read_bytes(&fields, 1, &parts.key)
-        read_int(&fields, 2, &parts.create_revision)
-        read_int(&fields, 4, &parts.version)
-        read_bytes(&fields, 5, &parts.value)
-        read_int(&fields, 6, &parts.lease)
-        read_bytes(&fields, STAMP, &stamp)
+        read_bytes(&fields, FIELD_KEY_VALUE_KEY, &parts.key)
+        read_int(&fields, FIELD_KEY_VALUE_CREATE_REVISION, &parts.create_revision)
+        read_int(&fields, FIELD_KEY_VALUE_VERSION, &parts.version)
+        read_bytes(&fields, FIELD_KEY_VALUE_VALUE, &parts.value)
+        read_int(&fields, FIELD_KEY_VALUE_LEASE, &parts.lease)
+        read_bytes(&fields, FIELD_KEY_VALUE_STAMP, &stamp)
     fields = fields_of(stamp.p, stamp.n)
     while next_field(&fields):
-        read_int(&fields, 1, &parts.time_ms)
+        read_int(&fields, FIELD_STAMP_TIME_MS, &parts.time_ms)
     return parts
 
 
@@ -107,7 +124,7 @@ cdef kv_slice without_stamp(kv_slice kv) noexcept nogil:
     cdef Fields fields = fields_of(kv.p, kv.n)
     cdef size_t at = 0
     while next_field(&fields):
-        if fields.tag == STAMP << 3 | WIRE_DELIMITED and fields.reader.p == fields.reader.end:
+        if fields.tag == LONG_TAG_KEY_VALUE_STAMP and fields.reader.p == fields.reader.end:
             return kv_slice(kv.p, at)
         at = fields.reader.p - kv.p
     return kv
@@ -132,7 +149,7 @@ cdef bint is_known(uint32_t tag) noexcept nogil:
         FORMAT << 3,
         LABEL << 3 | WIRE_DELIMITED,
         LEASES << 3 | WIRE_DELIMITED,
-        EVENTS << 3 | WIRE_DELIMITED,
+        TAG_WATCH_RESPONSE_EVENTS,
     )
 
 
@@ -300,11 +317,11 @@ cdef class ChangeBuffer:
         elif not self.stamped:
             kv_buf_clear(&self.kv)
             kv_put_bytes(&self.kv, kv.p, kv.n)
-            kv_put_varint(&self.kv, STAMP << 3 | WIRE_DELIMITED)
+            kv_put_varint(&self.kv, LONG_TAG_KEY_VALUE_STAMP)
             kv_put_u8(&self.kv, <uint8_t>int_field_size(self.time_ms))
             put_int_field(&self.kv, TAG_STAMP_TIME_MS, self.time_ms)
             kv = kv_slice(self.kv.p, self.kv.n)
-        kv_put_u8(&self.events, EVENTS << 3 | WIRE_DELIMITED)
+        kv_put_u8(&self.events, TAG_WATCH_RESPONSE_EVENTS)
         kv_put_varint(&self.events, int_field_size(change.deleted) + bytes_field_size(kv.n))
         put_int_field(&self.events, TAG_EVENT_TYPE, change.deleted)
         put_message_field(&self.events, TAG_EVENT_KV, kv.p, kv.n)

@@ -10,14 +10,25 @@ Encoders append to a kv_buf, whose owner checks `err` once at the end.
 from libc.stdint cimport int32_t, int64_t, uint8_t, uint32_t, uint64_t
 
 from kvnode._core.bytes.buf cimport kv_arena, kv_buf, kv_slice
+from kvnode._core.codec.field_numbers cimport (
+    FIELD_COMPARE_CREATE_REVISION,
+    FIELD_COMPARE_LEASE,
+    FIELD_COMPARE_MOD_REVISION,
+    FIELD_COMPARE_VALUE,
+    FIELD_COMPARE_VERSION,
+    FIELD_REQUEST_OP_REQUEST_DELETE_RANGE,
+    FIELD_REQUEST_OP_REQUEST_PUT,
+    FIELD_REQUEST_OP_REQUEST_RANGE,
+    FIELD_REQUEST_OP_REQUEST_TXN,
+)
 
 cdef enum:
     # RequestOp's oneof: field number of the set member, the same numbers as in ResponseOp
     OP_NONE = 0
-    OP_RANGE = 1
-    OP_PUT = 2
-    OP_DELETE_RANGE = 3
-    OP_TXN = 4
+    OP_RANGE = FIELD_REQUEST_OP_REQUEST_RANGE
+    OP_PUT = FIELD_REQUEST_OP_REQUEST_PUT
+    OP_DELETE_RANGE = FIELD_REQUEST_OP_REQUEST_DELETE_RANGE
+    OP_TXN = FIELD_REQUEST_OP_REQUEST_TXN
 
     SORT_NONE = 0
     SORT_ASCEND = 1
@@ -42,11 +53,11 @@ cdef enum:
 
     # Compare's oneof target_union: field number of the set member, 0 = none set
     UNION_NONE = 0
-    UNION_VERSION = 4
-    UNION_CREATE = 5
-    UNION_MOD = 6
-    UNION_VALUE = 7
-    UNION_LEASE = 8
+    UNION_VERSION = FIELD_COMPARE_VERSION
+    UNION_CREATE = FIELD_COMPARE_CREATE_REVISION
+    UNION_MOD = FIELD_COMPARE_MOD_REVISION
+    UNION_VALUE = FIELD_COMPARE_VALUE
+    UNION_LEASE = FIELD_COMPARE_LEASE
 
 # --- decoded requests ---------------------------------------------------------------------------
 
@@ -192,8 +203,7 @@ cdef void batch_finish(
     kv_buf *buf, int64_t first_revision, int64_t last_revision, uint64_t applied
 ) noexcept nogil
 
-# kvnodepb.SessionOpen {uint64 session=1; bool gateway=2; string client_name=3} and SessionClose
-# {uint64 session=1}
+# kvnodepb.SessionOpen, or SessionClose, which has only the session
 cdef struct SessionReq:
     uint64_t session
     bint gateway
@@ -208,5 +218,5 @@ cdef struct AlarmReq:
     int32_t alarm  # 0 NONE, 1 NOSPACE, 2 CORRUPT
 
 cdef int decode_alarm(const uint8_t *p, size_t n, AlarmReq *out) noexcept nogil
-# AlarmResponse {header=1; repeated AlarmMember alarms=2}
+# Appends one alarm to an AlarmResponse.
 cdef void alarm_add(kv_buf *buf, uint64_t member_id, int32_t alarm) noexcept nogil

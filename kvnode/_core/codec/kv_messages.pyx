@@ -61,35 +61,7 @@ from kvnode._core.bytes.protobuf_fields cimport (
     write_bytes_field,
     write_int_field,
 )
-from kvnode._core.codec.field_numbers cimport (
-    FIELD_PUT_BATCH_PUTS,
-    FIELD_TXN_COMPARE,
-    FIELD_TXN_FAILURE,
-    FIELD_TXN_SUCCESS,
-    TAG_ALARM_RESPONSE_ALARMS,
-    TAG_BATCH_RESPONSE_APPLIED,
-    TAG_BATCH_RESPONSE_FIRST_REVISION,
-    TAG_BATCH_RESPONSE_LAST_REVISION,
-    TAG_BATCH_RESPONSE_REFUSED,
-    TAG_DELETE_RANGE_RESPONSE_DELETED,
-    TAG_DELETE_RANGE_RESPONSE_PREV_KVS,
-    TAG_KEY_VALUE_CREATE_REVISION,
-    TAG_KEY_VALUE_KEY,
-    TAG_KEY_VALUE_LEASE,
-    TAG_KEY_VALUE_MOD_REVISION,
-    TAG_KEY_VALUE_VALUE,
-    TAG_KEY_VALUE_VERSION,
-    TAG_PUT_RESPONSE_PREV_KV,
-    TAG_RANGE_RESPONSE_COUNT,
-    TAG_RANGE_RESPONSE_HEADER,
-    TAG_RANGE_RESPONSE_KVS,
-    TAG_RANGE_RESPONSE_MORE,
-    TAG_RESPONSE_HEADER_CLUSTER_ID,
-    TAG_RESPONSE_HEADER_MEMBER_ID,
-    TAG_RESPONSE_HEADER_RAFT_TERM,
-    TAG_RESPONSE_HEADER_REVISION,
-    TAG_TXN_RESPONSE_SUCCEEDED,
-)
+from kvnode._core.codec.field_numbers cimport *
 from kvnode._core.shared.codes cimport (
     CODE_MALFORMED,
     CODE_NESTED_TOO_DEEP,
@@ -98,9 +70,6 @@ from kvnode._core.shared.codes cimport (
 )
 
 from kvnode.base.limits import TXN_DEPTH_MAX
-
-cdef enum:
-    FIELD_REVISION_AT_TIME = 1000  # kvnode's addition to RangeResponse
 
 cdef int txn_depth_max = TXN_DEPTH_MAX
 # The size of an operation's struct, indexed by OP_*.
@@ -113,12 +82,12 @@ cdef int decode_put(const uint8_t *p, size_t n, PutReq *out) noexcept nogil:
     cdef Fields fields = fields_of(p, n)
     memset(out, 0, sizeof(PutReq))
     while next_field(&fields):
-        read_bytes(&fields, 1, &out.key)
-        read_bytes(&fields, 2, &out.value)
-        read_int(&fields, 3, &out.lease)
-        read_bool(&fields, 4, &out.prev_kv)
-        read_bool(&fields, 5, &out.ignore_value)
-        read_bool(&fields, 6, &out.ignore_lease)
+        read_bytes(&fields, FIELD_PUT_KEY, &out.key)
+        read_bytes(&fields, FIELD_PUT_VALUE, &out.value)
+        read_int(&fields, FIELD_PUT_LEASE, &out.lease)
+        read_bool(&fields, FIELD_PUT_PREV_KV, &out.prev_kv)
+        read_bool(&fields, FIELD_PUT_IGNORE_VALUE, &out.ignore_value)
+        read_bool(&fields, FIELD_PUT_IGNORE_LEASE, &out.ignore_lease)
     return decode_status(&fields)
 
 
@@ -126,21 +95,21 @@ cdef int decode_range(const uint8_t *p, size_t n, RangeReq *out) noexcept nogil:
     cdef Fields fields = fields_of(p, n)
     memset(out, 0, sizeof(RangeReq))
     while next_field(&fields):
-        read_bytes(&fields, 1, &out.key)
-        read_bytes(&fields, 2, &out.range_end)
-        read_int(&fields, 3, &out.limit)
-        read_int(&fields, 4, &out.revision)
-        read_enum(&fields, 5, &out.sort_order)
-        read_enum(&fields, 6, &out.sort_target)
-        read_bool(&fields, 7, &out.serializable)
-        read_bool(&fields, 8, &out.keys_only)
-        read_bool(&fields, 9, &out.count_only)
-        read_int(&fields, 10, &out.min_mod_revision)
-        read_int(&fields, 11, &out.max_mod_revision)
-        read_int(&fields, 12, &out.min_create_revision)
-        read_int(&fields, 13, &out.max_create_revision)
-        read_bool(&fields, 1000, &out.stamps)
-        read_int(&fields, 1001, &out.time_ms)
+        read_bytes(&fields, FIELD_RANGE_KEY, &out.key)
+        read_bytes(&fields, FIELD_RANGE_RANGE_END, &out.range_end)
+        read_int(&fields, FIELD_RANGE_LIMIT, &out.limit)
+        read_int(&fields, FIELD_RANGE_REVISION, &out.revision)
+        read_enum(&fields, FIELD_RANGE_SORT_ORDER, &out.sort_order)
+        read_enum(&fields, FIELD_RANGE_SORT_TARGET, &out.sort_target)
+        read_bool(&fields, FIELD_RANGE_SERIALIZABLE, &out.serializable)
+        read_bool(&fields, FIELD_RANGE_KEYS_ONLY, &out.keys_only)
+        read_bool(&fields, FIELD_RANGE_COUNT_ONLY, &out.count_only)
+        read_int(&fields, FIELD_RANGE_MIN_MOD_REVISION, &out.min_mod_revision)
+        read_int(&fields, FIELD_RANGE_MAX_MOD_REVISION, &out.max_mod_revision)
+        read_int(&fields, FIELD_RANGE_MIN_CREATE_REVISION, &out.min_create_revision)
+        read_int(&fields, FIELD_RANGE_MAX_CREATE_REVISION, &out.max_create_revision)
+        read_bool(&fields, FIELD_RANGE_STAMPS, &out.stamps)
+        read_int(&fields, FIELD_RANGE_TIME_MS, &out.time_ms)
     return decode_status(&fields)
 
 
@@ -148,9 +117,9 @@ cdef int decode_delete_range(const uint8_t *p, size_t n, DeleteReq *out) noexcep
     cdef Fields fields = fields_of(p, n)
     memset(out, 0, sizeof(DeleteReq))
     while next_field(&fields):
-        read_bytes(&fields, 1, &out.key)
-        read_bytes(&fields, 2, &out.range_end)
-        read_bool(&fields, 3, &out.prev_kv)
+        read_bytes(&fields, FIELD_DELETE_RANGE_KEY, &out.key)
+        read_bytes(&fields, FIELD_DELETE_RANGE_RANGE_END, &out.range_end)
+        read_bool(&fields, FIELD_DELETE_RANGE_PREV_KV, &out.prev_kv)
     return decode_status(&fields)
 
 
@@ -158,8 +127,8 @@ cdef int decode_compact(const uint8_t *p, size_t n, CompactReq *out) noexcept no
     cdef Fields fields = fields_of(p, n)
     memset(out, 0, sizeof(CompactReq))
     while next_field(&fields):
-        read_int(&fields, 1, &out.revision)
-        read_bool(&fields, 2, &out.physical)
+        read_int(&fields, FIELD_COMPACTION_REVISION, &out.revision)
+        read_bool(&fields, FIELD_COMPACTION_PHYSICAL, &out.physical)
     return decode_status(&fields)
 
 
@@ -167,12 +136,12 @@ cdef int decode_kv(const uint8_t *p, size_t n, KeyValue *out) noexcept nogil:
     cdef Fields fields = fields_of(p, n)
     memset(out, 0, sizeof(KeyValue))
     while next_field(&fields):
-        read_bytes(&fields, 1, &out.key)
-        read_int(&fields, 2, &out.create_revision)
-        read_int(&fields, 3, &out.mod_revision)
-        read_int(&fields, 4, &out.version)
-        read_bytes(&fields, 5, &out.value)
-        read_int(&fields, 6, &out.lease)
+        read_bytes(&fields, FIELD_KEY_VALUE_KEY, &out.key)
+        read_int(&fields, FIELD_KEY_VALUE_CREATE_REVISION, &out.create_revision)
+        read_int(&fields, FIELD_KEY_VALUE_MOD_REVISION, &out.mod_revision)
+        read_int(&fields, FIELD_KEY_VALUE_VERSION, &out.version)
+        read_bytes(&fields, FIELD_KEY_VALUE_VALUE, &out.value)
+        read_int(&fields, FIELD_KEY_VALUE_LEASE, &out.lease)
     return decode_status(&fields)
 
 
@@ -180,9 +149,9 @@ cdef int decode_session(const uint8_t *p, size_t n, SessionReq *out) noexcept no
     cdef Fields fields = fields_of(p, n)
     memset(out, 0, sizeof(SessionReq))
     while next_field(&fields):
-        read_int(&fields, 1, <int64_t *>&out.session)
-        read_bool(&fields, 2, &out.gateway)
-        read_bytes(&fields, 3, &out.client_name)
+        read_int(&fields, FIELD_SESSION_OPEN_SESSION, <int64_t *>&out.session)
+        read_bool(&fields, FIELD_SESSION_OPEN_GATEWAY, &out.gateway)
+        read_bytes(&fields, FIELD_SESSION_OPEN_CLIENT_NAME, &out.client_name)
     return decode_status(&fields)
 
 
@@ -190,9 +159,9 @@ cdef int decode_alarm(const uint8_t *p, size_t n, AlarmReq *out) noexcept nogil:
     cdef Fields fields = fields_of(p, n)
     memset(out, 0, sizeof(AlarmReq))
     while next_field(&fields):
-        read_enum(&fields, 1, &out.action)
-        read_int(&fields, 2, <int64_t *>&out.member_id)
-        read_enum(&fields, 3, &out.alarm)
+        read_enum(&fields, FIELD_ALARM_ACTION, &out.action)
+        read_int(&fields, FIELD_ALARM_MEMBER_ID, <int64_t *>&out.member_id)
+        read_enum(&fields, FIELD_ALARM_ALARM, &out.alarm)
     return decode_status(&fields)
 
 
@@ -202,10 +171,10 @@ cdef int decode_compare(kv_slice body, Compare *out) noexcept nogil:
     cdef Fields fields = fields_of(body.p, body.n)
     memset(out, 0, sizeof(Compare))
     while next_field(&fields):
-        read_enum(&fields, 1, &out.result)
-        read_enum(&fields, 2, &out.target)
-        read_bytes(&fields, 3, &out.key)
-        read_bytes(&fields, 64, &out.range_end)
+        read_enum(&fields, FIELD_COMPARE_RESULT, &out.result)
+        read_enum(&fields, FIELD_COMPARE_TARGET, &out.target)
+        read_bytes(&fields, FIELD_COMPARE_KEY, &out.key)
+        read_bytes(&fields, FIELD_COMPARE_RANGE_END, &out.range_end)
         if delimited_number(&fields) == UNION_VALUE:
             out.value = fields.data
             out.union_case = UNION_VALUE
@@ -448,16 +417,15 @@ cdef void range_finish(
     put_int_field(buf, TAG_RANGE_RESPONSE_MORE, 1 if more else 0)
     put_int_field(buf, TAG_RANGE_RESPONSE_COUNT, <uint64_t>count)
     if request.time_ms:
-        kv_put_varint(buf, FIELD_REVISION_AT_TIME << 3)
+        kv_put_varint(buf, LONG_TAG_RANGE_RESPONSE_REVISION)
         kv_put_varint(buf, request.revision)
 
 
 cdef size_t range_finish_size(const RangeReq *request, bint more, int64_t count) noexcept nogil:
-    return (
-        int_field_size(more)
-        + int_field_size(count)
-        + (2 + kv_varint_size(request.revision) if request.time_ms else 0)
-    )
+    cdef size_t size = int_field_size(more) + int_field_size(count)
+    if request.time_ms:
+        size += kv_varint_size(LONG_TAG_RANGE_RESPONSE_REVISION) + kv_varint_size(request.revision)
+    return size
 
 
 cdef void txn_begin(kv_buf *buf, const RespHeader *header, bint succeeded) noexcept nogil:
@@ -471,7 +439,8 @@ cdef size_t op_open(kv_buf *buf, int kind) noexcept nogil:
     For OP_NONE, the first two bytes are already a complete, empty ResponseOp.
     """
     cdef size_t open_at = buf.n + 2
-    kv_put_bytes(buf, b"\x1a\0\0\0", 2 if kind == OP_NONE else 4)
+    cdef uint8_t[4] head = [TAG_TXN_RESPONSE_RESPONSES, 0, 0, 0]
+    kv_put_bytes(buf, head, 2 if kind == OP_NONE else 4)
     return open_at
 
 

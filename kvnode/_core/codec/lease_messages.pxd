@@ -7,7 +7,7 @@ from libc.stdint cimport int64_t, uint8_t
 
 from kvnode._core.bytes.buf cimport kv_buf, kv_rd, kv_slice
 
-# LeaseGrantRequest {TTL=1, ID=2}, LeaseRevokeRequest, KeepAlive and TimeToLive {ID=1, keys=2}
+# A LeaseGrantRequest, LeaseRevokeRequest, LeaseKeepAliveRequest or LeaseTimeToLiveRequest
 cdef struct LeaseReq:
     int64_t id
     int64_t ttl

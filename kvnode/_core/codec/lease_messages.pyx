@@ -28,6 +28,12 @@ from kvnode._core.bytes.protobuf_fields cimport (
 )
 from kvnode._core.codec.field_numbers cimport (
     FIELD_LEASE_CHECKPOINT_CHECKPOINTS,
+    FIELD_LEASE_CHECKPOINT_ID,
+    FIELD_LEASE_CHECKPOINT_REMAINING_TTL,
+    FIELD_LEASE_GRANT_ID,
+    FIELD_LEASE_GRANT_TTL,
+    FIELD_LEASE_TIME_TO_LIVE_ID,
+    FIELD_LEASE_TIME_TO_LIVE_KEYS,
     TAG_LEASE_GRANT_ID,
     TAG_LEASE_GRANT_RESPONSE_ID,
     TAG_LEASE_GRANT_RESPONSE_TTL,
@@ -46,27 +52,30 @@ from kvnode._core.shared.codes cimport (
 )
 
 
-cdef int decode_int_pair(kv_slice body, int64_t *x, int64_t *y) noexcept nogil:
-    """Decodes a message whose fields 1 and 2 are integers."""
+cdef int decode_checkpoint(kv_slice body, LeaseCheckpoint *out) noexcept nogil:
     cdef Fields fields = fields_of(body.p, body.n)
-    x[0] = y[0] = 0
+    out[0] = LeaseCheckpoint(id=0, remaining=0)
     while next_field(&fields):
-        read_int(&fields, 1, x)
-        read_int(&fields, 2, y)
+        read_int(&fields, FIELD_LEASE_CHECKPOINT_ID, &out.id)
+        read_int(&fields, FIELD_LEASE_CHECKPOINT_REMAINING_TTL, &out.remaining)
     return decode_status(&fields)
 
 
 cdef int decode_lease_grant(const uint8_t *p, size_t n, LeaseReq *out) noexcept nogil:
-    out.keys = False
-    return decode_int_pair(kv_slice(p, n), &out.ttl, &out.id)
+    cdef Fields fields = fields_of(p, n)
+    out[0] = LeaseReq(id=0, ttl=0, keys=False)
+    while next_field(&fields):
+        read_int(&fields, FIELD_LEASE_GRANT_TTL, &out.ttl)
+        read_int(&fields, FIELD_LEASE_GRANT_ID, &out.id)
+    return decode_status(&fields)
 
 
 cdef int decode_lease(const uint8_t *p, size_t n, LeaseReq *out) noexcept nogil:
     cdef Fields fields = fields_of(p, n)
     out[0] = LeaseReq(id=0, ttl=0, keys=False)
     while next_field(&fields):
-        read_int(&fields, 1, &out.id)
-        read_bool(&fields, 2, &out.keys)
+        read_int(&fields, FIELD_LEASE_TIME_TO_LIVE_ID, &out.id)
+        read_bool(&fields, FIELD_LEASE_TIME_TO_LIVE_KEYS, &out.keys)
     return decode_status(&fields)
 
 
@@ -75,7 +84,7 @@ cdef int next_checkpoint(kv_rd *reader, LeaseCheckpoint *out) noexcept nogil:
     if not next_repeated(&fields, FIELD_LEASE_CHECKPOINT_CHECKPOINTS):
         return -1 if fields.reader.bad else 0
     reader[0] = fields.reader
-    return -1 if decode_int_pair(fields.data, &out.id, &out.remaining) else 1
+    return -1 if decode_checkpoint(fields.data, out) else 1
 
 
 cdef int check_lease_request(int kind, const uint8_t *p, size_t n) noexcept nogil:

@@ -6,7 +6,14 @@ deterministic serialization of the same message. See kv_messages.pyx for the wir
 
 from libc.stdint cimport int64_t, uint8_t, uint64_t
 
-from kvnode._core.bytes.buf cimport kv_buf, kv_buf_free, kv_put_u8, kv_put_varint, kv_slice
+from kvnode._core.bytes.buf cimport (
+    kv_buf,
+    kv_buf_free,
+    kv_put_bytes,
+    kv_put_u8,
+    kv_put_varint,
+    kv_slice,
+)
 from kvnode._core.bytes.protobuf_fields cimport (
     WIRE_DELIMITED,
     WIRE_VARINT,
@@ -21,6 +28,7 @@ from kvnode._core.bytes.protobuf_fields cimport (
 )
 from kvnode._core.bytes.slices cimport bytes_of, empty_buf, slice_of, take_bytes
 from kvnode._core.codec.field_numbers cimport (
+    LONG_TAG_COMPARE_RANGE_END,
     TAG_COMPARE_KEY,
     TAG_COMPARE_RESULT,
     TAG_COMPARE_TARGET,
@@ -170,8 +178,9 @@ def encode_compare(
         kv_put_u8(&buf, (UNION_VERSION + target) << 3)
         kv_put_varint(&buf, <int64_t>operand)
     if range_end:
-        kv_put_u8(&buf, 0x82)  # field 64 has the two-byte tag 82 04
-        put_bytes_field(&buf, 0x04, slice_of(range_end))
+        kv_put_varint(&buf, LONG_TAG_COMPARE_RANGE_END)
+        kv_put_varint(&buf, len(range_end))
+        kv_put_bytes(&buf, <const uint8_t *>range_end, len(range_end))
     return take_bytes(&buf)
 
 

@@ -27,20 +27,24 @@ from kvnode._core.bytes.protobuf_fields cimport (
     read_int,
     skip_field,
 )
-from kvnode._core.codec.field_numbers cimport FIELD_KEY_PATTERN_PARTS
+from kvnode._core.codec.field_numbers cimport (
+    FIELD_GUARD_ALLOW_NEW,
+    FIELD_GUARD_COUNT,
+    FIELD_GUARD_KEY,
+    FIELD_GUARD_RANGE_END,
+    FIELD_KEY_PATTERN_PARTS,
+    FIELD_PUBLISH_DELETES,
+    FIELD_PUBLISH_EXCLUDED,
+    FIELD_PUBLISH_GUARDS,
+    FIELD_PUBLISH_MESSAGE,
+    FIELD_PUBLISH_PUTS,
+    FIELD_PUBLISH_REVISION,
+)
 from kvnode._core.codec.kv_messages cimport decode_put
 from kvnode._core.codec.stamp_messages cimport check_message
 from kvnode._core.shared.codes cimport CODE_OK, CODE_TOO_MANY_OPS, CODE_TOO_MUCH_WORK
 
 from kvnode.base.limits import PUBLISH_FIELDS_MAX
-
-cdef enum:
-    FIELD_PUTS = 1
-    FIELD_DELETES = 2
-    FIELD_REVISION = 3
-    FIELD_GUARDS = 4
-    FIELD_EXCLUDED = 5
-    FIELD_MESSAGE = 6
 
 
 cdef size_t fields_max = PUBLISH_FIELDS_MAX
@@ -57,7 +61,7 @@ cdef size_t count_fields(kv_slice body, size_t count, bint is_item) noexcept nog
         if (
             not is_item
             and tag & 7 == WIRE_DELIMITED
-            and tag >> 3 in (FIELD_PUTS, FIELD_GUARDS, FIELD_EXCLUDED)
+            and tag >> 3 in (FIELD_PUBLISH_PUTS, FIELD_PUBLISH_GUARDS, FIELD_PUBLISH_EXCLUDED)
         ):
             next_slice(&reader, &item)
             count = count_fields(item, count, is_item=True)
@@ -70,10 +74,10 @@ cdef int decode_guard(kv_slice body, Guard *out) noexcept nogil:
     cdef Fields fields = fields_of(body.p, body.n)
     memset(out, 0, sizeof(Guard))
     while next_field(&fields):
-        read_bytes(&fields, 1, &out.key)
-        read_bytes(&fields, 2, &out.range_end)
-        read_int(&fields, 3, &out.count)
-        read_bool(&fields, 4, &out.allow_new)
+        read_bytes(&fields, FIELD_GUARD_KEY, &out.key)
+        read_bytes(&fields, FIELD_GUARD_RANGE_END, &out.range_end)
+        read_int(&fields, FIELD_GUARD_COUNT, &out.count)
+        read_bool(&fields, FIELD_GUARD_ALLOW_NEW, &out.allow_new)
     return decode_status(&fields)
 
 
@@ -104,21 +108,21 @@ cdef int decode_publication(kv_slice body, Publication *out) noexcept nogil:
     if body.n > fields_max and count_fields(body, 0, is_item=False) > fields_max:
         return CODE_TOO_MUCH_WORK
     while code == CODE_OK and next_field(&fields):
-        if delimited_number(&fields) == FIELD_PUTS:
+        if delimited_number(&fields) == FIELD_PUBLISH_PUTS:
             out.puts.count += 1
             code = decode_put(fields.data.p, fields.data.n, &put)
-        elif delimited_number(&fields) == FIELD_DELETES:
+        elif delimited_number(&fields) == FIELD_PUBLISH_DELETES:
             out.deletes.count += 1
-        elif delimited_number(&fields) == FIELD_GUARDS:
+        elif delimited_number(&fields) == FIELD_PUBLISH_GUARDS:
             out.guards.count += 1
             code = decode_guard(fields.data, &guard)
-        elif delimited_number(&fields) == FIELD_EXCLUDED:
+        elif delimited_number(&fields) == FIELD_PUBLISH_EXCLUDED:
             code = add_pattern(fields.data, out)
-        elif delimited_number(&fields) == FIELD_MESSAGE:
+        elif delimited_number(&fields) == FIELD_PUBLISH_MESSAGE:
             out.message = fields.data
             code = check_message(fields.data)
         else:
-            read_int(&fields, FIELD_REVISION, &out.revision)
+            read_int(&fields, FIELD_PUBLISH_REVISION, &out.revision)
     return code or decode_status(&fields)
 
 
@@ -135,13 +139,13 @@ cdef bint next_item(Items *items, uint32_t field, kv_slice *item) noexcept nogil
 
 cdef bint next_put(Items *puts, PutReq *out) noexcept nogil:
     cdef kv_slice item
-    return next_item(puts, FIELD_PUTS, &item) and decode_put(item.p, item.n, out) == CODE_OK
+    return next_item(puts, FIELD_PUBLISH_PUTS, &item) and decode_put(item.p, item.n, out) == CODE_OK
 
 
 cdef bint next_delete(Items *deletes, kv_slice *key) noexcept nogil:
-    return next_item(deletes, FIELD_DELETES, key)
+    return next_item(deletes, FIELD_PUBLISH_DELETES, key)
 
 
 cdef bint next_guard(Items *guards, Guard *out) noexcept nogil:
     cdef kv_slice item
-    return next_item(guards, FIELD_GUARDS, &item) and decode_guard(item, out) == CODE_OK
+    return next_item(guards, FIELD_PUBLISH_GUARDS, &item) and decode_guard(item, out) == CODE_OK

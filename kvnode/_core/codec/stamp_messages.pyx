@@ -2,8 +2,6 @@
 
 Callers: publication.pyx, mvcc/stamps and its readers, and etcd_files.
 
-    Stamp   time_ms=1 author=2 kind=3 message=4
-
     c23e 08  0805 1202616c 1801       the field KeyValue.stamp: at 5 ms, by the user "al"
 
 Invariant: the texts of a stored stamp are UTF-8. Otherwise protobuf libraries would refuse every
@@ -15,7 +13,6 @@ from libc.string cimport memset
 
 from kvnode._core.bytes.buf cimport kv_put_varint
 from kvnode._core.bytes.protobuf_fields cimport (
-    WIRE_DELIMITED,
     Fields,
     bytes_field_size,
     decode_status,
@@ -29,6 +26,12 @@ from kvnode._core.bytes.protobuf_fields cimport (
     read_int,
 )
 from kvnode._core.codec.field_numbers cimport (
+    FIELD_KEY_VALUE_STAMP,
+    FIELD_STAMP_AUTHOR,
+    FIELD_STAMP_KIND,
+    FIELD_STAMP_MESSAGE,
+    FIELD_STAMP_TIME_MS,
+    LONG_TAG_KEY_VALUE_STAMP,
     TAG_STAMP_AUTHOR,
     TAG_STAMP_KIND,
     TAG_STAMP_MESSAGE,
@@ -37,9 +40,6 @@ from kvnode._core.codec.field_numbers cimport (
 from kvnode._core.shared.codes cimport CODE_MALFORMED, CODE_MESSAGE_TOO_LONG, CODE_OK
 
 from kvnode.base.limits import MESSAGE_BYTES_MAX, NAME_BYTES_MAX
-
-cdef enum:
-    FIELD_STAMP = 1000
 
 assert NAME_BYTES_MAX == AUTHOR_NAME_BYTES_MAX
 cdef size_t message_bytes_max = MESSAGE_BYTES_MAX
@@ -94,7 +94,7 @@ cdef kv_slice stamp_of_kv(kv_slice kv) noexcept nogil:
     cdef Fields fields = fields_of(kv.p, kv.n)
     cdef kv_slice stamp = kv_slice(NULL, 0)
     while next_field(&fields):
-        read_bytes(&fields, FIELD_STAMP, &stamp)
+        read_bytes(&fields, FIELD_KEY_VALUE_STAMP, &stamp)
     return stamp
 
 
@@ -102,10 +102,10 @@ cdef int decode_stamp(kv_slice body, StampMessage *out) noexcept nogil:
     cdef Fields fields = fields_of(body.p, body.n)
     memset(out, 0, sizeof(StampMessage))
     while next_field(&fields):
-        read_int(&fields, 1, &out.time_ms)
-        read_bytes(&fields, 2, &out.author)
-        read_enum(&fields, 3, &out.kind)
-        read_bytes(&fields, 4, &out.message)
+        read_int(&fields, FIELD_STAMP_TIME_MS, &out.time_ms)
+        read_bytes(&fields, FIELD_STAMP_AUTHOR, &out.author)
+        read_enum(&fields, FIELD_STAMP_KIND, &out.kind)
+        read_bytes(&fields, FIELD_STAMP_MESSAGE, &out.message)
     if out.time_ms < 0 or not is_author(out.kind, out.author):
         return CODE_MALFORMED
     return decode_status(&fields) or check_message(out.message)
@@ -126,6 +126,6 @@ cdef void put_stamp_field(kv_buf *buf, const StampMessage *stamp) noexcept nogil
         + bytes_field_size(stamp.message.n)
     )
     if n:
-        kv_put_varint(buf, FIELD_STAMP << 3 | WIRE_DELIMITED)
+        kv_put_varint(buf, LONG_TAG_KEY_VALUE_STAMP)
         kv_put_varint(buf, n)
         put_stamp(buf, stamp)

@@ -3,14 +3,19 @@
 from libc.stdint cimport int64_t, uint8_t, uint32_t, uint64_t
 
 from kvnode._core.bytes.buf cimport kv_buf, kv_slice
+from kvnode._core.codec.field_numbers cimport (
+    FIELD_WATCH_CANCEL_REQUEST,
+    FIELD_WATCH_CREATE_REQUEST,
+    FIELD_WATCH_PROGRESS_REQUEST,
+)
 from kvnode._core.codec.kv_messages cimport RespHeader
 
 cdef enum:
     # WatchRequest's oneof: field number of the set member
     WATCH_NONE = 0
-    WATCH_CREATE = 1
-    WATCH_CANCEL = 2
-    WATCH_PROGRESS = 3
+    WATCH_CREATE = FIELD_WATCH_CREATE_REQUEST
+    WATCH_CANCEL = FIELD_WATCH_CANCEL_REQUEST
+    WATCH_PROGRESS = FIELD_WATCH_PROGRESS_REQUEST
 
     FILTER_NOPUT = 1  # bits of WatchReq.filters; unknown filters are ignored
     FILTER_NODELETE = 2

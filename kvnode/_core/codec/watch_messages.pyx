@@ -2,14 +2,6 @@
 
 Called by watch_calls (requests, control responses) and watch_hub (events).
 
-    WatchRequest   oneof { create_request=1  cancel_request=2  progress_request=3 }
-    create         key=1 range_end=2 start_revision=3 progress_notify=4 filters=5 prev_kv=6
-                   watch_id=7 fragment=8 stamps=1000
-    cancel         watch_id=1
-    WatchResponse  header=1 watch_id=2 created=3 canceled=4 compact_revision=5 cancel_reason=6
-                   fragment=7 events=11
-    Event          type=1 (0 put, 1 delete) kv=2 prev_kv=3
-
     0a 05  0a 01 61  18 02        WatchRequest{create_request{key: "a", start_revision: 2}}
 
 1. Decoding follows rules 1 to 4 in kv_messages.pyx. Filters may be packed or unpacked.
@@ -33,10 +25,20 @@ from kvnode._core.bytes.protobuf_fields cimport (
     read_int,
 )
 from kvnode._core.codec.field_numbers cimport (
+    FIELD_WATCH_CANCEL_WATCH_ID,
     FIELD_WATCH_CREATE_FILTERS,
+    FIELD_WATCH_CREATE_FRAGMENT,
+    FIELD_WATCH_CREATE_KEY,
+    FIELD_WATCH_CREATE_PREV_KV,
+    FIELD_WATCH_CREATE_PROGRESS_NOTIFY,
+    FIELD_WATCH_CREATE_RANGE_END,
+    FIELD_WATCH_CREATE_STAMPS,
+    FIELD_WATCH_CREATE_START_REVISION,
+    FIELD_WATCH_CREATE_WATCH_ID,
     TAG_EVENT_KV,
     TAG_EVENT_PREV_KV,
     TAG_EVENT_TYPE,
+    TAG_WATCH_CREATE_FILTERS,
     TAG_WATCH_RESPONSE_CANCELED,
     TAG_WATCH_RESPONSE_CANCEL_REASON,
     TAG_WATCH_RESPONSE_COMPACT_REVISION,
@@ -59,15 +61,15 @@ cdef inline void add_filter(WatchReq *out, uint64_t number) noexcept nogil:
 
 cdef void read_create_field(Fields *fields, WatchReq *out) noexcept nogil:
     cdef kv_rd packed
-    read_bytes(fields, 1, &out.key)
-    read_bytes(fields, 2, &out.range_end)
-    read_int(fields, 3, &out.start_revision)
-    read_bool(fields, 4, &out.progress_notify)
-    read_bool(fields, 6, &out.prev_kv)
-    read_int(fields, 7, &out.watch_id)
-    read_bool(fields, 8, &out.fragment)
-    read_bool(fields, 1000, &out.stamps)
-    if fields.tag == FIELD_WATCH_CREATE_FILTERS << 3:
+    read_bytes(fields, FIELD_WATCH_CREATE_KEY, &out.key)
+    read_bytes(fields, FIELD_WATCH_CREATE_RANGE_END, &out.range_end)
+    read_int(fields, FIELD_WATCH_CREATE_START_REVISION, &out.start_revision)
+    read_bool(fields, FIELD_WATCH_CREATE_PROGRESS_NOTIFY, &out.progress_notify)
+    read_bool(fields, FIELD_WATCH_CREATE_PREV_KV, &out.prev_kv)
+    read_int(fields, FIELD_WATCH_CREATE_WATCH_ID, &out.watch_id)
+    read_bool(fields, FIELD_WATCH_CREATE_FRAGMENT, &out.fragment)
+    read_bool(fields, FIELD_WATCH_CREATE_STAMPS, &out.stamps)
+    if fields.tag == TAG_WATCH_CREATE_FILTERS:
         add_filter(out, fields.value)
     elif delimited_number(fields) == FIELD_WATCH_CREATE_FILTERS:
         packed = kv_rd(fields.data.p, fields.data.p + fields.data.n, 0)
@@ -92,7 +94,7 @@ cdef int decode_watch(const uint8_t *p, size_t n, WatchReq *out) noexcept nogil:
             if kind == WATCH_CREATE:
                 read_create_field(&member, out)
             elif kind == WATCH_CANCEL:
-                read_int(&member, 1, &out.watch_id)
+                read_int(&member, FIELD_WATCH_CANCEL_WATCH_ID, &out.watch_id)
         if decode_status(&member) != CODE_OK:
             return CODE_MALFORMED
     return decode_status(&fields)

@@ -21,7 +21,6 @@ from kvnode._core.bytes.buf cimport (
     kv_slice,
 )
 from kvnode._core.bytes.protobuf_fields cimport (
-    WIRE_DELIMITED,
     Fields,
     bytes_field_size,
     fields_of,
@@ -31,7 +30,12 @@ from kvnode._core.bytes.protobuf_fields cimport (
 )
 from kvnode._core.bytes.slices cimport bytes_of, slice_of
 from kvnode._core.codec.changes cimport Change, next_change
-from kvnode._core.codec.field_numbers cimport TAG_EVENT_KV, TAG_EVENT_TYPE
+from kvnode._core.codec.field_numbers cimport (
+    LONG_TAG_KEY_VALUE_STAMP,
+    TAG_EVENT_KV,
+    TAG_EVENT_TYPE,
+    TAG_WATCH_RESPONSE_EVENTS,
+)
 from kvnode._core.codec.kv_messages cimport KeyValue, decode_kv
 from kvnode._core.codec.stamp_messages cimport stamp_of_kv
 from kvnode._core.etcd_files.bolt_reader cimport BoltReader, Walk
@@ -40,8 +44,6 @@ from kvnode.base.errors import CorruptionError
 
 cdef enum:
     REVISION_BYTES = 17  # a tombstone's name has one more
-    EVENTS = 11
-    STAMP = 1000
 
 
 cdef KeyValue kv_of(const Change *change) except *:
@@ -108,10 +110,10 @@ cdef class HistoryFilter:
         kv_buf_clear(&self.kv)
         kv_put_bytes(&self.kv, change.kv.p, change.kv.n)
         if stamp.n and not stamp_of_kv(change.kv).n:
-            kv_put_varint(&self.kv, STAMP << 3 | WIRE_DELIMITED)
+            kv_put_varint(&self.kv, LONG_TAG_KEY_VALUE_STAMP)
             kv_put_varint(&self.kv, stamp.n)
             kv_put_bytes(&self.kv, stamp.p, stamp.n)
-        kv_put_varint(&self.events, EVENTS << 3 | WIRE_DELIMITED)
+        kv_put_varint(&self.events, TAG_WATCH_RESPONSE_EVENTS)
         kv_put_varint(&self.events, int_field_size(change.deleted) + bytes_field_size(self.kv.n))
         put_int_field(&self.events, TAG_EVENT_TYPE, change.deleted)
         put_message_field(&self.events, TAG_EVENT_KV, self.kv.p, self.kv.n)

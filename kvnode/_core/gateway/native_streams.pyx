@@ -17,6 +17,7 @@ Invariants:
 
 from libc.string cimport memcpy
 
+from kvnode._core.codec.field_numbers cimport TAG_WATCH_PROGRESS_REQUEST
 from kvnode._core.codec.native cimport RESPONSE_EXECUTED, RESPONSE_MORE, RESPONSE_PART, PART_BYTES
 from kvnode._core.gateway.native_connections cimport key_of
 from kvnode._core.http2.streams cimport Stream
@@ -24,7 +25,8 @@ from kvnode._core.shared.codes cimport CODE_CANCELLED, KIND_WATCH
 
 from kvnode.base.codes import REQUESTS, code_of
 
-cdef bytes PROGRESS_MESSAGE = b"\0\0\0\0\2\x1a\0"  # gRPC's prefix, and a request for progress
+# gRPC's prefix, and a request for progress
+cdef bytes PROGRESS_MESSAGE = b"\0\0\0\0\2" + bytes([TAG_WATCH_PROGRESS_REQUEST, 0])
 
 
 cdef class NativeStream(LocalClient):

@@ -5,6 +5,12 @@ from libc.stdint cimport int64_t, uint64_t
 from kvnode._core.bytes.buf cimport kv_buf, kv_slice
 from kvnode._core.bytes.protobuf_fields cimport Fields, fields_of, next_field, read_bytes, read_int
 from kvnode._core.codec.field_numbers cimport (
+    FIELD_KEY_VALUE_CREATE_REVISION,
+    FIELD_KEY_VALUE_KEY,
+    FIELD_KEY_VALUE_LEASE,
+    FIELD_KEY_VALUE_MOD_REVISION,
+    FIELD_KEY_VALUE_VALUE,
+    FIELD_KEY_VALUE_VERSION,
     FIELD_RANGE_RESPONSE_HEADER,
     FIELD_RESPONSE_HEADER_REVISION,
 )
@@ -24,12 +30,12 @@ cdef inline Record decode_record(kv_slice key_value) noexcept:
     cdef Record record = Record(kv_slice(NULL, 0), kv_slice(NULL, 0), 0, 0, 0, 0)
     cdef Fields fields = fields_of(key_value.p, key_value.n)
     while next_field(&fields):
-        read_bytes(&fields, 1, &record.key)
-        read_int(&fields, 2, &record.created)
-        read_int(&fields, 3, &record.revision)
-        read_int(&fields, 4, &record.version)
-        read_bytes(&fields, 5, &record.value)
-        read_int(&fields, 6, &record.lease)
+        read_bytes(&fields, FIELD_KEY_VALUE_KEY, &record.key)
+        read_int(&fields, FIELD_KEY_VALUE_CREATE_REVISION, &record.created)
+        read_int(&fields, FIELD_KEY_VALUE_MOD_REVISION, &record.revision)
+        read_int(&fields, FIELD_KEY_VALUE_VERSION, &record.version)
+        read_bytes(&fields, FIELD_KEY_VALUE_VALUE, &record.value)
+        read_int(&fields, FIELD_KEY_VALUE_LEASE, &record.lease)
     return record
 
 

@@ -53,6 +53,12 @@ from kvnode._core.codec.field_numbers cimport (
     TAG_RANGE_RANGE_END,
     TAG_RANGE_REVISION,
     TAG_RANGE_SERIALIZABLE,
+    TAG_REQUEST_OP_REQUEST_DELETE_RANGE,
+    TAG_REQUEST_OP_REQUEST_PUT,
+    TAG_REQUEST_OP_REQUEST_RANGE,
+    TAG_TXN_COMPARE,
+    TAG_TXN_FAILURE,
+    TAG_TXN_SUCCESS,
 )
 from kvnode._core.loadgen.history cimport Read, Write, new_read
 from kvnode._core.loadgen.key_set cimport (
@@ -97,13 +103,6 @@ cdef enum:
     PROBE_PERIOD = 256  # two requests of so many probe, which is too few to move p99
     NO_REVISION = 1  # no key has it, because an empty store starts there
     COMPARE_MOD = 2
-    # The tags of TxnRequest and RequestOp.
-    COMPARE = 0x0A
-    THEN = 0x12
-    OTHERWISE = 0x1A
-    OP_RANGE = 0x0A
-    OP_PUT = 0x12
-    OP_DELETE = 0x1A
 
 cdef str WRONG_RESULTS = "a transaction's results do not match its operations"
 cdef bytes COMPACTED = STATUS[Code.COMPACTED][1].encode()
@@ -252,18 +251,18 @@ cdef class Request:
             put_bytes_field(part, TAG_COMPARE_KEY, self.keys.key(self.index))
             kv_put_u8(part, TAG_COMPARE_MOD_REVISION)  # written even if it is 0
             kv_put_varint(part, self.revision)
-            put_message_field(body, COMPARE, part.p, part.n)
+            put_message_field(body, TAG_TXN_COMPARE, part.p, part.n)
             kv_buf_clear(part)
         if self.action == DELETE:
             put_bytes_field(part, TAG_DELETE_RANGE_KEY, self.keys.key(self.index))
-            move_operation(body, THEN, OP_DELETE, part)
+            move_operation(body, TAG_TXN_SUCCESS, TAG_REQUEST_OP_REQUEST_DELETE_RANGE, part)
         else:
             for index in range(self.index, self.index + self.key_count):
                 self.keys.encode_put(part, index, self.planned, self.random)
-                move_operation(body, THEN, OP_PUT, part)
+                move_operation(body, TAG_TXN_SUCCESS, TAG_REQUEST_OP_REQUEST_PUT, part)
         if self.action != BATCH:
             put_bytes_field(part, TAG_RANGE_KEY, self.keys.key(self.index))
-            move_operation(body, OTHERWISE, OP_RANGE, part)
+            move_operation(body, TAG_TXN_FAILURE, TAG_REQUEST_OP_REQUEST_RANGE, part)
 
     cdef int encode_range(self, kv_buf *body) except -1:
         if self.start is None:
@@ -400,9 +399,13 @@ cdef class Request:
         cdef Fields fields = fields_of(response.p, response.n)
         cdef int64_t results = 0, revision = header_revision(response)
         cdef bint succeeded = self.action == PUT or int_at(response, FIELD_TXN_RESPONSE_SUCCEEDED)
-        cdef int tag = OP_RANGE
+        cdef int tag = TAG_REQUEST_OP_REQUEST_RANGE
         if succeeded:
-            tag = OP_DELETE if self.action == DELETE else OP_PUT
+            tag = (
+                TAG_REQUEST_OP_REQUEST_DELETE_RANGE
+                if self.action == DELETE
+                else TAG_REQUEST_OP_REQUEST_PUT
+            )
         cdef kv_slice result = kv_slice(NULL, 0)
         cdef bint changes = self.action != DELETE or self.revision != 0
         self.keys.history.checked.writes += 1

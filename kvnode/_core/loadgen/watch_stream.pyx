@@ -32,6 +32,7 @@ from kvnode._core.codec.field_numbers cimport (
     FIELD_WATCH_RESPONSE_CREATED,
     FIELD_WATCH_RESPONSE_EVENTS,
     FIELD_WATCH_RESPONSE_WATCH_ID,
+    TAG_WATCH_PROGRESS_REQUEST,
 )
 from kvnode._core.loadgen.history cimport Event, History, Previous, Quiet
 from kvnode._core.loadgen.key_set cimport (
@@ -51,7 +52,7 @@ from kvnode._core.loadgen.history import MISSING_EVENTS, WRONG_PREVIOUS
 from kvnode.base.wire.protobuf_wire import encode_fields
 
 INCOMPLETE = "events did not arrive"
-PROGRESS_REQUEST = b"\x1a\x00"
+PROGRESS_REQUEST = bytes([TAG_WATCH_PROGRESS_REQUEST, 0])
 
 cdef enum:
     ALL_WATCHES = -1  # the id in the answer to a progress request

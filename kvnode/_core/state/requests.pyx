@@ -63,6 +63,13 @@ from kvnode._core.bytes.protobuf_fields cimport (
     read_enum,
     read_int,
 )
+from kvnode._core.codec.field_numbers cimport (
+    FIELD_DOWNGRADE_ACTION,
+    FIELD_DOWNGRADE_VERSION,
+    FIELD_END_SESSIONS_ALL,
+    FIELD_END_SESSIONS_USER,
+    FIELD_RECORD_BACKUP_AGE_SECONDS,
+)
 from kvnode._core.codec.request_checks cimport (
     Shape,
     check_delete_range,
@@ -465,8 +472,8 @@ cdef int do_end_sessions(Executor *executor, kv_slice body) except -1 nogil:
     cdef kv_slice name = kv_slice(NULL, 0)
     cdef bint everyone = False
     while next_field(&fields):
-        read_bytes(&fields, 1, &name)
-        read_bool(&fields, 2, &everyone)
+        read_bytes(&fields, FIELD_END_SESSIONS_USER, &name)
+        read_bool(&fields, FIELD_END_SESSIONS_ALL, &everyone)
     if decode_status(&fields) or (everyone and name.n):
         return CODE_MALFORMED
     cdef uint32_t user = user_number(executor.writer.ops, executor.writer.txn, name)
@@ -537,8 +544,8 @@ cdef int do_downgrade(Executor *executor, kv_slice body) except -1 nogil:
     cdef int32_t action = 0
     cdef kv_slice version = kv_slice(body.p, 0)
     while next_field(&fields):
-        read_enum(&fields, 1, &action)
-        read_bytes(&fields, 2, &version)
+        read_enum(&fields, FIELD_DOWNGRADE_ACTION, &action)
+        read_bytes(&fields, FIELD_DOWNGRADE_VERSION, &version)
     cdef bint enables = action == DOWNGRADE_ENABLE and is_version(version)
     cdef bint cancels = action == DOWNGRADE_CANCEL and version.n == 0
     if decode_status(&fields) or not (enables or cancels):
@@ -553,7 +560,7 @@ cdef int do_record_backup(Executor *executor, kv_slice body) except -1 nogil:
     cdef Fields fields = fields_of(body.p, body.n)
     cdef uint64_t age_seconds = 0, taken_ms = 0
     while next_field(&fields):
-        read_int(&fields, 1, <int64_t *>&age_seconds)
+        read_int(&fields, FIELD_RECORD_BACKUP_AGE_SECONDS, <int64_t *>&age_seconds)
     if decode_status(&fields):
         return CODE_MALFORMED
     if age_seconds <= executor.clock_ms // 1000:

@@ -1,20 +1,11 @@
-"""Tests that base/wire/protos agrees with the .proto files, and encodes as protobuf does."""
+"""Tests that base/wire/protos encodes and reads as protobuf does."""
 
 import pytest
 
 from kvnode._core.codec.messages import decode_fields
 from kvnode.base.wire import protos
-from kvnode.base.wire.protobuf_wire import MessageType, encode_fields
-from kvnode.proto import auth_pb2, kvnodepb_pb2, rpc_pb2
-
-
-def test_names_and_numbers() -> None:
-    generated = vars(auth_pb2) | vars(kvnodepb_pb2) | vars(rpc_pb2)
-    ours = {name: one.numbers for name, one in vars(protos).items() if isinstance(one, MessageType)}
-    assert ours
-    for name, numbers in ours.items():
-        fields = generated[name].DESCRIPTOR.fields
-        assert numbers == {field.name: field.number for field in fields}, name
+from kvnode.base.wire.protobuf_wire import encode_fields
+from kvnode.proto import kvnodepb_pb2
 
 
 def test_every_kind_of_value() -> None:

@@ -28,7 +28,9 @@ def tree(tmp_path: Path) -> Path:
         shutil.copytree(
             checks.ROOT / folder,
             tmp_path / folder,
-            ignore=shutil.ignore_patterns("*.so", "*_pb2.py*", "__pycache__"),
+            ignore=shutil.ignore_patterns(
+                "*.so", "*_pb2.py*", "field_numbers.pxd", "protos.py", "__pycache__"
+            ),
         )
     for name in ("LICENSE", "MANIFEST.in", "README.md", "pyproject.toml", "setup.py", "uv.lock"):
         shutil.copy(checks.ROOT / name, tmp_path)
@@ -91,6 +93,7 @@ def test_make_run_builds_only_what_is_needed_and_only_once(tree: Path) -> None:
     with zipfile.ZipFile(*tree.glob("*.whl")) as wheel:
         names = wheel.namelist()
     assert "kvnode/proto/rpc_pb2.py" in names and "kvnode/deleted.py" not in names
+    assert "kvnode/base/wire/protos.py" in names
     assert len([name for name in names if name.endswith(".so")]) == len(SMALL) + 1
 
     typed.with_suffix(".pxd").unlink()
