@@ -122,25 +122,12 @@ def imported_names(path: Path) -> list[str]:
     return found
 
 
-def cython_modules() -> list[Path]:
-    return sorted(path for top in CYTHON for path in (ROOT / top).rglob("*.pyx"))
-
-
 def check_ruff() -> list[str]:
     return tool("ruff", "check", ".") + tool("ruff", "format", "--check", ".")
 
 
 def check_mypy() -> list[str]:
     return tool("mypy")
-
-
-def check_stubs() -> list[str]:
-    """Finds Cython modules that mypy can't see. test_stubs.py checks what the stubs say."""
-    return [
-        f"{path.relative_to(ROOT)}: add a .pyi stub next to it"
-        for path in cython_modules()
-        if not path.with_suffix(".pyi").exists()
-    ]
 
 
 def attribute_findings(source: ast.ClassDef, declared: dict[str, str]) -> Iterator[str]:
@@ -389,7 +376,6 @@ def check_outside() -> list[str]:
 CHECKS: dict[str, Callable[[], list[str]]] = {
     "ruff": check_ruff,
     "mypy": check_mypy,
-    "stubs": check_stubs,
     "typed": check_typed,
     "cython-lint": check_cython,
     "layers": check_layers,

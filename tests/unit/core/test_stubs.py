@@ -12,7 +12,7 @@ from pathlib import Path
 import pytest
 
 from tests.support.paths import ROOT
-from tools.checks import cython_modules
+from tools.checks import CYTHON
 
 DEFINITION = re.compile(
     r"^(?:cdef )?class (?P<owner>\w+)"
@@ -20,6 +20,12 @@ DEFINITION = re.compile(
     re.MULTILINE | re.DOTALL,
 )
 C_TYPE = re.compile(r"(?:\w+(?:\[::1\])? +\*?)+(?=\w+\s*(?:[,=]|$))")
+
+
+def modules_with_stubs() -> list[Path]:
+    """A module needs a stub only if Python imports it, and mypy reports a missing one."""
+    modules = (path for top in CYTHON for path in (ROOT / top).rglob("*.pyx"))
+    return sorted(path for path in modules if path.with_suffix(".pyi").exists())
 
 
 def is_own_callable(module: str, name: str) -> bool:
@@ -41,7 +47,9 @@ def is_harmless(finding: str, modules: list[str]) -> bool:
 
 @pytest.mark.slow(seconds=60)
 def test_stubs_have_the_names_of_their_modules() -> None:
-    modules = [".".join(path.relative_to(ROOT).with_suffix("").parts) for path in cython_modules()]
+    modules = [
+        ".".join(path.relative_to(ROOT).with_suffix("").parts) for path in modules_with_stubs()
+    ]
     done = subprocess.run(
         [
             sys.executable,
@@ -99,7 +107,7 @@ def parameters_in_stub(path: Path) -> dict[str, str]:
 def test_stubs_have_the_parameters_of_their_modules() -> None:
     """Reads the source, because compiled functions show stubtest no parameters."""
     wrong = []
-    for path in cython_modules():
+    for path in modules_with_stubs():
         stub = parameters_in_stub(path.with_suffix(".pyi"))
         for name, parameters in parameters_in_module(path).items():
             stated = stub.get(name, "self" if name.endswith("__init__") else parameters)
