@@ -90,10 +90,10 @@ from kvnode._core.mvcc.ranges cimport RangeReader
 from kvnode._core.mvcc.txn_executor cimport txn_has_put
 from kvnode._core.shared.codes cimport *
 from kvnode._core.shared.counters cimport (
-    COUNTER_LOG_SHORTAGE,
-    COUNTER_QUORUM_SHORTAGE,
-    COUNTER_SHORTAGE,
-    COUNTER_STORED_MAX,
+    LOG_SHORTAGE,
+    QUORUM_SHORTAGE,
+    SHORTAGE,
+    STORED_MAX,
 )
 from kvnode._core.shared.meters cimport meter_now_ns
 from kvnode._core.shared.request_meters cimport meter_response
@@ -140,9 +140,9 @@ cdef inline uint64_t shortage_of(SharedCounters counters) noexcept:
     if counters is None:
         return 0
     return max(
-        counters.load(COUNTER_SHORTAGE),
-        counters.load(COUNTER_LOG_SHORTAGE),
-        counters.load(COUNTER_QUORUM_SHORTAGE),
+        counters.load(SHORTAGE),
+        counters.load(LOG_SHORTAGE),
+        counters.load(QUORUM_SHORTAGE),
     )
 
 
@@ -533,7 +533,7 @@ cdef class Proposer:
         if shortage_of(self.counters):
             group.stored_max = 1  # no room, so deletes store no message; 0 is no limit
         elif self.counters is not None:
-            group.stored_max = self.counters.load(COUNTER_STORED_MAX)
+            group.stored_max = self.counters.load(STORED_MAX)
         cdef size_t at = env_open_group(&self.batch, &group)
         if self.batch.err:
             raise MemoryError

@@ -27,31 +27,7 @@ cdef extern from *:
     void kv_counter_and(uint64_t *p, uint64_t v) noexcept nogil
     void kv_counter_fence() noexcept nogil
 
-SOLE = 1 << 63
-
-COMMIT = COUNTER_COMMIT
-APPLIED = COUNTER_APPLIED
-APPLIER_LIVENESS = COUNTER_APPLIER_LIVENESS
-TERM = COUNTER_TERM
-GENERATION = COUNTER_GENERATION
-DAMAGE = COUNTER_DAMAGE
-WAITING = COUNTER_WAITING
-WRITING = COUNTER_WRITING
-READING = COUNTER_READING
-GATEWAY_LIVENESS = COUNTER_GATEWAY_LIVENESS
-LEASES = COUNTER_LEASES
-LEASE_COUNT = COUNTER_LEASE_COUNT
-LEASES_GRANTED = COUNTER_LEASES_GRANTED
-LEASES_REVOKED = COUNTER_LEASES_REVOKED
-LEASES_RENEWED = COUNTER_LEASES_RENEWED
-LEASES_EXPIRED = COUNTER_LEASES_EXPIRED
-QUARANTINE = COUNTER_QUARANTINE
-OTHERS = COUNTER_OTHERS
-STORED_MAX = COUNTER_STORED_MAX
-SHORTAGE = COUNTER_SHORTAGE
-LOG_SHORTAGE = COUNTER_LOG_SHORTAGE
-QUORUM_SHORTAGE = COUNTER_QUORUM_SHORTAGE
-CONSENSUS_LIVENESS = COUNTER_CONSENSUS_LIVENESS
+SOLE = 1 << 63  # in COMMIT: this member is the only voter
 
 
 cdef class SharedCounters:
@@ -66,8 +42,8 @@ cdef class SharedCounters:
         fd = os.dup(int(path[3:])) if path.startswith("fd:") else os.open(path, flags, 0o600)
         try:
             if create:
-                os.ftruncate(fd, COUNTER_COUNT * 8)
-            self._map = mmap.mmap(fd, COUNTER_COUNT * 8)
+                os.ftruncate(fd, SLOTS * 8)
+            self._map = mmap.mmap(fd, SLOTS * 8)
         finally:
             os.close(fd)
         cdef unsigned char[::1] view = self._map
@@ -82,17 +58,17 @@ cdef class SharedCounters:
 
     def get(self, int slot) -> int:
         """Returns the value in `slot`."""
-        assert 0 <= slot < COUNTER_COUNT
+        assert 0 <= slot < SLOTS
         return kv_counter_load(self.slots + slot)
 
     def set(self, int slot, value) -> None:
         """Stores `value` (0 to 2**64 - 1) in `slot`."""
-        assert 0 <= slot < COUNTER_COUNT
+        assert 0 <= slot < SLOTS
         kv_counter_store(self.slots + slot, <uint64_t> value)
 
     def set_bit(self, int slot, int bit, bint value) -> None:
         """Changes one bit (0 to 63) of `slot`. No later load, of any memory, can overtake this."""
-        assert 0 <= slot < COUNTER_COUNT and 0 <= bit < 64
+        assert 0 <= slot < SLOTS and 0 <= bit < 64
         if value:
             kv_counter_or(self.slots + slot, <uint64_t> 1 << bit)
         else:

@@ -322,9 +322,6 @@ class LeaseKeeper:
 
     def _publish_counts(self) -> None:
         counters, lessor = self.counters, self.lessor
-        counters.set(slots.LEASE_COUNT, lessor.clock.count)
-        counters.set(slots.LEASES_GRANTED, lessor.granted)
-        counters.set(slots.LEASES_REVOKED, lessor.revoked)
         counters.set(slots.LEASES_RENEWED, lessor.clock.renewed)
         counters.set(slots.LEASES_EXPIRED, lessor.expired)
 
