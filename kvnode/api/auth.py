@@ -22,7 +22,7 @@ from kvnode.proto import rpc_pb2 as rpcpb
 
 ROOT = "root"
 ROOT_PERMISSION = authpb.Permission(permType=authpb.Permission.READWRITE, range_end=b"\0")
-CHANGES = range(Kind.AUTH_ENABLE, Kind.ROLE_REVOKE_PERMISSION + 1)
+CHANGES = [kind for kind in Kind if kind.request.changes_auth]
 """The kinds of requests that go through the log."""
 
 

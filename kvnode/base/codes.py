@@ -1,7 +1,8 @@
 """Request kinds and refusal codes, with the gRPC status and text that a client sees.
 
 Errors that etcd also has (in its rpctypes) use etcd's status and text. The numbers appear in the
-log and on the wire, so they never change. Add new ones at the end.
+log and on the wire, so they never change. Add new ones at the end. A number says nothing about its
+kind: code asks the row of a kind, and never compares numbers.
 """
 
 from __future__ import annotations
@@ -27,8 +28,11 @@ class Need(IntEnum):
     """Open to everybody, unless the request carries an invalid token."""
 
 
-class Request(NamedTuple):
-    """The properties of a request kind, shared by nodes and clients."""
+class KindInfo(NamedTuple):
+    """The properties of a request kind, shared by nodes and clients.
+
+    Cython reads the booleans from `_core/shared/kind_properties.pxd`: run `make data-rewrite`.
+    """
 
     rpc: str = ""
     """The path of the equivalent RPC, etcd's or kvnode's. Empty if clients cannot send it."""
@@ -43,6 +47,23 @@ class Request(NamedTuple):
     """It is a write that is accepted even when the disk is nearly full."""
     streams: bool = False
     """It gets several responses."""
+    needs_login: bool = False
+    """While authentication is on, the native port refuses it on arrival if nobody has logged in.
+    Other kinds are checked by their handlers. Every write needs this."""
+    batch: bool = False
+    """It holds many independent requests, so the size limit of batches applies."""
+    batch_response: bool = False
+    """Its response is a BatchResponse."""
+    returns_values: bool = False
+    """It is a write for which the gateway always expects stored values in the response."""
+    may_only_read: bool = False
+    """It goes through the log even if it only reads. Then it runs alone."""
+    audited: bool = False
+    """Each member logs who sent it. server/applier/audit has the text."""
+    changes_auth: bool = False
+    """It changes users or roles, or turns authentication on or off."""
+    retires_users: bool = False
+    """It makes user numbers invalid, so their sessions end."""
 
 
 _ETCD = "/etcdserverpb."
@@ -54,82 +75,127 @@ class Kind(IntEnum):
     `_core/state/requests` executes the kinds that are logged."""
 
     _value_: int
-    request: Request
+    request: KindInfo
 
-    def __new__(cls, number: int, *row: Request) -> Kind:
+    def __new__(cls, number: int, *row: KindInfo) -> Kind:
         kind = int.__new__(cls, number)
-        kind._value_, kind.request = number, *row
+        kind._value_ = number
+        (kind.request,) = row
         return kind
 
-    PUT = 1, Request(_ETCD + "KV/Put", Need.KEYS, "Put", writes=True)
-    RANGE = 2, Request(_ETCD + "KV/Range", Need.KEYS, "Range", repeats=True)
-    DELETE_RANGE = (
-        3,
-        Request(_ETCD + "KV/DeleteRange", Need.KEYS, "DeleteRange", writes=True, frees_space=True),
+    # fmt: off
+    PUT = 1, KindInfo(_ETCD + "KV/Put", Need.KEYS, "Put", writes=True, needs_login=True)
+    RANGE = 2, KindInfo(_ETCD + "KV/Range", Need.KEYS, "Range", repeats=True, needs_login=True)
+    DELETE_RANGE = 3, KindInfo(
+        _ETCD + "KV/DeleteRange", Need.KEYS, "DeleteRange",
+        writes=True, frees_space=True, needs_login=True, returns_values=True,
     )
-    TXN = 4, Request(_ETCD + "KV/Txn", Need.KEYS, "Txn", writes=True)
-    COMPACT = (
-        5,
-        Request(_ETCD + "KV/Compact", Need.ROOT, "Compaction", writes=True, frees_space=True),
+    TXN = 4, KindInfo(
+        _ETCD + "KV/Txn", Need.KEYS, "Txn",
+        writes=True, needs_login=True, returns_values=True,
     )
-    PUT_BATCH = 6, Request("/kvnodepb/PutBatch", Need.KEYS, "Put", writes=True)
-    PUBLISH = 7, Request("/kvnodepb.Publisher/Publish", Need.KEYS, "Txn", writes=True)
-    TXN_BATCH = 8, Request("/kvnodepb/TxnBatch", Need.KEYS, "Txn", writes=True)
-    SESSION_OPEN = 16, Request()
-    SESSION_CLOSE = 17, Request("/kvnodepb/SessionClose", Need.NOTHING)
-    ALARM = 18, Request(_ETCD + "Maintenance/Alarm", Need.USER, "Alarm")
-    LEASE_GRANT = 19, Request(_ETCD + "Lease/LeaseGrant", Need.KEYS, "LeaseGrant", writes=True)
-    LEASE_REVOKE = (
-        20,
-        Request(
-            _ETCD + "Lease/LeaseRevoke", Need.KEYS, "LeaseRevoke", writes=True, frees_space=True
-        ),
+    COMPACT = 5, KindInfo(
+        _ETCD + "KV/Compact", Need.ROOT, "Compaction",
+        writes=True, frees_space=True, needs_login=True, audited=True,
     )
-    LEASE_CHECKPOINT = 21, Request()
-    AUTOMATIC_ALARM = 22, Request(operation="Alarm")  # a node raises or clears it, not a client
-    TOKENS = 23, Request()
-    END_SESSIONS = 24, Request("/kvnodepb.Sessions/End", Need.ROOT)
-    STATUS = 32, Request(_ETCD + "Maintenance/Status", Need.USER, repeats=True)
-    DEFRAG = 33, Request(_ETCD + "Maintenance/Defragment", Need.ROOT)
-    LEASE_KEEP_ALIVE = 34, Request(_ETCD + "Lease/LeaseKeepAlive", Need.KEYS, repeats=True)
-    LEASE_TIME_TO_LIVE = 35, Request(_ETCD + "Lease/LeaseTimeToLive", Need.KEYS, repeats=True)
-    LEASE_LEASES = 36, Request(_ETCD + "Lease/LeaseLeases", Need.KEYS, repeats=True)
-    MEMBER_ADD = 37, Request(_ETCD + "Cluster/MemberAdd", Need.ROOT)
-    MEMBER_REMOVE = 38, Request(_ETCD + "Cluster/MemberRemove", Need.ROOT)
-    MEMBER_UPDATE = 39, Request(_ETCD + "Cluster/MemberUpdate", Need.ROOT)
-    MEMBER_LIST = 40, Request(_ETCD + "Cluster/MemberList", Need.USER, repeats=True)
-    MEMBER_PROMOTE = 41, Request(_ETCD + "Cluster/MemberPromote", Need.ROOT)
-    MOVE_LEADER = 42, Request(_ETCD + "Maintenance/MoveLeader", Need.ROOT)
-    HASH_KV = 43, Request(_ETCD + "Maintenance/HashKV", Need.ROOT, repeats=True)
-    AUTH_STATUS = 44, Request(_ETCD + "Auth/AuthStatus", Need.TOKEN, repeats=True)
-    AUTHENTICATE = 45, Request(_ETCD + "Auth/Authenticate", Need.NOTHING, repeats=True)
-    USER_GET = 46, Request(_ETCD + "Auth/UserGet", Need.USER, repeats=True)
-    USER_LIST = 47, Request(_ETCD + "Auth/UserList", Need.ROOT, repeats=True)
-    ROLE_GET = 48, Request(_ETCD + "Auth/RoleGet", Need.USER, repeats=True)
-    ROLE_LIST = 49, Request(_ETCD + "Auth/RoleList", Need.ROOT, repeats=True)
-    AUTH_ENABLE = 50, Request(_ETCD + "Auth/AuthEnable", Need.ROOT)
-    AUTH_DISABLE = 51, Request(_ETCD + "Auth/AuthDisable", Need.ROOT)
-    USER_ADD = 52, Request(_ETCD + "Auth/UserAdd", Need.ROOT)
-    USER_DELETE = 53, Request(_ETCD + "Auth/UserDelete", Need.ROOT)
-    USER_CHANGE_PASSWORD = 54, Request(_ETCD + "Auth/UserChangePassword", Need.ROOT)
-    USER_GRANT_ROLE = 55, Request(_ETCD + "Auth/UserGrantRole", Need.ROOT)
-    USER_REVOKE_ROLE = 56, Request(_ETCD + "Auth/UserRevokeRole", Need.ROOT)
-    ROLE_ADD = 57, Request(_ETCD + "Auth/RoleAdd", Need.ROOT)
-    ROLE_DELETE = 58, Request(_ETCD + "Auth/RoleDelete", Need.ROOT)
-    ROLE_GRANT_PERMISSION = 59, Request(_ETCD + "Auth/RoleGrantPermission", Need.ROOT)
-    ROLE_REVOKE_PERMISSION = 60, Request(_ETCD + "Auth/RoleRevokePermission", Need.ROOT)
-    WATCH = 61, Request(_ETCD + "Watch/Watch", Need.WATCH, streams=True)
-    RANGE_STREAM = 62, Request(_ETCD + "KV/RangeStream", Need.KEYS, streams=True)
-    SNAPSHOT = 63, Request(_ETCD + "Maintenance/Snapshot", Need.ROOT, streams=True)
-    DOWNGRADE = 64, Request(_ETCD + "Maintenance/Downgrade", Need.ROOT)
-    RECORD_BACKUP = 65, Request("/kvnodepb.Backups/Record", Need.ROOT)
-    HASH = 66, Request(_ETCD + "Maintenance/Hash", Need.ROOT, repeats=True)
-    REVISION_AT = 67, Request("/kvnodepb.History/RevisionAt", Need.USER, repeats=True)
-    UPGRADE_STATUS = 68, Request("/kvnodepb.Upgrade/Status", Need.USER, repeats=True)
-    UPGRADE_FINISH = 69, Request("/kvnodepb.Upgrade/Finish", Need.ROOT)
+    PUT_BATCH = 6, KindInfo(
+        "/kvnodepb/PutBatch", Need.KEYS, "Put",
+        writes=True, needs_login=True, batch=True, batch_response=True,
+    )
+    PUBLISH = 7, KindInfo(
+        "/kvnodepb.Publisher/Publish", Need.KEYS, "Txn",
+        writes=True, needs_login=True, batch_response=True, may_only_read=True,
+    )
+    TXN_BATCH = 8, KindInfo(
+        "/kvnodepb/TxnBatch", Need.KEYS, "Txn",
+        writes=True, needs_login=True, batch=True, batch_response=True, returns_values=True,
+        may_only_read=True,
+    )
+    SESSION_OPEN = 16, KindInfo(needs_login=True)
+    SESSION_CLOSE = 17, KindInfo("/kvnodepb/SessionClose", Need.NOTHING, needs_login=True)
+    ALARM = 18, KindInfo(_ETCD + "Maintenance/Alarm", Need.USER, "Alarm", needs_login=True)
+    LEASE_GRANT = 19, KindInfo(
+        _ETCD + "Lease/LeaseGrant", Need.KEYS, "LeaseGrant",
+        writes=True, needs_login=True,
+    )
+    LEASE_REVOKE = 20, KindInfo(
+        _ETCD + "Lease/LeaseRevoke", Need.KEYS, "LeaseRevoke",
+        writes=True, frees_space=True, needs_login=True,
+    )
+    LEASE_CHECKPOINT = 21, KindInfo(needs_login=True)
+    # A node raises or clears this one, not a client.
+    AUTOMATIC_ALARM = 22, KindInfo(operation="Alarm", needs_login=True)
+    TOKENS = 23, KindInfo(needs_login=True)
+    END_SESSIONS = 24, KindInfo("/kvnodepb.Sessions/End", Need.ROOT, needs_login=True)
+    STATUS = 32, KindInfo(_ETCD + "Maintenance/Status", Need.USER, repeats=True)
+    DEFRAG = 33, KindInfo(_ETCD + "Maintenance/Defragment", Need.ROOT)
+    LEASE_KEEP_ALIVE = 34, KindInfo(_ETCD + "Lease/LeaseKeepAlive", Need.KEYS, repeats=True)
+    LEASE_TIME_TO_LIVE = 35, KindInfo(_ETCD + "Lease/LeaseTimeToLive", Need.KEYS, repeats=True)
+    LEASE_LEASES = 36, KindInfo(_ETCD + "Lease/LeaseLeases", Need.KEYS, repeats=True)
+    MEMBER_ADD = 37, KindInfo(_ETCD + "Cluster/MemberAdd", Need.ROOT)
+    MEMBER_REMOVE = 38, KindInfo(_ETCD + "Cluster/MemberRemove", Need.ROOT)
+    MEMBER_UPDATE = 39, KindInfo(_ETCD + "Cluster/MemberUpdate", Need.ROOT)
+    MEMBER_LIST = 40, KindInfo(_ETCD + "Cluster/MemberList", Need.USER, repeats=True)
+    MEMBER_PROMOTE = 41, KindInfo(_ETCD + "Cluster/MemberPromote", Need.ROOT)
+    MOVE_LEADER = 42, KindInfo(_ETCD + "Maintenance/MoveLeader", Need.ROOT)
+    HASH_KV = 43, KindInfo(_ETCD + "Maintenance/HashKV", Need.ROOT, repeats=True)
+    AUTH_STATUS = 44, KindInfo(_ETCD + "Auth/AuthStatus", Need.TOKEN, repeats=True)
+    AUTHENTICATE = 45, KindInfo(_ETCD + "Auth/Authenticate", Need.NOTHING, repeats=True)
+    USER_GET = 46, KindInfo(_ETCD + "Auth/UserGet", Need.USER, repeats=True)
+    USER_LIST = 47, KindInfo(_ETCD + "Auth/UserList", Need.ROOT, repeats=True)
+    ROLE_GET = 48, KindInfo(_ETCD + "Auth/RoleGet", Need.USER, repeats=True)
+    ROLE_LIST = 49, KindInfo(_ETCD + "Auth/RoleList", Need.ROOT, repeats=True)
+    AUTH_ENABLE = 50, KindInfo(
+        _ETCD + "Auth/AuthEnable", Need.ROOT,
+        audited=True, changes_auth=True,
+    )
+    AUTH_DISABLE = 51, KindInfo(
+        _ETCD + "Auth/AuthDisable", Need.ROOT,
+        audited=True, changes_auth=True, retires_users=True,
+    )
+    USER_ADD = 52, KindInfo(_ETCD + "Auth/UserAdd", Need.ROOT, audited=True, changes_auth=True)
+    USER_DELETE = 53, KindInfo(
+        _ETCD + "Auth/UserDelete", Need.ROOT,
+        audited=True, changes_auth=True, retires_users=True,
+    )
+    USER_CHANGE_PASSWORD = 54, KindInfo(
+        _ETCD + "Auth/UserChangePassword", Need.ROOT,
+        audited=True, changes_auth=True, retires_users=True,
+    )
+    USER_GRANT_ROLE = 55, KindInfo(
+        _ETCD + "Auth/UserGrantRole", Need.ROOT,
+        audited=True, changes_auth=True,
+    )
+    USER_REVOKE_ROLE = 56, KindInfo(
+        _ETCD + "Auth/UserRevokeRole", Need.ROOT,
+        audited=True, changes_auth=True,
+    )
+    ROLE_ADD = 57, KindInfo(_ETCD + "Auth/RoleAdd", Need.ROOT, audited=True, changes_auth=True)
+    ROLE_DELETE = 58, KindInfo(
+        _ETCD + "Auth/RoleDelete", Need.ROOT,
+        audited=True, changes_auth=True,
+    )
+    ROLE_GRANT_PERMISSION = 59, KindInfo(
+        _ETCD + "Auth/RoleGrantPermission", Need.ROOT,
+        audited=True, changes_auth=True,
+    )
+    ROLE_REVOKE_PERMISSION = 60, KindInfo(
+        _ETCD + "Auth/RoleRevokePermission", Need.ROOT,
+        audited=True, changes_auth=True,
+    )
+    WATCH = 61, KindInfo(_ETCD + "Watch/Watch", Need.WATCH, streams=True)
+    RANGE_STREAM = 62, KindInfo(_ETCD + "KV/RangeStream", Need.KEYS, streams=True)
+    SNAPSHOT = 63, KindInfo(_ETCD + "Maintenance/Snapshot", Need.ROOT, streams=True)
+    DOWNGRADE = 64, KindInfo(_ETCD + "Maintenance/Downgrade", Need.ROOT)
+    RECORD_BACKUP = 65, KindInfo("/kvnodepb.Backups/Record", Need.ROOT)
+    HASH = 66, KindInfo(_ETCD + "Maintenance/Hash", Need.ROOT, repeats=True)
+    REVISION_AT = 67, KindInfo("/kvnodepb.History/RevisionAt", Need.USER, repeats=True)
+    UPGRADE_STATUS = 68, KindInfo("/kvnodepb.Upgrade/Status", Need.USER, repeats=True)
+    UPGRADE_FINISH = 69, KindInfo("/kvnodepb.Upgrade/Finish", Need.ROOT)
+    # fmt: on
 
 
-REQUESTS: dict[int, Request] = {kind: kind.request for kind in Kind}
+REQUESTS: dict[int, KindInfo] = {kind: kind.request for kind in Kind}
 
 NEEDS: dict[str, Need] = {
     **{request.rpc: request.need for request in REQUESTS.values() if request.rpc},
@@ -179,7 +245,8 @@ class Code(IntEnum):
 
     def __new__(cls, number: int, grpc: Grpc = Grpc.OK, text: str = "") -> Code:
         code = int.__new__(cls, number)
-        code._value_, code.status = number, (grpc, text)
+        code._value_ = number
+        code.status = grpc, text
         return code
 
     OK = 0, Grpc.OK, ""
@@ -206,21 +273,21 @@ class Code(IntEnum):
     NOT_UPGRADED = (
         21,
         Grpc.FAILED_PRECONDITION,
-        ("kvnode: the upgrade can't be finished until every member is ready for the new version"),
+        "kvnode: the upgrade can't be finished until every member is ready for the new version",
     )
     UNKNOWN_KIND = 22, Grpc.UNIMPLEMENTED, "kvnode: unknown request kind"
     UNKNOWN_FLAGS = 23, Grpc.INVALID_ARGUMENT, "kvnode: unknown request flags"
     OUTCOME_UNKNOWN = (
         24,
         Grpc.FAILED_PRECONDITION,
-        ("kvnode: the session or sequence is gone: an earlier attempt may have been executed"),
+        "kvnode: the session or sequence is gone: an earlier attempt may have been executed",
     )
     WINDOW_EXCEEDED = (
         25,
         Grpc.RESOURCE_EXHAUSTED,
-        ("kvnode: sequence is beyond the session's window, nothing was executed"),
+        "kvnode: sequence is beyond the session's window, nothing was executed",
     )
-    APPLIED = 26, Grpc.UNAVAILABLE, ("kvnode: the write was executed, but its response is lost")
+    APPLIED = 26, Grpc.UNAVAILABLE, "kvnode: the write was executed, but its response is lost"
     AUTH_OLD_REVISION = 27, Grpc.INVALID_ARGUMENT, "etcdserver: revision of auth store is old"
     PERMISSION_DENIED = 28, Grpc.PERMISSION_DENIED, "etcdserver: permission denied"
     DELETE_TOO_LARGE = (
@@ -239,24 +306,24 @@ class Code(IntEnum):
     MEMBER_NOT_LEARNER = (
         35,
         Grpc.FAILED_PRECONDITION,
-        ("etcdserver: can only promote a learner member"),
+        "etcdserver: can only promote a learner member",
     )
     LEARNER_NOT_READY = (
         36,
         Grpc.FAILED_PRECONDITION,
-        ("etcdserver: can only promote a learner member which is in sync with leader"),
+        "etcdserver: can only promote a learner member which is in sync with leader",
     )
     TOO_MANY_LEARNERS = (
         37,
         Grpc.FAILED_PRECONDITION,
-        ("etcdserver: too many learner members in cluster"),
+        "etcdserver: too many learner members in cluster",
     )
     MEMBER_BAD_URLS = 38, Grpc.INVALID_ARGUMENT, "etcdserver: given member URLs are invalid"
     UNHEALTHY = 39, Grpc.UNAVAILABLE, "etcdserver: unhealthy cluster"
     NOT_ENOUGH_STARTED = (
         40,
         Grpc.FAILED_PRECONDITION,
-        ("etcdserver: re-configuration failed due to not enough started members"),
+        "etcdserver: re-configuration failed due to not enough started members",
     )
     NOT_LEADER = 41, Grpc.FAILED_PRECONDITION, "etcdserver: not leader"
     LEADER_CHANGED = 42, Grpc.UNAVAILABLE, "etcdserver: leader changed"
@@ -264,7 +331,7 @@ class Code(IntEnum):
     TRANSFER_TIMEOUT = (
         44,
         Grpc.UNKNOWN,
-        ("etcdserver: request timed out, leader transfer took too long"),
+        "etcdserver: request timed out, leader transfer took too long",
     )
     NOT_FOR_LEARNER = 45, Grpc.FAILED_PRECONDITION, "etcdserver: rpc not supported for learner"
     # CORRUPT's status would end clientv3's watches permanently, although other members can serve.
@@ -273,7 +340,7 @@ class Code(IntEnum):
     ROOT_ROLE_NOT_EXIST = (
         48,
         Grpc.FAILED_PRECONDITION,
-        ("etcdserver: root user does not have root role"),
+        "etcdserver: root user does not have root role",
     )
     USER_ALREADY_EXIST = 49, Grpc.FAILED_PRECONDITION, "etcdserver: user name already exists"
     USER_EMPTY = 50, Grpc.INVALID_ARGUMENT, "etcdserver: user name is empty"
@@ -284,14 +351,14 @@ class Code(IntEnum):
     AUTH_FAILED = (
         55,
         Grpc.INVALID_ARGUMENT,
-        ("etcdserver: authentication failed, invalid user ID or password"),
+        "etcdserver: authentication failed, invalid user ID or password",
     )
     PERMISSION_NOT_GIVEN = 56, Grpc.INVALID_ARGUMENT, "etcdserver: permission not given"
     ROLE_NOT_GRANTED = 57, Grpc.FAILED_PRECONDITION, "etcdserver: role is not granted to the user"
     PERMISSION_NOT_GRANTED = (
         58,
         Grpc.FAILED_PRECONDITION,
-        ("etcdserver: permission is not granted to the role"),
+        "etcdserver: permission is not granted to the role",
     )
     AUTH_NOT_ENABLED = 59, Grpc.FAILED_PRECONDITION, "etcdserver: authentication is not enabled"
     INVALID_AUTH_TOKEN = 60, Grpc.UNAUTHENTICATED, "etcdserver: invalid auth token"
@@ -299,40 +366,40 @@ class Code(IntEnum):
     NO_PASSWORD_USER = (
         62,
         Grpc.UNKNOWN,
-        ("auth: authentication failed, password was given for no password user"),
+        "auth: authentication failed, password was given for no password user",
     )
     NAME_TOO_LONG = (
         63,
         Grpc.INVALID_ARGUMENT,
-        ("kvnode: a name of a user or role is longer than 500 bytes"),
+        "kvnode: a name of a user or role is longer than 500 bytes",
     )
     VERIFY_ONLY = 64, Grpc.UNKNOWN, "auth: token signing attempted with verify-only key"
     CANCELLED = 65, Grpc.CANCELLED, "context canceled"
     TOO_MUCH_WORK = (
         66,
         Grpc.INVALID_ARGUMENT,
-        ("kvnode: request reads or writes too much data: split it"),
+        "kvnode: request reads or writes too much data: split it",
     )
     CONFLICT = 67, Grpc.ABORTED, "kvnode: the compared keys have changed: compare again"
     TIME_TOO_OLD = (
         68,
         Grpc.OUT_OF_RANGE,
-        ("kvnode: that time is before the oldest history: use a later time"),
+        "kvnode: that time is before the oldest history: use a later time",
     )
     TIME_AMBIGUOUS = (
         69,
         Grpc.FAILED_PRECONDITION,
-        ("kvnode: that time is ambiguous, because the leader's clock was set back: use a revision"),
+        "kvnode: that time is ambiguous, because the leader's clock was set back: use a revision",
     )
     TIME_NOT_ALLOWED = (
         70,
         Grpc.INVALID_ARGUMENT,
-        ("kvnode: time_ms is not allowed together with a revision, or in a transaction"),
+        "kvnode: time_ms is not allowed together with a revision, or in a transaction",
     )
     MESSAGE_TOO_LONG = (
         71,
         Grpc.INVALID_ARGUMENT,
-        ("kvnode: the message is longer than 1,024 bytes: shorten it"),
+        "kvnode: the message is longer than 1,024 bytes: shorten it",
     )
 
 

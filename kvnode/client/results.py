@@ -490,11 +490,7 @@ RESULTS: dict[int, type[Response]] = {
     Kind.ROLE_GET: RoleResult, Kind.ROLE_LIST: RolesResult, Kind.END_SESSIONS: EndSessionsResult,
     Kind.REVISION_AT: RevisionAtResult, Kind.UPGRADE_STATUS: UpgradeStatusResult,
     Kind.UPGRADE_FINISH: UpgradeFinishResult,
-    **dict.fromkeys((
-        Kind.AUTH_ENABLE, Kind.AUTH_DISABLE, Kind.USER_ADD, Kind.USER_DELETE,
-        Kind.USER_CHANGE_PASSWORD, Kind.USER_GRANT_ROLE, Kind.USER_REVOKE_ROLE, Kind.ROLE_ADD,
-        Kind.ROLE_DELETE, Kind.ROLE_GRANT_PERMISSION, Kind.ROLE_REVOKE_PERMISSION,
-    ), AuthResult),
+    **{kind: AuthResult for kind in Kind if kind.request.changes_auth},
 }  # fmt: skip
 """The result class for each kind of request."""
 

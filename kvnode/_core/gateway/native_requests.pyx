@@ -40,10 +40,11 @@ from kvnode._core.codec.native cimport (
 from kvnode._core.gateway.native_connections cimport Conn, NativeConnections, event_cost, key_of
 from kvnode._core.gateway.native_sockets cimport NativeSocket
 from kvnode._core.gateway.native_streams cimport NativeStreams
-from kvnode._core.gateway.proposer cimport Proposer, Origin, is_write
+from kvnode._core.gateway.proposer cimport Proposer, Origin
 from kvnode._core.gateway.responses cimport RequestHandle
 from kvnode._core.net.zmq_functions cimport ZMQ_DONTWAIT_, zmq_msg
 from kvnode._core.shared.codes cimport *
+from kvnode._core.shared.kind_properties cimport is_known_kind, is_write, needs_login
 from kvnode._core.shared.work cimport (
     DECODED_PER_WORK,
     QUEUE_WORK,
@@ -62,6 +63,14 @@ cdef enum:
     SPARED_BYTES = 65536  # this much of a long message is collected even without free memory
     COSTLY_BYTES = 262144  # open requests of this size are too costly to resend on a guess
     CHEAP_BYTES = 1024  # a client with less may resend it, whatever the others have open
+
+
+cdef inline int need_on_arrival(int kind) noexcept nogil:
+    """Returns the NEED_* for a request's first check. NEED_WATCH admits a client without login."""
+    if is_known_kind(kind):
+        return NEED_KEYS if needs_login(kind) else NEED_WATCH
+    # An unknown kind has no row, and is always refused. This only selects the refusal's code.
+    return NEED_KEYS if kind < KIND_STATUS else NEED_WATCH
 
 
 cdef class Backlog:
@@ -439,9 +448,7 @@ cdef class NativeRequests:
         )
         ref.arrived_us = self.conns.now_us
         # native_admin makes stricter checks for administration.
-        cdef int code = self.proposer.admission.admit(
-            conn.user, NEED_KEYS if item.kind < KIND_STATUS else NEED_WATCH
-        )
+        cdef int code = self.proposer.admission.admit(conn.user, need_on_arrival(item.kind))
         if code:
             return self.conns.refuse(&ref, code)
         if origin.sequence != 0 and (origin.session == 0 or not is_write(item.kind)):

@@ -15,9 +15,6 @@ from kvnode._core.gateway.read_queue cimport ReadQueue
 from kvnode._core.gateway.responses cimport RequestHandle, ResponseWriter, ResponseWriters
 from kvnode._core.shared.counters cimport SharedCounters
 
-# Whether requests of this kind go into the log unchanged, with an outcome that a session stores.
-cdef bint is_write(int kind) noexcept nogil
-
 # The clients that wait for the results of one group.
 cdef struct Slot:
     uint32_t number

@@ -95,6 +95,13 @@ from kvnode._core.shared.counters cimport (
     SHORTAGE,
     STORED_MAX,
 )
+from kvnode._core.shared.kind_properties cimport (
+    frees_space,
+    is_batch,
+    is_write,
+    may_only_read,
+    returns_values,
+)
 from kvnode._core.shared.meters cimport meter_now_ns
 from kvnode._core.shared.request_meters cimport meter_response
 from kvnode._core.shared.work cimport (
@@ -106,7 +113,6 @@ from kvnode._core.shared.work cimport (
     work_done,
 )
 
-from kvnode.base.codes import REQUESTS
 from kvnode.base.errors import DecodeError
 from kvnode.base.limits import (
     GRPC_OVERHEAD_BYTES,
@@ -125,15 +131,6 @@ cdef enum:
     SHORTAGE_ALL = 2  # storage/disk/disk_space.Shortage
 
 cdef size_t overhead_bytes = GRPC_OVERHEAD_BYTES
-cdef bint[256] writes  # by kind
-cdef bint[256] frees_space
-for _kind, _row in REQUESTS.items():
-    writes[<size_t> _kind] = _row.writes
-    frees_space[<size_t> _kind] = _row.frees_space
-
-
-cdef bint is_write(int kind) noexcept nogil:
-    return writes[kind & 255]
 
 
 cdef inline uint64_t shortage_of(SharedCounters counters) noexcept:
@@ -154,7 +151,7 @@ cdef bint may_add_data(int kind, const uint8_t *p, size_t n, kv_arena *arena) no
         decode_publication(kv_slice(p, n), &publication)
         return publication.puts.count != 0
     if kind != KIND_TXN:
-        return not frees_space[kind & 255]
+        return not frees_space(kind)
     kv_arena_reset(arena)
     return decode_txn(p, n, &txn, arena) != CODE_OK or txn_has_put(&txn)
 
@@ -282,8 +279,7 @@ cdef class Proposer:
     ) except -1:
         cdef RangeReq request
         cdef int code
-        cdef bint batch = kind in (KIND_PUT_BATCH, KIND_TXN_BATCH)
-        cdef size_t bytes_max = self.max_batch if batch else self.max_request
+        cdef size_t bytes_max = self.max_batch if is_batch(kind) else self.max_request
         cdef Shape shape = Shape(0, 0, 0, 0)
         cdef bint own = ref.writer == self.own.number
         if kind == KIND_RANGE:
@@ -320,7 +316,7 @@ cdef class Proposer:
         if shortage and (shortage == SHORTAGE_ALL or may_add_data(kind, p, n, &self.arena)):
             return CODE_NO_SPACE
         cdef int scans = min(shape.scans, <size_t> self.scans_max)
-        if kind in (KIND_TXN_BATCH, KIND_PUBLISH) and shape.writes == 0:
+        if may_only_read(kind) and shape.writes == 0:
             scans = self.scans_max  # it needs no write permission, so it always runs alone
         may_delete = kind == KIND_LEASE_REVOKE or (shape.scans != 0 and kind != KIND_PUBLISH)
         if self.delete_bytes_max and may_delete:
@@ -345,7 +341,7 @@ cdef class Proposer:
         cdef PutReq put
         cdef size_t at
         cdef Account *client = self.accounts.of(&ref)
-        cdef bint reads = kind == KIND_TXN or kind == KIND_TXN_BATCH or kind == KIND_DELETE_RANGE
+        cdef bint reads = returns_values(kind)
         if kind == KIND_PUT:
             decode_put(p, n, &put)
             reads = put.prev_kv

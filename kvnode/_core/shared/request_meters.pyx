@@ -18,7 +18,7 @@ from kvnode._core.shared.codes cimport (
 from kvnode._core.shared.meters cimport Counter, Gauge, Histogram, meter_now_ns
 
 from kvnode._core.shared import metrics
-from kvnode.base.codes import REQUESTS, Request
+from kvnode.base.codes import REQUESTS, KindInfo
 
 cdef enum:
     KINDS = 128
@@ -52,7 +52,7 @@ def _find_series():
     for failed, success in enumerate(("true", "false")):
         range_series[failed] = RANGE_TIME.series(success=success)
         for kind in range(KINDS):
-            op = REQUESTS.get(kind, Request()).operation
+            op = REQUESTS.get(kind, KindInfo()).operation
             apply_series[kind][failed] = APPLY_TIME.series(version="v3", op=op, success=success)
             request_series[kind][failed] = (
                 REQUEST_TIME.series(type=op, success=success) if op in metrics.OPERATIONS else -1

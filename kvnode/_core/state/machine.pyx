@@ -90,6 +90,7 @@ from kvnode._core.codec.envelope cimport (
 from kvnode._core.codec.kv_messages cimport RespHeader
 from kvnode._core.lease.leases cimport LeaseEvent
 from kvnode._core.mvcc.counts cimport counter_flush
+from kvnode._core.shared.kind_properties cimport is_audited
 from kvnode._core.state.freeing cimport RECORD_BYTES, free_slice, freeing_pending
 from kvnode._core.mvcc.eras cimport eras_add, eras_load, eras_store
 from kvnode._core.mvcc.ranges cimport AT_LIMIT_BIT, Heads, read_heads, read_numbers
@@ -107,10 +108,7 @@ from kvnode._core.shared.codes cimport (
     CODE_OK,
     CODE_OUTCOME_UNKNOWN,
     CODE_PERMISSION_DENIED,
-    KIND_AUTH_ENABLE,
-    KIND_COMPACT,
     KIND_LEASE_GRANT,
-    KIND_ROLE_REVOKE_PERMISSION,
     NEED_USER,
     USER_NODE,
 )
@@ -253,10 +251,6 @@ cdef int repeat(
 cdef inline uint64_t granted_ttl(const kv_buf *leases) noexcept nogil:
     """Returns the TTL of the last lease event, in seconds."""
     return <uint64_t>(<const LeaseEvent *>(leases.p + leases.n) - 1).ttl
-
-
-cdef inline bint is_audited(int kind) noexcept nogil:
-    return kind == KIND_COMPACT or KIND_AUTH_ENABLE <= kind <= KIND_ROLE_REVOKE_PERMISSION
 
 
 cdef int execute_audited(

@@ -33,18 +33,12 @@ from kvnode._core.shared.codes cimport (
     KIND_END_SESSIONS,
     KIND_LEASE_GRANT,
     KIND_PUT,
-    KIND_PUT_BATCH,
-    KIND_PUBLISH,
     KIND_TXN,
-    KIND_TXN_BATCH,
 )
+from kvnode._core.shared.kind_properties cimport has_batch_response
 
 cdef enum:
     TXN_DEPTH_BOUND = 256  # far deeper than kv_messages accepts
-
-
-cdef inline bint is_batch(uint64_t kind) noexcept nogil:
-    return kind == KIND_PUT_BATCH or kind == KIND_PUBLISH or kind == KIND_TXN_BATCH
 
 
 # --- validation -----------------------------------------------------------------------------------
@@ -91,7 +85,7 @@ cdef bint skip_request(kv_rd *reader) noexcept nogil:
         kv_get_varint(reader)  # TTL
     elif kind == KIND_TXN:
         return skip_txn(reader, 0, &changed)
-    elif is_batch(kind):
+    elif has_batch_response(kind):
         kv_get_varint(reader)  # first revision
         kv_get_varint(reader)  # applied
         n = kv_get_varint(reader)
@@ -169,7 +163,7 @@ cdef void put_response(
         put_txn(reader, header, &seen, header.revision, out)
     elif kind in (KIND_DELETE_RANGE, KIND_END_SESSIONS):  # their responses have the same fields
         put_delete_response(out, header, <int64_t>kv_get_varint(reader), NULL, 0)
-    elif is_batch(kind):
+    elif has_batch_response(kind):
         put_batch(reader, header, out)
     else:
         put_header(out, header)

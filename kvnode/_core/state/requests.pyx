@@ -132,6 +132,7 @@ from kvnode._core.mvcc.writer cimport (
     writer_seen,
 )
 from kvnode._core.shared.codes cimport *
+from kvnode._core.shared.kind_properties cimport changes_auth, retires_users
 from kvnode._core.state.outcomes cimport put_response
 from kvnode._core.state.sessions cimport (
     session_close,
@@ -525,8 +526,8 @@ cdef int do_auth(Executor *executor, int kind, kv_slice body) except -1 nogil:
     if code == CODE_OK:
         grants_set_epoch(&executor.grants, epoch)
         fold_event(&executor.writer.hash, EVENT_AUTH, kind, epoch, 0, body.p, body.n)
-        if kind in (KIND_USER_DELETE, KIND_USER_CHANGE_PASSWORD, KIND_AUTH_DISABLE):
-            # These retire user numbers, and nobody can resume the sessions of those.
+        if retires_users(kind):
+            # Nobody can resume the sessions of a retired user number.
             sessions_end(&executor.sessions, is_gone, executor, &executor.writer.hash)
     return code
 
@@ -611,7 +612,7 @@ cdef int dispatch(
         code = do_downgrade(executor, body)
     elif kind == KIND_RECORD_BACKUP:
         code = do_record_backup(executor, body)
-    elif KIND_AUTH_ENABLE <= kind <= KIND_ROLE_REVOKE_PERMISSION or kind == KIND_TOKENS:
+    elif changes_auth(kind) or kind == KIND_TOKENS:
         code = do_auth(executor, kind, body)
     if code == CODE_OK and out != NULL and not executor.tail.err:
         kv_rd_init(&tail, executor.tail.p, executor.tail.n)

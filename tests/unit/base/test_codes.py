@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import textwrap
 from collections.abc import Iterable, Iterator
 from enum import IntEnum
 from pathlib import Path
@@ -16,7 +17,24 @@ from tests.support.checkers import tables
 
 TYPES = {"u8": "uint8_t", "u16": "uint16_t", "u32": "uint32_t", "u64": "uint64_t",
          "4s": "uint32_t"}  # fmt: skip
-STRUCTS = {"Header": protocol.HEADER, "Item": protocol.REQUEST, "ResponseHead": protocol.RESPONSE}
+STRUCTS = {
+    "NativeHeader": protocol.HEADER,
+    "Item": protocol.REQUEST,
+    "ResponseHead": protocol.RESPONSE,
+}
+PROPERTIES = {
+    "is_write": "writes",
+    "frees_space": "frees_space",
+    "needs_login": "needs_login",
+    "is_batch": "batch",
+    "has_batch_response": "batch_response",
+    "returns_values": "returns_values",
+    "may_only_read": "may_only_read",
+    "is_audited": "audited",
+    "changes_auth": "changes_auth",
+    "retires_users": "retires_users",
+}
+"""The field of `KindInfo` that each Cython function returns."""
 
 
 def request_of(kind: Kind) -> str:
@@ -31,12 +49,34 @@ def enum(prefix: str, members: Iterable[IntEnum]) -> list[str]:
 
 def test_codes_for_cython() -> None:
     kinds = [
-        f"{line:<38}# {request_of(kind)}"
-        for line, kind in zip(enum("KIND", Kind), Kind, strict=True)
+        f"{line}  # {request_of(kind)}" for line, kind in zip(enum("KIND", Kind), Kind, strict=True)
     ]
     codes = [*enum("CODE", Code), f"    CODE_COUNT = {len(Code)}"]
     path = Path(kvnode._core.shared.__file__).with_name("codes.pxd")
     tables.check(path, "constants", ["cdef enum:", *kinds, "", "cdef enum:", *codes])
+
+
+def predicate(name: str, kinds: Iterable[Kind]) -> Iterator[str]:
+    yield ""
+    yield f"cdef inline bint {name}(uint64_t kind) noexcept nogil:"
+    yield "    return kind in ("
+    for line in textwrap.wrap(" ".join(f"KIND_{kind.name}," for kind in kinds), 92):
+        yield f"        {line}"
+    yield "    )"
+    yield ""
+
+
+def test_properties_for_cython() -> None:
+    lines = list(predicate("is_known_kind", Kind))
+    for name, field in PROPERTIES.items():
+        lines += predicate(name, (kind for kind in Kind if getattr(kind.request, field)))
+    path = Path(kvnode._core.shared.__file__).with_name("kind_properties.pxd")
+    tables.check(path, "properties", lines)
+
+
+def test_writes_need_a_login_and_changes_of_users_are_audited() -> None:
+    assert all(row.needs_login for row in REQUESTS.values() if row.writes)
+    assert all(row.audited for row in REQUESTS.values() if row.changes_auth)
 
 
 def struct(name: str, fields: tuple[Field, ...]) -> Iterator[str]:
