@@ -85,7 +85,7 @@ class Net:
         """Does nothing, because the simulated network needs no addresses."""
 
     def set_known(self, removed: frozenset[int], starts: Mapping[int, int], format: int) -> None:
-        self.senders.removed, self.senders.starts, self.senders.format = removed, starts, format
+        self.senders.on_member_table(removed, starts, format)
 
     def reached(self) -> list[int]:
         cut, own = self.member.sim.network.cut, self.member.id

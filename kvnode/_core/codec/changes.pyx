@@ -171,7 +171,8 @@ def whole_fields_size(bytearray data not None):
     if not size and len(data) >= FIELD_HEAD_BYTES_MAX:
         tag = kv_get_u8(&head)
         length = kv_get_varint(&head)
-        if not is_known(tag) or not head.end - head.p < <object>length <= RESPONSE_BYTES_MAX:
+        needs_more_data = head.end - head.p < <object>length <= RESPONSE_BYTES_MAX
+        if not is_known(tag) or not needs_more_data:
             raise DecodeError("a field is unknown, or has a wrong length")
     message = fields_of(start, size)
     while next_change(&message, &change):

@@ -33,7 +33,7 @@ cdef enum:
     ENV_BAD_FLAGS = -2  # CODE_UNKNOWN_FLAGS
     ENV_BAD_VERSION = -3  # CODE_MALFORMED
 
-# As it is encoded. Readers check it, and return a Group.
+# As it is encoded. Readers check it, and return a RequestGroup.
 cdef packed struct GroupHeader:
     uint8_t version, flags
     uint16_t zero2

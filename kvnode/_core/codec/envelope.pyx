@@ -63,7 +63,7 @@ The envelope has no checksums, because log records and transports have their own
 are validated by request_checks.inspect_request.
 """
 
-from libc.stdint cimport uint16_t
+from libc.stdint cimport UINT32_MAX, uint16_t
 
 from kvnode._core.bytes.buf cimport kv_buf_free, kv_get_bytes, kv_put_bytes, kv_rd_init, kv_rd_left
 from kvnode._core.bytes.slices cimport empty_buf, slice_of, take_bytes
@@ -71,13 +71,22 @@ from kvnode._core.shared.codes cimport CODE_MALFORMED, CODE_OK, CODE_UNKNOWN_FLA
 
 from kvnode.base.errors import DecodeError
 
-# The header of a batch, a request or a result.
-cdef packed struct ShortHeader:
-    uint8_t first, second  # (format, zero), (kind, flags) or (code, kind)
-    uint16_t author_bytes  # of a request, otherwise zero
-    uint32_t size  # groups of a batch, otherwise bytes of the body
+cdef packed struct BatchHeader:
+    uint8_t format, zero1
+    uint16_t zero2
+    uint32_t groups
 
-cdef packed struct ResultsHeader:
+cdef packed struct RequestHeader:
+    uint8_t kind, flags
+    uint16_t author_bytes
+    uint32_t body_bytes
+
+cdef packed struct ResultHeader:
+    uint8_t code, kind
+    uint16_t zero
+    uint32_t body_bytes
+
+cdef packed struct ResultGroupHeader:
     uint32_t slot, count
     uint64_t incarnation
     uint32_t size
@@ -100,13 +109,13 @@ cdef inline int read_body(kv_rd *reader, size_t n, kv_slice *body) noexcept nogi
 # --- batches: writing ---------------------------------------------------------------------------
 
 cdef size_t env_begin_batch(kv_buf *buf, uint32_t groups, uint8_t format) noexcept nogil:
-    cdef ShortHeader header = ShortHeader(format, 0, 0, groups)
+    cdef BatchHeader header = BatchHeader(format=format, zero1=0, zero2=0, groups=groups)
     return append(buf, &header, ENV_HEAD_BYTES)
 
 
 cdef void env_set_groups(kv_buf *buf, size_t at, uint32_t groups) noexcept nogil:
     if not buf.err:
-        (<ShortHeader *>(buf.p + at)).size = groups
+        (<BatchHeader *>(buf.p + at)).groups = groups
 
 
 cdef size_t env_open_group(kv_buf *buf, const Group *group) noexcept nogil:
@@ -131,8 +140,11 @@ cdef size_t env_open_group(kv_buf *buf, const Group *group) noexcept nogil:
 
 
 cdef void env_put_request(kv_buf *buf, const Request *request) noexcept nogil:
-    cdef ShortHeader header = ShortHeader(
-        request.kind, request.flags, request.author.n, request.body.n
+    cdef RequestHeader header = RequestHeader(
+        kind=request.kind,
+        flags=request.flags,
+        author_bytes=request.author.n,
+        body_bytes=request.body.n,
     )
     append(buf, &header, ENV_REQUEST_BYTES)
     append(buf, request.author.p, request.author.n)
@@ -150,11 +162,11 @@ cdef void env_add_request(kv_buf *buf, size_t group_at, const Request *request) 
 # --- batches: reading ---------------------------------------------------------------------------
 
 cdef int env_read_head(kv_rd *reader, uint32_t *left) noexcept nogil:
-    cdef const ShortHeader *header = <const ShortHeader *>kv_get_bytes(reader, ENV_HEAD_BYTES)
+    cdef const BatchHeader *header = <const BatchHeader *>kv_get_bytes(reader, ENV_HEAD_BYTES)
     left[0] = 0
-    if header == NULL or header.first < ENV_FORMAT_FIRST or header.second or header.author_bytes:
+    if header == NULL or header.format < ENV_FORMAT_FIRST or header.zero1 or header.zero2:
         return ENV_BAD
-    left[0] = header.size
+    left[0] = header.groups
     return ENV_ITEM
 
 
@@ -194,26 +206,19 @@ cdef void env_requests(const Group *group, kv_rd *reader, uint32_t *left) noexce
     left[0] = group.count
 
 
-cdef inline int next_item(
-    kv_rd *reader, uint32_t *left, uint8_t *first, uint8_t *second, kv_slice *author, kv_slice *body
-) noexcept nogil:
-    """Reads a request or a result."""
-    if left[0] == 0:
-        return ENV_END if kv_rd_left(reader) == 0 else ENV_BAD
-    cdef const ShortHeader *header = <const ShortHeader *>kv_get_bytes(reader, sizeof(ShortHeader))
-    if header == NULL or read_body(reader, header.author_bytes, author) != ENV_ITEM:
-        return ENV_BAD
-    first[0] = header.first
-    second[0] = header.second
-    left[0] -= 1
-    return read_body(reader, header.size, body)
-
-
 cdef int env_next_request(kv_rd *reader, uint32_t *left, Request *request) noexcept nogil:
     request.flags = 0
-    cdef int status = next_item(
-        reader, left, &request.kind, &request.flags, &request.author, &request.body
+    if left[0] == 0:
+        return ENV_END if kv_rd_left(reader) == 0 else ENV_BAD
+    cdef const RequestHeader *header = <const RequestHeader *>kv_get_bytes(
+        reader, ENV_REQUEST_BYTES
     )
+    if header == NULL or read_body(reader, header.author_bytes, &request.author) != ENV_ITEM:
+        return ENV_BAD
+    request.kind = header.kind
+    request.flags = header.flags
+    left[0] -= 1
+    cdef int status = read_body(reader, header.body_bytes, &request.body)
     return ENV_BAD_FLAGS if request.flags & ~ENV_REQUEST_FLAGS else status
 
 
@@ -249,21 +254,23 @@ cdef int env_code(int status) noexcept nogil:
 cdef size_t res_open_group(
     kv_buf *buf, uint32_t slot, uint64_t incarnation, uint8_t state, uint8_t code
 ) noexcept nogil:
-    cdef ResultsHeader header = ResultsHeader(slot, 0, incarnation, 0, state, code, 0)
+    cdef ResultGroupHeader header = ResultGroupHeader(
+        slot=slot, count=0, incarnation=incarnation, size=0, state=state, code=code, zero=0
+    )
     return append(buf, &header, RES_GROUP_BYTES)
 
 
 cdef size_t res_open(kv_buf *buf, size_t group_at, uint8_t kind) noexcept nogil:
-    cdef ShortHeader header = ShortHeader(CODE_OK, kind, 0, 0)
+    cdef ResultHeader header = ResultHeader(code=CODE_OK, kind=kind, zero=0, body_bytes=0)
     return append(buf, &header, RES_REQUEST_BYTES)
 
 
 cdef void res_close(kv_buf *buf, size_t group_at, size_t open_at, uint8_t code) noexcept nogil:
     if not buf.err:
-        result = <ShortHeader *>(buf.p + open_at)
-        result.first = code
-        result.size = buf.n - open_at - RES_REQUEST_BYTES
-        group = <ResultsHeader *>(buf.p + group_at)
+        result = <ResultHeader *>(buf.p + open_at)
+        result.code = code
+        result.body_bytes = buf.n - open_at - RES_REQUEST_BYTES
+        group = <ResultGroupHeader *>(buf.p + group_at)
         group.count += 1
         group.size = buf.n - group_at - RES_GROUP_BYTES
 
@@ -271,20 +278,31 @@ cdef void res_close(kv_buf *buf, size_t group_at, size_t open_at, uint8_t code) 
 cdef void res_refuse_group(
     kv_buf *buf, uint32_t slot, uint64_t incarnation, uint32_t count, uint8_t code
 ) noexcept nogil:
-    cdef ResultsHeader header = ResultsHeader(slot, count, incarnation, 0, STATE_REFUSED, code, 0)
+    cdef ResultGroupHeader header = ResultGroupHeader(
+        slot=slot,
+        count=count,
+        incarnation=incarnation,
+        size=0,
+        state=STATE_REFUSED,
+        code=code,
+        zero=0,
+    )
     append(buf, &header, RES_GROUP_BYTES)
 
 
 cdef int res_next_group(kv_rd *reader, ResultGroup *group) noexcept nogil:
     if kv_rd_left(reader) == 0:
         return ENV_END
-    cdef const ResultsHeader *header = <const ResultsHeader *>kv_get_bytes(reader, RES_GROUP_BYTES)
+    cdef const ResultGroupHeader *header = <const ResultGroupHeader *>kv_get_bytes(
+        reader, RES_GROUP_BYTES
+    )
     if header == NULL or header.zero or header.state > STATE_REFUSED:
         return ENV_BAD
     # A refused group has a code and no results. Other groups have no code.
-    if (header.state == STATE_REFUSED) != (header.code != CODE_OK) or (
-        header.state == STATE_REFUSED and header.size
-    ):
+    if header.state == STATE_REFUSED:
+        if header.code == CODE_OK or header.size:
+            return ENV_BAD
+    elif header.code != CODE_OK:
         return ENV_BAD
     group[0] = ResultGroup(
         header.slot, header.count, header.incarnation, header.state, header.code, kv_slice(NULL, 0)
@@ -298,9 +316,15 @@ cdef void res_results(const ResultGroup *group, kv_rd *reader, uint32_t *left) n
 
 
 cdef int res_next(kv_rd *reader, uint32_t *left, Result *result) noexcept nogil:
-    cdef kv_slice author = kv_slice(NULL, 0)
-    cdef int status = next_item(reader, left, &result.code, &result.kind, &author, &result.body)
-    return ENV_BAD if author.n else status
+    if left[0] == 0:
+        return ENV_END if kv_rd_left(reader) == 0 else ENV_BAD
+    cdef const ResultHeader *header = <const ResultHeader *>kv_get_bytes(reader, RES_REQUEST_BYTES)
+    if header == NULL or header.zero:
+        return ENV_BAD
+    result.code = header.code
+    result.kind = header.kind
+    left[0] -= 1
+    return read_body(reader, header.body_bytes, &result.body)
 
 
 # --- Python interface ---------------------------------------------------------------------------
@@ -321,25 +345,27 @@ def encode_group(
 ):
     """Encodes a group. `requests` is a sequence of (kind, body), all by the same author."""
     cdef Group group = Group(
-        flags,
-        0,
-        user,
-        session,
-        sequence,
-        lowest,
-        member,
-        incarnation,
-        slot,
-        time_ms,
-        stored_max,
-        kv_slice(NULL, 0),
+        flags=flags,
+        count=0,
+        user=user,
+        session=session,
+        sequence=sequence,
+        lowest=lowest,
+        member=member,
+        incarnation=incarnation,
+        slot=slot,
+        time_ms=time_ms,
+        stored_max=stored_max,
+        body=kv_slice(NULL, 0),
     )
     cdef Request request
     cdef kv_buf buf = empty_buf()
     try:
         env_open_group(&buf, &group)
         for kind, body in requests:
-            request = Request(kind, 0, slice_of(author), slice_of(<bytes?>body))
+            request = Request(
+                kind=kind, flags=0, author=slice_of(author), body=slice_of(<bytes?>body)
+            )
             env_add_request(&buf, 0, &request)
         return take_bytes(&buf)
     finally:
@@ -381,7 +407,7 @@ def merge(batches, uint64_t time_ms=0, uint8_t format=ENV_FORMAT_FIRST):
     cdef kv_buf buf = empty_buf()
     cdef kv_rd reader
     cdef uint32_t count
-    cdef ShortHeader header = ShortHeader(format, 0, 0, 0)
+    cdef BatchHeader header = BatchHeader(format=format, zero1=0, zero2=0, groups=0)
     cdef bytes batch
     if len(batches) == 1 and not time_ms:
         return batches[0]
@@ -389,13 +415,14 @@ def merge(batches, uint64_t time_ms=0, uint8_t format=ENV_FORMAT_FIRST):
         append(&buf, &header, ENV_HEAD_BYTES)
         for batch in batches:
             kv_rd_init(&reader, <const uint8_t *>batch, len(batch))
-            if env_read_head(&reader, &count) != ENV_ITEM or (<uint64_t>header.size + count) >> 32:
+            status = env_read_head(&reader, &count)
+            if status != ENV_ITEM or count > UINT32_MAX - header.groups:
                 raise DecodeError("batch to merge: malformed")
-            header.size += count
-            header.first = max(header.first, (<const uint8_t *>batch)[0])
+            header.groups += count
+            header.format = max(header.format, (<const uint8_t *>batch)[0])
             append(&buf, reader.p, kv_rd_left(&reader))
         if not buf.err:
-            (<ShortHeader *>buf.p)[0] = header
+            (<BatchHeader *>buf.p)[0] = header
             if time_ms:
                 set_times(&buf, time_ms)
         return take_bytes(&buf)

@@ -169,23 +169,22 @@ cdef int decode_alarm(const uint8_t *p, size_t n, AlarmReq *out) noexcept nogil:
 
 cdef int decode_compare(kv_slice body, Compare *out) noexcept nogil:
     cdef Fields fields = fields_of(body.p, body.n)
+    cdef uint32_t number
+    cdef bint is_integer
     memset(out, 0, sizeof(Compare))
     while next_field(&fields):
         read_enum(&fields, FIELD_COMPARE_RESULT, &out.result)
         read_enum(&fields, FIELD_COMPARE_TARGET, &out.target)
         read_bytes(&fields, FIELD_COMPARE_KEY, &out.key)
         read_bytes(&fields, FIELD_COMPARE_RANGE_END, &out.range_end)
+        number = fields.tag >> 3
+        is_integer = number in (UNION_VERSION, UNION_CREATE, UNION_MOD, UNION_LEASE)
         if delimited_number(&fields) == UNION_VALUE:
             out.value = fields.data
             out.union_case = UNION_VALUE
-        elif fields.tag & 7 == WIRE_VARINT and fields.tag >> 3 in (
-            UNION_VERSION,
-            UNION_CREATE,
-            UNION_MOD,
-            UNION_LEASE,
-        ):
+        elif is_integer and fields.tag & 7 == WIRE_VARINT:
             out.number = <int64_t>fields.value
-            out.union_case = fields.tag >> 3
+            out.union_case = number
     return decode_status(&fields)
 
 
@@ -226,6 +225,7 @@ cdef int decode_op(kv_slice body, Op *out, int depth, bint is_copy, kv_arena *ar
     cdef Fields fields = fields_of(body.p, body.n)
     cdef kv_slice member = kv_slice(NULL, 0)
     cdef uint8_t *joined = <uint8_t *>body.p if is_copy else NULL
+    cdef size_t rest_bytes
     cdef int kind, code = CODE_OK
     memset(out, 0, sizeof(Op))
     while code == CODE_OK and next_field(&fields):
@@ -240,9 +240,9 @@ cdef int decode_op(kv_slice body, Op *out, int depth, bint is_copy, kv_arena *ar
         if member.n == 0:
             member = fields.data
         elif fields.data.n:
-            joined = joined or <uint8_t *>kv_arena_alloc(
-                arena, member.n + (fields.reader.end - fields.data.p)
-            )
+            if joined == NULL:
+                rest_bytes = fields.reader.end - fields.data.p
+                joined = <uint8_t *>kv_arena_alloc(arena, member.n + rest_bytes)
             if joined == NULL:
                 return CODE_UNAVAILABLE
             if member.p != joined:

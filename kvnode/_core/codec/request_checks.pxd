@@ -24,8 +24,8 @@ cdef int check_txn(const TxnReq *request, int64_t max_ops, kv_arena *arena) noex
 cdef int check_publication(const Publication *publication, kv_arena *arena) noexcept nogil
 # Decodes and checks a body of any KIND_* that goes into the log or is a Range.
 # The items of PUT_BATCH and TXN_BATCH only have to decode, because the applier refuses them one by
-# one. But a transaction above max_txn_ops refuses its whole batch. Each one resets the arena.
-# Also limits the size of each transaction in a batch, and adds to *shape.
+# one. But a transaction above max_txn_ops refuses its whole batch. So does one above
+# max_txn_bytes. The arena is reset for each transaction. The counts are added to *shape.
 cdef int inspect_request(
     int kind,
     const uint8_t *p,

@@ -93,9 +93,8 @@ cdef inline int check_op(const Op *op, int64_t max_ops) noexcept nogil:
 
 cdef int check_level(const TxnReq *request, int64_t max_ops) noexcept nogil:
     """As in etcd, a level counts as its longest list, and nested levels get the rest of max_ops."""
-    cdef int64_t ops_left = max_ops - <int64_t>max(
-        request.compare_n, request.success_n, request.failure_n
-    )
+    cdef int64_t longest = max(request.compare_n, request.success_n, request.failure_n)
+    cdef int64_t ops_left = max_ops - longest
     cdef int code = CODE_TOO_MANY_OPS if ops_left < 0 else CODE_OK
     cdef size_t i
     for i in range(request.compare_n):
@@ -114,8 +113,10 @@ cdef size_t branch_steps(const Op *ops, size_t n, size_t depth) noexcept nogil:
             steps += depth * (1 + ops[i].body.put_req.key.n // KEY_BYTES_PER_STEP)
         elif ops[i].kind == OP_DELETE_RANGE:
             steps += depth * (1 + ops[i].body.delete_req.key.n // KEY_BYTES_PER_STEP)
+        elif ops[i].kind == OP_TXN:
+            steps += txn_steps(ops[i].body.txn_req, depth + 1)
         else:
-            steps += txn_steps(ops[i].body.txn_req, depth + 1) if ops[i].kind == OP_TXN else 1
+            steps += 1
     return steps
 
 
@@ -131,7 +132,7 @@ cdef size_t txn_steps(const TxnReq *request, size_t depth) noexcept nogil:
 cdef int check_txn(const TxnReq *request, int64_t max_ops, kv_arena *arena) noexcept nogil:
     return (
         check_level(request, max_ops)
-        or (CODE_TOO_MUCH_WORK if txn_steps(request, 1) > steps_max else CODE_OK)
+        or (CODE_TOO_MUCH_WORK if txn_steps(request, depth=1) > steps_max else CODE_OK)
         or check_intervals(request.success, request.success_n, arena)
         or check_intervals(request.failure, request.failure_n, arena)
     )
@@ -185,7 +186,7 @@ cdef int check_txn_batch(
         if check_level(&txn, max_ops) == CODE_TOO_MANY_OPS:
             limit_code = CODE_TOO_MANY_OPS
         add_txn(shape, &txn)
-        steps += txn_steps(&txn, 1)
+        steps += txn_steps(&txn, depth=1)
         if steps > steps_max:
             return CODE_TOO_MUCH_WORK
     if shape.writes == 0 and n > writeless_max:
@@ -200,11 +201,9 @@ cdef int check_put_batch(const uint8_t *p, size_t n) noexcept nogil:
     cdef size_t steps = 0
     while code == CODE_OK and next_repeated(&fields, FIELD_PUT_BATCH_PUTS):
         steps += 1
-        code = (
-            CODE_TOO_MUCH_WORK
-            if steps > steps_max
-            else decode_put(fields.data.p, fields.data.n, &put)
-        )
+        if steps > steps_max:
+            return CODE_TOO_MUCH_WORK
+        code = decode_put(fields.data.p, fields.data.n, &put)
     return code or decode_status(&fields)
 
 
@@ -273,7 +272,7 @@ cdef int inspect_request(
 ) noexcept nogil:
     cdef int code
     cdef PutReq put
-    cdef RangeReq rng
+    cdef RangeReq range_request
     cdef DeleteReq delete
     cdef CompactReq compact
     cdef TxnReq txn
@@ -282,7 +281,7 @@ cdef int inspect_request(
     if kind == KIND_PUT:
         return decode_put(p, n, &put) or check_put(&put)
     if kind == KIND_RANGE:
-        return decode_range(p, n, &rng) or check_range(&rng)
+        return decode_range(p, n, &range_request) or check_range(&range_request)
     if kind == KIND_DELETE_RANGE:
         code = decode_delete_range(p, n, &delete) or check_delete_range(&delete)
         if delete.range_end.n != 0:

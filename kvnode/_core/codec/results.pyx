@@ -45,7 +45,7 @@ cdef enum:
     TEXT = 4
     CHOICE = 5  # an enum, decoded as its name
     MESSAGE = 6
-    ONE_OF = 7  # a message with one field, whose number selects the shape of its content
+    ONE_OF = 7  # a message with one field, whose number selects the decoder of its content
 
 KINDS = {
     "int": INT,
@@ -87,7 +87,7 @@ cdef class Shape:
     cdef bint has_list
     cdef int stamp_at  # the index of the field `stamp`, or -1
     cdef list descriptors
-    cdef list details  # CHOICE: tuple of names; MESSAGE: Shape; ONE_OF: tuple of Shapes
+    cdef list details  # CHOICE: tuple of names; MESSAGE: a decoder; ONE_OF: tuple of decoders
 
     def __init__(self, cls not None):
         self.cls = cls
@@ -109,8 +109,9 @@ cdef class Shape:
         descriptor = getattr(self.cls, name)
         cdef void *setter = PyType_GetSlot(Py_TYPE(descriptor), Py_tp_descr_set)
         assert setter != NULL and descriptor.__objclass__  # it is one of the `__slots__`
+        is_number = kind in (INT, UNSIGNED, BOOL, CHOICE)
         self.fields[self.count] = Field(
-            number << 3 | (WIRE_VARINT if kind <= BOOL or kind == CHOICE else WIRE_DELIMITED),
+            number << 3 | (WIRE_VARINT if is_number else WIRE_DELIMITED),
             kind,
             many,
             optional,
@@ -128,9 +129,9 @@ cdef class Shape:
         """Returns an instance of the class. Errors: DecodeError."""
         return self.read(slice_of(data), 0, None)
 
-    cdef object read(self, kv_slice s, int depth, dict stamps):
+    cdef object read(self, kv_slice data, int depth, dict stamps):
         """`stamps` are those in the enclosing list so far, by revision. None: there is no list."""
-        cdef Fields fields = fields_of(s.p, s.n)
+        cdef Fields fields = fields_of(data.p, data.n)
         cdef PyObject *seen[FIELDS_MAX]  # the values so far, which `result` owns
         cdef int i, at = 0
         if depth > DEPTH_MAX:
@@ -148,11 +149,10 @@ cdef class Shape:
                 at = at + 1 if at + 1 < self.count else 0
             else:
                 continue
-            value = (
-                self.content(at, fields.data, depth, stamps)
-                if fields.tag & 7
-                else self.number(at, fields.value)
-            )
+            if fields.tag & 7 == WIRE_VARINT:
+                value = self.number(at, fields.value)
+            else:
+                value = self.content(at, fields.data, depth, stamps)
             if self.fields[at].many:
                 if seen[at] != NULL:
                     (<list> seen[at]).append(value)
@@ -180,19 +180,21 @@ cdef class Shape:
             return names[value] if value < <uint64_t> len(names) else str(value)
         return value
 
-    cdef object content(self, int at, kv_slice s, int depth, dict stamps):
+    cdef object content(self, int at, kv_slice data, int depth, dict stamps):
         cdef int kind = self.fields[at].kind
         if kind == BYTES:
-            return bytes_of(s)
+            return bytes_of(data)
         if kind == TEXT:
-            return PyUnicode_DecodeUTF8(<const char *> s.p, s.n, "replace")
+            return PyUnicode_DecodeUTF8(<const char *> data.p, data.n, "replace")
         if kind == MESSAGE:
-            return (<Shape> self.details[at]).read(s, depth + 1, stamps)
-        shapes = <tuple> self.details[at]
-        cdef Fields fields = fields_of(s.p, s.n)
-        if not next_field(&fields) or not 1 <= delimited_number(&fields) <= <uint32_t> len(shapes):
+            return (<Shape> self.details[at]).read(data, depth + 1, stamps)
+        decoders = <tuple> self.details[at]
+        cdef Fields fields = fields_of(data.p, data.n)
+        if not next_field(&fields) or not 1 <= delimited_number(&fields) <= <uint32_t> len(
+            decoders
+        ):
             raise DecodeError(f"{self.descriptors[at].__name__}: unknown content")
-        return (<Shape> shapes[delimited_number(&fields) - 1]).read(fields.data, depth + 1, None)
+        return (<Shape> decoders[delimited_number(&fields) - 1]).read(fields.data, depth + 1, None)
 
     cdef object zero(self, int at, int depth):
         cdef Field *field = &self.fields[at]

@@ -113,11 +113,15 @@ cdef bint keyset_has(const KeySet *keys, kv_slice key) noexcept nogil:
 # --- the keys that a branch writes --------------------------------------------------------------
 # A failed allocation drops the item and sets arena.err, which check_intervals checks at the end.
 
+cdef enum:
+    LEFT = 0
+    RIGHT = 1
+
 cdef struct Span:
     kv_slice begin
     kv_slice end
     kv_slice max_end  # largest end in the subtree
-    Span *child[2]  # left, right
+    Span *child[2]
     uint64_t priority
 
 cdef struct Writes:
@@ -139,7 +143,7 @@ cdef Span *span_insert(Span *root, Span *span) noexcept nogil:
     """Returns the treap's new root. Random priorities keep the recursion depth logarithmic."""
     if root == NULL:
         return span
-    cdef int side = kv_slice_cmp(span.begin, root.begin) >= 0
+    cdef int side = RIGHT if kv_slice_cmp(span.begin, root.begin) >= 0 else LEFT
     cdef Span *child = span_insert(root.child[side], span)
     root.child[side] = child
     if child.priority > root.priority:
@@ -161,16 +165,16 @@ cdef void add_delete(Writes *writes, kv_slice key, kv_slice end) noexcept nogil:
         writes.range_count += 1
         span.begin = key
         span.end = span.max_end = end
-        span.child[0] = span.child[1] = NULL
+        span.child[LEFT] = span.child[RIGHT] = NULL
         span.priority = kv_mix(writes.range_count ^ priority_mix, hash_seed)
         writes.ranges = span_insert(writes.ranges, span)
 
 
 cdef void copy_ranges(Writes *writes, const Span *span) noexcept nogil:
     if span != NULL:
-        copy_ranges(writes, span.child[0])
+        copy_ranges(writes, span.child[LEFT])
         add_delete(writes, span.begin, span.end)
-        copy_ranges(writes, span.child[1])
+        copy_ranges(writes, span.child[RIGHT])
 
 
 cdef void copy_deletes(Writes *writes, const Writes *source) noexcept nogil:
@@ -186,13 +190,13 @@ cdef bint is_deleted(const Writes *writes, kv_slice key) noexcept nogil:
     cdef const Span *span = writes.ranges
     while span != NULL:
         if kv_slice_cmp(span.begin, key) > 0:
-            span = span.child[0]
+            span = span.child[LEFT]
             continue
         if kv_slice_cmp(span.end, key) > 0:
             return True
-        if span.child[0] != NULL and kv_slice_cmp(span.child[0].max_end, key) > 0:
+        if span.child[LEFT] != NULL and kv_slice_cmp(span.child[LEFT].max_end, key) > 0:
             return True
-        span = span.child[1]
+        span = span.child[RIGHT]
     return keyset_has(&writes.deletes, key)
 
 

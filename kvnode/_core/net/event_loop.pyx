@@ -122,7 +122,8 @@ cdef class EventLoop(Poller):
     cdef list wait(self, double seconds):
         """Waits up to `seconds` and returns the ready descriptors."""
         cdef epoll_event events[EVENTS]
-        cdef int i, n, ms = -1 if seconds < 0 else <int> ceil(seconds * 1000)
+        cdef int i, n
+        cdef int ms = -1 if seconds < 0 else <int> ceil(seconds * 1000)
         with nogil:
             n = epoll_wait(self.poll_fd, events, EVENTS, ms)
         if n < 0:

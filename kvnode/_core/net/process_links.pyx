@@ -24,7 +24,7 @@ cdef extern from *:
     int64_t kv_shared_add(int64_t *p, int64_t n) noexcept nogil
 
 GONE = 0
-Message = namedtuple("Message", ["peer", "kind", "payload"])
+Message = namedtuple("LinkMessage", ["peer", "kind", "payload"])
 
 cdef object new_tuple = tuple.__new__  # a named tuple's own constructor is interpreted
 
@@ -68,6 +68,9 @@ cdef class Peer:
         if self.held != NULL:
             release(self.held, 1)
 
+    cdef void on_first_frame(self) noexcept:
+        self.has_spoken = True
+
     @property
     def backlog(self):
         """The bytes that are queued for it in this process. Only simulated links set it."""
@@ -87,7 +90,7 @@ cdef class ProcessLinks(Poller):
     cdef readonly SocketIO io
     cdef bint routed
     cdef readonly dict peers  # by routing id, which is b"" on a DEALER
-    cdef readonly list inbox  # of Message, for the next `receive`
+    cdef readonly list inbox  # of LinkMessage, for the next `receive`
 
     def __init__(self, SocketIO io not None, bint routed):
         self.io = io
@@ -132,7 +135,7 @@ cdef class ProcessLinks(Poller):
         else:
             self.inbox.append(new_tuple(Message, (peer, <uint8_t> frame[0], frame[1:size])))
             if not peer.has_spoken:
-                peer.has_spoken = True
+                peer.on_first_frame()
                 self.on_first_frame(io.z.get(message, ZMQ_SRCFD_))
 
     def send(self, Peer peer not None, uint8_t kind, *parts) -> None:

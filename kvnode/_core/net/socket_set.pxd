@@ -4,6 +4,7 @@ from kvnode._core.net.event_loop cimport Poller
 
 cdef class SocketSet(Poller):
     cdef dict sockets  # by descriptor
-    cdef public bint woken  # one of the other descriptors was readable; the owner clears it
+    cdef bint woken  # one of the other descriptors was readable
 
     cpdef list read(self)
+    cpdef bint take_wakeup(self) noexcept

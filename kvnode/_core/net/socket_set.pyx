@@ -1,4 +1,4 @@
-"""Reads from many ZeroMQ sockets through one descriptor. net/peers/peer_sockets owns the sockets."""
+"""Reads from many ZeroMQ sockets through one descriptor. net/peers/peer_sockets owns them."""
 
 from kvnode._core.net.event_loop cimport Poller
 from kvnode._core.net.sockets cimport EPOLLIN, EVENTS, epoll_event, epoll_wait
@@ -38,13 +38,20 @@ cdef class SocketSet(Poller):
         cdef int i, _count
         for i in range(epoll_wait(self.poll_fd, events, EVENTS, 0)):
             if (io := self.sockets.get(events[i].data.fd)) is not None:
-                io.used = True
+                io.on_activity()
             else:
                 self.woken = True
         for io in self.sockets.values():
             for _count in range(RECEIVE_MAX):
                 # Querying an idle socket would cost several system calls.
-                if not io.used or (parts := io.receive()) is None:
+                parts = io.receive() if io.used else None
+                if parts is None:
                     break
                 messages.append((io, parts))
         return messages
+
+    cpdef bint take_wakeup(self) noexcept:
+        """Returns whether `read` has found another descriptor readable since the last call."""
+        cdef bint woken = self.woken
+        self.woken = False
+        return woken

@@ -7,11 +7,12 @@ cdef class SocketIO:
     cdef readonly object socket
     cdef void *handle
     cdef int fd
-    cdef public bint used  # since it was last found empty; set this after using `socket`
-    cdef public int series  # the peer's series in the metrics (_core/shared/meters)
+    cdef readonly bint used  # since it was last found empty
+    cdef readonly int series  # the peer's series in the metrics (_core/shared/meters)
     cdef bint send_message(self, zmq_msg *m, int flags) except -1
     cdef bint receive_part(self, zmq_msg *m) except -1
     cdef bint send_part(self, bytes part, int flags) except -1
     cpdef bint send(self, bytes header, bytes payload) except -1
+    cpdef void on_activity(self) noexcept
     cpdef bint pending(self)
     cpdef list receive(self)

@@ -1,14 +1,16 @@
 from collections.abc import Callable
+from typing import Final
 
 import zmq
 
 class SocketIO:
     socket: zmq.Socket[bytes]
-    used: bool
-    series: int
+    used: Final[bool]
+    series: Final[int]
     def __init__(
-        self, functions: Callable[[str], int | None], socket: zmq.Socket[bytes]
+        self, functions: Callable[[str], int | None], socket: zmq.Socket[bytes], series: int = ...
     ) -> None: ...
+    def on_activity(self) -> None: ...
     def send(self, header: bytes, payload: bytes) -> bool: ...
     def pending(self) -> bool: ...
     def receive(self) -> list[bytes] | None: ...

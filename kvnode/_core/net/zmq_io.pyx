@@ -1,8 +1,8 @@
 """Sends and receives on a pyzmq socket by calling libzmq directly.
 
 Members and a node's processes exchange many small frames, and pyzmq's overhead per frame exceeds
-the work of Raft and the log. net/peers/peer_sockets sends large payloads through pyzmq, which can track
-them. Only the socket's own thread may use this class.
+the work of Raft and the log. net/peers/peer_sockets sends large payloads through pyzmq, which can
+track them. Only the socket's own thread may use this class.
 
 Invariants:
   1. `send` never blocks, and queues a whole message or nothing. libzmq accepts the first part only
@@ -37,13 +37,17 @@ cdef Counter PEER_SEND_FAILURES = metrics.PEER_SEND_FAILURES
 cdef class SocketIO:
     """Wraps a pyzmq `socket`. `functions` is the result of `net/zmq_library.functions()`."""
 
-    def __init__(self, functions, socket):
+    def __init__(self, functions, socket, int series=meters.NO_PEER):
         zmq_load(&self.z, functions)
         self.socket = socket
         self.handle = <void *> <uintptr_t> socket.underlying
         self.fd = socket.FD
         self.used = True
-        self.series = meters.NO_PEER
+        self.series = series
+
+    cpdef void on_activity(self) noexcept:
+        """Notes that the descriptor has signalled, or that pyzmq has used `socket`."""
+        self.used = True
 
     cdef bint send_message(self, zmq_msg *message, int flags) except -1:
         """Takes over `message`. Returns False if the queue is full or no peer is connected."""

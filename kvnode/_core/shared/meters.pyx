@@ -46,6 +46,8 @@ cdef extern from *:
 
 cdef enum:
     BASE_BYTES = 65536  # a mapping starts at a page, and pages have up to 64 KiB
+    MAGIC_AT = 0
+    PROCESS_ID_AT = 1
     PEERS_AT = 16
     PEER_SERIES = 16  # peers without a series of their own share the last one
     GAUGES_AT = 32
@@ -91,9 +93,12 @@ cdef class Metric:
 cdef class Meter(Metric):
     """A metric whose values are counted in the regions, as whole numbers.
 
-    It has one series, or one for each dictionary in `labels`, or one for each peer, whose id goes
-    into the label `peer_label`, or `series_count` series that api/metrics labels itself. /metrics
-    divides the values by `unit`.
+    By default it has one series. These arguments give it several:
+      labels        one for each dictionary
+      peer_label    one for each peer, whose id goes into this label
+      series_count  this many, which api/metrics labels itself
+
+    /metrics divides the values by `unit`.
     """
 
     def __init__(
@@ -149,7 +154,17 @@ cdef class Counter(Meter):
         str kind="counter",
         size_t series_count=1,
     ):
-        Meter.__init__(self, kind, name, help, 1, labels, peer_label, unit, series_count)
+        Meter.__init__(
+            self,
+            kind,
+            name,
+            help,
+            width=1,
+            labels=labels,
+            peer_label=peer_label,
+            unit=unit,
+            series_count=series_count,
+        )
 
     cpdef void add(self, uint64_t n=1, size_t series=0) noexcept nogil:
         kv_meter_add(cells_of(self, own, series), n)
@@ -160,7 +175,17 @@ cdef class Gauge(Meter):
     """A current value. It is 0 again after the restart of its process."""
 
     def __init__(self, str name, str help, *, labels=(), str peer_label="", double unit=1):
-        Meter.__init__(self, "gauge", name, help, 1, labels, peer_label, unit, 1)
+        Meter.__init__(
+            self,
+            "gauge",
+            name,
+            help,
+            width=1,
+            labels=labels,
+            peer_label=peer_label,
+            unit=unit,
+            series_count=1,
+        )
 
     cpdef void set(self, uint64_t value, size_t series=0) noexcept nogil:
         kv_meter_store(cells_of(self, own, series), value)
@@ -225,7 +250,8 @@ def set_peers(members) -> None:
             for meter in [row for row in TABLE if isinstance(row, Meter) and row.peer_label]:
                 memset(cells_of(meter, own, series), 0, meter.width * 8)
     for member in members:
-        if peer_series(member) == NO_PEER and (free := peer_series(0)) != NO_PEER:
+        free = peer_series(0)  # a free series has the member id 0
+        if peer_series(member) == NO_PEER and free != NO_PEER:
             kv_meter_store(own + PEERS_AT + <size_t> free, member)
 
 
@@ -244,7 +270,7 @@ def _map(str path, int number, bint create):
 
 def create(str path, int gateways) -> None:
     """Extends the file at `path` to hold all regions. The supervisor calls this once."""
-    _map(path, GATEWAY + gateways - 1, True).close()
+    _map(path, GATEWAY + gateways - 1, create=True).close()
 
 
 def attach(str path, int number) -> None:
@@ -253,8 +279,8 @@ def attach(str path, int number) -> None:
     attached = Region(path, number)
     own = attached.cells
     memset(own + GAUGES_AT, 0, (TOTALS_AT - GAUGES_AT) * 8)
-    own[0] = MAGIC
-    own[1] = os.getpid()
+    own[MAGIC_AT] = MAGIC
+    own[PROCESS_ID_AT] = os.getpid()
 
 
 cdef class Region:
@@ -263,13 +289,15 @@ cdef class Region:
     cdef uint64_t *cells
 
     def __init__(self, str path, int number):
-        self.view = _map(path, number, False)
+        self.view = _map(path, number, create=False)
         self.cells = <uint64_t *>&self.view[0]
 
     @property
     def process_id(self) -> int:
         """The writer's process id, or 0 if no process has attached yet."""
-        return kv_meter_load(self.cells + 1) if kv_meter_load(self.cells) == MAGIC else 0
+        if kv_meter_load(self.cells + MAGIC_AT) != MAGIC:
+            return 0
+        return kv_meter_load(self.cells + PROCESS_ID_AT)
 
     def peers(self) -> dict:
         """Returns the series of each peer that has one, by member id."""

@@ -21,7 +21,7 @@ Names, types, labels and buckets are those of etcd 3.7.1 (`etcd_*`, `grpc_server
   etcd_disk_backend_snapshot_*               copies of the database made for other members
   etcd_debugging_mvcc_db_compaction_*        the freeing of compacted records
   etcd_network_peer_*                        ZeroMQ messages, without ZeroMQ's own framing
-  os_fd_*, process_*                         cover all processes of the node (base/system/process_usage)
+  os_fd_*, process_*                         cover all processes (base/system/process_usage)
 
 Metrics that this node can't measure are absent rather than zero; that page lists them.
 The RPC latency histograms don't need --metrics=extensive, because an alert in etcd's mixin uses

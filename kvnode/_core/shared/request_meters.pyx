@@ -22,6 +22,9 @@ from kvnode.base.codes import REQUESTS, KindInfo
 
 cdef enum:
     KINDS = 128
+    SUCCEEDED = 0
+    FAILED = 1
+    NO_SERIES = -1
     SLOW_APPLY_NS = 100000000
 
 cdef Counter TXNS = metrics.TXNS
@@ -37,11 +40,11 @@ cdef Histogram RANGE_TIME = metrics.RANGE_TIME
 cdef Histogram FREEING_TIME = metrics.FREEING_TIME
 cdef Histogram FREEING_SLICE_TIME = metrics.FREEING_SLICE_TIME
 
-# In these arrays, the last index is 0 for requests that succeeded and 1 for those that failed.
+# In these arrays, the last index is SUCCEEDED or FAILED.
 cdef uint64_t applied[KINDS][2]  # not published yet
 cdef uint64_t ranges[2]  # not published yet
 cdef int apply_series[KINDS][2]
-cdef int request_series[KINDS][2]  # -1 if REQUEST_TIME leaves the kind out
+cdef int request_series[KINDS][2]  # NO_SERIES if REQUEST_TIME leaves the kind out
 cdef int range_series[2]
 
 cdef uint64_t applied_count  # the sum of `applied`
@@ -54,9 +57,9 @@ def _find_series():
         for kind in range(KINDS):
             op = REQUESTS.get(kind, KindInfo()).operation
             apply_series[kind][failed] = APPLY_TIME.series(version="v3", op=op, success=success)
-            request_series[kind][failed] = (
-                REQUEST_TIME.series(type=op, success=success) if op in metrics.OPERATIONS else -1
-            )
+            request_series[kind][failed] = NO_SERIES
+            if op in metrics.OPERATIONS:
+                request_series[kind][failed] = REQUEST_TIME.series(type=op, success=success)
 
 
 _find_series()
@@ -64,7 +67,7 @@ _find_series()
 
 cdef void meter_request(int kind, int code) noexcept nogil:
     global applied_count
-    applied[kind & (KINDS - 1)][code != CODE_OK] += 1
+    applied[kind & (KINDS - 1)][SUCCEEDED if code == CODE_OK else FAILED] += 1
     applied_count += 1
 
 
@@ -88,21 +91,21 @@ cdef void meter_applied(uint64_t ns) noexcept nogil:
                 left -= applied[kind][failed]
         if left == 0:
             break
-    TXNS.add(applied[KIND_TXN][0] + applied[KIND_TXN_BATCH][0])
-    LEASES_GRANTED.add(applied[KIND_LEASE_GRANT][0])
-    LEASES_REVOKED.add(applied[KIND_LEASE_REVOKE][0])
+    TXNS.add(applied[KIND_TXN][SUCCEEDED] + applied[KIND_TXN_BATCH][SUCCEEDED])
+    LEASES_GRANTED.add(applied[KIND_LEASE_GRANT][SUCCEEDED])
+    LEASES_REVOKED.add(applied[KIND_LEASE_REVOKE][SUCCEEDED])
     if ns > SLOW_APPLY_NS:
         SLOW_APPLIES.add(applied_count)
     meter_forget()
 
 
 cdef void meter_range(int code) noexcept nogil:
-    ranges[code != CODE_OK] += 1
+    ranges[SUCCEEDED if code == CODE_OK else FAILED] += 1
 
 
 cdef void meter_response(int kind, bint failed, uint64_t ns, uint64_t times) noexcept nogil:
     cdef int series = request_series[kind & (KINDS - 1)][failed]
-    if series >= 0:
+    if series != NO_SERIES:
         REQUEST_TIME.observe(ns, times, series)
 
 
@@ -116,12 +119,14 @@ cdef void meter_ranges(uint64_t ns, uint64_t waited_ns) noexcept nogil:
     cdef int failed
     for failed in range(2):
         if ranges[failed]:
-            observe_ranges(failed, ns // (ranges[0] + ranges[1]), waited_ns, ranges[failed])
-    ranges[0] = ranges[1] = 0
+            observe_ranges(
+                failed, ns // (ranges[SUCCEEDED] + ranges[FAILED]), waited_ns, ranges[failed]
+            )
+    ranges[SUCCEEDED] = ranges[FAILED] = 0
 
 
 cdef void meter_long_range(int code, uint64_t ns) noexcept nogil:
-    observe_ranges(code != CODE_OK, ns, ns, 1)
+    observe_ranges(failed=code != CODE_OK, ns=ns, waited_ns=ns, n=1)
 
 
 cdef void meter_freed(uint64_t began_ns, uint64_t records, bint more) noexcept nogil:

@@ -232,7 +232,7 @@ class _Head(Result):
     leases: list[GrantResult]
 
 
-class _Events(Result, numbers={"events": 11}):
+class _Events(Result, numbers={"events": protos.WatchResponse.numbers["events"]}):
     events: list[Event]
 
 

@@ -1,14 +1,14 @@
 """The sockets between members: one ROUTER for receiving, and two DEALERs per peer for sending.
 
-`PeerSockets` sends frames (net/peers/peer_frames) by member id and checks the sender of each received
+`PeerSockets` sends frames (peer_frames.py) by member id and checks the sender of each received
 frame. A peer's `urgent` connection carries heartbeats, votes, read rounds and responses. Its `bulk`
 connection carries entries, proposals and snapshots, so a large entry never delays a heartbeat.
 
 Invariants:
   1. `send` never blocks. It drops the frame and returns False if the peer's queue is full or the
      peer is not connected. Raft tolerates lost frames.
-  2. A refused frame (net/peers/sender_check) is not delivered. The reason goes to its sender and is logged
-     once.
+  2. A refused frame (sender_check.py) is not delivered. The reason goes to its sender and is
+     logged once.
   3. Queues are bounded. A connection holds QUEUE_FRAMES frames. A peer's large frames exceed
      BULK_BYTES by at most one frame. libzmq counts only messages, so this module tracks which ones
      it still holds. Both bounds are above Raft's window, so a slow link drops no entry.
@@ -23,7 +23,7 @@ Invariants:
 `gone` collects members whose connection closed and whose port then refused the next one, which
 means that the process has exited. The caller empties it. A machine that vanishes is not detected.
 
-There are no retries and no ordering between the two connections. For TLS, see net/peers/peer_endpoints.
+There are no retries and no ordering between the two connections. For TLS, see peer_endpoints.py.
 """
 
 from __future__ import annotations
@@ -66,6 +66,7 @@ DEAD_MS = 4000
 CONNECT_TIMEOUT_MS = 2000
 REFUSED_US = 1_000_000
 ACCEPTED_MAX = 1000
+WARNINGS_MAX = 100
 NEWCOMER_ROUNDS = 10  # of this member's pings, without one from the newcomer
 URLS_MAX = 8  # per member; further URLs are not used, because each costs descriptors
 ADDRESS_ROUNDS = 5  # calls of `ping` before the next address of a name is tried
@@ -91,9 +92,9 @@ class _Peer:
         self._endpoints = endpoints
         self._dialed: dict[str, str] = {}  # the current endpoint of each named URL
         self._open: set[bytes] = set()  # the endpoints with an established connection
-        self.urgent = SocketIO(library, self._socket(context))
-        self.bulk = SocketIO(library, self._socket(context))
-        self.urgent.series = self.bulk.series = self.series = meters.peer_series(member)
+        self.series = meters.peer_series(member)
+        self.urgent = SocketIO(library, self._socket(context), self.series)
+        self.bulk = SocketIO(library, self._socket(context), self.series)
         self._held: deque[tuple[zmq.MessageTracker, int]] = deque()
         self._held_bytes = 0
         events = zmq.EVENT_HANDSHAKE_SUCCEEDED | zmq.EVENT_DISCONNECTED | zmq.EVENT_CLOSED
@@ -102,8 +103,12 @@ class _Peer:
         self._sockets = self.urgent.socket, self.bulk.socket
         # The monitor must exist first, or it would miss these connections.
         _connect(self._sockets, [u for u in urls[:URLS_MAX] if u not in self.named], endpoints)
-        self._set_reached(False)
+        self._set_reached(reached=False)
         self.lost_us = 0  # when the connection closed; 0 once the next attempt has finished
+
+    def on_unreached_round(self) -> None:
+        """Counts a round of pings without a connection, so that `dial` tries other addresses."""
+        self.rounds += 1
 
     def dial(self, url: str, addresses: Sequence[str]) -> None:
         """Connects to one of the addresses of a named URL, instead of the previous one."""
@@ -111,7 +116,8 @@ class _Peer:
         endpoint, old = self._endpoints.for_connect(with_host(url, address)), self._dialed.get(url)
         if endpoint != old:
             self._dialed[url] = endpoint
-            self.urgent.used = self.bulk.used = True
+            self.urgent.on_activity()
+            self.bulk.on_activity()
             for sock in self._sockets:
                 if old is not None:
                     with contextlib.suppress(zmq.ZMQError):  # another URL had it too
@@ -124,7 +130,7 @@ class _Peer:
         while held and held[0][0].done:
             self._held_bytes -= held.popleft()[1]
         if self._held_bytes < BULK_BYTES:
-            io.used = True
+            io.on_activity()
             view = memoryview(payload)
             first_bytes = size % PART_BYTES or PART_BYTES  # all later parts are full
             ends = range(first_bytes, size, PART_BYTES)
@@ -152,7 +158,7 @@ class _Peer:
         sock.setsockopt(zmq.CONNECT_TIMEOUT, CONNECT_TIMEOUT_MS)
         return sock
 
-    def gone(self) -> bool:
+    def handle_events(self) -> bool:
         """Handles the monitor's events. Returns whether the peer's port refused a connection right
         after the previous one closed."""
         refused = False
@@ -161,7 +167,7 @@ class _Peer:
             if event == zmq.EVENT_HANDSHAKE_SUCCEEDED:
                 self.lost_us = 0
                 self._open.add(parts[1])
-                self._set_reached(True)
+                self._set_reached(reached=True)
                 continue
             self._open.discard(parts[1])
             if 0 < len(self._open) < len(self.urls):
@@ -169,7 +175,7 @@ class _Peer:
             self._open.clear()  # `dial` closes a connection without an event
             if self.reached:
                 metrics.PEER_DISCONNECTS.add(1, self.series)
-                self._set_reached(False)
+                self._set_reached(reached=False)
                 self.lost_us = monotonic_us()
             elif self.lost_us:
                 # An attempt failed. Without any response it would have taken CONNECT_TIMEOUT_MS.
@@ -186,9 +192,9 @@ class _Peer:
     def close(self) -> None:
         if not self.urgent.socket.closed:
             self.urgent.socket.disable_monitor()
-        self.monitor.socket.close(0)
-        self.urgent.socket.close(0)
-        self.bulk.socket.close(0)
+        self.monitor.socket.close(linger=0)
+        self.urgent.socket.close(linger=0)
+        self.bulk.socket.close(linger=0)
 
 
 def _connect(
@@ -262,7 +268,7 @@ class PeerSockets(SocketSet):
                 try:
                     self._router.bind(endpoint)
                 except zmq.ZMQError as error:
-                    self._router.close(0)
+                    self._router.close(linger=0)
                     self._endpoints.close()
                     raise ConfigError(
                         f"can't listen on {url}: {error.strerror}; stop what uses it, or set "
@@ -290,9 +296,14 @@ class PeerSockets(SocketSet):
                 del self._newcomers[member]
         self._urls = urls
         wanted = {
-            m: tuple(u) for m, u in {**urls, **self._newcomers}.items() if m != self.member and u
+            member: tuple(peer_urls)
+            for member, peer_urls in {**urls, **self._newcomers}.items()
+            if member != self.member and peer_urls
         }
-        for member in [m for m, s in self._peers.items() if wanted.get(m) != s.urls]:
+        outdated = [
+            member for member, peer in self._peers.items() if wanted.get(member) != peer.urls
+        ]
+        for member in outdated:
             peer = self._peers.pop(member)
             self.remove(peer.urgent)
             self.remove(peer.bulk)
@@ -339,9 +350,7 @@ class PeerSockets(SocketSet):
         in force."""
         self.accepted.clear()
         self._headers.clear()
-        self._senders.format = format
-        self._senders.removed = removed
-        self._senders.starts = starts
+        self._senders.on_member_table(removed, starts, format)
         if not removed.isdisjoint(self._newcomers):
             self.set_members(self._urls)
 
@@ -363,7 +372,8 @@ class PeerSockets(SocketSet):
             queued = io.send(header, payload)
         else:
             queued = peer.send_large(io, header, payload)
-        self.dropped += not queued
+        if not queued:
+            self.dropped += 1
         return queued
 
     def reply(self, to: Incoming, kind: int, payload: bytes) -> None:
@@ -372,7 +382,7 @@ class PeerSockets(SocketSet):
 
     def _send_back(self, route: bytes, member: int, kind: int, payload: bytes) -> None:
         header = Header(kind, self.cluster, self.member, member, self.incarnation).encode()
-        self.router.used = True
+        self.router.on_activity()
         try:
             self._router.send_multipart([route, header + payload], zmq.NOBLOCK)
         except zmq.ZMQError:
@@ -386,7 +396,7 @@ class PeerSockets(SocketSet):
         self._forget_silent_newcomers()
         for peer in self._peers.values():
             if not peer.reached:
-                peer.rounds += 1
+                peer.on_unreached_round()
                 self._start_lookups(peer)
         own = Member(self.member, "", tuple(self._urls.get(self.member, ())))
         ping = Ping(monotonic_us(), encode_members([own])).encode()
@@ -427,7 +437,7 @@ class PeerSockets(SocketSet):
         took = monotonic_us() - pong.sent_us
         if 0 <= took <= ROUND_TRIP_US_MAX:
             series = meters.peer_series(frame.sender)
-            metrics.PEER_ROUND_TRIP_TIME.observe(took * 1000, 1, series)
+            metrics.PEER_ROUND_TRIP_TIME.observe(took * 1000, series=series)
             # The peer read its clock at some time during the trip, so a slow link is no skew.
             skew_us = max(0, pong.wall_us - now_us, now_us - took - pong.wall_us)
             metrics.PEER_CLOCK_SKEW.set(skew_us, series)
@@ -445,14 +455,15 @@ class PeerSockets(SocketSet):
             if len(parts) > 2:
                 parts = _join(parts)
             header = self.accepted.get(parts[0]) if len(parts) == 2 else None
-            if header is None and (header := self._check(route, parts)) is None:
+            if header is None:
+                header = self._check(route, parts)
+            if header is None:
                 continue
             fields = header.sender, header.kind, parts[1], route, header.sender_format
             frames.append(new_tuple(Incoming, fields))
             if (peer := self._peers.get(header.sender)) is not None:
                 metrics.PEER_RECEIVED_BYTES.add(len(parts[0]) + len(parts[1]), peer.series)
-        if self.woken:
-            self.woken = False
+        if self.take_wakeup():
             self._on_lookup()
             for member, peer in self._peers.items():
                 self._on_monitor(member, peer)
@@ -461,7 +472,8 @@ class PeerSockets(SocketSet):
     def _on_monitor(self, member: int, peer: _Peer) -> None:
         """Notices if a connection to a member has opened or closed."""
         was_reached = peer.reached
-        if peer.gone():
+        port_refused = peer.handle_events()
+        if port_refused:
             self.gone.add(member)
         if peer.reached and not was_reached:
             # This is etcd's text. The scripts of a widely used etcd image wait for it.
@@ -502,8 +514,8 @@ class PeerSockets(SocketSet):
             self._send_back(route, sender, kind, why.encode())
 
     def _warn_once(self, text: str) -> None:
-        """Logs each text once, and at most 100 texts, so that outsiders can't flood the log."""
-        if text not in self._logged and len(self._logged) < 100:
+        """Logs each text once, and at most WARNINGS_MAX texts, so nobody can flood the log."""
+        if text not in self._logged and len(self._logged) < WARNINGS_MAX:
             self._logged.add(text)
             log.warning(text)
 
@@ -511,7 +523,7 @@ class PeerSockets(SocketSet):
         """Closes all sockets and discards queued frames."""
         for peer in self._peers.values():
             peer.close()
-        self._router.close(0)
+        self._router.close(linger=0)
         self._endpoints.close()
         self.poll.close()
         self._answered.close()
@@ -522,7 +534,7 @@ def fetch_cluster(
     urls: Sequence[str], seconds: float, endpoints: PeerEndpoints | None = None
 ) -> tuple[int, bytes] | None:
     """Returns the cluster id and member table from the first member that responds, or None."""
-    header = Header(PeerFrame.CLUSTER_REQUEST, 0, 0, 0, 0)
+    header = Header(PeerFrame.CLUSTER_REQUEST, cluster=0, sender=0, target=0, incarnation=0)
     return request(urls, header, b"", PeerFrame.CLUSTER, seconds, endpoints)
 
 

@@ -54,7 +54,7 @@ class FrameRefusal(NamedTuple):
 
 
 class Senders:
-    """One member's knowledge of the other members."""
+    """Checks headers against what one member knows of the others."""
 
     def __init__(self, cluster: int, member: int) -> None:
         """With `cluster` 0, frames from any cluster are accepted."""
@@ -63,6 +63,14 @@ class Senders:
         self.removed: Collection[int] = frozenset()  # ids of former members
         self.starts: Mapping[int, int] = {}  # each member's last known incarnation
         self.format = FORMAT_FIRST  # in force
+
+    def on_member_table(
+        self, removed: Collection[int], starts: Mapping[int, int], format: int
+    ) -> None:
+        """Takes over what a new member table says."""
+        self.removed = removed
+        self.starts = starts
+        self.format = format
 
     def check(self, head: bytes) -> Header | FrameRefusal:
         """Returns the decoded header if the frame is accepted, or else the refusal."""

@@ -98,7 +98,7 @@ def test_pending_recovers_a_wakeup_consumed_by_send(pair: Pair) -> None:
     [[route, _, _]] = receive(router, two, 1)
     for number in range(300):
         # The response may arrive before the next sends, which consume libzmq's notifications.
-        two.used = True
+        two.on_activity()
         router.send_multipart([route, b"%d" % number])
         for _ in range(2):
             assert one.send(b"x", b"y")

@@ -146,7 +146,7 @@ class Member:
         for peer in net._peers.values():
             for io in (peer.urgent, peer.bulk):
                 writable.append(io.socket.poll(0, zmq.POLLOUT))
-                io.used = True  # the poll may have consumed an edge-triggered event
+                io.on_activity()  # the poll may have consumed an edge-triggered event
         self.consensus.starts.on_tick()
         if len(writable) == 4 and all(writable) and len(self.consensus.members.admitted) == 2:
             connected.set()
