@@ -25,7 +25,10 @@ from kvnode.config.etcd_flags import (
     SECTIONS,
     section_flag,
 )
-from kvnode.config.node_config import OPTIONS, Config, complete, parse_flag
+from kvnode.config.node_config import Config
+from kvnode.config.option_parsers import parse_flag
+from kvnode.config.options import OPTIONS
+from kvnode.config.validation import complete
 
 CONFIG_FILE = "config-file"
 PREFIXES = ("KVNODE_", "ETCD_")
@@ -81,19 +84,7 @@ def load_config(
     Errors: ConfigError, which names the wrong value and its origin.
     """
     warnings: list[str] = []
-    # The raw values of each source. An earlier source overrides the later ones.
-    layers: dict[str, dict[str, Any]] = {"flag": parse_flags(arguments)}
-    layers |= _read_variables(environ, warnings)
-    paths = [layer[CONFIG_FILE] for layer in layers.values() if layer.get(CONFIG_FILE)]
-    if paths:
-        path = paths[0]
-        # etcd's units and images set variables, and rely on etcd ignoring them if there is a file.
-        unread = [_origin("ETCD_", name) for name in layers.pop("ETCD_") if name != CONFIG_FILE]
-        layers[f"file {path}"] = _read_file(path, warnings)
-        if unread:
-            warnings.append(f"{', '.join(unread)}: not used, --config-file is read instead")
-    if cgroup_bytes:
-        layers["cgroup"] = {"memory-limit-bytes": cgroup_bytes}
+    layers = _read_sources(arguments, environ, cgroup_bytes, warnings)
     values: dict[str, Any] = {}
     origin = dict.fromkeys(OPTIONS, "default")
     for name in OPTIONS:
@@ -111,10 +102,29 @@ def load_config(
     for name, option in OPTIONS.items():
         if name not in values and getattr(config, name.replace("-", "_")) != option.default:
             origin[name] = "default, derived"
-        elif name in values and not option.acts and values[name] != option.default:
+        elif name in values and not option.has_effect and values[name] != option.default:
             warnings.append(f"--{name} ({origin[name]}) is kept, but has no effect in this version")
     _check_memory(config, warnings)
     return Loaded(config, origin, warnings)
+
+
+def _read_sources(
+    arguments: Sequence[str], environ: Mapping[str, str], cgroup_bytes: int, warnings: list[str]
+) -> dict[str, dict[str, Any]]:
+    """Returns the raw values of each source. An earlier source overrides the later ones."""
+    layers: dict[str, dict[str, Any]] = {"flag": parse_flags(arguments)}
+    layers |= _read_variables(environ, warnings)
+    paths = [layer[CONFIG_FILE] for layer in layers.values() if layer.get(CONFIG_FILE)]
+    if paths:
+        path = paths[0]
+        # etcd's units and images set variables, and rely on etcd ignoring them if there is a file.
+        unread = [_origin("ETCD_", name) for name in layers.pop("ETCD_") if name != CONFIG_FILE]
+        layers[f"file {path}"] = _read_file(path, warnings)
+        if unread:
+            warnings.append(f"{', '.join(unread)}: not used, --config-file is read instead")
+    if cgroup_bytes:
+        layers["cgroup"] = {"memory-limit-bytes": cgroup_bytes}
+    return layers
 
 
 def _check_memory(config: Config, warnings: list[str]) -> None:
@@ -316,7 +326,7 @@ def flags_help() -> dict[str, list[tuple[str, str, str]]]:
         text = option.help
         if option.unit:
             text += f" In {option.unit}."
-        if not option.acts:
+        if not option.has_effect:
             text += " No effect in this version."
         if default := _format(option.default):
             text += f"  [{default}]"

@@ -1,4 +1,4 @@
-"""Parsers and checks for the options in `config`.
+"""Parsers and checks for the options in config/options.
 
 A parser accepts text or a value from the config file. Parsers and checks raise ValueError.
 """

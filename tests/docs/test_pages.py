@@ -20,7 +20,9 @@ from kvnode.api.http.application import Application
 from kvnode.api.service import SERVICES
 from kvnode.cli.catalog import COMMANDS
 from kvnode.config.etcd_flags import INERT, REFUSED
-from kvnode.config.node_config import OPTIONS, Config, parse_list
+from kvnode.config.node_config import Config
+from kvnode.config.option_parsers import parse_list
+from kvnode.config.options import OPTIONS
 from tests.support.checkers import tables
 from tests.support.checkers.tables import table
 from tests.support.paths import ROOT
@@ -71,9 +73,9 @@ def flags() -> list[str]:
 
     head = "| flag | default | |"
     lines = ["Supported flags of etcd:", ""]
-    lines += table(head, rows(lambda n: OPTIONS[n].etcd and OPTIONS[n].acts))
+    lines += table(head, rows(lambda n: OPTIONS[n].etcd and OPTIONS[n].has_effect))
     lines += ["Validated, but without effect; setting one logs a warning:", ""]
-    lines += table(head, rows(lambda n: OPTIONS[n].etcd and not OPTIONS[n].acts))
+    lines += table(head, rows(lambda n: OPTIONS[n].etcd and not OPTIONS[n].has_effect))
     lines += ["Accepted and ignored, with this warning at start-up:", ""]
     lines += table("| flags | |", grouped({n: why for n, (_, why) in INERT.items()}))
     lines += ["Refused, because ignoring them would be misleading:", ""]

@@ -10,7 +10,7 @@ from kvnode.api.node import Done, Facts, HashOfKeys
 from kvnode.api.routes import NATIVE_HANDLERS, attach, serve_native
 from kvnode.api.service import RPCS
 from kvnode.base.codes import Code, Grpc, Kind
-from kvnode.config.node_config import complete
+from kvnode.config.validation import complete
 from kvnode.net.members import Member, MemberOp
 from kvnode.proto import POOL, health_pb2, kvnodepb_pb2, reflection_pb2, reflection_v1alpha_pb2
 from kvnode.proto import rpc_pb2 as rpcpb

@@ -17,8 +17,8 @@ from kvnode.base.errors import ConfigError
 from kvnode.base.text.durations import parse_duration
 from kvnode.config import etcd_flags
 from kvnode.config.loader import flags_help, parse_flags
-from kvnode.config.node_config import OPTIONS
 from kvnode.config.option_parsers import parse_size
+from kvnode.config.options import OPTIONS
 from tests.support.config import load
 
 

@@ -18,7 +18,7 @@ import pytest
 from kvnode.base.errors import CallerError, ConfigError
 from kvnode.client.client import Client
 from kvnode.client.endpoints import discover
-from kvnode.config.node_config import complete
+from kvnode.config.validation import complete
 from kvnode.net import srv
 from kvnode.server.bootstrap.discovery import Found, by_service, register, service_of
 from kvnode.server.bootstrap.identity import found_cluster

@@ -1,0 +1,127 @@
+"""Turns parsed options into a valid `Config`: derives defaults, and checks options together.
+
+Caller: config/loader. Invariant: a Config from `complete` is valid, and has its data directory,
+initial cluster and native listeners.
+"""
+
+from __future__ import annotations
+
+import dataclasses
+from collections.abc import Mapping
+from typing import Any
+
+from kvnode.base import limits
+from kvnode.base.connections import ports
+from kvnode.base.errors import ConfigError
+from kvnode.config import memory_plan
+from kvnode.config.node_config import Config
+
+
+def complete(settings: Mapping[str, Any]) -> Config:
+    """Builds a Config from parsed values by flag name. Errors: ConfigError if they conflict."""
+    config = Config(**{name.replace("-", "_"): value for name, value in settings.items()})
+    if not config.listen_client_urls:
+        raise ConfigError("--listen-client-urls must have at least one URL")
+    sources = config.initial_cluster, config.discovery_srv, config.discovery_endpoints
+    if len([source for source in sources if source]) > 1:
+        raise ConfigError("choose one of --initial-cluster, --discovery-srv, --discovery-endpoints")
+    if bool(config.discovery_token) != bool(config.discovery_endpoints):
+        raise ConfigError("--discovery-token and --discovery-endpoints must be set together")
+    alone = ",".join(f"{config.name}={url}" for url in config.initial_advertise_peer_urls)
+    config = dataclasses.replace(
+        config,
+        data_dir=config.data_dir or f"{config.name}.kvnode",
+        advertise_client_urls=config.advertise_client_urls or config.listen_client_urls,
+        listen_zmq_urls=_native_urls(config, explicit="listen-zmq-urls" in settings),
+        listen_zmq_explicit="listen-zmq-urls" in settings,
+        initial_cluster=config.initial_cluster or alone,
+        initial_cluster_token=config.discovery_token or config.initial_cluster_token,
+        quota_backend_bytes=config.quota_backend_bytes or limits.QUOTA_BYTES_DEFAULT,
+    )
+    _check_cluster(config)
+    _check_security(config)
+    # These two raise ConfigError for a malformed value.
+    config.compaction()
+    config.rotation()
+    return _fit_memory(config, settings)
+
+
+def _fit_memory(config: Config, settings: Mapping[str, Any]) -> Config:
+    """Lowers the defaults to fit the memory limit. Errors: ConfigError if the node can't fit."""
+    least = config.fixed_memory_bytes + memory_plan.BUFFERS_BYTES_MIN
+    if 0 < config.memory_limit_bytes < least:
+        raise ConfigError(
+            f"the memory limit is {config.memory_limit_bytes // limits.MIB} MiB, but this node "
+            f"needs at least {least // limits.MIB} MiB: raise the limit of its container or unit. "
+            "--memory-limit-bytes overrides the limit that the node assumes"
+        )
+    buffers = config.buffers
+    return dataclasses.replace(
+        config,
+        memtable_bytes=settings.get("memtable-bytes", buffers.memtable),
+        max_client_bytes=settings.get("max-client-bytes", buffers.client),
+        max_all_clients_bytes=settings.get("max-all-clients-bytes", buffers.clients),
+    )
+
+
+def _native_urls(config: Config, explicit: bool) -> tuple[str, ...]:
+    """Returns the native listeners. The default lets in nobody whom the client URLs keep out."""
+    if explicit:
+        urls = [url for url in config.listen_zmq_urls if url != "off"]
+        return tuple(ports.zmq_endpoint(ports.parse_url(url, ("tcp",))) for url in urls)
+    tcp = [u for u in config.listen_client_urls if not ports.parse_url(u, ports.SCHEMES).is_unix]
+    restricted = config.client_tls.requires_certificates and all(map(ports.has_tls, tcp))
+    if not tcp or (restricted and not config.zmq_key_file):
+        return ()
+    return (ports.default_zmq_url(tcp[0]),)
+
+
+def _check_cluster(config: Config) -> None:
+    if config.election_timeout < 5 * config.heartbeat_interval:
+        raise ConfigError(
+            f"--election-timeout {config.election_timeout} (ms) must be at least 5 times "
+            f"--heartbeat-interval {config.heartbeat_interval}"
+        )
+    members = config.cluster_members()
+    if config.name not in members:
+        raise ConfigError(
+            f'--initial-cluster has no member named "{config.name}": add '
+            f"{config.name}=PEER-URL, or correct --name"
+        )
+    _check_peers(members)
+    if config.founding_configmap and not config.auto_join:
+        raise ConfigError("--founding-configmap needs --auto-join")
+    if config.auto_join and not config.auto_promote:
+        raise ConfigError("--auto-join adds members as learners, so it needs --auto-promote")
+
+
+def _check_security(config: Config) -> None:
+    config.client_tls.check()
+    config.peer_tls.check()
+    if bool(config.zmq_key_file) != bool(config.zmq_allowed_keys_file):
+        raise ConfigError("--zmq-key-file and --zmq-allowed-keys-file must be set together")
+    for url in config.listen_zmq_urls:
+        exposed = not ports.parse_url(url, ("tcp",)).is_loopback
+        if exposed and not (config.zmq_key_file or config.zmq_insecure):
+            raise ConfigError(
+                f"--listen-zmq-urls {url}: other machines could read and write everything there: "
+                "set --zmq-key-file and --zmq-allowed-keys-file, or --zmq-insecure to allow that"
+            )
+    oldest, newest = config.tls_min_version, config.tls_max_version
+    if newest and newest < oldest:
+        raise ConfigError(f"--tls-max-version {newest} is below --tls-min-version {oldest}")
+    if config.cipher_suites and oldest == "TLS1.3":
+        raise ConfigError("--cipher-suites applies only to TLS1.2, which is disabled: leave it out")
+
+
+def _check_peers(members: Mapping[str, list[str]]) -> None:
+    """Checks that each URL of --initial-cluster is valid and belongs to only one member."""
+    owners: dict[str, str] = {}
+    for name, urls in members.items():
+        for url in urls:
+            ports.parse_url(url, ports.SCHEMES)
+            if owners.setdefault(url, name) != name:
+                raise ConfigError(
+                    f"--initial-cluster has {url} for {owners[url]} and for {name}: each member "
+                    "needs a URL of its own"
+                )
