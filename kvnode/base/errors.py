@@ -10,8 +10,7 @@ from kvnode.base.codes import STATUS, Code, Grpc, code_of
 REPLACE_MEMBER = (
     "replace this member: run `kvnode member remove` and `kvnode member add`, and start it with an "
     "empty data directory (docs/guides/operations.md#a-member-is-lost). "
-    "If it is the only member, restore "
-    "a backup"
+    "If it is the only member, restore a backup"
 )
 """The remedy for damage that a member can't repair."""
 
@@ -49,7 +48,8 @@ class RequestError(CallerError):
     def of_grpc(cls, status: int, text: str) -> RequestError:
         """Wraps a gRPC status, keeping its text. An unknown text gets the nearest `code`."""
         error = cls(code_of(status, text)[0])
-        error.grpc, error.text = Grpc(status), text
+        error.grpc = Grpc(status)
+        error.text = text
         error.args = (text,)
         return error
 

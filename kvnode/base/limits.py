@@ -7,6 +7,7 @@ KIB = 1 << 10
 MIB = 1 << 20
 GIB = 1 << 30
 
+# Connections
 CLIENT_BYTES_DEFAULT = 64 * MIB  # --max-client-bytes
 CLIENTS_BYTES_DEFAULT = 512 * MIB  # --max-all-clients-bytes
 PENDING_BYTES_MAX = 96 * MIB  # requests in execution; above this no client is read
@@ -14,7 +15,9 @@ CONNECTION_BYTES = 24 * KIB  # charged for an idle connection
 TLS_CONNECTION_BYTES = 64 * KIB  # the same with TLS
 HANDSHAKE_BYTES_MAX = 32 * KIB  # received in a TLS handshake, with the chain
 HANDSHAKE_THREADS = 4  # per gateway or relay; an address gets one of them
-NATIVE_CONNECTION_BYTES = 40 * KIB  # the same on the native port
+NATIVE_CONNECTION_BYTES = 40 * KIB  # charged for an idle connection on the native port
+
+# Requests
 REQUEST_BYTES_DEFAULT = MIB + MIB // 2  # --max-request-bytes
 REQUEST_BYTES_CEILING = 64 * MIB
 NAME_BYTES_MAX = 500  # of a user or a role
@@ -36,12 +39,16 @@ CLOCK_STEP_MS_MAX = 60_000  # stamps follow a clock that goes back by more
 ENTRY_BYTES_MAX = 64 * MIB + MIB  # one log entry, and so one client batch
 RESPONSE_BYTES_MAX = 192 * MIB  # one native response
 PROPOSAL_BYTES_SOFT = 4 * MIB  # a gateway starts a new proposal at this size
+
+# Sessions
 SESSION_WINDOW = 4096  # W: outcomes kept per session
 SESSIONS_PER_USER_MAX = 4096  # this and the next four are part of the log format
 SESSIONS_MAX = 16_384  # of all users
 OUTCOME_BYTES_PER_SESSION_MAX = 256 * KIB  # a full window of puts takes about 72 KiB
 OUTCOME_BYTES_PER_USER_MAX = 2 * MIB
 OUTCOME_BYTES_TOTAL_MAX = 16 * MIB
+
+# Storage and queues
 QUOTA_BYTES_DEFAULT = 2 * GIB  # --quota-backend-bytes
 MAP_BYTES_MIN = 64 * GIB
 MAP_BYTES_MAX = 8192 * GIB  # ext4 has files of up to 16 TiB
@@ -60,10 +67,14 @@ LEASE_KEYS_BYTES_MAX = 64 * MIB  # the keys that one LeaseTimeToLive lists
 GROUP_COMMIT_BYTES = MIB  # queued proposals above this size don't wait for a sync
 QUOTA_CLEAR_PART = 0.9  # NOSPACE is cleared below this fraction of the quota
 READING_SECONDS_MAX = 30.0  # how long compaction waits for a read of old revisions
+
+# Health
 STALLED_SECONDS = 10.0  # a process without a heartbeat is logged after this
 HUNG_SECONDS = 60.0  # and the health checks fail after this
 BUSY_SECONDS_MAX = 600.0  # an entry or a flush that takes longer counts as hung
 QUORUM_WAIT_SECONDS = 10.0  # a start without a leader is reported after this
+
+# HTTP and gRPC
 HTTP_HEADER_BYTES_MAX = 64 * KIB  # HTTP/1.1: request line and headers
 HTTP_HEADER_LINES_MAX = 500
 HTTP_HEADER_SECONDS = 30.0  # from a request's first byte to its headers' end
@@ -77,8 +88,12 @@ HTTP_STREAM_BYTES_MAX = 64 * KIB  # one client message in a stream (watch, keep-
 HTTP_AHEAD_BYTES_MAX = 64 * KIB  # input that is read ahead before reading pauses
 HTTP_QUEUE_BYTES = 256 * KIB  # output queued for a stream before the call pauses
 GRPC_OVERHEAD_BYTES = 512 * KIB  # what etcd adds to --max-request-bytes for gRPC
+
+# Watches
 WATCH_SLICE_WORK = 10_000  # about 1 ms of the watch hub, in units of 100 ns
 WATCH_SLICE_BYTES = 256 * KIB  # events per slice; the current revision is completed
+
+# Members, snapshots and restores
 SNAPSHOT_CHUNK_BYTES = 512 * KIB  # one chunk of a snapshot sent between members
 SNAPSHOT_CHUNKS_MAX = 16  # unacknowledged chunks per transfer
 MEMBERS_MAX = 64  # each takes 4 of libzmq's 1,023 sockets
@@ -89,6 +104,7 @@ CLOCK_LEAP_MS = 86_400_000  # in an archive, a longer step of a clock is a leap
 ENDED_LEASE_SECONDS = 60  # a restored lease whose TTL the archiver did not learn
 SNAPSHOT_FILES_MAX = 2  # kept for lagging members
 
+# The pipeline and the client
 PIPELINE_RUN_BYTES = 16 * MIB  # records of a source that are sorted in memory at once
 PIPELINE_SPOOL_BYTES = 8 * MIB  # a larger spool moves to a temporary file
 PIPELINE_PAGE_BYTES = 512 * KIB  # one page of a spool, and one write of --no-atomic
@@ -97,6 +113,7 @@ PAGE_KEYS_MAX = 20_000
 PIPELINE_REQUESTS_MAX = 4  # reads or writes in flight
 PIPELINE_GUARD_BYTES = 4 * MIB  # further guards of a publication are merged
 
+# The console
 CONSOLE_PAGE_ENTRIES = 100  # one page of a folder, a search, revisions or leases
 CONSOLE_PREVIEW_BYTES = 2 * MIB  # values that are read for the previews of one page
 CONSOLE_SCAN_KEYS = 20_000  # this and the next end one step of a search

@@ -142,7 +142,8 @@ def _check_memory(config: Config, warnings: list[str]) -> None:
 
 def _parse(name: str, raw: object, source: str, warnings: list[str]) -> Any:
     """Parses, validates and adjusts the value of one option. Errors: ConfigError."""
-    option, origin = OPTIONS[name], _origin(source, name)
+    option = OPTIONS[name]
+    origin = _origin(source, name)
     try:
         value = option.parse(raw)
         if option.check is not None:

@@ -149,7 +149,8 @@ class Config(OptionValues):
     def compaction(self) -> tuple[str, float]:
         """Returns the mode, and the seconds, revisions or bytes that it keeps. An amount of 0
         turns automatic compaction off."""
-        mode, text = self.auto_compaction_mode, self.auto_compaction_retention
+        mode = self.auto_compaction_mode
+        text = self.auto_compaction_retention
         try:
             if text.startswith("-"):
                 raise ValueError("can't be negative; 0 keeps all history")

@@ -107,7 +107,8 @@ def _check_security(config: Config) -> None:
                 f"--listen-zmq-urls {url}: other machines could read and write everything there: "
                 "set --zmq-key-file and --zmq-allowed-keys-file, or --zmq-insecure to allow that"
             )
-    oldest, newest = config.tls_min_version, config.tls_max_version
+    oldest = config.tls_min_version
+    newest = config.tls_max_version
     if newest and newest < oldest:
         raise ConfigError(f"--tls-max-version {newest} is below --tls-min-version {oldest}")
     if config.cipher_suites and oldest == "TLS1.3":

@@ -90,7 +90,8 @@ def small_buckets(txn: ReadTxn, founders: Iterable[Member]) -> dict[bytes, dict[
         b"confState": _json({"voters": voters, **learners, "auto_leave": False}),
         b"storageVersion": ETCD_STORAGE_VERSION.encode(),
     }
-    if (format := decode_table(table).format) > FORMAT_FIRST:
+    format = decode_table(table).format
+    if format > FORMAT_FIRST:
         meta[FORMAT_KEY] = _u64(format)
     if compacted:
         # Without finishedCompactRev, etcd repeats the compaction when it starts.
@@ -172,7 +173,7 @@ def decode_member(data: bytes) -> Member:
         member.name,
         tuple(member.peerURLs),
         tuple(member.clientURLs),
-        bool(row.get("isLearner")),
+        learner=bool(row.get("isLearner")),
     )
 
 
@@ -225,10 +226,8 @@ def fill_store(
             "damaged, or --bump-revision is too large"
         )
     compacted = revision if bump else heads.compacted
-    # Unless etcd had finished its compaction, kvnode scans all records again to free them.
-    done = heads.compaction_done and not bump
-    rows = (compacted, compacted, _AT_LIMIT, compacted) if done else (compacted, 0, 0, 0)
-    index, term = max(heads.index, 1), max(heads.term, 1)
+    index = max(heads.index, 1)
+    term = max(heads.term, 1)
     with WriteTxn(store) as txn:
         epoch = _fill_users(txn, file)
         txn.put(TREE_META, b"applied", _APPLIED.pack(index, term))
@@ -239,9 +238,16 @@ def fill_store(
         txn.put(TREE_META, b"hash", state_hash.to_bytes(8, "little"))
         importer.pass_time(txn, revision - bump, revision)
         if compacted:
-            txn.put(TREE_META, b"compact", _COMPACTION.pack(*rows))
+            is_freed = heads.compaction_done and not bump
+            txn.put(TREE_META, b"compact", _compaction(compacted, is_freed))
         txn.put(TREE_META, b"alarms", _alarms(file))
         txn.commit()
+
+
+def _compaction(revision: int, is_freed: bool) -> bytes:
+    """Encodes the state of a compaction. Unless `is_freed`, the node scans all records again."""
+    progress = (revision, _AT_LIMIT, revision) if is_freed else (0, 0, 0)
+    return _COMPACTION.pack(revision, *progress)
 
 
 def _alarms(file: BoltReader) -> bytes:
@@ -272,7 +278,8 @@ def check_record(kind: type[authpb.User | authpb.Role], name: bytes, record: byt
 
 def _fill_users(txn: WriteTxn, file: BoltReader) -> int:
     """Imports users and roles. Returns the epoch: auth revision << 1 | authentication enabled."""
-    auth, users = file.entries(b"auth"), file.entries(b"authUsers")
+    auth = file.entries(b"auth")
+    users = file.entries(b"authUsers")
     numbers = file.entries(b"kvnode_users")
     next_number = int.from_bytes(numbers.pop(NEXT, b"\1"), "little")
     valid = {

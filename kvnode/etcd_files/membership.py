@@ -32,13 +32,15 @@ from kvnode._core.etcd_files.bolt_reader import BoltReader
 from kvnode.base.errors import CallerError, CorruptionError
 from kvnode.base.wire.protobuf_wire import MessageType
 from kvnode.etcd_files.buckets import decode_member, read_members
-from kvnode.etcd_files.wal import Entry, read_log, read_message
+from kvnode.etcd_files.wal import ENTRY_CONF_CHANGE, ENTRY_NORMAL, Entry, read_log, read_message
 from kvnode.net.members import Member
 from kvnode.state.members import MemberTable
 
 _SNAPSHOT = re.compile(r"[0-9a-f]{16}-([0-9a-f]{16})\.snap")
 _ATTRIBUTES = re.compile(rb"/0/members/([0-9a-f]{1,16})/attributes")
-_REMOVE, _UPDATE, _ADD_LEARNER = 1, 2, 3
+_REMOVE = 1
+_UPDATE = 2
+_ADD_LEARNER = 3
 _MALFORMED = ValueError, KeyError, TypeError, AttributeError, RecursionError
 
 _V2_REQUEST = MessageType(method=2, path=3, value=4)  # etcdserverpb.Request
@@ -72,9 +74,9 @@ class Members:
 
         ever_added: the ids that etcd is known to have accepted, if it has applied this entry.
         """
-        if entry.type == 0:
+        if entry.type == ENTRY_NORMAL:
             self._publish(entry)
-        elif entry.type == 1:
+        elif entry.type == ENTRY_CONF_CHANGE:
             self._change(entry, ever_added)
         else:
             raise CallerError(
@@ -166,7 +168,7 @@ def from_v2_store(snap: Path, wal: Path, index: int, copy: Members) -> Members |
 
 
 def _is_about_members(entry: Entry) -> bool:
-    return bool(entry.type or _ATTRIBUTES.search(entry.data, 0, 100))
+    return entry.type != ENTRY_NORMAL or bool(_ATTRIBUTES.search(entry.data, 0, 100))
 
 
 def _children(node: Any, *path: str) -> dict[str, Any]:

@@ -1,14 +1,13 @@
 """Replays entries of etcd's log on kvnode's state machine.
 
-Caller: server/offline/restore. An etcd entry holds one request and the name of its user. It becomes a
-group of the same user at the same index, so permissions, refusals and revisions match etcd's.
+Caller: server/offline/restore. An etcd entry holds one request and the name of its user. It becomes
+a group of the same user at the same index, so permissions, refusals and revisions match etcd's.
 
 Invariant: the same entries applied to the same store always yield the same state.
 """
 
 from __future__ import annotations
 
-import struct
 from collections.abc import Iterable, Mapping
 from typing import Any
 
@@ -23,19 +22,19 @@ from kvnode.base.errors import CorruptionError
 from kvnode.base.limits import RESTORED_COUNTER_MAX
 from kvnode.base.wire.protobuf_wire import MessageType
 from kvnode.etcd_files.buckets import check_record
-from kvnode.etcd_files.wal import Entry, read_message
+from kvnode.etcd_files.wal import ENTRY_NORMAL, Entry, read_message
+from kvnode.net.frames import ENTRY
 from kvnode.proto import auth_pb2 as authpb
 from kvnode.proto import kvnodepb_pb2 as kvnodepb
 
-_HEAD = struct.Struct("<QQII")
-_HEADER = 100
+_HEADER_FIELD = 100  # of etcdserverpb.InternalRaftRequest
 _REQUEST_HEADER = MessageType(username=2, auth_revision=3)  # etcdserverpb.RequestHeader
 _V2_METHOD = 2  # a request of the v2 API has this field, and its other fields mean other things
 _SESSION = 1
 
 _UNCHECKED = {Kind.COMPACT, Kind.LEASE_GRANT, Kind.ALARM, Kind.LEASE_CHECKPOINT}
 """etcd applies these without checking permissions. Some are issued by the server itself."""
-_ADMIN = 1000
+_FIRST_ADMIN_FIELD = 1000
 """Requests with this field number or higher are accepted even with an old auth revision."""
 
 KINDS: Mapping[int, Kind] = {
@@ -72,16 +71,15 @@ def replay(machine: Machine, store: Store, entries: Iterable[Entry]) -> None:
     opening = kvnodepb.SessionOpen(session=_SESSION, gateway=True).SerializeToString()
     groups: list[dict[str, Any]] = [{"requests": [(Kind.SESSION_OPEN, opening)]}]
     for entry in entries:
-        if entry.position != machine.applied_index + 1 or not (
-            machine.applied_term <= entry.term <= RESTORED_COUNTER_MAX
-        ):
+        has_valid_term = machine.applied_term <= entry.term <= RESTORED_COUNTER_MAX
+        if entry.position != machine.applied_index + 1 or not has_valid_term:
             raise CorruptionError(
                 f"log entry {entry.position} of term {entry.term} does not follow the previous one"
             )
-        if entry.type == 0 and entry.data:
+        if entry.type == ENTRY_NORMAL and entry.data:
             groups += _groups(store, entry)
         data = build_batch(groups) if groups else b""
-        head = _HEAD.pack(entry.position, entry.term, 0, len(data))
+        head = ENTRY.pack(entry.position, entry.term, ENTRY_NORMAL, len(data))
         machine.apply(head + data, respond=False)
         groups = []
     with ReadTxn(store) as txn:  # etcd's log may hold names that no gateway would accept
@@ -105,14 +103,16 @@ def _groups(store: Store, entry: Entry) -> list[dict[str, Any]]:
     wanted = [(KINDS[number], found[number])]
     if KINDS[number] in _UNCHECKED:
         return [{"requests": wanted}]
-    fields = read_message(found.get(_HEADER, b""), _REQUEST_HEADER)
+    fields = read_message(found.get(_HEADER_FIELD, b""), _REQUEST_HEADER)
     user = 0
     if name := fields.string("username"):
         with ReadTxn(store) as txn:
             epoch = int.from_bytes((txn.get(TREE_META, b"rev") or b"")[8:16], "little")
-            user = int.from_bytes((txn.get(TREE_AUTH, b"u" + name) or b"")[:4], "little")
+            user = int.from_bytes((txn.get(TREE_AUTH, USER + name) or b"")[:4], "little")
         auth_enabled = epoch & 1
-        has_old_revision = number < _ADMIN and fields.integer("auth_revision") < epoch >> 1
+        has_old_revision = (
+            number < _FIRST_ADMIN_FIELD and fields.integer("auth_revision") < epoch >> 1
+        )
         if auth_enabled and (not user or has_old_revision):
             return []  # etcd refuses a deleted user or an old auth revision
     return [

@@ -34,9 +34,15 @@ from kvnode._core.codec.messages import decode_fields
 from kvnode.base.errors import CorruptionError
 from kvnode.base.wire.protobuf_wire import MessageType, NamedFields
 
+ENTRY_NORMAL = 0  # a request, or empty
+ENTRY_CONF_CHANGE = 1  # a change of the members
+
 _NAME = re.compile(r"([0-9a-f]{16})-([0-9a-f]{16})\.wal")
 _SECTOR_BYTES = 512
-_METADATA, _ENTRY, _CRC, _SNAPSHOT = 1, 2, 4, 5
+_METADATA = 1
+_ENTRY = 2
+_CRC = 4
+_SNAPSHOT = 5
 _RECORD = MessageType(type=1, crc=2, data=3)  # walpb.Record
 _CONTENTS = {
     _METADATA: MessageType(node_id=1, cluster_id=2),  # etcdserverpb.Metadata
@@ -58,7 +64,7 @@ class _Segment(NamedTuple):
 
 
 class Entry(NamedTuple):
-    """A log entry. Type 0 is a request or empty, and type 1 is a membership change."""
+    """An entry of etcd's log. `type` is an ENTRY_* number."""
 
     position: int
     """Its index in the log."""
@@ -112,7 +118,8 @@ def read_log(
     segments = found[start:]
     if any(later.number != earlier.number + 1 for earlier, later in pairwise(segments)):
         raise CorruptionError("a segment of the log is missing", str(folder))
-    log, crc = EtcdLog(), 0
+    log = EtcdLog()
+    crc = 0
     for segment in segments:
         is_last = segment is segments[-1]
         crc = _read_segment(log, segment.path, crc, after, is_last, wanted)
@@ -125,13 +132,14 @@ def _read_segment(
     log: EtcdLog, path: Path, crc: int, after: int, last: bool, wanted: Callable[[Entry], bool]
 ) -> int:
     """Adds a segment's records to `log` and returns the running CRC."""
-    for kind, data, sum_ in _records(path, crc, last):
-        crc = sum_
+    for kind, data, stored_crc in _records(path, crc, last):
+        crc = stored_crc
         if kind not in _CONTENTS:
             continue
         fields = read_message(data, _CONTENTS[kind])
         if kind == _METADATA:
-            log.member, log.cluster = fields.integer("node_id"), fields.integer("cluster_id")
+            log.member = fields.integer("node_id")
+            log.cluster = fields.integer("cluster_id")
         elif kind == _SNAPSHOT:
             if fields.integer("index") <= after:
                 log.note_snapshot(fields.integer("index"), fields.integer("term"))
@@ -168,15 +176,15 @@ def _records(path: Path, crc: int, last: bool) -> Iterator[tuple[int, bytes, int
                 raise CorruptionError("the record is truncated", str(path), at)
             fields = read_message(record, _RECORD)
             kind = fields.integer("type")
-            sum_ = fields.integer("crc")
+            stored_crc = fields.integer("crc")
             data = fields.string("data")
             if kind == _CRC:
-                if crc and sum_ != crc:
+                if crc and stored_crc != crc:
                     raise CorruptionError("the segment does not follow the previous one", str(path))
-                crc = sum_
+                crc = stored_crc
             else:
                 crc = crc32c(data, crc)
-                if crc != sum_:
+                if crc != stored_crc:
                     raise CorruptionError("the record is damaged", str(path), at)
         except CorruptionError:
             if last and _is_torn(content, at + 8, end + padding):

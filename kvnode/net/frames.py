@@ -12,7 +12,7 @@ payload's type. G is a gateway, C consensus and A the applier.
                            open proposals again.
     FEED            C->A   Feed
     RESULTS         A->G   result groups (`_core/codec/envelope`)
-    HEAD            A->G   Head
+    HEAD            A->G   DatabaseHead
     APPLIED         A->C   Applied
     DEFRAG          G->A   Defrag
     DEFRAGGED       A->G   Defragged
@@ -108,13 +108,13 @@ class Role(IntEnum):
 
 
 ENTRY = struct.Struct("<QQII")
-QUARANTINED = 1
+QUARANTINED = 1  # in Hello.flags
 
 
 class Hello(Payload, layout="BIQQQBB"):
     """The first frame in both directions."""
 
-    role: int  # Role
+    role: int  # ProcessRole
     pid: int
     incarnation: int
     applied_index: int = 0
@@ -222,7 +222,7 @@ class LeaseQuery(Payload, layout="Q*"):
 
 
 class LeaseAnswer(Payload, layout="QQ*"):
-    """It reflects a state that has applied at least `index`."""
+    """The answer to a LeaseQuery. It reflects a state that has applied at least `index`."""
 
     token: int
     index: int
@@ -286,14 +286,8 @@ class ChangeMember(Payload, layout="QQQ*"):
         row = self.row
         if self.op not in list(MemberOp):
             raise DecodeError(f"ChangeMember has the unknown operation {self.op}")
-        if self.op in (
-            MemberOp.REMOVE,
-            MemberOp.PROMOTE,
-            MemberOp.MOVE_LEADER,
-            MemberOp.FINISH_UPGRADE,
-        ):
-            return
-        if row is None or row.id != self.member:
+        needs_row = self.op in (MemberOp.ADD, MemberOp.UPDATE, MemberOp.PUBLISH)
+        if needs_row and (row is None or row.id != self.member):
             raise DecodeError("ChangeMember does not describe its member")
 
 

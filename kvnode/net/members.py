@@ -7,7 +7,7 @@ supervisor start without the protobuf library:
     1  repeated etcdserverpb.Member, with kvnode's own fields from number 1000 on
     2  repeated id of a removed member
     3  the format in force (base/versions); absent until a new cluster has chosen it
-    4  only in requests and changes: who asked for it (base/connections/authors); absent if a node did
+    4  only in requests and changes: the author (base/connections/authors); absent for a node
 
 Invariants:
   1. Equal tables have equal bytes: members and URLs are sorted, and empty fields are left out.

@@ -141,7 +141,8 @@ def decode_responses(message: bytes, count: int) -> list[tuple[int, int, int, by
 
     The items are plain tuples because this is the client's hot loop (0.4 µs per item).
     """
-    at, end = HEADER_BYTES, len(message)
+    at = HEADER_BYTES
+    end = len(message)
     if count * RESPONSE_BYTES > end - at:
         raise DecodeError("RESPONSES is shorter than its count")
     unpack = RESPONSE.unpack_from
@@ -182,7 +183,8 @@ def decode_credit(message: bytes) -> int:
 
 def split(message: bytes) -> list[bytes]:
     """Returns what to send for a message: itself, or its PIECE messages if it is long."""
-    size, step = len(message), int(Limit.PIECE_BYTES)
+    size = len(message)
+    step = int(Limit.PIECE_BYTES)
     if size <= step:
         return [message]
     head = encode_message(Opcode.PIECE, count=size)

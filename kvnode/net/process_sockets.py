@@ -171,7 +171,8 @@ class Dealer(_Links):
     """The link to one incarnation of a listening process. Create it with `connect`."""
 
     def __init__(self, address: str, pid: int, pidfd: int) -> None:
-        sock, library = _socket(zmq.DEALER), functions()
+        sock = _socket(zmq.DEALER)
+        library = functions()
         sock.setsockopt(zmq.RECONNECT_IVL, NEVER_MS)
         super().__init__(SocketIO(library, sock), routed=False)
         # A connection can fail although the pidfd shows a process: the handshake may time out, or

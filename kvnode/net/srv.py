@@ -1,4 +1,4 @@
-"""Looks up DNS SRV records, from which server/bootstrap/discovery learns the members of a new cluster."""
+"""Looks up DNS SRV records, from which a new cluster learns its members."""
 
 from __future__ import annotations
 

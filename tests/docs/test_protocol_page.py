@@ -9,7 +9,7 @@ import pytest
 from kvnode._core.codec.messages import decode_fields
 from kvnode.api.service import RPCS
 from kvnode.base.codes import AGAIN, MAYBE, REQUESTS, STATUS, Code, Kind
-from kvnode.base.wire import protocol
+from kvnode.base.wire import protocol, protos
 from kvnode.base.wire.protobuf_wire import encode_fields
 from kvnode.base.wire.protocol import BODIES, Body, Field, Opcode, Part, State
 from kvnode.conformance.frames import spaced
@@ -45,9 +45,10 @@ def layout(fields: Iterable[Field], head: str) -> list[str]:
 
 
 def parts(fields: Iterable[Part], head: str) -> list[str]:
+    numbers = getattr(protos, head).numbers
     return tables.table(
         f"| {head} | | |",
-        ([str(part.number), f"{part.type} {part.name}", part.text] for part in fields),
+        ([str(numbers[part.name]), f"{part.type} {part.name}", part.text] for part in fields),
     )[:-1]
 
 

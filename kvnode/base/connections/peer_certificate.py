@@ -16,7 +16,10 @@ Certificate = Mapping[str, Any]
 
 def common_name(certificate: Certificate | None) -> str:
     """Returns the common name, or "". If there are several, the last one counts, as in etcd."""
-    return dict(chain(*(certificate or {}).get("subject", ()))).get("commonName", "")
+    if certificate is None:
+        return ""
+    attributes: dict[str, str] = dict(chain(*certificate.get("subject", ())))
+    return attributes.get("commonName", "")
 
 
 def named_user(cert_auth: bool, certificate: Certificate | None) -> str:

@@ -96,7 +96,8 @@ def remove_leftovers(path: str | Path, suffix: str = "") -> None:
     A live writer holds a lock on its file. If it has none yet, it fails, and `path` is unchanged.
     """
     with suppress(OSError), locate(path) as target:
-        start, end = re.escape(_hidden_start(target, suffix)), re.escape(PART + suffix)
+        start = re.escape(_hidden_start(target, suffix))
+        end = re.escape(PART + suffix)
         pattern = start + "[0-9a-f]{16}" + end
         for name in filter(re.compile(pattern).fullmatch, os.listdir(target.path.parent)):
             with suppress(OSError), closing_fd(target.beside(name).open(os.O_NONBLOCK)) as fd:
@@ -118,7 +119,8 @@ def _location_of(path: str | Path | Location, shared: bool) -> Iterator[Location
 
 def _copy_access(source: Location, fd: int, mode: int | None) -> None:
     with closing_fd(source.open(os.O_RDONLY | os.O_NONBLOCK)) as old_fd:
-        old, new = os.fstat(old_fd), os.fstat(fd)
+        old = os.fstat(old_fd)
+        new = os.fstat(fd)
         if (old.st_uid, old.st_gid) != (new.st_uid, new.st_gid):
             try:
                 os.fchown(fd, old.st_uid, old.st_gid)

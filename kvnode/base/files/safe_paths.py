@@ -114,7 +114,8 @@ def locate(
 def _walk(path: Path, opened: ExitStack, follow_last: bool, make_folders: bool) -> Location:
     folder = opened.enter_context(closing_fd(os.open(path.anchor or ".", _SEARCH)))
     folder_path = Path(path.anchor or os.getcwd())
-    names, links = list(path.parts), 0
+    names = list(path.parts)
+    links = 0
     while True:
         name = names.pop(0) if names else "."
         here = Location(folder, name, folder_path.parent if name == ".." else folder_path / name)

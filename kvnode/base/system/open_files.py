@@ -1,7 +1,7 @@
 """The limit on open files. Each connection of a client takes one file descriptor.
 
 A login shell has a soft limit of 1,024, for the sake of programs that call select(2). Like Go's
-runtime, a node raises it to the hard limit. Callers: server/supervisor/supervisor, the memory accounts.
+runtime, a node raises it to the hard limit. Callers: the supervisor, the memory accounts.
 
 Invariant: clients don't keep the last descriptors. A gateway needs those to open a new database,
 to import a module, or to reach a process that has restarted. libzmq accepts connections without

@@ -19,6 +19,10 @@ from dataclasses import dataclass
 from pathlib import Path
 
 _TICKS = os.sysconf("SC_CLK_TCK")
+# Positions in /proc/PID/stat, counted from the field after the name.
+_CPU_TICKS = slice(11, 15)
+_START_TICKS = 19
+_VIRTUAL_BYTES = 20
 
 
 @dataclass(frozen=True)
@@ -41,7 +45,8 @@ class Use:
 def read_use(pids: Iterable[int]) -> Use:
     """Returns the current usage. Processes that have exited are skipped."""
     cpu = own = files = virtual = 0
-    descriptors, descriptors_max = 0, resource.getrlimit(resource.RLIMIT_NOFILE)[0]
+    descriptors = 0
+    descriptors_max = resource.getrlimit(resource.RLIMIT_NOFILE)[0]
     start = 0.0
     for pid in pids:
         try:
@@ -52,25 +57,28 @@ def read_use(pids: Iterable[int]) -> Use:
             limit = max(resource.prlimit(pid, resource.RLIMIT_NOFILE)[0], 0) or 1 << 30
         except OSError:
             continue
-        cpu += sum(map(int, fields[11:15]))  # its own, and that of children that have exited
+        cpu += sum(map(int, fields[_CPU_TICKS]))  # its own, and that of children that have exited
         status = {name: int(kib) << 10 for name, kib in sizes}
-        started = int(fields[19]) / _TICKS
+        started = int(fields[_START_TICKS]) / _TICKS
         start = min(start, started) if start else started
-        virtual += int(fields[20])
+        virtual += int(fields[_VIRTUAL_BYTES])
         own += status.get("RssAnon", 0) + status.get("RssShmem", 0)
         files = max(files, status.get("RssFile", 0))
         if opened / limit > descriptors / descriptors_max:
-            descriptors, descriptors_max = opened, limit
+            descriptors = opened
+            descriptors_max = limit
     boot = time.time() - time.clock_gettime(time.CLOCK_BOOTTIME)
+    received_bytes, sent_bytes = _octets()
     return Use(
-        cpu / _TICKS,
-        own + files,
-        virtual,
-        descriptors,
-        descriptors_max,
-        round(boot + start, 2),
-        *_octets(),
-        resource.getrlimit(resource.RLIMIT_AS)[0] % 2**64,
+        cpu_seconds=cpu / _TICKS,
+        resident_bytes=own + files,
+        virtual_bytes=virtual,
+        descriptors=descriptors,
+        descriptors_max=descriptors_max,
+        start_seconds=round(boot + start, 2),
+        received_bytes=received_bytes,
+        sent_bytes=sent_bytes,
+        virtual_bytes_max=resource.getrlimit(resource.RLIMIT_AS)[0] % 2**64,
     )
 
 

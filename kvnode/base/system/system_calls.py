@@ -35,7 +35,7 @@ def pidfd_send_signal(pidfd: int, number: int) -> None:
 
 
 def _call(*words: int | bytes) -> int:
-    result = _libc.syscall(*(ctypes.c_long(w) if isinstance(w, int) else w for w in words))
+    result: int = _libc.syscall(*(ctypes.c_long(w) if isinstance(w, int) else w for w in words))
     if result < 0:
         number = ctypes.get_errno()
         raise OSError(number, os.strerror(number))

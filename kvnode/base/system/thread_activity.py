@@ -5,7 +5,7 @@ thread that works uses CPU time, or wakes up after each read or write. A thread 
 deadlocked or waiting for a hung disk does neither. The watched thread pays nothing for this.
 
 An endless loop looks like work, so activity counts as progress only for BUSY_SECONDS_MAX.
-Callers: server/consensus/safeguards/stall_monitor, server/heartbeats, server/supervisor/start_monitor and storage/flusher.
+Callers: the monitors of stalls and of the start, the heartbeats, and the flusher.
 """
 
 from __future__ import annotations

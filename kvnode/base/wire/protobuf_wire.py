@@ -11,7 +11,8 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Sequence
 
-_VARINT, _BYTES = 0, 2
+_VARINT = 0
+_BYTES = 2
 _UINT64 = (1 << 64) - 1
 
 

@@ -122,44 +122,42 @@ MESSAGES: dict[Opcode, tuple[str, str]] = {
 
 
 class Part(NamedTuple):
-    """A field of HELLO or HELLO_OK, which are protobuf."""
+    """Describes a field of HELLO or HELLO_OK. kvnodepb.proto has its number."""
 
-    number: int
     type: str
     name: str
     text: str = ""
 
 
 HELLO = (
-    Part(1, "uint32", "version_min", "the oldest version that the client supports: 1"),
-    Part(2, "uint32", "version_max", "the newest: 1"),
-    Part(3, "string", "client_name", "for the node's logs"),
-    Part(4, "string", "token", "from an earlier login, if authentication is on"),
-    Part(5, "uint64", "session", "the session to resume, 0 = none"),
-    Part(6, "bool", "want_session", "open a session if none is resumed"),
-    Part(7, "string", "user", "the user to log in as, if there is no token"),
-    Part(8, "string", "password"),
+    Part("uint32", "version_min", "the oldest version that the client supports: 1"),
+    Part("uint32", "version_max", "the newest: 1"),
+    Part("string", "client_name", "for the node's logs"),
+    Part("string", "token", "from an earlier login, if authentication is on"),
+    Part("uint64", "session", "the session to resume, 0 = none"),
+    Part("bool", "want_session", "open a session if none is resumed"),
+    Part("string", "user", "the user to log in as, if there is no token"),
+    Part("string", "password"),
 )
 HELLO_OK = (
-    Part(1, "uint32", "version", "the chosen version"),
-    Part(2, "string", "server_version"),
-    Part(3, "uint64", "cluster_id"),
-    Part(4, "uint64", "member_id"),
+    Part("uint32", "version", "the chosen version"),
+    Part("string", "server_version"),
+    Part("uint64", "cluster_id"),
+    Part("uint64", "member_id"),
     Part(
-        5,
         "uint64",
         "session",
         "the resumed or opened session, 0 = none; if it differs from the "
         "requested session, that session has ended",
     ),
-    Part(6, "uint32", "window", "W, see Sessions"),
-    Part(7, "uint64", "max_request_bytes", "largest body of a request, except for batches"),
-    Part(8, "uint64", "credit_bytes", "see Credit"),
-    Part(9, "uint32", "max_txn_ops", "maximum operations in a transaction"),
-    Part(10, "uint32", "heartbeat_ms", "see Heartbeats"),
-    Part(11, "uint64", "leader", "member id of the leader that this member sees; 0: none"),
-    Part(12, "uint64", "max_batch_bytes", "largest body of kinds 6 and 8"),
-    Part(13, "string", "token", "for the next HELLO, after a login with a password"),
+    Part("uint32", "window", "W, see Sessions"),
+    Part("uint64", "max_request_bytes", "largest body of a request, except for batches"),
+    Part("uint64", "credit_bytes", "see Credit"),
+    Part("uint32", "max_txn_ops", "maximum operations in a transaction"),
+    Part("uint32", "heartbeat_ms", "see Heartbeats"),
+    Part("uint64", "leader", "member id of the leader that this member sees; 0: none"),
+    Part("uint64", "max_batch_bytes", "largest body of kinds 6 and 8"),
+    Part("string", "token", "for the next HELLO, after a login with a password"),
 )
 
 
@@ -190,7 +188,7 @@ BODIES: dict[Kind, Body] = {
     Kind.LEASE_GRANT: Body(text="ID 0: the node chooses an ID"),
     Kind.LEASE_KEEP_ALIVE: Body(text="TTL 0: the lease is gone"),
     Kind.MEMBER_LIST: Body(
-        "", "kvnodepb.MemberListResponse", "etcd's message, and each member's native URLs"
+        response="kvnodepb.MemberListResponse", text="etcd's message, and each member's native URLs"
     ),
     Kind.MOVE_LEADER: Body(text="send it to the leader"),
     Kind.HASH: Body(text="hashes the responding member's data"),

@@ -1,7 +1,7 @@
 """Frames between the members of a cluster, on the peer port.
 
-net/peers/peer_sockets transports these frames, and server/consensus writes and reads their payloads.
-net/peers/peer_header has the header that precedes each payload.
+peer_sockets.py transports these frames, and server/consensus writes and reads their payloads.
+peer_header.py has the header that precedes each payload.
 
 Payloads:
 
@@ -19,10 +19,11 @@ Payloads:
     REMOVED          text. The receiver was removed from the cluster.
     OLD_COPY         text. The receiver runs on an older copy of its data directory.
     JOIN_REQUEST     ChangeMember, from a node that is not a member yet (server/bootstrap/auto_join)
-    REPORT           Report, to the leader
+    REPORT           HashReport, to the leader
     VERDICT          Verdict, from the leader
     DISK_FULL        DiskFull. It is repeated for as long as the sender's disk is full.
-    STARTED          Started, until the receiver has recorded it (server/consensus/safeguards/old_copy_guard)
+    STARTED          Started, until the receiver has recorded it
+                     (server/consensus/safeguards/old_copy_guard)
     START_ACCEPTED   StartAccepted
     OLD_VERSION      text. The receiver can't read the format in force.
     RECORD_FORMAT    RecordFormat, from the leader (server/consensus/upgrade)
@@ -114,7 +115,8 @@ def with_start(starts: bytes, incarnation: int) -> bytes:
 def is_older_copy(incarnation: int, known: int) -> bool:
     """Returns whether `incarnation` is neither `known` nor a later start. Its directory was then
     copied before the known start, and lacks the votes and entries acknowledged since."""
-    starts, last = starts_of(incarnation), starts_of(known)
+    starts = starts_of(incarnation)
+    last = starts_of(known)
     return starts < last or (starts == last and incarnation != known)
 
 

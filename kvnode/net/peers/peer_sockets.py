@@ -113,7 +113,8 @@ class _Peer:
     def dial(self, url: str, addresses: Sequence[str]) -> None:
         """Connects to one of the addresses of a named URL, instead of the previous one."""
         address = addresses[self.rounds // ADDRESS_ROUNDS % len(addresses)]
-        endpoint, old = self._endpoints.for_connect(with_host(url, address)), self._dialed.get(url)
+        endpoint = self._endpoints.for_connect(with_host(url, address))
+        old = self._dialed.get(url)
         if endpoint != old:
             self._dialed[url] = endpoint
             self.urgent.on_activity()
@@ -126,7 +127,8 @@ class _Peer:
 
     def send_large(self, io: SocketIO, header: bytes, payload: bytes) -> bool:
         """Sends a frame in parts (invariant 6). Returns False if the queue is full."""
-        held, size = self._held, len(payload)
+        held = self._held
+        size = len(payload)
         while held and held[0][0].done:
             self._held_bytes -= held.popleft()[1]
         if self._held_bytes < BULK_BYTES:
@@ -433,7 +435,8 @@ class PeerSockets(SocketSet):
 
     def on_pong(self, frame: Incoming) -> None:
         """Records a round-trip time, and the skew between the two wall clocks."""
-        pong, now_us = Pong.decode(frame.payload), wall_us()
+        pong = Pong.decode(frame.payload)
+        now_us = wall_us()
         took = monotonic_us() - pong.sent_us
         if 0 <= took <= ROUND_TRIP_US_MAX:
             series = meters.peer_series(frame.sender)
@@ -449,9 +452,11 @@ class PeerSockets(SocketSet):
         frames = []
         for io, message in self.read():
             if io is self.router:
-                route, parts = message[0], message[1:]
+                route = message[0]
+                parts = message[1:]
             else:
-                route, parts = b"", split_reply(message[0])
+                route = b""
+                parts = split_reply(message[0])
             if len(parts) > 2:
                 parts = _join(parts)
             header = self.accepted.get(parts[0]) if len(parts) == 2 else None

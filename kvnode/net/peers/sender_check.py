@@ -32,7 +32,8 @@ OTHER_DATA = "Their data differ: see docs/guides/operations.md#a-member-belongs-
 
 def older_copy_text(member: int, incarnation: int, known: int) -> str:
     """Explains why a directory that lacks the start `known` is refused."""
-    starts, last = starts_of(incarnation), starts_of(known)
+    starts = starts_of(incarnation)
+    last = starts_of(known)
     if last > starts:
         evidence = f"the cluster knows of {last}"
     elif last == starts:

@@ -94,8 +94,8 @@ class Certificates:
 
     def __init__(self, options: TlsOptions) -> None:
         self.options = options
-        self.seen = self._file_states()
-        self.warned = 0.0
+        self.file_states = self._file_states()
+        self.expiry_checked_at = 0.0
         """When `warn` last checked for expiry."""
         self._read()
 
@@ -104,38 +104,40 @@ class Certificates:
         return [file_state(path) for path in _files(self.options).values()]
 
     def _read(self) -> None:
-        context = self._context(b"h2", b"http/1.1")
-        http1 = self._context(b"http/1.1")
+        context = self._server_context(b"h2", b"http/1.1")
+        http1 = self._server_context(b"http/1.1")
         revoked = self._revoked()
         expiries = expiries_of(self.options)
-        self.context, self.http1 = context, http1
-        """The contexts for listeners with and without HTTP/2."""
+        self.context = context  # for listeners with HTTP/2
+        self.http1 = http1  # for those without
         self.revoked = revoked
         self.expiries = expiries
 
-    def _context(self, *protocols: bytes) -> SSL.Context:
+    def _server_context(self, *protocols: bytes) -> SSL.Context:
         """Creates a server context. Like etcd, it prefers HTTP/2 if a client offers both protocols,
         because proxies send gRPC on such connections."""
 
         def select(_: SSL.Connection, offered: list[bytes]) -> Any:
             return next((one for one in protocols if one in offered), SSL.NO_OVERLAPPING_PROTOCOLS)
 
-        context = self._new()
+        context = self._new_context()
         context.set_alpn_select_callback(select)
         if self.options.requires_certificates:
             self._trust(context)
         return context
 
-    def _new(self, outgoing: bool = False) -> SSL.Context:
+    def _new_context(self, outgoing: bool = False) -> SSL.Context:
         """Creates a context that presents this node's certificate. For `outgoing` connections,
         that is the client certificate if there is one."""
         options = self.options
         if outgoing and options.client_cert_file:
             flag = f"--{options.prefix}client-"
-            cert, key = options.client_cert_file, options.client_key_file
+            cert = options.client_cert_file
+            key = options.client_key_file
         else:
             flag = f"--{options.prefix}"
-            cert, key = options.cert_file, options.key_file
+            cert = options.cert_file
+            key = options.key_file
         try:
             context = new_context(cert, key)
         except (OSError, ValueError, SSL.Error) as error:
@@ -182,25 +184,25 @@ class Certificates:
     def renew(self) -> bool:
         """Reloads the files if they have changed. Returns True if there are new contexts."""
         seen = self._file_states()
-        if seen == self.seen:
+        if seen == self.file_states:
             return False
-        self.seen = seen
+        self.file_states = seen
         try:
             self._read()
         except (ConfigError, OSError) as error:
             # This is normal between the replacement of a certificate and that of its key.
             log.warning("certificates can't be used yet, keeping the previous ones: %s", error)
             return False
-        self.warned = 0.0
+        self.expiry_checked_at = 0.0
         log.info("certificates have changed and were read again")
         return True
 
     def warn(self) -> None:
         """Warns once a day about certificates that expire within 30 days."""
         now = time.time()
-        if now - self.warned < WARN_AGAIN_SECONDS:
+        if now - self.expiry_checked_at < WARN_AGAIN_SECONDS:
             return
-        self.warned = now
+        self.expiry_checked_at = now
         files = _files(self.options)
         for kind, end in self.expiries.items():
             if end - now < WARN_SECONDS:
@@ -215,7 +217,8 @@ class Certificates:
 
     def check_allowed(self, handshake: Handshake) -> None:
         """Raises CertificateError if the other side of a finished handshake is not allowed."""
-        certificate, options = handshake.certificate, self.options
+        certificate = handshake.certificate
+        options = self.options
         if certificate is None:
             return
         for issuer, serials in self.revoked.items():
@@ -232,13 +235,14 @@ class Certificates:
 
     def problems(self) -> Iterator[str]:
         """Yields the reasons why others would refuse this node's certificate, with remedies."""
-        path, ca_file = self.options.cert_file, self.options.trusted_ca_file
+        path = self.options.cert_file
+        ca_file = self.options.trusted_ca_file
         issuers = set(map(issuer_of, _certificates_in(path)))
         # Clients may trust a CA that this node does not know. Then only the chain is checked.
         known = not issuers.isdisjoint(map(subject_of, _certificates_in(ca_file)))
-        context = self._new()
+        context = self._new_context()
         require_certificate(context, ca_file if known else path)
-        if error := _rehearse(context, self._new()):
+        if error := _rehearse(context, self._new_context()):
             yield f"clients such as kvnode and curl will refuse --cert-file {path}: {error}"
 
     def ambiguous_authorities(self) -> Iterator[str]:
@@ -258,7 +262,7 @@ class PeerCertificates(Certificates):
     """The certificates for connections between members."""
 
     def _read(self) -> None:
-        outgoing = self._new(outgoing=True)
+        outgoing = self._new_context(outgoing=True)
         if not self.options.auto:
             self._trust(outgoing)
         super()._read()
@@ -268,9 +272,9 @@ class PeerCertificates(Certificates):
     def problems(self) -> Iterator[str]:
         """Yields the reasons why members with the same CAs would refuse this one."""
         options = self.options
-        if options.used and (error := _rehearse(self.outgoing, self._new())):
+        if options.used and (error := _rehearse(self.outgoing, self._new_context())):
             yield f"members will not connect to --peer-cert-file {options.cert_file}: {error}"
-        if error := _rehearse(self._new(outgoing=True), self.context):
+        if error := _rehearse(self._new_context(outgoing=True), self.context):
             kind = "client-" if options.client_cert_file else ""
             path = options.client_cert_file or options.cert_file
             yield f"members will refuse connections with --peer-{kind}cert-file {path}: {error}"
@@ -336,10 +340,10 @@ def _vouches_for(trusted: x509.Certificate, other: x509.Certificate) -> bool:
     return True
 
 
-Kind = TypeVar("Kind", bound=Certificates)
+_Certificates = TypeVar("_Certificates", bound=Certificates)
 
 
-def wait_for(kind: type[Kind], options: TlsOptions) -> Kind:
+def wait_for(kind: type[_Certificates], options: TlsOptions) -> _Certificates:
     """Loads certificates with retries, since a process may restart while they are being replaced.
     Blocking: up to LOAD_TIMEOUT_SECONDS, then raises ConfigError."""
     until = time.monotonic() + LOAD_TIMEOUT_SECONDS
@@ -355,7 +359,8 @@ def wait_for(kind: type[Kind], options: TlsOptions) -> Kind:
 
 def self_signed(options: TlsOptions) -> None:
     """Creates a key and a self-signed certificate for the URLs, unless unexpired ones exist."""
-    cert, key = options.cert_file, options.key_file
+    cert = options.cert_file
+    key = options.key_file
     now = datetime.datetime.now(datetime.UTC)
     if os.path.exists(cert) and os.path.exists(key):
         with open(cert, "rb") as file:

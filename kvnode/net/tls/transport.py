@@ -21,6 +21,7 @@ import time
 from collections.abc import Callable
 from concurrent.futures import Future, ThreadPoolExecutor
 from contextlib import suppress
+from enum import Enum, auto
 from functools import partial
 from ipaddress import ip_address
 from typing import Any
@@ -154,7 +155,8 @@ class HandshakeThreads:
 
     def _run_next(self, source: str) -> None:
         with self.lock:
-            if not (steps := self.waiting[source]):
+            steps = self.waiting[source]
+            if not steps:
                 del self.waiting[source]
                 return
             result = next(iter(steps))
@@ -193,13 +195,15 @@ class Handshake:
 
     def step(self, data: bytes) -> bool:
         """Handles received bytes. Returns whether the handshake is finished. Errors: TlsError."""
-        if finished := self._advance(data):
+        finished = self._advance(data)
+        if finished:
             self._read_certificates()
         return finished
 
     def _advance(self, data: bytes) -> bool:
         """The costly part of `step`. A thread must wait for the GIL after each call of OpenSSL."""
-        allowed, rest = data[: self.allowance_bytes], data[self.allowance_bytes :]
+        allowed = data[: self.allowance_bytes]
+        rest = data[self.allowance_bytes :]
         self.allowance_bytes -= len(allowed)
         try:
             if allowed:
@@ -259,11 +263,12 @@ class Handshake:
                     with suppress(OSError):
                         sock.send(self.output())
                     raise
-                if data := self.output():
-                    await loop.sock_sendall(sock, data)
+                if output := self.output():
+                    await loop.sock_sendall(sock, output)
                 if finished:
                     return self._read_certificates()
-                if not (data := await loop.sock_recv(sock, RECORD_BYTES)):
+                data = await loop.sock_recv(sock, RECORD_BYTES)
+                if not data:
                     raise ConnectionResetError("the connection was closed in the TLS handshake")
                 before_step()
 
@@ -276,6 +281,14 @@ async def linger(sock: socket.socket) -> None:
         async with asyncio.timeout(HANDSHAKE_SECONDS):
             while await asyncio.get_running_loop().sock_recv(sock, RECORD_BYTES):
                 await asyncio.sleep(0)
+
+
+class _Input(Enum):
+    """Whether the other side still sends."""
+
+    OPEN = auto()
+    ENDED = auto()  # the protocol learns of it after the remaining bytes
+    END_REPORTED = auto()
 
 
 class TlsTransport(asyncio.BufferedProtocol, asyncio.Transport):
@@ -294,7 +307,7 @@ class TlsTransport(asyncio.BufferedProtocol, asyncio.Transport):
         self.unread = b""  # decrypted, and not yet taken by the protocol
         self.failure: TlsError | None = None
         self.paused = False
-        self.ended = self.end_reported = False  # the other side sends no more
+        self.input = _Input.OPEN
 
     # --- the socket's events --------------------------------------------------------------------
 
@@ -308,12 +321,12 @@ class TlsTransport(asyncio.BufferedProtocol, asyncio.Transport):
         return self.received
 
     def buffer_updated(self, nbytes: int) -> None:
-        if nbytes and not self.ended:
+        if nbytes and self.input is _Input.OPEN:
             self.tls.bio_write(self.received[:nbytes])
             self._decrypt()
 
     def eof_received(self) -> bool:
-        self.ended = True
+        self._end_input()
         self._deliver()
         return True
 
@@ -338,7 +351,7 @@ class TlsTransport(asyncio.BufferedProtocol, asyncio.Transport):
             if not self.unread:  # otherwise an alert, if there is one, goes with the next write
                 self._send(_output(self.tls))
         except SSL.ZeroReturnError:
-            self.ended = True
+            self._end_input()
         except SSL.Error as error:
             self._fail(error)
         if time.perf_counter() - started > SLOW_READ_SECONDS and not self.is_closing():
@@ -348,7 +361,8 @@ class TlsTransport(asyncio.BufferedProtocol, asyncio.Transport):
 
     def _deliver(self) -> None:
         while self.unread and not (self.paused or self.is_closing()):
-            data, protocol = self.unread, self.protocol
+            data = self.unread
+            protocol = self.protocol
             if hasattr(protocol, "data_received"):
                 self.unread = b""
                 protocol.data_received(data)
@@ -362,10 +376,14 @@ class TlsTransport(asyncio.BufferedProtocol, asyncio.Transport):
             return
         if self.paused:
             self.socket.pause_reading()
-        elif self.ended and not self.end_reported:
-            self.end_reported = True
+        elif self.input is _Input.ENDED:
+            self.input = _Input.END_REPORTED
             if not self.protocol.eof_received():
                 self.close()
+
+    def _end_input(self) -> None:
+        if self.input is _Input.OPEN:
+            self.input = _Input.ENDED
 
     def _fail(self, error: SSL.Error) -> None:
         self.failure = TlsError(reason_of(error))
@@ -413,7 +431,7 @@ class TlsTransport(asyncio.BufferedProtocol, asyncio.Transport):
                     "protocol": self.protocol,
                 }
             )
-        if not (self.paused or self.ended or self.is_closing()):
+        if self.input is _Input.OPEN and not (self.paused or self.is_closing()):
             self.socket.resume_reading()
 
     def can_write_eof(self) -> bool:

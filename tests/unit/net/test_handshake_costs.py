@@ -16,7 +16,6 @@ from cryptography.hazmat.primitives.asymmetric import rsa
 
 from kvnode.base.connections.source_address import host_of, source_of
 from kvnode.base.limits import HANDSHAKE_BYTES_MAX, HANDSHAKE_THREADS
-from kvnode.net.tls import transport as tls
 from kvnode.net.tls.certificates import PeerCertificates
 from kvnode.net.tls.transport import (
     CertificateError,
@@ -117,7 +116,7 @@ def test_costly_handshakes_hold_up_neither_the_loop_nor_other_addresses(tmp_path
 def test_a_read_that_is_slow_to_decrypt_ends_the_turn_of_its_connection(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(tls, "SLOW_READ_SECONDS", 0.0)
+    monkeypatch.setattr("kvnode.net.tls.transport.SLOW_READ_SECONDS", 0.0)
     ca = Authority(tmp_path)
     client, server = both_sides(ca, ca.member())
     shake(client, server)

@@ -98,21 +98,21 @@ class ProtocolSniffer(asyncio.BufferedProtocol):
 
     async def _start_tls(self, certificates: Certificates) -> asyncio.BaseProtocol:
         """Run the handshake, and return the protocol for the socket. Raises OSError."""
-        from kvnode.net.tls import transport as tls  # a node without TLS does not load OpenSSL
+        from kvnode.net.tls import transport  # a node without TLS does not load OpenSSL
 
-        handshake = tls.Handshake(
+        handshake = transport.Handshake(
             certificates.http1 if self.port.http1_only else certificates.context
         )
         self.sock.setblocking(False)
         try:
             await handshake.run(self.sock, self.listener.handshake_threads, self._check_memory)
             certificates.check_allowed(handshake)
-        except tls.TlsError as error:
-            if isinstance(error, tls.CertificateError):
+        except transport.TlsError as error:
+            if isinstance(error, transport.CertificateError):
                 self.listener.log_refusal(str(error), self.sock)
-            await tls.linger(self.sock)
+            await transport.linger(self.sock)
             raise
-        return tls.TlsTransport(handshake, self, self.listener.tls_buffer)
+        return transport.TlsTransport(handshake, self, self.listener.tls_buffer)
 
     def _check_memory(self) -> None:
         self.holder.accounts.check()
