@@ -45,10 +45,11 @@ from kvnode._core.gateway.native_connections cimport (
 )
 from kvnode._core.gateway.accepted_sockets cimport AcceptedSocket
 from kvnode._core.gateway.native_streams cimport NativeStreams
-from kvnode._core.gateway.proposer cimport Proposer, SessionPlace, is_write
+from kvnode._core.gateway.proposer cimport Proposer, SessionPlace
 from kvnode._core.gateway.responses cimport RequestHandle
 from kvnode._core.net.zmq_functions cimport ZMQ_DONTWAIT_, zmq_msg
 from kvnode._core.shared.codes cimport *
+from kvnode._core.shared.kind_properties cimport is_known_kind, is_write, needs_login
 from kvnode._core.shared.work cimport (
     DECODED_PER_WORK,
     QUEUE_WORK,
@@ -79,6 +80,14 @@ cdef inline bint is_truncated(int opcode, size_t body_bytes) noexcept:
     if opcode == OP_CANCEL:
         return body_bytes < 4  # u32 id
     return opcode == OP_TAKEN and body_bytes < 8  # u32 id, u32 bytes
+
+
+cdef inline int need_on_arrival(int kind) noexcept nogil:
+    """Returns the NEED_* for a request's first check. NEED_WATCH admits a client without login."""
+    if is_known_kind(kind):
+        return NEED_KEYS if needs_login(kind) else NEED_WATCH
+    # An unknown kind has no row, and is always refused. This only selects the refusal's code.
+    return NEED_KEYS if kind < KIND_STATUS else NEED_WATCH
 
 
 cdef class Backlog:
@@ -476,9 +485,7 @@ cdef class NativeRequests:
         )
         ref.arrived_us = self.conns.now_us
         # native_admin makes stricter checks for administration.
-        cdef int code = self.proposer.admission.admit(
-            conn.user, NEED_KEYS if item.kind < KIND_STATUS else NEED_WATCH
-        )
+        cdef int code = self.proposer.admission.admit(conn.user, need_on_arrival(item.kind))
         if code:
             return self.conns.refuse(&ref, code)
         if place.sequence != 0 and (place.session == 0 or not is_write(item.kind)):

@@ -21,9 +21,6 @@ from kvnode._core.gateway.read_queue cimport ReadQueue
 from kvnode._core.gateway.responses cimport RequestHandle, ResponseWriter, ResponseWriters
 from kvnode._core.shared.counters cimport SharedCounters
 
-# Whether requests of this kind go into the log unchanged, with an outcome that a session stores.
-cdef bint is_write(int kind) noexcept nogil
-
 # What is left of a sealed proposal.
 cdef struct ProposalTotals:
     uint32_t left  # unanswered groups

@@ -94,10 +94,17 @@ from kvnode._core.mvcc.range_reader cimport RangeReader
 from kvnode._core.txn.txn_executor cimport txn_has_put
 from kvnode._core.shared.codes cimport *
 from kvnode._core.shared.counters cimport (
-    COUNTER_LOG_SHORTAGE,
-    COUNTER_QUORUM_SHORTAGE,
-    COUNTER_SHORTAGE,
-    COUNTER_STORED_MAX,
+    LOG_SHORTAGE,
+    QUORUM_SHORTAGE,
+    SHORTAGE,
+    STORED_MAX,
+)
+from kvnode._core.shared.kind_properties cimport (
+    frees_space,
+    is_batch,
+    is_write,
+    may_only_read,
+    returns_values,
 )
 from kvnode._core.shared.meters cimport meter_now_ns
 from kvnode._core.shared.request_meters cimport meter_response
@@ -110,7 +117,6 @@ from kvnode._core.shared.work cimport (
     work_done,
 )
 
-from kvnode.base.codes import REQUESTS
 from kvnode.base.errors import DecodeError
 from kvnode.base.limits import (
     GRPC_OVERHEAD_BYTES,
@@ -131,24 +137,15 @@ cdef enum:
     SHORTAGE_ALL = 2  # storage/disk/disk_space.Shortage
 
 cdef size_t overhead_bytes = GRPC_OVERHEAD_BYTES
-cdef bint[256] writes  # by kind
-cdef bint[256] frees_space
-for _kind, _row in REQUESTS.items():
-    writes[<size_t> _kind] = _row.writes
-    frees_space[<size_t> _kind] = _row.frees_space
-
-
-cdef bint is_write(int kind) noexcept nogil:
-    return writes[kind & 255]
 
 
 cdef inline uint64_t shortage_of(SharedCounters counters) noexcept:
     if counters is None:
         return 0
     return max(
-        counters.load(COUNTER_SHORTAGE),
-        counters.load(COUNTER_LOG_SHORTAGE),
-        counters.load(COUNTER_QUORUM_SHORTAGE),
+        counters.load(SHORTAGE),
+        counters.load(LOG_SHORTAGE),
+        counters.load(QUORUM_SHORTAGE),
     )
 
 
@@ -160,7 +157,7 @@ cdef bint may_add_data(int kind, const uint8_t *p, size_t n, kv_arena *arena) no
         decode_publication(kv_slice(p, n), &publication)
         return publication.puts.count != 0
     if kind != KIND_TXN:
-        return not frees_space[kind & 255]
+        return not frees_space(kind)
     kv_arena_reset(arena)
     return decode_txn(p, n, &txn, arena) != CODE_OK or txn_has_put(&txn)
 
@@ -313,7 +310,7 @@ cdef class Proposer:
         if shortage and (shortage == SHORTAGE_ALL or may_add_data(kind, p, n, &self.arena)):
             return CODE_NO_SPACE
         cdef int scans = min(shape.scans, <size_t> self.scans_max)
-        if kind in (KIND_TXN_BATCH, KIND_PUBLISH) and shape.writes == 0:
+        if may_only_read(kind) and shape.writes == 0:
             scans = self.scans_max  # it needs no write permission, so it always runs alone
         cdef bint may_delete = kind == KIND_LEASE_REVOKE or (
             shape.scans != 0 and kind != KIND_PUBLISH
@@ -343,7 +340,7 @@ cdef class Proposer:
     cdef size_t bytes_max_of(self, int kind) noexcept:
         if kind == KIND_PUBLISH:
             return PUBLISH_MESSAGE_BYTES_MAX
-        if kind in (KIND_PUT_BATCH, KIND_TXN_BATCH):
+        if is_batch(kind):
             return self.max_batch_bytes
         return self.max_request_bytes
 
@@ -361,7 +358,7 @@ cdef class Proposer:
         cdef PutReq put
         cdef size_t at
         cdef Account *client = self.accounts.of(&ref)
-        cdef bint reads = kind == KIND_TXN or kind == KIND_TXN_BATCH or kind == KIND_DELETE_RANGE
+        cdef bint reads = returns_values(kind)
         if kind == KIND_PUT:
             decode_put(p, n, &put)
             reads = put.prev_kv
@@ -557,7 +554,7 @@ cdef class Proposer:
         if shortage_of(self.counters):
             group.stored_max = QUOTA_WITHOUT_ROOM  # so deletes store no message
         elif self.counters is not None:
-            group.stored_max = self.counters.load(COUNTER_STORED_MAX)
+            group.stored_max = self.counters.load(STORED_MAX)
         cdef size_t at = env_open_group(&self.batch, &group)
         if self.batch.err:
             raise MemoryError

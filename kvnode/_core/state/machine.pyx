@@ -99,13 +99,11 @@ from kvnode._core.shared.codes cimport (
     CODE_OK,
     CODE_OUTCOME_UNKNOWN,
     CODE_PERMISSION_DENIED,
-    KIND_AUTH_ENABLE,
-    KIND_COMPACT,
     KIND_LEASE_GRANT,
-    KIND_ROLE_REVOKE_PERMISSION,
     NEED_USER,
     USER_NODE,
 )
+from kvnode._core.shared.kind_properties cimport is_audited
 from kvnode._core.shared.meters cimport Counter, Gauge, Histogram, meter_now_ns
 from kvnode._core.shared.request_meters cimport (
     meter_applied,
@@ -219,10 +217,6 @@ cdef int repeat(
 cdef inline uint64_t granted_ttl(const kv_buf *leases) noexcept nogil:
     """Returns the TTL of the last lease event, in seconds."""
     return <uint64_t>(<const LeaseEvent *>(leases.p + leases.n) - 1).ttl
-
-
-cdef inline bint is_audited(int kind) noexcept nogil:
-    return kind == KIND_COMPACT or KIND_AUTH_ENABLE <= kind <= KIND_ROLE_REVOKE_PERMISSION
 
 
 cdef int execute_audited(

@@ -66,6 +66,13 @@ from kvnode._core.bytes.protobuf_fields cimport (
     read_enum,
     read_int,
 )
+from kvnode._core.codec.field_numbers cimport (
+    FIELD_DOWNGRADE_ACTION,
+    FIELD_DOWNGRADE_VERSION,
+    FIELD_END_SESSIONS_ALL,
+    FIELD_END_SESSIONS_USER,
+    FIELD_RECORD_BACKUP_AGE_SECONDS,
+)
 from kvnode._core.codec.kv_messages cimport (
     AlarmReq,
     BatchIter,
@@ -108,6 +115,7 @@ from kvnode._core.lease.leases cimport lease_checkpoint, lease_grant, lease_revo
 from kvnode._core.mvcc.records cimport SCRATCH_KEEP, check_memory, must
 from kvnode._core.mvcc.stamps cimport replace_new_author
 from kvnode._core.shared.codes cimport *
+from kvnode._core.shared.kind_properties cimport changes_auth, retires_users
 from kvnode._core.state.outcomes cimport put_response
 from kvnode._core.state.sessions cimport (
     session_close,
@@ -482,8 +490,8 @@ cdef int do_end_sessions(RequestExecutor *executor, kv_slice body) except -1 nog
     cdef kv_slice name = kv_slice(NULL, 0)
     cdef bint everyone = False
     while next_field(&fields):
-        read_bytes(&fields, 1, &name)
-        read_bool(&fields, 2, &everyone)
+        read_bytes(&fields, FIELD_END_SESSIONS_USER, &name)
+        read_bool(&fields, FIELD_END_SESSIONS_ALL, &everyone)
     if decode_status(&fields) or (everyone and name.n):
         return CODE_MALFORMED
     cdef uint32_t user = user_number(executor.writer.ops, executor.writer.txn, name)
@@ -528,8 +536,8 @@ cdef int do_auth(RequestExecutor *executor, int kind, kv_slice body) except -1 n
     if code == CODE_OK:
         grants_set_epoch(&executor.grants, epoch)
         fold_event_with_data(&executor.writer.hash, EVENT_AUTH, body, kind, epoch)
-        if kind in (KIND_USER_DELETE, KIND_USER_CHANGE_PASSWORD, KIND_AUTH_DISABLE):
-            # These retire user numbers, and nobody can resume the sessions of those.
+        if retires_users(kind):
+            # Nobody can resume the sessions of a retired user number.
             sessions_end(&executor.sessions, is_gone, executor, &executor.writer.hash)
     return code
 
@@ -547,8 +555,8 @@ cdef int do_downgrade(RequestExecutor *executor, kv_slice body) except -1 nogil:
     cdef int32_t action = 0
     cdef kv_slice version = kv_slice(body.p, 0)
     while next_field(&fields):
-        read_enum(&fields, 1, &action)
-        read_bytes(&fields, 2, &version)
+        read_enum(&fields, FIELD_DOWNGRADE_ACTION, &action)
+        read_bytes(&fields, FIELD_DOWNGRADE_VERSION, &version)
     cdef bint enables = action == DOWNGRADE_ENABLE and is_version(version)
     cdef bint cancels = action == DOWNGRADE_CANCEL and version.n == 0
     if decode_status(&fields) or not (enables or cancels):
@@ -564,7 +572,7 @@ cdef int do_record_backup(RequestExecutor *executor, kv_slice body) except -1 no
     cdef uint64_t age_seconds = 0
     cdef uint64_t taken_ms = 0
     while next_field(&fields):
-        read_int(&fields, 1, <int64_t *>&age_seconds)
+        read_int(&fields, FIELD_RECORD_BACKUP_AGE_SECONDS, <int64_t *>&age_seconds)
     if decode_status(&fields):
         return CODE_MALFORMED
     if age_seconds <= executor.clock_ms // 1000:
@@ -620,7 +628,7 @@ cdef int dispatch_other(
         code = do_downgrade(executor, body)
     elif kind == KIND_RECORD_BACKUP:
         code = do_record_backup(executor, body)
-    elif KIND_AUTH_ENABLE <= kind <= KIND_ROLE_REVOKE_PERMISSION or kind == KIND_TOKENS:
+    elif changes_auth(kind) or kind == KIND_TOKENS:
         code = do_auth(executor, kind, body)
     if code == CODE_OK and out != NULL and not executor.tail.err:
         kv_rd_init(&tail, executor.tail.p, executor.tail.n)
