@@ -65,7 +65,7 @@ class Cost(NamedTuple):
 async def fill(node: MeasuredNode, writes: shapes.Writes) -> range:
     """Executes the writes. Returns the revisions that can be read."""
     first = last = 2
-    joiner = native.Joiner()
+    joiner = native.PieceJoiner()
     batch: list[tuple[int, int, int, bytes]] = []
 
     async def send() -> None:

@@ -23,7 +23,7 @@ from kvnode.api.errors import Refused, refusal
 from kvnode.api.node import Node
 from kvnode.api.service import RPCS
 from kvnode.base.codes import Code, Grpc
-from kvnode.base.connections.source_address import Peer
+from kvnode.base.connections.source_address import SocketAddress
 from kvnode.base.errors import AppliedError
 from kvnode.proto.rpc_pb2 import CompactionResponse
 
@@ -62,7 +62,7 @@ class Reply:
         self.on_disconnect: Callable[[], object] = lambda: None
         call.on_gone = self._disconnected
 
-    def peer(self) -> Peer:
+    def peer(self) -> SocketAddress:
         """Return the address of the client's connection."""
         return self.call.peer
 

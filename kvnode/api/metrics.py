@@ -27,7 +27,7 @@ from kvnode._core.shared.meters import CONSENSUS, GATEWAY, Histogram, Meter, Met
 from kvnode.api.node import Facts
 from kvnode.api.service import RPCS, Rpc
 from kvnode.base import versions
-from kvnode.base.system.process_usage import Use
+from kvnode.base.system.process_usage import ProcessUsage
 from kvnode.base.versions import ETCD_CLUSTER_VERSION, ETCD_VERSION
 
 RPC_METERS = (
@@ -51,7 +51,7 @@ class Readings:
     facts: Facts
     regions: Sequence[Region]
     """The regions of all processes, by number."""
-    use: Use
+    use: ProcessUsage
     keys: int
     pending: int
     """The number of proposals that have no result yet."""
@@ -173,7 +173,7 @@ def _member(page: Page, readings: Readings) -> None:
         del page.lines[metrics.BACKUP_AGE]
 
 
-def _processes(page: Page, use: Use) -> None:
+def _processes(page: Page, use: ProcessUsage) -> None:
     add = page.add
     add(metrics.FDS_USED, use.descriptors)
     add(metrics.FDS_LIMIT, use.descriptors_max)

@@ -10,7 +10,7 @@ from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import Any, NamedTuple, Protocol
 
-from kvnode.base.connections.source_address import Peer
+from kvnode.base.connections.source_address import SocketAddress
 from kvnode.base.versions import FORMAT_FIRST
 from kvnode.net.members import Member, MemberOp
 from kvnode.proto import auth_pb2 as authpb
@@ -130,7 +130,7 @@ class Users(Protocol):
         ValueError if the password is too long."""
 
     def log_in(
-        self, name: str, password: str, peer: Peer, done: Callable[[int, str, int], None]
+        self, name: str, password: str, peer: SocketAddress, done: Callable[[int, str, int], None]
     ) -> None:
         """Call done(code, token, user number). The caller must have waited for a read index."""
 

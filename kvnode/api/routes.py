@@ -18,7 +18,7 @@ from kvnode.api.http.site import Caller
 from kvnode.api.node import Done, Node
 from kvnode.api.service import RPCS
 from kvnode.base.codes import REQUESTS, Code, Kind
-from kvnode.base.connections.source_address import Peer
+from kvnode.base.connections.source_address import SocketAddress
 
 HANDLERS: dict[int, Handler] = {
     Kind.STATUS: maintenance.status,
@@ -85,13 +85,15 @@ def attach(router: PythonStreams, node: Node, caller: Caller) -> Health:
 class NativeReply(Reply):
     """The response side of a native request, which is always unary."""
 
-    def __init__(self, done: Done, user: int, peer: Callable[[], Peer], author: bytes) -> None:
+    def __init__(
+        self, done: Done, user: int, peer: Callable[[], SocketAddress], author: bytes
+    ) -> None:
         self.done = done
         self.author = author
         self.user = user
         self._peer = peer
 
-    def peer(self) -> Peer:
+    def peer(self) -> SocketAddress:
         return self._peer()
 
     def end(self, response: bytes, code: int = Code.OK) -> None:
@@ -112,7 +114,7 @@ def serve_native(
     body: bytes,
     done: Done,
     user: int,
-    peer: Callable[[], Peer],
+    peer: Callable[[], SocketAddress],
     author: bytes = b"",
 ) -> None:
     """Handle a request of a kind in NATIVE_HANDLERS. `done` is called once, whatever the body."""

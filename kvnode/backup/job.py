@@ -18,16 +18,16 @@ from kvnode.base.files.folders import scratch
 from kvnode.base.wire import protos
 from kvnode.client.client import Client
 from kvnode.client.reads.snapshot_download import receive
-from kvnode.etcd_snapshot.heads import read_heads
-from kvnode.etcd_snapshot.source import Source
+from kvnode.etcd_snapshot.database_file import EtcdDatabaseFile
+from kvnode.etcd_snapshot.meta_bucket import read_meta
 
 NO_KEY = b"\0"  # an unlikely key, read only for the response header
 
 
-def source_of(file: BinaryIO) -> Source:
+def source_of(file: BinaryIO) -> EtcdDatabaseFile:
     """Opens the snapshot in a scratch file."""
     file.flush()
-    return Source(f"/proc/self/fd/{file.fileno()}")
+    return EtcdDatabaseFile(f"/proc/self/fd/{file.fileno()}")
 
 
 def scratch_for(archive: Archive) -> BinaryIO:
@@ -54,8 +54,8 @@ def download(client: Client, file: BinaryIO, count_keys: bool) -> Backup:
     receive(client.snapshot(), file)
     with closing(source_of(file)) as source:
         keys = int(source.summary()["totalKey"]) if count_keys else 0
-        heads = read_heads(source.file)
-        revision = max(newest_revision(source.file), heads.revision_min)
+        meta = read_meta(source.file)
+        revision = max(newest_revision(source.file), meta.revision_min)
     if revision < now.revision:
         raise UnavailableError(
             f"the member that sent the snapshot is at revision {revision}, "
@@ -67,10 +67,10 @@ def download(client: Client, file: BinaryIO, count_keys: bool) -> Backup:
         taken=taken,
         cluster=f"{now.cluster_id:x}",
         revision=revision,
-        compacted=heads.revision_min,
+        compacted=meta.revision_min,
         keys=keys,
         bytes=size,
-        version=heads.version,
+        version=meta.version,
     )
 
 

@@ -13,7 +13,7 @@ from __future__ import annotations
 from datetime import datetime
 from typing import Any, ClassVar, Literal, Self, dataclass_transform
 
-from kvnode._core.codec.results import KINDS, Shape
+from kvnode._core.codec.results import KINDS, ResultDecoder
 from kvnode.base.codes import Kind
 from kvnode.base.text.times import from_ms
 from kvnode.base.wire import protos
@@ -53,7 +53,7 @@ class Result(metaclass=_Slots):
 
     _types: ClassVar[dict[str, str]]
     _message_type: ClassVar[MessageType]
-    _shape: ClassVar[Shape]
+    _shape: ClassVar[ResultDecoder]
 
     def __init__(self, **fields: Any) -> None:
         for name in self._types:
@@ -62,7 +62,7 @@ class Result(metaclass=_Slots):
     @classmethod
     def decode(cls, data: bytes) -> Self:
         """Decodes the wire format. Errors: DecodeError."""
-        shapes: dict[type[Result], Shape] = {}
+        shapes: dict[type[Result], ResultDecoder] = {}
         shape = _shape_of(cls, shapes)
         # Other threads see only finished shapes. Later calls go straight to the compiled decoder.
         for one, finished in shapes.items():
@@ -503,11 +503,13 @@ def decode(kind: int, response: bytes) -> Any:
 # --- the decoder's table --------------------------------------------------------------------------
 
 
-def _shape_of(cls: type[Result], unfinished: dict[type[Result], Shape]) -> Shape:
+def _shape_of(cls: type[Result], unfinished: dict[type[Result], ResultDecoder]) -> ResultDecoder:
     """Returns the class's shape. New shapes are added to `unfinished`."""
     shape = cls.__dict__.get("_shape") or unfinished.get(cls)
     if shape is None:
-        shape = unfinished[cls] = Shape(cls)  # before its fields: a TxnResult can hold another
+        shape = unfinished[cls] = ResultDecoder(
+            cls
+        )  # before its fields: a TxnResult can hold another
         for name, text in cls._types.items():
             many = text.startswith("list[")
             if many:
@@ -518,7 +520,7 @@ def _shape_of(cls: type[Result], unfinished: dict[type[Result], Shape]) -> Shape
     return shape
 
 
-def _kind_of(text: str, unfinished: dict[type[Result], Shape]) -> tuple[int, Any]:
+def _kind_of(text: str, unfinished: dict[type[Result], ResultDecoder]) -> tuple[int, Any]:
     if text in KINDS:
         return KINDS[text], None
     if text.startswith("Literal"):

@@ -45,7 +45,7 @@ _TYPES = {name: type(option.default) for name, option in OPTIONS.items()} | {CON
 _TYPES |= {name: kind for name, (kind, _) in (INERT | REFUSED).items()}
 
 
-class Loaded(NamedTuple):
+class LoadedConfig(NamedTuple):
     """A Config, the origin of each of its values by flag name, and warnings for the operator."""
 
     config: Config
@@ -78,7 +78,7 @@ def without_secrets(command: Sequence[str]) -> list[str]:
 
 def load_config(
     arguments: Sequence[str], environ: Mapping[str, str], cgroup_bytes: int = 0
-) -> Loaded:
+) -> LoadedConfig:
     """Reads all sources. `cgroup_bytes` is the default of --memory-limit-bytes.
 
     Errors: ConfigError, which names the wrong value and its origin.
@@ -105,7 +105,7 @@ def load_config(
         elif name in values and not option.has_effect and values[name] != option.default:
             warnings.append(f"--{name} ({origin[name]}) is kept, but has no effect in this version")
     _check_memory(config, warnings)
-    return Loaded(config, origin, warnings)
+    return LoadedConfig(config, origin, warnings)
 
 
 def _read_sources(

@@ -26,7 +26,7 @@ QUEUES = 6  # for the applier, for followers, and the entries in transit
 CLIENT_PART = 4  # one client may take a quarter of the memory for all clients
 
 
-class Buffers(NamedTuple):
+class BufferSizes(NamedTuple):
     """The sizes of a node's buffers in bytes."""
 
     memtable: int = MEMTABLE_BYTES_DEFAULT
@@ -52,7 +52,7 @@ def fixed_bytes(gateways: int, uses_crypto: bool) -> int:
     return NODE_BYTES + gateways * GATEWAY_BYTES + crypto_bytes
 
 
-def buffers_within(size: int) -> Buffers:
+def buffers_within(size: int) -> BufferSizes:
     """Returns the largest buffers that fit in `size` bytes, but at most the usual ones."""
-    usual = Buffers()
-    return Buffers(*(part * min(size, usual.total) // usual.total for part in usual))
+    usual = BufferSizes()
+    return BufferSizes(*(part * min(size, usual.total) // usual.total for part in usual))

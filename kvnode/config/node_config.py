@@ -24,7 +24,7 @@ from kvnode.config.option_parsers import (
 from kvnode.config.options import OptionValues
 
 
-class Rotation(NamedTuple):
+class LogRotation(NamedTuple):
     """When a log file is rotated, and which old files are kept (0: all)."""
 
     size_bytes: int
@@ -64,10 +64,10 @@ class Config(OptionValues):
         return memory_plan.fixed_bytes(self.gateways, uses_crypto)
 
     @property
-    def buffers(self) -> memory_plan.Buffers:
+    def buffers(self) -> memory_plan.BufferSizes:
         """The sizes that fit --memory-limit-bytes. Flags override those that have one."""
         if not self.memory_limit_bytes:
-            return memory_plan.Buffers()
+            return memory_plan.BufferSizes()
         return memory_plan.buffers_within(self.memory_limit_bytes - self.fixed_memory_bytes)
 
     @property
@@ -170,7 +170,7 @@ class Config(OptionValues):
         except ValueError as error:
             raise ConfigError(f'--auto-compaction-retention "{text}": {error}') from None
 
-    def rotation(self) -> Rotation | None:
+    def rotation(self) -> LogRotation | None:
         """Returns the settings for log rotation, or None if it is off."""
         if not self.enable_log_rotation:
             return None
@@ -178,7 +178,7 @@ class Config(OptionValues):
         try:
             raw = {key.lower(): value for key, value in json.loads(text).items()}
             size_mib = option_parsers.parse_natural(raw.get("maxsize", 0)) or 100
-            return Rotation(
+            return LogRotation(
                 size_bytes=size_mib * limits.MIB,
                 age_days=option_parsers.parse_natural(raw.get("maxage", 0)),
                 backups=option_parsers.parse_natural(raw.get("maxbackups", 0)),

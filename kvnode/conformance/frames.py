@@ -228,7 +228,7 @@ def dump(data: bytes) -> str:
     return text.rstrip()
 
 
-def spaced(data: bytes, fields: tuple[protocol.Field, ...]) -> str:
+def spaced(data: bytes, fields: tuple[protocol.FixedField, ...]) -> str:
     """Formats a fixed layout as hex, with a space between fields."""
     words = []
     for one in fields:

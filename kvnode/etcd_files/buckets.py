@@ -43,8 +43,8 @@ from kvnode.base.versions import (
     ETCD_STORAGE_VERSION,
     FORMAT_FIRST,
 )
-from kvnode.etcd_files.without_history import Changes, LiveChanges
-from kvnode.etcd_snapshot.heads import FORMAT_KEY, read_heads
+from kvnode.etcd_files.without_history import ArchivedEvents, LiveChanges
+from kvnode.etcd_snapshot.meta_bucket import FORMAT_KEY, read_meta
 from kvnode.net.members import Member, decode_members, decode_table
 from kvnode.proto import auth_pb2 as authpb
 from kvnode.proto import rpc_pb2 as rpcpb
@@ -192,7 +192,7 @@ def fill_store(
     file: BoltReader,
     bump: int = 0,
     upto: int = 0,
-    changes: Iterable[Changes] = (),
+    changes: Iterable[ArchivedEvents] = (),
 ) -> None:
     """Imports a file's state into an empty store, except for the cluster id and the members.
 
@@ -202,22 +202,22 @@ def fill_store(
     `changes` continue the file's revisions.
     Blocking. Errors: CorruptionError, DiskError, CallerError, OSError.
     """
-    heads = read_heads(file)
+    meta = read_meta(file)
     history = HistoryFilter()
     importer = Importer(store, store.release, history)
     with scratch() as waiting:
         if bump:
             # Up to a finished compaction, each key has only one record.
-            first = heads.compacted + 1 if heads.compaction_done else 1
+            first = meta.compacted + 1 if meta.compaction_done else 1
             history.scan_file(file, first, upto or RESTORED_COUNTER_MAX)
             live = LiveChanges(history, waiting)
             live.collect(changes)
             changes = live
         newest, state_hash = importer.run(file, upto, changes)
-    newest = max(newest, heads.revision_min)
-    if upto and not heads.revision_min <= upto <= newest:
+    newest = max(newest, meta.revision_min)
+    if upto and not meta.revision_min <= upto <= newest:
         raise CallerError(
-            f"revision {upto} is not in {file.path}: it holds {heads.revision_min} to {newest}"
+            f"revision {upto} is not in {file.path}: it holds {meta.revision_min} to {newest}"
         )
     revision = (upto or newest) + bump
     if revision > RESTORED_COUNTER_MAX:
@@ -225,9 +225,9 @@ def fill_store(
             f"revision {revision} leaves no room for new ones: {file.path} is "
             "damaged, or --bump-revision is too large"
         )
-    compacted = revision if bump else heads.compacted
-    index = max(heads.index, 1)
-    term = max(heads.term, 1)
+    compacted = revision if bump else meta.compacted
+    index = max(meta.index, 1)
+    term = max(meta.term, 1)
     with WriteTxn(store) as txn:
         epoch = _fill_users(txn, file)
         txn.put(TREE_META, b"applied", _APPLIED.pack(index, term))
@@ -238,7 +238,7 @@ def fill_store(
         txn.put(TREE_META, b"hash", state_hash.to_bytes(8, "little"))
         importer.pass_time(txn, revision - bump, revision)
         if compacted:
-            is_freed = heads.compaction_done and not bump
+            is_freed = meta.compaction_done and not bump
             txn.put(TREE_META, b"compact", _compaction(compacted, is_freed))
         txn.put(TREE_META, b"alarms", _alarms(file))
         txn.commit()

@@ -1,4 +1,4 @@
-"""Finds the members of a stopped etcd's cluster. Caller: etcd_files/member.
+"""Finds the members of a stopped etcd's cluster. Caller: etcd_files/data_directory.
 
 etcd 3.6 and later keep the members in the database. etcd 3.5 rebuilds them at each start, from the
 v2 store in its latest `.snap` file and the log after it. Its database has only a copy, which may be
@@ -32,7 +32,7 @@ from kvnode._core.etcd_files.bolt_reader import BoltReader
 from kvnode.base.errors import CallerError, CorruptionError
 from kvnode.base.wire.protobuf_wire import MessageType
 from kvnode.etcd_files.buckets import decode_member, read_members
-from kvnode.etcd_files.wal import ENTRY_CONF_CHANGE, ENTRY_NORMAL, Entry, read_log, read_message
+from kvnode.etcd_files.wal import ENTRY_CONF_CHANGE, ENTRY_NORMAL, EtcdEntry, read_log, read_message
 from kvnode.net.members import Member
 from kvnode.state.members import MemberTable
 
@@ -52,7 +52,7 @@ _CONF_STATE = MessageType(voters=1, learners=2)  # raftpb.ConfState
 
 
 @dataclass
-class Members:
+class EtcdMembership:
     """The members at one position of etcd's log. All methods may raise CorruptionError."""
 
     rows: dict[int, Member] = field(default_factory=dict)
@@ -69,7 +69,7 @@ class Members:
             for number, row in self.rows.items()
         }
 
-    def apply(self, entry: Entry, ever_added: set[int] | None = None) -> None:
+    def apply(self, entry: EtcdEntry, ever_added: set[int] | None = None) -> None:
         """Applies an entry of the log. Errors: also CallerError.
 
         ever_added: the ids that etcd is known to have accepted, if it has applied this entry.
@@ -84,7 +84,7 @@ class Members:
                 "not support; start etcd once more, stop it, and try again"
             )
 
-    def _publish(self, entry: Entry) -> None:
+    def _publish(self, entry: EtcdEntry) -> None:
         """Applies a v2 request that names a member."""
         fields = read_message(entry.data, _V2_REQUEST)
         if fields.string("method") != b"PUT":
@@ -94,7 +94,7 @@ class Members:
             row = _member_of(known.id, fields.string("value"))
             self.rows[row.id] = known._replace(name=row.name, client_urls=row.client_urls)
 
-    def _change(self, entry: Entry, ever_added: set[int] | None) -> None:
+    def _change(self, entry: EtcdEntry, ever_added: set[int] | None) -> None:
         """Applies a raftpb.ConfChange."""
         fields = read_message(entry.data, _CONF_CHANGE)
         number = fields.integer("node_id")
@@ -134,10 +134,10 @@ def _member_of(number: int, *attributes: str | bytes) -> Member:
     return decode_member(json.dumps(merged | {"id": number}).encode())
 
 
-def from_database(file: BoltReader) -> Members:
+def from_database(file: BoltReader) -> EtcdMembership:
     """Returns the members as of the database's last entry. Errors: CorruptionError."""
     table = read_members(file)
-    members = Members(dict(table.members), set(table.removed))
+    members = EtcdMembership(dict(table.members), set(table.removed))
     try:
         roles = json.loads(file.entries(b"meta").get(b"confState", b"{}"))
         members.set_roles(roles.get("voters") or (), roles.get("learners") or ())
@@ -146,7 +146,7 @@ def from_database(file: BoltReader) -> Members:
     return members
 
 
-def from_v2_store(snap: Path, wal: Path, index: int, copy: Members) -> Members | None:
+def from_v2_store(snap: Path, wal: Path, index: int, copy: EtcdMembership) -> EtcdMembership | None:
     """Returns the members as of entry `index`, as etcd 3.5 finds them. `copy` is the database's.
 
     Returns None if no snapshot and log reach that entry. Errors: CallerError, OSError.
@@ -158,7 +158,7 @@ def from_v2_store(snap: Path, wal: Path, index: int, copy: Members) -> Members |
     }
     for start in sorted({0, *(at for at in files if at <= index)}, reverse=True):
         with suppress(CorruptionError):  # etcd also falls back to an older snapshot
-            members = _read_snapshot(files[start]) if start else Members()
+            members = _read_snapshot(files[start]) if start else EtcdMembership()
             entries = read_log(wal, start, wanted=_is_about_members).entries[: index - start]
             if start + len(entries) == index:
                 for entry in entries:
@@ -167,7 +167,7 @@ def from_v2_store(snap: Path, wal: Path, index: int, copy: Members) -> Members |
     return None
 
 
-def _is_about_members(entry: Entry) -> bool:
+def _is_about_members(entry: EtcdEntry) -> bool:
     return entry.type != ENTRY_NORMAL or bool(_ATTRIBUTES.search(entry.data, 0, 100))
 
 
@@ -178,12 +178,12 @@ def _children(node: Any, *path: str) -> dict[str, Any]:
     return node.get("Children") or {}
 
 
-def _read_snapshot(path: Path) -> Members:
+def _read_snapshot(path: Path) -> EtcdMembership:
     outer = read_message(path.read_bytes(), _SNAPSHOT_FILE)
     if crc32c(outer.string("data")) != outer.integer("crc"):
         raise CorruptionError("the snapshot is damaged", str(path))
     snapshot = read_message(outer.string("data"), _RAFT_SNAPSHOT)
-    members = Members()
+    members = EtcdMembership()
     try:
         root = json.loads(snapshot.string("data"))["Root"]
         for name, node in _children(root, "0", "members").items():

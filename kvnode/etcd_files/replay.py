@@ -22,7 +22,7 @@ from kvnode.base.errors import CorruptionError
 from kvnode.base.limits import RESTORED_COUNTER_MAX
 from kvnode.base.wire.protobuf_wire import MessageType
 from kvnode.etcd_files.buckets import check_record
-from kvnode.etcd_files.wal import ENTRY_NORMAL, Entry, read_message
+from kvnode.etcd_files.wal import ENTRY_NORMAL, EtcdEntry, read_message
 from kvnode.net.frames import ENTRY
 from kvnode.proto import auth_pb2 as authpb
 from kvnode.proto import kvnodepb_pb2 as kvnodepb
@@ -62,7 +62,7 @@ KINDS: Mapping[int, Kind] = {
 or concern member versions."""
 
 
-def replay(machine: Machine, store: Store, entries: Iterable[Entry]) -> None:
+def replay(machine: Machine, store: Store, entries: Iterable[EtcdEntry]) -> None:
     """Applies the entries after the applied index. Blocking. Errors: CorruptionError, DiskError.
 
     `machine` must have no bound on work (work_max=0), because etcd has acknowledged these requests.
@@ -90,7 +90,7 @@ def replay(machine: Machine, store: Store, entries: Iterable[Entry]) -> None:
                 check_record(authpb.Role, key[1:], value)
 
 
-def _groups(store: Store, entry: Entry) -> list[dict[str, Any]]:
+def _groups(store: Store, entry: EtcdEntry) -> list[dict[str, Any]]:
     """Returns the entry's request as a single group, or no group if it changes nothing."""
     found = {
         number: value

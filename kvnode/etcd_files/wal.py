@@ -1,6 +1,6 @@
 """Reads the log of a stopped etcd member, without modifying it.
 
-Caller: kvnode/etcd_files/member. The folder has segments `<number>-<first index>.wal`, both in 16
+Caller: kvnode/etcd_files/data_directory. The folder has segments `<number>-<first index>.wal`, both in 16
 hexadecimal digits. A segment is a sequence of records, numbers little-endian:
 
     0  u64  length of the record; if the highest bit is set, bits 56 to 58 are its padding
@@ -63,7 +63,7 @@ class _Segment(NamedTuple):
     path: Path
 
 
-class Entry(NamedTuple):
+class EtcdEntry(NamedTuple):
     """An entry of etcd's log. `type` is an ENTRY_* number."""
 
     position: int
@@ -79,7 +79,7 @@ class EtcdLog:
 
     member: int = 0
     cluster: int = 0
-    entries: list[Entry] = field(default_factory=list)
+    entries: list[EtcdEntry] = field(default_factory=list)
     terms: dict[int, int] = field(default_factory=dict)
     """The last term read for each index that precedes `entries`."""
 
@@ -99,7 +99,7 @@ def read_log(
     folder: Path,
     after: int,
     received_term: int = 0,
-    wanted: Callable[[Entry], bool] = lambda _: True,
+    wanted: Callable[[EtcdEntry], bool] = lambda _: True,
 ) -> EtcdLog:
     """Reads the entries whose index is greater than `after`. Errors: CorruptionError, OSError.
 
@@ -129,7 +129,7 @@ def read_log(
 
 
 def _read_segment(
-    log: EtcdLog, path: Path, crc: int, after: int, last: bool, wanted: Callable[[Entry], bool]
+    log: EtcdLog, path: Path, crc: int, after: int, last: bool, wanted: Callable[[EtcdEntry], bool]
 ) -> int:
     """Adds a segment's records to `log` and returns the running CRC."""
     for kind, data, stored_crc in _records(path, crc, last):
@@ -148,7 +148,7 @@ def _read_segment(
             if place > len(log.entries):
                 raise CorruptionError(f"entries before {index} are missing", str(path))
             del log.entries[place:]
-            entry = Entry(
+            entry = EtcdEntry(
                 index, fields.integer("term"), fields.integer("type"), fields.string("data")
             )
             log.entries.append(entry if wanted(entry) else entry._replace(data=b""))

@@ -21,7 +21,7 @@ from kvnode.base.limits import MIB
 SPARE_BYTES = 4 * MIB
 
 
-class Changes(Protocol):
+class ArchivedEvents(Protocol):
     """Events in field 11 of `data`, of which the revisions `first` to `last` are imported.
 
     `leases` has the TTLs of their leases by ID, or 0 if that is not known.
@@ -37,14 +37,14 @@ class Changes(Protocol):
     def leases(self) -> dict[int, int]: ...
 
 
-class _Filtered(NamedTuple):
+class _FilteredEvents(NamedTuple):
     data: bytes
     first: int
     last: int
     leases: dict[int, int]
 
 
-class _Stored(NamedTuple):
+class _FileExtent(NamedTuple):
     """Where the revisions `first` to `last` are in the temporary file."""
 
     offset: int
@@ -59,11 +59,11 @@ class LiveChanges:
     def __init__(self, history: HistoryFilter, file: BinaryIO) -> None:
         self._history = history
         self._file = file
-        self._stored: list[_Stored] = []
+        self._stored: list[_FileExtent] = []
         self._size = 0
         self._leases: dict[int, int] = {}
 
-    def collect(self, changes: Iterable[Changes]) -> None:
+    def collect(self, changes: Iterable[ArchivedEvents]) -> None:
         """Reads and scans all changes. Errors: theirs, DecodeError, CorruptionError, OSError."""
         size_max = SPARE_BYTES
         for one in changes:
@@ -74,8 +74,8 @@ class LiveChanges:
                 self._shrink()
                 size_max = 2 * self._size + SPARE_BYTES
 
-    def __iter__(self) -> Iterator[Changes]:
-        yield _Filtered(b"", 0, 0, self._leases)
+    def __iter__(self) -> Iterator[ArchivedEvents]:
+        yield _FilteredEvents(b"", 0, 0, self._leases)
         yield from self._read(self._stored)
 
     def _shrink(self) -> None:
@@ -86,13 +86,13 @@ class LiveChanges:
         for one in self._read(old):
             self._append(one)
 
-    def _append(self, changes: Changes) -> None:
-        self._stored.append(_Stored(self._size, len(changes.data), changes.first, changes.last))
+    def _append(self, changes: ArchivedEvents) -> None:
+        self._stored.append(_FileExtent(self._size, len(changes.data), changes.first, changes.last))
         self._file.seek(self._size)
         self._size += self._file.write(changes.data)
 
-    def _read(self, stored: list[_Stored]) -> Iterator[Changes]:
+    def _read(self, stored: list[_FileExtent]) -> Iterator[ArchivedEvents]:
         for offset, size, first, last in stored:
             self._file.seek(offset)
             if data := self._history.filter_changes(self._file.read(size), first, last):
-                yield _Filtered(data, first, last, {})
+                yield _FilteredEvents(data, first, last, {})

@@ -207,7 +207,7 @@ class NativeConnection(Connection):
 
     def _open(self) -> None:
         self.calls = NativeCalls()
-        self._joiner = native.Joiner()
+        self._joiner = native.PieceJoiner()
         self._ping_at = time.monotonic() + PING_SECONDS
         dealer: zmq.Socket[bytes] = _zmq_context(os.getpid()).socket(zmq.DEALER)
         self._socket = dealer

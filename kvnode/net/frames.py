@@ -56,8 +56,8 @@ from typing import NamedTuple
 
 from kvnode.base.codes import Code
 from kvnode.base.errors import DecodeError
+from kvnode.net.frame_payload import Payload
 from kvnode.net.members import Member, MemberOp, decode_members, encode_members
-from kvnode.net.payload import Payload
 
 
 @unique
@@ -99,7 +99,7 @@ class Frame(IntEnum):
     REHEARSED = 61
 
 
-class Role(IntEnum):
+class ProcessRole(IntEnum):
     """The kind of process that sends a HELLO."""
 
     GATEWAY = 1
@@ -123,7 +123,7 @@ class Hello(Payload, layout="BIQQQBB"):
     number: int = 0  # of a gateway
 
     def check(self) -> None:
-        if self.role not in list(Role):
+        if self.role not in list(ProcessRole):
             raise DecodeError(f"Hello has the unknown role {self.role}")
 
 
@@ -162,7 +162,7 @@ class Feed(Payload, layout="QQ*"):
     entries: bytes  # each has the header ENTRY: index, term, type, length
 
 
-class Head(Payload, layout="QQQQ"):
+class DatabaseHead(Payload, layout="QQQQ"):
     """The position of the database."""
 
     applied_index: int

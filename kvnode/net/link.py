@@ -2,7 +2,7 @@
 
 An `Endpoint` either listens and has many peers, or connects and has one. net/process_sockets
 implements it with ZeroMQ's ROUTER and DEALER, and the simulator implements it in memory. `receive`
-returns each frame as a `Message`. A message of the kind GONE reports a lost `Peer`.
+returns each frame as a `LinkMessage`. A message of the kind GONE reports a lost `Peer`.
 
 A frame is one ZeroMQ message with one part:
 
@@ -27,7 +27,7 @@ from __future__ import annotations
 
 from typing import Protocol
 
-from kvnode._core.net.process_links import GONE, Message, Peer
+from kvnode._core.net.process_links import GONE, LinkMessage, Peer
 
 __all__ = ["GONE", "Endpoint", "Message", "Peer"]
 
@@ -38,7 +38,7 @@ class Endpoint(Protocol):
     def fileno(self) -> int:
         """Returns a descriptor that becomes readable when `receive` has work."""
 
-    def receive(self) -> list[Message]:
+    def receive(self) -> list[LinkMessage]:
         """Returns all frames that have arrived."""
 
     def send(self, peer: Peer, kind: int, *parts: bytes | memoryview) -> None:

@@ -62,7 +62,7 @@ class Member(NamedTuple):
     version: str = ""  # of its kvnode
 
 
-class Table(NamedTuple):
+class DecodedMembers(NamedTuple):
     """A decoded member table."""
 
     members: list[Member]
@@ -78,10 +78,10 @@ def encode_members(
     return _TABLE.encode(members=rows, removed=sorted(removed), format=format, author=author)
 
 
-def decode_table(data: bytes) -> Table:
+def decode_table(data: bytes) -> DecodedMembers:
     """Decodes a member table. Errors: DecodeError."""
     fields = _TABLE.read(decode_fields(data))
-    return Table(
+    return DecodedMembers(
         members=[_decode_member(row) for row in fields.strings("members")],
         removed=frozenset(fields.integers("removed")),
         format=fields.integer("format"),

@@ -45,7 +45,7 @@ _TAKEN = struct.Struct("<II")
 _PIECE = bytes([Opcode.PIECE])
 
 
-class Header(NamedTuple):
+class MessageHeader(NamedTuple):
     """The first 32 bytes of every message. The opcode may be unknown to this version."""
 
     opcode: int
@@ -97,14 +97,14 @@ def encode_message(
     return HEADER.pack(MAGIC, opcode, 0, 0, count, 0, session, lowest_open) + body
 
 
-def decode_header(message: bytes) -> Header:
+def decode_header(message: bytes) -> MessageHeader:
     """Decodes and checks the header. Errors: DecodeError."""
     if len(message) < HEADER_BYTES:
         raise DecodeError(f"message of {len(message)} bytes is shorter than its header")
     magic, opcode, _, _, count, _, session, lowest = HEADER.unpack_from(message)
     if magic != MAGIC:
         raise DecodeError("message does not begin with KVN1")
-    return Header(opcode, count, session, lowest)
+    return MessageHeader(opcode, count, session, lowest)
 
 
 def encode_requests(
@@ -192,7 +192,7 @@ def split(message: bytes) -> list[bytes]:
     return [head + view[at : at + step] for at in range(0, size, step)]
 
 
-class Joiner:
+class PieceJoiner:
     """Joins the PIECE messages that arrive on one connection."""
 
     def __init__(self) -> None:

@@ -37,7 +37,7 @@ from pathlib import Path
 
 import zmq
 
-from kvnode._core.net.process_links import GONE, Message, Peer, ProcessLinks
+from kvnode._core.net.process_links import GONE, LinkMessage, Peer, ProcessLinks
 from kvnode._core.net.zmq_io import SocketIO
 from kvnode.base.limits import MIB
 from kvnode.base.system.system_calls import pidfd_open
@@ -88,7 +88,7 @@ def _enlarge_send_buffer(fd: int) -> None:
         sock.setsockopt(socket.SOL_SOCKET, _SO_SNDBUFFORCE, SEND_BUFFER_BYTES)
 
 
-class _Links(ProcessLinks):
+class _MonitoredLinks(ProcessLinks):
     """Reports a peer as GONE when its pidfd becomes readable."""
 
     def __init__(self, io: SocketIO, routed: bool) -> None:
@@ -111,7 +111,7 @@ class _Links(ProcessLinks):
         self.poll.unregister(pidfd)
         os.close(pidfd)
         del self.peers[peer.key]
-        self.inbox.append(Message(peer, GONE, b""))
+        self.inbox.append(LinkMessage(peer, GONE, b""))
 
     def check_peers(self) -> None:
         """Loses the peers whose process has exited."""
@@ -130,7 +130,7 @@ class _Links(ProcessLinks):
         self.poll.close()
 
 
-class Router(_Links):
+class Router(_MonitoredLinks):
     """Listens under the name `path`, and replaces what an earlier process has left there."""
 
     def __init__(self, path: str) -> None:
@@ -167,7 +167,7 @@ class Router(_Links):
         super().close()
 
 
-class Dealer(_Links):
+class Dealer(_MonitoredLinks):
     """The link to one incarnation of a listening process. Create it with `connect`."""
 
     def __init__(self, address: str, pid: int, pidfd: int) -> None:

@@ -30,7 +30,7 @@ SLOW_SECONDS = 1.0
 _TRY_AGAIN = 2  # h_errno, if no name server has answered a reverse lookup
 
 
-class Answer(NamedTuple):
+class DnsAnswer(NamedTuple):
     """What DNS has found, which may be nothing. `failure` says why DNS did not answer."""
 
     found: Sequence[str]
@@ -46,56 +46,56 @@ def is_address(host: str) -> bool:
     return True
 
 
-def addresses_of(name: str) -> Answer:
+def addresses_of(name: str) -> DnsAnswer:
     """Returns a name's addresses in a stable order, IPv4 first. Blocking: on DNS."""
     try:
         rows = socket.getaddrinfo(name, None, type=socket.SOCK_STREAM)
     except UnicodeError:
-        return Answer(())
+        return DnsAnswer(())
     except OSError as error:
         unknown = error.errno in (socket.EAI_NONAME, socket.EAI_NODATA)
-        return Answer((), "" if unknown else str(error.strerror))
+        return DnsAnswer((), "" if unknown else str(error.strerror))
     hosts = {(family, str(host)) for family, _, _, _, (host, *_) in rows}
-    return Answer([host for _, host in sorted(hosts)])
+    return DnsAnswer([host for _, host in sorted(hosts)])
 
 
-def names_of(address: str) -> Answer:
+def names_of(address: str) -> DnsAnswer:
     """Returns the names of an address. Blocking: on DNS."""
     try:
         name, aliases, _ = socket.gethostbyaddr(address)
     except OSError as error:
-        return Answer((), str(error.strerror) if error.errno == _TRY_AGAIN else "")
-    return Answer([name, *aliases])
+        return DnsAnswer((), str(error.strerror) if error.errno == _TRY_AGAIN else "")
+    return DnsAnswer([name, *aliases])
 
 
 class Resolver:
     """Runs `look_up(key)`. After each lookup, that thread calls `on_answer`."""
 
     def __init__(
-        self, look_up: Callable[[str], Answer], on_answer: Callable[[], None] = lambda: None
+        self, look_up: Callable[[str], DnsAnswer], on_answer: Callable[[], None] = lambda: None
     ) -> None:
         self._look_up = look_up
         self._on_answer = on_answer
         self._lock = threading.Lock()
-        self._running: dict[str, Future[Answer]] = {}
-        self._answers: dict[str, tuple[Answer, float]] = {}  # with their times, oldest first
+        self._running: dict[str, Future[DnsAnswer]] = {}
+        self._answers: dict[str, tuple[DnsAnswer, float]] = {}  # with their times, oldest first
         self._troubled: set[str] = set()  # keys whose last lookup was slow or failed
 
-    def start(self, key: str) -> Future[Answer]:
+    def start(self, key: str) -> Future[DnsAnswer]:
         """Starts a lookup, or returns the one that is running. Blocking: never."""
         with self._lock:
             if key in self._running:
                 return self._running[key]
-            future: Future[Answer] = Future()
+            future: Future[DnsAnswer] = Future()
             future.set_running_or_notify_cancel()
             if len(self._running) >= LOOKUPS_MAX:
-                future.set_result(Answer((), "too many lookups are waiting"))
+                future.set_result(DnsAnswer((), "too many lookups are waiting"))
             else:
                 threading.Thread(target=self._run, args=(key,), name="dns", daemon=True).start()
                 self._running[key] = future
             return future
 
-    def last(self, key: str, age_seconds_max: float = math.inf) -> Answer | None:
+    def last(self, key: str, age_seconds_max: float = math.inf) -> DnsAnswer | None:
         """Returns the last answer, or None if there is none that is recent enough."""
         with self._lock:
             answer, since = self._answers.get(key, (None, 0.0))
@@ -116,7 +116,7 @@ class Resolver:
         future.set_result(answer)
         self._on_answer()
 
-    def _report(self, key: str, answer: Answer, seconds: float) -> None:
+    def _report(self, key: str, answer: DnsAnswer, seconds: float) -> None:
         """Logs a slow or failed lookup, unless the previous one for this key was too."""
         if not answer.failure and seconds < SLOW_SECONDS:
             self._troubled.discard(key)

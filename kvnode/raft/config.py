@@ -8,7 +8,7 @@ from dataclasses import dataclass
 from typing import Final, Protocol
 
 from kvnode.base.errors import ConfigError
-from kvnode.base.ids import Index, MemberID, Term
+from kvnode.base.integer_types import Index, MemberID, Term
 from kvnode.base.limits import KIB, MIB
 from kvnode.raft.configuration import EMPTY, Configuration, check
 from kvnode.raft.types import NO_MEMBER, Entry, HardState

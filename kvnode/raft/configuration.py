@@ -38,7 +38,7 @@ from typing import Final, NamedTuple
 
 from kvnode.base.codes import CHANGE_REPLACES
 from kvnode.base.errors import DecodeError
-from kvnode.base.ids import MemberID
+from kvnode.base.integer_types import MemberID
 from kvnode.raft.errors import ConfigurationRefusedError
 
 _VERSION: Final = 2

@@ -15,7 +15,7 @@ its log raises its commit index.
 from collections.abc import Collection, Sequence
 from dataclasses import replace
 
-from kvnode.base.ids import MemberID, Term
+from kvnode.base.integer_types import MemberID, Term
 from kvnode.raft import replication, types
 from kvnode.raft.progress import REPLICATE, SNAPSHOT
 from kvnode.raft.quorum import VoteResult, majority_value, tally

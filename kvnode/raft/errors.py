@@ -7,7 +7,7 @@ assertions that name the broken invariant.
 from __future__ import annotations
 
 from kvnode.base.errors import CallerError, DiskError, PeerError
-from kvnode.base.ids import MemberID
+from kvnode.base.integer_types import MemberID
 
 
 class ProposalRefusedError(CallerError):

@@ -8,7 +8,7 @@ Invariants, asserted:
  P4 Entries that a member has acknowledged to the leader of a term stay in its log.
 """
 
-from kvnode.base.ids import Index
+from kvnode.base.integer_types import Index
 from kvnode.raft import replication
 from kvnode.raft.errors import LogLostError, MessageError
 from kvnode.raft.progress import PROBE, REPLICATE, SNAPSHOT, Progress

@@ -28,7 +28,7 @@ from collections import deque
 from collections.abc import Sequence
 from dataclasses import dataclass
 
-from kvnode.base.ids import Index, MemberID, Term
+from kvnode.base.integer_types import Index, MemberID, Term
 from kvnode.base.limits import MIB
 from kvnode.base.tuples import new_tuple
 from kvnode.raft.config import LogStorage

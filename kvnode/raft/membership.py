@@ -10,7 +10,7 @@ leading, without counting itself, until a quorum of the others knows of the comm
 would still need its vote. It then asks the best follower to campaign, and steps down.
 """
 
-from kvnode.base.ids import Index, MemberID, Term
+from kvnode.base.integer_types import Index, MemberID, Term
 from kvnode.raft.configuration import (
     Change,
     ChangeType,

@@ -7,7 +7,7 @@ which checks their term and passes them on by role.
 
 from contextlib import suppress
 
-from kvnode.base.ids import Index, MemberID, Term
+from kvnode.base.integer_types import Index, MemberID, Term
 from kvnode.base.tuples import new_tuple
 from kvnode.raft import election, heartbeats, membership, reads, replication, types
 from kvnode.raft.config import NodeConfig

@@ -3,7 +3,7 @@
 from collections import deque
 from dataclasses import dataclass
 
-from kvnode.base.ids import Index, MemberID
+from kvnode.base.integer_types import Index, MemberID
 from kvnode.raft.types import ReadState
 
 

@@ -15,7 +15,7 @@ Invariants:
 from collections import deque
 from typing import Final
 
-from kvnode.base.ids import Index
+from kvnode.base.integer_types import Index
 
 PROBE: Final = "probe"
 REPLICATE: Final = "replicate"

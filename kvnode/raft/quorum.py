@@ -3,7 +3,7 @@
 from collections.abc import Mapping, Sequence
 from enum import Enum
 
-from kvnode.base.ids import MemberID
+from kvnode.base.integer_types import MemberID
 
 
 class VoteResult(Enum):

@@ -18,7 +18,7 @@ Invariants:
  R7 (see `state`) is asserted when a round starts.
 """
 
-from kvnode.base.ids import Index, MemberID, Term
+from kvnode.base.integer_types import Index, MemberID, Term
 from kvnode.base.tuples import new_tuple
 from kvnode.raft import types
 from kvnode.raft.errors import CompactedError, MessageError

@@ -2,7 +2,7 @@
 
 from dataclasses import dataclass
 
-from kvnode.base.ids import Index, MemberID
+from kvnode.base.integer_types import Index, MemberID
 from kvnode.base.tuples import new_tuple
 from kvnode.raft.configuration import Configuration
 from kvnode.raft.log import PendingWrite

@@ -13,7 +13,7 @@ Invariants, asserted:
 
 from collections.abc import Sequence
 
-from kvnode.base.ids import Index, MemberID, Term
+from kvnode.base.integer_types import Index, MemberID, Term
 from kvnode.raft import reads
 from kvnode.raft.configuration import apply_change
 from kvnode.raft.errors import CompactedError, MessageError, OverloadedError, TransferringError

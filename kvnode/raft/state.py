@@ -18,7 +18,7 @@ Invariants, asserted here or in the module named:
 from collections import deque
 from typing import Any
 
-from kvnode.base.ids import Index, MemberID, Term
+from kvnode.base.integer_types import Index, MemberID, Term
 from kvnode.raft.config import NodeConfig
 from kvnode.raft.configuration import Configuration
 from kvnode.raft.log import RaftLog

@@ -21,7 +21,7 @@ import time
 from collections.abc import Callable, Iterable
 
 from kvnode.base.limits import HUNG_SECONDS, STALLED_SECONDS
-from kvnode.base.system.thread_activity import ActivityWatch
+from kvnode.base.system.thread_activity import ActivityMonitor
 
 log = logging.getLogger("supervisor")
 
@@ -38,7 +38,7 @@ class Heartbeats:
         self.interval = interval
         self.times = memoryview(mmap.mmap(-1, mmap.PAGESIZE)).cast("d")
         self.busy_times = memoryview(mmap.mmap(-1, mmap.PAGESIZE)).cast("d")
-        self.activity = ActivityWatch()
+        self.activity = ActivityMonitor()
         self.reported: set[str] = set()
 
     def beat(self, title: str, seconds_ago: float = 0.0) -> None:

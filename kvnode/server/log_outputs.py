@@ -18,7 +18,7 @@ import time
 from datetime import UTC, datetime
 from logging.handlers import WatchedFileHandler
 
-from kvnode.config.node_config import Rotation
+from kvnode.config.node_config import LogRotation
 
 DAY_SECONDS = 86400
 
@@ -26,7 +26,7 @@ DAY_SECONDS = 86400
 class LogFile(WatchedFileHandler):
     """Appends to `path`. Raises OSError when it can't be opened."""
 
-    def __init__(self, path: str, rotation: Rotation | None = None) -> None:
+    def __init__(self, path: str, rotation: LogRotation | None = None) -> None:
         super().__init__(path, encoding="utf-8")
         self.rotation = rotation
 
@@ -37,7 +37,7 @@ class LogFile(WatchedFileHandler):
                 self._rotate(self.stream.fileno(), self.rotation)
         super().emit(record)
 
-    def _rotate(self, fd: int, rotation: Rotation) -> None:
+    def _rotate(self, fd: int, rotation: LogRotation) -> None:
         if os.fstat(fd).st_size < rotation.size_bytes:
             return
         fcntl.lockf(fd, fcntl.LOCK_EX)

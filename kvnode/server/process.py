@@ -15,7 +15,7 @@ import setproctitle
 
 from kvnode._core.shared import meters
 from kvnode.base import failpoint
-from kvnode.config.node_config import Config, Rotation
+from kvnode.config.node_config import Config, LogRotation
 from kvnode.server.heartbeats import Heartbeats
 from kvnode.server.log_outputs import LogFile
 from kvnode.storage.table_registry import TableRegistry
@@ -144,7 +144,7 @@ class TextFormatter(logging.Formatter):
         return f"{clock} {record.levelname.lower():7} {record.message}{fields}"
 
 
-def log_handler(output: str, rotation: Rotation | None = None) -> logging.Handler:
+def log_handler(output: str, rotation: LogRotation | None = None) -> logging.Handler:
     """Returns the handler for one of --log-outputs. Errors: OSError if a file can't be opened.
 
     Under systemd, standard error goes to the journal.

@@ -26,7 +26,7 @@ from pathlib import Path
 
 from kvnode.base.errors import DiskError
 from kvnode.base.files.atomic_file import private
-from kvnode.net.payload import Payload
+from kvnode.net.frame_payload import Payload
 from kvnode.storage.disk.files import lock_file
 from kvnode.storage.layout import DATA, USE_LOCK
 from kvnode.storage.reader_tables import database_link

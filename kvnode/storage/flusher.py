@@ -47,7 +47,7 @@ from kvnode._core.storage.store_txn import TREE_META, StoreError
 from kvnode.base.errors import DiskError
 from kvnode.base.failpoint import hit
 from kvnode.base.limits import FLUSH_PAGES_BYTES, FLUSH_SECONDS, MEMTABLE_BYTES_DEFAULT, MIB
-from kvnode.base.system.thread_activity import ActivityWatch
+from kvnode.base.system.thread_activity import ActivityMonitor
 from kvnode.storage import flushed
 from kvnode.storage.disk import disk_space
 from kvnode.storage.disk.disk_space import DiskSpace, Room, Shortage
@@ -218,7 +218,7 @@ class Flusher:
         self.policy = policy
         self.thread = thread
         self.clock = clock
-        self.activity = ActivityWatch()
+        self.activity = ActivityMonitor()
         self.table_bytes = int(store.memory_bytes * TABLE_PART)
         self.running = False
         self.disk_full: DiskFullError | None = None

@@ -10,7 +10,7 @@ from kvnode.client.client import Client
 from kvnode.net.frames import ChangeMember, Frame
 from kvnode.net.members import Member, MemberOp, encode_members
 from kvnode.net.peers.peer_frames import Forwarded, PeerFrame
-from kvnode.net.peers.peer_header import HEADER_BYTES, Header, decode_header
+from kvnode.net.peers.peer_header import HEADER_BYTES, PeerHeader, decode_header
 from kvnode.raft.codec import encode_message
 from kvnode.raft.types import HEARTBEAT, PROPOSE, Entry, Message
 from tests.faults.zmtp import MORE, Raw
@@ -47,7 +47,7 @@ def test_malformed_frames_end_no_process(tmp_path: Path) -> None:
             ids = cluster.status(node).header
             with Raw(int(node.peer_url.rpartition(":")[2]), timeout=30) as peer:
                 for kind, payload in [*bad_frames(ids.member_id), (PeerFrame.CLUSTER_REQUEST, b"")]:
-                    header = Header(kind, ids.cluster_id, SENDER, 0, FIRST_START)
+                    header = PeerHeader(kind, ids.cluster_id, SENDER, 0, FIRST_START)
                     peer.message(header.encode(), MORE)
                     peer.message(payload)
                 while (response := peer.read_frame()).startswith(b"\x04PING"):

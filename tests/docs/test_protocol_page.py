@@ -11,7 +11,7 @@ from kvnode.api.service import RPCS
 from kvnode.base.codes import AGAIN, MAYBE, REQUESTS, STATUS, Code, Kind
 from kvnode.base.wire import protocol, protos
 from kvnode.base.wire.protobuf_wire import encode_fields
-from kvnode.base.wire.protocol import BODIES, Body, Field, Opcode, Part, State
+from kvnode.base.wire.protocol import BODIES, BodyTypes, FixedField, HelloField, Opcode, State
 from kvnode.conformance.frames import spaced
 from kvnode.net import native
 from kvnode.net.native import Hello, HelloOk
@@ -35,7 +35,7 @@ INTERNAL_KINDS = {Kind.SESSION_OPEN, Kind.TOKENS, Kind.LEASE_CHECKPOINT, Kind.AU
 # --- tables ---------------------------------------------------------------------------------------
 
 
-def layout(fields: Iterable[Field], head: str) -> list[str]:
+def layout(fields: Iterable[FixedField], head: str) -> list[str]:
     at, rows = 0, []
     for field in fields:
         size = protocol.layout((field,)).size
@@ -44,7 +44,7 @@ def layout(fields: Iterable[Field], head: str) -> list[str]:
     return tables.table(f"| offset | type | {head} |", rows)[:-1]
 
 
-def parts(fields: Iterable[Part], head: str) -> list[str]:
+def parts(fields: Iterable[HelloField], head: str) -> list[str]:
     numbers = getattr(protos, head).numbers
     return tables.table(
         f"| {head} | | |",
@@ -66,7 +66,7 @@ def kinds() -> Iterator[list[str]]:
     for kind in Kind:
         if kind in INTERNAL_KINDS:
             continue
-        row, own = REQUESTS[kind], BODIES.get(kind, Body())
+        row, own = REQUESTS[kind], BODIES.get(kind, BodyTypes())
         rpc = RPCS.get(row.rpc)
         request = own.request or (rpc.request.__name__ if rpc else "")
         response = own.response or (rpc.response.__name__ if rpc else "")

@@ -21,7 +21,7 @@ from kvnode._core.bytes.buf cimport (
 from kvnode._core.bytes.protobuf_fields cimport Fields, fields_of, next_field
 from kvnode._core.bytes.slices cimport bytes_of, empty_buf, slice_of, take_bytes
 from kvnode._core.codec cimport envelope as env, lease_messages, watch_messages
-from kvnode._core.codec.request_checks cimport Shape, inspect_request
+from kvnode._core.codec.request_checks cimport RequestShape, inspect_request
 from kvnode._core.codec.kv_messages cimport *
 from kvnode._core.codec.watch_messages cimport WatchHead
 from kvnode._core.shared.codes cimport *
@@ -47,7 +47,7 @@ cdef kv_slice optional_slice(bytes data):
 
 def check(int kind, bytes body not None, int64_t max_txn_ops=128, Py_ssize_t times=1):
     """Returns the code of inspect_request. Benchmarks repeat it `times` times."""
-    cdef Shape shape = Shape(0, 0, 0, 0)
+    cdef RequestShape shape = RequestShape(0, 0, 0, 0)
     cdef Arena arena = Arena()
     cdef int code = CODE_OK
     for _ in range(times):
@@ -425,8 +425,8 @@ def parse_batch(bytes data not None):
     """The inverse of envelope.build_batch."""
     cdef kv_rd r, items
     cdef uint32_t left, items_left
-    cdef env.Group g
-    cdef env.Request q
+    cdef env.RequestGroup g
+    cdef env.EnvelopeRequest q
     out = []
     kv_rd_init(&r, <const char *>data, len(data))
     is_item(env.env_read_head(&r, &left), "batch")
@@ -485,7 +485,7 @@ def parse_results(bytes data not None):
     cdef kv_rd r, items
     cdef uint32_t left
     cdef env.ResultGroup g
-    cdef env.Result q
+    cdef env.RequestResult q
     out = []
     kv_rd_init(&r, <const char *>data, len(data))
     while is_item(env.res_next_group(&r, &g), "result group"):

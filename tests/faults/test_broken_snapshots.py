@@ -22,7 +22,7 @@ from kvnode.cli.main import run
 from kvnode.client.client import Client
 from kvnode.client.reads.snapshot_download import save
 from kvnode.client.results import SnapshotPart
-from kvnode.etcd_snapshot.source import Source
+from kvnode.etcd_snapshot.database_file import EtcdDatabaseFile
 from kvnode.server.bootstrap.data_directory import open_data_dir
 from kvnode.server.gateway.maintenance.snapshot_exports import EXPORTS_MAX
 from tests.faults.disk_faults import small_disk, why_not
@@ -51,7 +51,7 @@ class World:
                 client.put(b"key%d" % number, os.urandom(MIB // 2))
         self.file, self.etcd = folder / "s.db", folder / "etcd"
         assert run(["snapshot", "save", str(self.file), "--endpoints", self.url]) == 0
-        source = Source(self.file)
+        source = EtcdDatabaseFile(self.file)
         ((_, row),) = source.file.entries(b"members").items()
         (self.etcd / "member" / "snap").mkdir(parents=True)
         (self.etcd / "member" / "wal").mkdir()

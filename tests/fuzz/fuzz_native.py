@@ -25,7 +25,7 @@ def fuzz(data: bytes) -> None:
         native.decode_hello_ok,
         native.decode_error,
         native.decode_credit,
-        native.Joiner().add,
+        native.PieceJoiner().add,
     ):
         with contextlib.suppress(DecodeError):
             decode(data)

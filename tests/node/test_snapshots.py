@@ -15,7 +15,7 @@ import pytest
 from kvnode.base.codes import Kind
 from kvnode.cli.main import run
 from kvnode.client.client import Client
-from kvnode.etcd_snapshot.source import Source
+from kvnode.etcd_snapshot.database_file import EtcdDatabaseFile
 from kvnode.proto.kv_pb2 import Stamp
 from kvnode.proto.rpc_pb2 import RangeRequest, RangeResponse
 from tests.differential import runner
@@ -113,7 +113,7 @@ def test_to_etcd_and_back(tmp_path: Path, seed: int, steps: int) -> None:
     status = subprocess.run(
         [etcdutl, "snapshot", "status", saved, "-w", "json"], check=True, capture_output=True
     ).stdout
-    source = Source(saved)
+    source = EtcdDatabaseFile(saved)
     assert json.loads(status) == source.summary()
     source.close()
     subprocess.run(

@@ -10,7 +10,7 @@ import pytest
 from kvnode.base.errors import CallerError, CompactedError
 from kvnode.base.limits import REVISION_BUMP
 from kvnode.client.client import Client
-from kvnode.etcd_snapshot.source import Source
+from kvnode.etcd_snapshot.database_file import EtcdDatabaseFile
 from kvnode.server.offline.quorum_recovery import read_survivor, recover
 from kvnode.server.offline.snapshot import save_stopped
 from kvnode.storage.quarantine import write_quarantine
@@ -26,7 +26,7 @@ def test_a_snapshot_and_a_recovery_include_the_unflushed_log(tmp_path: Path) -> 
         database = next(node.data_dir.glob("member/state/*/data.mdb"))
         before, revision = database.read_bytes(), save_stopped(data, file)
         assert database.read_bytes() == before
-        with closing(Source(file)) as source:
+        with closing(EtcdDatabaseFile(file)) as source:
             source.check()
             return revision, source.summary()["totalKey"]
 

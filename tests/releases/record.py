@@ -30,7 +30,7 @@ from kvnode.backup.files.archive import Archive
 from kvnode.backup.files.merging import merge, remove_merged
 from kvnode.backup.files.storage import Folder
 from kvnode.base.codes import Code, Kind
-from kvnode.base.wire.protocol import BODIES, Body, Opcode
+from kvnode.base.wire.protocol import BODIES, BodyTypes, Opcode
 from kvnode.cli.main import run
 from kvnode.net import native
 from kvnode.proto import POOL
@@ -71,7 +71,7 @@ DOWNGRADE = "3.6"  # one below the version of the API
 
 def message_of(kind: Kind, side: str) -> Any:
     """Returns the class of a kind's "request" or "response", or None if it has none."""
-    if name := getattr(BODIES.get(kind, Body()), side):
+    if name := getattr(BODIES.get(kind, BodyTypes()), side):
         return GetMessageClass(POOL.FindMessageTypeByName(name))
     return getattr(RPCS.get(kind.request.rpc), side, None)
 

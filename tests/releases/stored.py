@@ -31,8 +31,8 @@ from kvnode._core.storage.lmdb_store import TREE_NAMES
 from kvnode.base.codes import Code, Kind
 from kvnode.base.wire.protocol import Opcode, State
 from kvnode.net import frames
+from kvnode.net.frame_payload import Payload
 from kvnode.net.members import MemberOp
-from kvnode.net.payload import Payload
 from kvnode.net.peers import peer_frames
 from kvnode.proto import POOL, auth_pb2, kv_pb2, kvnodepb_pb2, rpc_pb2
 from kvnode.raft import types as raft

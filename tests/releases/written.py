@@ -28,8 +28,8 @@ from kvnode.base.codes import Kind
 from kvnode.base.versions import FORMAT_FIRST
 from kvnode.net.frames import ENTRY
 from kvnode.net.members import Member, encode_members
-from kvnode.net.peers.peer_frames import PeerFrame, Report, incarnation_after
-from kvnode.net.peers.peer_header import Header
+from kvnode.net.peers.peer_frames import HashReport, PeerFrame, incarnation_after
+from kvnode.net.peers.peer_header import PeerHeader
 from kvnode.pipeline.planning import plan_file
 from kvnode.proto import rpc_pb2 as rpcpb
 from kvnode.raft import types as raft
@@ -96,7 +96,9 @@ def _readable(data: bytes) -> str:
 
 def _peer_frames() -> Iterator[Sample]:
     header = bytearray(
-        Header(PeerFrame.PING, cluster=1, sender=2, target=3, incarnation=4).encode(FORMAT_FIRST)
+        PeerHeader(PeerFrame.PING, cluster=1, sender=2, target=3, incarnation=4).encode(
+            FORMAT_FIRST
+        )
     )
     header[6] = FORMAT_FIRST  # the newest format that the sender reads, which will rise
     yield Sample("peer header", bytes(header))
@@ -106,7 +108,9 @@ def _peer_frames() -> Iterator[Sample]:
             for number, (name, kind) in enumerate(payload.__annotations__.items(), 1)
         ]
         yield Sample(f"peer payload {payload.__name__}", payload(*values).encode())
-    yield Sample("peer payload Report", Report(quarantined=True, applied=2, hashes={3: 4}).encode())
+    yield Sample(
+        "peer payload Report", HashReport(quarantined=True, applied=2, hashes={3: 4}).encode()
+    )
     yield Sample(
         "Raft message",
         encode_message(

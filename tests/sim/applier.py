@@ -15,9 +15,9 @@ from typing import TYPE_CHECKING, Any
 from kvnode._core.state.machine import Machine
 from kvnode._core.storage.store import Store
 from kvnode.base import failpoint
-from kvnode.base.ids import Index, Term
+from kvnode.base.integer_types import Index, Term
 from kvnode.net.frames import ENTRY
-from kvnode.net.link import GONE, Message, Peer
+from kvnode.net.link import GONE, LinkMessage, Peer
 from kvnode.raft.types import Entry
 from kvnode.server.applier import quarantine
 from kvnode.server.applier.applier import Applier
@@ -65,17 +65,17 @@ class Connection(Party):
         self.loop = process.loop
         self.server = process.member.server
         self.fd = next(process.descriptors)
-        self.inbox: list[Message] = []
+        self.inbox: list[LinkMessage] = []
 
     def fileno(self) -> int:
         return self.fd
 
     def take(self, kind: int, payload: bytes) -> None:
-        self.inbox.append(Message(self, kind, payload))
+        self.inbox.append(LinkMessage(self, kind, payload))
         self.backlog += len(payload)
         self.loop.ready(self.fd)
 
-    def receive(self) -> list[Message]:
+    def receive(self) -> list[LinkMessage]:
         received, self.inbox, self.backlog = self.inbox, [], 0
         return received
 

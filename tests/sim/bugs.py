@@ -25,11 +25,11 @@ from kvnode._core.shared.counters import COMMIT, SOLE
 from kvnode._core.storage.memtable import Memtable
 from kvnode._core.storage.store_txn import TREE_AUTH, TREE_META, TREE_SESSIONS, StoreError
 from kvnode.base.codes import Kind
-from kvnode.base.ids import Index
+from kvnode.base.integer_types import Index
 from kvnode.net.frames import Frame, ReadIndex, ReadIndexOk
-from kvnode.net.link import Message as LinkMessage
+from kvnode.net.link import LinkMessage as LinkMessage
 from kvnode.net.peers.peer_frames import Chunk, Started, is_older_copy
-from kvnode.net.peers.sender_check import Senders
+from kvnode.net.peers.sender_check import SenderCheck
 from kvnode.raft import election, reads, replication
 from kvnode.raft.configuration import ConfigurationChange
 from kvnode.raft.log import RaftLog
@@ -207,7 +207,7 @@ class HigherCount(Started, layout="QB*"):
 def older_copy_not_refused(patch: Patch) -> None:
     """The starts of a frame's sender are not checked."""
     patch.setattr(old_copy_guard, "Started", AnyStart)
-    patch.setattr(Senders, "fatal_refusal", lambda known, header: None)
+    patch.setattr(SenderCheck, "fatal_refusal", lambda known, header: None)
 
 
 def higher_start_count_not_refused(patch: Patch) -> None:

@@ -21,7 +21,7 @@ from typing import TYPE_CHECKING, Any
 
 from kvnode._core.state.machine import Machine
 from kvnode.base.codes import USER_NODE, Code, Kind
-from kvnode.base.ids import MemberID
+from kvnode.base.integer_types import MemberID
 from kvnode.base.limits import REQUEST_WORK_MAX
 from kvnode.net.members import decode_members
 from kvnode.net.peers.peer_frames import Started, starts_of

@@ -8,7 +8,7 @@ from functools import partial
 from random import Random
 from typing import TYPE_CHECKING
 
-from kvnode.base.ids import MemberID
+from kvnode.base.integer_types import MemberID
 from kvnode.net.frames import Defrag, Frame
 from kvnode.raft.configuration import Change, ChangeType, Configuration
 from kvnode.raft.errors import ProposalRefusedError

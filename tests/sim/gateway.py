@@ -14,8 +14,8 @@ from typing import TYPE_CHECKING, Any
 from kvnode._core.gateway.responses import OwnResponses
 from kvnode._core.shared.counters import COMMIT, SOLE, STORED_MAX
 from kvnode.base.codes import Code
-from kvnode.net.frames import Defragged, Frame, Hello, ReadIndex, ReadIndexOk, Role
-from kvnode.net.link import Message
+from kvnode.net.frames import Defragged, Frame, Hello, ProcessRole, ReadIndex, ReadIndexOk
+from kvnode.net.link import LinkMessage
 from kvnode.server.gateway import gateway as real
 from kvnode.server.gateway.cluster import Cluster
 from kvnode.server.gateway.turns import Turns
@@ -100,18 +100,18 @@ class Link(Party):
 
     server: Server
 
-    def __init__(self, gateway: Gateway, on_message: Callable[[Message], None]) -> None:
+    def __init__(self, gateway: Gateway, on_message: Callable[[LinkMessage], None]) -> None:
         super().__init__("gateway")
         self.gateway = gateway
         self.on_message = on_message
-        self.inbox: list[Message] = []
+        self.inbox: list[LinkMessage] = []
         self.stalled = False
         self.applied_at_request: dict[int, int] = {}
         """For each request of a read index, the last index that any member had applied."""
 
     def connect(self, server: Server) -> None:
         self.server = server
-        self.send(Frame.HELLO, Hello(Role.GATEWAY, 1, self.gateway.incarnation).encode())
+        self.send(Frame.HELLO, Hello(ProcessRole.GATEWAY, 1, self.gateway.incarnation).encode())
 
     def send(self, kind: int, payload: bytes) -> bool:
         if kind == Frame.READ_INDEX:
@@ -131,7 +131,7 @@ class Link(Party):
             host.sim.world.faults["defragmentation completed"] += 1
         if not self.inbox:
             self.gateway.loop.call_soon(self.on_readable)
-        self.inbox.append(Message(self, kind, payload))
+        self.inbox.append(LinkMessage(self, kind, payload))
 
     def resume(self) -> None:
         self.stalled = False

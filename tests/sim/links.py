@@ -9,11 +9,11 @@ from __future__ import annotations
 from collections.abc import Mapping, Sequence
 from typing import TYPE_CHECKING
 
-from kvnode.base.ids import MemberID
-from kvnode.net.link import GONE, Message, Peer
+from kvnode.base.integer_types import MemberID
+from kvnode.net.link import GONE, LinkMessage, Peer
 from kvnode.net.peers.peer_frames import PeerFrame, StartAccepted
-from kvnode.net.peers.peer_header import Header, Incoming, decode_header
-from kvnode.net.peers.sender_check import FrameRefusal, Senders
+from kvnode.net.peers.peer_header import PeerHeader, ReceivedFrame, decode_header
+from kvnode.net.peers.sender_check import FrameRefusal, SenderCheck
 from kvnode.raft.codec import decode_message
 
 if TYPE_CHECKING:
@@ -37,7 +37,7 @@ class Server:
 
     def __init__(self, loop: Loop) -> None:
         self.loop = loop
-        self.inbox: list[Message] = []
+        self.inbox: list[LinkMessage] = []
 
     def fileno(self) -> int:
         return SERVER
@@ -45,7 +45,7 @@ class Server:
     def pending(self) -> bool:
         return False
 
-    def receive(self) -> list[Message]:
+    def receive(self) -> list[LinkMessage]:
         received, self.inbox = self.inbox, []
         return received
 
@@ -58,7 +58,7 @@ class Server:
 
     def arrive(self, peer: Peer, kind: int, payload: bytes = b"") -> None:
         """Queues a frame from another process of the member, or GONE if that process has exited."""
-        self.inbox.append(Message(peer, kind, payload))
+        self.inbox.append(LinkMessage(peer, kind, payload))
         self.loop.ready(SERVER)
 
     def gone(self, peer: Peer) -> None:
@@ -70,8 +70,8 @@ class Net:
 
     def __init__(self, member: Member) -> None:
         self.member = member
-        self.senders = Senders(CLUSTER_ID, member.id)
-        self.inbox: list[Incoming] = []
+        self.senders = SenderCheck(CLUSTER_ID, member.id)
+        self.inbox: list[ReceivedFrame] = []
         self.gone: set[int] = set()
         member.net = self
 
@@ -107,14 +107,14 @@ class Net:
         member.point("send")
         return True
 
-    def reply(self, frame: Incoming, kind: int, payload: bytes) -> None:
+    def reply(self, frame: ReceivedFrame, kind: int, payload: bytes) -> None:
         self._transmit(MemberID(frame.sender), kind, payload)
 
     def _transmit(self, to: MemberID, kind: int, payload: bytes) -> None:
         source, target = self.member, self.member.sim.members.get(to)
         if target is None:
             return
-        header = Header(kind, CLUSTER_ID, source.id, to, source.incarnation)
+        header = PeerHeader(kind, CLUSTER_ID, source.id, to, source.incarnation)
         head = header.encode(self.senders.format)
 
         def arrive() -> None:
@@ -134,7 +134,7 @@ class Net:
             raise self.member.sim.violated(f"{source.id} refuses {self.member.id}: {payload!r}")
         if verdict.kind == PeerFrame.MESSAGE:
             self.member.sim.checks.on_frame(self.member, source, verdict.incarnation, is_raft=True)
-        self.inbox.append(Incoming(verdict.sender, verdict.kind, payload, b""))
+        self.inbox.append(ReceivedFrame(verdict.sender, verdict.kind, payload, b""))
         self.member.loop.ready(NET)
 
     def notify_exit(self, member: int) -> None:
@@ -142,17 +142,17 @@ class Net:
         self.gone.add(member)
         self.member.loop.ready(NET)
 
-    def receive(self) -> list[Incoming]:
+    def receive(self) -> list[ReceivedFrame]:
         received, self.inbox = self.inbox, []
         return received
 
     def ping(self) -> None:
         """Does nothing, because round-trip times are only used for metrics."""
 
-    def on_ping(self, frame: Incoming) -> None:
+    def on_ping(self, frame: ReceivedFrame) -> None:
         """The simulator sends no pings."""
 
-    def on_pong(self, frame: Incoming) -> None:
+    def on_pong(self, frame: ReceivedFrame) -> None:
         """The simulator sends no pongs."""
 
     def close(self) -> None:

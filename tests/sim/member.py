@@ -21,9 +21,9 @@ from kvnode._core.state.machine import Machine
 from kvnode._core.storage.layered_store import LayeredStore
 from kvnode.base import failpoint
 from kvnode.base.errors import CallerError, DiskError
-from kvnode.base.ids import MemberID
+from kvnode.base.integer_types import MemberID
 from kvnode.base.system.system_calls import memfd_create
-from kvnode.base.system.thread_activity import Activity, ActivityWatch
+from kvnode.base.system.thread_activity import Activity, ActivityMonitor
 from kvnode.base.versions import FORMAT
 from kvnode.config.node_config import Config
 from kvnode.net.frames import Hello
@@ -139,7 +139,7 @@ class Outside:
         self.disk = member.disk
         self.random = MemberRandom(f"{member.sim.world.seed}/{member.id}/{member.starts}")
         self.random.member = member
-        self.activity = ActivityWatch(lambda _: Activity())  # a simulated turn takes no time
+        self.activity = ActivityMonitor(lambda _: Activity())  # a simulated turn takes no time
 
     def wall_us(self) -> int:
         """A change of leader sets this clock back by a little or by much, or forward."""

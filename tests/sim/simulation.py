@@ -12,7 +12,7 @@ from collections import Counter
 from collections.abc import Collection
 from dataclasses import dataclass
 
-from kvnode.base.ids import MemberID
+from kvnode.base.integer_types import MemberID
 from kvnode.raft.configuration import Configuration
 from kvnode.raft.quorum import VoteResult, tally
 from kvnode.raft.types import Role

@@ -11,7 +11,7 @@ from contextlib import suppress
 from functools import partial
 from typing import TYPE_CHECKING
 
-from kvnode.base.ids import MemberID
+from kvnode.base.integer_types import MemberID
 from kvnode.net.frames import Frame
 from kvnode.raft.configuration import Change, ChangeType
 from kvnode.raft.errors import ProposalRefusedError

@@ -8,7 +8,7 @@ from kvnode._core.shared import metrics
 from kvnode._core.shared.meters import Histogram, Meter
 from kvnode.api.metrics import PROBE_FAILED, PROBE_SUCCEEDED, Readings
 from kvnode.api.node import Facts
-from kvnode.base.system.process_usage import Use
+from kvnode.base.system.process_usage import ProcessUsage
 
 
 class FakeRegion:
@@ -72,7 +72,7 @@ def readings() -> Readings:
         member_id=0xABC,
         facts=Facts(1000, 500, 1 << 31, 0xABC, 20, 19, 2, backup_ms=1, silences={"applier": 1.5}),
         regions=[FakeRegion(RESTARTS=1), applier, consensus, FakeRegion(), *gateways],
-        use=Use(1.5, 1 << 20, 1 << 30, 30, 1024, 1.7e9),
+        use=ProcessUsage(1.5, 1 << 20, 1 << 30, 30, 1024, 1.7e9),
         keys=12,
         pending=3,
         members=[0xABC, 0xDEF],

@@ -60,7 +60,7 @@ from kvnode._core.codec.kv_messages cimport (
     decode_txn,
 )
 from kvnode._core.codec.lease_messages cimport LeaseReq, decode_lease
-from kvnode._core.codec.publication cimport (
+from kvnode._core.codec.publish_request cimport (
     Guard,
     Publication,
     decode_publication,

@@ -5,10 +5,10 @@ from libc.stdint cimport int64_t
 from kvnode._core.bytes.buf cimport kv_slice
 from kvnode._core.bytes.protobuf_fields cimport Fields
 
-cdef struct Change:
+cdef struct EncodedEvent:
     kv_slice kv  # the encoded KeyValue
     bint deleted
     int64_t revision
 
 # Returns False at the end of the message. Errors: DecodeError.
-cdef bint next_change(Fields *message, Change *out) except -1 nogil
+cdef bint next_change(Fields *message, EncodedEvent *out) except -1 nogil

@@ -77,14 +77,14 @@ cdef enum:
     FIELD_HEAD_BYTES_MAX = 11  # a tag of one byte, and a varint
     SPARE_BYTES = 16 << 20  # of a buffer that one large revision has grown
 
-cdef struct Parts:
+cdef struct KeyValueParts:
     kv_slice key, value
     int64_t create_revision, version, lease, time_ms
 
 
-cdef bint next_change(Fields *message, Change *out) except -1 nogil:
+cdef bint next_change(Fields *message, EncodedEvent *out) except -1 nogil:
     cdef Fields event, kv
-    memset(out, 0, sizeof(Change))
+    memset(out, 0, sizeof(EncodedEvent))
     if next_repeated(message, FIELD_WATCH_RESPONSE_EVENTS):
         event = fields_of(message.data.p, message.data.n)
         while next_field(&event):
@@ -101,11 +101,11 @@ cdef bint next_change(Fields *message, Change *out) except -1 nogil:
         raise DecodeError("an event is malformed")
 
 
-cdef Parts parts_of(const Change *change) noexcept nogil:
-    cdef Parts parts
+cdef KeyValueParts parts_of(const EncodedEvent *change) noexcept nogil:
+    cdef KeyValueParts parts
     cdef kv_slice stamp = kv_slice(NULL, 0)
     cdef Fields fields = fields_of(change.kv.p, change.kv.n)
-    memset(&parts, 0, sizeof(Parts))
+    memset(&parts, 0, sizeof(KeyValueParts))
     while next_field(&fields):
         read_bytes(&fields, FIELD_KEY_VALUE_KEY, &parts.key)
         read_int(&fields, FIELD_KEY_VALUE_CREATE_REVISION, &parts.create_revision)
@@ -130,7 +130,7 @@ cdef kv_slice without_stamp(kv_slice kv) noexcept nogil:
     return kv
 
 
-cdef uint32_t add_numbers(uint32_t crc, const Parts *parts) noexcept nogil:
+cdef uint32_t add_numbers(uint32_t crc, const KeyValueParts *parts) noexcept nogil:
     cdef uint8_t numbers[32]
     kv_store_be64(numbers, parts.create_revision)
     kv_store_be64(numbers + 8, parts.version)
@@ -139,7 +139,7 @@ cdef uint32_t add_numbers(uint32_t crc, const Parts *parts) noexcept nogil:
     return kv_crc32c(crc, numbers, 32)
 
 
-cdef uint32_t add_contents(uint32_t crc, const Parts *parts) noexcept nogil:
+cdef uint32_t add_contents(uint32_t crc, const KeyValueParts *parts) noexcept nogil:
     crc = kv_crc32c(add_numbers(crc, parts), parts.key.p, parts.key.n)
     return kv_crc32c(crc, parts.value.p, parts.value.n)
 
@@ -162,7 +162,7 @@ def whole_fields_size(bytearray data not None):
     cdef const uint8_t *start = data
     cdef Fields message = fields_of(start, len(data))
     cdef kv_rd head = message.reader
-    cdef Change change
+    cdef EncodedEvent change
     cdef size_t size = 0
     cdef uint8_t tag
     cdef uint64_t length
@@ -183,8 +183,8 @@ def whole_fields_size(bytearray data not None):
 def checksum_at(bytes data not None, int64_t revision, uint32_t crc):
     """Adds one revision's events to a checksum, without their stamps. Errors: DecodeError."""
     cdef Fields message = fields_of(slice_of(data).p, len(data))
-    cdef Change change
-    cdef Parts parts
+    cdef EncodedEvent change
+    cdef KeyValueParts parts
     while next_change(&message, &change) and change.revision <= revision:
         if change.revision == revision:
             parts = parts_of(&change)
@@ -236,8 +236,8 @@ cdef class ChangeBuffer:
         UnavailableError if the clock has jumped. Then store what came before, and watch anew.
         """
         cdef Fields message = fields_of(slice_of(response).p, len(response))
-        cdef Change change
-        cdef Parts parts
+        cdef EncodedEvent change
+        cdef KeyValueParts parts
         cdef bint begins
         cdef size_t count = 0
         while next_change(&message, &change):
@@ -310,7 +310,7 @@ cdef class ChangeBuffer:
             self.new_leases.clear()
         return 0
 
-    cdef int append(self, const Change *change, bint begins) except -1:
+    cdef int append(self, const EncodedEvent *change, bint begins) except -1:
         """`begins`: it is the first event of its revision."""
         cdef kv_slice kv = change.kv
         if not begins:

@@ -42,7 +42,7 @@ cdef packed struct GroupHeader:
     uint32_t slot, zero60
     uint64_t time_ms, stored_max
 
-cdef struct Group:
+cdef struct RequestGroup:
     uint8_t flags
     uint32_t count  # requests
     uint32_t user
@@ -56,7 +56,7 @@ cdef struct Group:
     uint64_t stored_max
     kv_slice body  # all requests: headers and bodies
 
-cdef struct Request:
+cdef struct EnvelopeRequest:
     uint8_t kind
     uint8_t flags
     kv_slice author
@@ -70,7 +70,7 @@ cdef struct ResultGroup:
     uint8_t code  # for STATE_REFUSED
     kv_slice body  # all results: headers and bodies
 
-cdef struct Result:
+cdef struct RequestResult:
     uint8_t code
     uint8_t kind
     kv_slice body
@@ -82,18 +82,20 @@ cdef size_t env_begin_batch(kv_buf *buf, uint32_t groups, uint8_t format) noexce
 cdef void env_set_groups(kv_buf *buf, size_t at, uint32_t groups) noexcept nogil
 # Writes a group header and returns its offset. group.count and group.body are ignored, because
 # env_add_request maintains the count and the length.
-cdef size_t env_open_group(kv_buf *buf, const Group *group) noexcept nogil
-cdef void env_add_request(kv_buf *buf, size_t group_at, const Request *request) noexcept nogil
+cdef size_t env_open_group(kv_buf *buf, const RequestGroup *group) noexcept nogil
+cdef void env_add_request(
+    kv_buf *buf, size_t group_at, const EnvelopeRequest *request
+) noexcept nogil
 # Writes a request whose group has no header yet.
-cdef void env_put_request(kv_buf *buf, const Request *request) noexcept nogil
+cdef void env_put_request(kv_buf *buf, const EnvelopeRequest *request) noexcept nogil
 
 # To read a batch, call env_read_head, then env_next_group until ENV_END. *left counts the remaining
 # groups. Missing groups and trailing bytes are errors.
 cdef int env_read_head(kv_rd *reader, uint32_t *left) noexcept nogil  # ENV_ITEM or an error
-cdef int env_next_group(kv_rd *reader, uint32_t *left, Group *group) noexcept nogil
+cdef int env_next_group(kv_rd *reader, uint32_t *left, RequestGroup *group) noexcept nogil
 # Prepares *reader and *left for env_next_request.
-cdef void env_requests(const Group *group, kv_rd *reader, uint32_t *left) noexcept nogil
-cdef int env_next_request(kv_rd *reader, uint32_t *left, Request *request) noexcept nogil
+cdef void env_requests(const RequestGroup *group, kv_rd *reader, uint32_t *left) noexcept nogil
+cdef int env_next_request(kv_rd *reader, uint32_t *left, EnvelopeRequest *request) noexcept nogil
 # Checks the framing of every group and request. Returns ENV_ITEM or an error.
 cdef int env_check_batch(
     const uint8_t *p, size_t n, uint32_t *groups, uint64_t *requests
@@ -116,4 +118,4 @@ cdef void res_refuse_group(
 
 cdef int res_next_group(kv_rd *reader, ResultGroup *group) noexcept nogil
 cdef void res_results(const ResultGroup *group, kv_rd *reader, uint32_t *left) noexcept nogil
-cdef int res_next(kv_rd *reader, uint32_t *left, Result *result) noexcept nogil
+cdef int res_next(kv_rd *reader, uint32_t *left, RequestResult *result) noexcept nogil

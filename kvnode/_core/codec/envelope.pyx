@@ -118,7 +118,7 @@ cdef void env_set_groups(kv_buf *buf, size_t at, uint32_t groups) noexcept nogil
         (<BatchHeader *>(buf.p + at)).groups = groups
 
 
-cdef size_t env_open_group(kv_buf *buf, const Group *group) noexcept nogil:
+cdef size_t env_open_group(kv_buf *buf, const RequestGroup *group) noexcept nogil:
     cdef GroupHeader header = GroupHeader(
         version=ENV_VERSION,
         flags=group.flags,
@@ -139,7 +139,7 @@ cdef size_t env_open_group(kv_buf *buf, const Group *group) noexcept nogil:
     return append(buf, &header, ENV_GROUP_BYTES)
 
 
-cdef void env_put_request(kv_buf *buf, const Request *request) noexcept nogil:
+cdef void env_put_request(kv_buf *buf, const EnvelopeRequest *request) noexcept nogil:
     cdef RequestHeader header = RequestHeader(
         kind=request.kind,
         flags=request.flags,
@@ -151,7 +151,9 @@ cdef void env_put_request(kv_buf *buf, const Request *request) noexcept nogil:
     append(buf, request.body.p, request.body.n)
 
 
-cdef void env_add_request(kv_buf *buf, size_t group_at, const Request *request) noexcept nogil:
+cdef void env_add_request(
+    kv_buf *buf, size_t group_at, const EnvelopeRequest *request
+) noexcept nogil:
     env_put_request(buf, request)
     if not buf.err:
         group = <GroupHeader *>(buf.p + group_at)
@@ -170,7 +172,7 @@ cdef int env_read_head(kv_rd *reader, uint32_t *left) noexcept nogil:
     return ENV_ITEM
 
 
-cdef int env_next_group(kv_rd *reader, uint32_t *left, Group *group) noexcept nogil:
+cdef int env_next_group(kv_rd *reader, uint32_t *left, RequestGroup *group) noexcept nogil:
     cdef kv_slice body
     if left[0] == 0:
         return ENV_END if kv_rd_left(reader) == 0 else ENV_BAD
@@ -183,7 +185,7 @@ cdef int env_next_group(kv_rd *reader, uint32_t *left, Group *group) noexcept no
         return ENV_BAD_FLAGS
     if header.zero2 or header.zero60 or read_body(reader, header.size, &body) != ENV_ITEM:
         return ENV_BAD
-    group[0] = Group(
+    group[0] = RequestGroup(
         header.flags,
         header.count,
         header.user,
@@ -201,12 +203,12 @@ cdef int env_next_group(kv_rd *reader, uint32_t *left, Group *group) noexcept no
     return ENV_ITEM
 
 
-cdef void env_requests(const Group *group, kv_rd *reader, uint32_t *left) noexcept nogil:
+cdef void env_requests(const RequestGroup *group, kv_rd *reader, uint32_t *left) noexcept nogil:
     kv_rd_init(reader, group.body.p, group.body.n)
     left[0] = group.count
 
 
-cdef int env_next_request(kv_rd *reader, uint32_t *left, Request *request) noexcept nogil:
+cdef int env_next_request(kv_rd *reader, uint32_t *left, EnvelopeRequest *request) noexcept nogil:
     request.flags = 0
     if left[0] == 0:
         return ENV_END if kv_rd_left(reader) == 0 else ENV_BAD
@@ -227,8 +229,8 @@ cdef int env_check_batch(
 ) noexcept nogil:
     cdef kv_rd items, reader = kv_rd(p, p + n, 0)
     cdef uint32_t left, items_left
-    cdef Group group
-    cdef Request request
+    cdef RequestGroup group
+    cdef EnvelopeRequest request
     cdef int status
     groups[0] = requests[0] = 0
     if env_read_head(&reader, &left) != ENV_ITEM:
@@ -315,7 +317,7 @@ cdef void res_results(const ResultGroup *group, kv_rd *reader, uint32_t *left) n
     left[0] = 0 if group.state == STATE_REFUSED else group.count
 
 
-cdef int res_next(kv_rd *reader, uint32_t *left, Result *result) noexcept nogil:
+cdef int res_next(kv_rd *reader, uint32_t *left, RequestResult *result) noexcept nogil:
     if left[0] == 0:
         return ENV_END if kv_rd_left(reader) == 0 else ENV_BAD
     cdef const ResultHeader *header = <const ResultHeader *>kv_get_bytes(reader, RES_REQUEST_BYTES)
@@ -344,7 +346,7 @@ def encode_group(
     bytes author not None=b"",
 ):
     """Encodes a group. `requests` is a sequence of (kind, body), all by the same author."""
-    cdef Group group = Group(
+    cdef RequestGroup group = RequestGroup(
         flags=flags,
         count=0,
         user=user,
@@ -358,12 +360,12 @@ def encode_group(
         stored_max=stored_max,
         body=kv_slice(NULL, 0),
     )
-    cdef Request request
+    cdef EnvelopeRequest request
     cdef kv_buf buf = empty_buf()
     try:
         env_open_group(&buf, &group)
         for kind, body in requests:
-            request = Request(
+            request = EnvelopeRequest(
                 kind=kind, flags=0, author=slice_of(author), body=slice_of(<bytes?>body)
             )
             env_add_request(&buf, 0, &request)
@@ -391,7 +393,7 @@ cdef void set_times(kv_buf *batch, uint64_t time_ms) noexcept nogil:
     """Sets the time of each group. The state machine refuses a batch with a malformed one."""
     cdef kv_rd reader = kv_rd(batch.p, batch.p + batch.n, 0)
     cdef uint32_t left
-    cdef Group group
+    cdef RequestGroup group
     env_read_head(&reader, &left)
     while env_next_group(&reader, &left, &group) == ENV_ITEM:
         (<GroupHeader *>(group.body.p - ENV_GROUP_BYTES)).time_ms = time_ms

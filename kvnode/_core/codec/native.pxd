@@ -47,7 +47,7 @@ cdef enum:
     CREDIT_BYTES = 67108864
     PING_BYTES = 1024
 
-cdef packed struct Header:
+cdef packed struct NativeHeader:
     uint32_t magic
     uint8_t opcode
     uint8_t flags
@@ -76,15 +76,15 @@ cdef packed struct ResponseHead:
 # constants: end
 
 
-cdef inline const Header *read_header(const uint8_t *p, size_t n) noexcept nogil:
+cdef inline const NativeHeader *read_header(const uint8_t *p, size_t n) noexcept nogil:
     """Returns the header, or NULL if this is not a native message."""
-    cdef const Header *header = <const Header *>p
+    cdef const NativeHeader *header = <const NativeHeader *>p
     return header if n >= HEADER_BYTES and header.magic == MAGIC else NULL
 
 
 cdef inline uint8_t *write_header(uint8_t *dst, int opcode, uint32_t count) noexcept nogil:
     """Writes a message header and returns its end."""
-    cdef Header *header = <Header *>dst
+    cdef NativeHeader *header = <NativeHeader *>dst
     memset(dst, 0, HEADER_BYTES)
     header.magic = MAGIC
     header.opcode = <uint8_t>opcode

@@ -7,10 +7,10 @@ from libc.stdint cimport int64_t, uint8_t
 
 from kvnode._core.bytes.buf cimport kv_arena
 from kvnode._core.codec.kv_messages cimport DeleteReq, PutReq, RangeReq, TxnReq
-from kvnode._core.codec.publication cimport Publication
+from kvnode._core.codec.publish_request cimport Publication
 
 # What a request could do, in any of its branches. A gateway schedules the request by it.
-ctypedef struct Shape:
+ctypedef struct RequestShape:
     size_t writes  # puts and deletes inside transactions and publications
     size_t scans  # compares, Ranges and deletes with a range_end; guards
     size_t serializable  # Ranges inside transactions that allow stale data
@@ -33,5 +33,5 @@ cdef int inspect_request(
     int64_t max_txn_ops,
     size_t max_txn_bytes,
     kv_arena *arena,
-    Shape *shape,
+    RequestShape *shape,
 ) noexcept nogil

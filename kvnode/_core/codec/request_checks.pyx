@@ -32,9 +32,9 @@ from kvnode._core.codec.kv_messages cimport (
     decode_txn,
 )
 from kvnode._core.codec.lease_messages cimport check_lease_request
-from kvnode._core.codec.publication cimport (
+from kvnode._core.codec.publish_request cimport (
     Guard,
-    Items,
+    EncodedList,
     decode_publication,
     next_delete,
     next_guard,
@@ -138,7 +138,7 @@ cdef int check_txn(const TxnReq *request, int64_t max_ops, kv_arena *arena) noex
     )
 
 
-cdef void add_ops(Shape *shape, const Op *ops, size_t n) noexcept nogil:
+cdef void add_ops(RequestShape *shape, const Op *ops, size_t n) noexcept nogil:
     cdef size_t i
     for i in range(n):
         if ops[i].kind == OP_PUT:
@@ -159,7 +159,7 @@ cdef void add_ops(Shape *shape, const Op *ops, size_t n) noexcept nogil:
             add_txn(shape, ops[i].body.txn_req)
 
 
-cdef void add_txn(Shape *shape, const TxnReq *request) noexcept nogil:
+cdef void add_txn(RequestShape *shape, const TxnReq *request) noexcept nogil:
     cdef size_t i
     for i in range(request.compare_n):
         if request.compare[i].range_end.n != 0:
@@ -169,7 +169,12 @@ cdef void add_txn(Shape *shape, const TxnReq *request) noexcept nogil:
 
 
 cdef int check_txn_batch(
-    const uint8_t *p, size_t n, int64_t max_ops, size_t max_bytes, kv_arena *arena, Shape *shape
+    const uint8_t *p,
+    size_t n,
+    int64_t max_ops,
+    size_t max_bytes,
+    kv_arena *arena,
+    RequestShape *shape,
 ) noexcept nogil:
     """Checks the limits that are flags. The applier cannot, because flags differ by member."""
     cdef Fields fields = fields_of(p, n)
@@ -207,7 +212,7 @@ cdef int check_put_batch(const uint8_t *p, size_t n) noexcept nogil:
     return code or decode_status(&fields)
 
 
-cdef int check_guards(Items guards) noexcept nogil:
+cdef int check_guards(EncodedList guards) noexcept nogil:
     """Ranges must be ascending, and must neither be empty nor overlap."""
     cdef kv_slice end = kv_slice(NULL, 0)
     cdef bint endless = False
@@ -227,7 +232,7 @@ cdef int check_guards(Items guards) noexcept nogil:
 
 
 cdef int check_publication(const Publication *publication, kv_arena *arena) noexcept nogil:
-    cdef Items puts = publication.puts, deletes = publication.deletes
+    cdef EncodedList puts = publication.puts, deletes = publication.deletes
     cdef PutReq put
     cdef kv_slice key
     cdef int code = CODE_OK
@@ -246,7 +251,7 @@ cdef int check_publication(const Publication *publication, kv_arena *arena) noex
 
 
 cdef int inspect_publication(
-    kv_slice body, size_t max_put_bytes, kv_arena *arena, Shape *shape
+    kv_slice body, size_t max_put_bytes, kv_arena *arena, RequestShape *shape
 ) noexcept nogil:
     cdef Publication publication
     cdef PutReq put
@@ -268,7 +273,7 @@ cdef int inspect_request(
     int64_t max_txn_ops,
     size_t max_txn_bytes,
     kv_arena *arena,
-    Shape *shape,
+    RequestShape *shape,
 ) noexcept nogil:
     cdef int code
     cdef PutReq put

@@ -2,7 +2,7 @@ from typing import Any
 
 KINDS: dict[str, int]
 
-class Shape:
+class ResultDecoder:
     def __init__(self, cls: type) -> None: ...
     def add(
         self,

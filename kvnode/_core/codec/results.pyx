@@ -1,6 +1,6 @@
 """Decodes responses into Python objects without the protobuf package.
 
-Caller: client/results.py, which creates one `Shape` per result class from its field types.
+Caller: client/results.py, which creates one `ResultDecoder` per result class from its field types.
 
 As in protobuf, fields may arrive in any order and the last value wins. Unknown fields and fields
 of the wrong wire type are skipped. A missing field gets its type's zero value. A missing message
@@ -60,12 +60,12 @@ KINDS = {
 
 cdef tuple ZEROS = (0, 0, False, b"", "")
 
-cdef struct Field:
+cdef struct ResultField:
     uint32_t tag
     int kind
     bint many
     bint optional
-    PyObject *descriptor  # of the attribute; `Shape.descriptors` owns it
+    PyObject *descriptor  # of the attribute; `ResultDecoder.descriptors` owns it
     descrsetfunc set  # its `__set__`: with `setattr`, decoding takes 1.5 times as long
 
 
@@ -78,11 +78,11 @@ cdef int share_stamp(kv, dict stamps) except -1:
     return 0
 
 
-cdef class Shape:
+cdef class ResultDecoder:
     """The decoder for one class. `add` its fields in the order of their numbers."""
 
     cdef object cls
-    cdef Field[FIELDS_MAX] fields
+    cdef ResultField[FIELDS_MAX] fields
     cdef int count
     cdef bint has_list
     cdef int stamp_at  # the index of the field `stamp`, or -1
@@ -110,7 +110,7 @@ cdef class Shape:
         cdef void *setter = PyType_GetSlot(Py_TYPE(descriptor), Py_tp_descr_set)
         assert setter != NULL and descriptor.__objclass__  # it is one of the `__slots__`
         is_number = kind in (INT, UNSIGNED, BOOL, CHOICE)
-        self.fields[self.count] = Field(
+        self.fields[self.count] = ResultField(
             number << 3 | (WIRE_VARINT if is_number else WIRE_DELIMITED),
             kind,
             many,
@@ -187,17 +187,19 @@ cdef class Shape:
         if kind == TEXT:
             return PyUnicode_DecodeUTF8(<const char *> data.p, data.n, "replace")
         if kind == MESSAGE:
-            return (<Shape> self.details[at]).read(data, depth + 1, stamps)
+            return (<ResultDecoder> self.details[at]).read(data, depth + 1, stamps)
         decoders = <tuple> self.details[at]
         cdef Fields fields = fields_of(data.p, data.n)
         if not next_field(&fields) or not 1 <= delimited_number(&fields) <= <uint32_t> len(
             decoders
         ):
             raise DecodeError(f"{self.descriptors[at].__name__}: unknown content")
-        return (<Shape> decoders[delimited_number(&fields) - 1]).read(fields.data, depth + 1, None)
+        return (<ResultDecoder> decoders[delimited_number(&fields) - 1]).read(
+            fields.data, depth + 1, None
+        )
 
     cdef object zero(self, int at, int depth):
-        cdef Field *field = &self.fields[at]
+        cdef ResultField *field = &self.fields[at]
         if field.many:
             return []
         if field.optional:
@@ -205,5 +207,5 @@ cdef class Shape:
         if field.kind == CHOICE:
             return self.details[at][0]
         if field.kind == MESSAGE:
-            return (<Shape> self.details[at]).read(kv_slice(NULL, 0), depth + 1, None)
+            return (<ResultDecoder> self.details[at]).read(kv_slice(NULL, 0), depth + 1, None)
         return ZEROS[field.kind]

@@ -117,34 +117,34 @@ cdef enum:
     LEFT = 0
     RIGHT = 1
 
-cdef struct Span:
+cdef struct DeletedRange:
     kv_slice begin
     kv_slice end
     kv_slice max_end  # largest end in the subtree
-    Span *child[2]
+    DeletedRange *child[2]
     uint64_t priority
 
-cdef struct Writes:
+cdef struct BranchWrites:
     KeySet puts
     KeySet deletes  # single keys
-    Span *ranges  # root of the deleted ranges
+    DeletedRange *ranges  # root of the deleted ranges
     uint64_t range_count
 
 
-cdef inline void span_update(Span *span) noexcept nogil:
-    cdef Span *child
+cdef inline void span_update(DeletedRange *span) noexcept nogil:
+    cdef DeletedRange *child
     span.max_end = span.end
     for child in span.child:
         if child != NULL and kv_slice_cmp(child.max_end, span.max_end) > 0:
             span.max_end = child.max_end
 
 
-cdef Span *span_insert(Span *root, Span *span) noexcept nogil:
+cdef DeletedRange *span_insert(DeletedRange *root, DeletedRange *span) noexcept nogil:
     """Returns the treap's new root. Random priorities keep the recursion depth logarithmic."""
     if root == NULL:
         return span
     cdef int side = RIGHT if kv_slice_cmp(span.begin, root.begin) >= 0 else LEFT
-    cdef Span *child = span_insert(root.child[side], span)
+    cdef DeletedRange *child = span_insert(root.child[side], span)
     root.child[side] = child
     if child.priority > root.priority:
         root.child[side] = child.child[1 - side]
@@ -155,12 +155,14 @@ cdef Span *span_insert(Span *root, Span *span) noexcept nogil:
     return root
 
 
-cdef void add_delete(Writes *writes, kv_slice key, kv_slice end) noexcept nogil:
+cdef void add_delete(BranchWrites *writes, kv_slice key, kv_slice end) noexcept nogil:
     if end.n == 0:
         keyset_add(&writes.deletes, key)
     if kv_slice_cmp(key, end) >= 0:
         return  # a single key, or an empty range
-    cdef Span *span = <Span *>kv_arena_alloc(writes.deletes.arena, sizeof(Span))
+    cdef DeletedRange *span = <DeletedRange *>kv_arena_alloc(
+        writes.deletes.arena, sizeof(DeletedRange)
+    )
     if span != NULL:
         writes.range_count += 1
         span.begin = key
@@ -170,24 +172,24 @@ cdef void add_delete(Writes *writes, kv_slice key, kv_slice end) noexcept nogil:
         writes.ranges = span_insert(writes.ranges, span)
 
 
-cdef void copy_ranges(Writes *writes, const Span *span) noexcept nogil:
+cdef void copy_ranges(BranchWrites *writes, const DeletedRange *span) noexcept nogil:
     if span != NULL:
         copy_ranges(writes, span.child[LEFT])
         add_delete(writes, span.begin, span.end)
         copy_ranges(writes, span.child[RIGHT])
 
 
-cdef void copy_deletes(Writes *writes, const Writes *source) noexcept nogil:
+cdef void copy_deletes(BranchWrites *writes, const BranchWrites *source) noexcept nogil:
     cdef size_t i
     for i in range(source.deletes.count):
         keyset_add(&writes.deletes, source.deletes.keys[i])
     copy_ranges(writes, source.ranges)
 
 
-cdef bint is_deleted(const Writes *writes, kv_slice key) noexcept nogil:
+cdef bint is_deleted(const BranchWrites *writes, kv_slice key) noexcept nogil:
     """The ranges that start at or before `key` lie on or left of its search path. One of them
     contains the key if the largest of their ends is greater than it."""
-    cdef const Span *span = writes.ranges
+    cdef const DeletedRange *span = writes.ranges
     while span != NULL:
         if kv_slice_cmp(span.begin, key) > 0:
             span = span.child[LEFT]
@@ -202,12 +204,12 @@ cdef bint is_deleted(const Writes *writes, kv_slice key) noexcept nogil:
 
 # --- the rule: each function returns False if it finds a conflict --------------------------------
 
-cdef bint add_put(Writes *writes, kv_slice key) noexcept nogil:
+cdef bint add_put(BranchWrites *writes, kv_slice key) noexcept nogil:
     return not is_deleted(writes, key) and keyset_add(&writes.puts, key) == CODE_OK
 
 
-cdef bint add_nested(Writes *writes, const TxnReq *txn, kv_arena *arena) noexcept nogil:
-    cdef Writes success, failure
+cdef bint add_nested(BranchWrites *writes, const TxnReq *txn, kv_arena *arena) noexcept nogil:
+    cdef BranchWrites success, failure
     cdef kv_slice key
     if not (
         collect_writes(&success, txn.success, txn.success_n, arena)
@@ -226,9 +228,11 @@ cdef bint add_nested(Writes *writes, const TxnReq *txn, kv_arena *arena) noexcep
     return True
 
 
-cdef bint collect_writes(Writes *writes, const Op *ops, size_t n, kv_arena *arena) noexcept nogil:
+cdef bint collect_writes(
+    BranchWrites *writes, const Op *ops, size_t n, kv_arena *arena
+) noexcept nogil:
     cdef size_t i, put_count = 0
-    memset(writes, 0, sizeof(Writes))
+    memset(writes, 0, sizeof(BranchWrites))
     writes.deletes = new_keyset(arena, 0)
     for i in range(n):
         if ops[i].kind == OP_PUT:
@@ -246,7 +250,7 @@ cdef bint collect_writes(Writes *writes, const Op *ops, size_t n, kv_arena *aren
 
 
 cdef int check_intervals(const Op *ops, size_t n, kv_arena *arena) noexcept nogil:
-    cdef Writes writes
+    cdef BranchWrites writes
     # A single put or delete cannot conflict, so the most common transaction needs no sets.
     if n == 0 or (n == 1 and ops[0].kind != OP_TXN):
         return CODE_OK

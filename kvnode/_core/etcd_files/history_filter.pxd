@@ -3,7 +3,7 @@
 from libc.stdint cimport int64_t
 
 from kvnode._core.bytes.buf cimport kv_buf, kv_slice
-from kvnode._core.codec.changes cimport Change
+from kvnode._core.codec.changes cimport EncodedEvent
 from kvnode._core.codec.kv_messages cimport KeyValue
 
 
@@ -14,6 +14,6 @@ cdef class HistoryFilter:
     cdef bint newest_deletes  # that revision has deleted a key
     cdef kv_buf events, kv
 
-    cdef int append(self, const Change *change, kv_slice stamp) except -1
+    cdef int append(self, const EncodedEvent *change, kv_slice stamp) except -1
     cdef int scan(self, const KeyValue *kv, int64_t revision, bint deleted) except -1 nogil
     cdef bint keeps(self, kv_slice key, int64_t revision) except -1 nogil

@@ -29,7 +29,7 @@ from kvnode._core.bytes.protobuf_fields cimport (
     put_message_field,
 )
 from kvnode._core.bytes.slices cimport bytes_of, slice_of
-from kvnode._core.codec.changes cimport Change, next_change
+from kvnode._core.codec.changes cimport EncodedEvent, next_change
 from kvnode._core.codec.field_numbers cimport (
     LONG_TAG_KEY_VALUE_STAMP,
     TAG_EVENT_KV,
@@ -46,7 +46,7 @@ cdef enum:
     REVISION_BYTES = 17  # a tombstone's name has one more
 
 
-cdef KeyValue kv_of(const Change *change) except *:
+cdef KeyValue kv_of(const EncodedEvent *change) except *:
     cdef KeyValue kv
     if decode_kv(change.kv.p, change.kv.n, &kv) != 0:
         raise CorruptionError("a change in the archive is malformed")
@@ -82,7 +82,7 @@ cdef class HistoryFilter:
     def scan_changes(self, bytes data not None, int64_t first, int64_t last):
         """Scans those revisions of a change file. Errors: DecodeError, CorruptionError."""
         cdef Fields message = fields_of(slice_of(data).p, len(data))
-        cdef Change change
+        cdef EncodedEvent change
         cdef KeyValue kv
         while next_change(&message, &change):
             if first <= change.revision <= last:
@@ -92,7 +92,7 @@ cdef class HistoryFilter:
     def filter_changes(self, bytes data not None, int64_t first, int64_t last):
         """Returns the events that are kept of a scanned change file. Errors: as in its scan."""
         cdef Fields message = fields_of(slice_of(data).p, len(data))
-        cdef Change change
+        cdef EncodedEvent change
         cdef int64_t revision = 0
         cdef kv_slice stamp = kv_slice(NULL, 0)  # of `revision`, until a kept event has it
         kv_buf_clear(&self.events)
@@ -105,7 +105,7 @@ cdef class HistoryFilter:
                 stamp.n = 0
         return bytes_of(kv_slice(self.events.p, self.events.n))
 
-    cdef int append(self, const Change *change, kv_slice stamp) except -1:
+    cdef int append(self, const EncodedEvent *change, kv_slice stamp) except -1:
         """Adds an event to `events`, and gives it `stamp` unless it has one."""
         kv_buf_clear(&self.kv)
         kv_put_bytes(&self.kv, change.kv.p, change.kv.n)

@@ -32,7 +32,7 @@ from kvnode._core.bytes.buf cimport (
 )
 from kvnode._core.bytes.protobuf_fields cimport Fields, fields_of, next_field, read_int
 from kvnode._core.bytes.slices cimport slice_of
-from kvnode._core.codec.changes cimport Change, next_change
+from kvnode._core.codec.changes cimport EncodedEvent, next_change
 from kvnode._core.codec.kv_messages cimport KeyValue, decode_kv
 from kvnode._core.codec.stamp_messages cimport StampMessage, decode_stamp, stamp_of_kv
 from kvnode._core.etcd_files.bolt_reader cimport BoltReader, Walk
@@ -200,7 +200,7 @@ cdef class ChangeWalk:
         return True
 
     cdef bint next(self, kv_slice *name, kv_slice *value) except -1 nogil:
-        cdef Change change
+        cdef EncodedEvent change
         while True:
             if not next_change(&self.message, &change):
                 if not self.next_file():

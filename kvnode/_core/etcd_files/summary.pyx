@@ -1,6 +1,6 @@
 """Computes the hash, revision and key count that `etcdutl snapshot status` reports.
 
-Callers: etcd_snapshot/source, backup/job. The hash is a CRC-32C over each bucket's name,
+Callers: etcd_snapshot/database_file, backup/job. The hash is a CRC-32C over each bucket's name,
 followed by its keys and values. All live keys are held in memory.
 """
 

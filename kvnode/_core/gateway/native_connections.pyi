@@ -4,7 +4,7 @@ from typing import Any, Final
 from kvnode._core.admission.admission import Login
 from kvnode._core.gateway.native_sockets import NativeSockets
 from kvnode._core.gateway.responses import ResponseWriter
-from kvnode.base.connections.source_address import Peer
+from kvnode.base.connections.source_address import SocketAddress
 
 class NativeConnections(ResponseWriter):
     sends: Final[int]
@@ -23,7 +23,7 @@ class NativeConnections(ResponseWriter):
         login: Login | None,
         credit: int,
         body: bytes,
-        peer: Peer = None,
+        peer: SocketAddress = None,
     ) -> None: ...
     def reject(self, number: int, generation: int, code: int, text: bytes) -> None: ...
     def is_open(self, number: int, generation: int) -> bool: ...

@@ -33,7 +33,7 @@ from kvnode._core.codec.native cimport (
     OP_UNKNOWN,
     OP_PIECE,
     OP_RECEIVING,
-    Header,
+    NativeHeader,
     Item,
     read_header,
 )
@@ -80,7 +80,7 @@ cdef class Backlog:
     would put a client that uses its whole credit over the limit.
     """
 
-    cdef Header header  # its `count` is the number of items left
+    cdef NativeHeader header  # its `count` is the number of items left
     cdef bytes items
     cdef size_t at
     cdef object later
@@ -284,7 +284,7 @@ cdef class NativeRequests:
 
     cdef int on_message(self, Conn *conn, const uint8_t *p, size_t n) except -1:
         cdef NativeConnections connections = self.conns
-        cdef const Header *header = read_header(p, n)
+        cdef const NativeHeader *header = read_header(p, n)
         if self.backlogs and key_of(conn) in self.backlogs:
             return self.postpone(conn, p[:n])
         if header == NULL:
@@ -360,7 +360,7 @@ cdef class NativeRequests:
         cdef kv_buf whole = conn.long_in  # it must outlive a connection that is dropped
         kv_buf_init(&conn.long_in)
         connections.holder_of[conn.number].add(-<int64_t> size)
-        cdef const Header *header = read_header(whole.p, size)
+        cdef const NativeHeader *header = read_header(whole.p, size)
         try:
             if header == NULL or header.opcode != OP_REQUESTS:
                 return connections.fail(
@@ -371,11 +371,11 @@ cdef class NativeRequests:
             kv_buf_free(&whole)
 
     cdef int on_requests(
-        self, Conn *conn, const Header *header, const uint8_t *p, size_t n
+        self, Conn *conn, const NativeHeader *header, const uint8_t *p, size_t n
     ) except -1:
         cdef NativeConnections connections = self.conns
         cdef size_t at = 0
-        cdef Header rest = header[0]
+        cdef NativeHeader rest = header[0]
         if header.session != 0 and header.session != conn.session:
             return connections.fail(
                 conn, CODE_OUTCOME_UNKNOWN, b"not the session of this connection's HELLO"
@@ -392,7 +392,7 @@ cdef class NativeRequests:
         return 0
 
     cdef bint take_items(
-        self, Conn *conn, Header *header, const uint8_t *p, size_t n, size_t *position
+        self, Conn *conn, NativeHeader *header, const uint8_t *p, size_t n, size_t *position
     ) except -1:
         """Takes items from *position on. Returns True if header.count more must wait for a turn."""
         cdef NativeConnections connections = self.conns

@@ -9,7 +9,7 @@ from libcpp.vector cimport vector
 from kvnode._core.bytes.buf cimport kv_arena, kv_buf
 from kvnode._core.admission.memory_accounts cimport MemoryAccounts, Account, Origin, Waiting
 from kvnode._core.admission.admission cimport Admission
-from kvnode._core.codec.envelope cimport Request
+from kvnode._core.codec.envelope cimport EnvelopeRequest
 from kvnode._core.gateway.compaction_waiters cimport CompactionWaiters
 from kvnode._core.gateway.read_queue cimport ReadQueue
 from kvnode._core.gateway.responses cimport RequestHandle, ResponseWriter, ResponseWriters
@@ -98,7 +98,7 @@ cdef class Proposer:
     cdef int settle(
         self, RequestHandle *ref, int code, int state, const uint8_t *p, size_t n
     ) except -1
-    cdef int add_own(self, const RequestHandle *ref, const Request *request) except -1
+    cdef int add_own(self, const RequestHandle *ref, const EnvelopeRequest *request) except -1
     cdef int complete_grant(self, const uint8_t **p, size_t *n) except -1
     cdef int64_t new_lease(self) noexcept nogil
     cdef Slot *new_slot(self) except NULL

@@ -52,10 +52,10 @@ from kvnode._core.codec.envelope cimport (
     ENV_ITEM,
     FLAG_CLIENT_SESSION,
     STATE_REFUSED,
-    Group,
+    RequestGroup,
     GroupHeader,
-    Request,
-    Result,
+    EnvelopeRequest,
+    RequestResult,
     ResultGroup,
     env_add_request,
     env_begin_batch,
@@ -71,8 +71,8 @@ from kvnode._core.codec.envelope cimport (
     res_results,
 )
 from kvnode._core.codec.field_numbers cimport TAG_TXN_RESPONSE_SUCCEEDED
-from kvnode._core.codec.publication cimport Publication, decode_publication
-from kvnode._core.codec.request_checks cimport Shape, check_range, inspect_request
+from kvnode._core.codec.publish_request cimport Publication, decode_publication
+from kvnode._core.codec.request_checks cimport RequestShape, check_range, inspect_request
 from kvnode._core.codec.kv_messages cimport (
     CompactReq,
     PutReq,
@@ -198,11 +198,11 @@ cdef size_t summary_bytes(const uint8_t *p, size_t n) noexcept nogil:
     return size
 
 
-cdef void count_failed(Slot *slot, const Group *group) noexcept nogil:
+cdef void count_failed(Slot *slot, const RequestGroup *group) noexcept nogil:
     """Counts the requests of a group as failed, unless that has been done already."""
     cdef uint64_t took = meter_now_ns() - slot.since_ns
     cdef uint32_t left
-    cdef Request request
+    cdef EnvelopeRequest request
     cdef kv_rd reader
     if slot.since_ns == 0:
         return
@@ -280,7 +280,7 @@ cdef class Proposer:
         cdef RangeReq request
         cdef int code
         cdef size_t bytes_max = self.max_batch if is_batch(kind) else self.max_request
-        cdef Shape shape = Shape(0, 0, 0, 0)
+        cdef RequestShape shape = RequestShape(0, 0, 0, 0)
         cdef bint own = ref.writer == self.own.number
         if kind == KIND_RANGE:
             code = decode_range(p, n, &request) or check_range(&request)
@@ -358,7 +358,7 @@ cdef class Proposer:
             decode_compact(p, n, &compact)
             if compact.physical:
                 self.freed.wrap(&ref, compact.revision)
-        cdef Request request = Request(
+        cdef EnvelopeRequest request = EnvelopeRequest(
             kind, 0, kv_slice(client.author.data(), client.author.size()), kv_slice(p, n)
         )
         if origin != NULL and origin.sequence != 0:
@@ -500,7 +500,7 @@ cdef class Proposer:
     ) except 0:
         """Assigns a slot to these requests, writes their group's header and returns its offset."""
         cdef Slot *slot = self.new_slot()
-        cdef Group group
+        cdef RequestGroup group
         if self.batch_groups == 0:
             self.since_ns = meter_now_ns()
             kv_buf_trim(&self.batch, 1 << 20)
@@ -517,7 +517,7 @@ cdef class Proposer:
                 self.batch.err = True  # the group is counted, but has no header
                 raise MemoryError
             memcpy(slot.many, refs, count * sizeof(RequestHandle))
-        memset(&group, 0, sizeof(Group))
+        memset(&group, 0, sizeof(RequestGroup))
         group.flags = flags
         group.session = origin.session
         group.sequence = origin.sequence
@@ -535,7 +535,7 @@ cdef class Proposer:
             raise MemoryError
         return at
 
-    cdef int add_own(self, const RequestHandle *ref, const Request *request) except -1:
+    cdef int add_own(self, const RequestHandle *ref, const EnvelopeRequest *request) except -1:
         """Queues a valid request for the gateway's own session."""
         if self.own_refs.size() and self.own_refs.back().user != ref.user:
             self.close_own()
@@ -637,7 +637,7 @@ cdef class Proposer:
             return
         cdef const uint8_t *p = &body[0] if body.shape[0] else NULL
         cdef size_t n = body.shape[0]
-        cdef Request request = Request(kind, 0, slice_of(author), kv_slice(p, n))
+        cdef EnvelopeRequest request = EnvelopeRequest(kind, 0, slice_of(author), kv_slice(p, n))
         self.accounts.start_write(&ref, reads=False)
         self.add_own(&ref, &request)
 
@@ -668,7 +668,7 @@ cdef class Proposer:
         """
         cdef kv_rd reader, results
         cdef ResultGroup group
-        cdef Result result
+        cdef RequestResult result
         cdef uint32_t left, i
         cdef int verdict, code
         cdef Slot *slot
@@ -736,8 +736,8 @@ cdef class Proposer:
         cdef bytes batch = self.batches.get(slot.proposal, b"")
         cdef kv_rd reader, requests
         cdef uint32_t _, groups, left
-        cdef Group group
-        cdef Request request
+        cdef RequestGroup group
+        cdef EnvelopeRequest request
         kv_rd_init(&reader, <const uint8_t *> batch, len(batch))
         if env_read_head(&reader, &groups) != ENV_ITEM:
             return 0
@@ -795,7 +795,7 @@ cdef class Proposer:
     cdef int fail(self, const unsigned char[::1] batch, int code, ResponseWriter writer) except -1:
         cdef kv_rd reader
         cdef uint32_t left, i
-        cdef Group group
+        cdef RequestGroup group
         cdef Slot *slot
         cdef RequestHandle *refs
         cdef uint64_t now = meter_now_ns()

@@ -5,7 +5,7 @@ from typing import Final
 from kvnode._core.admission.admission import Admission
 from kvnode._core.admission.memory_accounts import MemoryAccounts
 from kvnode._core.http2.python_calls import PythonStreams
-from kvnode.base.connections.source_address import Peer
+from kvnode.base.connections.source_address import SocketAddress
 
 class Http2(PythonStreams):
     buffer: Final[bytearray]
@@ -34,14 +34,14 @@ class Http2(PythonStreams):
     def tick(self) -> None: ...
 
 class Connection(asyncio.BufferedProtocol):
-    peer: Final[Peer]
+    peer: Final[SocketAddress]
     def __init__(
         self,
         http2: Http2,
         transport: asyncio.Transport,
         web: bool = False,
         name: bytes = b"",
-        peer: Peer = None,
+        peer: SocketAddress = None,
         author: bytes = b"",
     ) -> None: ...
     def received(self, data: bytes) -> None: ...

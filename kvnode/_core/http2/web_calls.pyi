@@ -3,13 +3,13 @@ from typing import Final
 
 from kvnode._core.http2.calls import Methods
 from kvnode._core.http2.connection import Http2
-from kvnode.base.connections.source_address import Peer
+from kvnode.base.connections.source_address import SocketAddress
 
 class WebCall:
     method: Final[str]
     target: Final[bytes]
     name: Final[bytes]
-    peer: Final[Peer]
+    peer: Final[SocketAddress]
     author: Final[bytes]
     headers: Final[list[tuple[bytes, bytes]]]
     whole: Final[bool]

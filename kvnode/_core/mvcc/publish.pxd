@@ -1,6 +1,6 @@
 """Declarations of publish.pyx. Failures raise (see records.pxd)."""
 
-from kvnode._core.codec.publication cimport Publication
+from kvnode._core.codec.publish_request cimport Publication
 from kvnode._core.mvcc.budget cimport Budget
 from kvnode._core.mvcc.writer cimport Writer
 

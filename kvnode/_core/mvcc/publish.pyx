@@ -17,9 +17,9 @@ from libc.string cimport memchr, memcmp
 
 from kvnode._core.bytes.buf cimport kv_slice
 from kvnode._core.codec.kv_messages cimport DeleteReq, PutReq
-from kvnode._core.codec.publication cimport (
+from kvnode._core.codec.publish_request cimport (
     Guard,
-    Items,
+    EncodedList,
     KeyPattern,
     next_delete,
     next_guard,
@@ -146,7 +146,7 @@ cdef int check_guards(
 ) except -1 nogil:
     cdef int64_t ticks = work_limit(budget) * TICKS_PER_UNIT if budget.work_max else INT64_MAX
     cdef int64_t ticks_left = ticks
-    cdef Items guards = publication.guards
+    cdef EncodedList guards = publication.guards
     cdef Guard guard
     cdef int code = charge_fully(budget, guards.count * COST_LOOKUP)
     while code == CODE_OK and next_guard(&guards, &guard):
@@ -180,7 +180,7 @@ cdef int check_change(
 cdef int check_changes(
     Writer *writer, Budget *budget, const Publication *publication
 ) except -1 nogil:
-    cdef Items puts = publication.puts, deletes = publication.deletes
+    cdef EncodedList puts = publication.puts, deletes = publication.deletes
     cdef uint64_t size = 0, stored = publication.message.n if puts.count else 0
     cdef PutReq put
     cdef kv_slice key
@@ -200,7 +200,7 @@ cdef bint keeps_message(
     Writer *writer, Budget *budget, const Publication *publication
 ) except -1 nogil:
     """Charges the message of deletes if it fits. With puts, check_changes has charged it."""
-    cdef Items deletes = publication.deletes
+    cdef EncodedList deletes = publication.deletes
     cdef kv_slice key
     cdef Meta meta
     if publication.puts.count:
@@ -212,7 +212,7 @@ cdef bint keeps_message(
 
 
 cdef int publish(Writer *writer, Budget *budget, const Publication *publication) except -1 nogil:
-    cdef Items puts = publication.puts, deletes = publication.deletes
+    cdef EncodedList puts = publication.puts, deletes = publication.deletes
     cdef DeleteReq delete = DeleteReq(kv_slice(NULL, 0), kv_slice(NULL, 0), False)
     cdef PutReq put
     if publication.revision > writer.revision:

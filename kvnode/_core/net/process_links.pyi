@@ -13,7 +13,7 @@ class Peer:
     @property
     def key(self) -> object: ...
 
-class Message(NamedTuple):
+class LinkMessage(NamedTuple):
     peer: Peer
     kind: int
     payload: bytes
@@ -21,7 +21,7 @@ class Message(NamedTuple):
 class ProcessLinks(Poller):
     io: SocketIO
     peers: dict[object, Peer]
-    inbox: list[Message]
+    inbox: list[LinkMessage]
     def __init__(self, io: SocketIO, routed: bool) -> None: ...
-    def receive(self) -> list[Message]: ...
+    def receive(self) -> list[LinkMessage]: ...
     def send(self, peer: Peer, kind: int, *parts: bytes | memoryview) -> None: ...

@@ -24,12 +24,12 @@ cdef extern from *:
     int64_t kv_shared_add(int64_t *p, int64_t n) noexcept nogil
 
 GONE = 0
-Message = namedtuple("LinkMessage", ["peer", "kind", "payload"])
+LinkMessage = namedtuple("LinkMessage", ["peer", "kind", "payload"])
 
 cdef object new_tuple = tuple.__new__  # a named tuple's own constructor is interpreted
 
 # It precedes the bytes of each frame that libzmq holds.
-cdef struct Queued:
+cdef struct QueuedFrame:
     int64_t *held
     int64_t size
 
@@ -41,7 +41,7 @@ cdef void release(int64_t *held, int64_t size) noexcept nogil:
 
 cdef void free_frame(void *data, void *hint) noexcept nogil:
     """libzmq calls this in any thread, once it has written or discarded the frame."""
-    cdef Queued *queued = <Queued *> hint
+    cdef QueuedFrame *queued = <QueuedFrame *> hint
     release(queued.held, queued.size)
     free(queued)
 
@@ -133,7 +133,7 @@ cdef class ProcessLinks(Poller):
         elif (peer := self.peers.get(route)) is None:
             self.on_stranger(route, frame[:size])
         else:
-            self.inbox.append(new_tuple(Message, (peer, <uint8_t> frame[0], frame[1:size])))
+            self.inbox.append(new_tuple(LinkMessage, (peer, <uint8_t> frame[0], frame[1:size])))
             if not peer.has_spoken:
                 peer.on_first_frame()
                 self.on_first_frame(io.z.get(message, ZMQ_SRCFD_))
@@ -162,7 +162,7 @@ cdef class ProcessLinks(Poller):
         cdef zmq_msg message
         for piece in pieces:
             size += len(piece)
-        cdef Queued *queued = <Queued *> malloc(sizeof(Queued) + size)
+        cdef QueuedFrame *queued = <QueuedFrame *> malloc(sizeof(QueuedFrame) + size)
         if queued == NULL:
             raise MemoryError
         cdef uint8_t *frame = <uint8_t *> (queued + 1)
@@ -173,6 +173,6 @@ cdef class ProcessLinks(Poller):
         if self.io.z.init_data(&message, frame, size, free_frame, queued) < 0:
             free(queued)
             raise MemoryError
-        queued[0] = Queued(peer.held, size)
+        queued[0] = QueuedFrame(peer.held, size)
         kv_shared_add(peer.held, size)
         return self.io.send_message(&message, 0)

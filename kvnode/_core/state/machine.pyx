@@ -73,9 +73,9 @@ from kvnode._core.codec.envelope cimport (
     FLAG_CLIENT_SESSION,
     STATE_EXECUTED,
     STATE_REPEATED,
-    Group,
+    RequestGroup,
     GroupHeader,
-    Request,
+    EnvelopeRequest,
     env_check_batch,
     env_code,
     env_next_group,
@@ -221,7 +221,11 @@ cdef void reset_outboxes(MachineState *machine) noexcept nogil:
 # --- one group ------------------------------------------------------------------------------------
 
 cdef int repeat(
-    MachineState *machine, const Group *group, Session *session, kv_slice outcome, kv_buf *out
+    MachineState *machine,
+    const RequestGroup *group,
+    Session *session,
+    kv_slice outcome,
+    kv_buf *out,
 ) except -1 nogil:
     """Answers a group that was executed before from its outcome. Returns CODE_*."""
     cdef Executor *executor = &machine.executor
@@ -255,8 +259,8 @@ cdef inline uint64_t granted_ttl(const kv_buf *leases) noexcept nogil:
 
 cdef int execute_audited(
     MachineState *machine,
-    const Group *group,
-    const Request *request,
+    const RequestGroup *group,
+    const EnvelopeRequest *request,
     uint32_t user,
     bint internal,
     kv_buf *out,
@@ -282,14 +286,14 @@ cdef int execute_audited(
     return code
 
 
-cdef int execute(MachineState *machine, const Group *group, kv_buf *out) except -1 nogil:
+cdef int execute(MachineState *machine, const RequestGroup *group, kv_buf *out) except -1 nogil:
     """Executes the group's requests in order and leaves its outcome in machine.outcome."""
     cdef Executor *executor = &machine.executor
     cdef bint internal = group.session == 0 or group.user == USER_NODE
     cdef size_t at = 0, open_at = 0, outcome_at
     cdef uint32_t left, user = 0 if group.user == USER_NODE else group.user
     cdef kv_slice outcome
-    cdef Request request
+    cdef EnvelopeRequest request
     cdef kv_rd reader
     cdef int code
     kv_buf_clear(&machine.outcome)
@@ -318,7 +322,9 @@ cdef int execute(MachineState *machine, const Group *group, kv_buf *out) except 
             res_close(out, at, open_at, <uint8_t>code)
 
 
-cdef int execute_once(MachineState *machine, const Group *group, kv_buf *out) except -1 nogil:
+cdef int execute_once(
+    MachineState *machine, const RequestGroup *group, kv_buf *out
+) except -1 nogil:
     """Executes a group unless its session has done so before. Returns CODE_* for the group."""
     cdef Executor *executor = &machine.executor
     cdef Writer *writer = &executor.writer
@@ -356,7 +362,7 @@ cdef int execute_once(MachineState *machine, const Group *group, kv_buf *out) ex
     return CODE_OK
 
 
-cdef int apply_group(MachineState *machine, const Group *group) except -1 nogil:
+cdef int apply_group(MachineState *machine, const RequestGroup *group) except -1 nogil:
     cdef kv_buf *out = NULL
     cdef int code = CODE_OK
     if machine.responding and group.member == machine.executor.head.member_id:
@@ -400,7 +406,7 @@ cdef int raise_newer(const MachineState *machine, uint8_t format) except -1 with
 cdef int apply_batch(MachineState *machine, const uint8_t *p, size_t n) except -1 nogil:
     cdef uint64_t requests
     cdef uint32_t left, groups
-    cdef Group group
+    cdef RequestGroup group
     cdef kv_rd reader
     kv_rd_init(&reader, p, n)
     if env_read_head(&reader, &left) == ENV_ITEM and p[0] > machine.format:

@@ -4,7 +4,7 @@ from libc.stdint cimport int32_t, uint32_t, uint64_t
 
 from kvnode._core.auth.grants cimport Grants
 from kvnode._core.bytes.buf cimport kv_arena, kv_buf
-from kvnode._core.codec.envelope cimport Request
+from kvnode._core.codec.envelope cimport EnvelopeRequest
 from kvnode._core.codec.kv_messages cimport RespHeader
 from kvnode._core.mvcc.budget cimport Budget
 from kvnode._core.mvcc.txn_executor cimport TxnRun
@@ -62,7 +62,7 @@ cdef void alarms_changed(Executor *executor) noexcept nogil
 # the response to `out`, unless that is NULL. An `internal` request needs no permission.
 cdef int exec_request(
     Executor *executor,
-    const Request *request,
+    const EnvelopeRequest *request,
     uint32_t user,
     bint internal,
     kv_buf *out,

@@ -71,7 +71,7 @@ from kvnode._core.codec.field_numbers cimport (
     FIELD_RECORD_BACKUP_AGE_SECONDS,
 )
 from kvnode._core.codec.request_checks cimport (
-    Shape,
+    RequestShape,
     check_delete_range,
     check_publication,
     check_put,
@@ -107,7 +107,7 @@ from kvnode._core.codec.lease_messages cimport (
     decode_lease,
     decode_lease_grant,
 )
-from kvnode._core.codec.publication cimport Publication, decode_publication
+from kvnode._core.codec.publish_request cimport Publication, decode_publication
 from kvnode._core.lease.leases cimport lease_checkpoint, lease_grant, lease_revoke
 from kvnode._core.mvcc.budget cimport admit_put, charge_space, exhausted, reset_work
 from kvnode._core.mvcc.publish cimport publish
@@ -333,7 +333,7 @@ cdef int do_batch(Executor *executor, int kind, kv_slice body) except -1 nogil:
     cdef uint64_t count = 0, refused = 0
     cdef kv_slice item
     cdef BatchIter it
-    cdef Shape shape = Shape(0, 0, 0, 0)
+    cdef RequestShape shape = RequestShape(0, 0, 0, 0)
     cdef int code = inspect_request(
         kind, body.p, body.n, TXN_OPS_UNBOUNDED, body.n, &executor.arena, &shape
     )
@@ -630,7 +630,7 @@ cdef inline void reset_request(Executor *executor) noexcept nogil:
 
 cdef int exec_request(
     Executor *executor,
-    const Request *request,
+    const EnvelopeRequest *request,
     uint32_t user,
     bint internal,
     kv_buf *out,

@@ -19,7 +19,7 @@ from kvnode.api.errors import Refused
 from kvnode.api.node import Done, Facts
 from kvnode.api.pacing import wake_soon
 from kvnode.base.codes import Grpc
-from kvnode.base.connections.source_address import Peer
+from kvnode.base.connections.source_address import SocketAddress
 from kvnode.config.node_config import Config
 
 DEADLINE = "context deadline exceeded"
@@ -74,7 +74,7 @@ class AsyncCall:
         metadata: dict[str, str] | None = None,
         user: int = 0,
         queue_bytes: float = math.inf,
-        peer: Peer = None,
+        peer: SocketAddress = None,
         author: bytes = b"",
     ) -> None:
         self.request_turn = caller.request_turn
@@ -159,7 +159,7 @@ async def invoke(
     metadata: dict[str, str] | None = None,
     timeout: float | None = None,
     user: int = 0,
-    peer: Peer = None,
+    peer: SocketAddress = None,
     author: bytes = b"",
     is_gone: Callable[[], bool] | None = None,
 ) -> bytes:

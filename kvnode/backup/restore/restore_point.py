@@ -27,7 +27,7 @@ from kvnode.backup.restore.periods import (
 )
 from kvnode.base.errors import CorruptionError
 from kvnode.base.files.folders import scratch
-from kvnode.etcd_snapshot.source import Source
+from kvnode.etcd_snapshot.database_file import EtcdDatabaseFile
 
 _OLDER_USERS = "The keys are exact, but users and roles may be older"
 
@@ -49,7 +49,7 @@ class RestorePoint:
         archive: Archive,
         destination: str,
         progress: Callable[[str, int, int], None] = lambda stage, done, total: None,
-    ) -> Source:
+    ) -> EtcdDatabaseFile:
         """Opens a local copy of `snapshot`. If that is damaged, an older one takes its place.
 
         Errors: those of `Archive.read`.

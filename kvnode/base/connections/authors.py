@@ -6,7 +6,7 @@ the log with each write. The state machine prefers the request's user (`_core/mv
 
 from __future__ import annotations
 
-from kvnode.base.connections.source_address import Peer, host_of
+from kvnode.base.connections.source_address import SocketAddress, host_of
 from kvnode.base.limits import NAME_BYTES_MAX
 
 UNKNOWN = b"\0"
@@ -16,7 +16,7 @@ ADDRESS = b"\3"
 EXPIRY = b"\4"
 
 
-def author_of(peer: Peer, common_name: str = "") -> bytes:
+def author_of(peer: SocketAddress, common_name: str = "") -> bytes:
     """Returns the author for the name in a verified certificate, or else for an address.
 
     It is empty if the connection is gone.

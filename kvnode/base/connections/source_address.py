@@ -5,11 +5,11 @@ from __future__ import annotations
 from ipaddress import IPv6Address, IPv6Network
 from typing import Any
 
-Peer = tuple[Any, ...] | str | bytes | None
+SocketAddress = tuple[Any, ...] | str | bytes | None
 """What `accept` or `getpeername` has returned, or None if the connection is gone."""
 
 
-def host_of(address: Peer) -> str:
+def host_of(address: SocketAddress) -> str:
     """Returns the IP address of a connection, or "" if it has none."""
     if not isinstance(address, tuple):
         return ""
@@ -20,7 +20,7 @@ def host_of(address: Peer) -> str:
     return str(found.ipv4_mapped or found)
 
 
-def address_of(address: Peer) -> str:
+def address_of(address: SocketAddress) -> str:
     """Returns the IP address and the port of a connection, or "" if it has none."""
     if not isinstance(address, tuple):
         return ""

@@ -26,7 +26,7 @@ _VIRTUAL_BYTES = 20
 
 
 @dataclass(frozen=True)
-class Use:
+class ProcessUsage:
     """Totals of all processes. The descriptor counts are from the process nearest its limit."""
 
     cpu_seconds: float
@@ -42,7 +42,7 @@ class Use:
     virtual_bytes_max: int = 0
 
 
-def read_use(pids: Iterable[int]) -> Use:
+def read_usage(pids: Iterable[int]) -> ProcessUsage:
     """Returns the current usage. Processes that have exited are skipped."""
     cpu = own = files = virtual = 0
     descriptors = 0
@@ -69,7 +69,7 @@ def read_use(pids: Iterable[int]) -> Use:
             descriptors_max = limit
     boot = time.time() - time.clock_gettime(time.CLOCK_BOOTTIME)
     received_bytes, sent_bytes = _octets()
-    return Use(
+    return ProcessUsage(
         cpu_seconds=cpu / _TICKS,
         resident_bytes=own + files,
         virtual_bytes=virtual,

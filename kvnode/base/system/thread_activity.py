@@ -41,7 +41,7 @@ def read_activity(thread: int) -> Activity:
     return Activity(steps=sum(map(int, cpu_ticks + switches)), waits_for_disk=state == b"D")
 
 
-class ActivityWatch:
+class ActivityMonitor:
     """Follows a thread between its own reports of progress. `latest` is the last reading."""
 
     def __init__(self, read: Callable[[int], Activity] = read_activity) -> None:

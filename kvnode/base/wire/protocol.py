@@ -22,7 +22,7 @@ VERSION = 1
 """The only protocol version that this code supports."""
 
 
-class Field(NamedTuple):
+class FixedField(NamedTuple):
     """A field of fixed size; integers are little-endian."""
 
     type: str
@@ -33,40 +33,44 @@ class Field(NamedTuple):
 
 
 HEADER = (
-    Field("4s", "magic", "`KVN1`"),
-    Field("u8", "opcode", "opcode"),
-    Field("u8", "flags", "flags, 0"),
-    Field("u16", "", "0"),
-    Field("u32", "count", "count: items that follow in REQUESTS and RESPONSES; a length in PIECE"),
-    Field("u32", "", "0"),
-    Field("u64", "session", "session, 0 = none (REQUESTS, GOODBYE)"),
-    Field("u64", "lowest", "lowest open sequence (REQUESTS)"),
+    FixedField("4s", "magic", "`KVN1`"),
+    FixedField("u8", "opcode", "opcode"),
+    FixedField("u8", "flags", "flags, 0"),
+    FixedField("u16", "", "0"),
+    FixedField(
+        "u32", "count", "count: items that follow in REQUESTS and RESPONSES; a length in PIECE"
+    ),
+    FixedField("u32", "", "0"),
+    FixedField("u64", "session", "session, 0 = none (REQUESTS, GOODBYE)"),
+    FixedField("u64", "lowest", "lowest open sequence (REQUESTS)"),
 )
 """The start of every message."""
 
 REQUEST = (
-    Field("u32", "id", "id, chosen by the client, unique among the connection's pending requests"),
-    Field("u32", "size", "length of the body"),
-    Field("u8", "kind", "kind"),
-    Field("u8", "flags", "flags, 0"),
-    Field("u16", "", "0"),
-    Field("u32", "window", "window of a stream, in bytes; 0 = none, see Streams"),
-    Field("u64", "sequence", "sequence, 0 = none; see Sessions"),
+    FixedField(
+        "u32", "id", "id, chosen by the client, unique among the connection's pending requests"
+    ),
+    FixedField("u32", "size", "length of the body"),
+    FixedField("u8", "kind", "kind"),
+    FixedField("u8", "flags", "flags, 0"),
+    FixedField("u16", "", "0"),
+    FixedField("u32", "window", "window of a stream, in bytes; 0 = none, see Streams"),
+    FixedField("u64", "sequence", "sequence, 0 = none; see Sessions"),
 )
 """An item of REQUESTS; its body follows."""
 
 RESPONSE = (
-    Field("u32", "id", "id of the request"),
-    Field("u32", "size", "length of the body"),
-    Field("u8", "code", "code: 0, or why the request was refused"),
-    Field(
+    FixedField("u32", "id", "id of the request"),
+    FixedField("u32", "size", "length of the body"),
+    FixedField("u8", "code", "code: 0, or why the request was refused"),
+    FixedField(
         "u8",
         "state",
         "state bits: 1 repeated, 8 a final refusal (see Sessions); 2 more "
         "responses follow, 4 the message continues in the next one (see Streams)",
     ),
-    Field("u16", "", "0"),
-    Field("u32", "", "0"),
+    FixedField("u16", "", "0"),
+    FixedField("u32", "", "0"),
 )
 """An item of RESPONSES; its body follows."""
 
@@ -121,7 +125,7 @@ MESSAGES: dict[Opcode, tuple[str, str]] = {
 """The sender of each message, and the content after its header."""
 
 
-class Part(NamedTuple):
+class HelloField(NamedTuple):
     """Describes a field of HELLO or HELLO_OK. kvnodepb.proto has its number."""
 
     type: str
@@ -130,38 +134,38 @@ class Part(NamedTuple):
 
 
 HELLO = (
-    Part("uint32", "version_min", "the oldest version that the client supports: 1"),
-    Part("uint32", "version_max", "the newest: 1"),
-    Part("string", "client_name", "for the node's logs"),
-    Part("string", "token", "from an earlier login, if authentication is on"),
-    Part("uint64", "session", "the session to resume, 0 = none"),
-    Part("bool", "want_session", "open a session if none is resumed"),
-    Part("string", "user", "the user to log in as, if there is no token"),
-    Part("string", "password"),
+    HelloField("uint32", "version_min", "the oldest version that the client supports: 1"),
+    HelloField("uint32", "version_max", "the newest: 1"),
+    HelloField("string", "client_name", "for the node's logs"),
+    HelloField("string", "token", "from an earlier login, if authentication is on"),
+    HelloField("uint64", "session", "the session to resume, 0 = none"),
+    HelloField("bool", "want_session", "open a session if none is resumed"),
+    HelloField("string", "user", "the user to log in as, if there is no token"),
+    HelloField("string", "password"),
 )
 HELLO_OK = (
-    Part("uint32", "version", "the chosen version"),
-    Part("string", "server_version"),
-    Part("uint64", "cluster_id"),
-    Part("uint64", "member_id"),
-    Part(
+    HelloField("uint32", "version", "the chosen version"),
+    HelloField("string", "server_version"),
+    HelloField("uint64", "cluster_id"),
+    HelloField("uint64", "member_id"),
+    HelloField(
         "uint64",
         "session",
         "the resumed or opened session, 0 = none; if it differs from the "
         "requested session, that session has ended",
     ),
-    Part("uint32", "window", "W, see Sessions"),
-    Part("uint64", "max_request_bytes", "largest body of a request, except for batches"),
-    Part("uint64", "credit_bytes", "see Credit"),
-    Part("uint32", "max_txn_ops", "maximum operations in a transaction"),
-    Part("uint32", "heartbeat_ms", "see Heartbeats"),
-    Part("uint64", "leader", "member id of the leader that this member sees; 0: none"),
-    Part("uint64", "max_batch_bytes", "largest body of kinds 6 and 8"),
-    Part("string", "token", "for the next HELLO, after a login with a password"),
+    HelloField("uint32", "window", "W, see Sessions"),
+    HelloField("uint64", "max_request_bytes", "largest body of a request, except for batches"),
+    HelloField("uint64", "credit_bytes", "see Credit"),
+    HelloField("uint32", "max_txn_ops", "maximum operations in a transaction"),
+    HelloField("uint32", "heartbeat_ms", "see Heartbeats"),
+    HelloField("uint64", "leader", "member id of the leader that this member sees; 0: none"),
+    HelloField("uint64", "max_batch_bytes", "largest body of kinds 6 and 8"),
+    HelloField("string", "token", "for the next HELLO, after a login with a password"),
 )
 
 
-class Body(NamedTuple):
+class BodyTypes(NamedTuple):
     """The message types of a kind, where they differ from its RPC's, and a note for the docs."""
 
     request: str = ""
@@ -169,38 +173,42 @@ class Body(NamedTuple):
     text: str = ""
 
 
-BODIES: dict[Kind, Body] = {
-    Kind.PUT_BATCH: Body(
+BODIES: dict[Kind, BodyTypes] = {
+    Kind.PUT_BATCH: BodyTypes(
         "kvnodepb.PutBatch", "kvnodepb.BatchResponse", "each put has its own revision"
     ),
-    Kind.PUBLISH: Body(
+    Kind.PUBLISH: BodyTypes(
         "kvnodepb.PublishRequest", "kvnodepb.BatchResponse", "puts and deletes at one revision"
     ),
-    Kind.TXN_BATCH: Body(
+    Kind.TXN_BATCH: BodyTypes(
         "kvnodepb.TxnBatch", "kvnodepb.BatchResponse", "each has its own revision"
     ),
-    Kind.SESSION_OPEN: Body("kvnodepb.SessionOpen"),
-    Kind.SESSION_CLOSE: Body("kvnodepb.SessionClose", text="ends a session"),
-    Kind.END_SESSIONS: Body(text="ends the sessions of one user, or of all"),
-    Kind.LEASE_CHECKPOINT: Body("etcdserverpb.LeaseCheckpointRequest"),
-    Kind.AUTOMATIC_ALARM: Body("etcdserverpb.AlarmRequest"),
-    Kind.TOKENS: Body("kvnodepb.TokenChanges"),
-    Kind.LEASE_GRANT: Body(text="ID 0: the node chooses an ID"),
-    Kind.LEASE_KEEP_ALIVE: Body(text="TTL 0: the lease is gone"),
-    Kind.MEMBER_LIST: Body(
+    Kind.SESSION_OPEN: BodyTypes("kvnodepb.SessionOpen"),
+    Kind.SESSION_CLOSE: BodyTypes("kvnodepb.SessionClose", text="ends a session"),
+    Kind.END_SESSIONS: BodyTypes(text="ends the sessions of one user, or of all"),
+    Kind.LEASE_CHECKPOINT: BodyTypes("etcdserverpb.LeaseCheckpointRequest"),
+    Kind.AUTOMATIC_ALARM: BodyTypes("etcdserverpb.AlarmRequest"),
+    Kind.TOKENS: BodyTypes("kvnodepb.TokenChanges"),
+    Kind.LEASE_GRANT: BodyTypes(text="ID 0: the node chooses an ID"),
+    Kind.LEASE_KEEP_ALIVE: BodyTypes(text="TTL 0: the lease is gone"),
+    Kind.MEMBER_LIST: BodyTypes(
         response="kvnodepb.MemberListResponse", text="etcd's message, and each member's native URLs"
     ),
-    Kind.MOVE_LEADER: Body(text="send it to the leader"),
-    Kind.HASH: Body(text="hashes the responding member's data"),
-    Kind.HASH_KV: Body(text="hashes the responding member's data"),
-    Kind.WATCH: Body(text="more requests may follow; see Streams"),
-    Kind.RANGE_STREAM: Body(text="for responses of any size; see Streams"),
-    Kind.SNAPSHOT: Body(text="a file in etcd's format; see Streams"),
-    Kind.REVISION_AT: Body(text="the last revision at or before a time"),
-    Kind.RECORD_BACKUP: Body(text="every member's /metrics reports the age of the last backup"),
-    Kind.STATUS: Body(text="with `history`, also the oldest revision and time"),
-    Kind.UPGRADE_STATUS: Body(text="the format in force, and each member's version"),
-    Kind.UPGRADE_FINISH: Body(text="puts the newest format in force; a second one changes nothing"),
+    Kind.MOVE_LEADER: BodyTypes(text="send it to the leader"),
+    Kind.HASH: BodyTypes(text="hashes the responding member's data"),
+    Kind.HASH_KV: BodyTypes(text="hashes the responding member's data"),
+    Kind.WATCH: BodyTypes(text="more requests may follow; see Streams"),
+    Kind.RANGE_STREAM: BodyTypes(text="for responses of any size; see Streams"),
+    Kind.SNAPSHOT: BodyTypes(text="a file in etcd's format; see Streams"),
+    Kind.REVISION_AT: BodyTypes(text="the last revision at or before a time"),
+    Kind.RECORD_BACKUP: BodyTypes(
+        text="every member's /metrics reports the age of the last backup"
+    ),
+    Kind.STATUS: BodyTypes(text="with `history`, also the oldest revision and time"),
+    Kind.UPGRADE_STATUS: BodyTypes(text="the format in force, and each member's version"),
+    Kind.UPGRADE_FINISH: BodyTypes(
+        text="puts the newest format in force; a second one changes nothing"
+    ),
 }
 
 
@@ -233,6 +241,6 @@ LIMITS = {
 _FORMATS = {"u8": "B", "u16": "H", "u32": "I", "u64": "Q", "4s": "4s"}
 
 
-def layout(fields: tuple[Field, ...]) -> struct.Struct:
+def layout(fields: tuple[FixedField, ...]) -> struct.Struct:
     """Returns a Struct that packs all fields, including the reserved ones."""
     return struct.Struct("<" + "".join(_FORMATS[field.type] for field in fields))

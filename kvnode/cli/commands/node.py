@@ -17,7 +17,7 @@ from kvnode.cli.output.printing import report, write_line
 from kvnode.cli.session import client_command
 
 if TYPE_CHECKING:
-    from kvnode.config.loader import Loaded
+    from kvnode.config.loader import LoadedConfig
 
 
 class NodeCommand(Command):
@@ -121,7 +121,7 @@ def _split(arguments: list[str]) -> tuple[bool, bool, list[str]]:
     return origin, as_json, rest
 
 
-def _load(arguments: list[str]) -> Loaded:
+def _load(arguments: list[str]) -> LoadedConfig:
     from kvnode.base.system.cgroup import memory_limit_bytes
     from kvnode.config.loader import load_config
 

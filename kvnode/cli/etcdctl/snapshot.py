@@ -22,8 +22,8 @@ from kvnode.cli.output.tables import human_bytes, row_lines
 from kvnode.cli.session import client_command, connect, endpoints, output
 
 if TYPE_CHECKING:
-    from kvnode.etcd_files.without_history import Changes
-    from kvnode.etcd_snapshot.source import Source
+    from kvnode.etcd_files.without_history import ArchivedEvents
+    from kvnode.etcd_snapshot.database_file import EtcdDatabaseFile
     from kvnode.server.bootstrap.identity import Identity
 
 _STATUS_HEAD = ("hash", "revision", "total keys", "total size", "version")
@@ -109,11 +109,11 @@ def status(args: Args) -> None:
     # Check a snapshot before you rely on it
     kvnode snapshot status backup.db -w table
     """
-    from kvnode.etcd_snapshot.source import Source
+    from kvnode.etcd_snapshot.database_file import EtcdDatabaseFile
 
     (path,) = positional(args, 1, "snapshot status requires exactly one argument")
     out = output(args, "protobuf")
-    with closing(Source(path)) as source:
+    with closing(EtcdDatabaseFile(path)) as source:
         if source.has_checksum:
             source.check()
         summary = source.summary()
@@ -145,7 +145,7 @@ def restore(args: Args) -> None:
     each machine with the same file, --initial-cluster and revision flags. They form a new cluster,
     which no member of the old one can join. To replace one lost member, use `kvnode member add`.
     """
-    from kvnode.etcd_snapshot.source import Source
+    from kvnode.etcd_snapshot.database_file import EtcdDatabaseFile
 
     (path,) = positional(args, 1, "snapshot restore requires exactly one argument")
     if not isinstance(args.at, int) or args.at < 0:
@@ -161,17 +161,19 @@ def restore(args: Args) -> None:
             "--bump-revision 0 leaves the revisions as they are",
         )
     write_line(
-        restore_member(args, path, lambda _: Source(path), args.at, check=not args.skip_hash_check)
+        restore_member(
+            args, path, lambda _: EtcdDatabaseFile(path), args.at, check=not args.skip_hash_check
+        )
     )
 
 
 def restore_member(
     args: Args,
     what: str,
-    fetch: Callable[[str], Source],
+    fetch: Callable[[str], EtcdDatabaseFile],
     revision: int,
     check: bool = True,
-    changes: Iterable[Changes] = (),
+    changes: Iterable[ArchivedEvents] = (),
 ) -> str:
     """Creates the data directory that `restore_flags` describe. Returns a line for the user.
 
@@ -257,7 +259,7 @@ def migrate(args: Args) -> None:
     their IDs: run it once for each --name, with the same --source-data-dir. With
     --initial-cluster, the members form a new cluster instead.
     """
-    from kvnode.etcd_files.member import best_of
+    from kvnode.etcd_files.data_directory import best_of
     from kvnode.server.offline import restore as restoring
 
     sources = [path for path in args.source_data_dir.split(",") if path]

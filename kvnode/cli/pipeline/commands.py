@@ -464,18 +464,18 @@ def du(args: Args) -> None:
 
 
 def _snapshot_usage(path: str, display: Display, options: dict[str, Any]) -> Usage:
-    from kvnode.etcd_snapshot.heads import read_heads
-    from kvnode.etcd_snapshot.source import Source
+    from kvnode.etcd_snapshot.database_file import EtcdDatabaseFile
+    from kvnode.etcd_snapshot.meta_bucket import read_meta
     from kvnode.pipeline.reports.disk_usage import usage_of_records
     from kvnode.pipeline.reports.snapshot_records import read_records
 
-    with closing(Source(path)) as source:
+    with closing(EtcdDatabaseFile(path)) as source:
         if source.has_checksum:
             display.progress("checking", 0, None)
             source.check()
         return usage_of_records(
             read_records(source, partial(display.progress, "reading")),
-            compacted=read_heads(source.file).compacted,
+            compacted=read_meta(source.file).compacted,
             progress=display.progress,
             **options,
         )

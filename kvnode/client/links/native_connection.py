@@ -66,7 +66,7 @@ class NativeConnection:
         self.last_sent = self.last_received = loop.time()
         self.last_piece = -inf  # when a piece last arrived at either end
         self.silent_heartbeats = 0  # the caller counts them, and any input resets them
-        self._joiner = native.Joiner()
+        self._joiner = native.PieceJoiner()
         self._encrypted = curve_keys is not None
         self._on_message = on_message
         self._on_lost = on_lost

@@ -40,7 +40,7 @@ from enum import IntEnum, unique
 from typing import NamedTuple
 
 from kvnode.base.errors import DecodeError
-from kvnode.net.payload import Payload
+from kvnode.net.frame_payload import Payload
 
 _REPORT = struct.Struct("<BQ")
 _HASH_ROW = struct.Struct("<QQ")
@@ -223,7 +223,7 @@ class Pong(Payload, layout="QQ"):
     wall_us: int
 
 
-class Report(NamedTuple):
+class HashReport(NamedTuple):
     """A member's state hashes at the indexes that it remembers."""
 
     quarantined: bool
@@ -236,7 +236,7 @@ class Report(NamedTuple):
         return _REPORT.pack(self.quarantined, self.applied) + b"".join(rows)
 
     @classmethod
-    def decode(cls, data: bytes) -> Report:
+    def decode(cls, data: bytes) -> HashReport:
         """Errors: DecodeError."""
         rows, rest = divmod(len(data) - _REPORT.size, _HASH_ROW.size)
         if rows < 0 or rest or rows > HASHES_MAX:

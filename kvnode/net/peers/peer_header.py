@@ -33,7 +33,7 @@ _HEADER = struct.Struct("<4sBBBBQQQQ")
 HEADER_BYTES = _HEADER.size
 
 
-class Incoming(NamedTuple):
+class ReceivedFrame(NamedTuple):
     """A received frame whose header was accepted."""
 
     sender: int
@@ -43,7 +43,7 @@ class Incoming(NamedTuple):
     sender_format: int = versions.FORMAT
 
 
-class Header(NamedTuple):
+class PeerHeader(NamedTuple):
     """The first part of a frame."""
 
     kind: int
@@ -68,7 +68,7 @@ class Header(NamedTuple):
         )
 
 
-def decode_header(data: bytes) -> Header:
+def decode_header(data: bytes) -> PeerHeader:
     """Decodes a header. Raises DecodeError if it is malformed or has another format."""
     if len(data) != HEADER_BYTES or data[:4] != MAGIC:
         raise DecodeError("not a frame of a kvnode member")
@@ -83,7 +83,7 @@ def decode_header(data: bytes) -> Header:
         )
     if zero or sender_format < format:
         raise DecodeError("a frame with a malformed header")
-    return Header._make((kind, *ids, sender_format))
+    return PeerHeader._make((kind, *ids, sender_format))
 
 
 def split_reply(data: bytes) -> list[bytes]:

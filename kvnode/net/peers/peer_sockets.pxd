@@ -5,7 +5,7 @@ cimport cython
 from kvnode._core.net.socket_set cimport SocketSet
 from kvnode._core.net.zmq_io cimport SocketIO
 
-cdef class _Peer:
+cdef class _PeerConnections:
     cdef public SocketIO urgent, bulk, monitor
     cdef public object urls, named, series, reached, lost_us
     cdef public object rounds
@@ -19,7 +19,7 @@ cdef class PeerSockets(SocketSet):
     cdef object _context, _urls, _newcomers, _missed_pings, _logged, _senders
     cdef object _endpoints, _library, _resolver, _answered, _answering
 
-    @cython.locals(peer=_Peer, queued=bint)
+    @cython.locals(peer=_PeerConnections, queued=bint)
     cpdef bint send(self, member, kind, payload, bint urgent=*)
-    @cython.locals(peer=_Peer, message=list, parts=list)
+    @cython.locals(peer=_PeerConnections, message=list, parts=list)
     cpdef list receive(self)

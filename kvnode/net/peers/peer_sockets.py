@@ -48,8 +48,8 @@ from kvnode.base.tuples import new_tuple
 from kvnode.net.members import Member, decode_members, encode_members
 from kvnode.net.peers.peer_endpoints import PeerEndpoints, host_to_look_up, with_host
 from kvnode.net.peers.peer_frames import PeerFrame, Ping, Pong
-from kvnode.net.peers.peer_header import Header, Incoming, decode_header, split_reply
-from kvnode.net.peers.sender_check import FrameRefusal, Senders
+from kvnode.net.peers.peer_header import PeerHeader, ReceivedFrame, decode_header, split_reply
+from kvnode.net.peers.sender_check import FrameRefusal, SenderCheck
 from kvnode.net.resolver import Resolver, addresses_of
 from kvnode.net.router import binding
 from kvnode.net.zmq_library import functions
@@ -75,7 +75,7 @@ _MORE = int(zmq.NOBLOCK | zmq.SNDMORE)
 _EVENT = struct.Struct("=H")
 
 
-class _Peer:
+class _PeerConnections:
     """The connections to one peer."""
 
     def __init__(
@@ -255,12 +255,12 @@ class PeerSockets(SocketSet):
         self.member = member
         self.incarnation = incarnation
         self._context: zmq.Context[zmq.Socket[bytes]] = zmq.Context.instance()
-        self._peers: dict[int, _Peer] = {}
+        self._peers: dict[int, _PeerConnections] = {}
         self._urls: Mapping[int, Sequence[str]] = {}  # from the member table
         self._newcomers: dict[int, Sequence[str]] = {}  # from their own PINGs
         self._missed_pings: dict[int, int] = {}  # of the newcomers
         self._logged: set[str] = set()
-        self._senders = Senders(cluster, member)
+        self._senders = SenderCheck(cluster, member)
         self._router = self._context.socket(zmq.ROUTER)
         _set_common(self._router)
         self._router.setsockopt(zmq.SNDHWM, QUEUE_REPLIES)
@@ -281,7 +281,7 @@ class PeerSockets(SocketSet):
         self.router = SocketIO(self._library, self._router)
         self.add(self.router)
         self._headers: dict[tuple[int, int], bytes] = {}  # outgoing ones, by (member, kind)
-        self.accepted: dict[bytes, Header] = {}  # incoming ones, by their bytes
+        self.accepted: dict[bytes, PeerHeader] = {}  # incoming ones, by their bytes
         self.dropped = 0
         self.gone: set[int] = set()
         self._resolver = Resolver(addresses_of, self._wake)
@@ -314,7 +314,9 @@ class PeerSockets(SocketSet):
         meters.set_peers(wanted)
         for member, peer_urls in wanted.items():
             if member not in self._peers:
-                peer = _Peer(self._context, member, peer_urls, self._endpoints, self._library)
+                peer = _PeerConnections(
+                    self._context, member, peer_urls, self._endpoints, self._library
+                )
                 self._peers[member] = peer
                 self.add(peer.urgent)
                 self.add(peer.bulk)
@@ -322,7 +324,7 @@ class PeerSockets(SocketSet):
                 self._start_lookups(peer)
         self._endpoints.keep(url for urls in wanted.values() for url in urls)
 
-    def _start_lookups(self, peer: _Peer) -> None:
+    def _start_lookups(self, peer: _PeerConnections) -> None:
         for host in peer.named.values():
             self._resolver.start(host)
 
@@ -367,7 +369,7 @@ class PeerSockets(SocketSet):
         if (peer := self._peers.get(member)) is None:
             return False
         if (header := self._headers.get((member, kind))) is None:
-            fields = Header(kind, self.cluster, self.member, member, self.incarnation)
+            fields = PeerHeader(kind, self.cluster, self.member, member, self.incarnation)
             header = self._headers[member, kind] = fields.encode(self._senders.format)
         io = peer.urgent if urgent else peer.bulk
         if len(payload) < PART_BYTES:
@@ -378,12 +380,12 @@ class PeerSockets(SocketSet):
             self.dropped += 1
         return queued
 
-    def reply(self, to: Incoming, kind: int, payload: bytes) -> None:
+    def reply(self, to: ReceivedFrame, kind: int, payload: bytes) -> None:
         """Responds on the connection that a frame arrived on, if that is still open."""
         self._send_back(to.route, to.sender, kind, payload)
 
     def _send_back(self, route: bytes, member: int, kind: int, payload: bytes) -> None:
-        header = Header(kind, self.cluster, self.member, member, self.incarnation).encode()
+        header = PeerHeader(kind, self.cluster, self.member, member, self.incarnation).encode()
         self.router.on_activity()
         try:
             self._router.send_multipart([route, header + payload], zmq.NOBLOCK)
@@ -412,7 +414,7 @@ class PeerSockets(SocketSet):
                 del self._newcomers[member]
             self.set_members(self._urls)
 
-    def on_ping(self, frame: Incoming) -> None:
+    def on_ping(self, frame: ReceivedFrame) -> None:
         """Echoes a PING, and connects to its sender if that is new or has moved (invariant 5)."""
         ping = Ping.decode(frame.payload)
         self._missed_pings.pop(frame.sender, None)
@@ -433,7 +435,7 @@ class PeerSockets(SocketSet):
         new = [url for url in sender.peer_urls if url not in taken]
         return (*self._urls[sender.id], *new) if new else ()
 
-    def on_pong(self, frame: Incoming) -> None:
+    def on_pong(self, frame: ReceivedFrame) -> None:
         """Records a round-trip time, and the skew between the two wall clocks."""
         pong = Pong.decode(frame.payload)
         now_us = wall_us()
@@ -447,7 +449,7 @@ class PeerSockets(SocketSet):
 
     # --- receiving ------------------------------------------------------------------------------
 
-    def receive(self) -> list[Incoming]:
+    def receive(self) -> list[ReceivedFrame]:
         """Returns the frames that have arrived and were accepted. Blocking: never."""
         frames = []
         for io, message in self.read():
@@ -465,7 +467,7 @@ class PeerSockets(SocketSet):
             if header is None:
                 continue
             fields = header.sender, header.kind, parts[1], route, header.sender_format
-            frames.append(new_tuple(Incoming, fields))
+            frames.append(new_tuple(ReceivedFrame, fields))
             if (peer := self._peers.get(header.sender)) is not None:
                 metrics.PEER_RECEIVED_BYTES.add(len(parts[0]) + len(parts[1]), peer.series)
         if self.take_wakeup():
@@ -474,7 +476,7 @@ class PeerSockets(SocketSet):
                 self._on_monitor(member, peer)
         return frames
 
-    def _on_monitor(self, member: int, peer: _Peer) -> None:
+    def _on_monitor(self, member: int, peer: _PeerConnections) -> None:
         """Notices if a connection to a member has opened or closed."""
         was_reached = peer.reached
         port_refused = peer.handle_events()
@@ -492,7 +494,7 @@ class PeerSockets(SocketSet):
                 extra={"fields": {"remote-peer-id": f"{member:x}"}},
             )
 
-    def _check(self, route: bytes, parts: list[bytes]) -> Header | None:
+    def _check(self, route: bytes, parts: list[bytes]) -> PeerHeader | None:
         """Checks a header that is not cached. Returns None to drop the frame."""
         if len(parts) != 2:
             self._refuse(route, FrameRefusal(0, "a frame must have a header and a payload"))
@@ -539,13 +541,13 @@ def fetch_cluster(
     urls: Sequence[str], seconds: float, endpoints: PeerEndpoints | None = None
 ) -> tuple[int, bytes] | None:
     """Returns the cluster id and member table from the first member that responds, or None."""
-    header = Header(PeerFrame.CLUSTER_REQUEST, cluster=0, sender=0, target=0, incarnation=0)
+    header = PeerHeader(PeerFrame.CLUSTER_REQUEST, cluster=0, sender=0, target=0, incarnation=0)
     return request(urls, header, b"", PeerFrame.CLUSTER, seconds, endpoints)
 
 
 def request(
     urls: Sequence[str],
-    header: Header,
+    header: PeerHeader,
     payload: bytes,
     response_kind: PeerFrame,
     seconds: float,

@@ -15,7 +15,7 @@ from kvnode._core.shared import metrics
 from kvnode.base.errors import DecodeError, NewerFormatError
 from kvnode.base.versions import FORMAT_FIRST
 from kvnode.net.peers.peer_frames import PeerFrame, is_older_copy, starts_of
-from kvnode.net.peers.peer_header import Header, decode_header, sender_of
+from kvnode.net.peers.peer_header import PeerHeader, decode_header, sender_of
 
 ALLOWED_AFTER_REMOVAL = (
     PeerFrame.REMOVED,
@@ -54,7 +54,7 @@ class FrameRefusal(NamedTuple):
     kind: PeerFrame = PeerFrame.REFUSED
 
 
-class Senders:
+class SenderCheck:
     """Checks headers against what one member knows of the others."""
 
     def __init__(self, cluster: int, member: int) -> None:
@@ -73,7 +73,7 @@ class Senders:
         self.starts = starts
         self.format = format
 
-    def check(self, head: bytes) -> Header | FrameRefusal:
+    def check(self, head: bytes) -> PeerHeader | FrameRefusal:
         """Returns the decoded header if the frame is accepted, or else the refusal."""
         try:
             header = decode_header(head)
@@ -99,7 +99,7 @@ class Senders:
             return header
         return self.fatal_refusal(header) or header
 
-    def fatal_refusal(self, header: Header) -> FrameRefusal | None:
+    def fatal_refusal(self, header: PeerHeader) -> FrameRefusal | None:
         """Returns a refusal that makes the sender exit, if there is a reason for one."""
         sender = header.sender
         if sender in self.removed:

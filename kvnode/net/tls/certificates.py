@@ -41,8 +41,8 @@ from kvnode.base.files.file_state import file_state
 from kvnode.net.tls.certificate_names import UNREADABLE, issuer_of, subject_of
 from kvnode.net.tls.transport import (
     CertificateError,
-    Handshake,
     TlsError,
+    TlsHandshake,
     new_context,
     reason_of,
     require_certificate,
@@ -215,7 +215,7 @@ class Certificates:
                     when,
                 )
 
-    def check_allowed(self, handshake: Handshake) -> None:
+    def check_allowed(self, handshake: TlsHandshake) -> None:
         """Raises CertificateError if the other side of a finished handshake is not allowed."""
         certificate = handshake.certificate
         options = self.options
@@ -282,8 +282,8 @@ class PeerCertificates(Certificates):
 
 def _rehearse(client_context: SSL.Context, server_context: SSL.Context) -> str:
     """Runs a handshake in memory. Returns why it fails and the remedy, or ""."""
-    client = Handshake(client_context, "localhost")
-    server = Handshake(server_context)
+    client = TlsHandshake(client_context, "localhost")
+    server = TlsHandshake(server_context)
     client_done = server_done = False
     try:
         while not (client_done and server_done):

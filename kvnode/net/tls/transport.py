@@ -1,4 +1,4 @@
-"""TLS on an asyncio loop, with pyOpenSSL: first a `Handshake`, then a `TlsTransport`.
+"""TLS on an asyncio loop, with pyOpenSSL: first a `TlsHandshake`, then a `TlsTransport`.
 
 Callers: the gateway's listener and the relay between members. The standard `ssl` module is not
 used, because it shows the other side's chain only since Python 3.13.
@@ -169,7 +169,7 @@ class HandshakeThreads:
         self.threads.submit(self._run_next, source)  # after the other addresses
 
 
-class Handshake:
+class TlsHandshake:
     """One side of a handshake: a client of `server`, or else a server."""
 
     def __init__(self, context: SSL.Context, server: str = "") -> None:
@@ -298,7 +298,10 @@ class TlsTransport(asyncio.BufferedProtocol, asyncio.Transport):
     """
 
     def __init__(
-        self, handshake: Handshake, protocol: asyncio.BaseProtocol, buffer: Callable[[], memoryview]
+        self,
+        handshake: TlsHandshake,
+        protocol: asyncio.BaseProtocol,
+        buffer: Callable[[], memoryview],
     ) -> None:
         self.tls = handshake.tls
         self.extra = {"sslcontext": self.tls.get_context(), "peercert": handshake.certificate}

@@ -7,12 +7,14 @@ from collections.abc import Callable, Iterator
 from kvnode.base.errors import CorruptionError, DecodeError
 from kvnode.base.limits import MIB
 from kvnode.client.results import KeyValue
-from kvnode.etcd_snapshot.source import Source
+from kvnode.etcd_snapshot.database_file import EtcdDatabaseFile
 
 _RECORD_OVERHEAD_BYTES = 33  # its revision, and its entry in a page
 
 
-def read_records(source: Source, progress: Callable[[int, int], None]) -> Iterator[list[KeyValue]]:
+def read_records(
+    source: EtcdDatabaseFile, progress: Callable[[int, int], None]
+) -> Iterator[list[KeyValue]]:
     """Yields all versions of all keys, the oldest first. A deletion has version 0.
 
     `progress` receives the number of records so far, and an estimate of their total.

@@ -50,7 +50,7 @@ from kvnode.base.failpoint import armed, hit
 from kvnode.base.limits import MIB
 from kvnode.base.system.clock import random_u64
 from kvnode.net import frames
-from kvnode.net.frames import Frame, Hello, Role
+from kvnode.net.frames import Frame, Hello, ProcessRole
 from kvnode.net.link import GONE, Peer
 from kvnode.net.peers.peer_frames import Rehearsal
 from kvnode.server.applier import quarantine
@@ -141,7 +141,7 @@ class Applier:
         """Reports the state of the database on a new connection."""
         self.pending.clear()
         index, term = self.state.machine.applied_index, self.state.machine.applied_term
-        hello = Hello(Role.APPLIER, os.getpid(), self.incarnation, index, term)
+        hello = Hello(ProcessRole.APPLIER, os.getpid(), self.incarnation, index, term)
         self.consensus.send(Frame.HELLO, hello.encode())
         self.send_lease_count()
         self.send_members()
@@ -363,7 +363,7 @@ class Applier:
     def _head(self) -> bytes:
         machine = self.state.machine
         compacted = max(0, machine.compact_revision)
-        return frames.Head.numbers.pack(
+        return frames.DatabaseHead.numbers.pack(
             machine.applied_index, machine.revision, compacted, self.opened.generation
         )
 

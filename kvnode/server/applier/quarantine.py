@@ -36,7 +36,7 @@ from kvnode.net.frames import (
     Hello,
     Install,
     Members,
-    Role,
+    ProcessRole,
 )
 from kvnode.server.applier.consensus_link import ConsensusLink
 from kvnode.server.applier.outside import Outside
@@ -109,7 +109,12 @@ class Quarantined:
     def on_connect(self) -> None:
         """Reports the quarantine and the last known member table to consensus."""
         hello = Hello(
-            Role.APPLIER, os.getpid(), random_u64(), self.quarantine_file.applied, 0, QUARANTINED
+            ProcessRole.APPLIER,
+            os.getpid(),
+            random_u64(),
+            self.quarantine_file.applied,
+            0,
+            QUARANTINED,
         )
         self.consensus.send(Frame.HELLO, hello.encode())
         if self.quarantine_file.members:

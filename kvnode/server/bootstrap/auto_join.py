@@ -46,7 +46,7 @@ from kvnode.net.frames import ChangeMember, MemberChanged
 from kvnode.net.members import Member, MemberOp, encode_members
 from kvnode.net.peers.peer_endpoints import PeerEndpoints
 from kvnode.net.peers.peer_frames import PeerFrame
-from kvnode.net.peers.peer_header import Header
+from kvnode.net.peers.peer_header import PeerHeader
 from kvnode.net.peers.peer_sockets import request
 from kvnode.server.bootstrap import founding_record
 from kvnode.server.bootstrap.discovery import members_of
@@ -149,7 +149,7 @@ def check_may_serve(config: Config, layout: Layout, identity: Identity) -> None:
         with relay_for(config, layout, [view.url]):
             request(
                 [view.route.url],
-                Header(PeerFrame.CLUSTER_REQUEST, cluster, 0, 0, 0),
+                PeerHeader(PeerFrame.CLUSTER_REQUEST, cluster, 0, 0, 0),
                 b"",
                 PeerFrame.CLUSTER,
                 PAUSE_SECONDS,
@@ -254,7 +254,7 @@ def _join_through(config: Config, layout: Layout, view: View) -> Identity:
 
 def _change(config: Config, layout: Layout, view: View, change: ChangeMember) -> None:
     """Returns once the change is committed. Errors: NotYetError."""
-    header = Header(PeerFrame.JOIN_REQUEST, view.cluster, 0, 0, 0)
+    header = PeerHeader(PeerFrame.JOIN_REQUEST, view.cluster, 0, 0, 0)
     with relay_for(config, layout, [view.url]):
         response = request(
             [view.route.url],

@@ -25,7 +25,7 @@ from kvnode._core.shared import metrics
 from kvnode._core.shared.counters import COMMIT, TERM, WAITING, SharedCounters
 from kvnode.base.codes import Code
 from kvnode.base.errors import REPLACE_MEMBER, CallerError, DecodeError, DiskError
-from kvnode.base.ids import Index
+from kvnode.base.integer_types import Index
 from kvnode.base.limits import GROUP_COMMIT_BYTES, MIB
 from kvnode.net.frames import (
     Applied,
@@ -33,14 +33,14 @@ from kvnode.net.frames import (
     Frame,
     Hello,
     Leader,
+    ProcessRole,
     ProposalRefusal,
     ReadIndex,
     ReadIndexOk,
-    Role,
 )
-from kvnode.net.link import GONE, Endpoint, Message, Peer
+from kvnode.net.link import GONE, Endpoint, LinkMessage, Peer
 from kvnode.net.peers.peer_frames import PeerFrame
-from kvnode.net.peers.peer_header import Incoming
+from kvnode.net.peers.peer_header import ReceivedFrame
 from kvnode.net.process_sockets import Router
 from kvnode.raft.codec import decode_message, encode_entries
 from kvnode.raft.errors import LogLostError
@@ -150,7 +150,7 @@ class Consensus:
         for message in self.server.receive():
             self.on_message(message)
 
-    def on_message(self, message: Message) -> None:
+    def on_message(self, message: LinkMessage) -> None:
         """Dispatch a frame from a gateway or the applier."""
         kind, peer = message.kind, message.peer
         if kind == _PROPOSE_FRAME:
@@ -187,8 +187,8 @@ class Consensus:
 
     def on_hello(self, peer: Peer, hello: Hello) -> None:
         """Register a gateway, or an applier, which is sent all entries after its applied index."""
-        self.server.send(peer, Frame.HELLO, Hello(Role.CONSENSUS, os.getpid(), 1).encode())
-        if hello.role != Role.APPLIER:
+        self.server.send(peer, Frame.HELLO, Hello(ProcessRole.CONSENSUS, os.getpid(), 1).encode())
+        if hello.role != ProcessRole.APPLIER:
             self.gateways.append(peer)
             self.send_leader(peer)
             self.membership.send_table(peer)
@@ -271,7 +271,7 @@ class Consensus:
 
     # --- Raft -----------------------------------------------------------------------------------
 
-    def on_raft_message(self, frame: Incoming) -> None:
+    def on_raft_message(self, frame: ReceivedFrame) -> None:
         """Pass another member's message to Raft. Errors: PeerError; LogLostError is fatal."""
         if frame.sender not in self.members.admitted:
             return
@@ -438,7 +438,7 @@ def main(start: Start) -> None:
         server.close()
         loop.stop()
 
-    def on_connected(hello: Hello, messages: list[Message]) -> None:
+    def on_connected(hello: Hello, messages: list[LinkMessage]) -> None:
         nonlocal stop
         consensus = create_consensus(start, loop, server, hello, Outside(start))
         stop = consensus.stop  # type: ignore[assignment]

@@ -23,7 +23,7 @@ from collections.abc import Callable
 from kvnode._core.codec.envelope import merge
 from kvnode._core.shared.counters import APPLIED, COMMIT, SOLE, WAITING, WRITING, SharedCounters
 from kvnode.base.failpoint import armed, hit
-from kvnode.base.ids import MemberID
+from kvnode.base.integer_types import MemberID
 from kvnode.base.limits import KIB
 from kvnode.base.versions import FORMAT_FIRST
 from kvnode.raft.codec import encode_message

@@ -14,9 +14,9 @@ from typing import TYPE_CHECKING, TypeVar
 
 from kvnode._core.shared import connection_errors
 from kvnode.base.errors import PeerError
-from kvnode.base.ids import MemberID
+from kvnode.base.integer_types import MemberID
 from kvnode.net.peers.peer_frames import PeerFrame
-from kvnode.net.peers.peer_header import Incoming
+from kvnode.net.peers.peer_header import ReceivedFrame
 from kvnode.server.loop import Loop
 
 if TYPE_CHECKING:
@@ -24,7 +24,7 @@ if TYPE_CHECKING:
 
 PING_SECONDS = 1.0
 _MESSAGE = int(PeerFrame.MESSAGE)  # an enum is slow to look up and to hash
-Handler = Callable[[Incoming], None]
+Handler = Callable[[ReceivedFrame], None]
 T = TypeVar("T")
 
 

@@ -33,14 +33,14 @@ from kvnode.base import versions
 from kvnode.base.codes import Code
 from kvnode.base.connections.ports import reachable_zmq_urls
 from kvnode.base.errors import ConfigError, PeerError
-from kvnode.base.ids import MemberID, Term
+from kvnode.base.integer_types import MemberID, Term
 from kvnode.base.limits import LEARNERS_JOINING_MAX, MEMBERS_MAX
 from kvnode.config.node_config import Config
 from kvnode.net.frames import ChangeMember, Frame, MemberChanged, Members
 from kvnode.net.link import Endpoint, Peer
 from kvnode.net.members import Member, MemberOp, decode_author, encode_members
 from kvnode.net.peers.peer_frames import PeerFrame, later_start
-from kvnode.net.peers.peer_header import Incoming
+from kvnode.net.peers.peer_header import ReceivedFrame
 from kvnode.net.peers.sender_check import WAS_REMOVED, older_copy_text
 from kvnode.raft.configuration import Change, ChangeType, ConfigurationChange, apply_change
 from kvnode.raft.errors import (
@@ -234,7 +234,7 @@ class Membership:
         members = Members(self.table_index, self.table.encode())
         self.server.send(peer, Frame.MEMBERS, members.encode())
 
-    def on_cluster_request(self, frame: Incoming) -> None:
+    def on_cluster_request(self, frame: ReceivedFrame) -> None:
         """Send the table to a node that wants to join or has an empty data directory.
 
         A table that comes only from the flags may be outdated, so it is sent only by a new cluster.
@@ -243,7 +243,7 @@ class Membership:
         if net is not None and (self.table_index or self.node.log.last_index <= FIRST):
             net.reply(frame, PeerFrame.CLUSTER, self.table.encode())
 
-    def on_rejected(self, status: int, frame: Incoming) -> None:
+    def on_rejected(self, status: int, frame: ReceivedFrame) -> None:
         """Stop, because another member reports that this one can't be part of the cluster."""
         if frame.route:  # a real refusal returns on the connection that this member opened
             raise PeerError("it refuses a frame that this member has not sent")
@@ -280,7 +280,7 @@ class Membership:
         send = partial(self.server.send, peer, Frame.MEMBER_CHANGED)
         self.enqueue(ChangeMember.decode(payload), send)
 
-    def on_forwarded(self, frame: Incoming) -> None:
+    def on_forwarded(self, frame: ReceivedFrame) -> None:
         """Handle another member's request. Only the leader accepts it."""
         change = ChangeMember.decode(frame.payload)
         if change.op == MemberOp.PUBLISH and change.member != frame.sender:
@@ -291,7 +291,7 @@ class Membership:
         else:
             send(MemberChanged(change.token, Code.LEADER_CHANGED).encode())
 
-    def on_join_request(self, frame: Incoming) -> None:
+    def on_join_request(self, frame: ReceivedFrame) -> None:
         """Handle the request of an empty node to remove its predecessor, or to be added."""
         change = ChangeMember.decode(frame.payload)
         if change.op not in (MemberOp.REMOVE, MemberOp.ADD):
@@ -318,7 +318,7 @@ class Membership:
             return Code.MEMBER_EXIST
         return Code.OK if self.leads() else Code.LEADER_CHANGED
 
-    def on_response(self, frame: Incoming) -> None:
+    def on_response(self, frame: ReceivedFrame) -> None:
         """Pass on the leader's response to a forwarded request."""
         changed = MemberChanged.decode(frame.payload)
         if request := self.forwarded.pop(changed.token, None):

@@ -13,12 +13,12 @@ from pathlib import Path
 
 from kvnode._core.storage.layered_store import LayeredStore
 from kvnode.base.errors import REPLACE_MEMBER, CorruptionError
-from kvnode.base.ids import Index, MemberID, Term
+from kvnode.base.integer_types import Index, MemberID, Term
 from kvnode.base.limits import MIB
 from kvnode.base.system.clock import random_u64, wall_us
-from kvnode.base.system.thread_activity import ActivityWatch
-from kvnode.net.frames import QUARANTINED, Frame, Hello, Role
-from kvnode.net.link import Endpoint, Message
+from kvnode.base.system.thread_activity import ActivityMonitor
+from kvnode.net.frames import QUARANTINED, Frame, Hello, ProcessRole
+from kvnode.net.link import Endpoint, LinkMessage
 from kvnode.net.peers.peer_endpoints import PeerEndpoints
 from kvnode.net.peers.peer_sockets import PeerSockets
 from kvnode.raft.config import NodeConfig
@@ -81,7 +81,7 @@ class Outside:
         self.disk: Disk = RealDisk()  # of the log
         self.random = random.Random(random_u64())
         self.wall_us = wall_us
-        self.activity = ActivityWatch()  # of the applier
+        self.activity = ActivityMonitor()  # of the applier
 
     def space(self) -> DiskSpace:
         """Return the monitor of free space on the log's disk."""
@@ -113,17 +113,17 @@ class Outside:
 
 
 def wait_for_applier(
-    loop: Loop, server: Endpoint, on_connected: Callable[[Hello, list[Message]], None]
+    loop: Loop, server: Endpoint, on_connected: Callable[[Hello, list[LinkMessage]], None]
 ) -> None:
     """Call `on_connected(the applier's HELLO, all frames received so far)` once, from the loop."""
-    waiting: list[Message] = []
+    waiting: list[LinkMessage] = []
 
     def receive() -> None:
         waiting.extend(server.receive())
         for message in waiting:
             if message.kind == Frame.HELLO:
                 hello = Hello.decode(message.payload)
-                if hello.role == Role.APPLIER:
+                if hello.role == ProcessRole.APPLIER:
                     loop.remove(server.fileno())
                     on_connected(hello, waiting)
                     return

@@ -32,7 +32,7 @@ from kvnode.base import versions
 from kvnode.net.frames import Frame
 from kvnode.net.members import Member
 from kvnode.net.peers.peer_frames import PeerFrame, RecordFormat, Rehearsal
-from kvnode.net.peers.peer_header import Incoming
+from kvnode.net.peers.peer_header import ReceivedFrame
 from kvnode.raft.node import Node
 from kvnode.server.consensus.applier_link import ApplierLink
 from kvnode.server.consensus.member_links import MemberLinks
@@ -110,13 +110,13 @@ class Upgrade:
     def is_leader(self, member: int, term: int) -> bool:
         return (member, term) == (self.node.leader, self.node.term)
 
-    def on_question(self, frame: Incoming) -> None:
+    def on_question(self, frame: ReceivedFrame) -> None:
         """Record the format that the leader names, and confirm that."""
         question = RecordFormat.decode(frame.payload)
         if self.is_leader(frame.sender, question.term) and self.record(question.format):
             self.members.send(frame.sender, PeerFrame.FORMAT_RECORDED, frame.payload, urgent=True)
 
-    def on_rehearse(self, frame: Incoming) -> None:
+    def on_rehearse(self, frame: ReceivedFrame) -> None:
         """Respond if the result is known. The leader asks again until then."""
         question = Rehearsal.decode(frame.payload)
         if self.is_leader(frame.sender, question.term) and (result := self.maybe_result(question)):
@@ -201,14 +201,14 @@ class Upgrade:
         for member in table.members.keys() - round.formats.keys() - {self.node.id}:
             self.members.send(member, kind, question.encode(), urgent=True)
 
-    def on_result(self, frame: Incoming) -> None:
+    def on_result(self, frame: ReceivedFrame) -> None:
         """Note the result of another member's rehearsal, if it belongs to this round."""
         round, result = self.round, Rehearsal.decode(frame.payload)
         if round and _answers(result, round.question) and frame.sender in self.members.last_seen:
             round.formats[frame.sender] = frame.sender_format
             round.failures[frame.sender] = result.failure[:FAILURE_BYTES_MAX]
 
-    def on_response(self, frame: Incoming) -> None:
+    def on_response(self, frame: ReceivedFrame) -> None:
         """Note that another member has recorded the format of this round."""
         round, question = self.round, RecordFormat.decode(frame.payload)
         if round and question == round.question and frame.sender in self.members.last_seen:

@@ -42,8 +42,8 @@ from kvnode.base.codes import Code, Kind
 from kvnode.base.failpoint import armed, hit
 from kvnode.base.limits import ENTRY_BYTES_MAX, MIB, QUORUM_WAIT_SECONDS
 from kvnode.base.system.clock import random_u64
-from kvnode.net.frames import Frame, Head, Hello, Leader, MemberChanged, Role
-from kvnode.net.link import Message
+from kvnode.net.frames import DatabaseHead, Frame, Hello, Leader, MemberChanged, ProcessRole
+from kvnode.net.link import LinkMessage
 from kvnode.proto import kvnodepb_pb2 as kvnodepb
 from kvnode.server.gateway import memory
 from kvnode.server.gateway.auth.users import Users
@@ -91,7 +91,9 @@ class Gateway:
         self.turns = turns = Turns(loop, self.turn)
         self.cluster = cluster = Cluster(start, counters)
 
-        hello = Hello(Role.GATEWAY, os.getpid(), self.incarnation, number=start.number).encode()
+        hello = Hello(
+            ProcessRole.GATEWAY, os.getpid(), self.incarnation, number=start.number
+        ).encode()
         self.consensus = consensus = ReconnectingLink(
             loop,
             start.layout.consensus_socket,
@@ -457,7 +459,7 @@ class Gateway:
         self.member.changes.finish_all(Code.UNAVAILABLE, 0)
         self.turns.soon()
 
-    def on_consensus(self, message: Message) -> None:
+    def on_consensus(self, message: LinkMessage) -> None:
         kind, payload = message.kind, message.payload
         if kind == _READ_INDEX_OK:
             self.reading.on_read_index(payload)
@@ -504,7 +506,7 @@ class Gateway:
         self.member.defrags.finish_all(Code.UNAVAILABLE, detail)
         self.turns.soon()
 
-    def on_applier(self, message: Message) -> None:
+    def on_applier(self, message: LinkMessage) -> None:
         if message.kind == _RESULTS:
             self.will_flush = True  # the link runs a turn after its frames
             self.on_database_changed()
@@ -522,7 +524,7 @@ class Gateway:
                 hit("results")
         elif message.kind == Frame.HEAD:
             self.on_database_changed()
-            _, _, _, generation = Head.numbers.unpack(message.payload)
+            _, _, _, generation = DatabaseHead.numbers.unpack(message.payload)
             if generation != self.view.generation:
                 self.view.open()
             self.view.drop_flushed_tables()

@@ -7,7 +7,7 @@ from collections.abc import Callable
 from dataclasses import dataclass
 
 from kvnode.net.frames import Frame
-from kvnode.net.link import GONE, Endpoint, Message, Peer
+from kvnode.net.link import GONE, Endpoint, LinkMessage, Peer
 from kvnode.net.process_sockets import Dealer
 
 RECONNECT_SECONDS = 0.003
@@ -20,7 +20,7 @@ class ReconnectingLink:
     loop: asyncio.AbstractEventLoop
     path: str
     hello: bytes
-    on_message: Callable[[Message], None]
+    on_message: Callable[[LinkMessage], None]
     on_up: Callable[[], None]
     on_down: Callable[[], None]
     after_batch: Callable[[], None]

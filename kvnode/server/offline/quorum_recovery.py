@@ -24,7 +24,7 @@ from typing import NamedTuple
 
 from kvnode._core.storage.store_txn import TREE_META
 from kvnode.base.errors import CallerError
-from kvnode.base.ids import MemberID
+from kvnode.base.integer_types import MemberID
 from kvnode.base.limits import MIB
 from kvnode.net.peers.peer_frames import START_BYTES, Started, incarnation_after, with_start
 from kvnode.raft.configuration import (

@@ -31,16 +31,16 @@ from kvnode.base.errors import CallerError, DiskError
 from kvnode.base.files.atomic_file import fsync_dir
 from kvnode.base.files.folders import names_in
 from kvnode.base.files.safe_paths import locate, work_folder
-from kvnode.base.ids import MemberID
+from kvnode.base.integer_types import MemberID
 from kvnode.base.limits import QUOTA_BYTES_DEFAULT, SEGMENT_BYTES_DEFAULT
 from kvnode.config.loader import load_config
 from kvnode.etcd_files.buckets import fill_store
-from kvnode.etcd_files.member import EtcdMember
+from kvnode.etcd_files.data_directory import EtcdMember
 from kvnode.etcd_files.replay import replay
-from kvnode.etcd_files.wal import Entry
-from kvnode.etcd_files.without_history import Changes
-from kvnode.etcd_snapshot.heads import read_heads
-from kvnode.etcd_snapshot.source import Source
+from kvnode.etcd_files.wal import EtcdEntry
+from kvnode.etcd_files.without_history import ArchivedEvents
+from kvnode.etcd_snapshot.database_file import EtcdDatabaseFile
+from kvnode.etcd_snapshot.meta_bucket import read_meta
 from kvnode.net.members import Member
 from kvnode.raft.configuration import Configuration, encode_configuration
 from kvnode.server.bootstrap.data_directory import UNFINISHED, link_log, lock, record_format
@@ -151,7 +151,7 @@ def create_member(
     identity: Identity,
     table: MemberTable,
     fill: Callable[[LmdbStore], None],
-    entries: Iterable[Entry] = (),
+    entries: Iterable[EtcdEntry] = (),
 ) -> None:
     """Writes a stopped member's files. `fill` fills the database, and `entries` from etcd's log
     are applied on top. The new log starts after them."""
@@ -196,7 +196,7 @@ def create_member(
 
 
 def restore(
-    source: Source,
+    source: EtcdDatabaseFile,
     data_dir: str,
     identity: Identity,
     bump: int,
@@ -204,7 +204,7 @@ def restore(
     upto: int = 0,
     check: bool = True,
     wal_dir: str = "",
-    changes: Iterable[Changes] = (),
+    changes: Iterable[ArchivedEvents] = (),
 ) -> Identity:
     """Creates `data_dir` for a member of a new cluster that starts with the snapshot's state.
 
@@ -214,7 +214,7 @@ def restore(
     Returns the identity that was stored, which has another cluster ID than `identity`.
     Errors: CallerError, CorruptionError, DiskError, OSError. No files are left after an error.
     """
-    heads = read_heads(source.file)
+    meta = read_meta(source.file)
     content = source.checksum() if check else source.digest()
     identity = _starting_with(identity, content.hex(), bump, upto)
     table = founders_of(identity)
@@ -229,7 +229,7 @@ def restore(
                     checked.result()  # A checksum error is clearer than its consequences.
 
         create_member(layout, identity, table, fill)
-        record_format(layout, heads.format)
+        record_format(layout, meta.format)
     return identity
 
 
@@ -263,7 +263,7 @@ def migrate(
     table = best.members
     if not keeps_members:
         table = founders_of(identity)
-        last = max(best.log.rank, (best.heads.term, best.heads.index))
+        last = max(best.log.rank, (best.meta.term, best.meta.index))
         identity = _starting_with(identity, best.log.cluster, *last)
     with new_data_dir(data_dir, wal_dir) as layout:
         create_member(
@@ -273,5 +273,5 @@ def migrate(
             lambda store: fill_store(store, best.source.file),
             best.log.entries,
         )
-        record_format(layout, best.heads.format)
+        record_format(layout, best.meta.format)
     return identity

@@ -13,7 +13,7 @@ import asyncio
 import socket
 from typing import Any
 
-from kvnode.net.tls.transport import Handshake, TlsTransport
+from kvnode.net.tls.transport import TlsHandshake, TlsTransport
 
 LINGER_SECONDS = 5.0
 STALL_SECONDS = 30.0
@@ -75,7 +75,7 @@ class _End(asyncio.Protocol):
 
 
 async def pipe(
-    local: socket.socket, remote: socket.socket, handshake: Handshake, buffer: memoryview
+    local: socket.socket, remote: socket.socket, handshake: TlsHandshake, buffer: memoryview
 ) -> None:
     """Copies until both sockets are closed. `handshake` has finished on `remote`.
 

@@ -40,13 +40,13 @@ from kvnode.base.connections.ports import SCHEMES, Address, parse_url
 from kvnode.base.connections.source_address import host_of, source_of
 from kvnode.base.connections.tls_options import TlsOptions
 from kvnode.net.peers.peer_endpoints import open_requests, receive_request, router_path
-from kvnode.net.resolver import Answer, Resolver, addresses_of, is_address, names_of
+from kvnode.net.resolver import DnsAnswer, Resolver, addresses_of, is_address, names_of
 from kvnode.net.tls.certificates import PeerCertificates, wait_for
 from kvnode.net.tls.transport import (
     CertificateError,
-    Handshake,
     HandshakeThreads,
     TlsError,
+    TlsHandshake,
     linger,
     reason_of,
 )
@@ -138,7 +138,7 @@ class Relay:
     async def _serve(self, sock: socket.socket, host: str) -> None:
         """Passes an incoming connection to libzmq if its certificate is accepted."""
         with sock, suppress(OSError):  # libzmq may not be listening
-            handshake = Handshake(self.certificates.context)
+            handshake = TlsHandshake(self.certificates.context)
             with self._handshaking(source_of(host)):
                 try:
                     await handshake.run(sock, self.threads)
@@ -176,7 +176,7 @@ class Relay:
                 "a peer was refused: %s", why, extra={"fields": {"remote-addr": host}}
             )
 
-    async def _check_client(self, handshake: Handshake, host: str) -> None:
+    async def _check_client(self, handshake: TlsHandshake, host: str) -> None:
         """Raises CertificateError if a member must not connect from the address `host`."""
         self.certificates.check_allowed(handshake)
         if handshake.certificate and host and self.options.checks_addresses:
@@ -243,7 +243,7 @@ class Relay:
         """Relays between `local` and a member until one of them closes. Errors: OSError."""
         host = "localhost" if address.is_unix else address.host
         with await self._open_socket(address) as sock:
-            handshake = Handshake(self.certificates.outgoing, host)
+            handshake = TlsHandshake(self.certificates.outgoing, host)
             await handshake.run(sock, self.threads)
             self.certificates.check_allowed(handshake)
             if not self.options.auto and not is_for(handshake.certificate or {}, host):
@@ -285,14 +285,14 @@ class Relay:
         return answer.found
 
 
-async def _look_up(resolver: Resolver, key: str, age_seconds_max: float = math.inf) -> Answer:
+async def _look_up(resolver: Resolver, key: str, age_seconds_max: float = math.inf) -> DnsAnswer:
     """Returns a new answer, or the previous one if DNS is slow or fails."""
     lookup = asyncio.wrap_future(resolver.start(key))
     previous = resolver.last(key, age_seconds_max)
     if previous and not previous.found:  # the name may have been added since
         previous = None
     await asyncio.wait([lookup], timeout=FRESH_SECONDS if previous else LOOKUP_SECONDS)
-    answer = lookup.result() if lookup.done() else Answer((), "timed out")
+    answer = lookup.result() if lookup.done() else DnsAnswer((), "timed out")
     return previous if previous and answer.failure else answer
 
 

@@ -59,7 +59,7 @@ from kvnode.base.system.clock import random_fraction
 from kvnode.base.system.system_calls import memfd_create
 from kvnode.config.loader import without_secrets
 from kvnode.config.node_config import Config
-from kvnode.net.listening import open_sockets, real_url, remedy
+from kvnode.net.listening_sockets import open_sockets, real_url, remedy
 from kvnode.net.peers.peer_endpoints import open_requests
 from kvnode.net.peers.peer_frames import incarnation_after
 from kvnode.net.router import check_libzmq

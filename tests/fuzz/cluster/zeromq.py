@@ -20,7 +20,7 @@ from kvnode.net import frames, native
 from kvnode.net.members import Member, MemberOp, encode_members
 from kvnode.net.peers import peer_frames
 from kvnode.net.peers.peer_frames import PeerFrame
-from kvnode.net.peers.peer_header import Header
+from kvnode.net.peers.peer_header import PeerHeader
 from kvnode.raft import types as raft
 from kvnode.raft.codec import decode_message, encode_message
 from tests.faults.zmtp import COMMAND, GREETING, MORE, Raw, frame
@@ -177,14 +177,14 @@ def peer_payload(rng: Random, target: Target, kind: int) -> bytes:
         case PeerFrame.CHUNK_ACK:
             return peer_frames.ChunkAck(a, b, c, d, a, 1, rng.randrange(4)).encode()
         case PeerFrame.REPORT:
-            return peer_frames.Report(
+            return peer_frames.HashReport(
                 rng.random() < 0.2, a, {target.status.raftIndex: b, c: d}
             ).encode()
     return data
 
 
 def peer_frame(target: Target, kind: int, payload: bytes) -> bytes:
-    header = Header(kind, target.status.header.cluster_id, target.learner, 0, FIRST_START)
+    header = PeerHeader(kind, target.status.header.cluster_id, target.learner, 0, FIRST_START)
     return frame(header.encode(), MORE) + frame(payload)
 
 

@@ -6,7 +6,7 @@ import select
 import time
 
 from kvnode.net.peers.peer_frames import PeerFrame, incarnation_of
-from kvnode.net.peers.peer_header import Incoming
+from kvnode.net.peers.peer_header import ReceivedFrame
 from kvnode.net.peers.peer_sockets import PeerSockets
 from tests.support.waiting import wait_until
 
@@ -15,9 +15,9 @@ FIRST_START = incarnation_of(1, 1)
 SECONDS_MAX = 10.0
 
 
-def wait(net: PeerSockets, count: int = 1) -> list[Incoming]:
+def wait(net: PeerSockets, count: int = 1) -> list[ReceivedFrame]:
     """Receives at least `count` frames."""
-    got: list[Incoming] = []
+    got: list[ReceivedFrame] = []
     end = time.monotonic() + SECONDS_MAX
     while len(got) < count:
         assert time.monotonic() < end, got

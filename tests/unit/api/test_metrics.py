@@ -15,7 +15,7 @@ from typing import Any
 from prometheus_client.parser import text_string_to_metric_families
 
 from kvnode.api.metrics import render
-from kvnode.base.system.process_usage import read_use
+from kvnode.base.system.process_usage import read_usage
 from tests.support.metrics import readings, values
 
 
@@ -111,14 +111,14 @@ def test_buckets_match_etcd() -> None:
 
 
 def test_resource_usage_of_this_process() -> None:
-    use = read_use([os.getpid(), 2**22 + 1])
+    use = read_usage([os.getpid(), 2**22 + 1])
     assert use.cpu_seconds > 0 and use.resident_bytes > 1 << 20
     assert 0 < use.descriptors < use.descriptors_max
     assert abs(use.start_seconds - time.time()) < 86400
 
 
 def test_cpu_time_includes_children_that_have_exited() -> None:
-    before = read_use([os.getpid()]).cpu_seconds
+    before = read_usage([os.getpid()]).cpu_seconds
     burn = "import time\nwhile time.process_time() < 0.3: pass"
     subprocess.run([sys.executable, "-c", burn], check=True)
-    assert read_use([os.getpid()]).cpu_seconds - before > 0.2
+    assert read_usage([os.getpid()]).cpu_seconds - before > 0.2

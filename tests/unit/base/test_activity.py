@@ -8,14 +8,14 @@ import subprocess
 from itertools import count
 
 from kvnode.base.limits import BUSY_SECONDS_MAX
-from kvnode.base.system.thread_activity import Activity, ActivityWatch, read_activity
+from kvnode.base.system.thread_activity import Activity, ActivityMonitor, read_activity
 from tests.support.waiting import wait_until
 
 
 def test_the_kernel_tells_a_busy_process_from_a_stopped_one() -> None:
     with subprocess.Popen(["sh", "-c", "while :; do :; done"]) as child:
         try:
-            watch, clock = ActivityWatch(), count(1, 0.001)
+            watch, clock = ActivityMonitor(), count(1, 0.001)
             wait_until(lambda: watch.last_progress(child.pid, 0, next(clock)), "progress")
             child.send_signal(signal.SIGSTOP)
             os.waitid(os.P_PID, child.pid, os.WSTOPPED)
@@ -31,6 +31,6 @@ def test_the_kernel_tells_a_busy_process_from_a_stopped_one() -> None:
 
 def test_neither_an_endless_loop_nor_a_restart_is_progress() -> None:
     steps = count()
-    watch = ActivityWatch(lambda _: Activity(next(steps)))
+    watch = ActivityMonitor(lambda _: Activity(next(steps)))
     assert [watch.last_progress(7, 0, now) for now in (1, 2, BUSY_SECONDS_MAX)] == [0, 2, 2]
     assert [watch.last_progress(thread, 0, 3) for thread in (8, 9)] == [0, 0]

@@ -12,7 +12,7 @@ import kvnode._core.shared
 from kvnode.api.service import RPCS
 from kvnode.base.codes import REQUESTS, STATUS, Code, Grpc, Kind, code_of
 from kvnode.base.wire import protocol
-from kvnode.base.wire.protocol import BODIES, Body, Field
+from kvnode.base.wire.protocol import BODIES, BodyTypes, FixedField
 from tests.support.checkers import tables
 
 TYPES = {"u8": "uint8_t", "u16": "uint16_t", "u32": "uint32_t", "u64": "uint64_t",
@@ -39,7 +39,7 @@ PROPERTIES = {
 
 def request_of(kind: Kind) -> str:
     """Returns the full name of the message type of a request's body."""
-    own = BODIES.get(kind, Body()).request
+    own = BODIES.get(kind, BodyTypes()).request
     return own or RPCS[REQUESTS[kind].rpc].request.DESCRIPTOR.full_name
 
 
@@ -79,7 +79,7 @@ def test_writes_need_a_login_and_changes_of_users_are_audited() -> None:
     assert all(row.audited for row in REQUESTS.values() if row.changes_auth)
 
 
-def struct(name: str, fields: tuple[Field, ...]) -> Iterator[str]:
+def struct(name: str, fields: tuple[FixedField, ...]) -> Iterator[str]:
     yield ""
     yield f"cdef packed struct {name}:"
     for number, field in enumerate(fields):

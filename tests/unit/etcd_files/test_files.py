@@ -22,7 +22,7 @@ from kvnode.client.reads.snapshot_download import save
 from kvnode.client.results import SnapshotPart
 from kvnode.etcd_files.buckets import fill_store, small_buckets
 from kvnode.etcd_files.wal import read_log
-from kvnode.etcd_snapshot.source import Source
+from kvnode.etcd_snapshot.database_file import EtcdDatabaseFile
 from kvnode.proto import rpc_pb2 as rpcpb
 from kvnode.server.offline.restore import new_identity, restore
 from kvnode.storage import scrub
@@ -125,7 +125,7 @@ def test_snapshots_of_older_etcd_are_read(tmp_path: Path, version: str, crc: int
     path, state = tmp_path / "s.db", tmp_path / "state"
     path.write_bytes(gzip.decompress((DATA / f"etcd-{version}.db.gz").read_bytes()))
     state.mkdir()
-    store, source = LmdbStore(state, 1 << 28), Source(path)
+    store, source = LmdbStore(state, 1 << 28), EtcdDatabaseFile(path)
     source.check()
     fill_store(store, source.file)
     source.close()
@@ -153,14 +153,14 @@ def test_a_damaged_snapshot_is_refused_and_leaves_nothing(tmp_path: Path) -> Non
     for data in damaged:
         path.write_bytes(data)
         with pytest.raises(CorruptionError):
-            source = Source(path)
+            source = EtcdDatabaseFile(path)
             try:
                 restore(source, str(tmp_path / "data"), identity, 0)
             finally:
                 source.close()
         assert [entry.name for entry in tmp_path.iterdir()] == ["s.db"]
     path.write_bytes(with_checksum(database(version=b"3.8.0")))
-    source = Source(path)
+    source = EtcdDatabaseFile(path)
     with pytest.raises(CallerError, match=r"etcd 3\.8\.0 wrote it"):
         restore(source, str(tmp_path / "data"), identity, 0)
     source.close()

@@ -21,7 +21,7 @@ from kvnode.base.limits import MEMBERS_MAX
 from kvnode.base.wire.protobuf_wire import encode_fields
 from kvnode.cli.main import run
 from kvnode.client.client import Client
-from kvnode.etcd_files.member import EtcdMember
+from kvnode.etcd_files.data_directory import EtcdMember
 from kvnode.storage.store import open_database
 from tests.support.faults.hostile import MALFORMED_URLS, PEER_URLS
 from tests.support.faults.random_protobuf import damage

@@ -12,7 +12,7 @@ import pytest
 from kvnode.base.errors import CallerError
 from kvnode.cli.main import run
 from kvnode.etcd_files.buckets import read_members
-from kvnode.etcd_files.member import best_of
+from kvnode.etcd_files.data_directory import best_of
 from tests.unit.etcd_files.record_etcd_3_5 import ARCHIVE
 
 

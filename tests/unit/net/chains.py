@@ -11,7 +11,7 @@ from typing import Any, NamedTuple
 from cryptography import x509
 from cryptography.x509.oid import ExtendedKeyUsageOID
 
-from kvnode.net.tls.transport import Handshake
+from kvnode.net.tls.transport import TlsHandshake
 from tests.support.servers.authority import Authority, Certificate
 
 ANY = ExtendedKeyUsageOID.ANY_EXTENDED_KEY_USAGE
@@ -162,6 +162,6 @@ def make_chains(folder: Path) -> Chains:
     return Chains(trusted, m.leaf(root), m.leaf(root, hosts=("n7.example",)), good, only_go, bad)
 
 
-def shake(client: Handshake, server: Handshake) -> None:
+def shake(client: TlsHandshake, server: TlsHandshake) -> None:
     while not all([client.step(server.output()), server.step(client.output())]):
         pass

@@ -19,8 +19,8 @@ from kvnode.base.limits import HANDSHAKE_BYTES_MAX, HANDSHAKE_THREADS
 from kvnode.net.tls.certificates import PeerCertificates
 from kvnode.net.tls.transport import (
     CertificateError,
-    Handshake,
     HandshakeThreads,
+    TlsHandshake,
     TlsTransport,
     new_context,
 )
@@ -29,9 +29,11 @@ from tests.support.servers.authority import Authority, Certificate
 from tests.unit.net.chains import shake
 
 
-def both_sides(ca: Authority, own: Certificate) -> tuple[Handshake, Handshake]:
+def both_sides(ca: Authority, own: Certificate) -> tuple[TlsHandshake, TlsHandshake]:
     ours = PeerCertificates(load(*ca.peer_flags()).config.peer_tls)
-    return Handshake(new_context(str(own.cert), str(own.key)), "localhost"), Handshake(ours.context)
+    return TlsHandshake(new_context(str(own.cert), str(own.key)), "localhost"), TlsHandshake(
+        ours.context
+    )
 
 
 def huge_exponent() -> Any:
@@ -68,7 +70,7 @@ def test_the_size_of_a_handshake_is_bounded(tmp_path: Path, names: int, fits: bo
             shake(*both_sides(ca, own))
 
 
-class Endless(Handshake):
+class Endless(TlsHandshake):
     """Stands for a chain that OpenSSL needs seconds to decode."""
 
     def __init__(self) -> None:

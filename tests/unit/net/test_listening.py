@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 
 from kvnode.base.errors import ConfigError
-from kvnode.net.listening import open_sockets
+from kvnode.net.listening_sockets import open_sockets
 
 
 def test_port_0_selects_a_free_port() -> None:

@@ -8,7 +8,7 @@ import pytest
 
 from kvnode.base.errors import DecodeError
 from kvnode.net import frames
-from kvnode.net.payload import Payload
+from kvnode.net.frame_payload import Payload
 from kvnode.net.peers import peer_frames
 from kvnode.storage import copying
 
@@ -25,7 +25,7 @@ PAYLOADS = [
 ]
 
 
-@pytest.mark.parametrize("kind", [*PAYLOADS, frames.StateHashes, peer_frames.Report])
+@pytest.mark.parametrize("kind", [*PAYLOADS, frames.StateHashes, peer_frames.HashReport])
 def test_any_bytes_are_decoded_or_refused(kind: type[Payload]) -> None:
     with pytest.raises(DecodeError):
         kind.decode(b"\1")

@@ -29,9 +29,9 @@ from kvnode.net.peers.peer_frames import (
     Ping,
     incarnation_of,
 )
-from kvnode.net.peers.peer_header import Header, decode_header
+from kvnode.net.peers.peer_header import PeerHeader, decode_header
 from kvnode.net.peers.peer_sockets import PART_BYTES, PeerSockets
-from kvnode.net.resolver import Answer
+from kvnode.net.resolver import DnsAnswer
 from tests.support.clients.peer_frames import CLUSTER, FIRST_START, SECONDS_MAX, send, wait
 from tests.support.faults.tcp_proxy import TcpProxy
 from tests.support.servers.process import free_ports
@@ -62,7 +62,7 @@ def test_non_member_requests_do_not_fill_the_header_cache(
         stranger.connect(urls[1][0].replace("http", "tcp"))
         for number in range(10):
             stranger.send_multipart(
-                (Header(PeerFrame.CLUSTER_REQUEST, 0, number, 0, 0).encode(), b"")
+                (PeerHeader(PeerFrame.CLUSTER_REQUEST, 0, number, 0, 0).encode(), b"")
             )
         wait(one, 10)
     send(two, 1, b"hello")
@@ -121,10 +121,10 @@ def test_a_name_is_looked_up_until_one_of_its_addresses_responds(
     monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
     answers = [
-        Answer(["127.0.0.2", "127.0.0.1"]),
-        Answer(["127.0.0.3"]),
-        Answer(()),
-        Answer((), "no response"),
+        DnsAnswer(["127.0.0.2", "127.0.0.1"]),
+        DnsAnswer(["127.0.0.3"]),
+        DnsAnswer(()),
+        DnsAnswer((), "no response"),
     ]
     monkeypatch.setattr(
         peer_sockets, "addresses_of", lambda _: answers.pop() if answers[1:] else answers[0]
@@ -285,7 +285,7 @@ def test_malformed_frames_are_dropped(pair: Pair) -> None:
     one, two, urls = pair
     sock: zmq.Socket[bytes] = zmq.Context.instance().socket(zmq.DEALER)
     sock.connect(urls[2][0].replace("http", "tcp"))
-    header = Header(PeerFrame.MESSAGE, CLUSTER, 1, 2, 0).encode()
+    header = PeerHeader(PeerFrame.MESSAGE, CLUSTER, 1, 2, 0).encode()
     for parts in (
         [b""],
         [b"x" * 40, b""],
@@ -325,7 +325,7 @@ def test_non_member_can_request_cluster_information(
 
 
 def test_layouts() -> None:
-    header = Header(PeerFrame.CHUNK, 1, 2, 3, 4)
+    header = PeerHeader(PeerFrame.CHUNK, 1, 2, 3, 4)
     assert header.encode().hex() == "4b56503102050200" + "".join(
         f"{n:02x}" + "00" * 7 for n in (1, 2, 3, 4)
     )

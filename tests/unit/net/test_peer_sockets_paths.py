@@ -15,7 +15,7 @@ from kvnode.base.errors import ConfigError
 from kvnode.base.versions import FORMAT
 from kvnode.net.peers import peer_sockets
 from kvnode.net.peers.peer_frames import PeerFrame, incarnation_of
-from kvnode.net.peers.peer_header import Header, decode_header, split_reply
+from kvnode.net.peers.peer_header import PeerHeader, decode_header, split_reply
 from kvnode.net.peers.peer_sockets import BULK_BYTES, PeerSockets
 from kvnode.raft import types
 from kvnode.server.consensus.entry_path import BULK
@@ -133,7 +133,7 @@ def test_peer_with_another_format_is_rejected_and_logged(
     _, two, proxy = proxied
     sock: zmq.Socket[bytes] = zmq.Context.instance().socket(zmq.DEALER)
     sock.connect(f"tcp://127.0.0.1:{proxy.target}")
-    header = Header(PeerFrame.MESSAGE, CLUSTER, 0xABC, 2, 0).encode()
+    header = PeerHeader(PeerFrame.MESSAGE, CLUSTER, 0xABC, 2, 0).encode()
     header = header[:4] + bytes([format]) + header[5:]
     expected = f"a frame of format {format}, this member reads formats {known}"
     with caplog.at_level(logging.WARNING):

@@ -15,7 +15,7 @@ import pytest
 import zmq
 
 from kvnode.base.limits import MIB
-from kvnode.net.link import GONE, Endpoint, Message, Peer
+from kvnode.net.link import GONE, Endpoint, LinkMessage, Peer
 from kvnode.net.process_sockets import OPEN, OPENING, RECEIVE_FRAMES_MAX, Dealer, Router
 from kvnode.server.process import short_path
 from tests.support.waiting import wait_until
@@ -38,9 +38,9 @@ while peer.backlog:
 Spawn = Callable[[str], "subprocess.Popen[bytes]"]
 
 
-def wait(endpoint: Endpoint, done: Callable[[list[Message]], object]) -> list[Message]:
+def wait(endpoint: Endpoint, done: Callable[[list[LinkMessage]], object]) -> list[LinkMessage]:
     """Receives until `done` returns true. Like a loop, it relies on the descriptor's signal."""
-    got: list[Message] = []
+    got: list[LinkMessage] = []
     while not done(got):
         ready = endpoint.pending() or select.select([endpoint], [], [], SECONDS_MAX)[0]
         assert ready, f"only {[(m.kind, len(m.payload)) for m in got]}"
@@ -48,7 +48,7 @@ def wait(endpoint: Endpoint, done: Callable[[list[Message]], object]) -> list[Me
     return got
 
 
-def wait_gone(endpoint: Endpoint) -> list[Message]:
+def wait_gone(endpoint: Endpoint) -> list[LinkMessage]:
     return wait(endpoint, lambda got: any(m.kind == GONE for m in got))
 
 

@@ -23,7 +23,7 @@ from kvnode.client.credentials import Credentials
 from kvnode.loadgen.connections import connections
 from kvnode.loadgen.target import Target
 from kvnode.net.tls.certificates import Certificates, PeerCertificates, check
-from kvnode.net.tls.transport import CertificateError, Handshake, TlsError, new_context
+from kvnode.net.tls.transport import CertificateError, TlsError, TlsHandshake, new_context
 from kvnode.server.supervisor.supervisor import check_certificates
 from tests.support.config import load
 from tests.support.servers.authority import SERVER, Authority, Certificate
@@ -64,7 +64,7 @@ def test_between_members(chains: Chains, outgoing: bool, version: int) -> None:
         theirs.set_max_proto_version(version)
         client, server = (ours.outgoing, theirs) if outgoing else (theirs, ours.context)
         with suppress(CertificateError):
-            shake(Handshake(client, "localhost"), Handshake(server))
+            shake(TlsHandshake(client, "localhost"), TlsHandshake(server))
             return True
         return False
 
@@ -77,13 +77,13 @@ def test_a_session_cannot_be_resumed(chains: Chains, version: int) -> None:
     ours = members(chains).context
     theirs = new_context(str(chains.plain.cert), str(chains.plain.key))
     theirs.set_max_proto_version(version)
-    client, server = Handshake(theirs, "localhost"), Handshake(ours)
+    client, server = TlsHandshake(theirs, "localhost"), TlsHandshake(ours)
     shake(client, server)
     if tickets := server.output():
         client.tls.bio_write(tickets)
         with suppress(SSL.WantReadError):
             client.tls.recv(1)
-    again, server = Handshake(theirs, "localhost"), Handshake(ours)
+    again, server = TlsHandshake(theirs, "localhost"), TlsHandshake(ours)
     again.tls.set_session(client.tls.get_session())
     shake(again, server)
     assert server.path
@@ -98,8 +98,8 @@ def test_a_stranger_gets_an_alert(
     chains: Chains, tmp_path: Path, more: list[x509.ExtensionType]
 ) -> None:
     own = Authority(tmp_path).member(more=more)
-    client = Handshake(new_context(str(own.cert), str(own.key)), "localhost")
-    server = Handshake(members(chains).context)
+    client = TlsHandshake(new_context(str(own.cert), str(own.key)), "localhost")
+    server = TlsHandshake(members(chains).context)
     with pytest.raises(CertificateError, match=r"^unable to get local issuer certificate$"):
         shake(client, server)
     client.tls.bio_write(server.output())
@@ -117,7 +117,7 @@ def test_a_revoked_intermediate_ca_is_refused(tmp_path: Path, sent: bool) -> Non
         trusted = ca.root.cert
     crl = f"--peer-crl-file={ca.revoke(tmp_path / 'crl', below.root)}"
     ours = PeerCertificates(load(*flags(own, trusted, "peer-"), crl).config.peer_tls)
-    both = Handshake(ours.outgoing, "localhost"), Handshake(ours.context)
+    both = TlsHandshake(ours.outgoing, "localhost"), TlsHandshake(ours.context)
     shake(*both)
     for handshake in both:
         with pytest.raises(TlsError, match="revoked"):

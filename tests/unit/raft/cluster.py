@@ -17,7 +17,7 @@ from __future__ import annotations
 from collections import deque
 from random import Random
 
-from kvnode.base.ids import Index, MemberID, Term
+from kvnode.base.integer_types import Index, MemberID, Term
 from kvnode.raft.config import NodeConfig
 from kvnode.raft.configuration import Configuration
 from kvnode.raft.errors import CompactedError, ProposalRefusedError

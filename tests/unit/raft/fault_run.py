@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections import Counter
 
-from kvnode.base.ids import MemberID
+from kvnode.base.integer_types import MemberID
 from kvnode.raft.configuration import EMPTY, Change, ChangeType
 from kvnode.raft.errors import ProposalRefusedError
 from kvnode.raft.node import Node

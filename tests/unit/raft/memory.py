@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from kvnode.base.ids import Index, MemberID, Term
+from kvnode.base.integer_types import Index, MemberID, Term
 from kvnode.raft.configuration import Configuration
 from kvnode.raft.errors import CompactedError
 from kvnode.raft.ready import Ready

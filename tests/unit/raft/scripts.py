@@ -43,7 +43,7 @@ from __future__ import annotations
 
 import ast
 
-from kvnode.base.ids import Index, MemberID
+from kvnode.base.integer_types import Index, MemberID
 from kvnode.raft.configuration import (
     EMPTY,
     Change,

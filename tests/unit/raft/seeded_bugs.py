@@ -6,7 +6,7 @@ from collections.abc import Callable
 
 import pytest
 
-from kvnode.base.ids import Index, MemberID, Term
+from kvnode.base.integer_types import Index, MemberID, Term
 from kvnode.raft import election, heartbeats, membership, reads, replication
 from kvnode.raft.configuration import Change
 from kvnode.raft.log import RaftLog

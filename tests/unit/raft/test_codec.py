@@ -8,7 +8,7 @@ from random import Random
 from hypothesis import given
 from hypothesis import strategies as st
 
-from kvnode.base.ids import Index, MemberID, Term
+from kvnode.base.integer_types import Index, MemberID, Term
 from kvnode.raft.codec import decode_message, encode_message
 from kvnode.raft.configuration import Configuration
 from kvnode.raft.types import (

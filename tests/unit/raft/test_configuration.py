@@ -10,7 +10,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from kvnode.base.errors import DecodeError
-from kvnode.base.ids import MemberID
+from kvnode.base.integer_types import MemberID
 from kvnode.raft.configuration import (
     EMPTY,
     Change,

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from kvnode.base.ids import MemberID
+from kvnode.base.integer_types import MemberID
 from tests.unit.raft.cluster import Cluster
 
 SEEDS = 200

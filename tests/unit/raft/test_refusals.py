@@ -10,7 +10,7 @@ from typing import Any
 import pytest
 
 from kvnode.base.errors import ConfigError
-from kvnode.base.ids import Index, MemberID, Term
+from kvnode.base.integer_types import Index, MemberID, Term
 from kvnode.raft import types
 from kvnode.raft.configuration import Change, ChangeType, Configuration
 from kvnode.raft.errors import (

@@ -6,7 +6,7 @@ from random import Random
 
 import pytest
 
-from kvnode.base.ids import Index, MemberID, Term
+from kvnode.base.integer_types import Index, MemberID, Term
 from kvnode.raft.config import NodeConfig
 from kvnode.raft.configuration import Change, ChangeType, Configuration
 from kvnode.raft.errors import LogLostError, NotLeaderError, OverloadedError

@@ -6,7 +6,7 @@ from collections.abc import Callable
 
 import pytest
 
-from kvnode.base.ids import MemberID
+from kvnode.base.integer_types import MemberID
 from kvnode.raft.node import Node
 from kvnode.raft.types import TIMEOUT_NOW
 from tests.unit.raft.cluster import Cluster

@@ -15,7 +15,7 @@ import pytest
 
 from kvnode.base.errors import ConfigError
 from kvnode.config.loader import load_config
-from kvnode.config.node_config import Config, Rotation
+from kvnode.config.node_config import Config, LogRotation
 from kvnode.server.log_outputs import LogFile
 from kvnode.server.process import log_handler, set_up_log
 
@@ -81,7 +81,7 @@ def test_the_log_file_is_reopened_after_a_rename(tmp_path: Path, root: logging.L
     assert "after" in file.read_text()
 
 
-def _write(path: str, rotation: Rotation, word: str) -> None:
+def _write(path: str, rotation: LogRotation, word: str) -> None:
     handler = LogFile(path, rotation)
     for number in range(LINES):
         handler.handle(logging.makeLogRecord({"msg": f"{word} {number}"}))
@@ -95,7 +95,9 @@ def test_processes_rotate_a_file_together(tmp_path: Path) -> None:
     path = str(tmp_path / "kvnode.log")
     words = ["one", "two", "three"]
     context = multiprocessing.get_context("spawn")
-    writers = [context.Process(target=_write, args=(path, Rotation(1000), word)) for word in words]
+    writers = [
+        context.Process(target=_write, args=(path, LogRotation(1000), word)) for word in words
+    ]
     for writer in writers:
         writer.start()
     for writer in writers:
@@ -112,9 +114,9 @@ def test_old_files_are_deleted(tmp_path: Path) -> None:
     for name, age_days in (("kvnode-2020-01-01T00-00-00.000.log", 3), ("kvnode-other.log", 9)):
         (tmp_path / name).write_text("")
         os.utime(tmp_path / name, (time.time() - age_days * 86400,) * 2)
-    _write(str(path), Rotation(1000, age_days=2), "x")
+    _write(str(path), LogRotation(1000, age_days=2), "x")
     assert not (tmp_path / "kvnode-2020-01-01T00-00-00.000.log").exists()
-    _write(str(path), Rotation(1000, backups=2), "x")
+    _write(str(path), LogRotation(1000, backups=2), "x")
     assert len(list(tmp_path.glob("kvnode-2*.log"))) == 2
     assert (tmp_path / "kvnode-other.log").exists()
 
@@ -123,8 +125,8 @@ def test_rotation_is_configured_as_in_etcd() -> None:
     text = '--log-rotation-config-json={"MaxSize": 5, "maxbackups": 3, "compress": true}'
     assert load_config([text], {}).config.rotation() is None
     loaded = load_config([text, "--enable-log-rotation"], {})
-    assert loaded.config.rotation() == Rotation(5 << 20, backups=3)
-    assert load_config(["--enable-log-rotation"], {}).config.rotation() == Rotation(100 << 20)
+    assert loaded.config.rotation() == LogRotation(5 << 20, backups=3)
+    assert load_config(["--enable-log-rotation"], {}).config.rotation() == LogRotation(100 << 20)
     for wrong in ("{", "[]", '{"maxsize": "x"}'):
         with pytest.raises(ConfigError, match="must be a JSON object"):
             load_config(["--enable-log-rotation", f"--log-rotation-config-json={wrong}"], {})

@@ -218,23 +218,23 @@ def test_hash_and_report_frames_round_trip() -> None:
     encoded = frames.StateHashes([5, 6], hashes).encode()
     assert frames.StateHashes.decode(encoded) == ([5, 6], hashes)
     assert frames.StateHashes.decode(frames.StateHashes([], {}).encode()) == ([], {})
-    hello = frames.Hello(frames.Role.APPLIER, 1, 2, 3, 4, frames.QUARANTINED)
+    hello = frames.Hello(frames.ProcessRole.APPLIER, 1, 2, 3, 4, frames.QUARANTINED)
     assert frames.Hello.decode(hello.encode()) == hello
-    for report in (peer_frames.Report(True, 9, {}), peer_frames.Report(False, 0, hashes)):
-        assert peer_frames.Report.decode(report.encode()) == report
+    for report in (peer_frames.HashReport(True, 9, {}), peer_frames.HashReport(False, 0, hashes)):
+        assert peer_frames.HashReport.decode(report.encode()) == report
     verdict = peer_frames.Verdict(1, 2, 3)
     assert peer_frames.Verdict.decode(verdict.encode()) == verdict
 
 
 def test_malformed_peer_frames_raise_only_decode_error() -> None:
     rng = random.Random(3)
-    whole = peer_frames.Report(False, 1, {2: 3, 4: 5}).encode()
+    whole = peer_frames.HashReport(False, 1, {2: 3, 4: 5}).encode()
     for _ in range(2000):
         data = bytearray(whole)
         del data[rng.randrange(len(data)) :]
         data[rng.randrange(len(data) + 1) :] = rng.randbytes(rng.randrange(40))
-        for decode in (peer_frames.Report.decode, peer_frames.Verdict.decode):
+        for decode in (peer_frames.HashReport.decode, peer_frames.Verdict.decode):
             with contextlib.suppress(DecodeError):
                 decode(bytes(data))
     with pytest.raises(DecodeError):
-        peer_frames.Report.decode(whole + bytes(16 * peer_frames.HASHES_MAX))
+        peer_frames.HashReport.decode(whole + bytes(16 * peer_frames.HASHES_MAX))

@@ -30,7 +30,7 @@ from kvnode._core.shared.counters import APPLIED, SharedCounters
 from kvnode._core.shared.meters import Counter, Gauge, Histogram, peer_series
 from kvnode.base.errors import DiskError
 from kvnode.base.failpoint import hit
-from kvnode.base.ids import Index, MemberID
+from kvnode.base.integer_types import Index, MemberID
 from kvnode.base.limits import SNAPSHOT_CHUNK_BYTES, SNAPSHOT_FILES_MAX
 from kvnode.base.system.clock import random_u64
 from kvnode.net.frames import Frame, Install, SnapshotMade, SnapshotMake

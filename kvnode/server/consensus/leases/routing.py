@@ -18,7 +18,7 @@ from kvnode.base.limits import LEASE_REQUESTS_BYTES_MAX
 from kvnode.net.frames import Frame, LeaseAnswer, LeaseQuery
 from kvnode.net.link import Endpoint, Peer
 from kvnode.net.peers.peer_frames import Forwarded, PeerFrame
-from kvnode.net.peers.peer_header import Incoming
+from kvnode.net.peers.peer_header import ReceivedFrame
 from kvnode.raft.node import Node
 from kvnode.raft.types import Role
 from kvnode.server.consensus.member_links import MemberLinks
@@ -104,7 +104,7 @@ class LeaseRequests:
         urgent = len(forwarded.payload) <= URGENT_BYTES_MAX
         self.members.send(member, kind, forwarded.encode(), urgent)
 
-    def on_forwarded(self, frame: Incoming) -> None:
+    def on_forwarded(self, frame: ReceivedFrame) -> None:
         """Queue another member's request if this member is the leader."""
         forwarded = Forwarded.decode(frame.payload)
         if forwarded.kind == Frame.LEASE_IDS and any(
@@ -125,7 +125,7 @@ class LeaseRequests:
         else:
             self.server.send(request.origin, kind, answer.encode())
 
-    def on_response(self, frame: Incoming) -> None:
+    def on_response(self, frame: ReceivedFrame) -> None:
         """Pass the leader's response on to the gateway."""
         forwarded = Forwarded.decode(frame.payload)
         number = forwarded.number

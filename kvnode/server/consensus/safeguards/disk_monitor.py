@@ -15,7 +15,7 @@ from __future__ import annotations
 import logging
 
 from kvnode._core.shared.counters import LOG_SHORTAGE, QUORUM_SHORTAGE, SHORTAGE, SharedCounters
-from kvnode.base.ids import MemberID
+from kvnode.base.integer_types import MemberID
 from kvnode.net.peers.peer_frames import DiskFull, PeerFrame
 from kvnode.raft.node import Node
 from kvnode.server.consensus.catch_up.snapshots import SnapshotTransfers

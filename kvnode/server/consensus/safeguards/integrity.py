@@ -29,9 +29,9 @@ from dataclasses import astuple
 from kvnode._core.shared import metrics
 from kvnode._core.shared.counters import OTHERS, SharedCounters
 from kvnode.base.codes import Kind
-from kvnode.base.ids import MemberID
+from kvnode.base.integer_types import MemberID
 from kvnode.net.frames import QUARANTINED, Frame, Hello, StateHashes
-from kvnode.net.peers.peer_frames import PeerFrame, Report, Verdict
+from kvnode.net.peers.peer_frames import HashReport, PeerFrame, Verdict
 from kvnode.raft.node import Node
 from kvnode.raft.types import Role
 from kvnode.server.consensus.applier_link import ApplierLink
@@ -80,14 +80,14 @@ class Integrity:
         self.why = ""  # the reason for a pending or current quarantine
         self.hashes: dict[int, int] = {}
         self.alarms: set[int] = set()  # members with an active CORRUPT alarm, as applied here
-        self.reports: dict[int, tuple[float, Report]] = {}  # with their arrival times
+        self.reports: dict[int, tuple[float, HashReport]] = {}  # with their arrival times
         self.since: dict[int, float] = {}  # when the leader learned of each quarantine
         self.proposed: dict[int, tuple[bool, int, float]] = {}  # (alarm on, term, time)
         self.split_since = 0.0
         self.alarmed = False  # this process has raised the cluster-wide alarm
         self.next_at = 0.0
         self.warn_at = 0.0
-        members.handlers[PeerFrame.REPORT] = decoding(Report.decode, self.on_report)
+        members.handlers[PeerFrame.REPORT] = decoding(HashReport.decode, self.on_report)
         members.handlers[PeerFrame.VERDICT] = decoding(Verdict.decode, self.on_verdict)
 
     @property
@@ -176,18 +176,18 @@ class Integrity:
         if self.node.role == Role.LEADER:
             self.compare_reports()
         elif self.node.leader:
-            report = Report(self.applier.quarantined, self.applier.floor, self.hashes)
+            report = HashReport(self.applier.quarantined, self.applier.floor, self.hashes)
             self.members.send(self.node.leader, PeerFrame.REPORT, report.encode(), urgent=True)
 
     # --- the leader -----------------------------------------------------------------------------
 
-    def on_report(self, sender: int, report: Report) -> None:
+    def on_report(self, sender: int, report: HashReport) -> None:
         if sender in self.node.configuration.members():
             self.set_reports(self.reports | {sender: (self.now, report)})
             if self.node.role == Role.LEADER and report.quarantined:
                 self.repair_members()
 
-    def set_reports(self, reports: dict[int, tuple[float, Report]]) -> None:
+    def set_reports(self, reports: dict[int, tuple[float, HashReport]]) -> None:
         self.reports = reports
         self.node.quarantined = {m for m, (_, report) in reports.items() if report.quarantined}
 

@@ -28,7 +28,7 @@ from pathlib import Path
 
 from kvnode.base.errors import DiskError
 from kvnode.net.peers.peer_frames import PeerFrame, StartAccepted, Started, later_start
-from kvnode.net.peers.peer_header import Incoming
+from kvnode.net.peers.peer_header import ReceivedFrame
 from kvnode.net.peers.sender_check import WAS_REMOVED, older_copy_text
 from kvnode.raft.node import Node
 from kvnode.server.bootstrap.data_directory import record_format, recorded_format
@@ -147,7 +147,7 @@ class Starts:
         if member not in self.members.admitted and not (record and self.waiting):
             self.members.send(member, PeerFrame.STARTED, self.own(record).encode(), urgent=True)
 
-    def on_accepted(self, frame: Incoming) -> None:
+    def on_accepted(self, frame: ReceivedFrame) -> None:
         accepted = StartAccepted.decode(frame.payload)
         member = frame.sender
         net = self.members.net
@@ -166,7 +166,7 @@ class Starts:
 
     # --- the other members' starts --------------------------------------------------------------
 
-    def on_started(self, frame: Incoming) -> None:
+    def on_started(self, frame: ReceivedFrame) -> None:
         """Check another member's starts, and respond."""
         started = Started.decode(frame.payload)
         member = frame.sender

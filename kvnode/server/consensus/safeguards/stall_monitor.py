@@ -19,8 +19,8 @@ from kvnode._core.shared.counters import (
     CONSENSUS_LIVENESS,
     SharedCounters,
 )
-from kvnode.base.ids import MemberID
-from kvnode.base.system.thread_activity import ActivityWatch
+from kvnode.base.integer_types import MemberID
+from kvnode.base.system.thread_activity import ActivityMonitor
 from kvnode.config.node_config import Config
 from kvnode.raft.node import Node
 from kvnode.raft.types import Role
@@ -46,7 +46,7 @@ class LivenessWatch:
         counters: SharedCounters,
         applier: ApplierLink,
         writer: Writer,
-        activity: ActivityWatch,
+        activity: ActivityMonitor,
     ) -> None:
         self.loop = loop
         self.node = node

@@ -22,7 +22,7 @@ from collections.abc import Callable, Hashable
 from itertools import count
 from typing import NamedTuple
 
-from kvnode.base.connections.source_address import Peer, host_of, source_of
+from kvnode.base.connections.source_address import SocketAddress, host_of, source_of
 from kvnode.base.limits import PASSWORDS_WAITING_MAX
 
 COUNTS_MAX = 8192
@@ -32,7 +32,7 @@ FEW_ATTEMPTS = 4
 class Attempt(NamedTuple):
     """One login. `stored` is the user's hash, or None for an unknown user."""
 
-    peer: Peer
+    peer: SocketAddress
     name: str
     password: bytes
     stored: bytes | None

@@ -15,7 +15,7 @@ from kvnode._core.shared import metrics
 from kvnode._core.shared.connection_errors import guarded
 from kvnode._core.shared.counters import QUARANTINE, SharedCounters
 from kvnode.base.codes import USER_NOBODY, USER_UNKNOWN, USER_UNRESOLVED, Code
-from kvnode.base.connections.source_address import Peer
+from kvnode.base.connections.source_address import SocketAddress
 from kvnode.base.limits import NAME_BYTES_MAX
 from kvnode.config.node_config import Config
 from kvnode.server.gateway.auth.login_queue import Attempt
@@ -99,7 +99,7 @@ class Users(StoredUsers):
         return USER_NOBODY
 
     def log_in(
-        self, name: str, password: str, peer: Peer, done: Callable[[int, str, int], None]
+        self, name: str, password: str, peer: SocketAddress, done: Callable[[int, str, int], None]
     ) -> None:
         auth_enabled, _ = self.state()
         if not auth_enabled:

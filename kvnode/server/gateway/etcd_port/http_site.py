@@ -26,7 +26,7 @@ from kvnode.api.calls import spawn
 from kvnode.api.http.server import HttpServer
 from kvnode.api.metrics import Readings, count_probe, render
 from kvnode.base.errors import ConfigError
-from kvnode.base.system.process_usage import read_use
+from kvnode.base.system.process_usage import read_usage
 from kvnode.server.gateway.etcd_port.listener import ClientListener
 from kvnode.server.gateway.member import LocalMember
 from kvnode.server.gateway.turns import Turns
@@ -120,7 +120,7 @@ class HttpSite:
                     self.member_id,
                     facts,
                     self.regions,
-                    read_use(filter(None, pids)),
+                    read_usage(filter(None, pids)),
                     keys,
                     pending,
                     members,

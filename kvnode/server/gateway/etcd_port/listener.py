@@ -100,7 +100,7 @@ class ProtocolSniffer(asyncio.BufferedProtocol):
         """Run the handshake, and return the protocol for the socket. Raises OSError."""
         from kvnode.net.tls import transport  # a node without TLS does not load OpenSSL
 
-        handshake = transport.Handshake(
+        handshake = transport.TlsHandshake(
             certificates.http1 if self.port.http1_only else certificates.context
         )
         self.sock.setblocking(False)

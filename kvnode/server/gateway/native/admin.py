@@ -24,7 +24,7 @@ from kvnode._core.shared.counters import QUARANTINE
 from kvnode._core.shared.work import QUEUE_SHARE, count_python_call, work_done
 from kvnode.api.routes import NATIVE_HANDLERS, serve_native
 from kvnode.base.codes import NEEDS, REQUESTS, USER_INVALID, USER_NOBODY, USER_OLD, Code, Kind, Need
-from kvnode.base.connections.source_address import Peer
+from kvnode.base.connections.source_address import SocketAddress
 from kvnode.base.limits import SESSION_WINDOW
 from kvnode.base.system.clock import random_u64
 from kvnode.base.wire.protocol import VERSION, Limit
@@ -46,7 +46,7 @@ def _guarded(
     return guarded(work, partial(conns.reject, conn, generation, Code.UNAVAILABLE, text))
 
 
-def _peer_of(conns: NativeConnections, conn: int, generation: int) -> Peer:
+def _peer_of(conns: NativeConnections, conn: int, generation: int) -> SocketAddress:
     """Return a client's address, or None if it is gone."""
     descriptor = conns.descriptor(conn, generation)
     try:
@@ -79,7 +79,7 @@ class Handshake:
     batch_bytes_max: int
     login: Login | None = None
     """Set if the client has shown a token, which may expire."""
-    peer: Peer = field(init=False)
+    peer: SocketAddress = field(init=False)
     hello: kvnodepb.Hello = field(init=False)
     user: int = field(init=False)
     token: str = field(init=False)

@@ -7,7 +7,7 @@ from typing import Any
 
 import pytest
 
-from kvnode.base.ids import MemberID
+from kvnode.base.integer_types import MemberID
 from kvnode.raft.configuration import Configuration
 from kvnode.server.consensus.catch_up import log_retention
 from kvnode.server.consensus.catch_up.log_retention import LogRetention

@@ -8,12 +8,12 @@ import pytest
 
 from kvnode.base.codes import Code
 from kvnode.base.errors import ConfigError
-from kvnode.base.ids import MemberID
+from kvnode.base.integer_types import MemberID
 from kvnode.config.node_config import Config
 from kvnode.net.frames import ChangeMember, MemberChanged, Members
 from kvnode.net.members import Member, MemberOp, encode_members
 from kvnode.net.peers.peer_frames import PeerFrame
-from kvnode.net.peers.peer_header import Incoming
+from kvnode.net.peers.peer_header import ReceivedFrame
 from kvnode.raft.types import TIMEOUT_NOW, Message
 from kvnode.server.consensus.membership import DROP_SECONDS, Membership
 from kvnode.server.process import EXIT_FATAL
@@ -54,7 +54,7 @@ class Leader:
         self.membership.on_table(Members(self.node.log.committed, b"").encode())
 
     def ask(self, request: ChangeMember, kind: PeerFrame = PeerFrame.MEMBER_REQUEST) -> None:
-        self.links.handlers[kind](Incoming(TWO, kind, request.encode(), b""))
+        self.links.handlers[kind](ReceivedFrame(TWO, kind, request.encode(), b""))
         self.membership.turn()
 
     def depose(self) -> None:
@@ -154,7 +154,9 @@ def test_a_follower_does_not_pass_on_the_request_of_a_peer(kind: PeerFrame) -> N
 
 def test_a_member_that_is_too_old_stops_but_keeps_its_directory_usable() -> None:
     leader = Leader()
-    leader.links.handlers[PeerFrame.OLD_VERSION](Incoming(TWO, PeerFrame.OLD_VERSION, b"", b""))
+    leader.links.handlers[PeerFrame.OLD_VERSION](
+        ReceivedFrame(TWO, PeerFrame.OLD_VERSION, b"", b"")
+    )
     leader.end.assert_called_once_with(EXIT_FATAL)
     leader.starts.files.fence.assert_not_called()
 

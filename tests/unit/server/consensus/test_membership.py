@@ -10,12 +10,12 @@ from unittest.mock import Mock
 import pytest
 
 from kvnode.base.errors import PeerError
-from kvnode.base.ids import MemberID
+from kvnode.base.integer_types import MemberID
 from kvnode.config.node_config import Config
 from kvnode.net.frames import Members
 from kvnode.net.members import Member
 from kvnode.net.peers.peer_frames import PeerFrame
-from kvnode.net.peers.peer_header import Incoming
+from kvnode.net.peers.peer_header import ReceivedFrame
 from kvnode.raft.configuration import Configuration
 from kvnode.server.consensus.membership import Membership
 from kvnode.server.consensus.safeguards.old_copy_guard import Starts
@@ -60,7 +60,7 @@ def restarted(*configuration: int) -> Any:
 
 
 def refuse(membership: Any, sender: int, kind: PeerFrame) -> None:
-    membership.members.handlers[kind](Incoming(sender, kind, b"why", b""))
+    membership.members.handlers[kind](ReceivedFrame(sender, kind, b"why", b""))
 
 
 def test_a_recovered_member_connects_only_when_it_knows_whom_it_has_removed() -> None:

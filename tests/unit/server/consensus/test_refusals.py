@@ -10,9 +10,9 @@ from kvnode._core.codec.envelope import build_batch
 from kvnode.base import versions
 from kvnode.base.codes import Kind
 from kvnode.base.errors import DecodeError
-from kvnode.base.ids import Index, MemberID, Term
+from kvnode.base.integer_types import Index, MemberID, Term
 from kvnode.net.peers.peer_frames import PeerFrame
-from kvnode.net.peers.peer_header import Incoming
+from kvnode.net.peers.peer_header import ReceivedFrame
 from kvnode.raft.codec import encode_message
 from kvnode.raft.errors import CompactedError, LogLostError
 from kvnode.raft.types import HEARTBEAT, Message
@@ -70,7 +70,7 @@ def test_only_the_leader_itself_can_fence_a_member_for_lost_entries(
     cluster.elect(ONE)
     consensus = Mock(node=cluster.members[TWO].node, members=Mock(admitted={ONE, THREE}))
     message = Message(HEARTBEAT, TWO, ONE, Term(2), commit=Index(9), commit_term=Term(2))
-    frame = Incoming(sender, PeerFrame.MESSAGE, encode_message(message), b"")
+    frame = ReceivedFrame(sender, PeerFrame.MESSAGE, encode_message(message), b"")
     with pytest.raises(error):
         Consensus.on_raft_message(consensus, frame)
     assert consensus.starts.files.fence.called == (sender == ONE)

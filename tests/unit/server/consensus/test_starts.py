@@ -9,10 +9,10 @@ from unittest.mock import Mock
 
 import pytest
 
-from kvnode.base.ids import MemberID
+from kvnode.base.integer_types import MemberID
 from kvnode.config.node_config import Config
 from kvnode.net.peers.peer_frames import PeerFrame, incarnation_after
-from kvnode.net.peers.peer_header import Incoming
+from kvnode.net.peers.peer_header import ReceivedFrame
 from kvnode.net.peers.sender_check import WAS_REMOVED
 from kvnode.raft.configuration import Configuration
 from kvnode.server.bootstrap.identity import Identity, read_identity_file, write_identity
@@ -31,13 +31,13 @@ class Network:
         self.folder = folder
         self.loop: Any = SimpleNamespace(now=0.0)
         self.up: dict[int, Starts] = {}
-        self.frames: list[tuple[int, Incoming]] = []
+        self.frames: list[tuple[int, ReceivedFrame]] = []
         self.silent = 0
         self.refused: set[int] = set()
 
     def start(self, member: int, starts: bytes = b"1111") -> Starts:
         def send(to: int, kind: int, payload: bytes, urgent: bool = False) -> bool:
-            self.frames.append((to, Incoming(member, kind, payload, b"")))
+            self.frames.append((to, ReceivedFrame(member, kind, payload, b"")))
             return True
 
         self.stop(member)

@@ -13,7 +13,7 @@ import pytest
 from kvnode.base import versions
 from kvnode.net.members import Member
 from kvnode.net.peers.peer_frames import Rehearsal
-from kvnode.net.peers.peer_header import Incoming
+from kvnode.net.peers.peer_header import ReceivedFrame
 from kvnode.server.consensus.upgrade import Upgrade, Verdict
 from kvnode.state.members import MemberTable
 from kvnode.state.migrations import MIGRATIONS
@@ -41,7 +41,7 @@ class Three:
         self.patch = patch
         self.reads = dict.fromkeys(TABLE.members, NEW)  # 0: it is down
         self.loop: Any = SimpleNamespace(now=0.0)
-        self.frames: deque[tuple[int, Incoming]] = deque()
+        self.frames: deque[tuple[int, ReceivedFrame]] = deque()
         self.files: dict[int, Any] = {n: Files() for n in self.reads}
         self.members: dict[int, Any] = {}
         self.failures: dict[int, bytes] = {}  # of the rehearsals
@@ -66,7 +66,7 @@ class Three:
             self.members[n].on_rehearsed(result.encode())
 
     def send(self, sender: int, to: int, kind: int, payload: bytes, urgent: bool) -> None:
-        self.frames.append((to, Incoming(sender, kind, payload, b"", self.reads[sender])))
+        self.frames.append((to, ReceivedFrame(sender, kind, payload, b"", self.reads[sender])))
 
     def step(self, request: str = "first") -> Verdict | None:
         """Lets the leader take a turn, and delivers all frames."""

@@ -22,11 +22,11 @@ import pytest
 import uvloop
 
 from kvnode.base.connections.tls_options import TlsOptions
-from kvnode.net.listening import open_sockets
+from kvnode.net.listening_sockets import open_sockets
 from kvnode.net.peers.peer_endpoints import PeerEndpoints, open_requests, router_path
 from kvnode.net.peers.peer_frames import PeerFrame
 from kvnode.net.peers.peer_sockets import PeerSockets, fetch_cluster
-from kvnode.net.resolver import Answer
+from kvnode.net.resolver import DnsAnswer
 from kvnode.net.tls import transport
 from kvnode.net.tls.certificates import self_signed
 from kvnode.server.relay import pipe, relay
@@ -302,8 +302,8 @@ def test_a_closed_connection_is_freed_at_once(
 ) -> None:
     sessions = []
 
-    def handshake(*arguments: Any) -> transport.Handshake:
-        made = transport.Handshake(*arguments)
+    def handshake(*arguments: Any) -> transport.TlsHandshake:
+        made = transport.TlsHandshake(*arguments)
         sessions.append(weakref.ref(made.tls))
         return made
 
@@ -325,11 +325,11 @@ def test_a_name_is_checked_without_waiting_for_reverse_dns(
     ca: Authority, nets: Nets, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Later, the last answer replaces a lookup that hangs."""
-    answers, over = [Answer(["127.0.0.1"])], threading.Event()
+    answers, over = [DnsAnswer(["127.0.0.1"])], threading.Event()
 
-    def hang(_: str) -> Answer:
+    def hang(_: str) -> DnsAnswer:
         over.wait()
-        return Answer(())
+        return DnsAnswer(())
 
     monkeypatch.setattr(relay, "FRESH_SECONDS", 0.01)
     monkeypatch.setattr(relay, "names_of", hang)
@@ -344,7 +344,7 @@ def test_a_name_is_checked_without_waiting_for_reverse_dns(
 def test_a_refusal_for_lack_of_dns_says_so(
     ca: Authority, nets: Nets, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
-    monkeypatch.setattr(relay, "addresses_of", lambda _: Answer((), "no response"))
+    monkeypatch.setattr(relay, "addresses_of", lambda _: DnsAnswer((), "no response"))
     nets.start(1, *ca.peer_flags())
     named = ca.member("named", hosts=("n7.example",))
     assert probe(nets.port(1), ca.root.cert, named, GREETING) == b""

@@ -104,7 +104,7 @@ cdef int decode_publication(kv_slice body, Publication *out) noexcept nogil:
     cdef int code = CODE_OK
     out.revision = out.excluded_n = 0
     out.message = kv_slice(NULL, 0)
-    out.puts = out.deletes = out.guards = Items(body, 0)
+    out.puts = out.deletes = out.guards = EncodedList(body, 0)
     if body.n > fields_max and count_fields(body, 0, is_item=False) > fields_max:
         return CODE_TOO_MUCH_WORK
     while code == CODE_OK and next_field(&fields):
@@ -126,26 +126,26 @@ cdef int decode_publication(kv_slice body, Publication *out) noexcept nogil:
     return code or decode_status(&fields)
 
 
-cdef bint next_item(Items *items, uint32_t field, kv_slice *item) noexcept nogil:
+cdef bint next_item(EncodedList *items, uint32_t field, kv_slice *item) noexcept nogil:
     cdef Fields fields = fields_of(items.rest.p, items.rest.n)
     if items.count == 0 or not next_repeated(&fields, field):
         return False
-    items[0] = Items(
+    items[0] = EncodedList(
         kv_slice(fields.reader.p, fields.reader.end - fields.reader.p), items.count - 1
     )
     item[0] = fields.data
     return True
 
 
-cdef bint next_put(Items *puts, PutReq *out) noexcept nogil:
+cdef bint next_put(EncodedList *puts, PutReq *out) noexcept nogil:
     cdef kv_slice item
     return next_item(puts, FIELD_PUBLISH_PUTS, &item) and decode_put(item.p, item.n, out) == CODE_OK
 
 
-cdef bint next_delete(Items *deletes, kv_slice *key) noexcept nogil:
+cdef bint next_delete(EncodedList *deletes, kv_slice *key) noexcept nogil:
     return next_item(deletes, FIELD_PUBLISH_DELETES, key)
 
 
-cdef bint next_guard(Items *guards, Guard *out) noexcept nogil:
+cdef bint next_guard(EncodedList *guards, Guard *out) noexcept nogil:
     cdef kv_slice item
     return next_item(guards, FIELD_PUBLISH_GUARDS, &item) and decode_guard(item, out) == CODE_OK

@@ -26,8 +26,8 @@ from kvnode.base.errors import ArgumentError, CallerError, CorruptionError
 from kvnode.base.limits import MEMBERS_MAX
 from kvnode.etcd_files import membership
 from kvnode.etcd_files.wal import read_log
-from kvnode.etcd_snapshot.heads import read_heads
-from kvnode.etcd_snapshot.source import Source
+from kvnode.etcd_snapshot.database_file import EtcdDatabaseFile
+from kvnode.etcd_snapshot.meta_bucket import read_meta
 from kvnode.state.members import MemberTable
 
 _RECEIVED = re.compile(r"([0-9a-f]{16})\.snap\.db")
@@ -45,13 +45,13 @@ class EtcdMember:
                 f"{path} is not an etcd data directory: member/snap/db or member/wal is missing "
                 "(if the log is elsewhere, use --source-wal-dir)"
             )
-        self.source = Source(snap / "db")
+        self.source = EtcdDatabaseFile(snap / "db")
         try:
             self._refuse_running()
-            self.heads = read_heads(self.source.file)
+            self.meta = read_meta(self.source.file)
             self._prefer_received(snap)
-            received_term = 0 if self.source.path == snap / "db" else self.heads.term
-            self.log = read_log(wal, self.heads.index, received_term)
+            received_term = 0 if self.source.path == snap / "db" else self.meta.term
+            self.log = read_log(wal, self.meta.index, received_term)
             if not self.log.cluster:
                 raise CorruptionError("the log does not name its cluster", str(wal))
             self.members = self._read_members(snap, wal)
@@ -62,7 +62,7 @@ class EtcdMember:
     @property
     def rank(self) -> tuple[int, int]:
         """The last (term, index), by which Raft decides whose log is more up to date."""
-        return max(self.log.rank, (self.heads.term, self.heads.index))
+        return max(self.log.rank, (self.meta.term, self.meta.index))
 
     def _refuse_running(self) -> None:
         # A running etcd holds this lock. Closing the file releases ours.
@@ -80,16 +80,16 @@ class EtcdMember:
             if (match := _RECEIVED.fullmatch(path.name))
         }
         newest_index = max(received, default=0)
-        if newest_index > self.heads.index:
-            source = Source(received[newest_index])
+        if newest_index > self.meta.index:
+            source = EtcdDatabaseFile(received[newest_index])
             self.source.close()
             self.source = source
-            self.heads = read_heads(source.file)
+            self.meta = read_meta(source.file)
 
     def _read_members(self, snap: Path, wal: Path) -> MemberTable:
         members = membership.from_database(self.source.file)
-        if not self.heads.version and self.source.path == snap / "db":
-            members = membership.from_v2_store(snap, wal, self.heads.index, members) or members
+        if not self.meta.version and self.source.path == snap / "db":
+            members = membership.from_v2_store(snap, wal, self.meta.index, members) or members
         for entry in self.log.entries:
             members.apply(entry)
         if (count := len(members.rows)) > MEMBERS_MAX:

@@ -14,7 +14,7 @@ _NEWEST = tuple(map(int, ETCD_STORAGE_VERSION.split(".")[:2]))
 
 
 @dataclass(frozen=True)
-class Heads:
+class MetaBucket:
     """The contents of a database's meta bucket."""
 
     index: int
@@ -28,7 +28,7 @@ class Heads:
     """The format that was in force (base/versions)."""
 
 
-def read_heads(file: BoltReader) -> Heads:
+def read_meta(file: BoltReader) -> MetaBucket:
     """Reads the meta bucket. Errors: CorruptionError, or CallerError if it is too new."""
     meta = file.entries(b"meta")
     if b"key" not in file.buckets or not meta:
@@ -52,7 +52,7 @@ def read_heads(file: BoltReader) -> Heads:
     term = int.from_bytes(meta.get(b"term", b""), "big")
     if max(index, term, compacted) > RESTORED_COUNTER_MAX:
         raise CorruptionError("the index, term or compacted revision is too large", file.path)
-    return Heads(
+    return MetaBucket(
         index,
         term,
         revision_min=max(compacted, 1),

@@ -16,13 +16,13 @@ from kvnode._core.etcd_files.bolt_reader import BoltReader
 from kvnode._core.etcd_files.summary import summarize
 from kvnode.base.errors import CallerError, CorruptionError
 from kvnode.base.limits import MIB
-from kvnode.etcd_snapshot.heads import read_heads
+from kvnode.etcd_snapshot.meta_bucket import read_meta
 
 _DIGEST_BYTES = 32
 _SECTOR_BYTES = 512  # a database's size is a multiple, so a remainder of 32 is the checksum
 
 
-class Source:
+class EtcdDatabaseFile:
     """An open database file. Opening raises CallerError or CorruptionError."""
 
     def __init__(self, path: str | os.PathLike[str]) -> None:
@@ -83,7 +83,7 @@ class Source:
             "revision": revision,
             "totalKey": keys,
             "totalSize": self.file.pages * self.file.page_bytes,
-            "version": read_heads(self.file).version,
+            "version": read_meta(self.file).version,
         }
 
     def close(self) -> None:

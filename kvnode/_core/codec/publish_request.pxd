@@ -20,21 +20,21 @@ cdef struct KeyPattern:
     kv_slice parts[PATTERN_PARTS_MAX]
 
 # A list that is decoded while it is read. Reading uses it up, so read a copy.
-cdef struct Items:
+cdef struct EncodedList:
     kv_slice rest
     size_t count
 
 cdef struct Publication:
     int64_t revision
     kv_slice message
-    Items puts
-    Items deletes
-    Items guards
+    EncodedList puts
+    EncodedList deletes
+    EncodedList guards
     size_t excluded_n
     KeyPattern excluded[PATTERNS_MAX]
 
 cdef int decode_publication(kv_slice body, Publication *out) noexcept nogil
 # These return False at the end of the list.
-cdef bint next_put(Items *puts, PutReq *out) noexcept nogil
-cdef bint next_delete(Items *deletes, kv_slice *key) noexcept nogil
-cdef bint next_guard(Items *guards, Guard *out) noexcept nogil
+cdef bint next_put(EncodedList *puts, PutReq *out) noexcept nogil
+cdef bint next_delete(EncodedList *deletes, kv_slice *key) noexcept nogil
+cdef bint next_guard(EncodedList *guards, Guard *out) noexcept nogil
