@@ -3,7 +3,7 @@
 The invariants R1 to R3 are listed in `state`.
 """
 
-from kvnode.base.ids import Index, MemberID, Term
+from kvnode.base.integer_types import Index, MemberID, Term
 from kvnode.raft.configuration import Configuration
 from kvnode.raft.progress import Progress
 from kvnode.raft.state import OpenReads, RaftState

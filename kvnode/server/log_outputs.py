@@ -22,7 +22,7 @@ import time
 from datetime import UTC, datetime
 from logging.handlers import WatchedFileHandler
 
-from kvnode.config.node_config import Config, Rotation
+from kvnode.config.node_config import Config, LogRotation
 
 DAY_SECONDS = 86400
 
@@ -32,7 +32,7 @@ logging.addLevelName(logging.CRITICAL, "FATAL")  # as etcd's log calls it
 class LogFile(WatchedFileHandler):
     """Appends to `path`. Raises OSError when it can't be opened."""
 
-    def __init__(self, path: str, rotation: Rotation | None = None) -> None:
+    def __init__(self, path: str, rotation: LogRotation | None = None) -> None:
         super().__init__(path, encoding="utf-8")
         self.rotation = rotation
 
@@ -43,7 +43,7 @@ class LogFile(WatchedFileHandler):
                 self._rotate(self.stream.fileno(), self.rotation)
         super().emit(record)
 
-    def _rotate(self, fd: int, rotation: Rotation) -> None:
+    def _rotate(self, fd: int, rotation: LogRotation) -> None:
         if os.fstat(fd).st_size < rotation.size_bytes:
             return
         fcntl.lockf(fd, fcntl.LOCK_EX)
@@ -97,7 +97,7 @@ class TextFormatter(logging.Formatter):
         return f"{line}\n{record.stacktrace}" if hasattr(record, "stacktrace") else line
 
 
-def log_handler(output: str, rotation: Rotation | None = None) -> logging.Handler:
+def log_handler(output: str, rotation: LogRotation | None = None) -> logging.Handler:
     """Returns the handler for one of --log-outputs. Errors: OSError if a file can't be opened.
 
     Under systemd, standard error goes to the journal.

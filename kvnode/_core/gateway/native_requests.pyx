@@ -33,7 +33,7 @@ from kvnode._core.codec.native cimport (
     OP_UNKNOWN,
     OP_PIECE,
     OP_RECEIVING,
-    Header,
+    NativeHeader,
     Item,
     read_header,
 )
@@ -97,13 +97,13 @@ cdef class Backlog:
     would put a client that uses its whole credit over the limit.
     """
 
-    cdef Header header  # its `count` is the number of items left
+    cdef NativeHeader header  # its `count` is the number of items left
     cdef bytes items  # None once all have been taken
     cdef size_t at  # of the next item
     cdef object later  # a deque of whole messages
     cdef AccountHolder holder
 
-    cdef int start(self, AccountHolder holder, Header header, bytes items) except -1:
+    cdef int start(self, AccountHolder holder, NativeHeader header, bytes items) except -1:
         self.holder = holder
         self.header = header
         self.items = items
@@ -323,7 +323,7 @@ cdef class NativeRequests:
 
     cdef int on_message(self, ClientConnection *conn, const uint8_t *p, size_t n) except -1:
         cdef NativeConnections connections = self.conns
-        cdef const Header *header = read_header(p, n)
+        cdef const NativeHeader *header = read_header(p, n)
         if self.backlogs and key_of(conn) in self.backlogs:
             return self.postpone(conn, p[:n])
         if header == NULL:
@@ -396,7 +396,7 @@ cdef class NativeRequests:
         cdef kv_buf whole = conn.long_in  # it must outlive a connection that is dropped
         kv_buf_init(&conn.long_in)
         connections.holder_of[conn.number].add(-<int64_t> size)
-        cdef const Header *header = read_header(whole.p, size)
+        cdef const NativeHeader *header = read_header(whole.p, size)
         try:
             if header == NULL or header.opcode != OP_REQUESTS:
                 return connections.fail(
@@ -407,11 +407,11 @@ cdef class NativeRequests:
             kv_buf_free(&whole)
 
     cdef int on_requests(
-        self, ClientConnection *conn, const Header *header, const uint8_t *p, size_t n
+        self, ClientConnection *conn, const NativeHeader *header, const uint8_t *p, size_t n
     ) except -1:
         cdef NativeConnections connections = self.conns
         cdef size_t at = 0
-        cdef Header rest = header[0]
+        cdef NativeHeader rest = header[0]
         if header.session != 0 and header.session != conn.session:
             return connections.fail(
                 conn, CODE_OUTCOME_UNKNOWN, b"not the session of this connection's HELLO"
@@ -425,7 +425,12 @@ cdef class NativeRequests:
         return 0
 
     cdef bint take_items(
-        self, ClientConnection *conn, Header *header, const uint8_t *p, size_t n, size_t *position
+        self,
+        ClientConnection *conn,
+        NativeHeader *header,
+        const uint8_t *p,
+        size_t n,
+        size_t *position,
     ) except -1:
         """Takes items from *position on. Returns True if header.count more must wait for a turn."""
         cdef NativeConnections connections = self.conns

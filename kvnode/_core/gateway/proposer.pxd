@@ -14,7 +14,7 @@ from kvnode._core.admission.memory_accounts cimport (
     WaitingRequest,
 )
 from kvnode._core.admission.admission cimport Admission
-from kvnode._core.codec.envelope cimport Request, ResultGroup
+from kvnode._core.codec.envelope cimport EnvelopeRequest, ResultGroup
 from kvnode._core.gateway.compaction_waiters cimport CompactionWaiters
 from kvnode._core.gateway.group_slots cimport GroupSlot, GroupSlots
 from kvnode._core.gateway.read_queue cimport ReadQueue
@@ -107,7 +107,7 @@ cdef class Proposer:
     cdef int settle(
         self, RequestHandle *ref, int code, int state, const uint8_t *p, size_t n
     ) except -1
-    cdef int add_own(self, const RequestHandle *ref, const Request *request) except -1
+    cdef int add_own(self, const RequestHandle *ref, const EnvelopeRequest *request) except -1
     cdef int complete_grant(self, const uint8_t **p, size_t *n) except -1
     cdef int64_t new_lease(self) noexcept nogil
     cdef size_t open_group(

@@ -54,10 +54,10 @@ from kvnode._core.codec.envelope cimport (
     ENV_ITEM,
     FLAG_CLIENT_SESSION,
     STATE_REFUSED,
-    Group,
+    RequestGroup,
     GroupHeader,
-    Request,
-    Result,
+    EnvelopeRequest,
+    RequestResult,
     ResultGroup,
     env_add_request,
     env_begin_batch,
@@ -73,8 +73,8 @@ from kvnode._core.codec.envelope cimport (
     res_results,
 )
 from kvnode._core.codec.field_numbers cimport TAG_TXN_RESPONSE_SUCCEEDED
-from kvnode._core.codec.publication cimport Publication, decode_publication
-from kvnode._core.codec.request_checks cimport Shape, check_range, inspect_request
+from kvnode._core.codec.publish_request cimport Publication, decode_publication
+from kvnode._core.codec.request_checks cimport RequestShape, check_range, inspect_request
 from kvnode._core.codec.kv_messages cimport (
     CompactReq,
     PutReq,
@@ -93,12 +93,7 @@ from kvnode._core.gateway.slow_requests cimport NO_START
 from kvnode._core.mvcc.range_reader cimport RangeReader
 from kvnode._core.txn.txn_executor cimport txn_has_put
 from kvnode._core.shared.codes cimport *
-from kvnode._core.shared.counters cimport (
-    LOG_SHORTAGE,
-    QUORUM_SHORTAGE,
-    SHORTAGE,
-    STORED_MAX,
-)
+from kvnode._core.shared.counters cimport LOG_SHORTAGE, QUORUM_SHORTAGE, SHORTAGE, STORED_MAX
 from kvnode._core.shared.kind_properties cimport (
     frees_space,
     is_batch,
@@ -174,11 +169,11 @@ cdef size_t summary_bytes(const uint8_t *p, size_t n) noexcept nogil:
     return size
 
 
-cdef void count_failed(GroupSlot *slot, const Group *group) noexcept nogil:
+cdef void count_failed(GroupSlot *slot, const RequestGroup *group) noexcept nogil:
     """Counts the requests of a group as failed, unless that has been done already."""
     cdef uint64_t took = meter_now_ns() - slot.since_ns
     cdef uint32_t left
-    cdef Request request
+    cdef EnvelopeRequest request
     cdef kv_rd reader
     if slot.counted_as_failed:
         return
@@ -280,7 +275,7 @@ cdef class Proposer:
         size_t n,
     ) except -1:
         cdef int code
-        cdef Shape shape = Shape(writes=0, scans=0, serializable=0, linearizable=0)
+        cdef RequestShape shape = RequestShape(writes=0, scans=0, serializable=0, linearizable=0)
         if kind == KIND_RANGE:
             return self.take_range(ref, p, n)
         if not is_write(kind):
@@ -376,7 +371,9 @@ cdef class Proposer:
             if compact.physical:
                 self.compactions.wrap(&ref, compact.revision)
         cdef kv_slice author = kv_slice(client.author.data(), client.author.size())
-        cdef Request request = Request(kind=kind, flags=0, author=author, body=kv_slice(p, n))
+        cdef EnvelopeRequest request = EnvelopeRequest(
+            kind=kind, flags=0, author=author, body=kv_slice(p, n)
+        )
         if place != NULL and place.sequence != 0:
             at = self.open_group(&ref, count=1, place=place[0], flags=FLAG_CLIENT_SESSION)
             env_add_request(&self.batch, at, &request)
@@ -528,7 +525,7 @@ cdef class Proposer:
     ) except 0:
         """Assigns a slot to these requests, writes their group's header and returns its offset."""
         cdef GroupSlot *slot
-        cdef Group group
+        cdef RequestGroup group
         if self.batch_groups == 0:
             self.since_ns = meter_now_ns()
             kv_buf_trim(&self.batch, KEEP_BYTES)
@@ -542,7 +539,7 @@ cdef class Proposer:
         slot.proposal = self.proposal_next
         slot.sequence = 0 if flags & FLAG_CLIENT_SESSION else place.sequence
         slot.since_ns = self.since_ns
-        memset(&group, 0, sizeof(Group))
+        memset(&group, 0, sizeof(RequestGroup))
         group.flags = flags
         group.session = place.session
         group.sequence = place.sequence
@@ -560,7 +557,7 @@ cdef class Proposer:
             raise MemoryError
         return at
 
-    cdef int add_own(self, const RequestHandle *ref, const Request *request) except -1:
+    cdef int add_own(self, const RequestHandle *ref, const EnvelopeRequest *request) except -1:
         """Queues a valid request for the gateway's own session."""
         if self.own_refs.size() and self.own_refs.back().user != ref.user:
             self.close_own()
@@ -662,7 +659,7 @@ cdef class Proposer:
             return
         cdef const uint8_t *p = &body[0] if body.shape[0] else NULL
         cdef size_t n = body.shape[0]
-        cdef Request request = Request(
+        cdef EnvelopeRequest request = EnvelopeRequest(
             kind=kind, flags=0, author=slice_of(author), body=kv_slice(p, n)
         )
         self.accounts.start_write(&ref, reads=False)
@@ -716,7 +713,7 @@ cdef class Proposer:
         self, GroupSlot *slot, ResultGroup *group, uint64_t last_resent, uint64_t now_ns
     ) except -1:
         cdef kv_rd results
-        cdef Result result
+        cdef RequestResult result
         cdef uint32_t left, i = 0
         cdef RequestHandle *refs = requests_of(slot)
         cdef bint refused = group.state == STATE_REFUSED
@@ -761,8 +758,8 @@ cdef class Proposer:
         cdef bytes batch = self.batches.get(slot.proposal, b"")
         cdef kv_rd reader, requests
         cdef uint32_t _, groups, left
-        cdef Group group
-        cdef Request request
+        cdef RequestGroup group
+        cdef EnvelopeRequest request
         kv_rd_init(&reader, <const uint8_t *> batch, len(batch))
         if env_read_head(&reader, &groups) != ENV_ITEM:
             return 0
@@ -818,7 +815,7 @@ cdef class Proposer:
         """Does the work of `give_up`, or that of `refuse` if `writer` is None."""
         cdef kv_rd reader
         cdef uint32_t left, i
-        cdef Group group
+        cdef RequestGroup group
         cdef GroupSlot *slot
         cdef RequestHandle *refs
         cdef uint64_t now = meter_now_ns()

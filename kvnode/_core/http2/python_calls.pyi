@@ -4,7 +4,7 @@ from typing import Final
 from kvnode._core.admission.memory_accounts import MemoryAccounts
 from kvnode._core.http2.calls import MethodHandler
 from kvnode._core.http2.streams import Streams
-from kvnode.base.connections.source_address import Peer
+from kvnode.base.connections.source_address import SocketAddress
 
 class PythonCall:
     path: Final[str]
@@ -19,7 +19,7 @@ class PythonCall:
     @property
     def author(self) -> bytes: ...
     @property
-    def peer(self) -> Peer: ...
+    def peer(self) -> SocketAddress: ...
     def send_window(self) -> int: ...
     def send(self, message: bytes) -> None: ...
     def finish(self, status: int = 0, text: str = "") -> None: ...
@@ -33,13 +33,13 @@ class LocalClient: ...
 
 class LocalCall(LocalClient):
     done: Final[bool]
-    peer: Final[Peer]
+    peer: Final[SocketAddress]
     def __init__(
         self,
         accounts: MemoryAccounts,
         on_message: Callable[[bytes], object],
         on_end: Callable[[int, str], object],
-        peer: Peer,
+        peer: SocketAddress,
         author: bytes,
     ) -> None: ...
     def send(self, message: bytes) -> None: ...
@@ -65,6 +65,6 @@ class InProcessStreams(Streams):
         on_end: Callable[[int, str], object],
         metadata: dict[str, str] | dict[str, str | bytes] | None = None,
         user: int = 0,
-        peer: Peer = None,
+        peer: SocketAddress = None,
         author: bytes = b"",
     ) -> LocalCall: ...

@@ -67,9 +67,9 @@ from kvnode._core.codec.envelope cimport (
     FLAG_CLIENT_SESSION,
     STATE_EXECUTED,
     STATE_REPEATED,
-    Group,
+    RequestGroup,
     GroupHeader,
-    Request,
+    EnvelopeRequest,
     env_check_batch,
     env_code,
     env_next_group,
@@ -195,7 +195,11 @@ cdef uint64_t AT_LIMIT = <uint64_t>1 << AT_LIMIT_BIT
 # --- one group ------------------------------------------------------------------------------------
 
 cdef int repeat(
-    MachineState *machine, const Group *group, Session *session, kv_slice outcome, kv_buf *out
+    MachineState *machine,
+    const RequestGroup *group,
+    Session *session,
+    kv_slice outcome,
+    kv_buf *out,
 ) except -1 nogil:
     """Answers a group that was executed before from its outcome. Returns CODE_*."""
     cdef RequestExecutor *executor = &machine.executor
@@ -221,8 +225,8 @@ cdef inline uint64_t granted_ttl(const kv_buf *leases) noexcept nogil:
 
 cdef int execute_audited(
     MachineState *machine,
-    const Group *group,
-    const Request *request,
+    const RequestGroup *group,
+    const EnvelopeRequest *request,
     uint32_t user,
     bint internal,
     kv_buf *out,
@@ -248,7 +252,7 @@ cdef int execute_audited(
     return code
 
 
-cdef int execute(MachineState *machine, const Group *group, kv_buf *out) except -1 nogil:
+cdef int execute(MachineState *machine, const RequestGroup *group, kv_buf *out) except -1 nogil:
     """Executes the group's requests in order and leaves its outcome in machine.outcome."""
     cdef RequestExecutor *executor = &machine.executor
     cdef bint internal = group.session == 0 or group.user == USER_NODE
@@ -258,7 +262,7 @@ cdef int execute(MachineState *machine, const Group *group, kv_buf *out) except 
     cdef uint32_t left
     cdef uint32_t user = 0 if group.user == USER_NODE else group.user
     cdef kv_slice outcome
-    cdef Request request
+    cdef EnvelopeRequest request
     cdef kv_rd reader
     cdef int code
     kv_buf_clear(&machine.outcome)
@@ -287,7 +291,9 @@ cdef int execute(MachineState *machine, const Group *group, kv_buf *out) except 
             res_close(out, at, open_at, <uint8_t>code)
 
 
-cdef int execute_once(MachineState *machine, const Group *group, kv_buf *out) except -1 nogil:
+cdef int execute_once(
+    MachineState *machine, const RequestGroup *group, kv_buf *out
+) except -1 nogil:
     """Executes a group unless its session has done so before. Returns CODE_* for the group."""
     cdef RequestExecutor *executor = &machine.executor
     cdef KeyWriter *writer = &executor.writer
@@ -325,7 +331,7 @@ cdef int execute_once(MachineState *machine, const Group *group, kv_buf *out) ex
     return CODE_OK
 
 
-cdef int apply_group(MachineState *machine, const Group *group) except -1 nogil:
+cdef int apply_group(MachineState *machine, const RequestGroup *group) except -1 nogil:
     cdef kv_buf *out = NULL
     cdef int code = CODE_OK
     if machine.responding and group.member == machine.executor.head.member_id:
@@ -367,7 +373,7 @@ cdef int raise_newer(const MachineState *machine, uint8_t format) except -1 with
 cdef int apply_batch(MachineState *machine, const uint8_t *p, size_t n) except -1 nogil:
     cdef uint64_t requests
     cdef uint32_t left, groups
-    cdef Group group
+    cdef RequestGroup group
     cdef kv_rd reader
     kv_rd_init(&reader, p, n)
     if env_read_head(&reader, &left) == ENV_ITEM and p[0] > machine.format:

@@ -101,9 +101,9 @@ from kvnode._core.codec.lease_messages cimport (
     decode_lease,
     decode_lease_grant,
 )
-from kvnode._core.codec.publication cimport Publication, decode_publication
+from kvnode._core.codec.publish_request cimport Publication, decode_publication
 from kvnode._core.codec.request_checks cimport (
-    Shape,
+    RequestShape,
     check_delete_range,
     check_publication,
     check_put,
@@ -345,7 +345,7 @@ cdef int do_batch(RequestExecutor *executor, int kind, kv_slice body) except -1 
     cdef uint64_t refused = 0
     cdef kv_slice item
     cdef BatchIter it
-    cdef Shape shape = Shape(writes=0, scans=0, serializable=0, linearizable=0)
+    cdef RequestShape shape = RequestShape(writes=0, scans=0, serializable=0, linearizable=0)
     cdef int code = inspect_request(
         kind, body.p, body.n, TXN_OPS_UNBOUNDED, body.n, &executor.arena, &shape
     )
@@ -660,7 +660,7 @@ cdef inline void put_outcome(
 
 cdef int exec_request(
     RequestExecutor *executor,
-    const Request *request,
+    const EnvelopeRequest *request,
     uint32_t user,
     bint internal,
     kv_buf *out,

@@ -1,6 +1,6 @@
 """Declarations of publication_executor.pyx. Failures raise (see records.pxd)."""
 
-from kvnode._core.codec.publication cimport Publication
+from kvnode._core.codec.publish_request cimport Publication
 from kvnode._core.txn.work_budget cimport Budget
 from kvnode._core.txn.writer cimport KeyWriter
 

@@ -17,9 +17,9 @@ from libc.string cimport memchr, memcmp
 
 from kvnode._core.bytes.buf cimport kv_slice
 from kvnode._core.codec.kv_messages cimport DeleteReq, PutReq
-from kvnode._core.codec.publication cimport (
+from kvnode._core.codec.publish_request cimport (
     Guard,
-    Items,
+    EncodedList,
     KeyPattern,
     next_delete,
     next_guard,
@@ -149,7 +149,7 @@ cdef int check_guards(
 ) except -1 nogil:
     cdef int64_t ticks = work_limit(budget) * TICKS_PER_UNIT if budget.work_max else INT64_MAX
     cdef int64_t ticks_left = ticks
-    cdef Items guards = publication.guards
+    cdef EncodedList guards = publication.guards
     cdef Guard guard
     cdef int code = charge_fully(budget, guards.count * COST_LOOKUP)
     while code == CODE_OK and next_guard(&guards, &guard):
@@ -187,8 +187,8 @@ cdef int check_change(
 cdef int check_changes(
     KeyWriter *writer, Budget *budget, const Publication *publication
 ) except -1 nogil:
-    cdef Items puts = publication.puts
-    cdef Items deletes = publication.deletes
+    cdef EncodedList puts = publication.puts
+    cdef EncodedList deletes = publication.deletes
     cdef uint64_t size = 0
     cdef uint64_t stored = publication.message.n if puts.count else 0
     cdef PutReq put
@@ -210,7 +210,7 @@ cdef bint admit_message(
 
     With puts, check_changes has charged its space already. For deletes, this charges it if it fits.
     """
-    cdef Items deletes = publication.deletes
+    cdef EncodedList deletes = publication.deletes
     cdef kv_slice key
     cdef IndexEntry entry
     if publication.puts.count:
@@ -222,8 +222,8 @@ cdef bint admit_message(
 
 
 cdef int publish(KeyWriter *writer, Budget *budget, const Publication *publication) except -1 nogil:
-    cdef Items puts = publication.puts
-    cdef Items deletes = publication.deletes
+    cdef EncodedList puts = publication.puts
+    cdef EncodedList deletes = publication.deletes
     cdef DeleteReq delete = DeleteReq(
         key=kv_slice(NULL, 0), range_end=kv_slice(NULL, 0), prev_kv=False
     )

@@ -37,7 +37,7 @@ from kvnode.net.frames import (
     Hello,
     Install,
     Members,
-    Role,
+    ProcessRole,
 )
 from kvnode.server.applier.applier_io import ApplierIO
 from kvnode.server.applier.consensus_link import ConsensusLink
@@ -110,7 +110,11 @@ class QuarantinedApplier:
     def on_connect(self) -> None:
         """Reports the quarantine and the last known member table to consensus."""
         hello = Hello(
-            Role.APPLIER, os.getpid(), random_u64(), self.quarantine_file.applied, flags=QUARANTINED
+            ProcessRole.APPLIER,
+            os.getpid(),
+            random_u64(),
+            self.quarantine_file.applied,
+            flags=QUARANTINED,
         )
         self.consensus.send(Frame.HELLO, hello.encode())
         if self.quarantine_file.members:

@@ -18,7 +18,7 @@ from kvnode._core.shared import metrics
 from kvnode.base import versions
 from kvnode.base.codes import Code
 from kvnode.base.errors import ConfigError
-from kvnode.base.ids import MemberID, Term
+from kvnode.base.integer_types import MemberID, Term
 from kvnode.base.limits import LEARNERS_JOINING_MAX, MEMBERS_MAX
 from kvnode.config.node_config import Config
 from kvnode.net.frames import MemberChanged

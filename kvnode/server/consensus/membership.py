@@ -29,13 +29,13 @@ from kvnode._core.shared import metrics
 from kvnode.base import versions
 from kvnode.base.codes import Code
 from kvnode.base.errors import PeerError
-from kvnode.base.ids import MemberID
+from kvnode.base.integer_types import MemberID
 from kvnode.config.node_config import Config
 from kvnode.net.frames import ChangeMember, Frame, MemberChanged, Members
 from kvnode.net.link import Endpoint, Peer
 from kvnode.net.members import MemberOp, decode_author
 from kvnode.net.peers.peer_frames import PeerFrame
-from kvnode.net.peers.peer_header import Incoming
+from kvnode.net.peers.peer_header import ReceivedFrame
 from kvnode.net.peers.sender_check import WAS_REMOVED, older_copy_text
 from kvnode.raft.node import RaftNode
 from kvnode.raft.types import Role
@@ -180,7 +180,7 @@ class Membership:
         """Return the payload of a MEMBERS frame for the gateways."""
         return Members(self.table_index, self.table.encode()).encode()
 
-    def on_cluster_request(self, frame: Incoming) -> None:
+    def on_cluster_request(self, frame: ReceivedFrame) -> None:
         """Send the table to a node that wants to join or has an empty data directory.
 
         A table that comes only from the flags may be outdated, so it is sent only by a new cluster.
@@ -189,7 +189,7 @@ class Membership:
         if net is not None and (self.table_index or self.node.log.last_index <= FOUNDING_INDEX):
             net.reply(frame, PeerFrame.CLUSTER, self.table.encode())
 
-    def on_rejected(self, status: int, frame: Incoming) -> None:
+    def on_rejected(self, status: int, frame: ReceivedFrame) -> None:
         """Stop, because another member reports that this one can't be part of the cluster."""
         if frame.route:  # a real refusal returns on the connection that this member opened
             raise PeerError("it refuses a frame that this member has not sent")
@@ -226,7 +226,7 @@ class Membership:
         send = partial(self.server.send, peer, Frame.MEMBER_CHANGED)
         self.enqueue(ChangeMember.decode(payload), send)
 
-    def on_forwarded(self, frame: Incoming) -> None:
+    def on_forwarded(self, frame: ReceivedFrame) -> None:
         """Handle another member's request. Only the leader accepts it."""
         change = ChangeMember.decode(frame.payload)
         if change.op == MemberOp.PUBLISH and change.member != frame.sender:
@@ -237,7 +237,7 @@ class Membership:
         else:
             send(MemberChanged(change.token, Code.LEADER_CHANGED).encode())
 
-    def on_join_request(self, frame: Incoming) -> None:
+    def on_join_request(self, frame: ReceivedFrame) -> None:
         """Handle the request of an empty node to remove its predecessor, or to be added."""
         change = ChangeMember.decode(frame.payload)
         if change.op not in (MemberOp.REMOVE, MemberOp.ADD):
@@ -263,7 +263,7 @@ class Membership:
             return Code.MEMBER_EXIST
         return Code.OK if self.leads() else Code.LEADER_CHANGED
 
-    def on_response(self, frame: Incoming) -> None:
+    def on_response(self, frame: ReceivedFrame) -> None:
         """Pass on the leader's response to a forwarded request."""
         changed = MemberChanged.decode(frame.payload)
         if request := self.forwarded.pop(changed.token, None):

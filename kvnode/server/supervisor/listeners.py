@@ -15,7 +15,7 @@ from dataclasses import replace
 from kvnode.base.connections.ports import has_tls, parse_url
 from kvnode.base.errors import ConfigError
 from kvnode.config.node_config import Config
-from kvnode.net.listening import open_sockets, real_url, remedy
+from kvnode.net.listening_sockets import open_sockets, real_url, remedy
 from kvnode.net.peers.peer_endpoints import open_requests
 
 log = logging.getLogger("supervisor")

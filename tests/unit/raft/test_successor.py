@@ -6,7 +6,7 @@ from collections.abc import Callable
 
 import pytest
 
-from kvnode.base.ids import MemberID
+from kvnode.base.integer_types import MemberID
 from kvnode.raft.node import RaftNode
 from kvnode.raft.transitions import set_configuration
 from kvnode.raft.types import TIMEOUT_NOW

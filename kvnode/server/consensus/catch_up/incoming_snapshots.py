@@ -21,7 +21,7 @@ from typing import TYPE_CHECKING, NamedTuple
 from kvnode._core.shared import connection_errors, metrics
 from kvnode._core.shared.counters import APPLIED, SharedCounters
 from kvnode.base.failpoint import hit
-from kvnode.base.ids import Index
+from kvnode.base.integer_types import Index
 from kvnode.net.frames import Frame, Install
 from kvnode.net.peers.peer_frames import Chunk, PeerFrame
 from kvnode.raft.configuration import encode_configuration

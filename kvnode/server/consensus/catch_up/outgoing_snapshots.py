@@ -21,7 +21,7 @@ from typing import TYPE_CHECKING
 from kvnode._core.shared import metrics
 from kvnode.base.errors import DiskError
 from kvnode.base.failpoint import hit
-from kvnode.base.ids import Index, MemberID
+from kvnode.base.integer_types import Index, MemberID
 from kvnode.base.limits import SNAPSHOT_CHUNK_BYTES, SNAPSHOT_FILES_MAX
 from kvnode.base.system.clock import random_u64
 from kvnode.net.frames import Frame, SnapshotMade, SnapshotMake

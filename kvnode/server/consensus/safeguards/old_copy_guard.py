@@ -28,7 +28,7 @@ from pathlib import Path
 
 from kvnode.base.errors import DiskError
 from kvnode.net.peers.peer_frames import PeerFrame, StartAccepted, Started, later_start
-from kvnode.net.peers.peer_header import Incoming
+from kvnode.net.peers.peer_header import ReceivedFrame
 from kvnode.net.peers.sender_check import WAS_REMOVED, older_copy_text
 from kvnode.raft.node import RaftNode
 from kvnode.server.bootstrap.data_directory import record_format, recorded_format
@@ -150,7 +150,7 @@ class OldCopyGuard:
                 member, PeerFrame.STARTED, self.own_starts(record).encode(), urgent=True
             )
 
-    def on_accepted(self, frame: Incoming) -> None:
+    def on_accepted(self, frame: ReceivedFrame) -> None:
         accepted = StartAccepted.decode(frame.payload)
         member = frame.sender
         net = self.members.net
@@ -169,7 +169,7 @@ class OldCopyGuard:
 
     # --- the other members' starts --------------------------------------------------------------
 
-    def on_started(self, frame: Incoming) -> None:
+    def on_started(self, frame: ReceivedFrame) -> None:
         """Check another member's starts, and respond."""
         started = Started.decode(frame.payload)
         member = frame.sender
