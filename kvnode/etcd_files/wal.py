@@ -1,6 +1,6 @@
 """Reads the log of a stopped etcd member, without modifying it.
 
-Caller: kvnode/etcd_files/data_directory. The folder has segments `<number>-<first index>.wal`, both in 16
+Caller: etcd_files/data_directory. The folder has segments `<number>-<first index>.wal`, both in 16
 hexadecimal digits. A segment is a sequence of records, numbers little-endian:
 
     0  u64  length of the record; if the highest bit is set, bits 56 to 58 are its padding

@@ -29,7 +29,7 @@ from typing import Protocol
 
 from kvnode._core.net.process_links import GONE, LinkMessage, Peer
 
-__all__ = ["GONE", "Endpoint", "Message", "Peer"]
+__all__ = ["GONE", "Endpoint", "LinkMessage", "Peer"]
 
 
 class Endpoint(Protocol):

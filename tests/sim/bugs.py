@@ -27,7 +27,7 @@ from kvnode._core.storage.store_txn import TREE_AUTH, TREE_META, TREE_SESSIONS, 
 from kvnode.base.codes import Kind
 from kvnode.base.integer_types import Index
 from kvnode.net.frames import Frame, ReadIndex, ReadIndexOk
-from kvnode.net.link import LinkMessage as LinkMessage
+from kvnode.net.link import LinkMessage
 from kvnode.net.peers.peer_frames import Chunk, Started, is_older_copy
 from kvnode.net.peers.sender_check import SenderCheck
 from kvnode.raft import election, reads, replication

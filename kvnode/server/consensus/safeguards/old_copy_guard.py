@@ -103,7 +103,7 @@ class Starts:
         self.node = node
         self.members = members
         self.files = files
-        self.known = files.load()  # see `Senders.starts`
+        self.known = files.load()  # see `SenderCheck.starts`
         self.checked: set[int] = set()  # the members that have accepted the first round
         self.formats: dict[int, int] = {}  # the newest one that each of those can read
         self.waiting = True  # for the first round (invariant 2)

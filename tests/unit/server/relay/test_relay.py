@@ -307,7 +307,7 @@ def test_a_closed_connection_is_freed_at_once(
         sessions.append(weakref.ref(made.tls))
         return made
 
-    monkeypatch.setattr(relay, "Handshake", handshake)
+    monkeypatch.setattr(relay, "TlsHandshake", handshake)
     nets.start(1, *ca.peer_flags())
     with no_collection():
         assert probe(nets.port(1), ca.root.cert, ca.member(), GREETING)
