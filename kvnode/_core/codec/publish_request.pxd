@@ -1,4 +1,4 @@
-"""Declarations of publication.pyx. Slices point into the body. Decoders return CODE_*."""
+"""Declarations of publish_request.pyx. Slices point into the body. Decoders return CODE_*."""
 
 from libc.stdint cimport int64_t
 

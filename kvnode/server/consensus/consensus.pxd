@@ -4,7 +4,7 @@ cimport cython
 
 from kvnode.raft.node cimport Node
 from kvnode.raft.ready cimport Ready
-from kvnode.raft.types cimport Message as RaftMessage
+from kvnode.raft.types cimport Message
 from kvnode.server.consensus.delay cimport Delay
 from kvnode.server.consensus.entry_path cimport EntryPath
 from kvnode.server.consensus.member_links cimport MemberLinks
@@ -25,7 +25,7 @@ cdef class Consensus:
 
     @cython.locals(kind=int)
     cpdef on_message(self, message)
-    @cython.locals(message=RaftMessage)
+    @cython.locals(message=Message)
     cpdef on_raft_message(self, frame)
     cpdef propose(self)
     @cython.locals(ready=Ready)

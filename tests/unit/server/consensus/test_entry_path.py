@@ -43,12 +43,12 @@ from kvnode.net.frames import (
     LeaseAnswer,
     LeaseChanges,
     LeaseQuery,
+    ProcessRole,
     ReadIndex,
-    Role,
 )
 from kvnode.net.peers.peer_frames import incarnation_of
 from kvnode.net.process_sockets import Dealer, Router
-from kvnode.raft.types import Role as RaftRole
+from kvnode.raft.types import Role
 from kvnode.server.applier.pending import Pending
 from kvnode.server.consensus import consensus
 from kvnode.server.consensus.consensus import create_consensus
@@ -106,7 +106,7 @@ class Member:
         self.wal = layout.wal
         self.loop = Loop()
         server = Router(layout.consensus_socket)
-        hello = Hello(Role.APPLIER, 1, 1)
+        hello = Hello(ProcessRole.APPLIER, 1, 1)
         self.consensus = create_consensus(start, self.loop, server, hello, Outside(start))
         self.calls: SimpleQueue[Callable[[], object]] = SimpleQueue()
         self.called, self.caller = os.pipe()
@@ -136,7 +136,7 @@ class Member:
         self.turns += 1
 
     def leads(self) -> bool:
-        return self.consensus.node.role == RaftRole.LEADER
+        return self.consensus.node.role == Role.LEADER
 
     def check_links(self, connected: Event) -> None:
         """Sets `connected` if all peer connections are up. Runs in the loop's thread."""
@@ -220,9 +220,7 @@ class Members:
         while not member.leads():
             started = Event()
             member.call(lambda: (node.campaign(), started.set()))  # noqa: B023
-            self.until(
-                lambda: started.is_set() and node.role in (RaftRole.LEADER, RaftRole.FOLLOWER)
-            )  # noqa: B023
+            self.until(lambda: started.is_set() and node.role in (Role.LEADER, Role.FOLLOWER))  # noqa: B023
 
     def leader(self) -> Member:
         self.until(lambda: any(member.leads() for member in self.all))
