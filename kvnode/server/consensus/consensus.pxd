@@ -26,7 +26,7 @@ cdef class Consensus:
 
     @cython.locals(kind=int)
     cpdef on_message(self, message)
-    @cython.locals(message=RaftMessage)
+    @cython.locals(message=Message)
     cpdef on_raft_message(self, frame)
     cpdef bint parts_wait(self)
     cpdef propose(self)

@@ -43,8 +43,8 @@ from kvnode.net.frames import (
     LeaseAnswer,
     LeaseChanges,
     LeaseQuery,
+    ProcessRole,
     ReadIndex,
-    Role,
 )
 from kvnode.net.peers.peer_frames import incarnation_of
 from kvnode.net.process_sockets import Dealer, Router
@@ -137,7 +137,7 @@ class Member:
         self.turns += 1
 
     def leads(self) -> bool:
-        return self.consensus.node.role == RaftRole.LEADER
+        return self.consensus.node.role == Role.LEADER
 
     def check_links(self, connected: Event) -> None:
         """Sets `connected` if all peer connections are up. Runs in the loop's thread."""
