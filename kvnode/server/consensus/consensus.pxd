@@ -4,7 +4,7 @@ cimport cython
 
 from kvnode.raft.node cimport RaftNode
 from kvnode.raft.ready cimport Ready
-from kvnode.raft.types cimport Message as RaftMessage
+from kvnode.raft.types cimport Message
 from kvnode.server.consensus.condition_timer cimport ConditionTimer
 from kvnode.server.consensus.entry_path cimport EntryPath
 from kvnode.server.consensus.member_links cimport MemberLinks

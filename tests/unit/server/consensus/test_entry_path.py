@@ -49,7 +49,7 @@ from kvnode.net.frames import (
 from kvnode.net.peers.peer_frames import incarnation_of
 from kvnode.net.process_sockets import Dealer, Router
 from kvnode.raft.transitions import become_follower
-from kvnode.raft.types import Role as RaftRole
+from kvnode.raft.types import Role
 from kvnode.server.applier.pending_entries import PendingEntries
 from kvnode.server.consensus import consensus
 from kvnode.server.consensus.consensus import create_consensus
@@ -107,7 +107,7 @@ class Member:
         self.wal = layout.wal
         self.loop = Loop()
         server = Router(layout.consensus_socket)
-        hello = Hello(Role.APPLIER, 1, 1)
+        hello = Hello(ProcessRole.APPLIER, 1, 1)
         self.consensus = create_consensus(start, self.loop, server, hello, ConsensusIO(start))
         self.calls: SimpleQueue[Callable[[], object]] = SimpleQueue()
         self.called, self.caller = os.pipe()
@@ -222,7 +222,7 @@ class Members:
             started = Event()
             member.call(lambda: (node.campaign(), started.set()))  # noqa: B023
             self.until(
-                lambda: started.is_set() and node.role in (RaftRole.LEADER, RaftRole.FOLLOWER)  # noqa: B023
+                lambda: started.is_set() and node.role in (Role.LEADER, Role.FOLLOWER)  # noqa: B023
             )
 
     def leader(self) -> Member:
