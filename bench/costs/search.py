@@ -18,7 +18,7 @@ from bench.costs import generation, shapes
 from bench.costs.generation import KINDS, Request
 from bench.costs.measured_node import MeasuredNode, anonymous_bytes
 from bench.costs.senders import SENDERS, connect_native, protocols_of
-from kvnode.api.service import RPCS
+from kvnode.api.rpc_table import RPCS
 from kvnode.base.codes import NEEDS, Code, Kind, Need
 from kvnode.base.limits import MIB
 from kvnode.net import native

@@ -20,7 +20,7 @@ import zmq.asyncio
 from bench.costs.generation import KINDS, Request, message_of
 from kvnode.api.http import json_mapping
 from kvnode.api.http.json_gateway import PATHS
-from kvnode.api.service import RPCS
+from kvnode.api.rpc_table import RPCS
 from kvnode.base.codes import Code, Grpc
 from kvnode.base.limits import MIB
 from kvnode.net import native

@@ -20,8 +20,8 @@ from kvnode._core.http2.python_calls import PythonCall, PythonStreams
 from kvnode._core.shared import connection_errors
 from kvnode._core.shared.work import count_python_task
 from kvnode.api.errors import Refused, refusal
-from kvnode.api.node import Node
-from kvnode.api.service import RPCS
+from kvnode.api.node import NodeInterface
+from kvnode.api.rpc_table import RPCS
 from kvnode.base.codes import Code, Grpc
 from kvnode.base.connections.source_address import Peer
 from kvnode.base.errors import AppliedError
@@ -145,7 +145,7 @@ class Reply:
 def linearizable(handler: Handler) -> Handler:
     """Delay a handler until this member has applied every write acknowledged before the call."""
 
-    def after_read_index(node: Node, request: Message, reply: Reply) -> None:
+    def after_read_index(node: NodeInterface, request: Message, reply: Reply) -> None:
         node.wait_read_index(reply.then(lambda: handler(node, request, reply)))
 
     return after_read_index

@@ -24,8 +24,8 @@ from itertools import accumulate
 from kvnode import __version__
 from kvnode._core.shared import metrics
 from kvnode._core.shared.meters import CONSENSUS, GATEWAY, Histogram, Meter, Metric, Region
-from kvnode.api.node import Facts
-from kvnode.api.service import RPCS, Rpc
+from kvnode.api.node import MemberFacts
+from kvnode.api.rpc_table import RPCS, Rpc
 from kvnode.base import versions
 from kvnode.base.system.process_usage import Use
 from kvnode.base.versions import ETCD_CLUSTER_VERSION, ETCD_VERSION
@@ -44,11 +44,11 @@ PROBE_FAILED, PROBE_SUCCEEDED = 1, 2
 
 
 @dataclass
-class Readings:
+class MetricReadings:
     """The input of one scrape."""
 
     member_id: int
-    facts: Facts
+    facts: MemberFacts
     regions: Sequence[Region]
     """The regions of all processes, by number."""
     use: Use
@@ -72,7 +72,7 @@ def _number(value: float) -> str:
     return text.replace("inf", "+Inf")
 
 
-class Page:
+class MetricsPage:
     """The samples of one scrape."""
 
     def __init__(self) -> None:
@@ -106,7 +106,7 @@ def _column_sums(rows: Iterable[Sequence[int]]) -> list[int]:
     return [sum(column) for column in zip(*rows, strict=True)]
 
 
-def _series(meter: Meter, readings: Readings) -> dict[int, Mapping[str, str]]:
+def _series(meter: Meter, readings: MetricReadings) -> dict[int, Mapping[str, str]]:
     """Return the labels of a meter's series, by number."""
     if not meter.peer_label:
         return dict(enumerate(meter.labels or [{}]))
@@ -116,7 +116,7 @@ def _series(meter: Meter, readings: Readings) -> dict[int, Mapping[str, str]]:
     return {series: {meter.peer_label: f"{peer:x}", **local} for peer, series in peers.items()}
 
 
-def _counted(page: Page, meter: Meter, readings: Readings) -> None:
+def _counted(page: MetricsPage, meter: Meter, readings: MetricReadings) -> None:
     for series, labels in _series(meter, readings).items():
         parts = [region.read(meter, series) for region in readings.regions]
         *counts, total = _column_sums(parts)
@@ -131,7 +131,7 @@ def _counted(page: Page, meter: Meter, readings: Readings) -> None:
             page.add(meter, total / meter.unit, **labels)
 
 
-def _member(page: Page, readings: Readings) -> None:
+def _member(page: MetricsPage, readings: MetricReadings) -> None:
     facts = readings.facts
     add = page.add
     local = f"{readings.member_id:x}"
@@ -173,7 +173,7 @@ def _member(page: Page, readings: Readings) -> None:
         del page.lines[metrics.BACKUP_AGE]
 
 
-def _processes(page: Page, use: Use) -> None:
+def _processes(page: MetricsPage, use: Use) -> None:
     add = page.add
     add(metrics.FDS_USED, use.descriptors)
     add(metrics.FDS_LIMIT, use.descriptors_max)
@@ -194,7 +194,7 @@ def _grpc_type(rpc: Rpc) -> str:
     return "server_stream" if rpc.server_streams else "unary"
 
 
-def _grpc(page: Page, gateways: Sequence[Region]) -> None:
+def _grpc(page: MetricsPage, gateways: Sequence[Region]) -> None:
     def read(meter: Meter, series: int) -> list[int]:
         return _column_sums(region.read(meter, series) for region in gateways)
 
@@ -225,9 +225,9 @@ def _grpc(page: Page, gateways: Sequence[Region]) -> None:
             add(metrics.CLIENT_REQUESTS, count, type=kind, client_api_version="unknown")
 
 
-def render(readings: Readings) -> bytes:
+def render(readings: MetricReadings) -> bytes:
     """Return the body of /metrics."""
-    page = Page()
+    page = MetricsPage()
     for metric in metrics.TABLE:
         if isinstance(metric, Meter) and metric not in RPC_METERS:
             _counted(page, metric, readings)

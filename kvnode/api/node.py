@@ -19,7 +19,7 @@ from kvnode.proto import rpc_pb2 as rpcpb
 Done = Callable[[int, bytes], None]
 """done(code, body): a `Code`, and either the encoded response or the detail of the error."""
 
-Changed = Callable[[int, Any], None]
+ChangeDone = Callable[[int, Any], None]
 """done(code, result) after a membership change: the member's id, or the detail of an error."""
 
 
@@ -36,7 +36,7 @@ class HashOfKeys(NamedTuple):
 HashDone = Callable[[int, HashOfKeys | None], None]
 
 
-class Chunk(NamedTuple):
+class ExportChunk(NamedTuple):
     """A part of a snapshot file. An empty chunk ends the file, successfully if `code` is OK."""
 
     code: int
@@ -50,14 +50,14 @@ class Chunk(NamedTuple):
 class Export(Protocol):
     """A snapshot in etcd's format that is being produced."""
 
-    def take(self) -> Chunk | None:
+    def take(self) -> ExportChunk | None:
         """Return the next chunk, or None if it is not ready yet."""
 
     def cancel(self) -> None: ...
 
 
 @dataclass(frozen=True)
-class Facts:
+class MemberFacts:
     """The state of this member, for Status, the probes and the metrics."""
 
     db_bytes: int
@@ -103,19 +103,19 @@ def describe_stalls(silences: Mapping[str, float], seconds_max: float) -> str:
     )
 
 
-class User(NamedTuple):
+class StoredUser(NamedTuple):
     number: int
     """A user gets a new number with each new password."""
     record: authpb.User
 
 
-class Users(Protocol):
+class UserDirectory(Protocol):
     """The users and roles in this member's database."""
 
     def state(self) -> tuple[bool, int]:
         """Return whether authentication is enabled, and the auth revision."""
 
-    def user(self, name: str) -> User | None: ...
+    def user(self, name: str) -> StoredUser | None: ...
 
     def name_of(self, number: int) -> str:
         """Return the name of the user with this number, or an empty string."""
@@ -135,19 +135,19 @@ class Users(Protocol):
         """Call done(code, token, user number). The caller must have waited for a read index."""
 
 
-class Node(Protocol):
+class NodeInterface(Protocol):
     """A member, as the handlers see it."""
 
     member_id: int
 
     @property
-    def users(self) -> Users: ...
+    def users(self) -> UserDirectory: ...
 
     def members(self) -> Sequence[Member]:
         """Return all members, according to this member's database."""
 
     def change_member(
-        self, op: MemberOp, member: int, row: Member | None, done: Changed, author: bytes = b""
+        self, op: MemberOp, member: int, row: Member | None, done: ChangeDone, author: bytes = b""
     ) -> None:
         """Send a change to the leader and call `done` once this member has applied it. The node
         chooses the id of a new member. Every member logs `author` (base/connections/authors)."""
@@ -158,7 +158,7 @@ class Node(Protocol):
     def history_start(self) -> tuple[int, int]:
         """Return the oldest revision and the oldest Unix time in ms that can be read, or zeros."""
 
-    def facts(self) -> Facts: ...
+    def facts(self) -> MemberFacts: ...
 
     def propose(self, kind: int, body: bytes, done: Done, user: int, author: bytes = b"") -> None:
         """Execute a user's encoded request through the log. `author` is that of its connection."""

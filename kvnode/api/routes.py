@@ -10,13 +10,13 @@ from collections.abc import Callable
 from functools import partial
 
 from kvnode._core.http2.python_calls import PythonStreams
-from kvnode.api import auth, cluster, history, locks, maintenance, reflection, upgrade
 from kvnode.api.calls import Handler, Reply, serve
 from kvnode.api.errors import Refused
-from kvnode.api.grpc_health import Health
-from kvnode.api.http.site import Caller
-from kvnode.api.node import Done, Node
-from kvnode.api.service import RPCS
+from kvnode.api.handlers import auth, cluster, locks, maintenance, reflection, revision_at, upgrade
+from kvnode.api.handlers.grpc_health import HealthService
+from kvnode.api.http.site import LocalServices
+from kvnode.api.node import Done, NodeInterface
+from kvnode.api.rpc_table import RPCS
 from kvnode.base.codes import REQUESTS, Code, Kind
 from kvnode.base.connections.source_address import Peer
 
@@ -30,7 +30,7 @@ HANDLERS: dict[int, Handler] = {
     Kind.MOVE_LEADER: maintenance.move_leader,
     Kind.DOWNGRADE: maintenance.downgrade,
     Kind.RECORD_BACKUP: partial(auth.propose, Kind.RECORD_BACKUP),
-    Kind.REVISION_AT: history.revision_at,
+    Kind.REVISION_AT: revision_at.revision_at,
     Kind.UPGRADE_STATUS: upgrade.status,
     Kind.UPGRADE_FINISH: upgrade.finish,
     Kind.MEMBER_LIST: cluster.member_list,
@@ -67,14 +67,14 @@ ALWAYS_SERVED: tuple[str, ...] = (
 serializable reads."""
 
 
-def attach(router: PythonStreams, node: Node, caller: Caller) -> Health:
+def attach(router: PythonStreams, node: NodeInterface, services: LocalServices) -> HealthService:
     """Register all gRPC handlers. Return the health service, which is drained at shutdown."""
     for kind, handler in HANDLERS.items():
         serve(router, REQUESTS[kind].rpc, partial(handler, node))
-    health = Health()
+    health = HealthService()
     for path, rpc in RPCS.items():
         if rpc.service in ("v3lockpb.Lock", "v3electionpb.Election"):
-            serve(router, path, partial(locks.handle, caller, rpc.name.lower()))
+            serve(router, path, partial(locks.handle, services, rpc.name.lower()))
         elif rpc.service == "grpc.health.v1.Health":
             serve(router, path, getattr(health, rpc.name.lower()))
         elif rpc.name == "ServerReflectionInfo":
@@ -107,7 +107,7 @@ class NativeReply(Reply):
 
 
 def serve_native(
-    node: Node,
+    node: NodeInterface,
     kind: int,
     body: bytes,
     done: Done,

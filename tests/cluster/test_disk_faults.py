@@ -13,7 +13,7 @@ from urllib.request import urlopen
 import grpc
 import pytest
 
-from kvnode.api.service import RPCS
+from kvnode.api.rpc_table import RPCS
 from kvnode.proto import rpc_pb2 as rpcpb
 from tests.cluster.nemesis import TOTALS, Trial, trial
 from tests.faults.cut_disk import CutDisk, available

@@ -16,7 +16,7 @@ import grpc
 import pytest
 from google.protobuf.message import Message
 
-from kvnode.api.service import RPCS
+from kvnode.api.rpc_table import RPCS
 from kvnode.client.client import Client
 from kvnode.proto import rpc_pb2 as pb
 from tests.support.servers.cluster import Cluster, EtcdCluster

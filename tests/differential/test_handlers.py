@@ -13,7 +13,7 @@ from typing import Any
 import grpc
 import pytest
 
-from kvnode.api.service import RPCS, SERVICES
+from kvnode.api.rpc_table import RPCS, SERVICES
 from kvnode.proto import health_pb2, kv_pb2
 from kvnode.proto import rpc_pb2 as pb
 from kvnode.proto import v3election_pb2 as electionpb

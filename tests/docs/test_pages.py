@@ -17,7 +17,7 @@ from pathspec import GitIgnoreSpec
 
 from kvnode._core.shared.metrics import TABLE
 from kvnode.api.http.application import Application
-from kvnode.api.service import SERVICES
+from kvnode.api.rpc_table import SERVICES
 from kvnode.cli.catalog import COMMANDS
 from kvnode.config.etcd_flags import INERT, REFUSED
 from kvnode.config.node_config import OPTIONS, Config, parse_list

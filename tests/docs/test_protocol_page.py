@@ -7,7 +7,7 @@ from collections.abc import Iterable, Iterator
 import pytest
 
 from kvnode._core.codec.messages import decode_fields
-from kvnode.api.service import RPCS
+from kvnode.api.rpc_table import RPCS
 from kvnode.base.codes import AGAIN, MAYBE, REQUESTS, STATUS, Code, Kind
 from kvnode.base.wire import protocol
 from kvnode.base.wire.protobuf_wire import encode_fields

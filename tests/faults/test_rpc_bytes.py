@@ -13,7 +13,7 @@ from typing import Any
 import grpc
 import pytest
 
-from kvnode.api.service import RPCS
+from kvnode.api.rpc_table import RPCS
 from kvnode.proto import rpc_pb2 as pb
 from tests.support.servers.etcd import Etcd, find, why_missing
 from tests.support.servers.node import Node

@@ -25,7 +25,7 @@ from google.protobuf.message_factory import GetMessageClass
 
 import kvnode
 from kvnode._core.state.machine import Machine
-from kvnode.api.service import RPCS
+from kvnode.api.rpc_table import RPCS
 from kvnode.backup.files.archive import Archive
 from kvnode.backup.files.merging import merge, remove_merged
 from kvnode.backup.files.storage import Folder

@@ -47,7 +47,7 @@ from kvnode.server.consensus.consensus import Consensus
 from kvnode.server.consensus.entry_path import EntryPath
 from kvnode.server.consensus.safeguards import old_copy_guard
 from kvnode.server.gateway import gateway
-from kvnode.server.gateway.requests.linearizable_reads import Reading
+from kvnode.server.gateway.requests.linearizable_reads import LinearizableReads
 from kvnode.server.gateway.requests.open_proposals import OpenProposals
 from kvnode.state.members import MemberTable
 from kvnode.storage.flushed import APPLIED
@@ -253,22 +253,22 @@ def read_joins_an_older_round(patch: Patch) -> None:
 
 def sole_voter_reads_without_waiting(patch: Patch) -> None:
     """A sole voter's gateway reads without waiting for the commit index to be applied."""
-    original = Reading.serve
+    original = LinearizableReads.serve
 
-    def serve(reading: Reading) -> None:
+    def serve(reading: LinearizableReads) -> None:
         if reading.counters.get(COMMIT) & SOLE and not reading.queue.reads_waiting:
             reading.queue.start_read_index()
             reading.index = 0
         original(reading)
 
-    patch.setattr(Reading, "serve", serve)
+    patch.setattr(LinearizableReads, "serve", serve)
 
 
 def read_index_not_awaited(patch: Patch) -> None:
     """Reads are served as soon as their read index arrives, before it is applied."""
-    original = Reading.on_read_index
+    original = LinearizableReads.on_read_index
     patch.setattr(
-        Reading,
+        LinearizableReads,
         "on_read_index",
         lambda reading, payload: original(
             reading, replace(ReadIndexOk.decode(payload), index=0).encode()
@@ -278,9 +278,9 @@ def read_index_not_awaited(patch: Patch) -> None:
 
 def older_read_index_accepted(patch: Patch) -> None:
     """The late reply to a read index request that has timed out is taken for the current one."""
-    original = Reading.on_read_index
+    original = LinearizableReads.on_read_index
     patch.setattr(
-        Reading,
+        LinearizableReads,
         "on_read_index",
         lambda reading, payload: original(
             reading, replace(ReadIndexOk.decode(payload), number=reading.request_number).encode()

@@ -17,8 +17,8 @@ from kvnode.base.codes import Code
 from kvnode.net.frames import Defragged, Frame, Hello, ReadIndex, ReadIndexOk, Role
 from kvnode.net.link import Message
 from kvnode.server.gateway import gateway as real
-from kvnode.server.gateway.cluster import Cluster
-from kvnode.server.gateway.turns import Turns
+from kvnode.server.gateway.cluster_view import ClusterView
+from kvnode.server.gateway.turns import TurnScheduler
 from kvnode.server.process import Start
 from tests.ext.local_clients import LocalClients
 from tests.sim.clients import LOG_IN_AGAIN, TRY_AGAIN, Operation
@@ -148,7 +148,7 @@ class Link(Party):
             self.gateway.turns.now()
 
 
-class KnownCluster(Cluster):
+class KnownCluster(ClusterView):
     """The real view of the cluster, without its look at the machine's clock."""
 
     def leader(self) -> int:
@@ -172,7 +172,7 @@ class Gateway(real.Gateway):
         self.loop = Loop(host)
         self.incarnation = 1 << 40 | host.starts << 16 | host.id
         self.counters = host.counters
-        self.turns = Turns(self.loop, self.pump)
+        self.turns = TurnScheduler(self.loop, self.pump)
         self.cluster = KnownCluster(start, host.counters)
         self.cluster.timeout = TIMEOUT_SECONDS
         self.consensus = Link(self, self.on_consensus)

@@ -20,8 +20,8 @@ from kvnode._core.admission.admission import Login
 from kvnode.base.codes import USER_UNRESOLVED, Code, Kind, Need
 from kvnode.proto import auth_pb2 as authpb
 from kvnode.proto import rpc_pb2 as pb
+from kvnode.server.gateway.auth.simple_tokens import SimpleTokens
 from kvnode.server.gateway.auth.stored_users import StoredUsers
-from kvnode.server.gateway.auth.tokens import SimpleTokens
 from tests.oracle.requests import Compact, Range, Request, UserChange
 from tests.sim.clients import LOG_IN_AGAIN, TIMEOUT_US, TRY_AGAIN, Client, Operation
 from tests.sim.world import MS, SECOND
@@ -39,7 +39,7 @@ ANY_KEY = Range(ALL).encode()
 
 
 class Users:
-    """Replaces `server/gateway/auth/users.Users` for one run of a gateway."""
+    """Replaces `server/gateway/auth/authenticator` for one run of a gateway."""
 
     def __init__(self, gateway: Gateway) -> None:
         self.gateway = gateway

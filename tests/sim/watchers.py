@@ -45,7 +45,7 @@ SPECS = [
 
 
 class Hub:
-    """Replaces `server/gateway/requests/watches.Watching` and the streams, for one run of a gateway."""
+    """Replaces `WatchService` and the streams, for one run of a gateway."""
 
     def __init__(self, member: Member) -> None:
         self.member = member

@@ -6,8 +6,8 @@ from prometheus_client.parser import text_string_to_metric_families
 
 from kvnode._core.shared import metrics
 from kvnode._core.shared.meters import Histogram, Meter
-from kvnode.api.metrics import PROBE_FAILED, PROBE_SUCCEEDED, Readings
-from kvnode.api.node import Facts
+from kvnode.api.metrics import PROBE_FAILED, PROBE_SUCCEEDED, MetricReadings
+from kvnode.api.node import MemberFacts
 from kvnode.base.system.process_usage import Use
 
 
@@ -43,7 +43,7 @@ def count_calls(gateway: FakeRegion, puts: int) -> None:
     }
 
 
-def readings() -> Readings:
+def readings() -> MetricReadings:
     applier = FakeRegion(PUTS=7, DELETES=2, TXNS=1, REVISION=9, WRITE_STALL_US=2_500_000)
     applier.store(
         metrics.APPLY_TIME, [2, 5] + [0] * 19 + [1_000_000], version="v3", op="Put", success="true"
@@ -68,9 +68,11 @@ def readings() -> Readings:
     gateways[0].store(metrics.LAST_PROBE, [PROBE_SUCCEEDED], **probe)
     gateways[1].store(metrics.PROBE_RESULTS, [1], **probe, status="error")
     gateways[1].store(metrics.LAST_PROBE, [PROBE_FAILED], **probe)
-    return Readings(
+    return MetricReadings(
         member_id=0xABC,
-        facts=Facts(1000, 500, 1 << 31, 0xABC, 20, 19, 2, backup_ms=1, silences={"applier": 1.5}),
+        facts=MemberFacts(
+            1000, 500, 1 << 31, 0xABC, 20, 19, 2, backup_ms=1, silences={"applier": 1.5}
+        ),
         regions=[FakeRegion(RESTARTS=1), applier, consensus, FakeRegion(), *gateways],
         use=Use(1.5, 1 << 20, 1 << 30, 30, 1024, 1.7e9),
         keys=12,

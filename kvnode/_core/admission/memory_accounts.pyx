@@ -12,7 +12,7 @@ server refuses further requests, and disconnects a client that keeps sending the
 
 Large requests wait too. While the gateway is `congested`, connections with an incomplete message
 are paused, and finish their messages in turn (`Holder.must_wait`). Libraries allocate more than can
-be counted here, so `server/gateway/memory` also measures the process, and evicts Holders.
+be counted here, so `server/gateway/memory_guard` also measures the process, and evicts Holders.
 
 Invariants:
   1. `in_bytes` and `out_bytes` are 0 once a client is gone and its requests have ended.

@@ -1,1 +1,1 @@
-"""Users, roles, tokens and permission checks. Python: server/gateway/auth/users.py, api/auth.py."""
+"""Users, roles, tokens and permission checks. Python: server/gateway/auth/authenticator.py, api/handlers/auth.py."""

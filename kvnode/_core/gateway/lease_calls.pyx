@@ -2,7 +2,7 @@
 """LeaseKeepAlive, LeaseTimeToLive and LeaseLeases, for gRPC streams and for Python.
 
 The requests of one turn are batched into one frame per method and sent to consensus, whose reply is
-split into the clients' responses. server/gateway/requests/keepalives carries the frames (net/frames:
+split into the clients' responses. server/gateway/requests/lease_service carries the frames (net/frames:
 KEEP_ALIVE and KEPT, LEASE_TIMES, LEASE_IDS).
 
 A keep-alive's header carries the revision from before the request was sent. So if the lease expires

@@ -532,7 +532,7 @@ cdef bint is_version(kv_slice text) except -1 with gil:
 
 
 cdef int do_downgrade(Executor *executor, kv_slice body) except -1 nogil:
-    """Sets or clears the target version. api/maintenance decides which version is allowed."""
+    """Sets or clears the target version. api/handlers/maintenance decides which version is allowed."""
     cdef Fields fields = fields_of(body.p, body.n)
     cdef int32_t action = 0
     cdef kv_slice version = kv_slice(body.p, 0)

@@ -1,1 +1,1 @@
-"""Turns stored revisions into each watcher's events. Python: server/gateway/requests/watches.py."""
+"""Turns stored revisions into each watcher's events. Python: server/gateway/requests/watch_service.py."""

@@ -34,7 +34,7 @@ from urllib.parse import quote
 
 from kvnode.api.errors import Refused
 from kvnode.api.http import asgi
-from kvnode.api.http.asgi import JSON, Headers, Response, Scope, header, text_response
+from kvnode.api.http.asgi import JSON, Headers, HttpResponse, Scope, header, text_response
 from kvnode.api.http.json_gateway import JsonGateway
 from kvnode.api.http.probes import probe_pages
 from kvnode.api.http.site import Site, invoke
@@ -72,7 +72,7 @@ class Application:
         self.json_gateway = JsonGateway(site) if has_json else None
 
     async def __call__(self, scope: Scope, receive: asgi.Receive, send: asgi.Send) -> None:
-        async def send_with_headers(message: asgi.Message) -> None:
+        async def send_with_headers(message: asgi.AsgiEvent) -> None:
             if message["type"] == "http.response.start":
                 date = _date(int(time.time()))
                 message["headers"] = [*self._cors(scope), *message["headers"], (b"date", date)]
@@ -90,14 +90,14 @@ class Application:
         names_user = json_gateway and scope["common_name"] and self.site.auth_enabled()
         if scope["type"] == "websocket":
             if names_user:
-                return Response(400, _COMMON_NAME.encode())
-            return json_gateway if json_gateway and self._host_allowed(scope) else Response(403)
+                return HttpResponse(400, _COMMON_NAME.encode())
+            return json_gateway if json_gateway and self._host_allowed(scope) else HttpResponse(403)
         if not self._host_allowed(scope):
             return text_response(421, _REBINDING % json.dumps(_host(scope)))
         if names_user:
             return text_response(400, _COMMON_NAME)
         if scope["method"] == "OPTIONS":
-            return Response(200)
+            return HttpResponse(200)
         if (clean := _clean(path)) != path:
             return _redirect(scope, clean)
         if path not in self.pages:
@@ -117,19 +117,19 @@ class Application:
             return []
         return [*_CORS, (b"access-control-allow-origin", origin.encode("latin-1"))]
 
-    async def version(self, scope: Scope) -> Response:
+    async def version(self, scope: Scope) -> HttpResponse:
         downgrade = self.site.facts().downgrade
         versions = {
             "etcdserver": ETCD_VERSION,
             "etcdcluster": downgrade or ETCD_CLUSTER_VERSION,
             "storage": downgrade or ETCD_STORAGE_VERSION,
         }
-        return Response(200, _json(versions).encode(), [JSON])
+        return HttpResponse(200, _json(versions).encode(), [JSON])
 
-    async def metrics(self, scope: Scope) -> Response:
-        return Response(200, await self.site.metrics(), [_METRICS])
+    async def metrics(self, scope: Scope) -> HttpResponse:
+        return HttpResponse(200, await self.site.metrics(), [_METRICS])
 
-    async def members(self, scope: Scope) -> Response:
+    async def members(self, scope: Scope) -> HttpResponse:
         cluster = (b"x-etcd-cluster-id", b"%x" % self.site.cluster_id)
         try:
             raw = await invoke(self.site, "/etcdserverpb.Cluster/MemberList", b"", timeout=5.0)
@@ -141,9 +141,9 @@ class Application:
             present = {key: value for key, value in optional.items() if value}
             members.append({"id": member.ID, "peerURLs": member.peerURLs, **present})
         text = json.dumps(members, separators=(",", ":"), ensure_ascii=False, default=list) + "\n"
-        return Response(200, text.encode(), [JSON, cluster])
+        return HttpResponse(200, text.encode(), [JSON, cluster])
 
-    async def variables(self, scope: Scope) -> Response:
+    async def variables(self, scope: Scope) -> HttpResponse:
         """Serve /debug/vars in the format of Go's expvar."""
         facts = self.site.facts()
         member = self.site.member_id
@@ -169,19 +169,21 @@ class Application:
         }
         lines = ",\n".join(f'"{name}": {_json(value)}' for name, value in values.items())
         content_type = (b"content-type", b"application/json; charset=utf-8")
-        return Response(200, f"{{\n{lines}\n}}\n".encode(), [content_type])
+        return HttpResponse(200, f"{{\n{lines}\n}}\n".encode(), [content_type])
 
 
-def _redirect(scope: Scope, path: str) -> Response:
+def _redirect(scope: Scope, path: str) -> HttpResponse:
     target = quote(path, safe="/~!$&'()*+,;=:@")
     if scope["query_string"]:
         target += "?" + scope["query_string"].decode("latin-1")
     location = (b"location", target.encode("latin-1"))
     if scope["method"] not in ("GET", "HEAD"):
-        return Response(307, b"", [location])
+        return HttpResponse(307, b"", [location])
     escaped = target.replace("&", "&amp;").replace("<", "&lt;").replace('"', "&#34;")
     text = f'<a href="{escaped}">Temporary Redirect</a>.\n\n'
-    return Response(307, text.encode(), [(b"content-type", b"text/html; charset=utf-8"), location])
+    return HttpResponse(
+        307, text.encode(), [(b"content-type", b"text/html; charset=utf-8"), location]
+    )
 
 
 @functools.lru_cache(1)

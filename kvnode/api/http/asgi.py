@@ -12,9 +12,9 @@ from typing import Any
 from urllib.parse import unquote
 
 Scope = MutableMapping[str, Any]
-Message = MutableMapping[str, Any]
-Receive = Callable[[], Awaitable[Message]]
-Send = Callable[[Message], Awaitable[None]]
+AsgiEvent = MutableMapping[str, Any]
+Receive = Callable[[], Awaitable[AsgiEvent]]
+Send = Callable[[AsgiEvent], Awaitable[None]]
 App = Callable[[Scope, Receive, Send], Awaitable[None]]
 Headers = Sequence[tuple[bytes, bytes]]
 
@@ -27,7 +27,7 @@ class DisconnectedError(Exception):
 
 
 @dataclass
-class Response:
+class HttpResponse:
     """A complete response. It is also an ASGI application that sends itself."""
 
     status: int
@@ -41,13 +41,13 @@ class Response:
         await send({"type": f"{kind}.response.body", "body": self.body})
 
 
-Page = Callable[[Scope], Awaitable[Response]]
+PageHandler = Callable[[Scope], Awaitable[HttpResponse]]
 
 
-def text_response(status: int, text: str, *headers: tuple[bytes, bytes]) -> Response:
+def text_response(status: int, text: str, *headers: tuple[bytes, bytes]) -> HttpResponse:
     """Return plain text with a final newline, the way Go's net/http formats errors."""
     nosniff = (b"x-content-type-options", b"nosniff")
-    return Response(status, f"{text}\n".encode(), [TEXT, nosniff, *headers])
+    return HttpResponse(status, f"{text}\n".encode(), [TEXT, nosniff, *headers])
 
 
 def http_scope(scheme: str, method: str, target: bytes, headers: Headers, user: str) -> Scope:

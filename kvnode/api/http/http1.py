@@ -30,7 +30,7 @@ from kvnode._core.shared import connection_errors, metrics
 from kvnode.api.calls import spawn
 from kvnode.api.http.asgi import (
     App,
-    Message,
+    AsgiEvent,
     Scope,
     http_scope,
     request_cost,
@@ -52,7 +52,7 @@ REASONS = {status.value: status.phrase.encode() for status in HTTPStatus}
 REASONS[499] = b"Client Closed Request"
 
 
-class Connection(asyncio.Protocol):
+class Http1Connection(asyncio.Protocol):
     """A connection that has already been established. It is in `connections` while it is open."""
 
     def __init__(
@@ -74,7 +74,7 @@ class Connection(asyncio.Protocol):
         """The bytes that have arrived since the application last took any."""
         self.reader = h11.Connection(h11.SERVER, limits.HTTP_HEADER_BYTES_MAX)
         """Each request gets a new parser."""
-        self.exchange: Exchange | None = None
+        self.exchange: Http1Exchange | None = None
         self.pipelined = 0
         """The number of bytes that arrived after the end of the current request."""
         self.eof = False
@@ -286,7 +286,7 @@ class Connection(asyncio.Protocol):
             app = body_too_large(self.body_bytes_max).response
         keep_alive = b"keep-alive" in connection if http10 else b"close" not in connection
         expects = self.reader.they_are_waiting_for_100_continue and (length > 0 or chunked)
-        self.exchange = Exchange(self, scope, http10, keep_alive, expects)
+        self.exchange = Http1Exchange(self, scope, http10, keep_alive, expects)
         spawn(self.exchange.run(app, request_cost(target, headers)))
 
     async def _become_websocket(self, scope: Scope) -> None:
@@ -359,11 +359,16 @@ class Connection(asyncio.Protocol):
             self.transport.close()
 
 
-class Exchange:
+class Http1Exchange:
     """The ASGI `receive` and `send` of one request."""
 
     def __init__(
-        self, connection: Connection, scope: Scope, http10: bool, keep_alive: bool, expects: bool
+        self,
+        connection: Http1Connection,
+        scope: Scope,
+        http10: bool,
+        keep_alive: bool,
+        expects: bool,
     ) -> None:
         self.connection = connection
         self.scope = scope
@@ -374,7 +379,7 @@ class Exchange:
         self.body = bytearray()
         self.complete = False  # the whole request has arrived
         self.body_delivered = False  # the application has received all of it
-        self.head: Message | None = None  # the status and headers of the response
+        self.head: AsgiEvent | None = None  # the status and headers of the response
         self.started = False  # they have been sent
         self.chunked = False
         self.responded = False  # the whole response has been sent
@@ -404,7 +409,7 @@ class Exchange:
         if not self.responded and not self.disconnected:
             self.connection.refuse(499 if self.connection.eof else 500)
 
-    async def receive(self) -> Message:
+    async def receive(self) -> AsgiEvent:
         """Return the next chunk of the body. After the last, wait until the exchange is over."""
         connection = self.connection
         if self.expects and not self.started and not self.disconnected:
@@ -425,7 +430,7 @@ class Exchange:
             await self.changed.wait()
         return {"type": "http.disconnect"}
 
-    async def send(self, message: Message) -> None:
+    async def send(self, message: AsgiEvent) -> None:
         """Send the headers together with the first chunk of the body, so they share a packet."""
         connection = self.connection
         if not connection.writable.is_set():
@@ -451,7 +456,7 @@ class Exchange:
             self.changed.set()
             connection.on_responded(self.keep_alive)
 
-    def _start(self, head: Message) -> list[bytes]:
+    def _start(self, head: AsgiEvent) -> list[bytes]:
         """Return the status line and headers, including those that delimit the response."""
         self.started = True
         headers = dict(head["headers"])

@@ -14,11 +14,11 @@ import asyncio
 from kvnode._core.admission.memory_accounts import Holder, MemoryAccounts
 from kvnode._core.http2.web_calls import WebCall
 from kvnode._core.shared import connection_errors, metrics
-from kvnode.api.http.asgi import App, Message, http_scope, request_cost, text_response
+from kvnode.api.http.asgi import App, AsgiEvent, http_scope, request_cost, text_response
 from kvnode.base.limits import HTTP_STALL_SECONDS
 
 
-class Exchange:
+class Http2Exchange:
     """The ASGI `receive` and `send` of one request."""
 
     def __init__(self, call: WebCall, accounts: MemoryAccounts) -> None:
@@ -27,7 +27,7 @@ class Exchange:
         self.changed = asyncio.Event()
         call.on_change = self.on_change
         self.body_delivered = False
-        self.head: Message | None = None
+        self.head: AsgiEvent | None = None
         self.started = False
         self.responded = False
 
@@ -41,7 +41,7 @@ class Exchange:
         self.call.abort()
         self.on_change()
 
-    async def receive(self) -> Message:
+    async def receive(self) -> AsgiEvent:
         """Return the next chunk of the body. After the last, wait until the exchange is over."""
         call = self.call
         while not (call.gone or self.responded):
@@ -54,7 +54,7 @@ class Exchange:
             await self.changed.wait()
         return {"type": "http.disconnect"}
 
-    async def send(self, message: Message) -> None:
+    async def send(self, message: AsgiEvent) -> None:
         if message["type"] == "http.response.start":
             self.head = message
             return
@@ -83,7 +83,7 @@ class Exchange:
 async def serve(call: WebCall, app: App, accounts: MemoryAccounts) -> None:
     """Respond to one request. It arrived over TLS, because plain HTTP/2 serves only gRPC."""
     metrics.HTTP_REQUESTS.add()
-    exchange = Exchange(call, accounts)
+    exchange = Http2Exchange(call, accounts)
     scope = http_scope("https", call.method, call.target, call.headers, call.name.decode())
     scope["client"] = call.peer
     scope["holder"] = holder = exchange.holder

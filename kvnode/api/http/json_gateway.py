@@ -41,9 +41,9 @@ from kvnode._core.mvcc.revision_set import RevisionSet
 from kvnode._core.shared.connection_errors import log
 from kvnode.api.errors import Refused
 from kvnode.api.http import asgi, json_mapping
-from kvnode.api.http.asgi import JSON, DisconnectedError, Receive, Response, Scope, Send
+from kvnode.api.http.asgi import JSON, DisconnectedError, HttpResponse, Receive, Scope, Send
 from kvnode.api.http.site import DEADLINE, AsyncCall, Site, invoke
-from kvnode.api.service import RPCS, SERVICES, Rpc
+from kvnode.api.rpc_table import RPCS, SERVICES, Rpc
 from kvnode.base import limits
 from kvnode.base.codes import Grpc
 from kvnode.config.node_config import Config
@@ -134,7 +134,7 @@ class BodyError(Exception):
 
     def __init__(self, status: int, text: str, code: Grpc = Grpc.UNAVAILABLE) -> None:
         body = refusal_json(Refused(code, text)).encode()
-        self.response = Response(status, body, [JSON, (b"connection", b"close")])
+        self.response = HttpResponse(status, body, [JSON, (b"connection", b"close")])
 
 
 def body_bytes_max(config: Config) -> int:
@@ -283,7 +283,7 @@ class JsonGateway:
                 text = re.sub(r"[\x00-\x1f\x7f]", " ", refused.text).strip()
                 headers.append((b"www-authenticate", text.encode("latin-1", "replace")))
             body = refusal_json(refused).encode()
-            await Response(HTTP_STATUS[refused.status], body, headers)(scope, receive, send)
+            await HttpResponse(HTTP_STATUS[refused.status], body, headers)(scope, receive, send)
         except BodyError as error:
             await error.response(scope, receive, send)
         except DisconnectedError:
@@ -377,7 +377,7 @@ class JsonCall:
         if self.started:
             await self.write(last, more=False)
         else:
-            await Response(200, last.encode(), _HEADERS)(self.scope, self.receive, self.send)
+            await HttpResponse(200, last.encode(), _HEADERS)(self.scope, self.receive, self.send)
 
     async def invoke(self, request: bytes) -> bytes:
         """Return the response of a unary call. Raises Refused or DisconnectedError."""

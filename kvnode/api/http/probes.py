@@ -23,17 +23,17 @@ from functools import partial
 from urllib.parse import parse_qs
 
 from kvnode._core.shared.metrics import PROBES
-from kvnode.api.http.asgi import TEXT, Page, Response, Scope, text_response
+from kvnode.api.http.asgi import TEXT, HttpResponse, PageHandler, Scope, text_response
 from kvnode.api.http.site import Site
 from kvnode.api.metrics import ALARMS
-from kvnode.api.node import Facts, describe_stalls
+from kvnode.api.node import MemberFacts, describe_stalls
 from kvnode.base.codes import STATUS, Code
 from kvnode.base.limits import HUNG_SECONDS
 from kvnode.proto import rpc_pb2 as rpcpb
 
 
-def probe_pages(site: Site) -> dict[str, Page]:
-    pages: dict[str, Page] = {"/health": partial(health, site)}
+def probe_pages(site: Site) -> dict[str, PageHandler]:
+    pages: dict[str, PageHandler] = {"/health": partial(health, site)}
     for kind, name in PROBES:
         pages[f"/{kind}"] = pages[f"/{kind}/{name}"] = partial(run_checks, site)
     return pages
@@ -43,7 +43,7 @@ def _query(scope: Scope) -> dict[str, list[str]]:
     return parse_qs(scope["query_string"].decode("latin-1"), keep_blank_values=True)
 
 
-def own_alarms(facts: Facts) -> list[str]:
+def own_alarms(facts: MemberFacts) -> list[str]:
     """Return the names of the active alarms, except those for another member's quarantine."""
     return [
         ALARMS.get(alarm, "UNKNOWN")
@@ -77,7 +77,7 @@ async def check(site: Site, name: str) -> str:
     return await try_read(site, serializable=name == "serializable_read")
 
 
-async def health(site: Site, scope: Scope) -> Response:
+async def health(site: Site, scope: Scope) -> HttpResponse:
     query = _query(scope)
     facts = site.facts()
     excluded = query.get("exclude", [])
@@ -94,10 +94,10 @@ async def health(site: Site, scope: Scope) -> Response:
     site.count_probe("health", "", not reason)
     if reason:
         return text_response(503, f'{{"health":"false","reason":{json.dumps(reason)}}}')
-    return Response(200, b'{"health":"true","reason":""}', [TEXT])
+    return HttpResponse(200, b'{"health":"true","reason":""}', [TEXT])
 
 
-async def run_checks(site: Site, scope: Scope) -> Response:
+async def run_checks(site: Site, scope: Scope) -> HttpResponse:
     """Serve /livez, /readyz, or the page of a single check, which ignores `?exclude`."""
     query = _query(scope)
     kind, *single = scope["path"][1:].split("/")

@@ -68,7 +68,7 @@ class HttpServer:
     def _import_application(self) -> App:
         from kvnode.api.http import application, http1
 
-        self.protocol = http1.Connection
+        self.protocol = http1.Http1Connection
         return application.Application(self.site, self.metrics_only)
 
     def on_connection(self, transport: asyncio.Transport, first: bytes) -> None:

@@ -16,8 +16,8 @@ from typing import Protocol
 from kvnode._core.admission.memory_accounts import MemoryAccounts
 from kvnode._core.http2.python_calls import LocalCall
 from kvnode.api.errors import Refused
-from kvnode.api.node import Done, Facts
-from kvnode.api.pacing import wake_soon
+from kvnode.api.node import Done, MemberFacts
+from kvnode.api.task_wakeups import wake_soon
 from kvnode.base.codes import Grpc
 from kvnode.base.connections.source_address import Peer
 from kvnode.config.node_config import Config
@@ -27,7 +27,7 @@ CHECK_SECONDS = 0.1
 TIMEOUT_SECONDS_MIN = 1e-6  # a shorter timeout expires immediately, as it does over gRPC
 
 
-class Caller(Protocol):
+class LocalServices(Protocol):
     """Access to the gateway's own gRPC services."""
 
     open_local: Callable[..., LocalCall]
@@ -36,7 +36,7 @@ class Caller(Protocol):
     """Schedules a turn. Local calls make progress only in turns."""
 
 
-class Site(Caller, Protocol):
+class Site(LocalServices, Protocol):
     """A gateway process, as the HTTP pages see it."""
 
     config: Config
@@ -48,7 +48,7 @@ class Site(Caller, Protocol):
 
     def auth_enabled(self) -> bool: ...
 
-    def facts(self) -> Facts: ...
+    def facts(self) -> MemberFacts: ...
 
     def read(self, body: bytes, done: Done) -> None:
         """Execute an internal RangeRequest, which no metric counts."""
@@ -69,7 +69,7 @@ class AsyncCall:
 
     def __init__(
         self,
-        caller: Caller,
+        services: LocalServices,
         path: str,
         metadata: dict[str, str] | None = None,
         user: int = 0,
@@ -77,7 +77,7 @@ class AsyncCall:
         peer: Peer = None,
         author: bytes = b"",
     ) -> None:
-        self.request_turn = caller.request_turn
+        self.request_turn = services.request_turn
         self.queue_bytes = queue_bytes
         self.queue: deque[bytes] = deque()
         self.queued = 0
@@ -85,7 +85,7 @@ class AsyncCall:
         self.status: tuple[Grpc, str] | None = None
         self.changed = asyncio.Event()
         self.timer: asyncio.TimerHandle | None = None
-        self.call = caller.open_local(
+        self.call = services.open_local(
             path, self._on_message, self._on_end, metadata, user, peer, author
         )
         self.request_turn()
@@ -153,7 +153,7 @@ class AsyncCall:
 
 
 async def invoke(
-    caller: Caller,
+    services: LocalServices,
     path: str,
     request: bytes,
     metadata: dict[str, str] | None = None,
@@ -169,7 +169,7 @@ async def invoke(
     """
     if timeout is not None and timeout < TIMEOUT_SECONDS_MIN:
         raise Refused(Grpc.DEADLINE_EXCEEDED, DEADLINE)
-    with closing(AsyncCall(caller, path, metadata, user, peer=peer, author=author)) as call:
+    with closing(AsyncCall(services, path, metadata, user, peer=peer, author=author)) as call:
         call.send(request)
         call.half_close()
         if is_gone:

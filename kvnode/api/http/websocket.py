@@ -29,7 +29,7 @@ from websockets.server import ServerProtocol
 from kvnode._core.admission.memory_accounts import Holder
 from kvnode._core.shared import connection_errors, metrics
 from kvnode.api.calls import spawn
-from kvnode.api.http.asgi import App, DisconnectedError, Message, Scope
+from kvnode.api.http.asgi import App, AsgiEvent, DisconnectedError, Scope
 from kvnode.base import limits
 
 SLICE_BYTES = 2048
@@ -233,7 +233,7 @@ class WebSocket(asyncio.Protocol):
         if self.protocol.state is not State.CLOSING:
             self._close()
 
-    async def _receive(self) -> Message:
+    async def _receive(self) -> AsgiEvent:
         while not self.messages:
             if self.transport.is_closing():
                 return {"type": "websocket.disconnect"}
@@ -247,7 +247,7 @@ class WebSocket(asyncio.Protocol):
             self._maybe_resume_reading()
         return {"type": "websocket.receive", "bytes": message}
 
-    async def _send(self, message: Message) -> None:
+    async def _send(self, message: AsgiEvent) -> None:
         await self.writable.wait()
         if self.transport.is_closing():
             raise DisconnectedError

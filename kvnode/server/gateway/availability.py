@@ -11,13 +11,13 @@ from kvnode._core.gateway.proposer import Proposer
 from kvnode._core.http2.connection import Http2
 from kvnode._core.shared.counters import QUARANTINE, SharedCounters
 from kvnode.base.codes import STATUS, Code
-from kvnode.server.gateway.cluster import Cluster
+from kvnode.server.gateway.cluster_view import ClusterView
 
 
 @dataclass
 class Availability:
     counters: SharedCounters
-    cluster: Cluster
+    cluster: ClusterView
     proposer: Proposer
     http2: Http2
     session_ready: bool = False

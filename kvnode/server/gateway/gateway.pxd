@@ -2,8 +2,8 @@
 
 from kvnode.server.gateway.database_view cimport DatabaseView
 from kvnode.server.gateway.requests.open_proposals cimport OpenProposals
-from kvnode.server.gateway.requests.linearizable_reads cimport Reading
-from kvnode.server.gateway.turns cimport Turns
+from kvnode.server.gateway.requests.linearizable_reads cimport LinearizableReads
+from kvnode.server.gateway.turns cimport TurnScheduler
 
 cdef dict armed
 cdef object QUARANTINE, WAITING
@@ -12,8 +12,8 @@ cdef int _READ_INDEX_OK, _RESULTS
 cdef class Gateway:
     cdef public DatabaseView view
     cdef public OpenProposals proposals
-    cdef public Reading reading
-    cdef public Turns turns
+    cdef public LinearizableReads reading
+    cdef public TurnScheduler turns
     cdef public bint session_requested, quarantined, is_ready, stopping, failed, applier_ready
     cdef public bint leader_known, waiting, will_flush
     cdef public object start, loop, incarnation, counters, cluster, consensus, applier, last_leader

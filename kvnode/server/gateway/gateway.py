@@ -45,28 +45,28 @@ from kvnode.base.system.clock import random_u64
 from kvnode.net.frames import Frame, Head, Hello, Leader, MemberChanged, Role
 from kvnode.net.link import Message
 from kvnode.proto import kvnodepb_pb2 as kvnodepb
-from kvnode.server.gateway import memory
-from kvnode.server.gateway.auth.users import Users
+from kvnode.server.gateway import memory_guard
+from kvnode.server.gateway.auth.authenticator import Authenticator
 from kvnode.server.gateway.availability import Availability
-from kvnode.server.gateway.cluster import Cluster
+from kvnode.server.gateway.cluster_view import ClusterView
 from kvnode.server.gateway.database_view import DatabaseView
-from kvnode.server.gateway.etcd_port.grpc_services import Services, create_http2
+from kvnode.server.gateway.etcd_port.grpc_services import GrpcServices, create_http2
 from kvnode.server.gateway.etcd_port.http_site import HttpSite
 from kvnode.server.gateway.etcd_port.listener import ClientListener
 from kvnode.server.gateway.links import ReconnectingLink
 from kvnode.server.gateway.maintenance.auto_compaction import compact_periodically
-from kvnode.server.gateway.maintenance.hashing import Hashes
+from kvnode.server.gateway.maintenance.hash_queue import HashQueue
 from kvnode.server.gateway.member import LocalMember
 from kvnode.server.gateway.native.admin import NativeAdmin
-from kvnode.server.gateway.native.curve_auth import NativeKeys
+from kvnode.server.gateway.native.curve_auth import CurveAuthenticator
 from kvnode.server.gateway.native.port import NativePort
-from kvnode.server.gateway.requests.keepalives import LEASE_RESPONSES, KeepAlives
-from kvnode.server.gateway.requests.linearizable_reads import Reading
+from kvnode.server.gateway.requests.lease_service import LEASE_RESPONSES, LeaseService
+from kvnode.server.gateway.requests.linearizable_reads import LinearizableReads
 from kvnode.server.gateway.requests.open_proposals import FULL_SECONDS, OpenProposals
 from kvnode.server.gateway.requests.own_requests import OwnRequests
-from kvnode.server.gateway.requests.slow_log import SlowLog, Stages
-from kvnode.server.gateway.requests.watches import Watching
-from kvnode.server.gateway.turns import Turns
+from kvnode.server.gateway.requests.slow_log import SlowLog, StageSampler
+from kvnode.server.gateway.requests.watch_service import WatchService
+from kvnode.server.gateway.turns import TurnScheduler
 from kvnode.server.process import Start, set_up_child
 
 log = logging.getLogger("gateway")
@@ -88,8 +88,8 @@ class Gateway:
         self.loop = loop
         self.incarnation = random_u64()
         self.counters = counters = SharedCounters(start.layout.counters)
-        self.turns = turns = Turns(loop, self.turn)
-        self.cluster = cluster = Cluster(start, counters)
+        self.turns = turns = TurnScheduler(loop, self.turn)
+        self.cluster = cluster = ClusterView(start, counters)
 
         hello = Hello(Role.GATEWAY, os.getpid(), self.incarnation, number=start.number).encode()
         self.consensus = consensus = ReconnectingLink(
@@ -122,8 +122,8 @@ class Gateway:
         http2.on_unblocked = turns.soon
         grpc = GrpcResponseWriter(http2)
         self.create_request_paths(grpc)
-        self.hashes = Hashes(view, turns)
-        self.users = users = Users(
+        self.hashes = HashQueue(view, turns)
+        self.users = users = Authenticator(
             admission, view, counters, cluster, requests, turns, config, start.number
         )
         self.member = member = LocalMember(
@@ -143,9 +143,9 @@ class Gateway:
             lambda code: http2.unpark(number, generation, code)
         )
 
-        self.services = Services(config, http2, grpc, proposer, turns, cluster, member)
-        self.keep_alives = KeepAlives(http2, turns, view, counters, consensus, cluster, admission)
-        self.watching = Watching(
+        self.services = GrpcServices(config, http2, grpc, proposer, turns, cluster, member)
+        self.keep_alives = LeaseService(http2, turns, view, counters, consensus, cluster, admission)
+        self.watching = WatchService(
             config, http2, turns, view, counters, start.cluster, start.member, admission
         )
         self.native = NativePort(
@@ -156,7 +156,7 @@ class Gateway:
             proposer,
             http2,
             config.max_request_bytes,
-            NativeKeys(config.zmq_key_file, config.zmq_allowed_keys_file)
+            CurveAuthenticator(config.zmq_key_file, config.zmq_allowed_keys_file)
             if config.zmq_key_file
             else None,
             cluster.leader,
@@ -201,7 +201,7 @@ class Gateway:
     def create_queues(self) -> None:
         """Create the compiled parts that hold requests and responses."""
         start, config = self.start, self.start.config
-        self.accounts = memory.create_accounts(config)
+        self.accounts = memory_guard.create_accounts(config)
         self.writers = writers = ResponseWriters(self.accounts)
         own = OwnResponses()
         self.compactions = CompactionWaiters(writers)
@@ -246,12 +246,14 @@ class Gateway:
             self.start.layout.member,
             partial(self.counters.set_bit, WRITING, self.start.number),
         )
-        self.reading = Reading(self.reads, self.view, self.counters, self.consensus, cluster, turns)
+        self.reading = LinearizableReads(
+            self.reads, self.view, self.counters, self.consensus, cluster, turns
+        )
         self.view.reading.append(self.reads.lowest_reading)
 
     def create_slow_log(self) -> None:
         limit_us = ceil(self.start.config.warning_unary_request_duration * 1e6)
-        self.stages = Stages(
+        self.stages = StageSampler(
             self.loop,
             self.counters,
             limit_us,
@@ -269,13 +271,13 @@ class Gateway:
         self.applier.connect()
         self.native.run()
         limit = self.start.config.gateway_clients_bytes
-        guard = memory.MemoryGuard(
+        guard = memory_guard.MemoryGuard(
             self.accounts,
             limit,
             self.native.sockets,
             self.native.discard,
             self.turns.soon,
-            memory.ProcessMemory(spare=limit // 16),
+            memory_guard.ProcessMemory(spare=limit // 16),
         )
         guard.run(self.loop)
         self.native.on_connections = guard.hurry

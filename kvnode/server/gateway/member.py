@@ -1,4 +1,4 @@
-"""Implements `api.node.Node`, which documents the methods, for the handlers of all protocols.
+"""Implements `api.node.NodeInterface`, which documents the methods, for the handlers of all protocols.
 
 Invariant: each `done` is called once, even if the process that should respond dies. The request may
 still have been executed in that case.
@@ -23,22 +23,22 @@ from kvnode._core.shared.counters import (
     SharedCounters,
 )
 from kvnode._core.storage.store_txn import TREE_META, TREE_SESSIONS
-from kvnode.api.node import Changed, Done, Facts, HashDone, describe_stalls
+from kvnode.api.node import ChangeDone, Done, HashDone, MemberFacts, describe_stalls
 from kvnode.base.codes import Code
 from kvnode.base.limits import STALLED_SECONDS
 from kvnode.base.system.clock import random_u64
 from kvnode.net import members as table
 from kvnode.net.frames import ChangeMember, Defrag, Defragged, Frame, MemberChanged
 from kvnode.proto import rpc_pb2 as rpcpb
-from kvnode.server.gateway.auth.users import Users
+from kvnode.server.gateway.auth.authenticator import Authenticator
 from kvnode.server.gateway.availability import Availability
-from kvnode.server.gateway.cluster import Cluster
+from kvnode.server.gateway.cluster_view import ClusterView
 from kvnode.server.gateway.database_view import DatabaseView
 from kvnode.server.gateway.links import ReconnectingLink
-from kvnode.server.gateway.maintenance.hashing import Hashes
-from kvnode.server.gateway.maintenance.snapshot_exports import Export, SnapshotExports
-from kvnode.server.gateway.requests.own_requests import Callbacks, OwnRequests
-from kvnode.server.gateway.turns import Turns
+from kvnode.server.gateway.maintenance.hash_queue import HashQueue
+from kvnode.server.gateway.maintenance.snapshot_exports import RunningExport, SnapshotExports
+from kvnode.server.gateway.requests.own_requests import OwnRequests, PendingCallbacks
+from kvnode.server.gateway.turns import TurnScheduler
 from kvnode.server.process import Start
 from kvnode.state.quota import ALARM_CORRUPT, Alarm, decode_alarms
 from kvnode.storage.disk.disk_space import DATABASE_FULL_TEXT, QUORUM_FULL_TEXT, DiskSpace
@@ -52,21 +52,21 @@ _ANY_KEY = rpcpb.RangeRequest(key=b"\0", count_only=True).SerializeToString()
 class LocalMember:
     start: Start
     counters: SharedCounters
-    cluster: Cluster
+    cluster: ClusterView
     availability: Availability
     view: DatabaseView
-    turns: Turns
+    turns: TurnScheduler
     requests: OwnRequests
     consensus: ReconnectingLink
     applier: ReconnectingLink
-    hashes: Hashes
-    users: Users
+    hashes: HashQueue
+    users: Authenticator
 
     def __post_init__(self) -> None:
         self.member_id = self.start.member
         self.founders = [table.Member(*founder) for founder in self.start.founders]
-        self.defrags = Callbacks()
-        self.changes = Callbacks()
+        self.defrags = PendingCallbacks()
+        self.changes = PendingCallbacks()
         self.exports = SnapshotExports(self.view, self.founders, self.turns)
 
     # --- local state ----------------------------------------------------------------------------
@@ -99,7 +99,7 @@ class LocalMember:
         self.turns.soon()
         return max(reader.compact_revision, 1), oldest_time_ms(reader)
 
-    def facts(self) -> Facts:
+    def facts(self) -> MemberFacts:
         view, counters = self.view, self.counters
         size = used = 0
         alarms: list[Alarm] = []
@@ -132,7 +132,7 @@ class LocalMember:
         silences = self.start.heartbeats.silences()
         if stalled := describe_stalls(silences, STALLED_SECONDS):
             warnings.append(stalled)
-        return Facts(
+        return MemberFacts(
             db_bytes=size,
             db_used_bytes=used,
             quota_bytes=self.start.config.quota_backend_bytes,
@@ -154,7 +154,7 @@ class LocalMember:
             silences=silences,
         )
 
-    def export(self, on_chunk: Callable[[], None]) -> Export | None:
+    def export(self, on_chunk: Callable[[], None]) -> RunningExport | None:
         if self.view.store is None or self.counters.get(QUARANTINE):
             return None
         return self.exports.start(on_chunk)
@@ -172,13 +172,13 @@ class LocalMember:
             done(Code.QUARANTINED, b"")
         else:
             token = self.requests.propose(kind, body, done, user, author)
-            if self.cluster.several:
+            if self.cluster.has_peers:
                 self.turns.loop.call_later(
                     self.cluster.timeout, self._time_out, self.requests.pending, token, b""
                 )
         self.turns.soon()
 
-    def _time_out(self, pending: Callbacks, token: int, result: object) -> None:
+    def _time_out(self, pending: PendingCallbacks, token: int, result: object) -> None:
         pending.finish(token, Code.TIMEOUT, result)
         self.turns.soon()
 
@@ -203,7 +203,7 @@ class LocalMember:
         op: table.MemberOp,
         member: int,
         row: table.Member | None,
-        done: Changed,
+        done: ChangeDone,
         author: bytes = b"",
     ) -> None:
         if op == table.MemberOp.ADD and row is not None:

@@ -1,4 +1,4 @@
 """C types for turns.py."""
 
-cdef class Turns:
+cdef class TurnScheduler:
     cdef public object loop, run, due, on_serving, on_drain, busy

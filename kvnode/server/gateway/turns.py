@@ -25,7 +25,7 @@ def seconds_to_next(period: float, loop: asyncio.AbstractEventLoop) -> float:
     return (period_ms - round(loop.time() * 1000) % period_ms) / 1000
 
 
-class Turns:
+class TurnScheduler:
     """`run` executes one turn."""
 
     def __init__(self, loop: asyncio.AbstractEventLoop, run: Hook) -> None:

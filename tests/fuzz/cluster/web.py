@@ -12,7 +12,7 @@ from hpack import Encoder
 from websockets.frames import Opcode
 
 from kvnode.api.http.json_gateway import PATHS
-from kvnode.api.service import RPCS
+from kvnode.api.rpc_table import RPCS
 from kvnode.server.gateway.etcd_port.listener import PREFACE
 from tests.fuzz.cluster.conversation import (
     FILLER,

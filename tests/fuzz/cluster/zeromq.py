@@ -12,7 +12,7 @@ from random import Random
 
 from kvnode._core.bytes.crc32c import crc32c
 from kvnode._core.codec.envelope import build_batch
-from kvnode.api.service import RPCS
+from kvnode.api.rpc_table import RPCS
 from kvnode.base.codes import REQUESTS, USER_NODE, Kind
 from kvnode.base.errors import DecodeError
 from kvnode.base.wire.protobuf_wire import encode_fields

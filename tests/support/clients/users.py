@@ -7,7 +7,7 @@ from typing import Any
 import grpc
 from google.protobuf.message import Message
 
-from kvnode.api.service import RPCS
+from kvnode.api.rpc_table import RPCS
 from kvnode.proto import auth_pb2 as authpb
 from kvnode.proto import rpc_pb2 as pb
 

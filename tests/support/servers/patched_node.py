@@ -77,8 +77,8 @@ def busy_file(path: str) -> None:
 
 
 def connection_bug(text: str) -> None:
-    from kvnode.api.http.http1 import Connection
-    from kvnode.server.gateway.auth.users import Users
+    from kvnode.api.http.http1 import Http1Connection
+    from kvnode.server.gateway.auth.authenticator import Authenticator
 
     def broken(method: Callable[..., None]) -> Callable[..., None]:
         def run(self: object, *arguments: object) -> None:
@@ -87,8 +87,8 @@ def connection_bug(text: str) -> None:
 
         return run
 
-    Connection.data_received = broken(Connection.data_received)  # type: ignore[method-assign]
-    Users.log_in = broken(Users.log_in)  # type: ignore[method-assign]
+    Http1Connection.data_received = broken(Http1Connection.data_received)  # type: ignore[method-assign]
+    Authenticator.log_in = broken(Authenticator.log_in)  # type: ignore[method-assign]
 
 
 def export_bytes_per_second(text: str) -> None:

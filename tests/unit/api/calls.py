@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Any
 
-from kvnode.api.service import RPCS
+from kvnode.api.rpc_table import RPCS
 
 
 class Call:

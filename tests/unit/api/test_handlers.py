@@ -6,9 +6,9 @@ import random
 
 import pytest
 
-from kvnode.api.node import Done, Facts, HashOfKeys
+from kvnode.api.node import Done, HashOfKeys, MemberFacts
 from kvnode.api.routes import NATIVE_HANDLERS, attach, serve_native
-from kvnode.api.service import RPCS
+from kvnode.api.rpc_table import RPCS
 from kvnode.base.codes import Code, Grpc, Kind
 from kvnode.config.node_config import complete
 from kvnode.net.members import Member, MemberOp
@@ -71,7 +71,7 @@ class FakeNode:
         self.read_indexes = 0
         self.found: tuple[int, HashOfKeys | None] = (Code.OK, None)
         self.hashed: list[tuple[int, bool]] = []
-        self.seen = Facts(4096, 1024, 2 << 30, 8, 20, 19, 2)
+        self.seen = MemberFacts(4096, 1024, 2 << 30, 8, 20, 19, 2)
 
     def members(self):
         return self.table
@@ -88,7 +88,7 @@ class FakeNode:
     def history_start(self) -> tuple[int, int]:
         return 1, 0
 
-    def facts(self) -> Facts:
+    def facts(self) -> MemberFacts:
         return self.seen
 
     def propose(self, kind: int, body: bytes, done: Done, user: int, author: bytes = b"") -> None:
@@ -139,7 +139,7 @@ def test_status(node, router):
 
 
 def test_status_reports_a_missing_leader_and_each_alarm(node, router):
-    node.seen = Facts(1, 1, 1, 0, 1, 1, 1, ((1, 8), (2, 5), (9, 4)), ("the disk is old",))
+    node.seen = MemberFacts(1, 1, 1, 0, 1, 1, 1, ((1, 8), (2, 5), (9, 4)), ("the disk is old",))
     status = router.call(M + "Status", rpcpb.StatusRequest())
     assert list(status.errors) == [
         "etcdserver: no leader", "memberID:8  alarm:NOSPACE", "memberID:5  alarm:CORRUPT",
@@ -148,7 +148,7 @@ def test_status_reports_a_missing_leader_and_each_alarm(node, router):
 
 
 def test_active_alarms_are_listed_after_a_read_index(node, router):
-    node.seen = Facts(1, 1, 1, 8, 1, 1, 1, ((1, 8), (2, 5)))
+    node.seen = MemberFacts(1, 1, 1, 8, 1, 1, 1, ((1, 8), (2, 5)))
     nospace = rpcpb.AlarmMember(memberID=8, alarm=rpcpb.NOSPACE)
     corrupt = rpcpb.AlarmMember(memberID=5, alarm=rpcpb.CORRUPT)
     for kind, found in ((0, [nospace, corrupt]), (2, [corrupt]), (9, [])):

@@ -8,7 +8,7 @@ from pathlib import Path
 
 import kvnode._core.codec
 import kvnode._core.shared
-from kvnode.api.service import RPCS
+from kvnode.api.rpc_table import RPCS
 from kvnode.base.codes import REQUESTS, STATUS, Code, Grpc, Kind, code_of
 from kvnode.base.wire import protocol
 from kvnode.base.wire.protocol import BODIES, Body, Field

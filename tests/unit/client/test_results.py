@@ -8,7 +8,7 @@ from typing import Any
 import pytest
 from google.protobuf.message import Message
 
-from kvnode.api.service import RPCS
+from kvnode.api.rpc_table import RPCS
 from kvnode.base.codes import REQUESTS, Kind
 from kvnode.base.errors import DecodeError
 from kvnode.client.results import RESULTS, RangePart, RangeResult, Result, TxnResult

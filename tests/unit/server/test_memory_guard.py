@@ -11,7 +11,7 @@ import pytest
 from kvnode._core.admission.memory_accounts import Holder, MemoryAccounts
 from kvnode._core.gateway.native_sockets import NativeSockets
 from kvnode.base.limits import KIB, MIB
-from kvnode.server.gateway.memory import FILL_BYTES_PER_SECOND, MemoryGuard, ProcessMemory
+from kvnode.server.gateway.memory_guard import FILL_BYTES_PER_SECOND, MemoryGuard, ProcessMemory
 from kvnode.server.gateway.turns import QUIET_SECONDS
 
 LIMIT = 100 * MIB

@@ -1,4 +1,4 @@
-"""Signed tokens (JWT), which are verified with a key and not stored. Caller: server/gateway/auth/users.
+"""Signed tokens (JWT), which are verified with a key and not stored. Caller: server/gateway/auth/authenticator.
 
 `--auth-token jwt,...` has etcd's options, signing methods and claims: `username`, `exp`, and
 `revision`, which is the auth revision at the time of signing.

@@ -29,7 +29,7 @@ COUNTS_MAX = 8192
 FEW_ATTEMPTS = 4
 
 
-class Attempt(NamedTuple):
+class LoginAttempt(NamedTuple):
     """One login. `stored` is the user's hash, or None for an unknown user."""
 
     peer: Peer
@@ -50,25 +50,25 @@ class _Rank(NamedTuple):
     negated_arrival: int
 
 
-def _traits(attempt: Attempt) -> tuple[str, Hashable, Hashable]:
+def _traits(attempt: LoginAttempt) -> tuple[str, Hashable, Hashable]:
     """Returns the keys that count an attempt's address, connection and user name."""
     source = source_of(host_of(attempt.peer))
     return source, ("connection", attempt.peer), hash((source, attempt.name))
 
 
-def _guess(attempt: Attempt) -> int:
+def _guess(attempt: LoginAttempt) -> int:
     return hash((attempt.name, attempt.password))
 
 
 class LoginQueue:
     def __init__(self) -> None:
-        self.waiting: dict[str, list[tuple[_Rank, Attempt]]] = {}
+        self.waiting: dict[str, list[tuple[_Rank, LoginAttempt]]] = {}
         """The logins of each address with their ranks, the best first."""
         self.size = 0
         self.counts: Counter[Hashable] = Counter()
         self.arrivals = count()
 
-    def add(self, attempt: Attempt) -> Attempt | None:
+    def add(self, attempt: LoginAttempt) -> LoginAttempt | None:
         """Queues a login. If the queue is full, removes and returns the least preferred one."""
         counts = self.counts
         if len(counts) > COUNTS_MAX:
@@ -89,19 +89,19 @@ class LoginQueue:
         busiest = max(self.waiting, key=counts.__getitem__)
         return self._remove(busiest, position=-1)
 
-    def take(self) -> Attempt:
+    def take(self) -> LoginAttempt:
         """Removes and returns the most preferred login. One must be waiting."""
         quietest = min(reversed(self.waiting), key=self.counts.__getitem__)
         return self._remove(quietest, position=0)
 
-    def _remove(self, source: str, position: int) -> Attempt:
+    def _remove(self, source: str, position: int) -> LoginAttempt:
         _, attempt = self.waiting[source].pop(position)
         self.size -= 1
         if not self.waiting[source]:
             del self.waiting[source]
         return attempt
 
-    def checked(self, attempt: Attempt, good: bool) -> None:
+    def checked(self, attempt: LoginAttempt, good: bool) -> None:
         """Records the result for a login that `take` has returned."""
         if not self.size:
             self.counts.clear()

@@ -1,4 +1,4 @@
-"""Hashes and checks passwords with bcrypt. Caller: server/gateway/auth/users.
+"""Hashes and checks passwords with bcrypt. Caller: server/gateway/auth/authenticator.
 
 A check deliberately costs about 50 ms of CPU, so it runs in a low-priority thread without the GIL.
 Logins wait in `login_queue`. New passwords, which only root can set, don't wait for them.
@@ -17,7 +17,7 @@ from concurrent.futures import ThreadPoolExecutor
 from functools import partial
 
 from kvnode.base.limits import PASSWORDS_WAITING_MAX
-from kvnode.server.gateway.auth.login_queue import Attempt, LoginQueue
+from kvnode.server.gateway.auth.login_queue import LoginAttempt, LoginQueue
 from kvnode.server.gateway.turns import lower_thread_priority
 
 BYTES_MAX = 72
@@ -27,7 +27,7 @@ COST_MIN = 4
 COST_MAX = 31
 
 
-class Passwords:
+class PasswordHasher:
     """`cost` is the base-2 logarithm of the number of rounds for new hashes."""
 
     def __init__(self, loop: asyncio.AbstractEventLoop, cost: int) -> None:
@@ -55,7 +55,7 @@ class Passwords:
         self.loop.run_in_executor(self.threads, self._hash, encoded).add_done_callback(hashed)
         return True
 
-    def check(self, attempt: Attempt) -> None:
+    def check(self, attempt: LoginAttempt) -> None:
         """Call `attempt.done`, now or later. Its password has at most BYTES_MAX bytes."""
         dropped = self.logins.add(attempt)
         self._check_next()
@@ -73,7 +73,7 @@ class Passwords:
                 attempt.stored,
             ).add_done_callback(partial(self._on_checked, attempt))
 
-    def _on_checked(self, attempt: Attempt, result: asyncio.Future[bool]) -> None:
+    def _on_checked(self, attempt: LoginAttempt, result: asyncio.Future[bool]) -> None:
         self.free_threads += 1
         self.logins.checked(attempt, result.result())
         self._check_next()

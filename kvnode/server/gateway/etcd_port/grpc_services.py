@@ -13,14 +13,14 @@ from kvnode._core.admission.memory_accounts import MemoryAccounts
 from kvnode._core.gateway.grpc_kv import METHODS, GrpcResponseWriter, KvMethods
 from kvnode._core.gateway.proposer import Proposer
 from kvnode._core.http2.connection import Http2
-from kvnode.api.node import Node
+from kvnode.api.node import NodeInterface
 from kvnode.api.routes import ALWAYS_SERVED, attach
 from kvnode.base.codes import STATUS, Code, Kind
 from kvnode.base.limits import GRPC_OVERHEAD_BYTES, MIB, PUBLISH_MESSAGE_BYTES_MAX
 from kvnode.base.system.clock import random_u64
 from kvnode.config.node_config import Config
-from kvnode.server.gateway.cluster import Cluster
-from kvnode.server.gateway.turns import QUIET_SECONDS, Turns
+from kvnode.server.gateway.cluster_view import ClusterView
+from kvnode.server.gateway.turns import QUIET_SECONDS, TurnScheduler
 
 # This is rarely reached, because clients are no longer read above the lower PENDING_BYTES_MAX.
 HELD_BYTES_MAX = 160 * MIB
@@ -46,8 +46,8 @@ def create_http2(config: Config, accounts: MemoryAccounts, admission: Admission)
     )
 
 
-class Services:
-    """The gRPC services of one gateway. It also implements `api.http.site.Caller`."""
+class GrpcServices:
+    """The gRPC services of one gateway. It also implements `api.local_calls.LocalServices`."""
 
     def __init__(
         self,
@@ -55,9 +55,9 @@ class Services:
         http2: Http2,
         writer: GrpcResponseWriter,
         proposer: Proposer,
-        turns: Turns,
-        cluster: Cluster,
-        node: Node,
+        turns: TurnScheduler,
+        cluster: ClusterView,
+        node: NodeInterface,
     ) -> None:
         self.http2 = http2
         self.turns = turns

@@ -24,12 +24,12 @@ from kvnode._core.shared.counters import LEASES_EXPIRED, LEASES_RENEWED
 from kvnode._core.watch.watch_hub import WatchHub
 from kvnode.api.calls import spawn
 from kvnode.api.http.server import HttpServer
-from kvnode.api.metrics import Readings, count_probe, render
+from kvnode.api.metrics import MetricReadings, count_probe, render
 from kvnode.base.errors import ConfigError
 from kvnode.base.system.process_usage import read_use
 from kvnode.server.gateway.etcd_port.listener import ClientListener
 from kvnode.server.gateway.member import LocalMember
-from kvnode.server.gateway.turns import Turns
+from kvnode.server.gateway.turns import TurnScheduler
 from kvnode.server.process import Start
 
 PUBLISH_SECONDS = 5.0
@@ -39,7 +39,7 @@ class HttpSite:
     def __init__(
         self,
         start: Start,
-        turns: Turns,
+        turns: TurnScheduler,
         member: LocalMember,
         proposer: Proposer,
         hub: WatchHub,
@@ -116,7 +116,7 @@ class HttpSite:
                         ends[f"peer-{kind}"] = end
             pids = [os.getppid(), *(region.process_id for region in self.regions[1:])]
             return render(
-                Readings(
+                MetricReadings(
                     self.member_id,
                     facts,
                     self.regions,

@@ -51,7 +51,7 @@ FILES_SECONDS = 1.0
 REFUSAL_LOG_SECONDS = 1.0
 EXHAUSTED_READ_BYTES = 256  # the loop reads a socket up to 32 times in a row
 
-Http1 = Callable[[asyncio.Transport, bytes], None]
+Http1Handler = Callable[[asyncio.Transport, bytes], None]
 """Takes over a connection, given its transport and the bytes already read."""
 
 
@@ -63,18 +63,18 @@ def no_http1(transport: asyncio.Transport, first: bytes) -> None:
     transport.close()
 
 
-class Port(NamedTuple):
+class ListeningPort(NamedTuple):
     sock: socket.socket
     certificates: Certificates | None
     """None for a port without TLS."""
-    http1_only: Http1 | None
+    http1_only: Http1Handler | None
     """If set, it gets all connections, and the port does not serve HTTP/2."""
 
 
 class ProtocolSniffer(asyncio.BufferedProtocol):
     """Handles a new connection until its first bytes reveal the protocol."""
 
-    def __init__(self, listener: ClientListener, port: Port, sock: socket.socket) -> None:
+    def __init__(self, listener: ClientListener, port: ListeningPort, sock: socket.socket) -> None:
         self.listener = listener
         self.port = port
         self.sock = sock
@@ -168,7 +168,7 @@ class ClientListener:
         self,
         loop: asyncio.AbstractEventLoop,
         http2: Http2,
-        http1: Http1 = no_http1,
+        http1: Http1Handler = no_http1,
         certificates: Certificates | None = None,
     ) -> None:
         self.loop = loop
@@ -176,19 +176,21 @@ class ClientListener:
         self.http1 = http1
         self.certificates = certificates
         self.sniffing: set[ProtocolSniffer] = set()
-        self.ports: list[Port] = []
+        self.ports: list[ListeningPort] = []
         self.files_task: asyncio.Task[None] | None = None
         self.refusals: dict[str, float] = {}
         """When each reason for refusing a client was last logged."""
 
-    async def listen_all(self, urls: dict[str, list[int]], http1_only: Http1 | None = None) -> None:
+    async def listen_all(
+        self, urls: dict[str, list[int]], http1_only: Http1Handler | None = None
+    ) -> None:
         """Accept connections on the listening descriptors of each URL."""
         for url, descriptors in urls.items():
             for descriptor in descriptors:
                 await self.listen(socket.socket(fileno=descriptor), has_tls(url), http1_only)
 
     async def listen(
-        self, sock: socket.socket, tls: bool = False, http1_only: Http1 | None = None
+        self, sock: socket.socket, tls: bool = False, http1_only: Http1Handler | None = None
     ) -> None:
         """Accept connections on a socket that is already listening."""
         assert self.certificates is not None or not tls
@@ -198,20 +200,20 @@ class ClientListener:
             sock.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)
             sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_KEEPIDLE, KEEPALIVE_SECONDS)
             sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_KEEPINTVL, KEEPALIVE_SECONDS)
-        port = Port(sock, self.certificates if tls else None, http1_only)
+        port = ListeningPort(sock, self.certificates if tls else None, http1_only)
         sock.setblocking(False)
         self.ports.append(port)
         self._resume(port)
 
-    def _resume(self, port: Port) -> None:
+    def _resume(self, port: ListeningPort) -> None:
         if port in self.ports:
             self.loop.add_reader(port.sock.fileno(), self._accept, port)
 
-    def _pause(self, port: Port) -> None:
+    def _pause(self, port: ListeningPort) -> None:
         self.loop.remove_reader(port.sock.fileno())
         self.loop.call_later(FULL_SECONDS, self._resume, port)
 
-    def _accept(self, port: Port) -> None:
+    def _accept(self, port: ListeningPort) -> None:
         accounts = self.http2.accounts
         for _ in range(ACCEPT_MAX):
             if accounts.exhausted or not accounts.can_connect():

@@ -31,7 +31,7 @@ from collections.abc import Callable, Iterable
 from contextlib import suppress
 
 from kvnode._core.etcd_files.exporter import Exporter
-from kvnode.api.node import Chunk
+from kvnode.api.node import ExportChunk
 from kvnode.base.codes import Code
 from kvnode.base.errors import CorruptionError, KvnodeError
 from kvnode.base.limits import HTTP_STALL_SECONDS, KIB, MIB
@@ -39,7 +39,7 @@ from kvnode.etcd_files.buckets import small_buckets
 from kvnode.net.members import Member
 from kvnode.server.gateway.database_view import DatabaseView
 from kvnode.server.gateway.maintenance.spool import Spool
-from kvnode.server.gateway.turns import Turns, lower_thread_priority
+from kvnode.server.gateway.turns import TurnScheduler, lower_thread_priority
 from kvnode.storage.disk.disk_space import DiskSpace
 
 log = logging.getLogger("gateway")
@@ -58,14 +58,14 @@ class _StoppedError(Exception):
     """Ends an export's thread. The arguments are the code and the reason for the client."""
 
 
-class Export:
+class RunningExport:
     """A running export. `on_chunk` is called on the loop when `take` may have a chunk."""
 
     def __init__(
         self,
         view: DatabaseView,
         founders: Iterable[Member],
-        turns: Turns,
+        turns: TurnScheduler,
         on_chunk: Callable[[], None],
     ) -> None:
         self.view = view
@@ -74,7 +74,7 @@ class Export:
         self.disk = DiskSpace(view.layout.state)
         self.free_bytes_min = self.disk.free() // 2
         self.spool = Spool(view.layout.state)
-        self.chunks: deque[Chunk] = deque()
+        self.chunks: deque[ExportChunk] = deque()
         self.changed = threading.Condition()
         """Notified when a chunk is taken or `stopped` is set."""
         self.stopped: _StoppedError | None = None
@@ -90,7 +90,7 @@ class Export:
 
     # --- on the loop ----------------------------------------------------------------------------
 
-    def take(self) -> Chunk | None:
+    def take(self) -> ExportChunk | None:
         """Return the next chunk, or None if it is not ready. An empty chunk is the last."""
         with self.changed:
             if not self.chunks:
@@ -133,8 +133,8 @@ class Export:
             while self.spool.unread:
                 if self._wait_space(time.monotonic() + POLL_SECONDS):
                     self._send(self.spool.pop(CHUNK_BYTES))
-            self._put(Chunk(Code.OK, digest))
-            self._put(Chunk(Code.OK))
+            self._put(ExportChunk(Code.OK, digest))
+            self._put(ExportChunk(Code.OK))
         except _StoppedError as stopped:
             self._fail(*stopped.args)
         except (KvnodeError, OSError) as error:
@@ -203,16 +203,16 @@ class Export:
 
     def _send(self, data: bytes) -> None:
         self.unsent_bytes -= len(data)
-        self._put(Chunk(Code.OK, data, self.unsent_bytes))
+        self._put(ExportChunk(Code.OK, data, self.unsent_bytes))
 
     def _fail(self, code: Code, why: str) -> None:
         with self.changed:
             self.chunks.clear()
         if code != Code.CANCELLED:
             log.error("a snapshot failed", extra={"fields": {"error": why}})
-            self._put(Chunk(code, why=why))
+            self._put(ExportChunk(code, why=why))
 
-    def _put(self, chunk: Chunk) -> None:
+    def _put(self, chunk: ExportChunk) -> None:
         if not self.chunks:
             self.taken_at = time.monotonic()  # the client had nothing to read until now
         self.chunks.append(chunk)
@@ -222,14 +222,14 @@ class Export:
 class SnapshotExports:
     """The running exports of a gateway."""
 
-    def __init__(self, view: DatabaseView, founders: list[Member], turns: Turns) -> None:
+    def __init__(self, view: DatabaseView, founders: list[Member], turns: TurnScheduler) -> None:
         self.view = view
         self.founders = founders
         self.turns = turns
-        self.running: list[Export] = []
+        self.running: list[RunningExport] = []
         view.stop_threads = self.release_database
 
-    def start(self, on_chunk: Callable[[], None]) -> Export | None:
+    def start(self, on_chunk: Callable[[], None]) -> RunningExport | None:
         """Return None if EXPORTS_MAX are running. A stalled export gives way to a new one."""
         self.running = [export for export in self.running if export.thread.is_alive()]
         wanted = [export for export in self.running if not export.stopped]
@@ -240,7 +240,7 @@ class SnapshotExports:
             stalled.stop(Code.TIMEOUT, "the client stopped reading")
         elif len(self.running) >= 2 * EXPORTS_MAX:  # stopped threads are waiting for the disk
             return None
-        self.running.append(Export(self.view, self.founders, self.turns, on_chunk))
+        self.running.append(RunningExport(self.view, self.founders, self.turns, on_chunk))
         return self.running[-1]
 
     def release_database(self) -> None:

@@ -31,8 +31,8 @@ from kvnode.base.wire.protocol import VERSION, Limit
 from kvnode.net.native import ITEM_BYTES
 from kvnode.proto import kvnodepb_pb2 as kvnodepb
 from kvnode.server.gateway.member import LocalMember
-from kvnode.server.gateway.requests.keepalives import FRAME_OF
-from kvnode.server.gateway.requests.slow_log import Client, SlowLog
+from kvnode.server.gateway.requests.lease_service import FRAME_OF
+from kvnode.server.gateway.requests.slow_log import ClientIdentity, SlowLog
 
 TURN_REQUESTS = 64  # per connection
 NO_SESSION = 0
@@ -57,7 +57,7 @@ def _peer_of(conns: NativeConnections, conn: int, generation: int) -> Peer:
 
 
 @dataclass
-class Handshake:
+class HelloExchange:
     """Handles one HELLO: checks the version, logs the user in, and resumes or opens a session.
 
     A step that has to wait passes the next one as a callback. The steps run in this order. Those
@@ -144,7 +144,7 @@ class Handshake:
             self.reject(Code.QUARANTINED, "no session")
         elif hello.session and member.has_session(hello.session, user):
             self.accept(hello.session)
-        elif member.cluster.several and not member.cluster.reported_leader:
+        elif member.cluster.has_peers and not member.cluster.reported_leader:
             # The next steps need a leader. The client can try another member.
             self.reject(Code.NO_LEADER, "this member sees no leader")
         elif hello.session:
@@ -223,7 +223,9 @@ class NativeAdmin:
     def on_events(self, events: list[tuple[Any, ...]]) -> None:
         for name, conn, generation, *arguments in events:
             if name == "hello":
-                hello = Handshake(self.conns, conn, generation, self.member, self.batch_bytes_max)
+                hello = HelloExchange(
+                    self.conns, conn, generation, self.member, self.batch_bytes_max
+                )
                 hello.guarded(hello.start)(*arguments)
                 self.accounts.check()
             elif name == "request":
@@ -253,7 +255,7 @@ class NativeAdmin:
         size: int,
         kind: int,
         body: bytes,
-        client: Client,
+        client: ClientIdentity,
         arrived_us: int,
     ) -> None:
         """Execute a request other than a key-value request, if its user is allowed to."""

@@ -24,7 +24,7 @@ ZAP_URL = "inproc://zeromq.zap.01"
 DOMAIN = b"kvnode"
 
 
-class NativeKeys:
+class CurveAuthenticator:
     """A gateway's secret key and its allowed clients. Raises ConfigError for an unusable file."""
 
     def __init__(self, key_file: str, allowed_file: str) -> None:

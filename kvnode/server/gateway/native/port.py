@@ -2,7 +2,7 @@
 
 This module decides when the socket is read. In `_core/gateway`, `native_requests` parses the
 messages, `native_connections` sends the responses, and `native_sockets` limits what libzmq buffers.
-`native_admin` handles the handshake. Caller: server/gateway/gateway.
+`native/admin` handles the handshake. Caller: server/gateway/gateway.
 
 Invariants:
   1. No client is read before the gateway's session is open, except to be refused in quarantine.
@@ -29,9 +29,9 @@ from kvnode.base.limits import ENTRY_BYTES_MAX, PROPOSAL_BYTES_SOFT
 from kvnode.base.system.clock import monotonic_us
 from kvnode.net.router import binding
 from kvnode.net.zmq_library import functions
-from kvnode.server.gateway.native.curve_auth import NativeKeys
+from kvnode.server.gateway.native.curve_auth import CurveAuthenticator
 from kvnode.server.gateway.requests.open_proposals import OWN_OPEN_MAX
-from kvnode.server.gateway.turns import Hook, Turns
+from kvnode.server.gateway.turns import Hook, TurnScheduler
 
 SWEEP_SECONDS = 1.0
 SILENT_SECONDS = 0.001  # a handshake costs libzmq up to 30 times its size, so look often
@@ -44,13 +44,13 @@ class NativePort:
     def __init__(
         self,
         listeners: dict[str, int],
-        turns: Turns,
+        turns: TurnScheduler,
         pump: Callable[[], None],
         writers: ResponseWriters,
         proposer: Proposer,
         http2: Http2,
         max_request_bytes: int,
-        keys: NativeKeys | None,
+        keys: CurveAuthenticator | None,
         leader: Callable[[], int],
         is_moving: Callable[[], bool],
     ) -> None:

@@ -1,15 +1,15 @@
-"""C types for reading.py."""
+"""C types for linearizable_reads.py."""
 
 from kvnode.server.gateway.database_view cimport DatabaseView
-from kvnode.server.gateway.turns cimport Turns
+from kvnode.server.gateway.turns cimport TurnScheduler
 
 cdef object COMMIT, TERM, _READ_INDEX, _encode_request, _decode_reply
 
-cdef class Reading:  # in the order of the dataclass
+cdef class LinearizableReads:  # in the order of the dataclass
     cdef public object queue
     cdef public DatabaseView view
     cdef public object counters, consensus, cluster
-    cdef public Turns turns
+    cdef public TurnScheduler turns
     cdef public object index, since, request_number
     cdef public bint requested
 

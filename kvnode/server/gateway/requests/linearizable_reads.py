@@ -18,23 +18,23 @@ from kvnode._core.shared import metrics
 from kvnode._core.shared.counters import COMMIT, SOLE, TERM, SharedCounters
 from kvnode.base.codes import Code
 from kvnode.net.frames import Frame, ReadIndex, ReadIndexOk
-from kvnode.server.gateway.cluster import Cluster
+from kvnode.server.gateway.cluster_view import ClusterView
 from kvnode.server.gateway.database_view import DatabaseView
 from kvnode.server.gateway.links import ReconnectingLink
-from kvnode.server.gateway.turns import Turns
+from kvnode.server.gateway.turns import TurnScheduler
 
 _READ_INDEX = Frame.READ_INDEX
 _encode_request, _decode_reply = ReadIndex.numbers.pack, ReadIndexOk.numbers.unpack
 
 
 @dataclass(eq=False, repr=False)
-class Reading:
+class LinearizableReads:
     queue: ReadQueue
     view: DatabaseView
     counters: SharedCounters
     consensus: ReconnectingLink
-    cluster: Cluster
-    turns: Turns
+    cluster: ClusterView
+    turns: TurnScheduler
     index: int | None = None
     """The index that the waiting reads need, or None if it is not known yet."""
     since: float = 0.0
@@ -95,7 +95,7 @@ class Reading:
 
     def tick(self) -> None:
         """Fail the reads that are older than etcd's request timeout. Called once a second."""
-        if not self.cluster.several:
+        if not self.cluster.has_peers:
             return
         now, timeout = self.turns.loop.time(), self.cluster.timeout
         if self.queue.reads_waiting and now - self.since > timeout:

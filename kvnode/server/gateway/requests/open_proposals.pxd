@@ -1,17 +1,17 @@
 """C types for open_proposals.py."""
 
-from kvnode.server.gateway.turns cimport Turns
+from kvnode.server.gateway.turns cimport TurnScheduler
 
 cdef dict armed
 cdef object _PROPOSE
 
-cdef class Proposal:  # in the order of the dataclass
+cdef class OpenProposal:  # in the order of the dataclass
     cdef public object batch, created_at, sent_at, times_overdue
     cdef public bint clients_wait, repeated
 
 cdef class OpenProposals:  # in the order of the dataclass
     cdef public object proposer, clients, consensus, cluster
-    cdef public Turns turns
+    cdef public TurnScheduler turns
     cdef public object disk, set_writing
     cdef public dict open
     cdef public object progress_at, stuck, empty_number, suspects, last_resent

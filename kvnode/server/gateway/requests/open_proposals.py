@@ -35,9 +35,9 @@ from kvnode.base.codes import Code
 from kvnode.base.failpoint import armed, hit
 from kvnode.base.limits import SESSION_WINDOW
 from kvnode.net.frames import Frame, ProposalRefusal
-from kvnode.server.gateway.cluster import Cluster
+from kvnode.server.gateway.cluster_view import ClusterView
 from kvnode.server.gateway.links import ReconnectingLink
-from kvnode.server.gateway.turns import Turns
+from kvnode.server.gateway.turns import TurnScheduler
 
 log = logging.getLogger("gateway")
 
@@ -50,7 +50,7 @@ _PROPOSE = Frame.PROPOSE
 
 
 @dataclass(eq=False, repr=False)
-class Proposal:
+class OpenProposal:
     batch: bytes
     created_at: float
     sent_at: float
@@ -66,13 +66,13 @@ class OpenProposals:
     clients: ResponseWriter
     """The writer of gRPC responses."""
     consensus: ReconnectingLink
-    cluster: Cluster
-    turns: Turns
+    cluster: ClusterView
+    turns: TurnScheduler
     disk: str
     """The log's folder, for error messages."""
     set_writing: Callable[[bool], None]
     """Tells consensus whether a proposal is open. It must know before it receives one."""
-    open: dict[int, Proposal] = field(default_factory=dict)
+    open: dict[int, OpenProposal] = field(default_factory=dict)
     progress_at: float = 0.0
     stuck: bool = False
     empty_number: int | None = None
@@ -91,7 +91,7 @@ class OpenProposals:
             if not self.open:
                 self.progress_at = now
                 self.set_writing(True)
-            self.open[number] = Proposal(batch, now, now)
+            self.open[number] = OpenProposal(batch, now, now)
             if not (armed and hit("proposal")):
                 self.consensus.send(_PROPOSE, batch)
             if armed:
@@ -159,7 +159,7 @@ class OpenProposals:
         for proposal in self.open.values():
             self._give_up(proposal, code)
 
-    def _give_up(self, proposal: Proposal, code: Code) -> None:
+    def _give_up(self, proposal: OpenProposal, code: Code) -> None:
         if proposal.clients_wait:
             proposal.clients_wait = False
             self.proposer.give_up(proposal.batch, code, self.clients)
@@ -171,7 +171,7 @@ class OpenProposals:
         Nothing is logged before `serving`, since the other processes may still be opening files.
         """
         now = self.turns.loop.time()
-        if self.cluster.several:
+        if self.cluster.has_peers:
             for proposal in self.open.values():
                 if now - proposal.created_at > self.cluster.timeout:
                     self._give_up(proposal, Code.TIMEOUT)
@@ -208,14 +208,14 @@ class OpenProposals:
             now = self.turns.loop.time()
             self.suspects = set(self.open)
             self.empty_number, batch = self.proposer.take_empty()
-            self.open[self.empty_number] = Proposal(batch, now, now, clients_wait=False)
+            self.open[self.empty_number] = OpenProposal(batch, now, now, clients_wait=False)
             self.consensus.send(_PROPOSE, batch)
 
     def _why_stuck(self) -> str:
         if not self.cluster.reported_leader:
             return "there is no leader; check that a majority of the members is running"
         # In a cluster, consensus reports a slow disk itself, unless it is blocked too.
-        if not (self.cluster.several and self.cluster.leader()):
+        if not (self.cluster.has_peers and self.cluster.leader()):
             return f"the disk under {self.disk} may be stalled"
         return (
             "they are not replicated yet; a large write may be crossing a slow link between "

@@ -8,10 +8,10 @@ from kvnode._core.gateway.proposer import Proposer
 from kvnode._core.gateway.responses import OwnResponses
 from kvnode.api.node import Done
 from kvnode.base.codes import USER_NODE
-from kvnode.server.gateway.turns import Turns
+from kvnode.server.gateway.turns import TurnScheduler
 
 
-class Callbacks(dict[int, Callable[..., None]]):
+class PendingCallbacks(dict[int, Callable[..., None]]):
     """The `done` callbacks of pending requests, by token. Each is called at most once."""
 
     last_token = 0
@@ -34,11 +34,11 @@ class Callbacks(dict[int, Callable[..., None]]):
 class OwnRequests:
     """These requests take the same path as those of clients."""
 
-    def __init__(self, proposer: Proposer, responses: OwnResponses, turns: Turns) -> None:
+    def __init__(self, proposer: Proposer, responses: OwnResponses, turns: TurnScheduler) -> None:
         self.proposer = proposer
         self.responses = responses
         self.turns = turns
-        self.pending = Callbacks()
+        self.pending = PendingCallbacks()
 
     def propose(
         self, kind: int, body: bytes, done: Done, user: int = USER_NODE, author: bytes = b""

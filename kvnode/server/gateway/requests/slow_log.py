@@ -1,14 +1,14 @@
 """Logs the requests that take longer than --warning-unary-request-duration, and why.
 
 `_core/gateway/slow_requests` reports reads and writes of all protocols. The gRPC server and
-`native_admin` report the other requests, which have no stages.
+`native/admin` report the other requests, which have no stages.
 
     waiting      in this gateway: for the client to send or read, for earlier requests, for the CPU
     committing   for consensus: a leader, the log's disk, and the responses of a majority
     applying     for the applier, which has committed entries left
     reading      only reads: finding and sending the keys
 
-No request carries timestamps through the other processes. Instead, `Stages` looks at the commit
+No request carries timestamps through the other processes. Instead, `StageSampler` looks at the commit
 index and the applied index while requests are open. That is exact to about a third of the limit.
 
 Invariants:
@@ -42,7 +42,7 @@ SAMPLES = 6  # within --warning-unary-request-duration
 SAMPLE_US_MIN, SAMPLE_US_MAX = 2000, 100_000
 SPANS_MAX = 1024
 
-Client = tuple[int, bytes, bytes]
+ClientIdentity = tuple[int, bytes, bytes]
 """The user's number, the connection's author (base/connections/authors), and its address."""
 Times = tuple[int, int, int, int]
 Fields = dict[str, object]
@@ -60,7 +60,7 @@ _PARTS = ("success", "failure", "compare", "puts", "deletes", "txns")
 _OPERATIONS = ("request_range", "request_put", "request_delete_range", "request_txn")
 
 
-class Stages:
+class StageSampler:
     """Records whether open requests wait for consensus or for the applier. It sleeps without any.
 
     Any other time is spent in the gateway itself, including the time by which its timer is late.
@@ -120,7 +120,7 @@ class SlowLog:
         threshold_us: int,
         requests: SlowRequests,
         http2: Http2,
-        stages: Stages,
+        stages: StageSampler,
         name_of: Callable[[int], str],
     ) -> None:
         self._threshold_us = threshold_us
@@ -128,7 +128,7 @@ class SlowLog:
         self._http2 = http2
         self._stages = stages
         self._name_of = name_of
-        self._lines: list[tuple[Fields, Client, Fields, Times | None]] = []
+        self._lines: list[tuple[Fields, ClientIdentity, Fields, Times | None]] = []
         requests.room = LINES_MAX
         http2.set_slow(threshold_us)
         if threshold_us:
@@ -138,7 +138,7 @@ class SlowLog:
         self,
         kind: int,
         request_bytes: int,
-        client: Client,
+        client: ClientIdentity,
         arrived_us: int,
         code: int,
         response_bytes: int,
@@ -154,7 +154,13 @@ class SlowLog:
             )
 
     def _on_request(
-        self, kind: int, body: bytes, code: int, response_bytes: int, client: Client, times: Times
+        self,
+        kind: int,
+        body: bytes,
+        code: int,
+        response_bytes: int,
+        client: ClientIdentity,
+        times: Times,
     ) -> None:
         sizes = {"request-bytes": len(body), "response-bytes": response_bytes}
         self._add(
@@ -171,7 +177,7 @@ class SlowLog:
         method: str,
         took_us: int,
         code: str,
-        client: Client,
+        client: ClientIdentity,
         details: Fields,
         times: Times | None = None,
     ) -> None:
@@ -219,7 +225,7 @@ class SlowLog:
         }
 
 
-class _Occurrences(NamedTuple):
+class _FieldOccurrences(NamedTuple):
     """How often a field occurs in a message, and its first and last value."""
 
     times: int
@@ -236,7 +242,7 @@ def key_fields(kind: int, body: bytes) -> Fields:
     data = memoryview(body)
     while schema is not None:
         found = {
-            schema.fields_by_number[number].name: _Occurrences(*field)
+            schema.fields_by_number[number].name: _FieldOccurrences(*field)
             for number, field in outline(data).items()
             if number in schema.fields_by_number
         }

@@ -15,12 +15,12 @@ from typing import Any, ClassVar
 from kvnode._core.admission.memory_accounts import MemoryAccounts
 from kvnode.api.errors import Refused
 from kvnode.api.http.server import HttpServer
-from kvnode.api.node import Facts
-from kvnode.api.service import RPCS
+from kvnode.api.node import MemberFacts
+from kvnode.api.rpc_table import RPCS
 from kvnode.config.node_config import Config
 from kvnode.proto import rpc_pb2
 
-FACTS = Facts(4096, 2048, 1 << 31, 7, 20, 20, 2)
+FACTS = MemberFacts(4096, 2048, 1 << 31, 7, 20, 20, 2)
 
 
 class FakeCall:
@@ -86,7 +86,7 @@ class FakeSite:
     def auth_enabled(self) -> bool:
         return self.auth
 
-    def facts(self) -> Facts:
+    def facts(self) -> MemberFacts:
         return self.state
 
     def alarm(self, *alarms: int) -> None:

@@ -16,9 +16,9 @@ import websockets
 from kvnode._core.admission.memory_accounts import Holder, MemoryAccounts
 from kvnode.api.errors import Refused
 from kvnode.api.http.asgi import DisconnectedError
-from kvnode.api.http.http1 import Connection
+from kvnode.api.http.http1 import Http1Connection
 from kvnode.api.http.json_gateway import PATHS, may_be_large, parse
-from kvnode.api.service import RPCS
+from kvnode.api.rpc_table import RPCS
 from kvnode.base import limits
 from kvnode.base.codes import Code, Grpc
 from kvnode.proto import kv_pb2
@@ -359,7 +359,7 @@ def test_idle_connections_end_and_pipelined_requests_keep_their_order(
 def test_a_client_that_reads_slowly_is_not_cut_off() -> None:
     """The test plays the timer, and the transport's buffer shrinks between its calls."""
     sizes, aborted, timers = iter([900, 600, 300, 300]), [], []
-    connection: Any = Connection.__new__(Connection)
+    connection: Any = Http1Connection.__new__(Http1Connection)
     connection.loop = SimpleNamespace(call_later=lambda _, *call: timers.append(partial(*call)))
     connection.transport = SimpleNamespace(
         get_write_buffer_size=lambda: next(sizes), abort=lambda: aborted.append(len(timers))

@@ -15,7 +15,7 @@ from hypothesis import strategies as st
 
 from kvnode.api.http import json_mapping
 from kvnode.api.http.json_mapping import JsonError
-from kvnode.api.service import RPCS
+from kvnode.api.rpc_table import RPCS
 from kvnode.proto import kv_pb2, rpc_pb2
 from tests.fuzz import fuzz_json_mapping
 

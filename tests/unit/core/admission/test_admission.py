@@ -7,7 +7,7 @@ from collections.abc import Callable, Iterable, Iterator
 import pytest
 
 from kvnode._core.admission.admission import Login
-from kvnode.api.service import RPCS
+from kvnode.api.rpc_table import RPCS
 from kvnode.base.codes import NEEDS, REQUESTS, STATUS, USER_UNRESOLVED, Code, Kind, Need
 from kvnode.proto import auth_pb2 as authpb
 from kvnode.proto import kvnodepb_pb2 as kvnodepb

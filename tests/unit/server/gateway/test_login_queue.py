@@ -8,7 +8,7 @@ import pytest
 
 from kvnode.base.limits import PASSWORDS_WAITING_MAX
 from kvnode.server.gateway.auth import login_queue
-from kvnode.server.gateway.auth.login_queue import Attempt, LoginQueue
+from kvnode.server.gateway.auth.login_queue import LoginAttempt, LoginQueue
 
 HERE = "10.0.0.1"
 Flood = Callable[[int], tuple[str, int, str, str]]
@@ -27,8 +27,8 @@ FLOODS: dict[str, Flood] = {
 }
 
 
-def attempt(host: str, port: int, name: str, password: str) -> Attempt:
-    return Attempt((host, port), name, password.encode(), None, print)
+def attempt(host: str, port: int, name: str, password: str) -> LoginAttempt:
+    return LoginAttempt((host, port), name, password.encode(), None, print)
 
 
 @pytest.mark.parametrize("flood", FLOODS.values(), ids=FLOODS)

@@ -9,7 +9,7 @@ from typing import Any
 import pytest
 
 from kvnode.server.gateway.requests.open_proposals import OVERDUE, OpenProposals
-from kvnode.server.gateway.turns import Turns
+from kvnode.server.gateway.turns import TurnScheduler
 
 HOUR = 3600
 
@@ -28,14 +28,14 @@ class Follower:
         )
         consensus: Any = SimpleNamespace(send=lambda _, batch: self.sent.append((self.now, batch)))
         cluster: Any = SimpleNamespace(
-            several=True,
+            has_peers=True,
             timeout=7.0,
             reported_leader=2,
             leader=lambda: 2,
             leads_elsewhere=lambda: True,
         )
         loop: Any = SimpleNamespace(time=lambda: self.now, call_soon=lambda _: None)
-        turns = Turns(loop, lambda: None)
+        turns = TurnScheduler(loop, lambda: None)
         nobody: Any = None
         self.proposals = OpenProposals(
             self.proposer, nobody, consensus, cluster, turns, "", lambda _: None

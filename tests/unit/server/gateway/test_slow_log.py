@@ -16,7 +16,7 @@ from kvnode.base.codes import Kind
 from kvnode.base.wire import protos
 from kvnode.client.messages import batch, op_txn, put_request, txn_request
 from kvnode.server.gateway.requests import slow_log
-from kvnode.server.gateway.requests.slow_log import SlowLog, Stages, key_fields
+from kvnode.server.gateway.requests.slow_log import SlowLog, StageSampler, key_fields
 
 INTERVAL_US = 10_000
 
@@ -30,7 +30,7 @@ class World:
         self.loop = Mock()
         monkeypatch.setattr(slow_log, "monotonic_us", lambda: self.now_us)
         threshold_us = slow_log.SAMPLES * INTERVAL_US
-        self.stages = Stages(self.loop, self.counters, threshold_us, lambda: self.is_open)
+        self.stages = StageSampler(self.loop, self.counters, threshold_us, lambda: self.is_open)
         self.stages.wake()
 
     def run(self, samples: int, commits: int = 0, applies: int = 0, late_us: int = 0) -> None:

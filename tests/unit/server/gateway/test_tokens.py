@@ -19,15 +19,15 @@ from cryptography.hazmat.primitives import hashes, serialization
 from cryptography.hazmat.primitives.asymmetric import ec, ed25519, rsa
 
 from kvnode._core.admission.admission import Admission, Login
-from kvnode.api.node import User
+from kvnode.api.node import StoredUser
 from kvnode.base.codes import USER_INVALID, USER_OLD, USER_UNKNOWN, Code
 from kvnode.base.errors import ConfigError
 from kvnode.proto import auth_pb2 as authpb
 from kvnode.proto import kvnodepb_pb2 as kvnodepb
 from kvnode.server.gateway.auth.jwt_tokens import METHODS, JwtKeys, SignedTokens, parse_options
-from kvnode.server.gateway.auth.login_queue import Attempt
-from kvnode.server.gateway.auth.passwords import Passwords
-from kvnode.server.gateway.auth.tokens import SimpleTokens, digest
+from kvnode.server.gateway.auth.login_queue import LoginAttempt
+from kvnode.server.gateway.auth.passwords import PasswordHasher
+from kvnode.server.gateway.auth.simple_tokens import SimpleTokens, digest
 
 CURVES = {"ES256": ec.SECP256R1, "ES384": ec.SECP384R1, "ES512": ec.SECP521R1}
 
@@ -67,8 +67,8 @@ def write_keys(folder: Path, method: str, name: str = "") -> dict[str, str]:
 class FakeUsers:
     """A fake user store that contains only the user `al`."""
 
-    def user(self, name: str) -> User | None:
-        return User(5, authpb.User()) if name == "al" else None
+    def user(self, name: str) -> StoredUser | None:
+        return StoredUser(5, authpb.User()) if name == "al" else None
 
 
 def tokens(options: dict[str, str]) -> SignedTokens:
@@ -234,11 +234,11 @@ def test_token_use_is_reported_once_per_half_ttl() -> None:
 
 def test_passwords() -> None:
     async def run() -> None:
-        made, loop = Passwords(asyncio.get_running_loop(), 4), asyncio.get_running_loop()
+        made, loop = PasswordHasher(asyncio.get_running_loop(), 4), asyncio.get_running_loop()
 
         async def check(password: str, stored: bytes | None) -> Any:
             done = loop.create_future()
-            made.check(Attempt(None, "al", password.encode(), stored, done.set_result))
+            made.check(LoginAttempt(None, "al", password.encode(), stored, done.set_result))
             return await done
 
         hashed = loop.create_future()
@@ -261,7 +261,7 @@ def test_unknown_user_has_the_same_bcrypt_cost(monkeypatch: pytest.MonkeyPatch) 
 
     costs = []
     monkeypatch.setattr(bcrypt, "checkpw", lambda _, stored: costs.append(stored[:7]) or False)
-    made = Passwords(None, 5)  # type: ignore[arg-type]
+    made = PasswordHasher(None, 5)  # type: ignore[arg-type]
     made._check(b"x", made._hash(b"y"))
     made._check(b"x", None)
     assert costs == [b"$2a$05$"] * 2

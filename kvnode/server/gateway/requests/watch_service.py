@@ -20,7 +20,7 @@ from kvnode.base.limits import GRPC_OVERHEAD_BYTES, WATCH_SLICE_BYTES, WATCH_SLI
 from kvnode.base.system.clock import monotonic_us, random_u64
 from kvnode.config.node_config import Config
 from kvnode.server.gateway.database_view import DatabaseView
-from kvnode.server.gateway.turns import Turns
+from kvnode.server.gateway.turns import TurnScheduler
 
 WATCH = b"/etcdserverpb.Watch/Watch"
 PROGRESS_SECONDS_DEFAULT = 600.0
@@ -32,14 +32,14 @@ def progress_seconds(seconds: float) -> float:
     return max(PROGRESS_SECONDS_MIN, seconds) if seconds > 0 else PROGRESS_SECONDS_DEFAULT
 
 
-class Watching:
+class WatchService:
     """The Watch service of one gateway."""
 
     def __init__(
         self,
         config: Config,
         http2: Http2,
-        turns: Turns,
+        turns: TurnScheduler,
         view: DatabaseView,
         counters: SharedCounters,
         cluster_id: int,

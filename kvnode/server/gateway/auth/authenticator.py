@@ -1,6 +1,6 @@
 """Authentication in a gateway: logs users in, and resolves tokens and certificates to users.
 
-`_core/admission/admission` calls it to identify clients, and the handlers in `api/auth` call it to
+`_core/admission/admission` calls it to identify clients, and the handlers in `api/handlers/auth` call it to
 read users and roles. Tokens are issued by `tokens` or by `jwt_tokens`.
 """
 
@@ -18,30 +18,30 @@ from kvnode.base.codes import USER_NOBODY, USER_UNKNOWN, USER_UNRESOLVED, Code
 from kvnode.base.connections.source_address import Peer
 from kvnode.base.limits import NAME_BYTES_MAX
 from kvnode.config.node_config import Config
-from kvnode.server.gateway.auth.login_queue import Attempt
-from kvnode.server.gateway.auth.passwords import BYTES_MAX, Passwords
+from kvnode.server.gateway.auth.login_queue import LoginAttempt
+from kvnode.server.gateway.auth.passwords import BYTES_MAX, PasswordHasher
+from kvnode.server.gateway.auth.simple_tokens import SimpleTokens
 from kvnode.server.gateway.auth.stored_users import StoredUsers
-from kvnode.server.gateway.auth.tokens import SimpleTokens
-from kvnode.server.gateway.cluster import Cluster
+from kvnode.server.gateway.cluster_view import ClusterView
 from kvnode.server.gateway.database_view import DatabaseView
 from kvnode.server.gateway.requests.own_requests import OwnRequests
-from kvnode.server.gateway.turns import Turns
+from kvnode.server.gateway.turns import TurnScheduler
 
 if TYPE_CHECKING:
     from kvnode.server.gateway.auth.jwt_tokens import SignedTokens
 
 
-class Users(StoredUsers):
-    """Implements `api.node.Users`, which documents the methods."""
+class Authenticator(StoredUsers):
+    """Implements `api.node.UserDirectory`, which documents the methods."""
 
     def __init__(
         self,
         admission: Admission,
         view: DatabaseView,
         counters: SharedCounters,
-        cluster: Cluster,
+        cluster: ClusterView,
         requests: OwnRequests,
-        turns: Turns,
+        turns: TurnScheduler,
         config: Config,
         number: int,
     ) -> None:
@@ -50,7 +50,7 @@ class Users(StoredUsers):
         self.admission = admission
         self.counters = counters
         self.turns = turns
-        self.passwords = Passwords(turns.loop, config.bcrypt_cost)
+        self.passwords = PasswordHasher(turns.loop, config.bcrypt_cost)
         self.tokens: SimpleTokens | SignedTokens
         if config.auth_token == "simple":
             self.tokens = SimpleTokens(
@@ -136,7 +136,7 @@ class Users(StoredUsers):
         stored = found.record.password if found is not None else None
         on_checked = guarded(checked, lambda: done(Code.UNAVAILABLE, "", 0))
         self.passwords.check(
-            Attempt(peer, name, password.encode()[:BYTES_MAX], stored or None, on_checked)
+            LoginAttempt(peer, name, password.encode()[:BYTES_MAX], stored or None, on_checked)
         )
 
     def hash_password(self, password: str, done: Callable[[bytes], None]) -> bool:

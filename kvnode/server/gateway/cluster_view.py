@@ -11,14 +11,14 @@ from kvnode.net.members import decode_table
 from kvnode.server.process import Start
 
 
-class Cluster:
+class ClusterView:
     """`timeout` is the number of seconds after which a request fails with an unknown outcome."""
 
     def __init__(self, start: Start, counters: SharedCounters) -> None:
         self.id = start.cluster
         self.member = start.member
         self.counters = counters
-        self.several = len(start.founders) > 1  # a single member never loses a message
+        self.has_peers = len(start.founders) > 1  # a single member never loses a message
         self.reported_leader = 0  # 0 if there is none or consensus is down
         self.format = FORMAT_FIRST  # in force
         self.is_learner = False
@@ -31,7 +31,7 @@ class Cluster:
         """Return the leader's id, or 0 if there is none. Also return 0 if this member's consensus
         or applier is stalled, so that clients move to another member. A single member's clients
         have nowhere to go, so it waits longer."""
-        stall_us = self.stall_us if self.several else max(self.stall_us, STALLED_SECONDS * 1e6)
+        stall_us = self.stall_us if self.has_peers else max(self.stall_us, STALLED_SECONDS * 1e6)
         stalled = monotonic_us() - self.counters.get(CONSENSUS_LIVENESS) > stall_us
         return 0 if stalled else self.reported_leader
 
@@ -44,7 +44,7 @@ class Cluster:
         members = Members.decode(payload)
         table = decode_table(members.table)
         self.format = table.format or FORMAT_FIRST
-        self.several = len(table.members) > 1
+        self.has_peers = len(table.members) > 1
         own = next((row for row in table.members if row.id == self.member), None)
         self.is_learner = own is not None and own.learner
         # Until the first entry is applied, the table reflects the flags and not who can vote.

@@ -19,10 +19,10 @@ from kvnode._core.shared.counters import GATEWAY_LIVENESS, TERM, SharedCounters
 from kvnode.base.codes import Code, Kind
 from kvnode.base.system.clock import monotonic_us
 from kvnode.net.frames import Frame
-from kvnode.server.gateway.cluster import Cluster
+from kvnode.server.gateway.cluster_view import ClusterView
 from kvnode.server.gateway.database_view import DatabaseView
 from kvnode.server.gateway.links import ReconnectingLink
-from kvnode.server.gateway.turns import QUIET_SECONDS, Turns
+from kvnode.server.gateway.turns import QUIET_SECONDS, TurnScheduler
 
 FRAME_OF = {
     Kind.LEASE_KEEP_ALIVE: Frame.KEEP_ALIVE,
@@ -32,17 +32,17 @@ FRAME_OF = {
 LEASE_RESPONSES = frozenset({Frame.KEPT, Frame.LEASE_TIMES_OK, Frame.LEASE_IDS_OK})
 
 
-class KeepAlives:
+class LeaseService:
     """The lease RPCs that the lessor serves."""
 
     def __init__(
         self,
         http2: Http2,
-        turns: Turns,
+        turns: TurnScheduler,
         view: DatabaseView,
         counters: SharedCounters,
         consensus: ReconnectingLink,
-        cluster: Cluster,
+        cluster: ClusterView,
         admission: Admission,
     ) -> None:
         self.turns = turns
@@ -78,7 +78,7 @@ class KeepAlives:
 
     def tick(self) -> None:
         """Fail the requests that are older than etcd's request timeout. Called once a second."""
-        if not self.cluster.several:
+        if not self.cluster.has_peers:
             return
         if not self.calls.open_count:
             self.tokens.clear()

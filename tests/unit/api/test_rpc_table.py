@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from kvnode.api.service import RPCS, SERVICES
+from kvnode.api.rpc_table import RPCS, SERVICES
 from kvnode.proto import reflection_v1alpha_pb2, rpc_pb2
 
 STREAMS = {

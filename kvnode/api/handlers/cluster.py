@@ -11,7 +11,7 @@ from typing import Any
 
 from kvnode.api.calls import Reply
 from kvnode.api.errors import refusal
-from kvnode.api.node import Node
+from kvnode.api.node import NodeInterface
 from kvnode.base.codes import Code
 from kvnode.base.connections.authors import UNKNOWN, USER
 from kvnode.base.connections.ports import SCHEMES, parse_url
@@ -35,7 +35,7 @@ def fields_of(member: Member, native: bool = False) -> dict[str, Any]:
     return fields
 
 
-def listing(node: Node, native: bool = False) -> dict[str, Any]:
+def listing(node: NodeInterface, native: bool = False) -> dict[str, Any]:
     """Return the fields that all responses of this service share."""
     header = node.header()
     header.ClearField("revision")
@@ -54,7 +54,7 @@ def check_urls(urls: Sequence[str]) -> tuple[str, ...]:
     return tuple(sorted(urls))
 
 
-def author(node: Node, reply: Reply) -> bytes:
+def author(node: NodeInterface, reply: Reply) -> bytes:
     """Return the author of a change: the user, or else the author of the connection."""
     if reply.user:
         auth_enabled, _ = node.users.state()
@@ -64,7 +64,7 @@ def author(node: Node, reply: Reply) -> bytes:
 
 
 def member_list(
-    node: Node, request: rpcpb.MemberListRequest, reply: Reply, native: bool = False
+    node: NodeInterface, request: rpcpb.MemberListRequest, reply: Reply, native: bool = False
 ) -> None:
     """List the members. The native response extends etcd's and can be decoded as etcd's."""
     response = kvnodepb.MemberListResponse if native else rpcpb.MemberListResponse
@@ -75,7 +75,7 @@ def member_list(
         done(Code.OK)
 
 
-def member_add(node: Node, request: rpcpb.MemberAddRequest, reply: Reply) -> None:
+def member_add(node: NodeInterface, request: rpcpb.MemberAddRequest, reply: Reply) -> None:
     """Add a member with a new id. It joins when it is started with these URLs.
 
     As in etcd, the response shows a learner only if the request asked for one, because scripts
@@ -93,13 +93,13 @@ def member_add(node: Node, request: rpcpb.MemberAddRequest, reply: Reply) -> Non
     node.change_member(MemberOp.ADD, row.id, row, reply.then(respond), author(node, reply))
 
 
-def member_remove(node: Node, request: rpcpb.MemberRemoveRequest, reply: Reply) -> None:
+def member_remove(node: NodeInterface, request: rpcpb.MemberRemoveRequest, reply: Reply) -> None:
     """Remove a member. It exits when it learns of its removal."""
     done = reply.then(lambda _: rpcpb.MemberRemoveResponse(**listing(node)))
     node.change_member(MemberOp.REMOVE, request.ID, None, done, author(node, reply))
 
 
-def member_update(node: Node, request: rpcpb.MemberUpdateRequest, reply: Reply) -> None:
+def member_update(node: NodeInterface, request: rpcpb.MemberUpdateRequest, reply: Reply) -> None:
     """Replace a member's peer URLs."""
     row = Member(request.ID, "", check_urls(request.peerURLs))
     if not row.id:
@@ -108,7 +108,7 @@ def member_update(node: Node, request: rpcpb.MemberUpdateRequest, reply: Reply) 
     node.change_member(MemberOp.UPDATE, row.id, row, done, author(node, reply))
 
 
-def member_promote(node: Node, request: rpcpb.MemberPromoteRequest, reply: Reply) -> None:
+def member_promote(node: NodeInterface, request: rpcpb.MemberPromoteRequest, reply: Reply) -> None:
     """Turn a learner that has caught up into a voter."""
     done = reply.then(lambda _: rpcpb.MemberPromoteResponse(**listing(node)))
     node.change_member(MemberOp.PROMOTE, request.ID, None, done, author(node, reply))

@@ -13,16 +13,16 @@ from kvnode.api.node import HashDone, HashOfKeys
 from kvnode.base.codes import Code
 from kvnode.base.system.clock import monotonic_us
 from kvnode.server.gateway.database_view import DatabaseView
-from kvnode.server.gateway.turns import Turns
+from kvnode.server.gateway.turns import TurnScheduler
 
 HASH_WORK = 5_000  # in units of 100 ns, so half of the millisecond that a slice may take
 HASHES_MAX = 64
 
 
-class Hashes:
+class HashQueue:
     """A queue of hash requests."""
 
-    def __init__(self, view: DatabaseView, turns: Turns) -> None:
+    def __init__(self, view: DatabaseView, turns: TurnScheduler) -> None:
         self.view = view
         self.turns = turns
         self.queue: list[tuple[int, bool, HashDone, int]] = []

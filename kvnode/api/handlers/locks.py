@@ -25,9 +25,9 @@ from typing import Any, NamedTuple
 
 from kvnode.api.calls import Reply, spawn
 from kvnode.api.errors import Refused
-from kvnode.api.http.site import AsyncCall, Caller, invoke
-from kvnode.api.pacing import wake_soon
-from kvnode.api.service import RPCS
+from kvnode.api.http.site import AsyncCall, LocalServices, invoke
+from kvnode.api.rpc_table import RPCS
+from kvnode.api.task_wakeups import wake_soon
 from kvnode.base.codes import Grpc
 from kvnode.base.errors import AppliedError
 from kvnode.proto import kv_pb2 as kvpb
@@ -41,12 +41,12 @@ _NOT_LEADER = "election: not leader"
 _WATCH = "/etcdserverpb.Watch/Watch"
 
 
-def handle(caller: Caller, method: str, request: Any, reply: Reply) -> None:
+def handle(services: LocalServices, method: str, request: Any, reply: Reply) -> None:
     """Run a method of `Contender` as a task, which is cancelled if the client disconnects."""
 
     async def run() -> Any:
         try:
-            return await getattr(Contender(caller, reply), method)(request)
+            return await getattr(Contender(services, reply), method)(request)
         except Refused as refused:
             # etcd reports every error of these services as UNKNOWN.
             reply.finish(Grpc.UNKNOWN, refused.text)
@@ -75,7 +75,7 @@ def _leader_of(request: Any) -> electionpb.LeaderKey:
     return request.leader
 
 
-class Place(NamedTuple):
+class PlaceInQueue(NamedTuple):
     """A contender's key, and the transaction that put or found it."""
 
     own: electionpb.LeaderKey
@@ -97,8 +97,8 @@ def _existing_key(txn: rpcpb.TxnResponse) -> kvpb.KeyValue:
 class Contender:
     """One call of either service. Public methods are named after their RPCs and raise Refused."""
 
-    def __init__(self, caller: Caller, reply: Reply) -> None:
-        self.caller = caller
+    def __init__(self, services: LocalServices, reply: Reply) -> None:
+        self.services = services
         self.reply = reply
 
     async def lock(self, request: lockpb.LockRequest) -> lockpb.LockResponse:
@@ -165,7 +165,7 @@ class Contender:
         rpc = RPCS[f"/etcdserverpb.{method}"]
         request = rpc.request(**fields).SerializeToString()
         response = await invoke(
-            self.caller, rpc.path, request, user=self.reply.user, author=self.reply.author
+            self.services, rpc.path, request, user=self.reply.user, author=self.reply.author
         )
         return rpc.response.FromString(response)
 
@@ -181,7 +181,7 @@ class Contender:
         return lease or (await self._call("Lease/LeaseGrant", TTL=LEASE_SECONDS)).ID
 
     @asynccontextmanager
-    async def _contending(self, request: Any, value: bytes) -> AsyncIterator[Place]:
+    async def _contending(self, request: Any, value: bytes) -> AsyncIterator[PlaceInQueue]:
         """Take a place in the queue, and give it up if the block does not complete."""
         entering = spawn(self._enter(request, value))
         try:
@@ -192,7 +192,7 @@ class Contender:
             spawn(self._withdraw(entering, request.lease))
             raise
 
-    async def _withdraw(self, entering: Awaitable[Place], callers_lease: int) -> None:
+    async def _withdraw(self, entering: Awaitable[PlaceInQueue], callers_lease: int) -> None:
         """Carry out invariant 1. On failure the key expires with its lease."""
         try:
             place = await entering
@@ -201,7 +201,7 @@ class Contender:
         except Refused as refused:
             refused.__traceback__ = None  # it would form a cycle with `entering`
 
-    async def _enter(self, request: Any, value: bytes) -> Place:
+    async def _enter(self, request: Any, value: bytes) -> PlaceInQueue:
         """Put the contender's key, or read it if it exists. Also read the oldest key."""
         lease = await self._lease(request.lease)
         key = b"%s/%x" % (request.name, lease)
@@ -218,12 +218,12 @@ class Contender:
                 if AppliedError.maybe_of_text(refused.text) is None:
                     raise
         own.rev = txn.header.revision if txn.succeeded else _existing_key(txn).create_revision
-        return Place(own, txn)
+        return PlaceInQueue(own, txn)
 
     async def _puts(self, key: bytes, end: bytes, after: int) -> AsyncGenerator[kvpb.KeyValue]:
         """Yield the puts after a revision, until a key is deleted or the revision is compacted."""
         create = rpcpb.WatchCreateRequest(key=key, range_end=end, start_revision=after + 1)
-        with closing(AsyncCall(self.caller, _WATCH, user=self.reply.user, queue_bytes=0)) as call:
+        with closing(AsyncCall(self.services, _WATCH, user=self.reply.user, queue_bytes=0)) as call:
             call.send(rpcpb.WatchRequest(create_request=create).SerializeToString())
             while (message := await call.receive()) is not None:
                 response = rpcpb.WatchResponse.FromString(message)

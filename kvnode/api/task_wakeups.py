@@ -1,4 +1,4 @@
-"""Spreads the steps of many tasks over turns. Callers: api/locks and api/http/site.
+"""Spreads the steps of many tasks over turns. Callers: api/handlers/locks and api/http/site.
 
 One event can wake thousands of tasks: a connection closes, or a key that they all watch changes.
 asyncio would run them all before it reads from any other client.

@@ -3,7 +3,7 @@
 A token is valid while its record exists. Gateways track which tokens are used, and report them
 through the log in batches, each token at most twice per TTL. The leader's first gateway scans the
 records and deletes those that were unused for a whole TTL. A new leader restarts that clock, so a
-token may expire late but never early. Caller: server/gateway/auth/users.
+token may expire late but never early. Caller: server/gateway/auth/authenticator.
 
 Invariants:
   1. Using a token only sets a flag. Each gateway looks a token up once per epoch.
@@ -22,7 +22,7 @@ from kvnode._core.auth.records import TOKEN
 from kvnode.base.codes import USER_UNRESOLVED, Kind
 from kvnode.proto import kvnodepb_pb2 as kvnodepb
 from kvnode.server.gateway.auth.stored_users import StoredUsers
-from kvnode.server.gateway.cluster import Cluster
+from kvnode.server.gateway.cluster_view import ClusterView
 from kvnode.server.gateway.requests.own_requests import OwnRequests
 
 TTL_DEFAULT = 300.0
@@ -44,7 +44,7 @@ class SimpleTokens:
         self,
         admission: Admission,
         stored: StoredUsers,
-        cluster: Cluster,
+        cluster: ClusterView,
         requests: OwnRequests,
         ttl: float,
         expires: bool,

@@ -12,7 +12,7 @@ from google.protobuf.message import Message
 from kvnode import __version__
 from kvnode.api.calls import Reply, linearizable
 from kvnode.api.errors import Refused, refusal
-from kvnode.api.node import HashOfKeys, Node
+from kvnode.api.node import HashOfKeys, NodeInterface
 from kvnode.base.codes import Code, Grpc, Kind
 from kvnode.base.versions import ETCD_CLUSTER_VERSION, ETCD_STORAGE_VERSION, ETCD_VERSION
 from kvnode.net.members import MemberOp
@@ -27,7 +27,9 @@ def alarm_text(alarm: int, member: int) -> str:
     return f"memberID:{member}  alarm:{known.name if known else alarm}"
 
 
-def status(node: Node, request: rpcpb.StatusRequest, reply: Reply, native: bool = False) -> Message:
+def status(
+    node: NodeInterface, request: rpcpb.StatusRequest, reply: Reply, native: bool = False
+) -> Message:
     """Describe this member, without a read index. Native clients see kvnode's own version."""
     # The header comes first because it waits until acknowledged writes are in the database.
     header = node.header()
@@ -57,7 +59,7 @@ def status(node: Node, request: rpcpb.StatusRequest, reply: Reply, native: bool 
     )
 
 
-def alarm(node: Node, request: rpcpb.AlarmRequest, reply: Reply) -> None:
+def alarm(node: NodeInterface, request: rpcpb.AlarmRequest, reply: Reply) -> None:
     """Raise or clear an alarm through the log, or list the active alarms."""
     if request.action == request.GET:
         list_alarms(node, request, reply)
@@ -69,7 +71,7 @@ def alarm(node: Node, request: rpcpb.AlarmRequest, reply: Reply) -> None:
 
 
 @linearizable
-def list_alarms(node: Node, request: rpcpb.AlarmRequest, reply: Reply) -> Message:
+def list_alarms(node: NodeInterface, request: rpcpb.AlarmRequest, reply: Reply) -> Message:
     response = rpcpb.AlarmResponse(header=node.header())
     for alarm, member in node.facts().alarms:
         if request.alarm in (rpcpb.NONE, alarm):
@@ -77,7 +79,7 @@ def list_alarms(node: Node, request: rpcpb.AlarmRequest, reply: Reply) -> Messag
     return response
 
 
-def defragment(node: Node, request: Message, reply: Reply, native: bool = False) -> None:
+def defragment(node: NodeInterface, request: Message, reply: Reply, native: bool = False) -> None:
     """Respond once the new database is in use. Only native clients get a header."""
 
     def done(code: int, detail: bytes) -> None:
@@ -87,13 +89,13 @@ def defragment(node: Node, request: Message, reply: Reply, native: bool = False)
     node.defragment(done)
 
 
-def _header_of(node: Node, result: HashOfKeys) -> rpcpb.ResponseHeader:
+def _header_of(node: NodeInterface, result: HashOfKeys) -> rpcpb.ResponseHeader:
     header = node.header()
     header.revision = result.current_revision
     return header
 
 
-def hash_all(node: Node, request: Message, reply: Reply) -> None:
+def hash_all(node: NodeInterface, request: Message, reply: Reply) -> None:
     """Compute a CRC of all stored data. It is comparable between members, but not with etcd."""
     node.hash_keys(
         revision=0,
@@ -104,7 +106,7 @@ def hash_all(node: Node, request: Message, reply: Reply) -> None:
     )
 
 
-def hash_kv(node: Node, request: rpcpb.HashKVRequest, reply: Reply) -> None:
+def hash_kv(node: NodeInterface, request: rpcpb.HashKVRequest, reply: Reply) -> None:
     """Compute the CRC of the history up to a revision. It equals etcd's for the same history."""
 
     def respond(result: HashOfKeys) -> Message:
@@ -118,7 +120,7 @@ def hash_kv(node: Node, request: rpcpb.HashKVRequest, reply: Reply) -> None:
     node.hash_keys(request.revision, whole=False, done=reply.then(respond))
 
 
-def snapshot(node: Node, request: Message, reply: Reply) -> None:
+def snapshot(node: NodeInterface, request: Message, reply: Reply) -> None:
     """Stream this member's state as an etcd database file, then the file's SHA-256. As in etcd,
     there is no read index, so this works without a leader."""
 
@@ -146,14 +148,14 @@ def snapshot(node: Node, request: Message, reply: Reply) -> None:
     reply.on_disconnect = export.cancel
 
 
-def move_leader(node: Node, request: rpcpb.MoveLeaderRequest, reply: Reply) -> None:
+def move_leader(node: NodeInterface, request: rpcpb.MoveLeaderRequest, reply: Reply) -> None:
     """Transfer leadership and respond once the target leads. Only the leader accepts this."""
     done = reply.then(lambda _: rpcpb.MoveLeaderResponse())
     node.change_member(MemberOp.MOVE_LEADER, request.targetID, None, done)
 
 
 @linearizable
-def downgrade(node: Node, request: rpcpb.DowngradeRequest, reply: Reply) -> None:
+def downgrade(node: NodeInterface, request: rpcpb.DowngradeRequest, reply: Reply) -> None:
     """Validate or change the etcd version that the cluster reports. No storage format changes."""
     current = node.facts().downgrade
     if request.action in (request.VALIDATE, request.ENABLE):

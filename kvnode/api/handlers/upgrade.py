@@ -5,14 +5,14 @@ from __future__ import annotations
 from google.protobuf.message import Message
 
 from kvnode.api.calls import Reply
-from kvnode.api.cluster import author
-from kvnode.api.node import Node
+from kvnode.api.handlers.cluster import author
+from kvnode.api.node import NodeInterface
 from kvnode.base.codes import Code
 from kvnode.net.members import MemberOp
 from kvnode.proto import kvnodepb_pb2 as kvnodepb
 
 
-def status(node: Node, request: kvnodepb.UpgradeStatusRequest, reply: Reply) -> None:
+def status(node: NodeInterface, request: kvnodepb.UpgradeStatusRequest, reply: Reply) -> None:
     """Report the format in force, and the version that each member last published."""
 
     def respond() -> Message:
@@ -32,7 +32,7 @@ def status(node: Node, request: kvnodepb.UpgradeStatusRequest, reply: Reply) -> 
         reply.run(respond)
 
 
-def finish(node: Node, request: Message, reply: Reply) -> None:
+def finish(node: NodeInterface, request: Message, reply: Reply) -> None:
     """Put the newest format in force, and respond once this member has applied that."""
 
     def respond() -> Message:

@@ -16,7 +16,7 @@ from kvnode.base.errors import ConfigError
 from kvnode.client.concurrency.futures import resolve
 from kvnode.client.endpoints import parse_endpoints
 from kvnode.client.links.native_connection import NativeConnection
-from kvnode.server.gateway.native.curve_auth import NativeKeys
+from kvnode.server.gateway.native.curve_auth import CurveAuthenticator
 
 
 def pair() -> tuple[str, str]:
@@ -34,7 +34,7 @@ class Port:
         self.allowed = folder / "allowed"
         self.allowed.write_text("")
         self.loop = asyncio.new_event_loop()
-        self.keys = NativeKeys(str(folder / "secret"), str(self.allowed))
+        self.keys = CurveAuthenticator(str(folder / "secret"), str(self.allowed))
         self.socket: zmq.Socket[bytes] = zmq.Context.instance().socket(zmq.ROUTER)
         self.socket.setsockopt(zmq.LINGER, 0)
         self.socket.setsockopt(zmq.RCVTIMEO, 20_000)

@@ -5,13 +5,13 @@ from __future__ import annotations
 from google.protobuf.message import Message
 
 from kvnode.api.calls import Reply
-from kvnode.api.node import Node
+from kvnode.api.node import NodeInterface
 from kvnode.base.system.clock import wall_us
 from kvnode.proto import kvnodepb_pb2 as kvnodepb
 from kvnode.proto import rpc_pb2 as rpcpb
 
 
-def revision_at(node: Node, request: kvnodepb.RevisionAtRequest, reply: Reply) -> None:
+def revision_at(node: NodeInterface, request: kvnodepb.RevisionAtRequest, reply: Reply) -> None:
     """Report the revision at a time. A Range at that time finds it, and returns no keys."""
     now_ms = wall_us() // 1000 if request.now else 0
 

@@ -12,7 +12,7 @@ from kvnode.base.codes import Code, Grpc
 from kvnode.proto.health_pb2 import HealthCheckRequest, HealthCheckResponse, HealthListResponse
 
 
-class Health:
+class HealthService:
     """Reports SERVING until the gateway shuts down. Methods are named after their RPCs."""
 
     def __init__(self) -> None:

@@ -13,7 +13,7 @@ from google.protobuf.descriptor import FileDescriptor
 
 from kvnode.api.calls import Reply
 from kvnode.api.errors import Refused
-from kvnode.api.service import SERVICES
+from kvnode.api.rpc_table import SERVICES
 from kvnode.base.codes import Grpc
 from kvnode.proto import POOL
 

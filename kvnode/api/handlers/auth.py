@@ -15,7 +15,7 @@ from google.protobuf.message import Message
 
 from kvnode.api.calls import Reply, linearizable
 from kvnode.api.errors import Refused, refusal
-from kvnode.api.node import Node, Users
+from kvnode.api.node import NodeInterface, UserDirectory
 from kvnode.base.codes import USER_NODE, USER_OLD, Code, Grpc, Kind
 from kvnode.proto import auth_pb2 as authpb
 from kvnode.proto import rpc_pb2 as rpcpb
@@ -26,11 +26,11 @@ CHANGES = range(Kind.AUTH_ENABLE, Kind.ROLE_REVOKE_PERMISSION + 1)
 """The kinds of requests that go through the log."""
 
 
-def propose(kind: int, node: Node, request: Message, reply: Reply) -> None:
+def propose(kind: int, node: NodeInterface, request: Message, reply: Reply) -> None:
     node.propose(kind, request.SerializeToString(), reply.settle, reply.user, reply.author)
 
 
-def propose_hashed(kind: int, node: Node, request: Any, reply: Reply) -> None:
+def propose_hashed(kind: int, node: NodeInterface, request: Any, reply: Reply) -> None:
     """Replace the request's password with its hash, then propose the request."""
 
     def on_hash(hashed: bytes) -> None:
@@ -46,7 +46,7 @@ def propose_hashed(kind: int, node: Node, request: Any, reply: Reply) -> None:
         raise refusal(Code.TOO_MANY_REQUESTS)
 
 
-def user_add(node: Node, request: rpcpb.AuthUserAddRequest, reply: Reply) -> None:
+def user_add(node: NodeInterface, request: rpcpb.AuthUserAddRequest, reply: Reply) -> None:
     """Add a user. A user without a password can authenticate only with a certificate."""
     if request.options.no_password:
         request.password = ""
@@ -56,7 +56,7 @@ def user_add(node: Node, request: rpcpb.AuthUserAddRequest, reply: Reply) -> Non
 
 
 def user_change_password(
-    node: Node, request: rpcpb.AuthUserChangePasswordRequest, reply: Reply
+    node: NodeInterface, request: rpcpb.AuthUserChangePasswordRequest, reply: Reply
 ) -> None:
     """Change a password, which logs out all clients of that user."""
     submit = propose_hashed if request.password else propose
@@ -64,13 +64,13 @@ def user_change_password(
 
 
 @linearizable
-def status(node: Node, request: rpcpb.AuthStatusRequest, reply: Reply) -> Message:
+def status(node: NodeInterface, request: rpcpb.AuthStatusRequest, reply: Reply) -> Message:
     enabled, revision = node.users.state()
     return rpcpb.AuthStatusResponse(header=node.header(), enabled=enabled, authRevision=revision)
 
 
 @linearizable
-def authenticate(node: Node, request: rpcpb.AuthenticateRequest, reply: Reply) -> None:
+def authenticate(node: NodeInterface, request: rpcpb.AuthenticateRequest, reply: Reply) -> None:
     """Exchange a name and a password for a token."""
     node.users.log_in(
         request.name,
@@ -80,7 +80,7 @@ def authenticate(node: Node, request: rpcpb.AuthenticateRequest, reply: Reply) -
     )
 
 
-def identify(users: Users, number: int) -> tuple[str, list[str]]:
+def identify(users: UserDirectory, number: int) -> tuple[str, list[str]]:
     """Return a caller's name and roles. The node itself counts as root, and so does everyone while
     authentication is disabled."""
     enabled, _ = users.state()
@@ -94,7 +94,7 @@ def identify(users: Users, number: int) -> tuple[str, list[str]]:
 
 
 @linearizable
-def user_get(node: Node, request: rpcpb.AuthUserGetRequest, reply: Reply) -> Message:
+def user_get(node: NodeInterface, request: rpcpb.AuthUserGetRequest, reply: Reply) -> Message:
     """Return a user's roles. Only root may look up other users."""
     name, roles = identify(node.users, reply.user)
     if ROOT not in roles and name != request.name:
@@ -106,7 +106,7 @@ def user_get(node: Node, request: rpcpb.AuthUserGetRequest, reply: Reply) -> Mes
 
 
 @linearizable
-def role_get(node: Node, request: rpcpb.AuthRoleGetRequest, reply: Reply) -> Message:
+def role_get(node: NodeInterface, request: rpcpb.AuthRoleGetRequest, reply: Reply) -> Message:
     """Return a role's permissions. Users other than root may look up only their own roles."""
     _, roles = identify(node.users, reply.user)
     if ROOT not in roles and request.role not in roles:
@@ -119,10 +119,10 @@ def role_get(node: Node, request: rpcpb.AuthRoleGetRequest, reply: Reply) -> Mes
 
 
 @linearizable
-def user_list(node: Node, request: rpcpb.AuthUserListRequest, reply: Reply) -> Message:
+def user_list(node: NodeInterface, request: rpcpb.AuthUserListRequest, reply: Reply) -> Message:
     return rpcpb.AuthUserListResponse(header=node.header(), users=node.users.names(roles=False))
 
 
 @linearizable
-def role_list(node: Node, request: rpcpb.AuthRoleListRequest, reply: Reply) -> Message:
+def role_list(node: NodeInterface, request: rpcpb.AuthRoleListRequest, reply: Reply) -> Message:
     return rpcpb.AuthRoleListResponse(header=node.header(), roles=node.users.names(roles=True))
