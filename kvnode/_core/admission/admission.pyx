@@ -70,6 +70,9 @@ cdef class Login:
         self.expires = expires
         self.used = True
 
+    def clear_used(self) -> None:
+        self.used = False
+
     cpdef bint has_expired(self):
         cdef timespec now
         clock_gettime(CLOCK_REALTIME, &now)
@@ -88,6 +91,11 @@ cdef class Admission:
 
     def __dealloc__(self):
         grants_free(&self.grants)
+
+    def attach(self, *, user_of, newest) -> None:
+        """Sets the callbacks that look up users. The module's docstring describes them."""
+        self.user_of = user_of
+        self.newest = newest
 
     @property
     def epoch(self):

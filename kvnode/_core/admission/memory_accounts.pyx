@@ -164,6 +164,13 @@ cdef class MemoryAccounts:
             resume()
         return 0
 
+    def attach(self, *, measure) -> None:
+        """Sets the function that measures the process, and then calls `on_measured`."""
+        self.measure = measure
+
+    def on_measured(self, *, bint exhausted) -> None:
+        self.exhausted = exhausted
+
     def tick(self) -> bool:
         """Resumes paused connections, so that stalled ones can't block them.
 

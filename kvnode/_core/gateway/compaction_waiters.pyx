@@ -57,6 +57,11 @@ cdef class CompactionWaiters(ResponseWriter):
         while self.executed:
             self.forward(self.executed.pop()[0], code, STATE_EXECUTED, b"")
 
+    @property
+    def wants_turn(self) -> bool:
+        """Whether a response waits for freeing."""
+        return bool(self.executed)
+
     def turn(self, RangeReader reader not None) -> None:
         """Answers the compactions whose revisions are freed in the reader's snapshot."""
         executed, self.executed = self.executed, []

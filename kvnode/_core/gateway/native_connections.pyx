@@ -494,6 +494,11 @@ cdef class NativeConnections(ResponseWriter):
         """The number of open connections."""
         return self.by_rid.size()
 
+    @property
+    def wants_turn(self) -> bool:
+        """Whether events wait for `take_events`."""
+        return bool(self.events)
+
     def take_events(self) -> list:
         """Returns and clears the events that Python handles: hello and request."""
         events, self.events = self.events, []

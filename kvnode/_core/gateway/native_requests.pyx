@@ -85,6 +85,8 @@ cdef class NativeRequests:
     the open writes have made progress lately.
     """
 
+    cdef bint was_empty
+    cdef uint64_t sends_when_empty
     cdef:
         NativeConnections conns
         Proposer proposer
@@ -121,6 +123,20 @@ cdef class NativeRequests:
         return size >= COSTLY_BYTES or (
             self.proposer.held_bytes() >= COSTLY_BYTES and self.is_moving()
         )
+
+    @property
+    def wants_turn(self) -> bool:
+        """Whether the socket may have input. A send can consume the edge that announces it."""
+        return not self.was_empty or self.sends_when_empty != self.conns.sends
+
+    def expect_input(self) -> None:
+        """Sets `wants_turn` until the next `on_empty`."""
+        self.was_empty = False
+
+    def on_empty(self, uint64_t sends) -> None:
+        """Records that `drain` found nothing. `sends` is `conns.sends` from before that call."""
+        self.was_empty = True
+        self.sends_when_empty = sends
 
     def reassure_writers(self) -> None:
         """Sends RECEIVING to the clients that should wait, whether their requests are read or not.

@@ -94,6 +94,11 @@ cdef class OwnResponses(ResponseWriter):
         self.responses.append((ref.id, code, p[:n]))
         return 0
 
+    @property
+    def wants_turn(self) -> bool:
+        """Whether `take_responses` would return any."""
+        return bool(self.responses)
+
     def take_responses(self) -> list:
         """Returns [(token, code, body)] for the responses since the last call."""
         responses, self.responses = self.responses, []

@@ -57,6 +57,15 @@ cdef class SlowRequests:
         self.accounts = accounts
         self.threshold_ns = INT64_MAX
 
+    def allow(self, uint64_t count) -> None:
+        """Sets how many more requests are reported. At 0, slow requests are only counted."""
+        self.room = count
+
+    def take_missed(self) -> int:
+        """Returns how many slow requests were not reported since the last call."""
+        missed, self.missed = self.missed, 0
+        return missed
+
     def start(self, uint64_t threshold_us, report not None) -> None:
         """Calls report(kind, body, code, response bytes, client, times) while there is `room`.
 

@@ -389,6 +389,12 @@ cdef class Http2(PythonStreams):
         for conn in self.conns:
             (<Connection> conn).throttle()
 
+    def attach(self, *, on_work, on_unblocked, on_parked) -> None:
+        """Sets the callbacks of the gateway that runs the turns."""
+        self.on_work = on_work
+        self.on_unblocked = on_unblocked
+        self.on_parked = on_parked
+
     def drain(self) -> None:
         """Sends GOAWAY on every connection. Calls in progress continue."""
         self.draining = True

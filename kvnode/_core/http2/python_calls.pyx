@@ -89,6 +89,16 @@ cdef class PythonCall:
         client = (<PythonStreams> self.method.streams).local_clients[stream.call.number]
         return getattr(client, "peer", None)
 
+    def listen(self, *, on_message, on_half_close, on_gone) -> None:
+        """Sets the callbacks for what the client does."""
+        self.on_message = on_message
+        self.on_half_close = on_half_close
+        self.on_gone = on_gone
+
+    def when_writable(self, callback) -> None:
+        """Calls `callback` whenever the client has made room for more messages."""
+        self.on_writable = callback
+
     def send_window(self) -> int:
         """Returns the bytes that the call can still accept. If <= 0, wait for on_writable."""
         return self.method.streams.space(self.call)

@@ -60,6 +60,9 @@ cdef class WebCall:
             fields = [(key.lower(), v) for key, v in headers if key.lower() not in HOP_BY_HOP]
             (<object> stream.conn).send_headers(stream.id, [(b":status", b"%d" % status), *fields])
 
+    def listen(self, on_change) -> None:
+        self.on_change = on_change
+
     def send_window(self) -> int:
         """Returns how many more bytes the response accepts. If <= 0, wait for on_change."""
         return self.http2.space(self.call)
