@@ -21,8 +21,8 @@ from kvnode._core.shared import connection_errors
 from kvnode._core.shared.work import count_python_task
 from kvnode.api.errors import Refused, refusal
 from kvnode.api.node import NodeInterface
-from kvnode.api.rpc_table import RPCS
-from kvnode.base.codes import Code, Grpc
+from kvnode.api.rpc_table import RPCS, Rpc
+from kvnode.base.codes import USER_NOBODY, Code, Grpc
 from kvnode.base.connections.source_address import Peer
 from kvnode.base.errors import AppliedError
 from kvnode.proto.rpc_pb2 import CompactionResponse
@@ -43,15 +43,16 @@ def spawn(work: Coroutine[Any, Any, Any]) -> asyncio.Task[Any]:
 
 def _on_task_done(task: asyncio.Task[Any]) -> None:
     _tasks.remove(task)
-    if not task.cancelled() and (error := task.exception()) and not isinstance(error, Refused):
+    error = None if task.cancelled() else task.exception()
+    if error is not None and not isinstance(error, Refused):
         connection_errors.report(error)
 
 
 class Reply:
     """The response side of one call."""
 
-    user = 0
-    """The caller, known from the first message on. 0 means anonymous."""
+    user = USER_NOBODY
+    """The caller, known from the first message on."""
     open = True
     """False once the call has finished or its client has disconnected."""
 
@@ -59,8 +60,24 @@ class Reply:
         self.call = call
         self.author = call.author
         """The client's certificate name or address (base/connections/authors)."""
-        self.on_disconnect: Callable[[], object] = lambda: None
-        call.on_gone = self._disconnected
+        self._on_disconnect: Callable[[], object] | None = None
+
+    def listen(self, rpc: Rpc, handler: Handler) -> None:
+        """Run `handler(request, reply)` for each message of the client."""
+
+        def on_message(data: bytes) -> None:
+            self.user = self.call.user  # admission has identified the caller by now
+            self.handle(rpc.path, handler, data)
+
+        self.call.listen(
+            on_message=on_message,
+            on_half_close=self.finish if rpc.client_streams else None,
+            on_gone=self._disconnected,
+        )
+
+    def when_disconnected(self, callback: Callable[[], object] | None) -> None:
+        """Call `callback` if the client disconnects. It replaces any earlier one."""
+        self._on_disconnect = callback
 
     def peer(self) -> Peer:
         """Return the address of the client's connection."""
@@ -68,7 +85,8 @@ class Reply:
 
     def _disconnected(self) -> None:
         self.open = False
-        self.on_disconnect()
+        if self._on_disconnect is not None:
+            self._on_disconnect()
 
     def handle(self, path: str, handler: Handler, data: bytes) -> None:
         """Decode a request of the RPC at `path` and run its handler."""
@@ -82,7 +100,8 @@ class Reply:
     def run(self, step: Handler, *arguments: Any) -> None:
         """Run a handler or its continuation. A returned response or an exception ends the call."""
         try:
-            if (response := step(*arguments)) is not None:
+            response = step(*arguments)
+            if response is not None:
                 self.end(response.SerializeToString())
         except Refused as refused:
             self.refuse(refused)
@@ -107,7 +126,7 @@ class Reply:
         """End a unary call with an encoded response, or with an error code and its detail."""
         if code == Code.OK:
             self.end(body)
-        elif code == Code.APPLIED:  # the body has only a header, like this message
+        elif code == Code.APPLIED:  # the body has only a header, as a CompactionResponse does
             revision = CompactionResponse.FromString(body).header.revision
             status, _ = Code.APPLIED.status
             self.finish(status, str(AppliedError(revision)))
@@ -131,7 +150,7 @@ class Reply:
     async def wait_writable(self) -> None:
         """Wait until the client has read enough for the stream to send again."""
         writable = asyncio.Event()
-        self.call.on_writable = writable.set
+        self.call.when_writable(writable.set)
         while self.open and self.call.send_window() <= 0:
             writable.clear()
             await writable.wait()
@@ -156,14 +175,6 @@ def serve(router: PythonStreams, path: str, handler: Handler) -> None:
     rpc = RPCS[path]
 
     def on_call(call: PythonCall) -> None:
-        reply = Reply(call)
-
-        def on_message(data: bytes) -> None:
-            reply.user = call.user  # admission has identified the caller by now
-            reply.handle(path, handler, data)
-
-        call.on_message = on_message
-        if rpc.client_streams:
-            call.on_half_close = reply.finish
+        Reply(call).listen(rpc, handler)
 
     router.route_python(path, on_call, rpc.client_streams, rpc.server_streams)

@@ -37,7 +37,7 @@ RPC_METERS = (
     metrics.RPCS_HANDLED,
     metrics.RPC_TIME,
 )
-"""`_grpc` labels their series, and reports the counters even while they are 0."""
+"""`_add_rpcs` labels their series, and reports the counters even while they are 0."""
 ALARMS = {1: "NOSPACE", 2: "CORRUPT"}
 PROBE_FAILED, PROBE_SUCCEEDED = 1, 2
 """What a gateway stores in LAST_PROBE. 0 means that it has not run the check."""
@@ -63,7 +63,7 @@ class MetricReadings:
     leases_expired: int = 0
 
 
-def _number(value: float) -> str:
+def _format_number(value: float) -> str:
     """Format a number. As in Go, values from a million on have an exponent."""
     text = repr(float(value))
     if 1e6 <= value < 1e16:
@@ -84,7 +84,11 @@ class MetricsPage:
     def add(self, metric: Metric, value: float, suffix: str = "", /, **labels: str) -> None:
         pairs = ",".join(f"{key}={json.dumps(labels[key])}" for key in sorted(labels))
         selector = f"{{{pairs}}}" if labels else ""
-        self.lines[metric].append(f"{metric.name}{suffix}{selector} {_number(value)}\n")
+        self.lines[metric].append(f"{metric.name}{suffix}{selector} {_format_number(value)}\n")
+
+    def omit(self, metric: Metric) -> None:
+        """Leave out a metric, including its help text."""
+        del self.lines[metric]
 
     def add_histogram(
         self,
@@ -97,7 +101,7 @@ class MetricsPage:
     ) -> None:
         """Add one series. `counts` has an item for each bound, and one for larger values."""
         for bound, count in zip([*bounds, math.inf], accumulate(counts), strict=True):
-            self.add(metric, count, "_bucket", **labels, le=_number(bound))
+            self.add(metric, count, "_bucket", **labels, le=_format_number(bound))
         self.add(metric, total, "_sum", **labels)
         self.add(metric, sum(counts), "_count", **labels)
 
@@ -116,7 +120,7 @@ def _series(meter: Meter, readings: MetricReadings) -> dict[int, Mapping[str, st
     return {series: {meter.peer_label: f"{peer:x}", **local} for peer, series in peers.items()}
 
 
-def _counted(page: MetricsPage, meter: Meter, readings: MetricReadings) -> None:
+def _add_counted(page: MetricsPage, meter: Meter, readings: MetricReadings) -> None:
     for series, labels in _series(meter, readings).items():
         parts = [region.read(meter, series) for region in readings.regions]
         *counts, total = _column_sums(parts)
@@ -131,7 +135,7 @@ def _counted(page: MetricsPage, meter: Meter, readings: MetricReadings) -> None:
             page.add(meter, total / meter.unit, **labels)
 
 
-def _member(page: MetricsPage, readings: MetricReadings) -> None:
+def _add_member(page: MetricsPage, readings: MetricReadings) -> None:
     facts = readings.facts
     add = page.add
     local = f"{readings.member_id:x}"
@@ -170,10 +174,10 @@ def _member(page: MetricsPage, readings: MetricReadings) -> None:
     if facts.backup_ms is not None:
         add(metrics.BACKUP_AGE, max(0, int(time.time() - facts.backup_ms / 1000)))
     else:
-        del page.lines[metrics.BACKUP_AGE]
+        page.omit(metrics.BACKUP_AGE)
 
 
-def _processes(page: MetricsPage, use: Use) -> None:
+def _add_processes(page: MetricsPage, use: Use) -> None:
     add = page.add
     add(metrics.FDS_USED, use.descriptors)
     add(metrics.FDS_LIMIT, use.descriptors_max)
@@ -194,7 +198,7 @@ def _grpc_type(rpc: Rpc) -> str:
     return "server_stream" if rpc.server_streams else "unary"
 
 
-def _grpc(page: MetricsPage, gateways: Sequence[Region]) -> None:
+def _add_rpcs(page: MetricsPage, gateways: Sequence[Region]) -> None:
     def read(meter: Meter, series: int) -> list[int]:
         return _column_sums(region.read(meter, series) for region in gateways)
 
@@ -230,10 +234,10 @@ def render(readings: MetricReadings) -> bytes:
     page = MetricsPage()
     for metric in metrics.TABLE:
         if isinstance(metric, Meter) and metric not in RPC_METERS:
-            _counted(page, metric, readings)
-    _member(page, readings)
-    _processes(page, readings.use)
-    _grpc(page, readings.regions[GATEWAY:])
+            _add_counted(page, metric, readings)
+    _add_member(page, readings)
+    _add_processes(page, readings.use)
+    _add_rpcs(page, readings.regions[GATEWAY:])
     return "".join(line for lines in page.lines.values() for line in lines).encode()
 
 
@@ -243,6 +247,7 @@ def count_probe(kind: str, name: str, good: bool) -> None:
         counter = metrics.HEALTH_SUCCESSES if good else metrics.HEALTH_FAILURES
         counter.add()
         return
-    results, last = metrics.PROBE_RESULTS, metrics.LAST_PROBE
+    results = metrics.PROBE_RESULTS
+    last = metrics.LAST_PROBE
     results.add(1, results.series(type=kind, name=name, status="success" if good else "error"))
     last.set(PROBE_SUCCEEDED if good else PROBE_FAILED, last.series(type=kind, name=name))

@@ -112,8 +112,8 @@ class StoredUser(NamedTuple):
 class UserDirectory(Protocol):
     """The users and roles in this member's database."""
 
-    def state(self) -> tuple[bool, int]:
-        """Return whether authentication is enabled, and the auth revision."""
+    def refresh_state(self) -> tuple[bool, int]:
+        """Read the newest snapshot. Return whether authentication is enabled, and its revision."""
 
     def user(self, name: str) -> StoredUser | None: ...
 
@@ -122,8 +122,9 @@ class UserDirectory(Protocol):
 
     def role(self, name: str) -> authpb.Role | None: ...
 
-    def names(self, roles: bool) -> list[str]:
-        """Return the names of all roles, or of all users."""
+    def user_names(self) -> list[str]: ...
+
+    def role_names(self) -> list[str]: ...
 
     def hash_password(self, password: str, done: Callable[[bytes], None]) -> bool:
         """Call done(hash) later, or return False if too many passwords are queued. Raises

@@ -14,7 +14,7 @@ from kvnode.api.calls import Handler, Reply, serve
 from kvnode.api.errors import Refused
 from kvnode.api.handlers import auth, cluster, locks, maintenance, reflection, revision_at, upgrade
 from kvnode.api.handlers.grpc_health import HealthService
-from kvnode.api.http.site import LocalServices
+from kvnode.api.local_calls import LocalServices
 from kvnode.api.node import Done, NodeInterface
 from kvnode.api.rpc_table import RPCS
 from kvnode.base.codes import REQUESTS, Code, Kind

@@ -1,4 +1,4 @@
-"""Spreads the steps of many tasks over turns. Callers: api/handlers/locks and api/http/site.
+"""Spreads the steps of many tasks over turns. Callers: handlers/locks and local_calls.
 
 One event can wake thousands of tasks: a connection closes, or a key that they all watch changes.
 asyncio would run them all before it reads from any other client.
@@ -18,7 +18,7 @@ _waiting: dict[asyncio.AbstractEventLoop, OrderedDict[Wake, None]] = {}
 
 
 def wake_soon(wake: Wake) -> None:
-    """Call `wake`, such as a task's `cancel`, after those that wait already. It must not raise."""
+    """Call `wake`, such as a task's `cancel`, after those that are waiting. It must not raise."""
     loop = asyncio.get_running_loop()
     if loop not in _waiting:
         _waiting[loop] = OrderedDict()

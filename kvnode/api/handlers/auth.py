@@ -34,7 +34,7 @@ def propose_hashed(kind: int, node: NodeInterface, request: Any, reply: Reply) -
     """Replace the request's password with its hash, then propose the request."""
 
     def on_hash(hashed: bytes) -> None:
-        request.password = ""
+        request.ClearField("password")
         request.hashedPassword = base64.b64encode(hashed).decode()
         reply.run(propose, kind, node, request, reply)
 
@@ -49,7 +49,7 @@ def propose_hashed(kind: int, node: NodeInterface, request: Any, reply: Reply) -
 def user_add(node: NodeInterface, request: rpcpb.AuthUserAddRequest, reply: Reply) -> None:
     """Add a user. A user without a password can authenticate only with a certificate."""
     if request.options.no_password:
-        request.password = ""
+        request.ClearField("password")
         propose(Kind.USER_ADD, node, request, reply)
     else:
         propose_hashed(Kind.USER_ADD, node, request, reply)
@@ -65,7 +65,7 @@ def user_change_password(
 
 @linearizable
 def status(node: NodeInterface, request: rpcpb.AuthStatusRequest, reply: Reply) -> Message:
-    enabled, revision = node.users.state()
+    enabled, revision = node.users.refresh_state()
     return rpcpb.AuthStatusResponse(header=node.header(), enabled=enabled, authRevision=revision)
 
 
@@ -83,7 +83,7 @@ def authenticate(node: NodeInterface, request: rpcpb.AuthenticateRequest, reply:
 def identify(users: UserDirectory, number: int) -> tuple[str, list[str]]:
     """Return a caller's name and roles. The node itself counts as root, and so does everyone while
     authentication is disabled."""
-    enabled, _ = users.state()
+    enabled, _ = users.refresh_state()
     if not enabled or number == USER_NODE:
         return "", [ROOT]
     name = users.name_of(number & ~USER_OLD)
@@ -120,9 +120,9 @@ def role_get(node: NodeInterface, request: rpcpb.AuthRoleGetRequest, reply: Repl
 
 @linearizable
 def user_list(node: NodeInterface, request: rpcpb.AuthUserListRequest, reply: Reply) -> Message:
-    return rpcpb.AuthUserListResponse(header=node.header(), users=node.users.names(roles=False))
+    return rpcpb.AuthUserListResponse(header=node.header(), users=node.users.user_names())
 
 
 @linearizable
 def role_list(node: NodeInterface, request: rpcpb.AuthRoleListRequest, reply: Reply) -> Message:
-    return rpcpb.AuthRoleListResponse(header=node.header(), roles=node.users.names(roles=True))
+    return rpcpb.AuthRoleListResponse(header=node.header(), roles=node.users.role_names())

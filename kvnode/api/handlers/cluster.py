@@ -35,7 +35,7 @@ def fields_of(member: Member, native: bool = False) -> dict[str, Any]:
     return fields
 
 
-def listing(node: NodeInterface, native: bool = False) -> dict[str, Any]:
+def shared_fields(node: NodeInterface, native: bool = False) -> dict[str, Any]:
     """Return the fields that all responses of this service share."""
     header = node.header()
     header.ClearField("revision")
@@ -54,10 +54,10 @@ def check_urls(urls: Sequence[str]) -> tuple[str, ...]:
     return tuple(sorted(urls))
 
 
-def author(node: NodeInterface, reply: Reply) -> bytes:
+def change_author(node: NodeInterface, reply: Reply) -> bytes:
     """Return the author of a change: the user, or else the author of the connection."""
     if reply.user:
-        auth_enabled, _ = node.users.state()
+        auth_enabled, _ = node.users.refresh_state()
         if auth_enabled and (name := node.users.name_of(reply.user)):
             return USER + name.encode()
     return reply.author or UNKNOWN
@@ -68,7 +68,7 @@ def member_list(
 ) -> None:
     """List the members. The native response extends etcd's and can be decoded as etcd's."""
     response = kvnodepb.MemberListResponse if native else rpcpb.MemberListResponse
-    done = reply.then(lambda: response(**listing(node, native)))
+    done = reply.then(lambda: response(**shared_fields(node, native)))
     if request.linearizable:
         node.wait_read_index(done)
     else:
@@ -81,34 +81,38 @@ def member_add(node: NodeInterface, request: rpcpb.MemberAddRequest, reply: Repl
     As in etcd, the response shows a learner only if the request asked for one, because scripts
     depend on that. `member_list` shows the member as a learner until it can vote.
     """
-    row = Member(0, "", check_urls(request.peerURLs), learner=request.isLearner)
+    row = Member(id=0, name="", peer_urls=check_urls(request.peerURLs), learner=request.isLearner)
 
     def respond(member: int) -> rpcpb.MemberAddResponse:
-        fields = listing(node)
+        fields = shared_fields(node)
         added = fields_of(row._replace(id=member))
         others = [other for other in fields["members"] if other["ID"] != member]
-        fields["members"] = sorted([*others, added], key=lambda one: one["ID"])
+        fields["members"] = sorted([*others, added], key=lambda entry: entry["ID"])
         return rpcpb.MemberAddResponse(member=added, **fields)
 
-    node.change_member(MemberOp.ADD, row.id, row, reply.then(respond), author(node, reply))
+    node.change_member(MemberOp.ADD, row.id, row, reply.then(respond), change_author(node, reply))
 
 
 def member_remove(node: NodeInterface, request: rpcpb.MemberRemoveRequest, reply: Reply) -> None:
     """Remove a member. It exits when it learns of its removal."""
-    done = reply.then(lambda _: rpcpb.MemberRemoveResponse(**listing(node)))
-    node.change_member(MemberOp.REMOVE, request.ID, None, done, author(node, reply))
+    done = reply.then(lambda _: rpcpb.MemberRemoveResponse(**shared_fields(node)))
+    node.change_member(
+        MemberOp.REMOVE, request.ID, row=None, done=done, author=change_author(node, reply)
+    )
 
 
 def member_update(node: NodeInterface, request: rpcpb.MemberUpdateRequest, reply: Reply) -> None:
     """Replace a member's peer URLs."""
-    row = Member(request.ID, "", check_urls(request.peerURLs))
+    row = Member(id=request.ID, name="", peer_urls=check_urls(request.peerURLs))
     if not row.id:
         raise refusal(Code.MEMBER_NOT_FOUND)
-    done = reply.then(lambda _: rpcpb.MemberUpdateResponse(**listing(node)))
-    node.change_member(MemberOp.UPDATE, row.id, row, done, author(node, reply))
+    done = reply.then(lambda _: rpcpb.MemberUpdateResponse(**shared_fields(node)))
+    node.change_member(MemberOp.UPDATE, row.id, row, done, change_author(node, reply))
 
 
 def member_promote(node: NodeInterface, request: rpcpb.MemberPromoteRequest, reply: Reply) -> None:
     """Turn a learner that has caught up into a voter."""
-    done = reply.then(lambda _: rpcpb.MemberPromoteResponse(**listing(node)))
-    node.change_member(MemberOp.PROMOTE, request.ID, None, done, author(node, reply))
+    done = reply.then(lambda _: rpcpb.MemberPromoteResponse(**shared_fields(node)))
+    node.change_member(
+        MemberOp.PROMOTE, request.ID, row=None, done=done, author=change_author(node, reply)
+    )

@@ -39,5 +39,5 @@ class HealthService:
             reply.send(HealthCheckResponse(status="SERVICE_UNKNOWN"))
             return
         self.watchers.add(reply)
-        reply.on_disconnect = lambda: self.watchers.discard(reply)
+        reply.when_disconnected(lambda: self.watchers.discard(reply))
         reply.send(self.status)

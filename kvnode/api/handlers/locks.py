@@ -25,7 +25,7 @@ from typing import Any, NamedTuple
 
 from kvnode.api.calls import Reply, spawn
 from kvnode.api.errors import Refused
-from kvnode.api.http.site import AsyncCall, LocalServices, invoke
+from kvnode.api.local_calls import AsyncCall, LocalServices, invoke
 from kvnode.api.rpc_table import RPCS
 from kvnode.api.task_wakeups import wake_soon
 from kvnode.base.codes import Grpc
@@ -54,22 +54,24 @@ def handle(services: LocalServices, method: str, request: Any, reply: Reply) -> 
 
     def on_done(done: asyncio.Task[Any]) -> None:
         # A traceback refers back to its task. Such cycles make the garbage collector's pauses long.
-        reply.on_disconnect = lambda: None
+        reply.when_disconnected(None)
         if not done.cancelled():
             reply.run(done.result)
 
     task = spawn(run())
-    reply.on_disconnect = lambda: wake_soon(task.cancel)
+    reply.when_disconnected(lambda: wake_soon(task.cancel))
     task.add_done_callback(on_done)
 
 
-def _first(name: bytes, order: str = "ASCEND") -> dict[str, Any]:
+def _first_key_range(name: bytes, order: str = "ASCEND") -> dict[str, Any]:
     """Return the RangeRequest fields for the oldest key under a name (DESCEND: the newest)."""
     keys = {"key": name + b"/", "range_end": name + b"0"}  # "0" is the character after "/"
     return keys | {"limit": 1, "sort_order": order, "sort_target": "CREATE"}
 
 
-def _leader_of(request: Any) -> electionpb.LeaderKey:
+def _leader_of(
+    request: electionpb.ProclaimRequest | electionpb.ResignRequest,
+) -> electionpb.LeaderKey:
     if not request.HasField("leader"):
         raise Refused(Grpc.UNKNOWN, '"leader" field must be provided')
     return request.leader
@@ -103,7 +105,7 @@ class Contender:
 
     async def lock(self, request: lockpb.LockRequest) -> lockpb.LockResponse:
         """Return once the lock is held."""
-        async with self._contending(request, b"") as place:
+        async with self._contending(request, value=b"") as place:
             header = place.txn.header
             if not place.is_first:
                 header = await self._wait_oldest(place.own, "mutex: session is expired")
@@ -137,14 +139,14 @@ class Contender:
         return electionpb.ResignResponse(header=txn.header)
 
     async def leader(self, request: electionpb.LeaderRequest) -> electionpb.LeaderResponse:
-        found = await self._call("KV/Range", **_first(request.name))
+        found = await self._call("KV/Range", **_first_key_range(request.name))
         if not found.kvs:
             raise Refused(Grpc.UNKNOWN, "election: no leader")
         return electionpb.LeaderResponse(header=found.header, kv=found.kvs[0])
 
     async def observe(self, request: electionpb.LeaderRequest) -> None:
         """Stream the leader's key whenever the leader or its value changes."""
-        oldest = _first(request.name)
+        oldest = _first_key_range(request.name)
         while True:
             found = await self._call("KV/Range", **oldest)
             header = found.header
@@ -174,7 +176,10 @@ class Contender:
     ) -> rpcpb.TxnResponse:
         """Run a transaction that tests whether the key was created at `own.rev` (0: is absent)."""
         created = rpcpb.Compare(key=own.key, target="CREATE", create_revision=own.rev)
-        return await self._call("KV/Txn", compare=[created], success=success, failure=failure)
+        txn: rpcpb.TxnResponse = await self._call(
+            "KV/Txn", compare=[created], success=success, failure=failure
+        )
+        return txn
 
     async def _lease(self, lease: int) -> int:
         """Return `lease`, or grant a new one if it is 0."""
@@ -193,7 +198,7 @@ class Contender:
             raise
 
     async def _withdraw(self, entering: Awaitable[PlaceInQueue], callers_lease: int) -> None:
-        """Carry out invariant 1. On failure the key expires with its lease."""
+        """Delete the contender's key (invariant 1). If that fails, it expires with its lease."""
         try:
             place = await entering
             if not (callers_lease and place.is_first):
@@ -207,7 +212,7 @@ class Contender:
         key = b"%s/%x" % (request.name, lease)
         own = electionpb.LeaderKey(name=request.name, key=key, lease=lease)
         put = {"request_put": {"key": key, "value": value, "lease": lease}}
-        oldest = {"request_range": _first(request.name)}
+        oldest = {"request_range": _first_key_range(request.name)}
         read = {"request_range": {"key": key}}
         while True:
             try:
@@ -223,7 +228,8 @@ class Contender:
     async def _puts(self, key: bytes, end: bytes, after: int) -> AsyncGenerator[kvpb.KeyValue]:
         """Yield the puts after a revision, until a key is deleted or the revision is compacted."""
         create = rpcpb.WatchCreateRequest(key=key, range_end=end, start_revision=after + 1)
-        with closing(AsyncCall(self.services, _WATCH, user=self.reply.user, queue_bytes=0)) as call:
+        call = AsyncCall(self.services, _WATCH, user=self.reply.user, queue_bytes_max=0)
+        with closing(call):
             call.send(rpcpb.WatchRequest(create_request=create).SerializeToString())
             while (message := await call.receive()) is not None:
                 response = rpcpb.WatchResponse.FromString(message)
@@ -241,11 +247,11 @@ class Contender:
 
         Each contender watches only its predecessor, so a release wakes just one of them.
         """
-        predecessor = _first(own.name, "DESCEND") | {"max_create_revision": own.rev - 1}
+        predecessor = _first_key_range(own.name, "DESCEND") | {"max_create_revision": own.rev - 1}
         while (found := await self._call("KV/Range", **predecessor)).kvs:
             async for _ in self._puts(found.kvs[0].key, b"", found.header.revision):
                 pass
-        found = await self._call("KV/Range", key=own.key)
-        if not found.kvs or found.kvs[0].create_revision != own.rev:
+        current: rpcpb.RangeResponse = await self._call("KV/Range", key=own.key)
+        if not current.kvs or current.kvs[0].create_revision != own.rev:
             raise Refused(Grpc.UNKNOWN, expired)
-        return found.header
+        return current.header

@@ -97,13 +97,11 @@ def _header_of(node: NodeInterface, result: HashOfKeys) -> rpcpb.ResponseHeader:
 
 def hash_all(node: NodeInterface, request: Message, reply: Reply) -> None:
     """Compute a CRC of all stored data. It is comparable between members, but not with etcd."""
-    node.hash_keys(
-        revision=0,
-        whole=True,
-        done=reply.then(
-            lambda result: rpcpb.HashResponse(header=_header_of(node, result), hash=result.crc)
-        ),
-    )
+
+    def respond(result: HashOfKeys) -> Message:
+        return rpcpb.HashResponse(header=_header_of(node, result), hash=result.crc)
+
+    node.hash_keys(revision=0, whole=True, done=reply.then(respond))
 
 
 def hash_kv(node: NodeInterface, request: rpcpb.HashKVRequest, reply: Reply) -> None:
@@ -126,7 +124,10 @@ def snapshot(node: NodeInterface, request: Message, reply: Reply) -> None:
 
     def send_chunks() -> None:
         assert export is not None
-        while reply.open and reply.call.send_window() > 0 and (chunk := export.take()) is not None:
+        while reply.open and reply.call.send_window() > 0:
+            chunk = export.take()
+            if chunk is None:
+                return
             if chunk.code != Code.OK:
                 detail = f"the snapshot was interrupted ({chunk.why}): take it again"
                 reply.refuse(refusal(chunk.code, detail))
@@ -144,14 +145,14 @@ def snapshot(node: NodeInterface, request: Message, reply: Reply) -> None:
     export = node.export(send_chunks)
     if export is None:
         raise refusal(Code.UNAVAILABLE, "no snapshot can be taken now: try again later")
-    reply.call.on_writable = send_chunks
-    reply.on_disconnect = export.cancel
+    reply.call.when_writable(send_chunks)
+    reply.when_disconnected(export.cancel)
 
 
 def move_leader(node: NodeInterface, request: rpcpb.MoveLeaderRequest, reply: Reply) -> None:
     """Transfer leadership and respond once the target leads. Only the leader accepts this."""
     done = reply.then(lambda _: rpcpb.MoveLeaderResponse())
-    node.change_member(MemberOp.MOVE_LEADER, request.targetID, None, done)
+    node.change_member(MemberOp.MOVE_LEADER, request.targetID, row=None, done=done)
 
 
 @linearizable

@@ -5,7 +5,7 @@ from __future__ import annotations
 from google.protobuf.message import Message
 
 from kvnode.api.calls import Reply
-from kvnode.api.handlers.cluster import author
+from kvnode.api.handlers.cluster import change_author
 from kvnode.api.node import NodeInterface
 from kvnode.base.codes import Code
 from kvnode.net.members import MemberOp
@@ -46,4 +46,6 @@ def finish(node: NodeInterface, request: Message, reply: Reply) -> None:
         else:
             reply.then(respond)(code)
 
-    node.change_member(MemberOp.FINISH_UPGRADE, 0, None, done, author(node, reply))
+    node.change_member(
+        MemberOp.FINISH_UPGRADE, member=0, row=None, done=done, author=change_author(node, reply)
+    )

@@ -19,8 +19,6 @@ As in etcd, these rules apply before routing:
   - A path with `//` or `..` is redirected to its clean form.
 """
 
-# ruff: noqa: E501
-
 from __future__ import annotations
 
 import functools
@@ -37,7 +35,9 @@ from kvnode.api.http import asgi
 from kvnode.api.http.asgi import JSON, Headers, HttpResponse, Scope, header, text_response
 from kvnode.api.http.json_gateway import JsonGateway
 from kvnode.api.http.probes import probe_pages
-from kvnode.api.http.site import Site, invoke
+from kvnode.api.http.site import Site
+from kvnode.api.local_calls import invoke
+from kvnode.base.limits import KIB
 from kvnode.base.versions import ETCD_CLUSTER_VERSION, ETCD_STORAGE_VERSION, ETCD_VERSION
 from kvnode.proto import rpc_pb2 as rpcpb
 
@@ -56,7 +56,10 @@ To fix this, choose one of the following options:
 
 This requirement has been added to help prevent "DNS Rebinding" attacks (CVE-2018-5702).
 """
-_COMMON_NAME = "CommonName of client sending a request against gateway will be ignored and not used as expected"
+_COMMON_NAME = (
+    "CommonName of client sending a request against gateway will be ignored "
+    "and not used as expected"
+)
 _json = json.JSONEncoder(separators=(",", ":")).encode
 
 
@@ -91,14 +94,17 @@ class Application:
         if scope["type"] == "websocket":
             if names_user:
                 return HttpResponse(400, _COMMON_NAME.encode())
-            return json_gateway if json_gateway and self._host_allowed(scope) else HttpResponse(403)
+            if json_gateway and self._host_allowed(scope):
+                return json_gateway
+            return HttpResponse(403)
         if not self._host_allowed(scope):
             return text_response(421, _REBINDING % json.dumps(_host(scope)))
         if names_user:
             return text_response(400, _COMMON_NAME)
         if scope["method"] == "OPTIONS":
             return HttpResponse(200)
-        if (clean := _clean(path)) != path:
+        clean = _clean(path)
+        if clean != path:
             return _redirect(scope, clean)
         if path not in self.pages:
             return json_gateway or text_response(404, "404 page not found")
@@ -147,7 +153,7 @@ class Application:
         """Serve /debug/vars in the format of Go's expvar."""
         facts = self.site.facts()
         member = self.site.member_id
-        peak = resource.getrusage(resource.RUSAGE_SELF).ru_maxrss << 10
+        peak = resource.getrusage(resource.RUSAGE_SELF).ru_maxrss * KIB
         _, resident_pages, *_ = Path("/proc/self/statm").read_text().split()
         resident = int(resident_pages) * resource.getpagesize()
         descriptors_max, _ = resource.getrlimit(resource.RLIMIT_NOFILE)

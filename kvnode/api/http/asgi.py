@@ -8,6 +8,7 @@ from __future__ import annotations
 
 from collections.abc import AsyncIterator, Awaitable, Callable, MutableMapping, Sequence
 from dataclasses import dataclass
+from enum import Enum, auto
 from typing import Any
 from urllib.parse import unquote
 
@@ -24,6 +25,14 @@ JSON = (b"content-type", b"application/json")
 
 class DisconnectedError(Exception):
     """The client has disconnected, so there is nobody to respond to."""
+
+
+class ResponseState(Enum):
+    """How much of a response has been sent."""
+
+    UNSENT = auto()
+    STARTED = auto()
+    COMPLETE = auto()
 
 
 @dataclass

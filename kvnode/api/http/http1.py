@@ -18,6 +18,7 @@ import asyncio
 import logging
 import re
 from collections.abc import Callable
+from enum import Enum, auto
 from http import HTTPStatus
 from importlib import import_module
 from types import ModuleType
@@ -31,6 +32,7 @@ from kvnode.api.calls import spawn
 from kvnode.api.http.asgi import (
     App,
     AsgiEvent,
+    ResponseState,
     Scope,
     http_scope,
     request_cost,
@@ -44,12 +46,20 @@ from kvnode.base.connections.peer_certificate import common_name, named_user
 
 log = logging.getLogger("gateway")
 
+_SEPARATOR_BYTES = len(b": \r\n")  # of a header line
 _BLANK_LINE = re.compile(rb"\n\r?\n")
 _ORIGIN = re.compile(rb"https?://[^/?]*", re.IGNORECASE)
 """The start of an absolute request target, as clients send it to a proxy."""
 
 REASONS = {status.value: status.phrase.encode() for status in HTTPStatus}
 REASONS[499] = b"Client Closed Request"
+
+
+class RequestState(Enum):
+    ARRIVING = auto()
+    ARRIVED = auto()
+    DELIVERED = auto()
+    """The application has received the whole body."""
 
 
 class Http1Connection(asyncio.Protocol):
@@ -70,12 +80,12 @@ class Http1Connection(asyncio.Protocol):
         cost = limits.CONNECTION_BYTES if self.scheme == "http" else limits.TLS_CONNECTION_BYTES
         self.holder = Holder(site.accounts, transport.abort, cost)
         self.holder.author = author_of(self.peer, common_name(certificate))
-        self.buffered = 0
+        self.buffered_bytes = 0
         """The bytes that have arrived since the application last took any."""
-        self.reader = h11.Connection(h11.SERVER, limits.HTTP_HEADER_BYTES_MAX)
+        self.parser = h11.Connection(h11.SERVER, limits.HTTP_HEADER_BYTES_MAX)
         """Each request gets a new parser."""
         self.exchange: Http1Exchange | None = None
-        self.pipelined = 0
+        self.pipelined_bytes = 0
         """The number of bytes that arrived after the end of the current request."""
         self.eof = False
         """The client has stopped sending, but may still be reading."""
@@ -93,7 +103,7 @@ class Http1Connection(asyncio.Protocol):
 
     @property
     def responding(self) -> bool:
-        return self.exchange is not None and not self.exchange.responded
+        return self.exchange is not None and self.exchange.response is not ResponseState.COMPLETE
 
     def shutdown(self) -> None:
         """Close the connection after the current response, if there is one."""
@@ -115,26 +125,26 @@ class Http1Connection(asyncio.Protocol):
     def data_received(self, data: bytes) -> None:
         if self.ended:
             return
-        self.charge(self.buffered + len(data))
+        self.charge(self.buffered_bytes + len(data))
         self.holder.accounts.check()
         if self.holder.over_limit:
             metrics.CLIENTS_ENDED.add()
             self.transport.abort()
             return
         self._feed(data)
-        if self.exchange is not None and self.exchange.complete:
+        if self.exchange is not None and self.exchange.request is not RequestState.ARRIVING:
             self._count_pipelined(len(data))
             return
         self._read()
 
     def _count_pipelined(self, size: int) -> None:
-        self.pipelined += size
-        if self.pipelined > limits.HTTP_AHEAD_BYTES_MAX:
+        self.pipelined_bytes += size
+        if self.pipelined_bytes > limits.HTTP_AHEAD_BYTES_MAX:
             self.transport.pause_reading()
 
     def charge(self, buffered: int) -> None:
         """Charge the client for its buffered input and output."""
-        self.buffered = buffered
+        self.buffered_bytes = buffered
         if not self.ended:
             self.holder.set_buffered(buffered + self.transport.get_write_buffer_size())
 
@@ -144,8 +154,8 @@ class Http1Connection(asyncio.Protocol):
         if self.ended:
             return False
         self.eof = True
-        self.reader.receive_data(b"")
-        if self.exchange is not None and self.exchange.complete:
+        self.parser.receive_data(b"")
+        if self.exchange is not None and self.exchange.request is not RequestState.ARRIVING:
             self.exchange.changed.set()
         else:
             self._read()
@@ -153,7 +163,7 @@ class Http1Connection(asyncio.Protocol):
         return self.scheme == "http"
 
     def pause_writing(self) -> None:
-        self.charge(self.buffered)
+        self.charge(self.buffered_bytes)
         self.writable.clear()
         self._check_stall()
 
@@ -168,7 +178,7 @@ class Http1Connection(asyncio.Protocol):
             )
 
     def resume_writing(self) -> None:
-        self.charge(self.buffered)
+        self.charge(self.buffered_bytes)
         self.writable.set()
         if self.stall_timer is not None:
             self.stall_timer.cancel()
@@ -180,14 +190,17 @@ class Http1Connection(asyncio.Protocol):
         """Parse the received data, up to the end of the first request without a response."""
         while not self.ended:
             exchange = self.exchange
-            if exchange is not None and exchange.complete:
-                if not exchange.responded or not self._next():
+            if exchange is not None and exchange.request is not RequestState.ARRIVING:
+                if exchange.response is not ResponseState.COMPLETE:
+                    return
+                has_input = self._start_next_request()
+                if not has_input:
                     return
                 continue
             try:
                 if exchange is None:
-                    self._count_header_lines()
-                event = self.reader.next_event()
+                    self._limit_header_lines()
+                event = self.parser.next_event()
                 if isinstance(event, h11.Request):
                     self._on_request(event)
                     continue
@@ -201,10 +214,9 @@ class Http1Connection(asyncio.Protocol):
                 exchange.feed(event.data)
             elif isinstance(event, h11.EndOfMessage):
                 assert exchange is not None
-                exchange.complete = True
-                if not exchange.responded:
+                exchange.on_request_end()
+                if exchange.response is not ResponseState.COMPLETE:
                     self._count_pipelined(len(self._unparsed()))
-                exchange.changed.set()
             else:
                 if exchange is None and not self.in_headers and self._unparsed():
                     self.in_headers = True
@@ -213,24 +225,24 @@ class Http1Connection(asyncio.Protocol):
 
     def _unparsed(self) -> bytes:
         """Return the input that the parser holds and has not consumed yet."""
-        data, _ = self.reader.trailing_data
+        data, _ = self.parser.trailing_data
         return data
 
-    def _count_header_lines(self) -> None:
+    def _limit_header_lines(self) -> None:
         """Refuse too many header lines early, because a parsed one takes hundreds of bytes."""
         head = _BLANK_LINE.split(self._unparsed(), maxsplit=1)[0]
         if head.count(b"\n") > limits.HTTP_HEADER_LINES_MAX:
             raise h11.RemoteProtocolError("too many headers", 431)
 
-    def _next(self) -> bool:
+    def _start_next_request(self) -> bool:
         """Prepare for the next request. Return whether there is more input to parse."""
         self.exchange = None
         pipelined = self._unparsed()
-        self.reader = h11.Connection(h11.SERVER, limits.HTTP_HEADER_BYTES_MAX)
+        self.parser = h11.Connection(h11.SERVER, limits.HTTP_HEADER_BYTES_MAX)
         self.charge(len(pipelined))
         self._feed(pipelined)
         if self.eof:
-            self.reader.receive_data(b"")
+            self.parser.receive_data(b"")
         return self.eof or bool(pipelined)
 
     def _feed(self, data: bytes) -> None:
@@ -238,33 +250,19 @@ class Http1Connection(asyncio.Protocol):
         if self.exchange is None and not self.in_headers:
             data = data.lstrip(b"\r\n")
         if data:
-            self.reader.receive_data(data)
+            self.parser.receive_data(data)
 
     def _on_request(self, request: h11.Request) -> None:
         """Check a request's headers and start the application. Raises h11.RemoteProtocolError."""
         self.in_headers = False
         self._cancel_timer()
         metrics.HTTP_REQUESTS.add()
-        version = request.http_version
-        target = request.target
         headers = list(request.headers)
-        if not version.startswith(b"1."):
-            raise h11.RemoteProtocolError("unsupported version", 505)
-        size = len(target) + sum(len(name) + len(value) + 4 for name, value in headers)
-        if size > limits.HTTP_HEADER_BYTES_MAX:
-            raise h11.RemoteProtocolError("headers too large", 431)
         fields = _by_name(headers)
-        http10 = version == b"1.0"
+        _check_head(request, headers, fields)
+        target = _without_origin(request.target)
+        http10 = request.http_version == b"1.0"
         chunked = b"transfer-encoding" in fields
-        if fields.get(b"expect") and b"100-continue" not in _tokens(fields[b"expect"]):
-            raise h11.RemoteProtocolError("unknown expectation", 417)
-        if chunked and http10:
-            # Servers disagree on whether the chunks or the Content-Length end such a body.
-            raise h11.RemoteProtocolError("chunked HTTP/1.0", 400)
-        if not target.startswith(b"/"):
-            target = _ORIGIN.sub(b"", target, 1)
-            if target[:1] not in (b"", b"/", b"?") and target != b"*":
-                raise h11.RemoteProtocolError("invalid target", 400)
         app = self.app
         length = int(fields.get(b"content-length", 0))
         connection = _tokens(fields.get(b"connection", b""))
@@ -285,8 +283,8 @@ class Http1Connection(asyncio.Protocol):
         elif length > self.body_bytes_max and not chunked:
             app = body_too_large(self.body_bytes_max).response
         keep_alive = b"keep-alive" in connection if http10 else b"close" not in connection
-        expects = self.reader.they_are_waiting_for_100_continue and (length > 0 or chunked)
-        self.exchange = Http1Exchange(self, scope, http10, keep_alive, expects)
+        awaits_continue = self.parser.they_are_waiting_for_100_continue and (length > 0 or chunked)
+        self.exchange = Http1Exchange(self, scope, http10, keep_alive, awaits_continue)
         spawn(self.exchange.run(app, request_cost(target, headers)))
 
     async def _become_websocket(self, scope: Scope) -> None:
@@ -311,9 +309,11 @@ class Http1Connection(asyncio.Protocol):
         """Continue with the next request, or close the connection."""
         assert self.exchange is not None
         if not keep_alive or self.draining:
-            self._end(unread=not self.exchange.complete or self.pipelined > 0)
+            self._end(
+                unread=self.exchange.request is RequestState.ARRIVING or self.pipelined_bytes > 0
+            )
             return
-        self.pipelined = 0
+        self.pipelined_bytes = 0
         self.transport.resume_reading()
         # This timer also limits how long the rest of an unread body may take.
         self._set_timer(limits.HTTP_IDLE_SECONDS, self._end)
@@ -338,7 +338,7 @@ class Http1Connection(asyncio.Protocol):
         if self.exchange is not None:
             self.exchange.disconnect()
         # Once a response has started, truncating it is the only way to signal an error.
-        if self.exchange is None or not self.exchange.started:
+        if self.exchange is None or self.exchange.response is ResponseState.UNSENT:
             text = b"%d %s" % (status, REASONS[status])
             headers = b"Content-Type: text/plain; charset=utf-8\r\nConnection: close\r\n"
             self.transport.write(b"HTTP/1.1 %s\r\n%s\r\n%s" % (text, headers, text))
@@ -368,31 +368,33 @@ class Http1Exchange:
         scope: Scope,
         http10: bool,
         keep_alive: bool,
-        expects: bool,
+        awaits_continue: bool,
     ) -> None:
         self.connection = connection
         self.scope = scope
         self.http10 = http10
         self.keep_alive = keep_alive
-        self.expects = expects
+        self.awaits_continue = awaits_continue
         """The client is waiting for `100 Continue` before it sends the body."""
         self.body = bytearray()
-        self.complete = False  # the whole request has arrived
-        self.body_delivered = False  # the application has received all of it
+        self.request = RequestState.ARRIVING
+        self.response = ResponseState.UNSENT
         self.head: AsgiEvent | None = None  # the status and headers of the response
-        self.started = False  # they have been sent
         self.chunked = False
-        self.responded = False  # the whole response has been sent
         self.disconnected = False
         self.changed = asyncio.Event()
 
     def feed(self, data: bytes) -> None:
         """Buffer a chunk of the body, or discard it if the response is already complete."""
-        if self.responded:
+        if self.response is ResponseState.COMPLETE:
             return
         self.body += data
         if len(self.body) > limits.HTTP_AHEAD_BYTES_MAX:
             self.connection.transport.pause_reading()
+        self.changed.set()
+
+    def on_request_end(self) -> None:
+        self.request = RequestState.ARRIVED
         self.changed.set()
 
     def disconnect(self) -> None:
@@ -406,24 +408,26 @@ class Http1Exchange:
         except Exception as error:
             connection_errors.report(error)
         self.connection.holder.add(-cost)
-        if not self.responded and not self.disconnected:
+        if self.response is not ResponseState.COMPLETE and not self.disconnected:
             self.connection.refuse(499 if self.connection.eof else 500)
 
     async def receive(self) -> AsgiEvent:
         """Return the next chunk of the body. After the last, wait until the exchange is over."""
         connection = self.connection
-        if self.expects and not self.started and not self.disconnected:
-            self.expects = False
+        if self.awaits_continue and self.response is ResponseState.UNSENT and not self.disconnected:
+            self.awaits_continue = False
             connection.transport.write(b"HTTP/1.1 100 Continue\r\n\r\n")
-        while not self.disconnected and not self.responded:
-            if self.body or (self.complete and not self.body_delivered):
-                self.body_delivered = self.complete
+        while not self.disconnected and self.response is not ResponseState.COMPLETE:
+            if self.body or self.request is RequestState.ARRIVED:
+                more_body = self.request is RequestState.ARRIVING
+                if not more_body:
+                    self.request = RequestState.DELIVERED
                 body = bytes(self.body)
                 self.body = bytearray()
-                connection.charge(connection.pipelined)
-                if connection.pipelined <= limits.HTTP_AHEAD_BYTES_MAX:
+                connection.charge(connection.pipelined_bytes)
+                if connection.pipelined_bytes <= limits.HTTP_AHEAD_BYTES_MAX:
                     connection.transport.resume_reading()
-                return {"type": "http.request", "body": body, "more_body": not self.complete}
+                return {"type": "http.request", "body": body, "more_body": more_body}
             if connection.eof:
                 break
             self.changed.clear()
@@ -440,30 +444,32 @@ class Http1Exchange:
         if message["type"] == "http.response.start":
             self.head = message
             return
-        assert self.head is not None and not self.responded
-        parts = [] if self.started else self._start(self.head)
+        assert self.head is not None and self.response is not ResponseState.COMPLETE
+        parts = self._start(self.head) if self.response is ResponseState.UNSENT else []
         body = message["body"]
-        self.responded = not message.get("more_body", False)
+        is_last = not message.get("more_body", False)
+        if is_last:
+            self.response = ResponseState.COMPLETE
         if self.scope["method"] != "HEAD":
             if not self.chunked:
                 parts.append(body)
             elif body:
                 parts += [b"%x\r\n" % len(body), body, b"\r\n"]
-            if self.chunked and self.responded:
+            if self.chunked and is_last:
                 parts.append(b"0\r\n\r\n")
         connection.transport.write(b"".join(parts))
-        if self.responded:
+        if is_last:
             self.changed.set()
             connection.on_responded(self.keep_alive)
 
     def _start(self, head: AsgiEvent) -> list[bytes]:
         """Return the status line and headers, including those that delimit the response."""
-        self.started = True
+        self.response = ResponseState.STARTED
         headers = dict(head["headers"])
         has_length = b"content-length" in headers
         self.chunked = not has_length and not self.http10
         # A client that never got `100 Continue` may or may not send its body.
-        undelimited = self.expects or not (has_length or self.chunked)
+        undelimited = self.awaits_continue or not (has_length or self.chunked)
         if headers.pop(b"connection", None) or self.connection.draining or undelimited:
             self.keep_alive = False
         if self.chunked:
@@ -473,6 +479,31 @@ class Http1Exchange:
             headers[b"connection"] = b"keep-alive" if self.keep_alive else b"close"
         status = b"HTTP/1.1 %d %s\r\n" % (head["status"], REASONS[head["status"]])
         return [status, *[b"%s: %s\r\n" % item for item in headers.items()], b"\r\n"]
+
+
+def _check_head(
+    request: h11.Request, headers: list[tuple[bytes, bytes]], fields: dict[bytes, bytes]
+) -> None:
+    """Raise h11.RemoteProtocolError for a request that h11 accepts, but this server does not."""
+    if not request.http_version.startswith(b"1."):
+        raise h11.RemoteProtocolError("unsupported version", 505)
+    headers_bytes = sum(len(name) + len(value) + _SEPARATOR_BYTES for name, value in headers)
+    if len(request.target) + headers_bytes > limits.HTTP_HEADER_BYTES_MAX:
+        raise h11.RemoteProtocolError("headers too large", 431)
+    if fields.get(b"expect") and b"100-continue" not in _tokens(fields[b"expect"]):
+        raise h11.RemoteProtocolError("unknown expectation", 417)
+    if b"transfer-encoding" in fields and request.http_version == b"1.0":
+        # Servers disagree on whether the chunks or the Content-Length end such a body.
+        raise h11.RemoteProtocolError("chunked HTTP/1.0", 400)
+
+
+def _without_origin(target: bytes) -> bytes:
+    """Remove the scheme and the host from a request target. Raises h11.RemoteProtocolError."""
+    if not target.startswith(b"/"):
+        target = _ORIGIN.sub(b"", target, count=1)
+        if target[:1] not in (b"", b"/", b"?") and target != b"*":
+            raise h11.RemoteProtocolError("invalid target", 400)
+    return target
 
 
 def _by_name(headers: list[tuple[bytes, bytes]]) -> dict[bytes, bytes]:

@@ -14,7 +14,14 @@ import asyncio
 from kvnode._core.admission.memory_accounts import Holder, MemoryAccounts
 from kvnode._core.http2.web_calls import WebCall
 from kvnode._core.shared import connection_errors, metrics
-from kvnode.api.http.asgi import App, AsgiEvent, http_scope, request_cost, text_response
+from kvnode.api.http.asgi import (
+    App,
+    AsgiEvent,
+    ResponseState,
+    http_scope,
+    request_cost,
+    text_response,
+)
 from kvnode.base.limits import HTTP_STALL_SECONDS
 
 
@@ -25,11 +32,10 @@ class Http2Exchange:
         self.call = call
         self.holder = Holder(accounts, self.abort)
         self.changed = asyncio.Event()
-        call.on_change = self.on_change
+        call.listen(self.on_change)
         self.body_delivered = False
         self.head: AsgiEvent | None = None
-        self.started = False
-        self.responded = False
+        self.response = ResponseState.UNSENT
 
     def on_change(self) -> None:
         self.changed.set()
@@ -44,7 +50,7 @@ class Http2Exchange:
     async def receive(self) -> AsgiEvent:
         """Return the next chunk of the body. After the last, wait until the exchange is over."""
         call = self.call
-        while not (call.gone or self.responded):
+        while not call.gone and self.response is not ResponseState.COMPLETE:
             if not self.body_delivered:
                 body = call.take()
                 if body or call.whole:
@@ -61,14 +67,14 @@ class Http2Exchange:
         call = self.call
         if call.gone:
             return
-        assert self.head is not None and not self.responded
-        if not self.started:
-            self.started = True
+        assert self.head is not None and self.response is not ResponseState.COMPLETE
+        if self.response is ResponseState.UNSENT:
+            self.response = ResponseState.STARTED
             call.start(self.head["status"], self.head["headers"])
         if call.method != "HEAD":
             call.write(message["body"])
         if not message.get("more_body", False):
-            self.responded = True
+            self.response = ResponseState.COMPLETE
             call.end()
             self.changed.set()
             return
@@ -86,17 +92,18 @@ async def serve(call: WebCall, app: App, accounts: MemoryAccounts) -> None:
     exchange = Http2Exchange(call, accounts)
     scope = http_scope("https", call.method, call.target, call.headers, call.name.decode())
     scope["client"] = call.peer
-    scope["holder"] = holder = exchange.holder
+    holder = exchange.holder
+    scope["holder"] = holder
     holder.author = call.author
     holder.add(request_cost(call.target, call.headers))
     try:
         await app(scope, exchange.receive, exchange.send)
     except Exception as error:
         connection_errors.report(error)
-        if not exchange.started:
+        if exchange.response is ResponseState.UNSENT:
             response = text_response(500, "Internal Server Error")
             await response(scope, exchange.receive, exchange.send)
     finally:
         holder.close()
-        call.on_change = exchange.changed.set  # a cycle would delay freeing
+        call.listen(exchange.changed.set)  # a cycle would delay freeing
         call.abort()

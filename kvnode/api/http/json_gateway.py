@@ -42,7 +42,8 @@ from kvnode._core.shared.connection_errors import log
 from kvnode.api.errors import Refused
 from kvnode.api.http import asgi, json_mapping
 from kvnode.api.http.asgi import JSON, DisconnectedError, HttpResponse, Receive, Scope, Send
-from kvnode.api.http.site import DEADLINE, AsyncCall, Site, invoke
+from kvnode.api.http.site import Site
+from kvnode.api.local_calls import DEADLINE_TEXT, AsyncCall, invoke
 from kvnode.api.rpc_table import RPCS, SERVICES, Rpc
 from kvnode.base import limits
 from kvnode.base.codes import Grpc
@@ -62,8 +63,8 @@ SLICE_SECONDS = 0.001
 SMALL_LIMIT = 10
 """A Range that is limited to this many keys is not streamed."""
 
-WAITING = ("Lock", "Campaign")
-"""The unary calls that may wait for ever. Any other responds to a client that has half-closed."""
+BLOCKING_RPCS = ("Lock", "Campaign")
+"""The unary calls that may wait for ever. Only these are cancelled when a client half-closes."""
 
 _PARSER = ThreadPoolExecutor(1, "json")
 """One thread, because a body takes many times its size while it is parsed."""
@@ -125,8 +126,9 @@ HTTP_STATUS: dict[int, int] = {
 
 _TIMEOUT = re.compile(r"(\d{1,8})([HMSmun])")
 _UNITS = {"H": 3600.0, "M": 60.0, "S": 1.0, "m": 1e-3, "u": 1e-6, "n": 1e-9}
+_NORMAL_CLOSURE = 1000  # of a WebSocket
 _HEADERS = (JSON, (b"grpc-metadata-content-type", b"application/grpc"))
-_FORWARD = b"grpc-metadata-"
+_METADATA_PREFIX = b"grpc-metadata-"
 
 
 class BodyError(Exception):
@@ -160,8 +162,8 @@ def metadata_of(scope: Scope) -> tuple[dict[str, str], float | None]:
     for name, value in scope["headers"]:
         if name == b"authorization":
             metadata["authorization"] = value.decode("latin-1")
-        elif name.startswith(_FORWARD) and len(name) > len(_FORWARD):
-            metadata[name[len(_FORWARD) :].decode()] = value.decode("latin-1")
+        elif name.startswith(_METADATA_PREFIX) and len(name) > len(_METADATA_PREFIX):
+            metadata[name[len(_METADATA_PREFIX) :].decode()] = value.decode("latin-1")
         elif name == b"grpc-timeout":
             text = value.decode("latin-1")
             found = _TIMEOUT.fullmatch(text)
@@ -192,7 +194,7 @@ async def parse(kind: type[Message], body: bytes | bytearray, holder: Holder) ->
 
 
 @contextmanager
-def holding(holder: Holder, size: int) -> Iterator[None]:
+def charged_to(holder: Holder, size: int) -> Iterator[None]:
     """Charge `size` bytes while the context is open."""
     holder.add(size)
     try:
@@ -237,7 +239,7 @@ async def parse_stream(kind: type[Message], receive: Receive) -> AsyncIterator[b
             raise Refused(Grpc.RESOURCE_EXHAUSTED, "the message is too large")
 
 
-async def only(request: bytes) -> AsyncIterator[bytes]:
+async def stream_of_one(request: bytes) -> AsyncIterator[bytes]:
     yield request
 
 
@@ -261,7 +263,7 @@ class JsonGateway:
     def __init__(self, site: Site) -> None:
         self.site = site
         self.bytes_max = body_bytes_max(site.config)
-        self.encoding = asyncio.Lock()
+        self.encoding_lock = asyncio.Lock()
 
     async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
         rpc = RPCS.get(PATHS.get(scope["path"], ""))
@@ -270,7 +272,7 @@ class JsonGateway:
                 raise Refused(Grpc.NOT_FOUND, "Not Found")
             if scope["type"] == "http" and scope["method"] != "POST":
                 raise Refused(Grpc.UNIMPLEMENTED, "Method Not Allowed")
-            call = JsonCall(self.site, rpc, scope, receive, send, self.encoding)
+            call = JsonCall(self.site, rpc, scope, receive, send, self.encoding_lock)
             if scope["type"] == "websocket":
                 await call.serve_websocket()
             elif rpc.server_streams:
@@ -325,9 +327,9 @@ class JsonCall:
         scope: Scope,
         receive: Receive,
         send: Send,
-        encoding: asyncio.Lock,
+        encoding_lock: asyncio.Lock,
     ) -> None:
-        self.encoding = encoding
+        self.encoding_lock = encoding_lock
         self.site = site
         self.rpc = rpc
         self.scope = scope
@@ -352,7 +354,7 @@ class JsonCall:
 
     async def wait_turn(self) -> None:
         """Let other clients be served. Of all long responses, one is encoded in each turn."""
-        async with self.encoding:
+        async with self.encoding_lock:
             await asyncio.sleep(0)
         if self.is_gone():
             raise DisconnectedError
@@ -381,7 +383,7 @@ class JsonCall:
 
     async def invoke(self, request: bytes) -> bytes:
         """Return the response of a unary call. Raises Refused or DisconnectedError."""
-        if self.rpc.name not in WAITING:
+        if self.rpc.name not in BLOCKING_RPCS:
             return await invoke(
                 self.site,
                 self.rpc.path,
@@ -393,7 +395,7 @@ class JsonCall:
                 is_gone=self.is_gone,
             )
         responses: asyncio.Queue[bytes] = asyncio.Queue()
-        await self.relay(only(request), responses.put)
+        await self.relay(stream_of_one(request), responses.put)
         if responses.empty():
             raise DisconnectedError
         return responses.get_nowait()
@@ -403,7 +405,7 @@ class JsonCall:
             await self.serve_large_range(request)
             return
         raw = await self.invoke(request)
-        with holding(self.holder, 2 * len(raw)):
+        with charged_to(self.holder, 2 * len(raw)):
             await self.respond(await self.decode(raw))
 
     async def serve_large_range(self, request: bytes) -> None:
@@ -431,7 +433,7 @@ class JsonCall:
 
         self.rpc = RPCS["/etcdserverpb.KV/RangeStream"]
         try:
-            await self.relay(only(request), on_response)
+            await self.relay(stream_of_one(request), on_response)
         except Refused as refused:
             if not self.started:
                 raise
@@ -489,10 +491,11 @@ class JsonCall:
                 await self.relay(parse_stream(rpc.request, self.receive), on_response)
             else:
                 body = await anext(asgi.body_chunks(self.receive))
-                with holding(self.holder, len(body)):
+                with charged_to(self.holder, len(body)):
                     request = await parse(rpc.request, body, self.holder)
                 raw = await self.invoke(request)
-                if len(raw) > self.holder.accounts.one_max // 4:  # one message, in six copies
+                # The response is a single message, and sending it makes six copies.
+                if len(raw) > self.holder.accounts.one_max // 4:
                     raise Refused(
                         Grpc.RESOURCE_EXHAUSTED,
                         "the response is too large for a WebSocket: use POST, or set a limit",
@@ -500,7 +503,7 @@ class JsonCall:
                 await on_response(raw)
         except Refused as refused:
             await emit("error", refusal_json(refused))
-        await self.send({"type": "websocket.close", "code": 1000})
+        await self.send({"type": "websocket.close", "code": _NORMAL_CLOSURE})
 
     async def relay(
         self, requests: AsyncIterator[bytes], on_response: Callable[[bytes], Awaitable[None]]
@@ -510,7 +513,7 @@ class JsonCall:
             self.site,
             self.rpc.path,
             self.metadata,
-            queue_bytes=limits.HTTP_QUEUE_BYTES,
+            queue_bytes_max=limits.HTTP_QUEUE_BYTES,
             author=self.holder.author,
         )
         reader = asyncio.create_task(self.forward(requests, call))
@@ -519,12 +522,12 @@ class JsonCall:
             with closing(call):
                 async with asyncio.timeout(self.timeout):
                     while (raw := await call.receive()) is not None:
-                        with holding(self.holder, 2 * len(raw) + call.queued):
+                        with charged_to(self.holder, 2 * len(raw) + call.queued_bytes):
                             await on_response(raw)
             if reader.done():
                 reader.result()
         except TimeoutError:
-            raise Refused(Grpc.DEADLINE_EXCEEDED, DEADLINE) from None
+            raise Refused(Grpc.DEADLINE_EXCEEDED, DEADLINE_TEXT) from None
         finally:
             reader.cancel()
             await asyncio.gather(reader, return_exceptions=True)

@@ -116,7 +116,9 @@ def _pieces(message: Message) -> Iterator[str]:
     yield "{"
     for index, (field, value) in enumerate(message.ListFields()):
         name, repeated, write = table[field.number]
-        yield ("," if index else "") + name + ("[" if repeated else "")
+        yield "," + name if index else name
+        if repeated:
+            yield "["
         items = value if repeated else [value]
         if _may_be_long(field.message_type):
             for at, item in enumerate(items):
@@ -162,20 +164,25 @@ class _Object(list[tuple[str, Any]]):
     __slots__ = ()
 
 
-def _no_constant(text: str) -> Any:
+def _refuse_constant(text: str) -> Any:
     raise JsonError(f"invalid character '{text.lstrip('-')[0]}' looking for beginning of value")
 
 
 _json = json.JSONDecoder(
-    object_pairs_hook=_Object, parse_int=_Number, parse_float=_Number, parse_constant=_no_constant
+    object_pairs_hook=_Object,
+    parse_int=_Number,
+    parse_float=_Number,
+    parse_constant=_refuse_constant,
 )
 _STRING = re.compile(r'"(?:[^"\\]|\\.)*"')
 _NOT_BLANK = re.compile(r"[^ \t\r\n]")
 _NUMBER = re.compile(r"(-?)(0|[1-9]\d*)(?:\.(\d+))?(?:[eE]([+-]?\d+))?")
+_DIGITS_MAX = 64  # converting longer numbers would take too long
 _URL_SAFE = str.maketrans("-_", "+/")
+_BEFORE_KEY = "looking for beginning of object key string"
 _GO_CONTEXTS = {
-    "Expecting property name enclosed in double quotes": "looking for beginning of object key string",
-    "Illegal trailing comma before end of object": "looking for beginning of object key string",
+    "Expecting property name enclosed in double quotes": _BEFORE_KEY,
+    "Illegal trailing comma before end of object": _BEFORE_KEY,
     "Illegal trailing comma before end of array": "looking for beginning of value",
     "Expecting value": "looking for beginning of value",
     "Expecting ',' delimiter": "after object key:value pair",
@@ -184,7 +191,7 @@ _GO_CONTEXTS = {
 """Go's wording for each of Python's syntax errors."""
 
 
-def _text(value: Any) -> str:
+def _first_token(value: Any) -> str:
     """Return the first token of a parsed value, for an error message."""
     if isinstance(value, list):
         return "{" if isinstance(value, _Object) else "["
@@ -202,7 +209,7 @@ def _in_array(text: str) -> bool:
 def _syntax_error(text: str, error: json.JSONDecodeError) -> JsonError:
     """Translate Python's error into the one that Go's decoder reports."""
     at = error.pos
-    partial_literal = text.startswith(("t", "f", "n", "-"), at) and len(text) - at < 5
+    partial_literal = text.startswith(("t", "f", "n", "-"), at) and len(text) - at < len("false")
     if at >= len(text) or error.msg.startswith("Unterminated") or partial_literal:
         return IncompleteError("unexpected EOF")
     context = _GO_CONTEXTS.get(error.msg, "in string literal")
@@ -220,7 +227,7 @@ def skip_blanks(text: str, start: int) -> int:
     return found.start() if found else len(text)
 
 
-def _integer(value: Any, low: int, high: int) -> int | None:
+def _read_integer(value: Any, low: int, high: int) -> int | None:
     """Return a whole number from `low` to below `high`, which may be written as 1.5e3, or None."""
     found = _NUMBER.fullmatch(value) if isinstance(value, str) else None
     if found is None:
@@ -228,7 +235,7 @@ def _integer(value: Any, low: int, high: int) -> int | None:
     sign, digits, fraction, exponent = found.groups("0")
     fraction = fraction.rstrip("0")
     power = float(exponent)  # unlike `int`, this takes any number of digits
-    if len(digits) > 64 or len(fraction) > 64 or abs(power) > 64:
+    if max(len(digits), len(fraction), abs(power)) > _DIGITS_MAX:
         is_zero = not (digits + fraction).strip("0")
         return 0 if is_zero else None
     number = int(sign + digits + fraction)
@@ -242,7 +249,7 @@ def _integer(value: Any, low: int, high: int) -> int | None:
     return number if low <= number < high else None
 
 
-def _bytes(value: Any) -> bytes | None:
+def _read_bytes(value: Any) -> bytes | None:
     if type(value) is not str:
         return None
     text = value.replace("\r", "").replace("\n", "")
@@ -257,7 +264,7 @@ def _bytes(value: Any) -> bytes | None:
         return None
 
 
-def _string(value: Any) -> str | None:
+def _read_string(value: Any) -> str | None:
     if type(value) is not str:
         return None
     if re.search(r"[\ud800-\udfff]", value):
@@ -266,14 +273,14 @@ def _string(value: Any) -> str | None:
 
 
 _READERS: dict[int, tuple[str, Callable[[Any], Any]]] = {
-    FieldDescriptor.TYPE_INT32: ("int32", lambda value: _integer(value, -(2**31), 2**31)),
-    FieldDescriptor.TYPE_INT64: ("int64", lambda value: _integer(value, -(2**63), 2**63)),
-    FieldDescriptor.TYPE_UINT32: ("uint32", lambda value: _integer(value, 0, 2**32)),
-    FieldDescriptor.TYPE_UINT64: ("uint64", lambda value: _integer(value, 0, 2**64)),
-    FieldDescriptor.TYPE_ENUM: ("enum", lambda value: _integer(value, -(2**31), 2**31)),
+    FieldDescriptor.TYPE_INT32: ("int32", lambda value: _read_integer(value, -(2**31), 2**31)),
+    FieldDescriptor.TYPE_INT64: ("int64", lambda value: _read_integer(value, -(2**63), 2**63)),
+    FieldDescriptor.TYPE_UINT32: ("uint32", lambda value: _read_integer(value, 0, 2**32)),
+    FieldDescriptor.TYPE_UINT64: ("uint64", lambda value: _read_integer(value, 0, 2**64)),
+    FieldDescriptor.TYPE_ENUM: ("enum", lambda value: _read_integer(value, -(2**31), 2**31)),
     FieldDescriptor.TYPE_BOOL: ("bool", lambda value: value if type(value) is bool else None),
-    FieldDescriptor.TYPE_BYTES: ("bytes", _bytes),
-    FieldDescriptor.TYPE_STRING: ("string", _string),
+    FieldDescriptor.TYPE_BYTES: ("bytes", _read_bytes),
+    FieldDescriptor.TYPE_STRING: ("string", _read_string),
 }
 """The name and reader of each scalar type in the schema. Readers return None for invalid values."""
 
@@ -288,17 +295,20 @@ def _read_value(field: FieldDescriptor, value: Any, depth: int) -> Any:
     if field.message_type is not None:
         return _read_object(field.message_type, value, depth + 1)
     if field.enum_type is not None and type(value) is str:
-        return next((one.number for one in field.enum_type.values if one.name == value), None)
+        return next((known.number for known in field.enum_type.values if known.name == value), None)
     name, read = _READERS[field.type]
-    if (result := read(value)) is None:
-        raise JsonError(f"proto: invalid value for {name} field {field.json_name}: {_text(value)}")
+    result = read(value)
+    if result is None:
+        raise JsonError(
+            f"proto: invalid value for {name} field {field.json_name}: {_first_token(value)}"
+        )
     return result
 
 
 def _read_object(kind: Any, pairs: Any, depth: int) -> dict[str, Any]:
     """Convert a JSON object to the constructor arguments of the message with descriptor `kind`."""
     if not isinstance(pairs, _Object):
-        raise JsonError(f"proto: syntax error: unexpected token {_text(pairs)}")
+        raise JsonError(f"proto: syntax error: unexpected token {_first_token(pairs)}")
     if depth > DEPTH_MAX:
         raise JsonError("exceeded max recursion depth")
     fields = _fields(kind)
@@ -323,7 +333,7 @@ def _read_object(kind: Any, pairs: Any, depth: int) -> dict[str, Any]:
             items = [_read_value(field, item, depth) for item in value]
             values[field.name] = [item for item in items if item is not None]
         else:
-            raise JsonError(f"proto: syntax error: unexpected token {_text(value)}")
+            raise JsonError(f"proto: syntax error: unexpected token {_first_token(value)}")
     return values
 
 
@@ -335,7 +345,7 @@ def decode_at(kind: type[Message], text: str, start: int) -> tuple[Message, int]
         raise _syntax_error(text, error) from None
     except RecursionError:
         raise JsonError("exceeded max depth") from None
-    return kind(**_read_object(kind.DESCRIPTOR, value, 0)), end
+    return kind(**_read_object(kind.DESCRIPTOR, value, depth=0)), end
 
 
 def decode(kind: type[Message], body: bytes) -> Message:

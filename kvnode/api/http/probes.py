@@ -68,7 +68,7 @@ async def try_read(site: Site, serializable: bool) -> str:
     return text
 
 
-async def check(site: Site, name: str) -> str:
+async def run_check(site: Site, name: str) -> str:
     """Run one check and return the error text, which is empty on success."""
     if name == "data_corruption":
         return "alarm activated: CORRUPT" if "CORRUPT" in own_alarms(site.facts()) else ""
@@ -86,12 +86,13 @@ async def health(site: Site, scope: Scope) -> HttpResponse:
     if alarms := [name for name in own_alarms(facts) if name not in excluded]:
         reason = f"ALARM {alarms[0]}"
     elif (facts.disk_full or facts.quorum_full) and "NOSPACE" not in excluded:
-        reason = f"NOSPACE: {'the disk is' if facts.disk_full else 'too many disks are'} full"
+        subject = "the disk is" if facts.disk_full else "too many disks are"
+        reason = f"NOSPACE: {subject} full"
     elif not serializable and not facts.leader:
         reason = "RAFT NO LEADER"
     elif error := await try_read(site, serializable):
         reason = f"RANGE ERROR:{error}"
-    site.count_probe("health", "", not reason)
+    site.count_probe("health", name="", good=not reason)
     if reason:
         return text_response(503, f'{{"health":"false","reason":{json.dumps(reason)}}}')
     return HttpResponse(200, b'{"health":"true","reason":""}', [TEXT])
@@ -104,8 +105,8 @@ async def run_checks(site: Site, scope: Scope) -> HttpResponse:
     names = [name for page, name in PROBES if page == kind and name not in query.get("exclude", [])]
     report = ""
     for name in single or names:
-        error = await check(site, name)
-        site.count_probe(kind, name, not error)
+        error = await run_check(site, name)
+        site.count_probe(kind, name, good=not error)
         report += f"[-]{name} failed: {error}\n" if error else f"[+]{name} ok\n"
     if "[-]" in report:
         return text_response(503, report)

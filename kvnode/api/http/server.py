@@ -75,7 +75,8 @@ class HttpServer:
         """Take over an HTTP/1.1 connection from which `first` has already been read."""
 
         def on_loaded(loaded: asyncio.Task[App | None]) -> None:
-            if self.closing or (app := loaded.result()) is None:
+            app = None if self.closing else loaded.result()
+            if app is None:
                 transport.abort()
             elif not transport.is_closing():
                 connection = self.protocol(transport, app, self.site, self.connections)

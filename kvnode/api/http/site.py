@@ -1,39 +1,16 @@
-"""The interface from the HTTP pages to their gateway, and RPCs that a gateway calls on itself.
+"""The interface from the HTTP pages to their gateway.
 
-`server/gateway/etcd_port/http_site` implements `Site`. Callers: api/http/application, json_gateway, probes,
-locks.
+`server/gateway/etcd_port/http_site` implements `Site`.
 """
 
 from __future__ import annotations
 
-import asyncio
-import math
-from collections import deque
-from collections.abc import Callable
-from contextlib import closing
 from typing import Protocol
 
 from kvnode._core.admission.memory_accounts import MemoryAccounts
-from kvnode._core.http2.python_calls import LocalCall
-from kvnode.api.errors import Refused
+from kvnode.api.local_calls import LocalServices
 from kvnode.api.node import Done, MemberFacts
-from kvnode.api.task_wakeups import wake_soon
-from kvnode.base.codes import Grpc
-from kvnode.base.connections.source_address import Peer
 from kvnode.config.node_config import Config
-
-DEADLINE = "context deadline exceeded"
-CHECK_SECONDS = 0.1
-TIMEOUT_SECONDS_MIN = 1e-6  # a shorter timeout expires immediately, as it does over gRPC
-
-
-class LocalServices(Protocol):
-    """Access to the gateway's own gRPC services."""
-
-    open_local: Callable[..., LocalCall]
-    """`Http2.open_local`."""
-    request_turn: Callable[[], None]
-    """Schedules a turn. Local calls make progress only in turns."""
 
 
 class Site(LocalServices, Protocol):
@@ -58,127 +35,3 @@ class Site(LocalServices, Protocol):
 
     def count_probe(self, kind: str, name: str, good: bool) -> None:
         """Count a health check. `name` is empty for /health."""
-
-
-class AsyncCall:
-    """A call to the gateway's own services, for use in a coroutine. It must be closed.
-
-    The call runs as `user` unless `metadata` has a token. It is paused while more than
-    `queue_bytes` of its responses are waiting to be received.
-    """
-
-    def __init__(
-        self,
-        services: LocalServices,
-        path: str,
-        metadata: dict[str, str] | None = None,
-        user: int = 0,
-        queue_bytes: float = math.inf,
-        peer: Peer = None,
-        author: bytes = b"",
-    ) -> None:
-        self.request_turn = services.request_turn
-        self.queue_bytes = queue_bytes
-        self.queue: deque[bytes] = deque()
-        self.queued = 0
-        self.paused = self.interrupted = False
-        self.status: tuple[Grpc, str] | None = None
-        self.changed = asyncio.Event()
-        self.timer: asyncio.TimerHandle | None = None
-        self.call = services.open_local(
-            path, self._on_message, self._on_end, metadata, user, peer, author
-        )
-        self.request_turn()
-
-    def _on_message(self, message: bytes) -> None:
-        self.queue.append(message)
-        self.queued += len(message)
-        if self.queued > self.queue_bytes:
-            self.paused = True
-            self.call.pause()
-        wake_soon(self.changed.set)
-
-    def _on_end(self, status: int, text: str) -> None:
-        self.status = Grpc(status), text
-        wake_soon(self.changed.set)
-
-    def send(self, message: bytes) -> None:
-        self.call.send(message)
-        self.request_turn()
-
-    def half_close(self) -> None:
-        self.call.half_close()
-        self.request_turn()
-
-    async def receive(self) -> bytes | None:
-        """Return the next response, or None after the last. Raises Refused if the call failed."""
-        if self.paused and self.queued <= self.queue_bytes / 2:
-            self.paused = False
-            self.call.resume()
-            self.request_turn()
-        while not (self.queue or self.status or self.interrupted):
-            self.changed.clear()
-            await self.changed.wait()
-        if self.queue:
-            self.queued -= len(self.queue[0])
-            return self.queue.popleft()
-        if self.status and self.status[0] != Grpc.OK:
-            raise Refused(*self.status)
-        return None
-
-    def interrupt(self) -> None:
-        """Make `receive` return None where it would wait."""
-        self.interrupted = True
-        self.changed.set()
-
-    def interrupt_when(self, is_gone: Callable[[], bool]) -> None:
-        """Ask `is_gone` every CHECK_SECONDS, and call `interrupt` once it returns True."""
-
-        def check() -> None:
-            if is_gone():
-                self.interrupt()
-            else:
-                self.interrupt_when(is_gone)
-
-        self.timer = asyncio.get_running_loop().call_later(CHECK_SECONDS, check)
-
-    def close(self) -> None:
-        """Cancel the call unless it has ended."""
-        if self.timer:
-            self.timer.cancel()
-        if self.status is None:
-            self.call.cancel()
-            self.request_turn()
-        del self.call  # it refers back to this object, and the cycle would delay freeing
-
-
-async def invoke(
-    services: LocalServices,
-    path: str,
-    request: bytes,
-    metadata: dict[str, str] | None = None,
-    timeout: float | None = None,
-    user: int = 0,
-    peer: Peer = None,
-    author: bytes = b"",
-    is_gone: Callable[[], bool] | None = None,
-) -> bytes:
-    """Call a unary RPC and return its response. Raises Refused, also after `timeout` seconds.
-
-    The call is given up soon after `is_gone()` returns True, because a read can take minutes.
-    """
-    if timeout is not None and timeout < TIMEOUT_SECONDS_MIN:
-        raise Refused(Grpc.DEADLINE_EXCEEDED, DEADLINE)
-    with closing(AsyncCall(services, path, metadata, user, peer=peer, author=author)) as call:
-        call.send(request)
-        call.half_close()
-        if is_gone:
-            call.interrupt_when(is_gone)
-        try:
-            response = await asyncio.wait_for(call.receive(), timeout)
-        except TimeoutError:
-            raise Refused(Grpc.DEADLINE_EXCEEDED, DEADLINE) from None
-        await call.receive()  # the status, which follows the response immediately
-    if response is None:
-        raise Refused(Grpc.INTERNAL, "the call ended without a response")
-    return response

@@ -59,16 +59,16 @@ class WebSocket(asyncio.Protocol):
         self.connections = connections
         self.holder: Holder = scope["holder"]
         self.protocol = ServerProtocol(logger=_silent)
-        """It is CONNECTING until the application accepts. One that parses frames replaces it."""
+        """It only checks the handshake. Once the application accepts, a new one parses frames."""
         self.response = self._check_handshake(scope)
         """The response to the handshake. The application may replace it with a refusal."""
         self.unparsed = bytearray()
-        self.in_parser = 0
+        self.parser_bytes = 0
         """The bytes of an incomplete frame, which the library holds."""
         self.fragments = bytearray()
         self.is_text = False
         self.messages: deque[bytes] = deque()
-        self.queued = 0
+        self.queued_bytes = 0
         """The memory that `messages` take."""
         self.changed = asyncio.Event()
         self.writable = asyncio.Event()
@@ -128,7 +128,7 @@ class WebSocket(asyncio.Protocol):
 
     @property
     def _input_bytes(self) -> int:
-        return len(self.unparsed) + self.in_parser + len(self.fragments) + self.queued
+        return len(self.unparsed) + self.parser_bytes + len(self.fragments) + self.queued_bytes
 
     def _charge(self) -> None:
         if not self.transport.is_closing():
@@ -180,7 +180,7 @@ class WebSocket(asyncio.Protocol):
                 return
             data = bytes(self.unparsed[:SLICE_BYTES])
             del self.unparsed[:SLICE_BYTES]
-            self.in_parser += len(data)
+            self.parser_bytes += len(data)
             self.protocol.receive_data(data)
             try:
                 for frame in self.protocol.events_received():
@@ -193,16 +193,15 @@ class WebSocket(asyncio.Protocol):
 
     def _maybe_resume_reading(self) -> None:
         """Read on, unless the parser or the application lags, or memory is short."""
-        if self.unparsed or self.queued > limits.HTTP_AHEAD_BYTES_MAX:
+        if self.unparsed or self.queued_bytes > limits.HTTP_AHEAD_BYTES_MAX:
             return
-        if self._input_bytes <= limits.HTTP_AHEAD_BYTES_MAX or not self.holder.must_wait(
-            self._resume_reading
-        ):
+        is_small = self._input_bytes <= limits.HTTP_AHEAD_BYTES_MAX
+        if is_small or not self.holder.must_wait(self._resume_reading):
             self._resume_reading()
 
     def _on_frame(self, frame: Frame) -> None:
         """Collect a message. The library answers pings and close frames itself."""
-        self.in_parser = max(self.in_parser - len(frame.data) - FRAMING_BYTES, 0)
+        self.parser_bytes = max(self.parser_bytes - len(frame.data) - FRAMING_BYTES, 0)
         if frame.opcode in (Opcode.TEXT, Opcode.BINARY):
             self.is_text = frame.opcode is Opcode.TEXT
         elif frame.opcode is not Opcode.CONT:
@@ -214,7 +213,7 @@ class WebSocket(asyncio.Protocol):
             if self.is_text and not message.isascii():
                 message.decode()  # raises unless it is UTF-8
             self.messages.append(message)
-            self.queued += len(message) + MESSAGE_BYTES
+            self.queued_bytes += len(message) + MESSAGE_BYTES
             self.changed.set()
 
     # --- the application ------------------------------------------------------------------------
@@ -240,7 +239,7 @@ class WebSocket(asyncio.Protocol):
             self.changed.clear()
             await self.changed.wait()
         message = self.messages.popleft()
-        self.queued -= len(message) + MESSAGE_BYTES
+        self.queued_bytes -= len(message) + MESSAGE_BYTES
         self._charge()
         self.holder.message_done()
         if not self.messages:

@@ -23,6 +23,14 @@ class Call:
         self.status: int | None = None
         self.text = ""
 
+    def listen(self, *, on_message: Any, on_half_close: Any, on_gone: Any) -> None:
+        self.on_message = on_message
+        self.on_half_close = on_half_close or self.on_half_close
+        self.on_gone = on_gone
+
+    def when_writable(self, callback: Callable[[], None]) -> None:
+        self.on_writable = callback
+
     def send_window(self) -> int:
         return 1
 

@@ -26,7 +26,7 @@ HEADER = rpcpb.ResponseHeader(cluster_id=7, member_id=8, revision=9, raft_term=2
 class FakeUsers:
     """A user table without users or roles."""
 
-    def state(self) -> tuple[bool, int]:
+    def refresh_state(self) -> tuple[bool, int]:
         return False, 1
 
     def user(self, name: str) -> None:
@@ -35,7 +35,10 @@ class FakeUsers:
     def role(self, name: str) -> None:
         return None
 
-    def names(self, roles: bool) -> list[str]:
+    def user_names(self) -> list[str]:
+        return []
+
+    def role_names(self) -> list[str]:
         return []
 
     def log_in(self, name: str, password: str, peer, done) -> None:
