@@ -46,7 +46,7 @@ from kvnode.server.consensus.catch_up.snapshots import SnapshotTransfers, _Phase
 from kvnode.server.consensus.consensus import Consensus
 from kvnode.server.consensus.entry_path import EntryPath
 from kvnode.server.consensus.safeguards import old_copy_guard
-from kvnode.server.gateway import gateway
+from kvnode.server.gateway.requests import paths
 from kvnode.server.gateway.requests.linearizable_reads import LinearizableReads
 from kvnode.server.gateway.requests.open_proposals import OpenProposals
 from kvnode.state.members import MemberTable
@@ -485,7 +485,7 @@ def read_allowed_after_revocation(patch: Patch) -> None:
         def use_snapshot(self, reader: Any) -> int:
             return 0 if self.on else super().use_snapshot(reader)
 
-    patch.setattr(gateway, "Admission", Lenient)
+    patch.setattr(paths, "Admission", Lenient)
 
 
 def aim(seconds: int, *kinds: str, **options: object) -> dict[str, Any]:

@@ -29,7 +29,7 @@ class Calm(Simulation):
             member.start()
         self.until(
             lambda: all(
-                m.up and m.gateway.availability.session_ready for m in self.members.values()
+                m.up and m.gateway.paths.availability.session_ready for m in self.members.values()
             ),
             200,
         )
@@ -50,7 +50,7 @@ class Calm(Simulation):
         """Executes a request through a follower."""
         codes: list[int] = []
         self.checks.record(request)
-        self.others[0].gateway.requests.propose(
+        self.others[0].gateway.paths.own.propose(
             request.kind, request.encode(), lambda code, _: codes.append(code)
         )
         self.until(lambda: codes == [Code.OK], seconds)

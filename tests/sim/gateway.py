@@ -1,7 +1,7 @@
 """The real gateway, with simulated links and clients.
 
-Its turns, its handling of frames and the whole path of reads and writes are the product's. The
-sockets and the services that the simulator does not use are absent.
+Its turns, its handling of frames and the whole path of reads and writes are the product's. It has
+no ports. Its invariants are checked after every turn.
 """
 
 from __future__ import annotations
@@ -11,13 +11,14 @@ from dataclasses import dataclass
 from functools import partial
 from typing import TYPE_CHECKING, Any
 
-from kvnode._core.gateway.responses import OwnResponses
 from kvnode._core.shared.counters import COMMIT, SOLE, STORED_MAX
 from kvnode.base.codes import Code
 from kvnode.net.frames import Defragged, Frame, Hello, ReadIndex, ReadIndexOk, Role
 from kvnode.net.link import Message
 from kvnode.server.gateway import gateway as real
 from kvnode.server.gateway.cluster_view import ClusterView
+from kvnode.server.gateway.readiness import Readiness
+from kvnode.server.gateway.requests.paths import create_paths
 from kvnode.server.gateway.turns import TurnScheduler
 from kvnode.server.process import Start
 from tests.ext.local_clients import LocalClients
@@ -39,20 +40,6 @@ NOT_DONE = (Code.NO_SPACE, Code.QUARANTINED, Code.NOT_FOR_LEARNER)
 NO_ANSWER = (Code.UNAVAILABLE, Code.TIMEOUT, Code.NO_LEADER)
 
 Reply = Callable[[int, bytes], None]
-
-
-class Absent:
-    """A part of the gateway that is not simulated. It is empty, and calls to it do nothing."""
-
-    def __getattr__(self, name: str) -> Absent:
-        setattr(self, name, self)
-        return self
-
-    def __call__(self, *arguments: object) -> None:
-        pass
-
-    def __bool__(self) -> bool:
-        return False
 
 
 @dataclass
@@ -155,39 +142,58 @@ class KnownCluster(ClusterView):
         return self.reported_leader
 
 
-class Gateway(real.Gateway):
-    """A gateway that starts and exits together with the consensus of its member, `host`."""
+class CheckedGateway(real.Gateway):
+    def turn(self) -> None:
+        super().turn()
+        self.check_invariants()
 
-    loop: Any
-    consensus: Any
-    applier: Any
-    users: Any
-    watching: Any
+    def check_invariants(self) -> None:
+        """Unlike the compiled `check`, this shows in a stack, so profiles can leave it out."""
+        self.check()
+
+
+class Gateway:
+    """Replaces `GatewayProcess`. It starts and exits with the consensus of its member, `host`."""
 
     def __init__(self, host: Member, start: Start) -> None:
-        self.set_initial_state()
         self.host = host
         self.world = host.sim.world
         self.start = start
-        self.loop = Loop(host)
+        self.loop: Any = Loop(host)
         self.incarnation = 1 << 40 | host.starts << 16 | host.id
         self.counters = host.counters
-        self.turns = TurnScheduler(self.loop, self.pump)
+        self.turns = TurnScheduler(self.loop, lambda: self.real.turn())
         self.cluster = KnownCluster(start, host.counters)
         self.cluster.timeout = TIMEOUT_SECONDS
-        self.consensus = Link(self, self.on_consensus)
-        self.applier = Link(self, self.on_applier)
+        self.consensus: Any = Link(self, lambda message: self.real.on_consensus(message))
+        self.applier: Any = Link(self, lambda message: self.real.on_applier(message))
         self.view = View(host)
-        absent: Any = Absent()
-        self.http2 = self.native = self.admin = self.member = absent
-        self.stages = self.slow_log = absent
-        self.hashes = self.keep_alives = absent
-        self.create_queues()
-        self.create_request_paths(OwnResponses())  # no client uses gRPC
+        self.hub: Any = Hub(host)
+        self.paths = create_paths(
+            start,
+            incarnation=self.incarnation,
+            turns=self.turns,
+            cluster=self.cluster,
+            view=self.view,
+            consensus=self.consensus,
+            applier=self.applier,
+        )
+        readiness = Readiness(
+            start, self.incarnation, self.turns, self.cluster, self.paths, on_ready=lambda: None
+        )
+        self.real = CheckedGateway(
+            turns=self.turns,
+            cluster=self.cluster,
+            view=self.view,
+            paths=self.paths,
+            watches=self.hub,
+            ports=None,
+            readiness=readiness,
+            on_session_lost=self.loop.stop,
+        )
         self.clients = LocalClients()
-        self.writers.add(self.clients)
-        self.watching = self.hub = Hub(host)
-        self.users = Users(self) if host.sim.accounts is not None else None
+        self.paths.writers.add(self.clients)
+        self.users: Any = Users(self) if host.sim.accounts is not None else None
         self.writes = 0
         self.leader_since = self.world.now
 
@@ -199,7 +205,7 @@ class Gateway(real.Gateway):
     def run(self) -> None:
         """Connects to consensus and to the applier."""
         self.consensus.connect(self.host.server)
-        self.on_consensus_up()
+        self.real.on_consensus_up()
         self.connect_to_applier()
         self.turns.every(real.TICK_SECONDS, self.tick)
 
@@ -207,13 +213,10 @@ class Gateway(real.Gateway):
         assert self.host.applier is not None
         self.applier.inbox.clear()  # the previous applier's last frames are lost
         self.applier.connect(self.host.applier.server)
-        self.on_applier_up()
-
-    def maybe_ready(self) -> None:
-        """Does nothing, because there is no supervisor to tell."""
+        self.real.on_applier_up()
 
     def tick(self) -> None:
-        super().tick()
+        self.real.tick()
         self.hub.has_work = True  # for progress notifications and slow watchers
         self.turns.soon()
 
@@ -221,7 +224,7 @@ class Gateway(real.Gateway):
 
     def request(self, operation: Operation, reply: Reply, token: bytes) -> None:
         """Handles one attempt of a client's operation, as the native port would."""
-        if self.availability.closed:
+        if self.paths.availability.closed:
             reply(TRY_AGAIN, b"")
         elif self.users is None:
             self.execute(operation, reply, 0)
@@ -242,7 +245,7 @@ class Gateway(real.Gateway):
             reply(code, body)
 
         if operation.opens_session:
-            self.requests.propose(
+            self.paths.own.propose(
                 request.kind, request.encode(), lambda code, body: done(code, True, body), user
             )
             return
@@ -255,7 +258,7 @@ class Gateway(real.Gateway):
         elif not operation.serializable and counters.get(COMMIT) & SOLE:
             self.host.sim.sole_reads += 1
         self.clients.send(
-            self.proposer,
+            self.paths.proposer,
             request.kind,
             request.encode(),
             user,

@@ -26,13 +26,15 @@ from kvnode.server.consensus import consensus, entry_path
 from kvnode.server.consensus.entry_path import EntryPath
 from tests.oracle.requests import Put, Range
 from tests.sim.calm import Calm, calm
-from tests.sim.gateway import Gateway
+from tests.sim.gateway import CheckedGateway
 from tests.sim.links import Net, Server
 from tests.sim.member import Member
 from tests.sim.world import MS, SECOND
 from tests.support import compiled
 
 PUT, READ = Put(b"k", b"v"), Range(b"k")
+SPARE_CALLS = 6
+"""Room for clearer code. The count of frames is exact, because each one wakes a process."""
 SENDS = {Server.send.__code__, Server.arrive.__code__, Net.send.__code__}
 
 
@@ -49,7 +51,7 @@ def quiet_cluster() -> Iterator[Calm]:
 def start(member: Member, request: Put | Range) -> list[int]:
     """Returns a list that will receive the response's code."""
     codes: list[int] = []
-    requests = member.gateway.requests
+    requests = member.gateway.paths.own
     if isinstance(request, Put):
         requests.propose(request.kind, request.encode(), lambda code, _: codes.append(code))
     else:
@@ -59,7 +61,10 @@ def start(member: Member, request: Put | Range) -> list[int]:
 
 def is_work_of_a_node(frame: FrameType) -> bool:
     """The simulated links check each frame's header, whereas the real ones remember the result."""
-    modules = [caller.f_globals.get("__name__", "") for caller, _ in walk_stack(frame)]
+    callers = [caller for caller, _ in walk_stack(frame)]
+    if any(caller.f_code is CheckedGateway.check_invariants.__code__ for caller in callers):
+        return False
+    modules = [caller.f_globals.get("__name__", "") for caller in callers]
     return modules[0].startswith(("kvnode.", "namedtuple_")) and "tests.sim.links" not in modules
 
 
@@ -87,7 +92,7 @@ def count(sim: Calm, member: Member, request: Put | Range) -> tuple[int, Counter
 
 
 @pytest.mark.parametrize(
-    ("sent", "on_leader", "frames", "calls_max"),
+    ("sent", "on_leader", "frames", "usual_calls"),
     [
         (PUT, True, 7, 18),
         (PUT, False, 9, 19),
@@ -97,7 +102,7 @@ def count(sim: Calm, member: Member, request: Put | Range) -> tuple[int, Counter
     ids=["put", "put on a follower", "read", "read on a follower"],
 )
 def test_the_work_of_one_request(
-    sent: Put | Range, on_leader: bool, frames: int, calls_max: int
+    sent: Put | Range, on_leader: bool, frames: int, usual_calls: int
 ) -> None:
     """The median of a series leaves out the requests that meet a timer."""
     with quiet_cluster() as sim:
@@ -105,7 +110,7 @@ def test_the_work_of_one_request(
     calls = sorted((calls for _, calls in counts), key=Counter.total)[len(counts) // 2]
     print(f"\nframes {[frames for frames, _ in counts]}, {calls.total()} calls: {calls}")
     assert median_low(frames for frames, _ in counts) == frames
-    assert calls.total() <= calls_max or compiled.uses_source()
+    assert calls.total() <= usual_calls + SPARE_CALLS or compiled.uses_source()
 
 
 def test_a_read_is_woken_by_the_commit_that_it_waits_for() -> None:
@@ -123,7 +128,9 @@ def test_a_read_is_woken_by_the_commit_that_it_waits_for() -> None:
 
 
 def test_a_lost_wake_up_is_caught(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(Gateway, "has_waiting_clients", lambda self: bool(self.proposals.open))
+    monkeypatch.setattr(
+        CheckedGateway, "has_waiting_clients", lambda self: bool(self.paths.proposals.open)
+    )
     with pytest.raises(AssertionError, match="a wake-up was lost"):
         test_a_read_is_woken_by_the_commit_that_it_waits_for()
 

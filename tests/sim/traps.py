@@ -123,7 +123,7 @@ class Traps:
         if leader is None or member is None or self.network.cut:
             return
         self.faults.count("late reply to a read index request")
-        link, reading = member.gateway.consensus, member.gateway.reading
+        link, reading = member.gateway.consensus, member.gateway.paths.reads
         link.stalled = True
         end = self.world.now + 5 * SECOND
         self.pin_readers(member, 4 * SECOND)

@@ -44,13 +44,13 @@ class Users:
     def __init__(self, gateway: Gateway) -> None:
         self.gateway = gateway
         self.host = gateway.host
-        self.admission = gateway.admission
+        self.admission = gateway.paths.admission
         self.stored = StoredUsers(gateway.view)
         self.tokens = SimpleTokens(
             self.admission,
             self.stored,
             gateway.cluster,
-            gateway.requests,
+            gateway.paths.own,
             TOKEN_SECONDS,
             expires=True,
         )
@@ -90,7 +90,7 @@ class Users:
                 reply(TRY_AGAIN if code else LOG_IN_AGAIN, b"")
 
         if not known():
-            self.gateway.requests.read(ANY_KEY, caught_up)
+            self.gateway.paths.own.read(ANY_KEY, caught_up)
 
     def log_in(self, name: str, password: bytes, done: Callable[[int, str, int], None]) -> None:
         """Checks the password after a read index, then calls `done(code, token, user)`."""
@@ -103,7 +103,7 @@ class Users:
             number = found.number
             self.tokens.issue(number, name, lambda code, token: done(code, token, number))
 
-        self.gateway.requests.read(ANY_KEY, caught_up)
+        self.gateway.paths.own.read(ANY_KEY, caught_up)
 
 
 class Accounts:

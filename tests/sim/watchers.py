@@ -64,6 +64,17 @@ class Hub:
         self.streams: dict[int, tuple[Watcher, int]] = {}
         self.sent: dict[int, int] = {}
 
+    @property
+    def has_streams(self) -> bool:
+        return not self.watches.idle
+
+    @property
+    def wants_turn(self) -> bool:
+        return self.has_streams and (self.has_work or self.watches.wants_turn)
+
+    def on_database_changed(self) -> None:
+        self.has_work = True
+
     def open(self, watcher: Watcher, stream: int, request: bytes) -> None:
         if watcher.accepted >= stream:
             return  # the network duplicated the request

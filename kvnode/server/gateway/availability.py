@@ -28,11 +28,17 @@ class Availability:
         """Whether everything except status requests is refused."""
         return bool(self.counters.get(QUARANTINE)) or not self.session_ready
 
+    def on_session_opened(self) -> None:
+        self.session_ready = True
+        self.update()
+
     def update(self) -> None:
         """Apply a change of quarantine, session or role to the requests that arrive from now on."""
         if self.closed:
             code = Code.QUARANTINED
+        elif self.cluster.is_learner:
+            code = Code.NOT_FOR_LEARNER
         else:
-            code = Code.NOT_FOR_LEARNER if self.cluster.is_learner else Code.OK
+            code = Code.OK
         self.proposer.close(code, code == Code.NOT_FOR_LEARNER)
         self.http2.close_calls(*STATUS[code])

@@ -6,7 +6,7 @@ from kvnode._core.shared.counters import CONSENSUS_LIVENESS, SharedCounters
 from kvnode.base.limits import STALLED_SECONDS
 from kvnode.base.system.clock import monotonic_us
 from kvnode.base.versions import FORMAT_FIRST
-from kvnode.net.frames import Members
+from kvnode.net.frames import Leader, Members
 from kvnode.net.members import decode_table
 from kvnode.server.process import Start
 
@@ -20,7 +20,11 @@ class ClusterView:
         self.counters = counters
         self.has_peers = len(start.founders) > 1  # a single member never loses a message
         self.reported_leader = 0  # 0 if there is none or consensus is down
-        self.format = FORMAT_FIRST  # in force
+        self.last_leader: Leader | None = None
+        """The last report that named a leader."""
+        self.consensus_has_reported = False
+        """The current consensus process has sent its first LEADER frame."""
+        self.format = FORMAT_FIRST  # the format in force
         self.is_learner = False
         self.is_joining = True
         """This member is waiting to become a voter, or does not know its role yet."""
@@ -39,6 +43,17 @@ class ClusterView:
         """Return whether another member leads, in which case proposals can be lost in transit."""
         return self.reported_leader not in (0, self.member)
 
+    def on_leader(self, leader: Leader) -> None:
+        """Handle a LEADER frame from consensus."""
+        self.reported_leader = leader.member
+        self.consensus_has_reported = True
+        if leader.member:
+            self.last_leader = leader
+
+    def on_consensus_down(self) -> None:
+        self.reported_leader = 0
+        self.consensus_has_reported = False
+
     def on_members(self, payload: bytes) -> None:
         """Handle a MEMBERS frame from consensus."""
         members = Members.decode(payload)
@@ -47,5 +62,6 @@ class ClusterView:
         self.has_peers = len(table.members) > 1
         own = next((row for row in table.members if row.id == self.member), None)
         self.is_learner = own is not None and own.learner
+        awaits_vote = own is None or (own.learner and own.promote)
         # Until the first entry is applied, the table reflects the flags and not who can vote.
-        self.is_joining = not members.applied_index or own is None or (own.learner and own.promote)
+        self.is_joining = not members.applied_index or awaits_vote

@@ -33,17 +33,16 @@ class DatabaseView:
         self.store: LayeredStore | None = None
         self.reader: RangeReader | None = None
         self.generation = 0
-        self.reading: list[Callable[[], int]] = []
-        """Each returns the lowest revision that a long read is using, or 0."""
-        self.stop_threads: Callable[[], None] = lambda: None
-        """Ends the read transactions of other threads."""
-        self.borrowed: list[LayeredStore] = []
-        self.is_open = False
+        self.long_readers: list[Callable[[], int]] = []
+        self.borrowed: dict[Callable[[], None], LayeredStore] = {}
+        """The database of each thread, by the function that ends the thread's transaction."""
+        self.has_snapshot = False
 
     def open(self) -> None:
         """Open the current generation. A read that fails to start does so too, because the map may
         have grown or been replaced. A former generation stays open while it is borrowed."""
-        if self.store in self.borrowed and current_generation(self.layout.state) != self.generation:
+        is_borrowed = self.store in self.borrowed.values()
+        if is_borrowed and current_generation(self.layout.state) != self.generation:
             self.end_snapshot()
             self.store = None
         self.close()
@@ -55,33 +54,36 @@ class DatabaseView:
     def close(self) -> None:
         self.end_snapshot()
         if self.store is not None:
-            if self.store in self.borrowed:
-                self.stop_threads()
+            if self.store in self.borrowed.values():
+                for end_transaction in self.borrowed:
+                    end_transaction()
             self.store.close()
         self.store = self.reader = None
 
-    def borrow(self) -> LayeredStore:
-        """Return the database for another thread. A new generation does not close it."""
-        assert self.store is not None
-        self.borrowed.append(self.store)
-        return self.store
+    def borrow(self, end_transaction: Callable[[], None]) -> None:
+        """Keep `store` open for another thread, even if a new generation replaces it.
 
-    def give_back(self, store: LayeredStore) -> None:
-        """Call this once the thread's transaction has ended."""
-        self.borrowed.remove(store)
-        if store is not self.store and store not in self.borrowed:
+        If it must be closed after all, `end_transaction` is called first, and may block.
+        """
+        assert self.store is not None
+        self.borrowed[end_transaction] = self.store
+
+    def give_back(self, end_transaction: Callable[[], None]) -> None:
+        """Undo the `borrow` with this argument, once the thread's transaction has ended."""
+        store = self.borrowed.pop(end_transaction)
+        if store is not self.store and store not in self.borrowed.values():
             store.close()
 
     def snapshot(self, newest: bool = False) -> RangeReader:
         """Return this turn's snapshot. `newest` replaces it with a fresh one."""
         assert self.reader is not None
-        if newest or not self.is_open:
+        if newest or not self.has_snapshot:
             try:
                 self.reader.refresh()
             except DiskError:
                 self.open()
                 self.reader.refresh()
-            self.is_open = True
+            self.has_snapshot = True
         return self.reader
 
     def begin_read(self) -> ReadTxn:
@@ -107,12 +109,21 @@ class DatabaseView:
 
     def end_snapshot(self) -> None:
         """Release this turn's snapshot, so that its pages can be reused."""
-        if self.is_open:
-            self.is_open = False
+        if self.has_snapshot:
+            self.has_snapshot = False
             assert self.reader is not None
             self.reader.close()
 
+    def add_long_reader(self, lowest_revision: Callable[[], int]) -> None:
+        """Register a part whose reads outlast a turn. The function returns 0 while it has none."""
+        self.long_readers.append(lowest_revision)
+
     def publish_reading(self) -> None:
         """Publish the lowest revision that is being read, so that freeing stays below it."""
-        lowest = min(filter(None, [reads() for reads in self.reading]), default=0)
+        revisions = [lowest_revision() for lowest_revision in self.long_readers]
+        lowest = min(filter(None, revisions), default=0)
         self.counters.set(READING + self.number, lowest)
+
+    def check(self) -> None:
+        """Assert the invariants. For tests."""
+        assert self.reader is not None or not self.has_snapshot, "a snapshot outlived its reader"

@@ -1,8 +1,6 @@
 """C types for gateway.py."""
 
 from kvnode.server.gateway.database_view cimport DatabaseView
-from kvnode.server.gateway.requests.open_proposals cimport OpenProposals
-from kvnode.server.gateway.requests.linearizable_reads cimport LinearizableReads
 from kvnode.server.gateway.turns cimport TurnScheduler
 
 cdef dict armed
@@ -10,18 +8,16 @@ cdef object QUARANTINE, WAITING
 cdef int _READ_INDEX_OK, _RESULTS
 
 cdef class Gateway:
-    cdef public DatabaseView view
-    cdef public OpenProposals proposals
-    cdef public LinearizableReads reading
     cdef public TurnScheduler turns
-    cdef public bint session_requested, quarantined, is_ready, stopping, failed, applier_ready
-    cdef public bint leader_known, waiting, will_flush
-    cdef public object start, loop, incarnation, counters, cluster, consensus, applier, last_leader
-    cdef public object accounts, writers, compactions, admission, reads, batch_max, proposer
-    cdef public object requests, availability, http2, hashes, users, member, services, keep_alives
-    cdef public object watching, native, admin, http, stages, slow_log
+    cdef public DatabaseView view
+    cdef public object counters, cluster, paths, watches, ports, readiness, on_session_lost
+    cdef public bint quarantined, applier_ready, waiting, will_flush
 
     cpdef bint has_waiting_clients(self)
-    cpdef set_waiting(self, bint waiting)
-    cpdef serve_from_database(self)
+    cdef _set_waiting(self, bint waiting)
+    cdef _send_writes(self)
+    cdef _serve_from_database(self)
+    cdef _send_responses(self)
+    cpdef update_quarantine(self)
+    cdef _on_results(self, results)
     cpdef on_database_changed(self)

@@ -2,5 +2,5 @@
 
 cdef object GONE
 
-cdef class ReconnectingLink:  # in the order of the dataclass
+cdef class ReconnectingLink:
     cdef public object loop, path, hello, on_message, on_up, on_down, after_batch, endpoint, peer

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable
-from dataclasses import dataclass
 
 from kvnode.net.frames import Frame
 from kvnode.net.link import GONE, Endpoint, Message, Peer
@@ -13,25 +12,39 @@ from kvnode.net.process_sockets import Dealer
 RECONNECT_SECONDS = 0.003
 
 
-@dataclass(eq=False, repr=False)
 class ReconnectingLink:
     """A connection to the socket at `path` that is established again whenever it breaks."""
 
-    loop: asyncio.AbstractEventLoop
-    path: str
-    hello: bytes
-    on_message: Callable[[Message], None]
-    on_up: Callable[[], None]
-    on_down: Callable[[], None]
-    after_batch: Callable[[], None]
-    endpoint: Endpoint | None = None
-    peer: Peer | None = None
+    def __init__(
+        self,
+        loop: asyncio.AbstractEventLoop,
+        path: str,
+        hello: bytes,
+        after_batch: Callable[[], None],
+    ) -> None:
+        self.loop = loop
+        self.path = path
+        self.hello = hello
+        self.after_batch = after_batch
+        self.endpoint: Endpoint | None = None
+        self.peer: Peer | None = None
 
-    def connect(self) -> None:
+    def connect(
+        self,
+        on_message: Callable[[Message], None],
+        on_up: Callable[[], None],
+        on_down: Callable[[], None],
+    ) -> None:
         """Connect, retrying until the other process listens."""
+        self.on_message = on_message
+        self.on_up = on_up
+        self.on_down = on_down
+        self._try_to_connect()
+
+    def _try_to_connect(self) -> None:
         connected = Dealer.connect(self.path)
         if connected is None:
-            self.loop.call_later(RECONNECT_SECONDS, self.connect)
+            self.loop.call_later(RECONNECT_SECONDS, self._try_to_connect)
             return
         self.endpoint, self.peer = connected
         self.loop.add_reader(self.endpoint.fileno(), self.on_readable)
@@ -44,17 +57,17 @@ class ReconnectingLink:
         while self.endpoint is not None:
             for message in self.endpoint.receive():
                 if message.kind == GONE:
-                    self._lost()
+                    self._on_lost()
                     return
                 self.on_message(message)
             if self.endpoint is None or not self.endpoint.pending():
                 break
         self.after_batch()
 
-    def _lost(self) -> None:
+    def _on_lost(self) -> None:
         self.close()
         self.on_down()
-        self.loop.call_later(RECONNECT_SECONDS, self.connect)
+        self.loop.call_later(RECONNECT_SECONDS, self._try_to_connect)
 
     def close(self) -> None:
         """Close the current connection, if there is one."""

@@ -1,13 +1,9 @@
-"""Implements `api.node.NodeInterface`, which documents the methods, for the handlers of all protocols.
-
-Invariant: each `done` is called once, even if the process that should respond dies. The request may
-still have been executed in that case.
-"""
+"""This member, as the handlers of all protocols see it. `api/node` documents the methods."""
 
 from __future__ import annotations
 
 from collections.abc import Callable
-from dataclasses import dataclass
+from typing import NamedTuple
 
 from kvnode._core.mvcc.eras import oldest_time_ms
 from kvnode._core.shared.counters import (
@@ -20,7 +16,6 @@ from kvnode._core.shared.counters import (
     SHORTAGE,
     SOLE,
     TERM,
-    SharedCounters,
 )
 from kvnode._core.storage.store_txn import TREE_META, TREE_SESSIONS
 from kvnode.api.node import ChangeDone, Done, HashDone, MemberFacts, describe_stalls
@@ -28,46 +23,54 @@ from kvnode.base.codes import Code
 from kvnode.base.limits import STALLED_SECONDS
 from kvnode.base.system.clock import random_u64
 from kvnode.net import members as table
-from kvnode.net.frames import ChangeMember, Defrag, Defragged, Frame, MemberChanged
 from kvnode.proto import rpc_pb2 as rpcpb
 from kvnode.server.gateway.auth.authenticator import Authenticator
-from kvnode.server.gateway.availability import Availability
 from kvnode.server.gateway.cluster_view import ClusterView
 from kvnode.server.gateway.database_view import DatabaseView
-from kvnode.server.gateway.links import ReconnectingLink
-from kvnode.server.gateway.maintenance.hash_queue import HashQueue
 from kvnode.server.gateway.maintenance.snapshot_exports import RunningExport, SnapshotExports
-from kvnode.server.gateway.requests.own_requests import OwnRequests, PendingCallbacks
+from kvnode.server.gateway.requests.paths import RequestPaths
 from kvnode.server.gateway.turns import TurnScheduler
 from kvnode.server.process import Start
 from kvnode.state.quota import ALARM_CORRUPT, Alarm, decode_alarms
 from kvnode.storage.disk.disk_space import DATABASE_FULL_TEXT, QUORUM_FULL_TEXT, DiskSpace
 from kvnode.storage.quarantine import read_quarantine
 
-APPLIED_SECONDS = 0.002
-_ANY_KEY = rpcpb.RangeRequest(key=b"\0", count_only=True).SerializeToString()
+
+class _DatabaseFacts(NamedTuple):
+    """The part of `MemberFacts` that is stored in the database."""
+
+    file_bytes: int = 0
+    used_bytes: int = 0
+    alarms: tuple[Alarm, ...] = ()
+    member_table: bytes = b""
+    downgrade: str = ""
+    backup_ms: int | None = None
 
 
-@dataclass
 class LocalMember:
-    start: Start
-    counters: SharedCounters
-    cluster: ClusterView
-    availability: Availability
-    view: DatabaseView
-    turns: TurnScheduler
-    requests: OwnRequests
-    consensus: ReconnectingLink
-    applier: ReconnectingLink
-    hashes: HashQueue
-    users: Authenticator
+    """Implements `NodeInterface`."""
 
-    def __post_init__(self) -> None:
-        self.member_id = self.start.member
-        self.founders = [table.Member(*founder) for founder in self.start.founders]
-        self.defrags = PendingCallbacks()
-        self.changes = PendingCallbacks()
-        self.exports = SnapshotExports(self.view, self.founders, self.turns)
+    def __init__(
+        self,
+        start: Start,
+        turns: TurnScheduler,
+        cluster: ClusterView,
+        view: DatabaseView,
+        paths: RequestPaths,
+    ) -> None:
+        self.start = start
+        self.member_id = start.member
+        self.turns = turns
+        self.counters = cluster.counters
+        self.cluster = cluster
+        self.view = view
+        self.availability = paths.availability
+        self.requests = paths.own
+        self.hashes = paths.hashes
+        self.admin = paths.admin
+        self.users = Authenticator(paths.admission, view, cluster, paths.own, turns, start.config)
+        self.founders = [table.Member(*founder) for founder in start.founders]
+        self.exports = SnapshotExports(view, self.founders, turns)
 
     # --- local state ----------------------------------------------------------------------------
 
@@ -81,7 +84,8 @@ class LocalMember:
         return found is not None and int.from_bytes(found[4:8], "little") == user
 
     def header(self) -> rpcpb.ResponseHeader:
-        view, revision = self.view, 0
+        view = self.view
+        revision = 0
         if view.reader is not None and not self.counters.get(QUARANTINE):
             revision = view.snapshot(newest=True).revision
             self.turns.soon()  # the end of a turn releases the snapshot
@@ -99,27 +103,25 @@ class LocalMember:
         self.turns.soon()
         return max(reader.compact_revision, 1), oldest_time_ms(reader)
 
-    def facts(self) -> MemberFacts:
-        view, counters = self.view, self.counters
-        size = used = 0
-        alarms: list[Alarm] = []
-        stored, quarantine = b"", ""
-        downgrade, backup_ms = "", None
-        if counters.get(QUARANTINE):
-            alarms = [Alarm(self.member_id, ALARM_CORRUPT, False)]
-            quarantine_file = read_quarantine(view.layout.state)
-            quarantine = quarantine_file.why if quarantine_file else "the repair is almost complete"
-        elif view.store is not None:
-            with view.begin_read() as txn:
-                used = txn.used_bytes()
-                pages = view.store.base.info()["last_page"] + 1
-                size = max(used, pages * view.store.base.page_bytes)  # `used` has the memtables
-                alarms = decode_alarms(txn.get(TREE_META, b"alarms"))
-                stored = txn.get(TREE_META, b"members") or b""
-                downgrade = (txn.get(TREE_META, b"downgrade") or b"").decode()
-                if backup := txn.get(TREE_META, b"backup"):
-                    backup_ms = int.from_bytes(backup, "little")
-        flagged = [one.member for one in alarms if one.kind == ALARM_CORRUPT and one.automatic]
+    def _database_facts(self) -> _DatabaseFacts:
+        view = self.view
+        if view.store is None:
+            return _DatabaseFacts()
+        with view.begin_read() as txn:
+            used_bytes = txn.used_bytes()  # this includes the memtables
+            pages = view.store.base.info()["last_page"] + 1
+            backup = txn.get(TREE_META, b"backup")
+            return _DatabaseFacts(
+                file_bytes=max(used_bytes, pages * view.store.base.page_bytes),
+                used_bytes=used_bytes,
+                alarms=tuple(decode_alarms(txn.get(TREE_META, b"alarms"))),
+                member_table=txn.get(TREE_META, b"members") or b"",
+                downgrade=(txn.get(TREE_META, b"downgrade") or b"").decode(),
+                backup_ms=int.from_bytes(backup, "little") if backup else None,
+            )
+
+    def _storage_warnings(self) -> list[str]:
+        counters = self.counters
         warnings = []
         if damage := counters.get(DAMAGE):
             warnings.append(f"damaged data was found {damage} times: see the node's log")
@@ -129,28 +131,46 @@ class LocalMember:
             warnings.append(DATABASE_FULL_TEXT)
         elif counters.get(QUORUM_SHORTAGE):
             warnings.append(QUORUM_FULL_TEXT)
+        return warnings
+
+    def facts(self) -> MemberFacts:
+        counters = self.counters
+        if counters.get(QUARANTINE):
+            stored = _DatabaseFacts(alarms=(Alarm(self.member_id, ALARM_CORRUPT, automatic=False),))
+            quarantine_file = read_quarantine(self.view.layout.state)
+            quarantine = quarantine_file.why if quarantine_file else "the repair is almost complete"
+        else:
+            stored = self._database_facts()
+            quarantine = ""
+        quarantined = frozenset(
+            alarm.member
+            for alarm in stored.alarms
+            if alarm.kind == ALARM_CORRUPT and alarm.automatic
+        )
+        _, auth_revision = self.users.refresh_state()
+        warnings = self._storage_warnings()
         silences = self.start.heartbeats.silences()
         if stalled := describe_stalls(silences, STALLED_SECONDS):
             warnings.append(stalled)
         return MemberFacts(
-            db_bytes=size,
-            db_used_bytes=used,
+            db_bytes=stored.file_bytes,
+            db_used_bytes=stored.used_bytes,
             quota_bytes=self.start.config.quota_backend_bytes,
             leader=self.cluster.leader(),
             learner=self.cluster.is_learner,
-            auth_revision=self.users.state()[1],
+            auth_revision=auth_revision,
             committed_index=counters.get(COMMIT) & ~SOLE,
             applied_index=counters.get(APPLIED),
             term=counters.get(TERM),
-            alarms=tuple((alarm, member) for member, alarm, _ in alarms),
+            alarms=tuple((alarm.kind, alarm.member) for alarm in stored.alarms),
             warnings=tuple(warnings),
             disk_full=bool(counters.get(LOG_SHORTAGE) or counters.get(SHORTAGE)),
             quorum_full=bool(counters.get(QUORUM_SHORTAGE)),
             quarantine=quarantine,
-            quarantined_peers=frozenset(flagged) - {self.member_id},
-            downgrade=downgrade,
-            backup_ms=backup_ms,
-            format=table.decode_table(stored).format or self.cluster.format,
+            quarantined_peers=quarantined - {self.member_id},
+            downgrade=stored.downgrade,
+            backup_ms=stored.backup_ms,
+            format=table.decode_table(stored.member_table).format or self.cluster.format,
             silences=silences,
         )
 
@@ -173,30 +193,17 @@ class LocalMember:
         else:
             token = self.requests.propose(kind, body, done, user, author)
             if self.cluster.has_peers:
-                self.turns.loop.call_later(
-                    self.cluster.timeout, self._time_out, self.requests.pending, token, b""
-                )
-        self.turns.soon()
-
-    def _time_out(self, pending: PendingCallbacks, token: int, result: object) -> None:
-        pending.finish(token, Code.TIMEOUT, result)
+                self.turns.loop.call_later(self.cluster.timeout, self.requests.time_out, token)
         self.turns.soon()
 
     def read(self, body: bytes, done: Done) -> None:
         self.requests.read(body, done)
 
     def wait_read_index(self, done: Callable[[int], None]) -> None:
-        self.requests.read(_ANY_KEY, lambda code, _: done(code))
+        self.requests.wait_read_index(done)
 
     def defragment(self, done: Done) -> None:
-        token = self.defrags.add(done)
-        if not self.applier.send(Frame.DEFRAG, Defrag(token).encode()):
-            self.defrags.finish(token, Code.UNAVAILABLE, b"")
-
-    def on_defragmented(self, payload: bytes) -> None:
-        """Handle a DEFRAGGED frame from the applier."""
-        outcome = Defragged.decode(payload)
-        self.defrags.finish(outcome.token, outcome.code, outcome.text)
+        self.admin.defragment(done)
 
     def change_member(
         self,
@@ -209,18 +216,4 @@ class LocalMember:
         if op == table.MemberOp.ADD and row is not None:
             member = random_u64()
             row = row._replace(id=member)
-        token = self.changes.add(done)
-        request = ChangeMember.of(token, op, member, row, author)
-        if self.consensus.send(Frame.CHANGE_MEMBER, request.encode()):
-            self.turns.loop.call_later(self.cluster.timeout, self._time_out, self.changes, token, 0)
-        else:
-            self.changes.finish(token, Code.UNAVAILABLE, 0)
-
-    def on_changed(self, changed: MemberChanged) -> None:
-        """Handle a MEMBER_CHANGED frame from consensus, once this member has applied it."""
-        if changed.token in self.changes and self.counters.get(APPLIED) < changed.index:
-            self.turns.loop.call_later(APPLIED_SECONDS, self.on_changed, changed)
-        else:
-            result = changed.detail if changed.code else changed.member
-            self.changes.finish(changed.token, changed.code, result)
-            self.turns.soon()
+        self.admin.change_member(op, member, row, done, author)

@@ -28,6 +28,9 @@ from kvnode.server.gateway.turns import QUIET_SECONDS, seconds_to_next
 # Fractions of --max-all-clients-bytes.
 ACCOUNTED = 0.625  # for the accounts; requests in execution may take another 0.125
 COLLECT_AT = 0.5  # free memory is returned to the system
+COLLECT_AGAIN = 1 / 16  # the growth between two collections
+MUCH_RELEASED = 1 / 8
+NEGLIGIBLE = 1 / 100  # evicting clients that hold less than this in all can't help
 EVICT_AT = 0.95
 EVICT_TO = 0.8
 BUSY_AT = 1 / 32  # below the least charge at which the accounts make a client wait
@@ -87,13 +90,17 @@ class MemoryGuard:
         self.memory = memory
         self.now = now
         self.base = memory.size()
-        self.used = self.used_at_recount = self.used_at_collect = 0
-        self.fine_at = self.evicted_at = self.near_peak_at = 0.0
+        self.used = 0  # the growth of the process above `base`
+        self.used_at_recount = 0
+        self.used_at_collect = 0
+        self.fine_at = 0.0  # when memory was last below the limit
+        self.evicted_at = 0.0
+        self.near_peak_at = 0.0
         self.charged_peak = 0
         self.busy_until = 0.0
         self.planned_seconds = 0.0  # the pause before the next tick
         self.schedule: Callable[[], object] = lambda: None
-        accounts.measure = self.measure
+        accounts.attach(measure=self.measure)
 
     def run(self, loop: asyncio.AbstractEventLoop) -> None:
         """Call `tick` from now on, as often as `pause_seconds` says."""
@@ -141,7 +148,7 @@ class MemoryGuard:
         self.used_at_recount = min(self.used_at_recount, self.used)
         self.used_at_collect = min(self.used_at_collect, self.used)
         accounts = self.accounts
-        accounts.exhausted = self.used > EVICT_AT * self.limit
+        accounts.on_measured(exhausted=self.used > EVICT_AT * self.limit)
         charged = accounts.in_bytes + accounts.out_bytes + accounts.shared_bytes
         if charged > BUSY_AT * self.limit or accounts.overloaded or accounts.exhausted:
             self.stay_busy()
@@ -161,9 +168,7 @@ class MemoryGuard:
             self.discard()
         if not self.accounts.exhausted:
             self.fine_at = self.now()
-            threshold = max(COLLECT_AT * self.limit, self.used_at_collect + self.limit / 16)
-            if self.much_was_released() or self.used > threshold:
-                self.collect()
+            self.maybe_collect()
         elif self.now() > self.evicted_at + ROUND_SECONDS:
             if self.evicted_at > self.fine_at:
                 self.collect()  # the last round may have been enough
@@ -171,17 +176,23 @@ class MemoryGuard:
                 self.evict()
                 self.on_evicted()
 
-    def much_was_released(self) -> bool:
-        """Return True once when the accounts have stayed far below their peak. malloc may keep that
-        memory, and the next large client would be evicted for it."""
+    def maybe_collect(self) -> None:
+        """Collect if the process has grown, or if the accounts have stayed far below their peak.
+
+        malloc may keep what clients have released, and the next large client would be evicted
+        for it.
+        """
         charged = self.accounts.in_bytes + self.accounts.out_bytes
         self.charged_peak = max(self.charged_peak, charged)
-        if charged > self.charged_peak - self.limit / 8:
+        much_was_released = False
+        if charged > self.charged_peak - MUCH_RELEASED * self.limit:
             self.near_peak_at = self.now()
         elif self.now() > self.near_peak_at + RELEASED_SECONDS:
             self.charged_peak = charged
-            return True
-        return False
+            much_was_released = True
+        threshold = max(COLLECT_AT * self.limit, self.used_at_collect + COLLECT_AGAIN * self.limit)
+        if much_was_released or self.used > threshold:
+            self.collect()
 
     def collect(self) -> None:
         self.memory.collect()
@@ -192,11 +203,11 @@ class MemoryGuard:
         """Disconnect the largest clients. Their real cost is taken to be in proportion to their
         accounts."""
         self.evicted_at = self.now()
-        lasted = self.evicted_at - self.fine_at
-        least = SMALL_BYTES if lasted < PATIENCE_SECONDS else 0
-        holders = [holder for holder in self.accounts.holders if holder.size >= least]
+        exhausted_seconds = self.evicted_at - self.fine_at
+        size_min = SMALL_BYTES if exhausted_seconds < PATIENCE_SECONDS else 0
+        holders = [holder for holder in self.accounts.holders if holder.size >= size_min]
         total = sum(holder.size for holder in holders)
-        if lasted > GIVE_UP_SECONDS and total < self.limit / 100:
+        if exhausted_seconds > GIVE_UP_SECONDS and total < NEGLIGIBLE * self.limit:
             log.error("the gateway keeps %d MiB that no client accounts for", self.used // MIB)
             self.base += self.used  # otherwise it would never serve anyone again
             return

@@ -1,4 +1,5 @@
 """C types for turns.py."""
 
 cdef class TurnScheduler:
-    cdef public object loop, run, due, on_serving, on_drain, busy
+    cdef public object loop, run, due
+    cdef list _serving_hooks, _draining_hooks, _busy_tests

@@ -32,12 +32,9 @@ class TurnScheduler:
         self.loop = loop
         self.run = run
         self.due: asyncio.Handle | None = None
-        self.on_serving: list[Hook] = []
-        """Called once, when the gateway can answer clients, even if only with a refusal."""
-        self.on_drain: list[Hook] = []
-        """Called once, at SIGTERM."""
-        self.busy: list[Callable[[], bool]] = []
-        """Shutdown waits, for a limited time, until all of these return False."""
+        self._serving_hooks: list[Hook] = []
+        self._draining_hooks: list[Hook] = []
+        self._busy_tests: list[Callable[[], bool]] = []
 
     def soon(self) -> None:
         """Schedule one turn for all the work that arrives in this iteration of the loop."""
@@ -55,16 +52,43 @@ class TurnScheduler:
         self.loop.call_later(seconds, self.now)
 
     def every(self, seconds: float, work: Hook) -> None:
-        """Call `work` now and then periodically."""
+        """Call `work` immediately, and then periodically."""
         work()
         self.loop.call_later(seconds_to_next(seconds, self.loop), self.every, seconds, work)
 
+    # --- start-up and shutdown ------------------------------------------------------------------
+
+    def when_serving(self, hook: Hook) -> None:
+        """Call `hook` once the gateway can answer clients, even if only with a refusal."""
+        self._serving_hooks.append(hook)
+
+    def when_draining(self, *hooks: Hook) -> None:
+        """Call the hooks at SIGTERM, in the order in which they were added."""
+        self._draining_hooks.extend(hooks)
+
+    def drain_while(self, is_busy: Callable[[], bool]) -> None:
+        """Make the shutdown wait, for a limited time, until `is_busy` returns False."""
+        self._busy_tests.append(is_busy)
+
     def while_serving(self, work: Callable[[], Coroutine[None, None, None]]) -> None:
-        """Run `work` as a task from `on_serving` until `on_drain`. Its exceptions are fatal."""
+        """Run `work` as a task while the gateway is serving. Its exceptions are fatal."""
 
         def start() -> None:
             task = self.loop.create_task(work())
             task.add_done_callback(lambda _: task.cancelled() or task.result())
-            self.on_drain.append(task.cancel)
+            self.when_draining(task.cancel)
 
-        self.on_serving.append(start)
+        self.when_serving(start)
+
+    def start_serving(self) -> None:
+        """Start reading clients. Only the first call has an effect."""
+        hooks, self._serving_hooks = self._serving_hooks, []
+        for hook in hooks:
+            hook()
+
+    def start_draining(self) -> None:
+        for hook in self._draining_hooks:
+            hook()
+
+    def is_busy(self) -> bool:
+        return any(is_busy() for is_busy in self._busy_tests)

@@ -16,7 +16,7 @@ from kvnode._core.shared.counters import COMMIT, QUARANTINE, SOLE, SharedCounter
 from kvnode._core.state.machine import Machine
 from kvnode.base.system.system_calls import memfd_create
 from kvnode.config.node_config import Config
-from kvnode.server.gateway.gateway import Gateway
+from kvnode.server.gateway.gateway import Gateway, GatewayProcess
 from kvnode.server.process import Founder, Layout, Start
 from tests.ext.memory_store import MemStore
 
@@ -35,7 +35,9 @@ class Call:
     ) -> None:
         self.messages: list[bytes] = []
         self.ended: tuple[int, str] | None = None
-        self.made = gateway.http2.open_local(path, self.messages.append, self.on_end, metadata)
+        self.made = gateway.paths.http2.open_local(
+            path, self.messages.append, self.on_end, metadata
+        )
         if body is not None:
             self.made.send(body)
             self.made.half_close()
@@ -55,12 +57,14 @@ class Applier:
     def turn(self) -> None:
         gateway, machine = self.gateway, self.machine
         gateway.pump()
-        for batch in [proposal.batch for proposal in gateway.proposals.open.values()]:
+        gateway.check()
+        for batch in [proposal.batch for proposal in gateway.paths.proposals.open.values()]:
             entry = struct.pack("<QQII", machine.applied_index + 1, 1, 0, len(batch)) + batch
             for _, answers in machine.apply(entry):
-                gateway.proposer.on_results(answers)
-        gateway.proposals.forget_finished()
+                gateway.paths.proposer.on_results(answers)
+        gateway.paths.proposals.forget_finished()
         gateway.pump()
+        gateway.check()
 
 
 @pytest.fixture
@@ -73,7 +77,7 @@ def store() -> MemStore:
 def applier(gateway: Gateway, store: MemStore) -> Applier:
     """Returns an applier that has already opened the gateway's session."""
     made = Applier(gateway, store)
-    gateway.open_session()
+    gateway.readiness.open_session()
     made.turn()
     return made
 
@@ -94,17 +98,19 @@ def gateway(tmp_path: Path, store: MemStore, request: pytest.FixtureRequest) -> 
         config, layout, 1, 9, FOUNDERS, False, 1, 0, told, {url: listener.detach()},
         {}, {}, {}, ["kvnode"],
     )  # fmt: skip
-    made = Gateway(start, loop)
+    process = GatewayProcess(start, loop)
+    made = process.gateway
     made.view.reader = RangeReader(store)
     made.counters.set(COMMIT, SOLE)
     yield made
     loop.run_until_complete(asyncio.sleep(0))
     if tasks := asyncio.all_tasks(loop):
         loop.run_until_complete(asyncio.wait(tasks, timeout=60))
-    made.native.close()
+    process.close()
     loop.close()
     for fd in (counters, status, told):
         os.close(fd)
+    made.check()
 
 
 def quarantine(gateway: Gateway, on: bool = True) -> None:

@@ -201,14 +201,14 @@ def share_tables(_: str) -> None:
 
 
 def start_speed(text: str) -> None:
-    from kvnode.server.gateway import gateway
+    from kvnode.server.gateway import readiness
     from kvnode.server.supervisor import service_manager, start_monitor
 
     service_manager.INTERVAL_SECONDS /= int(text)
     start_monitor.HUNG_SECONDS /= int(text)
     start_monitor.QUORUM_WAIT_SECONDS /= int(text)
-    gateway.QUORUM_WAIT_SECONDS /= int(text)
-    gateway.LOG_AGAIN_SECONDS /= int(text)
+    readiness.QUORUM_WAIT_SECONDS /= int(text)
+    readiness.LOG_AGAIN_SECONDS /= int(text)
 
 
 CHANGES: dict[str, Callable[[str], None]] = {

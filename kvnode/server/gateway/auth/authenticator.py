@@ -1,7 +1,7 @@
 """Authentication in a gateway: logs users in, and resolves tokens and certificates to users.
 
-`_core/admission/admission` calls it to identify clients, and the handlers in `api/handlers/auth` call it to
-read users and roles. Tokens are issued by `tokens` or by `jwt_tokens`.
+`_core/admission/admission` calls it to identify clients, and `api/handlers/auth` calls it to read
+users and roles. Tokens are issued by `simple_tokens` or by `jwt_tokens`.
 """
 
 from __future__ import annotations
@@ -13,7 +13,7 @@ from kvnode._core.admission.admission import Admission
 from kvnode._core.mvcc.ranges import RangeReader
 from kvnode._core.shared import metrics
 from kvnode._core.shared.connection_errors import guarded
-from kvnode._core.shared.counters import QUARANTINE, SharedCounters
+from kvnode._core.shared.counters import QUARANTINE
 from kvnode.base.codes import USER_NOBODY, USER_UNKNOWN, USER_UNRESOLVED, Code
 from kvnode.base.connections.source_address import Peer
 from kvnode.base.limits import NAME_BYTES_MAX
@@ -38,34 +38,28 @@ class Authenticator(StoredUsers):
         self,
         admission: Admission,
         view: DatabaseView,
-        counters: SharedCounters,
         cluster: ClusterView,
         requests: OwnRequests,
         turns: TurnScheduler,
         config: Config,
-        number: int,
     ) -> None:
-        """`number` identifies this gateway."""
         super().__init__(view)
         self.admission = admission
-        self.counters = counters
+        self.counters = cluster.counters
         self.turns = turns
         self.passwords = PasswordHasher(turns.loop, config.bcrypt_cost)
         self.tokens: SimpleTokens | SignedTokens
         if config.auth_token == "simple":
             self.tokens = SimpleTokens(
-                admission, self, cluster, requests, config.auth_token_ttl, expires=number == 0
+                admission, self, cluster, requests, config.auth_token_ttl, expires=view.number == 0
             )
         else:
-            from kvnode.server.gateway.auth.jwt_tokens import (  # costs 20 MiB
-                SignedTokens,
-                parse_options,
-            )
+            # This import costs 20 MiB.
+            from kvnode.server.gateway.auth.jwt_tokens import SignedTokens, parse_options
 
             self.tokens = SignedTokens(admission, self, parse_options(config.auth_token))
-        admission.user_of = self.user_of
-        admission.newest = self.newest
-        turns.on_serving.append(lambda: turns.every(self.tokens.tick_seconds, self.tick))
+        admission.attach(user_of=self.user_of, newest=self.newest)
+        turns.when_serving(lambda: turns.every(self.tokens.tick_seconds, self.tick))
 
     def tick(self) -> None:
         self.tokens.tick(self.turns.loop.time())
@@ -80,7 +74,7 @@ class Authenticator(StoredUsers):
         self.turns.soon()  # the end of a turn releases the snapshot
         return reader
 
-    def state(self) -> tuple[bool, int]:
+    def refresh_state(self) -> tuple[bool, int]:
         reader = self.newest()
         if isinstance(reader, RangeReader):
             self.admission.use_snapshot(reader)
@@ -101,25 +95,29 @@ class Authenticator(StoredUsers):
     def log_in(
         self, name: str, password: str, peer: Peer, done: Callable[[int, str, int], None]
     ) -> None:
-        auth_enabled, _ = self.state()
+        def refuse(code: Code) -> None:
+            done(code, "", USER_NOBODY)
+
+        auth_enabled, _ = self.refresh_state()
         if not auth_enabled:
-            done(Code.AUTH_NOT_ENABLED, "", 0)
+            refuse(Code.AUTH_NOT_ENABLED)
             return
         # Both are cut, so that a queued login takes little memory. The outcome stays the same: a
         # name above the limit matches no user, and bcrypt ignores the rest of a password.
-        name, password = name[: NAME_BYTES_MAX + 1], password[:BYTES_MAX]
+        name = name[: NAME_BYTES_MAX + 1]
+        password = password[:BYTES_MAX]
         found = self.user(name)
 
-        def checked(good: bool | None) -> None:
-            if good is None:
+        def checked(matches: bool | None) -> None:
+            if matches is None:
                 metrics.LOGINS_DROPPED.add()
-                done(Code.TOO_MANY_REQUESTS, "", 0)
+                refuse(Code.TOO_MANY_REQUESTS)
             elif found is not None and found.record.options.no_password:
                 metrics.LOGINS_REFUSED.add()
-                done(Code.NO_PASSWORD_USER, "", 0)
-            elif not good or found is None:
+                refuse(Code.NO_PASSWORD_USER)
+            elif not matches or found is None:
                 metrics.LOGINS_REFUSED.add()
-                done(Code.AUTH_FAILED, "", 0)
+                refuse(Code.AUTH_FAILED)
             else:
                 self.tokens.issue(
                     found.number, name, lambda code, token: issued(code, token, found.number)
@@ -134,8 +132,8 @@ class Authenticator(StoredUsers):
                 done(code, token, number)
 
         stored = found.record.password if found is not None else None
-        on_checked = guarded(checked, lambda: done(Code.UNAVAILABLE, "", 0))
-        self.passwords.check(
+        on_checked = guarded(checked, lambda: refuse(Code.UNAVAILABLE))
+        self.passwords.verify(
             LoginAttempt(peer, name, password.encode()[:BYTES_MAX], stored or None, on_checked)
         )
 

@@ -1,10 +1,10 @@
-"""Signed tokens (JWT), which are verified with a key and not stored. Caller: server/gateway/auth/authenticator.
+"""Signed tokens (JWT), which are verified with a key and not stored.
 
 `--auth-token jwt,...` has etcd's options, signing methods and claims: `username`, `exp`, and
 `revision`, which is the auth revision at the time of signing.
 
 The key files are checked every second. A new key invalidates the tokens of the old one. If a
-changed file can't be read, the old key stays in use.
+changed file can't be read, the old key stays in use. Caller: authenticator.
 """
 
 from __future__ import annotations
@@ -26,7 +26,7 @@ from cryptography.hazmat.primitives import serialization
 from jwt.algorithms import HMACAlgorithm
 
 from kvnode._core.admission.admission import Admission, Login
-from kvnode.base.codes import USER_INVALID, USER_OLD, USER_UNKNOWN, Code
+from kvnode.base.codes import USER_INVALID, USER_OLD, USER_UNKNOWN_OPTIONS, Code
 from kvnode.base.errors import ConfigError
 from kvnode.base.files.file_state import file_state
 from kvnode.base.text.durations import parse_duration
@@ -38,10 +38,9 @@ TTL_DEFAULT = 300.0
 METHODS = frozenset(
     [kind + bits for kind in ("HS", "RS", "PS", "ES") for bits in ("256", "384", "512")] + ["EdDSA"]
 )
-KNOWN = ("sign-method", "pub-key", "priv-key", "ttl")
+KNOWN_OPTIONS = ("sign-method", "pub-key", "priv-key", "ttl")
 # golang-jwt checks only exp and nbf.
-CHECKS: Any = {"verify_iat": False, "verify_aud": False, "verify_sub": False, "verify_jti": False,
-               "verify_iss": False}  # fmt: skip
+CHECKS: Any = {f"verify_{claim}": False for claim in ("iat", "aud", "sub", "jti", "iss")}
 _PEM = re.compile(rb"-----BEGIN [^\n]*?-----\s*+(?:[^\n:]*:[^\n]*\n)*+(.*?)-----END ", re.DOTALL)
 """Matches a block's body, without header lines such as `Comment: x`."""
 
@@ -57,6 +56,10 @@ class _AnySecret(HMACAlgorithm):
 for _bits in ("256", "384", "512"):
     jwt.unregister_algorithm(f"HS{_bits}")
     jwt.register_algorithm(f"HS{_bits}", _AnySecret(getattr(HMACAlgorithm, f"SHA{_bits}")))
+
+
+def _read_if_named(path: str | None) -> bytes:
+    return Path(path).read_bytes() if path else b""
 
 
 def _private_key(der: bytes) -> Any:
@@ -91,7 +94,7 @@ def parse_options(text: str) -> dict[str, str]:
         raise ConfigError(f"--auth-token must be simple or jwt,..., not {text}")
     if options.get("sign-method") not in METHODS:
         raise ConfigError(f"--auth-token: sign-method must be one of {', '.join(sorted(METHODS))}")
-    for name in options.keys() - set(KNOWN):
+    for name in options.keys() - set(KNOWN_OPTIONS):
         log.warning("--auth-token has an unknown option: %s", name)
     try:
         parse_duration(options.get("ttl") or "5m")
@@ -101,39 +104,38 @@ def parse_options(text: str) -> dict[str, str]:
 
 
 class JwtKeys:
-    """The signing key and the verification key. `sign` is None if tokens are only verified."""
+    """The keys of --auth-token. `signing_key` is None if tokens are only verified."""
 
     def __init__(self, options: dict[str, str]) -> None:
         """Read the key files. Raises ConfigError."""
         self.method = options["sign-method"]
-        self.sign: Any = None
-        self.check: Any = None
+        self.signing_key: Any = None
+        self.verifying_key: Any = None
         try:
-            private, public = [
-                Path(path).read_bytes() if (path := options.get(name)) else b""
-                for name in ("priv-key", "pub-key")
-            ]
+            private = _read_if_named(options.get("priv-key"))
+            public = _read_if_named(options.get("pub-key"))
             if self.method.startswith("HS"):
-                self.sign = self.check = private or None
+                self.signing_key = private or None
+                self.verifying_key = self.signing_key
             else:
                 if private:
-                    self.sign = _load_key("priv-key", private, _private_key)
+                    self.signing_key = _load_key("priv-key", private, _private_key)
                 if public:
-                    self.check = _load_key(
+                    self.verifying_key = _load_key(
                         "pub-key", public, serialization.load_der_public_key, _certified_key
                     )
         except (OSError, ValueError, TypeError) as error:
             raise ConfigError(f"--auth-token: a key can't be read: {error}") from None
-        if self.sign is not None and not self.method.startswith("HS"):
-            own = self.sign.public_key()
-            if self.check is not None and self.check != own:
+        if self.signing_key is not None and not self.method.startswith("HS"):
+            own = self.signing_key.public_key()
+            if self.verifying_key is not None and self.verifying_key != own:
                 raise ConfigError("--auth-token: pub-key does not match priv-key")
-            self.check = own
-        if self.check is None:
+            self.verifying_key = own
+        if self.verifying_key is None:
             raise ConfigError("--auth-token names no key: set priv-key or pub-key")
         try:
             algorithm = jwt.get_algorithm_by_name(self.method)
-            algorithm.prepare_key(self.check)
+            algorithm.prepare_key(self.verifying_key)
         except (jwt.PyJWTError, TypeError, ValueError) as error:
             raise ConfigError(f"--auth-token: invalid key for {self.method}: {error}") from None
 
@@ -148,7 +150,7 @@ class SignedTokens:
         self.stored = stored
         self.options = options
         self.ttl = parse_duration(options.get("ttl") or "5m") or TTL_DEFAULT
-        self.seen = self.file_states()
+        self.loaded_states = self.file_states()
         self.keys = JwtKeys(options)
 
     def file_states(self) -> list[tuple[int, ...]]:
@@ -160,22 +162,23 @@ class SignedTokens:
     def login_of(self, token: bytes) -> Login:
         """Return the token's user, or USER_INVALID if the token is forged or has expired."""
         try:
-            claims = jwt.decode(token, self.keys.check, [self.keys.method], options=CHECKS)
+            claims = jwt.decode(token, self.keys.verifying_key, [self.keys.method], options=CHECKS)
             expires = float(claims.get("exp", math.inf))
         except (jwt.PyJWTError, ValueError, TypeError, OverflowError, RecursionError):
             return Login(USER_INVALID)
-        name, revision = claims.get("username"), claims.get("revision")
+        name = claims.get("username")
+        revision = claims.get("revision")
         if not isinstance(name, str) or not isinstance(revision, (int, float)):
             return Login(USER_INVALID)
         found = self.stored.user(name)
         if found is None:
-            return Login(USER_UNKNOWN, expires)
+            return Login(USER_UNKNOWN_OPTIONS, expires)
         old = USER_OLD if revision < self.auth_revision() else 0
         return Login(found.number | old, expires)
 
     def issue(self, user: int, name: str, done: Callable[[int, str], None]) -> None:
         """Call done(code, token) for an authenticated user. The token is valid if code is OK."""
-        if self.keys.sign is None:
+        if self.keys.signing_key is None:
             done(Code.VERIFY_ONLY, "")
             return
         claims = {
@@ -183,16 +186,16 @@ class SignedTokens:
             "revision": self.auth_revision(),
             "exp": int(time.time() + self.ttl),
         }
-        done(Code.OK, jwt.encode(claims, self.keys.sign, self.keys.method))
+        done(Code.OK, jwt.encode(claims, self.keys.signing_key, self.keys.method))
 
     def tick(self, now: float) -> None:
         """Forget expired tokens, and reload the keys if their files have changed."""
         logins = self.admission.logins
         for token in [token for token, login in logins.items() if login.has_expired()]:
             del logins[token]
-        seen = self.file_states()
-        if seen != self.seen:
-            self.seen = seen
+        states = self.file_states()
+        if states != self.loaded_states:
+            self.loaded_states = states
             try:
                 self.keys = JwtKeys(self.options)
             except ConfigError as error:

@@ -1,4 +1,4 @@
-"""Decides which waiting login is checked next, and which is dropped. Caller: gateway/auth/passwords.
+"""Decides which waiting login is checked next, and which is dropped. Caller: passwords.
 
 A stranger can send more passwords than a member can check. So the queue counts the attempts since
 it was last idle, and prefers the logins that look least like a flood. A login that succeeds is not
@@ -50,13 +50,13 @@ class _Rank(NamedTuple):
     negated_arrival: int
 
 
-def _traits(attempt: LoginAttempt) -> tuple[str, Hashable, Hashable]:
+def _count_keys(attempt: LoginAttempt) -> tuple[str, Hashable, Hashable]:
     """Returns the keys that count an attempt's address, connection and user name."""
     source = source_of(host_of(attempt.peer))
     return source, ("connection", attempt.peer), hash((source, attempt.name))
 
 
-def _guess(attempt: LoginAttempt) -> int:
+def _password_key(attempt: LoginAttempt) -> int:
     return hash((attempt.name, attempt.password))
 
 
@@ -70,18 +70,18 @@ class LoginQueue:
 
     def add(self, attempt: LoginAttempt) -> LoginAttempt | None:
         """Queues a login. If the queue is full, removes and returns the least preferred one."""
+        if len(self.counts) > COUNTS_MAX:
+            self.counts = Counter({key: n // 2 for key, n in self.counts.items() if n > 1})
         counts = self.counts
-        if len(counts) > COUNTS_MAX:
-            self.counts = counts = Counter({key: n // 2 for key, n in counts.items() if n > 1})
-        source, connection, name = traits = _traits(attempt)
+        source, connection, name = _count_keys(attempt)
         rank = _Rank(
-            is_known_wrong=_guess(attempt) in counts,
+            is_known_wrong=_password_key(attempt) in counts,
             connection_attempts=counts[connection],
             name_has_many_attempts=counts[name] > FEW_ATTEMPTS,
             is_not_root=attempt.name != "root",
             negated_arrival=-next(self.arrivals),
         )
-        counts.update(traits)
+        counts.update([source, connection, name])
         insort(self.waiting.setdefault(source, []), (rank, attempt))
         self.size += 1
         if self.size <= PASSWORDS_WAITING_MAX:
@@ -101,11 +101,18 @@ class LoginQueue:
             del self.waiting[source]
         return attempt
 
-    def checked(self, attempt: LoginAttempt, good: bool) -> None:
+    def on_checked(self, attempt: LoginAttempt, matches: bool) -> None:
         """Records the result for a login that `take` has returned."""
         if not self.size:
             self.counts.clear()
-        elif good:
-            self.counts.subtract(key for key in _traits(attempt) if self.counts[key])
+        elif matches:
+            self.counts.subtract(key for key in _count_keys(attempt) if self.counts[key])
         else:
-            self.counts[_guess(attempt)] += 1
+            self.counts[_password_key(attempt)] += 1
+
+    def check(self) -> None:
+        """Asserts the invariants. For tests."""
+        assert self.size == sum(map(len, self.waiting.values())), "logins are miscounted"
+        assert self.size <= PASSWORDS_WAITING_MAX
+        for logins in self.waiting.values():
+            assert logins and logins == sorted(logins)

@@ -34,7 +34,7 @@ class PasswordHasher:
         self.loop = loop
         self.cost = cost if COST_MIN <= cost <= COST_MAX else COST_DEFAULT
         self.logins = LoginQueue()
-        self.hashing = 0
+        self.open_hashes = 0
         self.free_threads = max(1, len(os.sched_getaffinity(0)) // 2)  # started on demand
         self.threads = ThreadPoolExecutor(self.free_threads, "passwords", lower_thread_priority)
         self.dummy_hash = b""
@@ -44,39 +44,39 @@ class PasswordHasher:
         encoded = password.encode()
         if len(encoded) > BYTES_MAX:
             raise ValueError("bcrypt: password length exceeds 72 bytes")
-        if self.hashing >= PASSWORDS_WAITING_MAX:
+        if self.open_hashes >= PASSWORDS_WAITING_MAX:
             return False
 
         def hashed(result: asyncio.Future[bytes]) -> None:
-            self.hashing -= 1
+            self.open_hashes -= 1
             done(result.result())
 
-        self.hashing += 1
+        self.open_hashes += 1
         self.loop.run_in_executor(self.threads, self._hash, encoded).add_done_callback(hashed)
         return True
 
-    def check(self, attempt: LoginAttempt) -> None:
+    def verify(self, attempt: LoginAttempt) -> None:
         """Call `attempt.done`, now or later. Its password has at most BYTES_MAX bytes."""
         dropped = self.logins.add(attempt)
-        self._check_next()
+        self._verify_next()
         if dropped is not None:
             dropped.done(None)
 
-    def _check_next(self) -> None:
+    def _verify_next(self) -> None:
         if self.free_threads and self.logins.size:
             self.free_threads -= 1
             attempt = self.logins.take()
             self.loop.run_in_executor(
                 self.threads,
-                self._check,
+                self._matches,
                 attempt.password,
                 attempt.stored,
             ).add_done_callback(partial(self._on_checked, attempt))
 
     def _on_checked(self, attempt: LoginAttempt, result: asyncio.Future[bool]) -> None:
         self.free_threads += 1
-        self.logins.checked(attempt, result.result())
-        self._check_next()
+        self.logins.on_checked(attempt, result.result())
+        self._verify_next()
         attempt.done(result.result())
 
     def _hash(self, password: bytes) -> bytes:
@@ -84,7 +84,7 @@ class PasswordHasher:
 
         return bcrypt.hashpw(password, bcrypt.gensalt(self.cost, b"2a"))
 
-    def _check(self, password: bytes, stored: bytes | None) -> bool:
+    def _matches(self, password: bytes, stored: bytes | None) -> bool:
         import bcrypt
 
         if not self.dummy_hash:  # for known users too, so that the first check reveals nothing
@@ -93,3 +93,10 @@ class PasswordHasher:
             return bcrypt.checkpw(password, stored or self.dummy_hash) and stored is not None
         except ValueError:
             return False  # a client stored something that is not a bcrypt hash
+
+    def check(self) -> None:
+        """Assert the invariants. For tests."""
+        self.logins.check()
+        assert 0 <= self.open_hashes <= PASSWORDS_WAITING_MAX
+        assert self.free_threads >= 0
+        assert not (self.free_threads and self.logins.size), "a login waits beside a free thread"

@@ -26,7 +26,7 @@ from kvnode.server.gateway.cluster_view import ClusterView
 from kvnode.server.gateway.requests.own_requests import OwnRequests
 
 TTL_DEFAULT = 300.0
-TICKS = 16  # per TTL
+TICKS_PER_TTL = 16
 TICK_SECONDS_MAX = 5.0
 ENTRY_TOKENS_MAX = 10_000
 _RECORD = struct.Struct("<IQI")
@@ -54,7 +54,7 @@ class SimpleTokens:
         self.cluster = cluster
         self.requests = requests
         self.ttl = ttl or TTL_DEFAULT
-        self.tick_seconds = min(self.ttl / TICKS, TICK_SECONDS_MAX)
+        self.tick_seconds = min(self.ttl / TICKS_PER_TTL, TICK_SECONDS_MAX)
         self.expires = expires
         self.generate: Callable[[], str] = lambda: secrets.token_urlsafe(32)
         self.used: dict[bytes, float] = {}
@@ -95,26 +95,26 @@ class SimpleTokens:
         """Collect the `used` flags that calls have set, and report the tokens that are due."""
         for token, login in list(logins.items()):
             if login.used:
-                login.used = False
+                login.clear_used()
                 self.used[token] = now
                 self.reported.setdefault(token, now)
             elif token not in self.used or now - self.used[token] > self.ttl / 2:
                 del logins[token]
         tokens = []
-        for token, last in list(self.used.items()):
+        for token, used_at in list(self.used.items()):
             if now - self.reported[token] < self.ttl / 2:
                 continue
-            if last > self.reported[token]:
-                tokens.append(
-                    kvnodepb.Token(sha256=digest(token), idle_ms=int((now - last) * 1000))
-                )
+            if used_at > self.reported[token]:
+                idle_ms = int((now - used_at) * 1000)
+                tokens.append(kvnodepb.Token(sha256=digest(token), idle_ms=idle_ms))
                 self.reported[token] = now
             else:
                 del self.used[token], self.reported[token]
-        self.propose(tokens, over=False)
+        self.propose(tokens, expired=False)
 
     def expire_unused(self, now: float) -> None:
-        tokens, deadlines = [], {}
+        tokens = []
+        deadlines = {}
         for key, value in self.stored.scan(TOKEN):
             _, stamp, idle_ms = _RECORD.unpack_from(value)
             known_stamp, deadline = self.deadlines.get(key, (0, 0.0))
@@ -124,11 +124,14 @@ class SimpleTokens:
             if deadline < now:
                 tokens.append(kvnodepb.Token(sha256=key[len(TOKEN) :], stamp=stamp))
         self.deadlines = deadlines
-        self.propose(tokens, over=True)
+        self.propose(tokens, expired=True)
 
-    def propose(self, tokens: Sequence[kvnodepb.Token], over: bool) -> None:
+    def propose(self, tokens: Sequence[kvnodepb.Token], expired: bool) -> None:
         """Propose tokens as used or as expired. Failures are ignored, since later ticks retry."""
         for at in range(0, len(tokens), ENTRY_TOKENS_MAX):
             part = tokens[at : at + ENTRY_TOKENS_MAX]
-            changes = kvnodepb.TokenChanges(over=part) if over else kvnodepb.TokenChanges(used=part)
+            if expired:
+                changes = kvnodepb.TokenChanges(over=part)
+            else:
+                changes = kvnodepb.TokenChanges(used=part)
             self.requests.propose(Kind.TOKENS, changes.SerializeToString(), lambda code, _: None)

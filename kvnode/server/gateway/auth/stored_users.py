@@ -1,4 +1,4 @@
-"""Reads users and roles from this member's database. Callers: users, tokens, jwt_tokens."""
+"""Reads users and roles from this member's database. Callers: the modules of this folder."""
 
 from __future__ import annotations
 
@@ -41,6 +41,8 @@ class StoredUsers:
         found = self.get(ROLE + name.encode())
         return None if found is None else authpb.Role.FromString(found)
 
-    def names(self, roles: bool) -> list[str]:
-        """Return the names of all roles, or of all users."""
-        return [key[1:].decode() for key, _ in self.scan(ROLE if roles else USER)]
+    def user_names(self) -> list[str]:
+        return [key.removeprefix(USER).decode() for key, _ in self.scan(USER)]
+
+    def role_names(self) -> list[str]:
+        return [key.removeprefix(ROLE).decode() for key, _ in self.scan(ROLE)]

@@ -1,7 +1,7 @@
 """Sets up a gateway's gRPC server and routes etcd's methods to their implementations.
 
-The frequent methods go to `_core/gateway/grpc_kv`, and the rest to the handlers in `api`. `watches`
-and `keepalives` add their own routes. The sockets belong to `listener`.
+The frequent methods go to `_core/gateway/grpc_kv`, and the rest to the handlers in `api`. The
+watch and lease services add their own routes. The sockets belong to `listener`.
 """
 
 from __future__ import annotations
@@ -24,7 +24,7 @@ from kvnode.server.gateway.turns import QUIET_SECONDS, TurnScheduler
 
 # This is rarely reached, because clients are no longer read above the lower PENDING_BYTES_MAX.
 HELD_BYTES_MAX = 160 * MIB
-STREAMS_SECONDS = 0.2
+END_STREAMS_SECONDS = 0.2
 
 
 def lease_ttl_min(config: Config) -> int:
@@ -74,11 +74,11 @@ class GrpcServices:
         http2.allow_large(Kind.PUBLISH.request.rpc, publish_bytes_max)
         health = attach(http2, node, self)
         http2.keep_open(ALWAYS_SERVED)
-        turns.on_drain += [health.drain, self.drain]
-        turns.busy.append(lambda: not http2.idle)
+        turns.when_draining(health.drain, self.drain)
+        turns.drain_while(lambda: not http2.idle)
 
     def start(self) -> None:
-        self.turns.every(QUIET_SECONDS, self.check_leader)
+        self.turns.every(QUIET_SECONDS, self.update_leader)
 
     def wake(self) -> None:
         """Schedule a turn for new requests. A socket read does so itself when it finishes."""
@@ -88,9 +88,11 @@ class GrpcServices:
     def drain(self) -> None:
         """Refuse new calls. As in etcd, streams that would never end are ended shortly."""
         self.http2.drain()
-        self.turns.loop.call_later(STREAMS_SECONDS, self.http2.end_streams, *STATUS[Code.STOPPED])
+        self.turns.loop.call_later(
+            END_STREAMS_SECONDS, self.http2.end_streams, *STATUS[Code.STOPPED]
+        )
 
-    def check_leader(self) -> None:
+    def update_leader(self) -> None:
         """Without a leader, refuse new calls that require one. As in etcd, open streams that
         require one end after three election timeouts."""
         now = self.turns.loop.time()

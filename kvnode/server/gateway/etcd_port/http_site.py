@@ -68,11 +68,12 @@ class HttpSite:
         self.server = HttpServer(self)
         self.metrics_server = HttpServer(self, metrics_only=True)
         if not self.config.listen_client_http_urls:
-            listener.http1 = self.server.on_connection
+            listener.serve_http1(self.server.on_connection)
             WebCalls(self.http2, lambda call: spawn(self.server.serve_http2(call)))
         turns.while_serving(self.serve)
-        turns.on_drain += [self.server.drain, self.metrics_server.drain]
-        turns.busy += [self.server.busy, self.metrics_server.busy]
+        for server in (self.server, self.metrics_server):
+            turns.when_draining(server.drain)
+            turns.drain_while(server.busy)
 
     async def serve(self) -> None:
         """Open the HTTP-only ports, and load the application so that no request waits for it."""
@@ -84,7 +85,8 @@ class HttpSite:
         await asyncio.shield(self.server.app)
 
     def auth_enabled(self) -> bool:
-        return self.member.users.state()[0]
+        enabled, _ = self.member.users.refresh_state()
+        return enabled
 
     @cached_property
     def regions(self) -> list[meters.Region]:
@@ -103,32 +105,30 @@ class HttpSite:
                 _, keys = counts.total(txn)
         members = [] if facts.quarantine else [row.id for row in member.members()]
         pending = self.proposer.own_open_count
-        ends = dict(self.listener.certificates.expiries) if self.listener.certificates else {}
+        certificates = self.listener.certificates
+        expiries = dict(certificates.expiries) if certificates else {}
 
         def read_files_and_render() -> bytes:
             if self.config.peer_tls.cert_file:
-                from kvnode.net.tls.certificates import (
-                    expiries_of,  # OpenSSL is loaded only if needed
-                )
+                from kvnode.net.tls.certificates import expiries_of  # this loads OpenSSL
 
                 with suppress(ConfigError, OSError):  # the relay logs these errors
-                    for kind, end in expiries_of(self.config.peer_tls).items():
-                        ends[f"peer-{kind}"] = end
+                    for kind, expiry in expiries_of(self.config.peer_tls).items():
+                        expiries[f"peer-{kind}"] = expiry
             pids = [os.getppid(), *(region.process_id for region in self.regions[1:])]
-            return render(
-                MetricReadings(
-                    self.member_id,
-                    facts,
-                    self.regions,
-                    read_use(filter(None, pids)),
-                    keys,
-                    pending,
-                    members,
-                    ends,
-                    member.counters.get(LEASES_RENEWED),
-                    member.counters.get(LEASES_EXPIRED),
-                )
+            readings = MetricReadings(
+                member_id=self.member_id,
+                facts=facts,
+                regions=self.regions,
+                use=read_use(filter(None, pids)),
+                keys=keys,
+                pending=pending,
+                members=members,
+                certificates=expiries,
+                leases_renewed=member.counters.get(LEASES_RENEWED),
+                leases_expired=member.counters.get(LEASES_EXPIRED),
             )
+            return render(readings)
 
         return await asyncio.to_thread(read_files_and_render)
 

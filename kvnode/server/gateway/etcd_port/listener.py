@@ -2,14 +2,14 @@
 
 The listener accepts connections on the supervisor's sockets and inspects their first bytes. HTTP/2
 goes to `_core/http2/connection` and HTTP/1.1 to `api/http/server`. As in etcd, HTTP/2 requests that
-are not gRPC calls are served only with TLS. Callers: server/gateway/gateway, http_site.
+are not gRPC calls are served only with TLS. Callers: server/gateway/ports, http_site.
 
 Invariants:
   1. No client is accepted before the gateway's session is open, except to be refused in quarantine.
   2. All HTTP/2 reads share one buffer, so nothing may keep a reference to it.
   3. The output of a turn is sent with one write per connection.
-  4. The data queued ahead of a small response is bounded: one turn's write in h2, WRITE_HIGH in the
-     transport, and UNSENT_BYTES in the kernel.
+  4. The data queued ahead of a small response is bounded: one turn's write in HTTP/2, WRITE_HIGH in
+     the transport, and UNSENT_BYTES in the kernel.
   5. A connection is charged from the moment it is accepted. While there is no room for another,
      new ones wait in the kernel's backlog.
   6. New certificate files apply to new connections. Existing ones stay open.
@@ -44,7 +44,7 @@ WRITE_LOW = 32768
 UNSENT_BYTES = 131072
 FIRST_BYTES_SECONDS = 20.0
 ACCEPT_MAX = 64
-FULL_SECONDS = 0.1
+ACCEPT_PAUSE_SECONDS = 0.1
 TCP_NOTSENT_LOWAT = 25
 KEEPALIVE_SECONDS = 15
 FILES_SECONDS = 1.0
@@ -78,11 +78,11 @@ class ProtocolSniffer(asyncio.BufferedProtocol):
         self.listener = listener
         self.port = port
         self.sock = sock
-        self.first = b""
+        self.first_bytes = b""
         cost = TLS_CONNECTION_BYTES if port.certificates else CONNECTION_BYTES
         self.holder = Holder(listener.http2.accounts, self.abort, cost)
         self.timer = listener.loop.call_later(FIRST_BYTES_SECONDS, self.abort)
-        listener.sniffing.add(self)
+        listener.sniffers.add(self)
 
     async def connect(self) -> None:
         """Create the transport, after the TLS handshake if the port has one."""
@@ -91,7 +91,7 @@ class ProtocolSniffer(asyncio.BufferedProtocol):
             protocol = self if certificates is None else await self._start_tls(certificates)
             await self.listener.loop.connect_accepted_socket(lambda: protocol, self.sock)
         except BaseException as error:
-            self.connection_lost(None)
+            self._release()
             self.sock.close()
             if not isinstance(error, OSError):
                 raise
@@ -130,22 +130,27 @@ class ProtocolSniffer(asyncio.BufferedProtocol):
         return self.listener.http2.short_buffer
 
     def buffer_updated(self, nbytes: int) -> None:
-        listener, port, transport = self.listener, self.port, self.transport
-        self.first += listener.http2.buffer[:nbytes]
-        http2 = port.http1_only is None and PREFACE.startswith(self.first[: len(PREFACE)])
-        if http2 and len(self.first) < len(PREFACE):
+        self.first_bytes += self.listener.http2.buffer[:nbytes]
+        http1_only = self.port.http1_only
+        may_be_http2 = http1_only is None and PREFACE.startswith(self.first_bytes[: len(PREFACE)])
+        if may_be_http2 and len(self.first_bytes) < len(PREFACE):
             return
-        self.connection_lost(None)  # the next protocol takes over
-        if not http2:
-            (port.http1_only or listener.http1)(transport, self.first)
-            return
+        self._release()  # the next protocol takes over
+        if may_be_http2:
+            self._start_http2()
+        else:
+            start_http1 = http1_only or self.listener.http1
+            start_http1(self.transport, self.first_bytes)
+
+    def _start_http2(self) -> None:
+        transport = self.transport
         transport.set_write_buffer_limits(WRITE_HIGH, WRITE_LOW)
-        tls = port.certificates
+        tls = self.port.certificates
         certificate = transport.get_extra_info("peercert")
         user = named_user(tls.options.cert_auth, certificate) if tls else ""
         peer = transport.get_extra_info("peername")
         connection = Connection(
-            listener.http2,
+            self.listener.http2,
             transport,
             web=bool(tls),
             name=user.encode(),
@@ -153,10 +158,13 @@ class ProtocolSniffer(asyncio.BufferedProtocol):
             author=author_of(peer, common_name(certificate)),
         )
         transport.set_protocol(connection)
-        connection.received(self.first)
+        connection.received(self.first_bytes)
 
     def connection_lost(self, error: Exception | None) -> None:
-        self.listener.sniffing.discard(self)
+        self._release()
+
+    def _release(self) -> None:
+        self.listener.sniffers.discard(self)
         self.timer.cancel()
         self.holder.close()
 
@@ -175,11 +183,15 @@ class ClientListener:
         self.http2 = http2
         self.http1 = http1
         self.certificates = certificates
-        self.sniffing: set[ProtocolSniffer] = set()
+        self.sniffers: set[ProtocolSniffer] = set()
         self.ports: list[ListeningPort] = []
         self.files_task: asyncio.Task[None] | None = None
         self.refusals: dict[str, float] = {}
         """When each reason for refusing a client was last logged."""
+
+    def serve_http1(self, http1: Http1Handler) -> None:
+        """Pass HTTP/1.1 connections on the gRPC ports to `http1`, instead of refusing them."""
+        self.http1 = http1
 
     async def listen_all(
         self, urls: dict[str, list[int]], http1_only: Http1Handler | None = None
@@ -211,20 +223,22 @@ class ClientListener:
 
     def _pause(self, port: ListeningPort) -> None:
         self.loop.remove_reader(port.sock.fileno())
-        self.loop.call_later(FULL_SECONDS, self._resume, port)
+        self.loop.call_later(ACCEPT_PAUSE_SECONDS, self._resume, port)
 
     def _accept(self, port: ListeningPort) -> None:
         accounts = self.http2.accounts
         for _ in range(ACCEPT_MAX):
             if accounts.exhausted or not accounts.can_connect():
-                return self._pause(port)
+                self._pause(port)
+                return
             try:
                 sock, _ = port.sock.accept()
             except (BlockingIOError, ConnectionError):
-                return None
+                return
             except OSError as error:
                 log.warning("a connection can't be accepted: %s", error.strerror)
-                return self._pause(port)
+                self._pause(port)
+                return
             spawn(ProtocolSniffer(self, port, sock).connect())
 
     @cached_property
@@ -241,7 +255,11 @@ class ClientListener:
     def log_refusal(self, why: str, sock: socket.socket) -> None:
         """Log a refused certificate. Clients keep retrying, so each reason has a pause."""
         now = self.loop.time()
-        self.refusals = {k: at for k, at in self.refusals.items() if now - at < REFUSAL_LOG_SECONDS}
+        self.refusals = {
+            reason: logged_at
+            for reason, logged_at in self.refusals.items()
+            if now - logged_at < REFUSAL_LOG_SECONDS
+        }
         if why not in self.refusals:
             self.refusals[why] = now
             peer = None
@@ -274,5 +292,5 @@ class ClientListener:
             self.loop.remove_reader(port.sock.fileno())
             port.sock.close()
         self.ports.clear()
-        for sniffer in self.sniffing:
+        for sniffer in self.sniffers:
             sniffer.abort()

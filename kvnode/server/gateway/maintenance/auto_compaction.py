@@ -39,7 +39,8 @@ class HistoryMeter:
         used, quota = self._used_and_quota()
         if used <= self.history.limit(0, quota):
             return 0  # it would fit even if it were all history
-        view, last = self.member.view, self.member.header().revision
+        view = self.member.view
+        last_revision = self.member.header().revision
         is_measured = False
         while not is_measured:
             await asyncio.sleep(0)
@@ -47,14 +48,14 @@ class HistoryMeter:
                 return 0
             reader = view.snapshot(newest=True)
             self.member.turns.soon()  # the end of a turn releases the snapshot
-            is_measured = self._measure(reader, last)
+            is_measured = self._measure(reader, last_revision)
         if is_freeing(reader):
             return 0  # what is not freed yet would count as live data
         self.history.forget(reader.compact_revision)
         return self.history.wanted_revision(*self._used_and_quota(), highest)
 
     def _measure(self, reader: RangeReader, last_revision: int) -> bool:
-        """Scan for MEASURE_SECONDS. Return whether all up to `last_revision` is measured."""
+        """Scan for MEASURE_SECONDS. Return whether the scan has passed `last_revision`."""
         deadline = time.monotonic() + MEASURE_SECONDS
         while (size := self.scan.step(reader, PORTION_BYTES)) is not None:
             self.history.add(self.scan.revision, size)
@@ -89,7 +90,8 @@ async def compact_periodically(mode: str, kept: float, member: LocalMember) -> N
         await asyncio.sleep(schedule.due - now())
         current = await wait_revision()
         started = now()
-        allowed = schedule.wake(started, current, member.cluster.leader() == member.member_id)
+        is_leader = member.cluster.leader() == member.member_id
+        allowed = schedule.wake(started, current, is_leader)
         if allowed is None:
             continue
         revision = await meter.wanted_revision(allowed) if meter else allowed

@@ -6,6 +6,8 @@ it does for a long read. If freeing overtakes a hash anyway, the hash restarts.
 
 from __future__ import annotations
 
+from typing import NamedTuple
+
 from kvnode._core.mvcc.hashkv import HashKeys
 from kvnode._core.mvcc.ranges import RangeReader
 from kvnode._core.shared import metrics
@@ -19,33 +21,40 @@ HASH_WORK = 5_000  # in units of 100 ns, so half of the millisecond that a slice
 HASHES_MAX = 64
 
 
-class HashQueue:
-    """A queue of hash requests."""
+class _QueuedHash(NamedTuple):
+    revision: int
+    whole: bool
+    done: HashDone
+    added_us: int
 
+
+class HashQueue:
     def __init__(self, view: DatabaseView, turns: TurnScheduler) -> None:
         self.view = view
         self.turns = turns
-        self.queue: list[tuple[int, bool, HashDone, int]] = []
-        """The arguments of each `add`, and its time in microseconds."""
+        self.queue: list[_QueuedHash] = []
+        self.wants_turn = False
         self.job: HashKeys | None = None
         """The computation for the first request. It reads through `reader`."""
         self.reader: RangeReader | None = None
-        view.reading.append(lambda: self.job.lowest if self.job else 0)
+        view.add_long_reader(lambda: self.job.lowest if self.job else 0)
 
     def add(self, revision: int, whole: bool, done: HashDone) -> None:
         """Hash the keys at `revision` (0: the latest). `whole` includes the other trees."""
         if len(self.queue) >= HASHES_MAX:
             done(Code.TOO_MANY_REQUESTS, None)
         else:
-            self.queue.append((revision, whole, done, monotonic_us()))
+            self.queue.append(_QueuedHash(revision, whole, done, monotonic_us()))
+            self.wants_turn = True
             self.turns.soon()
 
     def refuse_all(self, code: Code) -> None:
         """Fail all requests, including the one in progress."""
         self.job = self.reader = None
         queue, self.queue = self.queue, []
-        for _, _, done, _ in queue:
-            done(code, None)
+        self.wants_turn = False
+        for request in queue:
+            request.done(code, None)
 
     def turn(self) -> None:
         """Compute one slice of the first request. The queue must not be empty."""
@@ -61,11 +70,20 @@ class HashQueue:
             if job.code == Code.OK:
                 histogram = metrics.HASH_TIME if whole else metrics.HASH_KV_TIME
                 histogram.observe((monotonic_us() - added_us) * 1000)
-            if first_slice or job.code != Code.COMPACTED:
+            was_overtaken = job.code == Code.COMPACTED and not first_slice
+            if not was_overtaken:
                 del self.queue[0]
+                self.wants_turn = bool(self.queue)
                 revisions = job.revision, job.compact_revision, job.current_revision
                 done(job.code, HashOfKeys(job.crc, *revisions) if job.code == Code.OK else None)
         if first_slice or self.job is None:
             self.view.publish_reading()
         if self.queue:
             self.turns.soon()
+
+    def check(self) -> None:
+        """Assert the invariants. For tests."""
+        assert self.wants_turn == bool(self.queue), "wants_turn disagrees with the queue of hashes"
+        assert len(self.queue) <= HASHES_MAX
+        assert self.queue or self.job is None, "a hash is running without a request"
+        assert (self.job is None) == (self.reader is None)

@@ -47,6 +47,7 @@ log = logging.getLogger("gateway")
 CHUNK_BYTES = 512 * KIB
 CHUNKS_MAX = 6
 EXPORTS_MAX = 4
+THREADS_MAX = 2 * EXPORTS_MAX  # the thread of a stopped export may still be waiting for the disk
 # A slower client gets a spool, which is written at no more than this rate. A client on a gigabit
 # link is faster, and a cloud disk of 125 MB/s keeps half of its rate for the log.
 BYTES_PER_SECOND = 64 * MIB
@@ -82,11 +83,12 @@ class RunningExport:
         self.taken_at = time.monotonic()
         self.database_released = threading.Event()
         self.txn = view.begin_read()
-        small = small_buckets(self.txn, founders)
-        self.store = view.borrow()
-        self.exporter: Exporter | None = Exporter(self.txn, small, self.store.base.release)
+        buckets = small_buckets(self.txn, founders)
+        assert view.store is not None
+        self.exporter: Exporter | None = Exporter(self.txn, buckets, view.store.base.release)
         self.thread = threading.Thread(target=self._run, name="export", daemon=True)
         self.thread.start()
+        view.borrow(self.release_database)
 
     # --- on the loop ----------------------------------------------------------------------------
 
@@ -99,12 +101,12 @@ class RunningExport:
             self.changed.notify()
             return self.chunks.popleft()
 
-    def stalled(self) -> bool:
+    def is_stalled(self) -> bool:
         """Return whether the client has stopped reading, and may never continue."""
         return bool(self.chunks) and time.monotonic() - self.taken_at > HTTP_STALL_SECONDS
 
     def cancel(self) -> None:
-        self.stop(Code.CANCELLED, "")
+        self.stop(Code.CANCELLED, why="")
 
     def stop(self, code: Code, why: str) -> None:
         """Fail the export, unless it is complete. Its thread exits soon."""
@@ -167,7 +169,7 @@ class RunningExport:
             self.txn.end()
             self.exporter = None  # its buffers must not wait for the garbage collector
             self.database_released.set()
-            self.turns.loop.call_soon_threadsafe(self.view.give_back, self.store)
+            self.turns.loop.call_soon_threadsafe(self.view.give_back, self.release_database)
 
     def _send_or_spool(self, data: bytes, due: float) -> None:
         """Send `data` if the client has taken all earlier bytes by `due`, and spool it if not."""
@@ -185,7 +187,7 @@ class RunningExport:
                     return
             if free < self.free_bytes_min:
                 raise _StoppedError(Code.UNAVAILABLE, "the member's disk is filling up")
-            if self.stalled():
+            if self.is_stalled():
                 raise _StoppedError(Code.TIMEOUT, "the client stopped reading")
             due = time.monotonic() + POLL_SECONDS
 
@@ -227,22 +229,22 @@ class SnapshotExports:
         self.founders = founders
         self.turns = turns
         self.running: list[RunningExport] = []
-        view.stop_threads = self.release_database
 
     def start(self, on_chunk: Callable[[], None]) -> RunningExport | None:
         """Return None if EXPORTS_MAX are running. A stalled export gives way to a new one."""
         self.running = [export for export in self.running if export.thread.is_alive()]
         wanted = [export for export in self.running if not export.stopped]
         if len(wanted) >= EXPORTS_MAX:
-            stalled = next((export for export in wanted if export.stalled()), None)
+            stalled = next((export for export in wanted if export.is_stalled()), None)
             if stalled is None:
                 return None
             stalled.stop(Code.TIMEOUT, "the client stopped reading")
-        elif len(self.running) >= 2 * EXPORTS_MAX:  # stopped threads are waiting for the disk
+        elif len(self.running) >= THREADS_MAX:
             return None
         self.running.append(RunningExport(self.view, self.founders, self.turns, on_chunk))
         return self.running[-1]
 
-    def release_database(self) -> None:
-        for export in self.running:
-            export.release_database()
+    def check(self) -> None:
+        """Assert the invariants. For tests."""
+        assert len(self.running) <= THREADS_MAX
+        assert len([export for export in self.running if not export.stopped]) <= EXPORTS_MAX

@@ -27,7 +27,9 @@ class Spool:
     def __init__(self, folder: str) -> None:
         self.folder = folder
         self.file: FileIO | None = None
-        self.size = self.unread = self.synced = 0
+        self.size = 0
+        self.unread = 0
+        self.synced = 0
 
     def push(self, data: bytes) -> None:
         """Append `data`. After an error the queue is unchanged."""

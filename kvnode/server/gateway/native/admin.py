@@ -1,209 +1,28 @@
 """The parts of the native protocol that Python handles: the handshake and infrequent requests.
 
-Caller: server/gateway/native/port.
+Caller: server/gateway/gateway.
 """
 
 from __future__ import annotations
 
-import socket
 from collections import deque
-from collections.abc import Callable
 from dataclasses import dataclass, field
 from functools import partial
 from typing import Any
 
-from google.protobuf.message import DecodeError
-
-from kvnode import __version__
-from kvnode._core.admission.admission import Admission, Login
+from kvnode._core.admission.admission import Admission
 from kvnode._core.admission.memory_accounts import MemoryAccounts
 from kvnode._core.gateway.lease_calls import LeaseCalls
 from kvnode._core.gateway.native_connections import NativeConnections
-from kvnode._core.shared.connection_errors import guarded
-from kvnode._core.shared.counters import QUARANTINE
 from kvnode._core.shared.work import QUEUE_SHARE, count_python_call, work_done
 from kvnode.api.routes import NATIVE_HANDLERS, serve_native
-from kvnode.base.codes import NEEDS, REQUESTS, USER_INVALID, USER_NOBODY, USER_OLD, Code, Kind, Need
-from kvnode.base.connections.source_address import Peer
-from kvnode.base.limits import SESSION_WINDOW
-from kvnode.base.system.clock import random_u64
-from kvnode.base.wire.protocol import VERSION, Limit
-from kvnode.net.native import ITEM_BYTES
-from kvnode.proto import kvnodepb_pb2 as kvnodepb
+from kvnode.base.codes import NEEDS, REQUESTS, Code, Kind, Need
 from kvnode.server.gateway.member import LocalMember
+from kvnode.server.gateway.native.hello import HelloExchange, guard_connection, peer_of
 from kvnode.server.gateway.requests.lease_service import FRAME_OF
 from kvnode.server.gateway.requests.slow_log import ClientIdentity, SlowLog
 
 TURN_REQUESTS = 64  # per connection
-NO_SESSION = 0
-
-
-def _guarded(
-    conns: NativeConnections, conn: int, generation: int, work: Callable[..., None]
-) -> Callable[..., None]:
-    """Return a callback that runs `work`, and closes the connection if that raises."""
-    text = b"internal error, see the log of this member"
-    return guarded(work, partial(conns.reject, conn, generation, Code.UNAVAILABLE, text))
-
-
-def _peer_of(conns: NativeConnections, conn: int, generation: int) -> Peer:
-    """Return a client's address, or None if it is gone."""
-    descriptor = conns.descriptor(conn, generation)
-    try:
-        with socket.fromfd(descriptor, socket.AF_INET6, socket.SOCK_STREAM) as copy:
-            return tuple(copy.getpeername())
-    except OSError:
-        return None
-
-
-@dataclass
-class HelloExchange:
-    """Handles one HELLO: checks the version, logs the user in, and resumes or opens a session.
-
-    A step that has to wait passes the next one as a callback. The steps run in this order. Those
-    that a client doesn't need are skipped, and each but the last may `reject` the client.
-
-        start               checks the version
-        log_in              checks the token or the password, after a read index
-        on_login            receives the result for a password
-        find_session        looks for the client's session in this member's database
-        find_session_again  repeats that after a read index, because this member may lag
-        open_session        proposes a new session
-        accept              responds to the client
-    """
-
-    conns: NativeConnections
-    conn: int
-    generation: int
-    member: LocalMember
-    batch_bytes_max: int
-    login: Login | None = None
-    """Set if the client has shown a token, which may expire."""
-    peer: Peer = field(init=False)
-    hello: kvnodepb.Hello = field(init=False)
-    user: int = field(init=False)
-    token: str = field(init=False)
-
-    def reject(self, code: int, detail: str = "") -> None:
-        self.conns.reject(self.conn, self.generation, code, detail.encode())
-
-    def guarded(self, step: Callable[..., None]) -> Callable[..., None]:
-        return _guarded(self.conns, self.conn, self.generation, step)
-
-    def start(self, body: bytes) -> None:
-        self.peer = _peer_of(self.conns, self.conn, self.generation)
-        try:
-            self.hello = hello = kvnodepb.Hello.FromString(body)
-        except DecodeError:
-            self.reject(Code.MALFORMED, "the bytes after HELLO's header must be a kvnodepb.Hello")
-            return
-        if not hello.version_min <= VERSION <= hello.version_max:
-            self.reject(
-                Code.MALFORMED,
-                f"this node speaks version {VERSION} of the protocol, not "
-                f"{hello.version_min} to {hello.version_max}",
-            )
-        elif not hello.user and not hello.token:
-            self.find_session(USER_NOBODY)
-        elif self.member.counters.get(QUARANTINE):
-            # The client can request the status. For anything else it must log in again later.
-            self.find_session(USER_INVALID)
-        else:
-            self.member.wait_read_index(self.guarded(self.log_in))
-
-    def log_in(self, code: int) -> None:
-        """Identify the user after a read index. Without authentication, everyone is anonymous."""
-        hello, users = self.hello, self.member.users
-        auth_enabled, _ = users.state()
-        user = users.user_of(hello.token.encode(), name=b"") if auth_enabled else USER_NOBODY
-        if code:
-            self.reject(code, "can't look up the user")
-        elif not hello.token:
-            users.log_in(hello.user, hello.password, self.peer, self.guarded(self.on_login))
-        elif user >= USER_OLD:
-            self.reject(Code.INVALID_AUTH_TOKEN)
-        else:
-            self.login = users.admission.logins.get(hello.token.encode()) if user else None
-            self.find_session(user)
-
-    def on_login(self, code: int, token: str, user: int) -> None:
-        if code == Code.AUTH_NOT_ENABLED:
-            self.find_session(USER_NOBODY)
-        elif code:
-            self.reject(code)
-        else:
-            self.find_session(user, token)
-
-    def find_session(self, user: int, token: str = "") -> None:
-        """Continue as `user`. `token` is set if this handshake has issued one."""
-        self.user, self.token = user, token
-        hello, member = self.hello, self.member
-        if not hello.session and not hello.want_session:
-            self.accept(NO_SESSION)
-        elif member.availability.closed:
-            self.reject(Code.QUARANTINED, "no session")
-        elif hello.session and member.has_session(hello.session, user):
-            self.accept(hello.session)
-        elif member.cluster.has_peers and not member.cluster.reported_leader:
-            # The next steps need a leader. The client can try another member.
-            self.reject(Code.NO_LEADER, "this member sees no leader")
-        elif hello.session:
-            member.wait_read_index(self.guarded(self.find_session_again))  # this member may lag
-        else:
-            self.open_session()
-
-    def find_session_again(self, code: int) -> None:
-        if code:
-            self.reject(code, "can't look up the session")
-        elif self.member.has_session(self.hello.session, self.user):
-            self.accept(self.hello.session)
-        elif self.hello.want_session:
-            self.open_session()
-        else:
-            self.accept(NO_SESSION)
-
-    def open_session(self) -> None:
-        session = random_u64()
-
-        def done(code: int, _: bytes) -> None:
-            if code:
-                self.reject(code, "no session")
-            else:
-                self.accept(session)
-
-        body = kvnodepb.SessionOpen(session=session, client_name=self.hello.client_name[:64])
-        self.member.requests.propose(
-            Kind.SESSION_OPEN, body.SerializeToString(), self.guarded(done), self.user
-        )
-
-    def accept(self, session: int) -> None:
-        config, cluster = self.member.start.config, self.member.cluster
-        credit = min(Limit.CREDIT_BYTES, config.one_client_bytes)
-        body = kvnodepb.HelloOk(
-            version=VERSION,
-            server_version=__version__,
-            cluster_id=cluster.id,
-            member_id=cluster.member,
-            session=session,
-            window=SESSION_WINDOW,
-            max_request_bytes=config.max_request_bytes,
-            credit_bytes=credit,
-            max_txn_ops=config.max_txn_ops,
-            heartbeat_ms=Limit.HEARTBEAT_MS,
-            leader=cluster.leader(),
-            max_batch_bytes=min(self.batch_bytes_max, credit - ITEM_BYTES),
-            token=self.token,
-        ).SerializeToString()
-        self.conns.accept_hello(
-            self.conn,
-            self.generation,
-            session,
-            self.user,
-            self.login,
-            credit,
-            body,
-            self.peer,
-        )
 
 
 @dataclass
@@ -219,8 +38,23 @@ class NativeAdmin:
     slow_log: SlowLog
     waiting: dict[tuple[int, int], deque[list[Any]]] = field(default_factory=dict)
     """The requests that have not been started, by connection and generation."""
+    wants_turn: bool = False
 
-    def on_events(self, events: list[tuple[Any, ...]]) -> None:
+    def turn(self) -> None:
+        """Take the new events from `conns`, and start some of the waiting requests."""
+        while events := self.conns.take_events():
+            self._on_events(events)
+        self._start_requests()
+        self.wants_turn = bool(self.waiting)
+        if self.wants_turn:
+            self.member.turns.soon()
+
+    def check(self) -> None:
+        """Assert the invariants. For tests."""
+        assert self.wants_turn == bool(self.waiting), "wants_turn disagrees with the requests"
+        assert all(self.waiting.values()), "an empty queue was kept"
+
+    def _on_events(self, events: list[tuple[Any, ...]]) -> None:
         for name, conn, generation, *arguments in events:
             if name == "hello":
                 hello = HelloExchange(
@@ -231,27 +65,26 @@ class NativeAdmin:
             elif name == "request":
                 self.waiting.setdefault((conn, generation), deque()).append(arguments)
 
-    def turn(self) -> bool:
-        """Start a few requests of each connection in turn. Return whether more are waiting."""
+    def _start_requests(self) -> None:
+        """Start a few requests of each connection in turn."""
         until = work_done() + QUEUE_SHARE
         for client in list(self.waiting):
             if work_done() >= until:
                 break
             requests = self.waiting.pop(client)
-            on_request = _guarded(self.conns, *client, self.on_request)
+            on_request = guard_connection(self.conns, *client, self.on_request)
             for _ in range(min(len(requests), TURN_REQUESTS)):
                 if work_done() < until:
                     on_request(*client, *requests.popleft())
                     self.accounts.check()
             if requests and self.conns.is_open(*client):
                 self.waiting[client] = requests
-        return bool(self.waiting)
 
     def on_request(
         self,
         conn: int,
         generation: int,
-        rid: int,
+        request_id: int,
         size: int,
         kind: int,
         body: bytes,
@@ -266,7 +99,7 @@ class NativeAdmin:
 
         def respond(code: int, response: bytes) -> None:
             self.slow_log.on_native_call(kind, len(body), client, arrived_us, code, len(response))
-            self.conns.respond_to_request(conn, generation, rid, size, code, response)
+            self.conns.respond_to_request(conn, generation, request_id, size, code, response)
 
         def execute(denied: int) -> None:
             if denied:
@@ -274,34 +107,22 @@ class NativeAdmin:
             elif self.member.availability.closed and kind != Kind.STATUS:
                 respond(Code.QUARANTINED, b"")
             elif kind in FRAME_OF:
-                self.leases.submit(
-                    kind, body, respond, user, partial(self.conns.is_open, conn, generation)
-                )
+                is_wanted = partial(self.conns.is_open, conn, generation)
+                self.leases.submit(kind, body, respond, user, is_wanted)
             elif kind in NATIVE_HANDLERS:
-                serve_native(
-                    self.member,
-                    kind,
-                    body,
-                    respond,
-                    user,
-                    partial(_peer_of, self.conns, conn, generation),
-                    author,
-                )
+                peer = partial(peer_of, self.conns, conn, generation)
+                serve_native(self.member, kind, body, respond, user, peer, author)
             elif kind == Kind.SESSION_CLOSE:
                 self.member.requests.propose(kind, body, respond, user)
             else:
                 respond(Code.UNKNOWN_KIND, b"")
 
+        def admit_again(code: int) -> None:
+            execute(code or self.admission.admit(user, need))
+
         refusal = self.admission.admit(user, need)
         if refusal:
             # This member's database may be lagging, so check again after a read index.
-            self.member.wait_read_index(
-                _guarded(
-                    self.conns,
-                    conn,
-                    generation,
-                    lambda code: execute(code or self.admission.admit(user, need)),
-                )
-            )
+            self.member.wait_read_index(guard_connection(self.conns, conn, generation, admit_again))
         else:
             execute(Code.OK)

@@ -30,7 +30,7 @@ class CurveAuthenticator:
     def __init__(self, key_file: str, allowed_file: str) -> None:
         self.secret = read_key(key_file).encode()
         self.path = allowed_file
-        self.seen = file_state(allowed_file)
+        self.loaded_state = file_state(allowed_file)
         self.allowed = frozenset(read_keys(allowed_file))
 
     def protect(self, sock: zmq.Socket[bytes], loop: asyncio.AbstractEventLoop) -> None:
@@ -48,7 +48,8 @@ class CurveAuthenticator:
         """Handle all pending requests, because the descriptor is edge-triggered."""
         while int(self.zap.EVENTS) & zmq.POLLIN:
             version, number, _, address, _, _, *key = self.zap.recv_multipart()
-            known = len(key) == 1 and self.allows(z85.encode(key[0]).decode())
+            self._maybe_reload()
+            known = len(key) == 1 and z85.encode(key[0]).decode() in self.allowed
             if not known:
                 log.warning(
                     "a client was refused: its key is not in --zmq-allowed-keys-file",
@@ -57,16 +58,15 @@ class CurveAuthenticator:
             verdict = (b"200", b"OK") if known else (b"400", b"unknown key")
             self.zap.send_multipart([version, number, *verdict, b"", b""])
 
-    def allows(self, key: str) -> bool:
-        """Return whether the file currently lists this public key."""
-        seen = file_state(self.path)
-        if seen != self.seen:
-            self.seen = seen
+    def _maybe_reload(self) -> None:
+        """Read the allowed keys again if their file has changed."""
+        state = file_state(self.path)
+        if state != self.loaded_state:
+            self.loaded_state = state
             try:
                 self.allowed = frozenset(read_keys(self.path))
             except ConfigError as error:
                 log.warning("the allowed keys can't be reloaded, so the old ones stay: %s", error)
-        return key in self.allowed
 
     def stop(self, loop: asyncio.AbstractEventLoop) -> None:
         loop.remove_reader(self.zap.FD)

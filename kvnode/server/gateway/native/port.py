@@ -2,7 +2,7 @@
 
 This module decides when the socket is read. In `_core/gateway`, `native_requests` parses the
 messages, `native_connections` sends the responses, and `native_sockets` limits what libzmq buffers.
-`native/admin` handles the handshake. Caller: server/gateway/gateway.
+`admin` handles the handshake. Callers: server/gateway/gateway and ports.
 
 Invariants:
   1. No client is read before the gateway's session is open, except to be refused in quarantine.
@@ -20,23 +20,24 @@ from kvnode._core.gateway.native_connections import NativeConnections
 from kvnode._core.gateway.native_requests import NativeRequests
 from kvnode._core.gateway.native_sockets import NativeSockets
 from kvnode._core.gateway.native_streams import NativeStreams
-from kvnode._core.gateway.proposer import Proposer
-from kvnode._core.gateway.responses import ResponseWriters
-from kvnode._core.http2.connection import Http2
 from kvnode._core.shared.work import QUEUE_SHARE, work_done
 from kvnode.base.failpoint import armed, hit
 from kvnode.base.limits import ENTRY_BYTES_MAX, PROPOSAL_BYTES_SOFT
 from kvnode.base.system.clock import monotonic_us
 from kvnode.net.router import binding
 from kvnode.net.zmq_library import functions
+from kvnode.server.gateway.native.admin import NativeAdmin
 from kvnode.server.gateway.native.curve_auth import CurveAuthenticator
 from kvnode.server.gateway.requests.open_proposals import OWN_OPEN_MAX
+from kvnode.server.gateway.requests.paths import RequestPaths
 from kvnode.server.gateway.turns import Hook, TurnScheduler
 
 SWEEP_SECONDS = 1.0
 SILENT_SECONDS = 0.001  # a handshake costs libzmq up to 30 times its size, so look often
+SILENT_BATCH = 200  # each batch of silent connections adds SILENT_SECONDS to the pause
 DRAINS_MAX = 8
-SPARED_BYTES = 16384  # a client with no more pending is served even without free memory
+DRAIN_MESSAGES_MAX = 2048
+SPARED_BYTES = 16384  # a client with at most this much pending is served even without memory
 LEAVE_SECONDS = 0.1
 
 
@@ -45,46 +46,43 @@ class NativePort:
         self,
         listeners: dict[str, int],
         turns: TurnScheduler,
+        paths: RequestPaths,
+        *,
         pump: Callable[[], None],
-        writers: ResponseWriters,
-        proposer: Proposer,
-        http2: Http2,
         max_request_bytes: int,
-        keys: CurveAuthenticator | None,
+        curve: CurveAuthenticator | None,
         leader: Callable[[], int],
-        is_moving: Callable[[], bool],
+        create_admin: Callable[[NativeConnections], NativeAdmin],
     ) -> None:
         """`listeners` maps URLs to descriptors. `pump` runs a turn without reading this socket.
-        Native streams are local calls of `http2`. Without `keys`, any client may connect."""
+        Native streams are local calls of HTTP/2. Without `curve`, any client may connect."""
         self.turns = turns
         self.loop = turns.loop
         self.pump = pump
-        self.proposer = proposer
+        self.proposer = paths.proposer
         self.serving = False
-        self.emptied = -1
-        """`conns.sends` when the socket was last found empty, or -1 if it may have input."""
-        self.keys = keys
+        self.curve = curve
         self.socket = self._bind(listeners)
-        self.accounts = http2.accounts
-        self.sockets = NativeSockets(self.accounts, self.socket_events, keys is not None)
-        self.watching_silent = False
+        self.accounts = paths.accounts
+        self.sockets = NativeSockets(self.accounts, self.socket_events, encrypted=curve is not None)
+        self.polls_silent = False
         self.on_connections: Hook = lambda: None
-        """Called soon after a connection has opened, and possibly more often."""
         self.conns = NativeConnections(functions(), self.socket.underlying, self.sockets)
-        writers.add(self.conns)
-        streams = NativeStreams(http2, self.conns)
-        writers.add(streams)
+        paths.writers.add(self.conns)
+        streams = NativeStreams(paths.http2, self.conns)
+        paths.writers.add(streams)
         self.messages = NativeRequests(
             self.conns,
             streams,
-            proposer,
+            paths.proposer,
             max_request_bytes=max_request_bytes,
             leader=leader,
-            is_moving=is_moving,
+            is_moving=paths.proposals.is_moving,
         )
-        turns.on_serving.append(self.serve)
-        turns.on_drain.append(self.leave)
-        turns.busy.append(lambda: self.serving)
+        self.admin = create_admin(self.conns)
+        turns.when_serving(self.serve)
+        turns.when_draining(self.leave)
+        turns.drain_while(lambda: self.serving)
 
     def _bind(self, listeners: dict[str, int]) -> zmq.Socket[bytes]:
         context: zmq.Context[zmq.Socket[bytes]] = zmq.Context.instance()
@@ -97,8 +95,8 @@ class NativePort:
         sock.setsockopt(zmq.BACKLOG, 1024)
         sock.setsockopt(zmq.IPV6, 1)
         self.monitor = sock.get_monitor_socket(zmq.EVENT_ACCEPTED | zmq.EVENT_DISCONNECTED)
-        if self.keys is not None:
-            self.keys.protect(sock, self.loop)
+        if self.curve is not None:
+            self.curve.protect(sock, self.loop)
         with binding(sock):
             for url, fd in listeners.items():
                 # libzmq takes over the supervisor's listening socket.
@@ -106,8 +104,12 @@ class NativePort:
                 sock.bind(url)
         return sock
 
-    def run(self) -> None:
-        """Start monitoring the connections."""
+    def run(self, on_connections: Hook) -> None:
+        """Start monitoring the connections.
+
+        `on_connections` is called soon after one has opened, and possibly more often.
+        """
+        self.on_connections = on_connections
         self.loop.add_reader(self.monitor.FD, self.on_monitor)
         self.turns.every(SWEEP_SECONDS, self.sweep)
 
@@ -130,7 +132,7 @@ class NativePort:
         if not self.serving:
             return
         proposer = self.proposer
-        self.emptied = -1
+        self.messages.expect_input()
         until = work_done() + QUEUE_SHARE
         for _ in range(DRAINS_MAX):
             if self.overloaded:
@@ -138,12 +140,12 @@ class NativePort:
                 if self.overloaded:  # results will start the next turn
                     return
             sends = self.conns.sends
-            count = self.messages.drain(monotonic_us(), 2048)
+            count = self.messages.drain(monotonic_us(), DRAIN_MESSAGES_MAX)
             if armed:
                 hit("drain")
             if count == 0:
                 if pumped:
-                    self.emptied = sends
+                    self.messages.on_empty(sends)
                     return
                 self.pump()
                 pumped = True
@@ -174,18 +176,18 @@ class NativePort:
         while int(self.monitor.EVENTS) & zmq.POLLIN:
             event = recv_monitor_message(self.monitor)
             yield int(event["value"]), event["event"] == zmq.EVENT_ACCEPTED
-            if not self.watching_silent:
-                self.watching_silent = True
-                self.loop.call_soon(self.watch_silent)
+            if not self.polls_silent:
+                self.polls_silent = True
+                self.loop.call_soon(self.poll_silent)
 
-    def watch_silent(self) -> None:
+    def poll_silent(self) -> None:
         """Check the connections that have got no message yet, for as long as there are any."""
         self.sockets.check_silent()
         self.on_connections()
         count = len(self.sockets.silent)
-        self.watching_silent = count > 0
+        self.polls_silent = count > 0
         if count:
-            self.loop.call_later(SILENT_SECONDS * (1 + count // 200), self.watch_silent)
+            self.loop.call_later(SILENT_SECONDS * (1 + count // SILENT_BATCH), self.poll_silent)
 
     def discard(self) -> None:
         """Free the messages that wait in libzmq, for as long as memory is exhausted."""
@@ -207,8 +209,8 @@ class NativePort:
         """Detach from the loop."""
         self.loop.remove_reader(self.monitor.FD)
         self.loop.remove_reader(self.socket.FD)
-        if self.keys is not None:
-            self.keys.stop(self.loop)
+        if self.curve is not None:
+            self.curve.stop(self.loop)
 
     def close(self) -> None:
         """Close the socket. Blocking: until queued responses are sent, at most the linger time."""

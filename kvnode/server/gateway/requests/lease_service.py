@@ -53,17 +53,18 @@ class LeaseService:
         self.calls = LeaseCalls(
             http2, turns.soon, admission, cluster=cluster.id, member=cluster.member
         )
-        self.beating = False
-        self.tokens: list[tuple[float, int]] = []  # (time, next token) at recent ticks
+        self.sends_heartbeats = False
+        self.ticks: list[tuple[float, int]] = []
+        """The time of each recent tick, and the token that the next request got."""
         for path, number, streams in METHODS:
             http2.route(path, self.calls, number, client_streams=streams, server_streams=streams)
-        turns.on_drain.append(self.calls.finish_streams)
 
     def turn(self) -> None:
         """Send the queued requests, and finish those that waited for the database."""
-        calls, view = self.calls, self.view
-        if calls.keep_alives and not self.beating:
-            self.beating = True
+        calls = self.calls
+        view = self.view
+        if calls.keep_alives and not self.sends_heartbeats:
+            self.sends_heartbeats = True
             slot = GATEWAY_LIVENESS + view.number
             self.turns.every(QUIET_SECONDS, lambda: self.counters.set(slot, monotonic_us()))
         reader = view.snapshot()
@@ -81,14 +82,19 @@ class LeaseService:
         if not self.cluster.has_peers:
             return
         if not self.calls.open_count:
-            self.tokens.clear()
+            self.ticks.clear()
             return
         now = self.turns.loop.time()
-        self.tokens.append((now, self.calls.next_token))
+        self.ticks.append((now, self.calls.next_token))
         overdue = [
-            token for ticked_at, token in self.tokens if now - ticked_at > self.cluster.timeout
+            token for ticked_at, token in self.ticks if now - ticked_at > self.cluster.timeout
         ]
         if overdue:
-            del self.tokens[: len(overdue)]
+            del self.ticks[: len(overdue)]
             self.calls.give_up(overdue[-1], Code.TIMEOUT)  # all requests with a lower token
             self.turns.soon()
+
+    def check(self) -> None:
+        """Assert the invariants. For tests."""
+        tokens = [token for _, token in self.ticks] + [self.calls.next_token]
+        assert tokens == sorted(tokens), "lease requests would time out in the wrong order"

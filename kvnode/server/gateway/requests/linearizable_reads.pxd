@@ -10,7 +10,7 @@ cdef class LinearizableReads:  # in the order of the dataclass
     cdef public DatabaseView view
     cdef public object counters, consensus, cluster
     cdef public TurnScheduler turns
-    cdef public object index, since, request_number
+    cdef public object index, waiting_since, request_number
     cdef public bint requested
 
     cpdef serve(self)

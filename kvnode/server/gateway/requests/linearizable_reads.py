@@ -37,10 +37,20 @@ class LinearizableReads:
     turns: TurnScheduler
     index: int | None = None
     """The index that the waiting reads need, or None if it is not known yet."""
-    since: float = 0.0
+    waiting_since: float = 0.0
     request_number: int = 0
     requested: bool = False
     """The current request was sent to consensus, which has not responded yet."""
+
+    @property
+    def wants_turn(self) -> bool:
+        queue = self.queue
+        return bool(
+            queue.reads_serializable
+            or queue.reads_waiting
+            or queue.reads_queued
+            or queue.long_reads
+        )
 
     def serve(self) -> None:
         """Serve all reads that are ready."""
@@ -62,7 +72,7 @@ class LinearizableReads:
         while queue.reads_waiting or queue.reads_queued:
             if not queue.reads_waiting:
                 queue.start_read_index()
-                self.since = self.turns.loop.time()
+                self.waiting_since = self.turns.loop.time()
                 self.requested = False
                 commit = self.counters.get(COMMIT)
                 is_sole_voter = commit & SOLE
@@ -88,6 +98,10 @@ class LinearizableReads:
             self.requested = False
             self.index = index
 
+    def on_consensus_down(self) -> None:
+        """Make the next turn request the read index again."""
+        self.requested = False
+
     def refuse_all(self, code: Code) -> None:
         """Fail all reads, including those that have been served in part."""
         self.queue.refuse_all(code)
@@ -97,8 +111,8 @@ class LinearizableReads:
         """Fail the reads that are older than etcd's request timeout. Called once a second."""
         if not self.cluster.has_peers:
             return
-        now, timeout = self.turns.loop.time(), self.cluster.timeout
-        if self.queue.reads_waiting and now - self.since > timeout:
+        waited_seconds = self.turns.loop.time() - self.waiting_since
+        if self.queue.reads_waiting and waited_seconds > self.cluster.timeout:
             self.requested = False
             self.queue.refuse_waiting(Code.TIMEOUT)
             metrics.SLOW_READ_INDEXES.add()
@@ -108,3 +122,7 @@ class LinearizableReads:
                     self.queue.start_read_index()
                     self.queue.refuse_waiting(Code.NO_LEADER)
             self.turns.soon()
+
+    def check(self) -> None:
+        """Assert the invariants. For tests."""
+        assert self.index is None or not self.requested, "an older read index is still in use"

@@ -10,11 +10,11 @@ cdef class OpenProposal:  # in the order of the dataclass
     cdef public bint clients_wait, repeated
 
 cdef class OpenProposals:  # in the order of the dataclass
-    cdef public object proposer, clients, consensus, cluster
+    cdef public object proposer, grpc_writer, consensus, cluster
     cdef public TurnScheduler turns
-    cdef public object disk, set_writing
+    cdef public object log_folder, set_writing
     cdef public dict open
-    cdef public object progress_at, stuck, empty_number, suspects, last_resent
+    cdef public object progress_at, stuck, empty_number, maybe_lost, last_resent
 
     cpdef send_queued(self)
     cpdef on_results(self, results)

@@ -42,8 +42,9 @@ from kvnode.server.gateway.turns import TurnScheduler
 log = logging.getLogger("gateway")
 
 OWN_OPEN_MAX = SESSION_WINDOW // 2
-FULL_SECONDS = 0.2
-OVERDUE = Backoff(2.0, 8.0)  # once the window is full, a lost proposal blocks all later ones
+DISK_FULL_RETRY_SECONDS = 0.2
+# The pauses stay short: once the window is full, a lost proposal blocks all later ones.
+OVERDUE = Backoff(2.0, 8.0)
 STUCK_SECONDS = 1.0
 MOVING_SECONDS = 10.0  # with no result for this long, clients had better try another member
 _PROPOSE = Frame.PROPOSE
@@ -63,13 +64,12 @@ class OpenProposal:
 @dataclass(eq=False, repr=False)
 class OpenProposals:
     proposer: Proposer
-    clients: ResponseWriter
-    """The writer of gRPC responses."""
+    grpc_writer: ResponseWriter
     consensus: ReconnectingLink
     cluster: ClusterView
     turns: TurnScheduler
-    disk: str
-    """The log's folder, for error messages."""
+    log_folder: str
+    """It is named in error messages."""
     set_writing: Callable[[bool], None]
     """Tells consensus whether a proposal is open. It must know before it receives one."""
     open: dict[int, OpenProposal] = field(default_factory=dict)
@@ -77,7 +77,7 @@ class OpenProposals:
     stuck: bool = False
     empty_number: int | None = None
     """The number of the open empty proposal."""
-    suspects: set[int] = field(default_factory=set)
+    maybe_lost: set[int] = field(default_factory=set)
     """The proposals that were last sent before the empty proposal."""
     last_resent: int = 0
     """The highest number of a proposal that was sent more than once."""
@@ -91,7 +91,7 @@ class OpenProposals:
             if not self.open:
                 self.progress_at = now
                 self.set_writing(True)
-            self.open[number] = OpenProposal(batch, now, now)
+            self.open[number] = OpenProposal(batch, created_at=now, sent_at=now)
             if not (armed and hit("proposal")):
                 self.consensus.send(_PROPOSE, batch)
             if armed:
@@ -113,7 +113,7 @@ class OpenProposals:
                 self.set_writing(False)
             if number == self.empty_number:
                 self.empty_number = None
-                for lost in sorted(self.suspects):
+                for lost in sorted(self.maybe_lost):
                     self._resend(lost)
 
     def send_again(self) -> None:
@@ -129,7 +129,7 @@ class OpenProposals:
             self._send_empty()
 
     def _resend(self, number: int) -> None:
-        self.suspects.discard(number)
+        self.maybe_lost.discard(number)
         if proposal := self.open.get(number):
             proposal.repeated = True
             proposal.sent_at = self.turns.loop.time()
@@ -144,11 +144,11 @@ class OpenProposals:
         """
         refusal = ProposalRefusal.decode(payload)
         batch = refusal.batch
-        number = next((number for number, one in self.open.items() if one.batch == batch), None)
+        number = next((number for number, sent in self.open.items() if sent.batch == batch), None)
         if number is None:
             return
         if self.open[number].repeated:
-            self.turns.loop.call_later(FULL_SECONDS, self._resend, number)
+            self.turns.loop.call_later(DISK_FULL_RETRY_SECONDS, self._resend, number)
             return
         metrics.PROPOSALS_FAILED.add()
         self.proposer.refuse(batch, refusal.code)
@@ -162,7 +162,7 @@ class OpenProposals:
     def _give_up(self, proposal: OpenProposal, code: Code) -> None:
         if proposal.clients_wait:
             proposal.clients_wait = False
-            self.proposer.give_up(proposal.batch, code, self.clients)
+            self.proposer.give_up(proposal.batch, code, self.grpc_writer)
             self.turns.soon()
 
     def tick(self, serving: bool) -> None:
@@ -190,9 +190,9 @@ class OpenProposals:
     def _maybe_send_empty(self, now: float) -> None:
         """Send an empty proposal if a result is overdue."""
         overdue = [
-            one
-            for one in self.open.values()
-            if now - one.sent_at > OVERDUE.limit(one.times_overdue)
+            proposal
+            for proposal in self.open.values()
+            if now - proposal.sent_at > OVERDUE.limit(proposal.times_overdue)
         ]
         for proposal in overdue:
             proposal.sent_at = now
@@ -206,9 +206,11 @@ class OpenProposals:
             self._resend(self.empty_number)
         else:
             now = self.turns.loop.time()
-            self.suspects = set(self.open)
+            self.maybe_lost = set(self.open)
             self.empty_number, batch = self.proposer.take_empty()
-            self.open[self.empty_number] = OpenProposal(batch, now, now, clients_wait=False)
+            self.open[self.empty_number] = OpenProposal(
+                batch, created_at=now, sent_at=now, clients_wait=False
+            )
             self.consensus.send(_PROPOSE, batch)
 
     def _why_stuck(self) -> str:
@@ -216,8 +218,20 @@ class OpenProposals:
             return "there is no leader; check that a majority of the members is running"
         # In a cluster, consensus reports a slow disk itself, unless it is blocked too.
         if not (self.cluster.has_peers and self.cluster.leader()):
-            return f"the disk under {self.disk} may be stalled"
+            return f"the disk under {self.log_folder} may be stalled"
         return (
             "they are not replicated yet; a large write may be crossing a slow link between "
             "the members, or a member is slow"
         )
+
+    def check(self) -> None:
+        """Assert the invariants. For tests."""
+        if self.empty_number is None:
+            assert not self.maybe_lost, "a lost proposal would never be resent"
+        else:
+            assert self.empty_number in self.open, "the empty proposal was forgotten"
+            assert not self.open[self.empty_number].clients_wait
+            assert self.empty_number not in self.maybe_lost
+        assert list(self.open) == sorted(self.open), "proposals would be resent out of order"
+        for number, proposal in self.open.items():
+            assert number <= self.last_resent or not proposal.repeated, "a resend was not recorded"

@@ -7,8 +7,12 @@ from collections.abc import Callable
 from kvnode._core.gateway.proposer import Proposer
 from kvnode._core.gateway.responses import OwnResponses
 from kvnode.api.node import Done
-from kvnode.base.codes import USER_NODE
+from kvnode.base.codes import USER_NODE, Code
+from kvnode.proto import rpc_pb2 as rpcpb
 from kvnode.server.gateway.turns import TurnScheduler
+
+TOKEN_MAX = 0xFFFFFFF0
+_ANY_KEY = rpcpb.RangeRequest(key=b"\0", count_only=True).SerializeToString()
 
 
 class PendingCallbacks(dict[int, Callable[..., None]]):
@@ -18,7 +22,7 @@ class PendingCallbacks(dict[int, Callable[..., None]]):
 
     def add(self, done: Callable[..., None]) -> int:
         """Store a callback and return its token, which fits into 32 bits."""
-        self.last_token = self.last_token % 0xFFFFFFF0 + 1
+        self.last_token = self.last_token % TOKEN_MAX + 1
         self[self.last_token] = done
         return self.last_token
 
@@ -29,6 +33,11 @@ class PendingCallbacks(dict[int, Callable[..., None]]):
     def finish_all(self, code: int, result: object) -> None:
         for token in list(self):
             self.finish(token, code, result)
+
+    def check(self) -> None:
+        """Assert the invariants. For tests."""
+        assert all(0 < token <= TOKEN_MAX for token in self)
+        assert self.last_token % TOKEN_MAX + 1 not in self, "the next token is still in use"
 
 
 class OwnRequests:
@@ -54,9 +63,16 @@ class OwnRequests:
         self.proposer.read(self.pending.add(done), body)
         self.turns.soon()
 
-    def deliver(self) -> bool:
-        """Pass the responses that have arrived to their callbacks. Return whether any had."""
-        responses = self.responses.take_responses()
-        for token, code, body in responses:
+    def wait_read_index(self, done: Callable[[int], None]) -> None:
+        """Call done(code) once this member has applied every write acknowledged so far."""
+        self.read(_ANY_KEY, lambda code, _: done(code))
+
+    def time_out(self, token: int) -> None:
+        """Fail a request, unless it has ended. It may still be executed."""
+        self.pending.finish(token, Code.TIMEOUT, b"")
+        self.turns.soon()
+
+    def turn(self) -> None:
+        """Pass the responses that have arrived to their callbacks."""
+        for token, code, body in self.responses.take_responses():
             self.pending.finish(token, code, body)
-        return bool(responses)

@@ -8,8 +8,9 @@
     applying     for the applier, which has committed entries left
     reading      only reads: finding and sending the keys
 
-No request carries timestamps through the other processes. Instead, `StageSampler` looks at the commit
-index and the applied index while requests are open. That is exact to about a third of the limit.
+No request carries timestamps through the other processes. Instead, `StageSampler` looks at the
+commit index and the applied index while requests are open. That is exact to about a third of the
+limit.
 
 Invariants:
   1. A line never has a value. Keys and names are escaped and cut.
@@ -37,6 +38,7 @@ from kvnode.proto import rpc_pb2 as rpcpb
 
 log = logging.getLogger("gateway")
 
+FLUSH_SECONDS = 1.0
 LINES_MAX = 64
 SAMPLES = 6  # within --warning-unary-request-duration
 SAMPLE_US_MIN, SAMPLE_US_MAX = 2000, 100_000
@@ -45,6 +47,7 @@ SPANS_MAX = 1024
 ClientIdentity = tuple[int, bytes, bytes]
 """The user's number, the connection's author (base/connections/authors), and its address."""
 Times = tuple[int, int, int, int]
+"""When a request arrived, was queued, was started and ended, in monotonic microseconds."""
 Fields = dict[str, object]
 
 _MESSAGES: dict[int, Any] = {
@@ -58,6 +61,12 @@ _MESSAGES: dict[int, Any] = {
 }
 _PARTS = ("success", "failure", "compare", "puts", "deletes", "txns")
 _OPERATIONS = ("request_range", "request_put", "request_delete_range", "request_txn")
+
+
+class _StageSpan(NamedTuple):
+    stage: str
+    start_us: int
+    end_us: int
 
 
 class StageSampler:
@@ -79,7 +88,7 @@ class StageSampler:
         self._counters = counters
         self._has_open = has_open
         self._interval_us = min(max(threshold_us // SAMPLES, SAMPLE_US_MIN), SAMPLE_US_MAX)
-        self._spans: deque[tuple[str, int, int]] = deque(maxlen=SPANS_MAX)
+        self._spans: deque[_StageSpan] = deque(maxlen=SPANS_MAX)
 
     def wake(self) -> None:
         self.asleep = False
@@ -90,13 +99,15 @@ class StageSampler:
         self._loop.call_later(self._interval_us / 1e6, self._sample, now_us, commit)
 
     def _sample(self, start_us: int, commit: int) -> None:
-        """An applier that is merely busy has applied what was committed an interval ago."""
+        """Records one interval. `commit` is the commit index at its start."""
         now_us = monotonic_us()
+        # A busy applier that keeps up has applied that index by now.
         stage = "applying" if self._counters.get(APPLIED) < commit else "committing"
         end_us = min(now_us, start_us + 2 * self._interval_us)
-        if self._spans and self._spans[-1][::2] == (stage, start_us):
-            start_us = self._spans.pop()[1]
-        self._spans.append((stage, start_us, end_us))
+        last = self._spans[-1] if self._spans else None
+        if last is not None and last.stage == stage and last.end_us == start_us:
+            start_us = self._spans.pop().start_us
+        self._spans.append(_StageSpan(stage, start_us, end_us))
         if self._has_open():
             self._schedule(now_us)
         else:
@@ -129,7 +140,8 @@ class SlowLog:
         self._stages = stages
         self._name_of = name_of
         self._lines: list[tuple[Fields, ClientIdentity, Fields, Times | None]] = []
-        requests.room = LINES_MAX
+        self._missed = 0
+        requests.allow(LINES_MAX)
         http2.set_slow(threshold_us)
         if threshold_us:
             requests.start(threshold_us, self._on_request)
@@ -144,7 +156,8 @@ class SlowLog:
         response_bytes: int,
     ) -> None:
         """Notes the end of a native request that is no read or write, however long it took."""
-        if 0 < self._threshold_us < (took_us := monotonic_us() - arrived_us) and kind in REQUESTS:
+        took_us = monotonic_us() - arrived_us
+        if 0 < self._threshold_us < took_us and kind in REQUESTS:
             self._add(
                 REQUESTS[kind].rpc,
                 took_us,
@@ -162,10 +175,11 @@ class SlowLog:
         client: ClientIdentity,
         times: Times,
     ) -> None:
+        arrived_us, _, _, ended_us = times
         sizes = {"request-bytes": len(body), "response-bytes": response_bytes}
         self._add(
             REQUESTS[kind].rpc,
-            times[-1] - times[0],
+            ended_us - arrived_us,
             Code(code).name,
             client,
             key_fields(kind, body) | sizes,
@@ -181,28 +195,33 @@ class SlowLog:
         details: Fields,
         times: Times | None = None,
     ) -> None:
-        if self._requests.room:
-            self._requests.room -= 1
+        if len(self._lines) < LINES_MAX:
             head: Fields = {"method": method, "time spent": _seconds(took_us), "code": code}
             self._lines.append((head, client, details, times))
+            self._requests.allow(LINES_MAX - len(self._lines))
         else:
-            self._requests.missed += 1
+            self._missed += 1
 
     def flush(self) -> None:
         """Writes the lines of the requests that have ended since the last call."""
         calls, count = self._http2.take_slow()
         for path, took_us, status, client in calls:
             self._add(path, took_us, Grpc(status).name, client, {})
-        lines, missed = self._lines, self._requests.missed + count - len(calls)
-        self._lines = []
-        self._requests.missed = 0
-        self._requests.room = LINES_MAX
+        missed = self._missed + self._requests.take_missed() + count - len(calls)
+        self._missed = 0
+        lines, self._lines = self._lines, []
+        self._requests.allow(LINES_MAX)
         for head, client, details, times in lines:
             stages = self._stage_fields(*times) if times else {}
             fields = head | self._client_fields(*client) | details | stages
             log.warning("request stats", extra={"fields": fields})
         if missed:
             log.warning("more slow requests", extra={"fields": {"count": missed}})
+
+    def check(self) -> None:
+        """Asserts the invariants. For tests."""
+        assert len(self._lines) + self._requests.room == LINES_MAX
+        assert not (self._missed and self._requests.room), "a line was dropped despite room"
 
     def _client_fields(self, user: int, author: bytes, address: bytes) -> Fields:
         name = self._name_of(user & ~USER_OLD).encode() if user else b""

@@ -13,12 +13,13 @@ from __future__ import annotations
 from kvnode._core.admission.admission import Admission
 from kvnode._core.gateway.watch_calls import WatchCalls
 from kvnode._core.http2.connection import Http2
-from kvnode._core.shared.counters import TERM, SharedCounters
+from kvnode._core.shared.counters import TERM
 from kvnode._core.watch.watch_hub import WatchHub
 from kvnode.base.codes import STATUS, Code
 from kvnode.base.limits import GRPC_OVERHEAD_BYTES, WATCH_SLICE_BYTES, WATCH_SLICE_WORK
 from kvnode.base.system.clock import monotonic_us, random_u64
 from kvnode.config.node_config import Config
+from kvnode.server.gateway.cluster_view import ClusterView
 from kvnode.server.gateway.database_view import DatabaseView
 from kvnode.server.gateway.turns import TurnScheduler
 
@@ -41,14 +42,12 @@ class WatchService:
         http2: Http2,
         turns: TurnScheduler,
         view: DatabaseView,
-        counters: SharedCounters,
-        cluster_id: int,
-        member_id: int,
+        cluster: ClusterView,
         admission: Admission,
     ) -> None:
         self.turns = turns
         self.view = view
-        self.counters = counters
+        self.counters = cluster.counters
         self.hub = WatchHub(
             http2,
             seed=random_u64(),
@@ -57,23 +56,34 @@ class WatchService:
             fragment_bytes=config.max_request_bytes + GRPC_OVERHEAD_BYTES,
             progress_us=int(progress_seconds(config.watch_progress_notify_interval) * 1e6),
         )
-        self.hub.identify(cluster_id, member_id)
-        self.watches = WatchCalls(self.hub, admission)
-        self.has_work = False
+        self.hub.identify(cluster.id, cluster.member)
+        self.calls = WatchCalls(self.hub, admission)
+        self.hub_has_work = False
         self.timer_due_us: int | None = None
-        http2.route(WATCH, self.watches, number=0, client_streams=True, server_streams=True)
-        turns.on_drain.append(self.drain)
+        http2.route(WATCH, self.calls, number=0, client_streams=True, server_streams=True)
+
+    @property
+    def has_streams(self) -> bool:
+        return not self.calls.idle
+
+    @property
+    def wants_turn(self) -> bool:
+        return self.has_streams and (self.hub_has_work or self.calls.wants_turn)
+
+    def on_database_changed(self) -> None:
+        self.hub_has_work = True
 
     def turn(self) -> None:
-        """Run the hub if it has work. The caller checks for streams and a database."""
-        watches = self.watches
-        if not (self.has_work or watches.wants_turn):
-            return
-        reader = self.view.snapshot(newest=watches.wants_turn)
+        """Run the hub for one slice. The database must be open."""
+        reader = self.view.snapshot(newest=self.calls.wants_turn)
         self.hub.set_term(self.counters.get(TERM))
-        self.has_work = watches.turn(reader, monotonic_us())
-        if self.has_work:
+        self.hub_has_work = self.calls.turn(reader, monotonic_us())
+        if self.hub_has_work:
             self.turns.soon()
+        self._set_timer()
+
+    def _set_timer(self) -> None:
+        """Schedule a turn for the next progress notification, unless an earlier timer is set."""
         due = self.hub.next_due_us
         if due is None or (self.timer_due_us is not None and self.timer_due_us <= due):
             return
@@ -84,10 +94,10 @@ class WatchService:
         if due != self.timer_due_us:
             return
         self.timer_due_us = None
-        self.has_work = True
+        self.hub_has_work = True
         self.turns.soon()
 
     def drain(self) -> None:
         """End all watches, so that their clients resume them on another member."""
         status, text = STATUS[Code.STOPPED]
-        self.watches.finish_all(int(status), text.encode())
+        self.calls.finish_all(int(status), text.encode())

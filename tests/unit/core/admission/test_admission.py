@@ -32,7 +32,7 @@ def change(gateway: Gateway, applier: Applier, kind: Kind, request: object) -> N
     """Applies one change to users or roles on behalf of the node itself."""
     codes: list[int] = []
     body = request.SerializeToString()  # type: ignore[attr-defined]
-    gateway.requests.propose(kind, body, lambda code, _: codes.append(code))
+    gateway.paths.own.propose(kind, body, lambda code, _: codes.append(code))
     applier.turn()
     gateway.pump()
     assert codes == [Code.OK]
@@ -61,12 +61,12 @@ def users(gateway: Gateway, applier: Applier, store: MemStore) -> Callable[[Kind
     more(Kind.ROLE_GRANT_PERMISSION, permission(b"k"))
     more(Kind.AUTH_ENABLE, pb.AuthEnableRequest())
     tokens = {b"root": ROOT, b"al": AL}
-    gateway.admission.user_of = lambda token, name: tokens.get(token, USER_UNRESOLVED)
-    gateway.reading.serve()
-    assert gateway.users.state() == (True, 8)
+    gateway.paths.admission.user_of = lambda token, name: tokens.get(token, USER_UNRESOLVED)
+    gateway.paths.reads.serve()
+    assert gateway.ports.member.users.refresh_state() == (True, 8)
     Call(gateway, RANGE, pb.RangeRequest(key=b"k").SerializeToString())
     applier.turn()
-    assert gateway.admission.on
+    assert gateway.paths.admission.on
     return more
 
 
@@ -109,8 +109,8 @@ class Native:
     """A client of the native port that has completed the handshake."""
 
     def __init__(self, gateway: Gateway) -> None:
-        self.server = gateway.native
-        self.binding = Binding(*gateway.start.listeners)
+        self.server = gateway.ports.native
+        self.binding = Binding(*gateway.ports.start.listeners)
         self.binding.send(HELLO, kvnodepb.Hello(version_min=1, version_max=1).SerializeToString())
         self.turn()
         assert self.binding.receive()[0] == HELLO_OK
@@ -178,8 +178,8 @@ def test_clients_cannot_send_internal_requests(
 ) -> None:
     """Internal requests cover gateway sessions, lease checkpoints, quarantine and tokens."""
     assert set(native.ask(set(Kind) - RPC_OF.keys(), applier).values()) == {Code.UNKNOWN_KIND}
-    gateway.proposals.send_queued()
-    assert not gateway.proposals.open
+    gateway.paths.proposals.send_queued()
+    assert not gateway.paths.proposals.open
 
 
 @pytest.mark.usefixtures("users")
@@ -188,10 +188,10 @@ def test_the_log_records_the_user_of_each_request(gateway: Gateway, applier: App
     alarm = pb.AlarmRequest(action=pb.AlarmRequest.ACTIVATE, alarm=pb.NOSPACE).SerializeToString()
     calls = [Call(gateway, PUT, put, {"token": token}) for token in ("al", "al", "root", "al")]
     calls.append(Call(gateway, "/etcdserverpb.Maintenance/Alarm", alarm, {"token": "root"}))
-    gateway.proposals.send_queued()
+    gateway.paths.proposals.send_queued()
     groups = [
         group
-        for open_one in gateway.proposals.open.values()
+        for open_one in gateway.paths.proposals.open.values()
         for group in parse_batch(open_one.batch)
     ]
     assert [(g["user"], [kind for kind, _ in g["requests"]]) for g in groups] == [
@@ -207,23 +207,23 @@ def test_the_log_records_the_user_of_each_request(gateway: Gateway, applier: App
 def test_each_refusal_has_a_read_index_of_its_own(gateway: Gateway, applier: Applier) -> None:
     """A token may be issued while the read index of an earlier call is in flight."""
     parked: list[tuple[int, int]] = []
-    gateway.http2.on_parked = lambda *call: parked.append(call)
+    gateway.paths.http2.on_parked = lambda *call: parked.append(call)
     put = pb.PutRequest(key=b"k").SerializeToString()
     early, late = [Call(gateway, PUT, put, {"token": token}) for token in ("new", "newer")]
     settled(applier)
     assert len(parked) == 2
-    gateway.http2.unpark(*parked[0], 0)
-    gateway.admission.logins[b"newer"] = Login(AL)
-    gateway.http2.unpark(*parked[1], 0)
+    gateway.paths.http2.unpark(*parked[0], 0)
+    gateway.paths.admission.logins[b"newer"] = Login(AL)
+    gateway.paths.http2.unpark(*parked[1], 0)
     assert settled(applier, early, late) == [INVALID, (0, "")]
 
 
 def test_a_token_while_authentication_is_off_waits_once(gateway: Gateway, applier: Applier) -> None:
     """Another member may have enabled authentication. Later calls only need a dict lookup."""
-    gateway.admission.user_of = lambda token, name: USER_UNRESOLVED
+    gateway.paths.admission.user_of = lambda token, name: USER_UNRESOLVED
     parked: list[tuple[int, int]] = []
-    on_parked = gateway.http2.on_parked
-    gateway.http2.on_parked = lambda *call: (parked.append(call), on_parked(*call))
+    on_parked = gateway.paths.http2.on_parked
+    gateway.paths.http2.on_parked = lambda *call: (parked.append(call), on_parked(*call))
     put = pb.PutRequest(key=b"k").SerializeToString()
     for _ in range(3):
         assert settled(applier, Call(gateway, PUT, put, {"token": "old"})) == [(0, "")]
@@ -235,7 +235,7 @@ def test_permissions_are_checked_again_when_a_request_is_applied(
 ) -> None:
     """The gateway admits a put, but the log orders it after its permission is revoked."""
     key = pb.AuthRoleRevokePermissionRequest(role="r", key=b"k")
-    gateway.requests.propose(
+    gateway.paths.own.propose(
         Kind.ROLE_REVOKE_PERMISSION, key.SerializeToString(), lambda code, _: None
     )
     late = Call(gateway, PUT, pb.PutRequest(key=b"k").SerializeToString(), {"token": "al"})

@@ -27,10 +27,10 @@ Item = tuple[int, int, int, bytes]
 
 @pytest.fixture
 def client(gateway: Gateway, applier: Applier) -> Iterator[Binding]:
-    binding = Binding(*gateway.start.listeners)
+    binding = Binding(*gateway.ports.start.listeners)
     binding.send(HELLO, kvnodepb.Hello(version_min=1, version_max=1).SerializeToString())
-    assert gateway.native.socket.poll(20_000)
-    gateway.native.on_socket()
+    assert gateway.ports.native.socket.poll(20_000)
+    gateway.ports.native.on_socket()
     assert binding.receive()[0] == HELLO_OK
     yield binding
     binding.close()
@@ -44,12 +44,12 @@ def puts(ids: range) -> list[Item]:
 def send(gateway: Gateway, client: Binding, *items: Item) -> None:
     """Sends a message. The gateway does one share of the backlog, and then reads the message."""
     client.request(*items)
-    assert gateway.native.socket.poll(20_000)
-    gateway.native.messages.drain(monotonic_us())
+    assert gateway.ports.native.socket.poll(20_000)
+    gateway.ports.native.messages.drain(monotonic_us())
 
 
 def finish(gateway: Gateway, applier: Applier) -> None:
-    while gateway.native.messages.drain(monotonic_us()):
+    while gateway.ports.native.messages.drain(monotonic_us()):
         applier.turn()
 
 
@@ -63,7 +63,7 @@ def test_requests_keep_their_order(gateway: Gateway, applier: Applier, client: B
     finish(gateway, applier)
     responses = [rpcpb.PutResponse.FromString(client.answer(n).body) for n in range(11)]
     assert [response.header.revision for response in responses] == list(range(2, 13))
-    assert gateway.accounts.in_bytes < MIB
+    assert gateway.paths.accounts.in_bytes < MIB
 
 
 def test_a_client_may_use_its_credit(gateway: Gateway, applier: Applier, client: Binding) -> None:
@@ -75,27 +75,27 @@ def test_a_client_may_use_its_credit(gateway: Gateway, applier: Applier, client:
     assert client.answer(3).code == Code.OK
     send(gateway, client, *puts(range(9, 11)))
     finish(gateway, applier)
-    assert gateway.native.conns.connections == 1
+    assert gateway.ports.native.conns.connections == 1
     assert client.answer(100).code == client.answer(10).code == Code.OK
 
 
 def test_a_backlog_is_bounded(gateway: Gateway, applier: Applier, client: Binding) -> None:
     send(gateway, client, *puts(range(7)))
-    assert gateway.accounts.in_bytes > 5 * MIB
+    assert gateway.paths.accounts.in_bytes > 5 * MIB
     send(gateway, client, *puts(range(7, 27)))
     assert client.error() == (Code.TOO_MANY_REQUESTS, b"credit exceeded")
     finish(gateway, applier)
-    assert applier.machine.revision == 5 and gateway.accounts.in_bytes < MIB
+    assert applier.machine.revision == 5 and gateway.paths.accounts.in_bytes < MIB
 
 
 def test_an_evicted_backlog_is_dropped(gateway: Gateway, applier: Applier, client: Binding) -> None:
     send(gateway, client, *puts(range(7)))
     applier.turn()
-    largest = max(gateway.accounts.holders, key=lambda holder: holder.size)
+    largest = max(gateway.paths.accounts.holders, key=lambda holder: holder.size)
     assert largest.evict is not None
     largest.evict()
     finish(gateway, applier)
-    assert applier.machine.revision == 3 and gateway.accounts.in_bytes < MIB
+    assert applier.machine.revision == 3 and gateway.paths.accounts.in_bytes < MIB
 
 
 def test_a_client_is_told_not_to_resend_its_backlog(
@@ -106,7 +106,7 @@ def test_a_client_is_told_not_to_resend_its_backlog(
     assert client.answer(1).code == Code.OK
     gateway.cluster.reported_leader = 1
     gateway.counters.set(CONSENSUS_LIVENESS, 2 * monotonic_us())
-    gateway.native.sockets.recount()
-    gateway.native.messages.reassure_writers()
+    gateway.ports.native.sockets.recount()
+    gateway.ports.native.messages.reassure_writers()
     finish(gateway, applier)
     assert client.receive()[0] == RECEIVING

@@ -37,7 +37,7 @@ class Site:
     def __init__(self, applier: Applier) -> None:
         self.applier = applier
         self.clients = LocalClients()
-        applier.gateway.writers.add(self.clients)
+        applier.gateway.paths.writers.add(self.clients)
         puts = [Put(b"%c%d" % (c, n), bytes(200), lease=1) for c in b"ab" for n in range(800)]
         puts += [Put(b"c%0400d" % n) for n in range(400)]
         assert self.run(LeaseGrant(1, 60), PutBatch(tuple(puts))) == [Code.OK] * 2
@@ -47,7 +47,7 @@ class Site:
         codes: list[int] = []
         for request in requests:
             self.clients.send(
-                self.applier.gateway.proposer,
+                self.applier.gateway.paths.proposer,
                 request.kind,
                 request.encode(),
                 user,
@@ -112,7 +112,7 @@ def test_a_user_without_permission_learns_no_size(site: Site, store: MemStore) -
         (Kind.USER_GRANT_ROLE, pb.AuthUserGrantRoleRequest(user="root", role="root")),
         (Kind.AUTH_ENABLE, pb.AuthEnableRequest()),
     ):
-        site.applier.gateway.requests.propose(kind, change.SerializeToString(), lambda *_: None)
+        site.applier.gateway.paths.own.propose(kind, change.SerializeToString(), lambda *_: None)
         site.applier.turn()
     root, guest = 1, 2
     assert site.run(BOTH, user=guest) == [Code.PERMISSION_DENIED]

@@ -46,12 +46,12 @@ def test_streams_end_as_unavailable_so_that_clients_fail_over(gateway: Gateway) 
 def test_quarantine_ends_calls_in_progress(gateway: Gateway, applier: Applier) -> None:
     for n in range(8):
         items = [(b"%d/%04d" % (n, key), b"v" * 4000) for key in range(200)]
-        gateway.requests.propose(Kind.PUT_BATCH, put_batch(items), lambda *_: None)
+        gateway.paths.own.propose(Kind.PUT_BATCH, put_batch(items), lambda *_: None)
     applier.turn()
     whole = rpcpb.RangeRequest(key=b"\0", range_end=b"\0").SerializeToString()
     physical = rpcpb.CompactionRequest(revision=3, physical=True).SerializeToString()
     own: list[int] = []
-    gateway.requests.read(whole, lambda code, _: own.append(code))
+    gateway.paths.own.read(whole, lambda code, _: own.append(code))
     calls = [
         Call(gateway, RANGE, whole),
         Call(gateway, "/etcdserverpb.KV/RangeStream", whole),
@@ -64,9 +64,9 @@ def test_quarantine_ends_calls_in_progress(gateway: Gateway, applier: Applier) -
         Call(gateway, "/etcdserverpb.KV/Compact", physical),  # proposed, not executed
         Call(gateway, "/etcdserverpb.Lease/LeaseTimeToLive", b"\x08\x07"),
     ]
-    gateway.proposals.send_queued()
-    assert gateway.reading.queue.long_reads == 3 and gateway.counters.get(READING)
-    assert len(gateway.compactions) == 1 and not own
+    gateway.paths.proposals.send_queued()
+    assert gateway.paths.reads.queue.long_reads == 3 and gateway.counters.get(READING)
+    assert len(gateway.paths.compactions) == 1 and not own
     assert not any(call.ended for call in calls)
     quarantine(gateway)
     gateway.pump()
@@ -75,7 +75,7 @@ def test_quarantine_ends_calls_in_progress(gateway: Gateway, applier: Applier) -
         [Grpc.INTERNAL] * 2 + [Grpc.UNAVAILABLE] * 5
     )
     assert own == [Code.QUARANTINED]
-    assert not gateway.reading.queue.long_reads and not gateway.counters.get(READING)
+    assert not gateway.paths.reads.queue.long_reads and not gateway.counters.get(READING)
     # The result of the pending proposal arrives after its caller has gone.
     quarantine(gateway, on=False)
     applier.turn()
@@ -100,10 +100,10 @@ def test_a_json_read_is_limited_but_not_an_executed_write(
     assert len(read_below(b"5").messages[0]) > 5 * MIB
     refused = read_below(b"9")
     assert refused.ended and refused.ended[0] == Grpc.RESOURCE_EXHAUSTED and not refused.messages
-    assert not gateway.reads.long_reads
+    assert not gateway.paths.reads.queue.long_reads
     delete = rpcpb.DeleteRangeRequest(key=b"0", range_end=b"9", prev_kv=True)
     assert call("DeleteRange", delete.SerializeToString()).ended == (0, "")
-    assert gateway.accounts.in_bytes == gateway.accounts.out_bytes == 0
+    assert gateway.paths.accounts.in_bytes == gateway.paths.accounts.out_bytes == 0
 
 
 def test_ports_open_during_quarantine_and_accept_writes_after_it(
@@ -112,9 +112,9 @@ def test_ports_open_during_quarantine_and_accept_writes_after_it(
     """A gateway that starts in quarantine opens its session once the new database is ready."""
     applier = Applier(gateway, store)
     served = []
-    gateway.turns.on_serving.append(lambda: served.append(gateway.availability.session_ready))
+    gateway.turns.when_serving(lambda: served.append(gateway.paths.availability.session_ready))
     gateway.counters.set(QUARANTINE, 1)
-    gateway.open_session()
+    gateway.readiness.open_session()
     gateway.pump()
     assert served == [False]
     put = rpcpb.PutRequest(key=b"k").SerializeToString()
@@ -122,7 +122,7 @@ def test_ports_open_during_quarantine_and_accept_writes_after_it(
     status = Call(gateway, STATUS_PATH, b"")
     refused = Call(gateway, "/etcdserverpb.KV/Put", put)
     codes: list[int] = []
-    gateway.member.propose(Kind.ALARM, b"", lambda code, _: codes.append(code), 0)
+    gateway.ports.member.propose(Kind.ALARM, b"", lambda code, _: codes.append(code), 0)
     gateway.pump()
     assert status.ended == (0, "") and refused.ended == (Grpc.UNAVAILABLE, REFUSAL)
     assert codes == [Code.QUARANTINED]
@@ -130,9 +130,9 @@ def test_ports_open_during_quarantine_and_accept_writes_after_it(
     quarantine(gateway, on=False)
     late = Call(gateway, "/etcdserverpb.KV/Put", put)
     gateway.pump()
-    assert late.ended == (Grpc.UNAVAILABLE, REFUSAL) and len(gateway.proposals.open) == 1
+    assert late.ended == (Grpc.UNAVAILABLE, REFUSAL) and len(gateway.paths.proposals.open) == 1
     applier.turn()
-    assert gateway.availability.session_ready and served == [False]
+    assert gateway.paths.availability.session_ready and served == [False]
     accepted = Call(gateway, "/etcdserverpb.KV/Put", put)
     applier.turn()
     assert accepted.ended == (0, "")
@@ -142,10 +142,10 @@ def test_ports_open_during_quarantine_and_accept_writes_after_it(
 def test_a_learner_serves_only_internal_reads(gateway: Gateway) -> None:
     """As in etcd, /health and /readyz can read internally while client reads are refused."""
     gateway.cluster.is_learner = True
-    gateway.availability.update()
+    gateway.paths.availability.update()
     request = rpcpb.RangeRequest(key=b"k").SerializeToString()
     codes: list[int] = []
-    gateway.requests.read(request, lambda code, _: codes.append(code))
+    gateway.paths.own.read(request, lambda code, _: codes.append(code))
     client = Call(gateway, RANGE, request)
     gateway.pump()
     gateway.pump()
@@ -175,8 +175,8 @@ def test_a_request_is_checked_against_users_that_changed_in_this_turn(
 
 @pytest.mark.usefixtures("applier")
 def test_a_silent_native_client_must_repeat_the_handshake(gateway: Gateway) -> None:
-    native = gateway.native
-    binding = Binding(*gateway.start.listeners)
+    native = gateway.ports.native
+    binding = Binding(*gateway.ports.start.listeners)
 
     def turn() -> None:
         assert native.socket.poll(20_000)
@@ -195,7 +195,7 @@ def test_a_silent_native_client_must_repeat_the_handshake(gateway: Gateway) -> N
     binding.request((1, Kind.PUT, 0, put(b"k", b"v")))
     turn()
     assert binding.error() == (MALFORMED, b"the first message must be HELLO")
-    assert not gateway.proposals.open
+    assert not gateway.paths.proposals.open
     binding.close()
 
 
@@ -206,7 +206,7 @@ def test_http_pages_load_after_start_up_and_before_any_request(
     """Otherwise either the start or the first /health would wait for the imports."""
     loaded = threading.Event()
     monkeypatch.setattr("kvnode.api.http.application.Application", lambda *_: loaded.set())
-    assert gateway.loop.run_until_complete(asyncio.to_thread(loaded.wait, 20))
+    assert gateway.turns.loop.run_until_complete(asyncio.to_thread(loaded.wait, 20))
 
 
 def test_http_pages_import_no_large_library() -> None:

@@ -44,8 +44,9 @@ def test_root_is_checked_next(flood: Flood, monkeypatch: pytest.MonkeyPatch) -> 
             assert dropped is None or dropped is not root
         taken = queue.take()
         assert root is None or taken is root
-        queue.checked(taken, taken is root)
+        queue.on_checked(taken, taken is root)
         assert queue.size <= PASSWORDS_WAITING_MAX and len(queue.counts) <= 2004
+        queue.check()
 
 
 def test_a_burst_of_right_logins_is_served_and_forgotten() -> None:
@@ -54,5 +55,5 @@ def test_a_burst_of_right_logins_is_served_and_forgotten() -> None:
     assert not any(map(queue.add, burst))
     for _ in range(PASSWORDS_WAITING_MAX):
         burst.remove(taken := queue.take())
-        queue.checked(taken, True)
+        queue.on_checked(taken, True)
     assert not (burst or queue.waiting or queue.counts)

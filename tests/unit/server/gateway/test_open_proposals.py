@@ -50,11 +50,13 @@ class Follower:
     def finish(self, *numbers: int | None) -> None:
         self.proposer.take_finished = lambda: numbers
         self.proposals.forget_finished()
+        self.proposals.check()
 
     def wait(self, seconds: int) -> None:
         for _ in range(seconds):
             self.now += 1
-            self.proposals.tick(True)
+            self.proposals.tick(serving=True)
+            self.proposals.check()
 
     def times_of(self, batch: bytes) -> list[int]:
         return [now for now, sent in self.sent if sent == batch]

@@ -62,7 +62,7 @@ def test_the_largest_stage_is_named_and_lines_are_bounded(
 ) -> None:
     world = World(monkeypatch)
     world.run(10, commits=1)
-    requests = Mock(spec=SlowRequests(MemoryAccounts()), missed=0)
+    requests = Mock(spec=SlowRequests(MemoryAccounts()), take_missed=lambda: 0)
     log = SlowLog(1, requests, Http2(), world.stages, str)
     report = requests.start.call_args.args[1]
     for times in [

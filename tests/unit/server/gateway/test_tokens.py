@@ -238,7 +238,7 @@ def test_passwords() -> None:
 
         async def check(password: str, stored: bytes | None) -> Any:
             done = loop.create_future()
-            made.check(LoginAttempt(None, "al", password.encode(), stored, done.set_result))
+            made.verify(LoginAttempt(None, "al", password.encode(), stored, done.set_result))
             return await done
 
         hashed = loop.create_future()

@@ -24,25 +24,25 @@ __all__ = ["applier", "gateway", "store"]  # fixtures
 @pytest.fixture
 def binding(gateway: Gateway, applier: Applier) -> Iterator[Binding]:
     """A client whose put waits in the gateway's socket."""
-    with closing(Binding(*gateway.start.listeners)) as binding:
+    with closing(Binding(*gateway.ports.start.listeners)) as binding:
         binding.send(HELLO, kvnodepb.Hello(version_min=1, version_max=1).SerializeToString())
-        assert gateway.native.socket.poll(TIMEOUT_MS)
-        gateway.native.on_socket()
+        assert gateway.ports.native.socket.poll(TIMEOUT_MS)
+        gateway.ports.native.on_socket()
         assert binding.receive()[0] == HELLO_OK
         binding.request((1, Kind.PUT, 0, put(b"k", b"v")))
-        assert gateway.native.socket.poll(TIMEOUT_MS)
+        assert gateway.ports.native.socket.poll(TIMEOUT_MS)
         yield binding
 
 
 def ping_without_an_edge(gateway: Gateway, binding: Binding) -> None:
     binding.send(PING)
-    assert gateway.native.socket.poll(TIMEOUT_MS)  # consumes the edge, as a send would
+    assert gateway.ports.native.socket.poll(TIMEOUT_MS)  # consumes the edge, as a send would
 
 
 def test_a_message_that_arrives_while_others_are_served_is_read(
     gateway: Gateway, binding: Binding
 ) -> None:
-    native, pump = gateway.native, gateway.native.pump
+    native, pump = gateway.ports.native, gateway.ports.native.pump
 
     def pump_and_ping() -> None:
         native.pump = pump
@@ -57,8 +57,8 @@ def test_a_message_that_arrives_while_others_are_served_is_read(
 def test_the_socket_is_read_after_the_result_of_a_write_is_sent(
     gateway: Gateway, applier: Applier, binding: Binding
 ) -> None:
-    gateway.native.on_socket()
+    gateway.ports.native.on_socket()
     ping_without_an_edge(gateway, binding)
     applier.turn()
     gateway.turn()
-    assert not gateway.native.socket.poll(0)
+    assert not gateway.ports.native.socket.poll(0)

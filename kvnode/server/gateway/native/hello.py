@@ -1,0 +1,200 @@
+"""The handshake of the native protocol. Caller: server/gateway/native/admin."""
+
+from __future__ import annotations
+
+import socket
+from collections.abc import Callable
+from dataclasses import dataclass, field
+from functools import partial
+
+from google.protobuf.message import DecodeError
+
+from kvnode import __version__
+from kvnode._core.admission.admission import Login
+from kvnode._core.gateway.native_connections import NativeConnections
+from kvnode._core.shared.connection_errors import guarded
+from kvnode._core.shared.counters import QUARANTINE
+from kvnode.base.codes import USER_INVALID, USER_NOBODY, USER_OLD, Code, Kind
+from kvnode.base.connections.source_address import Peer
+from kvnode.base.limits import SESSION_WINDOW
+from kvnode.base.system.clock import random_u64
+from kvnode.base.wire.protocol import VERSION, Limit
+from kvnode.net.native import ITEM_BYTES
+from kvnode.proto import kvnodepb_pb2 as kvnodepb
+from kvnode.server.gateway.member import LocalMember
+
+CLIENT_NAME_CHARS_MAX = 64
+NO_SESSION = 0
+
+
+def guard_connection(
+    conns: NativeConnections, conn: int, generation: int, work: Callable[..., None]
+) -> Callable[..., None]:
+    """Return a callback that runs `work`, and closes the connection if that raises."""
+    text = b"internal error, see the log of this member"
+    return guarded(work, partial(conns.reject, conn, generation, Code.UNAVAILABLE, text))
+
+
+def peer_of(conns: NativeConnections, conn: int, generation: int) -> Peer:
+    """Return a client's address, or None if it is gone."""
+    descriptor = conns.descriptor(conn, generation)
+    try:
+        with socket.fromfd(descriptor, socket.AF_INET6, socket.SOCK_STREAM) as copy:
+            return tuple(copy.getpeername())
+    except OSError:
+        return None
+
+
+@dataclass
+class HelloExchange:
+    """Handles one HELLO: checks the version, logs the user in, and resumes or opens a session.
+
+    A step that has to wait passes the next one as a callback. The steps run in this order. Those
+    that a client doesn't need are skipped, and each but the last may `reject` the client.
+
+        start               checks the version
+        log_in              checks the token or the password, after a read index
+        on_login            receives the result for a password
+        find_session        looks for the client's session in this member's database
+        find_session_again  repeats that after a read index, because this member may lag
+        open_session        proposes a new session
+        accept              responds to the client
+    """
+
+    conns: NativeConnections
+    conn: int
+    generation: int
+    member: LocalMember
+    batch_bytes_max: int
+    login: Login | None = None
+    """Set if the client has shown a token, which may expire."""
+    peer: Peer = field(init=False)
+    hello: kvnodepb.Hello = field(init=False)
+    user: int = field(init=False)
+    token: str = field(init=False)
+
+    def reject(self, code: int, detail: str = "") -> None:
+        self.conns.reject(self.conn, self.generation, code, detail.encode())
+
+    def guarded(self, step: Callable[..., None]) -> Callable[..., None]:
+        return guard_connection(self.conns, self.conn, self.generation, step)
+
+    def start(self, body: bytes) -> None:
+        self.peer = peer_of(self.conns, self.conn, self.generation)
+        try:
+            self.hello = hello = kvnodepb.Hello.FromString(body)
+        except DecodeError:
+            self.reject(Code.MALFORMED, "the bytes after HELLO's header must be a kvnodepb.Hello")
+            return
+        if not hello.version_min <= VERSION <= hello.version_max:
+            self.reject(
+                Code.MALFORMED,
+                f"this node speaks version {VERSION} of the protocol, not "
+                f"{hello.version_min} to {hello.version_max}",
+            )
+        elif not hello.user and not hello.token:
+            self.find_session(USER_NOBODY)
+        elif self.member.counters.get(QUARANTINE):
+            # The client can request the status. For anything else it must log in again later.
+            self.find_session(USER_INVALID)
+        else:
+            self.member.wait_read_index(self.guarded(self.log_in))
+
+    def log_in(self, code: int) -> None:
+        """Identify the user after a read index. Without authentication, everyone is anonymous."""
+        hello = self.hello
+        users = self.member.users
+        auth_enabled, _ = users.refresh_state()
+        user = users.user_of(hello.token.encode(), name=b"") if auth_enabled else USER_NOBODY
+        if code:
+            self.reject(code, "can't look up the user")
+        elif not hello.token:
+            users.log_in(hello.user, hello.password, self.peer, self.guarded(self.on_login))
+        elif user >= USER_OLD:
+            self.reject(Code.INVALID_AUTH_TOKEN)
+        else:
+            self.login = users.admission.logins.get(hello.token.encode()) if user else None
+            self.find_session(user)
+
+    def on_login(self, code: int, token: str, user: int) -> None:
+        if code == Code.AUTH_NOT_ENABLED:
+            self.find_session(USER_NOBODY)
+        elif code:
+            self.reject(code)
+        else:
+            self.find_session(user, token)
+
+    def find_session(self, user: int, token: str = "") -> None:
+        """Continue as `user`. `token` is set if this handshake has issued one."""
+        self.user = user
+        self.token = token
+        hello = self.hello
+        member = self.member
+        if not hello.session and not hello.want_session:
+            self.accept(NO_SESSION)
+        elif member.availability.closed:
+            self.reject(Code.QUARANTINED, "no session")
+        elif hello.session and member.has_session(hello.session, user):
+            self.accept(hello.session)
+        elif member.cluster.has_peers and not member.cluster.reported_leader:
+            # The next steps need a leader. The client can try another member.
+            self.reject(Code.NO_LEADER, "this member sees no leader")
+        elif hello.session:
+            member.wait_read_index(self.guarded(self.find_session_again))  # this member may lag
+        else:
+            self.open_session()
+
+    def find_session_again(self, code: int) -> None:
+        if code:
+            self.reject(code, "can't look up the session")
+        elif self.member.has_session(self.hello.session, self.user):
+            self.accept(self.hello.session)
+        elif self.hello.want_session:
+            self.open_session()
+        else:
+            self.accept(NO_SESSION)
+
+    def open_session(self) -> None:
+        session = random_u64()
+
+        def done(code: int, _: bytes) -> None:
+            if code:
+                self.reject(code, "no session")
+            else:
+                self.accept(session)
+
+        client_name = self.hello.client_name[:CLIENT_NAME_CHARS_MAX]
+        body = kvnodepb.SessionOpen(session=session, client_name=client_name)
+        self.member.requests.propose(
+            Kind.SESSION_OPEN, body.SerializeToString(), self.guarded(done), self.user
+        )
+
+    def accept(self, session: int) -> None:
+        config = self.member.start.config
+        cluster = self.member.cluster
+        credit = min(Limit.CREDIT_BYTES, config.one_client_bytes)
+        body = kvnodepb.HelloOk(
+            version=VERSION,
+            server_version=__version__,
+            cluster_id=cluster.id,
+            member_id=cluster.member,
+            session=session,
+            window=SESSION_WINDOW,
+            max_request_bytes=config.max_request_bytes,
+            credit_bytes=credit,
+            max_txn_ops=config.max_txn_ops,
+            heartbeat_ms=Limit.HEARTBEAT_MS,
+            leader=cluster.leader(),
+            max_batch_bytes=min(self.batch_bytes_max, credit - ITEM_BYTES),
+            token=self.token,
+        ).SerializeToString()
+        self.conns.accept_hello(
+            self.conn,
+            self.generation,
+            session,
+            self.user,
+            self.login,
+            credit,
+            body,
+            self.peer,
+        )

@@ -1,0 +1,125 @@
+"""Connects the clients of all protocols to a gateway's request paths. Caller: gateway.
+
+The simulator has clients of its own, and creates nothing in this module.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from functools import partial
+from math import ceil
+
+from kvnode._core.gateway.native_connections import NativeConnections
+from kvnode.server.gateway.etcd_port.grpc_services import GrpcServices
+from kvnode.server.gateway.etcd_port.http_site import HttpSite
+from kvnode.server.gateway.etcd_port.listener import ClientListener
+from kvnode.server.gateway.member import LocalMember
+from kvnode.server.gateway.memory_guard import MemoryGuard, ProcessMemory
+from kvnode.server.gateway.native.admin import NativeAdmin
+from kvnode.server.gateway.native.curve_auth import CurveAuthenticator
+from kvnode.server.gateway.native.port import NativePort
+from kvnode.server.gateway.requests.paths import RequestPaths, batch_bytes_max
+from kvnode.server.gateway.requests.slow_log import FLUSH_SECONDS, SlowLog, StageSampler
+from kvnode.server.gateway.requests.watch_service import WatchService
+from kvnode.server.gateway.turns import TurnScheduler
+from kvnode.server.process import Start
+
+
+class ClientPorts:
+    """`pump` does the work of a turn, without reading the native socket."""
+
+    def __init__(
+        self,
+        start: Start,
+        turns: TurnScheduler,
+        paths: RequestPaths,
+        member: LocalMember,
+        watches: WatchService,
+        pump: Callable[[], None],
+    ) -> None:
+        self.start = start
+        self.turns = turns
+        self.paths = paths
+        self.member = member
+        config = start.config
+
+        slow_us = ceil(config.warning_unary_request_duration * 1e6)
+        self.stages = StageSampler(turns.loop, member.counters, slow_us, paths.has_open_requests)
+        self.slow_log = SlowLog(
+            slow_us, paths.writers.slow, paths.http2, self.stages, member.users.name_of
+        )
+        services = GrpcServices(
+            config, paths.http2, paths.grpc_writer, paths.proposer, turns, member.cluster, member
+        )
+        turns.when_draining(paths.leases.calls.finish_streams, watches.drain)
+        turns.drain_while(paths.has_open_requests)
+        self.native = self._create_native_port(pump)
+        listener = self._create_listener()
+        turns.when_serving(services.start)
+        self.http = HttpSite(start, turns, member, paths.proposer, watches.hub, listener)
+
+    def _create_native_port(self, pump: Callable[[], None]) -> NativePort:
+        config = self.start.config
+        curve = None
+        if config.zmq_key_file:
+            curve = CurveAuthenticator(config.zmq_key_file, config.zmq_allowed_keys_file)
+        return NativePort(
+            self.start.listeners,
+            self.turns,
+            self.paths,
+            pump=pump,
+            max_request_bytes=config.max_request_bytes,
+            curve=curve,
+            leader=self.member.cluster.leader,
+            create_admin=self._create_native_admin,
+        )
+
+    def _create_native_admin(self, conns: NativeConnections) -> NativeAdmin:
+        return NativeAdmin(
+            conns=conns,
+            member=self.member,
+            leases=self.paths.leases.calls,
+            admission=self.paths.admission,
+            accounts=self.paths.accounts,
+            batch_bytes_max=batch_bytes_max(self.start.config),
+            slow_log=self.slow_log,
+        )
+
+    def _create_listener(self) -> ClientListener:
+        certificates = None
+        if self.start.config.client_tls.used:
+            from kvnode.net.tls.certificates import Certificates, wait_for  # this loads OpenSSL
+
+            certificates = wait_for(Certificates, self.start.config.client_tls)
+        listener = ClientListener(self.turns.loop, self.paths.http2, certificates=certificates)
+        self.turns.while_serving(partial(listener.listen_all, self.start.client_listeners))
+        self.turns.when_serving(listener.start)
+        self.turns.when_draining(listener.drain)
+        return listener
+
+    def run(self) -> None:
+        """Start the timers. Clients are read only once the gateway is serving."""
+        limit = self.start.config.gateway_clients_bytes
+        guard = MemoryGuard(
+            self.paths.accounts,
+            limit,
+            self.native.sockets,
+            discard=self.native.discard,
+            on_evicted=self.turns.soon,
+            memory=ProcessMemory(spare=limit // 16),
+        )
+        self.native.run(on_connections=guard.hurry)
+        guard.run(self.turns.loop)
+        self.turns.every(FLUSH_SECONDS, self.slow_log.flush)
+
+    def stop(self) -> None:
+        """Detach from the loop, after the last turn."""
+        self.slow_log.flush()
+        self.native.stop()
+
+    def check(self) -> None:
+        """Assert the invariants of the queues that only real clients fill. For tests."""
+        self.native.admin.check()
+        self.member.users.passwords.check()
+        self.member.exports.check()
+        self.slow_log.check()

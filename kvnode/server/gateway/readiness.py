@@ -1,0 +1,96 @@
+"""Opens a gateway's own session, and reports when the gateway is ready. Caller: gateway.
+
+Invariant: an incarnation's session is registered before the first write of a client is accepted.
+"""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import Callable
+from dataclasses import dataclass
+from enum import Enum, auto
+
+from kvnode.base.codes import Code, Kind
+from kvnode.base.limits import QUORUM_WAIT_SECONDS
+from kvnode.proto import kvnodepb_pb2 as kvnodepb
+from kvnode.server.gateway.cluster_view import ClusterView
+from kvnode.server.gateway.requests.open_proposals import DISK_FULL_RETRY_SECONDS
+from kvnode.server.gateway.requests.paths import RequestPaths
+from kvnode.server.gateway.turns import TurnScheduler
+from kvnode.server.process import Start
+
+log = logging.getLogger("gateway")
+
+LOG_AGAIN_SECONDS = 30.0
+
+
+class StartupPhase(Enum):
+    """A gateway passes these in order."""
+
+    CONNECTING = auto()
+    OPENING_SESSION = auto()
+    JOINING = auto()
+    """Clients are served, but this member does not have its final role yet."""
+    READY = auto()
+
+
+@dataclass
+class Readiness:
+    start: Start
+    incarnation: int
+    """It is also the id of the session."""
+    turns: TurnScheduler
+    cluster: ClusterView
+    paths: RequestPaths
+    on_ready: Callable[[], None]
+    phase: StartupPhase = StartupPhase.CONNECTING
+
+    def on_consensus_up(self) -> None:
+        if self.phase is StartupPhase.CONNECTING:
+            self.open_session()
+
+    def open_session(self) -> None:
+        """Register this incarnation's session through the log."""
+        self.phase = StartupPhase.OPENING_SESSION
+        request = kvnodepb.SessionOpen(session=self.incarnation, gateway=True)
+        self.paths.own.propose(Kind.SESSION_OPEN, request.SerializeToString(), self._on_session)
+
+    def _on_session(self, code: int, body: bytes) -> None:
+        if code == Code.NO_SPACE:
+            self.turns.loop.call_later(DISK_FULL_RETRY_SECONDS, self.open_session)
+            return
+        if code != Code.OK:
+            raise RuntimeError(f"the gateway's session was refused: {Code(code).name}")
+        self.phase = StartupPhase.JOINING
+        self.paths.proposer.set_session(self.incarnation)
+        self.paths.availability.on_session_opened()
+        self.turns.start_serving()
+        fields = {"listen-zmq-urls": list(self.start.listeners)}
+        log.info("gateway is ready", extra={"fields": fields})
+        self.maybe_ready()
+
+    def maybe_ready(self) -> None:
+        """Report readiness once the session is open and this member has its final role."""
+        if self.phase is StartupPhase.JOINING and not self.cluster.is_joining:
+            self.phase = StartupPhase.READY
+            self.on_ready()
+
+    def explain_long_wait(self) -> None:
+        """If this member is not ready soon, log why, again and again until it is."""
+        self.turns.loop.call_later(QUORUM_WAIT_SECONDS, self._explain_wait)
+
+    def _explain_wait(self) -> None:
+        if self.phase is StartupPhase.READY:
+            return
+        if not self.cluster.consensus_has_reported:
+            why = "it is opening its database and its log"
+        elif self.cluster.reported_leader:
+            why = "it has a leader, and has yet to catch up"
+        else:
+            why = (
+                "it waits for a quorum. Start the other members, and check that they reach each "
+                "other's peer URLs. If a majority is lost for good, see `kvnode recover --help`"
+            )
+            self.start.report_no_leader()
+        log.warning(f"this member is not ready: {why}")
+        self.turns.loop.call_later(LOG_AGAIN_SECONDS, self._explain_wait)

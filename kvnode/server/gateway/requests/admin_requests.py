@@ -1,0 +1,78 @@
+"""Sends membership changes to consensus, and defragmentations to the applier.
+
+Callers: server/gateway/member starts the requests, and server/gateway/gateway delivers the results.
+
+Invariant: each `done` is called once, even if the process that should respond dies. The request may
+still have been executed in that case.
+"""
+
+from __future__ import annotations
+
+from dataclasses import dataclass, field
+
+from kvnode._core.shared.counters import APPLIED
+from kvnode.api.node import ChangeDone, Done
+from kvnode.base.codes import Code
+from kvnode.net.frames import ChangeMember, Defrag, Defragged, Frame, MemberChanged
+from kvnode.net.members import Member, MemberOp
+from kvnode.server.gateway.cluster_view import ClusterView
+from kvnode.server.gateway.links import ReconnectingLink
+from kvnode.server.gateway.requests.own_requests import PendingCallbacks
+from kvnode.server.gateway.turns import TurnScheduler
+
+APPLIED_POLL_SECONDS = 0.002
+
+
+@dataclass
+class AdminRequests:
+    consensus: ReconnectingLink
+    applier: ReconnectingLink
+    cluster: ClusterView
+    turns: TurnScheduler
+    changes: PendingCallbacks = field(default_factory=PendingCallbacks)
+    defrags: PendingCallbacks = field(default_factory=PendingCallbacks)
+
+    def change_member(
+        self, op: MemberOp, member: int, row: Member | None, done: ChangeDone, author: bytes
+    ) -> None:
+        token = self.changes.add(done)
+        request = ChangeMember.of(token, op, member, row, author)
+        if self.consensus.send(Frame.CHANGE_MEMBER, request.encode()):
+            self.turns.loop.call_later(self.cluster.timeout, self._time_out_change, token)
+        else:
+            self.changes.finish(token, Code.UNAVAILABLE, b"")
+
+    def _time_out_change(self, token: int) -> None:
+        self.changes.finish(token, Code.TIMEOUT, b"")
+        self.turns.soon()
+
+    def on_member_changed(self, changed: MemberChanged) -> None:
+        """Handle a MEMBER_CHANGED frame from consensus, once this member has applied the change."""
+        if changed.token in self.changes and self.cluster.counters.get(APPLIED) < changed.index:
+            self.turns.loop.call_later(APPLIED_POLL_SECONDS, self.on_member_changed, changed)
+        else:
+            result = changed.detail if changed.code else changed.member
+            self.changes.finish(changed.token, changed.code, result)
+            self.turns.soon()
+
+    def on_consensus_down(self) -> None:
+        self.changes.finish_all(Code.UNAVAILABLE, b"")
+
+    def defragment(self, done: Done) -> None:
+        token = self.defrags.add(done)
+        if not self.applier.send(Frame.DEFRAG, Defrag(token).encode()):
+            self.defrags.finish(token, Code.UNAVAILABLE, b"")
+
+    def on_defragmented(self, payload: bytes) -> None:
+        """Handle a DEFRAGGED frame from the applier."""
+        outcome = Defragged.decode(payload)
+        self.defrags.finish(outcome.token, outcome.code, outcome.text)
+
+    def on_applier_down(self) -> None:
+        detail = b"the applier exited during the defragmentation: try again"
+        self.defrags.finish_all(Code.UNAVAILABLE, detail)
+
+    def check(self) -> None:
+        """Assert the invariants. For tests."""
+        self.changes.check()
+        self.defrags.check()

@@ -1,0 +1,148 @@
+"""Creates the parts that hold a request from its admission to its response.
+
+None of them has a socket or a thread, so the simulator uses them as they are.
+"""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+from functools import partial
+
+from kvnode._core.admission.admission import Admission
+from kvnode._core.admission.memory_accounts import MemoryAccounts
+from kvnode._core.gateway.compaction_waiters import CompactionWaiters
+from kvnode._core.gateway.grpc_kv import GrpcResponseWriter
+from kvnode._core.gateway.proposer import Proposer
+from kvnode._core.gateway.read_queue import ReadQueue
+from kvnode._core.gateway.responses import OwnResponses, ResponseWriters
+from kvnode._core.http2.connection import Http2
+from kvnode._core.shared.counters import WRITING
+from kvnode.base.codes import Code
+from kvnode.base.limits import ENTRY_BYTES_MAX, MIB
+from kvnode.config.node_config import Config
+from kvnode.server.gateway.availability import Availability
+from kvnode.server.gateway.cluster_view import ClusterView
+from kvnode.server.gateway.database_view import DatabaseView
+from kvnode.server.gateway.etcd_port.grpc_services import create_http2
+from kvnode.server.gateway.links import ReconnectingLink
+from kvnode.server.gateway.maintenance.hash_queue import HashQueue
+from kvnode.server.gateway.memory_guard import create_accounts
+from kvnode.server.gateway.requests.admin_requests import AdminRequests
+from kvnode.server.gateway.requests.lease_service import LeaseService
+from kvnode.server.gateway.requests.linearizable_reads import LinearizableReads
+from kvnode.server.gateway.requests.open_proposals import OpenProposals
+from kvnode.server.gateway.requests.own_requests import OwnRequests
+from kvnode.server.gateway.turns import TurnScheduler
+from kvnode.server.process import Start
+
+
+@dataclass(frozen=True, slots=True)
+class RequestPaths:
+    # Every request passes these.
+    admission: Admission
+    availability: Availability
+    accounts: MemoryAccounts
+    writers: ResponseWriters
+    # These are sources of requests. The native port is a third.
+    http2: Http2
+    grpc_writer: GrpcResponseWriter
+    own: OwnRequests
+    # Each kind of request waits in one of these.
+    proposer: Proposer
+    proposals: OpenProposals
+    reads: LinearizableReads
+    compactions: CompactionWaiters
+    leases: LeaseService
+    hashes: HashQueue
+    admin: AdminRequests
+
+    def has_open_requests(self) -> bool:
+        """Return whether a write or a read is waiting for consensus or for the applier."""
+        return bool(self.proposals.open or self.reads.queue.reads_waiting)
+
+    def refuse_for_quarantine(self) -> None:
+        """Fail all requests that need the database, including those served in part."""
+        self.compactions.refuse_all(Code.UNAVAILABLE)
+        self.hashes.refuse_all(Code.QUARANTINED)
+        self.leases.calls.refuse_all(Code.QUARANTINED)
+        self.reads.refuse_all(Code.QUARANTINED)
+
+    def check(self) -> None:
+        """Assert the invariants of all parts. For tests."""
+        self.own.pending.check()
+        self.proposals.check()
+        self.reads.check()
+        self.leases.check()
+        self.hashes.check()
+        self.admin.check()
+
+
+def batch_bytes_max(config: Config) -> int:
+    """Return the size limit of a batch of puts or transactions."""
+    return min(ENTRY_BYTES_MAX, max(config.max_request_bytes, 16 * MIB))
+
+
+def create_paths(
+    start: Start,
+    *,
+    incarnation: int,
+    turns: TurnScheduler,
+    cluster: ClusterView,
+    view: DatabaseView,
+    consensus: ReconnectingLink,
+    applier: ReconnectingLink,
+) -> RequestPaths:
+    config = start.config
+    counters = cluster.counters
+    admission = Admission()
+    accounts = create_accounts(config)
+    http2 = create_http2(config, accounts, admission)
+
+    writers = ResponseWriters(accounts)
+    own_responses = OwnResponses()
+    compactions = CompactionWaiters(writers)
+    grpc_writer = GrpcResponseWriter(http2)
+    for writer in (own_responses, compactions, grpc_writer):
+        writers.add(writer)
+
+    read_queue = ReadQueue(
+        writers,
+        admission,
+        member=start.member,
+        cluster=start.cluster,
+        stream_bytes=config.max_request_bytes,
+    )
+    view.add_long_reader(read_queue.lowest_reading)
+    proposer = Proposer(
+        writers,
+        own_responses,
+        compactions,
+        read_queue,
+        admission,
+        member=start.member,
+        incarnation=incarnation,
+        max_request_bytes=config.max_request_bytes,
+        max_batch_bytes=batch_bytes_max(config),
+        max_txn_ops=config.max_txn_ops,
+        counters=counters,
+        delete_bytes_max=config.delete_bytes_max,
+    )
+    set_writing = partial(counters.set_bit, WRITING, start.number)
+    return RequestPaths(
+        admission=admission,
+        availability=Availability(counters, cluster, proposer, http2),
+        accounts=accounts,
+        writers=writers,
+        http2=http2,
+        grpc_writer=grpc_writer,
+        own=OwnRequests(proposer, own_responses, turns),
+        proposer=proposer,
+        proposals=OpenProposals(
+            proposer, grpc_writer, consensus, cluster, turns, start.layout.member, set_writing
+        ),
+        reads=LinearizableReads(read_queue, view, counters, consensus, cluster, turns),
+        compactions=compactions,
+        leases=LeaseService(http2, turns, view, counters, consensus, cluster, admission),
+        hashes=HashQueue(view, turns),
+        admin=AdminRequests(consensus, applier, cluster, turns),
+    )
