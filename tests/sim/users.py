@@ -20,8 +20,8 @@ from kvnode._core.admission.admission import Login
 from kvnode.base.codes import USER_UNRESOLVED, Code, Kind, Need
 from kvnode.proto import auth_pb2 as authpb
 from kvnode.proto import rpc_pb2 as pb
+from kvnode.server.gateway.auth.simple_tokens import SimpleTokens
 from kvnode.server.gateway.auth.stored_users import StoredUsers
-from kvnode.server.gateway.auth.tokens import SimpleTokens
 from tests.oracle.requests import Compact, Range, Request, UserChange
 from tests.sim.clients import LOG_IN_AGAIN, TIMEOUT_US, TRY_AGAIN, Client, Operation
 from tests.sim.world import MS, SECOND
@@ -39,18 +39,18 @@ ANY_KEY = Range(ALL).encode()
 
 
 class Users:
-    """Replaces `server/gateway/auth/users.Users` for one run of a gateway."""
+    """Replaces `server/gateway/auth/authenticator` for one run of a gateway."""
 
     def __init__(self, gateway: Gateway) -> None:
         self.gateway = gateway
         self.host = gateway.host
-        self.admission = gateway.admission
+        self.admission = gateway.paths.admission
         self.stored = StoredUsers(gateway.view)
         self.tokens = SimpleTokens(
             self.admission,
             self.stored,
             gateway.cluster,
-            gateway.requests,
+            gateway.paths.own,
             TOKEN_SECONDS,
             expires=True,
         )
@@ -90,7 +90,7 @@ class Users:
                 reply(TRY_AGAIN if code else LOG_IN_AGAIN, b"")
 
         if not known():
-            self.gateway.requests.read(ANY_KEY, caught_up)
+            self.gateway.paths.own.read(ANY_KEY, caught_up)
 
     def log_in(self, name: str, password: bytes, done: Callable[[int, str, int], None]) -> None:
         """Checks the password after a read index, then calls `done(code, token, user)`."""
@@ -103,7 +103,7 @@ class Users:
             number = found.number
             self.tokens.issue(number, name, lambda code, token: done(code, token, number))
 
-        self.gateway.requests.read(ANY_KEY, caught_up)
+        self.gateway.paths.own.read(ANY_KEY, caught_up)
 
 
 class Accounts:

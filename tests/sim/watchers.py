@@ -45,7 +45,7 @@ SPECS = [
 
 
 class Hub:
-    """Replaces `server/gateway/requests/watches.Watching` and the streams, for one run of a gateway."""
+    """Replaces `WatchService` and the streams, for one run of a gateway."""
 
     def __init__(self, member: Member) -> None:
         self.member = member
@@ -63,6 +63,20 @@ class Hub:
         self.has_work = False
         self.streams: dict[int, tuple[Watcher, int]] = {}
         self.sent: dict[int, int] = {}
+
+    @property
+    def has_streams(self) -> bool:
+        return not self.watches.idle
+
+    @property
+    def wants_turn(self) -> bool:
+        return self.has_streams and (self.has_work or self.watches.wants_turn)
+
+    def check(self) -> None:
+        self.watches.check()
+
+    def on_database_changed(self) -> None:
+        self.has_work = True
 
     def open(self, watcher: Watcher, stream: int, request: bytes) -> None:
         if watcher.accepted >= stream:

@@ -12,8 +12,8 @@ server refuses further requests, and disconnects a client that keeps sending the
 
 Large requests wait too. While the gateway is `congested`, connections with an incomplete message
 are paused, and finish their messages in turn (`AccountHolder.wait_if_congested`). Libraries
-allocate more than can be counted here, so `server/gateway/memory` also measures the process, and
-evicts holders.
+allocate more than can be counted here, so `server/gateway/memory_guard` also measures the
+process, and evicts holders.
 
 Invariants:
   1. `in_bytes` and `out_bytes` are 0 once a client is gone and its requests have ended.
@@ -220,6 +220,13 @@ cdef class MemoryAccounts:
             (<AccountHolder> holder).on_admitted()
             resume()
         return 0
+
+    def attach(self, *, measure) -> None:
+        """Sets the function that measures the process, and then calls `on_measured`."""
+        self.measure = measure
+
+    def on_measured(self, *, bint exhausted) -> None:
+        self.exhausted = exhausted
 
     def tick(self) -> bool:
         """Resumes paused connections, so that stalled ones can't block them.

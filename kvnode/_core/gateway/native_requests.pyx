@@ -141,6 +141,8 @@ cdef class NativeRequests:
     """
 
     cdef:
+        bint was_empty
+        uint64_t sends_when_empty
         NativeConnections conns
         Proposer proposer
         NativeStreams streams
@@ -176,6 +178,20 @@ cdef class NativeRequests:
         if size >= COSTLY_BYTES:
             return True
         return self.proposer.held_bytes() >= COSTLY_BYTES and self.is_moving()
+
+    @property
+    def wants_turn(self) -> bool:
+        """Whether the socket may have input. A send can consume the edge that announces it."""
+        return not self.was_empty or self.sends_when_empty != self.conns.sends
+
+    def expect_input(self) -> None:
+        """Sets `wants_turn` until the next `on_empty`."""
+        self.was_empty = False
+
+    def on_empty(self, uint64_t sends) -> None:
+        """Records that `drain` found nothing. `sends` is `conns.sends` from before that call."""
+        self.was_empty = True
+        self.sends_when_empty = sends
 
     def reassure_writers(self) -> None:
         """Sends RECEIVING to the clients that should wait, whether their requests are read or not.

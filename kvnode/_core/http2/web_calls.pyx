@@ -81,6 +81,9 @@ cdef class WebCall:
             ]
             (<object> stream.conn).send_headers(stream.id, [(b":status", b"%d" % status), *fields])
 
+    def listen(self, on_change) -> None:
+        self.on_change = on_change
+
     def send_window(self) -> int:
         """Returns how many more bytes the response accepts. If <= 0, wait for on_change."""
         return self.http2.request_space(self.call)

@@ -8,13 +8,14 @@ from __future__ import annotations
 
 from collections.abc import AsyncIterator, Awaitable, Callable, MutableMapping, Sequence
 from dataclasses import dataclass
+from enum import Enum, auto
 from typing import Any
 from urllib.parse import unquote
 
 Scope = MutableMapping[str, Any]
-Message = MutableMapping[str, Any]
-Receive = Callable[[], Awaitable[Message]]
-Send = Callable[[Message], Awaitable[None]]
+AsgiEvent = MutableMapping[str, Any]
+Receive = Callable[[], Awaitable[AsgiEvent]]
+Send = Callable[[AsgiEvent], Awaitable[None]]
 App = Callable[[Scope, Receive, Send], Awaitable[None]]
 Headers = Sequence[tuple[bytes, bytes]]
 
@@ -26,8 +27,16 @@ class DisconnectedError(Exception):
     """The client has disconnected, so there is nobody to respond to."""
 
 
+class ResponseState(Enum):
+    """How much of a response has been sent."""
+
+    UNSENT = auto()
+    STARTED = auto()
+    COMPLETE = auto()
+
+
 @dataclass
-class Response:
+class HttpResponse:
     """A complete response. It is also an ASGI application that sends itself."""
 
     status: int
@@ -41,13 +50,13 @@ class Response:
         await send({"type": f"{kind}.response.body", "body": self.body})
 
 
-Page = Callable[[Scope], Awaitable[Response]]
+PageHandler = Callable[[Scope], Awaitable[HttpResponse]]
 
 
-def text_response(status: int, text: str, *headers: tuple[bytes, bytes]) -> Response:
+def text_response(status: int, text: str, *headers: tuple[bytes, bytes]) -> HttpResponse:
     """Return plain text with a final newline, the way Go's net/http formats errors."""
     nosniff = (b"x-content-type-options", b"nosniff")
-    return Response(status, f"{text}\n".encode(), [TEXT, nosniff, *headers])
+    return HttpResponse(status, f"{text}\n".encode(), [TEXT, nosniff, *headers])
 
 
 def http_scope(scheme: str, method: str, target: bytes, headers: Headers, user: str) -> Scope:

@@ -14,22 +14,28 @@ import asyncio
 from kvnode._core.admission.memory_accounts import AccountHolder, MemoryAccounts
 from kvnode._core.http2.web_calls import WebCall
 from kvnode._core.shared import connection_errors, metrics
-from kvnode.api.http.asgi import App, Message, http_scope, request_cost, text_response
+from kvnode.api.http.asgi import (
+    App,
+    AsgiEvent,
+    ResponseState,
+    http_scope,
+    request_cost,
+    text_response,
+)
 from kvnode.base.limits import HTTP_STALL_SECONDS
 
 
-class Exchange:
+class Http2Exchange:
     """The ASGI `receive` and `send` of one request."""
 
     def __init__(self, call: WebCall, accounts: MemoryAccounts) -> None:
         self.call = call
         self.holder = AccountHolder(accounts, self.abort)
         self.changed = asyncio.Event()
-        call.on_change = self.on_change
+        call.listen(self.on_change)
         self.body_delivered = False
-        self.head: Message | None = None
-        self.started = False
-        self.responded = False
+        self.head: AsgiEvent | None = None
+        self.response = ResponseState.UNSENT
 
     def on_change(self) -> None:
         self.changed.set()
@@ -41,10 +47,10 @@ class Exchange:
         self.call.abort()
         self.on_change()
 
-    async def receive(self) -> Message:
+    async def receive(self) -> AsgiEvent:
         """Return the next chunk of the body. After the last, wait until the exchange is over."""
         call = self.call
-        while not (call.gone or self.responded):
+        while not call.gone and self.response is not ResponseState.COMPLETE:
             if not self.body_delivered:
                 body = call.take()
                 if body or call.whole:
@@ -54,21 +60,21 @@ class Exchange:
             await self.changed.wait()
         return {"type": "http.disconnect"}
 
-    async def send(self, message: Message) -> None:
+    async def send(self, message: AsgiEvent) -> None:
         if message["type"] == "http.response.start":
             self.head = message
             return
         call = self.call
         if call.gone:
             return
-        assert self.head is not None and not self.responded
-        if not self.started:
-            self.started = True
+        assert self.head is not None and self.response is not ResponseState.COMPLETE
+        if self.response is ResponseState.UNSENT:
+            self.response = ResponseState.STARTED
             call.start(self.head["status"], self.head["headers"])
         if call.method != "HEAD":
             call.write(message["body"])
         if not message.get("more_body", False):
-            self.responded = True
+            self.response = ResponseState.COMPLETE
             call.end()
             self.changed.set()
             return
@@ -83,20 +89,21 @@ class Exchange:
 async def serve(call: WebCall, app: App, accounts: MemoryAccounts) -> None:
     """Respond to one request. It arrived over TLS, because plain HTTP/2 serves only gRPC."""
     metrics.HTTP_REQUESTS.add()
-    exchange = Exchange(call, accounts)
+    exchange = Http2Exchange(call, accounts)
     scope = http_scope("https", call.method, call.target, call.headers, call.name.decode())
     scope["client"] = call.peer
-    scope["holder"] = holder = exchange.holder
+    holder = exchange.holder
+    scope["holder"] = holder
     holder.set_author(call.author)
     holder.add(request_cost(call.target, call.headers))
     try:
         await app(scope, exchange.receive, exchange.send)
     except Exception as error:
         connection_errors.report(error)
-        if not exchange.started:
+        if exchange.response is ResponseState.UNSENT:
             response = text_response(500, "Internal Server Error")
             await response(scope, exchange.receive, exchange.send)
     finally:
         holder.close()
-        call.on_change = exchange.changed.set  # a cycle would delay freeing
+        call.listen(exchange.changed.set)  # a cycle would delay freeing
         call.abort()

@@ -68,14 +68,15 @@ class HttpServer:
     def _import_application(self) -> App:
         from kvnode.api.http import application, http1
 
-        self.protocol = http1.Connection
+        self.protocol = http1.Http1Connection
         return application.Application(self.site, self.metrics_only)
 
     def on_connection(self, transport: asyncio.Transport, first: bytes) -> None:
         """Take over an HTTP/1.1 connection from which `first` has already been read."""
 
         def on_loaded(loaded: asyncio.Task[App | None]) -> None:
-            if self.closing or (app := loaded.result()) is None:
+            app = None if self.closing else loaded.result()
+            if app is None:
                 transport.abort()
             elif not transport.is_closing():
                 connection = self.protocol(transport, app, self.site, self.connections)

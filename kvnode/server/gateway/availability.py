@@ -11,13 +11,13 @@ from kvnode._core.gateway.proposer import Proposer
 from kvnode._core.http2.connection import Http2
 from kvnode._core.shared.counters import QUARANTINE, SharedCounters
 from kvnode.base.codes import STATUS, Code
-from kvnode.server.gateway.cluster import Cluster
+from kvnode.server.gateway.cluster_view import ClusterView
 
 
 @dataclass
 class Availability:
     counters: SharedCounters
-    cluster: Cluster
+    cluster: ClusterView
     proposer: Proposer
     http2: Http2
     session_ready: bool = False
@@ -28,15 +28,20 @@ class Availability:
         """Whether everything except status requests is refused."""
         return bool(self.counters.get(QUARANTINE)) or not self.session_ready
 
+    def on_session_opened(self) -> None:
+        self.session_ready = True
+        self.update()
+
     def update(self) -> None:
         """Apply a change of quarantine, session or role to the requests that arrive from now on."""
         if self.closed:
-            code = Code.QUARANTINED
+            self._refuse_with(Code.QUARANTINED, serve_serializable=False)
+        elif self.cluster.is_learner:
+            self._refuse_with(Code.NOT_FOR_LEARNER, serve_serializable=True)
         else:
-            code = Code.NOT_FOR_LEARNER if self.cluster.is_learner else Code.OK
-        if code == Code.OK:
             self.proposer.accept_requests()
             self.http2.accept_calls()
-        else:
-            self.proposer.close(code, serializable=code == Code.NOT_FOR_LEARNER)
-            self.http2.close_calls(*STATUS[code])
+
+    def _refuse_with(self, code: Code, *, serve_serializable: bool) -> None:
+        self.proposer.close(code, serializable=serve_serializable)
+        self.http2.close_calls(*STATUS[code])

@@ -1,10 +1,10 @@
-"""Reads users and roles from this member's database. Callers: users, tokens, jwt_tokens."""
+"""Reads users and roles from this member's database. Callers: the modules of this folder."""
 
 from __future__ import annotations
 
 from kvnode._core.auth.records import NUMBER, ROLE, USER, records_end
 from kvnode._core.storage.store_txn import TREE_AUTH
-from kvnode.api.node import User
+from kvnode.api.node import StoredUser
 from kvnode.base.limits import NAME_BYTES_MAX
 from kvnode.proto import auth_pb2 as authpb
 from kvnode.server.gateway.database_view import DatabaseView
@@ -26,11 +26,11 @@ class StoredUsers:
         with self.view.begin_read() as txn:
             return list(txn.items(TREE_AUTH, prefix, records_end(prefix)))
 
-    def user(self, name: str) -> User | None:
+    def user(self, name: str) -> StoredUser | None:
         found = self.get(USER + name.encode())
         if found is None:
             return None
-        return User(int.from_bytes(found[:4], "little"), authpb.User.FromString(found[4:]))
+        return StoredUser(int.from_bytes(found[:4], "little"), authpb.User.FromString(found[4:]))
 
     def name_of(self, number: int) -> str:
         """Return the name of the user with this number, or an empty string."""
@@ -41,6 +41,8 @@ class StoredUsers:
         found = self.get(ROLE + name.encode())
         return None if found is None else authpb.Role.FromString(found)
 
-    def names(self, roles: bool) -> list[str]:
-        """Return the names of all roles, or of all users."""
-        return [key[1:].decode() for key, _ in self.scan(ROLE if roles else USER)]
+    def user_names(self) -> list[str]:
+        return [key.removeprefix(USER).decode() for key, _ in self.scan(USER)]
+
+    def role_names(self) -> list[str]:
+        return [key.removeprefix(ROLE).decode() for key, _ in self.scan(ROLE)]

@@ -1,7 +1,7 @@
 """Sets up a gateway's gRPC server and routes etcd's methods to their implementations.
 
-The frequent methods go to `_core/gateway/grpc_kv`, and the rest to the handlers in `api`. `watches`
-and `keepalives` add their own routes. The sockets belong to `listener`.
+The frequent methods go to `_core/gateway/grpc_kv`, and the rest to the handlers in `api`. The
+watch and lease services add their own routes. The sockets belong to `listener`.
 """
 
 from __future__ import annotations
@@ -13,18 +13,18 @@ from kvnode._core.admission.memory_accounts import MemoryAccounts
 from kvnode._core.gateway.grpc_kv import METHODS, GrpcResponseWriter, KvMethods
 from kvnode._core.gateway.proposer import Proposer
 from kvnode._core.http2.connection import Http2
-from kvnode.api.node import Node
+from kvnode.api.node import NodeInterface
 from kvnode.api.routes import ALWAYS_SERVED, attach
 from kvnode.base.codes import STATUS, Code, Kind
 from kvnode.base.limits import GRPC_OVERHEAD_BYTES, MIB, PUBLISH_MESSAGE_BYTES_MAX
 from kvnode.base.system.clock import random_u64
 from kvnode.config.node_config import Config
-from kvnode.server.gateway.cluster import Cluster
-from kvnode.server.gateway.turns import QUIET_SECONDS, Turns
+from kvnode.server.gateway.cluster_view import ClusterView
+from kvnode.server.gateway.turns import QUIET_SECONDS, TurnScheduler
 
 # This is rarely reached, because clients are no longer read above the lower PENDING_BYTES_MAX.
 HELD_BYTES_MAX = 160 * MIB
-STREAMS_SECONDS = 0.2
+END_STREAMS_SECONDS = 0.2
 
 
 def lease_ttl_min(config: Config) -> int:
@@ -46,8 +46,8 @@ def create_http2(config: Config, accounts: MemoryAccounts, admission: Admission)
     )
 
 
-class Services:
-    """The gRPC services of one gateway. It also implements `api.http.site.Caller`."""
+class GrpcServices:
+    """The gRPC services of one gateway. It also implements `api.local_calls.LocalServices`."""
 
     def __init__(
         self,
@@ -55,9 +55,9 @@ class Services:
         http2: Http2,
         writer: GrpcResponseWriter,
         proposer: Proposer,
-        turns: Turns,
-        cluster: Cluster,
-        node: Node,
+        turns: TurnScheduler,
+        cluster: ClusterView,
+        node: NodeInterface,
     ) -> None:
         self.http2 = http2
         self.turns = turns
@@ -74,11 +74,11 @@ class Services:
         http2.allow_large(Kind.PUBLISH.request.rpc, publish_bytes_max)
         health = attach(http2, node, self)
         http2.keep_open(ALWAYS_SERVED)
-        turns.on_drain += [health.drain, self.drain]
-        turns.busy.append(lambda: not http2.idle)
+        turns.when_draining(health.drain, self.drain)
+        turns.drain_while(lambda: not http2.idle)
 
     def start(self) -> None:
-        self.turns.every(QUIET_SECONDS, self.check_leader)
+        self.turns.every(QUIET_SECONDS, self.update_leader)
 
     def wake(self) -> None:
         """Schedule a turn for new requests. A socket read does so itself when it finishes."""
@@ -88,9 +88,11 @@ class Services:
     def drain(self) -> None:
         """Refuse new calls. As in etcd, streams that would never end are ended shortly."""
         self.http2.drain()
-        self.turns.loop.call_later(STREAMS_SECONDS, self.http2.end_streams, *STATUS[Code.STOPPED])
+        self.turns.loop.call_later(
+            END_STREAMS_SECONDS, self.http2.end_streams, *STATUS[Code.STOPPED]
+        )
 
-    def check_leader(self) -> None:
+    def update_leader(self) -> None:
         """Without a leader, refuse new calls that require one. As in etcd, open streams that
         require one end after three election timeouts."""
         now = self.turns.loop.time()

@@ -31,7 +31,7 @@ from collections.abc import Callable, Iterable
 from contextlib import suppress
 
 from kvnode._core.etcd_files.exporter import Exporter
-from kvnode.api.node import Chunk
+from kvnode.api.node import ExportChunk
 from kvnode.base.codes import Code
 from kvnode.base.errors import CorruptionError, KvnodeError
 from kvnode.base.limits import HTTP_STALL_SECONDS, KIB, MIB
@@ -39,7 +39,7 @@ from kvnode.etcd_files.buckets import small_buckets
 from kvnode.net.members import Member
 from kvnode.server.gateway.database_view import DatabaseView
 from kvnode.server.gateway.maintenance.spool import Spool
-from kvnode.server.gateway.turns import Turns, lower_thread_priority
+from kvnode.server.gateway.turns import TurnScheduler, lower_thread_priority
 from kvnode.storage.disk.disk_space import DiskSpace
 
 log = logging.getLogger("gateway")
@@ -47,6 +47,7 @@ log = logging.getLogger("gateway")
 CHUNK_BYTES = 512 * KIB
 CHUNKS_MAX = 6
 EXPORTS_MAX = 4
+THREADS_MAX = 2 * EXPORTS_MAX  # the thread of a stopped export may still be waiting for the disk
 # A slower client gets a spool, which is written at no more than this rate. A client on a gigabit
 # link is faster, and a cloud disk of 125 MB/s keeps half of its rate for the log.
 BYTES_PER_SECOND = 64 * MIB
@@ -58,14 +59,14 @@ class _StoppedError(Exception):
     """Ends an export's thread. The arguments are the code and the reason for the client."""
 
 
-class Export:
+class RunningExport:
     """A running export. `on_chunk` is called on the loop when `take` may have a chunk."""
 
     def __init__(
         self,
         view: DatabaseView,
         founders: Iterable[Member],
-        turns: Turns,
+        turns: TurnScheduler,
         on_chunk: Callable[[], None],
     ) -> None:
         self.view = view
@@ -74,7 +75,7 @@ class Export:
         self.disk = DiskSpace(view.layout.state)
         self.free_bytes_min = self.disk.free() // 2
         self.spool = Spool(view.layout.state)
-        self.chunks: deque[Chunk] = deque()
+        self.chunks: deque[ExportChunk] = deque()
         self.changed = threading.Condition()
         """Notified when a chunk is taken or `stopped` is set."""
         self.stopped: _StoppedError | None = None
@@ -82,15 +83,16 @@ class Export:
         self.taken_at = time.monotonic()
         self.database_released = threading.Event()
         self.txn = view.begin_read()
-        small = small_buckets(self.txn, founders)
-        self.store = view.borrow()
-        self.exporter: Exporter | None = Exporter(self.txn, small, self.store.base.release)
+        buckets = small_buckets(self.txn, founders)
+        assert view.store is not None
+        self.exporter: Exporter | None = Exporter(self.txn, buckets, view.store.base.release)
         self.thread = threading.Thread(target=self._run, name="export", daemon=True)
         self.thread.start()
+        view.borrow(self.release_database)
 
     # --- on the loop ----------------------------------------------------------------------------
 
-    def take(self) -> Chunk | None:
+    def take(self) -> ExportChunk | None:
         """Return the next chunk, or None if it is not ready. An empty chunk is the last."""
         with self.changed:
             if not self.chunks:
@@ -99,12 +101,12 @@ class Export:
             self.changed.notify()
             return self.chunks.popleft()
 
-    def stalled(self) -> bool:
+    def is_stalled(self) -> bool:
         """Return whether the client has stopped reading, and may never continue."""
         return bool(self.chunks) and time.monotonic() - self.taken_at > HTTP_STALL_SECONDS
 
     def cancel(self) -> None:
-        self.stop(Code.CANCELLED, "")
+        self.stop(Code.CANCELLED, why="")
 
     def stop(self, code: Code, why: str) -> None:
         """Fail the export, unless it is complete. Its thread exits soon."""
@@ -133,8 +135,8 @@ class Export:
             while self.spool.unread:
                 if self._wait_space(time.monotonic() + POLL_SECONDS):
                     self._send(self.spool.pop(CHUNK_BYTES))
-            self._put(Chunk(Code.OK, digest))
-            self._put(Chunk(Code.OK))
+            self._put(ExportChunk(Code.OK, digest))
+            self._put(ExportChunk(Code.OK))
         except _StoppedError as stopped:
             self._fail(*stopped.args)
         except (KvnodeError, OSError) as error:
@@ -167,7 +169,7 @@ class Export:
             self.txn.end()
             self.exporter = None  # its buffers must not wait for the garbage collector
             self.database_released.set()
-            self.turns.loop.call_soon_threadsafe(self.view.give_back, self.store)
+            self.turns.loop.call_soon_threadsafe(self.view.give_back, self.release_database)
 
     def _send_or_spool(self, data: bytes, due: float) -> None:
         """Send `data` if the client has taken all earlier bytes by `due`, and spool it if not."""
@@ -185,7 +187,7 @@ class Export:
                     return
             if free < self.free_bytes_min:
                 raise _StoppedError(Code.UNAVAILABLE, "the member's disk is filling up")
-            if self.stalled():
+            if self.is_stalled():
                 raise _StoppedError(Code.TIMEOUT, "the client stopped reading")
             due = time.monotonic() + POLL_SECONDS
 
@@ -203,16 +205,16 @@ class Export:
 
     def _send(self, data: bytes) -> None:
         self.unsent_bytes -= len(data)
-        self._put(Chunk(Code.OK, data, self.unsent_bytes))
+        self._put(ExportChunk(Code.OK, data, self.unsent_bytes))
 
     def _fail(self, code: Code, why: str) -> None:
         with self.changed:
             self.chunks.clear()
         if code != Code.CANCELLED:
             log.error("a snapshot failed", extra={"fields": {"error": why}})
-            self._put(Chunk(code, why=why))
+            self._put(ExportChunk(code, why=why))
 
-    def _put(self, chunk: Chunk) -> None:
+    def _put(self, chunk: ExportChunk) -> None:
         if not self.chunks:
             self.taken_at = time.monotonic()  # the client had nothing to read until now
         self.chunks.append(chunk)
@@ -222,27 +224,27 @@ class Export:
 class SnapshotExports:
     """The running exports of a gateway."""
 
-    def __init__(self, view: DatabaseView, founders: list[Member], turns: Turns) -> None:
+    def __init__(self, view: DatabaseView, founders: list[Member], turns: TurnScheduler) -> None:
         self.view = view
         self.founders = founders
         self.turns = turns
-        self.running: list[Export] = []
-        view.stop_threads = self.release_database
+        self.running: list[RunningExport] = []
 
-    def start(self, on_chunk: Callable[[], None]) -> Export | None:
+    def start(self, on_chunk: Callable[[], None]) -> RunningExport | None:
         """Return None if EXPORTS_MAX are running. A stalled export gives way to a new one."""
         self.running = [export for export in self.running if export.thread.is_alive()]
         wanted = [export for export in self.running if not export.stopped]
         if len(wanted) >= EXPORTS_MAX:
-            stalled = next((export for export in wanted if export.stalled()), None)
+            stalled = next((export for export in wanted if export.is_stalled()), None)
             if stalled is None:
                 return None
             stalled.stop(Code.TIMEOUT, "the client stopped reading")
-        elif len(self.running) >= 2 * EXPORTS_MAX:  # stopped threads are waiting for the disk
+        elif len(self.running) >= THREADS_MAX:
             return None
-        self.running.append(Export(self.view, self.founders, self.turns, on_chunk))
+        self.running.append(RunningExport(self.view, self.founders, self.turns, on_chunk))
         return self.running[-1]
 
-    def release_database(self) -> None:
-        for export in self.running:
-            export.release_database()
+    def check(self) -> None:
+        """Assert the invariants. For tests."""
+        assert len(self.running) <= THREADS_MAX
+        assert len([export for export in self.running if not export.stopped]) <= EXPORTS_MAX

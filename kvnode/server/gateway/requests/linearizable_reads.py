@@ -18,29 +18,39 @@ from kvnode._core.shared import metrics
 from kvnode._core.shared.counters import COMMIT, SOLE, TERM, SharedCounters
 from kvnode.base.codes import Code
 from kvnode.net.frames import Frame, ReadIndex, ReadIndexOk
-from kvnode.server.gateway.cluster import Cluster
+from kvnode.server.gateway.cluster_view import ClusterView
 from kvnode.server.gateway.database_view import DatabaseView
 from kvnode.server.gateway.links import ReconnectingLink
-from kvnode.server.gateway.turns import Turns
+from kvnode.server.gateway.turns import TurnScheduler
 
 _READ_INDEX = Frame.READ_INDEX
 _encode_request, _decode_reply = ReadIndex.numbers.pack, ReadIndexOk.numbers.unpack
 
 
 @dataclass(eq=False, repr=False)
-class Reading:
+class LinearizableReads:
     queue: ReadQueue
     view: DatabaseView
     counters: SharedCounters
     consensus: ReconnectingLink
-    cluster: Cluster
-    turns: Turns
+    cluster: ClusterView
+    turns: TurnScheduler
     index: int | None = None
     """The index that the waiting reads need, or None if it is not known yet."""
-    since: float = 0.0
+    waiting_since: float = 0.0
     request_number: int = 0
     requested: bool = False
     """The current request was sent to consensus, which has not responded yet."""
+
+    @property
+    def wants_turn(self) -> bool:
+        queue = self.queue
+        return bool(
+            queue.reads_serializable
+            or queue.reads_waiting
+            or queue.reads_queued
+            or queue.long_reads
+        )
 
     def serve(self) -> None:
         """Serve all reads that are ready."""
@@ -62,7 +72,7 @@ class Reading:
         while queue.reads_waiting or queue.reads_queued:
             if not queue.reads_waiting:
                 queue.start_read_index()
-                self.since = self.turns.loop.time()
+                self.waiting_since = self.turns.loop.time()
                 self.requested = False
                 commit = self.counters.get(COMMIT)
                 is_sole_voter = commit & SOLE
@@ -88,6 +98,10 @@ class Reading:
             self.requested = False
             self.index = index
 
+    def on_consensus_down(self) -> None:
+        """Make the next turn request the read index again."""
+        self.requested = False
+
     def refuse_all(self, code: Code) -> None:
         """Fail all reads, including those that have been served in part."""
         self.queue.refuse_all(code)
@@ -95,10 +109,10 @@ class Reading:
 
     def tick(self) -> None:
         """Fail the reads that are older than etcd's request timeout. Called once a second."""
-        if not self.cluster.several:
+        if not self.cluster.has_peers:
             return
-        now, timeout = self.turns.loop.time(), self.cluster.timeout
-        if self.queue.reads_waiting and now - self.since > timeout:
+        waited_seconds = self.turns.loop.time() - self.waiting_since
+        if self.queue.reads_waiting and waited_seconds > self.cluster.timeout:
             self.requested = False
             self.queue.refuse_waiting(Code.TIMEOUT)
             metrics.SLOW_READ_INDEXES.add()
@@ -108,3 +122,8 @@ class Reading:
                     self.queue.start_read_index()
                     self.queue.refuse_waiting(Code.NO_LEADER)
             self.turns.soon()
+
+    def check(self) -> None:
+        """Assert the invariants. For tests."""
+        self.queue.check()
+        assert self.index is None or not self.requested, "an older read index is still in use"

@@ -227,7 +227,7 @@ def test_reading_pauses_while_messages_wait(monkeypatch: pytest.MonkeyPatch) -> 
         paused = False
         while len(got) < 3000:
             await asyncio.sleep(0)
-            if connection.queued > limits.HTTP_AHEAD_BYTES_MAX:
+            if connection.queued_bytes > limits.HTTP_AHEAD_BYTES_MAX:
                 paused = True
                 assert not connection.transport.is_reading()
         assert paused and connection.transport.is_reading()

@@ -8,7 +8,7 @@ import pytest
 
 from kvnode.base.limits import PASSWORDS_WAITING_MAX
 from kvnode.server.gateway.auth import login_queue
-from kvnode.server.gateway.auth.login_queue import Attempt, LoginQueue
+from kvnode.server.gateway.auth.login_queue import LoginAttempt, LoginQueue
 
 HERE = "10.0.0.1"
 Flood = Callable[[int], tuple[str, int, str, str]]
@@ -27,8 +27,8 @@ FLOODS: dict[str, Flood] = {
 }
 
 
-def attempt(host: str, port: int, name: str, password: str) -> Attempt:
-    return Attempt((host, port), name, password.encode(), None, print)
+def attempt(host: str, port: int, name: str, password: str) -> LoginAttempt:
+    return LoginAttempt((host, port), name, password.encode(), None, print)
 
 
 @pytest.mark.parametrize("flood", FLOODS.values(), ids=FLOODS)
@@ -44,8 +44,9 @@ def test_root_is_checked_next(flood: Flood, monkeypatch: pytest.MonkeyPatch) -> 
             assert dropped is None or dropped is not root
         taken = queue.take()
         assert root is None or taken is root
-        queue.checked(taken, taken is root)
+        queue.on_checked(taken, taken is root)
         assert queue.size <= PASSWORDS_WAITING_MAX and len(queue.counts) <= 2004
+        queue.check()
 
 
 def test_a_burst_of_right_logins_is_served_and_forgotten() -> None:
@@ -54,5 +55,5 @@ def test_a_burst_of_right_logins_is_served_and_forgotten() -> None:
     assert not any(map(queue.add, burst))
     for _ in range(PASSWORDS_WAITING_MAX):
         burst.remove(taken := queue.take())
-        queue.checked(taken, True)
+        queue.on_checked(taken, True)
     assert not (burst or queue.waiting or queue.counts)

@@ -16,7 +16,7 @@ from kvnode.base.codes import Kind
 from kvnode.base.wire import protos
 from kvnode.client.messages import batch, op_txn, put_request, txn_request
 from kvnode.server.gateway.requests import slow_log
-from kvnode.server.gateway.requests.slow_log import SlowLog, Stages, key_fields
+from kvnode.server.gateway.requests.slow_log import SlowLog, StageSampler, key_fields
 
 INTERVAL_US = 10_000
 
@@ -30,7 +30,7 @@ class World:
         self.loop = Mock()
         monkeypatch.setattr(slow_log, "monotonic_us", lambda: self.now_us)
         threshold_us = slow_log.SAMPLES * INTERVAL_US
-        self.stages = Stages(self.loop, self.counters, threshold_us, lambda: self.is_open)
+        self.stages = StageSampler(self.loop, self.counters, threshold_us, lambda: self.is_open)
         self.stages.wake()
 
     def run(self, samples: int, commits: int = 0, applies: int = 0, late_us: int = 0) -> None:
@@ -62,7 +62,7 @@ def test_the_largest_stage_is_named_and_lines_are_bounded(
 ) -> None:
     world = World(monkeypatch)
     world.run(10, commits=1)
-    requests = Mock(spec=SlowRequests(MemoryAccounts()), missed=0)
+    requests = Mock(spec=SlowRequests(MemoryAccounts()), take_missed=lambda: 0)
     log = SlowLog(1, requests, Http2(), world.stages, str)
     report = requests.start.call_args.args[1]
     for times in [

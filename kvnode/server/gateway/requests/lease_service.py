@@ -19,10 +19,10 @@ from kvnode._core.shared.counters import GATEWAY_LIVENESS, TERM, SharedCounters
 from kvnode.base.codes import Code, Kind
 from kvnode.base.system.clock import monotonic_us
 from kvnode.net.frames import Frame
-from kvnode.server.gateway.cluster import Cluster
+from kvnode.server.gateway.cluster_view import ClusterView
 from kvnode.server.gateway.database_view import DatabaseView
 from kvnode.server.gateway.links import ReconnectingLink
-from kvnode.server.gateway.turns import QUIET_SECONDS, Turns
+from kvnode.server.gateway.turns import QUIET_SECONDS, TurnScheduler
 
 FRAME_OF = {
     Kind.LEASE_KEEP_ALIVE: Frame.KEEP_ALIVE,
@@ -32,17 +32,17 @@ FRAME_OF = {
 LEASE_RESPONSES = frozenset({Frame.KEPT, Frame.LEASE_TIMES_OK, Frame.LEASE_IDS_OK})
 
 
-class KeepAlives:
+class LeaseService:
     """The lease RPCs that the lessor serves."""
 
     def __init__(
         self,
         http2: Http2,
-        turns: Turns,
+        turns: TurnScheduler,
         view: DatabaseView,
         counters: SharedCounters,
         consensus: ReconnectingLink,
-        cluster: Cluster,
+        cluster: ClusterView,
         admission: Admission,
     ) -> None:
         self.turns = turns
@@ -53,17 +53,18 @@ class KeepAlives:
         self.calls = LeaseCalls(
             http2, turns.soon, admission, cluster=cluster.id, member=cluster.member
         )
-        self.beating = False
-        self.tokens: list[tuple[float, int]] = []  # (time, next token) at recent ticks
+        self.sends_heartbeats = False
+        self.ticks: list[tuple[float, int]] = []
+        """The time of each recent tick, and the token that the next request got."""
         for path, number, streams in METHODS:
             http2.route(path, self.calls, number, client_streams=streams, server_streams=streams)
-        turns.on_drain.append(self.calls.finish_streams)
 
     def turn(self) -> None:
         """Send the queued requests, and finish those that waited for the database."""
-        calls, view = self.calls, self.view
-        if calls.keep_alives and not self.beating:
-            self.beating = True
+        calls = self.calls
+        view = self.view
+        if calls.keep_alives and not self.sends_heartbeats:
+            self.sends_heartbeats = True
             slot = GATEWAY_LIVENESS + view.number
             self.turns.every(QUIET_SECONDS, lambda: self.counters.set(slot, monotonic_us()))
         reader = view.snapshot()
@@ -78,17 +79,23 @@ class KeepAlives:
 
     def tick(self) -> None:
         """Fail the requests that are older than etcd's request timeout. Called once a second."""
-        if not self.cluster.several:
+        if not self.cluster.has_peers:
             return
         if not self.calls.open_count:
-            self.tokens.clear()
+            self.ticks.clear()
             return
         now = self.turns.loop.time()
-        self.tokens.append((now, self.calls.next_token))
+        self.ticks.append((now, self.calls.next_token))
         overdue = [
-            token for ticked_at, token in self.tokens if now - ticked_at > self.cluster.timeout
+            token for ticked_at, token in self.ticks if now - ticked_at > self.cluster.timeout
         ]
         if overdue:
-            del self.tokens[: len(overdue)]
+            del self.ticks[: len(overdue)]
             self.calls.give_up(overdue[-1], Code.TIMEOUT)  # all requests with a lower token
             self.turns.soon()
+
+    def check(self) -> None:
+        """Assert the invariants. For tests."""
+        self.calls.check()
+        tokens = [token for _, token in self.ticks] + [self.calls.next_token]
+        assert tokens == sorted(tokens), "lease requests would time out in the wrong order"

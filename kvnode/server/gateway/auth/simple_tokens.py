@@ -3,7 +3,7 @@
 A token is valid while its record exists. Gateways track which tokens are used, and report them
 through the log in batches, each token at most twice per TTL. The leader's first gateway scans the
 records and deletes those that were unused for a whole TTL. A new leader restarts that clock, so a
-token may expire late but never early. Caller: server/gateway/auth/users.
+token may expire late but never early. Caller: server/gateway/auth/authenticator.
 
 Invariants:
   1. Using a token only sets a flag. Each gateway looks a token up once per epoch.
@@ -22,11 +22,11 @@ from kvnode._core.auth.records import TOKEN
 from kvnode.base.codes import USER_UNRESOLVED, Kind
 from kvnode.proto import kvnodepb_pb2 as kvnodepb
 from kvnode.server.gateway.auth.stored_users import StoredUsers
-from kvnode.server.gateway.cluster import Cluster
+from kvnode.server.gateway.cluster_view import ClusterView
 from kvnode.server.gateway.requests.own_requests import OwnRequests
 
 TTL_DEFAULT = 300.0
-TICKS = 16  # per TTL
+TICKS_PER_TTL = 16
 TICK_SECONDS_MAX = 5.0
 ENTRY_TOKENS_MAX = 10_000
 _RECORD = struct.Struct("<IQI")
@@ -44,7 +44,7 @@ class SimpleTokens:
         self,
         admission: Admission,
         stored: StoredUsers,
-        cluster: Cluster,
+        cluster: ClusterView,
         requests: OwnRequests,
         ttl: float,
         expires: bool,
@@ -54,7 +54,7 @@ class SimpleTokens:
         self.cluster = cluster
         self.requests = requests
         self.ttl = ttl or TTL_DEFAULT
-        self.tick_seconds = min(self.ttl / TICKS, TICK_SECONDS_MAX)
+        self.tick_seconds = min(self.ttl / TICKS_PER_TTL, TICK_SECONDS_MAX)
         self.expires = expires
         self.generate: Callable[[], str] = lambda: secrets.token_urlsafe(32)
         self.used: dict[bytes, float] = {}
@@ -86,11 +86,8 @@ class SimpleTokens:
         """Report the tokens that are in use. On the leader, expire the unused ones."""
         if self.admission.auth_enabled:
             self.report_used(now, self.admission.logins)
-        if (
-            self.admission.auth_enabled
-            and self.expires
-            and self.cluster.leader() == self.cluster.member
-        ):
+        is_leader = self.cluster.leader() == self.cluster.member
+        if self.admission.auth_enabled and self.expires and is_leader:
             self.expire_unused(now)
         else:
             self.deadlines.clear()
@@ -99,26 +96,26 @@ class SimpleTokens:
         """Collect the `used` flags that calls have set, and report the tokens that are due."""
         for token, login in list(logins.items()):
             if login.used:
-                login.used = False
+                login.clear_used()
                 self.used[token] = now
                 self.reported.setdefault(token, now)
             elif token not in self.used or now - self.used[token] > self.ttl / 2:
                 del logins[token]
         tokens = []
-        for token, last in list(self.used.items()):
+        for token, used_at in list(self.used.items()):
             if now - self.reported[token] < self.ttl / 2:
                 continue
-            if last > self.reported[token]:
-                tokens.append(
-                    kvnodepb.Token(sha256=digest(token), idle_ms=int((now - last) * 1000))
-                )
+            if used_at > self.reported[token]:
+                idle_ms = int((now - used_at) * 1000)
+                tokens.append(kvnodepb.Token(sha256=digest(token), idle_ms=idle_ms))
                 self.reported[token] = now
             else:
                 del self.used[token], self.reported[token]
-        self.propose(tokens, over=False)
+        self.propose(tokens, expired=False)
 
     def expire_unused(self, now: float) -> None:
-        tokens, deadlines = [], {}
+        tokens = []
+        deadlines = {}
         for key, value in self.stored.scan(TOKEN):
             _, stamp, idle_ms = _RECORD.unpack_from(value)
             known_stamp, deadline = self.deadlines.get(key, (0, 0.0))
@@ -128,11 +125,14 @@ class SimpleTokens:
             if deadline < now:
                 tokens.append(kvnodepb.Token(sha256=key[len(TOKEN) :], stamp=stamp))
         self.deadlines = deadlines
-        self.propose(tokens, over=True)
+        self.propose(tokens, expired=True)
 
-    def propose(self, tokens: Sequence[kvnodepb.Token], over: bool) -> None:
+    def propose(self, tokens: Sequence[kvnodepb.Token], expired: bool) -> None:
         """Propose tokens as used or as expired. Failures are ignored, since later ticks retry."""
         for at in range(0, len(tokens), ENTRY_TOKENS_MAX):
             part = tokens[at : at + ENTRY_TOKENS_MAX]
-            changes = kvnodepb.TokenChanges(over=part) if over else kvnodepb.TokenChanges(used=part)
+            if expired:
+                changes = kvnodepb.TokenChanges(over=part)
+            else:
+                changes = kvnodepb.TokenChanges(used=part)
             self.requests.propose(Kind.TOKENS, changes.SerializeToString(), lambda code, _: None)

@@ -25,9 +25,9 @@ from typing import Any, NamedTuple
 
 from kvnode.api.calls import Reply, spawn
 from kvnode.api.errors import Refused
-from kvnode.api.http.site import AsyncCall, Caller, invoke
-from kvnode.api.pacing import wake_soon
-from kvnode.api.service import RPCS
+from kvnode.api.local_calls import AsyncCall, LocalServices, invoke
+from kvnode.api.rpc_table import RPCS
+from kvnode.api.task_wakeups import wake_soon
 from kvnode.base.codes import Grpc
 from kvnode.base.errors import AppliedError
 from kvnode.proto import kv_pb2 as kvpb
@@ -41,12 +41,12 @@ _NOT_LEADER = "election: not leader"
 _WATCH = "/etcdserverpb.Watch/Watch"
 
 
-def handle(caller: Caller, method: str, request: Any, reply: Reply) -> None:
+def handle(services: LocalServices, method: str, request: Any, reply: Reply) -> None:
     """Run a method of `Contender` as a task, which is cancelled if the client disconnects."""
 
     async def run() -> Any:
         try:
-            return await getattr(Contender(caller, reply), method)(request)
+            return await getattr(Contender(services, reply), method)(request)
         except Refused as refused:
             # etcd reports every error of these services as UNKNOWN.
             reply.finish(Grpc.UNKNOWN, refused.text)
@@ -54,28 +54,30 @@ def handle(caller: Caller, method: str, request: Any, reply: Reply) -> None:
 
     def on_done(done: asyncio.Task[Any]) -> None:
         # A traceback refers back to its task. Such cycles make the garbage collector's pauses long.
-        reply.on_disconnect = lambda: None
+        reply.when_disconnected(None)
         if not done.cancelled():
             reply.run(done.result)
 
     task = spawn(run())
-    reply.on_disconnect = lambda: wake_soon(task.cancel)
+    reply.when_disconnected(lambda: wake_soon(task.cancel))
     task.add_done_callback(on_done)
 
 
-def _first(name: bytes, order: str = "ASCEND") -> dict[str, Any]:
+def _first_key_range(name: bytes, order: str = "ASCEND") -> dict[str, Any]:
     """Return the RangeRequest fields for the oldest key under a name (DESCEND: the newest)."""
     keys = {"key": name + b"/", "range_end": name + b"0"}  # "0" is the character after "/"
     return keys | {"limit": 1, "sort_order": order, "sort_target": "CREATE"}
 
 
-def _leader_of(request: Any) -> electionpb.LeaderKey:
+def _leader_of(
+    request: electionpb.ProclaimRequest | electionpb.ResignRequest,
+) -> electionpb.LeaderKey:
     if not request.HasField("leader"):
         raise Refused(Grpc.UNKNOWN, '"leader" field must be provided')
     return request.leader
 
 
-class Place(NamedTuple):
+class PlaceInQueue(NamedTuple):
     """A contender's key, and the transaction that put or found it."""
 
     own: electionpb.LeaderKey
@@ -97,13 +99,13 @@ def _existing_key(txn: rpcpb.TxnResponse) -> kvpb.KeyValue:
 class Contender:
     """One call of either service. Public methods are named after their RPCs and raise Refused."""
 
-    def __init__(self, caller: Caller, reply: Reply) -> None:
-        self.caller = caller
+    def __init__(self, services: LocalServices, reply: Reply) -> None:
+        self.services = services
         self.reply = reply
 
     async def lock(self, request: lockpb.LockRequest) -> lockpb.LockResponse:
         """Return once the lock is held."""
-        async with self._contending(request, b"") as place:
+        async with self._contending(request, value=b"") as place:
             header = place.txn.header
             if not place.is_first:
                 header = await self._wait_oldest(place.own, "mutex: session is expired")
@@ -137,14 +139,14 @@ class Contender:
         return electionpb.ResignResponse(header=txn.header)
 
     async def leader(self, request: electionpb.LeaderRequest) -> electionpb.LeaderResponse:
-        found = await self._call("KV/Range", **_first(request.name))
+        found = await self._call("KV/Range", **_first_key_range(request.name))
         if not found.kvs:
             raise Refused(Grpc.UNKNOWN, "election: no leader")
         return electionpb.LeaderResponse(header=found.header, kv=found.kvs[0])
 
     async def observe(self, request: electionpb.LeaderRequest) -> None:
         """Stream the leader's key whenever the leader or its value changes."""
-        oldest = _first(request.name)
+        oldest = _first_key_range(request.name)
         while True:
             found = await self._call("KV/Range", **oldest)
             header = found.header
@@ -165,7 +167,7 @@ class Contender:
         rpc = RPCS[f"/etcdserverpb.{method}"]
         request = rpc.request(**fields).SerializeToString()
         response = await invoke(
-            self.caller, rpc.path, request, user=self.reply.user, author=self.reply.author
+            self.services, rpc.path, request, user=self.reply.user, author=self.reply.author
         )
         return rpc.response.FromString(response)
 
@@ -174,14 +176,17 @@ class Contender:
     ) -> rpcpb.TxnResponse:
         """Run a transaction that tests whether the key was created at `own.rev` (0: is absent)."""
         created = rpcpb.Compare(key=own.key, target="CREATE", create_revision=own.rev)
-        return await self._call("KV/Txn", compare=[created], success=success, failure=failure)
+        txn: rpcpb.TxnResponse = await self._call(
+            "KV/Txn", compare=[created], success=success, failure=failure
+        )
+        return txn
 
     async def _lease(self, lease: int) -> int:
         """Return `lease`, or grant a new one if it is 0."""
         return lease or (await self._call("Lease/LeaseGrant", TTL=LEASE_SECONDS)).ID
 
     @asynccontextmanager
-    async def _contending(self, request: Any, value: bytes) -> AsyncIterator[Place]:
+    async def _contending(self, request: Any, value: bytes) -> AsyncIterator[PlaceInQueue]:
         """Take a place in the queue, and give it up if the block does not complete."""
         entering = spawn(self._enter(request, value))
         try:
@@ -192,8 +197,8 @@ class Contender:
             spawn(self._withdraw(entering, request.lease))
             raise
 
-    async def _withdraw(self, entering: Awaitable[Place], callers_lease: int) -> None:
-        """Carry out invariant 1. On failure the key expires with its lease."""
+    async def _withdraw(self, entering: Awaitable[PlaceInQueue], callers_lease: int) -> None:
+        """Delete the contender's key (invariant 1). If that fails, it expires with its lease."""
         try:
             place = await entering
             if not (callers_lease and place.is_first):
@@ -201,13 +206,13 @@ class Contender:
         except Refused as refused:
             refused.__traceback__ = None  # it would form a cycle with `entering`
 
-    async def _enter(self, request: Any, value: bytes) -> Place:
+    async def _enter(self, request: Any, value: bytes) -> PlaceInQueue:
         """Put the contender's key, or read it if it exists. Also read the oldest key."""
         lease = await self._lease(request.lease)
         key = b"%s/%x" % (request.name, lease)
         own = electionpb.LeaderKey(name=request.name, key=key, lease=lease)
         put = {"request_put": {"key": key, "value": value, "lease": lease}}
-        oldest = {"request_range": _first(request.name)}
+        oldest = {"request_range": _first_key_range(request.name)}
         read = {"request_range": {"key": key}}
         while True:
             try:
@@ -218,12 +223,13 @@ class Contender:
                 if AppliedError.maybe_of_text(refused.text) is None:
                     raise
         own.rev = txn.header.revision if txn.succeeded else _existing_key(txn).create_revision
-        return Place(own, txn)
+        return PlaceInQueue(own, txn)
 
     async def _puts(self, key: bytes, end: bytes, after: int) -> AsyncGenerator[kvpb.KeyValue]:
         """Yield the puts after a revision, until a key is deleted or the revision is compacted."""
         create = rpcpb.WatchCreateRequest(key=key, range_end=end, start_revision=after + 1)
-        with closing(AsyncCall(self.caller, _WATCH, user=self.reply.user, queue_bytes=0)) as call:
+        call = AsyncCall(self.services, _WATCH, user=self.reply.user, queue_bytes_max=0)
+        with closing(call):
             call.send(rpcpb.WatchRequest(create_request=create).SerializeToString())
             while (message := await call.receive()) is not None:
                 response = rpcpb.WatchResponse.FromString(message)
@@ -241,11 +247,11 @@ class Contender:
 
         Each contender watches only its predecessor, so a release wakes just one of them.
         """
-        predecessor = _first(own.name, "DESCEND") | {"max_create_revision": own.rev - 1}
+        predecessor = _first_key_range(own.name, "DESCEND") | {"max_create_revision": own.rev - 1}
         while (found := await self._call("KV/Range", **predecessor)).kvs:
             async for _ in self._puts(found.kvs[0].key, b"", found.header.revision):
                 pass
-        found = await self._call("KV/Range", key=own.key)
-        if not found.kvs or found.kvs[0].create_revision != own.rev:
+        current: rpcpb.RangeResponse = await self._call("KV/Range", key=own.key)
+        if not current.kvs or current.kvs[0].create_revision != own.rev:
             raise Refused(Grpc.UNKNOWN, expired)
-        return found.header
+        return current.header
