@@ -4,7 +4,7 @@ A script is a list of blocks. Each block has one or more commands, `----`, the e
 an empty line. KVNODE_REWRITE=1 regenerates the outputs; review the diff afterwards.
 
 ```
-cluster 3 [option=value ...]   create members 1..3 with these NodeConfig options
+cluster 3 [option=value ...]   create members 1..3 with these RaftConfig options
 joiner 4                       start a member with empty storage
 campaign 1                     start an election
 tick 1 [times]                 advance a member's clock
