@@ -20,7 +20,10 @@ from kvnode.client.credentials import Credentials, Login, Token
 from kvnode.client.endpoints import parse_endpoints
 from kvnode.client.links.link import Link
 from kvnode.client.messages import Data, as_bytes, key_range
-from kvnode.client.operations import Operations
+from kvnode.client.operations.auth import AuthOperations
+from kvnode.client.operations.cluster import ClusterOperations
+from kvnode.client.operations.keys import KeyOperations
+from kvnode.client.operations.leases import LeaseOperations
 
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable, Sequence
@@ -45,7 +48,7 @@ _inherited_links: list[Link] = []
 
 
 @public
-class AsyncClient(Operations):
+class AsyncClient(KeyOperations, LeaseOperations, ClusterOperations, AuthOperations):
     """A client for programs with asyncio. Use it from one event loop at a time."""
 
     @public
@@ -117,7 +120,7 @@ class AsyncClient(Operations):
     def timeout(self, timeout: float | None) -> None:
         self._timeout = timeout
         if self._watch_stream is not None:
-            self._watch_stream.timeout = timeout
+            self._watch_stream.change_timeout(timeout)
 
     @property
     def _link(self) -> Link:  # type: ignore[override]
@@ -207,7 +210,15 @@ class AsyncClient(Operations):
 
         key, range_end = key_range(key, range_end, prefix)
         return AsyncWatch(
-            self._watches, key, range_end, start_revision, puts, deletes, prev_kv, timeout, stamps
+            self._watches,
+            key,
+            range_end,
+            start_revision,
+            puts=puts,
+            deletes=deletes,
+            prev_kv=prev_kv,
+            timeout=timeout,
+            stamps=stamps,
         )._owned_by(self)
 
     def mirror(
@@ -261,11 +272,11 @@ class AsyncClient(Operations):
 
         return AsyncRegistration(
             self._link,
-            entry_for(name, address, dns, dns_path, ttl),
-            None if check is None else HealthCheck(check, check_timeout),
-            ttl,
-            interval,
-            self.timeout or TIMEOUT_SECONDS,
+            entry=entry_for(name, address, dns, dns_path, ttl),
+            check=None if check is None else HealthCheck(check, check_timeout),
+            ttl=ttl,
+            interval=interval,
+            timeout=self.timeout or TIMEOUT_SECONDS,
         )._owned_by(self)
 
     def lease(

@@ -11,8 +11,9 @@ Callers: applications, the command line, pipeline.
 
 from __future__ import annotations
 
+import sys
 from contextlib import suppress
-from functools import partial, wraps
+from functools import cache, partial, wraps
 from inspect import get_annotations, signature
 from typing import TYPE_CHECKING
 
@@ -20,10 +21,9 @@ from kvnode._core.client.forks import current_process
 from kvnode.base.errors import CallerError
 from kvnode.client.arguments import argument_checker, public
 from kvnode.client.async_client import TIMEOUT_SECONDS, AsyncClient
-from kvnode.client.concurrency.loop_thread import Background
+from kvnode.client.concurrency.loop_thread import BackgroundLoop
 from kvnode.client.concurrency.threads import in_thread
 from kvnode.client.help_texts import same_help
-from kvnode.client.operations import Operations
 
 if TYPE_CHECKING:
     from collections.abc import AsyncIterator, Callable, Coroutine, Iterator, Sequence
@@ -48,32 +48,46 @@ if TYPE_CHECKING:
     T = TypeVar("T")
 
 
+@cache
+def _resolve_annotation(text: str, module: str) -> object:
+    """Most annotations occur many times. Resolving each one once shortens every command's start."""
+
+    def annotated() -> None: ...
+
+    annotated.__annotations__ = {"return": text}
+    return get_annotations(annotated, globals=vars(sys.modules[module]), eval_str=True)["return"]
+
+
 def _blocking(
     method: Callable[Concatenate[Any, P], Coroutine[Any, Any, T]],
 ) -> Callable[Concatenate[Client, P], T]:
-    """Turns a coroutine method of Operations into a blocking method of Client."""
+    """Turns a coroutine method of AsyncClient into a blocking method of Client."""
     unchecked = method.__wrapped__  # type: ignore[attr-defined]
     check = argument_checker(unchecked)
 
     @wraps(method)
     def run(self: Client, /, *args: P.args, **kwargs: P.kwargs) -> T:
         checked = check((self._async, *args), kwargs)
-        return self._background.run(partial(unchecked, *checked, **kwargs))
+        work: Callable[[], Coroutine[Any, Any, T]] = partial(unchecked, *checked, **kwargs)
+        return self._background.run(work)
 
     # Since Python 3.13, unittest.mock follows __wrapped__, and would find a coroutine function.
     # So provide what `inspect` and `typing` would have found there.
     del run.__wrapped__
     run.__signature__ = signature(unchecked)  # type: ignore[attr-defined]
-    run.__annotations__ = get_annotations(unchecked, eval_str=True)
+    run.__annotations__ = {
+        name: _resolve_annotation(text, unchecked.__module__)
+        for name, text in unchecked.__annotations__.items()
+    }
     return run
 
 
-def _iterating(
+def _blocking_iterator(
     method: Callable[Concatenate[Any, P], AsyncIterator[T]],
 ) -> Callable[Concatenate[Client, P], Iterator[T]]:
-    """Turns an asynchronous generator of Operations into a blocking generator of Client."""
+    """Turns an asynchronous generator of AsyncClient into a blocking generator of Client."""
 
-    def read(background: Background, source: AsyncIterator[T]) -> Iterator[T]:
+    def read(background: BackgroundLoop, source: AsyncIterator[T]) -> Iterator[T]:
         # If the reader stops early, asyncio closes the source when it is collected.
         process = current_process()
         with suppress(StopAsyncIteration):
@@ -119,7 +133,7 @@ class Client:
             name=name,
         )
         self.endpoints = self._async.endpoints
-        self._background = Background(repr(self), self._async.close)
+        self._background = BackgroundLoop(repr(self), self._async.close)
 
     def __repr__(self) -> str:
         return f"<kvnode.Client {','.join(one.url for one in self.endpoints)}>"
@@ -139,7 +153,7 @@ class Client:
 
     @timeout.setter
     def timeout(self, timeout: float | None) -> None:
-        self._async.timeout = timeout
+        self._async.timeout = timeout  # foreign: a property, whose setter checks the value
 
     @same_help(AsyncClient.close)
     def close(self) -> None:
@@ -255,54 +269,54 @@ class Client:
                 transaction._commit()
                 return result
 
-    # --- single requests: see Operations ----------------------------------------------------------
+    # --- single requests: see operations/ ---------------------------------------------------------
 
-    call = _blocking(Operations.call)
-    put = _blocking(Operations.put)
-    get = _blocking(Operations.get)
-    range = _blocking(Operations.range)
-    range_stream = _iterating(Operations.range_stream)
-    revision_at = _blocking(Operations.revision_at)
-    delete = _blocking(Operations.delete)
-    txn = _blocking(Operations.txn)
-    compact = _blocking(Operations.compact)
-    put_batch = _blocking(Operations.put_batch)
-    txn_batch = _blocking(Operations.txn_batch)
-    publish = _blocking(Operations.publish)
-    past_events = _iterating(Operations.past_events)
-    grant = _blocking(Operations.grant)
-    revoke = _blocking(Operations.revoke)
-    keep_alive = _blocking(Operations.keep_alive)
-    time_to_live = _blocking(Operations.time_to_live)
-    leases = _blocking(Operations.leases)
-    member_list = _blocking(Operations.member_list)
-    member_add = _blocking(Operations.member_add)
-    member_remove = _blocking(Operations.member_remove)
-    member_update = _blocking(Operations.member_update)
-    member_promote = _blocking(Operations.member_promote)
-    status = _blocking(Operations.status)
-    defragment = _blocking(Operations.defragment)
-    hash = _blocking(Operations.hash)
-    hash_kv = _blocking(Operations.hash_kv)
-    snapshot = _iterating(Operations.snapshot)
-    end_sessions = _blocking(Operations.end_sessions)
-    move_leader = _blocking(Operations.move_leader)
-    alarms = _blocking(Operations.alarms)
-    downgrade = _blocking(Operations.downgrade)
-    auth_status = _blocking(Operations.auth_status)
-    auth_enable = _blocking(Operations.auth_enable)
-    auth_disable = _blocking(Operations.auth_disable)
-    authenticate = _blocking(Operations.authenticate)
-    user_list = _blocking(Operations.user_list)
-    user_get = _blocking(Operations.user_get)
-    user_add = _blocking(Operations.user_add)
-    user_delete = _blocking(Operations.user_delete)
-    user_change_password = _blocking(Operations.user_change_password)
-    user_grant_role = _blocking(Operations.user_grant_role)
-    user_revoke_role = _blocking(Operations.user_revoke_role)
-    role_list = _blocking(Operations.role_list)
-    role_get = _blocking(Operations.role_get)
-    role_add = _blocking(Operations.role_add)
-    role_delete = _blocking(Operations.role_delete)
-    role_grant_permission = _blocking(Operations.role_grant_permission)
-    role_revoke_permission = _blocking(Operations.role_revoke_permission)
+    call = _blocking(AsyncClient.call)
+    put = _blocking(AsyncClient.put)
+    get = _blocking(AsyncClient.get)
+    range = _blocking(AsyncClient.range)
+    range_stream = _blocking_iterator(AsyncClient.range_stream)
+    revision_at = _blocking(AsyncClient.revision_at)
+    delete = _blocking(AsyncClient.delete)
+    txn = _blocking(AsyncClient.txn)
+    compact = _blocking(AsyncClient.compact)
+    put_batch = _blocking(AsyncClient.put_batch)
+    txn_batch = _blocking(AsyncClient.txn_batch)
+    publish = _blocking(AsyncClient.publish)
+    past_events = _blocking_iterator(AsyncClient.past_events)
+    grant = _blocking(AsyncClient.grant)
+    revoke = _blocking(AsyncClient.revoke)
+    keep_alive = _blocking(AsyncClient.keep_alive)
+    time_to_live = _blocking(AsyncClient.time_to_live)
+    leases = _blocking(AsyncClient.leases)
+    member_list = _blocking(AsyncClient.member_list)
+    member_add = _blocking(AsyncClient.member_add)
+    member_remove = _blocking(AsyncClient.member_remove)
+    member_update = _blocking(AsyncClient.member_update)
+    member_promote = _blocking(AsyncClient.member_promote)
+    status = _blocking(AsyncClient.status)
+    defragment = _blocking(AsyncClient.defragment)
+    hash = _blocking(AsyncClient.hash)
+    hash_kv = _blocking(AsyncClient.hash_kv)
+    snapshot = _blocking_iterator(AsyncClient.snapshot)
+    end_sessions = _blocking(AsyncClient.end_sessions)
+    move_leader = _blocking(AsyncClient.move_leader)
+    alarms = _blocking(AsyncClient.alarms)
+    downgrade = _blocking(AsyncClient.downgrade)
+    auth_status = _blocking(AsyncClient.auth_status)
+    auth_enable = _blocking(AsyncClient.auth_enable)
+    auth_disable = _blocking(AsyncClient.auth_disable)
+    authenticate = _blocking(AsyncClient.authenticate)
+    user_list = _blocking(AsyncClient.user_list)
+    user_get = _blocking(AsyncClient.user_get)
+    user_add = _blocking(AsyncClient.user_add)
+    user_delete = _blocking(AsyncClient.user_delete)
+    user_change_password = _blocking(AsyncClient.user_change_password)
+    user_grant_role = _blocking(AsyncClient.user_grant_role)
+    user_revoke_role = _blocking(AsyncClient.user_revoke_role)
+    role_list = _blocking(AsyncClient.role_list)
+    role_get = _blocking(AsyncClient.role_get)
+    role_add = _blocking(AsyncClient.role_add)
+    role_delete = _blocking(AsyncClient.role_delete)
+    role_grant_permission = _blocking(AsyncClient.role_grant_permission)
+    role_revoke_permission = _blocking(AsyncClient.role_revoke_permission)

@@ -1,0 +1,338 @@
+"""The client's methods that read and write keys."""
+
+from __future__ import annotations
+
+from collections.abc import AsyncIterator, Iterable, Mapping, Sequence
+from typing import Any, Protocol, SupportsInt, cast
+
+from kvnode.base.codes import Kind
+from kvnode.base.errors import AppliedError, LockLostError
+from kvnode.base.text.times import When
+from kvnode.base.wire import protos
+from kvnode.client import messages
+from kvnode.client.arguments import public
+from kvnode.client.links.link import conditions_held
+from kvnode.client.messages import Condition, Data, Operation, RangeGuard, key_range
+from kvnode.client.operations.sender import RequestSender
+from kvnode.client.reads.revision_lookup import times_unknown
+from kvnode.client.results import (
+    BatchResult,
+    CompactResult,
+    DeleteResult,
+    Event,
+    KeyValue,
+    OperationResult,
+    PutResult,
+    RangePart,
+    RangeResult,
+    TxnResult,
+)
+
+
+class Guard(Protocol):
+    """A lock, or the leadership in an election."""
+
+    @property
+    def name(self) -> bytes: ...
+
+    @property
+    def condition(self) -> bytes: ...
+
+
+def _decode_range(revision: When, response: bytes) -> RangeResult:
+    """Decodes a RangeResponse. etcd ignores a time, and its current state must not pass for it."""
+    result = RangeResult.decode(response)
+    if not (isinstance(revision, int) or result.revision_at):
+        raise times_unknown()
+    return result
+
+
+@public
+class KeyOperations(RequestSender):
+    """etcd's KV service, and kvnode's batches and history."""
+
+    async def put(
+        self,
+        key: Data,
+        value: Data = b"",
+        *,
+        lease: SupportsInt = 0,
+        prev_kv: bool = False,
+        ignore_value: bool = False,
+        ignore_lease: bool = False,
+        guard: Guard | None = None,
+        timeout: float | None = None,
+    ) -> PutResult:
+        """Writes a key.
+
+        Durability: when this returns, the write is on disk on a quorum, and later reads see it.
+        """
+        body = messages.put_request(
+            key,
+            value,
+            lease=int(lease),
+            prev_kv=prev_kv,
+            ignore_value=ignore_value,
+            ignore_lease=ignore_lease,
+        )
+        if guard is not None:
+            return cast(PutResult, await self._guarded(guard, messages.op_put(body), timeout))
+        return PutResult.decode(await self._call(Kind.PUT, body, timeout))
+
+    async def get(
+        self,
+        key: Data,
+        *,
+        revision: When = 0,
+        serializable: bool = False,
+        stamps: bool = False,
+        timeout: float | None = None,
+    ) -> KeyValue | None:
+        """Reads a key, now or at `revision`. Returns None if the key doesn't exist."""
+        body = messages.range_request(
+            key, revision=revision, serializable=serializable, stamps=stamps
+        )
+        kvs = _decode_range(revision, await self._call(Kind.RANGE, body, timeout)).kvs
+        return kvs[0] if kvs else None
+
+    async def range(
+        self,
+        key: Data,
+        range_end: Data = b"",
+        *,
+        prefix: bool = False,
+        limit: int = 0,
+        revision: When = 0,
+        sort_order: str = "NONE",
+        sort_target: str = "KEY",
+        serializable: bool = False,
+        keys_only: bool = False,
+        count_only: bool = False,
+        min_mod_revision: When = 0,
+        max_mod_revision: When = 0,
+        min_create_revision: When = 0,
+        max_create_revision: When = 0,
+        stamps: bool = False,
+        timeout: float | None = None,
+    ) -> RangeResult:
+        """Reads a key or a range.
+
+        sort_order: NONE, ASCEND or DESCEND.
+        sort_target: KEY, VERSION, CREATE, MODIFY or VALUE.
+        count_only: True returns only the number of keys.
+        min_mod_revision: leaves out keys that were last changed before this revision or time.
+        max_mod_revision: leaves out keys that were changed after it, unless it is 0.
+        min_create_revision: leaves out keys that were created before it.
+        max_create_revision: leaves out keys that were created after it, unless it is 0.
+        """
+        key, range_end = key_range(key, range_end, prefix)
+        body = messages.range_request(
+            key,
+            range_end,
+            limit=limit,
+            revision=revision,
+            sort_order=sort_order,
+            sort_target=sort_target,
+            serializable=serializable,
+            keys_only=keys_only,
+            count_only=count_only,
+            stamps=stamps,
+            min_mod_revision=await self._first_revision(min_mod_revision, timeout),
+            max_mod_revision=await self._last_revision(max_mod_revision, timeout),
+            min_create_revision=await self._first_revision(min_create_revision, timeout),
+            max_create_revision=await self._last_revision(max_create_revision, timeout),
+        )
+        return _decode_range(revision, await self._call(Kind.RANGE, body, timeout))
+
+    async def range_stream(
+        self,
+        key: Data,
+        range_end: Data = b"",
+        *,
+        prefix: bool = False,
+        limit: int = 0,
+        revision: When = 0,
+        serializable: bool = False,
+        keys_only: bool = False,
+        stamps: bool = False,
+    ) -> AsyncIterator[RangeResult]:
+        """Reads a large range in parts, sorted by key. Needs kvnode, or etcd 3.7 or newer.
+
+        Errors: RequestError if the server refuses. UnavailableError if no member responds within
+        the client's timeout. ConnectionLost if the stream breaks; the parts until then are valid.
+        """
+        key, range_end = key_range(key, range_end, prefix)
+        body = messages.range_request(
+            key,
+            range_end,
+            limit=limit,
+            revision=await self._last_revision(revision, timeout=None),
+            serializable=serializable,
+            keys_only=keys_only,
+            stamps=stamps,
+        )
+        async for part in self._stream(Kind.RANGE_STREAM, body):
+            yield RangePart.decode(part).range
+
+    async def revision_at(self, time: When, *, timeout: float | None = None) -> int:
+        """Returns the last revision at or before a time. Needs kvnode.
+
+        Other methods take a time wherever they take a revision to read at or to start from.
+
+        time: a datetime with a zone, a timedelta (that long ago), or text such as "2h" and
+            "2027-01-05T12:00Z". An int is a revision, and is returned as it is.
+
+        Errors: RequestError if the time is before the oldest history, if a clock that was set back
+        has made it ambiguous, or on etcd. UnavailableError if no member responds in time.
+        """
+        return await self._last_revision(time, timeout)
+
+    async def delete(
+        self,
+        key: Data,
+        range_end: Data = b"",
+        *,
+        prefix: bool = False,
+        prev_kv: bool = False,
+        guard: Guard | None = None,
+        timeout: float | None = None,
+    ) -> DeleteResult:
+        """Deletes a key or a range."""
+        key, range_end = key_range(key, range_end, prefix)
+        body = messages.delete_range_request(key, range_end, prev_kv=prev_kv)
+        if guard is not None:
+            return cast(
+                DeleteResult, await self._guarded(guard, messages.op_delete_range(body), timeout)
+            )
+        return DeleteResult.decode(await self._call(Kind.DELETE_RANGE, body, timeout))
+
+    async def txn(
+        self,
+        *conditions: Condition,
+        then: Sequence[Operation] = (),
+        otherwise: Sequence[Operation] = (),
+        guard: Guard | None = None,
+        timeout: float | None = None,
+    ) -> TxnResult:
+        """Executes `then` if all conditions hold, else `otherwise`, in one revision.
+
+            client.txn(version("a") == 0, then=[put("a", "1")], otherwise=[get("a")])
+
+        Build the conditions and operations with the functions in `kvnode`, such as those above.
+        """
+        body = messages.txn_request(conditions, then, otherwise)
+        if guard is not None:
+            return cast(TxnResult, await self._guarded(guard, messages.op_txn(body), timeout))
+        return TxnResult.decode(await self._call(Kind.TXN, body, timeout))
+
+    async def compact(
+        self, revision: When, *, physical: bool = False, timeout: float | None = None
+    ) -> CompactResult:
+        """Discards old history.
+
+        revision: the oldest revision or time that stays readable.
+        physical: True waits until the space is free.
+        """
+        body = protos.CompactionRequest.encode(
+            revision=await self._last_revision(revision, timeout), physical=physical
+        )
+        return CompactResult.decode(await self._call(Kind.COMPACT, body, timeout))
+
+    async def put_batch(
+        self,
+        pairs: Iterable[tuple[Data, Data]],
+        *,
+        one_revision: bool = False,
+        timeout: float | None = None,
+    ) -> BatchResult:
+        """Writes many keys in one request and one log entry. Needs a tcp:// endpoint.
+
+        Each put gets its own revision. Refused puts are listed in `refused`; the rest are applied.
+
+        pairs: (key, value) tuples, such as `mapping.items()`.
+        one_revision: write all keys in one revision, or none of them. The keys must be unique.
+        """
+        kind = Kind.PUBLISH if one_revision else Kind.PUT_BATCH
+        return BatchResult.decode(await self._call(kind, messages.put_batch(pairs), timeout))
+
+    async def txn_batch(
+        self, txns: Iterable[bytes], *, timeout: float | None = None
+    ) -> BatchResult:
+        """Executes many transactions, each in its own revision. Needs a tcp:// endpoint.
+
+        txns: encoded TxnRequests, as `kvnode.client.messages.txn_request` returns them.
+        """
+        return BatchResult.decode(await self._call(Kind.TXN_BATCH, messages.batch(txns), timeout))
+
+    async def publish(
+        self,
+        puts: Mapping[Any, Any],
+        deletes: Iterable[Data] = (),
+        *,
+        compared_at: int = 0,
+        guards: Iterable[RangeGuard] = (),
+        excluded: Iterable[Sequence[Data]] = (),
+        leases: Mapping[Any, SupportsInt] | None = None,
+        message: str = "",
+        timeout: float | None = None,
+    ) -> BatchResult:
+        """Makes up to 100,000 changes or 32 MiB in one revision, or none of them. Needs kvnode.
+
+        `kvnode.pipeline` computes the arguments from a source, and also works on etcd.
+
+        puts: the keys to write and their values, as bytes or str.
+        deletes: the keys to delete.
+        compared_at: the revision at which the caller read the keys. If one has changed since, or a
+            guard fails, the request is refused with the code CONFLICT. 0 writes unconditionally.
+        guards: further keys that must not have changed, as `kvnode.client.messages.RangeGuard`.
+        excluded: patterns of keys that guards ignore, each like `"/app/*.lock".split("*")`.
+        leases: for those keys of `puts` that get a lease, that lease or its ID.
+        message: why the change is made. It becomes a part of the revision's stamp. If the store is
+            full, deletes succeed without it.
+        """
+        body = messages.publish_request(
+            puts, deletes, compared_at, guards, excluded, leases, message
+        )
+        return BatchResult.decode(await self._call(Kind.PUBLISH, body, timeout))
+
+    async def past_events(
+        self,
+        key: Data,
+        range_end: Data = b"",
+        *,
+        prefix: bool = False,
+        start_revision: When = 1,
+        stamps: bool = False,
+    ) -> AsyncIterator[list[Event]]:
+        """Yields the stored changes of a key or a range up to now, in lists of whole revisions.
+
+        Unlike a watch, it ends. Needs kvnode, or etcd 3.5.13 or newer.
+
+        start_revision: the revision or the time from which on events are wanted.
+
+        Errors: CompactedError if that revision is gone. RequestError if the server refuses.
+        UnavailableError if no member responds in time.
+        """
+        from kvnode.client.reads.past_events import replay
+
+        key, range_end = key_range(key, range_end, prefix)
+        start = await self._first_revision(start_revision or 1, timeout=None)
+        async for events in replay(self._link, key, range_end, start, stamps, self._timeout):
+            yield events
+
+    async def _guarded(
+        self, guard: Guard, operation: bytes, timeout: float | None
+    ) -> OperationResult:
+        """Executes one operation only if a lock is held, and returns its result."""
+        body = messages.txn_request([guard.condition], [operation])
+        try:
+            response = TxnResult.decode(await self._call(Kind.TXN, body, timeout))
+        except AppliedError as applied:  # its `succeeded` is about the guard, not the operation
+            if conditions_held(applied):
+                raise AppliedError(applied.revision) from None
+            raise LockLostError(guard.name) from None
+        if not response.succeeded:
+            raise LockLostError(guard.name)
+        result = response.responses[0]
+        result.header = response.header
+        return result
