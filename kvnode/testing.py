@@ -66,33 +66,23 @@ def temporary_node(*flags: str) -> Iterator[Node]:
             log = Path(folder, "log")
             client, native, peer = _free_addresses(3)
             node = Node(f"http://{client}", f"tcp://{native}")
-            with _process(
-                log,
-                "--data-dir",
-                f"{folder}/data",
-                "--wal-segment-bytes",
-                "4MiB",
-                "--listen-client-urls",
-                node.url,
-                "--advertise-client-urls",
-                node.url,
-                "--listen-zmq-urls",
-                node.native_url,
-                "--listen-peer-urls",
-                f"http://{peer}",
-                "--initial-advertise-peer-urls",
-                f"http://{peer}",
-                *flags,
-                "--log-level",
-                "info",
-            ) as process:
+            own_flags = (
+                *("--data-dir", f"{folder}/data"),
+                *("--wal-segment-bytes", "4MiB"),
+                *("--listen-client-urls", node.url),
+                *("--advertise-client-urls", node.url),
+                *("--listen-zmq-urls", node.native_url),
+                *("--listen-peer-urls", f"http://{peer}"),
+                *("--initial-advertise-peer-urls", f"http://{peer}"),
+            )
+            with _process(log, *own_flags, *flags, "--log-level", "info") as process:
                 if _wait_ready(process, log):
                     yield node
                     return
-            said = log.read_text(errors="replace")
-        if "in use" not in said:
+            text = log.read_text(errors="replace")
+        if "in use" not in text:
             break
-    raise RuntimeError(f"the kvnode node did not start:\n{said}")
+    raise RuntimeError(f"the kvnode node did not start:\n{text}")
 
 
 def _free_addresses(count: int) -> list[str]:

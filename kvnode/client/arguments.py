@@ -17,7 +17,7 @@ from functools import lru_cache, partial, wraps
 from inspect import CO_VARARGS, iscoroutinefunction
 from os import PathLike, fspath
 from types import FunctionType
-from typing import Any, TypeVar
+from typing import Any, TypeVar, cast
 
 from kvnode.base.text.times import as_time
 from kvnode.client.credentials import Credentials
@@ -61,7 +61,8 @@ def integer(value: Any, least: int = -1 << 63, most: int = (1 << 63) - 1) -> int
 
 def lease_id(value: Any) -> int:
     """Checks a lease or its ID, and returns the ID."""
-    return integer(int(value) if hasattr(type(value), "alive") else value)
+    is_lease = hasattr(type(value), "alive")  # the classes of leases are imported on first use
+    return integer(int(value) if is_lease else value)
 
 
 def when(value: Any) -> int | datetime:
@@ -113,7 +114,7 @@ def _plain_function(value: Any) -> Any:
     return _function(value)
 
 
-def _offering(attribute: str, expected: str) -> Check:
+def _with_attribute(attribute: str, expected: str) -> Check:
     def check(value: Any) -> Any:
         if not hasattr(type(value), attribute):
             raise wrong_type(expected, value)
@@ -151,7 +152,9 @@ def _mapping(value: Any, check_item: Check = as_bytes) -> dict[bytes, Any]:
 
 def _range_guard(value: Any) -> RangeGuard:
     key, range_end, key_count, allow_new = _instance(RangeGuard, "a RangeGuard")(value)
-    return RangeGuard(as_bytes(key), as_bytes(range_end), integer(key_count, 0), _bool(allow_new))
+    return RangeGuard(
+        as_bytes(key), as_bytes(range_end), integer(key_count, least=0), _bool(allow_new)
+    )
 
 
 def _credentials(value: Any) -> Credentials:
@@ -178,7 +181,7 @@ CHECKS: dict[str, Check] = {
     "Data": as_bytes,
     "Kind": _kind,
     "SupportsInt": lease_id,
-    "Guard": _offering("condition", "a lock or a leadership"),
+    "Guard": _with_attribute("condition", "a lock or a leadership"),
     "Credentials": _credentials,
     "Condition": _instance(Condition, 'a condition, such as kvnode.version("a") == 0'),
     "Sequence[Operation]": _list_of(_instance(Operation, 'an operation, such as kvnode.get("a")')),
@@ -251,7 +254,8 @@ def public(target: T) -> T:
                 setattr(target, name, public(method))
         return target
     function: Any = target
-    function.__doc__ = complete_help(function.__doc__ or "", function.__annotations__)
+    text = complete_help(function.__doc__ or "", function.__annotations__)
+    function.__doc__ = text  # foreign: a function
     check = argument_checker(function)
 
     def call(*args: Any, **kwargs: Any) -> Any:
@@ -260,5 +264,5 @@ def public(target: T) -> T:
     async def call_async(*args: Any, **kwargs: Any) -> Any:
         return await function(*check(args, kwargs), **kwargs)
 
-    wrapper: Any = wraps(function)(call_async if iscoroutinefunction(function) else call)
-    return wrapper  # type: ignore[no-any-return]
+    wrapper = wraps(function)(call_async if iscoroutinefunction(function) else call)
+    return cast(T, wrapper)

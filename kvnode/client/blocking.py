@@ -13,11 +13,11 @@ import weakref
 from collections import deque
 from collections.abc import Awaitable, Callable, Iterator
 from functools import partial
-from typing import Any, Generic, Literal, NoReturn, Self, SupportsInt, TypeVar
+from typing import Any, Generic, Literal, NoReturn, Self, SupportsInt, TypeVar, cast
 
 from kvnode._core.client.forks import current_process
 from kvnode.client.arguments import public
-from kvnode.client.concurrency.loop_thread import Background
+from kvnode.client.concurrency.loop_thread import BackgroundLoop
 from kvnode.client.concurrency.resource import AsyncResource, ClientPart
 from kvnode.client.concurrency.threads import job_starter
 from kvnode.client.help_texts import same_help
@@ -35,7 +35,7 @@ Part = TypeVar("Part", bound=ClientPart)
 Resource = TypeVar("Resource", bound=AsyncResource)
 
 
-class _Forwarded(Generic[T]):
+class _InnerAttribute(Generic[T]):
     """An attribute that is read from the asynchronous counterpart."""
 
     def __init__(self, text: str) -> None:
@@ -46,7 +46,7 @@ class _Forwarded(Generic[T]):
 
     def __get__(self, wrapper: Any, owner: type | None = None) -> T:
         found: Any = self if wrapper is None else getattr(wrapper._inner, self._name)
-        return found  # type: ignore[no-any-return]
+        return cast(T, found)
 
 
 class _Wrapper(Generic[Part]):
@@ -54,7 +54,7 @@ class _Wrapper(Generic[Part]):
 
     def __init__(
         self,
-        background: Background,
+        background: BackgroundLoop,
         create: Callable[..., Part],
         on_lost: Callable[[Any], object] | None = None,
     ) -> None:
@@ -73,7 +73,7 @@ class _Wrapper(Generic[Part]):
     def _run(
         self, work: Callable[[], Awaitable[T]], undo: Callable[[T], Awaitable[object]] | None = None
     ) -> T:
-        """See `Background.run`."""
+        """See `BackgroundLoop.run`."""
         self._follow_fork()
         return self._background.run(work, undo)
 
@@ -95,7 +95,7 @@ async def _call(function: Callable[..., T], *args: Any) -> T:
     return function(*args)
 
 
-class _Opened(_Wrapper[Resource]):
+class _OpenResource(_Wrapper[Resource]):
     """A resource that is open from the start, and that `with` closes."""
 
     def __init__(self, *args: Any) -> None:
@@ -113,7 +113,7 @@ class _Opened(_Wrapper[Resource]):
         self.close()
 
 
-class _Iterator(Iterator[T]):
+class _BlockingIterator(Iterator[T]):
     """Returns each result of `step`. Unlike a generator, it is usable after an error."""
 
     def __init__(self, owner: _Wrapper[Any], step: Callable[[], Awaitable[T]]) -> None:
@@ -136,9 +136,9 @@ class _Iterator(Iterator[T]):
 
 @public
 @same_help(AsyncWatch)
-class Watch(_Opened[AsyncWatch], Iterator[Event]):
-    revision = _Forwarded[int]("The revision up to which all events have been delivered.")
-    connected = _Forwarded[bool]("Whether a member is serving the watch now.")
+class Watch(_OpenResource[AsyncWatch], Iterator[Event]):
+    revision = _InnerAttribute[int]("The revision up to which all events have been delivered.")
+    connected = _InnerAttribute[bool]("Whether a member is serving the watch now.")
 
     def __next__(self) -> Event:
         events = self._inner._events
@@ -152,19 +152,21 @@ class Watch(_Opened[AsyncWatch], Iterator[Event]):
         return self._run(partial(self._inner.take, timeout), undo=self._put_back)
 
     async def _put_back(self, events: list[Event]) -> None:
-        self._inner._events.extendleft(reversed(events))
+        self._inner._put_back(events)
 
 
 @public
 @same_help(AsyncMirror)
-class Mirror(MirrorView, _Opened[AsyncMirror]):
+class Mirror(MirrorView, _OpenResource[AsyncMirror]):
     def __init__(self, *args: Any) -> None:
         super().__init__(*args)
         weakref.finalize(self, self._inner._stop_soon).atexit = False
 
     @same_help(AsyncMirror.changes)
     def changes(self, timeout: float | None = None) -> Iterator[Event]:
-        return _Iterator(self, self._run(partial(_call, self._inner.changes, timeout)).__anext__)
+        return _BlockingIterator(
+            self, self._run(partial(_call, self._inner.changes, timeout)).__anext__
+        )
 
     def _source(self) -> AsyncMirror:
         self._follow_fork()
@@ -176,31 +178,35 @@ class Mirror(MirrorView, _Opened[AsyncMirror]):
 
 
 @same_help(AsyncLease)
-class Lease(_Opened[AsyncLease]):
-    id = _Forwarded[int]("The lease's ID.")
-    ttl = _Forwarded[int]("How many seconds the lease lasts without a renewal.")
-    alive = _Forwarded[bool]("Whether the lease is certain to exist now.")
-    lost = _Forwarded[bool]("Whether a member has reported that the lease doesn't exist.")
+class Lease(_OpenResource[AsyncLease]):
+    id = _InnerAttribute[int]("The lease's ID.")
+    ttl = _InnerAttribute[int]("How many seconds the lease lasts without a renewal.")
+    alive = _InnerAttribute[bool]("Whether the lease is certain to exist now.")
+    lost = _InnerAttribute[bool]("Whether a member has reported that the lease doesn't exist.")
 
     def __int__(self) -> int:
         return self.id
 
 
 @same_help(AsyncRegistration)
-class Registration(_Opened[AsyncRegistration]):
-    key = _Forwarded[str]("The entry's key, NAME/ADDRESS.")
-    registered = _Forwarded[bool]("Whether this instance's entry is in the store.")
+class Registration(_OpenResource[AsyncRegistration]):
+    key = _InnerAttribute[str]("The entry's key, NAME/ADDRESS.")
+    registered = _InnerAttribute[bool]("Whether this instance's entry is in the store.")
 
 
 @public
 @same_help(AsyncLock)
 class Lock(_Wrapper[AsyncLock]):
-    name = _Forwarded[bytes]("The lock's name.")
-    key = _Forwarded[bytes]("The key that stands for this holder in the store.")
-    value = _Forwarded[bytes]("The value of that key.")
-    revision = _Forwarded[int]("The revision that created that key, or 0 if the lock is not held.")
-    held = _Forwarded[bool]("Whether the lock is held, as far as this client can know.")
-    condition = _Forwarded[Condition]("A condition for `txn` that is true while the lock is held.")
+    name = _InnerAttribute[bytes]("The lock's name.")
+    key = _InnerAttribute[bytes]("The key that stands for this holder in the store.")
+    value = _InnerAttribute[bytes]("The value of that key.")
+    revision = _InnerAttribute[int](
+        "The revision that created that key, or 0 if the lock is not held."
+    )
+    held = _InnerAttribute[bool]("Whether the lock is held, as far as this client can know.")
+    condition = _InnerAttribute[Condition](
+        "A condition for `txn` that is true while the lock is held."
+    )
 
     @same_help(AsyncLock.acquire)
     def acquire(
@@ -245,7 +251,7 @@ class Leadership(Lock):
 @public
 @same_help(AsyncElection)
 class Election(_Wrapper[AsyncElection]):
-    name = _Forwarded[bytes]("The election's name.")
+    name = _InnerAttribute[bytes]("The election's name.")
 
     @same_help(AsyncElection.lead)
     def lead(
@@ -267,13 +273,13 @@ class Election(_Wrapper[AsyncElection]):
             known = leader = await self._inner._wait_other_leader(known)
             return leader
 
-        return _Iterator(self, step)
+        return _BlockingIterator(self, step)
 
 
 @public
 @same_help(AsyncTransaction)
 class Transaction(_Wrapper[AsyncTransaction]):
-    revision = _Forwarded[int]("The revision that it reads at, or 0 before the first read.")
+    revision = _InnerAttribute[int]("The revision that it reads at, or 0 before the first read.")
 
     @same_help(AsyncTransaction.get)
     def get(self, key: Data) -> bytes | None:

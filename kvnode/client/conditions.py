@@ -2,7 +2,7 @@
 
     client.txn(version("a") == 0, then=[put("a", "1")], otherwise=[get("a")])
 
-Applications import them from `kvnode`. Each one produces an encoded message for `Operations.txn`.
+Applications import them from `kvnode`. Each one produces an encoded message for the client's `txn`.
 """
 
 from __future__ import annotations
@@ -17,7 +17,7 @@ from kvnode.client.messages import Condition, Data, Operation, as_bytes, key_ran
 _OPERANDS: dict[str, Check] = {"value": as_bytes, "lease": lease_id}
 
 
-class Subject:
+class KeyProperty:
     """A property of a key. Comparing it with ==, !=, < or > produces a condition.
 
     With `range_end` or `prefix`, the comparison must hold for every existing key in the range.
@@ -50,48 +50,48 @@ class Subject:
 
 
 @public
-def version(key: Data, range_end: Data = b"", *, prefix: bool = False) -> Subject:
+def version(key: Data, range_end: Data = b"", *, prefix: bool = False) -> KeyProperty:
     """The number of writes to the key since its creation, or 0 if it doesn't exist.
 
     Errors: TypeError or ValueError for a bad argument.
     """
-    return Subject("version", key, range_end, prefix)
+    return KeyProperty("version", key, range_end, prefix)
 
 
 @public
-def value(key: Data, range_end: Data = b"", *, prefix: bool = False) -> Subject:
+def value(key: Data, range_end: Data = b"", *, prefix: bool = False) -> KeyProperty:
     """The key's value. Every comparison is false if the key doesn't exist.
 
     Errors: TypeError or ValueError for a bad argument.
     """
-    return Subject("value", key, range_end, prefix)
+    return KeyProperty("value", key, range_end, prefix)
 
 
 @public
-def create_revision(key: Data, range_end: Data = b"", *, prefix: bool = False) -> Subject:
+def create_revision(key: Data, range_end: Data = b"", *, prefix: bool = False) -> KeyProperty:
     """The revision that created the key, or 0 if it doesn't exist.
 
     Errors: TypeError or ValueError for a bad argument.
     """
-    return Subject("create", key, range_end, prefix)
+    return KeyProperty("create", key, range_end, prefix)
 
 
 @public
-def mod_revision(key: Data, range_end: Data = b"", *, prefix: bool = False) -> Subject:
+def mod_revision(key: Data, range_end: Data = b"", *, prefix: bool = False) -> KeyProperty:
     """The revision of the key's last change, or 0 if it doesn't exist.
 
     Errors: TypeError or ValueError for a bad argument.
     """
-    return Subject("mod", key, range_end, prefix)
+    return KeyProperty("mod", key, range_end, prefix)
 
 
 @public
-def lease(key: Data, range_end: Data = b"", *, prefix: bool = False) -> Subject:
+def lease(key: Data, range_end: Data = b"", *, prefix: bool = False) -> KeyProperty:
     """The ID of the lease that the key is attached to, or 0 if there is none.
 
     Errors: TypeError or ValueError for a bad argument.
     """
-    return Subject("lease", key, range_end, prefix)
+    return KeyProperty("lease", key, range_end, prefix)
 
 
 @public

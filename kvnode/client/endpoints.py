@@ -63,8 +63,9 @@ def _parse(text: str) -> Endpoint:
             f'endpoint "{text}" is neither tcp://HOST:PORT (kvnode\'s native port is 2382) nor '
             "https://HOST:PORT or http://HOST:PORT (etcd's API, 2379)"
         )
-    host, _, port = rest.rstrip("/").rpartition(":")
-    if re.search(r"[/\s;]", rest.rstrip("/")):
+    authority = rest.rstrip("/")
+    host, _, port = authority.rpartition(":")
+    if re.search(r"[/\s;]", authority):
         raise CallerError(
             f'endpoint "{text}" is not {scheme}://HOST:PORT: leave out any path, and '
             "separate endpoints with commas"

@@ -51,7 +51,7 @@ def complete_help(docstring: str, annotations: Collection[str]) -> str:
     missing = [name for name in names if f"\n{name}:" not in text]
     lines = "".join(f"\n{name}: {PARAMETERS[name]}" for name in missing if name in PARAMETERS)
     gap = "\n" if lines and missing == names else ""
-    errors = heading + errors or REQUEST_ERRORS
+    errors = heading + errors if heading else REQUEST_ERRORS
     if names and "TypeError" not in errors:
         errors += f"\n{ARGUMENT_ERRORS}"
     return f"{text.rstrip()}{gap}{lines}\n\n{errors}"
@@ -61,7 +61,7 @@ def same_help(model: object) -> Callable[[T], T]:
     """Gives a blocking class or method the docstring of its asynchronous counterpart."""
 
     def copy(target: T) -> T:
-        target.__doc__ = model.__doc__
+        target.__doc__ = model.__doc__  # foreign: a function or a class
         return target
 
     return copy

@@ -146,28 +146,26 @@ def range_request(
     stamps: bool = False,
 ) -> bytes:
     """Encodes an etcdserverpb.RangeRequest. ORDERS and SORT_TARGETS list the sort options."""
-    added = _ASK_FOR_STAMPS if stamps else b""
+    extensions = _ASK_FOR_STAMPS if stamps else b""
     if not isinstance(revision, int):
-        added += protos.RangeRequest.encode(time_ms=time_field(revision))
+        extensions += protos.RangeRequest.encode(time_ms=time_field(revision))
         revision = 0
-    return (
-        codec.encode_range(
-            as_bytes(key),
-            as_bytes(range_end),
-            limit,
-            revision,
-            choose("sort_order", sort_order, ORDERS),
-            choose("sort_target", sort_target, SORT_TARGETS),
-            serializable,
-            keys_only,
-            count_only,
-            min_mod_revision,
-            max_mod_revision,
-            min_create_revision,
-            max_create_revision,
-        )
-        + added
+    encoded = codec.encode_range(
+        as_bytes(key),
+        as_bytes(range_end),
+        limit,
+        revision,
+        choose("sort_order", sort_order, ORDERS),
+        choose("sort_target", sort_target, SORT_TARGETS),
+        serializable,
+        keys_only,
+        count_only,
+        min_mod_revision,
+        max_mod_revision,
+        min_create_revision,
+        max_create_revision,
     )
+    return encoded + extensions
 
 
 def delete_range_request(key: Data, range_end: Data = b"", *, prev_kv: bool = False) -> bytes:

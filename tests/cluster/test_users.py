@@ -184,7 +184,7 @@ def test_no_password_and_no_token_leaves_the_gateway(made: Setup) -> None:
     assert isinstance(server.log_in("secret", PASSWORD[::-1]), Message)
     with Client(node.endpoint, user="secret", password=PASSWORD[::-1]) as client:
         client.status()
-        native = client._async._own_link._token
+        native = client._async._own_link._handshake.token
     assert native
     server.done("KV/Put", pb.PutRequest(key=b"found", value=b"marker"), "root")
     made.cluster.settle()

@@ -130,7 +130,7 @@ def test_a_native_client_renews_its_login(server: AuthNode) -> None:
     with server.client() as client:
         client.put("k", "1")
         link = client._async._own_link
-        link._token = "over"
+        link._handshake.token = "over"
         link.call_from_any_thread(link._fail_over, ConnectionLost("a test cut it"))
         client.put("k", "2")
         assert client.get("k").value == b"2"
@@ -143,9 +143,9 @@ def test_session_belongs_to_its_user(server: AuthNode) -> None:
         client.put("k", "1")
         other.lock("unused")  # creates its link without connecting
         link = other._async._own_link
-        link._session.number = held = client._async._own_link._session.number
+        link._requests.session.number = held = client._async._own_link._requests.session.number
         other.put("k", "2")
-        assert link._session.number not in (0, held)
+        assert link._requests.session.number not in (0, held)
 
 
 def test_a_lease_expires(server: AuthNode) -> None:

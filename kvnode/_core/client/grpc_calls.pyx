@@ -43,6 +43,9 @@ cdef enum:
     OUTPUT_BYTES = 256 << 10
     PREFIX_BYTES = 5  # before each message: u8 compressed, u32 big-endian length
     STATUS_NONE = -1
+    STATUS_UNKNOWN = 2  # gRPC's
+    FIXED_HEADERS = 6
+    HEADERS_MAX = 16
     NO_COPY = NGHTTP2_NV_FLAG_NO_COPY_NAME | NGHTTP2_NV_FLAG_NO_COPY_VALUE
 
 MESSAGE = -1
@@ -50,7 +53,7 @@ LOST = -2
 UNPROCESSED = -3
 
 
-cdef inline nghttp2_nv pair(bytes name, bytes value, uint8_t flags=NO_COPY) noexcept:
+cdef inline nghttp2_nv header_field(bytes name, bytes value, uint8_t flags=NO_COPY) noexcept:
     return nghttp2_nv(
         <uint8_t *> PyBytes_AS_STRING(name),
         <uint8_t *> PyBytes_AS_STRING(value),
@@ -62,7 +65,7 @@ cdef inline nghttp2_nv pair(bytes name, bytes value, uint8_t flags=NO_COPY) noex
 
 @cython.final
 @cython.freelist(256)
-cdef class Call:
+cdef class GrpcCall:
     """One call or stream."""
 
     cdef GrpcCalls calls
@@ -84,8 +87,8 @@ cdef class Call:
     cdef int http_status
     cdef int status
     cdef bytes text
-    cdef public bint paused  # set it to make the server wait until `resume`
-    cdef size_t unread
+    cdef readonly bint paused
+    cdef size_t unread_bytes
 
     def __dealloc__(self):
         kv_buf_free(&self.out)
@@ -113,57 +116,156 @@ cdef class Call:
             nghttp2_submit_rst_stream(
                 self.calls.session, NGHTTP2_FLAG_NONE, self.id, NGHTTP2_CANCEL
             )
-            self.calls.remove(self)
+            self.detach()
+
+    def pause(self) -> None:
+        """Makes the server wait until `resume`, once it has used up the stream's window."""
+        self.paused = True
 
     def resume(self) -> None:
         """Lets the server send on a paused stream again."""
-        if self.id and self.unread:
-            nghttp2_session_consume_stream(self.calls.session, self.id, self.unread)
+        if self.id and self.unread_bytes:
+            nghttp2_session_consume_stream(self.calls.session, self.id, self.unread_bytes)
         self.paused = False
-        self.unread = 0
+        self.unread_bytes = 0
+
+    cdef bint submit(
+        self, GrpcCalls calls, waiter, bytes body, nghttp2_nv *headers, size_t header_count
+    ) except -1:
+        """Opens the call's HTTP/2 stream. Returns False if the connection accepts no more."""
+        self.calls = calls
+        self.waiter = waiter
+        self.status = STATUS_NONE
+        if body is not None:
+            self.unary = True
+            self.send(body, last=True)
+        self.id = nghttp2_submit_request(
+            calls.session, NULL, headers, header_count, &calls.provider, <void *> self
+        )
+        return self.id >= 0
+
+    cdef int detach(self) except -1:
+        nghttp2_session_set_stream_user_data(self.calls.session, self.id, NULL)
+        self.id = 0
+        self.calls.open_calls.discard(self)
+
+    cdef int report(self, status, bytes payload) except -1:
+        self.calls.events.append((self.waiter, status, payload))
+
+    cdef ssize_t take_output(self, uint8_t *buf, size_t length, uint32_t *flags) noexcept:
+        """Fills the payload of a DATA frame, and returns its size."""
+        self.headers_sent = True
+        cdef size_t n = min(length, self.out.n - self.sent)
+        memcpy(buf, self.out.p + self.sent, n)
+        self.sent += n
+        if self.sent == self.out.n:
+            if self.last:
+                flags[0] = NGHTTP2_DATA_FLAG_EOF
+            elif n == 0:
+                self.deferred = True
+                return NGHTTP2_ERR_DEFERRED
+        return n
+
+    cdef void on_header(
+        self, const uint8_t *name, size_t name_size, const uint8_t *value, size_t value_size
+    ) noexcept:
+        if name_size == 11 and memcmp(name, b"grpc-status", 11) == 0:
+            self.status = parse_status(value, value_size)
+        elif name_size == 12 and memcmp(name, b"grpc-message", 12) == 0:
+            self.text = PyBytes_FromStringAndSize(<const char *> value, value_size)
+        elif name_size == 7 and memcmp(name, b":status", 7) == 0:
+            self.http_status = parse_status(value, value_size)
+
+    cdef int on_data(self, const uint8_t *p, size_t n) except -1:
+        """Assembles messages from the bytes of DATA frames."""
+        cdef size_t size
+        if self.paused:
+            self.unread_bytes += n
+        else:
+            nghttp2_session_consume_stream(self.calls.session, self.id, n)
+        while n:
+            if self.message is None:
+                size = min(n, PREFIX_BYTES - self.prefix_got)
+                memcpy(self.prefix + self.prefix_got, p, size)
+                self.prefix_got += size
+                p += size
+                n -= size
+                if self.prefix_got < PREFIX_BYTES:
+                    return 0
+                self.prefix_got = 0
+                if self.prefix[0]:
+                    raise ValueError("the server sent an unexpected compressed message")
+                self.message = PyBytes_FromStringAndSize(NULL, kv_load_be32(self.prefix + 1))
+                self.message_got = 0
+            size = min(n, <size_t> PyBytes_GET_SIZE(self.message) - self.message_got)
+            memcpy(PyBytes_AS_STRING(self.message) + self.message_got, p, size)
+            self.message_got += size
+            p += size
+            n -= size
+            if self.message_got == <size_t> PyBytes_GET_SIZE(self.message):
+                if self.unary:
+                    self.response = self.message
+                else:
+                    self.report(MESSAGE, self.message)
+                self.message = None
+
+    cdef int on_close(self, uint32_t code) except -1:
+        """Reports the final status of a closed stream. `code` is nonzero if it was reset."""
+        status = self.status
+        payload = self.text or b""
+        if code == NGHTTP2_REFUSED_STREAM or not self.headers_sent:
+            status = UNPROCESSED
+            payload = b"the server accepts no more calls on this connection"
+        elif status == STATUS_NONE:
+            status = LOST
+            if self.http_status != 200 and self.http_status:
+                payload = b"the server responded with HTTP status %d" % self.http_status
+            else:
+                payload = b"the call was reset with code %d" % code
+        elif status == 0 and self.unary:
+            payload = self.response
+            if payload is None:
+                status = LOST
+                payload = b"the server reported success but sent no response"
+        self.report(status, payload)
+        self.detach()
 
 
 # --- nghttp2's callbacks --------------------------------------------------------------------------
 
 
-cdef inline Call call_of(nghttp2_session *session, int32_t stream_id):
+cdef inline GrpcCall call_of(nghttp2_session *session, int32_t stream_id):
     cdef void *found = nghttp2_session_get_stream_user_data(session, stream_id)
-    return None if found == NULL else <Call> found
+    return None if found == NULL else <GrpcCall> found
 
 
 cdef int cb_header(
     nghttp2_session *session,
     const nghttp2_frame *frame,
     const uint8_t *name,
-    size_t n,
+    size_t name_size,
     const uint8_t *value,
-    size_t m,
+    size_t value_size,
     uint8_t flags,
     void *user,
 ) noexcept:
-    cdef Call call = call_of(session, frame.hd.stream_id)
-    if call is None:
-        return 0
-    if n == 11 and memcmp(name, b"grpc-status", 11) == 0:
-        call.status = number_of(value, m)
-    elif n == 12 and memcmp(name, b"grpc-message", 12) == 0:
-        call.text = PyBytes_FromStringAndSize(<const char *> value, m)
-    elif n == 7 and memcmp(name, b":status", 7) == 0:
-        call.http_status = number_of(value, m)
+    cdef GrpcCall call = call_of(session, frame.hd.stream_id)
+    if call is not None:
+        call.on_header(name, name_size, value, value_size)
     return 0
 
 
-cdef int number_of(const uint8_t *p, size_t n) noexcept:
-    """Parses up to 3 decimal digits. Returns 2, gRPC's UNKNOWN, for anything else."""
-    cdef int v = 0
+cdef int parse_status(const uint8_t *p, size_t n) noexcept:
+    """Parses up to 3 decimal digits. Returns STATUS_UNKNOWN for anything else."""
+    cdef int number = 0
     cdef size_t i
     if n == 0 or n > 3:
-        return 2
+        return STATUS_UNKNOWN
     for i in range(n):
-        if p[i] < 0x30 or p[i] > 0x39:
-            return 2
-        v = v * 10 + p[i] - 0x30
-    return v
+        if p[i] < c"0" or p[i] > c"9":
+            return STATUS_UNKNOWN
+        number = number * 10 + p[i] - c"0"
+    return number
 
 
 cdef int cb_data(
@@ -175,16 +277,12 @@ cdef int cb_data(
     void *user,
 ) noexcept:
     cdef GrpcCalls self = <GrpcCalls> user
-    cdef Call call = call_of(session, stream_id)
+    cdef GrpcCall call = call_of(session, stream_id)
     nghttp2_session_consume_connection(session, n)
     if call is None:
         return 0
-    if call.paused:
-        call.unread += n
-    else:
-        nghttp2_session_consume_stream(session, stream_id, n)
     try:
-        self.feed(call, p, n)
+        call.on_data(p, n)
     except BaseException as error:
         self.error = error
         return NGHTTP2_ERR_CALLBACK_FAILURE
@@ -208,11 +306,11 @@ cdef int cb_frame(nghttp2_session *session, const nghttp2_frame *frame, void *us
 
 cdef int cb_close(nghttp2_session *session, int32_t stream_id, uint32_t code, void *user) noexcept:
     cdef GrpcCalls self = <GrpcCalls> user
-    cdef Call call = call_of(session, stream_id)
+    cdef GrpcCall call = call_of(session, stream_id)
     if call is None:
         return 0
     try:
-        self.close(call, code)
+        call.on_close(code)
     except BaseException as error:
         self.error = error
         return NGHTTP2_ERR_CALLBACK_FAILURE
@@ -228,20 +326,10 @@ cdef ssize_t read_data(
     nghttp2_data_source *source,
     void *user,
 ) noexcept:
-    cdef Call call = call_of(session, stream_id)
+    cdef GrpcCall call = call_of(session, stream_id)
     if call is None:
         return NGHTTP2_ERR_TEMPORAL_CALLBACK_FAILURE
-    call.headers_sent = True
-    cdef size_t n = min(length, call.out.n - call.sent)
-    memcpy(buf, call.out.p + call.sent, n)
-    call.sent += n
-    if call.sent == call.out.n:
-        if call.last:
-            flags[0] = NGHTTP2_DATA_FLAG_EOF
-        elif n == 0:
-            call.deferred = True
-            return NGHTTP2_ERR_DEFERRED
-    return n
+    return call.take_output(buf, length, flags)
 
 
 @cython.final
@@ -252,12 +340,12 @@ cdef class GrpcCalls:
     cdef nghttp2_data_provider provider
     cdef bytes scheme
     cdef bytes authority
-    cdef set calls
+    cdef set open_calls
     cdef list events
     cdef object error
     cdef kv_buf scratch
     cdef size_t probe_bytes
-    cdef size_t unprobed  # bytes of output since the last probe
+    cdef size_t unprobed_bytes  # bytes of output since the last probe
     cdef readonly bint draining
     """The connection accepts no more calls."""
     cdef readonly bint got_settings
@@ -270,7 +358,7 @@ cdef class GrpcCalls:
         self.scheme = scheme
         self.authority = authority
         self.probe_bytes = probe_bytes
-        self.calls = set()
+        self.open_calls = set()
         self.events = []
         self.provider.read_callback = read_data
         try:
@@ -298,38 +386,31 @@ cdef class GrpcCalls:
 
     def __len__(self) -> int:
         """Returns the number of open calls."""
-        return len(self.calls)
+        return len(self.open_calls)
 
-    def start(self, bytes path not None, waiter, bytes body, tuple metadata) -> Call | None:
+    def start(self, bytes path not None, waiter, bytes body, tuple metadata) -> GrpcCall | None:
         """Starts a unary call, or a stream if `body` is None.
 
         `metadata` alternates names and values. Returns None if no more calls are accepted.
         """
-        cdef Call call = Call.__new__(Call)
-        cdef nghttp2_nv[16] nv
-        cdef size_t n = 6
+        cdef GrpcCall call = GrpcCall.__new__(GrpcCall)
+        cdef nghttp2_nv[HEADERS_MAX] headers
+        cdef size_t n = FIXED_HEADERS
         cdef int i
-        assert len(metadata) <= 20
-        call.calls = self
-        call.waiter = waiter
-        call.status = STATUS_NONE
-        if body is not None:
-            call.unary = True
-            call.send(body, True)
-        nv[0] = pair(b":method", b"POST")
-        nv[1] = pair(b":scheme", self.scheme)
-        nv[2] = pair(b":path", path, NGHTTP2_NV_FLAG_NO_COPY_NAME)
-        nv[3] = pair(b":authority", self.authority)
-        nv[4] = pair(b"content-type", b"application/grpc")
-        nv[5] = pair(b"te", b"trailers")
+        assert len(metadata) <= 2 * (HEADERS_MAX - FIXED_HEADERS)
+        headers[0] = header_field(b":method", b"POST")
+        headers[1] = header_field(b":scheme", self.scheme)
+        headers[2] = header_field(b":path", path, NGHTTP2_NV_FLAG_NO_COPY_NAME)
+        headers[3] = header_field(b":authority", self.authority)
+        headers[4] = header_field(b"content-type", b"application/grpc")
+        headers[5] = header_field(b"te", b"trailers")
         for i in range(0, len(metadata), 2):
-            nv[n] = pair(metadata[i], metadata[i + 1], NGHTTP2_NV_FLAG_NONE)
+            headers[n] = header_field(metadata[i], metadata[i + 1], NGHTTP2_NV_FLAG_NONE)
             n += 1
-        call.id = nghttp2_submit_request(self.session, NULL, nv, n, &self.provider, <void *> call)
-        if call.id < 0:
+        if not call.submit(self, waiter, body, headers, n):
             self.draining = True  # the stream ids are used up, or the server sent GOAWAY
             return None
-        self.calls.add(call)
+        self.open_calls.add(call)
         return call
 
     def next_output(self) -> bytes:
@@ -342,8 +423,8 @@ cdef class GrpcCalls:
             if n <= 0:
                 break
             kv_put_bytes(&self.scratch, p, n)
-            self.unprobed += n
-            if 0 < self.probe_bytes <= self.unprobed:
+            self.unprobed_bytes += n
+            if 0 < self.probe_bytes <= self.unprobed_bytes:
                 self.probe()
         if self.scratch.err:
             raise MemoryError
@@ -353,7 +434,8 @@ cdef class GrpcCalls:
         """Parses received bytes and returns their events. Errors: ValueError if not HTTP/2."""
         cdef ssize_t used = nghttp2_session_mem_recv(self.session, &data[0], data.shape[0])
         if self.error is not None:
-            error, self.error = self.error, None
+            error = self.error
+            self.error = None
             raise error
         if used < 0:
             raise ValueError((<bytes> nghttp2_strerror(<int> used)).decode())
@@ -361,10 +443,10 @@ cdef class GrpcCalls:
 
     def end(self, bytes reason not None) -> list:
         """Ends all open calls after the connection is lost, and returns their events."""
-        cdef Call call
-        for call in list(self.calls):
-            self.events.append((call.waiter, LOST if call.headers_sent else UNPROCESSED, reason))
-            self.remove(call)
+        cdef GrpcCall call
+        for call in list(self.open_calls):
+            call.report(LOST if call.headers_sent else UNPROCESSED, reason)
+            call.detach()
         return self.take_events()
 
     cpdef list take_events(self):
@@ -378,60 +460,5 @@ cdef class GrpcCalls:
 
         A PING would do the same, but gRPC servers disconnect a client that pings every second.
         """
-        self.unprobed = 0
+        self.unprobed_bytes = 0
         nghttp2_submit_settings(self.session, NGHTTP2_FLAG_NONE, NULL, 0)
-
-    cdef int remove(self, Call call) except -1:
-        nghttp2_session_set_stream_user_data(self.session, call.id, NULL)
-        call.id = 0
-        self.calls.discard(call)
-
-    cdef int feed(self, Call call, const uint8_t *p, size_t n) except -1:
-        """Assembles messages from the bytes of DATA frames."""
-        cdef size_t size
-        while n:
-            if call.message is None:
-                size = min(n, PREFIX_BYTES - call.prefix_got)
-                memcpy(call.prefix + call.prefix_got, p, size)
-                call.prefix_got += size
-                p += size
-                n -= size
-                if call.prefix_got < PREFIX_BYTES:
-                    return 0
-                call.prefix_got = 0
-                if call.prefix[0]:
-                    raise ValueError("the server sent an unexpected compressed message")
-                call.message = PyBytes_FromStringAndSize(NULL, kv_load_be32(call.prefix + 1))
-                call.message_got = 0
-            size = min(n, <size_t> PyBytes_GET_SIZE(call.message) - call.message_got)
-            memcpy(PyBytes_AS_STRING(call.message) + call.message_got, p, size)
-            call.message_got += size
-            p += size
-            n -= size
-            if call.message_got == <size_t> PyBytes_GET_SIZE(call.message):
-                if call.unary:
-                    call.response = call.message
-                else:
-                    self.events.append((call.waiter, MESSAGE, call.message))
-                call.message = None
-
-    cdef int close(self, Call call, uint32_t code) except -1:
-        """Reports the final status of a closed stream. `code` is nonzero if it was reset."""
-        status = call.status
-        payload = call.text or b""
-        if code == NGHTTP2_REFUSED_STREAM or not call.headers_sent:
-            status = UNPROCESSED
-            payload = b"the server accepts no more calls on this connection"
-        elif status == STATUS_NONE:
-            status = LOST
-            if call.http_status != 200 and call.http_status:
-                payload = b"the server responded with HTTP status %d" % call.http_status
-            else:
-                payload = b"the call was reset with code %d" % code
-        elif status == 0 and call.unary:
-            payload = call.response
-            if payload is None:
-                status = LOST
-                payload = b"the server reported success but sent no response"
-        self.events.append((call.waiter, status, payload))
-        self.remove(call)

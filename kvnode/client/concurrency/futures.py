@@ -1,10 +1,15 @@
-"""Helpers for the futures of calls, which their callers may cancel at any time."""
+"""Timers, and helpers for the futures of calls, which their callers may cancel at any time."""
 
 from __future__ import annotations
 
 import asyncio
 from collections import deque
+from collections.abc import Callable
+from math import inf
 from typing import Any, Final
+
+NEVER = inf
+"""A time on the loop's clock that is never reached."""
 
 # The parts of an item in the queue. Every call makes one, and a NamedTuple is slower to make.
 _DEADLINE: Final = 0
@@ -53,6 +58,33 @@ class Deadlines:
                 return
             queue.popleft()
             resolve(future, self._result)
+
+
+class EarliestTimer:
+    """Calls a function at the earliest time that was requested since the timer last fired."""
+
+    def __init__(self, loop: asyncio.AbstractEventLoop, callback: Callable[[], None]) -> None:
+        self._loop = loop
+        self._callback = callback
+        self._handle: asyncio.TimerHandle | None = None
+        self._due_at = NEVER
+
+    def fire_by(self, when: float) -> None:
+        if when < self._due_at:
+            self.cancel()
+            self._due_at = when
+            self._handle = self._loop.call_at(when, self._fire)
+
+    def cancel(self) -> None:
+        if self._handle is not None:
+            self._handle.cancel()
+        self._handle = None
+        self._due_at = NEVER
+
+    def _fire(self) -> None:
+        self._handle = None
+        self._due_at = NEVER
+        self._callback()
 
 
 def resolve(future: Any, result: Any = None) -> None:

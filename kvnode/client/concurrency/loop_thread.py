@@ -1,6 +1,6 @@
 """The thread on which a blocking `Client` runs its `AsyncClient`.
 
-A caller puts a job into the thread's inbox, writes a byte to a pipe, and waits for a `Pending`.
+A caller puts a job into the thread's inbox, writes a byte to a pipe, and waits for a `PendingCall`.
 Callers: `Client`, and the classes in `blocking`.
 
 Invariants:
@@ -9,7 +9,7 @@ Invariants:
      both, and would swallow a handler's TimeoutError.
   2. Each process has its own thread, started by its first call. A forked child never uses or closes
      what it has inherited.
-  3. The thread has no reference to `Background`, so a forgotten client is collected and closed.
+  3. The thread has no reference to `BackgroundLoop`, so a forgotten client is collected and closed.
   4. Python freezes the thread after the exit handlers. Later finalizers must not wait for it.
 """
 
@@ -55,7 +55,7 @@ class LoopThread:
         self.stopped = False
         self.failure: OSError | None = None  # why the loop could not start
         self.inbox: deque[Job] = deque()
-        self.running: dict[asyncio.Future[Any], Pending[Any]] = {}
+        self.running: dict[asyncio.Future[Any], PendingCall[Any]] = {}
         self._clean_up = clean_up
         self._stopping = asyncio.Event()
         self._job_starter = threads.callers_job_starter()
@@ -130,7 +130,7 @@ class LoopThread:
             self.inbox.popleft()()
 
 
-class Pending(Generic[T]):
+class PendingCall(Generic[T]):
     """A call that may still be running. One thread waits for it."""
 
     __slots__ = ("_outcome", "_thread", "_wakeups")
@@ -141,16 +141,10 @@ class Pending(Generic[T]):
         self._wakeups: list[Job] = []
 
     def done(self) -> bool:
-        """Returns whether the call has a result or an error."""
-        stopped = self._thread.stopped or is_finalizing()
-        if self._outcome is None and self._thread.process != current_process():
-            self._outcome = (
-                None,
-                UncertainError("the call started before a fork, so the parent gets its response"),
-            )
-        elif self._outcome is None and stopped:
-            self._finish(None, self._thread.failure or CallerError(CLOSED))
-        return self._outcome is not None
+        """Whether `result` returns or raises without waiting."""
+        if self._outcome is not None:
+            return True
+        return self._thread.stopped or is_finalizing() or self._thread.process != current_process()
 
     def result(self) -> T:
         """Waits for the call. Returns its result, or raises its error."""
@@ -167,8 +161,14 @@ class Pending(Generic[T]):
             self._thread.wake()
             while not self.done():
                 wait(WAIT_SLICE_SECONDS)
-        assert self._outcome is not None
+        if self._outcome is None:
+            self._outcome = (None, self._thread_gone_error())
         return self._outcome
+
+    def _thread_gone_error(self) -> Exception:
+        if self._thread.process != current_process():
+            return UncertainError("the call started before a fork, so the parent gets its response")
+        return self._thread.failure or CallerError(CLOSED)
 
     # --- on the loop ------------------------------------------------------------------------------
 
@@ -205,7 +205,7 @@ def _refuse_to_block(thread: LoopThread) -> None:
         )
 
 
-class Background:
+class BackgroundLoop:
     """Runs coroutines for blocking callers. `name` describes the client in a ResourceWarning."""
 
     def __init__(self, name: str, clean_up: Callable[[], Awaitable[None]]) -> None:
@@ -225,14 +225,14 @@ class Background:
         """
         thread = self.thread()
         _refuse_to_block(thread)
-        pending: Pending[T] = Pending(thread)
+        pending: PendingCall[T] = PendingCall(thread)
         try:
             thread.inbox.append(partial(pending._start, work))
             return pending.result()
         except BaseException as error:
             interrupted = pending._outcome is None or pending._outcome[1] is not error
             if interrupted and thread.process == current_process():
-                abandoned: Pending[None] = Pending(thread)
+                abandoned: PendingCall[None] = PendingCall(thread)
                 thread.post(partial(abandoned._start, partial(pending._abandon, undo)))
                 if undo is not None:
                     abandoned._wait()
@@ -243,7 +243,7 @@ class Background:
         try:
             thread = self.thread()
             if get_ident() == thread.ident:  # the garbage collector runs finalizers here too
-                pending: Pending[object] = Pending(thread)
+                pending: PendingCall[object] = PendingCall(thread)
                 thread.post(partial(pending._start, work))
             else:
                 self.run(work)
@@ -259,18 +259,20 @@ class Background:
             thread.stop()
 
     def thread(self) -> LoopThread:
-        """Returns this process's thread. Errors: CallerError if the client is closed."""
+        """Returns this process's thread, and starts it if needed. Errors: CallerError if closed."""
         if is_finalizing():
             raise CallerError(
                 "Python is shutting down and has stopped the client's thread: "
                 "make this call earlier, for example with atexit"
             )
-        process, known = current_process(), self._threads
-        thread = known.get(process) or known.setdefault(process, LoopThread(self._clean_up))
+        process = current_process()
+        thread = self._threads.get(process)
+        if thread is None:  # callers may race, and `setdefault` is atomic
+            thread = self._threads.setdefault(process, LoopThread(self._clean_up))
         if self.closed:
             raise CallerError(CLOSED)
         if thread.failure is not None:
-            thread = known[process] = LoopThread(self._clean_up)
+            thread = self._threads[process] = LoopThread(self._clean_up)
         thread.start()
         return thread
 

@@ -3,7 +3,7 @@
 gevent turns threads into greenlets. asyncio allows one running loop in each real thread, so the
 client's loop needs a real thread, while its callers must wait without blocking other greenlets.
 
-Callers: `background`, the links.
+Callers: `loop_thread`, the links.
 """
 
 from __future__ import annotations

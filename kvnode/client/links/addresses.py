@@ -24,7 +24,7 @@ REFRESH_SECONDS = 0.25
 
 
 class Addresses:
-    """`spawn` starts a task that ends with the link."""
+    """The addresses of all endpoints, in turn. `spawn` starts a task that ends with the link."""
 
     def __init__(
         self,
@@ -35,8 +35,9 @@ class Addresses:
         self._spawn = spawn
         self._known: dict[Endpoint, list[Endpoint]] = {}
         self._lookups: dict[Endpoint, asyncio.Task[OSError | None]] = {}
-        self._untried: list[Endpoint] = []  # of the first endpoint; the first is in use
-        self._left: Endpoint | None = None  # the address that failed last
+        # The addresses that the current endpoint has left. The first of them is in use.
+        self._untried: list[Endpoint] = []
+        self._last_failed: Endpoint | None = None
 
     def __len__(self) -> int:
         """Returns the number of addresses. A name that has not been resolved counts as one."""
@@ -74,13 +75,13 @@ class Addresses:
                 assert error is not None
                 raise error
             # The address that has just failed comes last.
-            self._untried = sorted(self._known[endpoint], key=lambda one: one == self._left)
+            self._untried = sorted(self._known[endpoint], key=lambda one: one == self._last_failed)
         return self._untried[0]
 
     def advance(self) -> None:
         """Moves on to the next address, after the current one has failed."""
         if self._untried:
-            self._left = self._untried.pop(0)
+            self._last_failed = self._untried.pop(0)
         if not self._untried:
             self.endpoints.rotate(-1)
 

@@ -15,12 +15,13 @@ from __future__ import annotations
 import asyncio
 import os
 from collections.abc import Awaitable, Callable
+from enum import Enum, auto
 from functools import partial
 from socket import gaierror
 from ssl import SSLCertVerificationError, SSLContext, SSLError
 from typing import Any
 
-from kvnode._core.client.grpc_calls import MESSAGE, UNPROCESSED, Call, GrpcCalls
+from kvnode._core.client.grpc_calls import MESSAGE, UNPROCESSED, GrpcCall, GrpcCalls
 from kvnode.base.connections.certificate_errors import EXPLANATIONS
 from kvnode.base.wire.protocol import Limit
 from kvnode.client.concurrency.futures import wait_next
@@ -36,8 +37,19 @@ HEARTBEAT_SECONDS = 1.0
 UNREAD_BYTES_MAX = 4 << 20
 """A stream with more unread bytes than this makes the server wait."""
 
-Classify = Callable[[int, bytes], Exception]
+FailureHandler = Callable[[int, bytes], Exception]
 """Returns the error for the status and payload of a failed stream."""
+Waiter = Callable[[int, bytes], None]
+"""Receives the status and the payload of each event of a call."""
+STATUS_OK = 0
+
+
+class _ChannelState(Enum):
+    """A channel only moves down this list."""
+
+    OPEN = auto()
+    RETIRING = auto()  # it closes when its last call has ended
+    CLOSED = auto()
 
 
 class GrpcChannel(asyncio.BufferedProtocol):
@@ -49,7 +61,7 @@ class GrpcChannel(asyncio.BufferedProtocol):
     def __init__(self, endpoint: Endpoint, silence_limit: Callable[[], int]) -> None:
         self._silence_limit = silence_limit
         self.endpoint = endpoint.url
-        self.close_reason = ""  # empty until the connection is closed
+        self.close_reason = ""
         self._loop = asyncio.get_running_loop()
         self.last_received = self._loop.time()
         self._transport: Any = None
@@ -60,10 +72,10 @@ class GrpcChannel(asyncio.BufferedProtocol):
             endpoint.scheme.encode(), endpoint.authority.encode(), Limit.PIECE_BYTES
         )
         self._flush_scheduled = False
-        self._retiring = False
+        self._state = _ChannelState.OPEN
         self._silent_heartbeats = 0
         self._answered = asyncio.Event()  # set whenever anything arrives
-        self._keepalive: Any = None
+        self._heartbeat_timer: asyncio.TimerHandle | None = None
 
     # --- opening and closing ----------------------------------------------------------------------
 
@@ -80,27 +92,32 @@ class GrpcChannel(asyncio.BufferedProtocol):
                 ssl=context,
                 server_hostname=self._host if context else None,
             )
-            while not self._calls.got_settings and not self.close_reason:
+            while not self._calls.got_settings and self._state is not _ChannelState.CLOSED:
                 await wait_next(self._answered)
         except OSError as error:
             self._fail(describe_failure(error))
         except BaseException:
             self.close()
             raise
-        if self.close_reason:
+        if self.closed:
             raise ConnectionLost(self.close_reason)
 
     def close(self, reason: str = "the client was closed") -> None:
         """Closes the connection and fails its open calls."""
-        if self.close_reason:
+        if self.closed:
             return
+        self._state = _ChannelState.CLOSED
         self.close_reason = reason
         if self._transport is not None:
             self._transport.abort()
         self._answered.set()
-        if self._keepalive is not None:
-            self._keepalive.cancel()
+        if self._heartbeat_timer is not None:
+            self._heartbeat_timer.cancel()
         _deliver(self._calls.end(reason.encode()))
+
+    @property
+    def closed(self) -> bool:
+        return self._state is _ChannelState.CLOSED
 
     def _fail(self, reason: str) -> None:
         self.close(f"{self.endpoint}: {reason}")
@@ -110,35 +127,39 @@ class GrpcChannel(asyncio.BufferedProtocol):
     @property
     def usable(self) -> bool:
         """Whether the channel accepts new calls."""
-        return not self.close_reason and not self._calls.draining
+        return self._state is not _ChannelState.CLOSED and not self._calls.draining
 
     def fresh(self) -> bool:
-        """Whether a call can start without `check`."""
+        """Whether a call can start without `probe_if_quiet`."""
         if len(self._calls):
             return self.usable and self._silent_heartbeats < 2  # no probe is overdue
         return self.usable and self._loop.time() < self.last_received + FRESH_SECONDS
 
     def retire(self) -> None:
         """Closes the channel as soon as it has no open calls."""
-        self._retiring = True
+        if self._state is _ChannelState.OPEN:
+            self._state = _ChannelState.RETIRING
         if not self._calls:
             self.close("the connection was no longer needed")
 
     def call(
         self, path: bytes, body: bytes, metadata: tuple[bytes, ...], future: Any
-    ) -> Call | None:
+    ) -> GrpcCall | None:
         """Starts a unary call. `future` receives (status, payload), as defined in `grpc_calls`."""
         return self._start(path, partial(_complete, future), body, metadata)
 
     def stream(
-        self, path: bytes, metadata: tuple[bytes, ...], one_request: bool, classify: Classify
+        self,
+        path: bytes,
+        metadata: tuple[bytes, ...],
+        one_request: bool,
+        on_failure: FailureHandler,
     ) -> GrpcStream:
         """Starts a call with many responses, and with many requests unless `one_request` is set."""
-        stream = GrpcStream(self.flush_soon, one_request, classify)
-        stream.call = self._start(path, stream.on_event, None, metadata)
-        return stream
+        start = partial(self._start, path, body=None, metadata=metadata)
+        return GrpcStream(start, self.flush_soon, one_request, on_failure)
 
-    async def check(self) -> None:
+    async def probe_if_quiet(self) -> None:
         """Probes a quiet server, so that a dead connection does not leave a write in doubt."""
         quiet = self._loop.time() - self.last_received
         if self.fresh() or not self.usable or quiet < HEARTBEAT_SECONDS:
@@ -151,14 +172,14 @@ class GrpcChannel(asyncio.BufferedProtocol):
             timer.cancel()
 
     def _start(
-        self, path: bytes, waiter: Any, body: bytes | None, metadata: tuple[bytes, ...]
-    ) -> Call | None:
+        self, path: bytes, waiter: Waiter, body: bytes | None, metadata: tuple[bytes, ...]
+    ) -> GrpcCall | None:
         call = self._calls.start(path, waiter, body, metadata) if self.usable else None
         if call is None:
             waiter(UNPROCESSED, b"the connection accepts no more calls")
             return None
-        if self._keepalive is None:
-            self._keepalive = self._loop.call_later(HEARTBEAT_SECONDS, self._on_heartbeat)
+        if self._heartbeat_timer is None:
+            self._heartbeat_timer = self._loop.call_later(HEARTBEAT_SECONDS, self._on_heartbeat)
         if len(self._calls) == 1:
             self._flush()  # nothing else can share its packet
         else:
@@ -178,8 +199,11 @@ class GrpcChannel(asyncio.BufferedProtocol):
         self._flush()
 
     def _flush(self) -> None:
-        while self._writable and not self.close_reason and not self._transport.is_closing():
-            if not (data := self._calls.next_output()):
+        while self._writable and self._state is not _ChannelState.CLOSED:
+            if self._transport.is_closing():
+                break
+            data = self._calls.next_output()
+            if not data:
                 break
             self._transport.write(data)
         _deliver(self._calls.take_events())
@@ -218,20 +242,20 @@ class GrpcChannel(asyncio.BufferedProtocol):
         self._answered.set()
         _deliver(events)
         self._flush()
-        if self._retiring:
+        if self._state is _ChannelState.RETIRING:
             self.retire()
 
     # --- keepalive --------------------------------------------------------------------------------
 
     def _on_heartbeat(self) -> None:
-        self._keepalive = None
+        self._heartbeat_timer = None
         if not self._calls and not self._silent_heartbeats:
             return
         self._silent_heartbeats += 1
         if self._silent_heartbeats >= self._silence_limit():
             self._give_up()
         else:
-            self._keepalive = self._loop.call_later(HEARTBEAT_SECONDS, self._on_heartbeat)
+            self._heartbeat_timer = self._loop.call_later(HEARTBEAT_SECONDS, self._on_heartbeat)
             self._probe()
 
     def _give_up_if_idle(self) -> None:
@@ -259,7 +283,7 @@ def describe_failure(error: Exception | None) -> str:
     return str(error or "") or "connection closed by the server"
 
 
-def _deliver(events: list[tuple[Any, int, bytes]]) -> None:
+def _deliver(events: list[tuple[Waiter, int, bytes]]) -> None:
     for waiter, status, payload in events:
         waiter(status, payload)
 
@@ -272,44 +296,58 @@ def _complete(future: Any, status: int, payload: bytes) -> None:
 class GrpcStream(Stream):
     """A streaming gRPC call."""
 
-    def __init__(self, flush: Callable[[], None], one_request: bool, classify: Classify) -> None:
+    def __init__(
+        self,
+        start: Callable[[Waiter], GrpcCall | None],
+        flush: Callable[[], None],
+        one_request: bool,
+        on_failure: FailureHandler,
+    ) -> None:
         super().__init__()
-        self.call: Call | None = None
+        self._call: GrpcCall | None = None
         self._flush = flush
         self._one_request = one_request
-        self._classify = classify
-        self._unread = 0
+        self._on_failure = on_failure
+        self._unread_bytes = 0
+        self._status = STATUS_OK
+        self._reason = b""
+        self._call = start(self.on_event)  # it may report the final status at once
 
     def on_event(self, status: int, payload: bytes) -> None:
         """Handles a message or the final status."""
         if status == MESSAGE:
             self._messages.append(payload)
-            self._unread += len(payload)
-            if self._unread > UNREAD_BYTES_MAX and self.call is not None:
-                self.call.paused = True
+            self._unread_bytes += len(payload)
+            if self._unread_bytes > UNREAD_BYTES_MAX and self._call is not None:
+                self._call.pause()
         elif not self._ended:
             self._ended = True
-            self._status, self._reason = status, payload
+            self._status = status
+            self._reason = payload
         self._changed.set()
 
     def send(self, body: bytes) -> None:
-        if not self._ended and self.call is not None:
-            self.call.send(body, self._one_request)
+        if not self._ended and self._call is not None:
+            self._call.send(body, self._one_request)
             self._flush()
 
     def close(self) -> None:
-        if not self._ended and self.call is not None:
-            self.call.cancel()
+        if not self._ended and self._call is not None:
+            self._call.cancel()
             self._flush()
         self._messages.clear()
-        self.on_event(0, b"")
+        self.on_event(STATUS_OK, b"")
 
     def _raise_if_failed(self) -> None:
-        if self._status:
-            raise self._classify(self._status, self._reason)
+        if self._status != STATUS_OK:
+            raise self._on_failure(self._status, self._reason)
 
     def _on_consumed(self, size: int) -> None:
-        self._unread -= size
-        if self.call is not None and self.call.paused and self._unread < UNREAD_BYTES_MAX // 2:
-            self.call.resume()
+        self._unread_bytes -= size
+        if (
+            self._call is not None
+            and self._call.paused
+            and self._unread_bytes < UNREAD_BYTES_MAX // 2
+        ):
+            self._call.resume()
             self._flush()

@@ -1,7 +1,7 @@
 """The `Link` for etcd's gRPC API, as served by kvnode and by etcd 3.5 or newer.
 
 A call uses the current channel, or waits while `_prepare` connects and logs in for all waiting
-calls. If the call is refused or lost, `_classify` decides whether it is retried.
+calls. If the call is refused or lost, `_on_failure` decides whether it is retried.
 
 Invariants:
   1. A write is resent only if it was certainly not executed: its connection accepted no more calls,
@@ -18,8 +18,9 @@ from __future__ import annotations
 import asyncio
 from collections import Counter
 from collections.abc import Sequence
+from enum import Enum, auto
 from ssl import SSLContext
-from typing import Any, NamedTuple
+from typing import NamedTuple
 
 from kvnode._core.client.grpc_calls import LOST, UNPROCESSED
 from kvnode._core.codec.messages import decode_fields
@@ -31,7 +32,7 @@ from kvnode.base.wire import protos
 from kvnode.client.concurrency.futures import Deadlines, resolve
 from kvnode.client.credentials import TOKEN_REFUSED, Credentials, Login
 from kvnode.client.endpoints import Endpoint
-from kvnode.client.links.grpc_channel import GrpcChannel, GrpcStream
+from kvnode.client.links.grpc_channel import STATUS_OK, GrpcChannel, GrpcStream
 from kvnode.client.links.link import (
     CLOSED,
     FAILURES_RESET_SECONDS,
@@ -56,6 +57,12 @@ _INTERRUPTED = "context deadline exceeded", "context canceled"
 
 _LEADER = (b"hasleader", b"true")
 """Metadata that makes a member without a leader refuse at once instead of waiting for one."""
+
+
+class _ServerKind(Enum):
+    UNKNOWN = auto()  # until a watch has asked
+    ETCD = auto()
+    KVNODE = auto()
 
 
 class _Rpc(NamedTuple):
@@ -84,13 +91,13 @@ class GrpcLink(Link):
         self._logged_in = False
         self._token: tuple[bytes, ...] = ()  # as metadata
         self._failed_at = 0.0
-        self._leaderless_until = 0.0
+        self._leaderless_until: float | None = None  # invariant 5
         self._channel: GrpcChannel | None = None
         self._channels: list[GrpcChannel] = []  # includes retired channels with open calls
         self._deadlines = Deadlines(self.loop, (TIMED_OUT, b""))
-        self._waiting: dict[Any, None] = {}  # an ordered set of futures
-        self._preparing: Any = None
-        self._is_etcd: bool | None = None  # None until a watch has asked
+        self._waiting: dict[asyncio.Future[GrpcChannel | Exception], None] = {}  # an ordered set
+        self._preparing: asyncio.Task[None] | None = None
+        self._server_kind = _ServerKind.UNKNOWN
 
     @property
     def endpoint(self) -> str:
@@ -101,8 +108,8 @@ class GrpcLink(Link):
     async def call(
         self, kind: Kind, body: bytes, timeout: float | None = None, repeats: bool = False
     ) -> bytes:
-        path, reads, wants_leader = _rpc(kind)
-        safe = reads or repeats
+        path, is_read, wants_leader = _rpc(kind)
+        may_resend = is_read or repeats
         in_doubt = False  # it is a write, and an attempt may have been executed
         loop = self.loop
         deadline = None if timeout is None else loop.time() + timeout
@@ -116,10 +123,10 @@ class GrpcLink(Link):
                     raise uncertain_if(in_doubt, failure) from failure.__cause__
                 if channel is None:
                     raise self.timeout_error(in_doubt)
-            if self._leaderless_until and kind == Kind.RANGE and self._needs_no_leader(body):
+            if self._leaderless_until is not None and self._needs_no_leader(kind, body):
                 wants_leader = False
             token = self._token
-            response = loop.create_future()
+            response: asyncio.Future[tuple[int, bytes]] = loop.create_future()
             call = channel.call(path, body, token + _LEADER if wants_leader else token, response)
             heard_at = channel.last_received
             if deadline is not None:
@@ -133,46 +140,49 @@ class GrpcLink(Link):
                 if status == TIMED_OUT and call is not None:
                     call.cancel()
                     channel.flush_soon()
-            if status == 0:
-                return payload  # type: ignore[no-any-return]
+            if status == STATUS_OK:
+                return payload
             if status == TIMED_OUT:
                 if kind == Kind.LEASE_KEEP_ALIVE:
                     self._leave(channel, silent=channel.last_received == heard_at)
-                raise self.timeout_error(not reads)
-            error = self._classify(channel, status, payload, token, refusals)
+                raise self.timeout_error(in_doubt=not is_read)
+            error = self._on_failure(channel, status, payload, token, refusals)
             if isinstance(error, AppliedError):
                 raise error
             if isinstance(error, RequestError):
                 unexplained = error.grpc in _FAILURES and not _is_refusal(error)
-                raise uncertain_if(in_doubt or (unexplained and not reads), error)
-            in_doubt |= error.in_doubt and not reads
-            if in_doubt and not safe:
+                raise uncertain_if(in_doubt or (unexplained and not is_read), error)
+            if error.in_doubt and not is_read:
+                in_doubt = True
+            if in_doubt and not may_resend:
                 raise uncertain_if(in_doubt, error)
-            if safe and self._addresses.all_refused(refusals):
+            if may_resend and self._addresses.all_refused(refusals):
                 wants_leader = False  # a serializable Txn works without a leader
 
     async def stream(self, kind: Kind) -> GrpcStream:
         path = _rpc(kind).path
-        channel = await self._wait_channel(None)
+        channel = await self._wait_channel(deadline=None)
         assert channel is not None
         token = self._token
         metadata = token + _LEADER if kind is Kind.WATCH else token
+
+        def on_failure(status: int, payload: bytes) -> Exception:
+            return self._on_failure(channel, status, payload, token, refusals=Counter())
+
         return channel.stream(
-            path,
-            metadata,
-            kind is not Kind.WATCH,
-            lambda status, payload: self._classify(channel, status, payload, token, Counter()),
+            path, metadata, one_request=kind is not Kind.WATCH, on_failure=on_failure
         )
 
     async def wants_fragments(self, timeout: float | None) -> bool:
-        """Not from etcd, which needs quadratic time to cut them: minutes for 100,000 events."""
-        if self._is_etcd is None:
+        """False for etcd, which cuts fragments in quadratic time: minutes for 100,000 events."""
+        if self._server_kind is _ServerKind.UNKNOWN:
             try:
                 await self.call(Kind.REVISION_AT, b"", timeout)  # only kvnode has it
-                self._is_etcd = False
+                self._server_kind = _ServerKind.KVNODE
             except RequestError as error:
-                self._is_etcd = error.code == Code.UNKNOWN_KIND
-        return not self._is_etcd
+                is_etcd = error.code == Code.UNKNOWN_KIND
+                self._server_kind = _ServerKind.ETCD if is_etcd else _ServerKind.KVNODE
+        return self._server_kind is _ServerKind.KVNODE
 
     def forget_token(self) -> None:
         if self._login.renews:
@@ -188,14 +198,15 @@ class GrpcLink(Link):
 
     # --- failures ---------------------------------------------------------------------------------
 
-    def _needs_no_leader(self, range_request: bytes) -> bool:
-        if self.loop.time() < self._leaderless_until:
-            serializable = protos.RangeRequest.numbers["serializable"]
-            return (serializable, True) in decode_fields(range_request, CallerError)
-        self._leaderless_until = 0.0
-        return False
+    def _needs_no_leader(self, kind: Kind, body: bytes) -> bool:
+        """Whether this is a serializable Range, soon after a member had no leader."""
+        until = self._leaderless_until
+        if kind != Kind.RANGE or until is None or self.loop.time() >= until:
+            return False
+        serializable = protos.RangeRequest.numbers["serializable"]
+        return (serializable, True) in decode_fields(body, CallerError)
 
-    def _classify(
+    def _on_failure(
         self,
         channel: GrpcChannel,
         status: int,
@@ -203,7 +214,7 @@ class GrpcLink(Link):
         token: tuple[bytes, ...],
         refusals: Counter[str],
     ) -> RequestError | AppliedError | ConnectionLost:
-        """Returns the error of a failed call or stream.
+        """Handles a failed call or stream, and returns its error.
 
         ConnectionLost means that another member or a new token may help, and the next call will use
         that member or token. The others are final.
@@ -263,7 +274,7 @@ class GrpcLink(Link):
         rounds, rest = divmod(self._failures, len(self._addresses))
         if rest == 0 and rounds > 1:
             self._resume_at = now + BACKOFF.pause(rounds - 2, random_fraction())
-            self._outage.note(now, reason)
+            self._outage.on_failed_round(now, reason)
 
     # --- connections ------------------------------------------------------------------------------
 
@@ -273,7 +284,7 @@ class GrpcLink(Link):
         Errors: RequestError if the login is refused.
         """
         self.check_open()
-        ready = self.loop.create_future()
+        ready: asyncio.Future[GrpcChannel | Exception] = self.loop.create_future()
         self._waiting[ready] = None
         if self._preparing is None or self._preparing.done():
             self._preparing = self.spawn(self._prepare())
@@ -286,27 +297,14 @@ class GrpcLink(Link):
             del self._waiting[ready]
         if isinstance(outcome, Exception):
             raise outcome
-        return outcome  # type: ignore[no-any-return]
+        return outcome
 
     async def _prepare(self) -> None:
         """Connects and logs in, retrying as long as a call waits in `_wait_channel`."""
         outcome: GrpcChannel | Exception | None = None
         while outcome is None and any(not ready.done() for ready in self._waiting):
             try:
-                pause = self._resume_at - self.loop.time()
-                if pause > 0:
-                    await asyncio.sleep(pause)
-                channel = self._channel
-                if channel is not None:
-                    await channel.check()
-                    if not channel.usable:
-                        self._fail_over(channel, channel.close_reason)
-                        channel = None
-                if channel is None:
-                    channel = self._channel = await self._open()
-                if not self._logged_in:
-                    await self._log_in(channel)
-                outcome = channel
+                outcome = await self._connect_and_log_in()
             except ConnectionLost as error:
                 if self._channel is not None:
                     self._fail_over(self._channel, str(error))
@@ -317,6 +315,23 @@ class GrpcLink(Link):
                 outcome = error
         for ready in self._waiting:
             resolve(ready, outcome)
+
+    async def _connect_and_log_in(self) -> GrpcChannel:
+        """Makes one attempt, after the backoff. Errors: ConnectionLost, RequestError."""
+        pause = self._resume_at - self.loop.time()
+        if pause > 0:
+            await asyncio.sleep(pause)
+        channel = self._channel
+        if channel is not None:
+            await channel.probe_if_quiet()
+            if not channel.usable:
+                self._fail_over(channel, channel.close_reason)
+                channel = None
+        if channel is None:
+            channel = self._channel = await self._open()
+        if not self._logged_in:
+            await self._log_in(channel)
+        return channel
 
     async def _open(self) -> GrpcChannel:
         endpoint = self._addresses.endpoint
@@ -329,9 +344,9 @@ class GrpcLink(Link):
             async with asyncio.timeout(timeout):
                 await channel.open(self._addresses.current, context)
         except TimeoutError:
-            raise self._connect_timed_out(f"cannot connect in {timeout:g} s") from None
+            raise self._count_connect_timeout(f"cannot connect in {timeout:g} s") from None
         self._connect_timeouts = 0
-        self._channels = [one for one in self._channels if not one.close_reason]
+        self._channels = [one for one in self._channels if not one.closed]
         self._channels.append(channel)
         return channel
 
@@ -343,10 +358,10 @@ class GrpcLink(Link):
             body = protos.AuthenticateRequest.encode(name=login.user, password=login.password)
             channel.call(RPCS[Kind.AUTHENTICATE].path, body, (), response)
             status, payload = await response
-            if status == 0:
+            if status == STATUS_OK:
                 token = AuthenticateResult.decode(payload).token
             else:
-                error = self._classify(channel, status, payload, (), Counter())
+                error = self._on_failure(channel, status, payload, token=(), refusals=Counter())
                 if getattr(error, "code", None) != Code.AUTH_NOT_ENABLED:
                     raise error
                 token = ""

@@ -40,6 +40,8 @@ FAILURES_RESET_SECONDS = 10.0
 """After this long without a failure, the next failure counts as the first."""
 TOKENS_MAX = 3
 """A stream gives up when this many tokens in a row are refused."""
+NO_BACKOFF = -inf
+"""The end of the backoff while there is none."""
 IN_DOUBT = "the request may have been executed"
 CLOSED = "the client is closed"
 
@@ -76,15 +78,19 @@ def not_done(what: str, error: UncertainError) -> UnavailableError:
 class OutageLog:
     """Logs that no endpoint works: after three failed rounds, then less and less often."""
 
-    _last = -inf
+    def __init__(self) -> None:
+        self._last_round_at = -inf
+        self._rounds = 0
+        self._warn_at = -inf
+        self._warnings = 0
 
-    def note(self, now: float, reason: str) -> None:
+    def on_failed_round(self, now: float, reason: str) -> None:
         """Records a round in which every endpoint failed. `reason` is the last failure."""
-        if now > self._last + FAILURES_RESET_SECONDS:
+        if now > self._last_round_at + FAILURES_RESET_SECONDS:
             self._rounds = 0
             self._warn_at = now
             self._warnings = 0
-        self._last = now
+        self._last_round_at = now
         self._rounds += 1
         if self._rounds > 2 and now >= self._warn_at:
             self._warn_at = now + OUTAGE_WARNINGS.limit(self._warnings)
@@ -144,7 +150,7 @@ class Link:
         self._closed = False
         self._failures = 0
         self._last_error = ""
-        self._resume_at = 0.0  # when the current backoff ends
+        self._resume_at = NO_BACKOFF  # when the current backoff ends
         self._outage = OutageLog()
 
     @property
@@ -197,7 +203,7 @@ class Link:
         """Makes the next call or stream log in first."""
 
     def renew_login(self, code: int, refusals: int) -> bool:
-        """Returns whether a new login may help a refused stream. If so, it forgets the token.
+        """Forgets the token if a new login may help a refused stream. Returns whether it did.
 
         refusals: how often in a row the stream has been refused, including this time.
         """
@@ -240,7 +246,7 @@ class Link:
             rounds += 1
         return CONNECT_SECONDS.limit(rounds)
 
-    def _connect_timed_out(self, reason: str) -> ConnectionLost:
+    def _count_connect_timeout(self, reason: str) -> ConnectionLost:
         """Counts a handshake that took too long, and returns its error."""
         self._connect_timeouts += 1
         endpoint = self._addresses.endpoint

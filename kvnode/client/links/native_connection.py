@@ -19,6 +19,7 @@ import asyncio
 import weakref
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
+from enum import Enum, auto
 from math import inf
 
 import zmq
@@ -35,7 +36,9 @@ READ_MESSAGES_MAX = 64
 _CLOSE_LINGER_MS = 200
 _NEVER_MS = 1 << 29
 """The reconnect interval. With -1, libzmq discards the unread messages of a lost connection."""
-_EVENTS, _IN = int(zmq.EVENTS), int(zmq.POLLIN)  # pyzmq's enums cost as much as the check itself
+# pyzmq's enums cost as much as the check itself.
+_EVENTS = int(zmq.EVENTS)
+_POLLIN = int(zmq.POLLIN)
 _FAILURES: dict[int, str] = {
     zmq.EVENT_DISCONNECTED: "connection closed by the server",
     zmq.EVENT_CONNECT_RETRIED: "cannot connect",
@@ -43,6 +46,12 @@ _FAILURES: dict[int, str] = {
     zmq.EVENT_HANDSHAKE_FAILED_PROTOCOL: "the keys of the connection were refused",
     zmq.EVENT_HANDSHAKE_FAILED_AUTH: "the keys of the connection were refused",
 }
+
+
+class _SocketState(Enum):
+    CONNECTING = auto()  # until ZeroMQ's own handshake has succeeded
+    CONNECTED = auto()
+    CLOSED = auto()
 
 
 class NativeConnection:
@@ -65,23 +74,21 @@ class NativeConnection:
         self._loop = loop = asyncio.get_running_loop()
         self.last_sent = self.last_received = loop.time()
         self.last_piece = -inf  # when a piece last arrived at either end
-        self.silent_heartbeats = 0  # the caller counts them, and any input resets them
+        self.silent_heartbeats = 0  # since the last input
         self._joiner = native.Joiner()
         self._encrypted = curve_keys is not None
         self._on_message = on_message
         self._on_lost = on_lost
-        self._closed = False
-        self._connected = False
-        self._early: list[bytes] = []  # messages that wait for ZeroMQ's handshake
+        self._state = _SocketState.CONNECTING
+        self._unsent: list[bytes] = []  # messages that wait for ZeroMQ's handshake
         try:
             self._socket = _new_dealer(curve_keys)
-            self._monitor = self._socket.get_monitor_socket(
-                sum(_FAILURES) | zmq.EVENT_HANDSHAKE_SUCCEEDED
-            )  # each event is one bit
+            events = sum(_FAILURES) | zmq.EVENT_HANDSHAKE_SUCCEEDED  # each event is one bit
+            self._monitor = self._socket.get_monitor_socket(events)
         except zmq.ZMQError as error:
             raise ConnectionLost(f"{self.endpoint}: {error}") from error
         # If the loop ends first, the collector might end the context before its sockets, and hang.
-        self._finalizer = weakref.finalize(self, _destroy, self._socket, 0)
+        self._finalizer = weakref.finalize(self, _destroy, self._socket, linger_ms=0)
         self._finalizer.atexit = False
         loop.add_reader(self._socket.fileno(), self.read)
         loop.add_reader(self._monitor.fileno(), self._read_events)
@@ -97,8 +104,8 @@ class NativeConnection:
     def send(self, message: bytes) -> None:
         """Queues a message without blocking."""
         self.last_sent = self._loop.time()
-        if not self._connected:
-            self._early.append(message)
+        if self._state is not _SocketState.CONNECTED:
+            self._unsent.append(message)
             return
         with suppress(zmq.Again):  # the connection is gone, which the monitor reports
             for piece in native.split(message):
@@ -109,7 +116,7 @@ class NativeConnection:
     def read(self) -> None:
         """Delivers the messages that have arrived."""
         for _ in range(READ_MESSAGES_MAX):
-            if self._closed or not _readable(self._socket):
+            if self._state is _SocketState.CLOSED or not _readable(self._socket):
                 return
             # A message is one frame. The decoder rejects the parts of a multi-frame message.
             message = self._socket.recv()
@@ -126,13 +133,20 @@ class NativeConnection:
                 self._on_message(whole)
         self._loop.call_soon(self.read)
 
+    def on_heartbeat(self) -> None:
+        self.silent_heartbeats += 1
+
+    def on_piece_confirmed(self) -> None:
+        """The gateway has reported that it is still receiving a long message."""
+        self.last_piece = self.last_received
+
     def close(self, goodbye: bytes = b"") -> None:
         """Closes the socket. Blocking: up to 0.2 s, if the network does not accept `goodbye`."""
-        if self._closed:
+        if self._state is _SocketState.CLOSED:
             return
         if goodbye:
             self.send(goodbye)
-        self._closed, self._connected = True, False
+        self._state = _SocketState.CLOSED
         self._opening.cancel()
         self._loop.remove_reader(self._socket.fileno())
         self._loop.remove_reader(self._monitor.fileno())
@@ -140,24 +154,25 @@ class NativeConnection:
         _destroy(self._socket, _CLOSE_LINGER_MS if goodbye else 0)
 
     def _read_events(self) -> None:
-        while not self._closed and _readable(self._monitor):
+        while self._state is not _SocketState.CLOSED and _readable(self._monitor):
             event = parse_monitor_message(self._monitor.recv_multipart())["event"]
+            may_lack_keys = self._state is _SocketState.CONNECTING and not self._encrypted
             if event == zmq.EVENT_HANDSHAKE_SUCCEEDED:
-                self._connected = True
-                while self._early:
-                    self.send(self._early.pop(0))
-            elif event == zmq.EVENT_CONNECT_RETRIED or self._connected or self._encrypted:
+                self._state = _SocketState.CONNECTED
+                while self._unsent:
+                    self.send(self._unsent.pop(0))
+            elif event == zmq.EVENT_CONNECT_RETRIED or not may_lack_keys:
                 self._fail(_FAILURES[event])
             else:
                 self._fail("the handshake without CURVE keys failed")
 
     def _fail(self, reason: str) -> None:
-        while not self._closed and _readable(self._socket):
+        while self._state is not _SocketState.CLOSED and _readable(self._socket):
             self.read()  # messages that arrived before the failure
         self._lose(reason)
 
     def _lose(self, reason: str) -> None:
-        if not self._closed:
+        if self._state is not _SocketState.CLOSED:
             self.close()
             self._on_lost(ConnectionLost(f"{self.endpoint}: {reason}"))
 
@@ -191,4 +206,4 @@ def _destroy(socket: zmq.Socket[bytes], linger_ms: int) -> None:
 
 
 def _readable(socket: zmq.Socket[bytes]) -> int:
-    return socket.getsockopt(_EVENTS) & _IN  # type: ignore[operator]
+    return socket.getsockopt(_EVENTS) & _POLLIN  # type: ignore[operator]

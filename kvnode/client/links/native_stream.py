@@ -32,7 +32,7 @@ class NativeStream(Stream):
         self._send = send
         self._cancel = cancel
         self._parts: list[bytes] = []
-        self._consumed = 0  # bytes that were read but not yet reported to the gateway
+        self._consumed_bytes = 0  # bytes that were read but not yet reported to the gateway
         self._error: Exception | None = None
 
     def send(self, body: bytes) -> None:
@@ -49,10 +49,10 @@ class NativeStream(Stream):
             raise self._error
 
     def _on_consumed(self, size: int) -> None:
-        self._consumed += size
-        if self._consumed >= WINDOW_BYTES // 4 and not self._ended:
-            self._send(native.encode_taken(self.number, self._consumed))
-            self._consumed = 0
+        self._consumed_bytes += size
+        if self._consumed_bytes >= WINDOW_BYTES // 4 and not self._ended:
+            self._send(native.encode_taken(self.number, self._consumed_bytes))
+            self._consumed_bytes = 0
 
     # --- called by the link -----------------------------------------------------------------------
 

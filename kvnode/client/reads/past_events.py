@@ -32,7 +32,8 @@ async def replay(
     async with AsyncWatch(stream, key, range_end, start_revision, stamps=stamps) as watch:
         while watch.revision < last:
             events = await _take(watch, stream, probe)
-            if events := [event for event in events if event.kv.mod_revision <= last]:
+            events = [event for event in events if event.kv.mod_revision <= last]
+            if events:
                 yield events
 
 

@@ -11,6 +11,7 @@ from kvnode.base.text.times import When, as_time, just_before
 from kvnode.base.wire import protos
 from kvnode.client.links.link import Link
 from kvnode.client.messages import time_field
+from kvnode.client.results import RevisionAtResult
 
 
 def times_unknown() -> RequestError:
@@ -29,12 +30,12 @@ async def last_revision(link: Link, when: When, timeout: float | None) -> int:
         return when
     body = protos.RevisionAtRequest.encode(time_ms=time_field(when))
     try:
-        found = await link.request(Kind.REVISION_AT, body, timeout)
+        found: RevisionAtResult = await link.request(Kind.REVISION_AT, body, timeout)
     except RequestError as error:
         if error.code == Code.UNKNOWN_KIND:
             raise times_unknown() from None
         raise
-    return found.revision_at  # type: ignore[no-any-return]
+    return found.revision_at
 
 
 async def first_revision(link: Link, when: When, timeout: float | None) -> int:

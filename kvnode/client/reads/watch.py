@@ -21,7 +21,8 @@ from bisect import bisect_left
 from collections import deque
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager, suppress
-from typing import Any, Self
+from enum import Enum, auto
+from typing import Self
 from weakref import WeakValueDictionary
 
 from kvnode.base.backoff import Backoff
@@ -42,7 +43,7 @@ from kvnode.client.concurrency.resource import AsyncResource
 from kvnode.client.links.link import CLOSED, ConnectionLost, Link, Stream
 from kvnode.client.messages import range_request
 from kvnode.client.reads.revision_lookup import first_revision
-from kvnode.client.results import Event, Header, WatchHead, WatchResult
+from kvnode.client.results import Event, Header, RangeResult, WatchHead, WatchResult
 
 WAITING_BYTES_MAX = 64 << 20
 """A watch buffers this much for a slow reader. Then it pauses until everything has been read."""
@@ -52,9 +53,13 @@ PROGRESS_SECONDS = 60.0
 """How often idle watches request the store's revision, so that compaction doesn't overtake them."""
 BACKOFF = Backoff(0.05, 5.0)
 """The first and the longest pause before reopening a stream that ended soon, without events."""
+STABLE_SECONDS = 1.0
+"""A stream that has lasted longer than this is reopened without a pause."""
 
 PROGRESS_REQUEST = protos.WatchRequest.encode(progress_request=[b""])
-_NO_PUT, _NO_DELETE = b"\0", b"\1"  # WatchCreateRequest.FilterType, as items of a packed list
+# WatchCreateRequest.FilterType, as items of a packed list.
+_NO_PUT = b"\0"
+_NO_DELETE = b"\1"
 _ALL_WATCHES = -1  # the watch ID in the response to PROGRESS_REQUEST
 
 
@@ -70,18 +75,22 @@ class WatchStream:
         self.link = link
         self.timeout = timeout
         self._watches: WeakValueDictionary[int, AsyncWatch] = WeakValueDictionary()
-        self._creating: deque[int] = deque()  # IDs of unanswered create requests, in order
+        self._unanswered_ids: deque[int] = deque()  # IDs of unanswered create requests, in order
         self._last_id = 0
         self._refusals = 0  # of tokens, in a row
         self._stream: Stream | None = None
-        self._fragments = True
-        self._confirmed = 0  # the store's revision, if it was read since the stream was opened
+        self._wants_fragments = True
+        self._confirmed_revision = 0  # by a linearizable read since the stream was opened
         self._had_events = False  # on this stream
-        self._task: Any = None
+        self._task: asyncio.Task[None] | None = None
+
+    def change_timeout(self, timeout: float | None) -> None:
+        self.timeout = timeout
 
     def add(self, watch: AsyncWatch) -> None:
         """Creates the watch on the stream."""
-        self._last_id = watch.id = self._last_id + 1
+        self._last_id += 1
+        watch._on_added(self._last_id)
         self._watches[watch.id] = watch
         if self._task is None:
             self._task = self.link.spawn(self._run())
@@ -127,16 +136,16 @@ class WatchStream:
             started = loop.time()
             self._had_events = False
             with suppress(PeerError):
-                self._fragments = await self.link.wants_fragments(self.timeout)
+                self._wants_fragments = await self.link.wants_fragments(self.timeout)
                 await self._follow(await self.link.stream(Kind.WATCH))
-            if self._had_events or loop.time() - started > 1:
+            if self._had_events or loop.time() - started > STABLE_SECONDS:
                 failures = 0
             await asyncio.sleep(BACKOFF.pause(failures - 1, random_fraction()) if failures else 0)
             failures += 1
 
     async def _follow(self, stream: Stream) -> None:
         """Creates all watches on a new stream, and delivers its responses until it ends."""
-        timer: Any
+        timer: asyncio.TimerHandle
 
         def poll_progress() -> None:
             nonlocal timer
@@ -145,8 +154,8 @@ class WatchStream:
 
         timer = self.link.loop.call_later(PROGRESS_SECONDS, poll_progress)
         self._stream = stream
-        self._creating.clear()
-        self._confirmed = 0
+        self._unanswered_ids.clear()
+        self._confirmed_revision = 0
         try:
             for watch in list(self._watches.values()):
                 self._create(watch, stream)
@@ -157,17 +166,17 @@ class WatchStream:
             if self._stream is stream:
                 self._stream = None
                 for watch in list(self._watches.values()):
-                    watch.created_at = 0
+                    watch._on_stream_lost()
             stream.close()
 
     def _create(self, watch: AsyncWatch, stream: Stream) -> None:
-        self._creating.append(watch.id)
-        stream.send(watch._request(self._fragments))
+        self._unanswered_ids.append(watch.id)
+        stream.send(watch._start_creation(self._wants_fragments))
 
     async def _on_response(self, response: WatchResult, size: int) -> None:
         if response.created:
             # The response to a refused creation has no watch ID, so match by order.
-            watch = self._watches.get(self._creating.popleft())
+            watch = self._watches.get(self._unanswered_ids.popleft())
         elif response.watch_id == _ALL_WATCHES:
             self.on_progress(response.revision)
             return
@@ -201,19 +210,23 @@ class WatchStream:
         """Lets a watch continue, unless the member has another history than the watch has seen."""
         id = watch.id
         try:
-            watch._note(header)
-            if max(header.revision, self._confirmed) < watch._seen:  # the member may just lag
-                self._confirmed = (await watch._read_header(None)).revision
-                if self._confirmed < watch._seen:
-                    raise StoreReplacedError(
-                        f"its revision has gone back from {watch._seen} to {self._confirmed}"
-                    )
+            watch._record_header(header)
+            if max(header.revision, self._confirmed_revision) < watch._seen_revision:
+                await self._confirm_history(watch)
         except (StoreReplacedError, RequestError) as error:
             if watch.id == id:
                 watch._end(error)
         if watch.id == id:  # it has not ended meanwhile
-            watch.created_at = header.revision
-            watch._changed.set()
+            watch._on_created(header.revision)
+
+    async def _confirm_history(self, watch: AsyncWatch) -> None:
+        """Tells a member that lags from a store that has gone back. Errors: StoreReplacedError."""
+        header = await watch._read_header(timeout=None)
+        self._confirmed_revision = header.revision
+        if header.revision < watch._seen_revision:
+            raise StoreReplacedError(
+                f"its revision has gone back from {watch._seen_revision} to {header.revision}"
+            )
 
 
 @asynccontextmanager
@@ -236,6 +249,14 @@ def refusal(response: WatchHead) -> RequestError:
     return RequestError.of_grpc(Grpc.FAILED_PRECONDITION, response.cancel_reason)
 
 
+class _WatchState(Enum):
+    """After FAILED or CLOSED, the reader still gets the events that are buffered."""
+
+    ACTIVE = auto()
+    FAILED = auto()
+    CLOSED = auto()
+
+
 @public
 class AsyncWatch(AsyncResource, AsyncIterator[Event]):
     """The changes of a key or a range, as `Event` objects.
@@ -254,6 +275,7 @@ class AsyncWatch(AsyncResource, AsyncIterator[Event]):
         key: bytes,
         range_end: bytes = b"",
         start_revision: When = 0,
+        *,
         puts: bool = True,
         deletes: bool = True,
         prev_kv: bool = False,
@@ -264,26 +286,27 @@ class AsyncWatch(AsyncResource, AsyncIterator[Event]):
         self.created_at = 0  # the store's revision when the member created it, or 0
         self._stream = stream
         self._link = stream.link
-        self._key, self._range_end = key, range_end
+        self._key = key
+        self._range_end = range_end
         self._filters = (b"" if puts else _NO_PUT) + (b"" if deletes else _NO_DELETE)
         self._prev_kv = prev_kv
         self._timeout = timeout
         self._stamps = stamps
         self._start = start_revision
-        self._next = start_revision if isinstance(start_revision, int) else 0
+        self._next_revision = start_revision if isinstance(start_revision, int) else 0
         self._cluster_id = 0
-        self._seen = 0  # the highest revision that the store is known to have had
+        self._seen_revision = 0  # the highest revision that the store is known to have had
         self._events: deque[Event] = deque()
         self._partial: list[Event] = []  # events of a revision that the next fragment continues
         self._waiting_bytes = 0
         self._changed = asyncio.Event()
-        self._error: BaseException | None = None
-        self._closed = False
+        self._state = _WatchState.ACTIVE
+        self._error: BaseException | None = None  # why it has FAILED
 
     @property
     def revision(self) -> int:
         """The revision up to which all events have been delivered."""
-        return (self._events[0].kv.mod_revision if self._events else self._next) - 1
+        return (self._events[0].kv.mod_revision if self._events else self._next_revision) - 1
 
     @property
     def connected(self) -> bool:
@@ -296,7 +319,7 @@ class AsyncWatch(AsyncResource, AsyncIterator[Event]):
         Errors: RequestError if the server refuses it. UnavailableError if it starts from now and no
         member responds. A watch with a start revision keeps trying in the background instead.
         """
-        await self._fix_start()
+        await self._resolve_start()
         try:
             with suppress(TimeoutError, CompactedError, StoreReplacedError):  # left to the reader
                 async with asyncio.timeout(self._stream.timeout):
@@ -329,49 +352,57 @@ class AsyncWatch(AsyncResource, AsyncIterator[Event]):
         self._events.clear()
         return events
 
-    async def _fix_start(self) -> None:
+    def _put_back(self, events: list[Event]) -> None:
+        """Undoes a `take` whose caller was interrupted."""
+        self._events.extendleft(reversed(events))
+
+    async def _resolve_start(self) -> None:
         """Turns "from now" into a revision."""
-        if not self._next:
+        if not self._next_revision:
             header = await self._read_header(self._stream.timeout)
             start = await first_revision(self._link, self._start, self._stream.timeout)
-            if not self._next:  # another task may have set it meanwhile
-                self._next = start or header.revision + 1
+            if not self._next_revision:  # another task may have set it meanwhile
+                self._next_revision = start or header.revision + 1
 
     async def _read_header(self, timeout: float | None) -> Header:
         """Returns the header of a linearizable read."""
-        key = self._key or (b"\0" if self._range_end else b"")  # a range may start at ""
+        key = self._key
+        if not key and self._range_end:  # a watched range may start at "", but a read may not
+            key = b"\0"
         probe = range_request(key, count_only=True)
-        return self._note((await self._link.request(Kind.RANGE, probe, timeout)).header)
+        response: RangeResult = await self._link.request(Kind.RANGE, probe, timeout)
+        self._record_header(response.header)
+        return response.header
 
-    def _note(self, header: Header) -> Header:
+    def _record_header(self, header: Header) -> None:
         """Records which store responded. Errors: StoreReplacedError if it is another cluster."""
-        known, found = self._cluster_id, header.cluster_id
+        known = self._cluster_id
+        found = header.cluster_id
         if known and found and known != found:
             raise StoreReplacedError(f"its cluster ID has changed from {known:x} to {found:x}")
         self._cluster_id = known or found
-        self._seen = max(self._seen, header.revision)
-        return header
+        self._seen_revision = max(self._seen_revision, header.revision)
 
     def _end(self, error: BaseException | None = None) -> None:
         """Closes the watch, or makes it raise `error` after the buffered events."""
         self._error = error
-        self._closed = error is None
+        self._state = _WatchState.CLOSED if error is None else _WatchState.FAILED
         self._leave()
         self._changed.set()
 
     async def _wait(self, timeout: float | None = None) -> bool:
         """Waits until there are events. Returns False if the watch is closed instead."""
-        await self._fix_start()
+        await self._resolve_start()
         async with event_timeout(self._timeout if timeout is None else timeout):
-            while not self._events and not self._closed:
-                await self._wait_news()
+            while not self._events and self._state is not _WatchState.CLOSED:
+                await self._wait_change()
         return bool(self._events)
 
     async def _wait_connected(self) -> None:
-        while not (self.connected or self._events or self._closed):
-            await self._wait_news()
+        while not (self.connected or self._events or self._state is _WatchState.CLOSED):
+            await self._wait_change()
 
-    async def _wait_news(self) -> None:
+    async def _wait_change(self) -> None:
         """Joins the stream if necessary, and waits until the state of the watch changes."""
         if self._error is not None:
             raise self._error
@@ -392,14 +423,24 @@ class AsyncWatch(AsyncResource, AsyncIterator[Event]):
 
     # --- called by the stream ---------------------------------------------------------------------
 
-    def _request(self, fragments: bool) -> bytes:
-        """Returns the WatchRequest that creates the watch at its next revision."""
+    def _on_added(self, id: int) -> None:
+        self.id = id
+
+    def _on_created(self, revision: int) -> None:
+        self.created_at = revision
+        self._changed.set()
+
+    def _on_stream_lost(self) -> None:
+        self.created_at = 0
+
+    def _start_creation(self, fragments: bool) -> bytes:
+        """Drops any partial revision. Returns the WatchRequest that starts at the next one."""
         self.created_at = 0
         self._partial = []
         create = protos.WatchCreateRequest.encode(
             key=self._key,
             range_end=self._range_end,
-            start_revision=self._next,
+            start_revision=self._next_revision,
             progress_notify=True,
             filters=self._filters,
             prev_kv=self._prev_kv,
@@ -422,7 +463,7 @@ class AsyncWatch(AsyncResource, AsyncIterator[Event]):
         if self._stamps:  # a stamp is counted like another KeyValue
             key_values *= 2
         self._waiting_bytes += size + key_values * KEY_VALUE_BYTES
-        self._seen = max(self._seen, response.revision)
+        self._seen_revision = max(self._seen_revision, response.revision)
         events = self._partial
         events += response.events
         whole = len(events)
@@ -434,15 +475,15 @@ class AsyncWatch(AsyncResource, AsyncIterator[Event]):
         if not events:
             return
         self._events.extend(events)
-        self._next = events[-1].kv.mod_revision + 1
+        self._next_revision = events[-1].kv.mod_revision + 1
         if self._waiting_bytes > WAITING_BYTES_MAX:
             self._leave()
         self._changed.set()
 
     def _on_progress(self, revision: int) -> None:
         """Records that all events up to `revision` have arrived."""
-        self._next = max(self._next, revision + 1)
-        self._seen = max(self._seen, revision)
+        self._next_revision = max(self._next_revision, revision + 1)
+        self._seen_revision = max(self._seen_revision, revision)
 
     def _move_to(self, stream: WatchStream) -> None:
         """Continues on the stream of a forked child."""
@@ -450,4 +491,5 @@ class AsyncWatch(AsyncResource, AsyncIterator[Event]):
         self._changed = asyncio.Event()
         if self._events:  # the fork may have interrupted `_on_events`
             self._on_progress(self._events[-1].kv.mod_revision)
-        self._stream, self._link = stream, stream.link
+        self._stream = stream
+        self._link = stream.link

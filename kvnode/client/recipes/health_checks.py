@@ -29,7 +29,7 @@ class HealthCheck:
         self._seconds = seconds
         self._thread: asyncio.Future[Any] | None = None
 
-    async def failure(self) -> str:
+    async def run(self) -> str:
         """Runs the check. Returns why it has failed, or "" if it has passed."""
         try:
             if isinstance(self._check, str):
@@ -37,7 +37,8 @@ class HealthCheck:
                 return ""
             async with asyncio.timeout(self._seconds):
                 result = await self._call(self._check)
-                result = await result if isinstance(result, Awaitable) else result
+                if isinstance(result, Awaitable):
+                    result = await result
             return "" if result else f"the check returned {result!r}"
         except CommandError as error:
             return f"the check {error}"

@@ -54,10 +54,10 @@ class AsyncLease(AsyncResource):
         self._link = link
         self._on_lost = on_lost
         self._timeout = timeout
-        self._owned = not id
+        self._must_revoke = not id
         self._renewed_at = self._alive_until = float("-inf")
-        self._timer: Any = None
-        self._task: Any = None
+        self._timer: asyncio.TimerHandle | None = None
+        self._task: asyncio.Task[None] | None = None
 
     def __int__(self) -> int:
         """Returns the ID, so that the lease itself can be passed to `put`."""
@@ -90,7 +90,7 @@ class AsyncLease(AsyncResource):
             except UncertainError as error:
                 raise not_done("the lease was not opened", error) from error
             self.id = granted.id
-            self._renewed(started, granted.ttl)
+            self._on_renewed(started, granted.ttl)
         self._task = self._link.spawn(self._keep_alive())
         return self
 
@@ -106,8 +106,8 @@ class AsyncLease(AsyncResource):
         if self._task is not None:
             self._task.cancel()
         self._alive_until = float("-inf")
-        if self._owned and self.id and not self.lost:
-            self._owned = False
+        if self._must_revoke and self.id and not self.lost:
+            self._must_revoke = False
             # The request continues even if the caller is cancelled.
             await asyncio.wait([self._link.spawn(self._revoke())])
 
@@ -133,12 +133,12 @@ class AsyncLease(AsyncResource):
         body = protos.LeaseKeepAliveRequest.encode(ID=self.id)
         response = await self._link.request(Kind.LEASE_KEEP_ALIVE, body, timeout)
         if response.ttl > 0:
-            self._renewed(started, response.ttl)
+            self._on_renewed(started, response.ttl)
         else:
             self.lost = True
             self._notify_lost()
 
-    def _renewed(self, at: float, ttl: int) -> None:
+    def _on_renewed(self, at: float, ttl: int) -> None:
         """Records that the lease lasts for `ttl` seconds from time `at`."""
         self.ttl = ttl
         self._renewed_at = at

@@ -84,8 +84,8 @@ class AsyncLock(ClientPart):
         self._ttl = ttl
         self._on_lost = on_lost
         self._lease: AsyncLease | None = None
-        self._waits_for: AsyncWatch | None = None
-        self._watching: asyncio.Task[None] | None = None  # watches the key while it is held
+        self._predecessor_watch: AsyncWatch | None = None
+        self._own_key_watcher: asyncio.Task[None] | None = None  # runs while the lock is held
         self._mutex = asyncio.Lock()  # held by the task that holds or is acquiring the lock
         self._held_by_parent = False
 
@@ -169,11 +169,11 @@ class AsyncLock(ClientPart):
 
     async def _drop(self) -> None:
         self.revision = 0
-        if self._watching is not None:
-            self._watching.cancel()
-            self._watching = None
+        if self._own_key_watcher is not None:
+            self._own_key_watcher.cancel()
+            self._own_key_watcher = None
         lease = self._lease
-        self._lease = self._waits_for = None
+        self._lease = self._predecessor_watch = None
         if lease is not None:
             await lease.close()  # this deletes the key
 
@@ -181,9 +181,10 @@ class AsyncLock(ClientPart):
         """Starts again in a forked child, without the lock."""
         self._held_by_parent = self.revision != 0
         self.revision = 0
-        self._lease = self._waits_for = self._watching = None
+        self._lease = self._predecessor_watch = self._own_key_watcher = None
         self._mutex = asyncio.Lock()
-        self._watches, self._link = watches, watches.link
+        self._watches = watches
+        self._link = watches.link
 
     async def _compete(self, deadline: float | None) -> None:
         """Returns when the lock is held. Errors: TimeoutError if others hold it at `deadline`."""
@@ -195,7 +196,7 @@ class AsyncLock(ClientPart):
                     held_at = created if first else await self._wait_until_oldest(created)
                 if held_at:
                     self.revision = created
-                    self._watching = self._link.spawn(self._watch_key(held_at))
+                    self._own_key_watcher = self._link.spawn(self._watch_key(held_at))
             except RequestError as error:
                 if error.code is not Code.LEASE_NOT_FOUND:
                     raise
@@ -215,22 +216,21 @@ class AsyncLock(ClientPart):
             op_range(oldest_request(self.name)),
         ]
         try:
-            *_, own, oldest = (
-                await self._txn(
-                    [create_revision(self.key) == 0],
-                    [write, *reads],
-                    reads,
-                    self._watches.timeout,
-                )
-            ).responses
+            response = await self._txn(
+                [create_revision(self.key) == 0],
+                then=[write, *reads],
+                otherwise=reads,
+                timeout=self._watches.timeout,
+            )
         except AppliedError as applied:
             return applied.revision, False
+        *_, own, oldest = response.responses
         assert isinstance(own, RangeResult) and isinstance(oldest, RangeResult)
         created = own.kvs[0].create_revision
         return created, oldest.kvs[0].create_revision == created
 
-    async def _wait_until_oldest(self, created: int) -> int:
-        """Waits until there is no older key. Returns that revision, or 0 if our key is gone."""
+    async def _wait_until_oldest(self, created: int) -> int | None:
+        """Waits until there is no older key. Returns that revision, or None if our key is gone."""
         own = create_revision(self.key) == created
         prefix = self.name + b"/"
         before = op_range(
@@ -247,20 +247,20 @@ class AsyncLock(ClientPart):
         while True:
             response = await self._txn([own], [before])
             if not response.succeeded or self._lease is None or self._lease.lost:
-                return 0
+                return None
             older = response.responses[0]
             assert isinstance(older, RangeResult)
             if not older.kvs:
                 return response.revision
-            self._waits_for = AsyncWatch(
+            self._predecessor_watch = AsyncWatch(
                 self._watches, older.kvs[0].key, start_revision=response.revision + 1, puts=False
             )
-            await wait_change(self._waits_for)
-            self._waits_for = None
+            await wait_change(self._predecessor_watch)
+            self._predecessor_watch = None
 
     async def _watch_key(self, held_at: int) -> None:
         """Gives up the lease and calls `on_lost` once the key is deleted after `held_at`."""
-        while held_at:
+        while True:
             watch = AsyncWatch(self._watches, self.key, start_revision=held_at + 1, puts=False)
             try:
                 if await wait_change(watch):
@@ -270,15 +270,17 @@ class AsyncLock(ClientPart):
             with suppress(Exception):
                 found = await self._link.request(Kind.RANGE, range_request(self.key))
                 exists = found.kvs and found.kvs[0].create_revision == self.revision
-                held_at = found.revision if exists else 0
+                if not exists:
+                    break
+                held_at = found.revision
         assert self._lease is not None
         if self._on_lost is not None and not self._lease.lost:
             self._link.loop.call_soon(self._on_lost, self)
         await self._lease.close()  # `held` is False before the callback runs
 
     def _on_lease_lost(self, lease: AsyncLease) -> None:
-        if self._waits_for is not None:
-            self._waits_for._end()
+        if self._predecessor_watch is not None:
+            self._predecessor_watch._end()
         elif self.revision and self._on_lost is not None:
             self._on_lost(self)
 
@@ -291,7 +293,8 @@ class AsyncLock(ClientPart):
     ) -> TxnResult:
         """Executes a transaction that is safe to repeat (invariant 4)."""
         body = txn_request(conditions, then, otherwise)
-        return await self._link.request(Kind.TXN, body, timeout, repeats=True)
+        result: TxnResult = await self._link.request(Kind.TXN, body, timeout, repeats=True)
+        return result
 
 
 @public
@@ -304,7 +307,9 @@ class AsyncLeadership(AsyncLock):
         Errors: LockLostError if this program is no longer the leader. UnavailableError if no member
         responds in time. UncertainError if the value may have been changed.
         """
-        held, key, timeout = self.condition, self.key, self._watches.timeout
+        held = self.condition
+        key = self.key
+        timeout = self._watches.timeout
         assert self._lease is not None
         write = put(key, value, lease=self._lease.id)
         while True:
@@ -376,11 +381,13 @@ class AsyncElection(ClientPart):
             await wait_change(AsyncWatch(self._watches, prefix, prefix_end(prefix), revision + 1))
 
     def _move_to(self, watches: WatchStream) -> None:
-        self._watches, self._link = watches, watches.link
+        self._watches = watches
+        self._link = watches.link
 
     async def _read_leader(self) -> tuple[KeyValue | None, int]:
         """Returns the leader's key and the revision at which it was read."""
         response = await self._link.request(
             Kind.RANGE, oldest_request(self.name), self._watches.timeout
         )
-        return response.kvs[0] if response.kvs else None, response.revision
+        leader = response.kvs[0] if response.kvs else None
+        return leader, response.revision

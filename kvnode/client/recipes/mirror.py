@@ -153,7 +153,7 @@ class AsyncMirror(MirrorView, AsyncResource):
         self._stale = False
         self._cache = cache
         self._saver: asyncio.Task[None] | None = None
-        self._writing: asyncio.Future[None] | None = None
+        self._cache_write: asyncio.Future[None] | None = None
 
     def _source(self) -> AsyncMirror:
         return self
@@ -218,14 +218,15 @@ class AsyncMirror(MirrorView, AsyncResource):
 
     def _move_to(self, watches: WatchStream) -> None:
         """Reads the range again in a forked child, whose copy may be hours old."""
-        self._watches, self._link = watches, watches.link
+        self._watches = watches
+        self._link = watches.link
         self._kvs = {key: kv for key, kv in self._kvs.items() if kv is not None}
         self._changed = asyncio.Event()
-        self._writing = None
+        self._cache_write = None
         for reader in self._readers:
-            reader._changed = asyncio.Event()
+            reader._on_fork()
         if self._task is not None and not self._task.done():
-            self._start(None)
+            self._start(loaded=None)
 
     async def _follow(self, loaded: Header | None) -> None:
         """`loaded` is the result of `_load`, or None if the range must be read first."""
@@ -236,7 +237,7 @@ class AsyncMirror(MirrorView, AsyncResource):
                 self._watch = AsyncWatch(
                     self._watches, self._key, self._range_end, self._revision + 1
                 )
-                self._watch._note(loaded)
+                self._watch._record_header(loaded)
                 async with self._watch:
                     await self._watch._wait_connected()
                     self._started.set()
@@ -272,27 +273,13 @@ class AsyncMirror(MirrorView, AsyncResource):
             if not page.more:
                 break
             key = page.kvs[-1].key + b"\0"
-        events = [  # a replaced store may have another value at the same revision
+        # A replaced store may have another value at the same revision, so compare all fields.
+        events = [
             Event(type="PUT", kv=kv, prev_kv=None)
             for key, kv in found.items()
             if self._kvs.get(key) != kv
         ]
-        events += [
-            Event(
-                type="DELETE",
-                prev_kv=None,
-                kv=KeyValue(
-                    key=key,
-                    value=b"",
-                    create_revision=0,
-                    mod_revision=revision,
-                    version=0,
-                    lease=0,
-                    stamp=None,
-                ),
-            )
-            for key in self._kvs.keys() - found.keys()
-        ]
+        events += [_deletion(key, revision) for key in self._kvs.keys() - found.keys()]
         self._apply(events, revision)
         if self._stale:
             self._stale = False
@@ -360,8 +347,10 @@ class AsyncMirror(MirrorView, AsyncResource):
 
     async def _save(self, contents: Contents) -> None:
         if self._cache is not None and not self._stale:
-            self._writing = asyncio.ensure_future(in_thread(partial(self._cache.save, contents)))
-            await asyncio.shield(self._writing)
+            self._cache_write = asyncio.ensure_future(
+                in_thread(partial(self._cache.save, contents))
+            )
+            await asyncio.shield(self._cache_write)
 
     async def _save_changes(self, cache: MirrorCache) -> None:
         try:
@@ -370,19 +359,29 @@ class AsyncMirror(MirrorView, AsyncResource):
                 await self._save(self._take())
                 await asyncio.sleep(SAVE_PAUSE_SECONDS)
         except asyncio.CancelledError:
-            if self._writing is not None:
-                await asyncio.wait([self._writing])
+            if self._cache_write is not None:
+                await asyncio.wait([self._cache_write])
             if not self._stale:
                 cache.save(self._take())  # no thread can start while Python exits
             raise
+
+
+def _deletion(key: bytes, revision: int) -> Event:
+    kv = KeyValue(
+        key=key, value=b"", create_revision=0, mod_revision=revision, version=0, lease=0, stamp=None
+    )
+    return Event(type="DELETE", kv=kv, prev_kv=None)
 
 
 def _in_words(seconds: float) -> str:
     """Returns text such as 3d4h, 2h0m, 5m10s or 7s."""
     minutes, rest = divmod(round(seconds), 60)
     hours, minutes = divmod(minutes, 60)
+    days, hours = divmod(hours, 24)
+    if days:
+        return f"{days}d{hours}h"
     if hours:
-        return f"{hours // 24}d{hours % 24}h" if hours >= 24 else f"{hours}h{minutes}m"
+        return f"{hours}h{minutes}m"
     return f"{minutes}m{rest}s" if minutes else f"{rest}s"
 
 
@@ -425,6 +424,9 @@ class AsyncChanges(AsyncIterator[Event]):
                     oldest, _ = self._missed.popitem(last=False)
                     del self._waiting[oldest]
         self._changed.set()
+
+    def _on_fork(self) -> None:
+        self._changed = asyncio.Event()  # the inherited one belongs to the parent's loop
 
     def _end(self) -> None:
         """Ends the iteration after the queued events."""

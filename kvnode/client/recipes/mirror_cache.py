@@ -42,6 +42,13 @@ class Contents(NamedTuple):
     time: float
 
 
+def _encode_record(kv: KeyValue) -> bytes:
+    head = _RECORD.pack(
+        len(kv.key), len(kv.value), kv.create_revision, kv.mod_revision, kv.version, kv.lease
+    )
+    return head + kv.key + kv.value
+
+
 class MirrorCache:
     """The cache file at `path`, for one prefix of the cluster at `endpoints`."""
 
@@ -59,25 +66,7 @@ class MirrorCache:
             "revision": contents.revision,
             "time": contents.time,
         }
-        body = b"".join(
-            [
-                json.dumps(head).encode(),
-                b"\n",
-                *(
-                    _RECORD.pack(
-                        len(kv.key),
-                        len(kv.value),
-                        kv.create_revision,
-                        kv.mod_revision,
-                        kv.version,
-                        kv.lease,
-                    )
-                    + kv.key
-                    + kv.value
-                    for kv in contents.kvs
-                ),
-            ]
-        )
+        body = b"".join([json.dumps(head).encode(), b"\n", *map(_encode_record, contents.kvs)])
         data = b"%s%d\n%08x\n%s" % (_MAGIC, FORMAT, zlib.crc32(body), body)
         try:
             with (
@@ -101,7 +90,8 @@ class MirrorCache:
             raise self._unusable(f"it holds the prefix {head['prefix']!r}")
         if not set(head["endpoints"]) & set(self._endpoints):
             raise self._unusable(f"it may be from another cluster: {', '.join(head['endpoints'])}")
-        kvs, at = [], 0
+        kvs = []
+        at = 0
         while at < len(records):
             key_size, size, created, modified, version, lease = _RECORD.unpack_from(records, at)
             key_at = at + _RECORD.size

@@ -82,17 +82,20 @@ class AsyncRegistration(AsyncResource):
         self._link = link
         self._entry = entry
         self._check = check
-        self._ttl, self._interval, self._timeout = ttl, interval, timeout
+        self._ttl = ttl
+        self._interval = interval
+        self._timeout = timeout
         self._lease: AsyncLease | None = None
-        self._written_with = 0  # the ID of the lease in the last write
-        self._problem: str | None = None  # why it is not registered; "" if it is
+        self._last_lease_id = 0  # the ID of the lease in the last write
+        self._announced = False  # the last update found or wrote our entry
+        self._logged_problem = ""
         self._task: asyncio.Task[None] | None = None
-        self._revoking: asyncio.Task[None] | None = None
+        self._revocation: asyncio.Task[None] | None = None
 
     @property
     def registered(self) -> bool:
         """Whether this instance's entry is in the store, as far as this client can know."""
-        return self._problem == "" and self._lease is not None and self._lease.alive
+        return self._announced and self._lease is not None and self._lease.alive
 
     async def open(self) -> Self:
         """Runs the check, registers if it passes, and goes on doing so. Idempotent."""
@@ -122,7 +125,7 @@ class AsyncRegistration(AsyncResource):
             await self._update()
 
     async def _update(self, first: bool = False) -> None:
-        problem = await self._check.failure() if self._check else ""
+        problem = await self._check.run() if self._check else ""
         if problem:
             await self._withdraw()
         else:
@@ -134,13 +137,17 @@ class AsyncRegistration(AsyncResource):
                 elif first and isinstance(error, CallerError):
                     raise
                 problem = str(error)
-        if problem != self._problem:
-            self._problem = problem
-            log = logging.getLogger("kvnode")
-            if problem:
-                log.warning("%s is not registered: %s", self.key, problem)
-            else:
-                log.info("%s is registered", self.key)
+        self._record_outcome(problem)
+
+    def _record_outcome(self, problem: str) -> None:
+        """Logs each change. `problem` is why the service is not registered, or "" if it is."""
+        was_announced = self._announced
+        self._announced = not problem
+        if problem and problem != self._logged_problem:
+            logging.getLogger("kvnode").warning("%s is not registered: %s", self.key, problem)
+        elif self._announced and not was_announced:
+            logging.getLogger("kvnode").info("%s is registered", self.key)
+        self._logged_problem = problem
 
     async def _announce(self) -> str:
         """Writes the keys that are due. Returns "", or why the entry is not ours."""
@@ -152,7 +159,7 @@ class AsyncRegistration(AsyncResource):
         due: list[str] = []  # the keys to write
         unchanged = []  # the conditions of that write
         taken = False  # another instance has one of the keys
-        if not self._written_with:  # the first write replaces whatever is there
+        if not self._last_lease_id:  # the first write replaces whatever is there
             due = list(self._entry)
         else:
             read = await self._txn([], [get(key) for key in self._entry])
@@ -162,7 +169,7 @@ class AsyncRegistration(AsyncResource):
                 if holder == self._lease.id:
                     continue
                 # Our last lease may have outlived an outage. A key without one would stay for ever.
-                if holder in (0, self._written_with):
+                if holder in (0, self._last_lease_id):
                     due.append(key)
                     unchanged.append(mod_revision(key) == revision)
                 else:
@@ -171,7 +178,7 @@ class AsyncRegistration(AsyncResource):
             puts = [put(key, self._entry[key], lease=self._lease) for key in due]
             if not (await self._txn(unchanged, puts)).succeeded:
                 taken = True
-            self._written_with = self._lease.id
+            self._last_lease_id = self._lease.id
         return "another instance has replaced the entry" if taken else ""
 
     async def _txn(self, conditions: list[Any], operations: list[Any]) -> Any:
@@ -181,7 +188,7 @@ class AsyncRegistration(AsyncResource):
     async def _withdraw(self, seconds: float | None = None) -> None:
         """Ends the lease. If the caller is cancelled, the next call waits for the same request."""
         if self._lease is not None:
-            self._revoking = self._link.spawn(self._lease.close())
+            self._revocation = self._link.spawn(self._lease.close())
             self._lease = None
-        if self._revoking is not None:
-            await asyncio.wait([self._revoking], timeout=seconds)
+        if self._revocation is not None:
+            await asyncio.wait([self._revocation], timeout=seconds)

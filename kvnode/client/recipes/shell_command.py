@@ -1,4 +1,4 @@
-"""Runs an operator's shell command with a time limit. Callers: health, sidecar/rendering.
+"""Runs an operator's shell command with a time limit. Callers: health_checks, sidecar/rendering.
 
 Invariants:
   1. A command has a process group of its own. If it is too slow or is cancelled, the whole group is
@@ -22,8 +22,8 @@ OUTPUT_BYTES_MAX = 2000
 _PIPE_BYTES = 1 << 20
 _REAP_PAUSE_SECONDS = 0.01
 
-_shells: dict[object, int] = {}
-"""The process id of each command, or 0 while it starts. asyncio needs their exit statuses."""
+_shells: dict[object, int | None] = {}
+"""The process id of each command, or None while it starts. asyncio needs their exit statuses."""
 
 
 class CommandError(CallerError):
@@ -46,8 +46,8 @@ async def run_check(command: str, seconds: float) -> None:
         await _run(command, seconds, writer, keep_children=False)
     except CommandError as error:
         read()
-        said = hide_passwords(output.decode(errors="replace").strip())
-        raise CommandError(f"{error}: {said}" if said else str(error)) from None
+        text = hide_passwords(output.decode(errors="replace").strip())
+        raise CommandError(f"{error}: {text}" if text else str(error)) from None
     finally:
         loop.remove_reader(reader)
         os.close(reader)
@@ -56,7 +56,7 @@ async def run_check(command: str, seconds: float) -> None:
 
 async def run_action(command: str, seconds: float) -> None:
     """Runs a command that may start a daemon. It writes to our own output. Errors: CommandError."""
-    await _run(command, seconds, None, keep_children=True)
+    await _run(command, seconds, output=None, keep_children=True)
 
 
 def reap_orphans() -> None:
@@ -66,7 +66,7 @@ def reap_orphans() -> None:
     """
     with suppress(ChildProcessError):
         while ended := os.waitid(os.P_ALL, 0, os.WEXITED | os.WNOHANG | os.WNOWAIT):
-            if any(pid in (0, ended.si_pid) for pid in _shells.values()):
+            if any(pid in (None, ended.si_pid) for pid in _shells.values()):
                 asyncio.get_running_loop().call_later(_REAP_PAUSE_SECONDS, reap_orphans)
                 return
             os.waitpid(ended.si_pid, 0)
@@ -74,7 +74,7 @@ def reap_orphans() -> None:
 
 async def _run(command: str, seconds: float, output: int | None, keep_children: bool) -> None:
     task = asyncio.current_task()
-    _shells[task] = 0
+    _shells[task] = None
     try:
         shell = await asyncio.create_subprocess_shell(
             command, stdin=DEVNULL, stdout=output, stderr=output, start_new_session=True
@@ -112,4 +112,4 @@ async def _kill_group(shell: asyncio.subprocess.Process) -> None:
             await shell.wait()
             while True:  # a container's first process inherits the orphans, as zombies
                 if not os.waitpid(-shell.pid, os.WNOHANG)[0]:
-                    await asyncio.sleep(0.01)
+                    await asyncio.sleep(_REAP_PAUSE_SECONDS)

@@ -1,4 +1,4 @@
-"""`client.recipes.transaction(function)`: optimistic transactions written as Python code.
+"""`client.transaction(function)`: optimistic transactions written as Python code.
 
 A transaction object is one attempt. All its reads see the revision of its first read. Its writes
 are buffered until the commit: one etcd transaction that executes them if no key that was read has

@@ -11,7 +11,7 @@ from kvnode.base.errors import AppliedError, RequestError, UnavailableError, Unc
 from kvnode.client.client import Client
 from kvnode.client.concurrency import loop_thread
 
-Pending = loop_thread.Pending[bytes]
+Pending = loop_thread.PendingCall[bytes]
 
 
 class Outcome(Enum):

@@ -186,7 +186,7 @@ def test_failed_calls_do_not_pile_up_during_an_outage(scheme: str, cancelled: bo
                 return_exceptions=True,
             )
             patient.cancel()
-            return len(client._link._queue if scheme == "tcp" else client._link._waiting)
+            return len(client._link._requests.queue if scheme == "tcp" else client._link._waiting)
 
     assert asyncio.run(case()) == 1
 
@@ -197,7 +197,8 @@ def test_a_burst_is_sent_in_parts_before_its_turn_ends(node: Node) -> None:
             await client.put("a")
             puts = asyncio.gather(*(client.put("a") for _ in range(1000)))
             await asyncio.sleep(0)
-            assert 0 < len(client._link._queue) < 500
+            assert 0 < len(client._link._requests.queue) < 500
+            client._link._requests.check()
             assert len({put.revision for put in await puts}) == 1000
 
     asyncio.run(case())

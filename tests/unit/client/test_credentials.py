@@ -75,4 +75,4 @@ def test_no_error_shows_the_password_in_a_url(
 
 def test_the_output_of_a_check_shows_no_password() -> None:
     check = HealthCheck("echo cannot reach redis://:s3c@ret@host/0; false", 60)
-    assert asyncio.run(check.failure()).endswith("redis://:***@host/0")
+    assert asyncio.run(check.run()).endswith("redis://:***@host/0")

@@ -15,7 +15,7 @@ from h2.connection import H2Connection
 from kvnode._core.client.grpc_calls import LOST, UNPROCESSED
 from kvnode.client.endpoints import Endpoint
 from kvnode.client.links.grpc_channel import GrpcChannel
-from kvnode.loadgen.connections import GrpcConnection
+from kvnode.loadgen.connections import GrpcLoadConnection
 from kvnode.loadgen.target import Target
 from tests.unit.client.grpc_stub import GrpcStub
 
@@ -74,7 +74,7 @@ async def refusal_in_the_middle_of_a_request() -> None:
 
 async def end_of_a_stream_without_a_reset() -> None:
     wire = Wire()
-    wire.channel.stream(b"/method", (), one_request=False, classify=Mock())
+    wire.channel.stream(b"/method", (), one_request=False, on_failure=Mock())
     wire.channel.retire()
     wire.respond(REFUSAL)
     assert wire.channel.close_reason == "the connection was no longer needed"
@@ -96,9 +96,9 @@ def test_the_client(case: Callable[[], Coroutine[None, None, None]]) -> None:
 def test_the_load_generator() -> None:
     with (
         closing(GrpcStub(lambda *_: "http malformed")) as server,
-        closing(GrpcConnection(Target("test", [server.endpoint], 60), 0)) as link,
+        closing(GrpcLoadConnection(Target("test", [server.endpoint], 60), 0)) as link,
     ):
-        link.check()
+        link.maintain()
         link.calls.start(b"/method", "waiter", b"", ())
         while len(link.calls):
             select.select([link.fd], [], [], 30)

@@ -13,6 +13,7 @@ from kvnode.base.codes import Code, Kind
 from kvnode.base.errors import CallerError, RequestError, UnavailableError, UncertainError
 from kvnode.base.wire.protocol import Opcode
 from kvnode.client.client import Client
+from kvnode.client.concurrency.futures import EarliestTimer
 from kvnode.client.links import native_link
 from kvnode.client.messages import put_request, range_request
 from kvnode.client.results import PutResult
@@ -65,7 +66,7 @@ def puts(count: int, value: bytes = b"") -> list[tuple[Kind, bytes]]:
 
 def session_of(client: Client) -> int:
     """Returns the client's session number, or 0 if it has no session."""
-    return client._async._own_link._session.number  # type: ignore[attr-defined]
+    return client._async._own_link._requests.session.number  # type: ignore[attr-defined]
 
 
 def writes(store: Client) -> int:
@@ -180,9 +181,10 @@ def test_waiting_after_a_backoff_uses_no_cpu(member: Member, client: Client) -> 
     member.refusals = [Code.NO_LEADER]
     client.get("k")
     member.mute = True
-    link = native_link.NativeLink
     with (
-        mock.patch.object(link, "_on_timer", autospec=True, side_effect=link._on_timer) as timer,
+        mock.patch.object(
+            EarliestTimer, "_fire", autospec=True, side_effect=EarliestTimer._fire
+        ) as timer,
         pytest.raises(UnavailableError),
     ):
         client.put("k", timeout=0.9)

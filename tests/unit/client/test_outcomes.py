@@ -59,6 +59,7 @@ class Member:
     async def settle(self) -> None:
         for _ in range(10):
             await asyncio.sleep(0)
+            self.link._requests.check()
 
     async def put(self) -> asyncio.Task[bytes]:
         write = asyncio.create_task(self.link.call(Kind.PUT, b"\n\1k"))
@@ -156,7 +157,7 @@ def test_a_transaction_whose_response_is_lost_is_repeated_only_if_it_failed(
 def test_a_guarded_write_whose_response_is_lost_is_not_done_only_if_the_guard_failed(
     succeeded: bool | None, error: type[Exception]
 ) -> None:
-    client = Mock(_request=AsyncMock(side_effect=AppliedError(5, succeeded)))
+    client = Mock(_call=AsyncMock(side_effect=AppliedError(5, succeeded)))
     with pytest.raises(error):
         asyncio.run(AsyncClient._guarded(client, Mock(condition=mod_revision("l") == 1), b"", None))
 

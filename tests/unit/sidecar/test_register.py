@@ -130,7 +130,7 @@ def test_bad_arguments(store: StoreUnderTest, words: str) -> None:
 
 def test_the_kinds_of_checks(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     def failure(check: object, seconds: float = 60) -> str:
-        return asyncio.run(HealthCheck(check, seconds).failure())
+        return asyncio.run(HealthCheck(check, seconds).run())
 
     monkeypatch.setenv("http_proxy", "http://127.0.0.1:1")
     handler = partial(SimpleHTTPRequestHandler, directory=str(tmp_path))
@@ -157,7 +157,7 @@ def test_a_hanging_function_fails_and_is_not_called_again() -> None:
     async def run() -> None:
         check = HealthCheck(lambda: calls.append(1) or release.wait(), 0.01)
         for _ in range(3):
-            assert "did not end" in await check.failure()
+            assert "did not end" in await check.run()
 
     calls, release = [], threading.Event()
     asyncio.run(run())

@@ -1,0 +1,74 @@
+"""Tells a lost gateway and a late response from a slow network. Caller: `native_link`.
+
+Only the caller's deadline ends a transfer that is moving. A gateway is lost if nothing arrives from
+it, and a response is late if PONGs overtake it. See "Heartbeats" in docs/reference/protocol.md.
+"""
+
+from __future__ import annotations
+
+from kvnode.base.wire.protocol import Limit, Opcode
+from kvnode.client.concurrency.futures import NEVER
+from kvnode.client.links.link import SILENT_HEARTBEATS, ConnectionLost
+from kvnode.client.links.native_connection import NativeConnection
+from kvnode.client.links.native_requests import NativeRequest, OpenRequests
+from kvnode.net import native
+
+LATE_PONGS = 2
+"""A request is resent on a new connection after this many PONGs have overtaken its response."""
+BYTES_PER_PONG = 2 << 20
+"""A large request takes long to replicate, so it may wait one more PONG for each so many bytes."""
+
+
+class Heartbeat:
+    """Sends PINGs, and counts their PONGs against the oldest request that may be resent."""
+
+    def __init__(self, requests: OpenRequests) -> None:
+        self.interval_seconds = Limit.HEARTBEAT_MS / 1000
+        self.due_at = NEVER
+        self._requests = requests
+        self._pings = 0
+        self._oldest: NativeRequest | None = None  # at the last PING
+
+    def on_hello_ok(self, hello: native.HelloOk) -> None:
+        if hello.heartbeat_ms:
+            self.interval_seconds = hello.heartbeat_ms / 1000
+
+    def on_disconnected(self) -> None:
+        self.due_at = NEVER
+        self._oldest = None
+
+    def schedule(self, now: float) -> None:
+        self.due_at = now + self.interval_seconds
+
+    def unschedule(self) -> None:
+        self.due_at = NEVER
+
+    def ping(self, connection: NativeConnection, silence_limit: int) -> None:
+        """Sends a PING. Errors: ConnectionLost if the gateway has been silent for too long.
+
+        silence_limit: the number of heartbeats to wait if no request may be resent.
+        """
+        oldest = next((one for one in self._requests.sent.values() if one.repeats), None)
+        self._oldest = oldest
+        if oldest is not None:
+            silence_limit = SILENT_HEARTBEATS * oldest.patience
+        connection.on_heartbeat()
+        if connection.silent_heartbeats >= silence_limit:
+            if oldest is not None:
+                oldest.patience *= 2
+            raise ConnectionLost(f"{connection.endpoint}: no response to PING")
+        self._pings += 1
+        connection.send(native.encode_message(Opcode.PING, b"%d" % self._pings))
+
+    def count_pong(self, body: bytes) -> NativeRequest | None:
+        """Counts a PONG against the oldest request. Returns that request if it is now late."""
+        request = self._oldest
+        if request is None or not self._requests.is_unanswered(request):
+            return None
+        if body != b"%d" % self._pings:  # a slow network has delayed the PONG too
+            return None
+        request.pongs += 1
+        if request.pongs < (LATE_PONGS + request.cost // BYTES_PER_PONG) * request.patience:
+            return None
+        request.patience *= 2
+        return request
