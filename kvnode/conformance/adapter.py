@@ -24,7 +24,7 @@ PARTS = "login", "put_batch", "range", "txn", "lease", "watch", "deadline"
 Reply = dict[str, Any]
 
 
-class Skipped(Exception):
+class MissingPart(Exception):
     """A case needs a part that the binding lacks. The text is the part's name."""
 
 
@@ -72,7 +72,7 @@ class Adapter:
     def need(self, part: str) -> None:
         """Errors: Skipped if this is an optional part that the binding has not declared."""
         if not self.has(part):
-            raise Skipped(part)
+            raise MissingPart(part)
 
     def send(self, op: str, **fields: object) -> int:
         """Sends a command and returns its id. Errors: Skipped."""

@@ -17,7 +17,8 @@ from kvnode.base.errors import CallerError, UnavailableError
 from kvnode.server import dev
 
 MEMBERS = 3
-USER, PASSWORD = "root", "pässword"
+USER = "root"
+PASSWORD = "pässword"
 GUEST = "guest"
 """A user with the same password, and without permissions."""
 FLAGS = ("--bcrypt-cost=4", "--watch-progress-notify-interval=200ms")
@@ -26,7 +27,7 @@ BASE_PORTS = range(4000, 9000, 50)
 """These are below the ephemeral ports, so no connection takes the port of a killed member."""
 
 
-class QuietMember(dev.MemberProcess):
+class LogKeepingMember(dev.MemberProcess):
     """A member that keeps the end of its log instead of printing it."""
 
     def __init__(self, plan: dev.Plan, number: int) -> None:
@@ -45,11 +46,13 @@ class QuietMember(dev.MemberProcess):
 
 
 class Cluster:
+    """Three members on loopback. `running` has those that are up, by their numbers."""
+
     def __init__(self, plan: dev.Plan) -> None:
         self.plan = plan
         self.endpoints = [plan.url(number, dev.NATIVE) for number in range(MEMBERS)]
         self.ports = [parse_url(url, ("tcp",)).port for url in self.endpoints]
-        self.running: dict[int, QuietMember] = {}
+        self.running: dict[int, LogKeepingMember] = {}
 
     def client(self, endpoint: str = "") -> AsyncClient:
         """Returns a client that bypasses the proxy, for one endpoint or for all."""
@@ -59,7 +62,9 @@ class Cluster:
 
     async def start_members(self) -> None:
         """Starts the members that are not running, and waits until they are ready."""
-        missing = {n: QuietMember(self.plan, n) for n in range(MEMBERS) if n not in self.running}
+        missing = {
+            n: LogKeepingMember(self.plan, n) for n in range(MEMBERS) if n not in self.running
+        }
         for number, member in missing.items():
             await member.start(self.plan.founding_flags())
             self.running[number] = member

@@ -7,36 +7,37 @@ from collections.abc import Callable
 
 from kvnode.base.codes import Code, Kind
 from kvnode.base.wire.protocol import Opcode
-from kvnode.conformance.frames import Frame, Response
-from kvnode.conformance.proxy import Connection, Fault, Message
+from kvnode.conformance.frames import Frame, ResponseItem
+from kvnode.conformance.proxy import Fault, Message, ProxiedConnection
 from kvnode.proto.kvnodepb_pb2 import HelloOk
 
-Condition = Callable[[Message], bool]
+MessageFilter = Callable[[Message], bool]
 DELAY_SECONDS = 0.05
 
 
-def is_request(kind: Kind) -> Condition:
+def is_request(kind: Kind) -> MessageFilter:
     return lambda message: any(item.kind == kind for item in message.frame.requests)
 
 
-def is_response(kind: Kind) -> Condition:
+def is_response(kind: Kind) -> MessageFilter:
     return lambda message: any(item.kind == kind for item in message.frame.responses)
 
 
-def has_opcode(opcode: Opcode) -> Condition:
+def has_opcode(opcode: Opcode) -> MessageFilter:
     return lambda message: message.frame.opcode == opcode
 
 
-def when(condition: Condition, fault: Fault) -> Fault:
+def when(condition: MessageFilter, fault: Fault) -> Fault:
     """Applies `fault` to every message that meets the condition."""
     return lambda message: condition(message) and fault(message)
 
 
-class Once:
+class OneTimeFault:
     """Applies `fault` to the first message that meets the condition, and keeps that message."""
 
-    def __init__(self, condition: Condition, fault: Fault) -> None:
-        self.condition, self.fault = condition, fault
+    def __init__(self, condition: MessageFilter, fault: Fault) -> None:
+        self.condition = condition
+        self.fault = fault
         self.message: Message | None = None
 
     def __call__(self, message: Message) -> None:
@@ -63,13 +64,13 @@ def refuse(code: int) -> Fault:
             refusal = Frame(Opcode.ERROR, body=code.to_bytes(4, "little"))
         else:
             numbers = {item.id for item in message.frame.items}
-            refusal = Frame(Opcode.RESPONSES, responses=[Response(n, code) for n in numbers])
+            refusal = Frame(Opcode.RESPONSES, responses=[ResponseItem(n, code) for n in numbers])
         message.connection.deliver(refusal)
 
     return fault
 
 
-def refuse_retry(first: Once) -> Fault:
+def refuse_retry(first: OneTimeFault) -> Fault:
     """Refuses each put after the fault `first`, as a member with lower limits would."""
     return when(
         lambda message: bool(first.message) and is_request(Kind.PUT)(message),
@@ -101,9 +102,9 @@ def announce(**limits: int) -> Fault:
 
 def delay_and_reverse() -> Fault:
     """Collects responses for a moment, and delivers them in one frame with the last one first."""
-    held: dict[Connection, list[Response]] = {}
+    held: dict[ProxiedConnection, list[ResponseItem]] = {}
 
-    def release(connection: Connection) -> None:
+    def release(connection: ProxiedConnection) -> None:
         connection.deliver(Frame(Opcode.RESPONSES, responses=held.pop(connection)[::-1]))
 
     def fault(message: Message) -> None:

@@ -21,6 +21,8 @@ from kvnode.proto import kvnodepb_pb2, rpc_pb2
 HEADER = protocol.layout(protocol.HEADER)
 REQUEST = protocol.layout(protocol.REQUEST)
 RESPONSE = protocol.layout(protocol.RESPONSE)
+OPCODE_OFFSET = 4
+DECODED_BYTES_MAX = 1024
 SHOWN_BYTES_MAX = 64
 SHOWN_CHARACTERS_MAX = 200
 SHOWN_ITEMS_MAX = 4
@@ -49,7 +51,7 @@ RESPONSE_TYPES: dict[int, Any] = {
 
 
 @dataclass
-class Request:
+class RequestItem:
     """An item of REQUESTS. The referee sets `response` when the last one has been delivered."""
 
     id: int
@@ -57,7 +59,7 @@ class Request:
     sequence: int = 0
     window: int = 0
     body: bytes = b""
-    response: Response | None = field(default=None, compare=False)
+    response: ResponseItem | None = field(default=None, compare=False)
 
     def head(self, unused: int) -> bytes:
         return REQUEST.pack(
@@ -72,7 +74,7 @@ class Request:
 
 
 @dataclass
-class Response:
+class ResponseItem:
     """An item of RESPONSES. `kind` is not on the wire: it is the kind of the request."""
 
     id: int
@@ -99,22 +101,23 @@ class Frame:
     opcode: int
     session: int = 0
     lowest_open: int = 0
-    requests: list[Request] = field(default_factory=list)
-    responses: list[Response] = field(default_factory=list)
+    requests: list[RequestItem] = field(default_factory=list)
+    responses: list[ResponseItem] = field(default_factory=list)
     body: bytes = b""
     unused: int = 0
 
     @property
-    def items(self) -> list[Request | Response]:
+    def items(self) -> list[RequestItem | ResponseItem]:
         return [*self.requests, *self.responses]
 
-    def head(self) -> bytes:
+    def head(self, count: int | None = None) -> bytes:
+        """Encodes the header. By default, `count` is the number of items."""
         return HEADER.pack(
             MAGIC,
             self.opcode,
             self.unused,
             self.unused,
-            len(self.items),
+            len(self.items) if count is None else count,
             self.unused,
             self.session,
             self.lowest_open,
@@ -124,7 +127,7 @@ class Frame:
         items = (item.head(self.unused) + item.body for item in self.items)
         return b"".join([self.head(), *items, self.body])
 
-    def only(self, request: Request, **changes: Any) -> Frame:
+    def only(self, request: RequestItem, **changes: Any) -> Frame:
         """Returns this frame with a single request, which has the given changes."""
         return replace(self, requests=[replace(request, **changes)])
 
@@ -170,13 +173,14 @@ def decode(data: bytes) -> Frame:
         at = len(data)
     while layout and count and at + layout.size <= len(data):
         number, size, kind_or_code, state, *rest = layout.unpack_from(data, at)
-        at, count = at + layout.size + size, count - 1
+        at += layout.size + size
+        count -= 1
         body = data[at - size : at]
         if layout is REQUEST:
             _, window, sequence = rest
-            frame.requests.append(Request(number, kind_or_code, sequence, window, body))
+            frame.requests.append(RequestItem(number, kind_or_code, sequence, window, body))
         else:
-            frame.responses.append(Response(number, kind_or_code, state, body))
+            frame.responses.append(ResponseItem(number, kind_or_code, state, body))
     if magic != MAGIC or count or at != len(data):
         raise Violation(Rule.WELL_FORMED, frame, dump(data))
     if frame.encode() != data:
@@ -188,12 +192,12 @@ def split(data: bytes) -> list[bytes]:
     """Returns an encoded frame, or its pieces if it is long."""
     if len(data) <= Limit.PIECE_BYTES:
         return [data]
-    head = HEADER.pack(MAGIC, Opcode.PIECE, 0, 0, len(data), 0, 0, 0)
+    head = Frame(Opcode.PIECE).head(count=len(data))
     starts = range(0, len(data), Limit.PIECE_BYTES)
     return [head + data[at : at + Limit.PIECE_BYTES] for at in starts]
 
 
-class Joiner:
+class FrameDecoder:
     """Decodes the frames of one sender, and joins its pieces."""
 
     def __init__(self) -> None:
@@ -202,7 +206,7 @@ class Joiner:
 
     def add(self, data: bytes) -> Frame | None:
         """Returns None if more pieces must follow. Errors: Violation."""
-        is_piece = len(data) >= HEADER.size and data[4] == Opcode.PIECE
+        is_piece = len(data) >= HEADER.size and data[OPCODE_OFFSET] == Opcode.PIECE
         payload_bytes = len(data) - HEADER.size if is_piece else len(data)
         if payload_bytes > Limit.PIECE_BYTES:
             raise Violation(Rule.PIECES, f"first a piece of {dump(split(data)[0])}", dump(data))
@@ -251,7 +255,7 @@ def _name(names: type[IntEnum], number: int) -> str:
 
 
 def _fields(message_type: Any, body: bytes) -> str:
-    if len(body) > 1024:
+    if len(body) > DECODED_BYTES_MAX:
         return f"({len(body)} bytes)"
     if message_type is None:
         return shortened(repr(body)) if body else ""

@@ -19,17 +19,20 @@ from time import monotonic
 
 from kvnode.base.wire.protocol import Opcode
 from kvnode.conformance import frames
-from kvnode.conformance.frames import Frame, Request
-from kvnode.conformance.referee import Referee, Write
+from kvnode.conformance.frames import Frame, RequestItem
+from kvnode.conformance.referee import Referee, WriteAttempts
 from kvnode.conformance.rules import Rule, Violation
 from kvnode.conformance.transcript import Transcript
 from kvnode.server.dev import HOST
 
 GREETING_BYTES = 64
-MORE, LONG, COMMAND = 1, 2, 4
+# The flags of a ZeroMQ frame.
+MORE = 1
+LONG = 2
+COMMAND = 4
 
 
-class Connection:
+class ProxiedConnection:
     """One connection of the binding to the member with the index `member`.
 
     Each piece takes `piece_seconds` to pass.
@@ -46,8 +49,11 @@ class Connection:
         transcript: Transcript,
         piece_seconds: float,
     ) -> None:
-        self.number, self.member, self.binding = number, member, binding
-        self.referee, self.transcript = referee, transcript
+        self.number = number
+        self.member = member
+        self.binding = binding
+        self.referee = referee
+        self.transcript = transcript
         self.piece_seconds = piece_seconds
         self.opened_at = monotonic()
         self._unwritten: deque[bytes] = deque()
@@ -55,6 +61,11 @@ class Connection:
     @property
     def closed(self) -> bool:
         return self.binding.is_closing()
+
+    async def connect_to_member(self, port: int) -> asyncio.StreamReader:
+        """Returns the stream of the member's responses. Errors: OSError."""
+        responses, self.gateway = await asyncio.open_connection(HOST, port)
+        return responses
 
     def deliver(self, frame: Frame) -> None:
         """Sends a frame to the binding, unless the connection is closed."""
@@ -92,7 +103,7 @@ class Connection:
 class Message:
     """A frame that is passing through the proxy. A fault may change `frame` and set `withheld`."""
 
-    connection: Connection
+    connection: ProxiedConnection
     frame: Frame
     from_binding: bool
     withheld: bool = False
@@ -108,14 +119,21 @@ class Proxy:
         self.transcript = transcript
         self.faults: list[Fault] = []
         self.piece_seconds = 0.0
-        """Slows down the connections that are opened later."""
-        self.connections: list[Connection] = []
+        self.connections: list[ProxiedConnection] = []
         self.sent: list[Message] = []
         """What the binding has sent, before any fault."""
         self.listeners: list[asyncio.Server] = []
         self.endpoints: list[str] = []
-        self.writes: dict[bytes, Write] = {}
-        self.may_give_up: Callable[[Request], bool] = lambda _: False
+        self.writes: dict[bytes, WriteAttempts] = {}
+        self.may_give_up: Callable[[RequestItem], bool] = lambda _: False
+
+    def slow_down(self, piece_seconds: float) -> None:
+        """On the connections that are opened later, each piece takes this long to pass."""
+        self.piece_seconds = piece_seconds
+
+    def allow_giving_up(self, may_give_up: Callable[[RequestItem], bool]) -> None:
+        """Selects the writes that the binding may count as seen without a response."""
+        self.may_give_up = may_give_up
 
     async def listen(self, member_ports: list[int]) -> None:
         for member, port in enumerate(member_ports):
@@ -139,7 +157,7 @@ class Proxy:
     ) -> None:
         number = len(self.connections) + 1
         referee = Referee(self.writes, lambda request: self.may_give_up(request))
-        connection = Connection(
+        connection = ProxiedConnection(
             number, member, writer, referee, self.transcript, self.piece_seconds
         )
         self.connections.append(connection)
@@ -147,10 +165,10 @@ class Proxy:
         self.transcript.start(self._relay_binding(connection, reader, port))
 
     async def _relay_binding(
-        self, connection: Connection, binding: asyncio.StreamReader, port: int
+        self, connection: ProxiedConnection, binding: asyncio.StreamReader, port: int
     ) -> None:
         try:
-            responses, connection.gateway = await asyncio.open_connection(HOST, port)
+            responses = await connection.connect_to_member(port)
         except OSError:
             connection.cut("the member")
             return
@@ -165,13 +183,15 @@ class Proxy:
                 connection.referee.check(frame)
                 self.sent.append(Message(connection, frame, from_binding=True))
                 message = Message(connection, deepcopy(frame), from_binding=True)
-                if self._passes(message):
+                if self._apply_faults(message):
                     connection.forward(message.frame)
             connection.cut("the binding")
         finally:
             connection.gateway.close()
 
-    async def _relay_gateway(self, connection: Connection, gateway: asyncio.StreamReader) -> None:
+    async def _relay_gateway(
+        self, connection: ProxiedConnection, gateway: asyncio.StreamReader
+    ) -> None:
         async for frame in _read_frames(gateway, connection.binding):
             if frame is None:
                 continue
@@ -179,11 +199,12 @@ class Proxy:
                 if request := connection.referee.pending.get(response.id):
                     response.kind = request.kind
             message = Message(connection, frame, from_binding=False)
-            if not connection.closed and self._passes(message):
+            if not connection.closed and self._apply_faults(message):
                 connection.deliver(frame)
         connection.cut("the member")
 
-    def _passes(self, message: Message) -> bool:
+    def _apply_faults(self, message: Message) -> bool:
+        """Returns False if a fault has withheld the message."""
         for fault in self.faults:
             fault(message)
             if message.withheld:
@@ -200,7 +221,7 @@ async def _read_frames(
 
     ZeroMQ's own traffic goes straight to `target`.
     """
-    joiner = frames.Joiner()
+    decoder = frames.FrameDecoder()
     with suppress(OSError, asyncio.IncompleteReadError):
         left = GREETING_BYTES
         while left and (part := await source.read(left)):  # The peers send parts alternately.
@@ -223,7 +244,7 @@ async def _read_frames(
                     f"a frame of {actual}",
                 )
             else:
-                yield joiner.add(data)
+                yield decoder.add(data)
 
 
 def _framed(data: bytes, flags: int = 0) -> bytes:

@@ -16,7 +16,14 @@ from google.protobuf.message import DecodeError
 
 from kvnode.base.codes import MAYBE, REQUESTS, Code, Kind
 from kvnode.base.wire.protocol import VERSION, Opcode, State
-from kvnode.conformance.frames import FIRST_HELLO, REQUEST, REQUEST_TYPES, Frame, Request, Response
+from kvnode.conformance.frames import (
+    FIRST_HELLO,
+    REQUEST,
+    REQUEST_TYPES,
+    Frame,
+    RequestItem,
+    ResponseItem,
+)
 from kvnode.conformance.rules import Rule, Violation
 from kvnode.proto.kvnodepb_pb2 import Hello, HelloOk
 
@@ -24,7 +31,7 @@ WRITES = {kind for kind, request in REQUESTS.items() if request.writes}
 
 
 @dataclass
-class Write:
+class WriteAttempts:
     """A write through all its attempts."""
 
     session: int
@@ -40,11 +47,13 @@ class Referee:
     """
 
     def __init__(
-        self, writes: dict[bytes, Write], may_give_up: Callable[[Request], bool] = lambda _: False
+        self,
+        writes: dict[bytes, WriteAttempts],
+        may_give_up: Callable[[RequestItem], bool] = lambda _: False,
     ) -> None:
         self.may_give_up = may_give_up
         self.writes = writes
-        self.pending: dict[int, Request] = {}
+        self.pending: dict[int, RequestItem] = {}
         self.limits = HelloOk()
         self.lowest_open = 0
 
@@ -59,7 +68,7 @@ class Referee:
             if response.id in self.pending and not response.state & State.MORE:
                 self._on_answered(self.pending.pop(response.id), response)
 
-    def _on_answered(self, request: Request, response: Response) -> None:
+    def _on_answered(self, request: RequestItem, response: ResponseItem) -> None:
         request.response = response
         if request.kind in WRITES:
             write = self.writes[request.body]
@@ -82,11 +91,12 @@ class Referee:
         if any(request.sequence for request in frame.requests):
             self._check_lowest_open(frame)
 
-    def _check_request(self, frame: Frame, request: Request) -> None:
+    def _check_request(self, frame: Frame, request: RequestItem) -> None:
         if request.kind in REQUEST_TYPES:
             _parse(REQUEST_TYPES[request.kind], request.body, Rule.BODY, frame)
         first = self.pending.setdefault(request.id, request)
-        if first is not request and not first.kind == request.kind == Kind.WATCH:
+        continues_stream = first.kind == request.kind == Kind.WATCH
+        if first is not request and not continues_stream:
             free = min(set(range(1, len(self.pending) + 2)) - self.pending.keys())
             raise Violation(Rule.UNIQUE_ID, frame.only(request, id=free), frame)
         if request.sequence and request.kind not in WRITES:
@@ -96,10 +106,12 @@ class Referee:
         if request.kind in WRITES:
             self._check_write(frame, request)
 
-    def _check_write(self, frame: Frame, request: Request) -> None:
+    def _check_write(self, frame: Frame, request: RequestItem) -> None:
         write = self.writes.pop(request.body, None)
         if write is None or not write.unrefused_attempts:
-            write = Write(frame.session, request.sequence, answered=self.may_give_up(request))
+            write = WriteAttempts(
+                frame.session, request.sequence, answered=self.may_give_up(request)
+            )
         elif not write.sequence:
             raise Violation(Rule.NO_SESSION, "a session and a sequence in the first attempt", frame)
         elif (write.session, write.sequence) != (frame.session, request.sequence):
@@ -130,11 +142,8 @@ class Referee:
 
     def _check_lowest_open(self, frame: Frame) -> None:
         for write in self.writes.values():
-            if (
-                write.session == frame.session
-                and not write.answered
-                and 0 < write.sequence < frame.lowest_open
-            ):
+            is_open = write.session == frame.session and not write.answered
+            if is_open and 0 < write.sequence < frame.lowest_open:
                 raise Violation(Rule.LOWEST_OPEN, replace(frame, lowest_open=write.sequence), frame)
         least = max(self.lowest_open, 1)
         if frame.lowest_open < least:

@@ -3,233 +3,240 @@
 from __future__ import annotations
 
 from enum import Enum
+from typing import NamedTuple
 
 PROTOCOL_PAGE = "docs/reference/protocol.md"
 KIT_PAGE = "docs/reference/adapter.md"
 
 
+class Quotation(NamedTuple):
+    """A text in a section of a page. It has a `number` if the section numbers its rules."""
+
+    section: str
+    text: str
+    number: int | None = None
+    page: str = PROTOCOL_PAGE
+
+
 class Rule(Enum):
-    """A section of a page, the rule's number in that section or 0, and the rule's text."""
+    """Each rule has the fields of its `Quotation`."""
 
-    ADAPTER = "The adapter", 0, "It writes each reply as one line of JSON", KIT_PAGE
-    PARTS = "Optional parts", 0, "The reply to `connect` may list them", KIT_PAGE
-    DEADLINE = (
-        "The adapter",
-        0,
-        ("A call must end after its deadline, and after `close`."),
-        KIT_PAGE,
+    ADAPTER = Quotation("The adapter", "It writes each reply as one line of JSON", page=KIT_PAGE)
+    PARTS = Quotation("Optional parts", "The reply to `connect` may list them", page=KIT_PAGE)
+    DEADLINE = Quotation(
+        "The adapter", "A call must end after its deadline, and after `close`.", page=KIT_PAGE
     )
-    ONE_FRAME = "Messages", 0, "Each message is one ZeroMQ frame, and starts with a 32-byte header."
-    WELL_FORMED = (
+    ONE_FRAME = Quotation(
+        "Messages", "Each message is one ZeroMQ frame, and starts with a 32-byte header."
+    )
+    WELL_FORMED = Quotation(
         "Messages",
-        0,
-        (
-            "A message is malformed if its magic is wrong, a length extends past its end, or bytes "
-            "follow its last item. A gateway then sends ERROR, and a client closes the connection."
-        ),
+        "A message is malformed if its magic is wrong, a length extends past its end, or bytes "
+        "follow its last item. A gateway then sends ERROR, and a client closes the connection.",
     )
-    ZEROS = "Messages", 0, "A sender sets the fields shown as 0 to 0."
-    UNKNOWN_FLAGS = (
-        "Messages",
-        0,
-        ("a receiver ignores unknown flags and state bits, and the fields shown as 0."),
+    ZEROS = Quotation("Messages", "A sender sets the fields shown as 0 to 0.")
+    UNKNOWN_FLAGS = Quotation(
+        "Messages", "a receiver ignores unknown flags and state bits, and the fields shown as 0."
     )
-    UNKNOWN_OPCODE = "Messages", 0, "A client ignores messages with an unknown opcode."
-    UNKNOWN_FIELDS = "Messages", 0, "It also ignores unknown protobuf fields."
-    HELLO_FIRST = "HELLO", 0, "The client first sends HELLO, and then waits for HELLO_OK."
-    VERSION = "HELLO", 0, "the oldest version that the client supports: 1"
-    SLOW_HELLO = (
+    UNKNOWN_OPCODE = Quotation("Messages", "A client ignores messages with an unknown opcode.")
+    UNKNOWN_FIELDS = Quotation("Messages", "It also ignores unknown protobuf fields.")
+    HELLO_FIRST = Quotation("HELLO", "The client first sends HELLO, and then waits for HELLO_OK.")
+    VERSION = Quotation("HELLO", "the oldest version that the client supports: 1")
+    SLOW_HELLO = Quotation(
         "HELLO",
-        0,
-        (
-            "Try the next one if HELLO_OK takes more than a second, and double that time whenever all "
-            "were too slow."
-        ),
+        "Try the next one if HELLO_OK takes more than a second, and double that time whenever all "
+        "were too slow.",
     )
-    PAUSE = "HELLO", 0, "Pause for at least 20 ms whenever every endpoint has failed once"
-    LATE_SESSION = "HELLO", 0, "So set `want_session` only when a write is waiting"
-    LOGIN = "Logins", 0, "With authentication on, HELLO sets the connection's user."
-    WRONG_PASSWORD = "Logins", 0, "A wrong password ends the connection with AUTH_FAILED."
-    LOGIN_AGAIN = (
+    PAUSE = Quotation("HELLO", "Pause for at least 20 ms whenever every endpoint has failed once")
+    LATE_SESSION = Quotation("HELLO", "So set `want_session` only when a write is waiting")
+    LOGIN = Quotation("Logins", "With authentication on, HELLO sets the connection's user.")
+    WRONG_PASSWORD = Quotation("Logins", "A wrong password ends the connection with AUTH_FAILED.")
+    LOGIN_AGAIN = Quotation(
         "Logins",
-        0,
-        (
-            "After INVALID_AUTH_TOKEN, the client logs in again with the password, and resends the "
-            "refused requests."
-        ),
+        "After INVALID_AUTH_TOKEN, the client logs in again with the password, and resends the "
+        "refused requests.",
     )
-    LOGIN_LATER = "Logins", 0, "A client that has a password does the same after USER_EMPTY"
-    LOGIN_WATCH = "Logins", 0, "A new watch gets these two refusals as a `cancel_reason`"
-    UNIQUE_ID = "REQUESTS and RESPONSES", 0, "unique among the connection's pending requests"
-    BODY = "REQUESTS and RESPONSES", 0, "A request's body is the protobuf message of its kind."
-    RESPONSE = "REQUESTS and RESPONSES", 0, "If the code is 0, the body is the response message."
-    REFUSAL = "REQUESTS and RESPONSES", 0, "code: 0, or why the request was refused"
-    ANY_ORDER = "REQUESTS and RESPONSES", 0, "Responses arrive in any order and grouping."
-    RESEND_READ = "REQUESTS and RESPONSES", 0, "All other requests can be resent unchanged."
-    SIZE = (
+    LOGIN_LATER = Quotation("Logins", "A client that has a password does the same after USER_EMPTY")
+    LOGIN_WATCH = Quotation("Logins", "A new watch gets these two refusals as a `cancel_reason`")
+    UNIQUE_ID = Quotation(
+        "REQUESTS and RESPONSES", "unique among the connection's pending requests"
+    )
+    BODY = Quotation(
+        "REQUESTS and RESPONSES", "A request's body is the protobuf message of its kind."
+    )
+    RESPONSE = Quotation(
+        "REQUESTS and RESPONSES", "If the code is 0, the body is the response message."
+    )
+    REFUSAL = Quotation("REQUESTS and RESPONSES", "code: 0, or why the request was refused")
+    ANY_ORDER = Quotation("REQUESTS and RESPONSES", "Responses arrive in any order and grouping.")
+    RESEND_READ = Quotation("REQUESTS and RESPONSES", "All other requests can be resent unchanged.")
+    SIZE = Quotation(
         "REQUESTS and RESPONSES",
-        0,
-        (
-            "A request that exceeds the whole credit must fail with REQUEST_TOO_LARGE without being "
-            "sent."
-        ),
+        "A request that exceeds the whole credit must fail with REQUEST_TOO_LARGE without being "
+        "sent.",
     )
-    PREFIX = (
+    PREFIX = Quotation(
         "REQUESTS and RESPONSES",
-        0,
-        (
-            "To select a prefix, remove its trailing 0xff bytes, and increment the last byte that is "
-            "left. If none is left, `range_end` is one zero byte"
-        ),
+        "To select a prefix, remove its trailing 0xff bytes, and increment the last byte that is "
+        "left. If none is left, `range_end` is one zero byte",
     )
-    EMPTY_PREFIX = "REQUESTS and RESPONSES", 0, ("for an empty prefix, `key` is one zero byte too")
-    BATCH = "REQUESTS and RESPONSES", 0, "A batch is one request with one sequence"
-    BATCH_REFUSAL = (
+    EMPTY_PREFIX = Quotation(
+        "REQUESTS and RESPONSES", "for an empty prefix, `key` is one zero byte too"
+    )
+    BATCH = Quotation("REQUESTS and RESPONSES", "A batch is one request with one sequence")
+    BATCH_REFUSAL = Quotation(
         "REQUESTS and RESPONSES",
-        0,
-        (
-            "an item that etcd would refuse is listed in `BatchResponse.refused` with its index and "
-            "code"
-        ),
+        "an item that etcd would refuse is listed in `BatchResponse.refused` with its index and "
+        "code",
     )
-    RENEW = "Leases", 1, "Send LEASE_KEEP_ALIVE after a third of the TTL"
-    LEASE_START = (
+    RENEW = Quotation("Leases", "Send LEASE_KEEP_ALIVE after a third of the TTL", number=1)
+    LEASE_START = Quotation(
         "Leases",
-        2,
-        ("The lease is certain to exist for that TTL, counted from when the request was sent."),
+        "The lease is certain to exist for that TTL, counted from when the request was sent.",
+        number=2,
     )
-    LEASE_EXPIRED = "Leases", 2, "After that, tell the program that the lease may have expired."
-    LEASE_GONE = "Leases", 3, "A response with TTL 0 means that the lease is gone."
-    REVOKE = "Leases", 4, "When the program is done with the lease, send LEASE_REVOKE."
-    STREAM = "Streams", 0, "A stream is a request with several responses."
-    JOIN = (
+    LEASE_EXPIRED = Quotation(
+        "Leases", "After that, tell the program that the lease may have expired.", number=2
+    )
+    LEASE_GONE = Quotation(
+        "Leases", "A response with TTL 0 means that the lease is gone.", number=3
+    )
+    REVOKE = Quotation(
+        "Leases", "When the program is done with the lease, send LEASE_REVOKE.", number=4
+    )
+    STREAM = Quotation("Streams", "A stream is a request with several responses.")
+    JOIN = Quotation(
         "Streams",
-        2,
-        ("Join the bodies with this id, up to and including the first without that bit."),
+        "Join the bodies with this id, up to and including the first without that bit.",
+        number=2,
     )
-    TAKEN = (
+    TAKEN = Quotation(
         "Streams",
-        3,
-        (
-            "Each response's body shrinks the window, and TAKEN grows it by the bytes that the client "
-            "has consumed."
-        ),
+        "Each response's body shrinks the window, and TAKEN grows it by the bytes that the client "
+        "has consumed.",
+        number=3,
     )
-    CANCEL = "Streams", 4, "**CANCEL** ends a stream or a long RANGE"
-    RESUME = (
+    CANCEL = Quotation("Streams", "**CANCEL** ends a stream or a long RANGE", number=4)
+    RESUME = Quotation(
         "Streams",
-        5,
-        (
-            "Open a new stream on any member, and recreate each watch with the first `start_revision` "
-            "that applies"
-        ),
+        "Open a new stream on any member, and recreate each watch with the first `start_revision` "
+        "that applies",
+        number=5,
     )
-    FORWARD = "Streams", 5, "The revision to resume from never decreases."
-    COMPACTED = (
+    FORWARD = Quotation("Streams", "The revision to resume from never decreases.", number=5)
+    COMPACTED = Quotation(
         "Streams",
-        6,
-        ("A watch whose revision has been compacted is cancelled with `compact_revision`"),
+        "A watch whose revision has been compacted is cancelled with `compact_revision`",
+        number=6,
     )
-    PROGRESS = (
+    PROGRESS = Quotation(
         "Streams",
-        6,
-        ("Set `progress_notify`, so that an idle watch doesn't resume from an old revision."),
+        "Set `progress_notify`, so that an idle watch doesn't resume from an old revision.",
+        number=6,
     )
-    CANCEL_REASON = "Streams", 7, "If `cancel_reason` ends with the [text](#codes) of a code"
-    REPLACED = (
+    CANCEL_REASON = Quotation(
+        "Streams", "If `cancel_reason` ends with the [text](#codes) of a code", number=7
+    )
+    REPLACED = Quotation(
         "Streams",
-        8,
-        (
-            "The watch must fail if the cluster ID has changed, or if a linearizable RANGE confirms "
-            "that the revision has gone back."
-        ),
+        "The watch must fail if the cluster ID has changed, or if a linearizable RANGE confirms "
+        "that the revision has gone back.",
+        number=8,
     )
-    NO_SESSION = "Sessions", 0, "A write without a session (sequence 0) must not be resent."
-    NUMBERING = "Sessions", 1, "The client numbers each session's writes 1, 2, 3, and so on."
-    OWN_SESSION = "Sessions", 1, "The REQUESTS header carries the session"
-    ONLY_WRITES = "Sessions", 1, "Only kinds marked *write* have a sequence, and all others use 0."
-    LOWEST_OPEN = (
+    NO_SESSION = Quotation("Sessions", "A write without a session (sequence 0) must not be resent.")
+    NUMBERING = Quotation(
+        "Sessions", "The client numbers each session's writes 1, 2, 3, and so on.", number=1
+    )
+    OWN_SESSION = Quotation("Sessions", "The REQUESTS header carries the session", number=1)
+    ONLY_WRITES = Quotation(
+        "Sessions", "Only kinds marked *write* have a sequence, and all others use 0.", number=1
+    )
+    LOWEST_OPEN = Quotation(
         "Sessions",
-        2,
-        (
-            "`lowest open` in the header is the lowest sequence whose response the client has not "
-            "seen, or the next sequence if it has seen them all. It never decreases."
-        ),
+        "`lowest open` in the header is the lowest sequence whose response the client has not "
+        "seen, or the next sequence if it has seen them all. It never decreases.",
+        number=2,
     )
-    WINDOW = "Sessions", 3, "A sequence must be below lowest open + W (HelloOk.window)."
-    RECONNECT = (
+    WINDOW = Quotation(
+        "Sessions", "A sequence must be below lowest open + W (HelloOk.window).", number=3
+    )
+    RECONNECT = Quotation(
         "Sessions",
-        4,
-        (
-            "If the connection is lost or a response is late, the client reconnects to any member and "
-            "resumes the session in HELLO."
-        ),
+        "If the connection is lost or a response is late, the client reconnects to any member and "
+        "resumes the session in HELLO.",
+        number=4,
     )
-    RESEND = "Sessions", 4, "It resends every pending write with the same sequence, kind and body."
-    ONCE = "Sessions", 5, "A sequence is never executed twice."
-    APPLIED = (
+    RESEND = Quotation(
         "Sessions",
-        5,
-        (
-            "Report this as an outcome of its own, with the revision: neither as a refusal nor as "
-            "unknown."
-        ),
+        "It resends every pending write with the same sequence, kind and body.",
+        number=4,
     )
-    NEW_SESSION = (
+    ONCE = Quotation("Sessions", "A sequence is never executed twice.", number=5)
+    APPLIED = Quotation(
         "Sessions",
-        6,
-        ("If it was the only attempt, the write can be sent with a new sequence."),
+        "Report this as an outcome of its own, with the revision: neither as a refusal nor as "
+        "unknown.",
+        number=5,
     )
-    EVICTED = "Sessions", 6, "Never resend that sequence"
-    MAYBE = (
+    NEW_SESSION = Quotation(
         "Sessions",
-        7,
-        (
-            "After a code marked *maybe*, the write may have been executed. Resend it with the same "
-            "sequence to find out."
-        ),
+        "If it was the only attempt, the write can be sent with a new sequence.",
+        number=6,
     )
-    FINAL = "Sessions", 7, "A refusal with state bit 8 is final"
-    IN_DOUBT = "Sessions", 7, "Any other refusal says nothing about an earlier attempt"
-    OUTCOME = (
+    EVICTED = Quotation("Sessions", "Never resend that sequence", number=6)
+    MAYBE = Quotation(
         "Sessions",
-        0,
-        ("A binding tells its caller one of these, and never turns one into another."),
+        "After a code marked *maybe*, the write may have been executed. Resend it with the same "
+        "sequence to find out.",
+        number=7,
     )
-    DOUBT = (
+    FINAL = Quotation("Sessions", "A refusal with state bit 8 is final", number=7)
+    IN_DOUBT = Quotation(
+        "Sessions", "Any other refusal says nothing about an earlier attempt", number=7
+    )
+    OUTCOME = Quotation(
+        "Sessions", "A binding tells its caller one of these, and never turns one into another."
+    )
+    DOUBT = Quotation(
         "Sessions",
-        0,
-        ("An attempt is *in doubt* if it was sent and got no response, or a code marked *maybe*."),
+        "An attempt is *in doubt* if it was sent and got no response, or a code marked *maybe*.",
     )
-    BRANCH = (
+    BRANCH = Quotation(
         "Sessions",
-        0,
-        ("A transaction that is done may have taken either branch, so pass `succeeded` on."),
+        "A transaction that is done may have taken either branch, so pass `succeeded` on.",
     )
-    SESSION_ENDED = "Sessions", 8, "The outcomes of its pending writes are then unknown."
-    CREDIT = "Credit", 0, "A connection may have at most `credit_bytes` of pending requests."
-    PIECES = "Long messages", 0, "Both sides send a message of more than 16 KiB in pieces."
-    PIECE_COUNT = "Long messages", 0, "Its `count` is the length of the whole message"
-    SLOW = "Heartbeats", 0, "Only the caller's deadline may end a transfer that is moving."
-    PING = "Heartbeats", 1, "the client sends a PING every `heartbeat_ms`"
-    SILENCE = "Heartbeats", 2, "The gateway is lost if nothing has arrived for 3 intervals."
-    LATE = "Heartbeats", 3, "It is late once 2 PONGs have overtaken its response."
-    PATIENCE = "Heartbeats", 4, "double both limits for it"
-    LEAVING = (
+    SESSION_ENDED = Quotation(
+        "Sessions", "The outcomes of its pending writes are then unknown.", number=8
+    )
+    CREDIT = Quotation(
+        "Credit", "A connection may have at most `credit_bytes` of pending requests."
+    )
+    PIECES = Quotation("Long messages", "Both sides send a message of more than 16 KiB in pieces.")
+    PIECE_COUNT = Quotation("Long messages", "Its `count` is the length of the whole message")
+    SLOW = Quotation("Heartbeats", "Only the caller's deadline may end a transfer that is moving.")
+    PING = Quotation("Heartbeats", "the client sends a PING every `heartbeat_ms`", number=1)
+    SILENCE = Quotation(
+        "Heartbeats", "The gateway is lost if nothing has arrived for 3 intervals.", number=2
+    )
+    LATE = Quotation("Heartbeats", "It is late once 2 PONGs have overtaken its response.", number=3)
+    PATIENCE = Quotation("Heartbeats", "double both limits for it", number=4)
+    LEAVING = Quotation(
         "The end of a connection",
-        0,
-        (
-            "The client sends new requests to another member, and closes the connection once it has "
-            "its responses."
-        ),
+        "The client sends new requests to another member, and closes the connection once it has "
+        "its responses.",
     )
-    CLOSE = "The end of a connection", 0, "A client that won't return sends SESSION_CLOSE first."
-    UNKNOWN_CODE = "Codes", 0, "A client treats an unknown code as a refusal."
-    RETRY = "Codes", 0, "No code marked *again* is final"
-    AGAIN = "Codes", 0, "After *again*, pause briefly and try the next member"
+    CLOSE = Quotation(
+        "The end of a connection", "A client that won't return sends SESSION_CLOSE first."
+    )
+    UNKNOWN_CODE = Quotation("Codes", "A client treats an unknown code as a refusal.")
+    RETRY = Quotation("Codes", "No code marked *again* is final")
+    AGAIN = Quotation("Codes", "After *again*, pause briefly and try the next member")
 
-    def __init__(self, section: str, number: int, text: str, page: str = PROTOCOL_PAGE):
-        self.section, self.number, self.text, self.page = section, number, text, page
+    def __init__(self, section: str, text: str, number: int | None, page: str) -> None:
+        self.section = section
+        self.number = number
+        self.text = text
+        self.page = page
 
     def __str__(self) -> str:
         suffix = f", rule {self.number}" if self.number else ""

@@ -8,7 +8,7 @@ from collections.abc import Mapping, Sequence
 from contextlib import AsyncExitStack
 from textwrap import indent
 
-from kvnode.conformance.adapter import Adapter, Skipped
+from kvnode.conformance.adapter import Adapter, MissingPart
 from kvnode.conformance.cluster import Cluster, temporary_cluster
 from kvnode.conformance.proxy import Proxy
 from kvnode.conformance.rules import Rule, Violation
@@ -39,7 +39,7 @@ async def _run_all(
             transcript = Transcript(timeout_seconds, trace)
             try:
                 await run_case(case, cluster, command, transcript)
-            except Skipped as part:
+            except MissingPart as part:
                 missing.append(str(part))
                 print(f"skip  {name}: it needs the part {part}", flush=True)
             except Violation as violation:

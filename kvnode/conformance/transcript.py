@@ -23,7 +23,7 @@ class Transcript:
         self.entries: deque[str] = deque(maxlen=ENTRIES_KEPT)
         self.failure: BaseException | None = None
         self._changed = asyncio.Event()
-        self._tasks: list[asyncio.Task] = []
+        self._tasks: list[asyncio.Task[None]] = []
 
     def add(self, label: str, text: str, routine: bool = False) -> None:
         """Adds an entry. A `routine` one is only traced, so that it displaces no other."""
@@ -38,7 +38,7 @@ class Transcript:
         self._tasks.append(asyncio.create_task(work))
         self._tasks[-1].add_done_callback(self._on_done)
 
-    def _on_done(self, task: asyncio.Task) -> None:
+    def _on_done(self, task: asyncio.Task[None]) -> None:
         failure = None if task.cancelled() else task.exception()
         self.failure = self.failure or failure
         self._changed.set()

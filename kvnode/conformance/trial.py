@@ -11,7 +11,7 @@ from typing import TypeVar
 from kvnode import AsyncClient
 from kvnode.conformance.adapter import Adapter, Reply, to_json
 from kvnode.conformance.cluster import Cluster
-from kvnode.conformance.faults import Condition
+from kvnode.conformance.faults import MessageFilter
 from kvnode.conformance.frames import shortened
 from kvnode.conformance.proxy import Fault, Message, Proxy
 from kvnode.conformance.rules import Rule, Violation
@@ -23,7 +23,7 @@ TRIES = 3
 
 
 @dataclass(frozen=True)
-class Put:
+class StartedPut:
     """A put that the adapter was asked to make."""
 
     id: int
@@ -49,7 +49,7 @@ class Trial:
         return b"%s%d" % (self.prefix, self.key_count)
 
     def inject(self, *faults: Fault) -> None:
-        self.proxy.faults += faults
+        self.proxy.faults.extend(faults)
 
     @contextmanager
     def injecting(self, fault: Fault) -> Iterator[None]:
@@ -79,7 +79,7 @@ class Trial:
 
         return await self.transcript.wait(find_while_running, self.rule, expected)
 
-    async def sent(self, condition: Condition, expected: object, since: int = 0) -> Message:
+    async def sent(self, condition: MessageFilter, expected: object, since: int = 0) -> Message:
         """Waits for a message from the binding. `since` is an index into `proxy.sent`."""
         return await self.wait(
             lambda: next(filter(condition, self.proxy.sent[since:]), None), expected
@@ -123,12 +123,12 @@ class Trial:
 
     def start_put(
         self, value: bytes = b"v", *, key: bytes = b"", lease: int = 0, prev_kv: bool = False
-    ) -> Put:
+    ) -> StartedPut:
         key = key or self.new_key()
         command = self.adapter.send("put", key=key, value=value, lease=lease, prev_kv=prev_kv)
-        return Put(command, key, value)
+        return StartedPut(command, key, value)
 
-    async def finish(self, *puts: Put) -> None:
+    async def finish(self, *puts: StartedPut) -> None:
         """Requires that each put is executed once, and that the binding reports its revision."""
         for put in puts:
             reply = await self.reply(put.id)

@@ -5,7 +5,7 @@ from __future__ import annotations
 from kvnode.base.codes import Code, Kind
 from kvnode.base.wire.protocol import Opcode
 from kvnode.conformance import faults
-from kvnode.conformance.faults import Once, is_request, is_response
+from kvnode.conformance.faults import OneTimeFault, is_request, is_response
 from kvnode.conformance.frames import Frame
 from kvnode.conformance.rules import Rule
 from kvnode.conformance.trial import Trial
@@ -23,7 +23,7 @@ async def refused_item(trial: Trial) -> None:
 
 async def lost_response(trial: Trial) -> None:
     """The connection is cut after a batch was executed."""
-    trial.inject(Once(is_response(Kind.PUT_BATCH), faults.drop_and_cut))
+    trial.inject(OneTimeFault(is_response(Kind.PUT_BATCH), faults.drop_and_cut))
     await trial.connect(Rule.BATCH)
     await _put_batch(trial, [trial.new_key() for _ in range(20)], refused=[])
     await trial.put_and_get()
@@ -47,7 +47,7 @@ async def lowered_credit(trial: Trial) -> None:
     """CREDIT lowers the limit of an open connection."""
     lower = Frame(Opcode.CREDIT, body=CREDIT_BYTES.to_bytes(8, "little"))
     trial.inject(
-        Once(is_response(Kind.PUT), lambda message: message.connection.deliver(lower)),
+        OneTimeFault(is_response(Kind.PUT), lambda message: message.connection.deliver(lower)),
         faults.delay_and_reverse(),
     )
     await trial.connect(Rule.CREDIT)

@@ -5,17 +5,13 @@ from __future__ import annotations
 from kvnode.base.codes import Code
 from kvnode.conformance.rules import Rule
 from kvnode.conformance.trial import Trial
-from kvnode.conformance.watching import (
-    Watch,
-    drop_progress,
-    progress_revision,
-)
+from kvnode.conformance.watch_steps import TrialWatch, drop_progress, progress_revision
 
 
 async def before_watch(trial: Trial) -> None:
     """A watch starts at a compacted revision."""
     await trial.connect(Rule.COMPACTED)
-    watch = Watch(trial)
+    watch = TrialWatch(trial)
     first = await watch.write()
     await _compact(trial, await watch.write())
     await watch.fails(Code.COMPACTED, first)
@@ -25,7 +21,7 @@ async def before_watch(trial: Trial) -> None:
 async def while_disconnected(trial: Trial) -> None:
     """Events are compacted before the watch can resume."""
     await trial.connect(Rule.COMPACTED)
-    watch = Watch(trial)
+    watch = TrialWatch(trial)
     await watch.open()
     await watch.catch_up()
     with watch.disconnected():
@@ -37,7 +33,7 @@ async def while_disconnected(trial: Trial) -> None:
 async def idle_watch(trial: Trial) -> None:
     """Only other keys change before a compaction, so the watch can resume."""
     await trial.connect(Rule.PROGRESS)
-    watch = Watch(trial)
+    watch = TrialWatch(trial)
     await watch.open()
     await watch.expect_creation(progress_notify=True)
     await trial.store.put("other")

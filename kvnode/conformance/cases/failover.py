@@ -5,14 +5,12 @@ from __future__ import annotations
 from kvnode.base.codes import Code, Kind
 from kvnode.base.wire.protocol import Opcode
 from kvnode.conformance import faults
-from kvnode.conformance.faults import Once, has_opcode, is_request, is_response, when
+from kvnode.conformance.faults import OneTimeFault, has_opcode, is_request, is_response, when
 from kvnode.conformance.frames import Frame
-from kvnode.conformance.proxy import Connection
+from kvnode.conformance.proxy import ProxiedConnection
 from kvnode.conformance.rules import Rule, Violation
 from kvnode.conformance.trial import Trial
-from kvnode.conformance.watching import (
-    Watch,
-)
+from kvnode.conformance.watch_steps import TrialWatch
 
 HEARTBEAT_MS = 500
 
@@ -29,7 +27,8 @@ async def killed_member(trial: Trial) -> None:
     """The binding's member is killed while puts are pending."""
     await trial.connect(Rule.RECONNECT)
     member = (await _connection_in_use(trial)).member
-    trial.inject(lost := Once(is_response(Kind.PUT), faults.drop))
+    lost = OneTimeFault(is_response(Kind.PUT), faults.drop)
+    trial.inject(lost)
     puts = [trial.start_put() for _ in range(50)]
     await trial.wait(lambda: lost.message, "a PUT")
     await trial.cluster.kill(member)
@@ -43,14 +42,15 @@ async def no_leader(trial: Trial) -> None:
     refuse = faults.refuse(Code.NO_LEADER)
     trial.inject(
         when(lambda sent: sent.connection.member == member and bool(sent.frame.requests), refuse),
-        Once(has_opcode(Opcode.HELLO), refuse),
+        OneTimeFault(has_opcode(Opcode.HELLO), refuse),
     )
     await trial.put_and_get()
 
 
 async def no_quorum(trial: Trial) -> None:
     """Only one member runs, and the binding's first request is a serializable read."""
-    await trial.store.put(key := trial.new_key())
+    key = trial.new_key()
+    await trial.store.put(key)
     await trial.cluster.settled_revision()
     await trial.cluster.kill(1)
     await trial.cluster.kill(2)
@@ -61,7 +61,8 @@ async def no_quorum(trial: Trial) -> None:
 async def leaving(trial: Trial) -> None:
     """The gateway sends LEAVING before its response to a put."""
     notice = Frame(Opcode.LEAVING)
-    trial.inject(left := Once(is_response(Kind.PUT), lambda put: put.connection.deliver(notice)))
+    left = OneTimeFault(is_response(Kind.PUT), lambda put: put.connection.deliver(notice))
+    trial.inject(left)
     await trial.connect(Rule.LEAVING)
     await trial.put_and_get()
     connection = (await trial.wait(lambda: left.message, "a PUT")).connection
@@ -79,13 +80,13 @@ async def heartbeat(trial: Trial) -> None:
     """The binding only waits for events."""
     trial.inject(faults.announce(heartbeat_ms=HEARTBEAT_MS))
     await trial.connect(Rule.PING)
-    await Watch(trial).open()
+    await TrialWatch(trial).open()
     await trial.sent(has_opcode(Opcode.PING), Frame(Opcode.PING))
 
 
 async def silent_member(trial: Trial) -> None:
     """The connection of a watch stays open, but nothing passes any more."""
-    watch = Watch(trial)
+    watch = TrialWatch(trial)
     with trial.injecting(faults.announce(heartbeat_ms=HEARTBEAT_MS)):
         await trial.connect(Rule.SILENCE)
         await watch.open()
@@ -94,6 +95,6 @@ async def silent_member(trial: Trial) -> None:
     await watch.catch_up()
 
 
-async def _connection_in_use(trial: Trial) -> Connection:
+async def _connection_in_use(trial: Trial) -> ProxiedConnection:
     await trial.put_and_get()
     return (await trial.sent(is_request(Kind.PUT), "a PUT")).connection

@@ -7,8 +7,8 @@ from dataclasses import replace
 from kvnode.base.codes import Code, Kind
 from kvnode.base.wire.protocol import Opcode
 from kvnode.conformance import faults
-from kvnode.conformance.faults import Once, has_opcode, is_response
-from kvnode.conformance.frames import Frame, Request
+from kvnode.conformance.faults import OneTimeFault, has_opcode, is_response
+from kvnode.conformance.frames import Frame, RequestItem
 from kvnode.conformance.proxy import Message
 from kvnode.conformance.rules import Rule
 from kvnode.conformance.trial import Trial
@@ -50,7 +50,8 @@ async def malformed(trial: Trial) -> None:
     def append_bytes(message: Message) -> None:
         message.frame.body = b"extra"
 
-    trial.inject(fault := Once(is_response(Kind.RANGE), append_bytes))
+    fault = OneTimeFault(is_response(Kind.RANGE), append_bytes)
+    trial.inject(fault)
     await trial.connect(Rule.WELL_FORMED)
     await trial.reply(trial.adapter.send("get", key=trial.new_key()))
     await trial.wait(
@@ -66,7 +67,9 @@ async def goodbye(trial: Trial) -> None:
     await trial.put_and_get()
     session = await trial.session()
     await trial.expect(trial.adapter.send("close"))
-    close = Request(1, Kind.SESSION_CLOSE, body=SessionClose(session=session).SerializeToString())
+    close = RequestItem(
+        1, Kind.SESSION_CLOSE, body=SessionClose(session=session).SerializeToString()
+    )
     await trial.sent(
         lambda sent: any(replace(item, id=1) == close for item in sent.frame.requests),
         Frame(Opcode.REQUESTS, requests=[close]),

@@ -12,14 +12,16 @@ from time import monotonic
 from kvnode.base.codes import Kind
 from kvnode.base.wire.protocol import Opcode
 from kvnode.conformance import faults
-from kvnode.conformance.faults import Once, is_request, is_response, when
+from kvnode.conformance.faults import OneTimeFault, is_request, is_response, when
 from kvnode.conformance.frames import RESPONSE_TYPES, Frame
-from kvnode.conformance.proxy import Connection, Message
+from kvnode.conformance.proxy import Message, ProxiedConnection
 from kvnode.conformance.rules import Rule, Violation
 from kvnode.conformance.trial import TRIES, Trial
 
-REAL_TTL, REPORTED_TTL = 3600, 2
-DELAYED_TTL, DELAY_SECONDS = 4, 2.0
+REAL_TTL = 3600
+REPORTED_TTL = 2
+DELAYED_TTL = 4
+DELAY_SECONDS = 2.0
 GRACE_SECONDS = 1.5
 """A binding may report a loss this late. It is less than the delay."""
 
@@ -39,7 +41,7 @@ async def lost_renewal(trial: Trial) -> None:
 async def revoked(trial: Trial) -> None:
     """Another client revokes the lease."""
     await trial.connect(Rule.LEASE_GONE)
-    lease = await Lease(trial).open()
+    lease = await TrialLease(trial).open()
     await trial.store.revoke(lease.id)
     await trial.expect(lease.command, lost=True)
 
@@ -47,7 +49,7 @@ async def revoked(trial: Trial) -> None:
 async def unreachable(trial: Trial) -> None:
     """No renewal gets a response."""
     await trial.connect(Rule.LEASE_EXPIRED)
-    lease = await Lease(trial).open()
+    lease = await TrialLease(trial).open()
     trial.inject(when(is_response(Kind.LEASE_KEEP_ALIVE), faults.drop))
     await trial.expect(lease.command, lost=True)
 
@@ -56,7 +58,8 @@ async def delayed_renewal(trial: Trial) -> None:
     """The response to a renewal takes half of the TTL, and later renewals get none."""
 
     def make_nothing_late(pong: Message) -> None:
-        pong.frame.opcode, pong.frame.body = Opcode.RECEIVING, b""
+        pong.frame.opcode = Opcode.RECEIVING
+        pong.frame.body = b""
 
     trial.inject(when(faults.has_opcode(Opcode.PONG), make_nothing_late))
     await trial.connect(Rule.LEASE_START)
@@ -73,7 +76,7 @@ async def delayed_renewal(trial: Trial) -> None:
 async def closed(trial: Trial) -> None:
     """The program ends its lease, which deletes the keys at once."""
     await trial.connect(Rule.REVOKE)
-    lease = await Lease(trial, reported_ttl=REAL_TTL).open()
+    lease = await TrialLease(trial, reported_ttl=REAL_TTL).open()
     key = trial.new_key()
     await trial.store.put(key, lease=lease.id)
     await trial.expect(trial.adapter.send("revoke", lease=lease.command))
@@ -81,15 +84,16 @@ async def closed(trial: Trial) -> None:
         raise Violation(trial.rule, "LEASE_REVOKE", f"the lease still has its key {key!r}")
 
 
-class Lease:
+class TrialLease:
     """A lease of the binding. `confirmed` has the times of the responses that gave it a TTL."""
 
     def __init__(self, trial: Trial, reported_ttl: int = REPORTED_TTL) -> None:
-        self.trial, self.reported_ttl = trial, reported_ttl
+        self.trial = trial
+        self.reported_ttl = reported_ttl
         self.id = 0
         self.confirmed: list[float] = []
 
-    async def open(self) -> Lease:
+    async def open(self) -> TrialLease:
         trial = self.trial
         trial.inject(self._shorten)
         # Each lease asks for another TTL, because the referee takes an equal body for a retry.
@@ -110,7 +114,8 @@ class Lease:
 
     async def outlives_its_ttl(self) -> bool:
         """Whether it is renewed for longer than a TTL, always in time, and not reported as lost."""
-        times, replies = self.confirmed, self.trial.adapter.replies[self.command]
+        times = self.confirmed
+        replies = self.trial.adapter.replies[self.command]
         await self.trial.wait(
             lambda: replies or times[-1] - times[0] > REPORTED_TTL, "a LEASE_KEEP_ALIVE"
         )
@@ -129,8 +134,8 @@ async def _is_lost_in_time(trial: Trial) -> bool:
                 message.connection.record("held", frame)
                 held.append((message.connection, frame))
 
-    held: list[tuple[Connection, Frame]] = []
-    lease = await Lease(trial, DELAYED_TTL).open()
+    held: list[tuple[ProxiedConnection, Frame]] = []
+    lease = await TrialLease(trial, DELAYED_TTL).open()
     losses = trial.adapter.replies[lease.command]
     trial.inject(hold)
     await trial.wait(lambda: held or losses, "a LEASE_KEEP_ALIVE")
@@ -145,9 +150,9 @@ async def _is_lost_in_time(trial: Trial) -> bool:
 
 async def _outlives_its_ttl(trial: Trial, cut: bool) -> None:
     for _ in range(TRIES):
-        lease = await Lease(trial).open()
+        lease = await TrialLease(trial).open()
         if cut:
-            trial.inject(Once(is_request(Kind.LEASE_KEEP_ALIVE), faults.drop_and_cut))
+            trial.inject(OneTimeFault(is_request(Kind.LEASE_KEEP_ALIVE), faults.drop_and_cut))
         if await lease.outlives_its_ttl():
             return
     raise Violation(

@@ -10,7 +10,7 @@ from kvnode.conformance.faults import has_opcode, when
 from kvnode.conformance.proxy import Message
 from kvnode.conformance.rules import Rule
 from kvnode.conformance.trial import Trial
-from kvnode.conformance.watching import Watch
+from kvnode.conformance.watch_steps import TrialWatch
 from kvnode.proto.kvnodepb_pb2 import Hello
 
 
@@ -70,7 +70,7 @@ async def revoked_before_watch(trial: Trial) -> None:
         await trial.put_and_get()
         await trial.store.user_change_password(USER, PASSWORD)
         await trial.cluster.settled_revision()
-        watch = Watch(trial)
+        watch = TrialWatch(trial)
         await watch.open()
         await watch.catch_up()
 
@@ -87,7 +87,7 @@ async def forbidden_watch(trial: Trial) -> None:
     """The user may not read the keys of a watch."""
     async with trial.authentication():
         await trial.connect(Rule.CANCEL_REASON, GUEST, PASSWORD)
-        await Watch(trial).fails(Code.PERMISSION_DENIED)
+        await TrialWatch(trial).fails(Code.PERMISSION_DENIED)
 
 
 async def enabled_before_watch(trial: Trial) -> None:
@@ -95,7 +95,7 @@ async def enabled_before_watch(trial: Trial) -> None:
     await trial.connect(Rule.LOGIN_WATCH, USER, PASSWORD)
     await trial.put_and_get()
     async with trial.authentication():
-        watch = Watch(trial)
+        watch = TrialWatch(trial)
         first = await watch.write()
         await trial.cluster.settled_revision()
         await watch.open(first)

@@ -12,16 +12,16 @@ from random import Random
 from kvnode.base.codes import Code, Kind
 from kvnode.base.wire.protocol import Limit, Opcode
 from kvnode.conformance import faults
-from kvnode.conformance.faults import Once, has_opcode, when
-from kvnode.conformance.mixed.calls import CREDIT_BYTES, Calls
-from kvnode.conformance.mixed.history import History
-from kvnode.conformance.mixed.leases import REAL_TTL, Leases
-from kvnode.conformance.mixed.network import Network
-from kvnode.conformance.mixed.watches import Watches
+from kvnode.conformance.faults import OneTimeFault, has_opcode, when
+from kvnode.conformance.mixed.calls import CREDIT_BYTES, RandomCalls
+from kvnode.conformance.mixed.history import StoreHistory
+from kvnode.conformance.mixed.leases import REAL_TTL, RandomLeases
+from kvnode.conformance.mixed.network import FaultyNetwork
+from kvnode.conformance.mixed.watches import RandomWatches
 from kvnode.conformance.proxy import Message
 from kvnode.conformance.rules import Rule, Violation
 from kvnode.conformance.trial import Trial
-from kvnode.conformance.watching import maybe_watch_request
+from kvnode.conformance.watch_steps import maybe_watch_request
 from kvnode.proto.kvnodepb_pb2 import SessionClose
 
 SEED = 1
@@ -46,7 +46,7 @@ async def random_calls(trial: Trial) -> None:
     await trial.connect(Rule.RECONNECT)
     revision = await trial.cluster.settled_revision()
     lease = await trial.store.grant(REAL_TTL, id=1000 + revision)  # The ID must fit a double.
-    run = Run(trial, revision, lease.id)
+    run = MixedRun(trial, revision, lease.id)
     rounds = (
         [run.bursts] * 48
         + [run.held_responses] * 12
@@ -66,19 +66,21 @@ async def random_calls(trial: Trial) -> None:
         run.calls.check_write(call)
 
 
-class Run:
+class MixedRun:
+    """The rounds of the case, and the parts that they share."""
+
     def __init__(self, trial: Trial, revision: int, lease: int) -> None:
         self.trial = trial
         # Each part draws its own numbers, so that a lease which is lost changes no call.
         self.random = Random(SEED)
-        self.history = History(trial, revision)
-        self.network = Network(SEED)
-        self.calls = Calls(trial, self.history, self.network, Random(f"calls {SEED}"), lease)
-        self.watches = Watches(trial, self.history, Random(f"watches {SEED}"))
-        self.leases = Leases(trial, self.network, Random(f"leases {SEED}"))
+        self.history = StoreHistory(trial, revision)
+        self.network = FaultyNetwork(SEED)
+        self.calls = RandomCalls(trial, self.history, self.network, Random(f"calls {SEED}"), lease)
+        self.watches = RandomWatches(trial, self.history, Random(f"watches {SEED}"))
+        self.leases = RandomLeases(trial, self.network, Random(f"leases {SEED}"))
         self.connection_count = 0  # before the last put of the previous round
         trial.inject(self._set_heartbeat, self.leases.shorten, self.network)
-        trial.proxy.may_give_up = self.calls.may_give_up
+        trial.proxy.allow_giving_up(self.calls.may_give_up)
 
     def _set_heartbeat(self, message: Message) -> None:
         """A short heartbeat saves time. It grows if a slow machine loses many connections."""
@@ -94,7 +96,8 @@ class Run:
         self.leases.change()
 
     async def end_round(self) -> None:
-        calls, connections = self.calls, self.trial.proxy.connections
+        calls = self.calls
+        connections = self.trial.proxy.connections
         await calls.wait(*calls.open)
         await self.watches.wait_created()
         await self.leases.check()
@@ -115,7 +118,7 @@ class Run:
             self.calls.start_random(hurried_share)
         empty, *deleted = self.random.sample(self.history.keys, 5)
         done = await self.trial.store.publish({empty: b""}, deletes=deleted)
-        self.history.acknowledged = done.revision
+        self.history.on_acknowledged(done.revision)
 
     # --- the kinds of rounds ----------------------------------------------------------------------
 
@@ -133,7 +136,7 @@ class Run:
 
     async def ended_session(self) -> None:
         """The session ends while some writes are in doubt, and others have not been sent."""
-        self.network.session_lost = True
+        self.network.on_session_ended()
         with self.network.holding():
             await self.burst()
             if self.network.session:
@@ -146,7 +149,8 @@ class Run:
 
     async def outage(self) -> None:
         """Deadlines pass without a connection, for writes in doubt and for unsent ones."""
-        trial, calls = self.trial, self.calls
+        trial = self.trial
+        calls = self.calls
         with trial.injecting(when(has_opcode(Opcode.HELLO), faults.drop_and_cut)):
             with self.network.holding():
                 await self.burst(hurried_share=0.8)
@@ -182,10 +186,11 @@ class Run:
 
     async def interrupt_writes(self) -> None:
         """Writes are in doubt when HELLO is refused for good, and when the client is closed."""
-        trial, calls = self.trial, self.calls
+        trial = self.trial
+        calls = self.calls
         with self.network.holding():
             await self._start_writes()
-            refusal = Once(has_opcode(Opcode.HELLO), faults.refuse(Code.AUTH_FAILED))
+            refusal = OneTimeFault(has_opcode(Opcode.HELLO), faults.refuse(Code.AUTH_FAILED))
             trial.inject(refusal)
             trial.proxy.cut()
         await calls.wait(*calls.open)
@@ -201,7 +206,8 @@ class Run:
     async def _start_writes(self) -> None:
         """Starts more writes than the window allows, and waits until one is sent or has failed."""
         writes = [self.calls.start_plain_put(may_give_up=True) for _ in range(WINDOW + 4)]
-        attempts, replies = self.network.attempts, self.trial.adapter.replies
+        attempts = self.network.attempts
+        replies = self.trial.adapter.replies
         await self.trial.wait(
             lambda: any(attempts[one.label] or replies[one.id] for one in writes), "a PUT"
         )

@@ -32,7 +32,8 @@ async def _selects(trial: Trial, prefix: bytes, keys: list[bytes]) -> None:
     """Watches the prefix, writes the keys in order, and reads the prefix, as far as declared."""
     await trial.connect(Rule.PREFIX if prefix else Rule.EMPTY_PREFIX)
     selected = [key for key in keys if key.startswith(prefix)]
-    if watches := "watch" in trial.adapter.parts:
+    watches = "watch" in trial.adapter.parts
+    if watches:
         start = await trial.cluster.settled_revision() + 1
         watch = trial.adapter.send("watch", prefix=prefix, start_revision=start)
         await trial.expect(watch, created=True)

@@ -8,11 +8,18 @@ from time import monotonic
 from kvnode.base.codes import AGAIN, MAYBE, Code, Kind
 from kvnode.base.wire.protocol import Opcode
 from kvnode.conformance import faults
-from kvnode.conformance.faults import Condition, Once, has_opcode, is_request, is_response, when
+from kvnode.conformance.faults import (
+    MessageFilter,
+    OneTimeFault,
+    has_opcode,
+    is_request,
+    is_response,
+    when,
+)
 from kvnode.conformance.proxy import Fault, Message
 from kvnode.conformance.rules import Rule, Violation
 from kvnode.conformance.trial import Trial
-from kvnode.conformance.watching import Watch
+from kvnode.conformance.watch_steps import TrialWatch
 
 CREDIT_BYTES = 4096
 OUTAGE_SECONDS = 1.0
@@ -25,8 +32,8 @@ async def again(trial: Trial) -> None:
     await trial.connect(Rule.RETRY)
     for code in sorted(AGAIN):
         trial.inject(
-            Once(is_request(Kind.PUT), faults.refuse(code)),
-            Once(is_request(Kind.RANGE), faults.refuse(code)),
+            OneTimeFault(is_request(Kind.PUT), faults.refuse(code)),
+            OneTimeFault(is_request(Kind.RANGE), faults.refuse(code)),
         )
         await trial.put_and_get()
 
@@ -35,7 +42,7 @@ async def again_for_hello(trial: Trial) -> None:
     """HELLO is refused once with each code that is marked again."""
     await trial.connect(Rule.RETRY)
     for code in sorted(AGAIN):
-        trial.inject(Once(has_opcode(Opcode.HELLO), faults.refuse(code)))
+        trial.inject(OneTimeFault(has_opcode(Opcode.HELLO), faults.refuse(code)))
         trial.proxy.cut()
         await trial.put_and_get()
 
@@ -44,8 +51,8 @@ async def again_for_watch(trial: Trial) -> None:
     """A watch is refused once with each code that is marked again."""
     await trial.connect(Rule.RETRY)
     for code in sorted(AGAIN):
-        trial.inject(Once(is_request(Kind.WATCH), faults.refuse(code)))
-        watch = Watch(trial)
+        trial.inject(OneTimeFault(is_request(Kind.WATCH), faults.refuse(code)))
+        watch = TrialWatch(trial)
         await watch.open(await watch.write())
         await watch.catch_up()
         await trial.expect(trial.adapter.send("cancel", watch=watch.id))
@@ -55,7 +62,7 @@ async def maybe(trial: Trial) -> None:
     """A put is executed, but gets a code that is marked maybe. Its retry is refused."""
     await trial.connect(Rule.DOUBT)
     for code in sorted(MAYBE):
-        first = Once(is_response(Kind.PUT), faults.refuse(code))
+        first = OneTimeFault(is_response(Kind.PUT), faults.refuse(code))
         with trial.injecting(first), trial.injecting(faults.refuse_retry(first)):
             put = trial.start_put()
             await trial.expect(put.id, code=Code.OUTCOME_UNKNOWN)
@@ -83,7 +90,7 @@ async def pause_after_again(trial: Trial) -> None:
     await _pauses(trial, is_request(Kind.PUT), faults.refuse(Code.NO_LEADER), puts=1)
 
 
-async def _pauses(trial: Trial, attempt: Condition, fault: Fault, puts: int) -> None:
+async def _pauses(trial: Trial, attempt: MessageFilter, fault: Fault, puts: int) -> None:
     """Requires a pause within any two rounds of failures. A slow machine only lengthens pauses."""
     failures: list[float] = []
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from kvnode.base.codes import Code, Kind
 from kvnode.conformance import faults
-from kvnode.conformance.faults import Once, is_request, is_response, when
+from kvnode.conformance.faults import OneTimeFault, is_request, is_response, when
 from kvnode.conformance.proxy import Fault
 from kvnode.conformance.rules import Rule
 from kvnode.conformance.trial import Trial
@@ -13,34 +13,39 @@ from kvnode.proto.kvnodepb_pb2 import SessionClose
 
 async def lost_request(trial: Trial) -> None:
     """The connection is cut before a put reaches the member."""
-    await _resent_after(trial, Rule.RESEND, Once(is_request(Kind.PUT), faults.drop_and_cut))
+    await _resent_after(trial, Rule.RESEND, OneTimeFault(is_request(Kind.PUT), faults.drop_and_cut))
 
 
 async def lost_response(trial: Trial) -> None:
     """The connection is cut after a put was executed."""
-    await _resent_after(trial, Rule.RESEND, Once(is_response(Kind.PUT), faults.drop_and_cut))
+    await _resent_after(
+        trial, Rule.RESEND, OneTimeFault(is_response(Kind.PUT), faults.drop_and_cut)
+    )
 
 
 async def late_response(trial: Trial) -> None:
     """A put gets no response, although the member responds to PING."""
-    await _resent_after(trial, Rule.LATE, Once(is_response(Kind.PUT), faults.drop))
+    await _resent_after(trial, Rule.LATE, OneTimeFault(is_response(Kind.PUT), faults.drop))
 
 
 async def maybe_executed(trial: Trial) -> None:
     """A put is executed, but gets the code TIMEOUT."""
-    await _resent_after(trial, Rule.MAYBE, Once(is_response(Kind.PUT), faults.refuse(Code.TIMEOUT)))
+    await _resent_after(
+        trial, Rule.MAYBE, OneTimeFault(is_response(Kind.PUT), faults.refuse(Code.TIMEOUT))
+    )
 
 
 async def lost_read(trial: Trial) -> None:
     """The connection is cut during a get."""
-    trial.inject(Once(is_response(Kind.RANGE), faults.drop_and_cut))
+    trial.inject(OneTimeFault(is_response(Kind.RANGE), faults.drop_and_cut))
     await trial.connect(Rule.RESEND_READ)
     await trial.put_and_get()
 
 
 async def lowest_open(trial: Trial) -> None:
     """Later puts finish while the response to an earlier one is missing."""
-    trial.inject(lost := Once(is_response(Kind.PUT), faults.drop))
+    lost = OneTimeFault(is_response(Kind.PUT), faults.drop)
+    trial.inject(lost)
     await trial.connect(Rule.LOWEST_OPEN)
     first = trial.start_put()
     await trial.wait(lambda: lost.message, "a PUT")
@@ -54,7 +59,7 @@ async def applied(trial: Trial) -> None:
     """The response to a put with prev_kv is lost, so the retry gets the code APPLIED."""
     key = trial.new_key()
     await trial.store.put(key, b"old")
-    trial.inject(Once(is_response(Kind.PUT), faults.drop_and_cut))
+    trial.inject(OneTimeFault(is_response(Kind.PUT), faults.drop_and_cut))
     await trial.connect(Rule.APPLIED)
     reply = await trial.reply(trial.start_put(b"new", key=key, prev_kv=True).id)
     trial.compare(reply, code=Code.APPLIED, revision=await trial.stored(key, b"new", writes=2))
@@ -62,7 +67,8 @@ async def applied(trial: Trial) -> None:
 
 async def refused_retry(trial: Trial) -> None:
     """A put is executed and its response is lost. A member with lower limits refuses the retry."""
-    trial.inject(lost := Once(is_response(Kind.PUT), faults.drop_and_cut))
+    lost = OneTimeFault(is_response(Kind.PUT), faults.drop_and_cut)
+    trial.inject(lost)
     trial.inject(faults.refuse_retry(lost))
     await trial.connect(Rule.IN_DOUBT)
     put = trial.start_put()
@@ -72,7 +78,7 @@ async def refused_retry(trial: Trial) -> None:
 
 async def lost_refusal(trial: Trial) -> None:
     """A put is refused and that response is lost, so the retry gets a final refusal."""
-    trial.inject(Once(is_response(Kind.PUT), faults.drop_and_cut))
+    trial.inject(OneTimeFault(is_response(Kind.PUT), faults.drop_and_cut))
     await trial.connect(Rule.FINAL)
     await trial.expect(trial.start_put(lease=404).id, code=Code.LEASE_NOT_FOUND)
 
@@ -88,7 +94,8 @@ async def idle_session_ends(trial: Trial) -> None:
 async def busy_session_ends(trial: Trial) -> None:
     """The session ends after the response to a put was lost."""
     await trial.connect(Rule.SESSION_ENDED)
-    trial.inject(lost := Once(is_response(Kind.PUT), faults.drop))
+    lost = OneTimeFault(is_response(Kind.PUT), faults.drop)
+    trial.inject(lost)
     with trial.injecting(when(is_response(Kind.PUT), faults.drop)):
         put = trial.start_put()
         await trial.wait(lambda: lost.message, "a PUT")
@@ -111,7 +118,8 @@ async def evicted_outcome(trial: Trial) -> None:
     """A limit evicts the outcome of a put whose response was lost. The session stays."""
     await trial.connect(Rule.EVICTED)
     await trial.put_and_get()
-    trial.inject(lost := Once(is_response(Kind.PUT), faults.drop_and_cut))
+    lost = OneTimeFault(is_response(Kind.PUT), faults.drop_and_cut)
+    trial.inject(lost)
     trial.inject(when(lambda _: bool(lost.message), await _evicting(trial, sequence=2)))
     put = trial.start_put()
     await trial.expect(put.id, code=Code.OUTCOME_UNKNOWN)

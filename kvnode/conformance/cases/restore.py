@@ -7,7 +7,7 @@ from kvnode.conformance.frames import RESPONSE_TYPES
 from kvnode.conformance.proxy import Fault, Message
 from kvnode.conformance.rules import Rule, Violation
 from kvnode.conformance.trial import Trial
-from kvnode.conformance.watching import Watch, watch_response
+from kvnode.conformance.watch_steps import TrialWatch, watch_response
 
 
 async def other_cluster(trial: Trial) -> None:
@@ -45,9 +45,9 @@ def _rewrite(reads: bool, **fields: int) -> Fault:
     return fault
 
 
-async def _resumed(trial: Trial, fault: Fault) -> Watch:
+async def _resumed(trial: Trial, fault: Fault) -> TrialWatch:
     await trial.connect(Rule.REPLACED)
-    watch = Watch(trial)
+    watch = TrialWatch(trial)
     await watch.open()
     await watch.catch_up()
     with watch.disconnected():
@@ -55,7 +55,7 @@ async def _resumed(trial: Trial, fault: Fault) -> Watch:
     return watch
 
 
-async def _fails(watch: Watch) -> None:
+async def _fails(watch: TrialWatch) -> None:
     expected = "an error that ends the watch"
     reply = await watch.trial.reply(watch.id, expected)
     if "error" not in reply:

@@ -10,7 +10,7 @@ from kvnode.conformance import faults
 from kvnode.conformance.faults import has_opcode, is_response, when
 from kvnode.conformance.rules import Rule, Violation
 from kvnode.conformance.trial import TRIES, Trial
-from kvnode.conformance.watching import Watch
+from kvnode.conformance.watch_steps import TrialWatch
 
 HEARTBEAT_MS = 500
 PIECE_SECONDS = 0.1
@@ -37,7 +37,7 @@ async def event(trial: Trial) -> None:
     """An event takes 3 s to arrive, and the response to a get waits for it."""
 
     async def transfer() -> None:
-        watch = Watch(trial)
+        watch = TrialWatch(trial)
         await watch.open(await watch.write(VALUE))
         await trial.expect(trial.adapter.send("get", key=trial.new_key()), value=None)
         await watch.catch_up()
@@ -66,7 +66,7 @@ async def execution(trial: Trial) -> None:
 
 async def _keeps_connection(trial: Trial, transfer: Callable[[], Awaitable[None]]) -> None:
     trial.inject(faults.announce(heartbeat_ms=HEARTBEAT_MS))
-    trial.proxy.piece_seconds = PIECE_SECONDS
+    trial.proxy.slow_down(PIECE_SECONDS)
     await trial.connect(Rule.SLOW)
     await trial.put_and_get()
     for _ in range(TRIES):

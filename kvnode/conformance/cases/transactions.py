@@ -2,9 +2,11 @@
 
 from __future__ import annotations
 
+from dataclasses import replace
+
 from kvnode.base.codes import Code, Kind
 from kvnode.conformance import faults
-from kvnode.conformance.faults import Once, is_response, when
+from kvnode.conformance.faults import OneTimeFault, is_response, when
 from kvnode.conformance.proxy import Message
 from kvnode.conformance.rules import Rule
 from kvnode.conformance.trial import Trial
@@ -22,7 +24,7 @@ async def branches(trial: Trial) -> None:
 
 async def lost_response(trial: Trial) -> None:
     """The connection is cut after a transaction was executed. A second run would fail."""
-    trial.inject(Once(is_response(Kind.TXN), faults.drop_and_cut))
+    trial.inject(OneTimeFault(is_response(Kind.TXN), faults.drop_and_cut))
     await trial.connect(Rule.RESEND)
     await _succeeds(trial, trial.new_key())
 
@@ -31,12 +33,13 @@ async def applied(trial: Trial) -> None:
     """Two transactions get the code APPLIED, and only one of them has succeeded."""
 
     def keep_outcome(message: Message) -> None:
-        for response in message.frame.responses:
+        responses = message.frame.responses
+        for index, response in enumerate(responses):
             if response.kind == Kind.TXN and not response.code:
                 outcome = TxnResponse.FromString(response.body)
                 outcome.ClearField("responses")
-                response.code = Code.APPLIED
-                response.body = outcome.SerializeToString()
+                body = outcome.SerializeToString()
+                responses[index] = replace(response, code=Code.APPLIED, body=body)
 
     trial.inject(when(is_response(Kind.TXN), keep_outcome))
     await trial.connect(Rule.BRANCH)

@@ -10,9 +10,7 @@ from kvnode.conformance.frames import Frame
 from kvnode.conformance.proxy import Fault, Message
 from kvnode.conformance.rules import Rule
 from kvnode.conformance.trial import Trial
-from kvnode.conformance.watching import (
-    Watch,
-)
+from kvnode.conformance.watch_steps import TrialWatch
 
 UNKNOWN_FIELDS = bytes.fromhex("a006 8101  a906 0102030405060708  b206 03 6e6577  bd06 01020304")
 """Fields 100 to 103: a varint, 8 bytes, a string and 4 bytes."""
@@ -59,7 +57,7 @@ async def code(trial: Trial) -> None:
 
 
 async def _ignores(trial: Trial, rule: Rule, fault: Fault) -> None:
-    watch = Watch(trial)
+    watch = TrialWatch(trial)
     trial.inject(when(lambda message: not message.from_binding, fault))
     await trial.connect(rule)
     await trial.put_and_get()

@@ -8,16 +8,12 @@ from dataclasses import replace
 from kvnode.base.codes import Code, Kind
 from kvnode.base.wire.protocol import Limit, Opcode, State
 from kvnode.conformance import faults
-from kvnode.conformance.faults import Once, is_response, when
+from kvnode.conformance.faults import OneTimeFault, is_response, when
 from kvnode.conformance.frames import Frame
 from kvnode.conformance.proxy import Message
 from kvnode.conformance.rules import Rule
 from kvnode.conformance.trial import Trial
-from kvnode.conformance.watching import (
-    Watch,
-    maybe_watch_request,
-    watch_response,
-)
+from kvnode.conformance.watch_steps import TrialWatch, maybe_watch_request, watch_response
 
 LARGE_VALUE = b"v" * (2 * Limit.PART_BYTES + 1000)
 TESTED_WINDOW_BYTES_MAX = 64 << 20
@@ -61,9 +57,9 @@ async def cancel(trial: Trial) -> None:
     wanted = Frame(Opcode.CANCEL, body=request.id.to_bytes(4, "little"))
 
     def cancels(sent: Message) -> bool:
-        return (sent.frame.opcode, sent.frame.body) == (wanted.opcode, wanted.body) or bool(
-            maybe_watch_request(sent, "cancel_request")
-        )
+        if sent.frame.opcode == wanted.opcode and sent.frame.body == wanted.body:
+            return True
+        return maybe_watch_request(sent, "cancel_request") is not None
 
     await trial.wait(
         lambda: message.connection.closed or any(map(cancels, trial.proxy.sent)), wanted
@@ -92,7 +88,7 @@ async def resume_in_history(trial: Trial) -> None:
         message.withheld = not responses
 
     await trial.connect(Rule.RESUME)
-    watch = Watch(trial)
+    watch = TrialWatch(trial)
     first = await watch.write()
     await watch.write()
     await trial.cluster.settled_revision()
@@ -103,7 +99,8 @@ async def resume_in_history(trial: Trial) -> None:
 
 async def resume_after_old_progress(trial: Trial) -> None:
     """A member that lags reports progress up to a revision before the last event."""
-    trial.inject(created := Once(_is_created, lambda _: None))
+    created = OneTimeFault(_is_created, lambda _: None)
+    trial.inject(created)
     watch = await _open(trial, Rule.FORWARD)
     first = await watch.write()
     last = await watch.catch_up()
@@ -113,10 +110,11 @@ async def resume_after_old_progress(trial: Trial) -> None:
 
 async def resume_in_future(trial: Trial) -> None:
     """A watch starts at a future revision, and gets a progress response before that."""
-    trial.inject(created := Once(_is_created, lambda _: None))
+    created = OneTimeFault(_is_created, lambda _: None)
+    trial.inject(created)
     await trial.connect(Rule.FORWARD)
     now = await trial.cluster.settled_revision()
-    watch = Watch(trial)
+    watch = TrialWatch(trial)
     await watch.open(now + 2)
     await _report_progress(trial, created, now)
     with watch.disconnected():
@@ -136,7 +134,7 @@ async def resume_in_split_message(trial: Trial) -> None:
         faults.drop_and_cut(message)
 
     watch = await _open(trial, Rule.RESUME)
-    trial.inject(Once(is_split, cut_after_first_part))
+    trial.inject(OneTimeFault(is_split, cut_after_first_part))
     await watch.write(LARGE_VALUE)
     await watch.catch_up()
 
@@ -147,14 +145,15 @@ async def resume_after_no_leader(trial: Trial) -> None:
     def rename_cancellation(message: Message) -> None:
         for response in message.frame.responses:
             if response.code == Code.CANCELLED:
-                response.code, response.body = Code.NO_LEADER, b""
+                response.code = Code.NO_LEADER
+                response.body = b""
 
     watch = await _open(trial, Rule.RESUME)
     await watch.catch_up()
     message, request = await watch.creation()
     trial.inject(rename_cancellation)
     message.connection.forward(Frame(Opcode.CANCEL, body=request.id.to_bytes(4, "little")))
-    watch.since = trial.proxy.sent.index(message) + 1
+    watch.on_stream_ended(created_by=message)
     await watch.creation()
     await watch.catch_up()
 
@@ -163,26 +162,27 @@ def _is_created(message: Message) -> bool:
     return any(watch_response(one).created for one in message.frame.responses)
 
 
-async def _report_progress(trial: Trial, created: Once, revision: int) -> None:
+async def _report_progress(trial: Trial, created: OneTimeFault, revision: int) -> None:
     """Sends a progress response for the watch that `created` has seen."""
     message = await trial.wait(lambda: created.message, "a WATCH")
     item = next(one for one in message.frame.responses if watch_response(one).created)
     progress = watch_response(item)
-    progress.created, progress.header.revision = False, revision
+    progress.ClearField("created")
+    progress.header.revision = revision  # foreign: a protobuf message
     responses = [replace(item, body=progress.SerializeToString())]
     message.connection.deliver(Frame(Opcode.RESPONSES, responses=responses))
     # This response follows the progress response, so the binding has read it.
     await trial.expect(trial.adapter.send("get", key=trial.new_key()), value=None)
 
 
-async def _open(trial: Trial, rule: Rule) -> Watch:
+async def _open(trial: Trial, rule: Rule) -> TrialWatch:
     await trial.connect(rule)
-    watch = Watch(trial)
+    watch = TrialWatch(trial)
     await watch.open()
     return watch
 
 
-async def _resumes_at(watch: Watch, revision: int) -> None:
+async def _resumes_at(watch: TrialWatch, revision: int) -> None:
     with watch.disconnected():
         await watch.write()
     await watch.expect_creation(start_revision=revision)

@@ -13,9 +13,9 @@ from typing import Any
 from kvnode.base.codes import MAYBE, Code, Kind
 from kvnode.base.wire.protocol import Limit, State
 from kvnode.conformance.adapter import Reply, to_json
-from kvnode.conformance.frames import Request, shortened
-from kvnode.conformance.mixed.history import History
-from kvnode.conformance.mixed.network import Label, Network, label_of
+from kvnode.conformance.frames import RequestItem, shortened
+from kvnode.conformance.mixed.history import StoreHistory
+from kvnode.conformance.mixed.network import FaultyNetwork, Label, label_of
 from kvnode.conformance.rules import Rule, Violation
 from kvnode.conformance.trial import Trial
 from kvnode.proto.rpc_pb2 import RangeRequest
@@ -30,7 +30,7 @@ FAULTY_SHARE = 0.04
 
 
 @dataclass
-class Call:
+class RandomCall:
     op: str
     fields: dict[str, Any]
     label: Label
@@ -51,25 +51,33 @@ class Call:
         return self.reply.get("code") == Code.OUTCOME_UNKNOWN
 
 
-class Calls:
+class RandomCalls:
     """`open` has the calls of this round. `lease` is the ID of a lease that exists."""
 
     def __init__(
-        self, trial: Trial, history: History, network: Network, random: Random, lease: int
+        self,
+        trial: Trial,
+        history: StoreHistory,
+        network: FaultyNetwork,
+        random: Random,
+        lease: int,
     ) -> None:
-        self.trial, self.history, self.network, self.random = trial, history, network, random
+        self.trial = trial
+        self.history = history
+        self.network = network
+        self.random = random
         self.lease = lease
-        self.open: list[Call] = []
-        self.writes: dict[Label, Call] = {}
+        self.open: list[RandomCall] = []
+        self.writes: dict[Label, RandomCall] = {}
         self.ops = {op: weight for op, weight in OP_WEIGHTS.items() if trial.adapter.has(op)}
 
-    def may_give_up(self, request: Request) -> bool:
+    def may_give_up(self, request: RequestItem) -> bool:
         call = self.writes.get(label_of(request))
         return call.may_give_up if call else request.kind == Kind.LEASE_REVOKE
 
     # --- making calls -----------------------------------------------------------------------------
 
-    def start_random(self, hurried_share: float) -> Call:
+    def start_random(self, hurried_share: float) -> RandomCall:
         """Starts a call, perhaps with faults. It has a short deadline with this probability."""
         random = self.random
         call = self._draw()
@@ -79,31 +87,36 @@ class Calls:
                 random.choice(SHORT_TIMEOUTS_MS) if call.may_give_up else LONG_TIMEOUT_MS
             )
         if random.random() < FAULTY_SHARE:
-            self.network.plan(random, call.label, bool(call.puts), waits=not call.may_give_up)
+            self.network.plan(random, call.label, write=bool(call.puts), waits=not call.may_give_up)
         return self._start(call)
 
-    def start_plain_put(self, may_give_up: bool = False) -> Call:
+    def start_plain_put(self, may_give_up: bool = False) -> RandomCall:
         tag = b"<%d>" % len(self.writes)
         put = {"key": self.history.keys[0], "value": tag, "lease": 0, "prev_kv": False}
-        return self._start(Call("put", put, tag, [put], self.history.acknowledged, may_give_up))
+        since = self.history.acknowledged
+        call = RandomCall("put", put, label=tag, puts=[put], since=since, may_give_up=may_give_up)
+        return self._start(call)
 
-    def _draw(self) -> Call:
-        random, history = self.random, self.history
+    def _draw(self) -> RandomCall:
+        random = self.random
+        history = self.history
         since = self.history.acknowledged
         (op,) = random.choices(list(self.ops), list(self.ops.values()))
         key = random.choice(history.keys)
         tag = b"<%d>" % len(self.writes)
         fields: dict[str, Any]
         if op == "get":
-            return Call(op, {"key": key}, key, [], since)
+            return RandomCall(op, {"key": key}, label=key, puts=[], since=since)
         if op == "range":
             stale = random.random() < 0.2
             fields = {"prefix": random.choice(history.folders), "serializable": stale}
-            return Call(op, fields, Kind.RANGE, [], history.first if stale else since)
+            if stale:
+                since = history.first
+            return RandomCall(op, fields, label=Kind.RANGE, puts=[], since=since)
         if op == "put_batch":
             keys = random.choices([*history.keys, b""], k=random.randint(1, 6))
             puts = [{"key": one, "value": b"%s%d" % (tag, n)} for n, one in enumerate(keys)]
-            return Call(op, {"puts": puts}, tag, puts, since)
+            return RandomCall(op, {"puts": puts}, label=tag, puts=puts, since=since)
         (size,) = random.choices(list(SIZE_WEIGHTS), list(SIZE_WEIGHTS.values()))
         fields = {"key": key, "value": tag + random.randbytes(max(size - random.randrange(99), 0))}
         if op == "txn":
@@ -113,16 +126,16 @@ class Calls:
         else:
             fields["lease"] = random.choice([0] * 6 + [self.lease, MISSING_LEASE])
             fields["prev_kv"] = random.random() < 0.3
-        return Call(op, fields, tag, [fields], since)
+        return RandomCall(op, fields, label=tag, puts=[fields], since=since)
 
-    def _start(self, call: Call) -> Call:
+    def _start(self, call: RandomCall) -> RandomCall:
         call.id = self.trial.adapter.send(call.op, **call.fields)
         self.open.append(call)
         if call.puts:
             self.writes[call.label] = call
         return call
 
-    async def wait(self, *calls: Call) -> None:
+    async def wait(self, *calls: RandomCall) -> None:
         for call in calls:
             self.trial.rule = Rule.DEADLINE if call.may_give_up else Rule.RECONNECT
             call.reply = call.reply or await self.trial.reply(
@@ -144,7 +157,7 @@ class Calls:
                 self._check_failure(call, one_connection)
         self.open = []
 
-    def check_write(self, call: Call) -> None:
+    def check_write(self, call: RandomCall) -> None:
         """Requires that the reply agrees with the store."""
         stored = [kv for put in call.puts for kv in self.history.by_value[put["value"]]]
         revisions = [kv.mod_revision for kv in stored]
@@ -180,7 +193,7 @@ class Calls:
         if any(call.reply.get(name) != value for name, value in fields.items()):
             raise self.violation(call, Rule.RESPONSE, f"a reply with {to_json(fields)}")
 
-    def _condition_held(self, call: Call, wrote: bool) -> bool:
+    def _condition_held(self, call: RandomCall, wrote: bool) -> bool:
         """Whether a transaction's key had its version at the revision that the reply names."""
         revision = call.reply.get("revision") or 0
         if wrote:  # The condition saw the state before the write.
@@ -190,7 +203,7 @@ class Calls:
         kv = self.history.states_since(revision)[0].get(call.fields["key"])
         return bool(call.fields["version"] == (kv.version if kv else 0))
 
-    def _is_in_doubt(self, call: Call) -> bool:
+    def _is_in_doubt(self, call: RandomCall) -> bool:
         if any(one.state & State.FINAL for one in self.network.refusals(call.label)):
             return False
         return any(
@@ -198,7 +211,7 @@ class Calls:
             for one in self.network.attempts[call.label]
         )
 
-    def _check_read(self, call: Call) -> None:
+    def _check_read(self, call: RandomCall) -> None:
         states = self.history.states_since(call.since)
         if call.op == "get":
             attempts = self.network.attempts[call.label]
@@ -222,7 +235,7 @@ class Calls:
                 f"what the store had at a revision from {call.since} to {self.history.revision}",
             )
 
-    def _check_failure(self, call: Call, one_connection: bool) -> None:
+    def _check_failure(self, call: RandomCall, one_connection: bool) -> None:
         """Requires a reason for the failure of a call that had time."""
         refusals = self.network.refusals(call.label)
         codes = {one.code for one in refusals}
@@ -239,7 +252,7 @@ class Calls:
         if call.reply.get("code") not in codes:
             raise self.violation(call, Rule.OUTCOME, f"one of the codes {to_json(sorted(codes))}")
 
-    def violation(self, call: Call, rule: Rule, expected: str) -> Violation:
+    def violation(self, call: RandomCall, rule: Rule, expected: str) -> Violation:
         """Describes the call's attempts too, because the last steps are those of other calls."""
         lines = [f"the reply {to_json(call.reply)}", f"to {call.op} {to_json(call.fields)}"]
         for attempt in self.network.attempts[call.label]:

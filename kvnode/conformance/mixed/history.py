@@ -11,7 +11,7 @@ from kvnode.conformance.trial import Trial
 Keys = dict[bytes, KeyValue]
 
 
-class History:
+class StoreHistory:
     """It is complete up to `revision`. The store has at least reached `acknowledged`."""
 
     def __init__(self, trial: Trial, revision: int) -> None:
@@ -31,6 +31,10 @@ class History:
             for event in events:
                 self._add(event)
         self.acknowledged = self.revision
+
+    def on_acknowledged(self, revision: int) -> None:
+        """The store has acknowledged a write at this revision."""
+        self.acknowledged = revision
 
     def _add(self, event: Event) -> None:
         kv = event.kv

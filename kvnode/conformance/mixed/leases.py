@@ -13,19 +13,20 @@ from time import monotonic
 
 from kvnode.base.codes import Kind
 from kvnode.conformance.frames import RESPONSE_TYPES
-from kvnode.conformance.mixed.network import Network
+from kvnode.conformance.mixed.network import FaultyNetwork
 from kvnode.conformance.proxy import Message
 from kvnode.conformance.rules import Rule, Violation
 from kvnode.conformance.trial import TRIES, Trial
 
 LEASES_MAX = 6
-REAL_TTL, SHORT_TTL = 36_000, 6
+REAL_TTL = 36_000
+SHORT_TTL = 6
 QUICK_ROUNDS = 2
 """If so many whole rounds fit into the last half of a TTL, a renewal had time too."""
 
 
 @dataclass
-class Lease:
+class RandomLease:
     command: int
     is_short: bool
     id: int = 0
@@ -33,10 +34,14 @@ class Lease:
     revoke_command: int = 0
 
 
-class Leases:
-    def __init__(self, trial: Trial, network: Network, random: Random) -> None:
-        self.trial, self.network, self.random = trial, network, random
-        self.open: dict[int, Lease] = {}  # by real TTL
+class RandomLeases:
+    """Grants and revokes leases through the binding, and checks what it reports."""
+
+    def __init__(self, trial: Trial, network: FaultyNetwork, random: Random) -> None:
+        self.trial = trial
+        self.network = network
+        self.random = random
+        self.open: dict[int, RandomLease] = {}  # by real TTL
         self._ttls = count(REAL_TTL)
         self._round_ends: list[float] = []
         self._rounds_with_losses: set[int] = set()  # only the quick ones
@@ -48,15 +53,19 @@ class Leases:
                 decoded = RESPONSE_TYPES[response.kind].FromString(response.body)
                 if lease := self.open.get(decoded.TTL):
                     lease.id = decoded.ID
-                    decoded.TTL = SHORT_TTL if lease.is_short else decoded.TTL
+                    if lease.is_short:
+                        decoded.TTL = SHORT_TTL
                     response.body = decoded.SerializeToString()
 
     def change(self) -> None:
         """Starts to grant a lease, or perhaps to revoke one."""
-        adapter, random = self.trial.adapter, self.random
+        adapter = self.trial.adapter
+        random = self.random
         if len(self.open) < LEASES_MAX and adapter.has("lease"):
             ttl = next(self._ttls)
-            self.open[ttl] = Lease(adapter.send("lease", ttl=ttl), random.random() < 0.8)
+            self.open[ttl] = RandomLease(
+                adapter.send("lease", ttl=ttl), is_short=random.random() < 0.8
+            )
         elif self.open and random.random() < 0.2:
             lease = random.choice(list(self.open.values()))
             lease.revoke_command = adapter.send("revoke", lease=lease.command)
@@ -77,7 +86,7 @@ class Leases:
     def _may_fail(self, *kinds: Kind) -> bool:
         return self.network.session_lost or any(map(self.network.refusals, kinds))
 
-    async def _check_grant(self, lease: Lease) -> None:
+    async def _check_grant(self, lease: RandomLease) -> None:
         trial = self.trial
         trial.rule = Rule.RETRY
         reply = await trial.reply(lease.command, f"the lease of command {lease.command}")
@@ -85,22 +94,23 @@ class Leases:
             trial.compare(reply, granted=True)
             lease.granted = True
 
-    async def _check_revoke(self, lease: Lease) -> None:
+    async def _check_revoke(self, lease: RandomLease) -> None:
         trial = self.trial
-        trial.rule, lease.granted = Rule.REVOKE, False
+        trial.rule = Rule.REVOKE
+        lease.granted = False
         reply = await trial.reply(lease.revoke_command)
         if "error" in reply or self._may_fail(Kind.LEASE_REVOKE):
             return  # A binding may have a deadline of its own for this.
         if await self._exists(lease):
             raise Violation(trial.rule, f"LEASE_REVOKE for {lease.id}", "the lease still exists")
 
-    async def _exists(self, lease: Lease) -> bool:
+    async def _exists(self, lease: RandomLease) -> bool:
         await self.trial.cluster.settled_revision()
         return (await self.trial.store.time_to_live(lease.id)).ttl > 0
 
-    def _check_loss(self, lease: Lease) -> None:
+    def _check_loss(self, lease: RandomLease) -> None:
         lease.granted = False
-        recent = sum(end > monotonic() - SHORT_TTL / 2 for end in self._round_ends)
+        recent = sum(1 for end in self._round_ends if end > monotonic() - SHORT_TTL / 2)
         if recent > QUICK_ROUNDS:
             self._rounds_with_losses.add(len(self._round_ends))
         if not lease.is_short or len(self._rounds_with_losses) == TRIES:

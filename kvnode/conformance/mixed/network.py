@@ -20,47 +20,53 @@ from typing import NamedTuple
 from kvnode.base.codes import AGAIN, MAYBE, Code, Kind
 from kvnode.base.wire.protocol import Opcode, State
 from kvnode.conformance import faults
-from kvnode.conformance.frames import Frame, Request, Response
-from kvnode.conformance.proxy import Connection, Message
+from kvnode.conformance.frames import Frame, RequestItem, ResponseItem
+from kvnode.conformance.proxy import Message, ProxiedConnection
 from kvnode.proto.rpc_pb2 import RangeRequest
 
 Label = bytes | int
 REFUSALS = Code.NO_SPACE, Code.TOO_MANY_REQUESTS, Code.PERMISSION_DENIED, Code.REQUEST_TOO_LARGE
 LEAVING_SECONDS = 1.5
+LOSE_HELLO_OK = Code.OK
+"""In place of a code that refuses HELLO: the connection is cut before HELLO_OK arrives."""
 _TAG = re.compile(rb"<[0-9]+>")
 
 
-def label_of(request: Request) -> Label:
+def label_of(request: RequestItem) -> Label:
     if request.kind == Kind.RANGE:
         read = RangeRequest.FromString(request.body)
         return request.kind if read.range_end else read.key
-    tag = request.kind in (Kind.PUT, Kind.PUT_BATCH, Kind.TXN) and _TAG.search(request.body)
+    if request.kind not in (Kind.PUT, Kind.PUT_BATCH, Kind.TXN):
+        return request.kind
+    tag = _TAG.search(request.body)
     return tag[0] if tag else request.kind
 
 
-class Step(NamedTuple):
+class FaultStep(NamedTuple):
     """One fault of a script. `act` gets the message, the item in it, and `code`."""
 
-    act: Callable[[Message, Request | Response, int], None]
+    act: Callable[[Message, RequestItem | ResponseItem, int], None]
     code: int = 0
     on_request: bool = False
     """Whether it hits the request. Otherwise it hits the response."""
 
 
-class Network:
+class FaultyNetwork:
     """A fault for the proxy. `session_lost` says that this round has ended or evicted a session."""
 
     def __init__(self, seed: int) -> None:
-        self.attempts: dict[Label, list[Request]] = defaultdict(list)
-        self.scripts: dict[Label, deque[Step]] = {}
+        self.attempts: dict[Label, list[RequestItem]] = defaultdict(list)
+        self.scripts: dict[Label, deque[FaultStep]] = {}
         self.session = 0
         self.session_lost = False
         self._random = Random(seed)
-        self._hello_faults: list[int] = []  # a code refuses HELLO, and 0 loses HELLO_OK
-        self._frozen: set[Connection] = set()
+        self._hello_faults: list[int] = []  # codes that refuse HELLO, or LOSE_HELLO_OK
+        self._frozen: set[ProxiedConnection] = set()
         self._evicted: set[tuple[int, int]] = set()  # session and sequence
-        self._stream_ends: dict[tuple[Connection, int], int] = {}  # the code that each will get
-        self._held: list[tuple[Connection, Response]] | None = None
+        self._stream_ends: dict[
+            tuple[ProxiedConnection, int], int
+        ] = {}  # the code that each will get
+        self._held: list[tuple[ProxiedConnection, ResponseItem]] | None = None
 
     # --- planning ---------------------------------------------------------------------------------
 
@@ -70,28 +76,31 @@ class Network:
             self._draw(random, label, write, waits) for _ in range(random.randint(1, 3))
         )
         if isinstance(label, bytes) and random.random() < 0.4:
-            self.scripts[label][-1] = Step(self._refuse, random.choice(REFUSALS), on_request=True)
+            self.scripts[label][-1] = FaultStep(
+                self._refuse, random.choice(REFUSALS), on_request=True
+            )
 
-    def _draw(self, random: Random, label: Label, write: bool, waits: bool) -> Step:
-        again, maybe = random.choice(sorted(AGAIN)), random.choice(sorted(MAYBE & AGAIN))
+    def _draw(self, random: Random, label: Label, write: bool, waits: bool) -> FaultStep:
+        again = random.choice(sorted(AGAIN))
+        maybe = random.choice(sorted(MAYBE & AGAIN))
         weights = {
-            Step(self._cut, on_request=True): 4,
-            Step(self._cut): 8,
-            Step(self._freeze): 1,
-            Step(self._cut_twice, random.choice([0, again])): 3,
-            Step(self._leave): 2,
-            Step(self._end_with_error, maybe): 2,
+            FaultStep(self._cut, on_request=True): 4,
+            FaultStep(self._cut): 8,
+            FaultStep(self._freeze): 1,
+            FaultStep(self._cut_twice, random.choice([LOSE_HELLO_OK, again])): 3,
+            FaultStep(self._leave): 2,
+            FaultStep(self._end_with_error, maybe): 2,
         }
         if label == Kind.WATCH:
-            weights[Step(self._end_stream, random.choice([Code.NO_LEADER, maybe]))] = 10
+            weights[FaultStep(self._end_stream, random.choice([Code.NO_LEADER, maybe]))] = 10
         else:
-            weights[Step(self._refuse, again, on_request=True)] = 8
-            weights[Step(self._refuse, maybe)] = 6
+            weights[FaultStep(self._refuse, again, on_request=True)] = 8
+            weights[FaultStep(self._refuse, maybe)] = 6
         if write:
-            weights[Step(self._evict, on_request=True)] = 2
-            weights[Step(self._refuse, random.choice(sorted(MAYBE - AGAIN)))] = 2
+            weights[FaultStep(self._evict, on_request=True)] = 2
+            weights[FaultStep(self._refuse, random.choice(sorted(MAYBE - AGAIN)))] = 2
         if write and waits:  # Without a caller, nothing would notice that the credit stays used.
-            weights[Step(self._remove)] = 1
+            weights[FaultStep(self._remove)] = 1
         return random.choices(list(weights), list(weights.values()))[0]
 
     def start_round(self) -> None:
@@ -101,7 +110,10 @@ class Network:
             if not (isinstance(label, bytes) and _TAG.fullmatch(label)):
                 del self.attempts[label]
 
-    def refusals(self, label: Label) -> list[Response]:
+    def on_session_ended(self) -> None:
+        self.session_lost = True
+
+    def refusals(self, label: Label) -> list[ResponseItem]:
         """Returns the delivered refusals after which a binding may give up."""
         ignored = AGAIN | {Code.OK, Code.APPLIED, Code.OUTCOME_UNKNOWN, Code.CANCELLED}
         return [
@@ -113,7 +125,7 @@ class Network:
     @contextmanager
     def holding(self) -> Iterator[None]:
         """Holds back the responses to gets and writes for a while."""
-        held: list[tuple[Connection, Response]] = []
+        held: list[tuple[ProxiedConnection, ResponseItem]] = []
         self._held = held
         yield
         self._held = None
@@ -123,7 +135,8 @@ class Network:
     # --- each message -----------------------------------------------------------------------------
 
     def __call__(self, message: Message) -> None:
-        connection, frame = message.connection, message.frame
+        connection = message.connection
+        frame = message.frame
         pending = connection.referee.pending
         self.session = frame.session or self.session
         for request in frame.requests:
@@ -135,35 +148,39 @@ class Network:
             for item in frame.items:
                 if item.id in pending and not message.withheld:
                     self._on_item(message, item, pending[item.id])
-            message.withheld |= not frame.items
+            if not frame.items:
+                faults.drop(message)
         elif self._hello_faults:
             self._on_handshake(message)
 
-    def _on_item(self, message: Message, item: Request | Response, request: Request) -> None:
+    def _on_item(
+        self, message: Message, item: RequestItem | ResponseItem, request: RequestItem
+    ) -> None:
         label = label_of(request)
         script = self.scripts.get(label)
-        if isinstance(item, Response) and item.code == Code.CANCELLED:
+        if isinstance(item, ResponseItem) and item.code == Code.CANCELLED:
             item.code = self._stream_ends.pop((message.connection, item.id), item.code)
         elif message.from_binding and (message.frame.session, request.sequence) in self._evicted:
             self._refuse(message, item, Code.OUTCOME_UNKNOWN)
         elif script and script[0].on_request == message.from_binding:
             step = script.popleft()
             step.act(message, item, step.code)
-        elif self._held is not None and isinstance(item, Response) and isinstance(label, bytes):
+        elif self._held is not None and isinstance(item, ResponseItem) and isinstance(label, bytes):
             self._remove(message, item)
             self._held.append((message.connection, item))
 
     def _on_handshake(self, message: Message) -> None:
         code = self._hello_faults[-1]
-        if message.frame.opcode == (Opcode.HELLO if code else Opcode.HELLO_OK):
+        refuses = code != LOSE_HELLO_OK
+        if message.frame.opcode == (Opcode.HELLO if refuses else Opcode.HELLO_OK):
             self._hello_faults.pop()
             self._frozen.add(message.connection)
-            fault = faults.refuse(code) if code else faults.drop_and_cut
+            fault = faults.refuse(code) if refuses else faults.drop_and_cut
             fault(message)
 
-    def _regrouped(self, responses: list[Response]) -> list[Response]:
+    def _regrouped(self, responses: list[ResponseItem]) -> list[ResponseItem]:
         """Splits some messages of streams, and shuffles all. Those with one id keep their order."""
-        by_id: dict[int, deque[Response]] = defaultdict(deque)
+        by_id: dict[int, deque[ResponseItem]] = defaultdict(deque)
         for one in responses:
             if one.state & State.MORE and len(one.body) > 1 and self._random.random() < 0.3:
                 at = self._random.randrange(1, len(one.body))
@@ -176,24 +193,24 @@ class Network:
 
     # --- the steps of scripts ---------------------------------------------------------------------
 
-    def _remove(self, message: Message, item: Request | Response, code: int = 0) -> None:
+    def _remove(self, message: Message, item: RequestItem | ResponseItem, code: int = 0) -> None:
         frame = message.frame
         frame.requests = [one for one in frame.requests if one is not item]
         frame.responses = [one for one in frame.responses if one is not item]
 
-    def _refuse(self, message: Message, item: Request | Response, code: int) -> None:
+    def _refuse(self, message: Message, item: RequestItem | ResponseItem, code: int) -> None:
         self._remove(message, item)
-        message.connection.deliver(Frame(Opcode.RESPONSES, responses=[Response(item.id, code)]))
+        message.connection.deliver(Frame(Opcode.RESPONSES, responses=[ResponseItem(item.id, code)]))
 
-    def _evict(self, message: Message, item: Request | Response, code: int) -> None:
-        assert isinstance(item, Request)
+    def _evict(self, message: Message, item: RequestItem | ResponseItem, code: int) -> None:
+        assert isinstance(item, RequestItem)
         self.session_lost = True
         self._evicted.add((message.frame.session, item.sequence))
         self._refuse(message, item, Code.OUTCOME_UNKNOWN)
 
-    def _freeze(self, message: Message, item: Request | Response, code: int) -> None:
+    def _freeze(self, message: Message, item: RequestItem | ResponseItem, code: int) -> None:
         """Lets nothing pass from this item on. Of a split message, the first part still arrives."""
-        if isinstance(item, Response):
+        if isinstance(item, ResponseItem):
             responses = message.frame.responses
             end = responses.index(item)
             if item.state & State.PART:
@@ -203,22 +220,24 @@ class Network:
         self._frozen.add(message.connection)
         faults.drop(message)
 
-    def _cut(self, message: Message, item: Request | Response, code: int) -> None:
+    def _cut(self, message: Message, item: RequestItem | ResponseItem, code: int) -> None:
         self._freeze(message, item, code)
         message.connection.cut()
 
-    def _cut_twice(self, message: Message, item: Request | Response, code: int) -> None:
+    def _cut_twice(self, message: Message, item: RequestItem | ResponseItem, code: int) -> None:
         self._cut(message, item, code)
         self._hello_faults.append(code)
 
-    def _end_with_error(self, message: Message, item: Request | Response, code: int) -> None:
+    def _end_with_error(
+        self, message: Message, item: RequestItem | ResponseItem, code: int
+    ) -> None:
         self._freeze(message, item, code)
         message.connection.deliver(Frame(Opcode.ERROR, body=code.to_bytes(4, "little")))
 
-    def _leave(self, message: Message, item: Request | Response, code: int) -> None:
+    def _leave(self, message: Message, item: RequestItem | ResponseItem, code: int) -> None:
         message.connection.deliver(Frame(Opcode.LEAVING))
         asyncio.get_running_loop().call_later(LEAVING_SECONDS, message.connection.cut)
 
-    def _end_stream(self, message: Message, item: Request | Response, code: int) -> None:
+    def _end_stream(self, message: Message, item: RequestItem | ResponseItem, code: int) -> None:
         self._stream_ends[message.connection, item.id] = code
         message.connection.forward(Frame(Opcode.CANCEL, body=item.id.to_bytes(4, "little")))

@@ -5,7 +5,7 @@ from __future__ import annotations
 from dataclasses import dataclass
 from random import Random
 
-from kvnode.conformance.mixed.history import History
+from kvnode.conformance.mixed.history import StoreHistory
 from kvnode.conformance.rules import Rule, Violation
 from kvnode.conformance.trial import Trial
 
@@ -13,7 +13,7 @@ WATCHES_MAX = 5
 
 
 @dataclass
-class Watch:
+class RandomWatch:
     command: int
     prefix: bytes
     start: int
@@ -23,14 +23,20 @@ class Watch:
     """An index into the history's events."""
 
 
-class Watches:
-    def __init__(self, trial: Trial, history: History, random: Random) -> None:
-        self.trial, self.history, self.random = trial, history, random
-        self.open: list[Watch] = []
+class RandomWatches:
+    """Starts and cancels watches through the binding, and compares their events."""
+
+    def __init__(self, trial: Trial, history: StoreHistory, random: Random) -> None:
+        self.trial = trial
+        self.history = history
+        self.random = random
+        self.open: list[RandomWatch] = []
 
     async def change(self) -> None:
         """Perhaps cancels a watch, and starts one: from now on, in the past or in the future."""
-        trial, history, random = self.trial, self.history, self.random
+        trial = self.trial
+        history = self.history
+        random = self.random
         if len(self.open) == WATCHES_MAX and random.random() < 0.4:
             await self.cancel(random.choice(self.open))
         if len(self.open) < WATCHES_MAX and trial.adapter.has("watch"):
@@ -38,9 +44,9 @@ class Watches:
             near = max(history.revision + random.randint(-100, 60), history.first)
             start = random.choice([0, near, near])
             command = trial.adapter.send("watch", prefix=prefix, start_revision=start)
-            self.open.append(Watch(command, prefix, start))
+            self.open.append(RandomWatch(command, prefix, start))
 
-    async def cancel(self, watch: Watch) -> None:
+    async def cancel(self, watch: RandomWatch) -> None:
         self.open.remove(watch)
         self.trial.rule = Rule.CANCEL
         await self.trial.expect(self.trial.adapter.send("cancel", watch=watch.command))
@@ -72,7 +78,7 @@ class Watches:
                     )
             watch.checked = len(self.history.events)
 
-    async def _first_revision(self, watch: Watch) -> int:
+    async def _first_revision(self, watch: RandomWatch) -> int:
         last = self.history.revision
         expected = f"an event for command {watch.command}, up to revision {last}"
         replies = await self.trial.wait(lambda: self.trial.adapter.replies[watch.command], expected)

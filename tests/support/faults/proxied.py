@@ -16,8 +16,8 @@ from typing import Any
 from kvnode.base.codes import Code, Kind
 from kvnode.base.wire.protocol import Opcode
 from kvnode.conformance import faults
-from kvnode.conformance.frames import Frame, Request, Response
-from kvnode.conformance.proxy import Connection, Fault, Message, Proxy
+from kvnode.conformance.frames import Frame, RequestItem, ResponseItem
+from kvnode.conformance.proxy import Fault, Message, ProxiedConnection, Proxy
 from kvnode.conformance.transcript import Transcript
 from kvnode.proto.kvnodepb_pb2 import Hello
 from tests.support.servers.node import Node
@@ -41,7 +41,7 @@ class Member:
         """By kind. Each turns a request's body into a protobuf response, in place of the node."""
         self.losses: list[Fault] = []  # for the next messages with responses
         self.held_kinds: set[int] = set()  # their responses wait for `release`
-        self.held: list[tuple[Connection, Response]] = []
+        self.held: list[tuple[ProxiedConnection, ResponseItem]] = []
 
     def sent(self, opcode: Opcode) -> list[Frame]:
         """Returns the messages of this type that clients have sent to this member."""
@@ -54,7 +54,7 @@ class Member:
     def hellos(self) -> list[Any]:
         return [Hello.FromString(frame.body) for frame in self.sent(Opcode.HELLO)]
 
-    def requests(self, *kinds: int) -> list[Request]:
+    def requests(self, *kinds: int) -> list[RequestItem]:
         return [
             request
             for frame in self.sent(Opcode.REQUESTS)
@@ -95,10 +95,10 @@ class Member:
         responses = []
         for request in list(message.frame.requests):
             if self.refusals and request.kind not in OWN_KINDS:
-                response = Response(request.id, self.refusals.pop(0), body=b"told to")
+                response = ResponseItem(request.id, self.refusals.pop(0), body=b"told to")
             elif request.kind in self.responders:
                 body = self.responders[request.kind](request.body).SerializeToString()
-                response = Response(request.id, body=body, kind=request.kind)
+                response = ResponseItem(request.id, body=body, kind=request.kind)
             else:
                 continue
             message.frame.requests.remove(request)

@@ -6,7 +6,7 @@ import pytest
 
 from kvnode.base.codes import Code, Kind
 from kvnode.base.wire.protocol import Opcode
-from kvnode.conformance.frames import Frame, Request, Response, decode
+from kvnode.conformance.frames import Frame, RequestItem, ResponseItem, decode
 from kvnode.conformance.referee import Referee
 from kvnode.conformance.rules import Rule, Violation
 from kvnode.proto.kvnodepb_pb2 import HelloOk
@@ -14,7 +14,7 @@ from kvnode.proto.rpc_pb2 import PutRequest
 
 
 def put(id: int, sequence: int, key: bytes, session: int = 9, lowest_open: int = 1) -> bytes:
-    request = Request(id, Kind.PUT, sequence, body=PutRequest(key=key).SerializeToString())
+    request = RequestItem(id, Kind.PUT, sequence, body=PutRequest(key=key).SerializeToString())
     return Frame(Opcode.REQUESTS, session, lowest_open, [request]).encode()
 
 
@@ -39,8 +39,11 @@ def referee() -> Referee:
         (Rule.WELL_FORMED, b"1NVK" + put(2, 2, b"b")[4:]),
         (Rule.ZEROS, Frame(Opcode.PING, unused=1).encode()),
         (Rule.VERSION, Frame(Opcode.HELLO).encode()),
-        (Rule.BODY, Frame(Opcode.REQUESTS, requests=[Request(2, Kind.PUT, body=b"{}")]).encode()),
-        (Rule.ONLY_WRITES, Frame(Opcode.REQUESTS, 9, 1, [Request(2, Kind.RANGE, 2)]).encode()),
+        (
+            Rule.BODY,
+            Frame(Opcode.REQUESTS, requests=[RequestItem(2, Kind.PUT, body=b"{}")]).encode(),
+        ),
+        (Rule.ONLY_WRITES, Frame(Opcode.REQUESTS, 9, 1, [RequestItem(2, Kind.RANGE, 2)]).encode()),
         (Rule.UNIQUE_ID, put(1, 2, b"b")),
         (Rule.OWN_SESSION, put(2, 2, b"b", session=8)),
         (Rule.NUMBERING, put(2, 1, b"b")),
@@ -64,8 +67,8 @@ def test_window_and_credit_may_be_used_up(referee: Referee) -> None:
 
 
 def test_only_a_refused_write_may_get_a_new_sequence(referee: Referee) -> None:
-    referee.on_delivered(Frame(Opcode.RESPONSES, responses=[Response(1, Code.NO_LEADER)]))
+    referee.on_delivered(Frame(Opcode.RESPONSES, responses=[ResponseItem(1, Code.NO_LEADER)]))
     referee.check(decode(put(1, 2, b"a")))
-    referee.on_delivered(Frame(Opcode.RESPONSES, responses=[Response(1, Code.TIMEOUT)]))
+    referee.on_delivered(Frame(Opcode.RESPONSES, responses=[ResponseItem(1, Code.TIMEOUT)]))
     with pytest.raises(Violation, match=r"(?s)expected:.*sequence=2.*actual:.*sequence=3"):
         referee.check(decode(put(1, 3, b"a")))

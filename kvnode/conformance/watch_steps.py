@@ -10,7 +10,7 @@ from google.protobuf.message import DecodeError
 from kvnode.base.codes import Code, Kind
 from kvnode.base.wire.protocol import Opcode
 from kvnode.conformance.faults import drop_and_cut, has_opcode, when
-from kvnode.conformance.frames import Request, Response
+from kvnode.conformance.frames import RequestItem, ResponseItem
 from kvnode.conformance.proxy import Message
 from kvnode.conformance.rules import Violation
 from kvnode.conformance.trial import Trial
@@ -19,7 +19,7 @@ from kvnode.proto.rpc_pb2 import WatchRequest, WatchResponse
 KEPT_FIELDS = "key", "range_end", "prev_kv", "stamps"
 
 
-def maybe_watch_request(message: Message, field: str = "create_request") -> Request | None:
+def maybe_watch_request(message: Message, field: str = "create_request") -> RequestItem | None:
     """Returns the message's first WatchRequest that has `field`."""
     for request in message.frame.requests:
         if request.kind == Kind.WATCH and WatchRequest.FromString(request.body).HasField(field):
@@ -27,7 +27,7 @@ def maybe_watch_request(message: Message, field: str = "create_request") -> Requ
     return None
 
 
-def watch_response(response: Response) -> WatchResponse:
+def watch_response(response: ResponseItem) -> WatchResponse:
     """Decodes a whole WatchResponse. Returns an empty one for anything else."""
     try:
         return WatchResponse.FromString(response.body if response.kind == Kind.WATCH else b"")
@@ -35,7 +35,7 @@ def watch_response(response: Response) -> WatchResponse:
         return WatchResponse()
 
 
-def progress_revision(response: Response) -> int:
+def progress_revision(response: ResponseItem) -> int:
     """Returns the revision of a progress response, or 0 for anything else."""
     decoded = watch_response(response)
     return 0 if decoded.events or decoded.created or decoded.canceled else decoded.header.revision
@@ -48,7 +48,7 @@ def drop_progress(message: Message) -> None:
         message.withheld = not responses
 
 
-class Watch:
+class TrialWatch:
     """The binding's watch of the trial's keys, and the events that it still has to report."""
 
     def __init__(self, trial: Trial) -> None:
@@ -95,7 +95,11 @@ class Watch:
             yield
         self.since = len(self.trial.proxy.sent)
 
-    async def creation(self) -> tuple[Message, Request]:
+    def on_stream_ended(self, created_by: Message) -> None:
+        """Makes `creation` wait for a request after the one that opened the stream."""
+        self.since = self.trial.proxy.sent.index(created_by) + 1
+
+    async def creation(self) -> tuple[Message, RequestItem]:
         """Waits for the request that creates the watch, or recreates it after `disconnected`."""
         message = await self.trial.sent(
             lambda sent: bool(maybe_watch_request(sent)), "WATCH with create_request", self.since
