@@ -29,9 +29,9 @@ from bench.harness import other_build
 from bench.harness.delay import delayed_peers
 from bench.harness.rows import Options, Row
 from kvnode.loadgen.measurement import Observer
+from kvnode.loadgen.prefix_sandbox import PrefixSandbox
 from kvnode.loadgen.recorder import Errors, Recorder
 from kvnode.loadgen.results import ALL, Measurement
-from kvnode.loadgen.sandbox import Sandbox
 from kvnode.loadgen.target import Target
 from kvnode.loadgen.workload import Workload, build_workload
 from tests.support.servers.cluster import Cluster, EtcdCluster
@@ -83,7 +83,7 @@ class Side:
         self.target = Target(name, urls_of(cluster.nodes), TIMEOUT_SECONDS)
         self.clients = ExitStack()
         self.sandbox = self.clients.enter_context(
-            Sandbox(self.target, parent="/registry/", compact=True, keep=True)
+            PrefixSandbox(self.target, parent="/registry/", compact=True, keep=True)
         )
 
     def pause(self) -> None:

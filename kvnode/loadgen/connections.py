@@ -21,7 +21,7 @@ import zmq
 
 from kvnode._core.client.grpc_calls import GrpcCalls
 from kvnode._core.loadgen.native_calls import NativeCalls
-from kvnode._core.loadgen.send_loop import Link
+from kvnode._core.loadgen.send_loop import PolledConnection
 from kvnode.base.errors import CallerError, DecodeError
 from kvnode.base.wire.protocol import VERSION, Opcode
 from kvnode.client.links.grpc_channel import describe_failure
@@ -36,7 +36,10 @@ NATIVE_DESCRIPTORS = 4  # the TCP socket, the DEALER, and both ends of its monit
 OTHER_DESCRIPTORS = 64
 
 _WOULD_BLOCK = (BlockingIOError, ssl.SSLWantReadError, ssl.SSLWantWriteError)
-_EVENTS, _POLLIN = int(zmq.EVENTS), int(zmq.POLLIN)  # enums would cost more than the check
+# pyzmq's enums would cost more than the check itself.
+_EVENTS = int(zmq.EVENTS)
+_POLLIN = int(zmq.POLLIN)
+_NO_FD = -1
 _CLOSED = "the server closed the connection"
 
 
@@ -63,17 +66,17 @@ def _zmq_context(process: int) -> zmq.Context[zmq.Socket[bytes]]:
     return context
 
 
-def connections(target: Target, count: int) -> list[Connection]:
+def connections(target: Target, count: int) -> list[LoadConnection]:
     """Returns connections that are spread over the endpoints. The loop opens them."""
-    kind = NativeConnection if target.endpoints[0].scheme == "tcp" else GrpcConnection
+    kind = NativeLoadConnection if target.endpoints[0].scheme == "tcp" else GrpcLoadConnection
     return [kind(target, number) for number in range(count)]
 
 
-class Connection(Link):
+class LoadConnection(PolledConnection):
     """Reconnects and renews the token. Subclasses add `receive` and `flush`."""
 
     def __init__(self, target: Target, number: int) -> None:
-        self.fd = -1
+        self.fd = _NO_FD
         self.events = []
         self.metadata = ()
         self.error = ""
@@ -81,9 +84,9 @@ class Connection(Link):
         self._target = target
         self._attempt = number % len(target.endpoints)
 
-    def check(self) -> None:
+    def maintain(self) -> None:
         """Does the work that no input triggers. The loop calls it many times a second."""
-        if self.fd < 0:
+        if self.fd == _NO_FD:
             # Each lap around the endpoints tries another address of their hosts.
             self._lap, index = divmod(self._attempt, len(self._target.endpoints))
             self.endpoint = self._target.endpoints[index]
@@ -116,9 +119,9 @@ class Connection(Link):
 
     def close(self) -> None:
         """Closes the socket. Idempotent."""
-        if self.fd >= 0:
+        if self.fd != _NO_FD:
             self._close_socket()
-        self.fd = -1
+        self.fd = _NO_FD
         self.ready = self.wants_write = self.has_input = False
 
     def _open(self) -> None:
@@ -131,7 +134,7 @@ class Connection(Link):
         raise NotImplementedError
 
 
-class GrpcConnection(Connection):
+class GrpcLoadConnection(LoadConnection):
     """One HTTP/2 connection."""
 
     def _open(self) -> None:
@@ -147,7 +150,8 @@ class GrpcConnection(Connection):
         self.wants_write = True
         self._socket.setblocking(False)
         self._socket.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
-        if (code := self._socket.connect_ex(address)) not in (0, errno.EINPROGRESS):
+        code = self._socket.connect_ex(address)
+        if code not in (0, errno.EINPROGRESS):
             raise OSError(code, os.strerror(code))
 
     def _present_token(self) -> None:
@@ -182,18 +186,20 @@ class GrpcConnection(Connection):
             self._greeted = calls.got_settings
             self.ready = self._greeted and not calls.draining
         except _WOULD_BLOCK as error:
-            self.wants_write |= isinstance(error, ssl.SSLWantWriteError)
+            if isinstance(error, ssl.SSLWantWriteError):
+                self.wants_write = True
         except (OSError, ValueError) as error:
             self.drop(error)
 
     def flush(self) -> None:
         """Writes as much as the socket accepts."""
-        if self.fd < 0 or not self._established:
+        if self.fd == _NO_FD or not self._established:
             return
         try:
             while data := self._unsent or self.calls.next_output():
                 self._unsent = data  # in case `send` raises
-                self._unsent = data[self._socket.send(data) :]
+                sent_bytes = self._socket.send(data)
+                self._unsent = data[sent_bytes:]
             self.wants_write = False
         except _WOULD_BLOCK:
             self.wants_write = True
@@ -202,7 +208,7 @@ class GrpcConnection(Connection):
         self.events += self.calls.take_events()
 
 
-class NativeConnection(Connection):
+class NativeLoadConnection(LoadConnection):
     """One DEALER. Any use of it may consume its descriptor's signal, so `flush` looks for input."""
 
     def _open(self) -> None:
@@ -222,16 +228,10 @@ class NativeConnection(Connection):
         dealer.connect(self.endpoint.url)
 
     def _present_token(self) -> None:
-        self._send(
-            native.encode_hello(
-                native.Hello(
-                    version_min=VERSION,
-                    version_max=VERSION,
-                    client_name="kvnode-bench",
-                    token=self._token,
-                )
-            )
+        hello = native.Hello(
+            version_min=VERSION, version_max=VERSION, client_name="kvnode-bench", token=self._token
         )
+        self._send(native.encode_hello(hello))
 
     def _close_socket(self) -> None:
         with suppress(zmq.Again):
@@ -248,14 +248,14 @@ class NativeConnection(Connection):
         except zmq.Again:
             self.drop(_CLOSED)
 
-    def check(self) -> None:
+    def maintain(self) -> None:
         """Also notices a closed connection, and keeps an idle one open."""
-        if self.fd >= 0 and _readable(self._monitor):
+        if self.fd != _NO_FD and _readable(self._monitor):
             self.drop(_CLOSED)
         elif self.ready and time.monotonic() > self._ping_at:
             self._ping_at += PING_SECONDS
             self._send(native.encode_message(Opcode.PING))
-        super().check()
+        super().maintain()
 
     def receive(self) -> None:
         """Reads one message, and adds the outcomes of calls to `events`."""
@@ -269,12 +269,13 @@ class NativeConnection(Connection):
                 case Opcode.RESPONSES:
                     self.calls.receive(message, self.events)
                 case Opcode.HELLO_OK:
-                    self.calls.credit_bytes = native.decode_hello_ok(message).credit_bytes
+                    self.calls.on_credit(native.decode_hello_ok(message).credit_bytes)
                     self.ready = self._greeted = True
                 case Opcode.CREDIT:
-                    self.calls.credit_bytes = native.decode_credit(message)
+                    self.calls.on_credit(native.decode_credit(message))
                 case Opcode.LEAVING:
-                    self.calls.draining, self.ready = True, False
+                    self.calls.on_leaving()
+                    self.ready = False
                 case Opcode.ERROR:
                     _code, text = native.decode_error(message)
                     self.drop(text)
@@ -283,10 +284,10 @@ class NativeConnection(Connection):
 
     def flush(self) -> None:
         """Sends the requests that the credit allows."""
-        while self.fd >= 0 and (message := self.calls.next_output()):
+        while self.fd != _NO_FD and (message := self.calls.next_output()):
             self._send(message)
-        self.has_input = self.fd >= 0 and _readable(self._socket)
+        self.has_input = self.fd != _NO_FD and _readable(self._socket)
 
 
-def _readable(zmq_socket: zmq.Socket) -> bool:
+def _readable(zmq_socket: zmq.Socket[bytes]) -> bool:
     return bool(int(zmq_socket.getsockopt(_EVENTS)) & _POLLIN)

@@ -13,7 +13,8 @@ from __future__ import annotations
 
 import logging
 from collections import defaultdict
-from typing import Any, ClassVar
+from collections.abc import Callable
+from typing import Any, ClassVar, Protocol
 
 import gevent
 import numpy as np
@@ -26,8 +27,8 @@ from locust.runners import MasterRunner, WorkerRunner
 from kvnode._core.loadgen.tally import UNANSWERED
 from kvnode.base.errors import KvnodeError
 from kvnode.loadgen.measurement import Observer
+from kvnode.loadgen.prefix_sandbox import PARENT_PREFIX, PrefixSandbox
 from kvnode.loadgen.recorder import Errors, Recorder
-from kvnode.loadgen.sandbox import PARENT_PREFIX, Sandbox
 from kvnode.loadgen.target import Target
 from kvnode.loadgen.workload import Workload, read_workload
 
@@ -40,13 +41,26 @@ log = logging.getLogger(__name__)
 _loads: set[_Reporter] = set()  # those that run in this process
 
 
+class _EventHook(Protocol):
+    """Locust's EventHook, which has no types of its own."""
+
+    def add_listener(self, handler: Callable[..., object]) -> object: ...
+
+    def fire(self, **fields: object) -> None: ...
+
+
+def _listen(event: _EventHook, handler: Callable[..., object]) -> None:
+    event.add_listener(handler)
+
+
 class _Reporter(Observer):
     """Passes each outcome to Locust. A response's length is its number of keys or events."""
 
     executor = ThreadPoolExecutor
 
     def __init__(self, environment: Environment) -> None:
-        self._event = environment.events.request
+        self._event: _EventHook = environment.events.request
+        self._preloading = False
 
     def on_start(self, target: str, workload: Workload, preloading: bool) -> None:
         self._preloading = preloading
@@ -55,9 +69,9 @@ class _Reporter(Observer):
         if self._preloading:
             return
         waits = defaultdict[int, list[float]](list)
-        for index, (_, latency_ns, number, keys) in enumerate(samples.tolist()):
-            if keys < 0:  # -N stands for N requests without a response
-                waits[number] += [latency_ns / 1e6] * -keys
+        for index, (_, latency_ns, number, keys, unanswered) in enumerate(samples.tolist()):
+            if unanswered:
+                waits[number] += [latency_ns / 1e6] * unanswered
             else:
                 self.fire(
                     recorder.names[number], latency_ns / 1e6 if latency_ns >= 0 else None, keys
@@ -112,7 +126,7 @@ class WorkloadUser(User):
         raise StopUser
 
     def on_stop(self) -> None:
-        self._reporter.stopped = True
+        self._reporter.stop()
         self._load.join()
 
     def _run_load(self) -> None:
@@ -120,9 +134,10 @@ class WorkloadUser(User):
             workload = read_workload(
                 self.workload, **{"duration": YEAR_SECONDS, "warm_up": 0, **self.changes}
             )
-            if isinstance(runner := self.environment.runner, WorkerRunner):
+            runner = self.environment.runner
+            if isinstance(runner, WorkerRunner):
                 workload.seed += runner.worker_index
-            with Sandbox(
+            with PrefixSandbox(
                 self.target(),
                 self._reporter,
                 parent=self.prefix,
@@ -139,7 +154,6 @@ class WorkloadUser(User):
             self._reporter.fire("setup", error=str(error))
 
 
-@events.init.add_listener
 def _finish_before_quitting(environment: Environment, **_: object) -> None:
     """A master that quits waits only half a second for the last figures. So it first ends the
     loads, and waits until each worker's regular report says that they have ended."""
@@ -148,7 +162,7 @@ def _finish_before_quitting(environment: Environment, **_: object) -> None:
 
     def end_loads(**_: object) -> None:
         for reporter in _loads:
-            reporter.stopped = True
+            reporter.stop()
 
     def on_report(client_id: str, data: dict[str, Any], **_: object) -> None:
         if data.get(FINISH):
@@ -164,7 +178,10 @@ def _finish_before_quitting(environment: Environment, **_: object) -> None:
 
     if isinstance(runner, WorkerRunner):
         runner.register_message(FINISH, end_loads)
-        events.report_to_master.add_listener(lambda data, **_: data.update({FINISH: not _loads}))
+        _listen(events.report_to_master, lambda data, **_: data.update({FINISH: not _loads}))
     elif isinstance(runner, MasterRunner):
-        events.worker_report.add_listener(on_report)
-        events.test_stopping.add_listener(wait_for_workers)
+        _listen(events.worker_report, on_report)
+        _listen(events.test_stopping, wait_for_workers)
+
+
+_listen(events.init, _finish_before_quitting)

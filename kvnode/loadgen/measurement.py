@@ -10,7 +10,7 @@ import gc
 import sys
 import threading
 import time
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Callable, Iterable, Iterator, Mapping
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
 
@@ -18,19 +18,19 @@ import numpy as np
 
 from kvnode._core.loadgen.history import History
 from kvnode._core.loadgen.key_set import KeySet
-from kvnode._core.loadgen.requests import Template, overhead_bytes
+from kvnode._core.loadgen.requests import RequestTemplate, overhead_bytes
 from kvnode._core.loadgen.send_loop import SendLoop, clock_ns
 from kvnode._core.loadgen.tally import Tally
-from kvnode._core.loadgen.watch_stream import WatchStream
+from kvnode._core.loadgen.watch_stream import LoadWatchStream
 from kvnode.base.codes import STATUS
 from kvnode.base.errors import KvnodeError
 from kvnode.base.limits import MIB
 from kvnode.client.credentials import TOKEN_REFUSED
 from kvnode.loadgen.connections import connections
-from kvnode.loadgen.plans import sources
-from kvnode.loadgen.quota import QUOTA_PART, UNLIMITED_BYTES, Quota
+from kvnode.loadgen.quota import QUOTA_PART, UNLIMITED_BYTES, QuotaShare
 from kvnode.loadgen.recorder import Errors, Recorder
-from kvnode.loadgen.results import Measurement
+from kvnode.loadgen.request_plans import sources
+from kvnode.loadgen.results import Figures, Measurement
 from kvnode.loadgen.target import Target
 from kvnode.loadgen.workload import Workload
 
@@ -51,9 +51,12 @@ class Observer:
     """Follows measurements, and can stop them. This one shows nothing."""
 
     stopped = False
-    """Set it to end the current measurement early, and to skip the others."""
     executor: Callable[[int], ThreadPoolExecutor] = ThreadPoolExecutor
     """Makes a real thread for the loop, which the standard class does not do under gevent."""
+
+    def stop(self) -> None:
+        """Ends the current measurement early, and skips the others."""
+        self.stopped = True
 
     def on_start(self, target: str, workload: Workload, preloading: bool) -> None:
         """A measurement starts."""
@@ -67,8 +70,8 @@ def delete_bytes(sets: Iterable[KeySet]) -> int:
     return sum(keys.created * overhead_bytes(keys) for keys in sets)
 
 
-class Load:
-    """One measurement. The watches start after `revision`.
+class LoadDriver:
+    """Runs the threads of one measurement. The watches start after `revision`.
 
     log_in: renews the target's token.
     history: that of the key sets.
@@ -81,7 +84,7 @@ class Load:
         workload: Workload,
         keys: Mapping[str, KeySet],
         revision: int,
-        quota: Quota,
+        quota: QuotaShare,
         log_in: Callable[[], None],
         history: History | None,
         skipped: int = 0,
@@ -97,19 +100,23 @@ class Load:
         self._recorder = Recorder(workload)
         self._token_refused = False
         self._ended = threading.Event()
+        self._needed_bytes = 0
+        # The quota is read again when the load reaches one of these.
+        self._quota_due_bytes = 0
+        self._quota_due_at = 0.0
         templates = [
-            Template(number, operation, keys[operation.keys])
+            RequestTemplate(number, operation, keys[operation.keys])
             for number, operation in enumerate(workload.operations.values())
         ]
         watchers = [one for one in workload.watchers for _ in range(one.streams)]
         self._streams = [
-            WatchStream(
-                len(templates),
-                keys[one.keys],
-                one,
-                revision,
-                self._tally,
-                (number + 0.5) / len(watchers),
+            LoadWatchStream(
+                number=len(templates),
+                keys=keys[one.keys],
+                watchers=one,
+                revision=revision,
+                tally=self._tally,
+                phase=(number + 0.5) / len(watchers),
             )
             for number, one in enumerate(watchers)
         ]
@@ -117,11 +124,11 @@ class Load:
         self._loop = SendLoop(
             templates,
             sources(workload, skipped),
-            self._links[: workload.conns],
-            self._streams,
-            self._links[workload.conns :],
-            self._tally,
-            int(target.timeout * 1e9),
+            links=self._links[: workload.conns],
+            streams=self._streams,
+            watch_links=self._links[workload.conns :],
+            tally=self._tally,
+            timeout_ns=int(target.timeout * 1e9),
         )
 
     @property
@@ -137,12 +144,12 @@ class Load:
     def run(self, observer: Observer, needed_bytes: int = 0) -> Measurement:
         """Sends the load. It writes nothing if the quota has no room for `needed_bytes`.
 
-        Errors: UnavailableError if it can't start, and those of `Quota`.
+        Errors: UnavailableError if it can't start, and those of `QuotaShare`.
         """
         self._needed_bytes = needed_bytes
         allowed = self._quota.begin(delete_bytes(self._sets), needed_bytes)
-        self._allow(0, allowed if allowed >= needed_bytes else 0)
-        guard = threading.Thread(target=self._guard, daemon=True)
+        self._allow(answered=0, room=allowed if allowed >= needed_bytes else 0)
+        guard = threading.Thread(target=self._renew_login_and_quota, daemon=True)
         guard.start()
         switch_seconds = sys.getswitchinterval()
         cpu = time.process_time()
@@ -175,7 +182,8 @@ class Load:
             self._checked = self._history.finish()
 
     def _follow(self, observer: Observer) -> None:
-        ended, last_success = False, 0.0
+        ended = False
+        last_success = 0.0
         while not ended:
             ended = self._ended.wait(INTERVAL_SECONDS)
             now = clock_ns()
@@ -183,20 +191,22 @@ class Load:
             if 0 < seconds < INTERVAL_SECONDS / 2 and not ended:
                 continue  # such a short first interval would be a spike in the time series
             samples, errors = self._tally.take()
-            recorder, end_ns = self._recorder, self._loop.end_ns
+            recorder = self._recorder
+            end_ns = self._loop.end_ns
             recorder.add(samples, errors, (end_ns - self._tally.start_ns) / 1e9)
             if now >= end_ns and recorder.series:
                 recorder.add_to_last_point(samples, errors)
             elif seconds > 0:
                 recorder.add_point(seconds, samples, errors)
             observer.on_samples(recorder, samples, errors)
-            self._token_refused |= any(text in _TOKEN_ERRORS for _, text in errors)
-            if (samples["keys"] >= 0).any() or self._workload.duration:
+            if any(text in _TOKEN_ERRORS for _, text in errors):
+                self._token_refused = True
+            if (samples["unanswered"] == 0).any() or self._workload.duration:
                 last_success = seconds
             if observer.stopped or seconds > last_success + self._patience_seconds:
                 self._loop.stop()
 
-    def _guard(self) -> None:
+    def _renew_login_and_quota(self) -> None:
         while not self._ended.wait(INTERVAL_SECONDS / 5):
             with suppress(KvnodeError):  # the last limit stays until a member responds again
                 if self._token_refused or not any(link.ready for link in self._links):
@@ -218,14 +228,13 @@ class Load:
             self._quota_due_at = 0.0  # only the next renewal gives the difference to other runs
 
     def _allow(self, answered: int, room: int) -> None:
-        self._loop.written_bytes_max = min(
-            answered + room, self._workload.max_written or UNLIMITED_BYTES
-        )
+        self._loop.limit_writes(min(answered + room, self._workload.max_written or UNLIMITED_BYTES))
         self._quota_due_bytes = answered + room // 20
         self._quota_due_at = time.monotonic() + QUOTA_SECONDS
 
     def _result(self, cpu: float, interrupted: bool) -> Measurement:
-        loop, workload = self._loop, self._workload
+        loop = self._loop
+        workload = self._workload
         nanoseconds = max(loop.end_ns - self._tally.start_ns, 1)
         count = self._recorder.count or 1
         busy = 1 - loop.idle_ns / nanoseconds
@@ -233,36 +242,11 @@ class Load:
         late = loop.delayed > LATE_PART_MAX * count
         has_own_limit = workload.max_written != 0 and loop.written_bytes_max == workload.max_written
         reached_quota = loop.full and not has_own_limit
-        lost = sorted({url for link in self._links for url in link.lost})
         figures = self._recorder.figures(nanoseconds / 1e9)
-        reads = [
-            figures[name]
-            for name, one in workload.operations.items()
-            if one.kind in ("range", "list")
+        notes = [
+            *self._notes_on_limits(saturated, late, reached_quota),
+            *self._notes_on_incidents(figures, interrupted),
         ]
-        notes = {
-            f"The generator was the limit: it was busy over {BUSY_PART_MAX:.0%} of the time. "
-            "Give it a core of its own, or use Locust.": saturated,
-            f"The generator was the limit: its own delay was most of the latency of over "
-            f"{LATE_PART_MAX:.0%} of the requests.": late and not saturated,
-            "Requests waited because all --clients were busy. That time is part of their "
-            "latency.": loop.queued > LATE_PART_MAX * count,
-            f"The load stopped early, because it had used its share of the room below "
-            f"{QUOTA_PART:.0%} of the quota.": reached_quota,
-            f"The load stopped after writing {workload.max_written / MIB:.3g} MiB, its "
-            "--max-written.": loop.full and not reached_quota,
-            f"Connections to {', '.join(lost)} were lost. The longest time without a success was "
-            f"{loop.longest_gap_ns / 1e9:.3f} s.": lost,
-            "The load ended during its warm-up, which also counts towards a --total.": loop.end_ns
-            < self._tally.start_ns
-            and workload.total
-            and not interrupted,
-            "No read found a key, so the figures say nothing about reading values.": any(
-                one.count for one in reads
-            )
-            and not any(one.keys for one in reads),
-            "The load was interrupted.": interrupted,
-        }
         return Measurement(
             operations=figures,
             series=self._recorder.series,
@@ -272,6 +256,53 @@ class Load:
             generator_cpu=cpu,
             generator_limited=saturated or late,
             reached_quota=reached_quota,
-            notes=[text for text, applies in notes.items() if applies],
+            notes=notes,
             checked=self._checked,
         )
+
+    def _notes_on_limits(self, saturated: bool, late: bool, reached_quota: bool) -> Iterator[str]:
+        """Says what has limited the load, apart from the store."""
+        if saturated:
+            yield (
+                f"The generator was the limit: it was busy over {BUSY_PART_MAX:.0%} of the time. "
+                "Give it a core of its own, or use Locust."
+            )
+        elif late:
+            yield (
+                "The generator was the limit: its own delay was most of the latency of over "
+                f"{LATE_PART_MAX:.0%} of the requests."
+            )
+        if self._loop.queued > LATE_PART_MAX * (self._recorder.count or 1):
+            yield (
+                "Requests waited because all --clients were busy. "
+                "That time is part of their latency."
+            )
+        if reached_quota:
+            yield (
+                "The load stopped early, because it had used its share of the room below "
+                f"{QUOTA_PART:.0%} of the quota."
+            )
+        elif self._loop.full:
+            mib = self._workload.max_written / MIB
+            yield f"The load stopped after writing {mib:.3g} MiB, its --max-written."
+
+    def _notes_on_incidents(self, figures: dict[str, Figures], interrupted: bool) -> Iterator[str]:
+        """Says what else makes the figures less reliable."""
+        lost = sorted({url for link in self._links for url in link.lost})
+        if lost:
+            yield (
+                f"Connections to {', '.join(lost)} were lost. The longest time without a success "
+                f"was {self._loop.longest_gap_ns / 1e9:.3f} s."
+            )
+        ended_in_warm_up = self._loop.end_ns < self._tally.start_ns
+        if ended_in_warm_up and self._workload.total and not interrupted:
+            yield "The load ended during its warm-up, which also counts towards a --total."
+        reads = [
+            figures[name]
+            for name, operation in self._workload.operations.items()
+            if operation.kind in ("range", "list")
+        ]
+        if any(read.count for read in reads) and not any(read.keys for read in reads):
+            yield "No read found a key, so the figures say nothing about reading values."
+        if interrupted:
+            yield "The load was interrupted."

@@ -33,7 +33,8 @@ class Objective(NamedTuple):
             percent = 100 * figures.failed / (figures.count + figures.failed or 1)
             return percent, f"{percent:.3g}%"
         seconds = figures.latency(100 if self.measure == "max" else float(self.measure[1:]))
-        return seconds, f"{seconds * 1000:,.2f} ms" if figures.count else "no success"
+        text = f"{seconds * 1000:,.2f} ms" if figures.count else "no success"
+        return seconds, text
 
 
 def parse_objectives(
@@ -62,7 +63,8 @@ def parse_objectives(
 
 def _parse(text: str) -> Objective:
     try:
-        if not (match := _OBJECTIVE.fullmatch(text)):
+        match = _OBJECTIVE.fullmatch(text)
+        if not match:
             raise ValueError
         operation, measure, sign, bound = match.groups()
         if measure == "errors":

@@ -44,14 +44,13 @@ RESTING_CLAIM_SECONDS = 3600
 CLAIM_ATTEMPTS = 20
 UNSEEN_RUNS = 50
 """A user who may not list leases leaves room for this many other runs."""
-_UNSEEN_CLAIMS = [0] * UNSEEN_RUNS
 
 
 class QuotaError(CallerError):
     """The keys of a workload do not fit into the store."""
 
 
-class Size(NamedTuple):
+class MemberSize(NamedTuple):
     """A member's bytes in use, and its quota, which is 0 or less if it has none."""
 
     used: float
@@ -65,7 +64,7 @@ class Size(NamedTuple):
         return int((self.quota * QUOTA_PART - self.used) / PAGE_WASTE)
 
 
-class Quota:
+class QuotaShare:
     """One run's share of a target's room. `client` grants and lists the claims.
 
     `kept` is the room that the run needs to delete its keys. All amounts are bytes.
@@ -81,7 +80,7 @@ class Quota:
     def close(self) -> None:
         """Withdraws the claim, and closes the connections. Call it when the sizes show all."""
         with suppress(KvnodeError):  # the claim then expires
-            self._claim(0)
+            self._claim(amount=0)
         for client in self._clients.values():
             client.close()
 
@@ -91,12 +90,12 @@ class Quota:
         least: the load is useless with less.
         """
         for _ in range(CLAIM_ATTEMPTS):
-            allowed, enough = self._share(kept, held=0, least=least)
+            allowed, enough = self._claim_share(kept, held=0, least=least)
             if enough:
                 return allowed
             self._claim(kept + 1)  # the others count this run, and shrink their shares
             time.sleep(random.random())  # so that runs that began together drift apart
-        allowed, _ = self._share(kept, held=0, least=least)
+        allowed, _ = self._claim_share(kept, held=0, least=least)
         return allowed
 
     def renew(self, kept: int, held: int, least: int = 0) -> int:
@@ -105,7 +104,7 @@ class Quota:
         held: how much may follow them so far. Blocking: for COMMIT_SECONDS.
         """
         time.sleep(COMMIT_SECONDS)
-        allowed, _ = self._share(kept, held, least)
+        allowed, _ = self._claim_share(kept, held, least)
         return allowed
 
     def end(self, kept: int) -> None:
@@ -114,8 +113,8 @@ class Quota:
         with suppress(KvnodeError):
             self._claim(kept, RESTING_CLAIM_SECONDS)
 
-    def _share(self, kept: int, held: int, least: int) -> tuple[int, bool]:
-        """Returns what the run may write, and whether waiting for the others is needless."""
+    def _claim_share(self, kept: int, held: int, least: int) -> tuple[int, bool]:
+        """Claims a share. Returns its size, and False if waiting may bring a much larger one."""
         others = self._other_claims()
         room = self.fullest().room - kept
         fair = max(room // (len(others) + 2), 0)  # one part stays free for a new run
@@ -131,7 +130,8 @@ class Quota:
             return 0, True
         if wanted > held:
             claimed = sum(self._other_claims())
-            if (free := self.fullest().room - kept - claimed) < wanted:
+            free = self.fullest().room - kept - claimed
+            if free < wanted:
                 wanted = max(free, held)
                 self._claim(kept + wanted)
         return wanted, wanted >= max(least, fair // 4)
@@ -159,22 +159,27 @@ class Quota:
 
     def sees_others(self) -> bool:
         """Returns whether the user may read the claims. If not, `least` must be small."""
-        return self._other_claims() is not _UNSEEN_CLAIMS
+        return self._maybe_read_claims() is not None
 
     def _other_claims(self) -> list[int]:
+        claims = self._maybe_read_claims()
+        return [0] * UNSEEN_RUNS if claims is None else claims
+
+    def _maybe_read_claims(self) -> list[int] | None:
+        """Returns the amounts that other runs claim, or None if the user may not list them."""
         try:
             leases = self._client.leases().leases
         except RequestError as error:
             if error.code != Code.PERMISSION_DENIED:
                 raise
-            return _UNSEEN_CLAIMS
+            return None
         return [
             ceil(2 ** ((lease.id & 0xFFFF) / 1024))
             for lease in leases
             if lease.id >> 32 == CLAIM_TAG and lease.id not in self._claims
         ]
 
-    def fullest(self) -> Size:
+    def fullest(self) -> MemberSize:
         """Returns the size of the member with the least room.
 
         Blocking: for STATUS_SECONDS for each member that is down.
@@ -183,7 +188,7 @@ class Quota:
             sizes = []
             for url in self._clients:
                 try:
-                    sizes.append(Size(*self._sizes(url, timeout)))
+                    sizes.append(MemberSize(*self._sizes(url, timeout)))
                 except (KvnodeError, OSError, HTTPException) as error:
                     problem = error
             if sizes:
@@ -209,13 +214,8 @@ class Quota:
         opener = build_opener(ProxyHandler({}), HTTPSHandler(context=context))
         with opener.open(f"{url.rstrip('/')}/metrics", timeout=timeout) as response:
             text = response.read().decode()
-        used, quota = (
-            re.search(rf"\n{name} (\S+)", text)
-            for name in (
-                "etcd_mvcc_db_total_size_in_use_in_bytes",
-                "etcd_server_quota_backend_bytes",
-            )
-        )
+        used = re.search(r"\netcd_mvcc_db_total_size_in_use_in_bytes (\S+)", text)
+        quota = re.search(r"\netcd_server_quota_backend_bytes (\S+)", text)
         if not used or not quota:
             raise OSError(f"{url}/metrics does not show it")
         return float(used[1]), float(quota[1])

@@ -26,13 +26,14 @@ def _latencies(samples: np.ndarray) -> tuple[np.ndarray, np.ndarray]:
     Recording a value takes as long as sending a request. So they are rounded to the histogram's
     precision, which leaves few.
     """
-    latencies, keys = samples["latency_ns"], samples["keys"]
+    latencies = samples["latency_ns"]
+    unanswered = samples["unanswered"]
     micros = np.minimum(latencies // 1000, LATENCY_US_MAX)
     shift = np.maximum(np.frexp(micros)[1] - HISTOGRAM_BITS, 0)
     micros = micros >> shift << shift
     values, counts = np.unique(micros[latencies >= 0], return_counts=True)
-    several = np.flatnonzero(keys < -1)  # -N stands for N requests without a response
-    np.add.at(counts, np.searchsorted(values, micros[several]), -keys[several] - 1)
+    several = np.flatnonzero(unanswered > 1)
+    np.add.at(counts, np.searchsorted(values, micros[several]), unanswered[several] - 1)
     return values, counts
 
 
@@ -64,14 +65,14 @@ class _Totals:
             seconds,
             self.count,
             self.keys,
-            (self.count - late_count) / seconds,
-            (self.keys - late_keys) / seconds,
-            dict(self.errors),
-            self.histogram.encode().decode(),
+            rate=(self.count - late_count) / seconds,
+            key_rate=(self.keys - late_keys) / seconds,
+            errors=dict(self.errors),
+            histogram=self.histogram.encode().decode(),
         )
 
     def _successes(self, samples: np.ndarray) -> tuple[int, int]:
-        keys = samples["keys"][samples["keys"] >= 0]
+        keys = samples["keys"][samples["unanswered"] == 0]
         key_count = int(keys.sum())
         count = key_count if self._counts_keys else len(keys)
         return count, key_count
@@ -98,7 +99,8 @@ class Recorder:
     def add(self, samples: np.ndarray, errors: Errors, end_seconds: float = np.inf) -> None:
         """Adds what `Tally.take` returned to the totals. The load ends at `end_seconds`."""
         for number, totals in enumerate(self._totals):
-            if len(own := samples.compress(samples["operation"] == number)):
+            own = samples.compress(samples["operation"] == number)
+            if len(own):
                 totals.add(own)
         self.count = sum(one.count for one in compress(self._totals, self._in_all))
         if len(samples) and samples["at_ns"][-1] > end_seconds * 1e9:
@@ -135,7 +137,7 @@ class Recorder:
             return 0, None
         values, counts = _latencies(samples)
         p99 = values[np.searchsorted(counts.cumsum(), counts.sum() * 99 // 100, "right")]
-        return int(np.count_nonzero(samples["keys"] >= 0)), int(p99) / 1e6
+        return int(np.count_nonzero(samples["unanswered"] == 0)), int(p99) / 1e6
 
     def _join(self, index: int) -> None:
         """Joins a point with the next. The worse p99 stays, so that a spike remains visible."""
@@ -163,7 +165,7 @@ class Recorder:
                 histogram.add(totals.histogram)
         drained = end_seconds + DRAIN_MEDIANS * histogram.get_value_at_percentile(50) / 1e6
         last = np.concatenate(self._after_end)
-        last = last[last["keys"] >= 0]
+        last = last[last["unanswered"] == 0]
         is_late = last["at_ns"] / 1e9 > drained
         seconds = max(end_seconds, int(last["at_ns"][~is_late].max(initial=0)) / 1e9)
         found = {

@@ -77,12 +77,12 @@ def combine(parts: Sequence[Figures], seconds: float) -> Figures:
         errors.update(part.errors)
     return Figures(
         seconds,
-        sum(part.count for part in parts),
-        sum(part.keys for part in parts),
-        sum(part.rate * (part.seconds / seconds) for part in parts),
-        sum(part.key_rate * (part.seconds / seconds) for part in parts),
-        dict(errors),
-        histogram.encode().decode(),
+        count=sum(part.count for part in parts),
+        keys=sum(part.keys for part in parts),
+        rate=sum(part.rate * (part.seconds / seconds) for part in parts),
+        key_rate=sum(part.key_rate * (part.seconds / seconds) for part in parts),
+        errors=dict(errors),
+        histogram=histogram.encode().decode(),
     )
 
 
@@ -202,7 +202,7 @@ def merge_runs(runs: dict[str, Run]) -> Run:
         merged.capacities |= {names[name]: found for name, found in run.capacities.items()}
         for case in run.cases:
             first = cases.setdefault(
-                (case.workload.name, case.load), Case(case.workload, {}, case.load, paired=False)
+                (case.workload.name, case.load), Case(case.workload, load=case.load, paired=False)
             )
             different = [
                 name

@@ -14,9 +14,9 @@ from msgspec.structs import replace
 
 from kvnode.base.limits import MIB
 from kvnode.loadgen.objectives import Objective, misses
+from kvnode.loadgen.prefix_sandbox import PrefixSandbox
 from kvnode.loadgen.quota import QuotaError
 from kvnode.loadgen.results import Capacity, Case, Run
-from kvnode.loadgen.sandbox import Sandbox
 from kvnode.loadgen.workload import Workload, read_workload
 
 SWEEP_PRECISION = 1.1
@@ -39,8 +39,8 @@ def overview(targets: int, rounds: int, **changes: Any) -> list[Workload]:
     return workloads
 
 
-def run_rounds(sandboxes: Sequence[Sandbox], case: Case, rounds: int) -> None:
-    """Adds `rounds` measurements of each target to a case. Errors: those of `Sandbox.run`."""
+def run_rounds(sandboxes: Sequence[PrefixSandbox], case: Case, rounds: int) -> None:
+    """Adds `rounds` measurements of each target to a case. Errors: those of `PrefixSandbox.run`."""
     workload = case.workload
     for sandbox in sandboxes:
         if not sandbox.observer.stopped:
@@ -55,7 +55,7 @@ def run_rounds(sandboxes: Sequence[Sandbox], case: Case, rounds: int) -> None:
 
 
 @dataclass
-class Search:
+class CapacitySearch:
     """Doubles a load until it fails, and then bisects. `load` is the next to try, or 0."""
 
     load: int
@@ -80,7 +80,7 @@ class Search:
 
 
 def sweep(
-    sandboxes: Sequence[Sandbox],
+    sandboxes: Sequence[PrefixSandbox],
     workload_at: Callable[[int], Workload],
     objectives: Sequence[Objective],
     run: Run,
@@ -93,7 +93,7 @@ def sweep(
     A load is a number of nodes if the workload has nodes, and otherwise a rate.
     """
     unit = "nodes" if workload_at(first).nodes else "requests/s"
-    searches = {sandbox: Search(min(first, most), most) for sandbox in sandboxes}
+    searches = {sandbox: CapacitySearch(min(first, most), most) for sandbox in sandboxes}
     while pending := [(one, search) for one, search in searches.items() if search.load]:
         for sandbox, search in pending:
             case = next((case for case in run.cases if case.load == search.load), None)
@@ -105,14 +105,16 @@ def sweep(
                 return
             search.record(passed=not limit)
             capacity = run.capacities.setdefault(
-                sandbox.target.name, Capacity(0, unit, "No higher load was tried.")
+                sandbox.target.name, Capacity(load=0, unit=unit, limit="No higher load was tried.")
             )
             capacity.load = search.passed
             if limit:
                 capacity.limit = f"At {case.load:,}, {limit}."
 
 
-def _try_load(sandbox: Sandbox, case: Case, objectives: Sequence[Objective], rounds: int) -> str:
+def _try_load(
+    sandbox: PrefixSandbox, case: Case, objectives: Sequence[Objective], rounds: int
+) -> str:
     """Returns why the target does not carry this load, or "" if it does."""
     no_room = "the quota was the limit, so it may carry more"
     try:
@@ -122,7 +124,8 @@ def _try_load(sandbox: Sandbox, case: Case, objectives: Sequence[Objective], rou
     measurements = case.measurements.get(sandbox.target.name, [])
     if any(measurement.reached_quota for measurement in measurements):
         return no_room
-    if not measurements or not (missed := misses(objectives, measurements)):
+    missed = misses(objectives, measurements) if measurements else []
+    if not missed:
         return ""
     limited = any(one.generator_limited for one in measurements)
     doubt = ", but the generator was the limit" if limited else ""

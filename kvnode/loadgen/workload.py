@@ -22,8 +22,9 @@ from kvnode.base.text.durations import parse_duration
 from kvnode.config.option_parsers import parse_size
 
 BUILT_IN = {path.stem: path for path in sorted(Path(__file__).parent.glob("workloads/*.yaml"))}
-WATCH, PROGRESS = "watch", "progress"
-"""The names of the watchers' events and progress requests among the operations of a result."""
+# The names of the watchers' events and progress requests among the operations of a result.
+WATCH = "watch"
+PROGRESS = "progress"
 DISTRIBUTIONS = ("uniform", "zipfian", "sequential", "latest", "new")
 REQUEST_BYTES_MAX = 32 * MIB
 
@@ -31,10 +32,10 @@ Count = Annotated[int, Meta(ge=0, le=1 << 60)]
 Positive = Annotated[int, Meta(ge=1, le=1_000_000)]
 Amount = Annotated[float, Meta(ge=0, le=1e8)]
 # Not a tuple: msgspec crashes on the union of a bounded int and a tuple of fixed length.
-Span = Count | Annotated[list[Count], Meta(min_length=2, max_length=2)]
+CountOrRange = Count | Annotated[list[Count], Meta(min_length=2, max_length=2)]
 
 
-def _bounds(span: Span) -> tuple[int, int]:
+def _bounds(span: CountOrRange) -> tuple[int, int]:
     return (span, span) if isinstance(span, int) else (min(span), max(span))
 
 
@@ -43,7 +44,7 @@ class KeyShape(Struct, forbid_unknown_fields=True):
 
     count: Annotated[int, Meta(ge=1, le=1_000_000_000)] = 10_000
     key_size: Annotated[int, Meta(ge=0, le=4096)] = 0
-    value_size: Span = 256
+    value_size: CountOrRange = 256
     preload: bool = True
     leases: Count = 0
 
@@ -53,7 +54,7 @@ class KeyShape(Struct, forbid_unknown_fields=True):
         return _bounds(self.value_size)
 
 
-class Operation(Struct, forbid_unknown_fields=True, omit_defaults=True):
+class WorkloadOperation(Struct, forbid_unknown_fields=True, omit_defaults=True):
     """One kind of request. It belongs to the mix unless it has a `rate` or `every`."""
 
     kind: str
@@ -65,7 +66,7 @@ class Operation(Struct, forbid_unknown_fields=True, omit_defaults=True):
     distribution: str = "uniform"
     among: Count = 0
     txn_ops: Positive = 1
-    limit: Span = 0
+    limit: CountOrRange = 0
     serializable: bool = False
     keys_only: bool = False
     physical: bool = True
@@ -106,7 +107,7 @@ class Workload(Struct, forbid_unknown_fields=True, kw_only=True):
     total: Count = 0
     max_written: Count = 0
     keys: Annotated[dict[str, KeyShape], Meta(min_length=1)]
-    operations: Annotated[dict[str, Operation], Meta(min_length=1)]
+    operations: Annotated[dict[str, WorkloadOperation], Meta(min_length=1)]
     watchers: list[Watchers] = msgspec.field(default_factory=list)
 
     @property
@@ -188,6 +189,7 @@ def build_workload(document: Mapping[str, Any], **changes: Any) -> Workload:
     for field, value in changes.items():
         _change(workload, field, _resolve(field, value, nodes))
     workload = _convert(msgspec.to_builtins(workload))
+    _fill_in_key_set(workload)
     _check(workload)
     return workload
 
@@ -215,7 +217,7 @@ def _convert(document: dict[str, Any]) -> Workload:
     # msgspec's errors leave out the keys of a mapping, so check its entries one by one first.
     place = ""
     try:
-        for section, kind in (("keys", KeyShape), ("operations", Operation)):
+        for section, kind in (("keys", KeyShape), ("operations", WorkloadOperation)):
             if isinstance(document.get(section), dict):
                 for name, entry in document[section].items():
                     place = f"{section}.{name}: "
@@ -232,19 +234,21 @@ def _change(workload: Workload, field: str, value: Any) -> None:
     parts: list[Any]
     if field == "compact_interval":
         physical = all(operation.physical for operation in operations)
-        workload.operations["compact"] = Operation(
+        workload.operations["compact"] = WorkloadOperation(
             "compact", first_keys, every=value, physical=physical
         )
         return
     if field == "count_only":
         parts = [operation for operation in operations if operation.kind == "range"]
-        field, value = "kind", "count"
+        field = "kind"
+        value = "count"
     elif field in Workload.__struct_fields__:
         parts = [workload]
     elif field in KeyShape.__struct_fields__:
         parts = list(workload.keys.values())
     elif field in Watchers.__struct_fields__:
-        parts = workload.watchers = workload.watchers or [Watchers(first_keys)]
+        workload.watchers = workload.watchers or [Watchers(first_keys)]
+        parts = workload.watchers
     else:
         parts = [one for one in operations if one.kind in _KINDS_WITH.get(field, KINDS)]
     if not parts:
@@ -253,8 +257,20 @@ def _change(workload: Workload, field: str, value: Any) -> None:
         setattr(part, field, value)
 
 
+def _users_of_keys(workload: Workload) -> list[WorkloadOperation | Watchers]:
+    return [*workload.operations.values(), *workload.watchers]
+
+
+def _fill_in_key_set(workload: Workload) -> None:
+    """A workload with only one set of keys need not name it."""
+    if len(workload.keys) == 1:
+        (name,) = workload.keys
+        for part in _users_of_keys(workload):
+            part.keys = part.keys or name
+
+
 def _check(workload: Workload) -> None:
-    """Checks the rules that involve several fields, and fills in the name of a sole key set."""
+    """Checks the rules that involve several fields."""
     names = list(workload.keys)
     for name in [*names, *workload.operations]:
         if not re.fullmatch(r"[\w-]+", name) or name in (WATCH, PROGRESS, "all"):
@@ -262,10 +278,7 @@ def _check(workload: Workload) -> None:
                 f"`{name}` can't be a name: use letters, digits and dashes, and "
                 f"none of `{WATCH}`, `{PROGRESS}` and `all`"
             )
-    parts: list[Operation | Watchers] = [*workload.operations.values(), *workload.watchers]
-    for part in parts:
-        if not part.keys and len(names) == 1:
-            part.keys = names[0]
+    for part in _users_of_keys(workload):
         if part.keys not in names:
             raise ValueError(f"`keys: {part.keys}` must name one of {', '.join(names)}")
     for name, operation in workload.operations.items():
@@ -282,9 +295,10 @@ def _check(workload: Workload) -> None:
         raise ValueError("it would never end: give it a `duration` or a `total`")
 
 
-def _problem(operation: Operation, keys: KeyShape) -> str:
+def _problem(operation: WorkloadOperation, keys: KeyShape) -> str:
     for field, choices in (("kind", KINDS), ("distribution", DISTRIBUTIONS)):
-        if (value := getattr(operation, field)) not in choices:
+        value = getattr(operation, field)
+        if value not in choices:
             return f"`{field}: {value}` must be one of {', '.join(choices)}"
     for field in msgspec.to_builtins(operation):
         if operation.kind not in _KINDS_WITH.get(field, KINDS):

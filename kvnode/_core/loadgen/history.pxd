@@ -2,10 +2,13 @@
 
 from libc.stdint cimport int64_t, uint64_t
 
-from kvnode._core.loadgen.model cimport Fact, Model
+from kvnode._core.loadgen.model cimport KeyFact, Model
 from kvnode._core.loadgen.tally cimport Tally
 
-cdef struct Checked:
+cdef enum:
+    NOT_CLAIMED = -1  # in place of a count or a revision about which a response says nothing
+
+cdef struct CheckCounts:
     int64_t writes, reads, leases, compactions, events, notifications, resumptions, skipped
 
 # An open request.
@@ -21,34 +24,46 @@ cdef class Claim:
     cdef int64_t size_bytes
     cdef int number  # of its operation in the tally
 
+    cdef void place(self, Model model, int64_t at, int number) noexcept
     cdef str check(self)
 
 
-cdef class Write(Claim):
+cdef class WriteClaim(Claim):
     cdef int64_t index, count  # its keys
-    cdef int64_t stamp  # 0 for a delete
-    cdef int64_t compared  # the first key's revision before; -1 without a comparison
+    cdef int64_t stamp  # or DELETE_STAMP
+    cdef int64_t compared  # the first key's revision before the write, or NOT_CLAIMED
     cdef bint is_new
 
+    cdef void init(
+        self, int64_t index, int64_t count, int64_t stamp, int64_t compared, bint is_new
+    ) noexcept
 
-cdef class Read(Claim):
-    cdef Fact *facts
+
+cdef class ReadClaim(Claim):
+    cdef KeyFact *facts
     cdef int64_t fact_count
-    cdef int64_t count  # of the keys from `first` on; -1 if it claims none
-    cdef int64_t first  # -1 for the whole set
+    cdef int64_t count  # of the keys from `first` on, or NOT_CLAIMED
+    cdef int64_t first  # NO_INDEX for the whole set
+
+    cdef int init(self, int64_t fact_count) except -1
+    cdef void claim_count(self, int64_t count, int64_t first) noexcept
 
 
-cdef class Event(Claim):
-    cdef Fact fact
+cdef class EventClaim(Claim):
+    cdef KeyFact fact
+
+    cdef void init(self, KeyFact fact) noexcept
 
 
-cdef class Previous(Event):
+cdef class PreviousValueClaim(EventClaim):
     pass
 
 
-cdef class Quiet(Claim):
+cdef class NoChangeClaim(Claim):
     cdef int64_t since  # the revision of the watch's last event
     cdef int64_t events  # of that revision; 0 if the watch began after it
+
+    cdef void init(self, int64_t since, int64_t events) noexcept
 
 
 cdef class History:
@@ -62,16 +77,13 @@ cdef class History:
     cdef int64_t[2] open_requests  # by group
     cdef uint64_t[::1] digests
     cdef Tally tally
-    cdef Checked checked
+    cdef CheckCounts checked
 
     cdef Ticket open(self) noexcept
     cdef void close(self, Ticket ticket) noexcept
-    cdef void see(self, int64_t revision) noexcept
-    cdef bint is_new(self, uint64_t digest) noexcept
+    cdef void observe_revision(self, int64_t revision) noexcept
+    cdef bint add_digest(self, uint64_t digest) noexcept
     cdef int add(self, Claim claim, Model model, int64_t at, int number) except -1
     cdef int insert(self, Claim claim) except -1
     cdef int advance(self, int64_t bytes_max) except -1
     cdef int check(self, Claim claim) except -1
-
-
-cdef Read new_read(int64_t fact_count)

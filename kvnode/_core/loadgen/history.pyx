@@ -16,6 +16,8 @@ cimport cython
 from libc.stdlib cimport calloc, free
 from libc.string cimport memset
 
+from kvnode._core.loadgen.model cimport NO_INDEX, fact_of_revision
+
 import numpy as np
 
 cdef enum:
@@ -26,7 +28,6 @@ cdef enum:
 
 cdef int64_t REVISION_MAX = 1LL << 61  # so that a position can't overflow
 
-MISSING_EVENTS = "events are missing, repeated or changed"
 WRONG_PREVIOUS = "an event has the wrong previous value"
 FALSE_COMPARISON = "a comparison succeeded although it was false"
 
@@ -34,7 +35,18 @@ FALSE_COMPARISON = "a comparison succeeded although it was false"
 # Claims form no cycles, and a collection that visited them would pause the load.
 @cython.no_gc
 cdef class Claim:
-    """What a response says about one set of keys at one revision."""
+    """What a response says about one set of keys at one revision.
+
+    Each subclass has an `init` in C, because `__init__` would cost a Python call for each response.
+    """
+
+    cdef void place(self, Model model, int64_t at, int number) noexcept:
+        """Gives the claim its place in the history."""
+        self.model = model
+        self.at = at
+        self.number = number
+        self.position = 2 * at if type(self) is WriteClaim else 2 * at + 1
+        self.size_bytes += CLAIM_BYTES
 
     cdef str check(self):
         """Returns what is wrong, or None."""
@@ -42,55 +54,70 @@ cdef class Claim:
 
 
 @cython.no_gc
-cdef class Write(Claim):
+cdef class WriteClaim(Claim):
     """These keys were changed."""
+
+    cdef void init(
+        self, int64_t index, int64_t count, int64_t stamp, int64_t compared, bint is_new
+    ) noexcept:
+        self.index = index
+        self.count = count
+        self.stamp = stamp
+        self.compared = compared
+        self.is_new = is_new
 
     cdef str check(self):
         cdef int64_t index
         problem = None
-        if self.compared >= 0:
-            problem = self.model.check_key(Fact(self.index, self.compared, 0, 0, 0), self.at - 1)
+        if self.compared > NOT_CLAIMED:
+            problem = self.model.check_key(fact_of_revision(self.index, self.compared), self.at - 1)
         for index in range(self.index, self.index + self.count):
             self.model.write(index, self.at, self.stamp, self.is_new)
         return FALSE_COMPARISON if problem else None
 
 
 @cython.no_gc
-cdef class Read(Claim):
+cdef class ReadClaim(Claim):
     """The keys were like this."""
 
     def __dealloc__(self):
         free(self.facts)
 
+    cdef int init(self, int64_t fact_count) except -1:
+        """Starts without a count, and with facts that are all zero."""
+        self.facts = <KeyFact *> calloc(fact_count or 1, sizeof(KeyFact))
+        if self.facts == NULL:
+            raise MemoryError
+        self.fact_count = fact_count
+        self.size_bytes = fact_count * sizeof(KeyFact)
+        self.count = NOT_CLAIMED
+        self.first = NO_INDEX
+
+    cdef void claim_count(self, int64_t count, int64_t first) noexcept:
+        self.count = count
+        self.first = first
+
     cdef str check(self):
-        cdef int64_t i, last = self.fact_count - 1
+        cdef int64_t i
+        cdef int64_t last = self.fact_count - 1
         for i in range(self.fact_count):
             if problem := self.model.check_key(self.facts[i], self.at):
                 return problem
-        if self.count < 0:
+        if self.count == NOT_CLAIMED:
             return None
-        problem = self.model.check_count(self.count, self.first, -1, self.at)
-        if problem or self.first < 0 or last < 0:
+        problem = self.model.check_count(self.count, self.first, end=NO_INDEX, at=self.at)
+        if problem or self.first == NO_INDEX or not self.fact_count:
             return problem
         # A scan has left out no key before its last.
         return self.model.check_count(last, self.first, self.facts[last].index, self.at)
 
 
-cdef Read new_read(int64_t fact_count):
-    """Returns a claim without a count, whose facts are all zero."""
-    cdef Read read = Read.__new__(Read)
-    read.facts = <Fact *> calloc(fact_count or 1, sizeof(Fact))
-    if read.facts == NULL:
-        raise MemoryError
-    read.fact_count = fact_count
-    read.size_bytes = fact_count * sizeof(Fact)
-    read.count = read.first = -1
-    return read
-
-
 @cython.no_gc
-cdef class Event(Claim):
+cdef class EventClaim(Claim):
     """A watch saw this change."""
+
+    cdef void init(self, KeyFact fact) noexcept:
+        self.fact = fact
 
     cdef str check(self):
         if self.fact.revision:
@@ -99,7 +126,7 @@ cdef class Event(Claim):
 
 
 @cython.no_gc
-cdef class Previous(Event):
+cdef class PreviousValueClaim(EventClaim):
     """An event of the next revision replaced this."""
 
     cdef str check(self):
@@ -108,17 +135,15 @@ cdef class Previous(Event):
 
 
 @cython.no_gc
-cdef class Quiet(Claim):
+cdef class NoChangeClaim(Claim):
     """Nothing was written after a watch's last event."""
 
+    cdef void init(self, int64_t since, int64_t events) noexcept:
+        self.since = since
+        self.events = events
+
     cdef str check(self):
-        cdef Model model = self.model
-        if model.last_write > self.at:
-            model.skipped += 1
-        elif model.last_write > self.since or (
-            model.last_write == self.since and self.events not in (0, model.last_write_keys)
-        ):
-            return MISSING_EVENTS
+        return self.model.check_quiet(self.since, self.events, self.at)
 
 
 cdef class History:
@@ -133,10 +158,10 @@ cdef class History:
     def begin(self, Tally tally not None):
         """Starts a measurement, whose wrong responses go to `tally`."""
         self.tally = tally
-        memset(&self.checked, 0, sizeof(Checked))
+        memset(&self.checked, 0, sizeof(CheckCounts))
 
     def finish(self):
-        """Checks the remaining claims, when no request is open. Returns the fields of Checked."""
+        """Checks the remaining claims, when no request is open. Returns the CheckCounts."""
         self.settled = self.next_ticket.revision = self.revision
         self.advance(self.size_bytes)
         self.position = 2 * self.revision + 1
@@ -158,10 +183,10 @@ cdef class History:
             self.settled = self.next_ticket.revision
             self.next_ticket = Ticket(self.revision, older)
 
-    cdef void see(self, int64_t revision) noexcept:
+    cdef void observe_revision(self, int64_t revision) noexcept:
         self.revision = max(self.revision, min(revision, REVISION_MAX))
 
-    cdef bint is_new(self, uint64_t digest) noexcept:
+    cdef bint add_digest(self, uint64_t digest) noexcept:
         """Many watches make the same claims. Returns False if this digest came recently."""
         if self.digests[digest % DIGESTS] == digest:
             return False
@@ -169,15 +194,11 @@ cdef class History:
         return True
 
     cdef int add(self, Claim claim, Model model, int64_t at, int number) except -1:
-        cdef bint is_write = type(claim) is Write
+        cdef bint is_write = type(claim) is WriteClaim
         if not 0 < at <= REVISION_MAX:
-            return self.tally.wrong(number, "a revision is impossible")
-        claim.model = model
-        claim.at = at
-        claim.number = number
-        claim.position = 2 * at if is_write else 2 * at + 1  # a revision's write comes first
-        claim.size_bytes += CLAIM_BYTES
-        self.see(at)
+            return self.tally.report_wrong(number, "a revision is impossible")
+        claim.place(model, at, number)
+        self.observe_revision(at)
         if claim.position <= self.position:
             self.check(claim)
         elif is_write or self.size_bytes < WINDOWS_MAX * self.window_bytes:
@@ -189,9 +210,14 @@ cdef class History:
 
     cdef int insert(self, Claim claim) except -1:
         """Searches from the end, where most claims belong."""
-        cdef Py_ssize_t middle, high = len(self.claims), low = high, step = 1
+        cdef Py_ssize_t middle
+        cdef Py_ssize_t high = len(self.claims)
+        cdef Py_ssize_t low = high
+        cdef Py_ssize_t step = 1
         while low and (<Claim> self.claims[low - 1]).position > claim.position:
-            high, low, step = low - 1, max(low - step, 0), 2 * step
+            high = low - 1
+            low = max(low - step, 0)
+            step = 2 * step
         while low < high:
             middle = (low + high) // 2
             if (<Claim> self.claims[middle]).position > claim.position:
@@ -209,8 +235,8 @@ cdef class History:
         for claim in self.claims:
             if claim.at > self.settled or self.size_bytes <= goal_bytes:
                 break
-            if claim.position == self.position and type(claim) is Write:
-                self.tally.wrong(claim.number, "two writes have the same revision")
+            if claim.position == self.position and type(claim) is WriteClaim:
+                self.tally.report_wrong(claim.number, "two writes have the same revision")
             self.position = claim.position
             self.size_bytes -= claim.size_bytes
             self.check(claim)
@@ -220,6 +246,6 @@ cdef class History:
     cdef int check(self, Claim claim) except -1:
         cdef int64_t skipped = claim.model.skipped
         if problem := claim.check():
-            self.tally.wrong(claim.number, problem)
+            self.tally.report_wrong(claim.number, problem)
         if claim.model.skipped > skipped:
             self.checked.skipped += 1

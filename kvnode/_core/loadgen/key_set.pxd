@@ -9,9 +9,9 @@ from kvnode._core.codec.field_numbers cimport (
     FIELD_RESPONSE_HEADER_REVISION,
 )
 from kvnode._core.loadgen.history cimport History
-from kvnode._core.loadgen.model cimport Fact, Model
+from kvnode._core.loadgen.model cimport KeyFact, Model
 
-cdef struct Record:
+cdef struct KeyValueFields:
     kv_slice key
     kv_slice value
     int64_t created
@@ -20,8 +20,10 @@ cdef struct Record:
     int64_t lease
 
 
-cdef inline Record decode_record(kv_slice key_value) noexcept:
-    cdef Record record = Record(kv_slice(NULL, 0), kv_slice(NULL, 0), 0, 0, 0, 0)
+cdef inline KeyValueFields decode_record(kv_slice key_value) noexcept:
+    cdef KeyValueFields record = KeyValueFields(
+        key=kv_slice(NULL, 0), value=kv_slice(NULL, 0), created=0, revision=0, version=0, lease=0
+    )
     cdef Fields fields = fields_of(key_value.p, key_value.n)
     while next_field(&fields):
         read_bytes(&fields, 1, &record.key)
@@ -55,7 +57,7 @@ cdef inline int64_t header_revision(kv_slice response) noexcept:
     return int_at(header, FIELD_RESPONSE_HEADER_REVISION)
 
 
-cdef inline kv_slice whole(bytes data):
+cdef inline kv_slice slice_of(bytes data):
     return kv_slice(data, len(data))
 
 
@@ -97,7 +99,11 @@ cdef class KeySet:
     cdef int encode_put(self, kv_buf *out, int64_t index, int64_t stamp, uint64_t random) except -1
     cdef uint64_t checksum_of(self, uint64_t id, int64_t revision, int64_t stamp) noexcept
     cdef void on_change(self, int64_t index, int64_t revision, int64_t stamp) noexcept
+    cdef void on_unknown_change(self, int64_t index, bint is_delete) noexcept
+    cdef int64_t take_new_indexes(self, int64_t count) noexcept
     cdef int sort_model(self) except -1
-    cdef Fact fact_of(self, Record record) except *
-    cdef bint is_intact(self, Record record) except -1
-    cdef str check_record(self, Record record, int64_t index, int64_t revision, bint keys_only)
+    cdef KeyFact fact_of(self, KeyValueFields record) except *
+    cdef bint is_intact(self, KeyValueFields record) except -1
+    cdef str check_record(
+        self, KeyValueFields record, int64_t index, int64_t revision, bint keys_only
+    )

@@ -29,6 +29,7 @@ from kvnode._core.codec.field_numbers cimport (
     TAG_PUT_LEASE,
     TAG_PUT_VALUE,
 )
+from kvnode._core.loadgen.model cimport DELETE_STAMP, NO_INDEX
 
 import numpy as np
 
@@ -86,14 +87,14 @@ cdef class KeySet:
     def adopt(self, responses):
         """Takes over an earlier run's keys from RangeResponses. Returns whether none is missing."""
         cdef Fields fields
-        cdef Record record
+        cdef KeyValueFields record
         cdef int64_t index
         for response in responses:
             fields = fields_of(<bytes?> response, len(response))
             while next_repeated(&fields, FIELD_RANGE_RESPONSE_KVS):
                 record = decode_record(fields.data)
                 index = self.index_of(record.key)
-                if index >= 0:
+                if index != NO_INDEX:
                     self.on_change(index, record.revision, self.stamp_of(record.value) or 1)
                     if self.verify:
                         self.model.set(self.fact_of(record), record.revision)
@@ -106,31 +107,32 @@ cdef class KeySet:
         Returns what is wrong, or None.
         """
         cdef Fields fields
-        cdef Record record
-        cdef Fact fact
-        cdef int64_t count = 0, revision = 0
+        cdef KeyValueFields record
+        cdef KeyFact fact
+        cdef int64_t count = 0
+        cdef int64_t revision = 0
         for response in responses:
-            revision = header_revision(whole(response))
+            revision = header_revision(slice_of(response))
             if revision < self.history.revision:
                 return OLD_READ
             fields = fields_of(<bytes?> response, len(response))
             while next_repeated(&fields, FIELD_RANGE_RESPONSE_KVS):
                 record = decode_record(fields.data)
                 fact = self.fact_of(record)
-                if problem := (
-                    self.check_record(record, fact.index, revision, keys_only=False)
-                    or self.model.check_key(fact, revision)
-                ):
+                if problem := self.check_record(record, fact.index, revision, keys_only=False):
+                    return problem
+                if problem := self.model.check_key(fact, revision):
                     return problem
                 count += 1
-        return self.model.check_count(count, -1, -1, revision)
+        return self.model.check_count(count, first=NO_INDEX, end=NO_INDEX, at=revision)
 
     cdef kv_slice key(self, int64_t index):
         """Returns a key, which is valid until the next call."""
         cdef uint8_t *text = self.text
         cdef uint8_t *name = text + len(self.prefix)
         cdef uint64_t id = scatter(index)
-        cdef int i, namespace = id % 1000
+        cdef int i
+        cdef int namespace = id % 1000
         for i in range(3):
             name[NAMESPACE_AT + 2 - i] = DIGITS[namespace % 10]
             namespace //= 10
@@ -140,16 +142,19 @@ cdef class KeySet:
 
     cdef uint64_t id_of(self, kv_slice key) noexcept:
         cdef uint64_t id = 0
-        cdef size_t i, at = len(self.prefix) + ID_AT
+        cdef size_t i
+        cdef size_t at = len(self.prefix) + ID_AT
         if key.n == self.key_bytes:
             for i in range(at, at + ID_DIGITS):
                 id = id << 4 | (key.p[i] - c"0" if key.p[i] <= c"9" else key.p[i] - c"a" + 10)
         return id
 
     cdef int64_t index_of(self, kv_slice key) except -2:
-        """Returns -1 if the key is not one of this set."""
+        """Returns NO_INDEX if the key is not one of this set."""
         cdef int64_t index = unscatter(self.id_of(key))
-        return -1 if index < 0 or kv_slice_cmp(key, self.key(index)) else index
+        if index < 0 or kv_slice_cmp(key, self.key(index)):
+            return NO_INDEX
+        return index
 
     cdef int64_t stamp_of(self, kv_slice value) noexcept:
         """Returns 0 if the value is too short for a stamp."""
@@ -162,9 +167,8 @@ cdef class KeySet:
     cdef int encode_put(self, kv_buf *out, int64_t index, int64_t stamp, uint64_t random) except -1:
         """Appends the fields of a PutRequest. `random` selects the value's size."""
         cdef const uint8_t *noise = self.noise
-        cdef size_t size = self.value_min + scatter(random + index) % (
-            self.value_max - self.value_min + 1
-        )
+        cdef size_t size_choices = self.value_max - self.value_min + 1
+        cdef size_t size = self.value_min + scatter(random + index) % size_choices
         cdef size_t stamp_bytes = STAMP_BYTES
         if size < STAMP_BYTES:
             stamp = stamp_bytes = 0
@@ -177,13 +181,13 @@ cdef class KeySet:
             put_int_field(out, TAG_PUT_LEASE, self.leases[index % len(self.leases)])
 
     cdef uint64_t checksum_of(self, uint64_t id, int64_t revision, int64_t stamp) noexcept:
-        """Returns what a change adds to a checksum. `stamp` is 0 for a delete."""
-        if self.value_min < STAMP_BYTES:
-            stamp = stamp != 0
+        """Returns what a change adds to a checksum. `stamp` is DELETE_STAMP for a delete."""
+        if self.value_min < STAMP_BYTES and stamp != DELETE_STAMP:
+            stamp = 1  # a watch can't read the stamp of a short value, so all puts count alike
         return scatter(scatter(id + revision) + stamp)
 
     cdef void on_change(self, int64_t index, int64_t revision, int64_t stamp) noexcept:
-        """Records an acknowledged put, or a delete if `stamp` is 0."""
+        """Records an acknowledged put, or a delete if `stamp` is DELETE_STAMP."""
         self.changes += 1
         self.checksum += self.checksum_of(scatter(index), revision, stamp)
         self.revision = max(self.revision, revision)
@@ -191,7 +195,18 @@ cdef class KeySet:
         if index >= self.count or self.revisions[index] == 0:
             self.created += 1
         if index < self.count and revision > abs(self.revisions[index]):
-            self.revisions[index] = revision if stamp else -revision
+            self.revisions[index] = -revision if stamp == DELETE_STAMP else revision
+
+    cdef void on_unknown_change(self, int64_t index, bint is_delete) noexcept:
+        """Records a put or a delete that failed, but may have been executed."""
+        self.uncertain += 1
+        if self.verify:
+            self.model.add_unknown(index, is_delete, count=1)
+
+    cdef int64_t take_new_indexes(self, int64_t count) noexcept:
+        """Reserves indexes that were never used, and returns the first."""
+        self.next_new += count
+        return self.next_new - count
 
     cdef int sort_model(self) except -1:
         """Tells the model the order of the keys, which it needs to check scans."""
@@ -203,16 +218,16 @@ cdef class KeySet:
                 ids[index] = scatter(index)
             self.model.sort(np.lexsort((np.asarray(ids), np.asarray(ids) % 1000)))
 
-    cdef Fact fact_of(self, Record record) except *:
-        return Fact(
-            self.index_of(record.key),
-            record.revision,
-            record.created,
-            record.version,
-            self.stamp_of(record.value),
+    cdef KeyFact fact_of(self, KeyValueFields record) except *:
+        return KeyFact(
+            index=self.index_of(record.key),
+            revision=record.revision,
+            created=record.created,
+            version=record.version,
+            stamp=self.stamp_of(record.value),
         )
 
-    cdef bint is_intact(self, Record record) except -1:
+    cdef bint is_intact(self, KeyValueFields record) except -1:
         """Returns whether the value is one that `encode_put` makes for this key."""
         cdef kv_slice value = record.value
         cdef const uint8_t *noise = self.noise
@@ -222,7 +237,9 @@ cdef class KeySet:
         noise += noise_offset(self.id_of(record.key), self.stamp_of(value), value.n)
         return value.n == 0 or memcmp(value.p + skip, noise, value.n - skip) == 0
 
-    cdef str check_record(self, Record record, int64_t index, int64_t revision, bint keys_only):
+    cdef str check_record(
+        self, KeyValueFields record, int64_t index, int64_t revision, bint keys_only
+    ):
         """Returns what is wrong with a record by itself, or None. It was read at `revision`."""
         cdef int64_t lease = 0
         if not 0 <= index < self.next_new:
@@ -233,7 +250,8 @@ cdef class KeySet:
             return "a value was never written to its key"
         if self.leases:
             lease = self.leases[index % len(self.leases)]
-        if record.lease != lease and (record.lease or not keys_only):  # etcd then leaves it out
+        cdef bint lease_omitted = keys_only and not record.lease  # as etcd does
+        if record.lease != lease and not lease_omitted:
             return "a key has the wrong lease"
         if record.revision > revision:
             return "a value is newer than its response or list"

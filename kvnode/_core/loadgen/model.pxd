@@ -2,16 +2,20 @@
 
 from libc.stdint cimport int32_t, int64_t
 
+cdef enum:
+    NO_INDEX = -1  # in place of a key's index
+    DELETE_STAMP = 0  # in place of the stamp of a put
+
 # One key at some revision. A `revision` of 0 means that it is absent. In the later fields, 0 means
 # that they are unknown.
-cdef struct Fact:
+cdef struct KeyFact:
     int64_t index
     int64_t revision
     int64_t created
     int64_t version
     int64_t stamp
 
-cdef struct State:
+cdef struct KeyState:
     int64_t revision  # of its last change; negative for a delete
     int64_t created
     int64_t version
@@ -20,8 +24,13 @@ cdef struct State:
     int32_t unknown_deletes
 
 
+cdef inline KeyFact fact_of_revision(int64_t index, int64_t revision) noexcept:
+    """Returns a fact whose other fields are unknown."""
+    return KeyFact(index=index, revision=revision, created=0, version=0, stamp=0)
+
+
 cdef class Model:
-    cdef State *states
+    cdef KeyState *states
     cdef int64_t size  # keys with a lower index are tracked
     cdef int64_t live  # keys that exist
     cdef int64_t live_untracked
@@ -34,12 +43,13 @@ cdef class Model:
     cdef int64_t[::1] ranks  # of each key, from 1 for the last key in the store
     cdef int64_t[::1] sums  # a Fenwick tree of the keys that exist, by rank
 
-    cdef void set(self, Fact fact, int64_t at) noexcept
+    cdef void set(self, KeyFact fact, int64_t at) noexcept
     cdef void write(self, int64_t index, int64_t at, int64_t stamp, bint is_new) noexcept
     cdef void add_unknown(self, int64_t index, bint is_delete, int count) noexcept
     cdef int sort(self, order) except -1
     cdef void add_to_sums(self, int64_t index, int count) noexcept
     cdef int64_t count_from(self, int64_t index) noexcept
-    cdef str check_key(self, Fact fact, int64_t at)
+    cdef str check_key(self, KeyFact fact, int64_t at)
     cdef str check_delete(self, int64_t index, int64_t at)
+    cdef str check_quiet(self, int64_t since, int64_t events, int64_t at)
     cdef str check_count(self, int64_t count, int64_t first, int64_t end, int64_t at)

@@ -1,2 +1,4 @@
+MISSING_EVENTS: str
+
 class Model:
     def __init__(self, size: int) -> None: ...

@@ -11,9 +11,11 @@ from libc.stdlib cimport calloc, free
 
 import numpy as np
 
+MISSING_EVENTS = "events are missing, repeated or changed"
 
-cdef inline bint agrees(int64_t *known, int64_t seen) noexcept:
-    """Compares two fields, of which 0 is unknown. The first learns from the second."""
+
+cdef inline bint merge(int64_t *known, int64_t seen) noexcept:
+    """Fills `known` from `seen`, and returns whether they agree. In both, 0 means unknown."""
     known[0] = known[0] or seen
     return not seen or seen == known[0]
 
@@ -23,22 +25,24 @@ cdef class Model:
 
     def __init__(self, size):
         self.size = size
-        self.states = <State *> calloc(size, sizeof(State))
+        self.states = <KeyState *> calloc(size, sizeof(KeyState))
         if self.states == NULL:
             raise MemoryError
 
     def __dealloc__(self):
         free(self.states)
 
-    cdef void set(self, Fact fact, int64_t at) noexcept:
+    cdef void set(self, KeyFact fact, int64_t at) noexcept:
         """Changes a key. One that is not tracked must be new."""
-        cdef State *state
+        cdef KeyState *state
         cdef int added = 1
         if fact.index >= self.size:
             self.live_untracked += 1
         else:
             state = &self.states[fact.index]
-            added = <int> (fact.revision > 0) - <int> (state.revision > 0)
+            added = 1 if fact.revision > 0 else 0
+            if state.revision > 0:
+                added -= 1
             state.revision = fact.revision or -at
             state.created = fact.created
             state.version = fact.version
@@ -50,9 +54,12 @@ cdef class Model:
             self.counts_since = max(self.counts_since, at)
 
     cdef void write(self, int64_t index, int64_t at, int64_t stamp, bint is_new) noexcept:
-        """Executes an acknowledged put, or a delete if `stamp` is 0."""
-        cdef Fact fact = Fact(index, at if stamp else 0, at, 1, stamp)
-        cdef State *state
+        """Executes an acknowledged put, or a delete if `stamp` is DELETE_STAMP."""
+        cdef bint is_delete = stamp == DELETE_STAMP
+        cdef KeyFact fact = KeyFact(
+            index=index, revision=0 if is_delete else at, created=at, version=1, stamp=stamp
+        )
+        cdef KeyState *state
         if at != self.last_write:
             self.last_write = at
             self.last_write_keys = 0
@@ -64,13 +71,14 @@ cdef class Model:
             elif state.revision > 0:
                 fact.created = state.created
                 fact.version = state.version + 1 if state.version else 0
-        elif not (is_new and stamp):
-            self.add_unknown(index, not stamp, 1)
+        elif is_delete or not is_new:
+            self.add_unknown(index, is_delete, count=1)
             return
         self.set(fact, at)
 
     cdef void add_unknown(self, int64_t index, bint is_delete, int count) noexcept:
-        cdef int puts = 0 if is_delete else count, deletes = count - puts
+        cdef int puts = 0 if is_delete else count
+        cdef int deletes = count - puts
         self.unknown_puts += puts
         self.unknown_deletes += deletes
         if index < self.size:
@@ -99,7 +107,8 @@ cdef class Model:
 
     cdef int64_t count_from(self, int64_t index) noexcept:
         """Counts the tracked keys that exist, from this key on."""
-        cdef int64_t count = 0, rank = self.ranks[index]
+        cdef int64_t count = 0
+        cdef int64_t rank = self.ranks[index]
         while rank:
             count += self.sums[rank]
             rank -= rank & -rank
@@ -107,50 +116,64 @@ cdef class Model:
 
     # --- checks -----------------------------------------------------------------------------------
 
-    cdef str check_key(self, Fact fact, int64_t at):
+    cdef str check_key(self, KeyFact fact, int64_t at):
         if fact.index >= self.size or abs(self.states[fact.index].revision) > at:
             self.skipped += 1
             return None
-        cdef State *state = &self.states[fact.index]
+        cdef KeyState *state = &self.states[fact.index]
         if not fact.revision:
             if state.revision <= 0:
                 return None
             if not state.unknown_deletes or state.revision == at:
                 return "a key is missing"
         elif fact.revision == state.revision:
-            if not agrees(&state.stamp, fact.stamp):
+            if not merge(&state.stamp, fact.stamp):
                 return "a value is stale"
-            if not (agrees(&state.version, fact.version) and agrees(&state.created, fact.created)):
+            if not (merge(&state.version, fact.version) and merge(&state.created, fact.created)):
                 return "a key's version or create revision does not match its writes"
             return None
         elif fact.revision <= abs(state.revision):
             return "a value is stale"
         elif not state.unknown_puts:
             return "a key has a revision that no put had"
-        self.add_unknown(fact.index, not fact.revision, -1)
+        self.add_unknown(fact.index, is_delete=not fact.revision, count=-1)
         self.counts_since = max(self.counts_since, at)
         self.set(fact, at)
 
     cdef str check_delete(self, int64_t index, int64_t at):
         """Checks that a key was deleted at exactly this revision."""
-        if self.check_key(Fact(index, 0, 0, 0, 0), at) or (
-            index < self.size
-            and abs(self.states[index].revision) < at
-            and not self.states[index].unknown_deletes
-        ):
-            return "an event has a delete that nobody made"
+        cdef KeyState *state
+        problem = "an event has a delete that nobody made"
+        if self.check_key(fact_of_revision(index, revision=0), at):
+            return problem
+        if index < self.size:
+            state = &self.states[index]
+            if abs(state.revision) < at and not state.unknown_deletes:
+                return problem
+
+    cdef str check_quiet(self, int64_t since, int64_t events, int64_t at):
+        """Checks that nothing was written after the first `events` keys of revision `since`."""
+        if self.last_write > at:
+            self.skipped += 1
+        elif self.last_write > since:
+            return MISSING_EVENTS
+        elif self.last_write == since and events not in (0, self.last_write_keys):
+            return MISSING_EVENTS
 
     cdef str check_count(self, int64_t count, int64_t first, int64_t end, int64_t at):
         """Checks the number of keys from the key `first` up to, but without, the key `end`.
 
-        Both are indexes. An `end` of -1 sets no bound, and a `first` of -1 means the whole set.
+        Both are indexes. NO_INDEX as `end` sets no bound, and as `first` it means the whole set.
         """
-        cdef int64_t least = self.live, most = self.live
+        cdef int64_t least = self.live
+        cdef int64_t most = self.live
         if self.counts_since > at or max(first, end) >= self.size:
             self.skipped += 1
             return None
-        if first >= 0:
-            least = self.count_from(first) - (self.count_from(end) if end >= 0 else 0)
+        if first != NO_INDEX:
+            least = self.count_from(first)
+            if end != NO_INDEX:
+                least -= self.count_from(end)
             most = least + self.live_untracked
         if count < least - self.unknown_deletes:
             return "a key is missing"

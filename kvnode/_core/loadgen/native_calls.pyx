@@ -39,7 +39,7 @@ cdef enum:
 cdef dict KIND_OF_PATH = {kind.request.rpc.encode(): int(kind) for kind in Kind}
 
 
-cdef class Call:
+cdef class NativeCall:
     """One call or stream."""
 
     cdef object queue
@@ -49,6 +49,17 @@ cdef class Call:
     cdef int64_t credit_bytes  # 0 for a stream
     cdef list parts  # of a stream's next message
 
+    cdef int begin(self, uint32_t id, int kind, queue, waiter, bytes body) except -1:
+        self.id = id
+        self.kind = kind
+        self.queue = queue
+        self.waiter = waiter
+        if body is None:
+            self.parts = []
+        else:
+            self.credit_bytes = ITEM_BYTES + len(body)
+            self.send(body, last=True)
+
     cpdef send(self, bytes body, bint last):
         """Queues a message."""
         self.queue.append((self, body))
@@ -57,8 +68,8 @@ cdef class Call:
 cdef class NativeCalls:
     """Requests wait here while they would exceed `credit_bytes`."""
 
-    cdef public int64_t credit_bytes
-    cdef public bint draining
+    cdef int64_t credit_bytes
+    cdef readonly bint draining
     cdef int64_t pending_bytes
     cdef uint32_t last_id
     cdef dict calls
@@ -75,25 +86,24 @@ cdef class NativeCalls:
     def __len__(self):
         return len(self.calls)
 
+    def on_credit(self, int64_t credit_bytes):
+        self.credit_bytes = credit_bytes
+
+    def on_leaving(self):
+        """The gateway is shutting down, and accepts no more calls."""
+        self.draining = True
+
     def start(self, bytes path, waiter, bytes body, tuple metadata):
         """Starts a call, or a stream if `body` is None. The protocol has no metadata."""
-        cdef Call call = Call.__new__(Call)
+        cdef NativeCall call = NativeCall.__new__(NativeCall)
         self.last_id += 1
-        call.id = self.last_id
-        call.kind = KIND_OF_PATH[path]
-        call.queue = self.queue
-        call.waiter = waiter
+        call.begin(self.last_id, KIND_OF_PATH[path], self.queue, waiter, body)
         self.calls[call.id] = call
-        if body is None:
-            call.parts = []
-        else:
-            call.credit_bytes = ITEM_BYTES + len(body)
-            call.send(body, True)
         return call
 
     def next_output(self):
         """Returns the next REQUESTS message, or b"" if there is none."""
-        cdef Call call
+        cdef NativeCall call
         cdef bytes body
         cdef uint32_t count = 0
         cdef uint8_t[HEADER_BYTES] head
@@ -110,15 +120,17 @@ cdef class NativeCalls:
             count += 1
         if self.out.err:
             raise MemoryError
+        if not count:
+            return b""
         write_header(head, OP_REQUESTS, count)
-        return <bytes> head[:HEADER_BYTES] + <bytes> self.out.p[:self.out.n] if count else b""
+        return <bytes> head[:HEADER_BYTES] + <bytes> self.out.p[:self.out.n]
 
     def receive(self, bytes message not None, list events not None):
         """Appends the events of a RESPONSES message. Errors: ValueError if it is malformed."""
         cdef kv_rd reader
         cdef const ResponseHead *head
         cdef const uint8_t *body
-        cdef Call call
+        cdef NativeCall call
         kv_rd_init(&reader, <const char *> message, len(message))
         kv_get_bytes(&reader, HEADER_BYTES)
         while kv_rd_left(&reader):
@@ -142,5 +154,6 @@ cdef class NativeCalls:
 
     def end(self, bytes reason not None):
         """Ends all open calls after the connection is lost, and returns their events."""
-        calls, self.calls = self.calls, {}
-        return [((<Call> call).waiter, LOST, reason) for call in calls.values()]
+        calls = self.calls
+        self.calls = {}
+        return [((<NativeCall> call).waiter, LOST, reason) for call in calls.values()]

@@ -21,7 +21,14 @@ cdef enum Outcome:
     NO_WORK  # it is neither a sample nor an error
 
 
-cdef class Template:
+# A probe is a request that the server must refuse.
+cdef enum ProbeState:
+    NO_PROBE
+    PROBE_DUE  # the operation ends with a probe, if its kind has one
+    PROBING  # the current request is the probe
+
+
+cdef class RequestTemplate:
     cdef int number
     cdef Action action
     cdef KeySet keys
@@ -38,41 +45,49 @@ cdef class Template:
     cdef kv_buf body
     cdef kv_buf part
 
+    cdef int64_t take_compact_revision(self) noexcept
+    cdef int64_t take_request_number(self) noexcept
 
-cdef class Request:
-    cdef Template template
+
+cdef class LoadRequest:
+    cdef RequestTemplate template
     cdef KeySet keys
     cdef Action action
     cdef int64_t planned  # nanoseconds
     cdef int64_t index  # of its first key
     cdef uint64_t random
     cdef int64_t key_count  # keys written or returned
-    cdef int64_t revision  # to compare with, or to list or compact at
+    cdef int64_t compared_revision  # of a swap's or a delete's key; 0 if the key is absent
+    cdef int64_t list_revision  # 0 until the first page has arrived
+    cdef int64_t compact_revision
     cdef Ticket ticket
     cdef bint has_ticket
-    cdef int64_t count  # keys that the list still has
-    cdef bint probes  # it includes a request that the server must refuse
-    cdef bint probing  # this is that request
+    cdef int64_t unlisted  # keys that the later pages of a list must have
+    cdef ProbeState probe
     cdef int64_t lease
     cdef bytes start  # of the range, or None for a single key
     cdef int kind  # of the encoded request
     cdef int64_t stored_bytes  # an estimate of the space that it takes in the store
     cdef str problem
 
-    cdef int begin(self, Template template, int64_t index, uint64_t random) except -1
+    cdef int begin(self, RequestTemplate template, int64_t index, uint64_t random) except -1
+    cdef void plan_probe(self) noexcept
+    cdef bint is_write(self) noexcept
+    cdef int64_t stamp(self) noexcept
     cdef bytes encode(self)
     cdef int encode_txn(self, kv_buf *body, kv_buf *part) except -1
     cdef int encode_range(self, kv_buf *body) except -1
     cdef int64_t limit(self) noexcept
     cdef int on_response(self, bytes response) except -1
     cdef int on_error(self, bytes text) except -1
-    cdef int wrong(self, str problem) except -1
+    cdef int report_wrong(self, str problem) except -1
     cdef void end(self) noexcept
     cdef void on_unknown_outcome(self) noexcept
     cdef int on_lease(self, kv_slice response) except -1
     cdef int on_write(self, kv_slice response) except -1
     cdef int on_range(self, kv_slice response) except -1
     cdef str check_write(self, kv_slice response)
+    cdef str check_results(self, kv_slice response, bint succeeded, kv_slice *last)
     cdef int claim_write(self, int64_t revision) except -1
     cdef str check_range(self, kv_slice response, int64_t revision, int64_t returned)
     cdef int claim_absent(self, int64_t revision) except -1

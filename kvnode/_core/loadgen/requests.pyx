@@ -54,15 +54,16 @@ from kvnode._core.codec.field_numbers cimport (
     TAG_RANGE_REVISION,
     TAG_RANGE_SERIALIZABLE,
 )
-from kvnode._core.loadgen.history cimport Read, Write, new_read
+from kvnode._core.loadgen.history cimport NOT_CLAIMED, ReadClaim, WriteClaim
 from kvnode._core.loadgen.key_set cimport (
-    Record,
+    KeyValueFields,
     bytes_at,
     decode_record,
     header_revision,
     int_at,
-    whole,
+    slice_of,
 )
+from kvnode._core.loadgen.model cimport DELETE_STAMP, NO_INDEX
 from kvnode._core.shared.codes cimport (
     KIND_COMPACT,
     KIND_LEASE_GRANT,
@@ -94,7 +95,7 @@ KINDS = (
 
 cdef enum:
     GRANT_SECONDS = 60
-    PROBE_PERIOD = 256  # two requests of so many probe, which is too few to move p99
+    PROBE_PERIOD = 256  # two in so many requests are probes, which is too few to move p99
     NO_REVISION = 1  # no key has it, because an empty store starts there
     COMPARE_MOD = 2
     # The tags of TxnRequest and RequestOp.
@@ -132,8 +133,8 @@ cdef int64_t count_records(kv_slice response) noexcept:
     return count
 
 
-cdef class Template:
-    """What the requests of one `workload.Operation` share. `number` names it in the tally."""
+cdef class RequestTemplate:
+    """What the requests of one `WorkloadOperation` share. `number` names it in the tally."""
 
     def __init__(self, number, operation, KeySet keys not None):
         self.number = number
@@ -154,11 +155,21 @@ cdef class Template:
         kv_buf_free(&self.body)
         kv_buf_free(&self.part)
 
+    cdef int64_t take_compact_revision(self) noexcept:
+        """Like Kubernetes, a compaction keeps the history since the compaction before it."""
+        cdef int64_t revision = self.compact_at
+        self.compact_at = self.keys.revision
+        return revision
 
-cdef class Request:
+    cdef int64_t take_request_number(self) noexcept:
+        self.begun += 1
+        return self.begun - 1
+
+
+cdef class LoadRequest:
     """One operation in progress. `encode` and `on_response` alternate until `end`."""
 
-    cdef int begin(self, Template template, int64_t index, uint64_t random) except -1:
+    cdef int begin(self, RequestTemplate template, int64_t index, uint64_t random) except -1:
         cdef KeySet keys = template.keys
         cdef kv_slice key
         self.template = template
@@ -167,8 +178,7 @@ cdef class Request:
         self.random = random
         self.key_count = template.txn_ops
         if template.new_keys:
-            index = keys.next_new
-            keys.next_new += self.key_count
+            index = keys.take_new_indexes(self.key_count)
         elif template.latest_keys:
             index = max(keys.newest - index, 0)
             self.key_count = min(self.key_count, keys.next_new - index)
@@ -176,34 +186,47 @@ cdef class Request:
             self.key_count = min(self.key_count, keys.count - index)
         self.index = index
         self.start = None
-        self.revision = self.count = 0
-        self.probes = self.probing = False
+        self.compared_revision = self.list_revision = self.compact_revision = 0
+        self.unlisted = 0
+        self.probe = NO_PROBE
         if self.action == LIST or self.action == COUNT:
             self.start = keys.prefix
         elif template.limit_max:
             key = keys.key(index)
             self.start = key.p[:key.n]
         elif self.action == COMPACT:
-            # Like Kubernetes, keep the history of one interval.
-            self.revision, template.compact_at = template.compact_at, keys.revision
+            self.compact_revision = template.take_compact_revision()
         elif self.action == KEEP_ALIVE:
             self.lease = keys.leases[index % len(keys.leases)]
         elif self.action == SWAP or self.action == DELETE:
-            self.revision = keys.revision_of(index)
-        if not keys.verify:
-            return 0
-        self.probes = template.begun % PROBE_PERIOD < 2
-        template.begun += 1
-        if self.probes and self.action in (SWAP, DELETE):
-            # One probe compares with an older revision, and the other claims that the key is new.
-            self.probing = True
-            known = self.revision
-            if not known:
-                self.revision = NO_REVISION
-            elif template.begun % 2:
-                self.revision = known - 1
-            else:
-                self.revision = 0
+            self.compared_revision = keys.revision_of(index)
+        if keys.verify:
+            self.plan_probe()
+
+    cdef void plan_probe(self) noexcept:
+        cdef int64_t place_in_period = self.template.take_request_number() % PROBE_PERIOD
+        if place_in_period >= 2:
+            return
+        if self.action not in (SWAP, DELETE):
+            self.probe = PROBE_DUE
+            return
+        # One probe compares with an older revision, and the other claims that the key is new.
+        self.probe = PROBING
+        if not self.compared_revision:
+            self.compared_revision = NO_REVISION
+        elif place_in_period == 0:
+            self.compared_revision -= 1
+        else:
+            self.compared_revision = 0
+
+    cdef bint is_write(self) noexcept:
+        """Whether the last encoded request changes keys."""
+        return self.kind == KIND_PUT or self.kind == KIND_TXN
+
+    cdef int64_t stamp(self) noexcept:
+        if self.action == DELETE:
+            return DELETE_STAMP
+        return self.planned
 
     cdef bytes encode(self):
         """Returns the next request, and sets `kind` and `stored_bytes`."""
@@ -218,13 +241,13 @@ cdef class Request:
         elif self.action in (READ_MODIFY_WRITE, RANGE, LIST, COUNT):
             self.kind = KIND_RANGE
             self.encode_range(body)
-        elif self.action == COMPACT and self.probing:
+        elif self.action == COMPACT and self.probe == PROBING:
             self.kind = KIND_RANGE
-            put_bytes_field(body, TAG_RANGE_KEY, whole(self.keys.prefix))
-            put_int_field(body, TAG_RANGE_REVISION, self.revision - 1)
+            put_bytes_field(body, TAG_RANGE_KEY, slice_of(self.keys.prefix))
+            put_int_field(body, TAG_RANGE_REVISION, self.compact_revision - 1)
         elif self.action == COMPACT:
             self.kind = KIND_COMPACT
-            put_int_field(body, TAG_COMPACTION_REVISION, self.revision)
+            put_int_field(body, TAG_COMPACTION_REVISION, self.compact_revision)
             put_int_field(body, TAG_COMPACTION_PHYSICAL, self.template.physical)
         elif self.action == GRANT:
             self.kind = KIND_LEASE_GRANT
@@ -239,7 +262,7 @@ cdef class Request:
             self.ticket = self.keys.history.open()
             self.has_ticket = True
         self.stored_bytes = 0
-        if self.kind == KIND_PUT or self.kind == KIND_TXN:
+        if self.is_write():
             self.stored_bytes = body.n + self.key_count * overhead_bytes(self.keys)
             if not self.keys.revision_of(self.index):  # a new key is deleted in the end
                 self.stored_bytes += self.key_count * overhead_bytes(self.keys)
@@ -251,7 +274,7 @@ cdef class Request:
             put_int_field(part, TAG_COMPARE_TARGET, COMPARE_MOD)
             put_bytes_field(part, TAG_COMPARE_KEY, self.keys.key(self.index))
             kv_put_u8(part, TAG_COMPARE_MOD_REVISION)  # written even if it is 0
-            kv_put_varint(part, self.revision)
+            kv_put_varint(part, self.compared_revision)
             put_message_field(body, COMPARE, part.p, part.n)
             kv_buf_clear(part)
         if self.action == DELETE:
@@ -269,10 +292,10 @@ cdef class Request:
         if self.start is None:
             put_bytes_field(body, TAG_RANGE_KEY, self.keys.key(self.index))
         else:
-            put_bytes_field(body, TAG_RANGE_KEY, whole(self.start))
-            put_bytes_field(body, TAG_RANGE_RANGE_END, whole(self.keys.end))
+            put_bytes_field(body, TAG_RANGE_KEY, slice_of(self.start))
+            put_bytes_field(body, TAG_RANGE_RANGE_END, slice_of(self.keys.end))
             put_int_field(body, TAG_RANGE_LIMIT, self.limit())
-            put_int_field(body, TAG_RANGE_REVISION, self.revision if self.action == LIST else 0)
+            put_int_field(body, TAG_RANGE_REVISION, self.list_revision)
         put_int_field(body, TAG_RANGE_SERIALIZABLE, self.template.serializable)
         put_int_field(body, TAG_RANGE_KEYS_ONLY, self.template.keys_only)
         put_int_field(body, TAG_RANGE_COUNT_ONLY, self.action == COUNT)
@@ -285,31 +308,36 @@ cdef class Request:
 
     cdef int on_response(self, bytes response) except -1:
         """Returns an Outcome."""
-        if self.stored_bytes:
-            return self.on_write(whole(response))
+        if self.is_write():
+            return self.on_write(slice_of(response))
         if self.action in (READ_MODIFY_WRITE, RANGE, LIST, COUNT):
-            return self.on_range(whole(response))
+            return self.on_range(slice_of(response))
         self.key_count = 0
         if self.action != COMPACT:
-            return self.on_lease(whole(response))
-        if self.probing:
-            return self.wrong("a compacted revision can still be read")
-        self.probing = self.keys.verify and self.revision > 1
-        return NEXT_STEP if self.probing else DONE
+            return self.on_lease(slice_of(response))
+        if self.probe == PROBING:
+            return self.report_wrong("a compacted revision can still be read")
+        if self.keys.verify and self.compact_revision > 1:
+            self.probe = PROBING
+            return NEXT_STEP
+        return DONE
 
     cdef int on_error(self, bytes text) except -1:
         """Returns an Outcome."""
-        if self.stored_bytes:
+        if self.is_write():
             self.on_unknown_outcome()
         elif self.action == COMPACT and text == COMPACTED:
-            if self.probing:
+            if self.probe == PROBING:
                 self.keys.history.checked.compactions += 1
-            return DONE if self.probing else NO_WORK
+                return DONE
+            return NO_WORK
         elif self.action == REVOKE and text == LEASE_NOT_FOUND and self.keys.verify:
-            return DONE if self.probing else self.wrong("a lease that was granted does not exist")
+            if self.probe == PROBING:
+                return DONE
+            return self.report_wrong("a lease that was granted does not exist")
         return FAILED
 
-    cdef int wrong(self, str problem) except -1:
+    cdef int report_wrong(self, str problem) except -1:
         self.problem = problem
         return WRONG
 
@@ -321,10 +349,8 @@ cdef class Request:
 
     cdef void on_unknown_outcome(self) noexcept:
         cdef int64_t index
-        self.keys.uncertain += self.key_count
-        if self.keys.verify:
-            for index in range(self.index, self.index + self.key_count):
-                self.keys.model.add_unknown(index, self.action == DELETE, 1)
+        for index in range(self.index, self.index + self.key_count):
+            self.keys.on_unknown_change(index, is_delete=self.action == DELETE)
 
     cdef int on_lease(self, kv_slice response) except -1:
         cdef int64_t lease = int_at(response, FIELD_LEASE_GRANT_RESPONSE_ID)
@@ -333,47 +359,54 @@ cdef class Request:
             self.keys.history.checked.leases += 1
         if self.action == GRANT:
             if self.keys.verify and (not lease or seconds < GRANT_SECONDS):
-                return self.wrong("a new lease has no ID, or too little time")
+                return self.report_wrong("a new lease has no ID, or too little time")
             self.action = REVOKE
             self.lease = lease
             return NEXT_STEP
         if self.action == REVOKE:
-            if self.probing:
-                return self.wrong("a lease that was revoked still exists")
-            self.probing = self.probes
-            return NEXT_STEP if self.probing else DONE
+            if self.probe == PROBING:
+                return self.report_wrong("a lease that was revoked still exists")
+            if self.probe == PROBE_DUE:
+                self.probe = PROBING
+                return NEXT_STEP
+            return DONE
         if seconds <= 0:
-            return self.wrong("a lease ended early")
+            return self.report_wrong("a lease ended early")
         if self.keys.verify:
             if lease != self.lease or seconds != LEASE_SECONDS:
-                return self.wrong("a renewal has the wrong ID or time")
+                return self.report_wrong("a renewal has the wrong ID or time")
             self.keys.renewed[lease] = self.planned
         return DONE
 
     cdef int on_write(self, kv_slice response) except -1:
         cdef KeySet keys = self.keys
-        cdef int64_t index, revision = header_revision(response)
-        cdef bint compares = self.action in (SWAP, DELETE), probed = self.probing
+        cdef int64_t index
+        cdef int64_t revision = header_revision(response)
+        cdef bint compares = self.action in (SWAP, DELETE)
+        cdef bint probed = self.probe == PROBING
         cdef kv_slice otherwise
         if keys.verify and (problem := self.check_write(response)):
             self.on_unknown_outcome()
-            return self.wrong(problem)
-        self.probing = False
+            return self.report_wrong(problem)
+        self.probe = NO_PROBE
         if compares and not int_at(response, FIELD_TXN_RESPONSE_SUCCEEDED):
             otherwise = bytes_at(
                 bytes_at(response, FIELD_TXN_RESPONSE_RESPONSES), FIELD_RESPONSE_OP_RESPONSE_RANGE
             )
-            self.revision = decode_record(bytes_at(otherwise, FIELD_RANGE_RESPONSE_KVS)).revision
+            self.compared_revision = decode_record(
+                bytes_at(otherwise, FIELD_RANGE_RESPONSE_KVS)
+            ).revision
             return NEXT_STEP if probed else CONFLICT
-        if self.action == DELETE and not self.revision:
+        if self.action == DELETE and not self.compared_revision:
             self.key_count = 0  # the key did not exist
         for index in range(self.index, self.index + self.key_count):
-            keys.on_change(index, revision, 0 if self.action == DELETE else self.planned)
+            keys.on_change(index, revision, self.stamp())
         return DONE
 
     cdef int on_range(self, kv_slice response) except -1:
         cdef Fields fields = fields_of(response.p, response.n)
-        cdef kv_slice key, last = kv_slice(NULL, 0)
+        cdef kv_slice key
+        cdef kv_slice last = kv_slice(NULL, 0)
         self.key_count = 0
         while next_repeated(&fields, FIELD_RANGE_RESPONSE_KVS):
             self.key_count += 1
@@ -381,7 +414,7 @@ cdef class Request:
         if self.keys.verify:
             self.keys.history.checked.reads += 1
             if problem := self.check_range(response, header_revision(response), self.key_count):
-                return self.wrong(problem)
+                return self.report_wrong(problem)
         if self.action == READ_MODIFY_WRITE:
             self.action = PUT
             self.key_count = 1
@@ -389,63 +422,71 @@ cdef class Request:
         if self.action == LIST and int_at(response, FIELD_RANGE_RESPONSE_MORE):
             key = decode_record(last).key
             self.start = key.p[:key.n] + b"\0"
-            self.revision = self.revision or header_revision(response)
-            self.count = int_at(response, FIELD_RANGE_RESPONSE_COUNT) - self.key_count
+            self.list_revision = self.list_revision or header_revision(response)
+            self.unlisted = int_at(response, FIELD_RANGE_RESPONSE_COUNT) - self.key_count
             return NEXT_PAGE
         return DONE
 
     # --- checks: each returns what is wrong, or None ----------------------------------------------
 
     cdef str check_write(self, kv_slice response):
-        cdef Fields fields = fields_of(response.p, response.n)
-        cdef int64_t results = 0, revision = header_revision(response)
+        cdef int64_t revision = header_revision(response)
         cdef bint succeeded = self.action == PUT or int_at(response, FIELD_TXN_RESPONSE_SUCCEEDED)
-        cdef int tag = OP_RANGE
-        if succeeded:
-            tag = OP_DELETE if self.action == DELETE else OP_PUT
         cdef kv_slice result = kv_slice(NULL, 0)
-        cdef bint changes = self.action != DELETE or self.revision != 0
+        cdef KeyValueFields current
+        # Only the delete of an absent key changes nothing.
+        cdef int64_t changes = 0 if self.action == DELETE and not self.compared_revision else 1
         self.keys.history.checked.writes += 1
         if self.action != PUT:
-            while next_repeated(&fields, FIELD_TXN_RESPONSE_RESPONSES):
-                result = bytes_at(fields.data, tag >> 3)  # ResponseOp has the tags of RequestOp
-                if result.p == NULL:
-                    return WRONG_RESULTS
-                if header_revision(result) not in (0, revision):
-                    return "a transaction has several revisions"
-                results += 1
-            if results != (self.key_count if succeeded else 1) or (
-                self.action == BATCH and not succeeded
-            ):
-                return WRONG_RESULTS
+            if problem := self.check_results(response, succeeded, &result):
+                return problem
         if not succeeded:
-            if decode_record(bytes_at(result, FIELD_RANGE_RESPONSE_KVS)).revision == self.revision:
+            current = decode_record(bytes_at(result, FIELD_RANGE_RESPONSE_KVS))
+            if current.revision == self.compared_revision:
                 return "a comparison failed although it was true"
             return self.check_range(result, revision, count_records(result))
-        if self.probing and self.revision:
+        if self.probe == PROBING and self.compared_revision:
             return FALSE_COMPARISON
-        if self.action == DELETE and int_at(result, FIELD_DELETE_RANGE_RESPONSE_DELETED) != (
-            1 if changes else 0
-        ):
+        if self.action == DELETE and int_at(result, FIELD_DELETE_RANGE_RESPONSE_DELETED) != changes:
             return "a delete reports the wrong number of keys"
-        if revision < self.ticket.revision + (1 if changes else 0):
+        if revision < self.ticket.revision + changes:
             return "a write is not newer than an earlier response"
         if changes:
             self.claim_write(revision)
         else:
             self.claim_absent(revision)
 
+    cdef str check_results(self, kv_slice response, bint succeeded, kv_slice *last):
+        """Checks the kinds and the number of a transaction's results, and finds the last one."""
+        cdef Fields fields = fields_of(response.p, response.n)
+        cdef int64_t revision = header_revision(response)
+        cdef int64_t results = 0
+        cdef int64_t expected_results = 1
+        cdef int tag = OP_RANGE
+        if succeeded:
+            tag = OP_DELETE if self.action == DELETE else OP_PUT
+            expected_results = self.key_count
+        while next_repeated(&fields, FIELD_TXN_RESPONSE_RESPONSES):
+            last[0] = bytes_at(fields.data, tag >> 3)  # ResponseOp has the tags of RequestOp
+            if last.p == NULL:
+                return WRONG_RESULTS
+            if header_revision(last[0]) not in (0, revision):
+                return "a transaction has several revisions"
+            results += 1
+        if results != expected_results or (self.action == BATCH and not succeeded):
+            return WRONG_RESULTS
+
     cdef int claim_write(self, int64_t revision) except -1:
-        cdef Write write = Write.__new__(Write)
-        write.index = self.index
-        write.count = self.key_count
-        write.stamp = 0 if self.action == DELETE else self.planned
-        write.compared = self.revision if self.action in (SWAP, DELETE) else -1
-        write.is_new = self.template.new_keys
+        cdef WriteClaim write = WriteClaim.__new__(WriteClaim)
+        cdef int64_t compared = NOT_CLAIMED
+        if self.action in (SWAP, DELETE):
+            compared = self.compared_revision
+        write.init(self.index, self.key_count, self.stamp(), compared, self.template.new_keys)
         self.keys.history.add(write, self.keys.model, revision, self.template.number)
 
     cdef int claim_absent(self, int64_t revision) except -1:
-        cdef Read read = new_read(1)
+        cdef ReadClaim read = ReadClaim.__new__(ReadClaim)
+        read.init(fact_count=1)
         read.facts[0].index = self.index
         self.keys.history.add(read, self.keys.model, revision, self.template.number)
 
@@ -455,9 +496,9 @@ cdef class Request:
             return problem
         if revision < (NO_REVISION if self.template.serializable else self.ticket.revision):
             return OLD_READ
-        self.keys.history.see(revision)
+        self.keys.history.observe_revision(revision)
         if self.action == LIST:
-            revision = self.revision or revision
+            revision = self.list_revision or revision
         if revision < self.keys.history.start:  # this member may have an earlier load's keys
             self.keys.history.checked.skipped += 1
         elif self.start is None and not returned:
@@ -468,10 +509,11 @@ cdef class Request:
     cdef str check_records(self, kv_slice response, int64_t revision, int64_t returned):
         cdef KeySet keys = self.keys
         cdef Fields fields = fields_of(response.p, response.n)
-        cdef Record record
+        cdef KeyValueFields record
         cdef kv_slice previous = kv_slice(NULL, 0)
-        cdef Read read = new_read(returned)
+        cdef ReadClaim read = ReadClaim.__new__(ReadClaim)
         cdef int64_t i, index
+        read.init(fact_count=returned)
         for i in range(returned):
             next_repeated(&fields, FIELD_RANGE_RESPONSE_KVS)
             record = decode_record(fields.data)
@@ -482,14 +524,14 @@ cdef class Request:
             if self.start is None:
                 if index != self.index:
                     return "another key was returned"
-            elif not i and kv_slice_cmp(record.key, whole(self.start)) < 0:
+            elif not i and kv_slice_cmp(record.key, slice_of(self.start)) < 0:
                 return "a key is outside the range"
             if kv_slice_cmp(record.key, previous) <= 0:
                 return "keys are out of order"
             previous = record.key
-        if self.start is not None and not self.revision:  # `check_count` covers later pages
-            read.count = int_at(response, FIELD_RANGE_RESPONSE_COUNT)
-            read.first = self.index if self.action == RANGE else -1
+        if self.start is not None and not self.list_revision:  # `check_count` covers later pages
+            index = self.index if self.action == RANGE else <int64_t> NO_INDEX
+            read.claim_count(int_at(response, FIELD_RANGE_RESPONSE_COUNT), first=index)
         keys.history.add(read, keys.model, revision, self.template.number)
 
     cdef str check_count(self, kv_slice response, int64_t returned):
@@ -498,5 +540,5 @@ cdef class Request:
         cdef bint more = self.action != COUNT and count > returned
         if count < 0 or returned != wanted or int_at(response, FIELD_RANGE_RESPONSE_MORE) != more:
             return "the number of keys does not match the count"
-        if self.action == LIST and self.revision and count != self.count:
+        if self.list_revision and count != self.unlisted:
             return "the count changed between pages"

@@ -3,13 +3,13 @@ from typing import Any, Final, final
 
 import numpy as np
 
-from kvnode._core.loadgen.requests import Request, Template
+from kvnode._core.loadgen.requests import LoadRequest, RequestTemplate
 from kvnode._core.loadgen.tally import Tally
-from kvnode._core.loadgen.watch_stream import WatchStream
+from kvnode._core.loadgen.watch_stream import LoadWatchStream
 
 def clock_ns() -> int: ...
 
-class Link:
+class PolledConnection:
     calls: Any
     metadata: tuple[bytes, ...]
     events: list[tuple[Any, int, bytes]]
@@ -19,16 +19,17 @@ class Link:
     has_input: bool
 
 @final
-class Source:
+class RequestSource:
     def __init__(self, plans: Iterator[np.ndarray], rate: float, clients: int) -> None: ...
 
 @final
-class Client(Request): ...
+class LoadClient(LoadRequest):
+    def __init__(self, source: RequestSource, home: int) -> None: ...
 
 @final
 class SendLoop:
     end_ns: Final[int]
-    written_bytes_max: int
+    written_bytes_max: Final[int]
     written_bytes: Final[int]
     answered_bytes: Final[int]
     full: Final[bool]
@@ -40,13 +41,14 @@ class SendLoop:
     gaps: Final[list[tuple[int, int]]]
     def __init__(
         self,
-        templates: list[Template],
-        sources: list[Source],
-        links: Sequence[Link],
-        streams: list[WatchStream],
-        watch_links: Sequence[Link],
+        templates: list[RequestTemplate],
+        sources: list[RequestSource],
+        links: Sequence[PolledConnection],
+        streams: list[LoadWatchStream],
+        watch_links: Sequence[PolledConnection],
         tally: Tally,
         timeout_ns: int,
     ) -> None: ...
+    def limit_writes(self, written_bytes_max: int) -> None: ...
     def stop(self) -> None: ...
     def run(self, warm_up_ns: int, duration_ns: int, total: int) -> None: ...

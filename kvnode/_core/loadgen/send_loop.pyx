@@ -25,8 +25,8 @@ from kvnode._core.loadgen.requests cimport (
     NEXT_PAGE,
     NO_WORK,
     WRONG,
-    Request,
-    Template,
+    LoadRequest,
+    RequestTemplate,
 )
 from kvnode._core.loadgen.tally cimport Tally
 
@@ -82,8 +82,8 @@ cpdef int64_t clock_ns() noexcept:
     return now.tv_sec * 1_000_000_000 + now.tv_nsec
 
 
-cdef class Link:
-    """The part of a connection that the loop reads. `connections.Connection` adds the methods."""
+cdef class PolledConnection:
+    """The part of a connection that the loop reads. `connections` has its subclasses."""
 
     cdef public object calls  # GrpcCalls or NativeCalls
     cdef public tuple metadata
@@ -94,9 +94,23 @@ cdef class Link:
     cdef public bint has_input  # input is waiting that `fd` does not signal
     cdef bint flush_due
 
+    cdef int queue_flush(self, list unflushed) except -1:
+        if not self.flush_due:
+            self.flush_due = True
+            unflushed.append(self)
+
+    cdef int run_queued_flush(self) except -1:
+        self.flush_due = False
+        self.flush()
+
+    cdef list take_events(self):
+        cdef list events = self.events
+        self.events = []
+        return events
+
 
 @cython.final
-cdef class Source:
+cdef class RequestSource:
     """`plans` yields int64 arrays of shape (4, n), and `rate` is per second, or 0."""
 
     cdef object plans
@@ -113,6 +127,10 @@ cdef class Source:
         self.clients = clients
         self.idle = deque()
 
+    cdef int64_t peek(self, int row) except? -1:
+        """Returns a field of the next request."""
+        return self.plan[row, self.at]
+
     cdef int advance(self) except -1:
         self.at += 1
         if self.at == self.plan.shape[1]:
@@ -121,18 +139,40 @@ cdef class Source:
 
 
 @cython.final
-cdef class Client(Request):
-    cdef Source source
+cdef class LoadClient(LoadRequest):
+    """One simulated client, with its current operation."""
+
+    cdef RequestSource source
     cdef int home  # the number of its usual link
-    cdef Link link  # None while it is idle
+    cdef PolledConnection link  # None while it is idle
     cdef int64_t deadline
     cdef int64_t idle_since
     cdef int64_t own_delay  # how long the request waited for the loop itself
 
+    def __init__(self, RequestSource source, int home):
+        self.source = source
+        self.home = home
+
+    cdef void on_due(self, int64_t planned, int64_t own_delay) noexcept:
+        self.planned = planned
+        self.own_delay = own_delay
+
+    cdef void on_sent(self, PolledConnection link, int64_t now, int64_t timeout) noexcept:
+        if self.action == COMPACT:
+            timeout *= COMPACTION_TIMEOUTS
+        self.link = link
+        self.deadline = now + timeout
+
+    cdef int become_idle(self, int64_t now) except -1:
+        self.end()
+        self.link = None
+        self.idle_since = now
+        self.source.idle.append(self)
+
 
 @cython.final
 cdef class SendLoop:
-    """One run. Other threads may use its attributes, and call `stop`."""
+    """One run. Other threads may read its attributes, and call `limit_writes` and `stop`."""
 
     cdef list templates, sources, clients, streams, links, unflushed
     cdef int request_links  # the other links carry the watches
@@ -144,7 +184,7 @@ cdef class SendLoop:
     cdef bint sending, stopped
     cdef int64_t waiting_since  # for any success; 0 if no request is waiting
     cdef readonly int64_t end_ns
-    cdef public int64_t written_bytes_max
+    cdef readonly int64_t written_bytes_max
     cdef readonly int64_t written_bytes, answered_bytes
     cdef readonly bint full  # it stopped because of `written_bytes_max`
     # These describe the time after the warm-up.
@@ -155,8 +195,8 @@ cdef class SendLoop:
     cdef readonly list gaps  # (start, length)
 
     def __init__(self, templates, sources, links, streams, watch_links, tally, timeout_ns):
-        cdef Source source
-        cdef Client client
+        cdef RequestSource source
+        cdef LoadClient client
         self.templates = templates
         self.sources = sources
         self.streams = streams
@@ -170,9 +210,7 @@ cdef class SendLoop:
         self.gaps = []
         for source in sources:
             for _ in range(source.clients):
-                client = Client()
-                client.source = source
-                client.home = len(self.clients) % self.request_links
+                client = LoadClient(source, home=len(self.clients) % self.request_links)
                 self.clients.append(client)
                 source.idle.append(client)
         self.fds = <pollfd *> calloc(len(self.links), sizeof(pollfd))
@@ -181,6 +219,10 @@ cdef class SendLoop:
 
     def __dealloc__(self):
         free(self.fds)
+
+    def limit_writes(self, int64_t written_bytes_max):
+        """The load ends when its next write would take `written_bytes` above this limit."""
+        self.written_bytes_max = written_bytes_max
 
     def stop(self):
         """Starts no more requests. `run` returns when those in flight have ended."""
@@ -195,7 +237,7 @@ cdef class SendLoop:
         try:
             self.connect()
             self.start = self.now
-            self.tally.start_ns = self.start + warm_up_ns
+            self.tally.end_warm_up_by(self.start + warm_up_ns)
             if duration_ns:
                 self.end_ns = min(self.end_ns, self.tally.start_ns + duration_ns)
             self.remaining = total or INT64_MAX
@@ -224,7 +266,7 @@ cdef class SendLoop:
             self.step()
 
     cdef bint has_more(self) except -1:
-        cdef Source source
+        cdef RequestSource source
         if self.now < self.end_ns:
             return True
         for source in self.sources:
@@ -235,25 +277,25 @@ cdef class SendLoop:
     cdef void end_early(self) noexcept:
         self.end_ns = min(self.end_ns, clock_ns())
 
-    cdef int count_unsent(self, Source source) except -1:
+    cdef int count_unsent(self, RequestSource source) except -1:
         """Each unsent request has waited at least until one of its clients was free."""
-        cdef int64_t first, planned = self.start + source.plan[<int> DUE, source.at]
+        cdef int64_t first
+        cdef int64_t step_end
+        cdef int64_t planned = self.start + source.peek(DUE)
         # A load that was cut short had no time for the requests of its last moments.
         cdef int64_t end = self.end_ns - (GRACE_NS if self.stopped or self.full else 0)
-        cdef int64_t until = min(
-            self.now, max(end + GRACE_NS, (<Client> source.idle[0]).idle_since)
-        )
+        cdef LoadClient first_free = source.idle[0]
+        cdef int64_t until = min(self.now, max(end + GRACE_NS, first_free.idle_since))
         while source.rate and self.remaining and planned < end:
             first = planned
             unsent = [0] * len(self.templates)
-            while self.remaining and planned < min(
-                end, first + 1 + max(until - first, 0) // LATENCY_STEPS
-            ):
+            step_end = min(end, first + 1 + max(until - first, 0) // LATENCY_STEPS)
+            while self.remaining and planned < step_end:
                 if planned >= self.tally.start_ns:
-                    unsent[source.plan[<int> OPERATION, source.at]] += 1
+                    unsent[source.peek(OPERATION)] += 1
                 self.remaining -= 1
                 source.advance()
-                planned = self.start + source.plan[<int> DUE, source.at]
+                planned = self.start + source.peek(DUE)
             for number, count in enumerate(unsent):
                 if count:
                     self.tally.give_up(
@@ -265,12 +307,13 @@ cdef class SendLoop:
                     )
 
     cdef int finish_watches(self) except -1:
+        cdef PolledConnection link
         self.last_event = self.now
         self.wait_for_watches()
         for stream in self.streams[:RESUMED_STREAMS]:
             stream.probe_resumption()
         for link in self.links:
-            self.flush_later(link)
+            link.queue_flush(self.unflushed)
         self.send_due()
         self.wait_for_watches()
         for stream in self.streams:
@@ -289,32 +332,36 @@ cdef class SendLoop:
 
     cdef int step(self) except -1:
         """Waits until a link has input or a request is due, and handles both."""
-        cdef Link link
+        cdef PolledConnection link
         cdef int i
         self.wait()
         for i in range(len(self.links)):
             link = self.links[i]
-            if self.fds[i].revents and link.fd >= 0 or link.has_input:
+            if (self.fds[i].revents and link.fd >= 0) or link.has_input:
                 link.receive()
-                self.take_events(link)
-                self.flush_later(link)
+                self.handle_events(link)
+                link.queue_flush(self.unflushed)
                 self.send_due()
         if self.now >= self.next_check:
-            self.check()
+            self.maintain()
         self.send_due()
 
     cdef int wait(self) except -1:
-        cdef Link link
-        cdef Source source
-        cdef int i, count = len(self.links)
-        cdef int64_t until = self.next_check, before = clock_ns()
-        if self.sending and self.ready_link(0) is not None:
+        cdef PolledConnection link
+        cdef RequestSource source
+        cdef int i
+        cdef int count = len(self.links)
+        cdef int64_t until = self.next_check
+        cdef int64_t before = clock_ns()
+        if self.sending and self.ready_link(home=0) is not None:
             for source in self.sources:
                 if source.idle:
                     until = min(until, self.due(source))
         for i in range(count):
             link = self.links[i]
-            self.fds[i] = pollfd(link.fd, POLLIN | (POLLOUT if link.wants_write else 0), 0)
+            self.fds[i] = pollfd(fd=link.fd, events=POLLIN, revents=0)
+            if link.wants_write:
+                self.fds[i].events |= POLLOUT
             if link.has_input:
                 until = 0
         with nogil:
@@ -322,10 +369,10 @@ cdef class SendLoop:
         self.now = clock_ns()
         self.idle_ns += max(min(self.now, self.end_ns) - max(before, self.tally.start_ns), 0)
 
-    cdef int check(self) except -1:
+    cdef int maintain(self) except -1:
         """Drops connections with an overdue request, and reopens connections and watches."""
-        cdef Client client
-        cdef Link link
+        cdef LoadClient client
+        cdef PolledConnection link
         self.next_check = self.now + CHECK_NS
         for client in self.clients:
             if client.link is not None and self.now > client.deadline:
@@ -334,70 +381,70 @@ cdef class SendLoop:
                 for link in [client.link, *self.links[self.request_links:]]:
                     if link.fd >= 0 and link.endpoint == endpoint:
                         link.drop(TIMED_OUT)
-                        self.take_events(link)
+                        self.handle_events(link)
         for link in self.links:
-            link.check()
-            self.take_events(link)
+            link.maintain()
+            self.handle_events(link)
+        watch_links = self.links[self.request_links:]
+        running = self.sending and self.now < self.end_ns
         for i, stream in enumerate(self.streams):
-            link = self.links[self.request_links + i % (len(self.links) - self.request_links)]
+            link = watch_links[i % len(watch_links)]
             if link.ready and not stream.is_open:
                 stream.open(link.calls.start(PATHS[Kind.WATCH], stream, None, link.metadata))
-                self.flush_later(link)
-            if stream.ask_progress(self.now, self.sending and self.now < self.end_ns, self.timeout):
-                self.flush_later(link)
+                link.queue_flush(self.unflushed)
+            if stream.ask_progress(self.now, running, self.timeout):
+                link.queue_flush(self.unflushed)
 
     # --- sending ----------------------------------------------------------------------------------
 
-    cdef int64_t due(self, Source source) noexcept:
+    cdef int64_t due(self, RequestSource source) noexcept:
         """Returns the planned time of the next request, or INT64_MAX if there is none."""
         cdef int64_t due = self.now
         if source.rate:
-            due = self.start + source.plan[<int> DUE, source.at]
+            due = self.start + source.peek(DUE)
         if due >= self.end_ns or not self.remaining or not self.may_send():
             return INT64_MAX
         return due
 
     cdef bint may_send(self) noexcept:
         """A load that has started its whole total may take any time to finish it."""
-        return not (self.stopped or self.full) and (
-            self.now < self.end_ns + GRACE_NS or not self.remaining
-        )
+        if self.stopped or self.full:
+            return False
+        return self.now < self.end_ns + GRACE_NS or not self.remaining
 
-    cdef Link ready_link(self, int home):
+    cdef PolledConnection ready_link(self, int home):
         cdef int i
         for i in range(home, home + self.request_links):
-            link = <Link> self.links[i % self.request_links]
+            link = <PolledConnection> self.links[i % self.request_links]
             if link.ready:
                 return link
         return None
 
     cdef int send_due(self) except -1:
-        cdef Source source
-        cdef Link link
+        cdef RequestSource source
+        cdef PolledConnection link
         if self.sending:
             self.now = clock_ns()
             for source in self.sources:
                 while self.due(source) <= self.now and source.idle:
-                    if self.ready_link(0) is None:
+                    if self.ready_link(home=0) is None:
                         self.waiting_since = self.waiting_since or self.now
                         self.unconnected_at = self.now
                         break
                     self.begin(source.idle.popleft(), source)
         while self.unflushed:
             link = self.unflushed.pop()
-            link.flush_due = False
-            link.flush()
-            self.take_events(link)
+            link.run_queued_flush()
+            self.handle_events(link)
 
-    cdef int begin(self, Client client, Source source) except -1:
-        cdef Template template = self.templates[source.plan[<int> OPERATION, source.at]]
-        client.planned = self.due(source)
-        client.own_delay = self.now - max(client.planned, client.idle_since, self.unconnected_at)
+    cdef int begin(self, LoadClient client, RequestSource source) except -1:
+        cdef RequestTemplate template = self.templates[source.peek(OPERATION)]
+        cdef int64_t planned = self.due(source)
+        cdef int64_t sendable_since = max(planned, client.idle_since, self.unconnected_at)
+        client.on_due(planned, own_delay=self.now - sendable_since)
         if client.idle_since > client.planned >= self.tally.start_ns:
             self.queued += 1
-        client.begin(
-            template, source.plan[<int> KEY, source.at], source.plan[<int> RANDOM, source.at]
-        )
+        client.begin(template, source.peek(KEY), source.peek(RANDOM))
         source.advance()
         self.in_flight += 1
         if client.action == COMPACT:
@@ -412,20 +459,20 @@ cdef class SendLoop:
         if not self.remaining:
             self.end_early()
 
-    cdef int send(self, Client client) except -1:
+    cdef int send(self, LoadClient client) except -1:
         cdef bytes body = client.encode()
-        cdef Link link = self.ready_link(client.home)
-        if client.stored_bytes:
+        cdef PolledConnection link = self.ready_link(client.home)
+        if client.is_write():
             if self.written_bytes + client.stored_bytes > self.written_bytes_max:
                 self.full = True
                 self.end_early()
                 return self.release(client)
             if self.written_bytes > self.written_bytes_max // WARM_UP_PARTS:
-                self.tally.start_ns = min(self.tally.start_ns, self.now)
-        if (
-            link is None
-            or link.calls.start(PATHS[client.kind], client, body, link.metadata) is None
-        ):
+                self.tally.end_warm_up_by(self.now)
+        call = None
+        if link is not None:
+            call = link.calls.start(PATHS[client.kind], client, body, link.metadata)
+        if call is None:
             self.tally.give_up(
                 client.template.number,
                 self.now,
@@ -434,35 +481,25 @@ cdef class SendLoop:
             )
             return self.release(client)
         self.written_bytes += client.stored_bytes
-        client.link = link
-        client.deadline = self.now + self.timeout * (
-            COMPACTION_TIMEOUTS if client.action == COMPACT else 1
-        )
-        self.flush_later(link)
-
-    cdef int flush_later(self, Link link) except -1:
-        if not link.flush_due:
-            link.flush_due = True
-            self.unflushed.append(link)
+        client.on_sent(link, self.now, self.timeout)
+        link.queue_flush(self.unflushed)
 
     # --- receiving --------------------------------------------------------------------------------
 
-    cdef int take_events(self, Link link) except -1:
-        cdef list events = link.events
-        if not events:
+    cdef int handle_events(self, PolledConnection link) except -1:
+        if not link.events:
             return 0
-        link.events = []
         self.now = clock_ns()
-        for waiter, status, payload in events:
-            if type(waiter) is Client:
-                self.on_response(<Client> waiter, status, payload)
+        for waiter, status, payload in link.take_events():
+            if type(waiter) is LoadClient:
+                self.on_response(<LoadClient> waiter, status, payload)
             elif status == MESSAGE:
                 if waiter.on_message(payload, self.now):
                     self.last_event = self.now
             else:
                 waiter.on_end(payload.decode("utf-8", "replace") or "the stream ended", self.now)
 
-    cdef int on_response(self, Client client, int status, bytes payload) except -1:
+    cdef int on_response(self, LoadClient client, int status, bytes payload) except -1:
         cdef int number = client.template.number
         self.answered_bytes += client.stored_bytes
         cdef int outcome = client.on_error(payload) if status else client.on_response(payload)
@@ -479,14 +516,13 @@ cdef class SendLoop:
         if client.action != COMPACT:
             self.end_gap()
         if outcome == WRONG:
-            self.tally.wrong(number, client.problem)
+            self.tally.report_wrong(number, client.problem)
         elif outcome == DONE or outcome == NEXT_PAGE:
             self.tally.succeed(number, self.now, latency, client.key_count)
             if measured and client.own_delay > max(<int64_t> MS, latency // 2):
                 self.delayed += 1
             if outcome == NEXT_PAGE and self.now < self.end_ns and self.remaining:
-                client.planned = self.now
-                client.own_delay = 0
+                client.on_due(planned=self.now, own_delay=0)
                 self.count_request()
                 return self.send(client)
         elif outcome != CONFLICT or self.may_send():
@@ -499,14 +535,11 @@ cdef class SendLoop:
         if self.in_flight == self.compactions:
             self.waiting_since = 0
 
-    cdef int release(self, Client client) except -1:
-        client.end()
+    cdef int release(self, LoadClient client) except -1:
         self.in_flight -= 1
         if client.action == COMPACT:
             self.compactions -= 1
-        client.link = None
-        client.idle_since = self.now
-        client.source.idle.append(client)
+        client.become_idle(self.now)
 
     cdef int end_gap(self) except -1:
         """Records how long requests have waited without any success."""

@@ -11,11 +11,20 @@ import numpy as np
 
 cdef struct Sample:
     int64_t at_ns
-    int64_t latency_ns  # negative if it is unknown
+    int64_t latency_ns  # or UNKNOWN_LATENCY
     int32_t operation
-    int32_t keys  # -n stands for n requests that got no response
+    int32_t keys
+    int64_t unanswered  # it stands for so many requests without a response; 0 for a success
 
-SAMPLE = np.dtype([("at_ns", "i8"), ("latency_ns", "i8"), ("operation", "i4"), ("keys", "i4")])
+SAMPLE = np.dtype(
+    [
+        ("at_ns", "i8"),
+        ("latency_ns", "i8"),
+        ("operation", "i4"),
+        ("keys", "i4"),
+        ("unanswered", "i8"),
+    ]
+)
 WRONG = "wrong: "
 UNANSWERED = ("timed out", "not sent", "still in conflict")  # how such errors start
 
@@ -36,11 +45,15 @@ cdef class Tally:
             raise MemoryError
         samples = (<char *> self.samples.p)[:self.samples.n]
         kv_buf_clear(&self.samples)
-        errors, self.errors = self.errors, {}
+        errors = self.errors
+        self.errors = {}
         return np.frombuffer(samples, SAMPLE), errors
 
+    cdef void end_warm_up_by(self, int64_t time_ns) noexcept:
+        self.start_ns = min(self.start_ns, time_ns)
+
     cdef void succeed(self, int32_t operation, int64_t now, int64_t latency, int32_t keys) noexcept:
-        cdef Sample sample = Sample(now - self.start_ns, latency, operation, keys)
+        cdef Sample sample = Sample(now - self.start_ns, latency, operation, keys, unanswered=0)
         if now >= self.start_ns:
             kv_put_bytes(&self.samples, &sample, sizeof(Sample))
 
@@ -54,8 +67,14 @@ cdef class Tally:
     ) except -1:
         """Records errors whose wait belongs in the latencies, because no response ended it."""
         assert text.startswith(UNANSWERED)
-        self.succeed(operation, now, waited, -count)
+        cdef Sample sample = Sample(
+            now - self.start_ns, waited, operation, keys=0, unanswered=count
+        )
+        if now >= self.start_ns:
+            kv_put_bytes(&self.samples, &sample, sizeof(Sample))
         self.fail(operation, now, text, count)
 
-    cdef int wrong(self, int operation, str text) except -1:
-        self.fail(operation, INT64_MAX, WRONG + text)
+    cdef int report_wrong(self, int operation, str text) except -1:
+        """Records a wrong response, also during the warm-up."""
+        kind = operation, WRONG + text
+        self.errors[kind] = self.errors.get(kind, 0) + 1

@@ -33,21 +33,22 @@ from kvnode._core.codec.field_numbers cimport (
     FIELD_WATCH_RESPONSE_EVENTS,
     FIELD_WATCH_RESPONSE_WATCH_ID,
 )
-from kvnode._core.loadgen.history cimport Event, History, Previous, Quiet
+from kvnode._core.loadgen.history cimport EventClaim, History, PreviousValueClaim, NoChangeClaim
 from kvnode._core.loadgen.key_set cimport (
     KeySet,
-    Record,
+    KeyValueFields,
     bytes_at,
     decode_record,
     header_revision,
     int_at,
     scatter,
-    whole,
+    slice_of,
 )
-from kvnode._core.loadgen.model cimport Fact
-from kvnode._core.loadgen.tally cimport Tally
+from kvnode._core.loadgen.model cimport DELETE_STAMP, NO_INDEX, KeyFact
+from kvnode._core.loadgen.tally cimport UNKNOWN_LATENCY, Tally
 
-from kvnode._core.loadgen.history import MISSING_EVENTS, WRONG_PREVIOUS
+from kvnode._core.loadgen.history import WRONG_PREVIOUS
+from kvnode._core.loadgen.model import MISSING_EVENTS
 from kvnode.base.wire.protobuf_wire import encode_fields
 
 INCOMPLETE = "events did not arrive"
@@ -57,10 +58,11 @@ cdef enum:
     ALL_WATCHES = -1  # the id in the answer to a progress request
     ASK_AGAIN_NS = 100_000_000
     PROBE_NS = 1_000_000_000  # between the progress requests that verification adds
+    EVENT_PUT = 0
     EVENT_DELETE = 1
 
 # What a watch has seen.
-cdef struct Seen:
+cdef struct WatchPosition:
     int64_t revision  # everything up to here
     int64_t last_revision  # of its last event, or the one before its start
     int64_t last_events  # of that revision
@@ -69,12 +71,12 @@ cdef struct Seen:
     uint64_t checksum
 
 
-cdef inline uint64_t add_to_digest(uint64_t digest, Fact fact) noexcept:
+cdef inline uint64_t add_to_digest(uint64_t digest, KeyFact fact) noexcept:
     digest = scatter(scatter(digest + fact.index) + fact.revision)
     return scatter(scatter(scatter(digest + fact.created) + fact.version) + fact.stamp)
 
 
-cdef str check_order(Seen *seen, int64_t index, int64_t at):
+cdef str check_order(WatchPosition *seen, int64_t index, int64_t at):
     """Returns why an event must not come next, or None. A transaction's keys are consecutive."""
     if at < seen.last_revision or (at == seen.last_revision and not seen.last_events):
         return "events are out of order"
@@ -87,17 +89,26 @@ cdef str check_order(Seen *seen, int64_t index, int64_t at):
         return "a progress notification came before its events"
 
 
-cdef class Watch:
-    cdef Seen seen
+cdef class LoadWatch:
+    """The record that a stream keeps about one of its watches."""
+
+    cdef WatchPosition seen
     cdef int64_t opened_after  # the revision before its start on this call
     cdef bint created  # on this call
     cdef bint is_probe  # it is not measured
 
     def __init__(self, KeySet keys, revision):
-        self.seen = Seen(revision, revision, 0, 0, keys.changes, keys.checksum)
+        self.seen = WatchPosition(
+            revision=revision,
+            last_revision=revision,
+            last_events=0,
+            last_index=0,
+            changes=keys.changes,
+            checksum=keys.checksum,
+        )
 
 
-cdef class WatchStream:
+cdef class LoadWatchStream:
     """A stream of `workload.Watchers`, whose watches see `keys` after `revision`.
 
     number: names the events in the tally. The next number names the progress requests.
@@ -105,11 +116,12 @@ cdef class WatchStream:
     """
 
     cdef int number
+    cdef int progress_number
     cdef KeySet keys
     cdef Tally tally
     cdef dict watches  # by id
     cdef dict canceled
-    cdef Seen earlier  # what a watch had seen before the stream's last events
+    cdef WatchPosition earlier  # what a watch had seen before the stream's last events
     cdef bint prev_kv, progress_notify
     cdef object call
     cdef double phase
@@ -124,6 +136,7 @@ cdef class WatchStream:
 
     def __init__(self, number, KeySet keys not None, watchers, revision, Tally tally, phase):
         self.number = number
+        self.progress_number = number + 1
         self.keys = keys
         self.tally = tally
         self.prev_kv = watchers.prev_kv
@@ -131,7 +144,7 @@ cdef class WatchStream:
         self.ask_every = int(watchers.progress_every * 1e9)
         self.phase = phase
         self.canceled = {}
-        self.watches = {id: Watch(keys, revision) for id in range(1, watchers.per_stream + 1)}
+        self.watches = {id: LoadWatch(keys, revision) for id in range(1, watchers.per_stream + 1)}
 
     def open(self, call):
         """Creates the watches on a new call. Each resumes after its last event or notification."""
@@ -140,7 +153,7 @@ cdef class WatchStream:
         for id, watch in self.watches.items():
             self.create(id, watch)
 
-    cdef int create(self, id, Watch watch) except -1:
+    cdef int create(self, id, LoadWatch watch) except -1:
         watch.created = False
         watch.opened_after = watch.seen.revision
         create = encode_fields(
@@ -153,13 +166,13 @@ cdef class WatchStream:
                 (FIELD_WATCH_CREATE_WATCH_ID, id),
             ]
         )
-        self.call.send(encode_fields([(FIELD_WATCH_CREATE_REQUEST, create)]), False)
+        self.call.send(encode_fields([(FIELD_WATCH_CREATE_REQUEST, create)]), last=False)
 
     def probe_resumption(self):
         """With verification, adds a watch in the past, which must get the last events again."""
         if self.keys.verify and self.is_open and self.earlier.revision and self.is_current():
             self.send_progress_request()  # so that even a short load gets a notification
-            watch = Watch(self.keys, 0)
+            watch = LoadWatch(self.keys, self.earlier.revision)
             watch.seen = self.earlier
             watch.is_probe = True
             id = len(self.watches) + len(self.canceled) + 1
@@ -172,7 +185,7 @@ cdef class WatchStream:
         running: whether the load is running. Otherwise it only repeats an unanswered request.
         """
         if self.asked_at and now > self.asked_at + timeout:
-            self.tally.give_up(self.number + 1, now, now - self.asked_at, "timed out")
+            self.tally.give_up(self.progress_number, now, now - self.asked_at, "timed out")
             self.plan_next_request()
         if not (self.ask_every and (running or self.asked_at)):
             return self.keys.verify and self.probe_progress(now)
@@ -192,12 +205,12 @@ cdef class WatchStream:
 
     cdef bint send_progress_request(self) except -1:
         """In etcd, the answer could overtake the events of a watch that is still being created."""
-        cdef Watch watch
+        cdef LoadWatch watch
         for watch in self.watches.values():
             if not watch.created:
                 return False
         if self.is_open:
-            self.call.send(PROGRESS_REQUEST, False)
+            self.call.send(PROGRESS_REQUEST, last=False)
         return self.is_open
 
     cdef void plan_next_request(self) noexcept:
@@ -206,7 +219,7 @@ cdef class WatchStream:
 
     def is_current(self):
         """Returns whether all watches exist, and no event or notification is outstanding."""
-        cdef Watch watch
+        cdef LoadWatch watch
         for watch in self.watches.values():
             if not watch.created or watch.seen.revision < self.keys.revision:
                 return False
@@ -219,12 +232,12 @@ cdef class WatchStream:
 
     def on_message(self, bytes message, int64_t now):
         """Returns whether the message had events."""
-        cdef kv_slice response = whole(message)
+        cdef kv_slice response = slice_of(message)
         cdef bint has_events = bytes_at(response, FIELD_WATCH_RESPONSE_EVENTS).p != NULL
         id = int_at(response, FIELD_WATCH_RESPONSE_WATCH_ID)
-        cdef Watch watch = self.watches.get(id)
+        cdef LoadWatch watch = self.watches.get(id)
         if self.keys.verify:
-            self.keys.history.see(header_revision(response))
+            self.keys.history.observe_revision(header_revision(response))
         if has_events and watch is not None:
             self.on_events(watch, response, now)
         elif int_at(response, FIELD_WATCH_RESPONSE_CANCELED):
@@ -233,29 +246,29 @@ cdef class WatchStream:
             for watch in self.watches.values():
                 self.on_progress(watch, header_revision(response))
             if self.asked_at:
-                self.tally.succeed(self.number + 1, now, now - self.asked_at, 0)
+                self.tally.succeed(self.progress_number, now, now - self.asked_at, keys=0)
                 self.plan_next_request()
         elif watch is None:
             if id not in self.canceled:
-                self.wrong("a response is for a watch that does not exist")
+                self.report_wrong("a response is for a watch that does not exist")
         elif int_at(response, FIELD_WATCH_RESPONSE_CREATED):
             if watch.created:
-                self.wrong("a watch was created twice")
+                self.report_wrong("a watch was created twice")
             watch.created = True
         else:
             self.on_progress(watch, header_revision(response))
         return has_events
 
-    cdef int wrong(self, str problem) except -1:
+    cdef int report_wrong(self, str problem) except -1:
         if self.keys.verify:
-            self.tally.wrong(self.number, problem)
+            self.tally.report_wrong(self.number, problem)
 
-    cdef int on_progress(self, Watch watch, int64_t revision) except -1:
+    cdef int on_progress(self, LoadWatch watch, int64_t revision) except -1:
         if watch.is_probe:  # this may answer a request from before the watch existed
             return 0
         # A watch may have resumed on a member that lags, so only this call's responses count.
         if revision < watch.seen.revision and watch.seen.revision > watch.opened_after:
-            self.wrong("a progress notification is behind what its watch has seen")
+            self.report_wrong("a progress notification is behind what its watch has seen")
         if self.keys.verify:
             self.keys.history.checked.notifications += 1
             if revision > watch.seen.revision:
@@ -265,7 +278,7 @@ cdef class WatchStream:
     cdef int on_cancel(self, id, kv_slice response, int64_t now) except -1:
         cdef kv_slice reason = bytes_at(response, FIELD_WATCH_RESPONSE_CANCEL_REASON)
         cdef int64_t compacted = int_at(response, FIELD_WATCH_RESPONSE_COMPACT_REVISION)
-        cdef Watch watch = self.watches.pop(id, None)
+        cdef LoadWatch watch = self.watches.pop(id, None)
         cdef int64_t needed = 0
         if watch is not None:
             self.canceled[id] = watch
@@ -273,16 +286,18 @@ cdef class WatchStream:
             needed = max(watch.seen.last_revision, watch.opened_after) + 1
         if not reason.n and compacted <= needed:
             self.error = "a watch was canceled without a reason"
-            self.tally.wrong(self.number, self.error)
+            self.tally.report_wrong(self.number, self.error)
         elif watch is None or not watch.is_probe:
             self.error = reason.p[:reason.n].decode("utf-8", "replace") or "events were compacted"
             self.tally.fail(self.number, now, self.error)
         self.compacted = max(self.compacted, compacted)
 
-    cdef int on_events(self, Watch watch, kv_slice response, int64_t now) except -1:
+    cdef int on_events(self, LoadWatch watch, kv_slice response, int64_t now) except -1:
         cdef Fields fields = fields_of(response.p, response.n)
         cdef kv_slice last = kv_slice(NULL, 0)
-        cdef int64_t stamp = 0, count = 0
+        cdef int64_t stamp = 0
+        cdef int64_t count = 0
+        cdef int64_t latency = UNKNOWN_LATENCY
         self.earlier = watch.seen
         while next_repeated(&fields, FIELD_WATCH_RESPONSE_EVENTS):
             last = fields.data
@@ -291,73 +306,81 @@ cdef class WatchStream:
             if self.keys.verify:
                 self.check_event(&watch.seen, last)
         watch.seen.changes += count
-        watch.seen.revision = watch.seen.last_revision = decode_record(
-            bytes_at(last, FIELD_EVENT_KV)
-        ).revision
+        watch.seen.revision = decode_record(bytes_at(last, FIELD_EVENT_KV)).revision
+        watch.seen.last_revision = watch.seen.revision
         if self.keys.verify:
             self.keys.history.checked.events += count
             if not watch.created:
-                self.wrong("events came before their watch was created")
+                self.report_wrong("events came before their watch was created")
             if header_revision(response) < watch.seen.revision:
-                self.wrong("an event is newer than its response")
+                self.report_wrong("an event is newer than its response")
         if not watch.is_probe:
-            self.tally.succeed(self.number, now, now - stamp if 0 < stamp <= now else -1, count)
+            if 0 < stamp <= now:
+                latency = now - stamp
+            self.tally.succeed(self.number, now, latency, count)
 
     # --- verification -----------------------------------------------------------------------------
 
-    cdef int check_event(self, Seen *seen, kv_slice event) except -1:
+    cdef int check_event(self, WatchPosition *seen, kv_slice event) except -1:
         """`seen.revision` is still that of the response before."""
         cdef KeySet keys = self.keys
-        cdef Record record = decode_record(bytes_at(event, FIELD_EVENT_KV))
-        cdef Fact fact = keys.fact_of(record)
-        cdef int64_t kind = int_at(event, FIELD_EVENT_TYPE), at = record.revision
+        cdef KeyValueFields record = decode_record(bytes_at(event, FIELD_EVENT_KV))
+        cdef KeyFact fact = keys.fact_of(record)
+        cdef int64_t kind = int_at(event, FIELD_EVENT_TYPE)
+        cdef int64_t at = record.revision
+        cdef int64_t stamp = DELETE_STAMP
         problem = None
-        if not kind:
-            problem = keys.check_record(record, fact.index, at, False)
-        elif kind != EVENT_DELETE or fact.index < 0 or record.value.n or record.version:
+        if kind == EVENT_PUT:
+            stamp = fact.stamp or 1  # a short value has no stamp
+            problem = keys.check_record(record, fact.index, at, keys_only=False)
+        elif kind != EVENT_DELETE or fact.index == NO_INDEX or record.value.n or record.version:
             problem = "an event is neither a put nor a delete of a known key"
         else:
             fact.revision = 0
-        if problem := problem or check_order(seen, fact.index, at):
-            self.wrong(problem)
+        problem = problem or check_order(seen, fact.index, at)
+        if problem:
+            self.report_wrong(problem)
         else:
             self.claim_event(seen, fact, decode_record(bytes_at(event, FIELD_EVENT_PREV_KV)), at)
         seen.last_events = seen.last_events + 1 if at == seen.last_revision else 1
         seen.last_revision = at
         seen.last_index = fact.index
-        seen.checksum += keys.checksum_of(scatter(fact.index), at, 0 if kind else fact.stamp or 1)
+        seen.checksum += keys.checksum_of(scatter(fact.index), at, stamp)
 
-    cdef int claim_event(self, Seen *seen, Fact fact, Record previous, int64_t at) except -1:
+    cdef int claim_event(
+        self, WatchPosition *seen, KeyFact fact, KeyValueFields previous, int64_t at
+    ) except -1:
         cdef KeySet keys = self.keys
         cdef History history = keys.history
-        cdef Event claim
-        cdef Fact before = fact
+        cdef EventClaim claim
+        cdef KeyFact before = fact
         cdef uint64_t digest = add_to_digest(
             scatter(scatter(scatter(at) + seen.last_revision) + seen.last_events), fact
         )
         if previous.key.n:
             before = keys.fact_of(previous)
-            if before.index != fact.index or keys.check_record(previous, fact.index, at - 1, False):
-                return self.wrong(WRONG_PREVIOUS)
+            if before.index != fact.index:
+                return self.report_wrong(WRONG_PREVIOUS)
+            if keys.check_record(previous, fact.index, at - 1, keys_only=False):
+                return self.report_wrong(WRONG_PREVIOUS)
             digest = add_to_digest(digest, before)
         elif self.prev_kv and fact.version != 1:  # this is right if a compaction has discarded it
             self.lacks_previous = max(self.lacks_previous, at)
-        if not history.is_new(digest):
+        if not history.add_digest(digest):
             return 0
         if at > seen.last_revision:
             self.claim_quiet(seen, at - 1)
         if previous.key.n:
-            claim = Previous.__new__(Previous)
-            claim.fact = before
+            claim = PreviousValueClaim.__new__(PreviousValueClaim)
+            claim.init(before)
             history.add(claim, keys.model, at - 1, self.number)
-        claim = Event.__new__(Event)
-        claim.fact = fact
+        claim = EventClaim.__new__(EventClaim)
+        claim.init(fact)
         history.add(claim, keys.model, at, self.number)
 
-    cdef int claim_quiet(self, Seen *seen, int64_t until) except -1:
-        cdef Quiet claim = Quiet.__new__(Quiet)
-        claim.since = seen.last_revision
-        claim.events = seen.last_events
+    cdef int claim_quiet(self, WatchPosition *seen, int64_t until) except -1:
+        cdef NoChangeClaim claim = NoChangeClaim.__new__(NoChangeClaim)
+        claim.init(since=seen.last_revision, events=seen.last_events)
         self.keys.history.add(claim, self.keys.model, until, self.number)
 
     def finish(self, int64_t now):
@@ -365,7 +388,7 @@ cdef class WatchStream:
 
         Events may take any time. So a watch that is still behind is incomplete, but not wrong.
         """
-        cdef Watch watch
+        cdef LoadWatch watch
         cdef KeySet keys = self.keys
         cdef int64_t extra
         for id, watch in (self.watches | self.canceled).items():
@@ -376,10 +399,9 @@ cdef class WatchStream:
             if is_behind or not keys.verify:
                 if is_behind or extra < 0:
                     self.tally.fail(self.number, now, INCOMPLETE)
-            elif not 0 <= extra <= keys.uncertain or (
-                not extra and watch.seen.checksum != keys.checksum
-            ):
-                self.wrong(MISSING_EVENTS)
-            else:
-                if watch.is_probe:
-                    keys.history.checked.resumptions += 1
+            elif not 0 <= extra <= keys.uncertain:
+                self.report_wrong(MISSING_EVENTS)
+            elif not extra and watch.seen.checksum != keys.checksum:
+                self.report_wrong(MISSING_EVENTS)
+            elif watch.is_probe:
+                keys.history.checked.resumptions += 1

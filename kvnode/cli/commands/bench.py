@@ -35,8 +35,8 @@ from kvnode.cli.session import client_command
 from kvnode.config.option_parsers import parse_size
 
 if TYPE_CHECKING:
+    from kvnode.loadgen.prefix_sandbox import PrefixSandbox
     from kvnode.loadgen.results import Run
-    from kvnode.loadgen.sandbox import Sandbox
     from kvnode.loadgen.target import Target
 
 ROUNDS_TO_COMPARE = 3
@@ -131,7 +131,7 @@ def run_command(args: Args) -> int:
         workloads = workloads or overview(len(targets), rounds, **_changes(args))
         parse_objectives(args.slo, workloads, args.compact)
 
-    def measure(sandboxes: Sequence[Sandbox], run: Run) -> None:
+    def measure(sandboxes: Sequence[PrefixSandbox], run: Run) -> None:
         run.cases = [Case(workload) for workload in workloads]
         for case in run.cases:
             run_rounds(sandboxes, case, rounds)
@@ -284,19 +284,19 @@ def _target(args: Args, name: str = "", where: str = "") -> Target:
 
 
 def _measure(
-    args: Args, targets: Sequence[Target], measure: Callable[[Sequence[Sandbox], Run], None]
+    args: Args, targets: Sequence[Target], measure: Callable[[Sequence[PrefixSandbox], Run], None]
 ) -> int:
     """Runs `measure`, cleans up, and presents what was measured, also after an error."""
     from kvnode.loadgen.output.terminal import LiveView
+    from kvnode.loadgen.prefix_sandbox import PARENT_PREFIX, PrefixSandbox
     from kvnode.loadgen.results import Run
-    from kvnode.loadgen.sandbox import PARENT_PREFIX, Sandbox
 
     run = Run(targets={}, cases=[], objectives=args.slo, verified=args.verify)
     status = EXIT_ERROR
     view = LiveView()
     parent = (args.prefix or PARENT_PREFIX).removesuffix("/") + "/"
     sandboxes = [
-        Sandbox(
+        PrefixSandbox(
             target,
             view,
             parent=parent,
@@ -314,7 +314,7 @@ def _measure(
             # From here on a signal only ends the load, so that it can't interrupt the clean-up.
             for kind in (signal.SIGINT, signal.SIGTERM, signal.SIGHUP):
                 if kind != signal.SIGHUP or signal.getsignal(kind) != signal.SIG_IGN:  # nohup
-                    before = signal.signal(kind, lambda *_: setattr(view, "stopped", True))
+                    before = signal.signal(kind, lambda *_: view.stop())
                     handlers.callback(signal.signal, kind, before)
             measure(sandboxes, run)
             view.say("finishing" if args.keep_keys else "removing the keys")

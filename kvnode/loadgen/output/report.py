@@ -17,7 +17,7 @@ from plotly.colors import qualitative
 from plotly.offline import get_plotlyjs
 
 from kvnode.loadgen.output import summary
-from kvnode.loadgen.results import ALL, Case, Run, over_rounds
+from kvnode.loadgen.results import ALL, Case, Point, Run, over_rounds
 
 _LATENCY_AXIS = {"title": "ms", "type": "log", "dtick": "D2", "tickformat": ",~r"}
 _PERCENTILE_AXIS = {
@@ -40,7 +40,7 @@ def render(run: Run) -> str:
     ]
     if run.capacities:
         sections.insert(0, ("Sweep", [_by_load(run, colours)]))
-    template = jinja2.Template(
+    template: jinja2.Template = jinja2.Template(
         Path(__file__).with_name("report.html").read_text(encoding="utf-8"), autoescape=True
     )
     return template.render(
@@ -113,7 +113,8 @@ def _over_time(case: Case, colours: Mapping[str, str]) -> list[go.Figure]:
     for target, measurements in case.measurements.items():
         legend_has_errors = False
         for number, measurement in enumerate(measurements):
-            start, points = number * length, measurement.series
+            start = number * length
+            points = measurement.series
             line = {
                 "x": [start + point.seconds for point in points],
                 "name": escape(target),
@@ -126,29 +127,10 @@ def _over_time(case: Case, colours: Mapping[str, str]) -> list[go.Figure]:
             rates.add_scatter(y=[point.rate for point in points], **line)
             tails.add_scatter(y=[point.p99 and point.p99 * 1000 for point in points], **line)
             if failed := [point for point in points if point.errors]:
-                rates.add_scatter(
-                    x=[start + point.seconds for point in failed],
-                    y=[point.rate for point in failed],
-                    name=f"errors of {escape(target)}",
-                    text=[f"{point.errors:,} errors" for point in failed],
-                    mode="markers",
-                    marker={"symbol": "x", "color": "crimson", "size": 9},
-                    legendgroup=f"errors of {target}",
-                    showlegend=not legend_has_errors,
-                )
+                _mark_errors(rates, target, start, failed, in_legend=not legend_has_errors)
                 legend_has_errors = True
             for at, seconds in measurement.gaps:
-                rates.add_shape(
-                    type="rect",
-                    x0=start + at,
-                    x1=start + at + seconds,
-                    yref="paper",
-                    y0=0,
-                    y1=1,
-                    fillcolor=colours[target],
-                    opacity=0.15,
-                    line_width=0,
-                )
+                _shade_gap(rates, start + at, seconds, colours[target])
     for number in range(1, max(map(len, case.measurements.values()))):
         for chart in (rates, tails):
             chart.add_vline(
@@ -158,6 +140,35 @@ def _over_time(case: Case, colours: Mapping[str, str]) -> list[go.Figure]:
                 annotation_position="bottom right",
             )
     return [rates, tails]
+
+
+def _mark_errors(
+    chart: go.Figure, target: str, start: float, points: list[Point], in_legend: bool
+) -> None:
+    chart.add_scatter(
+        x=[start + point.seconds for point in points],
+        y=[point.rate for point in points],
+        name=f"errors of {escape(target)}",
+        text=[f"{point.errors:,} errors" for point in points],
+        mode="markers",
+        marker={"symbol": "x", "color": "crimson", "size": 9},
+        legendgroup=f"errors of {target}",
+        showlegend=in_legend,
+    )
+
+
+def _shade_gap(chart: go.Figure, start: float, seconds: float, colour: str) -> None:
+    chart.add_shape(
+        type="rect",
+        x0=start,
+        x1=start + seconds,
+        yref="paper",
+        y0=0,
+        y1=1,
+        fillcolor=colour,
+        opacity=0.15,
+        line_width=0,
+    )
 
 
 def _by_load(run: Run, colours: Mapping[str, str]) -> go.Figure:

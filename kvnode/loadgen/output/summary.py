@@ -11,7 +11,7 @@ from typing import NamedTuple
 import numpy as np
 
 from kvnode.loadgen.objectives import Objective, misses, parse_objectives
-from kvnode.loadgen.results import ALL, Case, Measurement, Run, over_rounds
+from kvnode.loadgen.results import ALL, Case, Figures, Measurement, Run, over_rounds
 from kvnode.loadgen.workload import PROGRESS, WATCH
 
 COLUMNS = ("p50", "p99", "p99.9", "max")
@@ -29,7 +29,7 @@ CHECKS = {
 """For each count in `Measurement.checked`: what it counts, and what was checked."""
 
 
-class Table(NamedTuple):
+class TextTable(NamedTuple):
     """Cells of text. The first `labels` columns are names, and the others are figures."""
 
     title: str
@@ -69,13 +69,8 @@ def title(case: Case) -> str:
 def _operations(run: Run) -> Iterator[tuple[Case, str, str]]:
     """Yields the case, the name and the label of each operation that gets a row."""
     for case in run.cases:
-        names = list(
-            {
-                name: 0
-                for measurements in case.measurements.values()
-                for name in measurements[0].operations
-            }
-        )
+        first_rounds = [measurements[0] for measurements in case.measurements.values()]
+        names = list(dict.fromkeys(name for one in first_rounds for name in one.operations))
         if case.load:
             yield case, ALL, title(case)
             continue
@@ -88,9 +83,11 @@ def _operations(run: Run) -> Iterator[tuple[Case, str, str]]:
             yield case, name, label
 
 
-def tables(run: Run) -> list[Table]:
+def tables(run: Run) -> list[TextTable]:
     """Returns the figures, the ratios between targets, and the errors, if there are any."""
-    figures, compared, errors = [], [], []
+    figures = []
+    compared = []
+    errors = []
     for case, name, label in _operations(run):
         present = {
             target: measurements
@@ -99,16 +96,7 @@ def tables(run: Run) -> list[Table]:
         }
         for target, measurements in present.items():
             total = over_rounds(measurements, name)
-            figures.append(
-                [
-                    label,
-                    target,
-                    figure(total.rate),
-                    figure(total.key_rate) if total.keys > total.count else "",
-                    *(figure(total.latency_ms.get(name, nan)) for name in COLUMNS),
-                    f"{total.failed:,}",
-                ]
-            )
+            figures.append([label, target, *_figure_cells(total)])
             if name != ALL or case.load:
                 errors += [[label, target, text, f"{n:,}"] for text, n in total.errors.items()]
             first = next(iter(present))
@@ -116,13 +104,8 @@ def tables(run: Run) -> list[Table]:
                 columns = zip(
                     _measures(measurements, name), _measures(present[first], name), strict=True
                 )
-                compared.append(
-                    [
-                        label,
-                        f"{target} / {first}",
-                        *(spread(ratios(*pair, case.paired), "×") for pair in columns),
-                    ]
-                )
+                cells = [spread(ratios(*pair, case.paired), "×") for pair in columns]
+                compared.append([label, f"{target} / {first}", *cells])
     if len(run.targets) == 1:
         for row in figures + errors:
             row[1] = ""  # the column "target", which is then left out
@@ -130,16 +113,22 @@ def tables(run: Run) -> list[Table]:
     if not all(map(_has_single_round, run.cases)):
         ratios_title += ": the median and the range over the rounds"
     found = [
-        Table(
+        TextTable(
             "Throughput, and latency in ms",
             ["", "target", "per second", "keys/s", *COLUMNS, "errors"],
             figures,
             labels=2,
         ),
-        Table(ratios_title, ["", "targets", "throughput", "p99"], compared, labels=2),
-        Table("Errors", ["", "target", "kind", "count"], errors, labels=3),
+        TextTable(ratios_title, ["", "targets", "throughput", "p99"], compared, labels=2),
+        TextTable("Errors", ["", "target", "kind", "count"], errors, labels=3),
     ]
     return [_without_empty_columns(table) for table in found if table.rows]
+
+
+def _figure_cells(total: Figures) -> list[str]:
+    key_rate = figure(total.key_rate) if total.keys > total.count else ""
+    latencies = [figure(total.latency_ms.get(name, nan)) for name in COLUMNS]
+    return [figure(total.rate), key_rate, *latencies, f"{total.failed:,}"]
 
 
 def _has_single_round(case: Case) -> bool:
@@ -151,10 +140,10 @@ def _measures(measurements: Sequence[Measurement], name: str) -> tuple[list[floa
     return [one.rate for one in rounds], [one.latency(99) for one in rounds]
 
 
-def _without_empty_columns(table: Table) -> Table:
+def _without_empty_columns(table: TextTable) -> TextTable:
     used = [any(column) for column in zip(*table.rows, strict=True)]
     head, *rows = (list(itertools.compress(row, used)) for row in (table.head, *table.rows))
-    return Table(table.title, head, rows, sum(used[: table.labels]))
+    return TextTable(table.title, head, rows, sum(used[: table.labels]))
 
 
 def notes(run: Run) -> list[str]:
@@ -166,14 +155,14 @@ def notes(run: Run) -> list[str]:
             for text in _notes_of(measurements):
                 places.setdefault(text, {})[place] = None
         if len(case.measurements) > 1 and not case.load and _has_single_round(case):
-            places.setdefault(
+            text = (
                 "A single round shows no spread, so a difference may be chance. "
-                "Measure with --rounds 3 or more.",
-                {},
-            )[title(case)] = None
+                "Measure with --rounds 3 or more."
+            )
+            places.setdefault(text, {})[title(case)] = None
     found = [f"{text} ({'; '.join(where)})" for text, where in places.items()]
     if unsent := _many_unsent(run):
-        found += unsent + _shown(run)
+        found += unsent + _all_conclusions(run)
     return found
 
 
@@ -259,10 +248,10 @@ def _mostly_failed(measurements: Sequence[Measurement], objectives: Sequence[Obj
 
 def conclusions(run: Run) -> list[str]:
     """Returns what the run has shown. If many requests were not sent, `notes` says it instead."""
-    return [] if _many_unsent(run) else _shown(run)
+    return [] if _many_unsent(run) else _all_conclusions(run)
 
 
-def _shown(run: Run) -> list[str]:
+def _all_conclusions(run: Run) -> list[str]:
     found = [
         f"{target} carries {capacity.load:,} {capacity.unit}. {capacity.limit}"
         for target, capacity in run.capacities.items()

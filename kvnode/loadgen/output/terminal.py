@@ -71,7 +71,8 @@ class LiveView(Observer):
 
     def on_samples(self, recorder: Recorder, samples: np.ndarray, errors: Errors) -> None:
         width = max(min(CHART_WIDTH, self._console.width - LABEL_WIDTH), 1)
-        points, workload = recorder.series[-width:], self._workload
+        points = recorder.series[-width:]
+        workload = self._workload
         if not points or not self._console.is_interactive or time.monotonic() < self._refresh_at:
             return
         self._refresh_at = time.monotonic() + REFRESH_SECONDS
@@ -84,7 +85,7 @@ class LiveView(Observer):
                 Text(self._title, "bold"),
                 _chart([point.rate for point in points], width, "requests/s", "green"),
                 _chart([(point.p99 or 0) * 1000 for point in points], width, "ms p99", "yellow"),
-                ProgressBar(1, done, width),
+                ProgressBar(total=1, completed=done, width=width),
                 Text(
                     f" {recorder.count:,} done, {recorder.failed:,} errors",
                     "red" if recorder.failed else "",
@@ -106,7 +107,8 @@ def print_run(run: Run) -> None:
     if not console.is_terminal and "COLUMNS" not in os.environ:
         console.width = PIPE_WIDTH
     for name, about in run.targets.items():
-        console.print(about if about.partition("://")[2].startswith(name) else f"{name}: {about}")
+        _scheme, _, address = about.partition("://")
+        console.print(about if address.startswith(name) else f"{name}: {about}")
     for table in summary.tables(run):
         console.print(f"\n{table.title}", style="bold")
         _print_table(console, table)
@@ -119,7 +121,7 @@ def print_run(run: Run) -> None:
             console.print("", *lines, sep="\n", style=style, soft_wrap=True)
 
 
-def _print_table(console: Console, table: summary.Table) -> None:
+def _print_table(console: Console, table: summary.TextTable) -> None:
     """Prints each row as lines of text if the window is too narrow for the columns."""
     _, head, rows, labels = table
     widths = [max(map(len, column)) for column in zip(head, *rows, strict=True)]

@@ -7,8 +7,8 @@ from typing import Any
 import pytest
 
 from kvnode.loadgen.measurement import Observer
+from kvnode.loadgen.prefix_sandbox import PrefixSandbox
 from kvnode.loadgen.results import Measurement
-from kvnode.loadgen.sandbox import Sandbox
 from kvnode.loadgen.target import Target
 from kvnode.loadgen.workload import Workload
 from tests.support.servers.etcd import Etcd, find, why_missing
@@ -30,7 +30,9 @@ def needs_etcd(way: str) -> bool:
 def load(
     urls: str, workload: Workload, observer: Observer | None = None, **more: Any
 ) -> Measurement:
-    with Sandbox(Target("test", urls.split(","), 60), observer, verify=True, **more) as sandbox:
+    with PrefixSandbox(
+        Target("test", urls.split(","), 60), observer, verify=True, **more
+    ) as sandbox:
         return sandbox.run(workload)
 
 

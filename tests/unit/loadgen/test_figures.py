@@ -15,14 +15,14 @@ from kvnode.loadgen.output.summary import conclusions, failures, notes, ratios, 
 from kvnode.loadgen.output.terminal import print_run
 from kvnode.loadgen.recorder import POINTS_MAX, Recorder
 from kvnode.loadgen.results import ALL, Case, Measurement, Point, Run, new_histogram
-from kvnode.loadgen.runner import Search
+from kvnode.loadgen.runner import CapacitySearch
 from kvnode.loadgen.workload import read_workload
 
 PUT = read_workload("put")
 
 
 def samples(micros: list[int]) -> np.ndarray:
-    return np.array([(0, value * 1000, 0, 1) for value in micros], SAMPLE)
+    return np.array([(0, value * 1000, 0, 1, 0) for value in micros], SAMPLE)
 
 
 def measurement(micros: list[int], failed: int = 0) -> Measurement:
@@ -123,8 +123,8 @@ def test_a_run_with_many_unsent_requests_is_not_green(unsent: int) -> None:
 
 def test_a_slow_last_response_does_not_stretch_the_time() -> None:
     recorder = Recorder(PUT)
-    rows = [(n * 20_000_000 + 5_000_000, 5_000_000, 0, 1) for n in range(1, 201)]
-    recorder.add(np.array([*rows, (7 * 10**9, 3 * 10**9, 0, 1)], SAMPLE), {}, 4)
+    rows = [(n * 20_000_000 + 5_000_000, 5_000_000, 0, 1, 0) for n in range(1, 201)]
+    recorder.add(np.array([*rows, (7 * 10**9, 3 * 10**9, 0, 1, 0)], SAMPLE), {}, 4)
     figures = recorder.figures(4)[ALL]
     assert (figures.count, figures.seconds, round(figures.rate)) == (201, 4.005, 50)
 
@@ -132,7 +132,7 @@ def test_a_slow_last_response_does_not_stretch_the_time() -> None:
 def test_unanswered_requests_are_latencies_but_not_throughput() -> None:
     recorder = Recorder(PUT)
     recorder.add_point(1, samples([100]), {})
-    unsent = np.array([(0, 1000, 0, 1)] * 150 + [(0, 2**22 * 1000, 0, -50)], SAMPLE)
+    unsent = np.array([(0, 1000, 0, 1, 0)] * 150 + [(0, 2**22 * 1000, 0, 0, 50)], SAMPLE)
     recorder.add(unsent, {})
     recorder.add_to_last_point(unsent, {(0, "not sent"): 50})
     figures = recorder.figures(1)[ALL]
@@ -202,7 +202,7 @@ def test_ratios_come_with_their_spread() -> None:
 
 @pytest.mark.parametrize("capacity", [0, 1, 7, 999, 1000, 23_456, 50_000])
 def test_a_search_ends_within_a_tenth_of_the_capacity(capacity: int) -> None:
-    search = Search(1000, most=50_000)
+    search = CapacitySearch(1000, most=50_000)
     for _ in range(12):
         if search.load:
             search.record(search.load <= capacity)

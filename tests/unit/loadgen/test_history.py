@@ -11,7 +11,7 @@ import pytest
 
 from kvnode import Client
 from kvnode.base.codes import Kind
-from kvnode.loadgen import sandbox
+from kvnode.loadgen import prefix_sandbox
 from kvnode.loadgen.measurement import Observer
 from kvnode.loadgen.recorder import Recorder
 from kvnode.loadgen.results import ALL, Measurement
@@ -85,7 +85,7 @@ def run_with_lies(
             lambda response: lying and lie(response),
             intercept and (lambda request: intercept(request) if lying else None),
         ) as proxy,
-        sandbox.Sandbox(Target("test", [proxy], 60), verify=True) as box,
+        prefix_sandbox.PrefixSandbox(Target("test", [proxy], 60), verify=True) as box,
     ):
         box.prepare(workload)
         lying = True
@@ -148,7 +148,7 @@ def test_a_scan_that_skips_a_key_is_found(node: Node) -> None:
 
 
 @pytest.mark.slow(seconds=4)
-@pytest.mark.parametrize("window_bytes", [2000, sandbox.WINDOW_BYTES])
+@pytest.mark.parametrize("window_bytes", [2000, prefix_sandbox.WINDOW_BYTES])
 @pytest.mark.parametrize("watched", [False, True])
 def test_a_failed_write_may_be_executed_later_or_never(
     node: Node, client: Client, monkeypatch: pytest.MonkeyPatch, watched: bool, window_bytes: int
@@ -160,7 +160,7 @@ def test_a_failed_write_may_be_executed_later_or_never(
             held[place] = request.SerializeToString()
             raise ConnectionError
 
-    monkeypatch.setattr(sandbox, "WINDOW_BYTES", window_bytes)
+    monkeypatch.setattr(prefix_sandbox, "WINDOW_BYTES", window_bytes)
     rng, held = random.Random(1), {}
     workload = mixed(EVERYTHING, 12, total=1500, clients=8, **{} if watched else {"watchers": []})
     measurement = run_with_lies(node, workload, "Txn", intercept=fail)
@@ -184,7 +184,9 @@ def test_an_honest_cluster_passes_while_its_leaders_are_killed(tmp_path: Path, w
     try:
         cluster.start()
         target = Target(way, [url(member, way) for member in cluster.nodes], 30)
-        with sandbox.Sandbox(target, killer := Killer(), verify=True, compact=True) as box:
+        with prefix_sandbox.PrefixSandbox(
+            target, killer := Killer(), verify=True, compact=True
+        ) as box:
             while killer.kills < 3:
                 killer.count = 0
                 measurement = box.run(mixed(operations, 30, total=30_000, clients=60, conns=3))

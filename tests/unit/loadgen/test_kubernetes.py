@@ -12,11 +12,11 @@ import pytest
 
 from kvnode._core.loadgen.key_set import KeySet
 from kvnode._core.loadgen.tally import Tally
-from kvnode._core.loadgen.watch_stream import WatchStream
+from kvnode._core.loadgen.watch_stream import LoadWatchStream
 from kvnode.loadgen.measurement import Observer
+from kvnode.loadgen.prefix_sandbox import PrefixSandbox
 from kvnode.loadgen.recorder import Errors, Recorder
 from kvnode.loadgen.results import ALL
-from kvnode.loadgen.sandbox import Sandbox
 from kvnode.loadgen.target import Target
 from kvnode.loadgen.workload import PROGRESS, Watchers, build_workload, read_workload
 from kvnode.proto import rpc_pb2
@@ -74,7 +74,7 @@ def test_a_compaction_is_physical_as_the_file_says(node: Node, name: str, physic
     seen: list[Any] = []
     with (
         lying_proxy(node.address, "Compact", intercept=seen.append) as proxy,
-        Sandbox(Target("test", [proxy], 60), compact=True) as sandbox,
+        PrefixSandbox(Target("test", [proxy], 60), compact=True) as sandbox,
     ):
         sandbox.prepare(workload)
         seen.clear()
@@ -84,8 +84,10 @@ def test_a_compaction_is_physical_as_the_file_says(node: Node, name: str, physic
 
 def test_an_ignored_progress_request_is_repeated_until_the_timeout() -> None:
     sent: list[Any] = []
-    call = SimpleNamespace(send=lambda data, _: sent.append(rpc_pb2.WatchRequest.FromString(data)))
-    stream = WatchStream(
+    call = SimpleNamespace(
+        send=lambda data, last: sent.append(rpc_pb2.WatchRequest.FromString(data))
+    )
+    stream = LoadWatchStream(
         0,
         KeySet(b"/a/", 1, 0, (1, 1), None),
         Watchers(progress_notify=True, progress_every=10),

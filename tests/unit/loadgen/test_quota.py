@@ -15,8 +15,8 @@ import pytest
 from kvnode import Client
 from kvnode.base.limits import MIB
 from kvnode.cli.main import run
-from kvnode.loadgen.quota import UNSEEN_RUNS, Quota, QuotaError
-from kvnode.loadgen.sandbox import PARENT_PREFIX, PRELOAD_TXN_BYTES, Sandbox
+from kvnode.loadgen.prefix_sandbox import PARENT_PREFIX, PRELOAD_TXN_BYTES, PrefixSandbox
+from kvnode.loadgen.quota import UNSEEN_RUNS, QuotaError, QuotaShare
 from kvnode.loadgen.target import Target
 from kvnode.loadgen.workload import read_workload
 from tests.support.servers.etcd import Etcd
@@ -43,8 +43,8 @@ def server_with_quota(folder: Path, way: str, mib: int, *flags: str) -> Node | E
     return (Etcd if needs_etcd(way) else Node)(folder, f"--quota-backend-bytes={mib * MIB}", *flags)
 
 
-def quota_of(stack: ExitStack, target: Target) -> Quota:
-    return stack.enter_context(closing(Quota(target, stack.enter_context(target.client()))))
+def quota_of(stack: ExitStack, target: Target) -> QuotaShare:
+    return stack.enter_context(closing(QuotaShare(target, stack.enter_context(target.client()))))
 
 
 @pytest.mark.quick_cases(1)
@@ -100,7 +100,7 @@ def test_runs_that_do_not_see_each_other_load_their_keys_in_parts(tmp_path: Path
     """The keys of each of the six fit into the store, but those of two do not."""
 
     def fill(count: int) -> None:
-        with Sandbox(target, verify=True) as sandbox:
+        with PrefixSandbox(target, verify=True) as sandbox:
             workload = read_workload("range", count=count, value_size=100 * 1024, total=1)
             sandbox.prepare(workload)
             assert root.range(sandbox.prefix, prefix=True, count_only=True).count == count

@@ -13,7 +13,7 @@ import pytest
 from kvnode import Client
 from kvnode._core.loadgen.requests import KINDS, LEASE_SECONDS
 from kvnode.base.errors import CallerError, RequestError
-from kvnode.loadgen.sandbox import Sandbox
+from kvnode.loadgen.prefix_sandbox import PrefixSandbox
 from kvnode.loadgen.target import Target
 from kvnode.loadgen.workload import Workload, build_workload, read_workload
 from kvnode.proto import rpc_pb2
@@ -348,7 +348,7 @@ def test_verification_catches_a_lie(node: Node, name: str) -> None:
             lambda response: lying and lie.response(response),
             lie.request and (lambda request: lie.request(request) if lying else None),
         ) as proxy,
-        Sandbox(Target("test", [proxy], 60), verify=True, compact=True) as sandbox,
+        PrefixSandbox(Target("test", [proxy], 60), verify=True, compact=True) as sandbox,
     ):
         sandbox.prepare(small := workload(lie.operations))
         lying.append(True)

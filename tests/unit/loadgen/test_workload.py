@@ -12,8 +12,8 @@ import numpy as np
 import pytest
 
 from kvnode.base.errors import ConfigError
-from kvnode.loadgen.plans import plans
-from kvnode.loadgen.workload import KeyShape, Operation, Watchers, Workload, read_workload
+from kvnode.loadgen.request_plans import plans
+from kvnode.loadgen.workload import KeyShape, Watchers, Workload, WorkloadOperation, read_workload
 from tests.support.paths import ROOT
 
 KEYS = "keys: {a: {}}\n"
@@ -81,7 +81,7 @@ def test_the_pages_have_a_valid_example_and_every_field(tmp_path: Path) -> None:
     assert read_workload(str(tmp_path / "shop.yaml")).watchers
     assert not [
         field
-        for kind in (Workload, KeyShape, Operation, Watchers)
+        for kind in (Workload, KeyShape, WorkloadOperation, Watchers)
         for field in kind.__struct_fields__
         if f"`{field}`" not in text
     ]

@@ -383,7 +383,7 @@ def test_the_load_generator(chains: Chains, server: Etcd, tmp_path: Path) -> Non
         with closing(link):
             while not link.ready and "certificate" not in link.error:
                 if link.fd < 0:
-                    link.check()
+                    link.maintain()
                 select.select([link.fd], [link.fd] * link.wants_write, [], 20)
                 link.receive()
                 link.flush()

@@ -17,9 +17,9 @@ from hdrh.histogram import HdrHistogram
 
 from kvnode import Client
 from kvnode.loadgen.measurement import Observer
+from kvnode.loadgen.prefix_sandbox import PARENT_PREFIX, PrefixSandbox
 from kvnode.loadgen.recorder import Recorder
 from kvnode.loadgen.results import ALL
-from kvnode.loadgen.sandbox import PARENT_PREFIX, Sandbox
 from kvnode.loadgen.target import Target
 from kvnode.loadgen.workload import BUILT_IN, WATCH, Workload, build_workload, read_workload
 from tests.support.servers.cluster import Cluster, EtcdCluster
@@ -48,7 +48,7 @@ def test_each_built_in_workload_is_correct_and_leaves_nothing(tmp_path: Path, wa
     server = Etcd(tmp_path) if needs_etcd(way) else Node(tmp_path)
     with server, Client(url(server), timeout=60) as client:
         first = client.put(f"{PARENT_PREFIX}other", "stays").revision
-        with Sandbox(Target(way, [url(server, way)], 60), verify=True) as sandbox:
+        with PrefixSandbox(Target(way, [url(server, way)], 60), verify=True) as sandbox:
             for name in BUILT_IN:
                 size = {"nodes": 2000, "count": 20} if name == "kubernetes" else {"count": 1050}
                 measurement = sandbox.run(read_workload(name, total=100, clients=5, **size))
@@ -62,7 +62,7 @@ def test_each_built_in_workload_is_correct_and_leaves_nothing(tmp_path: Path, wa
 def test_the_counts_match_the_store(node: Node, way: str) -> None:
     """The swaps conflict, and their events are large enough to be split into parts."""
     workload = read_workload("txn", count=20, total=200, clients=50, value_size=30_000, streams=13)
-    with Sandbox(Target(way, [url(node, way)], 60), verify=True) as sandbox:
+    with PrefixSandbox(Target(way, [url(node, way)], 60), verify=True) as sandbox:
         sandbox.prepare(workload)
         before = sandbox.revision()
         measurement = sandbox.run(workload)
@@ -172,7 +172,7 @@ def test_a_request_that_timed_out_is_in_the_percentiles(node: Node) -> None:
     ended = threading.Event()
     with (
         lying_proxy(node.address, "Put", lambda _: ended.wait(60)) as proxy,
-        Sandbox(target := Target("test", [proxy], 60)) as sandbox,
+        PrefixSandbox(target := Target("test", [proxy], 60)) as sandbox,
     ):
         sandbox.target = replace(target, timeout=2)
         figures = sandbox.run(read_workload("put", preload=False, total=3)).operations[ALL]
@@ -181,8 +181,10 @@ def test_a_request_that_timed_out_is_in_the_percentiles(node: Node) -> None:
 
 
 def test_kept_keys_serve_the_next_run(node: Node, client: Client) -> None:
-    def sandbox() -> Sandbox:
-        return Sandbox(Target("test", [url(node)], 60), parent="/kept/", verify=True, keep=True)
+    def sandbox() -> PrefixSandbox:
+        return PrefixSandbox(
+            Target("test", [url(node)], 60), parent="/kept/", verify=True, keep=True
+        )
 
     def records(operation: dict[str, Any], **fields: Any) -> Workload:
         return build_workload(
@@ -260,7 +262,7 @@ def test_the_run_survives_a_failure_while_it_loads_the_keys(node: Node) -> None:
 
     with (
         lying_proxy(node.address, "Txn", fail_once) as proxy,
-        Sandbox(Target("test", [proxy]), verify=True) as sandbox,
+        PrefixSandbox(Target("test", [proxy]), verify=True) as sandbox,
     ):
         measurement = sandbox.run(read_workload("range", count=300, total=20))
     assert not failures and not errors(measurement) and measurement.operations[ALL].keys == 20
@@ -302,7 +304,7 @@ def test_requests_and_watches_leave_a_frozen_member(tmp_path: Path, way: str) ->
             lambda: cluster.nodes[2].signal_processes(signal.SIGSTOP, "gateway"), 1000
         )
         target = Target(way, [url(member, way) for member in cluster.nodes])
-        with Sandbox(target, freeze, verify=True) as sandbox:
+        with PrefixSandbox(target, freeze, verify=True) as sandbox:
             measurement = sandbox.run(workload)
     finally:
         cluster.kill()
@@ -319,7 +321,9 @@ def test_the_load_logs_in_again_when_its_token_ends(tmp_path: Path, way: str) ->
         client.user_grant_role("root", "root")
         client.auth_enable()
         end_token = Disturbance(lambda: client.user_change_password("root", "pw"), 500)
-        with Sandbox(Target(way, [url(node, way)], user="root", password="pw"), end_token) as box:
+        with PrefixSandbox(
+            Target(way, [url(node, way)], user="root", password="pw"), end_token
+        ) as box:
             assert box.run(workload).operations[ALL].failed
     assert end_token.stopped
 
@@ -338,7 +342,7 @@ def test_a_sole_client_uses_the_first_endpoint(node: Node) -> None:
     seen: list[Any] = []
     with (
         lying_proxy(node.address, "Range", lambda r: seen.extend(r.kvs)) as proxy,
-        Sandbox(Target("test", [proxy, url(node)], 60)) as sandbox,
+        PrefixSandbox(Target("test", [proxy, url(node)], 60)) as sandbox,
     ):
         sandbox.run(workload)
     assert len(seen) == 5

@@ -11,8 +11,8 @@ from math import ceil
 
 import numpy as np
 
-from kvnode._core.loadgen.send_loop import Source
-from kvnode.loadgen.workload import Operation, Workload
+from kvnode._core.loadgen.send_loop import RequestSource
+from kvnode.loadgen.workload import Workload, WorkloadOperation
 
 PLAN_REQUESTS = 2048
 """The loop pauses to draw the next plan, so a plan is short."""
@@ -25,7 +25,7 @@ NEVER_NS = 1e18
 Draw = Callable[[int], np.ndarray]
 
 
-def sources(workload: Workload, skipped: int = 0) -> list[Source]:
+def sources(workload: Workload, skipped: int = 0) -> list[RequestSource]:
     """Returns a source for the mix, and one for each operation with a rate of its own.
 
     The mix comes first, so that its first client uses the first endpoint.
@@ -39,13 +39,13 @@ def sources(workload: Workload, skipped: int = 0) -> list[Source]:
     if mix := {number: one for number, one in numbered if not one.own_rate}:
         groups.insert(0, (mix, workload.rate, workload.clients))
     return [
-        Source(plans(workload, group, rate, skipped), rate, clients)
+        RequestSource(plans(workload, group, rate, skipped), rate, clients)
         for group, rate, clients in groups
     ]
 
 
 def plans(
-    workload: Workload, operations: Mapping[int, Operation], rate: float, skipped: int = 0
+    workload: Workload, operations: Mapping[int, WorkloadOperation], rate: float, skipped: int = 0
 ) -> Iterator[np.ndarray]:
     """Yields int64 arrays of shape (4, n) for ever, without the first `skipped` requests.
 
@@ -72,7 +72,7 @@ def plans(
             yield np.ascontiguousarray(plan[:, max(skipped - first, 0) :])
 
 
-def _key_draw(operation: Operation, key_count: int, rng: np.random.Generator) -> Draw:
+def _key_draw(operation: WorkloadOperation, key_count: int, rng: np.random.Generator) -> Draw:
     """Returns a function that draws n groups of `txn_ops` keys. The loop counts `latest` back from
     the newest key, and numbers `new` keys itself."""
     groups = ceil(min(operation.among or key_count, key_count) / operation.txn_ops)

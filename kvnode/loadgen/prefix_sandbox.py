@@ -34,11 +34,11 @@ from kvnode.base.limits import MIB
 from kvnode.client.conditions import put, version
 from kvnode.client.messages import range_request
 from kvnode.loadgen.connections import reserve_descriptors
-from kvnode.loadgen.measurement import Load, Observer
-from kvnode.loadgen.quota import COMMIT_SECONDS, QUOTA_PART, Quota, QuotaError
+from kvnode.loadgen.measurement import LoadDriver, Observer
+from kvnode.loadgen.quota import COMMIT_SECONDS, QUOTA_PART, QuotaError, QuotaShare
 from kvnode.loadgen.results import ALL, Measurement
 from kvnode.loadgen.target import Target
-from kvnode.loadgen.workload import KeyShape, Operation, Workload
+from kvnode.loadgen.workload import KeyShape, Workload, WorkloadOperation
 
 PARENT_PREFIX = "/kvnode-bench/"
 PRELOAD_TXN_OPS = 100
@@ -57,7 +57,7 @@ WINDOW_BYTES = 8 * MIB
 """Verification keeps so much of the latest responses, which is about 60,000 puts."""
 
 
-class Sandbox:
+class PrefixSandbox:
     """Runs workloads on a target. Keys stay for the next workload if it has the same ones.
 
     parent: the run's own prefix starts with this.
@@ -98,16 +98,17 @@ class Sandbox:
         with ExitStack() as stack:
             try:
                 self._client = stack.enter_context(self.target.client())
-                self._quota = stack.enter_context(closing(Quota(self.target, self._client)))
+                self._quota = stack.enter_context(closing(QuotaShare(self.target, self._client)))
                 if self._client.range(self.prefix, prefix=True, count_only=True).count:
                     raise CallerError(f"{self.prefix} is in use, so run the command again")
                 self._client.delete(self.prefix, prefix=True)  # needs permission to write
                 if self._compact:
                     needed = "compact: leave out --compact, or log in as root"
-                    _insist(partial(self._client.compact, 1))  # this discards nothing
+                    _retry_request(partial(self._client.compact, 1))  # this discards nothing
                 self._size_before = self._quota.fullest()
                 if self._keep:
-                    self._own_kept_prefix(stack.enter_context(self._client.lease(OWNER_SECONDS)).id)
+                    owner = stack.enter_context(self._client.lease(OWNER_SECONDS))
+                    self._own_kept_prefix(owner.id)
                 with suppress(RequestError):
                     self.about += f" (etcd API {self._client.status().version})"
             except KvnodeError as error:
@@ -115,20 +116,19 @@ class Sandbox:
                 if isinstance(error, RequestError) and error.code == Code.PERMISSION_DENIED:
                     why = f"the user may not {needed}"
                 raise CallerError(f"target {self.target.name} can't be used: {why}") from error
-            self._opened = stack.pop_all()
+            self._cleanup = stack.pop_all()
         return self
 
     def _own_kept_prefix(self, lease: int) -> None:
         """Takes the first of the prefixes for kept keys that no other run is using."""
         for number in count(1):
             self.prefix = f"{self._parent}kept-{number}/"
-            if self._client.txn(
-                version(self.prefix) == 0, then=[put(self.prefix, "", lease=lease)]
-            ).succeeded:
+            is_free = version(self.prefix) == 0
+            if self._client.txn(is_free, then=[put(self.prefix, "", lease=lease)]).succeeded:
                 return
 
     def __exit__(self, *_: object) -> None:
-        with self._opened:
+        with self._cleanup:
             self._clear()
             if self._has_sent:
                 time.sleep(COMMIT_SECONDS)
@@ -225,16 +225,14 @@ class Sandbox:
         _, value_bytes_max = shape.value_sizes
         puts_per_request = min(preload.operations["load"].txn_ops, shape.count)
         request_bytes = puts_per_request * _put_bytes(self._keys[name], value_bytes_max)
-        done, attempts = 0, 1
+        done = 0
+        attempts = 1
         while True:
-            least = (
-                needed_bytes * (1 - done / preload.total)
-                if self._quota.sees_others()
-                else request_bytes
-            )
-            measurement = self._load(replace(preload, total=preload.total - done), done).run(
-                self.observer, ceil(least)
-            )
+            least = request_bytes
+            if self._quota.sees_others():
+                least = needed_bytes * (1 - done / preload.total)
+            load = self._new_driver(replace(preload, total=preload.total - done), skipped=done)
+            measurement = load.run(self.observer, needed_bytes=ceil(least))
             writes = measurement.operations[ALL]
             if not writes.count or measurement.is_wrong or self.observer.stopped:
                 return measurement
@@ -255,7 +253,7 @@ class Sandbox:
         }
         sent = replace(workload, operations=allowed)
         self.observer.on_start(self.target.name, sent, preloading=False)
-        load = self._load(sent)
+        load = self._new_driver(sent)
         measurement = load.run(self.observer)
         if allowed != workload.operations:
             measurement.notes.append("Compactions were left out. --compact allows them.")
@@ -270,7 +268,7 @@ class Sandbox:
                 measurement.findings.append(f"the keys could not be read back: {error}")
         return measurement
 
-    def _check_store(self, load: Load) -> Iterator[str | None]:
+    def _check_store(self, load: LoadDriver) -> Iterator[str | None]:
         """Finds acknowledged writes and renewals that were not executed, and incomplete events."""
         if load.lacks_previous and self._refusal_at(load.lacks_previous - 1) != Code.COMPACTED:
             yield "an event lacks its previous value"
@@ -296,11 +294,11 @@ class Sandbox:
             return error.code
         return None
 
-    def _load(self, workload: Workload, skipped: int = 0) -> Load:
+    def _new_driver(self, workload: Workload, skipped: int = 0) -> LoadDriver:
         log_in = partial(self.target.log_in, self._client)
         log_in()
         self._has_sent = True
-        return Load(
+        return LoadDriver(
             self.target,
             workload,
             self._keys,
@@ -324,31 +322,33 @@ class Sandbox:
                 stays = self._keep and not keys.leases
                 if not stays:
                     for prefix in keys.parts(keys.created, DELETE_KEYS_MAX):
-                        _insist(partial(delete, prefix))
+                        _retry_request(partial(delete, prefix))
                 while keys.leases:
-                    _insist(partial(self._client.revoke, keys.leases.pop()))
+                    _retry_request(partial(self._client.revoke, keys.leases.pop()))
             if not self._keep:
-                _insist(partial(delete, self.prefix))  # writes that timed out may have arrived
+                _retry_request(
+                    partial(delete, self.prefix)
+                )  # writes that timed out may have arrived
         except KvnodeError as error:
             raise CallerError(
                 f"keys were left in {self.target.name} ({error}): remove them with "
                 f"`kvnode del --prefix {self.prefix}`"
             ) from error
-        self._keys, self._shapes = {}, {}
+        self._keys = {}
+        self._shapes = {}
         if not self._keep:
             self.free_history()
 
     def free_history(self) -> None:
         """Compacts the store, if that is allowed."""
         if self._compact:
-            _insist(
-                partial(
-                    self._client.compact, self.revision(), physical=True, timeout=COMPACT_SECONDS
-                )
+            compact = self._client.compact
+            _retry_request(
+                partial(compact, self.revision(), physical=True, timeout=COMPACT_SECONDS)
             )
 
 
-def _insist(request: Callable[[], object]) -> None:
+def _retry_request(request: Callable[[], object]) -> None:
     """Repeats a request through a change of leader. It also succeeds if its work is done."""
     for attempts_left in reversed(range(ATTEMPTS)):
         try:
@@ -382,5 +382,7 @@ def _preload(workload: Workload, name: str) -> Workload:
         warm_up=0,
         total=ceil(shape.count / txn_ops),
         keys=workload.keys,
-        operations={"load": Operation("batch", name, distribution="sequential", txn_ops=txn_ops)},
+        operations={
+            "load": WorkloadOperation("batch", name, distribution="sequential", txn_ops=txn_ops)
+        },
     )
