@@ -105,7 +105,7 @@ def test_idle_connections_make_nobody_wait() -> None:
     while accounts.can_connect():
         last = AccountHolder(accounts, lambda: None, 64 * KIB)
     last.add(MIB)
-    assert not last.must_wait(lambda: None)
+    assert not last.wait_if_congested(lambda: None)
 
 
 def test_memory_that_clients_have_left_is_returned() -> None:
