@@ -4,8 +4,8 @@ A decoder lists the fields that it knows by number. All other fields are skipped
 
     cdef Fields fields = fields_of(p, n)
     while next_field(&fields):
-        read_bytes(&fields, 1, &out.key)
-        read_int(&fields, 3, &out.lease)
+        read_bytes(&fields, FIELD_PUT_KEY, &out.key)
+        read_int(&fields, FIELD_PUT_LEASE, &out.lease)
     return decode_status(&fields)
 
 Rule 4 in kv_messages.pyx defines malformed input. The `write_*` functions fill reserved memory and

@@ -34,11 +34,16 @@ from kvnode._core.bytes.buf cimport (
     kv_store_be64,
     kv_varint_size,
 )
-from kvnode._core.bytes.protobuf_fields cimport WIRE_VARINT, write_int_field
+from kvnode._core.bytes.protobuf_fields cimport write_int_field
 from kvnode._core.bytes.slices cimport slice_of
 from kvnode._core.codec.stamp_messages cimport StampMessage, put_stamp
 from kvnode._core.etcd_files.bolt_format cimport ETCD_REVISION_BYTES, etcd_record_name
 from kvnode._core.etcd_files.bolt_writer cimport PAGE_BYTES, BoltWriter
+from kvnode._core.etcd_files.lease_fields cimport (
+    TAG_LEASE_ID,
+    TAG_LEASE_REMAINING_TTL,
+    TAG_LEASE_TTL,
+)
 from kvnode._core.lease.leases cimport Lease, decode_lease_record
 from kvnode._core.mvcc.records cimport (
     REC_CORRUPT,
@@ -66,11 +71,6 @@ from kvnode.base.errors import CorruptionError, DiskError
 
 cdef enum:
     RELEASE_BYTES = 2 << 20  # bytes read between releases; reading one page may map 16
-
-    # etcd's leasepb.Lease. It occurs only in files, so kvnode/proto has no schema for it.
-    TAG_LEASE_ID = 1 << 3 | WIRE_VARINT
-    TAG_LEASE_TTL = 2 << 3 | WIRE_VARINT
-    TAG_LEASE_REMAINING_TTL = 3 << 3 | WIRE_VARINT
 
 STAMPS = b"kvnode_stamps"
 TREES = {b"key": TREE_REVS, b"lease": TREE_LEASES, b"kvnode": TREE_SESSIONS, STAMPS: TREE_REVS}

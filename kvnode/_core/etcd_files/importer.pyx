@@ -37,6 +37,7 @@ from kvnode._core.codec.stamp_messages cimport StampMessage, decode_stamp, stamp
 from kvnode._core.etcd_files.bolt_format cimport ETCD_REVISION_BYTES, etcd_record_name, fnv1a
 from kvnode._core.etcd_files.bolt_reader cimport BoltReader, BucketWalk
 from kvnode._core.etcd_files.history_filter cimport HistoryFilter
+from kvnode._core.etcd_files.lease_fields cimport FIELD_LEASE_REMAINING_TTL, FIELD_LEASE_TTL
 from kvnode._core.lease.leases cimport Lease, lease_put, lease_ttl_max
 from kvnode._core.mvcc.counts cimport counter_build
 from kvnode._core.mvcc.eras cimport eras_add, eras_store
@@ -499,8 +500,8 @@ cdef class Importer:
         cdef Lease lease
         lease.ttl = lease.remaining = 0
         while next_field(&fields):
-            read_int(&fields, 2, &lease.ttl)
-            read_int(&fields, 3, &lease.remaining)
+            read_int(&fields, FIELD_LEASE_TTL, &lease.ttl)
+            read_int(&fields, FIELD_LEASE_REMAINING_TTL, &lease.remaining)
         if name.n != 8 or fields.reader.bad or not kv_load_be64(name.p):
             return REC_CORRUPT
         if not 0 < lease.ttl <= lease_ttl_max() or lease.remaining < 0:
