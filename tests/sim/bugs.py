@@ -492,7 +492,7 @@ def read_allowed_after_revocation(patch: Patch) -> None:
 
     class Lenient(Admission):
         def use_snapshot(self, reader: Any) -> int:
-            return 0 if self.on else super().use_snapshot(reader)
+            return 0 if self.auth_enabled else super().use_snapshot(reader)
 
     patch.setattr(gateway, "Admission", Lenient)
 

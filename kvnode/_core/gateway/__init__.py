@@ -1,1 +1,4 @@
-"""A gateway's work per request: proposals, reads and responses. Python: server/gateway."""
+"""A gateway's work per request: proposals, reads, lease and watch calls, and responses.
+
+The native protocol's connections are here too. Python: server/gateway.
+"""

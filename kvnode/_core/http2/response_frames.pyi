@@ -1,1 +1,0 @@
-# This module only has C functions. See response_frames.pxd.
