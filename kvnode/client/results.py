@@ -53,7 +53,7 @@ class Result(metaclass=_Slots):
 
     _types: ClassVar[dict[str, str]]
     _message_type: ClassVar[MessageType]
-    _shape: ClassVar[ResultDecoder]
+    _decoder: ClassVar[ResultDecoder]
 
     def __init__(self, **fields: Any) -> None:
         for name in self._types:
@@ -62,13 +62,13 @@ class Result(metaclass=_Slots):
     @classmethod
     def decode(cls, data: bytes) -> Self:
         """Decodes the wire format. Errors: DecodeError."""
-        shapes: dict[type[Result], ResultDecoder] = {}
-        shape = _shape_of(cls, shapes)
-        # Other threads see only finished shapes. Later calls go straight to the compiled decoder.
-        for one, finished in shapes.items():
-            one._shape = finished
+        decoders: dict[type[Result], ResultDecoder] = {}
+        decoder = _decoder_of(cls, decoders)
+        # Other threads see only finished decoders. Later calls go straight to the compiled code.
+        for one, finished in decoders.items():
+            one._decoder = finished
             one.decode = finished.decode  # type: ignore[method-assign]
-        return shape.decode(data)  # type: ignore[no-any-return]
+        return decoder.decode(data)  # type: ignore[no-any-return]
 
     def __eq__(self, other: object) -> bool:
         if type(other) is not type(self):
@@ -503,21 +503,20 @@ def decode(kind: int, response: bytes) -> Any:
 # --- the decoder's table --------------------------------------------------------------------------
 
 
-def _shape_of(cls: type[Result], unfinished: dict[type[Result], ResultDecoder]) -> ResultDecoder:
-    """Returns the class's shape. New shapes are added to `unfinished`."""
-    shape = cls.__dict__.get("_shape") or unfinished.get(cls)
-    if shape is None:
-        shape = unfinished[cls] = ResultDecoder(
-            cls
-        )  # before its fields: a TxnResult can hold another
+def _decoder_of(cls: type[Result], unfinished: dict[type[Result], ResultDecoder]) -> ResultDecoder:
+    """Returns the class's decoder. New decoders are added to `unfinished`."""
+    decoder = cls.__dict__.get("_decoder") or unfinished.get(cls)
+    if decoder is None:
+        # Register it before its fields, because a TxnResult can hold another.
+        decoder = unfinished[cls] = ResultDecoder(cls)
         for name, text in cls._types.items():
             many = text.startswith("list[")
             if many:
                 text = text.removeprefix("list[").removesuffix("]")
             optional = text.endswith(" | None")
             kind, detail = _kind_of(text.removesuffix(" | None"), unfinished)
-            shape.add(name, cls._message_type.numbers[name], kind, detail, many, optional)
-    return shape
+            decoder.add(name, cls._message_type.numbers[name], kind, detail, many, optional)
+    return decoder
 
 
 def _kind_of(text: str, unfinished: dict[type[Result], ResultDecoder]) -> tuple[int, Any]:
@@ -527,5 +526,5 @@ def _kind_of(text: str, unfinished: dict[type[Result], ResultDecoder]) -> tuple[
         return KINDS["choice"], tuple(text.split("'")[1::2])  # Python stores single quotes
     found = globals()[text]
     if isinstance(found, type):
-        return KINDS["message"], _shape_of(found, unfinished)
-    return KINDS["one of"], tuple(_shape_of(one, unfinished) for one in found.__args__)
+        return KINDS["message"], _decoder_of(found, unfinished)
+    return KINDS["one of"], tuple(_decoder_of(one, unfinished) for one in found.__args__)

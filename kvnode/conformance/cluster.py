@@ -39,8 +39,8 @@ class LogKeepingMember(dev.MemberProcess):
 
     async def wait_ready(self) -> None:
         with suppress(TimeoutError):
-            _, status = await asyncio.wait_for(self.events.get(), TIMEOUT_SECONDS)
-            if status is None:
+            event = await asyncio.wait_for(self.events.get(), TIMEOUT_SECONDS)
+            if isinstance(event, dev.MemberReady):
                 return
         raise UnavailableError("\n".join(["the cluster did not start:", *self.last_lines]))
 

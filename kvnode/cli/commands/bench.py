@@ -179,7 +179,7 @@ def sweep(args: Args) -> int:
     if not objectives:
         raise Fault("a sweep needs --slo", EXIT_ARGS, example)
 
-    def measure(sandboxes: Sequence[Sandbox], run: Run) -> None:
+    def measure(sandboxes: Sequence[PrefixSandbox], run: Run) -> None:
         load_max = args.max or runner.SWEEP_LOAD_MAX
         rounds = args.rounds or 1
         runner.sweep(sandboxes, workload_at, objectives, run, first, load_max, rounds)
