@@ -35,8 +35,8 @@ from kvnode.cli.output.stdio import report, write_line
 from kvnode.config.option_parsers import parse_size
 
 if TYPE_CHECKING:
+    from kvnode.loadgen.prefix_sandbox import PrefixSandbox
     from kvnode.loadgen.results import Run
-    from kvnode.loadgen.sandbox import Sandbox
     from kvnode.loadgen.target import Target
 
 ROUNDS_TO_COMPARE = 3
@@ -140,7 +140,7 @@ def run_command(args: Args) -> int:
         workloads = workloads or overview(len(targets), rounds, **_workload_overrides(args))
         parse_objectives(args.slo, workloads, args.compact)
 
-    def measure(sandboxes: Sequence[Sandbox], run: Run) -> None:
+    def measure(sandboxes: Sequence[PrefixSandbox], run: Run) -> None:
         run.cases = [Case(workload) for workload in workloads]
         for case in run.cases:
             run_rounds(sandboxes, case, rounds)
@@ -179,7 +179,7 @@ def sweep(args: Args) -> int:
     if not objectives:
         raise Fault("a sweep needs --slo", EXIT_ARGS, example)
 
-    def measure(sandboxes: Sequence[Sandbox], run: Run) -> None:
+    def measure(sandboxes: Sequence[PrefixSandbox], run: Run) -> None:
         load_max = args.max or runner.SWEEP_LOAD_MAX
         rounds = args.rounds or 1
         runner.sweep(sandboxes, workload_at, objectives, run, first, load_max, rounds)
@@ -291,19 +291,19 @@ def _target(args: Args, name: str = "", where: str = "") -> Target:
 
 
 def _measure(
-    args: Args, targets: Sequence[Target], measure: Callable[[Sequence[Sandbox], Run], None]
+    args: Args, targets: Sequence[Target], measure: Callable[[Sequence[PrefixSandbox], Run], None]
 ) -> int:
     """Runs `measure`, cleans up, and presents what was measured, also after an error."""
     from kvnode.loadgen.output.terminal import LiveView
+    from kvnode.loadgen.prefix_sandbox import PARENT_PREFIX, PrefixSandbox
     from kvnode.loadgen.results import Run
-    from kvnode.loadgen.sandbox import PARENT_PREFIX, Sandbox
 
     run = Run(targets={}, cases=[], objectives=args.slo, verified=args.verify)
     status = EXIT_ERROR
     view = LiveView()
     parent = (args.prefix or PARENT_PREFIX).removesuffix("/") + "/"
     sandboxes = [
-        Sandbox(
+        PrefixSandbox(
             target,
             view,
             parent=parent,
