@@ -22,7 +22,7 @@ from kvnode._core.state.machine import Machine
 from kvnode.base import limits
 from kvnode.base.codes import Code, Kind
 from kvnode.proto import rpc_pb2 as pb
-from kvnode.storage.flusher import Policy
+from kvnode.storage.flusher import FlushPolicy
 from kvnode.storage.store import open_for_write
 from tests.oracle.requests import (
     Compact,
@@ -269,15 +269,17 @@ def main(argv: Sequence[str] | None = None) -> int:
     print("| case | result | CPU ms | units | ns per unit | verdict |\n|---|---|---|---|---|---|")
     with (
         tempfile.TemporaryDirectory() as folder,
-        closing(open_for_write(folder, policy=Policy(memory_bytes=4 * limits.GIB))) as opened,
+        closing(
+            open_for_write(folder, policy=FlushPolicy(memory_bytes=4 * limits.GIB))
+        ) as database,
     ):
-        machine = Machine(opened.store, 1, 1)
+        machine = Machine(database.store, 1, 1)
         for case in cases(args.keys):
             cost = measure(machine, case.requests, case.user if isinstance(case, Case) else 0)
             while isinstance(case, Setup) and machine.free_some(10_000):
                 pass
             if isinstance(case, Case) or case.flush:
-                opened.flusher.flush_now()
+                database.flusher.flush_now()
             if isinstance(case, Setup):
                 assert cost.code == Code.OK, cost.code
                 continue

@@ -44,12 +44,12 @@ def next_entry(machine: Machine, shape: str, keys: list[bytes]) -> bytes:
 @pytest.fixture(scope="module")
 def store(tmp_path_factory: pytest.TempPathFactory) -> Iterator[LayeredStore]:
     """The keys are in LMDB, and the memtable has room for all later writes."""
-    with closing(open_for_write(tmp_path_factory.mktemp("store"))) as opened:
-        store = opened.store
+    with closing(open_for_write(tmp_path_factory.mktemp("store"))) as database:
+        store = database.store
         machine = Machine(store, 1, 1)
         for at in range(0, len(KEYS), 1000):
             machine.apply(next_entry(machine, "batch", KEYS[at : at + 1000]))
-        opened.flusher.flush_now()
+        database.flusher.flush_now()
         yield store
 
 

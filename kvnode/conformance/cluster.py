@@ -30,7 +30,7 @@ BASE_PORTS = range(4000, 9000, 50)
 class LogKeepingMember(dev.MemberProcess):
     """A member that keeps the end of its log instead of printing it."""
 
-    def __init__(self, plan: dev.Plan, number: int) -> None:
+    def __init__(self, plan: dev.ClusterPlan, number: int) -> None:
         super().__init__(plan, number, FLAGS, asyncio.Queue())
         self.last_lines: deque[str] = deque(maxlen=10)
 
@@ -48,7 +48,7 @@ class LogKeepingMember(dev.MemberProcess):
 class Cluster:
     """Three members on loopback. `running` has those that are up, by their numbers."""
 
-    def __init__(self, plan: dev.Plan) -> None:
+    def __init__(self, plan: dev.ClusterPlan) -> None:
         self.plan = plan
         self.endpoints = [plan.url(number, dev.NATIVE) for number in range(MEMBERS)]
         self.ports = [parse_url(url, ("tcp",)).port for url in self.endpoints]
@@ -99,7 +99,7 @@ async def temporary_cluster() -> AsyncIterator[Cluster]:
             await asyncio.gather(*map(cluster.kill, list(cluster.running)))
 
 
-def _plan_on_free_ports(folder: Path) -> dev.Plan:
+def _plan_on_free_ports(folder: Path) -> dev.ClusterPlan:
     # The order is random, so that runs which start together choose different ports.
     for base_port in random.sample(BASE_PORTS, len(BASE_PORTS)):
         with suppress(CallerError):

@@ -1,7 +1,7 @@
 """The copier: a process that writes one compacting copy of the database, and exits.
 
 Role: the `lmdb` package copies the database into a pipe. The main thread moves the bytes from the
-pipe to the file, at a limited rate. storage/copying describes the request and the answer.
+pipe to the file, at a limited rate. storage/database_copy describes the request and the answer.
 Started by: the supervisor, for each connection to its socket. An idle node has no copier.
 
 It is a process of its own for two reasons. Two bindings of LMDB in one process would drop each
@@ -40,7 +40,7 @@ from kvnode.base.errors import ConfigError, DiskError
 from kvnode.base.failpoint import hit
 from kvnode.base.files.atomic_file import private
 from kvnode.base.limits import KIB, MIB
-from kvnode.storage.copying import PACKET_BYTES_MAX, Outcome, Request
+from kvnode.storage.database_copy import PACKET_BYTES_MAX, CopyOutcome, CopyRequest
 from kvnode.storage.disk.disk_space import DiskSpace
 from kvnode.storage.disk.files import write_at
 from kvnode.storage.layout import DATA
@@ -90,16 +90,16 @@ def serve(link: socket.socket) -> None:
         if not packet:
             return
         file = descriptors[0]
-        request = Request.decode(packet)
+        request = CopyRequest.decode(packet)
         os.nice(request.nice)
         try:
-            outcome = Outcome(copy_database(request, file, link))
+            outcome = CopyOutcome(copy_database(request, file, link))
         except (lmdb.Error, DiskError, OSError) as error:
-            outcome = Outcome(failure=str(error).encode(errors="replace"))
+            outcome = CopyOutcome(failure=str(error).encode(errors="replace"))
         link.send(outcome.encode())
 
 
-def copy_database(request: Request, file: int, link: socket.socket) -> int:
+def copy_database(request: CopyRequest, file: int, link: socket.socket) -> int:
     """Writes the copy to `file` and returns its CRC32C. Errors: lmdb.Error, DiskError, OSError."""
     source = Path(os.fsdecode(request.source))
     data = source / DATA if source.is_dir() else source

@@ -64,7 +64,7 @@ _COLOURS = (36, 33, 32, 35, 34, 31, 37)
 
 
 @dataclass(frozen=True)
-class Plan:
+class ClusterPlan:
     """The contents of dev.json, and the members' settings that follow from it."""
 
     folder: Path
@@ -106,7 +106,7 @@ class Plan:
         ]
 
 
-def open_plan(folder: Path, nodes: int | None, base_port: int | None) -> tuple[Plan, int]:
+def open_plan(folder: Path, nodes: int | None, base_port: int | None) -> tuple[ClusterPlan, int]:
     """Reads or creates the directory's plan. Also returns the descriptor that locks the directory.
 
     Errors: CallerError if the directory has other contents, is in use, or has different settings.
@@ -128,11 +128,11 @@ def open_plan(folder: Path, nodes: int | None, base_port: int | None) -> tuple[P
         raise
 
 
-def _read_plan(path: Path, nodes: int | None, port: int | None) -> Plan:
+def _read_plan(path: Path, nodes: int | None, port: int | None) -> ClusterPlan:
     try:
         raw = json.loads(path.read_text())
         require_format(str(path), raw["format"], FORMAT)
-        plan = Plan(path.parent, int(raw["nodes"]), int(raw["base_port"]), str(raw["token"]))
+        plan = ClusterPlan(path.parent, int(raw["nodes"]), int(raw["base_port"]), str(raw["token"]))
     except (ValueError, KeyError, TypeError) as error:
         raise CallerError(f"{path} is damaged ({error}): choose another --data-dir") from None
     for flag, wanted, kept in ("--nodes", nodes, plan.nodes), ("--base-port", port, plan.base_port):
@@ -145,13 +145,13 @@ def _read_plan(path: Path, nodes: int | None, port: int | None) -> Plan:
     return plan
 
 
-def _create_plan(path: Path, nodes: int | None, port: int | None) -> Plan:
+def _create_plan(path: Path, nodes: int | None, port: int | None) -> ClusterPlan:
     folder = path.parent
     nodes = nodes or NODES_DEFAULT
     token = f"dev-{secrets.token_hex(4)}"
     if names_in(folder):
         raise CallerError(f"{folder} contains unrelated files: choose another --data-dir")
-    plan = Plan(folder, nodes, port or _free_base_port(nodes), token)
+    plan = ClusterPlan(folder, nodes, port or _free_base_port(nodes), token)
     _check_ports(plan)
     saved = {"format": FORMAT, "nodes": nodes, "base_port": plan.base_port, "token": token}
     replace_json(str(path), saved)
@@ -161,7 +161,7 @@ def _create_plan(path: Path, nodes: int | None, port: int | None) -> Plan:
 def _free_base_port(nodes: int) -> int:
     for base in range(CLIENT_PORT, CLIENT_PORT + BASES_MAX * BASE_STEP, BASE_STEP):
         with suppress(CallerError):
-            _check_ports(Plan(Path(), nodes, base, token=""))
+            _check_ports(ClusterPlan(Path(), nodes, base, token=""))
             if base != CLIENT_PORT:
                 print(
                     f"kvnode: the default ports are in use, so this cluster's ports start at "
@@ -172,7 +172,7 @@ def _free_base_port(nodes: int) -> int:
     raise CallerError(f"no free ports from {CLIENT_PORT} on: choose others with --base-port")
 
 
-def _check_ports(plan: Plan) -> None:
+def _check_ports(plan: ClusterPlan) -> None:
     """Raises CallerError unless all ports of the plan are valid and free."""
     first, last = plan.base_port, max(plan.ports())
     if last > PORT_MAX:
@@ -191,7 +191,7 @@ def _check_ports(plan: Plan) -> None:
 
 
 @dataclass
-class Stream:
+class LineSplitter:
     """Splits the output on one of a member's pipes into lines."""
 
     on_line: Callable[[str], None]
@@ -230,12 +230,12 @@ Events = asyncio.Queue[MemberReady | MemberExited | signal.Signals]
 class MemberProcess(asyncio.SubprocessProtocol):
     """A member's process, which reports to `events`."""
 
-    def __init__(self, plan: Plan, number: int, extra: Sequence[str], events: Events):
+    def __init__(self, plan: ClusterPlan, number: int, extra: Sequence[str], events: Events):
         self.name = plan.name(number)
         self.flags = [*plan.flags(number), *extra]
         self.events = events
         self.exited = asyncio.Event()
-        self.streams = {STDOUT: Stream(self.on_banner), STDERR: Stream(self.log)}
+        self.streams = {STDOUT: LineSplitter(self.on_banner), STDERR: LineSplitter(self.log)}
         self.prefix = f"{self.name} | "
         if sys.stderr.isatty() and "NO_COLOR" not in os.environ:
             self.prefix = f"\x1b[{_COLOURS[number % len(_COLOURS)]}m{self.prefix}\x1b[0m"
@@ -276,7 +276,7 @@ class MemberProcess(asyncio.SubprocessProtocol):
         print(self.prefix + line, file=sys.stderr, flush=True)
 
 
-async def _run(plan: Plan, flags: Sequence[str]) -> int:
+async def _run(plan: ClusterPlan, flags: Sequence[str]) -> int:
     events: Events = asyncio.Queue()
     for signum in (signal.SIGTERM, signal.SIGINT, signal.SIGHUP):
         asyncio.get_running_loop().add_signal_handler(signum, events.put_nowait, signum)
@@ -337,7 +337,7 @@ async def _stop(members: list[MemberProcess], events: Events) -> None:
     await asyncio.gather(*(member.exited.wait() for member in members))
 
 
-def _print_overview(plan: Plan, members: list[MemberProcess]) -> None:
+def _print_overview(plan: ClusterPlan, members: list[MemberProcess]) -> None:
     """Prints each member's addresses, and example commands."""
     noun = "members" if plan.nodes > 1 else "member"
     print(f"{plan.nodes} {noun}, data in {plan.folder}")

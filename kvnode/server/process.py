@@ -13,7 +13,7 @@ from kvnode._core.shared import meters, stack_dumps
 from kvnode.base import failpoint
 from kvnode.config.node_config import Config
 from kvnode.server.heartbeats import Heartbeats
-from kvnode.storage.table_registry import TableRegistry
+from kvnode.storage.memtable_registry import MemtableRegistry
 
 EXIT_FATAL = 78
 """A restart can't help: the configuration is wrong or the data is damaged."""
@@ -28,7 +28,7 @@ EXIT_REMOVED = 81
 """This member was removed from the cluster, so the whole node exits."""
 
 
-class Layout:
+class NodeLayout:
     """The paths in a node's data directory and run directory, and its shared memory.
 
     A stopped node has only `data`.
@@ -44,7 +44,7 @@ class Layout:
         self.data = data
         self.run = run
         self.tables = reader_tables
-        self.memtables = TableRegistry()
+        self.memtables = MemtableRegistry()
         self.member = os.path.join(data, "member")
         self.wal = os.path.join(self.member, "wal")
         self.state = os.path.join(self.member, "state")
@@ -81,11 +81,11 @@ class Founder(NamedTuple):
 
 
 @dataclass(frozen=True)
-class Start:
+class ProcessContext:
     """The parameters that the supervisor passes to a child."""
 
     config: Config
-    layout: Layout
+    layout: NodeLayout
     member: int
     cluster: int
     founders: tuple[Founder, ...]
@@ -119,7 +119,7 @@ class Start:
         os.write(self.status_fd, b"no leader\n")
 
 
-def set_up_process(title: str, config: Config, layout: Layout) -> None:
+def set_up_process(title: str, config: Config, layout: NodeLayout) -> None:
     """Sets up a child's title, signals and failpoints. Logging is inherited from the supervisor."""
     signal.signal(signal.SIGINT, signal.SIG_IGN)
     stack_dumps.set_title(title)
@@ -127,10 +127,10 @@ def set_up_process(title: str, config: Config, layout: Layout) -> None:
     failpoint.arm(title.partition("-")[0])
 
 
-def set_up_child(role: str, start: Start) -> None:
+def set_up_child(role: str, context: ProcessContext) -> None:
     """Sets up a child that has metrics. Its `main` calls this first."""
-    number = f"-{start.number}" if role == "gateway" else ""
-    set_up_process(role + number, start.config, start.layout)
+    number = f"-{context.number}" if role == "gateway" else ""
+    set_up_process(role + number, context.config, context.layout)
     regions = {"applier": meters.APPLIER, "consensus": meters.CONSENSUS, "relay": meters.RELAY}
-    region = regions.get(role, meters.GATEWAY + start.number)
-    meters.attach(start.layout.counters, region)
+    region = regions.get(role, meters.GATEWAY + context.number)
+    meters.attach(context.layout.counters, region)

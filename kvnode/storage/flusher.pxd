@@ -4,7 +4,7 @@ cdef double _NEVER
 cdef object _NO_SHORTAGE
 
 cdef class Flusher:
-    cdef public object store, database, index, policy, thread, clock, activity, disk_full
+    cdef public object store, target, index, policy, thread, clock, activity, disk_full
     cdef public Py_ssize_t table_bytes, retiring_bytes
     cdef public bint running
     cdef bint _draining
@@ -16,7 +16,7 @@ cdef class Flusher:
     cpdef committed(self, Py_ssize_t log_bytes=*)
     cpdef bint must_wait(self)
     cpdef bint is_blocked(self)
-    cpdef shortage(self, waiting_bytes=*)
+    cpdef decide_shortage(self, waiting_bytes=*)
     cpdef bint poll(self)
     cdef bint _active_is_full(self)
     cdef bint _is_postponed(self)

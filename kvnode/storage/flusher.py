@@ -1,11 +1,11 @@
 """Decides when the active memtable is frozen, and writes frozen tables to the database.
 
 Role: a table is frozen between two transactions, when it is large or old. A thread then writes it
-in key order in one synced transaction, and records the position (storage/flushed). The applier
-goes on with a new table meanwhile. Flushing rarely is the point: a flush writes each page of the
-index once, however many of its keys have changed.
+in key order in one synced transaction, and records the position (storage/flush_position). The
+applier goes on with a new table meanwhile. Flushing rarely is the point: a flush writes each page
+of the index once, however many of its keys have changed.
 storage/disk/disk_space has the estimates for F6 and F8.
-Caller: the applier. The simulator runs `Flusher` with its own `Database` and thread.
+Caller: the applier. The simulator runs `Flusher` with its own `FlushTarget` and thread.
 
 Invariants:
  F1 Tables reach the database whole, one at a time, and oldest first.
@@ -48,9 +48,9 @@ from kvnode.base.errors import DiskError
 from kvnode.base.failpoint import hit
 from kvnode.base.limits import FLUSH_PAGES_BYTES, FLUSH_SECONDS, MEMTABLE_BYTES_DEFAULT, MIB
 from kvnode.base.system.thread_activity import ActivityMonitor
-from kvnode.storage import flushed
+from kvnode.storage import flush_position
 from kvnode.storage.disk import disk_space
-from kvnode.storage.disk.disk_space import DiskSpace, Room, Shortage
+from kvnode.storage.disk.disk_space import DiskSpace, RoomEstimate, Shortage
 from kvnode.storage.disk.files import DiskFullError
 from kvnode.storage.disk.worker import Worker
 from kvnode.storage.layout import DATA, require_flushed
@@ -73,7 +73,7 @@ _NO_SHORTAGE = Shortage.NONE
 
 
 @dataclass(frozen=True)
-class Policy:
+class FlushPolicy:
     """All tables together take at most `memory_bytes`, and the pages that a flush changes take
     `pages_bytes`. A change is flushed after `seconds`."""
 
@@ -87,7 +87,7 @@ class Policy:
         return self.pages_bytes < FLUSH_PAGES_BYTES
 
 
-class Database(Protocol):
+class FlushTarget(Protocol):
     """Where tables are flushed to."""
 
     space: DiskSpace
@@ -121,7 +121,7 @@ class Database(Protocol):
 
 
 @dataclass
-class LmdbDatabase:
+class LmdbFlushTarget:
     """The LMDB file of the generation in `folder`."""
 
     store: LmdbStore
@@ -143,7 +143,7 @@ class LmdbDatabase:
             raise
         hit("flush-committed")
         committed = time.monotonic_ns()
-        index = flushed.record(self.store, self.folder).index
+        index = flush_position.record(self.store, self.folder).index
         hit("flush-recorded")
         recorded = time.monotonic_ns()
         metrics.FLUSH_RECORD_TIME.observe(recorded - committed)
@@ -157,7 +157,11 @@ class LmdbDatabase:
     def _release_free_pages(self) -> None:
         """Lets the next flush reuse what the last one has freed. LMDB waits one more commit."""
         with self.store.begin_write() as txn:
-            txn.put(TREE_META, b"applied", flushed.APPLIED.pack(*flushed.applied_position(txn)))
+            txn.put(
+                TREE_META,
+                b"applied",
+                flush_position.APPLIED.pack(*flush_position.applied_position(txn)),
+            )
             txn.commit()
 
     def page_bytes(self) -> int:
@@ -206,14 +210,14 @@ class Flusher:
     def __init__(
         self,
         store: LayeredStore,
-        database: Database,
+        target: FlushTarget,
         index: int,
-        policy: Policy,
+        policy: FlushPolicy,
         thread: Worker[int],
         clock: Callable[[], float] = time.monotonic,
     ) -> None:
         self.store = store
-        self.database = database
+        self.target = target
         self.index = index
         self.policy = policy
         self.thread = thread
@@ -241,7 +245,7 @@ class Flusher:
         self._free_at_failure = 0
         self._empty_bytes = store.tables[0].used_bytes
         self._fitting_bytes = self.table_bytes
-        self._room = Room(database.space.reserve, database.page_bytes())
+        self._room = RoomEstimate(target.space.reserve, target.page_bytes())
 
     def on_retiring(self, size: int) -> None:
         """Counts the `size` bytes of the previous generation as space that will soon be free."""
@@ -291,13 +295,13 @@ class Flusher:
         if now > self._postponed_until + RETRY_SECONDS:
             log.error(f"a large write waits for disk space: {error}")
         self._postponed_until = now + RETRY_SECONDS
-        self._free_at_failure = self.database.space.free()
+        self._free_at_failure = self.target.space.free()
 
     def is_blocked(self) -> bool:
         """Returns whether earlier writes wait for disk space."""
         return self.disk_full is not None or self._is_postponed()
 
-    def shortage(self, waiting_bytes: int = 0) -> Shortage:
+    def decide_shortage(self, waiting_bytes: int = 0) -> Shortage:
         """Decides which new writes must be refused. `waiting_bytes` are still to be applied.
 
         A shortage is remembered, and ends only when there is clearly more room.
@@ -342,7 +346,7 @@ class Flusher:
     def release_pages(self) -> None:
         """Unmaps the database's pages in the background, unless writes are using them."""
         if not self.running and self.clock() > self._committed_at + QUIET_SECONDS:
-            self.thread.submit(self.database.release)
+            self.thread.submit(self.target.release)
 
     def close(self) -> None:
         """Waits for a running flush, and stops the thread."""
@@ -360,21 +364,21 @@ class Flusher:
 
     def _look_at_space(self) -> None:
         now = self.clock()
-        free = self.database.space.free()
+        free = self.target.space.free()
         self._space_at = now + SPACE_SECONDS
         self._room.subtract(self._unseen_bytes)
         self._unseen_bytes = 0
         if free > self._free_at_failure + MORE_SPACE_BYTES:
             self._retry_at = 0.0
             self._postponed_until = min(self._postponed_until, now)
-        database = self.database
+        target = self.target
         policy = self.policy
         room = self._room
         used, unflushed, new_keys = disk_space.sizes(self.store)
         # A running flush has taken space for changes that still count as unflushed.
         if not self.running or free < room.reserve // 2:
-            reusable = database.reusable_bytes() + self.retiring_bytes
-            room.estimate(free, reusable, database.deletion_bytes() + unflushed)
+            reusable = target.reusable_bytes() + self.retiring_bytes
+            room.estimate(free, reusable, target.deletion_bytes() + unflushed)
         pages_bytes = policy.pages_bytes if policy.has_little_memory else None
         fitting = room.table_bytes(free, used, new_keys, pages_bytes)
         self._fitting_bytes = self._empty_bytes + fitting
@@ -401,7 +405,7 @@ class Flusher:
             hit("frozen")
         self.running = True
         self._started_at = self._progress_at = self.clock()
-        self.thread.submit(partial(self.database.write, self.store.tables[-1]))
+        self.thread.submit(partial(self.target.write, self.store.tables[-1]))
 
     def _collect(self) -> bool:
         outcome = self.thread.collect()
@@ -428,7 +432,7 @@ class Flusher:
             metrics.FLUSH_FAILURES.add()
             self.disk_full = error
             self._retry_at = self.clock() + RETRY_SECONDS
-            self._free_at_failure = self.database.space.free()
-        elif not self.database.grow():
+            self._free_at_failure = self.target.space.free()
+        elif not self.target.grow():
             self._failure = DiskError(f"flushing the memtable failed: {error}")
             raise self._failure

@@ -4,14 +4,14 @@ Role: defragmentation copies the current database, and `install` adopts a snapsh
 another member (storage/snapshot/receive). Both then replace CURRENT and delete the old folder.
 Caller: the applier, in the thread that writes the database. Defragmentation works like this:
 
-    builder = GenerationBuilder(...)        # starts the copy; writes to `opened` continue
+    builder = GenerationBuilder(...)        # starts the copy; writes to `database` continue
     new = builder.open()                    # once builder.fileno() is readable
     ...                                     # apply the log to `new` until it has caught up
-    retired = builder.switch()              # `opened` now refers to the new database
+    retired = builder.switch()              # `database` now refers to the new database
     retired.poll()                          # repeat until the old folder is deleted
 
 While a builder exists, the log must be kept from `builder.keep_from`, because after a crash the
-new database opens at its last flush. Call `abandon` before closing `opened`.
+new database opens at its last flush. Call `abandon` before closing `database`.
 
 Invariants:
   1. No start uses the new folder before the switch. The next start removes an interrupted build.
@@ -20,7 +20,7 @@ Invariants:
   3. The copy reads a single snapshot of the database, which includes its applied index.
   4. The old folder is deleted only when no process holds its use.lock.
 
-Another process writes the copy (storage/copying).
+Another process writes the copy (storage/database_copy).
 """
 
 from __future__ import annotations
@@ -37,12 +37,12 @@ from kvnode.base.failpoint import hit
 from kvnode.base.files.atomic_file import fsync_dir
 from kvnode.base.limits import MIB
 from kvnode.storage import layout
-from kvnode.storage.copying import DatabaseCopy
+from kvnode.storage.database_copy import DatabaseCopy
 from kvnode.storage.disk.disk_space import require_space
 from kvnode.storage.disk.files import InUseError, lock_file, remove_durably
 from kvnode.storage.disk.worker import Worker
-from kvnode.storage.flushed import FLUSHED, seal
-from kvnode.storage.store import MAP_ONLY_THE_FILE, Opened
+from kvnode.storage.flush_position import FLUSHED, seal
+from kvnode.storage.store import MAP_ONLY_THE_FILE, WritableDatabase
 
 NICE = 10
 FREE_BYTES = 16 * MIB
@@ -55,21 +55,21 @@ class GenerationBuilder(Worker[bool]):
     `copiers` is the supervisor's socket. Errors: DiskFullError, OSError.
     """
 
-    def __init__(self, copiers: str, opened: Opened, bytes_per_second: int = 0) -> None:
-        with opened.store.begin_read() as txn:
-            require_space(opened.root, txn.used_bytes(), "a defragmented copy of the database")
-        self.opened = opened
-        self.new: Opened | None = None
-        self.number = layout.next_generation(opened.root)
-        self.folder = layout.folder_of(opened.root, self.number)
+    def __init__(self, copiers: str, database: WritableDatabase, bytes_per_second: int = 0) -> None:
+        with database.store.begin_read() as txn:
+            require_space(database.root, txn.used_bytes(), "a defragmented copy of the database")
+        self.database = database
+        self.new: WritableDatabase | None = None
+        self.number = layout.next_generation(database.root)
+        self.folder = layout.folder_of(database.root, self.number)
         self.folder.mkdir(mode=0o700)
-        self._start_index = opened.flusher.index
+        self._start_index = database.flusher.index
         try:
             self._copy = DatabaseCopy(
-                copiers, opened, self.folder, bytes_per_second, NICE, writes_back=True
+                copiers, database, self.folder, bytes_per_second, NICE, writes_back=True
             )
         except OSError:
-            opened.remove(self.folder)
+            database.remove(self.folder)
             raise
         super().__init__("generation")
         self.submit(self._build)
@@ -83,28 +83,28 @@ class GenerationBuilder(Worker[bool]):
         """Returns how much the copier has written. Call it only before `open`."""
         return os.fstat(self._copy.file.fileno()).st_size
 
-    def open(self) -> Opened:
+    def open(self) -> WritableDatabase:
         """Opens the new database. Blocking: until the copy is durable. Errors: DiskError."""
         self.wait_outcome()
         outcome = self.collect()
         if isinstance(outcome, Exception):
             raise DiskError(f"could not build generation {self.number}: {outcome}")
         self.close()
-        self.new = self.opened.open_generation(self.number)
+        self.new = self.database.open_generation(self.number)
         return self.new
 
-    def switch(self) -> Retired:
+    def switch(self) -> RetiredGeneration:
         """Makes the new database current. Call it between batches. Durability: on return."""
         assert self.new is not None, "the new database is not open yet"
-        return Retired(self.opened.switch_to(self.new))
+        return RetiredGeneration(self.database.switch_to(self.new))
 
     def abandon(self) -> None:
         """Stops the build and removes its folder."""
         self.close()
         if self.new is not None:
             self.new.close_database()
-            self.opened.registry.keep_only(self.opened.generation)
-        self.opened.remove(self.folder)
+            self.database.registry.keep_only(self.database.generation)
+        self.database.remove(self.folder)
 
     def close(self) -> None:
         """Stops the copier and the thread."""
@@ -117,7 +117,7 @@ class GenerationBuilder(Worker[bool]):
         os.fsync(self._copy.file)
         with closing(LmdbStore(self.folder, MAP_ONLY_THE_FILE, create=False)) as store:
             seal(store, self.folder)
-        fsync_dir(self.opened.root)
+        fsync_dir(self.database.root)
         return True
 
 
@@ -136,29 +136,29 @@ def adopt(root: Path, index: int, term: int, advice: str) -> int:
     return number
 
 
-def install(opened: Opened, index: int, term: int) -> Retired:
+def install(database: WritableDatabase, index: int, term: int) -> RetiredGeneration:
     """Switches to the received snapshot that the log's durable snapshot record names.
 
     After a crash before CURRENT is replaced, the next start installs the snapshot again.
     Blocking: a few short syncs. Errors: CorruptionError if the snapshot is missing.
     """
     hit("install")
-    number = adopt(opened.root, index, term, "the log starts after it")
+    number = adopt(database.root, index, term, "the log starts after it")
     hit("install-renamed")
-    retired = Retired(opened.switch_to(opened.open_generation(number)))
+    retired = RetiredGeneration(database.switch_to(database.open_generation(number)))
     hit("installed")
     # Until CURRENT named the folder, this file kept a start from deleting it as a leftover.
-    (opened.folder / layout.RECEIVED).unlink(missing_ok=True)
+    (database.folder / layout.RECEIVED).unlink(missing_ok=True)
     return retired
 
 
-class Retired:
+class RetiredGeneration:
     """A former generation. Its database stays readable until the last reader has closed it.
 
     Unmapping and deleting a large database each take tens of milliseconds, so a thread does both.
     """
 
-    def __init__(self, old: Opened) -> None:
+    def __init__(self, old: WritableDatabase) -> None:
         self.old = old
         self.thread: Thread | None = None
 

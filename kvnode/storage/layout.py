@@ -7,7 +7,7 @@ state/
   00000001/      a generation
     data.mdb     the database
     lock.mdb     LMDB's reader table; a running node keeps it elsewhere (storage/reader_tables)
-    flushed      see storage/flushed
+    flushed      see storage/flush_position
     use.lock     locked shared by every process that uses the database, and exclusively while
                  a node takes it into use or deletes it
     snapshot     the generation came from another member and is about to become current
@@ -26,7 +26,7 @@ from pathlib import Path
 from kvnode.base.errors import REPLACE_MEMBER, CorruptionError
 from kvnode.base.files.atomic_file import fsync_dir
 from kvnode.storage.disk.files import read_checked, remove_durably, write_checked
-from kvnode.storage.flushed import FLUSHED, Flushed, read_flushed
+from kvnode.storage.flush_position import FLUSHED, FlushPosition, read_flushed
 from kvnode.storage.snapshot.file_format import generation_name
 
 log = logging.getLogger("storage")
@@ -96,7 +96,7 @@ def next_generation(root: Path) -> int:
     return max([current_generation(root) or NO_GENERATION, *generations(root)]) + 1
 
 
-def require_flushed(folder: Path) -> Flushed:
+def require_flushed(folder: Path) -> FlushPosition:
     """Returns a generation's position. Errors: CorruptionError if it is missing or damaged."""
     saved = read_flushed(folder)
     if saved is None:

@@ -31,8 +31,8 @@ from kvnode.base.failpoint import hit
 from kvnode.storage import layout
 from kvnode.storage.disk.files import read_checked, remove_durably, write_checked
 from kvnode.storage.generation import adopt
+from kvnode.storage.memtable_registry import MemtableRegistry
 from kvnode.storage.store import flushed_index, lock_writer
-from kvnode.storage.table_registry import TableRegistry
 
 QUARANTINE_FILE = "QUARANTINE"
 
@@ -77,7 +77,9 @@ def read_quarantine(root: str | Path) -> QuarantineFile | None:
     return QuarantineFile(generation, applied, why, bytes.fromhex(members))
 
 
-def prepare_repair(root: Path, quarantine_file: QuarantineFile, registry: TableRegistry) -> FileIO:
+def prepare_repair(
+    root: Path, quarantine_file: QuarantineFile, registry: MemtableRegistry
+) -> FileIO:
     """Cleans up interrupted builds and installations. Returns the writer's lock."""
     lock = lock_writer(root)
     registry.keep_only(quarantine_file.generation)

@@ -51,7 +51,7 @@ def database_link(run: str | Path, folder: Path) -> Path:
     return Path(run) / f"{_PREFIX}{folder.name}"
 
 
-class ReaderTables:
+class ReaderTableLinks:
     """Manages the links in one run folder for the writer. `files` are the paths of the tables."""
 
     def __init__(self, run: str | Path, files: Sequence[str]) -> None:

@@ -2,7 +2,7 @@
 
 LMDB does not detect flipped bits, so records have a CRC, and records that no client reads must be
 checked too. _core/state/fsck lists the checks. Only `verify` also compares counts across slices,
-and user records with each other (storage/user_records).
+and user records with each other (storage/auth_check).
 Callers: the applier between batches, `kvnode verify`.
 
 Invariants:
@@ -38,10 +38,10 @@ from kvnode._core.storage.store_txn import (
 from kvnode.base.errors import CorruptionError, DiskError
 from kvnode.base.limits import QUOTA_BYTES_DEFAULT, SLICE_RANGE_BYTES
 from kvnode.storage import layout
+from kvnode.storage.auth_check import AuthRecordCheck
 from kvnode.storage.disk.files import lock_file
-from kvnode.storage.flushed import applied_position
+from kvnode.storage.flush_position import applied_position
 from kvnode.storage.store import open_lmdb
-from kvnode.storage.user_records import UserRecords
 
 SLICE_KEYS = 250
 ENTRY_BYTES = 100  # the assumed cost of an entry in the small trees, with page overhead
@@ -70,7 +70,7 @@ class Finding(NamedTuple):
 
 
 @dataclass
-class Totals:
+class ScanTotals:
     """The counts of one pass."""
 
     records: int = 0
@@ -104,7 +104,7 @@ def _findings(part: CheckedSlice) -> list[Finding]:
 
 
 def scan(
-    store: Store, totals: Totals, whole_trees: bool = False
+    store: Store, totals: ScanTotals, whole_trees: bool = False
 ) -> Iterator[tuple[list[Finding], int]]:
     """Checks the whole store and adds to `totals`. Yields (findings, bytes read) per slice.
 
@@ -146,7 +146,7 @@ class Scrubber:
         self.rate = bytes_per_second
         self.passes = 0
         self.due_at = now
-        self._scan = scan(store, Totals())
+        self._scan = scan(store, ScanTotals())
 
     def slice(self, now: float) -> list[Finding]:
         """Checks one slice if it is due. Any finding means that this member's data is corrupt.
@@ -161,19 +161,19 @@ class Scrubber:
             self.due_at = max(self.due_at, now - BURST_SECONDS) + size / self.rate
             return findings
         self.passes += 1
-        self._scan = scan(self.store, Totals())
+        self._scan = scan(self.store, ScanTotals())
         self.due_at = now + PASS_PAUSE_SECONDS
         return []
 
 
 @dataclass
-class Report:
+class DatabaseReport:
     """The result of verify()."""
 
     generation: int
     index: int = 0
     used_bytes: int = 0
-    totals: Totals = field(default_factory=Totals)
+    totals: ScanTotals = field(default_factory=ScanTotals)
     findings: list[Finding] = field(default_factory=list)
 
     @property
@@ -181,7 +181,7 @@ class Report:
         return not self.findings
 
 
-def check_counts(store: LmdbStore, totals: Totals) -> list[Finding]:
+def check_counts(store: LmdbStore, totals: ScanTotals) -> list[Finding]:
     """Compares the counts that must agree if nothing was written during the pass."""
     found = []
     if totals.heads != totals.keys:
@@ -200,7 +200,7 @@ def check_counts(store: LmdbStore, totals: Totals) -> list[Finding]:
     return found
 
 
-def verify(root: Path) -> Report:
+def verify(root: Path) -> DatabaseReport:
     """Checks the whole state of a stopped node.
 
     After a crash, the entries since the last flush are only in the log.
@@ -213,7 +213,7 @@ def verify(root: Path) -> Report:
     if generation is None:
         raise DiskError(f"{root}: no generation here: wrong folder, or the node never started")
     folder = layout.folder_of(root, generation)
-    report = Report(generation)
+    report = DatabaseReport(generation)
     with lock_file(root / layout.WRITER_LOCK, exclusive=True):
         use = lock_file(folder / layout.USE_LOCK, exclusive=True)
         store = open_lmdb(folder, use, QUOTA_BYTES_DEFAULT, via=None, readonly=True)
@@ -225,7 +225,7 @@ def verify(root: Path) -> Report:
     return report
 
 
-def _check_store(store: LmdbStore, report: Report) -> None:
+def _check_store(store: LmdbStore, report: DatabaseReport) -> None:
     for findings, _ in scan(store, report.totals, whole_trees=True):
         report.findings += findings
     if not report.findings:
@@ -233,5 +233,5 @@ def _check_store(store: LmdbStore, report: Report) -> None:
     with store.begin_read() as txn:
         report.index, _ = applied_position(txn)
         report.used_bytes = txn.used_bytes()
-        for key, text in UserRecords(txn.items(TREE_AUTH)).findings():
+        for key, text in AuthRecordCheck(txn.items(TREE_AUTH)).findings():
             report.findings.append(Finding("auth", key, text))

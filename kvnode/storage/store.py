@@ -4,7 +4,7 @@ storage/layout describes the files.
 Callers: the applier (open_for_write), gateways and consensus (open_for_read), tools.
 
 Invariants:
-  1. The folder that CURRENT names is complete (storage/flushed).
+  1. The folder that CURRENT names is complete (storage/flush_position).
   2. When a node starts, there are no memtables, and the log is applied again from the last flush.
      When only the applier restarts, it takes over the tables, and the state stays where it was.
   3. The registry has tables of a generation only while that is current or is being built, so a
@@ -33,11 +33,11 @@ from kvnode.storage import layout
 from kvnode.storage.disk import files
 from kvnode.storage.disk.disk_space import DiskSpace
 from kvnode.storage.disk.worker import Worker
-from kvnode.storage.flushed import Flushed, applied_position, read_flushed, seal
-from kvnode.storage.flusher import Flusher, LmdbDatabase, Policy
+from kvnode.storage.flush_position import FlushPosition, applied_position, read_flushed, seal
+from kvnode.storage.flusher import Flusher, FlushPolicy, LmdbFlushTarget
 from kvnode.storage.layout import CURRENT, DATA, current_generation, folder_of
-from kvnode.storage.reader_tables import ReaderTables, database_link
-from kvnode.storage.table_registry import TableRegistry
+from kvnode.storage.memtable_registry import MemtableRegistry
+from kvnode.storage.reader_tables import ReaderTableLinks, database_link
 
 LOCK_WAIT_SECONDS = 2.0
 OPEN_ATTEMPTS = 8  # each further one needs another switch of the generation
@@ -95,7 +95,7 @@ def open_lmdb(
     return store
 
 
-def _check_length(path: Path, flushed: Flushed) -> None:
+def _check_length(path: Path, flushed: FlushPosition) -> None:
     """Reading a page after the end of the file would kill the process."""
     if not path.exists():
         raise CorruptionError("the database is missing", str(path))
@@ -145,16 +145,16 @@ def create_generation(
 
 
 @dataclass
-class Opened:
+class WritableDatabase:
     """A generation that is open for writing. `switch_to` replaces it by another one."""
 
     root: Path
     generation: int
     quota_bytes: int
-    policy: Policy
+    policy: FlushPolicy
     writer_lock: FileIO
-    tables: ReaderTables | None
-    registry: TableRegistry
+    tables: ReaderTableLinks | None
+    registry: MemtableRegistry
     store: LayeredStore = field(init=False)
     flusher: Flusher = field(init=False)
 
@@ -183,7 +183,7 @@ class Opened:
             )
             self.flusher = Flusher(
                 self.store,
-                LmdbDatabase(database, self.folder, DiskSpace(str(self.root))),
+                LmdbFlushTarget(database, self.folder, DiskSpace(str(self.root))),
                 layout.require_flushed(self.folder).index,
                 self.policy,
                 Worker("flush", FLUSH_NICE),
@@ -191,13 +191,13 @@ class Opened:
             on_error.pop_all()
         fcntl.flock(use, fcntl.LOCK_SH)
 
-    def open_generation(self, number: int) -> Opened:
+    def open_generation(self, number: int) -> WritableDatabase:
         """Opens another, finished generation with the same settings."""
         new = replace(self, generation=number)
         new.open(fresh=True)
         return new
 
-    def switch_to(self, new: Opened) -> Opened:
+    def switch_to(self, new: WritableDatabase) -> WritableDatabase:
         """Makes `new` current, and takes over its store. Returns the former generation, still open.
 
         Durability: on return.
@@ -235,10 +235,10 @@ class Opened:
 def open_for_write(
     root: str | Path,
     quota_bytes: int = QUOTA_BYTES_DEFAULT,
-    policy: Policy | None = None,
-    tables: ReaderTables | None = None,
-    registry: TableRegistry | None = None,
-) -> Opened:
+    policy: FlushPolicy | None = None,
+    tables: ReaderTableLinks | None = None,
+    registry: MemtableRegistry | None = None,
+) -> WritableDatabase:
     """Opens the current generation, or creates the first one.
 
     Without `tables`, the reader table is the file next to the database. Without `registry`, no
@@ -248,17 +248,19 @@ def open_for_write(
     """
     root = Path(root)
     root.mkdir(mode=0o700, parents=True, exist_ok=True)
-    registry = registry or TableRegistry()
+    registry = registry or MemtableRegistry()
     with ExitStack() as on_error:
         writer = on_error.enter_context(lock_writer(root))
         generation = _prepare(root, quota_bytes)
         registry.keep_only(generation)
         with registry.files(generation) as memtables:
             fresh = not memtables
-        opened = Opened(root, generation, quota_bytes, policy or Policy(), writer, tables, registry)
-        opened.open(fresh)
+        database = WritableDatabase(
+            root, generation, quota_bytes, policy or FlushPolicy(), writer, tables, registry
+        )
+        database.open(fresh)
         on_error.pop_all()
-    return opened
+    return database
 
 
 def _prepare(root: Path, quota_bytes: int) -> int:
@@ -284,7 +286,7 @@ def _prepare(root: Path, quota_bytes: int) -> int:
 
 def open_for_read(
     root: str | Path,
-    registry: TableRegistry,
+    registry: MemtableRegistry,
     quota_bytes: int = QUOTA_BYTES_DEFAULT,
     run: str | Path | None = None,
 ) -> tuple[LayeredStore, int]:

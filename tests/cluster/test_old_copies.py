@@ -14,7 +14,7 @@ import pytest
 from kvnode.client.client import Client
 from kvnode.config.node_config import Config
 from kvnode.server.bootstrap.identity import open_identity
-from kvnode.server.process import Layout
+from kvnode.server.process import NodeLayout
 from kvnode.storage.disk.files import read_numbers
 from tests.support.servers.cluster import Cluster
 from tests.support.servers.membership import remove
@@ -61,7 +61,7 @@ def put_back(node: Node, copy: Path, unseen_starts: int = 0) -> None:
     shutil.copytree(copy, node.data_dir)
     config = Config(name=node.argv[node.argv.index("--name") + 1])
     for _ in range(unseen_starts):
-        open_identity(config, Layout(str(node.data_dir), ""))
+        open_identity(config, NodeLayout(str(node.data_dir), ""))
 
 
 def refuse(old: Node, words: str, *others: Node) -> None:

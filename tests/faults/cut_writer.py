@@ -24,10 +24,10 @@ from pathlib import Path
 from typing import NoReturn
 
 from kvnode._core.storage.store_txn import TREE_KEYS, TREE_META, TREE_REVS, ReadTxn, WriteTxn
-from kvnode.storage.flushed import applied_position
-from kvnode.storage.flusher import Policy
+from kvnode.storage.flush_position import applied_position
+from kvnode.storage.flusher import FlushPolicy
+from kvnode.storage.memtable_registry import MemtableRegistry
 from kvnode.storage.store import open_for_write
-from kvnode.storage.table_registry import TableRegistry
 
 KEYS = 3000
 TREES = (TREE_META, TREE_REVS, TREE_KEYS)
@@ -112,13 +112,15 @@ def report(*words: object) -> None:
     print(*words, flush=True)
 
 
-def write(root: Path, seed: int, registry: TableRegistry, stop: int) -> NoReturn:
-    opened = open_for_write(root, policy=Policy(0.03, 4 << 20), registry=registry)
-    flusher = opened.flusher
-    with opened.store.begin_read() as txn:
+def write(root: Path, seed: int, registry: MemtableRegistry, stop: int) -> NoReturn:
+    database = open_for_write(root, policy=FlushPolicy(0.03, 4 << 20), registry=registry)
+    flusher = database.flusher
+    with database.store.begin_read() as txn:
         first, _ = applied_position(txn)
         report("open", first, store_digest(txn))
-    threading.Thread(target=provoke, args=(opened.folder / "data.mdb", first), daemon=True).start()
+    threading.Thread(
+        target=provoke, args=(database.folder / "data.mdb", first), daemon=True
+    ).start()
     index = first
     while True:
         if flusher.poll():
@@ -127,7 +129,7 @@ def write(root: Path, seed: int, registry: TableRegistry, stop: int) -> NoReturn
             time.sleep(0.001)
             continue
         index += 1
-        with opened.store.begin_write() as txn:
+        with database.store.begin_write() as txn:
             for op in operations(seed, index):
                 perform(txn, op)
             txn.commit()
@@ -137,14 +139,14 @@ def write(root: Path, seed: int, registry: TableRegistry, stop: int) -> NoReturn
         if index - first == -stop:
             os._exit(9)
         if index - first == stop:
-            opened.close_clean()
+            database.close_clean()
             report("saved", index)
             os._exit(0)
 
 
 def main() -> None:
     root, seed, stop = Path(sys.argv[1]), int(sys.argv[2]), int(sys.argv[3])
-    registry = TableRegistry()
+    registry = MemtableRegistry()
     if stop < 0 and os.fork():
         assert os.waitstatus_to_exitcode(os.wait()[1]) == 9
         stop = 0

@@ -18,8 +18,8 @@ from kvnode.base.errors import RequestError
 from kvnode.client.client import Client
 from kvnode.client.messages import put_request, range_request
 from kvnode.server.bootstrap.identity import read_identity_file, write_identity_file
-from kvnode.server.process import Layout
-from kvnode.storage.flushed import VERSION
+from kvnode.server.process import NodeLayout
+from kvnode.storage.flush_position import VERSION
 from tests.support.servers.cluster import Cluster, serving
 from tests.support.servers.node import CLI, Node
 from tests.support.servers.process import free_base_port
@@ -52,7 +52,7 @@ def member(data: Path) -> Path:
 
 
 def newer(data: Path) -> None:
-    layout = Layout(str(data), "")
+    layout = NodeLayout(str(data), "")
     write_identity_file(layout, read_identity_file(layout) | {"format": 99, "version": "9.9"})
 
 

@@ -28,8 +28,8 @@ from kvnode.storage.snapshot.receive import IncomingFolder
 from kvnode.storage.store import open_for_write
 from tests.faults.cut_disk import CutDisk, available
 from tests.support.files.generations import delete
-from tests.support.files.opened import applied, apply, content
 from tests.support.files.snapshot_files import CLUSTER, create_snapshot
+from tests.support.files.writable_database import applied, apply, content
 from tests.support.servers.node import Node
 from tests.support.waiting import wait_until
 
@@ -107,21 +107,21 @@ def test_the_log_has_no_hole_whenever_the_pages_are_dropped(
 def test_a_flush_is_repeated_after_a_failed_one(disk: CutDisk) -> None:
     """The flush reuses free pages and enlarges the file. Its failed pages stay in the cache."""
     root = disk.path / "state"
-    with closing(open_for_write(root)) as opened:
+    with closing(open_for_write(root)) as database:
         for index in (1, 2, 3):
-            apply(opened, index, 500)
-            opened.flusher.flush_now()
-        apply(opened, 4, 20_000)
+            apply(database, index, 500)
+            database.flusher.flush_now()
+        apply(database, 4, 20_000)
         with disk.failing(), pytest.raises(DiskError, match="Input/output error"):
-            opened.flusher.flush_now()
-    with closing(open_for_write(root)) as opened:
-        assert applied(opened) == opened.flusher.index == 3
-        apply(opened, 4, 20_000)
-        opened.flusher.flush_now()
-        expected = content(opened.store)
+            database.flusher.flush_now()
+    with closing(open_for_write(root)) as database:
+        assert applied(database) == database.flusher.index == 3
+        apply(database, 4, 20_000)
+        database.flusher.flush_now()
+        expected = content(database.store)
     lose_power(disk)
-    with closing(open_for_write(root)) as opened:
-        assert content(opened.store) == expected
+    with closing(open_for_write(root)) as database:
+        assert content(database.store) == expected
 
 
 def test_a_snapshot_resumes_before_the_bytes_whose_sync_failed(
@@ -146,9 +146,9 @@ def test_a_snapshot_resumes_before_the_bytes_whose_sync_failed(
         folder.write(5000, data[5000:])
         folder.finish()
     lose_power(disk)
-    with closing(open_for_write(root)) as opened:
-        delete(install(opened, 60, 1))
-        assert content(opened.store) == expected
+    with closing(open_for_write(root)) as database:
+        delete(install(database, 60, 1))
+        assert content(database.store) == expected
 
 
 def write_whole(path: Path, data: bytes) -> None:

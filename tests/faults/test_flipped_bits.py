@@ -19,7 +19,7 @@ from kvnode._core.storage.store_txn import TREE_AUTH, TREE_META, TREE_SESSIONS, 
 from kvnode.base.errors import CorruptionError
 from kvnode.server.bootstrap.damage import repair_small_files, small_file_findings
 from kvnode.server.bootstrap.data_directory import record_format, recorded_format
-from kvnode.server.process import Layout
+from kvnode.server.process import NodeLayout
 from kvnode.storage.disk.files import write_checked
 from kvnode.storage.disk.real_disk import RealDisk
 from kvnode.storage.log.recover import scan_log
@@ -31,18 +31,18 @@ from tests.support.servers.node import CLI
 
 
 @pytest.fixture
-def layout(tmp_path: Path) -> Iterator[Layout]:
+def layout(tmp_path: Path) -> Iterator[NodeLayout]:
     """This release's recorded directory, which has every kind of data."""
     with tarfile.open(DATA / __version__.rpartition(".")[0] / "files.tar.xz") as packed:
         packed.extraction_filter = getattr(tarfile, "data_filter", None)  # since 3.11.4
         packed.extractall(tmp_path)
-    layout = Layout(str(tmp_path / "data"), "")
+    layout = NodeLayout(str(tmp_path / "data"), "")
     with closing(layout.memtables):
         yield layout
 
 
 @pytest.mark.parametrize("count", [4, pytest.param(300, marks=pytest.mark.slow(seconds=60))])
-def test_in_every_tree(layout: Layout, count: int) -> None:
+def test_in_every_tree(layout: NodeLayout, count: int) -> None:
     words = layout.state, os.environ.get("KVNODE_SEED", "1"), str(count)
     subprocess.run(
         [sys.executable, "-m", "tests.support.faults.flipped_bits", *words], cwd=ROOT, check=True
@@ -68,7 +68,7 @@ def test_a_read_never_returns_a_damaged_entry_or_misses_one(tmp_path: Path, tree
                 flip(path, start + bit // 8, bit % 8)
 
 
-def test_a_damaged_count_of_pages_never_reaches_the_quota(layout: Layout) -> None:
+def test_a_damaged_count_of_pages_never_reaches_the_quota(layout: NodeLayout) -> None:
     path = database_path(Path(layout.state))
     for name in re.finditer(b"revs(?=\0{4})", path.read_bytes()):
         flip(path, name.end() + 19, 0)  # 16 million more leaves
@@ -76,7 +76,7 @@ def test_a_damaged_count_of_pages_never_reaches_the_quota(layout: Layout) -> Non
         open_for_write(layout.state)
 
 
-def test_verify_reports_a_crash_as_damage(layout: Layout) -> None:
+def test_verify_reports_a_crash_as_damage(layout: NodeLayout) -> None:
     state = Path(layout.state)
     for entry in regions(state)["auth"]:
         flip(database_path(state), entry[3], 5)  # the value now reaches beyond the file
@@ -97,7 +97,7 @@ def test_verify_reports_a_crash_as_damage(layout: Layout) -> None:
         "state/QUARANTINE",
     ],
 )
-def test_every_bit_and_length_of_a_small_file(layout: Layout, name: str) -> None:
+def test_every_bit_and_length_of_a_small_file(layout: NodeLayout, name: str) -> None:
     path = Path(layout.member, name)
     if not path.exists():
         write_checked(path, "2")
@@ -114,7 +114,7 @@ def test_every_bit_and_length_of_a_small_file(layout: Layout, name: str) -> None
     assert done.status == 1 and f"files: damaged: {path}" in done.err
 
 
-def test_a_start_repairs_the_small_files_that_it_can(layout: Layout) -> None:
+def test_a_start_repairs_the_small_files_that_it_can(layout: NodeLayout) -> None:
     first = recorded_format(layout)
     record_format(layout, first + 1)
     write_checked(Path(layout.member, "known-starts"), "1 2")
@@ -125,7 +125,7 @@ def test_a_start_repairs_the_small_files_that_it_can(layout: Layout) -> None:
     assert not kvnode("verify", layout.data).status
 
 
-def test_a_truncated_log_is_not_a_torn_tail(layout: Layout) -> None:
+def test_a_truncated_log_is_not_a_torn_tail(layout: NodeLayout) -> None:
     """Only the log has its last entries, and they were acknowledged."""
     scan = scan_log(RealDisk(), layout.wal, flushed_index(layout.state))
     scan.close(RealDisk())

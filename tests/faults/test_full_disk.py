@@ -33,8 +33,8 @@ from tests.faults.kills import wait_restarted
 from tests.support.clients.outcomes import start
 from tests.support.faults.corruption import page
 from tests.support.faults.full_disk import health, put_until_full
-from tests.support.files.opened import apply, content
 from tests.support.files.store_reader import Reader
+from tests.support.files.writable_database import apply, content
 from tests.support.servers.node import Node
 from tests.support.servers.node_storage import first_in_log, metric, put_within
 from tests.support.waiting import wait_until
@@ -89,29 +89,32 @@ def test_a_failed_flush_gives_its_space_back(tmp_path: Path) -> None:
         pytest.skip(reason)
     with closing(CutDisk(tmp_path / "small", 48)) as disk:
         disk.mount()
-        with closing(open_for_write(disk.path / "state")) as opened, Reader(opened.root) as reader:
-            flusher, file = opened.flusher, opened.folder / "data.mdb"
-            apply(opened, 1)
+        with (
+            closing(open_for_write(disk.path / "state")) as database,
+            Reader(database.root) as reader,
+        ):
+            flusher, file = database.flusher, database.folder / "data.mdb"
+            apply(database, 1)
             flusher.flush_now()
             size = file.stat().st_size
-            with opened.store.begin_write() as txn:
+            with database.store.begin_write() as txn:
                 for number in range(160):
                     txn.put(TREE_KEYS, b"big%d" % number, os.urandom(100_000))
                 txn.commit()
-            apply(opened, 2)
-            expected = content(opened.store)
+            apply(database, 2)
+            expected = content(database.store)
             filler = fill(disk.path, 2 * MIB)
             for _ in range(2):
                 with pytest.raises(DiskFullError):
                     flusher.flush_now()
-                assert file.stat().st_size == size and flusher.shortage() == Shortage.SOME
+                assert file.stat().st_size == size and flusher.decide_shortage() == Shortage.SOME
                 assert flusher.index == 1 and reader.entries(TREE_KEYS) == 10
-                assert content(opened.store) == expected
+                assert content(database.store) == expected
             filler.unlink()
             os.sync()  # ext4 reuses freed blocks after its next commit
             flusher.flush_now()
-            assert flusher.index == 2 and flusher.shortage() == Shortage.NONE
-            assert content(opened.store.base) == expected and reader.entries(TREE_KEYS) == 180
+            assert flusher.index == 2 and flusher.decide_shortage() == Shortage.NONE
+            assert content(database.store.base) == expected and reader.entries(TREE_KEYS) == 180
 
 
 def test_tables_shrink_so_that_flushes_fit(disk: Path) -> None:

@@ -16,7 +16,7 @@ import pytest
 from kvnode._core.storage.lmdb_store import LmdbStore
 from kvnode.base.limits import KIB, MIB
 from kvnode.client.client import Client
-from kvnode.storage.disk.disk_space import CHANGE_BYTES, Room
+from kvnode.storage.disk.disk_space import CHANGE_BYTES, RoomEstimate
 from kvnode.storage.layout import folder_of
 from tests.support.servers.catch_up import fill, generation, short_log_cluster
 from tests.support.servers.cluster import serving
@@ -115,5 +115,5 @@ def test_a_member_installs_the_database_of_another_machine(
 @pytest.mark.parametrize("kib", [4, 16, 32])
 def test_a_flush_fits_if_each_change_copies_a_page(kib: int) -> None:
     free = 200 * MIB
-    table_bytes = Room(64 * MIB, kib * KIB).table_bytes(free, 2048 * MIB, 0, None)
+    table_bytes = RoomEstimate(64 * MIB, kib * KIB).table_bytes(free, 2048 * MIB, 0, None)
     assert table_bytes // CHANGE_BYTES * kib * KIB < free // 2

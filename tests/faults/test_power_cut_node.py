@@ -31,7 +31,7 @@ from kvnode.base.errors import KvnodeError
 from kvnode.base.failpoint import FOLDER_VARIABLE, VARIABLE
 from kvnode.client.client import Client
 from kvnode.raft.codec import encode_entries
-from kvnode.storage.flusher import Policy
+from kvnode.storage.flusher import FlushPolicy
 from kvnode.storage.layout import current_generation, folder_of
 from kvnode.storage.store import open_for_write
 from tests.faults.cut_disk import CutDisk, available, without_sync
@@ -269,11 +269,11 @@ class Bench:
 
     def replay(self, index: int, digest: int) -> None:
         """Opens the database as at startup, replays the log to `index` and compares hashes."""
-        opened = open_for_write(self.state, policy=Policy(memory_bytes=4 << 30))
+        database = open_for_write(self.state, policy=FlushPolicy(memory_bytes=4 << 30))
         try:
             identity = json.loads((self.data / "member" / "identity.json").read_text())
             ids = int(identity["member"], 16), int(identity["cluster"], 16)
-            machine = Machine(opened.store, *ids)
+            machine = Machine(database.store, *ids)
             at = machine.applied_index
             if at > index:
                 return
@@ -285,7 +285,7 @@ class Bench:
         except IndexError as error:
             raise Wrong(f"lost: applied {index} before the cut: {error}") from None
         finally:
-            opened.close()
+            database.close()
 
     # --- the whole run --------------------------------------------------------------------------
 

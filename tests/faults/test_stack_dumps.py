@@ -34,7 +34,7 @@ PROGRAM = """
 import os, resource, select, sys, threading
 from kvnode.config.node_config import Config
 from kvnode.server.log_outputs import set_up_log
-from kvnode.server.supervisor.forked import Process
+from kvnode.server.supervisor.forked import ForkedProcess
 from kvnode.server.supervisor.stack_log import StackLog
 from tests.ext import crashes
 
@@ -58,7 +58,7 @@ config = Config(log_format="console", log_outputs=("stdout",))
 set_up_log(config)
 stacks = StackLog.install(config)
 parents_input = os.dup(0)
-child = Process(child_main, lambda: None)
+child = ForkedProcess(child_main, lambda: None)
 while stacks in select.select([stacks, child.pidfd], [], [])[0]:
     stacks.log_waiting()
 print("status", child.wait())

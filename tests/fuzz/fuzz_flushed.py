@@ -3,13 +3,13 @@
 from __future__ import annotations
 
 from kvnode.base.errors import ConfigError, CorruptionError, NewerFormatError
-from kvnode.storage.flushed import Flushed
+from kvnode.storage.flush_position import FlushPosition
 
 
 def fuzz(data: bytes) -> None:
     """Decoding either refuses the bytes, or gives a value that encodes to the same bytes."""
     try:
-        flushed = Flushed.decode(data)
+        flushed = FlushPosition.decode(data)
     except (ConfigError, CorruptionError, NewerFormatError):
         return
     assert flushed.encode() == data

@@ -11,7 +11,7 @@ from kvnode.cli.main import run
 from kvnode.client.client import Client
 from kvnode.config.loader import load_config
 from kvnode.server.bootstrap.identity import found_cluster, open_identity
-from kvnode.server.process import Layout
+from kvnode.server.process import NodeLayout
 from tests.support.servers.node import Node
 from tests.support.waiting import wait_until
 
@@ -38,7 +38,7 @@ def test_the_flags_of_another_member_are_refused(tmp_path: Path) -> None:
         ]
         return open_identity(
             load_config(flags, {}).config,
-            Layout(str(tmp_path), ""),
+            NodeLayout(str(tmp_path), ""),
             lambda config, _: found_cluster(config),
         ).member
 

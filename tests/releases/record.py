@@ -34,7 +34,7 @@ from kvnode.base.wire.protocol import BODIES, BodyTypes, Opcode
 from kvnode.cli.main import run
 from kvnode.net import native
 from kvnode.proto import POOL
-from kvnode.storage.snapshot.file_format import FileName
+from kvnode.storage.snapshot.file_format import SnapshotID
 from kvnode.storage.snapshot.send import OutgoingFile, SnapshotCopy
 from kvnode.storage.store import open_for_write
 from tests.ext.memory_store import MemStore
@@ -396,11 +396,11 @@ def save_plan(files: Path, *flags: str) -> None:
 
 
 def member_snapshot(state: Path) -> bytes:
-    with closing(open_for_write(state)) as opened:
-        with closing(SnapshotCopy(copiers(), 1, 0, opened, 1)) as copy:
+    with closing(open_for_write(state)) as database:
+        with closing(SnapshotCopy(copiers(), 1, 0, database, 1)) as copy:
             select.select([copy.fileno()], [], [], 60)
             name = copy.collect()
-        assert isinstance(name, FileName), name
+        assert isinstance(name, SnapshotID), name
         return OutgoingFile(state, name).read(0, name.size)
 
 

@@ -40,8 +40,8 @@ from kvnode.raft.configuration import ChangeType
 from kvnode.server.consensus.leases.routing import ANSWER_FRAMES
 from kvnode.server.offline.quorum_recovery import entries_after, stopped_log
 from kvnode.server.offline.snapshot import apply_log, save_stopped
+from kvnode.storage.memtable_registry import MemtableRegistry
 from kvnode.storage.store import open_database
-from kvnode.storage.table_registry import TableRegistry
 from tests.oracle.envelope import parse_batch
 from tests.support.clients.binding import Binding
 from tests.support.servers.node import Node
@@ -150,7 +150,7 @@ def replay(data_dir: Path) -> dict[str, Any]:
     The members of a mixed cluster must reach the same state hash, or they count as corrupt. They
     must write the same bytes into the trees too, because each may go back to the old version.
     """
-    with stopped_log(str(data_dir)) as wal, closing(TableRegistry()) as registry:
+    with stopped_log(str(data_dir)) as wal, closing(MemtableRegistry()) as registry:
         database, generation = open_database(data_dir / "member" / "state")
         with closing(LayeredStore(database, registry, generation, 1 << 28, 1)) as store:
             flushed = Machine(store, wal.state.member_id, wal.state.cluster_id)

@@ -17,7 +17,7 @@ import yaml
 from kvnode import __version__, connect
 from kvnode.cli.main import run
 from kvnode.storage import layout, quarantine
-from kvnode.storage.snapshot.file_format import TAIL_BYTES, FileName, decode_tail
+from kvnode.storage.snapshot.file_format import TAIL_BYTES, SnapshotID, decode_tail
 from kvnode.storage.snapshot.receive import IncomingFolder
 from tests.releases.stored import (
     AFTER_PLAN,
@@ -136,7 +136,7 @@ def test_the_member_snapshot_is_installed(release: Release) -> None:
     shutil.rmtree(layout.folder_of(state, layout.current_generation(state) or 0))
     data = (release.files / "member-snapshot").read_bytes()
     tail = decode_tail(data[-TAIL_BYTES:])
-    name = FileName(tail.index, tail.term, tail.file, len(data))
+    name = SnapshotID(tail.index, tail.term, tail.file, len(data))
     incoming = IncomingFolder(state, tail.cluster, name)
     incoming.open()
     incoming.write(0, data)

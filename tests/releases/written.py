@@ -44,7 +44,7 @@ from kvnode.raft.configuration import (
 from kvnode.server.bootstrap import identity
 from kvnode.server.consensus.safeguards.alarms import alarm_batch
 from kvnode.server.consensus.safeguards.old_copy_guard import StartFiles
-from kvnode.server.process import Layout
+from kvnode.server.process import NodeLayout
 from kvnode.state.members import MemberTable
 from kvnode.storage.log import state as log_state
 from kvnode.storage.quarantine import write_quarantine
@@ -199,11 +199,13 @@ def _log_and_snapshot() -> Iterator[Sample]:
     yield Sample("segment name", segment.path.encode(), log_state.VERSION)
     yield Sample("segment head", log_state.encode_head(segment, state, 12, 13), log_state.VERSION)
     yield Sample("snapshot record", log_state.encode_snapshot(1, b"c", 2, "3-4"), log_state.VERSION)
-    yield Sample("snapshot tail", file_format.Tail(1, 2, 3, 4, 5, 6).encode(), file_format.VERSION)
+    yield Sample(
+        "snapshot tail", file_format.SnapshotTail(1, 2, 3, 4, 5, 6).encode(), file_format.VERSION
+    )
 
 
 def _small_files(data_dir: Path) -> Iterator[Sample]:
-    layout = Layout(str(data_dir), str(data_dir / "run"))
+    layout = NodeLayout(str(data_dir), str(data_dir / "run"))
     Path(layout.state).mkdir(parents=True)
     with patch.object(identity, "__version__", "8.9"):
         identity.write_identity(

@@ -109,20 +109,24 @@ class ApplierIO:
         self.process.connection = connection = Connection(self.process)
         return connection, connection
 
-    def open_database(self) -> databases.Opened:
+    def open_database(self) -> databases.WritableDatabase:
         member = self.member
         member.layout.memtables.keep_only(member.generation)
-        return databases.Opened(self.process, member.generation, member.database)
+        return databases.WritableDatabase(self.process, member.generation, member.database)
 
     def machine(self, store: Store, **options: Any) -> Machine:
         machine = CheckedMachine(store, self.member.id, CLUSTER_ID, **options)
         machine.process = self.process
         return machine
 
-    def install(self, opened: databases.Opened, index: int, term: int) -> databases.Retired:
+    def install(
+        self, opened: databases.WritableDatabase, index: int, term: int
+    ) -> databases.RetiredGeneration:
         database = databases.Database(self.member, self.member.folder.received(index, term))
         failpoint.hit("install")
-        retired = opened.switch(databases.Opened(self.process, opened.generation + 1, database))
+        retired = opened.switch(
+            databases.WritableDatabase(self.process, opened.generation + 1, database)
+        )
         failpoint.hit("installed")
         self.sim.snapshots += 1
         return retired

@@ -55,10 +55,10 @@ from kvnode.server.gateway.requests import paths
 from kvnode.server.gateway.requests.linearizable_reads import LinearizableReads
 from kvnode.server.gateway.requests.open_proposals import OpenProposals
 from kvnode.state.members import MemberTable
-from kvnode.storage.flushed import APPLIED
+from kvnode.storage.flush_position import APPLIED
 from kvnode.storage.flusher import Flusher
 from kvnode.storage.log.log import Log
-from kvnode.storage.table_registry import TableRegistry
+from kvnode.storage.memtable_registry import MemtableRegistry
 from tests.sim import databases, faults, readers
 from tests.sim.simulation import Simulation
 from tests.sim.world import SECOND
@@ -110,10 +110,10 @@ def lose_in_snapshots(patch: Patch, tree: int, prefix: bytes = b"") -> None:
     original = Applier.install
 
     def install(applier: Applier, position: bytes) -> None:
-        generation = applier.opened.generation
+        generation = applier.database.generation
         original(applier, position)
-        if applier.opened.generation != generation:
-            with applier.opened.store.begin_write() as txn:
+        if applier.database.generation != generation:
+            with applier.database.store.begin_write() as txn:
                 for key in [key for key, _ in txn.items(tree) if key.startswith(prefix)]:
                     txn.delete(tree, key)
                 txn.commit()
@@ -367,7 +367,7 @@ def index_published_before_its_changes(patch: Patch) -> None:
     original = StateWriter.apply
 
     def apply(state: StateWriter, batch: list[EncodedEntry], respond: bool) -> object:
-        with suppress(StoreError), state.opened.store.begin_write() as txn:
+        with suppress(StoreError), state.database.store.begin_write() as txn:
             txn.put(TREE_META, b"applied", APPLIED.pack(*batch[-1][:2]))
             txn.commit()
             readers.observe(state.machine.process.member)  # type: ignore[attr-defined]
@@ -378,10 +378,10 @@ def index_published_before_its_changes(patch: Patch) -> None:
 
 def table_reused_under_a_reader(patch: Patch) -> None:
     """A flushed table is formatted for its next use, although a reader may still have it."""
-    original = TableRegistry.change
+    original = MemtableRegistry.change
 
     def change(
-        registry: TableRegistry, generation: int, new_files: Callable[[list[int]], list[int]]
+        registry: MemtableRegistry, generation: int, new_files: Callable[[list[int]], list[int]]
     ) -> None:
         with registry.files(generation) as files:
             original(registry, generation, new_files)
@@ -390,7 +390,7 @@ def table_reused_under_a_reader(patch: Patch) -> None:
                 os.ftruncate(fd, 0)
                 Memtable(fd, capacity_bytes, seed)
 
-    patch.setattr(TableRegistry, "change", change)
+    patch.setattr(MemtableRegistry, "change", change)
 
 
 def half_an_entry_flushed(patch: Patch) -> None:
@@ -399,7 +399,7 @@ def half_an_entry_flushed(patch: Patch) -> None:
 
     def start(flusher: Any) -> None:
         original(flusher)
-        lower = flusher.database.store
+        lower = flusher.target.store
         with lower.clone().begin_write() as whole, lower.begin_write() as txn:
             flusher.store.tables[-1].write_to(whole)
             for key, value in whole.items(TREE_META):

@@ -18,9 +18,9 @@ from kvnode.base.errors import DiskError
 from kvnode.base.failpoint import hit
 from kvnode.storage import scrub
 from kvnode.storage.disk.files import DiskFullError
-from kvnode.storage.flushed import applied_position
+from kvnode.storage.flush_position import applied_position
 from kvnode.storage.flusher import Flusher
-from kvnode.storage.snapshot.file_format import FileName
+from kvnode.storage.snapshot.file_format import SnapshotID
 from tests.ext.memory_store import MemStore
 from tests.sim.folder import File, map_bytes
 from tests.sim.world import MS, SECOND
@@ -184,14 +184,14 @@ class Worker:
         self.world.after(delay, lambda: self.process.deliver(finish))
 
 
-class Retired:
+class RetiredGeneration:
     """A former generation. Nobody reads it any more."""
 
     def poll(self) -> bool:
         return True
 
 
-class Opened:
+class WritableDatabase:
     """A generation that is open for writing."""
 
     folder = "a database in memory"
@@ -216,25 +216,25 @@ class Opened:
         member.resources.callback(self.store.close)
         member.resources.callback(self.flusher.close)
 
-    def switch(self, new: Opened) -> Retired:
+    def switch(self, new: WritableDatabase) -> RetiredGeneration:
         """Durably makes another generation the current one."""
         member = self.member
         member.generation, member.database = new.generation, new.database
         member.layout.memtables.keep_only(new.generation)
         vars(self).update(vars(new))
-        return Retired()
+        return RetiredGeneration()
 
 
 class GenerationBuilder(Worker):
     """Copies the database for defragmentation. One copy in ten fails."""
 
-    def __init__(self, process: ApplierProcess, opened: Opened) -> None:
+    def __init__(self, process: ApplierProcess, opened: WritableDatabase) -> None:
         super().__init__(process)
         self.opened = opened
         self.number = opened.generation + 1
         self.start_index = opened.flusher.index
         self.copy = opened.database.clone()
-        self.new: Opened | None = None
+        self.new: WritableDatabase | None = None
         self.submit(self.world.between(MS, 3 * SECOND))
 
     @property
@@ -244,13 +244,13 @@ class GenerationBuilder(Worker):
     def copied_bytes(self) -> int:
         return 0
 
-    def open(self) -> Opened:
+    def open(self) -> WritableDatabase:
         if self.world.chance(0.1):
             raise DiskError("the copy failed")
-        self.new = Opened(self.process, self.number, self.copy)
+        self.new = WritableDatabase(self.process, self.number, self.copy)
         return self.new
 
-    def switch(self) -> Retired:
+    def switch(self) -> RetiredGeneration:
         assert self.new is not None
         return self.opened.switch(self.new)
 
@@ -263,14 +263,16 @@ class GenerationBuilder(Worker):
 class SnapshotCopy(Worker):
     """Copies the database for another member. One copy in ten fails."""
 
-    def __init__(self, process: ApplierProcess, opened: Opened, file: int, send_rate: int) -> None:
+    def __init__(
+        self, process: ApplierProcess, opened: WritableDatabase, file: int, send_rate: int
+    ) -> None:
         super().__init__(process)
         self.folder, data = process.member.folder, map_bytes(opened.database.store)
-        self.name = FileName(*position(opened.database.store), file, len(data))
+        self.name = SnapshotID(*position(opened.database.store), file, len(data))
         self.folder.files[file] = File(self.folder, self.name, data)
         self.submit(self.world.between(MS, 50 * MS))
 
-    def collect(self) -> FileName | DiskError | None:
+    def collect(self) -> SnapshotID | DiskError | None:
         if not self.done:
             return None
         return DiskError("the copy failed") if self.world.chance(0.1) else self.name

@@ -11,8 +11,8 @@ from collections.abc import Callable
 from typing import TYPE_CHECKING
 
 from kvnode._core.storage.store_txn import TREE_COUNT
-from kvnode.storage.snapshot.file_format import FileName
-from kvnode.storage.snapshot.receive import Begun, Event, Finished, Written
+from kvnode.storage.snapshot.file_format import SnapshotID
+from kvnode.storage.snapshot.receive import ChunkWritten, FileCompleted, FileOpened, IncomingEvent
 from tests.ext.memory_store import MemStore
 from tests.sim.links import INCOMING
 from tests.sim.world import MS
@@ -50,7 +50,7 @@ def database_of(data: bytes) -> MemStore:
 class File:
     """Replaces `storage/snapshot/send.OutgoingFile`."""
 
-    def __init__(self, folder: Folder, name: FileName, data: bytes) -> None:
+    def __init__(self, folder: Folder, name: SnapshotID, data: bytes) -> None:
         self.folder = folder
         self.name = name
         self.data = data
@@ -69,7 +69,7 @@ class Folder:
         self.member = member
         self.world = member.sim.world
         self.files: dict[int, File] = {}
-        self.name: FileName | None = None  # the incoming file
+        self.name: SnapshotID | None = None  # the incoming file
         self.data = bytearray()
         self.durable = 0
         self.complete = False
@@ -88,7 +88,7 @@ class Folder:
             self.empty()
         return self.name.index if self.name is not None else 0
 
-    def outgoing(self, name: FileName) -> File:
+    def outgoing(self, name: SnapshotID) -> File:
         if name.file not in self.files:
             raise FileNotFoundError(name)
         return self.files[name.file]
@@ -116,13 +116,13 @@ class Incoming:
 
     def __init__(self, folder: Folder) -> None:
         self.folder = folder
-        self.events: list[Event] = []
+        self.events: list[IncomingEvent] = []
         self.jobs: list[Callable[[], None]] = []
 
     def fileno(self) -> int:
         return INCOMING
 
-    def poll(self) -> list[Event]:
+    def poll(self) -> list[IncomingEvent]:
         events, self.events = self.events, []
         return events
 
@@ -145,13 +145,13 @@ class Incoming:
 
         member.later(self.folder.world.between(100, 5 * MS), done)
 
-    def begin(self, name: FileName) -> None:
+    def begin(self, name: SnapshotID) -> None:
         def job() -> None:
             folder = self.folder
             if name != folder.name:
                 folder.empty()
                 folder.name = name
-            self.events.append(Begun(name, len(folder.data), folder.complete))
+            self.events.append(FileOpened(name, len(folder.data), folder.complete))
 
         self._put(job)
 
@@ -162,7 +162,7 @@ class Incoming:
             folder.data += data
             if folder.world.chance(0.3):
                 folder.durable = len(folder.data)
-            self.events.append(Written(folder.name, len(folder.data)))
+            self.events.append(ChunkWritten(folder.name, len(folder.data)))
 
         self._put(job)
 
@@ -171,7 +171,7 @@ class Incoming:
             folder = self.folder
             assert folder.name is not None and len(folder.data) == folder.name.size
             folder.durable, folder.complete = len(folder.data), True
-            self.events.append(Finished(folder.name))
+            self.events.append(FileCompleted(folder.name))
 
         self._put(job)
 

@@ -20,7 +20,7 @@ from kvnode.server.gateway.cluster_view import ClusterView
 from kvnode.server.gateway.readiness import Readiness
 from kvnode.server.gateway.requests.paths import create_paths
 from kvnode.server.gateway.turns import TurnScheduler
-from kvnode.server.process import Start
+from kvnode.server.process import ProcessContext
 from tests.ext.local_clients import LocalClients
 from tests.sim.clients import LOG_IN_AGAIN, TRY_AGAIN, Operation
 from tests.sim.links import Party, Server
@@ -155,22 +155,22 @@ class CheckedGateway(real.Gateway):
 class Gateway:
     """Replaces `GatewayProcess`. It starts and exits with the consensus of its member, `host`."""
 
-    def __init__(self, host: Member, start: Start) -> None:
+    def __init__(self, host: Member, context: ProcessContext) -> None:
         self.host = host
         self.world = host.sim.world
-        self.start = start
+        self.context = context
         self.loop: Any = Loop(host)
         self.incarnation = 1 << 40 | host.starts << 16 | host.id
         self.counters = host.counters
         self.turns = TurnScheduler(self.loop, lambda: self.real.turn())
-        self.cluster = KnownCluster(start, host.counters)
+        self.cluster = KnownCluster(context, host.counters)
         self.cluster.timeout = TIMEOUT_SECONDS
         self.consensus: Any = Link(self, lambda message: self.real.on_consensus(message))
         self.applier: Any = Link(self, lambda message: self.real.on_applier(message))
         self.view = View(host)
         self.hub: Any = Hub(host)
         self.paths = create_paths(
-            start,
+            context,
             incarnation=self.incarnation,
             turns=self.turns,
             cluster=self.cluster,
@@ -179,7 +179,7 @@ class Gateway:
             applier=self.applier,
         )
         readiness = Readiness(
-            start, self.incarnation, self.turns, self.cluster, self.paths, on_ready=lambda: None
+            context, self.incarnation, self.turns, self.cluster, self.paths, on_ready=lambda: None
         )
         self.real = CheckedGateway(
             turns=self.turns,

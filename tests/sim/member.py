@@ -33,7 +33,7 @@ from kvnode.raft.node import RaftNode
 from kvnode.raft.ready import Ready
 from kvnode.server.consensus import startup
 from kvnode.server.consensus.consensus import Consensus, create_consensus
-from kvnode.server.process import EXIT_REMOVED, Founder, Layout, Start
+from kvnode.server.process import EXIT_REMOVED, Founder, NodeLayout, ProcessContext
 from kvnode.storage.log.log import Log
 from kvnode.storage.quarantine import QuarantineFile
 from tests.ext.memory_store import MemStore
@@ -179,7 +179,7 @@ class Member:
     server: Server
     gateway: Gateway
     counters: SharedCounters
-    layout: Layout
+    layout: NodeLayout
 
     def __init__(self, sim: Simulation, member: MemberID, founders: tuple[MemberID, ...]) -> None:
         self.sim = sim
@@ -309,7 +309,7 @@ class Member:
         self.close()
         counters_fd = memfd_create("counters")
         self.resources.callback(os.close, counters_fd)
-        self.layout = Layout("", "", counters_fd)
+        self.layout = NodeLayout("", "", counters_fd)
         self.resources.callback(self.layout.memtables.close)
         self.counters = SharedCounters(self.layout.counters, create=True)
 
@@ -317,7 +317,7 @@ class Member:
         """Frees the descriptors and memtables of this run of the node."""
         self.resources.close()
 
-    def start_parameters(self) -> Start:
+    def start_parameters(self) -> ProcessContext:
         """Returns the start parameters that the supervisor would provide."""
         joined = self.id not in self.founders
         known = self.founders or tuple(self.sim.members)
@@ -332,7 +332,7 @@ class Member:
             scrub_period=1.0,
             initial_election_tick_advance=self.sim.world.chance(0.5),
         )
-        return Start(
+        return ProcessContext(
             config,
             self.layout,
             self.id,

@@ -16,7 +16,7 @@ from kvnode.base.integer_types import MemberID
 from kvnode.raft.configuration import Configuration
 from kvnode.raft.quorum import VoteResult, tally
 from kvnode.raft.types import Role
-from kvnode.storage.flusher import Policy
+from kvnode.storage.flusher import FlushPolicy
 from tests.oracle.requests import UserChange
 from tests.sim.checks import Checks
 from tests.sim.clients import Client, Operation
@@ -91,7 +91,7 @@ class Simulation:
         random = self.world.random
         self.drift = random.choice([0.0, 0.05, 0.3])
         self.pre_vote = bool(options.pop("pre_vote", random.random() < 0.85))
-        self.policy = Policy(random.choice(FLUSH_SECONDS), random.choice(MEMTABLE_BYTES))
+        self.policy = FlushPolicy(random.choice(FLUSH_SECONDS), random.choice(MEMTABLE_BYTES))
         self.options = {
             "message_bytes_max": random.choice([2000, 1 << 20]),
             "window_messages_max": random.choice([2, 256]),

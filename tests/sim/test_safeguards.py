@@ -55,7 +55,7 @@ def test_leases_watches_and_elections_at_any_timing(timing: tuple[int, int]) -> 
         watcher = sim.watchers[0]
         watcher.spec, watcher.next = SPECS[0], 1
         watcher.begin()
-        ttl = lease_ttl_min(sim.first.gateway.start.config)
+        ttl = lease_ttl_min(sim.first.gateway.context.config)
         sim.write(LeaseGrant(LEASE, ttl))
         granted_at = sim.world.now
         sim.write(Put(b"lock", lease=LEASE))
@@ -104,7 +104,7 @@ def test_polling_a_hung_flush_is_no_progress(monkeypatch: pytest.MonkeyPatch) ->
     with calm() as sim:
         block_applier(sim.first, is_busy=True)
         sim.first.applier.thaw()
-        flusher = sim.first.applier.real.opened.flusher
+        flusher = sim.first.applier.real.database.flusher
         flusher.must_wait = flusher.hangs = lambda: True
         sim.write(Put(b"k"))
         sim.until(sim.has_new_leader, 3)

@@ -36,9 +36,9 @@ def verify(args: Args) -> int:
 
 def _verify_small_files(root: Path) -> bool:
     from kvnode.server.bootstrap.damage import small_file_findings
-    from kvnode.server.process import Layout
+    from kvnode.server.process import NodeLayout
 
-    findings = list(small_file_findings(Layout(str(root), "")))
+    findings = list(small_file_findings(NodeLayout(str(root), "")))
     for finding in findings:
         report(f"files: damaged: {finding}")
     return not findings
@@ -136,18 +136,18 @@ def _given_directory(args: Args) -> Path:
         what = "is not a directory" if path.exists() else "does not exist"
         raise Fault(f"{directory} {what}", EXIT_ARGS, "give a node's data directory")
     from kvnode.server.bootstrap.data_directory import refuse_etcd_dir, refuse_newer_format
-    from kvnode.server.process import Layout
+    from kvnode.server.process import NodeLayout
 
     refuse_etcd_dir(directory)
-    refuse_newer_format(Layout(directory, ""))
+    refuse_newer_format(NodeLayout(directory, ""))
     return path
 
 
 def _wal_folder(root: Path) -> Path:
     from kvnode.server.bootstrap.data_directory import log_folder
-    from kvnode.server.process import Layout
+    from kvnode.server.process import NodeLayout
 
-    layout = Layout(str(root), "")
+    layout = NodeLayout(str(root), "")
     if Path(log_folder(layout)).is_dir():
         return Path(layout.wal)
     if any(root.glob("*.seg*")) or any(root.glob("*.wal")) or root.name == "wal":

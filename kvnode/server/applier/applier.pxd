@@ -19,7 +19,7 @@ cdef class Applier:
     cdef public Py_ssize_t batch_bytes_max, unreported_bytes
     cdef public object stall_counted_at_us
     cdef public bint report_scheduled
-    cdef public object config, loop, io, incarnation, counters, opened, compact_revision
+    cdef public object config, loop, io, incarnation, counters, database, compact_revision
     cdef public object rehearsal, server, consensus, defrag, copier, flush_fd
 
     cpdef send_lease_changes(self)

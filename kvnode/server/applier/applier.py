@@ -64,7 +64,7 @@ from kvnode.server.applier.snapshots import SnapshotCopier
 from kvnode.server.applier.state_writer import FlushNeededError, StateWriter
 from kvnode.server.bootstrap.damage import has_other_voters
 from kvnode.server.loop import Loop
-from kvnode.server.process import EXIT_FATAL, EXIT_NO_SPACE, Start, set_up_child
+from kvnode.server.process import EXIT_FATAL, EXIT_NO_SPACE, ProcessContext, set_up_child
 from kvnode.state.migrations import MigrationError
 from kvnode.state.quota import stored_max
 from kvnode.storage.disk.disk_space import DiskSpace
@@ -91,14 +91,14 @@ _FEED, _RESULTS = Frame.FEED, Frame.RESULTS  # looking them up is slow
 class Applier:
     """Opens the database and connects the parts in this folder to the event loop."""
 
-    def __init__(self, start: Start, loop: Loop, io: ApplierIO) -> None:
-        self.config = config = start.config
+    def __init__(self, context: ProcessContext, loop: Loop, io: ApplierIO) -> None:
+        self.config = config = context.config
         self.loop = loop
         self.io = io
         self.incarnation = random_u64()
         self.counters = io.counters
-        self.opened = io.open_database()
-        self.state = state = StateWriter(self.opened, io.machine)
+        self.database = io.open_database()
+        self.state = state = StateWriter(self.database, io.machine)
         self.pending = PendingEntries()
         self.batch_bytes_max = min(BATCH_BYTES_MAX, config.memtable_bytes // BATCH_PART)
         self.stall_counted_at_us: int | None = None  # set while writes wait for a flush
@@ -121,7 +121,7 @@ class Applier:
             self.on_switched,
             self.freeing.is_in_progress,
         )
-        self.copier = SnapshotCopier(self.opened, loop, self.consensus, io.copier)
+        self.copier = SnapshotCopier(self.database, loop, self.consensus, io.copier)
         if config.scrub_period > 0:
             scrub_job = ScrubJob(state, loop, self.consensus, io, config.scrub_period)
             loop.after(FIRST_SCRUB_SECONDS, scrub_job.run_slice)
@@ -134,7 +134,7 @@ class Applier:
         """Shuts down cleanly, with a final flush."""
         self.defrag.abandon("the node is stopping")
         self.copier.stop()
-        self.opened.close_clean()
+        self.database.close_clean()
         self.loop.stop()
 
     # --- consensus ------------------------------------------------------------------------------
@@ -201,8 +201,8 @@ class Applier:
         machine = self.state.machine
         metrics.SESSIONS.set(machine.session_count)
         metrics.OUTCOME_BYTES.set(machine.outcome_bytes)
-        keep_from = self.defrag.keep_from(self.opened.flusher.index)
-        with self.opened.store.begin_read() as txn:
+        keep_from = self.defrag.keep_from(self.database.flusher.index)
+        with self.database.store.begin_read() as txn:
             alarms = txn.get(TREE_META, b"alarms") or b""
         report = frames.Applied(
             machine.applied_index, machine.used_bytes(), keep_from, machine.state_hash, alarms
@@ -227,7 +227,7 @@ class Applier:
 
     def publish_tables(self) -> None:
         """Updates the metrics of the memtables."""
-        sizes = [table.used_bytes for table in self.opened.store.tables if table.has_changes]
+        sizes = [table.used_bytes for table in self.database.store.tables if table.has_changes]
         metrics.MEMTABLES.set(len(sizes))
         metrics.MEMTABLE_BYTES.set(sum(sizes))
 
@@ -235,7 +235,7 @@ class Applier:
 
     def end_turn(self) -> None:
         """Ends a turn: applies one batch unless writes owe other work, and starts a due flush."""
-        is_hung = self.stall_counted_at_us is not None and self.opened.flusher.hangs()
+        is_hung = self.stall_counted_at_us is not None and self.database.flusher.hangs()
         self.counters.set(APPLIER_LIVENESS, 0 if is_hung else self.loop.clock_us())
         if self.rehearsal:
             self.rehearse(self.rehearsal)
@@ -245,7 +245,7 @@ class Applier:
 
     def try_apply(self) -> None:
         """Applies one batch, unless a flush, a defragmentation or freeing has to go first."""
-        flusher = self.opened.flusher
+        flusher = self.database.flusher
         must_wait = flusher.must_wait()
         if must_wait or self.stall_counted_at_us is not None:
             self.count_stall(continues=must_wait)
@@ -311,7 +311,7 @@ class Applier:
 
     def rehearse(self, request: Rehearsal) -> None:
         """Rehearses migrations and reports the result, unless that has to wait for a flush."""
-        if not self.opened.flusher.must_wait():
+        if not self.database.flusher.must_wait():
             with suppress(FlushNeededError):
                 failure = self.state.rehearse(request.format).encode(errors="replace")
                 self.consensus.send(Frame.REHEARSED, replace(request, failure=failure).encode())
@@ -338,11 +338,11 @@ class Applier:
 
     def poll_flush(self) -> None:
         """Starts a flush that is due, or reports one that has finished."""
-        flusher = self.opened.flusher
+        flusher = self.database.flusher
         if flusher.poll():
             hit("flushed")
             self.announce()  # consensus cuts the log, and the gateways let go of the table
-        shortage = flusher.shortage(self.pending.size)
+        shortage = flusher.decide_shortage(self.pending.size)
         self.counters.set(SHORTAGE, shortage)
         if shortage:
             self.loop.turn_within(SPACE_POLL_SECONDS)
@@ -352,7 +352,7 @@ class Applier:
     def on_timer(self) -> None:
         """Makes space on a full disk. Its turn also starts a due flush, and resumes freeing."""
         self.loop.want_idle()
-        flusher = self.opened.flusher
+        flusher = self.database.flusher
         if flusher.is_blocked():
             return
         if self.counters.get(LOG_SHORTAGE):
@@ -387,7 +387,7 @@ class Applier:
         machine = self.state.machine
         compacted = max(0, machine.compact_revision)
         return frames.DatabaseHead.numbers.pack(
-            machine.applied_index, machine.revision, compacted, self.opened.generation
+            machine.applied_index, machine.revision, compacted, self.database.generation
         )
 
     def wake_gateways(self, bits: int) -> None:
@@ -414,7 +414,7 @@ class Applier:
         self.copier.stop()
         self.pending.clear()
         metrics.INSTALLING.set(1)
-        retire(self.loop, self.io.install(self.opened, index, term))
+        retire(self.loop, self.io.install(self.database, index, term))
         self.state.load()
         self.consensus.send(Frame.INSTALLED, position)
         self.on_switched()
@@ -422,7 +422,7 @@ class Applier:
         for peer in self.gateways.values():
             self.server.send(peer, Frame.INSTALLED, position)
         metrics.INSTALLING.set(0)
-        generation = self.opened.generation
+        generation = self.database.generation
         fields = {"index": index, "term": term, "instead-of": applied, "generation": generation}
         log.info("installed a snapshot", extra={"fields": fields})
 
@@ -437,36 +437,38 @@ class Applier:
 
     def use_generation(self) -> None:
         """Watches the current generation's flushes and publishes its position."""
-        self.flush_fd: int = self.opened.flusher.fileno()
+        self.flush_fd: int = self.database.flusher.fileno()
         # A cpdef method can't be passed as a callback.
         self.loop.add(self.flush_fd, lambda: self.poll_flush())
         self.counters.set(APPLIED, self.state.machine.applied_index)
-        self.counters.set(GENERATION, self.opened.generation)
+        self.counters.set(GENERATION, self.database.generation)
         self.publish_quota()
 
 
-def serve(start: Start, loop: Loop, applier: Applier | quarantine.QuarantinedApplier) -> None:
+def serve(
+    context: ProcessContext, loop: Loop, applier: Applier | quarantine.QuarantinedApplier
+) -> None:
     """Runs the event loop until SIGTERM."""
     loop.on_signal(applier.stop, signal.SIGTERM)
     applier.consensus.connect()
-    start.heartbeats.keep_beating("applier", loop.after)
-    start.ready()
+    context.heartbeats.keep_beating("applier", loop.after)
+    context.ready()
     loop.run()
 
 
-def main(start: Start) -> None:
+def main(context: ProcessContext) -> None:
     """Runs the applier process."""
-    set_up_child("applier", start)
+    set_up_child("applier", context)
     loop = Loop()
-    io = ApplierIO(start)
-    space = DiskSpace(start.layout.state)
+    io = ApplierIO(context)
+    space = DiskSpace(context.layout.state)
     if quarantine_file := quarantine.resume_or_end(io):
-        serve(start, loop, quarantine.QuarantinedApplier(loop, io, quarantine_file))
+        serve(context, loop, quarantine.QuarantinedApplier(loop, io, quarantine_file))
         return
     applier = None
     try:
-        applier = Applier(start, loop, io)
-        serve(start, loop, applier)
+        applier = Applier(context, loop, io)
+        serve(context, loop, applier)
     except MigrationError as error:
         log.exception(
             f"{error}. The data is intact: see docs/guides/upgrade.md#if-a-migration-fails"
@@ -474,7 +476,7 @@ def main(start: Start) -> None:
         sys.exit(EXIT_FATAL)
     except (DiskError, ConfigError, NewerFormatError) as error:
         if is_damage(error):
-            if has_other_voters(start.layout, io.counters, start.member):
+            if has_other_voters(context.layout, io.counters, context.member):
                 quarantine.enter(io, str(error), applier.state.members if applier else b"")
             log.error(f"{error}: {REPLACE_MEMBER}")
             sys.exit(EXIT_FATAL)

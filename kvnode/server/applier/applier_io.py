@@ -12,40 +12,40 @@ from pathlib import Path
 from kvnode._core.shared.counters import SharedCounters
 from kvnode._core.state.machine import Machine
 from kvnode.net.process_sockets import Dealer, Router
-from kvnode.server.process import Start
+from kvnode.server.process import ProcessContext
 from kvnode.storage import generation, quarantine
-from kvnode.storage.flusher import Policy
+from kvnode.storage.flusher import FlushPolicy
 from kvnode.storage.layout import current_generation
-from kvnode.storage.reader_tables import ReaderTables
+from kvnode.storage.reader_tables import ReaderTableLinks
 from kvnode.storage.scrub import Scrubber
 from kvnode.storage.snapshot.send import SnapshotCopy
-from kvnode.storage.store import Opened, open_for_write
+from kvnode.storage.store import WritableDatabase, open_for_write
 
 
 class ApplierIO:
     """The link and storage functions, bound to this node's paths and settings."""
 
-    def __init__(self, start: Start) -> None:
-        config = start.config
-        layout = start.layout
-        root = Path(start.layout.state)
+    def __init__(self, context: ProcessContext) -> None:
+        config = context.config
+        layout = context.layout
+        root = Path(context.layout.state)
         self.counters = SharedCounters(layout.counters)
         self.listen = partial(Router, layout.applier_socket)
         self.connect = partial(Dealer.connect, layout.consensus_socket)
 
-        self.open_database: Callable[[], Opened] = lambda: open_for_write(
+        self.open_database: Callable[[], WritableDatabase] = lambda: open_for_write(
             root,
             config.quota_backend_bytes,
-            Policy(config.flush_interval, config.memtable_bytes, config.buffers.flush_pages),
-            ReaderTables(layout.run, layout.tables),
+            FlushPolicy(config.flush_interval, config.memtable_bytes, config.buffers.flush_pages),
+            ReaderTableLinks(layout.run, layout.tables),
             layout.memtables,
         )
-        self.machine = lambda store: Machine(store, start.member, start.cluster)
+        self.machine = lambda store: Machine(store, context.member, context.cluster)
         self.scrubber = Scrubber
         self.builder = partial(generation.GenerationBuilder, layout.copier_socket)
         self.install = generation.install
         self.copier = partial(
-            SnapshotCopy, layout.copier_socket, start.cluster, config.snapshot_copy_rate_bytes
+            SnapshotCopy, layout.copier_socket, context.cluster, config.snapshot_copy_rate_bytes
         )
 
         self.current_generation = partial(current_generation, root)

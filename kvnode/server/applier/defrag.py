@@ -38,8 +38,8 @@ from kvnode.server.applier.state_writer import FlushNeededError, StateWriter
 from kvnode.server.loop import Loop
 from kvnode.state.debt import WorkDebt
 from kvnode.storage.disk.files import DiskFullError
-from kvnode.storage.generation import GenerationBuilder, Retired
-from kvnode.storage.store import Opened
+from kvnode.storage.generation import GenerationBuilder, RetiredGeneration
+from kvnode.storage.store import WritableDatabase
 
 log = logging.getLogger("applier")
 
@@ -51,7 +51,7 @@ FLUSH_POLL_SECONDS = 0.005
 RECLAIM_SECONDS = 10.0  # between builds that nobody has asked for
 
 
-def retire(loop: Loop, retired: Retired, then: Callable[[], None] = lambda: None) -> None:
+def retire(loop: Loop, retired: RetiredGeneration, then: Callable[[], None] = lambda: None) -> None:
     """Deletes a former generation once its last reader has closed it, and calls `then`."""
 
     def poll() -> None:
@@ -82,7 +82,7 @@ class Defragmenter:
     state: StateWriter
     loop: Loop
     consensus: ConsensusLink
-    new_builder: Callable[[Opened, int], GenerationBuilder]
+    new_builder: Callable[[WritableDatabase, int], GenerationBuilder]
     on_switched: Callable[[], None]
     is_freeing: Callable[[], bool]
     waiting: list[Callable[[Code, bytes], None]] = field(default_factory=list)
@@ -117,7 +117,7 @@ class Defragmenter:
             self.copied_bytes += paid
             self.copied_at = self.loop.now
             self.debt.pay(paid)
-        elif self.copy.opened.flusher.hangs():
+        elif self.copy.database.flusher.hangs():
             self.debt.clear()
             self.phase = DefragPhase.CATCHING_UP
 
@@ -139,26 +139,26 @@ class Defragmenter:
             or self.loop.now < self.reclaim_at
         ):
             return
-        database = self.state.opened.flusher.database
-        space = database.space
+        target = self.state.database.flusher.target
+        space = target.space
         used = self.state.machine.used_bytes()
         is_nearly_full = space.free() < 2 * space.reserve
         gain_min = max(used, space.reserve // 2)
-        if is_nearly_full and space.fits(used) and database.reusable_bytes() > gain_min:
-            log.info("the disk is nearly full, so the database is defragmented")
+        if is_nearly_full and space.fits(used) and target.reusable_bytes() > gain_min:
+            log.info("the disk is nearly full, so the target is defragmented")
             self.reclaim_at = self.loop.now + RECLAIM_SECONDS
             self.request(lambda code, text: None)
 
     def _start_next(self) -> None:
         self.phase = DefragPhase.IDLE
-        flusher = self.state.opened.flusher
+        flusher = self.state.database.flusher
         flusher.on_retired()
         if not self.waiting:
             return
         if flusher.is_blocked():
             self._finish(Code.NO_SPACE, str(flusher.disk_full or "the disk is full"))
             return
-        if self.is_freeing() and not flusher.database.space.fits(self.state.machine.used_bytes()):
+        if self.is_freeing() and not flusher.target.space.fits(self.state.machine.used_bytes()):
             self.phase = DefragPhase.FREEING
             self.loop.after(POLL_SECONDS, self._start_next)
             return
@@ -172,7 +172,7 @@ class Defragmenter:
         if self.phase is not DefragPhase.FLUSHING or attempt != self.attempt:
             return  # that attempt was abandoned
         try:
-            self.builder = self.new_builder(self.state.opened, COPY_BYTES_PER_SECOND)
+            self.builder = self.new_builder(self.state.database, COPY_BYTES_PER_SECOND)
         except (DiskError, OSError) as error:
             code = Code.NO_SPACE if isinstance(error, DiskError) else Code.UNAVAILABLE
             self._finish(code, str(error))
@@ -189,13 +189,13 @@ class Defragmenter:
             return  # a stale event of a descriptor whose number was reused in this turn
         self.loop.remove(self.builder.fileno())
         try:
-            opened = self.builder.open()
+            database = self.builder.open()
         except DiskError as error:
             self.builder.abandon()
             self._finish(Code.UNAVAILABLE, str(error))
             return
         hit("defrag-copied")
-        self.copy = StateWriter(opened, self.state.load_machine)
+        self.copy = StateWriter(database, self.state.load_machine)
         self.phase = DefragPhase.CATCHING_UP
         self.debt.clear()  # the copier's credit does not help the copy to catch up
         self.catch_up()
@@ -206,12 +206,12 @@ class Defragmenter:
             return
         applied = self.copy.machine.applied_index
         target = self.state.machine.applied_index
-        self.copy.opened.flusher.poll()
-        if self.copy.opened.flusher.disk_full:
-            self.abandon(str(self.copy.opened.flusher.disk_full), Code.NO_SPACE)
+        self.copy.database.flusher.poll()
+        if self.copy.database.flusher.disk_full:
+            self.abandon(str(self.copy.database.flusher.disk_full), Code.NO_SPACE)
         elif applied == target:
             self._switch(self.copy)
-        elif self.copy.opened.flusher.must_wait():
+        elif self.copy.database.flusher.must_wait():
             self.loop.after(FLUSH_POLL_SECONDS, self.catch_up)
         elif self.copy.freeing_debt.is_due:
             self._try_write(partial(self.copy.free, RECORDS, self.state.machine.freed_revision))
@@ -259,7 +259,7 @@ class Defragmenter:
         assert copy.machine.state_hash == self.state.machine.state_hash, "the copy has diverged"
         fields = {"generation": self.builder.number, "live-bytes": self.state.machine.used_bytes()}
         old_bytes = self.state.machine.used_bytes()
-        old_bytes += self.state.opened.flusher.database.reusable_bytes()
+        old_bytes += self.state.database.flusher.target.reusable_bytes()
         hit("defrag-switch")
         try:
             retire(self.loop, self.builder.switch(), self._start_next)
@@ -267,7 +267,7 @@ class Defragmenter:
             self.abandon(str(error), Code.NO_SPACE)
             return
         hit("defrag-switched")
-        self.state.opened.flusher.on_retiring(old_bytes)
+        self.state.database.flusher.on_retiring(old_bytes)
         self.state.on_switched(copy.machine)
         self.on_switched()
         log.info("defragmented", extra={"fields": fields})

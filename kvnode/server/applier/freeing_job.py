@@ -87,7 +87,7 @@ class FreeingJob:
 
     def on_idle(self) -> bool:
         """Runs a slice. Returns whether the next one should follow immediately."""
-        if self.state.opened.flusher.must_wait():
+        if self.state.database.flusher.must_wait():
             self.loop.after(FLUSH_POLL_SECONDS, self.loop.want_idle)
             return False
         throttled = self.loop.now < self.small_write_at + BUSY_SECONDS
@@ -98,16 +98,16 @@ class FreeingJob:
 
     def run_slice(self, records: int = RECORDS) -> bool:
         """Frees about `records` records. Returns whether more are left."""
-        opened = self.state.opened
-        commits = opened.store.commits
+        database = self.state.database
+        commits = database.store.commits
         try:
             more = self.state.free(min(records, self.records_max), self.reads.poll())
         except (FlushNeededError, DiskFullError):
             return True  # the next slice waits for the flusher
-        self.slices += opened.store.commits - commits
+        self.slices += database.store.commits - commits
         if self.slices and not more:
             if self.slices > UNFLUSHED_SLICES_MAX:
-                opened.flusher.request(lambda: None)
+                database.flusher.request(lambda: None)
                 self.loop.turn_within(0)
             self.slices = 0
             self.on_done()

@@ -43,12 +43,12 @@ class ScrubJob:
 
     def run_slice(self) -> None:
         """Checks one slice and schedules the next. A new generation starts a new pass."""
-        opened = self.state.opened
+        database = self.state.database
         now = self.loop.now
         scrubber = self.scrubber
         if scrubber is None or self._needs_new_pass(scrubber):
             rate = max(BYTES_PER_SECOND_MIN, int(self.state.machine.used_bytes() / self.period) + 1)
-            scrubber = self.scrubber = self.io.scrubber(opened.store, rate, now)
+            scrubber = self.scrubber = self.io.scrubber(database.store, rate, now)
             self.next_pass_at = now + self.period
         is_between_passes = scrubber.passes > 0
         findings = () if is_between_passes else scrubber.slice(now)
@@ -57,13 +57,13 @@ class ScrubJob:
             self.last_finding = str(finding)
             log.error(
                 "stored data is damaged: a cluster member repairs itself; restore a single node",
-                extra={"fields": {"finding": str(finding), "path": str(opened.folder)}},
+                extra={"fields": {"finding": str(finding), "path": str(database.folder)}},
             )
         # Reading a record maps 16 pages around it, so the whole database would be resident in a
         # minute.
         if now >= self.release_at:
             self.release_at = now + RELEASE_SECONDS
-            opened.flusher.release_pages()
+            database.flusher.release_pages()
         if self.finding_count and now >= self.report_at:
             self.report_at = now + REPORT_SECONDS
             self.io.counters.set(DAMAGE, self.finding_count)
@@ -75,4 +75,4 @@ class ScrubJob:
 
     def _needs_new_pass(self, scrubber: Scrubber) -> bool:
         is_due = scrubber.passes > 0 and self.loop.now >= self.next_pass_at
-        return is_due or scrubber.store is not self.state.opened.store
+        return is_due or scrubber.store is not self.state.database.store

@@ -19,7 +19,7 @@ from kvnode.net.frames import Frame, SnapshotMade
 from kvnode.server.applier.consensus_link import ConsensusLink
 from kvnode.server.loop import Loop
 from kvnode.storage.snapshot.send import SnapshotCopy
-from kvnode.storage.store import Opened
+from kvnode.storage.store import WritableDatabase
 
 log = logging.getLogger("applier")
 
@@ -28,10 +28,10 @@ log = logging.getLogger("applier")
 class SnapshotCopier:
     """Runs at most one copy at a time."""
 
-    opened: Opened
+    database: WritableDatabase
     loop: Loop
     consensus: ConsensusLink
-    new_copy: Callable[[Opened, int, int], SnapshotCopy]
+    new_copy: Callable[[WritableDatabase, int, int], SnapshotCopy]
     copy: SnapshotCopy | None = None
     file: int | None = None  # the id of the file that consensus is waiting for
 
@@ -39,7 +39,7 @@ class SnapshotCopier:
         """Starts a copy that will be sent at `send_rate` bytes per second (0: unlimited)."""
         self.stop()
         self.file = file
-        self.opened.flusher.request(partial(self._on_flushed, file, send_rate))
+        self.database.flusher.request(partial(self._on_flushed, file, send_rate))
 
     def stop(self, why: str = "the database is being replaced or closed") -> None:
         """Cancels a requested copy and reports that to consensus."""
@@ -53,7 +53,7 @@ class SnapshotCopier:
         if file != self.file:
             return
         try:
-            self.copy = copy = self.new_copy(self.opened, file, send_rate)
+            self.copy = copy = self.new_copy(self.database, file, send_rate)
         except (OSError, DiskError) as error:
             self.stop(str(error))
             return

@@ -9,7 +9,7 @@ cdef object ENTRY_CONFIGURATION, _TYPE_OFFSET
 
 cdef class StateWriter:
     cdef public WorkDebt freeing_debt
-    cdef public object opened, load_machine, entries_max, members, machine
+    cdef public object database, load_machine, entries_max, members, machine
     cdef object _divided_until
 
     @cython.locals(flusher=Flusher)

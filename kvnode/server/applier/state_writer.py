@@ -29,8 +29,8 @@ from kvnode.state.debt import WorkDebt
 from kvnode.state.members import MemberTable
 from kvnode.state.migrations import MigrationError, migrations_between, rehearse
 from kvnode.storage.disk.files import DiskFullError
-from kvnode.storage.flushed import APPLIED, applied_position
-from kvnode.storage.store import Opened
+from kvnode.storage.flush_position import APPLIED, applied_position
+from kvnode.storage.store import WritableDatabase
 
 log = logging.getLogger("applier")
 
@@ -47,8 +47,10 @@ class FlushNeededError(Exception):
 class StateWriter:
     """All writes to the database go through `write`."""
 
-    def __init__(self, opened: Opened, load_machine: Callable[[Store], Machine]) -> None:
-        self.opened = opened
+    def __init__(
+        self, database: WritableDatabase, load_machine: Callable[[Store], Machine]
+    ) -> None:
+        self.database = database
         self.load_machine = load_machine
         self.freeing_debt = WorkDebt(FREEING_ALLOWANCE_BYTES)
         self.entries_max: int | None = None
@@ -58,10 +60,10 @@ class StateWriter:
 
     def load(self) -> None:
         """Loads the machine and the encoded member table, which is empty if none is stored."""
-        with self.opened.store.begin_read() as txn:
+        with self.database.store.begin_read() as txn:
             self.members = txn.get(TREE_META, b"members") or b""
         require_readable("the database", MemberTable.decode(self.members).format)
-        self.machine = self.load_machine(self.opened.store)
+        self.machine = self.load_machine(self.database.store)
 
     def on_switched(self, machine: Machine) -> None:
         """Takes over the machine of a defragmented copy that has become the database."""
@@ -110,7 +112,7 @@ class StateWriter:
         table = MemberTable.decode(self.members)
         migrations = migrations_between(table, table._replace(format=format))
         try:
-            self.write(lambda _: rehearse(self.opened.store, migrations))
+            self.write(lambda _: rehearse(self.database.store, migrations))
         except (MigrationError, DiskError, MemoryError) as error:
             log.exception("the rehearsal of a migration failed, so the upgrade can't be finished")
             return str(error) or repr(error)
@@ -139,8 +141,8 @@ class StateWriter:
         memory, a batch of several entries is divided instead.
         Errors: FlushNeededError and DiskFullError may be retried. Other DiskErrors are fatal.
         """
-        store = self.opened.store
-        flusher = self.opened.flusher
+        store = self.database.store
+        flusher = self.database.flusher
         commits = store.commits
         try:
             result = transaction(self.machine)
@@ -166,8 +168,8 @@ class StateWriter:
         return result
 
     def _bypass(self, transaction: Callable[[Machine], Result]) -> Result:
-        store = self.opened.store
-        flusher = self.opened.flusher
+        store = self.database.store
+        flusher = self.database.flusher
         if flusher.policy.has_little_memory:
             log.warning(
                 "a write is too large for the memtables, and may need 400 bytes of memory "
@@ -175,7 +177,7 @@ class StateWriter:
             )
         try:
             hit("bypassing")
-            with flusher.database.paced():
+            with flusher.target.paced():
                 result = store.bypass(lambda: self._write_to_database(transaction))
         except DiskFullError as error:
             self.load()
@@ -195,6 +197,6 @@ class StateWriter:
             try:
                 return transaction(self.machine)
             except DiskError as error:
-                self.opened.flusher.database.check_space(error)
-                if not self.opened.flusher.database.grow():
+                self.database.flusher.target.check_space(error)
+                if not self.database.flusher.target.grow():
                     raise

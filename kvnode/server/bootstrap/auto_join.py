@@ -52,7 +52,7 @@ from kvnode.server.bootstrap import founding_record
 from kvnode.server.bootstrap.discovery import members_of
 from kvnode.server.bootstrap.identity import (
     Identity,
-    View,
+    PeerClusterView,
     adopt_format,
     create_identity,
     fetch_views,
@@ -61,7 +61,7 @@ from kvnode.server.bootstrap.identity import (
     open_identity,
     relay_for,
 )
-from kvnode.server.process import Founder, Layout
+from kvnode.server.process import Founder, NodeLayout
 from kvnode.storage.disk.files import read_checked, remove_durably, write_checked
 
 log = logging.getLogger("supervisor")
@@ -76,7 +76,7 @@ class NotYetError(Exception):
     """The reason why this member can't start yet. A later attempt may succeed."""
 
 
-def open_member(config: Config, layout: Layout) -> Identity:
+def open_member(config: Config, layout: NodeLayout) -> Identity:
     """Like `open_identity`, for --auto-join. Blocking: until the member may start."""
     # The first process of a container ignores a signal that has no handler.
     signal.signal(signal.SIGTERM, lambda *_: sys.exit(0))
@@ -91,7 +91,7 @@ def open_member(config: Config, layout: Layout) -> Identity:
     return identity
 
 
-def wait_for_identity(config: Config, layout: Layout) -> Identity:
+def wait_for_identity(config: Config, layout: NodeLayout) -> Identity:
     """Tries to found or join the cluster until that succeeds."""
 
     def attempt() -> Identity:
@@ -126,14 +126,14 @@ def _retry(attempt: Callable[[], T], what: str) -> T:
         time.sleep(PAUSE_SECONDS)
 
 
-def _other_members(config: Config, layout: Layout) -> list[View]:
+def _other_members(config: Config, layout: NodeLayout) -> list[PeerClusterView]:
     """Returns the views of the other members of --initial-cluster that respond."""
     urls = [url for member in members_of(config) if not member.own for url in member.peer_urls]
     # After a restart, DNS may still lead to an address that another cluster has got since.
     return [view for view in fetch_views(config, layout, urls) if view.table.holder_of([view.url])]
 
 
-def check_may_serve(config: Config, layout: Layout, identity: Identity) -> None:
+def check_may_serve(config: Config, layout: NodeLayout, identity: Identity) -> None:
     """Raises NotYetError unless this directory may serve (invariants 6 and 7)."""
     cluster = identity.cluster
     refused = Path(layout.member, "refused-by-record")
@@ -184,7 +184,7 @@ def _claim_in_record(configmap: str, identity: Identity) -> str:
 # --- founding -------------------------------------------------------------------------------------
 
 
-def found(config: Config, layout: Layout, views: Iterable[View]) -> Identity:
+def found(config: Config, layout: NodeLayout, views: Iterable[PeerClusterView]) -> Identity:
     """Returns a founder's identity if the record and the members that responded allow it.
 
     Errors: NotYetError, PeerError.
@@ -208,11 +208,11 @@ def found(config: Config, layout: Layout, views: Iterable[View]) -> Identity:
     return identity
 
 
-def _directory_id_path(layout: Layout) -> Path:
+def _directory_id_path(layout: NodeLayout) -> Path:
     return Path(layout.member, "directory-id")
 
 
-def _ensure_directory_id(layout: Layout) -> str:
+def _ensure_directory_id(layout: NodeLayout) -> str:
     """Returns the random ID that a directory has until it gets an identity. It is durable."""
     path = _directory_id_path(layout)
     directory_id = read_checked(path)
@@ -225,7 +225,7 @@ def _ensure_directory_id(layout: Layout) -> str:
 # --- joining --------------------------------------------------------------------------------------
 
 
-def join(config: Config, layout: Layout, views: Iterable[View]) -> Identity:
+def join(config: Config, layout: NodeLayout, views: Iterable[PeerClusterView]) -> Identity:
     """Joins through the leader, which alone accepts the changes. Errors: NotYetError."""
     reasons = []
     for view in views:
@@ -238,7 +238,7 @@ def join(config: Config, layout: Layout, views: Iterable[View]) -> Identity:
     )
 
 
-def _join_through(config: Config, layout: Layout, view: View) -> Identity:
+def _join_through(config: Config, layout: NodeLayout, view: PeerClusterView) -> Identity:
     adopt_format(layout, view.table)
     own_id = random_u64() >> 1 or 1  # An ID has 63 bits, and is never 0.
     own = Member(own_id, "", tuple(sorted(config.initial_advertise_peer_urls)))
@@ -258,7 +258,9 @@ def _join_through(config: Config, layout: Layout, view: View) -> Identity:
     return Identity(config.name, own.id, view.cluster, tuple(sorted(founders)), joined=True)
 
 
-def _change(config: Config, layout: Layout, view: View, change: ChangeMember) -> None:
+def _change(
+    config: Config, layout: NodeLayout, view: PeerClusterView, change: ChangeMember
+) -> None:
     """Returns once the change is committed. Errors: NotYetError."""
     header = PeerHeader(PeerFrame.JOIN_REQUEST, view.cluster, sender=0, target=0, incarnation=0)
     with relay_for(config, layout, [view.url]):

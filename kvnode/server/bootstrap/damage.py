@@ -14,7 +14,7 @@ from kvnode._core.shared.counters import OTHERS, SharedCounters
 from kvnode.base.errors import REPLACE_MEMBER, CorruptionError, DiskError
 from kvnode.raft.configuration import decode_configuration
 from kvnode.server.bootstrap.identity import read_identity_file
-from kvnode.server.process import Layout
+from kvnode.server.process import NodeLayout
 from kvnode.storage.disk.files import read_checked, remove_durably
 from kvnode.storage.disk.real_disk import RealDisk
 from kvnode.storage.layout import CURRENT, RECEIVED, restore_current
@@ -35,7 +35,7 @@ _CHECKED = (
 )
 
 
-def small_file_findings(layout: Layout) -> Iterator[str]:
+def small_file_findings(layout: NodeLayout) -> Iterator[str]:
     """Yields a sentence for each small file that is damaged. Changes nothing."""
     try:
         read_identity_file(layout)
@@ -51,7 +51,7 @@ def small_file_findings(layout: Layout) -> Iterator[str]:
                 yield f"{path} has a wrong checksum"
 
 
-def repair_small_files(layout: Layout) -> None:
+def repair_small_files(layout: NodeLayout) -> None:
     """Repairs or removes the damaged files that need not stop a start. Errors: DiskError."""
     restore_current(Path(layout.state))
     for path in (Path(layout.member, name) for name in _RELEARNED):
@@ -62,7 +62,7 @@ def repair_small_files(layout: Layout) -> None:
             remove_durably(path)
 
 
-def has_other_voters(layout: Layout, counters: SharedCounters, member: int) -> bool:
+def has_other_voters(layout: NodeLayout, counters: SharedCounters, member: int) -> bool:
     """Returns whether another member could lead, and send a snapshot.
 
     Blocking: it may read the whole log, because consensus opens that only after the database.

@@ -25,7 +25,7 @@ from pathlib import Path
 
 from kvnode.base.errors import REPLACE_MEMBER, ConfigError, DiskError
 from kvnode.base.versions import FORMAT_FIRST, require_readable
-from kvnode.server.process import Layout
+from kvnode.server.process import NodeLayout
 from kvnode.storage.disk.files import read_numbers, write_checked
 from kvnode.storage.disk.real_disk import RealDisk
 from kvnode.storage.log.log import Log
@@ -96,7 +96,7 @@ def _check_owner(path: str) -> None:
             )
 
 
-def _check_member_owner(layout: Layout) -> None:
+def _check_member_owner(layout: NodeLayout) -> None:
     """Checks each file of another user's member, so that no refused access looks like damage."""
     if not os.path.exists(layout.member) or os.stat(layout.member).st_uid == os.getuid():
         return
@@ -120,7 +120,7 @@ def private_folder(path: str) -> None:
 
 def open_data_dir(path: str) -> int:
     """Creates and locks the data directory. Returns the descriptor that holds the lock."""
-    layout = Layout(path)
+    layout = NodeLayout(path)
     if os.path.exists(os.path.join(path, UNFINISHED)) and not os.path.exists(layout.member):
         raise ConfigError(f"a restore or migration into {path} has not finished: run it again")
     try:
@@ -141,20 +141,20 @@ def open_data_dir(path: str) -> int:
 # --- the format -----------------------------------------------------------------------------------
 
 
-def recorded_format(layout: Layout) -> int:
+def recorded_format(layout: NodeLayout) -> int:
     """Returns the newest format of which the directory may hold data."""
     with contextlib.suppress(NotADirectoryError):
         return max(read_numbers(Path(layout.member, "format")), default=FORMAT_FIRST)
     return FORMAT_FIRST
 
 
-def record_format(layout: Layout, format: int) -> None:
+def record_format(layout: NodeLayout, format: int) -> None:
     """Sets what `recorded_format` returns. Durability: on return. Errors: DiskError, OSError."""
     if format != recorded_format(layout):
         write_checked(Path(layout.member, "format"), str(format))
 
 
-def refuse_newer_format(layout: Layout) -> None:
+def refuse_newer_format(layout: NodeLayout) -> None:
     """Raises NewerFormatError if this kvnode is too old for the directory."""
     require_readable(layout.data, recorded_format(layout))
 
@@ -162,7 +162,7 @@ def refuse_newer_format(layout: Layout) -> None:
 # --- the log's folder -----------------------------------------------------------------------------
 
 
-def log_folder(layout: Layout) -> str:
+def log_folder(layout: NodeLayout) -> str:
     """Returns the real path of the log's directory. Errors: DiskError if the link is broken."""
     folder = os.path.realpath(layout.wal)
     if os.path.islink(layout.wal) and not os.path.isdir(folder):
@@ -173,7 +173,7 @@ def log_folder(layout: Layout) -> str:
     return folder
 
 
-def place_log(layout: Layout, wal_dir: str, owner: tuple[int, int] | None) -> None:
+def place_log(layout: NodeLayout, wal_dir: str, owner: tuple[int, int] | None) -> None:
     """Creates the log's directory inside the data directory, or at `wal_dir` with a link to it.
 
     `owner` is the data directory's (cluster, member). It is None for a new data directory, which
@@ -218,7 +218,7 @@ def link_log(path: str, target: str) -> None:
     RealDisk().fsync_dir(os.path.dirname(path))
 
 
-def lock_log(layout: Layout) -> int:
+def lock_log(layout: NodeLayout) -> int:
     """Locks the log's directory. Returns the descriptor that holds the lock."""
     folder = log_folder(layout)
     if_busy = (

@@ -42,7 +42,7 @@ BACKOFF = Backoff(0.3, 30.0)
 LOG_WAITING_SECONDS = 30.0
 
 
-class Found(NamedTuple):
+class DiscoveredMember(NamedTuple):
     """A discovered member. `own` is true for this node."""
 
     name: str
@@ -50,19 +50,19 @@ class Found(NamedTuple):
     own: bool
 
 
-def members_of(config: Config) -> list[Found]:
+def members_of(config: Config) -> list[DiscoveredMember]:
     """Returns all members. Errors: ConfigError. Blocking: on DNS or the discovery service."""
     if config.discovery_srv:
         return by_dns(config)
     if config.discovery_endpoints:
         return by_service(config)
     return [
-        Found(name, tuple(sorted(urls)), own=name == config.name)
+        DiscoveredMember(name, tuple(sorted(urls)), own=name == config.name)
         for name, urls in config.cluster_members().items()
     ]
 
 
-def by_dns(config: Config) -> list[Found]:
+def by_dns(config: Config) -> list[DiscoveredMember]:
     """Returns the members that the domain's SRV records list."""
     domain = config.discovery_srv
     suffix = f"-{config.discovery_srv_name}" if config.discovery_srv_name else ""
@@ -73,7 +73,8 @@ def by_dns(config: Config) -> list[Found]:
     ]
     own = resolve(config.initial_advertise_peer_urls)
     found = [
-        Found(name="", peer_urls=(url,), own=not own.isdisjoint(resolve([url]))) for url in urls
+        DiscoveredMember(name="", peer_urls=(url,), own=not own.isdisjoint(resolve([url])))
+        for url in urls
     ]
     if sum(member.own for member in found) != 1:
         raise ConfigError(
@@ -120,7 +121,7 @@ def service_of(config: Config) -> tuple[list[str], Credentials]:
     return urls, credentials
 
 
-def by_service(config: Config) -> list[Found]:
+def by_service(config: Config) -> list[DiscoveredMember]:
     """Registers this member. Blocking: until all other members have registered too."""
     from kvnode.client.client import Client  # Most nodes never need the client.
 
@@ -147,7 +148,7 @@ def by_service(config: Config) -> list[Found]:
             time.sleep(BACKOFF.pause(failures, random_fraction()))
 
 
-def register(client: Client, config: Config) -> list[Found]:
+def register(client: Client, config: Config) -> list[DiscoveredMember]:
     """Registers this member if necessary. Returns all members, or [] while some are missing.
 
     Errors: ConfigError, UnavailableError, UncertainError.
@@ -180,7 +181,7 @@ def register(client: Client, config: Config) -> list[Found]:
         parts = [part.partition("=") for part in row.value.decode().split(",")]
         name, _, _ = parts[0]
         peer_urls = tuple(sorted(url for _, _, url in parts))
-        found.append(Found(name, peer_urls, own=row.key == own))
+        found.append(DiscoveredMember(name, peer_urls, own=row.key == own))
     return found
 
 

@@ -50,7 +50,7 @@ from kvnode.net.peers.peer_frames import START_BYTES
 from kvnode.net.peers.sender_check import WAS_REMOVED
 from kvnode.server.bootstrap.data_directory import place_log, record_format
 from kvnode.server.bootstrap.discovery import hash_id, member_id, members_of
-from kvnode.server.process import Founder, Layout
+from kvnode.server.process import Founder, NodeLayout
 from kvnode.state.members import MemberTable
 from kvnode.storage.disk.files import read_checked, write_checked
 
@@ -86,7 +86,7 @@ class Identity:
     """The random number of each start, oldest first."""
 
 
-class Route(NamedTuple):
+class PeerRoute(NamedTuple):
     """A way to a member that has just accepted a connection."""
 
     url: str
@@ -95,13 +95,13 @@ class Route(NamedTuple):
     """The time to add to a request's limit, because DNS or the network is slow."""
 
 
-class View(NamedTuple):
+class PeerClusterView(NamedTuple):
     """What the member at a peer URL knows about its cluster. It may be out of date."""
 
     url: str
     cluster: int
     table: MemberTable
-    route: Route
+    route: PeerRoute
 
 
 def found_cluster(config: Config) -> Identity:
@@ -118,7 +118,7 @@ def found_cluster(config: Config) -> Identity:
     return Identity(config.name, own, cluster, tuple(founders))
 
 
-def relay_for(config: Config, layout: Layout, urls: list[str]) -> AbstractContextManager[None]:
+def relay_for(config: Config, layout: NodeLayout, urls: list[str]) -> AbstractContextManager[None]:
     """Returns a context in which this process can reach `urls`."""
     if not any(map(has_tls, urls)):
         return nullcontext()
@@ -134,7 +134,7 @@ def _decode_members(data: bytes) -> MemberTable:
         raise ConfigError(f"the cluster's response can't be read: {error}") from None
 
 
-def join_cluster(config: Config, layout: Layout) -> Identity:
+def join_cluster(config: Config, layout: NodeLayout) -> Identity:
     """Requests this member's identity from the others, which know it by its peer URLs.
 
     Blocking: while no member responds or knows this one yet. No attempt starts after JOIN_SECONDS.
@@ -151,7 +151,7 @@ def join_cluster(config: Config, layout: Layout) -> Identity:
 
 
 def _ask_to_join(
-    config: Config, layout: Layout, own: tuple[str, ...], peers: list[str]
+    config: Config, layout: NodeLayout, own: tuple[str, ...], peers: list[str]
 ) -> Identity:
     until = time.monotonic() + JOIN_SECONDS
     while True:
@@ -176,7 +176,7 @@ def _ask_to_join(
         time.sleep(RETRY_SECONDS)
 
 
-def adopt_format(layout: Layout, table: MemberTable) -> None:
+def adopt_format(layout: NodeLayout, table: MemberTable) -> None:
     """Prepares an empty directory for the data of this cluster. Errors: NewerFormatError."""
     require_readable("the cluster", table.format)
     if table.format:
@@ -190,7 +190,7 @@ def has_started(table: MemberTable, member: int) -> bool:
 
 
 def _refuse_if_started(
-    tables: Iterable[MemberTable], member: int, config: Config, layout: Layout
+    tables: Iterable[MemberTable], member: int, config: Config, layout: NodeLayout
 ) -> None:
     """Raises ConfigError if the member has run before, which was with another directory."""
     refused = Path(layout.member, "refused-member")
@@ -207,7 +207,7 @@ def _refuse_if_started(
         )
 
 
-def maybe_route(url: str) -> Route | None:
+def maybe_route(url: str) -> PeerRoute | None:
     """Returns None unless the URL accepts connections. Blocking: on DNS, and on the connection."""
     address = parse_url(url, SCHEMES)
     begun = time.monotonic()
@@ -215,17 +215,19 @@ def maybe_route(url: str) -> Route | None:
         if address.is_unix:
             with socket.socket(socket.AF_UNIX) as sock:
                 sock.connect(address.host)
-            return Route(url)
+            return PeerRoute(url)
         with socket.create_connection((address.host, address.port), CONNECT_SECONDS) as sock:
             direct = url if has_tls(url) else with_host(url, sock.getpeername()[0])
     except (OSError, UnicodeError) as error:  # The host name may be malformed.
         if isinstance(error, socket.gaierror) and error.errno == socket.EAI_AGAIN:
             log.warning(f"DNS did not answer for {address.host}: check this machine's name server")
         return None
-    return Route(direct, SLOWNESS_FACTOR * (time.monotonic() - begun))
+    return PeerRoute(direct, SLOWNESS_FACTOR * (time.monotonic() - begun))
 
 
-def fetch_views(config: Config, layout: Layout, urls: Sequence[str]) -> Iterator[View]:
+def fetch_views(
+    config: Config, layout: NodeLayout, urls: Sequence[str]
+) -> Iterator[PeerClusterView]:
     """Asks each of the peer URLs for its member table, and yields the responses.
 
     Blocking: at least RESPONSE_SECONDS for each URL that accepts a connection but does not respond.
@@ -242,10 +244,10 @@ def fetch_views(config: Config, layout: Layout, urls: Sequence[str]) -> Iterator
                 )
             if response is not None:
                 cluster, members = response
-                yield View(url, cluster, _decode_members(members), route)
+                yield PeerClusterView(url, cluster, _decode_members(members), route)
 
 
-def create_identity(config: Config, layout: Layout) -> Identity:
+def create_identity(config: Config, layout: NodeLayout) -> Identity:
     """Returns the identity for an empty directory. Errors: ConfigError if the node is refused."""
     if config.initial_cluster_state == "existing":
         return join_cluster(config, layout)
@@ -260,7 +262,9 @@ def create_identity(config: Config, layout: Layout) -> Identity:
 
 
 def open_identity(
-    config: Config, layout: Layout, create: Callable[[Config, Layout], Identity] = create_identity
+    config: Config,
+    layout: NodeLayout,
+    create: Callable[[Config, NodeLayout], Identity] = create_identity,
 ) -> Identity:
     """Reads the directory's identity, or creates it for an empty directory. Adds this start."""
     try:
@@ -281,7 +285,7 @@ def open_identity(
     return identity
 
 
-def read_identity_file(layout: Layout) -> dict[str, Any]:
+def read_identity_file(layout: NodeLayout) -> dict[str, Any]:
     """Returns the fields of identity.json. Errors: OSError; DiskError, also for another format."""
     try:
         raw: dict[str, Any] = json.loads(Path(layout.identity).read_text())
@@ -326,7 +330,7 @@ def _check_new_name(config: Config, former: str, others: list[Founder]) -> None:
     log.warning(f'this member was named "{former}", and is now named "{config.name}"')
 
 
-def write_identity(layout: Layout, identity: Identity) -> None:
+def write_identity(layout: NodeLayout, identity: Identity) -> None:
     """Stores the identity. Durability: the file and its directory are synced on return."""
     write_identity_file(
         layout,
@@ -343,7 +347,7 @@ def write_identity(layout: Layout, identity: Identity) -> None:
     )
 
 
-def fence(layout: Layout, why: str, old_copy: bool = False) -> None:
+def fence(layout: NodeLayout, why: str, old_copy: bool = False) -> None:
     """Makes every later start of this directory fail with this reason. Durability: on return.
 
     An empty reason lifts the fence. `recover --force` does that, but only for an `old_copy`.
@@ -351,7 +355,7 @@ def fence(layout: Layout, why: str, old_copy: bool = False) -> None:
     write_identity_file(layout, read_identity_file(layout) | {"fenced": why, "old_copy": old_copy})
 
 
-def write_identity_file(layout: Layout, raw: dict[str, Any]) -> None:
+def write_identity_file(layout: NodeLayout, raw: dict[str, Any]) -> None:
     """Stores the fields of identity.json with their checksum. Durability: on return."""
     replace_json(layout.identity, raw | {"crc32c": _checksum(raw)})
 

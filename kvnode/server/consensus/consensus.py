@@ -65,7 +65,7 @@ from kvnode.server.consensus.safeguards.stall_monitor import StallMonitor
 from kvnode.server.consensus.startup import ConsensusIO, make_node, open_log, wait_for_applier
 from kvnode.server.consensus.upgrade import UpgradeRounds
 from kvnode.server.loop import Loop
-from kvnode.server.process import EXIT_FATAL, Start, set_up_child
+from kvnode.server.process import EXIT_FATAL, ProcessContext, set_up_child
 from kvnode.state.quota import decode_alarms
 from kvnode.storage.log.log import Log
 from kvnode.storage.store import is_damage
@@ -89,11 +89,17 @@ class Consensus:
     """One member's consensus process, created once its applier has connected."""
 
     def __init__(
-        self, start: Start, loop: Loop, server: Endpoint, wal: Log, node: RaftNode, io: ConsensusIO
+        self,
+        context: ProcessContext,
+        loop: Loop,
+        server: Endpoint,
+        wal: Log,
+        node: RaftNode,
+        io: ConsensusIO,
     ) -> None:
         """`server` is the endpoint that the gateways and the applier connect to."""
-        config = start.config
-        self.member = start.member
+        config = context.config
+        self.member = context.member
         self.loop = loop
         self.server = server
         self.wal = wal
@@ -103,7 +109,7 @@ class Consensus:
         self.proposals = Proposals()
         self.leader = 0
         self.had_leader = False
-        self.quota = QuotaMonitor(config.quota_backend_bytes, start.member, self.is_absent)
+        self.quota = QuotaMonitor(config.quota_backend_bytes, context.member, self.is_absent)
         self.applier = applier = ApplierLink(server, loop, config.buffers.queue)
         self.members = members = MemberLinks(loop, io.peers, node.report_gone)
         self.handover = Handover(node, loop)
@@ -120,12 +126,12 @@ class Consensus:
         )
         self.retention = LogRetention(node, wal, members, outgoing, self.disk)
         self.leases = LeaseKeeper(
-            start, loop, node, counters, server, members, self.proposals, io.read_database
+            context, loop, node, counters, server, members, self.proposals, io.read_database
         )
-        self.old_copy_guard = OldCopyGuard(start, loop, node, members, io.start_files())
+        self.old_copy_guard = OldCopyGuard(context, loop, node, members, io.start_files())
         self.upgrade = UpgradeRounds(loop, node, members, self.old_copy_guard.files, applier)
         self.membership = Membership(
-            start,
+            context,
             loop,
             node,
             server,
@@ -139,7 +145,7 @@ class Consensus:
             node, wal, applier, counters, loop, members.send_message, io.wall_us
         )
         self.integrity = IntegrityMonitor(
-            start.member,
+            context.member,
             loop,
             node,
             members,
@@ -438,12 +444,12 @@ class Consensus:
 
 
 def create_consensus(
-    start: Start, loop: Loop, server: Endpoint, hello: Hello, io: ConsensusIO
+    context: ProcessContext, loop: Loop, server: Endpoint, hello: Hello, io: ConsensusIO
 ) -> Consensus:
     """Open the log and start Raft, given the applier's `hello`. A sole member leads at once."""
-    wal = open_log(start, hello, io)
-    node = make_node(start, wal, hello, io)
-    consensus = Consensus(start, loop, server, wal, node, io)
+    wal = open_log(context, hello, io)
+    node = make_node(context, wal, hello, io)
+    consensus = Consensus(context, loop, server, wal, node, io)
     consensus.incoming_snapshots.open(hello.applied_index)
     consensus.membership.connect()
     consensus.old_copy_guard.on_tick()
@@ -457,11 +463,11 @@ def create_consensus(
     return consensus
 
 
-def main(start: Start) -> None:
+def main(context: ProcessContext) -> None:
     """Run the consensus process."""
-    set_up_child("consensus", start)
+    set_up_child("consensus", context)
     loop = Loop()
-    server = Router(start.layout.consensus_socket)
+    server = Router(context.layout.consensus_socket)
 
     running: Consensus | None = None
 
@@ -474,12 +480,12 @@ def main(start: Start) -> None:
 
     def on_connected(hello: Hello, messages: list[LinkMessage]) -> None:
         nonlocal running
-        consensus = create_consensus(start, loop, server, hello, ConsensusIO(start))
+        consensus = create_consensus(context, loop, server, hello, ConsensusIO(context))
         running = consensus
-        start.heartbeats.keep_beating(
+        context.heartbeats.keep_beating(
             "consensus", loop.after, lambda: consensus.wal.writer.stalled_us() / 1e6
         )
-        start.ready()
+        context.ready()
         for message in messages:
             consensus.on_message(message)
 

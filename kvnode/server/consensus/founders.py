@@ -6,32 +6,34 @@ from kvnode import __version__
 from kvnode.base import versions
 from kvnode.base.connections.ports import reachable_zmq_urls
 from kvnode.net.members import Member, encode_members
-from kvnode.server.process import Start
+from kvnode.server.process import ProcessContext
 from kvnode.state.members import MemberTable
 
 
-def founders_table(start: Start) -> MemberTable:
+def founders_table(context: ProcessContext) -> MemberTable:
     """Return the cluster's initial members, or the members that this one found when it joined."""
-    return MemberTable.of(Member(*founder) for founder in start.founders)
+    return MemberTable.of(Member(*founder) for founder in context.founders)
 
 
-def first_table(start: Start) -> bytes:
+def first_table(context: ProcessContext) -> bytes:
     """Encode the members for entry 1, which must be identical on all founders.
 
     Only a single founder can therefore include its own attributes, and choose the format.
     """
-    members = list(founders_table(start).members.values())
+    members = list(founders_table(context).members.values())
     if len(members) != 1:
         return encode_members(members)
     own = members[0]._replace(
-        client_urls=start.config.advertise_client_urls,
-        zmq_urls=zmq_urls(start, members[0]),
+        client_urls=context.config.advertise_client_urls,
+        zmq_urls=zmq_urls(context, members[0]),
         format=versions.FORMAT,
         version=__version__,
     )
     return encode_members([own], format=versions.FORMAT)
 
 
-def zmq_urls(start: Start, own: Member) -> tuple[str, ...]:
+def zmq_urls(context: ProcessContext, own: Member) -> tuple[str, ...]:
     """Return the URLs at which other machines reach this member's native listeners."""
-    return reachable_zmq_urls(start.listeners, own.peer_urls, start.config.advertise_client_urls)
+    return reachable_zmq_urls(
+        context.listeners, own.peer_urls, context.config.advertise_client_urls
+    )

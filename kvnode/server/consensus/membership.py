@@ -46,7 +46,7 @@ from kvnode.server.consensus.member_links import MemberLinks
 from kvnode.server.consensus.safeguards.old_copy_guard import OldCopyGuard
 from kvnode.server.consensus.upgrade import UpgradeRounds
 from kvnode.server.loop import Loop
-from kvnode.server.process import EXIT_FATAL, EXIT_REMOVED, Start
+from kvnode.server.process import EXIT_FATAL, EXIT_REMOVED, ProcessContext
 from kvnode.state.members import MemberTable
 
 log = logging.getLogger("consensus")
@@ -61,10 +61,10 @@ REASON_BYTES_MAX = 300  # of another member's reason to refuse this one
 LATE_SECONDS = 1.0  # time for a former leader to respond to changes that it committed
 
 
-def warn_if_moved(start: Start, table: MemberTable) -> None:
+def warn_if_moved(context: ProcessContext, table: MemberTable) -> None:
     """Log a warning if the flags give this member other peer URLs than the cluster has stored."""
-    row = table.members.get(start.member)
-    given = start.config.initial_advertise_peer_urls
+    row = table.members.get(context.member)
+    given = context.config.initial_advertise_peer_urls
     is_default = given == Config.initial_advertise_peer_urls
     if row and not is_default and set(given) != set(row.peer_urls):
         log.warning(
@@ -82,7 +82,7 @@ class Membership:
 
     def __init__(
         self,
-        start: Start,
+        context: ProcessContext,
         loop: Loop,
         node: RaftNode,
         server: Endpoint,
@@ -93,7 +93,7 @@ class Membership:
         exit_process: Callable[[int], None],
     ) -> None:
         """`send_to_gateways` takes a frame's kind and payload, and `exit_process` a status."""
-        self.start = start
+        self.context = context
         self.loop = loop
         self.node = node
         self.server = server
@@ -101,7 +101,7 @@ class Membership:
         self.members = members
         self.old_copy_guard = old_copy_guard
         self.exit_process = exit_process
-        self.table = founders_table(start)
+        self.table = founders_table(context)
         self.format_in_force = self.table.format_in_force  # saves each entry a Python call
         self.table_index = 0  # the applied index at which the applier sent `table`
         self.published_index = 0  # the last table_index with this member's current attributes
@@ -109,19 +109,19 @@ class Membership:
         self.forwarded: dict[int, MemberRequest] = {}  # to the leader, by token
         self.last_token = 0
         self.transfer: MemberRequest | None = None  # the leadership transfer in progress
-        self.timeout = 2 * start.config.election_timeout / 1000
+        self.timeout = 2 * context.config.election_timeout / 1000
         self.promote_at = 0.0
         self.publish_at = 0.0
         self.exit_reason = ""  # why this member is about to stop
         self.upgrade = upgrade
         self.proposer = MemberChangeProposer(
-            start.config, loop, node, members, old_copy_guard, upgrade, self.timeout
+            context.config, loop, node, members, old_copy_guard, upgrade, self.timeout
         )
         handlers = members.handlers
         handlers[PeerFrame.MEMBER_REQUEST] = self.on_forwarded
         handlers[PeerFrame.MEMBER_RESPONSE] = self.on_response
         handlers[PeerFrame.CLUSTER_REQUEST] = self.on_cluster_request
-        if start.config.auto_join:
+        if context.config.auto_join:
             handlers[PeerFrame.JOIN_REQUEST] = self.on_join_request
         handlers[PeerFrame.REMOVED] = partial(self.on_rejected, EXIT_REMOVED)
         handlers[PeerFrame.OLD_COPY] = partial(self.on_rejected, EXIT_FATAL)
@@ -138,17 +138,17 @@ class Membership:
             self.format_in_force = self.table.format_in_force
             self.upgrade.on_format(self.format_in_force)
         if not self.table_index:
-            warn_if_moved(self.start, self.table)
+            warn_if_moved(self.context, self.table)
         self.table_index = index
         self.connect()
         self.send_to_gateways(Frame.MEMBERS, self.encode_table())
         self.proposer.on_applied(index)
-        if self.start.member in self.table.removed:
+        if self.context.member in self.table.removed:
             self.fence_and_exit(WAS_REMOVED)
-        own = self.table.members.get(self.start.member)
+        own = self.table.members.get(self.context.member)
         if own is not None and not self.old_copy_guard.own_starts().includes(own.incarnation):
             self.fence_and_exit(
-                older_copy_text(own.id, self.start.incarnation, own.incarnation), EXIT_FATAL
+                older_copy_text(own.id, self.context.incarnation, own.incarnation), EXIT_FATAL
             )
 
     def connect(self) -> None:
@@ -157,7 +157,7 @@ class Membership:
         After a recovery, this waits until the table shows who was removed. Those members may have
         a leader of their own. The port then stays open, so that they learn of their removal.
         """
-        if self.node.configuration.members() == (self.start.member,) and self.table_lags():
+        if self.node.configuration.members() == (self.context.member,) and self.table_lags():
             return
         table = self.table.members
         removed = self.table.removed
@@ -166,7 +166,7 @@ class Membership:
         urls = {m.id: m.peer_urls for m in table.values()}
         # Without its database, a sole founder knows the later members only from the configuration.
         has_others = bool(removed) or len(self.node.configuration.members()) > 1
-        self.members.set_members(urls, listen=self.start.config.auto_join or has_others)
+        self.members.set_members(urls, listen=self.context.config.auto_join or has_others)
         if self.members.net is not None:
             self.members.net.set_known(
                 removed, self.old_copy_guard.known, self.table.format_in_force
@@ -258,7 +258,7 @@ class Membership:
         if not self.node.leader:
             return Code.NO_LEADER
         is_silent = self.members.has_been_silent(change.member, self.timeout)
-        is_running = change.member == self.start.member or not is_silent
+        is_running = change.member == self.context.member or not is_silent
         if change.op == MemberOp.REMOVE and is_running:
             return Code.MEMBER_EXIST
         return Code.OK if self.leads() else Code.LEADER_CHANGED
@@ -304,7 +304,7 @@ class Membership:
     def process(self, request: MemberRequest) -> bool:
         """Drop, forward, propose or refuse a request. Return False if it has to wait."""
         node = self.node
-        if self.loop.now - request.since > self.start.config.request_seconds + DROP_SECONDS:
+        if self.loop.now - request.since > self.context.config.request_seconds + DROP_SECONDS:
             return True
         if request.op == MemberOp.MOVE_LEADER:
             self.move_leader(request)
@@ -393,17 +393,17 @@ class Membership:
 
     def publish(self, now: float) -> None:
         """Publish this member's name, URLs, incarnation and version, if they have changed."""
-        start = self.start
-        row = self.table.members.get(start.member)
+        context = self.context
+        row = self.table.members.get(context.member)
         if row is None or now < self.publish_at or self.table_index == self.published_index:
             return
-        config = start.config
+        config = context.config
         client_urls = tuple(sorted(config.advertise_client_urls))
         own = row._replace(
             name=config.name,
             client_urls=client_urls,
-            zmq_urls=zmq_urls(start, row),
-            incarnation=row.incarnation if len(self.table.members) == 1 else start.incarnation,
+            zmq_urls=zmq_urls(context, row),
+            incarnation=row.incarnation if len(self.table.members) == 1 else context.incarnation,
             format=versions.FORMAT,
             version=__version__,
         )

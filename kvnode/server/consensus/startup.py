@@ -36,7 +36,7 @@ from kvnode.server.consensus.founders import first_table
 from kvnode.server.consensus.safeguards.old_copy_guard import StartFiles
 from kvnode.server.loop import Loop
 from kvnode.server.offline.quorum_recovery import become_sole_member, is_sole_member
-from kvnode.server.process import Start
+from kvnode.server.process import ProcessContext
 from kvnode.storage.disk.disk_space import DiskSpace
 from kvnode.storage.disk.real_disk import RealDisk
 from kvnode.storage.log.disk import Disk
@@ -78,9 +78,9 @@ class RaftLogStorage:
 class ConsensusIO:
     """The disks, sockets, clock and randomness that consensus uses. The simulator replaces them."""
 
-    def __init__(self, start: Start) -> None:
-        self.start = start
-        self.counters = SharedCounters(start.layout.counters)
+    def __init__(self, context: ProcessContext) -> None:
+        self.context = context
+        self.counters = SharedCounters(context.layout.counters)
         self.disk: Disk = RealDisk()  # of the log
         self.random = random.Random(random_u64())
         self.wall_us = wall_us
@@ -88,31 +88,31 @@ class ConsensusIO:
 
     def space(self) -> DiskSpace:
         """Return the monitor of free space on the log's disk."""
-        return DiskSpace(self.start.layout.wal)
+        return DiskSpace(self.context.layout.wal)
 
     def snapshots(self) -> SnapshotFolder:
         """Return the folder for snapshots that are sent or received."""
-        return SnapshotFolder(Path(self.start.layout.state), self.start.cluster)
+        return SnapshotFolder(Path(self.context.layout.state), self.context.cluster)
 
     def start_files(self) -> StartFiles:
         """Return the files that record other members' starts, and this directory's fence."""
-        return StartFiles(self.start.layout)
+        return StartFiles(self.context.layout)
 
     def read_database(self) -> LayeredStore:
         """Open the current database read-only."""
-        layout = self.start.layout
-        quota_bytes = self.start.config.quota_backend_bytes
+        layout = self.context.layout
+        quota_bytes = self.context.config.quota_backend_bytes
         return open_for_read(layout.state, layout.memtables, quota_bytes, layout.run)[0]
 
     def peers(self) -> PeerSockets:
         """Create the sockets to other members, and bind the peer port."""
-        start = self.start
+        context = self.context
         return PeerSockets(
-            start.cluster,
-            start.member,
-            start.incarnation,
-            start.config.listen_peer_urls,
-            PeerEndpoints(start.layout.run),
+            context.cluster,
+            context.member,
+            context.incarnation,
+            context.config.listen_peer_urls,
+            PeerEndpoints(context.layout.run),
         )
 
 
@@ -135,12 +135,12 @@ def wait_for_applier(
     loop.add_source(server, receive)
 
 
-def open_log(start: Start, hello: Hello, io: ConsensusIO) -> Log:
+def open_log(context: ProcessContext, hello: Hello, io: ConsensusIO) -> Log:
     """Open or create the log. Raises CorruptionError if it does not reach the applied index."""
-    path = start.layout.wal
+    path = context.layout.wal
     applied = hello.applied_index
     disk = io.disk
-    segment_bytes = io.space().segment_bytes(start.config.wal_segment_bytes)
+    segment_bytes = io.space().segment_bytes(context.config.wal_segment_bytes)
     if Log.exists(disk, path):
         if hello.flags & QUARANTINED:  # The damage may hide how far the database had come.
             applied = max(applied, index_before_log(disk, path))
@@ -148,8 +148,8 @@ def open_log(start: Start, hello: Hello, io: ConsensusIO) -> Log:
             disk,
             path,
             known_durable_index=applied,
-            cluster_id=start.cluster,
-            member_id=start.member,
+            cluster_id=context.cluster,
+            member_id=context.member,
             segment_bytes=segment_bytes,
         )
     elif applied or io.start_files().load():
@@ -159,12 +159,12 @@ def open_log(start: Start, hello: Hello, io: ConsensusIO) -> Log:
         )
     else:
         # A joining member gets its first configuration from the leader.
-        voters = () if start.joined else tuple(MemberID(row.id) for row in start.founders)
+        voters = () if context.joined else tuple(MemberID(row.id) for row in context.founders)
         configuration = encode_configuration(Configuration(voters))
-        state = LogState(start.cluster, start.member, configuration=configuration)
+        state = LogState(context.cluster, context.member, configuration=configuration)
         wal = Log.create(disk, path, state, segment_bytes=segment_bytes)
-    if start.config.force_new_cluster and not is_sole_member(wal, start.member):
-        index = become_sole_member(wal, start.member)
+    if context.config.force_new_cluster and not is_sole_member(wal, context.member):
+        index = become_sole_member(wal, context.member)
         log.warning(
             "--force-new-cluster: this member is now the only one",
             extra={"fields": {"index": index}},
@@ -172,20 +172,20 @@ def open_log(start: Start, hello: Hello, io: ConsensusIO) -> Log:
     return wal
 
 
-def make_node(start: Start, wal: Log, hello: Hello, io: ConsensusIO) -> RaftNode:
+def make_node(context: ProcessContext, wal: Log, hello: Hello, io: ConsensusIO) -> RaftNode:
     """Create the Raft node from the log and the applier's `hello`."""
-    config = start.config
+    config = context.config
     state = wal.state
     # A snapshot's record may be durable although the applier has not installed it yet.
     applied = max(hello.applied_index, state.snapshot_index)
     if hello.flags & QUARANTINED:
         applied = max(applied, wal.first_index - 1)
     raft_config = RaftConfig(
-        id=MemberID(start.member),
+        id=MemberID(context.member),
         random=io.random,
         storage=RaftLogStorage(wal),
         configuration=decode_configuration(state.configuration),
-        bootstrap_context=first_table(start),
+        bootstrap_context=first_table(context),
         configuration_index=Index(state.configuration_index),
         hard_state=HardState(Term(state.term), MemberID(state.vote), Index(state.commit)),
         snapshot_index=Index(state.snapshot_index),

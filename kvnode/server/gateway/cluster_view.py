@@ -8,17 +8,17 @@ from kvnode.base.system.clock import monotonic_us
 from kvnode.base.versions import FORMAT_FIRST
 from kvnode.net.frames import Leader, Members
 from kvnode.net.members import decode_table
-from kvnode.server.process import Start
+from kvnode.server.process import ProcessContext
 
 
 class ClusterView:
     """`timeout` is the number of seconds after which a request fails with an unknown outcome."""
 
-    def __init__(self, start: Start, counters: SharedCounters) -> None:
-        self.id = start.cluster
-        self.member = start.member
+    def __init__(self, context: ProcessContext, counters: SharedCounters) -> None:
+        self.id = context.cluster
+        self.member = context.member
         self.counters = counters
-        self.has_peers = len(start.founders) > 1  # a single member never loses a message
+        self.has_peers = len(context.founders) > 1  # a single member never loses a message
         self.reported_leader = 0  # 0 if there is none or consensus is down
         self.last_leader: Leader | None = None
         """The last report that named a leader."""
@@ -28,8 +28,8 @@ class ClusterView:
         self.is_learner = False
         self.is_joining = True
         """This member is waiting to become a voter, or does not know its role yet."""
-        self.stall_us = start.config.stall_seconds * 1e6
-        self.timeout = start.config.request_seconds
+        self.stall_us = context.config.stall_seconds * 1e6
+        self.timeout = context.config.request_seconds
 
     def leader(self) -> int:
         """Return the leader's id, or 0 if there is none. Also return 0 if this member's consensus

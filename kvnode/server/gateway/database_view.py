@@ -14,7 +14,7 @@ from kvnode._core.shared.counters import READING, SharedCounters
 from kvnode._core.storage.layered_store import LayeredStore
 from kvnode._core.storage.store_txn import ReadTxn, StoreError
 from kvnode.base.errors import DiskError
-from kvnode.server.process import Layout
+from kvnode.server.process import NodeLayout
 from kvnode.storage.layout import current_generation
 from kvnode.storage.store import open_for_read
 
@@ -23,7 +23,7 @@ class DatabaseView:
     """`store` and `reader` are None before the applier has started, and during a quarantine."""
 
     def __init__(
-        self, layout: Layout, quota_bytes: int, counters: SharedCounters, number: int
+        self, layout: NodeLayout, quota_bytes: int, counters: SharedCounters, number: int
     ) -> None:
         """`number` identifies this gateway."""
         self.layout = layout

@@ -50,7 +50,7 @@ from kvnode.server.gateway.requests.paths import RequestPaths, create_paths
 from kvnode.server.gateway.requests.watch_service import WatchService
 from kvnode.server.gateway.shutdown import Shutdown
 from kvnode.server.gateway.turns import TurnScheduler
-from kvnode.server.process import Start, set_up_child
+from kvnode.server.process import ProcessContext, set_up_child
 
 log = logging.getLogger("gateway")
 
@@ -330,18 +330,20 @@ class Gateway:
 class GatewayProcess:
     """A `Gateway` with real sockets and a real database."""
 
-    def __init__(self, start: Start, loop: asyncio.AbstractEventLoop) -> None:
-        self.start = start
+    def __init__(self, context: ProcessContext, loop: asyncio.AbstractEventLoop) -> None:
+        self.context = context
         incarnation = random_u64()
-        counters = SharedCounters(start.layout.counters)
+        counters = SharedCounters(context.layout.counters)
         turns = TurnScheduler(loop, self._turn)
-        cluster = ClusterView(start, counters)
-        view = DatabaseView(start.layout, start.config.quota_backend_bytes, counters, start.number)
-        hello = Hello(ProcessRole.GATEWAY, os.getpid(), incarnation, number=start.number).encode()
-        self.consensus = ReconnectingLink(loop, start.layout.consensus_socket, hello, turns.now)
-        self.applier = ReconnectingLink(loop, start.layout.applier_socket, hello, turns.now)
+        cluster = ClusterView(context, counters)
+        view = DatabaseView(
+            context.layout, context.config.quota_backend_bytes, counters, context.number
+        )
+        hello = Hello(ProcessRole.GATEWAY, os.getpid(), incarnation, number=context.number).encode()
+        self.consensus = ReconnectingLink(loop, context.layout.consensus_socket, hello, turns.now)
+        self.applier = ReconnectingLink(loop, context.layout.applier_socket, hello, turns.now)
         paths = create_paths(
-            start,
+            context,
             incarnation=incarnation,
             turns=turns,
             cluster=cluster,
@@ -349,9 +351,9 @@ class GatewayProcess:
             consensus=self.consensus,
             applier=self.applier,
         )
-        watches = WatchService(start.config, paths.http2, turns, view, cluster, paths.admission)
-        member = LocalMember(start, turns, cluster, view, paths)
-        self.ports = ClientPorts(start, turns, paths, member, watches, self._pump)
+        watches = WatchService(context.config, paths.http2, turns, view, cluster, paths.admission)
+        member = LocalMember(context, turns, cluster, view, paths)
+        self.ports = ClientPorts(context, turns, paths, member, watches, self._pump)
         self.shutdown = Shutdown(turns, self._pump, self._on_drained)
         self.gateway = Gateway(
             turns=turns,
@@ -360,11 +362,11 @@ class GatewayProcess:
             paths=paths,
             watches=watches,
             ports=self.ports,
-            readiness=Readiness(start, incarnation, turns, cluster, paths, self._on_ready),
+            readiness=Readiness(context, incarnation, turns, cluster, paths, self._on_ready),
             on_session_lost=self.shutdown.fail,
         )
-        mode, kept = start.config.compaction()
-        if kept and start.number == 0:
+        mode, kept = context.config.compaction()
+        if kept and context.number == 0:
             turns.while_serving(partial(compact_periodically, mode, kept, member))
 
     def run(self) -> None:
@@ -375,10 +377,10 @@ class GatewayProcess:
         )
         self.applier.connect(gateway.on_applier, gateway.on_applier_up, gateway.on_applier_down)
         self.ports.run()
-        title = f"gateway-{self.start.number}"
-        self.start.heartbeats.keep_beating(title, gateway.turns.loop.call_later)
+        title = f"gateway-{self.context.number}"
+        self.context.heartbeats.keep_beating(title, gateway.turns.loop.call_later)
         gateway.turns.every(TICK_SECONDS, gateway.tick)
-        if self.start.number == 0:
+        if self.context.number == 0:
             gateway.readiness.explain_long_wait()
 
     def close(self) -> None:
@@ -396,19 +398,19 @@ class GatewayProcess:
 
     def _on_ready(self) -> None:
         auth_enabled, _ = self.ports.member.users.refresh_state()
-        self.start.ready(users=auth_enabled)
+        self.context.ready(users=auth_enabled)
 
     def _on_drained(self) -> None:
-        self.gateway.counters.set(READING + self.start.number, 0)
+        self.gateway.counters.set(READING + self.context.number, 0)
         self.ports.stop()
 
 
-def main(start: Start) -> None:
+def main(context: ProcessContext) -> None:
     """Run a gateway process until it stops."""
-    set_up_child("gateway", start)
+    set_up_child("gateway", context)
     loop = uvloop.new_event_loop()
     asyncio.set_event_loop(loop)
-    process = GatewayProcess(start, loop)
+    process = GatewayProcess(context, loop)
     loop.add_signal_handler(signal.SIGTERM, process.shutdown.drain)
     loop.set_exception_handler(process.shutdown.on_exception)
     process.run()

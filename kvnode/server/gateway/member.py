@@ -30,7 +30,7 @@ from kvnode.server.gateway.database_view import DatabaseView
 from kvnode.server.gateway.maintenance.snapshot_exports import RunningExport, SnapshotExports
 from kvnode.server.gateway.requests.paths import RequestPaths
 from kvnode.server.gateway.turns import TurnScheduler
-from kvnode.server.process import Start
+from kvnode.server.process import ProcessContext
 from kvnode.state.quota import ALARM_CORRUPT, Alarm, decode_alarms
 from kvnode.storage.disk.disk_space import DATABASE_FULL_TEXT, QUORUM_FULL_TEXT, DiskSpace
 from kvnode.storage.quarantine import read_quarantine
@@ -52,14 +52,14 @@ class LocalMember:
 
     def __init__(
         self,
-        start: Start,
+        context: ProcessContext,
         turns: TurnScheduler,
         cluster: ClusterView,
         view: DatabaseView,
         paths: RequestPaths,
     ) -> None:
-        self.start = start
-        self.member_id = start.member
+        self.context = context
+        self.member_id = context.member
         self.turns = turns
         self.counters = cluster.counters
         self.cluster = cluster
@@ -68,8 +68,8 @@ class LocalMember:
         self.requests = paths.own
         self.hashes = paths.hashes
         self.admin = paths.admin
-        self.users = Authenticator(paths.admission, view, cluster, paths.own, turns, start.config)
-        self.founders = [table.Member(*founder) for founder in start.founders]
+        self.users = Authenticator(paths.admission, view, cluster, paths.own, turns, context.config)
+        self.founders = [table.Member(*founder) for founder in context.founders]
         self.exports = SnapshotExports(view, self.founders, turns)
 
     # --- local state ----------------------------------------------------------------------------
@@ -126,7 +126,7 @@ class LocalMember:
         if damage := counters.get(DAMAGE):
             warnings.append(f"damaged data was found {damage} times: see the node's log")
         if counters.get(LOG_SHORTAGE):
-            warnings.append(DiskSpace(self.start.layout.wal).text())
+            warnings.append(DiskSpace(self.context.layout.wal).text())
         elif counters.get(SHORTAGE):
             warnings.append(DATABASE_FULL_TEXT)
         elif counters.get(QUORUM_SHORTAGE):
@@ -149,13 +149,13 @@ class LocalMember:
         )
         _, auth_revision = self.users.refresh_state()
         warnings = self._storage_warnings()
-        silences = self.start.heartbeats.silences()
+        silences = self.context.heartbeats.silences()
         if stalled := describe_stalls(silences, STALLED_SECONDS):
             warnings.append(stalled)
         return MemberFacts(
             db_bytes=stored.file_bytes,
             db_used_bytes=stored.used_bytes,
-            quota_bytes=self.start.config.quota_backend_bytes,
+            quota_bytes=self.context.config.quota_backend_bytes,
             leader=self.cluster.leader(),
             learner=self.cluster.is_learner,
             auth_revision=auth_revision,

@@ -22,7 +22,7 @@ from kvnode.server.gateway.requests.paths import RequestPaths, batch_bytes_max
 from kvnode.server.gateway.requests.slow_log import FLUSH_SECONDS, SlowLog, StageSampler
 from kvnode.server.gateway.requests.watch_service import WatchService
 from kvnode.server.gateway.turns import TurnScheduler
-from kvnode.server.process import Start
+from kvnode.server.process import ProcessContext
 
 
 class ClientPorts:
@@ -30,18 +30,18 @@ class ClientPorts:
 
     def __init__(
         self,
-        start: Start,
+        context: ProcessContext,
         turns: TurnScheduler,
         paths: RequestPaths,
         member: LocalMember,
         watches: WatchService,
         pump: Callable[[], None],
     ) -> None:
-        self.start = start
+        self.context = context
         self.turns = turns
         self.paths = paths
         self.member = member
-        config = start.config
+        config = context.config
 
         slow_us = ceil(config.warning_unary_request_duration * 1e6)
         self.stages = StageSampler(turns.loop, member.counters, slow_us, paths.has_open_requests)
@@ -56,15 +56,15 @@ class ClientPorts:
         self.native = self._create_native_port(pump)
         listener = self._create_listener()
         turns.when_serving(services.start)
-        self.http = HttpSite(start, turns, member, paths.proposer, watches.hub, listener)
+        self.http = HttpSite(context, turns, member, paths.proposer, watches.hub, listener)
 
     def _create_native_port(self, pump: Callable[[], None]) -> NativePort:
-        config = self.start.config
+        config = self.context.config
         curve = None
         if config.zmq_key_file:
             curve = CurveAuthenticator(config.zmq_key_file, config.zmq_allowed_keys_file)
         return NativePort(
-            self.start.listeners,
+            self.context.listeners,
             self.turns,
             self.paths,
             pump=pump,
@@ -81,25 +81,25 @@ class ClientPorts:
             leases=self.paths.leases.calls,
             admission=self.paths.admission,
             accounts=self.paths.accounts,
-            batch_bytes_max=batch_bytes_max(self.start.config),
+            batch_bytes_max=batch_bytes_max(self.context.config),
             slow_log=self.slow_log,
         )
 
     def _create_listener(self) -> ClientListener:
         certificates = None
-        if self.start.config.client_tls.used:
+        if self.context.config.client_tls.used:
             from kvnode.net.tls.certificates import Certificates, wait_for  # this loads OpenSSL
 
-            certificates = wait_for(Certificates, self.start.config.client_tls)
+            certificates = wait_for(Certificates, self.context.config.client_tls)
         listener = ClientListener(self.turns.loop, self.paths.http2, certificates=certificates)
-        self.turns.while_serving(partial(listener.listen_all, self.start.client_listeners))
+        self.turns.while_serving(partial(listener.listen_all, self.context.client_listeners))
         self.turns.when_serving(listener.start)
         self.turns.when_draining(listener.drain)
         return listener
 
     def run(self) -> None:
         """Start the timers. Clients are read only once the gateway is serving."""
-        limit = self.start.config.gateway_clients_bytes
+        limit = self.context.config.gateway_clients_bytes
         guard = MemoryGuard(
             self.paths.accounts,
             limit,

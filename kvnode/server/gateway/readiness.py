@@ -17,7 +17,7 @@ from kvnode.server.gateway.cluster_view import ClusterView
 from kvnode.server.gateway.requests.open_proposals import DISK_FULL_RETRY_SECONDS
 from kvnode.server.gateway.requests.paths import RequestPaths
 from kvnode.server.gateway.turns import TurnScheduler
-from kvnode.server.process import Start
+from kvnode.server.process import ProcessContext
 
 log = logging.getLogger("gateway")
 
@@ -36,7 +36,7 @@ class StartupPhase(Enum):
 
 @dataclass
 class Readiness:
-    start: Start
+    context: ProcessContext
     incarnation: int
     """It is also the id of the session."""
     turns: TurnScheduler
@@ -65,7 +65,7 @@ class Readiness:
         self.paths.proposer.set_session(self.incarnation)
         self.paths.availability.on_session_opened()
         self.turns.start_serving()
-        fields = {"listen-zmq-urls": list(self.start.listeners)}
+        fields = {"listen-zmq-urls": list(self.context.listeners)}
         log.info("gateway is ready", extra={"fields": fields})
         self.maybe_ready()
 
@@ -91,6 +91,6 @@ class Readiness:
                 "it waits for a quorum. Start the other members, and check that they reach each "
                 "other's peer URLs. If a majority is lost for good, see `kvnode recover --help`"
             )
-            self.start.report_no_leader()
+            self.context.report_no_leader()
         log.warning(f"this member is not ready: {why}")
         self.turns.loop.call_later(LOG_AGAIN_SECONDS, self._explain_wait)

@@ -19,12 +19,12 @@ from kvnode.base.errors import CallerError
 from kvnode.base.files.atomic_file import fsync_dir
 from kvnode.server import copier
 from kvnode.server.bootstrap.data_directory import open_data_dir
-from kvnode.server.process import Layout
+from kvnode.server.process import NodeLayout
 from kvnode.storage import layout
 from kvnode.storage.disk.disk_space import require_space
 from kvnode.storage.disk.files import DiskFullError
 from kvnode.storage.disk.reserve_file import ReserveFile
-from kvnode.storage.flushed import seal
+from kvnode.storage.flush_position import seal
 from kvnode.storage.log import spares
 from kvnode.storage.quarantine import read_quarantine
 from kvnode.storage.store import MAP_ONLY_THE_FILE, lock_writer, open_for_write
@@ -35,7 +35,7 @@ def defragment(data_dir: str) -> tuple[int, int]:
 
     Blocking. Durability: on return. Errors: CallerError, DiskError, OSError.
     """
-    paths = Layout(data_dir)
+    paths = NodeLayout(data_dir)
     root = Path(paths.state)
     if layout.current_generation(root) is None:
         raise CallerError(f"{root} has no database: is {data_dir} a kvnode data directory?")
@@ -44,8 +44,8 @@ def defragment(data_dir: str) -> tuple[int, int]:
         stack.callback(os.close, open_data_dir(data_dir))
         if read_quarantine(root) is not None:
             raise CallerError(f"{data_dir} is in quarantine: start it, so that it is repaired")
-        with closing(open_for_write(root)) as opened, opened.store.base.begin_read() as txn:
-            old = opened.folder
+        with closing(open_for_write(root)) as database, database.store.base.begin_read() as txn:
+            old = database.folder
             used = txn.used_bytes()
         stack.enter_context(lock_writer(root))
         _make_room(paths, used)
@@ -55,7 +55,7 @@ def defragment(data_dir: str) -> tuple[int, int]:
         return before, (new / layout.DATA).stat().st_size
 
 
-def _make_room(paths: Layout, size: int) -> None:
+def _make_room(paths: NodeLayout, size: int) -> None:
     """Gives up the reserve file and spare segments if the copy needs it. Errors: DiskFullError."""
     root = Path(paths.state)
     purpose = "a defragmented copy of the database"

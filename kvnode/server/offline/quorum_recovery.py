@@ -49,10 +49,10 @@ from kvnode.server.bootstrap.data_directory import (
 )
 from kvnode.server.bootstrap.identity import fence, read_identity_file, write_identity_file
 from kvnode.server.consensus.safeguards.old_copy_guard import StartFiles
-from kvnode.server.process import Layout
+from kvnode.server.process import NodeLayout
 from kvnode.state.members import MemberTable
 from kvnode.storage.disk.real_disk import RealDisk
-from kvnode.storage.flushed import applied_position
+from kvnode.storage.flush_position import applied_position
 from kvnode.storage.layout import restore_current
 from kvnode.storage.log.log import Log
 from kvnode.storage.quarantine import QUARANTINE_FILE, read_quarantine
@@ -116,7 +116,7 @@ class Survivor(NamedTuple):
 @contextmanager
 def stopped_log(path: str) -> Iterator[Log]:
     """Locks a stopped member's data directory, and yields its log. Errors: KvnodeError, OSError."""
-    layout = Layout(os.path.abspath(path))
+    layout = NodeLayout(os.path.abspath(path))
     refuse_etcd_dir(path)
     if not os.path.exists(layout.identity):
         raise CallerError(f"{path} is not a member's data directory: {layout.identity} is missing")
@@ -163,7 +163,7 @@ def read_survivor(path: str) -> Survivor:
     """
     try:
         with stopped_log(path) as wal:
-            layout = Layout(path)
+            layout = NodeLayout(path)
             raw = read_identity_file(layout)
             member = int(raw["member"], 16)
             fenced = raw.get("fenced", "")
@@ -191,7 +191,7 @@ def read_survivor(path: str) -> Survivor:
         raise CallerError(f"it is not a member's data directory ({error})") from None
 
 
-def _adopt_published_starts(layout: Layout, wal: Log, survivor: Survivor) -> None:
+def _adopt_published_starts(layout: NodeLayout, wal: Log, survivor: Survivor) -> None:
     """Adds the starts in the survivor's own member table to its identity, which may lack them.
 
     Otherwise that table would fence the directory again.
@@ -221,12 +221,12 @@ def recover(best: Survivor, others: Iterable[Survivor]) -> int:
         f"the cluster was recovered from member {best.member:x} ({best.name}): remove this "
         "directory, and add the member again"
     )
-    layout = Layout(os.path.abspath(best.path))
+    layout = NodeLayout(os.path.abspath(best.path))
     with stopped_log(best.path) as wal:
         if best.fenced:
             _adopt_published_starts(layout, wal, best)
         for other in others:
-            fence(Layout(os.path.abspath(other.path)), why)
+            fence(NodeLayout(os.path.abspath(other.path)), why)
         index = become_sole_member(wal, best.member)
         if best.fenced:  # Only now, because its votes can no longer harm the old cluster.
             fence(layout, why="")

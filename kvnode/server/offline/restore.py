@@ -46,7 +46,7 @@ from kvnode.raft.configuration import Configuration, encode_configuration
 from kvnode.server.bootstrap.data_directory import UNFINISHED, link_log, lock, record_format
 from kvnode.server.bootstrap.discovery import hash_id
 from kvnode.server.bootstrap.identity import Identity, found_cluster, write_identity
-from kvnode.server.process import Founder, Layout
+from kvnode.server.process import Founder, NodeLayout
 from kvnode.state.members import MemberTable
 from kvnode.storage.disk.disk_space import DiskSpace
 from kvnode.storage.disk.real_disk import RealDisk
@@ -116,7 +116,7 @@ def _explaining_errors(folder: Path, work: Path) -> Iterator[None]:
 
 
 @contextlib.contextmanager
-def new_data_dir(path: str, wal_dir: str = "") -> Iterator[Layout]:
+def new_data_dir(path: str, wal_dir: str = "") -> Iterator[NodeLayout]:
     """Yields a temporary layout inside `path`, and moves its member into place on success.
 
     `wal_dir` is an optional separate directory for the log. Errors: CallerError if either is used.
@@ -130,7 +130,7 @@ def new_data_dir(path: str, wal_dir: str = "") -> Iterator[Layout]:
         data_folder, unfinished = stack.enter_context(
             _unfinished_in(path, log if is_separate else data, "data-dir")
         )
-        layout = Layout(str(unfinished))
+        layout = NodeLayout(str(unfinished))
         os.mkdir(layout.member, mode=0o700)
         if is_separate:
             log_folder, new_log = stack.enter_context(_unfinished_in(wal_dir, data, "wal-dir"))
@@ -147,7 +147,7 @@ def new_data_dir(path: str, wal_dir: str = "") -> Iterator[Layout]:
 
 
 def create_member(
-    layout: Layout,
+    layout: NodeLayout,
     identity: Identity,
     table: MemberTable,
     fill: Callable[[LmdbStore], None],
@@ -176,7 +176,7 @@ def create_member(
 
 
 def _create_log(
-    layout: Layout, identity: Identity, table: MemberTable, index: int, term: int
+    layout: NodeLayout, identity: Identity, table: MemberTable, index: int, term: int
 ) -> None:
     """Creates an empty log that starts after the entry with this index and term."""
     members = table.members.values()

@@ -27,12 +27,12 @@ from kvnode.net.frames import ENTRY
 from kvnode.raft.configuration import decode_change
 from kvnode.raft.types import ENTRY_CONFIGURATION
 from kvnode.server.offline.quorum_recovery import entries_after, stopped_log
-from kvnode.server.process import Layout
+from kvnode.server.process import NodeLayout
 from kvnode.state.members import MemberTable
 from kvnode.state.migrations import MigrationError, migrations_between
 from kvnode.storage.log.log import Log
+from kvnode.storage.memtable_registry import MemtableRegistry
 from kvnode.storage.store import open_database
-from kvnode.storage.table_registry import TableRegistry
 
 log = logging.getLogger("snapshot")
 
@@ -44,8 +44,8 @@ def save_stopped(data_dir: str, path: Path) -> int:
 
     Blocking. Durability: on return. Errors: CallerError, DiskError, OSError; these leave no file.
     """
-    with stopped_log(data_dir) as wal, closing(TableRegistry()) as registry:
-        database, generation = open_database(Layout(data_dir).state)
+    with stopped_log(data_dir) as wal, closing(MemtableRegistry()) as registry:
+        database, generation = open_database(NodeLayout(data_dir).state)
         store = LayeredStore(database, registry, generation, TABLE_BYTES, random_u64())
         with closing(store):
             revision = apply_log(store, wal).revision

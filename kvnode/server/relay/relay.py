@@ -50,9 +50,9 @@ from kvnode.net.tls.transport import (
     linger,
     reason_of,
 )
-from kvnode.server.process import Start, set_up_child
+from kvnode.server.process import ProcessContext, set_up_child
 from kvnode.server.relay.pipe import pipe
-from kvnode.server.supervisor.forked import Process
+from kvnode.server.supervisor.forked import ForkedProcess
 
 log = logging.getLogger("peers")
 
@@ -299,17 +299,17 @@ async def _look_up(resolver: Resolver, key: str, age_seconds_max: float = math.i
     return previous if previous and answer.failure else answer
 
 
-def main(start: Start) -> None:
+def main(context: ProcessContext) -> None:
     """Run the relay process. It has nothing to save, so the supervisor ends it with SIGKILL."""
-    set_up_child("relay", start)
+    set_up_child("relay", context)
     # systemd may send SIGTERM to all processes, and consensus needs the relay for its handover.
     signal.signal(signal.SIGTERM, signal.SIG_IGN)
-    requests, *listeners = (socket.socket(fileno=fd) for fd in start.relay_fds)
-    relay = Relay(start.config.peer_tls, start.layout.run)
+    requests, *listeners = (socket.socket(fileno=fd) for fd in context.relay_fds)
+    relay = Relay(context.config.peer_tls, context.layout.run)
 
     def on_ready() -> None:
-        start.heartbeats.keep_beating("relay", relay.loop.call_later)
-        start.ready()
+        context.heartbeats.keep_beating("relay", relay.loop.call_later)
+        context.ready()
 
     uvloop.run(relay.run(requests, listeners, on_ready))
 
@@ -318,7 +318,9 @@ def main(start: Start) -> None:
 def temporary_relay(options: TlsOptions, folder: str) -> Iterator[None]:
     """Runs a relay for outgoing connections, for a node that has not started its processes yet."""
     with closing(open_requests(folder)) as requests:
-        process = Process(lambda: uvloop.run(Relay(options, folder).run(requests)), lambda: None)
+        process = ForkedProcess(
+            lambda: uvloop.run(Relay(options, folder).run(requests)), lambda: None
+        )
         try:
             yield
         finally:

@@ -9,7 +9,7 @@ import signal
 from kvnode.base.backoff import Backoff
 from kvnode.base.system.clock import random_fraction
 from kvnode.server.process import EXIT_AGAIN, EXIT_NO_SPACE
-from kvnode.server.supervisor.forked import Process
+from kvnode.server.supervisor.forked import ForkedProcess
 from kvnode.server.supervisor.stack_log import REQUEST_SIGNAL
 
 RESTARTS_SECONDS = 10.0
@@ -29,7 +29,7 @@ class Child:
         self.title = f"{role}-{number}" if role == "gateway" else role
         self.is_exposed = role in ("gateway", "relay")
         """Whether strangers can reach the process, and may be the cause of its crashes."""
-        self.process: Process | None = None
+        self.process: ForkedProcess | None = None
         self.status_fd: int | None = None
         self.ready = False
         self.start_at = 0.0
@@ -43,7 +43,7 @@ class Child:
 
     # --- the running process --------------------------------------------------------------------
 
-    def on_started(self, process: Process, status_fd: int, poll: select.epoll) -> None:
+    def on_started(self, process: ForkedProcess, status_fd: int, poll: select.epoll) -> None:
         """Takes over a new process and its status pipe, and adds both to `poll`."""
         self.process = process
         self.status_fd = status_fd

@@ -30,7 +30,7 @@ _BLOCKED_IN_FORK = (*HANDLED, signal.SIGUSR1, signal.SIGQUIT)
 _PR_SET_PDEATHSIG = 1
 
 
-class Process:
+class ForkedProcess:
     """A child process that calls `release` to close the supervisor's descriptors, then `main`.
 
     Its exit status is the one passed to `sys.exit`, or 1 after an exception.

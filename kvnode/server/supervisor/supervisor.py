@@ -71,8 +71,8 @@ from kvnode.server.process import (
     EXIT_FATAL,
     EXIT_NO_SPACE,
     EXIT_REMOVED,
-    Layout,
-    Start,
+    NodeLayout,
+    ProcessContext,
     run_folder,
     set_up_process,
     short_path,
@@ -80,7 +80,7 @@ from kvnode.server.process import (
 from kvnode.server.supervisor.banner import announce
 from kvnode.server.supervisor.child import NO_FAILURES, Child
 from kvnode.server.supervisor.credential_checks import check_certificates, check_keys
-from kvnode.server.supervisor.forked import Process
+from kvnode.server.supervisor.forked import ForkedProcess
 from kvnode.server.supervisor.listeners import ListeningSockets, descriptors
 from kvnode.server.supervisor.service_manager import ServiceManager
 from kvnode.server.supervisor.stack_log import StackLog, signal_name
@@ -99,13 +99,13 @@ RESTARTS_MAX = 6
 FAULTS_MAX = 3
 
 
-def _create_layout(data: str) -> Layout:
+def _create_layout(data: str) -> NodeLayout:
     """Creates an empty run directory, the folder of the database, and the shared memory."""
     folder = run_folder(data)
     private_folder(folder)
     for leftover in list(os.scandir(folder)):
         os.unlink(leftover)
-    layout = Layout(
+    layout = NodeLayout(
         data,
         counters_fd=memfd_create("kvnode-counters"),
         reader_tables=tuple(names_of(create_files())),
@@ -115,7 +115,7 @@ def _create_layout(data: str) -> Layout:
     return layout
 
 
-def _open_identity(config: Config, layout: Layout) -> Identity:
+def _open_identity(config: Config, layout: NodeLayout) -> Identity:
     if not config.auto_join:
         return open_identity(config, layout)
     from kvnode.server.bootstrap.auto_join import open_member  # Loads OpenSSL.
@@ -164,7 +164,7 @@ class Supervisor:
         self.applier = Child("applier")
         self.children = [self.applier, Child("consensus")]
         self.children += [Child("gateway", n) for n in range(config.gateways)]
-        self.copiers: list[Process] = []
+        self.copiers: list[ForkedProcess] = []
         self.copy_requests = copier.listen(self.layout.copier_socket)
         self.poll = select.epoll()
         self.signal_read, self.signal_write = os.pipe2(os.O_CLOEXEC | os.O_NONBLOCK)
@@ -186,7 +186,7 @@ class Supervisor:
     def start(self, child: Child) -> None:
         """Starts one child, and polls for its readiness and its exit."""
         read_fd, write_fd = os.pipe2(os.O_CLOEXEC | os.O_NONBLOCK)
-        context = Start(
+        context = ProcessContext(
             config=self.config,
             layout=self.layout,
             member=self.identity.member,
@@ -206,7 +206,7 @@ class Supervisor:
             starts=self.identity.starts,
         )
         main = import_module(f"kvnode.server.{child.role}.{child.role}").main
-        process = Process(partial(main, context), partial(self._release, child.role, read_fd))
+        process = ForkedProcess(partial(main, context), partial(self._release, child.role, read_fd))
         os.close(write_fd)
         child.on_started(process, read_fd, self.poll)
 
@@ -371,14 +371,14 @@ class Supervisor:
         try:
             link, _ = self.copy_requests.accept()
             with link:
-                process = Process(main, partial(self._release, "copier"))
+                process = ForkedProcess(main, partial(self._release, "copier"))
         except OSError as error:
             log.error(f"can't start a process to copy the database: {error}")
             return
         self.copiers.append(process)
         self.poll.register(process.pidfd, select.EPOLLIN)
 
-    def on_copier_exit(self, process: Process) -> None:
+    def on_copier_exit(self, process: ForkedProcess) -> None:
         """Reaps a copier. The applier learns the outcome from its connection."""
         self.poll.unregister(process.pidfd)
         self.copiers.remove(process)
@@ -468,7 +468,7 @@ class Supervisor:
         self.stacks.log_waiting()
         log.info("stopped")
 
-    def _running(self, role: str) -> dict[str, Process]:
+    def _running(self, role: str) -> dict[str, ForkedProcess]:
         """Returns the processes of a role, by their titles."""
         return {
             child.title: child.process

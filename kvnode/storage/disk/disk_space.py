@@ -109,7 +109,7 @@ def require_space(root: Path, size: int, purpose: str) -> None:
         raise DiskFullError(f"{root}: {text}: free up space, or delete keys and compact first")
 
 
-class Room:
+class RoomEstimate:
     """Estimates how much new data the database's disk can take. All sizes are in bytes."""
 
     def __init__(self, reserve: int, page_bytes: int) -> None:

@@ -1,7 +1,8 @@
 """The disk interface of the log. storage/disk/real_disk.py and the simulator implement it.
 
 Handles are small integers. Any call may raise OSError, and `pwrite` writes everything or raises.
-Only `Writer` and `Job` run in the background, so the log itself has no thread, clock or randomness.
+Only `DiskWriter` and `BackgroundJob` run in the background, so the log itself has no thread, clock
+or randomness.
 """
 
 from __future__ import annotations
@@ -23,7 +24,7 @@ class LogFailedError(DiskError):
     """A write or sync of the log failed. It is never retried, and the process must exit."""
 
 
-class Writer(Protocol):
+class DiskWriter(Protocol):
     """Writes and syncs in order. The contract is in _core/log/log_writer.pyx."""
 
     @property
@@ -38,7 +39,7 @@ class Writer(Protocol):
     def close(self) -> None: ...
 
 
-class Job(Protocol):
+class BackgroundJob(Protocol):
     """A background call. Jobs run one at a time, in the order of submission."""
 
     def done(self) -> bool: ...
@@ -71,8 +72,8 @@ class Disk(Protocol):
     def rename(self, src: str, dst: str) -> None: ...
     def unlink(self, path: str) -> None: ...
     def fsync_dir(self, path: str) -> None: ...
-    def writer(self) -> Writer: ...
-    def background(self, call: Callable[..., Any], *args: Any) -> Job: ...
+    def writer(self) -> DiskWriter: ...
+    def background(self, call: Callable[..., Any], *args: Any) -> BackgroundJob: ...
     def random_u32(self) -> int: ...
     def shutdown(self) -> None:
         """Wait for the background jobs and stop their thread."""

@@ -43,7 +43,7 @@ from kvnode._core.log.log_records import (
 from kvnode.base.errors import ConfigError
 from kvnode.base.limits import SEGMENT_BYTES_DEFAULT
 from kvnode.storage.log.disk import Disk, LogFailedError, NoSpaceError
-from kvnode.storage.log.recover import Scan, close_segments, repair, scan_log, write_mark
+from kvnode.storage.log.recover import LogScan, close_segments, repair, scan_log, write_mark
 from kvnode.storage.log.spares import Spares
 from kvnode.storage.log.state import (
     SUFFIX,
@@ -78,7 +78,9 @@ class _SubmittedWrite:
 class Log:
     """A member's log. Use `create` or `open` to get one."""
 
-    def __init__(self, disk: Disk, path: str, scan: Scan, segment_bytes: int, spares: int) -> None:
+    def __init__(
+        self, disk: Disk, path: str, scan: LogScan, segment_bytes: int, spares: int
+    ) -> None:
         self._disk = disk
         self._path = path
         self._folder = disk.open_dir(path)
@@ -143,7 +145,7 @@ class Log:
         disk.rename(temporary, segment.path)
         disk.fsync_dir(path)
         table = EntryTable(segment.first, state.snapshot_term, state.snapshot_index)
-        scan = Scan([segment], table, state, end=end, crc=encoder.crc, head_end=end)
+        scan = LogScan([segment], table, state, end=end, crc=encoder.crc, head_end=end)
         return cls(disk, path, scan, segment_bytes, spares)
 
     @classmethod

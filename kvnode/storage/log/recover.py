@@ -34,9 +34,9 @@ from kvnode.storage.log.disk import Disk
 from kvnode.storage.log.state import (
     NOT_OPEN,
     SUFFIX,
-    Head,
     LogState,
     Segment,
+    SegmentHead,
     decode_head,
     decode_snapshot,
     parse_name,
@@ -46,7 +46,7 @@ BAD_HEAD = "the segment's head is damaged"
 
 
 @dataclass(slots=True)
-class Scan:
+class LogScan:
     """The result of reading a log. All offsets are in the last segment."""
 
     segments: list[Segment]
@@ -114,7 +114,7 @@ def log_owner(disk: Disk, folder: str) -> tuple[int, int]:
     return head.state.cluster_id, head.state.member_id
 
 
-def scan_log(disk: Disk, folder: str, known_durable_index: int = 0, write: bool = False) -> Scan:
+def scan_log(disk: Disk, folder: str, known_durable_index: int = 0, write: bool = False) -> LogScan:
     """Read and check the whole log. The caller must close the returned segments.
 
     With `write`, they are opened for writing. Raises CorruptionError with the file and offset.
@@ -149,7 +149,7 @@ def read_segment(disk: Disk, segment: Segment) -> memoryview:
         ) from error
 
 
-def _scan_open(disk: Disk, segments: list[Segment], known: int) -> Scan:
+def _scan_open(disk: Disk, segments: list[Segment], known: int) -> LogScan:
     heads = [_read_head(disk, segment) for segment in segments]
     headless = None
     if heads[-1] is None:  # harmless after a crash between its rename and its first sync
@@ -171,7 +171,7 @@ def _scan_open(disk: Disk, segments: list[Segment], known: int) -> Scan:
     return scan
 
 
-def _read_head(disk: Disk, segment: Segment) -> Head | None:
+def _read_head(disk: Disk, segment: Segment) -> SegmentHead | None:
     header = log_records.decode_header(disk.read(segment.handle, 0, HEADER_BYTES), 0, segment.seed)
     if header is None:
         return None
@@ -199,10 +199,10 @@ def _check_never_synced(segment: Segment, data: memoryview, offset: int, problem
     return end
 
 
-def _replay(disk: Disk, segments: list[Segment], heads: list[Head]) -> Scan:
+def _replay(disk: Disk, segments: list[Segment], heads: list[SegmentHead]) -> LogScan:
     first = heads[0]
     table = EntryTable(first.next_index, first.last_term, first.state.snapshot_index)
-    scan = Scan(segments, table, first.state)
+    scan = LogScan(segments, table, first.state)
     for segment, head, following in zip(segments, heads, [*heads[1:], None], strict=True):
         data = read_segment(disk, segment)
         if head.state != scan.state or head.next_index != table.last + 1:
@@ -224,7 +224,7 @@ def _replay(disk: Disk, segments: list[Segment], heads: list[Head]) -> Scan:
 
 
 def _replay_segment(
-    scan: Scan, segment: Segment, data: memoryview, previous_crc: int | None
+    scan: LogScan, segment: Segment, data: memoryview, previous_crc: int | None
 ) -> None:
     """Apply the records of one segment to `scan`."""
     state = scan.state
@@ -264,7 +264,7 @@ def _replay_segment(
     scan.reason = scanner.reason
 
 
-def _check_known(scan: Scan, known: int) -> None:
+def _check_known(scan: LogScan, known: int) -> None:
     """Check rule 3: the log must connect to the index that is known to have been durable."""
     if scan.table.last < known:
         problem = f"the log ends at index {scan.table.last}, but {known} was known durable"
@@ -276,7 +276,7 @@ def _check_known(scan: Scan, known: int) -> None:
         raise _corrupt(problem, scan.segments[0].path)
 
 
-def repair(disk: Disk, folder: str, scan: Scan) -> None:
+def repair(disk: Disk, folder: str, scan: LogScan) -> None:
     """Remove a torn tail and make all scanned records durable. Call it before appending.
 
     Records that are not proven durable are rewritten, not just synced. After a failed sync in an

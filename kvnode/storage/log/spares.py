@@ -21,7 +21,7 @@ from collections.abc import Callable
 from typing import NamedTuple
 
 from kvnode.base.failpoint import hit
-from kvnode.storage.log.disk import Disk, Job, NoSpaceError
+from kvnode.storage.log.disk import BackgroundJob, Disk, NoSpaceError
 from kvnode.storage.log.state import Segment
 
 PREFIX = "spare-"
@@ -34,7 +34,7 @@ Spare = tuple[str, int]  # path, handle
 class _SpareJob(NamedTuple):
     """Background work on one file."""
 
-    job: Job
+    job: BackgroundJob
     yields_spare: bool
 
 

@@ -83,7 +83,7 @@ class Segment:
         return cls(number, first, salt, path, handle=NOT_OPEN, seed=segment_seed(number, salt))
 
 
-class Head(NamedTuple):
+class SegmentHead(NamedTuple):
     """A decoded segment head; `next_index` and `last_term` come from the record's header."""
 
     number: int
@@ -127,7 +127,7 @@ def encode_head(segment: Segment, state: LogState, previous_end: int, segment_by
     return fixed + state.configuration + generation
 
 
-def decode_head(data: bytes, next_index: int, last_term: int, previous_crc: int) -> Head:
+def decode_head(data: bytes, next_index: int, last_term: int, previous_crc: int) -> SegmentHead:
     if len(data) < HEAD.size:
         raise DecodeError("segment head is too short")
     (number, cluster, member, term, vote, commit, snapshot_index, snapshot_term,
@@ -152,7 +152,7 @@ def decode_head(data: bytes, next_index: int, last_term: int, previous_crc: int)
         snapshot_term,
         generation,
     )
-    return Head(
+    return SegmentHead(
         number, salt, previous_end, previous_crc, next_index, last_term, state, segment_bytes
     )
 

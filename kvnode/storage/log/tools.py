@@ -13,21 +13,27 @@ from kvnode._core.log import log_records
 from kvnode._core.log.log_records import CLOSED, HEADER_BYTES, KIND_NAMES, REASONS, decode_header
 from kvnode.base.errors import CorruptionError, DecodeError
 from kvnode.storage.log.disk import Disk
-from kvnode.storage.log.recover import Scan, close_segments, list_segments, read_segment, scan_log
+from kvnode.storage.log.recover import (
+    LogScan,
+    close_segments,
+    list_segments,
+    read_segment,
+    scan_log,
+)
 from kvnode.storage.log.state import LogState, Segment, decode_head, decode_snapshot
 
 PREVIEW_BYTES = 16
 
 
 @dataclass(slots=True)
-class Report:
+class LogReport:
     """The result of `verify`: the closed scan of an intact log, or the error."""
 
-    result: Scan | CorruptionError
+    result: LogScan | CorruptionError
 
     @property
     def ok(self) -> bool:
-        return isinstance(self.result, Scan)
+        return isinstance(self.result, LogScan)
 
     def text(self) -> str:
         """Return a summary for the user."""
@@ -42,14 +48,14 @@ class Report:
         )
 
 
-def verify(disk: Disk, path: str, known_durable_index: int = 0) -> Report:
+def verify(disk: Disk, path: str, known_durable_index: int = 0) -> LogReport:
     """Check every record and every rule of recover.py. Damage is reported, not raised."""
     try:
         scan = scan_log(disk, path, known_durable_index)
     except CorruptionError as error:
-        return Report(error)
+        return LogReport(error)
     scan.close(disk)
-    return Report(scan)
+    return LogReport(scan)
 
 
 def dump(disk: Disk, path: str, out: TextIO, as_json: bool = False) -> int:

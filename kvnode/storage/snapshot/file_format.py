@@ -34,7 +34,7 @@ _CRC_BYTES = 4
 TAIL_BYTES = _TAIL.size + _CRC_BYTES
 
 
-class FileName(NamedTuple):
+class SnapshotID(NamedTuple):
     """Identifies a file. `file` distinguishes copies at one index; `size` includes the tail."""
 
     index: int  # type: ignore[assignment]
@@ -43,7 +43,7 @@ class FileName(NamedTuple):
     size: int
 
 
-class Tail(NamedTuple):
+class SnapshotTail(NamedTuple):
     """The fields of the tail."""
 
     database_crc: int
@@ -64,7 +64,7 @@ def generation_name(index: int, term: int) -> str:
     return f"{index}-{term}"
 
 
-def decode_tail(data: bytes) -> Tail:
+def decode_tail(data: bytes) -> SnapshotTail:
     """Decodes a tail. Errors: DecodeError if it is damaged or not a tail."""
     if len(data) != TAIL_BYTES or data[: len(MAGIC)] != MAGIC:
         raise DecodeError("not the tail of a snapshot file")
@@ -76,4 +76,4 @@ def decode_tail(data: bytes) -> Tail:
             f"the snapshot has storage format {version}, but this kvnode reads only format "
             f"{VERSION}: run the same version of kvnode on all members"
         )
-    return Tail(*fields)
+    return SnapshotTail(*fields)

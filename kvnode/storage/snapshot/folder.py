@@ -12,7 +12,7 @@ from pathlib import Path
 from kvnode.base.errors import CorruptionError
 from kvnode.storage.disk.reserve_file import ReserveFile
 from kvnode.storage.layout import has_snapshot
-from kvnode.storage.snapshot.file_format import FileName
+from kvnode.storage.snapshot.file_format import SnapshotID
 from kvnode.storage.snapshot.receive import IncomingThread, remove_obsolete
 from kvnode.storage.snapshot.send import FOLDER, OutgoingFile, remove_outgoing
 
@@ -32,7 +32,7 @@ class SnapshotFolder:
         shutil.rmtree(self.root / FOLDER, ignore_errors=True)
         return remove_obsolete(self.root, applied) if self.root.exists() else 0
 
-    def outgoing(self, name: FileName) -> OutgoingFile:
+    def outgoing(self, name: SnapshotID) -> OutgoingFile:
         """Opens a file that the applier has written. Errors: OSError."""
         return OutgoingFile(self.root, name)
 

@@ -8,7 +8,7 @@ A second thread syncs, so chunks don't wait for syncs.
     state/<index>-<term>.incoming/
       snapshot       "file size received": the file's id and size, and the bytes that are durable
       data.mdb       the bytes received so far
-      flushed        exists once the file is complete, verified and durable (storage/flushed)
+      flushed        exists once the file is complete, verified and durable (storage/flush_position)
 
 The applier installs the folder (storage/generation) only after the log's snapshot record is
 durable.
@@ -40,7 +40,7 @@ from kvnode.storage.disk import files
 from kvnode.storage.disk.disk_space import DiskSpace, require_space
 from kvnode.storage.disk.reserve_file import ReserveFile
 from kvnode.storage.disk.worker import Worker
-from kvnode.storage.flushed import FLUSHED, seal
+from kvnode.storage.flush_position import FLUSHED, seal
 from kvnode.storage.layout import (
     DATA,
     INCOMING,
@@ -49,7 +49,7 @@ from kvnode.storage.layout import (
     incoming_folder,
     remove_folder,
 )
-from kvnode.storage.snapshot.file_format import TAIL_BYTES, FileName, Tail, decode_tail
+from kvnode.storage.snapshot.file_format import TAIL_BYTES, SnapshotID, SnapshotTail, decode_tail
 from kvnode.storage.store import map_bytes
 
 SYNC_BYTES = 16 * MIB
@@ -58,41 +58,41 @@ SYNC_SECONDS = 1.0  # bounds what a restart loses on a slow link
 READ_BYTES = MIB // 2
 
 
-class Begun(NamedTuple):
+class FileOpened(NamedTuple):
     """The file is open. An earlier transfer may have left a part of it, or all."""
 
-    name: FileName
+    name: SnapshotID
     received: int
     is_complete: bool
 
 
-class Written(NamedTuple):
+class ChunkWritten(NamedTuple):
     """The file has `received` bytes now."""
 
-    name: FileName
+    name: SnapshotID
     received: int
 
 
-class Finished(NamedTuple):
+class FileCompleted(NamedTuple):
     """The file is complete, verified and durable."""
 
-    name: FileName
+    name: SnapshotID
 
 
-class Broken(NamedTuple):
+class FileFailed(NamedTuple):
     """The file could not be stored or is damaged, and was removed."""
 
-    name: FileName
+    name: SnapshotID
     why: str
 
 
-Event = Begun | Written | Finished | Broken
+IncomingEvent = FileOpened | ChunkWritten | FileCompleted | FileFailed
 
 
 class IncomingFolder:
     """Stores one file. Use it in one thread. Blocking. Errors: DiskError, OSError."""
 
-    def __init__(self, root: Path, cluster: int, name: FileName) -> None:
+    def __init__(self, root: Path, cluster: int, name: SnapshotID) -> None:
         self.root = root
         self.cluster = cluster
         self.name = name
@@ -182,7 +182,7 @@ class IncomingFolder:
         metrics.SNAPSHOT_SAVE_TIME.observe(time.monotonic_ns() - self._started)
         hit("snapshot-sealed")
 
-    def _check(self) -> Tail:
+    def _check(self) -> SnapshotTail:
         """Reads the file back and compares it with its tail."""
         tail = decode_tail(os.pread(self._fd, TAIL_BYTES, self.received - TAIL_BYTES))
         name = self.name
@@ -227,7 +227,7 @@ def remove_obsolete(root: Path, applied: int) -> int:
     return left
 
 
-class IncomingThread(Worker[Event]):
+class IncomingThread(Worker[IncomingEvent]):
     """Runs an IncomingFolder in a thread, for server/consensus/catch_up/snapshot_transfer.
 
     `fileno` is readable when `poll` has events.
@@ -239,21 +239,21 @@ class IncomingThread(Worker[Event]):
         self.cluster = cluster
         self._folder: IncomingFolder | None = None  # only the thread uses it
 
-    def poll(self) -> list[Event]:
+    def poll(self) -> list[IncomingEvent]:
         """Returns the events since the last call."""
         events = []
         while event := self.collect():
             if isinstance(event, Exception):
-                raise event  # a bug: disk errors arrive as Broken
+                raise event  # a bug: disk errors arrive as FileFailed
             events.append(event)
         return events
 
-    def begin(self, name: FileName) -> None:
+    def begin(self, name: SnapshotID) -> None:
         """Starts or resumes a file."""
 
-        def job(folder: IncomingFolder) -> Event:
+        def job(folder: IncomingFolder) -> IncomingEvent:
             folder.open()
-            return Begun(name, folder.received, folder.complete)
+            return FileOpened(name, folder.received, folder.complete)
 
         self.submit(lambda: self._use(IncomingFolder(self.root, self.cluster, name)))
         self.submit(lambda: self._on_folder(job))
@@ -261,18 +261,18 @@ class IncomingThread(Worker[Event]):
     def write(self, offset: int, data: bytes | memoryview) -> None:
         """Appends the next chunk."""
 
-        def job(folder: IncomingFolder) -> Event:
+        def job(folder: IncomingFolder) -> IncomingEvent:
             folder.write(offset, data)
-            return Written(folder.name, folder.received)
+            return ChunkWritten(folder.name, folder.received)
 
         self.submit(lambda: self._on_folder(job))
 
     def finish(self) -> None:
         """Verifies the complete file and makes it ready to install."""
 
-        def job(folder: IncomingFolder) -> Event:
+        def job(folder: IncomingFolder) -> IncomingEvent:
             folder.finish()
-            return Finished(folder.name)
+            return FileCompleted(folder.name)
 
         self.submit(lambda: self._on_folder(job))
 
@@ -301,7 +301,7 @@ class IncomingThread(Worker[Event]):
                 self._folder.close()
         self._folder = folder
 
-    def _on_folder(self, job: Callable[[IncomingFolder], Event]) -> Event | None:
+    def _on_folder(self, job: Callable[[IncomingFolder], IncomingEvent]) -> IncomingEvent | None:
         """Runs a job on the current folder, if there is one. Removes the folder after an error."""
         folder = self._folder
         if folder is None:
@@ -312,4 +312,4 @@ class IncomingThread(Worker[Event]):
             self._use(None)
             with suppress(OSError):
                 remove_folder(folder.path)
-            return Broken(folder.name, str(error))
+            return FileFailed(folder.name, str(error))

@@ -6,7 +6,7 @@ Callers: server/applier/snapshots creates files; server/consensus/catch_up sends
     state/outgoing/<file>/data.mdb         see storage/snapshot/file_format; `file` is hexadecimal
 
 Invariants:
-  1. A file gets its FileName only when it is complete. After that its bytes never change.
+  1. A file gets its SnapshotID only when it is complete. After that its bytes never change.
   2. The files need not be durable, because every start removes them.
   3. Pages are pinned only during the copy, not while a member reads the file.
   4. The index and the term are read from the copy, because the database changes meanwhile.
@@ -22,14 +22,14 @@ from pathlib import Path
 from kvnode._core.storage.lmdb_store import LmdbStore
 from kvnode.base.errors import DiskError
 from kvnode.base.files.atomic_file import private
-from kvnode.storage.copying import DatabaseCopy
+from kvnode.storage.database_copy import DatabaseCopy
 from kvnode.storage.disk.disk_space import require_space
 from kvnode.storage.disk.files import write_at
 from kvnode.storage.disk.worker import Worker
-from kvnode.storage.flushed import applied_position
+from kvnode.storage.flush_position import applied_position
 from kvnode.storage.layout import DATA
-from kvnode.storage.snapshot.file_format import TAIL_BYTES, FileName, Tail
-from kvnode.storage.store import MAP_ONLY_THE_FILE, Opened
+from kvnode.storage.snapshot.file_format import TAIL_BYTES, SnapshotID, SnapshotTail
+from kvnode.storage.store import MAP_ONLY_THE_FILE, WritableDatabase
 
 FOLDER = "outgoing"
 NICE = 4  # a member is waiting; at 10 the copy ran 20 times slower on a busy host
@@ -57,7 +57,7 @@ def remove_outgoing(root: Path, file: int) -> None:
     shutil.rmtree(folder_of(root, file), ignore_errors=True)
 
 
-class SnapshotCopy(Worker[FileName]):
+class SnapshotCopy(Worker[SnapshotID]):
     """Starts a copy of the database. `collect` returns the complete file's name, or the error.
 
     `copiers` is the supervisor's socket. The database is copied at `rate` and will be sent at
@@ -65,14 +65,20 @@ class SnapshotCopy(Worker[FileName]):
     """
 
     def __init__(
-        self, copiers: str, cluster: int, rate: int, opened: Opened, file: int, send_rate: int = 0
+        self,
+        copiers: str,
+        cluster: int,
+        rate: int,
+        database: WritableDatabase,
+        file: int,
+        send_rate: int = 0,
     ) -> None:
-        with opened.store.begin_read() as txn:
+        with database.store.begin_read() as txn:
             needed = txn.used_bytes()
-        require_space(opened.root, needed, "a snapshot for a lagging member")
+        require_space(database.root, needed, "a snapshot for a lagging member")
         sent_soon = not send_rate or needed / send_rate < CACHED_SECONDS
         cached = sent_soon and needed < memory_available() // CACHED_PART
-        self.root = opened.root
+        self.root = database.root
         self.cluster = cluster
         self.file = file
         self.folder = folder_of(self.root, file)
@@ -80,7 +86,7 @@ class SnapshotCopy(Worker[FileName]):
         self.folder.mkdir(mode=0o700)
         try:
             self._copy = DatabaseCopy(
-                copiers, opened, self.folder, rate, NICE, writes_back=not cached
+                copiers, database, self.folder, rate, NICE, writes_back=not cached
             )
         except OSError:
             remove_outgoing(self.root, file)
@@ -99,21 +105,21 @@ class SnapshotCopy(Worker[FileName]):
         self.close()
         remove_outgoing(self.root, self.file)
 
-    def _finish(self) -> FileName:
+    def _finish(self) -> SnapshotID:
         crc = self._copy.wait()
         store = LmdbStore(self.folder, MAP_ONLY_THE_FILE, readonly=True, create=False)
         with closing(store), store.begin_read() as txn:
             index, term = applied_position(txn)
         size = os.fstat(self._copy.file.fileno()).st_size
-        tail = Tail(crc, index, term, self.cluster, self.file, size)
+        tail = SnapshotTail(crc, index, term, self.cluster, self.file, size)
         write_at(self._copy.file.fileno(), size, memoryview(tail.encode()))
-        return FileName(index, term, self.file, size + TAIL_BYTES)
+        return SnapshotID(index, term, self.file, size + TAIL_BYTES)
 
 
 class OutgoingFile:
     """Reads a complete snapshot file."""
 
-    def __init__(self, root: Path, name: FileName) -> None:
+    def __init__(self, root: Path, name: SnapshotID) -> None:
         self.root = root
         self.name = name
         self.path = folder_of(root, name.file) / DATA

@@ -12,7 +12,7 @@ import sys
 import tempfile
 
 from kvnode.server import copier
-from kvnode.server.supervisor.forked import Process
+from kvnode.server.supervisor.forked import ForkedProcess
 from tests.support.paths import ROOT
 
 
@@ -43,13 +43,13 @@ def copiers_parent() -> int:
 
 
 def _serve(listener: socket.socket) -> None:
-    running: dict[int, Process] = {}
+    running: dict[int, ForkedProcess] = {}
     while (fd := select.select([0, listener.fileno(), *running], [], [])[0][0]) != 0:
         if fd in running:
             running.pop(fd).wait()
             continue
         with listener.accept()[0] as link:
-            process = Process(functools.partial(copier.serve, link), listener.close)
+            process = ForkedProcess(functools.partial(copier.serve, link), listener.close)
         running[process.pidfd] = process
 
 

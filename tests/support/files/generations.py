@@ -2,10 +2,10 @@
 
 from __future__ import annotations
 
-from kvnode.storage.generation import Retired
+from kvnode.storage.generation import RetiredGeneration
 
 
-def delete(retired: Retired) -> bool:
+def delete(retired: RetiredGeneration) -> bool:
     """Waits for one attempt to delete a former generation. Returns whether it is gone."""
     retired.poll()
     assert retired.thread is not None

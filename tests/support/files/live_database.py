@@ -1,7 +1,8 @@
 """Reads the database of a node from a test, with the changes that are still in its memtables.
 
 Only a node's own processes can reach its tables. With `SHARED` in its environment, its applier
-also hands their registry to whoever connects to a socket in the run folder (support/servers/patched_node).
+also hands their registry to whoever connects to a socket in the run folder
+(support/servers/patched_node).
 """
 
 from __future__ import annotations
@@ -19,10 +20,10 @@ from kvnode._core.storage.memtable import Memtable
 from kvnode._core.storage.store_txn import TREE_META, ReadTxn
 from kvnode.base.errors import DiskError
 from kvnode.server.process import run_folder, short_path
-from kvnode.storage.flushed import applied_position
+from kvnode.storage.flush_position import applied_position
 from kvnode.storage.layout import current_generation
+from kvnode.storage.memtable_registry import MemtableRegistry
 from kvnode.storage.store import open_database, open_for_read
-from kvnode.storage.table_registry import TableRegistry
 from tests.support.waiting import wait_until
 
 if TYPE_CHECKING:
@@ -35,7 +36,7 @@ WAIT_SECONDS_MAX = 90.0
 Result = TypeVar("Result")
 
 
-def share(registry: TableRegistry, run: str) -> None:
+def share(registry: MemtableRegistry, run: str) -> None:
     """Starts the thread that hands out the registry. Runs in the applier."""
     path = os.path.join(run, SOCKET)
     if os.path.exists(path):
@@ -54,7 +55,7 @@ def _run_folder(node: Node) -> str:
     return run_folder(str(node.data_dir.absolute()))
 
 
-def _borrow(node: Node) -> TableRegistry:
+def _borrow(node: Node) -> MemtableRegistry:
     with socket.socket(socket.AF_UNIX) as link, ExitStack() as stack:
         run = os.open(_run_folder(node), os.O_PATH)
         stack.callback(os.close, run)
@@ -63,7 +64,7 @@ def _borrow(node: Node) -> TableRegistry:
         fds = socket.recv_fds(link, 1, 1)[1]
     if not fds:
         raise ConnectionError("the applier has exited")
-    registry = TableRegistry()
+    registry = MemtableRegistry()
     registry._receiver.close()
     registry._receiver = socket.socket(fileno=fds[0])
     return registry

@@ -5,12 +5,12 @@ from __future__ import annotations
 import select
 from pathlib import Path
 
-from kvnode.storage.snapshot.file_format import FileName
+from kvnode.storage.snapshot.file_format import SnapshotID
 from kvnode.storage.snapshot.receive import IncomingFolder
 from kvnode.storage.snapshot.send import OutgoingFile, SnapshotCopy
 from kvnode.storage.store import open_for_write
 from tests.support.files.copiers import copiers
-from tests.support.files.opened import apply, content
+from tests.support.files.writable_database import apply, content
 
 CLUSTER = 77
 CHUNK = 10_000
@@ -19,20 +19,20 @@ Content = list[list[tuple[bytes, bytes]]]
 
 
 def create_snapshot(root: Path) -> tuple[OutgoingFile, Content]:
-    opened = open_for_write(root)
+    database = open_for_write(root)
     for index in range(1, 61):
-        apply(opened, index, 600)
+        apply(database, index, 600)
         if index % 20 == 0:
-            opened.flusher.flush_now()
-    copy = SnapshotCopy(copiers(), CLUSTER, 0, opened, 5)
+            database.flusher.flush_now()
+    copy = SnapshotCopy(copiers(), CLUSTER, 0, database, 5)
     assert select.select([copy.fileno()], [], [], 30)[0]
     name = copy.collect()
-    assert isinstance(name, FileName) and name[:3] == (60, 1, 5)
+    assert isinstance(name, SnapshotID) and name[:3] == (60, 1, 5)
     copy.close()
-    expected = content(opened.store)
+    expected = content(database.store)
     for index in range(61, 70):
-        apply(opened, index)
-    opened.close()
+        apply(database, index)
+    database.close()
     return OutgoingFile(root, name), expected
 
 

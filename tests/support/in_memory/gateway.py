@@ -17,7 +17,7 @@ from kvnode._core.state.machine import Machine
 from kvnode.base.system.system_calls import memfd_create
 from kvnode.config.node_config import Config
 from kvnode.server.gateway.gateway import Gateway, GatewayProcess
-from kvnode.server.process import Founder, Layout, Start
+from kvnode.server.process import Founder, NodeLayout, ProcessContext
 from tests.ext.memory_store import MemStore
 
 FOUNDERS = tuple(Founder(n, f"n{n}", (f"http://127.0.0.1:{n}",)) for n in (1, 2, 3))
@@ -88,17 +88,17 @@ def gateway(tmp_path: Path, store: MemStore, request: pytest.FixtureRequest) -> 
     config = getattr(request, "param", Config())
     loop = asyncio.new_event_loop()
     counters = memfd_create("counters")
-    layout = Layout(str(tmp_path), str(tmp_path), counters)
+    layout = NodeLayout(str(tmp_path), str(tmp_path), counters)
     os.makedirs(layout.state)
     SharedCounters(layout.counters, create=True)
     status, told = os.pipe()
     listener = socket.create_server(("127.0.0.1", 0))
     url = f"tcp://127.0.0.1:{listener.getsockname()[1]}"
-    start = Start(
+    context = ProcessContext(
         config, layout, 1, 9, FOUNDERS, False, 1, 0, told, {url: listener.detach()},
         {}, {}, {}, ["kvnode"],
     )  # fmt: skip
-    process = GatewayProcess(start, loop)
+    process = GatewayProcess(context, loop)
     made = process.gateway
     made.view.reader = RangeReader(store)
     made.counters.set(COMMIT, SOLE)

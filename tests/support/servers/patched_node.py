@@ -37,7 +37,7 @@ from kvnode.cli.main import main
 from tests.support import compiled
 
 if TYPE_CHECKING:
-    from kvnode.server.process import Start
+    from kvnode.server.process import ProcessContext
 
 
 def apply_bug(text: str) -> None:
@@ -193,9 +193,9 @@ def share_tables(_: str) -> None:
 
     keep = applier_io.ApplierIO.__init__
 
-    def create(self: applier_io.ApplierIO, start: Start) -> None:
-        keep(self, start)
-        share(start.layout.memtables, start.layout.run)
+    def create(self: applier_io.ApplierIO, context: ProcessContext) -> None:
+        keep(self, context)
+        share(context.layout.memtables, context.layout.run)
 
     applier_io.ApplierIO.__init__ = create  # type: ignore[method-assign]
 

@@ -72,7 +72,7 @@ def test_random_states_survive_export_and_import(tmp_path: Path, seed: int) -> N
         state["meta"].pop(b"stored", None)  # type: ignore[attr-defined]
         state["meta"].setdefault(b"alarms", b"")  # type: ignore[attr-defined]
     assert found == expected
-    assert not any(findings for findings, _ in scrub.scan(stores[1], scrub.Totals()))
+    assert not any(findings for findings, _ in scrub.scan(stores[1], scrub.ScanTotals()))
     for store in stores:
         store.close()
 
@@ -93,7 +93,7 @@ def test_imported_keys_are_counted_at_every_revision(tmp_path: Path) -> None:
         _, body = reader.serve(Kind.RANGE, request.SerializeToString())
         assert rpcpb.RangeResponse.FromString(body).count == count
     reader.close()
-    assert not any(findings for findings, _ in scrub.scan(store, scrub.Totals()))
+    assert not any(findings for findings, _ in scrub.scan(store, scrub.ScanTotals()))
     store.close()
 
 

@@ -10,7 +10,7 @@ from kvnode.base.errors import DecodeError
 from kvnode.net import frames
 from kvnode.net.frame_payload import Payload
 from kvnode.net.peers import peer_frames
-from kvnode.storage import copying
+from kvnode.storage import database_copy
 
 
 def test_the_documented_example() -> None:
@@ -19,7 +19,7 @@ def test_the_documented_example() -> None:
 
 PAYLOADS = [
     kind
-    for module in (frames, peer_frames, copying)
+    for module in (frames, peer_frames, database_copy)
     for kind in vars(module).values()
     if isinstance(kind, type) and kind in Payload.__subclasses__()
 ]

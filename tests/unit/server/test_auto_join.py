@@ -16,8 +16,8 @@ from kvnode.config.node_config import Config
 from kvnode.net.members import Member
 from kvnode.server.bootstrap import auto_join, founding_record
 from kvnode.server.bootstrap.auto_join import NotYetError
-from kvnode.server.bootstrap.identity import Identity, Route, View
-from kvnode.server.process import Layout
+from kvnode.server.bootstrap.identity import Identity, PeerClusterView, PeerRoute
+from kvnode.server.process import NodeLayout
 from kvnode.state.members import MemberTable
 
 
@@ -47,7 +47,7 @@ def url(number: int) -> str:
     return f"http://127.0.0.1:{number + 1}"
 
 
-def node(folder: Path, number: int, count: int = 3) -> tuple[Config, Layout]:
+def node(folder: Path, number: int, count: int = 3) -> tuple[Config, NodeLayout]:
     cluster = ",".join(f"n{other}={url(other)}" for other in range(count))
     flags = [
         "--auto-join",
@@ -56,18 +56,18 @@ def node(folder: Path, number: int, count: int = 3) -> tuple[Config, Layout]:
         f"--initial-cluster={cluster}",
         f"--initial-advertise-peer-urls={url(number)}",
     ]
-    layout = Layout(str(folder), "")
+    layout = NodeLayout(str(folder), "")
     Path(layout.member).mkdir(parents=True, exist_ok=True)
     return load_config(flags, {}).config, layout
 
 
-def found(folder: Path, number: int, *views: View, count: int = 3) -> Identity:
+def found(folder: Path, number: int, *views: PeerClusterView, count: int = 3) -> Identity:
     return auto_join.found(*node(folder, number, count), views)
 
 
-def view_of(identity: Identity, starts: int = 0) -> View:
+def view_of(identity: Identity, starts: int = 0) -> PeerClusterView:
     rows = [Member(*founder, incarnation=starts) for founder in identity.founders]
-    return View(url(0), identity.cluster, MemberTable.of(rows), Route(url(0)))
+    return PeerClusterView(url(0), identity.cluster, MemberTable.of(rows), PeerRoute(url(0)))
 
 
 def test_each_founder_gets_one_directory(tmp_path: Path) -> None:

@@ -20,13 +20,13 @@ from kvnode._core.storage.store_txn import TREE_KEYS, TREE_REVS
 from kvnode.base.errors import ConfigError, DiskError
 from kvnode.base.limits import MIB
 from kvnode.server import copier
-from kvnode.storage.copying import DatabaseCopy, Request
+from kvnode.storage.database_copy import CopyRequest, DatabaseCopy
 from kvnode.storage.disk import disk_space
 from kvnode.storage.disk.files import InUseError, lock_file
 from kvnode.storage.layout import DATA, USE_LOCK
-from kvnode.storage.store import Opened, open_for_write
+from kvnode.storage.store import WritableDatabase, open_for_write
 from tests.support.files.copiers import copiers, copiers_parent
-from tests.support.files.opened import content
+from tests.support.files.writable_database import content
 from tests.support.servers.process import descendants
 from tests.support.waiting import wait_until
 
@@ -44,16 +44,16 @@ def fill(store: LmdbStore, seed: int) -> None:
 
 
 @pytest.fixture
-def opened(tmp_path: Path) -> Iterator[Opened]:
+def database(tmp_path: Path) -> Iterator[WritableDatabase]:
     with closing(open_for_write(tmp_path / "state")) as made:
         fill(made.store.base, 1)
         fill(made.store.base, 2)
         yield made
 
 
-def start(opened: Opened, folder: Path, rate: int = 0) -> closing[DatabaseCopy]:
+def start(database: WritableDatabase, folder: Path, rate: int = 0) -> closing[DatabaseCopy]:
     folder.mkdir()
-    return closing(DatabaseCopy(copiers(), opened, folder, rate, 0, True))
+    return closing(DatabaseCopy(copiers(), database, folder, rate, 0, True))
 
 
 def wait_started(copy: DatabaseCopy) -> None:
@@ -78,21 +78,23 @@ def content_of(folder: Path) -> list[list[tuple[bytes, bytes]]]:
         return content(store)
 
 
-def test_a_copy_has_the_same_content_and_no_free_pages(opened: Opened, tmp_path: Path) -> None:
-    with start(opened, tmp_path / "copy") as copy:
+def test_a_copy_has_the_same_content_and_no_free_pages(
+    database: WritableDatabase, tmp_path: Path
+) -> None:
+    with start(database, tmp_path / "copy") as copy:
         crc = copy.wait()
     data = (tmp_path / "copy" / DATA).read_bytes()
     assert crc == crc32c(data)
-    assert content_of(tmp_path / "copy") == content(opened.store.base)
-    with opened.store.base.begin_read() as txn:
+    assert content_of(tmp_path / "copy") == content(database.store.base)
+    with database.store.base.begin_read() as txn:
         # The three extra pages are the two meta pages and the leaf that lists the trees.
-        assert len(data) == txn.used_bytes() + 3 * opened.store.base.page_bytes
-    assert len(data) < (opened.folder / DATA).stat().st_size
+        assert len(data) == txn.used_bytes() + 3 * database.store.base.page_bytes
+    assert len(data) < (database.folder / DATA).stat().st_size
 
 
-def test_a_copy_leaves_out_deleted_values(opened: Opened, tmp_path: Path) -> None:
+def test_a_copy_leaves_out_deleted_values(database: WritableDatabase, tmp_path: Path) -> None:
     """Free pages and the gaps in leaves are left out. The ends of overflow pages are not."""
-    store, secret = opened.store.base, os.urandom(16)
+    store, secret = database.store.base, os.urandom(16)
     keys = [b"secret/%d" % number for number in range(200)]
     with store.begin_write() as txn:
         for number, key in enumerate(keys):
@@ -103,26 +105,26 @@ def test_a_copy_leaves_out_deleted_values(opened: Opened, tmp_path: Path) -> Non
             txn.delete(TREE_KEYS, key)
             txn.put(TREE_REVS, key, bytes(5 * number))
         txn.commit()
-    with start(opened, tmp_path / "copy") as copy:
+    with start(database, tmp_path / "copy") as copy:
         copy.wait()
-    assert (opened.folder / DATA).read_bytes().count(secret) > 0
+    assert (database.folder / DATA).read_bytes().count(secret) > 0
     assert (tmp_path / "copy" / DATA).read_bytes().count(secret) == 0
 
 
-def test_a_copy_is_no_faster_than_its_rate(opened: Opened, tmp_path: Path) -> None:
+def test_a_copy_is_no_faster_than_its_rate(database: WritableDatabase, tmp_path: Path) -> None:
     rate, started = 20 * MIB, time.monotonic()
-    with start(opened, tmp_path / "copy", rate) as copy:
+    with start(database, tmp_path / "copy", rate) as copy:
         copy.wait()
     assert time.monotonic() - started >= (tmp_path / "copy" / DATA).stat().st_size / rate
 
 
-def test_two_copies_survive_writes_and_growth(opened: Opened, tmp_path: Path) -> None:
-    store, expected, pids = opened.store.base, {}, []
+def test_two_copies_survive_writes_and_growth(database: WritableDatabase, tmp_path: Path) -> None:
+    store, expected, pids = database.store.base, {}, []
     with ExitStack() as stack:
         copies = []
         for seed, folder in enumerate((tmp_path / "first", tmp_path / "second")):
             expected[folder] = content(store)
-            copies.append(stack.enter_context(start(opened, folder, 8 * MIB)))
+            copies.append(stack.enter_context(start(database, folder, 8 * MIB)))
             wait_started(copies[-1])
             with suppress(ProcessLookupError):  # on a busy machine it may have finished
                 pids.append(copier_of(folder))
@@ -140,47 +142,49 @@ def test_two_copies_survive_writes_and_growth(opened: Opened, tmp_path: Path) ->
 
 @pytest.mark.parametrize("end", [DatabaseCopy.stop, DatabaseCopy.close])
 def test_an_unwanted_copier_ends_its_transaction_and_exits(
-    opened: Opened, tmp_path: Path, end: Callable[[DatabaseCopy], None]
+    database: WritableDatabase, tmp_path: Path, end: Callable[[DatabaseCopy], None]
 ) -> None:
     """`close` is what the copier sees when the applier dies."""
-    with start(opened, tmp_path / "copy", rate=1) as copy:
+    with start(database, tmp_path / "copy", rate=1) as copy:
         wait_started(copy)
         pid = copier_of(tmp_path / "copy")
         end(copy)
         wait_exit(pid)
-    assert opened.store.base.reader_check() == 0
+    assert database.store.base.reader_check() == 0
     assert (tmp_path / "copy" / DATA).stat().st_size == copier.CHUNK_BYTES
 
 
-def test_a_killed_copier_fails_its_copy(opened: Opened, tmp_path: Path) -> None:
-    with start(opened, tmp_path / "copy", rate=1) as copy:
+def test_a_killed_copier_fails_its_copy(database: WritableDatabase, tmp_path: Path) -> None:
+    with start(database, tmp_path / "copy", rate=1) as copy:
         wait_started(copy)
         os.kill(copier_of(tmp_path / "copy"), signal.SIGKILL)
         with pytest.raises(DiskError, match="copier ended"):
             copy.wait()
-    assert opened.store.base.reader_check() == 1, "the copier must use the node's reader table"
+    assert database.store.base.reader_check() == 1, "the copier must use the node's reader table"
 
 
-def test_a_flush_frees_what_a_killed_copier_has_pinned(opened: Opened, tmp_path: Path) -> None:
-    with start(opened, tmp_path / "copy", rate=1) as copy:
+def test_a_flush_frees_what_a_killed_copier_has_pinned(
+    database: WritableDatabase, tmp_path: Path
+) -> None:
+    with start(database, tmp_path / "copy", rate=1) as copy:
         wait_started(copy)
         os.kill(pid := copier_of(tmp_path / "copy"), signal.SIGKILL)
         wait_exit(pid)
-    with opened.store.begin_write() as txn:
+    with database.store.begin_write() as txn:
         txn.put(TREE_KEYS, b"key", b"value")
         txn.commit()
-    opened.flusher.flush_now()
-    assert opened.store.base.reader_check() == 0
+    database.flusher.flush_now()
+    assert database.store.base.reader_check() == 0
 
 
 def test_a_generation_stays_locked_until_its_copier_exits(tmp_path: Path) -> None:
-    opened = open_for_write(tmp_path / "state")
-    with start(opened, tmp_path / "copy", rate=1) as copy:
+    database = open_for_write(tmp_path / "state")
+    with start(database, tmp_path / "copy", rate=1) as copy:
         wait_started(copy)
-        opened.close()
+        database.close()
         with pytest.raises(InUseError):
-            lock_file(opened.folder / USE_LOCK, exclusive=True)
-    lock_file(opened.folder / USE_LOCK, True, WAIT_SECONDS).close()
+            lock_file(database.folder / USE_LOCK, exclusive=True)
+    lock_file(database.folder / USE_LOCK, True, WAIT_SECONDS).close()
 
 
 def test_a_copy_leaves_the_disks_reserve_alone(
@@ -192,19 +196,19 @@ def test_a_copy_leaves_the_disks_reserve_alone(
     applier, link = socket.socketpair()
     file = (tmp_path / "copy").open("wb")
     with applier, link, file, pytest.raises(DiskError, match="almost full"):
-        copier.copy_database(Request(0, 0, True, bytes(tmp_path)), file.fileno(), link)
+        copier.copy_database(CopyRequest(0, 0, True, bytes(tmp_path)), file.fileno(), link)
     assert (tmp_path / "copy").stat().st_size == 2 * copier.CHUNK_BYTES
 
 
-def test_damage_ends_only_the_copy(opened: Opened, tmp_path: Path) -> None:
-    page_bytes = opened.store.base.page_bytes
-    with (opened.folder / DATA).open("r+b") as file:
+def test_damage_ends_only_the_copy(database: WritableDatabase, tmp_path: Path) -> None:
+    page_bytes = database.store.base.page_bytes
+    with (database.folder / DATA).open("r+b") as file:
         whole = file.read()
         os.pwrite(file.fileno(), b"\xff" * (len(whole) - 2 * page_bytes), 2 * page_bytes)
-        with start(opened, tmp_path / "damaged") as copy, pytest.raises(DiskError):
+        with start(database, tmp_path / "damaged") as copy, pytest.raises(DiskError):
             copy.wait()
         os.pwrite(file.fileno(), whole, 0)
-    with start(opened, tmp_path / "repaired") as copy:
+    with start(database, tmp_path / "repaired") as copy:
         copy.wait()
 
 

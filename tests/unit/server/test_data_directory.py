@@ -13,7 +13,7 @@ import pytest
 from kvnode.base.errors import ConfigError, DiskError
 from kvnode.cli.main import run
 from kvnode.server.bootstrap.data_directory import lock_log, log_folder, place_log
-from kvnode.server.process import Layout
+from kvnode.server.process import NodeLayout
 from kvnode.storage.disk.real_disk import RealDisk
 from kvnode.storage.log.log import Log
 from kvnode.storage.log.state import LogState
@@ -92,12 +92,12 @@ def create_log(folder: Path, owner: tuple[int, int] = OWNER) -> None:
 
 
 @pytest.fixture
-def layout(tmp_path: Path) -> Layout:
+def layout(tmp_path: Path) -> NodeLayout:
     (tmp_path / "data" / "member").mkdir(parents=True)
-    return Layout(str(tmp_path / "data"), "")
+    return NodeLayout(str(tmp_path / "data"), "")
 
 
-def test_the_directory_remembers_its_log(tmp_path: Path, layout: Layout) -> None:
+def test_the_directory_remembers_its_log(tmp_path: Path, layout: NodeLayout) -> None:
     fast, moved = tmp_path / "fast", tmp_path / "moved"
     place_log(layout, str(fast), None)
     assert log_folder(layout) == str(fast)
@@ -113,7 +113,7 @@ def test_the_directory_remembers_its_log(tmp_path: Path, layout: Layout) -> None
     assert log_folder(layout) == str(moved)
 
 
-def test_a_log_moves_out_of_the_directory_and_back(tmp_path: Path, layout: Layout) -> None:
+def test_a_log_moves_out_of_the_directory_and_back(tmp_path: Path, layout: NodeLayout) -> None:
     place_log(layout, "", None)
     create_log(Path(layout.wal))
     away = tmp_path / "away"
@@ -131,7 +131,7 @@ def test_a_log_moves_out_of_the_directory_and_back(tmp_path: Path, layout: Layou
     assert log_folder(layout) == layout.wal
 
 
-def test_a_foreign_log_is_refused_and_changes_nothing(tmp_path: Path, layout: Layout) -> None:
+def test_a_foreign_log_is_refused_and_changes_nothing(tmp_path: Path, layout: NodeLayout) -> None:
     foreign = tmp_path / "foreign"
     create_log(foreign, (7, 9))
     before = contents(tmp_path)
@@ -143,10 +143,10 @@ def test_a_foreign_log_is_refused_and_changes_nothing(tmp_path: Path, layout: La
     assert contents(tmp_path) == before
 
 
-def test_a_copy_of_the_directory_does_not_use_its_log(tmp_path: Path, layout: Layout) -> None:
+def test_a_copy_of_the_directory_does_not_use_its_log(tmp_path: Path, layout: NodeLayout) -> None:
     place_log(layout, str(tmp_path / "wal"), None)
     shutil.copytree(layout.data, tmp_path / "copy", symlinks=True)
     held = lock_log(layout)
     with pytest.raises(ConfigError, match=r"in use by another node: is .*copy a copy"):
-        lock_log(Layout(str(tmp_path / "copy"), ""))
+        lock_log(NodeLayout(str(tmp_path / "copy"), ""))
     os.close(held)

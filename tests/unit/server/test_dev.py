@@ -30,7 +30,7 @@ def opened() -> Iterator[list[int]]:
         os.close(lock)
 
 
-def plan(folder: Path, nodes: int | None = None, port: int | None = None) -> dev.Plan:
+def plan(folder: Path, nodes: int | None = None, port: int | None = None) -> dev.ClusterPlan:
     """Returns the folder's plan and releases its lock."""
     made, lock = dev.open_plan(folder, nodes, port)
     os.close(lock)
@@ -107,7 +107,7 @@ def test_ports_in_use(tmp_path: Path, base: int, monkeypatch: pytest.MonkeyPatch
 
 def test_output_is_split_into_lines() -> None:
     lines: list[str] = []
-    stream = dev.Stream(lines.append)
+    stream = dev.LineSplitter(lines.append)
     for data in (b"one\ntw", b"o\n\n", b"\xff"):
         stream.feed(data)
     assert lines == ["one", "two", ""]

@@ -20,7 +20,7 @@ from kvnode.client.client import Client
 from kvnode.client.endpoints import discover
 from kvnode.config.validation import complete
 from kvnode.net import srv
-from kvnode.server.bootstrap.discovery import Found, by_service, register, service_of
+from kvnode.server.bootstrap.discovery import DiscoveredMember, by_service, register, service_of
 from kvnode.server.bootstrap.identity import found_cluster
 from tests.support.config import load
 from tests.support.servers.authority import Authority
@@ -139,7 +139,7 @@ class Registry:
         return SimpleNamespace(kvs=rows)
 
 
-def find_members(registry: Registry, name: str) -> list[Found]:
+def find_members(registry: Registry, name: str) -> list[DiscoveredMember]:
     """Registers a member and returns the members that its next poll finds."""
     config = complete(
         {
@@ -157,8 +157,14 @@ def test_members_wait_for_each_other() -> None:
     registry = Registry(b"2")
     assert find_members(registry, "a") == []
     first, second = ("a", ("http://a:1", "http://a:2")), ("b", ("http://b:1", "http://b:2"))
-    assert find_members(registry, "b") == [Found(*first, False), Found(*second, True)]
-    assert find_members(registry, "a") == [Found(*first, True), Found(*second, False)]
+    assert find_members(registry, "b") == [
+        DiscoveredMember(*first, False),
+        DiscoveredMember(*second, True),
+    ]
+    assert find_members(registry, "a") == [
+        DiscoveredMember(*first, True),
+        DiscoveredMember(*second, False),
+    ]
     with pytest.raises(ConfigError, match="its 2 members already"):
         find_members(registry, "c")
 

@@ -10,7 +10,7 @@ from collections.abc import Callable
 
 import pytest
 
-from kvnode.server.supervisor.forked import Process
+from kvnode.server.supervisor.forked import ForkedProcess
 
 
 def nothing() -> None:
@@ -31,7 +31,7 @@ def fail() -> None:
     ids=["returns", "status", "exit", "text", "exception", "signal"],
 )  # fmt: skip
 def test_status(main: Callable[[], None], status: int) -> None:
-    assert Process(main, nothing).wait() == status
+    assert ForkedProcess(main, nothing).wait() == status
 
 
 def test_a_signal_right_after_the_fork_terminates_the_child() -> None:
@@ -39,7 +39,7 @@ def test_a_signal_right_after_the_fork_terminates_the_child() -> None:
     before = signal.signal(signal.SIGTERM, lambda *_: None)
     try:
         for _ in range(20):
-            process = Process(lambda: time.sleep(60), nothing)
+            process = ForkedProcess(lambda: time.sleep(60), nothing)
             process.send(signal.SIGTERM)
             assert process.wait(30) == -signal.SIGTERM
     finally:
@@ -48,7 +48,7 @@ def test_a_signal_right_after_the_fork_terminates_the_child() -> None:
 
 def test_wait_returns_none_while_the_child_runs() -> None:
     read, write = os.pipe()
-    process = Process(lambda: os.read(read, 1) and None, lambda: os.close(write))
+    process = ForkedProcess(lambda: os.read(read, 1) and None, lambda: os.close(write))
     assert process.wait(0) is None
     os.write(write, b"x")
     assert process.wait() == 0

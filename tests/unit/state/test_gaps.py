@@ -37,8 +37,8 @@ def key(n: int) -> bytes:
 
 @pytest.mark.parametrize("is_freed", [False, True], ids=["unfreed", "unflushed"])
 def test_only_the_first_scan_passes_them(tmp_path: Path, is_freed: bool) -> None:
-    with closing(open_for_write(tmp_path)) as opened:
-        machine = Machine(opened.store, 1, 1)
+    with closing(open_for_write(tmp_path)) as database:
+        machine = Machine(database.store, 1, 1)
         run(machine, PutBatch(tuple(Put(key(n)) for n in range(KEYS))))
         run(machine, Delete(b"a/", b"a0"))
         run(machine, Put(key(KEYS // 2)))
@@ -58,8 +58,8 @@ def test_only_the_first_scan_passes_them(tmp_path: Path, is_freed: bool) -> None
 
 @pytest.mark.parametrize("spacing", [4, 15, 16, 40])
 def test_the_budget_covers_unfreed_keys_between_live_ones(tmp_path: Path, spacing: int) -> None:
-    with closing(open_for_write(tmp_path)) as opened:
-        machine = Machine(opened.store, 1, 1)
+    with closing(open_for_write(tmp_path)) as database:
+        machine = Machine(database.store, 1, 1)
         run(machine, PutBatch(tuple(Put(key(n)) for n in range(KEYS))))
         run(machine, Delete(b"a/", b"a0"))
         run(machine, PutBatch(tuple(Put(key(n)) for n in range(0, KEYS, spacing))))

@@ -16,7 +16,7 @@ from kvnode.raft.types import ENTRY_CONFIGURATION
 from kvnode.server.applier.state_writer import FlushNeededError, StateWriter
 from kvnode.state.members import MemberTable
 from kvnode.state.migrations import MIGRATIONS, Migration, MigrationError, migrations_between
-from kvnode.storage.flusher import Policy
+from kvnode.storage.flusher import FlushPolicy
 from kvnode.storage.store import open_for_write
 from tests.ext.memory_store import MemStore
 from tests.oracle.requests import Group, Put
@@ -84,15 +84,15 @@ def test_a_rehearsal_leaves_nothing(
 
     monkeypatch.setattr(versions, "FORMAT", 91)
     monkeypatch.setitem(MIGRATIONS, 91, migrate)
-    with closing(open_for_write(tmp_path, policy=Policy(memory_bytes=1 << 20))) as opened:
-        state = StateWriter(opened, lambda store: Machine(store, 1, 1))
+    with closing(open_for_write(tmp_path, policy=FlushPolicy(memory_bytes=1 << 20))) as database:
+        state = StateWriter(database, lambda store: Machine(store, 1, 1))
         with suppress(FlushNeededError):
             state.rehearse(91)
-        opened.flusher.flush_now()
+        database.flusher.flush_now()
         failure = state.rehearse(91)
         assert "must not commit" in failure if commits else not failure
         state.apply([(1, 1, memoryview(ENTRIES[0]))], False)
-        with opened.store.begin_read() as txn:
+        with database.store.begin_read() as txn:
             assert txn.get(TREE_META, b"seen") is None and state.machine.revision == 2
 
 
@@ -111,7 +111,7 @@ def test_an_invalid_write_is_the_migrations_fault(
     monkeypatch.setattr(versions, "FORMAT", 91)
     monkeypatch.setitem(MIGRATIONS, 91, migration)
     migrations = migrations_between(MemberTable(format=90), MemberTable(format=91))
-    with closing(open_for_write(tmp_path)) as opened:
-        machine = Machine(opened.store.base if bypasses else opened.store, 1, 1)
+    with closing(open_for_write(tmp_path)) as database:
+        machine = Machine(database.store.base if bypasses else database.store, 1, 1)
         with pytest.raises(MigrationError):
             machine.apply(b"".join(ENTRIES), False, None, {2: migrations})

@@ -20,13 +20,13 @@ from kvnode.base.limits import MIB
 from kvnode.base.system.thread_activity import Activity
 from kvnode.server.applier.pending_entries import EncodedEntry
 from kvnode.server.applier.state_writer import FlushNeededError, StateWriter
-from kvnode.storage import flushed, store
+from kvnode.storage import flush_position, store
 from kvnode.storage.disk.files import DiskFullError
-from kvnode.storage.flushed import applied_position, read_flushed
-from kvnode.storage.flusher import HANG_SECONDS, RETRY_SECONDS, Policy
-from kvnode.storage.store import Opened, open_for_write
+from kvnode.storage.flush_position import applied_position, read_flushed
+from kvnode.storage.flusher import HANG_SECONDS, RETRY_SECONDS, FlushPolicy
+from kvnode.storage.store import WritableDatabase, open_for_write
 from tests.oracle.requests import Delete, Group, Put, PutBatch, Request
-from tests.support.files.opened import applied, apply, content
+from tests.support.files.writable_database import applied, apply, content
 from tests.support.in_memory.state_machine import encode_entry
 
 
@@ -38,11 +38,11 @@ class Clock:
 
 
 @pytest.fixture
-def opened(tmp_path: Path) -> Iterator[Opened]:
-    opened = open_for_write(tmp_path, policy=Policy(30.0, MIB))
-    opened.flusher.clock = Clock()
-    yield opened
-    opened.close()
+def database(tmp_path: Path) -> Iterator[WritableDatabase]:
+    database = open_for_write(tmp_path, policy=FlushPolicy(30.0, MIB))
+    database.flusher.clock = Clock()
+    yield database
+    database.close()
 
 
 @pytest.fixture
@@ -55,60 +55,62 @@ def disk_responds() -> Iterator[Event]:
     failpoint.put("flush-written", None)
 
 
-def finish(opened: Opened) -> bool:
-    assert select.select([opened.flusher.fileno()], [], [], 60)[0]
-    return opened.flusher.poll()
+def finish(database: WritableDatabase) -> bool:
+    assert select.select([database.flusher.fileno()], [], [], 60)[0]
+    return database.flusher.poll()
 
 
-def in_database(opened: Opened) -> int:
-    with opened.store.base.begin_read() as txn:
+def in_database(database: WritableDatabase) -> int:
+    with database.store.base.begin_read() as txn:
         return applied_position(txn)[0]
 
 
-def test_a_table_is_flushed_when_its_first_change_is_old(opened: Opened) -> None:
-    flusher = opened.flusher
+def test_a_table_is_flushed_when_its_first_change_is_old(database: WritableDatabase) -> None:
+    flusher = database.flusher
     flusher.clock.now += 1000
     assert not flusher.poll() and not flusher.running, "an empty table is never flushed"
     for index in (1, 2):
-        apply(opened, index)
+        apply(database, index)
         assert not flusher.poll() and not flusher.running
         flusher.clock.now += 15
     assert not flusher.poll() and flusher.running
-    assert finish(opened) and flusher.index == 2 == in_database(opened)
-    assert not flusher.running and len(opened.store.tables) == 1
+    assert finish(database) and flusher.index == 2 == in_database(database)
+    assert not flusher.running and len(database.store.tables) == 1
 
 
-def test_entries_that_change_little_are_flushed_by_their_size(opened: Opened) -> None:
-    apply(opened, 1)
-    opened.flusher.committed(MIB // 2)
-    opened.flusher.poll()
-    assert finish(opened) and opened.flusher.index == 1
+def test_entries_that_change_little_are_flushed_by_their_size(database: WritableDatabase) -> None:
+    apply(database, 1)
+    database.flusher.committed(MIB // 2)
+    database.flusher.poll()
+    assert finish(database) and database.flusher.index == 1
 
 
-def test_writes_wait_only_when_both_tables_are_full(opened: Opened, disk_responds: Event) -> None:
+def test_writes_wait_only_when_both_tables_are_full(
+    database: WritableDatabase, disk_responds: Event
+) -> None:
     """F1, F2, F5."""
-    flusher, index = opened.flusher, 0
+    flusher, index = database.flusher, 0
     while not flusher.running:
-        apply(opened, index := index + 1, 100)
+        apply(database, index := index + 1, 100)
         flusher.poll()
     frozen_at = index
     while not flusher.must_wait():
-        apply(opened, index := index + 1, 100)
+        apply(database, index := index + 1, 100)
         flusher.poll()
-    assert index > frozen_at * 1.9 and sum(t.used_bytes for t in opened.store.tables) < MIB
-    assert flusher.index == 0 == in_database(opened) and applied(opened) == index
+    assert index > frozen_at * 1.9 and sum(t.used_bytes for t in database.store.tables) < MIB
+    assert flusher.index == 0 == in_database(database) and applied(database) == index
     assert not flusher.hangs()
     flusher.clock.now += 21
     assert flusher.hangs()
     disk_responds.set()
-    assert finish(opened) and flusher.index == frozen_at and not flusher.must_wait()
-    assert finish(opened) and flusher.index == index == read_flushed(opened.folder).index
+    assert finish(database) and flusher.index == frozen_at and not flusher.must_wait()
+    assert finish(database) and flusher.index == index == read_flushed(database.folder).index
 
 
-def test_a_slow_flush_does_not_hang(opened: Opened, disk_responds: Event) -> None:
-    flusher, steps, hangs = opened.flusher, iter([1, 2, 3, 4, 4, 4]), []
+def test_a_slow_flush_does_not_hang(database: WritableDatabase, disk_responds: Event) -> None:
+    flusher, steps, hangs = database.flusher, iter([1, 2, 3, 4, 4, 4]), []
     flusher.activity.read = lambda _: Activity(next(steps))
-    apply(opened, 1)
+    apply(database, 1)
     flusher.request(lambda: None)
     flusher.poll()
     for _ in range(6):
@@ -118,59 +120,65 @@ def test_a_slow_flush_does_not_hang(opened: Opened, disk_responds: Event) -> Non
     assert hangs == [False] * 5 + [True]
 
 
-def test_with_little_memory_entries_never_bypass_the_tables_together(opened: Opened) -> None:
-    opened.flusher.policy = Policy(30.0, MIB, pages_bytes=MIB)
-    state = StateWriter(opened, lambda store: Machine(store, 1, 1))
-    opened.flusher.flush_now()
+def test_with_little_memory_entries_never_bypass_the_tables_together(
+    database: WritableDatabase,
+) -> None:
+    database.flusher.policy = FlushPolicy(30.0, MIB, pages_bytes=MIB)
+    state = StateWriter(database, lambda store: Machine(store, 1, 1))
+    database.flusher.flush_now()
     group = Group([Put(b"k", bytes(60_000))] * 5)
     entries = [(n, 1, memoryview(encode_entry(n, 1, [group]))) for n in range(1, 5)]
     with pytest.raises(FlushNeededError):
         state.apply(entries, respond=False)
     state.apply(entries[: state.entries_max], respond=False)
-    assert (in_database(opened), applied(opened)) == (0, 2)
-    opened.flusher.flush_now()
+    assert (in_database(database), applied(database)) == (0, 2)
+    database.flusher.flush_now()
     state.apply(entries[2:], respond=False)
     assert state.entries_max is None
 
 
-def test_a_request_waits_for_all_earlier_commits(opened: Opened, disk_responds: Event) -> None:
-    flusher, seen = opened.flusher, []
+def test_a_request_waits_for_all_earlier_commits(
+    database: WritableDatabase, disk_responds: Event
+) -> None:
+    flusher, seen = database.flusher, []
 
     def note() -> None:
-        seen.append(in_database(opened))
+        seen.append(in_database(database))
 
     for index in range(3):
         if index:
-            apply(opened, index)
+            apply(database, index)
         flusher.request(note)
         flusher.poll()
     assert seen == [0]
     disk_responds.set()
-    assert finish(opened) and finish(opened) and seen == [0, 1, 2]
+    assert finish(database) and finish(database) and seen == [0, 1, 2]
 
 
-def test_an_entry_without_room_waits_for_the_flush(opened: Opened, disk_responds: Event) -> None:
+def test_an_entry_without_room_waits_for_the_flush(
+    database: WritableDatabase, disk_responds: Event
+) -> None:
     """An applier that blocked here would cost a leader its leadership."""
 
     def batch(index: int, puts: int) -> list[EncodedEntry]:
         group = Group([Put(b"%d" % n, bytes(60_000)) for n in range(puts)])
         return [(index, 1, memoryview(encode_entry(index, 1, [group])))]
 
-    state, flusher = StateWriter(opened, lambda store: Machine(store, 1, 1)), opened.flusher
+    state, flusher = StateWriter(database, lambda store: Machine(store, 1, 1)), database.flusher
     state.apply(batch(1, 5), respond=False)
     with pytest.raises(FlushNeededError):
         state.apply(batch(2, 14), respond=False)
     flusher.poll()
     assert flusher.must_wait() and state.machine.applied_index == 1
     disk_responds.set()
-    assert finish(opened) and not flusher.must_wait()
+    assert finish(database) and not flusher.must_wait()
     state.apply(batch(2, 14), respond=False)
-    assert (in_database(opened), applied(opened)) == (1, 2), "it fits into the empty table"
+    assert (in_database(database), applied(database)) == (1, 2), "it fits into the empty table"
 
 
 @pytest.mark.parametrize("is_flushing", [False, True])
 def test_a_repeated_entry_does_not_pass_the_keys_of_its_first_attempt(
-    opened: Opened, is_flushing: bool
+    database: WritableDatabase, is_flushing: bool
 ) -> None:
     """Each new record passed all of them, so a large delete took quadratic time."""
 
@@ -179,71 +187,73 @@ def test_a_repeated_entry_does_not_pass_the_keys_of_its_first_attempt(
         entry = encode_entry(index, 1, [Group([request])])
         state.apply([(index, 1, memoryview(entry))], respond=False)
 
-    state, keys = StateWriter(opened, lambda store: Machine(store, 1, 1)), 2000
-    opened.flusher.flush_now()
+    state, keys = StateWriter(database, lambda store: Machine(store, 1, 1)), 2000
+    database.flusher.flush_now()
     write(PutBatch(tuple(Put(b"k%d" % n, bytes(250)) for n in range(keys))))
     if is_flushing:
-        opened.flusher.poll()
+        database.flusher.poll()
     with pytest.raises(FlushNeededError):
         write(Delete(b"k", b"l"))
-    opened.flusher.flush_now()
+    database.flusher.flush_now()
     before = work_done()
     write(Delete(b"k", b"l"))
     assert work_done() - before < 100 * keys
 
 
 def test_a_table_stays_while_the_disk_is_full(
-    opened: Opened, monkeypatch: pytest.MonkeyPatch
+    database: WritableDatabase, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """F3. tests/faults fills real disks."""
 
     def full(path: Path, data: bytes) -> None:
         raise DiskFullError("no space")
 
-    flusher = opened.flusher
-    apply(opened, 1)
-    expected = content(opened.store)
-    monkeypatch.setattr(flushed, "write_durably", full)
+    flusher = database.flusher
+    apply(database, 1)
+    expected = content(database.store)
+    monkeypatch.setattr(flush_position, "write_durably", full)
     with pytest.raises(DiskFullError):
         flusher.flush_now()
     assert not flusher.poll() and not flusher.running, "it does not retry at once"
-    assert flusher.disk_full and flusher.index == 0 and content(opened.store) == expected
+    assert flusher.disk_full and flusher.index == 0 and content(database.store) == expected
     monkeypatch.undo()
     flusher.clock.now += RETRY_SECONDS
     flusher.poll()
-    assert finish(opened) and flusher.index == 1 and not flusher.disk_full
-    assert content(opened.store.base) == expected
+    assert finish(database) and flusher.index == 1 and not flusher.disk_full
+    assert content(database.store.base) == expected
 
 
-def test_a_failed_sync_is_fatal(opened: Opened, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_failed_sync_is_fatal(
+    database: WritableDatabase, monkeypatch: pytest.MonkeyPatch
+) -> None:
     """F4."""
 
     def broken(path: Path, data: bytes) -> None:
         raise OSError(errno.EIO, "Input/output error")
 
-    apply(opened, 1)
-    monkeypatch.setattr(flushed, "write_durably", broken)
+    apply(database, 1)
+    monkeypatch.setattr(flush_position, "write_durably", broken)
     for _ in range(2):
         with pytest.raises(DiskError, match="Input/output"):
-            opened.flusher.flush_now()
+            database.flusher.flush_now()
         monkeypatch.undo()
-    assert opened.flusher.index == 0 == read_flushed(opened.folder).index
+    assert database.flusher.index == 0 == read_flushed(database.folder).index
 
 
 def test_a_flush_grows_a_full_map(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(store, "map_bytes", lambda quota_bytes: MIB)
-    opened = open_for_write(tmp_path)
-    with opened.store.begin_write() as txn:
+    database = open_for_write(tmp_path)
+    with database.store.begin_write() as txn:
         txn.put(TREE_KEYS, b"large", bytes(5 * MIB))
         txn.commit()
-    opened.flusher.flush_now()
-    assert opened.store.base.info()["map_bytes"] == 8 * MIB
-    assert content(opened.store.base)[-1] == [(b"large", bytes(5 * MIB))]
-    opened.close()
+    database.flusher.flush_now()
+    assert database.store.base.info()["map_bytes"] == 8 * MIB
+    assert content(database.store.base)[-1] == [(b"large", bytes(5 * MIB))]
+    database.close()
 
 
 def test_a_collected_flush_does_not_wake_the_loop(
-    opened: Opened, monkeypatch: pytest.MonkeyPatch
+    database: WritableDatabase, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """A descriptor that stayed readable would keep an idle applier spinning."""
     write, collected, written = os.eventfd_write, Event(), Event()
@@ -254,10 +264,10 @@ def test_a_collected_flush_does_not_wake_the_loop(
         written.set()
 
     monkeypatch.setattr(os, "eventfd_write", late_write)
-    apply(opened, 1)
-    opened.flusher.request(collected.set)
+    apply(database, 1)
+    database.flusher.request(collected.set)
     while not collected.is_set():
-        opened.flusher.poll()
+        database.flusher.poll()
     assert written.wait(30)
-    opened.flusher.poll()
-    assert not select.select([opened.flusher.fileno()], [], [], 0)[0]
+    database.flusher.poll()
+    assert not select.select([database.flusher.fileno()], [], [], 0)[0]

@@ -18,8 +18,8 @@ from kvnode.storage.layout import CURRENT, current_generation, generations, set_
 from kvnode.storage.store import open_database, open_for_write
 from tests.support.files.copiers import copiers
 from tests.support.files.generations import delete
-from tests.support.files.opened import apply, content
 from tests.support.files.store_reader import Reader
+from tests.support.files.writable_database import apply, content
 
 
 def catch_up(builder: GenerationBuilder, to: int) -> None:
@@ -30,58 +30,58 @@ def catch_up(builder: GenerationBuilder, to: int) -> None:
 
 
 def test_defrag_while_writing(tmp_path: Path) -> None:
-    opened = open_for_write(tmp_path)
+    database = open_for_write(tmp_path)
     for index in range(1, 101):
-        apply(opened, index, 300)
-    opened.flusher.flush_now()
-    with opened.store.begin_write() as txn:
+        apply(database, index, 300)
+    database.flusher.flush_now()
+    with database.store.begin_write() as txn:
         for key, _ in list(txn.items(TREE_KEYS)):
             if not key.endswith(b"7"):
                 txn.delete(TREE_KEYS, key)
         txn.commit()
-    opened.flusher.flush_now()
-    builder = GenerationBuilder(copiers(), opened)
+    database.flusher.flush_now()
+    builder = GenerationBuilder(copiers(), database)
     for index in range(101, 131):
-        apply(opened, index)
+        apply(database, index)
         if index == 115:
-            opened.flusher.flush_now()
+            database.flusher.flush_now()
     assert select.select([builder.fileno()], [], [], 60)[0] and builder.open()
     assert builder.keep_from in (100, 115)
     catch_up(builder, 130)
-    opened.flusher.flush_now()
-    expected = content(opened.store)
-    old = opened.folder
+    database.flusher.flush_now()
+    expected = content(database.store)
+    old = database.folder
     reader = Reader(tmp_path)
     assert reader.generation == 1
     retired = builder.switch()
-    assert opened.generation == 2 == current_generation(tmp_path)
-    assert content(opened.store) == expected
-    assert (opened.folder / "data.mdb").stat().st_size * 2 < (old / "data.mdb").stat().st_size
+    assert database.generation == 2 == current_generation(tmp_path)
+    assert content(database.store) == expected
+    assert (database.folder / "data.mdb").stat().st_size * 2 < (old / "data.mdb").stat().st_size
     assert not delete(retired) and old.exists(), "a reader still has it open"
     assert reader.entries(TREE_KEYS) == len(expected[2])
     reader.close()
     assert delete(retired) and not old.exists()
     for index in range(131, 141):
-        apply(opened, index)
-    expected = content(opened.store)
-    opened.close_clean()
+        apply(database, index)
+    expected = content(database.store)
+    database.close_clean()
     again = open_for_write(tmp_path)
     assert (again.generation, again.flusher.index) == (2, 140) and content(again.store) == expected
     again.close()
 
 
 def test_crash_after_the_switch_opens_the_copy_and_replays(tmp_path: Path) -> None:
-    opened = open_for_write(tmp_path)
+    database = open_for_write(tmp_path)
     for index in range(1, 51):
-        apply(opened, index)
+        apply(database, index)
         if index == 40:
-            opened.flusher.flush_now()
-    builder = GenerationBuilder(copiers(), opened)
+            database.flusher.flush_now()
+    builder = GenerationBuilder(copiers(), database)
     builder.open()
     catch_up(builder, 50)
     retired = builder.switch()
-    apply(opened, 51)
-    opened.close()
+    apply(database, 51)
+    database.close()
     retired.old.close_database()
     again = open_for_write(tmp_path)
     assert again.generation == 2
@@ -91,11 +91,11 @@ def test_crash_after_the_switch_opens_the_copy_and_replays(tmp_path: Path) -> No
 
 
 def test_an_interrupted_build_does_no_harm(tmp_path: Path) -> None:
-    opened = open_for_write(tmp_path)
-    apply(opened, 1)
-    builder = GenerationBuilder(copiers(), opened)
+    database = open_for_write(tmp_path)
+    apply(database, 1)
+    builder = GenerationBuilder(copiers(), database)
     builder.open().close_database()
-    opened.close_clean()
+    database.close_clean()
     (tmp_path / "00000009").mkdir()
     (tmp_path / "00000009" / "data.mdb").write_bytes(b"half")
     assert generations(tmp_path) == [1, 2, 9]
@@ -105,53 +105,53 @@ def test_an_interrupted_build_does_no_harm(tmp_path: Path) -> None:
 
 
 def test_current_never_names_an_unfinished_folder(tmp_path: Path) -> None:
-    opened = open_for_write(tmp_path)
+    database = open_for_write(tmp_path)
     (tmp_path / "00000002").mkdir()
     with pytest.raises(Exception, match="00000002"):
         set_current(tmp_path, 2)
-    opened.close()
+    database.close()
 
 
 def test_rate_limited_build_can_be_abandoned(tmp_path: Path) -> None:
-    opened = open_for_write(tmp_path)
+    database = open_for_write(tmp_path)
     for index in range(1, 101):
-        apply(opened, index, 300)
-    builder = GenerationBuilder(copiers(), opened, bytes_per_second=1)
+        apply(database, index, 300)
+    builder = GenerationBuilder(copiers(), database, bytes_per_second=1)
     builder.abandon()
     assert generations(tmp_path) == [1]
-    opened.close_clean()
+    database.close_clean()
 
 
 def test_insufficient_space_fails_before_writing(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    opened = open_for_write(tmp_path)
+    database = open_for_write(tmp_path)
     monkeypatch.setattr(disk_space.DiskSpace, "free", lambda _: 1 << 20)
     with pytest.raises(DiskFullError, match="are free"):
-        GenerationBuilder(copiers(), opened)
+        GenerationBuilder(copiers(), database)
     assert generations(tmp_path) == [1]
-    opened.close()
+    database.close()
 
 
 def test_an_unreachable_supervisor_leaves_no_folder(tmp_path: Path) -> None:
-    opened = open_for_write(tmp_path)
+    database = open_for_write(tmp_path)
     with pytest.raises(FileNotFoundError):
-        GenerationBuilder("/no/such/socket", opened)
+        GenerationBuilder("/no/such/socket", database)
     assert generations(tmp_path) == [1]
-    opened.close()
+    database.close()
 
 
 def test_failed_copy_leaves_the_old_generation_usable(tmp_path: Path) -> None:
-    opened = open_for_write(tmp_path)
-    apply(opened, 1)
-    builder = GenerationBuilder(copiers(), opened)
+    database = open_for_write(tmp_path)
+    apply(database, 1)
+    builder = GenerationBuilder(copiers(), database)
     folder = builder.folder
     builder.wait_outcome()
     shutil.rmtree(folder)
     with pytest.raises(Exception, match="00000002"):
         builder.open()
-    apply(opened, 2)
-    opened.close_clean()
+    apply(database, 2)
+    database.close_clean()
 
 
 @pytest.mark.parametrize("damaged", [b"", b"q\n", b"\xb1\n", "²".encode()])
@@ -171,15 +171,15 @@ def test_a_reader_creates_no_database(tmp_path: Path) -> None:
 
 
 def test_abandoning_an_open_copy_keeps_the_unflushed_writes(tmp_path: Path) -> None:
-    with closing(open_for_write(tmp_path)) as opened:
-        apply(opened, 1)
-        opened.flusher.flush_now()
-        builder = GenerationBuilder(copiers(), opened)
+    with closing(open_for_write(tmp_path)) as database:
+        apply(database, 1)
+        database.flusher.flush_now()
+        builder = GenerationBuilder(copiers(), database)
         builder.open()
-        apply(opened, 2)
-        expected = content(opened.store)
+        apply(database, 2)
+        expected = content(database.store)
         builder.abandon()
-        opened.flusher.flush_now()
+        database.flusher.flush_now()
         assert generations(tmp_path) == [1]
     with closing(open_for_write(tmp_path)) as again:
         assert content(again.store) == expected

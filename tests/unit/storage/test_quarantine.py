@@ -25,12 +25,13 @@ from kvnode.net.peers import peer_frames
 from kvnode.server.applier.applier_io import ApplierIO
 from kvnode.server.applier.quarantine import resume_or_end
 from kvnode.server.bootstrap.identity import Identity
-from kvnode.server.process import EXIT_AGAIN, Layout, Start
+from kvnode.server.process import EXIT_AGAIN, NodeLayout, ProcessContext
 from kvnode.server.supervisor.child import Child
 from kvnode.server.supervisor.supervisor import Supervisor
 from kvnode.storage.disk.files import DiskFullError
-from kvnode.storage.flushed import APPLIED, read_flushed, seal
+from kvnode.storage.flush_position import APPLIED, read_flushed, seal
 from kvnode.storage.layout import INCOMING, RECEIVED, current_generation, folder_of, generations
+from kvnode.storage.memtable_registry import MemtableRegistry
 from kvnode.storage.quarantine import (
     QUARANTINE_FILE,
     prepare_repair,
@@ -40,7 +41,6 @@ from kvnode.storage.quarantine import (
 )
 from kvnode.storage.snapshot.file_format import generation_name
 from kvnode.storage.store import map_bytes, open_for_write
-from kvnode.storage.table_registry import TableRegistry
 from tests.ext.memory_store import MemStore
 
 QUOTA = 1 << 20
@@ -49,7 +49,7 @@ QUOTA = 1 << 20
 @pytest.fixture
 def root(tmp_path: Path) -> Path:
     """Creates a state folder with one generation that no process has open."""
-    root = Path(Layout(str(tmp_path), "").state)
+    root = Path(NodeLayout(str(tmp_path), "").state)
     root.mkdir(parents=True)
     open_for_write(root, quota_bytes=QUOTA).close()
     return root
@@ -78,10 +78,10 @@ def test_quarantine_file_persists_until_the_database_is_replaced(root: Path) -> 
     assert quarantine_file is not None
     assert repair(root, 9, 2) == 2
     assert read_quarantine(root) is None and not (root / QUARANTINE_FILE).exists()
-    opened = open_for_write(root, quota_bytes=QUOTA)
-    saved = read_flushed(opened.folder)
-    assert (opened.generation, saved.index, saved.term) == (2, 9, 2)
-    opened.close()
+    database = open_for_write(root, quota_bytes=QUOTA)
+    saved = read_flushed(database.folder)
+    assert (database.generation, saved.index, saved.term) == (2, 9, 2)
+    database.close()
     assert generations(root) == [2], "the corrupt generation must be removed after the switch"
 
 
@@ -110,7 +110,7 @@ def test_a_crash_between_the_renames_puts_the_snapshot_back(root: Path) -> None:
     folder = receive(root, 9, 2)
     os.rename(folder, folder_of(root, 2))
     folder_of(root, 3).mkdir()  # an unfinished build
-    registry = TableRegistry()
+    registry = MemtableRegistry()
     LayeredStore(MemStore(), registry, 2, 1 << 20)  # of an interrupted defragmentation
     prepare_repair(root, quarantine_file, registry).close()
     with registry.files(2) as tables:
@@ -133,13 +133,13 @@ def test_repair_fails_without_a_complete_snapshot(root: Path) -> None:
 
 
 @pytest.fixture
-def start(root: Path) -> Iterator[Start]:
-    """Yields an applier's Start for `root`, with generation 1 in the shared counters."""
+def context(root: Path) -> Iterator[ProcessContext]:
+    """Yields an applier's ProcessContext for `root`, with generation 1 in the shared counters."""
     fd = memfd_create("counters")
     SharedCounters(f"fd:{fd}", create=True).set(GENERATION, 1)
     data = str(root.parent.parent)
-    layout = Layout(data, data, fd)
-    yield Start(Config(), layout, 1, 9, (), False, 1, True, 0, -1, {}, {}, {}, {}, [])
+    layout = NodeLayout(data, data, fd)
+    yield ProcessContext(Config(), layout, 1, 9, (), False, 1, True, 0, -1, {}, {}, {}, {}, [])
     os.close(fd)
 
 
@@ -147,13 +147,13 @@ ENTER = """
 import signal, sys
 from kvnode.config.node_config import Config
 from kvnode.server.loop import Loop
-from kvnode.server.process import Layout, Start
+from kvnode.server.process import NodeLayout, ProcessContext
 from kvnode.server.applier.applier_io import ApplierIO
 from kvnode.server.applier.quarantine import enter
 Loop().on_signal(lambda: None, signal.SIGTERM)
-layout = Layout(sys.argv[1], sys.argv[1], int(sys.argv[2]))
-start = Start(Config(), layout, 1, 9, (), False, 1, True, 0, -1, {}, {}, {}, {}, [])
-enter(ApplierIO(start), "why", b"table")
+layout = NodeLayout(sys.argv[1], sys.argv[1], int(sys.argv[2]))
+context = ProcessContext(Config(), layout, 1, 9, (), False, 1, True, 0, -1, {}, {}, {}, {}, [])
+enter(ApplierIO(context), "why", b"table")
 """
 
 
@@ -162,7 +162,7 @@ def test_applier_waits_until_its_quarantine_file_is_durable(tmp_path: Path, writ
     """Without the file, the next applier would serve corrupt data. SIGTERM still stops it."""
     fd = memfd_create("counters")
     counters = SharedCounters(f"fd:{fd}", create=True)
-    state = Path(Layout(str(tmp_path), "").state)
+    state = Path(NodeLayout(str(tmp_path), "").state)
     with subprocess.Popen(
         [sys.executable, "-c", ENTER, str(tmp_path), str(fd)], pass_fds=[fd],
         stderr=subprocess.PIPE, text=True,
@@ -183,31 +183,33 @@ def test_applier_waits_until_its_quarantine_file_is_durable(tmp_path: Path, writ
         assert read_quarantine(state) == (0, 0, "why", b"table")
 
 
-def test_quarantine_continues_without_a_quarantine_file(root: Path, start: Start) -> None:
+def test_quarantine_continues_without_a_quarantine_file(
+    root: Path, context: ProcessContext
+) -> None:
     """The applier died before writing the file, so the corrupt database is still current."""
-    counters = SharedCounters(start.layout.counters)
-    resume_or_end(ApplierIO(start))
+    counters = SharedCounters(context.layout.counters)
+    resume_or_end(ApplierIO(context))
     counters.set(QUARANTINE, 1)
     with pytest.raises(SystemExit):
-        resume_or_end(ApplierIO(start))
+        resume_or_end(ApplierIO(context))
     quarantine_file = read_quarantine(root)
     assert quarantine_file is not None and counters.get(QUARANTINE)
     receive(root, 9, 2)
     repair(root, 9, 2)
-    resume_or_end(ApplierIO(start))
+    resume_or_end(ApplierIO(context))
     assert not counters.get(QUARANTINE)
 
 
 def test_supervisor_leaves_the_quarantine_file_to_the_applier_if_the_disk_is_full(
-    start: Start, monkeypatch: pytest.MonkeyPatch
+    context: ProcessContext, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     def full(*_: object) -> None:
         raise DiskFullError("no room")
 
     monkeypatch.setattr("kvnode.server.supervisor.supervisor.write_quarantine", full)
     node = object.__new__(Supervisor)
-    node.layout, node.children = start.layout, []
-    node.counters = SharedCounters(start.layout.counters)
+    node.layout, node.children = context.layout, []
+    node.counters = SharedCounters(context.layout.counters)
     node.identity = Identity("n1", 1, 1, ())
     node.counters.set(OTHERS, 2)
     assert node._quarantine(Child("gateway"))

@@ -17,12 +17,12 @@ from kvnode.base.errors import DiskError
 from kvnode.proto import rpc_pb2 as rpcpb
 from kvnode.storage.generation import GenerationBuilder
 from kvnode.storage.layout import LOCK
-from kvnode.storage.reader_tables import COUNT, ReaderTables, create_files, names_of
+from kvnode.storage.reader_tables import COUNT, ReaderTableLinks, create_files, names_of
 from kvnode.storage.store import open_database, open_for_write
 from tests.support.files.copiers import copiers
 from tests.support.files.generations import delete
-from tests.support.files.opened import apply
 from tests.support.files.store_reader import Reader
+from tests.support.files.writable_database import apply
 
 
 @pytest.fixture
@@ -47,25 +47,25 @@ def test_readers_share_the_in_memory_table_of_the_writer(
     tmp_path: Path, run: Path, files: list[str]
 ) -> None:
     root = tmp_path / "state"
-    tables = ReaderTables(run, files)
-    opened = open_for_write(root, tables=tables)
-    (opened.folder / LOCK).unlink(missing_ok=True)  # left over from creating the generation
-    apply(opened, 1)
-    opened.flusher.flush_now()
-    alone = opened.store.base.info()["readers"]
+    tables = ReaderTableLinks(run, files)
+    database = open_for_write(root, tables=tables)
+    (database.folder / LOCK).unlink(missing_ok=True)  # left over from creating the generation
+    apply(database, 1)
+    database.flusher.flush_now()
+    alone = database.store.base.info()["readers"]
     with Reader(root, run) as reader:
         assert reader.entries(TREE_REVS) == 1
-        assert opened.store.base.info()["readers"] > alone
-        apply(opened, 2)
-        opened.flusher.flush_now()
+        assert database.store.base.info()["readers"] > alone
+        apply(database, 2)
+        database.flusher.flush_now()
         assert reader.entries(TREE_REVS) == 2
-    assert not (opened.folder / LOCK).exists()
-    opened.close_clean()
+    assert not (database.folder / LOCK).exists()
+    database.close_clean()
     # A restarted writer process reuses the same links.
     kept = links(run)
     assert kept["data-00000001-lock"] in files
     with Reader(root, run) as reader:
-        again = open_for_write(root, tables=tables, registry=opened.registry)
+        again = open_for_write(root, tables=tables, registry=database.registry)
         assert links(run) == kept
         apply(again, 3)
         again.flusher.flush_now()
@@ -78,12 +78,12 @@ def test_each_generation_has_its_own_table_until_its_readers_close(
     tmp_path: Path, run: Path, files: list[str]
 ) -> None:
     root = tmp_path / "state"
-    opened = open_for_write(root, tables=ReaderTables(run, files))
-    apply(opened, 1)
-    opened.flusher.flush_now()
+    database = open_for_write(root, tables=ReaderTableLinks(run, files))
+    apply(database, 1)
+    database.flusher.flush_now()
     reader = Reader(root, run)
     for number in range(2, COUNT + 4):
-        builder = GenerationBuilder(copiers(), opened)
+        builder = GenerationBuilder(copiers(), database)
         builder.open()
         retired = builder.switch()
         made = links(run)
@@ -96,17 +96,17 @@ def test_each_generation_has_its_own_table_until_its_readers_close(
         reader = Reader(root, run)
         assert reader.generation == number
     reader.close()
-    abandoned = GenerationBuilder(copiers(), opened)
+    abandoned = GenerationBuilder(copiers(), database)
     abandoned.open()
     assert len(links(run)) == 4
     abandoned.abandon()
     assert len(links(run)) == 2
-    opened.close()
+    database.close()
 
 
 def test_leaked_tables_are_reclaimed(tmp_path: Path, run: Path, files: list[str]) -> None:
     """Simulates a series of appliers that die without releasing the old database's table."""
-    tables = ReaderTables(run, files)
+    tables = ReaderTableLinks(run, files)
     for number in range(1, 2 * COUNT):
         data = tmp_path / f"{number:08d}" / "data.mdb"
         data.parent.mkdir()
@@ -119,21 +119,21 @@ def test_leaked_tables_are_reclaimed(tmp_path: Path, run: Path, files: list[str]
 
 def test_table_falls_back_to_a_file_next_to_the_database(tmp_path: Path, run: Path) -> None:
     root = tmp_path / "state"
-    opened = open_for_write(root, tables=ReaderTables(run, ["/proc/0/fd/0"]))
-    assert links(run)["data-00000001-lock"] == str(opened.folder / LOCK)
-    apply(opened, 1)
-    opened.flusher.flush_now()
+    database = open_for_write(root, tables=ReaderTableLinks(run, ["/proc/0/fd/0"]))
+    assert links(run)["data-00000001-lock"] == str(database.folder / LOCK)
+    apply(database, 1)
+    database.flusher.flush_now()
     with Reader(root, run) as reader:
         assert reader.entries(TREE_REVS) == 1
-        assert (opened.folder / LOCK).exists()
-    opened.close()
+        assert (database.folder / LOCK).exists()
+    database.close()
 
 
 def test_reader_that_cannot_share_the_table_is_rejected(
     tmp_path: Path, run: Path, files: list[str]
 ) -> None:
     root = tmp_path / "state"
-    open_for_write(root, tables=ReaderTables(run, files)).close()
+    open_for_write(root, tables=ReaderTableLinks(run, files)).close()
     (run / "data-00000001").unlink()
     with pytest.raises(DiskError, match="no node has it open for writing"):
         open_database(root, run=run)

@@ -17,8 +17,8 @@ from kvnode._core.storage.store_txn import TREE_HIST, TREE_KEYS, TREE_REVS, TREE
 from kvnode.base.errors import CorruptionError, DiskError
 from kvnode.storage import scrub
 from kvnode.storage.disk.files import InUseError
-from kvnode.storage.flusher import Policy
-from kvnode.storage.scrub import Finding, Scrubber, Totals, check_counts, verify
+from kvnode.storage.flusher import FlushPolicy
+from kvnode.storage.scrub import Finding, ScanTotals, Scrubber, check_counts, verify
 from kvnode.storage.store import open_for_write
 from tests.ext.memory_store import MemStore
 from tests.oracle import key_index
@@ -51,13 +51,13 @@ def store(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[MemStore |
     if request.param == "memory":
         yield MemStore()
         return
-    opened = LmdbStore(tmp_path, 1 << 30)
-    yield opened
-    opened.close()
+    database = LmdbStore(tmp_path, 1 << 30)
+    yield database
+    database.close()
 
 
-def scan(store) -> tuple[Totals, list[Finding]]:
-    totals = Totals()
+def scan(store) -> tuple[ScanTotals, list[Finding]]:
+    totals = ScanTotals()
     return totals, [finding for found, _ in scrub.scan(store, totals) for finding in found]
 
 
@@ -213,10 +213,10 @@ def test_a_pass_ends_although_writes_outrun_it(monkeypatch: pytest.MonkeyPatch) 
 
 
 def make_state(root: Path) -> None:
-    opened = open_for_write(root, policy=Policy(3600.0))
-    writer = history(opened.store)
+    database = open_for_write(root, policy=FlushPolicy(3600.0))
+    writer = history(database.store)
     writer.close()
-    opened.close_clean()
+    database.close_clean()
 
 
 def test_verify_a_stopped_state(tmp_path: Path) -> None:
@@ -232,10 +232,10 @@ def test_verify_a_stopped_state(tmp_path: Path) -> None:
 def test_verify_refuses_a_running_node_and_an_empty_folder(tmp_path: Path) -> None:
     with pytest.raises(DiskError, match="no generation"):
         verify(tmp_path)
-    opened = open_for_write(tmp_path)
+    database = open_for_write(tmp_path)
     with pytest.raises(InUseError):
         verify(tmp_path)
-    opened.close()
+    database.close()
 
 
 def test_verify_refuses_a_damaged_position(tmp_path: Path) -> None:

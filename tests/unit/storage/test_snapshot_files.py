@@ -27,16 +27,16 @@ from kvnode.storage.layout import (
 )
 from kvnode.storage.snapshot import file_format
 from kvnode.storage.snapshot import receive as env_incoming
-from kvnode.storage.snapshot.file_format import TAIL_BYTES, FileName, decode_tail
+from kvnode.storage.snapshot.file_format import TAIL_BYTES, SnapshotID, decode_tail
 from kvnode.storage.snapshot.folder import SnapshotFolder
 from kvnode.storage.snapshot.receive import (
-    Begun,
-    Broken,
-    Event,
-    Finished,
+    ChunkWritten,
+    FileCompleted,
+    FileFailed,
+    FileOpened,
+    IncomingEvent,
     IncomingFolder,
     IncomingThread,
-    Written,
     folders,
     remove_obsolete,
 )
@@ -44,9 +44,9 @@ from kvnode.storage.snapshot.send import FOLDER, OutgoingFile, SnapshotCopy
 from kvnode.storage.store import open_for_write
 from tests.support.files.copiers import copiers, copiers_parent
 from tests.support.files.generations import delete
-from tests.support.files.opened import apply, content
 from tests.support.files.snapshot_files import CHUNK, CLUSTER, Content, create_snapshot, receive
 from tests.support.files.store_reader import Reader
+from tests.support.files.writable_database import apply, content
 from tests.support.paths import ROOT
 
 
@@ -58,10 +58,10 @@ def snapshot(tmp_path: Path) -> tuple[OutgoingFile, Content]:
 
 def create_lagging_member(root: Path) -> None:
     """Creates the state of a member that has applied only 10 entries."""
-    opened = open_for_write(root)
+    database = open_for_write(root)
     for index in range(1, 11):
-        apply(opened, index)
-    opened.close_clean()
+        apply(database, index)
+    database.close_clean()
 
 
 def test_a_copy_has_a_tail_and_does_not_pin(snapshot: tuple[OutgoingFile, Content]) -> None:
@@ -82,8 +82,8 @@ def test_a_received_file_becomes_the_generation_in_use(
     file, expected = snapshot
     root = tmp_path / "behind"
     create_lagging_member(root)
-    opened = open_for_write(root)
-    old, reader = opened.folder, Reader(root)
+    database = open_for_write(root)
+    old, reader = database.folder, Reader(root)
     folder = IncomingFolder(root, CLUSTER, file.name)
     folder.open()
     receive(folder, file)
@@ -91,18 +91,18 @@ def test_a_received_file_becomes_the_generation_in_use(
     folder.finish()
     folder.close()
     assert has_snapshot(root, 60, 1) and current_generation(root) == 1
-    retired = install(opened, 60, 1)
-    assert content(opened.store) == expected
-    assert opened.generation == current_generation(root) == 2
-    assert not folders(root) and not (opened.folder / RECEIVED).exists()
+    retired = install(database, 60, 1)
+    assert content(database.store) == expected
+    assert database.generation == current_generation(root) == 2
+    assert not folders(root) and not (database.folder / RECEIVED).exists()
     assert not delete(retired) and old.exists(), "a reader still has the old database open"
     reader.close()
     assert delete(retired) and not old.exists()
     for index in range(61, 65):
-        apply(opened, index)
-    after = content(opened.store)
-    opened.flusher.flush_now()
-    opened.close()
+        apply(database, index)
+    after = content(database.store)
+    database.flusher.flush_now()
+    database.close()
     again = open_for_write(root)
     assert (again.generation, again.flusher.index) == (2, 64) and content(again.store) == after
     with pytest.raises(CorruptionError, match="is missing"):
@@ -127,19 +127,19 @@ from kvnode.storage.generation import install
 from kvnode.storage.snapshot.receive import IncomingFolder
 from kvnode.storage.snapshot.send import OutgoingFile
 from kvnode.storage.store import open_for_write
-from kvnode.storage.snapshot.file_format import FileName
+from kvnode.storage.snapshot.file_format import SnapshotID
 from tests.support.files.snapshot_files import CLUSTER, receive
 failpoint.arm("applier")
 leader, root, size = sys.argv[1:]
-name = FileName(60, 1, 5, int(size))
-opened = open_for_write(root)
+name = SnapshotID(60, 1, 5, int(size))
+database = open_for_write(root)
 folder = IncomingFolder(Path(root), CLUSTER, name)
 folder.open()
 print(folder.received, flush=True)
 if not folder.complete:
     receive(folder, OutgoingFile(Path(leader), name))
     folder.finish()
-install(opened, 60, 1)
+install(database, 60, 1)
 """
 
 
@@ -168,11 +168,11 @@ def test_killed_at(
     assert first.returncode == -signal.SIGKILL, first
     installed = point == "installed"
     assert current_generation(root) == (2 if installed else 1)
-    opened = open_for_write(root)
+    database = open_for_write(root)
     if installed:
-        assert opened.flusher.index == 60
+        assert database.flusher.index == 60
     else:
-        assert opened.flusher.index == 10 and generations(root) == [1]
+        assert database.flusher.index == 10 and generations(root) == [1]
         whole = point in ("snapshot-sealed", "install", "install-renamed")
         assert has_snapshot(root, 60, 1) == whole
         folder = IncomingFolder(root, CLUSTER, file.name)
@@ -183,9 +183,9 @@ def test_killed_at(
             receive(folder, file)
             folder.finish()
         assert folder.complete
-        assert delete(install(opened, 60, 1))
-    assert content(opened.store) == expected and not folders(root)
-    opened.close()
+        assert delete(install(database, 60, 1))
+    assert content(database.store) == expected and not folders(root)
+    database.close()
 
 
 def test_receiving_resumes_from_the_synced_offset(
@@ -229,7 +229,7 @@ def test_different_file_restarts_the_transfer(
     tmp_path: Path, snapshot: tuple[OutgoingFile, Content]
 ) -> None:
     file, _ = snapshot
-    for name in (file.name, file.name._replace(file=6), FileName(61, 1, 5, 1000)):
+    for name in (file.name, file.name._replace(file=6), SnapshotID(61, 1, 5, 1000)):
         folder = IncomingFolder(tmp_path, CLUSTER, name)
         folder.open()
         assert folder.received == 0 and folders(tmp_path) == [folder.path]
@@ -290,24 +290,24 @@ def test_a_snapshot_in_the_older_format_is_refused(
 
 def test_a_snapshot_is_named_after_what_was_copied(tmp_path: Path) -> None:
     """The database moves on between the request and the start of the copier."""
-    opened = open_for_write(tmp_path)
-    apply(opened, 1)
+    database = open_for_write(tmp_path)
+    apply(database, 1)
     os.kill(copiers_parent(), signal.SIGSTOP)
     try:
-        copy = SnapshotCopy(copiers(), CLUSTER, 0, opened, 5)
-        apply(opened, 2)
-        opened.flusher.flush_now()
+        copy = SnapshotCopy(copiers(), CLUSTER, 0, database, 5)
+        apply(database, 2)
+        database.flusher.flush_now()
     finally:
         os.kill(copiers_parent(), signal.SIGCONT)
     copy.wait_outcome()
     name = copy.collect()
-    assert isinstance(name, FileName) and name.index == 2
+    assert isinstance(name, SnapshotID) and name.index == 2
     copy.close()
-    opened.close()
+    database.close()
 
 
-def wait_events(thread: IncomingThread, count: int) -> list[Event]:
-    out: list[Event] = []
+def wait_events(thread: IncomingThread, count: int) -> list[IncomingEvent]:
+    out: list[IncomingEvent] = []
     while len(out) < count:
         assert select.select([thread.fileno()], [], [], 30)[0]
         out += thread.poll()
@@ -325,16 +325,16 @@ def test_incoming_thread_reports_progress(
     thread.write(half, file.read(half, name.size - half))
     thread.finish()
     assert wait_events(thread, 4) == [
-        Begun(name, 0, False),
-        Written(name, half),
-        Written(name, name.size),
-        Finished(name),
+        FileOpened(name, 0, False),
+        ChunkWritten(name, half),
+        ChunkWritten(name, name.size),
+        FileCompleted(name),
     ]
     thread.begin(name._replace(file=9))
     thread.write(0, b"x" * name.size)
     thread.finish()
     events = wait_events(thread, 3)
-    assert [type(event) for event in events] == [Begun, Written, Broken]
+    assert [type(event) for event in events] == [FileOpened, ChunkWritten, FileFailed]
     assert not folders(tmp_path)
     thread.begin(name)
     wait_events(thread, 1)
@@ -354,20 +354,20 @@ def test_insufficient_space_fails_before_writing(
 
 
 def test_stopped_or_failed_copy_leaves_no_files(tmp_path: Path) -> None:
-    opened = open_for_write(tmp_path)
+    database = open_for_write(tmp_path)
     for index in range(1, 101):
-        apply(opened, index, 300)
-    copy = SnapshotCopy(copiers(), CLUSTER, 1, opened, 1)
+        apply(database, index, 300)
+    copy = SnapshotCopy(copiers(), CLUSTER, 1, database, 1)
     copy.abandon()
     assert list((tmp_path / FOLDER).iterdir()) == []
     assert copy.collect() is None, "a stopped copy is not reported as complete"
     for file in (2, 3):
-        SnapshotCopy(copiers(), CLUSTER, 1, opened, file).close()
+        SnapshotCopy(copiers(), CLUSTER, 1, database, file).close()
     SnapshotFolder(tmp_path, CLUSTER).remove_outgoing(2)
     assert len(list((tmp_path / FOLDER).iterdir())) == 1
     SnapshotFolder(tmp_path, CLUSTER).clean_up(0)
     assert not (tmp_path / FOLDER).exists()
-    opened.close_clean()
+    database.close_clean()
 
 
 def test_defragmentation_while_receiving_a_snapshot(
@@ -377,18 +377,18 @@ def test_defragmentation_while_receiving_a_snapshot(
     file, expected = snapshot
     root = tmp_path / "behind"
     create_lagging_member(root)
-    opened = open_for_write(root)
+    database = open_for_write(root)
     folder = IncomingFolder(root, CLUSTER, file.name)
     folder.open()
     receive(folder, file)
-    builder = GenerationBuilder(copiers(), opened)
+    builder = GenerationBuilder(copiers(), database)
     builder.open()
     delete(builder.switch())
     folder.finish()
     folder.close()
-    delete(install(opened, 60, 1))
-    assert opened.generation == 3 and content(opened.store) == expected
-    opened.close()
+    delete(install(database, 60, 1))
+    assert database.generation == 3 and content(database.store) == expected
+    database.close()
 
 
 def test_a_database_that_is_older_than_its_tail_claims_is_not_sealed(
@@ -417,7 +417,7 @@ def test_a_snapshot_with_a_damaged_seal_is_received_again(
     (folder.path / FLUSHED).write_bytes(b"damaged")
     assert not SnapshotFolder(tmp_path, CLUSTER).is_ready(60, 1)
     with closing(IncomingThread(tmp_path, CLUSTER)) as thread:
-        for event in (Broken(file.name, mock.ANY), Begun(file.name, 0, False)):
+        for event in (FileFailed(file.name, mock.ANY), FileOpened(file.name, 0, False)):
             thread.begin(file.name)
             while not (events := thread.poll()):
                 thread.wait_outcome()

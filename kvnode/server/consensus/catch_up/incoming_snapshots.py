@@ -35,7 +35,13 @@ from kvnode.server.consensus.catch_up.snapshot_transfer import (
 from kvnode.server.consensus.catch_up.transfer_meters import TransferMeters
 from kvnode.server.consensus.member_links import MemberLinks, decoding
 from kvnode.storage.snapshot.file_format import generation_name
-from kvnode.storage.snapshot.receive import Begun, Broken, Finished, IncomingThread, Written
+from kvnode.storage.snapshot.receive import (
+    ChunkWritten,
+    FileCompleted,
+    FileFailed,
+    FileOpened,
+    IncomingThread,
+)
 
 if TYPE_CHECKING:
     from kvnode.server.loop import Loop
@@ -164,25 +170,25 @@ class IncomingSnapshots:
         events = self.thread.poll()
         for event, following in pairwise([*events, None]):
             match event:
-                case Begun(name, received, is_complete):
+                case FileOpened(name, received, is_complete):
                     self.meters.end_all(succeeded=False)  # this file replaces any earlier one
                     if not is_complete:
                         self.meters.start(self.receiver.sender)
                     acks = self.receiver.on_opened(name, received, is_complete)
                     fields = {"index": name.index, "bytes": name.size, "here": received}
                     connection_errors.log.info("receiving a snapshot", extra={"fields": fields})
-                case Written(name, received):
+                case ChunkWritten(name, received):
                     acks = self.receiver.on_written(name, received)
-                    if isinstance(following, Written) and following.name == name:
+                    if isinstance(following, ChunkWritten) and following.name == name:
                         continue  # the next acknowledgement covers this one
-                case Finished(name):
+                case FileCompleted(name):
                     self.meters.end_all(succeeded=True)
                     acks = self.receiver.on_finished(name)
                     log.info(
                         "a snapshot was received, verified and synced",
                         extra={"fields": {"index": name.index, "bytes": name.size}},
                     )
-                case Broken(name, why):
+                case FileFailed(name, why):
                     self.meters.end_all(succeeded=False)
                     acks = self.receiver.on_broken(name)
                     connection_errors.log.error("a snapshot could not be received: %s", why)

@@ -37,7 +37,7 @@ from kvnode.server.consensus.catch_up.snapshot_transfer import (
 )
 from kvnode.server.consensus.catch_up.transfer_meters import TransferMeters
 from kvnode.server.consensus.member_links import MemberLinks, decoding
-from kvnode.storage.snapshot.file_format import FileName
+from kvnode.storage.snapshot.file_format import SnapshotID
 
 if TYPE_CHECKING:
     from kvnode.server.loop import Loop
@@ -174,7 +174,7 @@ class OutgoingSnapshots:
         if index:
             try:
                 snapshot = self.node.snapshot_at(Index(index))
-                outgoing = self.folder.outgoing(FileName(index, made.term, file, made.size))
+                outgoing = self.folder.outgoing(SnapshotID(index, made.term, file, made.size))
             except (LogCompactedError, OSError) as error:
                 why = str(error)
             else:

@@ -29,7 +29,7 @@ from typing import Protocol
 from kvnode._core.bytes.crc32c import crc32c
 from kvnode.base.limits import SNAPSHOT_CHUNK_BYTES, SNAPSHOT_CHUNKS_MAX
 from kvnode.net.peers.peer_frames import Chunk, ChunkAck, ChunkState
-from kvnode.storage.snapshot.file_format import FileName
+from kvnode.storage.snapshot.file_format import SnapshotID
 
 RETRY_SECONDS = 1.0  # a probe follows chunks that are unacknowledged for this long
 SILENCE_SECONDS = 20.0  # the timeout without any response
@@ -48,7 +48,7 @@ class TransferOutcome(Enum):
 class ChunkSender:
     """Sends one file to one member. Call `take` after each ack and after `due_in` seconds."""
 
-    name: FileName
+    name: SnapshotID
     read: Callable[[int, int], bytes]  # (offset, size)
     started: float
     rate: int = 0  # bytes per second; 0 is unlimited
@@ -139,7 +139,7 @@ class ChunkSender:
 class IncomingFiles(Protocol):
     """The receiver's disk (storage/snapshot/receive). It works in order, in the background."""
 
-    def begin(self, name: FileName) -> None:
+    def begin(self, name: SnapshotID) -> None:
         """Open the file and remove any other. The result goes to `on_opened`."""
 
     def write(self, offset: int, data: bytes | memoryview) -> None:
@@ -166,7 +166,7 @@ class ChunkReceiver:
     """
 
     def __init__(self, disk: IncomingFiles, wanted: Callable[[int], bool]) -> None:
-        self.name: FileName | None = None
+        self.name: SnapshotID | None = None
         self.damaged = 0  # the number of chunks with a wrong CRC
         self.sender = 0  # the member that sent the last chunk
         self._disk = disk
@@ -200,7 +200,7 @@ class ChunkReceiver:
 
     def on_chunk(self, sender: int, chunk: Chunk, now: float) -> list[AddressedAck]:
         """Handle a chunk or a probe."""
-        name = FileName(chunk.index, chunk.term, chunk.file, chunk.size)
+        name = SnapshotID(chunk.index, chunk.term, chunk.file, chunk.size)
         if name != self.name:
             if not self._may_replace(name, now):
                 ack = ChunkAck(
@@ -231,7 +231,7 @@ class ChunkReceiver:
             self.damaged += 1
         return self._ack()
 
-    def _may_replace(self, name: FileName, now: float) -> bool:
+    def _may_replace(self, name: SnapshotID, now: float) -> bool:
         if self._claimed or not self._wanted(name.index):
             return False
         if self.name is None or now - self._contact_at > STALE_SECONDS:
@@ -260,7 +260,7 @@ class ChunkReceiver:
 
     # --- results from the disk; those for a file that has been replaced are ignored --------------
 
-    def on_opened(self, name: FileName, received: int, complete: bool) -> list[AddressedAck]:
+    def on_opened(self, name: SnapshotID, received: int, complete: bool) -> list[AddressedAck]:
         """Resume after the `received` bytes that were already on disk."""
         if name != self.name or self._phase != _ReceivePhase.OPENING:
             return []
@@ -270,21 +270,21 @@ class ChunkReceiver:
             self._finish_if_whole()
         return self._ack()
 
-    def on_written(self, name: FileName, received: int) -> list[AddressedAck]:
+    def on_written(self, name: SnapshotID, received: int) -> list[AddressedAck]:
         """Acknowledge that the first `received` bytes are written."""
         if name != self.name:
             return []
         self._written = received
         return self._ack()
 
-    def on_finished(self, name: FileName) -> list[AddressedAck]:
+    def on_finished(self, name: SnapshotID) -> list[AddressedAck]:
         """Acknowledge that the file is complete, verified and durable."""
         if name != self.name:
             return []
         self._phase = _ReceivePhase.COMPLETE
         return self._ack()
 
-    def on_broken(self, name: FileName) -> list[AddressedAck]:
+    def on_broken(self, name: SnapshotID) -> list[AddressedAck]:
         """Forget a file that was damaged or could not be written. The sender will probe again."""
         if name == self.name:
             self.release()

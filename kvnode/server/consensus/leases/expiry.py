@@ -46,9 +46,9 @@ from kvnode.server.consensus.leases.routing import ANSWER_FRAMES, LeaseRequest, 
 from kvnode.server.consensus.member_links import MemberLinks
 from kvnode.server.consensus.proposals import Proposals
 from kvnode.server.loop import Loop
-from kvnode.server.process import Start
+from kvnode.server.process import ProcessContext
 from kvnode.state.lessor import CHECKPOINT_SECONDS, LeaseProposal, Lessor, count_fitting
-from kvnode.storage.flushed import applied_position
+from kvnode.storage.flush_position import applied_position
 
 if TYPE_CHECKING:
     from kvnode._core.storage.layered_store import LayeredStore
@@ -72,7 +72,7 @@ class LeaseKeeper:
 
     def __init__(
         self,
-        start: Start,
+        context: ProcessContext,
         loop: Loop,
         node: RaftNode,
         counters: SharedCounters,
@@ -100,7 +100,7 @@ class LeaseKeeper:
         self.proposed: dict[int, LeaseProposal] = {}  # by id of the batch, until it is in the log
         # The proposals that are in the log but not applied yet, with their indexes.
         self.appended: deque[tuple[int, LeaseProposal]] = deque()
-        self.liveness_slots = range(GATEWAY_LIVENESS, GATEWAY_LIVENESS + start.config.gateways)
+        self.liveness_slots = range(GATEWAY_LIVENESS, GATEWAY_LIVENESS + context.config.gateways)
 
     # --- frames ---------------------------------------------------------------------------------
 

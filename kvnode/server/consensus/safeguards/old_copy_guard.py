@@ -35,7 +35,7 @@ from kvnode.server.bootstrap.data_directory import record_format, recorded_forma
 from kvnode.server.bootstrap.identity import fence
 from kvnode.server.consensus.member_links import MemberLinks
 from kvnode.server.loop import Loop
-from kvnode.server.process import Layout, Start
+from kvnode.server.process import NodeLayout, ProcessContext
 from kvnode.storage.disk.files import read_numbers, write_checked
 from kvnode.storage.disk.worker import Worker
 
@@ -51,7 +51,7 @@ class StartFiles:
     The simulator replaces this class.
     """
 
-    def __init__(self, layout: Layout) -> None:
+    def __init__(self, layout: NodeLayout) -> None:
         self.layout = layout
         self.path = Path(layout.member, "known-starts")
         self.thread: Worker[None] | None = None
@@ -96,9 +96,14 @@ class OldCopyGuard:
     """Runs both sides of the check, and admits the members that have recorded this start."""
 
     def __init__(
-        self, start: Start, loop: Loop, node: RaftNode, members: MemberLinks, files: StartFiles
+        self,
+        context: ProcessContext,
+        loop: Loop,
+        node: RaftNode,
+        members: MemberLinks,
+        files: StartFiles,
     ) -> None:
-        self.start = start
+        self.context = context
         self.loop = loop
         self.node = node
         self.members = members
@@ -115,7 +120,7 @@ class OldCopyGuard:
 
     def own_starts(self, record: bool = False) -> Started:
         """Return the starts of this data directory."""
-        return Started(self.start.incarnation, record, self.start.starts)
+        return Started(self.context.incarnation, record, self.context.starts)
 
     def on_tick(self) -> None:
         """Ask the members that have not responded yet. After the wait, a sole voter campaigns."""
@@ -130,13 +135,15 @@ class OldCopyGuard:
 
     def has_waited(self, reached: list[int]) -> bool:
         """Return whether each other member has responded, or has had its time."""
-        start = self.start
+        context = self.context
         # A member that has just joined has no configuration yet.
-        members = set[int](self.node.configuration.members()) or {row.id for row in start.founders}
+        members = set[int](self.node.configuration.members()) or {
+            row.id for row in context.founders
+        }
         # Until one responds, this member's own network or DNS may be what is slow.
         waited = self.loop.now - self.waiting_since if self.checked or self.node.sole else 0
-        timeouts = waited * 1000 / start.config.election_timeout
-        for member in members - self.checked - {start.member}:
+        timeouts = waited * 1000 / context.config.election_timeout
+        for member in members - self.checked - {context.member}:
             timeouts_needed = CONNECTED_TIMEOUTS if member in reached else 1
             if timeouts < timeouts_needed:
                 return False
@@ -154,7 +161,11 @@ class OldCopyGuard:
         accepted = StartAccepted.decode(frame.payload)
         member = frame.sender
         net = self.members.net
-        if accepted.incarnation != self.start.incarnation or not net or member not in net.reached():
+        if (
+            accepted.incarnation != self.context.incarnation
+            or not net
+            or member not in net.reached()
+        ):
             return
         if not self.checked:
             self.waiting_since = self.loop.now
@@ -190,7 +201,7 @@ class OldCopyGuard:
         later = {}
         for member, incarnation in starts.items():
             known = self.known.get(member, 0)
-            if member != self.start.member and later_start(incarnation, known) != known:
+            if member != self.context.member and later_start(incarnation, known) != known:
                 later[member] = incarnation
         if later:
             self.known.update(later)

@@ -27,7 +27,7 @@ from kvnode.raft.types import Role
 from kvnode.server.consensus.applier_link import ApplierLink
 from kvnode.server.consensus.member_links import MemberLinks
 from kvnode.server.loop import Loop
-from kvnode.storage.log.disk import Writer
+from kvnode.storage.log.disk import DiskWriter
 
 log = logging.getLogger("consensus")
 
@@ -45,7 +45,7 @@ class StallMonitor:
         members: MemberLinks,
         counters: SharedCounters,
         applier: ApplierLink,
-        writer: Writer,
+        writer: DiskWriter,
         activity: ActivityMonitor,
     ) -> None:
         self.loop = loop

@@ -30,7 +30,7 @@ from kvnode.base.system.process_usage import read_usage
 from kvnode.server.gateway.etcd_port.listener import ClientListener
 from kvnode.server.gateway.member import LocalMember
 from kvnode.server.gateway.turns import TurnScheduler
-from kvnode.server.process import Start
+from kvnode.server.process import ProcessContext
 
 PUBLISH_SECONDS = 5.0
 
@@ -38,14 +38,14 @@ PUBLISH_SECONDS = 5.0
 class HttpSite:
     def __init__(
         self,
-        start: Start,
+        context: ProcessContext,
         turns: TurnScheduler,
         member: LocalMember,
         proposer: Proposer,
         hub: WatchHub,
         listener: ClientListener,
     ) -> None:
-        self.start = start
+        self.context = context
         self.turns = turns
         self.member = member
         self.proposer = proposer
@@ -54,10 +54,10 @@ class HttpSite:
         self.http2 = listener.http2
         self.events_published = 0
         # The rest of the Site interface.
-        self.config = start.config
-        self.member_id = start.member
-        self.cluster_id = start.cluster
-        self.command = start.command
+        self.config = context.config
+        self.member_id = context.member
+        self.cluster_id = context.cluster
+        self.command = context.command
         self.open_local = self.http2.open_local
         self.request_turn = turns.soon
         self.facts = member.facts
@@ -77,11 +77,11 @@ class HttpSite:
 
     async def serve(self) -> None:
         """Open the HTTP-only ports, and load the application so that no request waits for it."""
-        start = self.start
+        context = self.context
         if self.config.gateways > 1:
             self.turns.every(PUBLISH_SECONDS, self.publish)
-        await self.listener.listen_all(start.http_listeners, self.server.on_connection)
-        await self.listener.listen_all(start.metrics_listeners, self.metrics_server.on_connection)
+        await self.listener.listen_all(context.http_listeners, self.server.on_connection)
+        await self.listener.listen_all(context.metrics_listeners, self.metrics_server.on_connection)
         await asyncio.shield(self.server.app)
 
     def auth_enabled(self) -> bool:
@@ -91,7 +91,7 @@ class HttpSite:
     @cached_property
     def regions(self) -> list[meters.Region]:
         count = meters.GATEWAY + self.config.gateways
-        return [meters.Region(self.start.layout.counters, number) for number in range(count)]
+        return [meters.Region(self.context.layout.counters, number) for number in range(count)]
 
     async def metrics(self) -> bytes:
         """Return the body of /metrics. The parts that take milliseconds run in a thread."""

@@ -170,7 +170,7 @@ class HelloExchange:
         )
 
     def accept(self, session: int) -> None:
-        config = self.member.start.config
+        config = self.member.context.config
         cluster = self.member.cluster
         credit = min(Limit.CREDIT_BYTES, config.one_client_bytes)
         body = kvnodepb.HelloOk(

@@ -33,7 +33,7 @@ from kvnode.server.gateway.requests.linearizable_reads import LinearizableReads
 from kvnode.server.gateway.requests.open_proposals import OpenProposals
 from kvnode.server.gateway.requests.own_requests import OwnRequests
 from kvnode.server.gateway.turns import TurnScheduler
-from kvnode.server.process import Start
+from kvnode.server.process import ProcessContext
 
 
 @dataclass(frozen=True, slots=True)
@@ -86,7 +86,7 @@ def batch_bytes_max(config: Config) -> int:
 
 
 def create_paths(
-    start: Start,
+    context: ProcessContext,
     *,
     incarnation: int,
     turns: TurnScheduler,
@@ -95,7 +95,7 @@ def create_paths(
     consensus: ReconnectingLink,
     applier: ReconnectingLink,
 ) -> RequestPaths:
-    config = start.config
+    config = context.config
     counters = cluster.counters
     admission = Admission()
     accounts = create_accounts(config)
@@ -111,8 +111,8 @@ def create_paths(
     read_queue = ReadQueue(
         writers,
         admission,
-        member=start.member,
-        cluster=start.cluster,
+        member=context.member,
+        cluster=context.cluster,
         stream_bytes=config.max_request_bytes,
     )
     view.add_long_reader(read_queue.lowest_reading)
@@ -122,7 +122,7 @@ def create_paths(
         compactions,
         read_queue,
         admission,
-        member=start.member,
+        member=context.member,
         incarnation=incarnation,
         max_request_bytes=config.max_request_bytes,
         max_batch_bytes=batch_bytes_max(config),
@@ -130,7 +130,7 @@ def create_paths(
         counters=counters,
         delete_bytes_max=config.delete_bytes_max,
     )
-    set_writing = partial(counters.set_bit, WRITING, start.number)
+    set_writing = partial(counters.set_bit, WRITING, context.number)
     return RequestPaths(
         admission=admission,
         availability=Availability(counters, cluster, proposer, http2),
@@ -141,7 +141,7 @@ def create_paths(
         own=OwnRequests(proposer, own_responses, turns),
         proposer=proposer,
         proposals=OpenProposals(
-            proposer, grpc_writer, consensus, cluster, turns, start.layout.member, set_writing
+            proposer, grpc_writer, consensus, cluster, turns, context.layout.member, set_writing
         ),
         reads=LinearizableReads(read_queue, view, counters, consensus, cluster, turns),
         compactions=compactions,

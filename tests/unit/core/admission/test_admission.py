@@ -110,7 +110,7 @@ class Native:
 
     def __init__(self, gateway: Gateway) -> None:
         self.server = gateway.ports.native
-        self.binding = Binding(*gateway.ports.start.listeners)
+        self.binding = Binding(*gateway.ports.context.listeners)
         self.binding.send(HELLO, kvnodepb.Hello(version_min=1, version_max=1).SerializeToString())
         self.turn()
         assert self.binding.receive()[0] == HELLO_OK

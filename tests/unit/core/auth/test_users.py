@@ -15,7 +15,7 @@ from kvnode.base.codes import Code, Kind
 from kvnode.proto import auth_pb2 as authpb
 from kvnode.proto import kvnodepb_pb2 as kvnodepb
 from kvnode.proto import rpc_pb2 as pb
-from kvnode.storage.user_records import UserRecords
+from kvnode.storage.auth_check import AuthRecordCheck
 from tests.ext.memory_store import MemStore
 from tests.oracle.requests import decode_results
 
@@ -147,10 +147,10 @@ def test_inconsistent_records_are_detected(state: State) -> None:
     state.tokens(used=[token(NAMES[1])])
     with state.store.begin_read() as txn:
         records = dict(txn.items(TREE_AUTH))
-    assert not list(UserRecords(records.items()).findings())
+    assert not list(AuthRecordCheck(records.items()).findings())
     for key, (value, expected) in DAMAGE.items():
         corrupted = {**records, key: value}
         if not value:
             del corrupted[key]
-        found = list(UserRecords(corrupted.items()).findings())
+        found = list(AuthRecordCheck(corrupted.items()).findings())
         assert any(expected in text for _, text in found), (key, found)

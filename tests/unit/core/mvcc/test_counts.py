@@ -237,7 +237,7 @@ def test_counts_stay_small_when_keys_come_and_go() -> None:
 
 
 def findings(store: MemStore) -> list[scrub.Finding]:
-    return [finding for found, _ in scrub.scan(store, scrub.Totals()) for finding in found]
+    return [finding for found, _ in scrub.scan(store, scrub.ScanTotals()) for finding in found]
 
 
 @pytest.mark.parametrize(

@@ -10,7 +10,7 @@ from kvnode._core.storage.layered_store import LayeredStore
 from kvnode._core.storage.store_txn import TREE_AUTH, TREE_HIST
 from kvnode.base.codes import Code
 from kvnode.base.limits import BLOCK_ENTRIES_MAX, MIB
-from kvnode.storage.table_registry import TableRegistry
+from kvnode.storage.memtable_registry import MemtableRegistry
 from tests.ext import key_index_probe
 from tests.ext.memory_store import MemStore
 from tests.oracle.requests import (
@@ -38,7 +38,7 @@ class Member:
 
     def __init__(self) -> None:
         self.base = MemStore()
-        self.store = LayeredStore(self.base, TableRegistry(), 1, 256 * MIB)
+        self.store = LayeredStore(self.base, MemtableRegistry(), 1, 256 * MIB)
         self.machine = Machine(self.store, 1, 1)
 
     def steps(self, *requests: Request) -> int:

@@ -23,7 +23,7 @@ from kvnode._core.storage.store_txn import TREE_COUNT, TREE_KEYS, TREE_REVS, Rea
 from kvnode.base import failpoint
 from kvnode.base.limits import MIB
 from kvnode.base.system.system_calls import memfd_create
-from kvnode.storage.table_registry import TableRegistry
+from kvnode.storage.memtable_registry import MemtableRegistry
 from tests.ext import table_stress
 from tests.ext.memory_store import MemStore
 from tests.oracle.store import OracleStore, OracleTxn
@@ -39,9 +39,9 @@ def die() -> bool:
     raise Died
 
 
-def open_pair(memory_bytes: int = MIB) -> tuple[LayeredStore, LayeredStore, TableRegistry]:
+def open_pair(memory_bytes: int = MIB) -> tuple[LayeredStore, LayeredStore, MemtableRegistry]:
     """Returns a writer, a reader that finds the tables as another process would, and the list."""
-    base, registry = MemStore(), TableRegistry()
+    base, registry = MemStore(), MemtableRegistry()
     return LayeredStore(base, registry, 1, memory_bytes), LayeredStore(base, registry, 1), registry
 
 
@@ -197,7 +197,7 @@ def test_a_flushed_table_goes_with_its_last_reader() -> None:
 def test_a_reader_that_is_overtaken_starts_again() -> None:
     """L2: two flushes happen after the reader has listed the tables."""
 
-    class Overtaken(TableRegistry):
+    class Overtaken(MemtableRegistry):
         def __init__(self) -> None:
             super().__init__()
             self.meanwhile: list[Callable[[], None]] = []
@@ -230,7 +230,7 @@ def test_a_reader_that_is_overtaken_starts_again() -> None:
     assert content(reader) == {"a": b"2", "b": b"2"}
 
 
-def allocated_bytes(registry: TableRegistry) -> int:
+def allocated_bytes(registry: MemtableRegistry) -> int:
     with registry.files(1) as files:
         return sum(os.fstat(fd).st_blocks * 512 for fd in files)
 

@@ -14,7 +14,7 @@ from kvnode._core.storage.layered_store import LayeredStore
 from kvnode._core.storage.lmdb_store import LmdbStore
 from kvnode._core.storage.store import Store
 from kvnode._core.storage.store_txn import TREE_COUNT, TREE_KEYS, TREE_REVS, StoreError
-from kvnode.storage.table_registry import TableRegistry
+from kvnode.storage.memtable_registry import MemtableRegistry
 from tests.ext.memory_store import MemStore
 from tests.oracle.store import OracleStore
 from tests.unit.core.storage.store_scripts import assert_equal, operations, perform
@@ -29,7 +29,11 @@ def store(request: pytest.FixtureRequest, tmp_path) -> Iterator[Store]:
         yield MemStore()
         return
     opened = LmdbStore(tmp_path, MAP_BYTES)
-    yield opened if request.param == "lmdb" else LayeredStore(opened, TableRegistry(), 1, MAP_BYTES)
+    yield (
+        opened
+        if request.param == "lmdb"
+        else LayeredStore(opened, MemtableRegistry(), 1, MAP_BYTES)
+    )
     opened.close()
 
 

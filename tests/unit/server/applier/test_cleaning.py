@@ -100,7 +100,7 @@ class Busy:
     def start_copy(self) -> Mock:
         """Starts a defragmentation. Returns its callback."""
         self.applier.defrag.request(done := Mock())
-        self.applier.opened.flusher.flush_now()
+        self.applier.database.flusher.flush_now()
         self.applier.poll_flush()
         return done
 
@@ -174,7 +174,7 @@ def test_a_defragmentation_catches_up_and_frees_meanwhile(busy: Busy) -> None:
             busy.compact()
         assert len(busy.log) < 2.3 * backlog
     done.assert_called_once_with(Code.OK, b"")
-    assert busy.applier.opened.generation == 2 and busy.machine.used_bytes() < 3 * used
+    assert busy.applier.database.generation == 2 and busy.machine.used_bytes() < 3 * used
 
 
 def test_a_copy_that_has_nearly_caught_up_ends_at_once(busy: Busy) -> None:

@@ -23,73 +23,75 @@ from kvnode.storage import generation
 from kvnode.storage.disk.files import DiskFullError
 from kvnode.storage.layout import generations
 from kvnode.storage.snapshot.send import SnapshotCopy
-from kvnode.storage.store import Opened, open_for_write
+from kvnode.storage.store import WritableDatabase, open_for_write
 from tests.support.files.copiers import copiers
-from tests.support.files.opened import apply
+from tests.support.files.writable_database import apply
 
 
 @pytest.fixture
-def opened(tmp_path: Path) -> Iterator[Opened]:
+def database(tmp_path: Path) -> Iterator[WritableDatabase]:
     """A database whose only entry is still in the memtable."""
     with closing(open_for_write(tmp_path)) as made:
         apply(made, 1)
         yield made
 
 
-def run(loop: Loop, opened: Opened) -> None:
+def run(loop: Loop, database: WritableDatabase) -> None:
     """Runs the loop and the flushes until the test stops it."""
-    loop.add(opened.flusher.fileno(), opened.flusher.poll)
-    opened.flusher.poll()
+    loop.add(database.flusher.fileno(), database.flusher.poll)
+    database.flusher.poll()
     loop.after(30, loop.stop)
     loop.run()
 
 
 def test_a_failed_copy_is_reported_and_the_applier_continues(
-    opened: Opened, monkeypatch: pytest.MonkeyPatch
+    database: WritableDatabase, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(generation, "seal", Mock(side_effect=OSError(errno.EIO, "I/O error")))
     loop = Loop()
     done = Mock(side_effect=lambda *_: loop.stop())
     builder = partial(generation.GenerationBuilder, copiers())
-    Defragmenter(StateWriter(opened, Mock()), loop, Mock(), builder, Mock(), bool).request(done)
-    run(loop, opened)
+    Defragmenter(StateWriter(database, Mock()), loop, Mock(), builder, Mock(), bool).request(done)
+    run(loop, database)
     code, text = done.call_args.args
     assert code == Code.UNAVAILABLE and b"I/O error" in text
-    assert generations(opened.root) == [1]
+    assert generations(database.root) == [1]
 
 
-def test_a_defragmentation_starts_after_its_own_flush(opened: Opened) -> None:
+def test_a_defragmentation_starts_after_its_own_flush(database: WritableDatabase) -> None:
     flushed, done = [], Mock()
 
     def builder(*_: object) -> generation.GenerationBuilder:
-        flushed.append(opened.flusher.index)
+        flushed.append(database.flusher.index)
         raise DiskFullError("no space")
 
-    defrag = Defragmenter(StateWriter(opened, Mock()), Loop(), Mock(), builder, Mock(), bool)
+    defrag = Defragmenter(StateWriter(database, Mock()), Loop(), Mock(), builder, Mock(), bool)
     defrag.request(done)
-    opened.flusher.flush_now()
+    database.flusher.flush_now()
     defrag.abandon("abandoned")
     done.assert_called_once_with(Code.UNAVAILABLE, b"abandoned")
-    apply(opened, 2)
+    apply(database, 2)
     defrag.request(done)
     defrag.request(done)
-    opened.flusher.poll()  # calls back for the abandoned request
-    opened.flusher.flush_now()
-    opened.flusher.poll()
+    database.flusher.poll()  # calls back for the abandoned request
+    database.flusher.flush_now()
+    database.flusher.poll()
     assert flushed == [2] and done.call_count == 3
 
 
-def test_a_defragmentation_does_not_wait_for_a_flush_that_has_no_space(opened: Opened) -> None:
-    opened.flusher.disk_full, done = DiskFullError("full"), Mock()
-    Defragmenter(StateWriter(opened, Mock()), Loop(), Mock(), Mock(), Mock(), bool).request(done)
+def test_a_defragmentation_does_not_wait_for_a_flush_that_has_no_space(
+    database: WritableDatabase,
+) -> None:
+    database.flusher.disk_full, done = DiskFullError("full"), Mock()
+    Defragmenter(StateWriter(database, Mock()), Loop(), Mock(), Mock(), Mock(), bool).request(done)
     done.assert_called_once_with(Code.NO_SPACE, b"full")
 
 
 def test_catching_up_waits_while_the_copys_memtables_are_full() -> None:
     loop, consensus, state, copy = Mock(), Mock(), Mock(), Mock()
     state.machine.applied_index, copy.machine.applied_index = 9, 5
-    copy.opened.flusher.disk_full, copy.freeing_debt.is_due = None, False
-    copy.opened.flusher.must_wait.side_effect = [True, False]
+    copy.database.flusher.disk_full, copy.freeing_debt.is_due = None, False
+    copy.database.flusher.must_wait.side_effect = [True, False]
     Defragmenter(state, loop, consensus, Mock(), Mock(), bool, copy=copy).catch_up()
     consensus.send.assert_not_called()
     loop.after.call_args.args[1]()
@@ -100,9 +102,9 @@ def test_catching_up_waits_while_the_copys_memtables_are_full() -> None:
 def test_a_full_disk_ends_the_build_but_not_the_applier(step: str) -> None:
     state, copy, builder, done, full = Mock(), Mock(), Mock(), Mock(), DiskFullError("full")
     state.machine.applied_index = 6
-    state.machine.used_bytes = state.opened.flusher.database.reusable_bytes = int
+    state.machine.used_bytes = state.database.flusher.target.reusable_bytes = int
     copy.machine = state.machine if step == "switch" else Mock(applied_index=5)
-    copy.opened.flusher.disk_full = full if step == "flush" else None
+    copy.database.flusher.disk_full = full if step == "flush" else None
     copy.apply.side_effect = builder.switch.side_effect = full
     defrag = Defragmenter(
         state,
@@ -125,7 +127,9 @@ def test_a_full_disk_ends_the_build_but_not_the_applier(step: str) -> None:
     builder.abandon.assert_called_once()
 
 
-def test_a_snapshot_includes_the_memtable_and_replaces_an_earlier_request(opened: Opened) -> None:
+def test_a_snapshot_includes_the_memtable_and_replaces_an_earlier_request(
+    database: WritableDatabase,
+) -> None:
     loop, reports = Loop(), []
 
     def send(_: int, payload: bytes) -> None:
@@ -133,18 +137,18 @@ def test_a_snapshot_includes_the_memtable_and_replaces_an_earlier_request(opened
         if len(reports) == 2:
             loop.stop()
 
-    copier = SnapshotCopier(opened, loop, Mock(send=send), partial(SnapshotCopy, copiers(), 1, 0))
+    copier = SnapshotCopier(database, loop, Mock(send=send), partial(SnapshotCopy, copiers(), 1, 0))
     copier.start(7, 0)
     copier.start(8, 0)
-    run(loop, opened)
+    run(loop, database)
     assert [(made.file, made.index) for made in reports] == [(7, 0), (8, 1)]
-    assert len(list((opened.root / "outgoing").iterdir())) == 1
+    assert len(list((database.root / "outgoing").iterdir())) == 1
 
 
 def test_the_copy_takes_only_the_entries_that_follow_it() -> None:
     state, copy, builder, done = Mock(), Mock(entries_max=None), Mock(), Mock()
     state.machine.applied_index, copy.machine.applied_index = 7, 5
-    copy.opened.flusher.disk_full, copy.apply.side_effect = None, FlushNeededError
+    copy.database.flusher.disk_full, copy.apply.side_effect = None, FlushNeededError
     defrag = Defragmenter(
         state,
         Mock(now=0.0),
@@ -172,21 +176,21 @@ def test_the_copy_takes_only_the_entries_that_follow_it() -> None:
 
 @pytest.mark.parametrize("listens", [False, True])
 def test_a_snapshot_without_a_copier_is_reported_and_leaves_no_file(
-    opened: Opened, monkeypatch: pytest.MonkeyPatch, listens: bool
+    database: WritableDatabase, monkeypatch: pytest.MonkeyPatch, listens: bool
 ) -> None:
-    monkeypatch.chdir(opened.root)  # a socket's path must be short
+    monkeypatch.chdir(database.root)  # a socket's path must be short
 
-    def new_copy(opened: Opened, file: int, send_rate: int) -> SnapshotCopy:
+    def new_copy(database: WritableDatabase, file: int, send_rate: int) -> SnapshotCopy:
         with socket.socket(socket.AF_UNIX, socket.SOCK_SEQPACKET) as supervisor:
             supervisor.bind("copiers")
             if listens:
                 supervisor.listen()
-            return SnapshotCopy("copiers", 1, 0, opened, file, send_rate)
+            return SnapshotCopy("copiers", 1, 0, database, file, send_rate)
 
     loop = Loop()
     send = Mock(side_effect=lambda *_: loop.stop())
-    SnapshotCopier(opened, loop, Mock(send=send), new_copy).start(7, 0)
-    run(loop, opened)
+    SnapshotCopier(database, loop, Mock(send=send), new_copy).start(7, 0)
+    run(loop, database)
     made = SnapshotMade.decode(send.call_args.args[1])
     assert (made.file, made.index) == (7, 0) and made.failure
-    assert not list((opened.root / "outgoing").iterdir())
+    assert not list((database.root / "outgoing").iterdir())

@@ -55,7 +55,7 @@ from kvnode.server.consensus import consensus
 from kvnode.server.consensus.consensus import create_consensus
 from kvnode.server.consensus.startup import ConsensusIO
 from kvnode.server.loop import Loop
-from kvnode.server.process import Founder, Layout, Start
+from kvnode.server.process import Founder, NodeLayout, ProcessContext
 from kvnode.state.lessor import LeaseProposal
 from kvnode.storage.disk.real_disk import RealDisk
 from kvnode.storage.log.log import Log
@@ -92,7 +92,7 @@ class Member:
     ) -> None:
         self.counters_fd = memfd_create("counters")
         self.status, self.status_out = os.pipe()
-        layout = Layout(str(folder), str(folder), self.counters_fd)
+        layout = NodeLayout(str(folder), str(folder), self.counters_fd)
         os.makedirs(layout.wal)
         self.counters = SharedCounters(layout.counters, create=True)
         config = Config(
@@ -100,7 +100,7 @@ class Member:
             election_timeout=20 * heartbeat,
             listen_peer_urls=founders[number].peer_urls,
         )
-        start = Start(
+        context = ProcessContext(
             config, layout, founders[number].id, 9, founders, False, incarnation_of(1, number),
             False, 0, self.status_out, {}, {}, {}, {}, ["kvnode"],
         )  # fmt: skip
@@ -108,7 +108,7 @@ class Member:
         self.loop = Loop()
         server = Router(layout.consensus_socket)
         hello = Hello(ProcessRole.APPLIER, 1, 1)
-        self.consensus = create_consensus(start, self.loop, server, hello, ConsensusIO(start))
+        self.consensus = create_consensus(context, self.loop, server, hello, ConsensusIO(context))
         self.calls: SimpleQueue[Callable[[], object]] = SimpleQueue()
         self.called, self.caller = os.pipe()
         self.loop.add(self.called, self.on_call)

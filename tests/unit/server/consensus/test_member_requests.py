@@ -163,7 +163,7 @@ def test_a_member_that_is_too_old_stops_but_keeps_its_directory_usable() -> None
 
 def test_a_member_that_finds_an_unknown_start_of_itself_is_fenced() -> None:
     leader = Leader()
-    leader.membership.start.incarnation = 1  # type: ignore[misc]
+    leader.membership.context.incarnation = 1  # type: ignore[misc]
     leader.guard.own_starts().includes.return_value = False
     leader.report_applied()
     leader.end.assert_called_once_with(EXIT_FATAL)

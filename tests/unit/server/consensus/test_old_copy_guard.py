@@ -18,7 +18,7 @@ from kvnode.raft.configuration import Configuration
 from kvnode.server.bootstrap.identity import Identity, read_identity_file, write_identity
 from kvnode.server.consensus.member_links import MemberLinks
 from kvnode.server.consensus.safeguards.old_copy_guard import OldCopyGuard, StartFiles
-from kvnode.server.process import Layout
+from kvnode.server.process import NodeLayout
 from tests.support.faults.flipped_bits import flip
 
 ORIGINAL = b"11112222"
@@ -48,7 +48,7 @@ class Network:
             reply=lambda frame, *rest: send(frame.sender, *rest),
         )
         links.handlers[PeerFrame.OLD_COPY] = lambda _: self.refuse(member)
-        layout = Layout(str(self.folder / str(member)), "")
+        layout = NodeLayout(str(self.folder / str(member)), "")
         layout.memtables.close()
         Path(layout.member).mkdir(parents=True, exist_ok=True)
         start = Mock(

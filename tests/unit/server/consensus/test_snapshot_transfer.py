@@ -18,7 +18,7 @@ from kvnode.server.consensus.catch_up.snapshot_transfer import (
     ChunkSender,
     TransferOutcome,
 )
-from kvnode.storage.snapshot.file_format import FileName, Tail, decode_tail
+from kvnode.storage.snapshot.file_format import SnapshotID, SnapshotTail, decode_tail
 
 CHUNK = 100
 
@@ -28,14 +28,14 @@ class Disk:
 
     def __init__(self, random: random.Random) -> None:
         self.random = random
-        self.name: FileName | None = None
+        self.name: SnapshotID | None = None
         self.bytes = b""
-        self.durable: dict[FileName, tuple[bytes, bool]] = {}
+        self.durable: dict[SnapshotID, tuple[bytes, bool]] = {}
         self.jobs: list[tuple[str, object]] = []
-        self.expected: dict[FileName, bytes] = {}
+        self.expected: dict[SnapshotID, bytes] = {}
         self.flip = False
 
-    def begin(self, name: FileName) -> None:
+    def begin(self, name: SnapshotID) -> None:
         self.jobs.append(("begin", name))
 
     def write(self, offset: int, data: bytes) -> None:
@@ -50,7 +50,7 @@ class Disk:
             return []
         what, job = self.jobs.pop(0)
         if what == "begin":
-            assert isinstance(job, FileName)
+            assert isinstance(job, SnapshotID)
             self.name = job
             self.durable = {n: d for n, d in self.durable.items() if n == job}
             self.bytes, complete = self.durable.get(job, (b"", False))
@@ -88,7 +88,7 @@ class Net:
         self.sender: ChunkSender | None = None
         self.content = b""
 
-    def offer(self, name: FileName, content: bytes, rate: int = 0) -> None:
+    def offer(self, name: SnapshotID, content: bytes, rate: int = 0) -> None:
         self.disk.expected[name] = content
         self.content = content
         self.sender = ChunkSender(
@@ -148,9 +148,9 @@ class Net:
         return self.sender.outcome
 
 
-def file(seed: int, size: int, index: int = 50, term: int = 2) -> tuple[FileName, bytes]:
+def file(seed: int, size: int, index: int = 50, term: int = 2) -> tuple[SnapshotID, bytes]:
     content = random.Random(seed).randbytes(size)
-    return FileName(index, term, seed, size), content
+    return SnapshotID(index, term, seed, size), content
 
 
 @pytest.mark.quick_cases(20)
@@ -241,7 +241,7 @@ def test_a_slow_link_carries_each_chunk_once(chunk_seconds: float) -> None:
 
 
 def test_transfer_times_out_without_a_receiver() -> None:
-    sender = ChunkSender(FileName(1, 1, 1, 500), lambda at, n: b"x" * n, 0.0, chunk_bytes=CHUNK)
+    sender = ChunkSender(SnapshotID(1, 1, 1, 500), lambda at, n: b"x" * n, 0.0, chunk_bytes=CHUNK)
     asked = 0
     now = 0.0
     while sender.outcome == TransferOutcome.RUNNING:
@@ -254,7 +254,7 @@ def test_transfer_times_out_without_a_receiver() -> None:
 # --- two files --------------------------------------------------------------------------------
 
 
-def chunk_of(name: FileName, data: bytes = b"", offset: int = 0) -> Chunk:
+def chunk_of(name: SnapshotID, data: bytes = b"", offset: int = 0) -> Chunk:
     return Chunk(*name, offset, 1, crc32c(data), data)
 
 
@@ -266,7 +266,7 @@ def state_of(answers: list[AddressedAck]) -> ChunkState:
 def test_newer_file_replaces_an_older_one() -> None:
     disk = Disk(random.Random(1))
     receiver = ChunkReceiver(disk, lambda index: index > 10)
-    old, new = FileName(50, 2, 1, 500), FileName(60, 2, 2, 500)
+    old, new = SnapshotID(50, 2, 1, 500), SnapshotID(60, 2, 2, 500)
     assert receiver.on_chunk(1, chunk_of(old), 0.0) == []
     disk.step(receiver)
     assert receiver.on_chunk(2, chunk_of(new), 0.1) == []
@@ -277,7 +277,7 @@ def test_newer_file_replaces_an_older_one() -> None:
     assert receiver.on_chunk(1, chunk_of(old), later) == []
     assert state_of(disk.step(receiver)) == ChunkState.WANTED
     assert receiver.on_written(new, 100) == [], "events for the previous file must be ignored"
-    assert state_of(receiver.on_chunk(1, chunk_of(FileName(9, 1, 3, 5)), 99.0)) == (
+    assert state_of(receiver.on_chunk(1, chunk_of(SnapshotID(9, 1, 3, 5)), 99.0)) == (
         ChunkState.UNWANTED
     )
 
@@ -285,7 +285,7 @@ def test_newer_file_replaces_an_older_one() -> None:
 def test_second_file_with_the_same_index_must_wait() -> None:
     disk = Disk(random.Random(1))
     receiver = ChunkReceiver(disk, lambda index: True)
-    one, two = FileName(50, 2, 1, 500), FileName(50, 2, 2, 500)
+    one, two = SnapshotID(50, 2, 1, 500), SnapshotID(50, 2, 2, 500)
     receiver.on_chunk(1, chunk_of(one), 0.0)
     disk.step(receiver)
     assert state_of(receiver.on_chunk(2, chunk_of(two), 1.0)) == ChunkState.UNWANTED
@@ -298,7 +298,7 @@ def test_claimed_file_is_not_replaced() -> None:
     assert net.run() == TransferOutcome.COMPLETE
     receiver = net.receiver
     receiver.claim()
-    newer = chunk_of(FileName(70, 3, 9, 500))
+    newer = chunk_of(SnapshotID(70, 3, 9, 500))
     assert state_of(receiver.on_chunk(2, newer, 1000.0)) == ChunkState.UNWANTED
     assert receiver.holds(50, 2)
     receiver.unclaim()
@@ -311,7 +311,7 @@ def test_claimed_file_is_not_replaced() -> None:
 def test_out_of_order_and_corrupt_chunks_are_not_written() -> None:
     disk = Disk(random.Random(1))
     receiver = ChunkReceiver(disk, lambda index: True)
-    name = FileName(50, 2, 1, 300)
+    name = SnapshotID(50, 2, 1, 300)
     receiver.on_chunk(1, chunk_of(name), 0.0)
     disk.step(receiver)
     assert state_of(receiver.on_chunk(1, chunk_of(name, b"b" * 100, 100), 0.0)) == 0
@@ -330,7 +330,7 @@ def test_layouts() -> None:
         Chunk.decode(replace(chunk, offset=498).encode())
     ack = ChunkAck(1, 2, 3, 4, 5, 6, ChunkState.COMPLETE)
     assert ChunkAck.decode(ack.encode()) == ack
-    tail = Tail(crc32c(bytes(4096)), 5, 2, 1, 3, 4096)
+    tail = SnapshotTail(crc32c(bytes(4096)), 5, 2, 1, 3, 4096)
     raw = tail.encode()
     assert raw[:16].hex() == "4b564e534e415031" + "04000000" + raw[12:16].hex()
     assert decode_tail(raw) == tail

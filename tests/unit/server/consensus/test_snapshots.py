@@ -17,9 +17,15 @@ from kvnode.raft.types import Role
 from kvnode.server.consensus.catch_up.incoming_snapshots import IncomingSnapshots
 from kvnode.server.consensus.catch_up.outgoing_snapshots import OutgoingSnapshots
 from kvnode.storage.log.state import LogState
-from kvnode.storage.snapshot.file_format import FileName
+from kvnode.storage.snapshot.file_format import SnapshotID
 from kvnode.storage.snapshot.folder import SnapshotFolder
-from kvnode.storage.snapshot.receive import Begun, Broken, Event, Finished, IncomingFolder
+from kvnode.storage.snapshot.receive import (
+    FileCompleted,
+    FileFailed,
+    FileOpened,
+    IncomingEvent,
+    IncomingFolder,
+)
 from tests.support.files.snapshot_files import CLUSTER, create_snapshot, receive
 
 
@@ -56,7 +62,7 @@ def test_a_newer_snapshot_waits_for_an_installation_from_before_a_restart(tmp_pa
         assert not survives_an_offer(transfers)
 
 
-NAME = FileName(60, 1, 5, 1000)
+NAME = SnapshotID(60, 1, 5, 1000)
 OFFER = Mock(snapshot=Mock(index=60, term=1))
 
 
@@ -151,19 +157,19 @@ def incoming() -> Any:
     )
 
 
-def report_received(incoming: Any, outcome: Event) -> None:
+def report_received(incoming: Any, outcome: IncomingEvent) -> None:
     incoming.on_chunk(2, Chunk(*NAME, 0, 0, 0, b""))
-    incoming.thread.poll.return_value = [Begun(NAME, NAME.size, False), outcome]
+    incoming.thread.poll.return_value = [FileOpened(NAME, NAME.size, False), outcome]
     incoming.on_disk_events()
 
 
 def test_raft_sees_a_snapshot_only_while_its_file_is_whole(incoming: Any) -> None:
     assert not incoming.try_claim(OFFER)
-    report_received(incoming, Broken(NAME, "damaged"))
+    report_received(incoming, FileFailed(NAME, "damaged"))
     assert not incoming.try_claim(OFFER)
-    report_received(incoming, Finished(NAME._replace(file=6)))
+    report_received(incoming, FileCompleted(NAME._replace(file=6)))
     assert not incoming.try_claim(OFFER)
-    report_received(incoming, Finished(NAME))
+    report_received(incoming, FileCompleted(NAME))
     assert not incoming.try_claim(Mock(snapshot=Mock(index=60, term=2)))
     assert incoming.try_claim(OFFER)
     incoming.counters.get.return_value = 60  # the applied index
@@ -182,7 +188,7 @@ def test_raft_sees_a_snapshot_only_while_its_file_is_whole(incoming: Any) -> Non
 def test_a_repair_installs_only_a_snapshot_of_the_committed_log(
     incoming: Any, floor: int, committed: int, matches: bool, installs: bool
 ) -> None:
-    report_received(incoming, Finished(NAME))
+    report_received(incoming, FileCompleted(NAME))
     incoming.applier.configure_mock(quarantined=True, floor=floor)
     incoming.node.log = Mock(committed=committed, matches=lambda *_: matches)
     assert incoming.try_claim(OFFER)

@@ -27,7 +27,7 @@ Item = tuple[int, int, int, bytes]
 
 @pytest.fixture
 def client(gateway: Gateway, applier: Applier) -> Iterator[Binding]:
-    binding = Binding(*gateway.ports.start.listeners)
+    binding = Binding(*gateway.ports.context.listeners)
     binding.send(HELLO, kvnodepb.Hello(version_min=1, version_max=1).SerializeToString())
     assert gateway.ports.native.socket.poll(20_000)
     gateway.ports.native.on_socket()

@@ -176,7 +176,7 @@ def test_a_request_is_checked_against_users_that_changed_in_this_turn(
 @pytest.mark.usefixtures("applier")
 def test_a_silent_native_client_must_repeat_the_handshake(gateway: Gateway) -> None:
     native = gateway.ports.native
-    binding = Binding(*gateway.ports.start.listeners)
+    binding = Binding(*gateway.ports.context.listeners)
 
     def turn() -> None:
         assert native.socket.poll(20_000)

@@ -24,7 +24,7 @@ __all__ = ["applier", "gateway", "store"]  # fixtures
 @pytest.fixture
 def binding(gateway: Gateway, applier: Applier) -> Iterator[Binding]:
     """A client whose put waits in the gateway's socket."""
-    with closing(Binding(*gateway.ports.start.listeners)) as binding:
+    with closing(Binding(*gateway.ports.context.listeners)) as binding:
         binding.send(HELLO, kvnodepb.Hello(version_min=1, version_max=1).SerializeToString())
         assert gateway.ports.native.socket.poll(TIMEOUT_MS)
         gateway.ports.native.on_socket()

@@ -3,8 +3,8 @@
 Role: the applier's side of a copy. The supervisor starts one copier (server/copier) for each
 connection to its socket. Callers: storage/generation and storage/snapshot/send.
 
-A connection carries two packets. The applier sends `Request` with two descriptors: the empty file
-to fill, and a shared lock on the generation's use.lock. The copier answers with `Outcome`.
+A connection carries two packets. The applier sends `CopyRequest` with two descriptors: the empty
+file to fill, and a shared lock on the generation's use.lock. The copier answers with `CopyOutcome`.
 
 Invariants:
   1. The copy is one committed transaction of LMDB, at least as new as the request. Only the copy
@@ -30,12 +30,12 @@ from kvnode.net.frame_payload import Payload
 from kvnode.storage.disk.files import lock_file
 from kvnode.storage.layout import DATA, USE_LOCK
 from kvnode.storage.reader_tables import database_link
-from kvnode.storage.store import Opened
+from kvnode.storage.store import WritableDatabase
 
 PACKET_BYTES_MAX = 16384
 
 
-class Request(Payload, layout="QBB*"):
+class CopyRequest(Payload, layout="QBB*"):
     """What to copy, and how fast."""
 
     rate: int  # bytes per second; 0 for no limit
@@ -44,7 +44,7 @@ class Request(Payload, layout="QBB*"):
     source: bytes  # the link to the database (storage/reader_tables), or else its folder
 
 
-class Outcome(Payload, layout="I*"):
+class CopyOutcome(Payload, layout="I*"):
     """The CRC32C of a complete copy, or why there is none."""
 
     crc: int = 0
@@ -52,17 +52,27 @@ class Outcome(Payload, layout="I*"):
 
 
 class DatabaseCopy:
-    """Starts a copy of `opened` into the empty `folder`. `copiers` is the supervisor's socket.
+    """Starts a copy of `database` into the empty `folder`. `copiers` is the supervisor's socket.
 
     Errors: OSError.
     """
 
     def __init__(
-        self, copiers: str, opened: Opened, folder: Path, rate: int, nice: int, writes_back: bool
+        self,
+        copiers: str,
+        database: WritableDatabase,
+        folder: Path,
+        rate: int,
+        nice: int,
+        writes_back: bool,
     ) -> None:
-        source = database_link(opened.tables.run, opened.folder) if opened.tables else opened.folder
-        request = Request(rate, nice, writes_back, os.fsencode(source))
-        with ExitStack() as on_error, lock_file(opened.folder / USE_LOCK, exclusive=False) as use:
+        source = (
+            database_link(database.tables.run, database.folder)
+            if database.tables
+            else database.folder
+        )
+        request = CopyRequest(rate, nice, writes_back, os.fsencode(source))
+        with ExitStack() as on_error, lock_file(database.folder / USE_LOCK, exclusive=False) as use:
             self.file = on_error.enter_context(FileIO(folder / DATA, "x", opener=private))
             self._link = on_error.enter_context(
                 socket.socket(socket.AF_UNIX, socket.SOCK_SEQPACKET)
@@ -81,7 +91,7 @@ class DatabaseCopy:
             packet = b""
         if not packet:
             raise DiskError("the copier ended before the copy was complete")
-        outcome = Outcome.decode(packet)
+        outcome = CopyOutcome.decode(packet)
         if outcome.failure:
             raise DiskError(outcome.failure.decode(errors="replace"))
         return outcome.crc

@@ -32,7 +32,7 @@ Listing = list[tuple[int, int]]
 """(generation, descriptor) of each table, newest first."""
 
 
-class TableRegistry:
+class MemtableRegistry:
     """`epoch` is a shared u64. LayeredStore raises it after each change of the list."""
 
     def __init__(self) -> None:

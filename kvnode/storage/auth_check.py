@@ -26,7 +26,7 @@ def _number_key(record: bytes) -> bytes:
     return bytes(reversed(record[:U32_BYTES]))
 
 
-class UserRecords:
+class AuthRecordCheck:
     """All records of TREE_AUTH, grouped by kind."""
 
     def __init__(self, records: Iterable[tuple[bytes, bytes]]) -> None:

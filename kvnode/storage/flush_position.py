@@ -44,7 +44,7 @@ CRC_BYTES = 4
 APPLIED = struct.Struct("<QQ")
 
 
-class Flushed(NamedTuple):
+class FlushPosition(NamedTuple):
     """The content of the file."""
 
     index: int  # type: ignore[assignment]
@@ -56,7 +56,7 @@ class Flushed(NamedTuple):
         return body + crc32c(body).to_bytes(CRC_BYTES, "little")
 
     @staticmethod
-    def decode(data: bytes, path: str = "") -> Flushed:
+    def decode(data: bytes, path: str = "") -> FlushPosition:
         """Errors: CorruptionError; ConfigError or NewerFormatError for another version."""
         body = data[:-CRC_BYTES]
         crc = int.from_bytes(data[-CRC_BYTES:], "little")
@@ -66,7 +66,7 @@ class Flushed(NamedTuple):
         if len(body) != BODY.size:
             raise CorruptionError("the position of the last flush has a wrong header", path)
         _magic, _version, index, term, file_bytes = BODY.unpack(body)
-        return Flushed(index, term, file_bytes)
+        return FlushPosition(index, term, file_bytes)
 
 
 def applied_position(txn: ReadTxn) -> tuple[int, int]:
@@ -74,26 +74,26 @@ def applied_position(txn: ReadTxn) -> tuple[int, int]:
     return APPLIED.unpack(txn.get(TREE_META, b"applied") or bytes(APPLIED.size))
 
 
-def read_flushed(folder: Path) -> Flushed | None:
+def read_flushed(folder: Path) -> FlushPosition | None:
     """Returns a generation's position, or None if the generation is incomplete.
 
     Errors: CorruptionError; ConfigError or NewerFormatError for another storage format.
     """
     try:
-        return Flushed.decode((folder / FLUSHED).read_bytes(), str(folder / FLUSHED))
+        return FlushPosition.decode((folder / FLUSHED).read_bytes(), str(folder / FLUSHED))
     except FileNotFoundError:
         return None
 
 
-def record(database: LmdbStore, folder: Path) -> Flushed:
+def record(database: LmdbStore, folder: Path) -> FlushPosition:
     """Saves the position of the database's last commit. Blocking. Durability: on return."""
     with database.begin_read() as txn:
-        flushed = Flushed(*applied_position(txn), os.path.getsize(folder / "data.mdb"))
+        flushed = FlushPosition(*applied_position(txn), os.path.getsize(folder / "data.mdb"))
     write_durably(folder / FLUSHED, flushed.encode())
     return flushed
 
 
-def seal(database: LmdbStore, folder: Path) -> Flushed:
+def seal(database: LmdbStore, folder: Path) -> FlushPosition:
     """Makes a finished database file a complete generation. Blocking. Durability: on return."""
     database.sync()
     return record(database, folder)

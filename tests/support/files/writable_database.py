@@ -7,22 +7,22 @@ import struct
 from kvnode._core.storage.layered_store import LayeredStore
 from kvnode._core.storage.lmdb_store import LmdbStore
 from kvnode._core.storage.store_txn import TREE_KEYS, TREE_META, TREE_REVS
-from kvnode.storage.store import Opened
+from kvnode.storage.store import WritableDatabase
 
 
-def apply(opened: Opened, index: int, count: int = 10) -> None:
+def apply(database: WritableDatabase, index: int, count: int = 10) -> None:
     """Commits data together with its applied index, as the applier does."""
-    with opened.store.begin_write() as txn:
+    with database.store.begin_write() as txn:
         for i in range(count):
             txn.put(TREE_KEYS, b"%d-%d" % (index % 7, i), b"v%d" % index)
         txn.append(TREE_REVS, struct.pack(">Q", index), b"r" * 200)
         txn.put(TREE_META, b"applied", struct.pack("<QQ", index, 1))
         txn.commit()
-    opened.flusher.committed()
+    database.flusher.committed()
 
 
-def applied(opened: Opened) -> int:
-    with opened.store.begin_read() as txn:
+def applied(database: WritableDatabase) -> int:
+    with database.store.begin_read() as txn:
         return struct.unpack("<QQ", txn.get(TREE_META, b"applied") or bytes(16))[0]
 
 
