@@ -31,6 +31,7 @@ SANITIZE = {"1": "address,undefined", "thread": "thread"}.get(os.environ.get("KV
 ONLY = set(filter(None, os.environ.get("KVNODE_EXT", "").split(",")))
 CLIENT_ONLY = sys.platform != "linux" or os.environ.get("KVNODE_CLIENT_ONLY") == "1"
 IN_PLACE = "--inplace" in sys.argv or "editable_wheel" in sys.argv
+ONLY_METADATA = {"dist_info", "egg_info", "sdist"}.intersection(sys.argv)
 FORCE = "--force" in sys.argv or "-f" in sys.argv
 JOBS = os.cpu_count() or 1
 # Cython puts its support code, such as memoryviews, into this module instead of into each one.
@@ -131,6 +132,9 @@ typed_extensions = [
     if not CLIENT_ONLY and (not ONLY or path.stem in ONLY)
 ]
 
+# The checksums cover a generated .pxd file, so it has to be written first.
+if not ONLY_METADATA:
+    runpy.run_path("tools/gen_proto.py")["main"]()
 symbols = {}
 for extension in extensions + typed_extensions:
     symbol = symbols[extension.name] = inputs.symbol(*map(Path, extension.sources))
@@ -213,9 +217,7 @@ if __name__ == "__main__":
             shutil.rmtree(folder)
     if IN_PLACE:
         remove_former_binaries()
-    only_metadata = {"dist_info", "egg_info", "sdist"}.intersection(sys.argv)
-    if not only_metadata:
-        runpy.run_path("tools/gen_proto.py")["main"]()
+    if not ONLY_METADATA:
         extensions = translate(extensions, PYX_DIRECTIVES)
         typed_extensions = translate(typed_extensions, TYPED_DIRECTIVES)
     setup(
