@@ -6,7 +6,7 @@ This is the top layer of the gRPC server, built on nghttp2. It does no I/O itsel
 each turn of the gateway calls `Http2.flush`, which writes to the asyncio transports. It is not
 thread-safe.
 
-nghttp2 reports a call's headers (`request_headers`), its data (`feed`) and its end (`half_close`).
+nghttp2 reports a call's headers (`request_headers`), its data (`Streams.feed`) and its end.
 Responses queue up in the stream. The next flush submits the stream to nghttp2, which sizes each
 DATA frame as flow control allows (`response_frames`) and then has it copied (`send_data`).
 

@@ -53,7 +53,7 @@ cdef dict decode_metadata(list pairs):
 
 
 cdef class PythonCall:
-    """One call of a method that Python serves. The handler sets the `on_*` callbacks."""
+    """One call of a method that Python serves. The handler calls `listen` to get its messages."""
 
     cdef PythonMethod method
     cdef CallHandle call
