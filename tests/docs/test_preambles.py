@@ -31,7 +31,6 @@ NOT_MODULES = {
     "bulk",
     "foo",
     "migrate",
-    "opened",
     "run_coroutine_threadsafe",
 }
 

@@ -145,7 +145,7 @@ class Defragmenter:
         is_nearly_full = space.free() < 2 * space.reserve
         gain_min = max(used, space.reserve // 2)
         if is_nearly_full and space.fits(used) and target.reusable_bytes() > gain_min:
-            log.info("the disk is nearly full, so the target is defragmented")
+            log.info("the disk is nearly full, so the database is defragmented")
             self.reclaim_at = self.loop.now + RECLAIM_SECONDS
             self.request(lambda code, text: None)
 
