@@ -29,6 +29,7 @@ NOT_MODULES = {
     "al",
     "attach",
     "bulk",
+    "flushed",
     "foo",
     "migrate",
     "run_coroutine_threadsafe",
