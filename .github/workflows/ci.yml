@@ -1,5 +1,6 @@
-# Runs .ci/run for every change. Builds wheels for main, for tags and on request, and keeps them as
-# artifacts of the run. The settings of cibuildwheel are in pyproject.toml.
+# Runs these for every change: .ci/run, `make test` on arm64, the sanitizers, and the tests of the
+# bindings. Builds wheels for main, for tags and on request, and keeps them as artifacts of the run.
+# The settings of cibuildwheel are in pyproject.toml.
 name: CI
 
 on:
@@ -28,15 +29,44 @@ jobs:
       - uses: actions/checkout@v5
         with:
           persist-credentials: false
-      - uses: actions/setup-python@v6
+      - uses: ./.github/actions/set-up
         with:
-          python-version: ${{ matrix.python }}
-      - uses: actions/setup-go@v6     # the tests build etcd
+          python: ${{ matrix.python }}
+      - run: sudo env "PATH=$PATH" bash .ci/run     # a power cut needs root
+
+  # arm64 orders memory accesses less strictly than x86-64, which matters to the memtable.
+  # This job also shows that the tests pass without root.
+  arm64:
+    runs-on: ubuntu-24.04-arm
+    timeout-minutes: 90
+    steps:
+      - uses: actions/checkout@v5
         with:
-          go-version: "1.26"
-          cache-dependency-path: "**/go.sum"
-      - run: sudo sh tools/test_packages.sh
-      - run: bash .ci/run
+          persist-credentials: false
+      - uses: ./.github/actions/set-up
+      - run: KVNODE_REQUIRE_ETCD=1 make test
+
+  sanitizers:
+    runs-on: ubuntu-24.04
+    timeout-minutes: 90
+    steps:
+      - uses: actions/checkout@v5
+        with:
+          persist-credentials: false
+      - uses: ./.github/actions/set-up
+      - run: >-
+          make test-slow ARGS="--no-skips -n 2
+          tests/faults/test_sanitized.py tests/faults/test_thread_sanitizer.py"
+
+  bindings:
+    runs-on: ubuntu-24.04
+    timeout-minutes: 60
+    steps:
+      - uses: actions/checkout@v5
+        with:
+          persist-credentials: false
+      - uses: ./.github/actions/set-up
+      - run: make test-clients ARGS="--no-skips tests/ecosystem/test_bindings.py"
 
   wheels:
     if: github.event_name != 'pull_request'

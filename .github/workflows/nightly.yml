@@ -1,5 +1,6 @@
 # Runs every slow test and every test of a client once a night, in shards. The tests run as root,
-# because power cuts and network faults need it.
+# because power cuts and network faults need it. sudo drops the environment, so each step sets
+# KVNODE_REQUIRE_ETCD itself. Without it, a failed build of etcd would skip the comparisons.
 name: Nightly
 
 on:
@@ -22,22 +23,15 @@ jobs:
       - uses: actions/checkout@v5
         with:
           persist-credentials: false
-      - uses: actions/setup-python@v6
-        with:
-          python-version: "3.11"
-      - uses: actions/setup-go@v6     # the tests build etcd
-        with:
-          go-version: "1.26"
-          cache-dependency-path: "**/go.sum"
-      - run: sudo sh tools/test_packages.sh
-      - run: make setup
+      - uses: ./.github/actions/set-up
       - name: slow tests
         run: >-
-          sudo env "PATH=$PATH" .venv/bin/python -m tools.slow_slice "$GITHUB_SHA" --minutes 270
+          sudo env "PATH=$PATH" KVNODE_REQUIRE_ETCD=1
+          .venv/bin/python -m tools.slow_slice "$GITHUB_SHA" --minutes 270
           --shard ${{ strategy.job-index }} --shards ${{ strategy.job-total }}
       - name: new random inputs
         if: ${{ !cancelled() }}
-        run: sudo env "PATH=$PATH" make explore
+        run: sudo env "PATH=$PATH" KVNODE_REQUIRE_ETCD=1 make explore
 
   deploy:
     runs-on: ubuntu-24.04
@@ -46,11 +40,5 @@ jobs:
       - uses: actions/checkout@v5
         with:
           persist-credentials: false
-      - uses: actions/setup-python@v6
-        with:
-          python-version: "3.11"
-      - uses: actions/setup-go@v6
-        with:
-          go-version: "1.26"
-          cache-dependency-path: "**/go.sum"
-      - run: sudo env "PATH=$PATH" make test-deploy
+      - uses: ./.github/actions/set-up
+      - run: sudo env "PATH=$PATH" KVNODE_REQUIRE_ETCD=1 make test-deploy

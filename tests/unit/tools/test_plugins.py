@@ -32,7 +32,7 @@ def start(folder: Path, plugin: str, tests: str, **variables: str) -> subprocess
             "pytest",
             "-qs",
             "-p",
-            f"tests.support.{plugin}",
+            f"tests.support.plugins.{plugin}",
         ],
         cwd=folder,
         env=os.environ | variables,
@@ -74,6 +74,22 @@ def test_one(): need_programs("sh", "no-such-program")
 def test_two(): need_programs("no-such-program")
 """
     assert " 2  needs no-such-program\n" in start(tmp_path, "skips", tests).communicate()[0]
+
+
+def test_no_skips_turns_a_skip_into_a_failure(tmp_path: Path) -> None:
+    tests = """
+import pytest
+
+def test_in_the_body(): pytest.skip("needs root")
+
+@pytest.mark.skip("needs git")
+def test_by_a_mark(): pass
+
+@pytest.mark.xfail
+def test_expected_failure(): assert False
+"""
+    output, _ = start(tmp_path, "skips", tests, PYTEST_ADDOPTS="--no-skips").communicate()
+    assert "1 failed, 1 xfailed, 1 error" in output and "needs root" in output
 
 
 def test_no_process_survives_a_killed_run(tmp_path: Path) -> None:

@@ -1,0 +1,23 @@
+name: Set up
+description: Installs the programs that the tests need, and builds kvnode.
+
+inputs:
+  python:
+    description: The version of Python.
+    default: "3.11"
+
+runs:
+  using: composite
+  steps:
+    - uses: actions/setup-python@v6
+      with:
+        python-version: ${{ inputs.python }}
+    - uses: actions/setup-go@v6             # the tests build etcd
+      with:
+        go-version: "1.26"
+        cache-dependency-path: "**/go.sum"
+    - uses: mamba-org/setup-micromamba@v2   # the tests install MinIO with it
+      with:
+        init-shell: none
+    - run: sudo sh tools/test_packages.sh && make setup
+      shell: bash
