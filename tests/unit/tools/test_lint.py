@@ -92,3 +92,20 @@ def test_a_cycle_through_a_stub_is_found(core: Path) -> None:
     assert not checks.check_cycles()
     (core / "b.pyi").write_text("from kvnode._core.log import a")
     assert checks.check_cycles()
+
+
+@pytest.mark.parametrize(
+    ("line", "is_allowed"),
+    [
+        ("self.queue.size = 0", False),
+        ("queue.size += 1", False),
+        ("first, queue.size = 1, 2", False),
+        ("self.size = 0", True),
+        ("record.name = ''", True),
+        ("window.size = 0  # foreign: a library's object", True),
+    ],
+)
+def test_a_class_assigns_only_its_own_attributes(core: Path, line: str, is_allowed: bool) -> None:
+    (core / "queue.py").write_text("class Queue:\n    def clear(self):\n        self.size = 0\n")
+    (core / "user.py").write_text(f"class Record:\n    name: str\n{line}\n")
+    assert (checks.check_own_attributes() == []) == is_allowed
