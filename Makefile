@@ -115,10 +115,12 @@ wheel: setup
 	    --plat manylinux_2_24_$$(uname -m) -w $(DIST) "$$plain"/*.whl \
 	  && mv "$$plain"/*.tar.gz $(DIST)
 
-docs: setup
+docs:
+	@sh tools/setup.sh docs
 	@$(PY) -m mkdocs build $(ARGS)
 
-docs-serve: setup
+docs-serve:
+	@sh tools/setup.sh docs
 	@$(PY) -m mkdocs serve --livereload --no-strict $(ARGS)
 
 data-rewrite: setup

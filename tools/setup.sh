@@ -3,6 +3,7 @@
 #
 #     tools/setup.sh dev    everything, for `make setup`
 #     tools/setup.sh run    without the test tools and test extensions, for `make run`
+#     tools/setup.sh docs   only the packages that build the site, for `make docs`
 #
 # On Debian and Ubuntu it also installs a missing compiler or library. A stamp in .venv records the
 # checksum of each step's inputs, so that a run with nothing to do does not even start Python.
@@ -11,9 +12,10 @@ cd "$(dirname "$0")/.."
 
 level=${1:-dev}
 case $level in
-  dev) includes="run dev" group=dev test_extensions=1 ;;
-  run) includes=run group=build test_extensions=0 ;;
-  *) echo "usage: tools/setup.sh dev|run" >&2; exit 2 ;;
+  dev) includes="docs run dev" selection="--all-extras --group dev" test_extensions=1 ;;
+  run) includes=run selection="--all-extras --group build" test_extensions=0 ;;
+  docs) includes=docs selection="--only-group docs" ;;
+  *) echo "usage: tools/setup.sh dev|run|docs" >&2; exit 2 ;;
 esac
 
 say() { printf 'kvnode setup: %s\n' "$*" >&2; }
@@ -39,6 +41,30 @@ need() {
 check_python_version() {
   "$python" -c 'import sys; sys.exit(sys.version_info < (3, 11))' \
     || die "Python 3.11 or newer is needed, $python is $("$python" -V 2>&1): set PYTHON to another"
+}
+
+pip() { .venv/bin/python -m pip -q --disable-pip-version-check "$@"; }
+
+# uv installs several times as fast as pip, but it does not read pip's settings. So pip takes over
+# if those name a mirror or a proxy, or if uv fails.
+install() {
+  if ! .venv/bin/python -m pip config list | grep -q 'index\|proxy'; then
+    .venv/bin/uv -q --system-certs pip install --python .venv --no-deps "$@" 2>/dev/null && return
+  fi
+  pip install --no-deps "$@" || die "pip could not install a package: its message is above"
+}
+
+install_packages() {
+  [ -x .venv/bin/python ] || { say "creating .venv"; "$python" -m venv .venv; }
+  [ -x .venv/bin/pip3 ] || .venv/bin/python -m ensurepip >/dev/null
+  [ -x .venv/bin/uv ] || pip install uv
+  .venv/bin/uv -q lock --check --offline 2>/dev/null \
+    || say "warning: uv.lock does not match pyproject.toml; '.venv/bin/uv lock' updates it"
+  # shellcheck disable=SC2086
+  .venv/bin/uv -q export --frozen --no-default-groups $selection --no-emit-project \
+    > .venv/requirements.txt
+  say "installing $(grep -c '^[a-z]' .venv/requirements.txt) Python packages"
+  install -r .venv/requirements.txt
 }
 
 packages_sum() { { pwd; uname -sm; cat pyproject.toml uv.lock tools/setup.sh; } | cksum; }
@@ -69,10 +95,20 @@ exec 9> .venv/setup-lock
 flock 9
 sources=$(sources_sum) packages=$(packages_sum)
 is_done setup "$sources" && exit 0
-rm -f .venv/setup-stamp
 
 python=.venv/bin/python
 [ -x $python ] || python=${PYTHON:-python3}
+
+# The site needs no compiler. It has a stamp of its own, so that a build stays up to date.
+if [ "$level" = docs ]; then
+  is_done docs "$packages" && exit 0
+  check_python_version
+  "$python" -c 'import ensurepip, venv' 2>/dev/null || need python3-venv
+  install_packages
+  set_done docs "$packages"
+  exit 0
+fi
+rm -f .venv/setup-stamp
 
 # Collect all that is missing and not on PyPI, so that one command can install it.
 missing=
@@ -96,28 +132,9 @@ echo '#include <nghttp2/nghttp2.h>' | cc -E - >/dev/null 2>&1 || missing="$missi
 # shellcheck disable=SC2086
 [ -z "$missing" ] || { need $missing; check_python_version; }
 
-pip() { .venv/bin/python -m pip -q --disable-pip-version-check "$@"; }
-
-# uv installs several times as fast as pip, but it does not read pip's settings. So pip takes over
-# if those name a mirror or a proxy, or if uv fails.
-install() {
-  if ! .venv/bin/python -m pip config list | grep -q 'index\|proxy'; then
-    .venv/bin/uv -q --system-certs pip install --python .venv --no-deps "$@" 2>/dev/null && return
-  fi
-  pip install --no-deps "$@" || die "pip could not install a package: its message is above"
-}
-
 if ! is_done packages "$packages"; then
   rm -f .venv/packages-stamp
-  [ -x .venv/bin/python ] || { say "creating .venv"; "$python" -m venv .venv; }
-  [ -x .venv/bin/pip3 ] || .venv/bin/python -m ensurepip >/dev/null
-  [ -x .venv/bin/uv ] || pip install uv
-  .venv/bin/uv -q lock --check --offline 2>/dev/null \
-    || say "warning: uv.lock does not match pyproject.toml; '.venv/bin/uv lock' updates it"
-  .venv/bin/uv -q export --frozen --all-extras --no-default-groups --group $group \
-    --no-emit-project > .venv/requirements.txt
-  say "installing $(grep -c '^[a-z]' .venv/requirements.txt) Python packages"
-  install -r .venv/requirements.txt
+  install_packages
 fi
 
 # The installer would hide the progress, so build first. It then finds the extensions up to date.
