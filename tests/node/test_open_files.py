@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import socket
-from contextlib import ExitStack
+from contextlib import ExitStack, suppress
 from pathlib import Path
 from urllib.request import urlopen
 
@@ -28,7 +28,8 @@ def crowd(port: int) -> ExitStack:
     """Opens LIMIT connections."""
     stack = ExitStack()
     for _ in range(LIMIT):
-        stack.enter_context(socket.create_connection(("127.0.0.1", port), SECONDS_MAX))
+        with suppress(ConnectionResetError):  # a full native port can refuse before connect returns
+            stack.enter_context(socket.create_connection(("127.0.0.1", port), SECONDS_MAX))
     return stack
 
 
