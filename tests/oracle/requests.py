@@ -17,6 +17,8 @@ MASK64 = (1 << 64) - 1
 
 def varint(number: int) -> bytes:
     """Encodes an int64 or uint64 as a protobuf varint."""
+    if 0 <= number < 0x80:  # most are, and the tests encode millions
+        return bytes((number,))
     number &= MASK64
     out = bytearray()
     while number >= 0x80:

@@ -115,7 +115,9 @@ def free_base_port(count: int) -> int:
 def _stat(pid: int) -> list[str] | None:
     """Returns the fields of /proc/PID/stat from the state on, or None if the process is gone."""
     try:
-        text = Path(f"/proc/{pid}/stat").read_text()
+        # Unbuffered bytes are faster, and `descendants` reads this for every process there is.
+        with open(f"/proc/{pid}/stat", "rb", buffering=0) as file:
+            text = file.read(4096).decode(errors="replace")
     except OSError:
         return None
     return text[text.rindex(")") + 2 :].split()
