@@ -33,7 +33,7 @@ from tests.sim.world import MS, SECOND
 from tests.support import compiled
 
 PUT, READ = Put(b"k", b"v"), Range(b"k")
-SPARE_CALLS = 6
+SPARE_CALLS = 10
 """Room for clearer code. The count of frames is exact, because each one wakes a process."""
 SENDS = {Server.send.__code__, Server.arrive.__code__, Net.send.__code__}
 
@@ -94,10 +94,10 @@ def count(sim: Calm, member: Member, request: Put | Range) -> tuple[int, Counter
 @pytest.mark.parametrize(
     ("sent", "on_leader", "frames", "usual_calls"),
     [
-        (PUT, True, 7, 18),
-        (PUT, False, 9, 19),
-        (READ, True, 4, 6),
-        (READ, False, 4, 7),
+        (PUT, True, 7, 14),
+        (PUT, False, 9, 15),
+        (READ, True, 4, 2),
+        (READ, False, 4, 3),
     ],
     ids=["put", "put on a follower", "read", "read on a follower"],
 )
