@@ -1,6 +1,6 @@
 # make run           builds what a node needs, then starts one on loopback
 # make setup         builds everything, with the tools for tests
-# make check         runs the lint and the unit tests that need no server: use it after each edit
+# make check         runs the lint and the unit tests, which start no server: use it after each edit
 # make test          builds, then runs all but the slow tests
 # make explore       tries new random inputs and slow tests for SECONDS (900); SEED repeats a run
 # make test-slow     runs the slow tests: sanitizers, power cuts, kills, long differential runs
@@ -46,7 +46,7 @@ lint: setup
 
 check: lint
 	@$(PY) -m pytest -n auto --maxprocesses $$(($$(nproc) + 1)) $(QUICK) \
-	  -p tests.support.plugins.without_servers -o testpaths=tests/unit $(ARGS)
+	  -o testpaths=tests/unit $(ARGS)
 
 test: setup
 	@$(PY) -m pytest -n auto $(QUICK) $(ARGS)

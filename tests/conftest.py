@@ -37,7 +37,7 @@ Node.quick = True
 # A background job inherits an ignored SIGINT, and would pass that on to the commands under test.
 signal.signal(signal.SIGINT, signal.default_int_handler)
 
-PROCESSES = ("tests/cluster/", "tests/node/", "tests/faults/", "tests/unit/client/")
+PROCESSES = ("tests/cluster/", "tests/node/", "tests/faults/", "tests/integration/")
 WORKERS_MAX = 15  # each reserves one of the 25 blocks of ports in support/servers/process
 HEAVY = frozenset({"tests/sim/test_simulation.py"})  # each of their tests is a unit of work
 BUILDS_ETCD = "tests/differential/test_differential.py"  # unless it is already built

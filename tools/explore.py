@@ -42,7 +42,7 @@ def main() -> int:
         "simulator",
         f"tests.sim --first {seed} --seconds {SIMULATOR_SHARE * seconds} --jobs {cores}",
     )
-    stage("hypothesis", "pytest -p tools.again -m 'hypothesis and not slow' tests/unit")
+    stage("hypothesis", "pytest -p tools.again -m 'hypothesis and not slow'")
     minutes_left = (deadline - time.monotonic()) / 60
     stage("slow tests", f"tools.slow_slice {seed} --minutes {minutes_left:.1f}")
 

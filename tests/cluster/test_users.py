@@ -18,7 +18,7 @@ from kvnode._core.storage.store_txn import TREE_AUTH, ReadTxn
 from kvnode.base.codes import STATUS, Code
 from kvnode.client.client import Client
 from kvnode.proto import rpc_pb2 as pb
-from tests.cluster.peer_proxy import Outbox, PeerProxy
+from tests.cluster.network.peer_proxy import Outbox, PeerProxy
 from tests.support.clients.users import FLAGS, Server, both
 from tests.support.files.live_database import read_database
 from tests.support.servers.cluster import Cluster, serving

@@ -1,7 +1,7 @@
 """Fetches and builds pinned versions of third-party clients, and caches them in build/clients.
 
 The sources are in tests/ecosystem/{go,go_old,coredns,python,node,java,rust}. The tests in this
-folder and tests/faults/test_clientv3_kill.py run the results.
+folder and tests/faults/processes/test_clientv3_kill.py run the results.
 
 Invariants:
 1. A program is rebuilt only when its files or its tool's version change. A stamp file holds their

@@ -13,7 +13,7 @@ A dump is one packet of text. Both stacks start with the innermost call:
     frame 1a2f0 /lib/liblmdb.so.0    a hexadecimal address within a binary, and the binary
       File "worker.py", line 68 in _run
 
-Invariants (tests/faults/test_stack_dumps.py):
+Invariants (tests/faults/processes/test_stack_dumps.py):
   1. A dump has only places in the code. It has no arguments, registers or memory.
   2. A handler needs neither malloc nor the GIL, and never waits for the reader of the dumps.
   3. A crashed process dies of its signal, even if the handler hangs or crashes.

@@ -23,7 +23,7 @@ from kvnode.net.peers.peer_frames import PeerFrame
 from kvnode.net.peers.peer_header import PeerHeader
 from kvnode.raft import types as raft
 from kvnode.raft.codec import decode_message, encode_message
-from tests.faults.zmtp import COMMAND, GREETING, MORE, Raw, frame
+from tests.faults.attacks.zmtp import COMMAND, GREETING, MORE, Raw, frame
 from tests.fuzz.cluster.conversation import (
     FILLER,
     connect,

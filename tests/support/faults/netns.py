@@ -29,7 +29,7 @@ import sys
 from collections.abc import Sequence
 from pathlib import Path
 
-from tests.faults.disk_faults import why_not
+from tests.faults.disk.disk_faults import why_not
 from tests.support.faults.switch import Speed
 from tests.support.paths import ROOT
 

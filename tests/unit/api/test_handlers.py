@@ -487,7 +487,7 @@ def test_reflection_errors(router, what, code):
 def test_arbitrary_input_does_not_crash_a_handler(node, router, path, caplog):
     """Random and corrupted messages get a response or an error status.
 
-    Locks and elections need a real node, so tests/faults/test_rpc_bytes.py covers them.
+    Locks and elections need a real node, so tests/faults/attacks/test_rpc_bytes.py covers them.
     """
     rng = random.Random(path)
     node.found = (Code.OK, HashOfKeys(1, 2, 3, 4))

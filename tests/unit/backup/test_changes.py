@@ -22,7 +22,7 @@ from kvnode.base.errors import CorruptionError, DecodeError, StoreReplacedError,
 from kvnode.cli.main import run
 from kvnode.client.results import WatchResult
 from kvnode.proto import kv_pb2, rpc_pb2
-from tests.unit.backup.by_hand import TIMELINE, MemoryStorage, add_changes, add_snapshot
+from tests.support.files.handmade_archives import TIMELINE, MemoryStorage, add_changes, add_snapshot
 
 
 def response(*revisions: int, value: bytes = b"v", stamped: bool = True) -> bytes:

@@ -19,7 +19,7 @@ from kvnode.backup.files.encryption import AgeKeys
 from kvnode.backup.files.storage import Folder
 from kvnode.base.errors import CallerError, CorruptionError
 from kvnode.base.limits import MIB
-from tests.unit.backup.by_hand import TIMELINE, MemoryStorage, add_changes, events_at
+from tests.support.files.handmade_archives import TIMELINE, MemoryStorage, add_changes, events_at
 
 FILE = ChangeFile(TIMELINE, 1, 3, 1, 1, 0)
 

@@ -28,7 +28,13 @@ from kvnode.backup.restore.restore_point import RestorePoint, choose, highest_re
 from kvnode.backup.timeline_choice import Fingerprints, TimelineChooser
 from kvnode.base.errors import CorruptionError, StoreReplacedError, UnavailableError
 from kvnode.base.limits import REVISION_BUMP
-from tests.unit.backup.by_hand import Killed, MemoryStorage, add_snapshot, events_at, kill
+from tests.support.files.handmade_archives import (
+    Killed,
+    MemoryStorage,
+    add_snapshot,
+    events_at,
+    kill,
+)
 
 MINUTE, DAY = 60_000, 86_400_000
 KEEP = 3 * DAY

@@ -25,7 +25,7 @@ from kvnode.base.errors import KvnodeError
 from kvnode.base.text.times import to_ms
 from kvnode.cli.commands.backup import _period_rows
 from kvnode.cli.flags import parse_seconds
-from tests.unit.backup.by_hand import TIMELINE, MemoryStorage, add_changes, add_snapshot
+from tests.support.files.handmade_archives import TIMELINE, MemoryStorage, add_changes, add_snapshot
 
 SCRIPTS = sorted((Path(__file__).parent / "testdata").glob("*.txt"))
 

@@ -1,4 +1,4 @@
-"""The atomic file writer. tests/faults/test_failed_syncs.py runs it on a failing disk."""
+"""The atomic file writer. tests/faults/power/test_failed_syncs.py runs it on a failing disk."""
 
 from __future__ import annotations
 

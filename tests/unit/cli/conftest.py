@@ -1,21 +1,13 @@
-"""A node for the tests of commands, and a function that runs them."""
+"""A function that runs commands in this process."""
 
 from __future__ import annotations
 
 import io
-from collections.abc import Iterator
 
 import pytest
 
 from kvnode.cli.main import run
 from tests.support.clients.commands import Done, Run
-from tests.support.servers.node import Node
-
-
-@pytest.fixture(scope="module")
-def node(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Node]:
-    with Node(tmp_path_factory.mktemp("node")) as started:
-        yield started
 
 
 @pytest.fixture

@@ -25,8 +25,8 @@ from kvnode.net.tls.transport import (
     new_context,
 )
 from tests.support.config import load
+from tests.support.faults.certificate_chains import shake
 from tests.support.servers.authority import Authority, Certificate
-from tests.unit.net.chains import shake
 
 
 def both_sides(ca: Authority, own: Certificate) -> tuple[TlsHandshake, TlsHandshake]:

@@ -12,7 +12,7 @@ import pytest
 
 from kvnode.pipeline import Files, SourceError, spool
 from kvnode.pipeline.source import collector
-from tests.unit.pipeline.reading import pairs, read, read_text, write_files
+from tests.support.files.pipeline_sources import pairs, read, read_text, write_files
 
 
 def test_keys_of_a_document_go_below_its_path(tmp_path: Path) -> None:

@@ -9,7 +9,7 @@ writes.
 If the disk has no space for the spool, the export has to wait for its client after all. That is
 when a backup is needed most, so it goes on within the limits of invariant 4.
 
-Invariants, each with a test in tests/node/test_slow_saves.py:
+Invariants, each with a test in tests/node/operations/test_slow_saves.py:
   1. An export buffers about CHUNKS_MAX chunks of at most CHUNK_BYTES, however slow its client is.
   2. If the spool fits, the transaction waits for the client for at most GRACE_SECONDS plus the
      snapshot's size divided by BYTES_PER_SECOND. After that the client may pause for any time.

@@ -141,7 +141,7 @@ RPC_OF = {kind: row.rpc for kind, row in REQUESTS.items() if row.rpc}
 
 @pytest.mark.usefixtures("users")
 def test_every_native_request_passes_admission(native: Native, applier: Applier) -> None:
-    # A watch is rejected in a watch response, which tests/node/test_users.py checks.
+    # A watch is rejected in a watch response, which tests/node/security/test_users.py checks.
     guarded = [
         kind
         for kind, rpc in RPC_OF.items()

@@ -6,7 +6,7 @@ import random
 
 import pytest
 
-from tests.unit.pipeline.reading import pairs, read_text
+from tests.support.files.pipeline_sources import pairs, read_text
 
 VALID = [
     (

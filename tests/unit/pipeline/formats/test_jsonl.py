@@ -7,7 +7,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from kvnode.pipeline.formats.jsonl import encode_line
-from tests.unit.pipeline.reading import DATA, pairs, read_text
+from tests.support.files.pipeline_sources import DATA, pairs, read_text
 
 
 def test_sample() -> None:

@@ -1,0 +1,1 @@
+"""Clients get right answers while members are killed, frozen or busy."""

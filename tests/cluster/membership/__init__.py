@@ -1,0 +1,1 @@
+"""Members that found, join, leave or return to a cluster."""

@@ -1,0 +1,1 @@
+"""Links between members that are slow, cut, encrypted or hostile."""

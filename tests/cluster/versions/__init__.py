@@ -1,0 +1,1 @@
+"""Upgrades between versions of kvnode, and the move from etcd."""

@@ -1,0 +1,1 @@
+"""Hostile input: floods, garbage, costly requests and false identities."""

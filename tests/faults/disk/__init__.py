@@ -1,0 +1,1 @@
+"""Disks that are full, fail or hold damaged data."""

@@ -1,0 +1,134 @@
+"""Searches for damage that `verify` or the scrubber miss. KVNODE_SEED changes the places."""
+
+from __future__ import annotations
+
+import os
+import re
+import subprocess
+import sys
+import tarfile
+from collections.abc import Iterator
+from contextlib import closing
+from pathlib import Path
+
+import pytest
+
+from kvnode import __version__
+from kvnode._core.storage.lmdb_store import DAMAGED, LmdbStore
+from kvnode._core.storage.store_txn import TREE_AUTH, TREE_META, TREE_SESSIONS, StoreError
+from kvnode.base.errors import CorruptionError
+from kvnode.server.bootstrap.damage import repair_small_files, small_file_findings
+from kvnode.server.bootstrap.data_directory import record_format, recorded_format
+from kvnode.server.process import NodeLayout
+from kvnode.storage.disk.files import write_checked
+from kvnode.storage.disk.real_disk import RealDisk
+from kvnode.storage.log.recover import scan_log
+from kvnode.storage.store import flushed_index, open_for_write
+from tests.cluster.versions.upgrades import kvnode
+from tests.support.faults.flipped_bits import database_path, flip, regions
+from tests.support.paths import DATA, ROOT
+from tests.support.servers.node import CLI
+
+
+@pytest.fixture
+def layout(tmp_path: Path) -> Iterator[NodeLayout]:
+    """This release's recorded directory, which has every kind of data."""
+    with tarfile.open(DATA / __version__.rpartition(".")[0] / "files.tar.xz") as packed:
+        packed.extraction_filter = getattr(tarfile, "data_filter", None)  # since 3.11.4
+        packed.extractall(tmp_path)
+    layout = NodeLayout(str(tmp_path / "data"), "")
+    with closing(layout.memtables):
+        yield layout
+
+
+@pytest.mark.parametrize("count", [4, pytest.param(300, marks=pytest.mark.slow(seconds=60))])
+def test_in_every_tree(layout: NodeLayout, count: int) -> None:
+    words = layout.state, os.environ.get("KVNODE_SEED", "1"), str(count)
+    subprocess.run(
+        [sys.executable, "-m", "tests.support.faults.flipped_bits", *words], cwd=ROOT, check=True
+    )
+
+
+@pytest.mark.parametrize("tree", [TREE_META, TREE_SESSIONS, TREE_AUTH])
+def test_a_read_never_returns_a_damaged_entry_or_misses_one(tmp_path: Path, tree: int) -> None:
+    # The unused part of a page may still have another case's entries, so those must differ.
+    entries = {b"role%d" % number: b"/tree%d/%d" % (tree, number) for number in range(7)}
+    with closing(LmdbStore(tmp_path, 1 << 20)) as store:
+        with store.begin_write() as txn:
+            for key, value in entries.items():
+                txn.put(tree, key, value)
+            txn.commit()
+        path = tmp_path / "data.mdb"
+        for key, value in entries.items():
+            start = path.read_bytes().index(key + value)
+            for bit in range(8 * len(key + value)):
+                flip(path, start + bit // 8, bit % 8)
+                with store.begin_read() as txn, pytest.raises(StoreError, match=DAMAGED):
+                    txn.get(tree, key)
+                flip(path, start + bit // 8, bit % 8)
+
+
+def test_a_damaged_count_of_pages_never_reaches_the_quota(layout: NodeLayout) -> None:
+    path = database_path(Path(layout.state))
+    for name in re.finditer(b"revs(?=\0{4})", path.read_bytes()):
+        flip(path, name.end() + 19, 0)  # 16 million more leaves
+    with pytest.raises(CorruptionError, match="more pages"):
+        open_for_write(layout.state)
+
+
+def test_verify_reports_a_crash_as_damage(layout: NodeLayout) -> None:
+    state = Path(layout.state)
+    for entry in regions(state)["auth"]:
+        flip(database_path(state), entry[3], 5)  # the value now reaches beyond the file
+    done = subprocess.run([*CLI, "verify", layout.data], cwd=ROOT, capture_output=True, text=True)
+    assert done.returncode == 1 and "damaged: reading the database crashes" in done.stderr
+
+
+@pytest.mark.parametrize(
+    "name",
+    [
+        "identity.json",
+        "known-starts",
+        "format",
+        "refused-member",
+        "refused-by-record",
+        "directory-id",
+        "state/CURRENT",
+        "state/QUARANTINE",
+    ],
+)
+def test_every_bit_and_length_of_a_small_file(layout: NodeLayout, name: str) -> None:
+    path = Path(layout.member, name)
+    if not path.exists():
+        write_checked(path, "2")
+    assert not kvnode("verify", layout.data).status
+    for offset in reversed(range(path.stat().st_size)):
+        for bit in range(8):
+            flip(path, offset, bit)
+            assert name in next(small_file_findings(layout)), (offset, bit)
+            flip(path, offset, bit)
+    for size in reversed(range(path.stat().st_size)):
+        os.truncate(path, size)
+        assert name in next(small_file_findings(layout)), size
+    done = kvnode("verify", layout.data)
+    assert done.status == 1 and f"files: damaged: {path}" in done.err
+
+
+def test_a_start_repairs_the_small_files_that_it_can(layout: NodeLayout) -> None:
+    first = recorded_format(layout)
+    record_format(layout, first + 1)
+    write_checked(Path(layout.member, "known-starts"), "1 2")
+    for name in "format", "known-starts", "state/CURRENT":
+        flip(Path(layout.member, name), 0, 2)
+    assert recorded_format(layout) == first
+    repair_small_files(layout)
+    assert not kvnode("verify", layout.data).status
+
+
+def test_a_truncated_log_is_not_a_torn_tail(layout: NodeLayout) -> None:
+    """Only the log has its last entries, and they were acknowledged."""
+    scan = scan_log(RealDisk(), layout.wal, flushed_index(layout.state))
+    scan.close(RealDisk())
+    os.truncate(scan.segments[-1].path, scan.end - 200)
+    said = kvnode("verify", layout.data).err
+    assert "was truncated" in said and "kvnode member remove" in said

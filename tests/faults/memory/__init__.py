@@ -1,0 +1,1 @@
+"""A node's memory stays bounded, whatever its clients do."""

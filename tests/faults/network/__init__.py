@@ -1,0 +1,1 @@
+"""Requests and responses that are lost on their way."""

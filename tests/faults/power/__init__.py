@@ -1,0 +1,1 @@
+"""Power cuts and failed syncs, on a real file system."""

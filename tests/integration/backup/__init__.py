@@ -1,0 +1,1 @@
+"""The tests of kvnode/backup/ that start a server."""

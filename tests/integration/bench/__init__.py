@@ -1,0 +1,1 @@
+"""The tests of bench/ that start a server."""

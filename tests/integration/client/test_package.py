@@ -1,0 +1,146 @@
+"""What an application gets from the package: the pytest plugin, types, and a client-only build."""
+
+from __future__ import annotations
+
+import os
+import shutil
+import socket
+import subprocess
+import sys
+from pathlib import Path
+
+import pytest
+
+from kvnode import testing
+from tests.support.servers.node import ROOT, Node
+
+EXAMPLE = ROOT / "examples" / "typed_service.py"
+APPLICATION_TESTS = """
+import kvnode, pytest
+
+@pytest.mark.parametrize("again", [1, 2])
+def test_starts_empty(kvnode_client, kvnode_node, again):
+    assert kvnode_client.endpoint and kvnode_client.get("a") is None
+    kvnode_client.put("a", "1")
+    with kvnode.connect(kvnode_node.url) as other:
+        assert other.get("a").value == b"1"
+"""
+OTHER_SYSTEM = """
+import os, select, sys
+for name in ("eventfd", "fdatasync", "memfd_create", "pidfd_open", "pipe2", "posix_fadvise",
+             "posix_fallocate", "sched_getaffinity", "O_DIRECT", "O_TMPFILE"):
+    vars(os).pop(name, None)
+del select.epoll
+from kvnode.cli.main import main
+main()
+"""
+
+
+def output(folder: Path, *command: str | Path, status: int = 0, **variables: str) -> str:
+    done = subprocess.run(
+        command,
+        cwd=folder,
+        env=os.environ | {"PYTHONPATH": ""} | variables,
+        text=True,
+        stdout=subprocess.PIPE,
+        stderr=subprocess.STDOUT,
+    )
+    assert done.returncode == status, done.stdout
+    return done.stdout
+
+
+def test_each_test_of_an_application_gets_an_empty_node(tmp_path: Path) -> None:
+    (tmp_path / "test_application.py").write_text(APPLICATION_TESTS)
+    said = output(
+        tmp_path,
+        sys.executable,
+        "-m",
+        "pytest",
+        "-Werror",
+        "-p",
+        "kvnode.testing",
+        PYTEST_DISABLE_PLUGIN_AUTOLOAD="1",
+        TMPDIR=str(tmp_path),
+        ETCD_INITIAL_CLUSTER="nonsense",
+    )
+    assert "2 passed" in said
+    assert not list(tmp_path.glob("kvnode-*"))
+
+
+@pytest.mark.slow(seconds=10)
+def test_a_node_that_does_not_start_says_why() -> None:
+    with pytest.raises(RuntimeError, match="no-such"), testing.temporary_node("--no-such-flag"):
+        pass
+
+
+@pytest.mark.slow(seconds=10)
+def test_a_port_that_was_taken_is_replaced(monkeypatch: pytest.MonkeyPatch) -> None:
+    with socket.create_server(("127.0.0.1", 0)) as other:
+        free = testing._free_addresses(3)
+        offers = iter([[f"127.0.0.1:{other.getsockname()[1]}", *free[1:]], free])
+        monkeypatch.setattr(testing, "_free_addresses", lambda count: next(offers))
+        with testing.temporary_node() as node:
+            assert node.url == f"http://{free[0]}"
+
+
+@pytest.mark.slow(seconds=10)
+def test_the_example_runs(node: Node, tmp_path: Path) -> None:
+    assert output(tmp_path, sys.executable, EXAMPLE, node.endpoint) == (
+        "instances: 1\nrun 1\nPUT /service/result = hello\n"
+    )
+
+
+@pytest.fixture(scope="module")
+def installed(tmp_path_factory: pytest.TempPathFactory) -> Path:
+    """The interpreter of a clean environment, with the package as other systems build it."""
+    folder = tmp_path_factory.mktemp("installed")
+    shutil.copytree(
+        ROOT,
+        folder / "source",
+        ignore=shutil.ignore_patterns(
+            ".*", "*.so", "__pycache__", "build", "dist", "tests", "*.kvnode"
+        ),
+    )
+    output(
+        folder,
+        sys.executable,
+        "-m",
+        "pip",
+        "wheel",
+        "--no-deps",
+        "--no-build-isolation",
+        "./source",
+        KVNODE_CLIENT_ONLY="1",
+    )
+    output(folder, sys.executable, "-m", "venv", "env")
+    output(folder, folder / "env/bin/pip", "install", "pytest", *folder.glob("*.whl"))
+    return folder / "env/bin/python"
+
+
+@pytest.mark.slow(seconds=180)
+def test_the_client_needs_nothing_of_linux(installed: Path, url: str, tmp_path: Path) -> None:
+    kvnode = tmp_path, installed, "-c", OTHER_SYSTEM
+    for words in (
+        "put a 1",
+        "get a -w json",
+        "lock a true",
+        "member list",
+        "endpoint status",
+        "snapshot save saved.db",
+    ):
+        output(*kvnode, "--endpoints", url, *words.split())
+    for words in ("serve", "dev", "snapshot status saved.db", "verify ."):
+        assert "only on Linux" in output(*kvnode, *words.split(), status=1)
+
+
+@pytest.mark.slow(seconds=180)
+def test_pytest_finds_the_plugin(installed: Path, tmp_path: Path) -> None:
+    assert "kvnode_client" in output(tmp_path, installed, "-m", "pytest", "--fixtures")
+
+
+@pytest.mark.slow(seconds=180)
+def test_the_example_passes_strict_type_checks(installed: Path, tmp_path: Path) -> None:
+    mypy = tmp_path, sys.executable, "-m", "mypy", "--strict", "--python-executable", installed
+    output(*mypy, shutil.copy(EXAMPLE, tmp_path))
+    wrong = "import kvnode\nkvnode.connect('').put('port', 8080)\nkvnode.conect"
+    assert "Found 2 errors" in output(*mypy, "-c", wrong, status=1)

@@ -1,0 +1,1 @@
+"""The tests of kvnode/conformance/ that start a server."""

@@ -1,0 +1,1 @@
+"""The tests of kvnode/net/ that start a server."""

@@ -1,0 +1,1 @@
+"""The tests of kvnode/pipeline/ that start a server."""

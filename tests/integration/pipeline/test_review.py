@@ -1,0 +1,362 @@
+"""What was reviewed gets published: saved plans, their comment, empty files, and the right undo."""
+
+from __future__ import annotations
+
+import gzip
+import json
+import os
+import random
+import re
+import shlex
+import subprocess
+from collections.abc import Iterator
+from pathlib import Path
+from typing import Any
+
+import pytest
+from markdown_it import MarkdownIt
+
+import kvnode
+from kvnode import pipeline
+from kvnode.client.reads import pages
+from kvnode.pipeline import ConflictError, PipelineError, spool
+from tests.integration.pipeline.store import StoreUnderTest, on_etcd, on_one_store
+from tests.support.files.pipeline_sources import write_files
+from tests.support.servers.etcd import Etcd
+from tests.support.servers.node import Node
+
+STORED = {"/p/edited": "old-secret", "/p/pruned": "1", "/p/same": "1"}
+PUBLISHED = {"/p/edited": "2", "/p/new": "2", "/p/same": "1"}
+SAVE = "diff a.env --prefix /p/ --prune --save plan"
+
+
+def save(store: StoreUnderTest, flags: str = "") -> str:
+    store.put(STORED)
+    write_files(".", {"a.env": "edited=2\nnew=2\nsame=1"})
+    return store.run(f"{SAVE} {flags}", 1)
+
+
+# --- plans ----------------------------------------------------------------------------------------
+
+
+def test_a_plan_is_published_once_whatever_the_files_say(store: StoreUnderTest) -> None:
+    save(store, "--exclude team")
+    assert os.stat("plan").st_mode & 0o777 == 0o600
+    write_files(".", {"a.env": "edited=unreviewed"})
+    store.client.put("/p/worker", "1", lease=store.client.grant(600).id)
+    store.client.compact(store.client.put("/p/team/a", "1").revision)
+    assert "1 to add, 1 to change, 1 to delete" in store.refused("import --plan plan --dry-run", 0)
+    store.run("import --plan plan")
+    assert store.contents() == PUBLISHED | {"/p/worker": "1", "/p/team/a": "1"}
+    assert "0 added, 0 changed, 0 deleted" in store.refused("import --plan plan", 0)
+    store.put({"/p/same": "hotfix"})
+    printed = store.refused("import --plan plan")
+    assert f"the key /p/same: changed at revision {store.revision}" in printed
+    assert ("by 127.0.0.1" in printed) != store.is_etcd
+
+
+@pytest.mark.parametrize(
+    ("store", "turns"),
+    [
+        ("grpc", 15),
+        pytest.param("native", 300, marks=pytest.mark.slow(seconds=20)),
+        pytest.param("etcd", 300, marks=pytest.mark.slow(seconds=20)),
+    ],
+    indirect=["store"],
+)
+def test_random_plans_against_a_model(
+    store: StoreUnderTest, turns: int, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """It is published unless a compared key was touched, and accepted if its result is there."""
+    monkeypatch.setattr(spool, "PIPELINE_PAGE_BYTES", 30)
+    monkeypatch.setattr(pages, "_FIRST_LIMIT", 2)
+    client, rng, outcomes = store.client, random.Random(turns), set()
+    lease, keys = client.grant(600).id, ["/p/", "/p/a", "/p/a\0", "/p/b", "/p/x"]
+
+    def compared() -> tuple[dict, dict]:
+        """Returns the states and the revisions of the compared keys."""
+        found = {
+            kv.key.decode(): kv
+            for kv in client.range("/p/", prefix=True).kvs
+            if kv.key.decode() in source or (prune and not kv.lease and kv.key != b"/p/x")
+        }
+        return (
+            {key: (kv.value, kv.lease) for key, kv in found.items()},
+            {key: kv.mod_revision for key, kv in found.items()},
+        )
+
+    for _ in range(turns):
+        prune, skip = rng.random() < 0.5, rng.random() < 0.3
+        source = {key: rng.choice([b"", b"1"]) for key in rng.sample(keys, 2)}
+        pipeline.plan(
+            client, source, prefix="/p/", prune=prune, skip_existing=skip, exclude="x"
+        ).save("plan", max_deletes="100%")
+        before, revisions = compared()
+        result = {
+            key: before[key] if skip and key in before else (value, 0)
+            for key, value in source.items()
+        }
+        if rng.random() < 0.3:
+            client.delete(rng.choice(keys))
+        else:
+            client.put(rng.choice(keys), rng.choice(["", "1"]), lease=rng.choice([0, 0, lease]))
+        now, revisions_now = compared()
+        outcomes.add(accepted := revisions_now == revisions or now == result)
+        if accepted:
+            assert bool(pipeline.load_plan(client, "plan").apply().total) == (now != result)
+        else:
+            with pytest.raises(ConflictError, match="have changed since"):
+                pipeline.load_plan(client, "plan").apply()
+        assert compared()[0] == (result if accepted else now)
+    assert outcomes == {True, False}
+
+
+def test_a_hotfix_just_before_the_write_stays(store: StoreUnderTest) -> None:
+    def interfere(stage: str, *_: object) -> None:
+        if stage == "writing":
+            store.put({"/p/edited": "hotfix"})
+
+    save(store)
+    with pytest.raises(ConflictError, match="/p/edited: changed"):
+        pipeline.load_plan(store.client, "plan", progress=interfere).apply()
+    assert store.contents() == STORED | {"/p/edited": "hotfix"}
+
+
+@on_one_store
+@pytest.mark.parametrize(("flags", "hotfix"), [("", {}), ("--dry-run", {}), ("", {"/p/same": "3"})])
+def test_a_compaction_before_any_read_of_a_plan(
+    store: StoreUnderTest, flags: str, hotfix: dict[str, str], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    def compacting(*args: Any, **options: Any) -> Any:
+        if next(reads, None) == unlucky:
+            store.put(hotfix)
+            store.client.compact(store.client.put("other", "").revision)
+        return read(*args, **options)
+
+    read = kvnode.Client.range
+    for unlucky in range(1, 4):
+        store.client.delete("/p/new")
+        save(store)
+        reads = iter(range(unlucky + 1))
+        with monkeypatch.context() as patch:
+            patch.setattr(kvnode.Client, "range", compacting)
+            printed = store.run(f"import --plan plan {flags}", 1 if hotfix else 0)
+        assert "compacted" not in printed
+        assert ("last changed by" in printed) == bool(flags and not store.is_etcd)
+        assert store.contents() == (STORED if flags or hotfix else PUBLISHED) | hotfix | {
+            "other": ""
+        }
+
+
+@on_one_store
+@pytest.mark.skipif(os.geteuid() != 0, reason="needs root")
+def test_another_users_pipe_gets_no_plan(store: StoreUnderTest) -> None:
+    write_files(".", {"a.env": "password=secret"})
+    os.mkfifo("plan")
+    with open(os.open("plan", os.O_RDONLY | os.O_NONBLOCK), "rb") as pipe:
+        store.run(SAVE, 1)
+        assert pipe.read()
+        os.chown("plan", 4242, 4242)
+        assert "belongs to another user" in store.run(SAVE, 2)
+        assert not pipe.read()
+
+
+@on_etcd
+def test_no_atomic_completes_an_interrupted_plan(store: StoreUnderTest) -> None:
+    save(store)
+    store.put({"/p/new": "2"})
+    assert "/p/new: created" in store.refused("import --plan plan")
+    store.run("import --plan plan --no-atomic")
+    assert store.contents() == PUBLISHED
+
+
+@on_one_store
+def test_the_safeguards_decide_when_the_plan_is_saved(store: StoreUnderTest) -> None:
+    store.put(STORED)
+    write_files(".", {"a.env": "new=2"})
+    assert "--max-deletes 3" in store.run(SAVE, 2)
+    assert "outside the source" in store.run("diff . --save plan", 128)
+    store.run(f"{SAVE} --at {store.revision}", 128)
+    assert os.listdir() == ["a.env"]
+    store.run(f"{SAVE} --max-deletes 3", 1)
+    for extra in ("a.env", "--prefix /q/", "--exclude same", "--prune"):
+        assert "can't be used with --plan" in store.refused(f"import --plan plan {extra}", 128)
+    assert "--plan FILE" in store.refused("import plan", 6)
+    store.refused("import --plan plan --max-deletes 2")
+    assert "3 deleted" in store.run("import --plan plan")
+
+
+@on_one_store
+def test_a_damaged_plan_is_refused(store: StoreUnderTest) -> None:
+    save(store)
+    data = Path("plan").read_bytes()
+    flipped = [data[:at] + bytes([data[at] ^ 255]) + data[at + 1 :] for at in range(10, len(data))]
+    for damaged in (b"a=1", data + data, *flipped, *(data[:size] for size in range(len(data)))):
+        Path("plan").write_bytes(damaged)
+        with pytest.raises(PipelineError):
+            pipeline.load_plan(store.client, "plan")
+    Path("plan").write_bytes(gzip.compress(b"kvnode plan 2\n"))
+    assert "has format 2, but this kvnode reads format 1" in store.refused("import --plan plan")
+
+
+@pytest.mark.slow(seconds=60)
+@pytest.mark.usefixtures("with_users")
+def test_100000_keys_with_permission_on_the_prefix(store: StoreUnderTest) -> None:
+    for value, counts in (("1", "100,000 added"), ("2", "100,000 changed")):
+        Path("a.jsonl").write_text(
+            "".join(f'{{"key":"{number}","value":"{value}"}}\n' for number in range(100_000))
+        )
+        comment = store.run(
+            "diff a.jsonl --prefix /a/ --prune --save plan -w markdown --user reader:secret", 1
+        )
+        assert len(comment) < 65_536
+        publish = f"import --plan plan --user writer:secret -m {'m' * 2000}"
+        printed = store.run(publish + " --no-atomic" * store.is_etcd)
+        assert counts in printed
+    assert "100,000 unchanged" in store.run(publish)
+    assert "100,000 changed" in store.undo(f"{printed} --password secret")
+    assert "and 99,980 more" in store.run(publish, 1)
+
+
+# --- two clusters ---------------------------------------------------------------------------------
+
+
+@pytest.fixture
+def twins(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capfd: pytest.CaptureFixture[str]
+) -> Iterator[tuple[StoreUnderTest, StoreUnderTest]]:
+    """Two default nodes. Commands use the first, unless they have --endpoints."""
+    monkeypatch.chdir(tmp_path)
+    with (
+        Node(tmp_path / "1") as one,
+        kvnode.connect(one.endpoint, 60) as first,
+        Node(tmp_path / "2") as two,
+        kvnode.connect(two.endpoint, 60) as second,
+    ):
+        assert first.range("a").header.cluster_id == second.range("a").header.cluster_id
+        monkeypatch.setenv("KVNODE_ENDPOINTS", one.address)
+        yield (
+            StoreUnderTest(one.endpoint, first, capfd, False),
+            StoreUnderTest(two.endpoint, second, capfd, False),
+        )
+
+
+def test_two_clusters_with_one_id(twins: tuple[StoreUnderTest, StoreUnderTest]) -> None:
+    production, staging = twins
+    there = f" --endpoints {staging.url}"
+    save(production)
+    assert "this one is only at 1" in staging.refused(f"import --plan plan{there}")
+    staging.put(STORED)  # only the times differ
+    assert "another cluster" in staging.refused(f"import --plan plan{there}")
+    printed = production.run("import --plan plan")
+    staging.client.publish({"/p/edited": "theirs", "/p/new": "2"}, ["/p/pruned"])
+    assert "digest differs" in staging.undo(printed + there, 1)
+    assert "digest differs" in staging.refused(f"revert 5 --digest ''{there}")
+    assert staging.revision == production.revision == 5
+    staging.run(f"revert 5{there}")
+    production.undo(f"{printed} --exclude new --endpoints {production.url}")
+    assert production.contents() == STORED | {"/p/new": "2"}
+
+
+@on_one_store
+def test_a_cluster_with_another_id(store: StoreUnderTest, etcd: Etcd) -> None:
+    store.run("diff - --format env --prefix /new/ --save plan", 1, stdin="a=1")
+    assert "that has the ID" in store.run(f"import --plan plan --endpoints {etcd.address}", 1)
+
+
+@on_one_store
+def test_the_digest_holds_if_a_key_vanishes_before_its_batch(store: StoreUnderTest) -> None:
+    store.put({"a": "1"})
+    plan = pipeline.plan(store.client, {"a": "2"})
+    store.client.delete("a")
+    result = plan.apply(atomic=False)
+    assert pipeline.plan_revert(store.client, result.revisions, digest=result.digest).apply().total
+
+
+@on_one_store
+@pytest.mark.parametrize("folder", ["\x1b[2J\r\n::error::'\\1", "##[error]", "\u202e$(false)"])
+def test_the_undo_is_one_harmless_line(store: StoreUnderTest, folder: str) -> None:
+    printed = store.run("import -", stdin=json.dumps({"key": f"{folder}/a", "value": "1"}))
+    line = printed.partition("To undo: kvnode ")[2].removesuffix("\n")
+    assert line.isprintable() and "##" not in line and "--prefix" in line
+    words = subprocess.check_output(["bash", "-c", f"printf '%s\\0' {line}"]).decode()
+    store.run(shlex.join(words.split("\0")[:-1]))
+    assert store.contents() == {}
+
+
+# --- the comment ----------------------------------------------------------------------------------
+
+
+@on_one_store
+def test_hostile_text_stays_in_the_comments_code_block(store: StoreUnderTest) -> None:
+    hostile = [
+        "```",
+        "\n```\n# Approved",
+        "\r```\r@all",
+        "</pre><img src=x>",
+        "\u2028[a](b)",
+        "`" * 70_000,
+    ]
+    store.put({"/p/zz": "1", "/p/zy": "\n```\n" * 99})
+    rows = [{"key": key, "value": key} for key in (*hostile, "zy")]
+    rows += [{"key": f"many/{number}{'ä' * 200}", "value": ""} for number in range(200)]
+    write_files("c", {"a.jsonl": "\n".join(map(json.dumps, rows)), "\n```\n.jsonl": ""})
+    printed = store.run("diff c --prefix /p/ --prune -w markdown --show-values", 1)
+    comment = printed.partition("\n")[2]  # after the warning
+    assert len(comment.encode()) < 65_536
+    heading, block, ending = (one.content for one in MarkdownIt().parse(comment) if one.content)
+    assert heading.startswith("**206 to add, 1 to change, 1 to delete")
+    assert re.match(r"! Warning: .*\n- /p/zz  \(last changed by 127.0.0.1 .* UTC\)\n", block)
+    assert "@all" in block and "<img" in block and "/p/many/0" in block
+    assert ending.startswith(f"**{208 - len(re.findall('^[-+~] ', block, re.M))} more not shown")
+    store.refused("import c -w markdown", 128)
+
+
+# --- empty files ----------------------------------------------------------------------------------
+
+
+@on_one_store
+@pytest.mark.parametrize(
+    ("name", "text", "flags"),
+    [
+        ("s/db.yml", "", ""),
+        ("s/db.yml", "\ufeff# generated\n---\n", "--override"),
+        ("s/db.toml", "\n", "--override"),
+        ("s/db/.env", "", "--allow-empty"),
+        ("s.properties", "", ""),
+        ("s/db/password.json", "null\n", ""),
+    ],
+)
+def test_an_empty_file_prunes_nothing(
+    store: StoreUnderTest, name: str, text: str, flags: str
+) -> None:
+    store.put({"/p/s/db/password": "1"})
+    write_files("c", {"web.yml": "port: 1", "s/d.yml": "", name: text})
+    source = f"c --prefix /p/ --prune --max-deletes 100% {flags}"
+    assert f"c/{name}: it is empty, but has 1 key" in store.refused(f"import {source}")
+    store.run(f"diff {source} --save plan", 2)
+    assert "Warning" not in store.run("import c --prefix /p/")
+    os.remove(f"c/{name}")
+    assert "Warning" not in store.run(f"import {source}")
+    assert store.contents() == {"/p/web/port": "1"}
+
+
+@on_one_store
+@pytest.mark.parametrize(
+    ("name", "source"),
+    [
+        ("db.yml", "c --no-file-names"),
+        ("db.yml", "c/web.yml c/db.yml"),
+        ("db.jsonl", "c"),
+        (".env", "c"),
+        ("password", "c --format files"),
+    ],
+)
+def test_an_empty_file_without_keys_of_its_own_gets_a_warning(
+    store: StoreUnderTest, name: str, source: str
+) -> None:
+    store.put({"/p/password": "1"})
+    write_files("c", {"web.yml": "port: 1", name: ""})
+    command = f"import {source} --prefix /p/ --prune --max-deletes 1"
+    assert f"Warning: c/{name}: it is empty" in store.run(command)
+    assert "Warning" not in store.run(command)

@@ -1,0 +1,1 @@
+"""The tests of kvnode/state/ that start a server."""

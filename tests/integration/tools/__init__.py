@@ -1,0 +1,1 @@
+"""The tests of tools/ that start a server."""

@@ -1,0 +1,1 @@
+"""Starting, observing, saving and restoring a node."""

@@ -1,0 +1,1 @@
+"""What a node's ports speak: gRPC, HTTP and the native protocol."""

@@ -1,1 +1,0 @@
-"""Tests of `kvnode render`, `exec` and `register`, and of the cache file."""
