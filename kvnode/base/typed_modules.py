@@ -23,8 +23,14 @@ ALWAYS_COMPILED = {"kvnode.raft.types"}  # because a .pyx file cimports it
 
 def sources() -> list[Path]:
     """Returns the .py file of each typed module."""
-    paths = (path.with_suffix(".py") for path in PACKAGE.rglob("*.pxd"))
-    return sorted(path for path in paths if path.stem != "__init__" and path.exists())
+    found = []
+    for folder, subfolders, names in os.walk(PACKAGE):  # rglob would slow down each node's start
+        subfolders[:] = [name for name in subfolders if name != "__pycache__"]
+        for name in names:
+            stem, _, suffix = name.partition(".")
+            if suffix == "pxd" and stem != "__init__" and f"{stem}.py" in names:
+                found.append(Path(folder, f"{stem}.py"))
+    return sorted(found)
 
 
 def checksum_symbol(source: Path) -> str:
