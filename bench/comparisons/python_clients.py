@@ -1,8 +1,8 @@
 """Compares kvnode's Python clients with aetcd, and the start of `kvnode get` with Python's own.
 
 The clients send puts of 256 bytes. Each runs in a process of its own, because aetcd is installed in
-a separate environment: `python -m bench.comparisons.python_clients CLIENT URL IN_FLIGHT SECONDS` prints its
-puts per second. That is why the imports from this project are inside the functions.
+a separate environment: `python -m bench.comparisons.python_clients CLIENT URL IN_FLIGHT SECONDS`
+prints its puts per second. That is why the imports from this project are inside the functions.
 """
 
 from __future__ import annotations

@@ -1,7 +1,8 @@
 """Measures the archiver and its restore, with one member and an archive in a local folder.
 
-`python -m bench.features.archive [CASE]` prints the figures, and fails if one is outside its bound. Each
-case takes less than two minutes. bench/features/archive_history.py and archive_month.py measure reading.
+`python -m bench.features.archive [CASE]` prints the figures, and fails if one is outside its bound.
+Each case takes less than two minutes. bench/features/archive_history.py and archive_month.py
+measure reading.
 """
 
 from __future__ import annotations

@@ -1,6 +1,7 @@
 """Measures a node's memory while four watches with stamps get a large delete with a long message.
 
-Run `python -m bench.features.stamp_memory`. It prints a table in Markdown, with a new node for each row.
+Run `python -m bench.features.stamp_memory`. It prints a table in Markdown, with a new node for each
+row.
 """
 
 from __future__ import annotations

@@ -1,8 +1,8 @@
 """Compares a read at a time with a read at a revision, in a node with a long history.
 
-Run `python -m bench.features.stamps`. Both kinds of read ask for the same random keys and moments, in
-alternating measurements. It prints a table in Markdown, and fails if a time costs more than twice
-as much.
+Run `python -m bench.features.stamps`. Both kinds of read ask for the same random keys and moments,
+in alternating measurements. It prints a table in Markdown, and fails if a time costs more than
+twice as much.
 """
 
 from __future__ import annotations

@@ -1,7 +1,7 @@
 """Prints how much quota a value takes in etcd and in kvnode: the table in docs/reference/limits.md.
 
-Run `python -m bench.features.value_sizes`. Each size is loaded into new servers. The figures don't depend on
-the machine or its load.
+Run `python -m bench.features.value_sizes`. Each size is loaded into new servers. The figures don't
+depend on the machine or its load.
 """
 
 from __future__ import annotations

@@ -21,8 +21,8 @@ Invariants:
     inside the database's file count as room. The estimate sees only keys that have been flushed.
     That is enough, because on a nearly full disk the tables are small (F6) and hold few keys.
 
-tests/unit/storage/test_flusher.py checks each of them, and tests/faults/disk/test_full_disk.py on real
-disks.
+tests/unit/storage/test_flusher.py checks each of them, and tests/faults/disk/test_full_disk.py on
+real disks.
 """
 
 from __future__ import annotations

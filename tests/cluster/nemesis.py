@@ -1,8 +1,8 @@
 """Injects faults into a cluster while clients record a history, and then checks the result.
 
-A `Trial` holds a running cluster, its load (tests/support/checkers/linear) and a count of the faults. At the
-end, the history is checked, the members' states are compared, and `fsck` runs. The fault tests in
-this folder are built on it.
+A `Trial` holds a running cluster, its load (tests/support/checkers/linear) and a count of the
+faults. At the end, the history is checked, the members' states are compared, and `fsck` runs. The
+fault tests in this folder are built on it.
 """
 
 from __future__ import annotations

@@ -1,7 +1,8 @@
 """Builds the next version of kvnode: a copy of this one, with tests/cluster/versions/next_format.patch.
 
-This process can't open the files or memtables of that version. `python -m tests.cluster.versions.next_build
-DATA-DIR`, in the environment of its node, prints what `look` returns.
+This process can't open the files or memtables of that version. `python -m
+tests.cluster.versions.next_build DATA-DIR`, in the environment of its node, prints what `look`
+returns.
 """
 
 from __future__ import annotations

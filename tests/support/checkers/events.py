@@ -1,7 +1,7 @@
 """Clients that keep watching a prefix while members fail, like a Kubernetes informer.
 
-tests/support/checkers/linear runs one thread per member. When a stream ends or stays silent for a while, the
-thread moves to the next member and resumes after the last revision it saw.
+tests/support/checkers/linear runs one thread per member. When a stream ends or stays silent for a
+while, the thread moves to the next member and resumes after the last revision it saw.
 
 Each write in a recorded history produces one event in its own revision. A client must therefore see
 every revision exactly once, in order, with the value that was written.

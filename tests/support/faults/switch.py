@@ -1,8 +1,8 @@
 """A process that carries IP packets between TUN devices, with limited bandwidth and a delay.
 
-tests/support/faults/netns starts it, because not every kernel has netem. Its argument is a JSON object:
-`devices` maps each host's address to its descriptor, `hub` is the clients' address, and `members`
-and `clients` are each a `Speed`.
+tests/support/faults/netns starts it, because not every kernel has netem. Its argument is a JSON
+object: `devices` maps each host's address to its descriptor, `hub` is the clients' address, and
+`members` and `clients` are each a `Speed`.
 
 Invariants:
   1. A member's bandwidth is shared by all that it sends to other members, as on a network card.
