@@ -1,4 +1,6 @@
-"""Measures an archive with one change a second for 30 days: `python -m bench.features.archive_month`.
+"""Measures an archive with one change a second for 30 days.
+
+Run it with `python -m bench.features.archive_month`.
 
 The store has 10 MiB, and a snapshot for each day. The last hour is complete but not merged, which
 is the worst moment. The archive is generated in a folder, where it needs 1.5 GB. Requests are

@@ -1,7 +1,7 @@
-"""Starts three members the way common deployment tools start etcd (tests/support/servers/manifests).
+"""Starts three members the way common deployment tools start etcd (support/servers/manifests).
 
 pytest does not collect this file. test_manifests runs each test in its own network namespace
-(tests/support/faults/netns), so every machine has its own loopback and etcd's default ports are free. Each
+(`netns`), so every machine has its own loopback and etcd's default ports are free. Each
 test runs once with `etcd` and `etcdctl` linked to kvnode. It also runs with the real programs, to
 prove that the manifest is correct.
 """
@@ -284,9 +284,11 @@ def test_chart(site: Site) -> None:
     site.ctl("auth", "enable", machine=first)
     for machine in others:
         wait_until(
-            lambda: "Authentication Status: true" in site.ctl("auth", "status", machine=machine),
+            lambda machine=machine: (
+                "Authentication Status: true" in site.ctl("auth", "status", machine=machine)
+            ),
             "authentication",
-        )  # noqa: B023
+        )
     # This is how the scripts find the processes to stop.
     found = run("pgrep", "-f", "^etcd").split()
     assert sorted(map(int, found)) == sorted(member.pid for member in site.running.values())

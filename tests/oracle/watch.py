@@ -81,7 +81,7 @@ def events(history: History, wish: WatchSpec, first: int) -> list[tuple[bytes, V
 
 
 class WatchChecker:
-    """Checks the responses of one watcher, which must receive all events from revision `first` on."""
+    """Checks the responses of one watcher, which must get all events from revision `first` on."""
 
     def __init__(self, history: History, wish: WatchSpec, first: int) -> None:
         self.history = history

@@ -71,7 +71,7 @@ def test_kills_with_several_gateways(tmp_path: Path) -> None:
 
 @pytest.mark.slow(seconds=20)
 def test_a_member_that_joins_late(tmp_path: Path) -> None:
-    """The other members have backed off by then, so it runs for some ticks with no configuration."""
+    """The others have backed off by then, so it runs for some ticks with no configuration."""
     with trial("joined late", lambda: Cluster(tmp_path, 1, *FLAGS), clients=1) as made:
         joining = made.cluster.new_node("late")
         added = add(made.cluster.nodes[0], joining.peer_url).member.ID

@@ -287,7 +287,8 @@ def test_someone_deleted_the_wrong_keys(operator: Operator) -> None:
             "bash",
             "-c",
             operator.script(
-                f"cd {operator.folder}\n{EXPORTS}exec {shlex.join(CLI)} backup --archive {place} --follow "
+                f"cd {operator.folder}\n{EXPORTS}exec {shlex.join(CLI)} "
+                f"backup --archive {place} --follow "
                 f"--encrypt-to {identity.to_public()}"
             ),
         ],

@@ -1,4 +1,4 @@
-"""Tests every python-etcd3 API that a single member without auth can serve. Arguments: HOST PORT."""
+"""Tests every python-etcd3 API that one member without auth can serve. Arguments: HOST PORT."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Memtables for tests. `python -m tests.support.in_memory.memtables` reads a table while it is written."""
+"""Memtables for tests. As a program, this module reads a table while it is written."""
 
 from __future__ import annotations
 

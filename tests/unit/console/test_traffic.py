@@ -14,7 +14,8 @@ def member(fast_reads: int, slow_writes: int) -> MemberMetrics:
         "\n".join(
             f'{name}_bucket{{le="0.001",type="{kind}"}} {fast}\n'
             f'{name}_bucket{{le="0.011",type="{kind}"}} {count}\n'
-            f'{name}_bucket{{le="+Inf",type="{kind}"}} {count}\n{name}_count{{type="{kind}"}} {count}'
+            f'{name}_bucket{{le="+Inf",type="{kind}"}} {count}\n'
+            f'{name}_count{{type="{kind}"}} {count}'
             for kind, fast, count in (("Range", fast_reads, fast_reads), ("Put", 0, slow_writes))
         )
     )

@@ -120,7 +120,8 @@ def test_series_do_not_overlap(path: str) -> None:
         path,
         meters.APPLIER,
         *(
-            f"TABLE[{metrics.TABLE.index(row)}].{method[type(row).__name__]}({value}, series={series})"
+            f"TABLE[{metrics.TABLE.index(row)}].{method[type(row).__name__]}"
+            f"({value}, series={series})"
             for value, (row, series) in enumerate(every, 1)
         ),
     )
