@@ -1,4 +1,4 @@
-"""Builds the next version of kvnode: a copy of this one, with tests/cluster/versions/next_format.patch.
+"""Builds the next version of kvnode: a copy of this one, with next_format.patch.
 
 This process can't open the files or memtables of that version. `python -m
 tests.cluster.versions.next_build DATA-DIR`, in the environment of its node, prints what `look`
