@@ -7,7 +7,7 @@ Caller: cli/archive_flags.
 
 Invariants:
   1. An excerpt has the keys that a restore would have. It never spans a gap, or two timelines.
-  2. Whatever `replay` skips, `gaps` reports.
+  2. Whatever `replay()` skips, `gaps()` reports.
 """
 
 from __future__ import annotations

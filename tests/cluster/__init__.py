@@ -1,0 +1,1 @@
+"""Tests of real clusters, in which each member is a whole node."""

@@ -1,0 +1,1 @@
+"""Sends the same requests to kvnode and to etcd, and compares the responses."""

@@ -1,0 +1,1 @@
+"""Checks the documents and the docstrings against the code."""

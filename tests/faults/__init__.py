@@ -1,0 +1,1 @@
+"""Real nodes under kills, lost responses, failing disks, power cuts and attacks."""

@@ -1,0 +1,1 @@
+"""Tests of one whole node through its ports."""

@@ -1,0 +1,1 @@
+"""Simple reference implementations, which the tests compare with the Cython modules."""

@@ -505,7 +505,7 @@ cdef class NativeRequests:
             user=conn.user,
         )
         ref.arrived_us = self.conns.now_us
-        # native_admin makes stricter checks for administration.
+        # server/gateway/native/admin.py makes stricter checks for administration.
         cdef int code = self.proposer.admission.admit(conn.user, need_on_arrival(item.kind))
         if code:
             return self.conns.refuse(&ref, code)

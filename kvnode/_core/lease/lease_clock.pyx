@@ -11,7 +11,7 @@ entry in a second heap, for their checkpoints. Entries of revoked leases are dro
 due; a serial number distinguishes them from those of a later lease with the same id.
 
 Invariants:
-1. Unless a lease is being revoked, it has exactly one entry in `expiries`, no later than its
+1. Unless a lease is being revoked, it has exactly one entry in `self.expiries`, no later than its
    expiry.
 2. A lease that is being revoked is not renewed. Its keep-alives get a TTL of 0.
 3. A persisted remaining time is cleared through the log (`take_clears`) before a keep-alive is

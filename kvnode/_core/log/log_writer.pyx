@@ -1,7 +1,7 @@
 """The log's writer thread, which writes and syncs buffers in order without holding the GIL.
 
-It implements `Writer` of storage/log/disk.py. Each submitted buffer or rename gets the next ticket
-number. An eventfd wakes the caller's poll loop when tickets have finished.
+It implements `DiskWriter` of storage/log/disk.py. Each submitted buffer or rename gets the next
+ticket number. An eventfd wakes the caller's poll loop when tickets have finished.
 
 Invariants
  1. Tickets finish in the order of submission, and only after their bytes have been synced.

@@ -3,7 +3,7 @@
 A gateway has one reader, and renews it when it needs a newer state. Ranges, read-only transactions,
 watches and permission checks read from it. `reader_serve` answers a Range at once, without slices.
 
-Invariant: after a successful refresh, `heads` describes the snapshot in `txn`.
+Invariant: after a successful refresh, `self.heads` describes the snapshot in `self.txn`.
 """
 
 from libc.stdint cimport int64_t, uint64_t

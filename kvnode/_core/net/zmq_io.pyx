@@ -9,7 +9,7 @@ Invariants:
      if it has space for the message, and discards it if the connection closes before the second.
   2. `receive` returns whole messages.
   3. While `used` is false, the descriptor signals the next message. Any operation on the socket may
-     consume that signal, so it sets `used`, and `pending` then queries libzmq.
+     consume that signal, so it sets `used`, and `pending()` then queries libzmq.
 """
 
 from libc.errno cimport EAGAIN, EINTR

@@ -1,4 +1,4 @@
-"""The `user`, `role` and `auth` commands, compatible with etcdctl, and `session`."""
+"""The `user`, `role` and `auth` commands, compatible with etcdctl, and `kvnode session`."""
 
 from __future__ import annotations
 

@@ -1,7 +1,7 @@
 """Sends log entries and the commit index to the applier, whose `PendingEntries` queues them.
 
     a Ready's entries are being synced           -> `offer` may send them before they commit
-    entries commit, or a turn ends               -> `feed` sends the rest and the commit index
+    entries commit, or a turn ends               -> `feed()` sends the rest and the commit index
     an applier connects or installs a snapshot   -> `resume_after`
 
 Small entries are *deferred*: they wait for the next commit, so that one frame carries both. A large

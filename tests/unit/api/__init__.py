@@ -1,0 +1,1 @@
+"""The tests of kvnode/api/ that need no server."""

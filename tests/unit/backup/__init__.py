@@ -1,0 +1,1 @@
+"""The tests of kvnode/backup/ that need no server."""

@@ -1,0 +1,1 @@
+"""The tests of kvnode/base/ and kvnode/config/ that need no server."""

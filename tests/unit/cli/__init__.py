@@ -1,0 +1,1 @@
+"""The tests of kvnode/cli/ that need no server."""

@@ -1,0 +1,1 @@
+"""The tests of kvnode/conformance/ that need no server."""

@@ -1,0 +1,1 @@
+"""The tests of kvnode/console/ that need no server."""

@@ -1,0 +1,1 @@
+"""The tests of kvnode/etcd_files/ that need no server."""

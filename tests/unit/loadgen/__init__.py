@@ -1,0 +1,1 @@
+"""The tests of kvnode/loadgen/ that need no server."""

@@ -1,0 +1,1 @@
+"""The tests of kvnode/net/ that need no server."""

@@ -1,0 +1,1 @@
+"""The tests of kvnode/pipeline/ that need no server."""

@@ -1,0 +1,1 @@
+"""The tests of kvnode/proto/ that need no server."""

@@ -1,0 +1,1 @@
+"""The tests of kvnode/raft/ that need no server."""

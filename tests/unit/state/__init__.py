@@ -1,0 +1,1 @@
+"""The tests of kvnode/state/ that need no server."""

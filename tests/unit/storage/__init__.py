@@ -1,0 +1,1 @@
+"""The tests of kvnode/storage/ that need no server."""

@@ -1,0 +1,1 @@
+"""The tests of kvnode/api/http/ that need no server."""

@@ -1,0 +1,1 @@
+"""The tests of kvnode/_core/auth/ that need no server."""

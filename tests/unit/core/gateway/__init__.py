@@ -1,0 +1,1 @@
+"""The tests of kvnode/_core/gateway/ that need no server."""

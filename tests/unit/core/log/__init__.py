@@ -1,0 +1,1 @@
+"""The tests of kvnode/_core/log/ that need no server."""

@@ -1,0 +1,1 @@
+"""The tests of kvnode/_core/mvcc/ that need no server."""

@@ -1,0 +1,1 @@
+"""The tests of kvnode/_core/state/ that need no server."""

@@ -1,0 +1,1 @@
+"""The tests of kvnode/_core/storage/ that need no server."""

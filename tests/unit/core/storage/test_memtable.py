@@ -1,4 +1,4 @@
-"""Checks the invariants of memtable.pyx (T), layered_store.pyx (L) and table_registry.py (R)."""
+"""The invariants of memtable.pyx (T), layered_store.pyx (L) and memtable_registry.py (R)."""
 
 from __future__ import annotations
 

@@ -1,0 +1,1 @@
+"""The tests of kvnode/_core/watch/ that need no server."""

@@ -1,0 +1,1 @@
+"""The tests of kvnode/pipeline/formats/ that need no server."""

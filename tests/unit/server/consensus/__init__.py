@@ -1,0 +1,1 @@
+"""The tests of kvnode/server/consensus/ that need no server."""

@@ -1,0 +1,1 @@
+"""The tests of kvnode/storage/log/ that need no server."""
