@@ -123,8 +123,11 @@ class GrpcLink(Link):
                     raise uncertain_if(in_doubt, failure) from failure.__cause__
                 if channel is None:
                     raise self.timeout_error(in_doubt)
-            if self._leaderless_until is not None and self._needs_no_leader(kind, body):
-                wants_leader = False
+            if self._leaderless_until is not None:
+                if loop.time() >= self._leaderless_until:
+                    self._leaderless_until = None
+                elif kind == Kind.RANGE and _is_serializable(body):
+                    wants_leader = False
             token = self._token
             response: asyncio.Future[tuple[int, bytes]] = loop.create_future()
             call = channel.call(path, body, token + _LEADER if wants_leader else token, response)
@@ -197,14 +200,6 @@ class GrpcLink(Link):
             channel.close()
 
     # --- failures ---------------------------------------------------------------------------------
-
-    def _needs_no_leader(self, kind: Kind, body: bytes) -> bool:
-        """Whether this is a serializable Range, soon after a member had no leader."""
-        until = self._leaderless_until
-        if kind != Kind.RANGE or until is None or self.loop.time() >= until:
-            return False
-        serializable = protos.RangeRequest.numbers["serializable"]
-        return (serializable, True) in decode_fields(body, CallerError)
 
     def _on_failure(
         self,
@@ -369,6 +364,11 @@ class GrpcLink(Link):
             token = await login.fetch_token()
         self._token = (b"token", token.encode()) if token else ()
         self._logged_in = True
+
+
+def _is_serializable(range_request: bytes) -> bool:
+    serializable = protos.RangeRequest.numbers["serializable"]
+    return (serializable, True) in decode_fields(range_request, CallerError)
 
 
 def _is_refusal(error: RequestError) -> bool:

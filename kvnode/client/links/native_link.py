@@ -27,23 +27,14 @@ from typing import NoReturn
 
 from kvnode.base.backoff import Backoff
 from kvnode.base.codes import AGAIN, STATUS, Code, Kind
-from kvnode.base.errors import (
-    CallerError,
-    DecodeError,
-    RequestError,
-)
+from kvnode.base.errors import CallerError, DecodeError, RequestError
 from kvnode.base.system.clock import random_fraction
 from kvnode.base.wire import protos
 from kvnode.base.wire.protocol import VERSION, Limit, Opcode, State
 from kvnode.client.concurrency.futures import NEVER, EarliestTimer
 from kvnode.client.credentials import TOKEN_REFUSED, Credentials, Login
 from kvnode.client.endpoints import Endpoint
-from kvnode.client.links.link import (
-    CLOSED,
-    NO_BACKOFF,
-    ConnectionLost,
-    Link,
-)
+from kvnode.client.links.link import CLOSED, NO_BACKOFF, ConnectionLost, Link
 from kvnode.client.links.native_connection import NativeConnection
 from kvnode.client.links.native_handshake import ClientHandshake
 from kvnode.client.links.native_heartbeat import Heartbeat
