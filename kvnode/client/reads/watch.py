@@ -91,12 +91,12 @@ class WatchStream:
         """Creates the watch on the stream."""
         self._last_id += 1
         watch._on_added(self._last_id)
-        self._watches[watch.id] = watch
+        self._watches[self._last_id] = watch
         if self._task is None:
             self._task = self.link.spawn(self._run())
             self._task.add_done_callback(self._on_stopped)
         elif self._stream is not None:
-            self._create(watch, self._stream)
+            self._create(self._last_id, watch, self._stream)
 
     def drop(self, id: int) -> None:
         """Cancels a watch, and closes the stream if it was the last one."""
@@ -118,7 +118,7 @@ class WatchStream:
         for watch in list(self._watches.values()):
             # A watch certainly existed if the store has changed since it was created, or if it is
             # the only one that can have asked.
-            if watch.created_at and (watch.created_at < revision or not self._shared):
+            if watch.created_at is not None and (watch.created_at < revision or not self._shared):
                 watch._on_progress(revision)
 
     def _on_stopped(self, task: asyncio.Task[None]) -> None:
@@ -157,8 +157,8 @@ class WatchStream:
         self._unanswered_ids.clear()
         self._confirmed_revision = 0
         try:
-            for watch in list(self._watches.values()):
-                self._create(watch, stream)
+            for id, watch in list(self._watches.items()):
+                self._create(id, watch, stream)
             while (body := await stream.receive()) is not None:
                 await self._on_response(WatchResult.decode(body), len(body))
         finally:
@@ -169,8 +169,8 @@ class WatchStream:
                     watch._on_stream_lost()
             stream.close()
 
-    def _create(self, watch: AsyncWatch, stream: Stream) -> None:
-        self._unanswered_ids.append(watch.id)
+    def _create(self, id: int, watch: AsyncWatch, stream: Stream) -> None:
+        self._unanswered_ids.append(id)
         stream.send(watch._start_creation(self._wants_fragments))
 
     async def _on_response(self, response: WatchResult, size: int) -> None:
@@ -203,7 +203,8 @@ class WatchStream:
             self._refusals = 0
             await self._on_created(watch, response.header)
         else:
-            self._had_events |= bool(response.events)
+            if response.events:
+                self._had_events = True
             watch._on_events(response, size)
 
     async def _on_created(self, watch: AsyncWatch, header: Header) -> None:
@@ -282,8 +283,8 @@ class AsyncWatch(AsyncResource, AsyncIterator[Event]):
         timeout: float | None = None,
         stamps: bool = False,
     ) -> None:
-        self.id = 0  # its ID on the stream, or 0 if it is not on the stream
-        self.created_at = 0  # the store's revision when the member created it, or 0
+        self.id: int | None = None  # while it is on the stream
+        self.created_at: int | None = None  # the store's revision when the member created it
         self._stream = stream
         self._link = stream.link
         self._key = key
@@ -311,7 +312,7 @@ class AsyncWatch(AsyncResource, AsyncIterator[Event]):
     @property
     def connected(self) -> bool:
         """Whether a member is serving the watch now."""
-        return self.created_at != 0 and not self._link.inherited
+        return self.created_at is not None and not self._link.inherited
 
     async def open(self) -> Self:
         """Starts the watch, and waits until a member serves it. Idempotent.
@@ -407,18 +408,18 @@ class AsyncWatch(AsyncResource, AsyncIterator[Event]):
         if self._error is not None:
             raise self._error
         self._link.check_open()
-        if not self.id:
+        if self.id is None:
             self._stream.add(self)
         await wait_next(self._changed)
 
     def _leave(self) -> None:
         id = self.id
-        self.id = self.created_at = 0
-        if id and not self._link.inherited:
+        self.id = self.created_at = None
+        if id is not None and not self._link.inherited:
             self._stream.drop(id)
 
     def __del__(self) -> None:
-        if self.id:
+        if self.id is not None:
             self._link.call_from_any_thread(self._stream.drop, self.id)
 
     # --- called by the stream ---------------------------------------------------------------------
@@ -431,11 +432,11 @@ class AsyncWatch(AsyncResource, AsyncIterator[Event]):
         self._changed.set()
 
     def _on_stream_lost(self) -> None:
-        self.created_at = 0
+        self.created_at = None
 
     def _start_creation(self, fragments: bool) -> bytes:
         """Drops any partial revision. Returns the WatchRequest that starts at the next one."""
-        self.created_at = 0
+        self.created_at = None
         self._partial = []
         create = protos.WatchCreateRequest.encode(
             key=self._key,
@@ -487,7 +488,7 @@ class AsyncWatch(AsyncResource, AsyncIterator[Event]):
 
     def _move_to(self, stream: WatchStream) -> None:
         """Continues on the stream of a forked child."""
-        self.id = self.created_at = 0
+        self.id = self.created_at = None
         self._changed = asyncio.Event()
         if self._events:  # the fork may have interrupted `_on_events`
             self._on_progress(self._events[-1].kv.mod_revision)
