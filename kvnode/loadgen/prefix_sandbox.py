@@ -326,9 +326,8 @@ class PrefixSandbox:
                 while keys.leases:
                     _retry_request(partial(self._client.revoke, keys.leases.pop()))
             if not self._keep:
-                _retry_request(
-                    partial(delete, self.prefix)
-                )  # writes that timed out may have arrived
+                # Writes that timed out may have arrived.
+                _retry_request(partial(delete, self.prefix))
         except KvnodeError as error:
             raise CallerError(
                 f"keys were left in {self.target.name} ({error}): remove them with "

@@ -15,7 +15,7 @@ from kvnode._core.codec.field_numbers cimport (
     FIELD_RESPONSE_HEADER_REVISION,
 )
 from kvnode._core.loadgen.history cimport History
-from kvnode._core.loadgen.model cimport KeyFact, Model
+from kvnode._core.loadgen.model cimport KeyFact, LastChange, Model
 
 cdef struct KeyValueFields:
     kv_slice key
@@ -91,7 +91,7 @@ cdef class KeySet:
     cdef bint verify
     cdef History history  # these two are None without `verify`
     cdef Model model
-    cdef int64_t[::1] revisions  # of each key's latest change; negative for a delete
+    cdef LastChange[::1] last_changes  # by index
     cdef bytearray text
     cdef bytes noise
     cdef size_t value_min

@@ -29,7 +29,7 @@ from kvnode._core.codec.field_numbers cimport (
     TAG_PUT_LEASE,
     TAG_PUT_VALUE,
 )
-from kvnode._core.loadgen.model cimport DELETE_STAMP, NO_INDEX
+from kvnode._core.loadgen.model cimport DELETE_STAMP, NO_INDEX, changed_at, key_exists, pack_change
 
 import numpy as np
 
@@ -70,7 +70,7 @@ cdef class KeySet:
         self.count = self.next_new = count
         self.value_min, self.value_max = value_sizes
         self.noise = np.random.default_rng(0).bytes(NOISE_OFFSETS + self.value_max)
-        self.revisions = np.zeros(count, np.int64)
+        self.last_changes = np.zeros(count, np.int64)
         self.verify = history is not None
         self.history = history
         self.model = Model(count + NEW_KEYS_MODELED) if self.verify else None
@@ -99,7 +99,7 @@ cdef class KeySet:
                     if self.verify:
                         self.model.set(self.fact_of(record), record.revision)
                     self.next_new = max(self.next_new, index + 1)
-        return bool(np.all(self.revisions))
+        return bool(np.all(self.last_changes))
 
     def check_all(self, responses):
         """Compares RangeResponses that cover the set with the acknowledged writes, after a load.
@@ -162,7 +162,9 @@ cdef class KeySet:
 
     cdef int64_t revision_of(self, int64_t index) noexcept:
         """Returns the key's last known mod revision, or 0 if it is not known to exist."""
-        return max(self.revisions[index], 0) if index < self.count else 0
+        if index < self.count and key_exists(self.last_changes[index]):
+            return changed_at(self.last_changes[index])
+        return 0
 
     cdef int encode_put(self, kv_buf *out, int64_t index, int64_t stamp, uint64_t random) except -1:
         """Appends the fields of a PutRequest. `random` selects the value's size."""
@@ -192,10 +194,10 @@ cdef class KeySet:
         self.checksum += self.checksum_of(scatter(index), revision, stamp)
         self.revision = max(self.revision, revision)
         self.newest = max(self.newest, index)
-        if index >= self.count or self.revisions[index] == 0:
+        if index >= self.count or not changed_at(self.last_changes[index]):
             self.created += 1
-        if index < self.count and revision > abs(self.revisions[index]):
-            self.revisions[index] = -revision if stamp == DELETE_STAMP else revision
+        if index < self.count and revision > changed_at(self.last_changes[index]):
+            self.last_changes[index] = pack_change(revision, is_delete=stamp == DELETE_STAMP)
 
     cdef void on_unknown_change(self, int64_t index, bint is_delete) noexcept:
         """Records a put or a delete that failed, but may have been executed."""

@@ -6,6 +6,10 @@ cdef enum:
     NO_INDEX = -1  # in place of a key's index
     DELETE_STAMP = 0  # in place of the stamp of a put
 
+# The revision of a key's last change, and whether that was a delete. It is packed into one word,
+# because a set may have a billion keys. Zeroed memory stands for a key that was never written.
+ctypedef int64_t LastChange
+
 # One key at some revision. A `revision` of 0 means that it is absent. In the later fields, 0 means
 # that they are unknown.
 cdef struct KeyFact:
@@ -16,12 +20,24 @@ cdef struct KeyFact:
     int64_t stamp
 
 cdef struct KeyState:
-    int64_t revision  # of its last change; negative for a delete
+    LastChange change
     int64_t created
     int64_t version
     int64_t stamp
     int32_t unknown_puts
     int32_t unknown_deletes
+
+
+cdef inline LastChange pack_change(int64_t revision, bint is_delete) noexcept:
+    return -revision if is_delete else revision
+
+
+cdef inline int64_t changed_at(LastChange change) noexcept:
+    return -change if change < 0 else change
+
+
+cdef inline bint key_exists(LastChange change) noexcept:
+    return change > 0
 
 
 cdef inline KeyFact fact_of_revision(int64_t index, int64_t revision) noexcept:

@@ -41,9 +41,9 @@ cdef class Model:
         else:
             state = &self.states[fact.index]
             added = 1 if fact.revision > 0 else 0
-            if state.revision > 0:
+            if key_exists(state.change):
                 added -= 1
-            state.revision = fact.revision or -at
+            state.change = pack_change(fact.revision or at, is_delete=not fact.revision)
             state.created = fact.created
             state.version = fact.version
             state.stamp = fact.stamp
@@ -68,7 +68,7 @@ cdef class Model:
             state = &self.states[index]
             if state.unknown_puts or state.unknown_deletes:
                 fact.created = fact.version = 0
-            elif state.revision > 0:
+            elif key_exists(state.change):
                 fact.created = state.created
                 fact.version = state.version + 1 if state.version else 0
         elif is_delete or not is_new:
@@ -96,7 +96,7 @@ cdef class Model:
         self.sums = np.zeros(self.size + 1, np.int64)
         self.is_sorted = True
         for index in range(self.size):
-            if self.states[index].revision > 0:
+            if key_exists(self.states[index].change):
                 self.add_to_sums(index, 1)
 
     cdef void add_to_sums(self, int64_t index, int count) noexcept:
@@ -117,22 +117,22 @@ cdef class Model:
     # --- checks -----------------------------------------------------------------------------------
 
     cdef str check_key(self, KeyFact fact, int64_t at):
-        if fact.index >= self.size or abs(self.states[fact.index].revision) > at:
+        if fact.index >= self.size or changed_at(self.states[fact.index].change) > at:
             self.skipped += 1
             return None
         cdef KeyState *state = &self.states[fact.index]
         if not fact.revision:
-            if state.revision <= 0:
+            if not key_exists(state.change):
                 return None
-            if not state.unknown_deletes or state.revision == at:
+            if not state.unknown_deletes or changed_at(state.change) == at:
                 return "a key is missing"
-        elif fact.revision == state.revision:
+        elif key_exists(state.change) and fact.revision == changed_at(state.change):
             if not merge(&state.stamp, fact.stamp):
                 return "a value is stale"
             if not (merge(&state.version, fact.version) and merge(&state.created, fact.created)):
                 return "a key's version or create revision does not match its writes"
             return None
-        elif fact.revision <= abs(state.revision):
+        elif fact.revision <= changed_at(state.change):
             return "a value is stale"
         elif not state.unknown_puts:
             return "a key has a revision that no put had"
@@ -148,7 +148,7 @@ cdef class Model:
             return problem
         if index < self.size:
             state = &self.states[index]
-            if abs(state.revision) < at and not state.unknown_deletes:
+            if changed_at(state.change) < at and not state.unknown_deletes:
                 return problem
 
     cdef str check_quiet(self, int64_t since, int64_t events, int64_t at):

@@ -34,7 +34,7 @@ from kvnode._core.codec.field_numbers cimport (
     FIELD_WATCH_RESPONSE_WATCH_ID,
     TAG_WATCH_PROGRESS_REQUEST,
 )
-from kvnode._core.loadgen.history cimport EventClaim, History, PreviousValueClaim, NoChangeClaim
+from kvnode._core.loadgen.history cimport EventClaim, History, NoChangeClaim, PreviousValueClaim
 from kvnode._core.loadgen.key_set cimport (
     KeySet,
     KeyValueFields,
