@@ -70,12 +70,12 @@ class Adapter:
         return part not in PARTS or part in self.parts
 
     def need(self, part: str) -> None:
-        """Errors: Skipped if this is an optional part that the binding has not declared."""
+        """Errors: MissingPart if this is an optional part that the binding has not declared."""
         if not self.has(part):
             raise MissingPart(part)
 
     def send(self, op: str, **fields: object) -> int:
-        """Sends a command and returns its id. Errors: Skipped."""
+        """Sends a command and returns its id. Errors: MissingPart."""
         self.need(op)
         number = len(self.replies) + 1
         self.replies[number] = deque()

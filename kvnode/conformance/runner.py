@@ -63,7 +63,7 @@ async def _run_all(
 async def run_case(
     case: Case, cluster: Cluster, command: Sequence[str], transcript: Transcript
 ) -> None:
-    """Runs a case with its own adapter, proxy and keys. Errors: Violation, Skipped."""
+    """Runs a case with its own adapter, proxy and keys. Errors: Violation, MissingPart."""
     await cluster.start_members()
     proxy = Proxy(transcript)
     adapter = Adapter(transcript)

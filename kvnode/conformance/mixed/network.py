@@ -63,9 +63,8 @@ class FaultyNetwork:
         self._hello_faults: list[int] = []  # codes that refuse HELLO, or LOSE_HELLO_OK
         self._frozen: set[ProxiedConnection] = set()
         self._evicted: set[tuple[int, int]] = set()  # session and sequence
-        self._stream_ends: dict[
-            tuple[ProxiedConnection, int], int
-        ] = {}  # the code that each will get
+        # The code that will end each of these streams.
+        self._stream_ends: dict[tuple[ProxiedConnection, int], int] = {}
         self._held: list[tuple[ProxiedConnection, ResponseItem]] | None = None
 
     # --- planning ---------------------------------------------------------------------------------
