@@ -400,6 +400,8 @@ cdef class Encoder:
                     kind=kind,
                 )
                 reason = table.put(index, &row)
+                if reason == END_MEMORY:
+                    raise MemoryError
                 assert reason == 0, f"append of index {index}: {REASONS[reason]}"
                 self.put(ENTRY, kind, index, term, <const uint8_t *>view.buf, view.len)
                 fresh = False
