@@ -28,6 +28,7 @@ from kvnode._core.bytes.buf cimport (
 )
 from kvnode._core.bytes.crc32c cimport kv_crc32c, kv_crc_init
 from kvnode._core.bytes.protobuf_fields cimport (
+    FIELD_HEAD_BYTES_MAX,
     WIRE_DELIMITED,
     Fields,
     bytes_field_size,
@@ -74,7 +75,6 @@ cdef enum:
     LABEL = 2
     LEASES = 3
 
-    FIELD_HEAD_BYTES_MAX = 11  # a tag of one byte, and a varint
     SPARE_BYTES = 16 << 20  # of a buffer that one large revision has grown
 
 cdef struct KeyValueParts:

@@ -190,13 +190,10 @@ cdef class ResultDecoder:
             return (<ResultDecoder> self.details[at]).read(data, depth + 1, stamps)
         decoders = <tuple> self.details[at]
         cdef Fields fields = fields_of(data.p, data.n)
-        if not next_field(&fields) or not 1 <= delimited_number(&fields) <= <uint32_t> len(
-            decoders
-        ):
+        cdef Py_ssize_t number = delimited_number(&fields) if next_field(&fields) else 0
+        if not 1 <= number <= len(decoders):
             raise DecodeError(f"{self.descriptors[at].__name__}: unknown content")
-        return (<ResultDecoder> decoders[delimited_number(&fields) - 1]).read(
-            fields.data, depth + 1, None
-        )
+        return (<ResultDecoder> decoders[number - 1]).read(fields.data, depth + 1, None)
 
     cdef object zero(self, int at, int depth):
         cdef ResultField *field = &self.fields[at]

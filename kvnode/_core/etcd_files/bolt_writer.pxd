@@ -9,7 +9,7 @@ cdef enum:
     PAGE_BYTES = 4096
     LEVELS_MAX = 16
 
-# The open page of one level of a tree. OpenPage 0 holds the leaves.
+# The open page of one level of a tree. Level 0 holds the leaves.
 ctypedef struct OpenPage:
     uint32_t count
     size_t bytes  # total size of the keys and values

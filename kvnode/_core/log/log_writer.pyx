@@ -212,6 +212,7 @@ cdef int run_group(LogWriterState *state, LogOperation *ops, size_t n, bint noti
 
 cdef void *run(void *arg) noexcept nogil:
     cdef LogWriterState *state = <LogWriterState *>arg
+    cdef size_t count
     while True:
         pthread_mutex_lock(&state.lock)
         while state.inbox.n == 0 and not state.stop:
@@ -221,15 +222,8 @@ cdef void *run(void *arg) noexcept nogil:
         pthread_mutex_unlock(&state.lock)
         if state.group.n == 0:
             return NULL
-        if (
-            run_group(
-                state,
-                <LogOperation *>state.group.p,
-                state.group.n // sizeof(LogOperation),
-                notify=True,
-            )
-            != 0
-        ):
+        count = state.group.n // sizeof(LogOperation)
+        if run_group(state, <LogOperation *>state.group.p, count, notify=True) != 0:
             wake_caller(state)
             return NULL
 

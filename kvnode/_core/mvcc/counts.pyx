@@ -162,9 +162,8 @@ cdef inline kv_slice head_key() noexcept nogil:
 
 cdef int head_get(const kv_store *ops, void *txn, CountsHead *head) noexcept nogil:
     cdef kv_slice value
-    cdef int rc = ops.get(txn, TREE_BLOCKS, head_key(), &value) or strip_crc(
-        head_key(), value, &value
-    )
+    cdef int rc = ops.get(txn, TREE_BLOCKS, head_key(), &value)
+    rc = rc or strip_crc(head_key(), value, &value)
     memset(head, 0, sizeof(CountsHead))
     if rc != REC_OK:
         return REC_OK if rc == REC_NONE else rc

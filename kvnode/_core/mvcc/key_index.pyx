@@ -238,9 +238,8 @@ cdef int read_long_key(
     const kv_store *ops, void *txn, const IndexEntry *entry, kv_slice *key
 ) noexcept nogil:
     cdef Record record
-    cdef int rc = read_head(ops, txn, entry.mod_main, entry.mod_sub, &record) or key_of_kv(
-        record.kv, key
-    )
+    cdef int rc = read_head(ops, txn, entry.mod_main, entry.mod_sub, &record)
+    rc = rc or key_of_kv(record.kv, key)
     return REC_CORRUPT if rc == REC_OK and key.n <= SHORT_KEY_MAX else required(rc)
 
 

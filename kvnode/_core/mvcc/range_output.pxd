@@ -77,9 +77,8 @@ cdef inline int read_fields(
 ) noexcept nogil:
     """Reads the key, create revision and version from the first chunk of the record."""
     cdef Record record
-    cdef int rc = read_head(ops, txn, visible.main, visible.sub, &record) or key_of_kv(
-        record.kv, key
-    )
+    cdef int rc = read_head(ops, txn, visible.main, visible.sub, &record)
+    rc = rc or key_of_kv(record.kv, key)
     if rc != REC_OK:
         return required(rc)
     cdef kv_rd reader = kv_rd(p=key.p + key.n, end=record.kv.p + record.kv.n, bad=False)

@@ -138,11 +138,9 @@ ctypedef struct LayeredCursor:
 
 cdef inline LayeredWriteTxn *as_write_txn(LayeredTxn *txn) noexcept nogil:
     """Returns NULL for a read transaction."""
-    return (
-        <LayeredWriteTxn *>txn
-        if txn.layer_count and txn.layers[0].snapshot == UNCOMMITTED
-        else NULL
-    )
+    if txn.layer_count and txn.layers[0].snapshot == UNCOMMITTED:
+        return <LayeredWriteTxn *>txn
+    return NULL
 
 
 cdef int fail(LayeredTxn *txn, const char *why) noexcept nogil:
@@ -435,10 +433,8 @@ cdef int cursor_open(void *txn, int tree, void **out) noexcept nogil:
     cdef LayeredCursor *cursor = <LayeredCursor *>calloc(1, sizeof(LayeredCursor))
     if cursor == NULL:
         return fail(layered, b"out of memory")
-    if (
-        pass_on_failure(layered, layered.env.base.cursor_open(layered.base, tree, &cursor.base))
-        != ST_OK
-    ):
+    cdef int status = layered.env.base.cursor_open(layered.base, tree, &cursor.base)
+    if pass_on_failure(layered, status) != ST_OK:
         free(cursor)
         return ST_FAILED
     cursor.txn = layered

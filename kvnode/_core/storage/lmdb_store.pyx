@@ -138,8 +138,8 @@ cdef inline MDB_val to_val(kv_slice s) noexcept nogil:
     return MDB_val(s.n, <void *>s.p)
 
 
-cdef inline kv_slice to_slice(MDB_val found_value) noexcept nogil:
-    return kv_slice(<const uint8_t *>found_value.mv_data, found_value.mv_size)
+cdef inline kv_slice to_slice(MDB_val value) noexcept nogil:
+    return kv_slice(<const uint8_t *>value.mv_data, value.mv_size)
 
 
 # ---- trees -------------------------------------------------------------------------------------
@@ -524,12 +524,9 @@ cdef int step(
     count_work(WORK_STEP if op == MDB_NEXT else WORK_LOOKUP)
     if rc == 0:
         count_work(value.mv_size // BYTES_PER_WORK)
-    if (
-        rc == 0
-        and has_checksums(cursor.tree)
-        and strip_checksum(cursor.txn, cursor.tree, key, &value) != ST_OK
-    ):
-        return ST_FAILED
+        if has_checksums(cursor.tree):
+            if strip_checksum(cursor.txn, cursor.tree, key, &value) != ST_OK:
+                return ST_FAILED
     cursor.ended = rc == MDB_NOTFOUND or (rc == 0 and not is_below(to_slice(key), cursor.end))
     if cursor.ended:
         return ST_NOTFOUND
