@@ -1,6 +1,6 @@
 """Crashes and hangs in C, for tests/faults/processes/test_stack_dumps.py. Each function keeps the GIL."""
 
-from kvnode._core.bytes.threads cimport pthread_join, pthread_t, start_thread
+from kvnode._core.bytes.thread_start cimport pthread_join, pthread_t, start_thread
 
 
 cdef extern from * nogil:

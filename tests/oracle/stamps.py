@@ -1,4 +1,4 @@
-"""Reference implementation of _core/mvcc/stamps and eras. It forgets and merges nothing."""
+"""Reference implementation of _core/mvcc/stamps and revision_times. It never forgets or merges."""
 
 from __future__ import annotations
 

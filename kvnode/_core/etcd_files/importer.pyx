@@ -40,7 +40,6 @@ from kvnode._core.etcd_files.history_filter cimport HistoryFilter
 from kvnode._core.etcd_files.lease_fields cimport FIELD_LEASE_REMAINING_TTL, FIELD_LEASE_TTL
 from kvnode._core.lease.leases cimport Lease, lease_put, lease_ttl_max
 from kvnode._core.mvcc.counts cimport counter_build
-from kvnode._core.mvcc.eras cimport eras_add, eras_store
 from kvnode._core.mvcc.key_index cimport (
     HIST_STRIDE,
     SHORT_KEY_MAX,
@@ -63,6 +62,7 @@ from kvnode._core.mvcc.records cimport (
     append_record,
     check_memory,
 )
+from kvnode._core.mvcc.revision_times cimport eras_add, eras_store
 from kvnode._core.mvcc.stamps cimport hold_message, number_author
 from kvnode._core.storage.store cimport (
     ST_NOTFOUND,

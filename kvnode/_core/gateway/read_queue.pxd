@@ -10,8 +10,8 @@ from kvnode._core.admission.memory_accounts cimport MemoryAccounts
 from kvnode._core.admission.admission cimport Admission
 from kvnode._core.gateway.long_reads cimport LongReads, ReadStart
 from kvnode._core.gateway.responses cimport RequestHandle, ResponseWriter, ResponseWriters
-from kvnode._core.mvcc.eras cimport RevisionFinder
 from kvnode._core.mvcc.range_reader cimport RangeReader
+from kvnode._core.mvcc.revision_times cimport RevisionFinder
 
 cdef enum:
     READ_SERIALIZABLE = 1  # needs no read index

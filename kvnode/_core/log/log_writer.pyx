@@ -31,7 +31,7 @@ from posix.uio cimport iovec, pwritev
 from posix.unistd cimport fdatasync, fsync, read, write
 
 from kvnode._core.bytes.buf cimport kv_buf, kv_buf_clear, kv_buf_free, kv_buf_grow
-from kvnode._core.bytes.threads cimport pthread_join, pthread_t, start_thread
+from kvnode._core.bytes.thread_start cimport pthread_join, pthread_t, start_thread
 from kvnode._core.shared.meters cimport Counter, Histogram, meter_now_ns
 
 from kvnode._core.shared import metrics

@@ -22,7 +22,7 @@ The state machine keeps these values in TREE_META. Numbers are little-endian u64
                sorted by alarm, member
     "members"  the member table that the caller passes with an entry (net/members)
     "cluster"  cluster id
-    "eras"     the times of the revisions (mvcc/eras); missing before the first one
+    "eras"     the times of the revisions (mvcc/revision_times); missing before the first one
     "backup"   the Unix time of the last backup in ms; missing before the first one
     "downgrade"  the etcd version that a downgrade has set, such as "3.6.0"; else empty or missing
 
@@ -83,7 +83,6 @@ from kvnode._core.codec.envelope cimport (
 )
 from kvnode._core.codec.kv_messages cimport RespHeader
 from kvnode._core.lease.leases cimport LeaseEvent
-from kvnode._core.mvcc.eras cimport eras_add, eras_load
 from kvnode._core.mvcc.meta_values cimport (
     AT_LIMIT_BIT,
     NEVER_COMPACTED,
@@ -94,6 +93,7 @@ from kvnode._core.mvcc.meta_values cimport (
     read_numbers,
 )
 from kvnode._core.mvcc.records cimport REC_CORRUPT, check_memory, exists, must, raise_for
+from kvnode._core.mvcc.revision_times cimport eras_add, eras_load
 from kvnode._core.shared.codes cimport (
     CODE_MALFORMED,
     CODE_OK,

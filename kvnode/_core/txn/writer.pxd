@@ -5,9 +5,9 @@ from libc.stdint cimport int64_t, uint32_t, uint64_t
 from kvnode._core.bytes.buf cimport kv_buf, kv_load_u32, kv_put_bytes, kv_put_u32, kv_slice
 from kvnode._core.codec.kv_messages cimport DeleteReq, PutReq, RangeReq, RespHeader
 from kvnode._core.mvcc.counts cimport KeyCounter
-from kvnode._core.mvcc.eras cimport EraTable
 from kvnode._core.mvcc.key_index cimport IndexEntry, IndexIter
 from kvnode._core.mvcc.records cimport Stamp
+from kvnode._core.mvcc.revision_times cimport EraTable
 from kvnode._core.mvcc.stamps cimport Authors
 from kvnode._core.mvcc.tombstone_gaps cimport Gaps
 from kvnode._core.storage.store cimport kv_store

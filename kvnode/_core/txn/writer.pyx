@@ -32,7 +32,6 @@ from kvnode._core.mvcc.counts cimport (
     counter_free,
     counter_init,
 )
-from kvnode._core.mvcc.eras cimport eras_add, eras_next, eras_store
 from kvnode._core.mvcc.key_index cimport (
     IndexIter,
     entry_is_live,
@@ -58,6 +57,7 @@ from kvnode._core.mvcc.records cimport (
     raise_for,
     read_record,
 )
+from kvnode._core.mvcc.revision_times cimport eras_add, eras_next, eras_store
 from kvnode._core.mvcc.stamps cimport number_author, number_user
 from kvnode._core.mvcc.tombstone_gaps cimport gaps_clear, gaps_remove
 from kvnode._core.shared.codes cimport CODE_KEY_NOT_FOUND, CODE_LEASE_NOT_FOUND, CODE_OK

@@ -1,4 +1,4 @@
-"""The handler of kvnodepb.History. `_core/mvcc/eras` finds the revision of a time."""
+"""The handler of kvnodepb.History. `_core/mvcc/revision_times` finds the revision of a time."""
 
 from __future__ import annotations
 

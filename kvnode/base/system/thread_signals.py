@@ -1,4 +1,4 @@
-"""The signals that a background thread blocks. _core/bytes/threads does the same for C threads."""
+"""The signals that a background thread blocks. For C threads, see _core/bytes/thread_start."""
 
 from __future__ import annotations
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import NamedTuple
 
-from kvnode._core.mvcc.eras import oldest_time_ms
+from kvnode._core.mvcc.revision_times import oldest_time_ms
 from kvnode._core.shared.counters import (
     APPLIED,
     COMMIT,

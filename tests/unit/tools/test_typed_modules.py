@@ -62,7 +62,9 @@ def test_an_old_or_missing_binary_stops_the_node_and_the_tests(
         from_source.pytest_sessionstart()
 
 
-@pytest.mark.parametrize("edited", ["log/log_writer.pyx", "bytes/threads.pxd", "bytes/threads.h"])
+@pytest.mark.parametrize(
+    "edited", ["log/log_writer.pyx", "bytes/thread_start.pxd", "bytes/threads.h"]
+)
 def test_an_edit_of_an_extensions_input_stops_the_tests(
     tmp_path: Path, edited: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -13,9 +13,9 @@ import pytest
 
 from kvnode._core.codec.envelope import build_batch, merge
 from kvnode._core.etcd_files.exporter import Exporter
-from kvnode._core.mvcc.eras import RevisionFinder
 from kvnode._core.mvcc.range_reader import RangeReader
 from kvnode._core.mvcc.revision_set import RevisionSet
+from kvnode._core.mvcc.revision_times import RevisionFinder
 from kvnode._core.state.fsck import StoreChecker
 from kvnode._core.state.machine import Machine
 from kvnode._core.storage.lmdb_store import LmdbStore

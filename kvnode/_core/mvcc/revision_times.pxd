@@ -1,4 +1,4 @@
-"""Declarations of eras.pyx. Times are Unix milliseconds, and 0 means unknown."""
+"""Declarations of revision_times.pyx. Times are Unix milliseconds, and 0 means unknown."""
 
 from libc.stdint cimport int64_t, uint64_t
 
