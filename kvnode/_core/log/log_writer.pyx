@@ -31,7 +31,7 @@ from posix.uio cimport iovec, pwritev
 from posix.unistd cimport fdatasync, fsync, read, write
 
 from kvnode._core.bytes.buf cimport kv_buf, kv_buf_clear, kv_buf_free, kv_buf_grow
-from kvnode._core.bytes.threads cimport pthread_join, pthread_t, start_thread
+from kvnode._core.bytes.thread_start cimport pthread_join, pthread_t, start_thread
 from kvnode._core.shared.meters cimport Counter, Histogram, meter_now_ns
 
 from kvnode._core.shared import metrics
@@ -212,6 +212,7 @@ cdef int run_group(LogWriterState *state, LogOperation *ops, size_t n, bint noti
 
 cdef void *run(void *arg) noexcept nogil:
     cdef LogWriterState *state = <LogWriterState *>arg
+    cdef size_t count
     while True:
         pthread_mutex_lock(&state.lock)
         while state.inbox.n == 0 and not state.stop:
@@ -221,15 +222,8 @@ cdef void *run(void *arg) noexcept nogil:
         pthread_mutex_unlock(&state.lock)
         if state.group.n == 0:
             return NULL
-        if (
-            run_group(
-                state,
-                <LogOperation *>state.group.p,
-                state.group.n // sizeof(LogOperation),
-                notify=True,
-            )
-            != 0
-        ):
+        count = state.group.n // sizeof(LogOperation)
+        if run_group(state, <LogOperation *>state.group.p, count, notify=True) != 0:
             wake_caller(state)
             return NULL
 
