@@ -19,6 +19,7 @@
 #include <sys/socket.h>
 #include <sys/syscall.h>
 #include <sys/wait.h>
+#include <time.h>
 #include <ucontext.h>
 #include <unistd.h>
 #include <unwind.h>
@@ -36,6 +37,7 @@ typedef struct {
   int sender, receiver;       /* the node's socket pair for dumps */
   int draft_read, draft_write; /* this process's pipe, in which a dump is put together */
   const char *title;
+  double *requested_at;       /* shared by the node: see base/system/thread_activity.py */
   char *reporter[KV_WORDS_MAX + 1]; /* a command that ends with NULL; empty in a child */
 } kv_dump_settings;
 
@@ -96,7 +98,18 @@ static void kv_print_native_stack(void) {
   _Unwind_Backtrace(kv_print_frame, &printed);
 }
 
+#if PY_VERSION_HEX < 0x030D0000
+/* These versions publish a frame before it is complete, so reading it may fault. faulthandler would
+ * stay locked after that, and never print again. This is the function that it calls. */
+PyAPI_FUNC(void) _Py_DumpTraceback(int file, PyThreadState *thread);
+
+static void kv_print_python_stack(void) {
+  PyThreadState *thread = PyGILState_GetThisThreadState();
+  if (thread) _Py_DumpTraceback(kv_dumps.draft_write, thread);
+}
+#else
 static void kv_print_python_stack(void) { kv_faulthandler(SIGUSR2); }
+#endif
 
 /* A stack may be damaged or half built. A fault in `print_stack` ends only that call. */
 static void kv_print_guarded(void (*print_stack)(void)) {
@@ -226,8 +239,15 @@ static void kv_on_segv(int number, siginfo_t *info, void *context) {
   kv_on_fatal_signal(number);
 }
 
+static void kv_note_request(void) {
+  struct timespec now;
+  clock_gettime(CLOCK_MONOTONIC, &now);
+  *kv_dumps.requested_at = now.tv_sec + now.tv_nsec / 1e9;
+}
+
 static void kv_on_process_request(int number) {
   int saved = errno;
+  kv_note_request();
   kv_dump_this_thread(number);
   kv_ask_other_threads();
   if (kv_dumps.reporter[0]) kv_run_reporter();
@@ -236,6 +256,7 @@ static void kv_on_process_request(int number) {
 
 static void kv_on_thread_request(int unused) {
   int saved = errno;
+  kv_note_request();
   kv_dump_this_thread(kv_fatal_signal == SIGQUIT ? SIGQUIT : SIGUSR1);
   kv_awaited_threads--;
   errno = saved;

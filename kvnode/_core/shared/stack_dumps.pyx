@@ -39,6 +39,7 @@ cdef extern from "stack_dumps.h":
     ctypedef struct kv_dump_settings:
         int sender, receiver, draft_read, draft_write
         const char *title
+        double *requested_at
         char **reporter
     kv_dump_settings kv_dumps
     void kv_install_handlers() noexcept
@@ -46,7 +47,7 @@ cdef extern from "stack_dumps.h":
 DUMP_BYTES_MAX = KV_DUMP_BYTES_MAX
 cdef size_t HANDLER_STACK_BYTES = 128 * 1024  # takes memory only once a handler runs
 
-cdef list kept_texts = []  # kv_dumps points into these
+cdef list kept_objects = []  # kv_dumps points into these
 cdef object this_thread = threading.local()
 
 
@@ -74,15 +75,18 @@ cdef class _HandlerStack:
         free(self.memory)
 
 
-def install(int sender, int receiver, reporter):
+def install(int sender, int receiver, reporter, double[::1] request_time):
     """Installs the handlers in the supervisor. Its children inherit them. Call it only once.
 
     sender, receiver: the two ends of a socket pair for the dumps.
     reporter: a command that the supervisor's own handlers run, with `receiver` as its input.
+    request_time: gets the monotonic time of each request for stacks.
     """
     assert len(reporter) <= KV_WORDS_MAX
     kv_dumps.sender = sender
     kv_dumps.receiver = receiver
+    kept_objects.append(request_time)
+    kv_dumps.requested_at = &request_time[0]
     for i, word in enumerate(reporter):
         kv_dumps.reporter[i] = keep_text(word)
     set_title("supervisor")
@@ -100,7 +104,7 @@ def set_title(title):
 
 cdef char *keep_text(text) except NULL:
     cdef bytes encoded = os.fsencode(text)
-    kept_texts.append(encoded)
+    kept_objects.append(encoded)
     return encoded
 
 

@@ -5,17 +5,34 @@ thread that works uses CPU time, or wakes up after each read or write. A thread 
 deadlocked or waiting for a hung disk does neither. The watched thread pays nothing for this.
 
 An endless loop looks like work, so activity counts as progress only for BUSY_SECONDS_MAX.
+A request for its stacks wakes even a deadlocked thread, so that wake-up does not count.
 Callers: the monitors of stalls and of the start, the heartbeats, and the flusher.
 """
 
 from __future__ import annotations
 
+import mmap
 import re
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
+from math import inf
 from pathlib import Path
 from typing import NamedTuple
 
 from kvnode.base.limits import BUSY_SECONDS_MAX
+
+DUMP_SECONDS = 1.0  # a thread sleeps again this long after a request for its stacks
+
+_dump_time: Sequence[float] = [-inf]
+
+
+def share_dump_time() -> memoryview[float]:
+    """Returns the place for the time of the node's last request for stacks.
+
+    Call it before forking. The signal handlers of all processes then store the time there.
+    """
+    global _dump_time
+    _dump_time = shared = memoryview(mmap.mmap(-1, mmap.PAGESIZE)).cast("d")
+    return shared
 
 
 class Activity(NamedTuple):
@@ -23,6 +40,7 @@ class Activity(NamedTuple):
 
     steps: int = 0
     waits_for_disk: bool = False
+    is_asleep: bool = False
 
 
 def read_activity(thread: int) -> Activity:
@@ -38,7 +56,8 @@ def read_activity(thread: int) -> Activity:
         return Activity()
     state = fields[0]
     cpu_ticks = fields[11:13]  # utime and stime in proc_pid_stat(5)
-    return Activity(steps=sum(map(int, cpu_ticks + switches)), waits_for_disk=state == b"D")
+    steps = sum(map(int, cpu_ticks + switches))
+    return Activity(steps, waits_for_disk=state == b"D", is_asleep=state == b"S")
 
 
 class ActivityMonitor:
@@ -49,6 +68,7 @@ class ActivityMonitor:
         self.latest = Activity()
         self._watched: tuple[int, float] | None = None
         self._active_at = 0.0
+        self._read_at = 0.0
 
     def last_progress(self, thread: int, reported_at: float, now: float) -> float:
         """Returns when the thread last made progress. All times are monotonic seconds.
@@ -57,9 +77,12 @@ class ActivityMonitor:
         """
         before = self.latest
         self.latest = self.read(thread)
+        woken_by_dump = before.is_asleep and self._read_at < _dump_time[0] + DUMP_SECONDS
+        has_worked = self.latest.steps > before.steps and not woken_by_dump
+        self._read_at = now
         if self._watched != (thread, reported_at):
             self._watched = (thread, reported_at)
             self._active_at = reported_at
-        elif self.latest.steps > before.steps and now - reported_at < BUSY_SECONDS_MAX:
+        elif has_worked and now - reported_at < BUSY_SECONDS_MAX:
             self._active_at = now
         return self._active_at

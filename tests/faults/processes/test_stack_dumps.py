@@ -9,7 +9,9 @@ import socket
 import subprocess
 import sys
 import threading
+import time
 from collections.abc import Iterator
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager
 from pathlib import Path
 from typing import Any
@@ -109,6 +111,21 @@ def test_a_process_that_holds_the_gil_answers_and_its_system_call_continues() ->
     assert output.endswith("result 1\nstatus 0\n")
 
 
+@pytest.mark.skipif(sys.version_info >= (3, 13), reason="it depends on Python's own faulthandler")
+def test_a_half_built_python_frame_spoils_only_one_dump() -> None:
+    calls_from_c = "sum(map(lambda x: x, range(10**12)))"
+    with ThreadPoolExecutor(1) as reader, child_running(calls_from_c) as program:
+        pid = int(program.stdout.readline())
+        reading = reader.submit(program.stdout.read)
+        for _ in range(1000):
+            os.kill(pid, signal.SIGUSR1)
+            time.sleep(0.001)
+        os.kill(pid, signal.SIGKILL)
+        output = reading.result(timeout=60)
+    assert output.endswith("status -9\n")
+    assert any("in child_main" in dump for dump in output.split(STACKS)[-10:])
+
+
 def test_a_binary_that_cannot_be_read_has_no_names() -> None:
     for path in ("/missing", __file__):
         assert SymbolTable(path).function_at(1) == UNKNOWN
@@ -202,6 +219,29 @@ def test_a_stalled_process_is_asked_once_and_keeps_running(tmp_path: Path) -> No
         assert node.process_ids()["consensus"] == pid
     stalls = [one for one in node.records(process="consensus") if "no progress" in one["msg"]]
     assert len(node.records(msg=STACKS, thread=pid)) <= len(stalls)
+
+
+# A node whose processes deadlock on SIGURG. Unlike stopped ones, they still run signal handlers.
+DEADLOCKING_NODE = """
+import runpy, signal, threading
+signal.signal(signal.SIGURG, lambda *_: threading.Event().wait())
+runpy.run_module("tests.support.servers.patched_node", run_name="__main__", alter_sys=True)
+"""
+
+
+def test_a_dump_is_no_progress_of_a_deadlocked_applier(tmp_path: Path) -> None:
+    node = LoggedNode(tmp_path, KVNODE_TEST_HEARTBEAT_SPEED="10")
+    node.argv[1:3] = ["-c", DEADLOCKING_NODE]
+    with node:
+        pid = node.process_ids()["applier"]
+        os.kill(pid, signal.SIGURG)
+        wait_until(lambda: "<lambda>" in str(node.records(thread=pid)), "the deadlock is logged")
+        reports = node.records(process="applier", level="info")
+        dumps = node.records(thread=pid)
+        time.sleep(2 * STALLED_SECONDS / 10)
+        os.kill(pid, signal.SIGKILL)
+        assert node.records(process="applier", level="info") == reports
+        assert node.records(thread=pid) == dumps
 
 
 def test_a_stall_is_reported_only_when_it_begins() -> None:

@@ -7,6 +7,8 @@ import signal
 import subprocess
 from itertools import count
 
+import pytest
+
 from kvnode.base.limits import BUSY_SECONDS_MAX
 from kvnode.base.system.thread_activity import Activity, ActivityMonitor, read_activity
 from tests.support.waiting import wait_until
@@ -34,3 +36,13 @@ def test_neither_an_endless_loop_nor_a_restart_is_progress() -> None:
     watch = ActivityMonitor(lambda _: Activity(next(steps)))
     assert [watch.last_progress(7, 0, now) for now in (1, 2, BUSY_SECONDS_MAX)] == [0, 2, 2]
     assert [watch.last_progress(thread, 0, 3) for thread in (8, 9)] == [0, 0]
+
+
+@pytest.mark.parametrize(("is_asleep", "progress"), [(True, [0, 0, 6]), (False, [0, 4, 6])])
+def test_a_request_for_stacks_hides_only_one_wake_up(
+    monkeypatch: pytest.MonkeyPatch, is_asleep: bool, progress: list[int]
+) -> None:
+    monkeypatch.setattr("kvnode.base.system.thread_activity._dump_time", [2.5])
+    steps = count()
+    watch = ActivityMonitor(lambda _: Activity(next(steps), is_asleep=is_asleep))
+    assert [watch.last_progress(7, 0, now) for now in (2, 4, 6)] == progress
