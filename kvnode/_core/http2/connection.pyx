@@ -117,17 +117,16 @@ cdef int cb_header(
     uint8_t flags,
     void *user,
 ) noexcept:
-    cdef Stream *stream = (<Connection> user).headers.stream
+    cdef Connection conn = <Connection> user
+    cdef Stream *stream = conn.headers.stream
     if stream == NULL or stream.id != frame.hd.stream_id or stream.reset:
         return 0
     try:
-        if (<Connection> user).headers.add(
-            kv_slice(name, name_bytes), kv_slice(value, value_bytes)
-        ):
+        if conn.headers.add(kv_slice(name, name_bytes), kv_slice(value, value_bytes)):
             return 0
-        return (<Connection> user).reset_stream(stream.id, NGHTTP2_FRAME_SIZE_ERROR)
+        return conn.reset_stream(stream.id, NGHTTP2_FRAME_SIZE_ERROR)
     except BaseException as error:
-        return (<Connection> user).defer_error(error)
+        return conn.defer_error(error)
 
 
 cdef int cb_error(
@@ -386,6 +385,14 @@ cdef class Http2(InProcessStreams):
         del self.conns[conn]
         return self.request_flush()
 
+    cdef int queue_output(self, Connection conn) except -1:
+        self.dirty.append(conn)
+        return 0
+
+    cdef int queue_input(self, Connection conn) except -1:
+        self.backlog.append(conn)
+        return 0
+
     cdef void count_goaway(self) noexcept:
         self.goaways += 1
 
@@ -548,7 +555,7 @@ cdef class Connection:
             return http2.request_flush()
         if <size_t> taken < n:
             if self.unread is None:
-                http2.backlog.append(self)
+                http2.queue_input(self)
             self.unread = (self.unread or b"") + p[taken:n]
             self.holder.add(n - taken)
         elif may_be_ping and not self.dirty:
@@ -733,7 +740,7 @@ cdef class Connection:
     cdef int mark_dirty(self) except -1:
         if not self.dirty:
             self.dirty = True
-            self.http2.dirty.append(self)
+            self.http2.queue_output(self)
         return 0
 
     cdef int request_write(self) except -1:

@@ -121,7 +121,7 @@ cdef class PythonCall:
         cdef bytes encoded = text.encode()
         if not self.done:
             self.end()
-            self.method.calls.pop(self.call.number, None)
+            self.method.forget(self.call)
             self.method.streams.finish(self.call, status, encoded)
 
     cdef void end(self) noexcept:
@@ -153,6 +153,10 @@ cdef class PythonMethod(MethodHandler):
         self.path = path
         self.handler = handler
         self.calls = {}
+
+    cdef int forget(self, CallHandle call) except -1:
+        self.calls.pop(call.number, None)
+        return 0
 
     cdef int on_open(self, CallHandle call, int method) except -1:
         cdef PythonCall python_call = PythonCall()

@@ -97,7 +97,7 @@ cdef class WebCall:
         cdef Stream *stream = self.http2.find(self.call)
         if stream != NULL:
             stream.long_left = 0
-            self.calls.open.pop(self.call.number)
+            self.calls.forget(self.call)
             self.http2.finish(self.call, GRPC_OK, b"")
 
     def abort(self) -> None:
@@ -107,7 +107,7 @@ cdef class WebCall:
 
     cdef int reset(self) except -1:
         cdef Stream *stream = self.http2.streams[self.call.number]
-        self.calls.open.pop(self.call.number)
+        self.calls.forget(self.call)
         self.gone = True
         return 0 if stream.reset else (<object> stream.conn).reset_stream(stream.id)
 
@@ -124,6 +124,10 @@ cdef class WebCalls(MethodHandler):
         self.http2 = http2
         self.handler = handler
         self.open = {}
+
+    cdef int forget(self, CallHandle call) except -1:
+        del self.open[call.number]
+        return 0
 
     cdef int on_open(self, CallHandle call, int method) except -1:
         cdef Stream *stream = self.http2.find(call)
