@@ -3,8 +3,7 @@
 
 The requests of one turn are batched into one frame per method and sent to consensus, whose reply is
 split into the clients' responses. server/gateway/requests/lease_service carries the frames
-(net/frames:
-KEEP_ALIVE and KEPT, LEASE_TIMES, LEASE_IDS).
+(net/frames: KEEP_ALIVE and KEPT, LEASE_TIMES, LEASE_IDS).
 
 A keep-alive's header carries the revision from before the request was sent. So if the lease expires
 later, no client sees it renewed at a revision that lacks its keys. The keys of LeaseTimeToLive are

@@ -11,12 +11,16 @@ from kvnode._core.gateway.accepted_sockets cimport AcceptedSocket, AcceptedSocke
 from kvnode._core.gateway.responses cimport ResponseWriter
 from kvnode._core.net.zmq_functions cimport Zmq, zmq_msg
 
+cdef enum ConnectionPhase:
+    UNUSED = 0  # in NativeConnections.unused
+    AWAITING_HELLO = 1  # no HELLO has been accepted yet
+    ACCEPTED = 2
+
 cdef cppclass ClientConnection:
     uint32_t number
     uint32_t generation
     uint32_t routing_id  # ZeroMQ's
-    bint used
-    bint accepted  # its HELLO was accepted
+    ConnectionPhase phase
     bint blocked  # the socket did not accept its responses; each turn retries
     bint active  # in NativeConnections.active
     Account *account
@@ -36,6 +40,10 @@ cdef cppclass ClientConnection:
     size_t long_sent  # its bytes that libzmq has accepted
     kv_buf long_in  # the pieces that have arrived of the client's next message
     uint32_t long_in_size  # the length of that message
+
+
+cdef inline bint in_use(const ClientConnection *conn) noexcept:
+    return conn.phase != UNUSED
 
 
 cdef inline uint64_t key_of(const ClientConnection *conn) noexcept:
@@ -69,6 +77,7 @@ cdef class NativeConnections(ResponseWriter):
     # Starts a pass over the socket's input. Its time applies until the next one.
     cdef inline void start_reading(self, uint64_t now_us) noexcept:
         self.now_us = now_us
+    cdef int add_event(self, tuple event) except -1
     cdef ClientConnection *conn_of(self, zmq_msg *ident, zmq_msg *body) except? NULL
     cdef ClientConnection *find(self, uint32_t number, uint32_t generation) noexcept
     cdef bint charge(self, ClientConnection *conn) noexcept

@@ -21,8 +21,7 @@ docs/reference/protocol.md specifies the messages.
 
 from functools import partial
 
-from libc.errno cimport EAGAIN
-from libc.errno cimport EINTR
+from libc.errno cimport EAGAIN, EINTR
 from libc.stdint cimport uintptr_t
 from libc.stdlib cimport free, malloc
 from libc.string cimport memcpy
@@ -145,9 +144,9 @@ cdef class NativeConnections(ResponseWriter):
         active = {conn.number for conn in self.active}
         assert self.by_routing_id.size() + self.unused.size() == self.conns.size()
         for conn in self.conns:
-            assert conn.used == (conn.number not in unused)
+            assert in_use(conn) == (conn.number not in unused)
             assert conn.active == (conn.number in active)
-            if not conn.used:
+            if not in_use(conn):
                 assert conn.streams == conn.long_in.n == conn.long_out.n == 0
                 continue
             assert self.by_routing_id.at(conn.routing_id) == conn
@@ -182,8 +181,7 @@ cdef class NativeConnections(ResponseWriter):
         else:
             conn = self.unused.back()
             self.unused.pop_back()
-        conn.used = True
-        conn.accepted = False
+        conn.phase = AWAITING_HELLO
         conn.blocked = False
         holder = AccountHolder(self.accounts, partial(self.evict, conn.number))
         self.holder_of[conn.number] = holder
@@ -199,7 +197,7 @@ cdef class NativeConnections(ResponseWriter):
 
     cdef ClientConnection *find(self, uint32_t number, uint32_t generation) noexcept:
         cdef ClientConnection *conn = self.conns[number]
-        return conn if conn.used and conn.generation == generation else NULL
+        return conn if in_use(conn) and conn.generation == generation else NULL
 
     # --- responses ------------------------------------------------------------------------------
 
@@ -310,11 +308,11 @@ cdef class NativeConnections(ResponseWriter):
         cdef bint is_queued
         todo.swap(self.active)
         for conn in todo:
-            if conn.used and (conn.responses or conn.long_out.n):
+            if in_use(conn) and (conn.responses or conn.long_out.n):
                 if not conn.blocked:
                     conn.blocked_us = self.now_us
                 conn.blocked = not self.send_responses(conn)
-            if not conn.used:
+            if not in_use(conn):
                 conn.active = False
                 continue
             is_queued = self.charge(conn)
@@ -359,7 +357,7 @@ cdef class NativeConnections(ResponseWriter):
         conn.blocked_us = self.now_us
         if not self.send_frame(&message, flags=0):
             self.drop(conn)
-        return conn.used
+        return in_use(conn)
 
     cdef bint send_pieces(self, ClientConnection *conn) noexcept:
         """Sends the rest of `long_out`. Returns False if the socket is full or the client gone."""
@@ -431,7 +429,7 @@ cdef class NativeConnections(ResponseWriter):
         unanswered requests, in bytes. It acts as `user` until `login`, if it has one, expires."""
         cdef ClientConnection *conn = self.find(number, generation)
         if conn != NULL:
-            conn.accepted = True
+            conn.phase = ACCEPTED
             conn.session = session
             conn.user = user
             self.login_of[number] = login
@@ -467,9 +465,9 @@ cdef class NativeConnections(ResponseWriter):
 
     cdef void drop(self, ClientConnection *conn) noexcept:
         """Forgets a connection. The client can send a new HELLO over the same TCP connection."""
-        if not conn.used:
+        if not in_use(conn):
             return
-        conn.used = False
+        conn.phase = UNUSED
         self.by_routing_id.erase(conn.routing_id)
         self.unused.push_back(conn)
         free_buffers(conn)
@@ -486,7 +484,7 @@ cdef class NativeConnections(ResponseWriter):
 
     cdef void disconnect(self, ClientConnection *conn) noexcept:
         """Drops a connection and shuts down its TCP socket, so that libzmq frees its buffers."""
-        if conn.used:
+        if in_use(conn):
             self.socket_of[conn.number].end()
         self.drop(conn)
 
@@ -510,15 +508,15 @@ cdef class NativeConnections(ResponseWriter):
         cdef size_t before = self.by_routing_id.size()
         cdef uint64_t timeout_us
         for conn in self.conns:
-            timeout_us = 1000 * (SILENT_MS if conn.accepted else HELLO_MS)
+            timeout_us = 1000 * (SILENT_MS if conn.phase == ACCEPTED else HELLO_MS)
             if self.sockets.emptied and (<AcceptedSocket> self.socket_of[conn.number]).fd < 0:
                 self.drop(conn)
-            elif conn.used and conn.blocked and now_us > conn.blocked_us + 1000 * SILENT_MS:
+            elif in_use(conn) and conn.blocked and now_us > conn.blocked_us + 1000 * SILENT_MS:
                 metrics.CLIENTS_ENDED.add()
                 self.disconnect(conn)
-            elif conn.used and not conn.inflight and now_us > conn.seen_us + timeout_us:
+            elif in_use(conn) and not conn.inflight and now_us > conn.seen_us + timeout_us:
                 # Without the error, a client that only reads a stream would never notice.
-                if conn.accepted:
+                if conn.phase == ACCEPTED:
                     self.drop_with_error(conn, CODE_TIMEOUT, b"silent for too long")
                 else:
                     self.drop_with_error(conn, CODE_TIMEOUT, b"no HELLO could be accepted in time")
@@ -527,7 +525,7 @@ cdef class NativeConnections(ResponseWriter):
     def leave(self) -> None:
         """Notifies all clients that this gateway is about to exit."""
         for conn in self.conns:
-            if conn.used and conn.accepted:
+            if conn.phase == ACCEPTED:
                 self.send_plain(conn, OP_LEAVING, b"")
 
     @property
@@ -539,6 +537,10 @@ cdef class NativeConnections(ResponseWriter):
     def wants_turn(self) -> bool:
         """Whether events wait for `take_events`."""
         return bool(self.events)
+
+    cdef int add_event(self, tuple event) except -1:
+        self.events.append(event)
+        return 0
 
     def take_events(self) -> list:
         """Returns and clears the events that Python handles: hello and request."""

@@ -38,9 +38,11 @@ from kvnode._core.codec.native cimport (
     read_header,
 )
 from kvnode._core.gateway.native_connections cimport (
+    ACCEPTED,
     ClientConnection,
     NativeConnections,
     event_cost,
+    in_use,
     key_of,
 )
 from kvnode._core.gateway.accepted_sockets cimport AcceptedSocket
@@ -202,7 +204,7 @@ cdef class NativeRequests:
         cdef AcceptedSocket sock
         cdef int64_t unread
         for conn in connections.conns:
-            if conn.used and conn.accepted:
+            if conn.phase == ACCEPTED:
                 sock = connections.socket_of[conn.number]
                 unread = sock.read - sock.delivered
                 if key_of(conn) in self.backlogs:
@@ -288,13 +290,13 @@ cdef class NativeRequests:
         if items is not None:
             if not self.take_items(conn, &backlog.header, items, len(items), &backlog.at):
                 backlog.drop_items()
-        while conn.used and backlog.items is None and backlog.later and work_done() < until:
+        while in_use(conn) and backlog.items is None and backlog.later and work_done() < until:
             message = backlog.pop_message()
             count_work(WORK_REQUEST)
             self.on_message(conn, message, len(message))
             if key_of(conn) in self.backlogs:  # this message has a rest too
                 return (<Backlog> self.backlogs[key_of(conn)]).take_over(backlog)
-        if conn.used and (backlog.items is not None or backlog.later):
+        if in_use(conn) and (backlog.items is not None or backlog.later):
             self.backlogs[key_of(conn)] = backlog
         return 0
 
@@ -355,8 +357,8 @@ cdef class NativeRequests:
         elif header.opcode == OP_HELLO and connections.accounts.exhausted:
             connections.fail(conn, CODE_TOO_MANY_REQUESTS, b"the gateway is out of memory")
         elif header.opcode == OP_HELLO:
-            connections.events.append(("hello", conn.number, conn.generation, p[:n]))
-        elif not conn.accepted:
+            connections.add_event(("hello", conn.number, conn.generation, p[:n]))
+        elif conn.phase != ACCEPTED:
             connections.fail(conn, CODE_MALFORMED, b"the first message must be HELLO")
         elif header.opcode == OP_REQUESTS:
             self.on_requests(conn, header, p, n)
@@ -481,7 +483,7 @@ cdef class NativeRequests:
             self.on_item(
                 conn, item, SessionPlace(header.session, item.sequence, header.lowest), p + at
             )
-            if not conn.used:
+            if not in_use(conn):
                 return False  # it was disconnected at its memory limit
             at += item.size
         cdef bint uses_half = conn.account.in_bytes > connections.accounts.one_max // 2
@@ -534,7 +536,7 @@ cdef class NativeRequests:
             self.conns.disconnect(conn)
             return 0
         self.conns.holder_of[conn.number].add(event_cost(ref.size))
-        self.conns.events.append(
+        self.conns.add_event(
             (
                 "request",
                 conn.number,

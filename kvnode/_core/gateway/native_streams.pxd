@@ -24,4 +24,5 @@ cdef class NativeStreams(ResponseWriter):
     cdef bint cancel(self, ClientConnection *conn, uint32_t id) except -1
     cdef object find(self, ClientConnection *conn, uint32_t id)
     cdef int add(self, ClientConnection *conn, uint32_t id, LocalClient stream) except -1
+    cdef int wait_for_space(self, ClientConnection *conn, LocalClient stream) except -1
     cdef int remove(self, ClientConnection *conn, uint32_t id) except -1

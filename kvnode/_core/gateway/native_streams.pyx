@@ -19,7 +19,7 @@ from libc.string cimport memcpy
 
 from kvnode._core.codec.field_numbers cimport TAG_WATCH_PROGRESS_REQUEST
 from kvnode._core.codec.native cimport RESPONSE_EXECUTED, RESPONSE_MORE, RESPONSE_PART, PART_BYTES
-from kvnode._core.gateway.native_connections cimport key_of
+from kvnode._core.gateway.native_connections cimport in_use, key_of
 from kvnode._core.http2.stream_state cimport Stream
 from kvnode._core.shared.codes cimport CODE_CANCELLED, CODE_OK, KIND_WATCH
 
@@ -90,7 +90,7 @@ cdef class NativeStream(LocalClient):
         cdef NativeConnections conns = self.table.conns
         cdef uint8_t *dst
         cdef size_t n
-        if not self.conn.used or key_of(self.conn) != self.key:
+        if not in_use(self.conn) or key_of(self.conn) != self.key:
             return 0  # the connection closed; the table's flush cleans up
         while stream.queued:
             if self.bounded and self.window <= 0 and self.left == 0:
@@ -98,7 +98,7 @@ cdef class NativeStream(LocalClient):
             if conns.stream_space(self.conn) <= 0:
                 if not self.waiting:
                     self.waiting = True
-                    self.table.waiting.setdefault(self.key, []).append(self)
+                    self.table.wait_for_space(self.conn, self)
                 return 0
             n = self.next_chunk(stream, PART_BYTES)
             if n == 0 and self.left:
@@ -151,6 +151,10 @@ cdef class NativeStreams(ResponseWriter):
         if conn.streams == 0:
             del self.open[key]
             self.waiting.pop(key, None)
+        return 0
+
+    cdef int wait_for_space(self, ClientConnection *conn, LocalClient stream) except -1:
+        self.waiting.setdefault(key_of(conn), []).append(stream)
         return 0
 
     cdef int take(self, ClientConnection *conn, const Item *item, const uint8_t *p) except -1:
