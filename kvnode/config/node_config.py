@@ -17,10 +17,7 @@ from kvnode.base.connections.tls_options import TlsOptions
 from kvnode.base.errors import ConfigError
 from kvnode.base.text.durations import parse_duration
 from kvnode.config import memory_plan, option_parsers
-from kvnode.config.option_parsers import (
-    parse_flag,
-    parse_list,
-)
+from kvnode.config.option_parsers import parse_flag, parse_list
 from kvnode.config.options import OptionValues
 
 

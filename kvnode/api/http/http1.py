@@ -309,9 +309,8 @@ class Http1Connection(asyncio.Protocol):
         """Continue with the next request, or close the connection."""
         assert self.exchange is not None
         if not keep_alive or self.draining:
-            self._end(
-                unread=self.exchange.request is RequestState.ARRIVING or self.pipelined_bytes > 0
-            )
+            is_arriving = self.exchange.request is RequestState.ARRIVING
+            self._end(unread=is_arriving or self.pipelined_bytes > 0)
             return
         self.pipelined_bytes = 0
         self.transport.resume_reading()

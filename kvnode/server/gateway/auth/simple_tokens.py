@@ -86,8 +86,8 @@ class SimpleTokens:
         """Report the tokens that are in use. On the leader, expire the unused ones."""
         if self.admission.auth_enabled:
             self.report_used(now, self.admission.logins)
-        is_leader = self.cluster.leader() == self.cluster.member
-        if self.admission.auth_enabled and self.expires and is_leader:
+        may_expire = self.admission.auth_enabled and self.expires
+        if may_expire and self.cluster.leader() == self.cluster.member:
             self.expire_unused(now)
         else:
             self.deadlines.clear()

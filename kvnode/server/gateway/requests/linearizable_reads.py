@@ -24,7 +24,8 @@ from kvnode.server.gateway.links import ReconnectingLink
 from kvnode.server.gateway.turns import TurnScheduler
 
 _READ_INDEX = Frame.READ_INDEX
-_encode_request, _decode_reply = ReadIndex.numbers.pack, ReadIndexOk.numbers.unpack
+_encode_request = ReadIndex.numbers.pack
+_decode_reply = ReadIndexOk.numbers.unpack
 
 
 @dataclass(eq=False, repr=False)
