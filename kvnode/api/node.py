@@ -103,7 +103,7 @@ def describe_stalls(silences: Mapping[str, float], seconds_max: float) -> str:
     )
 
 
-class StoredUser(NamedTuple):
+class NumberedUser(NamedTuple):
     number: int
     """A user gets a new number with each new password."""
     record: authpb.User
@@ -115,7 +115,7 @@ class UserDirectory(Protocol):
     def refresh_state(self) -> tuple[bool, int]:
         """Read the newest snapshot. Return whether authentication is enabled, and its revision."""
 
-    def user(self, name: str) -> StoredUser | None: ...
+    def user(self, name: str) -> NumberedUser | None: ...
 
     def name_of(self, number: int) -> str:
         """Return the name of the user with this number, or an empty string."""

@@ -3,7 +3,7 @@
 Payloads contain only fixed-size integers and bytes, never serialized objects. The table names each
 payload's type. G is a gateway, C consensus and A the applier.
 
-    HELLO           any    Hello
+    HELLO           any    ProcessHello
     PROPOSE         G->C   a batch (`_core/codec/envelope`)
     REFUSED         C->G   ProposalRefusal
     READ_INDEX      G->C   ReadIndex
@@ -108,10 +108,10 @@ class ProcessRole(IntEnum):
 
 
 ENTRY = struct.Struct("<QQII")
-QUARANTINED = 1  # in Hello.flags
+QUARANTINED = 1  # in ProcessHello.flags
 
 
-class Hello(Payload, layout="BIQQQBB"):
+class ProcessHello(Payload, layout="BIQQQBB"):
     """The first frame in both directions."""
 
     role: int  # ProcessRole
@@ -124,7 +124,7 @@ class Hello(Payload, layout="BIQQQBB"):
 
     def check(self) -> None:
         if self.role not in list(ProcessRole):
-            raise DecodeError(f"Hello has the unknown role {self.role}")
+            raise DecodeError(f"ProcessHello has the unknown role {self.role}")
 
 
 class ProposalRefusal(Payload, layout="Q*"):

@@ -28,7 +28,7 @@ TABLES_MAX = 8  # of all generations
 _U64_BYTES = 8
 _TAG_BYTES = 8  # random, so that the writer recognizes its own datagram
 
-Listing = list[tuple[int, int]]
+TableListing = list[tuple[int, int]]
 """(generation, descriptor) of each table, newest first."""
 
 
@@ -69,7 +69,7 @@ class MemtableRegistry:
             self._replace([(owner, fd) for owner, fd in listing if owner == generation])
 
     @contextmanager
-    def _listing(self) -> Iterator[Listing]:
+    def _listing(self) -> Iterator[TableListing]:
         # Clients can use up a gateway's descriptors, so it holds on to a few for this moment.
         _close_all(self._spare_fds)
         fds = array("i")
@@ -90,7 +90,7 @@ class MemtableRegistry:
                 while len(self._spare_fds) < TABLES_MAX:
                     self._spare_fds.append(os.open(os.devnull, os.O_RDONLY))
 
-    def _replace(self, listing: Listing) -> None:
+    def _replace(self, listing: TableListing) -> None:
         assert len(listing) <= TABLES_MAX
         tag = os.urandom(_TAG_BYTES)
         generations = array("Q", [generation for generation, _ in listing])

@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING, Any
 
 from kvnode._core.shared.counters import COMMIT, SOLE, STORED_MAX
 from kvnode.base.codes import Code
-from kvnode.net.frames import Defragged, Frame, Hello, ProcessRole, ReadIndex, ReadIndexOk
+from kvnode.net.frames import Defragged, Frame, ProcessHello, ProcessRole, ReadIndex, ReadIndexOk
 from kvnode.net.link import LinkMessage
 from kvnode.server.gateway import gateway as real
 from kvnode.server.gateway.cluster_view import ClusterView
@@ -98,7 +98,9 @@ class Link(Party):
 
     def connect(self, server: Server) -> None:
         self.server = server
-        self.send(Frame.HELLO, Hello(ProcessRole.GATEWAY, 1, self.gateway.incarnation).encode())
+        self.send(
+            Frame.HELLO, ProcessHello(ProcessRole.GATEWAY, 1, self.gateway.incarnation).encode()
+        )
 
     def send(self, kind: int, payload: bytes) -> bool:
         if kind == Frame.READ_INDEX:

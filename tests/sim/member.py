@@ -26,7 +26,7 @@ from kvnode.base.system.system_calls import memfd_create
 from kvnode.base.system.thread_activity import Activity, ActivityMonitor
 from kvnode.base.versions import FORMAT
 from kvnode.config.node_config import Config
-from kvnode.net.frames import Hello
+from kvnode.net.frames import ProcessHello
 from kvnode.net.peers.peer_frames import START_BYTES, incarnation_after
 from kvnode.raft.errors import LogLostError
 from kvnode.raft.node import RaftNode
@@ -273,7 +273,7 @@ class Member:
         self.writing = False
         self.net = None
         self.frozen_inbox.clear()
-        hello = Hello.decode(self.server.inbox[0].payload)
+        hello = ProcessHello.decode(self.server.inbox[0].payload)
         self.guard(lambda: self.begin(hello))
         if self.up:
             self.gateway.run()

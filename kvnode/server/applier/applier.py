@@ -50,7 +50,7 @@ from kvnode.base.failpoint import armed, hit
 from kvnode.base.limits import MIB
 from kvnode.base.system.clock import random_u64
 from kvnode.net import frames
-from kvnode.net.frames import Frame, Hello, ProcessRole
+from kvnode.net.frames import Frame, ProcessHello, ProcessRole
 from kvnode.net.link import GONE, Peer
 from kvnode.net.peers.peer_frames import Rehearsal
 from kvnode.server.applier import quarantine
@@ -143,7 +143,7 @@ class Applier:
         """Reports the state of the database on a new connection."""
         self.pending.clear()
         index, term = self.state.machine.applied_index, self.state.machine.applied_term
-        hello = Hello(ProcessRole.APPLIER, os.getpid(), self.incarnation, index, term)
+        hello = ProcessHello(ProcessRole.APPLIER, os.getpid(), self.incarnation, index, term)
         self.consensus.send(Frame.HELLO, hello.encode())
         self.send_lease_count()
         self.send_members()
@@ -372,7 +372,7 @@ class Applier:
                 }
                 self.gateway_bits.pop(peer, None)
             elif kind == Frame.HELLO:
-                hello = Hello.decode(payload)
+                hello = ProcessHello.decode(payload)
                 self.gateways[hello.incarnation] = peer
                 self.gateway_bits[peer] = 1 << hello.number
                 self.server.send(peer, Frame.HEAD, self._head())

@@ -34,9 +34,9 @@ from kvnode.net.frames import (
     Defrag,
     Defragged,
     Frame,
-    Hello,
     Install,
     Members,
+    ProcessHello,
     ProcessRole,
 )
 from kvnode.server.applier.applier_io import ApplierIO
@@ -109,7 +109,7 @@ class QuarantinedApplier:
 
     def on_connect(self) -> None:
         """Reports the quarantine and the last known member table to consensus."""
-        hello = Hello(
+        hello = ProcessHello(
             ProcessRole.APPLIER,
             os.getpid(),
             random_u64(),

@@ -24,7 +24,7 @@ from collections.abc import Sequence
 
 from kvnode.base.failpoint import armed, hit
 from kvnode.base.limits import MIB, QUEUE_BYTES
-from kvnode.net.frames import QUARANTINED, Frame, Hello
+from kvnode.net.frames import QUARANTINED, Frame, ProcessHello
 from kvnode.net.link import Endpoint, Peer
 from kvnode.raft.codec import encode_entries
 from kvnode.raft.types import ENTRY_CONFIGURATION, Entry
@@ -59,7 +59,7 @@ class ApplierLink:
         self._unapplied_max = unapplied_max
         self.backlog_max = unapplied_max // 2
 
-    def on_connected(self, peer: Peer, hello: Hello) -> None:
+    def on_connected(self, peer: Peer, hello: ProcessHello) -> None:
         """Register a new applier, which may be the stand-in for a quarantine."""
         self.peer = peer
         self.pid = hello.pid

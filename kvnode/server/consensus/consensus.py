@@ -31,8 +31,8 @@ from kvnode.net.frames import (
     Applied,
     Fetch,
     Frame,
-    Hello,
     Leader,
+    ProcessHello,
     ProcessRole,
     ProposalRefusal,
     ReadIndex,
@@ -214,13 +214,13 @@ class Consensus:
         elif kind in LEASE_FRAMES:
             self.leases.on_frame(peer, kind, message.payload)
         elif kind == Frame.HELLO:
-            self.on_hello(peer, Hello.decode(message.payload))
+            self.on_hello(peer, ProcessHello.decode(message.payload))
         elif kind == GONE:
             self.on_gone(peer)
 
-    def on_hello(self, peer: Peer, hello: Hello) -> None:
+    def on_hello(self, peer: Peer, hello: ProcessHello) -> None:
         """Register a gateway, or an applier, which is sent all entries after its applied index."""
-        own_hello = Hello(ProcessRole.CONSENSUS, os.getpid(), incarnation=1)
+        own_hello = ProcessHello(ProcessRole.CONSENSUS, os.getpid(), incarnation=1)
         self.server.send(peer, Frame.HELLO, own_hello.encode())
         if hello.role != ProcessRole.APPLIER:
             self.gateways.append(peer)
@@ -444,7 +444,7 @@ class Consensus:
 
 
 def create_consensus(
-    context: ProcessContext, loop: Loop, server: Endpoint, hello: Hello, io: ConsensusIO
+    context: ProcessContext, loop: Loop, server: Endpoint, hello: ProcessHello, io: ConsensusIO
 ) -> Consensus:
     """Open the log and start Raft, given the applier's `hello`. A sole member leads at once."""
     wal = open_log(context, hello, io)
@@ -478,7 +478,7 @@ def main(context: ProcessContext) -> None:
             server.close()
             loop.stop()
 
-    def on_connected(hello: Hello, messages: list[LinkMessage]) -> None:
+    def on_connected(hello: ProcessHello, messages: list[LinkMessage]) -> None:
         nonlocal running
         consensus = create_consensus(context, loop, server, hello, ConsensusIO(context))
         running = consensus

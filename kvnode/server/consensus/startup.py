@@ -19,7 +19,7 @@ from kvnode.base.integer_types import Index, MemberID, Term
 from kvnode.base.limits import MIB
 from kvnode.base.system.clock import random_u64, wall_us
 from kvnode.base.system.thread_activity import ActivityMonitor
-from kvnode.net.frames import QUARANTINED, Frame, Hello, ProcessRole
+from kvnode.net.frames import QUARANTINED, Frame, ProcessHello, ProcessRole
 from kvnode.net.link import Endpoint, LinkMessage
 from kvnode.net.peers.peer_endpoints import PeerEndpoints
 from kvnode.net.peers.peer_sockets import PeerSockets
@@ -117,7 +117,7 @@ class ConsensusIO:
 
 
 def wait_for_applier(
-    loop: Loop, server: Endpoint, on_connected: Callable[[Hello, list[LinkMessage]], None]
+    loop: Loop, server: Endpoint, on_connected: Callable[[ProcessHello, list[LinkMessage]], None]
 ) -> None:
     """Call `on_connected(the applier's HELLO, all frames received so far)` once, from the loop."""
     waiting: list[LinkMessage] = []
@@ -126,7 +126,7 @@ def wait_for_applier(
         waiting.extend(server.receive())
         for message in waiting:
             if message.kind == Frame.HELLO:
-                hello = Hello.decode(message.payload)
+                hello = ProcessHello.decode(message.payload)
                 if hello.role == ProcessRole.APPLIER:
                     loop.remove(server.fileno())
                     on_connected(hello, waiting)
@@ -135,7 +135,7 @@ def wait_for_applier(
     loop.add_source(server, receive)
 
 
-def open_log(context: ProcessContext, hello: Hello, io: ConsensusIO) -> Log:
+def open_log(context: ProcessContext, hello: ProcessHello, io: ConsensusIO) -> Log:
     """Open or create the log. Raises CorruptionError if it does not reach the applied index."""
     path = context.layout.wal
     applied = hello.applied_index
@@ -172,7 +172,7 @@ def open_log(context: ProcessContext, hello: Hello, io: ConsensusIO) -> Log:
     return wal
 
 
-def make_node(context: ProcessContext, wal: Log, hello: Hello, io: ConsensusIO) -> RaftNode:
+def make_node(context: ProcessContext, wal: Log, hello: ProcessHello, io: ConsensusIO) -> RaftNode:
     """Create the Raft node from the log and the applier's `hello`."""
     config = context.config
     state = wal.state

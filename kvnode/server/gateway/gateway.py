@@ -36,7 +36,7 @@ from kvnode._core.shared.counters import QUARANTINE, READING, WAITING, SharedCou
 from kvnode.base.codes import Code
 from kvnode.base.failpoint import armed, hit
 from kvnode.base.system.clock import random_u64
-from kvnode.net.frames import DatabaseHead, Frame, Hello, Leader, MemberChanged, ProcessRole
+from kvnode.net.frames import DatabaseHead, Frame, Leader, MemberChanged, ProcessHello, ProcessRole
 from kvnode.net.link import LinkMessage
 from kvnode.server.gateway.cluster_view import ClusterView
 from kvnode.server.gateway.database_view import DatabaseView
@@ -339,7 +339,9 @@ class GatewayProcess:
         view = DatabaseView(
             context.layout, context.config.quota_backend_bytes, counters, context.number
         )
-        hello = Hello(ProcessRole.GATEWAY, os.getpid(), incarnation, number=context.number).encode()
+        pid = os.getpid()
+        identity = ProcessHello(ProcessRole.GATEWAY, pid, incarnation, number=context.number)
+        hello = identity.encode()
         self.consensus = ReconnectingLink(loop, context.layout.consensus_socket, hello, turns.now)
         self.applier = ReconnectingLink(loop, context.layout.applier_socket, hello, turns.now)
         paths = create_paths(

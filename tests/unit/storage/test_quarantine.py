@@ -221,8 +221,8 @@ def test_hash_and_report_frames_round_trip() -> None:
     encoded = frames.StateHashes([5, 6], hashes).encode()
     assert frames.StateHashes.decode(encoded) == ([5, 6], hashes)
     assert frames.StateHashes.decode(frames.StateHashes([], {}).encode()) == ([], {})
-    hello = frames.Hello(frames.ProcessRole.APPLIER, 1, 2, 3, 4, frames.QUARANTINED)
-    assert frames.Hello.decode(hello.encode()) == hello
+    hello = frames.ProcessHello(frames.ProcessRole.APPLIER, 1, 2, 3, 4, frames.QUARANTINED)
+    assert frames.ProcessHello.decode(hello.encode()) == hello
     for report in (peer_frames.HashReport(True, 9, {}), peer_frames.HashReport(False, 0, hashes)):
         assert peer_frames.HashReport.decode(report.encode()) == report
     verdict = peer_frames.Verdict(1, 2, 3)

@@ -30,7 +30,7 @@ from typing import NamedTuple
 from kvnode._core.shared import metrics
 from kvnode._core.shared.counters import OTHERS, SharedCounters
 from kvnode.base.codes import Kind
-from kvnode.net.frames import Frame, Hello, StateHashes
+from kvnode.net.frames import Frame, ProcessHello, StateHashes
 from kvnode.net.peers.peer_frames import HashReport, PeerFrame, Verdict
 from kvnode.raft.node import RaftNode
 from kvnode.raft.types import NO_MEMBER, Role
@@ -102,7 +102,7 @@ class IntegrityMonitor:
 
     # --- this member ----------------------------------------------------------------------------
 
-    def on_applier(self, hello: Hello, was_quarantined: bool) -> None:
+    def on_applier(self, hello: ProcessHello, was_quarantined: bool) -> None:
         """Start or end Raft's quarantine, depending on whether the new applier is a stand-in."""
         applier = self.applier
         self.hashes = {}

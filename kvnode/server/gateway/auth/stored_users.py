@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from kvnode._core.auth.records import NUMBER, ROLE, USER, records_end
 from kvnode._core.storage.store_txn import TREE_AUTH
-from kvnode.api.node import StoredUser
+from kvnode.api.node import NumberedUser
 from kvnode.base.limits import NAME_BYTES_MAX
 from kvnode.proto import auth_pb2 as authpb
 from kvnode.server.gateway.database_view import DatabaseView
@@ -26,11 +26,11 @@ class StoredUsers:
         with self.view.begin_read() as txn:
             return list(txn.items(TREE_AUTH, prefix, records_end(prefix)))
 
-    def user(self, name: str) -> StoredUser | None:
+    def user(self, name: str) -> NumberedUser | None:
         found = self.get(USER + name.encode())
         if found is None:
             return None
-        return StoredUser(int.from_bytes(found[:4], "little"), authpb.User.FromString(found[4:]))
+        return NumberedUser(int.from_bytes(found[:4], "little"), authpb.User.FromString(found[4:]))
 
     def name_of(self, number: int) -> str:
         """Return the name of the user with this number, or an empty string."""

@@ -41,14 +41,15 @@ log = logging.getLogger("gateway")
 FLUSH_SECONDS = 1.0
 LINES_MAX = 64
 SAMPLES = 6  # within --warning-unary-request-duration
-SAMPLE_US_MIN, SAMPLE_US_MAX = 2000, 100_000
+SAMPLE_US_MIN = 2000
+SAMPLE_US_MAX = 100_000
 SPANS_MAX = 1024
 
 ClientIdentity = tuple[int, bytes, bytes]
 """The user's number, the connection's author (base/connections/authors), and its address."""
 Times = tuple[int, int, int, int]
 """When a request arrived, was queued, was started and ended, in monotonic microseconds."""
-Fields = dict[str, object]
+LogFields = dict[str, object]
 
 _MESSAGES: dict[int, Any] = {
     Kind.PUT: rpcpb.PutRequest,
@@ -139,7 +140,7 @@ class SlowLog:
         self._http2 = http2
         self._stages = stages
         self._name_of = name_of
-        self._lines: list[tuple[Fields, ClientIdentity, Fields, Times | None]] = []
+        self._lines: list[tuple[LogFields, ClientIdentity, LogFields, Times | None]] = []
         self._missed = 0
         requests.allow(LINES_MAX)
         http2.set_slow(threshold_us)
@@ -192,11 +193,11 @@ class SlowLog:
         took_us: int,
         code: str,
         client: ClientIdentity,
-        details: Fields,
+        details: LogFields,
         times: Times | None = None,
     ) -> None:
         if len(self._lines) < LINES_MAX:
-            head: Fields = {"method": method, "time spent": _seconds(took_us), "code": code}
+            head: LogFields = {"method": method, "time spent": _seconds(took_us), "code": code}
             self._lines.append((head, client, details, times))
             self._requests.allow(LINES_MAX - len(self._lines))
         else:
@@ -223,7 +224,7 @@ class SlowLog:
         assert len(self._lines) + self._requests.room == LINES_MAX
         assert not (self._missed and self._requests.room), "a line was dropped despite room"
 
-    def _client_fields(self, user: int, author: bytes, address: bytes) -> Fields:
+    def _client_fields(self, user: int, author: bytes, address: bytes) -> LogFields:
         name = self._name_of(user & ~USER_OLD).encode() if user else b""
         is_certificate = author.startswith(CERTIFICATE)
         texts = {
@@ -233,7 +234,7 @@ class SlowLog:
         }
         return {field: log_text(text) for field, text in texts.items() if text}
 
-    def _stage_fields(self, arrived: int, queued: int, started: int, ended: int) -> Fields:
+    def _stage_fields(self, arrived: int, queued: int, started: int, ended: int) -> LogFields:
         spent = self._stages.split(queued, started)
         spent = {"waiting": started - arrived - sum(spent.values()), **spent}
         if ended > started:
@@ -252,9 +253,9 @@ class _FieldOccurrences(NamedTuple):
     last: memoryview
 
 
-def key_fields(kind: int, body: bytes) -> Fields:
+def key_fields(kind: int, body: bytes) -> LogFields:
     """Returns the key range of a request. For a request with parts, it is the first part's."""
-    fields: Fields = {}
+    fields: LogFields = {}
     if kind not in _MESSAGES:
         return fields
     schema = _MESSAGES[kind].DESCRIPTOR

@@ -39,10 +39,10 @@ from kvnode.config.node_config import Config
 from kvnode.net.frames import (
     Applied,
     Frame,
-    Hello,
     LeaseAnswer,
     LeaseChanges,
     LeaseQuery,
+    ProcessHello,
     ProcessRole,
     ReadIndex,
 )
@@ -107,7 +107,7 @@ class Member:
         self.wal = layout.wal
         self.loop = Loop()
         server = Router(layout.consensus_socket)
-        hello = Hello(ProcessRole.APPLIER, 1, 1)
+        hello = ProcessHello(ProcessRole.APPLIER, 1, 1)
         self.consensus = create_consensus(context, self.loop, server, hello, ConsensusIO(context))
         self.calls: SimpleQueue[Callable[[], object]] = SimpleQueue()
         self.called, self.caller = os.pipe()

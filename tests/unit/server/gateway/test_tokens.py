@@ -19,7 +19,7 @@ from cryptography.hazmat.primitives import hashes, serialization
 from cryptography.hazmat.primitives.asymmetric import ec, ed25519, rsa
 
 from kvnode._core.admission.admission import Admission, Login
-from kvnode.api.node import StoredUser
+from kvnode.api.node import NumberedUser
 from kvnode.base.codes import USER_INVALID, USER_OLD, USER_UNKNOWN, Code
 from kvnode.base.errors import ConfigError
 from kvnode.proto import auth_pb2 as authpb
@@ -67,8 +67,8 @@ def write_keys(folder: Path, method: str, name: str = "") -> dict[str, str]:
 class FakeUsers:
     """A fake user store that contains only the user `al`."""
 
-    def user(self, name: str) -> StoredUser | None:
-        return StoredUser(5, authpb.User()) if name == "al" else None
+    def user(self, name: str) -> NumberedUser | None:
+        return NumberedUser(5, authpb.User()) if name == "al" else None
 
 
 def tokens(options: dict[str, str]) -> SignedTokens:
