@@ -33,6 +33,7 @@ from kvnode.client.messages import range_request
 from kvnode.client.reads.pages import Pager
 from kvnode.client.results import KeyValue, RangeResult
 from kvnode.etcd_files.buckets import fill_store
+from kvnode.storage.layout import FIRST_GENERATION
 from kvnode.storage.store import create_generation
 
 WAIT_SECONDS = 3 * capture.EMPTY_FILE_SECONDS
@@ -109,7 +110,7 @@ def compare(archive: Archive, timelines: list[str], client: Client) -> DrillResu
                 fill_store(store, source.file, REVISION_BUMP, point.revision, point.changes())
             _compare_keys(store, live, point.revision)
 
-        create_generation(Path(folder), 1, QUOTA_BYTES_DEFAULT, fill_and_compare)
+        create_generation(Path(folder), FIRST_GENERATION, QUOTA_BYTES_DEFAULT, fill_and_compare)
     return DrillResult(timeline, point.revision, keys, now.revision)
 
 

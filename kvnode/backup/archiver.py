@@ -204,9 +204,8 @@ class Archiver:
                         failures = 0
                         # If users keep changing, snapshots take at most half of the time.
                         took = time.monotonic() - started
-                        await self._sleep_within_timeline(
-                            min(max(CHECK_SECONDS, took), self._every)
-                        )
+                        pause = min(max(CHECK_SECONDS, took), self._every)
+                        await self._sleep_within_timeline(pause)
             except (KvnodeError, OSError) as error:
                 failures += 1
                 pause = backoff.pause(failures, random_fraction())
@@ -217,9 +216,8 @@ class Archiver:
         """Notices if files that the newest state needs have disappeared."""
         known = self._snapshot
         if known and known.timeline == self._timeline:
-            if await self._check_files_since(
-                known, known.revision if full else self._checked_revision
-            ):
+            since = known.revision if full else self._checked_revision
+            if await self._check_files_since(known, since):
                 return
             await self._find_snapshot()  # Another archiver may have replaced and pruned it.
             is_lost = self._snapshot is None or self._snapshot.number < known.number

@@ -259,9 +259,8 @@ class Changes(NamedTuple):
 def encode_changes(file: ChangeFile, events: bytes, leases: Mapping[int, int]) -> bytes:
     """Returns the data of a small file. `events` come from a ChangeBuffer."""
     grants = [protos.LeaseGrantResponse.encode(ID=id, TTL=ttl) for id, ttl in leases.items()]
-    return (
-        _ChangesHead._message_type.encode(format=FORMAT, label=file.label(), leases=grants) + events
-    )
+    head = _ChangesHead._message_type.encode(format=FORMAT, label=file.label(), leases=grants)
+    return head + events
 
 
 def write_changes(

@@ -38,7 +38,7 @@ def _verify_small_files(root: Path) -> bool:
     from kvnode.server.bootstrap.damage import small_file_findings
     from kvnode.server.process import NodeLayout
 
-    findings = list(small_file_findings(NodeLayout(str(root), "")))
+    findings = list(small_file_findings(NodeLayout(str(root))))
     for finding in findings:
         report(f"files: damaged: {finding}")
     return not findings
@@ -139,7 +139,7 @@ def _given_directory(args: Args) -> Path:
     from kvnode.server.process import NodeLayout
 
     refuse_etcd_dir(directory)
-    refuse_newer_format(NodeLayout(directory, ""))
+    refuse_newer_format(NodeLayout(directory))
     return path
 
 
@@ -147,7 +147,7 @@ def _wal_folder(root: Path) -> Path:
     from kvnode.server.bootstrap.data_directory import log_folder
     from kvnode.server.process import NodeLayout
 
-    layout = NodeLayout(str(root), "")
+    layout = NodeLayout(str(root))
     if Path(log_folder(layout)).is_dir():
         return Path(layout.wal)
     if any(root.glob("*.seg*")) or any(root.glob("*.wal")) or root.name == "wal":

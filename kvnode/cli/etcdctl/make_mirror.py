@@ -124,9 +124,7 @@ class _KeyCopier:
         if start <= 0:
             start = self._copy_all_keys(source) + 1
         self._next_revision = start
-        with source.watch(
-            self._old_prefix, prefix=True, start_revision=self._next_revision
-        ) as changes:
+        with source.watch(self._old_prefix, prefix=True, start_revision=start) as changes:
             while events := changes.take():
                 self._copy_events(events)
 

@@ -223,8 +223,9 @@ class Display(ProgressBar):
 
 def _heading(revision: int, stamp: Stamp | None) -> str:
     parts = (
-        text(stamp)
-        for text in (stamp_text.time_text, stamp_text.author_text, stamp_text.message_text)
+        stamp_text.time_text(stamp),
+        stamp_text.author_text(stamp),
+        stamp_text.message_text(stamp),
     )
     return "  ".join([f"revision {revision}", *filter(None, parts)])
 

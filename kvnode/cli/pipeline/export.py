@@ -3,16 +3,12 @@
 from __future__ import annotations
 
 import sys
-from typing import TYPE_CHECKING
 
 from kvnode.cli.archive_flags import ARCHIVE_FLAGS
 from kvnode.cli.flags import Args, Flag, when
 from kvnode.cli.global_flags import client_command
 from kvnode.cli.pipeline.flags import LISTS, TARGET_FLAGS, WHEN_HELP, exclude_patterns
 from kvnode.cli.pipeline.resources import open_cluster_or_archive
-
-if TYPE_CHECKING:
-    pass
 
 
 @client_command(

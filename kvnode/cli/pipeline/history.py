@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import os
 import sys
-from typing import TYPE_CHECKING
 
 from kvnode.cli.archive_flags import ARCHIVE_FLAGS
 from kvnode.cli.fault import Fault
@@ -13,9 +12,6 @@ from kvnode.cli.global_flags import client_command, output
 from kvnode.cli.output.stdio import report
 from kvnode.cli.pipeline.flags import SHOW_VALUES, TARGET_FLAGS, WHEN_HELP, exclude_patterns
 from kvnode.cli.pipeline.resources import open_cluster, open_cluster_or_archive
-
-if TYPE_CHECKING:
-    pass
 
 _HISTORY_ON_TERMINAL = 20  # revisions
 

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import re
-from typing import TYPE_CHECKING
 
 from kvnode.base.text.times import format_iso
 from kvnode.cli.archive_flags import ARCHIVE_FLAGS, open_source
@@ -15,9 +14,6 @@ from kvnode.cli.output.stdio import report
 from kvnode.cli.pipeline.apply_plan import apply_plan
 from kvnode.cli.pipeline.flags import TARGET_FLAGS, WHEN_HELP, WRITE_FLAGS, exclude_patterns
 from kvnode.cli.pipeline.resources import open_cluster
-
-if TYPE_CHECKING:
-    pass
 
 
 @client_command(

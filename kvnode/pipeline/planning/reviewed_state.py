@@ -72,7 +72,7 @@ class ReviewedState:
         all_as_planned = True
         for key, found, stored in _join(self.keys, current.stored_keys()):
             reviewed = found or ReviewedKey(key)
-            version = _version(stored)
+            version = _last_write(stored)
             is_as_planned = version.state == reviewed.planned
             if not is_as_planned:
                 all_as_planned = False
@@ -95,7 +95,7 @@ def review_of(comparison: Comparison) -> ReviewedState:
 
     def reviewed_keys() -> Iterator[ReviewedKey]:
         for key, stored, change in _join(comparison.stored_keys(), comparison.changes):
-            seen = _version(stored)
+            seen = _last_write(stored)
             planned = _state(change.value, change.lease) if change else seen.state
             yield ReviewedKey(key, seen, planned)
 
@@ -113,7 +113,7 @@ def _other_cluster(evidence: str) -> ConflictError:
     )
 
 
-def _version(stored: KeyValue | None) -> _LastWrite:
+def _last_write(stored: KeyValue | None) -> _LastWrite:
     if stored is None:
         return _LastWrite()
     time_ms = stored.stamp.time_ms if stored.stamp else 0

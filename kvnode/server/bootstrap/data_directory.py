@@ -36,7 +36,7 @@ log = logging.getLogger("supervisor")
 UNFINISHED = ".unfinished"
 """The folder in which server/offline/restore builds a member, inside the data directory."""
 
-_ROOT = 0  # the user
+_ROOT_UID = 0
 _ETCD_SEGMENT = f"{'[0-9a-f]' * 16}-{'[0-9a-f]' * 16}.wal"
 _ETCD_FILES = _ETCD_SEGMENT, f"member/wal/{_ETCD_SEGMENT}", "member/snap/db"
 
@@ -88,8 +88,8 @@ def _check_owner(path: str) -> None:
     for info in (os.stat(path), os.lstat(path)):
         if info.st_uid == user:
             continue
-        is_foreign_link = stat.S_ISLNK(info.st_mode) and info.st_uid != _ROOT
-        if user == _ROOT or is_foreign_link or not os.access(path, needed):
+        is_foreign_link = stat.S_ISLNK(info.st_mode) and info.st_uid != _ROOT_UID
+        if user == _ROOT_UID or is_foreign_link or not os.access(path, needed):
             raise ConfigError(
                 f"{path} belongs to user id {info.st_uid}, this process runs as {user}: "
                 "run as its owner, or change the owner"
