@@ -43,7 +43,7 @@ from kvnode.net.peers.peer_frames import PeerFrame
 from kvnode.net.peers.peer_header import ReceivedFrame
 from kvnode.net.process_sockets import Router
 from kvnode.raft.codec import decode_message, encode_entries
-from kvnode.raft.errors import LogLostError
+from kvnode.raft.errors import LogLostError, OverloadedError
 from kvnode.raft.node import RaftNode
 from kvnode.raft.types import APPEND, LEADER, PROPOSE, SNAPSHOT, ReadState, SoftState, data_bytes
 from kvnode.server.consensus.applier_link import ApplierLink
@@ -191,7 +191,10 @@ class Consensus:
             self.proposals.add(peer, message.payload)
         elif kind == _READ_INDEX:
             (number,) = _decode_read_index(message.payload)
-            self.node.read_index((peer, number))
+            try:
+                self.node.read_index((peer, number))
+            except OverloadedError:  # the gateway times out, and asks again for later reads
+                log.debug("a read was dropped, because too many wait for a leader")
         elif kind == Frame.APPLIED:
             self.on_applied(Applied.decode(message.payload))
         elif kind == Frame.FETCH:

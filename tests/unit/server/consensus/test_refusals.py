@@ -11,6 +11,7 @@ from kvnode.base import versions
 from kvnode.base.codes import Kind
 from kvnode.base.errors import DecodeError
 from kvnode.base.integer_types import Index, MemberID, Term
+from kvnode.net.frames import Frame, ReadIndex
 from kvnode.net.peers.peer_frames import PeerFrame
 from kvnode.net.peers.peer_header import ReceivedFrame
 from kvnode.raft.codec import encode_message
@@ -74,6 +75,16 @@ def test_only_the_leader_itself_can_fence_a_member_for_lost_entries(
     with pytest.raises(error):
         Consensus.on_raft_message(consensus, frame)
     assert consensus.old_copy_guard.files.fence.called == (sender == ONE)
+
+
+@pytest.mark.from_source
+def test_a_member_without_a_leader_drops_the_reads_beyond_its_limit() -> None:
+    cluster = Cluster(3, 1, reads_waiting_max=2)
+    node = cluster.members[TWO].node
+    for number in range(5):
+        message = Mock(peer="gateway", kind=Frame.READ_INDEX, payload=ReadIndex(number).encode())
+        Consensus.on_message(Mock(node=node), message)
+    assert node.reads.waiting == [("gateway", 0), ("gateway", 1)]
 
 
 def test_raft_learns_that_entries_were_cut() -> None:
