@@ -118,6 +118,7 @@ class Incoming:
         self.folder = folder
         self.events: list[IncomingEvent] = []
         self.jobs: list[Callable[[], None]] = []
+        self.queued_begins = 0
 
     def fileno(self) -> int:
         return INCOMING
@@ -138,6 +139,8 @@ class Incoming:
         def done() -> None:
             self.jobs[0]()
             self.jobs.pop(0)
+            if self.queued_begins:
+                self.events.clear()
             if self.events:
                 member.loop.ready(INCOMING)
             if self.jobs:
@@ -146,7 +149,11 @@ class Incoming:
         member.later(self.folder.world.between(100, 5 * MS), done)
 
     def begin(self, name: SnapshotID) -> None:
+        self.events.clear()
+        self.queued_begins += 1
+
         def job() -> None:
+            self.queued_begins -= 1
             folder = self.folder
             if name != folder.name:
                 folder.empty()

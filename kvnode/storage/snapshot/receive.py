@@ -227,10 +227,14 @@ def remove_obsolete(root: Path, applied: int) -> int:
     return left
 
 
-class IncomingThread(Worker[IncomingEvent]):
+class _TransferStart:
+    """Separates the events of a transfer from those of the previous one."""
+
+
+class IncomingThread(Worker[IncomingEvent | _TransferStart]):
     """Runs an IncomingFolder in a thread, for server/consensus/catch_up/snapshot_transfer.
 
-    `fileno` is readable when `poll` has events.
+    `fileno` is readable when `poll` should be called.
     """
 
     def __init__(self, root: Path, cluster: int) -> None:
@@ -238,14 +242,21 @@ class IncomingThread(Worker[IncomingEvent]):
         self.root = root
         self.cluster = cluster
         self._folder: IncomingFolder | None = None  # only the thread uses it
+        self._starts_awaited = 0  # the calls of `begin` whose _TransferStart is not collected yet
 
     def poll(self) -> list[IncomingEvent]:
-        """Returns the events since the last call."""
+        """Returns the events since the last call, except those from before the latest `begin`.
+
+        Those may have the same name, and describe data that another file has replaced since.
+        """
         events = []
         while event := self.collect():
             if isinstance(event, Exception):
                 raise event  # a bug: disk errors arrive as FileFailed
-            events.append(event)
+            if isinstance(event, _TransferStart):
+                self._starts_awaited -= 1
+            elif not self._starts_awaited:
+                events.append(event)
         return events
 
     def begin(self, name: SnapshotID) -> None:
@@ -255,6 +266,8 @@ class IncomingThread(Worker[IncomingEvent]):
             folder.open()
             return FileOpened(name, folder.received, folder.complete)
 
+        self._starts_awaited += 1
+        self.submit(_TransferStart)
         self.submit(lambda: self._use(IncomingFolder(self.root, self.cluster, name)))
         self.submit(lambda: self._on_folder(job))
 

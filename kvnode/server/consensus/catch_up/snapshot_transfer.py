@@ -140,7 +140,10 @@ class IncomingFiles(Protocol):
     """The receiver's disk (storage/snapshot/receive). It works in order, in the background."""
 
     def begin(self, name: SnapshotID) -> None:
-        """Open the file and remove any other. The result goes to `on_opened`."""
+        """Open the file and remove any other. The result goes to `on_opened`.
+
+        The results of earlier calls are no longer delivered.
+        """
 
     def write(self, offset: int, data: bytes | memoryview) -> None:
         """Write a chunk. The result goes to `on_written`."""

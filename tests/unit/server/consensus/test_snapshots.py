@@ -4,11 +4,13 @@ from __future__ import annotations
 
 from contextlib import closing
 from pathlib import Path
+from threading import Event
 from typing import Any
 from unittest.mock import Mock
 
 import pytest
 
+from kvnode._core.bytes.crc32c import crc32c
 from kvnode.config.node_config import Config
 from kvnode.net.frames import Frame, Install, SnapshotMade
 from kvnode.net.peers.peer_frames import Chunk, ChunkAck, ChunkState
@@ -16,6 +18,7 @@ from kvnode.raft.errors import LogCompactedError
 from kvnode.raft.types import Role
 from kvnode.server.consensus.catch_up.incoming_snapshots import IncomingSnapshots
 from kvnode.server.consensus.catch_up.outgoing_snapshots import OutgoingSnapshots
+from kvnode.server.consensus.catch_up.snapshot_transfer import STALE_SECONDS
 from kvnode.storage.log.state import LogState
 from kvnode.storage.snapshot.file_format import SnapshotID
 from kvnode.storage.snapshot.folder import SnapshotFolder
@@ -155,6 +158,40 @@ def incoming() -> Any:
         counters=Mock(),
         folder=Mock(),
     )
+
+
+@pytest.mark.parametrize("was_complete", [False, True])
+def test_a_file_that_returns_while_the_disk_stalls_starts_anew(
+    incoming: Any, tmp_path: Path, was_complete: bool
+) -> None:
+    """The file in between removes what the first attempt has found on disk."""
+    file, _ = create_snapshot(tmp_path / "leader")
+    incoming.folder = SnapshotFolder(tmp_path / "state", CLUSTER)
+    incoming.folder.root.mkdir()
+    with closing(IncomingFolder(incoming.folder.root, CLUSTER, file.name)) as earlier:
+        earlier.open()
+        receive(earlier, file, to=None if was_complete else 1)
+        earlier.start_sync().result()
+        if was_complete:
+            earlier.finish()
+    file.remove()
+
+    def wait_for_ack() -> ChunkAck:
+        idle = Event()
+        incoming.thread.submit(idle.set)
+        assert idle.wait(30)
+        incoming.on_disk_events()
+        return ChunkAck.decode(incoming.members.send.call_args.args[2])
+
+    with closing(incoming):
+        incoming.start_receiver()
+        for attempt, name in enumerate([file.name, file.name._replace(index=70), file.name]):
+            incoming.loop.clock_us = Mock(return_value=attempt * 2 * STALE_SECONDS * 1e6)
+            incoming.on_chunk(2, Chunk(*name, offset=0, round=0, crc=0, data=b""))
+        offset = wait_for_ack().received
+        assert not incoming.try_claim(OFFER)
+        incoming.on_chunk(2, Chunk(*file.name, offset, round=0, crc=crc32c(b"x"), data=b"x"))
+        assert wait_for_ack().received == 1
 
 
 def report_received(incoming: Any, outcome: IncomingEvent) -> None:
