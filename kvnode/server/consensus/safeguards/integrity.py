@@ -261,9 +261,8 @@ class IntegrityMonitor:
         for member in quarantined - self.alarms:
             self.propose_alarm(member, on=True)
         for member in self.alarms - quarantined:
-            if member not in node.configuration.members() or (
-                member in intact and not self.quarantine_reason
-            ):
+            is_repaired = member in intact and not self.quarantine_reason
+            if is_repaired or member not in node.configuration.members():
                 self.propose_alarm(member, on=False)
         for member in quarantined:
             has_waited = now - self.quarantined_since[member] > UNALARMED_SECONDS

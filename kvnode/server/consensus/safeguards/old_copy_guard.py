@@ -136,10 +136,9 @@ class OldCopyGuard:
     def has_waited(self, reached: list[int]) -> bool:
         """Return whether each other member has responded, or has had its time."""
         context = self.context
-        # A member that has just joined has no configuration yet.
-        members = set[int](self.node.configuration.members()) or {
-            row.id for row in context.founders
-        }
+        members = set[int](self.node.configuration.members())
+        if not members:  # this member has just joined, and has no configuration yet
+            members = {row.id for row in context.founders}
         # Until one responds, this member's own network or DNS may be what is slow.
         waited = self.loop.now - self.waiting_since if self.checked or self.node.sole else 0
         timeouts = waited * 1000 / context.config.election_timeout
