@@ -1,7 +1,7 @@
 """Sends log entries and the commit index to the applier, whose `PendingEntries` queues them.
 
     a Ready's entries are being synced           -> `offer` may send them before they commit
-    entries commit, or a turn ends               -> `feed` sends the rest and the commit index
+    entries commit, or a turn ends               -> `feed()` sends the rest and the commit index
     an applier connects or installs a snapshot   -> `resume_after`
 
 Small entries are *deferred*: they wait for the next commit, so that one frame carries both. A large
@@ -24,7 +24,7 @@ from collections.abc import Sequence
 
 from kvnode.base.failpoint import armed, hit
 from kvnode.base.limits import MIB, QUEUE_BYTES
-from kvnode.net.frames import QUARANTINED, Frame, Hello
+from kvnode.net.frames import QUARANTINED, Frame, ProcessHello
 from kvnode.net.link import Endpoint, Peer
 from kvnode.raft.codec import encode_entries
 from kvnode.raft.types import ENTRY_CONFIGURATION, Entry
@@ -59,7 +59,7 @@ class ApplierLink:
         self._unapplied_max = unapplied_max
         self.backlog_max = unapplied_max // 2
 
-    def on_connected(self, peer: Peer, hello: Hello) -> None:
+    def on_connected(self, peer: Peer, hello: ProcessHello) -> None:
         """Register a new applier, which may be the stand-in for a quarantine."""
         self.peer = peer
         self.pid = hello.pid

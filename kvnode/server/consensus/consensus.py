@@ -31,8 +31,8 @@ from kvnode.net.frames import (
     Applied,
     Fetch,
     Frame,
-    Hello,
     Leader,
+    ProcessHello,
     ProcessRole,
     ProposalRefusal,
     ReadIndex,
@@ -43,7 +43,7 @@ from kvnode.net.peers.peer_frames import PeerFrame
 from kvnode.net.peers.peer_header import ReceivedFrame
 from kvnode.net.process_sockets import Router
 from kvnode.raft.codec import decode_message, encode_entries
-from kvnode.raft.errors import LogLostError
+from kvnode.raft.errors import LogLostError, OverloadedError
 from kvnode.raft.node import RaftNode
 from kvnode.raft.types import APPEND, LEADER, PROPOSE, SNAPSHOT, ReadState, SoftState, data_bytes
 from kvnode.server.consensus.applier_link import ApplierLink
@@ -191,7 +191,10 @@ class Consensus:
             self.proposals.add(peer, message.payload)
         elif kind == _READ_INDEX:
             (number,) = _decode_read_index(message.payload)
-            self.node.read_index((peer, number))
+            try:
+                self.node.read_index((peer, number))
+            except OverloadedError:  # the gateway times out, and asks again for later reads
+                log.debug("a read was dropped, because too many wait for a leader")
         elif kind == Frame.APPLIED:
             self.on_applied(Applied.decode(message.payload))
         elif kind == Frame.FETCH:
@@ -214,13 +217,13 @@ class Consensus:
         elif kind in LEASE_FRAMES:
             self.leases.on_frame(peer, kind, message.payload)
         elif kind == Frame.HELLO:
-            self.on_hello(peer, Hello.decode(message.payload))
+            self.on_hello(peer, ProcessHello.decode(message.payload))
         elif kind == GONE:
             self.on_gone(peer)
 
-    def on_hello(self, peer: Peer, hello: Hello) -> None:
+    def on_hello(self, peer: Peer, hello: ProcessHello) -> None:
         """Register a gateway, or an applier, which is sent all entries after its applied index."""
-        own_hello = Hello(ProcessRole.CONSENSUS, os.getpid(), incarnation=1)
+        own_hello = ProcessHello(ProcessRole.CONSENSUS, os.getpid(), incarnation=1)
         self.server.send(peer, Frame.HELLO, own_hello.encode())
         if hello.role != ProcessRole.APPLIER:
             self.gateways.append(peer)
@@ -444,7 +447,7 @@ class Consensus:
 
 
 def create_consensus(
-    context: ProcessContext, loop: Loop, server: Endpoint, hello: Hello, io: ConsensusIO
+    context: ProcessContext, loop: Loop, server: Endpoint, hello: ProcessHello, io: ConsensusIO
 ) -> Consensus:
     """Open the log and start Raft, given the applier's `hello`. A sole member leads at once."""
     wal = open_log(context, hello, io)
@@ -478,7 +481,7 @@ def main(context: ProcessContext) -> None:
             server.close()
             loop.stop()
 
-    def on_connected(hello: Hello, messages: list[LinkMessage]) -> None:
+    def on_connected(hello: ProcessHello, messages: list[LinkMessage]) -> None:
         nonlocal running
         consensus = create_consensus(context, loop, server, hello, ConsensusIO(context))
         running = consensus
