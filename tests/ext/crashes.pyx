@@ -1,4 +1,4 @@
-"""Crashes and hangs in C, for tests/faults/processes/test_stack_dumps.py. Each function keeps the GIL."""
+"""Crashes and hangs in C, for test_stack_dumps.py. Each function keeps the GIL."""
 
 from kvnode._core.bytes.thread_start cimport pthread_join, pthread_t, start_thread
 

@@ -257,6 +257,9 @@ class Remote:
             return
         self.transport.closed = True
 
+    def check(self) -> None:
+        """The server's invariants can't be seen from another process."""
+
 
 class Client(Pair):
     """A connection to a server on 127.0.0.1, over TLS if there is a certificate to trust."""
