@@ -65,7 +65,8 @@ def test_a_load_stops_before_the_quota(tmp_path: Path, way: str, value_size: int
 def test_runs_that_claim_at_once_never_get_more_than_the_room(node: Node, client: Client) -> None:
     with ExitStack() as stack, ThreadPoolExecutor(12) as pool:
         quotas = [quota_of(stack, Target("test", [url(node)], 60)) for _ in range(12)]
-        room, kept = quotas[0].fullest().room, 10 * MIB
+        # With more kept, the other eleven can leave under 1% to a run that loses every race.
+        room, kept = quotas[0].fullest().room, 8 * MIB
         list(pool.map(lambda quota: quota.end(kept), quotas))
         held = [0] * len(quotas)
         for _ in range(3):
