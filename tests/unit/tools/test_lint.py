@@ -82,8 +82,8 @@ def test_a_new_folder_of_core_needs_a_place_in_the_order(core: Path) -> None:
 @pytest.mark.parametrize("folder", [folder for row in checks.CORE_ORDER for folder in row])
 def test_a_folder_of_core_names_its_python_counterpart(folder: str) -> None:
     package = checks.ROOT / "kvnode"
-    [line] = (package / "_core" / folder / "__init__.py").read_text().splitlines()
-    _, places = line.removesuffix('."""').split(". Python: ")
+    docstring = (package / "_core" / folder / "__init__.py").read_text().strip('"\n')
+    _, places = docstring.removesuffix(".").split("Python: ")
     assert places == "none" or all((package / place).exists() for place in places.split(", "))
 
 
