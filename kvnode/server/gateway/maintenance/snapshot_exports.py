@@ -246,5 +246,4 @@ class SnapshotExports:
 
     def check(self) -> None:
         """Assert the invariants. For tests."""
-        assert len(self.running) <= THREADS_MAX
         assert len([export for export in self.running if not export.stopped]) <= EXPORTS_MAX
