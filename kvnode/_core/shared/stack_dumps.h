@@ -98,18 +98,9 @@ static void kv_print_native_stack(void) {
   _Unwind_Backtrace(kv_print_frame, &printed);
 }
 
-#if PY_VERSION_HEX < 0x030D0000
-/* These versions publish a frame before it is complete, so reading it may fault. faulthandler would
- * stay locked after that, and never print again. This is the function that it calls. */
-PyAPI_FUNC(void) _Py_DumpTraceback(int file, PyThreadState *thread);
-
-static void kv_print_python_stack(void) {
-  PyThreadState *thread = PyGILState_GetThisThreadState();
-  if (thread) _Py_DumpTraceback(kv_dumps.draft_write, thread);
-}
-#else
+/* Before 3.14, Python may publish a frame that is not complete, and reading it faults. faulthandler
+ * stays locked after that, so this process's later dumps have only the native stack. */
 static void kv_print_python_stack(void) { kv_faulthandler(SIGUSR2); }
-#endif
 
 /* A stack may be damaged or half built. A fault in `print_stack` ends only that call. */
 static void kv_print_guarded(void (*print_stack)(void)) {

@@ -111,8 +111,7 @@ def test_a_process_that_holds_the_gil_answers_and_its_system_call_continues() ->
     assert output.endswith("result 1\nstatus 0\n")
 
 
-@pytest.mark.skipif(sys.version_info >= (3, 13), reason="it depends on Python's own faulthandler")
-def test_a_half_built_python_frame_spoils_only_one_dump() -> None:
+def test_a_half_built_python_frame_stops_neither_the_process_nor_its_native_stacks() -> None:
     calls_from_c = "sum(map(lambda x: x, range(10**12)))"
     with ThreadPoolExecutor(1) as reader, child_running(calls_from_c) as program:
         pid = int(program.stdout.readline())
@@ -123,7 +122,7 @@ def test_a_half_built_python_frame_spoils_only_one_dump() -> None:
         os.kill(pid, signal.SIGKILL)
         output = reading.result(timeout=60)
     assert output.endswith("status -9\n")
-    assert any("in child_main" in dump for dump in output.split(STACKS)[-10:])
+    assert any("libc.so" in dump for dump in output.split(STACKS)[-10:])
 
 
 def test_a_binary_that_cannot_be_read_has_no_names() -> None:
