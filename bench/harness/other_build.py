@@ -6,7 +6,7 @@ import subprocess
 from pathlib import Path
 
 from bench.harness.rows import ROOT
-from tests.support.servers.node import Node
+from tests.support.servers.node import CLI, Node
 
 
 def checkout(source: str) -> Path:
@@ -35,7 +35,8 @@ def describe(folder: Path) -> str:
 
 def switch_to(folder: Path, node: Node) -> None:
     """Makes a node run the code in `folder`, and never that in the current directory."""
-    node.argv[0] = str(folder / ".venv/bin/python")
+    # The tests' own launcher may have another path in that version.
+    node.argv[: len(CLI)] = [str(folder / ".venv/bin/python"), "-m", "kvnode"]
     node.env |= {"PYTHONPATH": str(folder), "PYTHONSAFEPATH": "1"}
 
 
