@@ -11,7 +11,7 @@ from typing import Protocol
 
 from kvnode._core.http2.python_calls import LocalCall
 from kvnode.api.errors import Refused
-from kvnode.api.task_wakeups import wake_soon
+from kvnode.api.task_throttle import wake_soon
 from kvnode.base.codes import USER_NOBODY, Grpc
 from kvnode.base.connections.source_address import SocketAddress
 

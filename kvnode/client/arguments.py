@@ -21,7 +21,6 @@ from typing import Any, TypeVar, cast
 
 from kvnode.base.text.times import as_time
 from kvnode.client.credentials import Credentials
-from kvnode.client.help_texts import complete_help
 from kvnode.client.messages import (
     Condition,
     Operation,
@@ -30,6 +29,7 @@ from kvnode.client.messages import (
     as_bytes,
     wrong_type,
 )
+from kvnode.client.shared_docstrings import complete_help
 
 T = TypeVar("T")
 Check = Callable[[Any], Any]

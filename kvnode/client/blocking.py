@@ -20,7 +20,6 @@ from kvnode.client.arguments import public
 from kvnode.client.concurrency.loop_thread import BackgroundLoop
 from kvnode.client.concurrency.resource import AsyncResource, ClientPart
 from kvnode.client.concurrency.threads import job_starter
-from kvnode.client.help_texts import same_help
 from kvnode.client.messages import Condition, Data
 from kvnode.client.reads.watch import AsyncWatch
 from kvnode.client.recipes.lease import AsyncLease
@@ -29,6 +28,7 @@ from kvnode.client.recipes.mirror import AsyncMirror, MirrorView
 from kvnode.client.recipes.registration import AsyncRegistration
 from kvnode.client.recipes.transaction import AsyncTransaction
 from kvnode.client.results import Event, KeyValue
+from kvnode.client.shared_docstrings import same_help
 
 T = TypeVar("T")
 Part = TypeVar("Part", bound=ClientPart)

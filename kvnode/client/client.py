@@ -23,7 +23,7 @@ from kvnode.client.arguments import argument_checker, public
 from kvnode.client.async_client import TIMEOUT_SECONDS, AsyncClient
 from kvnode.client.concurrency.loop_thread import BackgroundLoop
 from kvnode.client.concurrency.threads import in_thread
-from kvnode.client.help_texts import same_help
+from kvnode.client.shared_docstrings import same_help
 
 if TYPE_CHECKING:
     from collections.abc import AsyncIterator, Callable, Coroutine, Iterator, Sequence

@@ -102,7 +102,7 @@ def changes_between(
     ]
 
 
-class Digest:
+class ChangeSetDigest:
     """Identifies what some revisions did. The writer and a later revert compute the same one."""
 
     def __init__(self) -> None:

@@ -59,7 +59,7 @@ cdef class PreviousValueClaim(EventClaim):
     pass
 
 
-cdef class NoChangeClaim(Claim):
+cdef class NoMissedEventClaim(Claim):
     cdef int64_t since  # the revision of the watch's last event
     cdef int64_t events  # of that revision; 0 if the watch began after it
 

@@ -135,7 +135,7 @@ cdef class PreviousValueClaim(EventClaim):
 
 
 @cython.no_gc
-cdef class NoChangeClaim(Claim):
+cdef class NoMissedEventClaim(Claim):
     """Nothing was written after a watch's last event."""
 
     cdef void init(self, int64_t since, int64_t events) noexcept:

@@ -34,7 +34,12 @@ from kvnode._core.codec.field_numbers cimport (
     FIELD_WATCH_RESPONSE_WATCH_ID,
     TAG_WATCH_PROGRESS_REQUEST,
 )
-from kvnode._core.loadgen.history cimport EventClaim, History, NoChangeClaim, PreviousValueClaim
+from kvnode._core.loadgen.history cimport (
+    EventClaim,
+    History,
+    NoMissedEventClaim,
+    PreviousValueClaim,
+)
 from kvnode._core.loadgen.key_set cimport (
     KeySet,
     KeyValueFields,
@@ -380,7 +385,7 @@ cdef class LoadWatchStream:
         history.add(claim, keys.model, at, self.number)
 
     cdef int claim_quiet(self, WatchPosition *seen, int64_t until) except -1:
-        cdef NoChangeClaim claim = NoChangeClaim.__new__(NoChangeClaim)
+        cdef NoMissedEventClaim claim = NoMissedEventClaim.__new__(NoMissedEventClaim)
         claim.init(since=seen.last_revision, events=seen.last_events)
         self.keys.history.add(claim, self.keys.model, until, self.number)
 

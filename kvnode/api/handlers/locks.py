@@ -27,7 +27,7 @@ from kvnode.api.calls import Reply, spawn
 from kvnode.api.errors import Refused
 from kvnode.api.local_calls import AsyncCall, LocalServices, invoke
 from kvnode.api.rpc_table import RPCS
-from kvnode.api.task_wakeups import wake_soon
+from kvnode.api.task_throttle import wake_soon
 from kvnode.base.codes import Grpc
 from kvnode.base.errors import AppliedError
 from kvnode.proto import kv_pb2 as kvpb

@@ -283,7 +283,7 @@ async def linger(sock: socket.socket) -> None:
                 await asyncio.sleep(0)
 
 
-class _Input(Enum):
+class _EofState(Enum):
     """Whether the other side still sends."""
 
     OPEN = auto()
@@ -310,7 +310,7 @@ class TlsTransport(asyncio.BufferedProtocol, asyncio.Transport):
         self.unread = b""  # decrypted, and not yet taken by the protocol
         self.failure: TlsError | None = None
         self.paused = False
-        self.input = _Input.OPEN
+        self.input = _EofState.OPEN
 
     # --- the socket's events --------------------------------------------------------------------
 
@@ -324,7 +324,7 @@ class TlsTransport(asyncio.BufferedProtocol, asyncio.Transport):
         return self.received
 
     def buffer_updated(self, nbytes: int) -> None:
-        if nbytes and self.input is _Input.OPEN:
+        if nbytes and self.input is _EofState.OPEN:
             self.tls.bio_write(self.received[:nbytes])
             self._decrypt()
 
@@ -379,14 +379,14 @@ class TlsTransport(asyncio.BufferedProtocol, asyncio.Transport):
             return
         if self.paused:
             self.socket.pause_reading()
-        elif self.input is _Input.ENDED:
-            self.input = _Input.END_REPORTED
+        elif self.input is _EofState.ENDED:
+            self.input = _EofState.END_REPORTED
             if not self.protocol.eof_received():
                 self.close()
 
     def _end_input(self) -> None:
-        if self.input is _Input.OPEN:
-            self.input = _Input.ENDED
+        if self.input is _EofState.OPEN:
+            self.input = _EofState.ENDED
 
     def _fail(self, error: SSL.Error) -> None:
         self.failure = TlsError(reason_of(error))
@@ -434,7 +434,7 @@ class TlsTransport(asyncio.BufferedProtocol, asyncio.Transport):
                     "protocol": self.protocol,
                 }
             )
-        if self.input is _Input.OPEN and not (self.paused or self.is_closing()):
+        if self.input is _EofState.OPEN and not (self.paused or self.is_closing()):
             self.socket.resume_reading()
 
     def can_write_eof(self) -> bool:

@@ -18,7 +18,7 @@ from kvnode.base.errors import CompactedError
 from kvnode.client.client import Client
 from kvnode.client.messages import prefix_range
 from kvnode.client.results import Event, KeyValue
-from kvnode.pipeline.changes import Change, Digest, changes_between
+from kvnode.pipeline.changes import Change, ChangeSetDigest, changes_between
 from kvnode.pipeline.errors import CompactedReadError, OptionError, PipelineError, check_revision
 from kvnode.pipeline.keys import printable
 from kvnode.pipeline.planning.comparison import Comparison, Target, existence_guards
@@ -58,7 +58,7 @@ class _StepCollector(Collector):
 
 def read_steps(
     past: Client | RecordedPast, revisions: Revisions, target: Target, progress: Progress
-) -> tuple[SourceContents, Digest]:
+) -> tuple[SourceContents, ChangeSetDigest]:
     """Returns a record for each key of the target that the revisions changed, and their digest.
 
     The digest includes excluded keys, so that --exclude can be added to a printed undo.
@@ -76,7 +76,7 @@ def read_steps(
         client = past
     _check_readable(client, target.prefix, before_first, last)
     wanted = set(chain(*ranges))
-    digest = Digest()
+    digest = ChangeSetDigest()
     collector = _StepCollector(target.prefix, progress)
     collector.begin("<history>")
     for revision, group in groupby(_events(client, target.prefix, first, last), _revision_of):

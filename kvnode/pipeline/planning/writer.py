@@ -35,7 +35,7 @@ from kvnode.base.errors import (
 from kvnode.client.client import Client
 from kvnode.client.conditions import delete, mod_revision, put
 from kvnode.client.messages import RangeGuard
-from kvnode.pipeline.changes import Change, Digest, Result, Summary, count_changes
+from kvnode.pipeline.changes import Change, ChangeSetDigest, Result, Summary, count_changes
 from kvnode.pipeline.errors import ConflictError, PipelineError
 from kvnode.pipeline.keys import Exclusions, common_length
 from kvnode.pipeline.planning.comparison import Comparison, existence_guards
@@ -74,7 +74,7 @@ class ChangeWriter:
         self.uncertain_error: UncertainError | None = None  # why an outcome has stayed unknown
         self._unknown = 0
         self._revisions: list[int] = []
-        self._digest = Digest()
+        self._digest = ChangeSetDigest()
         self._outer_keys: list[bytes] = []  # the first and last of each request
         self._client = client
         self._exclusions = exclusions

@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 from functools import partial
 
-from kvnode.api.task_wakeups import WAKES_PER_TURN, wake_soon
+from kvnode.api.task_throttle import WAKES_PER_TURN, wake_soon
 
 
 def test_each_turn_wakes_a_share_in_order() -> None:
