@@ -149,8 +149,9 @@ class Pair:
             if data:
                 self.give(data)
             self.server.flush()
-            self.server.check()
-            self.server.accounts.check()
+            if not isinstance(self.server, Remote):
+                self.server.check()
+                self.server.accounts.check()
             came = self.take()
             if came:
                 self.on_bytes(came)
@@ -256,9 +257,6 @@ class Remote:
         except (BlockingIOError, ssl.SSLWantReadError):
             return
         self.transport.closed = True
-
-    def check(self) -> None:
-        """The server's invariants can't be seen from another process."""
 
 
 class Client(Pair):
