@@ -11,8 +11,9 @@ Revisions without a time, which come from etcd, form eras that cover nothing.
 A recovery or a restore raises the revision and compacts up to it. That revision has no record. It
 has the keys of the one before it, so it takes that one's time, and starts the only era.
 
-TREE_META "eras" holds a u32 CRC-32C of the rest, then the eras as in revision_times.pxd. Example: the
-clock was set back from 13:05 to 12:05 before revision 9. The times 13:00 to 13:05 are ambiguous:
+TREE_META "eras" holds a u32 CRC-32C of the rest, then the eras as in revision_times.pxd. Example:
+the clock was set back from 13:05 to 12:05 before revision 9. The times 13:00 to 13:05 are
+ambiguous:
 
     (2, 13:00, 13:05) (9, 12:05, 12:10)
 
