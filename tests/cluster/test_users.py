@@ -174,6 +174,7 @@ def token_exists(made: Setup) -> bool:
     return any(read_database(node, has_token) for node in made.cluster.nodes)
 
 
+@pytest.mark.slow(seconds=20)
 def test_no_password_and_no_token_leaves_the_gateway(made: Setup) -> None:
     server, node = made.servers[1], made.cluster.nodes[1]
     server.log_in("root")

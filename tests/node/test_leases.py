@@ -125,6 +125,7 @@ def test_basic_lease_operations(node: Node) -> None:
         client.revoke(-9)
 
 
+@pytest.mark.slow(seconds=20)
 def test_clean_restart_preserves_remaining_ttls(one: Node) -> None:
     with Client(one.endpoint) as client:
         client.grant(30, 7)

@@ -53,6 +53,7 @@ def refused(node: Node, name: str, request) -> tuple[grpc.StatusCode, str]:  # t
     return caught.value.code(), caught.value.details()
 
 
+@pytest.mark.slow(seconds=20)
 def test_one_member_grows_to_three_and_shrinks_again(make: Callable[..., Cluster]) -> None:
     cluster = make(1)
     first = cluster.nodes[0]

@@ -70,6 +70,7 @@ def status_index(node: Node) -> int:
         return client.status().raft_index
 
 
+@pytest.mark.slow(seconds=20)
 def test_one_member_goes_back_until_the_finish(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

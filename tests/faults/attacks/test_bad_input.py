@@ -120,6 +120,7 @@ DIRECTORIES: list[tuple[Callable[[Path], None], tuple[str, ...], str]] = [
 ]
 
 
+@pytest.mark.slow(seconds=20)
 @pytest.mark.parametrize(
     ("damage", "flags", "said"), DIRECTORIES, ids=lambda v: getattr(v, "__name__", None)
 )
@@ -141,6 +142,7 @@ def test_data_directories(
             assert path.read_bytes() == content, f"{path} was changed"
 
 
+@pytest.mark.slow(seconds=20)
 @pytest.mark.parametrize("members", [1, 2])
 def test_another_format_is_refused_and_left_alone(tmp_path: Path, members: int) -> None:
     """A member of a cluster must not mistake it for damage, and replace it."""

@@ -57,6 +57,7 @@ def flip(path: Path, seed: int) -> int:
     return offset
 
 
+@pytest.mark.slow(seconds=20)
 def test_verify_finds_a_flipped_byte(tmp_path: Path) -> None:
     node = Node(tmp_path / "data")
     node.start()

@@ -122,6 +122,7 @@ def test_log_errors_are_fatal(tmp_path: Path, call: str, error: str) -> None:
     assert found >= len(writer.answered)
 
 
+@pytest.mark.slow(seconds=20)
 @pytest.mark.parametrize(
     ("call", "error"),
     [("fdatasync,msync,fsync,sync_file_range", "EIO"), ("pwrite64,pwritev,write,writev", "ENOSPC")],

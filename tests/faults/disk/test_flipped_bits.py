@@ -84,6 +84,7 @@ def test_verify_reports_a_crash_as_damage(layout: NodeLayout) -> None:
     assert done.returncode == 1 and "damaged: reading the database crashes" in done.stderr
 
 
+@pytest.mark.slow(seconds=20)
 @pytest.mark.parametrize(
     "name",
     [

@@ -123,6 +123,7 @@ def test_no_attack_fills_the_memory(small: Node) -> None:
         hoarder.close()
 
 
+@pytest.mark.slow(seconds=20)
 def test_grpc_client_that_hoards_responses_is_disconnected(small: Node) -> None:
     """The client reads its socket but sends no window updates, so its responses pile up."""
     before = disconnected_clients(small)

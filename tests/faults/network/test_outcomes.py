@@ -233,6 +233,7 @@ def store(node: Node) -> Iterator[Client]:
         yield client
 
 
+@pytest.mark.slow(seconds=20)
 @pytest.mark.parametrize("lost", ["request", "response"])
 @pytest.mark.parametrize("protocol", PROTOCOLS)
 def test_a_message_is_lost(node: Node, store: Client, protocol: str, lost: str) -> None:

@@ -6,6 +6,8 @@ import os
 import signal
 from pathlib import Path
 
+import pytest
+
 from kvnode.client.client import Client
 from kvnode.storage.store import flushed_index
 from tests.faults.history import Writers
@@ -35,6 +37,7 @@ def has_logged_its_stop(node: Node) -> bool:
     return "stopped" in node.tail[-1]
 
 
+@pytest.mark.slow(seconds=20)
 def test_sigterm_under_load_flushes_all_that_was_applied(tmp_path: Path) -> None:
     node = Node(tmp_path / "data", "--flush-interval", "3600s", env=SHARED)
     node.start()
@@ -87,6 +90,7 @@ def test_kill_9_replays_the_log_and_loses_nothing(tmp_path: Path) -> None:
     node.fsck()
 
 
+@pytest.mark.slow(seconds=20)
 def test_sigterm_twice_and_at_the_start(tmp_path: Path) -> None:
     """Signals at awkward moments stop the node, and the next start works."""
     node = Node(tmp_path / "data")

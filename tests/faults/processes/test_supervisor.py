@@ -37,6 +37,7 @@ main()
 """
 
 
+@pytest.mark.slow(seconds=20)
 def test_two_processes_die_at_once_and_their_successors_are_slow(tmp_path: Path) -> None:
     """A restarted child holds copies of the supervisor's descriptors until it closes them."""
     node = Node(tmp_path / "data")
@@ -51,6 +52,7 @@ def test_two_processes_die_at_once_and_their_successors_are_slow(tmp_path: Path)
         assert client.get(b"k").value == b"last"
 
 
+@pytest.mark.slow(seconds=20)
 def test_supervisor_runs_as_pid_1(tmp_path: Path) -> None:
     """The supervisor has pid 1, so its children have the same parent pid as orphans do."""
     alone = ["unshare", "--pid", "--fork", "--mount-proc"]
@@ -63,6 +65,7 @@ def test_supervisor_runs_as_pid_1(tmp_path: Path) -> None:
         os.kill(descendants(node.pid)[0], signal.SIGTERM)  # unshare does not forward signals
 
 
+@pytest.mark.slow(seconds=20)
 def test_a_member_keeps_voting_while_its_gateway_keeps_crashing(tmp_path: Path) -> None:
     with serving(Cluster(tmp_path, 2)) as cluster:
         victim, other = cluster.nodes

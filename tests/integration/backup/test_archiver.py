@@ -171,6 +171,7 @@ def test_two_archivers_write_one_timeline(url: str, client: Client, archive: Arc
         assert restored(archive, revision=revision) == live(client, revision)
 
 
+@pytest.mark.slow(seconds=20)
 @pytest.mark.parametrize("missed", [0, 1, 2])
 def test_a_compaction_leaves_a_listed_gap(
     url: str,

@@ -39,6 +39,7 @@ def test_opening_reports_a_refusal(client: Client) -> None:
         client.watch("b", "a")
 
 
+@pytest.mark.slow(seconds=20)
 @pytest.mark.parametrize("prev_kv", [False, True])
 def test_small_events_stay_within_the_bound(
     client: Client, node: Node, monkeypatch: pytest.MonkeyPatch, prev_kv: bool

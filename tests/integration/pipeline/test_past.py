@@ -405,6 +405,7 @@ def test_every_revision_of_a_change_gets_its_message(
         plan.apply(message="x" * (limits.MESSAGE_BYTES_MAX + 1))
 
 
+@pytest.mark.slow(seconds=20)
 @pytest.mark.parametrize("native", [False, True])
 def test_history_of_a_revision_above_the_clients_memory_limit(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, native: bool

@@ -197,6 +197,7 @@ def test_watch_starts_before_the_server_is_reachable(
         run(case, style, f"{server.scheme}://{members.address}", timeout=0.2)
 
 
+@pytest.mark.slow(seconds=20)
 @pytest.mark.parametrize("kind", targets("etcd"))
 def test_stale_tokens_and_missing_permissions(kind: str, tmp_path: Any) -> None:
     """Tokens expire after a second, or as soon as the users change."""

@@ -44,6 +44,7 @@ def s3(monkeypatch: pytest.MonkeyPatch) -> Iterator[None]:
         yield
 
 
+@pytest.mark.slow(seconds=20)
 def test_documented_backup_commands_work(
     cluster: Node,
     s3: None,

@@ -9,6 +9,7 @@ import time
 from pathlib import Path
 
 import grpc
+import pytest
 
 from kvnode.base.codes import Code
 from kvnode.base.errors import RequestError
@@ -38,6 +39,7 @@ def test_a_moved_port_is_not_moved_again() -> None:
     assert move_ports("a:2379,b:2380 c:2381 d:23800", ports) == "a:23801,b:2381 c:23790 d:23800"
 
 
+@pytest.mark.slow(seconds=20)
 def test_kubeadms_command_line(tmp_path: Path) -> None:
     """The first member starts with kubeadm's flags, moved to free ports, and accepts a put."""
     ca = Authority(tmp_path)
@@ -88,6 +90,7 @@ def test_history_is_compacted_automatically(tmp_path: Path) -> None:
     node.fsck()
 
 
+@pytest.mark.slow(seconds=20)
 def test_unreadable_certificate_is_reported_at_startup(tmp_path: Path) -> None:
     (port,) = free_ports(1)
     file = tmp_path / "not-pem"

@@ -16,6 +16,7 @@ from tests.support.servers.node import Node
 from tests.support.waiting import wait_until
 
 
+@pytest.mark.slow(seconds=20)
 def test_kubernetes_steps_for_a_restore(tmp_path: Path) -> None:
     file, data = str(tmp_path / "saved.db"), tmp_path / "restored"
     with Node(tmp_path / "data") as node:

@@ -48,6 +48,7 @@ def test_the_soft_limit_does_not_count(tmp_path: Path) -> None:
     assert warnings(node) == 0
 
 
+@pytest.mark.slow(seconds=20)
 @pytest.mark.parametrize("port", ["port", "zmq_port"])
 def test_at_the_hard_limit_the_earlier_clients_are_served(tmp_path: Path, port: str) -> None:
     with (

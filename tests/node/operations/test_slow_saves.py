@@ -267,6 +267,7 @@ def disk(tmp_path: Path) -> Iterator[Path]:
         yield path
 
 
+@pytest.mark.slow(seconds=20)
 def test_a_save_needs_no_disk_space(tmp_path: Path, disk: Path) -> None:
     with loaded(disk, {}) as (node, _):
         expected = Save(node).finish(tmp_path / "a")

@@ -204,6 +204,7 @@ def test_python_client_connects_with_a_certificate(
         stranger.get("k")
 
 
+@pytest.mark.slow(seconds=20)
 def test_common_name_identifies_the_user(
     pki: Pki, listeners: dict[str, Ports], name: str, tmp_path: Path
 ) -> None:

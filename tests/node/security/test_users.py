@@ -100,6 +100,7 @@ def test_native_clients_log_in(server: AuthNode) -> None:
     refused(Code.INVALID_AUTH_TOKEN, Client(server.node.endpoint, token="x"))
 
 
+@pytest.mark.slow(seconds=20)
 def test_refused_logins_are_counted(server: AuthNode) -> None:
     def count() -> float:
         with urllib.request.urlopen(f"http://{server.node.address}/metrics", timeout=20) as page:

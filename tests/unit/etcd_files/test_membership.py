@@ -35,6 +35,7 @@ def assert_members(folder: Path, *names: str) -> None:
         assert len(best.members.members) == 3 and len(best.members.removed) == 1
 
 
+@pytest.mark.slow(seconds=20)
 def test_any_majority_has_the_true_members(folder: Path) -> None:
     for names in (("n0", "n1"), ("n1", "n2"), ("n0", "n2")):
         assert_members(folder, *names)

@@ -89,6 +89,7 @@ def _write(path: str, rotation: LogRotation, word: str) -> None:
 LINES = 500
 
 
+@pytest.mark.slow(seconds=20)
 def test_processes_rotate_a_file_together(tmp_path: Path) -> None:
     """No line is lost or written to a file that is already full."""
     path = str(tmp_path / "kvnode.log")

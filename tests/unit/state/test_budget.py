@@ -47,6 +47,7 @@ def machine() -> Machine:
     return filled(WORK_MAX)
 
 
+@pytest.mark.slow(seconds=20)
 @pytest.mark.parametrize(
     "txn",
     [

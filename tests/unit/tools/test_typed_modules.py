@@ -62,6 +62,7 @@ def test_an_old_or_missing_binary_stops_the_node_and_the_tests(
         from_source.pytest_sessionstart()
 
 
+@pytest.mark.slow(seconds=20)
 @pytest.mark.parametrize(
     "edited", ["log/log_writer.pyx", "bytes/thread_start.pxd", "bytes/threads.h"]
 )

@@ -429,6 +429,7 @@ def answers(draw: st.DrawFn, depth: int = 3) -> tuple[int, dict[str, Any], Messa
     return kind, fields, message
 
 
+@pytest.mark.slow(seconds=20)
 @settings(max_examples=300)
 @given(answers(), FLAGS)
 def test_responses_equal_protobuf(answer: tuple[int, dict[str, Any], Message], late: bool):

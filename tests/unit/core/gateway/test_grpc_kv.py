@@ -259,6 +259,7 @@ def test_a_stream_merges_to_the_range(options: dict[str, object]) -> None:
 SORTS = [{}, {"sort_order": 2}, {"sort_order": 1, "sort_target": 4}, {"sort_target": 3}]
 
 
+@pytest.mark.slow(seconds=20)
 @pytest.mark.parametrize("options", SORTS)
 def test_a_long_range_matches_the_state_machine(options: dict[str, object]) -> None:
     """The read spans several slices and keeps its revision despite concurrent writes."""
@@ -367,6 +368,7 @@ def test_a_buffered_response_has_a_size_limit() -> None:
     assert answers[2] == (Code.REQUEST_TOO_LARGE, expected)
 
 
+@pytest.mark.slow(seconds=20)
 def test_many_long_reads_are_interleaved() -> None:
     member = filled(9000)
     request = rpcpb.RangeRequest(key=b"k", range_end=b"l").SerializeToString()

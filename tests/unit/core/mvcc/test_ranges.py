@@ -62,6 +62,7 @@ def play(w: Writer, steps: list) -> None:
             w.write(*{op[0]: op for op in step}.values())
 
 
+@pytest.mark.slow(seconds=20)
 @settings(max_examples=100)
 @given(steps=HISTORY, requests=st.lists(REQUEST, min_size=1, max_size=12))
 def test_every_option_matches_the_reference(steps: list, requests: list[Request]) -> None:

@@ -63,6 +63,7 @@ def run(store, script: list[tuple[list[tuple], str]]) -> None:
     snapshot.end()
 
 
+@pytest.mark.slow(seconds=20)
 @pytest.mark.parametrize("kind", KINDS)
 @settings(max_examples=60)
 @given(script=st.lists(transaction, min_size=1, max_size=8))

@@ -508,6 +508,7 @@ def test_random_histories(seed: int) -> None:
     chaos.finish()
 
 
+@pytest.mark.slow(seconds=20)
 def test_overlapping_ranges_do_not_multiply_the_memory_of_a_revision() -> None:
     site = Site(slice_work=1_000_000)
     created(site, *(WatchSpec(b"a", b"b%d" % n, noput=True) for n in range(3000)))

@@ -169,6 +169,7 @@ def test_leased_keys_of_etcdctl_are_left_out() -> None:
     assert pairs(contents) == {b"b": b""} and contents.leased == 1
 
 
+@pytest.mark.slow(seconds=20)
 def test_damaged_files_are_read_or_reported() -> None:
     rng = random.Random(1)
     for name, text, _ in VALID * 40:

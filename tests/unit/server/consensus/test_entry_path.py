@@ -251,6 +251,7 @@ def members(
     sys.setswitchinterval(interval)
 
 
+@pytest.mark.slow(seconds=20)
 def test_every_member_receives_the_same_entries(members: Members) -> None:
     leader = members.leader()
     followers = [member for member in members.all if member is not leader]
