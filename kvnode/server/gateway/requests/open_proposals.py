@@ -232,6 +232,8 @@ class OpenProposals:
             assert self.empty_number in self.open, "the empty proposal was forgotten"
             assert not self.open[self.empty_number].clients_wait
             assert self.empty_number not in self.maybe_lost
-        assert list(self.open) == sorted(self.open), "proposals would be resent out of order"
+        # The empty proposal is sent at once, so it may pass one that the proposer still collects.
+        with_writes = [number for number in self.open if number != self.empty_number]
+        assert with_writes == sorted(with_writes), "proposals would be resent out of order"
         for number, proposal in self.open.items():
             assert number <= self.last_resent or not proposal.repeated, "a resend was not recorded"
