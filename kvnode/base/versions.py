@@ -24,7 +24,7 @@ ETCD_STORAGE_VERSION = "3.7.0"
 API_VERSION = "3.7"
 """The API version as etcdctl prints it."""
 
-FORMAT = 2
+FORMAT = 3
 """The newest format that this kvnode reads and writes. CONTRIBUTING.md says how to add one."""
 
 FORMAT_FIRST = 2
