@@ -326,7 +326,7 @@ def test_non_member_can_request_cluster_information(
 
 def test_layouts() -> None:
     header = PeerHeader(PeerFrame.CHUNK, 1, 2, 3, 4)
-    assert header.encode().hex() == "4b56503102050200" + "".join(
+    assert header.encode().hex() == f"4b5650310205{FORMAT:02x}00" + "".join(
         f"{n:02x}" + "00" * 7 for n in (1, 2, 3, 4)
     )
     assert decode_header(header.encode()) == header
