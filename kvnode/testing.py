@@ -4,6 +4,8 @@
         kvnode_client.put("greeting", "hello")
 
 pytest loads it when kvnode is installed. Starting a node needs Linux and `kvnode[server]`.
+With `pytest --kvnode-url URL`, the tests use a node that already runs. Each of them must then keep
+its keys below `kvnode_prefix`.
 """
 
 from __future__ import annotations
@@ -12,6 +14,7 @@ import socket
 import subprocess
 import sys
 import time
+import uuid
 from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager
 from os import getpid
@@ -36,16 +39,45 @@ class Node(NamedTuple):
     native_url: str
 
 
+def pytest_addoption(parser: pytest.Parser) -> None:
+    """Adds the options that name a running node. No variable does, as it may name production."""
+    group = parser.getgroup("kvnode")
+    group.addoption("--kvnode-url", metavar="URL", help="use this running node, and start none")
+    group.addoption(
+        "--kvnode-native-url", metavar="URL", help="its tcp:// endpoint (default: --kvnode-url)"
+    )
+
+
 @pytest.fixture
-def kvnode_node() -> Iterator[Node]:
-    """An empty kvnode node for one test. Its endpoints are `url` and `native_url`."""
-    with temporary_node() as node:
-        yield node
+def kvnode_node(request: pytest.FixtureRequest) -> Iterator[Node]:
+    """An empty node for one test, or the node of --kvnode-url. It has `url` and `native_url`."""
+    url = request.config.getoption("--kvnode-url")
+    native_url = request.config.getoption("--kvnode-native-url")
+    if not url and not native_url:
+        with temporary_node() as node:
+            yield node
+    elif "kvnode_prefix" in request.fixturenames:
+        yield Node(url or native_url, native_url or url)
+    else:
+        pytest.fail(
+            "this test expects an empty node, and could change the keys of the running one: "
+            "give it the fixture kvnode_prefix, and keep its keys below that prefix",
+            pytrace=False,
+        )
+
+
+@pytest.fixture
+def kvnode_prefix(kvnode_node: Node) -> Iterator[str]:
+    """A prefix for one test: "/kvnode-tests/RANDOM/". The keys below it are deleted afterwards."""
+    prefix = f"/kvnode-tests/{uuid.uuid4().hex}/"
+    yield prefix
+    with kvnode.connect(kvnode_node.native_url) as client:
+        client.delete(prefix, prefix=True)
 
 
 @pytest.fixture
 def kvnode_client(kvnode_node: Node) -> Iterator[kvnode.Client]:
-    """A `kvnode.Client` that is connected to `kvnode_node`, over tcp://."""
+    """A `kvnode.Client` that is connected to the `native_url` of `kvnode_node`."""
     with kvnode.connect(kvnode_node.native_url) as client:
         client.status()
         yield client
@@ -61,6 +93,10 @@ def temporary_node(*flags: str) -> Iterator[Node]:
 
     Errors: RuntimeError, with the node's log, if it does not start.
     """
+    if sys.platform != "linux":
+        raise RuntimeError(
+            "a node runs only on Linux: start one in a container, and run pytest --kvnode-url URL"
+        )
     for _ in range(STARTS_MAX):
         with TemporaryDirectory(prefix="kvnode-") as folder:
             log = Path(folder, "log")

@@ -11,7 +11,7 @@ from pathlib import Path
 
 import pytest
 
-from kvnode import testing
+from kvnode import connect, testing
 from tests.support.servers.node import ROOT, Node
 
 EXAMPLE = ROOT / "examples" / "typed_service.py"
@@ -49,20 +49,31 @@ def output(folder: Path, *command: str | Path, status: int = 0, **variables: str
     return done.stdout
 
 
-def test_each_test_of_an_application_gets_an_empty_node(tmp_path: Path) -> None:
-    (tmp_path / "test_application.py").write_text(APPLICATION_TESTS)
-    said = output(
-        tmp_path,
-        sys.executable,
-        "-m",
-        "pytest",
-        "-Werror",
-        "-p",
-        "kvnode.testing",
+def run_application_tests(folder: Path, *arguments: str, status: int = 0) -> str:
+    (folder / "test_application.py").write_text(APPLICATION_TESTS)
+    return output(
+        folder,
+        *(sys.executable, "-m", "pytest", "-Werror", "-p", "kvnode.testing", *arguments),
+        status=status,
         PYTEST_DISABLE_PLUGIN_AUTOLOAD="1",
-        TMPDIR=str(tmp_path),
+        TMPDIR=str(folder),
         ETCD_INITIAL_CLUSTER="nonsense",
     )
+
+
+@pytest.mark.slow(seconds=20)
+def test_a_running_node_keeps_its_other_keys(node: Node, url: str, tmp_path: Path) -> None:
+    shutil.copy(Path(__file__).with_name("installed_client.py"), tmp_path / "test_installed.py")
+    with connect(node.endpoint) as client:
+        client.put_batch([("a", "mine"), ("/kvnode-tests/another/run", "theirs")])
+        before = client.range("", prefix=True).kvs
+        said = run_application_tests(tmp_path, f"--kvnode-url={url}", status=1)
+        assert client.range("", prefix=True).kvs == before
+    assert "2 passed, 2 errors" in said and "expects an empty node" in said, said
+
+
+def test_each_test_of_an_application_gets_an_empty_node(tmp_path: Path) -> None:
+    said = run_application_tests(tmp_path)
     assert "2 passed" in said
     assert not list(tmp_path.glob("kvnode-*"))
 
