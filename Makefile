@@ -7,6 +7,7 @@
 # make test-clients  runs clients in other languages against kvnode and etcd
 # make test-deploy   tests the files in deploy/, and installs the programs that this needs
 # make test-fresh    runs `make run` and `make test` on a bare Debian, as an ordinary user
+# make test-arm64    runs the core's tests, and a cluster with both processors, under emulation
 # make bench         measures the README's figures; ARGS="--against COMMIT" compares two builds
 # make bench-large   measures the other rows of docs/reference/benchmarks.md
 # make bench-publish writes the saved rows into README.md and docs/reference/benchmarks.md
@@ -24,7 +25,7 @@
 # make docs-serve    serves that site on http://127.0.0.1:8000, and rebuilds it after each edit
 # make lint          checks style, types and imports
 # make data-rewrite  regenerates expected test outputs and generated tables
-.PHONY: setup run check test explore test-slow test-clients test-deploy test-fresh bench bench-large bench-publish bench-core bench-costs bench-cleaning sim sim-many sim-bugs fuzz soak coverage docs docs-serve lint wheel data-rewrite clean
+.PHONY: setup run check test explore test-slow test-clients test-deploy test-fresh test-arm64 bench bench-large bench-publish bench-core bench-costs bench-cleaning sim sim-many sim-bugs fuzz soak coverage docs docs-serve lint wheel data-rewrite clean
 
 # Tests start many processes, so cache bytecode even if the environment disables it.
 unexport PYTHONDONTWRITEBYTECODE
@@ -66,6 +67,12 @@ test-deploy: setup
 test-fresh: setup
 	@$(PY) -m tests.deploy.fresh $(if $(PYTHON_DIR),--python-dir "$(PYTHON_DIR)") \
 	  $(if $(KEEP),--keep "$(KEEP)") -- $(ARGS)
+
+test-arm64: export KVNODE_TEST_ARM64 := $(CURDIR)/build/arm64/source
+test-arm64: setup
+	@bash tools/build_arm64.sh
+	@cd "$$KVNODE_TEST_ARM64" && $(PY) -m pytest -n $$(nproc) $(QUICK) tests/unit/core
+	@$(PY) -m pytest --no-skips tests/cluster/versions/test_two_processors.py
 
 bench: setup
 	@$(PY) -m bench $(ARGS)

@@ -20,6 +20,8 @@ def address_space_for(more_bytes: int) -> Iterator[None]:
     soft, hard = resource.getrlimit(resource.RLIMIT_AS)
     resource.setrlimit(resource.RLIMIT_AS, (used_bytes + more_bytes, hard))
     try:
+        if resource.getrlimit(resource.RLIMIT_AS) == (soft, hard):
+            pytest.skip("the limit is ignored, as under qemu-user")
         yield
     finally:
         resource.setrlimit(resource.RLIMIT_AS, (soft, hard))
