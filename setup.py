@@ -27,13 +27,16 @@ from types import SimpleNamespace
 from setuptools import Extension, setup
 from setuptools.command.build_ext import build_ext
 
+if sys.platform in ("win32", "cygwin"):
+    sys.exit("kvnode does not run on Windows: install it in WSL 2, in a folder outside /mnt.")
+
 SANITIZE = {"1": "address,undefined", "thread": "thread"}.get(os.environ.get("KVNODE_SANITIZE", ""))
 ONLY = set(filter(None, os.environ.get("KVNODE_EXT", "").split(",")))
 CLIENT_ONLY = sys.platform != "linux" or os.environ.get("KVNODE_CLIENT_ONLY") == "1"
 IN_PLACE = "--inplace" in sys.argv or "editable_wheel" in sys.argv
 ONLY_METADATA = {"dist_info", "egg_info", "sdist"}.intersection(sys.argv)
 FORCE = "--force" in sys.argv or "-f" in sys.argv
-JOBS = os.cpu_count() or 1
+JOBS = runpy.run_path("tools/build_jobs.py")["job_count"]()
 # Cython puts its support code, such as memoryviews, into this module instead of into each one.
 CYTHON_RUNTIME = "kvnode._core._cython_runtime"
 
@@ -78,6 +81,17 @@ typed_modules = SimpleNamespace(**runpy.run_path("kvnode/base/typed_modules.py")
 build_inputs = SimpleNamespace(**runpy.run_path("tools/build_inputs.py"))
 inputs = build_inputs.BuildInputs(Path())
 include_dirs = sorted({str(header.parent) for header in inputs.headers.values()})
+library_dirs = []
+if sys.platform == "darwin":
+    # Apple's compiler does not search Homebrew's folders.
+    for prefix in filter(None, [os.environ.get("HOMEBREW_PREFIX"), "/opt/homebrew", "/usr/local"]):
+        nghttp2 = Path(prefix, "opt/libnghttp2")
+        if nghttp2.is_dir():
+            include_dirs.append(str(nghttp2 / "include"))
+            library_dirs.append(str(nghttp2 / "lib"))
+            break
+    else:
+        print("If the compiler can't find nghttp2, run: brew install libnghttp2", file=sys.stderr)
 
 flags = ["-O2", "-g1", "-fno-plt", "-fno-strict-aliasing", "-Wno-unused-function"]
 links: list[str] = []
@@ -112,6 +126,7 @@ for path in sorted(sources):
             path[:-4].replace("/", "."),
             [path],
             include_dirs=include_dirs,
+            library_dirs=library_dirs,
             libraries=LIBRARIES.get(name, []),
             define_macros=macros,
             extra_compile_args=flags,

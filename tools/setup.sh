@@ -81,9 +81,21 @@ sources_sum() {
 is_done() { grep -qsx "$level $2" ".venv/$1-stamp"; }
 set_done() { for one in $includes; do echo "$one $2"; done > ".venv/$1-stamp"; }
 
+case "$(uname -s)" in
+  Linux) ;;
+  Darwin) die "a node runs only on Linux. On a Mac, install the client and the tools with pip:
+    brew install libnghttp2 python
+    python3 -m venv kvnode-env && source kvnode-env/bin/activate
+    pip install '.[bench,import,render,ui]'
+Then run the nodes in containers. docs/guides/install.md says more.
+    docker compose -f deploy/compose.yaml up --build --wait" ;;
+  MINGW*|MSYS*|CYGWIN*)
+    die "kvnode does not run on Windows: install it in WSL 2, in a folder outside /mnt." ;;
+  *) die "a node runs only on Linux, this is $(uname -s). 'pip install .' installs the client." ;;
+esac
+
 is_done setup "$(sources_sum)" && exit 0
 
-[ "$(uname -s)" = Linux ] || die "kvnode runs on Linux, this is $(uname -s)"
 case "$(uname -m)" in
   x86_64|aarch64|arm64) ;;
   *) die "kvnode runs on x86-64 and arm64, this is $(uname -m)" ;;
@@ -147,6 +159,6 @@ if ! is_done packages "$packages"; then
   set_done packages "$packages"
 fi
 # Precompile, or node processes would recompile at every start if they cannot write bytecode.
-.venv/bin/python -m compileall -q -j 0 kvnode
+.venv/bin/python -m compileall -q -j "$(.venv/bin/python tools/build_jobs.py)" kvnode
 set_done setup "$sources"
 say "done"

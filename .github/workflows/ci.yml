@@ -1,6 +1,6 @@
 # Runs these for every change: .ci/run, `make test` on arm64, the sanitizers, and the tests of the
-# bindings. Builds wheels for main, for tags and on request, and keeps them as artifacts of the run.
-# The settings of cibuildwheel are in pyproject.toml.
+# bindings and of the client on a Mac. Builds wheels for main, for tags and on request, and keeps
+# them as artifacts of the run. The settings of cibuildwheel are in pyproject.toml.
 name: CI
 
 on:
@@ -67,6 +67,27 @@ jobs:
           persist-credentials: false
       - uses: ./.github/actions/set-up
       - run: make test-clients ARGS="--no-skips tests/ecosystem/test_bindings.py"
+
+  # These machines can't run containers, so etcd stands in for the node.
+  mac-client:
+    runs-on: macos-15
+    timeout-minutes: 30
+    steps:
+      - uses: actions/checkout@v5
+        with:
+          persist-credentials: false
+      - uses: actions/setup-python@v6
+        with:
+          python-version: "3.13"
+      - run: brew install libnghttp2 etcd
+      - run: pip install '.[bench,import,render,ui]' pytest
+      - name: test the installed package
+        working-directory: ${{ runner.temp }}
+        run: |
+          etcd > etcd.log 2>&1 &
+          curl --fail --retry 30 --retry-delay 1 --retry-all-errors http://127.0.0.1:2379/readyz
+          cp "$GITHUB_WORKSPACE/tests/integration/client/installed_client.py" .
+          pytest installed_client.py --kvnode-url http://127.0.0.1:2379
 
   wheels:
     if: github.event_name != 'pull_request'
