@@ -15,6 +15,7 @@ from kvnode.base.versions import FORMAT_FIRST
 from kvnode.net.members import Member, MemberOp
 from kvnode.proto import auth_pb2 as authpb
 from kvnode.proto import rpc_pb2 as rpcpb
+from kvnode.state.members import MemberTable
 
 Done = Callable[[int, bytes], None]
 """done(code, body): a `Code`, and either the encoded response or the detail of the error."""
@@ -146,6 +147,9 @@ class NodeInterface(Protocol):
 
     def members(self) -> Sequence[Member]:
         """Return all members, according to this member's database."""
+
+    def member_table(self) -> MemberTable:
+        """Return the table in this member's database. It is empty before the first entry."""
 
     def change_member(
         self, op: MemberOp, member: int, row: Member | None, done: ChangeDone, author: bytes = b""

@@ -30,6 +30,9 @@ FORMAT = 3
 FORMAT_FIRST = 2
 """The format of the first release. A member writes it until it knows the format in force."""
 
+FORMAT_STORE_ID = 3
+"""From this format on, a store has a random ID (state/members)."""
+
 
 def require_readable(what: str, format: int) -> None:
     """Raises NewerFormatError if this kvnode can't read `what`, which has this format."""

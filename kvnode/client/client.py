@@ -289,6 +289,7 @@ class Client:
     keep_alive = _blocking(AsyncClient.keep_alive)
     time_to_live = _blocking(AsyncClient.time_to_live)
     leases = _blocking(AsyncClient.leases)
+    store_identity = _blocking(AsyncClient.store_identity)
     member_list = _blocking(AsyncClient.member_list)
     member_add = _blocking(AsyncClient.member_add)
     member_remove = _blocking(AsyncClient.member_remove)

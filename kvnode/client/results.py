@@ -155,10 +155,28 @@ class RangeResult(Response, numbers={"revision_at": protos.RangeResponse.numbers
 class RevisionAtResult(Response):
     """`revision_at` is the last revision at or before the requested time.
 
-    `now_ms` is Unix time by the member's clock, if the request has asked for it.
+    The other fields are those of `StoreIdentity`, if the request has asked for `now`.
     """
 
     revision_at: int
+    now_ms: int
+    store_id: Unsigned
+    store_id_from_upgrade: bool
+
+
+class StoreIdentity(Result):
+    """Which store has responded, and its newest revision.
+
+    `cluster_id` comes from flags, so several stores can have it. `store_id` is random, and new
+    after each restore or recovery. It is 0 on etcd and in format 2. With `from_upgrade`, the store
+    got it at an upgrade, and had been serving under its cluster ID alone.
+    `now_ms` is Unix time by the member's clock just before the read, or 0 on etcd.
+    """
+
+    cluster_id: Unsigned
+    store_id: Unsigned
+    from_upgrade: bool
+    revision: int
     now_ms: int
 
 

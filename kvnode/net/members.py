@@ -8,6 +8,8 @@ supervisor start without the protobuf library:
     2  repeated id of a removed member
     3  the format in force (base/versions); absent until a new cluster has chosen it
     4  only in requests and changes: the author (base/connections/authors); absent for a node
+    5  the store ID, from format 3 on
+    6  true if that ID was made at an upgrade
 
 Invariants:
   1. Equal tables have equal bytes: members and URLs are sorted, and empty fields are left out.
@@ -29,7 +31,7 @@ from kvnode.base.limits import NAME_BYTES_MAX
 from kvnode.base.wire import protos
 from kvnode.base.wire.protobuf_wire import MessageType
 
-_TABLE = MessageType(members=1, removed=2, format=3, author=4)
+_TABLE = MessageType(members=1, removed=2, format=3, author=4, store_id=5, from_upgrade=6)
 _MEMBER = MessageType(
     **protos.Member.numbers, promote=1001, incarnation=1002, format=1003, version=1004
 )
@@ -62,29 +64,51 @@ class Member(NamedTuple):
     version: str = ""  # of its kvnode
 
 
+class StoreID(NamedTuple):
+    """Tells a store from all others, also from those with the same cluster ID."""
+
+    number: int  # random, and never 0
+    from_upgrade: bool = False  # the store had been serving without an ID
+
+
 class DecodedMembers(NamedTuple):
     """A decoded member table."""
 
     members: list[Member]
     removed: frozenset[int]
     format: int  # 0 if the field is absent
+    store_id: StoreID | None
 
 
 def encode_members(
-    members: Iterable[Member], removed: Iterable[int] = (), format: int = 0, author: bytes = b""
+    members: Iterable[Member],
+    removed: Iterable[int] = (),
+    format: int = 0,
+    author: bytes = b"",
+    store_id: StoreID | None = None,
 ) -> bytes:
     """Encodes a member table."""
     rows = [_encode_member(member) for member in sorted(members)]
-    return _TABLE.encode(members=rows, removed=sorted(removed), format=format, author=author)
+    number, from_upgrade = store_id or (0, False)
+    return _TABLE.encode(
+        members=rows,
+        removed=sorted(removed),
+        format=format,
+        author=author,
+        store_id=number,
+        from_upgrade=from_upgrade,
+    )
 
 
 def decode_table(data: bytes) -> DecodedMembers:
     """Decodes a member table. Errors: DecodeError."""
     fields = _TABLE.read(decode_fields(data))
+    number = fields.integer("store_id")
     return DecodedMembers(
         members=[_decode_member(row) for row in fields.strings("members")],
         removed=frozenset(fields.integers("removed")),
         format=fields.integer("format"),
+        store_id=StoreID(number, bool(fields.integer("from_upgrade"))) if number else None,
     )
 
 

@@ -1,14 +1,15 @@
 """The table of a cluster's members, which each committed configuration change updates.
 
 It holds what Raft's configuration does not: names, URLs, which learners are promoted automatically,
-and the ids of removed members. The applier stores the table in the database and applies each
-change. Consensus and the gateways read it.
+the ids of removed members, the format and the store ID. The applier stores the table in the
+database and applies each change. Consensus and the gateways read it.
 
 Invariants:
   1. The same changes in the same order give the same bytes (net/members).
   2. A removed id is never used again.
   3. Promoting or updating an unknown member changes nothing. Raft refuses such a change too.
   4. `format` never decreases. Only a change that names a format raises it.
+  5. A store ID stays until a recovery drops it. A restore starts with a new table, which has none.
 """
 
 from __future__ import annotations
@@ -16,8 +17,9 @@ from __future__ import annotations
 from collections.abc import Iterable, Mapping
 from typing import NamedTuple
 
-from kvnode.base.versions import FORMAT_FIRST
-from kvnode.net.members import Member, decode_table, encode_members
+from kvnode.base.versions import FORMAT_FIRST, FORMAT_STORE_ID
+from kvnode.net.members import Member, StoreID, decode_table, encode_members
+from kvnode.raft.config import Randomness
 from kvnode.raft.configuration import ChangeType, ConfigurationChange
 
 
@@ -27,6 +29,7 @@ class MemberTable(NamedTuple):
     members: Mapping[int, Member] = {}
     removed: frozenset[int] = frozenset()
     format: int = 0
+    store_id: StoreID | None = None
 
     @classmethod
     def of(cls, members: Iterable[Member]) -> MemberTable:
@@ -37,16 +40,31 @@ class MemberTable(NamedTuple):
     def decode(cls, data: bytes) -> MemberTable:
         """Inverse of `encode`; raises DecodeError only."""
         table = decode_table(data)
-        return cls.of(table.members)._replace(removed=table.removed, format=table.format)
+        return cls.of(table.members)._replace(
+            removed=table.removed, format=table.format, store_id=table.store_id
+        )
 
     @property
     def format_in_force(self) -> int:
         """The format that all members write (base/versions)."""
         return self.format or FORMAT_FIRST
 
+    @property
+    def awaits_store_id(self) -> bool:
+        """Whether the next change may bring an ID: the store is new, restored or recovered."""
+        return self.store_id is None and (not self.format or self.format >= FORMAT_STORE_ID)
+
+    def maybe_new_store_id(self, format: int, random: Randomness) -> StoreID | None:
+        """Returns the ID that the next change must bring, if any. That change names `format`."""
+        if self.store_id is not None or max(self.format, format) < FORMAT_STORE_ID:
+            return None
+        return StoreID(random.getrandbits(64) or 1, from_upgrade=not self.awaits_store_id)
+
     def encode(self) -> bytes:
         """Returns the table in its stored form."""
-        return encode_members(self.members.values(), self.removed, self.format)
+        return encode_members(
+            self.members.values(), self.removed, self.format, store_id=self.store_id
+        )
 
     def apply(self, change: ConfigurationChange) -> MemberTable:
         """Returns the table after a committed change, whose context describes its members."""
@@ -54,7 +72,9 @@ class MemberTable(NamedTuple):
         given = {row.id: row for row in context.members}
         members = dict(self.members)
         removed = set(self.removed)
+        store_id = self.store_id or context.store_id
         if change.replace:
+            store_id = None
             removed |= members.keys() - {member for _, member in change.changes}
             members.clear()
         for kind, member_id in change.changes:
@@ -74,7 +94,10 @@ class MemberTable(NamedTuple):
                 row = given[member_id]
                 members[member_id] = row._replace(learner=known.learner, promote=known.promote)
         return MemberTable(
-            dict(sorted(members.items())), frozenset(removed), max(self.format, context.format)
+            dict(sorted(members.items())),
+            frozenset(removed),
+            max(self.format, context.format),
+            store_id,
         )
 
     def holder_of(self, peer_urls: Iterable[str], excluded: int = 0) -> Member | None:

@@ -112,6 +112,19 @@ def test_the_data_directory_is_served(release: Release) -> None:
     )
 
 
+@pytest.mark.slow(seconds=10)
+@pytest.mark.parametrize("release", ["0.1"], indirect=True)
+def test_the_upgrade_brings_a_store_id(release: Release) -> None:
+    with node_on(release.files / "data") as node:
+        url = f"http://{node.address}"
+        with connect(url, user="root", password=PASSWORD) as client:
+            before = client.store_identity()
+            assert run(["upgrade", "finish", f"--endpoints={url}", f"--user=root:{PASSWORD}"]) == 0
+            after = client.store_identity()
+    assert not before.store_id and not before.from_upgrade
+    assert after.store_id and after.from_upgrade and after.cluster_id == before.cluster_id
+
+
 def test_the_saved_plan_is_published(release: Release) -> None:
     with node_on(release.files / "data") as node:
         url = f"http://{node.address}"

@@ -27,7 +27,7 @@ from kvnode.backup.files.storage import Folder
 from kvnode.base.codes import Kind
 from kvnode.base.versions import FORMAT_FIRST
 from kvnode.net.frames import ENTRY
-from kvnode.net.members import Member, encode_members
+from kvnode.net.members import Member, StoreID, encode_members
 from kvnode.net.peers.peer_frames import HashReport, PeerFrame, incarnation_after
 from kvnode.net.peers.peer_header import PeerHeader
 from kvnode.pipeline.planning import plan_file
@@ -152,6 +152,8 @@ def _member_changes() -> Iterator[Sample]:
         table = table.apply(one)
         yield Sample(f"change: {name}", encode_change(one))
         yield Sample(f"member table after: {name}", table.encode())
+    with_id = table._replace(store_id=StoreID(9, from_upgrade=True))
+    yield Sample("member table with a store ID", with_id.encode(), format=3)
 
 
 def _rare_entries() -> Iterator[Sample]:

@@ -703,7 +703,7 @@ type RevisionAtRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// Unix time.
 	TimeMs int64 `protobuf:"varint,1,opt,name=time_ms,json=timeMs,proto3" json:"time_ms,omitempty"`
-	// Ignore time_ms, and return the newest revision and the member's time.
+	// Ignore time_ms, and return the newest revision, the member's time and the store ID.
 	Now           bool `protobuf:"varint,2,opt,name=now,proto3" json:"now,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -758,9 +758,13 @@ type RevisionAtResponse struct {
 	Header   *etcdserverpb.ResponseHeader `protobuf:"bytes,1,opt,name=header,proto3" json:"header,omitempty"`
 	Revision int64                        `protobuf:"varint,2,opt,name=revision,proto3" json:"revision,omitempty"`
 	// With now: Unix time by this member's clock, just before it read the revision.
-	NowMs         int64 `protobuf:"varint,3,opt,name=now_ms,json=nowMs,proto3" json:"now_ms,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	NowMs int64 `protobuf:"varint,3,opt,name=now_ms,json=nowMs,proto3" json:"now_ms,omitempty"`
+	// With now: a random number that is new after each restore or recovery. It is 0 in format 2.
+	StoreId uint64 `protobuf:"varint,4,opt,name=store_id,json=storeId,proto3" json:"store_id,omitempty"`
+	// The ID was made when an upgrade was finished, so the store had been serving without one.
+	StoreIdFromUpgrade bool `protobuf:"varint,5,opt,name=store_id_from_upgrade,json=storeIdFromUpgrade,proto3" json:"store_id_from_upgrade,omitempty"`
+	unknownFields      protoimpl.UnknownFields
+	sizeCache          protoimpl.SizeCache
 }
 
 func (x *RevisionAtResponse) Reset() {
@@ -812,6 +816,20 @@ func (x *RevisionAtResponse) GetNowMs() int64 {
 		return x.NowMs
 	}
 	return 0
+}
+
+func (x *RevisionAtResponse) GetStoreId() uint64 {
+	if x != nil {
+		return x.StoreId
+	}
+	return 0
+}
+
+func (x *RevisionAtResponse) GetStoreIdFromUpgrade() bool {
+	if x != nil {
+		return x.StoreIdFromUpgrade
+	}
+	return false
 }
 
 // etcdserverpb.Member plus the member's native addresses, which etcd clients skip as unknown.
@@ -1710,11 +1728,13 @@ const file_kvnode_proto_kvnodepb_proto_rawDesc = "" +
 	"\x05parts\x18\x01 \x03(\fR\x05parts\">\n" +
 	"\x11RevisionAtRequest\x12\x17\n" +
 	"\atime_ms\x18\x01 \x01(\x03R\x06timeMs\x12\x10\n" +
-	"\x03now\x18\x02 \x01(\bR\x03now\"}\n" +
+	"\x03now\x18\x02 \x01(\bR\x03now\"\xcb\x01\n" +
 	"\x12RevisionAtResponse\x124\n" +
 	"\x06header\x18\x01 \x01(\v2\x1c.etcdserverpb.ResponseHeaderR\x06header\x12\x1a\n" +
 	"\brevision\x18\x02 \x01(\x03R\brevision\x12\x15\n" +
-	"\x06now_ms\x18\x03 \x01(\x03R\x05nowMs\"\xa1\x01\n" +
+	"\x06now_ms\x18\x03 \x01(\x03R\x05nowMs\x12\x19\n" +
+	"\bstore_id\x18\x04 \x01(\x04R\astoreId\x121\n" +
+	"\x15store_id_from_upgrade\x18\x05 \x01(\bR\x12storeIdFromUpgrade\"\xa1\x01\n" +
 	"\x06Member\x12\x0e\n" +
 	"\x02ID\x18\x01 \x01(\x04R\x02ID\x12\x12\n" +
 	"\x04name\x18\x02 \x01(\tR\x04name\x12\x1a\n" +

@@ -5,7 +5,9 @@ from __future__ import annotations
 from google.protobuf.message import Message
 
 from kvnode.api.calls import Reply
+from kvnode.api.errors import refusal
 from kvnode.api.node import NodeInterface
+from kvnode.base.codes import Code
 from kvnode.base.system.clock import wall_us
 from kvnode.proto import kvnodepb_pb2 as kvnodepb
 from kvnode.proto import rpc_pb2 as rpcpb
@@ -13,14 +15,26 @@ from kvnode.proto import rpc_pb2 as rpcpb
 
 def revision_at(node: NodeInterface, request: kvnodepb.RevisionAtRequest, reply: Reply) -> None:
     """Report the revision at a time. A Range at that time finds it, and returns no keys."""
-    now_ms = wall_us() // 1000 if request.now else 0
+    now_ms = wall_us() // 1000
 
     def report(body: bytes) -> Message:
         found = rpcpb.RangeResponse.FromString(body)
-        revision = found.header.revision if request.now else found.revision
-        return kvnodepb.RevisionAtResponse(header=found.header, revision=revision, now_ms=now_ms)
+        if request.now:
+            return _report_now(node, found.header, now_ms)
+        return kvnodepb.RevisionAtResponse(header=found.header, revision=found.revision)
 
     read = rpcpb.RangeRequest(key=b"\0", count_only=True)
     if not request.now:
         read.time_ms = request.time_ms or -1  # In a Range, time 0 would mean now.
     node.read(read.SerializeToString(), reply.then(report))
+
+
+def _report_now(node: NodeInterface, header: rpcpb.ResponseHeader, now_ms: int) -> Message:
+    """Describe the store after a linearizable read, so that a recovery has been applied."""
+    table = node.member_table()
+    if table.awaits_store_id:  # 0 would pass it off as a store of format 2. Clients try again.
+        raise refusal(Code.NO_LEADER, "the store is waiting for its ID")
+    response = kvnodepb.RevisionAtResponse(header=header, revision=header.revision, now_ms=now_ms)
+    if table.store_id is not None:
+        response.store_id, response.store_id_from_upgrade = table.store_id
+    return response

@@ -10,6 +10,7 @@ from kvnode.base.wire import protos
 from kvnode.client.arguments import public
 from kvnode.client.messages import choose
 from kvnode.client.operations.sender import RequestSender
+from kvnode.client.reads.store_identity import store_identity
 from kvnode.client.results import (
     AlarmResult,
     DefragmentResult,
@@ -22,6 +23,7 @@ from kvnode.client.results import (
     MoveLeaderResult,
     SnapshotPart,
     StatusResult,
+    StoreIdentity,
     Unsigned,
 )
 
@@ -33,6 +35,10 @@ DOWNGRADE_ACTIONS = {"VALIDATE": 0, "ENABLE": 1, "CANCEL": 2}
 @public
 class ClusterOperations(RequestSender):
     """etcd's Cluster and Maintenance services."""
+
+    async def store_identity(self, *, timeout: float | None = None) -> StoreIdentity:
+        """Returns the IDs that tell this store from others, and its revision. Any user may ask."""
+        return await store_identity(self._link, self._timeout if timeout is None else timeout)
 
     # --- members ----------------------------------------------------------------------------------
 

@@ -6,6 +6,7 @@ from kvnode import __version__
 from kvnode.base import versions
 from kvnode.base.connections.ports import reachable_zmq_urls
 from kvnode.net.members import Member, encode_members
+from kvnode.raft.config import Randomness
 from kvnode.server.process import ProcessContext
 from kvnode.state.members import MemberTable
 
@@ -15,12 +16,13 @@ def founders_table(context: ProcessContext) -> MemberTable:
     return MemberTable.of(Member(*founder) for founder in context.founders)
 
 
-def first_table(context: ProcessContext) -> bytes:
+def first_table(context: ProcessContext, random: Randomness) -> bytes:
     """Encode the members for entry 1, which must be identical on all founders.
 
-    Only a single founder can therefore include its own attributes, and choose the format.
+    Only a single founder can therefore include its own attributes, the format and the store ID.
     """
-    members = list(founders_table(context).members.values())
+    table = founders_table(context)
+    members = list(table.members.values())
     if len(members) != 1:
         return encode_members(members)
     own = members[0]._replace(
@@ -29,7 +31,8 @@ def first_table(context: ProcessContext) -> bytes:
         format=versions.FORMAT,
         version=__version__,
     )
-    return encode_members([own], format=versions.FORMAT)
+    store_id = table.maybe_new_store_id(versions.FORMAT, random)
+    return encode_members([own], format=versions.FORMAT, store_id=store_id)
 
 
 def zmq_urls(context: ProcessContext, own: Member) -> tuple[str, ...]:

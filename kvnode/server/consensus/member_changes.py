@@ -251,11 +251,17 @@ class MemberChangeProposer:
 
         The first change of a new cluster also chooses its format: the newest one that every
         responding member can read. So a founder that never starts holds nothing back.
+        Any change brings a store ID if one is due.
         """
         node = self.node
         if not (format or table.format):
             format = min([versions.FORMAT, *self.old_copy_guard.formats.values()])
-        context = encode_members([row] if row else [], format=format, author=request.author)
+        context = encode_members(
+            [row] if row else [],
+            format=format,
+            author=request.author,
+            store_id=table.maybe_new_store_id(format, node.config.random),
+        )
         change = Change(kind, MemberID(request.member))
         try:
             apply_change(node.configuration, ConfigurationChange((change,)))

@@ -392,7 +392,10 @@ class Membership:
                 return
 
     def publish(self, now: float) -> None:
-        """Publish this member's name, URLs, incarnation and version, if they have changed."""
+        """Publish this member's name, URLs, incarnation and version, if they have changed.
+
+        A store that awaits its ID needs some change to bring it, so then they are always published.
+        """
         context = self.context
         row = self.table.members.get(context.member)
         if row is None or now < self.publish_at or self.table_index == self.published_index:
@@ -407,7 +410,7 @@ class Membership:
             format=versions.FORMAT,
             version=__version__,
         )
-        if own == row:
+        if own == row and not self.table.awaits_store_id:
             self.published_index = self.table_index
             return
         self.publish_at = now + PUBLISH_SECONDS

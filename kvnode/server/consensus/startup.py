@@ -185,7 +185,7 @@ def make_node(context: ProcessContext, wal: Log, hello: ProcessHello, io: Consen
         random=io.random,
         storage=RaftLogStorage(wal),
         configuration=decode_configuration(state.configuration),
-        bootstrap_context=first_table(context),
+        bootstrap_context=first_table(context, io.random),
         configuration_index=Index(state.configuration_index),
         hard_state=HardState(Term(state.term), MemberID(state.vote), Index(state.commit)),
         snapshot_index=Index(state.snapshot_index),

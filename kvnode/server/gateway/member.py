@@ -31,6 +31,7 @@ from kvnode.server.gateway.maintenance.snapshot_exports import RunningExport, Sn
 from kvnode.server.gateway.requests.paths import RequestPaths
 from kvnode.server.gateway.turns import TurnScheduler
 from kvnode.server.process import ProcessContext
+from kvnode.state.members import MemberTable
 from kvnode.state.quota import ALARM_CORRUPT, Alarm, decode_alarms
 from kvnode.storage.disk.disk_space import DATABASE_FULL_TEXT, QUORUM_FULL_TEXT, DiskSpace
 from kvnode.storage.quarantine import read_quarantine
@@ -75,8 +76,10 @@ class LocalMember:
     # --- local state ----------------------------------------------------------------------------
 
     def members(self) -> list[table.Member]:
-        stored = self.view.get(TREE_META, b"members")
-        return table.decode_members(stored) if stored else self.founders
+        return list(self.member_table().members.values()) or self.founders
+
+    def member_table(self) -> MemberTable:
+        return MemberTable.decode(self.view.get(TREE_META, b"members") or b"")
 
     def has_session(self, session: int, user: int) -> bool:
         """Return whether the database has this user's session. A lagging member may lack it."""

@@ -13,6 +13,7 @@ Invariants:
      (net/peers/peer_sockets).
   3. The same entry raises the revision and compacts up to it. So no revision gets a second
      meaning, and a watch that resumes fails instead of missing events.
+  4. It also drops the store ID (state/members), so the survivor makes a new one when it leads.
 """
 
 from __future__ import annotations

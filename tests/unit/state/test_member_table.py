@@ -33,6 +33,35 @@ def change(
     )
 
 
+def after_proposal(table: MemberTable, format: int, rng: random.Random) -> MemberTable:
+    context = encode_members([], format=format, store_id=table.maybe_new_store_id(format, rng))
+    table = table.apply(ConfigurationChange((Change(ChangeType.UPDATE, 1),), context))
+    assert not table.awaits_store_id
+    return MemberTable.decode(table.encode())
+
+
+@pytest.mark.parametrize("format", [0, 2])
+def test_a_store_id_lasts_from_format_3_until_a_recovery(format: int) -> None:
+    rng = random.Random(1)
+    first = after_proposal(MemberTable.of([A, B])._replace(format=format), 3, rng)
+    assert first.store_id.from_upgrade == (format == 2)
+    for later in (0, 4):
+        assert after_proposal(first, later, rng).store_id == first.store_id
+    recovered = first.apply(change((ChangeType.ADD_VOTER, 1), replace=True))
+    assert recovered.awaits_store_id
+    second = after_proposal(recovered, 0, rng).store_id
+    assert second.number != first.store_id.number and not second.from_upgrade
+
+
+def test_format_2_has_no_store_id() -> None:
+    rng = random.Random(1)
+    assert MemberTable.of([A, B]).awaits_store_id
+    table = after_proposal(MemberTable.of([A, B]), 2, rng)
+    assert table.encode() == encode_members([A, B], format=2)
+    recovered = table.apply(change((ChangeType.ADD_VOTER, 1), replace=True))
+    assert not recovered.awaits_store_id and after_proposal(recovered, 0, rng).store_id is None
+
+
 def test_each_change_updates_the_table() -> None:
     table = MemberTable().apply(first_change(FOUNDERS, encode_members([A, B])))
     assert table == MemberTable.of([B, A]) == MemberTable.decode(table.encode())

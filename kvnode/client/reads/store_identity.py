@@ -1,0 +1,48 @@
+"""Asks which store is behind a link. It works on etcd too, which has only a cluster ID."""
+
+from __future__ import annotations
+
+from kvnode.base.codes import Code, Kind
+from kvnode.base.errors import RequestError
+from kvnode.base.wire import protos
+from kvnode.client.links.link import Link
+from kvnode.client.results import Response, RevisionAtResult, StoreIdentity
+
+_NOW = protos.RevisionAtRequest.encode(now=True)
+_ANY_KEY = protos.RangeRequest.encode(key=b"\0", count_only=True)
+
+
+async def store_identity(link: Link, timeout: float | None) -> StoreIdentity:
+    """Reads linearizably, and needs no permission on any key. Errors: those of `Link.call`."""
+    try:
+        found: RevisionAtResult = await link.request(Kind.REVISION_AT, _NOW, timeout)
+    except RequestError as error:
+        if error.code != Code.UNKNOWN_KIND:
+            raise
+        return await _identity_of_etcd(link, timeout)
+    return StoreIdentity(
+        cluster_id=found.header.cluster_id,
+        store_id=found.store_id,
+        from_upgrade=found.store_id_from_upgrade,
+        revision=found.revision_at,
+        now_ms=found.now_ms,
+    )
+
+
+async def _identity_of_etcd(link: Link, timeout: float | None) -> StoreIdentity:
+    try:
+        body = await link.call(Kind.RANGE, _ANY_KEY, timeout)
+    except RequestError as error:
+        if error.code != Code.PERMISSION_DENIED:
+            raise
+        # An empty Txn needs no permission, but is serializable. etcd refuses a Range only after
+        # the member has caught up with the leader, so the revision is recent all the same.
+        body = await link.call(Kind.TXN, b"", timeout, repeats=True)
+    header = Response.decode(body).header
+    return StoreIdentity(
+        cluster_id=header.cluster_id,
+        store_id=0,
+        from_upgrade=False,
+        revision=header.revision,
+        now_ms=0,
+    )
