@@ -1,4 +1,4 @@
-"""Divides a node's memory limit among its buffers. docs/guides/size-a-node.md has examples.
+"""Divides a node's memory among its buffers. docs/guides/size-a-node.md has examples.
 
 The processes themselves take a fixed amount. If the rest is too small for all buffers at their
 usual sizes, each of them shrinks by the same factor.
@@ -53,6 +53,7 @@ def fixed_bytes(gateways: int, uses_crypto: bool) -> int:
 
 
 def buffers_within(size: int) -> BufferSizes:
-    """Returns the largest buffers that fit in `size` bytes, but at most the usual ones."""
+    """Returns the largest buffers that fit in `size` bytes, from the least to the usual ones."""
     usual = BufferSizes()
-    return BufferSizes(*(part * min(size, usual.total) // usual.total for part in usual))
+    total = min(max(size, BUFFERS_BYTES_MIN), usual.total)
+    return BufferSizes(*(part * total // usual.total for part in usual))

@@ -36,6 +36,9 @@ class Config(OptionValues):
 
     listen_zmq_explicit: bool = False
     """Whether the user set --listen-zmq-urls. If so, a busy port is an error."""
+    machine_bytes: int = 0
+    """The machine's memory, or 0 if it is unknown. It sizes the buffers. Unlike a limit, it causes
+    no refusal, because the machine may have swap."""
 
     @property
     def log_json(self) -> bool:
@@ -62,10 +65,11 @@ class Config(OptionValues):
 
     @property
     def buffers(self) -> memory_plan.BufferSizes:
-        """The sizes that fit --memory-limit-bytes. Flags override those that have one."""
-        if not self.memory_limit_bytes:
+        """The sizes that fit the memory limit and the machine. Flags override some of them."""
+        known = [size for size in (self.memory_limit_bytes, self.machine_bytes) if size]
+        if not known:
             return memory_plan.BufferSizes()
-        return memory_plan.buffers_within(self.memory_limit_bytes - self.fixed_memory_bytes)
+        return memory_plan.buffers_within(min(known) - self.fixed_memory_bytes)
 
     @property
     def delete_bytes_max(self) -> int:

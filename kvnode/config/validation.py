@@ -17,7 +17,7 @@ from kvnode.config import memory_plan
 from kvnode.config.node_config import Config
 
 
-def complete(settings: Mapping[str, Any]) -> Config:
+def complete(settings: Mapping[str, Any], machine_bytes: int) -> Config:
     """Builds a Config from parsed values by flag name. Errors: ConfigError if they conflict."""
     config = Config(**{name.replace("-", "_"): value for name, value in settings.items()})
     if not config.listen_client_urls:
@@ -43,11 +43,11 @@ def complete(settings: Mapping[str, Any]) -> Config:
     # These two raise ConfigError for a malformed value.
     config.compaction()
     config.rotation()
-    return _fit_memory(config, settings)
+    return _fit_memory(config, settings, machine_bytes)
 
 
-def _fit_memory(config: Config, settings: Mapping[str, Any]) -> Config:
-    """Lowers the defaults to fit the memory limit. Errors: ConfigError if the node can't fit."""
+def _fit_memory(config: Config, settings: Mapping[str, Any], machine_bytes: int) -> Config:
+    """Lowers the defaults to fit the memory. Errors: ConfigError if the limit is too low."""
     least = config.fixed_memory_bytes + memory_plan.BUFFERS_BYTES_MIN
     if 0 < config.memory_limit_bytes < least:
         raise ConfigError(
@@ -55,11 +55,14 @@ def _fit_memory(config: Config, settings: Mapping[str, Any]) -> Config:
             f"needs at least {least // limits.MIB} MiB: raise the limit of its container or unit. "
             "--memory-limit-bytes overrides the limit that the node assumes"
         )
+    # One client's share also bounds an atomic import, so a small machine alone must not lower it.
+    client_bytes = config.buffers.client
+    config = dataclasses.replace(config, machine_bytes=machine_bytes)
     buffers = config.buffers
     return dataclasses.replace(
         config,
         memtable_bytes=settings.get("memtable-bytes", buffers.memtable),
-        max_client_bytes=settings.get("max-client-bytes", buffers.client),
+        max_client_bytes=settings.get("max-client-bytes", client_bytes),
         max_all_clients_bytes=settings.get("max-all-clients-bytes", buffers.clients),
     )
 

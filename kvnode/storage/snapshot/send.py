@@ -22,6 +22,7 @@ from pathlib import Path
 from kvnode._core.storage.lmdb_store import LmdbStore
 from kvnode.base.errors import DiskError
 from kvnode.base.files.atomic_file import private
+from kvnode.base.system import machine_memory
 from kvnode.storage.database_copy import DatabaseCopy
 from kvnode.storage.disk.disk_space import require_space
 from kvnode.storage.disk.files import write_at
@@ -37,14 +38,6 @@ NICE = 4  # a member is waiting; at 10 the copy ran 20 times slower on a busy ho
 # above a tenth of the free memory, or after 30 seconds.
 CACHED_PART = 16
 CACHED_SECONDS = 15.0
-
-
-def memory_available() -> int:
-    """Returns the bytes of memory that are available without swapping."""
-    for line in Path("/proc/meminfo").read_text().splitlines():
-        if line.startswith("MemAvailable:"):
-            return int(line.split()[1]) * 1024
-    return 0
 
 
 def folder_of(root: Path, file: int) -> Path:
@@ -77,7 +70,7 @@ class SnapshotCopy(Worker[SnapshotID]):
             needed = txn.used_bytes()
         require_space(database.root, needed, "a snapshot for a lagging member")
         sent_soon = not send_rate or needed / send_rate < CACHED_SECONDS
-        cached = sent_soon and needed < memory_available() // CACHED_PART
+        cached = sent_soon and needed < machine_memory.available_bytes() // CACHED_PART
         self.root = database.root
         self.cluster = cluster
         self.file = file

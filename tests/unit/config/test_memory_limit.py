@@ -8,9 +8,15 @@ import pytest
 
 from kvnode.base.errors import ConfigError
 from kvnode.base.limits import GIB, MIB
+from kvnode.base.system import machine_memory
 from kvnode.base.system.cgroup import memory_limit_bytes
 from kvnode.config.loader import load_config
 from kvnode.config.node_config import Config
+
+
+@pytest.fixture(autouse=True)
+def machine_bytes(request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(machine_memory, "total_bytes", lambda: getattr(request, "param", 8 * GIB))
 
 
 @pytest.mark.parametrize(
@@ -47,6 +53,7 @@ def test_the_defaults_fit_the_limit(limit: int) -> None:
 @pytest.mark.parametrize(
     ("flags", "limit"), [([], 0), ([], 2 * GIB), (["--memory-limit-bytes=0"], 100 * MIB)]
 )
+@pytest.mark.parametrize("machine_bytes", [0, 4 * GIB], indirect=True)
 def test_enough_memory_changes_no_default(flags: list[str], limit: int) -> None:
     config, usual = load_config(flags, {}, limit).config, Config()
     assert config.buffers == usual.buffers
@@ -66,3 +73,21 @@ def test_a_flag_that_does_not_fit_is_kept_with_a_warning(flag: str) -> None:
 def test_a_node_that_cannot_fit_says_so(flags: list[str], limit: int, least: int) -> None:
     with pytest.raises(ConfigError, match=f"is {limit} MiB, but this node needs at least {least} "):
         load_config(flags, {}, limit * MIB)
+
+
+@pytest.mark.parametrize("machine_bytes", [512 * MIB], indirect=True)
+@pytest.mark.parametrize(("limit", "usable"), [(0, 512), (4096, 512), (256, 256)])
+def test_the_buffers_fit_the_machine_and_the_limit(limit: int, usable: int) -> None:
+    config = load_config([], {}, limit * MIB).config
+    expected = Config(memory_limit_bytes=usable * MIB).buffers
+    assert config.buffers == expected
+    assert config.memtable_bytes == expected.memtable
+    assert config.gateway_clients_bytes == expected.clients
+
+
+@pytest.mark.parametrize("machine_bytes", [64 * MIB, 512 * MIB], indirect=True)
+def test_a_small_machine_switches_on_no_refusal() -> None:
+    config, _, warnings = load_config(["--gateways=4"], {})
+    assert not warnings and not config.delete_bytes_max
+    assert config.one_client_bytes == Config().one_client_bytes
+    assert min(config.buffers) > MIB
