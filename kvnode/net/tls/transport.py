@@ -18,6 +18,7 @@ import socket
 import ssl
 import threading
 import time
+from collections import OrderedDict
 from collections.abc import Callable
 from concurrent.futures import Future, ThreadPoolExecutor
 from contextlib import suppress
@@ -36,6 +37,8 @@ from kvnode.base.limits import HANDSHAKE_BYTES_MAX, HANDSHAKE_THREADS
 from kvnode.net.tls.certificate_names import UNREADABLE, names_of
 
 HANDSHAKE_SECONDS = 10.0
+QUEUE_SECONDS = 60.0
+"""How much longer a handshake may take, if it spends that time waiting for its first thread."""
 SLOW_READ_SECONDS = 0.0005
 """A read that takes longer to decrypt is its connection's last in this turn. The loop would read up
 to 32 times in a row, and 16 KiB of key updates take 12 ms."""
@@ -136,17 +139,22 @@ class HandshakeThreads:
     def __init__(self) -> None:
         self.threads = ThreadPoolExecutor(HANDSHAKE_THREADS, "handshakes")  # started on demand
         self.lock = threading.Lock()
-        self.waiting: dict[str, dict[Future[bool], Callable[[], bool]]] = {}
-        """The steps of each address that has a thread or waits for one, oldest first."""
+        self.waiting: dict[str, OrderedDict[Future[bool], Callable[[], bool]]] = {}
+        """The steps of each address that has a thread or waits for one. The first is next."""
 
-    async def run(self, step: Callable[[], bool], source: str) -> bool:
-        """Returns `step()`. `source` is the other side's `source_of`."""
+    async def run(self, step: Callable[[], bool], source: str, has_begun: bool) -> bool:
+        """Returns `step()`. `source` is the other side's `source_of`.
+
+        A handshake that has begun goes before new ones. Otherwise all those of a crowd would be
+        half done at once, and hold their buffers.
+        """
         result: Future[bool] = Future()
         with self.lock:
             if source not in self.waiting:
                 self.threads.submit(self._run_next, source)
-            steps = self.waiting.setdefault(source, {})
+            steps = self.waiting.setdefault(source, OrderedDict())
             steps[result] = step
+            steps.move_to_end(result, last=not has_begun)
         try:
             return await asyncio.wrap_future(result)
         finally:
@@ -159,8 +167,7 @@ class HandshakeThreads:
             if not steps:
                 del self.waiting[source]
                 return
-            result = next(iter(steps))
-            step = steps.pop(result)
+            result, step = steps.popitem(last=False)
         if result.set_running_or_notify_cancel():
             try:
                 result.set_result(step())
@@ -173,6 +180,7 @@ class TlsHandshake:
     """One side of a handshake: a client of `server`, or else a server."""
 
     def __init__(self, context: SSL.Context, server: str = "") -> None:
+        self.is_client = bool(server)
         self.allowance_bytes = HANDSHAKE_BYTES_MAX
         self.sent: list[x509.Certificate] = []
         """The certificates that the other side has sent, its own first."""
@@ -251,26 +259,40 @@ class TlsHandshake:
         """
         source = source_of(host_of(sock.getpeername()))
         loop = asyncio.get_running_loop()
-        data = b""
         if sock.family != socket.AF_UNIX:
             sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
-        async with asyncio.timeout(HANDSHAKE_SECONDS):
-            while True:
-                step = partial(self._advance, data)
-                try:
-                    finished = await threads.run(step, source) if data else step()
-                except TlsError:
-                    with suppress(OSError):
-                        sock.send(self.output())
-                    raise
-                if output := self.output():
-                    await loop.sock_sendall(sock, output)
-                if finished:
-                    return self._read_certificates()
-                data = await loop.sock_recv(sock, RECORD_BYTES)
-                if not data:
-                    raise ConnectionResetError("the connection was closed in the TLS handshake")
-                before_step()
+
+        async def receive() -> bytes:
+            data = await loop.sock_recv(sock, RECORD_BYTES)
+            if not data:
+                raise ConnectionResetError("the connection was closed in the TLS handshake")
+            before_step()
+            return data
+
+        async def answer(data: bytes, has_begun: bool) -> bool:
+            try:
+                finished = await threads.run(partial(self._advance, data), source, has_begun)
+            except TlsError:
+                with suppress(OSError):
+                    sock.send(self.output())
+                raise
+            if output := self.output():
+                await loop.sock_sendall(sock, output)
+            return finished
+
+        deadline = loop.time() + HANDSHAKE_SECONDS
+        async with asyncio.timeout_at(deadline):
+            if self.is_client:
+                self._advance(b"")
+                await loop.sock_sendall(sock, self.output())
+            hello = await receive()
+        seconds_left = deadline - loop.time()
+        async with asyncio.timeout(QUEUE_SECONDS):
+            finished = await answer(hello, has_begun=False)
+        async with asyncio.timeout(seconds_left):
+            while not finished:
+                finished = await answer(await receive(), has_begun=True)
+        self._read_certificates()
 
 
 async def linger(sock: socket.socket) -> None:
@@ -295,6 +317,8 @@ class TlsTransport(asyncio.BufferedProtocol, asyncio.Transport):
     """The protocol of a socket whose handshake is finished, and the transport of `protocol`.
 
     `buffer` returns the memory for the next read of the socket. Connections may share it.
+    `record_bytes` limits the records that it sends. OpenSSL keeps a buffer for the largest read,
+    and one for the largest record.
     """
 
     def __init__(
@@ -302,11 +326,13 @@ class TlsTransport(asyncio.BufferedProtocol, asyncio.Transport):
         handshake: TlsHandshake,
         protocol: asyncio.BaseProtocol,
         buffer: Callable[[], memoryview],
+        record_bytes: int = RECORD_BYTES,
     ) -> None:
         self.tls = handshake.tls
         self.extra = {"sslcontext": self.tls.get_context(), "peercert": handshake.certificate}
         self.protocol: Any = protocol
         self.buffer = buffer
+        self.record_bytes = record_bytes
         self.unread = b""  # decrypted, and not yet taken by the protocol
         self.failure: TlsError | None = None
         self.paused = False
@@ -401,7 +427,7 @@ class TlsTransport(asyncio.BufferedProtocol, asyncio.Transport):
         records = []
         try:
             while at < len(data):
-                at += self.tls.send(data[at : at + RECORD_BYTES])
+                at += self.tls.send(data[at : at + self.record_bytes])
                 records.append(_output(self.tls))
         except SSL.Error as error:
             self._fail(error)

@@ -7,6 +7,7 @@ import socket
 import threading
 import time
 from contextlib import ExitStack, suppress
+from functools import partial
 from pathlib import Path
 from typing import Any
 
@@ -113,6 +114,25 @@ def test_costly_handshakes_hold_up_neither_the_loop_nor_other_addresses(tmp_path
 
     with socket.create_server(("127.0.0.1", 0)) as port, ExitStack() as opened:
         uvloop.run(run(port, opened))
+
+
+def test_a_handshake_that_has_begun_goes_first() -> None:
+    threads, all_queued, order = HandshakeThreads(), threading.Event(), []
+
+    def step(name: str) -> bool:
+        order.append(name)
+        return all_queued.wait(20)
+
+    async def run() -> None:
+        names = ("first", "second", "third", "begun")
+        steps = [threads.run(partial(step, name), "", name == "begun") for name in names]
+        done = asyncio.gather(*steps)
+        await asyncio.sleep(0)
+        all_queued.set()
+        await done
+
+    uvloop.run(run())
+    assert order[2:] == ["second", "third"]
 
 
 def test_a_read_that_is_slow_to_decrypt_ends_the_turn_of_its_connection(
