@@ -21,12 +21,18 @@ from bench.costs.measured_node import MeasuredNode
 from bench.costs.search import Cost, Search
 from bench.costs.shapes import SHAPES
 from kvnode.base.codes import NEEDS
-from kvnode.base.limits import CLIENTS_BYTES_DEFAULT, MIB
+from kvnode.base.limits import MIB
 
 BUDGET_SECONDS = 2
 FREE_OPERATION_SECONDS = 7  # for a million keys
 # With a memory limit, the gateway estimates deletes. This one lowers no other limit.
-FLAGS = ("--bcrypt-cost=4", "--memory-limit-bytes=16GiB", "--auth-token-ttl=3600")
+CLIENTS_BYTES = 512 * MIB
+FLAGS = (
+    f"--max-all-clients-bytes={CLIENTS_BYTES}",
+    "--bcrypt-cost=4",
+    "--memory-limit-bytes=16GiB",
+    "--auth-token-ttl=3600",
+)
 
 
 def faults_of(cost: Cost, args: argparse.Namespace) -> list[str]:
@@ -83,7 +89,7 @@ def main(argv: Sequence[str] | None = None) -> int:
     parser.add_argument(
         "--memory-mib",
         type=float,
-        default=1.2 * CLIENTS_BYTES_DEFAULT / MIB,
+        default=1.2 * CLIENTS_BYTES / MIB,
         help="the bound on the gateway's growth",
     )
     parser.add_argument("--verbose", action="store_true", help="print every case")

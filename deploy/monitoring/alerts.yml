@@ -98,6 +98,25 @@ groups:
             expires in {{ $value | printf "%.0f" }} days.
           runbook_url: docs/guides/operations.md#a-certificate-has-expired
 
+      - alert: KvnodeConnectionsNearLimit
+        expr: kvnode_connections_bytes / kvnode_connections_limit_bytes > 0.8
+        for: 1m
+        labels: {severity: warning}
+        annotations:
+          summary: >-
+            {{ $labels.instance }} has {{ $value | humanizePercentage }} of the connections that
+            fit into its memory.
+          runbook_url: docs/guides/operations.md#there-are-too-many-connections
+
+      - alert: KvnodeOpenFilesNearLimit
+        expr: (process_open_fds / process_max_fds and kvnode_connections_bytes) > 0.8
+        for: 1m
+        labels: {severity: warning}
+        annotations:
+          summary: >-
+            {{ $labels.instance }} uses {{ $value | humanizePercentage }} of its file descriptors.
+          runbook_url: docs/guides/operations.md#there-are-too-many-connections
+
       - alert: KvnodeClockSkew
         expr: kvnode_peer_clock_skew_seconds{job=~".*kvnode.*"} > 1
         for: 1m

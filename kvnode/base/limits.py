@@ -9,10 +9,11 @@ GIB = 1 << 30
 
 # Connections
 CLIENT_BYTES_DEFAULT = 64 * MIB  # --max-client-bytes
-CLIENTS_BYTES_DEFAULT = 512 * MIB  # --max-all-clients-bytes
+CLIENTS_BYTES_DEFAULT = GIB  # --max-all-clients-bytes
 PENDING_BYTES_MAX = 96 * MIB  # requests in execution; above this no client is read
-CONNECTION_BYTES = 24 * KIB  # charged for an idle connection
-TLS_CONNECTION_BYTES = 64 * KIB  # the same with TLS
+CONNECTION_BYTES = 32 * KIB  # charged for an idle connection
+TLS_CONNECTION_BYTES = 72 * KIB  # the same with TLS
+RESERVED_CONNECTIONS = 16  # per gateway, for the metrics port of a node that is full
 HANDSHAKE_BYTES_MAX = 32 * KIB  # received in a TLS handshake, with the chain
 HANDSHAKE_THREADS = 4  # per gateway or relay; an address gets one of them
 NATIVE_CONNECTION_BYTES = 40 * KIB  # charged for an idle connection on the native port

@@ -23,7 +23,7 @@ CRYPTO_BYTES = 24 * MIB  # OpenSSL and the relay
 BUFFERS_BYTES_MIN = 48 * MIB
 TABLE_COPIES = 1.5  # a flushed table stays until its last reader has left it
 QUEUES = 6  # for the applier, for followers, and the entries in transit
-CLIENT_PART = 4  # one client may take a quarter of the memory for all clients
+CLIENT_PART = 6  # one client may take a sixth of the memory for all clients
 
 
 class BufferSizes(NamedTuple):

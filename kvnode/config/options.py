@@ -126,7 +126,7 @@ class OptionValues:
     )
     memory_limit_bytes: int = _size(
         0,
-        "Memory for the whole node (default: its cgroup's limit; 0 = none). Below 1.7 GiB, it "
+        "Memory for the whole node (default: its cgroup's limit; 0 = none). Below 2.2 GiB, it "
         "lowers the defaults of --memtable-bytes and of the next two flags.",
         between(0),
         etcd=False,

@@ -156,6 +156,25 @@ def test_each_alert_links_to_its_section() -> None:
             "80m",
         ),
         (
+            "KvnodeConnectionsNearLimit",
+            {
+                "kvnode_connections_bytes": "79x60 81x10 0x60",
+                "kvnode_connections_limit_bytes": "100x130",
+            },
+            ["50m", "80m"],
+            "65m",
+        ),
+        (
+            "KvnodeOpenFilesNearLimit",
+            {
+                "process_open_fds": "79x60 81x10 0x60",
+                "process_max_fds": "100x130",
+                "kvnode_connections_bytes": "1x130",
+            },
+            ["50m", "80m"],
+            "65m",
+        ),
+        (
             "KvnodeClockSkew",
             {"kvnode_peer_clock_skew_seconds": "0.2x60 30x10 0x60"},
             ["50m", "80m"],

@@ -52,6 +52,7 @@ cdef cppclass Account:
     uint64_t work  # done for it during `served_turn`
     uint64_t served_turn
     uint32_t long_reads  # in progress
+    bint wants_memory  # its last read was put off by `admit_response`
     bint starved  # one of its streams was limited because of its other streams
     linked_list[WaitingRequest] waiting
     vector[uint8_t] author  # of its writes (base/connections/authors)
@@ -76,9 +77,11 @@ cdef class MemoryAccounts:
     cdef readonly int64_t in_bytes
     cdef readonly int64_t out_bytes  # not counting shared bytes
     cdef readonly int64_t shared_bytes  # counted once for each recipient
+    cdef int64_t buffered_bytes  # the part of in_bytes that is in libraries, such as transports
     cdef readonly uint32_t clients
     cdef uint64_t turn
     cdef readonly int64_t fixed_bytes  # the cost of the open connections themselves
+    cdef readonly int64_t fixed_max
     cdef readonly int64_t pending_max  # for requests that are being executed
     cdef readonly bint overloaded  # they exceed pending_max, so no client is read
     cdef public bint exhausted  # the measured memory is at its limit
@@ -87,6 +90,9 @@ cdef class MemoryAccounts:
     cdef readonly set holders
     cdef object paused  # how to resume each waiting AccountHolder, oldest first
     cdef bint progressed  # an AccountHolder has finished a message since the last tick
+    cdef uint32_t long_reads  # of all clients
+    cdef int64_t ceiling  # for `unsent_bytes`; it rises above their usual limit if they stall
+    cdef int stalled_ticks  # since a large response was admitted
 
     # Calls `measure` unless it has just run. Call it after reading from a client.
     cpdef int maybe_measure(self) except -1
@@ -108,6 +114,8 @@ cdef class MemoryAccounts:
     cdef inline void count_in(self, Account *account, int64_t n) noexcept nogil:
         account.in_bytes += n
         self.in_bytes += n
+    cdef inline void count_buffered(self, int64_t n) noexcept nogil:
+        self.buffered_bytes += n
     cdef inline void count_out(self, Account *account, int64_t n) noexcept nogil:
         account.out_bytes += n
         self.out_bytes += n
@@ -128,7 +136,10 @@ cdef class MemoryAccounts:
     cdef inline void count_shared(self, Account *account, int64_t n) noexcept nogil:
         account.out_bytes += n
         self.shared_bytes += n
-    # Whether all clients together use more than all_max / parts.
+    # The memory that the connections themselves leave for requests and responses.
+    cdef int64_t message_room(self) noexcept nogil
+    cdef int64_t equal_share(self) noexcept nogil
+    # Whether all clients together use more than message_room / parts.
     cdef bint crowded(self, int parts) noexcept nogil
     # Whether the gateway is over its limit and n bytes exceed an equal share of it.
     cdef bint above_share(self, int64_t n) noexcept nogil
@@ -139,6 +150,12 @@ cdef class MemoryAccounts:
     cdef bint full(self, const Account *account) noexcept nogil
     # Whether the client has had its share of this turn, so that its reads wait for the next.
     cdef bint used_allowance(self, const Account *account) noexcept nogil
+
+    # Returns whether a response of this size, or its next slice, may be queued now.
+    cdef bint admit_response(self, uint64_t size) noexcept nogil
+    cdef int64_t unsent_bytes(self) noexcept nogil
+    cdef bint has_room_for_response(self) noexcept nogil
+    cdef void move_ceiling(self) noexcept nogil
 
     # Queues a request in its account. The caller fills in the other fields of the result.
     cdef WaitingRequest *add_waiting(

@@ -11,6 +11,8 @@ class MemoryAccounts:
     shared_bytes: Final[int]
     clients: Final[int]
     fixed_bytes: Final[int]
+    fixed_max: Final[int]
+    has_waiting_requests: Final[bool]
     pending_max: Final[int]
     overloaded: Final[bool]
     exhausted: bool

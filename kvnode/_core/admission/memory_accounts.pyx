@@ -11,9 +11,9 @@ requests wait (`full`). When requests and responses together exceed the limit (`
 server refuses further requests, and disconnects a client that keeps sending them.
 
 Large requests wait too. While the gateway is `congested`, connections with an incomplete message
-are paused, and finish their messages in turn (`AccountHolder.wait_if_congested`). Libraries
-allocate more than can be counted here, so `server/gateway/memory_guard` also measures the
-process, and evicts holders.
+are paused, and finish their messages in turn (`AccountHolder.wait_if_congested`). Large reads
+wait until other responses have been sent (`admit_response`). Libraries allocate more than can be
+counted here, so `server/gateway/memory_guard` also measures the process, and evicts holders.
 
 Invariants:
   1. `in_bytes` and `out_bytes` are 0 once a client is gone and its requests have ended.
@@ -30,6 +30,7 @@ from collections import OrderedDict
 from kvnode._core.shared.meters cimport meter_now_ns
 from kvnode._core.shared.work cimport CLIENT_WORK
 
+from kvnode._core.shared import metrics
 from kvnode._core.shared.connection_errors import log
 from kvnode.base.limits import CLIENT_BYTES_DEFAULT, CLIENTS_BYTES_DEFAULT, PENDING_BYTES_MAX
 from kvnode.base.system.open_files import has_room_for_client
@@ -41,12 +42,15 @@ cdef enum:
     ESTIMATE_MAX = 1 << 30
     ESTIMATE_MIN = 256
     LONG_READS_MAX = 100  # per client; a turn reads only two slices
-    LONG_READ_BYTES = 16384  # the cost of a long read besides its response
+    LONG_READ_BYTES = 4096  # the cost of a long read besides its response
     ALLOWANCE_BYTES = 2097152  # response bytes per client and turn
     MODEST_BYTES = 65536  # a client that holds no more is served even without free memory
     MEASURE_NS = 2000000
     QUIET_PART = 32  # of the memory; while clients hold less, it is measured rarely
     ADMIT_MAX = 16  # paused connections that a tick resumes after congestion
+    STALLED_TICKS = 10  # after these, the ceiling for large responses rises
+    UNSENT_PART = 3  # of the memory for messages; above it, large responses wait
+    CEILING_STEP_PART = 128  # of the same
 
 cdef WaitingRequest EMPTY
 
@@ -65,6 +69,7 @@ cdef class MemoryAccounts:
         self.one_max = one_max
         self.all_max = all_max
         self.responses_max = min(one_max - one_max // 4, all_max // 4)
+        self.fixed_max = all_max * 6 // 5  # this leaves a quarter in `message_room`
         self.pending_max = min(all_max // 5, PENDING_BYTES_MAX)
         self.holders = set()
         self.paused = OrderedDict()
@@ -129,17 +134,26 @@ cdef class MemoryAccounts:
             if account.refs == 0:
                 assert account.in_bytes == account.out_bytes == 0, "a free account holds bytes"
                 assert account.expected == account.long_reads == 0, "a free account has requests"
+        assert self.long_reads == sum([account.long_reads for account in self.table])
         assert in_bytes == self.in_bytes
         assert out_bytes == self.out_bytes + self.shared_bytes
         assert self.clients == len(held) == len(self.holders)
         assert self.fixed_bytes == sum([holder.fixed for holder in self.holders])
+        assert self.buffered_bytes == sum([holder.buffered for holder in self.holders])
         assert self.holders.issuperset(self.paused), "a closed connection is paused"
 
     # --- limits ---------------------------------------------------------------------------------
 
+    cdef int64_t message_room(self) noexcept nogil:
+        # all_max is five eighths of the real memory, because messages cost more than their charges.
+        return self.all_max - self.fixed_bytes * 5 // 8
+
+    cdef int64_t equal_share(self) noexcept nogil:
+        return self.all_max // (self.clients + 1)
+
     cdef bint crowded(self, int parts) noexcept nogil:
         cdef int64_t held = self.in_bytes + self.out_bytes + self.shared_bytes // SHARED_PART
-        return self.exhausted or held > (self.all_max - self.fixed_bytes) // parts
+        return self.exhausted or held > self.message_room() // parts
 
     cdef void set_overloaded(self, bint overloaded) noexcept:
         self.overloaded = overloaded
@@ -158,7 +172,7 @@ cdef class MemoryAccounts:
         return 0
 
     cdef bint above_share(self, int64_t n) noexcept nogil:
-        return self.crowded(parts=1) and n > self.all_max // (self.clients + 1)
+        return self.crowded(parts=1) and n > self.equal_share()
 
     cdef bint over_limit(self, const Account *account) noexcept nogil:
         return self.over_limit_without(account, excused_bytes=0)
@@ -181,6 +195,7 @@ cdef class MemoryAccounts:
             account.out_bytes > self.responses_max
             or account.long_reads >= LONG_READS_MAX
             or self.above_share(account.out_bytes)
+            or (account.wants_memory and not self.has_room_for_response())
         )
 
     cdef bint used_allowance(self, const Account *account) noexcept nogil:
@@ -190,13 +205,44 @@ cdef class MemoryAccounts:
             return True
         return account.served_turn == self.turn and account.work > CLIENT_WORK
 
+    # --- responses that wait --------------------------------------------------------------------
+
+    cdef int64_t unsent_bytes(self) noexcept nogil:
+        return self.out_bytes + self.buffered_bytes
+
+    cdef bint has_room_for_response(self) noexcept nogil:
+        return self.unsent_bytes() < max(self.message_room() // UNSENT_PART, self.ceiling)
+
+    cdef bint admit_response(self, uint64_t size) noexcept nogil:
+        if size <= MODEST_BYTES:
+            return True
+        if not self.has_room_for_response():
+            return False
+        self.stalled_ticks = 0
+        return True
+
+    cdef void move_ceiling(self) noexcept nogil:
+        """Makes a little room if responses have stalled, because their clients may never read.
+
+        While responses flow, it takes that room back. Otherwise short stalls would add up.
+        """
+        cdef int64_t step = self.message_room() // CEILING_STEP_PART
+        if self.stalled_ticks == 0:
+            self.ceiling = max(0, self.ceiling - step // 2)
+        self.stalled_ticks += 1
+        if self.stalled_ticks >= STALLED_TICKS:
+            self.stalled_ticks = 0
+            self.ceiling = self.unsent_bytes() + step
+
     # --- connections that wait ------------------------------------------------------------------
 
     def can_connect(self) -> bool:
-        """Returns whether there is room for another connection, and warns if not."""
-        if self.fixed_bytes < self.all_max - self.all_max // 4:
-            return has_room_for_client()
-        log.warning("there are too many connections: raise --max-all-clients-bytes to accept more")
+        """Returns whether there is room for another connection, and reports it if not."""
+        if self.fixed_bytes >= self.fixed_max or self.exhausted:
+            log.warning("new connections have to wait for memory: raise --max-all-clients-bytes")
+        elif has_room_for_client():
+            return True
+        metrics.ACCEPTS_DELAYED.add()
         return False
 
     cdef int pause(self, AccountHolder holder, resume) except -1:
@@ -229,10 +275,11 @@ cdef class MemoryAccounts:
         self.exhausted = exhausted
 
     def tick(self) -> bool:
-        """Resumes paused connections, so that stalled ones can't block them.
+        """Resumes paused connections and large reads, so that stalled clients can't block them.
 
-        Returns whether some are still paused. While they are, call it every 10 ms.
+        Returns whether connections are still paused. While they are, call it every 10 ms.
         """
+        self.move_ceiling()
         if not self.congested():
             for _ in range(ADMIT_MAX):
                 self.admit_next()
@@ -242,6 +289,11 @@ cdef class MemoryAccounts:
         return bool(self.paused)
 
     # --- requests that wait ---------------------------------------------------------------------
+
+    @property
+    def has_waiting_requests(self) -> bool:
+        """Whether requests may be waiting for memory. They need a turn after each tick."""
+        return self.long_reads > 0 or not self.backlogged.empty()
 
     cdef WaitingRequest *add_waiting(
         self, const RequestHandle *ref, int kind, const uint8_t *p, size_t n
@@ -304,12 +356,14 @@ cdef class MemoryAccounts:
     cdef void start_long_read(self, const RequestHandle *ref) noexcept nogil:
         cdef Account *account = self.of(ref)
         account.long_reads += 1
+        self.long_reads += 1
         self.count_in(account, LONG_READ_BYTES)
         account.refs += 1
 
     cdef void end_long_read(self, const RequestHandle *ref) noexcept nogil:
         cdef Account *account = self.of(ref)
         account.long_reads -= 1
+        self.long_reads -= 1
         self.count_in(account, -LONG_READ_BYTES)
         self.unref(account)
 
@@ -365,8 +419,10 @@ cdef class AccountHolder:
 
     cpdef void set_buffered(self, int64_t n) noexcept:
         """Replaces the estimate of the bytes that a library buffers for it."""
-        self.add(n - self.buffered)
-        self.buffered = n
+        if self.account != NULL:
+            self.add(n - self.buffered)
+            self.accounts.count_buffered(n - self.buffered)
+            self.buffered = n
 
     cpdef bint wait_if_congested(self, resume) except -1:
         """Returns whether the rest of a large message must wait. If so, `resume()` follows."""
@@ -390,6 +446,7 @@ cdef class AccountHolder:
         """Refunds its charges. Further calls do nothing."""
         if self.account == NULL:
             return 0
+        self.set_buffered(0)
         self.add(-self.added)
         self.accounts.remove_holder(self)
         self.account = NULL

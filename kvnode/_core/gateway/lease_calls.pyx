@@ -74,6 +74,7 @@ cdef enum:
     TIMES_BYTES = 16  # in LEASE_TIMES_OK: u64 time left, u64 granted TTL
     SCRATCH_KEEP = 1 << 20
     LARGE_BYTES = 1 << 20
+    UNREAD_BYTES_MAX = 16 << 20  # of a keep-alive stream: about 300,000 responses
 
 METHODS = (
     (b"/etcdserverpb.Lease/LeaseKeepAlive", KEEP_ALIVE, True),
@@ -237,7 +238,9 @@ cdef class LeaseCalls(MethodHandler):
         cdef int code = decode_lease(p, n, &decoded)
         if code:
             return self.refuse(request, code)
-        if self.open_count >= self.open_max or (is_stream and self.cannot_respond(request)):
+        # A stream is also full while its client's other calls have many responses. So it goes on.
+        is_unread = is_stream and self.calls.request_space(request.call) < -UNREAD_BYTES_MAX
+        if self.open_count >= self.open_max or is_unread:
             return self.refuse(request, CODE_TOO_MANY_REQUESTS)
         request.lease = decoded.id
         request.keys = decoded.keys
@@ -529,8 +532,6 @@ cdef class LeaseCalls(MethodHandler):
                 self.add_job(
                     request, IdListing(memoryview(batch.reply)[HEAD_BYTES:], batch.revision)
                 )
-            elif self.cannot_respond(request):
-                self.refuse(request, CODE_TOO_MANY_REQUESTS)
             else:
                 times = p + TIMES_BYTES * i
                 self.answer_time(

@@ -41,6 +41,7 @@ cdef cppclass LongRead:
     int64_t count
     int64_t keys_max  # of the current message
     uint64_t left  # unsent bytes of the current message
+    uint64_t slices  # so far
     uint64_t sent  # bytes of all chunks so far
     uint64_t queued_ns
     uint64_t started_ns
@@ -53,6 +54,7 @@ cdef class LongReads:
         ResponseWriters writers
         deque[LongRead *] reads
         LongRead *large  # the one buffered read that may exceed its client's limit
+        size_t sort_bytes  # the items of all `reads`
         int64_t stream_bytes
         uint64_t message_bytes_max
         uint64_t whole_bytes_max
@@ -68,6 +70,8 @@ cdef class LongReads:
         self, uint32_t writer, uint32_t conn, uint32_t generation, uint32_t id
     ) except -1
 
+    cdef int insert(self, size_t index, LongRead *read) except -1
+    cdef LongRead *pop(self, size_t index) noexcept
     cdef LongRead *new_read(self, ReadStart start) except NULL
     cdef bint claim_space(self, ResponseWriter writer, LongRead *read) noexcept
     cdef void charge(self, LongRead *read) noexcept

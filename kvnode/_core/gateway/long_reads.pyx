@@ -18,15 +18,17 @@ Invariants:
   2. Both passes read the same revision, so a difference in size means corruption.
   3. A client that stops reading costs only its entry in the list. Freeing waits for the lowest
      revision being read, but only for a limited time. After that the read ends with an error.
-  4. A turn reads at most TURN_SLICES slices, round-robin.
+  4. A turn reads at most SLICES_MAX slices. The first ACTIVE_READS that have space take turns.
+     After ROUND_SLICES, a read goes to the end of the list. If all took turns, a crowd's reads
+     would all finish at the very end, or all time out.
   5. Buffered output is charged to its client. Of all buffered reads whose clients are full, only
      one continues at a time.
 """
 
 from collections import Counter
 
+from libc.stdint cimport SIZE_MAX
 from libc.string cimport memset
-from libcpp.algorithm cimport rotate
 
 from kvnode._core.bytes.buf cimport (
     kv_buf_clear,
@@ -70,6 +72,10 @@ cdef enum:
     SLICE_BYTES = 262144
     SORT_BYTES_MAX = 268435456  # the memory for the items of all sorted reads together
     TURN_SLICES = 2
+    READS_PER_SLICE = 256  # a turn visits all reads, so it takes more slices if there are many
+    SLICES_MAX = 16
+    ACTIVE_READS = 16
+    ROUND_SLICES = 16
     FIRST_KEYS = 10
     STEP_MESSAGES = 2  # per step, because both passes of a small message take less than a slice
     READS_PER_WORK = 8  # looking at this many reads is one unit of work
@@ -106,6 +112,10 @@ cdef void long_free(LongRead *read) noexcept nogil:
     kv_buf_free(&read.saved.at)
     kv_buf_free(&read.out)
     del read
+
+
+cdef size_t items_bytes(const LongRead *read) noexcept:
+    return (read.state.items_cap + read.txn.range.items_cap) * sizeof(read.state.items[0])
 
 
 cdef bint holds_too_much(MemoryAccounts accounts, const LongRead *read) noexcept:
@@ -204,6 +214,7 @@ cdef class LongReads:
                 assert read.charged == <int64_t> read.out.n, "buffered output is not charged"
             if read == self.large:
                 is_large_listed = True
+        assert self.sort_bytes == sum([items_bytes(read) for read in self.reads])
         assert is_large_listed or self.large == NULL, "the large read has ended"
         for account in self.writers.accounts.table:
             assert account.long_reads == counts[account.number]
@@ -220,12 +231,20 @@ cdef class LongReads:
 
     cdef size_t sort_space(self) noexcept nogil:
         """Returns the bytes left for a sorted read: at least 1, because 0 means unlimited."""
-        cdef size_t used = 0
-        count_work(self.reads.size() // READS_PER_WORK)
-        for read in self.reads:
-            used += (read.state.items_cap + read.txn.range.items_cap) * sizeof(read.state.items[0])
         cdef size_t allowed = min(<int64_t> SORT_BYTES_MAX, self.writers.accounts.all_max)
-        return allowed - used if used < allowed else 1
+        return allowed - self.sort_bytes if self.sort_bytes < allowed else 1
+
+    cdef int insert(self, size_t index, LongRead *read) except -1:
+        """Puts a read at `index`, or at the end if the list is shorter."""
+        self.reads.insert(self.reads.begin() + min(index, self.reads.size()), read)
+        self.sort_bytes += items_bytes(read)
+        return 0
+
+    cdef LongRead *pop(self, size_t index) noexcept:
+        cdef LongRead *read = self.reads[index]
+        self.reads.erase(self.reads.begin() + index)
+        self.sort_bytes -= items_bytes(read)
+        return read
 
     # --- starting -------------------------------------------------------------------------------
 
@@ -255,7 +274,7 @@ cdef class LongReads:
             read.mode = LONG_WHOLE
             kv_put_bytes(&read.out, done.p, done.n)
         self.charge(read)
-        self.reads.push_back(read)
+        self.insert(SIZE_MAX, read)
         return 0
 
     cdef int start_stream(self, ReadStart start, RangeReader reader) except -1:
@@ -275,7 +294,7 @@ cdef class LongReads:
         read.head.revision = read.state.head_revision
         start_sizing(read, FIRST_KEYS)
         if not self.step_one(reader, read):
-            self.reads.push_back(read)
+            self.insert(SIZE_MAX, read)
         return 0
 
     cdef int start_txn(self, ReadStart start, RangeReader reader) except -1:
@@ -288,41 +307,35 @@ cdef class LongReads:
         if rc != REC_OK:
             return self.end(read, read_code(rc))
         if not self.step_one(reader, read):
-            self.reads.push_back(read)
+            self.insert(SIZE_MAX, read)
         return 0
 
     # --- turns ----------------------------------------------------------------------------------
 
     def step(self, RangeReader reader not None) -> bool:
-        """Advances some reads by one slice. Returns True if more work is ready."""
+        """Advances some reads by one slice. Returns True if more work may be ready."""
         cdef size_t _
-        cdef int slices = 0
+        cdef int extra_slices = self.reads.size() // READS_PER_SLICE
+        cdef int slices = min(TURN_SLICES + extra_slices, <int> SLICES_MAX)
         cdef LongRead *read
         cdef ResponseWriter writer
-        cdef bint ready = False
-        cdef size_t served = 0  # the reads up to the last that got a slice
-        cdef size_t kept = 0
-        # The other reads stay in the list during a slice, because sort_space counts them.
+        cdef size_t at = 0  # the reads before this have no space, and keep their positions
         for _ in range(self.reads.size()):
-            read = self.reads.front()
-            self.reads.pop_front()
+            if slices == 0:
+                break
+            read = self.reads[at]
             writer = self.writers.of(&read.ref)
             if not writer.alive(&read.ref):
                 self.note_slow(read, CODE_CANCELLED, meter_now_ns())
-                self.drop(read)
-                continue
-            if slices < TURN_SLICES and self.claim_space(writer, read):
-                slices += 1
-                if self.step_one(reader, read):
-                    continue
-                served = kept + 1
-            if self.claim_space(writer, read):
-                ready = True
-            self.reads.push_back(read)
-            kept += 1
-        # The reads that got a slice come last in the next turn.
-        rotate(self.reads.begin(), self.reads.begin() + served, self.reads.end())
-        return ready
+                self.drop(self.pop(at))
+            elif self.claim_space(writer, read):
+                slices -= 1
+                if not self.step_one(reader, self.pop(at)):
+                    read.slices += 1
+                    self.insert(at + ACTIVE_READS if read.slices % ROUND_SLICES else SIZE_MAX, read)
+            else:
+                at += 1
+        return at < self.reads.size()
 
     cdef bint claim_space(self, ResponseWriter writer, LongRead *read) noexcept:
         """Returns whether there is space for another slice. The read may become the `large` one."""
@@ -330,7 +343,10 @@ cdef class LongReads:
         if read.is_txn and not read.txn.measured:
             return True
         if read.mode != LONG_WHOLE:
-            return read.state.sizing or writer.calls.request_space(call_of(&read.ref)) > 0
+            if read.state.sizing:
+                return True
+            has_space = writer.calls.request_space(call_of(&read.ref)) > 0
+            return has_space and accounts.admit_response(read.left)
         if not accounts.full(accounts.of(&read.ref)):
             return True
         if self.large == NULL and not accounts.crowded(parts=1):
@@ -369,7 +385,7 @@ cdef class LongReads:
                     return True
                 if self.start_message(writer.calls, read):
                     return True
-            if writer.calls.request_space(call_of(&read.ref)) <= 0:
+            if not self.claim_space(writer, read):
                 break
             rc = send_slice(writer.calls, reader, read)
             if rc == RANGE_MORE:
@@ -378,7 +394,8 @@ cdef class LongReads:
                 self.end(read, read_code(rc))
                 return True
             start_sizing(read, next_keys_max(read, self.stream_bytes))
-        if read.out.n == 0 and writer.calls.request_space(call_of(&read.ref)) <= 0:
+        # Nobody is charged for an empty buffer, so only a sole read keeps it.
+        if read.out.n == 0 and not (self.reads.empty() and self.claim_space(writer, read)):
             kv_buf_trim(&read.out, 0)
         return False
 
@@ -403,6 +420,8 @@ cdef class LongReads:
                 return True
             if read.mode == LONG_CHUNKED:
                 writer.calls.begin_long(call_of(&read.ref), read.left)
+                if not accounts.admit_response(read.left):
+                    return False
         rc = self.txn_slice(reader, read)
         if read.mode == LONG_CHUNKED:
             rc = send_chunk(writer.calls, read, rc)
@@ -471,6 +490,7 @@ cdef class LongReads:
         """Ends all reads with `code`, even in the middle of a message."""
         cdef deque[LongRead *] todo
         todo.swap(self.reads)
+        self.sort_bytes = 0
         for read in todo:
             self.end(read, code)
 
@@ -488,8 +508,7 @@ cdef class LongReads:
                 and read.ref.generation == generation
                 and read.ref.writer == writer
             ):
-                self.reads.erase(self.reads.begin() + i)
-                return self.end(read, CODE_CANCELLED)
+                return self.end(self.pop(i), CODE_CANCELLED)
         return 0
 
     cdef int end(self, LongRead *read, int code) except -1:

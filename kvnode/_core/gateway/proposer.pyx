@@ -419,7 +419,7 @@ cdef class Proposer:
             if self.writers.of(&waiting.ref).alive(&waiting.ref):
                 if not self.release_request(waiting, too_large):
                     break
-                progressed = True
+            progressed = True
             count_work(WORK_REQUEST + waiting.body.size() // BYTES_PER_WORK)
             self.accounts.pop_waiting(account)
         return progressed

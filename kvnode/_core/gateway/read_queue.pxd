@@ -42,6 +42,7 @@ cdef class ReadQueue:
         RespHeader head
         uint64_t queued_ns  # when the first read of the current set arrived
         uint64_t started_ns  # when that set began to be served
+        const uint8_t *serving  # the bodies of that set
         RevisionFinder finder
         kv_buf resolved  # a RangeRequest whose time was turned into a revision
 
@@ -73,4 +74,7 @@ cdef class ReadQueue:
         ReadItem *item,
         const RangeReq *req,
         kv_slice body,
+    ) except -1
+    cdef int end_range(
+        self, ResponseWriter writer, ReadItem *item, kv_slice body, int code, size_t size
     ) except -1

@@ -12,6 +12,7 @@ Invariants:
   3. If a client does not read its responses, its reads wait in its account until it does.
   4. Read permission is checked in the snapshot that answers the read.
   5. Reads also wait there once their client, or all clients, have had their share of the turn.
+  6. So does a gRPC read with a large response, while the gateway is short of memory.
 """
 
 from libcpp.algorithm cimport swap
@@ -211,6 +212,7 @@ cdef class ReadQueue:
             return 0
         self.queued_ns = reads.since_ns
         self.started_ns = meter_now_ns()
+        self.serving = reads.bodies.p
         self.admission.use_snapshot(reader)
         for item in reads.items:
             writer = self.writers.of(&item.ref)
@@ -259,9 +261,7 @@ cdef class ReadQueue:
             out = writer.open_response(&item.ref)
             base = out.n
             code = reader_serve(reader, KIND_RANGE, body.p, body.n, &self.head, out)
-            self.note_slow(item, body, code, 0 if code else out.n - base)
-            writer.close_response(&item.ref, code)
-            meter_range(code)
+            self.end_range(writer, item, body, code, 0 if code else out.n - base)
         return 0
 
     cdef int resolve_time(self, RangeReader reader, RangeReq *req, kv_slice *body) except -1:
@@ -320,7 +320,18 @@ cdef class ReadQueue:
                 return writer.undo_response(&item.ref)
             range_free(&state)
             code = read_code(rc)
-        self.note_slow(item, body, code, 0 if code else out.n - base)
+        return self.end_range(writer, item, body, code, 0 if code else out.n - base)
+
+    cdef int end_range(
+        self, ResponseWriter writer, ReadItem *item, kv_slice body, int code, size_t size
+    ) except -1:
+        """Sends the open response of `size` bytes. Without memory for it, the read is repeated."""
+        cdef Account *account = self.accounts.of(&item.ref)
+        account.wants_memory = writer.calls is not None and not self.accounts.admit_response(size)
+        if account.wants_memory:
+            writer.undo_response(&item.ref)
+            return self.postpone(&item.ref, item.flags, self.serving + item.at, item.n)
+        self.note_slow(item, body, code, size)
         writer.close_response(&item.ref, code)
         meter_range(code)
         return 0

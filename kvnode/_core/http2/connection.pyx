@@ -18,11 +18,13 @@ Invariants:
      limit and the kernel's (TCP_NOTSENT_LOWAT, set by the listener).
   3. All memory held for a connection is charged to its account. Reading stops while its transport
      is paused and it uses half of its limit. Above the limit calls are refused, and a client that
-     keeps calling is disconnected. One watch's events are excused: a revision is queued whole.
-  4. A client that sends too many resets, pings or useless frames (`flood_guard`) gets GOAWAY with
+     keeps calling without reading is disconnected. One watch's events are excused: a revision is
+     queued whole.
+  4. A client that sends too many pings or useless frames (`flood_guard`) gets GOAWAY with
      ENHANCE_YOUR_CALM. Its transport is closed LINGER_US later, so that it can read the reason.
-  5. A client with many large requests waits (`request_windows`).
-  6. Input gets one share of work between two flushes. Connections with more take turns.
+  5. A client with many calls (`call_queue`) or many large requests (`request_windows`) waits.
+  6. Input gets one share of work between two flushes. Connections with more divide it. Frames,
+     decompressed headers and the resets of unanswered calls all count as work.
 """
 
 from libc.stdint cimport int32_t, int64_t, uint8_t, uint32_t, uint64_t
@@ -39,6 +41,7 @@ from kvnode._core.bytes.buf cimport (
     kv_slice,
 )
 from kvnode._core.admission.memory_accounts cimport Account, AccountHolder
+from kvnode._core.http2.call_queue cimport FRAME_HEADER_BYTES, CallQueue
 from kvnode._core.http2.flood_guard cimport FloodGuard
 from kvnode._core.http2.nghttp2 cimport *
 from kvnode._core.http2.python_calls cimport InProcessStreams
@@ -51,9 +54,24 @@ from kvnode._core.http2.response_frames cimport (
     submit_output,
     submit_web_headers,
 )
-from kvnode._core.http2.stream_state cimport Stream, is_open
+from kvnode._core.http2.stream_state cimport (
+    ANSWERING,
+    LASTING,
+    NO_PLACE,
+    NOT_SUBMITTED,
+    RECEIVING,
+    Stream,
+    is_open,
+)
 from kvnode._core.http2.streams cimport RESERVE_BYTES
-from kvnode._core.shared.work cimport QUEUE_WORK, work_done
+from kvnode._core.shared.work cimport (
+    DECODED_PER_WORK,
+    QUEUE_WORK,
+    WORK_PYTHON,
+    WORK_STEP,
+    count_work,
+    work_done,
+)
 
 from kvnode._core.shared import connection_errors, metrics
 from kvnode.base.limits import CONNECTION_BYTES, TLS_CONNECTION_BYTES
@@ -72,13 +90,16 @@ cdef extern from *:
     void kv_own_reset_limit(nghttp2_option *option) noexcept
 
 cdef enum:
-    FRAME_HEADER_BYTES = 9
     READ_BYTES = 262144
-    PIECE_BYTES = 2048  # the work is checked after this much input
     SHORT_READ_BYTES = 16384  # for a connection that may have to pause
     LARGE_HEADERS_BYTES = 4096  # HPACK fits thousands of these into one read
     PING_BYTES = 30  # grpc-go sends a WINDOW_UPDATE and a PING after each response
     WRITE_BYTES = 262144
+    SHORT_WRITE_BYTES = 16384  # while the gateway's memory is used up
+    UNSENT_FRAME_BYTES = 256  # the cost of a frame in nghttp2's queue
+    SETTING_BYTES = 6
+    WORK_HEADER = 2  # besides its bytes
+    WORK_RESET = 64  # of a call that has no response yet
     SCRATCH_KEEP = 1048576
     FLUSH_ROUNDS_MAX = 4
     CONN_WINDOW = 8388608
@@ -118,13 +139,13 @@ cdef int cb_header(
     void *user,
 ) noexcept:
     cdef Connection conn = <Connection> user
-    cdef Stream *stream = conn.headers.stream
-    if stream == NULL or stream.id != frame.hd.stream_id or stream.reset:
-        return 0
+    count_work(WORK_HEADER + (name_bytes + value_bytes) // DECODED_PER_WORK)
     try:
         if conn.headers.add(kv_slice(name, name_bytes), kv_slice(value, value_bytes)):
             return 0
-        return conn.reset_stream(stream.id, NGHTTP2_FRAME_SIZE_ERROR)
+        if stream_of(session, frame.hd.stream_id) != NULL:
+            conn.reset_stream(frame.hd.stream_id, NGHTTP2_FRAME_SIZE_ERROR)
+        return NGHTTP2_ERR_TEMPORAL_CALLBACK_FAILURE  # nghttp2 skips the rest of the block
     except BaseException as error:
         return conn.defer_error(error)
 
@@ -136,6 +157,7 @@ cdef int cb_error(
 
     nghttp2 can't skip the validation of one header, and it reports the value only in this text.
     """
+    count_work(WORK_PYTHON + n // DECODED_PER_WORK)
     try:
         _, found, rest = text[:n].partition(b"name: [:authority], value: [")
         if found:
@@ -191,7 +213,7 @@ cdef int send_data(
 ) noexcept:
     cdef Connection conn = <Connection> user
     cdef Stream *stream = stream_of(session, frame.hd.stream_id)
-    if conn.http2.scratch.n >= WRITE_BYTES:
+    if conn.http2.scratch.n >= conn.write_bytes_max:
         return NGHTTP2_ERR_WOULDBLOCK
     if stream == NULL or stream.queued < length:
         return NGHTTP2_ERR_TEMPORAL_CALLBACK_FAILURE
@@ -220,7 +242,6 @@ nghttp2_session_callbacks_set_send_data_callback(callbacks, send_data)
 nghttp2_option_set_no_closed_streams(option, 1)
 nghttp2_option_set_no_auto_window_update(option, 1)
 # nghttp2's limit (1,000, then 33 a second) would disconnect clients that cancel often.
-# `flood_guard` has a higher one.
 kv_own_reset_limit(option)
 
 
@@ -290,12 +311,14 @@ cdef class Http2(InProcessStreams):
             assert conn.dirty == (conn in self.dirty)
             assert (conn.unread is not None) == (conn in self.backlog)
             conn.windows.check(conn.streams)
+            conn.queue.check(conn.streams)
 
     def hold(self, bint on) -> None:
         """Stops or resumes reading from all connections. An overloaded gateway uses this."""
         self.accounts.set_overloaded(on)
         for conn in self.conns:
             (<Connection> conn).throttle()
+            (<Connection> conn).maybe_start_queued()
 
     def attach(self, *, on_work, on_unblocked, on_parked) -> None:
         """Sets the callbacks of the gateway that runs the turns."""
@@ -396,23 +419,27 @@ cdef class Http2(InProcessStreams):
     cdef void count_goaway(self) noexcept:
         self.goaways += 1
 
-    cdef ssize_t receive(self, nghttp2_session *session, const uint8_t *p, size_t n) noexcept:
-        """Passes input to nghttp2 until the share of work is used up (invariant 6).
+    cdef bint receive(self, Connection conn, kv_slice *unread) except -1:
+        """Passes input and queued calls to nghttp2, within the connection's share (invariant 6).
 
-        Returns the number of bytes that it has taken, or -1 if it has failed.
+        Leaves the rest of the input in `unread`. Returns False if nghttp2 has failed.
         """
-        cdef size_t piece, taken = 0
-        cdef uint64_t before
-        cdef bint failed = False
+        cdef kv_slice piece
+        cdef uint64_t before = work_done()
+        if self.input_work >= QUEUE_WORK:
+            return True
+        cdef uint64_t share = QUEUE_WORK // (len(self.backlog) + 1)
+        cdef uint64_t until = before + min(share, QUEUE_WORK - self.input_work)
         self.busy = self.reading = True
-        while taken < n and not failed and self.input_work < QUEUE_WORK:
-            piece = min(n - taken, <size_t> PIECE_BYTES)
-            before = work_done()
-            failed = nghttp2_session_mem_recv(session, p + taken, piece) != <ssize_t> piece
+        try:
+            while work_done() <= until and (unread.n or conn.queue.is_ready()):
+                piece = conn.queue.next_piece(unread)
+                if piece.n and nghttp2_session_mem_recv(conn.session, piece.p, piece.n) < 0:
+                    return False
+            return True
+        finally:
+            self.busy = self.reading = False
             self.input_work += work_done() - before
-            taken += piece
-        self.busy = self.reading = False
-        return -1 if failed else <ssize_t> taken
 
 
 cdef class Connection:
@@ -431,6 +458,7 @@ cdef class Connection:
     cdef AccountHolder holder
     cdef Account *account
     cdef Stream *streams  # the first of a linked list
+    cdef size_t stream_count
     cdef object error  # raised in a callback
     cdef bytes unread  # input that waits for a turn, or None
     cdef bint dirty  # in Http2.dirty
@@ -438,12 +466,14 @@ cdef class Connection:
     cdef bint read_paused
     cdef bint closing  # further input is ignored
     cdef bint goaway_sent  # the final GOAWAY of a shutdown
-    cdef uint64_t full_flush  # the last flush in which it wrote WRITE_BYTES
+    cdef size_t write_bytes_max  # of its latest write
+    cdef uint64_t full_flush  # the last flush in which it wrote that much
     cdef uint64_t read_us  # when input last arrived
     cdef uint64_t reading_us  # spent on its input since the last flush
     cdef uint64_t ping_sent_us  # when our unanswered ping was sent, or 0
     cdef uint64_t close_us  # when lingering ends, or 0
     cdef Stream *excused  # its events don't count towards the limit (invariant 3); or NULL
+    cdef CallQueue queue
     cdef RequestHeaders headers
     cdef RequestWindows windows
     cdef FloodGuard flood_guard
@@ -469,7 +499,7 @@ cdef class Connection:
         self.web = web and http2.web_route != NULL
         self.read_us = http2.now()
         self.headers = RequestHeaders(http2, http2.header_bytes_max)
-        self.flood_guard = FloodGuard(http2.ping_min_us, self.read_us)
+        self.flood_guard = FloodGuard(http2.ping_min_us)
         if nghttp2_session_server_new2(&self.session, callbacks, <void *> self, option):
             raise MemoryError
         self.holder = AccountHolder(
@@ -484,6 +514,7 @@ cdef class Connection:
         # A client may send this much before it learns that it must wait.
         window = min(http2.accounts.one_max // CONN_WINDOW_PART, <int64_t> CONN_WINDOW)
         nghttp2_session_set_local_window_size(self.session, NGHTTP2_FLAG_NONE, 0, window)
+        self.queue = CallQueue(http2.accounts, transport.abort, window)
         self.throttle()
         if http2.draining:
             self.start_shutdown()
@@ -515,7 +546,7 @@ cdef class Connection:
 
     def pause_writing(self):
         self.write_paused = True
-        self.holder.set_buffered(2 * WRITE_BYTES)
+        self.charge_unsent()
 
     def resume_writing(self):
         if self.session != NULL:
@@ -532,6 +563,7 @@ cdef class Connection:
             self.close_stream(self.streams)
         nghttp2_session_del(self.session)
         self.session = NULL
+        self.queue.close()
         self.holder.close()
         self.transport = None
         self.http2.on_lost(self)
@@ -547,17 +579,17 @@ cdef class Connection:
         self.ping_sent_us = 0
         cdef bint may_be_ping = n <= PING_BYTES and self.streams == NULL
         cdef int32_t last_id = nghttp2_session_get_last_proc_stream_id(self.session)
-        cdef ssize_t taken = http2.receive(self.session, p, n) if self.unread is None else 0
+        cdef kv_slice rest = kv_slice(p, n)
+        cdef bint failed = self.unread is None and not http2.receive(self, &rest)
         self.raise_deferred()
-        if taken < 0:
+        if failed:
             # The input is not HTTP/2, or nghttp2 is out of memory. No error can be sent.
             self.close()
             return http2.request_flush()
-        if <size_t> taken < n:
-            if self.unread is None:
-                http2.queue_input(self)
-            self.unread = (self.unread or b"") + p[taken:n]
-            self.holder.add(n - taken)
+        if self.write_paused:
+            self.charge_unsent()
+        if rest.n:
+            self.defer_input(rest.p[:rest.n])
         elif may_be_ping and not self.dirty:
             if nghttp2_session_get_last_proc_stream_id(self.session) == last_id:
                 return self.write_output()  # no call has started, so no turn is needed
@@ -565,6 +597,19 @@ cdef class Connection:
         http2.accounts.maybe_measure()
         self.throttle()
         return self.request_write()
+
+    cdef int defer_input(self, bytes data) except -1:
+        """Has a later flush continue with the input."""
+        if self.unread is None:
+            self.http2.queue_input(self)
+        self.unread = (self.unread or b"") + data
+        self.holder.add(len(data))
+        return self.http2.request_flush()
+
+    cdef int maybe_start_queued(self) except -1:
+        if not self.closing and self.queue.is_ready():
+            self.defer_input(b"")
+        return 0
 
     cdef int resume_input(self) except -1:
         unread, self.unread = self.unread, None
@@ -593,11 +638,13 @@ cdef class Connection:
         """Pauses or resumes reading (invariants 3 and 5)."""
         if self.session == NULL:
             return 0
+        # grpc-go stops reading while it can't send its calls. So a burst is read in any case.
+        cdef bint in_burst = not (self.queue.calls.empty() or self.queue.is_full())
         cdef bint pause = (
             self.http2.accounts.overloaded
             or self.reading_us > READ_US
             or self.unread is not None
-            or (self.write_paused and self.uses_half_of_limit())
+            or (self.write_paused and self.uses_half_of_limit() and not in_burst)
         )
         if self.windows.reserved > SHORT_READ_BYTES:
             pause = pause or self.holder.wait_if_congested((<object> self).throttle)
@@ -611,7 +658,7 @@ cdef class Connection:
         return 0
 
     cdef int on_headers_begin(self, const nghttp2_frame *frame) except -1:
-        self.headers.end()
+        self.headers.begin(NULL)
         if (
             self.closing
             or frame.hd.type != NGHTTP2_HEADERS
@@ -627,6 +674,7 @@ cdef class Connection:
         if stream.next != NULL:
             stream.next.link = &stream.next
         self.streams = stream
+        self.stream_count += 1
         self.headers.begin(stream)
         nghttp2_session_set_stream_user_data(self.session, stream.id, stream)
         return 0
@@ -641,6 +689,8 @@ cdef class Connection:
             if self.excused == stream:
                 self.excused = NULL
             self.windows.end_reservation(stream)
+            self.queue.move(stream, NO_PLACE)
+            self.stream_count -= 1
             stream.link[0] = stream.next
             if stream.next != NULL:
                 stream.next.link = stream.link
@@ -651,6 +701,7 @@ cdef class Connection:
         cdef Http2 http2 = self.http2
         cdef RequestHeaders headers = self.headers
         headers.end()
+        self.windows.cover(self.session, stream, self.queue.early_data_bytes)
         if stream.reset or self.closing:
             stream.reset = True  # the rest of the request must be ignored too
             return 0
@@ -659,6 +710,10 @@ cdef class Connection:
             http2.accounts.maybe_measure()
         if self.refuse_if_over_limit(stream):
             return 0
+        if stream.route != NULL and stream.route.ends_soon:
+            self.queue.move(stream, RECEIVING)
+        elif self.uses_half_of_limit():
+            self.queue.move(stream, LASTING)  # it may be short, like Go's KeepAliveOnce
         if self.web and stream.route == NULL and not headers.is_grpc:
             stream.route = http2.web_route
             return http2.open_call(stream)
@@ -679,6 +734,8 @@ cdef class Connection:
         elif kind == NGHTTP2_DATA and (frame.hd.length or last):
             self.flood_guard.on_request_data()
         elif kind in (NGHTTP2_DATA, NGHTTP2_SETTINGS, NGHTTP2_PRIORITY):
+            if kind == NGHTTP2_SETTINGS:  # each setting may change the window of every stream
+                count_work(frame.hd.length // SETTING_BYTES * self.stream_count * WORK_STEP)
             if self.flood_guard.count_useless_frame():
                 self.disconnect(b"too many frames that carry no request")
         elif kind == NGHTTP2_PING and not frame.hd.flags & NGHTTP2_FLAG_ACK:
@@ -687,14 +744,17 @@ cdef class Connection:
         elif kind == NGHTTP2_PING and self.http2.draining:
             self.finish_shutdown()
         elif kind == NGHTTP2_RST_STREAM:
-            if self.flood_guard.count_reset(self.http2.now()):
-                self.disconnect(b"too many resets")
+            stream = stream_of(self.session, frame.hd.stream_id)
+            if stream != NULL and stream.response == NOT_SUBMITTED:
+                count_work(WORK_RESET)
         if kind != NGHTTP2_DATA and not last:
             return 0
         stream = stream_of(self.session, frame.hd.stream_id)
         if stream == NULL:
             return 0
         if last:
+            if stream.place == RECEIVING:
+                self.queue.move(stream, ANSWERING)
             self.windows.end_reservation(stream)
             return self.http2.half_close(stream)
         stream.received += frame.hd.length
@@ -704,11 +764,26 @@ cdef class Connection:
 
     # --- limits -----------------------------------------------------------------------------------
 
+    cdef void charge_unsent(self) noexcept:
+        """Charges for a paused transport: its last write, and the frames that wait for it."""
+        cdef size_t frames = nghttp2_session_get_outbound_queue_size(self.session)
+        self.holder.set_buffered(self.write_bytes_max + frames * UNSENT_FRAME_BYTES)
+
+    cdef void free_lasting_places(self) noexcept:
+        cdef Stream *stream = self.streams
+        while self.queue.places[<int> LASTING]:
+            if stream.place == LASTING:
+                self.queue.move(stream, NO_PLACE)
+            stream = stream.next
+
     cdef bint exceeds_limit(self) noexcept:
         return self.http2.accounts.over_limit_without(self.account, event_bytes(self.excused))
 
     cdef void excuse_largest_watch(self) noexcept:
         cdef Stream *stream = self.streams
+        if self.account.out_bytes == 0:
+            return
+        count_work(self.stream_count * WORK_STEP)
         while stream != NULL:
             if event_bytes(stream) > event_bytes(self.excused):
                 self.excused = stream
@@ -721,7 +796,8 @@ cdef class Connection:
         self.excuse_largest_watch()
         if not self.exceeds_limit():
             return False
-        if self.flood_guard.count_refusal() and not self.closing:
+        cdef bint is_not_reading = self.write_paused or self.http2.accounts.full(self.account)
+        if is_not_reading and self.flood_guard.count_refusal() and not self.closing:
             metrics.CLIENTS_ENDED.add()
             self.disconnect(b"too many unread responses")
         self.http2.refuse_for_memory(stream)
@@ -783,7 +859,9 @@ cdef class Connection:
             return self.mark_dirty()
         self.windows.reserve(self.session)
         kv_buf_clear(out)
-        while out.n < WRITE_BYTES:
+        cdef bint is_short = self.http2.accounts.crowded(parts=1)
+        self.write_bytes_max = SHORT_WRITE_BYTES if is_short else WRITE_BYTES
+        while out.n < self.write_bytes_max:
             n = nghttp2_session_mem_send(self.session, &p)
             if n <= 0:
                 break
@@ -795,7 +873,8 @@ cdef class Connection:
             return self.close()
         if self.account.starved and self.account.out_bytes <= self.http2.accounts.one_max // 8:
             self.unblock_streams()
-        if out.n >= WRITE_BYTES:
+        self.maybe_start_queued()
+        if out.n >= self.write_bytes_max:
             self.full_flush = self.http2.flushes
             self.mark_dirty()
         elif not (
@@ -848,6 +927,8 @@ cdef class Connection:
         return self.mark_dirty()
 
     cdef int check_timers(self, uint64_t now) except -1:
+        self.free_lasting_places()
+        self.maybe_start_queued()
         if self.windows.narrow:
             self.mark_dirty()  # a reservation may have become possible
         if self.close_us and now >= self.close_us:
@@ -856,6 +937,8 @@ cdef class Connection:
                 self.transport.abort()  # close() would wait for the client to read
             else:
                 self.finish_shutdown()  # even if the ping was never acknowledged
+        elif self.http2.accounts.overloaded:
+            self.ping_sent_us = 0  # the client's answer would not be read
         elif self.ping_sent_us:
             if 0 < self.http2.ping_timeout_us <= now - self.ping_sent_us:
                 self.close()

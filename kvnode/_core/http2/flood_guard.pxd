@@ -1,6 +1,6 @@
 """Counts the frames that an HTTP/2 client could flood a gateway with. See flood_guard.pyx."""
 
-from libc.stdint cimport int64_t, uint32_t, uint64_t
+from libc.stdint cimport uint32_t, uint64_t
 
 
 cdef class FloodGuard:
@@ -8,19 +8,17 @@ cdef class FloodGuard:
     cdef uint64_t ping_received_us
     cdef int ping_strikes
     cdef bint sent_since_ping
-    cdef int64_t resets_left
-    cdef uint64_t refilled_us  # when resets_left was last raised
-    cdef uint32_t useless_frames  # since the last request data
+    cdef uint32_t useless_frames  # since the last request data or response
     cdef uint32_t refusals  # since the client last used less than half of its memory
 
     # Each of these returns True if the client has exceeded the limit.
     cdef bint count_ping(self, uint64_t now_us, bint has_calls) noexcept
-    cdef bint count_reset(self, uint64_t now_us) noexcept
     cdef bint count_useless_frame(self) noexcept
     cdef bint count_refusal(self) noexcept
 
     cdef inline void on_output(self) noexcept:
         self.sent_since_ping = True
+        self.useless_frames = 0
     cdef inline void on_request_data(self) noexcept:
         self.useless_frames = 0
     cdef inline void forget_refusals(self) noexcept:

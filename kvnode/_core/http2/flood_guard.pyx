@@ -1,12 +1,10 @@
-"""Counts the pings, resets, useless frames and refused calls of one HTTP/2 connection.
+"""Counts the pings, useless frames and refused calls of one HTTP/2 connection.
 
 They cost a client almost nothing, and no memory limit bounds them. This module only counts.
 `connection` supplies the time, and disconnects a client that has exceeded a limit.
 """
 
 cdef enum:
-    RESETS_BURST = 2000
-    RESETS_PER_SECOND = 200
     USELESS_FRAMES_MAX = 10000
     REFUSALS_MAX = 100
     STRIKES_MAX = 2
@@ -16,10 +14,8 @@ cdef enum:
 cdef class FloodGuard:
     """`ping_min_us` is the shortest time between the client's pings."""
 
-    def __cinit__(self, uint64_t ping_min_us, uint64_t now_us):
+    def __cinit__(self, uint64_t ping_min_us):
         self.ping_min_us = ping_min_us
-        self.resets_left = RESETS_BURST
-        self.refilled_us = now_us
 
     cdef bint count_ping(self, uint64_t now_us, bint has_calls) noexcept:
         """Applies grpc-go's rule: an early ping is a strike, and output clears the strikes."""
@@ -33,15 +29,6 @@ cdef class FloodGuard:
             self.ping_strikes += 1
         self.ping_received_us = now_us
         return self.ping_strikes > STRIKES_MAX
-
-    cdef bint count_reset(self, uint64_t now_us) noexcept:
-        """Limits the client's RST_STREAM frames with a token bucket."""
-        cdef int64_t refill = <int64_t> ((now_us - self.refilled_us) * RESETS_PER_SECOND // 1000000)
-        if refill > 0:
-            self.resets_left = min(<int64_t> RESETS_BURST, self.resets_left + refill)
-            self.refilled_us = now_us
-        self.resets_left -= 1
-        return self.resets_left < 0
 
     cdef bint count_useless_frame(self) noexcept:
         self.useless_frames += 1

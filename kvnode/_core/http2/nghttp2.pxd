@@ -125,6 +125,7 @@ cdef extern from "<nghttp2/nghttp2.h>":
     int nghttp2_session_set_stream_user_data(nghttp2_session *, int32_t, void *)
     int nghttp2_session_get_stream_local_close(nghttp2_session *, int32_t)
     void *nghttp2_session_get_stream_user_data(nghttp2_session *, int32_t)
+    size_t nghttp2_session_get_outbound_queue_size(nghttp2_session *)
     int32_t nghttp2_session_get_last_proc_stream_id(nghttp2_session *)
 
     int nghttp2_submit_settings(nghttp2_session *, uint8_t, const nghttp2_settings_entry *, size_t)
@@ -151,6 +152,7 @@ cdef extern from "<nghttp2/nghttp2.h>":
     enum:
         NGHTTP2_FLAG_NONE
         NGHTTP2_FLAG_END_STREAM
+        NGHTTP2_FLAG_END_HEADERS
         NGHTTP2_FLAG_ACK
 
         NGHTTP2_DATA

@@ -84,6 +84,8 @@ cdef class RequestHeaders:
         self.size += name.n + value.n + FIELD_OVERHEAD_BYTES
         if self.size > self.size_max:
             return False
+        if self.stream == NULL or self.stream.reset:
+            return True  # the block is ignored, as trailers are
         if name.p[0] == c':':
             self.on_pseudo_header(self.stream, name, value)
         else:

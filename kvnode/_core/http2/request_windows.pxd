@@ -18,6 +18,7 @@ cdef class RequestWindows:
     cdef ordered_set[int32_t] waiting  # the ids of the streams that wait for a reservation
     cdef bint narrow
 
+    cdef void cover(self, nghttp2_session *session, Stream *stream, int64_t data_bytes) noexcept
     cdef int extend(self, nghttp2_session *session, Stream *stream) except -1
     cdef void end_reservation(self, Stream *stream) noexcept
     cdef void reserve(self, nghttp2_session *session) noexcept

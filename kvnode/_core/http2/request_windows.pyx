@@ -32,6 +32,11 @@ cdef class RequestWindows:
     def __cinit__(self, AccountHolder holder not None):
         self.holder = holder
 
+    cdef void cover(self, nghttp2_session *session, Stream *stream, int64_t data_bytes) noexcept:
+        """Allows the data that a call has sent while it was queued, maybe with a wider window."""
+        if data_bytes > NARROW_WINDOW:
+            grant(session, stream, data_bytes)
+
     cdef int extend(self, nghttp2_session *session, Stream *stream) except -1:
         """Lets the client continue after a DATA frame, or makes the stream wait."""
         if stream.received < stream.granted:

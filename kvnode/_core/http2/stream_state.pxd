@@ -29,6 +29,14 @@ cdef enum ResponsePhase:
     SUBMITTED = 1  # it has the headers, and asks for the output
     DEFERRED = 2  # it has sent all output so far, and must be told when there is more
 
+# Why an open call makes its connection's new calls wait (call_queue).
+cdef enum Place:
+    NO_PLACE = 0
+    RECEIVING = 1  # it will end soon, once its request is complete
+    ANSWERING = 2  # it will end soon
+    LASTING = 3  # it may never end, so it keeps its place only for a moment
+    PLACES = 4
+
 # A run of a stream's output.
 cdef struct Segment:
     SharedBytes *shared  # NULL: the bytes are the next ones in Stream.out
@@ -40,6 +48,7 @@ cdef struct Route:
     int method
     bint client_streams
     bint server_streams
+    bint ends_soon  # its calls wait for no other call
     bint wants_metadata
     bint always_open  # exempt from close_calls
     int need  # the permission that it requires: NEED_* of codes.pxd
@@ -66,6 +75,7 @@ cdef cppclass CallState:
     bint reset  # it was cancelled or lost its connection
     bint truncated  # it finished inside a long message, so RST_STREAM replaces trailers
     ResponsePhase response
+    Place place
     bint blocked  # the method is waiting for on_space
     bint delivering  # an upcall is reading `input`
     bint parked  # its messages are waiting for a read index

@@ -59,6 +59,7 @@ from kvnode._core.shared.meters cimport Counter, Histogram, meter_now_ns
 from kvnode._core.shared.work cimport DECODED_PER_WORK, WORK_PYTHON, WORK_REQUEST, count_work
 
 from kvnode._core.shared import metrics
+from kvnode._core.shared.connection_errors import log
 from kvnode.base.codes import NEEDS, Need
 
 cdef enum:
@@ -66,12 +67,16 @@ cdef enum:
     LOW_BYTES = 131072
     KEEP_BYTES = 4096  # an empty buffer up to this size is kept for reuse
     KEEP_OUTPUT_BYTES = 65536  # the same for the output of a call that is still open
+    FEW_STREAMS = 64  # with more open calls than this, they keep only KEEP_BYTES
     KEEP_STREAMS = 2048  # at most this many unused streams keep their buffers
     STREAM_BYTES = 2048  # the fixed cost of a call here, in nghttp2 and in its method
     PARKED_BYTES = 64  # the cost of a parked message besides its bytes
     SLOW_MAX = 64
     GZIP_WBITS = 31  # makes zlib expect gzip's header
     BEARER_BYTES = 7  # of "Bearer "
+
+WAITING_PATHS = (b"/v3lockpb.Lock/Lock", b"/v3electionpb.Election/Campaign")
+"""The unary methods that wait for another call."""
 
 cdef Counter RPCS_STARTED = metrics.RPCS_STARTED
 cdef Counter RPCS_HANDLED = metrics.RPCS_HANDLED
@@ -179,6 +184,7 @@ cdef class Streams(CallTransport):
         route.method = number
         route.client_streams = client_streams
         route.server_streams = server_streams
+        route.ends_soon = is_unary(route) and path not in WAITING_PATHS
         route.wants_metadata = metadata
         route.always_open = False
         route.need = NEEDS.get(path.decode(), Need.ROOT)
@@ -708,7 +714,10 @@ cdef class Streams(CallTransport):
             stream.segments_at = 0
         if stream.queued == 0 and not stream.in_message:
             stream.out_at = 0
-            kv_buf_trim(&stream.out, HIGH_BYTES if stream.long_left else KEEP_OUTPUT_BYTES)
+            if self.streams.size() - self.unused.size() > FEW_STREAMS:
+                kv_buf_trim(&stream.out, KEEP_BYTES)  # nobody is charged for an empty buffer
+            else:
+                kv_buf_trim(&stream.out, HIGH_BYTES if stream.long_left else KEEP_OUTPUT_BYTES)
         if stream.blocked:
             self.unblock(
                 stream, RESERVE_BYTES // 2 if self.accounts.crowded(parts=2) else LOW_BYTES
@@ -765,6 +774,10 @@ cdef class Streams(CallTransport):
         return 0
 
     cdef int refuse_for_memory(self, Stream *stream) except -1:
+        count_work(WORK_PYTHON)
+        metrics.CALLS_REFUSED.add()
+        flag = "--max-all-clients-bytes" if self.accounts.crowded(parts=1) else "--max-client-bytes"
+        log.warning("a call was refused, because its client has no memory left: raise %s", flag)
         return self.refuse(stream, GRPC_RESOURCE_EXHAUSTED, b"etcdserver: too many requests")
 
     cdef int refuse_unknown(self, Stream *stream, bytes path) except -1:

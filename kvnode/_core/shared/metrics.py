@@ -399,6 +399,16 @@ SCRAPES_IN_FLIGHT = Metric(
     "gauge", "promhttp_metric_handler_requests_in_flight", "Always 1, for this scrape."
 )
 GRPC_CONNECTIONS = Gauge("kvnode_grpc_connections", "Open HTTP/2 connections.")
+CONNECTIONS_BYTES = Gauge("kvnode_connections_bytes", "Memory that is charged for connections.")
+CONNECTIONS_LIMIT_BYTES = Gauge(
+    "kvnode_connections_limit_bytes", "When connections take this much memory, new ones wait."
+)
+ACCEPTS_DELAYED = Counter(
+    "kvnode_accepts_delayed_total", "Times that a new connection found no memory or descriptor."
+)
+CALLS_REFUSED = Counter(
+    "kvnode_calls_refused_total", "gRPC and JSON calls refused for lack of memory."
+)
 HTTP_REQUESTS = Counter("kvnode_http_requests_total", "HTTP requests other than gRPC calls.")
 CLIENTS_ENDED = Counter(
     "kvnode_clients_ended_total",

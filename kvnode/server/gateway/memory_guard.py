@@ -70,7 +70,7 @@ class ProcessMemory:
 
 class MemoryGuard:
     """Evicts clients once the process has grown by `limit` bytes. `discard` frees unread native
-    messages. `on_evicted` schedules the turn that frees what the clients held."""
+    messages. `request_turn` schedules a turn, which frees memory or uses the freed memory."""
 
     def __init__(
         self,
@@ -78,7 +78,7 @@ class MemoryGuard:
         limit: int,
         sockets: AcceptedSockets,
         discard: Callable[[], None],
-        on_evicted: Callable[[], None],
+        request_turn: Callable[[], None],
         memory: ProcessMemory,
         now: Callable[[], float] = time.monotonic,
     ) -> None:
@@ -86,7 +86,7 @@ class MemoryGuard:
         self.limit = limit
         self.sockets = sockets
         self.discard = discard
-        self.on_evicted = on_evicted
+        self.request_turn = request_turn
         self.memory = memory
         self.now = now
         self.base = memory.size()
@@ -162,6 +162,8 @@ class MemoryGuard:
         """Resume the clients that wait, return free memory, or evict clients."""
         if self.accounts.tick():
             self.stay_busy()
+        if self.accounts.has_waiting_requests:
+            self.request_turn()
         self.measure()
         if self.accounts.exhausted:
             self.sockets.recount()
@@ -174,7 +176,7 @@ class MemoryGuard:
                 self.collect()  # the last round may have been enough
             if self.accounts.exhausted:
                 self.evict()
-                self.on_evicted()
+                self.request_turn()
 
     def maybe_collect(self) -> None:
         """Collect if the process has grown, or if the accounts have stayed far below their peak.

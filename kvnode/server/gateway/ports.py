@@ -105,7 +105,7 @@ class ClientPorts:
             limit,
             self.native.sockets,
             discard=self.native.discard,
-            on_evicted=self.turns.soon,
+            request_turn=self.turns.soon,
             memory=ProcessMemory(spare=limit // 16),
         )
         self.native.run(on_connections=guard.hurry)

@@ -435,6 +435,14 @@ def test_the_clocks_differ(operator: Operator) -> None:
 
 
 @slow
+def test_there_are_too_many_connections(operator: Operator) -> None:
+    """test_many_connections.py fills a node."""
+    section = PAGE[PAGE.index("## There are too many connections") : PAGE.index("## It is slow")]
+    for name in re.findall(r"`((?:kvnode|process)_\w+)`", section):
+        assert operator.metric(operator.nodes[0], name) >= 0, name
+
+
+@slow
 def test_it_is_slow(operator: Operator) -> None:
     (move_leader,) = BLOCKS["It is slow"]
     section = PAGE[PAGE.index("## It is slow") : PAGE.index("## Data is corrupt")]

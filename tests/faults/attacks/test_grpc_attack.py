@@ -79,7 +79,7 @@ def headers(path: str) -> list[tuple[str, str]]:
 def test_ten_thousand_resets(target: Target) -> None:
     http2 = client()
     http2.initiate_connection()
-    with connect(target) as sock, contextlib.suppress(OSError):
+    with connect(target) as sock:
         for number in range(10_000):
             stream = http2.get_next_available_stream_id()
             http2.send_headers(stream, headers("/etcdserverpb.KV/Put"))
@@ -87,8 +87,7 @@ def test_ten_thousand_resets(target: Target) -> None:
             if number % 100 == 0:
                 sock.sendall(http2.data_to_send())
         sock.sendall(http2.data_to_send())
-        assert ended(sock)
-    target.check("10,000 rapid resets")
+        target.check("10,000 rapid resets")
 
 
 @pytest.mark.slow(seconds=10)

@@ -47,11 +47,11 @@ def test_the_lowest_limit_of_the_own_cgroup_and_its_parents(
 def test_the_defaults_fit_the_limit(limit: int) -> None:
     config, origin, warnings = load_config([], {}, limit)
     assert not warnings and origin["memory-limit-bytes"] == "cgroup"
-    assert config.memtable_bytes + config.gateway_clients_bytes < limit / 2
+    assert config.memtable_bytes + config.gateway_clients_bytes < 0.55 * limit
 
 
 @pytest.mark.parametrize(
-    ("flags", "limit"), [([], 0), ([], 2 * GIB), (["--memory-limit-bytes=0"], 100 * MIB)]
+    ("flags", "limit"), [([], 0), ([], 3 * GIB), (["--memory-limit-bytes=0"], 100 * MIB)]
 )
 @pytest.mark.parametrize("machine_bytes", [0, 4 * GIB], indirect=True)
 def test_enough_memory_changes_no_default(flags: list[str], limit: int) -> None:

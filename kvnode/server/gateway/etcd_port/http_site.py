@@ -81,7 +81,9 @@ class HttpSite:
         if self.config.gateways > 1:
             self.turns.every(PUBLISH_SECONDS, self.publish)
         await self.listener.listen_all(context.http_listeners, self.server.on_connection)
-        await self.listener.listen_all(context.metrics_listeners, self.metrics_server.on_connection)
+        await self.listener.listen_all(
+            context.metrics_listeners, self.metrics_server.on_connection, has_reserve=True
+        )
         await asyncio.shield(self.server.app)
 
     def auth_enabled(self) -> bool:
@@ -142,3 +144,5 @@ class HttpSite:
         metrics.EVENTS.add(hub.events_sent - self.events_published)
         self.events_published = hub.events_sent
         metrics.GRPC_CONNECTIONS.set(self.http2.connections)
+        metrics.CONNECTIONS_BYTES.set(self.accounts.fixed_bytes)
+        metrics.CONNECTIONS_LIMIT_BYTES.set(self.accounts.fixed_max)

@@ -8,10 +8,10 @@ Invariants:
   1. No client is accepted before the gateway's session is open, except to be refused in quarantine.
   2. All HTTP/2 reads share one buffer, so nothing may keep a reference to it.
   3. The output of a turn is sent with one write per connection.
-  4. The data queued ahead of a small response is bounded: one turn's write in HTTP/2, WRITE_HIGH in
-     the transport, and UNSENT_BYTES in the kernel.
+  4. The data queued ahead of a small response is bounded: one turn's write in the transport, and
+     UNSENT_BYTES in the kernel. The transport pauses as soon as it holds data, which is charged.
   5. A connection is charged from the moment it is accepted. While there is no room for another,
-     new ones wait in the kernel's backlog.
+     new ones wait in the kernel's backlog. The metrics port then uses the `ConnectionReserve`.
   6. New certificate files apply to new connections. Existing ones stay open.
 """
 
@@ -21,7 +21,7 @@ import asyncio
 import socket
 from collections.abc import Callable
 from contextlib import suppress
-from functools import cached_property
+from functools import cached_property, partial
 from typing import TYPE_CHECKING, Any, NamedTuple
 
 from kvnode._core.admission.memory_accounts import AccountHolder
@@ -31,7 +31,7 @@ from kvnode.api.calls import spawn
 from kvnode.base.connections.authors import author_of
 from kvnode.base.connections.peer_certificate import common_name, named_user
 from kvnode.base.connections.ports import has_tls
-from kvnode.base.limits import CONNECTION_BYTES, TLS_CONNECTION_BYTES
+from kvnode.base.limits import CONNECTION_BYTES, RESERVED_CONNECTIONS, TLS_CONNECTION_BYTES
 from kvnode.server.gateway.turns import QUIET_SECONDS, seconds_to_next
 
 if TYPE_CHECKING:
@@ -39,17 +39,20 @@ if TYPE_CHECKING:
     from kvnode.net.tls.transport import HandshakeThreads
 
 PREFACE = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n"
-WRITE_HIGH = 131072
-WRITE_LOW = 32768
 UNSENT_BYTES = 131072
 FIRST_BYTES_SECONDS = 20.0
 ACCEPT_MAX = 64
 ACCEPT_PAUSE_SECONDS = 0.1
+RESERVED_SECONDS = 2.0
 TCP_NOTSENT_LOWAT = 25
 KEEPALIVE_SECONDS = 15
 FILES_SECONDS = 1.0
 REFUSAL_LOG_SECONDS = 1.0
 EXHAUSTED_READ_BYTES = 256  # the loop reads a socket up to 32 times in a row
+CROWD_AT = 1 / 16  # of the memory for connections
+CROWD_RECORD_BYTES = 4096
+"""Further TLS connections read and write this much at a time. That saves each up to 32 KiB in
+OpenSSL, but a large message takes 2.4 times as long to encrypt."""
 
 Http1Handler = Callable[[asyncio.Transport, bytes], None]
 """Takes over a connection, given its transport and the bytes already read."""
@@ -69,6 +72,33 @@ class ListeningPort(NamedTuple):
     """None for a port without TLS."""
     http1_only: Http1Handler | None
     """If set, it gets all connections, and the port does not serve HTTP/2."""
+    has_reserve: bool
+
+
+def shut_down(sock: socket.socket) -> None:
+    """End a connection. Whoever reads the socket notices that, and closes it."""
+    with suppress(OSError):
+        sock.shutdown(socket.SHUT_RDWR)
+
+
+class ConnectionReserve:
+    """The connections that were accepted above the limit, so that probes and scrapes still work."""
+
+    def __init__(self) -> None:
+        self.accepted_at: dict[socket.socket, float] = {}
+
+    def add(self, sock: socket.socket, now: float) -> None:
+        self.accepted_at[sock] = now
+
+    def make_room(self, now: float) -> bool:
+        """Return whether another fits. If not, end those that have had RESERVED_SECONDS."""
+        self.accepted_at = {sock: at for sock, at in self.accepted_at.items() if sock.fileno() >= 0}
+        if len(self.accepted_at) < RESERVED_CONNECTIONS:
+            return True
+        for sock, at in self.accepted_at.items():
+            if now - at >= RESERVED_SECONDS:
+                shut_down(sock)
+        return False
 
 
 class ProtocolSniffer(asyncio.BufferedProtocol):
@@ -81,7 +111,7 @@ class ProtocolSniffer(asyncio.BufferedProtocol):
         self.first_bytes = b""
         cost = TLS_CONNECTION_BYTES if port.certificates else CONNECTION_BYTES
         self.holder = AccountHolder(listener.http2.accounts, self.abort, cost)
-        self.timer = listener.loop.call_later(FIRST_BYTES_SECONDS, self.abort)
+        self.timer: asyncio.TimerHandle | None = None
         listener.sniffers.add(self)
 
     async def connect(self) -> None:
@@ -112,19 +142,24 @@ class ProtocolSniffer(asyncio.BufferedProtocol):
                 self.listener.log_refusal(str(error), self.sock)
             await transport.linger(self.sock)
             raise
-        return transport.TlsTransport(handshake, self, self.listener.tls_buffer)
+        accounts = self.holder.accounts
+        is_in_crowd = accounts.fixed_bytes > CROWD_AT * accounts.fixed_max
+        record_bytes = CROWD_RECORD_BYTES if is_in_crowd else transport.RECORD_BYTES
+        buffer = partial(self.listener.tls_buffer, record_bytes)
+        return transport.TlsTransport(handshake, self, buffer, record_bytes)
 
     def _check_memory(self) -> None:
         self.holder.accounts.maybe_measure()
-        if self.holder.accounts.exhausted:  # a handshake message can take 128 KiB
+        is_reserved = self.sock in self.listener.reserve.accepted_at
+        if self.holder.accounts.exhausted and not is_reserved:  # a message can take 128 KiB
             raise ConnectionAbortedError
 
     def abort(self) -> None:
-        with suppress(OSError):
-            self.sock.shutdown(socket.SHUT_RDWR)
+        shut_down(self.sock)
 
     def connection_made(self, transport: Any) -> None:
         self.transport = transport
+        self.timer = self.listener.loop.call_later(FIRST_BYTES_SECONDS, self.abort)
 
     def get_buffer(self, sizehint: int) -> memoryview:
         return self.listener.http2.short_buffer
@@ -144,7 +179,7 @@ class ProtocolSniffer(asyncio.BufferedProtocol):
 
     def _start_http2(self) -> None:
         transport = self.transport
-        transport.set_write_buffer_limits(WRITE_HIGH, WRITE_LOW)
+        transport.set_write_buffer_limits(high=0, low=0)
         tls = self.port.certificates
         certificate = transport.get_extra_info("peercert")
         user = named_user(tls.options.cert_auth, certificate) if tls else ""
@@ -165,7 +200,8 @@ class ProtocolSniffer(asyncio.BufferedProtocol):
 
     def _release(self) -> None:
         self.listener.sniffers.discard(self)
-        self.timer.cancel()
+        if self.timer is not None:
+            self.timer.cancel()
         self.holder.close()
 
 
@@ -185,6 +221,7 @@ class ClientListener:
         self.certificates = certificates
         self.sniffers: set[ProtocolSniffer] = set()
         self.ports: list[ListeningPort] = []
+        self.reserve = ConnectionReserve()
         self.files_task: asyncio.Task[None] | None = None
         self.refusals: dict[str, float] = {}
         """When each reason for refusing a client was last logged."""
@@ -194,15 +231,23 @@ class ClientListener:
         self.http1 = http1
 
     async def listen_all(
-        self, urls: dict[str, list[int]], http1_only: Http1Handler | None = None
+        self,
+        urls: dict[str, list[int]],
+        http1_only: Http1Handler | None = None,
+        has_reserve: bool = False,
     ) -> None:
         """Accept connections on the listening descriptors of each URL."""
         for url, descriptors in urls.items():
             for descriptor in descriptors:
-                await self.listen(socket.socket(fileno=descriptor), has_tls(url), http1_only)
+                sock = socket.socket(fileno=descriptor)
+                await self.listen(sock, has_tls(url), http1_only, has_reserve)
 
     async def listen(
-        self, sock: socket.socket, tls: bool = False, http1_only: Http1Handler | None = None
+        self,
+        sock: socket.socket,
+        tls: bool = False,
+        http1_only: Http1Handler | None = None,
+        has_reserve: bool = False,
     ) -> None:
         """Accept connections on a socket that is already listening."""
         assert self.certificates is not None or not tls
@@ -212,7 +257,7 @@ class ClientListener:
             sock.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)
             sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_KEEPIDLE, KEEPALIVE_SECONDS)
             sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_KEEPINTVL, KEEPALIVE_SECONDS)
-        port = ListeningPort(sock, self.certificates if tls else None, http1_only)
+        port = ListeningPort(sock, self.certificates if tls else None, http1_only, has_reserve)
         sock.setblocking(False)
         self.ports.append(port)
         self._resume(port)
@@ -226,9 +271,10 @@ class ClientListener:
         self.loop.call_later(ACCEPT_PAUSE_SECONDS, self._resume, port)
 
     def _accept(self, port: ListeningPort) -> None:
-        accounts = self.http2.accounts
+        now = self.loop.time()
         for _ in range(ACCEPT_MAX):
-            if accounts.exhausted or not accounts.can_connect():
+            is_full = not self.http2.accounts.can_connect()
+            if is_full and not (port.has_reserve and self.reserve.make_room(now)):
                 self._pause(port)
                 return
             try:
@@ -239,6 +285,8 @@ class ClientListener:
                 log.warning("a connection can't be accepted: %s", error.strerror)
                 self._pause(port)
                 return
+            if is_full:
+                self.reserve.add(sock, now)
             spawn(ProtocolSniffer(self, port, sock).connect())
 
     @cached_property
@@ -247,10 +295,10 @@ class ClientListener:
 
         return HandshakeThreads()
 
-    def tls_buffer(self) -> memoryview:
+    def tls_buffer(self, size: int) -> memoryview:
         """Return the memory for the next read of a TLS connection."""
         buffer: memoryview = self.http2.short_buffer
-        return buffer[:EXHAUSTED_READ_BYTES] if self.http2.accounts.exhausted else buffer
+        return buffer[: EXHAUSTED_READ_BYTES if self.http2.accounts.exhausted else size]
 
     def log_refusal(self, why: str, sock: socket.socket) -> None:
         """Log a refused certificate. Clients keep retrying, so each reason has a pause."""

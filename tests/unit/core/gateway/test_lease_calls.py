@@ -4,13 +4,25 @@ from __future__ import annotations
 
 import random
 
+import pytest
+
 from kvnode._core.gateway.lease_calls import METHODS, LeaseCalls
 from kvnode.base.codes import Code
+from kvnode.base.limits import MIB
 from kvnode.proto import rpc_pb2 as pb
 from tests.ext.local_calls import LocalCalls
 
 KEEP_ALIVE = next(number for path, number, _ in METHODS if path.endswith(b"KeepAlive"))
 REQUEST = pb.LeaseKeepAliveRequest(ID=7).SerializeToString()
+
+
+@pytest.mark.parametrize(("space", "is_served"), [(0, True), (-MIB, True), (-17 * MIB, False)])
+def test_only_a_stream_that_is_far_behind_is_ended(space: int, is_served: bool) -> None:
+    calls = LocalCalls(limit=space)
+    leases = LeaseCalls(calls, lambda: None, cluster=1, member=2)
+    stream = calls.open(leases, KEEP_ALIVE)
+    calls.message(stream, REQUEST)
+    assert (calls.status(stream) is None) == is_served
 
 
 def test_random_events_keep_the_invariants() -> None:

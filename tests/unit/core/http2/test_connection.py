@@ -416,34 +416,6 @@ def calm_reason(pair: Pair) -> bytes | None:
     return pair.goaway[1]
 
 
-def test_rapid_reset(server: Server) -> None:
-    pair = Pair(server.http2)
-    bystander = Pair(server.http2)
-    for _ in range(10_000):
-        stream = pair.open("/t.T/Echo")
-        pair.client.reset_stream(stream)
-        if stream % 1001 == 0:
-            pair.run()
-        if pair.goaway:
-            break
-    pair.run()
-    assert calm_reason(pair) == b"too many resets"
-    assert server.http2.open_streams == 0
-    server.later(2 * SECOND)
-    assert pair.transport.closed
-    assert bystander.call("/t.T/Echo", message(b"x")).messages == [b"x"]
-
-
-def test_resets_at_a_moderate_rate_are_allowed(server: Server, pair: Pair) -> None:
-    for _ in range(60):
-        for _ in range(100):
-            stream = pair.open("/t.T/Echo")
-            pair.client.reset_stream(stream)
-        pair.run()
-        server.later(SECOND)
-    assert pair.goaway is None
-
-
 def test_ping_strikes(server: Server, pair: Pair) -> None:
     pair.open("/t.T/Chat")
     pair.run()

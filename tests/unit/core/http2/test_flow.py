@@ -275,6 +275,15 @@ def test_server_pings_silent_connections() -> None:
     assert dead.transport.closed and not pair.transport.closed
 
 
+def test_a_client_that_is_not_read_need_not_answer_pings() -> None:
+    server = Server(ping_interval_us=60 * SECOND, ping_timeout_us=20 * SECOND)
+    pair = Pair(server.http2)
+    server.later(61 * SECOND)
+    server.http2.hold(True)
+    server.later(25 * SECOND)
+    assert not pair.transport.closed
+
+
 @pytest.mark.skipif("KVNODE_SANITIZE" in os.environ, reason="a sanitizer uses extra memory")
 def test_idle_connections_are_cheap(server: Server) -> None:
     def resident() -> int:

@@ -1,0 +1,58 @@
+# distutils: language = c++
+"""The calls that wait to be started on one HTTP/2 connection. See call_queue.pyx."""
+
+from libc.stdint cimport int64_t, uint8_t, uint32_t
+from libcpp.deque cimport deque
+from libcpp.vector cimport vector
+
+from kvnode._core.admission.memory_accounts cimport AccountHolder, MemoryAccounts
+from kvnode._core.bytes.buf cimport kv_slice
+from kvnode._core.http2.stream_state cimport PLACES, Place, Stream
+
+cdef enum:
+    FRAME_HEADER_BYTES = 9
+
+cdef cppclass QueuedCall:
+    uint32_t id  # of its stream
+    int64_t data_bytes  # the payload of its DATA frames
+    vector[uint8_t] frames
+
+
+cdef class CallQueue:
+    cdef MemoryAccounts accounts
+    cdef object evict
+    cdef AccountHolder holder  # pays for the queue; None while that is empty
+    cdef int64_t window
+    cdef deque[QueuedCall] calls  # ordered by id
+    cdef int64_t data_bytes  # of all `calls`
+    cdef uint32_t urgent_id  # the calls up to this need no place, because trailers follow them
+    cdef int64_t places[<int> PLACES]  # the number of open calls in each Place
+    # The call that has last left the queue.
+    cdef vector[uint8_t] starting  # its frames, until nghttp2 has them all
+    cdef size_t starting_at
+    cdef int64_t early_data_bytes  # what the newest call sent while it was queued
+    # The frame that is arriving.
+    cdef uint8_t header[FRAME_HEADER_BYTES]
+    cdef size_t header_bytes
+    cdef size_t payload_left
+    cdef bint in_header_block  # a CONTINUATION must follow
+    cdef QueuedCall *target  # NULL if the frame goes to nghttp2
+    cdef uint32_t newest_id
+
+    # Whether `next_piece` has something to do without further input.
+    cdef bint is_ready(self) noexcept
+    cdef bint is_full(self) noexcept
+    # Takes one step, which may consume the start of `unread`. Returns the next bytes for nghttp2,
+    # if any. They are valid until the next step.
+    cdef kv_slice next_piece(self, kv_slice *unread) except *
+    cdef void move(self, Stream *stream, Place place) noexcept
+    cdef int close(self) except -1
+    cdef int check(self, Stream *first) except -1
+
+    cdef bint has_free_place(self) noexcept
+    cdef kv_slice read_piece(self, kv_slice *unread) except *
+    cdef int begin_frame(self) except -1
+    cdef QueuedCall *add_call(self) except NULL
+    cdef QueuedCall *find_call(self, uint32_t id) noexcept
+    cdef void start_oldest(self) noexcept
+    cdef kv_slice continue_start(self) except *

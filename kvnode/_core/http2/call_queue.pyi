@@ -1,0 +1,8 @@
+from collections.abc import Callable
+
+from kvnode._core.admission.memory_accounts import MemoryAccounts
+
+class CallQueue:
+    def __init__(
+        self, accounts: MemoryAccounts, evict: Callable[[], object], window: int
+    ) -> None: ...

@@ -1,0 +1,225 @@
+# distutils: language = c++
+"""Lets the calls of a burst wait as the bytes that arrived, before nghttp2 sees them.
+
+An open call is charged 2.5 KiB, and a small get that waits here about 150 bytes. The connection
+can't just stop reading, because the window updates that its responses need arrive after the burst.
+So do its keep-alives. These frames, and all others of open calls, overtake the queue.
+
+`connection` passes all input through `next_piece`, and says which open calls take a place. While
+no place is free, new calls are queued. This module reads only the header of a frame, and leaves
+all validation to nghttp2:
+
+    offset 0 u24 length, 3 u8 type, 4 u8 flags, 5 u31 stream id; all big-endian
+    00 00 07 00 01 00 00 00 03      7 bytes of DATA, which end stream 3
+
+Invariants:
+  1. nghttp2 gets whole frames. Each stream's frames keep their order, and so do all header blocks,
+     because they share HPACK's table.
+  2. The queue has an account of its own. Above that account's limit, calls start without a place.
+  3. A piece has at most PIECE_BYTES, and at most one header block. That bounds its work.
+"""
+
+from collections import Counter
+
+from libc.string cimport memcpy
+
+from kvnode._core.bytes.buf cimport kv_load_be32
+from kvnode._core.http2.nghttp2 cimport *
+from kvnode._core.http2.stream_state cimport ANSWERING, LASTING, NO_PLACE, RECEIVING
+from kvnode._core.shared.work cimport BYTES_PER_WORK, count_work
+
+cdef enum:
+    PREFACE_BYTES = 24
+    STREAM_ID_MASK = 0x7fffffff
+    PIECE_BYTES = 2048
+    BYTES_PER_PLACE = 16384  # of a client's memory; the rest is for requests and responses
+    PLACES_MIN = 8
+    QUEUED_CALL_BYTES = 64  # besides its frames
+    WORK_FRAME = 2
+    PARSED_PER_WORK = 8  # bytes of a frame other than DATA
+
+
+cdef inline kv_slice cut(kv_slice *unread, size_t bytes_max) noexcept:
+    """Removes the first bytes from `unread`, and returns them."""
+    cdef kv_slice piece = kv_slice(unread.p, min(unread.n, bytes_max))
+    unread.p += piece.n
+    unread.n -= piece.n
+    return piece
+
+
+cdef class CallQueue:
+    """`evict()` ends the connection. `window` is its flow-control window, in bytes."""
+
+    def __cinit__(self, MemoryAccounts accounts not None, evict, int64_t window):
+        self.accounts = accounts
+        self.evict = evict
+        self.window = window
+        self.payload_left = PREFACE_BYTES
+
+    cdef kv_slice next_piece(self, kv_slice *unread) except *:
+        # Input comes first, because it may have frames of open calls.
+        if self.starting.empty() and (unread.n == 0 or self.is_full()) and self.is_ready():
+            self.start_oldest()
+        if self.starting.empty():
+            return self.read_piece(unread)
+        return self.continue_start()
+
+    cdef int close(self) except -1:
+        if self.holder is not None:
+            self.holder.close()
+            self.holder = None
+        return 0
+
+    cdef int check(self, Stream *first) except -1:
+        """Asserts the totals, given the connection's list of streams. For tests."""
+        cdef int64_t size = self.starting.capacity(), data_bytes = 0
+        cdef size_t i
+        for i in range(self.calls.size()):
+            size += QUEUED_CALL_BYTES + self.calls[i].frames.capacity()
+            data_bytes += self.calls[i].data_bytes
+        assert size == (0 if self.holder is None else self.holder.size)
+        assert data_bytes == self.data_bytes
+        places = Counter()
+        while first != NULL:
+            places[first.place] += 1
+            first = first.next
+        for i in range(NO_PLACE + 1, PLACES):
+            assert places[i] == self.places[i]
+        return 0
+
+    # --- places -----------------------------------------------------------------------------------
+
+    cdef void move(self, Stream *stream, Place place) noexcept:
+        if stream.place != NO_PLACE:
+            self.places[<int> stream.place] -= 1
+        if place != NO_PLACE:
+            self.places[<int> place] += 1
+        stream.place = place
+
+    cdef bint has_free_place(self) noexcept:
+        cdef int64_t memory = self.accounts.one_max
+        cdef int64_t taken = self.places[<int> ANSWERING] + self.places[<int> LASTING]
+        if self.accounts.crowded(parts=3):
+            memory = min(memory, self.accounts.equal_share())
+        # nghttp2 renews the window in halves. If the queue has the other half, then the open calls
+        # may never get the rest of their requests.
+        if self.data_bytes < self.window // 2:
+            taken += self.places[<int> RECEIVING]
+        return taken < max(memory // BYTES_PER_PLACE, <int64_t> PLACES_MIN)
+
+    cdef bint is_full(self) noexcept:
+        return self.holder is not None and self.accounts.over_limit(self.holder.account)
+
+    cdef bint is_ready(self) noexcept:
+        if not self.starting.empty():
+            return True
+        if self.calls.empty():
+            return False
+        if self.target == NULL and (self.payload_left or self.in_header_block):
+            return False  # invariant 1
+        may_start = self.has_free_place() or self.calls.front().id <= self.urgent_id
+        return self.is_full() or (may_start and not self.accounts.overloaded)
+
+    # --- into the queue ---------------------------------------------------------------------------
+
+    cdef kv_slice read_piece(self, kv_slice *unread) except *:
+        """Consumes a frame's header, or a part of its payload. Returns it unless it was queued."""
+        cdef kv_slice piece
+        if self.payload_left:
+            piece = cut(unread, min(self.payload_left, <size_t> PIECE_BYTES))
+            self.payload_left -= piece.n
+        else:
+            piece = cut(unread, FRAME_HEADER_BYTES - self.header_bytes)
+            memcpy(self.header + self.header_bytes, piece.p, piece.n)
+            self.header_bytes += piece.n
+            if self.header_bytes < FRAME_HEADER_BYTES:
+                return kv_slice(NULL, 0)
+            self.header_bytes = 0
+            self.begin_frame()
+            piece = kv_slice(&self.header[0], FRAME_HEADER_BYTES)
+        if self.target == NULL:
+            return piece
+        cdef vector[uint8_t] *frames = &self.target.frames
+        cdef size_t before = frames.capacity()
+        frames.insert(frames.end(), piece.p, piece.p + piece.n)
+        self.holder.add(frames.capacity() - before)
+        return kv_slice(NULL, 0)
+
+    cdef int begin_frame(self) except -1:
+        """Counts the work of the frame in `header`, and chooses its target."""
+        cdef size_t length = kv_load_be32(self.header) >> 8
+        cdef int kind = self.header[3], flags = self.header[4]
+        cdef uint32_t id = kv_load_be32(self.header + 5) & STREAM_ID_MASK
+        cdef bint is_new_call = id > self.newest_id
+        cdef size_t bytes_per_work = BYTES_PER_WORK if kind == NGHTTP2_DATA else PARSED_PER_WORK
+        count_work(WORK_FRAME + length // bytes_per_work)
+        self.payload_left = length
+        if self.in_header_block:
+            self.in_header_block = not flags & NGHTTP2_FLAG_END_HEADERS
+        elif kind == NGHTTP2_HEADERS:
+            self.in_header_block = not flags & NGHTTP2_FLAG_END_HEADERS
+            if is_new_call:
+                self.newest_id = id
+            else:
+                self.urgent_id = self.newest_id
+            self.early_data_bytes = 0
+            self.target = NULL
+            if not self.calls.empty() or (is_new_call and not self.has_free_place()):
+                self.target = self.add_call()
+        else:
+            self.target = self.find_call(id)
+            if self.target != NULL and kind == NGHTTP2_DATA:
+                self.target.data_bytes += length
+                self.data_bytes += length
+        return 0
+
+    cdef QueuedCall *add_call(self) except NULL:
+        """Adds an entry for a header block. Trailers get one too, with the newest call's id."""
+        if self.holder is None:
+            self.holder = AccountHolder(self.accounts, self.evict)
+        self.holder.add(QUEUED_CALL_BYTES)
+        self.calls.resize(self.calls.size() + 1)
+        cdef QueuedCall *call = &self.calls.back()
+        call.id = self.newest_id
+        return call
+
+    cdef QueuedCall *find_call(self, uint32_t id) noexcept:
+        """Returns the first entry with this id, or NULL."""
+        cdef size_t middle, low = 0, high = self.calls.size()
+        while low < high:
+            middle = (low + high) // 2
+            if self.calls[middle].id < id:
+                low = middle + 1
+            else:
+                high = middle
+        if low < self.calls.size() and self.calls[low].id == id:
+            return &self.calls[low]
+        return NULL
+
+    # --- out of the queue -------------------------------------------------------------------------
+
+    cdef void start_oldest(self) noexcept:
+        cdef QueuedCall *call = &self.calls.front()
+        self.starting.swap(call.frames)
+        self.starting_at = 0
+        self.early_data_bytes = call.data_bytes
+        self.data_bytes -= call.data_bytes
+        if self.target == call:
+            self.target = NULL
+        self.calls.pop_front()
+        self.holder.add(-QUEUED_CALL_BYTES)
+
+    cdef kv_slice continue_start(self) except *:
+        """Returns the next piece of `starting`, or frees it after the last one."""
+        cdef kv_slice rest = kv_slice(self.starting.data(), self.starting.size())
+        cut(&rest, self.starting_at)
+        cdef kv_slice piece = cut(&rest, PIECE_BYTES)
+        self.starting_at += piece.n
+        count_work(piece.n // PARSED_PER_WORK)
+        if piece.n == 0:
+            self.holder.add(-<int64_t> self.starting.capacity())
+            self.starting.clear()
+            self.starting.shrink_to_fit()
+            if self.calls.empty():
+                self.close()
+        return piece

@@ -1,0 +1,203 @@
+"""Many calls at once on one connection: they wait, and floods are charged as work."""
+
+from __future__ import annotations
+
+import random
+
+import pytest
+
+from kvnode._core.admission.memory_accounts import MemoryAccounts
+from kvnode._core.shared.work import work_done
+from kvnode.base.limits import KIB, MIB
+from tests.ext.echo_calls import ECHO, EchoMethods
+from tests.faults.memory.hoarder import data, h2_frame, head, literal
+from tests.support.clients.h2_client import SECOND, Pair, Server, message
+
+PLACES = 32
+CLIENT_BYTES = PLACES * 16 * KIB  # about 220 open calls fill it
+RESOURCE_EXHAUSTED = 8
+
+
+@pytest.fixture
+def server() -> Server:
+    return Server(accounts=MemoryAccounts(one_max=CLIENT_BYTES))
+
+
+def echo(pair: Pair, body: bytes) -> int:
+    stream = pair.open("/t.T/Echo")
+    pair.client.send_data(stream, message(body), end_stream=True)
+    return stream
+
+
+def take_all_places(pair: Pair) -> list[int]:
+    return [pair.open("/t.T/Echo") for _ in range(PLACES)]
+
+
+def test_a_burst_waits_while_open_calls_go_on(server: Server) -> None:
+    """The responses need a window that is opened only after the last request."""
+    pair = Pair(server.http2, window=0)
+    chat = pair.open("/t.T/Chat")
+    streams = [echo(pair, b"%d" % n) for n in range(400)]
+    pair.client.send_data(chat, message(b"alive"))
+    pair.client.increment_flow_control_window(100, chat)
+    pair.run()
+    assert pair.answers[chat].messages == [b"alive"]
+    assert server.http2.open_streams == PLACES + 1
+    for stream in streams:
+        pair.client.increment_flow_control_window(100, stream)
+    pair.run()
+    assert [pair.answers[s].messages for s in streams] == [[b"%d" % n] for n in range(400)]
+    assert server.http2.accounts.clients == 1
+
+
+@pytest.mark.parametrize("seed", range(3))
+def test_frames_in_any_order_and_in_any_pieces(server: Server, seed: int) -> None:
+    """With CONTINUATION, trailers and resets. New headers change HPACK's table all the time."""
+    rng = random.Random(seed)
+    pair = Pair(server.http2)
+    unfinished: list[int] = []
+    finished = []
+    for number in range(200):
+        if number < 100:
+            value = "~" * 12_000 if number == 50 else str(rng.randrange(50))
+            unfinished.append(pair.open("/t.T/Echo", ("x", value)))
+        if unfinished and (number >= 100 or rng.random() < 0.3):
+            stream = unfinished.pop(rng.randrange(len(unfinished)))
+            ending = rng.choice(("data", "trailers", "reset"))
+            pair.client.send_data(stream, message(b"%d" % stream), end_stream=ending == "data")
+            if ending == "trailers":
+                pair.client.send_headers(stream, [("y", str(number))], end_stream=True)
+            if ending == "reset":
+                pair.client.reset_stream(stream)
+            else:
+                finished.append(stream)
+    rest = pair.client.data_to_send()
+    while rest:
+        size = rng.randrange(1, 40)
+        pair.give(rest[:size])
+        rest = rest[size:]
+        server.http2.flush()
+    pair.run()
+    assert [pair.answers[s].messages for s in finished] == [[b"%d" % s] for s in finished]
+    assert server.http2.accounts.in_bytes == 0
+
+
+def test_trailers_do_not_wait_for_the_places_of_their_own_calls(server: Server) -> None:
+    pair = Pair(server.http2)
+    streams = take_all_places(pair)
+    queued = echo(pair, b"x")
+    for stream in streams:
+        pair.client.send_data(stream, message(b"x"))
+        pair.client.send_headers(stream, [("y", "z")], end_stream=True)
+    pair.run()
+    assert {pair.answers[stream].status for stream in [*streams, queued]} == {0}
+
+
+def test_queued_calls_do_not_keep_the_window_from_open_ones(server: Server) -> None:
+    pair = Pair(server.http2)
+    first = take_all_places(pair)[0]
+    while pair.client.outbound_flow_control_window >= 1005:
+        echo(pair, bytes(1000))
+    pair.run()
+    assert pair.client.local_flow_control_window(first) > 1005
+
+
+def test_a_queued_call_keeps_the_window_that_it_was_sent_with(server: Server) -> None:
+    pair = Pair(server.http2)
+    streams = take_all_places(pair)
+    queued = echo(pair, bytes(10_000))
+    for stream in streams[:3]:
+        pair.client.send_data(stream, message(bytes(200_000))[:10])
+    pair.run()
+    assert pair.client.remote_settings.initial_window_size < 10_000
+    pair.client.reset_stream(streams[-1])
+    pair.run()
+    pair.run()
+    assert pair.answers[queued].messages == [bytes(10_000)]
+
+
+@pytest.mark.parametrize("path", ["/t.T/Chat", "/v3lockpb.Lock/Lock"])
+def test_calls_that_may_last_block_no_others(server: Server, path: str) -> None:
+    server.http2.route(b"/v3lockpb.Lock/Lock", EchoMethods(server.http2), ECHO)
+    pair = Pair(server.http2)
+    for _ in range(2 * PLACES):
+        pair.open(path)
+    assert pair.call("/t.T/Echo", message(b"x")).status == 0
+
+
+def test_streams_that_do_not_fit_are_refused_without_a_goaway(server: Server) -> None:
+    pair = Pair(server.http2)
+    streams = [pair.open("/t.T/Chat") for _ in range(350)]
+    pair.run()
+    assert not any(answer.over for answer in pair.answers.values())  # the first may yet end
+    for _ in range(4):
+        server.later(SECOND)
+        pair.run()
+    assert not pair.answers[streams[200]].over
+    assert pair.answers[streams[-1]].status == RESOURCE_EXHAUSTED
+    assert pair.goaway is None
+
+
+@pytest.mark.parametrize("resets", [False, True])
+def test_a_client_that_never_reads_is_bounded(server: Server, resets: bool) -> None:
+    pair = Pair(server.http2)
+    pair.connection.pause_writing()
+    for stream in range(1, 20_000, 2):
+        if not pair.transport.reading or server.http2.goaways:
+            break
+        pair.give(head(stream, "/t.T/Echo") + data(stream, b"x"))
+        server.http2.flush()
+        if resets:
+            pair.give(h2_frame(3, 0, stream, bytes(4)))
+    else:
+        pytest.fail("the client was never stopped")
+    assert server.http2.accounts.in_bytes < 3 * CLIENT_BYTES
+    pair.connection.connection_lost(None)
+    assert server.http2.accounts.in_bytes == 0
+
+
+def test_resets_end_no_connection(server: Server) -> None:
+    pair = Pair(server.http2)
+    for stream in range(1, 10_000, 2):
+        pair.give(head(stream, "/t.T/Chat") + h2_frame(3, 0, stream, bytes(4)))
+    assert not pair.transport.reading  # the rest waits for later turns
+    while server.http2.flush():
+        pass
+    assert server.upcalls().count("gone") == 5000
+    assert server.http2.goaways == 0 and not pair.transport.closed
+
+
+def test_only_the_reset_of_an_unanswered_call_is_charged(server: Server) -> None:
+    pair = Pair(server.http2)
+    answered, unanswered = pair.open("/t.T/Chat"), pair.open("/t.T/Chat")
+    pair.send(answered, message(b"x"))
+    pair.run()
+
+    def work_of(frame: bytes) -> int:
+        before = work_done()
+        pair.give(frame)
+        return work_done() - before
+
+    any_frame = work_of(h2_frame(8, 0, 0, b"\0\0\0\1"))
+    assert work_of(h2_frame(3, 0, answered, bytes(4))) == any_frame
+    assert work_of(h2_frame(3, 0, unanswered, bytes(4))) > 10 * any_frame
+
+
+@pytest.mark.parametrize("repeats", [15, 1000])
+def test_floods_of_compressed_headers_delay_a_call_by_few_turns(repeats: int) -> None:
+    """One byte repeats a header of 4 KB. With 1,000 of them, the block is too large."""
+    server = Server()
+    bystander, *floods = [Pair(server.http2) for _ in range(21)]
+    block = head(1, "/t.T/Chat")[9:]
+    flood = h2_frame(1, 4, 1, block + b"\x40" + literal(b"x", b"y" * 4000)[1:])
+    flood += b"".join(h2_frame(1, 4, id, block + b"\xbe" * repeats) for id in range(3, 400, 2))
+    for pair in floods:
+        pair.give(flood)
+    stream = echo(bystander, b"x")
+    bystander.run(rounds=1)
+    for _ in range(3):
+        server.http2.flush()
+    bystander.on_bytes(bystander.take())
+    assert bystander.answers[stream].status == 0
+    assert not any(pair.transport.reading for pair in floods)
+    assert server.http2.accounts.in_bytes < 20 * MIB
