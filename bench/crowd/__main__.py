@@ -1,0 +1,91 @@
+"""Runs the habits of large, honest installations on etcd and on kvnode, with etcd's Go client.
+
+    python -m bench.crowd
+    python -m bench.crowd --habits one_password --sizes 5000 --products kvnode --bcrypt-cost 10
+
+It fails on an error or a hang that etcd doesn't have, and if the CPU time grows much faster than
+the size. Without etcd among the products, every error counts.
+"""
+
+from __future__ import annotations
+
+import argparse
+import signal
+import sys
+from collections.abc import Iterator, Sequence
+
+from bench.crowd.habits import HABITS
+from bench.crowd.trial import Outcome, run_trial
+from bench.crowd.verdict import cpu_growth, errors_beyond, grows_too_fast
+from kvnode.base.limits import MIB
+from tests.support.servers import etcd
+
+
+def print_row(habit: str, size: int, product: str, outcome: Outcome, smallest: Outcome) -> None:
+    growth = ""
+    if outcome is not smallest:
+        memory_growth = outcome.member_bytes / smallest.member_bytes
+        growth = f"CPU x{cpu_growth(smallest, outcome):.1f}, memory x{memory_growth:.1f}"
+    figures = ", ".join(f"{name} {seconds:.2f}" for name, seconds in outcome.figures.items())
+    errors = "; ".join(
+        f"{step}, {count:,} of {outcome.attempts[step]:,}: {' '.join(text.split())}"
+        for step, texts in outcome.errors.items()
+        for text, count in texts.items()
+    )
+    print(
+        f"| {habit} | {size:,} | {product} | {outcome.seconds:.0f} | {outcome.cpu_seconds:.1f} "
+        f"| {outcome.member_bytes // MIB:,} | {growth} | {figures} | {errors} |",
+        flush=True,
+    )
+
+
+def run_habit(name: str, args: argparse.Namespace) -> Iterator[str]:
+    """Prints the habit's rows, and yields its faults."""
+    habit = HABITS[name]
+    sizes = sorted(args.sizes or (max(1, round(habit.size * scale)) for scale in args.scales))
+    outcomes: dict[tuple[str, int], Outcome] = {}
+    for size in sizes:
+        for product in args.products:
+            flags = [f"--bcrypt-cost={args.bcrypt_cost}", *(args.flag if product != "etcd" else ())]
+            outcomes[product, size] = run_trial(product, name, size, flags, args.patience)
+            print_row(name, size, product, outcomes[product, size], outcomes[product, sizes[0]])
+    for (product, size), outcome in outcomes.items():
+        if product == "etcd":
+            continue
+        faults = errors_beyond(outcomes.get(("etcd", size), Outcome()), outcome, habit)
+        if grows_too_fast(outcomes[product, sizes[0]], outcome, size / sizes[0]):
+            faults.append("the CPU time grows faster than the size")
+        yield from (f"{name} at {size:,} on {product}: {fault}" for fault in faults)
+
+
+def main(argv: Sequence[str] | None = None) -> int:
+    """Prints a table in Markdown. Returns 1 if kvnode has a fault."""
+    habits = (f"  {name:18}{one.description} ({one.size:,})" for name, one in HABITS.items())
+    parser = argparse.ArgumentParser(
+        description=__doc__,
+        epilog="\n".join(["habits, with the reported N:", *habits]),
+        formatter_class=argparse.RawDescriptionHelpFormatter,
+    )
+    add = parser.add_argument
+    add("--habits", nargs="+", choices=HABITS, default=list(HABITS), metavar="HABIT")
+    add("--scales", nargs="+", type=float, default=[1, 10], help="multiples of the reported N")
+    add("--sizes", nargs="+", type=int, help="values of N, instead of --scales")
+    add("--products", nargs="+", default=["etcd", "kvnode"], help="also a built checkout's path")
+    add("--flag", action="append", default=[], help="for kvnode, as in --flag=--gateways=2")
+    add("--bcrypt-cost", type=int, default=4, help="at the usual 10, etcd needs minutes")
+    add("--patience", type=float, default=90, help="the seconds after which a trial hangs")
+    args = parser.parse_args(argv)
+    if not etcd.find("crowd"):
+        parser.error(etcd.why_missing())
+    print(
+        "| habit | N | product | trial, s | members' CPU, s | largest member, MiB | growth "
+        "| longest, s | errors |\n" + "|---" * 9 + "|"
+    )
+    faults = [fault for name in args.habits for fault in run_habit(name, args)]
+    print("", *faults, f"Faults: {len(faults)}", sep="\n")
+    return int(bool(faults))
+
+
+if __name__ == "__main__":
+    signal.signal(signal.SIGTERM, signal.default_int_handler)  # so that the members are stopped
+    sys.exit(main())

@@ -1,0 +1,33 @@
+"""Decides which of kvnode's errors and costs are faults."""
+
+from __future__ import annotations
+
+from bench.crowd.habits import Habit
+from bench.crowd.trial import Outcome
+
+CHANCE_FACTOR = 2  # two runs of one product differ by up to this factor
+RACE_PART = 0.1
+CPU_SECONDS_MIN = 0.1  # a shorter time is mostly rounding
+
+
+def errors_beyond(etcd: Outcome, kvnode: Outcome, habit: Habit) -> list[str]:
+    """Lists the errors and hangs that etcd doesn't have in that step, or has much less often."""
+    faults = []
+    for step, errors in kvnode.errors.items():
+        for text, count in errors.items():
+            allowed: float = CHANCE_FACTOR * etcd.errors.get(step, {}).get(text, 0)
+            if any(race in text for race in habit.races):
+                allowed += RACE_PART * kvnode.attempts[step]
+            if count > allowed:
+                faults.append(f"{step}: {text}")
+    return faults
+
+
+def cpu_growth(small: Outcome, large: Outcome) -> float:
+    """Returns the factor by which the members' CPU time has grown."""
+    return large.cpu_seconds / max(small.cpu_seconds, CPU_SECONDS_MIN)
+
+
+def grows_too_fast(small: Outcome, large: Outcome, size_factor: float) -> bool:
+    """Returns whether the CPU time has clearly grown faster than the size."""
+    return cpu_growth(small, large) > CHANCE_FACTOR * size_factor

@@ -1,0 +1,52 @@
+// Command crowd plays one habit of a large, honest installation with etcd's Go client.
+//
+// bench/crowd starts it on an empty cluster, and describes the habits. It prints the line "measure"
+// when the store is prepared, and "restart" when all members should restart. After each, it waits
+// for a line of input. Its last line is a report in JSON.
+package main
+
+import (
+	"context"
+	"flag"
+	"strings"
+	"time"
+)
+
+var habits = map[string]func(*crowd){
+	"one_password":    onePassword,
+	"own_passwords":   ownPasswords,
+	"connections":     connections,
+	"keep_alive_once": keepAliveOnce,
+	"gets":            gets,
+	"old_watches":     oldWatches,
+	"stm":             stm,
+}
+
+func main() {
+	habit := flag.String("habit", "", "the habit's name")
+	size := flag.Int("size", 1, "the habit's size")
+	endpoints := flag.String("endpoints", "", "the members' client URLs")
+	metrics := flag.String("metrics", "", "the first member's metrics URL")
+	folder := flag.String("certificates", "", "the folder with the certificates")
+	patience := flag.Duration("patience", time.Minute, "what is unfinished after this long hangs")
+	flag.Parse()
+
+	ctx, cancel := context.WithCancel(context.Background())
+	c := &crowd{
+		report:    newReport(),
+		ctx:       ctx,
+		size:      *size,
+		endpoints: strings.Split(*endpoints, ","),
+		metrics:   *metrics,
+		rootTLS:   loadTLS(*folder, "root"),
+		appTLS:    loadTLS(*folder, "app"),
+		guestTLS:  loadTLS(*folder, "guest"),
+	}
+	// A deadline would be sent to the server, which could then end the calls with errors of its own.
+	time.AfterFunc(*patience, cancel)
+	time.AfterFunc(*patience+5*time.Second, func() { c.must("finish", errHang) })
+	c.enableAuth()
+	habits[*habit](c)
+	c.stopBystander()
+	c.exit()
+}
