@@ -46,7 +46,8 @@ def run_habit(name: str, args: argparse.Namespace) -> Iterator[str]:
     outcomes: dict[tuple[str, int], Outcome] = {}
     for size in sizes:
         for product in args.products:
-            flags = [f"--bcrypt-cost={args.bcrypt_cost}", *(args.flag if product != "etcd" else ())]
+            own_flags = () if product == "etcd" else args.flag
+            flags = [f"--bcrypt-cost={args.bcrypt_cost}", *habit.flags, *own_flags]
             outcomes[product, size] = run_trial(product, name, size, flags, args.patience)
             print_row(name, size, product, outcomes[product, size], outcomes[product, sizes[0]])
     for (product, size), outcome in outcomes.items():

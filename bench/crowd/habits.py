@@ -12,6 +12,7 @@ class Habit(NamedTuple):
     description: str
     races: tuple[str, ...] = ()
     """Errors that etcd also has now and then, although a single run may show none."""
+    flags: tuple[str, ...] = ()
 
 
 HABITS = {
@@ -24,4 +25,20 @@ HABITS = {
     "stm": Habit(
         100, "N STM transactions use three endpoints", races=("future revision", "misses the put")
     ),
+    "idle": Habit(500, "N clients watch a quiet key, and only ping"),
+    "watches": Habit(120_000, "N watches share streams of 1,000"),
+    "watch_streams": Habit(3000, "N watch streams share a connection"),
+    "prefix_watches": Habit(3000, "N watches of different prefixes have each missed an event"),
+    "json_watches": Habit(250, "N HTTP connections arrive at once, and watch with JSON"),
+    "lists": Habit(400, "N lists of 1,000 keys at once share a connection"),
+    "large_puts": Habit(200, "N puts of 100 KB at once share a connection with their watch"),
+    "large_txn": Habit(
+        10_000,
+        "a transaction puts N keys, over gRPC and with JSON",
+        flags=("--max-txn-ops=100000", "--max-request-bytes=104857600"),
+    ),
+    "large_delete": Habit(20_000, "a transaction deletes N watched keys in ten ranges"),
+    "leases": Habit(25_000, "one client keeps N leases alive"),
+    "locks": Habit(1000, "N Lock calls at once share a connection, ten for each lock"),
+    "backups": Habit(10, "N hashes run at once, and then N snapshots"),
 }

@@ -85,7 +85,9 @@ def _serving(product: str, folder: Path, flags: Sequence[str]) -> Iterator[tuple
         cluster = Cluster(folder, 3, "--zmq-insecure", *flags, scheme="https")
     for node in cluster.nodes:
         node.argv = [word.replace("http://", "https://") for word in node.argv]
-        if product not in ("etcd", "kvnode"):
+        if product == "kvnode":
+            node.quick = True  # it is forked with its code loaded, but keeps the default log
+        elif product != "etcd":
             other_build.switch_to(Path(product), node)
     metrics_url = f"http://127.0.0.1:{free_ports(1)[0]}"
     cluster.nodes[0].argv.append(f"--listen-metrics-urls={metrics_url}")

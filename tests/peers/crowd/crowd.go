@@ -7,6 +7,7 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"math"
 	"net/http"
 	"os"
 	"path/filepath"
@@ -50,6 +51,7 @@ func loadTLS(folder, name string) *tls.Config {
 
 func (c *crowd) connect(config clientv3.Config) *clientv3.Client {
 	config.Context, config.Logger = c.ctx, zap.NewNop()
+	config.MaxCallSendMsgSize = math.MaxInt32
 	client, err := clientv3.New(config)
 	c.must("connect", err)
 	return client
@@ -112,6 +114,7 @@ func ask(command string) {
 
 // measure ends the preparation.
 func (c *crowd) measure() {
+	c.stopBystander()
 	ask("measure")
 	c.startBystander()
 }

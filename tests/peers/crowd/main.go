@@ -20,6 +20,18 @@ var habits = map[string]func(*crowd){
 	"gets":            gets,
 	"old_watches":     oldWatches,
 	"stm":             stm,
+	"idle":            idle,
+	"watches":         watches,
+	"watch_streams":   watchStreams,
+	"prefix_watches":  prefixWatches,
+	"json_watches":    jsonWatches,
+	"lists":           lists,
+	"large_puts":      largePuts,
+	"large_txn":       largeTxn,
+	"large_delete":    largeDelete,
+	"leases":          leases,
+	"locks":           locks,
+	"backups":         backups,
 }
 
 func main() {
@@ -33,14 +45,15 @@ func main() {
 
 	ctx, cancel := context.WithCancel(context.Background())
 	c := &crowd{
-		report:    newReport(),
-		ctx:       ctx,
-		size:      *size,
-		endpoints: strings.Split(*endpoints, ","),
-		metrics:   *metrics,
-		rootTLS:   loadTLS(*folder, "root"),
-		appTLS:    loadTLS(*folder, "app"),
-		guestTLS:  loadTLS(*folder, "guest"),
+		report:        newReport(),
+		ctx:           ctx,
+		size:          *size,
+		endpoints:     strings.Split(*endpoints, ","),
+		metrics:       *metrics,
+		rootTLS:       loadTLS(*folder, "root"),
+		appTLS:        loadTLS(*folder, "app"),
+		guestTLS:      loadTLS(*folder, "guest"),
+		stopBystander: func() {},
 	}
 	// A deadline would be sent to the server, which could then end the calls with errors of its own.
 	time.AfterFunc(*patience, cancel)

@@ -1,8 +1,8 @@
 """Runs the kvnode command in processes forked from one that has preloaded the code.
 
 Importing the modules takes 0.45 s of CPU, and `make test` starts hundreds of nodes.
-support/servers/node uses this once tests/conftest has enabled it. Benchmarks start the command
-normally.
+support/servers/node uses this once tests/conftest has enabled it. Benchmarks that time a start
+run the command normally.
 """
 
 from __future__ import annotations
