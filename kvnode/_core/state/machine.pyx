@@ -381,6 +381,7 @@ cdef int apply_batch(MachineState *machine, const uint8_t *p, size_t n) except -
     cdef int rc = env_check_batch(p, n, &groups, &requests)
     if rc != ENV_ITEM:
         return refuse_entry(machine, p, n, env_code(rc))
+    machine.executor.format = p[0]
     while env_next_group(&reader, &left, &group) == ENV_ITEM:
         apply_group(machine, &group)
 

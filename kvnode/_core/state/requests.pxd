@@ -1,6 +1,6 @@
 """Declarations of requests.pyx. Failures raise (see records.pxd)."""
 
-from libc.stdint cimport int32_t, int64_t, uint32_t, uint64_t
+from libc.stdint cimport int32_t, int64_t, uint8_t, uint32_t, uint64_t
 
 from kvnode._core.auth.grants cimport Grants
 from kvnode._core.bytes.buf cimport kv_arena, kv_buf
@@ -45,6 +45,7 @@ ctypedef struct RequestExecutor:
     bint corrupt
     RespHeader head  # has the term of the current entry
     uint64_t index  # of the current entry
+    uint8_t format  # of the current entry (base/versions)
     uint64_t clock_ms  # the leader's, from the current group
 
 cdef void exec_init(RequestExecutor *executor, const kv_store *ops) noexcept nogil
