@@ -15,7 +15,7 @@ import pytest
 
 from kvnode import Client
 from tests.support.servers.catch_up import fill, generation, short_log_cluster
-from tests.support.servers.cluster import Cluster, serving
+from tests.support.servers.cluster import Cluster
 from tests.support.servers.node import Node
 from tests.support.waiting import wait_until
 
@@ -65,13 +65,15 @@ def send_snapshot(cluster: Cluster, leader: Node, receiver: Node) -> None:
 
 
 def check_members(cluster: Cluster, model: dict[bytes, bytes]) -> None:
-    cluster.settle()  # compares the state hashes
+    """Asks the members. `Cluster.settle` would share LMDB's locks, whose layouts differ."""
     hashes = set()
     for node in cluster.nodes:
         with Client(node.endpoint, timeout=60) as client:
             found = client.range(PREFIX, prefix=True).kvs
             assert [(kv.key, kv.value) for kv in found] == sorted(model.items())
             hashes.add(client.hash_kv().hash)
+            assert not cluster.status(node).errors  # different state hashes raise an alarm
+        assert not [line for line in node.tail if "stacktrace" in line]  # no process has crashed
     assert len(hashes) == 1
 
 
@@ -81,7 +83,8 @@ def test_members_of_both_processors_share_their_data(tmp_path: Path) -> None:
     x86, moved, arm = cluster.nodes
     emulate(arm)
     model: dict[bytes, bytes] = {}
-    with serving(cluster):
+    try:
+        cluster.start()
         assert "aarch64-linux-gnu.so" in Path(f"/proc/{arm.pid}/maps").read_text()
         change_keys(x86, model)
         send_snapshot(cluster, leader=x86, receiver=arm)
@@ -100,6 +103,9 @@ def test_members_of_both_processors_share_their_data(tmp_path: Path) -> None:
         moved.start()
         change_keys(moved, model)
         check_members(cluster, model)
-    # `serving` has verified all three directories on x86-64.
+        cluster.stop()
+    finally:
+        cluster.kill()
+    cluster.fsck()  # on x86-64
     verify = [ARM64_PYTHON, "-m", "kvnode", "verify", x86.data_dir]
     subprocess.run(verify, env=arm.env, check=True)

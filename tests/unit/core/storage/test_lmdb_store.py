@@ -190,6 +190,7 @@ def mapped_bytes(path: Path) -> int:
     return found
 
 
+@pytest.mark.skipif("KVNODE_TEST_ARM64" in os.environ, reason="qemu-user shows no resident pages")
 def test_released_pages_are_read_again(tmp_path: Path) -> None:
     store = LmdbStore(tmp_path, 256 * MIB)
     for _ in range(2):
