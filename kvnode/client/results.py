@@ -179,6 +179,11 @@ class StoreIdentity(Result):
     revision: int
     now_ms: int
 
+    @property
+    def is_etcd(self) -> bool:
+        """Whether the server lacks kvnode's own requests."""
+        return not self.now_ms
+
 
 class PutResult(Response):
     """`prev_kv` is the key before the put, if it existed and was requested."""

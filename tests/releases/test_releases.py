@@ -14,7 +14,7 @@ from pathlib import Path
 import pytest
 import yaml
 
-from kvnode import __version__, connect
+from kvnode import __version__, connect, pipeline
 from kvnode.cli.main import run
 from kvnode.storage import layout, quarantine
 from kvnode.storage.snapshot.file_format import TAIL_BYTES, SnapshotID, decode_tail
@@ -119,8 +119,10 @@ def test_the_upgrade_brings_a_store_id(release: Release) -> None:
         url = f"http://{node.address}"
         with connect(url, user="root", password=PASSWORD) as client:
             before = client.store_identity()
+            pipeline.plan(client, {"new": "1"}).save(release.files / "new.plan")
             assert run(["upgrade", "finish", f"--endpoints={url}", f"--user=root:{PASSWORD}"]) == 0
             after = client.store_identity()
+            assert pipeline.load_plan(client, release.files / "new.plan").apply().total == 1
     assert not before.store_id and not before.from_upgrade
     assert after.store_id and after.from_upgrade and after.cluster_id == before.cluster_id
 

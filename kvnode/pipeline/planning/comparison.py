@@ -92,7 +92,7 @@ class Comparison:
         self.guards: list[RangeGuard] = []
         self.prunable = 0  # with prune: stored keys that are neither leased nor excluded
         self._records = records
-        self._store = reader.client
+        self.store = reader.client
         self._target = target
         self._guard_bytes = 0
         self._warned: dict[str, tuple[bytes, int]] = {}  # the first key, and how many more
@@ -113,7 +113,7 @@ class Comparison:
         The comparison itself keeps only the changes, because most imports need no more.
         """
         target = self._target
-        reader = StoreReader(self._store, self.revision, stamps=True)
+        reader = StoreReader(self.store, self.revision, stamps=True)
         for records, pages in _read_ahead(_sections(self._records, target, reader)):
             in_source = {record.key for record in records}
             for stored in chain.from_iterable(pages):

@@ -33,5 +33,6 @@ class Conflicts:
 def _last_change(stored: KeyValue | None) -> str:
     if stored is None:
         return "deleted"
-    text = f"{'created' if stored.version == 1 else 'changed'} at revision {stored.mod_revision}"
+    verb = {0: "deleted", 1: "created"}.get(stored.version, "changed")
+    text = f"{verb} at revision {stored.mod_revision}"
     return f"{text} {by_text(stored.stamp)}" if stored.stamp else text

@@ -2,7 +2,7 @@
 
 It is text inside gzip, whose checksum finds a file that is damaged or cut short:
 
-    kvnode plan 1           the version of the format
+    kvnode plan 2           the version of the format
     {"cluster_id": ...}     a `_PlanHead` in JSON, with bytes in base64
     {"records": [...]}      a `_Page` in each further line
 
@@ -27,7 +27,7 @@ from kvnode.pipeline.source.collector import Record, SourceContents
 from kvnode.pipeline.source.files import PathName
 from kvnode.pipeline.spool import Spool
 
-VERSION = 1
+VERSION = 2
 
 
 class _PlanHead(msgspec.Struct, forbid_unknown_fields=True):
@@ -37,6 +37,7 @@ class _PlanHead(msgspec.Struct, forbid_unknown_fields=True):
     exclude: list[bytes]
     prune: bool
     skip_existing: bool
+    store_id: int | None = None  # since version 2
 
 
 class _Page(msgspec.Struct, forbid_unknown_fields=True, omit_defaults=True):
@@ -55,6 +56,7 @@ def write_plan(
         exclude=target.exclusions.as_given,
         prune=target.prune,
         skip_existing=target.skip_existing,
+        store_id=review.store_id,
     )
     lines = chain(
         [head],
@@ -80,10 +82,10 @@ def read_plan(path: PathName) -> tuple[SourceContents, Target, ReviewedState]:
             if not first_line:
                 raise damaged
             version = int(first_line[1])
-            if version != VERSION:
+            if not 1 <= version <= VERSION:
                 raise PipelineError(
                     f"the plan {path} has format {version}, but this kvnode reads "
-                    f"format {VERSION}; use one version to plan and to publish"
+                    f"formats up to {VERSION}; use one version to plan and to publish"
                 )
             head = msgspec.json.decode(file.readline(), type=_PlanHead)
             for line in file:
@@ -94,4 +96,4 @@ def read_plan(path: PathName) -> tuple[SourceContents, Target, ReviewedState]:
         raise damaged from None
     exclusions = Exclusions(head.prefix, head.exclude)
     target = Target(head.prefix, exclusions, head.prune, head.skip_existing)
-    return contents, target, ReviewedState(head.cluster_id, head.revision, keys)
+    return contents, target, ReviewedState(head.cluster_id, head.store_id, head.revision, keys)

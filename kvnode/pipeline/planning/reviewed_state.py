@@ -1,9 +1,11 @@
 """Checks that a store is still as a reviewer saw it. Callers: plans, plan_file.
 
-A review lists every compared key. So the check needs no history, and a compaction doesn't matter.
+A review lists every compared key, so a compaction doesn't invalidate it. Only a key that was
+created and deleted again looks unchanged. On kvnode, the remaining history is searched for those.
 
-Clusters that were founded with equal flags share an ID. But within one cluster, a key that was last
-written before the review is exactly as the review saw it. If one differs, this is another cluster.
+Clusters that were founded with equal flags differ in their store ID. But etcd and format 2 have
+none, and a copied machine has the same. So there is a second check: a key that was last written
+before the review must be exactly as the review saw it. If one differs, this is another cluster.
 """
 
 from __future__ import annotations
@@ -17,11 +19,13 @@ from typing import TypeVar
 import msgspec
 
 from kvnode.base.limits import PAGE_KEYS_MAX
-from kvnode.client.results import KeyValue
+from kvnode.client.client import Client
+from kvnode.client.results import KeyValue, StoreIdentity
 from kvnode.pipeline.errors import ConflictError
 from kvnode.pipeline.keys import printable
 from kvnode.pipeline.planning.comparison import Comparison
 from kvnode.pipeline.planning.conflicts import Conflicts
+from kvnode.pipeline.planning.past_deletions import deletions_after
 from kvnode.pipeline.spool import Spool, key_of
 
 _Left = TypeVar("_Left")
@@ -52,6 +56,8 @@ class ReviewedState:
     """What a comparison saw. `keys` are sorted."""
 
     cluster_id: int
+    store_id: int | None
+    """0 if the store had none. None if it is unknown, as in a plan of release 0.1."""
     revision: int
     keys: Spool[ReviewedKey]
 
@@ -60,14 +66,8 @@ class ReviewedState:
 
         Without `atomic`, an interrupted run may have made some of the planned changes.
         """
-        if current.cluster_id != self.cluster_id:
-            raise _other_cluster(
-                f"that has the ID {self.cluster_id:x}, and this one {current.cluster_id:x}"
-            )
-        if current.revision < self.revision:
-            raise _other_cluster(
-                f"that was at revision {self.revision}, and this one is only at {current.revision}"
-            )
+        identity = _maybe_identity(current)
+        self._check_store(current, identity)
         conflicts = Conflicts()
         all_as_planned = True
         for key, found, stored in _join(self.keys, current.stored_keys()):
@@ -83,10 +83,33 @@ class ReviewedState:
             is_planned_change = is_as_planned and reviewed.planned != reviewed.seen.state
             if atomic or not is_planned_change:
                 conflicts.add(key, stored)
-        if conflicts.count and not all_as_planned:
+        if all_as_planned:
+            return
+        # etcd before 3.5.13 can't say where its history ends.
+        if not conflicts.count and identity is not None and not identity.is_etcd:
+            for deletion in deletions_after(self.revision, current):
+                conflicts.add(deletion.key, deletion)
+        if conflicts.count:
             raise conflicts.error(
                 f"these keys have changed since the plan was made at revision {self.revision}; "
                 "make a new plan, and review it"
+            )
+
+    def _check_store(self, current: Comparison, identity: StoreIdentity | None) -> None:
+        if current.cluster_id != self.cluster_id:
+            raise _other_cluster(
+                f"that has the ID {self.cluster_id:x}, and this one {current.cluster_id:x}"
+            )
+        if current.revision < self.revision:
+            raise _other_cluster(
+                f"that was at revision {self.revision}, and this one is only at {current.revision}"
+            )
+        if self.store_id is None or identity is None:
+            return
+        was_upgraded_since = not self.store_id and identity.from_upgrade
+        if identity.store_id != self.store_id and not was_upgraded_since:
+            raise _other_cluster(
+                f"that has the store ID {self.store_id:x}, and this one {identity.store_id:x}"
             )
 
 
@@ -103,7 +126,14 @@ def review_of(comparison: Comparison) -> ReviewedState:
     remaining = reviewed_keys()
     while page := [*islice(remaining, PAGE_KEYS_MAX)]:
         keys.extend(page)
-    return ReviewedState(comparison.cluster_id, comparison.revision, keys)
+    identity = _maybe_identity(comparison)
+    store_id = identity.store_id if identity else None
+    return ReviewedState(comparison.cluster_id, store_id, comparison.revision, keys)
+
+
+def _maybe_identity(comparison: Comparison) -> StoreIdentity | None:
+    """Returns None for a comparison with an archive."""
+    return comparison.store.store_identity() if isinstance(comparison.store, Client) else None
 
 
 def _other_cluster(evidence: str) -> ConflictError:

@@ -10,6 +10,7 @@ import re
 import shlex
 import subprocess
 from collections.abc import Iterator
+from dataclasses import replace
 from pathlib import Path
 from typing import Any
 
@@ -20,6 +21,7 @@ import kvnode
 from kvnode import pipeline
 from kvnode.client.reads import pages
 from kvnode.pipeline import ConflictError, PipelineError, spool
+from kvnode.pipeline.planning.plan_file import read_plan, write_plan
 from tests.integration.pipeline.store import StoreUnderTest, on_etcd, on_one_store
 from tests.support.files.pipeline_sources import write_files
 from tests.support.servers.etcd import Etcd
@@ -111,6 +113,36 @@ def test_random_plans_against_a_model(
     assert outcomes == {True, False}
 
 
+@pytest.mark.parametrize("store", ["grpc", "native"], indirect=True)
+def test_a_reverted_plan_is_refused_while_the_history_shows_it(store: StoreUnderTest) -> None:
+    store.run("diff - --format env --prefix /p/ --save plan", 1, stdin="a=1\nc=1")
+    store.put({"/p/b": "not in the plan"})
+    store.client.delete("/p/b")
+    store.undo(store.run("import --plan plan"))
+    reverted = store.revision
+    refusal = f"the key /p/c: deleted at revision {reverted} by 127.0.0.1"
+    for flags in ("", "--no-atomic", "--dry-run"):
+        assert refusal in store.refused(f"import --plan plan {flags}")
+    store.client.compact(reverted, physical=True)
+    assert refusal in store.refused("import --plan plan")
+    store.client.compact(store.client.put("other", "").revision)
+    assert "2 added" in store.run("import --plan plan")
+
+
+@pytest.mark.slow(seconds=10)
+@pytest.mark.usefixtures("with_users")
+def test_a_plan_needs_permission_only_on_its_keys(store: StoreUnderTest) -> None:
+    with kvnode.connect(store.url, 60, user="writer", password="secret") as client:
+        pipeline.plan(client, {"/a/1": "1", "/c/1": "1", "/d": "1"}).save("plan")
+        client.put("/a/2", "1")
+        pipeline.load_plan(client, "plan").check()
+        client.put("/d", "1")
+        client.delete("/d")
+        if not store.is_etcd:
+            with pytest.raises(ConflictError, match=r"/d: deleted at .* by writer"):
+                pipeline.load_plan(client, "plan").apply()
+
+
 def test_a_hotfix_just_before_the_write_stays(store: StoreUnderTest) -> None:
     def interfere(stage: str, *_: object) -> None:
         if stage == "writing":
@@ -195,8 +227,10 @@ def test_a_damaged_plan_is_refused(store: StoreUnderTest) -> None:
         Path("plan").write_bytes(damaged)
         with pytest.raises(PipelineError):
             pipeline.load_plan(store.client, "plan")
-    Path("plan").write_bytes(gzip.compress(b"kvnode plan 2\n"))
-    assert "has format 2, but this kvnode reads format 1" in store.refused("import --plan plan")
+    Path("plan").write_bytes(gzip.compress(b"kvnode plan 3\n"))
+    assert "has format 3, but this kvnode reads formats up to 2" in store.refused(
+        "import --plan plan"
+    )
 
 
 @pytest.mark.slow(seconds=60)
@@ -241,13 +275,28 @@ def twins(
         )
 
 
+def save_store_id(store_id: int | None) -> None:
+    contents, target, review = read_plan("plan")
+    write_plan("plan", contents, target, replace(review, store_id=store_id))
+
+
+@on_one_store
+def test_a_plan_of_format_2_is_refused_by_a_store_founded_later(store: StoreUnderTest) -> None:
+    save(store)
+    save_store_id(0)
+    assert "that has the store ID 0" in store.refused("import --plan plan")
+
+
 def test_two_clusters_with_one_id(twins: tuple[StoreUnderTest, StoreUnderTest]) -> None:
     production, staging = twins
     there = f" --endpoints {staging.url}"
+    staging.run(f"diff - --format env --prefix /new/ --save plan{there}", 1, stdin="a=1")
+    assert "that has the store ID" in production.refused("import --plan plan")
     save(production)
     assert "this one is only at 1" in staging.refused(f"import --plan plan{there}")
     staging.put(STORED)  # only the times differ
-    assert "another cluster" in staging.refused(f"import --plan plan{there}")
+    save_store_id(None)
+    assert "another history" in staging.refused(f"import --plan plan{there}")
     printed = production.run("import --plan plan")
     staging.client.publish({"/p/edited": "theirs", "/p/new": "2"}, ["/p/pruned"])
     assert "digest differs" in staging.undo(printed + there, 1)

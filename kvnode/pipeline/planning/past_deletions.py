@@ -1,0 +1,54 @@
+"""Finds keys that a plan would add, but that someone has deleted. Caller: reviewed_state.
+
+Such a key is absent, just as the plan expects. Only the history shows that it has existed since,
+for example because the plan was published and reverted.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from itertools import islice
+
+from kvnode.base.codes import Code
+from kvnode.base.errors import CompactedError, RequestError
+from kvnode.client.client import Client
+from kvnode.client.results import KeyValue
+from kvnode.pipeline.planning.comparison import Comparison
+
+_KEYS_PER_REPLAY = 100_000  # they are held in memory
+
+
+def deletions_after(revision: int, current: Comparison) -> Iterator[KeyValue]:
+    """Yields the first deletion after `revision` of each key that `current` would add.
+
+    It misses those that are compacted. Only these keys must be readable. Errors: the client's.
+    """
+    assert isinstance(current.store, Client)
+    if current.revision == revision:
+        return
+    added = (change.key for change in current.changes if change.action == "added")
+    while keys := [*islice(added, _KEYS_PER_REPLAY)]:
+        yield from _deletions(current.store, keys, revision + 1)
+
+
+def _deletions(client: Client, keys: list[bytes], start: int) -> Iterator[KeyValue]:
+    """Replays the range around the sorted `keys`, or its halves if the user may not read it."""
+    wanted = set(keys)
+    end = keys[-1] + b"\0" if len(keys) > 1 else b""
+    while True:
+        try:
+            for events in client.past_events(keys[0], end, start_revision=start, stamps=True):
+                for event in events:
+                    if event.type == "DELETE" and event.kv.key in wanted:
+                        wanted.remove(event.kv.key)
+                        yield event.kv
+            return
+        except CompactedError as error:
+            start = error.revision
+        except RequestError as error:
+            if error.code != Code.PERMISSION_DENIED or len(keys) == 1:
+                raise
+            middle = len(keys) // 2
+            yield from _deletions(client, keys[:middle], start)
+            yield from _deletions(client, keys[middle:], start)
+            return
