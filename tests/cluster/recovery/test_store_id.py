@@ -11,7 +11,7 @@ from kvnode.cli.main import run
 from kvnode.client.client import Client
 from tests.support.clients import users
 from tests.support.servers.cluster import Cluster, serving
-from tests.support.servers.etcd import Etcd
+from tests.support.servers.etcd import Etcd, find, why_missing
 from tests.support.servers.node import Node
 
 pytestmark = pytest.mark.slow(seconds=20)
@@ -69,6 +69,8 @@ def test_members_share_the_id_until_one_forces_a_new_cluster(tmp_path: Path) -> 
 
 
 def test_any_user_may_ask_before_and_after_a_migration(tmp_path: Path) -> None:
+    if find("etcd") is None:
+        pytest.skip(why_missing())
     old, new = tmp_path / "old", tmp_path / "new"
     with Etcd(old, *users.FLAGS) as etcd:
         login = add_user_without_rights(etcd.port)

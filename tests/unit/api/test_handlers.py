@@ -14,6 +14,7 @@ from kvnode.config.validation import complete
 from kvnode.net.members import Member, MemberOp
 from kvnode.proto import POOL, health_pb2, kvnodepb_pb2, reflection_pb2, reflection_v1alpha_pb2
 from kvnode.proto import rpc_pb2 as rpcpb
+from kvnode.state.members import MemberTable
 from tests.support.faults.random_protobuf import damage, fill
 from tests.unit.api.calls import Router
 
@@ -79,6 +80,9 @@ class FakeNode:
     def members(self):
         return self.table
 
+    def member_table(self) -> MemberTable:
+        return MemberTable.of(self.table)._replace(format=self.seen.format)
+
     def change_member(self, op, member, row, done, author=b"") -> None:
         self.changes.append((op, member, row))
         done(*self.change_outcome)
@@ -131,6 +135,14 @@ def router(node: FakeNode) -> Router:
 def test_every_rpc_that_is_not_hot_is_registered_once(router):
     assert set(router.handlers) == PYTHON_PATHS
     assert router.client_streams == {p for p in PYTHON_PATHS if RPCS[p].client_streams}
+
+
+@pytest.mark.parametrize(
+    ("format", "code"), [(0, Code.NO_LEADER), (2, Code.OK), (3, Code.NO_LEADER)]
+)
+def test_only_format_2_reports_that_it_has_no_store_id(node, format, code):
+    node.seen = MemberFacts(1, 1, 1, 8, 1, 1, 1, format=format)
+    assert native_call(node, Kind.REVISION_AT, kvnodepb_pb2.RevisionAtRequest(now=True))[0] == code
 
 
 def test_status(node, router):
