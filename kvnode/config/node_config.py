@@ -20,6 +20,8 @@ from kvnode.config import memory_plan, option_parsers
 from kvnode.config.option_parsers import parse_flag, parse_list
 from kvnode.config.options import OptionValues
 
+AUTO_TLS_FOLDER = "fixtures"  # in the data directory, as in etcd
+
 
 class LogRotation(NamedTuple):
     """When a log file is rotated, and which old files are kept (0: all)."""
@@ -132,7 +134,7 @@ class Config(OptionValues):
         """Combines the client or peer settings in `own` with the settings that both share."""
         auto = auto and not own["cert_file"] and not own["key_file"]
         if auto:
-            path = f"{self.data_dir}/fixtures/{folder}"
+            path = f"{self.data_dir}/{AUTO_TLS_FOLDER}/{folder}"
             own |= {"cert_file": f"{path}/cert.pem", "key_file": f"{path}/key.pem"}
         return TlsOptions(
             auto=auto,
@@ -189,11 +191,33 @@ class Config(OptionValues):
 
     def cluster_members(self) -> dict[str, list[str]]:
         """Parses --initial-cluster into peer URLs by name. A name may appear several times. It is
-        empty for members that were added but have not started, as `member add` prints them."""
+        empty for members that were added but have not started, as `member add` prints them.
+
+        Errors: ConfigError. Loading doesn't check this flag, because a member with data ignores it.
+        """
         members: dict[str, list[str]] = {}
         for part in parse_list(self.initial_cluster):
             name, _, url = part.partition("=")
             if not url:
                 raise ConfigError(f'--initial-cluster: "{part}" is not NAME=PEER-URL')
             members.setdefault(name, []).append(ports.plain_url(url))
+        if self.name not in members:
+            raise ConfigError(
+                f'--initial-cluster has no member named "{self.name}": add '
+                f"{self.name}=PEER-URL, or correct --name"
+            )
+        _check_peers(members)
         return members
+
+
+def _check_peers(members: dict[str, list[str]]) -> None:
+    """Checks that each URL of --initial-cluster is valid and belongs to only one member."""
+    owners: dict[str, str] = {}
+    for name, urls in members.items():
+        for url in urls:
+            ports.parse_url(url, ports.SCHEMES)
+            if owners.setdefault(url, name) != name:
+                raise ConfigError(
+                    f"--initial-cluster has {url} for {owners[url]} and for {name}: each member "
+                    "needs a URL of its own"
+                )

@@ -1,7 +1,7 @@
 """Turns parsed options into a valid `Config`: derives defaults, and checks options together.
 
 Caller: config/loader. Invariant: a Config from `complete` is valid, and has its data directory,
-initial cluster and native listeners.
+initial cluster and native listeners. Only `Config.cluster_members` checks the initial cluster.
 """
 
 from __future__ import annotations
@@ -82,13 +82,6 @@ def _check_cluster(config: Config) -> None:
             f"--election-timeout {config.election_timeout} (ms) must be at least 5 times "
             f"--heartbeat-interval {config.heartbeat_interval}"
         )
-    members = config.cluster_members()
-    if config.name not in members:
-        raise ConfigError(
-            f'--initial-cluster has no member named "{config.name}": add '
-            f"{config.name}=PEER-URL, or correct --name"
-        )
-    _check_peers(members)
     if config.founding_configmap and not config.auto_join:
         raise ConfigError("--founding-configmap needs --auto-join")
     if config.auto_join and not config.auto_promote:
@@ -113,16 +106,3 @@ def _check_security(config: Config) -> None:
         raise ConfigError(f"--tls-max-version {newest} is below --tls-min-version {oldest}")
     if config.cipher_suites and oldest == "TLS1.3":
         raise ConfigError("--cipher-suites applies only to TLS1.2, which is disabled: leave it out")
-
-
-def _check_peers(members: Mapping[str, list[str]]) -> None:
-    """Checks that each URL of --initial-cluster is valid and belongs to only one member."""
-    owners: dict[str, str] = {}
-    for name, urls in members.items():
-        for url in urls:
-            ports.parse_url(url, ports.SCHEMES)
-            if owners.setdefault(url, name) != name:
-                raise ConfigError(
-                    f"--initial-cluster has {url} for {owners[url]} and for {name}: each member "
-                    "needs a URL of its own"
-                )

@@ -162,9 +162,6 @@ def test_derived_defaults() -> None:
         (["--listen-client-urls=,"], "at least one URL"),
         (["--listen-zmq-urls=ipc:///x"], "must begin with tcp://"),
         (["--election-timeout=300"], "at least 5 times"),
-        (["--initial-cluster=other=http://h:1"], 'no member named "default"'),
-        (["--initial-cluster=default"], "not NAME=PEER-URL"),
-        (["--initial-cluster=default=http://a:1,b=http://a:1"], "a URL of its own"),
         (["--auto-compaction-mode=size", "--auto-compaction-retention=5m"], "mode=periodic"),
         (["--auto-compaction-mode=size", "--auto-compaction-retention=1"], "mode=periodic"),
         (["--auto-compaction-mode=size", "--auto-compaction-retention=-1MiB"], "negative"),
@@ -466,3 +463,18 @@ TLS = "--listen-client-urls=https://127.0.0.1:2379 --cert-file=c --key-file=k"
 )
 def test_the_native_port_is_no_weaker_than_the_client_urls(flags: str, opens: bool) -> None:
     assert load(*flags.split()).config.listen_zmq_urls == ("tcp://127.0.0.1:2382",) * opens
+
+
+@pytest.mark.parametrize(
+    ("value", "said"),
+    [
+        ("other=http://h:1", 'no member named "default"'),
+        ("default", "not NAME=PEER-URL"),
+        ("default=ftp://h:1", "ftp://h:1"),
+        ("default=http://a:1,b=http://a:1", "a URL of its own"),
+    ],
+)
+def test_the_initial_cluster_is_checked_only_when_it_is_used(value: str, said: str) -> None:
+    config = load(f"--initial-cluster={value}").config
+    with pytest.raises(ConfigError, match=said):
+        config.cluster_members()
