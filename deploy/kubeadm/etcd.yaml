@@ -1,6 +1,7 @@
 # A patch for kubeadm's static pod: give this folder to kubeadm with --patches.
 # kubeadm makes etcd's keys and data directory readable only by root, so the node has to run as
-# root. It needs none of root's capabilities.
+# root. It needs only DAC_OVERRIDE, in case the directory is given to the user etcd, as the CIS
+# benchmark advises.
 spec:
   containers:
     - name: etcd
@@ -11,3 +12,4 @@ spec:
         readOnlyRootFilesystem: true
         capabilities:
           drop: [ALL]
+          add: [DAC_OVERRIDE]

@@ -197,6 +197,11 @@ class OptionValues:
     auto_promote: bool = _own(
         True, "Let a new member vote only once it has caught up (false: at once, as in etcd)."
     )
+    auto_migrate: bool = _own(
+        False,
+        "If the data directory is etcd's, and this is its sole member, convert it as `kvnode "
+        "migrate` does. The original stays inside the directory.",
+    )
     auto_join: bool = _own(
         False,
         "With an empty data directory and --initial-cluster-state existing, wait for a "

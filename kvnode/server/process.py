@@ -27,6 +27,10 @@ EXIT_AGAIN = 80
 EXIT_REMOVED = 81
 """This member was removed from the cluster, so the whole node exits."""
 
+# In the data directory.
+LOCK_FILE = "lock"
+RUN_FOLDER = "run"
+
 
 class NodeLayout:
     """The paths in a node's data directory and run directory, and its shared memory.
@@ -49,7 +53,7 @@ class NodeLayout:
         self.wal = os.path.join(self.member, "wal")
         self.state = os.path.join(self.member, "state")
         self.identity = os.path.join(self.member, "identity.json")
-        self.lock = os.path.join(data, "lock")
+        self.lock = os.path.join(data, LOCK_FILE)
         self.counters = (
             os.path.join(run, "counters") if counters_fd is None else f"fd:{counters_fd}"
         )
@@ -61,7 +65,7 @@ class NodeLayout:
 
 def run_folder(data: str) -> str:
     """Returns the directory for the node's sockets."""
-    return os.path.join(data, "run")
+    return os.path.join(data, RUN_FOLDER)
 
 
 def short_path(folder: int) -> str:

@@ -151,7 +151,8 @@ def test_the_image_runs_in_kubeadms_static_pod(host: Host, tmp_path: Path) -> No
     paths = {volume["name"]: volume["hostPath"]["path"] for volume in pod["volumes"]}
     (tmp_path / "data").mkdir(mode=0o700, exist_ok=True)
     security = etcd["securityContext"]
-    assert security["readOnlyRootFilesystem"] and security["capabilities"] == {"drop": ["ALL"]}
+    assert security["readOnlyRootFilesystem"]
+    assert security["capabilities"] == {"drop": ["ALL"], "add": ["DAC_OVERRIDE"]}
     start = (
         "run",
         "--replace",
@@ -160,6 +161,7 @@ def test_the_image_runs_in_kubeadms_static_pod(host: Host, tmp_path: Path) -> No
         "--network=host",
         *READ_ONLY,
         *NO_PRIVILEGES,
+        "--cap-add=DAC_OVERRIDE",
         f"--user={security['runAsUser']}:{security['runAsGroup']}",
         *(f"--volume={paths[one['name']]}:{one['mountPath']}" for one in etcd["volumeMounts"]),
         etcd["image"],

@@ -4,13 +4,14 @@
 command finds the log from the data directory alone, even when the flag is omitted.
 
 Invariants:
-  1. Nothing is written into a directory that etcd uses.
+  1. Nothing is written into a directory that etcd uses, except by --auto-migrate.
   2. The link changes only to a directory that has this member's log.
   3. Two nodes never use one log, even if a data directory was copied with its link.
   4. A given folder may be a mount point, so it is never renamed or replaced.
   5. Nothing is written into a directory whose format is too new. The file `DATA/member/format` has
      that number, from before the directory gets any data of that format. Without the file, the
      format is the first.
+  6. No file gets another owner.
 """
 
 from __future__ import annotations
@@ -20,14 +21,18 @@ import fcntl
 import logging
 import os
 import stat
+from collections.abc import Iterator
 from glob import glob
 from pathlib import Path
 
 from kvnode.base.errors import REPLACE_MEMBER, ConfigError, DiskError
+from kvnode.base.files.folders import LOST_AND_FOUND
 from kvnode.base.versions import FORMAT_FIRST, require_readable
-from kvnode.server.process import NodeLayout
+from kvnode.config.node_config import AUTO_TLS_FOLDER
+from kvnode.server.process import LOCK_FILE, RUN_FOLDER, NodeLayout
 from kvnode.storage.disk.files import read_numbers, write_checked
 from kvnode.storage.disk.real_disk import RealDisk
+from kvnode.storage.log import spares
 from kvnode.storage.log.log import Log
 from kvnode.storage.log.recover import log_owner
 
@@ -36,14 +41,27 @@ log = logging.getLogger("supervisor")
 UNFINISHED = ".unfinished"
 """The folder in which server/offline/restore builds a member, inside the data directory."""
 
+ETCD_ORIGINAL = "etcd-original-"
+"""With a number, the folder in which server/offline/auto_migration keeps etcd's files."""
+
 _ROOT_UID = 0
 _ETCD_SEGMENT = f"{'[0-9a-f]' * 16}-{'[0-9a-f]' * 16}.wal"
 _ETCD_FILES = _ETCD_SEGMENT, f"member/wal/{_ETCD_SEGMENT}", "member/snap/db"
 
 
+def has_etcd_files(path: str) -> bool:
+    """Returns whether `path` contains etcd's data or etcd's log."""
+    return any(glob(pattern, root_dir=path) for pattern in _ETCD_FILES)
+
+
+def is_leftover(name: str) -> bool:
+    """Returns whether a node may have put this name into its data directory, beside `member`."""
+    return name in (LOCK_FILE, RUN_FOLDER, AUTO_TLS_FOLDER) or name.startswith(ETCD_ORIGINAL)
+
+
 def refuse_etcd_dir(path: str, flag: str = "data-dir") -> None:
     """Raises ConfigError if `path` contains etcd's data or etcd's log."""
-    if any(glob(pattern, root_dir=path) for pattern in _ETCD_FILES):
+    if has_etcd_files(path):
         source = path if flag == "data-dir" else "DIR"
         raise ConfigError(
             f"{path}: this is etcd's data directory; convert it with `kvnode migrate "
@@ -78,33 +96,59 @@ def claim_folder(path: str, flag: str) -> None:
 
 
 def _check_owner(path: str) -> None:
-    """Raises ConfigError if `path` belongs to another user, unless this one may use it.
+    """Raises ConfigError if `path` is another user's link, or a file that this user can't change.
 
-    OpenShift changes a pod's user, and gives access through a group. Root always has access, but
-    the owner could not open the files that root adds. Another user's link could lead anywhere.
+    OpenShift changes a pod's user, and gives access through a group. Hardening guides give the
+    directory to the user etcd, while the node still runs as root.
     """
     user = os.getuid()
+    link = os.lstat(os.path.abspath(path))
+    if stat.S_ISLNK(link.st_mode) and link.st_uid not in (user, _ROOT_UID):
+        raise ConfigError(
+            f"the link {path} belongs to user id {link.st_uid}, and could lead anywhere: remove "
+            f"it, or trust it with `chown -h {user}`"
+        )
+    owner = os.stat(path).st_uid
     needed = os.R_OK | os.W_OK | (os.X_OK if os.path.isdir(path) else 0)
-    for info in (os.stat(path), os.lstat(path)):
-        if info.st_uid == user:
-            continue
-        is_foreign_link = stat.S_ISLNK(info.st_mode) and info.st_uid != _ROOT_UID
-        if user == _ROOT_UID or is_foreign_link or not os.access(path, needed):
-            raise ConfigError(
-                f"{path} belongs to user id {info.st_uid}, this process runs as {user}: "
-                "run as its owner, or change the owner"
-            )
+    if owner != user and not os.access(path, needed):
+        remedy = "give it the capability DAC_OVERRIDE" if user == _ROOT_UID else "run as its owner"
+        raise ConfigError(
+            f"{path} belongs to user id {owner}, this process runs as {user}: "
+            f"{remedy}, or change the owner"
+        )
 
 
-def _check_member_owner(layout: NodeLayout) -> None:
-    """Checks each file of another user's member, so that no refused access looks like damage."""
-    if not os.path.exists(layout.member) or os.stat(layout.member).st_uid == os.getuid():
-        return
-    _check_owner(layout.member)
-    for name in glob("**", root_dir=layout.member, recursive=True):
-        path = os.path.realpath(os.path.join(layout.member, name))
-        if "lost+found" not in name and os.path.exists(path):
-            _check_owner(path)
+def check_owners(layout: NodeLayout) -> None:
+    """Refuses foreign links and inaccessible files, which would later look like damage.
+
+    Errors: ConfigError, OSError.
+    """
+    for path in _used_paths(layout):
+        with contextlib.suppress(FileNotFoundError, NotADirectoryError):
+            is_log = path == layout.wal and _is_owners_log(layout)
+            _check_owner(os.path.realpath(path) if is_log else path)
+
+
+def _used_paths(layout: NodeLayout) -> Iterator[str]:
+    """Yields what a node may open, and each folder before its contents. Some may be missing."""
+    yield from (layout.data, layout.lock, os.path.join(layout.data, UNFINISHED))
+    for top in (layout.member, os.path.join(layout.data, AUTO_TLS_FOLDER)):
+        yield top
+        for folder, folders, files in os.walk(top):
+            folders[:] = set(folders) - {LOST_AND_FOUND}
+            yield from (os.path.join(folder, name) for name in (*folders, *files))
+    if os.path.islink(layout.wal):  # That folder may hold other files too.
+        for pattern in ("*.wal", f"{spares.PREFIX}*"):
+            yield from map(str, Path(layout.wal).glob(pattern))
+
+
+def _is_owners_log(layout: NodeLayout) -> bool:
+    """Returns whether `member/wal` leads to a log, and has the same owner as its folder.
+
+    `chown -R` gives away the node's own link too. Opening the log checks whose it is.
+    """
+    has_same_owner = os.lstat(layout.wal).st_uid == os.stat(layout.member).st_uid
+    return has_same_owner and bool(glob("*.wal", root_dir=layout.wal))
 
 
 def private_folder(path: str) -> None:
@@ -122,20 +166,48 @@ def open_data_dir(path: str) -> int:
     """Creates and locks the data directory. Returns the descriptor that holds the lock."""
     layout = NodeLayout(path)
     if os.path.exists(os.path.join(path, UNFINISHED)) and not os.path.exists(layout.member):
-        raise ConfigError(f"a restore or migration into {path} has not finished: run it again")
+        raise ConfigError(
+            f"a restore or migration into {path} has not finished: run it again, or start with "
+            "--auto-migrate if that began it"
+        )
     try:
-        _check_member_owner(layout)
+        check_owners(layout)
         refuse_newer_format(layout)
         claim_folder(path, "data-dir")
         fd = os.open(layout.lock, os.O_RDWR | os.O_CREAT | os.O_NOFOLLOW, 0o600)
     except OSError as error:
         raise ConfigError(f"can't use {path} as --data-dir: {error.strerror}") from None
-    pid = os.pread(fd, 32, 0).decode(errors="replace").strip() or "unknown"
-    lock(fd, f"{path} is in use by another node (pid {pid}): stop it, or choose another --data-dir")
+    _lock_as_node(fd, path)
     with contextlib.suppress(OSError):  # The disk may be full, and only a message needs this.
         os.ftruncate(fd, 0)
         os.pwrite(fd, f"{os.getpid()}\n".encode(), 0)
     return fd
+
+
+def _lock_as_node(fd: int, path: str) -> int:
+    pid = os.pread(fd, 32, 0).decode(errors="replace").strip() or "unknown"
+    if_busy = f"{path} is in use by another node (pid {pid}): stop it, or choose another --data-dir"
+    return lock(fd, if_busy)
+
+
+@contextlib.contextmanager
+def locked_folder(folder: int, path: str) -> Iterator[int]:
+    """Keeps nodes and restores out of the open folder at `path`, yields it, and then closes it.
+
+    It creates no file. A node that starts later stays out because of UNFINISHED.
+    Errors: ConfigError if the folder is in use, OSError.
+    """
+    with contextlib.ExitStack() as stack:
+        stack.callback(os.close, lock(folder, f"{path} is in use by another process"))
+        try:
+            fd = os.open(LOCK_FILE, os.O_RDWR | os.O_NOFOLLOW, dir_fd=folder)
+        except FileNotFoundError:
+            pass
+        except OSError as error:
+            raise ConfigError(f"can't lock {path}/{LOCK_FILE}: {error.strerror}") from None
+        else:
+            stack.callback(os.close, _lock_as_node(fd, path))
+        yield folder
 
 
 # --- the format -----------------------------------------------------------------------------------
@@ -179,6 +251,8 @@ def place_log(layout: NodeLayout, wal_dir: str, owner: tuple[int, int] | None) -
     `owner` is the data directory's (cluster, member). It is None for a new data directory, which
     must not find an existing log. Errors: ConfigError or DiskError if it is the wrong log.
     """
+    if os.path.exists(wal_dir) and os.path.abspath(wal_dir) != layout.wal:
+        _check_owner(wal_dir)
     disk = RealDisk()
     current = os.path.realpath(layout.wal)
     wanted = os.path.realpath(wal_dir) if wal_dir else current

@@ -43,7 +43,13 @@ from kvnode.etcd_snapshot.database_file import EtcdDatabaseFile
 from kvnode.etcd_snapshot.meta_bucket import read_meta
 from kvnode.net.members import Member
 from kvnode.raft.configuration import Configuration, encode_configuration
-from kvnode.server.bootstrap.data_directory import UNFINISHED, link_log, lock, record_format
+from kvnode.server.bootstrap.data_directory import (
+    UNFINISHED,
+    is_leftover,
+    link_log,
+    locked_folder,
+    record_format,
+)
 from kvnode.server.bootstrap.discovery import hash_id
 from kvnode.server.bootstrap.identity import Identity, found_cluster, write_identity
 from kvnode.server.process import Founder, NodeLayout
@@ -68,9 +74,10 @@ def _unfinished_in(path: str, other: Path, flag: str) -> Iterator[tuple[Path, Pa
     """Yields the folder at `path`, and the folder UNFINISHED in it, which is removed afterwards.
 
     Both are paths of open descriptors, so another user can't redirect them with a link.
-    The folder must be missing or empty, except that it may contain `other`. Errors: CallerError.
+    The folder must be missing or empty, except that it may contain `other`, and what a node
+    leaves beside `member`. Errors: CallerError.
     """
-    with locate(path, make_folders=True) as found:
+    with locate(path, make_folders=True) as found, contextlib.ExitStack() as stack:
         folder = found.path
         is_new = not found.status()
         allowed = {UNFINISHED}
@@ -80,11 +87,11 @@ def _unfinished_in(path: str, other: Path, flag: str) -> Iterator[tuple[Path, Pa
             allowed.update(other.relative_to(folder).parts[:1])
         used = CallerError(f"{folder} exists and is not empty: choose another --{flag}")
         try:
-            held = lock(found.open(os.O_DIRECTORY), f"{folder} is in use by another process")
+            held = stack.enter_context(locked_folder(found.open(os.O_DIRECTORY), str(folder)))
         except NotADirectoryError:
             raise used from None
         try:
-            if names_in(_path_of(held)) - allowed:
+            if not all(map(is_leftover, names_in(_path_of(held)) - allowed)):
                 raise used
             shutil.rmtree(UNFINISHED, ignore_errors=True, dir_fd=held)
             with work_folder(held, UNFINISHED) as work, _explaining_errors(folder, _path_of(work)):
@@ -94,7 +101,6 @@ def _unfinished_in(path: str, other: Path, flag: str) -> Iterator[tuple[Path, Pa
         finally:
             if is_new and not os.listdir(held):
                 os.rmdir(found.name, dir_fd=found.folder)
-            os.close(held)
 
 
 def _path_of(fd: int) -> Path:

@@ -67,6 +67,7 @@ from kvnode.server.bootstrap.data_directory import (
 from kvnode.server.bootstrap.identity import Identity, RemovedError, open_identity
 from kvnode.server.heartbeats import Heartbeats
 from kvnode.server.log_outputs import set_up_log
+from kvnode.server.offline.auto_migration import migrate_in_place
 from kvnode.server.process import (
     EXIT_FATAL,
     EXIT_NO_SPACE,
@@ -137,6 +138,8 @@ class Supervisor:
     def __init__(self, config: Config, manager: ServiceManager, stacks: StackLog) -> None:
         copier.check_formats()
         data = os.path.abspath(config.data_dir)
+        if config.auto_migrate:
+            migrate_in_place(config)
         refuse_etcd_dir(data)
         if config.wal_dir:
             refuse_etcd_dir(config.wal_dir, "wal-dir")

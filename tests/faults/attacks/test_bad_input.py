@@ -92,10 +92,6 @@ def short_database(data: Path) -> None:
     os.truncate(path, path.stat().st_size - 4096)
 
 
-def foreign_owner(data: Path) -> None:
-    os.chown(data, 12345, 12345)
-
-
 def damaged_log(data: Path) -> None:
     path = min((member(data) / "wal").glob("*.log"), default=None) or min(
         p for p in (member(data) / "wal").iterdir() if not p.name.startswith("spare")
@@ -107,7 +103,6 @@ def damaged_log(data: Path) -> None:
 
 DIRECTORIES: list[tuple[Callable[[Path], None], tuple[str, ...], str]] = [
     (newer, (), r"written by kvnode 9\.9.*use that version"),
-    (foreign_owner, (), r"belongs to user id 12345.*run as its owner, or change the owner"),
     (no_log, (), r"there is no log: mount its disk, or replace this member"),
     (no_database, (), r"data\.mdb.*restore"),
     (no_generation, (), r"CURRENT names generation 1, which is missing: .*restore"),
@@ -127,8 +122,6 @@ DIRECTORIES: list[tuple[Callable[[Path], None], tuple[str, ...], str]] = [
 def test_data_directories(
     used: Path, tmp_path: Path, damage: Callable[[Path], None], flags: tuple[str, ...], said: str
 ) -> None:
-    if damage is foreign_owner and os.geteuid() != 0:
-        pytest.skip("needs root")
     data = tmp_path / "data"
     shutil.copytree(used, data)
     damage(data)

@@ -95,6 +95,19 @@ def test_backup_and_restore(volume: Volumes) -> None:
         assert (path / "lost+found").is_dir() and path.stat().st_uid == 0
 
 
+@pytest.mark.slow(seconds=20)
+def test_auto_migrate(volume: Volumes) -> None:
+    if find("etcd") is None:
+        pytest.skip(why_missing())
+    data = volume("data")
+    with Etcd(data) as old:
+        old.ctl("put", "key", "value")
+    subprocess.run(["chown", "-R", str(USER), data / "member"], check=True)
+    node = Node(data, "--name=peer", "--auto-migrate", prefix=CONTAINER)
+    with node, Client(node.endpoint, timeout=60) as client:
+        assert client.get(b"key").value == b"value"
+
+
 @pytest.mark.slow(seconds=40)
 def test_migrate(volume: Volumes, tmp_path: Path) -> None:
     if find("etcd") is None:
@@ -119,15 +132,6 @@ def test_export_and_import_without_a_temporary_folder(volume: Volumes, tmp_path:
         contained(node, "export", "--prefix=a/", "--output", files, *at)
         contained(node, "import", files, "--prefix=b/", *at)
         assert client.range(b"b/", prefix=True, count_only=True).count == count
-
-
-def test_root_leaves_the_member_of_another_user_alone(volume: Volumes) -> None:
-    data = volume("data")
-    (data / "member").mkdir()
-    os.chown(data / "member", USER, USER)
-    with pytest.raises(ConfigError, match=f"belongs to user id {USER}"):
-        open_data_dir(str(data))
-    assert data.stat().st_mode & 0o777 == 0o775 and listing(data) == {"lost+found", "member"}
 
 
 @pytest.mark.slow(seconds=10)

@@ -1,0 +1,205 @@
+"""Replays what installers do to a data directory. See docs/reference/installers.md."""
+
+from __future__ import annotations
+
+import os
+import shutil
+import signal
+import subprocess
+from pathlib import Path
+
+import pytest
+
+from kvnode.base.errors import CallerError, ConfigError, DiskError
+from kvnode.cli.main import run
+from kvnode.client.client import Client
+from kvnode.server.bootstrap.data_directory import UNFINISHED, open_data_dir
+from kvnode.server.offline import restore
+from kvnode.server.offline.auto_migration import migrate_in_place
+from tests.support.config import load
+from tests.support.servers.etcd import Etcd, find, why_missing
+from tests.support.servers.node import Node
+
+USER = 12345
+PEER = "http://10.0.0.1:2380"
+needs_root = pytest.mark.skipif(os.geteuid() != 0, reason="needs root")
+
+
+def put(node: Node) -> None:
+    assert run(["put", "key", "value", f"--endpoints={node.address}", "--command-timeout=60s"]) == 0
+
+
+def check_serves(node: Node) -> None:
+    with node, Client(node.endpoint, timeout=60) as client:
+        assert client.get("key").value == b"value"
+        assert client.store_identity().store_id
+        client.put("other", "")
+        client.defragment()
+    node.fsck()
+
+
+# --- owners ---------------------------------------------------------------------------------------
+
+
+@needs_root
+@pytest.mark.slow(seconds=20)
+@pytest.mark.parametrize("has_wal_dir", [False, True])
+def test_root_starts_again_after_chown(tmp_path: Path, has_wal_dir: bool) -> None:
+    data = tmp_path / "data"
+    with Node(data, *[f"--wal-dir={tmp_path}/wal"] * has_wal_dir) as node:
+        put(node)
+        node.kill()
+    for recursive in (["-R"], []):
+        subprocess.run(["chown", *recursive, f"{USER}:{USER}", data], check=True)
+        check_serves(Node(data, prefix=["setpriv", "--bounding-set=-all,+dac_override"]))
+        assert data.stat().st_uid == USER
+        assert (data / "member/wal").lstat().st_uid == (USER if recursive else 0)
+        subprocess.run(["chown", "-R", "0", data / "member", data / "lock"], check=True)
+    with pytest.raises(RuntimeError, match="give it the capability DAC_OVERRIDE"):
+        Node(data, prefix=["setpriv", "--bounding-set=-all"]).start()
+
+
+@needs_root
+@pytest.mark.parametrize("target", ["folder", "missing"])
+@pytest.mark.parametrize(
+    "name", ["", "lock", "member", "member/wal", "member/state/1/data.mdb", "fixtures/peer"]
+)
+def test_a_foreign_link_is_refused(tmp_path: Path, name: str, target: str) -> None:
+    data = tmp_path / "data"
+    link = data / name
+    (tmp_path / "folder").mkdir()
+    link.parent.mkdir(parents=True, exist_ok=True)
+    link.symlink_to(tmp_path / target)
+    subprocess.run(["chown", "-R", str(USER), data], check=True)
+    with pytest.raises(ConfigError, match=f"the link {link} belongs to user id {USER}"):
+        open_data_dir(str(data))
+    assert not os.listdir(tmp_path / "folder") and not (tmp_path / "missing").exists()
+
+
+# --- restarts and restores ------------------------------------------------------------------------
+
+
+@pytest.mark.slow(seconds=10)
+def test_a_restore_after_only_member_was_removed(
+    tmp_path: Path, capfd: pytest.CaptureFixture[str]
+) -> None:
+    data, saved = tmp_path / "data", str(tmp_path / "saved.db")
+    words = ["snapshot", "restore", saved, f"--data-dir={data}"]
+    with Node(data, "--peer-auto-tls", "--listen-peer-urls=https://127.0.0.1:0") as node:
+        put(node)
+        assert run(["snapshot", "save", saved, f"--endpoints={node.address}"]) == 0
+        (data / "member").rename(tmp_path / "removed")
+        assert run(words) != 0 and "in use by another node" in capfd.readouterr().err
+        node.kill()
+    assert set(os.listdir(data)) == {"lock", "run", "fixtures"}
+    assert run(words) == 0
+    assert run(words) != 0 and "not empty" in capfd.readouterr().err
+    check_serves(Node(data))
+
+
+@pytest.mark.slow(seconds=10)
+def test_the_initial_cluster_counts_only_without_data(tmp_path: Path) -> None:
+    flags = "--initial-cluster=default", "--initial-cluster-state=existing"
+    for _ in range(2):
+        with pytest.raises(RuntimeError, match="is not NAME=PEER-URL"):
+            Node(tmp_path, *flags).start()
+    with Node(tmp_path) as node:
+        put(node)
+    check_serves(Node(tmp_path, *flags))
+
+
+# --- --auto-migrate -------------------------------------------------------------------------------
+
+
+@pytest.fixture(scope="module")
+def snapshot(tmp_path_factory: pytest.TempPathFactory) -> Path:
+    if find("etcdutl") is None:
+        pytest.skip(why_missing())
+    saved = tmp_path_factory.mktemp("snapshot") / "saved.db"
+    with Node(saved.with_name("data")) as node:
+        put(node)
+        assert run(["snapshot", "save", str(saved), f"--endpoints={node.address}"]) == 0
+    return saved
+
+
+def restore_as_talos(snapshot: Path, data: Path, others: str = "") -> dict[Path, bytes]:
+    """Restores the member n1 with etcd's own code, and returns its files."""
+    flags = [f"--initial-cluster=n1={PEER}{others}", f"--initial-advertise-peer-urls={PEER}"]
+    words = ["snapshot", "restore", snapshot, "--name=n1", f"--data-dir={data}", *flags]
+    subprocess.run([find("etcdutl"), *words], check=True, capture_output=True)
+    return files(data)
+
+
+def files(folder: Path) -> dict[Path, bytes]:
+    found = filter(Path.is_file, folder.rglob("*"))
+    return {path.relative_to(folder): path.read_bytes() for path in found}
+
+
+def convert(data: Path, *flags: str) -> None:
+    migrate_in_place(load(f"--data-dir={data}", "--name=n1", *flags).config)
+
+
+@pytest.mark.slow(seconds=10)
+@pytest.mark.parametrize("point", ["migrated", "original_moved", "member_moved"])
+def test_a_killed_conversion_is_finished(snapshot: Path, tmp_path: Path, point: str) -> None:
+    data = tmp_path / "data"
+    original = restore_as_talos(snapshot, data)
+    env = {"KVNODE_FAILPOINT": f"supervisor:{point}:1", "KVNODE_FAILPOINT_DIR": str(tmp_path)}
+    node = Node(data, "--name=n1", "--auto-migrate", env=env)
+    node.begin()
+    assert node.wait_end() == -signal.SIGKILL
+    if point != "member_moved":
+        with pytest.raises(RuntimeError, match=r"etcd's data directory|has not finished"):
+            Node(data, "--name=n1").start()
+    check_serves(node)
+    with node, Client(node.endpoint, timeout=60) as client:
+        assert client.get("other")
+    assert set(os.listdir(data)) == {"etcd-original-1", "lock", "member"}
+    assert files(data / "etcd-original-1") == original
+
+
+@pytest.mark.slow(seconds=10)
+@pytest.mark.parametrize(
+    ("others", "flag", "said"),
+    [
+        (",n2=http://10.0.0.2:2380", "--force-new-cluster", "to be the sole member"),
+        ("", "--name=n2", "has 'n1': correct --name"),
+        ("", "--wal-dir=/elsewhere", "without a --wal-dir"),
+    ],
+)
+def test_a_refused_conversion_changes_nothing(
+    snapshot: Path, tmp_path: Path, others: str, flag: str, said: str
+) -> None:
+    original = restore_as_talos(snapshot, tmp_path, others)
+    with pytest.raises(ConfigError, match=said):
+        convert(tmp_path, flag)
+    assert files(tmp_path) == original and os.listdir(tmp_path) == ["member"]
+
+
+@pytest.mark.slow(seconds=10)
+def test_etcd_starts_after_a_failed_conversion_and_each_original_stays(
+    snapshot: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    def fail(*_: object) -> None:
+        raise DiskError("full")
+
+    data = tmp_path / "data"
+    restore_as_talos(snapshot, data)
+    with monkeypatch.context() as patch, pytest.raises(DiskError):
+        patch.setattr(restore, "write_identity", fail)
+        convert(data)
+    with Etcd(data, member="n1"), pytest.raises(CallerError, match="running etcd"):
+        convert(data)
+    convert(data)
+    shutil.rmtree(data / "member")
+    shutil.copytree(data / "etcd-original-1/member", data / "member")
+    check_serves(Node(data, "--name=n1", "--auto-migrate"))
+    assert files(data / "etcd-original-1") == files(data / "etcd-original-2")
+
+
+@pytest.mark.parametrize("half", ["member", f"migrated/{UNFINISHED}/member"])
+def test_half_a_member_is_never_put_in_place(tmp_path: Path, half: str) -> None:
+    (tmp_path / UNFINISHED / half).mkdir(parents=True)
+    convert(tmp_path)
+    with pytest.raises(ConfigError, match="has not finished"):
+        open_data_dir(str(tmp_path))
