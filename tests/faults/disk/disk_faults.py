@@ -10,12 +10,11 @@ import os
 import re
 import shutil
 import subprocess
-import tempfile
 import time
 from collections.abc import Iterator, Sequence
 from pathlib import Path
 
-from tests.support.waiting import wait_until
+from tests.support.faults.cgroups import child_cgroup
 
 BLKIO = Path("/sys/fs/cgroup/blkio")
 
@@ -50,15 +49,14 @@ def slow_disk(folder: Path, bytes_per_second: int) -> Iterator[list[str]]:
     device = folder.stat().st_dev
     disk = Path(f"/sys/dev/block/{os.major(device)}:{os.minor(device)}")
     number = (disk / ("../dev" if (disk / "partition").exists() else "dev")).read_text().strip()
-    group = Path(tempfile.mkdtemp(prefix="kvnode-", dir=BLKIO if BLKIO.exists() else BLKIO.parent))
-    try:
+    with child_cgroup(BLKIO if BLKIO.exists() else BLKIO.parent) as group:
         if BLKIO.exists():  # cgroup v1
-            (group / "blkio.throttle.write_bps_device").write_text(f"{number} {bytes_per_second}")
+            (group.folder / "blkio.throttle.write_bps_device").write_text(
+                f"{number} {bytes_per_second}"
+            )
         else:
-            (group / "io.max").write_text(f"{number} wbps={bytes_per_second}")
-        yield ["sh", "-c", f'echo $$ > {group}/cgroup.procs && exec "$@"', "sh"]
-    finally:
-        wait_until(lambda: group.rmdir() is None, "the cgroup is empty", retry_on=OSError)
+            (group.folder / "io.max").write_text(f"{number} wbps={bytes_per_second}")
+        yield group.prefix
 
 
 def fill(folder: Path, leave_bytes: int) -> Path:

@@ -1,0 +1,57 @@
+"""Runs commands in temporary cgroups. This needs root."""
+
+from __future__ import annotations
+
+import tempfile
+from collections.abc import Iterator
+from contextlib import contextmanager
+from pathlib import Path
+from typing import NamedTuple
+
+from kvnode.base.system import cgroup
+from tests.support.waiting import wait_until
+
+
+class Cgroup(NamedTuple):
+    folder: Path
+
+    @property
+    def prefix(self) -> list[str]:
+        """Precedes a command that is to run in this cgroup."""
+        return ["sh", "-c", f'echo $$ > {self.folder}/cgroup.procs && exec "$@"', "sh"]
+
+    def oom_kills(self) -> int:
+        """Returns how many of its processes the kernel has killed for lack of memory."""
+        events = self.folder / "memory.events"
+        if not events.exists():  # cgroup v1
+            events = self.folder / "memory.oom_control"
+        return int(dict(map(str.split, events.read_text().splitlines()))["oom_kill"])
+
+
+@contextmanager
+def child_cgroup(parent: Path) -> Iterator[Cgroup]:
+    """Creates a cgroup, and removes it once its processes have ended."""
+    folder = Path(tempfile.mkdtemp(prefix="kvnode-", dir=parent))
+    try:
+        yield Cgroup(folder)
+    finally:
+        wait_until(lambda: folder.rmdir() is None, "the cgroup is empty", retry_on=OSError)
+
+
+@contextmanager
+def memory_cgroup(limit_bytes: int) -> Iterator[Cgroup]:
+    """Creates a cgroup without swap below this process's own, whose limits therefore still hold.
+
+    Errors: OSError if that is not allowed, or the new cgroup has no memory controller.
+    """
+    own = next((one for one in cgroup.folders("memory") if (one / "cgroup.procs").exists()), None)
+    if own is None:
+        raise FileNotFoundError("no cgroup is mounted")
+    with child_cgroup(own) as group:
+        limit, swap = "memory.max", "memory.swap.max"
+        if not (group.folder / limit).exists():  # cgroup v1
+            limit, swap = "memory.limit_in_bytes", "memory.swappiness"
+        (group.folder / limit).write_text(str(limit_bytes))
+        if (group.folder / swap).exists():
+            (group.folder / swap).write_text("0")
+        yield group
