@@ -35,10 +35,8 @@ out earlier (such as a configuration) is durable first.
 Messages may be lost, repeated or reordered. Call `tick()` at a steady rate. A configuration change
 takes effect on each member when it is committed there.
 
-A leader leaves out messages that are rarely needed. If `commit_delayed` stays set for a few
-milliseconds, call `send_commit()`. If `reads.narrow` does, call `send_heartbeats()`. Both only
-shorten a wait, which the next tick would end too. So does `report_waiting(member)`: call it after
-you have proposed something for that follower.
+A leader asks only a quorum to confirm reads. If `reads.narrow` stays set for a few milliseconds,
+call `send_heartbeats()`. That only shortens a wait, which the next tick would end too.
 
 A node starts from the storage, the last durable hard state, configuration and snapshot record, and
 the applied index. A sole voter calls `campaign()` at once. In a new cluster, entry 1 (term 1) of

@@ -3,7 +3,7 @@
 Times are in ticks. The caller decides how long a tick is.
 """
 
-from collections.abc import Callable, Sequence
+from collections.abc import Sequence
 from dataclasses import dataclass
 from typing import Final, Protocol
 
@@ -67,8 +67,6 @@ class RaftConfig:
     snapshot_index: Index = _NO_INDEX
     snapshot_term: Term = _NO_TERM
     applied: Index = _NO_INDEX
-    # Returns a true value while a client of this member waits for every commit.
-    clients_wait: Callable[[], object] = lambda: True
     election_ticks: int = 10
     heartbeat_ticks: int = 1
     pre_vote: bool = True

@@ -97,16 +97,7 @@ class RaftNode(RaftState):
         if self.progress and not self.muted:
             reads.start_round(self, narrow=False)
 
-    def send_commit(self) -> None:
-        """Tell all followers the commit index. Call it if `commit_delayed` stays set too long."""
-        replication.send_commit(self)
-
     # What the caller knows about the members.
-
-    def report_waiting(self, member: MemberID) -> None:
-        """Report that a follower waits for the last entry, so its commit must not be delayed."""
-        if member in self.progress:
-            self.progress[member].on_proposal_appended(self.log.last_index)
 
     def report_quarantined(self, members: Iterable[int]) -> None:
         """Report which other members are in quarantine. None of them is chosen as a successor."""

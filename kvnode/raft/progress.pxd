@@ -4,19 +4,17 @@ from libc.stdint cimport uint64_t
 
 cdef class Progress:
     cdef public uint64_t match, next, known_commit, pending_snapshot
-    cdef public uint64_t sent_commit, awaited, acked_round, check_after
+    cdef public uint64_t sent_commit, acked_round, check_after
     cdef public str state
-    cdef public bint paused, recent_active, clients_wait
+    cdef public bint paused, recent_active
     cdef public Py_ssize_t silent_checks
     cdef public object window
     cdef public Py_ssize_t window_bytes, window_messages_max, window_bytes_max
 
     cpdef bint window_full(self)
     cpdef bint lacks_commit(self, uint64_t committed)
-    cpdef bint awaits_commit(self, uint64_t committed)
     cpdef on_response(self, uint64_t commit)
     cpdef on_round_response(self, uint64_t number)
-    cpdef on_append_accepted(self, bint clients_wait)
     cpdef bint start_loss_check(self, uint64_t now, uint64_t last_index)
     cpdef on_commit_sent(self, uint64_t commit)
     cpdef on_append_sent(self, uint64_t count, Py_ssize_t size)

@@ -36,8 +36,6 @@ class Progress:
         self.recent_active = True  # it has responded since the last quorum check, or is new
         self.silent_checks = 0  # quorum checks in a row without a response
         self.sent_commit = 0  # the last commit index sent to it
-        self.clients_wait = False  # for every commit, according to its last acknowledgement
-        self.awaited = 0  # the last entry with a proposal that it has forwarded
         self.known_commit = 0  # the commit index that it has reported
         self.acked_round = 0  # the newest read round that it has responded to
         self.check_after = 0  # the first tick at which to look for lost entries again
@@ -53,17 +51,11 @@ class Progress:
         )
 
     def lacks_commit(self, committed: int) -> bool:
-        """Return whether the follower could apply more if it were sent this commit index."""
-        return self.state == REPLICATE and self.sent_commit < min(self.match, committed)
-
-    def awaits_commit(self, committed: int) -> bool:
-        """Return whether a client of the follower waits for this commit index.
+        """Return whether the follower could apply more if it were sent this commit index.
 
         The entries must have been sent, but the follower may still be syncing them.
         """
-        if self.state != REPLICATE or not self.sent_commit < committed < self.next:
-            return False
-        return self.clients_wait or self.sent_commit < self.awaited
+        return self.state == REPLICATE and self.sent_commit < min(self.next - 1, committed)
 
     def _enter(self, state: str) -> None:
         self.state = state
@@ -102,13 +94,6 @@ class Progress:
 
     def on_round_response(self, number: int) -> None:
         self.acked_round = number
-
-    def on_append_accepted(self, clients_wait: bool) -> None:
-        self.clients_wait = clients_wait
-
-    def on_proposal_appended(self, index: int) -> None:
-        """Record that the entry at `index` has a proposal of this follower."""
-        self.awaited = index
 
     def on_quorum_check(self) -> None:
         """Start the next period in which the follower has to respond."""

@@ -14,8 +14,6 @@ cdef uint64_t CONTEXT_CLIENTS_WAIT, CONTEXT_COMMIT
 cpdef append(RaftState r, data)
 @cython.locals(progress=Progress, all_replicate=bint)
 cpdef bint replicate(RaftState r)
-@cython.locals(progress=Progress)
-cpdef send_commit(RaftState r)
 cpdef bint send_append(RaftState r, member, Progress progress, uint64_t context=*)
 @cython.locals(index=uint64_t, term=uint64_t)
 cpdef check_append(Message message)

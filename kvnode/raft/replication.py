@@ -53,15 +53,11 @@ def append(r: RaftState, data: bytes) -> tuple[Index, Term]:
 def replicate(r: RaftState) -> bool:
     """Send every follower the entries it lacks, as far as its window allows.
 
-    A new commit index travels with those entries. It gets an APPEND of its own only if the
-    follower's clients wait, and if it covers the whole log, because otherwise a higher one is about
-    to follow. In the other cases it is delayed until the next entry or `send_commit`.
+    A new commit index travels with those entries. If there are none, it gets an APPEND of its own.
     Return whether all followers are in the state REPLICATE.
     """
     last = r.log.last_index
-    committed = r.log.committed
     all_replicate = True
-    r.commit_delayed = False
     for member, progress in r.progress.items():
         if progress.state != REPLICATE:
             all_replicate = False
@@ -70,19 +66,9 @@ def replicate(r: RaftState) -> bool:
         while not progress.paused and (progress.next <= last or progress.state == PROBE):
             if not send_append(r, member, progress):
                 break
-        if committed == last and progress.awaits_commit(committed):
+        if progress.lacks_commit(r.log.committed):
             send_append(r, member, progress, CONTEXT_COMMIT)
-        elif progress.lacks_commit(committed):
-            r.commit_delayed = True
     return all_replicate
-
-
-def send_commit(r: RaftState) -> None:
-    """Send the commit index to the followers that lack it."""
-    r.commit_delayed = False
-    for member, progress in r.progress.items():
-        if progress.lacks_commit(r.log.committed) and not r.muted:
-            send_append(r, member, progress, CONTEXT_COMMIT)
 
 
 def send_append(r: RaftState, member: MemberID, progress: Progress, context: int = 0) -> bool:
@@ -146,7 +132,7 @@ def on_append(r: RaftState, message: Message) -> None:
     """Append the entries, and acknowledge them once they are durable (R5).
 
     A CONTEXT_COMMIT message gets a response only if it does not match the log. With single writes
-    there can be one such message per entry, so responses would double the leader's work.
+    there is one such message per entry, so responses would double the leader's work.
     """
     if r.in_quarantine:
         return
@@ -178,7 +164,7 @@ def acknowledge(r: RaftState, leader: MemberID, index: Index) -> None:
         r.term,
         index,
         commit=r.durable_commit,
-        context=CONTEXT_CLIENTS_WAIT if r.config.clients_wait() else 0,
+        context=CONTEXT_CLIENTS_WAIT,
     )
     if index <= r.log.persisted:
         r.send(response)
@@ -201,7 +187,6 @@ def on_append_response(r: RaftState, message: Message) -> None:
         return
     if index > log.last_index:
         raise MessageError(f"P3: {member} acknowledged {index}, never sent")
-    progress.on_append_accepted(clients_wait=message.context == CONTEXT_CLIENTS_WAIT)
     advanced = progress.maybe_update(index)
     answers_probe = progress.state == PROBE and progress.match == index
     if not advanced and not answers_probe:

@@ -23,7 +23,7 @@ cdef class RaftState:
     cdef public OpenReads reads
     cdef public uint64_t id, term, vote, leader, transferee, pending_configuration_index
     cdef public Py_ssize_t election_elapsed, heartbeat_elapsed, random_election_ticks
-    cdef public bint sole, removed, in_quarantine, leader_exited, muted, commit_delayed
+    cdef public bint sole, removed, in_quarantine, leader_exited, muted
     cdef public object config, configuration, role, quarantined_peers, ignored_pre_vote
     cdef public uint64_t durable_term, durable_vote, durable_commit
     cdef public uint64_t configuration_index, term_first_index, now, ready_number

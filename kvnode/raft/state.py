@@ -111,7 +111,6 @@ class RaftState:
         self.uncommitted_bytes = 0
         self.transferee = NO_MEMBER
         self.muted = False  # see `RaftNode.mute`
-        self.commit_delayed = False  # see `RaftNode.send_commit`
 
         # For the next Ready.
         self.forwarding: list[bytes] = []  # proposals for the leader

@@ -24,7 +24,6 @@ def _reset(r: RaftState, term: Term) -> None:
     draw_election_ticks(r)
     r.votes = {}
     r.progress = {}
-    r.commit_delayed = False
     r.transferee = NO_MEMBER
     r.pending_configuration_index = Index(0)
     r.uncommitted.clear()

@@ -41,7 +41,8 @@ MESSAGE_TYPES: Final = frozenset(range(APPEND, TRANSFER_LEADER + 1))
 CONTEXT_TRANSFER: Final = 1
 # `Message.context` of an APPEND that only carries the commit index and needs no acknowledgement.
 CONTEXT_COMMIT: Final = 2
-# `Message.context` of an APPEND_RESPONSE whose sender wants to learn of the commit at once.
+# `Message.context` of an acknowledgement. Only a leader of release 0.1 reads it: without it, that
+# leader tells the follower of a commit 8 ms late.
 CONTEXT_CLIENTS_WAIT: Final = 3
 
 

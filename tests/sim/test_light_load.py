@@ -11,25 +11,19 @@ import sys
 from collections import Counter
 from collections.abc import Iterator
 from contextlib import contextmanager
-from functools import partial
-from itertools import permutations
 from statistics import median_low
 from traceback import walk_stack
 from types import FrameType
 
 import pytest
 
-from kvnode._core.shared.counters import WRITING
 from kvnode.base.codes import Code
-from kvnode.raft.node import RaftNode
-from kvnode.server.consensus import consensus, entry_path
-from kvnode.server.consensus.entry_path import EntryPath
 from tests.oracle.requests import Put, Range
 from tests.sim.calm import Calm, calm
 from tests.sim.gateway import CheckedGateway
 from tests.sim.links import Net, Server
 from tests.sim.member import Member
-from tests.sim.world import MS, SECOND
+from tests.sim.world import SECOND
 from tests.support import compiled
 
 PUT, READ = Put(b"k", b"v"), Range(b"k")
@@ -94,8 +88,8 @@ def count(sim: Calm, member: Member, request: Put | Range) -> tuple[int, Counter
 @pytest.mark.parametrize(
     ("sent", "on_leader", "frames", "usual_calls"),
     [
-        (PUT, True, 7, 14),
-        (PUT, False, 9, 15),
+        (PUT, True, 11, 28),
+        (PUT, False, 12, 29),
         (READ, True, 4, 2),
         (READ, False, 4, 3),
     ],
@@ -135,75 +129,16 @@ def test_a_lost_wake_up_is_caught(monkeypatch: pytest.MonkeyPatch) -> None:
         test_a_read_is_woken_by_the_commit_that_it_waits_for()
 
 
-def test_an_unused_follower_learns_of_a_commit_within_10_ms() -> None:
+def test_every_member_applies_a_put_at_once() -> None:
+    """Go's STM reads at the revision of one member from the next, without asking a quorum."""
     with quiet_cluster() as sim:
-        for _ in range(5):
-            count(sim, sim.first, PUT)
-            index = sim.first.node.log.committed
-            sim.until(lambda: not any(one.consensus.entries.in_flight for one in sim.others), 1)
-            sim.wait(0.01)
-            assert [one.node.log.committed for one in sim.others] == [index, index]
-
-
-@pytest.mark.parametrize("pause", [0, 0.006])
-def test_every_member_applies_a_put_within_10_ms_while_more_follow(pause: float) -> None:
-    with quiet_cluster() as sim:
-        writer, lags = sim.others[0], []
-
-        def check(index: int) -> None:
-            lags.append(index - min(one.machine.applied_index for one in sim.members.values()))
-
-        for _ in range(12):
+        members = list(sim.members.values())
+        for writer in 4 * members:
             count(sim, writer, PUT)
-            sim.world.after(10 * MS, partial(check, writer.machine.applied_index))
-            sim.wait(pause)
-        sim.wait(0.02)
-    assert max(lags) == 0
-
-
-@pytest.mark.parametrize("sent", [PUT, READ], ids=["put", "read"])
-def test_a_client_that_changes_members_waits_for_no_timer(
-    sent: Put | Range, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    monkeypatch.setattr(consensus, "LAG_SECONDS", 0.5)
-    monkeypatch.setattr(entry_path, "LAG_SECONDS", 0.5)
-    with quiet_cluster() as sim:
-        for one, other in permutations(sim.members.values(), 2):
-            started = sim.world.now
-            count(sim, one, PUT)
-            count(sim, other, sent)
-            assert sim.world.now - started < 20 * MS, "it waited for a timer"
-
-
-def test_a_write_waits_for_no_timer_after_the_log_was_shortened(
-    monkeypatch: pytest.MonkeyPatch,
-) -> None:
-    """The write gets an index that a replaced entry had while this member was unused."""
-    with quiet_cluster() as sim:
-        deposed = sim.first
-        sim.network.isolate(deposed.id, [one.id for one in sim.others], inward=True, outward=True)
-        for _ in range(10):
-            deposed.node.propose(b"")
-        sim.until(sim.has_new_leader, 10)
-        deposed.counters.set_bit(WRITING, 1, True)  # a second gateway writes without a pause
-        sim.network.restore()
-        sim.wait(1)
-        monkeypatch.setattr(entry_path, "LAG_SECONDS", 0.5)
-        started = sim.world.now
-        count(sim, deposed, PUT)
-        assert sim.world.now - started < 20 * MS, "it waited for a timer"
-
-
-@pytest.mark.slow(seconds=3)
-@pytest.mark.parametrize(
-    ("owner", "name"), [(EntryPath, "_is_awaited"), (RaftNode, "report_waiting")]
-)
-@pytest.mark.from_source
-def test_a_forgotten_client_is_caught(owner: type, name: str) -> None:
-    with pytest.MonkeyPatch.context() as patch:
-        patch.setattr(owner, name, lambda *_: False)
-        with pytest.raises(AssertionError, match="it waited for a timer"):
-            test_a_client_that_changes_members_waits_for_no_timer(PUT, patch)
+            while any(one.consensus.entries.in_flight for one in members):
+                sim.wait(0.0001)
+            sim.wait(0.002)
+            assert {one.machine.applied_index for one in members} == {writer.machine.applied_index}
 
 
 def test_a_read_waits_for_no_tick_if_the_asked_follower_freezes() -> None:

@@ -12,7 +12,6 @@ cpdef enum:
     GENERATION = 4
     DAMAGE = 5  # findings of the scrubber since the applier's start
     WAITING = 6  # bit n: gateway n wants to learn of each commit at once
-    WRITING = 7  # bit n: gateway n has an open proposal
     READING = 8  # + gateway number: lowest revision it is reading, 0 = none
     # + gateway number: monotonic microseconds of the gateway's last heartbeat, or 0 if it is not
     # forwarding keep-alives

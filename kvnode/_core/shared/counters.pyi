@@ -6,7 +6,6 @@ TERM: int
 GENERATION: int
 DAMAGE: int
 WAITING: int
-WRITING: int
 READING: int
 GATEWAY_LIVENESS: int
 LEASES: int

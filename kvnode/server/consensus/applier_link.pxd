@@ -4,9 +4,7 @@ cimport cython
 from libc.stdint cimport uint64_t
 
 cdef dict armed
-cdef object ENTRY_CONFIGURATION, _FEED, _FEED_HEAD, encode_entries
-
-cdef bint _changes_members(list entries)
+cdef object _FEED, _FEED_HEAD, encode_entries
 
 cdef class ApplierLink:
     cdef public object peer, pid, floor
@@ -15,7 +13,6 @@ cdef class ApplierLink:
     cdef public Py_ssize_t backlog_max
     cdef public uint64_t sent_index, sent_commit
     cdef public list deferred
-    cdef public double deferred_at
     cdef uint64_t _sent_term
     cdef Py_ssize_t _unapplied_bytes, _unapplied_max
     cdef object _server, _loop, _unapplied
@@ -25,7 +22,6 @@ cdef class ApplierLink:
     cdef bint _has_space(self)
     cpdef rewind(self, uint64_t first)
     cpdef offer(self, list entries, bint small)
-    cpdef bint lacks_only_deferred(self)
     cdef _send_uncommitted(self, list entries)
     @cython.locals(end=uint64_t)
     cpdef feed(self, log, uint64_t committed)

@@ -5,7 +5,7 @@
     an applier connects or installs a snapshot   -> `resume_after`
 
 Small entries are *deferred*: they wait for the next commit, so that one frame carries both. A large
-entry or a change of the members is sent at once, together with the deferred ones.
+entry is sent at once, together with the deferred ones.
 
 Entries are sent while less than `backlog_max` bytes are queued on the link, and less than
 `unapplied_max` wait in the applier, as they do while its memtables are full. Otherwise they are
@@ -27,7 +27,7 @@ from kvnode.base.limits import MIB, QUEUE_BYTES
 from kvnode.net.frames import QUARANTINED, Frame, ProcessHello
 from kvnode.net.link import Endpoint, Peer
 from kvnode.raft.codec import encode_entries
-from kvnode.raft.types import ENTRY_CONFIGURATION, Entry
+from kvnode.raft.types import Entry
 from kvnode.server.loop import Loop
 from kvnode.storage.log.log import Log
 
@@ -51,7 +51,6 @@ class ApplierLink:
         self.floor = 0  # the applied index when the quarantine started
         self._paused = False  # while a snapshot's record is being synced
         self.deferred: list[Entry] = []  # the newest entries, which wait for their commit
-        self.deferred_at = 0.0  # the loop's time when the first of them was appended
         self.sent_index = self.sent_commit = 0
         self._sent_term = 0  # of the entry at `sent_index`, or 0 if unknown
         self._unapplied: deque[tuple[int, int]] = deque()  # frames of entries: last index, bytes
@@ -117,16 +116,10 @@ class ApplierLink:
     def offer(self, entries: list[Entry], small: bool) -> None:
         """Send or defer entries that were just appended to the log."""
         self.rewind(entries[0].index)
-        if not self.deferred:
-            self.deferred_at = self._loop.now
         self.deferred += entries
-        if not small or len(self.deferred) > DEFERRED_MAX or _changes_members(entries):
+        if not small or len(self.deferred) > DEFERRED_MAX:
             self._send_uncommitted(self.deferred)
             self.deferred = []
-
-    def lacks_only_deferred(self) -> bool:
-        """Return whether there are deferred entries, and the applier may apply all before them."""
-        return bool(self.deferred) and self.deferred[0].index == self.sent_commit + 1
 
     def _send_uncommitted(self, entries: list[Entry]) -> None:
         """Send the entries if possible. Otherwise `feed` reads them from the log later."""
@@ -193,7 +186,3 @@ class ApplierLink:
         """Assert that the counters match their queues. For tests."""
         assert self._unapplied_bytes == sum(size for _, size in self._unapplied)
         assert len(self.deferred) <= DEFERRED_MAX
-
-
-def _changes_members(entries: list[Entry]) -> bool:
-    return ENTRY_CONFIGURATION in [entry.type for entry in entries]

@@ -18,7 +18,7 @@ cdef class Consensus:
     cdef public Proposals proposals
     cdef public EntryPath entries
     cdef public MemberLinks members
-    cdef public ConditionTimer commit_timer, round_timer
+    cdef public ConditionTimer round_timer
     cdef public object member, loop, server, wal, counters, gateways, leader, had_leader, quota
     cdef public object applier, handover, disk, stall_monitor, retention, leases, old_copy_guard
     cdef public object incoming_snapshots, outgoing_snapshots
@@ -28,8 +28,7 @@ cdef class Consensus:
     cpdef on_message(self, message)
     @cython.locals(message=Message)
     cpdef on_raft_message(self, frame)
-    cpdef bint parts_wait(self)
     cpdef propose(self)
     @cython.locals(ready=Ready)
-    cpdef take_readies(self, bint parts_wait)
+    cpdef take_readies(self)
     cpdef answer_reads(self, list states)

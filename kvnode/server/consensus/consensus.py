@@ -51,7 +51,7 @@ from kvnode.server.consensus.catch_up.incoming_snapshots import IncomingSnapshot
 from kvnode.server.consensus.catch_up.log_retention import LogRetention
 from kvnode.server.consensus.catch_up.outgoing_snapshots import OutgoingSnapshots
 from kvnode.server.consensus.condition_timer import ConditionTimer
-from kvnode.server.consensus.entry_path import LAG_SECONDS, EntryPath
+from kvnode.server.consensus.entry_path import EntryPath
 from kvnode.server.consensus.leases.expiry import LEASE_FRAMES, LeaseKeeper
 from kvnode.server.consensus.member_links import MemberLinks
 from kvnode.server.consensus.membership import Membership
@@ -155,7 +155,6 @@ class Consensus:
             outgoing,
             counters,
         )
-        self.commit_timer = ConditionTimer(loop, LAG_SECONDS)
         self.round_timer = ConditionTimer(loop, NARROW_ROUND_SECONDS)
         self.ticks = 0
         self.ticks_per_heartbeat = ceil(config.heartbeat_interval / TICK_MS_MAX)
@@ -322,12 +321,13 @@ class Consensus:
         if message.sender != frame.sender:
             raise DecodeError(f"it sent a message as member {message.sender:x}")
         if message.type == PROPOSE and self.node.role == LEADER:
-            self.entries.on_forwarded(message, self.proposals)
+            for entry in message.entries:
+                self.proposals.add_forwarded(entry.data)
         elif message.type == APPEND and not self.disk.has_ample_space:
             if self.disk.try_reserve(data_bytes(message.entries)):
                 self.node.step(message)
                 # Write the entries now, so that the next message sees the room that is left.
-                self.take_readies(self.parts_wait())
+                self.take_readies()
         elif message.type != SNAPSHOT or self.incoming_snapshots.try_claim(message):
             try:
                 self.node.step(message)
@@ -341,7 +341,6 @@ class Consensus:
         Every put runs this, so it calls a part only if that `wants_turn`.
         """
         node = self.node
-        parts_wait = self.parts_wait()
         if self.leases.wants_turn:
             self.leases.end_turn()
         if self.membership.wants_turn:
@@ -352,21 +351,13 @@ class Consensus:
                 self.entries.forward(self.proposals)
             elif not self.entries.in_flight or self.proposals.size >= GROUP_COMMIT_BYTES:
                 self.propose()
-        self.take_readies(parts_wait)
-        if self.commit_timer.poll(node.commit_delayed):
-            node.send_commit()
-            self.take_readies(parts_wait)
+        self.take_readies()
         if self.round_timer.poll(node.reads.narrow):
             node.send_heartbeats()
-            self.take_readies(parts_wait)
+            self.take_readies()
         if self.incoming_snapshots.wants_turn:
             self.incoming_snapshots.end_turn(self.entries.durable_number)
-        self.entries.feed_applier(parts_wait)
-
-    def parts_wait(self) -> bool:
-        """Return whether the work on leases or members may be waiting for the applier."""
-        leases = self.leases
-        return bool(leases.awaits_applier or leases.wants_turn or self.membership.wants_turn)
+        self.entries.feed_applier()
 
     def propose(self) -> None:
         """On a leader, append one entry. Refuse the proposals that the disk has no space for."""
@@ -377,14 +368,14 @@ class Consensus:
         if self.leases.has_proposals:
             self.leases.on_appended()
 
-    def take_readies(self, parts_wait: bool) -> None:
+    def take_readies(self) -> None:
         """Handle Raft's Readies until it has no more. raft/__init__.py has the rules."""
         while (ready := self.node.ready()) is not None:
             if ready.soft_state is not None:
                 self.on_role(ready.soft_state)
             if ready.snapshot is not None:
                 self.incoming_snapshots.save(ready.number, ready.snapshot)
-            self.entries.handle(ready, parts_wait)
+            self.entries.handle(ready)
             if ready.entry_bytes and self.members.net is not None:
                 self.retention.on_appended(ready.entries[0].index, ready.entry_bytes)
             if ready.snapshot_requests:
@@ -427,7 +418,7 @@ class Consensus:
         batch_count = self.leases.stop()
         for _ in range(batch_count):
             self.propose()
-            self.take_readies(self.parts_wait())
+            self.take_readies()
         self.handover.before_stop(self.close)
 
     def exit(self, status: int) -> None:

@@ -9,11 +9,6 @@
 
 The caller handles the rare parts of a Ready: roles, reads and snapshots.
 
-If nobody on this member waits for a commit, step 4 holds it back for up to LAG_SECONDS. Several
-entries then share one wake-up of the applier. For example, a follower without clients applies five
-quick puts in one transaction. `_is_awaited` says who may wait, and `_seconds_to_hold` for how long
-a commit is held. The argument `parts_wait` says that the work on leases or members waits.
-
 Each member has an urgent and a bulk connection. All APPENDs use the bulk one. Otherwise an empty
 APPEND could overtake the entries before it, and the follower would refuse it.
 
@@ -26,7 +21,7 @@ Invariants:
 from collections.abc import Callable
 
 from kvnode._core.codec.envelope import merge
-from kvnode._core.shared.counters import APPLIED, COMMIT, SOLE, WAITING, WRITING, SharedCounters
+from kvnode._core.shared.counters import APPLIED, COMMIT, SOLE, SharedCounters
 from kvnode.base.failpoint import armed, hit
 from kvnode.base.integer_types import MemberID
 from kvnode.base.limits import KIB
@@ -42,8 +37,6 @@ from kvnode.server.loop import Loop
 from kvnode.storage.log.log import Log
 
 QUICK_US = 2000  # after a slower sync, the log's thread does the next one
-# How far a member may lag if nobody waits there. It is below 10 ms even if the loop rounds it up.
-LAG_SECONDS = 0.008
 SMALL_BYTES = 16 * KIB
 ENTRY_BYTES = SEND_BYTES
 BULK = frozenset({APPEND, PROPOSE, SNAPSHOT})
@@ -77,21 +70,10 @@ class EntryPath:
         self.in_flight: list[tuple[Ready, int, int]] = []
         self.durable_number = 0  # of the last Ready that has been synced
         self.small_bytes = SMALL_BYTES
-        self._forwarders: set[MemberID] = set()  # the followers that sent the waiting proposals
-        # The end of the log when the gateways last had no open write. A write that is open now
-        # can only be in a later entry.
-        self._last_index_without_writes = 0
-        self._held_commit = 0  # the last commit index that was held back from the applier
         self._syncs_quickly = True  # the last sync took less than QUICK_US
         self._unreachable: set[MemberID] = set()  # their bulk connection has dropped entries
 
     # --- proposals ------------------------------------------------------------------------------
-
-    def on_forwarded(self, message: Message, proposals: Proposals) -> None:
-        """On a leader, queue the proposals in a follower's PROPOSE. Errors: DecodeError."""
-        for entry in message.entries:
-            proposals.add_forwarded(entry.data)
-        self._forwarders.add(message.sender)
 
     def propose(self, proposals: Proposals, format: int) -> list[Proposal]:
         """On a leader, move the first proposals into one entry of the `format` in force.
@@ -111,12 +93,8 @@ class EntryPath:
         if armed:
             hit("proposed")
         proposals.take(len(batches))
-        for member in self._forwarders:
-            self._node.report_waiting(member)
         if proposals.waiting:
             self._loop.turn_within(0)
-        else:
-            self._forwarders.clear()
         return []
 
     def forward(self, proposals: Proposals) -> None:
@@ -132,18 +110,14 @@ class EntryPath:
 
     # --- Ready ----------------------------------------------------------------------------------
 
-    def handle(self, ready: Ready, parts_wait: bool) -> None:
+    def handle(self, ready: Ready) -> None:
         """Publish a Ready's commit index, send its messages, and write it to the log."""
         node = self._node
         small = ready.entry_bytes <= self.small_bytes
         sole_flag = SOLE if node.sole_voter else 0
         self._counters.set(COMMIT, node.log.handed_applying | sole_flag)
-        if ready.entries:  # they may have replaced others
-            self._last_index_without_writes = min(
-                self._last_index_without_writes, ready.entries[0].index - 1
-            )
         if ready.committed is not None:
-            self.feed_applier(parts_wait)  # first, because clients are waiting for these entries
+            self.feed_applier()  # first, because clients are waiting for these entries
         if ready.messages:
             self.send(ready.messages)
         if ready.needs_persist:
@@ -153,49 +127,10 @@ class EntryPath:
         while self._unreachable:
             node.report_unreachable(self._unreachable.pop())
 
-    def feed_applier(self, parts_wait: bool) -> None:
-        """Send the applier the entries and the commit index, unless they can wait."""
-        committed = self._node.log.handed_applying
-        is_writing = self._counters.get(WRITING) != 0
-        if not is_writing:
-            self._last_index_without_writes = self._node.log.last_index
-        seconds = 0.0
-        if committed > self._applier.sent_commit and not self._is_awaited(committed, parts_wait):
-            seconds = self._seconds_to_hold(committed, is_writing)
-        if seconds > 0:
-            self._held_commit = committed
-            self._loop.turn_within(seconds)
-        else:
-            self._applier.on_applied(self._counters.get(APPLIED))
-            self._applier.feed(self._wal, committed)
-
-    def _seconds_to_hold(self, committed: int, is_writing: bool) -> float:
-        """Return how long committed entries may wait for more, to share one turn of the applier.
-
-        The time counts from their arrival, so it doesn't add to a leader's delay of the commit.
-        """
-        applier = self._applier
-        if not applier.lacks_only_deferred():
-            return 0
-        seconds = applier.deferred_at + LAG_SECONDS - self._loop.now
-        is_new_commit = committed > self._held_commit
-        if is_new_commit and seconds < LAG_SECONDS / 2 and not is_writing:
-            # Another commit is unlikely in the time that is left. Sending this one now saves
-            # consensus from waking up for a timer.
-            return 0
-        return seconds
-
-    def _is_awaited(self, committed: int, parts_wait: bool) -> bool:
-        """Return whether anybody on this member may wait for the entries up to `committed`.
-
-        A later read starts a turn, which asks again. Only a sole voter's reads bypass consensus.
-        """
-        return (
-            committed > self._last_index_without_writes
-            or self._node.sole
-            or parts_wait
-            or self._counters.get(WAITING) != 0
-        )
+    def feed_applier(self) -> None:
+        """Send the applier the entries and the commit index that it lacks."""
+        self._applier.on_applied(self._counters.get(APPLIED))
+        self._applier.feed(self._wal, self._node.log.handed_applying)
 
     def send(self, messages: list[Message]) -> None:
         """Send Raft messages to other members. A message is dropped if its queue is full.

@@ -9,10 +9,9 @@ from __future__ import annotations
 import logging
 import random
 from collections.abc import Callable
-from functools import partial
 from pathlib import Path
 
-from kvnode._core.shared.counters import WAITING, SharedCounters
+from kvnode._core.shared.counters import SharedCounters
 from kvnode._core.storage.layered_store import LayeredStore
 from kvnode.base.errors import REPLACE_MEMBER, CorruptionError
 from kvnode.base.integer_types import Index, MemberID, Term
@@ -191,7 +190,6 @@ def make_node(context: ProcessContext, wal: Log, hello: ProcessHello, io: Consen
         snapshot_index=Index(state.snapshot_index),
         snapshot_term=Term(state.snapshot_term),
         applied=Index(applied),
-        clients_wait=partial(io.counters.get, WAITING),
         election_ticks=config.election_timeout // config.heartbeat_interval,
         pre_vote=config.pre_vote,
         tail_bytes_max=config.buffers.queue,

@@ -183,7 +183,7 @@ class Gateway:
         )
 
     def _set_waiting(self, waiting: bool) -> None:
-        """Tell the applier, and through consensus the leader, whether commits are urgent here."""
+        """Tell the applier whether to wake this gateway after each commit."""
         self.waiting = waiting
         self.counters.set_bit(WAITING, self.view.number, waiting)
 

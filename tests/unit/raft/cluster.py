@@ -303,8 +303,6 @@ class Cluster:
     def end_delays(self, member: Member) -> bool:
         """Lets a few milliseconds pass, and returns whether the member has messages to send."""
         node = member.node
-        if node.commit_delayed:
-            node.send_commit()
         if node.reads.narrow:
             node.send_heartbeats()
         return bool(node.messages)

@@ -63,8 +63,6 @@ class FaultRun:
             for _ in range(random.randrange(1, 6)):
                 self.deliver()
         elif dice < 0.47:
-            waited = member.node.config.clients_wait()
-            member.node.config.clients_wait = lambda: not waited
             cluster.end_delays(member)
         elif dice < 0.80:
             cluster.take_ready(member)

@@ -72,10 +72,10 @@ SCENARIOS: dict[str, str] = {
         copy 2->3 append / deliver 2->3 heartbeat / ready 3 / deliver 2->3 append 1 / ready 3
         persist 3 2 / deliver 2->3 append / ready 3
     """,
-    "an unused follower learns of a commit without a tick": """
+    "a follower learns of a commit without a tick": """
         cluster 3
         settle
-        campaign 1 / settle / unused 3
+        campaign 1 / settle
         propose 1 a / settle / expect-idle
     """,
     "a read needs no tick if the quickest follower dies": """

@@ -26,8 +26,6 @@ crash 1 [count], restart 1     crash after `count` pending writes complete, or r
 compact 1 index                delete the entries up to an index
 lose 1 index                   delete the entries after an index, as disk damage would
 image 1, old 1                 save an image of the disk, or restore it before a restart
-unused 2                       no client of this member waits for commits any more
-pause 1                        let the few milliseconds pass for which a leader delays messages
 mute 1, unmute 1               stop or resume heartbeats
 quarantine 3, trust 3          enter or leave quarantine
 offer 1 3                      make member 1 offer a snapshot to 3
@@ -336,12 +334,6 @@ class Script(Cluster):
     def do_old(self, member: str) -> None:
         one = self.of(member)
         one.storage, one.checkpoint = self.images[one.id]
-
-    def do_unused(self, member: str) -> None:
-        self.of(member).node.config.clients_wait = lambda: False
-
-    def do_pause(self, member: str) -> None:
-        self.end_delays(self.of(member))
 
     def do_expect_idle(self) -> None:
         assert not self.reads, f"the reads {list(self.reads)} still wait"

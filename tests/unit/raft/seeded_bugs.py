@@ -192,8 +192,8 @@ def heartbeat_commits_by_index_alone(patch: Patch) -> None:
     patch.setattr(heartbeats, "on_heartbeat", on_heartbeat)
 
 
-def delayed_commit_never_sent(patch: Patch) -> None:
-    patch.setattr(replication, "send_commit", lambda r: None)
+def commit_waits_for_the_next_message(patch: Patch) -> None:
+    patch.setattr(Progress, "lacks_commit", lambda progress, committed: False)
 
 
 def narrow_round_never_widened(patch: Patch) -> None:
@@ -259,7 +259,7 @@ BUGS: list[Callable[[Patch], None]] = [
     two_changes_in_flight,
     lost_append_never_sent_again,
     heartbeat_commits_by_index_alone,
-    delayed_commit_never_sent,
+    commit_waits_for_the_next_message,
     narrow_round_never_widened,
     round_counts_a_former_voter,
     request_of_a_former_voter_confirms,

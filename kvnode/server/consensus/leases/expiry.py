@@ -68,7 +68,6 @@ class LeaseKeeper:
     # Each is true while its queue has items. Every put asks, and attrgetter needs no Python call.
     wants_turn = property(attrgetter("requests.open"))
     has_proposals = property(attrgetter("proposed"))
-    awaits_applier = property(attrgetter("appended"))
 
     def __init__(
         self,

@@ -129,7 +129,6 @@ class LeaseRequests:
         if isinstance(request.origin, int):
             forwarded = Forwarded(request.number, kind, answer.encode())
             self.send(request.origin, PeerFrame.LEASE_RESPONSE, forwarded)
-            self.node.send_commit()  # that member's gateway waits for the answer's index
         else:
             self.server.send(request.origin, kind, answer.encode())
 

@@ -12,7 +12,7 @@ cdef class OpenProposal:  # in the order of the dataclass
 cdef class OpenProposals:  # in the order of the dataclass
     cdef public object proposer, grpc_writer, consensus, cluster
     cdef public TurnScheduler turns
-    cdef public object log_folder, set_writing
+    cdef public object log_folder
     cdef public dict open
     cdef public object progress_at, stuck, empty_number, maybe_lost, last_resent
 

@@ -24,7 +24,6 @@ Invariants:
 from __future__ import annotations
 
 import logging
-from collections.abc import Callable
 from dataclasses import dataclass, field
 
 from kvnode._core.gateway.proposer import Proposer
@@ -70,8 +69,6 @@ class OpenProposals:
     turns: TurnScheduler
     log_folder: str
     """It is named in error messages."""
-    set_writing: Callable[[bool], None]
-    """Tells consensus whether a proposal is open. It must know before it receives one."""
     open: dict[int, OpenProposal] = field(default_factory=dict)
     progress_at: float = 0.0
     stuck: bool = False
@@ -90,7 +87,6 @@ class OpenProposals:
             now = self.turns.loop.time()
             if not self.open:
                 self.progress_at = now
-                self.set_writing(True)
             self.open[number] = OpenProposal(batch, created_at=now, sent_at=now)
             if not (armed and hit("proposal")):
                 self.consensus.send(_PROPOSE, batch)
@@ -109,8 +105,6 @@ class OpenProposals:
     def forget_finished(self) -> None:
         for number in self.proposer.take_finished():
             self.open.pop(number, None)
-            if not self.open:
-                self.set_writing(False)
             if number == self.empty_number:
                 self.empty_number = None
                 for lost in sorted(self.maybe_lost):

@@ -6,7 +6,6 @@ None of them has a socket or a thread, so the simulator uses them as they are.
 from __future__ import annotations
 
 from dataclasses import dataclass
-from functools import partial
 
 from kvnode._core.admission.admission import Admission
 from kvnode._core.admission.memory_accounts import MemoryAccounts
@@ -16,7 +15,6 @@ from kvnode._core.gateway.proposer import Proposer
 from kvnode._core.gateway.read_queue import ReadQueue
 from kvnode._core.gateway.responses import OwnResponses, ResponseWriters
 from kvnode._core.http2.connection import Http2
-from kvnode._core.shared.counters import WRITING
 from kvnode.base.codes import Code
 from kvnode.base.limits import ENTRY_BYTES_MAX, MIB
 from kvnode.config.node_config import Config
@@ -130,7 +128,6 @@ def create_paths(
         counters=counters,
         delete_bytes_max=config.delete_bytes_max,
     )
-    set_writing = partial(counters.set_bit, WRITING, context.number)
     return RequestPaths(
         admission=admission,
         availability=Availability(counters, cluster, proposer, http2),
@@ -141,7 +138,7 @@ def create_paths(
         own=OwnRequests(proposer, own_responses, turns),
         proposer=proposer,
         proposals=OpenProposals(
-            proposer, grpc_writer, consensus, cluster, turns, context.layout.member, set_writing
+            proposer, grpc_writer, consensus, cluster, turns, context.layout.member
         ),
         reads=LinearizableReads(read_queue, view, counters, consensus, cluster, turns),
         compactions=compactions,

@@ -27,7 +27,7 @@ class Harness:
         self.applied: list[bytes] = []
         self.frames: list[tuple[int, int]] = []  # commit index and entry count of each frame
         self.retries: list[object] = []
-        loop = SimpleNamespace(turn_within=self.later, now=0.0)
+        loop = SimpleNamespace(turn_within=self.later)
         self.link = ApplierLink(self, loop)  # type: ignore[arg-type]
         self.peer = self.link.peer = SimpleNamespace(backlog=0)  # type: ignore[assignment]
         self.committed = 0
